@@ -21,8 +21,10 @@ var comma = []byte(",")
 func Names(properties []byte) (names [][]byte, err error) {
 	list, _ := message.GetProperty(properties, message.PropertyInnerMultiDispatch)
 	if message.IsLightName(list) {
+		// A single name needs no map.
 		return [][]byte{list}, nil
 	}
+
 	seen := map[string]bool{}
 	for name := range bytes.SplitSeq(list, comma) {
 		switch {
@@ -30,8 +32,11 @@ func Names(properties []byte) (names [][]byte, err error) {
 		case len(names) == QueuesPerMessageMax:
 			return names, fmt.Errorf("%s names more than %d queues", message.PropertyInnerMultiDispatch, QueuesPerMessageMax)
 		case message.IsLightName(name):
-			names, seen[string(name)] = append(names, name), true
+			names = append(names, name)
+			seen[string(name)] = true
 		case err == nil:
+			// Only the first invalid name is reported, and the valid ones after it are still
+			// collected.
 			err = fmt.Errorf("%.300q in %s is not a light message queue: the name must continue after %s, have at most %d bytes, "+
 				"and contain no /, @ or control character", name, message.PropertyInnerMultiDispatch, message.LightPrefix,
 				message.LightNameBytesMax)
@@ -71,13 +76,19 @@ func (s *Service) Pin(p *Pins, names [][]byte, limited bool) error {
 		q := s.queues.get(key)
 		q.pins++
 		if !q.assigning {
-			q.next, q.assigning = q.max, true
+			// Before the first append, the head has the next offset. From then on next runs ahead
+			// of the head, which follows only the confirmed log.
+			q.next = q.max
+			q.assigning = true
 		}
 		p.queues = append(p.queues, pin{q, key})
 	}
+
+	// The limits are checked afterwards, because only the table knows how many names are new.
 	var err error
 	switch c := s.o.Config; {
 	case !limited || s.queues.len() == existing:
+		// Sends to existing queues go on even above a limit.
 		return nil
 	case c.EnableLmqQuota && s.queues.len() > c.MaxLmqConsumeQueueNum:
 		err = fmt.Errorf("%w: maxLmqConsumeQueueNum is %d; raise it or delete unused ones", ErrQuota, c.MaxLmqConsumeQueueNum)
@@ -106,7 +117,10 @@ func (s *Service) unpin(p *Pins, keep int) {
 		q.pins--
 		s.queues.dropIfUnused(q.key, q.queue)
 	}
-	if clear(p.queues[keep:]); keep == 0 && cap(p.queues) > QueuesPerMessageMax {
+	clear(p.queues[keep:])
+
+	// Pins are reused, and one large batch must not hold its memory for good.
+	if keep == 0 && cap(p.queues) > QueuesPerMessageMax {
 		p.queues = nil
 	}
 	p.queues = p.queues[:keep]
@@ -116,12 +130,16 @@ func (s *Service) unpin(p *Pins, keep int) {
 // properties into new memory.
 func (p *Pins) Address(m *store.Message, names [][]byte) {
 	offsets := &commitlog.LightOffsets{Next: make([]*message.QueueOffset, len(names))}
+
+	// The list is rewritten, so that it has exactly the names that get an offset, in their
+	// order.
 	old := slices.Concat(m.Properties, m.PropertiesSuffix)
 	text := message.AppendPropertiesWithout(make([]byte, 0, len(old)+1), old,
 		message.PropertyInnerMultiDispatch, message.PropertyInnerMultiQueueOffset)
 	text = append(text, message.PropertyInnerMultiDispatch+"\x01"...)
 	for i, q := range p.queues[p.Len()-len(names):] {
-		offsets.Next[i], text = &q.next, append(append(text, names[i]...), ',')
+		offsets.Next[i] = &q.next
+		text = append(append(text, names[i]...), ',')
 	}
 	text[len(text)-1] = message.PropertySeparator
 	m.Properties = text
@@ -135,8 +153,11 @@ func (s *Service) Delete(name string, send func(*store.Message) error) error {
 	exists := s.queues.find(idOf(name)) != nil
 	s.mu.Unlock()
 	if !exists {
+		// No record is appended for a name that was never used.
 		return nil
 	}
+
+	// The deletion is a record, so that slaves and a rebuild repeat it. No quota may refuse it.
 	var pins Pins
 	names := [][]byte{[]byte(name)}
 	_ = s.Pin(&pins, names, false)
@@ -144,9 +165,13 @@ func (s *Service) Delete(name string, send func(*store.Message) error) error {
 	m := store.Message{Record: message.Record{Topic: []byte(message.LightDeletionTopic), Body: []byte(name)}}
 	m.BodyCRC = message.BodyCRC(m.Body)
 	pins.Address(&m, names)
+
+	// The append resets the next offset under the append lock, so the next record gets offset 0.
 	m.Light.Restart = true
 	if err := send(&m); err != nil {
 		return err
 	}
+
+	// The caller's next request must no longer find the queue.
 	return s.CatchUp()
 }

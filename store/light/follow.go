@@ -15,7 +15,8 @@ import (
 	"peregrine/store/kv"
 )
 
-// follower is the state of reading the log.
+// follower is the state of reading the log. Most records name no light queue and cause no write, so
+// read runs ahead of position.applied.
 type follower struct {
 	position                   // as written to the database
 	at       message.PhyOffset // the next record; at least applied.end
@@ -23,10 +24,7 @@ type follower struct {
 	trail    message.PhyOffset // of the newest mark in the trail
 	dirty    bool              // written since the last flush
 	records  *commitlog.Reader // nil while there is nothing to read
-
-	trimmed  message.PhyOffset // no unit points below it
-	trimming message.PhyOffset // the goal of the pass in progress, which continues at trimFrom
-	trimFrom string
+	trimmer  trimmer
 }
 
 // change holds the new units of one queue.
@@ -36,29 +34,30 @@ type change struct {
 	units   []format.Unit
 }
 
+// run follows the log and retention until ctx ends.
 func (s *Service) run(ctx context.Context) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for flushed := time.Now(); ; {
-		units := s.units.Load()
-		s.follow.Lock()
-		busy, err := s.step()
-		if err == nil {
-			var more bool
-			more, err = s.trim()
-			busy = busy || more
-		}
-		s.follow.Unlock()
+		unitsBefore := s.units.Load()
+		more, err := s.stepAndTrim()
 		if err == nil && time.Since(flushed) >= flushInterval {
-			flushed, err = time.Now(), s.flush()
+			flushed = time.Now()
+			err = s.flush()
 		}
+		s.report(err)
+
 		wake := s.wake
-		switch s.report(err); {
+		switch {
 		case err != nil:
+			// Retry only at the next tick. Otherwise every append would repeat the failure.
 			wake = nil
-		case busy:
+		case more:
+			// Go on at once, but through the select, so that a backlog cannot delay Close.
 			s.Wake()
-		case units == s.units.Load():
+		case s.units.Load() == unitsBefore:
+			// No consumer of a light queue gains from this traffic, so do not wake up for each
+			// append.
 			time.Sleep(rest)
 		}
 		select {
@@ -70,6 +69,20 @@ func (s *Service) run(ctx context.Context) {
 	}
 }
 
+// stepAndTrim does a bounded amount of each, so that neither starves the other or the callers that
+// wait for follow. It reports whether work is left.
+func (s *Service) stepAndTrim() (more bool, err error) {
+	s.follow.Lock()
+	defer s.follow.Unlock()
+	moreLog, err := s.step()
+	if err != nil {
+		return moreLog, err
+	}
+	moreExpired, err := s.trim()
+	return moreLog || moreExpired, err
+}
+
+// report publishes the result of a step, and logs only a change between success and failure.
 func (s *Service) report(err error) {
 	if err == nil {
 		if s.failure.Swap(nil) != nil {
@@ -87,6 +100,8 @@ func (s *Service) CatchUp() error {
 	}
 	s.follow.Lock()
 	defer s.follow.Unlock()
+
+	// The end is fixed first, so that a steady stream of appends cannot keep the caller here.
 	for end := s.o.Store.Confirmed(); s.at < end; {
 		if _, err := s.step(); err != nil {
 			return fmt.Errorf("light message queues: %w", err)
@@ -98,18 +113,28 @@ func (s *Service) CatchUp() error {
 // flush makes what is applied durable.
 func (s *Service) flush() (err error) {
 	s.follow.Lock()
+
+	// Records without light queues have caused no write. Their position is saved too, or a start
+	// would read them again and retention would have to keep them.
 	if s.read != s.applied {
 		err = s.write(position{s.read, s.deletion}, func(kv.Batch) error { return nil })
 	}
 	at, dirty := s.at, s.dirty
 	s.follow.Unlock()
+
+	// The flush waits for the disk, so steps go on meanwhile.
 	if err == nil && dirty {
 		err = s.db.Flush()
 	}
+
 	s.follow.Lock()
 	defer s.follow.Unlock()
+
+	// The cleaner flushes too, and the later of two flushes may finish first.
 	if err == nil && int64(at) >= s.durable.Load() {
 		s.durable.Store(int64(at))
+
+		// What a step has written during the flush may have missed it.
 		s.dirty = s.dirty && s.at != at
 	}
 	return err
@@ -125,8 +150,11 @@ func (s *Service) retainFrom() message.PhyOffset {
 // holds follow.
 func (s *Service) write(p position, fill func(kv.Batch) error) error {
 	extendsTrail := s.trailDue(p.applied)
+
+	// One batch is atomic, so a crash leaves no unit without the position that covers it.
 	err := s.db.Write(func(b kv.Batch) error {
-		if p.put(b); extendsTrail {
+		p.put(b)
+		if extendsTrail {
 			b.Set(trailKey(p.applied.end), p.applied.appendTo(nil))
 		}
 		return fill(b)
@@ -134,13 +162,17 @@ func (s *Service) write(p position, fill func(kv.Batch) error) error {
 	if err != nil {
 		return err
 	}
-	s.position, s.dirty = p, true
+
+	// Memory changes only after the write has succeeded, so that a failed step can be repeated.
+	s.position = p
+	s.dirty = true
 	if extendsTrail {
 		s.trail = p.applied.end
 	}
 	return nil
 }
 
+// trailDue reports whether m is far enough from the newest mark of the trail to join it.
 func (s *Service) trailDue(m mark) bool {
 	return int64(m.end-s.trail) >= min(trailBytesMax, s.o.Store.SegmentBytes()/4)
 }
@@ -149,6 +181,8 @@ func (s *Service) trailDue(m mark) bool {
 // be repeated.
 func (s *Service) step() (more bool, err error) {
 	end := s.o.Store.Confirmed()
+
+	// A full disk can force retention past records that are not applied.
 	s.at = max(s.at, s.o.Store.MinPhy())
 	if s.at < end {
 		err = s.applyBlock(end)
@@ -178,6 +212,8 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 	var lastAt message.PhyOffset
 	for s.records.NextInBlock() {
 		v := &s.records.View
+
+		// This test is all that an ordinary record costs.
 		if message.MentionsLightQueues(v.Properties) || message.IsLightName(v.Topic) {
 			ended := s.ended(v, changes)
 			if len(ended) > 0 && last != nil {
@@ -199,11 +235,15 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 	}
 
 	read := markOf(last, lastAt)
+
+	// A block without light messages is written only if the trail needs its mark.
 	if len(changes) > 0 || s.trailDue(read) {
 		if err := s.write(position{read, s.deletion}, func(b kv.Batch) error { put(b, changes); return nil }); err != nil {
 			return err
 		}
 	}
+
+	// Consumers are told last, because they read the units from the database.
 	s.at = s.records.Offset()
 	s.read = read
 	for name, c := range changes {
@@ -212,6 +252,7 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 	return nil
 }
 
+// enters reports whether a record gets a unit in the light queues that it names.
 func enters(v *message.View) bool {
 	return format.EntersQueue(v.SysFlag) && message.FeedsLightQueues(v.Topic)
 }
@@ -234,8 +275,10 @@ func (s *Service) ended(v *message.View, changes map[string]*change) (names []st
 		return nil
 	}
 	for name, offset := range v.LightOffsets() {
+		h := s.current(name, changes)
 		// After a rebuild, an empty queue may have Apache's offsets from before a deletion.
-		if h := s.current(name, changes); h.max > 0 && (deletion || offset == 0 || h.empty() && offset < h.max) {
+		restarts := offset == 0 || h.empty() && offset < h.max
+		if h.max > 0 && (deletion || restarts) {
 			names = append(names, string(name))
 		}
 	}
@@ -250,14 +293,24 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 	u := format.Unit{Phy: v.PhyOffset, Size: v.Size, Tags: v.TagsCode()}
 	for name, offset := range v.LightOffsets() {
 		h := s.current(name, changes)
-		if offset < h.max || !h.empty() && (h.last == u.Phy || offset-h.max > consumequeue.PreBlankUnitsMax) {
-			continue // Apache RocketMQ stores repeated names, and no CRC covers the offset
+		// Apache RocketMQ stores a name as often as the producer has repeated it. One unit is
+		// enough.
+		repeated := offset < h.max || !h.empty() && h.last == u.Phy
+		// No CRC covers the offset, and a corrupt high one would make all later records look
+		// repeated.
+		implausible := !h.empty() && offset-h.max > consumequeue.PreBlankUnitsMax
+		if repeated || implausible {
+			continue
 		}
+
 		c := changes[string(name)]
 		if c == nil {
 			c = &change{head: h}
 			changes[string(name)] = c
 		}
+
+		// An empty queue begins wherever its next record says, since the records before may have
+		// expired.
 		if c.empty() {
 			c.min, c.first = offset, u.Phy
 		}
@@ -270,7 +323,8 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 
 // put writes the changes in key order, in which a memtable takes them faster.
 func put(b kv.Batch, changes map[string]*change) {
-	names, value := slices.Sorted(maps.Keys(changes)), make([]byte, format.UnitBytes)
+	names := slices.Sorted(maps.Keys(changes))
+	value := make([]byte, format.UnitBytes)
 	for _, name := range names {
 		changes[name].put(b, name)
 	}
@@ -287,6 +341,8 @@ func put(b kv.Batch, changes map[string]*change) {
 func (s *Service) publish(name string, c *change) {
 	s.mu.Lock()
 	s.queues.setHead(idOf(name), c.head)
+
+	// Only a queue that has readers has a view. One that is made later starts from the head.
 	view := s.views.Get(name)
 	if view != nil {
 		for i, u := range c.units {
@@ -296,6 +352,8 @@ func (s *Service) publish(name string, c *change) {
 	}
 	s.mu.Unlock()
 	s.units.Add(int64(len(c.units)))
+
+	// The callback wakes held pulls, and runs without mu, which every send to a light queue needs.
 	for i := 0; view != nil && s.o.Arrived != nil && i < len(c.units); i++ {
 		s.o.Arrived(view, c.offsets[i], c.units[i:i+1])
 	}
@@ -309,6 +367,9 @@ func (s *Service) delete(names []string, cause mark) error {
 	if cause.end < s.deletion.end { // it is being applied again
 		cause = s.deletion
 	}
+
+	// The position stays before the record, whose own units are not written yet. After a crash it
+	// is applied again, which does no harm.
 	if err := s.write(position{s.read, cause}, func(b kv.Batch) error {
 		for _, name := range names {
 			h := s.current([]byte(name), nil)
@@ -331,13 +392,17 @@ func (s *Service) forget(names []string, chosen func(*queue) bool) (forgotten []
 		s.mu.Lock()
 		if q := s.queues.find(idOf(name)); q != nil && chosen(q) {
 			s.queues.setHead(idOf(name), head{})
-			view, forgotten = s.views.Delete(name), append(forgotten, name)
+
+			// The successor starts at offset 0, so it must not be read through the old view.
+			view = s.views.Delete(name)
+			forgotten = append(forgotten, name)
 		}
 		s.mu.Unlock()
 		if view == nil {
 			continue
 		}
-		if view.DeleteView(); s.o.Deleted != nil {
+		view.DeleteView()
+		if s.o.Deleted != nil {
 			s.o.Deleted(view)
 		}
 	}

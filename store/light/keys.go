@@ -49,8 +49,12 @@ func (h head) put(b kv.Batch, name string) {
 // eachHead calls visit for the queues from name on, in order, until it returns false.
 func eachHead(db kv.DB, from string, visit func(name []byte, h head) bool) error {
 	return scan(db, headKey(from), []byte{headPrefix + 1}, headBytes, func(key, value []byte) bool {
-		return visit(key[1:], head{message.QueueOffset(be.Uint64(value)), message.QueueOffset(be.Uint64(value[8:])),
-			message.PhyOffset(be.Uint64(value[16:])), message.PhyOffset(be.Uint64(value[24:]))})
+		return visit(key[1:], head{
+			min:   message.QueueOffset(be.Uint64(value)),
+			max:   message.QueueOffset(be.Uint64(value[8:])),
+			first: message.PhyOffset(be.Uint64(value[16:])),
+			last:  message.PhyOffset(be.Uint64(value[24:])),
+		})
 	})
 }
 
@@ -68,6 +72,8 @@ func scan(db kv.DB, from, to []byte, size int, visit func(key, value []byte) boo
 }
 
 func unitKey(name string, offset message.QueueOffset) []byte {
+	// No name has a zero byte, so the units of a queue are adjacent even if its name is a prefix of
+	// another.
 	key := append(append(make([]byte, 0, len(name)+10), unitPrefix), name...)
 	return be.AppendUint64(append(key, 0), uint64(offset))
 }
@@ -83,6 +89,7 @@ func eachUnit(db kv.DB, name string, from, to message.QueueOffset, visit func(me
 }
 
 func deleteUnits(b kv.Batch, name string, from, to message.QueueOffset) {
+	// A range deletion slows later reads until it is compacted away, so it is kept for long ranges.
 	if to-from > singleUnitsMax {
 		b.DeleteRange(unitKey(name, from), unitKey(name, to))
 		return
@@ -95,10 +102,14 @@ func deleteUnits(b kv.Batch, name string, from, to message.QueueOffset) {
 // split divides a queue at a log offset. It returns the offset after the last unit that points
 // before it, and a head for the other units. There may be a gap between the two.
 func split(db kv.DB, name string, h head, at message.PhyOffset) (end message.QueueOffset, rest head, err error) {
-	end, rest = h.min, head{min: h.max, max: h.max, last: h.last}
+	end = h.min
+	rest = head{min: h.max, max: h.max, last: h.last}
 	if h.last < at {
 		return h.max, rest, nil
 	}
+
+	// This is a binary search. A probe takes the first unit from its offset on, because offsets can
+	// have holes. A short range is cheaper to scan than to probe.
 	for high := h.max; end < high && err == nil; {
 		from, linear := end, high-end <= singleUnitsMax
 		if !linear {
@@ -110,7 +121,8 @@ func split(db kv.DB, name string, h head, at message.PhyOffset) (end message.Que
 				rest.min, rest.first = offset, u.Phy
 				return false
 			}
-			if end = offset + 1; !linear {
+			end = offset + 1
+			if !linear {
 				next = high
 			}
 			return linear
@@ -140,12 +152,20 @@ func decodeMark(b []byte) mark {
 	return mark{message.PhyOffset(be.Uint64(b)), message.PhyOffset(be.Uint64(b[8:])), be.Uint32(b[16:])}
 }
 
+// trailKey returns the key of a mark in the trail. The trail has earlier values of
+// position.applied, so that a start finds a recent record that the log still has without reading
+// all of it.
 func trailKey(end message.PhyOffset) []byte { return be.AppendUint64([]byte{trailPrefix}, uint64(end)) }
 
 var trailEnd = trailKey(math.MaxInt64)
 
 // position is what the database has of the log.
-type position struct{ applied, deletion mark }
+type position struct {
+	applied mark // the last record whose units it has
+	// deletion is the newest record that has deleted a queue. Added units can be rolled back but
+	// deleted ones cannot, so a start must know whether the log has lost that record.
+	deletion mark
+}
 
 func (p position) put(b kv.Batch) {
 	b.Set([]byte{positionKey}, p.deletion.appendTo(p.applied.appendTo(nil)))
@@ -153,7 +173,8 @@ func (p position) put(b kv.Batch) {
 
 func readPosition(db kv.DB) (p position, found bool, err error) {
 	err = scan(db, []byte{positionKey}, []byte{positionKey + 1}, 2*markBytes, func(_, value []byte) bool {
-		p, found = position{decodeMark(value), decodeMark(value[markBytes:])}, true
+		p = position{applied: decodeMark(value), deletion: decodeMark(value[markBytes:])}
+		found = true
 		return false
 	})
 	return p, found, err

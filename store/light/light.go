@@ -52,15 +52,18 @@ type Service struct {
 	db    kv.DB
 	views *weakmap.Map[store.Queue] // changed and read under mu
 
-	mu     sync.Mutex // guards queues
+	mu     sync.Mutex // guards queues, and keeps each view equal to its queue's head
 	queues table
 
-	follow sync.Mutex // guards follower
+	// follow guards follower. It is held from reading the log or the database until the result is
+	// written and published, so it also keeps the heads in queues and in the database equal.
+	follow sync.Mutex
 	follower
 
-	reached, durable atomic.Int64          // log offsets
-	failure          atomic.Pointer[error] // of the last step
-	units            atomic.Int64
+	reached atomic.Int64          // publishes follower.at to Behind, which must not wait for follow
+	durable atomic.Int64          // the log offset up to which a crash keeps what is applied
+	failure atomic.Pointer[error] // of the last step, or nil; sends are rejected meanwhile
+	units   atomic.Int64          // added since Open
 
 	wake  loop.Signal
 	loops *loop.Group
@@ -74,6 +77,8 @@ func Dir(root string) string { return filepath.Join(root, format.KVDirName, "lig
 func Open(o Options) (_ *Service, err error) {
 	o.BytesMax = cmp.Or(o.BytesMax, budget.Process().LightQueues())
 	s := &Service{o: o, views: new(weakmap.Map[store.Queue]), wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
+
+	// If load finds the database corrupt, kv.Open discards it and calls load for an empty one.
 	if _, err = kv.Open(o.Store.KV(), kv.Options{FS: o.FS, Dir: Dir(o.Config.StorePathRootDir), Logger: o.Logger}, s.load); err != nil {
 		return nil, err
 	}
@@ -105,6 +110,8 @@ func (s *Service) Close() error {
 		return nil
 	}
 	s.loops.Stop()
+
+	// All three run even after an error, so that the database is always closed.
 	err := cmp.Or(s.CatchUp(), s.flush(), s.db.Close())
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,6 +121,8 @@ func (s *Service) Close() error {
 
 // view returns the Queue through which a light queue is read. The light queue need not exist.
 func (s *Service) view(name []byte) *store.Queue {
+	// A view is made under mu, so publish either finds it or has already set the head that it
+	// copies.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.views.GetOrCreate(name, func(name string) *store.Queue {
@@ -131,6 +140,8 @@ func (s *Service) Oldest(name string) message.PhyOffset {
 
 // readUnits implements consumequeue.Source.
 func (s *Service) readUnits(name string, dst []format.Unit, from message.QueueOffset) error {
+	// A queue's offsets can have holes, and a unit can be trimmed during the read. Readers skip a
+	// pre-blank unit.
 	for i := range dst {
 		dst[i] = format.Unit{Size: format.PreBlankSize}
 	}

@@ -16,12 +16,15 @@ import (
 // load reads the queues and makes them agree with the log. It can be interrupted and repeated,
 // because the position is lowered first, and whatever lies after the position is removed.
 func (s *Service) load(db kv.DB) error {
+	// kv.Open may call load a second time, with an empty database.
 	s.db = db
 	s.queues = newTable()
 	s.follower = follower{}
 	began := time.Now()
+
 	saved, found, err := readPosition(db)
 	if err == nil && !found {
+		// The position is written after the import, so an interrupted import is repeated.
 		err = s.importApache()
 	}
 	if err == nil {
@@ -30,30 +33,41 @@ func (s *Service) load(db kv.DB) error {
 	if err != nil {
 		return err
 	}
+
 	s.read = s.applied
 	s.at = max(s.applied.end, s.o.Store.MinPhy())
 	s.trail = s.applied.end
 	s.durable.Store(int64(s.applied.end)) // so that retention can free a disk that is too full for a flush
 	if s.position != saved || !found {
+		// The marks after the position are those of records that the log has lost.
 		shortenTrail := func(b kv.Batch) error { b.DeleteRange(trailKey(s.applied.end+1), trailEnd); return nil }
 		if err := s.write(s.position, shortenTrail); err != nil {
 			return err
 		}
 	}
+
+	// Look for units after the position even if it was not lowered now: an earlier start may have
+	// lowered it and crashed.
 	var ahead []string
 	if err := eachHead(db, "", func(name []byte, h head) bool {
-		if s.queues.setHead(idOf(name), h); !h.empty() && h.last >= s.at {
+		s.queues.setHead(idOf(name), h)
+		if !h.empty() && h.last >= s.at {
 			ahead = append(ahead, string(name))
 		}
 		return true
 	}); err != nil {
 		return err
 	}
+
+	// A truncation can affect millions of queues, which must not all be in one batch.
 	for queues := range slices.Chunk(ahead, headsPerStep) {
 		if err := s.write(s.position, func(b kv.Batch) error { return s.rollBack(b, queues) }); err != nil {
 			return err
 		}
 	}
+
+	// The first append takes its offsets from the heads, so they must cover the whole log before
+	// Open returns.
 	behind := int64(s.o.Store.Confirmed() - s.at)
 	if behind > trailBytesMax {
 		s.o.Logger.Info("reading the log for light message queues", "from", int64(s.at), "bytes", behind)
@@ -69,12 +83,15 @@ func (s *Service) load(db kv.DB) error {
 // lastAgreement returns the newest position, up to saved, that the log still has. A power loss or
 // a slave's truncation may have shortened it, and it may have grown again with enableLmq off.
 func (s *Service) lastAgreement(saved position) (position, error) {
+	// If the log has lost a deletion, the deleted units are valid again. Only reading the whole log
+	// brings them back.
 	if ok, err := s.logHas(saved.deletion); !ok {
 		return position{}, err // the deleted units may be anywhere
 	}
 	if ok, err := s.logHas(saved.applied); ok || err != nil {
 		return saved, err
 	}
+
 	var trail []mark
 	if err := scan(s.db, trailKey(0), trailEnd, markBytes, func(_, value []byte) bool {
 		trail = append(trail, decodeMark(value))
@@ -87,13 +104,22 @@ func (s *Service) lastAgreement(saved position) (position, error) {
 			return position{m, saved.deletion}, err
 		}
 	}
+
+	// No mark agrees, so everything that is in the log is applied again.
 	return position{deletion: saved.deletion}, nil
 }
 
+// logHas reports whether the log has the record that m identifies, or had it until it expired.
 func (s *Service) logHas(m mark) (bool, error) {
-	if m.end > s.o.Store.Confirmed() || m.end <= s.o.Store.MinPhy() {
-		return m.end <= s.o.Store.Confirmed(), nil
+	if m.end > s.o.Store.Confirmed() {
+		return false, nil
 	}
+	if m.end <= s.o.Store.MinPhy() {
+		return true, nil // expired, so it cannot be compared; the zero mark ends here too
+	}
+
+	// The length of the log proves nothing, because it may have been truncated and have grown
+	// again.
 	var sample [sampleBytes]byte
 	n, err := s.o.Store.ReadAt(sample[:], m.phy)
 	return err == nil && crc32.ChecksumIEEE(sample[:n]) == m.sum, err
@@ -108,7 +134,8 @@ func (s *Service) rollBack(b kv.Batch, names []string) error {
 			return err
 		}
 		deleteUnits(b, name, end, h.max)
-		h.max, h.last = end, s.at-1
+		h.max = end
+		h.last = s.at - 1 // an upper bound is enough, and saves reading the unit
 		h.put(b, name)
 		s.queues.setHead(idOf(name), h)
 	}
@@ -120,6 +147,7 @@ func (s *Service) rollBack(b kv.Batch, names []string) error {
 func (s *Service) importApache() error {
 	fsys, minPhy := s.o.FS, s.o.Store.MinPhy()
 	if minPhy == 0 {
+		// Nothing has expired, so the log has every offset.
 		return nil
 	}
 	root := filepath.Join(s.o.Config.StorePathRootDir, format.ApacheLightDirName)
@@ -128,6 +156,8 @@ func (s *Service) importApache() error {
 		if err != nil || !e.Dir || !message.IsLightName(e.Name) {
 			continue
 		}
+
+		// An empty head keeps the next offset, which the consumers' stored offsets depend on.
 		var expired message.QueueOffset
 		if expired, err = s.countExpired(filepath.Join(root, e.Name, "0"), minPhy); err == nil {
 			err = s.db.Write(func(b kv.Batch) error { head{min: expired, max: expired}.put(b, e.Name); return nil })
@@ -139,6 +169,8 @@ func (s *Service) importApache() error {
 	return nil
 }
 
+// countExpired returns the offset after the last unit in Apache's queue files that points below
+// minPhy.
 func (s *Service) countExpired(dir string, minPhy message.PhyOffset) (n message.QueueOffset, _ error) {
 	files, err := base.ReadDirIfExists(s.o.FS, dir)
 	for _, f := range files {

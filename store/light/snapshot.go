@@ -69,9 +69,9 @@ type checker struct {
 	*Snapshot
 	heads   map[string]head
 	absent  map[string]message.PhyOffset // records that must be followed by a deletion of their queue
-	matched int64
+	matched int64                        // units that lead to their record
 	wrong   int64
-	example string
+	example string // the first difference
 }
 
 // Verify compares the queues with the log, and describes how they differ or returns "". After a
@@ -79,16 +79,22 @@ type checker struct {
 func (s *Snapshot) Verify(log format.Segments) (problem string, _ error) {
 	sc := &format.Scanner{FS: s.fsys, Locate: log.At}
 	defer sc.Close()
+
+	// The database covers no record that is still in the log.
 	if len(log) == 0 || s.applied.end <= log[0].Start {
 		return "", nil
 	}
+
+	// The log lacks the last applied record, so the next start rolls the queues back.
 	if b, err := sc.Peek(s.applied.phy, sampleBytes); len(b) < sampleBytes || markOf(b, 0).sum != s.applied.sum {
 		return "", ignoreDeleted(err)
 	}
+
 	c := &checker{Snapshot: s, heads: map[string]head{}, absent: map[string]message.PhyOffset{}}
 	if err := eachHead(s, "", func(name []byte, h head) bool { c.heads[string(name)] = h; return true }); err != nil {
 		return "", err
 	}
+
 	whole := true // every record was read
 	for at := log[0].Start; at < s.applied.end; {
 		status, err := sc.Read(at)
@@ -99,13 +105,18 @@ func (s *Snapshot) Verify(log format.Segments) (problem string, _ error) {
 		case err != nil:
 			return "", ignoreDeleted(err)
 		case status == format.NoFile:
+			// With a file missing, the units cannot be accounted for.
 			return "", nil
 		case status == format.RecordValid || status == format.RecordCorrupt:
-			at, whole = sc.At+message.PhyOffset(sc.View.Size), whole && status == format.RecordValid && !sc.View.IsFiller()
+			at = sc.At + message.PhyOffset(sc.View.Size)
+			whole = whole && status == format.RecordValid && !sc.View.IsFiller()
 		default:
-			at, whole = sc.Segment().End, whole && status == format.RecordBlank
+			at = sc.Segment().End
+			whole = whole && status == format.RecordBlank
 		}
 	}
+
+	// A record that could not be read may be the deletion or the owner that a unit lacks.
 	if whole {
 		if err := c.checkRest(log[0].Start); err != nil {
 			return "", err
@@ -133,18 +144,23 @@ func (c *checker) report(n int64, text string, args ...any) {
 }
 
 func (c *checker) check(v *message.View) (err error) {
-	deletion, seen := string(v.Topic) == message.LightDeletionTopic, map[string]bool{}
+	deletion := string(v.Topic) == message.LightDeletionTopic
+	seen := map[string]bool{}
 	for name, offset := range v.LightOffsets() {
+		// The rules are those of Service.collect: one unit for a repeated name.
 		if seen[string(name)] || !deletion && !enters(v) {
 			continue
 		}
 		seen[string(name)] = true
 		if deletion || offset == 0 {
+			// The queue ends or restarts here, which explains why its earlier records have no
+			// units.
 			delete(c.absent, string(name))
 		}
 		switch h := c.heads[string(name)]; {
 		case deletion:
 		case h.empty() || v.PhyOffset < h.first:
+			// The queue has no unit for this record. That is right if a deletion follows.
 			if h.max == 0 || offset >= h.min { // otherwise it has expired since the log was listed
 				c.absent[string(name)] = v.PhyOffset
 			}
@@ -171,6 +187,8 @@ func (c *checker) checkRest(minPhy message.PhyOffset) error {
 			c.report(1, "%q lacks the record at %d", name, phy)
 		}
 	}
+
+	// Units below minPhy are not counted, because trimming follows retention with a delay.
 	stray := -c.matched
 	err := scan(c, []byte{unitPrefix}, []byte{unitPrefix + 1}, format.UnitBytes, func(_, value []byte) bool {
 		if format.DecodeUnit(value).Phy >= minPhy {
@@ -178,6 +196,8 @@ func (c *checker) checkRest(minPhy message.PhyOffset) error {
 		}
 		return true
 	})
+
+	// A wrong unit is unmatched as well, and must not be reported twice.
 	if stray > 0 && c.wrong == 0 {
 		c.report(stray, "a unit points to a record that does not name its queue")
 	}

@@ -12,8 +12,8 @@ type queue struct {
 	// next is the offset of the next append, once assigning is set. While the queue is pinned, it
 	// belongs to the append lock.
 	next      message.QueueOffset
-	pins      int32
-	assigning bool
+	pins      int32 // appends that hold a pointer to next
+	assigning bool  // this broker has appended to the queue, or was about to
 }
 
 // id stands for a queue's name. It is a hash of 128 bits with secret seeds, so no two names can be
@@ -53,10 +53,14 @@ func (t *table) get(key id) *queue {
 	if q := t.find(key); q != nil {
 		return q
 	}
+
+	// Without a free slot, exactly the slots below len(t.slots) are in use.
 	slot := int32(len(t.slots))
 	if n := len(t.free); n > 0 {
-		slot, t.free = t.free[n-1], t.free[:n-1]
+		slot = t.free[n-1]
+		t.free = t.free[:n-1]
 	} else if int(slot) == len(t.chunks)*chunkQueues {
+		// Chunks never move, because an append holds a pointer into a queue.
 		t.chunks = append(t.chunks, new([chunkQueues]queue))
 	}
 	t.slots[key] = slot
@@ -76,9 +80,11 @@ func (t *table) setHead(key id, h head) {
 	t.dropIfUnused(key, q)
 }
 
+// dropIfUnused frees the slot of a queue that has no offset to remember and no append in progress.
 func (t *table) dropIfUnused(key id, q *queue) {
 	if q.pins == 0 && q.max == 0 && q.next == 0 && t.find(key) == q {
-		*q, t.free = queue{}, append(t.free, t.slots[key])
+		*q = queue{}
+		t.free = append(t.free, t.slots[key])
 		delete(t.slots, key)
 	}
 }

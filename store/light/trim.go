@@ -3,8 +3,17 @@ package light
 import (
 	"cmp"
 
+	"peregrine/internal/message"
 	"peregrine/store/kv"
 )
+
+// trimmer is the progress of deleting expired units. There can be millions of queues, so a pass
+// over them takes many steps.
+type trimmer struct {
+	done message.PhyOffset // no unit points below it
+	goal message.PhyOffset // of the pass in progress
+	from string            // the queue at which that pass continues, or "" if there is none
+}
 
 // selectHeads examines up to headsPerStep queues, starting at from. It returns those for which
 // selected is true, and the name at which to continue, or "" at the end.
@@ -12,7 +21,8 @@ func (s *Service) selectHeads(from string, selected func(head) bool) (heads map[
 	heads = map[string]head{}
 	n := 0
 	err = eachHead(s.db, from, func(name []byte, h head) bool {
-		if n++; n > headsPerStep {
+		n++
+		if n > headsPerStep {
 			next = string(name)
 		} else if selected(h) {
 			heads[string(name)] = h
@@ -25,26 +35,32 @@ func (s *Service) selectHeads(from string, selected func(head) bool) (heads map[
 // trim deletes some of the units whose records have expired, and reports whether there may be more.
 // The caller holds follow.
 func (s *Service) trim() (more bool, err error) {
-	if s.trimFrom == "" {
-		s.trimming = s.o.Store.MinPhy()
-		if s.trimming == s.trimmed {
+	if s.trimmer.from == "" {
+		// The goal stays fixed for a whole pass, so that it holds for every queue when the pass
+		// ends.
+		s.trimmer.goal = s.o.Store.MinPhy()
+		if s.trimmer.goal == s.trimmer.done {
 			return false, nil
 		}
 	}
-	heads, next, err := s.selectHeads(s.trimFrom, func(h head) bool { return !h.empty() && h.first < s.trimming })
+
+	heads, next, err := s.selectHeads(s.trimmer.from, func(h head) bool { return !h.empty() && h.first < s.trimmer.goal })
 	if err == nil && (len(heads) > 0 || next == "") {
 		err = s.write(s.position, func(b kv.Batch) error {
 			for name, h := range heads {
-				_, rest, err := split(s.db, name, h, s.trimming)
+				_, rest, err := split(s.db, name, h, s.trimmer.goal)
 				if err != nil {
 					return err
 				}
 				deleteUnits(b, name, h.min, rest.min)
+
+				// The head stays even without units, so that the queue's offsets continue.
 				rest.put(b, name)
 				heads[name] = rest
 			}
 			if next == "" {
-				b.DeleteRange(trailKey(0), trailKey(s.trimming))
+				// No rollback can go below the start of the log.
+				b.DeleteRange(trailKey(0), trailKey(s.trimmer.goal))
 			}
 			return nil
 		})
@@ -52,12 +68,14 @@ func (s *Service) trim() (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
+	// Memory follows only after the write has succeeded, so that a failed step can be repeated.
 	for name, h := range heads {
 		s.publish(name, &change{head: h})
 	}
-	s.trimFrom = next
+	s.trimmer.from = next
 	if next == "" {
-		s.trimmed = s.trimming
+		s.trimmer.done = s.trimmer.goal
 	}
 	return next != "", nil
 }
@@ -69,9 +87,13 @@ func (s *Service) DeleteExpired() (deleted map[string]bool, err error) {
 		return nil, nil
 	}
 	deleted = map[string]bool{}
+
+	// Each call takes follow again, so that new messages are applied in between.
 	for from, first := "", true; err == nil && (first || from != ""); first = false {
 		from, err = s.deleteExpiredFrom(from, deleted)
 	}
+
+	// These deletions are not in the log, so only the flush makes them survive a crash.
 	return deleted, cmp.Or(err, s.db.Flush())
 }
 
@@ -99,6 +121,8 @@ func (s *Service) deleteExpiredFrom(from string, deleted map[string]bool) (next 
 
 // restart makes the next append get offset 0, unless a message is on its way. The caller holds mu.
 func (q *queue) restart() bool {
+	// A pin is an append in progress, and next is ahead of max while a record is appended but not
+	// applied. Either has an offset that continues the old ones.
 	idle := q.pins == 0 && (!q.assigning || q.next == q.max)
 	if idle {
 		q.next = 0
