@@ -62,16 +62,22 @@ type Service struct {
 	Options
 	logRoot, queueRoot   string
 	logBytes, queueBytes int64 // of new files
-	keysMax              int
+	keysMax              int   // in the map of one pass
 
+	counts counters
+	loops  *loop.Group // stopping it also ends a pass
+
+	mu        sync.Mutex                 // leaf; guards the fields below
+	topics    map[string]bool            // the compaction topics
+	stored    map[string]bool            // topics that may have files
+	logs      map[*store.Queue]*queueLog // by pointer, so that a recreated queue gets a new copy
+	recovered bool                       // Recover has succeeded, so the copies may be changed
+	launched  bool                       // the goroutine has been started
+}
+
+// counters are read by Stats, which describes them.
+type counters struct {
 	passes, removed, failures atomic.Int64
-	loops                     *loop.Group // stopping it also ends a pass
-
-	mu                  sync.Mutex      // leaf; guards the fields below
-	topics              map[string]bool // the compaction topics
-	stored              map[string]bool // topics that may have files
-	logs                map[*store.Queue]*queueLog
-	recovered, launched bool
 }
 
 // Open lists the existing copies and makes the store respect the service. It changes nothing on
@@ -87,11 +93,18 @@ func Open(o Options) (*Service, error) {
 
 func newService(o Options) (*Service, error) {
 	root := o.Config.StorePathRootDir
-	s := &Service{Options: o, logRoot: filepath.Join(root, format.CompactionLogDirName),
-		queueRoot: filepath.Join(root, format.CompactionQueueDirName), loops: loop.NewGroup(context.Background()),
-		topics: map[string]bool{}, stored: map[string]bool{}, logs: map[*store.Queue]*queueLog{},
-		keysMax: int(min(o.Config.MaxOffsetMapSize, budget.TotalMemory()/keysMemoryShare) / keyBytes)}
+	s := &Service{
+		Options:   o,
+		logRoot:   filepath.Join(root, format.CompactionLogDirName),
+		queueRoot: filepath.Join(root, format.CompactionQueueDirName),
+		keysMax:   int(min(o.Config.MaxOffsetMapSize, budget.TotalMemory()/keysMemoryShare) / keyBytes),
+		loops:     loop.NewGroup(context.Background()),
+		topics:    map[string]bool{},
+		stored:    map[string]bool{},
+		logs:      map[*store.Queue]*queueLog{},
+	}
 	s.logBytes, s.queueBytes = fileBytes(o.Config)
+
 	entries, err := base.ReadDirIfExists(o.FS, s.logRoot)
 	if err != nil {
 		return nil, fmt.Errorf("compaction: %w", err)
@@ -130,12 +143,18 @@ func (s *Service) hasMessages(topic string) bool {
 func (s *Service) Set(topic string, compacted bool) {
 	compacted = compacted && s.Config.EnableCompaction
 	s.mu.Lock()
+
+	// A topic can get the policy while it has files from an earlier time. They are loaded at once,
+	// because until then its consumers do not see the messages that are only there.
 	load := compacted && s.recovered && s.stored[topic] && !s.topics[topic]
-	if delete(s.topics, topic); compacted {
-		s.topics[topic], s.stored[topic] = true, true
+	delete(s.topics, topic)
+	if compacted {
+		s.topics[topic] = true
+		s.stored[topic] = true
 		s.launch()
 	}
 	s.mu.Unlock()
+
 	if load {
 		if err := s.loadTopic(topic); err != nil {
 			s.Logger.Error("loading a compaction topic failed; will retry", "topic", topic, "err", err)
@@ -147,8 +166,10 @@ func (s *Service) Set(topic string, compacted bool) {
 // set, Set has been called for every compaction topic, so other files are those of deleted ones.
 func (s *Service) Recover(complete bool) (err error) {
 	s.mu.Lock()
-	stored, topics := slices.Sorted(maps.Keys(s.stored)), maps.Clone(s.topics)
+	stored := slices.Sorted(maps.Keys(s.stored))
+	topics := maps.Clone(s.topics)
 	s.mu.Unlock()
+
 	for _, topic := range stored {
 		used := slices.ContainsFunc(s.Store.QueuesOf(topic), func(q *store.Queue) bool { return q.Next() > 0 })
 		if err := s.checkLog(topic, s.Store.Wrote() == 0); err != nil {
@@ -158,11 +179,14 @@ func (s *Service) Recover(complete bool) (err error) {
 		case topics[topic]:
 			err = s.loadTopic(topic)
 		case !s.HasCopy(topic):
+			// Only an empty directory is left.
 		case complete && !used && s.Config.EnableCompaction: // Apache RocketMQ leaves them behind
 			s.Logger.Info("removing the compaction files of a deleted topic", "topic", topic)
 			err = errors.Join(base.RemoveAll(s.FS, filepath.Join(s.logRoot, topic)),
 				base.RemoveAll(s.FS, filepath.Join(s.queueRoot, topic)))
 		default:
+			// The topic's configuration may be lost or changed by mistake, and these files may be
+			// the only copy of its messages.
 			s.Logger.Warn("ignoring the compaction files of a topic", "topic", topic,
 				"hint", "they are served with cleanup.policy=COMPACTION and enableCompaction=true")
 		}
@@ -170,6 +194,7 @@ func (s *Service) Recover(complete bool) (err error) {
 			return fmt.Errorf("compaction: topic %s: %w", topic, err)
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.recovered = true
@@ -183,8 +208,11 @@ func (s *Service) loadTopic(topic string) error {
 	entries, err := base.ReadDirIfExists(s.FS, dir)
 	for _, e := range entries {
 		if id, bad := strconv.ParseInt(e.Name, 10, 32); bad == nil && id >= 0 && e.Dir {
+			// with does the loading. The queue is created if necessary, since only the copy may be
+			// left.
 			err = cmp.Or(err, s.with(s.Store.Queue(topic, message.QueueID(id)), func(*queueLog) error { return nil }))
 		} else if filepath.Ext(e.Name) == deletedSuffix {
+			// A crash has interrupted queueLog.remove after its rename.
 			err = cmp.Or(err, base.RemoveAll(s.FS, filepath.Join(dir, e.Name)))
 		}
 	}
@@ -216,8 +244,10 @@ func (s *Service) run(ctx context.Context) {
 			return // a pass that Close has abandoned is no failure
 		}
 		if err != nil {
-			s.failures.Add(1)
+			s.counts.failures.Add(1)
 		}
+
+		// A lasting failure would otherwise be logged at every tick.
 		if err != nil && !failing {
 			s.Logger.Error("compaction failed; will retry", "err", err, "hint", "retention keeps the log until its records are copied")
 		}
@@ -229,10 +259,13 @@ func (s *Service) run(ctx context.Context) {
 // only the copy. Call it after dispatch has stopped. The next start makes up for an error.
 func (s *Service) Close() error {
 	s.mu.Lock()
-	recovered, closed := s.recovered, s.loops.Stopping()
+	recovered := s.recovered
+	closed := s.loops.Stopping()
 	s.loops.Cancel() // under mu, so that Set cannot launch the goroutine while Stop waits
 	s.mu.Unlock()
 	if closed || !recovered {
+		// Before Recover has succeeded, the files may not agree with the log and must not be
+		// extended.
 		return nil
 	}
 	s.loops.Stop()
@@ -249,6 +282,9 @@ func (s *Service) Topics() []string {
 // queues returns the queues of all compaction topics that have had a message.
 func (s *Service) queues() (queues []*store.Queue) {
 	s.mu.Lock()
+
+	// The copy of a deleted queue is forgotten only when the queue is gone. Until then its deleted
+	// flag keeps the goroutine from creating the files again.
 	maps.DeleteFunc(s.logs, func(q *store.Queue, _ *queueLog) bool { return q.Gone() })
 	s.mu.Unlock()
 	for _, topic := range s.Topics() {
@@ -260,11 +296,13 @@ func (s *Service) queues() (queues []*store.Queue) {
 // each calls do for every copy and returns the first error.
 func (s *Service) each(do func(*queueLog) error) (err error) {
 	for _, q := range s.queues() {
+		// One failing queue must not keep the others from being copied.
 		err = cmp.Or(err, s.with(q, do))
 	}
 	return err
 }
 
+// logOf returns the copy of q, which need not be loaded. It does no I/O.
 func (s *Service) logOf(q *store.Queue) *queueLog {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -283,15 +321,22 @@ func (s *Service) with(q *store.Queue, do func(*queueLog) error) (err error) {
 	if l.deleted.Load() || q.Gone() {
 		return nil
 	}
+
+	// Loading is the first use, and is repeated until it succeeds.
 	if !q.HasArchive() {
 		err = l.load()
 	}
+
+	// An earlier replace has failed. Its intent may be on disk, so a start would discard whatever
+	// is appended to the old files.
 	if err == nil && l.replacement != nil {
 		err = l.replace()
 	}
 	if err == nil {
 		err = do(l)
 	}
+
+	// A deletion makes a running pass fail on purpose.
 	if err != nil && !l.deleted.Load() {
 		return fmt.Errorf("%s: %w", l.logDir, err)
 	}
@@ -305,8 +350,11 @@ func (s *Service) firstUncopied() message.PhyOffset {
 		for offset := max(s.logOf(q).copied(), q.Min()); offset < q.Max(); offset++ {
 			u, err := q.LogUnitAt(offset)
 			if err != nil {
+				// The record may be anywhere, so retention must keep the whole log.
 				return 0
 			}
+
+			// A hidden unit has no record to copy.
 			if !u.Hidden() {
 				first = min(first, u.Phy)
 				break
@@ -320,6 +368,9 @@ func (s *Service) firstUncopied() message.PhyOffset {
 func (s *Service) remove(queues []*store.Queue) error {
 	for _, q := range queues {
 		s.mu.Lock()
+
+		// A topic that is no longer compacted may still have files, which its successor must not
+		// inherit.
 		stored := s.stored[q.Topic()]
 		s.mu.Unlock()
 		if !stored {
@@ -345,7 +396,7 @@ type Stats struct {
 
 // Stats returns a snapshot for metrics.
 func (s *Service) Stats() Stats {
-	stats := Stats{Passes: s.passes.Load(), Removed: s.removed.Load(), Failures: s.failures.Load()}
+	stats := Stats{Passes: s.counts.passes.Load(), Removed: s.counts.removed.Load(), Failures: s.counts.failures.Load()}
 	for _, q := range s.queues() {
 		l := s.logOf(q)
 		stats.Behind += int64(max(0, q.Max()-max(l.copied(), q.Min()))) // first, so that the counts are not older

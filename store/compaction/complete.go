@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"path/filepath"
 
 	"peregrine/internal/message"
@@ -26,12 +27,15 @@ func (l *queueLog) markerPath() string {
 // change that removes the evidence.
 func (l *queueLog) markIncomplete() error {
 	if !l.s.Replica {
+		// A lone broker has no master from which it could complete the copy.
 		return nil
 	}
 	err := base.MakeDir(l.s.FS, l.logDir)
 	if err == nil {
 		err = l.change(l.markerPath(), func(sysio.File) error { return nil })
 	}
+
+	// It holds for this run even if the marker could not be written.
 	l.incomplete.Store(true)
 	return cmp.Or(err, l.s.FS.SyncDir(l.logDir))
 }
@@ -62,17 +66,24 @@ func (s *Service) SetIncomplete(q *store.Queue) { s.logOf(q).incomplete.Store(tr
 // also fills a queue whose messages had all left the log. The log must have caught up once.
 func (s *Service) Complete(q *store.Queue, master Source) error {
 	return s.with(q, func(l *queueLog) error {
+		// The local records go first, so that the master is asked only for what the log cannot
+		// provide.
 		if err := l.catchUp(); err != nil {
 			return err
 		}
 		if err := l.merge(master); err != nil {
 			return err
 		}
+
+		// The queue has no record in this log. After a promotion it must continue after the fetched
+		// ones.
 		if _, end := l.Bounds(); end > 0 && q.Next() == 0 {
 			if err := l.restoreQueue(end - 1); err != nil {
 				return err
 			}
 		}
+
+		// No sync is needed: if a crash brings the marker back, the merge is only repeated.
 		if err := s.FS.Remove(l.markerPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -85,6 +96,10 @@ func (s *Service) Complete(q *store.Queue, master Source) error {
 // that are superseded.
 func (l *queueLog) merge(master Source) error {
 	_, end := l.Bounds()
+
+	// Later records arrive through the log, and taking them now would put the copy ahead of the
+	// queue. An empty queue has no offset to compare, so it takes what is no newer than the start
+	// of the log.
 	limit := max(end, l.q.Min())
 	empty := l.q.Next() == 0
 	oldest := l.s.Store.OldestStoreTime()
@@ -92,32 +107,41 @@ func (l *queueLog) merge(master Source) error {
 		return v.QueueOffset < limit || empty && v.StoreTimestamp <= oldest
 	}}
 	theirs.advance(l.q)
+
 	added := 0
 	segments, err := l.rewrite(func(w *writer) (err error) {
 		// addBefore adds the master's records below an offset, and skips the one at it.
 		addBefore := func(offset message.QueueOffset) {
 			for ; err == nil && theirs.record != nil && theirs.unit.First <= offset; theirs.advance(l.q) {
-				if err = l.stopped(); err == nil && theirs.unit.First < offset {
-					err, added = w.add(theirs.unit, theirs.record), added+1
+				err = l.stopped()
+				if err == nil && theirs.unit.First < offset {
+					err = w.add(theirs.unit, theirs.record)
+					added++
 				}
 			}
 			err = cmp.Or(err, theirs.err)
 		}
 		failed := l.scan(0, func(e *entry) bool {
-			if addBefore(e.First); err == nil {
+			addBefore(e.First)
+			if err == nil {
 				err = w.add(e.BatchUnit, e.record)
 			}
 			return err == nil
 		})
 		err = cmp.Or(err, failed)
-		addBefore(message.QueueOffset(1<<63 - 1))
+		addBefore(math.MaxInt64)
 		return err
 	})
+
+	// If the master had nothing to add, the new files equal the old ones.
 	if err != nil || added == 0 {
 		return cmp.Or(err, l.discardPass())
 	}
 	l.s.Logger.Info("fetched compacted messages from the master", "topic", l.q.Topic(), "queue", l.q.ID(), "messages", added)
-	l.replacement, l.progress = segments, progress{lastPass: l.lastPass}
+	l.replacement = segments
+
+	// The added records may repeat any key, so no part of the copy is clean.
+	l.progress = progress{lastPass: l.lastPass}
 	return l.replace()
 }
 
@@ -134,13 +158,18 @@ type sourceReader struct {
 }
 
 func (r *sourceReader) advance(q *store.Queue) {
-	for r.record = nil; len(r.rest) == 0; {
+	r.record = nil
+
+	// A pull can advance without returning a record.
+	for len(r.rest) == 0 {
 		from := r.from
 		r.rest, r.from, r.err = r.source(from)
 		if r.err != nil || r.from <= from {
 			return
 		}
 	}
+
+	// The bytes come from the network, and the searches in a copy rely on ascending offsets.
 	var v message.View
 	r.err = message.ParseView(r.rest, &v)
 	if r.err == nil {
@@ -153,6 +182,7 @@ func (r *sourceReader) advance(q *store.Queue) {
 		r.err = fmt.Errorf("a record from the master: %w", r.err)
 	} else if r.wanted(&v) {
 		r.unit = format.CopyUnit(&v, 0)
-		r.record, r.rest = r.rest[:v.Size], r.rest[v.Size:]
+		r.record = r.rest[:v.Size]
+		r.rest = r.rest[v.Size:]
 	}
 }

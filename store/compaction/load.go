@@ -27,43 +27,65 @@ func (l *queueLog) load() error {
 	if err != nil {
 		return err
 	}
+
+	// New messages must not reuse the offsets that the copy has.
 	if n := len(segments); n > 0 && l.q.Next() == 0 {
 		if err := l.restoreQueue(segments[n-1].Last.First); err != nil {
 			return err
 		}
 	}
+
 	l.filesMu.Lock()
 	l.publish(segments)
 	l.filesMu.Unlock()
 	if err := l.noteGap(); err != nil { // before a consumer can take the gap for a compacted one
 		return err
 	}
+
+	// The first pass, which reads the whole copy, comes one interval after the start.
 	l.lastPass = l.s.Now()
+
+	// This comes last, because it also tells Service.with that the copy is loaded.
 	l.q.SetArchive(l)
 	return nil
 }
 
+// recoverSegments repairs the files after a crash or a truncation of the log, and returns the
+// segments that remain. It decides in memory before it changes them, and can be repeated.
 func (l *queueLog) recoverSegments() ([]segment, error) {
+	// During a pass's renames the files are a mixture of old and new ones, which list cannot read.
 	if err := l.resumePass(); err != nil {
 		return nil, err
 	}
 	all, marked, err := list(l.s.FS, l.logDir, l.queueDir)
+
+	// A missing marker must not undo SetIncomplete.
 	l.incomplete.CompareAndSwap(false, marked)
 	if err != nil {
 		return nil, err
 	}
+
 	found := countUnits(all)
 	n, err := l.dropUnordered(all)
+
+	// A truncation removes a suffix of the log, so the search ends at the first record of the
+	// queue.
 	for ; err == nil && n > 0; n-- {
-		if err = l.dropForeign(&all[n-1]); all[n-1].Units > 0 {
+		err = l.dropForeign(&all[n-1])
+		if all[n-1].Units > 0 {
 			break
 		}
 	}
+
+	// A pass may have removed older messages in favor of the dropped ones. The marker is written
+	// before the files change, or a crash would leave a copy that looks complete.
 	if dropped := found - countUnits(all[:n]); dropped > 0 && err == nil {
 		l.s.Logger.Warn("truncating the copy of a compaction topic to the messages of its queue", "topic", l.q.Topic(), "queue", l.q.ID(),
 			"messages", dropped)
 		err = l.markIncomplete()
 	}
+
+	// The newest goes first, so that a crash leaves a prefix of the copy.
 	for i := len(all) - 1; i >= n && err == nil; i-- {
 		err = l.removeSegment(&all[i])
 	}
@@ -93,6 +115,7 @@ func list(fsys sysio.FS, logDir, queueDir string) (segments []segment, marked bo
 		}
 		marked = marked || e.Name == format.CompactionIncompleteName
 	}
+
 	queues, err := base.ReadDirIfExists(fsys, queueDir)
 	if err != nil {
 		return nil, false, err
@@ -107,6 +130,9 @@ func list(fsys sysio.FS, logDir, queueDir string) (segments []segment, marked bo
 		if err != nil {
 			return nil, false, err
 		}
+
+		// A crash in roll or removeSegment leaves a queue file without a log file, but an empty
+		// one.
 		if g.Units > 0 && g.logBytes == 0 {
 			return nil, false, base.Refuse(format.DataPath(logDir, start),
 				"the file is missing or empty; restore it, or move %s away and lose its messages", g.Path)
@@ -114,6 +140,8 @@ func list(fsys sysio.FS, logDir, queueDir string) (segments []segment, marked bo
 		delete(logBytes, start)
 		segments = append(segments, g)
 	}
+
+	// No crash leaves a log file without its queue file.
 	for start := range logBytes {
 		return nil, false, missingUnits(format.DataPath(queueDir, start))
 	}
@@ -130,30 +158,48 @@ func missingUnits(path string) error {
 // a crash, and appends a recreated topic to the old one. The dropped records must still be in the
 // queue; otherwise the unit is corrupt, and readers skip it.
 func (l *queueLog) dropUnordered(all []segment) (n int, err error) {
-	report, next := l.s.Store.Recovery(), message.QueueOffset(0)
+	report := l.s.Store.Recovery()
+	var next message.QueueOffset // after the last unit that stays
 	for n = 0; n < len(all); n++ {
 		g := &all[n]
+
+		// A crash after roll leaves an empty last segment. The copy may also end at an earlier
+		// empty one, if the queue still has all that follows.
 		if g.Units == 0 && (n == len(all)-1 || next >= l.q.Min()) {
 			return n, nil
 		}
 		if g.Units == 0 {
 			return 0, missingUnits(g.Path)
 		}
+
+		// Only the last segment can be torn, and only by a crash. Reading every unit would slow
+		// each start.
 		if !report.FullScan && (report.Clean || n < len(all)-1) {
 			next = g.Last.End()
 			continue
 		}
+
+		// The visitor shortens g, so the walk uses a copy.
 		found := *g
 		position := message.PhyOffset(g.start)
 		dropped := false
 		err := found.Each(l.s.FS, 0, func(i int64, u format.BatchUnit) bool {
+			// Records are back to back, so a unit that does not continue the previous one is
+			// damaged.
 			sound := u.Valid() && g.holds(u.Unit) && u.Phy == position
-			if dropped = sound && u.First < next && u.First >= l.q.Min() || !sound && next >= l.q.Min(); dropped {
+			repeats := sound && u.First < next && u.First >= l.q.Min()
+			torn := !sound && next >= l.q.Min()
+			if repeats || torn {
+				dropped = true
 				g.Units = i
-			} else if position = u.Phy + message.PhyOffset(u.Size); u.Valid() {
-				g.Last, next = u, u.End()
+				return false
 			}
-			return !dropped
+			position = u.Phy + message.PhyOffset(u.Size)
+			if u.Valid() {
+				g.Last = u
+				next = u.End()
+			}
+			return true
 		})
 		if dropped || err != nil {
 			return n + 1, err
@@ -174,6 +220,8 @@ func (l *queueLog) dropForeign(g *segment) error {
 			return err
 		}
 		g.Last = format.DecodeBatchUnit(b)
+
+		// A damaged unit cannot be compared, and the end of the copy must be a known offset.
 		if !g.Last.Valid() || !g.holds(g.Last.Unit) {
 			continue
 		}
@@ -192,9 +240,14 @@ func (l *queueLog) isOwn(g *segment, u format.BatchUnit) (bool, error) {
 		if unit, err := q.LogUnitAt(u.First); err != nil || unit.Hidden() { // expired, or corrupt in the log
 			return true, nil
 		}
+
+		// After a truncation the queue may have another message at this offset, with another store
+		// time. In doubt the record stays, since the copy may be its only one.
 		stored, at := q.StoreTimeAt(u.First)
 		return at != u.First || stored < 0 || stored == u.Stored, nil
 	case q.Next() > 0 || st.MinPhy() == 0:
+		// The queue ends before u, or the log has lost nothing to retention and would have the
+		// record.
 		return false, nil
 	}
 	// The queue is missing. If the record has expired, the queue's files were lost.
@@ -221,6 +274,9 @@ func (l *queueLog) restoreQueue(last message.QueueOffset) error {
 // removeSegment deletes g in an order that list accepts at every step.
 func (l *queueLog) removeSegment(g *segment) error {
 	fsys := l.s.FS
+
+	// list refuses units without a log file, and a log file without a queue file. So the units go
+	// first, then the log file, and then the empty queue file.
 	if err := l.change(g.Path, func(file sysio.File) error { return file.Truncate(0) }); err != nil {
 		return err
 	}
@@ -238,6 +294,8 @@ func (l *queueLog) removeSegment(g *segment) error {
 func (l *queueLog) rewriteTail(g *segment) error {
 	end := g.Units * format.BatchUnitBytes
 	err := l.change(g.Path, func(file sysio.File) error {
+		// After a failed sync the page cache can show bytes that the disk lacks, and only a new
+		// write makes the kernel try again.
 		b := make([]byte, min(g.Units, writeUnitsMax)*format.BatchUnitBytes)
 		if n, err := file.ReadAt(b, end-int64(len(b))); n < len(b) {
 			return fmt.Errorf("read %s: %w", g.Path, err)
@@ -245,6 +303,8 @@ func (l *queueLog) rewriteTail(g *segment) error {
 		if _, err := file.WriteAt(b, end-int64(len(b))); err != nil {
 			return err
 		}
+
+		// A dropped unit that stayed in the file could become part of the copy again.
 		return base.ZeroTail(file, end, g.queueBytes)
 	})
 	if err != nil {
@@ -270,6 +330,8 @@ func Inspect(fsys sysio.FS, c *config.Config, emptyLog bool) error {
 		queues, _ := base.ReadDirIfExists(fsys, filepath.Join(s.logRoot, topic))
 		for _, q := range queues {
 			logDir := filepath.Join(s.logRoot, topic, q.Name)
+
+			// A name with an extension is that of a deleted copy, which a start removes.
 			if _, err := fsys.Stat(filepath.Join(logDir, format.CompactionIntentName)); err == nil || filepath.Ext(q.Name) != "" {
 				continue
 			}
@@ -283,6 +345,7 @@ func Inspect(fsys sysio.FS, c *config.Config, emptyLog bool) error {
 
 // checkLog refuses a topic with messages beside an empty log: every record would look foreign.
 func (s *Service) checkLog(topic string, emptyLog bool) error {
+	// A replica may start with an empty log, because it gets the messages back from its master.
 	if !emptyLog || s.Replica || !s.hasMessages(topic) {
 		return nil
 	}

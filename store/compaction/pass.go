@@ -45,14 +45,25 @@ func Key(properties []byte) []byte {
 // compactIfDue runs a pass once per interval, if that removes a deletion or is likely to be worth
 // rewriting the copy: it is small, or at least half of it is new.
 func (l *queueLog) compactIfDue() error {
-	now, total := l.s.Now(), l.bytes.Load()
+	now := l.s.Now()
+	total := l.bytes.Load()
 	_, end := l.Bounds()
+
+	// A pass that ran out of keys goes on at once. A negative time means that the clock was set
+	// back, and waiting for it to catch up could take any time.
 	if elapsed := int64(now - l.lastPass); !l.unfinished && elapsed >= 0 && elapsed < l.s.Config.CompactionScheduleInternal {
 		return nil
 	}
-	due := l.clean < end && (l.unfinished || total <= l.s.logBytes || total >= 2*l.cleanBytes) || l.expiry != 0 && now >= l.expiry
-	l.lastPass, l.unfinished = now, false
-	if !due {
+
+	// Waiting until a large copy has doubled keeps the rewritten bytes proportional to the new
+	// ones.
+	worthwhile := l.clean < end && (l.unfinished || total <= l.s.logBytes || total >= 2*l.cleanBytes)
+	deletionExpired := l.expiry != 0 && now >= l.expiry
+
+	// This is set first, so that a pass that fails or is postponed waits for a whole interval too.
+	l.lastPass = now
+	l.unfinished = false
+	if !worthwhile && !deletionExpired {
 		return nil
 	}
 	return l.compact(now)
@@ -93,6 +104,7 @@ func (l *queueLog) scan(from message.QueueOffset, visit func(*entry) bool) error
 				return false
 			}
 			if !u.Valid() || !g.holds(u.Unit) {
+				// The unit leads to no record, so a rewrite leaves it out.
 				l.warnCorrupt(e.First+1, errors.New("the unit is invalid"))
 				return true
 			}
@@ -100,10 +112,14 @@ func (l *queueLog) scan(from message.QueueOffset, visit func(*entry) bool) error
 			if err != nil {
 				return false
 			}
+
 			var v message.View
-			e.BatchUnit, e.keyed = u, false
+			e.BatchUnit = u
+			e.keyed = false
 			if format.ParseCopy(e.record, u, &v) == nil {
 				key := Key(v.Properties)
+
+				// With a weaker hash, a producer could remove another key's message by a collision.
 				sum := sha256.Sum256(key)
 				e.key = keyHash(sum[:])
 				e.keyed = key != nil
@@ -119,53 +135,85 @@ func (l *queueLog) scan(from message.QueueOffset, visit func(*entry) bool) error
 	return nil
 }
 
+// pass decides which records one compaction removes.
+type pass struct {
+	now  message.Millis
+	end  message.QueueOffset             // of the copy
+	last map[keyHash]message.QueueOffset // the last offset of each key between the old and the new clean
+	next progress                        // as it is after the pass
+
+	removed, freed int64 // obsolete records and their bytes
+}
+
+// mapKeys fills p.last with as many keys as fit, and lets the pass end before the first other one.
+func (l *queueLog) mapKeys(p *pass) error {
+	// Records below clean supersede nothing, so their keys need no memory.
+	return l.scan(l.clean, func(e *entry) bool {
+		if !e.keyed {
+			return true
+		}
+		if _, known := p.last[e.key]; !known && len(p.last) >= l.s.keysMax {
+			p.next.clean = e.First
+			p.next.unfinished = true
+			return false
+		}
+		p.last[e.key] = e.First
+		return true
+	})
+}
+
+func (p *pass) obsolete(e *entry) bool {
+	// The last record always stays: it marks how far the queue is copied. A deletion past the
+	// mapped keys stays too, or the older records of its key would be left as its value.
+	if !e.keyed || e.First >= min(p.next.clean, p.end-1) {
+		return false
+	}
+	return p.last[e.key] > e.First || e.deletion && p.now >= e.Stored+deletionKept
+}
+
+// count is the visitor that finds out what a rewrite would gain.
+func (p *pass) count(e *entry) bool {
+	if p.obsolete(e) {
+		p.removed++
+		p.freed += int64(e.Size)
+	} else if e.First < p.next.clean {
+		p.next.cleanBytes += int64(e.Size)
+
+		// An expired deletion that stays as the last record must not make every later pass due.
+		if expiry := e.Stored + deletionKept; e.keyed && e.deletion && (expiry > p.now || e.First < p.end-1) {
+			p.next.expiry = min(cmp.Or(p.next.expiry, expiry), expiry)
+		}
+	}
+	return e.First < p.next.clean
+}
+
 // compact runs one pass. It maps the keys after clean to their last offsets, as many as fit, and
 // then rewrites the copy if that removes anything.
 func (l *queueLog) compact(now message.Millis) error {
 	_, end := l.Bounds()
-	last, next := map[keyHash]message.QueueOffset{}, progress{clean: end, lastPass: now}
-	if err := l.scan(l.clean, func(e *entry) bool {
-		if _, known := last[e.key]; e.keyed && !known && len(last) >= l.s.keysMax {
-			next.clean, next.unfinished = e.First, true
-		} else if e.keyed {
-			last[e.key] = e.First
-		}
-		return !next.unfinished
-	}); err != nil {
+	p := &pass{now: now, end: end, last: map[keyHash]message.QueueOffset{}, next: progress{clean: end, lastPass: now}}
+	if err := l.mapKeys(p); err != nil {
 		return err
 	}
-	// The last record always stays: it marks how far the queue is copied.
-	obsolete := func(e *entry) bool {
-		return e.keyed && e.First < min(next.clean, end-1) && (last[e.key] > e.First || e.deletion && now >= e.Stored+deletionKept)
-	}
-	var removed, freed int64
-	if err := l.scan(0, func(e *entry) bool {
-		if obsolete(e) {
-			removed, freed = removed+1, freed+int64(e.Size)
-		} else if e.First < next.clean {
-			next.cleanBytes += int64(e.Size)
-			if expiry := e.Stored + deletionKept; e.keyed && e.deletion && (expiry > now || e.First < end-1) {
-				next.expiry = min(cmp.Or(next.expiry, expiry), expiry)
-			}
-		}
-		return e.First < next.clean
-	}); err != nil {
+	if err := l.scan(0, p.count); err != nil {
 		return err
 	}
-	if removed == 0 {
-		l.progress = next
+	if p.removed == 0 {
+		l.progress = p.next
 		return nil
 	}
+
 	// Beyond the spare space, the new files make retention delete unexpired messages. So does
 	// keeping the obsolete records, but only by their own size.
-	if kept := l.bytes.Load() - freed; kept > max(l.s.Store.SpareBytes(), freed) {
+	if kept := l.bytes.Load() - p.freed; kept > max(l.s.Store.SpareBytes(), p.freed) {
 		l.s.Logger.Warn("postponing the compaction of a queue for lack of disk space", "topic", l.q.Topic(), "queue", l.q.ID(),
-			"neededBytes", kept, "obsoleteBytes", freed, "hint", "it is compacted once half of it is obsolete")
+			"neededBytes", kept, "obsoleteBytes", p.freed, "hint", "it is compacted once half of it is obsolete")
 		return nil
 	}
+
 	segments, err := l.rewrite(func(w *writer) (err error) {
 		failed := l.scan(0, func(e *entry) bool {
-			if !obsolete(e) {
+			if !p.obsolete(e) {
 				err = w.add(e.BatchUnit, e.record)
 			}
 			return err == nil
@@ -175,15 +223,20 @@ func (l *queueLog) compact(now message.Millis) error {
 	if err != nil {
 		return err
 	}
-	l.replacement, l.progress = segments, next
-	l.s.passes.Add(1)
-	l.s.removed.Add(removed)
+
+	// From here on the pass counts as done: if replace fails, Service.with repeats it.
+	l.replacement = segments
+	l.progress = p.next
+	l.s.counts.passes.Add(1)
+	l.s.counts.removed.Add(p.removed)
 	return l.replace()
 }
 
 // rewrite writes the records that fill adds to new files beside the copy.
 func (l *queueLog) rewrite(fill func(*writer) error) ([]segment, error) {
 	w := writer{queueLog: l, suffix: newSuffix}
+
+	// The files of an earlier attempt would be renamed together with the new ones.
 	err := l.discardPass()
 	if err == nil {
 		err = fill(&w)
@@ -192,6 +245,7 @@ func (l *queueLog) rewrite(fill func(*writer) error) ([]segment, error) {
 		err = w.flush()
 	}
 	if err != nil {
+		// The cause may be a full disk, so the space is given back at once.
 		return nil, errors.Join(err, l.discardPass())
 	}
 	return w.out, nil
@@ -206,9 +260,15 @@ func (l *queueLog) intentPath() string { return filepath.Join(l.logDir, format.C
 // change.
 func (l *queueLog) replace() error {
 	n := int64(len(l.replacement))
+
+	// The intent is the commit point: with it a start finishes the renames, without it none has
+	// begun.
 	if err := sysio.AtomicWriteFile(l.s.FS, l.intentPath(), fmt.Appendf(nil, intentFormat, n, l.s.logBytes), false); err != nil {
 		return err
 	}
+
+	// Readers wait during the renames. If those fail halfway, replacing stays set and reads fail,
+	// because the old units may point into new files.
 	l.filesMu.Lock()
 	defer l.filesMu.Unlock()
 	l.replacing = true
@@ -216,7 +276,8 @@ func (l *queueLog) replace() error {
 		return err
 	}
 	l.publish(l.replacement)
-	l.replacement, l.replacing = nil, false
+	l.replacement = nil
+	l.replacing = false
 	return nil
 }
 
@@ -227,6 +288,9 @@ func (l *queueLog) finishPass(segments, logBytes int64) error {
 		if final, isNew := strings.CutSuffix(path, newSuffix); isNew {
 			return fsys.Rename(path, final)
 		}
+
+		// The new segments start at the first multiples of logBytes, and the renames overwrite old
+		// files of those names. Every other file is an old one.
 		if start, ok := format.ParseFileName(filepath.Base(path)); ok && (start%logBytes != 0 || start/logBytes >= segments) {
 			return fsys.Remove(path)
 		}
@@ -234,12 +298,16 @@ func (l *queueLog) finishPass(segments, logBytes int64) error {
 	}); err != nil {
 		return err
 	}
+
+	// The removal must be durable before the copy grows, or a start would take the added segments
+	// for old ones.
 	return errors.Join(fsys.Remove(l.intentPath()), fsys.SyncDir(l.logDir))
 }
 
 // discardPass removes the files of a pass that has no intent.
 func (l *queueLog) discardPass() error {
 	return l.eachFile(func(path string) error {
+		// The prefix matches the temporary file of an intent that was never completed.
 		if strings.HasSuffix(path, newSuffix) || strings.HasPrefix(path, l.intentPath()) {
 			return l.s.FS.Remove(path)
 		}
@@ -270,7 +338,9 @@ func (l *queueLog) eachFile(do func(path string) error) error {
 func (l *queueLog) resumePass() error {
 	text, err := sysio.ReadFile(l.s.FS, l.intentPath())
 	if errors.Is(err, fs.ErrNotExist) {
-		if err := l.s.FS.SyncDir(l.logDir); err != nil { // a killed process may have removed it
+		// A killed process may have removed the intent without a sync, and a power loss must not
+		// bring it back.
+		if err := l.s.FS.SyncDir(l.logDir); err != nil {
 			return err
 		}
 		return l.discardPass()
@@ -278,11 +348,15 @@ func (l *queueLog) resumePass() error {
 	if err != nil {
 		return err
 	}
+
+	// Some files may be renamed already, so the pass can be neither discarded nor guessed.
 	var segments, logBytes int64
 	if _, err := fmt.Sscanf(string(text), intentFormat, &segments, &logBytes); err != nil || segments <= 0 || logBytes <= 0 {
 		return fmt.Errorf("%w: %s is corrupt; restore the directory from a backup or a replica", store.ErrRefused, l.intentPath())
 	}
-	if err := l.s.FS.SyncDir(l.logDir); err != nil { // or written it
+
+	// A killed process may have written the intent without a sync, and no rename may outlast it.
+	if err := l.s.FS.SyncDir(l.logDir); err != nil {
 		return err
 	}
 	return l.finishPass(segments, logBytes)

@@ -43,12 +43,13 @@ type queueLog struct {
 	q                *store.Queue
 	logDir, queueDir string
 
-	first, end      atomic.Int64 // see Bounds
-	examined        atomic.Int64 // see copied
-	messages, bytes atomic.Int64
-	deleted         atomic.Bool
-	incomplete      atomic.Bool // see Service.Incomplete
-	warned          atomic.Bool // about corruption
+	// These are read without a lock, because a pass holds writeMu for long.
+	first, end      atomic.Int64 // the queue offsets in segments; see Bounds
+	messages, bytes atomic.Int64 // the size of segments
+	examined        atomic.Int64 // the queue offset up to which catchUp has looked; see copied
+	deleted         atomic.Bool  // remove has begun: a pass must end, and nothing more be written
+	incomplete      atomic.Bool  // see Service.Incomplete
+	warned          atomic.Bool  // corruption has been logged, which happens once for each copy
 
 	writeMu     sync.Mutex // held to change the files; guards the fields below
 	replacement []segment  // the result of a pass, until it is in place
@@ -67,14 +68,18 @@ type queueLog struct {
 
 // publish makes segments the content of the copy. The caller holds filesMu.
 func (l *queueLog) publish(segments []segment) {
-	l.segments, l.cache = segments, nil
+	l.segments = segments
+	l.cache = nil // its users hold filesMu too, so cacheMu is not needed
 	var messages, bytes int64
 	for i := range segments {
-		messages, bytes = messages+segments[i].Units, bytes+segments[i].used()
+		messages += segments[i].Units
+		bytes += segments[i].used()
 	}
 	l.messages.Store(messages)
 	l.bytes.Store(bytes)
 	if len(segments) > 0 {
+		// Bounds loads these in the opposite order, so a reader that sees the first end also sees
+		// its start.
 		l.first.Store(int64(segments[0].First.First))
 		l.end.Store(int64(segments[len(segments)-1].Last.End()))
 	}
@@ -101,8 +106,11 @@ var errReplacing = errors.New("compaction: replacing the files of the queue has 
 // filesMu, and must not modify the result.
 func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err error) {
 	if l.replacing {
+		// The units in memory do not describe the files.
 		return nil, errReplacing
 	}
+
+	// A consumer reads units and then each of their records, and all these calls come here.
 	l.cacheMu.Lock()
 	if from >= l.cacheFrom {
 		units = l.cache[sort.Search(len(l.cache), func(i int) bool { return l.cache[i].First >= from }):]
@@ -111,14 +119,18 @@ func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err
 	if len(units) > 0 {
 		return units, nil
 	}
+
 	for i, next := 0, from; i < len(l.segments) && len(units) == 0 && err == nil; i++ {
 		g := &l.segments[i]
 		if g.Last.End() <= from {
 			continue
 		}
 		err = g.Each(l.s.FS, from, func(_ int64, u format.BatchUnit) bool {
+			// Units have no checksum. One that is out of order would make a consumer skip or repeat
+			// messages.
 			if u.Valid() && g.holds(u.Unit) && u.First >= next && u.First <= g.Last.First {
-				units, next = append(units, u), u.First+1
+				units = append(units, u)
+				next = u.First + 1
 			} else {
 				l.warnCorrupt(next, errors.New("the unit is invalid"))
 			}
@@ -129,7 +141,8 @@ func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err
 		return nil, cmp.Or(err, store.ErrOutOfRange) // the queue is being deleted
 	}
 	l.cacheMu.Lock()
-	l.cache, l.cacheFrom = units, from
+	l.cache = units
+	l.cacheFrom = from
 	l.cacheMu.Unlock()
 	return units, nil
 }
@@ -149,6 +162,9 @@ func (l *queueLog) Units(dst []format.Unit, from message.QueueOffset) (first mes
 	if err != nil {
 		return from, 0, err
 	}
+
+	// The caller takes the units for consecutive offsets, so they end at the first that a pass has
+	// removed.
 	for first = units[0].First; n < min(len(dst), len(units)) && units[n].First == first+message.QueueOffset(n); n++ {
 		dst[n] = units[n].Unit
 	}
@@ -175,6 +191,8 @@ func (l *queueLog) ReadRecord(dst []byte, offset message.QueueOffset, _ format.U
 	if err != nil || units[0].First != offset {
 		return dst, cmp.Or(err, store.ErrOutOfRange)
 	}
+
+	// find has returned only units that their segment holds.
 	g := &l.segments[slices.IndexFunc(l.segments, func(g segment) bool { return g.holds(units[0].Unit) })]
 	file, err := l.s.FS.OpenFile(format.DataPath(l.logDir, g.start), os.O_RDONLY, 0)
 	if err != nil {
@@ -186,6 +204,7 @@ func (l *queueLog) ReadRecord(dst []byte, offset message.QueueOffset, _ format.U
 		return dst, err
 	}
 	if err := format.ParseCopy(b[len(dst):], units[0], v); err != nil {
+		// ErrNoRecord makes the consumer skip the message and not retry it for ever.
 		l.warnCorrupt(offset, err)
 		return dst, fmt.Errorf("%w: %w", store.ErrNoRecord, err)
 	}

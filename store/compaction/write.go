@@ -29,24 +29,40 @@ type writer struct {
 	records, units []byte // at the end of the last segment, and not written yet
 }
 
+// fits reports whether the last segment has room for one more unit and for need bytes of log.
+func (w *writer) fits(need int64) bool {
+	if len(w.out) == 0 {
+		return false
+	}
+	last := &w.out[len(w.out)-1]
+	return last.used()+need <= last.logBytes && (last.Units+1)*format.BatchUnitBytes <= last.queueBytes
+}
+
+// add appends a record and its unit, whose Phy it replaces by the position in the copy.
 func (w *writer) add(u format.BatchUnit, record []byte) error {
+	// As in the commit log, a file keeps room for an end-of-file mark.
 	need := int64(len(record)) + message.BlankBytes
-	if n := len(w.out); n == 0 || w.out[n-1].used()+need > w.out[n-1].logBytes ||
-		(w.out[n-1].Units+1)*format.BatchUnitBytes > w.out[n-1].queueBytes {
+	if !w.fits(need) {
 		if need > w.s.logBytes {
+			// Not even an empty file could take it.
 			return fmt.Errorf("the record at offset %d has %d bytes; raise compactionMappedFileSize", u.First, len(record))
 		}
 		if err := w.roll(); err != nil {
 			return err
 		}
 	}
+
 	g := &w.out[len(w.out)-1]
 	u.Phy = message.PhyOffset(g.start + g.used())
 	if g.Units == 0 {
 		g.First = u
 	}
-	g.Last, g.Units = u, g.Units+1
-	w.records, w.units = append(w.records, record...), format.AppendBatchUnit(w.units, u)
+	g.Last = u
+	g.Units++
+	w.records = append(w.records, record...)
+	w.units = format.AppendBatchUnit(w.units, u)
+
+	// The limit on units is also how many of them rewriteTail writes again after a crash.
 	if len(w.records) >= writeBytesMax || len(w.units) == writeUnitsMax*format.BatchUnitBytes {
 		return w.flush()
 	}
@@ -56,11 +72,15 @@ func (w *writer) add(u format.BatchUnit, record []byte) error {
 // roll creates the next segment. The queue file comes first, so no crash explains a log file
 // without one.
 func (w *writer) roll() error {
+	// The buffers belong to the last segment. This also leaves only the newest segment open to a
+	// torn write.
 	if err := w.flush(); err != nil {
 		return err
 	}
+
 	g := segment{logBytes: w.s.logBytes, queueBytes: w.s.queueBytes}
 	if n := len(w.out); n > 0 {
+		// The start is rounded up, because the previous file may date from another configured size.
 		g.start = (w.out[n-1].start + w.out[n-1].logBytes + g.logBytes - 1) / g.logBytes * g.logBytes
 	}
 	g.Path = format.DataPath(w.queueDir, g.start)
@@ -103,10 +123,16 @@ func (w *writer) flush() error {
 	if len(w.units) == 0 {
 		return nil
 	}
+
 	g := &w.out[len(w.out)-1]
+
+	// A pass is optional and must not fill the disk. Copying goes on regardless, since it is what
+	// lets retention free the log.
 	if u, err := w.s.FS.DiskUsage(w.logDir); err == nil && w.suffix != "" && u.Usable < min(u.Total/50, freeBytesMin) {
 		return errors.New("the disk has no space for the compacted files")
 	}
+
+	// The records are synced before their units are written, so no unit points to missing bytes.
 	if err := w.writeAt(format.DataPath(w.logDir, g.start)+w.suffix, w.records, g.used()-int64(len(w.records))); err != nil {
 		return err
 	}
@@ -115,6 +141,7 @@ func (w *writer) flush() error {
 	}
 	w.records, w.units = w.records[:0], w.units[:0]
 	if w.suffix == "" {
+		// The clone keeps readers from seeing the units that add counts before they are written.
 		w.filesMu.Lock()
 		defer w.filesMu.Unlock()
 		w.publish(slices.Clone(w.out))
@@ -124,19 +151,24 @@ func (w *writer) flush() error {
 
 // catchUp copies the queue's records as far as they are durable.
 func (l *queueLog) catchUp() (err error) {
-	q, flushed := l.q, l.s.Store.Flushed()
+	q := l.q
+	flushed := l.s.Store.Flushed()
 	from, end := l.copied(), q.Max()
 	if from >= end {
 		return nil
 	}
+
+	// The gap is noted before the copy grows past it, after which nothing would show it.
 	low := q.Min()
 	if err := l.noteGap(); err != nil {
 		return err
 	}
 	if low >= end {
+		// All the missing records have left the log.
 		l.examined.Store(int64(end))
 		return nil
 	}
+
 	w := writer{queueLog: l, out: slices.Clone(l.segments)}
 	var record []byte
 	c := q.Cursor(max(from, q.Min()), end, make([]store.Unit, min(end-from, writeUnitsMax)), store.Blocking)
@@ -145,11 +177,15 @@ func (l *queueLog) catchUp() (err error) {
 		if u.Hidden() {
 			continue
 		}
+
+		// A crash could take back a record that is not synced, so it waits for the next round. A
+		// unit that points past the end of the log is corrupt, and waiting for it would never end.
 		if end := u.Phy + message.PhyOffset(u.Size); end > flushed && end <= l.s.Store.Wrote() {
 			break
 		}
 		var v message.View
 		if record, err = q.ReadRecord(record[:0], c.Offset(), u, &v); errors.Is(err, store.ErrNoRecord) {
+			// The record is corrupt in the log, and must not hold up the later ones.
 			continue
 		}
 		if err == nil {
@@ -162,7 +198,11 @@ func (l *queueLog) catchUp() (err error) {
 	if err := errors.Join(c.Err(), w.flush()); err != nil {
 		return err
 	}
+
+	// Only now that the records are synced may retention pass them.
 	l.examined.Store(int64(c.Offset()))
+
+	// A replica does not warn, because it fetches such messages from its master.
 	if first, _ := l.Bounds(); from < q.Min() && !l.s.Replica && len(l.segments) > 0 && (from > 0 || first > 0) {
 		l.s.Logger.Warn("messages of a compaction topic left the log before they were copied", "topic", q.Topic(), "queue", q.ID(),
 			"from", from, "to", q.Min())
@@ -178,19 +218,28 @@ func (l *queueLog) remove() error {
 	l.filesMu.Lock()
 	l.publish(nil)
 	l.filesMu.Unlock()
+
 	fsys, deleted := l.s.FS, l.logDir+deletedSuffix
+
+	// The leftover of an earlier deletion would make the rename fail.
 	if err := base.RemoveAll(fsys, deleted); err != nil {
 		return err
 	}
+
+	// The log directory is missing if nothing was copied yet.
 	if err := fsys.Rename(l.logDir, deleted); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
+	// The rename must be durable before the units go: a start refuses log files without them.
 	if err := fsys.SyncDir(filepath.Dir(deleted)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := errors.Join(base.RemoveAll(fsys, l.queueDir), base.RemoveAll(fsys, deleted)); err != nil {
 		return err
 	}
-	_, _ = fsys.Remove(filepath.Dir(l.logDir)), fsys.Remove(filepath.Dir(l.queueDir)) // these fail if other queues remain
+	// The directories of the topic stay if it has other queues.
+	_ = fsys.Remove(filepath.Dir(l.logDir))
+	_ = fsys.Remove(filepath.Dir(l.queueDir))
 	return nil
 }
