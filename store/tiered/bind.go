@@ -25,8 +25,10 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	}
 	st, _ := readState(fsys, c.StorePathRootDir) // Open reports the error
 	if st != nil && st.Location == location(c) {
+		// A broker must be able to start while its tier is down.
 		return nil
 	}
+
 	b, err := openBucket(fsys, c, nil)
 	if err != nil {
 		return b.describe(err)
@@ -45,6 +47,7 @@ func (b *bucket) verifyDirectory(ctx context.Context, fsys sysio.FS, st *state) 
 		if refused != nil {
 			return true, nil // the store reports that
 		} else if survey.LogBytes == 0 {
+			// An empty store on a used tier needs a restore.
 			return false, nil
 		}
 		return last.Last.isIn(survey.ReadAt)
@@ -56,6 +59,8 @@ func CheckWritable(c *config.Config) error {
 	if _, _, isBucket := c.TierBucket(); isBucket {
 		return nil
 	}
+
+	// The first upload creates what is missing, so the nearest directory that exists decides.
 	for dir := c.Tier; ; dir = filepath.Dir(dir) {
 		if err := sysio.Writable(dir); err == nil {
 			return nil
@@ -78,6 +83,7 @@ func (s *Service) bind() error {
 	if s.st != nil && s.st.Location == location(s.Config) {
 		return nil
 	}
+
 	last, h, err := s.verifyOwner(s.ctx, s.st, s.Store.SegmentBytes(), func(last *round) (bool, error) {
 		own, err := s.hasRecord(last.Last)
 		return own && last.To <= int64(s.Store.Wrote()), err
@@ -85,17 +91,24 @@ func (s *Service) bind() error {
 	if err != nil {
 		return err
 	}
+
+	// verifyOwner does not compare a replica's log, which may well lack the last round.
 	if last != nil && s.Config.StartsAsSlave() && (s.st == nil || s.st.Round.Epoch == 0) {
 		if err := s.verifyReplica(h, last); err != nil {
 			return err
 		}
 	}
+
+	// The checks have shown that a used tier is this store's or its group's. The store may then
+	// continue it, although it has a new writer id.
 	if s.st == nil {
 		s.st = newState(newWriterID())
-		s.st.Follower, s.st.Rebuilding = h.last > 0, last != nil
+		s.st.Follower = h.last > 0
+		s.st.Rebuilding = last != nil
 		s.st.Joined = last != nil && s.Config.StartsAsSlave() && s.Store.MinPhy() > 0
 	}
-	s.st.Location, s.dirty = location(s.Config), true
+	s.st.Location = location(s.Config)
+	s.dirty = true
 	return nil
 }
 
@@ -104,15 +117,18 @@ func (s *Service) bind() error {
 func (s *Service) verifyReplica(h *history, last *round) error {
 	begin, end := int64(s.Store.MinPhy()), int64(s.Store.Wrote())
 	if begin == end {
+		// An empty log will be copied from the master.
 		return nil
 	}
 	if last.To < begin {
 		return fmt.Errorf("it ends at offset %d, before this replica's log, and may hold another one; start again when the "+
 			"master has uploaded further, or choose another prefix", last.To)
 	}
+
 	names, err := s.roundsAfter(s.ctx, h, stamp{})
 	i := slices.IndexFunc(names, func(n name) bool { return n.To > begin })
 	if err != nil || i < 0 || names[i].To > end {
+		// Without a round that ends in the log, there is nothing to compare.
 		return err
 	}
 	r, err := s.getRound(s.ctx, names[i])
@@ -138,16 +154,20 @@ func (b *bucket) verifyOwner(
 	if len(names) > 0 && err == nil {
 		last, err = b.getRound(ctx, names[len(names)-1])
 	}
+
 	switch {
 	case err != nil, st != nil && st.Location == location(b.cfg):
 	case st != nil && st.Round.Epoch > 0:
+		// The location has changed, and the catalog will be kept.
 		// A slave may know rounds that a later master has dropped.
 		if _, known := h.ends[st.Round.Epoch]; !known || !st.Follower && (last == nil || last.To < st.Round.To) {
 			err = fmt.Errorf("it is not a complete copy of the store's tier, %s; change the key back, copy all objects, "+
 				"or remove the directory %s from the store to abandon that tier", st.Location, dirName)
 		}
 	case last == nil:
+		// The tier has no messages, so any store may use it.
 	case segmentBytes != 0 && h.owner.SegmentBytes != segmentBytes:
+		// A restore divides all rounds into files of one size.
 		err = fmt.Errorf("it was written with mappedFileSizeCommitLog=%d; configure that", h.owner.SegmentBytes)
 	case !b.cfg.StartsAsSlave():
 		var own bool

@@ -31,8 +31,8 @@ const (
 type bucket struct {
 	objects            objstore.Store
 	cfg                *config.Config
-	requests, failures [len(Requests)]atomic.Int64
-	sent, received     atomic.Int64
+	requests, failures [len(Requests)]atomic.Int64 // for Stats, by kind
+	sent, received     atomic.Int64                // bytes, for Stats
 }
 
 // openBucket uses objects unless that is nil.
@@ -59,6 +59,8 @@ func (b *bucket) call(ctx context.Context, op int, what string, timeout time.Dur
 	if err == nil {
 		return nil
 	}
+
+	// A request that the caller has canceled, as at a shutdown, says nothing about the tier.
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		b.failures[op].Add(1)
 	}
@@ -85,6 +87,8 @@ func (b *bucket) getAtMost(ctx context.Context, object string, offset, n int64) 
 
 func (b *bucket) get(ctx context.Context, object string, offset, n int64) ([]byte, error) {
 	data, err := b.getAtMost(ctx, object, offset, n)
+
+	// Callers slice the result by offsets from the commit.
 	if err == nil && int64(len(data)) != n {
 		err = fmt.Errorf("%s: %w: it is too short", object, ErrCorrupt)
 	}
@@ -108,6 +112,7 @@ func (b *bucket) delete(ctx context.Context, object string) error {
 
 // each calls visit for the objects of a kind from a stamp on. It ignores foreign names.
 func (b *bucket) each(ctx context.Context, kind string, from stamp, visit func(o objstore.Object, n name, temporary bool) error) error {
+	// Stamps have a fixed width, so this sorts right before the names of the stamp from.
 	after := fmt.Sprintf("%s/%016d-%012d", kind, from.Epoch, from.Seq)
 	for more := true; more; {
 		var page []objstore.Object
@@ -158,12 +163,17 @@ func (b *bucket) history(ctx context.Context) (*history, error) {
 		return h, err
 	}
 	last := names[len(names)-1]
-	h.last, h.ends[last.Epoch] = last.Epoch, 1<<62
+	h.last = last.Epoch
+	h.ends[last.Epoch] = 1 << 62 // all its rounds count
+
+	// Follow the chain from the newest epoch. One that its successor has passed over is not
+	// reached, so none of its rounds count.
 	for _, n := range slices.Backward(names) {
 		if _, inChain := h.ends[n.Epoch]; inChain && n.From < n.Epoch {
 			h.ends[n.From] = n.To
 		}
 	}
+
 	switch err := b.getDocument(ctx, last.in(kindEpoch), &h.owner); {
 	case err != nil:
 		return nil, err
@@ -185,6 +195,8 @@ func (b *bucket) roundsAfter(ctx context.Context, h *history, s stamp) ([]name, 
 func (b *bucket) getRound(ctx context.Context, n name) (*round, error) {
 	r := new(round)
 	err := b.getDocument(ctx, n.in(kindRound), r)
+
+	// The name decides whether a round counts, so a misplaced copy must not pass.
 	if err == nil && r.name != n {
 		err = fmt.Errorf("%s: %w: it has the content of another round", n.in(kindRound), ErrCorrupt)
 	}
@@ -197,6 +209,8 @@ func (b *bucket) eachRound(ctx context.Context, names []name, visit func(*round)
 		var g errgroup.Group
 		rounds, errs := make([]*round, len(batch)), make([]error, len(batch))
 		for i, n := range batch {
+			// The errors are kept in order, so that the rounds before a failed one are still
+			// visited.
 			g.Go(func() error { rounds[i], errs[i] = b.getRound(ctx, n); return nil })
 		}
 		_ = g.Wait()
@@ -225,6 +239,8 @@ func (b *bucket) claim(ctx context.Context, h *history, after stamp, e epoch) (i
 	if err := b.put(ctx, n.in(kindEpoch), encodeDocument(&e)); err != nil {
 		return 0, err
 	}
+
+	// Of two brokers that claim at once, the lower number loses, here or before its next commit.
 	return n.Epoch, b.stillOwns(ctx, n.Epoch)
 }
 

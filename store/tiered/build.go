@@ -23,25 +23,41 @@ type builder struct {
 	s    *Service
 	busy bool // it has been used in this interval
 
-	log     []byte // from the start of the round; part of buffer or of the log's mapping
-	buffer  []byte
-	mapped  bool
-	records []recordRef
-	hashes  []uint32 // of the records' keys, in their order
-	keys    []indexKey
+	// These keep their memory from round to round.
+	logWindow
+	records []recordRef // the first is unused, so that 0 can mean none
+	hashes  []uint32    // of the records' keys, in their order
+	keys    []indexKey  // of the index that is being built
 	hasher  index.KeyHasher
-	spare   chan []byte // buffers for objects
+	spare   chan []byte // buffers for objects, returned by the uploads
 
-	// Of the current round.
-	r       *round
-	sources map[string]map[message.QueueID]*source
-	recent  map[message.QueueID]*source // of the previous record's topic
-	order   []*source
-	ctx     context.Context
-	puts    *errgroup.Group
-	object  []byte // that is being filled
-	part    int64
-	blocks  uint32 // so far
+	// These belong to the current round.
+	r *round
+	roundSources
+	roundUpload
+}
+
+// logWindow is the part of the log that a round covers.
+type logWindow struct {
+	log    []byte // from the start of the round; part of buffer or of the log's mapping
+	buffer []byte
+	mapped bool // log is part of the mapping; see reopen
+}
+
+// roundSources are the runs of a round.
+type roundSources struct {
+	sources map[string]map[message.QueueID]*source // nil for a queue that is not served
+	recent  map[message.QueueID]*source            // of the previous record's topic
+	order   []*source                              // all of them
+}
+
+// roundUpload is the progress of uploading a round.
+type roundUpload struct {
+	ctx    context.Context // ends when a Put fails
+	puts   *errgroup.Group
+	object []byte // that is being filled
+	part   int64  // its number
+	blocks uint32 // so far; a block's number is its place among the round's entries in the catalog
 }
 
 // recordRef is a record in builder.log.
@@ -64,16 +80,21 @@ type source struct {
 
 // build uploads the log from r.From on, up to end, and completes r.
 func (b *builder) build(r *round, end int64) error {
-	b.r, b.busy = r, true
+	b.r = r
+	b.busy = true
 	if err := b.scan(end); err != nil {
 		return err
 	}
 	if b.spare == nil {
 		b.spare = make(chan []byte, putsMax+1)
 	}
+
+	// Each upload holds an object in memory. At the limit, flush waits.
 	b.puts, b.ctx = errgroup.WithContext(b.s.ctx)
 	b.puts.SetLimit(int(min(putsMax, max(1, memoryBytes()/(4*objectBytes)))))
 	b.part, b.blocks = 0, 0
+
+	// An object has one retention time only, so that it can be deleted as a whole.
 	b.order = slices.DeleteFunc(b.order, func(src *source) bool { return src.first == 0 })
 	slices.SortFunc(b.order, func(x, y *source) int {
 		return cmp.Or(cmp.Compare(x.Hours, y.Hours), cmp.Compare(x.Topic, y.Topic), cmp.Compare(x.Queue, y.Queue))
@@ -83,11 +104,16 @@ func (b *builder) build(r *round, end int64) error {
 		for n < len(rest) && rest[n].Hours == rest[0].Hours {
 			n++
 		}
+
 		if err := b.writeClass(rest[:n]); err != nil {
+			// No upload may outlive the round.
 			return errors.Join(err, b.puts.Wait())
 		}
 		rest = rest[n:]
 	}
+
+	// A shutdown ends the loop early, possibly without a failed Put. Such a round must not be
+	// committed.
 	return cmp.Or(b.puts.Wait(), b.s.ctx.Err())
 }
 
@@ -95,11 +121,14 @@ func (b *builder) build(r *round, end int64) error {
 func (b *builder) open(to int64) {
 	from, log := message.PhyOffset(b.r.From), b.s.Store.CommitLog()
 	b.log = nil
+
+	// The mapping saves a copy, but page faults on a cold file are slower than large reads.
 	if log.IsHot(from) && log.IsResident(from, message.PhyOffset(to)) {
 		b.log = log.Slice(from, int(to-b.r.From))
 	}
 	b.mapped = b.log != nil
 	if !b.mapped {
+		// Rounds vary in size, so the buffer gets room to spare.
 		if size := to - b.r.From; int64(cap(b.buffer)) < size {
 			b.buffer = make([]byte, 0, min(roundBytes(), 2*size))
 		}
@@ -123,7 +152,8 @@ func (b *builder) read(to int64) error {
 	if n <= at {
 		return nil
 	}
-	b.log, b.mapped = slices.Grow(b.log, n-at)[:n], false // a mapping has no spare capacity
+	b.log = slices.Grow(b.log, n-at)[:n] // a slice of the mapping has no spare capacity, so it is copied
+	b.mapped = false
 	got, err := b.s.Store.ReadAt(b.log[at:], message.PhyOffset(b.r.From)+message.PhyOffset(at))
 	if err == nil && got < n-at {
 		err = fmt.Errorf("the log ends at %d instead of %d", b.r.From+int64(at+got), to)
@@ -133,36 +163,30 @@ func (b *builder) read(to int64) error {
 
 // scan reads the records of the round, which stays within one log file, and sets its end.
 func (b *builder) scan(end int64) error {
-	const readBytes = 256 << 10 // parsed while it is in the CPU's cache
 	r, segment := b.r, b.s.Store.SegmentBytes()
 	fileEnd := r.From - r.From%segment + segment
 	end = min(end, fileEnd)
 	limit := min(end, r.From+roundBytes())
 	b.open(limit)
+
 	other := &source{run: run{Kind: runOther}}
-	b.records, b.hashes = append(b.records[:0], recordRef{}), b.hashes[:0]
-	b.sources = map[string]map[message.QueueID]*source{}
-	b.recent = nil
-	b.order = []*source{other}
+	b.records = append(b.records[:0], recordRef{})
+	b.hashes = b.hashes[:0]
+	b.roundSources = roundSources{sources: map[string]map[message.QueueID]*source{}, order: []*source{other}}
+
 	var v message.View
 	for r.To < limit && len(b.order) < roundBlocksMax {
 		at, phy := int(r.To-r.From), message.PhyOffset(r.To)
-		rest := b.log[at:]
-		err := message.ParseView(rest, &v)
-		if have := r.From + int64(len(b.log)); errors.Is(err, message.ErrTornTail) && have < end {
-			want := min(have+readBytes, limit)
-			if have >= limit { // only a round's first record may exceed its size
-				if want = min(have+readBytes, end); at > 0 {
-					break
-				}
-			}
-			if len(rest) < message.GapBytesMax || format.HasPhyOffset(rest, phy) && len(rest) < message.RecordBytesMax-readBytes {
-				if err := b.read(want); err != nil {
-					return err
-				}
+		err := message.ParseView(b.log[at:], &v)
+		if errors.Is(err, message.ErrTornTail) {
+			if grown, err := b.readMore(at, limit, end); err != nil {
+				return err
+			} else if grown {
 				continue
 			}
 		}
+
+		// Gaps and end-of-file marks are not uploaded. A restore writes them again.
 		if err == message.ErrGap && format.GapFits(&v, phy, message.PhyOffset(fileEnd)) {
 			r.To += int64(v.Size)
 			continue
@@ -171,15 +195,21 @@ func (b *builder) scan(end int64) error {
 			r.To = fileEnd
 			break
 		}
+
+		// The tier outlives the log, so corruption must not be copied into it under a valid
+		// checksum.
 		if err == nil {
 			err = format.ValidateRecord(&v, phy)
 		}
 		if err != nil {
 			if at > 0 {
-				break // the next round begins with it
+				break // the next round begins with it, and finds out if it is only too long for this one
 			}
 			return b.fill(other, end, fileEnd, err)
 		}
+
+		// Most records continue a run of the previous record's topic, which takes one lookup by
+		// number.
 		src := b.recent[v.QueueID]
 		if src == nil || src.next != v.QueueOffset || src.Topic != string(v.Topic) || !format.EntersQueue(v.SysFlag) {
 			if src, err = b.sourceOf(&v, other); err == nil { // it may wait for the disk
@@ -188,25 +218,60 @@ func (b *builder) scan(end int64) error {
 			if err != nil {
 				return err
 			}
-			_ = message.ParseView(b.log[at:], &v) // as before
+			_ = message.ParseView(b.log[at:], &v) // reopen may have moved the bytes
 		}
 		b.add(src, at, &v)
 		r.To += int64(v.Size)
 	}
-	if n := len(b.records) - 1; n > 0 {
-		last := b.log[b.records[n].at:][:b.records[n].size]
-		r.Last = recordID{r.From + int64(b.records[n].at), int64(len(last)), checksum(last)}
-		if r.To < fileEnd {
-			r.To = r.Last.At + r.Last.Size // a restored log would not keep a gap at its end
-		}
-	}
+	b.endAtLastRecord(fileEnd)
 	return nil
+}
+
+// readMore extends b.log, in which the record at index at is incomplete, and reports whether it
+// did. limit is the log offset at which the round is full, and end the one that it must not pass.
+func (b *builder) readMore(at int, limit, end int64) (bool, error) {
+	const readBytes = 256 << 10 // parsed while it is in the CPU's cache
+	have := b.r.From + int64(len(b.log))
+	if have >= end {
+		return false, nil
+	}
+	want := min(have+readBytes, limit)
+	if have >= limit {
+		// Only a round's first record may exceed its size. It could otherwise never be uploaded.
+		if at > 0 {
+			return false, nil
+		}
+		want = min(have+readBytes, end)
+	}
+
+	// Beyond the size of a gap, read on only for a header that belongs here. A corrupt size must
+	// not pull the rest of the file into memory.
+	rest := b.log[at:]
+	isRecord := format.HasPhyOffset(rest, message.PhyOffset(b.r.To)) && len(rest) < message.RecordBytesMax-readBytes
+	if len(rest) >= message.GapBytesMax && !isRecord {
+		return false, nil
+	}
+	return true, b.read(want)
+}
+
+// endAtLastRecord notes the round's last record. Without one, the round keeps that of the previous.
+func (b *builder) endAtLastRecord(fileEnd int64) {
+	n := len(b.records) - 1
+	if n == 0 {
+		return
+	}
+	last := b.log[b.records[n].at:][:b.records[n].size]
+	b.r.Last = recordID{At: b.r.From + int64(b.records[n].at), Size: int64(len(last)), CRC: checksum(last)}
+	if b.r.To < fileEnd {
+		b.r.To = b.r.Last.At + b.r.Last.Size // a restored log would not keep a gap at its end
+	}
 }
 
 // fill makes a round of the bytes at its start that are no valid record. They end where a queue has
 // its next one. Fillers take their place, so that a restored log can be read past them.
 func (b *builder) fill(other *source, end, fileEnd int64, cause error) error {
 	r, st := b.r, b.s.Store
+
 	for q := range st.Queues {
 		offset, err := q.Search(q.Min(), q.Max(), message.PhyOffset(r.From+1))
 		if err != nil && !q.Gone() {
@@ -216,17 +281,25 @@ func (b *builder) fill(other *source, end, fileEnd int64, cause error) error {
 			end = min(end, int64(u.Phy))
 		}
 	}
-	size, least := end-r.From, int64(message.FillerBytesMin(""))
+
+	// A large range takes several rounds, and leaves the last enough for a filler. At the end of a
+	// file, a restore needs room for the mark.
+	size := end - r.From
+	least := int64(message.FillerBytesMin(""))
 	if size > objectBytes+least+message.BlankBytes {
-		size, end = objectBytes, r.From+objectBytes
+		size = objectBytes
+		end = r.From + objectBytes
 	} else if end == fileEnd {
 		size -= message.BlankBytes
 	}
+
 	b.s.Logger.Warn("leaving a corrupt range of the log out of the tier", "position", r.From, "bytes", end-r.From, "err", cause)
 	r.To = end
 	if size >= least {
+		// It takes the time of the previous record, so that store times do not go back.
 		filler := message.Filler{PhyOffset: message.PhyOffset(r.From), Size: int(size), StoreTime: b.s.storeTimeOf(r.Last.At)}
-		b.log, b.mapped = filler.Encode(), false
+		b.log = filler.Encode()
+		b.mapped = false
 		b.add(other, 0, &message.View{Size: int32(size)})
 	}
 	return nil
@@ -251,28 +324,38 @@ func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 		}
 		if q := b.s.servedQueue(topic, v.QueueID); q != nil {
 			src = &source{run: run{Topic: topic, Queue: v.QueueID, Hours: int64(b.s.reserveTime(topic) / time.Hour)}, q: q, next: -1}
+
+			// 0 is reserved for the records that only a restore needs.
 			src.Hours = max(src.Hours, 1)
 			b.order = append(b.order, src)
 		}
 		queues[v.QueueID] = src
 	}
 	b.recent = queues
+
+	// A record before StartOffset belongs to a deleted queue of the same name.
 	if src == nil || !format.EntersQueue(v.SysFlag) || v.PhyOffset < src.q.StartOffset() {
 		return other, nil
 	}
 	if v.QueueOffset == src.next {
 		return src, nil
 	}
-	// No checksum covers the header, so ask the queue.
+
+	// No checksum covers the header, so ask the queue. A record that it does not point to is kept
+	// for a restore, but not served.
 	u, err := src.q.LogUnitAt(v.QueueOffset + v.Count() - 1)
 	switch {
 	case src.q.Gone() || errors.Is(err, store.ErrOutOfRange) && v.PhyOffset >= b.s.Store.MinPhy():
+		// The queue is deleted or lacks this offset. If the record has expired instead, the next
+		// case fails the round.
 		return other, nil
 	case err != nil:
 		return nil, err
 	case u.Phy != v.PhyOffset || u.IsPreBlank() || v.QueueOffset < src.next:
 		return other, nil
 	case src.first == 0:
+		// The run continues the queue's chain only if that is of the same queue and does not
+		// overlap it. Otherwise a new Born begins a new chain.
 		b.s.mu.Lock()
 		defer b.s.mu.Unlock()
 		src.Born = int64(v.PhyOffset)
@@ -285,14 +368,18 @@ func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 
 func (b *builder) add(src *source, at int, v *message.View) {
 	count := v.Count()
+
+	// The keys are hashed now, while the record is in the CPU's cache.
 	if src.Kind == runQueue {
 		for _, hash := range b.hasher.Hashes(&index.Record{Topic: v.Topic, Properties: v.Properties}) {
 			b.hashes = append(b.hashes, uint32(hash))
 		}
 	}
+
 	n := int32(len(b.records))
-	if int(n) == cap(b.records) { // append would copy large slices many times
-		b.records, b.hashes = slices.Grow(b.records, int(n)), slices.Grow(b.hashes, len(b.hashes))
+	if int(n) == cap(b.records) { // doubles them; append would copy large slices many more times
+		b.records = slices.Grow(b.records, int(n))
+		b.hashes = slices.Grow(b.hashes, len(b.hashes))
 	}
 	b.records = append(b.records, recordRef{at: int32(at), size: v.Size, hashes: int32(len(b.hashes)), offset: v.QueueOffset,
 		stored: v.StoreTimestamp, count: int32(count)})
@@ -316,6 +403,8 @@ func (b *builder) writeClass(sources []*source) error {
 			if len(b.object) >= objectBytes {
 				b.flush(hours)
 			}
+
+			// flush may have waited for an upload.
 			if err := b.reopen(); err != nil {
 				return err
 			}
@@ -326,6 +415,8 @@ func (b *builder) writeClass(sources []*source) error {
 		}
 		b.r.Runs = append(b.r.Runs, src.run)
 	}
+
+	// Each retention time has its own index, in its last object, so that both expire together.
 	if len(b.keys) > 0 {
 		var pages int64
 		at := len(b.object)
@@ -353,12 +444,16 @@ func (b *builder) writeBlock(src *source, i int32) (block, int32) {
 	at := len(b.object)
 	b.object = beginFrame(b.object)
 	made := block{First: b.records[i].offset, Oldest: noOffset, Part: b.part, Offset: int64(at)}
+
+	// The first record is always taken, even if it is larger than a block.
 	for size := int32(0); i != 0 && (size == 0 || size+b.records[i].size <= blockBytes); i = b.records[i].next {
 		rec := &b.records[i]
-		b.object, size = append(b.object, b.log[rec.at:rec.at+rec.size]...), size+rec.size
+		b.object = append(b.object, b.log[rec.at:rec.at+rec.size]...)
+		size += rec.size
 		made.End = rec.offset + message.QueueOffset(rec.count)
 		made.Oldest, made.Newest = min(made.Oldest, rec.stored), max(made.Newest, rec.stored)
 		if src.Kind == runQueue {
+			// A message id and a consumer's retry name a message by its log offset.
 			b.keys = append(b.keys, indexKey{positionHash(message.PhyOffset(b.r.From + int64(rec.at))), b.blocks})
 			for _, hash := range b.hashes[b.records[i-1].hashes:rec.hashes] {
 				// A tag usually repeats the one of the previous record.
@@ -369,20 +464,28 @@ func (b *builder) writeBlock(src *source, i int32) (block, int32) {
 		}
 	}
 	if src.Kind != runQueue {
+		// These records are of many queues, so their offsets form no range.
 		made.First, made.End = 0, 0
 	}
+
 	b.object = endFrame(b.object, at, b.s.Config.TierCompression == "zstd")
-	made.Size, made.CRC = int64(len(b.object)-at), binary.BigEndian.Uint32(b.object[at:])
+	made.Size = int64(len(b.object) - at)
+	made.CRC = binary.BigEndian.Uint32(b.object[at:])
 	return made, i
 }
 
 // flush starts the upload of the current object.
 func (b *builder) flush(hours int64) {
-	n, data := b.r.name, b.object
-	n.Hours, n.Part = hours, b.part
-	b.object, b.part = nil, b.part+1
+	n := b.r.name
+	n.Hours = hours
+	n.Part = b.part
+	data := b.object
+	b.object = nil
+	b.part++
 	b.puts.Go(func() error {
 		err := b.s.put(b.ctx, n.in(kindData), data)
+
+		// After an error the store may still be reading data, so it is not reused.
 		if err == nil {
 			select {
 			case b.spare <- data[:0]:

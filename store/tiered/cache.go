@@ -15,7 +15,7 @@ import (
 type cache struct {
 	s        *Service
 	bytesMax int64
-	turns    chan struct{}
+	turns    chan struct{} // a semaphore for the running fetches, whose memory bytes does not count yet
 
 	mu      sync.Mutex // leaf; guards the rest
 	items   map[any]*item
@@ -61,6 +61,7 @@ func (c *cache) lookupLocked(key any) (value any, found bool, err error) {
 	case it == nil:
 		return nil, false, nil
 	case it.element == nil:
+		// All requests for a key share one fetch.
 		return nil, true, it.pending
 	case !it.expires.IsZero() && time.Now().After(it.expires):
 		c.evict(it)
@@ -82,13 +83,17 @@ func (c *cache) get(key any, keep time.Duration, do fetch) (any, error) {
 	case c.closed:
 		return nil, store.ErrShutdown
 	case c.waiting >= waitingMax:
+		// Each fetch has a goroutine, and a tier that hangs must not let them pile up.
 		return nil, errBusy
 	}
+
+	// The goroutine starts under mu, so that none starts after close has returned.
 	done := make(chan struct{})
 	it := &item{key: key, pending: &store.PendingError{Done: done}}
 	c.items[key] = it
 	c.waiting++
 	c.s.loops.Go(func(ctx context.Context) {
+		// The waiting requests are woken only when they can find the result.
 		defer close(done)
 		value, size, err := c.run(ctx, do)
 		c.finish(it, value, size, keep, err)
@@ -97,6 +102,8 @@ func (c *cache) get(key any, keep time.Duration, do fetch) (any, error) {
 }
 
 func (c *cache) run(ctx context.Context, do fetch) (any, int, error) {
+	// The timeout includes the wait for a turn, because that is how long a client's request is
+	// parked.
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	select {
@@ -117,18 +124,25 @@ func (c *cache) finish(it *item, value any, size int, keep time.Duration, err er
 		size = 0
 		keep = failureKept
 		it.err = fmt.Errorf("reading the tier failed: %v", c.s.noteDamage(err))
-		if c.s.readErrors.Add(1); time.Since(c.warned) > pauseMax && !c.closed {
+
+		c.s.readErrors.Add(1)
+		if time.Since(c.warned) > pauseMax && !c.closed {
 			c.warned = time.Now()
 			c.s.Logger.Warn("reading the tier failed", "err", c.s.describe(err))
 		}
 	}
+
+	// A failure is kept briefly too. The woken requests must find it, or each would fetch again.
 	if keep > 0 {
 		it.expires = time.Now().Add(keep)
 	}
 	it.value = value
 	it.size = int64(size) + itemBytes
 	it.element = c.recent.PushFront(it)
-	c.waiting, c.bytes = c.waiting-1, c.bytes+it.size
+	c.waiting--
+	c.bytes += it.size
+
+	// The new item stays even if it exceeds the cache, because its requests have yet to read it.
 	for c.bytes > c.bytesMax && c.recent.Len() > 1 {
 		c.evict(c.recent.Back().Value.(*item))
 	}

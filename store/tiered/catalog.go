@@ -57,6 +57,8 @@ func decodeEntry(b []byte, number int64) (e entry, err error) {
 		*field = int64(binary.BigEndian.Uint64(b[8*i:]))
 	}
 	e.CRC = uint32(binary.BigEndian.Uint64(b[entryBytes-12:]))
+
+	// Links must lead backwards, so that every search ends.
 	if binary.BigEndian.Uint32(b[entryBytes-4:]) != checksum(b[:entryBytes-4]) || e.number != number || max(e.prev, e.jump) >= number {
 		return e, errCatalog
 	}
@@ -70,6 +72,7 @@ type chain struct {
 	Latest message.Millis
 }
 
+// top is an entry and the number of entries that its jump passes, including itself.
 type top struct{ Number, Count int64 }
 
 func (c *chain) head() int64 {
@@ -86,11 +89,18 @@ func (c *chain) push(e *entry) {
 	e.before = c.Bytes
 	e.latest = c.Latest
 	count := int64(1)
+
+	// Two neighbours of equal length merge under the new entry, which keeps the number of tops
+	// logarithmic.
 	if n := len(c.Tops); n >= 2 && c.Tops[n-1].Count == c.Tops[n-2].Count {
-		count, c.Tops = 2*c.Tops[n-1].Count+1, c.Tops[:n-2]
+		count = 2*c.Tops[n-1].Count + 1
+		c.Tops = c.Tops[:n-2]
 	}
 	e.jump = c.head()
-	c.Tops, c.Bytes = append(slices.Clip(c.Tops), top{e.number, count}), c.Bytes+e.Size
+
+	// The clip forces a copy, because readers may be using a chain that shares the array.
+	c.Tops = append(slices.Clip(c.Tops), top{e.number, count})
+	c.Bytes += e.Size
 }
 
 // catalog is the files of the entries.
@@ -118,7 +128,8 @@ func (c catalog) write(number int64, entries []byte) error {
 		if err := errors.Join(err, file.Close()); err != nil {
 			return err
 		}
-		number, entries = number+n, entries[n*entryBytes:]
+		number += n
+		entries = entries[n*entryBytes:]
 	}
 	return nil // the save of the state syncs the directory
 }
@@ -158,11 +169,15 @@ func (r *catalogReader) at(number int64) (*entry, error) {
 		r.Close()
 		r.file, err = r.fs.OpenFile(path, os.O_RDONLY, 0)
 		if errors.Is(err, os.ErrNotExist) {
+			// A missing file is damage like any other. The cause is not wrapped, because callers
+			// take ErrNotExist for an object that has expired.
 			return nil, fmt.Errorf("%w: %v", errCatalog, err)
 		} else if err != nil {
 			return nil, err
 		}
 	}
+
+	// A short file leaves zeros, which fail the checksum.
 	var b [entryBytes]byte
 	if _, err := r.file.ReadAt(b[:], number%catalogFileEntries*entryBytes); err != nil && err != io.EOF {
 		return nil, err
@@ -179,6 +194,7 @@ func (r *catalogReader) find(head int64, wanted func(*entry) bool) (*entry, erro
 		return nil, err
 	}
 	for {
+		// Take the long link unless it goes too far, and otherwise the short one.
 		older, err := r.at(e.jump)
 		if err == nil && (older == nil || !wanted(older)) && e.prev != e.jump {
 			older, err = r.at(e.prev)

@@ -39,6 +39,7 @@ func spansOf(queues map[queueKey]*queueState) map[int64][]span {
 	return byHours
 }
 
+// covers reports whether one of the spans overlaps the log range of n.
 func covers(spans []span, n name) bool {
 	i := sort.Search(len(spans), func(i int) bool { return spans[i].To > n.From })
 	return i < len(spans) && spans[i].From < n.To
@@ -47,16 +48,22 @@ func covers(spans []span, n name) bool {
 func (u *usage) needs(kind string, n name) bool {
 	switch {
 	case kind == kindState:
+		// A later snapshot may be waiting for its round. Of the earlier ones, only shared chunks
+		// stay.
 		return !n.before(u.snap.Name.stamp) || u.chunks[n]
 	case !n.before(u.last):
+		// The last round is where a restore and the next writer begin.
 		return true
 	case n.From == n.To || slices.Contains(u.abandoned, n.stamp): // an empty round only names a snapshot
 		return false
 	case n.To > u.snap.Begin:
+		// A restore needs this part of the log, whatever the retention times of its topics are.
 		return true
 	case kind == kindData:
 		return covers(u.spans[n.Hours], n)
 	}
+
+	// A commit stays as long as any of its data, because the catalog is rebuilt from the commits.
 	for _, spans := range u.spans {
 		if covers(spans, n) {
 			return true
@@ -68,36 +75,48 @@ func (u *usage) needs(kind string, n name) bool {
 // collectIfDue starts a garbage collection. The queues must begin where the committed snapshot
 // says, or a restore would look for deleted blocks.
 func (s *Service) collectIfDue() {
-	w := &s.w
-	if time.Since(w.collected) < collectIntervals*s.interval() {
+	if time.Since(s.writer.collected) < collectIntervals*s.interval() {
 		return
 	}
-	if w.collecting != nil {
+
+	// The previous one may still run. The uploads must not wait for it.
+	if s.writer.collecting != nil {
 		select {
-		case <-w.collecting:
+		case <-s.writer.collecting:
 		default:
 			return
 		}
 	}
+
+	// The collection gets a copy of all that it needs, so it shares nothing with the writer.
 	last := s.last()
-	epoch := w.epoch
+	epoch := s.writer.epoch
 	done := make(chan struct{})
-	u := &usage{last: last.stamp, snap: *last.Snap, spans: spansOf(s.queues()), chunks: map[name]bool{}, abandoned: w.abandoned}
-	// A queue that was deleted after the snapshot is still in it.
-	for _, row := range w.committed.Queues {
+	u := &usage{
+		last:      last.stamp,
+		snap:      *last.Snap,
+		spans:     spansOf(s.queues()),
+		chunks:    map[name]bool{},
+		abandoned: s.writer.abandoned,
+	}
+
+	// A queue that was deleted after the snapshot is still in it, but has no spans. A restore could
+	// bring it back without its objects, so wait for the next snapshot.
+	for _, row := range s.writer.committed.Queues {
 		if q := s.Store.LookupQueue([]byte(row.Topic), row.Queue); row.Born >= 0 &&
 			(q == nil || q.StartOffset() > message.PhyOffset(row.Born)) {
 			return
 		}
 	}
-	for _, f := range w.committed.Files {
+	for _, f := range s.writer.committed.Files {
 		for _, c := range f.Chunks {
 			u.chunks[c.Name] = true
 		}
 	}
-	w.collected = time.Now()
-	w.collecting = done
-	w.abandoned = nil
+
+	s.writer.collected = time.Now()
+	s.writer.collecting = done
+	s.writer.abandoned = nil
 	s.loops.Go(func(ctx context.Context) {
 		defer close(done)
 		if err := s.collect(epoch, u); err != nil && ctx.Err() == nil {
@@ -117,11 +136,17 @@ func (s *Service) collect(epoch int64, u *usage) error {
 			break
 		}
 		err = s.each(s.ctx, kind, stamp{}, func(o objstore.Object, n name, temporary bool) error {
-			if orphan := temporary || kind != kindState && !h.counts(n.stamp); orphan && time.Since(o.Modified) < orphanKept ||
-				!orphan && u.needs(kind, n) {
+			// What does not count may belong to a writer that began after h was read, or to a Put
+			// in progress, so only its age can tell. State objects are shared across epochs.
+			orphan := temporary || kind != kindState && !h.counts(n.stamp)
+			if orphan && time.Since(o.Modified) < orphanKept || !orphan && u.needs(kind, n) {
 				return nil
 			}
-			if deleted++; deleted%deletionsPerCheck == 1 {
+
+			// A successor may need objects that this writer takes for expired. The check costs a
+			// listing, so it precedes the first deletion and then every hundredth.
+			deleted++
+			if deleted%deletionsPerCheck == 1 {
 				if err := s.stillOwns(s.ctx, epoch); err != nil {
 					return err
 				}

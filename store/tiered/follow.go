@@ -7,6 +7,7 @@ import (
 	"slices"
 )
 
+// errStop ends eachRound without a failure.
 var errStop = errors.New("stop")
 
 // follow adds the rounds to the catalog that the local log has too. left is the number of the
@@ -22,44 +23,24 @@ func (s *Service) follow() (h *history, left int, err error) {
 }
 
 func (s *Service) followOnce() (h *history, left int, err error) {
-	final := s.elected.Load() || s.leading.Load()
+	// This is read before the listing, so that a final pass sees every round that was committed
+	// before the promotion.
+	final := s.role.elected.Load() || s.role.leading.Load()
 	if h, err = s.history(s.ctx); err != nil {
 		return nil, 0, err
 	}
-	if last := s.last(); last.Epoch > 0 && h.last == 0 {
-		return nil, 0, errEmptied
-	} else if last.Epoch > 0 && !h.counts(last.stamp) { // its writer had been superseded
-		if err := s.mayLead(h); err != nil && s.leading.Load() {
-			return nil, 0, err
-		}
-		if err := s.forget(); err != nil {
-			return nil, 0, err
-		}
-	}
-	names, err := s.roundsAfter(s.ctx, h, s.last().stamp)
-	if err != nil {
+	if err := s.checkCatalog(h); err != nil {
 		return nil, 0, err
 	}
-	left, end := len(names), s.safeEnd()
-	if final {
-		end = s.Store.Wrote()
-	}
-	if i := slices.IndexFunc(names, func(n name) bool { return n.To > int64(end) }); i >= 0 {
-		names = names[:i]
-	}
-	err = s.eachRound(s.ctx, names, func(r *round) error {
-		if other, err := s.contradicts(r); other || err != nil {
-			return cmp.Or(err, errStop)
-		}
-		left--
-		return s.apply(r)
-	})
-	if err != nil && !errors.Is(err, errStop) {
+	if left, err = s.applyRounds(h, final); err != nil {
 		return nil, 0, err
 	}
 	if err := s.adopt(left > 0); err != nil {
 		return nil, 0, err
 	}
+
+	// The next offsets of the queues are known once the rounds reach the local log. A promoted
+	// broker cannot wait for that, since no master will upload more.
 	if complete := s.last().To >= int64(s.Store.MinPhy()); complete || final {
 		if err := s.pad(); err != nil {
 			return nil, 0, err
@@ -68,6 +49,7 @@ func (s *Service) followOnce() (h *history, left int, err error) {
 		if s.st.Joined || s.st.Rebuilding {
 			s.dirty = true
 			s.st.Joined = false
+			// The catalog stays incomplete only if rounds below the log could not be applied.
 			s.st.Rebuilding = s.st.Rebuilding && !complete && left > 0
 		}
 		s.mu.Unlock()
@@ -75,6 +57,62 @@ func (s *Service) followOnce() (h *history, left int, err error) {
 	return h, left, s.trimCatalog()
 }
 
+// checkCatalog empties the catalog if it has rounds that do not count.
+func (s *Service) checkCatalog(h *history) error {
+	last := s.last()
+	switch {
+	case last.Epoch == 0:
+		return nil
+	case h.last == 0:
+		// This may be a directory that is not mounted. Starting an empty tier would give up its
+		// messages.
+		return errEmptied
+	case h.counts(last.stamp):
+		return nil
+	}
+
+	// The writer of the last round had been superseded. If that is this master, it keeps its
+	// catalog, which describes its own log, and only stops uploading.
+	if err := s.mayLead(h); err != nil && s.role.leading.Load() {
+		return err
+	}
+	return s.forget()
+}
+
+// applyRounds adds the new rounds to the catalog as far as the local log agrees with them, and
+// returns the number of the others. final means that the log will not be truncated.
+func (s *Service) applyRounds(h *history, final bool) (left int, err error) {
+	names, err := s.roundsAfter(s.ctx, h, s.last().stamp)
+	if err != nil {
+		return 0, err
+	}
+	left = len(names)
+
+	// A slave leaves a round for later while it could still lose the round's records. A master has
+	// no later: a round that it leaves out is dropped from the tier.
+	end := s.safeEnd()
+	if final {
+		end = s.Store.Wrote()
+	}
+	if i := slices.IndexFunc(names, func(n name) bool { return n.To > int64(end) }); i >= 0 {
+		names = names[:i]
+	}
+
+	err = s.eachRound(s.ctx, names, func(r *round) error {
+		// After an unclean election, the log can have other records at the same offsets.
+		if other, err := s.contradicts(r); other || err != nil {
+			return cmp.Or(err, errStop)
+		}
+		left--
+		return s.apply(r)
+	})
+	if err != nil && !errors.Is(err, errStop) {
+		return 0, err
+	}
+	return left, nil
+}
+
+// last returns the newest round in the catalog, without its runs. Its Epoch is 0 if there is none.
 func (s *Service) last() round {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,12 +128,14 @@ func (s *Service) adopt(outdated bool) error {
 	if ref == nil || ref.Name == adopted {
 		return nil
 	}
+
 	var snap snapshot
 	if err := s.getDocument(s.ctx, ref.Name.in(kindState), &snap); outdated && errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
 		return err
 	}
+
 	rows := map[queueKey]queueRow{}
 	for _, row := range snap.Queues {
 		rows[queueKey{row.Topic, row.Queue}] = row
@@ -103,13 +143,18 @@ func (s *Service) adopt(outdated bool) error {
 	for k, qs := range s.queues() {
 		switch row, listed := rows[k]; {
 		case (!listed || row.Born > qs.Born) && qs.Newest < ref.Taken:
+			// The master has deleted the queue, and may have created it again. A queue with later
+			// records is spared, since it can be newer than the snapshot.
 			s.change(func() { s.setQueue(k, nil) })
 		case listed && row.Born == qs.Born && row.First > qs.First && qs.Keep > 0:
+			// A slave expires nothing by its own clock. It follows the master, which deletes the
+			// objects.
 			if err := s.advance(k, qs, func(e *entry) bool { return e.End > row.First }); err != nil {
 				return err
 			}
 		}
 	}
+
 	s.change(func() {
 		s.dropDeleted(snap.Deleted)
 		s.st.Adopted = ref.Name
@@ -121,8 +166,15 @@ func (s *Service) adopt(outdated bool) error {
 func (s *Service) mayLead(h *history) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	own := s.masterEpoch.Load()
-	if h.last == 0 || h.owner.Writer == s.st.Writer || s.st.Follower && (own == 0 || own >= h.owner.MasterEpoch) {
+	unclaimed := h.last == 0
+	restarted := h.owner.Writer == s.st.Writer
+
+	// Only a former slave may take over from another writer, or two masters would take the tier
+	// from each other in turn. With a controller, it must not displace a master that was elected
+	// later.
+	own := s.role.masterEpoch.Load()
+	promoted := s.st.Follower && (own == 0 || own >= h.owner.MasterEpoch)
+	if unclaimed || restarted || promoted {
 		return nil
 	}
 	return errSuperseded
@@ -142,24 +194,40 @@ func (s *Service) takeOver() error {
 	id := s.st.Writer
 	promoted := s.st.Follower
 	s.mu.Unlock()
+
+	// The new epoch drops the rounds that are left. Only a promoted slave that shares earlier
+	// rounds may do that, as after an unclean election. Any other store has the wrong or an
+	// outdated log.
 	if left > 0 && (!promoted || last.Epoch == 0) {
 		return errNotRestored
 	} else if left > 0 {
 		s.Logger.Warn("the tier has records that this master lacks; dropping them", "rounds", left, "from", last.To)
 	}
+
+	// The last snapshot tells which chunks the tier already has.
 	previous := new(snapshot)
 	if last.Snap != nil && s.getDocument(s.ctx, last.Snap.Name.in(kindState), previous) != nil {
 		previous = new(snapshot) // everything is uploaded again
 	}
-	epoch, err := s.claim(s.ctx, h, last.stamp, epoch{SegmentBytes: s.Store.SegmentBytes(), Writer: id, MasterEpoch: s.masterEpoch.Load()})
+
+	owner := epoch{SegmentBytes: s.Store.SegmentBytes(), Writer: id, MasterEpoch: s.role.masterEpoch.Load()}
+	epoch, err := s.claim(s.ctx, h, last.stamp, owner)
 	if err != nil {
 		return err
 	}
-	s.change(func() { s.st.Follower, s.st.Rebuilding = false, false })
+
+	// This is saved before any upload. If the store is superseded later, it must not take the tier
+	// back after a restart as if it had just been promoted.
+	s.change(func() {
+		s.st.Follower = false
+		s.st.Rebuilding = false
+	})
 	if err := s.save(); err != nil {
 		return err
 	}
-	s.w = writer{epoch: epoch, committed: previous, collecting: s.w.collecting}
+
+	// A garbage collection of the previous epoch may still run, and the next must not overlap it.
+	s.writer = writer{epoch: epoch, committed: previous, collecting: s.writer.collecting}
 	s.Logger.Info("uploading to the tier", "tier", s.Config.Tier, "epoch", epoch, "from", last.To)
 	return nil
 }

@@ -57,6 +57,7 @@ func endFrame(b []byte, at int, compress bool) []byte {
 	content := b[at+frameHeaderBytes:]
 	binary.BigEndian.PutUint32(b[at+5:], uint32(len(content)))
 	if compress {
+		// The compressed bytes go after the content, and then replace it.
 		if packed := encoder().EncodeAll(content, b[len(b):]); len(packed) < len(content)-len(content)/8 {
 			b = append(b[:at+frameHeaderBytes], packed...)
 			b[at+4] = codecZstd
@@ -75,8 +76,11 @@ func openFrame(frame []byte, bytesMax int) ([]byte, error) {
 	if len(frame) < frameHeaderBytes || binary.BigEndian.Uint32(frame) != checksum(frame[4:]) {
 		return nil, fmt.Errorf("%w: wrong checksum", ErrCorrupt)
 	}
-	content, size := frame[frameHeaderBytes:], int64(binary.BigEndian.Uint32(frame[5:]))
+	content := frame[frameHeaderBytes:]
+	size := int64(binary.BigEndian.Uint32(frame[5:]))
 	var err error
+
+	// The size is checked before it is allocated, and the decoder stops at that capacity.
 	if frame[4] == codecZstd && size <= int64(bytesMax) {
 		content, err = decoder().DecodeAll(content, make([]byte, 0, size))
 	}
@@ -140,6 +144,9 @@ func parseName(text string) (n name, temporary, ok bool) {
 	text, temporary = strings.CutSuffix(text, ".tmp")
 	kind, rest, _ := strings.Cut(text, "/")
 	_, err := fmt.Sscanf(rest, "%d-%d-%d-%d-%d-%d", &n.Epoch, &n.Seq, &n.From, &n.To, &n.Hours, &n.Part)
+
+	// Only a name that is formatted back to the same text is ours. Garbage collection must never
+	// delete another file.
 	return n, temporary, err == nil && n.in(kind) == text && min(n.Epoch, n.Seq, n.From, n.To, n.Hours, n.Part) >= 0
 }
 
@@ -153,6 +160,7 @@ type epoch struct {
 }
 
 func (e *epoch) valid() bool {
+	// Another version passes, so that history can report it as that and not as corruption.
 	return e.Version != formatVersion || e.Writer != "" && e.SegmentBytes > 0
 }
 
@@ -171,6 +179,7 @@ type round struct {
 	Deleted map[string]message.PhyOffset `json:",omitempty"`
 }
 
+// recordID identifies a record by its log offset, its size and the CRC-32C of all its bytes.
 type recordID struct {
 	At, Size int64
 	CRC      uint32
@@ -205,6 +214,7 @@ type block struct {
 }
 
 func (r *round) valid() bool {
+	// These values become sizes of allocations, indexes of slices and names of directories.
 	ok := 0 <= r.Since && r.Since <= r.From && r.From <= r.To &&
 		r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= message.RecordBytesMax
 	for _, run := range r.Runs {
@@ -267,9 +277,11 @@ var stateDirs = []string{"config", "namesrv", "peregrine.timers", "compaction"}
 func (s *snapshot) valid() bool {
 	for _, f := range s.Files {
 		top, _, nested := strings.Cut(f.Path, "/")
-		if !filepath.IsLocal(f.Path) || filepath.ToSlash(filepath.Clean(f.Path)) != f.Path || f.Size < 0 ||
-			!(nested && slices.Contains(stateDirs, top) || f.Path == sizesName) ||
-			slices.ContainsFunc(f.Chunks, func(c chunk) bool { return c.Offset < 0 || c.Offset >= f.Size }) {
+		// A restore writes these paths, so a forged snapshot must not reach other files.
+		canonical := filepath.IsLocal(f.Path) && filepath.ToSlash(filepath.Clean(f.Path)) == f.Path
+		isState := nested && slices.Contains(stateDirs, top) || f.Path == sizesName
+		outside := func(c chunk) bool { return c.Offset < 0 || c.Offset >= f.Size }
+		if !canonical || !isState || f.Size < 0 || slices.ContainsFunc(f.Chunks, outside) {
 			return false
 		}
 	}
@@ -286,10 +298,13 @@ const (
 
 type indexKey struct{ hash, block uint32 }
 
+// positionHash is the key under which an index has the record at a log offset. The multiplication
+// spreads offsets that are multiples of one record size.
 func positionHash(phy message.PhyOffset) uint32 {
 	return uint32(uint64(phy) * 0x9e3779b97f4a7c15 >> 32)
 }
 
+// pageOf mixes the hash first, because Java's hashes of similar keys share their high bits.
 func pageOf(hash uint32, pages int64) int64 {
 	page, _ := bits.Mul32(hash*0x9e3779b1, uint32(pages))
 	return int64(page)
@@ -298,18 +313,27 @@ func pageOf(hash uint32, pages int64) int64 {
 // appendIndex appends the index of keys, in linear time, and returns its number of pages.
 func appendIndex(dst []byte, keys []indexKey) ([]byte, int64) {
 	pages := int64(len(keys)/pageKeys + 1)
+
+	// This is a counting sort: next has first the size of each page, and then where its next key
+	// goes.
 	next := make([]int, pages)
+
 	for _, k := range keys {
 		next[pageOf(k.hash, pages)] += keyBytes
 	}
-	start, at := len(dst), int(pages)*pageRefBytes
+
+	start := len(dst)
+	at := int(pages) * pageRefBytes
 	dst = slices.Grow(dst, at+len(keys)*keyBytes)[:start+at+len(keys)*keyBytes]
 	b := dst[start:]
 	for i, size := range next {
 		binary.BigEndian.PutUint32(b[i*pageRefBytes:], uint32(at))
 		binary.BigEndian.PutUint32(b[i*pageRefBytes+4:], uint32(size))
-		next[i], at = at, at+size
+		next[i] = at
+		at += size
 	}
+
+	// The keys keep their order, so the blocks of one hash ascend within its page.
 	for _, k := range keys {
 		at := &next[pageOf(k.hash, pages)]
 		binary.BigEndian.PutUint64(b[*at:], uint64(k.hash)<<32|uint64(k.block))
@@ -329,6 +353,9 @@ func readPage(page, size int64, read func(offset, n int64) ([]byte, error)) ([]b
 	}
 	offset, n := int64(binary.BigEndian.Uint32(ref)), int64(binary.BigEndian.Uint32(ref[4:]))
 	var keys []byte
+
+	// The reference is not verified yet, so it must not cause a read outside the index. An empty
+	// range cannot be requested.
 	if n > 0 && offset+n <= size {
 		if keys, err = read(offset, n); err != nil {
 			return nil, err
@@ -353,6 +380,7 @@ func eachRecord(frame []byte, b *block, visit func(record []byte, v *message.Vie
 }
 
 func openBlock(frame []byte, b *block) ([]byte, error) {
+	// A frame's own checksum would also accept an intact block of another object.
 	if len(frame) < frameHeaderBytes || binary.BigEndian.Uint32(frame) != b.CRC {
 		return nil, fmt.Errorf("%w: the block is not the one that was committed", ErrCorrupt)
 	}

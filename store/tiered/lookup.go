@@ -38,9 +38,10 @@ func (s *Service) newLookup(ctx context.Context, topic string) *lookup {
 			queues[k] = qs
 		}
 	}
-	return &lookup{s, ctx, s.reader(s.st.Floor), s.st.Indexes.head(), spansOf(queues)}
+	return &lookup{s: s, ctx: ctx, r: s.reader(s.st.Floor), head: s.st.Indexes.head(), spans: spansOf(queues)}
 }
 
+// isLive reports whether an index may have unexpired blocks. Any other may be deleted already.
 func (l *lookup) isLive(e *entry) bool { return covers(l.spans[e.object.Hours], e.object) }
 
 // next returns the index after the entry with a number, or nil.
@@ -54,6 +55,7 @@ func (l *lookup) candidates(index *entry, hash uint32) (numbers []int64, err err
 		return l.s.get(l.ctx, index.object.in(kindData), index.Offset+offset, n)
 	})
 	for ; len(page) > 0; page = page[keyBytes:] {
+		// An index follows its blocks. A number past it would lead to an entry of another round.
 		if number := index.base + int64(binary.BigEndian.Uint32(page[4:])); binary.BigEndian.Uint32(page) == hash && number < index.number {
 			numbers = append(numbers, number)
 		}
@@ -69,6 +71,7 @@ func (l *lookup) eachMessage(number int64, visit func(record []byte, v *message.
 	}
 	block, err := l.s.download(l.ctx, e)
 	for i, v := 0, new(message.View); err == nil && i < len(block.records); i++ {
+		// An object stays until all its queues have expired, so each record is checked.
 		if message.ParseView(block.bytesOf(i), v) == nil && !v.IsFiller() && l.s.isReadable(v) {
 			visit(block.bytesOf(i), v)
 		}
@@ -82,10 +85,13 @@ func (s *Service) isReadable(v *message.View) bool {
 	if q == nil || q.Gone() || v.QueueOffset+v.Count() <= q.First() {
 		return false
 	}
+
 	t, _ := q.Tier().(*queueTier)
 	if t == nil {
 		return false
 	}
+
+	// A record before Born belongs to a deleted queue of the same name.
 	qs := t.state.Load()
 	return qs != nil && int64(v.PhyOffset) >= qs.Born
 }
@@ -102,6 +108,8 @@ func (s *Service) Message(phy message.PhyOffset) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The result may be some seconds old, and its topic deleted since.
 	var v message.View
 	if record := value.([]byte); message.ParseView(record, &v) == nil && s.isReadable(&v) {
 		return bytes.Clone(record), nil
@@ -112,6 +120,9 @@ func (s *Service) Message(phy message.PhyOffset) ([]byte, error) {
 func (s *Service) findMessage(ctx context.Context, phy message.PhyOffset) (found []byte, err error) {
 	l := s.newLookup(ctx, "")
 	defer l.r.Close()
+
+	// A round has one index for each retention time, and the offset does not tell which has the
+	// record.
 	index, err := l.r.find(l.head, func(e *entry) bool { return e.object.To > int64(phy) })
 	for ; err == nil && index != nil && index.object.From <= int64(phy); index, err = l.next(index.number) {
 		if !l.isLive(index) {
@@ -120,6 +131,7 @@ func (s *Service) findMessage(ctx context.Context, phy message.PhyOffset) (found
 		numbers, err := l.candidates(index, positionHash(phy))
 		for i := 0; i < len(numbers) && err == nil; i++ {
 			err = l.eachMessage(numbers[i], func(record []byte, v *message.View) {
+				// Other offsets can have the same hash.
 				if v.PhyOffset == phy {
 					found = bytes.Clone(record)
 				}
@@ -136,7 +148,7 @@ func (s *Service) findMessage(ctx context.Context, phy message.PhyOffset) (found
 type queryKey struct {
 	store.IndexQuery
 	before   message.PhyOffset
-	removals uint64
+	removals uint64 // so that no result outlives the deletion of a queue
 }
 
 // Query implements store.Tier.
@@ -144,6 +156,8 @@ func (s *Service) Query(q store.IndexQuery, before message.PhyOffset) (*store.In
 	if s.unsure.Load() {
 		return nil, errUnsure
 	}
+
+	// A query that can match nothing below the log does not wait for the tier, which may be down.
 	s.mu.Lock()
 	needed := false
 	for _, qs := range s.st.Queues[q.Topic] {
@@ -153,6 +167,7 @@ func (s *Service) Query(q store.IndexQuery, before message.PhyOffset) (*store.In
 	if !needed {
 		return new(store.IndexResult), nil
 	}
+
 	value, err := s.cache.get(queryKey{q, before, s.Store.QueueRemovals()}, resultKept, func(ctx context.Context) (any, int, error) {
 		l := s.newLookup(ctx, q.Topic)
 		defer l.r.Close()
@@ -190,20 +205,27 @@ func (r *queryRun) search() error {
 		return forward && e.latest >= r.q.Begin || !forward && e.object.From >= int64(r.before)
 	})
 	if !forward && err == nil {
+		// That index is the first that the local log covers, so the search begins before it.
 		number := r.head
 		if index != nil {
 			number = index.prev
 		}
 		index, err = r.r.at(number)
 	}
+
 	ended := func() bool { return index == nil || index.latest < r.q.Begin || index.object.From >= int64(r.before) }
 	for err == nil && !ended() {
+		// A full result is final only once the remaining indexes are all older than its oldest
+		// record: the indexes of one round cover the same part of the log.
 		if n := len(r.found); n > 0 && (forward || (n >= r.q.Max || r.truncated) && int64(r.found[n-1].phy) >= index.object.To) {
 			return nil
 		}
 		if r.late() {
 			return nil
 		}
+
+		// The steps are bounded too, so that a long run of expired indexes cannot overrun the
+		// deadline.
 		var batch []*entry
 		for steps := 0; err == nil && !ended() && len(batch) < queryWidth && steps < pageKeys; steps++ {
 			if r.isLive(index) && index.Oldest <= r.q.End && index.Newest >= r.q.Begin {
@@ -228,8 +250,10 @@ func (r *queryRun) late() bool {
 }
 
 func (r *queryRun) searchIndexes(batch []*entry) error {
+	// Each index costs two round trips and most have no hit, so they are read at once.
 	var g errgroup.Group
 	numbers := make([][]int64, len(batch))
+
 	for i, index := range batch {
 		g.Go(func() (err error) {
 			numbers[i], err = r.candidates(index, uint32(r.q.Hash()))
@@ -239,15 +263,19 @@ func (r *queryRun) searchIndexes(batch []*entry) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
+
 	for i, index := range batch {
 		if n := len(r.found); n >= r.q.Max && int64(r.found[n-1].phy) >= index.object.To {
 			continue
 		}
 		for _, number := range slices.Backward(numbers[i]) {
+			// One block is always read, so that a slow tier still gives a result.
 			if r.blocks > 0 && r.late() {
 				return nil
 			}
 			r.blocks++
+
+			// An object that garbage collection has deleted during the search is no error.
 			if err := r.eachMessage(number, r.add); errors.Is(err, fs.ErrNotExist) && !r.stillLive(index) {
 				break
 			} else if err != nil {
@@ -262,14 +290,20 @@ func (r *queryRun) searchIndexes(batch []*entry) error {
 func (r *queryRun) stillLive(index *entry) bool { return r.s.newLookup(r.ctx, r.q.Topic).isLive(index) }
 
 func (r *queryRun) add(record []byte, v *message.View) {
+	// The local index has returned the records from before on. Other keys can have the same hash.
 	if v.PhyOffset >= r.before || !r.q.Matches(v) {
 		return
 	}
+
+	// The blocks of a round are by queue, so records do not arrive in log order.
 	i, _ := slices.BinarySearchFunc(r.found, v.PhyOffset, func(f foundRecord, phy message.PhyOffset) int { return cmp.Compare(phy, f.phy) })
 	r.found = slices.Insert(r.found, i, foundRecord{v.PhyOffset, bytes.Clone(record)})
+
+	// Reaching Max is what the client asked for. Only a cut by size is reported as truncation.
 	size := 0
 	for i, f := range r.found {
-		if size += len(f.record); i == r.q.Max || size > r.q.BytesMax {
+		size += len(f.record)
+		if i == r.q.Max || size > r.q.BytesMax {
 			r.truncated = r.truncated || i < r.q.Max
 			r.found = slices.Delete(r.found, i, len(r.found))
 			return

@@ -39,11 +39,12 @@ type loadedRecord struct {
 	unit       format.Unit
 	first, end message.QueueOffset
 	stored     message.Millis
-	at         int
+	at         int // in loaded.data
 }
 
 // find returns the index of the first record that ends after offset.
 func (l *loaded) find(offset message.QueueOffset) int {
+	// Without batch records and holes, the index follows from the offset.
 	if i := offset - l.records[0].first; i >= 0 && int64(i) < int64(len(l.records)) && l.records[i].first == offset {
 		return int(i)
 	}
@@ -58,6 +59,9 @@ func decodeBlock(frame []byte, b *block) (*loaded, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The capacity is bounded by the data too, so that a wrong commit cannot cause a huge
+	// allocation.
 	l := &loaded{data: data, records: make([]loadedRecord, 0, min(int64(b.End-b.First), int64(len(data)/message.RecordBytesMin)))}
 	var v message.View
 	next := b.First
@@ -66,9 +70,11 @@ func decodeBlock(frame []byte, b *block) (*loaded, error) {
 			return nil, fmt.Errorf("%w: invalid record in a block", ErrCorrupt)
 		}
 		next = v.QueueOffset + v.Count()
-		l.records = append(l.records,
-			loadedRecord{format.Unit{Phy: v.PhyOffset, Size: v.Size, Tags: v.TagsCode()}, v.QueueOffset, next, v.StoreTimestamp, at})
+		unit := format.Unit{Phy: v.PhyOffset, Size: v.Size, Tags: v.TagsCode()}
+		l.records = append(l.records, loadedRecord{unit: unit, first: v.QueueOffset, end: next, stored: v.StoreTimestamp, at: at})
 	}
+
+	// Readers index the records with any offset below End, without a further check.
 	if next != b.End || len(l.records) == 0 {
 		return nil, fmt.Errorf("%w: a block lacks records", ErrCorrupt)
 	}
@@ -77,6 +83,7 @@ func decodeBlock(frame []byte, b *block) (*loaded, error) {
 
 // download returns a block from the cache, or else from the tier without adding it.
 func (s *Service) download(ctx context.Context, e *entry) (*loaded, error) {
+	// get would look too, but its closure would be allocated for every record that is read.
 	if value, found, err := s.cache.lookup(e.number); found && err == nil {
 		return value.(*loaded), nil
 	}
@@ -117,10 +124,14 @@ func (t *queueTier) Bounds() (first, end message.QueueOffset) {
 	qs, end := t.state.Load(), t.q.Min()
 	switch {
 	case unsure:
+		// Claim all offsets below the log, so that a read there fails and does not move the
+		// consumer on.
 		return 0, end
 	case qs == nil || qs.Keep == 0:
 		return end, end
 	}
+
+	// The tier ends where the log begins, even if it has more: the log is faster.
 	return min(qs.First, end), end
 }
 
@@ -140,32 +151,55 @@ func (t *queueTier) locate(offset message.QueueOffset, read bool) (*entry, error
 	if t.s.unsure.Load() {
 		return nil, errUnsure
 	}
-	qs, recent := t.state.Load(), t.recent.Load()
-	if qs == nil || recent == nil || recent.born != qs.Born || qs.Keep == 0 || recent.number < qs.Keep {
-		recent = nil
-	} else if recent.First <= offset && offset < recent.End {
+	qs := t.state.Load()
+	recent := t.recentIn(qs)
+
+	// A pull asks for the units and then for each record, and a search reads the catalog from disk.
+	if recent != nil && recent.First <= offset && offset < recent.End {
 		return recent.entry, nil
 	}
 	var next located
 	if recent != nil && len(recent.ahead) > 0 && recent.End <= offset && offset < recent.ahead[0].End {
-		next.entry, next.ahead = recent.ahead[0], slices.Clip(recent.ahead[1:])
-	} else if e, err := t.search(qs, func(e *entry) bool { return e.End > offset }); e != nil {
-		next.entry = e
-	} else if t.s.unsure.Load() {
-		return nil, errUnsure
+		next.entry = recent.ahead[0]
+		next.ahead = slices.Clip(recent.ahead[1:]) // other readers share it, so readAhead must append to a copy
 	} else {
-		return nil, err
+		e, err := t.search(qs, func(e *entry) bool { return e.End > offset })
+		// The catalog may have been emptied since the first check. Finding nothing then proves
+		// nothing.
+		if e == nil && t.s.unsure.Load() {
+			return nil, errUnsure
+		}
+		if e == nil {
+			return nil, err
+		}
+		next.entry = e
 	}
+
+	// Statistics must neither fetch nor disturb the position of a consumer.
 	if !read {
 		return next.entry, nil
 	}
-	if _, _ = t.s.load(next.entry); recent != nil && recent.number == next.prev { // a sequential reader
+
+	// The wanted block is requested before those after it. The caller asks again for the result.
+	_, _ = t.s.load(next.entry)
+	if recent != nil && recent.number == next.prev {
+		// A sequential reader is done with the previous block, which should not displace others.
 		t.s.cache.demote(recent.number)
 		t.readAhead(qs, &next)
 	}
 	next.born = qs.Born
 	t.recent.Store(&next)
 	return next.entry, nil
+}
+
+// recentIn returns the block that was read last, or nil if it has expired or is one of a deleted
+// queue of the same name.
+func (t *queueTier) recentIn(qs *queueState) *located {
+	recent := t.recent.Load()
+	if qs == nil || recent == nil || recent.born != qs.Born || qs.Keep == 0 || recent.number < qs.Keep {
+		return nil
+	}
+	return recent
 }
 
 // readAhead starts to fetch the blocks after l.
@@ -177,6 +211,7 @@ func (t *queueTier) readAhead(qs *queueState, l *located) {
 		}
 		next, _ := t.search(qs, func(e *entry) bool { return e.number > last.number })
 		if next == nil || next.First >= t.q.Min() {
+			// From there on the consumer reads the log.
 			return
 		}
 		_, _ = t.s.load(next)
@@ -193,20 +228,27 @@ func (t *queueTier) Units(dst []format.Unit, from message.QueueOffset) (first me
 		return from, 0, err
 	}
 	if e == nil || e.First >= end {
+		// These messages were deleted before their upload. One hidden unit takes the consumer past
+		// them all.
 		dst[0] = format.Unit{Size: format.PreBlankSize}
 		return max(from, end-1), 1, nil
 	}
+
 	l, err := t.s.load(e)
 	if err != nil {
 		return from, 0, err
 	}
+
+	// The units are for consecutive offsets, so they end at a hole. A batch record has inner units
+	// before its own, as in a ConsumeQueue.
 	i := l.find(from)
 	first = max(from, l.records[i].first)
 	for offset := first; n < len(dst) && i < len(l.records) && l.records[i].first <= offset; n, offset = n+1, offset+1 {
 		if r := &l.records[i]; offset < r.end-1 {
 			dst[n] = format.InnerUnit(r.unit.Phy, offset-r.first, r.end-r.first)
 		} else {
-			dst[n], i = r.unit, i+1
+			dst[n] = r.unit
+			i++
 		}
 	}
 	return first, n, nil
@@ -229,6 +271,8 @@ func (t *queueTier) ReadRecord(dst []byte, offset message.QueueOffset, _ format.
 	if offset < l.records[i].first {
 		return dst, store.ErrOutOfRange
 	}
+
+	// The block is shared by all readers, so the caller gets a copy.
 	b := append(dst, l.bytesOf(i)...)
 	return b, message.ParseView(b[len(dst):], v)
 }
@@ -264,10 +308,12 @@ func (t *queueTier) OffsetAtTime(at message.Millis) (message.QueueOffset, error)
 	e, err := t.search(t.state.Load(), func(e *entry) bool { return e.latest >= at })
 	switch {
 	case t.s.unsure.Load():
+		// This is checked after the search, which may have seen an emptied catalog.
 		return 0, errUnsure
 	case e == nil || err != nil:
 		return noOffset, err
 	case at <= e.Oldest:
+		// The first message of the block is the answer, so nothing is fetched.
 		return e.First, nil
 	}
 	// Only the result is kept, because a reset searches all queues of a topic at once.

@@ -62,6 +62,8 @@ func (b *bucket) readCut(ctx context.Context) (c *cut, err error) {
 	if err != nil || c.last.Snap == nil {
 		return c, cmp.Or(err, errNoCut)
 	}
+
+	// A log cannot have a hole, so after a gap it begins behind that.
 	c.begin = max(c.last.Snap.Begin, c.last.Since)
 	return c, b.getDocument(ctx, c.last.Snap.Name.in(kindState), &c.snap)
 }
@@ -74,9 +76,12 @@ func (c *cut) logRounds() (names []name, _ error) {
 			if n.From != at {
 				break
 			}
-			names, at = append(names, n), n.To
+			names = append(names, n)
+			at = n.To
 		}
 	}
+
+	// Recovery needs whole files, so the log must also begin at the start of one.
 	if at != c.last.To || c.begin%c.epochs.owner.SegmentBytes != 0 {
 		return nil, fmt.Errorf("%w: the round at log offset %d is missing", ErrCorrupt, at)
 	}
@@ -102,6 +107,7 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
+
 	r.bucket, err = openBucket(o.FS, o.Config, o.Objects)
 	if err == nil {
 		r.cut, err = r.readCut(ctx)
@@ -116,10 +122,18 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 	if err := r.checkSizes(marked); err != nil {
 		return Restored{}, err
 	}
-	if err := base.MakeDir(o.FS, r.root); err != nil {
+	return r.write(names)
+}
+
+// write fills the directory, once all checks have passed. names are the rounds of the log.
+func (r *restorer) write(names []name) (Restored, error) {
+	if err := base.MakeDir(r.FS, r.root); err != nil {
 		return Restored{}, err
 	}
-	lock, err := o.FS.Lock(filepath.Join(r.root, datadir.LockName))
+
+	// The lock keeps out a broker or a second restore now, and the mark keeps out a broker after a
+	// crash.
+	lock, err := r.FS.Lock(filepath.Join(r.root, datadir.LockName))
 	if err != nil {
 		return Restored{}, err
 	}
@@ -127,11 +141,15 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 	if err := r.mark(); err != nil {
 		return Restored{}, err
 	}
+
+	// The claim precedes the download. A broker that is still alive then stops deleting objects
+	// that this restore needs.
 	st := newState(newWriterID())
-	st.Location = location(o.Config)
-	if _, err := r.claim(ctx, r.epochs, r.last.stamp, epoch{SegmentBytes: r.epochs.owner.SegmentBytes, Writer: st.Writer}); err != nil {
+	st.Location = location(r.Config)
+	if _, err := r.claim(r.ctx, r.epochs, r.last.stamp, epoch{SegmentBytes: r.epochs.owner.SegmentBytes, Writer: st.Writer}); err != nil {
 		return Restored{}, r.describe(err)
 	}
+
 	if err := r.writeLog(names); err != nil {
 		return Restored{}, r.describe(err)
 	}
@@ -140,7 +158,16 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 			return Restored{}, r.describe(err)
 		}
 	}
-	return Restored{r.begin, r.last.To, r.newest, len(r.snap.Files), len(r.snap.Queues), r.last.Gaps}, r.finish(st)
+
+	result := Restored{
+		Begin:  r.begin,
+		End:    r.last.To,
+		Newest: r.newest,
+		Files:  len(r.snap.Files),
+		Queues: len(r.snap.Queues),
+		Gaps:   r.last.Gaps,
+	}
+	return result, r.finish(st)
 }
 
 type restorer struct {
@@ -167,6 +194,10 @@ func (r *restorer) checkEmpty() (marked bool, _ error) {
 		}
 		for _, e := range entries {
 			path := filepath.Join(dir, e.Name)
+
+			// A new file system has lost+found, and a log directory may be a mount point in the
+			// store. The lock and the temporary mark are left by an attempt that crashed before it
+			// was marked.
 			if e.Name != "lost+found" && e.Name != datadir.LockName && !slices.Contains(r.Config.LogDirs(), path) &&
 				path != r.markPath()+".tmp" {
 				return false, fmt.Errorf("%s is not empty: it has %s; restore into an empty directory", dir, e.Name)
@@ -177,11 +208,15 @@ func (r *restorer) checkEmpty() (marked bool, _ error) {
 }
 
 func (r *restorer) checkSizes(marked bool) error {
+	// If the store chose its own file sizes, the restored file of sizes overrides the
+	// configuration.
 	fitted := slices.ContainsFunc(r.snap.Files, func(f stateFile) bool { return f.Path == sizesName })
 	if size := r.epochs.owner.SegmentBytes; size != r.Config.MappedFileSizeCommitLog && !fitted {
 		return fmt.Errorf("the log was written with mappedFileSizeCommitLog=%d; configure that", size)
 	}
 	for _, dir := range r.logDirs {
+		// A resumed restore has used part of the space already, so it is not checked again. For a
+		// directory that does not exist yet, the nearest one that does is asked.
 		for ; !marked; dir = filepath.Dir(dir) {
 			usage, err := r.FS.DiskUsage(dir)
 			if needed := (r.last.To - r.begin) / int64(len(r.logDirs)); err == nil && usage.Usable < needed {
@@ -198,6 +233,9 @@ func (r *restorer) checkSizes(marked bool) error {
 // mark makes the directory unusable for a broker, and removes what an attempt at another cut wrote.
 func (r *restorer) mark() error {
 	text := r.last.in(kindRound) + "\n"
+
+	// The mark names the round that is being restored. It changes only after the old files are
+	// gone, so that a crash cannot mix two cuts.
 	if old, err := sysio.ReadFile(r.FS, r.markPath()); err == nil && string(old) != text {
 		for _, dir := range r.logDirs {
 			files, listErr := base.ReadDirIfExists(r.FS, dir) // the directory may be a mount point
@@ -243,7 +281,10 @@ func (r *restorer) writeLog(names []name) error {
 			n++
 		}
 		path := format.DataPath(r.logDirs[start/size%int64(len(r.logDirs))], start)
-		if _, err := r.FS.Stat(path); err != nil || n == len(names) { // the last file has the newest time
+
+		// A file that exists is complete, and from an earlier attempt at this cut. The last one is
+		// written regardless, because it gives the time of the newest record.
+		if _, err := r.FS.Stat(path); err != nil || n == len(names) {
 			err := r.create(path, size, sysio.FileMode, func(file sysio.File) error {
 				return r.eachRound(r.ctx, names[:n], func(round *round) (err error) {
 					if buf, err = r.readLog(r.ctx, round, size, buf); err != nil {
@@ -253,6 +294,7 @@ func (r *restorer) writeLog(names []name) error {
 						r.newest, _ = message.StoreTimeOf(buf[at:])
 					}
 					if _, err = file.WriteAt(buf, round.From-start); err == nil {
+						// The disk works during the next download, which shortens the final sync.
 						_ = sysio.StartWriteback(file)
 						r.progress(round.To-r.begin, r.last.To-r.begin)
 					}
@@ -276,6 +318,7 @@ type placed struct {
 
 // eachBlock downloads the wanted blocks of a round, and calls visit for each on a few goroutines.
 func (b *bucket) eachBlock(ctx context.Context, r *round, wanted func(placed) bool, visit func(placed, []byte, error) error) error {
+	// Requests cost time and money, so each object is fetched once for all its blocks.
 	objects := map[name][]placed{}
 	for i := range r.Runs {
 		for j := range r.Runs[i].Blocks {
@@ -284,6 +327,7 @@ func (b *bucket) eachBlock(ctx context.Context, r *round, wanted func(placed) bo
 			}
 		}
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(putsMax)
 	for n, blocks := range objects {
@@ -294,6 +338,7 @@ func (b *bucket) eachBlock(ctx context.Context, r *round, wanted func(placed) bo
 			}
 			data, err := b.get(ctx, n.in(kindData), 0, end)
 			if err != nil {
+				// The visitor decides: a restore fails, and Verify notes a finding and goes on.
 				return visit(blocks[0], nil, err)
 			}
 			for _, p := range blocks {
@@ -309,6 +354,7 @@ func (b *bucket) eachBlock(ctx context.Context, r *round, wanted func(placed) bo
 
 // readLog returns the log of a round in buf. At the end of a file, it stops after the mark.
 func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf []byte) ([]byte, error) {
+	// A round that ends a file includes its unused rest, which needs no memory.
 	size := min(r.To-r.From, message.RecordBytesMax)
 	buf = slices.Grow(buf[:0], int(size))[:size]
 	var mu sync.Mutex
@@ -318,6 +364,7 @@ func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf 
 			return err
 		}
 		return eachRecord(frame, p.block, func(record []byte, v *message.View) error {
+			// Blocks are by queue, and each record goes back to the offset in its header.
 			at := int64(v.PhyOffset) - r.From
 			if at < 0 || at > size-int64(len(record)) {
 				return fmt.Errorf("%w: a record is outside its round", ErrCorrupt)
@@ -332,9 +379,14 @@ func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf 
 	if err != nil {
 		return buf, err
 	}
+
+	// The records must cover the round. Otherwise the reused buffer would put stale bytes into the
+	// log.
 	slices.SortFunc(records, func(a, b [2]int64) int { return cmp.Compare(a[0], b[0]) })
-	endsFile, at := r.To%segmentBytes == 0, int64(0)
+	endsFile := r.To%segmentBytes == 0
+	var at int64
 	if !endsFile {
+		// An empty record at the end makes the loop check the last stretch too.
 		records = append(records, [2]int64{size, size})
 	}
 	for _, record := range records {
@@ -346,6 +398,7 @@ func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf 
 		}
 		at = record[1]
 	}
+
 	switch rest := r.To - r.From - at; {
 	case rest == 0:
 		return buf, nil
@@ -361,6 +414,8 @@ func (b *bucket) getChunk(ctx context.Context, c chunk) ([]byte, error) {
 		return nil, err
 	}
 	content, err := openFrame(frame, chunkBytes)
+
+	// The frame's checksum would also accept an intact chunk of another file.
 	if err != nil || sumOf(content) != c.Sum {
 		return nil, fmt.Errorf("%s: %w: wrong checksum", c.Name.in(kindState), ErrCorrupt)
 	}
@@ -393,8 +448,13 @@ func (r *restorer) finish(st *state) error {
 	maps.Copy(deleted, r.last.Deleted)
 	var lines []byte
 	for _, topic := range slices.Sorted(maps.Keys(deleted)) {
+		// A topic may have been deleted after the last uploaded record. A tombstone past the end of
+		// the log would hide the new records of that name.
 		lines = fmt.Appendf(lines, "%d,0 %s\n", min(int64(deleted[topic]), r.last.To), topic)
 	}
+
+	// The first start reads the catalog from the tier, and removes from the state files the topics
+	// that were deleted after the snapshot.
 	st.Restored = true
 	st.Taken = r.last.Snap.Taken
 	st.Rebuilding = true
@@ -403,7 +463,10 @@ func (r *restorer) finish(st *state) error {
 			st.Outdated = append(st.Outdated, topic)
 		}
 	}
+
+	// A queue without a record in the restored log has its next offset only from the snapshot.
 	st.Unpadded = slices.DeleteFunc(r.snap.Queues, func(row queueRow) bool { return deleted[row.Topic] != r.snap.Deleted[row.Topic] })
+
 	// After a gap, the log begins later than the snapshot needs, and queues may have grown between.
 	skipped := slices.DeleteFunc(r.rounds, func(n name) bool { return n.To <= r.last.Snap.Begin || n.To > r.begin })
 	if err := r.eachRound(r.ctx, skipped, func(round *round) error {
@@ -416,6 +479,8 @@ func (r *restorer) finish(st *state) error {
 	}); err != nil {
 		return r.describe(err)
 	}
+
+	// The abort file makes the first start run crash recovery, which builds the queues.
 	for name, content := range map[string][]byte{datadir.AbortName: []byte("0"),
 		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...)} {
 		if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, name), content, false); err != nil {
@@ -425,5 +490,7 @@ func (r *restorer) finish(st *state) error {
 	if err := writeState(r.FS, r.root, encodeDocument(st)); err != nil {
 		return err
 	}
+
+	// The mark goes last, when everything else is durable.
 	return cmp.Or(r.FS.Remove(r.markPath()), r.FS.SyncDir(r.root))
 }

@@ -29,9 +29,9 @@ type knownFile struct {
 // snapshotter uploads the state files. A chunk that an earlier snapshot has is not sent again.
 type snapshotter struct {
 	s      *Service
-	name   name // of the next chunk
-	chunks map[string]name
-	known  map[string]knownFile
+	name   name                 // of the next chunk
+	chunks map[string]name      // that the tier has, by their sums
+	known  map[string]knownFile // for the next snapshot, by path
 	snap   snapshot
 	buf    []byte
 }
@@ -40,19 +40,24 @@ type snapshotter struct {
 // whatever has left the log before they are read, and refer only to records that precede its end
 // afterwards.
 func (s *Service) takeSnapshot() error {
-	w, last := &s.w, s.last()
-	ref := &snapshotRef{Name: name{stamp: w.nextStamp()}, Begin: int64(s.Store.MinPhy()), Taken: int64(s.Store.Wrote())}
+	last := s.last()
+	ref := &snapshotRef{Name: name{stamp: s.writer.nextStamp()}, Begin: int64(s.Store.MinPhy()), Taken: int64(s.Store.Wrote())}
 	if last.Snap != nil {
 		ref.Begin = max(ref.Begin, last.Snap.Begin) // a former master may have deleted more
 	}
+
 	t := &snapshotter{s: s, name: ref.Name, chunks: map[string]name{}, known: map[string]knownFile{}}
-	for _, f := range w.committed.Files {
+	for _, f := range s.writer.committed.Files {
 		for _, c := range f.Chunks {
 			t.chunks[c.Sum] = c.Name
 		}
 	}
+
 	t.addQueues()
 	err := t.addFile(sizesName)
+
+	// The last of stateDirs is that of compaction, whose files need the locks that Copies provides.
+	// The others need no lock.
 	for _, dir := range stateDirs[:3] {
 		err = cmp.Or(err, t.addDirs(new(sync.Mutex), filepath.Join(s.root, dir)))
 	}
@@ -64,17 +69,26 @@ func (s *Service) takeSnapshot() error {
 	if err != nil {
 		return err
 	}
+
+	// A fixed order lets the comparison below find that nothing has changed.
 	slices.SortFunc(t.snap.Files, func(a, b stateFile) int { return cmp.Compare(a.Path, b.Path) })
-	ref.Needs, w.files = int64(s.Store.Wrote()), t.known
-	if old := last.Snap; old != nil && old.Name.Epoch == w.epoch && old.Begin == ref.Begin && old.Needs == ref.Needs &&
-		w.taken == nil && reflect.DeepEqual(&t.snap, w.committed) {
+	ref.Needs = int64(s.Store.Wrote())
+	s.writer.files = t.known
+
+	// Once its epoch has a snapshot, an idle broker uploads nothing. No commit then starts the
+	// garbage collection, so this does.
+	old := last.Snap
+	sameLog := old != nil && old.Name.Epoch == s.writer.epoch && old.Begin == ref.Begin && old.Needs == ref.Needs
+	if sameLog && s.writer.taken == nil && reflect.DeepEqual(&t.snap, s.writer.committed) {
 		s.collectIfDue()
 		return nil
 	}
+
 	if err := s.put(s.ctx, ref.Name.in(kindState), encodeDocument(&t.snap)); err != nil {
 		return err
 	}
-	w.taken, w.takenRef = &t.snap, ref
+	s.writer.taken = &t.snap
+	s.writer.takenRef = ref
 	return nil
 }
 
@@ -124,6 +138,9 @@ func (t *snapshotter) addDirs(lock sync.Locker, dirs ...string) error {
 		files = nil
 	}
 	defer closeAll()
+
+	// The files are opened between two listings, which are equal only if none was replaced, added
+	// or removed. An open file outlasts its replacement, so the upload needs no lock.
 	for attempt, stable := 0, false; !stable; attempt++ {
 		closeAll()
 		if attempt == attemptsMax {
@@ -139,11 +156,14 @@ func (t *snapshotter) addDirs(lock sync.Locker, dirs ...string) error {
 		}
 		after, failed := t.list(dirs)
 		lock.Unlock()
+
+		// A file that has vanished is one more change, and calls for another attempt.
 		if err = cmp.Or(failed, err); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		stable = err == nil && slices.Equal(before, after)
 	}
+
 	for _, f := range files {
 		if err := t.add(f); err != nil {
 			return err
@@ -160,6 +180,7 @@ func (t *snapshotter) list(dirs []string) (files []sysio.Info, err error) {
 			return nil, err
 		}
 		for _, e := range entries {
+			// A temporary file is incomplete, and a backup is only an older version.
 			if !e.Dir && !strings.HasSuffix(e.Name, ".tmp") && !strings.HasSuffix(e.Name, ".bak") {
 				e.Name = filepath.Join(dir, e.Name)
 				files = append(files, e)
@@ -179,10 +200,13 @@ func (t *snapshotter) add(f openFile) error {
 	if err != nil {
 		return err
 	}
-	known := t.s.w.files[path]
+
+	known := t.s.writer.files[path]
 	began := time.Now()
-	if !known.modified.Equal(f.info.ModTime) || known.file.Size != size || known.file.Path == "" ||
-		slices.ContainsFunc(known.file.Chunks, func(c chunk) bool { return t.chunks[c.Sum] != c.Name }) {
+	unchanged := known.file.Path != "" && known.modified.Equal(f.info.ModTime) && known.file.Size == size
+	// Garbage collection spares only the chunks of the committed snapshot, so no others are reused.
+	uncommitted := slices.ContainsFunc(known.file.Chunks, func(c chunk) bool { return t.chunks[c.Sum] != c.Name })
+	if !unchanged || uncommitted {
 		known = knownFile{f.info.ModTime, stateFile{Path: filepath.ToSlash(path), Size: size}}
 		for at := int64(0); at < size; at += chunkBytes {
 			t.buf = slices.Grow(t.buf[:0], int(min(chunkBytes, size-at)))
@@ -190,6 +214,8 @@ func (t *snapshotter) add(f openFile) error {
 			if err != nil && err != io.EOF {
 				return err
 			}
+
+			// Preallocated files are mostly zeros, which a restore gets from the file's size.
 			if content := t.buf[:base.TrimmedLen(t.buf[:n])]; len(content) > 0 {
 				c, err := t.addChunk(at, content)
 				if err != nil {
@@ -200,6 +226,9 @@ func (t *snapshotter) add(f openFile) error {
 		}
 	}
 	t.snap.Files = append(t.snap.Files, known.file)
+
+	// A file that was written just now is read again next time, since its time may not show a
+	// change.
 	if began.Sub(known.modified) > timeGrain {
 		t.known[path] = known
 	}

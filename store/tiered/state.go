@@ -69,6 +69,7 @@ type queueState struct {
 	Spans []span `json:",omitempty"`
 }
 
+// span is a range of the log whose blocks were uploaded with one retention time.
 type span struct{ Hours, From, To int64 }
 
 func (st *state) valid() bool {
@@ -103,7 +104,9 @@ func readState(fsys sysio.FS, root string) (*state, error) {
 
 func writeState(fsys sysio.FS, root string, data []byte) error {
 	dir := filepath.Join(root, dirName)
-	if err := errors.Join(base.MakeDir(fsys, dir), fsys.SyncDir(dir)); err != nil { // the catalog's files first
+
+	// The names of new catalog files must be durable before the state that counts their entries.
+	if err := errors.Join(base.MakeDir(fsys, dir), fsys.SyncDir(dir)); err != nil {
 		return err
 	}
 	return sysio.AtomicWriteFile(fsys, statePath(root), data, false)
@@ -111,28 +114,35 @@ func writeState(fsys sysio.FS, root string, data []byte) error {
 
 // save writes the state if it has changed, and then lets retention go as far.
 func (s *Service) save() error {
-	s.saveMu.Lock()
-	defer s.saveMu.Unlock()
+	// The lock is taken before the state is encoded, so that an older state never overwrites a
+	// newer one.
+	s.saved.mu.Lock()
+	defer s.saved.mu.Unlock()
 	s.mu.Lock()
 	if !s.dirty {
 		s.mu.Unlock()
 		return nil
 	}
-	data, end := encodeDocument(s.st), s.st.Round.To
+	data := encodeDocument(s.st)
+	end := s.st.Round.To
 	s.dirty = false
 	s.mu.Unlock()
+
 	if err := writeState(s.FS, s.root, data); err != nil {
-		s.change(func() {})
+		s.change(func() {}) // sets dirty again, so that the next call retries
 		return err
 	}
-	s.savedAt.Store(time.Now().UnixNano())
-	s.uploaded.Store(end)
+
+	// Retention may pass a round only now. If a crash lost the round from the catalog after its log
+	// file had gone, consumers would skip its messages.
+	s.saved.at.Store(time.Now().UnixNano())
+	s.saved.uploaded.Store(end)
 	return nil
 }
 
 // saveSoon is save, at most once per saveInterval.
 func (s *Service) saveSoon() error {
-	if time.Since(time.Unix(0, s.savedAt.Load())).Abs() < saveInterval {
+	if time.Since(time.Unix(0, s.saved.at.Load())).Abs() < saveInterval {
 		return nil
 	}
 	return s.save()
@@ -171,7 +181,8 @@ func (s *Service) setQueue(k queueKey, qs *queueState) {
 	case qs != nil:
 		queues[k.id] = qs
 	default:
-		if delete(queues, k.id); len(queues) == 0 {
+		delete(queues, k.id)
+		if len(queues) == 0 {
 			delete(s.st.Queues, k.topic)
 		}
 	}
@@ -185,10 +196,13 @@ func (s *Service) setQueue(k queueKey, qs *queueState) {
 func (s *Service) attach(q *store.Queue) {
 	t, _ := q.Tier().(*queueTier)
 	qs := s.st.Queues[q.Topic()][q.ID()]
+
 	if t != nil {
 		t.state.Store(qs)
 		return
 	}
+
+	// The state is set before readers can find t, or they would see an empty tier.
 	t = &queueTier{s: s, q: q}
 	t.state.Store(qs)
 	q.SetTier(t)
@@ -197,12 +211,19 @@ func (s *Service) attach(q *store.Queue) {
 // apply adds a committed round to the catalog.
 func (s *Service) apply(r *round) error {
 	s.mu.Lock()
+
+	// The new heads are computed on copies. Readers get them only when the entries are on disk, and
+	// after a failure the same round can be applied again.
 	first := s.st.Entries
 	indexes := s.st.Indexes
 	changed := map[queueKey]*queueState{}
-	number, entries := first, []byte(nil)
+	number := first
+	var entries []byte
 	for i := range r.Runs {
 		run := &r.Runs[i]
+
+		// A block that only a restore needs is in no chain. It still takes an entry, because an
+		// index refers to blocks by their place in the round.
 		c := new(chain)
 		switch k := (queueKey{run.Topic, run.Queue}); run.Kind {
 		case runIndex:
@@ -214,24 +235,30 @@ func (s *Service) apply(r *round) error {
 		for _, b := range run.Blocks {
 			e := entry{block: b, object: r.object(run, &b), base: first, number: number}
 			c.push(&e)
-			entries, number = e.appendTo(entries), number+1
+			entries = e.appendTo(entries)
+			number++
 		}
 	}
 	s.mu.Unlock()
+
 	if err := s.catalog.write(first, entries); err != nil {
 		return err
 	}
 	s.change(func() {
 		for k, qs := range changed {
+			// The topic may have been deleted since the round was built, even during the write
+			// above.
 			if !s.Store.TopicDeletedAfter(k.topic, message.PhyOffset(qs.Newest)) {
 				s.setQueue(k, qs)
 			}
 		}
+
 		s.dropDeleted(r.Deleted)
 		s.st.Round = *r
 		s.st.Entries = number
 		s.st.Indexes = indexes
-		s.st.Round.Runs, s.st.Round.Deleted = nil, nil
+		s.st.Round.Runs = nil
+		s.st.Round.Deleted = nil
 	})
 	return nil
 }
@@ -240,10 +267,13 @@ func (s *Service) apply(r *round) error {
 // caller pushes the entries.
 func extended(old *queueState, r *round, run *run, number int64) *queueState {
 	qs := &queueState{Born: run.Born}
+
+	// With another Born, the queue was deleted and created again, and begins a new chain.
 	if old != nil && old.Born == run.Born {
 		*qs = *old
 	}
 	if qs.Keep == 0 {
+		// The queue is new or all its blocks have expired, so this run has its first message.
 		qs.First = run.Blocks[0].First
 		qs.Keep = number
 		qs.Expired = qs.Bytes
@@ -251,6 +281,8 @@ func extended(old *queueState, r *round, run *run, number int64) *queueState {
 	}
 	qs.Newest = run.Newest
 	qs.End = run.Blocks[len(run.Blocks)-1].End
+
+	// Readers may be using the old state, so the spans are changed in a copy.
 	qs.Spans = slices.Clone(qs.Spans)
 	if n := len(qs.Spans); n > 0 && qs.Spans[n-1].Hours == run.Hours {
 		qs.Spans[n-1].To = r.To
@@ -287,6 +319,8 @@ func (s *Service) remove(queues []*store.Queue) error {
 	if !found {
 		return nil
 	}
+
+	// The save is not put off, so that no crash lets a new topic of this name inherit the blocks.
 	return s.save()
 }
 
@@ -299,8 +333,10 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 	if err != nil || e != nil && e.number == old.Keep {
 		return err
 	}
+
 	qs := *old
 	if e == nil {
+		// Everything has expired. The state stays, because End is where the queue continues.
 		qs.First = qs.End
 		qs.Keep = 0
 		qs.Expired = qs.Bytes
@@ -314,6 +350,7 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 		qs.Spans[0].From = e.object.From
 	}
 	s.change(func() {
+		// The search ran without mu, and a queue that was deleted meanwhile must not come back.
 		if s.st.Queues[k.topic][k.id] == old {
 			s.setQueue(k, &qs)
 		}
@@ -360,16 +397,23 @@ func (s *Service) expire() error {
 	now := s.Now()
 	for k, qs := range s.queues() {
 		oldest := now - message.Millis(s.reserveTime(k.topic).Milliseconds())
+
+		// Until shows without a read of the catalog that the first block is still wanted.
 		if qs.Keep == 0 || qs.Until >= oldest {
 			continue
 		}
-		q, from := s.Store.LookupQueue([]byte(k.topic), k.id), message.QueueOffset(0)
+		q := s.Store.LookupQueue([]byte(k.topic), k.id)
+		var from message.QueueOffset
 		if q != nil {
 			from = q.First()
 		}
+
+		// The search needs times that only rise. latest does, even if the clock was set back.
 		if err := s.advance(k, qs, func(e *entry) bool { return e.latest >= oldest }); err != nil {
 			return err
 		}
+
+		// Messages that are still in the log stay readable, and are then not reported as lost.
 		if q != nil && q.First() > from {
 			trims = append(trims, store.Trim{Queue: q, From: from, To: q.First()})
 		}
@@ -379,17 +423,19 @@ func (s *Service) expire() error {
 
 // trimCatalog deletes the entries that no queue needs.
 func (s *Service) trimCatalog() error {
-	var floor int64
 	s.mu.Lock()
-	floor = s.st.Entries
+	floor := s.st.Entries
 	for _, qs := range s.st.eachQueue {
 		if qs.Keep > 0 {
 			floor = min(floor, qs.Keep)
 		}
 	}
 	old := s.st.Floor
-	s.st.Floor, s.dirty = floor, s.dirty || floor != old
+	s.st.Floor = floor
+	s.dirty = s.dirty || floor != old
 	s.mu.Unlock()
+
+	// The save comes first, so that no state on disk needs a deleted file.
 	if err := s.save(); err != nil {
 		return err
 	}
@@ -399,17 +445,23 @@ func (s *Service) trimCatalog() error {
 // forget empties the catalog, so that the next pass rebuilds it.
 func (s *Service) forget() error {
 	s.change(func() {
+		// Readers take no lock, so this precedes the removal of the queues.
 		s.unsure.Store(true)
 		for k := range s.st.eachQueue {
 			s.setQueue(k, nil)
 		}
+
+		// What the rounds cannot tell is carried over.
 		st := newState(s.st.Writer)
 		st.Location = s.st.Location
 		st.Follower = s.st.Follower
 		st.Joined = s.st.Joined
 		st.Restored = s.st.Restored
 		st.Rebuilding = true
-		st.Floor, st.Entries = s.st.Entries, s.st.Entries // numbers are not reused, because they are the keys of the cache
+
+		// Numbers are not reused, because they are the keys of the cache.
+		st.Floor = s.st.Entries
+		st.Entries = s.st.Entries
 		s.st = st
 	})
 	s.refresh()
@@ -419,12 +471,17 @@ func (s *Service) forget() error {
 // refresh notes whether the tier may have messages below the log that the catalog lacks.
 func (s *Service) refresh() {
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	// A slave's log can begin after the last round that it has seen.
 	unsure := s.st.Rebuilding || s.st.Follower && s.st.Round.To < int64(s.Store.MinPhy())
-	if s.unsure.Store(unsure); !unsure {
+	s.unsure.Store(unsure)
+	s.mu.Unlock()
+	if !unsure {
 		return
 	}
-	s.mu.Unlock() // Served takes the lock of the topic table
+
+	// Any queue may then have older messages. It needs a queueTier, which fails a read below the
+	// log, or its consumers would be moved to the start of the log. They are listed without mu,
+	// because Served takes the lock of the topic table.
 	var queues []*store.Queue
 	for q := range s.Store.Queues {
 		if q.Tier() == nil && s.servedQueue(q.Topic(), q.ID()) == q {
@@ -432,6 +489,7 @@ func (s *Service) refresh() {
 		}
 	}
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, q := range queues {
 		s.attach(q)
 	}
@@ -450,18 +508,26 @@ func (s *Service) pad() error {
 	if len(rows) == 0 {
 		return nil
 	}
+
+	// A restore's snapshot and the rounds can both know a queue. The higher offset reuses none.
 	next := map[queueKey]message.QueueOffset{}
 	for _, row := range rows {
 		next[queueKey{row.Topic, row.Queue}] = max(next[queueKey{row.Topic, row.Queue}], row.Next)
 	}
-	release, minPhy := s.Store.HoldDeletions(), s.Store.MinPhy()
+
+	// A deletion between the check below and ContinueAt would leave a queue of a deleted topic.
+	release := s.Store.HoldDeletions()
 	defer release()
+	minPhy := s.Store.MinPhy()
 	for k, end := range next {
+		// A log that begins at 0 has the whole history, and a topic that was deleted within the log
+		// starts at 0 again.
 		if end == 0 || minPhy == 0 || s.Store.TopicDeletedAfter(k.topic, minPhy-1) {
 			continue
 		}
 		q := s.Store.Queue(k.topic, k.id)
 		if q.Next() > 0 {
+			// It has got a record, which brings its own offset.
 			continue
 		}
 		if err := q.ContinueAt(end, minPhy); err != nil {
@@ -473,6 +539,8 @@ func (s *Service) pad() error {
 		}
 		s.mu.Unlock()
 	}
+
+	// The log cannot rebuild these offsets, so they must be durable before the rows are dropped.
 	if err := s.Store.FlushQueues(0); err != nil {
 		return err
 	}

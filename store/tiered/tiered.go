@@ -74,29 +74,39 @@ type Service struct {
 	catalog catalog
 	cache   *cache
 
-	uploaded atomic.Int64 // the end of the rounds in the saved state
-	savedAt  atomic.Int64 // Unix nanoseconds
+	role   role
+	saved  savedState
+	writer writer // owned by run
+
 	// unsure is set while the catalog may lack messages that have left the log. Reading those
-	// fails.
-	unsure      atomic.Bool
-	damaged     atomic.Bool // a reader has found the catalog corrupt
-	elected     atomic.Bool // the log gets no more records from another broker
-	leading     atomic.Bool
-	masterEpoch atomic.Int32
-	readErrors  atomic.Int64
+	// fails, so that no consumer takes them for expired and skips them.
+	unsure     atomic.Bool
+	damaged    atomic.Bool  // a reader has found the catalog corrupt; the next pass rebuilds it
+	readErrors atomic.Int64 // see Stats
 
 	loops   *loop.Group     // run, the garbage collection and the fetches of the cache
 	ctx     context.Context // that of loops
-	started sync.Once
+	started sync.Once       // of run, which a promoted slave keeps
 	syncs   chan chan error // see Sync
 
-	w writer // owned by run
+	mu    sync.Mutex // guards the fields below; never held during I/O
+	st    *state
+	dirty bool  // st differs from the state file
+	err   error // of the last pass
+}
 
-	saveMu sync.Mutex // serializes writes of the state file; taken before mu
-	mu     sync.Mutex // guards the fields below; never held during I/O
-	st     *state
-	dirty  bool
-	err    error // of the last pass
+// role is what the broker has told the service. It only rises, and run polls it.
+type role struct {
+	elected     atomic.Bool  // the log gets no more records from another broker
+	leading     atomic.Bool  // run uploads instead of following
+	masterEpoch atomic.Int32 // stored before leading, so that an upload never sees an older one
+}
+
+// savedState describes the state file.
+type savedState struct {
+	mu       sync.Mutex   // serializes its writes; taken before Service.mu
+	uploaded atomic.Int64 // the end of its rounds, up to which retention may delete the log
+	at       atomic.Int64 // when it was written, in Unix nanoseconds
 }
 
 // Open returns nil if no tier is configured. The first time, and after the tier's location has
@@ -105,11 +115,14 @@ type Service struct {
 func Open(o Options) (*Service, error) {
 	root := o.Config.StorePathRootDir
 	if o.Config.Tier == "" {
+		// The key may have been removed by mistake, and consumers would then silently skip the
+		// older messages.
 		if _, err := o.FS.Stat(statePath(root)); err == nil {
 			o.Logger.Warn("the store has had a tier, whose messages are not served", "hint", "set peregrine.tier, or remove "+dirName)
 		}
 		return nil, nil
 	}
+
 	b, err := openBucket(o.FS, o.Config, o.Objects)
 	if err != nil {
 		return nil, b.describe(err)
@@ -117,18 +130,21 @@ func Open(o Options) (*Service, error) {
 	s := &Service{Options: o, bucket: b, root: root, catalog: catalog{o.FS, filepath.Join(root, dirName)}, syncs: make(chan chan error)}
 	s.st, err = readState(o.FS, root)
 	if errors.Is(err, ErrCorrupt) {
+		// The tier describes itself, so the store continues like one that has no state yet.
 		o.Logger.Warn("rebuilding the catalog of the tier", "err", err)
 	} else if err != nil {
 		return nil, err
 	}
+
 	s.loops = loop.NewGroup(context.Background())
 	s.ctx = s.loops.Context()
 	if err := s.bind(); err != nil {
 		s.loops.Stop()
 		return nil, b.describe(err)
 	}
+
 	s.cache = newCache(s, memoryBytes())
-	s.uploaded.Store(s.st.Round.To)
+	s.saved.uploaded.Store(s.st.Round.To)
 	s.unsure.Store(s.st.Rebuilding)
 	o.Store.SetTier(s)
 	o.Store.OnDelete(s.remove)
@@ -146,7 +162,10 @@ func (s *Service) hasRecord(id recordID) (bool, error) {
 // contradicts reports whether the log is shorter than a round or has other records.
 func (s *Service) contradicts(r *round) (bool, error) {
 	own, err := s.hasRecord(r.Last)
-	return r.To > int64(s.Store.Wrote()) || !own && r.Last.At >= int64(s.Store.MinPhy()), err
+	shorter := r.To > int64(s.Store.Wrote())
+	// A record that has expired locally cannot be compared, and is no contradiction.
+	differs := !own && r.Last.At >= int64(s.Store.MinPhy())
+	return shorter || differs, err
 }
 
 // Restoration describes the state files that Restore has written. They are older than the log.
@@ -187,6 +206,9 @@ func (s *Service) Recover() error {
 	if err := base.MakeDir(s.FS, s.catalog.dir); err != nil {
 		return err
 	}
+
+	// A slave's truncation or a repair can have removed uploaded records. Their queue offsets will
+	// be used again, so the catalog must not serve them.
 	if other, err := s.contradicts(&s.st.Round); err != nil {
 		return err
 	} else if other {
@@ -195,10 +217,15 @@ func (s *Service) Recover() error {
 			return err
 		}
 	}
+
 	deleted := s.Store.DeletedTopics()
 	s.mu.Lock()
+
+	// An empty log that begins past 0 is that of a replica which copies only the end of its
+	// master's.
 	if begin := s.Store.MinPhy(); s.Config.StartsAsSlave() && begin > 0 && begin == s.Store.Wrote() && !s.st.Restored {
-		s.st.Joined, s.dirty = true, true
+		s.st.Joined = true
+		s.dirty = true
 	}
 	s.dropDeleted(deleted) // a crash may have interrupted a deletion
 	for k := range s.st.eachQueue {
@@ -207,14 +234,19 @@ func (s *Service) Recover() error {
 		}
 	}
 	s.mu.Unlock()
+
 	if err := s.pad(); err != nil {
 		return err
 	}
+
+	// A lone broker takes sends as soon as it starts, so it cannot read the offsets in the
+	// background.
 	if !s.Config.StartsAsSlave() && !s.Promote() {
 		if _, _, err := s.follow(); err != nil {
 			return fmt.Errorf("this former slave must read its queue offsets before it can be the master: %w", s.describe(err))
 		}
 	}
+
 	s.refresh()
 	return s.save()
 }
@@ -229,7 +261,10 @@ func (s *Service) Promote() (ready bool) {
 	s.mu.Lock()
 	ready = !s.st.Joined
 	s.mu.Unlock()
-	if !s.elected.Swap(true) && !ready {
+
+	// The broker asks until it is ready, and only the first call warns.
+	again := s.role.elected.Swap(true)
+	if !again && !ready {
 		s.Logger.Warn("reading the queue offsets from the tier before serving as master", "tier", s.Config.Tier)
 	}
 	return ready
@@ -238,6 +273,7 @@ func (s *Service) Promote() (ready bool) {
 // Follow keeps the catalog up to date with what the master uploads.
 func (s *Service) Follow() {
 	if s != nil {
+		// This is what later allows the store to take the tier over; see mayLead.
 		s.change(func() { s.st.Follower = true })
 		s.refresh()
 		s.started.Do(func() { s.loops.Go(s.run) })
@@ -247,8 +283,8 @@ func (s *Service) Follow() {
 // Lead starts to upload. masterEpoch is that of the election, or 0 without a controller.
 func (s *Service) Lead(masterEpoch int32) {
 	if s != nil {
-		s.masterEpoch.Store(masterEpoch)
-		s.leading.Store(true)
+		s.role.masterEpoch.Store(masterEpoch)
+		s.role.leading.Store(true)
 		s.started.Do(func() { s.loops.Go(s.run) })
 	}
 }
@@ -256,6 +292,8 @@ func (s *Service) Lead(masterEpoch int32) {
 // Sync makes a pass now and returns its error. On a master, success means that the tier has the
 // state files and the log as they were at the call.
 func (s *Service) Sync(ctx context.Context) error {
+	// The buffer lets run answer after the caller has given up. The request is sent once, and syncs
+	// is nil from then on.
 	done := make(chan error, 1)
 	for syncs := s.syncs; ; syncs = nil {
 		select {
@@ -276,13 +314,17 @@ func (s *Service) Close(upload bool) error {
 	if s == nil {
 		return nil
 	}
-	if upload && s.leading.Load() && s.Err() == nil {
+
+	// A tier that is already failing would only delay the shutdown.
+	if upload && s.role.leading.Load() && s.Err() == nil {
 		ctx, cancel := context.WithTimeout(s.ctx, closeTimeout)
 		defer cancel()
 		if err := s.Sync(ctx); err != nil {
 			s.Logger.Warn("the tier lacks the end of the log; the next start uploads it", "err", err)
 		}
 	}
+
+	// Clients start fetches in the group, which they must not do while Stop waits.
 	s.cache.close()
 	s.loops.Stop()
 	return s.save()
@@ -296,7 +338,7 @@ func (s *Service) Err() error {
 }
 
 // Uploaded implements store.Tier.
-func (s *Service) Uploaded() message.PhyOffset { return message.PhyOffset(s.uploaded.Load()) }
+func (s *Service) Uploaded() message.PhyOffset { return message.PhyOffset(s.saved.uploaded.Load()) }
 
 func (s *Service) interval() time.Duration {
 	return time.Duration(s.Config.TierIntervalMs) * time.Millisecond
@@ -304,48 +346,46 @@ func (s *Service) interval() time.Duration {
 
 // servedQueue returns a queue whose consumers may read the tier, or nil.
 func (s *Service) servedQueue(topic string, id message.QueueID) *store.Queue {
+	// LookupQueue would return a view for any light name, but such a queue has no records of its
+	// own.
 	if message.IsLightName(topic) || !s.Served(topic) {
 		return nil
 	}
 	return s.Store.LookupQueue([]byte(topic), id)
 }
 
-// run makes a pass in every interval, and rounds in between if they are full.
+// schedule decides when run makes a pass. The zero times mean at once.
+type schedule struct {
+	due              time.Time // of the next whole pass
+	retry            time.Time // after a failure, no pass begins before it unless Sync asks
+	backoff          loop.Backoff
+	leading, elected bool // the role for which the times were chosen
+}
+
+// run makes a whole pass in every interval, and uploads rounds in between if they are full.
 func (s *Service) run(ctx context.Context) {
-	var due, retry time.Time
-	backoff := loop.Backoff{Min: pollInterval, Max: pauseMax}
-	var waiting chan error
+	next := schedule{backoff: loop.Backoff{Min: pollInterval, Max: pauseMax}}
+	var waiting chan error // of a call of Sync
 	tick := time.NewTicker(min(pollInterval, s.interval()))
 	defer tick.Stop()
-	for led, elected := false, false; ; {
-		if leads, won := s.leading.Load(), s.elected.Load(); leads != led || won != elected {
-			led = leads
-			elected = won
-			due = time.Time{}
-			retry = time.Time{}
+	for {
+		// A promotion may be waiting for the next pass, so it must not sit out an interval or a
+		// pause.
+		if leading, elected := s.role.leading.Load(), s.role.elected.Load(); leading != next.leading || elected != next.elected {
+			next = schedule{backoff: next.backoff, leading: leading, elected: elected}
 		}
-		if now := time.Now(); waiting != nil || !now.Before(retry) {
-			whole := waiting != nil || !now.Before(due)
-			if whole {
-				due = now.Add(s.interval())
-			}
-			if whole && !led {
-				due = now.Add(min(s.interval(), pauseMax))
-			}
-			err := s.pass(led, whole, waiting != nil)
+
+		if waiting != nil || !time.Now().Before(next.retry) {
+			err := s.scheduledPass(&next, waiting != nil)
 			if ctx.Err() != nil {
-				return
-			}
-			if err = s.describe(err); err == nil {
-				backoff.Reset()
-			} else {
-				due, retry = time.Time{}, time.Now().Add(backoff.Next())
+				return // a pass that Close has cut short is no failure of the tier
 			}
 			s.report(err)
 			if waiting != nil {
 				waiting <- err
 			}
 		}
+
 		select {
 		case waiting = <-s.syncs:
 		case <-tick.C:
@@ -356,6 +396,29 @@ func (s *Service) run(ctx context.Context) {
 	}
 }
 
+// scheduledPass makes a pass, which is a whole one if that is due or forced, and updates next.
+func (s *Service) scheduledPass(next *schedule, forced bool) error {
+	now := time.Now()
+	whole := forced || !now.Before(next.due)
+	if whole && next.leading {
+		next.due = now.Add(s.interval())
+	} else if whole {
+		// A slave looks more often: its retention waits until it has seen the master's rounds.
+		next.due = now.Add(min(s.interval(), pauseMax))
+	}
+
+	err := s.describe(s.pass(next.leading, whole, forced))
+	if err == nil {
+		next.backoff.Reset()
+		return nil
+	}
+	// The retry is a whole pass, so that a failed snapshot does not wait for another interval.
+	next.due = time.Time{}
+	next.retry = time.Now().Add(next.backoff.Next())
+	return err
+}
+
+// pass uploads if lead is set, and otherwise follows the master. See write for whole and wait.
 func (s *Service) pass(lead, whole, wait bool) (err error) {
 	defer func() {
 		if errors.Is(err, errCatalog) {
@@ -363,13 +426,17 @@ func (s *Service) pass(lead, whole, wait bool) (err error) {
 		}
 		s.refresh()
 	}()
+
+	// Only this goroutine adds to the catalog, so it does the rebuild for the readers. A master
+	// then needs a new takeover, which reads the rounds again.
 	if s.damaged.Swap(false) {
 		s.Logger.Warn("the catalog of the tier is corrupt; rebuilding it")
-		s.w.epoch = 0
+		s.writer.epoch = 0
 		if err := s.forget(); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case lead:
 		return s.write(whole, wait)
@@ -386,6 +453,8 @@ func (s *Service) report(err error) {
 	old := s.err
 	s.err = err
 	s.mu.Unlock()
+
+	// Being superseded is logged even during another failure, because it needs an operator.
 	if err != nil && (old == nil || errors.Is(err, errSuperseded) != errors.Is(old, errSuperseded)) {
 		s.Logger.Error("tiering failed; will retry", "err", err, "hint", "retention keeps the log until it is uploaded or the disk is full")
 	} else if err == nil && old != nil {
@@ -417,17 +486,24 @@ func (s *Service) Stats() (stats Stats) {
 		return stats
 	}
 	s.mu.Lock()
-	last, failing := s.st.Round, s.err != nil
+	last := s.st.Round
+	failing := s.err != nil
 	s.mu.Unlock()
 	from := max(message.PhyOffset(last.To), s.Store.MinPhy())
 	stats = Stats{Enabled: true, Failing: failing, BehindBytes: max(0, int64(s.Store.Wrote()-from)), Gaps: last.Gaps, GapBytes: last.Lost,
 		Sent: s.sent.Load(), Received: s.received.Load(), ReadErrors: s.readErrors.Load()}
-	if lost := int64(from) - last.To; lost > 0 && last.Epoch > 0 && s.leading.Load() && !s.unsure.Load() { // no round has recorded it yet
-		stats.Gaps, stats.GapBytes = stats.Gaps+1, stats.GapBytes+lost
+
+	// A gap arises while the tier is down, and no round can record it until that ends. The alert
+	// must not wait so long.
+	if lost := int64(from) - last.To; lost > 0 && last.Epoch > 0 && s.role.leading.Load() && !s.unsure.Load() {
+		stats.Gaps++
+		stats.GapBytes += lost
 	}
+
 	stats.BehindSince = max(0, s.Store.CommitLog().StoreTimeFrom(from))
 	for op := range Requests {
-		stats.Requests[op], stats.Failures[op] = s.requests[op].Load(), s.failures[op].Load()
+		stats.Requests[op] = s.requests[op].Load()
+		stats.Failures[op] = s.failures[op].Load()
 	}
 	return stats
 }

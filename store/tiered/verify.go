@@ -35,10 +35,14 @@ func Verify(ctx context.Context, o Offline) (Verified, error) {
 	if err != nil {
 		return v.Verified, b.describe(v.note(err))
 	}
+
 	v.Begin = v.begin
 	v.End = v.last.To
 	v.Verified.Gaps = v.last.Gaps
 	v.Files = len(v.snap.Files)
+
+	// From here on, damage becomes a finding and the check goes on. Only a tier that cannot be
+	// reached ends it.
 	_, err = v.logRounds()
 	err = v.note(err)
 	for _, f := range v.snap.Files {
@@ -47,6 +51,7 @@ func Verify(ctx context.Context, o Offline) (Verified, error) {
 			err = v.note(err)
 		}
 	}
+
 	for _, row := range v.snap.Queues {
 		v.rows[queueKey{row.Topic, row.Queue}] = row
 	}
@@ -68,7 +73,7 @@ type verifier struct {
 	gaps    int64              // as of the previous round
 	holeEnd int64              // the end of the last range of the log that has no round and was no gap
 
-	mu sync.Mutex // guards Verified
+	mu sync.Mutex // guards Verified while the goroutines of eachBlock run
 	Verified
 }
 
@@ -87,32 +92,44 @@ func (v *verifier) note(err error) error {
 
 func (v *verifier) checkRound(n name) error {
 	if n.From == n.To {
+		// An empty round has no blocks, and garbage collection deletes it once another follows.
 		return nil
 	}
 	r, err := v.getRound(v.ctx, n)
 	if err != nil {
 		return v.note(err)
 	}
+
+	// Rounds are missing before this one. That is normal if all their messages have expired, so it
+	// becomes a finding only if a queue lacks offsets across the hole.
 	if r.From != v.end && r.Gaps == v.gaps {
 		v.holeEnd = r.From
 	}
 	v.end = r.To
 	v.gaps = r.Gaps
-	v.Rounds = v.Rounds + 1
+	v.Rounds++
+
 	live := map[int64]bool{} // by Hours; an index follows its runs
 	wanted := func(p placed) bool {
 		k := queueKey{p.Topic, p.Queue}
+
+		// Consumers can read a block of the current queue of that name that has not expired.
 		if row, ok := v.rows[k]; p.Kind == runQueue && ok && row.Born == p.Born && p.End > row.First {
 			if p.First > row.First && v.holeEnd > max(v.seen[k], p.Born) {
 				_ = v.note(fmt.Errorf("%w: no round has the offsets %d to %d of queue %d of %s", ErrCorrupt,
 					row.First, p.First, k.id, k.topic))
 			}
-			row.First, v.seen[k] = p.End, r.To
-			v.rows[k], live[p.Hours] = row, true
+			row.First = p.End
+			v.rows[k] = row
+			v.seen[k] = r.To
+			live[p.Hours] = true
 			return true
 		}
+
+		// Any other block may be deleted already, unless a restore or a query needs it.
 		return r.To > v.begin || p.Kind == runIndex && live[p.Hours]
 	}
+
 	return v.eachBlock(v.ctx, r, wanted, func(p placed, frame []byte, err error) error {
 		if err == nil {
 			if err = checkBlock(p, frame); err != nil {
@@ -120,7 +137,8 @@ func (v *verifier) checkRound(n name) error {
 			}
 		}
 		v.mu.Lock()
-		v.Blocks, v.Bytes = v.Blocks+1, v.Bytes+int64(len(frame))
+		v.Blocks++
+		v.Bytes += int64(len(frame))
 		v.mu.Unlock()
 		return v.note(err)
 	})
@@ -152,6 +170,8 @@ func Describe(ctx context.Context, o Offline) (string, error) {
 	if err != nil {
 		return "", b.describe(err)
 	}
+
+	// A start would succeed in the first two cases, but its uploads would fail.
 	switch {
 	case st != nil && st.Round.Epoch > 0 && h.last == 0:
 		return "", b.describe(errEmptied)

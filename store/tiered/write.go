@@ -13,18 +13,31 @@ import (
 // writer is the state of a master within one epoch.
 type writer struct {
 	epoch, seq int64 // epoch is 0 before the takeover
-	superseded bool
+	superseded bool  // another writer has a later epoch; this one never uploads again
 
-	unsent    *round    // its commit has failed, or may have
-	abandoned []stamp   // rounds that failed before their commit
-	committed *snapshot // the newest that a round names
-	taken     *snapshot // a newer one that waits for its round
-	takenRef  *snapshotRef
-	files     map[string]knownFile
+	unsent    *round               // its commit has failed, or may have
+	abandoned []stamp              // rounds that failed before their commit
+	committed *snapshot            // the newest that a round names
+	taken     *snapshot            // a newer one that waits for its round
+	takenRef  *snapshotRef         // names taken
+	files     map[string]knownFile // as the last snapshot read them, by path
 
-	builder    *builder // nil while there is little to upload
-	collected  time.Time
+	builder    *builder      // nil while there is little to upload
+	collected  time.Time     // when the last garbage collection began
 	collecting chan struct{} // closed when the last garbage collection has ended
+}
+
+// dropIdleBuilder is called once per interval. It frees the builder's buffers, which can hold a
+// round of the log, if it has not been used since the last call.
+func (w *writer) dropIdleBuilder() {
+	if w.builder == nil {
+		return
+	}
+	if w.builder.busy {
+		w.builder.busy = false
+	} else {
+		w.builder = nil
+	}
 }
 
 func (w *writer) nextStamp() stamp {
@@ -40,22 +53,28 @@ func (s *Service) safeEnd() message.PhyOffset {
 // write uploads the full rounds. With whole it also takes a snapshot, which is committed as soon as
 // the log that it depends on is safe. With wait it returns only then.
 func (s *Service) write(whole, wait bool) (err error) {
-	w := &s.w
-	if w.superseded {
+	if s.writer.superseded {
+		// Taking the tier back would invalidate the rounds of the new writer.
 		return errSuperseded
 	}
-	defer func() { w.superseded = errors.Is(err, errSuperseded) }()
-	if w.epoch == 0 {
+	defer func() { s.writer.superseded = errors.Is(err, errSuperseded) }()
+
+	// The takeover needs the tier, so it is made here, where a failure is retried, and not by Lead.
+	if s.writer.epoch == 0 {
 		if err := s.takeOver(); err != nil {
 			return err
 		}
 	}
-	if w.unsent != nil {
-		if err := s.commit(w.unsent); err != nil {
+	if s.writer.unsent != nil {
+		if err := s.commit(s.writer.unsent); err != nil {
 			return err
 		}
 	}
-	if whole && (w.taken == nil || wait) {
+
+	// A snapshot that waits for its round is not replaced, or a lagging upload would never commit
+	// one. Only Sync needs a newer one.
+	if whole && (s.writer.taken == nil || wait) {
+		// Expiry comes first, because the snapshot records the first offset of each queue.
 		if err := s.expire(); err != nil {
 			return err
 		}
@@ -63,28 +82,41 @@ func (s *Service) write(whole, wait bool) (err error) {
 			return err
 		}
 	}
-	// A later call takes the next snapshot, however fast the log grows.
+	if err := s.uploadRounds(wait); err != nil {
+		return err
+	}
+
+	if whole {
+		s.writer.dropIdleBuilder()
+	}
+	// Retention waits for the save, and commit may have put it off.
+	if whole || s.last().To > s.saved.uploaded.Load() {
+		return s.save()
+	}
+	return nil
+}
+
+// uploadRounds uploads the rounds that are full, and those that the taken snapshot needs.
+func (s *Service) uploadRounds(wait bool) error {
+	// The goal is fixed, so that this call ends and a later one takes the next snapshot, however
+	// fast the log grows.
 	for goal := int64(s.safeEnd()); ; {
+		// A full disk can make retention delete what is not uploaded.
 		from := max(s.last().To, int64(s.Store.MinPhy()))
 		end := max(from, int64(s.safeEnd())) // after a crash, the log counts as flushed only later
+
+		snapshotReady := s.writer.taken != nil && end >= s.writer.takenRef.Needs
 		switch {
-		case w.taken != nil && end >= w.takenRef.Needs, goal-from >= roundBytes():
+		case snapshotReady, goal-from >= roundBytes():
 			if err := s.upload(from, end); err != nil {
 				return err
 			}
-		case w.taken != nil && wait:
+		case s.writer.taken != nil && wait:
+			// The snapshot may refer to records that are not yet synced, confirmed or dispatched.
 			if !loop.Sleep(s.ctx, time.Millisecond) {
 				return s.ctx.Err()
 			}
 		default:
-			if whole && w.builder != nil && !w.builder.busy {
-				w.builder = nil
-			} else if whole && w.builder != nil {
-				w.builder.busy = false
-			}
-			if whole || s.last().To-s.uploaded.Load() > 0 {
-				return s.save()
-			}
 			return nil
 		}
 	}
@@ -92,32 +124,50 @@ func (s *Service) write(whole, wait bool) (err error) {
 
 // upload commits a round that begins at from and ends at end or before.
 func (s *Service) upload(from, end int64) error {
-	w, last := &s.w, s.last()
-	r := &round{name: name{stamp: w.nextStamp(), From: from, To: from}, Since: last.Since, Last: last.Last, Snap: last.Snap,
-		Lost: last.Lost, Gaps: last.Gaps}
+	last := s.last()
+	r := &round{
+		name:  name{stamp: s.writer.nextStamp(), From: from, To: from},
+		Since: last.Since,
+		Last:  last.Last,
+		Snap:  last.Snap,
+		Lost:  last.Lost,
+		Gaps:  last.Gaps,
+	}
 	if from != last.To {
+		// Before the first round, a log that begins past 0 has only expired as usual. That is no
+		// gap.
 		r.Since = from
 		if last.Epoch > 0 {
-			r.Lost, r.Gaps = r.Lost+from-last.To, r.Gaps+1
+			r.Lost += from - last.To
+			r.Gaps++
 		}
 	}
+
+	// A round can be empty, and then only names a new snapshot.
 	if from < end {
-		if w.builder == nil {
-			w.builder = &builder{s: s}
+		if s.writer.builder == nil {
+			s.writer.builder = &builder{s: s}
 		}
-		if err := w.builder.build(r, end); err != nil {
-			w.builder, w.abandoned = nil, append(w.abandoned, r.stamp) // a failed Put may still use its buffers
+		if err := s.writer.builder.build(r, end); err != nil {
+			s.writer.builder = nil // a failed Put may still use its buffers
+			s.writer.abandoned = append(s.writer.abandoned, r.stamp)
 			if errors.Is(err, store.ErrOutOfRange) {
-				return nil // the file has just been deleted
+				return nil // retention has just deleted the file; the next round records the gap
 			}
 			return err
 		}
 	}
-	if w.taken != nil && r.To >= w.takenRef.Needs {
-		r.Snap = w.takenRef
+
+	// A restore from this round must have every record to which the state files can refer.
+	if s.writer.taken != nil && r.To >= s.writer.takenRef.Needs {
+		r.Snap = s.writer.takenRef
 	}
+
+	// The snapshot has the earlier tombstones. Without the later ones, a restore would bring
+	// deleted topics back.
 	r.Deleted = s.Store.DeletedTopics()
 	maps.DeleteFunc(r.Deleted, func(_ string, at message.PhyOffset) bool { return r.Snap != nil && int64(at) < r.Snap.Taken })
+
 	if r.Gaps > last.Gaps {
 		s.Logger.Error("log files were deleted before their upload; the tier has a gap", "from", last.To, "to", from,
 			"hint", "set cleanFileForciblyEnable=false to reject sends instead")
@@ -125,11 +175,14 @@ func (s *Service) upload(from, end int64) error {
 	return s.commit(r)
 }
 
-// commit may be repeated, and must be until it succeeds.
+// commit makes a round count. It may be repeated, and must be until it succeeds: a Put that has
+// failed may still take effect, and another round from the same offset would then overlap this one.
 func (s *Service) commit(r *round) error {
-	w := &s.w
-	w.unsent = r
-	if err := s.stillOwns(s.ctx, w.epoch); err != nil {
+	s.writer.unsent = r
+
+	// A writer can still be superseded right after this check. Its round then does not count,
+	// because the new epoch names the last one that does.
+	if err := s.stillOwns(s.ctx, s.writer.epoch); err != nil {
 		return err
 	}
 	if err := s.put(s.ctx, r.in(kindRound), encodeDocument(r)); err != nil {
@@ -138,11 +191,16 @@ func (s *Service) commit(r *round) error {
 	if err := s.apply(r); err != nil {
 		return err
 	}
-	w.unsent = nil
-	if w.taken == nil || r.Snap != w.takenRef {
+	s.writer.unsent = nil
+
+	if s.writer.taken == nil || r.Snap != s.writer.takenRef {
 		return s.saveSoon()
 	}
-	w.committed, w.taken = w.taken, nil
+
+	// A restore now uses the new snapshot, so what only the old one needed can go. The writer has
+	// made this snapshot from its own state, and has nothing to adopt from it.
+	s.writer.committed = s.writer.taken
+	s.writer.taken = nil
 	s.change(func() { s.st.Adopted = r.Snap.Name })
 	if err := s.trimCatalog(); err != nil {
 		return err

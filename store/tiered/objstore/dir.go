@@ -34,6 +34,8 @@ func NewDir(fsys sysio.FS, root string) Store {
 
 // within runs do on another goroutine, because a system call cannot be interrupted.
 func within[T any](ctx context.Context, d *dir, do func() (T, error)) (none T, _ error) {
+	// The select below chooses at random if both cases are ready, and could start a call after the
+	// end.
 	if err := ctx.Err(); err != nil {
 		return none, err
 	}
@@ -42,6 +44,9 @@ func within[T any](ctx context.Context, d *dir, do func() (T, error)) (none T, _
 	case <-ctx.Done():
 		return none, ctx.Err()
 	}
+
+	// The goroutine keeps its slot until the call returns, even if the caller has left. The buffer
+	// lets it end then, and result is read only after it has.
 	var result T
 	done := make(chan error, 1)
 	go func() {
@@ -72,6 +77,7 @@ func (d *dir) Put(ctx context.Context, name string, data []byte) error {
 func (d *dir) write(path string, data []byte) error {
 	const mode = 0o600 // as acl.json, which is among the objects
 	return sysio.Replace(d.fs, path, mode, func(file sysio.File) error {
+		// The rest, or everything if that fails, goes through the page cache. The sync covers both.
 		n := d.writeDirect(file.Name(), data)
 		_, err := file.WriteAt(data[n:], int64(n))
 		return err
@@ -107,6 +113,8 @@ func (d *dir) Get(ctx context.Context, name string, offset, n int64) ([]byte, er
 		if err != nil {
 			return nil, err
 		}
+
+		// n is only an upper bound, and for a document a very large one.
 		b := make([]byte, max(0, min(n, size-offset)))
 		got, err := file.ReadAt(b, offset)
 		if err == io.EOF {
@@ -137,6 +145,7 @@ func (d *dir) List(ctx context.Context, kind, after string) ([]Object, bool, err
 func (d *dir) Delete(ctx context.Context, name string) error {
 	_, err := within(ctx, d, func() (any, error) { return nil, d.fs.Remove(filepath.Join(d.root, name)) })
 	if errors.Is(err, fs.ErrNotExist) {
+		// As in S3, a deletion can be repeated.
 		return nil
 	}
 	return err

@@ -39,6 +39,8 @@ func newS3(endpoint, region, bucket, prefix string) (Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The first provider that has credentials wins, in the order of AWS's own tools.
 	client, err := minio.New(u.Host, &minio.Options{Secure: u.Scheme == "https", Region: region, MaxRetries: attemptsMax,
 		Creds: credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &sharedFile{},
 			&credentials.IAM{Client: &http.Client{Timeout: roleTimeout}}})})
@@ -73,6 +75,8 @@ func (f *sharedFile) RetrieveWithCredContext(*credentials.CredContext) (credenti
 func explain(err error) error {
 	switch response := minio.ToErrorResponse(err); {
 	case response.Code == "NoSuchKey":
+		// Callers recognize an expired object by ErrNotExist. A missing bucket must not look like
+		// one.
 		return fmt.Errorf("%s: %w", response.Key, fs.ErrNotExist)
 	case response.Code == "NoSuchBucket":
 		return fmt.Errorf("the bucket does not exist; create it: %w", err)
@@ -95,11 +99,16 @@ func (s *s3) Get(ctx context.Context, name string, offset, n int64) ([]byte, err
 	if err := options.SetRange(offset, offset+n-1); err != nil {
 		return nil, err
 	}
+
+	// Core sends the request at once. The client's own GetObject returns a reader that requests
+	// lazily.
 	body, info, _, err := minio.Core{Client: s.client}.GetObject(ctx, s.bucket, s.prefix+name, options)
 	if err != nil {
 		return nil, explain(err)
 	}
 	defer body.Close()
+
+	// The bytes would be from the wrong offset, and their amount unbounded.
 	if info.Size < 0 || info.Size > n {
 		return nil, errors.New(name + ": the service has ignored the range")
 	}
@@ -117,10 +126,13 @@ func (s *s3) List(ctx context.Context, kind, after string) (objects []Object, mo
 		if info.Err != nil {
 			return nil, false, explain(info.Err)
 		}
+
+		// A deeper key may be that of another broker, whose prefix lies below this one.
 		if name := strings.TrimPrefix(info.Key, s.prefix); name > after && path.Dir(name) == kind {
 			objects = append(objects, Object{name, info.Size, info.LastModified})
 		}
 		if len(objects) == pageObjects {
+			// The iterator would go on by itself, but the caller's timeout is for one page.
 			return objects, true, nil
 		}
 	}
