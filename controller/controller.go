@@ -7,6 +7,11 @@
 // are checked when they are applied. Reads pass through the log too, so a deposed leader cannot
 // respond from stale state.
 //
+// A failover goes as follows. The master's connection ends or its heartbeats expire (liveness.go).
+// The leader ranks the living replicas by their logs, and submits that list (elect.go). Each
+// controller applies the command, which makes the first member of the SyncStateSet in the list the
+// master of the next epoch (state.go). The leader then notifies the brokers.
+//
 // One port serves Remoting and Raft, with a goroutine per connection.
 package controller
 
@@ -25,12 +30,12 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -62,9 +67,7 @@ type Controller struct {
 	dir        string
 	lock       io.Closer
 
-	ctx    context.Context
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup
+	tasks *loop.Group
 
 	// raft is nil until the controller has joined its group. The three fields below are set before
 	// it.
@@ -77,12 +80,12 @@ type Controller struct {
 	state    state
 	liveness *liveness
 
-	unclean, notifies atomic.Bool // settings
-	suspecting        atomic.Bool
-	elections         atomic.Uint64
-	warned            atomic.Int64 // Unix time of the last warnRarely
+	unclean    atomic.Bool // enableElectUncleanMaster, which a request can change
+	notifies   atomic.Bool // notifyBrokerRoleChanged, likewise
+	suspecting atomic.Bool // a call of suspect is at work
+	elections  atomic.Uint64
 
-	woken                   chan struct{} // for supervise
+	woken                   loop.Signal   // for supervise
 	accepted                chan net.Conn // for Raft
 	listings, notifications chan struct{} // semaphores
 
@@ -100,13 +103,14 @@ func Start(o Options) (*Controller, error) {
 	c := &Controller{
 		options: o, logger: o.Logger, listener: o.Listener, self: cfg.ControllerDLegerSelfId, liveness: newLiveness(),
 		dir:   filepath.Join(cfg.ControllerDir(), "raft-"+cfg.ControllerDLegerSelfId),
-		woken: make(chan struct{}, 1), accepted: make(chan net.Conn),
+		woken: loop.NewSignal(), accepted: make(chan net.Conn),
 		listings: make(chan struct{}, listingsMax), notifications: make(chan struct{}, notificationsMax),
 		conns: map[*conn]bool{}, peerConns: map[string][]*conn{}, unreachable: map[raft.ServerID]bool{},
 		notifying: map[string]*context.CancelFunc{},
 	}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.state.groups, c.state.changed = map[string]*group{}, c.wake
+	c.tasks = loop.NewGroup(context.Background())
+	c.state.groups = map[string]*group{}
+	c.state.changed = c.woken.Notify
 	c.unclean.Store(cfg.EnableElectUncleanMaster)
 	c.notifies.Store(cfg.NotifyBrokerRoleChanged)
 	c.peers, _ = cfg.ControllerPeers() // config has checked both
@@ -114,7 +118,8 @@ func Start(o Options) (*Controller, error) {
 	for _, p := range c.peers {
 		c.ids = append(c.ids, p.ID)
 	}
-	slices.Sort(c.ids)
+	slices.Sort(c.ids) // peers compare the list, and may have it in another order in their files
+	// Raft would write to standard error by itself, past the rate limit of our logger.
 	intercepted := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	intercepted.RegisterSink(raftSink{c})
 	c.raftLogger = intercepted
@@ -128,6 +133,8 @@ func Start(o Options) (*Controller, error) {
 		return nil, fmt.Errorf("controller directory %s: %w", c.dir, err)
 	}
 	if !joined {
+		// Joining needs the peers, which in turn need this port to respond, so Start cannot wait
+		// for it.
 		c.tasks.Go(c.join)
 	}
 	c.tasks.Go(c.accept)
@@ -139,21 +146,24 @@ func Start(o Options) (*Controller, error) {
 // Stop closes the port and the directory. If this controller leads, the others notice and elect a
 // new leader at once. Stop may be called more than once, but not concurrently.
 func (c *Controller) Stop() {
-	c.cancel()
+	c.tasks.Cancel()
 	_ = c.listener.Close()
 	c.mu.Lock()
 	for conn := range c.conns {
 		_ = conn.socket.Close()
 	}
 	c.mu.Unlock()
+	// Raft is shut down before the wait, because a task may be waiting for Raft.
 	shutDown := func() {
 		if r := c.raft.Load(); r != nil {
 			_ = r.Shutdown().Error()
 		}
 	}
 	shutDown()
-	c.tasks.Wait()
+	c.tasks.Stop()
 	shutDown() // join may have finished meanwhile
+	// Start also calls Stop if it fails halfway. The lock is released last, so that no other
+	// process opens the log while this one has it open.
 	if c.store != nil {
 		_ = c.store.Close()
 	}
@@ -205,7 +215,11 @@ func (c *Controller) Err() error {
 func (c *Controller) submit(cmd *command) result {
 	data, _ := json.Marshal(cmd)
 	var future raft.ApplyFuture
-	if err := c.commit(func(r *raft.Raft) raft.Future { future = r.Apply(data, ioTimeout); return future }); err != nil {
+	err := c.commit(func(r *raft.Raft) raft.Future {
+		future = r.Apply(data, ioTimeout)
+		return future
+	})
+	if err != nil {
 		return result{err: err}
 	}
 	return future.Response().(result)
@@ -218,28 +232,24 @@ func (c *Controller) barrier() *wire.Error {
 }
 
 func (c *Controller) commit(propose func(*raft.Raft) raft.Future) *wire.Error {
-	r, err := c.raft.Load(), raft.ErrNotLeader
-	if r != nil && c.ctx.Err() == nil {
+	r := c.raft.Load()
+	err := raft.ErrNotLeader // also before the controller has joined, and while it stops
+	if r != nil && !c.tasks.Stopping() {
 		// A future that is waiting for the state machine at shutdown never completes.
-		future, done := propose(r), make(chan error, 1)
+		future := propose(r)
+		done := make(chan error, 1)
 		go func() { done <- future.Error() }()
 		select {
 		case err = <-done:
-		case <-c.ctx.Done():
+		case <-c.tasks.Context().Done():
 		}
 	}
 	if err != nil {
+		// Every failure gets this code, on which brokers look for the leader again and retry.
 		return reject(wire.ResponseControllerNotLeader, "controller %s: %v; the leader is %s", c.self, err,
 			cmp.Or(c.Status().LeaderID, "unknown"))
 	}
 	return nil
-}
-
-// warnRarely logs at most one warning a second, for events that clients can cause.
-func (c *Controller) warnRarely(message string, args ...any) {
-	if now := time.Now().Unix(); c.warned.Swap(now) != now {
-		c.logger.Warn(message, args...)
-	}
 }
 
 // raftSink passes Raft's log on. Only its errors are of interest to an operator.
@@ -247,19 +257,11 @@ type raftSink struct{ c *Controller }
 
 func (s raftSink) Accept(_ string, level hclog.Level, message string, args ...any) {
 	switch {
-	case s.c.ctx.Err() != nil:
+	case s.c.tasks.Stopping():
+		// A shutdown closes the connections, and Raft reports each as an error.
 	case level >= hclog.Error:
-		s.c.warnRarely("error in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
-	case s.c.logger.Enabled(s.c.ctx, slog.LevelDebug):
+		s.c.logger.Warn("error in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
+	case s.c.logger.Enabled(s.c.tasks.Context(), slog.LevelDebug):
 		s.c.logger.Debug("event in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
 	}
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

@@ -8,48 +8,50 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"peregrine/internal/loop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
-// keepTime advances the clock of liveness. It never waits for Raft.
-func (c *Controller) keepTime() {
-	for last := time.Now(); sleep(c.ctx, tick); {
+// keepTime advances the clock of liveness. It is not a part of supervise because it must never wait
+// for Raft: a clock that stood still would keep a frozen master alive.
+func (c *Controller) keepTime(ctx context.Context) {
+	for last := time.Now(); loop.Sleep(ctx, tick); {
 		now := time.Now()
 		c.liveness.advance(now.Sub(last))
 		last = now
-		c.wake()
-	}
-}
-
-func (c *Controller) wake() {
-	select {
-	case c.woken <- struct{}{}:
-	default:
+		c.woken.Notify() // a heartbeat that expires causes no other event
 	}
 }
 
 // supervise replaces dead masters while this controller leads.
-func (c *Controller) supervise() {
+func (c *Controller) supervise(ctx context.Context) {
 	for {
 		select {
 		case <-c.woken:
-		case <-c.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 		if r := c.raft.Load(); r == nil || r.State() != raft.Leader {
 			continue
 		}
+		// A machine may have held the masters of many groups. Their elections run in parallel, so
+		// that Raft commits them with one sync.
 		var elections sync.WaitGroup
 		for name, g := range c.state.all() {
+			if g.MasterEpoch == 0 {
+				continue // the first election is held when a broker asks for it
+			}
 			// A dead master stays in office until there is a successor. It may only be frozen.
-			if v := c.liveness.view(name, g); g.MasterEpoch > 0 && (g.Master == 0 || v.dead(g.Master)) {
-				if cmd, err := c.plan(name, g, v, 0); err == nil {
-					elections.Go(func() { c.elect(cmd) })
-				}
+			v := c.liveness.view(name, g)
+			if g.Master != 0 && !v.dead(g.Master) {
+				continue
+			}
+			if cmd, err := c.plan(name, g, v, 0); err == nil {
+				elections.Go(func() { c.elect(cmd) })
 			}
 		}
-		elections.Wait()
+		elections.Wait() // or the next turn would propose the same ones again
 	}
 }
 
@@ -60,12 +62,15 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 		if g.Master != 0 && !v.dead(g.Master) {
 			return nil, reject(wire.ResponseControllerMasterStillExist, "replica %d is the master of %s", g.Master, name)
 		}
+		// The member with the longest log must win, and one that has not been heard yet may be that
+		// one. A power cut may have shortened the logs of the others.
 		if slices.ContainsFunc(v.unknown, g.member) || slices.ContainsFunc(v.outdated, g.member) {
 			return nil, reject(wire.ResponseControllerElectMasterFailed, "waiting for heartbeats from the SyncStateSet of %s", name)
 		}
 	}
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
 		Unclean: c.unclean.Load()}
+	// A trial run keeps hopeless elections, one for each tick, out of the Raft log.
 	_, err := g.winner(cmd)
 	return cmd, err
 }
@@ -83,6 +88,7 @@ func (c *Controller) elect(cmd *command) result {
 	if before != nil && len(before.Set) > 0 && !before.member(g.Master) {
 		c.logger.Warn("the new master was not in the SyncStateSet; messages may be lost", "broker", cmd.Name, "set", before.Set)
 	}
+	// Without a notification, the brokers learn of the election at their next poll.
 	if c.notifies.Load() {
 		c.notify(cmd.Name, g)
 	}
@@ -92,31 +98,37 @@ func (c *Controller) elect(cmd *command) result {
 // notify sends 1008 to all replicas of a group, in place of any earlier notification. That includes
 // the dead ones: a frozen master finds it in its socket when it thaws.
 func (c *Controller) notify(name string, g *group) {
-	ctx, cancel := context.WithCancel(c.ctx)
+	ctx, cancel := context.WithCancel(c.tasks.Context())
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if earlier := c.notifying[name]; earlier != nil {
-		(*earlier)()
+		(*earlier)() // its repetitions would name a master that has been replaced
 	}
 	c.notifying[name] = &cancel
-	c.tasks.Go(func() {
-		request := client.Request{Code: wire.RequestNotifyBrokerRoleChanged, Header: g.masterHeader(), Body: g.setBody()}
-		var senders sync.WaitGroup
-		seen := map[string]bool{}
-		for _, id := range append([]int64{g.Master}, g.ids()...) {
-			if addr := g.Replicas[id].Addr; !seen[addr] {
-				seen[addr] = true
-				senders.Go(func() { c.tell(ctx, addr, request) })
-			}
-		}
-		senders.Wait()
+	c.tasks.Go(func(context.Context) {
+		c.tellAll(ctx, g)
 		cancel()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.notifying[name] == &cancel {
+		if c.notifying[name] == &cancel { // otherwise the entry is that of a later election
 			delete(c.notifying, name)
 		}
 	})
+}
+
+func (c *Controller) tellAll(ctx context.Context, g *group) {
+	request := client.Request{Code: wire.RequestNotifyBrokerRoleChanged, Header: g.masterHeader(), Body: g.setBody()}
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	// The new master is first, since the connections are limited and sends wait for it. A broker
+	// whose disk was replaced has several ids at one address.
+	seen := map[string]bool{}
+	for _, id := range append([]int64{g.Master}, g.ids()...) {
+		if addr := g.Replicas[id].Addr; !seen[addr] {
+			seen[addr] = true
+			senders.Go(func() { c.tell(ctx, addr, request) })
+		}
+	}
 }
 
 // tell sends a one-way request three times, since nothing shows whether it has arrived.
@@ -132,12 +144,13 @@ func (c *Controller) tell(ctx context.Context, addr string, request client.Reque
 		if err == nil {
 			broker := client.New(conn, client.Options{})
 			_ = broker.Oneway(dialing, request)
-			sleep(ctx, pause) // a broker may drop the requests of a closed connection
+			loop.Sleep(ctx, pause) // a broker may drop the requests of a closed connection
 			broker.Close()
 		}
 		cancel()
-		if <-c.notifications; err != nil {
-			sleep(ctx, pause)
+		<-c.notifications // before the pause, so that unreachable brokers do not hold up the others
+		if err != nil {
+			loop.Sleep(ctx, pause)
 		}
 	}
 }

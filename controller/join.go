@@ -2,6 +2,7 @@ package controller
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 )
 
@@ -42,12 +44,14 @@ func (p position) max(q position) position {
 	if p.compareLogs(q) < 0 {
 		p, q = q, p
 	}
-	p.Term = max(p.Term, q.Term)
+	p.Term = max(p.Term, q.Term) // the highest term need not belong to the longest log
 	return p
 }
 
 // mayVote reports whether the floor p permits a vote for a candidate at position candidate.
 func (p position) mayVote(candidate position) bool {
+	// This controller may have voted in any term up to the floor's, and may have acknowledged any
+	// entry up to the floor's last one.
 	return candidate.Term > p.Term && candidate.compareLogs(p) >= 0
 }
 
@@ -57,6 +61,7 @@ func positionOf(r *raft.Raft) position {
 		n, _ := strconv.ParseUint(stats[key], 10, 64)
 		return n
 	}
+	// After a snapshot is installed, the log can be empty or end before it.
 	return position{number("term"), number("last_log_term"), number("last_log_index")}.
 		max(position{0, number("last_snapshot_term"), number("last_snapshot_index")})
 }
@@ -66,6 +71,7 @@ func (c *Controller) logPath() string { return filepath.Join(c.dir, "raft.db") }
 // prepareDir creates and locks the directory, and reports whether it holds a Raft log.
 func (c *Controller) prepareDir() (joined bool, err error) {
 	root := c.options.Config.ControllerDir()
+	// Starting empty beside it would silently forget which replicas have all messages.
 	if foreign := filepath.Join(root, "dledger-"+c.self); exists(foreign) {
 		return false, fmt.Errorf("%s holds the DLedger log of an Apache RocketMQ controller, which peregrine does not read; "+
 			"set controllerStorePath to another directory, and see docs/replication.md", foreign)
@@ -74,6 +80,7 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 	if err := os.MkdirAll(c.dir, sysio.DirMode); err != nil {
 		return false, err
 	}
+	// Raft syncs its file, but a power cut could still lose the new directories that lead to it.
 	if err := errors.Join(disk.SyncDir(root), disk.SyncDir(filepath.Dir(root))); err != nil {
 		return false, err
 	}
@@ -93,8 +100,8 @@ func exists(path string) bool {
 }
 
 // join creates the Raft log once all peers have responded, and starts Raft.
-func (c *Controller) join() {
-	quietUntil := time.Now().Add(ioTimeout)
+func (c *Controller) join(ctx context.Context) {
+	quietUntil := time.Now().Add(ioTimeout) // the peers of a new group are still starting
 	for {
 		floor, err := c.survey()
 		if err == nil {
@@ -107,11 +114,11 @@ func (c *Controller) join() {
 			return
 		}
 		c.waiting.Store(&err)
-		if time.Now().After(quietUntil) && c.ctx.Err() == nil {
+		if time.Now().After(quietUntil) && ctx.Err() == nil {
 			c.logger.Warn("the controller cannot join its group yet", "err", err)
 			quietUntil = time.Now().Add(5 * ioTimeout)
 		}
-		if !sleep(c.ctx, retryGap) {
+		if !loop.Sleep(ctx, retryGap) {
 			return
 		}
 	}
@@ -126,16 +133,21 @@ func (c *Controller) survey() (floor position, err error) {
 		}
 		_, w, err := c.greet(p.ID, true, ioTimeout)
 		if err != nil {
+			// A majority is not enough. The one that is missing may be the only one that knows of a
+			// vote or an entry which this controller has forgotten.
 			return floor, fmt.Errorf("a controller with an empty directory needs all its peers; %s at %s: %w", p.ID, p.Addr, err)
 		}
-		if floor = floor.max(w.Position); !w.Joined {
+		floor = floor.max(w.Position)
+		if !w.Joined {
 			empty = append(empty, p.ID)
 		}
 	}
 	switch {
-	case floor.LastIndex <= 1: // entry 1 is the configuration
+	case floor.LastIndex <= 1:
+		// Entry 1 is the configuration, so nothing was ever committed and nothing can be lost.
 		return position{}, nil
 	case len(empty) > len(c.peers)/2:
+		// A change is committed by a majority, which may have been just those that are now empty.
 		return floor, fmt.Errorf("the controllers %v have no state, so the others may lack committed changes; "+
 			"see docs/replication.md for how to recover", empty)
 	}
@@ -149,12 +161,15 @@ func openLog(path string) (store *raftboltdb.BoltStore, err error) {
 			err = fmt.Errorf("%v", r)
 		}
 	}()
+	// Without a timeout, bbolt would wait for ever for the lock of a file that is in use.
 	return raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: time.Second}})
 }
 
 // create writes the initial Raft log under a temporary name, so that it is complete or absent.
 func (c *Controller) create(floor position) error {
 	temp := c.logPath() + ".tmp"
+	// An operator may have deleted only raft.db. Raft would take the old snapshots for the state of
+	// the new log.
 	if err := errors.Join(os.RemoveAll(temp), os.RemoveAll(filepath.Join(c.dir, "snapshots"))); err != nil {
 		return err
 	}
@@ -162,6 +177,7 @@ func (c *Controller) create(floor position) error {
 	if err != nil {
 		return err
 	}
+	// Every controller writes the same first entry, so none has to be told to start the group.
 	var members raft.Configuration
 	for _, id := range c.ids {
 		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
@@ -180,11 +196,14 @@ func (c *Controller) create(floor position) error {
 
 func (c *Controller) raftConfig() *raft.Config {
 	conf := raft.DefaultConfig()
-	conf.LocalID, conf.Logger = raft.ServerID(c.self), c.raftLogger
+	conf.LocalID = raft.ServerID(c.self)
+	conf.Logger = c.raftLogger
 	conf.HeartbeatTimeout = raftTimeout
 	conf.ElectionTimeout = raftTimeout
 	conf.LeaderLeaseTimeout = raftTimeout
 	conf.CommitTimeout = raftTimeout // followers serve no reads, so they may apply late
+	// Every read adds an entry, so the log grows even in an idle cluster. The state itself is
+	// small.
 	conf.SnapshotInterval = 10 * time.Second
 	conf.SnapshotThreshold = 1024
 	conf.TrailingLogs = 256
@@ -209,14 +228,32 @@ func (c *Controller) open() error {
 	if err != nil {
 		return err
 	}
-	c.transport = &transport{c: c, requests: make(chan raft.RPC), NetworkTransport: raft.NewNetworkTransportWithConfig(
-		&raft.NetworkTransportConfig{Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout,
-			MaxPool: idleConnectionsMax, MaxRPCsInFlight: 1, MsgpackUseNewTimeFormat: true})}
+	c.transport = c.newTransport()
 	r, err := raft.NewRaft(c.raftConfig(), &c.state, c.store, c.store, snapshots, c.transport)
 	if err != nil {
 		return errors.Join(err, c.transport.Close())
 	}
-	c.raft.Store(r)
+	c.raft.Store(r) // before the check below, so that Stop shuts it down if that fails
+	if err := c.checkMembers(r); err != nil {
+		return err
+	}
+
+	changes := make(chan raft.Observation, 1)
+	r.RegisterObserver(raft.NewObserver(changes, false, func(o *raft.Observation) bool {
+		_, ok := o.Data.(raft.LeaderObservation)
+		return ok
+	}))
+	c.tasks.Go(func(ctx context.Context) { c.followLeader(ctx, changes) })
+	c.tasks.Go(c.transport.filter)
+	if len(c.peers) == 1 {
+		c.campaign() // no other leader can exist, so the election timeout would only delay the start
+	}
+	return nil
+}
+
+// checkMembers fails if controllerDLegerPeers has changed. Raft would go on with the members in its
+// log, and the operator would count on a majority that does not exist.
+func (c *Controller) checkMembers(r *raft.Raft) error {
 	var stored []string
 	for _, server := range r.GetConfiguration().Configuration().Servers {
 		stored = append(stored, string(server.ID))
@@ -225,33 +262,27 @@ func (c *Controller) open() error {
 		return fmt.Errorf("it belongs to the controllers %v, but controllerDLegerPeers lists %v; members cannot be added or removed, "+
 			"see docs/replication.md", stored, c.ids)
 	}
-	changes := make(chan raft.Observation, 1)
-	r.RegisterObserver(raft.NewObserver(changes, false, func(o *raft.Observation) bool {
-		_, ok := o.Data.(raft.LeaderObservation)
-		return ok
-	}))
-	c.tasks.Go(func() { c.followLeader(changes) })
-	c.tasks.Go(c.transport.filter)
-	if len(c.peers) == 1 {
-		c.campaign()
-	}
 	return nil
 }
 
-func (c *Controller) followLeader(changes <-chan raft.Observation) {
+func (c *Controller) followLeader(ctx context.Context, changes <-chan raft.Observation) {
 	for logged := ""; ; {
 		select {
 		case <-changes:
-		case <-c.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
-		c.wake()
-		if s := c.Status(); s.LeaderID != logged {
-			if logged = s.LeaderID; logged == "" {
-				c.logger.Warn("the controllers have no leader", "term", s.Term)
-			} else {
-				c.logger.Info("the controllers have a leader", "leader", logged, "term", s.Term)
-			}
+		c.woken.Notify() // the old leader's process may have held a master too
+		// Raft drops an observation if the channel is full, so the status is read instead.
+		s := c.Status()
+		if s.LeaderID == logged {
+			continue
+		}
+		logged = s.LeaderID
+		if logged == "" {
+			c.logger.Warn("the controllers have no leader", "term", s.Term)
+		} else {
+			c.logger.Info("the controllers have a leader", "leader", logged, "term", s.Term)
 		}
 	}
 }

@@ -35,11 +35,12 @@ type restart struct {
 // liveness is what one controller has seen of the brokers. It is not replicated: brokers send their
 // heartbeats to all controllers, so that a new leader knows as much as the old one.
 type liveness struct {
-	mu sync.Mutex
+	mu sync.Mutex // guards the fields below; leaf
 	// now is the time for which the controller has been running. It stands still while the process
 	// is frozen or starved, when heartbeats wait unread in the sockets.
-	now      time.Duration
-	serial   uint64 // orders heartbeats and restarts
+	now    time.Duration
+	serial uint64 // orders heartbeats and restarts
+	// beats is by connection, so that the end of an old one does not erase what a new one has said.
 	beats    map[brokerKey]map[*conn]heartbeat
 	conns    map[*conn][]brokerKey
 	departed map[brokerKey]bool // registered brokers whose connection has ended
@@ -55,8 +56,10 @@ func newLiveness() *liveness {
 func (l *liveness) advance(elapsed time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// After a freeze of 30 s, all brokers would otherwise expire before their heartbeats are read.
 	l.now += min(elapsed, tickMax)
 	for name, r := range l.restarts {
+		// Elections wait only so long for a broker that has registered and then died again.
 		if l.now > r.expires {
 			delete(l.restarts, name)
 		}
@@ -78,7 +81,8 @@ func (l *liveness) heard(c *conn, key brokerKey, h heartbeat) bool {
 		l.beats[key] = map[*conn]heartbeat{}
 	}
 	l.serial++
-	h.serial, h.expires = l.serial, l.now+h.timeout
+	h.serial = l.serial
+	h.expires = l.now + h.timeout
 	l.beats[key][c] = h
 	return true
 }
@@ -90,7 +94,8 @@ func (l *liveness) closed(c *conn) bool {
 	keys := l.conns[c]
 	delete(l.conns, c)
 	for _, key := range keys {
-		if delete(l.beats[key], c); len(l.beats[key]) == 0 {
+		delete(l.beats[key], c)
+		if len(l.beats[key]) == 0 {
 			delete(l.beats, key)
 		}
 		if len(l.departed) < replicasMax { // beyond that, a death is noticed later during the first seconds
@@ -105,7 +110,7 @@ func (l *liveness) closed(c *conn) bool {
 func (l *liveness) restarted(key brokerKey) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	clear(l.beats[key])
+	clear(l.beats[key]) // after a power cut, the old connection still looks open
 	ids := l.restarts[key.name].ids
 	if !slices.Contains(ids, key.id) {
 		ids = append(ids, key.id)
@@ -135,12 +140,7 @@ func (l *liveness) view(name string, g *group) (v view) {
 	latest := map[int64]heartbeat{}
 	for id, r := range g.Replicas {
 		key := brokerKey{g.Cluster, name, id}
-		var last heartbeat
-		for _, h := range l.beats[key] {
-			if h.serial > last.serial && l.now <= h.expires {
-				last = h
-			}
-		}
+		last := l.lastHeartbeat(key)
 		switch {
 		case last.serial != 0:
 			latest[id] = last
@@ -149,15 +149,31 @@ func (l *liveness) view(name string, g *group) (v view) {
 			if restarting && last.serial <= restart.serial {
 				v.outdated = append(v.outdated, id)
 			}
-		case slices.Contains(restart.ids, id) && len(l.beats[key]) == 0,
-			l.now < cmp.Or(r.Timeout, defaultBrokerTimeout) && l.beats[key] == nil && !l.departed[key]:
+		case slices.Contains(restart.ids, id) && len(l.beats[key]) == 0:
+			// It has just registered, and sends heartbeats only once it has the response.
+			v.unknown = append(v.unknown, id)
+		case l.now < cmp.Or(r.Timeout, defaultBrokerTimeout) && l.beats[key] == nil && !l.departed[key]:
+			// This controller has just started, and the broker has yet to connect to it.
 			v.unknown = append(v.unknown, id)
 		}
 	}
+	// The epoch counts before the length: a longer log of an older epoch ends in records that a
+	// later master has dropped.
 	slices.SortFunc(v.alive, func(a, b int64) int {
 		x, y := latest[a], latest[b]
 		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), cmp.Compare(x.priority, y.priority),
 			cmp.Compare(a, b))
 	})
 	return v
+}
+
+// lastHeartbeat returns the newest heartbeat of a broker that has not expired, or the zero value.
+// The caller holds mu.
+func (l *liveness) lastHeartbeat(key brokerKey) (last heartbeat) {
+	for _, h := range l.beats[key] {
+		if h.serial > last.serial && l.now <= h.expires {
+			last = h
+		}
+	}
+	return last
 }

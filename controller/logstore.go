@@ -34,7 +34,8 @@ func (s *logStore) write(term uint64, f func() error) (err error) {
 		err = s.BoltStore.SetUint64([]byte(termKey), s.unsaved)
 	}
 	if err == nil {
-		s.unsaved, err = 0, f()
+		s.unsaved = 0
+		err = f()
 	}
 	if err == nil {
 		if s.failure.Swap(nil) != nil {
@@ -43,7 +44,7 @@ func (s *logStore) write(term uint64, f func() error) (err error) {
 		return nil
 	}
 	err = fmt.Errorf("the controller cannot write its log: %w", err)
-	if s.failure.Swap(&err) == nil {
+	if s.failure.Swap(&err) == nil { // Raft keeps trying, and only the change is news
 		s.logger.Error("the controller counts for no majority", "err", err, "hint", "free or repair its disk")
 	}
 	return err
@@ -52,7 +53,7 @@ func (s *logStore) write(term uint64, f func() error) (err error) {
 func (s *logStore) SetUint64(key []byte, value uint64) error {
 	if string(key) == termKey {
 		_ = s.write(value, func() error { return nil })
-		return nil
+		return nil // Raft would panic; the next write tries again
 	}
 	return s.write(0, func() error { return s.BoltStore.SetUint64(key, value) })
 }

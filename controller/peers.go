@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 )
 
 // A connection between controllers starts with a hello and its welcome. Each is helloMagic, a
@@ -43,7 +44,8 @@ type welcome struct {
 
 func writeGreeting(w io.Writer, v any) error {
 	data, _ := json.Marshal(v)
-	_, err := w.Write(append(binary.BigEndian.AppendUint16([]byte{helloMagic}, uint16(len(data))), data...))
+	head := binary.BigEndian.AppendUint16([]byte{helloMagic}, uint16(len(data)))
+	_, err := w.Write(append(head, data...))
 	return err
 }
 
@@ -54,7 +56,7 @@ func readGreeting(r io.Reader, v any) error {
 	}
 	size := binary.BigEndian.Uint16(head[1:])
 	if head[0] != helloMagic || size > helloBytesMax {
-		return io.ErrUnexpectedEOF
+		return io.ErrUnexpectedEOF // greet explains it as a peer of another kind
 	}
 	data := make([]byte, size)
 	if _, err := io.ReadFull(r, data); err != nil {
@@ -73,7 +75,7 @@ func (c *Controller) peerAddr(id string) string {
 
 // greet connects to a peer. The connection is closed when the controller stops.
 func (c *Controller) greet(id string, probe bool, timeout time.Duration) (_ net.Conn, w welcome, err error) {
-	ctx, cancel := context.WithTimeout(c.ctx, timeout)
+	ctx, cancel := context.WithTimeout(c.tasks.Context(), timeout)
 	defer cancel()
 	socket, err := c.options.Security.DialSocket(ctx, c.peerAddr(id))
 	if err != nil {
@@ -83,14 +85,20 @@ func (c *Controller) greet(id string, probe bool, timeout time.Duration) (_ net.
 	if secured, ok := socket.(*tls.Conn); ok {
 		raw = secured.NetConn() // closing that never waits for the peer
 	}
-	stop := context.AfterFunc(c.ctx, func() { _ = raw.Close() })
-	conn := &peerConn{Conn: socket, in: socket, close: func() { stop(); _ = raw.Close() }}
+	// Raft's shutdown waits for its requests, and one to a frozen peer would take a whole timeout.
+	stop := context.AfterFunc(c.tasks.Context(), func() { _ = raw.Close() })
+	conn := &peerConn{Conn: socket, in: socket, close: func() {
+		stop()
+		_ = raw.Close()
+	}}
 	_ = conn.SetDeadline(time.Now().Add(timeout))
 	if err = writeGreeting(conn, hello{c.options.Config.ControllerDLegerGroup, c.ids, c.self, id, probe}); err == nil {
 		err = readGreeting(conn, &w)
 	}
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
+		// This is how Apache RocketMQ's controller responds to a hello, and ours to a rejected
+		// address.
 		err = fmt.Errorf("it closed the connection; check its log, and note that %s", mixedGroup)
 	case err == nil && w.Error != "":
 		err = fmt.Errorf("%.500s", w.Error)
@@ -112,37 +120,56 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 	}
 	var w welcome
 	if err := c.checkHello(h, from.ip()); err != nil {
-		c.warnRarely("rejected a controller", "remote", from.remote, "err", err)
+		c.logger.Warn("rejected a controller", "remote", from.remote, "err", err)
 		w.Error = err.Error()
 	} else if r := c.raft.Load(); r != nil {
+		// A controller that is still copying the log is below its own floor. A peer that joins must
+		// get the floor, or the knowledge in it would be lost.
 		w = welcome{Joined: true, Leader: r.State() == raft.Leader, Position: c.floor.max(positionOf(r))}
 	}
 	if writeGreeting(socket, w) != nil || h.Probe || !w.Joined {
 		return
 	}
-	_ = socket.SetDeadline(time.Time{})
+	_ = socket.SetDeadline(time.Time{}) // between two followers, a connection is idle until an election
 	from.essential.Store(true)
+	c.addPeerConn(h.From, from)
+	c.lendToRaft(socket, in)
+	_ = from.socket.Close()
+	c.removePeerConn(h.From, from)
+	c.suspect(h.From) // the end of a connection is the first sign that the peer's process has ended
+}
+
+// addPeerConn bounds the connections of one peer. They are essential, so admit never closes them.
+func (c *Controller) addPeerConn(id string, added *conn) {
 	c.mu.Lock()
-	c.peerConns[h.From] = append(c.peerConns[h.From], from)
-	if len(c.peerConns[h.From]) > peerConnectionsMax {
-		_ = c.peerConns[h.From][0].socket.Close() // probably left behind by a partition
-		c.peerConns[h.From] = c.peerConns[h.From][1:]
+	defer c.mu.Unlock()
+	conns := append(c.peerConns[id], added)
+	if len(conns) > peerConnectionsMax {
+		_ = conns[0].socket.Close() // probably left behind by a partition
+		conns = conns[1:]
 	}
-	c.mu.Unlock()
+	c.peerConns[id] = conns
+}
+
+func (c *Controller) removePeerConn(id string, removed *conn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.peerConns[id] = slices.DeleteFunc(c.peerConns[id], func(other *conn) bool { return other == removed })
+}
+
+// lendToRaft returns when Raft has closed the connection, or the controller stops.
+func (c *Controller) lendToRaft(socket net.Conn, in io.Reader) {
+	stopping := c.tasks.Context().Done()
 	ended := make(chan struct{})
 	select {
 	case c.accepted <- &peerConn{Conn: socket, in: in, close: sync.OnceFunc(func() { close(ended) })}:
-		select {
-		case <-ended:
-		case <-c.ctx.Done():
-		}
-	case <-c.ctx.Done():
+	case <-stopping:
+		return
 	}
-	_ = from.socket.Close()
-	c.mu.Lock()
-	c.peerConns[h.From] = slices.DeleteFunc(c.peerConns[h.From], func(other *conn) bool { return other == from })
-	c.mu.Unlock()
-	c.suspect(h.From)
+	select {
+	case <-ended:
+	case <-stopping:
+	}
 }
 
 func (c *Controller) checkHello(h hello, remote netip.Addr) error {
@@ -151,6 +178,8 @@ func (c *Controller) checkHello(h hello, remote netip.Addr) error {
 			"peregrine.controllerAllow", remote, h.From)
 	}
 	group := c.options.Config.ControllerDLegerGroup
+	// Raft knows peers only by their ids. With a wrong address in one file, a controller could be
+	// counted twice, or vote in another group.
 	if h.Group != group || !slices.Equal(h.IDs, c.ids) || h.To != c.self || h.From == c.self {
 		return fmt.Errorf("the configurations differ: this is %s of group %s with the peers %v", c.self, group, c.ids)
 	}
@@ -164,27 +193,31 @@ func (c *Controller) mayUseRaft(id string, ip netip.Addr) bool {
 	if err != nil || len(c.allowed) > 0 {
 		return err == nil
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, ioTimeout)
+	ctx, cancel := context.WithTimeout(c.tasks.Context(), ioTimeout)
 	defer cancel()
+	// The name is resolved each time, because a container gets a new address with every start.
 	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	// A connection to any loopback address comes from 127.0.0.1, whichever the peer listens on.
 	return slices.ContainsFunc(addrs, func(a netip.Addr) bool { return a.Unmap().WithZone("") == ip || a.IsLoopback() && ip.IsLoopback() })
 }
 
 // suspect starts an election at once if the peer was the leader and is gone. Raft by itself would
 // wait for its timeout. The survivors take turns, so as not to split the vote.
 func (c *Controller) suspect(id string) {
+	// A leader has several connections to us, which all end at once.
 	if c.Status().LeaderID != id || !c.suspecting.CompareAndSwap(false, true) {
 		return
 	}
 	defer c.suspecting.Store(false)
 	if _, w, _ := c.greet(id, true, campaignGap); w.Leader {
-		return
+		return // only the connection has ended
 	}
 	turn := slices.Index(c.ids, c.self)
 	if id < c.self {
-		turn--
+		turn-- // the leader that is gone takes no turn
 	}
-	if sleep(c.ctx, time.Duration(turn)*campaignGap) {
+	if loop.Sleep(c.tasks.Context(), time.Duration(turn)*campaignGap) {
+		// A survivor with an earlier turn may have won by now.
 		if leader := c.Status().LeaderID; leader == id || leader == "" {
 			c.campaign()
 		}
@@ -197,7 +230,7 @@ func (c *Controller) campaign() {
 	select {
 	case c.transport.requests <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1),
 		Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:
-	case <-c.ctx.Done():
+	case <-c.tasks.Context().Done():
 	}
 }
 
@@ -212,6 +245,7 @@ type peerConn struct {
 
 func (p *peerConn) Read(b []byte) (int, error) {
 	if p.received > raftBytesMax {
+		// Raft's decoder has no limit of its own.
 		return 0, fmt.Errorf("a Raft message exceeds %d bytes", raftBytesMax)
 	}
 	n, err := p.in.Read(b)
@@ -267,47 +301,63 @@ type transport struct {
 	requests chan raft.RPC
 }
 
+func (c *Controller) newTransport() *transport {
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout, MaxPool: idleConnectionsMax,
+		MaxRPCsInFlight:         1, // pipelined requests would bypass our AppendEntries
+		MsgpackUseNewTimeFormat: true,
+	})
+	return &transport{NetworkTransport: network, c: c, requests: make(chan raft.RPC)}
+}
+
 func (t *transport) Consumer() <-chan raft.RPC { return t.requests }
 
 // filter passes on the requests that the floor permits.
-func (t *transport) filter() {
-	for floor := t.c.floor; ; {
+func (t *transport) filter(ctx context.Context) {
+	for {
 		var rpc raft.RPC
 		select {
 		case rpc = <-t.NetworkTransport.Consumer():
-		case <-t.c.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
-		var denial any
-		switch r := rpc.Command.(type) {
-		case *raft.RequestVoteRequest:
-			if !floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) {
-				denial = &raft.RequestVoteResponse{Term: floor.Term + 1}
-			}
-		case *raft.RequestPreVoteRequest:
-			if !floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) {
-				denial = &raft.RequestPreVoteResponse{Term: floor.Term + 1}
-			}
-		case *raft.AppendEntriesRequest:
-			if r.Term < floor.Term {
-				denial = &raft.AppendEntriesResponse{Term: floor.Term}
-			}
-		case *raft.InstallSnapshotRequest:
-			if r.Term < floor.Term {
-				_, _ = io.Copy(io.Discard, rpc.Reader)
-				denial = &raft.InstallSnapshotResponse{Term: floor.Term}
-			}
-		}
-		if denial != nil {
+		if denial := t.c.floor.deny(rpc); denial != nil {
 			rpc.Respond(denial, nil)
 			continue
 		}
 		select {
 		case t.requests <- rpc:
-		case <-t.c.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// deny returns the response to a request that the floor p forbids, or nil. The term in it makes a
+// candidate or a leader that is behind move on.
+func (p position) deny(rpc raft.RPC) any {
+	switch r := rpc.Command.(type) {
+	case *raft.RequestVoteRequest:
+		if !p.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) {
+			return &raft.RequestVoteResponse{Term: p.Term + 1}
+		}
+	case *raft.RequestPreVoteRequest:
+		if !p.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) {
+			return &raft.RequestPreVoteResponse{Term: p.Term + 1}
+		}
+	case *raft.AppendEntriesRequest:
+		// This controller may have helped to depose that leader, and forgotten it. With its
+		// acknowledgement, the leader could commit over the entries of its successor.
+		if r.Term < p.Term {
+			return &raft.AppendEntriesResponse{Term: p.Term}
+		}
+	case *raft.InstallSnapshotRequest:
+		if r.Term < p.Term {
+			_, _ = io.Copy(io.Discard, rpc.Reader) // the sender reads no response until it has sent all
+			return &raft.InstallSnapshotResponse{Term: p.Term}
+		}
+	}
+	return nil
 }
 
 // RequestVote counts an unreachable peer as a vote against. A controller whose own log is below the
@@ -336,7 +386,8 @@ func (t *transport) RequestPreVote(
 // ask reports whether request succeeds. It tries again after a quick failure: the connections in
 // the pool have been idle since the last election, and the peer may have restarted since.
 func (t *transport) ask(id raft.ServerID, request func() error) bool {
-	began, err := time.Now(), request()
+	began := time.Now()
+	err := request()
 	for i := 0; i < idleConnectionsMax && err != nil && time.Since(began) < raftTimeout; i++ {
 		err = request()
 	}
@@ -350,9 +401,11 @@ func (t *transport) AppendEntries(
 ) error {
 	for {
 		err := t.NetworkTransport.AppendEntries(id, to, r, response)
-		if t.reached(id, err) || !sleep(t.c.ctx, retryGap) {
+		if t.reached(id, err) || !loop.Sleep(t.c.tasks.Context(), retryGap) {
 			return err
 		}
+		// Raft cannot interrupt this call, so the loop itself must notice that the leadership has
+		// ended.
 		if s := t.c.Status(); !s.Leader || s.Term != r.Term {
 			return err
 		}
@@ -364,7 +417,7 @@ func (t *transport) reached(id raft.ServerID, err error) bool {
 	c := t.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if failed := err != nil; failed != c.unreachable[id] && c.ctx.Err() == nil {
+	if failed := err != nil; failed != c.unreachable[id] && !c.tasks.Stopping() {
 		c.unreachable[id] = failed
 		if failed {
 			c.logger.Warn("cannot reach a controller", "id", id, "err", err)

@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/wire"
 )
 
@@ -46,8 +47,10 @@ func (c *Controller) process(from *conn, request *wire.Command) wire.Reply {
 	case wire.RequestUpdateControllerConfig:
 		return c.updateConfig(request.Body)
 	default:
+		// One of Apache RocketMQ's controllers takes us for its peer, which deserves a clear
+		// message.
 		if 50000 <= code && code < 52000 { // DLedgerRequestCode
-			c.warnRarely("a DLedger peer called", "remote", from.remote, "hint", mixedGroup)
+			c.logger.Warn("a DLedger peer called", "remote", from.remote, "hint", mixedGroup)
 			return wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: mixedGroup}
 		}
 		return wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
@@ -86,6 +89,8 @@ func checkNames(cluster, name string) error {
 func checkAddress(text string) error {
 	addr, _, _ := strings.Cut(text, ";")
 	port := addr[strings.LastIndexByte(addr, ':')+1:]
+	// The characters that JSON escapes are excluded, so that the limit also bounds the size of a
+	// snapshot.
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil || port == addr || len(text) > addressBytesMax ||
 		strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) }) {
 		return fmt.Errorf("%.100q does not start with an address of the form host:port", text)
@@ -111,16 +116,22 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 	if err := checkNames(h.ClusterName, h.BrokerName); err != nil {
 		return invalid(err)
 	}
-	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, heartbeat{
+	beat := heartbeat{
 		timeout: cmp.Or(brokerTimeout(or(h.HeartbeatTimeoutMillis, 0)), defaultBrokerTimeout),
-		epoch:   or(h.Epoch, -1), maxOffset: or(h.MaxOffset, -1), priority: or(h.ElectionPriority, math.MaxInt32),
-	}) {
+		// A field that is absent ranks the broker last in an election.
+		epoch:     or(h.Epoch, -1),
+		maxOffset: or(h.MaxOffset, -1),
+		priority:  or(h.ElectionPriority, math.MaxInt32),
+	}
+	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, beat) {
 		return invalid(fmt.Errorf("at most %d brokers may share a connection", connBrokersMax))
 	}
+	// Only a registered broker's connection is protected, or any client could take all of them with
+	// made-up heartbeats.
 	if g := c.state.get(h.BrokerName); g != nil && g.Replicas[*h.BrokerID] != (replica{}) {
 		from.essential.Store(true)
 		if g.Master == 0 {
-			c.wake()
+			c.woken.Notify() // the election may have been waiting for this heartbeat
 		}
 	}
 	return wire.Reply{}
@@ -143,6 +154,7 @@ func (c *Controller) nextID(h wire.BrokerIDHeader) wire.Reply {
 	if err := c.barrier(); err != nil {
 		return err.Reply()
 	}
+	// This reserves nothing. If two brokers are offered the same id, applyID rejects the second.
 	h.NextBrokerID = or(c.state.get(h.BrokerName), group{NextID: 1}).NextID
 	return wire.Reply{Header: h}
 }
@@ -176,47 +188,36 @@ func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wi
 		return r.err.Reply()
 	}
 	c.logger.Info("broker registered with the controller", "broker", h.BrokerName, "id", h.BrokerID, "addr", h.BrokerAddress)
+	// A dead master is not named, so that the broker asks for an election in place of following it.
 	var response wire.MasterHeader
 	if g := r.group; g.Master != 0 && !c.liveness.view(h.BrokerName, g).dead(g.Master) {
 		response = g.masterHeader()
 	}
-	response.ClusterName, response.BrokerName = h.ClusterName, h.BrokerName
+	response.ClusterName = h.ClusterName
+	response.BrokerName = h.BrokerName
 	return wire.Reply{Header: response, Body: r.group.setBody()}
 }
 
 func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 	var designated int64
 	if h.DesignateElect {
-		if designated = h.BrokerID; designated < 1 {
+		designated = h.BrokerID
+		if designated < 1 { // 0 would silently leave the choice to the controller
 			return invalid(errors.New("broker ids start at 1"))
 		}
 	}
 	if err := checkName(h.BrokerName); err != nil {
 		return invalid(err)
 	}
-	r := result{err: c.barrier()}
-	if r.err != nil {
-		return r.err.Reply()
+	if err := c.barrier(); err != nil {
+		return err.Reply()
 	}
-	// Wait for missing heartbeats, because an Apache broker would not ask again for 5 s.
-	for deadline := time.Now().Add(electWait); ; {
-		r.group = c.state.get(h.BrokerName)
-		if r.group == nil {
-			return notRegistered(h.BrokerName).Reply()
-		}
-		var cmd *command
-		cmd, r.err = c.plan(h.BrokerName, r.group, c.liveness.view(h.BrokerName, r.group), designated)
-		if r.err == nil {
-			r = c.elect(cmd)
-		}
-		if r.err == nil || r.err.Code != wire.ResponseControllerElectMasterFailed || designated != 0 || time.Now().After(deadline) ||
-			!sleep(c.ctx, tick/5) {
-			break
-		}
-	}
+	r := c.electSoon(h.BrokerName, designated)
 	var reply wire.Reply
 	if r.err != nil {
-		if reply = r.err.Reply(); reply.Code != wire.ResponseControllerMasterStillExist {
+		reply = r.err.Reply()
+		// A broker that has lost the race for an election learns the master from this rejection.
+		if reply.Code != wire.ResponseControllerMasterStillExist {
 			return reply
 		}
 	}
@@ -227,6 +228,32 @@ func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 	reply.Header = r.group.masterHeader()
 	reply.Body = wire.EncodeBody(wire.ElectMasterResponseBody{BrokerMemberGroup: members, SyncStateSet: r.group.Set})
 	return reply
+}
+
+// electSoon holds an election, for which it waits up to electWait for missing heartbeats. After an
+// immediate failure, an Apache broker would not ask again for 5 s.
+func (c *Controller) electSoon(name string, designated int64) result {
+	deadline := time.Now().Add(electWait)
+	for {
+		r := c.tryElection(name, designated)
+		// An operator who names a broker is told at once if it cannot be elected.
+		mayPassLater := r.err != nil && r.err.Code == wire.ResponseControllerElectMasterFailed && designated == 0
+		if !mayPassLater || time.Now().After(deadline) || !loop.Sleep(c.tasks.Context(), tick/5) {
+			return r
+		}
+	}
+}
+
+func (c *Controller) tryElection(name string, designated int64) result {
+	g := c.state.get(name)
+	if g == nil {
+		return result{err: notRegistered(name)}
+	}
+	cmd, err := c.plan(name, g, c.liveness.view(name, g), designated)
+	if err != nil {
+		return result{group: g, err: err}
+	}
+	return c.elect(cmd)
 }
 
 func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply {
@@ -241,7 +268,7 @@ func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply 
 		return reject(wire.ResponseControllerBrokerMetadataNotExist, "broker %s is not registered", h.BrokerName).Reply()
 	}
 	response := g.masterHeader()
-	response.SyncStateSetEpoch = nil
+	response.SyncStateSetEpoch = nil // GetReplicaInfoResponseHeader has no such field
 	return wire.Reply{Header: response, Body: g.setBody()}
 }
 
@@ -250,7 +277,7 @@ func (c *Controller) alter(h wire.AlterSyncStateSetRequestHeader, body []byte) w
 	if err := cmp.Or(checkName(h.BrokerName), wire.DecodeBody(body, &set)); err != nil {
 		return invalid(err)
 	}
-	if len(set.SyncStateSet) > groupReplicasMax {
+	if len(set.SyncStateSet) > groupReplicasMax { // a command is logged before it is checked
 		return reject(wire.ResponseControllerInvalidReplicas, "a SyncStateSet has at most %d members", groupReplicasMax).Reply()
 	}
 	r := c.submit(&command{Op: opAlter, Name: h.BrokerName, ID: h.MasterBrokerID, MasterEpoch: h.MasterEpoch,
@@ -274,7 +301,7 @@ func (c *Controller) syncStateData(body []byte) wire.Reply {
 	if err := c.barrier(); err != nil {
 		return err.Reply()
 	}
-	slices.Sort(names)
+	slices.Sort(names) // so that a request with many names does not cost their number for each group
 	table := map[string]wire.ReplicasInfo{}
 	for name, g := range c.state.all() {
 		if _, named := slices.BinarySearch(names, name); !named && len(names) > 0 {
@@ -315,7 +342,7 @@ func (c *Controller) clean(h wire.CleanControllerBrokerDataRequestHeader) wire.R
 		return err.Reply()
 	}
 	if v := c.liveness.view(h.BrokerName, c.state.get(h.BrokerName)); !h.CleanLivingBroker {
-		cmd.Alive = append(v.alive, v.unknown...)
+		cmd.Alive = append(v.alive, v.unknown...) // one that has not been heard yet may well be running
 	}
 	if r := c.submit(cmd); r.err != nil {
 		return r.err.Reply()
@@ -351,6 +378,7 @@ func (c *Controller) updateConfig(body []byte) wire.Reply {
 		return invalid(err)
 	}
 	switches := c.switches()
+	// All keys are checked first, so that a rejected request changes nothing.
 	for key, value := range values {
 		if switches[key] == nil || value != "true" && value != "false" {
 			return reject(wire.ResponseNoPermission, "%.100q cannot be set to %.100q: only %s can be changed, to true or false",

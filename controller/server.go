@@ -2,6 +2,7 @@ package controller
 
 import (
 	"bufio"
+	"context"
 	"encoding/binary"
 	"io"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/wire"
 )
 
@@ -24,22 +26,25 @@ type conn struct {
 
 func (c *conn) ip() netip.Addr { return c.remote.Addr().Unmap().WithZone("") }
 
-func (c *Controller) accept() {
-	for serial := uint64(0); c.ctx.Err() == nil; serial++ {
+func (c *Controller) accept(ctx context.Context) {
+	for serial := uint64(0); ctx.Err() == nil; serial++ {
 		socket, err := c.listener.Accept()
 		if err != nil {
-			sleep(c.ctx, retryGap) // out of descriptors, or stopping
+			loop.Sleep(ctx, retryGap) // out of descriptors, or stopping
 			continue
 		}
 		from := &conn{socket: socket, remote: socket.RemoteAddr().(*net.TCPAddr).AddrPort(), serial: serial}
+		// The address is checked first, so that a stranger cannot displace a connection in admit.
 		if len(c.allowed) > 0 && !slices.ContainsFunc(c.allowed, func(p netip.Prefix) bool { return p.Contains(from.ip()) }) {
-			c.warnRarely("rejected a connection to the controller", "remote", from.remote, "hint", "see peregrine.controllerAllow")
+			c.logger.Warn("rejected a connection to the controller", "remote", from.remote, "hint", "see peregrine.controllerAllow")
 			_ = socket.Close()
-		} else if c.admit(from) {
-			c.tasks.Go(func() { c.serve(from) })
-		} else {
-			_ = socket.Close()
+			continue
 		}
+		if !c.admit(from) {
+			_ = socket.Close()
+			continue
+		}
+		c.tasks.Go(func(context.Context) { c.serve(from) })
 	}
 }
 
@@ -49,7 +54,7 @@ func (c *Controller) admit(from *conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.conns) >= c.options.MaxConnections {
-		c.warnRarely("the controller has too many connections", "limit", c.options.MaxConnections)
+		c.logger.Warn("the controller has too many connections", "limit", c.options.MaxConnections)
 		var oldest *conn
 		for other := range c.conns {
 			if !other.essential.Load() && (oldest == nil || other.serial < oldest.serial) {
@@ -63,7 +68,8 @@ func (c *Controller) admit(from *conn) bool {
 		_ = oldest.socket.Close()
 	}
 	c.conns[from] = true
-	return c.ctx.Err() == nil
+	// Stop may have closed the connections just before this one was added.
+	return !c.tasks.Stopping()
 }
 
 // serve tells Raft from Remoting by the first byte, which is 0 in the length of every frame.
@@ -74,12 +80,13 @@ func (c *Controller) serve(from *conn) {
 		defer c.mu.Unlock()
 		delete(c.conns, from)
 	}()
+	// This bounds the TLS handshake and the wait for the first byte.
 	_ = from.socket.SetDeadline(time.Now().Add(idleMax))
 	// The controller's requests are not authenticated, so they must not be open to all clients of a
 	// cluster that is otherwise protected.
 	if c.options.Config.Authenticates() && len(c.allowed) == 0 && !from.remote.Addr().IsLoopback() &&
 		!slices.ContainsFunc(c.ids, func(id string) bool { return c.mayUseRaft(id, from.ip()) }) {
-		c.warnRarely("rejected a connection to the controller", "remote", from.remote,
+		c.logger.Warn("rejected a connection to the controller", "remote", from.remote,
 			"hint", "with access control, list brokers and admin hosts in peregrine.controllerAllow")
 		return
 	}
@@ -88,9 +95,13 @@ func (c *Controller) serve(from *conn) {
 		return
 	}
 	in := bufio.NewReaderSize(socket, 1024)
-	if first, err := in.Peek(1); err == nil && first[0] == helloMagic {
+	first, err := in.Peek(1)
+	if err != nil {
+		return
+	}
+	if first[0] == helloMagic {
 		c.servePeer(from, socket, in)
-	} else if err == nil {
+	} else {
 		c.serveRemoting(from, socket, in)
 	}
 }
@@ -98,12 +109,14 @@ func (c *Controller) serve(from *conn) {
 func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 	var running sync.WaitGroup
 	defer running.Wait()
+	// This runs before that wait: an election must not be delayed by the dead broker's own
+	// requests.
 	defer func() {
 		if c.liveness.closed(from) {
-			c.wake()
+			c.woken.Notify()
 		}
 	}()
-	var writing sync.Mutex
+	var writing sync.Mutex // keeps the responses of concurrent requests apart
 	respond := func(request *wire.Command, reply wire.Reply) {
 		if request.IsOneway() {
 			return
@@ -112,7 +125,7 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 		defer writing.Unlock()
 		_ = socket.SetWriteDeadline(time.Now().Add(ioTimeout))
 		if _, err := socket.Write(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply)); err != nil {
-			_ = from.socket.Close()
+			_ = from.socket.Close() // a part of the frame may be written, so no other can follow
 		}
 	}
 	requests := make(chan struct{}, connRequestsMax)
@@ -132,8 +145,10 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 			respond(request, c.process(from, request))
 			continue
 		case wire.RequestControllerGetSyncStateData:
-			slots = c.listings
+			slots = c.listings // its response is large, so the limit is for all connections together
 		}
+		// A request that waits for Raft gets a goroutine, and none waits for a slot. The heartbeats
+		// behind it on this connection must be read, or the broker would count as dead.
 		select {
 		case slots <- struct{}{}:
 			running.Go(func() {

@@ -77,7 +77,7 @@ func notRegistered(name string) *wire.Error {
 type state struct {
 	changed func() // called after each change; must not block
 
-	mu     sync.Mutex
+	mu     sync.Mutex        // guards groups; leaf
 	groups map[string]*group // by brokerName
 }
 
@@ -97,6 +97,7 @@ func (s *state) all() map[string]*group {
 func (s *state) Apply(entry *raft.Log) any {
 	var c command
 	if err := json.Unmarshal(entry.Data, &c); err != nil {
+		// All controllers skip the entry alike. A panic would recur at every start.
 		return result{err: reject(wire.ResponseSystemError, "corrupt entry %d in the Raft log: %v", entry.Index, err)}
 	}
 	return s.apply(&c)
@@ -106,6 +107,8 @@ func (s *state) apply(c *command) result {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.groups[c.Name]
+	// The command changes a copy. Readers keep the old group without a lock, and a rejection
+	// halfway leaves no trace.
 	g := &group{Cluster: c.Cluster, Replicas: map[int64]replica{}, NextID: 1}
 	if old != nil {
 		*g = *old
@@ -114,6 +117,8 @@ func (s *state) apply(c *command) result {
 	var err *wire.Error
 	switch {
 	case c.Cluster != "" && c.Cluster != g.Cluster:
+		// Groups are known by their name alone, so the brokers of two clusters would become
+		// replicas of each other.
 		err = reject(wire.ResponseControllerInvalidRequest, "the broker name %s is in use in cluster %s; choose another", c.Name, g.Cluster)
 	case c.Op == opApplyID:
 		if err = g.applyID(c); err == nil {
@@ -146,7 +151,8 @@ func (s *state) checkRoom(old, g *group) *wire.Error {
 	groups, replicas := 1, len(g.Replicas)
 	for _, other := range s.groups {
 		if other != old {
-			groups, replicas = groups+1, replicas+len(other.Replicas)
+			groups++
+			replicas += len(other.Replicas)
 		}
 	}
 	if groups > groupsMax || replicas > replicasMax || len(g.Replicas) > groupReplicasMax {
@@ -160,8 +166,10 @@ func (s *state) checkRoom(old, g *group) *wire.Error {
 func (g *group) applyID(c *command) *wire.Error {
 	r, taken := g.Replicas[c.ID]
 	if taken && r.CheckCode == c.Replica.CheckCode {
-		return nil
+		return nil // the same broker asks again, after a crash or a lost response
 	}
+	// An id above NextID is allowed, so that brokers can bring theirs to a new group of
+	// controllers. The bound keeps one request from using up the ids.
 	if taken || c.ID < 1 || c.ID > g.NextID+idGapMax {
 		return reject(wire.ResponseControllerBrokerIDInvalid, "the id %d of broker %s is taken or out of range", c.ID, c.Name)
 	}
@@ -173,7 +181,8 @@ func (g *group) applyID(c *command) *wire.Error {
 			delete(g.Replicas, id)
 		}
 	}
-	g.Replicas[c.ID], g.NextID = r, max(g.NextID, c.ID+1)
+	g.Replicas[c.ID] = r
+	g.NextID = max(g.NextID, c.ID+1)
 	return nil
 }
 
@@ -185,18 +194,28 @@ func (g *group) register(c *command) *wire.Error {
 	if !known {
 		return reject(wire.ResponseControllerBrokerNeedToBeRegistered, "broker %s has no replica with the id %d", c.Name, c.ID)
 	}
-	r.Addr, r.Timeout = c.Replica.Addr, c.Replica.Timeout
+	r.Addr = c.Replica.Addr
+	r.Timeout = c.Replica.Timeout
 	g.Replicas[c.ID] = r
 	if g.Master == c.ID {
-		g.Master, g.MasterEpoch = 0, g.MasterEpoch+1
+		g.depose()
 	}
 	return nil
+}
+
+// depose leaves the group without a master. The new epoch fences the requests of the old one, and
+// the elections that were planned while it was in office.
+func (g *group) depose() {
+	g.Master = 0
+	g.MasterEpoch++
 }
 
 func (g *group) elect(c *command) *wire.Error {
 	if len(g.Replicas) == 0 {
 		return notRegistered(c.Name)
 	}
+	// supervise and a broker can both plan an election. The second must not depose the first's
+	// winner.
 	if c.MasterEpoch != g.MasterEpoch {
 		return reject(wire.ResponseControllerElectMasterFailed, "the master of %s changed meanwhile; try again", c.Name)
 	}
@@ -207,8 +226,12 @@ func (g *group) elect(c *command) *wire.Error {
 	if g.MasterEpoch == 0 {
 		g.MasterEpoch = min(c.LogEpoch, firstEpochMax) // continue after another controller's epochs
 	}
-	g.Master, g.MasterEpoch = winner, g.MasterEpoch+1
-	g.Set, g.SetEpoch = []int64{winner}, g.SetEpoch+1
+	g.Master = winner
+	g.MasterEpoch++
+	// The other members may have more or less than the winner. They join again once they agree with
+	// it.
+	g.Set = []int64{winner}
+	g.SetEpoch++
 	return nil
 }
 
@@ -222,15 +245,18 @@ func (g *group) winner(c *command) (int64, *wire.Error) {
 		return 0, reject(wire.ResponseControllerMasterStillExist, "replica %d is the master of %s and alive", g.Master, c.Name)
 	}
 	if i := slices.IndexFunc(candidates, g.member); i >= 0 {
-		return candidates[i], nil
+		return candidates[i], nil // only a member is known to have every acknowledged message
 	}
 	const failed = wire.ResponseControllerElectMasterFailed
 	switch {
 	case len(candidates) == 0:
 		return 0, reject(failed, "no candidate for the master of %s is alive", c.Name)
-	case c.Unclean, len(g.Set) == 0 && c.ID != 0, g.MasterEpoch == 0 && c.LogEpoch < 1:
-		return candidates[0], nil
+	case c.Unclean, len(g.Set) == 0 && c.ID != 0:
+		return candidates[0], nil // the operator has accepted a loss, or has chosen
+	case g.MasterEpoch == 0 && c.LogEpoch < 1:
+		return candidates[0], nil // a new group, whose logs no elected master has written
 	case len(g.Set) == 0:
+		// The logs have a history that this controller does not know, and the best may be offline.
 		return 0, reject(failed, "the controller does not know which replica of %s has all messages; "+
 			"choose one with: peregrine controller elect %[1]s ID", c.Name)
 	}
@@ -255,6 +281,8 @@ func (g *group) alter(c *command) *wire.Error {
 		if _, known := g.Replicas[id]; !known {
 			return reject(wire.ResponseControllerInvalidReplicas, "broker %s has no replica with the id %d", c.Name, id)
 		}
+		// A member that has died may stay. Otherwise, with two of them dead, the master could not
+		// remove the first before it has given up the second.
 		if !g.member(id) && !slices.Contains(c.Alive, id) {
 			return reject(wire.ResponseControllerBrokerNotAlive, "replica %d of %s is not alive", id, c.Name)
 		}
@@ -262,7 +290,8 @@ func (g *group) alter(c *command) *wire.Error {
 	if !slices.Contains(set, g.Master) {
 		return reject(wire.ResponseControllerAlterSyncStateSetFailed, "the SyncStateSet must contain the master")
 	}
-	g.Set, g.SetEpoch = set, g.SetEpoch+1
+	g.Set = set
+	g.SetEpoch++
 	return nil
 }
 
@@ -282,10 +311,12 @@ func (g *group) clean(c *command) *wire.Error {
 		}
 		delete(g.Replicas, id)
 		if g.member(id) {
-			g.Set, g.SetEpoch = slices.DeleteFunc(slices.Clone(g.Set), func(member int64) bool { return member == id }), g.SetEpoch+1
+			// The set is cloned because the previous version of the group shares it.
+			g.Set = slices.DeleteFunc(slices.Clone(g.Set), func(member int64) bool { return member == id })
+			g.SetEpoch++
 		}
 		if id == g.Master && id != 0 {
-			g.Master, g.MasterEpoch = 0, g.MasterEpoch+1
+			g.depose()
 		}
 	}
 	return nil
@@ -326,6 +357,7 @@ func (s *state) Restore(r io.ReadCloser) error {
 	if err := json.NewDecoder(io.LimitReader(r, raftBytesMax)).Decode(&restored); err != nil {
 		return fmt.Errorf("corrupt snapshot: %w", err)
 	}
+	// A snapshot may come from a peer. It is checked as a whole before it replaces anything.
 	groups := map[string]*group{}
 	for name, g := range restored.Groups {
 		if g == nil || len(g.Replicas) == 0 {

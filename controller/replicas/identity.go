@@ -38,6 +38,7 @@ func (i *identity) load() error {
 		}
 		text := strings.TrimSpace(string(data))
 		rest, ours := strings.CutPrefix(text, i.prefix())
+		// With that id, this log would pass for the replica of another group that has it.
 		if !ours && strings.Count(text, "#") >= file.fields-1 {
 			return fmt.Errorf("%s belongs to another broker: it holds %.300q, but the configuration says cluster %s and broker %s; "+
 				"correct the configuration or use another directory", file.path, text, i.cluster, i.name)
@@ -47,7 +48,8 @@ func (i *identity) load() error {
 		if !ours || err != nil || id < 1 || (code != "") != (file.fields == 4) {
 			return fmt.Errorf("%s is corrupt: it holds %.300q; delete it to get a new broker id", file.path, text)
 		}
-		i.id, i.checkCode = id, code
+		i.id = id
+		i.checkCode = code
 		return nil
 	}
 	return nil
@@ -62,7 +64,8 @@ func (i *identity) propose(id int64, checkCode string) error {
 	if err := i.write(i.path+tempSuffix, fmt.Sprintf("%d#%s", id, checkCode)); err != nil {
 		return err
 	}
-	i.id, i.checkCode = id, checkCode
+	i.id = id
+	i.checkCode = checkCode
 	return nil
 }
 
@@ -78,6 +81,7 @@ func (i *identity) commit() error {
 
 func (i *identity) write(path, rest string) error {
 	dir := filepath.Dir(path)
+	// A new directory is synced into its parent, or a power cut could lose the id with it.
 	if _, err := i.fs.Stat(dir); err != nil {
 		if err := errors.Join(i.fs.MkdirAll(dir, sysio.DirMode), i.fs.SyncDir(filepath.Dir(dir))); err != nil {
 			return err

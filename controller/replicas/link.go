@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -20,10 +21,10 @@ import (
 // death, so only Stop and a failure of the connection itself close it.
 type link struct {
 	addr    string
-	beat    chan struct{} // asks for a heartbeat now
-	client  atomic.Pointer[client.Client]
-	failure atomic.Pointer[error] // of the last dial
-	retired atomic.Bool           // DNS no longer lists it, so it is not dialed again
+	beat    loop.Signal                   // asks for a heartbeat now
+	client  atomic.Pointer[client.Client] // nil while disconnected
+	failure atomic.Pointer[error]         // of the last dial
+	retired atomic.Bool                   // DNS no longer lists it, so it is not dialed again
 }
 
 // connect starts a link to addr unless there is one.
@@ -32,11 +33,16 @@ func (m *Manager) connect(addr string) {
 	defer m.mu.Unlock()
 	if i := slices.IndexFunc(m.links, func(l *link) bool { return l.addr == addr }); i >= 0 {
 		m.links[i].retired.Store(false)
-	} else if len(m.links) < 2*config.ControllersMax && m.ctx.Err() == nil {
-		l := &link{addr: addr, beat: make(chan struct{}, 1)}
-		m.links = append(m.links, l)
-		m.tasks.Go(func() { m.maintain(l) })
+		return
 	}
+	// Addresses also come from DNS and from responses, so their number needs a bound. It allows for
+	// each controller under two names.
+	if len(m.links) >= 2*config.ControllersMax || m.tasks.Stopping() {
+		return
+	}
+	l := &link{addr: addr, beat: loop.NewSignal()}
+	m.links = append(m.links, l)
+	m.tasks.Go(func(ctx context.Context) { m.maintain(ctx, l) })
 }
 
 func (m *Manager) currentLinks() []*link {
@@ -46,14 +52,14 @@ func (m *Manager) currentLinks() []*link {
 }
 
 // resolve keeps one link for each address of the configured host names.
-func (m *Manager) resolve() {
-	for period := time.Duration(0); sleep(m.ctx, period); {
+func (m *Manager) resolve(ctx context.Context) {
+	for period := time.Duration(0); loop.Sleep(ctx, period); {
 		period = time.Duration(m.Config.SyncControllerMetadataPeriod) * time.Millisecond
 		var addrs []string
 		for _, name := range m.Config.Controllers() {
 			host, port, _ := net.SplitHostPort(name)
-			ips, err := net.DefaultResolver.LookupHost(m.ctx, host)
-			if err != nil && m.ctx.Err() == nil {
+			ips, err := net.DefaultResolver.LookupHost(ctx, host)
+			if err != nil && ctx.Err() == nil {
 				m.Logger.Warn("cannot resolve the controllers", "host", host, "err", err)
 				period = min(period, time.Second)
 			}
@@ -62,6 +68,7 @@ func (m *Manager) resolve() {
 			}
 		}
 		for _, l := range m.currentLinks() {
+			// An outage of DNS must not cost the broker its controllers.
 			l.retired.Store(len(addrs) > 0 && !slices.Contains(addrs, l.addr))
 		}
 		for _, addr := range addrs {
@@ -71,8 +78,9 @@ func (m *Manager) resolve() {
 }
 
 // maintain keeps l connected and sends its heartbeats.
-func (m *Manager) maintain(l *link) {
-	for pause := time.Duration(0); sleep(m.ctx, pause) && !l.retired.Load(); pause = nextPause(pause) {
+func (m *Manager) maintain(ctx context.Context, l *link) {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
+	for pause := time.Duration(0); loop.Sleep(ctx, pause) && !l.retired.Load(); pause = retry.Next() {
 		conn, err := m.dial(l.addr)
 		if err != nil {
 			l.failure.Store(&err)
@@ -80,14 +88,15 @@ func (m *Manager) maintain(l *link) {
 		}
 		began := time.Now()
 		c := client.New(conn, client.Options{Timeout: time.Hour}) // a blocked write must not close it
-		m.sendHeartbeat(c)
+		m.sendHeartbeat(c)                                        // first, so that the controller knows us to be alive when a request comes
 		l.client.Store(c)
 		m.sendHeartbeats(l, c)
 		l.client.Store(nil)
 		c.Close()
-		if time.Since(began) > retryMax && m.ctx.Err() == nil {
+		// A controller that rejects us closes each connection at once, and the pauses keep growing.
+		if time.Since(began) > retryMax && ctx.Err() == nil {
 			m.Logger.Warn("lost the connection to a controller", "controller", l.addr)
-			pause = 0
+			retry.Reset()
 			m.Refresh() // the master may have been in the same process
 		}
 	}
@@ -97,7 +106,7 @@ func (m *Manager) maintain(l *link) {
 }
 
 func (m *Manager) dial(addr string) (*client.Conn, error) {
-	ctx, cancel := context.WithTimeout(m.ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(m.tasks.Context(), dialTimeout)
 	defer cancel()
 	conn, err := m.Security.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
@@ -122,7 +131,7 @@ func (m *Manager) sendHeartbeats(l *link, c *client.Client) {
 		case <-l.beat:
 		case <-c.Done():
 			return
-		case <-m.ctx.Done():
+		case <-m.tasks.Context().Done():
 			return
 		}
 		m.sendHeartbeat(c)
@@ -132,10 +141,10 @@ func (m *Manager) sendHeartbeats(l *link, c *client.Client) {
 func (m *Manager) sendHeartbeat(c *client.Client) {
 	id := m.id.Load()
 	if id == 0 {
-		return
+		return // not registered yet; see register
 	}
 	epoch, maxOffset, confirmOffset := m.Position()
-	ctx, cancel := context.WithTimeout(m.ctx, m.interval)
+	ctx, cancel := context.WithTimeout(m.tasks.Context(), m.interval)
 	defer cancel()
 	_ = c.Oneway(ctx, client.Request{Code: wire.RequestBrokerHeartbeat, Header: wire.BrokerHeartbeatRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerAddr: m.Addr, BrokerID: &id,
@@ -152,8 +161,10 @@ func (m *Manager) leader(ctx context.Context) (*client.Client, error) {
 	defer askers.Wait()
 	defer cancel()
 	found := make(chan *client.Client, 1)
-	problems := map[*link]*error{}
-	for pause := retryMin; ; pause = nextPause(pause) {
+	problems := map[*link]*error{} // each is written by its asker, and read after the wait for them
+	poll := loop.Backoff{Min: retryMin, Max: retryMax}
+	for {
+		// DNS, or a controller that names the leader, can add links during the search.
 		for _, l := range m.currentLinks() {
 			if problems[l] == nil {
 				problem := new(error)
@@ -164,10 +175,10 @@ func (m *Manager) leader(ctx context.Context) (*client.Client, error) {
 		select {
 		case c := <-found:
 			return c, nil
-		case <-time.After(pause):
+		case <-time.After(poll.Next()):
 			continue
 		case <-ctx.Done():
-		case <-m.ctx.Done():
+		case <-m.tasks.Context().Done():
 		}
 		cancel()
 		askers.Wait()
@@ -184,7 +195,8 @@ func (m *Manager) leader(ctx context.Context) (*client.Client, error) {
 // askUntilLeader returns why the controller of l did not become the leader before ctx ended.
 func (m *Manager) askUntilLeader(ctx context.Context, l *link, found chan<- *client.Client) error {
 	problem := errors.New("no response")
-	for pause := time.Duration(0); sleep(ctx, pause); pause = min(nextPause(pause), retryMax/2) {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax / 2}
+	for pause := time.Duration(0); loop.Sleep(ctx, pause); pause = retry.Next() {
 		c := l.client.Load()
 		if c == nil {
 			if err := l.failure.Load(); err != nil {
@@ -199,39 +211,22 @@ func (m *Manager) askUntilLeader(ctx context.Context, l *link, found chan<- *cli
 		}
 		switch {
 		case ctx.Err() != nil:
+			// The end of the search would hide the last real problem.
 		case err != nil:
 			problem = err
 		case h.IsLeader:
 			select {
 			case found <- c:
-			default:
+			default: // a deposed leader may claim it too; a request to that one fails and is repeated
 			}
 			return nil
 		default:
 			problem = errors.New("not the leader")
 			// A leader that is listed, if under another name, would have answered by now.
-			if h.ControllerLeaderAddress != "" && pause == retryMax/2 {
+			if h.ControllerLeaderAddress != "" && pause == retry.Max {
 				m.connect(h.ControllerLeaderAddress)
 			}
 		}
 	}
 	return problem
-}
-
-func nextPause(pause time.Duration) time.Duration { return min(max(2*pause, retryMin), retryMax) }
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

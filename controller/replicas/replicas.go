@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -49,18 +50,16 @@ type Manager struct {
 	Options
 	interval, timeout time.Duration // of heartbeats
 
-	ctx         context.Context
-	cancel      context.CancelFunc
-	tasks       sync.WaitGroup
-	refresh     chan struct{}
-	assignments chan Assignment
-	id          atomic.Int64 // 0 until the controller has granted one
+	tasks       *loop.Group
+	refresh     loop.Signal
+	assignments chan Assignment // capacity 1; only publish sends, under mu
+	id          atomic.Int64    // 0 until the controller has granted one
 
 	// Owned by run.
 	identity   identity
 	registered bool
 
-	mu    sync.Mutex
+	mu    sync.Mutex // guards the fields below; leaf
 	links []*link
 	last  Assignment // the newest that was sent
 	err   error
@@ -74,7 +73,7 @@ func New(o Options) (*Manager, error) {
 		return nil, errors.New("controller mode needs a controller; set controllerAddr or controllerDLegerPeers")
 	}
 	m := &Manager{
-		Options: o, refresh: make(chan struct{}, 1), assignments: make(chan Assignment, 1),
+		Options: o, refresh: loop.NewSignal(), assignments: make(chan Assignment, 1),
 		identity: identity{fs: o.FS, path: c.BrokerIdentityPath(), cluster: c.BrokerClusterName, name: c.BrokerName},
 		err:      errors.New("waiting for the controller"),
 	}
@@ -82,7 +81,7 @@ func New(o Options) (*Manager, error) {
 		return nil, fmt.Errorf("broker identity: %w", err)
 	}
 	m.interval, m.timeout = c.ControllerHeartbeat()
-	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m.tasks = loop.NewGroup(context.Background())
 	return m, nil
 }
 
@@ -101,9 +100,9 @@ func (m *Manager) Start() {
 // Stop closes the heartbeat connections, which triggers an election if the broker is the master.
 func (m *Manager) Stop() {
 	m.mu.Lock() // so that connect starts no task afterwards
-	m.cancel()
+	m.tasks.Cancel()
 	m.mu.Unlock()
-	m.tasks.Wait()
+	m.tasks.Stop()
 }
 
 // Assignments returns a channel that holds the latest Assignment. One is sent after every response
@@ -112,7 +111,7 @@ func (m *Manager) Stop() {
 func (m *Manager) Assignments() <-chan Assignment { return m.assignments }
 
 // Refresh asks for the group's state, at once unless that was just done. It never blocks.
-func (m *Manager) Refresh() { signal(m.refresh) }
+func (m *Manager) Refresh() { m.refresh.Notify() }
 
 // Err returns why the last attempt to learn the master failed, or nil if it succeeded.
 func (m *Manager) Err() error {
@@ -130,6 +129,7 @@ func (m *Manager) Err() error {
 func (m *Manager) AlterSyncStateSet(ctx context.Context, masterEpoch, setEpoch int32, members []int64) (newSetEpoch int32, err error) {
 	leader, err := m.leader(ctx)
 	if err != nil {
+		// Nothing was sent, so this request is known to have changed nothing.
 		return 0, wire.NewError(wire.ResponseControllerNotLeader, err.Error())
 	}
 	id := m.id.Load()
@@ -143,7 +143,7 @@ func (m *Manager) AlterSyncStateSet(ctx context.Context, masterEpoch, setEpoch i
 	if err == nil {
 		return h.NewSyncStateSetEpoch, m.publish(Assignment{id, id, m.Addr, masterEpoch, members, h.NewSyncStateSetEpoch})
 	}
-	m.Refresh()
+	m.Refresh() // only the controller can tell which set is in force now
 	// CONTROLLER_NOT_LEADER is not a rejection: a leader also says so if it is deposed while it
 	// commits.
 	switch code := codeOf(err); code {
@@ -169,12 +169,12 @@ func codeOf(err error) wire.ResponseCode {
 }
 
 // run repeats round: soon after a failure, and otherwise periodically or on request.
-func (m *Manager) run() {
-	var pause time.Duration
+func (m *Manager) run(ctx context.Context) {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
 	quietUntil := time.Now().Add(time.Second) // the first attempts often come too early
 	for {
 		err := m.round()
-		if m.ctx.Err() != nil {
+		if ctx.Err() != nil {
 			return
 		}
 		m.mu.Lock()
@@ -182,24 +182,25 @@ func (m *Manager) run() {
 		m.mu.Unlock()
 		wait := time.Duration(m.Config.SyncBrokerMetadataPeriod) * time.Millisecond
 		if err == nil {
-			pause = 0
+			retry.Reset()
 		} else {
-			pause = nextPause(pause)
-			wait = pause
+			wait = retry.Next()
 			if time.Now().After(quietUntil) {
 				m.Logger.Warn("cannot learn the master from the controller", "err", err)
 				quietUntil = time.Now().Add(warnGap)
 			}
 		}
+		// Any client of the broker can send the notification that causes a Refresh, and each round
+		// costs the controllers a sync.
 		gap := min(wait, refreshGap)
-		sleep(m.ctx, gap)
+		loop.Sleep(ctx, gap)
 		select {
 		case <-m.refresh:
 			for _, l := range m.currentLinks() {
-				signal(l.beat) // an election may be near, and should see the present end of the log
+				l.beat.Notify() // an election may be near, and should see the present end of the log
 			}
 		case <-time.After(wait - gap):
-		case <-m.ctx.Done():
+		case <-ctx.Done():
 		}
 	}
 }
@@ -207,7 +208,7 @@ func (m *Manager) run() {
 // round registers the broker if necessary, learns the master and asks for an election if there is
 // none.
 func (m *Manager) round() error {
-	leader, err := m.leader(m.ctx)
+	leader, err := m.leader(m.tasks.Context())
 	if err != nil {
 		return err
 	}
@@ -219,6 +220,8 @@ func (m *Manager) round() error {
 		hasMaster, err = m.register(leader)
 	}
 	if err == nil && !hasMaster {
+		// On the same connection, so that the election sees this broker alive, with its present
+		// log.
 		m.sendHeartbeat(leader)
 		hasMaster, err = m.ask(leader, wire.RequestControllerElectMaster, wire.ElectMasterRequestHeader{
 			ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: m.id.Load(),
@@ -227,7 +230,7 @@ func (m *Manager) round() error {
 	}
 	switch code := codeOf(err); {
 	case code == wire.ResponseControllerBrokerMetadataNotExist, code == wire.ResponseControllerBrokerNeedToBeRegistered:
-		m.registered = false
+		m.registered = false // an operator has removed this replica, or the controllers are new
 	case err == nil && !hasMaster:
 		return errors.New("the controller named no master")
 	}
@@ -245,6 +248,8 @@ func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: id, BrokerAddress: m.Addr,
 		InvokeTime: time.Now().UnixMilli(), HeartbeatTimeoutMillis: m.timeout.Milliseconds(),
 	})
+	// The broker keeps its id, and applies for it again. The error stays, so the next round
+	// registers.
 	if codeOf(err) == wire.ResponseControllerBrokerNeedToBeRegistered { // the id was cleaned, or the controller is new
 		err = errors.Join(m.applyID(leader, id, m.newCheckCode()), err)
 	}
@@ -254,16 +259,18 @@ func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
 		// never been away.
 		m.id.Store(id)
 		for _, l := range m.currentLinks() {
-			signal(l.beat)
+			l.beat.Notify()
 		}
 	}
 	return hasMaster, err
 }
 
 func (m *Manager) obtainID(leader *client.Client) error {
+	// After a crash the id may be proposed already. Repeating that application, with the same check
+	// code, succeeds whether or not the controller has granted it.
 	if m.identity.id == 0 {
 		h := wire.BrokerIDHeader{ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName}
-		response, err := call(m.ctx, leader, wire.RequestControllerGetNextBrokerID, h, nil)
+		response, err := call(m.tasks.Context(), leader, wire.RequestControllerGetNextBrokerID, h, nil)
 		if err != nil {
 			return err
 		}
@@ -286,7 +293,7 @@ func (m *Manager) obtainID(leader *client.Client) error {
 func (m *Manager) newCheckCode() string { return fmt.Sprintf("%s;%d", m.Addr, time.Now().UnixMilli()) }
 
 func (m *Manager) applyID(leader *client.Client, id int64, checkCode string) error {
-	_, err := call(m.ctx, leader, wire.RequestControllerApplyBrokerID, wire.ApplyBrokerIDRequestHeader{
+	_, err := call(m.tasks.Context(), leader, wire.RequestControllerApplyBrokerID, wire.ApplyBrokerIDRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, AppliedBrokerID: id, RegisterCheckCode: checkCode,
 	}, nil)
 	return err
@@ -294,7 +301,8 @@ func (m *Manager) applyID(leader *client.Client, id int64, checkCode string) err
 
 // ask sends a request whose response shows the group's state, and publishes that.
 func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) (hasMaster bool, err error) {
-	response, err := call(m.ctx, leader, code, header, nil)
+	response, err := call(m.tasks.Context(), leader, code, header, nil)
+	// That rejection of an election describes the group just as a success does.
 	if err != nil && codeOf(err) != wire.ResponseControllerMasterStillExist {
 		return false, err
 	}
@@ -323,11 +331,12 @@ func decodeAssignment(response *wire.Command) (a Assignment, known bool, err err
 		return a, false, err
 	}
 	a = Assignment{MasterEpoch: *h.MasterEpoch, SyncStateSet: set.SyncStateSet, SyncStateSetEpoch: set.SyncStateSetEpoch}
-	if h.SyncStateSetEpoch != nil {
+	if h.SyncStateSetEpoch != nil { // 1004 has it only in the body
 		a.SyncStateSetEpoch = *h.SyncStateSetEpoch
 	}
 	if h.MasterBrokerID > 0 && h.MasterAddress != "" {
-		a.MasterID, a.MasterAddr = h.MasterBrokerID, h.MasterAddress
+		a.MasterID = h.MasterBrokerID
+		a.MasterAddr = h.MasterAddress
 	}
 	if len(a.SyncStateSet) > setMax || a.MasterEpoch < 0 {
 		return a, false, fmt.Errorf("the controller sent master epoch %d and a set of %d members", a.MasterEpoch, len(a.SyncStateSet))
@@ -341,10 +350,12 @@ func (m *Manager) publish(a Assignment) error {
 	epoch, _, _ := m.Position()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	// Following such a controller would truncate records that a later master has acknowledged.
 	if a.MasterEpoch < epoch {
 		return fmt.Errorf("the controller is at master epoch %d, but this broker's log is at epoch %d; "+
 			"the controller may have lost its state", a.MasterEpoch, epoch)
 	}
+	// The responses to a poll and to AlterSyncStateSet can overtake each other.
 	if cmp.Or(cmp.Compare(a.MasterEpoch, m.last.MasterEpoch), cmp.Compare(a.SyncStateSetEpoch, m.last.SyncStateSetEpoch)) < 0 {
 		return nil
 	}
@@ -352,6 +363,8 @@ func (m *Manager) publish(a Assignment) error {
 	if a.MasterID != 0 {
 		m.err = nil
 	}
+	// A broker that is busy reopening its store needs only the latest. Under mu no other goroutine
+	// can fill the channel again, so the send cannot block.
 	select {
 	case <-m.assignments:
 	default:
