@@ -282,6 +282,23 @@ func TestFailoverTogetherWithTheLeader(t *testing.T) {
 	})
 }
 
+// A leader can be deposed between proposing an election and learning that it is committed.
+func TestElectionThatAnotherLeaderCommitsIsNotified(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 3)
+	first, second := k.startBroker(10), k.startBroker(10)
+	first.alter(1, 2)
+	election := command{Op: opElect, Name: "a", ID: 2, MasterEpoch: 1, Alive: []int64{1, 2}}
+	deposed := k.nodes[(k.leader()+1)%3]
+	if r := deposed.elect(&election); r.err != nil { // on a busy machine it may have become the leader
+		testutil.Eventually(t, "the commit", func() bool { return k.nodes[k.leader()].submit(&election).group.masterIs(2) })
+	}
+	first.awaitMaster(2)
+	second.awaitMaster(2)
+}
+
+func (g *group) masterIs(id int64) bool { return g != nil && g.Master == id }
+
 func TestRestartedMasterIsComparedWithTheSet(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 1)

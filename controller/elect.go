@@ -79,6 +79,9 @@ func (c *Controller) elect(cmd *command) result {
 	before := c.state.get(cmd.Name)
 	r := c.submit(cmd)
 	if r.err != nil {
+		if r.err.Code == wire.ResponseControllerNotLeader {
+			c.tasks.Go(func(ctx context.Context) { c.notifyIfCommitted(ctx, cmd) })
+		}
 		return r
 	}
 	g := r.group
@@ -93,6 +96,23 @@ func (c *Controller) elect(cmd *command) result {
 		c.notify(cmd.Name, g)
 	}
 	return r
+}
+
+// notifyIfCommitted watches an election during which this controller has lost the lead. The next
+// leader may still commit it. That one then sees a living master, and has no reason to notify.
+func (c *Controller) notifyIfCommitted(ctx context.Context, cmd *command) {
+	ctx, cancel := context.WithTimeout(ctx, outcomeWait)
+	defer cancel()
+	for loop.Sleep(ctx, tick) {
+		g := c.state.get(cmd.Name)
+		if g == nil || g.MasterEpoch == cmd.MasterEpoch {
+			continue
+		}
+		if g.Master != 0 && c.notifies.Load() {
+			c.notify(cmd.Name, g)
+		}
+		return
+	}
 }
 
 // notify sends 1008 to all replicas of a group, in place of any earlier notification. That includes

@@ -54,4 +54,7 @@ const (
 	defaultBrokerTimeout = 10 * time.Second
 	// electWait is how long 1002 waits for heartbeats. Apache's clients give up after 3 s.
 	electWait = 2 * time.Second
+	// outcomeWait is how long a deposed leader watches an election of its own. After that, the
+	// polls of the brokers have told them.
+	outcomeWait = 20 * time.Second
 )
