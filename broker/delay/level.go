@@ -71,7 +71,8 @@ func (l *level) correct() {
 
 	// Retention may have passed the offset. Or a power cut has shortened the queue, and new
 	// messages below the offset would be skipped.
-	from, to := l.next, min(max(l.next, q.Min()), q.Max())
+	from := l.next
+	to := min(max(from, q.Min()), q.Max())
 	if from == to {
 		return
 	}

@@ -90,7 +90,8 @@ func (s *Service) adopt(l layout) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.version, s.unknown = version, unknown
+	s.version = version
+	s.unknown = unknown
 }
 
 // snapshot is the state at one instant.

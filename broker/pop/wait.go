@@ -65,7 +65,8 @@ func (l *waitList) mark(retry uint8, id message.QueueID) {
 func (l *waitList) take(retry uint8, id message.QueueID, start int) message.QueueID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	set, i := &l.ready[retry], int(id)
+	set := &l.ready[retry]
+	i := int(id)
 	switch {
 	case set.count == 0 || id != AnyQueue && !set.has(i):
 		return -1

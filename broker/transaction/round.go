@@ -463,7 +463,8 @@ type opStep struct {
 // add records the next op message. last is the largest relevant half offset in it, or -1.
 func (o *opOrder) add(op, last message.QueueOffset) {
 	if o.stride == 0 {
-		o.stride, o.named = 1, -1
+		o.stride = 1
+		o.named = -1
 	}
 
 	o.named = max(o.named, last)
