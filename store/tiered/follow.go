@@ -88,8 +88,8 @@ func (s *Service) applyRounds(h *history, final bool) (left int, err error) {
 	}
 	left = len(names)
 
-	// A slave leaves a round for later while it could still lose the round's records. A master has
-	// no later: a round that it leaves out is dropped from the tier.
+	// A slave leaves a round for later while it could still lose the round's records. A new master
+	// cannot wait, because its epoch drops every round that it leaves out.
 	end := s.safeEnd()
 	if final {
 		end = s.Store.Wrote()

@@ -55,8 +55,9 @@ func (l *lookup) candidates(index *entry, hash uint32) (numbers []int64, err err
 		return l.s.get(l.ctx, index.object.in(kindData), index.Offset+offset, n)
 	})
 	for ; len(page) > 0; page = page[keyBytes:] {
-		// An index follows its blocks. A number past it would lead to an entry of another round.
-		if number := index.base + int64(binary.BigEndian.Uint32(page[4:])); binary.BigEndian.Uint32(page) == hash && number < index.number {
+		number := index.base + int64(binary.BigEndian.Uint32(page[4:]))
+		// An index follows its blocks. A number past it could lead to an entry of another round.
+		if binary.BigEndian.Uint32(page) == hash && number < index.number {
 			numbers = append(numbers, number)
 		}
 	}
@@ -215,12 +216,7 @@ func (r *queryRun) search() error {
 
 	ended := func() bool { return index == nil || index.latest < r.q.Begin || index.object.From >= int64(r.before) }
 	for err == nil && !ended() {
-		// A full result is final only once the remaining indexes are all older than its oldest
-		// record: the indexes of one round cover the same part of the log.
-		if n := len(r.found); n > 0 && (forward || (n >= r.q.Max || r.truncated) && int64(r.found[n-1].phy) >= index.object.To) {
-			return nil
-		}
-		if r.late() {
+		if r.complete(index, forward) || r.late() {
 			return nil
 		}
 
@@ -242,7 +238,19 @@ func (r *queryRun) search() error {
 	return err
 }
 
-// late reports whether a limit ends the search.
+// complete reports whether the result is final, given the next index to search.
+func (r *queryRun) complete(next *entry, forward bool) bool {
+	n := len(r.found)
+	if n == 0 {
+		return false
+	}
+	// The indexes of one round cover the same part of the log, so the next one can have newer
+	// records than the oldest of a full result.
+	full := n >= r.q.Max || r.truncated
+	return forward || full && int64(r.found[n-1].phy) >= next.object.To
+}
+
+// late reports whether a limit ends the search, and if so marks the result as truncated.
 func (r *queryRun) late() bool {
 	late := r.blocks >= queryBlocksMax || time.Now().After(r.deadline)
 	r.truncated = r.truncated || late
@@ -253,7 +261,6 @@ func (r *queryRun) searchIndexes(batch []*entry) error {
 	// Each index costs two round trips and most have no hit, so they are read at once.
 	var g errgroup.Group
 	numbers := make([][]int64, len(batch))
-
 	for i, index := range batch {
 		g.Go(func() (err error) {
 			numbers[i], err = r.candidates(index, uint32(r.q.Hash()))
@@ -266,7 +273,7 @@ func (r *queryRun) searchIndexes(batch []*entry) error {
 
 	for i, index := range batch {
 		if n := len(r.found); n >= r.q.Max && int64(r.found[n-1].phy) >= index.object.To {
-			continue
+			continue // all its records are older than those of the full result
 		}
 		for _, number := range slices.Backward(numbers[i]) {
 			// One block is always read, so that a slow tier still gives a result.

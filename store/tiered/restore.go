@@ -413,9 +413,9 @@ func (b *bucket) getChunk(ctx context.Context, c chunk) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	content, err := openFrame(frame, chunkBytes)
 
-	// The frame's checksum would also accept an intact chunk of another file.
+	// The frame's checksum alone would also accept an intact chunk of another file.
+	content, err := openFrame(frame, chunkBytes)
 	if err != nil || sumOf(content) != c.Sum {
 		return nil, fmt.Errorf("%s: %w: wrong checksum", c.Name.in(kindState), ErrCorrupt)
 	}
@@ -481,8 +481,11 @@ func (r *restorer) finish(st *state) error {
 	}
 
 	// The abort file makes the first start run crash recovery, which builds the queues.
-	for name, content := range map[string][]byte{datadir.AbortName: []byte("0"),
-		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...)} {
+	files := map[string][]byte{
+		datadir.AbortName:      []byte("0"),
+		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...),
+	}
+	for name, content := range files {
 		if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, name), content, false); err != nil {
 			return err
 		}

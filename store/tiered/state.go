@@ -196,7 +196,6 @@ func (s *Service) setQueue(k queueKey, qs *queueState) {
 func (s *Service) attach(q *store.Queue) {
 	t, _ := q.Tier().(*queueTier)
 	qs := s.st.Queues[q.Topic()][q.ID()]
-
 	if t != nil {
 		t.state.Store(qs)
 		return
@@ -210,10 +209,9 @@ func (s *Service) attach(q *store.Queue) {
 
 // apply adds a committed round to the catalog.
 func (s *Service) apply(r *round) error {
-	s.mu.Lock()
-
 	// The new heads are computed on copies. Readers get them only when the entries are on disk, and
 	// after a failure the same round can be applied again.
+	s.mu.Lock()
 	first := s.st.Entries
 	indexes := s.st.Indexes
 	changed := map[queueKey]*queueState{}
