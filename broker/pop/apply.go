@@ -171,6 +171,16 @@ func (sub *subscription) forget() {
 // memory account and the alarm. It is separate from apply so that it runs once for many entries,
 // and not at all until Recover has the whole state.
 func (sub *subscription) settle() {
+	sub.settleQueues()
+
+	// This starts every retry, including those of the deliveries that Recover has brought back.
+	if len(sub.timeouts) > 0 {
+		sub.alarm.set(sub.timeouts[0].due, sub)
+	}
+}
+
+// settleQueues is settle without the alarm.
+func (sub *subscription) settleQueues() {
 	now := now()
 	for _, q := range sub.touched {
 		q.touched = false
@@ -194,11 +204,6 @@ func (sub *subscription) settle() {
 		sub.s.state.add(sub.group, 0, sub.grown)
 		sub.bytes += sub.grown
 		sub.grown = 0
-	}
-
-	// This starts every retry, including those of the deliveries that Recover has brought back.
-	if len(sub.timeouts) > 0 {
-		sub.alarm.set(sub.timeouts[0].due, sub)
 	}
 }
 

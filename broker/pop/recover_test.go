@@ -112,9 +112,8 @@ func TestRetryIsRepeatedAfterAFailure(t *testing.T) {
 		f.pop("a")
 		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
 		f.sleep(15 * time.Second)
-		// The test's logger has no rate limit. There are six rounds, and under synctest each makes
-		// two attempts, because expire sets the timer to the past before it sets the pause.
-		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 12]")
+		// The test's logger has no rate limit, so this counts the attempts: one each second.
+		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 6]")
 		heal()
 		f.sleep(time.Second)
 		f.pop("a'")

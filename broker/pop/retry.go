@@ -37,10 +37,11 @@ func (sub *subscription) expire() {
 	}
 
 	if err := sub.retryDue(now()); err != nil {
-		// The failed deliveries are still due, so settle asks for another round at once. Replace
-		// that by a pause, or a lasting failure would keep a core busy.
+		// The failed deliveries are still due, so settle would ring the alarm at once, and a
+		// lasting failure would keep a core busy. The pause also replaces an alarm that the round
+		// has set.
 		pause := sub.retryFailed(err)
-		sub.settle()
+		sub.settleQueues()
 		sub.alarm.clear()
 		sub.alarm.set(now()+pause, sub)
 		return
