@@ -120,8 +120,12 @@ var errUnsure = errors.New("the list of the messages in the tier is not up to da
 //
 // hot: 0 allocs, no locks
 func (t *queueTier) Bounds() (first, end message.QueueOffset) {
+	// The flag is read on both sides of the state. forget sets it before it empties the state, and
+	// a rebuild clears it after it has filled the state, so either alone could miss an empty one.
 	unsure := t.s.unsure.Load()
-	qs, end := t.state.Load(), t.q.Min()
+	qs := t.state.Load()
+	end = t.q.Min()
+	unsure = unsure || t.s.unsure.Load()
 	switch {
 	case unsure:
 		// Claim all offsets below the log, so that a read there fails and does not move the
