@@ -270,10 +270,6 @@ func (t *Table) change(edit func(userSet) *wire.Error) *wire.Error {
 
 // write replaces acl.json with a file that only its owner can read.
 func (t *Table) write(data []byte) error {
-	// A leftover of a crash would keep its mode, which may let others read the passwords.
-	if err := t.fs.Remove(t.path + ".tmp"); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
 	return sysio.Replace(t.fs, t.path, 0o600, func(f sysio.File) error {
 		_, err := f.WriteAt(data, 0)
 		return err

@@ -11,8 +11,8 @@ import (
 // or an error, path holds either the old or the new content.
 //
 // The file is written as path.tmp, which a crash can leave behind. The next call reuses such a
-// leftover, so mode applies only if there is none. The directory must exist, and calls for the same
-// path must not overlap.
+// leftover and its mode, unless mode is for the owner only. The directory must exist, and calls for
+// the same path must not overlap.
 func Replace(fsys FS, path string, mode fs.FileMode, write func(File) error) error {
 	if err := ReplaceVia(fsys, path+tempSuffix, path, mode, write); err != nil {
 		return err
@@ -33,7 +33,13 @@ func ReplaceVia(fsys FS, temp, path string, mode fs.FileMode, write func(File) e
 // writeSynced creates or empties a file, fills it and syncs it. Without the sync, a rename could
 // reach the disk before the content.
 func writeSynced(fsys FS, path string, mode fs.FileMode, write func(File) error) error {
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, mode)
+	flags := os.O_RDWR | os.O_CREATE | os.O_TRUNC
+	if mode&0o077 == 0 {
+		// A file that exists already keeps its mode and its owner, who could then read a secret.
+		_ = fsys.Remove(path)
+		flags = os.O_RDWR | os.O_CREATE | os.O_EXCL
+	}
+	f, err := fsys.OpenFile(path, flags, mode)
 	if err != nil {
 		return err
 	}

@@ -33,3 +33,25 @@ func TestReplaceIsAllOrNothing(t *testing.T) {
 		t.Errorf("%v, error %v", info, err)
 	}
 }
+
+func TestReplaceDoesNotWriteASecretIntoALeftover(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "acl.json")
+	leftover, err := os.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE, 0o644)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer leftover.Close()
+	err = sysio.Replace(sysio.OS{}, path, 0o600, func(f sysio.File) error {
+		_, err := f.WriteAt([]byte("secret"), 0)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the file is %v: %v", info, err)
+	}
+	if n, _ := leftover.Read(make([]byte, 1)); n > 0 {
+		t.Error("a reader of the leftover sees the content")
+	}
+}
