@@ -61,7 +61,8 @@ func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) er
 func (c *capture) fetch(ctx context.Context, what, name string) error {
 	scheme, transport := "http://", &http.Transport{DisableKeepAlives: true}
 	if c.tls != nil {
-		scheme, transport.TLSClientConfig = "https://", c.tls()
+		scheme = "https://"
+		transport.TLSClientConfig = c.tls()
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+c.addr+"/debug/pprof/"+what, nil)
 	if err != nil {

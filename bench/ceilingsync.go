@@ -128,7 +128,8 @@ func (g *groupCommit) run(ctx context.Context) error {
 		}
 		g.mu.Lock()
 		from, to := g.synced.Load(), g.wrote
-		woken, g.waiting = g.waiting, woken[:0]
+		woken = woken[:0]
+		woken, g.waiting = g.waiting, woken
 		g.mu.Unlock()
 		for from < to {
 			n := min(to-from, size-from%size)

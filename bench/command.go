@@ -84,7 +84,8 @@ func addWorkload(parent, workload *cobra.Command) {
 // ctx, so that partial results are reported; the second terminates the process.
 func withRun(cmd *cobra.Command, run func(ctx context.Context, stdout, stderr io.Writer) error) *cobra.Command {
 	cmd.Flags().SortFlags = false
-	cmd.SilenceErrors, cmd.SilenceUsage = true, true
+	cmd.SilenceErrors = true
+	cmd.SilenceUsage = true
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			return commandError(cmd, usageErrorf("unexpected argument %q (see --help)", args[0]))

@@ -163,7 +163,8 @@ func (c *comparison) write(w io.Writer, markdown bool) {
 
 func (c *comparison) page() *page {
 	p := newPage(c.A[0])
-	p.Failures, p.Warnings = c.failures(), warnings(slices.Concat(c.A, c.B))
+	p.Failures = c.failures()
+	p.Warnings = warnings(slices.Concat(c.A, c.B))
 	p.Facts = append(p.Facts, "with: "+c.B[0].Conditions.Brokers[0].String())
 	p.add(c.table())
 	for i := range c.A {

@@ -74,7 +74,8 @@ func (c *conn) dial() error {
 		_ = unix.Close(fd)
 		return fmt.Errorf("connect to %s: %w", c.target.addr, err)
 	}
-	c.fd, c.state = fd, connConnecting
+	c.fd = fd
+	c.state = connConnecting
 	return nil
 }
 
@@ -101,9 +102,12 @@ func (c *conn) disconnect() {
 		_ = unix.Close(c.fd)
 	}
 	c.state = connDown
-	c.rxFrom, c.rxTo = 0, 0
-	c.tx, c.txFrom = c.tx[:0], 0
-	c.wantsWritable, c.dirty = false, false
+	c.rxFrom = 0
+	c.rxTo = 0
+	c.tx = c.tx[:0]
+	c.txFrom = 0
+	c.wantsWritable = false
+	c.dirty = false
 }
 
 func (c *conn) unsent() int { return len(c.tx) - c.txFrom }
@@ -116,7 +120,8 @@ func (c *conn) canSend() bool {
 // reserve compacts or grows the read buffer so that it can hold a frame of need bytes.
 func (c *conn) reserve(need int) {
 	if c.rxFrom == c.rxTo {
-		c.rxFrom, c.rxTo = 0, 0
+		c.rxFrom = 0
+		c.rxTo = 0
 	}
 	if len(c.rx)-c.rxFrom >= need && c.rxTo < len(c.rx) {
 		return
@@ -128,5 +133,6 @@ func (c *conn) reserve(need int) {
 	} else {
 		copy(c.rx, c.rx[c.rxFrom:c.rxTo])
 	}
-	c.rxFrom, c.rxTo = 0, c.rxTo-c.rxFrom
+	c.rxTo -= c.rxFrom
+	c.rxFrom = 0
 }

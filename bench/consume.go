@@ -41,7 +41,8 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 		for _, c := range w.senders {
 			for _, delayed := range []bool{false, true} {
 				number := r.streamOf(c.stream.number, delayed)
-				streams[number], targets[number] = c.stream.kind(delayed), c.target
+				streams[number] = c.stream.kind(delayed)
+				targets[number] = c.target
 			}
 		}
 	}
@@ -49,7 +50,8 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 		for _, c := range w.pullers {
 			p := c.puller
 			g := &groups[p.group]
-			g.Name, g.Lagging = r.groupName(p.group), r.lags(p.group)
+			g.Name = r.groupName(p.group)
+			g.Lagging = r.lags(p.group)
 			g.Received += p.counts.messages
 			g.Corrupt += p.counts.corrupt
 			g.Foreign += p.counts.foreign
@@ -98,7 +100,8 @@ func (rep *Report) fillConsume(r *run, out *outcome) {
 		rep.Seconds = float64(done-r.warmNs) / 1e9
 	}
 	if rep.Seconds > 0 {
-		c.Rate, c.BytesRate = float64(out.receivedIn)/rep.Seconds, float64(out.receivedBytes)/rep.Seconds
+		c.Rate = float64(out.receivedIn) / rep.Seconds
+		c.BytesRate = float64(out.receivedBytes) / rep.Seconds
 	}
 }
 

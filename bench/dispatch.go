@@ -38,7 +38,8 @@ func watchDispatch(
 		waited := time.Since(over)
 		d.AfterSeconds = waited.Seconds()
 		if d.Grown >= int64(acked) {
-			d.CaughtUp, d.InTime = true, waited <= dispatchLagMax
+			d.CaughtUp = true
+			d.InTime = waited <= dispatchLagMax
 			return d, nil
 		}
 		if waited > dispatchWaitMax || ctx.Err() != nil {

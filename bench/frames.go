@@ -100,7 +100,8 @@ func newFrames(spec frameSpec, host message.Host, pid int, salt uint32) (*frames
 		properties = message.AppendProperty(nil, message.PropertyUniqKey, uniqSentinel)
 		properties = message.AppendProperty(properties, message.PropertyWait, "true")
 		element := message.AppendBatchElement(nil, 0, filler(spec.bodyBytes), spec.properties())
-		f.body, f.sent = bytes.Repeat(element, spec.batch), spec.batch*spec.bodyBytes
+		f.body = bytes.Repeat(element, spec.batch)
+		f.sent = spec.batch * spec.bodyBytes
 		f.bodies = f.bodies[:0]
 		first := bytes.Index(element, filler(spec.bodyBytes))
 		for at := 0; at < len(f.body); at += len(element) {

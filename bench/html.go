@@ -106,7 +106,8 @@ func pageOf(rs *runs) *page {
 	p := newPage(first)
 	p.Headline = headline(rs.Rounds)
 	if len(rs.Rounds) > 1 {
-		p.Failures, p.Warnings = rs.failures(), warnings(rs.Rounds)
+		p.Failures = rs.failures()
+		p.Warnings = warnings(rs.Rounds)
 		p.add(rs.table())
 	} else {
 		p.Failures = first.Failures

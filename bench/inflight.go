@@ -48,7 +48,8 @@ func (t *inflight) add(what request) (opaque int32) {
 	slot := t.free[last]
 	t.free = t.free[:last]
 	r := &t.slots[slot]
-	what.generation, what.waiting = r.generation+1, true
+	what.generation = r.generation + 1
+	what.waiting = true
 	*r = what
 	return opaqueBase + int32((r.generation<<t.slotBits|slot)&(1<<opaqueBits-1))
 }

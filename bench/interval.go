@@ -37,7 +37,8 @@ func newHistogram() *hdr.Histogram { return hdr.New(1, latencyMaxNs, latencyDigi
 func newInterval(o *Options) *interval {
 	iv := &interval{service: newHistogram()}
 	if o.Rate > 0 {
-		iv.response, iv.lag = newHistogram(), newHistogram()
+		iv.response = newHistogram()
+		iv.lag = newHistogram()
 	}
 	switch o.consumes {
 	case consumeNothing:

@@ -47,7 +47,8 @@ var modes = []mode{
 	}},
 	{name: "e2e", summary: "Measure the latency from the intended send time to delivery", sends: true, consumes: true,
 		change: func(o *Options) {
-			o.consumes, o.Rate = consumeArriving, 20_000
+			o.consumes = consumeArriving
+			o.Rate = 20_000
 		}},
 	{name: "mixed", summary: "Like e2e, with several groups (one lagging), keys and delayed messages", sends: true,
 		consumes: true, change: func(o *Options) {
@@ -180,8 +181,8 @@ func (m *mode) command() *cobra.Command {
 			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
 		}
 		if o.ProfileDir != "" { // keep the report with its profiles
-			out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")),
-				cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
+			out.jsonFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json"))
+			out.htmlFile = cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
 		}
 		if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
 			return usageErrorf("--hdr %s: already used for another report", hdr)

@@ -30,7 +30,8 @@ func (p *poller) close() {}
 
 func (p *poller) add(c *conn) error {
 	for len(p.conns) <= c.index {
-		p.conns, p.fds = append(p.conns, nil), append(p.fds, unix.PollFd{})
+		p.conns = append(p.conns, nil)
+		p.fds = append(p.fds, unix.PollFd{})
 	}
 	p.conns[c.index] = c
 	return p.watch(c, true)

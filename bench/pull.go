@@ -114,7 +114,8 @@ func (w *worker) retryPulls(now int64) {
 			case q.retryNs > now:
 				w.nextRetryNs = min(w.nextRetryNs, q.retryNs)
 			case q.retryNs > 0 && !q.done:
-				q.retryNs, p.ready = 0, append(p.ready, int32(i))
+				q.retryNs = 0
+				p.ready = append(p.ready, int32(i))
 			}
 		}
 		w.sendPulls(c, now)
@@ -193,7 +194,8 @@ func (w *worker) checkEnd(q *pullQueue) {
 	case q.next < q.end || o.consumes == consumeArriving:
 	case o.consumes == consumeRepeatedly && q.end > q.begin:
 		q.endPass()
-		q.next, q.first = q.begin, q.begin
+		q.next = q.begin
+		q.first = q.begin
 	default:
 		q.endPass()
 		q.done = true

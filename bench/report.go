@@ -226,7 +226,8 @@ func (rep *Report) fill(r *run, out *outcome) {
 	for _, e := range all.rows[:all.n] {
 		rep.Errors = append(rep.Errors, ErrorCount{Code: e.code, Name: codeName(e.code), Count: e.count, Remark: e.remark})
 	}
-	rep.Reconnects, rep.OutageMax = w.reconnects+out.warmup.reconnects, time.Duration(max(w.outageMaxNs, out.warmup.outageMaxNs))
+	rep.Reconnects = w.reconnects + out.warmup.reconnects
+	rep.OutageMax = time.Duration(max(w.outageMaxNs, out.warmup.outageMaxNs))
 	rep.Response = latencyOf(w.response)
 	rep.Service = latencyOf(w.service)
 	rep.GeneratorLag = latencyOf(w.lag)

@@ -31,7 +31,8 @@ func newSchedule(startNs, endNs int64, rate, phase float64, capacity int) *sched
 // clients.
 func newPoisson(startNs, endNs int64, rate float64, seed uint64, capacity int) *schedule {
 	s := newSchedule(startNs, endNs, rate, 0, capacity)
-	s.random, s.atNs = rand.New(rand.NewPCG(seed, uint64(startNs))), float64(startNs)
+	s.random = rand.New(rand.NewPCG(seed, uint64(startNs)))
+	s.atNs = float64(startNs)
 	s.advance()
 	return s
 }

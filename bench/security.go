@@ -51,7 +51,8 @@ func (t *target) dialControl(s client.Security) (*control, error) {
 
 // secure prepares a connection that has just opened. The handshake blocks the worker.
 func (c *conn) secure(s client.Security) error {
-	c.signer, c.tls = wire.NewSigner(s.Credentials), nil
+	c.signer = wire.NewSigner(s.Credentials)
+	c.tls = nil
 	if s.TLS == nil {
 		return nil
 	}
@@ -64,7 +65,8 @@ func (c *conn) secure(s client.Security) error {
 	if err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", c.target.addr, err)
 	}
-	c.tls, socket.deadline = secure, time.Time{}
+	c.tls = secure
+	socket.deadline = time.Time{}
 	return nil
 }
 

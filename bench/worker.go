@@ -60,7 +60,8 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	for range intervalsPerWorker - 1 {
 		w.empty <- newInterval(o)
 	}
-	w.cur, w.nextRetryNs = newInterval(o), math.MaxInt64
+	w.cur = newInterval(o)
+	w.nextRetryNs = math.MaxInt64
 	perConn := o.Inflight
 	if o.Rate > 0 {
 		perConn = (o.MaxInflight + o.Connections - 1) / o.Connections
@@ -152,7 +153,8 @@ func (w *worker) dial(c *conn, untilNs int64) error {
 	if err := c.dial(); err != nil {
 		return err
 	}
-	c.connectUntilNs, c.wantsWritable = untilNs, true
+	c.connectUntilNs = untilNs
+	c.wantsWritable = true
 	return w.poll.add(c)
 }
 
@@ -184,7 +186,8 @@ func (w *worker) begin() {
 	w.sending = true
 	w.pulling = true
 	w.lastResponseNs = start
-	w.cur.startNs, w.cur.measured = start, start >= r.warmNs
+	w.cur.startNs = start
+	w.cur.measured = start >= r.warmNs
 	now := r.nowNs()
 	for _, c := range w.pullers {
 		w.sendPulls(c, now)
@@ -485,7 +488,8 @@ func (w *worker) flush(c *conn) {
 			return
 		}
 	}
-	c.tx, c.txFrom = c.tx[:0], 0
+	c.tx = c.tx[:0]
+	c.txFrom = 0
 	if c.wantsWritable && c.state == connUp {
 		c.wantsWritable = false
 		w.check(w.poll.watch(c, false))

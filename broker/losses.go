@@ -101,7 +101,8 @@ func (l *losses) count(lost map[string]uint64) {
 		lines++
 		l.logger.Warn("retention deleted unconsumed messages", "group", group,
 			"messages", g.lost-g.logged, "sinceStart", g.lost)
-		g.logged, g.loggedAt = g.lost, now
+		g.logged = g.lost
+		g.loggedAt = now
 	}
 }
 

@@ -334,7 +334,8 @@ func (r *role) Status() ha.Status {
 	case !r.b.cfg.StartsAsSlave():
 		status.Master = &ha.MasterStatus{InSync: 1}
 	case slave != nil:
-		status.Slave, status.Synced = slave.Status(), r.syncer.Synced()
+		status.Slave = slave.Status()
+		status.Synced = r.syncer.Synced()
 	case r.Controller != nil:
 		status.Slave.Err = cmp.Or(r.Controller.Err(), errors.New("the controller has elected no master"))
 	default:

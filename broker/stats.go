@@ -93,23 +93,29 @@ func (b *Broker) Stats() Stats {
 	s.Transactions = b.transactions.Stats()
 	s.GRPC = b.grpc.Stats()
 	s.Access = b.access.Stats()
-	s.Replication, s.Light = b.role.Status(), b.light.Stats()
+	s.Replication = b.role.Status()
+	s.Light = b.light.Stats()
 	if stats, ok := b.store.KVQueues(); ok {
 		s.KVQueues = &stats
 	}
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
-	s.Delays, s.Timers = b.delays.Stats(), b.timers.Stats()
-	s.Pops, s.SkippedUnits = b.pops.Stats(), b.fetch.SkippedUnits()
+	s.Delays = b.delays.Stats()
+	s.Timers = b.timers.Stats()
+	s.Pops = b.pops.Stats()
+	s.SkippedUnits = b.fetch.SkippedUnits()
 	produced := b.produce.Stats()
-	s.Sent, s.SentBytes = produced.Sent, produced.SentBytes
-	s.SendFailed, s.DeadLetters = produced.Failed+s.SendsRejected, produced.DeadLetters+s.SentBackDead
+	s.Sent = produced.Sent
+	s.SentBytes = produced.SentBytes
+	s.SendFailed = produced.Failed + s.SendsRejected
+	s.DeadLetters = produced.DeadLetters + s.SentBackDead
 	_, s.OffsetPairs = b.offsets.Pairs(0)
 	s.ConsumerGroups, s.ProducerGroups, s.ClientConnections = b.clients.Counts()
 	s.QueueLocks, s.LocksDenied = b.locks.Counts()
 	recovered := b.store.Recovery()
-	s.Corrupt, s.RecoveryMillis = recovered.CorruptCount+b.store.CorruptionCount(), recovered.Took.Milliseconds()
+	s.Corrupt = recovered.CorruptCount + b.store.CorruptionCount()
+	s.RecoveryMillis = recovered.Took.Milliseconds()
 	b.store.AddStageTimes(&s.LockWaits, &s.PopulateTimes)
 	return s
 }

@@ -124,11 +124,13 @@ func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
 			}
 			item := &group{Name: g.Name, Mode: g.Mode(), Members: g.Members}
 			if g.Online != nil {
-				item.Broadcasting, item.Rebalances = g.Online.Broadcasting(), g.Online.Rebalances()
+				item.Broadcasting = g.Online.Broadcasting()
+				item.Rebalances = g.Online.Rebalances()
 			} else if r.query.Get("system") != "true" && (groups.IsPredefined(g.Name) || r.view.IsSystem("", g.Name)) {
 				continue
 			}
-			all, byName[g.Name] = append(all, item), item
+			all = append(all, item)
+			byName[g.Name] = item
 		}
 		var lag int64
 		for _, p := range progress {
@@ -143,7 +145,8 @@ func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
 		}
 		for _, t := range r.view.Traffic() {
 			if g := byName[t.Group]; g != nil {
-				g.MessagesOut, g.DeadLetters = g.MessagesOut+t.Messages, g.DeadLetters+t.DeadLetters
+				g.MessagesOut += t.Messages
+				g.DeadLetters += t.DeadLetters
 			}
 		}
 		result := pageOf(r, all, map[string]func(*group) int64{
@@ -163,7 +166,8 @@ func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
 func addAges(view *monitor.Monitor, items []*group, progress []monitor.Progress) {
 	shown := map[string]*group{}
 	for _, g := range items {
-		shown[g.Name], g.LagAge = g, new(message.Millis)
+		shown[g.Name] = g
+		g.LagAge = new(message.Millis)
 	}
 	progress = slices.DeleteFunc(progress, func(p monitor.Progress) bool { return shown[p.Group] == nil })
 	view.AddAges(progress)

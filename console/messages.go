@@ -130,12 +130,15 @@ func (m *messages) add(v *message.View) {
 	m.work += int(v.Size)
 	if v.SysFlag&message.SysFlagCompressed != 0 {
 		if inflated, err := message.Decompress(body, v.SysFlag, inflatedMax); err != nil {
-			item.Compressed, m.work = true, m.work+inflatedMax
+			item.Compressed = true
+			m.work += inflatedMax
 		} else {
-			body, m.work = inflated, m.work+len(inflated)
+			body = inflated
+			m.work += len(inflated)
 		}
 	}
-	item.BodyBytes, item.Truncated = len(body), len(body) > bodyBytesMax
+	item.BodyBytes = len(body)
+	item.Truncated = len(body) > bodyBytesMax
 	if item.Truncated {
 		end := bodyBytesMax
 		for end > bodyBytesMax-utf8.UTFMax && !utf8.RuneStart(body[end]) {

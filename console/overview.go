@@ -47,7 +47,8 @@ type replication struct {
 func replicationOf(s *ha.Status) replication {
 	r := replication{Master: s.Master != nil, Expected: s.Expected}
 	if r.Master {
-		r.InSync, r.Slaves = s.Master.InSync, len(s.Master.Slaves)
+		r.InSync = s.Master.InSync
+		r.Slaves = len(s.Master.Slaves)
 		for _, slave := range s.Master.Slaves {
 			r.LagBytes = max(r.LagBytes, slave.LagBytes)
 		}

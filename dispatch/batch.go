@@ -43,7 +43,8 @@ func (b *batch) add(r *route, offset message.QueueOffset, unit store.Unit) {
 		}
 		// A gap or a repeated offset starts a new group. AppendUnits decides whether it is valid.
 	}
-	r.serial, r.group = b.serial, int32(len(b.groups))
+	r.serial = b.serial
+	r.group = int32(len(b.groups))
 	b.groups = append(b.groups, group{queue: r.queue, first: offset, count: 1})
 	b.groupOf = append(b.groupOf, r.group)
 }

@@ -222,7 +222,8 @@ func (x *Indexer) recover() bool {
 }
 
 func (x *Indexer) flush() error {
-	x.lastFlush, x.unflushed = time.Now(), false
+	x.lastFlush = time.Now()
+	x.unflushed = false
 	return x.index.Flush()
 }
 

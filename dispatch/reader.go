@@ -264,7 +264,8 @@ func (r *reader) take(pos message.PhyOffset) bool {
 // way, it has none of the topic's records up to the queue's last one.
 func (r *reader) deleteOldGeneration() error {
 	q := r.restarted
-	r.restarted, r.checked = nil, r.at.Pos
+	r.restarted = nil
+	r.checked = r.at.Pos
 	for r.d.progress.wait(r.at.Pos, time.Now().Add(retryPauseMax)) != nil {
 		if r.quitting() {
 			return nil
@@ -327,7 +328,8 @@ func (r *reader) submit() {
 		}
 	}
 	r.d.lowMoved() // the mark may have moved without any shard being involved
-	r.submitted, r.full = r.at, false
+	r.submitted = r.at
+	r.full = false
 	r.d.counters.add(r.records, r.skipped, r.coldBytes)
 	r.records = 0
 	r.skipped = 0

@@ -62,7 +62,8 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 
 	now, pace := time.Now(), c.pace.Load()
 	if f.dirtySince.IsZero() {
-		f.dirtySince, f.nextCheck = now, now.Add(pace.Interval)
+		f.dirtySince = now
+		f.nextCheck = now.Add(pace.Interval)
 	}
 	sleep = time.Duration(1<<63 - 1)
 	if pace.ThoroughInterval > 0 {

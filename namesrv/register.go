@@ -237,7 +237,8 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 			"topics", len(r.topics), "remote", c.remote)
 	}
 	if result.masterAddr != "" {
-		header.MasterAddr, header.HAServerAddr = &result.masterAddr, &result.haAddr
+		header.MasterAddr = &result.masterAddr
+		header.HAServerAddr = &result.haAddr
 	}
 	return success(header, s.orderConfigs())
 }

@@ -89,10 +89,12 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	}
 	if group == nil {
 		group = &brokerGroup{members: map[int64]liveKey{}, topics: map[string]bool{}}
-		group.BrokerName, group.BrokerAddrs = r.broker, map[int64]string{}
+		group.BrokerName = r.broker
+		group.BrokerAddrs = map[int64]string{}
 		t.brokers[r.broker] = group
 	}
-	group.Cluster, group.ZoneName = r.cluster, r.zone
+	group.Cluster = r.cluster
+	group.ZoneName = r.zone
 	group.EnableActingMaster = r.actingMaster != nil && *r.actingMaster
 	t.attach(key, &liveBroker{
 		group: group, id: r.id, lastUpdate: now, timeout: r.timeout, version: r.version, conn: r.conn, haAddr: r.haAddr,
@@ -119,7 +121,8 @@ func (g *brokerGroup) member(id int64) (key liveKey, ok bool) {
 
 func (t *routeTable) attach(key liveKey, live *liveBroker) {
 	t.live[key] = live
-	live.group.members[live.id], live.group.BrokerAddrs[live.id] = key, key.addr
+	live.group.members[live.id] = key
+	live.group.BrokerAddrs[live.id] = key.addr
 	t.charge(live.group, live.bytes)
 	if live.conn != nil {
 		if t.byConn[live.conn] == nil {

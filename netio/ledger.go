@@ -77,12 +77,14 @@ func (g *ledger) used() int64 {
 func (g *ledger) resize(h *holding, bytes int64) {
 	switch last := len(g.holders) - 1; {
 	case h.bytes == 0 && bytes > 0:
-		h.index, g.holders = last+1, append(g.holders, h)
+		h.index = last + 1
+		g.holders = append(g.holders, h)
 		h.progressed.Store(sinceStart())
 	case h.bytes > 0 && bytes == 0:
 		g.holders[last].index = h.index
 		g.holders[h.index] = g.holders[last]
-		g.holders[last], g.holders = nil, g.holders[:last]
+		g.holders[last] = nil
+		g.holders = g.holders[:last]
 	}
 	g.total.Add(bytes - h.bytes)
 	h.bytes = bytes
@@ -116,7 +118,8 @@ func (g *ledger) evict(grown *holding) (victims []ConnRef) {
 			break
 		}
 		g.resize(c.holding, 0)
-		c.evicted, victims = true, append(victims, c.ref)
+		c.evicted = true
+		victims = append(victims, c.ref)
 	}
 	return victims
 }

@@ -99,7 +99,8 @@ func (s *Server) openListeners() error {
 		if a.IP != nil {
 			bound.IP = a.IP // a dual-stack socket reports 0.0.0.0 as ::
 		}
-		s.listeners, s.bound = append(s.listeners, ln), append(s.bound, addrPortOf(&bound))
+		s.listeners = append(s.listeners, ln)
+		s.bound = append(s.bound, addrPortOf(&bound))
 	}
 	return nil
 }
@@ -155,7 +156,8 @@ func (s *Server) admit(listener int, conn net.Conn) {
 		return
 	}
 	// gnet would recycle the memory of these strings, which package net shares.
-	conn.LocalAddr().(*net.TCPAddr).Zone, conn.RemoteAddr().(*net.TCPAddr).Zone = "", ""
+	conn.LocalAddr().(*net.TCPAddr).Zone = ""
+	conn.RemoteAddr().(*net.TCPAddr).Zone = ""
 	engine := s.engines[(s.turn.Add(1)-1)%uint64(len(s.engines))]
 	s.enrolling <- struct{}{}
 	s.acceptors.Go(func() {

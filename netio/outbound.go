@@ -235,7 +235,8 @@ func (l *Loop) flush() {
 		c.dirty = false
 		c.outBuf.B = c.Out[:0] // append may have moved it
 		l.keepOut(c.outBuf)
-		c.outBuf, c.Out = nil, nil
+		c.outBuf = nil
+		c.Out = nil
 	}
 	l.dirty = l.dirty[:0]
 }

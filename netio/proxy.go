@@ -38,7 +38,8 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 	n := min(c.proxySkip, len(data))
 	c.proxySkip -= n
 	if c.proxySkip == 0 {
-		c.pastProxyHeader, c.proxyHeader = true, nil
+		c.pastProxyHeader = true
+		c.proxyHeader = nil
 	}
 	return data[n:]
 }

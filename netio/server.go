@@ -127,8 +127,10 @@ func New(opts Options) (*Server, error) {
 	}
 	s.gnetLog.failed = func(cause string) { s.end(fmt.Errorf("%w: %s", ErrEngineEnded, cause)) }
 	s.enrolling = make(chan struct{}, enrollingMax)
-	s.inbound.limit, s.inbound.reason = s.limits.GatheredBytes, ErrGatherBudget
-	s.outbound.limit, s.outbound.reason = s.limits.OutboundBytes, ErrOutboundBudget
+	s.inbound.limit = s.limits.GatheredBytes
+	s.inbound.reason = ErrGatherBudget
+	s.outbound.limit = s.limits.OutboundBytes
+	s.outbound.reason = ErrOutboundBudget
 	connections := connectionsFor(budget.Files().Network, len(opts.Addrs), opts.EventLoops)
 	if s.limits.Connections > connections {
 		s.log.Warn("peregrine.maxConnections exceeds the open files limit",
@@ -211,7 +213,8 @@ func (s *Server) tick() {
 		for i, l := range s.loops {
 			stalls[i] += period
 			if e := l.stats.iterationEdges.Load(); e != edges[i] || e%2 == 0 {
-				edges[i], stalls[i] = e, 0
+				edges[i] = e
+				stalls[i] = 0
 			}
 			if n%(s.limits.SweepInterval/period) == 0 && l.stats.conns.Load() > 0 {
 				l.signal(controlSweep)

@@ -73,7 +73,8 @@ func (l *Loop) hasStalled(c *Conn) bool {
 	if c.abandoned || now-c.outbound.progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
 		return false
 	}
-	l.stalls, l.lastStall = l.stalls+1, now
+	l.stalls++
+	l.lastStall = now
 	return true
 }
 
@@ -114,7 +115,8 @@ func (l *Loop) checkWatched() {
 }
 
 func (l *Loop) unpark(c *Conn) {
-	c.parked, c.needsRoom = false, false
+	c.parked = false
+	c.needsRoom = false
 	l.waiting--
 	l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
 }

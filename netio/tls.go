@@ -67,7 +67,8 @@ func (l *Loop) startHandshake(c *Conn) {
 	go func() {
 		conn, _ := l.srv.opts.TLS.Handshake(ctx, s) // logs the error
 		s.mu.Lock()
-		s.ended, s.result = true, conn
+		s.ended = true
+		s.result = conn
 		s.mu.Unlock()
 		s.notify()
 	}()
@@ -147,16 +148,19 @@ func (l *Loop) advanceHandshake(s *session) {
 // decrypt delivers the frames in the records that data completes. They alias l.decrypted.
 func (l *Loop) decrypt(c *Conn, data []byte) {
 	s, plain := c.tls, l.decrypted[:0]
-	s.input, l.records = data, l.records[:0]
+	s.input = data
+	l.records = l.records[:0]
 	var err error
 	for err == nil {
 		var n int
 		plain = slices.Grow(plain, recordBytes)
 		if n, err = s.conn.Read(plain[len(plain):cap(plain)]); n > 0 {
-			plain, s.undecoded = plain[:len(plain)+n], 0
+			plain = plain[:len(plain)+n]
+			s.undecoded = 0
 		}
 	}
-	s.input, l.decrypted = nil, plain
+	s.input = nil
+	l.decrypted = plain
 	if len(l.records) > 0 && c.admitWrite() { // a key update or an alert
 		c.writeRecords()
 	}
@@ -180,7 +184,8 @@ func (c *Conn) writeEncrypted(parts ...[]byte) bool {
 	if conn == nil {
 		return false // only a request can cause output
 	}
-	l.records, l.partial = l.records[:0], l.partial[:0]
+	l.records = l.records[:0]
+	l.partial = l.partial[:0]
 	for i, p := range parts {
 		for len(p) > 0 {
 			n := min(len(p), recordBytes-len(l.partial))
@@ -230,7 +235,8 @@ func (s *session) Read(b []byte) (int, error) {
 		return 0, os.ErrDeadlineExceeded
 	}
 	n := copy(b, s.input)
-	s.input, s.undecoded = s.input[n:], s.undecoded+n
+	s.input = s.input[n:]
+	s.undecoded += n
 	return n, nil
 }
 

@@ -121,7 +121,8 @@ func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 	if b.ended {
 		return gnet.Close
 	}
-	b.waker, b.notifier = w, w
+	b.waker = w
+	b.notifier = w
 	return gnet.None
 }
 

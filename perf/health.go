@@ -50,7 +50,8 @@ func Readyz(ready func() Readiness) http.HandlerFunc {
 			return
 		}
 		if state.Reason == "" {
-			state.Code, state.Reason = "starting", "starting"
+			state.Code = "starting"
+			state.Reason = "starting"
 		}
 		text := "not ready: " + state.Reason
 		if state.Percent >= 0 {

@@ -52,7 +52,8 @@ func (b *logBudgets) take(text string, at time.Time) (suppressed uint64, ok bool
 		}
 	}
 	if n := int(at.Sub(budget.refilled) / logRefill); budget.used == 0 || n >= budget.used {
-		budget.used, budget.refilled = 0, at
+		budget.used = 0
+		budget.refilled = at
 	} else if n > 0 {
 		budget.used -= n
 		budget.refilled = budget.refilled.Add(time.Duration(n) * logRefill)
@@ -63,7 +64,8 @@ func (b *logBudgets) take(text string, at time.Time) (suppressed uint64, ok bool
 		return 0, false
 	}
 	budget.used++
-	suppressed, budget.suppressed = budget.suppressed, 0
+	suppressed = budget.suppressed
+	budget.suppressed = 0
 	return suppressed, true
 }
 

@@ -76,10 +76,12 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 		forceRoom := min(set.Force.Room(u), room-base.AllocationEnd(1, s.set.SegmentBytes))
 		worst.forceRoom = min(worst.forceRoom, forceRoom)
 		if lacking := -max(forceRoom, resume.Room(u)); lacking > 0 && !worst.full {
-			worst.full, worst.short = room < 0, set.Reject.Exceeded(dir, u, room+lacking)
+			worst.full = room < 0
+			worst.short = set.Reject.Exceeded(dir, u, room+lacking)
 		}
 		if pct := u.UsedPercent(); pct > worst.pct {
-			worst.path, worst.pct = dir, pct
+			worst.path = dir
+			worst.pct = pct
 		}
 	}
 	return worst, nil
@@ -111,7 +113,8 @@ func (s *Store) checkDisk() {
 		if !s.diskFull {
 			s.logger.Error("disk full; rejecting sends", "err", worst.short)
 		}
-		s.diskFull, s.exceeded = true, limit
+		s.diskFull = true
+		s.exceeded = limit
 		s.log.SetDiskFull(worst.short)
 	case s.diskFull:
 		s.logger.Info("disk space available; accepting sends", "path", worst.path, "usedPercent", worst.pct)

@@ -34,7 +34,8 @@ func (z fileSizes) apply(c config.Config) *config.Config {
 		c.MappedFileSizeConsumeQueue = z.queue
 	}
 	if c.MaxHashSlotNum == defaultSizes.slots && c.MaxIndexNum == defaultSizes.items {
-		c.MaxHashSlotNum, c.MaxIndexNum = z.slots, z.items
+		c.MaxHashSlotNum = z.slots
+		c.MaxIndexNum = z.items
 	}
 	return &c
 }
@@ -68,7 +69,8 @@ func fitSizes(fsys sysio.FS, c *config.Config) (fitted *config.Config, save stri
 	z := defaultSizes
 	z.queue /= 10
 	for z.log > disk/smallDiskFiles && z.log/2 > int64(c.MaxMessageSize)+recordOverheadMax {
-		z.log, z.slots = z.log/2, z.slots/2
+		z.log = z.log / 2
+		z.slots = z.slots / 2
 	}
 	z.items = 4 * z.slots
 	c = z.apply(*c)

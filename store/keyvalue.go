@@ -24,12 +24,14 @@ func openWithKV(o Options, set base.Settings) (*Store, error) {
 		mount = kvqueue.New(o.FS, set.Root)
 		fsys = mount
 	}
-	set.Arrange, set.Unmount = arrangeQueues(o.FS, set, o.KV, mount, o.Logger), func() { _ = mount.Close() }
+	set.Arrange = arrangeQueues(o.FS, set, o.KV, mount, o.Logger)
+	set.Unmount = func() { _ = mount.Close() }
 	s, err := open(fsys, set, o.Logger, o.Now, o.Progress)
 	if err != nil {
 		return nil, err
 	}
-	s.engine, s.kvQueues = o.KV, mount
+	s.engine = o.KV
+	s.kvQueues = mount
 	return s, nil
 }
 

@@ -64,7 +64,8 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	set.Prepare, set.NewSizes = o.Prepare, newSizes
+	set.Prepare = o.Prepare
+	set.NewSizes = newSizes
 	for tries := 1; ; tries++ {
 		// A key-value store in which recovery has met corruption is rebuilt by the next attempt.
 		if s, err := openWithKV(o, set); !errors.Is(err, kv.ErrCorrupt) || tries == 2 {
@@ -138,7 +139,8 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		StartsAsSlave: c.StartsAsSlave(), ConfirmedByPeers: c.EnableControllerMode, Tiered: c.Tier != "",
 		ApacheTierDir: c.ApacheTierDir(),
 	}
-	set.MoreLogDirs, set.ReadOnlyLogDirs = c.WritableLogDirs()[1:], c.ReadOnlyLogDirs()
+	set.MoreLogDirs = c.WritableLogDirs()[1:]
+	set.ReadOnlyLogDirs = c.ReadOnlyLogDirs()
 	var err error
 	set.Adjustable, err = adjustableOf(c)
 	return set, err

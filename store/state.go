@@ -62,7 +62,8 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 		ClockSteps: s.log.ClockSteps(), AllPropertyCRCs: s.set.RequirePropertyCRC, SplitLog: s.set.SplitLog(),
 	}
 	if s.CorruptionCount() > 0 {
-		st.Running, st.Run = true, 0
+		st.Running = true
+		st.Run = 0
 	}
 	var err error
 	s.queues.Each(func(q *Queue) bool {

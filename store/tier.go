@@ -77,7 +77,8 @@ func (s *Store) Query(q IndexQuery) (*IndexResult, error) {
 		found.Truncated = found.Records+n <= q.Max
 		body = body[binary.BigEndian.Uint32(body):]
 	}
-	found.Body, found.Records = append(body[:len(body):len(body)], found.Body...), found.Records+n
+	found.Body = append(body[:len(body):len(body)], found.Body...)
+	found.Records += n
 	found.Truncated = found.Truncated || older.Truncated
 	return found, nil
 }

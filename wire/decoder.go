@@ -26,7 +26,8 @@ func (d *Decoder) Decode(frame []byte, c *Command) error {
 		return err
 	}
 	*c = Command{}
-	c.Encoding, c.Body = encoding, frame[4+len(header):len(frame):len(frame)]
+	c.Encoding = encoding
+	c.Body = frame[4+len(header) : len(frame) : len(frame)]
 	d.ext = d.ext[:0]
 	switch encoding {
 	case EncodingJSON:
@@ -51,7 +52,8 @@ func (d *Decoder) Decode(frame []byte, c *Command) error {
 // hot: 0 allocs.
 func (d *Decoder) Release() {
 	clear(d.ext[:cap(d.ext)])
-	d.json, d.send = jsonScanner{}, SendMessageHeader{}
+	d.json = jsonScanner{}
+	d.send = SendMessageHeader{}
 	if cap(d.scratch) > scratchKeepBytes {
 		d.scratch = nil
 	}
@@ -100,7 +102,8 @@ func (d *Decoder) decodeBinary(h []byte, c *Command) error {
 	switch RequestCode(c.Code) {
 	case RequestSendMessageV2, RequestSendBatchMessage:
 		if d.send.decodeLetters(h) {
-			c.send, c.ext.letters = &d.send, h
+			c.send = &d.send
+			c.ext.letters = h
 			return nil
 		}
 	}
@@ -186,7 +189,8 @@ func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 // decodeExt reads the value of extFields.
 func (d *Decoder) decodeExt(s *jsonScanner, c *Command) error {
 	ext := d.ext[:0] // a repeated extFields replaces the earlier one
-	d.ext, c.HasExt = ext, false
+	d.ext = ext
+	c.HasExt = false
 	if s.peek() != '{' {
 		_, null, err := s.textValue()
 		if err == nil && !null {
@@ -216,7 +220,8 @@ func (d *Decoder) decodeExt(s *jsonScanner, c *Command) error {
 		}
 		ext = addExt(ext, key, value)
 	}
-	d.ext, c.HasExt = ext, true
+	d.ext = ext
+	c.HasExt = true
 	return nil
 }
 
@@ -229,7 +234,8 @@ func addExt(ext []extEntry, key, value []byte) []extEntry {
 	}
 	ext = ext[:n+1]
 	e := &ext[n]
-	e.key, e.value = key, value
+	e.key = key
+	e.value = value
 	return ext
 }
 

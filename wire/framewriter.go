@@ -157,7 +157,8 @@ var mustEscape = func() (t [256]bool) {
 	for c := range 0x20 {
 		t[c] = true
 	}
-	t['"'], t['\\'] = true, true
+	t['"'] = true
+	t['\\'] = true
 	return t
 }()
 

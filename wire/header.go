@@ -29,7 +29,8 @@ func headerFields(t reflect.Type) []headerField {
 		name, options, _ := strings.Cut(tag, ",")
 		field := headerField{name: name, index: i, kind: f.Type.Kind()}
 		if field.kind == reflect.Pointer {
-			field.pointer, field.kind = true, f.Type.Elem().Kind()
+			field.pointer = true
+			field.kind = f.Type.Elem().Kind()
 		}
 		for option := range strings.SplitSeq(options, ",") {
 			switch option {

@@ -124,14 +124,16 @@ func (s *jsonScanner) plainMembers(ext []extEntry, first bool) []extEntry {
 		e := &ext[n]
 		e.key = h[key:keyEnd:keyEnd]
 		if h[end] == '"' {
-			e.value, at = h[value:end:end], end+1
+			e.value = h[value:end:end]
+			at = end + 1
 			continue
 		}
 		text, err := s.escapedText(value, end)
 		if err != nil {
 			break
 		}
-		e.value, at = text, s.pos
+		e.value = text
+		at = s.pos
 	}
 	s.pos = at
 	return ext[:n]

@@ -149,17 +149,7 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 				at++
 			} else {
 				if r >= 0xD800 && r < 0xE000 {
-					// An unpaired surrogate becomes U+FFFD.
-					low := rune(-1)
-					if r < 0xDC00 && i+1 < len(src) && src[i] == '\\' && src[i+1] == 'u' {
-						low = hex4(src, i+2)
-					}
-					if low >= 0xDC00 && low < 0xE000 {
-						r = (r-0xD800)<<10 + (low - 0xDC00) + 0x10000
-						i += 6
-					} else {
-						r = utf8.RuneError
-					}
+					r, i = joinSurrogates(r, src, i)
 				}
 				at += utf8.EncodeRune(out[at:at+utf8.UTFMax], r)
 			}
@@ -184,10 +174,24 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 		}
 	stop:
 		if src[i] == '"' {
-			s.pos, s.use = i+1, at
+			s.pos = i + 1
+			s.use = at
 			return out[begin:at:at], nil
 		}
 	}
+}
+
+// joinSurrogates combines the surrogate first with the escape at src[i], and returns the position
+// after what it has used. An unpaired surrogate becomes U+FFFD.
+func joinSurrogates(first rune, src []byte, i int) (r rune, next int) {
+	low := rune(-1)
+	if first < 0xDC00 && i+1 < len(src) && src[i] == '\\' && src[i+1] == 'u' {
+		low = hex4(src, i+2)
+	}
+	if low < 0xDC00 || low >= 0xE000 {
+		return utf8.RuneError, i
+	}
+	return (first-0xD800)<<10 + (low - 0xDC00) + 0x10000, i + 6
 }
 
 // unescape maps the character after a backslash to its value, or to 0 if it is invalid.
@@ -234,7 +238,8 @@ func (s *jsonScanner) textValue() (value []byte, null bool, err error) {
 func (s *jsonScanner) int32Value(dst *int32) error {
 	// Fast path for unsigned, unquoted numbers.
 	if n, i := digitsAt(s.src, s.pos); i < len(s.src) && (s.src[i] == ',' || s.src[i] == '}') {
-		s.pos, *dst = i, n
+		s.pos = i
+		*dst = n
 		return nil
 	}
 	value, null, err := s.textValue()

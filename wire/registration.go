@@ -178,7 +178,8 @@ func parsePackedTopic(text string) (t TopicConfig, ok bool) {
 	if len(parts) < 5 || parts[0] == "" {
 		return t, false
 	}
-	t.TopicName, t.TopicFilterType = parts[0], parts[4]
+	t.TopicName = parts[0]
+	t.TopicFilterType = parts[4]
 	for i, dst := range []*int32{&t.ReadQueueNums, &t.WriteQueueNums, &t.Perm} {
 		n, ok := parseInt32([]byte(parts[1+i]))
 		if !ok {

@@ -98,7 +98,8 @@ func (h *SendMessageHeader) parse(f *sendFields) error {
 	h.DefaultTopic = f.of('c')
 	h.Properties = f.of('i')
 	h.BrokerName = f.of('n')
-	h.UnitMode, h.Batch = parseBool(f.of('k')), parseBool(f.of('m'))
+	h.UnitMode = parseBool(f.of('k'))
+	h.Batch = parseBool(f.of('m'))
 	var ok bool
 	h.DefaultTopicQueueNums, ok = parseInt32(f.of('d'))
 	if !ok {

@@ -70,7 +70,8 @@ func (s *Signer) AppendSigned(dst, frame []byte) ([]byte, error) {
 	s.mac.Write(c.Body)
 	s.buf = s.mac.Sum(s.buf[:0])
 	s.buf = base64.StdEncoding.AppendEncode(s.buf, s.buf)
-	c.HasExt, c.ext = true, ExtIter{table: addExt(s.fields, signatureField, s.buf[sha1.Size:])}
+	c.HasExt = true
+	c.ext = ExtIter{table: addExt(s.fields, signatureField, s.buf[sha1.Size:])}
 	s.fields = c.ext.table
 	return AppendCommand(dst, c), nil
 }

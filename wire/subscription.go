@@ -42,9 +42,11 @@ func BuildSubscription(topic, expression, expressionType string) (SubscriptionDa
 		if tag == "" || tags[tag] {
 			continue
 		}
-		tags[tag], s.TagsSet = true, append(s.TagsSet, tag)
+		tags[tag] = true
+		s.TagsSet = append(s.TagsSet, tag)
 		if code := message.JavaHash([]byte(tag)); !codes[code] {
-			codes[code], s.CodeSet = true, append(s.CodeSet, code)
+			codes[code] = true
+			s.CodeSet = append(s.CodeSet, code)
 		}
 	}
 	if onlySeparators {

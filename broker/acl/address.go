@@ -74,6 +74,7 @@ func parseRange(text string) (r addressRange, ok bool) {
 	}
 	r.first, _ = netip.ParseAddr(strings.Join(first, separator))
 	r.last, _ = netip.ParseAddr(strings.Join(last, separator))
-	r.first, r.last = r.first.Unmap(), r.last.Unmap()
+	r.first = r.first.Unmap()
+	r.last = r.last.Unmap()
 	return r, r.first.IsValid() && r.first.BitLen() == r.last.BitLen() && r.first.Compare(r.last) <= 0
 }

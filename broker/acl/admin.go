@@ -55,7 +55,8 @@ func (t *Table) PutUser(by *Call, info wire.UserInfo, create bool) *wire.Error {
 			if strings.TrimSpace(info.Password) == "" {
 				info.Password = old.info.Password
 			}
-			info.UserType, info.UserStatus = cmp.Or(info.UserType, old.info.UserType), cmp.Or(info.UserStatus, old.info.UserStatus)
+			info.UserType = cmp.Or(info.UserType, old.info.UserType)
+			info.UserStatus = cmp.Or(info.UserStatus, old.info.UserStatus)
 			return t.put(users, info, old.policies)
 		}
 	})

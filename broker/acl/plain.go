@@ -104,7 +104,8 @@ func parsePlain(sources []plainSource) (merged plainFile, err error) {
 		merged.White = append(merged.White, file.White...)
 		for _, a := range file.Accounts {
 			if !seen[a.AccessKey] {
-				seen[a.AccessKey], merged.Accounts = true, append(merged.Accounts, a)
+				seen[a.AccessKey] = true
+				merged.Accounts = append(merged.Accounts, a)
 			}
 		}
 	}
@@ -248,7 +249,8 @@ func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
 		e = wire.PolicyEntryInfo{Resource: resource, Decision: wire.DecisionAllow}
 		switch strings.TrimSpace(perm) {
 		case "DENY":
-			e.Actions, e.Decision = denied, wire.DecisionDeny
+			e.Actions = denied
+			e.Decision = wire.DecisionDeny
 		case "PUB":
 			e.Actions = []string{"Pub"}
 		case "SUB":

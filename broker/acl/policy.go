@@ -130,7 +130,8 @@ func parseEntry(in wire.PolicyEntryInfo) (e entry, out wire.PolicyEntryInfo, err
 		if action == 0 {
 			return e, out, fmt.Errorf("action %s: expected one of %s", quote(text), strings.Join(actionNames, ", "))
 		}
-		e.actions, out.Actions = e.actions|action, append(out.Actions, name)
+		e.actions |= action
+		out.Actions = append(out.Actions, name)
 	}
 	for _, text := range in.SourceIPs {
 		text = strings.TrimSpace(text)
@@ -144,7 +145,8 @@ func parseEntry(in wire.PolicyEntryInfo) (e entry, out wire.PolicyEntryInfo, err
 		if addr := prefix.Addr(); addr.Is4In6() && prefix.Bits() >= 96 {
 			prefix = netip.PrefixFrom(addr.Unmap(), prefix.Bits()-96)
 		}
-		e.sources, out.SourceIPs = append(e.sources, prefix), append(out.SourceIPs, text)
+		e.sources = append(e.sources, prefix)
+		out.SourceIPs = append(out.SourceIPs, text)
 	}
 	if e.actions == 0 || in.Decision == "" {
 		return e, out, fmt.Errorf("the entry for %s needs actions and a decision", out.Resource)

@@ -35,7 +35,8 @@ func (t *Table) Rule(name, id, need string) *Rule {
 		r = Rule{super: true}
 	}
 	unsigned, unchecked := t.cfg.Whitelists()
-	r.table, r.name = t, name
+	r.table = t
+	r.name = name
 	r.unsigned = r.unsigned || slices.Contains(unsigned, id)
 	r.unchecked = r.unchecked || slices.Contains(unchecked, id)
 	return &r
@@ -60,7 +61,8 @@ func parseNeed(need string) (r Rule, ok bool) {
 	actions, resources, ok := strings.Cut(need, " ")
 	for name := range strings.SplitSeq(actions, "/") {
 		action, _ := parseAction(name)
-		r.actions, ok = r.actions|action, ok && action != 0
+		r.actions |= action
+		ok = ok && action != 0
 	}
 	r.audited = !quiet && r.actions&^(Create|Update|Delete) == 0
 	for word := range strings.SplitSeq(resources, " ") {
@@ -79,7 +81,8 @@ func parseNeed(need string) (r Rule, ok bool) {
 }
 
 func (t *Table) buildRules() {
-	t.rules, t.other = map[wire.RequestCode]*Rule{}, t.Rule("unknown request", "", "Update cluster quiet")
+	t.rules = map[wire.RequestCode]*Rule{}
+	t.other = t.Rule("unknown request", "", "Update cluster quiet")
 	for _, row := range wire.SupportedCodes() {
 		if row.Role != wire.RoleClient {
 			t.rules[row.Code] = t.Rule(row.Name, strconv.Itoa(int(row.Code)), row.Need)

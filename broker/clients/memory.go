@@ -77,7 +77,8 @@ func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
 		r.charge(g.chargedTo, -g.bytes)
 	}
 	set := g.Settings()
-	g.chargedTo, g.bytes = conn, int64(groupBytes+len(set.ConsumeType)+len(set.MessageModel)+len(set.ConsumeFromWhere))
+	g.chargedTo = conn
+	g.bytes = int64(groupBytes + len(set.ConsumeType) + len(set.MessageModel) + len(set.ConsumeFromWhere))
 	for _, s := range g.Subscriptions() {
 		g.bytes += subscriptionSize(&s.SubscriptionData)
 	}

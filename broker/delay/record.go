@@ -29,8 +29,10 @@ func Divert(l dispatch.DelayLevels, r *message.Record, level int32, p *message.P
 	dst = p.SetDestination(r.Topic, r.QueueID, dst)
 	at := len(dst)
 	dst = p.AppendTo(dst)
-	r.Properties, r.PropertiesSuffix = dst[at:len(dst):len(dst)], nil
-	r.Topic, r.QueueID = scheduleTopic, message.QueueID(level-1)
+	r.Properties = dst[at:len(dst):len(dst)]
+	r.PropertiesSuffix = nil
+	r.Topic = scheduleTopic
+	r.QueueID = message.QueueID(level - 1)
 	return dst
 }
 
@@ -51,6 +53,7 @@ func Restore(v *message.View) (r message.Record, ok bool) {
 		return r, false
 	}
 	r = v.Record()
-	r.Topic, r.QueueID = topic, message.QueueID(queueID)
+	r.Topic = topic
+	r.QueueID = message.QueueID(queueID)
 	return r, true
 }

@@ -50,7 +50,9 @@ func (s *Service) load() error {
 		return err
 	}
 	if s.source == sysio.SourceNone {
-		l, s.extra = layout{}, nil // discard anything parsed from a corrupt file
+		// Discard anything parsed from a corrupt file.
+		l = layout{}
+		s.extra = nil
 	}
 
 	// In these cases the file has no usable position, or the next start would repeat the scan. It

@@ -158,7 +158,8 @@ func (e *Engine) Stop(deadline time.Time) error {
 	if s.indexer != nil && !s.indexer.Stop(deadline) {
 		err = errors.Join(err, e.incompleteIndex(s.indexer))
 	}
-	e.stopped, e.stopErr = true, errors.Join(err, s.checkpointer.Stop())
+	e.stopped = true
+	e.stopErr = errors.Join(err, s.checkpointer.Stop())
 	return e.stopErr
 }
 

@@ -30,7 +30,8 @@ type Gate struct {
 }
 
 func (g *Gate) init(e *Engine, cfg *config.Config) {
-	g.engine, g.immediate = e, !cfg.SyncFlushed() && cfg.SlaveAcks() == 0 && !cfg.WaitsForAllReplicas()
+	g.engine = e
+	g.immediate = !cfg.SyncFlushed() && cfg.SlaveAcks() == 0 && !cfg.WaitsForAllReplicas()
 	if cfg.SlaveAcks() == 0 {
 		g.slaveAcks.Store(int64(store.Unlimited))
 	}

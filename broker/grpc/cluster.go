@@ -69,12 +69,14 @@ func (c *peers) brokers() map[string]master {
 	}
 	checks.Wait()
 
-	c.masters, c.serving = map[string]master{}, map[string]master{}
+	c.masters = map[string]master{}
+	c.serving = map[string]master{}
 	var inUse []string
 	for i, m := range found {
 		c.masters[names[i]] = m
 		if m.grpcAddr != "" {
-			c.serving[names[i]], inUse = m, append(inUse, m.addr)
+			c.serving[names[i]] = m
+			inUse = append(inUse, m.addr)
 		}
 	}
 	c.Retain(inUse)

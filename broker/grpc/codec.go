@@ -144,7 +144,8 @@ func (in *incoming) releaseSlot() {
 
 func (in *incoming) release() {
 	in.conn.charge(-in.bytes)
-	in.bytes, in.message = 0, nil
+	in.bytes = 0
+	in.message = nil
 	in.releaseSlot()
 }
 

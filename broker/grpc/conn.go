@@ -104,7 +104,8 @@ func (t *connTable) closeLocked(c *conn) error {
 	delete(t.open, c)
 	c.mu.Lock()
 	t.bytes.Add(-c.bytes)
-	c.bytes, c.closed = 0, true
+	c.bytes = 0
+	c.closed = true
 	c.mu.Unlock()
 	return c.Conn.Close()
 }
@@ -137,7 +138,8 @@ func (c *conn) AuthType() string { return "peregrine" }
 
 func (c *conn) setRemote(remote netip.AddrPort) {
 	c.remote = netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port())
-	c.remoteText, c.host = c.remote.String(), message.HostOf(c.remote)
+	c.remoteText = c.remote.String()
+	c.host = message.HostOf(c.remote)
 }
 
 // charge adds n bytes, which may be negative, to the connection's memory. It may close this

@@ -95,7 +95,8 @@ func (m *meter) beginFrame() {
 	if m.filled > frameHeaderBytes {
 		length, padding = max(length-1, 0), int(m.header[frameHeaderBytes])
 	}
-	m.filled, m.skip = 0, length
+	m.filled = 0
+	m.skip = length
 	kind := m.header[3]
 	if kind != frameData && kind != frameReset {
 		return
@@ -140,7 +141,8 @@ func (p *partial) add(b []byte) {
 			n = min(p.left, len(b))
 			p.left -= n
 		}
-		p.bytes, b = p.bytes+n, b[n:]
+		p.bytes += n
+		b = b[n:]
 		if p.filled == messagePrefixBytes && p.left == 0 {
 			*p = partial{charged: p.charged}
 		}

@@ -91,7 +91,8 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 		request.Owner = c.client.Conn
 	}
 	conn := connOf(ctx)
-	request.Turn, request.Recheck = conn.receiveSlots, accessOf(ctx).Recheck(group, topic)
+	request.Turn = conn.receiveSlots
+	request.Recheck = accessOf(ctx).Recheck(group, topic)
 	conn.charge(matcher.Bytes())
 	defer conn.charge(-matcher.Bytes())
 	ctx, cancel := context.WithCancel(ctx)
@@ -250,7 +251,8 @@ func (s *Server) AckMessage(_ context.Context, r *pb.AckMessageRequest) (*pb.Ack
 	errs := s.Pop.Ack(group, topic, handles)
 	for _, entry := range response.Entries {
 		if entry.Status == statusOK && errs != nil {
-			entry.Status, errs = statusOf(brokerError(errs[0])), errs[1:]
+			entry.Status = statusOf(brokerError(errs[0]))
+			errs = errs[1:]
 		}
 		response.Status = combine(response.Status, entry.Status)
 	}

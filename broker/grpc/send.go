@@ -105,12 +105,14 @@ func (s *Server) send(ctx context.Context, w *sender, topic *topics.Topic, messa
 	for i, m := range messages {
 		result, id := w.batch.Result(i), m.SystemProperties.MessageId
 		entry := &pb.SendResultEntry{Status: statusOf(brokerError(cmp.Or(result.Err, waited))), MessageId: id, TransactionId: id}
-		response.Entries[i], response.Status = entry, combine(response.Status, entry.Status)
+		response.Entries[i] = entry
+		response.Status = combine(response.Status, entry.Status)
 		if result.Err != nil {
 			continue
 		}
 		record := &result.Records[0]
-		entry.Offset, entry.RecallHandle = int64(record.QueueOffset), string(result.RecallHandle)
+		entry.Offset = int64(record.QueueOffset)
+		entry.RecallHandle = string(result.RecallHandle)
 		if m.SystemProperties.MessageType == pb.MessageType_TRANSACTION {
 			s.halves.add(transaction.Open{Topic: topic.Name(), Group: topic.Name(), ID: id, PhyOffset: record.PhyOffset,
 				QueueOffset: record.QueueOffset})

@@ -184,11 +184,13 @@ func (c *session) register(change func()) {
 // heartbeat returns the session's registration. The caller holds mu.
 func (c *session) heartbeat() *clients.Heartbeat {
 	beat := &clients.Heartbeat{Client: c.client, Producers: c.producers}
-	beat.Client.LastSeen, beat.Client.Access = message.SteadyNow(), c.access
+	beat.Client.LastSeen = message.SteadyNow()
+	beat.Client.Access = c.access
 	if c.consumer != nil {
 		beat.Consumers = []wire.ConsumerData{*c.consumer}
 		if !c.subscribed { // keep the subscriptions that the members have declared
-			beat.Fingerprint, beat.WithoutSub = 1, true
+			beat.Fingerprint = 1
+			beat.WithoutSub = true
 		}
 	}
 	return beat

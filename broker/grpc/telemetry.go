@@ -44,7 +44,8 @@ func (t *telemetry) push(command *pb.TelemetryCommand) bool {
 		t.conn.charge(-size)
 		return false
 	}
-	t.queue, t.bytes = append(t.queue, command), t.bytes+size
+	t.queue = append(t.queue, command)
+	t.bytes += size
 	select {
 	case t.wake <- struct{}{}:
 	default:
@@ -183,7 +184,8 @@ func (s *Server) publishing(settings *pb.Settings) (topics []string, err error) 
 		}
 		topics = append(topics, topic)
 	}
-	p.MaxBodySize, p.ValidateMessageType = int32(cfg.MaxMessageSize), cfg.EnableTopicMessageTypeCheck
+	p.MaxBodySize = int32(cfg.MaxMessageSize)
+	p.ValidateMessageType = cfg.EnableTopicMessageTypeCheck
 	settings.BackoffPolicy = &pb.RetryPolicy{MaxAttempts: 3, Strategy: exponential(10, 1000, 2)}
 	return names.LastOfEach(topics, func(topic string) string { return topic }), nil
 }
@@ -206,9 +208,11 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 		}
 		consumer.SubscriptionDataSet = append(consumer.SubscriptionDataSet, data)
 	}
-	sub.Fifo, sub.LongPollingTimeout = new(group.ConsumeMessageOrderly), durationpb.New(pollingMax)
+	sub.Fifo = new(group.ConsumeMessageOrderly)
+	sub.LongPollingTimeout = durationpb.New(pollingMax)
 	sub.ReceiveBatchSize = new(int32(receiveBatchMax))
-	sub.LiteSubscriptionQuota, sub.MaxLiteTopicSize = new(int32(liteSubscriptionQuota)), new(int32(liteTopicBytesMax))
+	sub.LiteSubscriptionQuota = new(int32(liteSubscriptionQuota))
+	sub.MaxLiteTopicSize = new(int32(liteTopicBytesMax))
 	settings.BackoffPolicy = retryPolicy(group)
 	return consumer, nil
 }

@@ -46,7 +46,8 @@ func (t *halfTable) add(h transaction.Open) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.young == nil || len(t.young) >= t.limit/2 {
-		t.young, t.old = map[halfKey]halfOffsets{}, t.young
+		t.old = t.young
+		t.young = map[halfKey]halfOffsets{}
 	}
 	t.young[key] = halfOffsets{h.PhyOffset, h.QueueOffset}
 }

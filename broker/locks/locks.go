@@ -105,7 +105,8 @@ func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clie
 		}
 		if available && t.bytes+added <= t.bytesMax {
 			t.put(e)
-			granted, seen[queue] = append(granted, queue), true
+			granted = append(granted, queue)
+			seen[queue] = true
 		} else {
 			t.denied++
 		}
@@ -193,7 +194,8 @@ func (t *Table) put(e *entry) {
 		h = new(holder)
 		t.held[e.conn] = h
 	}
-	e.inGroup, e.inHolder = g.entries.PushBack(e), h.entries.PushBack(e)
+	e.inGroup = g.entries.PushBack(e)
+	e.inHolder = h.entries.PushBack(e)
 	g.last.Store(int64(e.last))
 	h.bytes += e.size()
 	t.bytes += e.size()

@@ -149,7 +149,8 @@ func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store
 	s.mu.Unlock()
 	for taken != nil {
 		h := taken
-		taken, h.next = h.next, nil
+		taken = h.next
+		h.next = nil
 		t.woken.Add(1)
 		h.Wake(h)
 	}
@@ -162,7 +163,8 @@ func (t *Table) Wake(q *store.Queue) {
 	s.mu.Lock()
 	for h := s.queues[q]; h != nil; h = s.queues[q] {
 		t.unlink(s, h)
-		h.next, woken = woken, h
+		h.next = woken
+		woken = h
 	}
 	s.mu.Unlock()
 	for h := woken; h != nil; {

@@ -18,7 +18,8 @@ type Queue struct {
 // Queue returns the state of a queue. One that was never written is empty.
 func (m *Monitor) Queue(topic string, id message.QueueID) (state Queue) {
 	if q := m.o.Store.LookupQueue([]byte(topic), id); q != nil {
-		state.First, state.End = q.First(), q.Max()
+		state.First = q.First()
+		state.End = q.Max()
 		stored, _ := q.StoreTimeAt(state.End - 1)
 		state.LastStored = max(stored, 0)
 	}

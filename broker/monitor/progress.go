@@ -170,7 +170,8 @@ func (t *storeTimes) at(p position) (stored message.Millis, ok bool) {
 	}
 	if t.recent == nil || len(t.recent) == storeTimesMax {
 		maps.DeleteFunc(t.recent, func(p position, _ message.Millis) bool { return p.queue.Gone() })
-		t.recent, t.aged = map[position]message.Millis{}, t.recent
+		t.aged = t.recent
+		t.recent = map[position]message.Millis{}
 	}
 	t.recent[p] = stored
 	return stored, true

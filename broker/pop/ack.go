@@ -158,7 +158,8 @@ func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration
 
 		err := sub.commit(old.entry(l))
 		if err == nil {
-			h.PopTime, h.Invisible = l.popTime, l.invisible
+			h.PopTime = l.popTime
+			h.Invisible = l.invisible
 		}
 		return err
 	})

@@ -186,7 +186,8 @@ func (r *recentSet) add(key recentKey) {
 	// Dropping a whole generation bounds the memory without tracking ages. A forgotten key only
 	// makes a stale ack succeed without effect.
 	if r.new == nil || len(r.new) >= supersededMax {
-		r.old, r.new = r.new, map[recentKey]struct{}{}
+		r.old = r.new
+		r.new = map[recentKey]struct{}{}
 	}
 	r.new[key] = struct{}{}
 }

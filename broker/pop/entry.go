@@ -142,14 +142,16 @@ type reader struct {
 
 func (r *reader) require(ok bool) bool {
 	if !ok {
-		r.rest, r.err = nil, errFormat
+		r.rest = nil
+		r.err = errFormat
 	}
 	return ok
 }
 
 func (r *reader) byte() (b byte) {
 	if r.require(len(r.rest) > 0) {
-		b, r.rest = r.rest[0], r.rest[1:]
+		b = r.rest[0]
+		r.rest = r.rest[1:]
 	}
 	return b
 }
@@ -164,7 +166,8 @@ func (r *reader) number() int64 {
 
 func (r *reader) bytes() (b []byte) {
 	if n := r.number(); r.require(within(n, 0, int64(len(r.rest)))) {
-		b, r.rest = r.rest[:n], r.rest[n:]
+		b = r.rest[:n]
+		r.rest = r.rest[n:]
 	}
 	return b
 }

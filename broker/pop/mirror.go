@@ -40,7 +40,8 @@ func (m *Modes) Mirror(body []byte) error {
 	// The master is polled, and the file should be written only after a change.
 	m.mu.Lock()
 	if !maps.Equal(modes, m.modes) {
-		m.modes, m.bytes = modes, size
+		m.modes = modes
+		m.bytes = size
 		m.generation++
 	}
 	m.mu.Unlock()

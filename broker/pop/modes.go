@@ -66,7 +66,8 @@ func parseModes(data []byte) (modes map[subKey]Mode, bytes int64, err error) {
 		for group, mode := range groups {
 			// The keys of the file decide, so that a mode is charged and pruned under the same
 			// names.
-			mode.ConsumerGroup, mode.Topic = group, topic
+			mode.ConsumerGroup = group
+			mode.Topic = topic
 			modes[subKey{group, topic}] = mode
 			bytes += mode.bytes()
 		}

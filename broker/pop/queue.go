@@ -155,7 +155,8 @@ func (h timeouts) Less(i, j int) bool {
 
 func (h timeouts) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].index, h[j].index = i, j
+	h[i].index = i
+	h[j].index = j
 }
 
 func (h *timeouts) Push(x any) {

@@ -129,9 +129,11 @@ func (a *ackQueue) pop() {
 func (a *ackQueue) update(s *Server, ls *loopState) {
 	if left := len(a.queue) - a.head; a.head > left {
 		copy(a.queue, a.queue[a.head:])
-		a.queue, a.head = a.queue[:left], 0
+		a.queue = a.queue[:left]
+		a.head = 0
 		n := copy(a.bytes, a.bytes[a.at:])
-		a.bytes, a.at = a.bytes[:n], 0
+		a.bytes = a.bytes[:n]
+		a.at = 0
 	}
 	left := len(a.queue) - a.head
 	a.waiting.Store(int64(left))

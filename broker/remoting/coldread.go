@@ -131,10 +131,12 @@ func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 	req.MaxBytes = req.reserved
 	res.Copied = buf.B[:coldHeaderBytes]
 	err := s.fetch.Scan(&req.Request, store.Blocking, res)
-	buf.B, res.Copied = res.Copied, nil
+	buf.B = res.Copied
+	res.Copied = nil
 	if err == fetch.ErrTooLarge || err == nil && req.waitsAgain(res) {
 		netio.PutBuffer(buf)
-		req.again, req.MaxBytes = true, res.Bytes
+		req.again = true
+		req.MaxBytes = res.Bytes
 		return nil
 	}
 	if fetched := store.Pending(err); fetched != nil && r.park(req, fetched) {
@@ -150,7 +152,8 @@ func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 		return buf
 	}
 	s.fetch.Delivered(&req.Request, res)
-	req.messages, req.bytes = res.Messages, res.Bytes
+	req.messages = res.Messages
+	req.bytes = res.Bytes
 	buf.B = slices.Replace(buf.B, 0, coldHeaderBytes, req.appendHeader(make([]byte, 0, coldHeaderBytes), res)...)
 	return buf
 }

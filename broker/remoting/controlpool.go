@@ -186,7 +186,8 @@ func (p *controlPool) evict(keep *controlQueue, cost, share int64) map[netio.Con
 			}
 			evicted[q.ref] = append(evicted[q.ref], q.jobs[n])
 			p.charge(q, -q.jobs[n].cost)
-			q.jobs[n], q.jobs = controlJob{}, q.jobs[:n]
+			q.jobs[n] = controlJob{}
+			q.jobs = q.jobs[:n]
 			if n == 0 && q.ready != nil {
 				p.lanes[q.readyIn].ready.Remove(q.ready)
 				q.ready = nil
@@ -258,7 +259,8 @@ func (p *controlPool) park(q *controlQueue, job *controlJob, fetched <-chan stru
 	if q.parked >= controlJobsMax || p.bytes > p.server.budget.Control/2 {
 		return false
 	}
-	q.parked, job.parked = q.parked+1, true
+	q.parked++
+	job.parked = true
 	p.charge(q, next.cost)
 	go func() {
 		<-fetched
@@ -268,7 +270,8 @@ func (p *controlPool) park(q *controlQueue, job *controlJob, fetched <-chan stru
 			if q.closed {
 				p.charge(q, -next.cost)
 			} else {
-				q.jobs, queued = append(q.jobs, next), true
+				q.jobs = append(q.jobs, next)
+				queued = true
 			}
 		})
 		if !queued {
@@ -298,9 +301,11 @@ func (p *controlPool) next(l lane) (q *controlQueue, job controlJob) {
 		return nil, job
 	}
 	q = ready.Remove(ready.Front()).(*controlQueue)
-	q.ready, q.running = nil, true
+	q.ready = nil
+	q.running = true
 	if len(q.jobs) > 0 {
-		job, q.jobs[0] = q.jobs[0], controlJob{}
+		job = q.jobs[0]
+		q.jobs[0] = controlJob{}
 		q.jobs = q.jobs[1:]
 		if len(q.jobs) == 0 {
 			q.jobs = nil
@@ -324,7 +329,8 @@ func (p *controlPool) run(w *controlWorker, l lane) {
 		size, paused := p.work(w, q, &job), false
 		p.update(q, func() {
 			p.charge(q, -job.cost)
-			q.running, q.posted = false, q.posted+size
+			q.running = false
+			q.posted += size
 			paused = q.posted > controlPostedMax && !q.closed
 		})
 		if paused {

@@ -83,7 +83,8 @@ func (h handler) IterationEnd(l *netio.Loop) {
 	if ls.large {
 		ls.large = false
 		ls.decoder.Release()
-		ls.command, ls.pullHeader = wire.Command{}, wire.PullMessageHeader{}
+		ls.command = wire.Command{}
+		ls.pullHeader = wire.PullMessageHeader{}
 		ls.codec.request = produce.Request{}
 		ls.codec.header = wire.SendMessageHeader{}
 		ls.codec.response.TransactionID = nil

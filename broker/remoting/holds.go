@@ -88,7 +88,8 @@ func (h *holds) Len() int           { return len(h.byDeadline) }
 func (h *holds) Less(i, j int) bool { return h.byDeadline[i].deadline < h.byDeadline[j].deadline }
 func (h *holds) Swap(i, j int) {
 	h.byDeadline[i], h.byDeadline[j] = h.byDeadline[j], h.byDeadline[i]
-	h.byDeadline[i].pull.index, h.byDeadline[j].pull.index = i, j
+	h.byDeadline[i].pull.index = i
+	h.byDeadline[j].pull.index = j
 }
 func (h *holds) Push(x any) {
 	p := x.(*heldPull)
@@ -116,8 +117,10 @@ func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline mes
 		return false, false
 	}
 	p := ls.holds.take()
-	p.request, p.deadline = *r, deadline
-	p.Wake, p.Owner = s.wake, p
+	p.request = *r
+	p.deadline = deadline
+	p.Wake = s.wake
+	p.Owner = p
 	if !s.fetch.Park(&r.Request, &p.Held) {
 		ls.holds.recycle(p)
 		return false, true
@@ -183,7 +186,8 @@ func (ls *loopState) keep(s *Server, state *connState, p, prev *heldPull) {
 	state.listOf(p).insert(p, prev)
 	state.heldCount++
 	if state.heldCount == 1 {
-		state.holder, h.holders = len(h.holders), append(h.holders, state)
+		state.holder = len(h.holders)
+		h.holders = append(h.holders, state)
 	}
 	state.heldBytes += p.request.cost()
 	h.bytes += p.request.cost()
@@ -223,7 +227,8 @@ func (ls *loopState) release(state *connState, p *heldPull) {
 		last := len(h.holders) - 1
 		h.holders[last].holder = state.holder
 		h.holders[state.holder] = h.holders[last]
-		h.holders[last], h.holders = nil, h.holders[:last]
+		h.holders[last] = nil
+		h.holders = h.holders[:last]
 	}
 }
 

@@ -59,7 +59,8 @@ func (s *Server) sendReply(
 	m.Body = bytes.Clone(m.Body)
 	var properties message.PropertyMap
 	properties.Parse(h.Properties)
-	m.Properties, m.PropertiesSuffix = replyProperties(m, &properties), nil
+	m.Properties = replyProperties(m, &properties)
+	m.PropertiesSuffix = nil
 	to := string(properties.Get(message.PropertyReplyToClient))
 	if to == "" {
 		reply.pushed("reply message properties[" + message.PropertyReplyToClient + "] is null")

@@ -153,7 +153,8 @@ func (s *Server) appendSendResponse(dst []byte, c *sendCodec, to *sender, r *pro
 	h.QueueID = int32(r.QueueID)
 	h.QueueOffset = int64(r.Records[0].QueueOffset)
 	h.TransactionID = r.UniqKey
-	h.RecallHandle, h.BatchUniqID = r.RecallHandle, nil
+	h.RecallHandle = r.RecallHandle
+	h.BatchUniqID = nil
 	if r.Records[0].Count > 0 {
 		h.BatchUniqID = r.UniqKey
 	}

@@ -237,7 +237,8 @@ func (s *Server) Start(ctx context.Context) error {
 		readers = cmp.Or(cfg.ColdReaders, coldReadersAuto)
 	}
 	if s.namesrv != nil {
-		workers[laneNamesrv], workers[laneRoutes] = namesrvWorkers, namesrvWorkers
+		workers[laneNamesrv] = namesrvWorkers
+		workers[laneRoutes] = namesrvWorkers
 	}
 	s.control = startControlPool(s, workers)
 	s.cold = startColdReaders(s, readers)

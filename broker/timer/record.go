@@ -92,7 +92,8 @@ func divert(r *message.Record, slot message.Millis, p *message.PropertyMap, dst 
 	p.Delete(message.PropertyTimerRollTimes)
 	dst = p.SetNumber(nameOut, int64(slot), dst)
 	dst = p.SetDestination(r.Topic, r.QueueID, dst)
-	r.Topic, r.QueueID = timerTopic, 0
+	r.Topic = timerTopic
+	r.QueueID = 0
 	return setProperties(r, p, dst)
 }
 
@@ -100,7 +101,8 @@ func divert(r *message.Record, slot message.Millis, p *message.PropertyMap, dst 
 func setProperties(r *message.Record, p *message.PropertyMap, dst []byte) []byte {
 	at := len(dst)
 	dst = p.AppendTo(dst)
-	r.Properties, r.PropertiesSuffix = dst[at:len(dst):len(dst)], nil
+	r.Properties = dst[at:len(dst):len(dst)]
+	r.PropertiesSuffix = nil
 	return dst
 }
 

@@ -31,7 +31,8 @@ func (r *reader) view(at int64, n int) ([]byte, error) {
 		if cap(r.window) < size {
 			r.window = make([]byte, size)
 		}
-		r.window, r.windowAt = r.window[:size], at
+		r.window = r.window[:size]
+		r.windowAt = at
 		if _, err := r.src.ReadAt(r.window, at); err != nil {
 			r.window = r.window[:0] // or the next call would take the failed read for data
 			return nil, fmt.Errorf("reading %s: %w", r.name, err)

@@ -93,7 +93,8 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	if model == nil || !t.fits(sizeOf(&config)) {
 		return nil, 0
 	}
-	config.ReadQueueNums, config.WriteQueueNums = queues, queues
+	config.ReadQueueNums = queues
+	config.WriteQueueNums = queues
 	config.Perm = model.Perm &^ PermInherit
 	config.TopicFilterType = model.TopicFilterType
 	if c.UnitMode {
@@ -195,7 +196,8 @@ func (t *Table) plan(r Required) (config wire.TopicConfig, isNew, change bool) {
 	if topic := t.Find(r.Name); topic != nil {
 		config = *topic.Config()
 		config.Order = r.Order
-		config.ReadQueueNums, config.WriteQueueNums = max(config.ReadQueueNums, queues), max(config.WriteQueueNums, queues)
+		config.ReadQueueNums = max(config.ReadQueueNums, queues)
+		config.WriteQueueNums = max(config.WriteQueueNums, queues)
 		return config, false, !equalConfigs(&config, topic.Config())
 	}
 	config = defaultConfig(r.Name)

@@ -16,7 +16,8 @@ func (t *Table) lightTopic(name []byte) *Topic {
 	}
 	return t.light.GetOrCreate(name, func(name string) *Topic {
 		topic, config := &Topic{name: name, nameBytes: []byte(name), forbidden: true, light: true}, defaultConfig(name)
-		config.ReadQueueNums, config.WriteQueueNums = 1, 1
+		config.ReadQueueNums = 1
+		config.WriteQueueNums = 1
 		topic.state.Store(&topicState{config: config})
 		return topic
 	})

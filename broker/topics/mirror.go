@@ -23,7 +23,8 @@ func (t *Table) Mirror(configs map[string]wire.TopicConfig, version wire.DataVer
 		changed = true
 	}
 	t.mu.Lock()
-	changed, t.version = changed || t.version != version, version
+	changed = changed || t.version != version
+	t.version = version
 	t.mu.Unlock()
 	var generation uint64
 	if changed {

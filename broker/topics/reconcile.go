@@ -92,7 +92,8 @@ func (t *Table) replaceNumbers(stored map[string]int32) (changed []wire.TopicCon
 			}
 			t.logger.Warn("replacing out-of-range topic setting",
 				"file", t.file.Path(), "topic", topic.name, "field", field, "stored", *number, "taken", otherwise)
-			*number, wrong = otherwise, true
+			*number = otherwise
+			wrong = true
 		})
 		if wrong {
 			t.insert(config, nil)
@@ -108,7 +109,8 @@ func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 			continue
 		}
 		config := defaultConfig(name)
-		config.ReadQueueNums, config.WriteQueueNums = stored[name], stored[name]
+		config.ReadQueueNums = stored[name]
+		config.WriteQueueNums = stored[name]
 		config.Attributes = t.storedAttributes(name)
 		t.insert(config, nil)
 		made = append(made, config)

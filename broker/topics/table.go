@@ -190,7 +190,8 @@ func (t *Table) adopt(c content) error {
 		}
 		t.insert(config, c.extras[name])
 	}
-	t.version, t.restExtra = c.version, c.rest
+	t.version = c.version
+	t.restExtra = c.rest
 	return nil
 }
 
@@ -283,7 +284,8 @@ func (t *Table) followSettings() (changed []wire.TopicConfig) {
 			c.Perm |= PermInherit
 		}
 		if created || s.ProtectSystemTopics {
-			c.ReadQueueNums, c.WriteQueueNums = s.DefaultQueueNums, s.DefaultQueueNums
+			c.ReadQueueNums = s.DefaultQueueNums
+			c.WriteQueueNums = s.DefaultQueueNums
 		}
 	})
 	if s.ProtectSystemTopics && s.Cluster != s.Broker {

@@ -50,7 +50,8 @@ func (s *Service) checkRequest(
 	h *half, copied *message.Record, topic []byte, id message.QueueID,
 ) (*wire.CheckTransactionStateRequestHeader, []byte) {
 	record := *copied
-	record.Topic, record.QueueID = topic, id
+	record.Topic = topic
+	record.QueueID = id
 	record.StoreTimestamp = h.StoreTimestamp
 	record.StoreHost = h.StoreHost
 	body := make([]byte, record.Size())

@@ -253,7 +253,8 @@ func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error
 	// The checks start over. The property stays, since Recover knows a copy by it.
 	m.props.Set(nameCheckTimes, []byte("0"))
 	copied := store.Message{Record: m.renewed()}
-	copied.Topic, copied.QueueID = halfTopic, 0
+	copied.Topic = halfTopic
+	copied.QueueID = 0
 	if rejection := s.append(&copied); rejection != nil {
 		return 0, rejection
 	}

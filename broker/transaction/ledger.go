@@ -82,7 +82,8 @@ func (r *recent) get(id identity) (value, ok bool) {
 func (r *recent) put(id identity, value bool) {
 	// Dropping a whole generation bounds the memory without tracking ages.
 	if r.young == nil || len(r.young) >= recentMax {
-		r.young, r.old = make(map[identity]bool), r.young
+		r.old = r.young
+		r.young = make(map[identity]bool)
 	}
 	r.young[id] = value
 }

@@ -53,7 +53,8 @@ const queueIDMax = 1<<31 - 1
 func (h *half) committed() (r message.Record, ok bool) {
 	topic, id, ok := h.destination()
 	r = h.View.Record()
-	r.Topic, r.QueueID = topic, id
+	r.Topic = topic
+	r.QueueID = id
 	r.SysFlag = r.SysFlag&^message.SysFlagTransactionMask | message.SysFlagTransactionCommit
 	r.PreparedTransactionOffset = h.PhyOffset // recoverCommits finds the half message by this
 	h.props.Delete(message.PropertyRealTopic)
@@ -73,7 +74,8 @@ func (h *half) renewed() message.Record {
 // discarded returns the record for the discard topic, with unchanged properties.
 func (h *half) discarded() message.Record {
 	r := h.renewed()
-	r.Topic, r.QueueID = discardTopic, 0
+	r.Topic = discardTopic
+	r.QueueID = 0
 	return r
 }
 

@@ -432,7 +432,8 @@ func (r *round) moveFailed(m *move, err error) error {
 
 	// The record goes as it was stored, without what this round has added to its properties.
 	whole := store.Message{Record: m.View.Record()}
-	whole.Topic, whole.QueueID = discardTopic, 0
+	whole.Topic = discardTopic
+	whole.QueueID = 0
 	if failed := r.log.Send(&whole, false); failed != nil {
 		// Without an error in the record, the log is overloaded. With one, nothing more can be
 		// tried.

@@ -27,7 +27,8 @@ func (s *snapshot) get() *broker.Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.service.running.Load() && time.Since(s.taken) > snapshotTTL {
-		s.stats, s.taken = s.service.broker.Stats(), time.Now()
+		s.stats = s.service.broker.Stats()
+		s.taken = time.Now()
 	}
 	stats := s.stats
 	return &stats

@@ -137,7 +137,8 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 // newNamesrv completes o and opens a name server whose files are kvPath and one beside it.
 func newNamesrv(kvPath, listen string, o namesrv.Options) (*namesrv.Server, error) {
 	settingsPath := filepath.Join(filepath.Dir(kvPath), "namesrv.properties")
-	o.KV, o.Settings = newStateFile(kvPath, o.Logger), newStateFile(settingsPath, o.Logger)
+	o.KV = newStateFile(kvPath, o.Logger)
+	o.Settings = newStateFile(settingsPath, o.Logger)
 	o.Facts = map[string]string{"kvConfigPath": kvPath, "configStorePath": settingsPath, "listenPort": listen}
 	o.BytesMax = budget.Process().NameServer
 	o.Now = message.SteadyNow

@@ -81,7 +81,9 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
-			s.file, err = report.File, nil // the .bak was read instead
+			// The .bak was read instead.
+			s.file = report.File
+			err = nil
 		}
 		if err == nil {
 			s.file, err = filepath.Abs(s.file)
@@ -346,7 +348,8 @@ func (s *service) open() (int, error) {
 		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls,
 		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
-		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}
+		options.Nameserver = s.namesrv
+		options.Registrar = registrars{s.namesrv, s.registrar}
 	}
 	options.NameServers = s.nameServers
 	s.broker, err = broker.New(options)

@@ -149,13 +149,15 @@ func (l *loader) checkPorts(c *Config) {
 	httpTaken := taken[httpPort] != ""
 	namesrv, ok := c.NamesrvAddrToListen()
 	if _, set := l.settings["peregrine.namesrvListen"]; !set && taken[defaultNamesrvPort] != "" && len(c.NameServers()) > 0 {
-		c.NamesrvListen, ok = Off, false
+		c.NamesrvListen = Off
+		ok = false
 	}
 	claim("the name server", "peregrine.namesrvListen", namesrv, ok)
 	http, ok := c.HTTPAddr()
 	if _, set := l.settings["peregrine.http"]; !set && httpTaken {
 		l.warn(l.setting("listenPort", c), "uses the default HTTP port; metrics and health checks are off until --http is set")
-		c.HTTP, ok = Off, false
+		c.HTTP = Off
+		ok = false
 	}
 	claim("HTTP", "peregrine.http", http, ok)
 	controller, ok := c.ControllerAddrToListen()

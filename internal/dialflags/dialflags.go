@@ -60,7 +60,8 @@ func (f *Flags) Security() (s client.Security, err error) {
 		return s, f.err
 	}
 	if f.accessKey != "" {
-		s.Credentials.AccessKey, s.Credentials.SecretKey = f.accessKey, os.Getenv(secretKeyVariable)
+		s.Credentials.AccessKey = f.accessKey
+		s.Credentials.SecretKey = os.Getenv(secretKeyVariable)
 		if f.secretKeyFile != "" {
 			s.Credentials.SecretKey, err = ReadSecret(f.secretKeyFile)
 			if err != nil {

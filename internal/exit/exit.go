@@ -50,7 +50,8 @@ func With(code int, err error) error {
 // Run executes cmd, prints its error to stderr and returns the exit code. An error without an
 // ExitCode method, such as one from flag parsing, is a usage error.
 func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) int {
-	cmd.SilenceErrors, cmd.SilenceUsage = true, true
+	cmd.SilenceErrors = true
+	cmd.SilenceUsage = true
 	cmd.SetArgs(append([]string{}, args...)) // cobra replaces nil by os.Args
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)

@@ -57,7 +57,8 @@ func (f *Filler) Encode() []byte {
 	r := Record{Topic: []byte(f.Topic), QueueID: f.QueueID, QueueOffset: f.QueueOffset, PhyOffset: f.PhyOffset,
 		StoreTimestamp: f.StoreTime, Flag: fillerFlag}
 	if f.Topic == "" {
-		r.Topic, r.SysFlag = []byte(fillerTopic), SysFlagTransactionRollback
+		r.Topic = []byte(fillerTopic)
+		r.SysFlag = SysFlagTransactionRollback
 	}
 	free := f.Size - r.Size()
 	if free < 0 {

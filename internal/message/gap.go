@@ -45,7 +45,8 @@ func (v *View) parseOther(b []byte) error {
 	case v.Size == 0 && v.Magic == 0:
 		return ErrNoRecord
 	case v.Size == dledgerBlankMagic && v.Magic >= BlankBytes:
-		v.Size, v.Magic = v.Magic, MagicBlank
+		v.Size = v.Magic
+		v.Magic = MagicBlank
 		return ErrBlank
 	case v.Size == dledgerMagic && v.Magic >= dledgerHeaderBytes:
 		v.Size = dledgerHeaderBytes

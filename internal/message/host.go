@@ -23,7 +23,8 @@ func HostOf(ap netip.AddrPort) Host {
 		ip := addr.As4()
 		copy(h.IP[:], ip[:])
 	case addr.Is6():
-		h.IP, h.IPLen = addr.As16(), 16
+		h.IP = addr.As16()
+		h.IPLen = 16
 	}
 	return h
 }

@@ -151,7 +151,8 @@ func (m *PropertyMap) link(i int) {
 	} else {
 		m.entries[m.entries[*first-1].last].next = int32(i) + 1
 	}
-	m.entries[i].next, m.entries[*first-1].last = 0, int32(i)
+	m.entries[i].next = 0
+	m.entries[*first-1].last = int32(i)
 }
 
 // grow doubles the number of buckets, preserving relative order like HashMap.resize.

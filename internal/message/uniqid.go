@@ -42,7 +42,8 @@ func (g *UniqIDGen) Append(dst []byte, now Millis) []byte {
 	since := uint32(max(now-g.monthStart, 0))
 	switch {
 	case since > g.sinceMonth:
-		g.sinceMonth, g.inThisMs = since, 0
+		g.sinceMonth = since
+		g.inThisMs = 0
 	case g.inThisMs == 1<<16:
 		g.sinceMonth++
 		g.inThisMs = 0
@@ -61,5 +62,6 @@ func (g *UniqIDGen) startMonth(now Millis) {
 	start := time.Date(t.Year(), t.Month(), 1, 0, 0, 0, 0, t.Location())
 	g.monthStart = Millis(start.UnixMilli())
 	g.nextMonth = Millis(start.AddDate(0, 1, 0).UnixMilli())
-	g.sinceMonth, g.inThisMs = 0, 0
+	g.sinceMonth = 0
+	g.inThisMs = 0
 }

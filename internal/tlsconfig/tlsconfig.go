@@ -158,7 +158,8 @@ func Client(base *tls.Config, files Files, logger *slog.Logger) (func() *tls.Con
 	}
 	return func() *tls.Config {
 		c, current := base.Clone(), s.get()
-		c.Certificates, c.RootCAs = current.certificates, current.authorities
+		c.Certificates = current.certificates
+		c.RootCAs = current.authorities
 		return c
 	}, nil
 }

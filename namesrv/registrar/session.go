@@ -89,11 +89,13 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	r := s.r
 	r.mu.Lock()
 	u, settings := s.next, r.settings
-	s.next, s.busySince = newUpdate(), time.Now()
+	s.next = newUpdate()
+	s.busySince = time.Now()
 	r.mu.Unlock()
 	defer func() {
 		r.mu.Lock()
-		s.registered, s.busySince = err == nil, time.Time{}
+		s.registered = err == nil
+		s.busySince = time.Time{}
 		r.mu.Unlock()
 		close(u.done)
 	}()
@@ -127,7 +129,8 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	if err := s.register(ctx, topics, version); err != nil {
 		return err
 	}
-	s.fullDue, s.failing = time.Now().Add(settings.Period), false
+	s.fullDue = time.Now().Add(settings.Period)
+	s.failing = false
 	if first {
 		r.opts.Logger.Info("registered with name server", "namesrv", s.addr, "topics", len(topics))
 	}
@@ -157,7 +160,8 @@ func (s *session) register(ctx context.Context, topics map[string]wire.TopicConf
 	err = wire.DecodeHeader(response, &master)
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
-	s.master, s.masterTime = master, time.Now()
+	s.master = master
+	s.masterTime = time.Now()
 	return err
 }
 
@@ -166,7 +170,8 @@ func (s *session) fail(err error) {
 	if s.client != nil {
 		s.client.Close()
 	}
-	s.client, s.fullDue = nil, time.Time{}
+	s.client = nil
+	s.fullDue = time.Time{}
 	s.r.mu.Lock()
 	s.registered = false
 	s.r.mu.Unlock()

@@ -97,7 +97,8 @@ func openQueue(t *Tier, dir string) (a *queue, err error) {
 			return int64(u.Phy)+int64(u.Size) > position
 		}))
 	}
-	a.start, a.end = search(a.log[0].start), search(a.log[len(a.log)-1].end)
+	a.start = search(a.log[0].start)
+	a.end = search(a.log[len(a.log)-1].end)
 	a.first.Store(int64(a.start))
 	return a, err
 }

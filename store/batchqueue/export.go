@@ -58,7 +58,8 @@ func (e *export) load(trusted bool) error {
 			surplus = append(surplus, f.Path)
 			continue
 		}
-		e.files, e.start = append(e.files, f), start+fileBytes
+		e.files = append(e.files, f)
+		e.start = start + fileBytes
 	}
 	for _, path := range slices.Backward(surplus) {
 		if err := fsys.Remove(path); err != nil {
@@ -180,7 +181,8 @@ func (e *export) write(units []format.BatchUnit) error {
 			if err := e.withFile(path, func(file sysio.File) error { return file.Truncate(fileBytes) }); err != nil {
 				return err
 			}
-			e.files, e.start = append(e.files, format.BatchFile{Path: path, First: units[0]}), e.start+fileBytes
+			e.files = append(e.files, format.BatchFile{Path: path, First: units[0]})
+			e.start += fileBytes
 		}
 		f := &e.files[len(e.files)-1]
 		n := min(int64(len(units)), perFile-f.Units)
@@ -194,7 +196,7 @@ func (e *export) write(units []format.BatchUnit) error {
 		}); err != nil {
 			return err
 		}
-		f.Units = f.Units + n
+		f.Units += n
 		f.Last = units[n-1]
 		units = units[n:]
 		e.unsynced = max(e.unsynced, 1)

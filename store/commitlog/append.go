@@ -147,7 +147,8 @@ func (l *CommitLog) prepare(batch []Message) {
 		if bad == nil && total+message.BlankBytes > l.set.SegmentBytes {
 			bad = base.ErrTooLarge
 		}
-		first.runBytes, first.runCount = total, n-i
+		first.runBytes = total
+		first.runCount = n - i
 		if bad != nil {
 			failRun(batch[i:n], bad)
 		}

@@ -24,7 +24,8 @@ type LightOffsets struct {
 // SetLight gives m the property INNER_MULTI_QUEUE_OFFSET, with space for the offsets that Append
 // assigns. m has no PropertiesSuffix, and its Properties end in a separator.
 func (m *Message) SetLight(light *LightOffsets) {
-	m.Light, light.taken = light, make([]message.QueueOffset, len(light.Next))
+	m.Light = light
+	light.taken = make([]message.QueueOffset, len(light.Next))
 	m.PropertiesSuffix = make([]byte, len(lightName)+len(light.Next)*LightOffsetBytes)
 	copy(m.PropertiesSuffix, lightName)
 }

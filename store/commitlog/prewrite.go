@@ -49,7 +49,8 @@ func newPrewriter(l *CommitLog) *prewriter {
 	w := &prewriter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), side: sideView{log: l},
 		ahead: prewriteBytes, stepBytes: prewriteStepBytes}
 	if l.set.Warm {
-		w.ahead, w.stepBytes = disarmed/2, l.set.WarmStepBytes // no limit
+		w.ahead = disarmed / 2 // no limit
+		w.stepBytes = l.set.WarmStepBytes
 	}
 	return w
 }

@@ -163,9 +163,11 @@ type ResumePoint struct {
 // Resume positions the log for appending. Call it after TruncateTo and before Start.
 func (l *CommitLog) Resume(p ResumePoint) {
 	end := p.End
-	l.pos, l.pendingAt = end, end
+	l.pos = end
+	l.pendingAt = end
 	if f := l.files.Load().at(end); f != nil {
-		l.cur, l.curData = f, f.view.Load().data
+		l.cur = f
+		l.curData = f.view.Load().data
 	}
 	l.steps.Store(&p.ClockSteps)
 	l.lastStore = p.LastStoreTime

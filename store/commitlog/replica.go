@@ -117,7 +117,8 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*mess
 			if s.bytes > 0 {
 				return s, nil // a step begins a span
 			}
-			s.stepped, s.storeTime = true, v.StoreTimestamp
+			s.stepped = true
+			s.storeTime = v.StoreTimestamp
 		}
 		if visit != nil {
 			visit(v)
@@ -157,9 +158,11 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 		l.stepBack(s.storeTime)
 	}
 	l.pos += message.PhyOffset(len(p) + s.padding)
-	l.pendingAt, l.lastStore = l.pos, s.storeTime
+	l.pendingAt = l.pos
+	l.lastStore = s.storeTime
 	if s.endsFile {
-		l.cur, l.curData = nil, nil
+		l.cur = nil
+		l.curData = nil
 	}
 	l.publish()
 	return nil

@@ -29,7 +29,8 @@ func (s *sideView) sync(f *mappedFile, at, n int64) error {
 			file.Close()
 			return err
 		}
-		s.view, s.file = &mappedView{file: file, mapping: m}, f
+		s.view = &mappedView{file: file, mapping: m}
+		s.file = f
 	}
 	err := s.view.mapping.SyncRange(at, n)
 	if err != nil || f.start+message.PhyOffset(at+n) == f.end() {
@@ -41,6 +42,7 @@ func (s *sideView) sync(f *mappedFile, at, n int64) error {
 func (s *sideView) close() {
 	if s.view != nil {
 		_ = s.view.close()
-		s.view, s.file = nil, nil
+		s.view = nil
+		s.file = nil
 	}
 }

@@ -139,7 +139,8 @@ func (w *writer) flush() error {
 	if err := w.writeAt(g.Path+w.suffix, w.units, g.Units*format.BatchUnitBytes-int64(len(w.units))); err != nil {
 		return err
 	}
-	w.records, w.units = w.records[:0], w.units[:0]
+	w.records = w.records[:0]
+	w.units = w.units[:0]
 	if w.suffix == "" {
 		// The clone keeps readers from seeing the units that add counts before they are written.
 		w.filesMu.Lock()

@@ -91,6 +91,7 @@ func (c *Cursor) fillWithArchive(dst []format.Unit) {
 		first, c.n, c.err = a.Units(dst, c.first)
 	}
 	if c.err == nil {
-		c.first, c.end = first, c.end+first-c.first
+		c.end += first - c.first
+		c.first = first
 	}
 }

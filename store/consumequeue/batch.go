@@ -41,7 +41,8 @@ func (c *Cursor) Collapse() (count int) {
 		current[0] = inner
 		return 1
 	}
-	c.n, c.skip = c.i+1, after
+	c.n = c.i + 1
+	c.skip = after
 	return int(inner.Before() + 1 + after)
 }
 

@@ -37,7 +37,8 @@ func (s *span) add(from, to int64) {
 	if s.from == s.to {
 		*s = span{from, to}
 	} else if from < to {
-		s.from, s.to = min(s.from, from), max(s.to, to)
+		s.from = min(s.from, from)
+		s.to = max(s.to, to)
 	}
 }
 
@@ -61,7 +62,8 @@ func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error
 			return nil, err
 		}
 	}
-	b.units, b.buf = append(b.units[:0], units...), b.buf[:0]
+	b.units = append(b.units[:0], units...)
+	b.buf = b.buf[:0]
 	fileBytes := q.table.set.ExtFileBytes
 	from, at := q.ext.end, q.ext.end // positions of b.buf and of the next unit
 	for i := range b.units {
@@ -79,7 +81,8 @@ func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error
 				return nil, err
 			}
 			at += fileBytes - at%fileBytes
-			from, b.buf = at, b.buf[:0]
+			from = at
+			b.buf = b.buf[:0]
 		}
 		n := len(b.buf)
 		b.buf = slices.Grow(b.buf, format.ExtUnitBytes)[:n+format.ExtUnitBytes]
@@ -152,7 +155,8 @@ func (q *Queue) openExt() error {
 		q.ext.dirty.add(end, end+1) // the zeros
 	}
 	q.ext.dirChanged = true // a killed run may not have synced the directory
-	q.ext.opened, q.ext.end = true, end
+	q.ext.opened = true
+	q.ext.end = end
 	return nil
 }
 

@@ -137,7 +137,8 @@ func (p *flushPass) write(q *Queue) (u unsynced, due bool) {
 		return u, false
 	}
 	u = unsynced{queue: q, end: q.written(), units: span{max(lo, q.firstFile), hi}, ext: q.ext.dirty, extDirChanged: q.ext.dirChanged}
-	q.ext.dirty, q.ext.dirChanged = span{}, false
+	q.ext.dirty = span{}
+	q.ext.dirChanged = false
 	u.dirChanged = q.dirChanged && q.firstFile >= 0 // a purged queue has no directory
 	q.dirChanged = false
 	if u.dirChanged && !q.table.set.KVQueues {

@@ -113,7 +113,8 @@ func (q *Queue) setEnd(end message.QueueOffset) {
 	q.max.Store(int64(end))
 	q.seq.Reset(end)
 	q.synced = end
-	q.ring.end, q.ring.count = end, 0
+	q.ring.end = end
+	q.ring.count = 0
 }
 
 // firstFree returns the first offset in [from, limit) without a valid unit, limit if there is none.

@@ -166,7 +166,8 @@ func (t *Table) remove(queues []*Queue) {
 	}
 	gone, of := map[*Queue]bool{}, map[string]bool{}
 	for _, q := range queues {
-		gone[q], of[q.topic] = true, true
+		gone[q] = true
+		of[q.topic] = true
 	}
 	for topic := range of {
 		shard := t.shard([]byte(topic))
@@ -243,7 +244,8 @@ func (tq *topicQueues) put(q *Queue) {
 	if tq.large == nil {
 		tq.large = map[message.QueueID]*Queue{}
 	}
-	tq.large[q.id], tq.list = q, append(tq.list, q)
+	tq.large[q.id] = q
+	tq.list = append(tq.list, q)
 }
 
 // each iterates over the topic's queues and returns false if yield did.

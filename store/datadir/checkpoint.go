@@ -69,7 +69,8 @@ func (c *Checkpoint) SetLogics(storeTime message.Millis, phy message.PhyOffset) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if phy >= c.fields.LogicsPhysicalOffset && storeTime > 0 {
-		c.fields.LogicsPhysicalOffset, c.fields.LogicsMsgTimestamp = phy, storeTime
+		c.fields.LogicsPhysicalOffset = phy
+		c.fields.LogicsMsgTimestamp = storeTime
 	}
 }
 
@@ -94,7 +95,8 @@ func (c *Checkpoint) ClampTo(end, from message.PhyOffset, newest message.Millis)
 func (c *Checkpoint) LowerTo(phy message.PhyOffset) error {
 	c.mu.Lock()
 	if c.fields.LogicsPhysicalOffset > phy {
-		c.fields.LogicsPhysicalOffset, c.fields.LogicsMsgTimestamp = phy, 0
+		c.fields.LogicsPhysicalOffset = phy
+		c.fields.LogicsMsgTimestamp = 0
 	}
 	c.mu.Unlock()
 	return c.Save(true)
@@ -113,7 +115,8 @@ func (c *Checkpoint) ClearTimesAfter(newest message.Millis) (cleared bool, err e
 	c.mu.Lock()
 	for _, t := range []*message.Millis{&c.fields.PhysicMsgTimestamp, &c.fields.LogicsMsgTimestamp, &c.fields.IndexMsgTimestamp} {
 		if *t > newest {
-			*t, cleared = 0, true
+			*t = 0
+			cleared = true
 		}
 	}
 	c.mu.Unlock()

@@ -31,7 +31,8 @@ func (lay *Layout) logFiles(fsys sysio.FS, set base.Settings) (all []DataFile, e
 		if err != nil {
 			return nil, fmt.Errorf("store: %w", err)
 		} else if copied == source {
-			lay.CopiedLogFile, all = all[n-1].Path, all[:n-1]
+			lay.CopiedLogFile = all[n-1].Path
+			all = all[:n-1]
 		}
 	}
 	for i := 1; i < len(all); i++ {

@@ -131,7 +131,8 @@ type stateReader struct {
 
 func (r *stateReader) bytes(n int64) []byte {
 	if n < 0 || n > int64(len(r.b)) {
-		r.short, r.b = true, nil
+		r.short = true
+		r.b = nil
 		return nil
 	}
 	head := r.b[:n]
@@ -172,7 +173,8 @@ func decodeState(b []byte) (*State, error) {
 	st.End = message.PhyOffset(r.num())
 	st.TailCRC = uint32(r.num())
 	st.LastStore = message.Millis(r.num())
-	st.SegmentBytes, st.QueueFileBytes = r.num(), r.num()
+	st.SegmentBytes = r.num()
+	st.QueueFileBytes = r.num()
 	if cp := r.bytes(format.CheckpointFieldBytes); cp != nil {
 		st.Checkpoint = format.DecodeCheckpoint(cp)
 	}
@@ -183,7 +185,8 @@ func decodeState(b []byte) (*State, error) {
 			d.Reason = r.text()
 			d.Kind = kindOfV1Reason(d.Reason)
 		} else {
-			d.Kind, d.Reason = format.CorruptKind(r.num()), r.text()
+			d.Kind = format.CorruptKind(r.num())
+			d.Reason = r.text()
 		}
 		st.Corrupt = append(st.Corrupt, d)
 	}

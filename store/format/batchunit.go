@@ -104,7 +104,8 @@ func LoadBatchFile(fsys sysio.FS, path string) (f BatchFile, err error) {
 	r := batchReader{file: file}
 	f.Units = r.search(size/BatchUnitBytes, func(u BatchUnit) bool { return !u.Valid() })
 	if f.Units > 0 {
-		f.First, f.Last = r.at(0), r.at(f.Units-1)
+		f.First = r.at(0)
+		f.Last = r.at(f.Units - 1)
 	}
 	return f, r.err
 }

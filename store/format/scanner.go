@@ -62,7 +62,8 @@ func (s *Scanner) Segment() *Segment { return s.cur }
 func (s *Scanner) Close() {
 	if s.file != nil {
 		s.file.Close()
-		s.file, s.cur = nil, nil
+		s.file = nil
+		s.cur = nil
 	}
 }
 
@@ -98,7 +99,8 @@ func (s *Scanner) Peek(phy message.PhyOffset, want int) ([]byte, error) {
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("read %s at %d: %w", s.cur.Path, phy-s.cur.Start, err)
 	}
-	s.from, s.filled = phy, m
+	s.from = phy
+	s.filled = m
 	return s.buf[:m], nil
 }
 

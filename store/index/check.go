@@ -88,7 +88,8 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 		if n <= len(b) {
 			return false, nil // end of data
 		}
-		c.from, c.filled = phy, n
+		c.from = phy
+		c.filled = n
 	}
 }
 

@@ -49,7 +49,8 @@ func (x *Index) openWriter(file sysio.File, header format.IndexHeader) (*indexWr
 	// Read-ahead creates large folios, and each 4-byte slot update would write one back. Items are
 	// sequential and benefit from it.
 	_ = m.AdviseRandom(0, geo.ItemAt(0))
-	w.mapping, w.data = m, m.Bytes()
+	w.mapping = m
+	w.data = m.Bytes()
 	return w, nil
 }
 
@@ -91,7 +92,8 @@ func (w *indexWriter) fits(n int) bool { return int64(w.header.Count)+int64(n) <
 func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes []int32) {
 	h, be := &w.header, binary.BigEndian
 	if h.Count <= 1 {
-		h.BeginPhy, h.BeginTime = phy, stored
+		h.BeginPhy = phy
+		h.BeginTime = stored
 	}
 	seconds := int32(0)
 	if d := (stored - h.BeginTime) / 1000; h.BeginTime > 0 && d > 0 {
@@ -109,7 +111,8 @@ func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes [
 		be.PutUint32(slot, uint32(h.Count))
 		h.Count++
 	}
-	h.EndPhy, h.EndTime = phy, stored
+	h.EndPhy = phy
+	h.EndTime = stored
 }
 
 // writeHeader puts the header into the mapping.

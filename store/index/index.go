@@ -117,7 +117,8 @@ func (x *Index) Stats() Stats {
 	st.ItemsWalked = x.queries.items.Load()
 	if n := len(x.files); n > 0 && x.ready {
 		h := &x.files[n-1].header
-		st.Items, st.End = int64(h.Count)-1, h.EndPhy
+		st.Items = int64(h.Count) - 1
+		st.End = h.EndPhy
 	}
 	return st
 }

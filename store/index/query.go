@@ -81,7 +81,8 @@ func (x *Index) Query(q Query) (*Result, error) {
 	run := &queryRun{x: x, q: q, hash: q.Hash(), last: x.log.Confirmed(), result: &Result{Recovering: !ready}}
 	defer x.queries.add(run, time.Now())
 	if n := len(files); n > 0 && (files[n-1].header.Count > 1 || n > 1) {
-		run.result.LastTime, run.result.LastPhy = files[n-1].header.EndTime, files[n-1].header.EndPhy
+		run.result.LastTime = files[n-1].header.EndTime
+		run.result.LastPhy = files[n-1].header.EndPhy
 	}
 	for i := len(files) - 1; i >= 0 && !run.done; i-- {
 		f := &files[i]
@@ -192,7 +193,8 @@ func (r *queryRun) chain(f *indexFile, n int64) (broken bool, err error) {
 		}
 		r.items++
 		if r.items > itemsPerQueryMax {
-			r.result.Truncated, r.done = true, true
+			r.result.Truncated = true
+			r.done = true
 			break
 		}
 		r.walked++
@@ -270,7 +272,8 @@ func (r *queryRun) candidate(phy message.PhyOffset) error {
 	r.last = phy
 	r.reads++
 	if r.reads > readsPerQueryMax {
-		r.result.Truncated, r.done = true, true
+		r.result.Truncated = true
+		r.done = true
 		return nil
 	}
 	b, err := r.x.log.ReadRecord(r.found, phy, &r.view)
@@ -283,7 +286,8 @@ func (r *queryRun) candidate(phy message.PhyOffset) error {
 		r.found = b[:len(r.found)]
 		return nil
 	case len(b) > r.q.BytesMax:
-		r.result.Truncated, r.done = true, true
+		r.result.Truncated = true
+		r.done = true
 		return nil
 	}
 	r.found = b
@@ -330,11 +334,13 @@ func (w *itemWindow) item(n int64) (format.IndexItem, error) {
 			w.buf = make([]byte, length)
 		}
 		w.buf = w.buf[:length]
-		w.from, w.to = 0, 0
+		w.from = 0
+		w.to = 0
 		if _, err := w.file.ReadAt(w.buf, w.geo.ItemAt(from)); err != nil {
 			return format.IndexItem{}, err
 		}
-		w.from, w.to = from, n+1
+		w.from = from
+		w.to = n + 1
 	}
 	return format.DecodeIndexItem(w.buf[(n-w.from)*format.IndexItemBytes:]), nil
 }

@@ -103,7 +103,8 @@ func (x *Index) load() error {
 			kept = append(kept, f)
 		}
 	}
-	x.files, x.ready = kept, true
+	x.files = kept
+	x.ready = true
 	return nil
 }
 
@@ -125,7 +126,8 @@ func (x *Index) publish(kept []*indexFile, dropped, split bool) (message.PhyOffs
 		x.checkpoint.LowerIndex(full)
 	}
 	x.mu.Lock()
-	x.files, x.ready = kept, true
+	x.files = kept
+	x.ready = true
 	x.mu.Unlock()
 	from := max(x.endPhy, x.log.MinPhy())
 	if split {
@@ -252,7 +254,8 @@ func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
 	if err != nil {
 		return h, err
 	}
-	h.BeginPhy, h.EndPhy = first.Phy, last.Phy
+	h.BeginPhy = first.Phy
+	h.EndPhy = last.Phy
 	for _, used := range w.slots {
 		if used != 0 {
 			h.SlotsUsed++
@@ -273,7 +276,8 @@ func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
 		h.EndTime = h.BeginTime + 1000*message.Millis(last.Seconds+1)
 	}
 	if h.BeginTime <= 0 {
-		w.count, h = 1, format.IndexHeader{Count: 1}
+		w.count = 1
+		h = format.IndexHeader{Count: 1}
 	}
 	return h, nil
 }
@@ -312,7 +316,8 @@ type indexWalk struct {
 
 // run advances to the first item that is inconsistent with its predecessors.
 func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
-	w.count, w.last = 1, after
+	w.count = 1
+	w.last = after
 	buf := make([]byte, min(w.geo.Items, walkItems)*format.IndexItemBytes)
 	for w.count < w.geo.Items {
 		if quit() {

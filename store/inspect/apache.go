@@ -52,6 +52,7 @@ type truncation struct {
 // observe records corruption that Apache can detect.
 func (c *truncation) observe(at message.PhyOffset, why string) {
 	if c.at < 0 && at >= c.from {
-		c.at, c.why = at, why
+		c.at = at
+		c.why = why
 	}
 }

@@ -112,7 +112,8 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 			}
 			lost := LostUnit{Queue: q, Offset: off, Phy: u.Phy, Size: u.Size}
 			if u.IsPreBlank() || u.Phy < from || u.Phy >= end {
-				lost.Phy, lost.Size = -1, 0
+				lost.Phy = -1
+				lost.Size = 0
 			}
 			all = append(all, lost)
 		}

@@ -143,7 +143,8 @@ func (d *Directory) readLock() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		d.add((&Finding{Level: Note, Kind: KindForeign, File: "lock", Position: -1}).format("cannot determine whether it is held: %v", err))
 	}
-	d.Held, d.Holder = held, pid
+	d.Held = held
+	d.Holder = pid
 }
 
 // readSmall returns the first bytes of a file, nothing if it cannot be read.
@@ -404,7 +405,8 @@ func (d *Directory) nextLogFile(phy message.PhyOffset) *File {
 func (d *Directory) locate(f *Finding, phy message.PhyOffset) *Finding {
 	f.Position = int64(phy)
 	if file := d.logFile(phy); file != nil {
-		f.File, f.At = file.Name, int64(phy)-file.Start
+		f.File = file.Name
+		f.At = int64(phy) - file.Start
 	}
 	return f
 }

@@ -70,7 +70,8 @@ func (x *ExtUnit) decode(block *extBlock, fileBytes int64) bool {
 		return false
 	}
 	u, ok := format.DecodeExt(block.b[x.Position-block.from:], fileBytes-x.Position%fileBytes)
-	x.Tags, x.Stored = u.Tags, u.Stored
+	x.Tags = u.Tags
+	x.Stored = u.Stored
 	return ok
 }
 

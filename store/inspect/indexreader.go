@@ -118,7 +118,8 @@ func (d *Directory) readIndexHeader(f *IndexFile) error {
 	var header [format.IndexHeaderBytes]byte
 	_, err = file.ReadAt(header[:], 0)
 	size, failed := file.Size()
-	f.Header, f.Size = format.DecodeIndexHeader(header[:]), size
+	f.Header = format.DecodeIndexHeader(header[:])
+	f.Size = size
 	if failed != nil {
 		return failed
 	}
@@ -156,7 +157,8 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 			return nil
 		}
 	}
-	f.Slots, f.Items = int32(slots), int32(items)
+	f.Slots = int32(slots)
+	f.Items = int32(items)
 	return nil
 }
 

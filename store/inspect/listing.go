@@ -165,8 +165,10 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 	rec.Flag = v.Flag
 	rec.SysFlag = v.SysFlag
 	rec.Reconsumed = v.ReconsumeTimes
-	rec.BornTime, rec.BornHost = int64(v.BornTimestamp), v.BornHost.AddrPort().String()
-	rec.StoreTime, rec.StoreHost = int64(v.StoreTimestamp), v.StoreHost.AddrPort().String()
+	rec.BornTime = int64(v.BornTimestamp)
+	rec.BornHost = v.BornHost.AddrPort().String()
+	rec.StoreTime = int64(v.StoreTimestamp)
+	rec.StoreHost = v.StoreHost.AddrPort().String()
 	rec.Prepared = int64(v.PreparedTransactionOffset)
 	rec.BodyBytes = len(v.Body)
 	rec.BodyCRC = v.BodyCRC

@@ -261,9 +261,11 @@ func (d *Directory) locateUnit(f *Finding, q *Queue, off message.QueueOffset) *F
 	f.Queue = &id
 	f.Offset = &o
 	if i := q.file(d, off); i >= 0 && !q.Batch {
-		f.File, f.At = q.Files[i].Name, o*format.UnitBytes-q.Files[i].Start
+		f.File = q.Files[i].Name
+		f.At = o*format.UnitBytes - q.Files[i].Start
 	} else {
-		f.File, f.At = q.Name, 0
+		f.File = q.Name
+		f.At = 0
 	}
 	return f
 }

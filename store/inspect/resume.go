@@ -139,6 +139,7 @@ func (v *verifier) pushUnit(refs referenceHeap, n reference) (referenceHeap, err
 	if err != nil || off >= n.end {
 		return refs, err
 	}
-	n.phy, n.off = u.Phy, off
+	n.phy = u.Phy
+	n.off = off
 	return append(refs, n), nil
 }

@@ -103,7 +103,8 @@ func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 			r := v.log.record(v.d, pos, status)
 			pos += message.PhyOffset(r.Size)
 			if status == format.RecordValid {
-				s.Last, s.End = &r, pos
+				s.Last = &r
+				s.End = pos
 			}
 		case format.RecordBlank:
 			pos = v.log.Segment().End

@@ -118,7 +118,8 @@ func (v *verifier) run() error {
 		return err
 	}
 	v.report.Begin = v.d.MinPhy()
-	v.clean, v.crash = truncation{at: -1}, truncation{at: -1}
+	v.clean = truncation{at: -1}
+	v.crash = truncation{at: -1}
 	var err error
 	v.clean.from, v.crash.from, err = v.d.apacheScanStarts(v.peek, v.unitsEnd)
 	if err != nil {
@@ -277,7 +278,8 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 func (v *verifier) suspect(s suspect) {
 	if len(v.suspects) == suspectsMax { // merge into the last one
 		last := &v.suspects[suspectsMax-1]
-		last.record, last.bytes = false, int64(s.phy-last.phy)+s.bytes
+		last.record = false
+		last.bytes = int64(s.phy-last.phy) + s.bytes
 		return
 	}
 	v.suspects = append(v.suspects, s)

@@ -325,7 +325,8 @@ func (w *indexWalk) strayItem(phy message.PhyOffset, level Level, kind, what str
 	r := &w.stray
 	if r.Count > 0 && r.Kind == kind && r.last+1 == message.QueueOffset(w.n) {
 		r.Count++
-		r.last, r.lastPhy = message.QueueOffset(w.n), phy
+		r.last = message.QueueOffset(w.n)
+		r.lastPhy = phy
 		return
 	}
 	w.flushStray()

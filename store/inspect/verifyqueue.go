@@ -111,7 +111,8 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 		v.found(f.format("the offset is impossible: the queue is at %d", max(q.next, 0)))
 		return nil
 	}
-	q.next, q.phy = view.QueueOffset+1, view.PhyOffset
+	q.next = view.QueueOffset + 1
+	q.phy = view.PhyOffset
 	for ; off < view.QueueOffset; off++ { // compare reports missing units
 		if u, err := v.unit(q, off); err != nil {
 			return err
@@ -288,7 +289,8 @@ func (v *verifier) extend(
 	r := &q.run
 	if r.Count > 0 && r.class == kind+class && r.last+1 == off {
 		r.Count++
-		r.last, r.lastPhy = off, phy
+		r.last = off
+		r.lastPhy = phy
 		return
 	}
 	v.flush(q)

@@ -99,7 +99,8 @@ func (f *FS) load(db kv.DB) error {
 		case len(value) == 0:
 			n.children = map[string]*node{}
 		default:
-			n.number, n.end = binary.BigEndian.Uint64(value), max(0, int64(binary.BigEndian.Uint64(value[8:])))
+			n.number = binary.BigEndian.Uint64(value)
+			n.end = max(0, int64(binary.BigEndian.Uint64(value[8:])))
 			n.size.Store(n.end)
 			f.number = max(f.number, n.number)
 		}

@@ -312,7 +312,8 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 		// An empty queue begins wherever its next record says, since the records before may have
 		// expired.
 		if c.empty() {
-			c.min, c.first = offset, u.Phy
+			c.min = offset
+			c.first = u.Phy
 		}
 		c.max = offset + 1
 		c.last = u.Phy

@@ -118,7 +118,8 @@ func split(db kv.DB, name string, h head, at message.PhyOffset) (end message.Que
 		next := from // becomes high, unless an older unit is found
 		err = eachUnit(db, name, from, high, func(offset message.QueueOffset, u format.Unit) bool {
 			if u.Phy >= at {
-				rest.min, rest.first = offset, u.Phy
+				rest.min = offset
+				rest.first = u.Phy
 				return false
 			}
 			end = offset + 1

@@ -112,7 +112,8 @@ func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffs
 	if !known {
 		seen.first = offset
 	}
-	seen.first, seen.next = min(seen.first, offset), max(seen.next, offset+1)
+	seen.first = min(seen.first, offset)
+	seen.next = max(seen.next, offset+1)
 	r.seen.set(q, seen)
 	q.RaiseNext(offset + 1)
 }
@@ -154,7 +155,8 @@ func (r *recovery) saveCorruptRanges() {
 		copied.Queues = r.withNextOffsets(copied.Queues)
 		st = &copied
 	}
-	st.CorruptCount, st.Corrupt = r.report.CorruptCount, r.report.Corrupt
+	st.CorruptCount = r.report.CorruptCount
+	st.Corrupt = r.report.Corrupt
 	path := filepath.Join(r.set.Root, datadir.StateName)
 	if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
 		r.logger.Warn("state file write failed; an interrupted recovery may lose records after a corrupt range", "file", path, "err", err)

@@ -45,7 +45,9 @@ func (r *recovery) resizeDamagedFiles() error {
 	}
 	if st, _ := datadir.ReadState(r.fsys, r.set.Root); st != nil {
 		r.exactEnds = !st.Running && st.Run == r.lay.Run
-		st.Running, st.Run = true, 0 // forces the scan even if this recovery is interrupted
+		// This forces the scan even if this recovery is interrupted.
+		st.Running = true
+		st.Run = 0
 		if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil && !sysio.IsNoSpace(err) {
 			return err
 		}

@@ -33,7 +33,8 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	r.mode = fullScan
 	st, err := datadir.ReadState(r.fsys, r.set.Root)
 	if st != nil {
-		r.knownCorrupt, r.steps = st.Corrupt, st.ClockSteps
+		r.knownCorrupt = st.Corrupt
+		r.steps = st.ClockSteps
 	}
 	var reason string
 	switch {
@@ -60,10 +61,12 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	case st.Run != r.lay.Run:
 		reason = "another broker used the directory"
 	case st.Boot != "" && st.Boot == datadir.BootID(r.fsys):
-		r.mode, r.saved = processCrash, st
+		r.mode = processCrash
+		r.saved = st
 		return st
 	default:
-		r.mode, r.saved = powerLoss, st
+		r.mode = powerLoss
+		r.saved = st
 		return st
 	}
 	r.fullScanReason = reason
@@ -215,7 +218,8 @@ func (r *recovery) restore(st *datadir.State) {
 	r.report.RedispatchFrom = st.End
 	r.durableTo = st.End
 	r.lastStoreTime = st.LastStore
-	r.report.CorruptCount, r.report.Corrupt = st.CorruptCount, st.Corrupt
+	r.report.CorruptCount = st.CorruptCount
+	r.report.Corrupt = st.Corrupt
 	for i := range st.Corrupt {
 		r.queues.MarkCorrupt(st.Corrupt[i].Phy)
 	}

@@ -332,7 +332,8 @@ func (r *recovery) truncateLog(end message.PhyOffset) error {
 		return err
 	}
 	r.segments = r.log.Segments()
-	r.report.TruncatedBytes, r.report.TruncatedFiles = removed.Bytes, removed.Files
+	r.report.TruncatedBytes = removed.Bytes
+	r.report.TruncatedFiles = removed.Files
 	if removed.Bytes > 0 {
 		r.logger.Warn("truncated torn tail of the log",
 			"file", r.segments.At(end).Path, "position", int64(end), "bytes", removed.Bytes)

@@ -223,9 +223,11 @@ func (r *recovery) trackTime(v *message.View) {
 	if r.walkTime-v.StoreTimestamp > format.ClockStepMin {
 		r.steps = r.steps.With(format.ClockStep{Phy: v.PhyOffset, Before: r.walkTime})
 	}
-	r.walkTime, r.highestTime = v.StoreTimestamp, max(r.highestTime, v.StoreTimestamp)
+	r.walkTime = v.StoreTimestamp
+	r.highestTime = max(r.highestTime, v.StoreTimestamp)
 	if v.PhyOffset >= r.lastPhy {
-		r.lastPhy, r.lastStoreTime = v.PhyOffset, v.StoreTimestamp
+		r.lastPhy = v.PhyOffset
+		r.lastStoreTime = v.StoreTimestamp
 	}
 }
 
@@ -282,7 +284,8 @@ func (r *recovery) walkBackForHoles(sc *format.Scanner, from message.PhyOffset) 
 }
 
 func (r *recovery) beginAt(from message.PhyOffset) {
-	r.report.From, r.report.RedispatchFrom = from, from
+	r.report.From = from
+	r.report.RedispatchFrom = from
 	r.from.Store(int64(from))
 }
 

@@ -143,7 +143,8 @@ func (r *recovery) deferRecord(q *consumequeue.Queue, seq *sequence, v *message.
 
 func copyHeader(q *consumequeue.Queue, v *message.View) *message.View {
 	held := *v
-	held.Body, held.Topic = nil, []byte(q.Topic())
+	held.Body = nil
+	held.Topic = []byte(q.Topic())
 	held.Properties = append([]byte(nil), v.Properties...)
 	return &held
 }

@@ -151,7 +151,8 @@ func (r *recovery) saveTombstones(end message.PhyOffset) error {
 	}
 	for topic, tombstone := range tombstones {
 		if tombstone.At > end {
-			tombstones[topic], changed = datadir.Tombstone{At: end, Time: tombstone.Time}, true
+			tombstones[topic] = datadir.Tombstone{At: end, Time: tombstone.Time}
+			changed = true
 		}
 	}
 	if !changed {

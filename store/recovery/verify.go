@@ -35,7 +35,8 @@ func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (for
 	if offset < win.from || offset >= win.from+message.QueueOffset(win.count) {
 		n, err := q.ReadRaw(win.units[:], offset, q.Max())
 		q.ResolveTags(win.units[:n])
-		win.from, win.count = offset, n
+		win.from = offset
+		win.count = n
 		if err != nil || n == 0 {
 			return format.Unit{}, err
 		}

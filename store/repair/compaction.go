@@ -27,7 +27,8 @@ func (a *applier) rebuildCopyUnits(name string) error {
 	size := int64(len(units))
 	if info, missing := a.fs.Stat(path); err == nil && missing == nil {
 		err = errors.Join(a.copy(path, 0, info.Size, filepath.Join(backup, filepath.Base(name))), a.fs.SyncDir(backup))
-		size, a.done.Moved = max(size, info.Size), a.done.Moved+1
+		size = max(size, info.Size)
+		a.done.Moved++
 	}
 	if err != nil {
 		return err

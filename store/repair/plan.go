@@ -126,7 +126,8 @@ func Make(o Options) (*Plan, error) {
 		},
 		Queue: func(e inspect.QueueEnd) {
 			name := queueName{e.Topic, e.Queue}
-			p.ends[name], p.next[name] = e, e.Next
+			p.ends[name] = e
+			p.next[name] = e.Next
 		},
 		Hidden: func(topic string, id message.QueueID, offset message.QueueOffset) {
 			if len(p.taken) < fillsMax { // the most that an interrupted repair can leave
@@ -305,7 +306,8 @@ func (p *planner) fillRange(rng *Range) error {
 // withinLimit counts the range's fills against fillsMax and drops them if it is exceeded.
 func (p *planner) withinLimit(rng *Range) bool {
 	if p.fills+len(rng.Fills) > fillsMax {
-		rng.Fills, rng.Left = nil, "left to the next run"
+		rng.Fills = nil
+		rng.Left = "left to the next run"
 		p.unread = true
 		return false
 	}
@@ -349,7 +351,8 @@ func (p *planner) tail() error {
 	t.Bytes = int64(to - from)
 	t.Reason = "after the end of the log"
 	if f := p.d.LogFile(from); f != nil {
-		t.File, t.At = f.Name, int64(from)-f.Start
+		t.File = f.Name
+		t.At = int64(from) - f.Start
 	}
 	return nil
 }

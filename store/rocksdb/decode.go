@@ -23,7 +23,10 @@ type decoder struct {
 	err error
 }
 
-func (d *decoder) fail() { d.b, d.err = nil, errMalformed }
+func (d *decoder) fail() {
+	d.b = nil
+	d.err = errMalformed
+}
 
 func (d *decoder) take(n uint64) []byte {
 	if n > uint64(len(d.b)) {

@@ -97,11 +97,14 @@ func readBatch(batch []byte, familyID uint64, visit visitor) error {
 		switch c.kind {
 		case typePut, typeDelete, typeSingleDelete, typeDeleteRange:
 		case opFamilyPut:
-			c.kind, id = typePut, d.number()
+			c.kind = typePut
+			id = d.number()
 		case opFamilyDelete, opFamilySingleDelete:
-			c.kind, id = typeDelete, d.number()
+			c.kind = typeDelete
+			id = d.number()
 		case opFamilyDeleteRange:
-			c.kind, id = typeDeleteRange, d.number()
+			c.kind = typeDeleteRange
+			id = d.number()
 		case opLogData:
 			d.text()
 			continue

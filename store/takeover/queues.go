@@ -83,7 +83,7 @@ func (e *queueEnds) put(text string, value []byte) error {
 		q.listed = true
 		q.lastPhy = message.PhyOffset(number(value, 0))
 		q.last = message.QueueOffset(number(value, 1))
-		e.count = e.count + 1
+		e.count++
 		e.newest = max(e.newest, q.lastPhy)
 		e.dispatched = max(e.dispatched, q.lastPhy+1)
 	}
@@ -127,7 +127,8 @@ func (p *plan) planQueues() error {
 				return base.Refuse(p.path(names[0]), "it has light message queues; set enableLmq=true and enableMultiDispatch=true")
 			}
 		}
-		p.queues, p.away = best, slices.Concat([]string{queuesInPlace, queuesApart, format.ExtDirName}, p.away)
+		p.queues = best
+		p.away = slices.Concat([]string{queuesInPlace, queuesApart, format.ExtDirName}, p.away)
 		p.what = append(p.what, fmt.Sprintf("%d queues in RocksDB", best.count))
 		return nil
 	}
@@ -180,7 +181,8 @@ func (p *plan) scanLog() error {
 		}
 		q := p.queues.queue(v.Topic, v.QueueID)
 		if !q.seen {
-			q.seen, q.first = true, v.PhyOffset
+			q.seen = true
+			q.first = v.PhyOffset
 		}
 		q.end = v.PhyOffset + message.PhyOffset(v.Size)
 		if format.FirstOffset(v) == 0 {

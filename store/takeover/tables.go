@@ -72,7 +72,8 @@ func (p *plan) planTables() error {
 		if err != nil {
 			return err
 		} else if db != nil {
-			dbs[name], p.away = db, append(p.away, name)
+			dbs[name] = db
+			p.away = append(p.away, name)
 		}
 	}
 	if len(dbs) == 0 {

@@ -92,7 +92,8 @@ func (b *builder) build(r *round, end int64) error {
 	// Each upload holds an object in memory. At the limit, flush waits.
 	b.puts, b.ctx = errgroup.WithContext(b.s.ctx)
 	b.puts.SetLimit(int(min(putsMax, max(1, memoryBytes()/(4*objectBytes)))))
-	b.part, b.blocks = 0, 0
+	b.part = 0
+	b.blocks = 0
 
 	// An object has one retention time only, so that it can be deleted as a whole.
 	b.order = slices.DeleteFunc(b.order, func(src *source) bool { return src.first == 0 })
@@ -411,7 +412,8 @@ func (b *builder) writeClass(sources []*source) error {
 			var made block
 			made, i = b.writeBlock(src, i)
 			src.Blocks = append(src.Blocks, made)
-			all.Oldest, all.Newest = min(all.Oldest, made.Oldest), max(all.Newest, made.Newest)
+			all.Oldest = min(all.Oldest, made.Oldest)
+			all.Newest = max(all.Newest, made.Newest)
 		}
 		b.r.Runs = append(b.r.Runs, src.run)
 	}
@@ -451,7 +453,8 @@ func (b *builder) writeBlock(src *source, i int32) (block, int32) {
 		b.object = append(b.object, b.log[rec.at:rec.at+rec.size]...)
 		size += rec.size
 		made.End = rec.offset + message.QueueOffset(rec.count)
-		made.Oldest, made.Newest = min(made.Oldest, rec.stored), max(made.Newest, rec.stored)
+		made.Oldest = min(made.Oldest, rec.stored)
+		made.Newest = max(made.Newest, rec.stored)
 		if src.Kind == runQueue {
 			// A message id and a consumer's retry name a message by its log offset.
 			b.keys = append(b.keys, indexKey{positionHash(message.PhyOffset(b.r.From + int64(rec.at))), b.blocks})
@@ -465,7 +468,8 @@ func (b *builder) writeBlock(src *source, i int32) (block, int32) {
 	}
 	if src.Kind != runQueue {
 		// These records are of many queues, so their offsets form no range.
-		made.First, made.End = 0, 0
+		made.First = 0
+		made.End = 0
 	}
 
 	b.object = endFrame(b.object, at, b.s.Config.TierCompression == "zstd")

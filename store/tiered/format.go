@@ -232,7 +232,8 @@ func (r *round) valid() bool {
 // object returns the name of the object that holds b.
 func (r *round) object(run *run, b *block) name {
 	n := r.name
-	n.Hours, n.Part = run.Hours, b.Part
+	n.Hours = run.Hours
+	n.Part = b.Part
 	return n
 }
 

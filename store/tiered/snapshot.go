@@ -97,7 +97,8 @@ func (t *snapshotter) addQueues() {
 	for q := range t.s.Store.Queues {
 		row := queueRow{Topic: q.Topic(), Queue: q.ID(), Born: -1, Next: q.Max()}
 		if qs := tiered[queueKey{row.Topic, row.Queue}]; qs != nil {
-			row.Born, row.First = qs.Born, qs.First
+			row.Born = qs.Born
+			row.First = qs.First
 		}
 		if q.Next() > 0 && !q.Gone() { // a follower drops the queues that are missing
 			t.snap.Queues = append(t.snap.Queues, row)

@@ -228,7 +228,8 @@ func (c *compiler) predicate(left *node, at int, p *predicate, negated bool) *no
 		}
 		slices.Sort(list)
 		list = slices.Clone(slices.Compact(list))
-		n.op, n.list = opIn, &list
+		n.op = opIn
+		n.list = &list
 	case p.Operator == "CONTAINS":
 		n.op = opContains
 		c.searches++
@@ -271,7 +272,8 @@ func (c *compiler) operand(t lexer.Token) *node {
 			slot = uint8(len(c.slots))
 			c.slots[t.Value] = slot
 		}
-		n.op, n.value.slot = opProperty, slot
+		n.op = opProperty
+		n.value.slot = slot
 	case t.Type == tokenString:
 		n.value = value{kind: kindString, text: unquote(t.Value)}
 	case t.Type == tokenInteger:

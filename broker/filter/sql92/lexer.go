@@ -61,7 +61,8 @@ func scan(text string) (list tokens, err *Error) {
 			list[n-2].Type == tokenString && list[n-1].Value == "," {
 			// A list is one token, because the parser allocates kilobytes for each.
 			at += len(t.Value)
-			list[n-2].Value, list = text[list[n-2].Pos.Offset:at], list[:n-1]
+			list[n-2].Value = text[list[n-2].Pos.Offset:at]
+			list = list[:n-1]
 			continue
 		}
 		switch t.Value {

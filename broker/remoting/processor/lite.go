@@ -269,7 +269,8 @@ func (s *service) liteGroupInfo(_ *Request, h wire.GetLiteGroupInfoRequestHeader
 	case h.TopK <= 0:
 		return failure(wire.ResponseSystemError, "topK is not positive: "+strconv.Itoa(int(h.TopK)))
 	default:
-		body.LagCountTopK, body.LagTimestampTopK = &[]liteLag{}, &[]liteLag{}
+		body.LagCountTopK = &[]liteLag{}
+		body.LagTimestampTopK = &[]liteLag{}
 	}
 	return success(nil, wire.EncodeBody(body))
 }

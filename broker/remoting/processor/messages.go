@@ -37,7 +37,8 @@ func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wir
 	case h.IndexType != nil && *h.IndexType == "T":
 		q.Kind = store.IndexTag
 	case h.UniqueKeyQuery:
-		q.Kind, q.Max = store.IndexUnique, s.Config.Get().DefaultQueryMaxNum
+		q.Kind = store.IndexUnique
+		q.Max = s.Config.Get().DefaultQueryMaxNum
 	case h.IndexType != nil && *h.IndexType == "U":
 		q.Kind = store.IndexUnique
 	}

@@ -160,11 +160,14 @@ func (s *service) appendPopped(body []byte, topic string, m *pop.Message, start 
 	record.Topic = []byte(topic)
 	record.ReconsumeTimes = m.ReconsumeTimes
 	record.PreparedTransactionOffset = v.PreparedTransactionOffset
-	record.QueueOffset, record.PhyOffset = v.QueueOffset, v.PhyOffset
+	record.QueueOffset = v.QueueOffset
+	record.PhyOffset = v.PhyOffset
 	if message.IsLightName(topic) { // the record has the position in its own topic
-		record.QueueID, record.QueueOffset = h.QueueID, h.Offset
+		record.QueueID = h.QueueID
+		record.QueueOffset = h.Offset
 	}
-	record.StoreTimestamp, record.StoreHost = v.StoreTimestamp, v.StoreHost
+	record.StoreTimestamp = v.StoreTimestamp
+	record.StoreHost = v.StoreHost
 	record.Properties = message.AppendProperty(message.AppendPropertiesWithout(nil, v.Properties, message.PropertyPopCK),
 		message.PropertyPopCK, fmt.Sprintf("%d %d %d %d %d %s %d %d", start, h.PopTime, h.Invisible, reviveQueue(h.Ordered), h.Retry,
 			s.Config.Get().BrokerName, h.QueueID, h.Offset))
@@ -234,7 +237,8 @@ func parseExtraInfo(text string) (h pop.Handle, ok bool) {
 		if !found || err != nil {
 			return h, false
 		}
-		numbers[i], text = n, rest
+		numbers[i] = n
+		text = rest
 	}
 	return pop.Handle{PopTime: message.Millis(numbers[1]), Invisible: message.Millis(numbers[2]),
 		Ordered: numbers[3] == orderedReviveQueue}, true

@@ -57,7 +57,8 @@ func (r *Rates) Sample(now message.Millis) {
 	}
 	if day := time.UnixMilli(int64(now)).YearDay(); day != r.day {
 		if r.day >= 0 {
-			r.yesterday, r.today = r.today, c
+			r.yesterday = r.today
+			r.today = c
 		}
 		r.day = day
 	}

@@ -38,7 +38,8 @@ func (s *service) roleChanged(*Request) wire.Reply {
 func (s *service) haInfo(*Request) wire.Reply {
 	var h wire.ExchangeHAInfoResponseHeader
 	if status := s.Replication.Status(); status.Master != nil {
-		h.MasterHAAddress, h.MasterAddress = &status.HAAddr, &s.Addr
+		h.MasterHAAddress = &status.HAAddr
+		h.MasterAddress = &s.Addr
 	}
 	return success(h, nil)
 }
@@ -48,7 +49,8 @@ func (s *service) haStatus(*Request) wire.Reply {
 	status := s.Replication.Status()
 	info := wire.HARuntimeInfo{HAConnectionInfo: []wire.HAConnectionRuntimeInfo{}, Master: status.Master != nil}
 	if m := status.Master; m != nil {
-		info.MasterCommitLogMaxOffset, info.InSyncSlaveNums = int64(s.Store.Wrote()), int32(m.InSync-1)
+		info.MasterCommitLogMaxOffset = int64(s.Store.Wrote())
+		info.InSyncSlaveNums = int32(m.InSync - 1)
 		for _, slave := range m.Slaves {
 			info.HAConnectionInfo = append(info.HAConnectionInfo, wire.HAConnectionRuntimeInfo{Addr: slave.Addr, Diff: slave.LagBytes,
 				InSync: slave.InSync, SlaveAckOffset: int64(slave.Acked), TransferFromWhere: int64(slave.Sent),

@@ -83,7 +83,8 @@ func (s *service) getConfig(*Request) wire.Reply {
 		values[key.Name] = key.Get(cfg)
 	}
 	if status := s.Replication.Status(); cfg.EnableControllerMode { // Apache RocketMQ changes these with the role
-		values["brokerId"], values["brokerRole"] = strconv.FormatInt(status.BrokerID, 10), config.Slave
+		values["brokerId"] = strconv.FormatInt(status.BrokerID, 10)
+		values["brokerRole"] = config.Slave
 		if status.Master != nil {
 			values["brokerRole"] = config.SyncMaster
 		}

@@ -111,7 +111,8 @@ func (s *service) topicStats(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 	for id := range min(max(config.ReadQueueNums, config.WriteQueueNums), topics.QueueNumsMax) {
 		var o wire.TopicOffset
 		if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id)); q != nil {
-			o.MinOffset, o.MaxOffset = int64(q.First()), int64(q.Max())
+			o.MinOffset = int64(q.First())
+			o.MaxOffset = int64(q.Max())
 			o.LastUpdateTimestamp = s.storeTimeOf(q, q.Max()-1)
 		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = o

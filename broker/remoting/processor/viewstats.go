@@ -42,7 +42,8 @@ func (s *service) queryConsumeQueue(r *Request, h wire.QueryConsumeQueueRequestH
 		body.FilterData = names.Quote(*h.ConsumerGroup) + "@" + h.Topic + " is not online!"
 		if group := s.Clients.LookupGroup([]byte(*h.ConsumerGroup)); group != nil {
 			if subscription := group.Subscription([]byte(h.Topic)); subscription != nil {
-				body.FilterData, body.SubscriptionData = "null", &subscription.SubscriptionData
+				body.FilterData = "null"
+				body.SubscriptionData = &subscription.SubscriptionData
 			}
 		}
 	}

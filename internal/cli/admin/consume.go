@@ -154,7 +154,8 @@ func (c *committer) open(ctx context.Context, queues []queue, from position) (er
 	resumed := false
 	for i := 0; i < len(queues) && err == nil; i++ {
 		cursor := &cursor{queue: queues[i], next: offsets[i]}
-		c.cursors, c.saved[cursor] = append(c.cursors, cursor), offsets[i]
+		c.cursors = append(c.cursors, cursor)
+		c.saved[cursor] = offsets[i]
 		if offsets[i] == noOffset {
 			cursor.next, err = c.resolve(ctx, from, queues[i])
 		} else {

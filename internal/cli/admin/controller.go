@@ -89,7 +89,8 @@ func (a *app) controllers(ctx context.Context, list string) (members []controlle
 		info := controllerInfo{State: "follower"}
 		info.ID, info.Addr, _ = strings.Cut(peer, ":")
 		if h, err := metadata(info.Addr); err != nil {
-			info.State, info.Error = "down", err.Error()
+			info.State = "down"
+			info.Error = err.Error()
 		} else if h.IsLeader {
 			info.State = "leader"
 		}

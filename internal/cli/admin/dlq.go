@@ -100,7 +100,8 @@ func (a *app) countLetters(ctx context.Context) error {
 		}
 		s := summary{Group: group, Pending: remaining(cursors)}
 		for _, c := range cursors {
-			s.Total, s.LastTime = s.Total+c.MaxOffset-c.MinOffset, max(s.LastTime, c.LastUpdateTimestamp)
+			s.Total = s.Total + c.MaxOffset - c.MinOffset
+			s.LastTime = max(s.LastTime, c.LastUpdateTimestamp)
 		}
 		return s, nil
 	})

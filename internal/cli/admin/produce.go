@@ -162,7 +162,8 @@ func (a *app) produce(ctx context.Context, topic string, bodies []string, o *pro
 		}
 		result, offset := sent{topic, q.broker.name, q.id, nil, string(id), h.MsgID}, "delayed"
 		if o.delay == 0 && o.level == 0 {
-			result.Offset, offset = &h.QueueOffset, fmt.Sprint(h.QueueOffset)
+			result.Offset = &h.QueueOffset
+			offset = fmt.Sprint(h.QueueOffset)
 		}
 		a.out.Row(result, result.Broker, result.Queue, offset, result.ID)
 		return nil
@@ -226,7 +227,8 @@ func (c *cluster) send(ctx context.Context, q queue, h wire.SendMessageHeader, b
 	h.Topic = []byte(q.topic)
 	h.QueueID = q.id
 	h.BrokerName = []byte(q.broker.name)
-	h.DefaultTopic, h.DefaultTopicQueueNums = []byte(topics.AutoCreateTopic), autoCreatedQueues
+	h.DefaultTopic = []byte(topics.AutoCreateTopic)
+	h.DefaultTopicQueueNums = autoCreatedQueues
 	response, err := c.call(ctx, q.broker, wire.RequestSendMessageV2, &h, body)
 	switch {
 	case err == nil:

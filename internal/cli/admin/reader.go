@@ -79,7 +79,8 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 		MaxMsgNums: pullBatch, SysFlag: wire.PullSysFlagSubscription, SuspendTimeoutMillis: hold.Milliseconds(),
 		Subscription: []byte(wire.SubscribeAll), ExpressionType: []byte(wire.ExpressionTag), BrokerName: []byte(c.broker.name)}
 	if r.filter.SubString != "" {
-		h.Subscription, h.ExpressionType = []byte(r.filter.SubString), []byte(r.filter.ExpressionType)
+		h.Subscription = []byte(r.filter.SubString)
+		h.ExpressionType = []byte(r.filter.ExpressionType)
 	}
 	if r.single {
 		h.MaxMsgNums = 1
@@ -158,7 +159,8 @@ func (r *reader) handleFirst(c *cursor) error {
 	if err := r.handle(c, c.pending[0]); err != nil {
 		return err
 	}
-	c.pending[0], c.pending = nil, c.pending[1:] // or the slice would keep the response alive
+	c.pending[0] = nil // or the slice would keep the response alive
+	c.pending = c.pending[1:]
 	r.handled++
 	return nil
 }

@@ -33,9 +33,11 @@ func (a *app) listReplicas(ctx context.Context, _ []string) (failed error) {
 		s := replicaStatus{Broker: b.name, ID: b.id, Addr: b.addr, Master: info.Master, End: info.HAClientRuntimeInfo.MaxOffset,
 			Error: info.HAClientRuntimeInfo.Error}
 		if err != nil {
-			s.End, s.Error = -1, err.Error()
+			s.End = -1
+			s.Error = err.Error()
 		} else if s.Master {
-			s.End, s.InSync = info.MasterCommitLogMaxOffset, info.InSyncSlaveNums+1
+			s.End = info.MasterCommitLogMaxOffset
+			s.InSync = info.InSyncSlaveNums + 1
 		}
 		return s, nil
 	})

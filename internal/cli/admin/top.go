@@ -97,7 +97,8 @@ func (c *cluster) sample(ctx context.Context) (*sample, error) {
 func (s *sample) since(earlier *sample) {
 	before := map[[2]string]int64{}
 	for _, b := range earlier.Brokers {
-		before[[2]string{"in", b.Broker}], before[[2]string{"out", b.Broker}] = b.in, b.out
+		before[[2]string{"in", b.Broker}] = b.in
+		before[[2]string{"out", b.Broker}] = b.out
 	}
 	for _, t := range earlier.Topics {
 		before[[2]string{"topic", t.Topic}] = t.in
@@ -113,7 +114,8 @@ func (s *sample) since(earlier *sample) {
 		return float64(max(now-then, 0)) / s.taken.Sub(earlier.taken).Seconds()
 	}
 	for i, b := range s.Brokers {
-		s.Brokers[i].InRate, s.Brokers[i].OutRate = perSecond("in", b.Broker, b.in), perSecond("out", b.Broker, b.out)
+		s.Brokers[i].InRate = perSecond("in", b.Broker, b.in)
+		s.Brokers[i].OutRate = perSecond("out", b.Broker, b.out)
 	}
 	for i, t := range s.Topics {
 		s.Topics[i].InRate = perSecond("topic", t.Topic, t.in)
@@ -130,7 +132,8 @@ func (s *sample) since(earlier *sample) {
 }
 
 func (s sample) print(out *output.Printer, rows int) {
-	s.Topics, s.Groups = s.Topics[:min(rows, len(s.Topics))], s.Groups[:min(rows, len(s.Groups))]
+	s.Topics = s.Topics[:min(rows, len(s.Topics))]
+	s.Groups = s.Groups[:min(rows, len(s.Groups))]
 	out.Object(s)
 	out.Line("%s", s.taken.Format(time.DateTime))
 	out.Table(brokerColumns...)

@@ -187,7 +187,8 @@ func (a *app) describeTopic(ctx context.Context, args []string) error {
 		if err != nil {
 			return err
 		}
-		d.Brokers, d.Groups = append(d.Brokers, showTopic(b, d.Topic, *configs[b])), append(d.Groups, who.Groups...)
+		d.Brokers = append(d.Brokers, showTopic(b, d.Topic, *configs[b]))
+		d.Groups = append(d.Groups, who.Groups...)
 		d.Messages += messagesIn(queues)
 		for _, q := range queues {
 			d.Queues = append(d.Queues, shownQueue{b.name, q.id, q.MinOffset, q.MaxOffset, q.LastUpdateTimestamp})

@@ -184,7 +184,8 @@ func (a *app) writeUser(ctx context.Context, code wire.RequestCode, user wire.Us
 	action, choose := "updated", a.brokersWithUser
 	if code == wire.RequestAuthCreateUser {
 		action, choose = "created", a.brokersWithoutUser
-		user.UserType, passwordFile = cmp.Or(user.UserType, wire.UserNormal), cmp.Or(passwordFile, "-")
+		user.UserType = cmp.Or(user.UserType, wire.UserNormal)
+		passwordFile = cmp.Or(passwordFile, "-")
 	}
 	user.UserType, err = oneOf("type", user.UserType, wire.UserNormal, wire.UserSuper)
 	if err != nil {

@@ -162,7 +162,8 @@ func (o *options) addFlags(f *pflag.FlagSet) {
 
 // parseArgs reads the positional arguments of the parsed f and validates the combination of flags.
 func (o *options) parseArgs(f *pflag.FlagSet) error {
-	o.queueSet, o.only = f.Changed("queue"), f.Changed("offset")
+	o.queueSet = f.Changed("queue")
+	o.only = f.Changed("offset")
 	for _, arg := range f.Args() {
 		switch {
 		case strings.Contains(arg, "="):
@@ -235,7 +236,8 @@ func (o *options) where() (inspect.Options, error) {
 	_, slots := report.Origins["maxHashSlotNum"]
 	_, items := report.Origins["maxIndexNum"]
 	if slots || items {
-		w.IndexSlots, w.IndexItems = cfg.MaxHashSlotNum, cfg.MaxIndexNum
+		w.IndexSlots = cfg.MaxHashSlotNum
+		w.IndexItems = cfg.MaxIndexNum
 	}
 	return w, nil
 }

@@ -20,7 +20,8 @@ import (
 func (o *options) mount(where inspect.Options) (_ inspect.Options, unmount func(), _ error) {
 	snapshot, err := kvqueue.Snapshot(where.FS, where.Root, pebbledb.Open)
 	if errors.Is(err, kv.ErrCorrupt) {
-		o.corruptQueues, err = err, nil
+		o.corruptQueues = err
+		err = nil
 	}
 	if snapshot.Mounted() {
 		where.FS = snapshot
@@ -71,7 +72,8 @@ func summarizeKV(where inspect.Options, p *printer) error {
 	err := withLight(where, func(s *light.Snapshot) error {
 		line := kvLine{Store: "light", Bytes: s.Stats().DiskBytes, Applied: int64(s.Applied())}
 		err := s.Queues("", func(_ string, first, end message.QueueOffset) bool {
-			line.Queues, line.Units = line.Queues+1, line.Units+int64(end-first)
+			line.Queues++
+			line.Units = line.Units + int64(end-first)
 			return true
 		})
 		print(line, fmt.Sprintf("%d light message queues have %d units up to log offset %d, in %d bytes",

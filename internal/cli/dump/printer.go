@@ -70,7 +70,8 @@ func (p *printer) row(object any, cells ...any) bool {
 
 func (p *printer) endPage() {
 	page := p.page
-	p.page, p.rows = nil, 0
+	p.page = nil
+	p.rows = 0
 	if page == nil {
 		return
 	}

@@ -268,7 +268,8 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	log := perf.NewLog(r.stderr, slog.LevelInfo)
 	defer log.Close()
 	r.where.LockHolder = nil // this process holds it
-	r.where.SegmentBytes, r.where.QueueFileBytes = cfg.MappedFileSizeCommitLog, (cfg.MappedFileSizeConsumeQueue+19)/20*20
+	r.where.SegmentBytes = cfg.MappedFileSizeCommitLog
+	r.where.QueueFileBytes = (cfg.MappedFileSizeConsumeQueue + 19) / 20 * 20
 	var applied repair.Applied
 	st, err := store.Open(store.Options{FS: r.where.FS, Config: cfg, Logger: log.Logger, KV: pebbledb.Open,
 		Progress: func(p store.RecoveryProgress) { r.progress("recovering")(int64(p.At-p.From), int64(p.End-p.From)) },

@@ -48,7 +48,8 @@ func New(w io.Writer, asJSON bool) *Printer { return &Printer{w: bufio.NewWriter
 // nothing.
 func (p *Printer) Table(columns ...string) {
 	p.writeRows()
-	p.header, p.widths = append([]string{}, columns...), nil
+	p.header = append([]string{}, columns...)
+	p.widths = nil
 }
 
 // Row prints cells as a row of the table, or object as JSON unless it is nil. An empty cell is
@@ -153,7 +154,8 @@ func (p *Printer) writeRows() {
 		p.w.WriteByte('\n')
 		p.wrote = true
 	}
-	p.rows, p.rowsBytes = nil, 0
+	p.rows = nil
+	p.rowsBytes = 0
 }
 
 // TimeLayout is the format of Time.

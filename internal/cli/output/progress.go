@@ -38,7 +38,8 @@ func (p *Progress) Show(done, total int64) {
 	}
 	p.shown = now
 	if p.began.IsZero() {
-		p.began, p.first = now, done
+		p.began = now
+		p.first = done
 	}
 	share := min(max(float64(done)/float64(total), 0), 1)
 	text := fmt.Sprintf("%3.0f%%  %d of %d MiB", 100*share, done>>20, total>>20)

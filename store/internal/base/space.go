@@ -50,7 +50,8 @@ func (d DiskLimit) Check(fsys sysio.FS, dir string, n int64) (room int64, err er
 func DiskFull(fsys sysio.FS, path string, limit DiskLimit, cause error) *DiskFullError {
 	full := &DiskFullError{Path: path, Threshold: limit.Percent, Cause: cause}
 	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
-		full.UsedPct, full.Free = u.UsedPercent(), u.Usable
+		full.UsedPct = u.UsedPercent()
+		full.Free = u.Usable
 	}
 	return full
 }

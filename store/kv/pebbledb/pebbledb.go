@@ -194,7 +194,8 @@ func (d *database) beginFlush() (<-chan struct{}, error) {
 	done, err := d.pebble.AsyncFlush()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.added, d.flushed = 0, done
+	d.added = 0
+	d.flushed = done
 	return done, err
 }
 
