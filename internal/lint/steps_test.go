@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path"
 	"slices"
 	"strings"
@@ -21,10 +22,8 @@ const (
 // with its reason. Only a table or a measured hot loop belongs here, and an entry that is no longer
 // needed fails the test.
 var longFunctions = map[string]string{
-
 	"broker/remoting/processor.Processors": "a table with one row per request code",
-
-	"internal/message.ParseView": "hot decoder; a second function for its variable part adds 2 to 5 % to BenchmarkParseView",
+	"internal/message.ParseView":           "hot decoder; a second function for its variable part adds 2 to 5 % to BenchmarkParseView",
 }
 
 // goFile is a parsed source file.
@@ -70,7 +69,8 @@ func productFiles(t *testing.T) (files []goFile) {
 
 // packedSteps returns a complaint for each line that hides a step. A reader takes a condition for a
 // question and does not expect it to change anything that outlives the function, and has to count
-// commas to match three names with their values.
+// commas to match three names with their values. Two local variables may share a line, but a change
+// of a field is a step of its own.
 func packedSteps(f goFile) (complaints []string) {
 	ast.Inspect(f.File, func(n ast.Node) bool {
 		var init ast.Stmt
@@ -80,7 +80,7 @@ func packedSteps(f goFile) (complaints []string) {
 		case *ast.SwitchStmt:
 			init = n.Init
 		case *ast.AssignStmt:
-			if len(n.Rhs) > valuesPerLineMax {
+			if len(n.Rhs) > valuesPerLineMax || len(n.Rhs) > 1 && assignsToField(n) && !isSwap(n) {
 				complaints = append(complaints, f.at(n)+": packed assignment: assign one value per line")
 			}
 		case *ast.ValueSpec:
@@ -111,6 +111,12 @@ func assignsToField(s ast.Stmt) bool {
 	})
 }
 
+// isSwap reports whether an assignment of two values has the form a, b = b, a.
+func isSwap(s *ast.AssignStmt) bool {
+	same := func(x, y ast.Expr) bool { return types.ExprString(x) == types.ExprString(y) }
+	return same(s.Lhs[0], s.Rhs[1]) && same(s.Lhs[1], s.Rhs[0])
+}
+
 func TestOneStepPerLine(t *testing.T) {
 	for _, f := range productFiles(t) {
 		for _, complaint := range packedSteps(f) {
@@ -129,6 +135,9 @@ func TestPackedStepsAreRecognized(t *testing.T) {
 		"var a, b, c = 1, 2, 3":                      1,
 		"if err = open(); err != nil {}":             0,
 		"if n := p.count; n > 1 {}":                  0,
+		"p.low, p.high = 1, 2":                       1,
+		"low, high := 1, 2":                          0,
+		"h[i], h[j] = h[j], h[i]":                    0,
 		"a, b = b, a":                                0,
 		"a, b, err := split()":                       0,
 	} {
