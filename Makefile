@@ -106,7 +106,7 @@ fmt:
 
 # Rewrites golden files and the generated pages of docs/reference.
 generate:
-	UPDATE_GOLDEN=1 $(GO) test -count=1 ./internal/cli/... ./internal/config
+	UPDATE_GOLDEN=1 $(GO) test -count=1 ./cli/... ./internal/config
 
 # Runs the client scenarios against both brokers and rewrites the matrix in docs/compatibility.md.
 MATRIX := -tags integration,full -count=1 -timeout 40m ./interop \

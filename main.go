@@ -5,7 +5,7 @@ package main
 import (
 	"os"
 
-	"peregrine/internal/cli"
+	"peregrine/cli"
 )
 
 // version is set by release builds with -ldflags "-X main.version=...". If it is empty, the

@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
 
-	"peregrine/internal/dialflags"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -22,7 +21,7 @@ import (
 // securityFlags adds the flags for credentials and TLS to fs. After parsing, the returned function
 // sets s.
 func securityFlags(fs *pflag.FlagSet, s *client.Security) func() error {
-	var flags dialflags.Flags
+	var flags client.Flags
 	flags.Add(fs)
 	return func() (err error) {
 		*s, err = flags.Security()

@@ -14,7 +14,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/store"
-	"peregrine/store/apachetier"
+	"peregrine/store/migrate/apachetier"
 	"peregrine/wire"
 )
 

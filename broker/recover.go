@@ -7,7 +7,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/sysio"
 	"peregrine/store"
-	"peregrine/store/apachetier"
+	"peregrine/store/migrate/apachetier"
 )
 
 // Recover starts the engine and returns when every record of the log is in its queue. The index may

@@ -4,9 +4,9 @@ import (
 	"peregrine/broker/engine"
 	"peregrine/internal/message"
 	"peregrine/store"
-	"peregrine/store/apachetier"
 	"peregrine/store/compaction"
 	"peregrine/store/light"
+	"peregrine/store/migrate/apachetier"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
 )

@@ -10,7 +10,7 @@ import (
 	"peregrine/broker"
 )
 
-// The API and the page are tested against a whole process, in internal/cli.
+// The API and the page are tested against a whole process, in cli.
 
 // stalledWriter is a client that does not read.
 type stalledWriter struct {

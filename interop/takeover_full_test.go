@@ -17,7 +17,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
-	"peregrine/store/rocksdb"
+	"peregrine/store/migrate/rocksdb"
 	"peregrine/wire"
 )
 

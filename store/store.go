@@ -21,8 +21,8 @@ import (
 	"peregrine/store/internal/base"
 	"peregrine/store/kv"
 	"peregrine/store/kvqueue"
+	"peregrine/store/migrate/takeover"
 	"peregrine/store/recovery"
-	"peregrine/store/takeover"
 )
 
 // Store is an open store directory. Its methods are safe for concurrent use.

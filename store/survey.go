@@ -8,7 +8,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/internal/base"
-	"peregrine/store/takeover"
+	"peregrine/store/migrate/takeover"
 )
 
 // Survey describes a store directory that Open would accept.

@@ -26,7 +26,7 @@ const foundation = "internal/budget internal/config internal/loop internal/messa
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
-	".":                   {imports: "internal/cli"},
+	".":                   {imports: "cli"},
 	"internal/budget":     {imports: "internal/sysio"},
 	"internal/config":     {},
 	"internal/exit":       {},
@@ -35,14 +35,13 @@ var trees = map[string]tree{
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
 	"internal/tlsconfig":  {imports: "internal/config", layers: []string{".", "tlstest"}},
-	"internal/dialflags":  {imports: "internal/tlsconfig wire/client"},
 	"internal/weakmap":    {},
 	"internal/uplot":      {},
 	"internal/lint":       {},
 	"internal/crashtest":  {},
 	"internal/sysio":      {layers: []string{".", "faultfs"}},
 	"internal/testutil":   {layers: []string{". gotest"}},
-	"wire":                {imports: "internal/message", layers: []string{".", "client wiretest"}},
+	"wire":                {imports: "internal/message internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"netio":               {imports: "internal/budget internal/proxyproto internal/tlsconfig wire"},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store store/commitlog"},
@@ -53,20 +52,20 @@ var trees = map[string]tree{
 	},
 	"perf":    {imports: "internal/stagetime internal/sysio internal/tlsconfig"},
 	"console": {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
-	"bench":   {imports: "internal/dialflags internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
+	"bench":   {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
-		"format rocksdb",
+		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
 		"datadir kv repair storetest",
-		"commitlog kv/pebbledb kvqueue takeover",
+		"commitlog kv/pebbledb kvqueue migrate/takeover",
 		"consumequeue index",
 		"batchqueue recovery",
 		".",
 		"tiered/objstore",
-		"apachetier compaction light tiered tiered/tiertest",
+		"compaction light migrate/apachetier tiered tiered/tiertest",
 	}},
 	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store store/compaction " +
-		"store/apachetier store/kv store/light store/tiered store/tiered/objstore wire wire/*", layers: []string{
+		"store/migrate/apachetier store/kv store/light store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",
@@ -81,10 +80,10 @@ var trees = map[string]tree{
 		"remoting",
 		".",
 	}},
-	"internal/cli": {
+	"cli": {
 		imports: foundation +
 			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
-			"internal/dialflags internal/exit store store/compaction store/inspect store/repair store/tiered wire wire/client " +
+			"internal/exit store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light",
 		layers: []string{"output", "admin doctor dump", "."},
 	},
@@ -97,9 +96,9 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/tlsconfig/tl
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "broker/remoting broker/remoting/* internal/cli internal/cli/doctor", // the core serves any protocol
-	"store/kv/pebbledb": "internal/cli internal/cli/doctor internal/cli/dump",                 // Pebble slows every link
-	"store/inspect":     "store/repair internal/cli/dump internal/cli/output",
+	"netio":             "broker/remoting broker/remoting/* cli cli/doctor", // the core serves any protocol
+	"store/kv/pebbledb": "cli cli/doctor cli/dump",                          // Pebble slows every link
+	"store/inspect":     "store/repair cli/dump cli/output",
 }
 
 func listed(patterns, pkg string) bool {
@@ -167,6 +166,17 @@ func TestImportRules(t *testing.T) {
 				if err := checkImport(from, to); err != nil {
 					t.Errorf("%s may not import %s: %v", from, to, err)
 				}
+			}
+		}
+	}
+}
+
+// The packages under internal are the foundation of all others, and use none of them.
+func TestInternalPackagesImportOnlyEachOther(t *testing.T) {
+	for name, tree := range trees {
+		for _, imported := range strings.Fields(tree.imports) {
+			if strings.HasPrefix(name, "internal/") && !strings.HasPrefix(imported, "internal/") {
+				t.Errorf("%s may not import %s", name, imported)
 			}
 		}
 	}

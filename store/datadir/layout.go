@@ -13,7 +13,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
-	"peregrine/store/rocksdb"
+	"peregrine/store/migrate/rocksdb"
 )
 
 // Layout describes the contents of a store directory.

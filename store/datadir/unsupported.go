@@ -7,7 +7,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
-	"peregrine/store/rocksdb"
+	"peregrine/store/migrate/rocksdb"
 )
 
 // checkUnsupported rejects messages and tables in formats that peregrine cannot read, and warns

@@ -1,0 +1,247 @@
+// Package admin implements the commands that talk to a running cluster: produce, consume, topic,
+// group, message, dlq, cluster, config, user, acl and top. They use only Remoting requests that
+// Apache RocketMQ serves too. docs/cli.md describes them.
+//
+// A command validates its arguments and connects to every broker that it will change before it
+// changes the first.
+package admin
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/term"
+
+	"peregrine/broker/names"
+	"peregrine/cli/output"
+	"peregrine/internal/exit"
+)
+
+// app is the state of one run of one command.
+type app struct {
+	*cluster
+	options
+	json, yes bool
+
+	out            *output.Printer
+	stdin          io.Reader
+	stdout, stderr io.Writer
+}
+
+// Commands returns the commands of this package.
+func Commands() []*cobra.Command {
+	a := new(app)
+	commands := []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.topicCommand(), a.groupCommand(), a.messageCommand(),
+		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.userCommand(), a.aclCommand(), a.topCommand()}
+	for _, cmd := range commands {
+		a.addFlags(cmd.PersistentFlags())
+		_ = cmd.RegisterFlagCompletionFunc("broker", a.complete(a.brokerNames))
+	}
+	return commands
+}
+
+// addFlags adds the flags that all commands share.
+func (a *app) addFlags(flags *pflag.FlagSet) {
+	a.options.addFlags(flags)
+	flags.BoolVar(&a.json, "json", false, "print JSON, one object per line")
+}
+
+// CommandFirst moves shared flags that precede one of commands behind it, so that
+// "-n ADDR topic list" is not taken for the flags of serve. It returns other arguments unchanged.
+func CommandFirst(args []string, commands []*cobra.Command) []string {
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.SetOutput(io.Discard)
+	flags.SetInterspersed(false)
+	new(app).addFlags(flags)
+	if flags.Parse(args) != nil || !slices.ContainsFunc(commands, func(c *cobra.Command) bool { return c.Name() == flags.Arg(0) }) {
+		return args
+	}
+	at := len(args) - flags.NArg()
+	return slices.Concat(args[at:at+1], args[:at], args[at+1:])
+}
+
+// usageError is a mistake on the command line.
+type usageError struct{ error }
+
+func usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
+
+// command returns a command that calls run. The words after the first in use declare its arguments:
+// NAME is required, [NAME] optional, and NAME... repeatable. TOPIC and GROUP are validated and
+// completed.
+func (a *app) command(use, short string, run func(ctx context.Context, args []string) error) *cobra.Command {
+	declared := strings.Fields(use)[1:]
+	kind := func(i int) string {
+		if last := len(declared) - 1; i > last && last >= 0 && strings.Contains(declared[last], "...") {
+			i = last
+		} else if i > last {
+			return ""
+		}
+		return strings.Trim(declared[i], "[].")
+	}
+	cmd := &cobra.Command{Use: use, Short: short}
+	cmd.Flags().SortFlags = false
+	cmd.Args = func(_ *cobra.Command, args []string) error {
+		if n := len(args); n < len(declared) && declared[n][0] != '[' {
+			return fmt.Errorf("%s is missing", kind(n))
+		}
+		for i, arg := range args {
+			switch kind(i) {
+			case "":
+				return fmt.Errorf("unexpected argument %q", arg)
+			case "TOPIC", "GROUP":
+				if err := checkName(strings.ToLower(kind(i)), arg); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		list := map[string]func(context.Context) ([]string, error){"TOPIC": a.topicNames, "GROUP": a.groupNames,
+			"USER": a.userNames, "SETTING": a.settingNames, "SETTING=VALUE": a.settingNames}[kind(len(args))]
+		if list == nil || cmd.Name() == "create" {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return a.complete(list)(cmd, args, prefix)
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		a.stdin = cmd.InOrStdin()
+		a.stdout = cmd.OutOrStdout()
+		a.stderr = cmd.ErrOrStderr()
+		a.out = output.New(a.stdout, a.json)
+		a.cluster, err = newCluster(a.options)
+		if err == nil {
+			defer a.close()
+			err = run(cmd.Context(), args)
+		}
+		if flushErr := a.out.Flush(); err == nil {
+			err = flushErr
+		}
+		if err == nil {
+			return nil
+		}
+		line := errors.New(output.Printable(err.Error()))
+		if _, usage := errors.AsType[usageError](err); usage {
+			return line
+		}
+		return exit.With(exit.Failed, line)
+	}
+	return cmd
+}
+
+// parent returns a command that only holds others. Without RunE, cobra would print the help and
+// succeed for a misspelled one.
+func parent(name, short string, children ...*cobra.Command) *cobra.Command {
+	cmd := &cobra.Command{Use: name, Short: short, Args: cobra.NoArgs}
+	cmd.RunE = func(*cobra.Command, []string) error { return cmd.Help() }
+	cmd.AddCommand(children...)
+	return cmd
+}
+
+// legalName also allows the plus sign, which is in the names of POP retry topics.
+func legalName(name string) bool {
+	return name != "" && names.Legal(strings.Replace(name, "+", "_", 1))
+}
+
+func checkName(kind, name string) error {
+	if !legalName(name) {
+		return usagef("invalid %s name %q: use letters, digits and _ - %% |", kind, name)
+	}
+	return nil
+}
+
+// complete returns a shell completion from a list of names. It omits names that a shell could
+// interpret, and gives up quickly.
+func (a *app) complete(list func(context.Context) ([]string, error)) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, _ []string, prefix string) (found []string, _ cobra.ShellCompDirective) {
+		var err error
+		if !cmd.Flags().Changed("timeout") {
+			a.timeout = time.Second
+		}
+		a.cluster, err = newCluster(a.options)
+		if err == nil {
+			defer a.close()
+			found, _ = list(cmd.Context())
+		}
+		return slices.DeleteFunc(found, func(name string) bool {
+			return !strings.HasPrefix(name, prefix) || !legalName(strings.ReplaceAll(name, ".", "_"))
+		}), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// isTerminal is a variable for tests.
+var isTerminal = func(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// destructive adds the flag that confirm obeys.
+func (a *app) destructive(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVarP(&a.yes, "yes", "y", false, "do not ask for confirmation")
+	return cmd
+}
+
+// confirm asks whether to do something, which is described in the imperative.
+func (a *app) confirm(format string, args ...any) error {
+	if a.yes {
+		return nil
+	}
+	action := fmt.Sprintf(format, args...)
+	if !isTerminal(a.stdin) {
+		return fmt.Errorf("this would %s, and there is no terminal to confirm it; pass --yes", action)
+	}
+	if err := a.out.Flush(); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.stderr, "This will %s. Continue? [y/N] ", output.Printable(action))
+	reply, _ := bufio.NewReader(a.stdin).ReadString('\n')
+	if reply = strings.ToLower(strings.TrimSpace(reply)); reply != "y" && reply != "yes" {
+		return errors.New("canceled; nothing was changed")
+	}
+	return nil
+}
+
+// note prints a remark that is not part of the result.
+func (a *app) note(format string, args ...any) {
+	_ = a.out.Flush() // keeps the order on a terminal; the last Flush repeats the error
+	fmt.Fprintln(a.stderr, output.Printable(fmt.Sprintf(format, args...)))
+}
+
+// done reports a change to a topic or group.
+func (a *app) done(action, kind, name string, brokers []broker) {
+	list := brokerNamesOf(brokers)
+	a.out.Object(map[string]any{"action": action, kind: name, "brokers": list})
+	a.out.Line("%s %s %s on %s", action, kind, name, strings.Join(list, ", "))
+}
+
+// interruptible returns a context that the first SIGINT or SIGTERM cancels. A second one ends the
+// process.
+func interruptible(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop)
+	return ctx, stop
+}
+
+// pairs splits KEY=VALUE arguments.
+func pairs(what string, list []string) (map[string]string, error) {
+	values := map[string]string{}
+	for _, item := range list {
+		key, value, ok := strings.Cut(item, "=")
+		if !ok || key == "" {
+			return nil, usagef("invalid %s %q: expected KEY=VALUE", what, item)
+		}
+		values[key] = value
+	}
+	return values, nil
+}

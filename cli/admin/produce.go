@@ -1,0 +1,291 @@
+package admin
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/broker/topics"
+	"peregrine/cli/output"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+const (
+	producerGroup = "PEREGRINE_CLI"
+	// autoCreatedQueues is DefaultMQProducer.defaultTopicQueueNums.
+	autoCreatedQueues = 4
+)
+
+type produceOptions struct {
+	tag, shardingKey, file string
+	keys, properties       []string
+	delay                  time.Duration
+	level, queue           int32
+	spread                 bool
+}
+
+func (a *app) produceCommand() *cobra.Command {
+	var o produceOptions
+	cmd := a.command("produce TOPIC [BODY...]", "Send messages to a topic", func(ctx context.Context, args []string) error {
+		return a.produce(ctx, args[0], args[1:], &o)
+	})
+	cmd.Long = "Send each BODY as a message. Without one, send each non-empty line of the standard input.\n\n" +
+		"The messages of one run go to one queue, and so keep their order. A missing topic is created if\n" +
+		"the broker allows it. A failed send is not repeated."
+	cmd.Example = "  peregrine produce orders 'hello' --tag paid --key order-17 -p region=eu\n" +
+		"  peregrine produce orders --spread < lines.txt"
+	flags := cmd.Flags()
+	flags.StringVarP(&o.tag, "tag", "t", "", "the messages' `TAG`")
+	flags.StringArrayVarP(&o.keys, "key", "k", nil, "a `KEY` to find the messages by; repeatable")
+	flags.StringArrayVarP(&o.properties, "property", "p", nil, "a property, `NAME=VALUE`; repeatable")
+	flags.DurationVar(&o.delay, "delay", 0, "deliver after this long, such as 90s")
+	flags.Int32Var(&o.level, "delay-level", 0, "deliver after this `LEVEL` of the broker's messageDelayLevel")
+	flags.StringVar(&o.file, "file", "", "send the content of `PATH` as one message; - is the standard input")
+	flags.Int32VarP(&o.queue, "queue", "q", allQueues, "send to the queue with this `ID`")
+	flags.StringVar(&o.shardingKey, "sharding-key", "", "choose the queue by this `KEY`, which is also the FIFO message group")
+	flags.BoolVar(&o.spread, "spread", false, "send to all queues in turn")
+	cmd.MarkFlagsMutuallyExclusive("delay", "delay-level")
+	cmd.MarkFlagsMutuallyExclusive("queue", "sharding-key", "spread")
+	return cmd
+}
+
+// encodeProperties returns the properties that all messages of the run share.
+func (o *produceOptions) encodeProperties() (text []byte, err error) {
+	values, err := pairs("property", o.properties)
+	switch {
+	case err != nil:
+		return nil, err
+	case o.delay < 0 || o.level < 0:
+		return nil, usagef("the delay must not be negative")
+	case slices.ContainsFunc(o.keys, func(key string) bool { return key == "" || strings.Contains(key, " ") }):
+		return nil, usagef("a key must not be empty or contain a space")
+	case slices.Contains(slices.Collect(maps.Values(values)), ""):
+		return nil, usagef("a property needs a value")
+	case values[message.PropertyUniqKey] != "":
+		return nil, usagef("the property %s is the message id, which is generated", message.PropertyUniqKey)
+	case values[message.PropertyTransactionPrepared] != "":
+		return nil, usagef("the property %s starts a transaction, which this command cannot commit", message.PropertyTransactionPrepared)
+	}
+	set := func(name, value string) {
+		if value != "" {
+			values[name] = value
+		}
+	}
+	set(message.PropertyTags, o.tag)
+	set(message.PropertyKeys, strings.Join(o.keys, " "))
+	set(message.PropertyShardingKey, o.shardingKey)
+	if o.delay > 0 {
+		set(message.PropertyTimerDelayMs, strconv.FormatInt(max(o.delay.Milliseconds(), 1), 10))
+	}
+	if o.level > 0 {
+		set(message.PropertyDelay, fmt.Sprint(o.level))
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if strings.ContainsAny(name+values[name], "\x01\x02") {
+			return nil, usagef("the property %q contains byte 1 or 2, which separate properties", name)
+		}
+		text = message.AppendProperty(text, name, values[name])
+	}
+	return text, nil
+}
+
+// sent is the result of a send.
+type sent struct {
+	Topic    string `json:"topic"`
+	Broker   string `json:"broker"`
+	Queue    int32  `json:"queue"`
+	Offset   *int64 `json:"offset,omitempty"` // unknown until a delayed message is due
+	ID       string `json:"id"`
+	OffsetID string `json:"offsetId"`
+}
+
+func (a *app) produce(ctx context.Context, topic string, bodies []string, o *produceOptions) error {
+	properties, err := o.encodeProperties()
+	switch {
+	case err != nil:
+		return err
+	case slices.Contains(bodies, "") && len(o.keys) == 0:
+		return usagef("a body must not be empty, except to delete a --key from a compaction topic")
+	case o.file != "" && len(bodies) > 0:
+		return usagef("--file and BODY exclude each other")
+	case o.file != "":
+		body, err := a.readFile(o.file)
+		if err != nil {
+			return err
+		}
+		bodies = []string{body}
+	}
+	queues, err := a.writeQueues(ctx, topic)
+	missing := errors.Is(err, errNoTopic)
+	if missing {
+		queues, err = a.writeQueues(ctx, topics.AutoCreateTopic)
+		if errors.Is(err, errNoTopic) {
+			return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %s"`, topic, topic)
+		}
+		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.id >= autoCreatedQueues })
+	}
+	if err != nil {
+		return err
+	}
+	if queues = o.choose(queues); len(queues) == 0 {
+		return fmt.Errorf(`topic %s has no queue %d to write; see "peregrine topic describe %s"`, topic, o.queue, topic)
+	}
+	if _, err := each(queues, func(q queue) (any, error) { return a.connect(q.broker) }); err != nil {
+		return err
+	}
+	ids := message.NewUniqIDGen(message.HostOf(netip.AddrPortFrom(randomAddr(), 0)), os.Getpid(), rand.Uint32())
+	count, first := 0, rand.IntN(len(queues))
+	a.out.Table("BROKER", "QUEUE", "OFFSET", "ID")
+	err = a.eachBody(bodies, func(body []byte) error {
+		q, id := queues[(first+count)%len(queues)], ids.Append(nil, message.Millis(time.Now().UnixMilli()))
+		q.topic = topic
+		h, err := a.send(ctx, q, wire.SendMessageHeader{BornTimestamp: time.Now().UnixMilli(),
+			Properties: message.AppendProperty(slices.Clip(properties), message.PropertyUniqKey, id)}, body)
+		if err != nil {
+			return err
+		}
+		if count++; missing && count == 1 && !a.json {
+			a.note("created topic %s", topic)
+		}
+		result, offset := sent{topic, q.broker.name, q.id, nil, string(id), h.MsgID}, "delayed"
+		if o.delay == 0 && o.level == 0 {
+			result.Offset = &h.QueueOffset
+			offset = fmt.Sprint(h.QueueOffset)
+		}
+		a.out.Row(result, result.Broker, result.Queue, offset, result.ID)
+		return nil
+	})
+	if err != nil && count > 0 {
+		return fmt.Errorf("after %s: %w", output.Count(count, "message"), err)
+	}
+	return err
+}
+
+// randomAddr stands in for the host address in message ids, which only has to make them unique.
+func randomAddr() netip.Addr {
+	n := rand.Uint32()
+	return netip.AddrFrom4([4]byte{127, byte(n), byte(n >> 8), byte(n >> 16)})
+}
+
+// clientID identifies this run to brokers.
+func clientID() string { return fmt.Sprintf("peregrine-cli@%d#%x", os.Getpid(), rand.Uint64()) }
+
+// choose returns the queues that the run sends to.
+func (o *produceOptions) choose(queues []queue) []queue {
+	if o.queue != allQueues {
+		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.id != o.queue })
+	}
+	if o.spread || len(queues) == 0 {
+		return queues
+	}
+	return []queue{queueFor(queues, o.shardingKey)}
+}
+
+// queueFor returns the queue of a sharding key, as SelectMessageQueueByHash does for a string, or a
+// random one if the key is empty.
+func queueFor(queues []queue, key string) queue {
+	if key == "" {
+		return queues[rand.IntN(len(queues))]
+	}
+	i := int(message.JavaHash([]byte(key))) % len(queues)
+	return queues[max(i, -i)]
+}
+
+// writeQueues returns the queues that accept messages, without their offsets. There is at least
+// one.
+func (c *cluster) writeQueues(ctx context.Context, topic string) (queues []queue, err error) {
+	route, err := c.route(ctx, topic)
+	for _, p := range route {
+		if p.broker.id == 0 && p.Perm&wire.PermWrite != 0 {
+			for id := range p.WriteQueueNums {
+				queues = append(queues, queue{broker: p.broker, topic: topic, id: id})
+			}
+		}
+	}
+	if err == nil && queues == nil {
+		err = fmt.Errorf(`no broker accepts messages for topic %s; check its permission with "peregrine topic describe %s"`, topic, topic)
+	}
+	return queues, err
+}
+
+// send stores one message. h needs only the fields that describe the message.
+func (c *cluster) send(ctx context.Context, q queue, h wire.SendMessageHeader, body []byte) (r wire.SendMessageResponseHeader, err error) {
+	h.ProducerGroup = []byte(producerGroup)
+	h.Topic = []byte(q.topic)
+	h.QueueID = q.id
+	h.BrokerName = []byte(q.broker.name)
+	h.DefaultTopic = []byte(topics.AutoCreateTopic)
+	h.DefaultTopicQueueNums = autoCreatedQueues
+	response, err := c.call(ctx, q.broker, wire.RequestSendMessageV2, &h, body)
+	switch {
+	case err == nil:
+		err = malformed(q.broker, wire.DecodeHeader(response, &r))
+	case errors.Is(err, errNoResponse):
+		err = fmt.Errorf("the message may or may not have been stored: %w", err)
+	case rejectedWith(err, wire.ResponseFlushDiskTimeout), rejectedWith(err, wire.ResponseFlushSlaveTimeout),
+		rejectedWith(err, wire.ResponseSlaveNotAvailable):
+		err = fmt.Errorf("the message was stored, but is not yet durable or replicated: %w", err)
+	}
+	return r, err
+}
+
+func (a *app) readFile(path string) (string, error) {
+	source := a.stdin
+	if path != "-" {
+		f, err := os.Open(path)
+		if err != nil {
+			return "", usageError{err}
+		}
+		defer f.Close()
+		source = f
+	}
+	body, err := io.ReadAll(io.LimitReader(source, wire.MaxFrameSize+1)) // the send rejects a truncated one
+	if err == nil && len(body) == 0 {
+		err = usagef("%s is empty, and a body must not be", path)
+	}
+	return string(body), err
+}
+
+// eachBody calls send for each of bodies or, if there are none, for each line of the input.
+func (a *app) eachBody(bodies []string, send func([]byte) error) error {
+	for _, body := range bodies {
+		if err := send([]byte(body)); err != nil {
+			return err
+		}
+	}
+	if len(bodies) > 0 {
+		return nil
+	}
+	if isTerminal(a.stdin) {
+		a.note("each line is sent as a message; end with Ctrl-D")
+	}
+	lines := bufio.NewScanner(a.stdin)
+	for lines.Buffer(nil, wire.MaxFrameSize); lines.Scan(); {
+		if len(lines.Bytes()) == 0 {
+			continue
+		}
+		if err := send(lines.Bytes()); err != nil {
+			return err
+		}
+		if err := a.out.Flush(); err != nil {
+			return err
+		}
+	}
+	if err := lines.Err(); err != nil {
+		return fmt.Errorf("reading the standard input: %w; a line may have up to %d bytes", err, wire.MaxFrameSize)
+	}
+	return nil
+}

@@ -1,0 +1,86 @@
+// Package cli implements the command line. Its serve command assembles the process: store, broker,
+// name server, HTTP endpoints and signal handling.
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/bench"
+	"peregrine/cli/admin"
+	"peregrine/cli/doctor"
+	"peregrine/cli/dump"
+	"peregrine/internal/exit"
+	"peregrine/perf"
+	"peregrine/wire"
+)
+
+// Main runs the command in args, which excludes the program name, and returns the exit code.
+// version may be empty.
+func Main(version string, args []string, stdout, stderr io.Writer) int {
+	version = perf.Version(version)
+	root := &cobra.Command{
+		Use:     "peregrine",
+		Version: version,
+		Long: "A broker and name server compatible with Apache RocketMQ.\n\n" +
+			"The default command is serve, so \"peregrine -c broker.conf\" starts the broker.",
+		DisableSuggestions: true, // keeps usage errors to one line
+	}
+	root.SetVersionTemplate("{{.Version}}\n")
+	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), doctor.Command(),
+		restoreCommand(), controllerCommand(version), versionCommand(version))
+	clients := admin.Commands()
+	root.AddCommand(clients...)
+	addCompletion(root, stdout)
+	if args = admin.CommandFirst(args, clients); impliesServe(args) {
+		args = append([]string{"serve"}, args...)
+	}
+	return exit.Run(root, args, stdout, stderr)
+}
+
+// addCompletion adds cobra's completion command. By itself, it would print its help and succeed for
+// an unknown shell, and a profile would then run that text.
+func addCompletion(root *cobra.Command, stdout io.Writer) {
+	root.SetOut(stdout) // the command captures it
+	root.InitDefaultCompletionCmd()
+	cmd, _, _ := root.Find([]string{"completion"})
+	cmd.RunE = func(*cobra.Command, []string) error { return cmd.Help() }
+}
+
+// impliesServe reports whether args starts with serve's flags or settings instead of a command.
+func impliesServe(args []string) bool {
+	if len(args) == 0 {
+		return true
+	}
+	first := args[0]
+	return !slices.Contains([]string{"-h", "--help", "-v", "--version"}, first) &&
+		(first == "" || first[0] == '-' || strings.Contains(first, "="))
+}
+
+func versionCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{Use: "version", Short: "Print the version", Args: cobra.NoArgs}
+	codes := cmd.Flags().Bool("codes", false, "also list the supported request codes")
+	cmd.Run = func(cmd *cobra.Command, _ []string) {
+		fmt.Fprintln(cmd.OutOrStdout(), version)
+		if *codes {
+			printCodes(cmd.OutOrStdout(), "%[1]d %[2]s %[3]s\n")
+		}
+	}
+	return cmd
+}
+
+// printCodes formats the number, name, role and need of each request code that the process serves.
+func printCodes(w io.Writer, format string) {
+	for _, row := range wire.SupportedCodes() {
+		switch row.Role {
+		case wire.RoleBroker:
+			fmt.Fprintf(w, format, row.Code, row.Name, "broker", row.Need)
+		case wire.RoleNamesrv:
+			fmt.Fprintf(w, format, row.Code, row.Name, "namesrv", row.Need)
+		}
+	}
+}

@@ -1,0 +1,223 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/cli/output"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/store/compaction"
+)
+
+const (
+	// roomBytesMin is the room below which the disk is reported as nearly full, unless that is
+	// more than a tenth of it.
+	roomBytesMin = 2 << 30
+	// The probe ends after syncsMax syncs or syncTimeMax.
+	syncsMax    = 100
+	syncTimeMax = time.Second
+	// Solid-state and network devices stay well below slowSync. Producers give up after 3 s.
+	slowSync    = 10 * time.Millisecond
+	stalledSync = 500 * time.Millisecond
+)
+
+// existing returns dir or, if the broker would have to create it, its nearest existing parent.
+func (d *doctor) existing(dir string) string {
+	if absolute, err := filepath.Abs(dir); err == nil {
+		dir = absolute
+	}
+	for {
+		if _, err := d.fs.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
+			return dir
+		}
+		dir = filepath.Dir(dir)
+	}
+}
+
+// checkStore returns the size of a log file.
+func (d *doctor) checkStore() (fileBytes int64) {
+	const check = "store"
+	root := d.cfg.StorePathRootDir
+	var denied []string
+	for _, dir := range slices.Concat([]string{root}, d.cfg.LogDirs(), []string{filepath.Join(root, "consumequeue"),
+		filepath.Join(root, "config"), filepath.Join(root, "index")}) {
+		dir = d.existing(dir)
+		if err := sysio.Writable(dir); err != nil && !slices.Contains(denied, dir) {
+			denied = append(denied, dir)
+			d.add(check, fail, fmt.Sprintf("uid %d cannot write to the directory: %v", os.Getuid(), err),
+				"run as its owner, change its owner, or choose another directory with --store")
+		}
+	}
+	d.running, _, _ = sysio.LockState(filepath.Join(root, "lock")) // an unreadable directory has been reported
+	survey, err := d.inspectStore(check)
+	if err == nil {
+		err = compaction.Inspect(d.fs, d.cfg, survey.LogBytes == 0)
+	}
+	if err != nil {
+		fix := "follow the advice in the message; the broker refuses the directory until then"
+		if store.Repairable(err) {
+			fix = `follow the advice in the message, or see the plan of "peregrine dump --repair"`
+		}
+		d.add(check, fail, strings.TrimPrefix(err.Error(), "store: "), fix)
+		return d.cfg.MappedFileSizeCommitLog
+	}
+	for _, warning := range survey.Warnings {
+		d.add(check, warn, warning, "make sure that you do not need this data, or restore it")
+	}
+	if survey.Takeover != "" {
+		d.add("takeover", warn, "the next start takes over "+survey.Takeover,
+			"read docs/migration.md first: Apache RocketMQ cannot simply open the directory afterwards")
+	}
+	contents := fmt.Sprintf("%s has %s of log files and %s", root, bytesText(survey.LogBytes), output.Count(survey.Queues, "queue"))
+	switch {
+	case survey.LogBytes == 0 && d.report.File != "":
+		d.add(check, warn, root+" has no log; the broker would start empty",
+			"if there is data to migrate, set storePathRootDir or run as the user whose ~/store it is")
+	case survey.LogBytes == 0:
+		d.add(check, ok, root+" has no log yet; the broker creates it", "")
+	case d.running:
+		d.add(check, ok, contents+"; a broker is using it, and must stop before another starts", "")
+	case survey.Aborted:
+		d.add(check, warn, contents+"; the last broker did not stop cleanly",
+			`none needed: the next start recovers. "peregrine dump --verify" checks every record`)
+	default:
+		d.add(check, ok, contents+`; "peregrine dump --verify" checks every record`, "")
+	}
+	return survey.FileBytes
+}
+
+// checkDisks checks the partitions of the log and of the queues.
+func (d *doctor) checkDisks(fileBytes int64) {
+	const check = "disk"
+	var seen []sysio.Usage
+	logs := d.cfg.WritableLogDirs()
+	hasRoom := func(dir string) bool {
+		u, err := d.fs.DiskUsage(d.existing(dir))
+		reject, _ := store.DiskRoom(d.cfg, u)
+		return err == nil && reject >= 0
+	}
+	for i, dir := range append(slices.Clone(logs), d.cfg.StorePathRootDir) {
+		dir = d.existing(dir)
+		u, err := d.fs.DiskUsage(dir)
+		if err != nil {
+			d.add(check, warn, err.Error(), "check the mount; without its usage the broker cannot keep the disk from filling up")
+			continue
+		}
+		if slices.ContainsFunc(seen, func(o sysio.Usage) bool { // the same partition
+			return o.Total == u.Total && (i == len(logs) || o.UsedPercent() == u.UsedPercent())
+		}) {
+			continue
+		}
+		seen = append(seen, u)
+		reject, force := store.DiskRoom(d.cfg, u)
+		state := fmt.Sprintf("%s: %d %% used, %s free", dir, u.UsedPercent(), bytesText(u.Usable))
+		switch low := min(roomBytesMin, u.Total/10); {
+		case min(reject, force) < 0 && i < len(logs) && hasRoom(d.cfg.StorePathRootDir) &&
+			slices.ContainsFunc(slices.Delete(slices.Clone(logs), i, i+1), hasRoom):
+			d.add(check, warn, state+"; new log files go to the other directories", "free some space")
+		case reject < 0:
+			d.add(check, fail, state+"; sends would be rejected", "free "+bytesText(-reject)+", or raise diskSpaceWarningLevelRatio")
+		case force < low && d.cfg.CleanFileForciblyEnable:
+			d.add(check, warn, state+"; unexpired messages would be deleted after "+bytesText(max(force, 0))+" more",
+				"free some space, raise diskSpaceCleanForciblyRatio or set cleanFileForciblyEnable=false")
+		case reject < low:
+			d.add(check, warn, state+"; sends would be rejected after "+bytesText(reject)+" more", "free some space")
+		case i < len(logs) && u.Total > 0 && fileBytes > u.Total/3:
+			d.add(check, warn, state+"; a log file takes "+bytesText(fileBytes)+", and retention cannot delete the newest",
+				"use a larger disk, or a new store with a smaller mappedFileSizeCommitLog")
+		default:
+			d.add(check, ok, state, "")
+		}
+		d.checkFileSystem(dir, sysio.Fingerprint(dir).FileSystem)
+	}
+}
+
+func (d *doctor) checkFileSystem(dir, kind string) {
+	risk := map[string]string{
+		"tmpfs":     "a reboot loses all messages",
+		"overlayfs": "the messages are lost with the container",
+		"nfs":       "its locks and mapped files are unreliable after a network failure",
+	}[kind]
+	if risk != "" {
+		d.add("file system", warn, dir+" is on "+kind+": "+risk, "put the store on a volume with ext4 or XFS")
+	} else if kind != "" {
+		d.add("file system", ok, dir+" is on "+kind, "")
+	}
+}
+
+func (d *doctor) checkSync() {
+	const check = "sync latency"
+	dir := d.probeDir
+	if dir == "" && d.report.File != "" {
+		d.add(check, skipped, "with -c nothing is written", "pass --probe-dir with a directory on the disk of the log")
+		return
+	} else if dir == "" {
+		dir = d.existing(d.cfg.CommitLogDir())
+	}
+	times, err := probeSync(d.fs, dir)
+	if err != nil {
+		d.add(check, fail, err.Error(), "check the directory's permissions, the free space and the kernel's log")
+		return
+	}
+	d.judgeSync(times)
+}
+
+func (d *doctor) judgeSync(times []time.Duration) {
+	const check = "sync latency"
+	slices.Sort(times)
+	median, longest := times[len(times)/2], times[len(times)-1]
+	detail := fmt.Sprintf("median %v, maximum %v in %s", median.Round(time.Microsecond), longest.Round(time.Microsecond),
+		output.Count(len(times), "sync"))
+	switch {
+	case longest > stalledSync:
+		d.add(check, warn, detail+"; the device stalls", "give the log a device that nothing else writes to")
+	case median > slowSync && d.cfg.SyncFlushed():
+		d.add(check, warn, detail+"; with SYNC_FLUSH every send waits that long", "use a faster device, or flushDiskType=ASYNC_FLUSH")
+	case median > slowSync:
+		d.add(check, ok, detail+"; enough for ASYNC_FLUSH, slow for SYNC_FLUSH", "")
+	default:
+		d.add(check, ok, detail, "")
+	}
+}
+
+// probeSync times syncs of single pages. They overwrite, as the log's do, so that no sync has to
+// allocate blocks.
+func probeSync(fsys sysio.FS, dir string) (times []time.Duration, err error) {
+	path := filepath.Join(dir, fmt.Sprintf(".peregrine-doctor-%x", rand.Uint64()))
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if err := fsys.Remove(path); err != nil { // now, so that a signal leaves nothing behind
+		return nil, err
+	}
+	page := make([]byte, sysio.PageSize)
+	write := func(i int) error {
+		page[0]++
+		_, err := f.WriteAt(page, int64(i)*sysio.PageSize)
+		return err
+	}
+	for i := 0; i < syncsMax && err == nil; i++ {
+		err = write(i)
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	for began := time.Now(); err == nil && len(times) < syncsMax && (times == nil || time.Since(began) < syncTimeMax); {
+		start := time.Now()
+		if err = write(len(times)); err == nil {
+			err = f.Datasync()
+		}
+		times = append(times, time.Since(start))
+	}
+	return times, err
+}
