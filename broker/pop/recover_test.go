@@ -120,6 +120,18 @@ func TestRetryIsRepeatedAfterAFailure(t *testing.T) {
 	})
 }
 
+// A round that fails at its first message leaves the second one due. That must not ring the alarm.
+func TestFailedRetryPausesWhileMoreIsDue(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b")
+		f.pop("a b")
+		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
+		f.sleep(109 * time.Second)
+		f.equal("attempts", f.log.Count("retrying expired POP messages failed"), 100)
+		heal()
+	})
+}
+
 func TestNotificationDoesNotChooseTheStart(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a", "b")

@@ -36,13 +36,17 @@ func (sub *subscription) expire() {
 		return
 	}
 
-	if err := sub.retryDue(now()); err != nil {
+	// The round's commits settle, which would ring the alarm for the deliveries that are still due.
+	// A pause could not take that back.
+	sub.alarm.suspend()
+	err := sub.retryDue(now())
+	sub.alarm.clear()
+
+	if err != nil {
 		// The failed deliveries are still due, so settle would ring the alarm at once, and a
-		// lasting failure would keep a core busy. The pause also replaces an alarm that the round
-		// has set.
+		// lasting failure would keep a core busy.
 		pause := sub.retryFailed(err)
 		sub.settleQueues()
-		sub.alarm.clear()
 		sub.alarm.set(now()+pause, sub)
 		return
 	}
@@ -338,6 +342,9 @@ func (a *alarm) set(due message.Millis, sub *subscription) {
 		a.timer.Reset(wait)
 	}
 }
+
+// suspend makes set do nothing until clear, by claiming the earliest possible time.
+func (a *alarm) suspend() { a.due = 1 }
 
 // clear makes the next set take effect, whatever its time.
 func (a *alarm) clear() { a.due = 0 }
