@@ -219,7 +219,6 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 // retryOf returns the copy of an expired message for the retry topic
 // (PopReviveService.reviveRetry). It aliases v.
 func (sub *subscription) retryOf(d *delivery, v *message.View, target *topics.Topic) store.Message {
-	// As after a send-back, the dead letter names the topic and the id that it first had.
 	var p message.PropertyMap
 	p.Parse(v.Properties)
 
@@ -263,6 +262,8 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	if err != nil {
 		return wire.NewError(wire.ResponseSystemError, "cannot create the dead letter queue: "+err.Remark)
 	}
+
+	// As after a send-back, the dead letter names the topic and the id that it first had.
 	var p message.PropertyMap
 	p.Parse(v.Properties)
 	if p.Get(message.PropertyRetryTopic) == nil {

@@ -83,7 +83,6 @@ func decodeBlock(frame []byte, b *block) (*loaded, error) {
 
 // download returns a block from the cache, or else from the tier without adding it.
 func (s *Service) download(ctx context.Context, e *entry) (*loaded, error) {
-	// get would look too, but its closure would be allocated for every record that is read.
 	if value, found, err := s.cache.lookup(e.number); found && err == nil {
 		return value.(*loaded), nil
 	}
@@ -100,6 +99,7 @@ func (s *Service) download(ctx context.Context, e *entry) (*loaded, error) {
 
 // load returns a block if it is in the cache, and otherwise starts to fetch it.
 func (s *Service) load(e *entry) (*loaded, error) {
+	// cache.get would look too, but its closure would be allocated for every record that is read.
 	value, found, err := s.cache.lookup(e.number)
 	if !found {
 		value, err = s.cache.get(e.number, 0, func(ctx context.Context) (any, int, error) {
