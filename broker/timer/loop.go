@@ -128,9 +128,10 @@ func (s *Service) step() (sleep time.Duration, err error) {
 	return sleep, errors.Join(followErr, err)
 }
 
-// tasks runs file I/O in the background, so that delivery does not wait for it. A task changes none
-// of the service's state. It returns a function that does, which the delivery goroutine receives
-// from finished and calls; that is why the state needs no lock. tasks belongs to that goroutine.
+// tasks runs file I/O in the background, so that delivery does not wait for it. A task leaves the
+// state of the delivery goroutine alone, except for the atomic follower.savedNext. It returns a
+// function that changes that state, which the delivery goroutine receives from finished and calls;
+// that is why the state needs no lock. tasks belongs to that goroutine.
 type tasks struct {
 	running  int
 	finished chan func()

@@ -65,7 +65,8 @@ func parseState(data []byte) (st state, err error) {
 		return state{}, err
 	}
 
-	// load writes to both maps and reads a run at its position, so these must be usable.
+	// Every checkpoint has both maps. Without Runs all files would count as obsolete, and Pending
+	// is written to later. A run is read at its position.
 	negative := slices.ContainsFunc(slices.Collect(maps.Values(st.Runs)), func(r runState) bool { return r.Position < 0 })
 	if st.Runs == nil || st.Pending == nil || negative {
 		return state{}, errors.New("runs or pending is missing or invalid")
