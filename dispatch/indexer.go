@@ -365,7 +365,7 @@ func (x *Indexer) rest(timer *time.Timer) {
 // park sleeps until LowWater differs from seen, a flush is due or Stop is called.
 func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 	x.block = nil
-	x.reader.MoveTo(x.at) // drops its references to the block
+	x.reader.View = message.View{} // it points into the block
 	x.parked.Store(true)
 	// Recheck after setting parked: an earlier advance sent no wakeup.
 	if x.d.LowWater() != seen || x.stopping.Load() {
