@@ -156,11 +156,10 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	if err := b.access.Start(); err != nil {
 		return err
 	}
-	// A configured master takes its role before the ports open, so that it rejects no early send.
+	// A configured master must reject no early send. Its services wait until the ports are open: a
+	// broker that cannot listen may be a second one, and must not take the tier from the first.
 	if !b.cfg.StartsAsSlave() {
-		if err := b.role.becomeMaster(0); err != nil {
-			return err
-		}
+		b.role.admitClients()
 	}
 	if err := b.startFrontEnds(ctx, broker, fast, nameserver); err != nil {
 		return err

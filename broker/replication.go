@@ -48,10 +48,13 @@ func (r *role) options() ha.Options {
 	return ha.Options{Config: r.b.cfg, Store: r.b.store, Engine: r.b.engine, Epochs: r.epochs, Logger: r.b.logger}
 }
 
-// start begins to replicate in the configured role, or to wait for the controller to assign one.
+// start takes the configured role, or begins to wait for the controller to assign one.
 func (r *role) start() error {
 	cfg := r.b.cfg
 	if !cfg.StartsAsSlave() {
+		if err := r.becomeMaster(0); err != nil {
+			return err
+		}
 		if r.Listener == nil {
 			return nil
 		}

@@ -16,13 +16,15 @@ import (
 // How a broker becomes the master
 //
 // Every Broker opens without a role. It rejects sends, and none of its services appends to the log.
-// becomeMaster is the only way out of that state, and it needs one thing: the log must be final and
+// The steps of becomeMaster end that state, and they need one thing: the log must be final and
 // dispatched, so that the next offset of every queue is known.
 //
-// For a configured master that holds when Recover returns, so Start calls becomeMaster before it
-// opens the ports. Under a controller, a broker starts as a slave and is promoted in place, so that
-// it is quick and consumers stay connected. Suppose that it has the log up to offset 900, of which
-// the old master had confirmed 800, when it is elected for epoch 7 (replication.go):
+// For a configured master that holds during Recover. It takes two steps ahead, recoverAsMaster and
+// admitClients, and calls becomeMaster for the rest once its ports are open.
+//
+// Under a controller, a broker starts as a slave and is promoted in place, so that it is quick and
+// consumers stay connected. Suppose that it has the log up to offset 900, of which the old master
+// had confirmed 800, when it is elected for epoch 7 (replication.go):
 //
 //  1. takeOverLog stops copying, records that epoch 7 starts at 900, and accepts slaves.
 //  2. tryPromotion waits. The records from 800 to 900 may have been acknowledged, so they stay. But
@@ -58,8 +60,8 @@ type role struct {
 	recovered bool // the recover steps have run
 	started   bool // the follow or the start steps have run
 
-	// serving is set once the services run as those of a master. It changes only under mu, together
-	// with the admission of sends.
+	// serving is set while clients are served as by a master, which needs the recover steps. It
+	// changes only under mu, together with the admission of sends.
 	serving atomic.Bool
 
 	mu       sync.Mutex // guards the fields below; ha.Master's lock comes before it
@@ -152,15 +154,21 @@ func (r *role) becomeMaster(epoch int32) error {
 	if err := r.recoverAsMaster(); err != nil {
 		return err
 	}
-	r.b.fetch.SetSlave(false)
 	r.started = true
 	for _, s := range r.services {
 		if s.start != nil {
 			s.start(epoch)
 		}
 	}
-	r.setServing(true) // last, because a request may need any of the services
+	r.admitClients()
 	return nil
+}
+
+// admitClients serves requests as a master does. They need the recover steps, but not the start
+// steps. A second call changes nothing.
+func (r *role) admitClients() {
+	r.b.fetch.SetSlave(false)
+	r.setServing(true)
 }
 
 // recoverAsMaster runs the recover steps, once. A configured master runs them ahead of becomeMaster

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -80,6 +81,28 @@ func (c *testClient) expectAll(topic, bodies string) {
 
 func searchHeader(topic string, at message.Millis, boundary string) *wire.SearchOffsetRequestHeader {
 	return &wire.SearchOffsetRequestHeader{Topic: topic, Timestamp: int64(at), BoundaryType: &boundary}
+}
+
+// A broker whose port is in use is often a second one, started by mistake. If it claimed the tier,
+// the one that runs would lose it.
+func TestFailedStartLeavesTheTierAlone(t *testing.T) {
+	t.Parallel()
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	tier := t.TempDir()
+	b := newTestBroker(t, faultfs.New(), "/data", Options{Objects: objstore.NewDir(sysio.OS{}, tier)}, tierSettings(tier)...)
+	if err := b.Start(t.Context(), taken.Addr().String(), "", ""); err == nil {
+		t.Error("started on a port that is in use")
+	}
+	if !b.stop() {
+		t.Error("the shutdown is not clean")
+	}
+	if written, err := os.ReadDir(tier); err != nil || len(written) > 0 {
+		t.Errorf("the tier has %v, error %v", written, err)
+	}
 }
 
 func TestTierReadThrough(t *testing.T) {
