@@ -279,8 +279,8 @@ func (res *Result) full(cfg *config.Config, wanted, messages, size int) bool {
 func (s *Service) add(r *Request, mode store.ReadMode, c *store.Cursor, messages int, res *Result) error {
 	u := c.Unit()
 	if mode == store.NonBlocking {
-		// An older record is probably on disk. It also has not been validated in this run, and only
-		// a Blocking scan does that.
+		// An older record is probably on disk. It may also predate this run, and only a Blocking
+		// scan validates such a record.
 		if !s.store.IsHot(u.Phy) {
 			return store.ErrWouldBlock
 		}

@@ -134,7 +134,7 @@ func (b *Batch) validate(req *Request) *wire.Error {
 	if !h.Batch {
 		send.queueID = props.applyPriority(send.queueID, send.config.WriteQueueNums)
 	}
-	// A consumer that sends a committed message back still has TRAN_MSG in it. As a half message
+	// A consumer that sends a committed message back may leave TRAN_MSG in it. As a half message
 	// it would wait for a decision that its producer has made long ago.
 	if send.deadLetter || h.ReconsumeTimes > 0 && props.level > 0 {
 		props.half = false
