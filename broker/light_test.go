@@ -388,7 +388,8 @@ func TestKVStoresOutlastAFullDisk(t *testing.T) {
 		return !s.KVQueues.Healthy && !s.Light.Store.Healthy
 	})
 	expectRemark(t, c.send(sendHeader("T", 0, toLight("%LMQ%a")), []byte("x")), wire.ResponseServiceNotAvailable, "no space")
-	b.expectLight(t, c, "%LMQ%a", 0, "code 0 next 1 one")
+	// expectLight would wait for the follower, which cannot write now if it is still behind.
+	expectPull(t, c.pull(pullHeader("%LMQ%a", 0, 0, "*")), "code 0 next 1 one")
 	free()
 	testutil.Eventually(t, "the retries", func() bool { return b.Stats().KVQueues.Healthy && b.light.Err() == nil })
 	b.expire(t, c)
