@@ -110,7 +110,15 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 	expect(slave.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
 	expect(slave.pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)
 	expect(slave.call(wire.RequestPopMessage, popHeader("g", "T", 0), nil), wire.ResponseSlaveNotAvailable)
-	expect(slave.call(wire.RequestEndTransaction, nil, nil), wire.ResponseSlaveNotAvailable)
+	for _, code := range []wire.RequestCode{
+		wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestResumeCheckHalfMessage, wire.RequestRecallMessage,
+		wire.RequestAckMessage, wire.RequestBatchAckMessage, wire.RequestChangeMessageInvisibleTime,
+		wire.RequestNotification, wire.RequestPeekMessage, wire.RequestGetPopState,
+	} {
+		if cmd := slave.call(code, nil, nil); wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
+			t.Errorf("request %d: code %d %s, want SLAVE_NOT_AVAILABLE", code, cmd.Code, cmd.Remark)
+		}
+	}
 
 	slave.stop()
 	visible := master.store.Queue("T", 0).Max()
