@@ -36,6 +36,22 @@ func startGRPC(t *testing.T, settings ...string) *grpcBroker {
 
 func startGRPCOn(t *testing.T, fsys sysio.FS, e grpc.Endpoint, settings ...string) *grpcBroker {
 	t.Helper()
+	e = listenGRPC(t, e)
+	b := startBrokerOn(t, fsys, "/data", Options{}, e, append([]string{"enableMixedMessageType=true"}, settings...)...)
+	return &grpcBroker{b, e.Addr, dial(t, b.addr, wire.EncodingJSON)}
+}
+
+// startGRPCReplica returns two views of one broker, which has no role yet.
+func startGRPCReplica(t *testing.T) (*replica, *grpcBroker) {
+	t.Helper()
+	e := listenGRPC(t, grpc.Endpoint{})
+	r := startReplicaWithGRPC(t, faultfs.New(), Options{}, e)
+	return r, &grpcBroker{r.testBroker, e.Addr, r.testClient}
+}
+
+// listenGRPC completes e with a port, and with the limits that it lacks.
+func listenGRPC(t *testing.T, e grpc.Endpoint) grpc.Endpoint {
+	t.Helper()
 	var err error
 	if e.Listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
 		t.Fatal(err)
@@ -46,8 +62,7 @@ func startGRPCOn(t *testing.T, fsys sysio.FS, e grpc.Endpoint, settings ...strin
 	if e.Connections == 0 {
 		e.Connections = 100
 	}
-	b := startBrokerOn(t, fsys, "/data", Options{}, e, append([]string{"enableMixedMessageType=true"}, settings...)...)
-	return &grpcBroker{b, e.Addr, dial(t, b.addr, wire.EncodingJSON)}
+	return e
 }
 
 // createTopic creates a topic with a message.type, unless that is empty.

@@ -315,3 +315,26 @@ func TestGRPCTransactions(t *testing.T) {
 		t.Errorf("received %v", got)
 	}
 }
+
+// EndTransaction names a transaction only by its id, so a promoted slave must learn the open ones
+// from the log. Otherwise the producer's commit fails, and the message waits for a check.
+func TestGRPCTransactionEndsOnAPromotedSlave(t *testing.T) {
+	t.Parallel()
+	old, oldGRPC := startGRPCReplica(t)
+	next, nextGRPC := startGRPCReplica(t)
+	old.promote(1, 1)
+	oldGRPC.createTopic("T", "TRANSACTION", 1)
+	next.assign(2, old, 1, 1)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return old.Replication().Master.InSync == 2 })
+	next.awaitSync()
+	oldGRPC.dial("c").send(newMessage("T", "open", asHalf))
+
+	next.promote(2, 2)
+	c := nextGRPC.dial("c")
+	expect(c, pb.Code_OK, c.EndTransaction, &pb.EndTransactionRequest{
+		Topic: named("T"), MessageId: "open", TransactionId: "open", Resolution: pb.TransactionResolution_COMMIT,
+	})
+	if got := next.drain("T", 0, 0, 1); !slices.Equal(got, []string{"open"}) {
+		t.Errorf("delivered %q", got)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/grpc"
 	"peregrine/broker/ha"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/controller/replicas"
@@ -47,6 +48,10 @@ func startReplicaOn(t *testing.T, disk sysio.FS, settings ...string) *replica {
 }
 
 func startReplicaWith(t *testing.T, disk sysio.FS, o Options, settings ...string) *replica {
+	return startReplicaWithGRPC(t, disk, o, grpc.Endpoint{}, settings...)
+}
+
+func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoint, settings ...string) *replica {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -57,6 +62,7 @@ func startReplicaWith(t *testing.T, disk sysio.FS, o Options, settings ...string
 	r.testBroker = newTestBroker(t, disk, "/data", o,
 		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, settings...)...)
 	r.Join(joined)
+	r.EnableGRPC(e)
 	r.start(Options{})
 	r.testClient = dial(t, r.addr, wire.EncodingJSON)
 	return r

@@ -138,7 +138,9 @@ func (b *Broker) roleServices() []roleService {
 
 func (b *Broker) recoverTransactions() error {
 	b.transactions.Recover()
-	b.grpc.Promote() // a gRPC client ends a transaction by its id, so the front end must know them
+	// A gRPC client ends a transaction by its id, so the front end must know the open ones. On a
+	// configured master it does not exist yet, and looks them up when it starts.
+	b.grpc.Promote()
 	return nil
 }
 
