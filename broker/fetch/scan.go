@@ -212,7 +212,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 
 	for c.Next() {
 		u, messages := c.Unit(), 1
-		if u.Hidden() {
+		if u.Hidden() { // inside a batch record, or in place of a corrupt one
 			var more bool
 			messages, more = s.hiddenMessages(r, &c)
 			if !more {

@@ -36,8 +36,8 @@ func (sub *subscription) expire() {
 		return
 	}
 
-	// The round's commits settle, which would ring the alarm for the deliveries that are still due.
-	// A pause could not take that back.
+	// Each commit of the round calls settle, which would ring the alarm at once for the deliveries
+	// that are still due. If the round then failed, the next one would start without the pause.
 	sub.alarm.suspend()
 	err := sub.retryDue(now())
 	sub.alarm.clear()

@@ -158,7 +158,8 @@ func (b *Batch) validate(req *Request) *wire.Error {
 	return err
 }
 
-// build appends the records of the send to b.messages. They count only once accept has run.
+// build appends the records of the send to b.messages. They count only once accept has run. A half,
+// delayed or timer message is readdressed to its system topic here; see route.
 //
 // hot: 0 allocs once the batch has grown.
 func (b *Batch) build(req *Request) *wire.Error {
