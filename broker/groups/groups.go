@@ -250,8 +250,8 @@ func (t *Table) Lookup(name []byte) *Group {
 	t.mu.RLock()
 	g := t.byName[string(name)]
 	t.mu.RUnlock()
-	if g == nil && t.light != nil && message.IsLightName(name) {
-		return t.light.GetOrCreate(name, newLightGroup)
+	if g == nil && t.light != nil {
+		return t.lightGroup(name)
 	}
 	return g
 }
@@ -261,34 +261,11 @@ func (t *Table) Find(name string) *Group {
 	t.mu.RLock()
 	g := t.byName[name]
 	t.mu.RUnlock()
-	if g == nil && t.isLight(name) {
-		return t.light.GetOrCreate([]byte(name), newLightGroup)
+	if g == nil && t.light != nil {
+		return t.lightGroup([]byte(name))
 	}
 	return g
 }
-
-// isLight reports whether a group of this name exists without being stored, with default settings
-// (LmqSubscriptionGroupManager).
-func (t *Table) isLight(name string) bool { return t.light != nil && message.IsLightName(name) }
-
-func newLightGroup(name string) *Group {
-	g := &Group{name: name, bytes: []byte(name), light: true}
-	g.config.Store(new(wire.NewSubscriptionGroupConfig(name)))
-	return g
-}
-
-// StatsName returns the name under which the group's traffic is counted. Light groups share one.
-//
-// hot: 0 allocs.
-func (g *Group) StatsName() string {
-	if g.light {
-		return message.LightPrefix
-	}
-	return g.name
-}
-
-// IsLight reports whether g is a light group, which is not in the table.
-func (g *Group) IsLight() bool { return g.light }
 
 // AutoCreates reports whether the settings and the name allow LookupOrCreate to create a group.
 func (t *Table) AutoCreates(name string) bool {

@@ -13,6 +13,10 @@ import (
 	"peregrine/wire"
 )
 
+// A send takes two steps here. checkLight is a part of validation, because a name that is invalid
+// or not authorized must reject the send before its topic is created. addressLight comes last,
+// because it creates queues.
+//
 // A message enters its light queues when it enters its own queue: at the send or, if it is delayed
 // or transactional, at its delivery. INNER_MULTI_QUEUE_OFFSET is removed from whatever else is
 // appended, also while the feature is off, because the queues are built from that property.
