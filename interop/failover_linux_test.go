@@ -50,7 +50,7 @@ var faults = []fault{
 		return func() { r.restart(victim) }
 	}},
 	{"freeze", true, func(_ *faultRun, victim *replica) func() {
-		victim.signal(syscall.SIGSTOP)
+		freeze(victim.t, victim.process.Pid())
 		return func() { victim.signal(syscall.SIGCONT) }
 	}},
 	{"isolate", true, partition(touches)},

@@ -136,6 +136,22 @@ func (r *replica) stop() {
 
 func (r *replica) signal(s syscall.Signal) { must(r.t, syscall.Kill(r.process.Pid(), s)) }
 
+// freeze returns once the process has stopped. SIGSTOP alone takes effect only when one of its
+// threads gets a CPU, and on a busy machine the others go on serving requests until then.
+func freeze(t testing.TB, pid int) {
+	t.Helper()
+	var status syscall.WaitStatus
+	err := syscall.Kill(pid, syscall.SIGSTOP)
+	for err == nil && !status.Stopped() {
+		if _, err = syscall.Wait4(pid, &status, syscall.WUNTRACED, nil); err == syscall.EINTR {
+			err = nil
+		}
+	}
+	if err != nil {
+		t.Fatalf("freezing process %d: %v", pid, err)
+	}
+}
+
 // await fails the test unless try succeeds within replicaWait.
 func await(t *testing.T, what string, try func() error) {
 	t.Helper()

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -84,7 +83,7 @@ func TestQueueOffsetsContinueBehindUnconfirmedRecords(t *testing.T) {
 	master := g.awaitInSync()
 	master.createTopic("T", 1)
 	for _, r := range g.others(master) {
-		r.signal(syscall.SIGSTOP)
+		freeze(t, r.process.Pid())
 	}
 	for range 3 {
 		master.expectUnreplicated("T")

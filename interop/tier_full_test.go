@@ -90,9 +90,7 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	consume("before")
 
 	// While the service hangs, sends go on and the broker restarts.
-	if err := syscall.Kill(weed.Pid(), syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	freeze(t, weed.Pid())
 	send(100)
 	if err := p.Stop(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
