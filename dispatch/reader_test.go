@@ -354,6 +354,7 @@ func TestBacklogIsBoundedByRealTime(t *testing.T) {
 		}
 		close(b.arrivalChecker.hold)
 		b.mustCatchUp(t, b.log.end())
+		synctest.Wait() // the shards can finish before the reader notes that it has caught up
 		if got := b.Backlog(); got != 0 {
 			t.Errorf("a backlog of %d ms after catching up", got)
 		}
