@@ -30,6 +30,9 @@ type allocator struct {
 
 	origin message.PhyOffset // the write offset at start-up
 	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
+	urgent atomic.Int64      // the same for the last record with Message.Urgent
+	// pastLimit is how much has been allocated for such records since the disk limit was reached.
+	pastLimit int64
 
 	mu      sync.Mutex    // guards changed; leaf
 	changed chan struct{} // closed and replaced when allocation makes progress or fails
@@ -253,9 +256,15 @@ func (a *allocator) extend(end, want message.PhyOffset) error {
 	least := base.AllocationEnd(have+1, size)
 	// A file that was begun is completed past the limit if another directory can take the next.
 	room, err := l.set.Current().Reject.Check(l.fsys, l.set.EmptiestLogDir(l.fsys), least-have)
-	if err != nil {
+	switch {
+	case err == nil:
+		a.pastLimit = 0
+	case int64(end) >= a.urgent.Load() || a.pastLimit >= urgentBytesMax:
 		return err
+	default:
+		room = 0
 	}
+	overLimit := err != nil
 	f := l.files.Load().at(end)
 	if f == nil {
 		if end < l.MinPhy() {
@@ -277,6 +286,9 @@ func (a *allocator) extend(end, want message.PhyOffset) error {
 		return a.failed(f, err)
 	}
 	f.allocated.Store(to)
+	if overLimit {
+		a.pastLimit += to - have
+	}
 	return nil
 }
 

@@ -24,6 +24,9 @@ type Message struct {
 	Joined bool
 	// Accepted exempts a copy of a stored message from maxMessageSize, which may have been lowered.
 	Accepted bool
+	// Urgent lets a small record of the broker's own pass the disk limit for sends, so that a full
+	// broker can still be administered and drained. Such records share urgentBytesMax.
+	Urgent bool
 	// Count is the number of messages in a batch record, and otherwise 0. Its PropertiesSuffix must
 	// end in InnerBase, and is modified.
 	Count int16
@@ -76,7 +79,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 			failRun(run, base.ErrQueueGone)
 			continue
 		}
-		if err := l.reserve(run[0].runBytes); err != nil {
+		if err := l.reserve(run[0].runBytes, run[0].Urgent); err != nil {
 			failRun(run, err)
 			continue
 		}
@@ -207,8 +210,8 @@ func failRun(run []Message, err error) {
 }
 
 // reserve is reserveFile for records that are yet to be encoded.
-func (l *CommitLog) reserve(n int64) error {
-	if err := l.reserveFile(n); err != nil || !l.set.Pwrite {
+func (l *CommitLog) reserve(n int64, urgent bool) error {
+	if err := l.reserveFile(n, urgent); err != nil || !l.set.Pwrite {
 		return err
 	}
 	return l.reserveScratch(n)
@@ -217,9 +220,9 @@ func (l *CommitLog) reserve(n int64) error {
 // reserveFile ensures that n bytes and an end-of-file mark fit into allocated space at pos, rolling
 // to the next file if necessary. The caller holds mu, which is released while waiting for the
 // allocator.
-func (l *CommitLog) reserveFile(n int64) error {
+func (l *CommitLog) reserveFile(n int64, urgent bool) error {
 	for {
-		if p := l.gate.Load(); p != nil {
+		if p := l.gate.Load(); p != nil && !(urgent && l.isDiskLimit(*p)) {
 			return *p
 		}
 		if l.cur != nil {
@@ -228,13 +231,13 @@ func (l *CommitLog) reserveFile(n int64) error {
 				if at+n+message.BlankBytes <= l.cur.allocated.Load() {
 					return nil
 				}
-				if err := l.awaitSpace(n); err != nil {
+				if err := l.awaitSpace(n, urgent); err != nil {
 					return err
 				}
 				continue
 			}
 		}
-		if err := l.roll(n); err != nil {
+		if err := l.roll(n, urgent); err != nil {
 			return err
 		}
 	}
@@ -256,11 +259,11 @@ func (l *CommitLog) hasSpace(n int64) bool {
 
 // awaitSpace releases mu and waits for the allocator. Other appends may run meanwhile, so the
 // caller must recheck its state.
-func (l *CommitLog) awaitSpace(n int64) error {
+func (l *CommitLog) awaitSpace(n int64, urgent bool) error {
 	if err := l.flushScratch(); err != nil {
 		return err
 	}
-	if err := l.noSpaceCause(); err != nil {
+	if err := l.noSpaceCause(); err != nil && !urgent {
 		return err
 	}
 	progress := l.alloc.progressed()
@@ -271,23 +274,30 @@ func (l *CommitLog) awaitSpace(n int64) error {
 	if l.cur != nil && int64(l.cur.end()-from) < n+message.BlankBytes {
 		from = l.cur.end()
 	}
-	l.alloc.needed.Store(max(l.alloc.needed.Load(), int64(from)+n+message.BlankBytes))
+	needed := int64(from) + n + message.BlankBytes
+	l.alloc.needed.Store(max(l.alloc.needed.Load(), needed))
+	if urgent {
+		l.alloc.urgent.Store(needed)
+	}
 	l.publish()
 	l.mu.Unlock()
 	err := l.alloc.wait(progress)
 	l.mu.Lock()
+	if err == nil && urgent && !l.hasSpace(n) {
+		return l.noSpaceCause() // it has had its one attempt
+	}
 	return err
 }
 
 // roll ends the current file and moves to the next, or waits if that cannot take n bytes yet. The
 // caller holds mu.
-func (l *CommitLog) roll(n int64) error {
+func (l *CommitLog) roll(n int64, urgent bool) error {
 	nextStart := l.pos
 	if l.cur != nil {
 		nextStart = l.cur.end()
 	}
 	if !l.hasSpace(n) {
-		return l.awaitSpace(n)
+		return l.awaitSpace(n, urgent)
 	}
 	next := l.files.Load().at(nextStart)
 	v := next.view.Load()

@@ -232,6 +232,13 @@ func (l *CommitLog) noSpaceCause() error {
 	return l.noSpace
 }
 
+// isDiskLimit reports whether err is that of SetDiskFull, and no other cause is hidden behind it.
+func (l *CommitLog) isDiskLimit(err error) bool {
+	l.gateMu.Lock()
+	defer l.gateMu.Unlock()
+	return err == l.full && l.dispatchErr == nil
+}
+
 // publishGate publishes the most severe cause. It ignores noSpace, because space that is already
 // allocated can still be used.
 func (l *CommitLog) publishGate() {

@@ -57,3 +57,6 @@ const (
 	// RecordFirstBytes is the initial read size for a single record. Most are shorter.
 	RecordFirstBytes = 4 << 10
 )
+
+// urgentBytesMax bounds the space that records with Message.Urgent take beyond the disk limit.
+const urgentBytesMax = 16 << 20

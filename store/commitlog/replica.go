@@ -140,7 +140,7 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 	if s.endsFile {
 		records -= message.BlankBytes
 	}
-	if err := l.reserveFile(records); err != nil {
+	if err := l.reserveFile(records, false); err != nil {
 		return err
 	}
 	if l.set.Pwrite {
