@@ -5,6 +5,9 @@
 // cannot be saved before it is loaded, so an early periodic save cannot erase it. A corrupt file or
 // backup is renamed to .damaged by the next save. Unknown keys are preserved.
 //
+// A file can be a checkpoint of the state log, and then says which part of the log it reflects; see
+// checkpoint.go.
+//
 // Saves of one file are serialized and coalesced. Load and Save do I/O and must not run on an event
 // loop.
 package statefile
@@ -15,7 +18,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"path/filepath"
-	"sync"
 
 	"peregrine/internal/sysio"
 )
@@ -34,7 +36,12 @@ type File struct {
 	path   string
 	logger *slog.Logger
 
-	mu sync.Mutex // held during I/O; taken before the owner's locks
+	private bool // see NewPrivate
+	checkpoint
+
+	// mu is held during I/O, and taken before the owner's locks. It is a channel because a save can
+	// wait for replicas, and a simulation's clock stops while a goroutine waits for a mutex.
+	mu chan struct{}
 
 	// Guarded by mu.
 	loaded  bool
@@ -44,8 +51,19 @@ type File struct {
 
 // New returns a File without touching the disk. The directory must exist before the first Save.
 func New(fsys sysio.FS, path string, logger *slog.Logger) *File {
-	return &File{fsys: fsys, path: path, logger: logger}
+	return &File{fsys: fsys, path: path, logger: logger, mu: make(chan struct{}, 1)}
 }
+
+// NewPrivate is New for a file that only its owner may read. It has no backup, which could bring
+// back something that was revoked, so Load fails if it is corrupt.
+func NewPrivate(fsys sysio.FS, path string, logger *slog.Logger) *File {
+	f := New(fsys, path, logger)
+	f.private = true
+	return f
+}
+
+func (f *File) lock()   { f.mu <- struct{}{} }
+func (f *File) unlock() { <-f.mu }
 
 // Path returns the name of the main file.
 func (f *File) Path() string { return f.path }
@@ -57,10 +75,13 @@ func (f *File) Path() string { return f.path }
 // With SourceBackup the latest change may be missing; with SourceNone nothing was usable. An error
 // means that a file exists but cannot be read. It may be intact, so the owner must not start.
 func (f *File) Load(parse func([]byte) error) (sysio.Source, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	f.lock()
+	defer f.unlock()
+	if f.private {
+		return f.loadPrivate(parse)
+	}
 	// The last call of parse is for the copy that is returned.
-	loaded := sysio.ReadFileWithBackup(f.fsys, f.path, parse)
+	loaded := sysio.ReadFileWithBackup(f.fsys, f.path, func(data []byte) error { return parse(f.readStamp(data)) })
 	for _, err := range []error{loaded.MainErr, loaded.BackupErr} {
 		if sysio.IsUnreadable(err) {
 			return sysio.SourceNone, fmt.Errorf("load %s: %w", filepath.Base(f.path), err)
@@ -78,7 +99,22 @@ func (f *File) Load(parse func([]byte) error) (sysio.Source, error) {
 		f.logger.Warn("state file is corrupt", "file", f.path+backupSuffix, "fallback", used, "err", loaded.BackupErr)
 	}
 	f.loaded = true
+	f.noteSource(loaded.Source)
 	return loaded.Source, nil
+}
+
+func (f *File) loadPrivate(parse func([]byte) error) (sysio.Source, error) {
+	data, err := sysio.ReadFile(f.fsys, f.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		f.loaded = true
+		f.origin = Foreign // it is deleted to start afresh, so the log must not fill it again
+		return sysio.SourceNone, nil
+	}
+	if err == nil {
+		err = parse(f.readStamp(data))
+	}
+	f.loaded = err == nil
+	return sysio.SourceMain, err
 }
 
 // Save makes generation want or a later one durable. Unless an earlier save already has, it calls
@@ -92,15 +128,16 @@ func (f *File) Save(want uint64, encode func() (data []byte, generation uint64))
 
 // SaveChecked is Save with an encode that may fail.
 func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation uint64, err error)) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	f.lock()
+	defer f.unlock()
 	if !f.loaded {
 		return fmt.Errorf("save %s: %w", filepath.Base(f.path), ErrNotLoaded)
 	}
-	if f.saved >= want {
+	touches := f.touches.Load()
+	if f.saved >= want && f.savedTouches >= touches {
 		return nil
 	}
-	data, generation, err := encode()
+	data, generation, position, err := f.encodeStamped(encode)
 	if err != nil {
 		return fmt.Errorf("save %s: %w", f.path, err)
 	}
@@ -114,9 +151,21 @@ func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation u
 		}
 		f.corrupt = f.corrupt[1:]
 	}
-	if err := sysio.AtomicWriteFile(f.fsys, f.path, data, true); err != nil {
+	if err := f.write(data); err != nil {
 		return fmt.Errorf("save %s: %w", f.path, err)
 	}
 	f.saved = generation
+	f.savedTouches = touches
+	f.position.Store(int64(position))
 	return nil
+}
+
+func (f *File) write(data []byte) error {
+	if !f.private {
+		return sysio.AtomicWriteFile(f.fsys, f.path, data, true)
+	}
+	return sysio.Replace(f.fsys, f.path, 0o600, func(file sysio.File) error {
+		_, err := file.WriteAt(data, 0)
+		return err
+	})
 }

@@ -26,6 +26,7 @@ func Unknown(raw json.RawMessage, known any) Extra {
 	for _, name := range fieldNames(known) {
 		delete(all, name)
 	}
+	delete(all, stampName) // left by a program that has moved it, and no longer true
 	if len(all) == 0 {
 		return nil
 	}

@@ -24,6 +24,9 @@ const ScheduleTopic = "SCHEDULE_TOPIC_XXXX"
 // TimerTopic holds timer messages (TimerMessageStore.TIMER_TOPIC).
 const TimerTopic = "rmq_sys_wheel_timer"
 
+// StateLogTopic holds the changes of the broker's tables; see package broker/statelog.
+const StateLogTopic = "rmq_sys_STATE_LOG"
+
 // Millis is a wall-clock time in milliseconds since the epoch.
 type Millis int64
 

@@ -1,0 +1,128 @@
+package statefile
+
+import (
+	"bytes"
+	"fmt"
+	"hash/crc32"
+	"regexp"
+	"strconv"
+	"sync/atomic"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+)
+
+// A checkpoint begins with a member of peregrine's own, its stamp:
+//
+//	{
+//		"peregrineStateLog":"81920-5f3a09c1",
+//		"dataVersion":{
+//
+// The file reflects every state record that ends at or before log offset 81920, and may reflect
+// later ones. The second number is the CRC-32 of the rest of the file.
+//
+// The stamp is inside the file for two reasons. It is replaced atomically with the content, so any
+// mix of older and newer files can be brought up to date from the log. And Apache RocketMQ drops it
+// when it saves, so the log is never replayed over a change that Apache has made since.
+const stampName = "peregrineStateLog"
+
+var stampPattern = regexp.MustCompile(`^\{\n\t"` + stampName + `":"(\d{1,18})-([0-9a-f]{8})",`)
+
+// Origin says how the content that Load has read relates to the state log.
+type Origin uint8
+
+const (
+	// Missing means that there was no usable file. Position is 0.
+	Missing Origin = iota
+	// Foreign content has no stamp. It is newer than every record in the log.
+	Foreign
+	// Altered content has a valid Position, but was edited or is that of the backup.
+	Altered
+	// Logged content is as it was saved.
+	Logged
+)
+
+// Log is the state log, as its checkpoints see it.
+type Log interface {
+	// Position returns the offset up to which records have been applied to the tables.
+	Position() message.PhyOffset
+	// Durable blocks until no crash or failover can undo the records that the tables reflect.
+	Durable() error
+}
+
+// checkpoint is the part of a File that relates it to the state log.
+type checkpoint struct {
+	log      Log // nil for other files
+	origin   Origin
+	position atomic.Int64
+
+	touches      atomic.Uint64
+	savedTouches uint64 // guarded by File.mu
+}
+
+// StampFrom makes the file a checkpoint of log. Call it before the file is shared.
+func (f *File) StampFrom(log Log) { f.log = log }
+
+// Origin describes what Load has read.
+func (f *File) Origin() Origin { return f.origin }
+
+// Position returns the log offset in the stamp that was loaded or saved last, or 0.
+func (f *File) Position() message.PhyOffset { return message.PhyOffset(f.position.Load()) }
+
+// Touch makes the next Save write the file, with a new stamp, even if its content is the same.
+func (f *File) Touch() { f.touches.Add(1) }
+
+// readStamp notes the stamp of a file, and returns the file without it. It modifies data.
+func (c *checkpoint) readStamp(data []byte) []byte {
+	c.origin = Foreign
+	c.position.Store(0)
+	match := stampPattern.FindSubmatch(data)
+	if match == nil {
+		return data
+	}
+	position, _ := strconv.ParseInt(string(match[1]), 10, 64)
+	sum, _ := strconv.ParseUint(string(match[2]), 16, 32)
+	c.position.Store(position)
+	c.origin = Altered
+	end := len(match[0])
+	if crc32.ChecksumIEEE(data[end:]) == uint32(sum) {
+		c.origin = Logged
+	}
+	data[end-1] = '{'
+	return data[end-1:]
+}
+
+// noteSource corrects the result of readStamp once it is known which copy is used.
+func (c *checkpoint) noteSource(source sysio.Source) {
+	switch {
+	case source == sysio.SourceNone:
+		c.origin = Missing
+		c.position.Store(0)
+	case source == sysio.SourceBackup && c.origin == Logged:
+		c.origin = Altered // retention has not kept the log for it
+	}
+}
+
+// encodeStamped adds the stamp to the result of encode, which is a JSON object with members.
+func (c *checkpoint) encodeStamped(
+	encode func() ([]byte, uint64, error),
+) (data []byte, generation uint64, position message.PhyOffset, err error) {
+	if c.log == nil {
+		data, generation, err = encode()
+		return data, generation, 0, err
+	}
+
+	// The position comes first, so that the content is at least that new.
+	position = c.log.Position()
+	data, generation, err = encode()
+	if err == nil {
+		// The content may show a change that a successor will never get.
+		err = c.log.Durable()
+	}
+	if err != nil {
+		return nil, 0, 0, err
+	}
+	rest := bytes.TrimPrefix(data, []byte("{"))
+	stamp := fmt.Appendf(nil, "{\n\t%q:\"%d-%08x\",", stampName, position, crc32.ChecksumIEEE(rest))
+	return append(stamp, rest...), generation, position, nil
+}

@@ -1,0 +1,78 @@
+package statelog
+
+import (
+	"errors"
+	"math"
+
+	"peregrine/internal/message"
+)
+
+// Checkpoint saves the files that lack a record or a change, and those that are far behind.
+func (l *Log) Checkpoint() error {
+	// A file that is saved as it was found would look as if it had come from the log.
+	if err := l.history.save(); err != nil {
+		return err
+	}
+	var failed error
+	for _, t := range l.tables {
+		if t == nil || t.File == nil {
+			continue
+		}
+		l.touchIfBehind(t)
+		failed = errors.Join(failed, t.Save())
+	}
+	if failed == nil {
+		l.unstamped.Store(false)
+	}
+	return failed
+}
+
+func (l *Log) touchIfBehind(t *table) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if t.last > t.File.Position() || l.weight-t.weight > replayBytesMax {
+		t.File.Touch()
+		t.weight = l.weight
+	}
+}
+
+// stamp must succeed before a record is appended; see Log.unstamped.
+func (l *Log) stamp() error {
+	if !l.unstamped.Load() {
+		return nil
+	}
+	return l.Checkpoint()
+}
+
+// Durable implements statefile.Log.
+func (l *Log) Durable() error {
+	// A table may be saved by itself, and not by Checkpoint.
+	if err := l.history.save(); err != nil {
+		return err
+	}
+	// What a slave has applied is confirmed, but need not be on its own disk yet.
+	appended := message.PhyOffset(l.appended.Load())
+	if err := l.journal.Sync(max(appended, l.Position())); err != nil {
+		return err
+	}
+	return l.journal.Final(appended)
+}
+
+// firstUnsaved returns the offset of the first record that a start would need.
+func (l *Log) firstUnsaved() message.PhyOffset {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	first := message.PhyOffset(math.MaxInt64)
+	if !l.Leads() {
+		for r := range l.journal.Records(l.Position()) {
+			first = r.Start
+			break
+		}
+	}
+	for _, t := range l.tables {
+		if t != nil && t.File != nil && t.last > t.File.Position() {
+			first = min(first, max(t.first, t.File.Position()))
+		}
+	}
+	return first
+}

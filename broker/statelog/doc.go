@@ -1,0 +1,45 @@
+// Package statelog keeps the broker's tables in the CommitLog: topics, groups, request modes,
+// users, consumer offsets and queue locks. A change is a record of the topic rmq_sys_STATE_LOG. It
+// is therefore replicated, confirmed and truncated like a message, and has a place among the
+// messages. No replica can have a message but lack the topic that it was sent to.
+//
+// One function, Log.apply, changes the tables: on the master when it has appended a record, on a
+// slave when the record is confirmed, and at a start for the records that the files lack.
+//
+// # A change
+//
+// An administrator raises a topic from 1 to 4 queues.
+//
+//  1. Log.Change takes the log's lock, and asks the topic table for the entry that says so.
+//  2. It appends the entry, applies it, and releases the lock. A send to queue 3 is accepted from
+//     now on. Its record follows the entry, so it cannot be confirmed without it.
+//  3. It waits for the gate, as a send does, and for a sync. Only then does the response go out.
+//
+// If step 3 fails, the client gets an error and the change may or may not last, like a send that
+// has timed out. If the master is deposed before any slave has the record, the broker is reopened
+// from its files, and those never show a record that is not confirmed. For the same reason, a
+// change that destroys something outside the tables has a second record; see topics.Table.Delete.
+//
+// Some changes are made on event loops, or too often for a record each: commits, groups that a pull
+// creates, and locks. Their tables change first, and remember what the log lacks. Log.Flush appends
+// the current values of those, every second and whenever a response depends on them.
+//
+// # Checkpoints
+//
+// Each table keeps its file, in the format of Apache RocketMQ, and the file says up to which log
+// offset it reflects the records; see package statefile. A start replays the later ones. A file may
+// already show some of them, so an entry holds a value and never a difference.
+//
+// # Histories
+//
+// Equal logs give equal tables only from an equal start. A history is a random name for that start.
+// It is lost when the tables get anything that is not from the log, such as a file that Apache
+// RocketMQ has written. A master without a history draws one, and a slave that has another one
+// than its master needs a snapshot.
+//
+// # Concurrency
+//
+// Log.mu orders appends with their application. It is never held while waiting for a sync or for a
+// replica. It comes after the lock of a POP subscription and the transaction ledger, and before the
+// locks of the tables. Table.Apply must respect that on a master.
+package statelog

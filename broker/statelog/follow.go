@@ -1,0 +1,161 @@
+package statelog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"peregrine/broker/statefile"
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Attach gives the Log its records, and decides from where they are replayed. Nothing may have been
+// appended since the store was opened. It changes nothing on disk.
+func (l *Log) Attach(j Journal) {
+	l.journal = j
+	end := j.End()
+	from := end
+	for id, t := range l.tables {
+		if t == nil || t.File == nil {
+			continue
+		}
+		origin := t.File.Origin()
+		t.loaded = t.File.Position()
+		if origin != statefile.Logged || t.loaded > end || l.history.hasSkipped(TableID(id)) {
+			l.LoseHistory(t.File.Path() + " was not saved from this log")
+		}
+
+		// A position past the end is that of a log that was truncated. New records will get those
+		// offsets, and must not count as applied.
+		if origin == statefile.Foreign || t.loaded > end {
+			t.loaded = end
+			t.File.Touch()
+			l.unstamped.Store(true)
+		}
+		from = min(from, t.loaded)
+	}
+	l.position.Store(int64(from))
+	j.RetainFrom(l.firstUnsaved, l.Checkpoint)
+}
+
+// Recover applies the records that the files lack. Dispatch must have caught up with the confirmed
+// part of the log.
+func (l *Log) Recover() error {
+	if err := l.catchUp(); err != nil {
+		return fmt.Errorf("replaying the state log: %w", err)
+	}
+	// The usual cause of a failure is a full disk. Changes are refused until this has succeeded.
+	if err := l.stamp(); err != nil {
+		l.logger.Error("saving state files failed", "err", err)
+	}
+	return nil
+}
+
+// Follow applies records as they are dispatched, until Lead or Stop.
+func (l *Log) Follow() {
+	l.loops.Go(func(ctx context.Context) {
+		retry := loop.Backoff{Min: retryMin, Max: retryMax}
+		for !l.Leads() {
+			if err := l.catchUp(); err != nil {
+				l.logger.Warn("applying a state record failed; will retry", "err", err)
+				if !retry.Sleep(ctx) {
+					return
+				}
+				continue
+			}
+			retry.Reset()
+			select {
+			case <-l.wake:
+			case <-ctx.Done():
+				return
+			}
+		}
+		l.wake.Notify() // the last one was meant for flushLoop
+	})
+}
+
+// Arrived signals that the topic has new units. It does not block.
+func (l *Log) Arrived() {
+	if !l.Leads() {
+		l.wake.Notify()
+	}
+}
+
+// Lead applies the rest of the log, which must be dispatched, and then accepts changes.
+func (l *Log) Lead() error {
+	if err := l.catchUp(); err != nil {
+		return err
+	}
+	l.history.begin()
+	l.mu.Lock() // so that the goroutine of Follow cannot read a record that this broker appends
+	l.leading.Store(true)
+	l.mu.Unlock()
+	l.wake.Notify()
+	return nil
+}
+
+// Start begins to append the batches of a master.
+func (l *Log) Start() { l.loops.Go(l.flushLoop) }
+
+// Stop ends the background work. A master then appends its last batch, without waiting for the
+// gate.
+func (l *Log) Stop() {
+	l.loops.Stop()
+	if l.Leads() {
+		l.flushBatches()
+	}
+}
+
+func (l *Log) flushLoop(ctx context.Context) {
+	tick := time.NewTicker(flushInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-l.wake:
+		case <-ctx.Done():
+			return
+		}
+		l.flushBatches()
+		loop.Sleep(ctx, flushGap)
+	}
+}
+
+func (l *Log) flushBatches() {
+	// A full disk and a demotion are reported elsewhere. The tables keep their batches, and their
+	// files are still saved.
+	_, err := l.collect(collected, false)
+	if err != nil && !errors.Is(err, store.ErrDiskFull) && !errors.Is(err, store.ErrRole) {
+		l.logger.Warn("appending to the state log failed; will retry", "err", err)
+	}
+}
+
+// catchUp applies the dispatched records after the position.
+func (l *Log) catchUp() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.Leads() {
+		return nil
+	}
+	for r, err := range l.journal.Records(l.Position()) {
+		var entries []Entry
+		if err == nil {
+			entries, err = decode(r.Body)
+		}
+		if errors.Is(err, ErrInvalid) {
+			l.discard(r.Start, err)
+		} else if err != nil {
+			return err
+		}
+		if err := l.apply(r, entries); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Position implements statefile.Log.
+func (l *Log) Position() message.PhyOffset { return message.PhyOffset(l.position.Load()) }

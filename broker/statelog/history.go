@@ -1,0 +1,101 @@
+package statelog
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"peregrine/broker/statefile"
+	"peregrine/internal/sysio"
+)
+
+// HistoryFile is the name of the file in Options.Dir.
+const HistoryFile = "stateLog.json"
+
+// history is that file and its content. It is safe for concurrent use.
+type history struct {
+	file *statefile.File
+
+	mu         sync.Mutex // guards the fields below; leaf
+	content    historyLayout
+	generation uint64
+}
+
+type historyLayout struct {
+	History string `json:"history"`
+	// Skipped has the tables whose entries were left out because their feature was off. Their files
+	// are out of date when it is switched on again.
+	Skipped []string `json:"skipped,omitempty"`
+}
+
+func (h *history) load(o Options) error {
+	h.file = statefile.New(o.FS, filepath.Join(o.Dir, HistoryFile), o.Logger)
+	source, err := h.file.Load(func(data []byte) error {
+		h.content = historyLayout{}
+		return json.Unmarshal(data, &h.content)
+	})
+	if source != sysio.SourceMain { // the backup may name a history that was lost since
+		h.content = historyLayout{}
+	}
+	return err
+}
+
+func (h *history) save() error {
+	h.mu.Lock()
+	want := h.generation
+	h.mu.Unlock()
+	return h.file.Save(want, func() ([]byte, uint64) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		data, _ := json.Marshal(h.content) // it has only strings
+		return data, h.generation
+	})
+}
+
+// begin draws a history if there is none.
+func (h *history) begin() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.content.History == "" {
+		h.content = historyLayout{History: rand.Text()}
+		h.generation++
+	}
+}
+
+func (h *history) skip(id TableID) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !slices.Contains(h.content.Skipped, id.String()) {
+		h.content.Skipped = append(h.content.Skipped, id.String())
+		h.generation++
+	}
+}
+
+func (h *history) hasSkipped(id TableID) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Contains(h.content.Skipped, id.String())
+}
+
+// History returns the name of the tables' origin, or "" if they may differ from those of every
+// other broker. A master always has one.
+func (l *Log) History() string {
+	l.history.mu.Lock()
+	defer l.history.mu.Unlock()
+	return l.history.content.History
+}
+
+// LoseHistory must precede any change of a slave's state that does not come from the log.
+func (l *Log) LoseHistory(reason string) {
+	h := &l.history
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.content.History == "" || l.Leads() {
+		return
+	}
+	l.logger.Info("the tables no longer follow from the log alone", "reason", reason, "consequence", "replicas exchange a snapshot")
+	h.content = historyLayout{}
+	h.generation++
+}

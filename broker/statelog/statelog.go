@@ -1,0 +1,300 @@
+package statelog
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/broker/statefile"
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/wire"
+)
+
+// Table connects one table to the log. Only Apply is required.
+type Table struct {
+	// Apply makes consecutive entries of one record take effect. end is the log offset after the
+	// record. The values are borrowed. It must give the same result on every replica, and when it
+	// is repeated. After an error that matches ErrInvalid the record is skipped; after another one
+	// it is tried again. For the entries that this broker appends as a master, it must not fail.
+	Apply func(entries []Entry, end message.PhyOffset) error
+
+	// File is the table's checkpoint, which has been loaded. Save writes it if it has changed or
+	// was touched. Tables may share a file.
+	File *statefile.File
+	Save func() error
+
+	// Collect is for a table that changes before its record is appended. It passes the current
+	// values of what the log lacks to write, in any number of calls. They are not applied again. If
+	// write fails, the table must keep them for the next call.
+	Collect func(write func([]Entry) error) error
+}
+
+// table is a Table with what the log knows about it. The added fields are guarded by Log.mu.
+type table struct {
+	Table
+	loaded message.PhyOffset // File reflected the records up to here at the start
+	first  message.PhyOffset // start of the first record that File may lack, if it lacks last
+	last   message.PhyOffset // end of its last record
+	weight int64             // Log.weight when File was last known to be current
+}
+
+// Options are the dependencies of a Log.
+type Options struct {
+	FS     sysio.FS
+	Dir    string // of the state files; it exists
+	Logger *slog.Logger
+}
+
+// Log is the state log of one broker. Call Open, Register for each table, Attach and Recover. Then
+// call Lead on a master; or Follow on a slave, and Lead if it is promoted. Call Stop at the end.
+type Log struct {
+	logger  *slog.Logger
+	journal Journal
+	history history
+	tables  [tablesEnd]*table // immutable after Attach
+
+	leading   atomic.Bool
+	rejection atomic.Pointer[wire.Error] // see Reject
+	position  atomic.Int64               // records that end at or before it have been applied
+	appended  atomic.Int64               // end of the last record that this broker has appended
+	// unstamped is set until every file has a stamp that is true of this log. After a crash, any
+	// other file would hide the records that were appended in the meantime.
+	unstamped atomic.Bool
+
+	wake  loop.Signal // a slave has new records, or a master has a batch that should not wait
+	loops *loop.Group
+
+	mu     sync.Mutex // see the package comment; guards weight and the tables' fields
+	weight int64      // the cost of reading all records that were applied; see replayBytesMax
+}
+
+// Open reads the history. It changes nothing on disk.
+func Open(o Options) (*Log, error) {
+	l := &Log{logger: o.Logger, wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
+	return l, l.history.load(o)
+}
+
+// Register adds a table.
+func (l *Log) Register(id TableID, t Table) {
+	l.tables[id] = &table{Table: t}
+	if t.File != nil {
+		t.File.StampFrom(l)
+	}
+}
+
+// Leads reports whether this broker's changes go into the log, which is so after Lead.
+//
+// hot: one atomic load.
+func (l *Log) Leads() bool { return l.leading.Load() }
+
+// Reject makes Change and Append fail with err before anything is changed, until it is called with
+// nil.
+func (l *Log) Reject(err *wire.Error) { l.rejection.Store(err) }
+
+// ErrNotMaster is the error for a change on a slave.
+var ErrNotMaster = wire.NewError(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+
+// Plan validates a change against the tables, and returns its entries or the reason against it.
+// No other change is made between the call and their application. It must not block.
+type Plan func() ([]Entry, *wire.Error)
+
+// Change makes a change, and returns when it is synced and has passed the gate. A change without
+// entries waits too, because the earlier change that it repeats may still be unconfirmed.
+//
+// The error is that of plan, or says whether the change may have taken effect.
+func (l *Log) Change(plan Plan) *wire.Error {
+	var entries []Entry
+	rejection := l.Append(func() (_ []Entry, rejection *wire.Error) {
+		entries, rejection = plan()
+		return entries, rejection
+	})
+	if rejection != nil {
+		return rejection
+	}
+	end := message.PhyOffset(l.appended.Load())
+	err := l.journal.Await(end)
+	if err == nil {
+		err = l.journal.Sync(end)
+	}
+	if err != nil {
+		return unconfirmed(err)
+	}
+
+	// Apache RocketMQ does not read the records. If it is started after a crash, it has only the
+	// files.
+	for id, t := range l.tables {
+		changed := slices.ContainsFunc(entries, func(e Entry) bool { return e.Table == TableID(id) })
+		if !changed || t.File == nil {
+			continue
+		}
+		if err := t.Save(); err != nil {
+			l.logger.Error("saving state files failed", "err", err)
+		}
+	}
+	return nil
+}
+
+// Append is Change without the wait. It is for a change that matters only together with a later
+// record, such as the topic that a send creates.
+func (l *Log) Append(plan Plan) *wire.Error {
+	if rejection := l.admit(); rejection != nil {
+		return rejection
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	entries, rejection := plan()
+	if rejection != nil {
+		return rejection
+	}
+	return unsaved(l.write(entries, true, l.apply))
+}
+
+// Flush appends what some tables have changed ahead of the log, and returns when all their records
+// have passed the gate. It is cheap if there is nothing to do.
+func (l *Log) Flush(ids ...TableID) *wire.Error {
+	if !l.Leads() {
+		return ErrNotMaster
+	}
+	end, err := l.collect(ids, true)
+	if err != nil {
+		return unsaved(err)
+	}
+	return unconfirmed(l.journal.Await(end))
+}
+
+// FlushAll is Flush for all tables, as a master needs it before it hands over.
+func (l *Log) FlushAll() *wire.Error { return l.Flush(collected...) }
+
+// FlushSoon makes a master append the next batch without waiting for its time.
+//
+// hot: 0 allocs; does not block.
+func (l *Log) FlushSoon() { l.wake.Notify() }
+
+// collected are the tables that may have Collect. A group comes before its offsets.
+var collected = []TableID{Groups, Offsets, Locks, Delays, Timers}
+
+func (l *Log) admit() *wire.Error {
+	if !l.Leads() {
+		return ErrNotMaster
+	}
+	if rejection := l.rejection.Load(); rejection != nil {
+		return rejection
+	}
+	return unsaved(l.stamp())
+}
+
+// collect appends the batches of some tables, and returns the end of their last record.
+func (l *Log) collect(ids []TableID, urgent bool) (end message.PhyOffset, err error) {
+	if err := l.stamp(); err != nil {
+		return 0, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	write := func(entries []Entry) error { return l.write(entries, urgent, l.skip) }
+	for _, id := range ids {
+		t := l.tables[id]
+		if t == nil || t.Collect == nil {
+			continue
+		}
+		if err := t.Collect(write); err != nil {
+			return 0, err
+		}
+		end = max(end, t.last)
+	}
+	return end, nil
+}
+
+// write appends entries in as few records as possible, and passes each of those to apply. After an
+// error, a prefix of the entries is in effect. The caller holds mu.
+func (l *Log) write(entries []Entry, urgent bool, apply func(Record, []Entry) error) error {
+	for len(entries) > 0 {
+		body, n := encode(entries[:min(len(entries), entriesMax)], min(recordBytesMax, l.journal.BodyBytesMax()))
+		r, err := l.journal.Append(body, urgent)
+		if err != nil {
+			return err
+		}
+		l.appended.Store(int64(r.End)) // before the tables show it, so that Durable covers it
+		if err := apply(r, entries[:n]); err != nil {
+			return err
+		}
+		entries = entries[n:]
+	}
+	return nil
+}
+
+// apply makes a record take effect. It leaves out the tables whose files already reflected the
+// record at the start. The caller holds mu.
+func (l *Log) apply(r Record, entries []Entry) error {
+	for rest := entries; len(rest) > 0; {
+		id := rest[0].Table
+		n := slices.IndexFunc(rest, func(e Entry) bool { return e.Table != id })
+		if n < 0 {
+			n = len(rest)
+		}
+		var err error
+		switch t := l.table(id); {
+		case t == nil:
+			l.history.skip(id)
+		case r.End > t.loaded:
+			err = t.Apply(rest[:n], r.End)
+		}
+		if errors.Is(err, ErrInvalid) {
+			l.discard(r.Start, err)
+		} else if err != nil {
+			return err
+		}
+		rest = rest[n:]
+	}
+	return l.skip(r, entries)
+}
+
+// skip moves past a record that the tables reflect. The caller holds mu.
+func (l *Log) skip(r Record, entries []Entry) error {
+	for _, e := range entries {
+		t := l.table(e.Table)
+		if t == nil {
+			continue
+		}
+		if t.File != nil && t.last <= t.File.Position() {
+			t.first = r.Start
+		}
+		t.last = r.End
+	}
+	l.weight += int64(r.End-r.Start) + recordCost
+	l.position.Store(int64(r.End))
+	return nil
+}
+
+// discard gives up on a record. The broker goes on, since its messages are not affected.
+func (l *Log) discard(at message.PhyOffset, cause error) {
+	l.logger.Error("skipping a state record", "offset", int64(at), "err", cause,
+		"hint", "a slave fetches a snapshot; on a master, check the recent administrative changes")
+	l.LoseHistory("a state record could not be applied")
+}
+
+func (l *Log) table(id TableID) *table {
+	if id >= tablesEnd {
+		return nil
+	}
+	return l.tables[id]
+}
+
+func unsaved(err error) *wire.Error {
+	if err == nil {
+		return nil
+	}
+	return wire.NewError(wire.ResponseSystemError, "the change cannot be saved: "+err.Error())
+}
+
+func unconfirmed(err error) *wire.Error {
+	if err == nil {
+		return nil
+	}
+	return wire.NewError(wire.ResponseSystemError,
+		"the change is not confirmed, and a crash or a failover may undo it: "+err.Error()+"; repeat it")
+}

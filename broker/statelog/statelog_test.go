@@ -1,0 +1,258 @@
+package statelog_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"strings"
+	"testing"
+
+	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
+	"peregrine/broker/statelog/statelogtest"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/wire"
+)
+
+// node is a broker with one table, which maps keys to values.
+type node struct {
+	*statelog.Log
+	t       *testing.T
+	disk    *faultfs.FS
+	file    *statefile.File
+	content struct {
+		Values map[string]string `json:"values"`
+	}
+	generation uint64
+}
+
+const tablePath = "/table.json"
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id statelog.TableID) *node {
+	t.Helper()
+	quiet := slog.New(slog.DiscardHandler)
+	log, err := statelog.Open(statelog.Options{FS: disk, Dir: "/", Logger: quiet})
+	must(t, err)
+	n := &node{Log: log, t: t, disk: disk, file: statefile.New(disk, tablePath, quiet), generation: 1}
+	n.content.Values = map[string]string{}
+	_, err = n.file.Load(func(data []byte) error { return json.Unmarshal(data, &n.content) })
+	must(t, err)
+	log.Register(id, statelog.Table{Apply: n.apply, File: n.file, Save: n.save})
+	log.Attach(j)
+	must(t, log.Recover())
+	return n
+}
+
+func slave(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal) *node {
+	t.Helper()
+	return recovered(t, disk, j, statelog.Topics)
+}
+
+func master(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal) *node {
+	t.Helper()
+	n := slave(t, disk, j)
+	must(t, n.Lead())
+	return n
+}
+
+func (n *node) apply(entries []statelog.Entry, _ message.PhyOffset) error {
+	for _, e := range entries {
+		n.content.Values[e.Key] = string(e.Value)
+	}
+	n.generation++
+	return nil
+}
+
+func (n *node) save() error {
+	return n.file.Save(n.generation, func() ([]byte, uint64) { return wire.EncodeBody(n.content), n.generation })
+}
+
+func set(key, value string) statelog.Plan {
+	return func() ([]statelog.Entry, *wire.Error) {
+		return []statelog.Entry{{Table: statelog.Topics, Key: key, Value: []byte(value)}}, nil
+	}
+}
+
+func (n *node) ok(rejection *wire.Error) {
+	n.t.Helper()
+	if rejection != nil {
+		n.t.Fatal(rejection)
+	}
+}
+
+func (n *node) expect(want string) {
+	n.t.Helper()
+	if got := strings.TrimPrefix(fmt.Sprint(n.content.Values), "map"); got != want {
+		n.t.Errorf("the table is %s, want %s", got, want)
+	}
+}
+
+func TestAStartReplaysWhatTheFileLacks(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := master(t, faultfs.New(), j)
+	n.ok(n.Change(set("a", "1")))
+	if first := j.FirstNeeded(); first != math.MaxInt64 {
+		t.Errorf("retention must keep the log from %d, although the file is saved", first)
+	}
+	n.ok(n.Append(set("b", "2")))
+	n.ok(n.Append(set("a", "3")))
+	if first := j.FirstNeeded(); first != j.All()[1].Start {
+		t.Errorf("retention must keep the log from %d", first)
+	}
+	again := slave(t, n.disk.Kill(), j)
+	again.expect("[a:3 b:2]")
+	if again.History() == "" || again.History() != n.History() {
+		t.Errorf("the history was %q, and is %q", n.History(), again.History())
+	}
+}
+
+func TestFilesThatAreNotFromTheLog(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit func(data []byte) []byte
+		want string
+	}{
+		"Apache RocketMQ has saved it": {func([]byte) []byte { return []byte(`{"values":{"b":"9"}}`) }, "[b:9]"},
+		"it was edited":                {func(b []byte) []byte { return bytes.Replace(b, []byte(`"1"`), []byte(`"9"`), 1) }, "[a:9 b:2]"},
+		"it is corrupt":                {func([]byte) []byte { return []byte("{") }, "[a:1 b:2]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			j := new(statelogtest.Journal)
+			n := master(t, faultfs.New(), j)
+			n.ok(n.Change(set("a", "1")))
+			n.ok(n.Append(set("b", "2")))
+			data, err := sysio.ReadFile(n.disk, tablePath)
+			must(t, err)
+			must(t, sysio.AtomicWriteFile(n.disk, tablePath, c.edit(data), false))
+
+			// The second start must not take what the first has saved for the old history.
+			for range 2 {
+				again := slave(t, n.disk, j)
+				again.expect(c.want)
+				if again.History() != "" {
+					t.Error("the history was kept")
+				}
+				must(t, again.Checkpoint())
+			}
+		})
+	}
+}
+
+// A crash would make the foreign file look newer than the record.
+func TestNoChangeWhileAFileCannotBeStamped(t *testing.T) {
+	disk, j := faultfs.New(), new(statelogtest.Journal)
+	must(t, sysio.AtomicWriteFile(disk, tablePath, []byte(`{"values":{"a":"1"}}`), false))
+	heal := disk.Inject(faultfs.Fault{Op: faultfs.OpWrite})
+	n := master(t, disk, j)
+	if n.Append(set("b", "2")) == nil {
+		t.Error("the change was accepted")
+	}
+	heal()
+	n.ok(n.Append(set("c", "3")))
+	slave(t, disk.Kill(), j).expect("[a:1 c:3]")
+}
+
+func TestAFileAheadOfTheLogHidesNoRecord(t *testing.T) {
+	j := new(statelogtest.Journal)
+	old := master(t, faultfs.New(), j)
+	old.ok(old.Change(set("a", "1")))
+	old.ok(old.Change(set("b", "a value that is truncated")))
+	j.Truncate(1)
+	if n := slave(t, old.disk, j); n.History() != "" {
+		t.Error("the history was kept")
+	}
+	successor := master(t, faultfs.New(), j)
+	successor.ok(successor.Change(set("b", "2")))
+	slave(t, old.disk, j).expect("[a:1 b:2]")
+}
+
+func TestAnUnconfirmedChangeFailsAndIsNotSaved(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := master(t, faultfs.New(), j)
+	n.ok(n.Change(set("a", "1")))
+	j.Fail(nil, errors.New("no slave"))
+	nothing := func() ([]statelog.Entry, *wire.Error) { return nil, nil }
+	if n.Change(set("b", "2")) == nil || n.Change(nothing) == nil || n.Checkpoint() == nil {
+		t.Error("the change, its repetition or the checkpoint has succeeded")
+	}
+	j.Truncate(1)
+	again := slave(t, n.disk, j)
+	again.expect("[a:1]")
+	if again.History() != n.History() {
+		t.Error("a deposed master needs no snapshot")
+	}
+}
+
+func TestRefusedChangesHaveNoEffect(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := slave(t, faultfs.New(), j)
+	if n.Change(set("a", "1")) != statelog.ErrNotMaster || n.FlushAll() != statelog.ErrNotMaster {
+		t.Error("a slave has accepted a change")
+	}
+	must(t, n.Lead())
+	j.Fail(errors.New("disk full"), nil)
+	if n.Change(set("a", "1")) == nil {
+		t.Error("a change that cannot be appended has succeeded")
+	}
+	n.expect("[]")
+}
+
+func TestALargeChangeTakesSeveralRecords(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := master(t, faultfs.New(), j)
+	n.ok(n.Append(func() (entries []statelog.Entry, _ *wire.Error) {
+		for i := range 100_000 {
+			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: fmt.Sprint(i), Value: make([]byte, i/3000)})
+		}
+		return entries, nil
+	}))
+	if got := len(slave(t, faultfs.New(), j).content.Values); got != 100_000 || len(j.All()) < 3 {
+		t.Errorf("%d values from %d records", got, len(j.All()))
+	}
+}
+
+func TestRecordsThatAreLeftOutEndTheHistory(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := master(t, faultfs.New(), j)
+	n.ok(n.Change(set("a", "1")))
+	switchedOff, malformed := n.disk.Kill(), n.disk.Kill()
+	n.ok(n.Change(set("b", "2")))
+
+	without := recovered(t, switchedOff, j, statelog.Groups)
+	must(t, without.Checkpoint())
+	if without.History() == "" || slave(t, switchedOff, j).History() != "" {
+		t.Error("the history must end when the table that has missed a record is used again")
+	}
+
+	_, err := j.Append([]byte{1, 1, 200}, false)
+	must(t, err)
+	n.ok(n.Change(set("c", "3")))
+	again := slave(t, malformed, j)
+	again.expect("[a:1 b:2 c:3]")
+	if again.History() != "" {
+		t.Error("the history was kept after a malformed record")
+	}
+}
+
+func FuzzRecord(f *testing.F) {
+	f.Add([]byte("\x01\x01\x01a\x011\xff\x00\x00"))
+	f.Fuzz(func(t *testing.T, body []byte) {
+		j := new(statelogtest.Journal)
+		_, err := j.Append(body, false)
+		must(t, err)
+		if n := slave(t, faultfs.New(), j); n.Position() != j.End() {
+			t.Errorf("stopped at %d", n.Position())
+		}
+	})
+}

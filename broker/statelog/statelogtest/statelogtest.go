@@ -1,0 +1,135 @@
+// Package statelogtest gives the tests of a table a state log without a store.
+package statelogtest
+
+import (
+	"bytes"
+	"iter"
+	"log/slog"
+	"slices"
+	"sync"
+	"testing"
+
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+)
+
+// Journal is a statelog.Journal in memory. Its records are confirmed and synced at once, unless a
+// test says otherwise. The zero value is empty.
+type Journal struct {
+	mu          sync.Mutex
+	records     []statelog.Record
+	appendErr   error
+	confirmErr  error
+	firstNeeded func() message.PhyOffset
+}
+
+// Master returns a Log that accepts changes, for tables that are opened afterwards.
+func Master(t testing.TB, j *Journal) *statelog.Log {
+	t.Helper()
+	l := Slave(t, j)
+	if err := l.Lead(); err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// Slave returns a Log whose Recover applies the records of j that it has not applied yet.
+func Slave(t testing.TB, j *Journal) *statelog.Log {
+	t.Helper()
+	disk := faultfs.New()
+	if err := disk.MkdirAll("/config", sysio.DirMode); err != nil {
+		t.Fatal(err)
+	}
+	l, err := statelog.Open(statelog.Options{FS: disk, Dir: "/config", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.Attach(j)
+	return l
+}
+
+// New is Master with a new Journal.
+func New(t testing.TB) *statelog.Log { return Master(t, new(Journal)) }
+
+// Fail sets the errors of appends, and of waits for replicas.
+func (j *Journal) Fail(appends, confirmations error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.appendErr = appends
+	j.confirmErr = confirmations
+}
+
+// All returns the records.
+func (j *Journal) All() []statelog.Record {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Clone(j.records)
+}
+
+// Truncate keeps the first n records.
+func (j *Journal) Truncate(n int) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.records = j.records[:n]
+}
+
+// FirstNeeded calls the function that was passed to RetainFrom last.
+func (j *Journal) FirstNeeded() message.PhyOffset { return j.firstNeeded() }
+
+// Append implements statelog.Journal.
+func (j *Journal) Append(body []byte, _ bool) (statelog.Record, error) {
+	start := j.End() // a Log appends one record at a time
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.appendErr != nil {
+		return statelog.Record{}, j.appendErr
+	}
+	r := statelog.Record{Start: start, End: start + message.PhyOffset(len(body)), Body: bytes.Clone(body)}
+	j.records = append(j.records, r)
+	return r, nil
+}
+
+// BodyBytesMax implements statelog.Journal.
+func (j *Journal) BodyBytesMax() int { return 1 << 20 }
+
+// Records implements statelog.Journal.
+func (j *Journal) Records(from message.PhyOffset) iter.Seq2[statelog.Record, error] {
+	return func(yield func(statelog.Record, error) bool) {
+		for _, r := range j.All() {
+			if r.Start >= from && !yield(r, nil) {
+				return
+			}
+		}
+	}
+}
+
+// End implements statelog.Journal.
+func (j *Journal) End() message.PhyOffset {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if len(j.records) == 0 {
+		return 0
+	}
+	return j.records[len(j.records)-1].End
+}
+
+// Await implements statelog.Journal.
+func (j *Journal) Await(end message.PhyOffset) error { return j.Final(end) }
+
+// Sync implements statelog.Journal.
+func (j *Journal) Sync(message.PhyOffset) error { return nil }
+
+// Final implements statelog.Journal.
+func (j *Journal) Final(end message.PhyOffset) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if end == 0 {
+		return nil
+	}
+	return j.confirmErr
+}
+
+// RetainFrom implements statelog.Journal.
+func (j *Journal) RetainFrom(first func() message.PhyOffset, _ func() error) { j.firstNeeded = first }
