@@ -170,6 +170,7 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 	b := startACL(t, Options{})
 	c := b.addUser("u", "Allow Topic:* Pub,Sub", "Deny Topic:Other All", "Allow Group:G Sub")
 	b.admin.mustSend(sendHeader("%RETRY%G_X", 0, ""), []byte("of the group G_X"))
+	none := b.addUser("none")
 	before := b.fingerprint()
 	foreign := sendHeader("%RETRY%G_X", 0, "")
 	foreign.ProducerGroup = []byte("G")
@@ -184,8 +185,7 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 	fast := dialAs(t, b.server.Addrs()[1].String(), "u", "u-secret")
 	expectDenied(t, fast.send(sendHeader("Other", 0, ""), []byte("x")), "Topic:Other")
 	c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), wire.FlagOneway, sendHeader("Other", 0, ""), []byte("x")))
-	expectDenied(t, b.addUser("none").send(sendHeader("New", 0, ""), []byte("x")), "Topic:New")
-	b.admin.expectReply(0, wire.RequestAuthDeleteUser, wire.UserRequestHeader{Username: "none"}, "")
+	expectDenied(t, none.send(sendHeader("New", 0, ""), []byte("x")), "Topic:New")
 	c.expectReply(0, wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "") // after the one-way send
 	if b.fingerprint() != before {
 		t.Error("a denied request had an effect")
@@ -377,7 +377,7 @@ func TestProxyHeaderCountsOnlyFromTrustedPeers(t *testing.T) {
 		if trusted == "127.0.0.1" && (err != nil || cmd.Code != 0 || response.GetStatus().GetCode() != pb.Code_OK) {
 			t.Errorf("through a trusted proxy: %+v, %v; %v, %v", cmd, err, response, grpcErr)
 		}
-		if trusted != "127.0.0.1" && (err == nil || grpcErr == nil || b.store.Wrote() > 0) {
+		if trusted != "127.0.0.1" && (err == nil || grpcErr == nil || b.Stats().Sent > 0) {
 			t.Errorf("the connections of an untrusted proxy stay open: %v, %v", err, grpcErr)
 		}
 	}

@@ -106,8 +106,8 @@ func TestBatchTopic(t *testing.T) {
 		if got := b.topics.Find("T").Config().Attributes["queue.type"]; got != "BatchCQ" {
 			t.Errorf("the restored topic has queue.type %q", got)
 		}
-		expectRemark(t, c.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "g"}, nil),
-			wire.ResponseSystemError, "batch record")
+		back := &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: b.offsetOf("T", 0, 0)}
+		expectRemark(t, c.call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "batch record")
 
 		c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
 		c.createTopic("T", 1)

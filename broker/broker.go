@@ -11,7 +11,7 @@
 //	ha, slavesync  replicate the log and the other state; role.go explains the roles
 //	monitor    read-only views for metrics and the console
 //	delay, timer, transaction                      background services that append messages
-//	topics, groups, offsets, clients, locks, stats the tables
+//	topics, groups, offsets, clients, locks, stats the tables; statelog keeps them in the log
 //
 // Lock order: the tables, then the store's append lock, then a longpoll stripe, then a mailbox. No
 // lock is held during a callback into another package, unless its package documents it.
@@ -155,9 +155,7 @@ func (e *environment) makeConfigDir() error {
 // Start opens the ports and starts the background services. The addresses are host:port; an empty
 // one is not opened. Call Stop also after an error.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
-	if err := b.access.Start(); err != nil {
-		return err
-	}
+	b.access.Start()
 	// A configured master must reject no early send. Its services wait until the ports are open: a
 	// broker that cannot listen may be a second one, and must not take the tier from the first.
 	if !b.cfg.StartsAsSlave() {
@@ -177,6 +175,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	b.unwatch()
 	b.role.stopFollowing() // the role must not change under the steps below
 	b.access.Stop()
+	b.locks.KeepOnClose()
 
 	// First the writers stop: clients, then the broker's own services.
 	b.pops.Shutdown() // a held pop would use up the whole drain
@@ -210,7 +209,7 @@ func (b *Broker) saveAndClose(deadline time.Time) error {
 	if err := unlessFenced(b.pops.Close()); err != nil {
 		b.logger.Warn("saving the POP state failed; the next start reads it from the log", "err", err)
 	}
-	err := errors.Join(b.engine.Stop(deadline), unlessFenced(b.delays.Persist()), unlessFenced(b.offsets.Persist()))
+	err := errors.Join(b.engine.Stop(deadline), unlessFenced(b.delays.Persist()))
 
 	// These follow the log or the queues, which are complete only now.
 	if err := b.light.Close(); err != nil {
@@ -222,7 +221,9 @@ func (b *Broker) saveAndClose(deadline time.Time) error {
 	}
 
 	// The tier is last, so that its final upload has the files that were just saved.
-	err = errors.Join(err, b.groups.Save(), b.topics.Save())
+	if err := unlessFenced(b.state.Checkpoint()); err != nil {
+		b.logger.Error("saving state files failed", "err", err, "hint", "start peregrine again before Apache RocketMQ")
+	}
 	upload := err == nil && b.role.IsMaster()
 	if err := b.tier.Close(upload); err != nil {
 		b.logger.Warn("saving the catalog of the tier failed; the next start updates it", "err", err)
@@ -247,6 +248,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 	defer sample.Stop()
 	persist := time.NewTicker(max(time.Duration(b.cfg.FlushConsumerOffsetInterval)*time.Millisecond, time.Second))
 	defer persist.Stop()
+	b.finishDeletions()
 	b.persist() // so that from now on a missing state file is a lost one
 	for {
 		select {
@@ -259,14 +261,25 @@ func (b *Broker) runScheduler(ctx context.Context) {
 			b.clients.Scan(message.SteadyNow())
 			b.locks.Scan(message.SteadyNow())
 		case <-persist.C:
+			b.finishDeletions()
 			b.persist()
 		}
 	}
 }
 
+// finishDeletions completes the deletions that a crash, a failover or an error has interrupted.
+func (b *Broker) finishDeletions() {
+	if !b.role.IsMaster() {
+		return
+	}
+	if err := b.deletions.Finish(); err != nil {
+		b.logger.Warn("finishing the deletion of a topic failed; will retry", "err", err)
+	}
+}
+
 // persist saves the changed state files that have no writer of their own.
 func (b *Broker) persist() {
-	if err := errors.Join(b.topics.Save(), b.groups.Save(), b.offsets.Persist(), b.pops.Persist()); err != nil {
+	if err := errors.Join(b.state.Checkpoint(), b.pops.Persist()); err != nil {
 		b.logger.Error("saving state files failed", "err", err)
 	}
 }

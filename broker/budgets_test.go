@@ -48,7 +48,8 @@ func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
 				c.mustSend(sendHeader("Large", q, ""), make([]byte, size))
 			}
 			pulls = wire.AppendPullRequest(pulls, c.Encoding, wire.RequestPullMessage, q, pullHeader("Large", q, 0, "*"))
-			views = append(views, requestFrame(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{}, nil)...)
+			view := &wire.ViewMessageRequestHeader{Offset: b.offsetOf("Large", 0, 0)}
+			views = append(views, requestFrame(wire.RequestViewMessageByID, view, nil)...)
 		}
 		testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
 		c.write(append(pulls, views...))

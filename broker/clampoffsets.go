@@ -24,13 +24,13 @@ func (b *Broker) recoverOffsets() error {
 // ASYNC_FLUSH a power cut can lose consumed messages but keep the offset, and the group would then
 // skip as many new messages. Dispatch must have caught up. A missing queue ends at 0.
 //
-// A new master may have a copy of another broker's offsets. A queue that begins after that was made
+// A new master may have polled its offsets from Apache RocketMQ. A queue that begins after that
 // may have replaced a deleted one, so its groups begin at 0.
 func (b *Broker) clampOffsets(master bool) {
 	asOf := b.offsets.AsOf()
 	if master {
 		defer b.offsets.SetAsOf(offsets.Current)
-	} else {
+	} else if asOf != offsets.Current {
 		b.offsets.SetAsOf(min(asOf, b.store.Wrote()))
 	}
 	pairs, _ := b.offsets.Pairs(math.MaxInt)

@@ -108,11 +108,12 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 // would stall the live traffic for as long as a consumer catches up.
 func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
 	t.Parallel()
-	fsys := &evictingFS{} // reports the first record
+	fsys := &evictingFS{}
 	b := startBroker(t, fsys, t.TempDir())
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)
 	c.mustSend(sendHeader("T", 0, ""), []byte("old"))
+	fsys.evicted.Store(b.offsetOf("T", 0, 0))
 	testutil.Eventually(t, "a cold pull", func() bool {
 		return slices.Equal(c.drain("T", 0, 0, 1), []string{"old"}) && b.Stats().ColdPulls > 0
 	})

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,7 +11,6 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/ha"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
@@ -200,13 +198,12 @@ func TestRepairDerivesCompactionUnits(t *testing.T) {
 	}
 }
 
-// A slave gets the records of both kinds before it knows their topics.
+// A slave may dispatch the records of both kinds before it has applied those of their topics.
 func TestKindsOnASlave(t *testing.T) {
 	t.Parallel()
 	old, next := startPair(t, quickCompaction...)
 	next.awaitSync() // also orders the calls below after those of the role's goroutine
-	next.role.stopSlave()
-	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	next.state.Stop()
 	old.createWith("B", batchCQ)
 	old.createWith("C", compacted)
 	old.sendBatch("B", batchID, "a b c")
@@ -215,11 +212,9 @@ func TestKindsOnASlave(t *testing.T) {
 	if next.topics.Find("C") != nil {
 		t.Fatal("the slave knows the topic")
 	}
-	next.role.stopSlave()
-	next.role.follow(2, func(context.Context) (ha.Upstream, error) {
-		return ha.Upstream{Addr: old.addr, HAAddr: old.role.Addr}, nil
-	})
-	next.awaitSync()
+	if err := next.state.Recover(); err != nil {
+		t.Fatal(err)
+	}
 	next.awaitCompaction(2)
 	next.promote(2, 2)
 	next.sendBatch("B", batchID, "d e")

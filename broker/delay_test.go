@@ -95,8 +95,8 @@ func TestIllegalDelays(t *testing.T) {
 	if cmd := c.send(long, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
 		t.Errorf("properties that grow too long: %d %s", cmd.Code, cmd.Remark)
 	}
-	if b.store.Wrote() != 0 {
-		t.Errorf("%d bytes are stored", b.store.Wrote())
+	if n := b.messageBytes(); n != 0 {
+		t.Errorf("%d bytes are stored", n)
 	}
 }
 

@@ -376,7 +376,7 @@ func TestGRPCConsumersShowInAdminTools(t *testing.T) {
 			JstackEnable: true},
 			`"jstack":"stack"`},
 		{wire.RequestConsumeMessageDirectly, wire.ConsumeMessageDirectlyRequestHeader{ConsumerGroup: "G", ClientID: "c",
-			MsgID: string(message.AppendOffsetMsgID(nil, b.storeHost, 0))}, "CR_SUCCESS"},
+			MsgID: string(message.AppendOffsetMsgID(nil, b.storeHost, message.PhyOffset(b.offsetOf("T", 0, 0))))}, "CR_SUCCESS"},
 	} {
 		if cmd := b.admin.call(row.code, row.header, nil); !strings.Contains(string(cmd.Body), row.want) {
 			t.Fatalf("code %d: %s %s", row.code, cmd.Remark, cmd.Body)

@@ -197,8 +197,8 @@ func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 	expect(c, pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, c.SendMessage, sendOf(newMessage("Missing", "x")), "updateTopic")
 	anonymous := b.dial("")
 	expect(anonymous, pb.Code_CLIENT_ID_REQUIRED, anonymous.SendMessage, sendOf(newMessage("T", "x")))
-	if b.store.Wrote() != 0 || b.topics.Find("Missing") != nil {
-		t.Errorf("rejected sends wrote %d bytes", b.store.Wrote())
+	if b.messageBytes() != 0 || b.topics.Find("Missing") != nil {
+		t.Errorf("rejected sends wrote %d bytes", b.messageBytes())
 	}
 	largest := newMessage("T", "x")
 	largest.Body = make([]byte, 4<<20)

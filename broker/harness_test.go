@@ -305,3 +305,25 @@ func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, seed)) 
 var sendHeader, pullHeader = brokertest.SendHeader, brokertest.PullHeader
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }
+
+// offsetOf returns the log offset of a message, once it is in its queue.
+func (b *testBroker) offsetOf(topic string, id message.QueueID, offset message.QueueOffset) int64 {
+	b.t.Helper()
+	q := b.store.Queue(topic, id)
+	testutil.Eventually(b.t, "dispatch", func() bool { return q.Max() > offset })
+	u, err := q.UnitAt(offset)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return int64(u.Phy)
+}
+
+// messageBytes returns the size of the records in the log, without those of the state log.
+func (b *testBroker) messageBytes() (n int64) {
+	for r := b.store.Records(b.store.MinPhy()); r.Next(b.store.Wrote()); {
+		if string(r.View.Topic) != message.StateLogTopic {
+			n += int64(r.View.Size)
+		}
+	}
+	return n
+}

@@ -135,8 +135,8 @@ func TestLightQueuesRejectBadSends(t *testing.T) {
 		expectRemark(t, c.send(sendHeader("T", 0, toLight("%LMQ%a,%LMQ%b,%LMQ%c")+more), []byte("x")),
 			wire.ResponseLMQQuotaExceeded, "maxLmqConsumeQueueNum")
 	}
-	if b.store.Wrote() != 0 || b.light.Stats().Queues != 0 {
-		t.Fatalf("rejected sends left %d bytes and %+v", b.store.Wrote(), b.light.Stats())
+	if b.messageBytes() != 0 || b.light.Stats().Queues != 0 {
+		t.Fatalf("rejected sends left %d bytes and %+v", b.messageBytes(), b.light.Stats())
 	}
 	c.sendLight("one", "%LMQ%a,%LMQ%b")
 	c.sendLight("two", "%LMQ%b")

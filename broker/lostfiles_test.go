@@ -108,9 +108,8 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 					if b.groups.Find("g") == nil {
 						t.Error("the group is not known any more")
 					}
-					_, known := b.offsets.Query([]byte("g"), []byte("Kept"), 5)
-					if known != (name != "consumerOffset.json" || backup == "good") {
-						t.Errorf("an offset is known: %v", known)
+					if _, known := b.offsets.Query([]byte("g"), []byte("Kept"), 5); !known {
+						t.Error("the offset was not read from the log")
 					}
 					if config := b.topics.Find("Kept").Config(); config.Perm != 6 || config.ReadQueueNums < 6 || config.WriteQueueNums < 6 {
 						t.Errorf("%+v", config)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"peregrine/broker/statefile"
 	"peregrine/broker/topics"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -25,6 +26,10 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
+	// Retention and the tier ask the tables how long to keep a topic.
+	if err := b.state.Recover(); err != nil {
+		return err
+	}
 	b.store.EndRecovery()
 	if err := errors.Join(b.tier.Recover(), b.tierOff.Recover()); err != nil {
 		return fmt.Errorf("recovering the catalog of the tier: %w", err)
@@ -43,9 +48,17 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	b.store.ExpireTopics()
 	if b.cfg.StartsAsSlave() {
 		b.clampOffsets(false)
-		return nil
+		return b.followPops()
 	}
 	return b.role.recoverAsMaster()
+}
+
+func (b *Broker) followPops() error {
+	usable, err := b.pops.Follow()
+	if !usable {
+		b.state.LoseHistory("the POP state is ahead of the log")
+	}
+	return err
 }
 
 // topicsAreCurrent reports whether a topic that topics.json lacks was really deleted. A backup of
@@ -57,8 +70,8 @@ func (b *Broker) topicsAreCurrent() bool {
 // skipDeletedTopics keeps the topics deleted that have records in the log, but neither queues nor
 // an entry in topics.json. Apache RocketMQ leaves no other trace of a deletion.
 func (b *Broker) skipDeletedTopics(withoutDir []string) error {
-	// A restored store has no queues yet, and its topics.json is as old as the last upload.
-	if !b.topicsAreCurrent() || b.tier.Restored() != nil {
+	// A checkpoint of the state log may lack a new topic, and a restored store has no queues yet.
+	if !b.topicsAreCurrent() || b.topics.Origin() == statefile.Logged || b.tier.Restored() != nil {
 		return nil
 	}
 	for _, topic := range withoutDir {
@@ -78,7 +91,7 @@ func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 func (b *Broker) reconcile() (err error) {
 	b.warnAboutLostFiles()
 	restored := b.tier.Restored()
-	b.topics.Reconcile(restored != nil)
+	b.topics.Reconcile(restored != nil && b.topics.Origin() != statefile.Logged)
 	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
 
 	// Both of these ask which topics exist, so the table must be complete by now.
@@ -105,7 +118,7 @@ func (b *Broker) warnAboutLostFiles() {
 	}{
 		{"topics.json", b.topics.Found(), "topics that have messages are restored"},
 		{"subscriptionGroup.json", b.groups.Found(), "groups that have offsets or a retry topic are restored with default settings"},
-		{"consumerOffset.json", b.offsets.Found(), "all offsets are lost; each group starts at its consumeFromWhere"},
+		{"consumerOffset.json", b.offsets.Found(), "a group whose last commit has left the log starts at its consumeFromWhere"},
 		{"delayOffset.json", b.delays.Found(), "the log is scanned for delayed messages that were already delivered"},
 	} {
 		if file.found == sysio.SourceNone {

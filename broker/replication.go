@@ -171,7 +171,7 @@ func (r *role) takeOverLog(group ha.Group) error {
 // announceEpoch registers this broker as the master of an epoch. Name servers prefer the higher
 // epoch, so a deposed master that still registers cannot take the route back.
 func (r *role) announceEpoch(epoch int32) {
-	r.b.topics.Promote(epoch, false)
+	r.b.topics.Promote(epoch)
 	r.Register(masterID)
 }
 
@@ -216,13 +216,11 @@ func (r *role) tryPromotion(epoch int32) error {
 	if err := b.light.CatchUp(); err != nil {
 		return err
 	}
-	// The old master may have created a topic after the last copy of its table. That topic needs
-	// to exist before the services look for the queues of their messages.
-	b.topics.Promote(epoch, true)
 
 	if err := r.becomeMaster(epoch); err != nil {
 		return err
 	}
+	b.topics.Promote(epoch)
 	b.logger.Info("serving as master", "epoch", epoch)
 	r.Register(masterID) // last, because clients come as soon as they have the route
 	return nil
@@ -263,7 +261,7 @@ func (r *role) followElected(a replicas.Assignment) {
 // follow copies the log and the other state from the master that find returns.
 func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error)) {
 	slave := ha.StartSlave(ha.SlaveOptions{
-		Options: r.options(), ID: id, Find: find, Visit: r.syncer.Visit, Reopen: r.Reopen, Following: r.copyState,
+		Options: r.options(), ID: id, Find: find, Reopen: r.Reopen, Following: r.copyState,
 		Network: r.b.network,
 	})
 	r.mu.Lock()

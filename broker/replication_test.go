@@ -1,11 +1,15 @@
 package broker
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -26,6 +30,7 @@ type replica struct {
 	*testClient
 	assignments chan replicas.Assignment
 	reopen      chan struct{}
+	master      *replica // of the last assignment
 }
 
 func (r *replica) Assignments() <-chan replicas.Assignment { return r.assignments }
@@ -69,6 +74,7 @@ func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoin
 }
 
 func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
+	r.master = master
 	r.assignments <- replicas.Assignment{ID: id, MasterID: masterID, MasterAddr: master.addr, MasterEpoch: epoch,
 		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch}
 }
@@ -80,8 +86,65 @@ func (r *replica) promote(id int64, epoch int32) {
 
 // awaitSync waits until the slave has applied the master's present state.
 func (r *replica) awaitSync() {
+	t := r.testBroker.t
+	t.Helper()
+	testutil.Eventually(t, "the connection", func() bool { return r.RoleErr() == nil })
+	for range 1 + progressRepeats {
+		if rejection := r.master.state.FlushAll(); rejection != nil {
+			t.Fatal(rejection)
+		}
+	}
+	end := r.master.store.Wrote()
+	position := r.master.state.Position()
+	testutil.Eventually(t, "the state records", func() bool { return r.Dispatched() >= end && r.state.Position() >= position })
+}
+
+// poll makes a slave take its master for Apache RocketMQ, and waits for a round.
+func (r *replica) poll(master *replica) {
+	t := r.testBroker.t
+	u := ha.Upstream{Addr: withoutStateLog(t, master.addr), HAAddr: master.role.Addr}
+	r.role.stopSlave()
+	r.role.follow(2, func(context.Context) (ha.Upstream, error) { return u, nil })
+	testutil.Eventually(t, "the first request", func() bool {
+		return r.state.History() == ""
+	})
 	since := time.Now()
-	testutil.Eventually(r.testBroker.t, "the metadata", func() bool { return r.Replication().Synced.After(since) })
+	testutil.Eventually(t, "a round", func() bool { return r.Replication().Synced.After(since) })
+}
+
+// withoutStateLog returns the address of a proxy that hides that a master keeps its state in the
+// log.
+func withoutStateLog(t testing.TB, addr string) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = listener.Close() })
+	serve := func(client net.Conn) {
+		defer client.Close()
+		server, err := net.Dial("tcp", addr)
+		if err != nil {
+			return
+		}
+		go func() {
+			_, _ = io.Copy(server, client)
+			_ = server.Close()
+		}()
+		for size := make([]byte, 4); ; {
+			if _, err := io.ReadFull(server, size); err != nil {
+				return
+			}
+			frame := make([]byte, binary.BigEndian.Uint32(size))
+			_, _ = io.ReadFull(server, frame)
+			_, _ = client.Write(slices.Concat(size, bytes.ReplaceAll(frame, []byte("stateHistory"), []byte("hiddenByTest"))))
+		}
+	}
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			go serve(client)
+		}
+	}()
+	return listener.Addr().String()
 }
 
 func startPair(t *testing.T, settings ...string) (master, slave *replica) {
@@ -119,7 +182,7 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 	for _, code := range []wire.RequestCode{
 		wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestResumeCheckHalfMessage, wire.RequestRecallMessage,
 		wire.RequestAckMessage, wire.RequestBatchAckMessage, wire.RequestChangeMessageInvisibleTime,
-		wire.RequestNotification, wire.RequestPeekMessage, wire.RequestGetPopState,
+		wire.RequestNotification, wire.RequestPeekMessage,
 	} {
 		if cmd := slave.call(code, nil, nil); wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
 			t.Errorf("request %d: code %d %s, want SLAVE_NOT_AVAILABLE", code, cmd.Code, cmd.Remark)
@@ -212,17 +275,15 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 	}
 }
 
-// A master may lack a topic that was never deleted, if it was promoted a moment after the
-// creation or has lost topics.json.
+// A master that is polled may lack a topic that was never deleted, if it was promoted a moment
+// after the creation or has lost topics.json.
 func TestSlaveKeepsMessagesThatItsMasterStillHas(t *testing.T) {
 	t.Parallel()
 	master, slave := startPair(t)
 	master.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 	slave.awaitSync()
-	if err := master.topics.Delete("T"); err != nil {
-		t.Fatal(err)
-	}
-	slave.awaitSync()
+	master.topics.Forget("T")
+	slave.poll(master)
 	slave.promote(2, 2)
 	slave.drain("T", 0, 0, 1)
 }
@@ -254,13 +315,9 @@ func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
 	old.offsets.Set("g", "T", 1, 0)
 	old.offsets.Set("g", "Other", 0, 0)
 	next.awaitSync()
-	next.role.stopSlave()
 	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
 	old.createTopic("T", 2)
 	old.offsets.Set("g", "T", 1, 0)
-	next.role.follow(2, func(context.Context) (ha.Upstream, error) {
-		return ha.Upstream{Addr: old.addr, HAAddr: old.role.Addr}, nil
-	})
 	old.mustSend(brokertest.SendHeader("T", 0, ""), []byte("new"))
 	next.awaitSync()
 	next.promote(2, 2)
@@ -271,22 +328,26 @@ func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
 
 func TestProgressOnASlaveReachesAMasterThatReturns(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t)
-	master.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
-	master.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g"}`)
-	master.offsets.Set("g", "T", 0, 0)
-	slave.awaitSync()
-	slave.role.stopSlave()
-	slave.offsets.Set("g", "T", 0, 1)
-	slave.role.follow(2, func(context.Context) (ha.Upstream, error) {
-		return ha.Upstream{Addr: master.addr, HAAddr: master.role.Addr}, nil
+	master := startBroker(t, faultfs.New(), "/data")
+	c := dial(t, master.addr, wire.EncodingJSON)
+	c.createTopic("T", 2)
+	c.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g"}`)
+	master.offsets.Set("g", "T", 1, 7)
+	slave := newTestBroker(t, faultfs.New(), "/data", Options{}, "brokerRole=SLAVE", "brokerId=1")
+	slave.Join(Replication{FindMaster: func() (_, _ string) { return }})
+	slave.start(Options{})
+	slave.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
+	slave.offsets.Commit([]byte("g"), []byte("T"), 1, 5)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var passing sync.WaitGroup
+	passing.Go(func() { slave.role.syncer.Run(ctx, master.addr, false) })
+	defer passing.Wait()
+	defer cancel()
+	want := map[message.QueueID]message.QueueOffset{0: 1, 1: 7}
+	testutil.Eventually(t, "the same offsets", func() bool {
+		return maps.Equal(master.offsets.Of("g", "T"), want) && maps.Equal(slave.offsets.Of("g", "T"), want)
 	})
-	slave.awaitSync()
-	for _, r := range []*replica{master, slave} {
-		if offset, _ := r.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
-			t.Errorf("the offset at %s is %d", r.addr, offset)
-		}
-	}
 }
 
 // The log reaches a slave before the offsets that were removed with a deletion.

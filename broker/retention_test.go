@@ -32,6 +32,10 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 		t.Errorf("before: %s", got)
 	}
 
+	if rejection := b.state.FlushAll(); rejection != nil {
+		t.Fatal(rejection)
+	}
+	b.persist() // the disk is about to have no free block
 	use, err := fsys.DiskUsage("store")
 	if err != nil {
 		t.Fatal(err)

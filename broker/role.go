@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
 	"peregrine/internal/loop"
+	"peregrine/internal/message"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -60,6 +61,8 @@ type role struct {
 	recovered bool // the recover steps have run
 	started   bool // the follow or the start steps have run
 
+	following atomic.Bool // the follow steps have run
+
 	// serving is set while clients are served as by a master, which needs the recover steps. It
 	// changes only under mu, together with the admission of sends.
 	serving atomic.Bool
@@ -78,7 +81,7 @@ func (b *Broker) newRole(security client.Security) (r *role, err error) {
 	b.fetch.SetSlave(true)
 	if b.cfg.StartsAsSlave() {
 		r.syncer = slavesync.New(slavesync.Options{
-			Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
+			State: b.state, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
 			Timers: b.timers, Pops: b.pops, Compactor: b.compactor, Access: b.access, Security: security, Logger: b.logger,
 		})
 	}
@@ -107,6 +110,12 @@ type roleService struct {
 // are saved later, whatever the role; see Broker.Stop.
 func (b *Broker) roleServices() []roleService {
 	return []roleService{{
+		// The others read the tables, and may change them.
+		name:    "the state log",
+		follow:  b.state.Follow,
+		recover: b.leadTables,
+		start:   func(int32) { b.state.Start() },
+	}, {
 		// POP and transactions resume from committed offsets, which must be within their queues.
 		name:    "the consumer offsets",
 		recover: b.recoverOffsets,
@@ -134,6 +143,22 @@ func (b *Broker) roleServices() []roleService {
 		follow: b.tier.Follow,
 		start:  b.tier.Lead,
 	}}
+}
+
+// leadTables makes the tables those of a master.
+func (b *Broker) leadTables() error {
+	polled := b.cfg.StartsAsSlave() && b.state.History() == ""
+	if err := b.state.Lead(); err != nil {
+		return err
+	}
+	if polled {
+		b.topics.AddStored()
+	}
+	b.locks.Renew(message.SteadyNow())
+	if rejection := b.access.AddConfigured(); rejection != nil {
+		b.logger.Error("adding the users of broker.conf failed", "err", rejection, "hint", "restart the broker once the cause is gone")
+	}
+	return nil
 }
 
 func (b *Broker) recoverTransactions() error {
@@ -193,6 +218,7 @@ func (r *role) recoverAsMaster() error {
 
 // followServices starts the services as those of a slave.
 func (r *role) followServices() {
+	r.following.Store(true)
 	r.started = true
 	for _, s := range r.services {
 		if s.follow != nil {
@@ -211,6 +237,7 @@ func (r *role) stopServices() {
 			s.stop()
 		}
 	}
+	r.b.state.Stop() // last, because the others commit offsets
 }
 
 // IsMaster implements processor.Replication.
@@ -226,11 +253,13 @@ func (r *role) setServing(serving bool) {
 // admitSends lets sends in if they can be served. The caller holds mu, so that a change of the
 // SyncStateSet cannot admit sends again just after a demotion has stopped them.
 func (r *role) admitSends() {
+	r.b.state.Reject(nil)
 	switch {
 	case !r.serving.Load():
 		r.b.produce.Reject(errSlave)
 	case r.few:
 		r.b.produce.Reject(errFewReplicas)
+		r.b.state.Reject(errFewReplicas)
 	default:
 		r.b.produce.Reject(nil)
 	}

@@ -5,9 +5,11 @@ import (
 	"time"
 
 	"peregrine/broker/delay"
+	"peregrine/broker/deletion"
 	"peregrine/broker/fetch"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
+	"peregrine/broker/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
@@ -23,6 +25,7 @@ type services struct {
 	delays       *delay.Service
 	timers       *timer.Service
 	transactions *transaction.Service
+	deletions    *deletion.Service
 }
 
 func (b *Broker) openServices() (err error) {
@@ -55,10 +58,19 @@ func (b *Broker) openServices() (err error) {
 	}
 	b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
-		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
+		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
 		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), Logger: b.logger,
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	b.deletions = deletion.New(deletion.Options{
+		Log: b.state, Store: b.store, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops,
+		Stats: b.stats,
+	})
+	b.registerProgress()
+	b.state.Attach(statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost})
+	return nil
 }
 
 func (b *Broker) newTransactions() *transaction.Service {

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"peregrine/broker/engine"
+	"peregrine/broker/statelog"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -69,6 +70,8 @@ func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []st
 		a.delays.Arrived(q.ID())
 	case message.TimerTopic:
 		a.timers.Arrived()
+	case statelog.Topic:
+		a.state.Arrived()
 	}
 }
 

@@ -160,7 +160,7 @@ func TestSwitchedOffFeatureKeepsItsMessages(t *testing.T) {
 		for name, whileOff := range map[string]func(*tierRun){
 			"cleanExpiredCQ": func(r *tierRun) { r.expectRejection(wire.RequestCleanExpiredConsumeQueue, nil, f.key) },
 			"cleanUnusedTopic": func(r *tierRun) {
-				r.b.topics.Delete("T")
+				r.b.topics.Forget("T")
 				r.expectRejection(wire.RequestCleanUnusedTopic, nil, f.key)
 				r.createWith("T", f.attributes)
 			},

@@ -7,57 +7,71 @@ import (
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
+	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 )
 
-// tables are the broker's metadata. The first four have state files; the others start empty.
+// tables are the broker's metadata. The first ones are kept in the state log; the others start
+// empty.
 type tables struct {
+	state   *statelog.Log
 	topics  *topics.Table
 	groups  *groups.Table
 	offsets *offsets.Table
-	access  *acl.Table // nil without access control
+	access  *acl.Table   // nil without access control
+	locks   *locks.Table // in the state log only in controller mode
 
 	clients *clients.Registry
 	pulled  *offsets.Positions
-	locks   *locks.Table
 	polls   *longpoll.Table
 	stats   *stats.Table
 }
 
 func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	cfg := b.cfg
+	b.state, err = statelog.Open(statelog.Options{FS: b.fs, Dir: b.configDir(), Logger: b.logger})
+	if err != nil {
+		return err
+	}
 	b.topics, err = topics.Open(topics.Options{
 		FS: b.fs, Path: b.statePath("topics.json"), Queues: b.store, Registrar: registrar, Logger: b.logger, Now: b.store.Now,
-		Settings: topicSettings(cfg), Kinds: kinds{b},
+		Log: b.state, Settings: topicSettings(cfg), Kinds: kinds{b},
 	})
 	if err != nil {
 		return err
 	}
 	b.groups, err = groups.Open(groups.Options{
-		FS: b.fs, Path: b.statePath("subscriptionGroup.json"), Logger: b.logger, Now: b.store.Now,
+		FS: b.fs, Path: b.statePath("subscriptionGroup.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
 		AutoCreate: cfg.AutoCreateSubscriptionGroup, AutoCreateSystem: cfg.EnableCreateSysGroup, Light: cfg.EnableLmq,
 	})
 	if err != nil {
 		return err
 	}
 	b.offsets, err = offsets.Open(offsets.Options{
-		FS: b.fs, Path: b.statePath("consumerOffset.json"), Logger: b.logger, Now: b.store.Now,
+		FS: b.fs, Path: b.statePath("consumerOffset.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
 		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq,
+		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode,
 	})
 	if err != nil {
 		return err
 	}
-	b.access, err = acl.Open(acl.Options{Config: cfg, FS: b.fs, Dir: b.configDir(), Logger: b.logger})
+	b.access, err = acl.Open(acl.Options{Config: cfg, FS: b.fs, Dir: b.configDir(), Log: b.state, Logger: b.logger})
 	if err != nil {
 		return err
+	}
+	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose})
+	if cfg.EnableControllerMode {
+		if err := b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger)); err != nil {
+			return err
+		}
 	}
 
 	b.stats = stats.New(b.store.Now())
 	b.polls = longpoll.New()
 	b.pulled = offsets.NewPositions()
-	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose})
 	b.clients = clients.NewRegistry(clients.Options{
 		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
 		Notify:       b.notifiesConsumers,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"peregrine/broker/statefile"
 	"peregrine/broker/topics"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
@@ -34,12 +35,17 @@ func (b *Broker) isCompacted(topic string) bool {
 	return b.cfg.EnableCompaction && t != nil && t.Kind() == topics.Compacted
 }
 
-// endRestore saves with the consumer offsets of a restored store how old they are.
+// endRestore fits the consumer offsets of a restored store to its queues, unless the state log has
+// done so. The tier of an older version has no such log.
 func (b *Broker) endRestore(r *tiered.Restoration) error {
-	for _, topic := range r.Deleted {
-		b.offsets.RemoveTopic(topic)
+	if b.topics.Origin() != statefile.Logged {
+		deleted := map[string]bool{}
+		for _, topic := range r.Deleted {
+			deleted[topic] = true
+		}
+		b.offsets.RemoveTopics(deleted)
+		b.offsets.SetAsOf(min(b.offsets.AsOf(), r.AsOf))
 	}
-	b.offsets.SetAsOf(min(b.offsets.AsOf(), r.AsOf))
 	if err := b.offsets.Persist(); err != nil {
 		return err
 	}

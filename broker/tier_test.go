@@ -431,7 +431,7 @@ func TestTierFailover(t *testing.T) {
 	slave.put("T", "k=d")
 	slave.offload(slave.testBroker)
 	slave.expectAll("T", "a b c d")
-	master.createTopic("Unseen", 1)
+	master.topics.Promote(1) // something to upload
 	if err := master.SyncTier(t.Context()); err == nil || !strings.Contains(err.Error(), "taken it over") {
 		t.Errorf("the former master: %v", err)
 	}

@@ -70,7 +70,8 @@ func startAccess(cfg *config.Config, logger *slog.Logger) (*acl.Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	return users, users.Start()
+	users.Start()
+	return users, nil
 }
 
 // fixedUsers returns the function for endpoints.users, given the result of startAccess.

@@ -263,8 +263,8 @@ func (r *reader) take(pos message.PhyOffset) bool {
 }
 
 // deleteOldGeneration handles a queue whose offsets begin again. The master has deleted its topic
-// and created it again, or has cleaned the expired queue; the log says so in no other way. Either
-// way, it has none of the topic's records up to the queue's last one.
+// and created it again, or has cleaned the expired queue; Apache RocketMQ's log says so in no other
+// way. Either way, it has none of the topic's records up to the queue's last one.
 func (r *reader) deleteOldGeneration() error {
 	q := r.restarted
 	r.restarted = nil
@@ -275,8 +275,15 @@ func (r *reader) deleteOldGeneration() error {
 		}
 	}
 	last, ok := q.LastUnit()
-	if !ok || last.Phy >= r.at.Pos || q.Gone() {
-		return nil // the record is being dispatched again, or the deletion is known
+	if q.Gone() {
+		// The state log has brought the deletion. The record needs the queue's successor, which can
+		// exist only when that has finished.
+		release := r.d.opts.Store.HoldDeletions()
+		release()
+		return nil
+	}
+	if !ok || last.Phy >= r.at.Pos {
+		return nil // the record is being dispatched again
 	}
 	if last.Size == store.PlaceholderSize { // its offset says nothing about the other queues
 		return r.d.opts.Store.DeleteQueue(q)

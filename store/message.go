@@ -27,6 +27,9 @@ func (s *Store) ReadMessage(
 	if err != nil {
 		return nil, err
 	}
+	if string(v.Topic) == message.StateLogTopic { // it has users and policies, and is no message
+		return nil, errNotQueued
+	}
 	q := s.LookupQueue(v.Topic, v.QueueID)
 	if q == nil || q.Gone() {
 		return nil, errNotQueued

@@ -1,12 +1,5 @@
 package wire
 
-// peregrine's own requests, from a slave to its master. Apache RocketMQ leaves this range unused.
-const (
-	RequestGetPopState RequestCode = 29001 // the body is a POP snapshot
-	// The body is a JSON object with the log offset at which each topic was last deleted.
-	RequestGetDeletedTopics RequestCode = 29002
-)
-
 // ExchangeHAInfoResponseHeader is the response header of EXCHANGE_BROKER_HA_INFO (906). Only a
 // master fills it in.
 type ExchangeHAInfoResponseHeader struct {

@@ -7,7 +7,8 @@
 //	rule.go      what a kind of request needs
 //	call.go      one request: authorization and the audit log
 //	signature.go authentication for Remoting, gRPC and HTTP
-//	admin.go     changes to users and policies
+//	admin.go     changes to users and policies; records.go puts them in the state log
+//	seal.go      keeps passwords out of the log and the tier
 //	plain.go     plain_acl.yml; address.go has its address patterns
 //
 // A front end finds the Rule of a request, and gets a Call from it by presenting the request's
@@ -18,12 +19,12 @@ package acl
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"path/filepath"
@@ -32,6 +33,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
@@ -45,6 +48,7 @@ type Options struct {
 	// Dir is the existing directory of acl.json. If it is empty, users come only from the
 	// configuration and plain_acl.yml.
 	Dir    string
+	Log    *statelog.Log // required with Dir
 	Logger *slog.Logger
 }
 
@@ -52,7 +56,8 @@ type Options struct {
 type Table struct {
 	cfg     *config.Config
 	fs      sysio.FS
-	path    string // of acl.json; empty if there is none
+	log     *statelog.Log
+	file    *statefile.File // acl.json; nil if there is none
 	logger  *slog.Logger
 	cluster []byte
 	rules   map[wire.RequestCode]*Rule
@@ -64,8 +69,13 @@ type Table struct {
 	users atomic.Pointer[userSet]   // those of ACL 2.0
 	plain atomic.Pointer[plainACLs] // never nil; empty without aclEnable
 
-	mu    sync.Mutex // serializes changes; held during file I/O
-	saved []byte     // the content of acl.json
+	seed   userSet // the users that the configuration and the migration name; immutable after Open
+	key    []byte  // seals the passwords in the state log; immutable after Open
+	backup tierCopy
+
+	mu         sync.Mutex // guards the fields below, and serializes changes of users
+	revoked    []string   // see AddConfigured
+	generation uint64     // counts changes
 
 	// Checksums of the files of ACL 1.0 as last applied and as last read, for their watcher.
 	plainSum, plainSeen [sha256.Size]byte
@@ -78,14 +88,21 @@ type Table struct {
 // userSet maps names to users. It is not modified once it is published.
 type userSet map[string]*User
 
-// State is all users and policies of ACL 2.0, sorted by name. It is also the content of acl.json.
+// State is all users and policies of ACL 2.0, sorted by name.
 type State struct {
 	Users []wire.UserInfo `json:"users"`
 	ACLs  []wire.ACLInfo  `json:"acls"`
 }
 
+// fileLayout is the content of acl.json.
+type fileLayout struct {
+	State
+	Key     []byte   `json:"key,omitempty"`
+	Revoked []string `json:"revoked,omitempty"`
+}
+
 // Open reads the users, or returns nil if the configuration asks for no access control. It fails if
-// a file is invalid. It writes nothing before Start.
+// a file is invalid. It writes acl.json only after a restore.
 func Open(o Options) (*Table, error) {
 	cfg := o.Config
 	if !cfg.Authenticates() {
@@ -95,57 +112,104 @@ func Open(o Options) (*Table, error) {
 		watcher:   loop.NewGroup(context.Background()),
 		anonymous: &User{unrestricted: !cfg.AuthorizationEnabled && !cfg.AclEnable}, trusted: &User{unrestricted: true}}
 	t.buildRules()
-	users := userSet{}
+	t.users.Store(&userSet{})
 	if cfg.AuthenticationEnabled && o.Dir != "" {
-		t.path = filepath.Join(o.Dir, "acl.json")
-		var err error
-		if users, err = t.load(); err != nil {
-			return nil, fmt.Errorf("%s: %w; correct the file, or delete it to lose all users and policies", t.path, err)
+		if err := t.load(o); err != nil {
+			return nil, err
 		}
 	}
-	if err := t.addConfigured(users); err != nil {
+	t.seed = userSet{}
+	if err := t.addConfigured(t.seed); err != nil {
 		return nil, err
 	}
 	t.plain.Store(&plainACLs{})
 	if cfg.AclEnable || cfg.MigrateAuthFromV1Enabled {
-		if err := t.openPlain(users); err != nil {
+		if err := t.openPlain(t.seed); err != nil {
 			return nil, err
 		}
 	}
-	t.users.Store(&users)
-	if t.Stats().Users == 0 {
+
+	// Users that come from the log get the others as records too; see AddConfigured.
+	if t.file == nil || t.file.Origin() == statefile.Foreign {
+		users := *t.users.Load()
+		for _, name := range t.missingFromSeed() {
+			users[name] = t.seed[name]
+		}
+	}
+	if t.Stats().Users+len(t.seed) == 0 {
 		t.logger.Warn("there are no users, so every request will be denied", "hint", "set initAuthenticationUser")
 	}
 	return t, nil
 }
 
-// load reads acl.json. The file has no backup, since an older state may have revoked users.
-func (t *Table) load() (_ userSet, err error) {
-	t.saved, err = sysio.ReadFile(t.fs, t.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return userSet{}, nil
-	} else if err != nil {
-		return nil, err
+// load reads acl.json, or after a restore its copy for the tier, and registers the table.
+func (t *Table) load(o Options) error {
+	path := filepath.Join(o.Dir, "acl.json")
+	t.backup = tierCopy{fs: o.FS, path: filepath.Join(o.Dir, TierFile), cfg: o.Config}
+	if err := t.backup.restore(path); err != nil {
+		return err
 	}
-	var state *State
-	decoder := json.NewDecoder(bytes.NewReader(t.saved))
-	decoder.DisallowUnknownFields() // a misspelled sourceIps would lift a restriction
-	if err := decoder.Decode(&state); err != nil {
-		return nil, err
+	t.log = o.Log
+	t.file = statefile.NewPrivate(o.FS, path, o.Logger)
+	if _, err := t.file.Load(t.parse); err != nil {
+		return fmt.Errorf("%s: %w; correct the file, or delete it and any %s to lose all users and policies", path, err, TierFile)
 	}
-	if state == nil || len(bytes.TrimSpace(t.saved[decoder.InputOffset():])) > 0 {
-		return nil, errors.New("expected one JSON object")
+	if t.key == nil {
+		t.key = newKey()
 	}
-	return t.compile(*state)
+	t.generation = 1
+	o.Log.Register(statelog.Users, statelog.Table{Apply: t.apply, File: t.file, Save: t.save})
+	return nil
 }
 
-// addConfigured adds the Super users of broker.conf whose names are new.
+func (t *Table) parse(data []byte) error {
+	var content *fileLayout
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.DisallowUnknownFields() // a misspelled sourceIps would lift a restriction
+	if err := decoder.Decode(&content); err != nil {
+		return err
+	}
+	if content == nil || len(bytes.TrimSpace(data[decoder.InputOffset():])) > 0 {
+		return errors.New("expected one JSON object")
+	}
+	if content.Key != nil && len(content.Key) != keyBytes {
+		return errors.New("the key has the wrong length")
+	}
+	users, err := t.compile(content.State)
+	if err != nil {
+		return err
+	}
+	t.users.Store(&users)
+	t.key = content.Key
+	t.revoked = content.Revoked
+	return nil
+}
+
+// save writes acl.json if it is out of date.
+func (t *Table) save() error {
+	t.mu.Lock()
+	want := t.generation
+	t.mu.Unlock()
+	err := t.file.Save(want, func() ([]byte, uint64) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		data, _ := json.MarshalIndent(fileLayout{t.Export(), t.key, t.revoked}, "", "\t") // it has only strings
+		return data, t.generation
+	})
+	if err != nil {
+		return err
+	}
+	return t.backup.update(t.file.Path())
+}
+
+// addConfigured adds the Super users of broker.conf.
 func (t *Table) addConfigured(users userSet) error {
 	for _, credentials := range []func() (string, string){t.cfg.InitUser, t.cfg.InnerCredentials} {
 		name, password := credentials()
-		if old := users[name]; old != nil && old.info.Password != password {
+		if old := cmp.Or((*t.users.Load())[name], users[name]); old != nil && old.info.Password != password {
 			t.logger.Warn("the user exists and keeps its password, which differs from that in broker.conf", "user", name)
-		} else if old == nil && name != "" {
+		}
+		if users[name] == nil && name != "" {
 			u, err := t.newUser(wire.UserInfo{Username: name, Password: password, UserType: wire.UserSuper}, nil)
 			if err != nil {
 				return fmt.Errorf("user %q in broker.conf: %w", name, err)
@@ -156,22 +220,15 @@ func (t *Table) addConfigured(users userSet) error {
 	return nil
 }
 
-// Start saves the users that Open has added and starts to watch plain_acl.yml. t may be nil.
-func (t *Table) Start() error {
-	if t == nil {
-		return nil
-	}
-	if err := t.change(func(userSet) *wire.Error { return nil }); err != nil {
-		return err
-	}
-	if t.cfg.AclEnable {
+// Start starts to watch plain_acl.yml. t may be nil.
+func (t *Table) Start() {
+	if t != nil && t.cfg.AclEnable {
 		t.watcher.Go(func(ctx context.Context) {
 			for loop.Sleep(ctx, plainPollInterval) {
 				t.reloadPlain()
 			}
 		})
 	}
-	return nil
 }
 
 // Stop stops watching plain_acl.yml. t may be nil.
@@ -183,31 +240,27 @@ func (t *Table) Stop() {
 
 // Manages reports whether users and policies can be read and changed, which takes ACL 2.0. t may be
 // nil.
-func (t *Table) Manages() bool { return t != nil && t.path != "" }
+func (t *Table) Manages() bool { return t != nil && t.file != nil }
 
 // Export returns the users of ACL 2.0, with their passwords. The policies must not be modified.
 func (t *Table) Export() State { return t.users.Load().state() }
 
-// Replace atomically and durably replaces all users and policies of ACL 2.0, as a slave does with
-// its master's. It writes nothing if they are the same, and changes nothing on error.
+// Replace atomically replaces all users and policies of ACL 2.0 by those of a master that is
+// polled. It changes nothing on error.
 func (t *Table) Replace(state State) error {
 	next, err := t.compile(state)
 	if err != nil {
 		return err
 	}
-	differs := false
-	if err := t.change(func(users userSet) *wire.Error {
-		differs = !reflect.DeepEqual(users.state(), next.state())
-		clear(users)
-		maps.Copy(users, next)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if reflect.DeepEqual(t.Export(), next.state()) {
 		return nil
-	}); err != nil {
-		return err
 	}
-	if differs {
-		t.changes.Add(1)
-		t.logger.Info(AuditMessage, "request", "replace", "what", "all users and policies", "users", len(next))
-	}
+	t.users.Store(&next)
+	t.generation++
+	t.changes.Add(1)
+	t.logger.Info(AuditMessage, "request", "replace", "what", "all users and policies", "users", len(next))
 	return nil
 }
 
@@ -242,38 +295,6 @@ func (users userSet) state() State {
 		}
 	}
 	return state
-}
-
-// change lets edit modify a copy of the users, and makes the result durable and then effective.
-func (t *Table) change(edit func(userSet) *wire.Error) *wire.Error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	users := maps.Clone(*t.users.Load())
-	if err := edit(users); err != nil {
-		return err
-	}
-	data, _ := json.MarshalIndent(users.state(), "", "\t") // it has only strings
-	if len(data) > stateBytesMax && len(data) > len(t.saved) {
-		return refuse("users and policies would take more than %d bytes; replace lists of names by prefixes", stateBytesMax)
-	}
-	if t.path != "" && !bytes.Equal(data, t.saved) {
-		t.saved = nil // after a failure the file may have either content
-		if err := t.write(data); err != nil {
-			t.logger.Error("saving users and policies failed", "err", err)
-			return wire.NewError(wire.ResponseSystemError, "saving users and policies failed: "+err.Error())
-		}
-		t.saved = data
-	}
-	t.users.Store(&users)
-	return nil
-}
-
-// write replaces acl.json with a file that only its owner can read.
-func (t *Table) write(data []byte) error {
-	return sysio.Replace(t.fs, t.path, 0o600, func(f sysio.File) error {
-		_, err := f.WriteAt(data, 0)
-		return err
-	})
 }
 
 // find returns the user with a name, or nil. ACL 2.0 takes precedence over plain_acl.yml.

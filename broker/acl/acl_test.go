@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -12,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -30,8 +32,9 @@ var (
 // fixture is a table whose users all have the password "secret", unless a test changes it.
 type fixture struct {
 	*Table
-	t   testing.TB
-	log *testutil.Log
+	t       testing.TB
+	log     *testutil.Log
+	journal *statelogtest.Journal
 }
 
 func tryOpen(t testing.TB, fsys sysio.FS, dir string, settings ...string) (fixture, error) {
@@ -40,11 +43,18 @@ func tryOpen(t testing.TB, fsys sysio.FS, dir string, settings ...string) (fixtu
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := fixture{t: t, log: new(testutil.Log)}
-	if f.Table, err = Open(Options{Config: cfg, FS: fsys, Dir: dir, Logger: f.log.Logger()}); err == nil {
-		err = f.Start()
-		t.Cleanup(f.Stop)
+	f := fixture{t: t, log: new(testutil.Log), journal: new(statelogtest.Journal)}
+	state := statelogtest.Master(t, f.journal)
+	f.Table, err = Open(Options{Config: cfg, FS: fsys, Dir: dir, Log: state, Logger: f.log.Logger()})
+	if err != nil {
+		return f, err
 	}
+	f.Start()
+	t.Cleanup(f.Stop)
+	if rejection := f.AddConfigured(); rejection != nil {
+		t.Fatal(rejection)
+	}
+	err = state.Checkpoint()
 	return f, err
 }
 
@@ -137,7 +147,7 @@ func TestEveryRequestDeclaresItsNeed(t *testing.T) {
 			}
 		}
 	}
-	f := open(t, faultfs.New(), "", enabled...)
+	f := open(t, faultfs.New(), ".", enabled...)
 	f.add("u", "Custom Allow * All")
 	for _, need := range []string{"", "Pub", "Pub ", "Publish topic", "Pub/ topic", "quiet"} {
 		if _, err := f.Rule("", "", need).Password("u", "secret", local); ValidNeed(need) || err == nil {
@@ -147,7 +157,7 @@ func TestEveryRequestDeclaresItsNeed(t *testing.T) {
 }
 
 func TestDecisions(t *testing.T) {
-	f := open(t, faultfs.New(), "", enabled...)
+	f := open(t, faultfs.New(), ".", enabled...)
 	for i, c := range []struct{ entries, requests string }{
 		{"Custom Allow Topic:T Pub", "Pub Topic:T;!Sub Topic:T;Pub/Sub Topic:T;!Pub Topic:T2;!Sub Group:T;!Pub Topic:"},
 		{"Custom Deny Topic:* All;Custom Allow Topic:T Pub", "Pub Topic:T;!Sub Topic:T;!Pub Topic:U"},
@@ -170,7 +180,7 @@ func TestDecisions(t *testing.T) {
 }
 
 func TestChanges(t *testing.T) {
-	f := open(t, faultfs.New(), "", enabled...)
+	f := open(t, faultfs.New(), ".", enabled...)
 	root := f.as("root")
 	f.add("u", "Custom Allow Topic:A Pub", "Custom Allow Topic:B Pub", "Default Allow Topic:A Get")
 	f.must(f.PutACL(root, aclOf("u", "Custom Allow topic:A Sub")))
@@ -219,7 +229,7 @@ func TestWhitelistsAndAuthenticationAlone(t *testing.T) {
 		"authorizationEnabled=true authorizationWhitelist=test":                              {false, true},
 		"authorizationEnabled=true authenticationWhitelist=test authorizationWhitelist=test": {true, true},
 	} {
-		f := open(t, faultfs.New(), "", append(strings.Fields(settings), enabled[0], enabled[2])...)
+		f := open(t, faultfs.New(), ".", append(strings.Fields(settings), enabled[0], enabled[2])...)
 		f.add("u")
 		if got := [2]bool{f.allows("", "Pub Topic:T"), f.allows("u", "Pub Topic:T")}; got != want {
 			t.Errorf("%s: %v", settings, got)
@@ -253,7 +263,7 @@ func TestStateFile(t *testing.T) {
 }
 
 func TestReplace(t *testing.T) {
-	master, disk := open(t, faultfs.New(), "", enabled...), faultfs.New()
+	master, disk := open(t, faultfs.New(), ".", enabled...), faultfs.New()
 	master.add("u", "Custom Allow Topic:T Pub")
 	slave := open(t, disk, "/", enabled...)
 	slave.add("old", "Custom Allow * All")
@@ -265,11 +275,14 @@ func TestReplace(t *testing.T) {
 	if err := slave.Replace(master.Export()); err != nil || slave.allows("old", "Pub Topic:T") {
 		t.Error(err)
 	}
+	if err := slave.save(); err != nil {
+		t.Fatal(err)
+	}
 	open(t, disk.PowerCut(rand.New(rand.NewPCG(1, 1))), "/", enabled...).expect("u", "Pub Topic:T")
 }
 
 // After a power cut at any point of a change, the state is the old or the new one, and the new one
-// if the change had returned. A change that fails has no effect on the running broker.
+// if the change had returned. A change that cannot be appended has no effect on the running broker.
 func TestPowerCutsAndFailedWrites(t *testing.T) {
 	random, disk := rand.New(rand.NewPCG(2, 2)), faultfs.New()
 	f := open(t, disk, "/", enabled...)
@@ -290,12 +303,9 @@ func TestPowerCutsAndFailedWrites(t *testing.T) {
 			t.Fatalf("after a change: %s", got)
 		}
 	}
-	for _, op := range []faultfs.Op{faultfs.OpWrite, faultfs.OpContentSync, faultfs.OpRename, faultfs.OpSyncDir} {
-		remove := disk.Inject(faultfs.Fault{Op: op})
-		if err := f.PutACL(f.as("root"), aclOf("u0", "Custom Allow * All")); err == nil || f.allows("u0", "Pub Topic:T") {
-			t.Errorf("a failed %v: %v", op, err)
-		}
-		remove()
+	f.journal.Fail(errors.New("disk full"), nil)
+	if err := f.PutACL(f.as("root"), aclOf("u0", "Custom Allow * All")); err == nil || f.allows("u0", "Pub Topic:T") {
+		t.Errorf("a failed append: %v", err)
 	}
 }
 

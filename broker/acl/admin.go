@@ -10,8 +10,8 @@ import (
 )
 
 // The methods in this file follow AuthenticationMetadataManagerImpl and
-// AuthorizationMetadataManagerImpl. They require Table.Manages, and a change is durable when they
-// return.
+// AuthorizationMetadataManagerImpl. They require Table.Manages, and a change is durable and
+// replicated when they return.
 
 var errSuperOnly = refuse("The super user can only be update by super user")
 

@@ -45,7 +45,7 @@ func signatureOf(password, text string) string {
 
 // The signature is one that the Java client's AclClientRPCHook has computed.
 func TestSignatureOfTheJavaClient(t *testing.T) {
-	f := open(t, faultfs.New(), "", enabled[0], `initAuthenticationUser={"username":"example","password":"example-word"}`)
+	f := open(t, faultfs.New(), ".", enabled[0], `initAuthenticationUser={"username":"example","password":"example-word"}`)
 	fields := strings.Fields("i TAGS\x01é\x02 a pg b T Signature BNGOYdVoLTiLV3erca5SC1Kv4gk= c TBW102 d 4 e 0 AccessKey example " +
 		"f 0 g 1700000000000 h 0")
 	var v Verifier
@@ -77,7 +77,7 @@ func FuzzSignature(f *testing.F) {
 	f.Add("secret", "maxMsgNums 1 maxMsgBytes 2 maxMsgNums 1 maxMsgBytes 2", "")
 	f.Add("secret", "a "+strings.Repeat("x", 3000)+" b c", strings.Repeat("y", 2040))
 	f.Fuzz(func(t *testing.T, password, text, body string) {
-		table := open(t, faultfs.New(), "", enabled[0])
+		table := open(t, faultfs.New(), ".", enabled[0])
 		if table.Replace(State{Users: []wire.UserInfo{{Username: "u", Password: password}}}) != nil {
 			return
 		}
@@ -108,7 +108,7 @@ func FuzzGRPCAuthorization(f *testing.F) {
 	f.Add(valid, "now")
 	f.Add("x Credential=root,Signature=", "now")
 	f.Add("x Credential=root,Signature="+signature, "later")
-	rule := open(f, faultfs.New(), "", enabled...).Rule("", "", "user")
+	rule := open(f, faultfs.New(), ".", enabled...).Rule("", "", "user")
 	f.Fuzz(func(t *testing.T, authorization, dateTime string) {
 		_, err := rule.GRPC(authorization, dateTime, local)
 		signed := strings.Contains(strings.ToLower(authorization), hex.EncodeToString(macOf("secret", dateTime)))
@@ -120,7 +120,7 @@ func FuzzGRPCAuthorization(f *testing.F) {
 
 // signedSend returns a table and a send like the Java client's.
 func signedSend(t testing.TB, size int) (fixture, *wire.Command) {
-	f := open(t, faultfs.New(), "", enabled...)
+	f := open(t, faultfs.New(), ".", enabled...)
 	f.add("producer", "Custom Allow Topic:orders Pub 10.0.0.0/8")
 	h := &wire.SendMessageHeader{ProducerGroup: []byte("group"), Topic: []byte("orders"), DefaultTopic: []byte("TBW102"),
 		BornTimestamp: 1700000000000, Properties: []byte("UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02")}

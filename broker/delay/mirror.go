@@ -6,6 +6,15 @@ import (
 	"peregrine/internal/message"
 )
 
+// Progress returns a value that changes whenever a slave should get a new Body. ok is false while
+// the offsets are not known, and if there has never been a delayed message.
+func (s *Service) Progress() (changes uint64, ok bool) {
+	for _, l := range s.levels {
+		ok = ok || s.opts.Store.LookupQueue([]byte(message.ScheduleTopic), l.id) != nil
+	}
+	return s.changes.Load(), ok && s.counted.Load()
+}
+
 // Mirror takes over and saves the offsets of a slave's master, given as the response body of
 // GET_ALL_DELAY_OFFSET. The log must be durable up to where the master's ended at the time. The
 // service must not be started yet; when it is, it finds the later deliveries in the log.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
@@ -13,6 +14,7 @@ import (
 func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 	o := Options{FS: faultfs.New(), Path: "groups.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true, BytesMax: 100_000,
 		Now: func() message.Millis { return 1 }}
+	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
 	for i := range 1000 {

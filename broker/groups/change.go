@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"peregrine/broker/names"
+	"peregrine/broker/statelog"
 	"peregrine/wire"
 )
 
@@ -40,27 +41,21 @@ func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Error {
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
 	}
-	changed, rejection := t.change(configs)
-	if changed {
-		t.persist()
-	}
-	return rejection
+	return t.log.Change(func() ([]statelog.Entry, *wire.Error) { return t.plan(configs) })
 }
 
-func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, rejection *wire.Error) {
-	t.admin.Lock()
-	defer t.admin.Unlock()
-	var result []wire.SubscriptionGroupConfig
+// plan returns the entries for the configurations that change something.
+func (t *Table) plan(configs []wire.SubscriptionGroupConfig) (entries []statelog.Entry, _ *wire.Error) {
 	var added int64
 	for _, config := range names.LastOfEach(configs, func(c wire.SubscriptionGroupConfig) string { return c.GroupName }) {
 		current := t.Find(config.GroupName)
 		if current != nil && current.light {
-			return false, wire.NewError(wire.ResponseInvalidParameter, current.name+" is a light group, which has no settings")
+			return nil, wire.NewError(wire.ResponseInvalidParameter, current.name+" is a light group, which has no settings")
 		}
 		// An existing group may have a name that is too long for a new one.
 		if current == nil {
 			if rejection := CheckName(config.GroupName); rejection != nil {
-				return false, rejection
+				return nil, rejection
 			}
 		}
 		var attributes map[string]string
@@ -71,29 +66,22 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 		var err error
 		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
 		if err != nil {
-			return false, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
+			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
 		if err := checkStorable(&config); err != nil {
-			return false, wire.NewError(wire.ResponseInvalidParameter, "group "+config.GroupName+": "+err.Error())
+			return nil, wire.NewError(wire.ResponseInvalidParameter, "group "+config.GroupName+": "+err.Error())
 		}
 		added += sizeOf(&config)
-		if current == nil || !reflect.DeepEqual(*current.Config(), config) {
-			result = append(result, config)
+
+		// The log may still lack a group that was created a moment ago.
+		if current == nil || !reflect.DeepEqual(*current.Config(), config) || t.hasUnlogged() {
+			entries = append(entries, entryOf(&config))
 		}
 		if !t.fits(added) {
-			return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
+			return nil, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
 		}
 	}
-	for _, config := range result {
-		t.mu.Lock()
-		t.insert(config, nil)
-		t.mu.Unlock()
-	}
-	if len(result) == 0 {
-		return false, nil
-	}
-	t.bump()
-	return true, nil
+	return entries, nil
 }
 
 func (t *Table) bump() {
@@ -135,27 +123,14 @@ func isObjectOf[T any](text json.RawMessage) bool {
 	return true
 }
 
-// Delete removes a group, if it exists.
-func (t *Table) Delete(name string) {
-	t.admin.Lock()
-	g := t.Find(name)
-	if g != nil && g.light {
-		t.light.Delete(name) // a new Group tells its users of the deletion
-	} else if g != nil {
-		t.mu.Lock()
-		delete(t.byName, name)
-		t.mu.Unlock()
-		t.bytes.Add(-sizeOf(g.Config()))
-		if (*t.forbidden.Load())[name] != nil {
-			t.setForbidden(name, nil)
+// Delete removes a group, if it exists. The entries of with are part of the same change.
+func (t *Table) Delete(name string, with ...statelog.Entry) *wire.Error {
+	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+		if t.Find(name) == nil {
+			return with, nil
 		}
-		t.bump()
-	}
-	t.admin.Unlock()
-	if g != nil {
-		t.logger.Info("subscription group deleted", "group", name)
-		t.persist()
-	}
+		return append([]statelog.Entry{{Table: statelog.Groups, Key: name}}, with...), nil
+	})
 }
 
 // CheckReference validates a group name that is about to be stored. The group need not exist, but
@@ -169,37 +144,25 @@ func (t *Table) CheckReference(name string) *wire.Error {
 
 // SetReadForbidden forbids or allows a group's pulls from a topic. The caller validates the names.
 func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Error {
-	t.admin.Lock()
-	current := (*t.forbidden.Load())[group]
-	bits := current[topic] &^ readForbiddenBit
-	if forbid {
-		bits |= readForbiddenBit
-	}
-	if bits == current[topic] {
-		t.admin.Unlock()
-		return nil
-	}
-	pairs := 0
-	for _, topics := range *t.forbidden.Load() {
-		pairs += len(topics)
-	}
-	if forbid && (pairs >= forbiddenMax || !t.fits(forbiddenSize(group, map[string]int32{topic: bits}))) {
-		t.admin.Unlock()
-		return wire.NewError(wire.ResponseSystemError, "the forbidden table is full")
-	}
-	topics := maps.Clone(current)
-	if topics == nil {
-		topics = make(map[string]int32)
-	}
-	topics[topic] = bits
-	if bits == 0 {
-		delete(topics, topic)
-	}
-	t.setForbidden(group, topics)
-	t.bump()
-	t.admin.Unlock()
-	t.persist()
-	return nil
+	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+		all := *t.forbidden.Load()
+		bits := all[group][topic] &^ readForbiddenBit
+		if forbid {
+			bits |= readForbiddenBit
+		}
+		if bits == all[group][topic] {
+			return nil, nil
+		}
+		pairs := 0
+		for _, topics := range all {
+			pairs += len(topics)
+		}
+		if forbid && (pairs >= forbiddenMax || !t.fits(forbiddenSize(group, map[string]int32{topic: bits}))) {
+			return nil, wire.NewError(wire.ResponseSystemError, "the forbidden table is full")
+		}
+		value, _ := json.Marshal(forbiddenValue{topic, bits})
+		return []statelog.Entry{{Table: statelog.Forbidden, Key: group, Value: value}}, nil
+	})
 }
 
 // setForbidden replaces the entries of a group. The caller holds admin.

@@ -1,10 +1,10 @@
-// Package groups holds the configuration of subscription groups and stores it in
-// subscriptionGroup.json, like SubscriptionGroupManager in Apache RocketMQ 5.5.0. A group exists
-// whether or not it has members; package clients tracks those.
+// Package groups holds the configuration of subscription groups, like SubscriptionGroupManager in
+// Apache RocketMQ 5.5.0. A change is a record of the state log, and subscriptionGroup.json is its
+// checkpoint. A group exists whether or not it has members; package clients tracks those.
 //
 // Lookup, LookupOrCreate, Group.Config and ReadForbidden do no I/O and may run on event loops.
-// Administrative changes write the file. Lock order: the state file's lock, then mu, which is never
-// held during I/O.
+// Administrative changes block. Lock order: the lock of the state log or of the file, then mu,
+// which is never held during I/O.
 package groups
 
 import (
@@ -21,6 +21,7 @@ import (
 
 	"peregrine/broker/attribute"
 	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -48,6 +49,7 @@ func IsPredefined(name string) bool { return slices.Contains(systemGroups(), nam
 type Options struct {
 	FS     sysio.FS
 	Path   string // of subscriptionGroup.json; its directory exists
+	Log    *statelog.Log
 	Logger *slog.Logger
 	Now    func() message.Millis
 	// AutoCreate is autoCreateSubscriptionGroup, AutoCreateSystem enableCreateSysGroup.
@@ -60,6 +62,7 @@ type Options struct {
 
 // Table holds the subscription groups of a broker.
 type Table struct {
+	log        *statelog.Log
 	file       *statefile.File
 	source     sysio.Source // which copy of it was read; immutable after Open
 	logger     *slog.Logger
@@ -75,12 +78,13 @@ type Table struct {
 	bytes    atomic.Int64 // estimated memory
 	bytesMax int64
 	warned   atomic.Int64 // minute of the last warning about bytesMax
-	admin    sync.Mutex   // serializes administrative changes, which take mu only to publish; before mu
+	admin    sync.Mutex   // serializes records with Mirror; before mu
 
-	mu      sync.RWMutex // guards the fields below
-	byName  map[string]*Group
-	version wire.DataVersion
-	rest    statefile.Extra
+	mu       sync.RWMutex // guards the fields below
+	byName   map[string]*Group
+	version  wire.DataVersion
+	rest     statefile.Extra
+	unlogged []string // created by LookupOrCreate since the last batch
 }
 
 // Group is one subscription group.
@@ -127,7 +131,7 @@ type content struct {
 // disk. Call Reconcile once the other tables are open.
 func Open(o Options) (_ *Table, err error) {
 	t := &Table{
-		file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, autoSystem: o.AutoCreateSystem,
+		log: o.Log, file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, autoSystem: o.AutoCreateSystem,
 		attributes: attribute.GroupSet(), byName: make(map[string]*Group), bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
 	}
 	t.autoCreate.Store(o.AutoCreate)
@@ -164,11 +168,13 @@ func Open(o Options) (_ *Table, err error) {
 		}
 	}
 	t.generation.Store(1)
+	o.Log.Register(statelog.Groups, statelog.Table{Apply: t.applyGroups, Collect: t.collect, File: t.file, Save: t.Save})
+	o.Log.Register(statelog.Forbidden, statelog.Table{Apply: t.applyForbidden, File: t.file, Save: t.Save})
 	return t, nil
 }
 
 // Reconcile restores the known groups, with default settings, if subscriptionGroup.json or its
-// latest version was lost. It logs them and saves the file. Call it once, before the table is
+// latest version was lost. It logs them. Call it once, before the table is
 // shared.
 func (t *Table) Reconcile(known []string) {
 	if t.source == sysio.SourceMain {
@@ -192,7 +198,6 @@ func (t *Table) Reconcile(known []string) {
 	t.logger.Warn("restored missing groups with default settings",
 		"file", t.file.Path(), "fallback", t.source.String(), "groups", len(made), "names", made[:min(len(made), namesShownMax)],
 		"hint", "check their settings")
-	t.persist()
 }
 
 // Found reports which copy of subscriptionGroup.json was read.
@@ -273,13 +278,14 @@ func (t *Table) AutoCreates(name string) bool {
 }
 
 // LookupOrCreate returns a group, creating it with default settings if auto-creation is on and the
-// name is valid. Otherwise it returns nil. A new group reaches the disk with the next Save.
+// name is valid. Otherwise it returns nil. A new group reaches the state log with the next batch.
+// On a slave it is Peek.
 func (t *Table) LookupOrCreate(name string) *Group {
 	if g := t.Find(name); g != nil {
 		return g
 	}
-	if !t.AutoCreates(name) {
-		return nil
+	if !t.log.Leads() || !t.AutoCreates(name) {
+		return t.Peek(name)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -291,6 +297,8 @@ func (t *Table) LookupOrCreate(name string) *Group {
 	}
 	g := t.insert(wire.NewSubscriptionGroupConfig(strings.Clone(name)), nil)
 	t.bumpLocked()
+	t.unlogged = append(t.unlogged, g.name)
+	t.log.FlushSoon()
 	t.logger.Info("subscription group auto-created", "group", name)
 	return g
 }
@@ -394,13 +402,6 @@ func (t *Table) Page(
 
 // Save writes subscriptionGroup.json if something changed since the last write. It does file I/O.
 func (t *Table) Save() error { return t.file.Save(t.generation.Load(), t.encode) }
-
-// persist is Save for a change that succeeds even if the write fails.
-func (t *Table) persist() {
-	if err := t.Save(); err != nil {
-		t.logger.Error("saving subscription groups failed; will retry", "err", err)
-	}
-}
 
 func (t *Table) encode() ([]byte, uint64) {
 	// Read the generation first, so that the saved content is at least that new.

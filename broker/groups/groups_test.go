@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -34,6 +35,7 @@ func options(fsys sysio.FS) Options {
 
 func open(t *testing.T, o Options) *Table {
 	t.Helper()
+	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
 	return table

@@ -7,7 +7,7 @@ import (
 	"peregrine/wire"
 )
 
-// Mirror replaces the groups by those of a slave's master. The table keeps references to the
+// Mirror replaces the groups by those of a master that is polled. The table keeps references to the
 // contents of master.
 func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 	t.admin.Lock()
@@ -49,5 +49,4 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 		t.generation.Add(1)
 	}
 	t.admin.Unlock()
-	t.persist()
 }

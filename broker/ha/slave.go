@@ -33,8 +33,6 @@ type SlaveOptions struct {
 	Network sysio.Network // optional; replaces the system's sockets
 	// Find is called before each connection attempt.
 	Find func(context.Context) (Upstream, error)
-	// Visit, if not nil, sees each record before it is appended. It must not block.
-	Visit func(*message.View)
 	// Following, if not nil, runs on its own goroutine while the master's log is known to continue
 	// this one. It must return when the context ends.
 	Following func(context.Context, Upstream)

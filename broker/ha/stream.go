@@ -235,7 +235,7 @@ func (s *stream) append() error {
 			return err
 		}
 	}
-	n, err := s.Store.CommitLog().AppendRaw(s.pending, s.Visit)
+	n, err := s.Store.CommitLog().AppendRaw(s.pending)
 	if n > 0 {
 		rest := s.pending[min(n, len(s.pending)):] // n includes padding that has yet to arrive
 		if cap(s.pending) > 4*bufferBytes && len(rest) < bufferBytes {

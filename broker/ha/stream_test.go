@@ -2,9 +2,10 @@ package ha
 
 import (
 	"context"
+	"net"
 	"testing"
 
-	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 )
 
@@ -12,15 +13,34 @@ import (
 func TestRecordsAreSyncedAlthoughTheirReportFails(t *testing.T) {
 	master, slave := newNode(t, nil), newNode(t, classicSlave, "flushDiskType=SYNC_FLUSH")
 	u, end := Upstream{HAAddr: master.lead()}, master.put(1, "body")
-	arrived, closed := make(chan struct{}), make(chan struct{})
-	slave.slave = StartSlave(SlaveOptions{Options: slave.Options, Find: func(context.Context) (Upstream, error) { return u, nil },
-		Visit: func(*message.View) {
-			close(arrived)
-			<-closed
-		}})
-	<-arrived
-	slave.slave.loops.Cancel()
-	testutil.Eventually(t, "the end of the connection", func() bool { return len(master.master.Status().Slaves) == 0 })
-	close(closed)
+	failing := failingReports{when: func() bool { return slave.Store.Wrote() == end }}
+	slave.slave = StartSlave(SlaveOptions{Options: slave.Options, Network: failing,
+		Find: func(context.Context) (Upstream, error) { return u, nil }})
 	testutil.Eventually(t, "the sync", func() bool { return slave.Store.Confirmed() == end })
+}
+
+// failingReports is a network on which writes and further connections fail from some time on.
+type failingReports struct {
+	sysio.Network
+	when func() bool
+}
+
+func (n failingReports) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	if n.when() {
+		return nil, net.ErrClosed
+	}
+	conn, err := sysio.Dial(ctx, nil, addr)
+	return failingConn{conn, n.when}, err
+}
+
+type failingConn struct {
+	net.Conn
+	when func() bool
+}
+
+func (c failingConn) Write(p []byte) (int, error) {
+	if c.when() {
+		return 0, net.ErrClosed
+	}
+	return c.Conn.Write(p)
 }

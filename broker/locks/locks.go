@@ -5,7 +5,8 @@
 // is also released when the connection that renewed it closes, so a crashed consumer does not block
 // its queues for a minute; see Options.KeepOnClose.
 //
-// All methods are safe for concurrent use. Held may run on event loops. Locks are not persisted.
+// All methods are safe for concurrent use. Held may run on event loops. Locks are only in memory,
+// unless a controller can replace the broker; see records.go.
 package locks
 
 import (
@@ -15,6 +16,8 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -30,15 +33,20 @@ type Options struct {
 
 // Table holds the locks of all groups.
 type Table struct {
-	keepOnClose bool
-	bytesMax    int64
-	groups      sync.Map // name to *groupLocks; written under mu
+	bytesMax int64
+	groups   sync.Map // name to *groupLocks; written under mu
 
-	mu     sync.Mutex // guards the fields below
-	locks  map[lockKey]*entry
-	held   map[clients.ConnID]*holder
-	bytes  int64
-	denied uint64
+	log  *statelog.Log // nil without Replicate
+	file *statefile.File
+
+	mu          sync.Mutex // guards the fields below
+	keepOnClose bool
+	unlogged    map[lockKey]bool // the locks whose owner has changed since the last batch
+	generation  uint64           // counts changes of owners
+	locks       map[lockKey]*entry
+	held        map[clients.ConnID]*holder
+	bytes       int64
+	denied      uint64
 }
 
 // lock is the owner of a queue. An expired one stays until it is replaced or Scan removes it.
@@ -99,12 +107,16 @@ func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clie
 		if had != nil {
 			added -= had.size()
 		}
-		available := had == nil || had.client == client || had.expired(now)
+		renewal := had != nil && had.client == client
+		available := renewal || (had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax
 		if available && mayEvict && t.bytes+added > t.bytesMax {
 			mayEvict = t.evictFor(conn, e.size()*int64(len(queues)-i))
 		}
 		if available && t.bytes+added <= t.bytesMax {
 			t.put(e)
+			if !renewal {
+				t.changed(e.key)
+			}
 			granted = append(granted, queue)
 			seen[queue] = true
 		} else {
@@ -137,6 +149,7 @@ func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 		t.mu.Lock()
 		if e := t.locks[lockKey{group, queue}]; e != nil && e.client == client {
 			t.remove(e)
+			t.changed(e.key)
 		}
 		t.mu.Unlock()
 	}
@@ -149,6 +162,14 @@ func (t *Table) ConnClosed(conn clients.ConnID) {
 	if !t.keepOnClose {
 		t.release(t.held[conn])
 	}
+}
+
+// KeepOnClose sets Options.KeepOnClose. A broker that stops closes all connections, and their
+// clients must keep their locks on its successor.
+func (t *Table) KeepOnClose() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.keepOnClose = true
 }
 
 // Held reports whether the group holds any lock, which means that it consumes in order (the
@@ -169,8 +190,10 @@ func (t *Table) Scan(now message.Millis) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, e := range t.locks {
-		if e.expired(now) {
+		// Renewals are not logged, so only the master knows what has expired.
+		if e.expired(now) && (t.log == nil || t.log.Leads()) {
 			t.remove(e)
+			t.changed(e.key)
 		}
 	}
 }
@@ -224,6 +247,8 @@ func (t *Table) remove(e *entry) {
 // release deletes the locks of h, which may be nil. The caller holds mu.
 func (t *Table) release(h *holder) {
 	for h != nil && h.entries.Len() > 0 {
-		t.remove(h.entries.Front().Value.(*entry))
+		e := h.entries.Front().Value.(*entry)
+		t.remove(e)
+		t.changed(e.key)
 	}
 }

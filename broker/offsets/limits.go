@@ -13,6 +13,9 @@ const (
 	scanStep = 256
 	// defaultVersionStep is the default of consumerOffsetUpdateVersionStep.
 	defaultVersionStep = 500
+	// queuesPerEntry bounds the offsets in one entry of the state log, and entriesPerWrite the
+	// entries that are in memory at once.
+	queuesPerEntry, entriesPerWrite = 256, 4096
 	// ResetsMax bounds the pending resets. Further ones are committed but not returned to a pull.
 	ResetsMax = 1_000_000
 )

@@ -16,7 +16,7 @@ type Key struct {
 	QueueID      message.QueueID
 }
 
-// Snapshot holds committed offsets, and -1 for the queues of Positions.LeaveUndecided. A promoted
+// Snapshot holds committed offsets, and -1 for the queues of Table.LeaveUndecided. A promoted
 // slave that lacked those would make their groups read them from the start.
 type Snapshot map[Key]message.QueueOffset
 
@@ -36,7 +36,7 @@ func (all Snapshot) Add(body []byte) (lightParts int32, _ error) {
 }
 
 // Snapshot returns a copy of the offsets.
-func (t *Table) Snapshot() Snapshot {
+func (t *Positions) Snapshot() Snapshot {
 	all := Snapshot{}
 	t.scan(func(p Pair) {
 		for id, offset := range p.offsets.snapshot() {
@@ -46,7 +46,7 @@ func (t *Table) Snapshot() Snapshot {
 	return all
 }
 
-// Mirror replaces the offsets by those of a slave's master. One that the master lacks may be from a
+// Mirror replaces the offsets by those of a master that is polled. One that it lacks may be from a
 // deleted topic or group, and would make its successor of the same name skip messages.
 func (t *Table) Mirror(master Snapshot) {
 	own := t.Snapshot()
@@ -62,13 +62,30 @@ func (t *Table) Mirror(master Snapshot) {
 	}
 }
 
+// PassOn calls pass for each offset that consumers have committed on this slave, and forgets it
+// unless pass fails or it has been committed again.
+func (t *Table) PassOn(pass func(Key, message.QueueOffset) error) error {
+	if t.onSlave == nil {
+		return nil
+	}
+	for key, offset := range t.onSlave.Snapshot() {
+		if err := pass(key, offset); err != nil {
+			return err
+		}
+		if now, _ := t.onSlave.Query([]byte(key.Group), []byte(key.Topic), key.QueueID); now == max(offset, 0) {
+			t.onSlave.removeQueue(key)
+		}
+	}
+	return nil
+}
+
 // asOfName is a member of peregrine's own in the file; see SetAsOf.
 const asOfName = "peregrineAsOf"
 
 // Current is the value of AsOf for the offsets of a master.
 const Current = message.PhyOffset(math.MaxInt64)
 
-// SetAsOf notes that the offsets are a copy, which may not reflect deletions of queues from a log
+// SetAsOf notes that the offsets were polled, and may not reflect deletions of queues from a log
 // offset on. That is saved with them. Call it after changing them.
 func (t *Table) SetAsOf(phy message.PhyOffset) {
 	if phy == t.AsOf() {

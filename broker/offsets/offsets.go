@@ -1,12 +1,14 @@
 // Package offsets holds the next offset that each consumer group will read from each queue. Table
-// stores committed offsets in consumerOffset.json, like ConsumerOffsetManager in Apache RocketMQ
-// 5.5.0. Positions is its in-memory part, also used for pull offsets.
+// has the committed offsets, like ConsumerOffsetManager in Apache RocketMQ 5.5.0. They reach the
+// state log in batches, and consumerOffset.json is its checkpoint. Positions is the in-memory part,
+// also used for pull offsets.
 //
-// An offset may move backwards. Persist runs every flushConsumerOffsetInterval (5 s) and at
-// shutdown, so kill -9 loses at most that interval of commits, as in Apache.
+// An offset may move backwards. A crash or a failover loses the commits since the last batch, so
+// consumers repeat up to a second; records.go says which commits do not wait that long.
 //
-// Commit and Query may run on event loops. Lock order: the state file's lock, then mu, which guards
-// the maps and is never held during I/O. Each pair has a leaf lock for its offsets.
+// Commit and Query may run on event loops. Lock order: the lock of the state log or of the file,
+// then mu, which guards the maps and is never held during I/O. Each pair has a lock for its
+// offsets.
 package offsets
 
 import (
@@ -16,6 +18,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -29,11 +32,15 @@ const TransactionGroup = "CID_RMQ_SYS_TRANS"
 
 // Options are the dependencies of a Table.
 type Options struct {
-	FS     sysio.FS
-	Path   string // of consumerOffset.json; its directory exists
-	Light  bool   // enableLmq: lmqConsumerOffset.json takes the place of that file
-	Logger *slog.Logger
-	Now    func() message.Millis
+	FS    sysio.FS
+	Path  string // of consumerOffset.json; its directory exists
+	Light bool   // enableLmq: lmqConsumerOffset.json takes the place of that file
+	Log   *statelog.Log
+	// SlaveCommits lets consumers commit on a slave, for a setup in which no controller replaces a
+	// master that is down.
+	SlaveCommits bool
+	Logger       *slog.Logger
+	Now          func() message.Millis
 	// VersionStep is consumerOffsetUpdateVersionStep; 0 selects its default.
 	VersionStep int64
 	// BytesMax bounds the memory to which requests can grow the table, and separately the offsets
@@ -45,6 +52,8 @@ type Options struct {
 // Table holds the committed offsets of a broker.
 type Table struct {
 	Positions
+	log     *statelog.Log
+	onSlave *Positions // the commits that a slave has for its master; nil without SlaveCommits
 	file    *statefile.File
 	source  sysio.Source                                       // which copy of it was read; immutable after Open
 	unused  map[string]map[message.QueueID]message.QueueOffset // invalid entries, preserved in the file; immutable after Open
@@ -71,7 +80,7 @@ type Table struct {
 // Open reads consumerOffset.json or its backup; without either the table is empty. It changes
 // nothing on disk.
 func Open(o Options) (*Table, error) {
-	t := &Table{logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
+	t := &Table{log: o.Log, logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
 	loaded, err := t.load(o)
 	if err != nil {
 		return nil, err
@@ -91,6 +100,17 @@ func Open(o Options) (*Table, error) {
 	for key, queues := range loaded.offsets {
 		t.adopt(key, queues)
 	}
+	for key, queues := range loaded.resets {
+		topic, group, _ := strings.Cut(key, "@")
+		for id, offset := range queues {
+			t.setReset(Key{group, topic, id}, offset, true)
+		}
+	}
+	if o.SlaveCommits {
+		t.onSlave = NewPositions()
+	}
+	t.unlogged = &unlogged{log: o.Log}
+	o.Log.Register(statelog.Offsets, statelog.Table{Apply: t.apply, Collect: t.collect, File: t.file, Save: t.Persist})
 	return t, nil
 }
 
@@ -120,11 +140,14 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 func (t *Table) Found() sysio.Source { return t.source }
 
 // Commit stores the offset of a queue for a group. ok is false, and nothing is stored, when a limit
-// was reached or the group is TransactionGroup.
+// was reached, the group is TransactionGroup, or the broker is a slave that takes no commits.
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
 	if string(group) == TransactionGroup {
+		return false
+	}
+	if !t.log.Leads() && (t.onSlave == nil || !t.onSlave.Commit(group, topic, id, offset)) {
 		return false
 	}
 	if !t.Positions.Commit(group, topic, id, offset) {
@@ -145,6 +168,9 @@ func (t *Table) Set(group, topic string, id message.QueueID, offset message.Queu
 	t.add(group, topic, id, offset, always)
 }
 
+// TakesSlaveCommits returns Options.SlaveCommits.
+func (t *Table) TakesSlaveCommits() bool { return t.onSlave != nil }
+
 func (t *Table) nextVersion() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -152,12 +178,13 @@ func (t *Table) nextVersion() {
 	t.version.Timestamp = int64(t.now())
 }
 
-// RemoveTopic deletes the offsets and pending resets of a topic.
-func (t *Table) RemoveTopic(topic string) { t.RemoveTopics(map[string]bool{topic: true}) }
-
-// RemoveTopics does the same for a set of topics, in one pass.
+// RemoveTopics deletes the offsets and pending resets of a set of topics, in one pass and without a
+// record. A master appends TopicRemoval instead.
 func (t *Table) RemoveTopics(topics map[string]bool) {
 	t.removeTopics(topics)
+	if t.onSlave != nil {
+		t.onSlave.removeTopics(topics)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for group := range t.resets {
@@ -165,11 +192,7 @@ func (t *Table) RemoveTopics(topics map[string]bool) {
 	}
 }
 
-// RemoveGroup deletes the offsets and pending resets of a group other than TransactionGroup.
-func (t *Table) RemoveGroup(group string) {
-	if group == TransactionGroup {
-		return
-	}
+func (t *Table) removeGroup(group string) {
 	t.Positions.RemoveGroup(group)
 	t.mu.Lock()
 	defer t.mu.Unlock()

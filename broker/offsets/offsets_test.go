@@ -14,6 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -34,7 +35,9 @@ func options(fsys sysio.FS) Options {
 
 func open(t testing.TB, fsys sysio.FS) *Table {
 	t.Helper()
-	table, err := Open(options(fsys))
+	o := options(fsys)
+	o.Log = statelogtest.New(t)
+	table, err := Open(o)
 	must(t, err)
 	return table
 }
@@ -301,17 +304,19 @@ func TestModel(t *testing.T) {
 func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 	o := options(faultfs.New())
 	o.BytesMax, o.VersionStep = 100_000, 1
+	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
 	n := 0
 	for n < 1000 && table.Commit(fmt.Append(nil, n), []byte("t"), QueueIDMax, 1) {
 		n++
 	}
-	if n < 150 || n == 1000 || table.Version().Counter != int64(n) || table.Clone("0", "copy", "t") {
+	if n < 150 || n == 1000 || table.Version().Counter != int64(n) || table.Clone("0", "copy", "t") == nil {
 		t.Errorf("%d pairs, version %d", table.pairs, table.Version().Counter)
 	}
 	must(t, table.Persist())
 	o.BytesMax = 1
+	o.Log = statelogtest.New(t)
 	table, err = Open(o)
 	must(t, err)
 	if table.pairs != n || !table.Commit([]byte("0"), []byte("t"), QueueIDMax, 2) {
@@ -325,6 +330,7 @@ func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 func TestLightOffsetsHaveTheirOwnBudget(t *testing.T) {
 	o := options(faultfs.New())
 	o.BytesMax, o.Light = 10_000, true
+	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
 	for _, names := range [][2]string{{"%LMQ%g", "t"}, {"g", "%LMQ%t"}} {
@@ -334,7 +340,7 @@ func TestLightOffsetsHaveTheirOwnBudget(t *testing.T) {
 			}
 		}
 	}
-	if !table.Commit([]byte("g"), []byte("t"), 0, 1) || !table.Clone("g", "copy", "t") || table.Clone("g", "%LMQ%copy", "t") {
+	if !table.Commit([]byte("g"), []byte("t"), 0, 1) || table.Clone("g", "copy", "t") != nil || table.Clone("g", "%LMQ%copy", "t") == nil {
 		t.Error("the budgets are not separate")
 	}
 	if table.Mirror(nil); table.bytes != 0 || table.lightAccount.bytes != 0 {

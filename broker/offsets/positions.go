@@ -14,7 +14,8 @@ import (
 
 // Positions holds one offset per group, topic and queue, in memory.
 type Positions struct {
-	changes atomic.Uint64 // generation, incremented by each change
+	changes  atomic.Uint64 // generation, incremented by each change
+	unlogged *unlogged     // nil except in a Table
 
 	mu     sync.RWMutex // guards the fields below, not the offsets
 	groups map[string]map[string]*pair
@@ -41,9 +42,12 @@ func (t *Positions) accountOf(group, topic string) *account {
 
 // pair is the offsets of one topic for one group.
 type pair struct {
-	mu      sync.Mutex                              // leaf
-	offsets map[message.QueueID]message.QueueOffset // adding a key also requires Positions.mu
-	bytes   int64                                   // guarded by Positions.mu
+	group, topic string
+	mu           sync.Mutex                              // before unlogged.mu
+	listed       bool                                    // it is in unlogged; guarded by mu
+	next         *pair                                   // in unlogged, which guards it
+	offsets      map[message.QueueID]message.QueueOffset // adding a key also requires Positions.mu
+	bytes        int64                                   // guarded by Positions.mu
 }
 
 // NewPositions returns an empty set that is bounded by the budget of the process.
@@ -69,6 +73,7 @@ func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset messa
 		if known && old != offset {
 			p.offsets[id] = offset
 			t.changes.Add(1)
+			t.unlogged.add(p, offset < old || old < 0)
 		}
 		p.mu.Unlock()
 		if known {
@@ -86,6 +91,7 @@ type addMode uint8
 const (
 	always      addMode = iota
 	withinLimit         // unless the table is full
+	logged              // like always, for an offset that is from the state log
 	ifAbsent            // like withinLimit, but an existing offset stays
 )
 
@@ -102,27 +108,31 @@ func (t *Positions) add(group, topic string, id message.QueueID, offset message.
 	if p == nil {
 		size += pairSize(group, topic)
 	}
-	if mode != always && a.bytes+size > a.bytesMax {
+	if mode != always && mode != logged && a.bytes+size > a.bytesMax {
 		return false
 	}
 	if p == nil {
 		if t.groups[group] == nil {
 			t.groups[group] = make(map[string]*pair)
 		}
-		p = &pair{offsets: make(map[message.QueueID]message.QueueOffset)}
+		p = &pair{group: group, topic: topic, offsets: make(map[message.QueueID]message.QueueOffset)}
 		t.groups[group][topic] = p
 		t.pairs++
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, known := p.offsets[id]; !known {
+	old, known := p.offsets[id]
+	if !known {
 		p.bytes += size
 		a.bytes += size
-	} else if mode == ifAbsent {
+	} else if mode == ifAbsent || old == offset {
 		return true
 	}
 	p.offsets[id] = offset
 	t.changes.Add(1)
+	if mode != logged {
+		t.unlogged.add(p, !known || offset < old)
+	}
 	return true
 }
 

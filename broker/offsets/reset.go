@@ -1,37 +1,133 @@
 package offsets
 
-import "peregrine/internal/message"
+import (
+	"maps"
 
-// Reset commits an administrator's offset and keeps it pending for the group's next pull
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+var errFull = wire.NewError(wire.ResponseSystemError, "the offset table is full; delete unused groups with their offsets")
+
+// Reset commits an administrator's offsets and keeps them pending for the group's next pulls
 // (ConsumerOffsetManager.assignResetOffset). Until then client commits are stale and must be
-// ignored. ok is false if a limit was reached and nothing changed.
-func (t *Table) Reset(group, topic string, id message.QueueID, offset message.QueueOffset) (ok bool) {
-	if !t.Commit([]byte(group), []byte(topic), id, offset) {
-		return false
+// ignored. It changes all the queues or none.
+func (t *Table) Reset(group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+	var values []queueValue
+	for id, offset := range offsets {
+		if id < 0 || id > QueueIDMax || group == TransactionGroup {
+			return wire.NewError(wire.ResponseSystemError, "the offset is not kept: queue id out of range, or a reserved group")
+		}
+		values = append(values, queueValue{id, offset, true})
 	}
+	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+		if !t.fits(group, map[string][]queueValue{topic: values}) {
+			return nil, errFull
+		}
+		return appendEntries(nil, group, topic, values), nil
+	})
+}
+
+// Clone copies the offsets of topics from one group to another (ConsumerOffsetManager.cloneOffset).
+// It copies all of them or none.
+func (t *Table) Clone(from, to string, topics ...string) *wire.Error {
+	return t.log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
+		byTopic := map[string][]queueValue{}
+		for _, topic := range topics {
+			own := t.Of(to, topic)
+			for id, offset := range t.Of(from, topic) {
+				// Without the undecided ones, the copy would read the history that its source has
+				// skipped.
+				if _, known := own[id]; offset >= 0 || !known {
+					byTopic[topic] = append(byTopic[topic], queueValue{id: id, offset: max(offset, undecided)})
+				}
+			}
+			entries = appendEntries(entries, to, topic, byTopic[topic])
+		}
+		if to == TransactionGroup || !t.fits(to, byTopic) {
+			return nil, errFull
+		}
+		return entries, nil
+	})
+}
+
+// fits reports whether the table has room for offsets of a group.
+func (t *Table) fits(group string, byTopic map[string][]queueValue) bool {
+	added := map[*account]int64{}
+	for topic, values := range byTopic {
+		a := t.accountOf(group, topic)
+		own := t.Of(group, topic)
+		if own == nil && len(values) > 0 {
+			added[a] += pairSize(group, topic)
+		}
+		for _, v := range values {
+			if _, known := own[v.id]; !known {
+				added[a] += queueBytes
+			}
+		}
+	}
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for a, n := range added {
+		if a.bytes+n > a.bytesMax {
+			return false
+		}
+	}
+	return true
+}
+
+// setReset makes a reset pending, or ends it.
+func (t *Table) setReset(key Key, offset message.QueueOffset, pending bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	_, had := t.resets[key.Group][key.Topic][key.QueueID]
+	if had && !pending {
+		t.endReset(key.Group, key.Topic, key.QueueID)
+	}
+	if !pending || !had && t.waiting.Load() >= ResetsMax {
+		return
+	}
 	if t.resets == nil {
 		t.resets = make(map[string]map[string]map[message.QueueID]message.QueueOffset)
 	}
-	topics := t.resets[group]
-	if topics == nil {
-		topics = make(map[string]map[message.QueueID]message.QueueOffset)
-		t.resets[group] = topics
+	if t.resets[key.Group] == nil {
+		t.resets[key.Group] = make(map[string]map[message.QueueID]message.QueueOffset)
 	}
-	queues := topics[topic]
-	if queues == nil {
-		queues = make(map[message.QueueID]message.QueueOffset)
-		topics[topic] = queues
+	if t.resets[key.Group][key.Topic] == nil {
+		t.resets[key.Group][key.Topic] = make(map[message.QueueID]message.QueueOffset)
 	}
-	if _, had := queues[id]; !had {
-		if t.waiting.Load() >= ResetsMax {
-			return true
-		}
+	if !had {
 		t.waiting.Add(1)
 	}
-	queues[id] = offset
-	return true
+	t.resets[key.Group][key.Topic][key.QueueID] = offset
+	t.changes.Add(1)
+}
+
+// endReset removes a reset that is pending. The caller holds mu.
+func (t *Table) endReset(group, topic string, id message.QueueID) {
+	delete(t.resets[group][topic], id)
+	t.waiting.Add(-1)
+	t.changes.Add(1)
+	if len(t.resets[group][topic]) == 0 {
+		delete(t.resets[group], topic)
+	}
+	if len(t.resets[group]) == 0 {
+		delete(t.resets, group)
+	}
+}
+
+// pendingResets returns a copy of the resets by topic@group.
+func (t *Table) pendingResets() map[string]map[message.QueueID]message.QueueOffset {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	all := map[string]map[message.QueueID]message.QueueOffset{}
+	for group, topics := range t.resets {
+		for topic, queues := range topics {
+			all[topic+"@"+group] = maps.Clone(queues)
+		}
+	}
+	return all
 }
 
 // ResetPending reports whether the queue has a pending reset.
@@ -49,25 +145,26 @@ func (t *Table) ResetPending(group, topic []byte, id message.QueueID) bool {
 
 // TakeReset returns and clears a pending reset (ConsumerOffsetManager.queryThenEraseResetOffset).
 //
-// hot: 0 allocs; one atomic load while no reset is pending.
+// hot: one atomic load while no reset is pending.
 func (t *Table) TakeReset(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
 	if !t.ResetPending(group, topic, id) {
 		return 0, false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	queues := t.resets[string(group)][string(topic)]
-	if offset, ok = queues[id]; ok {
-		delete(queues, id)
-		t.waiting.Add(-1)
+	offset, ok = t.resets[string(group)][string(topic)][id]
+	if !ok {
+		return 0, false
 	}
-	if len(queues) == 0 {
-		delete(t.resets[string(group)], string(topic))
-		if len(t.resets[string(group)]) == 0 {
-			delete(t.resets, string(group))
-		}
+	t.endReset(string(group), string(topic), id)
+
+	// A successor that still had the reset would send the group back to it once more.
+	if p := t.groups[string(group)][string(topic)]; p != nil {
+		p.mu.Lock()
+		t.unlogged.add(p, true)
+		p.mu.Unlock()
 	}
-	return offset, ok
+	return offset, true
 }
 
 // forgetResets drops a group's pending resets for some topics, or for all if topics is nil. The
@@ -82,42 +179,4 @@ func (t *Table) forgetResets(group string, topics map[string]bool) {
 	if len(t.resets[group]) == 0 {
 		delete(t.resets, group)
 	}
-}
-
-// Clone copies the offsets of topics from one group to another (ConsumerOffsetManager.cloneOffset).
-// ok is false if they do not fit. Nothing is copied then, unless the table filled up meanwhile.
-func (t *Table) Clone(from, to string, topics ...string) (ok bool) {
-	var pairs []Pair
-	added := map[*account]int64{}
-	for _, topic := range topics {
-		t.mu.RLock()
-		if p := t.groups[from][topic]; p != nil {
-			pairs = append(pairs, Pair{from, topic, p})
-			a := t.accountOf(to, topic)
-			added[a] += p.bytes - pairSize(from, topic) + pairSize(to, topic)
-			if replaced := t.groups[to][topic]; replaced != nil {
-				added[a] -= replaced.bytes
-			}
-		}
-		t.mu.RUnlock()
-	}
-	ok = true
-	t.mu.RLock()
-	for a, n := range added {
-		ok = ok && (n <= 0 || a.bytes+n <= a.bytesMax)
-	}
-	t.mu.RUnlock()
-	for _, p := range pairs {
-		p.Each(func(id message.QueueID, offset message.QueueOffset) {
-			ok = ok && t.Commit([]byte(to), []byte(p.Topic), id, offset)
-		})
-
-		// Without these, the copy would read the history that its source has skipped.
-		for id, offset := range p.offsets.snapshot() {
-			if ok && offset < 0 {
-				t.LeaveUndecided([]byte(to), []byte(p.Topic), id)
-			}
-		}
-	}
-	return ok
 }

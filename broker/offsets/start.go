@@ -37,10 +37,12 @@ func (t *Positions) StartsAtFirst(group, topic []byte, id message.QueueID) bool 
 }
 
 // LeaveUndecided records that a queue had its messages before the group was there, so that
-// StartsAtFirst stays false for it. It changes no offset. If the table is full, nothing is recorded
-// and the group gets those messages too.
-func (t *Positions) LeaveUndecided(group, topic []byte, id message.QueueID) {
-	t.add(string(group), string(topic), id, undecided, ifAbsent)
+// StartsAtFirst stays false for it. It changes no offset. If the table is full or on a slave,
+// nothing is recorded and the group gets those messages too.
+func (t *Table) LeaveUndecided(group, topic []byte, id message.QueueID) {
+	if t.log.Leads() {
+		t.add(string(group), string(topic), id, undecided, ifAbsent)
+	}
 }
 
 func (t *Positions) has(group, topic []byte, id message.QueueID) (known bool) {

@@ -15,6 +15,7 @@ import (
 type content struct {
 	version *wire.DataVersion
 	offsets map[string]map[message.QueueID]message.QueueOffset // by topic@group
+	resets  map[string]map[message.QueueID]message.QueueOffset // pending ones, likewise
 	rest    statefile.Extra
 
 	lightParts int32 // only in a response
@@ -26,6 +27,9 @@ type layout struct {
 	DataVersion   *wire.DataVersion                                  `json:"dataVersion"`
 	GroupTopicMap map[string][]string                                `json:"groupTopicMap"`
 	OffsetTable   map[string]map[message.QueueID]message.QueueOffset `json:"offsetTable"`
+	// Resets is a peregrine extension. Without it, a consumer that outlives the broker's restart
+	// would undo a reset with its next commit.
+	Resets map[string]map[message.QueueID]message.QueueOffset `json:"peregrineResets,omitempty"`
 }
 
 func parse(data []byte) (content, error) {
@@ -36,6 +40,7 @@ func parse(data []byte) (content, error) {
 	var l struct {
 		DataVersion *wire.DataVersion                                  `json:"dataVersion"`
 		OffsetTable map[string]map[message.QueueID]message.QueueOffset `json:"offsetTable"`
+		Resets      map[string]map[message.QueueID]message.QueueOffset `json:"peregrineResets"`
 		LightTable  map[string]message.QueueOffset                     `json:"lmqOffsetTable"`
 		LightParts  int32                                              `json:"lightParts"`
 	}
@@ -54,7 +59,7 @@ func parse(data []byte) (content, error) {
 	rest := statefile.Unknown(standard, layout{})
 	delete(rest, lightTableName)
 	delete(rest, lightPartsName)
-	return content{version: l.DataVersion, offsets: l.OffsetTable, rest: rest, lightParts: l.LightParts}, nil
+	return content{version: l.DataVersion, offsets: l.OffsetTable, resets: l.Resets, rest: rest, lightParts: l.LightParts}, nil
 }
 
 // Persist writes consumerOffset.json if anything was committed or removed since the last write. It
@@ -80,6 +85,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	// Read the generation first, so that the saved content is at least that new.
 	generation := t.changes.Load()
 	l, rest := t.snapshot(func(Pair) bool { return true })
+	l.Resets = t.pendingResets()
 	if t.light {
 		rest = splitLight(l, rest)
 	}

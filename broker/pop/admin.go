@@ -1,6 +1,7 @@
 package pop
 
 import (
+	"peregrine/broker/statelog"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -78,14 +79,9 @@ func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.
 	return s.saveOffsets()
 }
 
-// saveOffsets follows a change that lowers or removes offsets. Recover would take the higher ones
-// in the file for progress.
-func (s *Service) saveOffsets() *wire.Error {
-	if err := s.o.Offsets.Persist(); err != nil {
-		return wire.NewError(wire.ResponseSystemError, "the change is in effect, but saving the offsets failed: "+err.Error())
-	}
-	return nil
-}
+// saveOffsets follows a change that lowers offsets. Recover would take the higher ones for
+// progress.
+func (s *Service) saveOffsets() *wire.Error { return s.o.Log.Flush(statelog.Offsets) }
 
 // Prune forgets the state of deleted groups, topics and queues. Call it after a deletion and before
 // their offsets are removed, and call Persist afterwards.

@@ -41,7 +41,7 @@ func (sub *subscription) commit(entries ...entry) *wire.Error {
 
 		// The log has missed changes while the disk was full, and needs the whole state first. A
 		// replay of part alone could move past a message whose delivery it has never seen.
-		if sub.unlogged {
+		if sub.unlogged && part[0].op != opDrop {
 			err = sub.eachImagePart(sub.log)
 		}
 		if err == nil {
@@ -68,6 +68,9 @@ func (sub *subscription) log(entries []entry) error {
 	w.body = appendRecord(w.body[:0], sub.subKey, entries)
 	w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
 		BornHost: sub.s.o.Host}}
+
+	// A slave has only the log. Without a drop, it would bring a deleted group back.
+	w.record[0].Urgent = len(entries) > 0 && entries[0].op == opDrop
 	return sub.s.append(w.record[:])
 }
 

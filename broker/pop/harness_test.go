@@ -40,8 +40,9 @@ func open(t testing.TB, disk *faultfs.FS, settings ...string) *fixture {
 		Locks: p.Locks, Stats: p.Stats, StoreHost: brokertest.Host})
 	var err error
 	f.Service, err = Open(Options{Config: p.Config, FS: disk, Dir: "/data/config", Store: p.Store, Appender: f.produce, Topics: p.Topics,
-		Groups: p.Groups, Offsets: p.Offsets, Stats: p.Stats, Host: brokertest.Host, MemoryWindow: func() int64 { return 1 << 30 },
-		BytesMax: 16 << 20, Logger: f.log.Logger()})
+		Log: p.State, Groups: p.Groups, Offsets: p.Offsets, Stats: p.Stats, Host: brokertest.Host,
+		MemoryWindow: func() int64 { return 1 << 30 },
+		BytesMax:     16 << 20, Logger: f.log.Logger()})
 	f.must(err)
 	arrived := f.Arrived
 	p.OnArrival.Store(&arrived)

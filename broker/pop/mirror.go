@@ -4,30 +4,78 @@ import (
 	"errors"
 	"maps"
 	"path/filepath"
+	"slices"
 
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )
 
-// A slave keeps no POP state in memory. It stores its master's snapshot, from which Recover replays
-// the log when the slave is promoted.
+// A slave keeps no POP state in memory. It moves its snapshot forward through the POP log, so that
+// retention can delete that, and Recover has little to replay when the slave is promoted.
 
-// SnapshotBody returns the current state for a slave, in the format of the snapshot file. It refers
-// to the log up to its end at the time of the return.
-func (s *Service) SnapshotBody() []byte { return s.snapshot(trustHigher).encode() }
-
-// Mirror stores a master's SnapshotBody, once the log that it refers to is durable. nil means that
-// the master is Apache RocketMQ, whose state Recover then takes from the log. Recover must not have
-// been called yet.
-func (s *Service) Mirror(body []byte) error {
+// Follow prepares a slave. It returns false if the snapshot was ahead of the log, which a new
+// master has truncated. The snapshot is then removed, and only the master's can replace it.
+func (s *Service) Follow() (usable bool, err error) {
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
-
-	// Apache's checkpoints arrive in the timer queue. This directory makes hasApacheTimers true, so
-	// that Recover reads them, even if the slave restarts first.
-	if body == nil {
-		return s.o.FS.MkdirAll(filepath.Join(s.o.Config.StorePathRootDir, timerLogName), sysio.DirMode)
+	f, err := s.file.read(s.o.Logger)
+	if err != nil {
+		return false, err
 	}
-	return s.file.mirror(body)
+	if f.wrote > s.o.Store.Wrote() {
+		return false, errors.Join(s.o.FS.Remove(s.file.path), s.o.FS.SyncDir(s.o.Dir))
+	}
+	s.file.savedTo.Store(new(f.position))
+	return true, nil
+}
+
+// advanceSnapshot replaces a slave's snapshot by one that includes the dispatched records. It
+// requires file.mu.
+func (s *Service) advanceSnapshot() error {
+	wrote := s.o.Store.Confirmed()
+	end := s.dispatchedEnd()
+	saved := s.file.savedTo.Load()
+	if saved == nil || end <= *saved {
+		return nil
+	}
+	f, err := s.file.read(s.o.Logger)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(f.parts, func(p snapshotPart) bool { return p.position > end }) {
+		return nil // the snapshot of a master has parts that are newer than its position
+	}
+	defer s.each((*subscription).forget)
+	t, complete, err := s.replay(f, end)
+	if err != nil {
+		return err
+	}
+	if !complete {
+		s.file.savedTo.Store(nil) // Recover will stop at the same gap, so the rest is of no use
+		return nil
+	}
+
+	next := &snapshot{trust: t, wrote: wrote, position: end, imported: f.imported}
+	s.each(func(sub *subscription) { next.add(sub, end) })
+	if err := s.sync(s.o.Store.Confirmed()); err != nil {
+		return err
+	}
+	return s.file.write(next)
+}
+
+// dispatchedEnd returns the queue offset after the last record of the POP log that can be read.
+func (s *Service) dispatchedEnd() message.QueueOffset {
+	if q := s.o.Store.LookupQueue(logTopic, 0); q != nil {
+		return q.Max()
+	}
+	return 0
+}
+
+// FollowApache notes that the master is polled. If it is Apache RocketMQ, its checkpoints arrive in
+// the timer queue. This directory makes hasApacheTimers true, so that Recover reads them, even if
+// the slave restarts first.
+func (s *Service) FollowApache() error {
+	return s.o.FS.MkdirAll(filepath.Join(s.o.Config.StorePathRootDir, timerLogName), sysio.DirMode)
 }
 
 // Mirror replaces the modes by those in a master's response body for GET_ALL_MESSAGE_REQUEST_MODE.
@@ -45,5 +93,5 @@ func (m *Modes) Mirror(body []byte) error {
 		m.generation++
 	}
 	m.mu.Unlock()
-	return m.save()
+	return nil
 }

@@ -3,11 +3,12 @@ package pop
 import (
 	"encoding/json"
 	"errors"
-	"maps"
 	"path/filepath"
 	"sync"
 
 	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -26,9 +27,10 @@ const modeBytes = 512
 
 func (m Mode) bytes() int64 { return int64(modeBytes + 2*(len(m.ConsumerGroup)+len(m.Topic))) }
 
-// Modes is the content of messageRequestMode.json (MessageRequestModeManager). It is safe for
-// concurrent use.
+// Modes is the table of request modes (MessageRequestModeManager). A change is a record of the
+// state log, and messageRequestMode.json is its checkpoint. It is safe for concurrent use.
 type Modes struct {
+	log      *statelog.Log
 	file     *statefile.File
 	bytesMax int64
 	deleted  func(subKey) bool
@@ -45,12 +47,13 @@ type modesLayout struct {
 
 func openModes(o Options) (*Modes, error) {
 	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger), bytesMax: o.BytesMax / 4,
-		modes: map[subKey]Mode{}}
+		log: o.Log, modes: map[subKey]Mode{}, generation: 1}
 	m.deleted = func(key subKey) bool { return o.Topics.Find(key.topic) == nil || o.Groups.Find(key.group) == nil }
 	_, err := m.file.Load(func(data []byte) (err error) {
 		m.modes, m.bytes, err = parseModes(data)
 		return err
 	})
+	o.Log.Register(statelog.Modes, statelog.Table{Apply: m.apply, File: m.file, Save: m.save})
 	return m, err
 }
 
@@ -83,42 +86,62 @@ func (m *Modes) Get(group, topic string) (mode Mode, ok bool) {
 	return mode, ok
 }
 
-// Set stores a mode, which the caller has validated, and saves the file.
+// Set stores a mode, which the caller has validated.
 func (m *Modes) Set(mode Mode) *wire.Error {
-	key := subKey{mode.ConsumerGroup, mode.Topic}
-	m.mu.Lock()
-	if _, known := m.modes[key]; !known {
-		// Modes outlive their groups and topics, and are given up only when space is needed.
-		if m.bytes+mode.bytes() > m.bytesMax {
-			m.prune()
+	return m.log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if _, known := m.modes[subKey{mode.ConsumerGroup, mode.Topic}]; !known && m.bytes+mode.bytes() > m.bytesMax {
+			// Modes outlive their groups and topics, and are given up only when space is needed.
+			var freed int64
+			entries, freed = m.prune()
+			if m.bytes-freed+mode.bytes() > m.bytesMax {
+				return nil, wire.NewError(wire.ResponseSystemError, "the table of request modes is full; delete unused groups or topics")
+			}
 		}
-		if m.bytes+mode.bytes() > m.bytesMax {
-			m.mu.Unlock()
-			return wire.NewError(wire.ResponseSystemError, "the table of request modes is full; delete unused groups or topics")
-		}
-		m.bytes += mode.bytes()
-	}
-	m.modes[key] = mode
-	m.generation++
-	m.mu.Unlock()
+		return append(entries, mode.entry()), nil
+	})
+}
 
-	// The file is written without mu, so that assignments do not wait for the disk.
-	if err := m.save(); err != nil {
-		return wire.NewError(wire.ResponseSystemError, "the mode is in effect, but saving it failed: "+err.Error())
+// entry returns the entry that stores m, or deletes it if its Mode is empty. The value says it all.
+func (m Mode) entry() statelog.Entry {
+	value, _ := json.Marshal(m)
+	return statelog.Entry{Table: statelog.Modes, Value: value}
+}
+
+func (m *Modes) apply(entries []statelog.Entry, _ message.PhyOffset) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.generation++
+	for _, e := range entries {
+		var mode Mode
+		if err := json.Unmarshal(e.Value, &mode); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		key := subKey{mode.ConsumerGroup, mode.Topic}
+		if _, known := m.modes[key]; known {
+			m.bytes -= mode.bytes()
+			delete(m.modes, key)
+		}
+		if mode.Mode != "" {
+			m.bytes += mode.bytes()
+			m.modes[key] = mode
+		}
 	}
 	return nil
 }
 
-// prune removes the modes of deleted groups and topics. As in Apache RocketMQ, they otherwise apply
-// again after a re-creation. It requires mu.
-func (m *Modes) prune() {
-	maps.DeleteFunc(m.modes, func(key subKey, mode Mode) bool {
-		deleted := m.deleted(key)
-		if deleted {
-			m.bytes -= mode.bytes()
+// prune returns the entries that remove the modes of deleted groups and topics. As in Apache
+// RocketMQ, they otherwise apply again after a re-creation. It requires mu.
+func (m *Modes) prune() (entries []statelog.Entry, freed int64) {
+	for key, mode := range m.modes {
+		if m.deleted(key) {
+			mode.Mode = ""
+			entries = append(entries, mode.entry())
+			freed += mode.bytes()
 		}
-		return deleted
-	})
+	}
+	return entries, freed
 }
 
 func (m *Modes) save() error {

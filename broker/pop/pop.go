@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/offsets"
+	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
@@ -113,6 +114,7 @@ type Options struct {
 	Dir      string // of the state files; it exists
 	Store    *store.Store
 	Appender Appender
+	Log      *statelog.Log
 	Topics   *topics.Table
 	Groups   *groups.Table
 	Offsets  *offsets.Table

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"peregrine/broker/filter"
+	"peregrine/broker/offsets"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -286,7 +288,7 @@ func TestRejections(t *testing.T) {
 				t.Errorf("case %d: got %v, want code %d", i, err, c.want)
 			}
 		}
-		f.equal("state", []any{f.Groups.Find("G") != nil, len(f.registry.subs), f.Store.Wrote()}, "[false 0 0]")
+		f.equal("state", []any{f.Groups.Find("G") != nil, len(f.registry.subs), f.logEnd()}, "[false 0 0]")
 	})
 }
 
@@ -342,7 +344,7 @@ func TestOffsetsMovedByOthers(t *testing.T) {
 		f.put(0, "a", "b", "c")
 		h := f.pop("a b c")
 		held := f.hold()
-		f.Offsets.Reset("G", "T", 0, 1)
+		f.Offsets.Reset("G", "T", map[message.QueueID]message.QueueOffset{0: 1})
 		f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}))
 		f.equal("after a reset", ended(held), "b c")
 		f.stale(h[1])
@@ -374,8 +376,9 @@ func TestDeletion(t *testing.T) {
 		f.ok(f.Topics.Delete("T"))
 		f.Prune()
 		f.must(f.Store.DeleteTopic("T"))
-		f.Offsets.RemoveTopic("T")
-		f.must(f.Offsets.Persist())
+		f.ok(f.State.Change(func() ([]statelog.Entry, *wire.Error) {
+			return []statelog.Entry{offsets.TopicRemoval("T"), topics.Deleted("T", f.Store.DeletedTopics()["T"])}, nil
+		}))
 		f.equal("held pop", ended(held), "17")
 		f.equal("memory", []int64{f.state.used, f.counters.inFlight.Load(), int64(len(f.registry.watchers))}, "[0 0 0]")
 

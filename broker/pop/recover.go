@@ -23,7 +23,7 @@ func (s *Service) Recover() error {
 	if err != nil {
 		return err
 	}
-	t, err := s.replay(f)
+	t, _, err := s.replay(f, s.dispatchedEnd())
 	if err != nil {
 		return err
 	}
@@ -89,10 +89,10 @@ func (s *Service) applyAll(key subKey, entries []entry) {
 	sub.applyAll(entries)
 }
 
-// replay applies the snapshot and the records after it, and returns how far the saved offsets can
-// be believed. It stops where the log has a gap, because a later record may skip or acknowledge a
-// message whose delivery or retry is missing.
-func (s *Service) replay(f *snapshot) (trust, error) {
+// replay applies the snapshot and the records from there to end, and returns how far the saved
+// offsets can be believed, and whether it has reached end. It stops where the log has a gap,
+// because a later record may skip or acknowledge a message whose delivery or retry is missing.
+func (s *Service) replay(f *snapshot, end message.QueueOffset) (_ trust, complete bool, _ error) {
 	var entries []entry
 	var key subKey
 	positions := map[subKey]message.QueueOffset{}
@@ -103,16 +103,16 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 	}
 
 	// Without later records, what the snapshot says about the offsets still holds.
-	log := s.o.Store.LookupQueue(logTopic, 0)
-	if log == nil || log.Max() <= f.position {
-		return f.trust, nil
+	if end <= f.position {
+		return f.trust, true, nil
 	}
+	log := s.o.Store.LookupQueue(logTopic, 0)
 
 	// After a gap the state is out of date in unknown ways, and the saved offsets are the only safe
 	// place to resume.
-	gap := func(at message.QueueOffset, cause error) (trust, error) {
+	gap := func(at message.QueueOffset, cause error) (trust, bool, error) {
 		s.o.Logger.Warn("the POP log is incomplete; acknowledged messages may be delivered again", "offset", int64(at), "err", cause)
-		return trustAll, nil
+		return trustAll, false, nil
 	}
 	var buf []byte
 	var v message.View
@@ -124,7 +124,7 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 		}
 	}
 	hole := s.firstHole(from)
-	c := log.Cursor(f.position, log.Max(), make([]store.Unit, 1024), store.Blocking)
+	c := log.Cursor(f.position, end, make([]store.Unit, 1024), store.Blocking)
 	for c.Next() {
 		u := *c.Unit()
 
@@ -140,7 +140,7 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 		if isMissing(err) || err == errFormat {
 			return gap(c.Offset(), err)
 		} else if err != nil {
-			return 0, err // an I/O error may pass, so the next start should read the record
+			return 0, false, err // an I/O error may pass, so the next start should read the record
 		}
 
 		// The snapshot took one subscription after another while pops went on, so it already
@@ -157,9 +157,9 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 	// An interrupted takeover is still unfinished. Otherwise the broker has run since the snapshot,
 	// and the saved offsets may lag behind the entries.
 	if f.trust == trustNone {
-		return trustNone, c.Err()
+		return trustNone, true, c.Err()
 	}
-	return trustHigher, c.Err()
+	return trustHigher, true, c.Err()
 }
 
 // firstHole returns the start of the first range that recovery has skipped from a log offset on.
@@ -185,6 +185,10 @@ func (sub *subscription) resume(t trust, now message.Millis) {
 		sub.forget()
 		return
 	}
+
+	// What is decided here is in no record. A slave learns it from the image that the next one
+	// brings.
+	sub.unlogged = true
 
 	// The group does not count as active until it pops, but is not yet old enough to be forgotten.
 	sub.lastPop = now - activeFor

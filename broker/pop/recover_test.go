@@ -10,11 +10,11 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -44,6 +44,8 @@ func TestReplayStopsAtACorruptRange(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")
 		f.pop("a")
+		_, rejection := f.Topics.CreatePopRetryTopic(RetryTopic("G", "T", 1))
+		f.ok(rejection)
 		f.must(f.Persist())
 		copied := f.Store.Wrote()
 		f.sleep(10 * time.Second)
@@ -140,11 +142,11 @@ func TestRetryIsRepeatedAfterAFailure(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")
 		f.pop("a")
-		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
+		f.State.Reject(statelog.ErrNotMaster)
 		f.sleep(15 * time.Second)
 		// The test's logger has no rate limit, so this counts the attempts: one each second.
 		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 6]")
-		heal()
+		f.State.Reject(nil)
 		f.sleep(time.Second)
 		f.pop("a'")
 	})
@@ -155,10 +157,9 @@ func TestFailedRetryPausesWhileMoreIsDue(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a", "b")
 		f.pop("a b")
-		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
+		f.State.Reject(statelog.ErrNotMaster)
 		f.sleep(109 * time.Second)
 		f.equal("attempts", f.log.Count("retrying expired POP messages failed"), 100)
-		heal()
 	})
 }
 

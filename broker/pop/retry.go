@@ -204,15 +204,6 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 			return nil, rejection
 		}
 	}
-
-	// The topic must be in topics.json before the first copy is in the log. If a crash lost the
-	// topic and kept the copy and the ack, no pop would read the message.
-	if t != sub.savedRetryTopic {
-		if err := sub.s.o.Topics.Save(); err != nil {
-			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
-		}
-		sub.savedRetryTopic = t
-	}
 	return t, nil
 }
 

@@ -1,7 +1,6 @@
 package pop
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )
@@ -30,7 +30,8 @@ type snapshotFile struct {
 
 	// changed says that the state is newer than the file. Requests set it without mu.
 	changed atomic.Bool
-	// savedTo is the position of the snapshot that a restart would load. It is nil on a slave.
+	// savedTo is the position of the snapshot that a restart would load, or nil if retention need
+	// not keep the records after it.
 	savedTo atomic.Pointer[message.QueueOffset]
 
 	// mu guards the fields below. It is held from taking a snapshot until that is written, so that
@@ -38,7 +39,6 @@ type snapshotFile struct {
 	mu           sync.Mutex
 	exists       bool
 	imported     importMarks // those in the file
-	mirrored     []byte      // the last content that Mirror has stored
 	apacheTimers bool        // see hasApacheTimers
 	recovered    bool        // the state in memory is complete, and may replace the file
 }
@@ -81,22 +81,6 @@ func (file *snapshotFile) write(f *snapshot) error {
 	file.exists = true
 	file.imported = f.imported
 	file.savedTo.Store(new(f.position))
-	return nil
-}
-
-// mirror replaces the file by the snapshot of a master. It requires mu.
-func (file *snapshotFile) mirror(body []byte) error {
-	if bytes.Equal(body, file.mirrored) {
-		return nil // an idle master keeps sending the same
-	}
-	// A body that Recover would discard must not replace a usable file.
-	if _, err := parseSnapshot(body); err != nil {
-		return err
-	}
-	if err := sysio.AtomicWriteFile(file.fs, file.path, body, false); err != nil {
-		return err
-	}
-	file.mirrored = body
 	return nil
 }
 
@@ -240,13 +224,17 @@ func (s *Service) snapshot(t trust) *snapshot {
 		}
 
 		// Its entries are logged under its lock, so the image has exactly those before position.
-		position := s.logEnd()
-		_ = sub.eachImagePart(func(entries []entry) error {
-			f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
-			return nil
-		})
+		f.add(sub, s.logEnd())
 	})
 	return f
+}
+
+// add appends the image of a subscription that reflects the records before position.
+func (f *snapshot) add(sub *subscription, position message.QueueOffset) {
+	_ = sub.eachImagePart(func(entries []entry) error {
+		f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
+		return nil
+	})
 }
 
 // save writes the snapshot once the log is durable up to the state in it. It requires file.mu.
@@ -273,18 +261,18 @@ func (s *Service) Persist() error {
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
 
-	// Before Recover, as on a slave, the empty state would replace the file. After Close the file
-	// is final.
-	if !s.file.recovered || s.closed.Load() {
-		return nil
+	if s.closed.Load() {
+		return nil // the file is final
+	}
+	if !s.file.recovered {
+		return s.advanceSnapshot()
 	}
 
 	s.forgetUnused(s.o.Store.Now())
-	err := s.modes.save()
-	if s.file.changed.Load() {
-		err = errors.Join(err, s.save(trustHigher))
+	if !s.file.changed.Load() {
+		return nil
 	}
-	return err
+	return s.save(trustHigher)
 }
 
 // forgetUnused frees the memory of groups that have stopped popping.
@@ -299,8 +287,9 @@ func (s *Service) forgetUnused(now message.Millis) {
 		return
 	}
 
-	// The offsets are all that will be left of them, so those must be on disk before the drop is.
-	if err := s.o.Offsets.Persist(); err != nil {
+	// The offsets are all that will be left of them, so those must be in the log before the drop
+	// is.
+	if rejection := s.o.Log.Flush(statelog.Offsets); rejection != nil {
 		return
 	}
 	for _, sub := range idle {
@@ -343,12 +332,12 @@ func (s *Service) Close() error {
 	// Without Recover there is no state to save, and a broker that has never served a pop gets no
 	// file.
 	if !s.file.recovered || !s.file.exists && !s.file.changed.Load() && maps.Equal(s.file.imported, s.importedNow()) {
-		return s.modes.save()
+		return nil
 	}
 
 	// trustAll promises that the saved offsets match the snapshot, so they are written first.
 	if err := s.o.Offsets.Persist(); err != nil {
 		return err
 	}
-	return errors.Join(s.modes.save(), s.save(trustAll))
+	return s.save(trustAll)
 }

@@ -29,7 +29,7 @@ type subscription struct {
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
 	provisional bool
-	unlogged    bool          // the log lacks changes that were made while the disk was full
+	unlogged    bool          // the log lacks changes that were made by Recover or on a full disk
 	groupRef    *groups.Group // with topicRef, detects deletion and re-creation
 	topicRef    *topics.Topic
 	queues      [3][]*queue              // by Handle.Retry and id; an element may be nil
@@ -40,8 +40,6 @@ type subscription struct {
 	attempts    map[string]int64         // number of queues by attempt id
 	lastPop     message.Millis
 	stampMin    message.Millis // earliest pop time that repeats no handle
-
-	savedRetryTopic *topics.Topic // known to be in topics.json
 
 	// Work that apply leaves to settle.
 	touched []*queue

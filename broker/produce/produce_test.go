@@ -83,7 +83,7 @@ func TestInvalidSendsAreRejected(t *testing.T) {
 	if p.Topics.Find("New") != nil || p.Store.LookupQueue([]byte("T"), 1) != nil {
 		t.Error("a rejected send created a topic or queue")
 	}
-	if p.Store.Wrote() != 0 || s.Stats() != (Stats{Failed: uint64(len(cases))}) {
+	if p.Store.Wrote() != p.State.Position() || s.Stats() != (Stats{Failed: uint64(len(cases))}) {
 		t.Errorf("%d bytes appended, stats %+v", p.Store.Wrote(), s.Stats())
 	}
 }
@@ -177,7 +177,7 @@ func TestOnlyAcceptedSendsAreAppended(t *testing.T) {
 		}
 		size += r.Records[0].Size()
 	}
-	if got := int(p.Store.Wrote()); got != size {
+	if got := int(p.Store.Wrote() - p.State.Position()); got != size {
 		t.Errorf("appended %d bytes, want %d", got, size)
 	}
 }

@@ -76,6 +76,10 @@ func (m *Master) decode(ctx context.Context, code wire.RequestCode, header, resp
 type Info struct {
 	First, End message.PhyOffset // of the log
 	Active     bool              // false while a master is still taking over
+	// Logs is set if the master keeps its tables in the state log. History is their origin, and is
+	// empty until it has taken over.
+	Logs    bool
+	History string
 }
 
 // Info returns the master's state.
@@ -89,7 +93,11 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 	if firstErr != nil || endErr != nil {
 		return Info{}, errors.New("the master's runtime information lacks the range of its log")
 	}
-	return Info{message.PhyOffset(max(first, 0)), message.PhyOffset(max(end, 0)), info.Table["brokerActive"] != "false"}, nil
+	history, logs := info.Table["stateHistory"]
+	return Info{
+		First: message.PhyOffset(max(first, 0)), End: message.PhyOffset(max(end, 0)), Active: info.Table["brokerActive"] != "false",
+		Logs: logs, History: history,
+	}, nil
 }
 
 // HAAddr returns the address of the master's HA port. It fails while the broker is no master.

@@ -1,15 +1,15 @@
-// Package slavesync copies the state that is not in the log from a master to its slave, with the
-// requests of SlaveSynchronize in Apache RocketMQ 5.5.0.
+// Package slavesync polls the state of a master that does not keep it in the log: Apache RocketMQ,
+// or an older peregrine. It uses the requests of SlaveSynchronize in Apache RocketMQ 5.5.0. For any
+// master, it passes on the offsets that consumers have committed on the slave.
 //
 // Topics, groups and users are applied at once. Everything that says "done with these records" (the
-// offsets of consumers and delay levels, timers, POP state, deletions) is applied only when the
-// slave has all that the master's log had at the time. A slave that is promoted may therefore
-// repeat work, but skips none.
+// offsets of consumers and delay levels, timers, deletions) is applied only when the slave has all
+// that the master's log had at the time. A slave that is promoted may therefore repeat work, but
+// skips none.
 package slavesync
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -26,6 +26,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
+	"peregrine/broker/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/internal/loop"
@@ -40,18 +41,17 @@ const (
 	// interval is the pause between rounds. It grows to slowdown times the duration of one.
 	interval = time.Second
 	slowdown = 20
-	// wakeGap is the least pause before a round for an unknown topic.
-	wakeGap = 20 * time.Millisecond
+	// logPoll is how often a round that waits for the log checks whether it must end.
+	logPoll = 20 * time.Millisecond
 	timeout = 10 * time.Second
 	// pageSize is the number of topics or groups in one response.
 	pageSize = 2000
-	// unknownMax bounds the remembered names of unknown topics.
-	unknownMax = 4096
 )
 
 // Options are the dependencies of a Syncer. All but Access are required.
 type Options struct {
 	Access    *acl.Table
+	State     *statelog.Log
 	Store     *store.Store
 	Engine    *engine.Engine
 	Topics    *topics.Table
@@ -68,16 +68,10 @@ type Options struct {
 // Syncer belongs to one slave, whose masters may change. Calls of Run must not overlap.
 type Syncer struct {
 	Options
-	wake loop.Signal
 
-	// Owned by the caller of Visit.
-	lastTopic string
-	unknown   map[string]bool
+	failing string // the last error that Run has logged
 
-	// Owned by Run.
-	mirrored offsets.Snapshot // as of the last round; nil before the first
-	failing  string           // the last error that was logged
-
+	logs     atomic.Bool // the master keeps its state in the log
 	complete atomic.Bool // the compaction topics have been complete once
 
 	mu     sync.Mutex // guards synced; leaf
@@ -86,29 +80,15 @@ type Syncer struct {
 
 // New returns a Syncer.
 func New(o Options) *Syncer {
-	return &Syncer{Options: o, wake: loop.NewSignal(), unknown: map[string]bool{}}
+	return &Syncer{Options: o}
 }
 
-// Visit starts a round early if a replicated record has an unknown topic. It does not block.
-//
-// hot: 0 allocs while the topic is that of the previous record.
-func (s *Syncer) Visit(v *message.View) {
-	if string(v.Topic) == s.lastTopic {
-		return
-	}
-	if topic := s.Topics.Lookup(v.Topic); topic != nil {
-		s.lastTopic = topic.Name()
-	} else if !s.unknown[string(v.Topic)] {
-		if len(s.unknown) >= unknownMax {
-			clear(s.unknown)
-		}
-		s.unknown[string(v.Topic)] = true
-		s.wake.Notify()
-	}
-}
-
-// Synced returns when the state that was applied last was fetched, or the zero time.
+// Synced returns when the state that was applied last was fetched, or the zero time. For
+// a master that keeps its state in the log, that is the present.
 func (s *Syncer) Synced() time.Time {
+	if s.logs.Load() {
+		return time.Now()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.synced
@@ -128,6 +108,7 @@ func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
 		copies.Cancel() // a learner is done, and the rounds below end too
 	})
 	r := &session{Syncer: s, master: m}
+	s.logs.Store(false)
 	for ctx.Err() == nil {
 		began := time.Now()
 		err := r.round(ctx)
@@ -140,12 +121,7 @@ func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
 			s.failing = err.Error()
 			s.Logger.Warn("copying the master's metadata failed; will retry", "master", addr, "err", err)
 		}
-		select {
-		case <-time.After(max(interval, slowdown*min(time.Since(began)-r.waited, interval))):
-		case <-s.wake:
-			time.Sleep(wakeGap)
-		case <-ctx.Done():
-		}
+		loop.Sleep(ctx, max(interval, slowdown*min(time.Since(began)-r.waited, interval)))
 	}
 }
 
@@ -155,7 +131,6 @@ type session struct {
 	master *Master
 	topics wire.TopicConfigSerializeWrapper // as last fetched
 	groups wire.SubscriptionGroupWrapper
-	pushed bool          // see pushOffsets
 	held   *progress     // waits for the log
 	waited time.Duration // for the log, in the last round
 }
@@ -168,17 +143,22 @@ type progress struct {
 	topics  map[string]wire.TopicConfig
 	offsets offsets.Snapshot
 	// Response bodies; nil if the master does not support the request.
-	delays, timers, pops, deleted []byte
+	delays, timers []byte
 }
 
 func (r *session) round(ctx context.Context) error {
 	r.waited = 0
 	p := &progress{fetched: time.Now()}
-	var err error
-	p.before, err = r.master.Info(ctx)
-	if err != nil {
+	err := r.Offsets.PassOn(func(key offsets.Key, offset message.QueueOffset) error { return r.passOn(ctx, key, offset) })
+	if err != nil || r.logs.Load() {
 		return err
 	}
+	p.before, err = r.master.Info(ctx)
+	r.logs.Store(p.before.Logs)
+	if err != nil || r.logs.Load() {
+		return err
+	}
+	r.State.LoseHistory("the master is polled")
 	if err := r.syncTopics(ctx); err != nil {
 		return err
 	}
@@ -193,8 +173,8 @@ func (r *session) round(ctx context.Context) error {
 	// A slave that lags keeps this state for a later round; it would never reach the newest.
 	began := time.Now()
 	defer func() { r.waited = time.Since(began) }()
-	for r.Engine.WaitDispatched(r.held.after.End, time.Now().Add(wakeGap)) != nil {
-		if ctx.Err() != nil || len(r.wake) > 0 || time.Since(began) > interval || r.Engine.Err() != nil {
+	for r.Engine.WaitDispatched(r.held.after.End, time.Now().Add(logPoll)) != nil {
+		if ctx.Err() != nil || time.Since(began) > interval || r.Engine.Err() != nil {
 			return err
 		}
 	}
@@ -338,12 +318,9 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
 	if err != nil {
 		return fmt.Errorf("the consumer offsets: %w", err)
 	}
-	if err := r.pushOffsets(ctx, p.offsets); err != nil {
-		return err
-	}
 	// A slave can be promoted without these, so the rest goes on if one fails.
-	for code, body := range map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays,
-		wire.RequestGetTimerCheckPoint: &p.timers, wire.RequestGetPopState: &p.pops, wire.RequestGetDeletedTopics: &p.deleted} {
+	bodies := map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays, wire.RequestGetTimerCheckPoint: &p.timers}
+	for code, body := range bodies {
 		*body, err = r.master.optional(ctx, code)
 		if err != nil {
 			*body = []byte{}
@@ -354,27 +331,25 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
 	return err
 }
 
-// pushOffsets tells a master that has come back how far consumers got on this slave meanwhile.
-// Later it would undo resets.
-func (r *session) pushOffsets(ctx context.Context, master offsets.Snapshot) error {
-	if r.pushed || r.mirrored == nil {
-		r.pushed = true
+// passOn tells a master that has come back how far a consumer got on this slave meanwhile, unless
+// the consumer has got further on the master since.
+func (r *session) passOn(ctx context.Context, key offsets.Key, offset message.QueueOffset) error {
+	var known wire.OffsetResponseHeader
+	err := r.master.decode(ctx, wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{
+		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), SetZeroIfNotFound: new(false)}, &known, nil)
+	if err == nil && known.Offset >= int64(offset) {
+		r.Offsets.Set(key.Group, key.Topic, key.QueueID, message.QueueOffset(known.Offset))
 		return nil
 	}
-	for key, own := range r.Offsets.Snapshot() {
-		if own <= master[key] || own == r.mirrored[key] || key.Group == offsets.TransactionGroup {
-			continue
-		}
-		_, err := r.master.Call(ctx, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{
-			ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), CommitOffset: int64(own)})
-		if _, refused := errors.AsType[*client.ResponseError](err); err == nil {
-			master[key] = own
-		} else if !refused {
-			return err
-		}
+	if _, none := errors.AsType[*client.ResponseError](err); err != nil && !none {
+		return err
 	}
-	r.pushed = true
-	return nil
+	_, err = r.master.Call(ctx, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{
+		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), CommitOffset: int64(offset)})
+	if _, refused := errors.AsType[*client.ResponseError](err); refused {
+		return nil // the group or the topic has been deleted
+	}
+	return err
 }
 
 // apply requires that the log is dispatched up to p.after.
@@ -391,36 +366,18 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 	}
 	r.Offsets.Mirror(p.offsets)
 	r.Offsets.SetAsOf(p.before.End)
-	r.mirrored = r.Offsets.Snapshot()
-	errs := []error{r.deleteTopics(ctx, p)}
-	if len(p.deleted) > 0 {
-		errs = append(errs, r.applyDeletions(p))
-	}
+	errs := []error{r.deleteTopics(ctx, p), r.Pops.FollowApache()}
 	if len(p.delays) > 0 {
 		errs = append(errs, r.Delays.Mirror(p.delays))
 	}
 	if len(p.timers) > 0 {
 		errs = append(errs, r.Timers.Mirror(p.timers, p.after.End))
 	}
-	if p.pops == nil || len(p.pops) > 0 {
-		errs = append(errs, r.Pops.Mirror(p.pops))
-	}
+	errs = append(errs, r.State.Checkpoint())
 	r.mu.Lock()
 	r.synced = p.fetched
 	r.mu.Unlock()
 	return errors.Join(errs...)
-}
-
-// applyDeletions also finds topics that were created again before the slave missed them.
-func (r *session) applyDeletions(p *progress) error {
-	var deleted map[string]message.PhyOffset
-	err := json.Unmarshal(p.deleted, &deleted)
-	for topic, at := range deleted {
-		if at <= p.after.End && at > r.Store.MinPhy() && !r.Store.TopicDeletedAfter(topic, at-1) {
-			err = errors.Join(err, r.Store.DeleteTopicBefore(topic, at))
-		}
-	}
-	return err
 }
 
 // deleteTopics removes the topics that the master had deleted by p.before. A master that is still
@@ -464,7 +421,7 @@ func (r *session) deleteTopics(ctx context.Context, p *progress) error {
 			return err
 		}
 		if !again {
-			_ = r.Topics.Delete(name) // a busy table is tried again in the next round
+			r.Topics.Forget(name)
 		}
 	}
 	return nil

@@ -64,6 +64,14 @@ type mirrored struct {
 	endTime  message.Millis    // no record before end is later
 }
 
+// Progress returns a value that changes whenever a slave should get a new CheckpointBody. ok is
+// false if there has never been a timer.
+func (s *Service) Progress() (changes uint64, ok bool) {
+	// A timer is counted once when it is copied, and twice when it has left, for whatever reason.
+	st := s.Stats()
+	return 2*st.Enqueued - uint64(st.Pending), s.queue() != nil
+}
+
 // Follow starts the service on a slave. Start then begins delivery.
 func (s *Service) Follow() {
 	s.slave.promoted = make(chan struct{})

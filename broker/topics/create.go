@@ -46,21 +46,17 @@ func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	if rejection := CheckName(c.Topic); rejection != nil {
 		return nil, rejection
 	}
-	if !t.acquire() {
-		return nil, NotExist(c.Topic)
+	rejection := t.log.Append(t.planned(func() ([]wire.TopicConfig, *wire.Error) { return t.fromTemplate(c), nil }))
+	topic := t.Find(c.Topic)
+	switch {
+	case topic != nil:
+		return topic, nil
+	case rejection != nil:
+		return nil, rejection
+	case strings.HasPrefix(c.Topic, RetryPrefix):
+		return t.createPlain(c.Topic, 1, false, c.UnitMode)
 	}
-	topic, generation := t.createFromTemplate(c)
-	t.release()
-	if generation != 0 {
-		t.persist(generation)
-	}
-	if topic == nil {
-		if strings.HasPrefix(c.Topic, RetryPrefix) {
-			return t.createPlain(c.Topic, 1, false, c.UnitMode)
-		}
-		return nil, NotExist(c.Topic)
-	}
-	return topic, nil
+	return nil, NotExist(c.Topic)
 }
 
 // QueueNumsOnSend returns the number of queues with which CreateOnSend would create a topic. ok is
@@ -82,16 +78,16 @@ func (t *Table) template(c SendCreation) (model *wire.TopicConfig, queues int32)
 	return model, max(0, min(c.QueueNums, model.WriteQueueNums))
 }
 
-// createFromTemplate returns the topic, and the generation to persist if it changed the table. The
-// caller has the token.
-func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
-	if topic := t.Find(c.Topic); topic != nil {
-		return topic, 0
+// fromTemplate returns the configuration with which a send creates its topic, if it does. The
+// caller holds change.
+func (t *Table) fromTemplate(c SendCreation) []wire.TopicConfig {
+	if t.Find(c.Topic) != nil {
+		return nil
 	}
 	model, queues := t.template(c)
 	config := defaultConfig(c.Topic)
 	if model == nil || !t.fits(sizeOf(&config)) {
-		return nil, 0
+		return nil
 	}
 	config.ReadQueueNums = queues
 	config.WriteQueueNums = queues
@@ -100,12 +96,11 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	if c.UnitMode {
 		config.TopicSysFlag = wire.TopicSysFlagUnit
 	}
-	topic := t.insert(config, nil)
-	t.logger.Info("topic auto-created", "topic", c.Topic, "queues", queues, "template", c.DefaultTopic)
-	return topic, t.bump([]wire.TopicConfig{config}, "")
+	t.logger.Info("auto-creating a topic", "topic", c.Topic, "queues", queues, "template", c.DefaultTopic)
+	return []wire.TopicConfig{config}
 }
 
-// fits reports whether the table may grow by n bytes. The caller has the token.
+// fits reports whether the table may grow by n bytes. The caller holds change.
 func (t *Table) fits(n int64) bool {
 	if n <= 0 || t.bytes+n <= t.bytesMax {
 		return true
@@ -129,11 +124,7 @@ func (t *Table) CreateDeadLetterTopic(group string) (*Topic, *wire.Error) {
 // CreatePopRetryTopic returns a POP retry topic, creating it with one queue if needed
 // (PopReviveService.addRetryTopicIfNotExist).
 func (t *Table) CreatePopRetryTopic(name string) (*Topic, *wire.Error) {
-	t.Ensure([]Required{{Name: name, QueueNums: 1, popRetry: true}})
-	if topic := t.Find(name); topic != nil {
-		return topic, nil
-	}
-	return nil, NotExist(name)
+	return t.create(Required{Name: name, QueueNums: 1, popRetry: true})
 }
 
 // CreateDiscardTopic returns TRANS_CHECK_MAX_TIME_TOPIC, creating it if needed
@@ -143,11 +134,18 @@ func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
 }
 
 func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
-	t.Ensure([]Required{{Name: name, QueueNums: queueNums, Order: order, UnitMode: unitMode}})
-	if topic := t.Find(name); topic != nil {
+	return t.create(Required{Name: name, QueueNums: queueNums, Order: order, UnitMode: unitMode})
+}
+
+func (t *Table) create(r Required) (*Topic, *wire.Error) {
+	rejection := t.Ensure([]Required{r})
+	if topic := t.Find(r.Name); topic != nil {
 		return topic, nil
 	}
-	return nil, cmp.Or(CheckName(name), NotExist(name))
+	if !r.popRetry {
+		rejection = cmp.Or(CheckName(r.Name), rejection)
+	}
+	return nil, cmp.Or(rejection, NotExist(r.Name))
 }
 
 // Required describes a topic that the broker needs, such as a retry topic.
@@ -158,36 +156,33 @@ type Required struct {
 	popRetry        bool
 }
 
-// Ensure creates or updates topics with one save and one notification. It omits those that have an
-// invalid name or do not fit.
-func (t *Table) Ensure(list []Required) {
+// Ensure creates or updates topics with one record and one notification. It omits those that have
+// an invalid name or do not fit. It does not wait for the gate: whatever is then stored in the
+// topics follows that record in the log.
+func (t *Table) Ensure(list []Required) *wire.Error {
 	outdated := func(r Required) bool {
 		_, _, change := t.plan(r)
 		return change
 	}
-	if !slices.ContainsFunc(list, outdated) || !t.acquire() {
-		return
+	if !slices.ContainsFunc(list, outdated) {
+		return nil
 	}
-	var changed []wire.TopicConfig
-	full := false
-	for _, r := range list {
-		config, isNew, change := t.plan(r)
-		if change && isNew {
-			full = full || !t.fits(sizeOf(&config))
-			change = !full
+	return t.log.Append(t.planned(func() (changed []wire.TopicConfig, _ *wire.Error) {
+		var added int64
+		full := false
+		for _, r := range names.LastOfEach(list, func(r Required) string { return r.Name }) {
+			config, isNew, change := t.plan(r)
+			if change && isNew {
+				added += sizeOf(&config)
+				full = full || !t.fits(added)
+				change = !full
+			}
+			if change {
+				changed = append(changed, config)
+			}
 		}
-		if change {
-			t.insert(config, nil)
-			changed = append(changed, config)
-		}
-	}
-	if len(changed) == 0 {
-		t.release()
-		return
-	}
-	generation := t.bump(changed, "")
-	t.release()
-	t.persist(generation)
+		return changed, nil
+	}))
 }
 
 // plan returns the configuration that satisfies r, and whether it must be stored.
@@ -226,21 +221,7 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 			return rejection
 		}
 	}
-	if !t.acquire() {
-		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
-	}
-	changed, rejection := t.merged(configs)
-	if rejection != nil || len(changed) == 0 {
-		t.release()
-		return rejection
-	}
-	for _, config := range changed {
-		t.insert(config, nil)
-	}
-	generation := t.bump(changed, "")
-	t.release()
-	t.persist(generation)
-	return nil
+	return t.log.Change(t.planned(func() ([]wire.TopicConfig, *wire.Error) { return t.merged(configs) }))
 }
 
 func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
@@ -267,7 +248,7 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 }
 
 // merged turns changes into whole configurations and drops those that change nothing. The caller
-// has the token.
+// holds change.
 func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Error) {
 	var changed []wire.TopicConfig
 	var added int64
@@ -313,35 +294,6 @@ func ParseAttributes(text string) (map[string]string, *wire.Error) {
 		return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 	}
 	return changes, nil
-}
-
-// Delete removes a topic and its retry topics from the table, if they exist. A blank name and a
-// system topic are rejected.
-func (t *Table) Delete(name string, retryTopics ...string) *wire.Error {
-	if isBlank(name) {
-		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
-	}
-	if t.IsSystem(name) {
-		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+names.Quote(name)+"] is conflict with system topic.")
-	}
-	if !t.acquire() {
-		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
-	}
-	var generation uint64
-	for _, name := range append([]string{name}, retryTopics...) {
-		if topic := t.Find(name); topic != nil && !topic.light {
-			t.mu.Lock()
-			delete(t.byName, name)
-			t.announce(&wire.TopicConfig{TopicName: name})
-			t.mu.Unlock()
-			t.bytes -= sizeOf(topic.Config())
-			generation = t.bump(nil, name)
-			t.logger.Info("topic deleted", "topic", name)
-		}
-	}
-	t.release()
-	t.persist(generation)
-	return nil
 }
 
 // Page returns the topics [from, from+count) in name order and the total number of topics. A count

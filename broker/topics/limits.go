@@ -1,7 +1,5 @@
 package topics
 
-import "time"
-
 const (
 	// NameBytesMax bounds the name of an ordinary topic
 	// (Validators/TopicValidator.TOPIC_MAX_LENGTH, 5.5.0).
@@ -19,12 +17,11 @@ const (
 	permMax = 15
 	// namesShownMax bounds the names in one log message.
 	namesShownMax = 20
-	// createWaitMax is how long a creation waits for another change of the table
-	// (TopicConfigManager.LOCK_TIMEOUT_MILLIS).
-	createWaitMax = 3 * time.Second
 	// cachedQueuesMax bounds a topic's cache of queue handles, plus two entries per handle in it,
 	// so that one high id takes no memory. Higher ids are looked up in the store.
 	cachedQueuesMax = 4096
+	// deletingMax bounds the deletions that have begun and are not finished.
+	deletingMax = 100_000
 	// listMax bounds the topics of one UPDATE_AND_CREATE_TOPIC_LIST.
 	listMax = 100_000
 	// pageMax bounds a page of GET_ALL_TOPIC_CONFIG (AdminBrokerProcessor).

@@ -2,10 +2,11 @@ package topics
 
 import "peregrine/wire"
 
-// Mirror adds and updates topics as a slave's master has them. It removes none, because their
-// records may still be arriving. Topics that need an unsupported kind of storage are skipped.
+// Mirror adds and updates topics as a master that is polled has them. It removes none, because
+// their records may still be arriving. Topics that need an unsupported kind of storage are skipped.
 func (t *Table) Mirror(configs map[string]wire.TopicConfig, version wire.DataVersion) {
-	<-t.change
+	t.change.Lock()
+	defer t.change.Unlock()
 	changed := false
 	for name, config := range configs {
 		config.TopicName = name
@@ -26,27 +27,35 @@ func (t *Table) Mirror(configs map[string]wire.TopicConfig, version wire.DataVer
 	changed = changed || t.version != version
 	t.version = version
 	t.mu.Unlock()
-	var generation uint64
 	if changed {
-		generation = t.generation.Add(1)
+		t.generation.Add(1)
 	}
-	t.release()
-	t.persist(generation)
 }
 
-// Promote prepares the table of a broker that becomes the master of an epoch. Name servers prefer
-// the master with the higher one; the caller must register the whole table with them. Topics that
-// were created too recently to be mirrored are restored from their queues if restore is set, for
-// which dispatch must have caught up.
-func (t *Table) Promote(epoch int32, restore bool) {
-	<-t.change
-	if restore {
-		t.addStored(t.storedQueues())
+// Forget removes a topic that such a master has deleted.
+func (t *Table) Forget(name string) {
+	t.change.Lock()
+	defer t.change.Unlock()
+	t.remove(name)
+}
+
+// AddStored restores from their queues the topics that such a master has created after the last
+// Mirror. Dispatch must have caught up.
+func (t *Table) AddStored() {
+	t.change.Lock()
+	defer t.change.Unlock()
+	if len(t.addStored(t.storedQueues())) > 0 {
+		t.generation.Add(1)
 	}
+}
+
+// Promote gives the table the data version of the master of an epoch. Name servers prefer the
+// master with the higher one; the caller must register the whole table with them.
+func (t *Table) Promote(epoch int32) {
+	t.change.Lock()
+	defer t.change.Unlock()
 	t.mu.Lock()
 	t.version = wire.DataVersion{StateVersion: int64(epoch), Timestamp: int64(t.now()), Counter: t.version.Counter + 1}
 	t.mu.Unlock()
-	generation := t.generation.Add(1)
-	t.release()
-	t.persist(generation)
+	t.generation.Add(1)
 }

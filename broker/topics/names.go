@@ -24,6 +24,7 @@ const (
 	checkpointTopic   = "CHECKPOINT_TOPIC"
 	TimerTopic        = message.TimerTopic
 	PopLogTopic       = "rmq_sys_POP_LOG" // see IsUnlisted
+	StateLogTopic     = message.StateLogTopic
 
 	RetryPrefix       = "%RETRY%"
 	DLQPrefix         = "%DLQ%"
@@ -48,7 +49,7 @@ func alwaysSystem() map[string]bool {
 func SendForbidden[Text string | []byte](name Text) bool {
 	switch string(name) {
 	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic,
-		TimerTopic, PopLogTopic, message.LightDeletionTopic:
+		TimerTopic, PopLogTopic, StateLogTopic, message.LightDeletionTopic:
 		return true
 	}
 	return len(name) >= len(RevivePrefix) && string(name[:len(RevivePrefix)]) == RevivePrefix
@@ -56,7 +57,7 @@ func SendForbidden[Text string | []byte](name Text) bool {
 
 // IsUnlisted reports whether a topic is peregrine's own. It is in the store but not in the table.
 func IsUnlisted[Text string | []byte](name Text) bool {
-	return string(name) == PopLogTopic || string(name) == message.LightDeletionTopic
+	return string(name) == PopLogTopic || string(name) == StateLogTopic || string(name) == message.LightDeletionTopic
 }
 
 // HoldsOthers reports whether a topic holds the messages or receipts of other topics, as those of

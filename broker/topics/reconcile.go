@@ -6,12 +6,13 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/broker/statefile"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
-// Reconcile makes the table consistent with the store, and logs and saves any change. It replaces
+// Reconcile makes the table consistent with the store, and logs any change. It replaces
 // out-of-range values. If topics.json is outdated, or it or its latest version was lost, it
 // restores every topic that has messages, readable and writable and with enough queues to cover
 // them. Call it once, after dispatch has caught up and before the table is shared.
@@ -22,7 +23,7 @@ func (t *Table) Reconcile(outdated bool) {
 		changed = append(changed, t.addStored(stored)...)
 	}
 	if len(changed) > 0 {
-		t.persist(t.bump(changed, ""))
+		t.bump(changed)
 	}
 }
 
@@ -42,6 +43,9 @@ func (t *Table) GroupsNamed() (groups []string) {
 
 // Found reports which copy of topics.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
+
+// Origin reports whether topics.json was saved from the state log.
+func (t *Table) Origin() statefile.Origin { return t.file.Origin() }
 
 // storedQueues returns for each topic one more than the highest queue that ever had a message.
 func (t *Table) storedQueues() map[string]int32 {
@@ -105,7 +109,7 @@ func (t *Table) replaceNumbers(stored map[string]int32) (changed []wire.TopicCon
 
 func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
-		if t.Find(name) != nil || IsUnlisted(name) || strings.HasPrefix(name, LightQueuePrefix) {
+		if t.Find(name) != nil || t.isDeleting(name) || IsUnlisted(name) || strings.HasPrefix(name, LightQueuePrefix) {
 			continue
 		}
 		config := defaultConfig(name)

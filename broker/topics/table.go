@@ -1,11 +1,10 @@
-// Package topics holds the configuration of the broker's topics, creates them, and stores them in
-// topics.json, like TopicConfigManager and TopicValidator in Apache RocketMQ 5.5.0. A Registrar is
-// notified of each change before the call returns, so an auto-created topic has a route by the time
-// the send is acknowledged.
+// Package topics holds the configuration of the broker's topics and creates them, like
+// TopicConfigManager and TopicValidator in Apache RocketMQ 5.5.0. A change is a record of the state
+// log, and topics.json is its checkpoint. A Registrar is notified of each change before the call
+// returns, so an auto-created topic has a route by the time the send is acknowledged.
 //
-// Lookup, Topic.Config and Topic.Queue may run on event loops; changes write the file. Lock order:
-// the change token, then mu, which is never held during I/O or callbacks. The state file's lock is
-// taken after the token is released, so that concurrent creations share one write.
+// Lookup, Topic.Config and Topic.Queue may run on event loops; changes may block. Lock order: the
+// state log's lock, change, then mu, which is never held during I/O or callbacks.
 package topics
 
 import (
@@ -20,10 +19,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"peregrine/broker/attribute"
 	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -32,11 +31,13 @@ import (
 	"peregrine/wire"
 )
 
-// QueueOpener returns queue handles, creating them in memory if needed. *store.Store implements it.
+// QueueOpener returns queue handles, creating them in memory if needed, and deletes queues.
+// *store.Store implements it.
 type QueueOpener interface {
 	Queue(topic string, id message.QueueID) *store.Queue
 	// Queues calls yield for each known queue until it returns false.
 	Queues(yield func(*store.Queue) bool)
+	DeleteTopicBefore(topic string, at message.PhyOffset) error
 }
 
 // Registrar is notified of changes in data version order. Its methods must return quickly and must
@@ -67,6 +68,7 @@ type Settings struct {
 type Options struct {
 	FS        sysio.FS
 	Path      string // of topics.json; its directory exists
+	Log       *statelog.Log
 	Settings  Settings
 	Queues    QueueOpener
 	Kinds     Kinds
@@ -85,19 +87,21 @@ type Table struct {
 	kinds      Kinds
 	logger     *slog.Logger
 	now        func() message.Millis
+	log        *statelog.Log
 	file       *statefile.File
 	source     sysio.Source // which copy of it the table was read from; immutable after Open
 	attributes attribute.Set
 	system     map[string]bool     // immutable after Open
 	light      *weakmap.Map[Topic] // nil without enableLmq
 
-	change          chan struct{} // holds the token that serializes changes
-	registrar       Registrar     // may be nil; called with the change token
+	change          sync.Mutex    // serializes changes
+	registrar       Registrar     // may be nil; called under change
 	bytes, bytesMax int64         // guarded by change
 	generation      atomic.Uint64 // incremented after each change of the map
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
+	deleting  map[string]bool // see Delete
 	version   wire.DataVersion
 	restExtra statefile.Extra // unknown members of topics.json
 }
@@ -108,10 +112,9 @@ func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		queues: o.Queues, kinds: o.Kinds, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
-		change: make(chan struct{}, 1), byName: make(map[string]*Topic), bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
+		log: o.Log, byName: make(map[string]*Topic), deleting: map[string]bool{}, bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
 	}
 	t.settings.Store(&o.Settings)
-	t.change <- struct{}{}
 	if o.Settings.Light {
 		t.light = new(weakmap.Map[Topic])
 	}
@@ -136,19 +139,22 @@ func Open(o Options) (_ *Table, err error) {
 		t.version.Counter++
 	}
 	t.generation.Store(1)
+	o.Log.Register(statelog.Topics, statelog.Table{Apply: t.apply, File: t.file, Save: t.Save})
 	return t, nil
 }
 
 // content is the parsed topics.json.
 type content struct {
-	version wire.DataVersion
-	configs map[string]wire.TopicConfig
-	extras  map[string]statefile.Extra // by topic
-	rest    statefile.Extra
+	version  wire.DataVersion
+	configs  map[string]wire.TopicConfig
+	extras   map[string]statefile.Extra // by topic
+	rest     statefile.Extra
+	deleting []string
 }
 
 type fileLayout struct {
 	DataVersion      *wire.DataVersion          `json:"dataVersion,omitempty"`
+	Deleting         []string                   `json:"peregrineDeleting,omitempty"`
 	TopicConfigTable map[string]json.RawMessage `json:"topicConfigTable"`
 }
 
@@ -179,6 +185,7 @@ func parse(data []byte) (content, error) {
 			c.extras[name] = extra
 		}
 	}
+	c.deleting = layout.Deleting
 	c.rest = statefile.Unknown(standard, layout)
 	return c, nil
 }
@@ -190,13 +197,15 @@ func (t *Table) adopt(c content) error {
 		}
 		t.insert(config, c.extras[name])
 	}
+	for _, name := range c.deleting {
+		t.deleting[name] = true
+	}
 	t.version = c.version
 	t.restExtra = c.rest
 	return nil
 }
 
-// insert adds or replaces a topic. The caller has the change token, unless the table is not shared
-// yet.
+// insert adds or replaces a topic. The caller holds change, unless the table is not shared yet.
 func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	if config.Attributes == nil {
 		config.Attributes = map[string]string{}
@@ -204,6 +213,7 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	t.announce(&config)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	delete(t.deleting, config.TopicName)
 	topic := t.byName[config.TopicName]
 	if topic == nil {
 		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), system: t.IsSystem(config.TopicName),
@@ -259,7 +269,7 @@ func templatePerm(enabled bool) int32 {
 
 // followSettings updates the topics that are derived from settings, so that values saved by an
 // earlier run do not override them. Where administrators may edit system topics, only the inherit
-// bit of TBW102 follows. The caller has the change token, unless the table is not shared yet.
+// bit of TBW102 follows. The caller holds change, unless the table is not shared yet.
 func (t *Table) followSettings() (changed []wire.TopicConfig) {
 	s := t.settings.Load()
 	update := func(name string, edit func(*wire.TopicConfig)) {
@@ -392,74 +402,46 @@ func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 
 // Configure applies changed settings. A new Permission re-registers all topics.
 func (t *Table) Configure(s Settings) {
-	<-t.change
+	t.change.Lock()
+	defer t.change.Unlock()
 	old := t.settings.Swap(&s)
 	if changed := t.followSettings(); len(changed) > 0 {
-		t.bump(changed, "")
+		t.bump(changed)
 	}
 	if old.Permission != s.Permission {
 		configs, _ := t.Configs()
-		t.bump(configs, "") // a name server ignores changes that come with an unchanged version
+		t.bump(configs) // a name server ignores changes that come with an unchanged version
 	}
-	t.change <- struct{}{}
 }
 
 // WithConfigs passes the result of Configs to f, and holds changes back until it returns.
 func (t *Table) WithConfigs(f func([]wire.TopicConfig, wire.DataVersion)) {
-	<-t.change
-	defer t.release()
+	t.change.Lock()
+	defer t.change.Unlock()
 	f(t.Configs())
 }
 
-// acquire takes the change token, waiting at most createWaitMax.
-func (t *Table) acquire() bool {
-	select {
-	case <-t.change:
-		return true
-	default:
-	}
-	timer := time.NewTimer(createWaitMax)
-	defer timer.Stop()
-	select {
-	case <-t.change:
-		return true
-	case <-timer.C:
-		t.logger.Warn("timed out waiting to change the topic table", "waited", createWaitMax)
-		return false
-	}
-}
-
-func (t *Table) release() { t.change <- struct{}{} }
-
-// bump advances the data version and notifies the registrar. The caller has the change token.
-func (t *Table) bump(changed []wire.TopicConfig, deleted string) (generation uint64) {
+// nextVersion advances the data version. The caller holds change.
+func (t *Table) nextVersion() wire.DataVersion {
 	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.version.Timestamp = int64(t.now())
 	t.version.Counter++
-	version := t.version
-	t.mu.Unlock()
-	generation = t.generation.Add(1)
+	t.generation.Add(1)
+	return t.version
+}
+
+// bump advances the data version and notifies the registrar. The caller holds change.
+func (t *Table) bump(changed []wire.TopicConfig) {
+	version := t.nextVersion()
 	if t.registrar == nil {
-		return generation
-	}
-	if deleted != "" {
-		t.registrar.TopicDeleted(deleted, version)
-		return generation
+		return
 	}
 	notified := make([]wire.TopicConfig, len(changed))
 	for i, config := range changed {
 		notified[i] = t.registered(config)
 	}
 	t.registrar.TopicsChanged(notified, version)
-	return generation
-}
-
-// persist saves the table up to generation. A failure is only logged and left to the next save, so
-// that a full disk does not block topic changes.
-func (t *Table) persist(generation uint64) {
-	if err := t.file.Save(generation, t.encode); err != nil {
-		t.logger.Error("saving topics failed; will retry", "err", err)
-	}
 }
 
 // Save writes topics.json if something changed since the last write.
@@ -472,7 +454,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	t.mu.RLock()
 	rest := t.restExtra
 	t.mu.RUnlock()
-	frame := fileLayout{DataVersion: &version, TopicConfigTable: map[string]json.RawMessage{}}
+	frame := fileLayout{DataVersion: &version, Deleting: t.Deleting(), TopicConfigTable: map[string]json.RawMessage{}}
 	text := statefile.AppendPretty(nil, statefile.Merge(frame, rest))
 	if len(topics) == 0 {
 		return text, generation

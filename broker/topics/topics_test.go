@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -44,6 +45,8 @@ func (f *fakeQueues) Queue(topic string, id message.QueueID) *store.Queue {
 }
 
 func (f *fakeQueues) Queues(func(*store.Queue) bool) {}
+
+func (f *fakeQueues) DeleteTopicBefore(string, message.PhyOffset) error { return nil }
 
 // recorder is a Registrar that records its calls.
 type recorder struct {
@@ -93,6 +96,7 @@ func options(fsys sysio.FS, registrar Registrar) Options {
 
 func open(t *testing.T, o Options) *Table {
 	t.Helper()
+	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	if err != nil {
 		t.Fatal(err)

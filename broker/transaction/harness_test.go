@@ -13,6 +13,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/offsets"
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -77,7 +78,8 @@ func (b *fixture) open() {
 	b.store = st
 	must(t, b.fs.MkdirAll("data/config", 0o755))
 	quiet := slog.New(slog.DiscardHandler)
-	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
+	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Log: statelogtest.New(b.t),
+		Logger: quiet, Now: b.now})
 	must(t, err)
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },

@@ -135,7 +135,7 @@ func newReplicaRun(seed uint64) (x *replicaRun, err error) {
 func (x *replicaRun) copy(n *replicaNode, log []byte) error {
 	for sent := int(n.Wrote()); int(n.Wrote()) < len(log); time.Sleep(time.Duration(x.r.IntN(4)) * time.Millisecond) {
 		sent = min(max(sent, int(n.Wrote()))+1+x.r.IntN(3000), len(log))
-		if _, err := n.CommitLog().AppendRaw(log[n.Wrote():sent], nil); err != nil {
+		if _, err := n.CommitLog().AppendRaw(log[n.Wrote():sent]); err != nil {
 			return err
 		}
 		if n.engine.Gate().Appended(n.Wrote()); x.r.IntN(3) == 0 {

@@ -70,13 +70,14 @@ var trees = map[string]tree{
 		"names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",
-		"groups ha offsets topics",
+		"statelog",
+		"groups ha offsets statelog/statelogtest topics",
 		"acl",
 		"clients",
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
-		"grpc monitor remoting/relay slavesync",
+		"deletion grpc monitor remoting/relay slavesync",
 		"remoting/processor",
 		"remoting",
 		".",
@@ -93,7 +94,7 @@ var trees = map[string]tree{
 
 // testOnly packages may be imported by tests and by each other.
 const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
-	"wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest"
+	"wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/statelog/statelogtest"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{

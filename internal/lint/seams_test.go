@@ -19,6 +19,8 @@ var directCallers = map[string]string{
 	"broker/grpc/commands.go":    "a nonce must not be predictable",
 	"broker/grpc/send.go":        "spreads the first sends of connections",
 	"broker/produce/batch.go":    "message ids must differ between runs",
+	"broker/statelog/history.go": "histories must differ between brokers",
+	"broker/acl/seal.go":         "keys and salts must not be predictable",
 	"store/datadir/lockfile.go":  "the run id must differ between runs",
 	"store/tiered/bucket.go":     "writer ids and epochs must differ between brokers",
 	"store/tiered/state.go":      "only paces saves, and tolerates a step",

@@ -50,16 +50,15 @@ func (l *CommitLog) SetReplica(replica bool) {
 
 // AppendRaw appends bytes of a master's log that begin at Wrote. It takes only whole, valid records
 // and returns their length n; the caller passes the rest again with the bytes that follow. After an
-// end-of-file mark, n can exceed len(p): the difference is padding for the caller to skip. visit,
-// if not nil, sees each record before it is appended.
+// end-of-file mark, n can exceed len(p): the difference is padding for the caller to skip.
 //
 // An error that wraps ErrDiverged means that p[n:] is not a continuation of this log. The others
 // are those of Append. Queue offsets advance only when the records are dispatched. Only one
 // goroutine may call it.
-func (l *CommitLog) AppendRaw(p []byte, visit func(*message.View)) (n int, err error) {
+func (l *CommitLog) AppendRaw(p []byte) (n int, err error) {
 	for err == nil && n < len(p) {
 		var span rawSpan
-		span, err = l.validateRaw(p[n:], l.Wrote(), visit)
+		span, err = l.validateRaw(p[n:], l.Wrote())
 		if span.bytes == 0 {
 			break
 		}
@@ -80,7 +79,7 @@ type rawSpan struct {
 }
 
 // validateRaw returns the valid prefix of p, which belongs at offset at.
-func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*message.View)) (s rawSpan, err error) {
+func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset) (s rawSpan, err error) {
 	diverged := func(problem string, args ...any) error {
 		return fmt.Errorf("%w at offset %d: %s", base.ErrDiverged, at, fmt.Sprintf(problem, args...))
 	}
@@ -119,9 +118,6 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*mess
 			}
 			s.stepped = true
 			s.storeTime = v.StoreTimestamp
-		}
-		if visit != nil {
-			visit(v)
 		}
 		s.bytes = s.bytes + gap + int(v.Size)
 		s.storeTime = max(s.storeTime, v.StoreTimestamp)

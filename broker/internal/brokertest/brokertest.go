@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
+	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
@@ -34,6 +35,7 @@ type Parts struct {
 	Disk    *faultfs.FS
 	Store   *store.Store
 	Engine  *engine.Engine
+	State   *statelog.Log
 	Topics  *topics.Table
 	Groups  *groups.Table
 	Offsets *offsets.Table
@@ -81,21 +83,30 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 
 	must(disk.MkdirAll("/data/config", 0o755))
 	must(disk.SyncDir("/data"))
+	p.State, err = statelog.Open(statelog.Options{FS: disk, Dir: "/data/config", Logger: quiet})
+	must(err)
 	p.Topics, err = topics.Open(topics.Options{
-		FS: disk, Path: "/data/config/topics.json", Queues: p.Store, Logger: quiet, Now: now,
+		FS: disk, Path: "/data/config/topics.json", Log: p.State, Queues: p.Store, Logger: quiet, Now: now,
 		Settings: topics.Settings{Cluster: cfg.BrokerClusterName, Broker: cfg.BrokerName, AutoCreate: true, DefaultQueueNums: 8},
 	})
 	must(err)
 	p.Groups, err = groups.Open(groups.Options{
-		FS: disk, Path: "/data/config/subscriptionGroup.json", Logger: quiet, Now: now, AutoCreate: cfg.AutoCreateSubscriptionGroup,
+		FS: disk, Path: "/data/config/subscriptionGroup.json", Log: p.State, Logger: quiet, Now: now,
+		AutoCreate: cfg.AutoCreateSubscriptionGroup,
 	})
 	must(err)
-	p.Offsets, err = offsets.Open(offsets.Options{FS: disk, Path: "/data/config/consumerOffset.json", Logger: quiet, Now: now})
+	p.Offsets, err = offsets.Open(offsets.Options{FS: disk, Path: "/data/config/consumerOffset.json", Log: p.State, Logger: quiet,
+		Now: now})
 	must(err)
+	p.State.Attach(statelog.CommitLog{Store: p.Store, Engine: p.Engine, Config: func() *config.Config { return cfg }, Host: Host})
+	must(p.State.Recover())
+	must(p.State.Lead())
 	p.Clients = clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return false }})
 	if _, err := p.Topics.CreateOnSend(topics.SendCreation{Topic: "T", DefaultTopic: "TBW102", QueueNums: 8}); err != nil {
 		t.Fatal(err)
 	}
+	must(p.State.Checkpoint())
+	p.WaitDispatched(t)
 	return p
 }
 

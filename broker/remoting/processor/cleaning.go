@@ -2,12 +2,13 @@ package processor
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
-	"peregrine/broker/stats"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -30,31 +31,13 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 			return cleaned(err)
 		}
 	}
-	retryTopics := s.popRetryTopics(h.Topic)
-	if rejection := s.Topics.Delete(h.Topic, retryTopics...); rejection != nil {
+	if rejection := s.Topics.Delete(h.Topic, s.popRetryTopics(h.Topic)...); rejection != nil {
 		return rejection.Reply()
 	}
-	deleted := append(retryTopics, h.Topic)
-	if topics.CheckName(h.Topic) != nil && !slices.Contains(s.Store.Topics(), h.Topic) {
-		deleted = retryTopics // the store would record the name
-	}
-	var failed error
+	failed := s.Deletions.Finish()
 	if t := s.Topics.Find(h.Topic); t != nil && t.IsLight() {
-		failed, deleted = s.Produce.DeleteLightQueue(h.Topic), retryTopics
-		if failed == nil {
-			s.Offsets.RemoveTopic(h.Topic)
-		}
+		failed = errors.Join(failed, s.deleteLightQueue(h.Topic))
 	}
-	for _, name := range deleted {
-		failed = errors.Join(failed, s.Store.DeleteTopic(name))
-	}
-	s.Pops.Prune()
-	for _, name := range deleted {
-		s.Offsets.RemoveTopic(name)
-		s.Pulled.RemoveTopic(name)
-		s.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
-	}
-	failed = errors.Join(failed, s.saveProgress())
 	if failed != nil {
 		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "err", failed)
 		return failure(wire.ResponseSystemError,
@@ -64,11 +47,11 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// saveProgress must succeed before a deletion is acknowledged. After a crash, the old offsets or
-// the old POP state would make groups skip the messages of a new queue of the same name. The POP
-// log is no substitute, because a full disk keeps the deletion out of it.
-func (s *service) saveProgress() error {
-	return errors.Join(s.Pops.Persist(), s.Offsets.Persist())
+func (s *service) deleteLightQueue(name string) error {
+	if err := s.Produce.DeleteLightQueue(name); err != nil {
+		return err
+	}
+	return s.Deletions.RemoveOffsets(slices.Values([]string{name}))
 }
 
 // popRetryTopics returns the retry topics that are deleted with a topic.
@@ -125,20 +108,11 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 		return cleaned(err)
 	}
 
-	var failed error
-	deleted := 0
-	for _, name := range unused {
-		if used(name) {
-			continue // it was created during an earlier deletion
-		}
-		if err := s.Store.DeleteTopic(name); err != nil {
-			failed = errors.Join(failed, err)
-			continue
-		}
-		deleted++
+	if rejection := s.Topics.DeleteUnused(unused); rejection != nil {
+		return rejection.Reply()
 	}
-	s.Logger.Info("queues of unknown topics deleted by an administrator", "topics", deleted, "remote", r.Remote)
-	return cleaned(failed)
+	s.Logger.Info("queues of unknown topics deleted by an administrator", "topics", len(unused), "remote", r.Remote)
+	return cleaned(s.Deletions.Finish())
 }
 
 // cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have
@@ -150,12 +124,13 @@ func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	}
 	light, lightErr := s.Light.DeleteExpired()
 	deleted, err := len(queues)+len(light), errors.Join(err, lightErr)
-	s.Pops.Prune()
 	if deleted > 0 { // their offsets would skip the next messages
+		err = errors.Join(err, s.Deletions.RemoveOffsets(maps.Keys(light))) // nothing else frees them
 		s.rewind(queues)
-		s.Offsets.RemoveTopics(light) // nothing else frees them
 	}
-	err = errors.Join(err, s.saveProgress())
+	if rejection := s.State.Flush(statelog.Offsets); rejection != nil {
+		err = errors.Join(err, rejection)
+	}
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
 }

@@ -72,8 +72,8 @@ func nameless(body []byte, data *wire.HeartbeatData) (consumer, producer bool) {
 	return slices.ContainsFunc(names.Consumers, missing), slices.ContainsFunc(names.Producers, missing)
 }
 
-// admitConsumers creates missing groups and retry topics, saving each table once. It returns the
-// consumers that may join their group; one can work without its retry topic.
+// admitConsumers creates missing groups and retry topics. It returns the consumers that may join
+// their group; one can work without its retry topic.
 func (s *service) admitConsumers(all []wire.ConsumerData) (admitted []wire.ConsumerData) {
 	var retryTopics []topics.Required
 	for _, c := range all {
@@ -93,16 +93,13 @@ func (s *service) admitConsumers(all []wire.ConsumerData) (admitted []wire.Consu
 			retryTopics = append(retryTopics, topics.Required{Name: name, QueueNums: queues, Order: order, UnitMode: c.UnitMode})
 		}
 	}
-	s.Topics.Ensure(retryTopics)
-	s.saveGroups()
-	return admitted
-}
 
-// saveGroups saves the group table if it has changed. After a failure, the scheduler retries.
-func (s *service) saveGroups() {
-	if err := s.Groups.Save(); err != nil {
-		s.Logger.Error("saving subscription groups failed; will retry", "err", err)
+	// Nothing waits for the gate. If a failover undoes these, the next heartbeat creates them
+	// again.
+	if s.Replication.IsMaster() {
+		_ = s.Topics.Ensure(retryTopics)
 	}
+	return admitted
 }
 
 // unregisterClient serves UNREGISTER_CLIENT (35).

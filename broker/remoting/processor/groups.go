@@ -2,11 +2,10 @@ package processor
 
 import (
 	"cmp"
-	"strings"
 
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
-	"peregrine/broker/stats"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/wire"
 )
@@ -59,16 +58,8 @@ func (s *service) deleteGroup(r *Request, h wire.DeleteSubscriptionGroupRequestH
 	if h.CleanOffset && h.GroupName == offsets.TransactionGroup {
 		return reservedOffsets
 	}
-	s.Groups.Delete(h.GroupName)
-	s.Pops.Prune()
-	suffix := "@" + h.GroupName
-	s.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
-	if h.CleanOffset {
-		s.Offsets.RemoveGroup(h.GroupName)
-		s.Pulled.RemoveGroup(h.GroupName)
-	}
-	if err := s.saveProgress(); err != nil {
-		return failure(wire.ResponseSystemError, "the group was deleted, but not its offsets: "+err.Error()+"; delete it again")
+	if rejection := s.Deletions.DeleteGroup(h.GroupName, h.CleanOffset); rejection != nil {
+		return rejection.Reply()
 	}
 	s.Logger.Info("subscription group deleted by an administrator",
 		"group", names.Quote(h.GroupName), "cleanOffset", h.CleanOffset, "remote", r.Remote)
@@ -95,13 +86,15 @@ func (s *service) groupConfig(_ *Request, h wire.GroupRequestHeader) wire.Reply 
 	if group == nil {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "No group in this broker")
 	}
-	s.saveGroups()
 	return success(nil, wire.EncodeBody(group.Config()))
 }
 
 // groupForbidden serves UPDATE_AND_GET_GROUP_FORBIDDEN (353). It returns, and optionally sets,
 // whether a group may read a topic.
 func (s *service) groupForbidden(_ *Request, h wire.GroupForbiddenRequestHeader) wire.Reply {
+	if h.Readable != nil && !s.Replication.IsMaster() {
+		return statelog.ErrNotMaster.Reply()
+	}
 	if h.Readable != nil && !*h.Readable {
 		if rejection := cmp.Or(s.Groups.CheckReference(h.Group), topics.CheckName(h.Topic)); rejection != nil {
 			return rejection.Reply()

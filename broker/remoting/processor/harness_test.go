@@ -15,12 +15,14 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
+	"peregrine/broker/deletion"
 	"peregrine/broker/groups"
 	"peregrine/broker/ha"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/statelog/statelogtest"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
@@ -103,15 +105,16 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Cleanup(func() { must(t, st.Close(true)) })
 	must(t, x.MkdirAll("data/config", 0o755))
 	quiet := slog.New(slog.DiscardHandler)
-	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Queues: st, Logger: quiet,
+	state := statelogtest.New(t)
+	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Log: state, Queues: st, Logger: quiet,
 		Now: b.now, Settings: topics.Settings{
 			Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
 			TraceTopic: topics.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
 	must(t, err)
-	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Logger: quiet,
+	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Log: state, Logger: quiet,
 		Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})
 	must(t, err)
-	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
+	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Log: state, Logger: quiet, Now: b.now})
 	must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
 	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
@@ -131,8 +134,12 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Logger: quiet, Now: b.now})
 	must(t, err)
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
+		Log:    state,
 		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
 	must(t, err)
+	b.deps.State = state
+	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Stats: b.deps.Stats})
 	b.deps.Replication = loneMaster{}
 	b.processors = Processors(b.deps)
 	return b

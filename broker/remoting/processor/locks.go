@@ -13,6 +13,9 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 		return rejection.Reply()
 	}
 	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.SteadyNow())
+	if rejection := s.Locks.Settle(); rejection != nil {
+		return rejection.Reply()
+	}
 	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
 }
 
@@ -23,7 +26,7 @@ func (s *service) unlockQueues(r *Request) wire.Reply {
 		return rejection.Reply()
 	}
 	s.Locks.Unlock(body.ConsumerGroup, body.ClientID, body.MQSet)
-	return success(nil, nil)
+	return replyOf(s.Locks.Settle())
 }
 
 // lockBody decodes and validates the body of a lock or unlock request.

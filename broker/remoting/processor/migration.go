@@ -27,7 +27,7 @@ func (s *service) checkQueueProgress(r *Request) wire.Reply {
 // exportConfig serves EXPORT_ROCKSDB_CONFIG_TO_JSON (355). It brings the JSON files of topics,
 // groups and offsets up to date, whichever of them the request lists.
 func (s *service) exportConfig(*Request) wire.Reply {
-	if err := errors.Join(s.Topics.Save(), s.Groups.Save(), s.Offsets.Persist()); err != nil {
+	if err := s.State.Checkpoint(); err != nil {
 		return failure(wire.ResponseSystemError, "saving the JSON files failed: "+err.Error())
 	}
 	return wire.Reply{Code: wire.ResponseSuccess, Remark: "export done."}

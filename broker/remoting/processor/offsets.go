@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -91,6 +92,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	switch {
 	case h.ConsumerGroup == offsets.TransactionGroup:
 		return reservedOffsets
+	case !s.Replication.IsMaster() && !s.Offsets.TakesSlaveCommits():
+		return statelog.ErrNotMaster.Reply()
 	case s.Groups.Find(h.ConsumerGroup) == nil:
 		return reply(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.ConsumerGroup)+" not exist!")
 	case s.Topics.Find(h.Topic) == nil:
@@ -105,6 +108,12 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	}
 	if !s.Offsets.Commit([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID), message.QueueOffset(h.CommitOffset)) {
 		return reply(wire.ResponseInvalidParameter, "the offset is not kept: queue id out of range, or too many offsets")
+	}
+	if r.Cmd.IsOneway() {
+		return reply(wire.ResponseSuccess, "") // the client does not wait
+	}
+	if rejection := s.Offsets.Settle(); rejection != nil {
+		return reply(rejection.Code, rejection.Remark)
 	}
 	return reply(wire.ResponseSuccess, "")
 }

@@ -20,12 +20,14 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
+	"peregrine/broker/deletion"
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
@@ -49,6 +51,8 @@ type Deps struct {
 	Engine     Engine
 	Produce    Producer
 	Fetch      Fetcher
+	State      *statelog.Log
+	Deletions  *deletion.Service
 	Topics     *topics.Table
 	Groups     *groups.Table
 	Clients    *clients.Registry
@@ -172,8 +176,8 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestQueryMessage:                         typed(s.queryMessage),
 		wire.RequestQueryConsumerOffset:                  typed(s.queryOffset),
 		wire.RequestUpdateConsumerOffset:                 s.updateOffset,
-		wire.RequestUpdateAndCreateTopic:                 typed(s.updateTopic),
-		wire.RequestUpdateAndCreateTopicList:             s.updateTopicList,
+		wire.RequestUpdateAndCreateTopic:                 s.masterOnly(typed(s.updateTopic)),
+		wire.RequestUpdateAndCreateTopicList:             s.masterOnly(s.updateTopicList),
 		wire.RequestGetAllTopicConfig:                    typed(s.allTopicConfig),
 		wire.RequestUpdateBrokerConfig:                   s.updateConfig,
 		wire.RequestGetBrokerConfig:                      s.getConfig,
@@ -188,31 +192,31 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestConsumerSendMsgBack:                  s.masterOnly(typed(s.sendBack)),
 		wire.RequestGetConsumerListByGroup:               typed(s.consumerList),
 		wire.RequestEndTransaction:                       s.masterOnly(typed(s.endTransaction)),
-		wire.RequestLockBatchMQ:                          s.lockQueues,
-		wire.RequestUnlockBatchMQ:                        s.unlockQueues,
+		wire.RequestLockBatchMQ:                          s.masterOnly(s.lockQueues),
+		wire.RequestUnlockBatchMQ:                        s.masterOnly(s.unlockQueues),
 		wire.RequestGetAllConsumerOffset:                 typed(s.allOffsets),
 		wire.RequestGetAllDelayOffset:                    s.allDelayOffsets,
 		wire.RequestGetTimerCheckPoint:                   s.timerCheckpoint,
 		wire.RequestGetTimerMetrics:                      s.timerMetrics,
 		wire.RequestRecallMessage:                        s.masterOnly(typed(s.recallMessage)),
 		wire.RequestCheckClientConfig:                    s.checkClientConfig,
-		wire.RequestUpdateAndCreateSubscriptionGroup:     s.updateGroup,
+		wire.RequestUpdateAndCreateSubscriptionGroup:     s.masterOnly(s.updateGroup),
 		wire.RequestGetAllSubscriptionGroupConfig:        typed(s.allGroupConfig),
 		wire.RequestGetTopicStatsInfo:                    typed(s.topicStats),
 		wire.RequestGetConsumerConnectionList:            typed(s.consumerConnections),
 		wire.RequestGetProducerConnectionList:            typed(s.producerConnections),
-		wire.RequestDeleteSubscriptionGroup:              typed(s.deleteGroup),
-		wire.RequestDeleteTopicInBroker:                  s.deleteTopic,
-		wire.RequestCleanExpiredConsumeQueue:             s.cleanExpiredQueues,
-		wire.RequestCleanUnusedTopic:                     s.cleanUnusedTopics,
+		wire.RequestDeleteSubscriptionGroup:              s.masterOnly(typed(s.deleteGroup)),
+		wire.RequestDeleteTopicInBroker:                  s.masterOnly(s.deleteTopic),
+		wire.RequestCleanExpiredConsumeQueue:             s.masterOnly(s.cleanExpiredQueues),
+		wire.RequestCleanUnusedTopic:                     s.masterOnly(s.cleanUnusedTopics),
 		wire.RequestDeleteExpiredCommitLog:               s.deleteExpiredLog,
-		wire.RequestUpdateAndCreateSubscriptionGroupList: s.updateGroupList,
+		wire.RequestUpdateAndCreateSubscriptionGroupList: s.masterOnly(s.updateGroupList),
 		wire.RequestQueryTopicConsumeByWho:               typed(s.topicConsumeByWho),
 		wire.RequestGetConsumeStats:                      typed(s.consumeStats),
 		wire.RequestGetBrokerConsumeStats:                typed(s.brokerConsumeStats),
 		wire.RequestQueryConsumeTimeSpan:                 typed(s.consumeTimeSpan),
-		wire.RequestInvokeBrokerToResetOffset:            typed(s.resetOffset),
-		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
+		wire.RequestInvokeBrokerToResetOffset:            s.masterOnly(typed(s.resetOffset)),
+		wire.RequestCloneGroupOffset:                     s.masterOnly(typed(s.cloneOffset)),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),
 		wire.RequestInvokeBrokerToGetConsumerStatus:      typed(s.consumerStatus),
 		wire.RequestGetConsumerRunningInfo:               typed(s.runningInfo),
@@ -228,7 +232,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestResumeCheckHalfMessage:               s.masterOnly(typed(s.resumeCheckHalfMessage)),
 		wire.RequestUpdateAndGetGroupForbidden:           typed(s.groupForbidden),
 		wire.RequestQueryAssignment:                      s.queryAssignment,
-		wire.RequestSetMessageRequestMode:                s.setRequestMode,
+		wire.RequestSetMessageRequestMode:                s.masterOnly(s.setRequestMode),
 		wire.RequestGetAllMessageRequestMode:             s.allRequestModes,
 		wire.RequestPopMessage:                           s.masterOnly(typed(s.popMessage)),
 		wire.RequestAckMessage:                           s.masterOnly(typed(s.ackMessage)),
@@ -253,22 +257,20 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestCheckRocksDBCQWriteProgress:          s.checkQueueProgress,
 		wire.RequestExportRocksDBConfigToJSON:            s.exportConfig,
 		wire.RequestPopRollback:                          s.exportPopRecords,
-		wire.RequestAuthCreateUser:                       s.managing(typed(s.putUser)),
-		wire.RequestAuthUpdateUser:                       s.managing(typed(s.putUser)),
-		wire.RequestAuthDeleteUser:                       s.managing(typed(s.deleteUser)),
+		wire.RequestAuthCreateUser:                       s.managing(s.masterOnly(typed(s.putUser))),
+		wire.RequestAuthUpdateUser:                       s.managing(s.masterOnly(typed(s.putUser))),
+		wire.RequestAuthDeleteUser:                       s.managing(s.masterOnly(typed(s.deleteUser))),
 		wire.RequestAuthGetUser:                          s.managing(typed(s.getUser)),
 		wire.RequestAuthListUser:                         s.managing(typed(s.listUsers)),
-		wire.RequestAuthCreateACL:                        s.managing(typed(s.putACL)),
-		wire.RequestAuthUpdateACL:                        s.managing(typed(s.putACL)),
-		wire.RequestAuthDeleteACL:                        s.managing(typed(s.deleteACL)),
+		wire.RequestAuthCreateACL:                        s.managing(s.masterOnly(typed(s.putACL))),
+		wire.RequestAuthUpdateACL:                        s.managing(s.masterOnly(typed(s.putACL))),
+		wire.RequestAuthDeleteACL:                        s.managing(s.masterOnly(typed(s.deleteACL))),
 		wire.RequestAuthGetACL:                           s.managing(typed(s.getACL)),
 		wire.RequestAuthListACL:                          s.managing(typed(s.listACLs)),
 		wire.RequestSwitchTimerEngine:                    typed(s.switchTimerEngine),
 		wire.RequestExchangeBrokerHAInfo:                 s.haInfo,
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
-		wire.RequestGetPopState:                          s.masterOnly(s.popState),
-		wire.RequestGetDeletedTopics:                     s.deletedTopics,
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"peregrine/broker/ha"
+	"peregrine/broker/statelog"
 	"peregrine/wire"
 )
 
@@ -16,12 +17,12 @@ type Replication interface {
 	RoleChanged()
 }
 
-// masterOnly makes a slave reject a request that uses state which only a master has. The role is
-// checked for each request, because a slave can be promoted while it runs.
+// masterOnly makes a slave reject a change, or a request that uses state which only a master has.
+// The role is checked for each request, because a slave can be promoted while it runs.
 func (s *service) masterOnly(process Processor) Processor {
 	return func(r *Request) wire.Reply {
 		if !s.Replication.IsMaster() {
-			return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+			return statelog.ErrNotMaster.Reply()
 		}
 		return process(r)
 	}
@@ -82,18 +83,4 @@ func (s *service) epochCache(*Request) wire.Reply {
 		body.EpochList = append(body.EpochList, wire.EpochEntry{Epoch: e.Number, StartOffset: int64(e.Start), EndOffset: math.MaxInt64})
 	}
 	return success(nil, wire.EncodeBody(body))
-}
-
-// popState serves GET_POP_STATE.
-func (s *service) popState(*Request) wire.Reply {
-	body := s.Pops.SnapshotBody()
-	if len(body) > wire.MaxFrameSize-1024 {
-		return failure(wire.ResponseSystemError, "the POP state does not fit in a response")
-	}
-	return success(nil, body)
-}
-
-// deletedTopics serves GET_DELETED_TOPICS.
-func (s *service) deletedTopics(*Request) wire.Reply {
-	return success(nil, wire.EncodeBody(s.Store.DeletedTopics()))
 }

@@ -57,12 +57,13 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 	moved := make(map[message.QueueID]message.QueueOffset, len(targets))
 	for id, target := range targets {
 		moved[message.QueueID(id)] = message.QueueOffset(target)
-		if !s.Offsets.Reset(h.Group, h.Topic, message.QueueID(id), message.QueueOffset(target)) {
-			return failure(wire.ResponseSystemError,
-				fmt.Sprintf("the offset of queue %d is not kept: queue id out of range, or too many offsets", id))
-		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
-		s.Fetch.WakeQueue(h.Topic, message.QueueID(id))
+	}
+	if rejection := s.Offsets.Reset(h.Group, h.Topic, moved); rejection != nil {
+		return rejection.Reply()
+	}
+	for id := range moved {
+		s.Fetch.WakeQueue(h.Topic, id)
 	}
 	if rejection := s.Pops.Seek(h.Group, h.Topic, moved); rejection != nil {
 		return rejection.Reply()
@@ -181,8 +182,8 @@ func (s *service) cloneOffset(r *Request, h wire.CloneGroupOffsetRequestHeader) 
 	cloned = slices.DeleteFunc(cloned, func(name string) bool {
 		return s.Topics.Find(name) == nil || !h.Offline && s.shownTo(h.SrcGroup, name) == nil
 	})
-	if !s.Offsets.Clone(h.SrcGroup, h.DestGroup, cloned...) {
-		return failure(wire.ResponseSystemError, "the offset table is full; delete unused groups with their offsets")
+	if rejection := s.Offsets.Clone(h.SrcGroup, h.DestGroup, cloned...); rejection != nil {
+		return rejection.Reply()
 	}
 	for _, name := range cloned {
 		copied := s.Offsets.Of(h.SrcGroup, name)

@@ -22,6 +22,7 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 	info := map[string]string{
 		"brokerVersionDesc":               "V5_5_0",
 		"brokerVersion":                   number(int64(wire.Version)),
+		"stateHistory":                    s.State.History(),
 		"brokerActive":                    strconv.FormatBool(s.Replication.IsMaster()),
 		"bootTimestamp":                   number(int64(s.Boot)),
 		"runtime":                         upTime(now - s.Boot),

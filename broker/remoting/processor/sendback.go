@@ -84,11 +84,6 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		level = retryLevelFirst + v.ReconsumeTimes
 	}
 
-	// If a crash lost the new topic and kept the message, that would have nowhere to go.
-	if err := s.Topics.Save(); err != nil {
-		return failure(wire.ResponseSystemError, "topic["+names.Quote(topic.Name())+"] cannot be saved: "+err.Error())
-	}
-
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
 	if err := s.Produce.Send(&m, false); err != nil {
 		return wire.ReplyOf(sendBackFailed(err))

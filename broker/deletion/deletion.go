@@ -1,0 +1,141 @@
+// Package deletion finishes the deletions of topics and groups on a master: it removes what the
+// store, POP and the offsets have of them. topics.Table.Delete explains why a deletion has two
+// steps.
+package deletion
+
+import (
+	"errors"
+	"iter"
+	"strings"
+
+	"peregrine/broker/groups"
+	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
+	"peregrine/broker/statelog"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Options are the dependencies of a Service. All are required.
+type Options struct {
+	Log     *statelog.Log
+	Store   *store.Store
+	Topics  *topics.Table
+	Groups  *groups.Table
+	Offsets *offsets.Table
+	Pulled  *offsets.Positions
+	Pops    *pop.Service
+	Stats   *stats.Table
+}
+
+// Service is safe for concurrent use. Its methods block.
+type Service struct {
+	o Options
+	// turn admits one call of Finish. A second one could otherwise delete the queues of a topic
+	// that was created again after the first.
+	turn chan struct{}
+}
+
+// New returns a Service.
+func New(o Options) *Service { return &Service{o: o, turn: make(chan struct{}, 1)} }
+
+// Finish completes the deletions of topics that have begun, here or on an earlier master. After an
+// error, call it again later.
+func (s *Service) Finish() error {
+	s.turn <- struct{}{}
+	defer func() { <-s.turn }()
+	begun := s.o.Topics.Deleting()
+	if len(begun) == 0 {
+		return nil
+	}
+	if err := s.o.Log.Durable(); err != nil {
+		return err
+	}
+
+	var deleted []string
+	var failed error
+	for _, name := range begun {
+		err := s.o.Store.DeleteTopic(name)
+		if err == nil {
+			deleted = append(deleted, name)
+		}
+		failed = errors.Join(failed, err)
+	}
+	if err := s.prunePops(); err != nil {
+		return errors.Join(failed, err)
+	}
+	if rejection := s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return s.entriesOf(deleted), nil }); rejection != nil {
+		return errors.Join(failed, rejection)
+	}
+	for _, name := range deleted {
+		s.o.Pulled.RemoveTopic(name)
+		s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
+	}
+	return failed
+}
+
+// entriesOf returns the entries that finish deletions. The offsets go first: if a crash cuts the
+// change short, no topic can be created again while groups still have offsets in it.
+func (s *Service) entriesOf(deleted []string) (entries []statelog.Entry) {
+	for _, name := range deleted {
+		entries = append(entries, offsets.TopicRemoval(name))
+	}
+	tombstones := s.o.Store.DeletedTopics()
+	for _, name := range deleted {
+		entries = append(entries, topics.Deleted(name, tombstones[name]))
+	}
+	return entries
+}
+
+// prunePops precedes the removal of offsets, which POP would commit again. Its old state would make
+// groups skip the messages of a new queue of the same name, and a full disk keeps some of the
+// changes out of the POP log, so the snapshot is saved too.
+func (s *Service) prunePops() error {
+	s.o.Pops.Prune()
+	return s.o.Pops.Persist()
+}
+
+// RemoveOffsets follows the deletion of queues that leaves the topic table as it is, such as that
+// of light queues. It removes the offsets of some topics, which may be none.
+func (s *Service) RemoveOffsets(names iter.Seq[string]) error {
+	if err := s.prunePops(); err != nil {
+		return err
+	}
+	rejection := s.o.Log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
+		for name := range names {
+			entries = append(entries, offsets.TopicRemoval(name))
+		}
+		return entries, nil
+	})
+	if rejection != nil {
+		return rejection
+	}
+	return nil
+}
+
+// DeleteGroup deletes a group and, with cleanOffset, its offsets. The group need not exist.
+func (s *Service) DeleteGroup(name string, cleanOffset bool) *wire.Error {
+	var removal []statelog.Entry
+	if cleanOffset && len(s.o.Offsets.TopicsOf(name)) > 0 {
+		removal = append(removal, offsets.GroupRemoval(name))
+	}
+	if rejection := s.o.Groups.Delete(name, removal...); rejection != nil {
+		return rejection
+	}
+	suffix := "@" + name
+	s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
+	if cleanOffset {
+		s.o.Pulled.RemoveGroup(name)
+	}
+	if err := s.prunePops(); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its POP state: "+err.Error()+"; delete it again")
+	}
+
+	// POP may have committed between the deletion and Prune.
+	if !cleanOffset || len(s.o.Offsets.TopicsOf(name)) == 0 {
+		return nil
+	}
+	return s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return []statelog.Entry{offsets.GroupRemoval(name)}, nil })
+}

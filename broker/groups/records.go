@@ -1,0 +1,111 @@
+package groups
+
+import (
+	"encoding/json"
+	"maps"
+
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// The key of an entry is the group's name. In statelog.Groups the value is the configuration as
+// JSON, or empty for a deletion. In statelog.Forbidden it is a forbiddenValue.
+type forbiddenValue struct {
+	Topic string `json:"topic"`
+	Bits  int32  `json:"bits"`
+}
+
+func entryOf(config *wire.SubscriptionGroupConfig) statelog.Entry {
+	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: wire.EncodeBody(config)}
+}
+
+func (t *Table) applyGroups(entries []statelog.Entry, _ message.PhyOffset) error {
+	t.admin.Lock()
+	defer t.admin.Unlock()
+	defer t.bump()
+	for _, e := range entries {
+		if len(e.Value) == 0 {
+			t.remove(e.Key)
+			continue
+		}
+		var config wire.SubscriptionGroupConfig
+		if err := wire.DecodeFile(e.Value, &config); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		config.GroupName = e.Key
+		t.mu.Lock()
+		t.insert(config, nil)
+		t.mu.Unlock()
+	}
+	return nil
+}
+
+// remove deletes a group, if it exists. The caller holds admin.
+func (t *Table) remove(name string) {
+	g := t.Find(name)
+	switch {
+	case g == nil:
+		return
+	case g.light:
+		t.light.Delete(name) // a new Group tells its users of the deletion
+	default:
+		t.mu.Lock()
+		delete(t.byName, name)
+		t.mu.Unlock()
+		t.bytes.Add(-sizeOf(g.Config()))
+		if (*t.forbidden.Load())[name] != nil {
+			t.setForbidden(name, nil)
+		}
+	}
+	t.logger.Info("subscription group deleted", "group", name)
+}
+
+func (t *Table) applyForbidden(entries []statelog.Entry, _ message.PhyOffset) error {
+	t.admin.Lock()
+	defer t.admin.Unlock()
+	defer t.bump()
+	for _, e := range entries {
+		var v forbiddenValue
+		if err := json.Unmarshal(e.Value, &v); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		topics := map[string]int32{}
+		maps.Copy(topics, (*t.forbidden.Load())[e.Key])
+		topics[v.Topic] = v.Bits
+		if v.Bits == 0 {
+			delete(topics, v.Topic)
+		}
+		t.setForbidden(e.Key, topics)
+	}
+	return nil
+}
+
+func (t *Table) hasUnlogged() bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return len(t.unlogged) > 0
+}
+
+// collect implements statelog.Table for the groups that LookupOrCreate has added.
+func (t *Table) collect(write func([]statelog.Entry) error) error {
+	t.mu.RLock()
+	list := t.unlogged // others only append
+	t.mu.RUnlock()
+	if len(list) == 0 {
+		return nil
+	}
+	var entries []statelog.Entry
+	for _, name := range list {
+		if g := t.Find(name); g != nil { // it may have been deleted or changed since
+			entries = append(entries, entryOf(g.Config()))
+		}
+	}
+	if err := write(entries); err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.unlogged = t.unlogged[len(list):]
+	return nil
+}

@@ -1,0 +1,219 @@
+package offsets
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// The key of an entry is topic@group, as in the file. Its value lists queues. Each is a uvarint of
+// twice the queue id, plus 1 if a reset is pending, and a varint of the offset. The keys "topic@"
+// and "@group", without a value, remove all offsets of the topic or the group.
+
+// TopicRemoval returns the entry that deletes the offsets and pending resets of a topic.
+func TopicRemoval(topic string) statelog.Entry {
+	return statelog.Entry{Table: statelog.Offsets, Key: topic + "@"}
+}
+
+// GroupRemoval returns the entry that does the same for a group other than TransactionGroup.
+func GroupRemoval(group string) statelog.Entry {
+	return statelog.Entry{Table: statelog.Offsets, Key: "@" + group}
+}
+
+// queueValue is one queue of an entry.
+type queueValue struct {
+	id     message.QueueID
+	offset message.QueueOffset
+	reset  bool
+}
+
+// appendEntries appends the entries for some queues of a pair. It sorts values.
+func appendEntries(entries []statelog.Entry, group, topic string, values []queueValue) []statelog.Entry {
+	slices.SortFunc(values, func(a, b queueValue) int { return cmp.Compare(a.id, b.id) })
+	for part := range slices.Chunk(values, queuesPerEntry) {
+		var value []byte
+		for _, v := range part {
+			tag := uint64(v.id) << 1
+			if v.reset {
+				tag |= 1
+			}
+			value = binary.AppendVarint(binary.AppendUvarint(value, tag), int64(v.offset))
+		}
+		entries = append(entries, statelog.Entry{Table: statelog.Offsets, Key: topic + "@" + group, Value: value})
+	}
+	return entries
+}
+
+var errMalformed = errors.New("malformed list of offsets")
+
+func parseValues(b []byte) (values []queueValue, err error) {
+	for len(b) > 0 {
+		tag, n := binary.Uvarint(b)
+		if n <= 0 || tag>>1 > QueueIDMax || len(values) == queuesPerEntry {
+			return nil, errMalformed
+		}
+		offset, m := binary.Varint(b[n:])
+		if m <= 0 {
+			return nil, errMalformed
+		}
+		values = append(values, queueValue{message.QueueID(tag >> 1), message.QueueOffset(offset), tag&1 != 0})
+		b = b[n+m:]
+	}
+	return values, nil
+}
+
+// apply implements statelog.Table.
+func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) error {
+	// A removal scans the table, so those of one record share a pass. No record mixes them with
+	// offsets.
+	removed := map[string]bool{}
+	for _, e := range entries {
+		topic, group, ok := strings.Cut(e.Key, "@")
+		values, err := parseValues(e.Value)
+		switch {
+		case !ok || err != nil:
+			return statelog.Invalid(e, errMalformed)
+		case len(values) > 0:
+			t.applyValues(group, topic, values)
+		case topic != "":
+			removed[strings.TrimSuffix(e.Key, "@")] = true
+		case group != TransactionGroup:
+			t.removeGroup(group)
+		}
+	}
+	if len(removed) > 0 {
+		t.RemoveTopics(removed)
+	}
+	t.nextVersion()
+	return nil
+}
+
+func (t *Table) applyValues(group, topic string, values []queueValue) {
+	for _, v := range values {
+		// The reset comes first, so that no stale commit can follow the new offset.
+		if v.reset || t.waiting.Load() > 0 {
+			t.setReset(Key{group, topic, v.id}, v.offset, v.reset)
+		}
+		t.add(group, topic, v.id, v.offset, logged)
+	}
+}
+
+// unlogged lists the pairs that have changed on a master since their last entry.
+type unlogged struct {
+	log *statelog.Log
+	// pressed counts the changes whose loss would make a consumer skip messages: the first offset
+	// of a queue, without which the group may start at its end, and a lower one. settled is how
+	// many of them are known to have passed the gate.
+	pressed, settled atomic.Uint64
+
+	mu    sync.Mutex // guards first and each pair's next; leaf
+	first *pair
+}
+
+// add lists p, whose mu the caller holds. u may be nil.
+//
+// hot: 0 allocs; one atomic load if p is listed already.
+func (u *unlogged) add(p *pair, pressing bool) {
+	if u == nil || !u.log.Leads() {
+		return
+	}
+	if !p.listed {
+		p.listed = true
+		u.mu.Lock()
+		p.next = u.first
+		u.first = p
+		u.mu.Unlock()
+	}
+	if pressing {
+		u.pressed.Add(1)
+		u.log.FlushSoon()
+	}
+}
+
+// take empties the list. A pair counts as listed until its offsets are read.
+func (u *unlogged) take() (pairs []*pair) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for u.first != nil {
+		p := u.first
+		pairs = append(pairs, p)
+		u.first = p.next
+		p.next = nil
+	}
+	return pairs
+}
+
+// Settle must precede the response to a commit. It waits for the gate if a failover could otherwise
+// make a consumer skip messages, and not if it would only repeat some.
+func (t *Table) Settle() *wire.Error {
+	pressed := t.unlogged.pressed.Load()
+	if pressed <= t.unlogged.settled.Load() {
+		return nil
+	}
+	if rejection := t.log.Flush(statelog.Groups, statelog.Offsets); rejection != nil {
+		return rejection
+	}
+	t.unlogged.settled.Store(pressed) // a concurrent call may have stored more; that costs one Flush
+	return nil
+}
+
+// collect implements statelog.Table.
+func (t *Table) collect(write func([]statelog.Entry) error) error {
+	pairs := t.unlogged.take()
+	for done := 0; done < len(pairs); {
+		var entries []statelog.Entry
+		end := done
+		for ; end < len(pairs) && len(entries) < entriesPerWrite; end++ {
+			entries = t.appendPair(entries, pairs[end])
+		}
+		if err := write(entries); err != nil {
+			t.listAgain(pairs[done:end], pairs[end:])
+			return err
+		}
+		done = end
+	}
+	return nil
+}
+
+// appendPair appends the entries for all offsets of p, unless it has been removed.
+func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.listed = false
+	if t.groups[p.group][p.topic] != p {
+		return entries
+	}
+	values := make([]queueValue, 0, len(p.offsets))
+	for id, offset := range p.offsets {
+		// A commit that overlapped the reset may have overwritten its offset, but not the reset.
+		target, reset := t.resets[p.group][p.topic][id]
+		if reset {
+			offset = target
+		}
+		values = append(values, queueValue{id, offset, reset})
+	}
+	return appendEntries(entries, p.group, p.topic, values)
+}
+
+// listAgain keeps the pairs of a batch that has failed. Those in read may have been listed again by
+// a commit; the others still count as listed, but are in no list.
+func (t *Table) listAgain(read, unread []*pair) {
+	for i, p := range slices.Concat(read, unread) {
+		p.mu.Lock()
+		if i >= len(read) {
+			p.listed = false
+		}
+		t.unlogged.add(p, false)
+		p.mu.Unlock()
+	}
+}

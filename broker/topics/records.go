@@ -1,0 +1,191 @@
+package topics
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"peregrine/broker/names"
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// The key of an entry is the topic's name. Its value is the configuration as JSON, or one of these.
+const (
+	deletingValue = "deleting"
+	deletedPrefix = "deleted " // followed by the log offset of the tombstone, or 0
+)
+
+// planned returns the plan that stores the configurations that f returns. f runs under change.
+func (t *Table) planned(f func() ([]wire.TopicConfig, *wire.Error)) statelog.Plan {
+	return func() (entries []statelog.Entry, _ *wire.Error) {
+		t.change.Lock()
+		defer t.change.Unlock()
+		configs, rejection := f()
+		if rejection != nil {
+			return nil, rejection
+		}
+		for i := range configs {
+			name := configs[i].TopicName
+			if t.isDeleting(name) {
+				return nil, wire.NewError(wire.ResponseSystemBusy, "topic "+names.Quote(name)+" is being deleted; try again")
+			}
+			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: wire.EncodeBody(&configs[i])})
+		}
+		return entries, nil
+	}
+}
+
+// Delete begins the deletion of a topic and its retry topics, which need not exist. A blank name
+// and a system topic are rejected.
+//
+// Queues that are deleted cannot be brought back if a failover then undoes the record. So a
+// deletion has two records. This first one only takes the topics out of the table. Once it is
+// confirmed, whichever broker is the master deletes their queues and appends the entries of
+// Deleted; see package deletion. Until then the topics cannot be created again.
+func (t *Table) Delete(name string, retryTopics ...string) *wire.Error {
+	if isBlank(name) {
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
+	}
+	if t.IsSystem(name) {
+		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+names.Quote(name)+"] is conflict with system topic.")
+	}
+	return t.beginDeletions(append([]string{name}, retryTopics...), true)
+}
+
+// DeleteUnused is Delete for those of some topics that are not in the table.
+func (t *Table) DeleteUnused(list []string) *wire.Error { return t.beginDeletions(list, false) }
+
+func (t *Table) beginDeletions(list []string, existing bool) *wire.Error {
+	return t.log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
+		if len(t.Deleting()) >= deletingMax {
+			return nil, wire.NewError(wire.ResponseSystemError, "too many deletions are unfinished; the broker's log has the cause")
+		}
+		for _, name := range list {
+			topic := t.Find(name)
+			if topic != nil && (topic.light || !existing) || topic == nil && !t.mayHaveRemains(name) {
+				continue
+			}
+			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: []byte(deletingValue)})
+		}
+		return entries, nil
+	})
+}
+
+// mayHaveRemains keeps an arbitrary name from a request out of the log and the tombstones.
+func (t *Table) mayHaveRemains(name string) (found bool) {
+	if CheckName(name) == nil || isPopRetryV2(name) {
+		return true
+	}
+	for q := range t.queues.Queues {
+		found = found || q.Topic() == name
+	}
+	return found
+}
+
+// Deleting returns the sorted topics whose deletion has begun and is not finished.
+func (t *Table) Deleting() []string {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Sorted(maps.Keys(t.deleting))
+}
+
+func (t *Table) isDeleting(name string) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.deleting[name]
+}
+
+// Deleted returns the entry that finishes a deletion. The master has deleted the topic's queues,
+// and the other replicas delete those that end before its tombstone.
+func Deleted(name string, tombstone message.PhyOffset) statelog.Entry {
+	return statelog.Entry{Table: statelog.Topics, Key: name, Value: strconv.AppendInt([]byte(deletedPrefix), int64(tombstone), 10)}
+}
+
+// apply implements statelog.Table.
+func (t *Table) apply(entries []statelog.Entry, end message.PhyOffset) error {
+	t.change.Lock()
+	defer t.change.Unlock()
+	var changed []wire.TopicConfig
+	defer func() { t.announceChanged(changed) }()
+	for _, e := range entries {
+		if string(e.Value) == deletingValue {
+			t.remove(e.Key)
+			t.setDeleting(e.Key, true)
+			continue
+		}
+		if strings.HasPrefix(string(e.Value), deletedPrefix) {
+			if err := t.finishDeletion(e, end); err != nil {
+				return err
+			}
+			continue
+		}
+		var config wire.TopicConfig
+		if err := wire.DecodeFile(e.Value, &config); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		config.TopicName = e.Key
+		if err := servable(&config); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		t.insert(config, nil)
+		changed = append(changed, config)
+	}
+	return nil
+}
+
+// announceChanged gives the topics of one record one data version. Name servers take topics only
+// from the master. The caller holds change.
+func (t *Table) announceChanged(changed []wire.TopicConfig) {
+	switch {
+	case len(changed) == 0:
+	case t.log.Leads():
+		t.bump(changed)
+	default:
+		t.nextVersion()
+	}
+}
+
+func (t *Table) finishDeletion(e statelog.Entry, end message.PhyOffset) error {
+	tombstone, err := strconv.ParseInt(string(e.Value[len(deletedPrefix):]), 10, 64)
+	if err != nil || message.PhyOffset(tombstone) > end {
+		return statelog.Invalid(e, strconv.ErrRange)
+	}
+	if !t.log.Leads() && tombstone > 0 {
+		if err := t.queues.DeleteTopicBefore(e.Key, message.PhyOffset(tombstone)); err != nil {
+			return err
+		}
+	}
+	t.setDeleting(e.Key, false)
+	return nil
+}
+
+func (t *Table) setDeleting(name string, deleting bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.deleting, name)
+	if deleting {
+		t.deleting[name] = true
+	}
+	t.generation.Add(1)
+}
+
+// remove takes a topic out of the table, if it is there. The caller holds change.
+func (t *Table) remove(name string) {
+	topic := t.Find(name)
+	if topic == nil || topic.light {
+		return
+	}
+	t.mu.Lock()
+	delete(t.byName, name)
+	t.announce(&wire.TopicConfig{TopicName: name})
+	t.mu.Unlock()
+	t.bytes -= sizeOf(topic.Config())
+	version := t.nextVersion()
+	t.logger.Info("topic deleted", "topic", name)
+	if t.registrar != nil && t.log.Leads() {
+		t.registrar.TopicDeleted(name, version)
+	}
+}
