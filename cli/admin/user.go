@@ -43,12 +43,15 @@ func (a *app) userCommand() *cobra.Command {
 		a.destructive(a.command("delete USER", "Delete a user and their permissions", a.deleteUser)))
 }
 
-// userBrokers returns the masters and slaves, since each has its own users. A slave's name has its
-// id appended. A change is limited to one cluster.
+// userBrokers returns the masters and slaves, since a slave of Apache RocketMQ has its own users. A
+// slave's name has its id appended. A change is limited to one cluster.
 func (c *cluster) userBrokers(ctx context.Context, changing bool) ([]broker, error) {
 	replicas, err := c.replicas(ctx)
 	if err == nil && changing {
 		err = expectOneCluster(replicas)
+	}
+	if err == nil && changing {
+		replicas, err = c.withOwnUsers(ctx, replicas)
 	}
 	for i, b := range replicas {
 		if b.id != 0 {
@@ -56,6 +59,24 @@ func (c *cluster) userBrokers(ctx context.Context, changing bool) ([]broker, err
 		}
 	}
 	return replicas, err
+}
+
+// withOwnUsers leaves out peregrine's slaves, which get their master's users and refuse changes.
+func (c *cluster) withOwnUsers(ctx context.Context, replicas []broker) (own []broker, _ error) {
+	follows, err := each(replicas, func(b broker) (bool, error) {
+		if b.id == 0 {
+			return false, nil
+		}
+		info, err := c.runtimeInfo(ctx, b)
+		_, logs := info["stateHistory"]
+		return logs, err
+	})
+	for i, b := range replicas {
+		if !follows[i] {
+			own = append(own, b)
+		}
+	}
+	return own, err
 }
 
 // getOptional is like get, but leaves result unchanged if the response has no body.
