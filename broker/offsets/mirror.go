@@ -49,6 +49,14 @@ func (t *Positions) Snapshot() Snapshot {
 // Mirror replaces the offsets by those of a master that is polled. One that it lacks may be from a
 // deleted topic or group, and would make its successor of the same name skip messages.
 func (t *Table) Mirror(master Snapshot) {
+	// Such a master does not tell when it has passed a reset on, so one from an earlier master's
+	// records would stay pending for ever.
+	t.mu.Lock()
+	for group := range t.resets {
+		t.forgetResets(group, nil)
+	}
+	t.mu.Unlock()
+
 	own := t.Snapshot()
 	for key := range own {
 		if _, kept := master[key]; !kept {
