@@ -144,7 +144,7 @@ func registerReplication(r *perf.Registry, snap *snapshot, m brokerMetrics) {
 		status := &s.Replication
 		return oneIf(status.Master == nil && status.Slave.Err == nil && status.HAAddr != "")
 	})
-	m.Computed("replica_metadata_age_seconds", "on a slave: age of the copied offsets", func(s *broker.Stats) float64 {
+	m.Computed("replica_metadata_age_seconds", "on a slave of Apache RocketMQ: age of the polled offsets", func(s *broker.Stats) float64 {
 		if s.Replication.Synced.IsZero() {
 			return 0
 		}
