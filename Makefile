@@ -91,7 +91,7 @@ soak: build
 	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED)
 
 failover: build
-	$(WITH_BINARY) $(GO) test -tags integration ./interop -run '^TestFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
+	$(WITH_BINARY) $(GO) test -tags integration,full ./interop -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
 	  -failover.count=$(FAILOVERS) -failover.seed=$(FAILOVER_SEED)
 
 # go test fuzzes one target at a time.

@@ -99,10 +99,18 @@ var faults = []fault{
 	}},
 }
 
+// partitioner is the network between the nodes.
+type partitioner interface {
+	// cut takes down the links that down selects, and restores the others.
+	cut(down func(link) bool)
+	// attach lets a node's current process use the network.
+	attach(*replica)
+}
+
 // faultRun is three nodes under traffic.
 type faultRun struct {
 	*group
-	network *network
+	network partitioner
 	traffic *traffic
 	random  *rand.Rand
 	outages map[string][]time.Duration // from a fault to the successor's first SEND_OK
@@ -110,18 +118,23 @@ type faultRun struct {
 
 func startFaultRun(t *testing.T, binary string, settings conf) *faultRun {
 	peregrineOnly(t)
+	g := newGroup(t, networkHost, conf{"slaveReadEnable": "true"}, settings)
+	return startFaultRunOn(t, g, newNetwork(t, g), binary)
+}
+
+func startFaultRunOn(t *testing.T, g *group, network partitioner, binary string) *faultRun {
 	seed := cmp.Or(*failoverSeed, rand.Uint64())
 	t.Logf("repeat the faults, though not their timing, with -failover.seed=%d", seed)
-	r := &faultRun{group: newGroup(t, networkHost, conf{"slaveReadEnable": "true"}, settings), random: rand.New(rand.NewPCG(seed, seed)),
-		outages: map[string][]time.Duration{}}
-	r.network = newNetwork(t, r.group)
+	r := &faultRun{group: g, network: network, random: rand.New(rand.NewPCG(seed, seed)), outages: map[string][]time.Duration{}}
 	for _, node := range r.replicas {
 		node.binary = binary
 		node.conf["flushDiskType"] = []string{"ASYNC_FLUSH", "ASYNC_FLUSH", "SYNC_FLUSH"}[r.random.IntN(3)]
 		r.restart(node)
 	}
 	r.awaitInSync().createTopic(trafficTopic, trafficQueues)
-	r.traffic = newTraffic(t).followRoute(r.nameServers...)
+	r.traffic = newTraffic(t)
+	r.traffic.security = r.replicas[0].security
+	r.traffic.followRoute(r.nameServers...)
 	for _, node := range r.replicas {
 		r.traffic.stickTo(node)
 	}
@@ -246,15 +259,20 @@ func (r *faultRun) finish() {
 func TestFailovers(t *testing.T) {
 	t.Parallel()
 	r := startFaultRun(t, peregrineBinary(t), quickFailover)
+	r.injectUntil(*failoverCount)
+	r.finish()
+}
+
+// injectUntil injects faults until producers have seen a number of failovers.
+func (r *faultRun) injectUntil(failovers int) {
 	for _, f := range faults[:3] {
 		r.inject(f, r.awaitInSync(), true, 0)
 	}
-	for r.failovers() < *failoverCount && !t.Failed() {
+	for r.failovers() < failovers && !r.t.Failed() {
 		for _, i := range r.random.Perm(len(faults)) { // so that a short run repeats none
-			if r.randomFault(faults[i]); r.failovers() >= *failoverCount {
+			if r.randomFault(faults[i]); r.failovers() >= failovers {
 				break
 			}
 		}
 	}
-	r.finish()
 }

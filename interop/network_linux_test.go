@@ -14,10 +14,6 @@ import (
 	"testing"
 )
 
-// networkHost is the address that the nodes advertise. The network forwards from there to the same
-// port on loopback.
-const networkHost = "127.0.0.2"
-
 // link is one direction of a connection between two nodes.
 type link struct {
 	from, to *replica

@@ -47,20 +47,22 @@ func merged(all ...conf) conf {
 // replica is a broker of broker-a, either peregrine or Apache RocketMQ. It keeps its ports and its
 // store when it restarts, also as the other kind.
 type replica struct {
-	t        *testing.T
-	apache   bool
-	binary   string // of peregrine
-	dir      string
-	ports    brokerPorts
-	conf     conf
-	security wireclient.Security // of the test's requests
-	process  *Process
+	t         *testing.T
+	apache    bool
+	binary    string // of peregrine
+	dir       string
+	host      string // on which it listens
+	namespace string // its network namespace, or empty
+	ports     brokerPorts
+	conf      conf
+	security  wireclient.Security // of the test's requests
+	process   *Process
 }
 
 func newReplica(t *testing.T, apache bool, settings ...conf) *replica {
 	ports, err := newBrokerPorts()
 	must(t, err)
-	r := &replica{t: t, apache: apache, binary: peregrineBinary(t), dir: t.TempDir(), ports: ports}
+	r := &replica{t: t, apache: apache, binary: peregrineBinary(t), dir: t.TempDir(), host: loopback, ports: ports}
 	if *keepReplicas != "" {
 		r.dir = filepath.Join(*keepReplicas, t.Name(), fmt.Sprint(ports.broker))
 		must(t, os.MkdirAll(r.dir, 0o755))
@@ -80,7 +82,7 @@ func newReplica(t *testing.T, apache bool, settings ...conf) *replica {
 }
 
 func (r *replica) String() string { return fmt.Sprint("replica ", r.ports.broker) }
-func (r *replica) addr() string   { return address(r.ports.broker) }
+func (r *replica) addr() string   { return fmt.Sprint(r.host, ":", r.ports.broker) }
 func (r *replica) store() string  { return filepath.Join(r.dir, "store") }
 
 // start returns once the broker responds, which may be before it has a role.
@@ -95,12 +97,15 @@ func (r *replica) start(changes ...conf) *replica {
 			Settings: merged(conf{"waitTimeMillsInSendQueue": "20000", "waitTimeMillsInPullQueue": "20000",
 				"osPageCacheBusyTimeOutMills": "20000"}, r.conf)})
 	} else {
-		args := []string{"serve", "--bind", loopback}
+		args := []string{r.binary, "serve", "--bind", r.host}
+		if r.namespace != "" {
+			args = append([]string{"ip", "netns", "exec", r.namespace}, args...)
+		}
 		closed := conf{"peregrine.namesrvListen": "off", "peregrine.grpcListen": "off", "peregrine.http": "off"}
 		for key, value := range merged(closed, r.conf) {
 			args = append(args, key+"="+value)
 		}
-		r.process, err = StartProcess("peregrine", filepath.Join(r.dir, "peregrine.log"), command(r.dir, r.binary, args...), nil)
+		r.process, err = StartProcess("peregrine", filepath.Join(r.dir, "peregrine.log"), command(r.dir, args[0], args[1:]...), nil)
 	}
 	must(t, err)
 	await(t, fmt.Sprint("the start of ", r), func() error {
@@ -273,20 +278,34 @@ type group struct {
 
 // newGroup prepares three nodes like those of deploy/cluster. They reach each other at host.
 func newGroup(t *testing.T, host string, settings ...conf) *group {
+	g := newGroupOn(t, func(*replica) {}, settings...)
+	for _, r := range g.replicas {
+		for _, key := range []string{"brokerIP1", "brokerIP2", "controllerDLegerPeers", "namesrvAddr"} {
+			r.conf[key] = strings.ReplaceAll(r.conf[key], loopback, host)
+		}
+		r.conf["namesrvAddr"] = strings.Replace(r.conf["namesrvAddr"], host, loopback, 1) // its own
+	}
+	return g
+}
+
+// newGroupOn is newGroup for nodes that place gives their hosts.
+func newGroupOn(t *testing.T, place func(*replica), settings ...conf) *group {
 	g := &group{t: t}
 	var peers []string
 	for i := range 3 {
-		r, port := newReplica(t, false, settings...), freePort(t)
-		g.replicas, g.controllers = append(g.replicas, r), append(g.controllers, address(port))
-		g.nameServers = append(g.nameServers, address(r.ports.nameServer))
-		peers = append(peers, fmt.Sprintf("n%d-%s:%d", i, host, port))
+		r := newReplica(t, false, settings...)
+		place(r)
+		g.replicas = append(g.replicas, r)
+		g.controllers = append(g.controllers, fmt.Sprint(r.host, ":", freePort(t)))
+		g.nameServers = append(g.nameServers, fmt.Sprint(r.host, ":", r.ports.nameServer))
+		peers = append(peers, fmt.Sprintf("n%d-%s", i, g.controllers[i]))
 	}
 	for i, r := range g.replicas {
 		others := strings.Join(slices.Delete(slices.Clone(g.nameServers), i, i+1), ";")
 		r.conf = merged(r.conf, conf{"enableControllerMode": "true", "allAckInSyncStateSet": "true", "enableControllerInNamesrv": "true",
 			"controllerDLegerGroup": "g", "controllerDLegerPeers": strings.Join(peers, ";"), "controllerDLegerSelfId": fmt.Sprint("n", i),
-			"brokerIP1": host, "brokerIP2": host, "peregrine.namesrvListen": g.nameServers[i],
-			"namesrvAddr": g.nameServers[i] + ";" + strings.ReplaceAll(others, loopback, host)})
+			"brokerIP1": r.host, "brokerIP2": r.host, "peregrine.namesrvListen": g.nameServers[i],
+			"namesrvAddr": g.nameServers[i] + ";" + others})
 	}
 	return g
 }

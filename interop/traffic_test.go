@@ -7,9 +7,9 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -21,6 +21,10 @@ import (
 )
 
 const (
+	// networkHost is the address that the nodes advertise if their network can be partitioned. It
+	// forwards from there to the same port on loopback.
+	networkHost = "127.0.0.2"
+
 	trafficTopic  = "Traffic"
 	trafficQueues = 2
 	// Each producer has up to trafficPipeline sends in flight, and pauses between such bursts.
@@ -30,12 +34,13 @@ const (
 
 // traffic runs producers and consumers, and records what they are told.
 type traffic struct {
-	t       *testing.T
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-	lastID  atomic.Uint64
-	routed  [trafficQueues]atomic.Int64 // how far the consumers that follow the route are
+	t        *testing.T
+	ctx      context.Context
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
+	security wireclient.Security
+	lastID   atomic.Uint64
+	routed   [trafficQueues]atomic.Int64 // how far the consumers that follow the route are
 
 	mu sync.Mutex
 	history
@@ -56,20 +61,24 @@ func (tr *traffic) stop() {
 // followRoute adds a producer and consumers that use the master which a name server names. They ask
 // again after each failure.
 func (tr *traffic) followRoute(nameServers ...string) *traffic {
-	find := func() string {
-		var route wire.TopicRouteData
-		r, err := call(nameServers[rand.IntN(len(nameServers))], requestRouteInfoByTopic, conf{"topic": trafficTopic}, nil)
-		if err != nil || r.Code != 0 || wire.DecodeBody(r.Body, &route) != nil || len(route.BrokerDatas) == 0 {
-			return ""
-		}
-		_, port, _ := net.SplitHostPort(route.BrokerDatas[0].BrokerAddrs[0])
-		return net.JoinHostPort(loopback, port) // clients are not partitioned
-	}
+	find := tr.findMaster(nameServers)
 	tr.connect(find, false, tr.produce)
 	for q := range int32(trafficQueues) {
 		tr.connect(find, false, func(c *wireclient.Client) error { return tr.consume(c, q, &tr.routed[q]) })
 	}
 	return tr
+}
+
+// findMaster returns a function that asks one of the name servers.
+func (tr *traffic) findMaster(nameServers []string) func() string {
+	return func() string {
+		var route wire.TopicRouteData
+		r, err := call(nameServers[rand.IntN(len(nameServers))], requestRouteInfoByTopic, conf{"topic": trafficTopic}, nil)
+		if err != nil || r.Code != 0 || wire.DecodeBody(r.Body, &route) != nil || len(route.BrokerDatas) == 0 {
+			return ""
+		}
+		return strings.Replace(route.BrokerDatas[0].BrokerAddrs[0], networkHost, loopback, 1) // clients are not partitioned
+	}
 }
 
 // stickTo adds a producer and a consumer that use r whatever its role, as with a stale route.
@@ -81,9 +90,17 @@ func (tr *traffic) stickTo(r *replica) {
 
 // connect repeats step. After a failure it connects again, unless it is sticky and still connected.
 func (tr *traffic) connect(find func() string, sticky bool, step func(*wireclient.Client) error) {
+	tr.connectIn(wire.EncodingBinary, find, sticky, step)
+}
+
+// connectIn is connect with a choice of encoding. The codes of POP do not fit in a binary header.
+func (tr *traffic) connectIn(encoding wire.Encoding, find func() string, sticky bool, step func(*wireclient.Client) error) {
 	tr.running.Go(func() {
 		for ; tr.ctx.Err() == nil; time.Sleep(2 * trafficPause) {
-			conn, err := wireclient.Dial(find(), wire.EncodingBinary, time.Second)
+			addr := find()
+			dialing, cancel := context.WithTimeout(tr.ctx, time.Second)
+			conn, err := tr.security.Dial(dialing, addr, encoding)
+			cancel()
 			if err != nil {
 				continue
 			}
