@@ -195,7 +195,11 @@ func (l *Log) collect(ids []TableID, urgent bool) (end message.PhyOffset, err er
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	write := func(entries []Entry) error { return l.write(entries, urgent, l.skip) }
+	pass := func(r Record, entries []Entry) error {
+		l.pass(r, entries)
+		return nil
+	}
+	write := func(entries []Entry) error { return l.write(entries, urgent, pass) }
 	for _, id := range ids {
 		t := l.tables[id]
 		if t == nil || t.Collect == nil {
@@ -230,6 +234,7 @@ func (l *Log) write(entries []Entry, urgent bool, apply func(Record, []Entry) er
 // apply makes a record take effect. It leaves out the tables whose files already reflected the
 // record at the start. The caller holds mu.
 func (l *Log) apply(r Record, entries []Entry) error {
+	var invalid error
 	for rest := entries; len(rest) > 0; {
 		id := rest[0].Table
 		n := slices.IndexFunc(rest, func(e Entry) bool { return e.Table != id })
@@ -245,16 +250,21 @@ func (l *Log) apply(r Record, entries []Entry) error {
 		}
 		if errors.Is(err, ErrInvalid) {
 			l.discard(r.Start, err)
+			invalid = err
 		} else if err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	return l.skip(r, entries)
+	l.pass(r, entries)
+	if l.Leads() {
+		return invalid // the request that has made the record must not succeed
+	}
+	return nil
 }
 
-// skip moves past a record that the tables reflect. The caller holds mu.
-func (l *Log) skip(r Record, entries []Entry) error {
+// pass moves past a record that the tables reflect. The caller holds mu.
+func (l *Log) pass(r Record, entries []Entry) {
 	for _, e := range entries {
 		t := l.table(e.Table)
 		if t == nil {
@@ -267,7 +277,6 @@ func (l *Log) skip(r Record, entries []Entry) error {
 	}
 	l.weight += int64(r.End-r.Start) + recordCost
 	l.position.Store(int64(r.End))
-	return nil
 }
 
 // discard gives up on a record. The broker goes on, since its messages are not affected.
