@@ -181,7 +181,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	b.pops.Shutdown() // a held pop would use up the whole drain
 	stuck := b.stopFrontEnds(drain)
 	b.role.stopServices()
-	if b.live.Get().TimerHandOver && b.role.IsMaster() && b.server != nil {
+	if b.live.Get().TimerHandOver && b.role.inOffice() && b.server != nil {
 		took := b.handOverTimers()
 		deadline = time.Now().Add(drain + took) // queues and index have its records to catch up on
 	}
@@ -224,7 +224,7 @@ func (b *Broker) saveAndClose(deadline time.Time) error {
 	if err := unlessFenced(b.state.Checkpoint()); err != nil {
 		b.logger.Error("saving state files failed", "err", err, "hint", "start peregrine again before Apache RocketMQ")
 	}
-	upload := err == nil && b.role.IsMaster()
+	upload := err == nil && b.role.inOffice()
 	if err := b.tier.Close(upload); err != nil {
 		b.logger.Warn("saving the catalog of the tier failed; the next start updates it", "err", err)
 	}

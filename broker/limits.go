@@ -27,3 +27,13 @@ const (
 	// findMasterInterval is how often a slave that has only haMasterAddress asks the name servers.
 	findMasterInterval = time.Second
 )
+
+const (
+	// leaseCheckMax is the longest pause between two looks at the lease, a handover and the disk.
+	leaseCheckMax = 50 * time.Millisecond
+	// diskFaultMin is how long a problem of the disk lasts before the controller is told.
+	diskFaultMin = time.Second
+	// asyncSyncFactor is how many times syncFlushTimeout a sync may take with ASYNC_FLUSH, where it
+	// covers more and no send waits for it.
+	asyncSyncFactor = 3
+)

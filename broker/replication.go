@@ -30,6 +30,8 @@ type Replication struct {
 	FindMaster func() (addr, haAddr string)
 	// Register is called, in controller mode, when the broker has a new id or epoch.
 	Register func(brokerID int64)
+	// Withdraw removes the broker from the name servers until the next Register.
+	Withdraw func()
 	// Reopen asks for a new Broker and store in place of these. It must not block.
 	Reopen func()
 }
@@ -39,6 +41,8 @@ type Controller interface {
 	ha.Controller
 	Assignments() <-chan replicas.Assignment
 	Err() error
+	Mandate() replicas.Mandate
+	Report(replicas.Condition)
 }
 
 // Join makes Start take part in replication.
@@ -63,6 +67,7 @@ func (r *role) start() error {
 	r.followServices()
 	if cfg.EnableControllerMode {
 		r.assignments.Go(r.obey)
+		r.lease.loops.Go(r.keepLease)
 	} else {
 		r.follow(cfg.BrokerId, r.findClassic)
 	}
@@ -78,6 +83,11 @@ func (r *role) stopFollowing() {
 // stop ends replication on a master, once the slaves have caught up or the deadline has passed.
 // Whatever still waits for a replica then fails.
 func (r *role) stop(deadline time.Time) {
+	if r.b.cfg.EnableControllerMode && r.inOffice() {
+		r.settle(context.Background(), r.master, deadline) // the controller elects a successor once the process ends
+	}
+	r.lease.loops.Cancel()
+	defer r.lease.loops.Stop() // after the fence, because a handover may be waiting for a replica
 	if r.master != nil {
 		r.master.Stop(deadline)
 	} else if r.Listener != nil {
@@ -108,7 +118,7 @@ func (r *role) obey(ctx context.Context) {
 		// An elected broker may wait for its slaves for long. It does so in short turns, because
 		// it can be deposed, or told of a smaller SyncStateSet, in the meantime.
 		var poll <-chan time.Time
-		if r.master != nil && !r.IsMaster() {
+		if r.master != nil && !r.recovered {
 			poll = time.After(0)
 		}
 		select {
@@ -116,6 +126,8 @@ func (r *role) obey(ctx context.Context) {
 			return
 		case <-poll:
 			err = r.tryPromotion(current.MasterEpoch)
+		case <-r.lease.changed:
+			r.updateRoutes()
 		case a := <-r.Controller.Assignments():
 			if r.master != nil && a.MasterID != a.ID {
 				r.demote(a)
@@ -172,7 +184,7 @@ func (r *role) takeOverLog(group ha.Group) error {
 // epoch, so a deposed master that still registers cannot take the route back.
 func (r *role) announceEpoch(epoch int32) {
 	r.b.topics.Promote(epoch)
-	r.Register(masterID)
+	r.registerAsMaster()
 }
 
 // lead accepts slaves.
@@ -184,6 +196,7 @@ func (r *role) lead(group ha.Group) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.master = master
+	r.lease.wake.Notify()
 	r.brokerID = masterID
 	return err
 }
@@ -192,7 +205,7 @@ func (r *role) setSizeChanged(members int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.few = members < r.b.cfg.MinInSyncReplicas
-	r.admitSends()
+	r.admit()
 }
 
 // tryPromotion is the second half of a promotion. It returns nil without an effect, after about
@@ -206,6 +219,11 @@ func (r *role) tryPromotion(epoch int32) error {
 		return nil
 	} else if err != nil {
 		return err
+	}
+	// The steps below append, and take the tier from the previous master.
+	if r.renewLease(r.master) <= 0 {
+		time.Sleep(promotionPoll)
+		return nil
 	}
 	// A slave that began in the middle of the log has never seen the queues that were idle since.
 	if !b.tier.Promote() {
@@ -222,15 +240,15 @@ func (r *role) tryPromotion(epoch int32) error {
 	}
 	b.topics.Promote(epoch)
 	b.logger.Info("serving as master", "epoch", epoch)
-	r.Register(masterID) // last, because clients come as soon as they have the route
+	r.registerAsMaster() // last, because clients come as soon as they have the route
 	return nil
 }
 
 // demote stops appends and fails the sends that wait, before anything else: the successor may lack
 // their records, so none may be acknowledged.
 func (r *role) demote(a replicas.Assignment) {
-	r.setServing(false)
-	// The services still run until the Broker is stopped, and do not pass admitSends.
+	r.setPromoted(false)
+	// The services still run until the Broker is stopped, and do not pass admit.
 	r.b.store.CommitLog().SetReplica(true)
 	r.b.engine.Gate().Fence(store.ErrRole)
 	r.master.Stop(time.Time{})
@@ -354,6 +372,10 @@ func (b *Broker) RoleErr() error {
 	switch status := b.role.Status(); {
 	case status.Master == nil:
 		return status.Slave.Err
+	case b.role.lease.expired():
+		return ErrNoLease
+	case !b.role.IsMaster() && b.role.inOffice():
+		return errors.New("handing over to a successor")
 	case !b.role.IsMaster() && b.store.Confirmed() >= b.store.Wrote() && b.tier != nil:
 		return errors.New("waiting for the queue offsets from the tier")
 	case !b.role.IsMaster():

@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,6 +32,20 @@ type replica struct {
 	assignments chan replicas.Assignment
 	reopen      chan struct{}
 	master      *replica // of the last assignment
+
+	mandate   atomic.Pointer[replicas.Mandate] // if set, it replaces the one that never grows old
+	epoch     atomic.Int32
+	condition atomic.Pointer[replicas.Condition]
+	listed    atomic.Bool // with the name servers
+}
+
+func (r *replica) Report(c replicas.Condition) { r.condition.Store(&c) }
+
+func (r *replica) Mandate() replicas.Mandate {
+	if m := r.mandate.Load(); m != nil {
+		return *m
+	}
+	return replicas.Mandate{Epoch: r.epoch.Load(), Asked: time.Now()}
 }
 
 func (r *replica) Assignments() <-chan replicas.Assignment { return r.assignments }
@@ -62,7 +77,8 @@ func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoin
 		t.Fatal(err)
 	}
 	r := &replica{assignments: make(chan replicas.Assignment, 1), reopen: make(chan struct{}, 1)}
-	joined := Replication{Listener: listener, Addr: listener.Addr().String(), Controller: r, Register: func(int64) {},
+	joined := Replication{Listener: listener, Addr: listener.Addr().String(), Controller: r,
+		Register: func(int64) { r.listed.Store(true) }, Withdraw: func() { r.listed.Store(false) },
 		FindMaster: func() (_, _ string) { return }, Reopen: func() { r.reopen <- struct{}{} }}
 	r.testBroker = newTestBroker(t, disk, "/data", o,
 		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, settings...)...)
@@ -75,6 +91,7 @@ func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoin
 
 func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
 	r.master = master
+	r.epoch.Store(epoch)
 	r.assignments <- replicas.Assignment{ID: id, MasterID: masterID, MasterAddr: master.addr, MasterEpoch: epoch,
 		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch}
 }
@@ -290,10 +307,14 @@ func TestSlaveKeepsMessagesThatItsMasterStillHas(t *testing.T) {
 
 func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, "minInSyncReplicas=2", "slaveTimeout=1000")
+	master, slave := startPair(t, "minInSyncReplicas=2", "slaveTimeout=1000", "haMaxTimeSlaveNotCatchup=600000")
 	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
 	}
 	slave.stop()
+	// In a new epoch, sends wait for a member that has yet to connect.
+	master.epoch.Store(2)
+	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 3}, SyncStateSetEpoch: 98}
+	testutil.Eventually(t, "the epoch", func() bool { s := master.Replication(); return len(s.Epochs) == 2 && s.Master.InSync == 2 })
 	before := master.store.Wrote()
 	responded := make(chan *wire.Command)
 	go func() {
@@ -301,7 +322,7 @@ func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 		responded <- cmd
 	}()
 	testutil.Eventually(t, "the send", func() bool { return master.store.Wrote() > before })
-	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
 	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseFlushSlaveTimeout {
 		t.Errorf("the response is %+v", cmd)
 	}

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -35,6 +36,9 @@ import (
 //     and admits sends.
 //  4. The broker registers with the name servers as id 0, which sends the clients to it.
 //
+// An elected master serves only while it has a lease, and not while it hands over (lease.go). Both
+// are pauses: it keeps its state, and resumes in place.
+//
 // A role only rises. For a demotion or a truncation, the process replaces the Broker and its store;
 // recovery, which the crash tests cover, then does the work.
 
@@ -44,7 +48,9 @@ const masterID = 0
 var (
 	errSlave = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is not the master")
 	// Apache RocketMQ has the same code.
-	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: the SyncStateSet is below minInSyncReplicas")
+	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: fewer than minInSyncReplicas keep up")
+	errNoLease     = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, "+ErrNoLease.Error())
+	errYielding    = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this master is handing over to a successor")
 )
 
 // role decides whether the broker serves as the master, and runs its side of replication.
@@ -55,6 +61,7 @@ type role struct {
 	epochs      *ha.Epochs        // nil without a controller
 	syncer      *slavesync.Syncer // nil on a configured master
 	assignments *loop.Group       // runs obey
+	lease       lease
 
 	// These belong to the caller of Recover, Start and Stop, and to obey while it runs.
 	services  []roleService
@@ -63,22 +70,25 @@ type role struct {
 
 	following atomic.Bool // the follow steps have run
 
-	// serving is set while clients are served as by a master, which needs the recover steps. It
-	// changes only under mu, together with the admission of sends.
+	// serving is set while clients are served as by a master. It changes only under mu, together
+	// with the admission of sends.
 	serving atomic.Bool
 
 	mu       sync.Mutex // guards the fields below; ha.Master's lock comes before it
 	brokerID int64      // -1 until the controller has assigned a role
 	master   *ha.Master
 	slave    *ha.Slave
-	few      bool // the SyncStateSet is below minInSyncReplicas
+	few      bool // fewer than minInSyncReplicas keep up
+	promoted bool // the recover steps have run, and the broker has not been demoted
+	lapsed   bool // an elected master has no lease
+	yielding bool // it hands over to a successor
 }
 
 func (b *Broker) newRole(security client.Security) (r *role, err error) {
 	r = &role{b: b, security: security, brokerID: b.cfg.BrokerId, services: b.roleServices()}
 	r.assignments = loop.NewGroup(context.Background())
-	r.setServing(false)
-	b.fetch.SetSlave(true)
+	r.lease.init()
+	r.setPromoted(false)
 	if b.cfg.StartsAsSlave() {
 		r.syncer = slavesync.New(slavesync.Options{
 			State: b.state, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
@@ -193,10 +203,7 @@ func (r *role) becomeMaster(epoch int32) error {
 
 // admitClients serves requests as a master does. They need the recover steps, but not the start
 // steps. A second call changes nothing.
-func (r *role) admitClients() {
-	r.b.fetch.SetSlave(false)
-	r.setServing(true)
-}
+func (r *role) admitClients() { r.setPromoted(true) }
 
 // recoverAsMaster runs the recover steps, once. A configured master runs them ahead of becomeMaster
 // so that they count as recovery: for readiness, and for the exit code if one fails.
@@ -240,27 +247,52 @@ func (r *role) stopServices() {
 	r.b.state.Stop() // last, because the others commit offsets
 }
 
-// IsMaster implements processor.Replication.
-func (r *role) IsMaster() bool { return r.serving.Load() }
+// IsMaster implements processor.Replication. It looks at the clock itself, because a process that
+// thaws may serve a request before keepLease has run. A send can slip in during that moment, but it
+// waits for the replicas like any other.
+func (r *role) IsMaster() bool { return r.serving.Load() && !r.lease.expired() }
 
-func (r *role) setServing(serving bool) {
+// inOffice reports whether the broker is the master as far as it knows, although it may be stopping
+// or handing over.
+func (r *role) inOffice() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.serving.Store(serving)
-	r.admitSends()
+	return r.promoted && !r.lapsed
 }
 
-// admitSends lets sends in if they can be served. The caller holds mu, so that a change of the
+func (r *role) setPromoted(promoted bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.promoted = promoted
+	r.admit()
+}
+
+// admit lets in the requests that can be served. The caller holds mu, so that a change of the
 // SyncStateSet cannot admit sends again just after a demotion has stopped them.
-func (r *role) admitSends() {
-	r.b.state.Reject(nil)
+func (r *role) admit() {
+	var paused, rejection *wire.Error
 	switch {
-	case !r.serving.Load():
-		r.b.produce.Reject(errSlave)
+	case !r.promoted:
+		rejection = errSlave
+	case r.lapsed:
+		paused = errNoLease
+	case r.yielding:
+		paused = errYielding
 	case r.few:
-		r.b.produce.Reject(errFewReplicas)
-		r.b.state.Reject(errFewReplicas)
-	default:
-		r.b.produce.Reject(nil)
+		rejection = errFewReplicas
+	}
+	rejection = cmp.Or(paused, rejection)
+	serving := r.promoted && paused == nil
+	wasServing := r.serving.Swap(serving)
+	r.b.produce.Reject(rejection)
+	r.b.produce.RejectInternal(paused)
+	r.b.fetch.SetSlave(!r.promoted)
+	r.b.fetch.Reject(paused) // also with slaveReadEnable, because a pull commits an offset
+	// The recover steps make changes, such as the users without which no slave could join.
+	if r.promoted {
+		r.b.state.Reject(rejection)
+	}
+	if wasServing && !serving {
+		r.b.pops.WakeAll()
 	}
 }

@@ -54,6 +54,14 @@ func (e *embeddedController) stop() {
 	}
 }
 
+// vouches is namesrv.Options.Vouches.
+func (e *embeddedController) vouches(broker, addr string, epoch int64) (isMaster, known bool) {
+	if c := e.running.Load(); c != nil {
+		return c.Vouches(broker, addr, epoch)
+	}
+	return false, false
+}
+
 // register registers the controller's metrics, which have no series unless it runs.
 func (e *embeddedController) register(r *perf.Registry) {
 	status := perf.RegisterFields(r, func(add func(string, *controller.Status)) {

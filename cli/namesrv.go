@@ -94,7 +94,8 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	kvPath := takeKVPath(settings)
 	var server *remoting.Server // set before any broker can register, and so before Close is called
 	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
-		Initial: settings, Logger: p.logger, Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
+		Initial: settings, Logger: p.logger, Vouches: p.controller.vouches,
+		Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
 	})
 	if err != nil {
 		return exit.Store, err

@@ -39,9 +39,10 @@ type registration struct {
 	embedded *namesrv.Server // nil without one
 	broker   *broker.Broker  // set before the first call of register
 
-	mu       sync.Mutex // guards the fields below
-	identity namesrv.Embedded
-	listed   int // calls of list; 0 until the broker has a role and accepts clients
+	mu        sync.Mutex // guards the fields below
+	identity  namesrv.Embedded
+	listed    int  // calls of list; 0 until the broker has a role and accepts clients
+	withdrawn bool // since the last of them
 }
 
 func (s *service) newRegistration() *registration {
@@ -78,14 +79,26 @@ func (r *registration) registerEmbedded(id int64) {
 func (r *registration) list() {
 	r.mu.Lock()
 	r.listed++
+	r.withdrawn = false
 	r.mu.Unlock()
 	r.configure(r.live.Get())
+}
+
+// withdraw removes the broker from all name servers until the next call of register.
+func (r *registration) withdraw() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.withdrawn = true
+	if r.embedded != nil {
+		r.embedded.UnregisterEmbedded()
+	}
+	r.Withdraw()
 }
 
 func (r *registration) configure(c *config.Config) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.listed == 0 {
+	if r.listed == 0 || r.withdrawn {
 		return
 	}
 	r.Configure(registrar.Settings{

@@ -72,7 +72,8 @@ func (s *service) listenHA() (net.Listener, error) {
 // join connects the broker to its replicas and to the controller.
 func (s *service) join(r *registration) (err error) {
 	b := s.broker
-	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Reopen: s.reopen.Notify}
+	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Withdraw: r.withdraw,
+		Reopen: s.reopen.Notify}
 	joined.Listener, err = s.listenHA()
 	if err != nil {
 		return err

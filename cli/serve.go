@@ -372,7 +372,7 @@ func (s *service) openNamesrv() (err error) {
 		return nil
 	}
 	s.namesrv, err = newNamesrv(filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json"), s.cfg.NamesrvListen, namesrv.Options{
-		Logger: s.logger, Close: func(conn any, reason string) {
+		Logger: s.logger, Vouches: s.controller.vouches, Close: func(conn any, reason string) {
 			s.handlers.RLock()
 			defer s.handlers.RUnlock()
 			if s.running.Load() {
@@ -473,10 +473,18 @@ func (s *service) readiness() perf.Readiness {
 			return perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1}
 		}
 		if err := s.broker.RoleErr(); err != nil {
-			return perf.Readiness{Code: "not_replicating", Reason: err.Error(), Percent: -1}
+			return perf.Readiness{Code: roleCode(err), Reason: err.Error(), Percent: -1}
 		}
 	}
 	return state
+}
+
+// roleCode is reasonCode for an error of broker.Broker.RoleErr.
+func roleCode(err error) string {
+	if errors.Is(err, broker.ErrNoLease) {
+		return "no_lease"
+	}
+	return "not_replicating"
 }
 
 // reasonCode maps a broker error to the readiness code documented in docs/operations.md.

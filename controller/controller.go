@@ -10,7 +10,8 @@
 // A failover goes as follows. The master's connection ends or its heartbeats expire (liveness.go).
 // The leader ranks the living replicas by their logs, and submits that list (elect.go). Each
 // controller applies the command, which makes the first member of the SyncStateSet in the list the
-// master of the next epoch (state.go). The leader then notifies the brokers.
+// master of the next epoch (state.go). The leader then notifies the brokers. A master that is
+// alive gets the time to hand over first (handover.go).
 //
 // One port serves Remoting and Raft, with a goroutine per connection.
 package controller
@@ -30,6 +31,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -77,8 +79,9 @@ type Controller struct {
 	floor     position
 	waiting   atomic.Pointer[error] // why it has not joined
 
-	state    state
-	liveness *liveness
+	state     state
+	liveness  *liveness
+	handovers handovers
 
 	unclean    atomic.Bool // enableElectUncleanMaster, which a request can change
 	notifies   atomic.Bool // notifyBrokerRoleChanged, likewise
@@ -190,6 +193,10 @@ func (c *Controller) Status() Status {
 		_, leader := r.LeaderWithID()
 		s.LeaderID = string(leader)
 		s.Leader = r.State() == raft.Leader
+		if c.store.hangs() { // Raft waits for the write, so what it says is out of date
+			s.LeaderID = ""
+			s.Leader = false
+		}
 		s.Term = r.CurrentTerm()
 	}
 	return s
@@ -208,6 +215,27 @@ func (c *Controller) Err() error {
 		return errors.New("the controllers have no leader; a majority of them must be running")
 	}
 	return nil
+}
+
+// Vouches tells a name server whether the broker at addr is the master of its name. epoch is the
+// one that the broker claims. known is false if this controller cannot tell: it has no leader and
+// may be out of date, or it knows no living master of that name. It may block for a moment.
+func (c *Controller) Vouches(name, addr string, epoch int64) (isMaster, known bool) {
+	for deadline := time.Now().Add(applyWait); ; {
+		g := c.state.get(name)
+		if g == nil || c.Status().LeaderID == "" || !slices.Contains(c.liveness.view(name, g).alive, g.Master) {
+			return false, false
+		}
+		if g.Replicas[g.Master].Addr == addr {
+			return true, true
+		}
+		// The winner of an election can hear of it before this controller does, and Apache's would
+		// not register again for 30 s.
+		mayHaveWon := epoch == int64(g.MasterEpoch)+1 && time.Now().Before(deadline)
+		if !mayHaveWon || !loop.Sleep(c.tasks.Context(), tick/5) {
+			return false, true
+		}
+	}
 }
 
 // submit commits and applies a command. After CONTROLLER_NOT_LEADER, the next leader may still

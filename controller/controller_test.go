@@ -193,10 +193,11 @@ type broker struct {
 	port   *port
 	offset atomic.Int64
 	last   replicas.Assignment
+	args   []string
 }
 
-func (k *cluster) startBroker(offset int64) *broker {
-	b := &broker{k: k, fs: faultfs.New(), port: newPort(k.t)}
+func (k *cluster) startBroker(offset int64, args ...string) *broker {
+	b := &broker{k: k, args: args, fs: faultfs.New(), port: newPort(k.t)}
 	b.offset.Store(offset)
 	b.start()
 	b.await("a role", func(a replicas.Assignment) bool { return a.MasterID != 0 })
@@ -204,8 +205,8 @@ func (k *cluster) startBroker(offset int64) *broker {
 }
 
 func (b *broker) start() {
-	cfg := load(b.k.t, "brokerName=a", "storePathRootDir=/store", "controllerDLegerPeers="+b.k.peers, "syncBrokerMetadataPeriod=3600000",
-		"brokerHeartbeatInterval=50", "controllerHeartBeatTimeoutMills=60000")
+	cfg := load(b.k.t, append([]string{"brokerName=a", "storePathRootDir=/store", "controllerDLegerPeers=" + b.k.peers,
+		"syncBrokerMetadataPeriod=3600000", "brokerHeartbeatInterval=50", "controllerHeartBeatTimeoutMills=60000"}, b.args...)...)
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: b.port.Addr().String(), FS: b.fs, Logger: b.k.log.Logger(),
 		Security: b.k.security, Position: func() (int32, int64, int64) { return -1, b.offset.Load(), 0 }})
 	must(b.k.t, err)
@@ -316,7 +317,7 @@ func TestRestartedMasterIsComparedWithTheSet(t *testing.T) {
 	second.Stop()
 	second.fs = faultfs.New()
 	second.start()
-	k.awaitHeard(2)
+	testutil.Eventually(t, "the new replica", func() bool { v := k.view(); return v.dead(2) && slices.Contains(v.alive, 3) })
 	if code := k.call(0, 1002, wire.ElectMasterRequestHeader{BrokerName: "a", BrokerID: 3, DesignateElect: true}, "").Code; code != 2012 {
 		t.Errorf("code %d", code)
 	}

@@ -45,6 +45,7 @@ func (c *Controller) supervise(ctx context.Context) {
 			// A dead master stays in office until there is a successor. It may only be frozen.
 			v := c.liveness.view(name, g)
 			if g.Master != 0 && !v.dead(g.Master) {
+				c.relieveFaultyMaster(name, g, v)
 				continue
 			}
 			if cmd, err := c.plan(name, g, v, 0); err == nil {
@@ -71,7 +72,10 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
 		Unclean: c.unclean.Load()}
 	// A trial run keeps hopeless elections, one for each tick, out of the Raft log.
-	_, err := g.winner(cmd)
+	winner, err := g.winner(cmd)
+	// A master that is replaced must reopen its store first, and sends should not wait for that.
+	cmd.IDs = v.healthySlaves(g)
+	cmd.SetMin = v.beats[winner].setMin
 	return cmd, err
 }
 

@@ -43,6 +43,9 @@ const (
 	raftTimeout = 500 * time.Millisecond
 	// ioTimeout limits a request between controllers, and writing a response.
 	ioTimeout = 2 * time.Second
+	// writeHangMax is how long a write of the Raft log may take before the controller stops
+	// leading.
+	writeHangMax = 3 * time.Second
 	// retryGap is the pause between attempts to reach a peer.
 	retryGap = 100 * time.Millisecond
 	// campaignGap is the head start of each survivor over the next one when the leader has died.
@@ -54,6 +57,14 @@ const (
 	defaultBrokerTimeout = 10 * time.Second
 	// electWait is how long 1002 waits for heartbeats. Apache's clients give up after 3 s.
 	electWait = 2 * time.Second
+	// handOverWait is how long an election waits for a living master to make way. With the
+	// election, it must fit into those 3 s.
+	handOverWait = 1500 * time.Millisecond
+	// reliefGap is the least time between a handover of a group and one for a faulty disk. Disks
+	// that are all overloaded hang in turns.
+	reliefGap = 10 * time.Second
+	// applyWait is how long a follower may take to apply what the leader has committed.
+	applyWait = 300 * time.Millisecond
 	// outcomeWait is how long a deposed leader watches an election of its own. After that, the
 	// polls of the brokers have told them.
 	outcomeWait = 20 * time.Second

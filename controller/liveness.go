@@ -21,6 +21,10 @@ type heartbeat struct {
 	maxOffset int64
 	priority  int32
 
+	setMin     int
+	diskFault  bool
+	handedOver *int32 // a master epoch or 0; nil if the broker knows no handover
+
 	expires time.Duration // on liveness.now
 	serial  uint64
 }
@@ -120,10 +124,11 @@ func (l *liveness) restarted(key brokerKey) {
 
 // view is the liveness of one group. Replicas that are in neither list are dead.
 type view struct {
-	alive    []int64 // the best candidate first
-	unknown  []int64 // those that have not yet had the time to send a heartbeat
-	outdated []int64 // those of alive that have not been heard since a restart
-	logEpoch int32   // the highest of alive
+	alive    []int64             // the best candidate first
+	unknown  []int64             // those that have not yet had the time to send a heartbeat
+	outdated []int64             // those of alive that have not been heard since a restart
+	logEpoch int32               // the highest of alive
+	beats    map[int64]heartbeat // of alive
 }
 
 func (v view) dead(id int64) bool {
@@ -137,13 +142,13 @@ func (l *liveness) view(name string, g *group) (v view) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	restart, restarting := l.restarts[name]
-	latest := map[int64]heartbeat{}
+	v.beats = map[int64]heartbeat{}
 	for id, r := range g.Replicas {
 		key := brokerKey{g.Cluster, name, id}
 		last := l.lastHeartbeat(key)
 		switch {
 		case last.serial != 0:
-			latest[id] = last
+			v.beats[id] = last
 			v.alive = append(v.alive, id)
 			v.logEpoch = max(v.logEpoch, last.epoch)
 			if restarting && last.serial <= restart.serial {
@@ -158,13 +163,34 @@ func (l *liveness) view(name string, g *group) (v view) {
 		}
 	}
 	// The epoch counts before the length: a longer log of an older epoch ends in records that a
-	// later master has dropped.
+	// later master has dropped. The length counts before the disk, because a power cut may have
+	// cost the shorter log acknowledged records. A winner with a faulty disk passes them on, and
+	// hands over.
 	slices.SortFunc(v.alive, func(a, b int64) int {
-		x, y := latest[a], latest[b]
-		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), cmp.Compare(x.priority, y.priority),
-			cmp.Compare(a, b))
+		x, y := v.beats[a], v.beats[b]
+		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), compareDisks(x, y),
+			cmp.Compare(x.priority, y.priority), cmp.Compare(a, b))
 	})
 	return v
+}
+
+// compareDisks orders a working disk before a faulty one.
+func compareDisks(x, y heartbeat) int {
+	switch {
+	case x.diskFault == y.diskFault:
+		return 0
+	case y.diskFault:
+		return -1
+	}
+	return 1
+}
+
+// healthySlaves returns the living members of the set, other than the master, whose disks work. The
+// best candidate is first.
+func (v view) healthySlaves(g *group) []int64 {
+	return slices.DeleteFunc(slices.Clone(v.alive), func(id int64) bool {
+		return id == g.Master || !g.member(id) || v.beats[id].diskFault
+	})
 }
 
 // lastHeartbeat returns the newest heartbeat of a broker that has not expired, or the zero value.

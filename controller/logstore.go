@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -19,7 +20,8 @@ const termKey = "CurrentTerm"
 type logStore struct {
 	*raftboltdb.BoltStore
 	logger  *slog.Logger
-	failure atomic.Pointer[error] // of the last write
+	failure atomic.Pointer[error]     // of the last write
+	writing atomic.Pointer[time.Time] // the start of the write in progress
 
 	mu      sync.Mutex // serializes writes
 	unsaved uint64     // a term, or 0
@@ -29,6 +31,8 @@ type logStore struct {
 func (s *logStore) write(term uint64, f func() error) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.writing.Store(new(time.Now()))
+	defer s.writing.Store(nil)
 	s.unsaved = max(s.unsaved, term)
 	if s.unsaved != 0 {
 		err = s.BoltStore.SetUint64([]byte(termKey), s.unsaved)
@@ -48,6 +52,12 @@ func (s *logStore) write(term uint64, f func() error) (err error) {
 		s.logger.Error("the controller counts for no majority", "err", err, "hint", "free or repair its disk")
 	}
 	return err
+}
+
+// hangs reports whether a write has been waiting for the disk for too long.
+func (s *logStore) hangs() bool {
+	began := s.writing.Load()
+	return began != nil && time.Since(*began) > writeHangMax
 }
 
 func (s *logStore) SetUint64(key []byte, value uint64) error {

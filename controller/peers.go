@@ -399,6 +399,11 @@ func (t *transport) ask(id raft.ServerID, request func() error) bool {
 func (t *transport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse,
 ) error {
+	// Raft's heartbeats do not need the disk. They would keep a leader in office that can commit
+	// nothing, not even the election that replaces the master on the same disk.
+	if t.c.store.hangs() {
+		return errors.New("the disk of this controller hangs")
+	}
 	for {
 		err := t.NetworkTransport.AppendEntries(id, to, r, response)
 		if t.reached(id, err) || !loop.Sleep(t.c.tasks.Context(), retryGap) {

@@ -122,6 +122,10 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		epoch:     or(h.Epoch, -1),
 		maxOffset: or(h.MaxOffset, -1),
 		priority:  or(h.ElectionPriority, math.MaxInt32),
+
+		setMin:     int(h.SyncStateSetMin),
+		diskFault:  h.DiskFault,
+		handedOver: h.HandedOverEpoch,
 	}
 	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, beat) {
 		return invalid(fmt.Errorf("at most %d brokers may share a connection", connBrokersMax))
@@ -212,7 +216,12 @@ func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 	if err := c.barrier(); err != nil {
 		return err.Reply()
 	}
-	r := c.electSoon(h.BrokerName, designated)
+	var r result
+	if designated != 0 {
+		r = c.handOver(h.BrokerName, designated)
+	} else {
+		r = c.electSoon(h.BrokerName)
+	}
 	var reply wire.Reply
 	if r.err != nil {
 		reply = r.err.Reply()
@@ -232,12 +241,11 @@ func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 
 // electSoon holds an election, for which it waits up to electWait for missing heartbeats. After an
 // immediate failure, an Apache broker would not ask again for 5 s.
-func (c *Controller) electSoon(name string, designated int64) result {
+func (c *Controller) electSoon(name string) result {
 	deadline := time.Now().Add(electWait)
 	for {
-		r := c.tryElection(name, designated)
-		// An operator who names a broker is told at once if it cannot be elected.
-		mayPassLater := r.err != nil && r.err.Code == wire.ResponseControllerElectMasterFailed && designated == 0
+		r := c.tryElection(name, 0)
+		mayPassLater := r.err != nil && r.err.Code == wire.ResponseControllerElectMasterFailed
 		if !mayPassLater || time.Now().After(deadline) || !loop.Sleep(c.tasks.Context(), tick/5) {
 			return r
 		}
@@ -263,12 +271,15 @@ func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply 
 	if err := c.barrier(); err != nil {
 		return err.Reply()
 	}
+	// In the other order, a handover that ends in between would seem to be called off.
+	awaited := c.handovers.awaited(h.BrokerName)
 	g := c.state.get(h.BrokerName)
 	if g == nil {
 		return reject(wire.ResponseControllerBrokerMetadataNotExist, "broker %s is not registered", h.BrokerName).Reply()
 	}
 	response := g.masterHeader()
 	response.SyncStateSetEpoch = nil // GetReplicaInfoResponseHeader has no such field
+	response.HandOver = awaited != 0 && awaited == g.MasterEpoch
 	return wire.Reply{Header: response, Body: g.setBody()}
 }
 

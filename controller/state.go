@@ -52,10 +52,11 @@ type command struct {
 	Replica     replica `json:"replica,omitzero"`
 	MasterEpoch int32   `json:"masterEpoch,omitempty"` // expected
 	SetEpoch    int32   `json:"setEpoch,omitempty"`    // expected
-	IDs         []int64 `json:"ids,omitempty"`         // the new set, or the brokers to clean
+	IDs         []int64 `json:"ids,omitempty"`         // the new set, the brokers to clean, or the members that an election should keep
 	Alive       []int64 `json:"alive,omitempty"`       // for opElect, the best first
 	Unclean     bool    `json:"unclean,omitempty"`
 	LogEpoch    int32   `json:"logEpoch,omitempty"` // the highest epoch in the logs of Alive
+	SetMin      int     `json:"setMin,omitempty"`   // for opElect, the size below which the set must not shrink
 }
 
 // result is the outcome of a command: the group afterwards, if it exists, and why the command was
@@ -228,11 +229,25 @@ func (g *group) elect(c *command) *wire.Error {
 	}
 	g.Master = winner
 	g.MasterEpoch++
-	// The other members may have more or less than the winner. They join again once they agree with
-	// it.
-	g.Set = []int64{winner}
+	g.Set = g.setAfterElection(c)
 	g.SetEpoch++
 	return nil
+}
+
+// setAfterElection returns the set with which the winner, g.Master, begins.
+func (g *group) setAfterElection(c *command) []int64 {
+	// As in Apache RocketMQ, the others join again once they agree with the winner. If that was no
+	// member, they may have records that it lacks and must not bring those back.
+	if c.SetMin <= 1 || !g.member(g.Master) {
+		return []int64{g.Master}
+	}
+	// The winner confirms nothing without its members, so they keep having every acknowledged
+	// message, and can succeed it even if it is lost at once.
+	kept := slices.DeleteFunc(slices.Clone(g.Set), func(id int64) bool { return id != g.Master && !slices.Contains(c.IDs, id) })
+	if len(kept) < c.SetMin {
+		return g.Set // any of the others may be the first to return
+	}
+	return kept
 }
 
 // winner returns the broker that the opElect command c makes master (DefaultElectPolicy).

@@ -77,7 +77,8 @@ func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"elect": func(t *rapid.T) {
 				network = append(network, command{Op: opElect, Name: "a", MasterEpoch: s.get("a").MasterEpoch, Alive: ids.Draw(t, "alive"),
-					ID: rapid.Int64Range(0, 4).Draw(t, "designated")})
+					ID: rapid.Int64Range(0, 4).Draw(t, "designated"), IDs: ids.Draw(t, "healthy"),
+					SetMin: rapid.IntRange(0, 3).Draw(t, "minimum")})
 			},
 			"alter": func(t *rapid.T) {
 				g, set := s.get("a"), ids.Draw(t, "set")

@@ -14,7 +14,7 @@ import (
 
 // This reports the outages with the timeouts of deploy/cluster.
 func TestFailoverTimes(t *testing.T) {
-	r := startFaultRun(t, peregrineBinary(t), conf{"checkSyncStateSetPeriod": "1000", "haMaxTimeSlaveNotCatchup": "5000"})
+	r := startFaultRun(t, peregrineBinary(t), nil)
 	for range 3 {
 		for _, f := range faults[:2] {
 			r.awaitInSync()
@@ -44,7 +44,7 @@ func TestFailoversNeedFencing(t *testing.T) {
 	build.Dir = root
 	must(t, runCommand(build))
 
-	r := startFaultRun(t, filepath.Join(dir, "peregrine"), quickFailover)
+	r := startFaultRun(t, filepath.Join(dir, "peregrine"), merged(quickFailover, conf{"minInSyncReplicas": "1"}))
 	await(t, "the checker to object", func() error {
 		r.inject(faults[2], r.awaitInSync(), true, 3*time.Second)
 		master := r.awaitInSync()

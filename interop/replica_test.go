@@ -302,7 +302,7 @@ func newGroupOn(t *testing.T, place func(*replica), settings ...conf) *group {
 	}
 	for i, r := range g.replicas {
 		others := strings.Join(slices.Delete(slices.Clone(g.nameServers), i, i+1), ";")
-		r.conf = merged(r.conf, conf{"enableControllerMode": "true", "allAckInSyncStateSet": "true", "enableControllerInNamesrv": "true",
+		r.conf = merged(r.conf, conf{"enableControllerMode": "true", "enableControllerInNamesrv": "true",
 			"controllerDLegerGroup": "g", "controllerDLegerPeers": strings.Join(peers, ";"), "controllerDLegerSelfId": fmt.Sprint("n", i),
 			"brokerIP1": r.host, "brokerIP2": r.host, "peregrine.namesrvListen": g.nameServers[i],
 			"namesrvAddr": g.nameServers[i] + ";" + others})

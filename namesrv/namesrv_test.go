@@ -425,3 +425,48 @@ func TestConcurrentUse(t *testing.T) {
 		t.Errorf("%d brokers are left", len(s.routes.brokers))
 	}
 }
+
+func TestControllerDecidesWhoIsTheMaster(t *testing.T) {
+	s := newServer(t, nil)
+	elected := ""
+	s.vouches = func(_, addr string, _ int64) (isMaster, known bool) { return addr == elected, elected != "" }
+	claim := func(addr string, epoch int64) wire.Reply {
+		body := wire.EncodeBody(wire.RegisterBrokerBody{TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{
+			DataVersion: wire.DataVersion{StateVersion: epoch}}})
+		return send(t, s, addr, wire.RequestRegisterBroker, string(body), "brokerName", "b", "brokerAddr", addr, "clusterName", "C",
+			"haServerAddr", "h:9", "brokerId", "0", "compressed", "false", "bodyCrc32", "0")
+	}
+	expectMaster := func(want string) {
+		t.Helper()
+		if got, _ := s.MasterOf("b"); got != want {
+			t.Errorf("the master is %q, want %q", got, want)
+		}
+	}
+	claim("impostor:1", 1000) // while the controller cannot tell
+	elected = "master:1"
+	claim("master:1", 2)
+	expectMaster("master:1")
+	expect(t, "an impostor", claim("impostor:1", 1000), wire.ResponseNoPermission, "elected another master", "")
+	expectMaster("master:1")
+}
+
+func TestUnregistrationRemovesOnlyTheIDThatItNames(t *testing.T) {
+	s := newServer(t, nil)
+	register(t, s, 1, "b", "h:1", 0, 1, []string{"T", "U"})
+	for _, step := range [][2]string{{"1", "h:1"}, {"0", ""}} {
+		send(t, s, 2, wire.RequestUnregisterBroker, "", "brokerName", "b", "brokerAddr", "h:1", "clusterName", "C2", "brokerId", step[0])
+		if got, _ := s.MasterOf("b"); got != step[1] {
+			t.Errorf("after unregistering id %s, the master is %q", step[0], got)
+		}
+	}
+}
+
+func TestUnregisteredEmbeddedBrokerStaysOutOfTheRoutes(t *testing.T) {
+	s := embeddedServer(t, nil)
+	s.UnregisterEmbedded()
+	s.TopicsChanged([]wire.TopicConfig{{TopicName: "New", Perm: 6}}, wire.DataVersion{Counter: 2})
+	s.Scan(time.Now())
+	if brokers, routes, _ := s.Counts(); brokers+routes > 0 {
+		t.Errorf("%d brokers and %d routes", brokers, routes)
+	}
+}

@@ -24,19 +24,41 @@ type embedded struct {
 	Embedded
 	topics  map[string]wire.TopicConfig
 	version wire.DataVersion
+	elected bool // as in registration, for the first renewal
 	renewed message.Millis
 }
 
 // RegisterEmbedded registers the embedded broker and all its topics. Call it before accepting
 // connections, and again when its id changes.
 func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version wire.DataVersion) {
+	elected, _ := s.askController(e.Broker, e.Addr, e.ID, version)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.embedded = &embedded{Embedded: e, topics: make(map[string]wire.TopicConfig, len(topics)), version: version}
+	s.embedded = &embedded{Embedded: e, topics: make(map[string]wire.TopicConfig, len(topics)), version: version, elected: elected}
 	for _, config := range topics {
 		s.embedded.topics[config.TopicName] = config
 	}
 	s.renewEmbedded(topics, s.now())
+}
+
+// UnregisterEmbedded removes the embedded broker from the routes until the next RegisterEmbedded.
+func (s *Server) UnregisterEmbedded() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.embedded; e != nil {
+		s.routes.unregister(liveKey{e.Cluster, e.Addr})
+		s.embedded = nil
+	}
+}
+
+// askController reports whether a broker that registers as the master is the elected one, or an
+// impostor. It is neither if no controller can tell. The caller must not hold mu.
+func (s *Server) askController(broker, addr string, id int64, version wire.DataVersion) (elected, impostor bool) {
+	if id != 0 || s.vouches == nil {
+		return false, false
+	}
+	isMaster, known := s.vouches(broker, addr, version.StateVersion)
+	return known && isMaster, known && !isMaster
 }
 
 // MasterOf returns the Remoting and HA addresses of a broker name's master, or empty ones.
@@ -84,7 +106,8 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 	e.renewed = renewed
 	acting := false
 	s.routes.register(&registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
-		topics: topics, version: e.version}, s.now())
+		topics: topics, version: e.version, elected: e.elected}, s.now())
+	e.elected = false // by the next renewal, a successor may have the route
 }
 
 // Run calls Scan every scanNotActiveBrokerInterval until ctx ends.
@@ -214,6 +237,17 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 		config.TopicName = name
 		r.topics = append(r.topics, config)
 	}
+	elected, impostor := s.askController(r.broker, r.addr, r.id, r.version)
+	if impostor {
+		s.logger.Warn("rejected a master that the controller has not elected", "broker", r.broker, "address", r.addr, "remote", c.remote)
+		return failure(wire.ResponseNoPermission, "the controller has elected another master of this broker name")
+	}
+	r.elected = elected
+	return s.addBroker(c, &r)
+}
+
+// addBroker enters a registration that has been checked.
+func (s *Server) addBroker(c *call, r *registration) wire.Reply {
 	s.mu.Lock()
 	if s.claims(r.broker, r.id, r.addr) {
 		s.mu.Unlock()
@@ -221,7 +255,7 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 	}
 	r.deleteMissing = s.settings["deleteTopicWithBrokerRegistration"] == "true"
 	isNew := s.routes.live[liveKey{r.cluster, r.addr}] == nil
-	result := s.routes.register(&r, s.now())
+	result := s.routes.register(r, s.now())
 	s.evict()
 	evicted := s.routes.brokers[r.broker] == nil
 	s.mu.Unlock()
@@ -249,7 +283,12 @@ func (s *Server) unregisterBroker(c *call, h wire.UnregisterBrokerRequestHeader)
 	if s.claims(h.BrokerName, h.BrokerID, h.BrokerAddr) {
 		return s.rejectClaim(c)
 	}
-	s.routes.unregister(liveKey{h.ClusterName, h.BrokerAddr})
+	key := liveKey{h.ClusterName, h.BrokerAddr}
+	// The request may be a late one from the broker's time in another role.
+	if live := s.routes.live[key]; live == nil || live.id != h.BrokerID || live.group.BrokerName != h.BrokerName {
+		return success(nil, nil)
+	}
+	s.routes.unregister(key)
 	s.logger.Info("broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr,
 		"remote", c.remote)
 	return success(nil, nil)

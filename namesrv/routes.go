@@ -56,6 +56,7 @@ type registration struct {
 	topics                              []wire.TopicConfig
 	version                             wire.DataVersion
 	deleteMissing                       bool // deleteTopicWithBrokerRegistration
+	elected                             bool // the controller has confirmed that this is the master
 }
 
 // outcome is the result of a registration. The master's addresses are set only for a slave.
@@ -69,7 +70,7 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	key, group := liveKey{r.cluster, r.addr}, t.brokers[r.broker]
 	holder, held := group.member(r.id)
 	switch {
-	case held && holder != key && t.live[holder].version.StateVersion > r.version.StateVersion:
+	case held && holder != key && !r.elected && t.live[holder].version.StateVersion > r.version.StateVersion:
 		// Another address has this id, and the higher controller state version wins.
 		return outcome{accepted: true}
 	case !held && len(r.topics) == 1 && r.conn != nil:

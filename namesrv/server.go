@@ -41,9 +41,12 @@ type Options struct {
 	// BytesMax is the memory budget for the routes of remote brokers.
 	BytesMax int64
 	// Close, if not nil, closes the connection of an expired broker.
-	Close  func(conn any, reason string)
-	Logger *slog.Logger
-	Now    func() message.Millis
+	Close func(conn any, reason string)
+	// Vouches, if not nil, asks the controller of this process whether the broker at addr, which
+	// claims an epoch, is the master of its name. It may block for a moment.
+	Vouches func(broker, addr string, epoch int64) (isMaster, known bool)
+	Logger  *slog.Logger
+	Now     func() message.Millis
 }
 
 // Server is a name server.
@@ -51,6 +54,7 @@ type Server struct {
 	logger       *slog.Logger
 	now          func() message.Millis
 	close        func(conn any, reason string)
+	vouches      func(broker, addr string, epoch int64) (isMaster, known bool)
 	bytesMax     int64
 	reconfigured loop.Signal // restarts the timer of Run
 	facts        map[string]string
@@ -90,6 +94,7 @@ func typed[H any](serve func(*call, H) wire.Reply) func(*call) wire.Reply {
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
 		routes: newRouteTable(), settings: defaultSettings(), bytesMax: o.BytesMax, reconfigured: loop.NewSignal()}
+	s.vouches = o.Vouches
 	if err := s.loadKV(); err != nil {
 		return nil, err
 	}

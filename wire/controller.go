@@ -75,6 +75,9 @@ type MasterHeader struct {
 	MasterAddress     string `wire:"masterAddress,omitempty"`
 	MasterEpoch       *int32 `wire:"masterEpoch"`
 	SyncStateSetEpoch *int32 `wire:"syncStateSetEpoch"` // absent in the response to 1004
+	// HandOver is peregrine's addition to the response to 1004. It asks the master to stop serving,
+	// and to say in its heartbeats when the slaves have all its state.
+	HandOver bool `wire:"handOver,omitempty"`
 }
 
 // RegisterBrokerToControllerRequestHeader is the header of CONTROLLER_REGISTER_BROKER (1003). The

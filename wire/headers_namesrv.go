@@ -65,6 +65,16 @@ type BrokerHeartbeatRequestHeader struct {
 	ConfirmOffset          *int64 `wire:"confirmOffset"`
 	HeartbeatTimeoutMillis *int64 `wire:"heartbeatTimeoutMills"`
 	ElectionPriority       *int32 `wire:"electionPriority"`
+
+	// The remaining fields are peregrine's additions, for its own controller.
+
+	// SyncStateSetMin is the number of members that the set keeps if this broker is elected.
+	SyncStateSetMin int32 `wire:"syncStateSetMin,omitempty"`
+	// DiskFault is set while the broker's disk is full or hangs.
+	DiskFault bool `wire:"diskFault,omitempty"`
+	// HandedOverEpoch is the master epoch in which the broker has stopped serving for a successor,
+	// or 0. It is absent if the broker does not know MasterHeader.HandOver.
+	HandedOverEpoch *int32 `wire:"handedOverEpoch"`
 }
 
 // QueryDataVersionRequestHeader is the header of QUERY_DATA_VERSION (322); its body is a

@@ -24,6 +24,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Options are the dependencies of a Service. All are required.
@@ -55,6 +56,7 @@ type Service struct {
 	queuesMax   int                           // see findQueue
 	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
 	slave       atomic.Bool                   // see SetSlave
+	rejection   atomic.Pointer[wire.Error]    // see Reject
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics
@@ -76,6 +78,9 @@ func New(o Options) *Service {
 
 // SetSlave selects the rules of a slave, whose queues may lag behind the consumers.
 func (s *Service) SetSlave(slave bool) { s.slave.Store(slave) }
+
+// Reject makes pulls fail with err, or succeed again if it is nil.
+func (s *Service) Reject(err *wire.Error) { s.rejection.Store(err) }
 
 // Configure applies a changed configuration.
 func (s *Service) Configure(c *config.Config) { s.config.Store(c) }

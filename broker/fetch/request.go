@@ -263,6 +263,9 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 
 // hot: 0 allocs on success.
 func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
+	if err := s.rejection.Load(); err != nil {
+		return 0, err
+	}
 	if s.slave.Load() && !s.config.Load().SlaveReadEnable {
 		return 0, errSlaveRead
 	}

@@ -2,6 +2,7 @@ package ha
 
 import (
 	"errors"
+	"io"
 	"slices"
 	"testing"
 	"time"
@@ -282,4 +283,113 @@ func TestSlaveHidesWhatItsMasterHasNotConfirmed(t *testing.T) {
 	if got := slave.Store.Confirmed(); got != confirmed {
 		t.Errorf("the slave has confirmed offset %d, its master %d", got, confirmed)
 	}
+}
+
+// member connects a slave that only reports an empty log, and waits until the set is as given.
+func (c *controller) member(t *testing.T, addr string, id int64, members ...int64) *peer {
+	p := connect(t, addr, id)
+	p.report(0)
+	p.report(0)
+	c.expectMembers(t, members...)
+	return p
+}
+
+func TestSetStaysAtItsMinimumAndSwapsASilentMember(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected, "minInSyncReplicas=2", "haMaxTimeSlaveNotCatchup=300")
+	addr := c.elect(master, 1)
+	c.member(t, addr, 2, 1, 2)
+	testutil.Eventually(t, "the response", func() bool { return master.master.Status().InSync == 2 })
+	end := master.put(1, "message")
+	testutil.Eventually(t, "the lag", func() bool { return master.master.Status().InSync == 1 })
+	master.expectNoAck(end)
+	c.expectMembers(t, 1, 2)
+
+	newNode(t, elected).follow(3, Upstream{HAAddr: addr})
+	master.expectAck(end)
+	c.expectMembers(t, 1, 3)
+}
+
+func TestWinnerWhoseOnlyMemberIsDeadGoesOnWithAnother(t *testing.T) {
+	c, old, next, _ := pair(t)
+	old.stop()
+	next.stop()
+	next.Config.MinInSyncReplicas = 2
+	next.Config.HaMaxTimeSlaveNotCatchup = 300
+	g := Group{Self: 2, Epoch: 2, Members: []int64{1, 2}, SetEpoch: 99}
+	c.with(func() { c.group = g })
+	addr := next.lead(func(o *MasterOptions) { o.Group, o.Controller = g, c })
+	end := next.put(1, "message")
+	next.expectNoAck(end)
+	newNode(t, elected).follow(3, Upstream{HAAddr: addr})
+	next.expectAck(end)
+	c.expectMembers(t, 2, 3)
+}
+
+// The member may have followed another master in between, and truncated its log.
+func TestReportsOfAnEarlierEpochConfirmNothing(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected, "minInSyncReplicas=2", "haMaxTimeSlaveNotCatchup=600000")
+	addr := c.elect(master, 1)
+	p := c.member(t, addr, 2, 1, 2)
+	c.member(t, addr, 3, 1, 2, 3)
+	end := master.put(1, "message")
+	testutil.Eventually(t, "the packet", func() bool { return master.master.Status().Slaves[0].Sent == end })
+	p.report(end)
+	testutil.Eventually(t, "the report", func() bool { return master.master.Status().Slaves[0].Acked == end })
+	must(t, master.master.Assign(Group{Self: 1, Epoch: 3, Members: []int64{1, 2}, SetEpoch: 99}))
+	master.expectNoAck(end)
+}
+
+func (n *node) awaitLease(what string, ok func(end time.Time) bool) {
+	n.t.Helper()
+	testutil.Eventually(n.t, what, func() bool { return ok(n.master.LeaseEnd()) })
+}
+
+func TestIdleSetKeepsRenewingTheLease(t *testing.T) {
+	c, master, slave, _ := pair(t, "brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=400",
+		"haSendHeartbeatInterval=600000", "haHousekeepingInterval=600000", "haMaxTimeSlaveNotCatchup=600000")
+	c.with(func() { c.down = true })
+	later := time.Now().Add(time.Second)
+	master.awaitLease("a renewal", later.Before)
+	slave.stop()
+	stopped := time.Now()
+	master.awaitLease("the end of the lease", func(end time.Time) bool { return time.Until(end) < 0 })
+	if end := master.master.LeaseEnd(); end.Sub(stopped) > master.Config.MasterLease() {
+		t.Errorf("the lease has outlasted the slave by %v", end.Sub(stopped))
+	}
+}
+
+func TestLeaseCountsFromTheProbe(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected, "brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=400")
+	p := connectWith(t, c.elect(master, 1), slaveHello{id: 2, echoes: true})
+	p.report(0)
+	p.report(0)
+	c.expectMembers(t, 1, 2)
+	c.with(func() { c.down = true })
+	var probe header
+	for b := make([]byte, p.p.headerBytes()); probe.offset != probeOffset; probe, _ = p.p.parseHeader(b) {
+		_, err := io.ReadFull(p, b)
+		must(t, err)
+	}
+	master.awaitLease("the end of the lease", func(end time.Time) bool { return time.Until(end) < -time.Second/2 })
+
+	// Neither a late echo nor a report renews it.
+	_, err := p.Write(appendEcho(nil, int64(probe.confirm)))
+	must(t, err)
+	end, before := master.put(1, "message"), time.Now()
+	testutil.Eventually(t, "the packet", func() bool { return master.master.Status().Slaves[0].Sent == end })
+	p.report(end)
+	master.expectAck(end)
+	if master.master.LeaseEnd().After(before) {
+		t.Error("the lease was renewed")
+	}
+}
+
+func TestReportsOfApachesSlaveRenewTheLease(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected, "brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=400")
+	p := c.member(t, c.elect(master, 1), 2, 1, 2)
+	nextReport := time.Now().Add(millis(master.Config.HaSendHeartbeatInterval) + reportSlack + time.Second/2)
+	master.awaitLease("a lease until the next report", func(end time.Time) bool {
+		p.report(0)
+		return end.After(nextReport)
+	})
 }

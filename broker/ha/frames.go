@@ -21,9 +21,20 @@ import (
 //	  packet        2, i32 length, i64 offset, i32 epoch, i64 its start, i64 confirm offset; bytes
 //
 // A slave's first report says where the packets begin. A packet without bytes is a heartbeat.
+//
+// Between two peregrine brokers in controller mode, the master can also ask whether the slave still
+// follows it; see lease.go. Apache RocketMQ reads every asyncLearner but 1 as false.
+//
+//	slave hello     asyncLearner is 2: not a learner, and answers probes
+//	probe           a heartbeat with the offset -2, and a token in place of the confirm offset
+//	echo            3, i64 token
 const (
 	stateHandshake = 1
 	stateTransfer  = 2
+	stateEcho      = 3
+
+	helloEchoes = 2
+	probeOffset = -2
 
 	slaveHelloBytes  = 16
 	masterHelloBytes = 20
@@ -92,20 +103,32 @@ func (p protocol) appendReport(b []byte, end message.PhyOffset) []byte {
 	return be.AppendUint64(b, uint64(end))
 }
 
-// readReport skips hellos, which a slave of Apache RocketMQ repeats until it has the response. b is
-// scratch space.
-func (p protocol) readReport(r io.Reader, b *[slaveHelloBytes]byte) (message.PhyOffset, error) {
+func appendEcho(b []byte, token int64) []byte {
+	return be.AppendUint64(be.AppendUint32(b, stateEcho), uint64(token))
+}
+
+// readReport skips hellos, which a slave of Apache RocketMQ repeats until it has the response, and
+// passes the tokens of echoes to echoed. b is scratch space.
+func (p protocol) readReport(r io.Reader, b *[slaveHelloBytes]byte, echoed func(token int64)) (message.PhyOffset, error) {
 	for p {
 		if _, err := io.ReadFull(r, b[:4]); err != nil {
 			return 0, err
 		}
-		if state := be.Uint32(b[:]); state == stateTransfer {
+		state := be.Uint32(b[:])
+		if state == stateTransfer {
 			break
+		}
+		rest := b[4:]
+		if state == stateEcho {
+			rest = rest[:8]
 		} else if state != stateHandshake {
 			return 0, errProtocol
 		}
-		if _, err := io.ReadFull(r, b[4:]); err != nil {
+		if _, err := io.ReadFull(r, rest); err != nil {
 			return 0, err
+		}
+		if state == stateEcho {
+			echoed(int64(be.Uint64(rest)))
 		}
 	}
 	if _, err := io.ReadFull(r, b[:8]); err != nil {
@@ -119,6 +142,7 @@ func (p protocol) readReport(r io.Reader, b *[slaveHelloBytes]byte) (message.Phy
 
 type slaveHello struct {
 	fromLastFile, learner bool
+	echoes                bool // it answers probes; a learner cannot say so
 	id                    int64
 }
 
@@ -130,6 +154,8 @@ func (h slaveHello) encode() []byte {
 	}
 	if h.learner {
 		b[7] = 1
+	} else if h.echoes {
+		b[7] = helloEchoes
 	}
 	be.PutUint64(b[8:], uint64(h.id))
 	return b
@@ -148,6 +174,7 @@ func readSlaveHello(r io.Reader) (slaveHello, error) {
 		return slaveHello{}, err
 	}
 	h := slaveHello{fromLastFile: be.Uint16(b[4:]) == 1, learner: be.Uint16(b[6:]) == 1, id: int64(be.Uint64(b[8:]))}
+	h.echoes = be.Uint16(b[6:]) == helloEchoes
 	if h.id <= 0 { // a controller assigns ids from 1
 		return h, errProtocol
 	}

@@ -46,7 +46,7 @@ func TestFramesMatchApache(t *testing.T) {
 		t.Error(got, err)
 	}
 	repeated := bytes.NewReader(protocol(true).appendReport(hello.encode(), 7))
-	if got, err := protocol(true).readReport(repeated, new([slaveHelloBytes]byte)); err != nil || got != 7 {
+	if got, err := protocol(true).readReport(repeated, new([slaveHelloBytes]byte), func(int64) {}); err != nil || got != 7 {
 		t.Error(got, err)
 	}
 }
@@ -123,7 +123,7 @@ func FuzzFramesAndEpochFile(f *testing.F) {
 		}
 		_, _ = readSlaveHello(bytes.NewReader(data))
 		for _, p := range []protocol{false, true} {
-			if end, err := p.readReport(bytes.NewReader(data), new([slaveHelloBytes]byte)); err == nil && end < 0 {
+			if end, err := p.readReport(bytes.NewReader(data), new([slaveHelloBytes]byte), func(int64) {}); err == nil && end < 0 {
 				t.Fatal(end)
 			}
 		}

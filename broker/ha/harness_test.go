@@ -223,13 +223,17 @@ type peer struct {
 }
 
 func connect(t testing.TB, addr string, id int64) *peer {
+	return connectWith(t, addr, slaveHello{id: id})
+}
+
+func connectWith(t testing.TB, addr string, hello slaveHello) *peer {
 	conn, err := net.Dial("tcp", addr)
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
-	p := &peer{conn, t, id != 0}
+	p := &peer{conn, t, hello.id != 0}
 	if p.p {
-		_, err = conn.Write(slaveHello{id: id}.encode())
+		_, err = conn.Write(hello.encode())
 		must(t, err)
 		_, err = readMasterHello(conn)
 		must(t, err)

@@ -20,6 +20,14 @@ const (
 	// confirmDelay is how long a new confirm offset waits for a packet with data to carry it.
 	confirmDelay = 2 * time.Millisecond
 
+	// probesPerLease is how often a master asks a slave during one lease whether it still follows,
+	// but it asks at least every probeIntervalMax.
+	probesPerLease   = 8
+	probeIntervalMax = time.Second
+	// reportSlack is how much later than haSendHeartbeatInterval an idle slave of Apache RocketMQ
+	// may report. It looks at its clock once a second.
+	reportSlack = 2 * time.Second
+
 	// A slave may join the SyncStateSet if it lags by at most joinLag. Sends wait for it from then
 	// on, so it is dropped again if it needs longer than that.
 	joinLag = time.Second

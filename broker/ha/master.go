@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/broker/engine"
@@ -40,8 +41,8 @@ type MasterOptions struct {
 	// The remaining fields are required in controller mode.
 	Group      Group
 	Controller Controller
-	// OnSetSize is told the size of the SyncStateSet, at the start and after each change. It must
-	// not block.
+	// OnSetSize is told how many members of the SyncStateSet keep up, the master included, at the
+	// start and after each change. It must not block.
 	OnSetSize func(members int)
 }
 
@@ -51,6 +52,9 @@ type Master struct {
 	gate    *engine.Gate
 	loops   *loop.Group
 	changed loop.Signal // asks for a check of the SyncStateSet
+
+	began    time.Time    // the origin of clock
+	leaseEnd atomic.Int64 // on clock, or unopposed; written under mu
 
 	mu      sync.Mutex // guards the fields below, and those of the senders that say so
 	conns   []*sender  // oldest first
@@ -62,6 +66,7 @@ type Master struct {
 // first records the epoch. No Slave may be running.
 func StartMaster(o MasterOptions) (*Master, error) {
 	m := &Master{MasterOptions: o, gate: o.Engine.Gate(), loops: loop.NewGroup(context.Background()), changed: loop.NewSignal()}
+	m.began = time.Now()
 	if m.protocol() {
 		// A record that was appended before its epoch is on disk would, after a crash, pass for one
 		// of the previous master, and no replica would truncate it.
@@ -78,9 +83,7 @@ func StartMaster(o MasterOptions) (*Master, error) {
 // Stop gives the connected slaves until the deadline to catch up, and closes their connections. The
 // SyncStateSet stays as it is, so that one of them can be elected.
 func (m *Master) Stop(deadline time.Time) {
-	for time.Now().Before(deadline) && m.lagging() {
-		time.Sleep(confirmDelay)
-	}
+	m.AwaitSlaves(context.Background(), deadline)
 	// Under the lock, so that nextSet never sees the closed connections without the cancellation,
 	// and admit adds no connection that this loop misses.
 	m.mu.Lock()
@@ -91,6 +94,13 @@ func (m *Master) Stop(deadline time.Time) {
 	}
 	m.mu.Unlock()
 	m.loops.Stop()
+}
+
+// AwaitSlaves returns when the connected slaves that are in sync have the whole log, or at the
+// deadline.
+func (m *Master) AwaitSlaves(ctx context.Context, deadline time.Time) {
+	for time.Now().Before(deadline) && m.lagging() && loop.Sleep(ctx, confirmDelay) {
+	}
 }
 
 func (m *Master) lagging() bool {
@@ -156,6 +166,7 @@ func (m *Master) started(c *sender) {
 		m.removeLocked(old)
 	}
 	c.started = true
+	c.reportedAt = time.Now()
 	c.target = m.Store.Wrote()
 	c.targetTime = time.Now()
 	m.connectionsChanged()
@@ -239,7 +250,7 @@ func (m *Master) advance() {
 // MasterStatus is a snapshot of a Master.
 type MasterStatus struct {
 	Slaves []SlaveStatus
-	InSync int // replicas, the master included
+	InSync int // replicas that keep up, the master included
 }
 
 // SlaveStatus describes one connected slave.
@@ -266,7 +277,7 @@ func (s SlaveStatus) Name() string {
 func (m *Master) Status() MasterStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	status := MasterStatus{InSync: max(1, len(m.set.Members))} // without a controller, the set is empty
+	status := MasterStatus{InSync: max(1, m.set.inSync)} // without a controller, the set is empty
 	now := time.Now()
 	for _, c := range m.conns {
 		if !c.started {

@@ -35,10 +35,13 @@ type sender struct {
 	caughtUp   time.Time         // the slave has all that the log had then
 	target     message.PhyOffset // the end of the log at targetTime
 	targetTime time.Time
+	leaseEnd   time.Duration // on Master.clock; until then the slave is taken to follow
+	reportedAt time.Time     // of a slave that answers no probes
 
 	// Owned by the writing goroutine.
 	sentConfirm message.PhyOffset
 	sentEpoch   int32
+	probed      time.Time
 }
 
 func newSender(m *Master, conn net.Conn) *sender {
@@ -89,7 +92,7 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 			return err
 		}
 	}
-	c.from, err = p.readReport(r, &scratch)
+	c.from, err = p.readReport(r, &scratch, func(int64) {})
 	if err != nil {
 		return err
 	}
@@ -102,11 +105,12 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 		stop(c.write(ctx))
 		_ = c.conn.Close() // ends the read below
 	})
+	echoed := c.echoed
 	for {
 		if r.Buffered() == 0 { // only a read that can block needs a deadline
 			_ = c.conn.SetReadDeadline(time.Now().Add(silence))
 		}
-		end, err := p.readReport(r, &scratch)
+		end, err := p.readReport(r, &scratch, echoed)
 		if err != nil {
 			return err
 		}
@@ -116,6 +120,9 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 			return fmt.Errorf("the slave reports offset %d, but was sent the log only up to %d", end, sent)
 		}
 		m.reported(c, end)
+		if bool(p) && !c.echoes && r.Buffered() == 0 {
+			c.heard()
+		}
 	}
 }
 
@@ -160,7 +167,7 @@ func (c *sender) write(ctx context.Context) error {
 		// The rate is checked after each write, so one write must be a small part of it.
 		limit = int(min(bufferBytes, cfg.MaxHaTransferByteInSecond/8))
 	}
-	buf := make([]byte, 0, limit+c.m.protocol().headerBytes())
+	buf := make([]byte, 0, limit+2*c.m.protocol().headerBytes())
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for first := true; ; first = false {
@@ -180,6 +187,7 @@ func (c *sender) write(ctx context.Context) error {
 			buf = c.appendHeader(buf, 0)
 		}
 		now := time.Now()
+		buf = c.appendProbeIfDue(buf, now)
 		_ = c.conn.SetWriteDeadline(now.Add(millis(cfg.HaHousekeepingInterval)))
 		if _, err := c.conn.Write(buf); err != nil {
 			return err
@@ -198,6 +206,9 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 	sent := message.PhyOffset(c.sent.Load())
 	began := time.Now()
 	interval := millis(m.Config.HaSendHeartbeatInterval)
+	if c.echoes {
+		interval = min(interval, m.probeInterval()) // a probe travels with the heartbeat
+	}
 	confirmPoll := loop.Backoff{Min: confirmDelay, Max: interval}
 	for {
 		wait := interval - time.Since(began)

@@ -222,6 +222,7 @@ func (s *Slave) firstReport(u Upstream, epochs []Epoch) message.PhyOffset {
 // for their truncation and returns errReopen.
 func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
 	hello := slaveHello{fromLastFile: s.Config.SyncFromLastFile, learner: s.Config.AsyncLearner || u.Learn, id: s.ID}
+	hello.echoes = true
 	if _, err := conn.Write(hello.encode()); err != nil {
 		return nil, err
 	}

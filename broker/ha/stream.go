@@ -138,6 +138,9 @@ func (s *stream) receive(b []byte) (rest []byte, err error) {
 }
 
 func (s *stream) takeHeader(h header) error {
+	if h.offset == probeOffset && bool(s.protocol()) {
+		return s.echo(int64(h.confirm))
+	}
 	if h.offset < 0 {
 		return nil // a heartbeat of Apache RocketMQ with an empty log
 	}

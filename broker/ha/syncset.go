@@ -35,6 +35,11 @@ type Controller interface {
 // reports 500 it has every acknowledged record, and is proposed. When the controller agrees, it is
 // a member. In any other order, the controller could elect it while it lacks an acknowledged
 // message.
+//
+// The set does not shrink below config.SyncStateSetMin. Suppose that is 2, and both slaves fall
+// silent. No send can succeed with or without them, so they stay members. They then keep having
+// every acknowledged record, and can succeed a master that is lost next. A silent member leaves
+// once enough others keep up, if need be in the same change in which another slave joins.
 type syncSet struct {
 	Group
 	// proposed is the set that the controller may have in place of Members, or nil.
@@ -45,6 +50,8 @@ type syncSet struct {
 	absent map[int64]time.Time
 	// retryAt keeps slaves from joining for a while after a failed attempt.
 	retryAt time.Time
+	// inSync counts the members that keep up, the master included.
+	inSync int
 }
 
 // candidate is a slave that is proposed once it has everything that was confirmed without it.
@@ -63,8 +70,13 @@ func (m *Master) Assign(g Group) error {
 		if err := m.Epochs.begin(g.Epoch, m.Store.MinPhy(), m.Store.Wrote()); err != nil {
 			return err
 		}
-		for _, c := range m.conns {
+		for _, c := range slices.Clone(m.conns) {
 			c.wake.Notify() // idle slaves learn the epoch from a heartbeat
+			// A member may have followed another master in between, and truncated what it has
+			// reported on this connection.
+			if len(g.Members) > 1 {
+				m.removeLocked(c)
+			}
 		}
 	case g.Epoch < m.set.Epoch || g.SetEpoch <= m.set.SetEpoch:
 		// The response to a proposal and a poll of the controller can overtake each other.
@@ -80,12 +92,12 @@ func (m *Master) adopt(g Group) {
 	old := m.set
 	m.set = syncSet{Group: g, joining: map[int64]candidate{}, absent: map[int64]time.Time{}}
 	for _, id := range g.Members {
-		if since, ok := old.absent[id]; ok {
-			m.set.absent[id] = since
-		} else if old.Epoch == 0 {
+		if old.Epoch != g.Epoch {
 			// Just after an election no slave is connected yet. Without this grace period, the set
-			// would shrink to the new master at once.
+			// would shrink at once.
 			m.set.absent[id] = time.Now()
+		} else if since, ok := old.absent[id]; ok {
+			m.set.absent[id] = since
 		}
 	}
 	if len(g.Members) > 1 && m.Config.WaitsForAllReplicas() {
@@ -93,9 +105,18 @@ func (m *Master) adopt(g Group) {
 		m.Store.CommitLog().HoldConfirmed()
 	}
 	m.Logger.Info("SyncStateSet changed", "members", g.Members, "setEpoch", g.SetEpoch, "masterEpoch", g.Epoch)
-	m.OnSetSize(len(g.Members))
+	m.countInSync(len(m.remainingMembers(time.Now())))
+	m.renewLease()
 	m.advance() // sends may have been waiting only for a member that has now left
 	m.changed.Notify()
+}
+
+// countInSync records the number of members that keep up. The caller holds mu.
+func (m *Master) countInSync(n int) {
+	if n != m.set.inSync {
+		m.set.inSync = n
+		m.OnSetSize(n)
+	}
 }
 
 // confirmable returns the end of what every broker has that may be in the SyncStateSet. The caller
@@ -154,7 +175,7 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	}
 	defer m.advance() // sends stop waiting for a candidate that is dropped below
 
-	pause = min(millis(m.Config.CheckSyncStateSetPeriod), millis(m.Config.HaMaxTimeSlaveNotCatchup)/4, joinLag)
+	pause = min(millis(m.Config.CheckSyncStateSetPeriod), m.Config.SlaveLagMax()/8, joinLag)
 	for _, c := range m.conns {
 		if !c.started {
 			continue
@@ -169,12 +190,19 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 			pause = joinInterval
 		}
 	}
-	members = append(m.remainingMembers(now), m.takeCandidates(now)...)
+	remaining := m.remainingMembers(now)
+	m.countInSync(len(remaining))
+	ready := m.takeCandidates(now)
+	if len(remaining)+len(ready) < m.Config.SyncStateSetMin() {
+		remaining = s.Members
+	}
+	members = slices.Concat(remaining, ready)
 	slices.Sort(members)
 	if slices.Equal(members, s.Members) {
 		return g, nil, pause
 	}
 	s.proposed = members // under the same lock as takeCandidates, so sends never stop waiting for one
+	m.renewLease()
 	return s.Group, members, 0
 }
 
@@ -183,10 +211,10 @@ func (m *Master) remainingMembers(now time.Time) []int64 {
 	return slices.DeleteFunc(slices.Clone(m.set.Members), func(id int64) bool {
 		// For a member that has lost its connection this is the zero time, so it leaves at once.
 		caughtUp := m.set.absent[id]
-		if c := m.slave(id); c != nil {
+		if c := m.slave(id); c != nil && !c.learner {
 			caughtUp = c.caughtUp
 		}
-		return id != m.set.Self && now.Sub(caughtUp) > millis(m.Config.HaMaxTimeSlaveNotCatchup)
+		return id != m.set.Self && now.Sub(caughtUp) > m.Config.SlaveLagMax()
 	})
 }
 
@@ -255,6 +283,7 @@ func (m *Master) withdraw(ctx context.Context, g Group) {
 	m.set.retryAt = time.Now().Add(joinLag)
 	if m.set.SetEpoch == g.SetEpoch && m.set.Epoch == g.Epoch { // otherwise adopt has done this
 		m.set.proposed = nil
+		m.renewLease()
 		m.advance()
 	}
 }

@@ -120,6 +120,8 @@ type Options struct {
 	Offsets  *offsets.Table
 	Stats    *stats.Table
 	Host     message.Host
+	// IsMaster, if not nil, reports whether messages may be handed out; see Service.WakeAll.
+	IsMaster func() bool
 	// MemoryWindow is fetch.Service.MemoryWindow.
 	MemoryWindow func() int64
 	// BytesMax bounds each of the subscriptions with their deliveries, the held pops and the

@@ -21,6 +21,7 @@ var (
 	errStateFull = wire.NewError(wire.ResponsePollingFull,
 		"too many unacknowledged messages or POP subscriptions; acknowledge messages or raise the memory limit")
 	errInvisible = invalid("invisibleTime must be between 0 and 366 days")
+	errNotMaster = wire.NewError(wire.ResponseSlaveNotAvailable, "this broker no longer serves as the master; query the route again")
 )
 
 func invalid(remark string) *wire.Error { return wire.NewError(wire.ResponseInvalidParameter, remark) }
@@ -143,7 +144,10 @@ func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 	key := subKey{p.r.Group, p.r.Topic}
 	for {
 		// This is repeated after each wait, since the topic or the group may have changed
-		// meanwhile.
+		// meanwhile, and so may the broker's role.
+		if !s.isMaster() {
+			return errNotMaster
+		}
 		group, topic, err := s.check(key.group, key.topic, p.r.QueueID, true)
 		if err != nil {
 			return err
@@ -219,6 +223,9 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 	default:
 		p.sub.waits.park(w)
 		defer p.sub.waits.unpark(w)
+		if !s.isMaster() { // WakeAll has come too early for this pop
+			return true
+		}
 	}
 
 	select {
@@ -234,6 +241,16 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 	case <-s.serving.Done():
 	}
 	return false
+}
+
+func (s *Service) isMaster() bool { return s.o.IsMaster == nil || s.o.IsMaster() }
+
+// WakeAll makes the held pops search again. Call it when Options.IsMaster has become false, so that
+// they fail and their clients look for the successor. It does not wait for the disk.
+func (s *Service) WakeAll() {
+	for _, sub := range s.registry.all() {
+		sub.waits.wakeAll()
+	}
 }
 
 // ended reports whether a pop must take no more messages.

@@ -117,6 +117,14 @@ func (l *waitList) passOn() {
 	l.passOnLocked()
 }
 
+// wakeAll wakes the pops that wait now.
+func (l *waitList) wakeAll() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.wakeFirst(func(*waiter) bool { return true }) {
+	}
+}
+
 // close wakes all pops, including those that are about to wait.
 func (l *waitList) close() {
 	l.mu.Lock()

@@ -15,6 +15,9 @@ import (
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
+	if rejection := s.internalRejection.Load(); rejection != nil {
+		return 0, rejection
+	}
 	// checkAvailable would be too strict: the services finish their work during a shutdown.
 	if rejection := s.checkLag(); rejection != nil {
 		return 0, rejection

@@ -47,6 +47,8 @@ type Options struct {
 
 // Service is the state shared by all batches. It is safe for concurrent use.
 type Service struct {
+	internalRejection atomic.Pointer[wire.Error] // see RejectInternal
+
 	store      *store.Store
 	engine     *engine.Engine
 	gate       *engine.Gate
@@ -107,6 +109,10 @@ func (s *Service) Reject(err *wire.Error) {
 		}
 	}
 }
+
+// RejectInternal makes the appends of the broker's own services fail with err, or succeed again if
+// it is nil. The services retry, as they do during overload.
+func (s *Service) RejectInternal(err *wire.Error) { s.internalRejection.Store(err) }
 
 // AckTimeout returns how long the send that ends at end may wait for the gate, and the response
 // code after that. Replicas take precedence over the sync.

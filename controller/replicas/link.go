@@ -144,12 +144,16 @@ func (m *Manager) sendHeartbeat(c *client.Client) {
 		return // not registered yet; see register
 	}
 	epoch, maxOffset, confirmOffset := m.Position()
+	m.mu.Lock()
+	condition := m.condition
+	m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(m.tasks.Context(), m.interval)
 	defer cancel()
 	_ = c.Oneway(ctx, client.Request{Code: wire.RequestBrokerHeartbeat, Header: wire.BrokerHeartbeatRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerAddr: m.Addr, BrokerID: &id,
 		Epoch: &epoch, MaxOffset: &maxOffset, ConfirmOffset: &confirmOffset,
 		HeartbeatTimeoutMillis: new(m.timeout.Milliseconds()), ElectionPriority: new(int32(m.Config.BrokerElectionPriority)),
+		SyncStateSetMin: int32(m.Config.SyncStateSetMin()), DiskFault: condition.DiskFault, HandedOverEpoch: &condition.HandedOverEpoch,
 	}})
 }
 

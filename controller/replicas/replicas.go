@@ -30,6 +30,23 @@ type Assignment struct {
 	SyncStateSetEpoch int32
 }
 
+// Mandate is the leading controller's last confirmation that this broker is the master. It is zero
+// if the controller has named another one since.
+type Mandate struct {
+	Epoch int32
+	// Asked is when the request was sent, together with a heartbeat. The controller does not give
+	// this master up for its silence until a heartbeat timeout after that.
+	Asked time.Time
+	// HandOver is set while the controller waits for this master to make way for a successor.
+	HandOver bool
+}
+
+// Condition is what heartbeats tell the embedded controller beside the position of the log.
+type Condition struct {
+	DiskFault       bool  // the disk is full or hangs
+	HandedOverEpoch int32 // the epoch in which this master has made way, or 0
+}
+
 // Options configures a Manager.
 type Options struct {
 	Config *config.Config // cluster and broker name, controllerAddr, periods, priority, identity path
@@ -59,10 +76,12 @@ type Manager struct {
 	identity   identity
 	registered bool
 
-	mu    sync.Mutex // guards the fields below; leaf
-	links []*link
-	last  Assignment // the newest that was sent
-	err   error
+	mu        sync.Mutex // guards the fields below; leaf
+	links     []*link
+	last      Assignment // the newest that was sent
+	err       error
+	mandate   Mandate
+	condition Condition
 }
 
 // New reads the broker's identity. It fails if that is corrupt or belongs to another broker, or if
@@ -112,6 +131,26 @@ func (m *Manager) Assignments() <-chan Assignment { return m.assignments }
 
 // Refresh asks for the group's state, at once unless that was just done. It never blocks.
 func (m *Manager) Refresh() { m.refresh.Notify() }
+
+// Mandate returns the last confirmation of this broker as the master. Refresh renews it.
+func (m *Manager) Mandate() Mandate {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mandate
+}
+
+// Report sets the content of the heartbeats, and sends one at once if it is news. It never blocks.
+func (m *Manager) Report(c Condition) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if c == m.condition {
+		return
+	}
+	m.condition = c
+	for _, l := range m.links {
+		l.beat.Notify()
+	}
+}
 
 // Err returns why the last attempt to learn the master failed, or nil if it succeeded.
 func (m *Manager) Err() error {
@@ -220,9 +259,6 @@ func (m *Manager) round() error {
 		hasMaster, err = m.register(leader)
 	}
 	if err == nil && !hasMaster {
-		// On the same connection, so that the election sees this broker alive, with its present
-		// log.
-		m.sendHeartbeat(leader)
 		hasMaster, err = m.ask(leader, wire.RequestControllerElectMaster, wire.ElectMasterRequestHeader{
 			ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: m.id.Load(),
 			InvokeTime: time.Now().UnixMilli(),
@@ -301,6 +337,14 @@ func (m *Manager) applyID(leader *client.Client, id int64, checkCode string) err
 
 // ask sends a request whose response shows the group's state, and publishes that.
 func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) (hasMaster bool, err error) {
+	// The heartbeat is on the same connection. So an election sees this broker alive, with its
+	// present log, and a response that names it as the master proves that the heartbeat has
+	// arrived.
+	var asked time.Time
+	if m.registered {
+		asked = time.Now()
+		m.sendHeartbeat(leader)
+	}
 	response, err := call(m.tasks.Context(), leader, code, header, nil)
 	// That rejection of an election describes the group just as a success does.
 	if err != nil && codeOf(err) != wire.ResponseControllerMasterStillExist {
@@ -317,7 +361,20 @@ func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) 
 	if a.MasterEpoch == 0 { // no master was ever elected
 		return false, nil
 	}
+	m.noteMandate(a, asked, response) // first, so that an elected broker finds its lease
 	return a.MasterID != 0, m.publish(a)
+}
+
+func (m *Manager) noteMandate(a Assignment, asked time.Time, response *wire.Command) {
+	var mandate Mandate
+	if a.MasterID == a.ID {
+		var h wire.MasterHeader
+		_ = wire.DecodeHeader(response, &h) // decodeAssignment has checked it
+		mandate = Mandate{Epoch: a.MasterEpoch, Asked: asked, HandOver: h.HandOver}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mandate = mandate
 }
 
 // decodeAssignment reads the response to 1002, 1003 or 1004. known is false if it has no epoch.

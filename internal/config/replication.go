@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strconv"
+	"time"
 )
 
 // ReplicationConfig holds the keys for masters and slaves, from Apache RocketMQ's BrokerConfig and
@@ -17,10 +18,10 @@ type ReplicationConfig struct {
 	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses and CIDR ranges that may use the HA port; empty = any, or none with access control or enforced TLS"`
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
-	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group, for metrics and alerts"`
+	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; if not set on a broker that runs a controller, that of controllerDLegerPeers"`
 	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before a SYNC_MASTER or an elected master acknowledges it"`
-	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends while the SyncStateSet is smaller"`
-	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends and consumers wait for the whole SyncStateSet"`
+	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends with fewer in sync; unset = 2 with controllerDLegerPeers and 3 replicas"`
+	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends and consumers wait for the whole SyncStateSet; unset = true, likewise"`
 	SlaveTimeout         int64 `key:"slaveTimeout" default:"3000" unit:"ms" range:"1.." reload:"yes" doc:"how long a send waits for replicas before FLUSH_SLAVE_TIMEOUT"`
 	SlaveReadEnable      bool  `key:"slaveReadEnable" default:"false" reload:"yes" doc:"serve pulls on a slave; on a master, direct lagging consumers to one"`
 
@@ -30,7 +31,7 @@ type ReplicationConfig struct {
 	HaFlowControlEnable       bool  `key:"haFlowControlEnable" default:"false" doc:"apply maxHaTransferByteInSecond"`
 	MaxHaTransferByteInSecond int64 `key:"maxHaTransferByteInSecond" default:"104857600" range:"1024.." doc:"bytes per second to each slave"`
 	HaMaxGapNotInSync         int64 `key:"haMaxGapNotInSync" default:"268435456" range:"0.." doc:"without a controller: bytes of lag from which a slave is reported as out of sync"`
-	HaMaxTimeSlaveNotCatchup  int64 `key:"haMaxTimeSlaveNotCatchup" default:"15000" unit:"ms" range:"1.." doc:"how long a slave may lag before it leaves the SyncStateSet"`
+	HaMaxTimeSlaveNotCatchup  int64 `key:"haMaxTimeSlaveNotCatchup" default:"auto" unit:"ms" range:"1.." doc:"lag after which a slave leaves the SyncStateSet; auto = 2/3 of the heartbeat timeout"`
 	CheckSyncStateSetPeriod   int64 `key:"checkSyncStateSetPeriod" default:"5000" unit:"ms" range:"1.." doc:"longest interval between checks of the SyncStateSet"`
 	SyncFromLastFile          bool  `key:"syncFromLastFile" default:"false" doc:"an empty slave copies only from the master's last log file on"`
 	AsyncLearner              bool  `key:"asyncLearner" default:"false" doc:"controller mode: replicate without ever joining the SyncStateSet"`
@@ -57,6 +58,30 @@ func (c *Config) SlaveAcks() int {
 	return c.InSyncReplicas - 1
 }
 
+// SyncStateSetMin returns the size below which the SyncStateSet does not shrink. Members are kept
+// only if sends wait for them, since otherwise they would fall behind and could still be elected.
+func (c *Config) SyncStateSetMin() int {
+	if c.WaitsForAllReplicas() {
+		return c.MinInSyncReplicas
+	}
+	return 1
+}
+
+// SlaveLagMax returns haMaxTimeSlaveNotCatchup with "auto" resolved. The rest of the heartbeat
+// timeout is for noticing the lag and for the controller's consent, so that a silent slave stops
+// sends no longer than a silent master does.
+func (c *Config) SlaveLagMax() time.Duration {
+	_, timeout := c.ControllerHeartbeat()
+	return cmp.Or(time.Duration(c.HaMaxTimeSlaveNotCatchup)*time.Millisecond, timeout*2/3)
+}
+
+// MasterLease returns for how long a proof that a broker is the master lets it serve. It ends
+// before the controller can give that master up.
+func (c *Config) MasterLease() time.Duration {
+	_, timeout := c.ControllerHeartbeat()
+	return timeout * 3 / 4
+}
+
 // HAPort returns haListenPort or its default, which for an ephemeral listenPort is 0.
 func (c *Config) HAPort() int {
 	if c.HaListenPort != 0 || c.ListenPort == 0 {
@@ -76,7 +101,37 @@ func (c *Config) EpochFile() string {
 	return cmp.Or(c.StorePathEpochFile, filepath.Join(c.StorePathRootDir, "epochFileCheckpoint"))
 }
 
+// isSet reports whether the user has given a key a value.
+func (l *loader) isSet(key string) bool {
+	_, set := l.settings[key]
+	return set
+}
+
+// defaultToTwoCopies makes a group of three or more under peregrine's controller keep two copies of
+// what it acknowledges. Apache's brokers have no controllerDLegerPeers, so the files written for
+// them keep their meaning.
+func (l *loader) defaultToTwoCopies(c *Config) {
+	peers, _ := c.ControllerPeers()
+	if !c.EnableControllerMode || len(peers) == 0 {
+		return
+	}
+	if c.EnableControllerInNamesrv && !l.isSet("totalReplicas") {
+		c.TotalReplicas = len(peers)
+	}
+	if c.TotalReplicas < 3 {
+		return
+	}
+	// inSyncReplicas asks for another rule of acknowledgement, which this one would override.
+	if !l.isSet("allAckInSyncStateSet") && !l.isSet("inSyncReplicas") {
+		c.AllAckInSyncStateSet = true
+	}
+	if c.AllAckInSyncStateSet && !l.isSet("minInSyncReplicas") {
+		c.MinInSyncReplicas = 2
+	}
+}
+
 func (l *loader) checkReplication(c *Config) {
+	l.defaultToTwoCopies(c)
 	switch {
 	case c.EnableControllerMode:
 	case c.BrokerRole == Slave && c.BrokerId <= 0:
@@ -93,7 +148,7 @@ func (l *loader) checkReplication(c *Config) {
 	} else if c.HaMasterAddress != "" && c.EnableControllerMode {
 		l.warn(l.setting("haMasterAddress", c), "ignored: the controller names the master")
 	}
-	if c.TotalReplicas > 1 && c.InSyncReplicas > c.TotalReplicas {
+	if l.isSet("totalReplicas") && c.TotalReplicas > 1 && c.InSyncReplicas > c.TotalReplicas {
 		l.failKey("inSyncReplicas", c, "exceeds totalReplicas, so no send would succeed")
 	}
 	switch waits := c.WaitsForAllReplicas() || c.SlaveAcks() > 0; {

@@ -9,6 +9,7 @@ package registrar
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -114,7 +115,7 @@ func (r *Registrar) setSessions(addrs []string) (attempts []chan struct{}) {
 	for _, addr := range addrs {
 		if r.sessions[addr] == nil {
 			ctx, cancel := context.WithCancel(r.loops.Context())
-			s := &session{r: r, addr: addr, cancel: cancel, wake: loop.NewSignal(), next: newUpdate()}
+			s := &session{r: r, addr: addr, cancel: cancel, wake: loop.NewSignal(), next: newUpdate(), ended: make(chan struct{})}
 			r.sessions[addr] = s
 			attempts = append(attempts, s.next.done)
 			r.loops.Go(func(context.Context) { s.run(ctx) })
@@ -219,6 +220,19 @@ func (r *Registrar) Status() map[string]bool {
 		status[addr] = s.registered
 	}
 	return status
+}
+
+// Withdraw unregisters the broker until the next Configure, within about half a second. It waits
+// for that, because a late unregistration would undo the next registration.
+func (r *Registrar) Withdraw() {
+	r.mu.Lock()
+	r.stopLookup()
+	sessions := slices.Collect(maps.Values(r.sessions))
+	r.setSessions(nil)
+	r.mu.Unlock()
+	for _, s := range sessions {
+		<-s.ended
+	}
 }
 
 // Stop unregisters the broker and closes the connections, within about half a second.

@@ -31,6 +31,7 @@ type session struct {
 	addr   string
 	cancel context.CancelFunc
 	wake   loop.Signal
+	ended  chan struct{} // closed when run has returned
 
 	// Guarded by Registrar.mu.
 	next       update
@@ -56,6 +57,7 @@ func (s *session) wakeLocked(attempts []chan struct{}) []chan struct{} {
 }
 
 func (s *session) run(ctx context.Context) {
+	defer close(s.ended)
 	defer s.unregister()
 	retry := loop.Backoff{Min: retryMin, Max: retryMax}
 	for {

@@ -48,6 +48,16 @@ func (l *CommitLog) SetReplica(replica bool) {
 	l.replica = replica
 }
 
+// Appending reports whether the append lock is held. If that stays so while Wrote stands still, an
+// append is waiting for the disk.
+func (l *CommitLog) Appending() bool {
+	if !l.mu.TryLock() {
+		return true
+	}
+	l.mu.Unlock()
+	return false
+}
+
 // AppendRaw appends bytes of a master's log that begin at Wrote. It takes only whole, valid records
 // and returns their length n; the caller passes the rest again with the bytes that follow. After an
 // end-of-file mark, n can exceed len(p): the difference is padding for the caller to skip.

@@ -1,0 +1,106 @@
+package ha
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"peregrine/internal/message"
+)
+
+// The lease that a SyncStateSet gives its master
+//
+// Only a member can succeed the master, and it stops following before it does. So while all members
+// follow, the master has no successor, whether or not it reaches a controller.
+//
+// A report does not say when it was made: a master that thaws after a freeze finds old ones in its
+// socket. So the master sends probes with the time on its own clock, and the slave echoes them. The
+// lease counts from that time. Apache's slaves answer no probes; see heard.
+
+// unopposed is the end of the lease of a master that is the only member.
+const unopposed = math.MaxInt64
+
+// clock is monotonic.
+func (m *Master) clock() time.Duration { return time.Since(m.began) }
+
+func (m *Master) probeInterval() time.Duration {
+	return min(m.Config.MasterLease()/probesPerLease, probeIntervalMax)
+}
+
+// LeaseEnd returns the time until which the SyncStateSet vouches for this master. It takes no lock,
+// since mu can be held by a goroutine that waits for the disk.
+func (m *Master) LeaseEnd() time.Time {
+	end := m.leaseEnd.Load()
+	if end == unopposed {
+		return time.Now().Add(m.Config.MasterLease())
+	}
+	return m.began.Add(time.Duration(end))
+}
+
+// renewLease extends the lease as far as every broker allows that may be in the set. A lease that
+// was given runs to its end, which leaves time to ask the controller when a member goes away. The
+// caller holds mu.
+func (m *Master) renewLease() {
+	end := time.Duration(unopposed)
+	for _, id := range slices.Concat(m.set.Members, m.set.proposed) {
+		if c := m.slave(id); c != nil {
+			end = min(end, c.leaseEnd)
+		} else if id != m.set.Self {
+			end = 0
+		}
+	}
+	given := time.Duration(m.leaseEnd.Load())
+	switch {
+	case end == unopposed && m.Config.EnableElectUncleanMaster:
+		return // any replica can be elected, so being the only member proves nothing
+	case given == unopposed:
+		given = m.clock() + m.Config.MasterLease()
+	}
+	m.leaseEnd.Store(int64(max(given, end)))
+}
+
+func (c *sender) appendProbeIfDue(buf []byte, now time.Time) []byte {
+	if !c.echoes || now.Sub(c.probed) < c.m.probeInterval()/2 {
+		return buf
+	}
+	c.probed = now
+	p := c.m.protocol()
+	buf = append(buf, make([]byte, p.headerBytes())...)
+	p.putHeader(buf[len(buf)-p.headerBytes():], header{offset: probeOffset, confirm: message.PhyOffset(now.Sub(c.m.began))})
+	return buf
+}
+
+// echo answers a probe.
+func (s *stream) echo(token int64) error {
+	s.scratch = appendEcho(s.scratch[:0], token)
+	_ = s.conn.SetWriteDeadline(time.Now().Add(s.silenceMax()))
+	_, err := s.conn.Write(s.scratch)
+	return err
+}
+
+// echoed handles the answer to the probe that was sent at the time in token.
+func (c *sender) echoed(token int64) {
+	m := c.m
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c.leaseEnd = min(time.Duration(token), m.clock()) + m.Config.MasterLease()
+	m.renewLease()
+}
+
+// heard handles the reports of a slave that answers no probes. An idle one reports only every
+// haSendHeartbeatInterval, so a report has to count for that long, and from its arrival.
+func (c *sender) heard() {
+	m := c.m
+	valid := max(m.Config.MasterLease(), millis(m.Config.HaSendHeartbeatInterval)+reportSlack)
+	now := time.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// After a longer gap, the report may have waited in the socket while this process was frozen.
+	fresh := now.Sub(c.reportedAt) <= valid
+	c.reportedAt = now
+	end := now.Sub(m.began) + valid
+	if fresh && end-c.leaseEnd >= m.probeInterval() { // under load, most reports change nothing
+		c.leaseEnd = end
+		m.renewLease()
+	}
+}

@@ -1,0 +1,200 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/ha"
+	"peregrine/controller/replicas"
+	"peregrine/internal/loop"
+)
+
+// How an elected master stops serving
+//
+// The gate keeps a replaced master from acknowledging sends. But it would still hand out messages,
+// and keep clients from looking for its successor. So it serves only under a lease, which lasts for
+// config.MasterLease from either of two proofs:
+//
+//   - All members of the SyncStateSet still follow it (ha/lease.go). This is the usual one, and
+//     needs no controller.
+//   - The leading controller names it as the master. That costs the controllers a sync, so the
+//     master asks only when the first proof grows old, as it does when a member has failed.
+//
+// Suppose that the master is cut off at 0 s, with the default timeout of 3 s. From 0.75 s on it
+// asks the controllers, in vain. By 2.25 s it refuses what needs a master, is not ready and leaves
+// the routes. The controller elects a successor at about 3 s.
+//
+// A master also stops when the controller asks it to hand over; see controller/handover.go.
+
+// ErrNoLease is why a master that may have been replaced does not serve.
+var ErrNoLease = errors.New("this master has lost its lease: it reaches neither the leading controller nor its whole SyncStateSet")
+
+// lease is the part of a role that only controller mode uses.
+type lease struct {
+	loops   *loop.Group // runs keepLease and a handover; it outlasts obey, for the drain of a shutdown
+	wake    loop.Signal // for keepLease
+	changed loop.Signal // tells obey that role.lapsed has changed
+
+	end        atomic.Pointer[time.Time] // nil unless the broker has been elected
+	handedOver atomic.Int32              // the epoch of a handover that is complete, or 0
+
+	// Owned by obey.
+	registered bool // the broker wants to be in the routes as the master
+	withdrawn  bool // but it is not, for lack of a lease
+}
+
+func (l *lease) init() {
+	l.loops = loop.NewGroup(context.Background())
+	l.wake = loop.NewSignal()
+	l.changed = loop.NewSignal()
+}
+
+func (l *lease) expired() bool {
+	end := l.end.Load()
+	return end != nil && time.Until(*end) <= 0
+}
+
+// keepLease starts and ends the pauses of a master, and tells the controller about the disk of any
+// replica. It never waits for the disk or the network, which is why obey does not do this.
+func (r *role) keepLease(ctx context.Context) {
+	length := r.b.cfg.MasterLease()
+	disk := diskWatch{b: r.b}
+	var handover context.CancelFunc // nil unless one is asked for
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C:
+		case <-r.lease.wake:
+		}
+		pause := min(length/8, leaseCheckMax)
+		if master := r.elected(); master != nil {
+			left := r.renewLease(master)
+			if left > 0 {
+				pause = min(pause, left)
+			}
+			handover = r.followHandover(master, handover)
+			if left < length*2/3 || handover != nil {
+				r.Controller.Refresh()
+			}
+		}
+		condition := replicas.Condition{DiskFault: disk.faulty(time.Now())}
+		if handover != nil {
+			condition.HandedOverEpoch = r.lease.handedOver.Load()
+		}
+		r.Controller.Report(condition)
+		timer.Reset(pause)
+	}
+}
+
+func (r *role) elected() *ha.Master {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.master
+}
+
+// renewLease applies the newest proofs, and returns the time that is left.
+func (r *role) renewLease(master *ha.Master) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	end := master.LeaseEnd()
+	// A mandate for a later epoch counts only once that has begun, with its own SyncStateSet.
+	if mandate := r.Controller.Mandate(); mandate.Epoch == r.epochs.Last().Number {
+		if confirmed := mandate.Asked.Add(r.b.cfg.MasterLease()); confirmed.After(end) {
+			end = confirmed
+		}
+	}
+	// A proof that is replaced, such as the mandate of the previous epoch, still runs to its end.
+	if given := r.lease.end.Load(); given != nil && given.After(end) {
+		end = *given
+	}
+	r.lease.end.Store(&end)
+	left := time.Until(end)
+	if lapsed := left <= 0; lapsed != r.lapsed {
+		r.lapsed = lapsed
+		r.admit()
+		r.lease.changed.Notify()
+	}
+	return left
+}
+
+// registerAsMaster lists the broker with the name servers, as soon as it has a lease.
+func (r *role) registerAsMaster() {
+	r.lease.registered = true
+	r.renewLease(r.master)
+	if r.lease.expired() {
+		r.updateRoutes()
+		return
+	}
+	r.lease.withdrawn = false
+	r.Register(masterID)
+}
+
+// updateRoutes keeps the broker in the routes exactly while it has a lease.
+func (r *role) updateRoutes() {
+	expired := r.lease.expired()
+	if !r.lease.registered || expired == r.lease.withdrawn {
+		return
+	}
+	r.lease.withdrawn = expired
+	if expired {
+		r.b.logger.Warn("not serving as master", "err", ErrNoLease)
+		r.Withdraw()
+		return
+	}
+	r.b.logger.Info("the master has its lease again")
+	r.Register(masterID)
+}
+
+// followHandover begins a handover when the controller asks for one, and gives it up when the
+// controller has. It returns what cancels the one in progress, or nil.
+func (r *role) followHandover(master *ha.Master, running context.CancelFunc) context.CancelFunc {
+	mandate := r.Controller.Mandate()
+	switch {
+	case running == nil && mandate.HandOver:
+		r.b.logger.Info("handing over to a successor", "epoch", mandate.Epoch)
+		r.lease.handedOver.Store(0)
+		r.setYielding(true)
+		ctx, cancel := context.WithCancel(r.lease.loops.Context())
+		r.lease.loops.Go(func(context.Context) {
+			if r.inOffice() {
+				r.settle(ctx, master, time.Now().Add(catchUpMax))
+			}
+			if ctx.Err() == nil {
+				r.lease.handedOver.Store(mandate.Epoch)
+				r.lease.wake.Notify()
+			}
+		})
+		return cancel
+	case running != nil && !mandate.HandOver && mandate.Epoch != 0: // without a mandate, obey demotes
+		r.b.logger.Warn("the handover was called off; serving again")
+		running()
+		r.setYielding(false)
+		return nil
+	}
+	return running
+}
+
+func (r *role) setYielding(yielding bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.yielding = yielding
+	r.admit()
+}
+
+// settle gives the slaves all that a successor needs, before a planned handover or a shutdown.
+// Clients are no longer served.
+func (r *role) settle(ctx context.Context, master *ha.Master, deadline time.Time) {
+	// The second turn is for a commit that was admitted just before the clients were stopped.
+	for range 2 {
+		if rejection := r.b.state.FlushAll(); rejection != nil {
+			r.b.logger.Warn("the successor may lack the last consumer offsets", "err", rejection)
+			break
+		}
+	}
+	master.AwaitSlaves(ctx, deadline)
+}

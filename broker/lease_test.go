@@ -1,0 +1,149 @@
+package broker
+
+import (
+	"errors"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/statelog"
+	"peregrine/controller/replicas"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// shortLease makes a lease last for 750 ms.
+var shortLease = []string{"brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=1000"}
+
+func (r *replica) loseControllers() { r.mandate.Store(&replicas.Mandate{Epoch: r.epoch.Load()}) }
+
+func (r *replica) awaitSend() {
+	testutil.Eventually(r.testBroker.t, "a send", func() bool { return r.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code == 0 })
+}
+
+func TestMasterWithoutALeaseServesNothingAndResumes(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, append(shortLease, "slaveReadEnable=true")...)
+	held := make(chan *wire.Command)
+	consumer := dial(t, master.addr, wire.EncodingJSON)
+	go func() { held <- consumer.call(wire.RequestPopMessage, popHeader("g", "T", 600_000), nil) }()
+	testutil.Eventually(t, "the held pop", func() bool { return master.pops.Held("g", "T", -1) == 1 })
+
+	master.loseControllers()
+	slave.role.stopSlave()
+	if cmd := <-held; wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
+		t.Errorf("the held pop got code %d %s", cmd.Code, cmd.Remark)
+	}
+	testutil.Eventually(t, "the withdrawal", func() bool { return !master.listed.Load() })
+	if err := master.RoleErr(); !errors.Is(err, ErrNoLease) || master.role.IsMaster() {
+		t.Errorf("the broker is still the master: %v", err)
+	}
+	for name, cmd := range map[string]*wire.Command{
+		"send": master.send(brokertest.SendHeader("T", 0, ""), []byte("m")),
+		"pull": master.pull(brokertest.PullHeader("T", 0, 0, "*")),
+	} {
+		if wire.ResponseCode(cmd.Code) != wire.ResponseSystemBusy {
+			t.Errorf("a %s got code %d %s", name, cmd.Code, cmd.Remark)
+		}
+	}
+	if master.state.Change(func() ([]statelog.Entry, *wire.Error) { return nil, nil }) != errNoLease {
+		t.Error("the tables are open to changes")
+	}
+	if _, err := master.produce.Append([]store.Message{}); err == nil {
+		t.Error("the log is open to appends")
+	}
+
+	// The slave alone gives the lease back. The new number only makes it connect again.
+	slave.assign(2, master, 1, 2)
+	testutil.Eventually(t, "the registration", master.listed.Load)
+	if len(master.reopen) > 0 {
+		t.Error("the master has not resumed in place")
+	}
+}
+
+func TestControllerAloneGivesALease(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, shortLease...)
+	master.loseControllers()
+	slave.stop()
+	testutil.Eventually(t, "the end of the lease", func() bool { return !master.listed.Load() })
+	master.mandate.Store(nil)
+	testutil.Eventually(t, "the lease", func() bool { return master.role.IsMaster() && master.listed.Load() })
+}
+
+// After a freeze, requests can be served before any timer has fired.
+func TestLeaseEndsWithoutItsTimer(t *testing.T) {
+	t.Parallel()
+	master, _ := startPair(t, shortLease...)
+	master.role.lease.loops.Stop()
+	testutil.Eventually(t, "the end of the lease", func() bool { return !master.role.IsMaster() })
+}
+
+func TestHandoverLetsTheSlaveCatchUpAndCanBeCalledOff(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t)
+	master.awaitSend()
+	master.awaitSend()
+	master.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
+	slave.awaitSync()
+	master.offsets.Commit([]byte("g"), []byte("T"), 0, 2) // which waits for its batch
+	master.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
+	testutil.Eventually(t, "the handover", func() bool { c := master.condition.Load(); return c != nil && c.HandedOverEpoch == 1 })
+	if cmd := master.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code == 0 || master.role.IsMaster() {
+		t.Error("the master still serves")
+	}
+	if slave.store.Wrote() != master.store.Wrote() {
+		t.Errorf("the slave is at %d of %d", slave.store.Wrote(), master.store.Wrote())
+	}
+	handedOver := master.store.Wrote()
+	if master.state.FlushAll(); master.store.Wrote() != handedOver {
+		t.Error("the last offset was not in the log")
+	}
+	master.mandate.Store(nil)
+	master.awaitSend()
+	testutil.Eventually(t, "the heartbeat", func() bool { return master.condition.Load().HandedOverEpoch == 0 })
+}
+
+func TestFaultyDiskIsReported(t *testing.T) {
+	t.Parallel()
+	awaitReport := func(t *testing.T, r *replica, fault bool) {
+		t.Helper()
+		testutil.Eventually(t, "the report", func() bool { c := r.condition.Load(); return c != nil && c.DiskFault == fault })
+	}
+	t.Run("full", func(t *testing.T) {
+		t.Parallel()
+		r := startReplica(t)
+		awaitReport(t, r, false)
+		r.store.SetDispatchError(syscall.ENOSPC)
+		awaitReport(t, r, true)
+		r.store.SetDispatchError(nil)
+		awaitReport(t, r, false)
+	})
+	for name, op := range map[string]faultfs.Op{"append hangs": faultfs.OpWrite, "sync hangs": faultfs.OpContentSync} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			r := startReplicaOn(t, disk, "flushDiskType=SYNC_FLUSH", "syncFlushTimeout=200")
+			r.promote(1, 1)
+			r.createTopic("T", 1)
+			r.awaitSend()
+			gate := make(chan struct{})
+			release := sync.OnceFunc(func() { close(gate) })
+			defer release()
+			disk.Inject(faultfs.Fault{Op: op, Path: "/data/commitlog/*", Wait: func() { <-gate }})
+			sent := make(chan struct{})
+			go func() {
+				defer close(sent)
+				_, _ = r.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+			}()
+			awaitReport(t, r, true)
+			release()
+			<-sent
+			awaitReport(t, r, false)
+		})
+	}
+}

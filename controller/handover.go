@@ -1,0 +1,126 @@
+package controller
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// A handover replaces a master that is alive: at an operator's request, or because its disk is full
+// or hangs.
+//
+//  1. The leader notifies the master, and sets handOver in its responses to 1004.
+//  2. The master stops serving, appends the consumer offsets that it has only in memory, and waits
+//     until its slaves have the whole log. It then names its epoch in its heartbeats.
+//  3. The leader holds the election, at the latest after handOverWait.
+//
+// None of this is replicated. If the leader changes, or the election fails, the master no longer
+// finds handOver in the responses and serves again.
+
+// handovers has the running and the recent handovers.
+type handovers struct {
+	mu     sync.Mutex          // guards byName; leaf
+	byName map[string]handover // by brokerName
+}
+
+type handover struct {
+	epoch   int32 // of the master that is to make way
+	running bool
+	began   time.Time
+}
+
+// begin reports false if a handover of the group is running, or has begun less than gap ago.
+func (h *handovers) begin(name string, epoch int32, gap time.Duration) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if last, ok := h.byName[name]; ok && (last.running || time.Since(last.began) < gap) {
+		return false
+	}
+	if h.byName == nil {
+		h.byName = map[string]handover{}
+	}
+	maps.DeleteFunc(h.byName, func(_ string, old handover) bool { return !old.running && time.Since(old.began) >= reliefGap })
+	h.byName[name] = handover{epoch: epoch, running: true, began: time.Now()}
+	return true
+}
+
+func (h *handovers) end(name string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.byName[name] = handover{began: h.byName[name].began}
+}
+
+// awaited returns the epoch whose master is asked to make way, or 0.
+func (h *handovers) awaited(name string) int32 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.byName[name].epoch
+}
+
+// handOver makes the replica that an operator has named the master.
+func (c *Controller) handOver(name string, successor int64) result {
+	g := c.state.get(name)
+	if g == nil {
+		return result{err: notRegistered(name)}
+	}
+	// The master must not stop for an election that cannot succeed.
+	if _, err := c.plan(name, g, c.liveness.view(name, g), successor); err != nil {
+		return result{group: g, err: err}
+	}
+	if !c.handovers.begin(name, g.MasterEpoch, 0) {
+		return result{err: reject(wire.ResponseControllerElectMasterFailed, "the master of %s is being replaced; try again", name)}
+	}
+	return c.finishHandover(name, g, successor)
+}
+
+// relieveFaultyMaster begins a handover if the master's disk fails and that of a member does not.
+// So the role stays where it is if all disks are full. It does not block.
+func (c *Controller) relieveFaultyMaster(name string, g *group, v view) {
+	if !v.beats[g.Master].diskFault {
+		return
+	}
+	healthy := v.healthySlaves(g)
+	if len(healthy) == 0 || !c.handovers.begin(name, g.MasterEpoch, reliefGap) {
+		return
+	}
+	c.logger.Warn("replacing a master whose disk is full or hangs", "broker", name, "id", g.Master, "successor", healthy[0])
+	c.tasks.Go(func(context.Context) { c.finishHandover(name, g, healthy[0]) })
+}
+
+// finishHandover follows handovers.begin.
+func (c *Controller) finishHandover(name string, g *group, successor int64) result {
+	defer c.handovers.end(name)
+	c.awaitMaster(name, g)
+	// The plan is for the epoch of g, so it fails if another election has come in between.
+	cmd, err := c.plan(name, g, c.liveness.view(name, g), successor)
+	if err != nil {
+		return result{group: g, err: err}
+	}
+	return c.elect(cmd)
+}
+
+// awaitMaster asks the master of g to make way, and returns when it has, or cannot be expected to.
+func (c *Controller) awaitMaster(name string, g *group) {
+	waiting := func() bool {
+		handedOver := c.liveness.view(name, g).beats[g.Master].handedOver // nil for a dead master, and for Apache's
+		return handedOver != nil && *handedOver != g.MasterEpoch
+	}
+	if !waiting() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(c.tasks.Context(), handOverWait)
+	defer cancel()
+	request := client.Request{Code: wire.RequestNotifyBrokerRoleChanged, Header: g.masterHeader(), Body: g.setBody()}
+	c.tasks.Go(func(context.Context) { c.tell(ctx, g.Replicas[g.Master].Addr, request) })
+	for waiting() {
+		if !loop.Sleep(ctx, tick/20) {
+			c.logger.Warn("the master has not handed over in time; consumers may repeat messages", "broker", name, "id", g.Master)
+			return
+		}
+	}
+}

@@ -1,0 +1,131 @@
+package controller
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"peregrine/controller/replicas"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+var twoCopies = []string{"enableControllerMode=true", "totalReplicas=3"}
+
+// startThree returns three brokers with equal logs, all in the set of the first.
+func (k *cluster) startThree() (first, second, third *broker) {
+	first, second, third = k.startBroker(10, twoCopies...), k.startBroker(10, twoCopies...), k.startBroker(10, twoCopies...)
+	first.alter(1, 2, 3)
+	k.awaitHeard(3)
+	return first, second, third
+}
+
+func (k *cluster) view() view { return k.nodes[0].liveness.view("a", k.nodes[0].state.get("a")) }
+
+func (b *broker) expectSet(set ...int64) {
+	b.k.t.Helper()
+	if !slices.Equal(b.last.SyncStateSet, set) {
+		b.k.t.Errorf("the set is %v, want %v", b.last.SyncStateSet, set)
+	}
+}
+
+func TestElectionKeepsTheMinimumOfMembers(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first, second, third := k.startThree()
+	first.Stop()
+	third.awaitMaster(2)
+	third.expectSet(2, 3)
+	second.Stop() // before it has changed the set
+	third.awaitMaster(3)
+	third.expectSet(2, 3)
+
+	// An operator accepts one copy.
+	third.Stop()
+	third.args = append(third.args, "minInSyncReplicas=1")
+	third.start()
+	third.awaitMaster(3)
+	third.expectSet(3)
+}
+
+func TestElectionWaitsForTheMasterToHandOver(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first, second, third := k.startThree()
+	conn := k.dial(0)
+	elect := func(id int64) {
+		request := wire.ElectMasterRequestHeader{BrokerName: "a", BrokerID: id, DesignateElect: true}
+		response, err := conn.Do(client.Request{Code: wire.RequestControllerElectMaster, Header: request}, time.Minute)
+		if err != nil || response.Code != 0 {
+			t.Errorf("electing %d: %+v, %v", id, response, err)
+		}
+	}
+	go func() {
+		for ; !first.Mandate().HandOver && t.Context().Err() == nil; time.Sleep(time.Millisecond) {
+		}
+		first.Report(replicas.Condition{HandedOverEpoch: 1})
+	}()
+	elect(2)
+	if epoch := k.view().beats[1].handedOver; *epoch != 1 {
+		t.Error("the election has not waited for the master")
+	}
+	second.awaitMaster(2)
+	second.expectSet(2, 3)
+
+	elect(3) // this master never responds
+	third.awaitMaster(3)
+}
+
+func TestMasterWithAFaultyDiskIsReplacedByAHealthyMember(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first, second, third := k.startThree()
+	for id, b := range slices.Backward([]*broker{first, second, third}) {
+		b.Report(replicas.Condition{DiskFault: true})
+		testutil.Eventually(t, "the heartbeat", func() bool { return k.view().beats[int64(id+1)].diskFault })
+	}
+	time.Sleep(3 * tick)
+	if c := k.nodes[0]; c.handovers.awaited("a") != 0 || c.state.get("a").MasterEpoch != 1 {
+		t.Fatal("the master is replaced although all disks are full")
+	}
+	third.Report(replicas.Condition{})
+	third.awaitMaster(3)
+	if best := k.view().alive[0]; best != 3 {
+		t.Errorf("an election would prefer replica %d", best)
+	}
+}
+
+func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 3)
+	stuck := k.nodes[k.leader()]
+	stuck.store.mu.Lock() // as a write does that never returns
+	defer stuck.store.mu.Unlock()
+	stuck.store.writing.Store(new(time.Now().Add(-writeHangMax)))
+	testutil.Eventually(t, "another leader", func() bool {
+		return slices.ContainsFunc(k.nodes, func(c *Controller) bool { return c != stuck && c.Status().Leader })
+	})
+	if stuck.Status().Leader {
+		t.Error("the controller still claims to lead")
+	}
+}
+
+func TestControllerVouchesForALivingMaster(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	b := k.startBroker(10)
+	k.awaitHeard(1)
+	expect := func(name, addr string, wantMaster, wantKnown bool) {
+		t.Helper()
+		testutil.Eventually(t, "the verdict on "+name+" at "+addr, func() bool {
+			isMaster, known := k.nodes[0].Vouches(name, addr, 2)
+			return isMaster == wantMaster && known == wantKnown
+		})
+	}
+	expect("a", b.Addr, true, true)
+	expect("a", "impostor:1", false, true)
+	expect("b", b.Addr, false, false)
+	b.Stop()
+	expect("a", "other:1", false, false)
+}

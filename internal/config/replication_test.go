@@ -1,0 +1,35 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
+	const (
+		three    = "enableControllerMode=true controllerDLegerPeers=n0-h:1;n1-h:2;n2-h:3 "
+		embedded = "enableControllerInNamesrv=true controllerDLegerGroup=g controllerDLegerSelfId=n0 "
+	)
+	for settings, want := range map[string]string{ // totalReplicas, allAckInSyncStateSet, minInSyncReplicas
+		three + embedded:                                "3 true 2",
+		three + "totalReplicas=3":                       "3 true 2",
+		three:                                           "1 false 1",
+		three + embedded + "totalReplicas=2":            "2 false 1",
+		three + embedded + "minInSyncReplicas=1":        "3 true 1",
+		three + embedded + "allAckInSyncStateSet=false": "3 false 1",
+		three + embedded + "inSyncReplicas=2":           "3 false 1",
+
+		embedded + "enableControllerMode=true controllerDLegerPeers=n0-h:1": "1 false 1",
+		"enableControllerMode=true controllerAddr=h:1 totalReplicas=3":      "3 false 1",
+	} {
+		c, _, err := Load(strings.Fields(settings), func(string) string { return "" }, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		equal(t, settings, fmt.Sprint(c.TotalReplicas, c.AllAckInSyncStateSet, c.MinInSyncReplicas), want)
+		if _, timeout := c.ControllerHeartbeat(); c.SlaveLagMax() >= timeout || c.MasterLease() >= timeout {
+			t.Errorf("%s: a slave may lag for %v, and a lease lasts for %v", settings, c.SlaveLagMax(), c.MasterLease())
+		}
+	}
+}

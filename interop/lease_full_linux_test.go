@@ -1,0 +1,139 @@
+//go:build full
+
+package interop
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/wire"
+)
+
+// routedMaster returns the master that a name server lists, or "".
+func routedMaster(nameServer string) (string, error) {
+	c, err := DialRaw(nameServer)
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	var info wire.ClusterInfo
+	cmd, err := callOK(c, wire.RequestGetBrokerClusterInfo, nil, "")
+	if err == nil {
+		err = wire.DecodeBody(cmd.Body, &info)
+	}
+	return info.BrokerAddrTable["broker-a"].BrokerAddrs[0], err
+}
+
+func (r *replica) readyz() string {
+	response, err := http.Get("http://" + r.conf["peregrine.http"] + "/readyz")
+	if err != nil {
+		return err.Error()
+	}
+	defer response.Body.Close()
+	body, _ := io.ReadAll(response.Body)
+	return fmt.Sprint(response.StatusCode, " ", string(body))
+}
+
+// The settings are the defaults, as in deploy/cluster.
+func TestLeaseAndTwoCopies(t *testing.T) {
+	t.Parallel()
+	r := startFaultRun(t, peregrineBinary(t), nil)
+	for _, node := range r.replicas { // a rolling restart, which opens the HTTP ports
+		node.conf["peregrine.http"] = address(freePort(t))
+		node.stop()
+		r.restart(node)
+		r.awaitInSync()
+	}
+
+	// The master is cut off from the other nodes, but not from its clients.
+	old := r.awaitInSync()
+	r.traffic.awaitAck(old)
+	r.network.cut(func(l link) bool { return touches(l, old) })
+	await(t, "the end of the lease", func() error { got := old.readyz(); return unless(strings.Contains(got, "no_lease"), "%s", got) })
+	await(t, "the withdrawal", func() error {
+		master, err := routedMaster(address(old.ports.nameServer))
+		return unless(master == "" && err == nil, "%q, %v", master, err)
+	})
+	before, _ := old.logEnd()
+	_, err := old.send(trafficTopic, "", "")
+	if after, _ := old.logEnd(); err == nil || after != before {
+		t.Errorf("a send moved the log from %d to %d: %v", before, after, err)
+	}
+	r.traffic.awaitAck(r.others(old)...)
+	r.network.cut(nil)
+
+	// The slaves lose the HA port, and then the master's machine is lost.
+	old = r.awaitInSync()
+	r.traffic.awaitAck(old)
+	r.network.cut(func(l link) bool { return l.ha })
+	await(t, "a rejection", func() error {
+		_, err := old.send("Probe", "", "")
+		return unless(strings.Contains(fmt.Sprint(err), "in-sync replicas not enough"), "%v", err)
+	})
+	if _, set, err := r.state(); len(set) < 2 {
+		t.Errorf("the set is %v: %v", set, err)
+	}
+	old.kill()
+	r.network.cut(nil)
+	r.traffic.awaitAck(r.others(old)...)
+	r.restart(old)
+
+	// A slave falls silent.
+	master := r.awaitInSync()
+	slave := r.others(master)[0]
+	r.traffic.awaitAck(master)
+	freeze(t, slave.process.Pid())
+	began := time.Now()
+	r.traffic.awaitAck(master)
+	t.Logf("a silent slave stopped the sends for %v", time.Since(began))
+	slave.signal(syscall.SIGCONT)
+
+	// The nodes reach only each other's HA ports, so the controllers have no leader.
+	master = r.awaitInSync()
+	r.traffic.awaitAck(master)
+	r.network.cut(func(l link) bool { return !l.ha })
+	time.Sleep(5 * time.Second)
+	r.traffic.awaitAck(master)
+	r.network.cut(nil)
+	r.finish()
+}
+
+func TestMasterWithAFullDiskHandsOver(t *testing.T) {
+	t.Parallel()
+	peregrineOnly(t)
+	g := newGroup(t, loopback)
+	for _, r := range g.replicas {
+		if err := syscall.Mount("peregrine-test", r.dir, "tmpfs", 0, "size=100m"); err != nil {
+			t.Fatalf("mounting a tmpfs requires root: %v", err)
+		}
+		t.Cleanup(func() { _ = syscall.Unmount(r.dir, syscall.MNT_DETACH) })
+	}
+	full := g.start().awaitInSync()
+	full.createTopic(trafficTopic, trafficQueues)
+	traffic := newTraffic(t).followRoute(g.nameServers...)
+	traffic.awaitAck(full)
+
+	filler := filepath.Join(full.dir, "filler")
+	_ = os.WriteFile(filler, make([]byte, 100<<20), 0o644) // until the disk is full
+	began := time.Now()
+	traffic.awaitAck(g.others(full)...)
+	t.Logf("the successor took sends after %v", time.Since(began))
+	time.Sleep(3 * time.Second) // the former master reopens its store meanwhile
+	must(t, os.Remove(filler))
+	if master := g.awaitInSync(); !slices.Contains(g.others(full), master) {
+		t.Error("the role has gone back")
+	}
+	traffic.awaitConsumers()
+	traffic.stop()
+	for _, r := range g.replicas {
+		traffic.checkAgainst(r)
+	}
+}
