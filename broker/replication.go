@@ -64,6 +64,18 @@ func (r *role) start() error {
 		}
 		return r.lead(ha.Group{})
 	}
+	if cfg.DLedgerMembers() > 0 {
+		end, err := r.epochs.AdoptDLedger(r.b.store)
+		if err != nil {
+			return err
+		}
+		if end < r.b.store.Wrote() {
+			r.b.logger.Warn("truncating entries that DLedger had given up", "from", int64(end))
+			r.givenUp.Store(int64(r.b.store.Wrote() - end))
+			r.Reopen()
+			return nil
+		}
+	}
 	r.followServices()
 	if cfg.EnableControllerMode {
 		r.assignments.Go(r.obey)
@@ -387,5 +399,5 @@ func (b *Broker) RoleErr() error {
 // Position returns what elections compare; see replicas.Options. It is valid in controller mode,
 // also after Stop.
 func (b *Broker) Position() (epoch int32, end, confirmed message.PhyOffset) {
-	return b.role.epochs.Last().Number, b.store.Wrote(), b.store.Confirmed()
+	return b.role.epochs.Last().Number, b.store.Wrote() - message.PhyOffset(b.role.givenUp.Load()), b.store.Confirmed()
 }

@@ -73,6 +73,9 @@ type role struct {
 	// serving is set while clients are served as by a master. It changes only under mu, together
 	// with the admission of sends.
 	serving atomic.Bool
+	// givenUp counts the bytes at the end of a DLedger log that go when the store is reopened. They
+	// must not count in an election.
+	givenUp atomic.Int64
 
 	mu       sync.Mutex // guards the fields below; ha.Master's lock comes before it
 	brokerID int64      // -1 until the controller has assigned a role

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -194,6 +195,7 @@ type broker struct {
 	offset atomic.Int64
 	last   replicas.Assignment
 	args   []string
+	epoch  int32
 }
 
 func (k *cluster) startBroker(offset int64, args ...string) *broker {
@@ -208,7 +210,7 @@ func (b *broker) start() {
 	cfg := load(b.k.t, append([]string{"brokerName=a", "storePathRootDir=/store", "controllerDLegerPeers=" + b.k.peers,
 		"syncBrokerMetadataPeriod=3600000", "brokerHeartbeatInterval=50", "controllerHeartBeatTimeoutMills=60000"}, b.args...)...)
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: b.port.Addr().String(), FS: b.fs, Logger: b.k.log.Logger(),
-		Security: b.k.security, Position: func() (int32, int64, int64) { return -1, b.offset.Load(), 0 }})
+		Security: b.k.security, Position: func() (int32, int64, int64) { return cmp.Or(b.epoch, -1), b.offset.Load(), 0 }})
 	must(b.k.t, err)
 	b.Manager, b.last = m, replicas.Assignment{}
 	l := b.port.lease()

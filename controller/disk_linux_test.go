@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -47,6 +48,9 @@ func TestControllerOutlivesAFullDisk(t *testing.T) {
 	applyID(1)
 	testutil.Eventually(t, "the new term", func() bool { return sick.Status().Term == k.nodes[k.leader()].Status().Term })
 	testutil.Eventually(t, "the error", func() bool { return errors.Is(sick.Err(), syscall.ENOSPC) })
+	if sick.store.mayLead() && time.Since(*sick.store.appendFailed.Load()) < candidacyPause {
+		t.Error("the controller would lead again at once")
+	}
 	if sick.state.get("a") != nil {
 		t.Error("the controller has applied an entry that it could not store")
 	}

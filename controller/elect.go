@@ -71,6 +71,13 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	}
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
 		Unclean: c.unclean.Load()}
+	if members := v.dledgerMembers(); members > 0 && g.MasterEpoch == 0 && designated == 0 {
+		if len(v.alive) < members {
+			return nil, reject(wire.ResponseControllerElectMasterFailed, "waiting for all %d members of the DLedger group %s, "+
+				"since any of them may have the most messages; %d are running", members, name, len(v.alive))
+		}
+		cmd.Unclean = true // there is no set yet, but the best of all logs has every committed message
+	}
 	// A trial run keeps hopeless elections, one for each tick, out of the Raft log.
 	winner, err := g.winner(cmd)
 	// A master that is replaced must reopen its store first, and sends should not wait for that.

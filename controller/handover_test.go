@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"peregrine/controller/replicas"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -128,4 +129,27 @@ func TestControllerVouchesForALivingMaster(t *testing.T) {
 	expect("b", b.Addr, false, false)
 	b.Stop()
 	expect("a", "other:1", false, false)
+}
+
+func TestFirstElectionOfADLedgerGroupWaitsForAllMembers(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	start := func(epoch int32, offset int64) *broker {
+		b := &broker{k: k, fs: faultfs.New(), port: newPort(t), epoch: epoch,
+			args: []string{"enableDLegerCommitLog=true", "dLegerPeers=n0-h:1;n1-h:2;n2-h:3", "dLegerSelfId=n0"}}
+		b.offset.Store(offset)
+		b.start()
+		return b
+	}
+	start(3, 900)
+	start(4, 500)
+	k.awaitHeard(2)
+	if r := k.nodes[0].tryElection("a", 0); r.err == nil {
+		t.Fatalf("elected without the third member: %+v", r.group)
+	}
+	best := start(4, 600)
+	best.awaitMaster(3)
+	if best.last.MasterEpoch != 5 {
+		t.Errorf("the epoch is %d", best.last.MasterEpoch)
+	}
 }

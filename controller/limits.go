@@ -46,6 +46,9 @@ const (
 	// writeHangMax is how long a write of the Raft log may take before the controller stops
 	// leading.
 	writeHangMax = 3 * time.Second
+	// candidacyPause is how long a controller that could not store an entry leaves the lead to
+	// others.
+	candidacyPause = 6 * raftTimeout
 	// retryGap is the pause between attempts to reach a peer.
 	retryGap = 100 * time.Millisecond
 	// campaignGap is the head start of each survivor over the next one when the leader has died.

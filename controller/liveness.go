@@ -21,9 +21,10 @@ type heartbeat struct {
 	maxOffset int64
 	priority  int32
 
-	setMin     int
-	diskFault  bool
-	handedOver *int32 // a master epoch or 0; nil if the broker knows no handover
+	setMin         int
+	dledgerMembers int
+	diskFault      bool
+	handedOver     *int32 // a master epoch or 0; nil if the broker knows no handover
 
 	expires time.Duration // on liveness.now
 	serial  uint64
@@ -183,6 +184,14 @@ func compareDisks(x, y heartbeat) int {
 		return -1
 	}
 	return 1
+}
+
+// dledgerMembers returns the size of the DLedger group that the replicas are configured as, or 0.
+func (v view) dledgerMembers() (members int) {
+	for _, beat := range v.beats {
+		members = max(members, beat.dledgerMembers)
+	}
+	return members
 }
 
 // healthySlaves returns the living members of the set, other than the master, whose disks work. The

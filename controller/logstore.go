@@ -19,9 +19,10 @@ const termKey = "CurrentTerm"
 // kept in memory, and no vote or entry is stored, and hence granted or acknowledged, before it.
 type logStore struct {
 	*raftboltdb.BoltStore
-	logger  *slog.Logger
-	failure atomic.Pointer[error]     // of the last write
-	writing atomic.Pointer[time.Time] // the start of the write in progress
+	logger       *slog.Logger
+	failure      atomic.Pointer[error]     // of the last write
+	writing      atomic.Pointer[time.Time] // the start of the write in progress
+	appendFailed atomic.Pointer[time.Time] // when entries could last not be stored
 
 	mu      sync.Mutex // serializes writes
 	unsaved uint64     // a term, or 0
@@ -75,7 +76,18 @@ func (s *logStore) Set(key, value []byte) error {
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
-	return s.write(0, func() error { return s.BoltStore.StoreLogs(entries) })
+	err := s.write(0, func() error { return s.BoltStore.StoreLogs(entries) })
+	if err != nil {
+		s.appendFailed.Store(new(time.Now()))
+	}
+	return err
+}
+
+// mayLead reports whether the controller should ask for votes. On a full disk it can often still
+// save a term, which needs no new space. It would win again and again, and commit nothing.
+func (s *logStore) mayLead() bool {
+	failed := s.appendFailed.Load()
+	return failed == nil || time.Since(*failed) > candidacyPause
 }
 
 func (s *logStore) DeleteRange(first, last uint64) error {

@@ -365,7 +365,7 @@ func (p position) deny(rpc raft.RPC) any {
 func (t *transport) RequestVote(
 	id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, response *raft.RequestVoteResponse,
 ) error {
-	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) ||
+	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) || !t.c.store.mayLead() ||
 		!t.ask(id, func() error { return t.NetworkTransport.RequestVote(id, to, r, response) }) {
 		*response = raft.RequestVoteResponse{Term: r.Term}
 	}
@@ -376,7 +376,7 @@ func (t *transport) RequestVote(
 func (t *transport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, r *raft.RequestPreVoteRequest, response *raft.RequestPreVoteResponse,
 ) error {
-	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) ||
+	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) || !t.c.store.mayLead() ||
 		!t.ask(id, func() error { return t.NetworkTransport.RequestPreVote(id, to, r, response) }) {
 		*response = raft.RequestPreVoteResponse{Term: r.Term}
 	}

@@ -123,9 +123,10 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		maxOffset: or(h.MaxOffset, -1),
 		priority:  or(h.ElectionPriority, math.MaxInt32),
 
-		setMin:     int(h.SyncStateSetMin),
-		diskFault:  h.DiskFault,
-		handedOver: h.HandedOverEpoch,
+		setMin:         int(h.SyncStateSetMin),
+		dledgerMembers: int(h.DLedgerMembers),
+		diskFault:      h.DiskFault,
+		handedOver:     h.HandedOverEpoch,
 	}
 	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, beat) {
 		return invalid(fmt.Errorf("at most %d brokers may share a connection", connBrokersMax))

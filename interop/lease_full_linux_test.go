@@ -33,7 +33,7 @@ func routedMaster(nameServer string) (string, error) {
 }
 
 func (r *replica) readyz() string {
-	response, err := http.Get("http://" + r.conf["peregrine.http"] + "/readyz")
+	response, err := http.Get("http://" + r.conf["peregrine.http"] + "/readyz?format=json")
 	if err != nil {
 		return err.Error()
 	}
@@ -53,6 +53,8 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 		r.awaitInSync()
 	}
 
+	r.awaitInSync().createTopic("Probe", 1)
+
 	// The master is cut off from the other nodes, but not from its clients.
 	old := r.awaitInSync()
 	r.traffic.awaitAck(old)
@@ -63,7 +65,7 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 		return unless(master == "" && err == nil, "%q, %v", master, err)
 	})
 	before, _ := old.logEnd()
-	_, err := old.send(trafficTopic, "", "")
+	_, err := old.send("Probe", "", "")
 	if after, _ := old.logEnd(); err == nil || after != before {
 		t.Errorf("a send moved the log from %d to %d: %v", before, after, err)
 	}
@@ -109,19 +111,20 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 func TestMasterWithAFullDiskHandsOver(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
-	g := newGroup(t, loopback)
+	g := newGroup(t, loopback, conf{"slaveReadEnable": "true"})
 	for _, r := range g.replicas {
-		if err := syscall.Mount("peregrine-test", r.dir, "tmpfs", 0, "size=100m"); err != nil {
+		must(t, os.Mkdir(r.store(), 0o755))
+		if err := syscall.Mount("peregrine-test", r.store(), "tmpfs", 0, "size=100m"); err != nil {
 			t.Fatalf("mounting a tmpfs requires root: %v", err)
 		}
-		t.Cleanup(func() { _ = syscall.Unmount(r.dir, syscall.MNT_DETACH) })
+		t.Cleanup(func() { _ = syscall.Unmount(r.store(), syscall.MNT_DETACH) })
 	}
 	full := g.start().awaitInSync()
 	full.createTopic(trafficTopic, trafficQueues)
 	traffic := newTraffic(t).followRoute(g.nameServers...)
 	traffic.awaitAck(full)
 
-	filler := filepath.Join(full.dir, "filler")
+	filler := filepath.Join(full.store(), "filler")
 	_ = os.WriteFile(filler, make([]byte, 100<<20), 0o644) // until the disk is full
 	began := time.Now()
 	traffic.awaitAck(g.others(full)...)

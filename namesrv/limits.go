@@ -1,6 +1,8 @@
 package namesrv
 
 import (
+	"time"
+
 	"peregrine/internal/message"
 )
 
@@ -19,6 +21,10 @@ const (
 	KVBytesMax = 8 << 20
 	// nameBytesMax bounds every name of a registration.
 	nameBytesMax = 1024
+
+	// cutOffCloseDelay lets the response go out before a name server that is cut off closes the
+	// connection.
+	cutOffCloseDelay = 100 * time.Millisecond
 
 	// brokerExpiry is the default heartbeat timeout (DEFAULT_BROKER_CHANNEL_EXPIRED_TIME).
 	brokerExpiry message.Millis = 120_000

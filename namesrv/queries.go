@@ -3,6 +3,7 @@ package namesrv
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"peregrine/wire"
 )
@@ -15,7 +16,14 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 	if ok && s.settings["orderMessageEnable"] == "true" {
 		route.OrderTopicConf = s.kv[orderNamespace][h.Topic]
 	}
+	_, hasMaster := s.routes.brokers[s.withdrawn].member(0)
+	cutOff := s.withdrawn != "" && !hasMaster
 	s.mu.RUnlock()
+	// This machine has lost touch with the others, so it will not learn of the successor. A Java
+	// client stays with one name server for as long as the connection lasts.
+	if conn := c.conn; cutOff && s.close != nil {
+		time.AfterFunc(cutOffCloseDelay, func() { s.close(conn, "this name server is cut off from the master") })
+	}
 	if !ok {
 		topic := h.Topic
 		if len(topic) > nameBytesMax {

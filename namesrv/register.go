@@ -35,6 +35,7 @@ func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.embedded = &embedded{Embedded: e, topics: make(map[string]wire.TopicConfig, len(topics)), version: version, elected: elected}
+	s.withdrawn = ""
 	for _, config := range topics {
 		s.embedded.topics[config.TopicName] = config
 	}
@@ -48,6 +49,7 @@ func (s *Server) UnregisterEmbedded() {
 	if e := s.embedded; e != nil {
 		s.routes.unregister(liveKey{e.Cluster, e.Addr})
 		s.embedded = nil
+		s.withdrawn = e.Broker
 	}
 }
 

@@ -40,7 +40,8 @@ type Options struct {
 	Initial map[string]string
 	// BytesMax is the memory budget for the routes of remote brokers.
 	BytesMax int64
-	// Close, if not nil, closes the connection of an expired broker.
+	// Close, if not nil, closes the connection of an expired broker, or of a client that should ask
+	// another name server.
 	Close func(conn any, reason string)
 	// Vouches, if not nil, asks the controller of this process whether the broker at addr, which
 	// claims an epoch, is the master of its name. It may block for a moment.
@@ -69,6 +70,9 @@ type Server struct {
 	kv       kvTable
 	settings settings
 	embedded *embedded
+	// withdrawn is the name of the embedded broker from UnregisterEmbedded until it registers
+	// again.
+	withdrawn string
 }
 
 // call is one request.

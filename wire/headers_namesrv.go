@@ -70,6 +70,9 @@ type BrokerHeartbeatRequestHeader struct {
 
 	// SyncStateSetMin is the number of members that the set keeps if this broker is elected.
 	SyncStateSetMin int32 `wire:"syncStateSetMin,omitempty"`
+	// DLedgerMembers is the size of the DLedger group that the broker is configured as, or 0. The
+	// first election waits for as many replicas, and then needs no operator.
+	DLedgerMembers int32 `wire:"dledgerMembers,omitempty"`
 	// DiskFault is set while the broker's disk is full or hangs.
 	DiskFault bool `wire:"diskFault,omitempty"`
 	// HandedOverEpoch is the master epoch in which the broker has stopped serving for a successor,

@@ -4,6 +4,7 @@
 //
 //	frames.go   the frames of both protocols
 //	epochs.go   epochFileCheckpoint, and where two logs part
+//	dledger.go  the epochs of a log that a DLedger group has written
 //	master.go   accepts slaves and turns their reports into acknowledgements
 //	sender.go   one connection of a master
 //	syncset.go  the SyncStateSet

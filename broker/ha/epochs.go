@@ -153,6 +153,12 @@ func (h history) endOf(i int) message.PhyOffset {
 	return h.end
 }
 
+// sameEpoch compares the epochs of two logs. A start of 0 matches any, because it also stands for
+// the unknown start of the oldest term in a DLedger log.
+func sameEpoch(a, b Epoch) bool {
+	return a.Number == b.Number && (a.Start == b.Start || a.Start == 0 || b.Start == 0)
+}
+
 // commonEnd returns the offset up to which two logs are the same, or false if they share no epoch
 // (EpochFileCache.findConsistentPoint).
 //
@@ -161,7 +167,7 @@ func (h history) endOf(i int) message.PhyOffset {
 func (h history) commonEnd(other history) (message.PhyOffset, bool) {
 	for i, e := range slices.Backward(h.epochs) {
 		j := sort.Search(len(other.epochs), func(j int) bool { return other.epochs[j].Number >= e.Number })
-		if j < len(other.epochs) && other.epochs[j] == e {
+		if j < len(other.epochs) && sameEpoch(other.epochs[j], e) {
 			return min(h.endOf(i), other.endOf(j)), true
 		}
 	}

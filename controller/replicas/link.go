@@ -154,6 +154,7 @@ func (m *Manager) sendHeartbeat(c *client.Client) {
 		Epoch: &epoch, MaxOffset: &maxOffset, ConfirmOffset: &confirmOffset,
 		HeartbeatTimeoutMillis: new(m.timeout.Milliseconds()), ElectionPriority: new(int32(m.Config.BrokerElectionPriority)),
 		SyncStateSetMin: int32(m.Config.SyncStateSetMin()), DiskFault: condition.DiskFault, HandedOverEpoch: &condition.HandedOverEpoch,
+		DLedgerMembers: int32(m.Config.DLedgerMembers()),
 	}})
 }
 

@@ -22,6 +22,7 @@ const (
 
 // check validates structured and interdependent values, and fills in derived ones.
 func (l *loader) check(c *Config) {
+	l.checkDLedger(c) // first, because it gives other keys their values
 	l.checkIdentity(c)
 	l.checkAddresses(c)
 	l.checkStore(c)
@@ -234,12 +235,6 @@ func (l *loader) checkStore(c *Config) {
 	if c.MaxMessageSize > frameBodyMax {
 		l.warn(l.setting("maxMessageSize", c),
 			fmt.Sprintf("frames are limited to 16 MiB, so bodies above about %d bytes cannot be sent", frameBodyMax))
-	}
-	if c.EnableDLegerCommitLog && strings.Contains(strings.Trim(c.DLegerPeers, "; "), ";") {
-		l.failKey("dLegerPeers", c, "DLedger replication is not supported, so no second copy would be kept; stop the group, start "+
-			"one broker on the leader's directory without enableDLegerCommitLog, and add slaves or a controller (docs/migration.md)")
-	} else if c.EnableDLegerCommitLog {
-		l.warn(l.setting("enableDLegerCommitLog", c), "existing DLedger files are served, but new records go to the ordinary commit log")
 	}
 	if c.ForceVerifyPropCRC && !c.EnabledAppendPropCRC {
 		l.failKey("forceVerifyPropCRC", c, "the broker would not accept its own records; set enabledAppendPropCRC=true")

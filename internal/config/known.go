@@ -71,7 +71,7 @@ var knownGroups = [...]struct{ reason, names string }{
 		checkCommitLogOffsetOnRecover commitLogRecoverMaxNum enableAcceleratedRecovery
 		enableLogConsumeQueueRepeatedlyBuildWhenRecover maxRecoveryCommitlogFiles recoverConcurrently`},
 	{"specific to DLedger, broker containers or slaves that act as master", `
-		brokerNotActiveTimeoutMillis cleanOfflineBrokerInterval dLegerGroup dLegerSelfId enableAutoInSyncReplicas
+		brokerNotActiveTimeoutMillis cleanOfflineBrokerInterval enableAutoInSyncReplicas
 		enableBatchPush forwardTimeout isBrokerContainer isInBrokerContainer maxChecksumRange maxSlaveResendLength preferredLeaderId
 		sendHeartbeatTimeoutMillis skipPreOnline syncBrokerMemberGroupPeriod
 		syncMasterFlushOffsetWhenStartup`},

@@ -112,7 +112,7 @@ func (l *loader) isSet(key string) bool {
 // them keep their meaning.
 func (l *loader) defaultToTwoCopies(c *Config) {
 	peers, _ := c.ControllerPeers()
-	if !c.EnableControllerMode || len(peers) == 0 {
+	if !c.EnableControllerMode || len(peers) == 0 || c.DLedgerMembers() > 0 { // checkDLedger has a rule of its own
 		return
 	}
 	if c.EnableControllerInNamesrv && !l.isSet("totalReplicas") {

@@ -86,8 +86,10 @@ type StoreConfig struct {
 	EnabledAppendPropCRC      bool   `key:"enabledAppendPropCRC" default:"false" doc:"end each record with a CRC of all its bytes, and verify those that records have"`
 	ForceVerifyPropCRC        bool   `key:"forceVerifyPropCRC" default:"false" doc:"refuse to start if a record has no such CRC"`
 	DuplicationEnable         bool   `key:"duplicationEnable" default:"false" only:"false" why:"duplication" doc:"let an external program replicate the log"`
-	EnableDLegerCommitLog     bool   `key:"enableDLegerCommitLog" default:"false" doc:"take over the directory of a DLedger group of one member; there is no Raft"`
-	DLegerPeers               string `key:"dLegerPeers" default:"" doc:"the members of that group, separated by semicolons; more than one stops the start"`
+	EnableDLegerCommitLog     bool   `key:"enableDLegerCommitLog" default:"false" doc:"take over a DLedger directory; several members run as a group in controller mode"`
+	DLegerPeers               string `key:"dLegerPeers" default:"" doc:"the members as ID-HOST:PORT, separated by semicolons; with several, the default of controllerDLegerPeers"`
+	DLegerGroup               string `key:"dLegerGroup" default:"" doc:"with several members, the default of controllerDLegerGroup"`
+	DLegerSelfId              string `key:"dLegerSelfId" default:"" doc:"with several members, the default of controllerDLegerSelfId"`
 	StorePathDLedgerCommitLog string `key:"storePathDLedgerCommitLog" default:"" doc:"where DLedger's log files are, if not in dledger-*/data under storePathRootDir"`
 
 	EnableLmq                  bool `key:"enableLmq" default:"false" doc:"serve light message queues (%LMQ%) and their groups"`

@@ -26,6 +26,24 @@ const (
 	dledgerHeaderBytes = 48
 )
 
+// DLedgerEntry is the header of an entry in DLedger's log.
+type DLedgerEntry struct {
+	Size int32 // with the header
+	Term int64
+}
+
+// DLedgerHeaderBytes is the size of that header.
+const DLedgerHeaderBytes = dledgerHeaderBytes
+
+// ParseDLedgerEntry reports whether b, which is at log offset phy, begins with such a header.
+func ParseDLedgerEntry(b []byte, phy PhyOffset) (DLedgerEntry, bool) {
+	var v View
+	if len(b) < dledgerHeaderBytes || binary.BigEndian.Uint32(b) != dledgerMagic || ParseView(b, &v) != ErrGap || v.PhyOffset != phy {
+		return DLedgerEntry{}, false
+	}
+	return DLedgerEntry{Size: v.Magic, Term: int64(binary.BigEndian.Uint64(b[16:]))}, true
+}
+
 // PutGap overwrites dst, which is at log offset phy, with a gap.
 func PutGap(dst []byte, phy PhyOffset) {
 	if len(dst) < GapBytesMin || len(dst) > GapBytesMax {
