@@ -39,6 +39,8 @@ type lease struct {
 
 	end        atomic.Pointer[time.Time] // nil unless the broker has been elected
 	handedOver atomic.Int32              // the epoch of a handover that is complete, or 0
+	deposed    atomic.Bool               // the broker only waits to be replaced
+	diskFault  atomic.Bool               // as last reported to the controller
 
 	// Owned by obey.
 	registered bool // the broker wants to be in the routes as the master
@@ -72,7 +74,7 @@ func (r *role) keepLease(ctx context.Context) {
 		case <-r.lease.wake:
 		}
 		pause := min(length/8, leaseCheckMax)
-		if master := r.elected(); master != nil {
+		if master := r.elected(); master != nil && !r.lease.deposed.Load() {
 			left := r.renewLease(master)
 			if left > 0 {
 				pause = min(pause, left)
@@ -83,6 +85,7 @@ func (r *role) keepLease(ctx context.Context) {
 			}
 		}
 		condition := replicas.Condition{DiskFault: disk.faulty(time.Now())}
+		r.lease.diskFault.Store(condition.DiskFault)
 		if handover != nil {
 			condition.HandedOverEpoch = r.lease.handedOver.Load()
 		}

@@ -142,7 +142,7 @@ func (r *role) obey(ctx context.Context) {
 			r.updateRoutes()
 		case a := <-r.Controller.Assignments():
 			if r.master != nil && a.MasterID != a.ID {
-				r.demote(a)
+				r.demote(ctx, a)
 				return
 			}
 			err = r.assign(a, current)
@@ -258,13 +258,26 @@ func (r *role) tryPromotion(epoch int32) error {
 
 // demote stops appends and fails the sends that wait, before anything else: the successor may lack
 // their records, so none may be acknowledged.
-func (r *role) demote(a replicas.Assignment) {
+func (r *role) demote(ctx context.Context, a replicas.Assignment) {
 	r.setPromoted(false)
+	r.lease.deposed.Store(true)
+	r.b.engine.Gate().Fence(store.ErrRole)
+	// This is before the append lock is needed, which a disk that hangs may be holding up.
+	if r.lease.diskFault.Load() {
+		r.b.logger.Warn("waiting for the disk before following the new master", "hint", "free or repair it")
+		r.Withdraw()
+	}
 	// The services still run until the Broker is stopped, and do not pass admit.
 	r.b.store.CommitLog().SetReplica(true)
-	r.b.engine.Gate().Fence(store.ErrRole)
 	r.master.Stop(time.Time{})
 	r.b.logger.Warn("no longer the master", "master", a.MasterAddr, "epoch", a.MasterEpoch)
+	// A store that cannot be closed ends the process, and with it the controller and the name
+	// server.
+	for r.lease.diskFault.Load() {
+		if !loop.Sleep(ctx, leaseCheckMax) {
+			return
+		}
+	}
 	r.Reopen()
 }
 

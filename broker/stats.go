@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"errors"
+
 	"peregrine/broker/acl"
 	"peregrine/broker/delay"
 	"peregrine/broker/grpc"
@@ -145,10 +147,12 @@ func (b *Broker) countTransaction(topic []byte, commit bool, age message.Millis)
 // Err returns nil if the broker is healthy, and otherwise why records cannot be stored, synced or
 // dispatched.
 func (b *Broker) Err() error {
-	if err := b.engine.Gate().Err(); err != nil {
-		return err
+	// A former master is fenced for as long as it waits for its disk, which is then the cause.
+	fault, health := b.engine.Gate().Err(), b.store.Health()
+	if fault == nil || errors.Is(fault, store.ErrRole) && health != nil {
+		return health
 	}
-	return b.store.Health()
+	return fault
 }
 
 // Stuck returns an error if an event loop or a worker makes no progress. Call it after Start.
