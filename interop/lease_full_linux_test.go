@@ -64,10 +64,8 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 		master, err := routedMaster(address(old.ports.nameServer))
 		return unless(master == "" && err == nil, "%q, %v", master, err)
 	})
-	before, _ := old.logEnd()
-	_, err := old.send("Probe", "", "")
-	if after, _ := old.logEnd(); err == nil || after != before {
-		t.Errorf("a send moved the log from %d to %d: %v", before, after, err)
+	if _, err := old.send("Probe", "", ""); !strings.Contains(fmt.Sprint(err), "lost its lease") {
+		t.Errorf("a send got %v", err)
 	}
 	r.traffic.awaitAck(r.others(old)...)
 	r.network.cut(nil)
@@ -138,5 +136,55 @@ func TestMasterWithAFullDiskHandsOver(t *testing.T) {
 	traffic.stop()
 	for _, r := range g.replicas {
 		traffic.checkAgainst(r)
+	}
+}
+
+// A master appends the offsets only about once a second, so the last commit is still in its memory.
+func TestPlannedHandoverKeepsTheLastOffset(t *testing.T) {
+	t.Parallel()
+	peregrineOnly(t)
+	g := newGroup(t, loopback).start()
+	g.awaitInSync().createTopic("T", 1)
+	const group = `{"groupName":"g"}`
+	await(t, "the group", func() error {
+		_, err := g.awaitInSync().call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, group)
+		return err
+	})
+	var offset int64
+	for round := range 4 {
+		old := g.awaitInSync()
+		for range 3 {
+			await(t, "a send", func() error { _, err := old.send("T", "", ""); return err })
+		}
+		for range 3 {
+			offset++
+			await(t, "a commit", func() error {
+				h := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "T", CommitOffset: offset}
+				_, err := old.call(wire.RequestUpdateConsumerOffset, h, "")
+				return err
+			})
+		}
+		if round%2 == 0 {
+			await(t, "the election", func() error { return g.elect(g.others(old)[0]) })
+		} else {
+			old.stop()
+			old.start()
+		}
+		var got []byte
+		await(t, "the successor", func() error {
+			next := g.awaitInSync()
+			if _, err := next.send("T", "", ""); err != nil {
+				return err
+			}
+			h := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "T"}
+			cmd, err := next.call(wire.RequestQueryConsumerOffset, h, "")
+			if err == nil {
+				got, _ = cmd.GetExt("offset")
+			}
+			return err
+		})
+		if string(got) != fmt.Sprint(offset) {
+			t.Errorf("round %d: the offset is %s, want %d", round, got, offset)
+		}
 	}
 }
