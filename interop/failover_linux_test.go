@@ -3,6 +3,7 @@
 package interop
 
 import (
+	"bytes"
 	"cmp"
 	"flag"
 	"fmt"
@@ -232,6 +233,7 @@ func (r *faultRun) finish() {
 	r.traffic.awaitRoll()
 	r.traffic.awaitConsumers()
 	r.traffic.stop()
+	agreed, _ := r.replicas[0].readLog()
 	awaitEqualLogs(t, r.replicas...)
 	for _, node := range r.replicas {
 		r.traffic.checkAgainst(node)
@@ -240,7 +242,14 @@ func (r *faultRun) finish() {
 		node.stop()
 		node.verifyStore()
 	}
-	awaitEqualLogs(t, r.replicas...)
+	// A master that stops appends its last state records, which a slave that stopped earlier lacks.
+	first, _ := r.replicas[0].readLog()
+	for _, node := range r.replicas[1:] {
+		log, _ := node.readLog()
+		if n := min(len(first), len(log)); !bytes.Equal(first[:n], log[:n]) || n < len(agreed) {
+			t.Errorf("after the stop, the log of %v differs from that of %v", node, r.replicas[0])
+		}
+	}
 	truncations := 0
 	for _, node := range r.replicas {
 		log, err := os.ReadFile(node.process.LogFile)
