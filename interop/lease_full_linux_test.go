@@ -188,3 +188,31 @@ func TestPlannedHandoverKeepsTheLastOffset(t *testing.T) {
 		}
 	}
 }
+
+// An idle slave of Apache RocketMQ reports less often than the lease of this master lasts.
+func TestIdleSetWithAnApacheSlaveOutlivesTheController(t *testing.T) {
+	t.Parallel()
+	peregrineOnly(t)
+	classPath := need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	c, err := StartApacheController(classPath, t.TempDir())
+	must(t, err)
+	t.Cleanup(c.Kill)
+	g, master, slave := startPair(t, startNameServer(t), c.Addr(), false, true, conf{"controllerHeartBeatTimeoutMills": "6000"})
+	master.createTopic("T", 1)
+	slave.start()
+	g.awaitInSync()
+	await(t, "a send", func() error { _, err := master.send("T", "", ""); return err })
+	c.Kill()
+	time.Sleep(20 * time.Second)
+	_, err = master.send("T", "", "")
+	must(t, err)
+	if log, _ := os.ReadFile(master.process.LogFile); strings.Contains(string(log), "lost its lease") {
+		t.Error("the master has paused")
+	}
+
+	slave.kill()
+	await(t, "the end of the lease", func() error {
+		_, err := master.send("T", "", "")
+		return unless(strings.Contains(fmt.Sprint(err), "lost its lease"), "%v", err)
+	})
+}
