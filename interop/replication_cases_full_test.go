@@ -79,7 +79,9 @@ func TestASlaveThatRetentionHasPassed(t *testing.T) {
 func TestQueueOffsetsContinueBehindUnconfirmedRecords(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
-	g := newGroup(t, loopback, conf{"slaveTimeout": "300", "haMaxTimeSlaveNotCatchup": "60000"}).start()
+	// The master's lease must outlast the sends below.
+	settings := conf{"slaveTimeout": "300", "haMaxTimeSlaveNotCatchup": "60000", "controllerHeartBeatTimeoutMills": "20000"}
+	g := newGroup(t, loopback, settings).start()
 	master := g.awaitInSync()
 	master.createTopic("T", 1)
 	for _, r := range g.others(master) {
