@@ -228,7 +228,8 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 	if rejection := CheckName(config.TopicName); rejection != nil {
 		return rejection
 	}
-	if t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName) {
+	// In the table, an unlisted topic could be pulled.
+	if IsUnlisted(config.TopicName) || t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
 	}
 	if t.light != nil && message.IsLightName(config.TopicName) {
