@@ -248,7 +248,6 @@ func (b *Broker) runScheduler(ctx context.Context) {
 	defer sample.Stop()
 	persist := time.NewTicker(max(time.Duration(b.cfg.FlushConsumerOffsetInterval)*time.Millisecond, time.Second))
 	defer persist.Stop()
-	b.finishDeletions()
 	b.persist() // so that from now on a missing state file is a lost one
 	for {
 		select {
@@ -261,17 +260,16 @@ func (b *Broker) runScheduler(ctx context.Context) {
 			b.clients.Scan(message.SteadyNow())
 			b.locks.Scan(message.SteadyNow())
 		case <-persist.C:
-			b.finishDeletions()
+			if b.role.IsMaster() {
+				b.finishDeletions(ctx)
+			}
 			b.persist()
 		}
 	}
 }
 
 // finishDeletions completes the deletions that a crash, a failover or an error has interrupted.
-func (b *Broker) finishDeletions() {
-	if !b.role.IsMaster() {
-		return
-	}
+func (b *Broker) finishDeletions(context.Context) {
 	if err := b.deletions.Finish(); err != nil {
 		b.logger.Warn("finishing the deletion of a topic failed; will retry", "err", err)
 	}

@@ -136,6 +136,10 @@ func (b *Broker) roleServices() []roleService {
 		name:    "the POP state",
 		recover: b.pops.Recover, // also starts the retries, which end when the state is saved
 	}, {
+		// It waits for slaves, which the promotion must not.
+		name:  "deletions",
+		start: func(int32) { b.scheduler.Go(b.finishDeletions) },
+	}, {
 		name:  "delayed messages",
 		start: func(int32) { b.delays.Start() },
 		stop:  b.delays.Stop,

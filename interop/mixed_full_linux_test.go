@@ -73,7 +73,8 @@ type session struct {
 	w *mixed
 }
 
-// do sends a request. body is encoded unless it is nil, and so is the response's decoded into result.
+// do sends a request. body is encoded unless it is nil, and so is the response's decoded into
+// result.
 func (s session) do(code wire.RequestCode, header, body, result any) (*wire.Command, error) {
 	var encoded []byte
 	if body != nil {

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// namespaces gives each node a network namespace and an address of its own, and partitions them with
-// nftables. Unlike in network, packets are really lost, and TCP has to notice. It needs root.
+// namespaces gives each node a network namespace and an address of its own, and partitions them
+// with nftables. Unlike in network, packets are really lost, and TCP has to notice. It needs root.
 //
 // A fourth namespace holds the bridge. The test reaches the nodes through it, and is never cut off.
 type namespaces struct {

@@ -1,0 +1,296 @@
+package broker
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/broker/pop"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// change is an administrator's request.
+type change struct {
+	code   wire.RequestCode
+	header any
+	body   string
+}
+
+func topicChange(name string, queues, perm int32) change {
+	return change{code: wire.RequestUpdateAndCreateTopic, header: &wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102",
+		ReadQueueNums: queues, WriteQueueNums: queues, Perm: perm, TopicFilterType: "SINGLE_TAG"}}
+}
+
+func groupChange(body string) change {
+	return change{code: wire.RequestUpdateAndCreateSubscriptionGroup, body: body}
+}
+
+func commitChange(group string, offset int64) change {
+	return change{code: wire.RequestUpdateConsumerOffset,
+		header: wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: "T", CommitOffset: offset}}
+}
+
+// everyChange needs a topic T with two messages. Each change has an effect.
+var everyChange = []change{
+	topicChange("Gone", 1, 6),
+	groupChange(`{"groupName":"gone"}`),
+	commitChange("gone", 1),
+	topicChange("New", 3, 6),
+	topicChange("T", 4, 4),
+	groupChange(`{"groupName":"g","retryMaxTimes":7}`),
+	groupChange(`{"groupName":"first"}`),
+	{code: wire.RequestUpdateAndCreateTopicList, body: `{"topicConfigList":[{"topicName":"Listed","perm":6}]}`},
+	{code: wire.RequestUpdateAndCreateSubscriptionGroupList, body: `{"groupConfigList":[{"groupName":"listed"}]}`},
+	{code: wire.RequestSetMessageRequestMode, body: `{"consumerGroup":"g","topic":"T","mode":"POP"}`},
+	{wire.RequestUpdateAndGetGroupForbidden, wire.GroupForbiddenRequestHeader{Group: "g", Topic: "New", Readable: new(false)}, ""},
+	commitChange("g", 2),
+	{wire.RequestInvokeBrokerToResetOffset, wire.ResetOffsetRequestHeader{Topic: "T", Group: "g", QueueID: new(int32(0)),
+		Offset: new(int64(1))}, ""},
+	{wire.RequestCloneGroupOffset, wire.CloneGroupOffsetRequestHeader{SrcGroup: "g", DestGroup: "listed", Offline: true}, ""},
+	{wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Gone"}, ""},
+	{wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "gone", CleanOffset: true}, ""},
+	commitChange("first", 2),
+	commitChange("first", 1),
+}
+
+// tableState describes what the state log keeps, except for users and locks.
+func (b *Broker) tableState() string {
+	topics, _, _ := b.topics.Page(0, 0)
+	groups, forbidden, _, _ := b.groups.Page(0, 0)
+	return fmt.Sprintln(string(wire.EncodeBody(topics)), string(wire.EncodeBody(groups)), forbidden, string(b.pops.Modes().Body()),
+		b.offsets.Snapshot(), b.offsets.ResetPending([]byte("g"), []byte("T"), 0), b.topics.Deleting())
+}
+
+func (c *testClient) sendTwo() {
+	c.mustSend(sendHeader("T", 0, ""), []byte("a"))
+	c.mustSend(sendHeader("T", 0, ""), []byte("b"))
+	c.drain("T", 0, 0, 2)
+}
+
+// The slave is cut off right after each response, so nothing but the log can bring it the change.
+func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
+	t.Parallel()
+	for n := range everyChange {
+		old, next := startPair(t)
+		old.sendTwo()
+		for _, c := range everyChange[:n+1] {
+			before := old.tableState()
+			if old.expectReply(0, c.code, c.header, c.body); old.tableState() == before {
+				t.Fatalf("request %d has no effect", c.code)
+			}
+		}
+		next.promote(2, 2)
+		if got, want := next.tableState(), old.tableState(); got != want {
+			t.Fatalf("after request %d, the successor has\n%s\nwant\n%s", everyChange[n].code, got, want)
+		}
+		next.stop()
+		old.stop()
+	}
+}
+
+func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "/data", smallFiles)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createTopic("T", 1)
+	c.sendTwo()
+	heal := disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "*.json.tmp"})
+	defer heal()
+	for _, change := range everyChange[:len(everyChange)-2] { // a commit waits for no sync
+		c.expectReply(0, change.code, change.header, change.body)
+	}
+	if got, want := startBroker(t, disk.Kill().PowerCut(nil), "/data", smallFiles).tableState(), b.tableState(); got != want {
+		t.Errorf("after the start:\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestSlaveRefusesEveryChange(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, "slaveReadEnable=true")
+	master.sendTwo()
+	for _, c := range everyChange[:7] {
+		master.expectReply(0, c.code, c.header, c.body)
+	}
+	slave.awaitSync()
+	before := slave.tableState()
+	lock := `{"clientId":"c","consumerGroup":"g","mqSet":[{"topic":"T"}]}`
+	for _, c := range append([]change{
+		{code: wire.RequestCleanExpiredConsumeQueue}, {code: wire.RequestCleanUnusedTopic},
+		{code: wire.RequestLockBatchMQ, body: lock}, {code: wire.RequestUnlockBatchMQ, body: lock},
+	}, everyChange...) {
+		slave.expectReply(wire.ResponseSlaveNotAvailable, c.code, c.header, c.body)
+	}
+
+	// Consumers are served, and leave no trace.
+	slave.join("unknown", "c", "T", "*", 1)
+	pull := pullHeader("T", 0, 0, "*")
+	pull.ConsumerGroup = []byte("unknown")
+	pull.SysFlag |= wire.PullSysFlagCommitOffset
+	pull.CommitOffset = 1
+	if cmd := slave.pull(pull); cmd.Code != 0 || slave.tableState() != before {
+		t.Errorf("code %d; the slave has\n%s\nwant\n%s", cmd.Code, slave.tableState(), before)
+	}
+}
+
+func TestChangeThatNoSlaveHasFails(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, "slaveTimeout=200")
+	testutil.Eventually(t, "a send", func() bool { return old.send(sendHeader("T", 0, ""), []byte("m")).Code == 0 })
+	next.awaitSync()
+	next.role.stopSlave()
+	for _, c := range []change{topicChange("New", 1, 6), topicChange("New", 1, 6), everyChange[14]} {
+		if cmd := old.call(c.code, c.header, nil); cmd.Code == 0 {
+			t.Errorf("request %d has succeeded", c.code)
+		}
+	}
+
+	// The successor keeps the topic, so its former master must keep the messages.
+	if cmd := old.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, nil); cmd.Code == 0 {
+		t.Error("the deletion has succeeded")
+	}
+	if q := old.store.LookupQueue([]byte("T"), 0); q == nil || q.Gone() {
+		t.Error("the queue was deleted before a slave had the record")
+	}
+}
+
+func TestSuccessorFinishesADeletion(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, "flushConsumerOffsetInterval=3600000")
+	old.sendTwo()
+	old.offsets.Set("g", "T", 0, 2)
+	next.awaitSync()
+	if err := old.topics.Delete("T"); err != nil {
+		t.Fatal(err)
+	}
+	next.promote(2, 2)
+	testutil.Eventually(t, "the deletion", func() bool { return len(next.topics.Deleting()) == 0 })
+	next.createTopic("T", 1)
+	next.mustSend(sendHeader("T", 0, ""), []byte("new"))
+	if got := next.drain("T", 0, 0, 1); got[0] != "new" || len(next.offsets.Of("g", "T")) > 0 {
+		t.Errorf("the new topic has %q, and the group %v", got, next.offsets.Of("g", "T"))
+	}
+}
+
+func TestLocksSurviveAFailover(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t)
+	lock := func(r *replica, code wire.RequestCode, client string, queue int) (granted bool) {
+		body := fmt.Sprintf(`{"clientId":%q,"consumerGroup":"g","mqSet":[{"topic":"T","queueId":%d}]}`, client, queue)
+		return strings.Contains(string(r.expectReply(0, code, nil, body).Body), "queueId")
+	}
+	lock(old, wire.RequestLockBatchMQ, "a", 0)
+	lock(old, wire.RequestLockBatchMQ, "a", 1)
+	lock(old, wire.RequestUnlockBatchMQ, "a", 1)
+	old.stop() // which closes the connection of the lock's owner
+	next.promote(2, 2)
+	got := []bool{lock(next, wire.RequestLockBatchMQ, "b", 0), lock(next, wire.RequestLockBatchMQ, "b", 1),
+		lock(next, wire.RequestLockBatchMQ, "a", 0)}
+	if fmt.Sprint(got) != "[false true true]" {
+		t.Errorf("granted: %v", got)
+	}
+}
+
+// The slave's snapshot lets retention delete the POP log.
+func TestSlaveFollowsThePopLog(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, smallFiles, "fileReservedTime=0")
+	old.sendTwo()
+	old.expectPop(popHeader("g", "T", 0), "a b")
+	old.createTopic("Filler", 1)
+	for range 3 {
+		old.mustSend(sendHeader("Filler", 0, ""), make([]byte, old.store.SegmentBytes()/2))
+	}
+	next.awaitSync()
+	next.persist()
+	log := next.store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0)
+	testutil.Eventually(t, "retention", func() bool {
+		next.store.DeleteExpiredLog()
+		return log.Min() == log.Max()
+	})
+	next.promote(2, 2)
+	if got := next.pops.Stats(); got != (pop.Stats{InFlight: 2}) {
+		t.Errorf("the successor has %+v", got)
+	}
+}
+
+func TestIdleBrokersAppendNothing(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, "messageDelayLevel=1s")
+	master.sendTimer("T", "A", "TIMER_DELIVER_MS", time.Now().UnixMilli()+100)
+	master.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("delayed"))
+	master.drain("T", 0, 0, 2)
+	commit := func() { master.offsets.Commit([]byte("g"), []byte("T"), 0, 2) }
+	commit()
+	testutil.Eventually(t, "the slave to drop the timer", func() bool { return slave.timers.Stats().Pending == 0 })
+	testutil.Eventually(t, "the slave to count the delivery", func() bool { return strings.Contains(string(slave.delays.Body()), `1":1`) })
+	slave.awaitSync()
+	end := master.store.Wrote()
+	commit()
+	slave.awaitSync()
+	if n := master.store.Wrote() - end; n != 0 {
+		t.Errorf("%d bytes were appended", n)
+	}
+}
+
+func TestFullDiskStillTakesChanges(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "/data", smallFiles, "cleanFileForciblyEnable=false")
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createTopic("T", 1)
+	c.sendTwo()
+	disk.SetCapacity(1<<30, 1000<<20)
+	testutil.Eventually(t, "the disk limit", func() bool { return c.send(sendHeader("T", 0, ""), make([]byte, 1000)).Code != 0 })
+	for _, change := range everyChange {
+		c.expectReply(0, change.code, change.header, change.body)
+	}
+
+	// That has a limit too.
+	large := groupChange("")
+	for n := 0; ; n++ {
+		large.body = fmt.Sprintf(`{"groupName":"large","subscriptionDataSet":[{"topic":"T","expression":"%060000d"}]}`, n)
+		if cmd := c.call(large.code, nil, []byte(large.body)); cmd.Code != 0 {
+			expectRemark(t, cmd, wire.ResponseSystemError, "cannot be saved")
+			break
+		}
+		if b.store.Wrote() > 200<<20 {
+			t.Fatal("the changes fill the disk")
+		}
+	}
+}
+
+func TestStateRecordsAreNoMessages(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t, faultfs.New(), "/data", smallFiles, "validateSystemTopicWhenUpdateTopic=false")
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createTopic("T", 1)
+	at := b.offsetOf(message.StateLogTopic, 0, 0)
+	for name, cmd := range map[string]func() *wire.Command{
+		"send": func() *wire.Command { return c.send(sendHeader(message.StateLogTopic, 0, ""), []byte("x")) },
+		"pull": func() *wire.Command { return c.pull(pullHeader(message.StateLogTopic, 0, 0, "*")) },
+		"pop": func() *wire.Command {
+			return c.call(wire.RequestPopMessage, popHeader("g", message.StateLogTopic, 0), nil)
+		},
+		"view": func() *wire.Command {
+			return c.call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: at}, nil)
+		},
+		"send back": func() *wire.Command {
+			return c.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: at}, nil)
+		},
+		"create": func() *wire.Command {
+			return c.call(wire.RequestUpdateAndCreateTopic, topicChange(message.StateLogTopic, 1, 6).header, nil)
+		},
+		"delete": func() *wire.Command {
+			return c.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: message.StateLogTopic}, nil)
+		},
+	} {
+		if cmd().Code == 0 {
+			t.Errorf("%s has succeeded", name)
+		}
+	}
+}
