@@ -9,6 +9,7 @@
 //	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
 //	ha, slavesync  replicate the log and the other state; role.go explains the roles
+//	snapshots  bring a new replica the state beside the log; see snapshot.go
 //	monitor    read-only views for metrics and the console
 //	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables; statelog keeps them in the log
@@ -191,6 +192,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	b.scheduler.Cancel()
 	b.role.stop(time.Now().Add(min(drain, catchUpMax)))
 	b.scheduler.Stop()
+	b.role.snapshots.Stop()
 
 	if err := b.saveAndClose(deadline.Add(catchUpMax)); err != nil {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)

@@ -232,11 +232,13 @@ func TestKindsOnASlave(t *testing.T) {
 // has nothing in the log. A tier may already have told it where such a queue ends.
 func TestNewSlaveFetchesCompactedMessages(t *testing.T) {
 	t.Parallel()
-	t.Run("empty", func(t *testing.T) { testNewSlaveFetches(t, false) })
-	t.Run("padded", func(t *testing.T) { testNewSlaveFetches(t, true) })
+	t.Run("empty", func(t *testing.T) { testNewSlaveFetches(t, false, false) })
+	t.Run("padded", func(t *testing.T) { testNewSlaveFetches(t, true, false) })
+	t.Run("polled", func(t *testing.T) { testNewSlaveFetches(t, false, true) })
+	t.Run("padded and polled", func(t *testing.T) { testNewSlaveFetches(t, true, true) })
 }
 
-func testNewSlaveFetches(t *testing.T, padded bool) {
+func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 	t.Parallel()
 	master, slave := startReplica(t, expiringCompaction...), startReplica(t, expiringCompaction...)
 	master.promote(1, 1)
@@ -256,23 +258,27 @@ func testNewSlaveFetches(t *testing.T, padded bool) {
 	master.put("Busy", "b=2")
 	slave.assign(2, master, 1, 1)
 	<-slave.reopen // its log moves to the master's first file
-	slave.stop()
-	slave = startReplicaOn(t, slave.fs, expiringCompaction...)
+	slave.restart(slave.fs)
 	if padded {
 		if err := slave.store.Queue("Idle", 0).ContinueAt(2, slave.store.MinPhy()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	slave.assign(2, master, 1, 1)
+	source, unreadable := master, int64(0)
+	if polled { // the slave has been marked as incomplete, and polling must end that too
+		source = &replica{testBroker: &testBroker{addr: withoutStateLog(t, master.addr)}}
+		unreadable = 1
+	}
+	slave.catchUp(2, source, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	if idle, busy := slave.store.Queue("Idle", 0), slave.store.Queue("Busy", 0); idle.First() != 1 || idle.Max() != 2 ||
-		busy.First() > 2 || slave.compactor.Stats().Incomplete != 1 {
+		busy.First() > 2 || slave.compactor.Stats().Incomplete != unreadable {
 		t.Fatalf("the slave can be elected with %d to %d, and from %d; %+v", idle.First(), idle.Max(), busy.First(),
 			slave.compactor.Stats())
 	}
 	slave.promote(2, 2)
 	slave.put("Idle", "d=1")
-	slave.awaitCompaction(4)
+	slave.awaitCompaction(5 - unreadable)
 	slave.expectRecords(pullHeader("Busy", 0, 0, "*"), "0 to 4: 2+1 3+1")
 	slave.expectRecords(pullHeader("Idle", 0, 0, "b || 2"), "0 to 3: 1+1")
 }

@@ -321,10 +321,15 @@ func TestGRPCTransactions(t *testing.T) {
 func TestGRPCTransactionEndsOnAPromotedSlave(t *testing.T) {
 	t.Parallel()
 	old, oldGRPC := startGRPCReplica(t)
-	next, nextGRPC := startGRPCReplica(t)
 	old.promote(1, 1)
 	oldGRPC.createTopic("T", "TRANSACTION", 1)
-	next.assign(2, old, 1, 1)
+	next := startReplica(t)
+	next.catchUp(2, old, 1, 1)
+	next.stop()
+	e := listenGRPC(t, grpc.Endpoint{})
+	next.open(t, next.fs, e)
+	nextGRPC := &grpcBroker{next.testBroker, e.Addr, next.testClient}
+	next.catchUp(2, old, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return old.Replication().Master.InSync == 2 })
 	next.awaitSync()
 	oldGRPC.dial("c").send(newMessage("T", "open", asHalf))

@@ -39,10 +39,20 @@ func TestPairOnANetworkInMemory(t *testing.T) {
 		master.start(Options{})
 		master.addr = strings.Replace(master.addr, "127.0.0.1", "10.0.0.1", 1)
 
-		slave := newTestBroker(t, faultfs.New(), "/data", Options{Network: network.Host("10.0.0.2")},
-			smallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true")
-		slave.Join(Replication{FindMaster: func() (addr, haAddr string) { return master.addr, "10.0.0.1:10912" }})
-		slave.start(Options{})
+		disk, reopen := faultfs.New(), make(chan struct{}, 1)
+		startSlave := func() *testBroker {
+			b := newTestBroker(t, disk, "/data", Options{Network: network.Host("10.0.0.2")},
+				smallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true")
+			b.Join(Replication{
+				FindMaster: func() (addr, haAddr string) { return master.addr, "10.0.0.1:10912" }, Reopen: func() { reopen <- struct{}{} },
+			})
+			b.start(Options{})
+			return b
+		}
+		slave := startSlave()
+		<-reopen // for its snapshot
+		slave.stop()
+		slave = startSlave()
 		slave.addr = strings.Replace(slave.addr, "127.0.0.1", "10.0.0.2", 1)
 
 		clients := network.Host("10.0.0.9")

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"peregrine/broker/ha"
-	"peregrine/broker/slavesync"
 	"peregrine/controller/replicas"
 	"peregrine/dispatch"
 	"peregrine/internal/loop"
@@ -181,6 +180,12 @@ func (r *role) takeOverLog(group ha.Group) error {
 	r.b.logger.Info("elected master", "epoch", group.Epoch, "end", int64(st.Wrote()))
 	// The new epoch starts at the end of the log, so no record of the old master may arrive later.
 	r.stopSlave()
+	if r.replica.Incomplete() {
+		// Its slaves would copy the loss. The controller replaces a master that is not electable.
+		r.b.logger.Error("not taking over", "epoch", group.Epoch, "err", errNotElectable)
+		r.refused.Store(true)
+		return nil
+	}
 	if err := r.lead(group); err != nil {
 		return err
 	}
@@ -228,6 +233,8 @@ func (r *role) tryPromotion(epoch int32) error {
 	// A slave learns queue offsets by dispatching, and dispatches only what is confirmed.
 	err := b.engine.WaitDispatched(b.store.Wrote(), time.Now().Add(promotionPoll))
 	if errors.Is(err, dispatch.ErrTimeout) {
+		// The replica that is to confirm the log may need a snapshot first, and so a history.
+		r.beginHistory()
 		return nil
 	} else if err != nil {
 		return err
@@ -286,13 +293,14 @@ func (r *role) demote(ctx context.Context, a replicas.Assignment) {
 func (r *role) followElected(a replicas.Assignment) {
 	r.b.logger.Info("becoming a slave", "master", a.MasterAddr, "epoch", a.MasterEpoch, "brokerId", a.ID)
 	first := r.slave == nil
+	r.refused.Store(false)
 	r.stopSlave()
 	r.follow(a.ID, func(ctx context.Context) (ha.Upstream, error) {
 		u, err := r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
 		// A slave that lacks compacted messages must not be elected, so it connects as a learner.
 		// A member cannot: the master waits for its reports.
-		if err == nil && !slices.Contains(a.SyncStateSet, a.ID) {
-			u.Learn = r.syncer.MayLackMessages(ctx, u.Addr)
+		if err == nil && !u.Snapshots && !slices.Contains(a.SyncStateSet, a.ID) {
+			u.Learn = u.Learn || r.syncer.MayLackMessages(ctx, u.Addr)
 		}
 		return u, err
 	})
@@ -305,24 +313,12 @@ func (r *role) followElected(a replicas.Assignment) {
 func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error)) {
 	slave := ha.StartSlave(ha.SlaveOptions{
 		Options: r.options(), ID: id, Find: find, Reopen: r.Reopen, Following: r.copyState,
-		Network: r.b.network,
+		Network: r.b.network, Snapshots: r,
 	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.slave = slave
 	r.brokerID = id
-}
-
-// copyState copies the master's tables and progress for as long as the log is followed.
-func (r *role) copyState(ctx context.Context, u ha.Upstream) {
-	// haMasterAddress names only the HA port. The tables come from the Remoting port.
-	if u.Addr == "" {
-		r.b.logger.Warn("copying only the log, because no name server knows the master", "hint", "set namesrvAddr")
-	}
-	for u.Addr == "" && loop.Sleep(ctx, findMasterInterval) {
-		u.Addr, _ = r.FindMaster()
-	}
-	r.syncer.Run(ctx, u.Addr, u.Learn)
 }
 
 // findClassic finds the master without a controller.
@@ -338,9 +334,13 @@ func (r *role) findClassic(ctx context.Context) (ha.Upstream, error) {
 	return r.describe(ctx, u)
 }
 
-// describe asks the master for the range of its log and, unless it is known, for its HA address.
+// describe asks the master for the range of its log, its history and, unless it is known, its HA
+// address.
 func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err error) {
-	m := slavesync.Master{Addr: u.Addr, Security: r.security}
+	if r.installing.Load() {
+		return u, errInstalling // another master could truncate the log that the snapshot needs
+	}
+	m := r.connect(u.Addr)
 	defer m.Close()
 	if u.HAAddr == "" {
 		u.HAAddr, err = m.HAAddr(ctx)
@@ -352,6 +352,8 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 	u.First = info.First
 	u.End = info.End
 	u.HasRange = err == nil
+	u.Snapshots = info.Logs
+	u.Learn = r.replica.Incomplete() || info.Logs && r.replica.Needs(info.History)
 	return u, err
 }
 
@@ -378,9 +380,15 @@ func (r *role) Status() ha.Status {
 		status.Master = new(master.Status())
 	case !r.b.cfg.StartsAsSlave():
 		status.Master = &ha.MasterStatus{InSync: 1}
+	case r.refused.Load():
+		status.Slave.Err = errNotElectable
 	case slave != nil:
 		status.Slave = slave.Status()
+		status.Slave.Err = cmp.Or(status.Slave.Err, r.stateErr(status.Slave.Upstream))
 		status.Synced = r.syncer.Synced()
+		if status.Slave.Snapshots && status.Slave.Err == nil {
+			status.Synced = time.Now() // the state comes with the log
+		}
 	case r.Controller != nil:
 		status.Slave.Err = cmp.Or(r.Controller.Err(), errors.New("the controller has elected no master"))
 	default:

@@ -32,6 +32,8 @@ type replica struct {
 	assignments chan replicas.Assignment
 	reopen      chan struct{}
 	master      *replica // of the last assignment
+	options     Options
+	settings    []string
 
 	mandate   atomic.Pointer[replicas.Mandate] // if set, it replaces the one that never grows old
 	epoch     atomic.Int32
@@ -72,21 +74,48 @@ func startReplicaWith(t *testing.T, disk sysio.FS, o Options, settings ...string
 }
 
 func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoint, settings ...string) *replica {
+	r := &replica{options: o, settings: settings}
+	r.open(t, disk, e)
+	return r
+}
+
+// restart replaces the broker by a new one on disk, as the process does after Reopen.
+func (r *replica) restart(disk sysio.FS) {
+	r.stop()
+	r.open(r.testBroker.t, disk, grpc.Endpoint{})
+}
+
+// catchUp makes r a ready slave, and reopens it as often as it asks.
+func (r *replica) catchUp(id int64, master *replica, masterID int64, epoch int32) {
+	r.testBroker.t.Helper()
+	r.assign(id, master, masterID, epoch)
+	testutil.Eventually(r.testBroker.t, "the slave's readiness", func() bool {
+		select {
+		case <-r.reopen:
+			r.restart(r.fs)
+			r.assign(id, master, masterID, epoch)
+		default:
+		}
+		return r.RoleErr() == nil
+	})
+}
+
+func (r *replica) open(t testing.TB, disk sysio.FS, e grpc.Endpoint) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &replica{assignments: make(chan replicas.Assignment, 1), reopen: make(chan struct{}, 1)}
+	r.assignments = make(chan replicas.Assignment, 1)
+	r.reopen = make(chan struct{}, 1)
 	joined := Replication{Listener: listener, Addr: listener.Addr().String(), Controller: r,
 		Register: func(int64) { r.listed.Store(true) }, Withdraw: func() { r.listed.Store(false) },
 		FindMaster: func() (_, _ string) { return }, Reopen: func() { r.reopen <- struct{}{} }}
-	r.testBroker = newTestBroker(t, disk, "/data", o,
-		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, settings...)...)
+	r.testBroker = newTestBroker(t, disk, "/data", r.options,
+		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, r.settings...)...)
 	r.Join(joined)
 	r.EnableGRPC(e)
 	r.start(Options{})
 	r.testClient = dial(t, r.addr, wire.EncodingJSON)
-	return r
 }
 
 func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
@@ -167,7 +196,7 @@ func withoutStateLog(t testing.TB, addr string) string {
 func startPair(t *testing.T, settings ...string) (master, slave *replica) {
 	master, slave = startReplica(t, settings...), startReplica(t, settings...)
 	master.promote(1, 1)
-	slave.assign(2, master, 1, 1)
+	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	master.createTopic("T", 1)
 	return master, slave

@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
+	"peregrine/broker/snapshots"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -63,9 +64,17 @@ type role struct {
 	assignments *loop.Group       // runs obey
 	lease       lease
 
+	// See snapshot.go.
+	snapshots   *snapshots.Server
+	replica     *snapshots.Replica    // nil on a configured master
+	snapshotErr atomic.Pointer[error] // of the last attempt to get the master's state
+	refused     atomic.Bool           // the broker is elected, but incomplete
+	installing  atomic.Bool           // the next open of the store has work to do
+
 	// These belong to the caller of Recover, Start and Stop, and to obey while it runs.
 	services  []roleService
 	recovered bool // the recover steps have run
+	polled    bool // the tables were a copy that may lack the newest topics
 	started   bool // the follow or the start steps have run
 
 	following atomic.Bool // the follow steps have run
@@ -95,8 +104,11 @@ func (b *Broker) newRole(security client.Security) (r *role, err error) {
 	if b.cfg.StartsAsSlave() {
 		r.syncer = slavesync.New(slavesync.Options{
 			State: b.state, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
-			Timers: b.timers, Pops: b.pops, Compactor: b.compactor, Access: b.access, Security: security, Logger: b.logger,
+			Timers: b.timers, Pops: b.pops, Compactor: b.compactor, Access: b.access, Connect: r.connect, Logger: b.logger,
 		})
+	}
+	if err := r.openSnapshots(); err != nil {
+		return nil, err
 	}
 	if b.cfg.EnableControllerMode {
 		r.brokerID = -1
@@ -162,13 +174,20 @@ func (b *Broker) roleServices() []roleService {
 	}}
 }
 
+// beginHistory gives the tables of a future master a history, if they have none.
+func (r *role) beginHistory() {
+	if r.b.state.BeginHistory() && r.b.cfg.StartsAsSlave() {
+		r.polled = true
+	}
+}
+
 // leadTables makes the tables those of a master.
 func (b *Broker) leadTables() error {
-	polled := b.cfg.StartsAsSlave() && b.state.History() == ""
+	b.role.beginHistory()
 	if err := b.state.Lead(); err != nil {
 		return err
 	}
-	if polled {
+	if b.role.polled {
 		b.topics.AddStored()
 	}
 	b.locks.Renew(message.SteadyNow())

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting"
+	"peregrine/broker/snapshots"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
@@ -68,6 +69,7 @@ type Stats struct {
 	Transactions transaction.Stats
 	DeadLetters  uint64 `metric:"dead_letters_total" help:"messages moved to a dead-letter queue"`
 	Replication  ha.Status
+	Snapshots    snapshots.Stats
 
 	Retention    store.RetentionStats
 	LogDirs      map[string]int // see store.Store.LogDirUsage
@@ -96,6 +98,7 @@ func (b *Broker) Stats() Stats {
 	s.GRPC = b.grpc.Stats()
 	s.Access = b.access.Stats()
 	s.Replication = b.role.Status()
+	s.Snapshots = b.role.replica.Stats()
 	s.Light = b.light.Stats()
 	if stats, ok := b.store.KVQueues(); ok {
 		s.KVQueues = &stats

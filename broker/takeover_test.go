@@ -234,7 +234,7 @@ func TestSlaveOfADLedgerLog(t *testing.T) {
 	disk.AllowMoves()
 	master, slave := startReplicaOn(t, disk, settings...), startReplica(t, settings...)
 	master.promote(1, 1)
-	slave.assign(2, master, 1, 1)
+	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	master.mustSend(sendHeader("KRaft", 0, ""), []byte("next"))
 	slave.awaitSync()

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/ha"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -318,13 +319,12 @@ func TestTierRestore(t *testing.T) {
 		t.Errorf("the former writer: %v", err)
 	}
 	old.stop()
-	users := filepath.Join(dir, "config", "acl.json")
-	if got, err := os.ReadFile(users); string(got) != secrets {
-		t.Errorf("acl.json has %q, %v", got, err)
+	if _, err := os.Stat(filepath.Join(dir, "config", "acl.json")); !os.IsNotExist(err) {
+		t.Errorf("acl.json has reached the tier: %v", err)
 	}
-	for _, path := range append(tierObjects(t, tier, "state/*"), users) {
+	for _, path := range tierObjects(t, tier, "state/*") {
 		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
-			t.Errorf("%s may have passwords, and is %v, %v", path, info, err)
+			t.Errorf("%s is private, and is %v, %v", path, info, err)
 		}
 	}
 
@@ -414,7 +414,7 @@ func TestTierFailover(t *testing.T) {
 	}
 	master, slave := start(), start()
 	master.promote(1, 1)
-	slave.assign(2, master, 1, 1)
+	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	master.createTopic("T", 1)
 	master.put("T", "k=a k=b")
@@ -437,7 +437,34 @@ func TestTierFailover(t *testing.T) {
 	}
 }
 
-// A slave that is promoted before it has read the tier continues a queue that is only there.
+// A snapshot has the offsets of the queues that are only in the tier, so a promotion need not wait.
+func TestSnapshotSparesAPromotionTheTier(t *testing.T) {
+	t.Parallel()
+	tier := t.TempDir()
+	settings := tierSettings(tier, "peregrine.tierIntervalMs=50")
+	objects := &tiertest.Store{Store: objstore.NewDir(sysio.OS{}, tier)}
+	master := startReplicaWith(t, faultfs.New(), Options{Objects: objects.Store}, settings...)
+	master.promote(1, 1)
+	master.put("T", "k=a k=b")
+	master.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
+	master.offload(master.testBroker)
+
+	slave := startReplicaWith(t, faultfs.New(), Options{Objects: objects}, settings...)
+	objects.Set(tiertest.Down)
+	slave.catchUp(2, master, 1, 1)
+	master.stop()
+	slave.promote(2, 2)
+	slave.put("T", "k=c")
+	objects.Set(tiertest.None)
+	slave.offload(slave.testBroker)
+	slave.expectAll("T", "a b c")
+	if offset, _ := slave.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
+		t.Errorf("the group is at %d", offset)
+	}
+}
+
+// A slave without a snapshot that is promoted before it has read the tier continues a queue that is
+// only there.
 func TestTierPromotesANewSlave(t *testing.T) {
 	t.Parallel()
 	for _, elected := range []bool{true, false} {
@@ -448,18 +475,16 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		master.promote(1, 1)
 		master.createTopic("T", 1)
 		master.put("T", "k=a k=b")
-		master.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
 		master.offload(master.testBroker)
 
 		slave := startReplicaWith(t, disk, Options{Objects: objects}, settings...)
 		objects.Set(tiertest.Down)
-		slave.assign(2, master, 1, 1)
+		logOnly := func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: master.role.Addr}, nil }
+		slave.role.follow(2, logOnly)
 		<-slave.reopen // its log begins where the master's does
-		slave.stop()
-		slave = startReplicaWith(t, disk, Options{Objects: objects}, settings...)
-		slave.assign(2, master, 1, 1)
+		slave.restart(disk)
+		slave.role.follow(2, logOnly)
 		testutil.Eventually(t, "the copy", func() bool { return slave.store.Wrote() == master.store.Wrote() })
-		slave.awaitSync()
 		master.stop()
 
 		b, c := slave.testBroker, slave.testClient
@@ -482,9 +507,6 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		c.put("T", "k=c")
 		c.offload(b)
 		c.expectAll("T", "a b c")
-		if offset, _ := b.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
-			t.Errorf("elected %v: the group is at %d", elected, offset)
-		}
 		b.stop()
 	}
 }

@@ -130,7 +130,7 @@ func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 	master := startReplicaWith(t, faultfs.New(), Options{Objects: own}, tierSettings("/tier")...)
 	slave := startReplica(t, tierSettings("")...)
 	master.promote(1, 1)
-	slave.assign(2, master, 1, 1)
+	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	short, b, c := startLimitedTier(t, faultfs.New(), tierSettings("/tier"))
 	c.put("T", "k=foreign")

@@ -92,6 +92,7 @@ func (s *service) newManager() (err error) {
 		return nil
 	}
 	s.manager, err = replicas.New(replicas.Options{Config: s.cfg, Addr: s.addr, FS: s.fs, Logger: s.logger, Security: s.security,
+		Electable: func() bool { return s.elected.Load().Electable() },
 		Position: func() (int32, int64, int64) {
 			epoch, end, confirmed := s.elected.Load().Position()
 			return epoch, int64(end), int64(confirmed)

@@ -189,13 +189,14 @@ func (k *cluster) call(i int, code wire.RequestCode, header any, body string) *w
 // broker is a Manager with a port for notifications. It never polls.
 type broker struct {
 	*replicas.Manager
-	k      *cluster
-	fs     sysio.FS
-	port   *port
-	offset atomic.Int64
-	last   replicas.Assignment
-	args   []string
-	epoch  int32
+	k          *cluster
+	fs         sysio.FS
+	port       *port
+	offset     atomic.Int64
+	last       replicas.Assignment
+	args       []string
+	epoch      int32
+	incomplete atomic.Bool
 }
 
 func (k *cluster) startBroker(offset int64, args ...string) *broker {
@@ -210,7 +211,8 @@ func (b *broker) start() {
 	cfg := load(b.k.t, append([]string{"brokerName=a", "storePathRootDir=/store", "controllerDLegerPeers=" + b.k.peers,
 		"syncBrokerMetadataPeriod=3600000", "brokerHeartbeatInterval=50", "controllerHeartBeatTimeoutMills=60000"}, b.args...)...)
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: b.port.Addr().String(), FS: b.fs, Logger: b.k.log.Logger(),
-		Security: b.k.security, Position: func() (int32, int64, int64) { return cmp.Or(b.epoch, -1), b.offset.Load(), 0 }})
+		Electable: func() bool { return !b.incomplete.Load() },
+		Security:  b.k.security, Position: func() (int32, int64, int64) { return cmp.Or(b.epoch, -1), b.offset.Load(), 0 }})
 	must(b.k.t, err)
 	b.Manager, b.last = m, replicas.Assignment{}
 	l := b.port.lease()
@@ -328,6 +330,22 @@ func TestRestartedMasterIsComparedWithTheSet(t *testing.T) {
 	}
 	k.call(0, 1009, nil, "enableElectUncleanMaster=true")
 	first.awaitMaster(3)
+}
+
+func TestIncompleteMemberIsNotElected(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first, second, third := k.startBroker(100), k.startBroker(100), k.startBroker(50)
+	first.alter(1, 2, 3)
+	second.incomplete.Store(true)
+	k.awaitHeard(2)
+	first.Stop()
+	second.awaitMaster(3)
+	second.incomplete.Store(false)
+	k.awaitHeard(2)
+	third.alter(2, 3)
+	third.Stop()
+	second.awaitMaster(2)
 }
 
 func TestMutualTLS(t *testing.T) {

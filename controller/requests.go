@@ -128,6 +128,10 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		diskFault:      h.DiskFault,
 		handedOver:     h.HandedOverEpoch,
 	}
+	if h.Incomplete {
+		// It counts as dead, so it is not elected even as a member, and is replaced if it was.
+		beat.timeout = -1
+	}
 	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, beat) {
 		return invalid(fmt.Errorf("at most %d brokers may share a connection", connBrokersMax))
 	}

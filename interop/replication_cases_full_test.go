@@ -61,15 +61,11 @@ func TestASlaveThatRetentionHasPassed(t *testing.T) {
 	})
 	web := address(freePort(t))
 	slave.start(conf{"peregrine.http": web})
-	slave.awaitLogged(fmt.Sprintf("the master has deleted it up to %d; empty the slave's store", 2*replicaFileBytes))
-	if ready, code := readiness(t, &Peregrine{ReadyLine: "http on " + web}); ready || code != "not_replicating" {
-		t.Errorf("ready %v, code %s", ready, code)
-	}
-	master.expectUnreplicated("T")
-
-	slave.stop()
-	must(t, os.RemoveAll(slave.store()))
-	slave.start()
+	slave.awaitLogged("replacing the log by the master's")
+	await(t, "readiness", func() error {
+		ready, code := readiness(t, &Peregrine{ReadyLine: "http on " + web})
+		return unless(ready, "not ready: %s", code)
+	})
 	awaitEqualLogs(t, master, slave)
 	await(t, "a replicated send", func() error { _, err := master.send("T", "", ""); return err })
 	slave.stop()

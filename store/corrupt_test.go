@@ -30,7 +30,7 @@ const memoryRoot = "/store"
 func inMemory(t *testing.T, root string) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()
-	for path, content := range snapshot(t, root) {
+	for path, content := range dirContents(t, root) {
 		to := filepath.Join(memoryRoot, strings.TrimPrefix(path, root))
 		if err := fsys.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 			t.Fatal(err)

@@ -170,8 +170,8 @@ func unpack(t testing.TB, name, dir string) string {
 	return testutil.Unpack(t, filepath.Join("testdata", name+".tar.gz"), dir)
 }
 
-// snapshot is every file below root with its content.
-func snapshot(t testing.TB, root string) map[string]string {
+// dirContents is every file below root with its content.
+func dirContents(t testing.TB, root string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
 	err := filepath.WalkDir(root, func(path string, d os.DirEntry, err error) error {

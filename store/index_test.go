@@ -531,12 +531,12 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 
 func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 	root := unpack(t, "clean-5.5.0", t.TempDir())
-	before := snapshot(t, root)
+	before := dirContents(t, root)
 	_, err := open(sysio.OS{}, storetest.Settings(root, withIndex(200, 1001)), quietLogger(), nowMillis, nil)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "maxIndexNum") || !strings.Contains(err.Error(), "20840") {
 		t.Errorf("%v", err)
 	}
-	if after := snapshot(t, root); len(after) != len(before) {
+	if after := dirContents(t, root); len(after) != len(before) {
 		t.Error("the refused directory was changed")
 	}
 }

@@ -327,7 +327,7 @@ func TestIntactIndexIsUnchanged(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "clean-4.9.4", "direct-v6"} {
 		root := unpack(t, name, t.TempDir())
 		set := storetest.Settings(root, withIndex(200, 1000))
-		before := snapshot(t, set.IndexDir)
+		before := dirContents(t, set.IndexDir)
 		if len(before) == 0 {
 			t.Fatalf("%s: no index", name)
 		}
@@ -344,7 +344,7 @@ func TestIntactIndexIsUnchanged(t *testing.T) {
 			t.Errorf("%s: %s", name, lines.String())
 		}
 		s.abandon()
-		if !maps.Equal(before, snapshot(t, set.IndexDir)) {
+		if !maps.Equal(before, dirContents(t, set.IndexDir)) {
 			t.Errorf("%s: index files changed", name)
 		}
 	}

@@ -172,7 +172,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 				if err := c.corrupt(root, &set); err != nil {
 					t.Fatal(err)
 				}
-				before := snapshot(t, root)
+				before := dirContents(t, root)
 				s, err := open(sysio.OS{}, set, quietLogger(), nowMillis, nil)
 				if err == nil {
 					s.Close(false)
@@ -189,7 +189,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 				if strings.Contains(err.Error(), "\n") {
 					t.Errorf("more than one line: %q", err)
 				}
-				if after := snapshot(t, root); !maps.Equal(before, after) {
+				if after := dirContents(t, root); !maps.Equal(before, after) {
 					t.Errorf("files changed: before %d, after %d: %v", len(before), len(after), slices.Sorted(maps.Keys(after)))
 				}
 			}

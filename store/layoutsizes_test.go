@@ -68,7 +68,7 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 			if c.config > 0 {
 				set.SegmentBytes = c.config
 			}
-			before := snapshot(t, root)
+			before := dirContents(t, root)
 			s, err = open(sysio.OS{}, set, quietLogger(), nowMillis, nil)
 			if c.refused == nil {
 				if err != nil {
@@ -92,7 +92,7 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 					t.Errorf("%q does not contain %q", err, part)
 				}
 			}
-			if after := snapshot(t, root); !maps.Equal(before, after) {
+			if after := dirContents(t, root); !maps.Equal(before, after) {
 				t.Error("files changed")
 			}
 			// Follow the advice.

@@ -59,7 +59,7 @@ func TestLostLogIsRefusedUntouched(t *testing.T) {
 			if err := c.corrupt(&set); err != nil {
 				t.Fatal(err)
 			}
-			before := snapshot(t, root)
+			before := dirContents(t, root)
 			s, err := open(sysio.OS{}, set, quietLogger(), nowMillis, nil)
 			if err == nil {
 				s.Close(false)
@@ -70,7 +70,7 @@ func TestLostLogIsRefusedUntouched(t *testing.T) {
 					t.Errorf("%v: does not contain %q", err, part)
 				}
 			}
-			if after := snapshot(t, root); !maps.Equal(before, after) {
+			if after := dirContents(t, root); !maps.Equal(before, after) {
 				t.Error("files changed")
 			}
 			// The advice works.
@@ -225,7 +225,7 @@ func TestEmptyLogFileAfterACrash(t *testing.T) {
 				if err := c.corrupt(&set); err != nil {
 					t.Fatal(err)
 				}
-				before := snapshot(t, root)
+				before := dirContents(t, root)
 				s, err := open(boot.fsys, set, quietLogger(), nowMillis, nil)
 				if boot.wantText != "" {
 					if err == nil {
@@ -235,7 +235,7 @@ func TestEmptyLogFileAfterACrash(t *testing.T) {
 					if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), boot.wantText) {
 						t.Errorf("%v: does not contain %q", err, boot.wantText)
 					}
-					if !maps.Equal(before, snapshot(t, root)) {
+					if !maps.Equal(before, dirContents(t, root)) {
 						t.Error("files changed")
 					}
 					return

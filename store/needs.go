@@ -19,9 +19,23 @@ import (
 //     the tier has them, so the service must be able to read them from there.
 
 // RetainFrom adds a function that returns the offset of the first dispatched record that must
-// not be deleted yet, even on a full disk. It is called on the cleaner's goroutine, and only when a
-// file is about to be deleted, so it may save or ask its service to.
+// not be deleted yet, even on a full disk. It is called by one goroutine at a time, and only when
+// a file is about to be deleted or a snapshot taken, so it may save or ask its service to.
 func (s *Store) RetainFrom(first func() message.PhyOffset) { s.cleaner.retainFrom.add(first) }
+
+// RetainedFrom returns the lowest result of the functions of RetainFrom, or Unlimited. The state
+// files need no earlier record from now on. It may wait for the disk.
+func (s *Store) RetainedFrom() message.PhyOffset { return s.cleaner.retainedFrom() }
+
+func (c *cleaner) retainedFrom() message.PhyOffset {
+	c.asking <- struct{}{}
+	defer func() { <-c.asking }()
+	first := Unlimited
+	for _, from := range c.retainFrom.all() {
+		first = min(first, from())
+	}
+	return first
+}
 
 // BacklogKind says what the messages of a Backlog wait for.
 type BacklogKind uint8

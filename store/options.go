@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	"peregrine/store/kv"
+	"peregrine/store/snapshot"
 )
 
 // Options configures Open.
@@ -71,6 +73,12 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	installed := ""
+	set.Replace = func(env base.Env) error {
+		history, err := snapshot.Finish(env)
+		installed = cmp.Or(history, installed)
+		return err
+	}
 	set.Prepare = o.Prepare
 	set.NewSizes = newSizes
 	for tries := 1; ; tries++ {
@@ -78,6 +86,7 @@ func Open(o Options) (*Store, error) {
 		s, err := openWithKV(o, set)
 		if err == nil {
 			s.intN = o.IntN
+			s.installed = installed
 		}
 		if !errors.Is(err, kv.ErrCorrupt) || tries == 2 {
 			return s, err

@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,6 +15,9 @@ import (
 
 // StartsAsSlave reports whether the log may hold records that another broker has written.
 func (s *Store) StartsAsSlave() bool { return s.set.StartsAsSlave }
+
+// InstalledSnapshot returns the history of the snapshot that Open has installed, or "".
+func (s *Store) InstalledSnapshot() string { return s.installed }
 
 // Reset durably requests that the log ends at end after the next Open, and rejects appends until
 // then. end is a record boundary in the log, or, if the log is empty, the start of any file. Units
@@ -69,8 +73,33 @@ func (s *Store) resumeReplica() {
 // matters.
 func (s *Store) DeletedTopics() map[string]message.PhyOffset { return s.dir.Tombstones.Offsets() }
 
+// DeletedSince reports whether truncating the log at an offset may cut off a topic's deletion.
+func (s *Store) DeletedSince(offset message.PhyOffset) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(s.DeletedTopics())), func(at message.PhyOffset) bool { return at >= offset })
+}
+
 // PlaceholderSize is the size in the last unit of a queue that has never had a record in this log.
 const PlaceholderSize = consumequeue.PlaceholderSize
+
+// ContinueQueue makes a queue that has no record in this log continue at next, after the messages
+// that another log or the tier has. It returns nil if the queue needs no such offset. The log must
+// be dispatched as far as when next was read. The result is not durable until FlushQueues.
+func (s *Store) ContinueQueue(topic string, id message.QueueID, next message.QueueOffset) (*Queue, error) {
+	// A deletion between the check below and ContinueAt would leave a queue of a deleted topic.
+	defer s.HoldDeletions()()
+
+	// A log that begins at 0 has the whole history, and a topic that was deleted within the log
+	// starts at 0 again.
+	first := s.MinPhy()
+	if next == 0 || first == 0 || s.TopicDeletedAfter(topic, first-1) {
+		return nil, nil
+	}
+	q := s.Queue(topic, id)
+	if q.Next() > 0 {
+		return nil, nil // it has got a record, which brings its own offset
+	}
+	return q, q.ContinueAt(next, first)
+}
 
 // DeleteQueue deletes such a queue after the master has. It leaves no tombstone.
 func (s *Store) DeleteQueue(q *Queue) error {

@@ -60,6 +60,7 @@ type cleaner struct {
 	lowWater atomic.Pointer[func() message.PhyOffset]
 	// See Store.RetainFrom.
 	retainFrom hooks[func() message.PhyOffset]
+	asking     chan struct{} // is full while those are called; passMu would make a snapshot wait for a pass
 	// See Store.RetainBacklogs.
 	backlogs hooks[iter.Seq[Backlog]]
 
@@ -80,7 +81,7 @@ type retentionCounts struct {
 }
 
 func newCleaner(s *Store) *cleaner {
-	return &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
+	return &cleaner{asking: make(chan struct{}, 1), s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
 }
 
 // set returns the current retention settings.
@@ -175,9 +176,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		}
 		if durableEnd < 0 {
 			durableEnd = c.syncQueues()
-			for _, from := range c.retainFrom.all() {
-				durableEnd = min(durableEnd, from())
-			}
+			durableEnd = min(durableEnd, c.retainedFrom())
 		}
 		if f.End > durableEnd {
 			c.warnIfStuck(f)

@@ -41,6 +41,8 @@ type Store struct {
 	cleaner *cleaner
 	report  RecoveryReport
 
+	installed string // see InstalledSnapshot
+
 	lightGzipEnd atomic.Int64 // see NoteGzip
 
 	engine    kv.Engine

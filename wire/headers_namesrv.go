@@ -78,6 +78,8 @@ type BrokerHeartbeatRequestHeader struct {
 	// HandedOverEpoch is the master epoch in which the broker has stopped serving for a successor,
 	// or 0. It is absent if the broker does not know MasterHeader.HandOver.
 	HandedOverEpoch *int32 `wire:"handedOverEpoch"`
+	// Incomplete is set while the broker lacks state that only a snapshot can bring.
+	Incomplete bool `wire:"incomplete,omitempty"`
 }
 
 // QueryDataVersionRequestHeader is the header of QUERY_DATA_VERSION (322); its body is a

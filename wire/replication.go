@@ -1,5 +1,21 @@
 package wire
 
+// RequestGetSnapshot is peregrine's own request, from a slave to its master. Apache RocketMQ leaves
+// this range unused. The response body is the next part of a stream; see package store/snapshot.
+const RequestGetSnapshot RequestCode = 29010
+
+// GetSnapshotRequestHeader is the header of GET_SNAPSHOT. Sequence counts the requests of the
+// connection, and 0 begins a snapshot.
+type GetSnapshotRequestHeader struct {
+	Sequence int64 `wire:"sequence"`
+}
+
+// GetSnapshotResponseHeader is the response header of GET_SNAPSHOT. An empty body without Last
+// means that the next part is not ready yet.
+type GetSnapshotResponseHeader struct {
+	Last bool `wire:"last"`
+}
+
 // ExchangeHAInfoResponseHeader is the response header of EXCHANGE_BROKER_HA_INFO (906). Only a
 // master fills it in.
 type ExchangeHAInfoResponseHeader struct {

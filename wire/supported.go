@@ -183,6 +183,7 @@ var supportedCodes = []SupportedCode{
 	{RequestAuthGetACL, "AUTH_GET_ACL", RoleBroker, "Get cluster", ACLRequestHeader{}, nil},
 	{RequestAuthListACL, "AUTH_LIST_ACL", RoleBroker, "Get cluster", ListACLsRequestHeader{}, nil},
 	{RequestSwitchTimerEngine, "SWITCH_TIMER_ENGINE", RoleBroker, "Update cluster", SwitchTimerEngineRequestHeader{}, nil},
+	{RequestGetSnapshot, "GET_SNAPSHOT", RoleBroker, "super", GetSnapshotRequestHeader{}, GetSnapshotResponseHeader{}},
 	{RequestPopMessage, "POP_MESSAGE", RoleBroker, "Sub topic consumerGroup", PopMessageRequestHeader{}, PopMessageResponseHeader{}},
 	{RequestAckMessage, "ACK_MESSAGE", RoleBroker, "Sub consumerGroup handle", AckMessageRequestHeader{}, nil},
 	{RequestPeekMessage, "PEEK_MESSAGE", RoleBroker, "Sub topic consumerGroup", PeekMessageRequestHeader{}, PopMessageResponseHeader{}},

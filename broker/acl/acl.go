@@ -242,6 +242,17 @@ func (t *Table) Stop() {
 // nil.
 func (t *Table) Manages() bool { return t != nil && t.file != nil }
 
+// Password returns the present password of a user of ACL 2.0. t may be nil.
+func (t *Table) Password(name string) (password string, ok bool) {
+	if t == nil {
+		return "", false
+	}
+	if u := (*t.users.Load())[name]; u != nil {
+		return u.info.Password, true
+	}
+	return "", false
+}
+
 // Export returns the users of ACL 2.0, with their passwords. The policies must not be modified.
 func (t *Table) Export() State { return t.users.Load().state() }
 

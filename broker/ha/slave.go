@@ -22,8 +22,19 @@ type Upstream struct {
 	// First and End are the range of its log, if HasRange is set.
 	First, End message.PhyOffset
 	HasRange   bool
+	// Snapshots is set if the master can replace all that the slave has.
+	Snapshots bool
 	// Learn keeps the slave out of the SyncStateSet until Following returns. It then reconnects.
 	Learn bool
+}
+
+// Snapshots is the slave's state beside the log. It is called only for a master that has snapshots.
+type Snapshots interface {
+	// MarkIncomplete durably keeps the replica from becoming master until it has got a snapshot.
+	MarkIncomplete() error
+	// Discard arranges for the next open of the store to begin with an empty log. It fails, and
+	// deletes nothing, unless the master can provide a snapshot.
+	Discard(context.Context, Upstream) error
 }
 
 // SlaveOptions configure a Slave.
@@ -36,7 +47,10 @@ type SlaveOptions struct {
 	// Following, if not nil, runs on its own goroutine while the master's log is known to continue
 	// this one. It must return when the context ends.
 	Following func(context.Context, Upstream)
-	// Reopen is called, once, after store.Store.Reset. The Slave has then ended. It must not block.
+	// Snapshots is required if Find can return a master that has them.
+	Snapshots Snapshots
+	// Reopen is called, once, after store.Store.Reset or Discard. The Slave has then ended. It must
+	// not block.
 	Reopen func()
 }
 
@@ -136,7 +150,7 @@ func diverged(format string, args ...any) error {
 
 // follow serves one connection.
 func (s *Slave) follow(ctx context.Context, u Upstream) error {
-	if err := s.checkUpstream(u); err != nil {
+	if err := s.checkUpstream(ctx, u); err != nil {
 		return err
 	}
 	dialing, endDial := context.WithTimeout(ctx, dialTimeout)
@@ -153,7 +167,7 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	defer following.Wait()
 	defer cancel(nil)
 
-	st := &stream{Slave: s, conn: conn, verified: func() {
+	st := &stream{Slave: s, conn: conn, master: u, verified: func() {
 		s.setState(u, nil)
 		s.Logger.Info("following the master", "master", u.HAAddr, "from", int64(s.Store.Wrote()))
 		if s.Following == nil {
@@ -168,7 +182,7 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	}}
 	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
 	if s.protocol() {
-		st.epochs, err = s.handshake(conn, u)
+		st.epochs, err = s.handshake(ctx, conn, u)
 		if err != nil {
 			return err
 		}
@@ -183,7 +197,7 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 // checkUpstream fails if the range of the master's log shows that it cannot continue this one. It
 // precedes the connection because Apache RocketMQ would take the first report for an
 // acknowledgement, and gives no reason when it has nothing to send.
-func (s *Slave) checkUpstream(u Upstream) error {
+func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 	first, end := s.Store.MinPhy(), s.Store.Wrote()
 	switch {
 	case !u.HasRange || first >= end: // an empty log can begin anywhere
@@ -191,6 +205,8 @@ func (s *Slave) checkUpstream(u Upstream) error {
 	case !bool(s.protocol()) && end > u.End:
 		// Only epochs can prove that the extra records were never acknowledged.
 		return diverged("it ends at %d, and this one at %d", u.End, end)
+	case end < u.First && u.Snapshots:
+		return s.startAfresh(ctx, u, "the master has deleted the records that follow this log")
 	case end < u.First:
 		return checkRange(end, u.First, u.End)
 	}
@@ -220,7 +236,7 @@ func (s *Slave) firstReport(u Upstream, epochs []Epoch) message.PhyOffset {
 
 // handshake returns the master's epochs. If the log has records that the master lacks, it arranges
 // for their truncation and returns errReopen.
-func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
+func (s *Slave) handshake(ctx context.Context, conn net.Conn, u Upstream) ([]Epoch, error) {
 	hello := slaveHello{fromLastFile: s.Config.SyncFromLastFile, learner: s.Config.AsyncLearner || u.Learn, id: s.ID}
 	hello.echoes = true
 	if _, err := conn.Write(hello.encode()); err != nil {
@@ -248,19 +264,39 @@ func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
 		return nil, diverged("they have no epoch in common")
 	case common < s.Store.MinPhy():
 		return nil, diverged("they part at offset %d, before this one begins", common)
+	case common < own.end && u.Snapshots && s.Store.DeletedSince(common):
+		// The master still has the messages whose queues are gone here.
+		_ = conn.Close()
+		return nil, s.startAfresh(ctx, u, "this log has a topic deletion that the new master lacks")
 	case common < own.end:
 		// An earlier master sent these, and was replaced before its successor had them.
 		s.Logger.Warn("truncating records that the new master does not have", "from", int64(common), "bytes", int64(own.end-common))
-		return nil, s.reset(common)
+		return nil, s.reset(u, common)
 	}
 	return master.epochs, nil
 }
 
 // reset makes the log end at an offset when the store is next opened. Recovery then cuts the queues
 // and the index to match, so no second way to truncate them is needed.
-func (s *Slave) reset(end message.PhyOffset) error {
+func (s *Slave) reset(u Upstream, end message.PhyOffset) error {
+	// A log that moves skips records. And confirmed records may have had effects that cannot be
+	// undone, such as a compaction pass that has removed their predecessors.
+	if u.Snapshots && (end > s.Store.Wrote() || end < s.Store.Confirmed()) {
+		if err := s.Snapshots.MarkIncomplete(); err != nil {
+			return err
+		}
+	}
 	if err := s.Store.Reset(end); err != nil {
 		return err
 	}
+	return errReopen
+}
+
+// startAfresh gives up the whole log, and returns errReopen if that has succeeded.
+func (s *Slave) startAfresh(ctx context.Context, u Upstream, reason string) error {
+	if err := s.Snapshots.Discard(ctx, u); err != nil {
+		return fmt.Errorf("%s, and it cannot be replaced yet: %w", reason, err)
+	}
+	s.Logger.Warn("replacing the log by the master's", "master", u.HAAddr, "reason", reason)
 	return errReopen
 }

@@ -16,6 +16,7 @@ import (
 type stream struct {
 	*Slave
 	conn     net.Conn
+	master   Upstream
 	epochs   []Epoch // the master's
 	verified func()  // called once, when the master's log is known to continue this one
 
@@ -182,9 +183,9 @@ func (s *stream) checkOffset(h header) error {
 		// first record's size, and so 0 for a record under 16 MiB.
 		s.pending = append(s.pending[:0], 0)
 	case empty && h.offset == 1:
-		return s.reset(0)
+		return s.reset(s.master, 0)
 	case empty && h.offset != end:
-		return s.reset(h.offset) // a record's offset is its place in the log, so the log must move
+		return s.reset(s.master, h.offset) // a record's offset is its place in the log, so the log must move
 	case h.length == 0 && h.offset < end:
 		// Apache RocketMQ may begin with one heartbeat. A second one means that it has nothing
 		// where this log has the overlap.

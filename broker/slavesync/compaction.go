@@ -21,7 +21,7 @@ func (s *Syncer) MayLackMessages(ctx context.Context, addr string) bool {
 	if s.complete.Load() || s.Store.MinPhy() == 0 && s.Compactor.Stats().Incomplete == 0 {
 		return false
 	}
-	r := &session{Syncer: s, master: &Master{Addr: addr, Security: s.Security}}
+	r := &session{Syncer: s, master: s.Connect(addr)}
 	defer r.master.Close()
 	if r.fetchTopics(ctx) != nil {
 		return true // Run reports the error
@@ -39,7 +39,7 @@ func (s *Syncer) MayLackMessages(ctx context.Context, addr string) bool {
 // with once, it has all that the master provides. It waits for metadata that was fetched after
 // began. That can take long, so it has a connection of its own.
 func (s *Syncer) completeCopies(ctx context.Context, addr string, began time.Time, once bool) {
-	m := &Master{Addr: addr, Security: s.Security}
+	m := s.Connect(addr)
 	defer m.Close()
 	asked, failing := map[*store.Queue]bool{}, false
 	for {

@@ -16,6 +16,8 @@ import (
 type Master struct {
 	Addr     string
 	Security client.Security
+	// Fallback, if not nil, is tried when the master refuses the credentials in Security.
+	Fallback *wire.Credentials
 	pool     *client.Pool // made by the first request
 }
 
@@ -32,10 +34,23 @@ func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	response, err := m.send(ctx, code, header)
+	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseNoPermission && m.Fallback != nil {
+		m.swapCredentials()
+		response, err = m.send(ctx, code, header)
+	}
 	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
 		m.Close() // the next request dials again
 	}
 	return response, err
+}
+
+// swapCredentials keeps the refused ones, because the master may yet change to those.
+func (m *Master) swapCredentials() {
+	refused := m.Security.Credentials
+	m.Security.Credentials = *m.Fallback
+	m.Fallback = &refused
+	m.Close()
+	m.pool = nil
 }
 
 func (m *Master) send(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {

@@ -61,7 +61,7 @@ type Options struct {
 	Timers    *timer.Service
 	Pops      *pop.Service
 	Compactor *compaction.Service
-	Security  client.Security
+	Connect   func(addr string) *Master
 	Logger    *slog.Logger
 }
 
@@ -71,7 +71,6 @@ type Syncer struct {
 
 	failing string // the last error that Run has logged
 
-	logs     atomic.Bool // the master keeps its state in the log
 	complete atomic.Bool // the compaction topics have been complete once
 
 	mu     sync.Mutex // guards synced; leaf
@@ -83,12 +82,8 @@ func New(o Options) *Syncer {
 	return &Syncer{Options: o}
 }
 
-// Synced returns when the state that was applied last was fetched, or the zero time. For
-// a master that keeps its state in the log, that is the present.
+// Synced returns when the state that was applied last was fetched, or the zero time.
 func (s *Syncer) Synced() time.Time {
-	if s.logs.Load() {
-		return time.Now()
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.synced
@@ -97,7 +92,7 @@ func (s *Syncer) Synced() time.Time {
 // Run follows the master at a Remoting address until ctx ends. Call it only while that master's log
 // continues the slave's. With learning it also returns once MayLackMessages is false.
 func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
-	m := &Master{Addr: addr, Security: s.Security}
+	m := s.Connect(addr)
 	defer m.Close()
 	copies := loop.NewGroup(ctx)
 	defer copies.Stop()
@@ -108,7 +103,6 @@ func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
 		copies.Cancel() // a learner is done, and the rounds below end too
 	})
 	r := &session{Syncer: s, master: m}
-	s.logs.Store(false)
 	for ctx.Err() == nil {
 		began := time.Now()
 		err := r.round(ctx)
@@ -149,13 +143,12 @@ type progress struct {
 func (r *session) round(ctx context.Context) error {
 	r.waited = 0
 	p := &progress{fetched: time.Now()}
-	err := r.Offsets.PassOn(func(key offsets.Key, offset message.QueueOffset) error { return r.passOn(ctx, key, offset) })
-	if err != nil || r.logs.Load() {
+	err := r.PassOn(ctx, r.master)
+	if err != nil {
 		return err
 	}
 	p.before, err = r.master.Info(ctx)
-	r.logs.Store(p.before.Logs)
-	if err != nil || r.logs.Load() {
+	if err != nil || p.before.Logs { // it has been upgraded, and the HA connection is about to end
 		return err
 	}
 	r.State.LoseHistory("the master is polled")
@@ -329,6 +322,13 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
 	}
 	p.after, err = r.master.Info(ctx)
 	return err
+}
+
+// PassOn gives m the offsets that consumers have committed on this slave. It makes no request if
+// there are none.
+func (s *Syncer) PassOn(ctx context.Context, m *Master) error {
+	r := &session{Syncer: s, master: m}
+	return s.Offsets.PassOn(func(key offsets.Key, offset message.QueueOffset) error { return r.passOn(ctx, key, offset) })
 }
 
 // passOn tells a master that has come back how far a consumer got on this slave meanwhile, unless

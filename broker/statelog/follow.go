@@ -89,7 +89,7 @@ func (l *Log) Lead() error {
 	if err := l.catchUp(); err != nil {
 		return err
 	}
-	l.history.begin()
+	l.BeginHistory()
 	l.mu.Lock() // so that the goroutine of Follow cannot read a record that this broker appends
 	l.leading.Store(true)
 	l.mu.Unlock()

@@ -54,14 +54,18 @@ func (h *history) save() error {
 	})
 }
 
-// begin draws a history if there is none.
-func (h *history) begin() {
+// BeginHistory draws a history if there is none, and reports whether it has. Lead does so too. An
+// elected broker calls it earlier if it must send snapshots before it can lead.
+func (l *Log) BeginHistory() bool {
+	h := &l.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.content.History == "" {
-		h.content = historyLayout{History: rand.Text()}
-		h.generation++
+	if h.content.History != "" {
+		return false
 	}
+	h.content = historyLayout{History: rand.Text()}
+	h.generation++
+	return true
 }
 
 func (h *history) skip(id TableID) {

@@ -149,13 +149,18 @@ func (m *Manager) sendHeartbeat(c *client.Client) {
 	m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(m.tasks.Context(), m.interval)
 	defer cancel()
-	_ = c.Oneway(ctx, client.Request{Code: wire.RequestBrokerHeartbeat, Header: wire.BrokerHeartbeatRequestHeader{
+	h := wire.BrokerHeartbeatRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerAddr: m.Addr, BrokerID: &id,
 		Epoch: &epoch, MaxOffset: &maxOffset, ConfirmOffset: &confirmOffset,
 		HeartbeatTimeoutMillis: new(m.timeout.Milliseconds()), ElectionPriority: new(int32(m.Config.BrokerElectionPriority)),
 		SyncStateSetMin: int32(m.Config.SyncStateSetMin()), DiskFault: condition.DiskFault, HandedOverEpoch: &condition.HandedOverEpoch,
 		DLedgerMembers: int32(m.Config.DLedgerMembers()),
-	}})
+	}
+	if m.Electable != nil && !m.Electable() {
+		h.Incomplete = true
+		h.HeartbeatTimeoutMillis = new(int64(1)) // Apache RocketMQ's controller knows only this way
+	}
+	_ = c.Oneway(ctx, client.Request{Code: wire.RequestBrokerHeartbeat, Header: h})
 }
 
 // leader returns the connection to the first controller that claims to lead. It asks all of them

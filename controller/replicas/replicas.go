@@ -59,6 +59,8 @@ type Options struct {
 	// and the confirm offset. Elections compare them, so they must be true from Start on. It is
 	// called concurrently and must not block.
 	Position func() (epoch int32, maxOffset, confirmOffset int64)
+	// Electable, if not nil, reports whether the broker has the state that a master needs.
+	Electable func() bool
 }
 
 // Manager is safe for concurrent use. Use one for the life of the process: the embedded controller

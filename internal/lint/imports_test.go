@@ -58,7 +58,7 @@ var trees = map[string]tree{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
 		"datadir kv repair storetest",
-		"commitlog kv/pebbledb kvqueue migrate/takeover",
+		"commitlog kv/pebbledb kvqueue migrate/takeover snapshot",
 		"consumequeue index",
 		"batchqueue recovery",
 		".",
@@ -66,7 +66,7 @@ var trees = map[string]tree{
 		"compaction light migrate/apachetier tiered tiered/tiertest",
 	}},
 	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store store/compaction " +
-		"store/migrate/apachetier store/kv store/light store/tiered store/tiered/objstore wire wire/*", layers: []string{
+		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",
@@ -77,7 +77,7 @@ var trees = map[string]tree{
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
-		"deletion grpc monitor remoting/relay slavesync",
+		"deletion grpc monitor remoting/relay slavesync snapshots",
 		"remoting/processor",
 		"remoting",
 		".",

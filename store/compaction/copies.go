@@ -3,19 +3,37 @@ package compaction
 import (
 	"maps"
 	"slices"
-	"sync"
+
+	"peregrine/store/format"
+	"peregrine/store/snapshot"
 )
 
-// Copies lists the two directories of each copy, for a backup, including the copies that are not
-// served. A directory may be missing. While lock is not held, an open file is only appended to.
-// Units are written last, so a reader that follows the order of dirs gets the record of each.
-func (s *Service) Copies(yield func(lock sync.Locker, dirs []string) bool) {
+// Copies lists the two directories of each copy, for a snapshot, including the copies that are not
+// served.
+func (s *Service) Copies(yield func(snapshot.Dirs) bool) {
 	s.mu.Lock()
 	topics := slices.Sorted(maps.Keys(s.stored))
 	s.mu.Unlock()
 	for _, q := range s.queuesOf(topics) {
-		if l := s.logOf(q); !yield(&l.writeMu, []string{l.queueDir, l.logDir}) {
+		l := s.logOf(q)
+		// Units are written last, so a reader that follows this order gets the record of each.
+		if !yield(snapshot.Dirs{Paths: []string{l.queueDir, l.logDir}, Lock: &l.writeMu, Used: l.usedBytes}) {
 			return
 		}
 	}
+}
+
+// usedBytes returns how much of each file is in use. A snapshot that read on could meet a unit that
+// is half written. The caller holds writeMu.
+func (l *queueLog) usedBytes() map[string]int64 {
+	if l.replacement != nil {
+		return nil // some of the files may be the new ones
+	}
+	used := map[string]int64{}
+	for i := range l.segments {
+		g := &l.segments[i]
+		used[format.DataPath(l.queueDir, g.start)] = g.Units * format.BatchUnitBytes
+		used[format.DataPath(l.logDir, g.start)] = g.used()
+	}
+	return used
 }

@@ -91,6 +91,9 @@ func claim(env base.Env, planners []Planner) (held closers, lay *Layout, run uin
 	if held, err = lockDirs(fsys, closers{lock}, append([]string{set.Root}, set.LogDirs()...)...); err == nil {
 		err = syncLogDirs(fsys, set)
 	}
+	if err == nil && set.Replace != nil {
+		err = set.Replace(env)
+	}
 	if err != nil {
 		return held, nil, 0, err
 	}

@@ -167,6 +167,21 @@ func WriteTombstones(fsys sysio.FS, dir string, byTopic map[string]Tombstone) er
 	return nil
 }
 
+// RaiseTombstones durably moves the tombstones in dir up to the given offsets, and adds those that
+// are missing. No store may have dir open.
+func RaiseTombstones(fsys sysio.FS, dir string, offsets map[string]message.PhyOffset) error {
+	var lay Layout
+	if err := lay.readTombstones(fsys, base.Settings{Root: dir}); err != nil {
+		return err
+	}
+	for topic, at := range offsets {
+		if at > lay.Tombstones[topic].At {
+			lay.Tombstones[topic] = Tombstone{At: at}
+		}
+	}
+	return WriteTombstones(fsys, dir, lay.Tombstones)
+}
+
 // Quarantine renames corrupt tombstone files so that Replace does not overwrite them.
 func (d *Tombstones) Quarantine(names []string) error {
 	for _, name := range names {

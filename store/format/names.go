@@ -28,6 +28,7 @@ const (
 	CompactionQueueDirName   = "compaction/compactionCq"
 	CompactionIncompleteName = "peregrine.incomplete" // in a queue's log directory until a slave has fetched what it lacks
 	CompactionIntentName     = "peregrine.intent"     // in a queue's log directory while its files are being replaced
+	TierDirName              = "peregrine.tier"       // what a store knows of its tier
 	ProbeName                = "peregrine.probe"
 	CutDirName               = "cut" // non-empty files found after the end of the log; never read
 )

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math/bits"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store/format"
+	files "peregrine/store/snapshot"
 )
 
 // formatVersion is in every epoch, and in the local state.
@@ -273,17 +273,10 @@ type queueRow struct {
 	First, Next message.QueueOffset
 }
 
-// stateDirs are the directories whose files a snapshot may have.
-var stateDirs = []string{"config", "namesrv", "peregrine.timers", "compaction"}
-
 func (s *snapshot) valid() bool {
 	for _, f := range s.Files {
-		top, _, nested := strings.Cut(f.Path, "/")
-		// A restore writes these paths, so a forged snapshot must not reach other files.
-		canonical := filepath.IsLocal(f.Path) && filepath.ToSlash(filepath.Clean(f.Path)) == f.Path
-		isState := nested && slices.Contains(stateDirs, top) || f.Path == sizesName
 		outside := func(c chunk) bool { return c.Offset < 0 || c.Offset >= f.Size }
-		if !canonical || !isState || f.Size < 0 || slices.ContainsFunc(f.Chunks, outside) {
+		if !files.ForTier.Accepts(f.Path) || f.Size < 0 || slices.ContainsFunc(f.Chunks, outside) {
 			return false
 		}
 	}

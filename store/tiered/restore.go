@@ -19,6 +19,7 @@ import (
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
+	files "peregrine/store/snapshot"
 	"peregrine/store/tiered/objstore"
 )
 
@@ -244,15 +245,15 @@ func (r *restorer) mark() error {
 	// gone, so that a crash cannot mix two cuts.
 	if old, err := sysio.ReadFile(r.FS, r.markPath()); err == nil && string(old) != text {
 		for _, dir := range r.logDirs {
-			files, listErr := base.ReadDirIfExists(r.FS, dir) // the directory may be a mount point
+			entries, listErr := base.ReadDirIfExists(r.FS, dir) // the directory may be a mount point
 			err = cmp.Or(err, listErr)
-			for _, f := range files {
+			for _, f := range entries {
 				if !f.Dir {
 					err = cmp.Or(err, r.FS.Remove(filepath.Join(dir, f.Name)), r.FS.SyncDir(dir))
 				}
 			}
 		}
-		for _, dir := range stateDirs {
+		for _, dir := range files.StateDirs {
 			err = cmp.Or(err, base.RemoveAll(r.FS, filepath.Join(r.root, dir)))
 		}
 		if err != nil {
@@ -266,11 +267,11 @@ func (r *restorer) mark() error {
 }
 
 // create durably writes a file of the given size under a temporary name, and renames it.
-func (r *restorer) create(path string, size int64, mode fs.FileMode, write func(sysio.File) error) error {
+func (r *restorer) create(path string, size int64, write func(sysio.File) error) error {
 	if err := base.MakeDir(r.FS, filepath.Dir(path)); err != nil {
 		return err
 	}
-	return sysio.Replace(r.FS, path, mode, func(file sysio.File) error {
+	return sysio.Replace(r.FS, path, sysio.FileMode, func(file sysio.File) error {
 		if err := file.Truncate(size); err != nil {
 			return err
 		}
@@ -291,7 +292,7 @@ func (r *restorer) writeLog(names []name) error {
 		// A file that exists is complete, and from an earlier attempt at this cut. The last one is
 		// written regardless, because it gives the time of the newest record.
 		if _, err := r.FS.Stat(path); err != nil || n == len(names) {
-			err := r.create(path, size, sysio.FileMode, func(file sysio.File) error {
+			err := r.create(path, size, func(file sysio.File) error {
 				return r.eachRound(r.ctx, names[:n], func(round *round) (err error) {
 					if buf, err = r.readLog(r.ctx, round, size, buf); err != nil {
 						return err
@@ -429,11 +430,7 @@ func (b *bucket) getChunk(ctx context.Context, c chunk) ([]byte, error) {
 }
 
 func (r *restorer) writeFile(f stateFile) error {
-	mode := sysio.FileMode
-	if f.Path == "config/acl.json" { // it has passwords
-		mode = 0o600
-	}
-	return r.create(filepath.Join(r.root, filepath.FromSlash(f.Path)), f.Size, mode, func(file sysio.File) error {
+	return files.WriteFile(r.FS, r.root, f.Path, f.Size, func(file sysio.File) error {
 		for _, c := range f.Chunks {
 			content, err := r.getChunk(r.ctx, c)
 			if err == nil {
@@ -488,11 +485,11 @@ func (r *restorer) finish(st *state) error {
 	}
 
 	// The abort file makes the first start run crash recovery, which builds the queues.
-	files := map[string][]byte{
+	contents := map[string][]byte{
 		datadir.AbortName:      []byte("0"),
 		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...),
 	}
-	for name, content := range files {
+	for name, content := range contents {
 		if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, name), content, false); err != nil {
 			return err
 		}

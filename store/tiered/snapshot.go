@@ -4,20 +4,11 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
-	"errors"
-	"fmt"
-	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
-	"peregrine/internal/sysio"
-	"peregrine/store/internal/base"
+	files "peregrine/store/snapshot"
 )
 
 // knownFile is a file that need not be read again while its size and time stay.
@@ -33,7 +24,6 @@ type snapshotter struct {
 	chunks map[string]name      // that the tier has, by their sums
 	known  map[string]knownFile // for the next snapshot, by path
 	snap   snapshot
-	buf    []byte
 }
 
 // takeSnapshot uploads a snapshot, unless nothing has changed. The order matters: the files cover
@@ -54,19 +44,8 @@ func (s *Service) takeSnapshot() error {
 	}
 
 	t.addQueues()
-	err := t.addFile(sizesName)
-
-	// The last of stateDirs is that of compaction, whose files need the locks that Copies provides.
-	// The others need no lock.
-	for _, dir := range stateDirs[:3] {
-		err = cmp.Or(err, t.addDirs(new(sync.Mutex), filepath.Join(s.root, dir)))
-	}
-	if s.Copies != nil {
-		for lock, dirs := range s.Copies {
-			err = cmp.Or(err, t.addDirs(lock, dirs...))
-		}
-	}
-	if err != nil {
+	source := files.Source{FS: s.FS, Root: s.root, Copies: s.Copies}
+	if err := source.EachFile(s.ctx, files.ForTier, t.add); err != nil {
 		return err
 	}
 
@@ -114,122 +93,21 @@ func (t *snapshotter) addQueues() {
 	t.snap.Steps = t.s.Store.CommitLog().AllClockSteps()
 }
 
-// openFile is a file that stays readable if it is replaced.
-type openFile struct {
-	sysio.File
-	info sysio.Info
-}
-
-func (t *snapshotter) addFile(path string) error {
-	path = filepath.Join(t.s.root, path)
-	info, err := t.s.FS.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	file, failed := t.s.FS.OpenFile(path, os.O_RDONLY, 0)
-	if err := cmp.Or(err, failed); err != nil {
-		return err
-	}
-	defer file.Close()
-	return t.add(openFile{file, info})
-}
-
-// addDirs adds the files of dirs as they were at one instant, which is what a crash would leave.
-func (t *snapshotter) addDirs(lock sync.Locker, dirs ...string) error {
-	const attemptsMax = 20
-	var files []openFile
-	closeAll := func() {
-		for _, f := range files {
-			_ = f.Close()
-		}
-		files = nil
-	}
-	defer closeAll()
-
-	// The files are opened between two listings, which are equal only if none was replaced, added
-	// or removed. An open file outlasts its replacement, so the upload needs no lock.
-	for attempt, stable := 0, false; !stable; attempt++ {
-		closeAll()
-		if attempt == attemptsMax {
-			return fmt.Errorf("the files in %s keep changing", dirs[0])
-		}
-		lock.Lock()
-		before, err := t.list(dirs)
-		for i := 0; i < len(before) && err == nil; i++ {
-			var file sysio.File
-			if file, err = t.s.FS.OpenFile(before[i].Name, os.O_RDONLY, 0); err == nil {
-				files = append(files, openFile{file, before[i]})
-			}
-		}
-		after, failed := t.list(dirs)
-		lock.Unlock()
-
-		// A file that has vanished is one more change, and calls for another attempt.
-		if err = cmp.Or(failed, err); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		stable = err == nil && slices.Equal(before, after)
-	}
-
-	for _, f := range files {
-		if err := t.add(f); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// list returns the files of dirs, with their paths as names.
-func (t *snapshotter) list(dirs []string) (files []sysio.Info, err error) {
-	for _, dir := range dirs {
-		entries, err := base.ReadDirIfExists(t.s.FS, dir)
-		if err != nil {
-			return nil, err
-		}
-		for _, e := range entries {
-			// A temporary file is incomplete, and a backup is only an older version.
-			if !e.Dir && !strings.HasSuffix(e.Name, ".tmp") && !strings.HasSuffix(e.Name, ".bak") {
-				e.Name = filepath.Join(dir, e.Name)
-				files = append(files, e)
-			}
-		}
-	}
-	return files, nil
-}
-
-func (t *snapshotter) add(f openFile) error {
+func (t *snapshotter) add(f *files.File) error {
 	const timeGrain = 2 * time.Second // a write this soon after another may leave the time unchanged
-	path, err := filepath.Rel(t.s.root, f.Name())
-	if err != nil {
-		return err
-	}
-	size, err := f.Size()
-	if err != nil {
-		return err
-	}
-
-	known := t.s.writer.files[path]
+	known := t.s.writer.files[f.Path]
 	began := time.Now()
-	unchanged := known.file.Path != "" && known.modified.Equal(f.info.ModTime) && known.file.Size == size
+	unchanged := known.file.Path != "" && known.modified.Equal(f.Modified) && known.file.Size == f.Size
 	// Garbage collection spares only the chunks of the committed snapshot, so no others are reused.
 	uncommitted := slices.ContainsFunc(known.file.Chunks, func(c chunk) bool { return t.chunks[c.Sum] != c.Name })
 	if !unchanged || uncommitted {
-		known = knownFile{f.info.ModTime, stateFile{Path: filepath.ToSlash(path), Size: size}}
-		for at := int64(0); at < size; at += chunkBytes {
-			t.buf = slices.Grow(t.buf[:0], int(min(chunkBytes, size-at)))
-			n, err := f.ReadAt(t.buf[:min(chunkBytes, size-at)], at)
-			if err != nil && err != io.EOF {
-				return err
-			}
-
-			// Preallocated files are mostly zeros, which a restore gets from the file's size.
-			if content := t.buf[:base.TrimmedLen(t.buf[:n])]; len(content) > 0 {
-				c, err := t.addChunk(at, content)
-				if err != nil {
-					return err
-				}
-				known.file.Chunks = append(known.file.Chunks, c)
-			}
+		known = knownFile{f.Modified, stateFile{Path: f.Path, Size: f.Size}}
+		if err := f.EachChunk(chunkBytes, func(at int64, content []byte) error {
+			c, err := t.addChunk(at, content)
+			known.file.Chunks = append(known.file.Chunks, c)
+			return err
+		}); err != nil {
+			return err
 		}
 	}
 	t.snap.Files = append(t.snap.Files, known.file)
@@ -237,7 +115,7 @@ func (t *snapshotter) add(f openFile) error {
 	// A file that was written just now is read again next time, since its time may not show a
 	// change.
 	if began.Sub(known.modified) > timeGrain {
-		t.known[path] = known
+		t.known[f.Path] = known
 	}
 	return nil
 }

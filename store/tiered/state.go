@@ -20,7 +20,7 @@ import (
 
 // Names in the store directory.
 const (
-	dirName   = "peregrine.tier"
+	dirName   = format.TierDirName
 	stateName = "state"
 	sizesName = datadir.SizesName
 )
@@ -35,7 +35,8 @@ type state struct {
 	// Follower is set from when the store is a slave's until it has an epoch of its own.
 	Follower bool
 	// Joined is set from when a replica begins its copy past offset 0 until the queues that have no
-	// record in that copy have their next offsets. Only the tier knows those.
+	// record in that copy have their next offsets. If the master has no snapshots, only the
+	// tier knows those.
 	Joined bool `json:",omitempty"`
 	// Restored is set until EndRestore. The restored snapshot was begun at the log offset Taken,
 	// and Outdated are the topics that were deleted after it.
@@ -538,26 +539,15 @@ func (s *Service) pad() error {
 		next[queueKey{row.Topic, row.Queue}] = max(next[queueKey{row.Topic, row.Queue}], row.Next)
 	}
 
-	// A deletion between the check below and ContinueAt would leave a queue of a deleted topic.
-	release := s.Store.HoldDeletions()
-	defer release()
-	minPhy := s.Store.MinPhy()
 	for k, end := range next {
-		// A log that begins at 0 has the whole history, and a topic that was deleted within the log
-		// starts at 0 again.
-		if end == 0 || minPhy == 0 || s.Store.TopicDeletedAfter(k.topic, minPhy-1) {
-			continue
-		}
-		q := s.Store.Queue(k.topic, k.id)
-		if q.Next() > 0 {
-			// It has got a record, which brings its own offset.
-			continue
-		}
-		if err := q.ContinueAt(end, minPhy); err != nil {
+		q, err := s.Store.ContinueQueue(k.topic, k.id, end)
+		if err != nil {
 			return err
+		} else if q == nil {
+			continue
 		}
 		s.mu.Lock()
-		if s.st.Queues[k.topic][k.id] != nil {
+		if s.st.Queues[k.topic][k.id] != nil && !q.Gone() {
 			s.attach(q)
 		}
 		s.mu.Unlock()

@@ -39,6 +39,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"path/filepath"
 	"sync"
@@ -51,6 +52,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/internal/base"
+	files "peregrine/store/snapshot"
 	"peregrine/store/tiered/objstore"
 )
 
@@ -67,9 +69,8 @@ type Options struct {
 	// stay there only as long as they are in the log.
 	Served func(topic string) bool
 
-	// Copies lists the directories of the compacted queues. Their files are only appended to while
-	// lock is not held, and must be read in the order of dirs.
-	Copies func(yield func(lock sync.Locker, dirs []string) bool)
+	// Copies, if not nil, lists the directories of the compacted queues.
+	Copies iter.Seq[files.Dirs]
 	// Compacted reports whether a topic has such copies. Even if it is not Served, the tier may
 	// have its messages from a time without compaction.
 	Compacted func(topic string) bool
@@ -234,6 +235,10 @@ func (s *Service) Recover() error {
 	// master's.
 	if begin := s.Store.MinPhy(); s.Config.StartsAsSlave() && begin > 0 && begin == s.Store.Wrote() && !s.st.Restored {
 		s.st.Joined = true
+		s.dirty = true
+	}
+	if s.st.Joined && s.Store.InstalledSnapshot() != "" { // it has brought the offsets of all queues
+		s.st.Joined = false
 		s.dirty = true
 	}
 	s.dropDeleted(deleted) // a crash may have interrupted a deletion

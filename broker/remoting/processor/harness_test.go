@@ -22,6 +22,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/snapshots"
 	"peregrine/broker/statelog/statelogtest"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
@@ -141,6 +142,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
 		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Stats: b.deps.Stats})
 	b.deps.Replication = loneMaster{}
+	b.deps.Snapshots = snapshots.NewServer(snapshots.Options{})
+	b.deps.Snapshots.Stop() // package broker tests it, with an engine
 	b.processors = Processors(b.deps)
 	return b
 }

@@ -27,6 +27,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/snapshots"
 	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
@@ -73,6 +74,7 @@ type Deps struct {
 	Pops         *pop.Service
 	Cluster      *cluster.Client
 	Replication  Replication
+	Snapshots    *snapshots.Server
 	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
 	Addr, GRPCAddr string
 	// AppendTimes returns the durations of appends since the start.
@@ -271,6 +273,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestExchangeBrokerHAInfo:                 s.haInfo,
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
+		wire.RequestGetSnapshot:                          typed(s.snapshot),
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}
 }

@@ -84,3 +84,16 @@ func (s *service) epochCache(*Request) wire.Reply {
 	}
 	return success(nil, wire.EncodeBody(body))
 }
+
+// snapshot serves GET_SNAPSHOT, also on a master that does not serve clients yet: its promotion may
+// be waiting for this replica.
+func (s *service) snapshot(r *Request, h wire.GetSnapshotRequestHeader) wire.Reply {
+	if s.Replication.Status().Master == nil {
+		return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+	}
+	data, last, err := s.Snapshots.Read(r.Context, r.Conn, h.Sequence)
+	if err != nil {
+		return failure(wire.ResponseSystemError, err.Error())
+	}
+	return success(wire.GetSnapshotResponseHeader{Last: last}, data)
+}

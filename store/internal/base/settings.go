@@ -60,8 +60,10 @@ type Settings struct {
 	Adjustable
 	live *atomic.Pointer[Adjustable] // the current values, shared by all copies
 
-	NewSizes string                         // content of peregrine.sizes, if the directory is to be created with one
-	Prepare  func(begin func() error) error // store.Options.Prepare; may be nil
+	NewSizes string // content of peregrine.sizes, if the directory is to be created with one
+	// Replace, if set, runs once the directory is locked, before anything is read from it.
+	Replace func(Env) error
+	Prepare func(begin func() error) error // store.Options.Prepare; may be nil
 	// Arrange, if set, moves the queues to where the settings want them, once the directory is
 	// locked and accepted. foreign means that another broker has used it last.
 	Arrange   func(foreign bool) (changed bool, err error)

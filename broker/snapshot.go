@@ -1,0 +1,200 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"peregrine/broker/ha"
+	"peregrine/broker/slavesync"
+	"peregrine/broker/snapshots"
+	"peregrine/internal/loop"
+	"peregrine/store/snapshot"
+	"peregrine/wire"
+)
+
+// How a replica gets its master's state
+//
+// The log brings every change, but only to a replica that has the state before it. A replica that
+// has a new disk, for example, goes through these steps:
+//
+//  1. It finds that its history is not the master's, and follows the log as a learner.
+//  2. It marks its store as incomplete. From now on it is not ready and refuses to become master,
+//     also after a restart and if the controller lists it as a member.
+//  3. It fetches a snapshot, waits until its log has all that this refers to, and commits it.
+//  4. The process replaces the Broker. The new store installs the snapshot and removes the mark,
+//     and recovery replays the log on top of the new files.
+//  5. The histories are equal now, so it connects as an ordinary slave and joins the SyncStateSet.
+//
+// A replica whose log the master cannot continue deletes that first; see ha.Snapshots.
+
+// historyPoll is how often a slave checks that it still has its history, and passes on the offsets
+// that consumers have committed to it.
+const historyPoll = time.Second
+
+// The pause after a failed snapshot doubles from snapshotRetryMin to snapshotRetryMax.
+const (
+	snapshotRetryMin = 20 * time.Millisecond
+	snapshotRetryMax = 5 * time.Second
+)
+
+var (
+	errNeedsSnapshot = errors.New("waiting for a snapshot of the master's state")
+	errInstalling    = errors.New("reopening the store to install a snapshot")
+	errNoHistory     = errors.New("the master is still taking over")
+	errNotElectable  = errors.New("elected, but this replica lacks state that only a snapshot can bring; start a replica that has it, " +
+		"or remove " + snapshot.IncompleteName + " from the store and restart to accept the loss")
+)
+
+// openSnapshots prepares to send snapshots and, unless this is a configured master, to get one.
+func (r *role) openSnapshots() (err error) {
+	b := r.b
+	o := snapshots.Options{
+		Files: snapshot.Source{FS: b.fs, Root: b.cfg.StorePathRootDir, Copies: b.compactor.Copies},
+		Store: b.store, Engine: b.engine, Light: b.light, State: b.state, Logger: b.logger,
+	}
+	r.snapshots = snapshots.NewServer(o)
+	if b.cfg.StartsAsSlave() {
+		r.replica, err = snapshots.OpenReplica(o)
+	}
+	return err
+}
+
+// connect returns a connection to the master at a Remoting address. The caller closes it.
+func (r *role) connect(addr string) *slavesync.Master {
+	m := &slavesync.Master{Addr: addr, Security: r.security}
+
+	// If the password was changed through the admin API, broker.conf is out of date. If that
+	// happened while this replica was away, its table is, and the operator corrects broker.conf.
+	configured := r.security.Credentials
+	if password, ok := r.b.access.Password(configured.AccessKey); ok && password != configured.SecretKey {
+		m.Security.Credentials = wire.Credentials{AccessKey: configured.AccessKey, SecretKey: password}
+		m.Fallback = &configured
+	}
+	return m
+}
+
+// copyState runs for as long as the log of a master is followed, and gets what that does not bring.
+// If it returns earlier, a learner connects again as an ordinary slave.
+func (r *role) copyState(ctx context.Context, u ha.Upstream) {
+	// haMasterAddress names only the HA port. The state comes from the Remoting port.
+	if u.Addr == "" {
+		r.b.logger.Warn("copying only the log, because no name server knows the master", "hint", "set namesrvAddr")
+	}
+	for u.Addr == "" && loop.Sleep(ctx, findMasterInterval) {
+		u.Addr, _ = r.FindMaster()
+	}
+	defer r.snapshotErr.Store(nil)
+	for retry := (loop.Backoff{Min: snapshotRetryMin, Max: snapshotRetryMax}); ctx.Err() == nil; retry.Sleep(ctx) {
+		err := r.tryCopyState(ctx, u)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		if last := r.snapshotErr.Swap(&err); err != errNoHistory && (last == nil || (*last).Error() != err.Error()) {
+			r.b.logger.Warn("exchanging state with the master failed; will retry", "master", u.Addr, "err", err)
+		}
+	}
+}
+
+func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
+	m := r.connect(u.Addr)
+	defer m.Close()
+
+	// u is from before the connection, and the master may have restarted or taken over since.
+	info, err := m.Info(ctx)
+	switch {
+	case err != nil:
+		return err
+	case !info.Logs:
+		return r.pollState(ctx, u)
+	case info.History == "":
+		// The replica is not marked yet. If this master fails first, its state may be the best.
+		return errNoHistory
+	case !r.replica.Needs(info.History) && u.Learn:
+		return nil
+	}
+
+	// A record that cannot be applied can cost the replica its history at any time.
+	for !r.replica.Needs(info.History) {
+		r.snapshotErr.Store(nil)
+		if err := r.syncer.PassOn(ctx, m); err != nil {
+			return err
+		}
+		if !loop.Sleep(ctx, historyPoll) {
+			return nil
+		}
+	}
+
+	if err := r.MarkIncomplete(); err != nil {
+		return err
+	}
+	// The snapshot replaces the offsets that consumers have committed here.
+	if err := r.syncer.PassOn(ctx, m); err != nil {
+		return err
+	}
+	if err := r.replica.Fetch(ctx, m, info.History); err != nil {
+		return err
+	}
+	r.installing.Store(true)
+	r.Reopen()
+	<-ctx.Done() // the Broker stops
+	return nil
+}
+
+// pollState follows a master that has no snapshots: Apache RocketMQ or an older peregrine.
+func (r *role) pollState(ctx context.Context, u ha.Upstream) error {
+	r.snapshotErr.Store(nil)
+
+	// An earlier master has left the replica incomplete, and polling is all that this one offers.
+	if r.replica.Incomplete() {
+		r.syncer.Run(ctx, u.Addr, true)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err := r.replica.MarkComplete(); err != nil || u.Learn {
+			return err
+		}
+	}
+	r.syncer.Run(ctx, u.Addr, u.Learn)
+	return nil
+}
+
+// MarkIncomplete implements ha.Snapshots.
+func (r *role) MarkIncomplete() error {
+	if !r.replica.Incomplete() {
+		defer r.RoleChanged() // the request comes with a heartbeat, so the controller knows at once
+	}
+	return r.replica.MarkIncomplete()
+}
+
+// Discard implements ha.Snapshots.
+func (r *role) Discard(ctx context.Context, u ha.Upstream) error {
+	if err := r.MarkIncomplete(); err != nil {
+		return err
+	}
+	m := r.connect(u.Addr)
+	defer m.Close()
+	if err := r.replica.Discard(ctx, m); err != nil {
+		return err
+	}
+	r.installing.Store(true)
+	return nil
+}
+
+// stateErr returns why a slave that follows the log of u lacks its state, or nil.
+func (r *role) stateErr(u ha.Upstream) error {
+	if r.installing.Load() {
+		return errInstalling
+	}
+	lacks := r.replica.Incomplete() || u.Snapshots && u.Learn
+	if cause := r.snapshotErr.Load(); lacks && cause != nil {
+		return fmt.Errorf("%w: %w", errNeedsSnapshot, *cause)
+	} else if lacks {
+		return errNeedsSnapshot
+	}
+	return nil
+}
+
+// Electable reports whether the broker may become master. It is valid also after Stop.
+func (b *Broker) Electable() bool { return !b.role.replica.Incomplete() }

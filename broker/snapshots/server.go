@@ -1,0 +1,206 @@
+// Package snapshots brings a replica the state that its master has beside the log. Package
+// store/snapshot has the files, the format and the installation.
+//
+//	server.go   a master streams its state, in the responses to GET_SNAPSHOT
+//	replica.go  a slave fetches and commits it, and knows whether it lacks any
+//
+// A master keeps no snapshot. It reads its files while a slave asks for them, so sends go on, and a
+// session costs a few chunks of memory and the descriptors of one directory.
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/engine"
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/store/light"
+	"peregrine/store/snapshot"
+)
+
+// State is the log of changes to the tables.
+type State interface {
+	// History names the origin of the tables, or is empty if they have none.
+	History() string
+	// Checkpoint saves the tables.
+	Checkpoint() error
+}
+
+// Options are the dependencies of a Server and of a Replica.
+type Options struct {
+	Files  snapshot.Source
+	Store  *store.Store
+	Engine *engine.Engine
+	Light  *light.Service // nil without enableLmq
+	State  State
+	Logger *slog.Logger
+}
+
+// Server sends snapshots. It has a goroutine for each, and is safe for concurrent use.
+type Server struct {
+	Options
+	loops *loop.Group
+
+	mu       sync.Mutex // guards sessions; leaf
+	sessions map[clients.ConnID]*session
+}
+
+// session is one snapshot on its way to one connection.
+type session struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	chunks chan chunk
+	filled []byte // the next chunk; owned by the session's goroutine
+	next   int64  // the expected sequence number; the requests of a connection run in order
+}
+
+// chunk is a part of the stream, or the error that ends it.
+type chunk struct {
+	data []byte
+	last bool
+	err  error
+}
+
+// NewServer returns a Server. Call Stop when no more requests arrive.
+func NewServer(o Options) *Server {
+	return &Server{Options: o, loops: loop.NewGroup(context.Background()), sessions: map[clients.ConnID]*session{}}
+}
+
+// Stop ends all sessions.
+func (s *Server) Stop() { s.loops.Stop() }
+
+var errNoSession = errors.New("the snapshot has expired or a request was lost; begin again")
+
+// Read returns the next part of the snapshot for a connection, which is empty if it is not ready
+// yet. sequence counts the connection's requests, and 0 begins a new snapshot. closed ends with the
+// connection. The caller owns data.
+func (s *Server) Read(closed context.Context, conn clients.ConnID, sequence int64) (data []byte, last bool, err error) {
+	c, err := s.session(closed, conn, sequence)
+	if err != nil {
+		return nil, false, err
+	}
+	c.next++
+	select {
+	case next := <-c.chunks:
+		return next.data, next.last, next.err
+	case <-time.After(readWait): // the caller is one of a few workers
+		return nil, false, nil
+	}
+}
+
+func (s *Server) session(closed context.Context, conn clients.ConnID, sequence int64) (*session, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := s.sessions[conn]
+	switch {
+	case c != nil && c.next == sequence:
+		return c, nil
+	case c != nil:
+		// It keeps its place until its goroutine has ended, so requests cannot pile those up.
+		c.cancel()
+		return nil, errNoSession
+	case sequence != 0 || s.loops.Stopping():
+		return nil, errNoSession
+	case len(s.sessions) >= sessionsMax:
+		return nil, fmt.Errorf("%d snapshots are being sent already; try again later", sessionsMax)
+	}
+	c = &session{chunks: make(chan chunk)}
+	c.ctx, c.cancel = context.WithCancel(s.loops.Context())
+	s.sessions[conn] = c
+	s.loops.Go(func(context.Context) {
+		defer c.cancel()
+		defer context.AfterFunc(closed, c.cancel)()
+		s.serve(c)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.sessions, conn)
+	})
+	return c, nil
+}
+
+func (s *Server) serve(c *session) {
+	err := s.write(c)
+	if c.ctx.Err() != nil {
+		return
+	}
+	if err != nil {
+		s.Logger.Warn("sending a snapshot failed", "err", err)
+	}
+	_ = c.hand(chunk{data: c.filled, last: true, err: err})
+}
+
+// Write collects the stream into chunks, and waits until the slave has asked for each.
+func (c *session) Write(p []byte) (int, error) {
+	c.filled = append(c.filled, p...)
+	if len(c.filled) < chunkBytes {
+		return len(p), c.ctx.Err()
+	}
+	full := chunk{data: c.filled}
+	c.filled = nil
+	return len(p), c.hand(full)
+}
+
+func (c *session) hand(next chunk) error {
+	select {
+	case c.chunks <- next:
+	case <-c.ctx.Done():
+	case <-time.After(idleMax): // a frozen slave must not keep its place, or deleted files open
+		c.cancel()
+	}
+	return c.ctx.Err()
+}
+
+// write writes the whole stream. The order matters: the files cover all that precedes From before
+// they are read, and refer only to what precedes End afterwards.
+func (s *Server) write(c *session) error {
+	header := snapshot.Header{History: s.State.History()}
+	if header.History == "" {
+		return errors.New("this master's tables have no history yet")
+	}
+	dispatched := s.Engine.Dispatched()
+	if err := s.State.Checkpoint(); err != nil {
+		return fmt.Errorf("saving the tables: %w", err)
+	}
+	header.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
+
+	w := snapshot.NewWriter(c, header)
+	if err := s.Files.EachFile(c.ctx, snapshot.ForReplica, w.File); err != nil {
+		return err
+	}
+	if err := s.writeQueues(w); err != nil {
+		return err
+	}
+	deleted := s.Store.DeletedTopics()
+
+	// No state file reflects an unconfirmed record, so the slave need not wait until the whole log
+	// is confirmed. An elected master may need this very slave for that.
+	end := s.Store.Wrote()
+	confirmed := min(end, s.Store.CommitLog().ConfirmLimit())
+	for topic, at := range deleted {
+		_ = w.Tombstone(topic, min(at, end))
+	}
+	return w.End(confirmed, end)
+}
+
+func (s *Server) writeQueues(w *snapshot.Writer) error {
+	// The list comes first, because a write waits for the slave.
+	var queues []*store.Queue
+	for q := range s.Store.Queues {
+		queues = append(queues, q)
+	}
+	for _, q := range queues {
+		if next := q.Max(); next > 0 && !q.Gone() {
+			_ = w.Queue(snapshot.Queue{Topic: q.Topic(), ID: q.ID(), Next: next})
+		}
+	}
+	return s.Light.EachEnd(func(name string, next message.QueueOffset) error {
+		return w.Queue(snapshot.Queue{Topic: name, Next: next, Light: true})
+	})
+}

@@ -1,0 +1,76 @@
+package light
+
+import (
+	"peregrine/internal/message"
+	"peregrine/store/kv"
+)
+
+// The log gives a replica the light queues that still have messages. Of the others it needs only
+// the next offsets, which a snapshot brings.
+
+// EachEnd calls visit with the next offset of every queue, and returns its first error. It holds no
+// lock meanwhile. s may be nil.
+func (s *Service) EachEnd(visit func(name string, next message.QueueOffset) error) error {
+	if s == nil {
+		return nil
+	}
+	if err := s.CatchUp(); err != nil {
+		return err
+	}
+	for from, more := "", true; more; more = from != "" {
+		heads, next, err := s.selectHeads(from, func(head) bool { return true })
+		if err != nil {
+			return err
+		}
+		for name, h := range heads {
+			if err := visit(name, h.max); err != nil {
+				return err
+			}
+		}
+		from = next
+	}
+	return nil
+}
+
+// Continue makes those of the queues that have had no message here begin at the given offsets. It
+// is for a slave, and not durable until Flush. s may be nil.
+func (s *Service) Continue(next map[string]message.QueueOffset) error {
+	// A log that begins at 0 has the whole history.
+	if s == nil || s.o.Store.MinPhy() == 0 {
+		return nil
+	}
+	if err := s.CatchUp(); err != nil {
+		return err
+	}
+	s.follow.Lock()
+	defer s.follow.Unlock()
+	changes := map[string]*change{}
+	for name, offset := range next {
+		if s.current([]byte(name), nil).max == 0 {
+			changes[name] = &change{head: head{min: offset, max: offset}}
+		}
+	}
+	if err := s.write(s.position, func(b kv.Batch) error { put(b, changes); return nil }); err != nil {
+		return err
+	}
+
+	// A view cannot skip ahead, so its readers get a new one.
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, c := range changes {
+		s.queues.setHead(idOf(name), c.head)
+		if view := s.views.Delete(name); view != nil {
+			view.DeleteView()
+		}
+	}
+	return nil
+}
+
+// Flush makes the queues durable as they are now. s may be nil.
+func (s *Service) Flush() error {
+	if s == nil {
+		return nil
+	}
+	// Not flush, which takes a write that has not moved the position for one that it has covered.
+	return s.db.Flush()
+}

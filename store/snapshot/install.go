@@ -1,0 +1,216 @@
+package snapshot
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Finish does what Commit or RequestDiscard has asked for. It runs when the store directory is
+// locked and nothing has been read from it, and can be repeated after a crash. It refuses a store
+// that is incomplete, unless that opens as a slave. installed is the history of the snapshot that
+// it has installed, or empty.
+func Finish(env base.Env) (installed string, err error) {
+	d := Dir{FS: env.FS, Root: env.Settings.Root}
+	if err := d.discardIfRequested(env); err != nil {
+		return "", fmt.Errorf("store: deleting the log of a replica: %w; the next start continues", err)
+	}
+	installed, err = d.installIfCommitted(env)
+	if err != nil {
+		return "", fmt.Errorf("store: installing a snapshot: %w; the next start continues", err)
+	}
+	incomplete, err := d.Incomplete()
+	if incomplete && !env.Settings.StartsAsSlave {
+		return "", base.Refuse(d.path(IncompleteName), "this replica has yet to get a snapshot from its master, and may lack "+
+			"topics, users, offsets, timers and messages; start it as a slave, or remove this file to accept the loss")
+	}
+	return installed, err
+}
+
+func (d Dir) installIfCommitted(env base.Env) (history string, _ error) {
+	if staging, err := d.has(stageName); !staging {
+		return "", err
+	}
+	m, err := d.readStream(manifestName, visitor{})
+	if err == nil {
+		err = d.checkStaged(m)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", d.Unstage() // the replica has stopped before the commit, or after the installation
+	case errors.Is(err, ErrCorrupt):
+		env.Logger.Warn("discarding a snapshot; it will be fetched again", "err", err)
+		return "", cmp.Or(d.MarkIncomplete(), d.Unstage())
+	case err != nil:
+		return "", err
+	}
+
+	// A killed process may have left the manifest unsynced, and a power cut must not take it once
+	// the old files are gone.
+	if err := d.FS.SyncDir(d.path(stageName)); err != nil {
+		return "", err
+	}
+	if err := d.install(m); err != nil {
+		return "", err
+	}
+	env.Logger.Info("snapshot installed", "history", m.History, "files", len(m.Files), "from", int64(m.From), "end", int64(m.End))
+
+	// Nothing has used the new files yet, so a crash between these two only repeats the above.
+	if err := d.MarkComplete(); err != nil {
+		return "", err
+	}
+	return m.History, d.Unstage()
+}
+
+func (d Dir) checkStaged(m *Manifest) error {
+	for i, e := range m.Files {
+		info, err := d.FS.Stat(d.stagedPath(i))
+		if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size != e.Size {
+			return corrupt("the file for %s is missing or has the wrong size", e.Path)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// install replaces the state files and adds the tombstones.
+func (d Dir) install(m *Manifest) error {
+	if err := d.removeState(m); err != nil {
+		return err
+	}
+	dir := ""
+	for i, e := range m.Files {
+		// The files of a directory are adjacent, and share one sync.
+		if next := filepath.Dir(d.path(e.Path)); next != dir {
+			if err := cmp.Or(d.syncDir(dir), base.MakeDir(d.FS, next)); err != nil {
+				return err
+			}
+			dir = next
+		}
+		// config/ may be on another file system, and some have no links.
+		if d.FS.Link(d.stagedPath(i), d.path(e.Path)) == nil {
+			continue
+		}
+		if err := d.copyStaged(i, e); err != nil {
+			return err
+		}
+	}
+	if err := d.syncDir(dir); err != nil {
+		return err
+	}
+
+	// The replica's log may be longer than the snapshot, so its own tombstones stay.
+	return datadir.RaiseTombstones(d.FS, d.Root, m.Tombstones)
+}
+
+func (d Dir) syncDir(dir string) error {
+	if dir == "" {
+		return nil
+	}
+	return d.FS.SyncDir(dir)
+}
+
+func (d Dir) copyStaged(i int, e Entry) error {
+	file, err := d.FS.OpenFile(d.stagedPath(i), os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	from := File{used: e.Size, file: file}
+	return WriteFile(d.FS, d.Root, e.Path, e.Size, func(to sysio.File) error {
+		return from.EachChunk(dataBytesMax, func(offset int64, content []byte) error {
+			_, err := to.WriteAt(content, offset)
+			return err
+		})
+	})
+}
+
+// removeState deletes the files that a snapshot replaces, also those that it lacks.
+func (d Dir) removeState(m *Manifest) error {
+	hasUsers := false
+	for _, e := range m.Files {
+		hasUsers = hasUsers || e.Path == usersPath
+	}
+	for _, name := range tables {
+		if name == usersPath && !hasUsers {
+			continue // a master without access control says nothing about users
+		}
+		if err := d.removeTable(name); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(base.RemoveAll(d.FS, d.path(timersDir)), base.RemoveAll(d.FS, d.path(compactionDir)))
+}
+
+// removeTable also removes the backup, which a start would read in place of a missing file.
+func (d Dir) removeTable(name string) error { return cmp.Or(d.remove(name+".bak"), d.remove(name)) }
+
+// discardIfRequested leaves an empty store that has the replica's identity, epochs and tables.
+func (d Dir) discardIfRequested(env base.Env) error {
+	if requested, err := d.has(discardName); !requested {
+		return err
+	}
+	env.Logger.Warn("deleting the log, to copy it again from the master")
+
+	// As above, the request must be durable before anything is deleted.
+	if err := cmp.Or(d.FS.SyncDir(d.Root), d.Unstage(), d.removeTable(historyPath)); err != nil {
+		return err
+	}
+	for _, dir := range append(env.Settings.LogDirs(), env.Settings.DLedgerDirs...) {
+		if err := d.removeLogFiles(dir); err != nil {
+			return err
+		}
+	}
+	for _, dir := range []string{
+		format.QueueDirName, format.ExtDirName, format.KVDirName, format.BatchQueueDirName, format.ApacheLightDirName,
+		format.IndexDirName, format.TierDirName, timersDir, compactionDir,
+	} {
+		if err := d.emptyDir(d.path(dir)); err != nil {
+			return err
+		}
+	}
+	for _, name := range []string{
+		format.CheckpointName, datadir.StateName, datadir.TombstonesBackupName, datadir.TombstonesName, datadir.ResetName,
+		datadir.AbortName, discardName,
+	} {
+		if err := d.remove(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeLogFiles spares other files, since an operator chooses that directory.
+func (d Dir) removeLogFiles(dir string) error {
+	entries, err := base.ReadDirIfExists(d.FS, dir)
+	if len(entries) == 0 {
+		return err
+	}
+	for _, e := range entries {
+		if _, isData := format.ParseFileName(e.Name); isData && !e.Dir {
+			err = cmp.Or(err, d.FS.Remove(filepath.Join(dir, e.Name)))
+		}
+	}
+	return cmp.Or(err, d.FS.SyncDir(dir))
+}
+
+// emptyDir deletes a directory, or only its content if it is a mount point.
+func (d Dir) emptyDir(dir string) error {
+	err := base.RemoveAll(d.FS, dir)
+	if err == nil {
+		return nil
+	}
+	if entries, listErr := d.FS.ReadDir(dir); listErr != nil || len(entries) > 0 {
+		return err
+	}
+	return d.FS.SyncDir(dir)
+}
