@@ -3,6 +3,7 @@ package broker
 import (
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -60,19 +61,22 @@ func newLosses(table *offsets.Table, logger *slog.Logger) *losses {
 
 // trimmed is called when messages have expired.
 func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
+	if len(trims) == 0 {
+		return
+	}
+	// One pass finds the groups of all topics. A search for each would take minutes with 10,000.
 	groupsOf := map[string][]string{}
+	pairs, _ := l.offsets.Pairs(math.MaxInt)
+	for _, p := range pairs {
+		groupsOf[p.Topic] = append(groupsOf[p.Topic], p.Group)
+	}
 	lost := map[string]uint64{}
 	for _, t := range trims {
 		if t.Queue.Compacted() != nil {
 			continue
 		}
 		topic := t.Queue.Topic()
-		groups, known := groupsOf[topic]
-		if !known {
-			groups = l.offsets.GroupsOf(topic)
-			groupsOf[topic] = groups
-		}
-		for _, group := range groups {
+		for _, group := range groupsOf[topic] {
 			offset, ok := l.offsets.Query([]byte(group), []byte(topic), t.Queue.ID())
 			if ok && offset < t.To {
 				lost[group] += uint64(t.To - max(offset, t.From))
