@@ -24,15 +24,17 @@ type Snapshot map[Key]message.QueueOffset
 // returns the number of parts that the body leaves out; see Table.LightPart.
 func (all Snapshot) Add(body []byte) (lightParts int32, _ error) {
 	c, err := parse(body)
-	for name, queues := range c.offsets {
+	if err != nil {
+		return 0, err
+	}
+	return c.lightParts, c.each(func(name string, queues map[message.QueueID]message.QueueOffset) {
 		topic, group, ok := strings.Cut(name, "@")
 		for id, offset := range queues {
 			if ok && id >= 0 && id <= QueueIDMax {
 				all[Key{group, topic, id}] = max(offset, undecided)
 			}
 		}
-	}
-	return c.lightParts, err
+	})
 }
 
 // Snapshot returns a copy of the offsets.

@@ -14,6 +14,7 @@ package offsets
 import (
 	"cmp"
 	"log/slog"
+	"maps"
 	"strings"
 	"sync/atomic"
 
@@ -65,6 +66,7 @@ type Table struct {
 	light  bool
 	former atomic.Pointer[formerFile] // see adoptFormer
 
+	fileBytes   atomic.Int64 // room for the next version of the file, so that its buffer need not grow
 	beforeSave  func() error
 	versionStep uint64
 	warned      atomic.Int64 // minute of the last warning about a full table
@@ -97,9 +99,8 @@ func Open(o Options) (*Table, error) {
 	if o.Light {
 		t.lightAccount.bytesMax = cmp.Or(o.BytesMax, budget.Process().LightOffsets())
 	}
-	for key, queues := range loaded.offsets {
-		t.adopt(key, queues)
-	}
+	t.fileBytes.Store(2 * int64(len(loaded.table)))
+	_ = loaded.each(t.adopt) // it fails only if there is no file
 	for key, queues := range loaded.resets {
 		topic, group, _ := strings.Cut(key, "@")
 		for id, offset := range queues {
@@ -119,7 +120,7 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 	topic, group, ok := strings.Cut(key, "@")
 	if !ok {
 		t.logger.Warn("ignoring consumer offset whose key is not topic@group", "file", t.file.Path(), "entry", key)
-		t.unused[key] = queues
+		t.unused[key] = maps.Clone(queues)
 		return
 	}
 	for id, offset := range queues {

@@ -1,10 +1,14 @@
 package offsets
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 
 	"peregrine/broker/statefile"
 	"peregrine/internal/message"
@@ -14,7 +18,8 @@ import (
 // content is the parsed consumerOffset.json.
 type content struct {
 	version *wire.DataVersion
-	offsets map[string]map[message.QueueID]message.QueueOffset // by topic@group
+	table   text                                               // offsetTable; see each
+	light   map[string]message.QueueOffset                     // by topic@group
 	resets  map[string]map[message.QueueID]message.QueueOffset // pending ones, likewise
 	rest    statefile.Extra
 
@@ -32,34 +37,66 @@ type layout struct {
 	Resets map[string]map[message.QueueID]message.QueueOffset `json:"peregrineResets,omitempty"`
 }
 
-func parse(data []byte) (content, error) {
+// text is a JSON value that aliases the input. With a million offsets, each copy or decoded form of
+// the file would cost about as much memory as the table itself.
+type text []byte
+
+func (t *text) UnmarshalJSON(data []byte) error {
+	*t = data
+	return nil
+}
+
+// parse validates a file. The result aliases data.
+func parse(data []byte) (c content, err error) {
 	standard, err := statefile.Standard(data)
 	if err != nil {
-		return content{}, err
+		return c, err
 	}
-	var l struct {
-		DataVersion *wire.DataVersion                                  `json:"dataVersion"`
-		OffsetTable map[string]map[message.QueueID]message.QueueOffset `json:"offsetTable"`
-		Resets      map[string]map[message.QueueID]message.QueueOffset `json:"peregrineResets"`
-		LightTable  map[string]message.QueueOffset                     `json:"lmqOffsetTable"`
-		LightParts  int32                                              `json:"lightParts"`
+	var members map[string]text
+	if err := json.Unmarshal(standard, &members); err != nil {
+		return c, err
 	}
-	if err := json.Unmarshal(standard, &l); err != nil {
-		return content{}, err
-	}
-	if l.OffsetTable == nil {
-		return content{}, errors.New("offsetTable is missing")
-	}
-	for key, offset := range l.LightTable {
-		if l.OffsetTable[key] == nil {
-			l.OffsetTable[key] = map[message.QueueID]message.QueueOffset{}
+	c.table = members["offsetTable"]
+	known := map[string]any{"dataVersion": &c.version, "peregrineResets": &c.resets, lightTableName: &c.light, lightPartsName: &c.lightParts}
+	for name, value := range members {
+		if into := known[name]; into != nil {
+			err = errors.Join(err, json.Unmarshal(value, into))
 		}
-		l.OffsetTable[key][0] = offset
+		if known[name] != nil || name == "offsetTable" || name == "groupTopicMap" {
+			delete(members, name)
+		}
 	}
-	rest := statefile.Unknown(standard, layout{})
-	delete(rest, lightTableName)
-	delete(rest, lightPartsName)
-	return content{version: l.DataVersion, offsets: l.OffsetTable, resets: l.Resets, rest: rest, lightParts: l.LightParts}, nil
+	if err = errors.Join(err, c.each(func(string, map[message.QueueID]message.QueueOffset) {})); err != nil {
+		return content{}, err
+	}
+	others := map[string]json.RawMessage{}
+	for name, value := range members {
+		others[name] = json.RawMessage(value)
+	}
+	encoded, _ := json.Marshal(others) // the values are valid
+	c.rest = statefile.Unknown(encoded, layout{})
+	return c, nil
+}
+
+// each calls visit with the offsets of each topic@group. queues is valid during the call.
+func (c *content) each(visit func(key string, queues map[message.QueueID]message.QueueOffset)) error {
+	decoder := json.NewDecoder(bytes.NewReader(c.table))
+	if first, _ := decoder.Token(); first != json.Delim('{') {
+		return errors.New("offsetTable is missing")
+	}
+	queues := map[message.QueueID]message.QueueOffset{}
+	for decoder.More() {
+		key, _ := decoder.Token() // the text is valid JSON
+		clear(queues)
+		if err := decoder.Decode(new(queues)); err != nil {
+			return err
+		}
+		visit(key.(string), queues)
+	}
+	for key, offset := range c.light {
+		visit(key, map[message.QueueID]message.QueueOffset{0: offset})
+	}
+	return nil
 }
 
 // Persist writes consumerOffset.json if anything was committed or removed since the last write. It
@@ -84,12 +121,80 @@ func (t *Table) BeforeSave(f func() error) { t.beforeSave = f }
 func (t *Table) encode() ([]byte, uint64) {
 	// Read the generation first, so that the saved content is at least that new.
 	generation := t.changes.Load()
-	l, rest := t.snapshot(func(Pair) bool { return true })
+
+	// The offsets are written straight into the text of the rest, for the reason given at text.
+	// Those that the file has in other places are few, or have a budget of their own.
+	isSpecial := func(p Pair) bool {
+		return t.light && message.IsLightName(p.Group) || len(t.unused) > 0 && t.unused[p.Topic+"@"+p.Group] != nil
+	}
+	l, rest := t.snapshot(isSpecial)
 	l.Resets = t.pendingResets()
 	if t.light {
 		rest = splitLight(l, rest)
 	}
-	return statefile.AppendPretty(nil, statefile.Merge(l, rest)), generation
+	frame := statefile.AppendPretty(nil, statefile.Merge(l, rest))
+	pairs := t.filter(func(p Pair) bool { return !isSpecial(p) })
+	if len(pairs) == 0 {
+		return frame, generation
+	}
+
+	// Only top-level members are indented by a single tab.
+	const groupsMember, offsetsMember = "\n\t\"groupTopicMap\":{", "\n\t\"offsetTable\":{"
+	groupsAt := bytes.Index(frame, []byte(groupsMember)) + len(groupsMember)
+	offsetsAt := bytes.Index(frame, []byte(offsetsMember)) + len(offsetsMember)
+	file := make([]byte, 0, int64(len(frame))+t.fileBytes.Load())
+	file = appendGroups(append(file, frame[:groupsAt]...), pairs, l.GroupTopicMap)
+	file = appendOffsets(append(endMembers(file, frame[groupsAt]), frame[groupsAt:offsetsAt]...), pairs)
+	file = append(endMembers(file, frame[offsetsAt]), frame[offsetsAt:]...)
+	t.fileBytes.Store(int64(len(file) + len(file)/16))
+	return file, generation
+}
+
+// endMembers ends members that each have a comma after them. next is the byte that follows.
+func endMembers(file []byte, next byte) []byte {
+	if next != '}' {
+		return file
+	}
+	return append(bytes.TrimSuffix(file, []byte(",")), "\n\t"...)
+}
+
+// appendGroups appends the members of groupTopicMap, except for those in listed. It sorts pairs.
+func appendGroups(file []byte, pairs []Pair, listed map[string][]string) []byte {
+	slices.SortFunc(pairs, comparePairs)
+	for i, p := range pairs {
+		if listed[p.Group] != nil {
+			continue // the member is derived, and no broker reads it
+		}
+		if i == 0 || pairs[i-1].Group != p.Group {
+			file = append(wire.AppendBody(append(file, "\n\t\t"...), p.Group), ":["...)
+		}
+		file = append(wire.AppendBody(append(file, "\n\t\t\t"...), p.Topic), ',')
+		if i == len(pairs)-1 || pairs[i+1].Group != p.Group {
+			file = append(file[:len(file)-1], "\n\t\t],"...)
+		}
+	}
+	return file
+}
+
+// appendOffsets appends the members of offsetTable. It sorts pairs.
+func appendOffsets(file []byte, pairs []Pair) []byte {
+	slices.SortFunc(pairs, func(a, b Pair) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), strings.Compare(a.Group, b.Group))
+	})
+	var ids []message.QueueID
+	for _, p := range pairs {
+		file = append(wire.AppendBody(append(file, "\n\t\t"...), p.Topic+"@"+p.Group), ":{"...)
+		p.offsets.mu.Lock()
+		ids = slices.AppendSeq(ids[:0], maps.Keys(p.offsets.offsets))
+		slices.Sort(ids)
+		for _, id := range ids {
+			file = strconv.AppendInt(append(file, "\n\t\t\t\""...), int64(id), 10)
+			file = append(strconv.AppendInt(append(file, "\":"...), int64(p.offsets.offsets[id]), 10), ',')
+		}
+		p.offsets.mu.Unlock()
+		file = append(bytes.TrimSuffix(file, []byte(",")), "\n\t\t},"...)
+	}
+	return file
 }
 
 // Body returns the response body of GET_ALL_CONSUMER_OFFSET: the file's content as compact JSON.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"regexp"
+	"slices"
 	"strconv"
 	"sync/atomic"
 
@@ -124,5 +125,5 @@ func (c *checkpoint) encodeStamped(
 	}
 	rest := bytes.TrimPrefix(data, []byte("{"))
 	stamp := fmt.Appendf(nil, "{\n\t%q:\"%d-%08x\",", stampName, position, crc32.ChecksumIEEE(rest))
-	return append(stamp, rest...), generation, position, nil
+	return slices.Replace(data, 0, len(data)-len(rest), stamp...), generation, position, nil
 }
