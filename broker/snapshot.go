@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
 	"peregrine/broker/snapshots"
 	"peregrine/internal/loop"
+	"peregrine/internal/sysio"
 	"peregrine/store/snapshot"
 	"peregrine/wire"
 )
@@ -51,14 +53,28 @@ var (
 func (r *role) openSnapshots() (err error) {
 	b := r.b
 	o := snapshots.Options{
-		Files: snapshot.Source{FS: b.fs, Root: b.cfg.StorePathRootDir, Copies: b.compactor.Copies},
+		Files: snapshot.Source{FS: b.fs, Root: b.cfg.StorePathRootDir, Copies: b.compactor.Copies, WithoutUsers: !b.access.Manages()},
 		Store: b.store, Engine: b.engine, Light: b.light, State: b.state, Logger: b.logger,
 	}
 	r.snapshots = snapshots.NewServer(o)
 	if b.cfg.StartsAsSlave() {
 		r.replica, err = snapshots.OpenReplica(o)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return r.markIfTablesAreLost()
+}
+
+// markIfTablesAreLost keeps a member from being elected that has lost a table whose records have
+// left the log. The other replicas would take its history, and with it the loss.
+func (r *role) markIfTablesAreLost() error {
+	b := r.b
+	lost := slices.Contains([]sysio.Source{b.topics.Found(), b.groups.Found(), b.offsets.Found()}, sysio.SourceNone)
+	if first := b.store.MinPhy(); !lost || !b.cfg.EnableControllerMode || first == 0 || first == b.store.Wrote() {
+		return nil
+	}
+	return r.replica.MarkIncomplete()
 }
 
 // connect returns a connection to the master at a Remoting address. The caller closes it.

@@ -1,9 +1,11 @@
 package broker
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"slices"
 	"strings"
@@ -354,5 +356,57 @@ func TestSnapshotWaitsForTheLog(t *testing.T) {
 	slave.restart(slave.fs)
 	if _, err := slave.fs.Stat("/data/" + snapshot.IncompleteName); err != nil || slave.store.InstalledSnapshot() != "" {
 		t.Errorf("the snapshot was installed: %v", err)
+	}
+}
+
+// Elected, it would hand its loss to every other replica.
+func TestMemberThatHasLostATableIsNotEligible(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, expiring...)
+	master.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g","retryMaxTimes":3}`)
+	end := master.store.Wrote()
+	master.expire(t, master.testClient)
+	testutil.Eventually(t, "the slave's retention", func() bool {
+		slave.store.DeleteExpiredLog()
+		return slave.store.MinPhy() >= end
+	})
+	slave.restart(slave.fs)
+	if !slave.Electable() {
+		t.Fatal("a member with all of its files is not electable")
+	}
+
+	slave.stop()
+	master.send(sendHeader("T", 0, ""), []byte("unconfirmed"))
+	for _, name := range []string{"subscriptionGroup.json", "subscriptionGroup.json.bak"} {
+		if err := slave.fs.Remove("/data/config/" + name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			t.Fatal(err)
+		}
+	}
+	for range 2 { // the second start finds the file that the first has written
+		slave.restart(slave.fs)
+		if slave.Electable() {
+			t.Fatal("it is electable without the groups")
+		}
+	}
+	slave.catchUp(2, master, 1, 1)
+	if !slave.Electable() || slave.groups.Find("g") == nil {
+		t.Error("the snapshot has not restored it")
+	}
+}
+
+// Without ACL anyone may ask for a snapshot, and the users of an earlier run are still on disk.
+func TestSnapshotHasNoUsersWithoutACL(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	startBroker(t, disk, "/data", aclSettings...).stop()
+	if users, err := sysio.ReadFile(disk, "/data/config/acl.json"); !bytes.Contains(users, []byte("root-secret")) {
+		t.Fatalf("the password is not on disk: %v", err)
+	}
+	master := startReplicaOn(t, disk)
+	master.promote(1, 1)
+	slave := startReplica(t)
+	slave.catchUp(2, master, 1, 1)
+	if _, err := slave.fs.Stat("/data/config/acl.json"); slave.store.InstalledSnapshot() == "" || err == nil {
+		t.Errorf("snapshot %q; the users: %v", slave.store.InstalledSnapshot(), err)
 	}
 }

@@ -42,7 +42,7 @@ type BrokerConfig struct {
 	LongPollingEnable                  bool  `key:"longPollingEnable" default:"true" reload:"yes" doc:"hold pulls until a message arrives"`
 	ShortPollingTimeMills              int64 `key:"shortPollingTimeMills" default:"1000" unit:"ms" range:"1..120000" reload:"yes" doc:"time to hold a pull when long polling is disabled"`
 	LitePullMessageEnable              bool  `key:"litePullMessageEnable" default:"true" reload:"yes" doc:"serve LITE_PULL_MESSAGE"`
-	FlushConsumerOffsetInterval        int64 `key:"flushConsumerOffsetInterval" default:"5000" unit:"ms" range:"10..3600000" doc:"interval between writes of consumerOffset.json and the other checkpoints"`
+	FlushConsumerOffsetInterval        int64 `key:"flushConsumerOffsetInterval" default:"5000" unit:"ms" range:"10..3600000" doc:"interval between writes of the tables' JSON files"`
 	ConsumerOffsetUpdateVersionStep    int64 `key:"consumerOffsetUpdateVersionStep" default:"500" range:"1.." doc:"commits per increment of the data version"`
 	UseServerSideResetOffset           bool  `key:"useServerSideResetOffset" default:"true" reload:"yes" doc:"reset offsets on the broker and return them with the next pull"`
 	StoreReplyMessageEnable            bool  `key:"storeReplyMessageEnable" default:"true" reload:"yes" doc:"store reply messages as well as forwarding them"`

@@ -100,6 +100,9 @@ type Source struct {
 	Root string
 	// Copies, if not nil, lists the compacted copies.
 	Copies iter.Seq[Dirs]
+	// WithoutUsers is set if the broker checks no signatures. Any client can then ask for a snapshot,
+	// and must not get the passwords of an earlier run.
+	WithoutUsers bool
 }
 
 // File is a state file, which stays readable if it is replaced.
@@ -218,7 +221,7 @@ func (s Source) list(p Purpose, dirs []string) (files []sysio.Info, _ error) {
 		}
 		for _, e := range entries {
 			e.Name = path.Join(filepath.ToSlash(relative), e.Name)
-			if !e.Dir && p.includes(e.Name) {
+			if !e.Dir && p.includes(e.Name) && !(s.WithoutUsers && e.Name == usersPath) {
 				files = append(files, e)
 			}
 		}
