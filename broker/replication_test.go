@@ -456,3 +456,17 @@ func TestSlaveKeepsTheSiblingsOfAPaddedQueue(t *testing.T) {
 		t.Errorf("the sibling ends at %d; deleted: %v", slave.store.Queue("T", 1).Next(), slave.store.DeletedTopics())
 	}
 }
+
+// After a power cut of all machines the slave may be elected, so the master's sync is not enough.
+func TestSyncFlushWaitsForTheSlavesDisk(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, "flushDiskType=SYNC_FLUSH")
+	disk := slave.fs.(*faultfs.FS)
+	disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: func() { time.Sleep(200 * time.Millisecond) }})
+	master.mustSend(sendHeader("T", 0, ""), []byte("acknowledged"))
+	afterCut := disk.PowerCut(nil)
+	master.stop()
+	slave.restart(afterCut)
+	slave.promote(2, 2)
+	slave.expectNext("T", 1)
+}

@@ -102,10 +102,23 @@ func (s *stream) reportIfDue(now time.Time) error {
 	if end <= s.reported && now.Sub(s.told) < millis(s.Config.HaSendHeartbeatInterval) {
 		return nil
 	}
+	if err := s.awaitSync(end); err != nil {
+		return err
+	}
 	s.told = now
 	s.reported = end
 	_ = s.conn.SetWriteDeadline(time.Now().Add(s.silenceMax())) // the append may have outlasted the last one
 	return s.report(end)
+}
+
+// awaitSync makes a report under SYNC_FLUSH stand for bytes on the device. After a power cut of all
+// machines this replica may be elected, and the former master then truncates what it lacks.
+func (s *stream) awaitSync(end message.PhyOffset) error {
+	if !bool(s.protocol()) || !s.Config.SyncFlushed() || end <= s.Store.Flushed() {
+		return nil
+	}
+	s.notifyEngine()
+	return s.Engine.WaitDurable(end, time.Now().Add(millis(s.Config.SyncFlushTimeout)))
 }
 
 func (s *stream) report(end message.PhyOffset) error {
