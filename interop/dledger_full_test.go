@@ -72,7 +72,7 @@ func TestTakeoverOfADLedgerGroup(t *testing.T) {
 	master.kill()
 	traffic.awaitAck(g.others(master)...)
 	master.start()
-	master = g.awaitInSync()
+	g.awaitInSync()
 	traffic.awaitConsumers()
 	traffic.stop()
 

@@ -3,6 +3,7 @@ package offsets
 import (
 	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -131,10 +132,11 @@ func (t *Positions) removeQueue(key Key) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, known := p.offsets[key.QueueID]; !known {
+	i, known := p.search(key.QueueID)
+	if !known {
 		return
 	}
-	delete(p.offsets, key.QueueID)
+	p.offsets = slices.Delete(p.offsets, i, i+1)
 	p.bytes -= queueBytes
 	t.accountOf(key.Group, key.Topic).bytes -= queueBytes
 	if t.changes.Add(1); len(p.offsets) == 0 {

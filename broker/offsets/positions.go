@@ -43,11 +43,23 @@ func (t *Positions) accountOf(group, topic string) *account {
 // pair is the offsets of one topic for one group.
 type pair struct {
 	group, topic string
-	mu           sync.Mutex                              // before unlogged.mu
-	listed       bool                                    // it is in unlogged; guarded by mu
-	next         *pair                                   // in unlogged, which guards it
-	offsets      map[message.QueueID]message.QueueOffset // adding a key also requires Positions.mu
-	bytes        int64                                   // guarded by Positions.mu
+	mu           sync.Mutex    // before unlogged.mu
+	listed       bool          // it is in unlogged; guarded by mu
+	next         *pair         // in unlogged, which guards it
+	offsets      []queueOffset // sorted by id; adding one also requires Positions.mu
+	bytes        int64         // guarded by Positions.mu
+}
+
+// queueOffset is an element of a slice and not of a map, which would take three times the memory
+// for the usual four queues.
+type queueOffset struct {
+	id     message.QueueID
+	offset message.QueueOffset
+}
+
+// search returns the index that a queue has in p.offsets, or would have. The caller holds p.mu.
+func (p *pair) search(id message.QueueID) (i int, known bool) {
+	return slices.BinarySearchFunc(p.offsets, id, func(q queueOffset, id message.QueueID) int { return cmp.Compare(q.id, id) })
 }
 
 // NewPositions returns an empty set that is bounded by the budget of the process.
@@ -69,9 +81,10 @@ func (t *Positions) find(group, topic []byte) *pair {
 func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
 	if p := t.find(group, topic); p != nil {
 		p.mu.Lock()
-		old, known := p.offsets[id]
-		if known && old != offset {
-			p.offsets[id] = offset
+		i, known := p.search(id)
+		if known && p.offsets[i].offset != offset {
+			old := p.offsets[i].offset
+			p.offsets[i].offset = offset
 			t.changes.Add(1)
 			t.unlogged.add(p, offset < old || old < 0)
 		}
@@ -115,20 +128,22 @@ func (t *Positions) add(group, topic string, id message.QueueID, offset message.
 		if t.groups[group] == nil {
 			t.groups[group] = make(map[string]*pair)
 		}
-		p = &pair{group: group, topic: topic, offsets: make(map[message.QueueID]message.QueueOffset)}
+		p = &pair{group: group, topic: topic}
 		t.groups[group][topic] = p
 		t.pairs++
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	old, known := p.offsets[id]
+	i, known := p.search(id)
 	if !known {
+		p.offsets = slices.Insert(p.offsets, i, queueOffset{id: id})
 		p.bytes += size
 		a.bytes += size
-	} else if mode == ifAbsent || old == offset {
+	} else if mode == ifAbsent || p.offsets[i].offset == offset {
 		return true
 	}
-	p.offsets[id] = offset
+	old := p.offsets[i].offset
+	p.offsets[i].offset = offset
 	t.changes.Add(1)
 	if mode != logged {
 		t.unlogged.add(p, !known || offset < old)
@@ -143,7 +158,10 @@ func (t *Positions) add(group, topic string, id message.QueueID, offset message.
 func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
 	if p := t.find(group, topic); p != nil {
 		p.mu.Lock()
-		offset, ok = p.offsets[id]
+		if i, known := p.search(id); known {
+			offset = p.offsets[i].offset
+			ok = true
+		}
 		p.mu.Unlock()
 	}
 	return max(offset, 0), ok && offset >= 0
@@ -160,7 +178,11 @@ func (t *Positions) Of(group, topic string) map[message.QueueID]message.QueueOff
 func (p *pair) snapshot() map[message.QueueID]message.QueueOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return maps.Clone(p.offsets)
+	byID := make(map[message.QueueID]message.QueueOffset, len(p.offsets))
+	for _, q := range p.offsets {
+		byID[q.id] = q.offset
+	}
+	return byID
 }
 
 // scan calls visit for each pair under the read lock, which it releases regularly so that event
@@ -256,10 +278,12 @@ type Pair struct {
 
 // Each calls yield with the committed offset of each queue that has one.
 func (p Pair) Each(yield func(id message.QueueID, offset message.QueueOffset)) {
-	offsets := p.offsets.snapshot()
-	for _, id := range slices.Sorted(maps.Keys(offsets)) {
-		if offsets[id] >= 0 {
-			yield(id, offsets[id])
+	p.offsets.mu.Lock()
+	offsets := slices.Clone(p.offsets.offsets)
+	p.offsets.mu.Unlock()
+	for _, q := range offsets {
+		if q.offset >= 0 {
+			yield(q.id, q.offset)
 		}
 	}
 }

@@ -194,13 +194,13 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 		return entries
 	}
 	values := make([]queueValue, 0, len(p.offsets))
-	for id, offset := range p.offsets {
+	for _, q := range p.offsets {
 		// A commit that overlapped the reset may have overwritten its offset, but not the reset.
-		target, reset := t.resets[p.group][p.topic][id]
+		target, reset := t.resets[p.group][p.topic][q.id]
 		if reset {
-			offset = target
+			q.offset = target
 		}
-		values = append(values, queueValue{id, offset, reset})
+		values = append(values, queueValue{q.id, q.offset, reset})
 	}
 	return appendEntries(entries, p.group, p.topic, values)
 }

@@ -22,8 +22,8 @@ func (t *Positions) IsNew(group, topic []byte) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, offset := range p.offsets {
-		if offset >= 0 {
+	for _, q := range p.offsets {
+		if q.offset >= 0 {
 			return false
 		}
 	}
@@ -49,7 +49,7 @@ func (t *Positions) has(group, topic []byte, id message.QueueID) (known bool) {
 	if p := t.find(group, topic); p != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		_, known = p.offsets[id]
+		_, known = p.search(id)
 	}
 	return known
 }

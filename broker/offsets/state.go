@@ -57,7 +57,9 @@ func parse(data []byte) (c content, err error) {
 		return c, err
 	}
 	c.table = members["offsetTable"]
-	known := map[string]any{"dataVersion": &c.version, "peregrineResets": &c.resets, lightTableName: &c.light, lightPartsName: &c.lightParts}
+	known := map[string]any{
+		"dataVersion": &c.version, "peregrineResets": &c.resets, lightTableName: &c.light, lightPartsName: &c.lightParts,
+	}
 	for name, value := range members {
 		if into := known[name]; into != nil {
 			err = errors.Join(err, json.Unmarshal(value, into))
@@ -66,7 +68,8 @@ func parse(data []byte) (c content, err error) {
 			delete(members, name)
 		}
 	}
-	if err = errors.Join(err, c.each(func(string, map[message.QueueID]message.QueueOffset) {})); err != nil {
+	err = errors.Join(err, c.each(func(string, map[message.QueueID]message.QueueOffset) {}))
+	if err != nil {
 		return content{}, err
 	}
 	others := map[string]json.RawMessage{}
@@ -181,15 +184,12 @@ func appendOffsets(file []byte, pairs []Pair) []byte {
 	slices.SortFunc(pairs, func(a, b Pair) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), strings.Compare(a.Group, b.Group))
 	})
-	var ids []message.QueueID
 	for _, p := range pairs {
 		file = append(wire.AppendBody(append(file, "\n\t\t"...), p.Topic+"@"+p.Group), ":{"...)
 		p.offsets.mu.Lock()
-		ids = slices.AppendSeq(ids[:0], maps.Keys(p.offsets.offsets))
-		slices.Sort(ids)
-		for _, id := range ids {
-			file = strconv.AppendInt(append(file, "\n\t\t\t\""...), int64(id), 10)
-			file = append(strconv.AppendInt(append(file, "\":"...), int64(p.offsets.offsets[id]), 10), ',')
+		for _, q := range p.offsets.offsets {
+			file = strconv.AppendInt(append(file, "\n\t\t\t\""...), int64(q.id), 10)
+			file = append(strconv.AppendInt(append(file, "\":"...), int64(q.offset), 10), ',')
 		}
 		p.offsets.mu.Unlock()
 		file = append(bytes.TrimSuffix(file, []byte(",")), "\n\t\t},"...)

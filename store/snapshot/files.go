@@ -100,8 +100,8 @@ type Source struct {
 	Root string
 	// Copies, if not nil, lists the compacted copies.
 	Copies iter.Seq[Dirs]
-	// WithoutUsers is set if the broker checks no signatures. Any client can then ask for a snapshot,
-	// and must not get the passwords of an earlier run.
+	// WithoutUsers is set if the broker checks no signatures. Any client can then ask for a
+	// snapshot, and must not get the passwords of an earlier run.
 	WithoutUsers bool
 }
 
