@@ -23,7 +23,7 @@ GOTEST := $(GO) run ./internal/testutil/gotest
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-RACE = ./broker $(addprefix ./broker/,acl clients engine ha longpoll pop remoting/... timer) ./controller/... ./dispatch ./flush \
+RACE = ./broker $(addprefix ./broker/,acl clients engine ha longpoll pop remoting/... statelog timer) ./controller/... ./dispatch ./flush \
   ./namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
 # test-full includes them.
