@@ -54,6 +54,22 @@ type Options struct {
 	Logger         *slog.Logger
 	// Fatal is called if the controller cannot create its Raft log after Start has returned.
 	Fatal func(error)
+	// Storage, if set, replaces the controller's directory. A simulation sets it, because bbolt
+	// needs real files.
+	Storage *Storage
+}
+
+// Storage holds what Raft must remember. An empty one stands for an empty directory.
+type Storage struct {
+	Log       Log
+	Snapshots raft.SnapshotStore
+}
+
+// Log holds Raft's entries, term and vote.
+type Log interface {
+	raft.LogStore
+	raft.StableStore
+	io.Closer
 }
 
 // Controller is one member of a group of controllers. It is safe for concurrent use.

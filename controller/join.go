@@ -70,6 +70,9 @@ func (c *Controller) logPath() string { return filepath.Join(c.dir, "raft.db") }
 
 // prepareDir creates and locks the directory, and reports whether it holds a Raft log.
 func (c *Controller) prepareDir() (joined bool, err error) {
+	if s := c.options.Storage; s != nil {
+		return raft.HasExistingState(s.Log, s.Log, s.Snapshots)
+	}
 	root := c.options.Config.ControllerDir()
 	// Starting empty beside it would silently forget which replicas have all messages.
 	if foreign := filepath.Join(root, "dledger-"+c.self); exists(foreign) {
@@ -167,6 +170,9 @@ func openLog(path string) (store *raftboltdb.BoltStore, err error) {
 
 // create writes the initial Raft log under a temporary name, so that it is complete or absent.
 func (c *Controller) create(floor position) error {
+	if s := c.options.Storage; s != nil {
+		return c.bootstrap(s.Log, floor)
+	}
 	temp := c.logPath() + ".tmp"
 	// An operator may have deleted only raft.db. Raft would take the old snapshots for the state of
 	// the new log.
@@ -177,21 +183,25 @@ func (c *Controller) create(floor position) error {
 	if err != nil {
 		return err
 	}
-	// Every controller writes the same first entry, so none has to be told to start the group.
-	var members raft.Configuration
-	for _, id := range c.ids {
-		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
-	}
-	encoded, _ := json.Marshal(floor)
-	err = errors.Join(store.Set([]byte(floorKey), encoded),
-		raft.BootstrapCluster(c.raftConfig(), store, store, raft.NewDiscardSnapshotStore(), nil, members), store.Close())
-	if err != nil {
+	if err := errors.Join(c.bootstrap(store, floor), store.Close()); err != nil {
 		return err
 	}
 	if err := os.Rename(temp, c.logPath()); err != nil {
 		return err
 	}
 	return sysio.OS{}.SyncDir(c.dir)
+}
+
+// bootstrap writes the floor and the first entry to an empty log.
+func (c *Controller) bootstrap(log Log, floor position) error {
+	// Every controller writes the same first entry, so none has to be told to start the group.
+	var members raft.Configuration
+	for _, id := range c.ids {
+		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+	}
+	encoded, _ := json.Marshal(floor)
+	return errors.Join(log.Set([]byte(floorKey), encoded),
+		raft.BootstrapCluster(c.raftConfig(), log, log, raft.NewDiscardSnapshotStore(), nil, members))
 }
 
 func (c *Controller) raftConfig() *raft.Config {
@@ -210,13 +220,28 @@ func (c *Controller) raftConfig() *raft.Config {
 	return conf
 }
 
-// open starts Raft on the existing log.
-func (c *Controller) open() error {
+func (c *Controller) openStorage() (*Storage, error) {
+	if c.options.Storage != nil {
+		return c.options.Storage, nil
+	}
 	bolt, err := openLog(c.logPath())
 	if err != nil {
-		return fmt.Errorf("%w; if raft.db is corrupt, delete it, and the controller copies the state from its peers", err)
+		return nil, fmt.Errorf("%w; if raft.db is corrupt, delete it, and the controller copies the state from its peers", err)
 	}
-	c.store = &logStore{BoltStore: bolt, logger: c.logger}
+	snapshots, err := raft.NewFileSnapshotStoreWithLogger(c.dir, 2, c.raftLogger)
+	if err != nil {
+		return nil, errors.Join(err, bolt.Close())
+	}
+	return &Storage{Log: bolt, Snapshots: snapshots}, nil
+}
+
+// open starts Raft on the existing log.
+func (c *Controller) open() error {
+	storage, err := c.openStorage()
+	if err != nil {
+		return err
+	}
+	c.store = &logStore{Log: storage.Log, logger: c.logger}
 	encoded, err := c.store.Get([]byte(floorKey))
 	if err == nil {
 		err = json.Unmarshal(encoded, &c.floor)
@@ -224,12 +249,8 @@ func (c *Controller) open() error {
 	if err != nil {
 		return fmt.Errorf("raft.db was not written by peregrine: %w", err)
 	}
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(c.dir, 2, c.raftLogger)
-	if err != nil {
-		return err
-	}
 	c.transport = c.newTransport()
-	r, err := raft.NewRaft(c.raftConfig(), &c.state, c.store, c.store, snapshots, c.transport)
+	r, err := raft.NewRaft(c.raftConfig(), &c.state, c.store, c.store, storage.Snapshots, c.transport)
 	if err != nil {
 		return errors.Join(err, c.transport.Close())
 	}

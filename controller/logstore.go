@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
 // termKey is the key of the current term in Raft's stable store.
@@ -18,7 +17,7 @@ const termKey = "CurrentTerm"
 // every failed write except that of its term, where it panics. So a term that cannot be saved is
 // kept in memory, and no vote or entry is stored, and hence granted or acknowledged, before it.
 type logStore struct {
-	*raftboltdb.BoltStore
+	Log
 	logger       *slog.Logger
 	failure      atomic.Pointer[error]     // of the last write
 	writing      atomic.Pointer[time.Time] // the start of the write in progress
@@ -36,7 +35,7 @@ func (s *logStore) write(term uint64, f func() error) (err error) {
 	defer s.writing.Store(nil)
 	s.unsaved = max(s.unsaved, term)
 	if s.unsaved != 0 {
-		err = s.BoltStore.SetUint64([]byte(termKey), s.unsaved)
+		err = s.Log.SetUint64([]byte(termKey), s.unsaved)
 	}
 	if err == nil {
 		s.unsaved = 0
@@ -66,17 +65,17 @@ func (s *logStore) SetUint64(key []byte, value uint64) error {
 		_ = s.write(value, func() error { return nil })
 		return nil // Raft would panic; the next write tries again
 	}
-	return s.write(0, func() error { return s.BoltStore.SetUint64(key, value) })
+	return s.write(0, func() error { return s.Log.SetUint64(key, value) })
 }
 
 func (s *logStore) Set(key, value []byte) error {
-	return s.write(0, func() error { return s.BoltStore.Set(key, value) })
+	return s.write(0, func() error { return s.Log.Set(key, value) })
 }
 
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
-	err := s.write(0, func() error { return s.BoltStore.StoreLogs(entries) })
+	err := s.write(0, func() error { return s.Log.StoreLogs(entries) })
 	if err != nil {
 		s.appendFailed.Store(new(time.Now()))
 	}
@@ -91,5 +90,5 @@ func (s *logStore) mayLead() bool {
 }
 
 func (s *logStore) DeleteRange(first, last uint64) error {
-	return s.write(0, func() error { return s.BoltStore.DeleteRange(first, last) })
+	return s.write(0, func() error { return s.Log.DeleteRange(first, last) })
 }

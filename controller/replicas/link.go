@@ -118,7 +118,9 @@ func (m *Manager) dial(addr string) (*client.Conn, error) {
 	}
 	// Without a limit, TCP backs off for minutes while the controller's machine is unreachable. By
 	// the time this one expires, the controller has given the broker up anyway.
-	limitUnacknowledged(socket.(*net.TCPConn), 2*m.timeout)
+	if tcp, ok := socket.(*net.TCPConn); ok { // those of a sysio.Network are not
+		limitUnacknowledged(tcp, 2*m.timeout)
+	}
 	return conn, nil
 }
 
