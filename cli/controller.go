@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
 	"peregrine/perf"
 )
 
@@ -26,6 +26,7 @@ const standaloneControllerConnections = 4096
 // enableControllerInNamesrv is set.
 type embeddedController struct {
 	running atomic.Pointer[controller.Controller]
+	storage *controller.Storage // Machine.Controller
 }
 
 // start starts the controller if it is enabled. The caller must call stop.
@@ -34,12 +35,12 @@ func (e *embeddedController) start(cfg *config.Config, s secured, connections in
 	if !on {
 		return exit.OK, nil
 	}
-	listener, err := net.Listen("tcp", addr)
+	listener, err := sysio.Listen(s.security.Network, addr)
 	if err != nil {
 		return exit.Port, fmt.Errorf("cannot open the controller's port: %w; change controllerDLegerPeers", err)
 	}
 	c, err := controller.Start(controller.Options{Config: cfg, Listener: listener, TLS: s.tls, Security: s.security,
-		MaxConnections: connections, Logger: logger, Fatal: fatal})
+		MaxConnections: connections, Logger: logger, Fatal: fatal, Storage: e.storage})
 	if err != nil {
 		return exit.Store, err
 	}

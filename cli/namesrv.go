@@ -74,7 +74,8 @@ func printNamesrv(cmd *cobra.Command, cfg *config.Config, report config.Report, 
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
-	names, err := newNamesrv(takeKVPath(settings), fmt.Sprint(cfg.ListenPort), namesrv.Options{Initial: settings, Logger: log.Logger})
+	names, err := newNamesrv(sysio.OS{}, takeKVPath(settings), fmt.Sprint(cfg.ListenPort),
+		namesrv.Options{Initial: settings, Logger: log.Logger})
 	if err != nil {
 		return exit.Store, err
 	}
@@ -93,7 +94,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	}
 	kvPath := takeKVPath(settings)
 	var server *remoting.Server // set before any broker can register, and so before Close is called
-	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
+	names, err := newNamesrv(sysio.OS{}, kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
 		Initial: settings, Logger: p.logger, Vouches: p.controller.vouches,
 		Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
 	})
@@ -136,10 +137,10 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 }
 
 // newNamesrv completes o and opens a name server whose files are kvPath and one beside it.
-func newNamesrv(kvPath, listen string, o namesrv.Options) (*namesrv.Server, error) {
+func newNamesrv(fs sysio.FS, kvPath, listen string, o namesrv.Options) (*namesrv.Server, error) {
 	settingsPath := filepath.Join(filepath.Dir(kvPath), "namesrv.properties")
-	o.KV = newStateFile(kvPath, o.Logger)
-	o.Settings = newStateFile(settingsPath, o.Logger)
+	o.KV = newStateFile(fs, kvPath, o.Logger)
+	o.Settings = newStateFile(fs, settingsPath, o.Logger)
 	o.Facts = map[string]string{"kvConfigPath": kvPath, "configStorePath": settingsPath, "listenPort": listen}
 	o.BytesMax = budget.Process().NameServer
 	o.Now = message.SteadyNow
@@ -148,13 +149,14 @@ func newNamesrv(kvPath, listen string, o namesrv.Options) (*namesrv.Server, erro
 
 // stateFile adapts statefile.File for the name server.
 type stateFile struct {
+	fs    sysio.FS
 	dir   string // created by the first save, so that a name server can run on a read-only disk
 	file  *statefile.File
 	saves uint64 // generation; the name server serializes saves
 }
 
-func newStateFile(path string, logger *slog.Logger) *stateFile {
-	return &stateFile{dir: filepath.Dir(path), file: statefile.New(sysio.OS{}, path, logger)}
+func newStateFile(fs sysio.FS, path string, logger *slog.Logger) *stateFile {
+	return &stateFile{fs: fs, dir: filepath.Dir(path), file: statefile.New(fs, path, logger)}
 }
 
 func (f *stateFile) Load(valid func([]byte) error) (used []byte, err error) {
@@ -169,7 +171,7 @@ func (f *stateFile) Load(valid func([]byte) error) (used []byte, err error) {
 }
 
 func (f *stateFile) Save(data []byte) error {
-	if err := errors.Join(os.MkdirAll(f.dir, sysio.DirMode), sysio.OS{}.SyncDir(filepath.Dir(f.dir))); err != nil {
+	if err := errors.Join(f.fs.MkdirAll(f.dir, sysio.DirMode), f.fs.SyncDir(filepath.Dir(f.dir))); err != nil {
 		return err
 	}
 	f.saves++

@@ -15,6 +15,7 @@ import (
 	"peregrine/controller/replicas"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
+	"peregrine/internal/sysio"
 	"peregrine/perf"
 )
 
@@ -58,7 +59,7 @@ func (s *service) listenHA() (net.Listener, error) {
 		s.logger.Info("the HA port is closed", "hint", "to add a slave, list its address in peregrine.haAllow")
 		return nil, nil
 	}
-	listener, err := net.Listen("tcp", s.cfg.HAAddr())
+	listener, err := sysio.Listen(s.machine.Network, s.cfg.HAAddr())
 	switch {
 	case err == nil:
 		return listener, nil
@@ -91,7 +92,7 @@ func (s *service) newManager() (err error) {
 	if !s.cfg.EnableControllerMode {
 		return nil
 	}
-	s.manager, err = replicas.New(replicas.Options{Config: s.cfg, Addr: s.addr, FS: s.fs, Logger: s.logger, Security: s.security,
+	s.manager, err = replicas.New(replicas.Options{Config: s.cfg, Addr: s.addr, FS: s.machine.FS, Logger: s.logger, Security: s.security,
 		Electable: func() bool { return s.elected.Load().Electable() },
 		Position: func() (int32, int64, int64) {
 			epoch, end, confirmed := s.elected.Load().Position()

@@ -77,7 +77,7 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 	}
 	p := startProcess(stderr, version, cfg, report)
 	defer p.log.Close()
-	s := &service{process: p, live: config.NewLive(cfg, report.Origins), fs: sysio.OS{}, fatal: make(chan error, 1)}
+	s := newService(p, Machine{FS: sysio.OS{}})
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
@@ -92,7 +92,6 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 			return exit.With(exit.Usage, err)
 		}
 	}
-	s.state.Store(&perf.Readiness{Code: "starting", Reason: "starting", Percent: 0})
 	return exit.With(s.run(stdout))
 }
 
@@ -101,7 +100,8 @@ type service struct {
 	*process
 	live *config.Live
 	file string // path of broker.conf with symbolic links resolved, or ""
-	fs   sysio.FS
+
+	machine Machine
 
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
@@ -116,6 +116,15 @@ type service struct {
 	running   atomic.Bool // set once the ports are open and broker may be read
 	fatal     chan error
 	fatalOnce sync.Once
+	abandoned bool // after a fatal error, broker and store are left to the end of the process
+}
+
+func newService(p *process, m Machine) *service {
+	s := &service{process: p, live: config.NewLive(p.cfg, p.origins), machine: m, fatal: make(chan error, 1)}
+	s.security.Network = m.Network
+	s.controller.storage = m.Controller
+	s.state.Store(&perf.Readiness{Code: "starting", Reason: "starting", Percent: 0})
+	return s
 }
 
 func (s *service) run(stdout io.Writer) (code int, err error) {
@@ -155,9 +164,15 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.checkDirs(); err != nil {
 		return exit.Store, s.explainStore(err)
 	}
-	if err := tiered.Check(s.fs, s.cfg); err != nil {
+	if err := tiered.Check(s.machine.FS, s.cfg); err != nil {
 		return exit.Store, err
 	}
+	return s.runBrokers(sync.OnceValue(stopSignals), func() { s.announce(stdout, web.Addr(), time.Since(began)) })
+}
+
+// runBrokers runs the controller and one broker after another, until a signal or a fatal error. It
+// calls started when the first one listens. From here on, all goes through s.machine.
+func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (code int, err error) {
 	if code, err := s.startController(); err != nil {
 		return code, err
 	}
@@ -173,9 +188,9 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		if s.manager != nil {
 			s.manager.Start()
 		}
-		s.announce(stdout, web.Addr(), time.Since(began))
+		started()
 	})
-	for signals := sync.OnceValue(stopSignals); ; {
+	for {
 		if code, err := s.runBroker(signals, ready); err != errReopen {
 			return code, err
 		}
@@ -216,6 +231,7 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 		if s.manager != nil {
 			s.manager.Stop()
 		}
+		s.abandoned = true
 		time.Sleep(fatalGrace) // let the event loops fail the waiting requests
 		if errors.Is(err, flush.ErrFlushFailed) {
 			return exit.Sync, err
@@ -329,7 +345,8 @@ func (s *service) open() (int, error) {
 		s.state.Store(&perf.Readiness{Code: "recovering", Reason: "recovering the CommitLog", Percent: percent})
 		s.logger.Info("recovering the CommitLog", "from", p.From, "at", p.At, "end", p.End, "records", p.Checked)
 	}
-	st, err := store.Open(store.Options{FS: s.fs, Config: s.live.Get(), Logger: s.logger, KV: pebbledb.Open, Progress: progress})
+	st, err := store.Open(store.Options{FS: s.machine.FS, Config: s.live.Get(), Logger: s.logger, KV: pebbledb.Open, Progress: progress,
+		Now: s.machine.Now, IntN: s.machine.IntN})
 	if err != nil {
 		return exit.Store, s.explainStore(err)
 	}
@@ -344,9 +361,10 @@ func (s *service) open() (int, error) {
 		return close(err)
 	}
 	s.registrar = s.newRegistration()
-	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
-		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls,
-		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
+	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.machine.FS, Store: st, Logger: s.logger, Addr: s.addr,
+		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls, Network: s.machine.Network,
+		Objects: s.machine.Objects,
+		Fatal:   func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
 		options.Nameserver = s.namesrv
 		options.Registrar = registrars{s.namesrv, s.registrar}
@@ -371,7 +389,8 @@ func (s *service) openNamesrv() (err error) {
 	if _, on := s.cfg.NamesrvAddrToListen(); !on {
 		return nil
 	}
-	s.namesrv, err = newNamesrv(filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json"), s.cfg.NamesrvListen, namesrv.Options{
+	kvPath := filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json")
+	s.namesrv, err = newNamesrv(s.machine.FS, kvPath, s.cfg.NamesrvListen, namesrv.Options{
 		Logger: s.logger, Vouches: s.controller.vouches, Close: func(conn any, reason string) {
 			s.handlers.RLock()
 			defer s.handlers.RUnlock()

@@ -86,7 +86,7 @@ var trees = map[string]tree{
 		imports: foundation +
 			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
 			"internal/exit store store/compaction store/inspect store/repair store/tiered wire wire/client " +
-			"store/kv store/kv/pebbledb store/kvqueue store/light",
+			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"output", "admin doctor dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},

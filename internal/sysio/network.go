@@ -22,3 +22,11 @@ func Dial(ctx context.Context, network Network, addr string) (net.Conn, error) {
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }
+
+// Listen listens on addr through network, which may be nil.
+func Listen(network Network, addr string) (net.Listener, error) {
+	if network != nil {
+		return network.Listen(addr)
+	}
+	return net.Listen("tcp", addr)
+}
