@@ -20,6 +20,12 @@ type pipe struct {
 	deadline     time.Time // of reads
 	readerClosed bool
 	writerClosed bool
+
+	// While the pipe is cut, what is written waits in held, and the reader does not see a close.
+	cut  bool
+	held []byte
+	// silent hides that the writer has closed, because its machine has lost power.
+	silent bool
 }
 
 func newPipe() *pipe { return &pipe{changed: make(chan struct{}, 1)} }
@@ -35,6 +41,23 @@ func (p *pipe) change(f func()) {
 	}
 }
 
+// setCut holds back or delivers what is written. With reset, a pipe that has held data back ends
+// instead, as a connection does whose retransmissions have timed out.
+func (p *pipe) setCut(cut, reset bool) (ended bool) {
+	p.change(func() {
+		p.cut = cut
+		if cut {
+			return
+		}
+		ended = reset && len(p.held) > 0
+		if !ended {
+			p.data.Write(p.held)
+		}
+		p.held = nil
+	})
+	return ended
+}
+
 // tryRead returns no bytes and no error if the reader must wait.
 func (p *pipe) tryRead(b []byte) (n int, deadline time.Time, err error) {
 	p.mu.Lock()
@@ -46,7 +69,7 @@ func (p *pipe) tryRead(b []byte) (n int, deadline time.Time, err error) {
 		err = os.ErrDeadlineExceeded
 	case p.data.Len() > 0:
 		n, err = p.data.Read(b)
-	case p.writerClosed:
+	case p.writerClosed && !p.cut && !p.silent:
 		err = io.EOF
 	}
 	return n, p.deadline, err
@@ -87,18 +110,25 @@ func (c *conn) Write(b []byte) (n int, err error) {
 		switch {
 		case c.out.writerClosed:
 			err = net.ErrClosed
+		case c.out.cut:
+			c.out.held = append(c.out.held, b...)
+			n = len(b)
 		case c.out.readerClosed:
 			err = syscall.EPIPE
 		default:
 			n, err = c.out.data.Write(b)
 		}
 	})
+	if err == syscall.EPIPE { // the peer's reset also ends the wait of the reader
+		c.in.change(func() { c.in.silent = false })
+	}
 	return n, err
 }
 
 func (c *conn) Close() error {
 	c.host.network.mu.Lock()
 	delete(c.host.open, c)
+	delete(c.host.network.conns, c)
 	c.host.network.mu.Unlock()
 	c.in.change(func() { c.in.readerClosed = true })
 	c.out.change(func() { c.out.writerClosed = true })

@@ -20,6 +20,12 @@ const (
 type Network struct {
 	mu        sync.Mutex // guards the network and its hosts; the lock of a pipe comes after it
 	listeners map[netip.AddrPort]*listener
+	conns     map[*conn]bool // the ends that are open
+
+	cuts      map[link]bool
+	frozen    map[netip.Addr]bool
+	powerless map[netip.Addr]bool
+	changed   chan struct{} // closed when those three change; nil if no Dial waits
 }
 
 // Host is one process's access to a Network. It implements sysio.Network.
@@ -32,9 +38,11 @@ type Host struct {
 }
 
 // Host returns a new host with the given IP address. Hosts may share an address, as the successive
-// processes of one machine do.
+// processes of one machine do. A machine that has lost power has it again.
 func (n *Network) Host(ip string) *Host {
-	return &Host{network: n, ip: netip.MustParseAddr(ip), open: map[io.Closer]bool{}}
+	h := &Host{network: n, ip: netip.MustParseAddr(ip), open: map[io.Closer]bool{}}
+	n.change(false, func() { delete(n.powerless, h.ip) })
+	return h
 }
 
 // Close closes the listeners and connections of h and refuses new ones, as the end of a process
@@ -82,11 +90,14 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// Dial connects to a numeric address. It never waits.
-func (h *Host) Dial(_ context.Context, addr string) (net.Conn, error) {
+// Dial connects to a numeric address. It waits only while no packet gets there and back.
+func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return nil, err
+	}
+	if err := h.awaitRoute(ctx, to.Addr()); err != nil {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: err}
 	}
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
@@ -100,6 +111,10 @@ func (h *Host) Dial(_ context.Context, addr string) (net.Conn, error) {
 	theirs := &conn{host: l.host, local: to, remote: from, in: request, out: response}
 	h.open[ours] = true
 	l.host.open[theirs] = true
+	for _, c := range []*conn{ours, theirs} {
+		h.network.conns[c] = true
+		c.in.cut = h.network.holds(c.remote.Addr(), c.local.Addr())
+	}
 	l.waiting <- theirs
 	return ours, nil
 }

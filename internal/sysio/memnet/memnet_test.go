@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -53,5 +54,93 @@ func TestConnection(t *testing.T) {
 		if _, err := n.Host("10.0.0.1").Listen("0.0.0.0:80"); err != nil {
 			t.Errorf("the next process cannot listen: %v", err)
 		}
+	})
+}
+
+// connected returns a connection from 10.0.0.2 to 10.0.0.1.
+func connected(t *testing.T, n *Network) (server, client *Host, theirs, ours net.Conn) {
+	t.Helper()
+	server = n.Host("10.0.0.1")
+	client = n.Host("10.0.0.2")
+	l, err := server.Listen("0.0.0.0:80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ours, err = client.Dial(t.Context(), "10.0.0.1:80")
+	if err != nil {
+		t.Fatal(err)
+	}
+	theirs, _ = l.Accept()
+	return server, client, theirs, ours
+}
+
+// expectRead reads for a second.
+func expectRead(t *testing.T, c net.Conn, want string, wantEnd bool) {
+	t.Helper()
+	_ = c.SetReadDeadline(time.Now().Add(time.Second))
+	if got, err := io.ReadAll(c); string(got) != want || (err == nil) != wantEnd {
+		t.Errorf("read %q, %v; want %q, and the end: %v", got, err, want, wantEnd)
+	}
+}
+
+func dialError(h *Host) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_, err := h.Dial(ctx, "10.0.0.1:80")
+	return err
+}
+
+func TestCutHoldsOneDirection(t *testing.T) {
+	for reset, arrives := range map[bool]string{false: "response", true: ""} {
+		synctest.Test(t, func(t *testing.T) {
+			var n Network
+			_, client, theirs, ours := connected(t, &n)
+			n.Cut("10.0.0.1", "10.0.0.2")
+			_, _ = ours.Write([]byte("request"))
+			expectRead(t, theirs, "request", false)
+			_, _ = theirs.Write([]byte("response"))
+			_ = theirs.Close()
+			expectRead(t, ours, "", false)
+			if err := dialError(client); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Dial across a cut: %v", err)
+			}
+			n.Heal(reset)
+			expectRead(t, ours, arrives, true)
+		})
+	}
+}
+
+func TestFrozenMachineAcceptsButIsSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var n Network
+		_, client, theirs, ours := connected(t, &n)
+		n.Freeze("10.0.0.1")
+		if err := dialError(client); err != nil {
+			t.Errorf("Dial to a frozen machine: %v", err)
+		}
+		_, _ = ours.Write([]byte("request"))
+		expectRead(t, theirs, "", false)
+		n.Heal(false)
+		expectRead(t, theirs, "request", false)
+	})
+}
+
+func TestPowerOffTellsNoPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var n Network
+		server, client, _, ours := connected(t, &n)
+		server.PowerOff()
+		if _, err := ours.Write([]byte("lost")); err != nil {
+			t.Errorf("a write to a machine without power: %v", err)
+		}
+		if err := dialError(client); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Dial to a machine without power: %v", err)
+		}
+		n.Host("10.0.0.1")
+		expectRead(t, ours, "", false)
+		if _, err := ours.Write([]byte("reset")); !errors.Is(err, syscall.EPIPE) {
+			t.Errorf("a write after its restart: %v", err)
+		}
+		expectRead(t, ours, "", true)
 	})
 }
