@@ -101,8 +101,79 @@ func (s *simulation) changed(name *topicName, r response) {
 	name.onFullDisk = s.conditions().exhausted() || name.onFullDisk && !s.saved.covers(name.changed)
 	name.changed = time.Now()
 	name.unsettled = !r.ok()
+	s.checkRejection("topic "+name.name, r)
+}
+
+// checkRejection fails if a healthy broker has not made a change.
+func (s *simulation) checkRejection(what string, r response) {
 	if !r.ok() && !r.inDoubt() && !s.conditions().mayReject && !s.syncFails {
-		s.fail("rejected change", "the change of topic %s got code %d, %s", name.name, r.code, r.Remark)
+		s.fail("rejected change", "the change of %s got code %d, %s", what, r.code, r.Remark)
+	}
+}
+
+// auditTopics fails if a topic does not have its last configuration, or a deleted one is back.
+func (s *simulation) auditTopics() (complaint string) {
+	for _, text := range slices.Sorted(maps.Keys(s.names)) {
+		name := s.names[text]
+		if name.unsettled || text == retryTopic {
+			continue
+		}
+		config, r := topicConfig(s.call, text)
+		switch t := name.current; {
+		case !r.ok() || !s.onMaster():
+			complaint = fmt.Sprintf("the configuration of topic %s cannot be read: code %d", text, r.code)
+		case t == nil && config.TopicName != "":
+			s.fail("lost change", "the deleted topic %s exists", text)
+		case t != nil && !t.has(config):
+			s.fail("lost change", "topic %s should have %d queues and the reserve time %d, but is %+v", text, t.queues, t.reserve, config)
+		}
+	}
+	return complaint
+}
+
+func (t *topic) has(config wire.TopicConfig) bool {
+	return int(config.ReadQueueNums) == t.queues && int(config.WriteQueueNums) == t.queues &&
+		(config.Attributes["queue.type"] == "BatchCQ") == (t.kind == batchQueues) &&
+		(config.Attributes["cleanup.policy"] == "COMPACTION") == (t.kind == compaction) &&
+		(t.kind == compaction || config.Attributes["reserve.time"] == fmt.Sprint(t.reserve))
+}
+
+// reset sets the group that pulls back to the start of a topic. It is then owed all messages again.
+func (s *simulation) reset(st step) {
+	s.up()
+	t := s.topic(st)
+	if t == nil || len(t.committed) == 0 { // until then the group may not exist
+		return
+	}
+	r := resetOffsets(s.call, t.name)
+	if !s.tierFails {
+		s.checkRejection("the offsets of "+t.name, r)
+	}
+	for _, m := range t.messages {
+		d := m.deliveries[pullGroup]
+		switch {
+		case d == nil:
+		case r.ok():
+			*d = delivery{group: pullGroup, changed: time.Now()}
+		default:
+			d.repeats = unanswered
+		}
+	}
+}
+
+func resetOffsets(call caller, topic string) response {
+	return call(wire.RequestInvokeBrokerToResetOffset, &wire.ResetOffsetRequestHeader{Topic: topic, Group: pullGroup, IsForce: true}, nil)
+}
+
+// auditCommits fails if a replica does not know that a group has an offset. A consumer that took
+// over the queue would start at its end.
+func (s *simulation) auditCommits(t *topic) {
+	for _, queue := range t.committed {
+		r := s.call(wire.RequestQueryConsumerOffset, &wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: pullGroup, Topic: t.name,
+			QueueID: int32(queue), SetZeroIfNotFound: new(false)}, nil)
+		if r.code == wire.ResponseQueryNotFound && s.onMaster() {
+			s.fail("lost change", "group %s has committed an offset in %s/%d, but has none", pullGroup, t.name, queue)
+		}
 	}
 }
 

@@ -71,6 +71,10 @@ var (
 		"After step 3, message 5 is copied again and so is retried twice.")
 	orderedAgain = allow("ordered repeat", "compatibility.md",
 		"An ordered pop repeats from the first unacknowledged message, so it also repeats acknowledged ones after that.")
+	unreplicatedOffset = allow("unreplicated offset", "replication.md",
+		"consumers repeat that second")
+	unreplicatedPop = allow("unreplicated pop", "replication.md",
+		"pops and acks do not wait for slaves, so the last ones are repeated")
 	corruptCopy = allow("corrupt copy", "storage.md",
 		"the broker delivers that message again, and with it the later ones of its level since the last save.")
 )

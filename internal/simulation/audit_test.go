@@ -27,14 +27,26 @@ const (
 // eventually repeats look until it has no complaint, and fails with the last one.
 func (s *simulation) eventually(kind string, look func() (complaint string)) {
 	// A crash in the middle would undo what has just been read. It comes after the audit instead.
-	defer s.node.countdown.Store(s.node.countdown.Swap(0))
+	// In a cluster, look checks that its master is still in office.
+	if s.cluster == nil {
+		defer s.node.countdown.Store(s.node.countdown.Swap(0))
+	}
 	began := time.Now()
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 15*time.Second) {
 		s.up()
 		s.settle()
-		complaint := look()
-		if complaint == "" && s.conn != nil {
+		complaint := "the client does not reach the master"
+		if s.onMaster() {
+			complaint = look()
+		}
+		if complaint == "" && s.onMaster() {
 			return
+		}
+		if s.isTroubled() {
+			s.cluster.refreshRoute()
+			if time.Since(began) > outageMax {
+				s.endFaults()
+			}
 		}
 		if time.Since(began) > patience {
 			s.fail(kind, "%s", complaint)
@@ -46,7 +58,13 @@ func (s *simulation) eventually(kind string, look func() (complaint string)) {
 // audit reads everything and compares it with the model. pick selects the messages to look up.
 func (s *simulation) audit(st step) {
 	s.eventually("missing message", func() (complaint string) {
+		if s.cluster != nil {
+			complaint = cmp.Or(s.auditTopics(), s.auditSettings())
+		}
 		for _, t := range s.topics() {
+			if s.cluster != nil {
+				s.auditCommits(t)
+			}
 			for queue := range t.queues {
 				complaint = cmp.Or(s.auditQueue(t, queue, st.number("pick")), complaint)
 			}
@@ -102,7 +120,7 @@ func (s *simulation) readQueue(topic string, queue int, tags string) (list []rec
 
 func (s *simulation) readLogBegin() {
 	r := s.call(wire.RequestGetBrokerRuntimeInfo, nil, nil)
-	if r.code == noResponse {
+	if r.inDoubt() {
 		return
 	}
 	var info wire.KVTable
@@ -111,7 +129,11 @@ func (s *simulation) readLogBegin() {
 	if err != nil || notNumber != nil {
 		s.fail("bad response", "the runtime information has code %d and the body %q", r.code, r.Body)
 	}
-	s.setLogBegin(begin)
+	if s.cluster == nil {
+		s.setLogBegin(begin)
+	} else {
+		s.logBegin = begin // another replica may have deleted what this one has
+	}
 	s.tick()
 }
 
@@ -190,7 +212,7 @@ func (s *simulation) auditQueue(t *topic, queue, pick int) (complaint string) {
 		read[m] = r
 	}
 	s.readLogBegin()
-	if !complete || s.conn == nil {
+	if !complete || !s.onMaster() {
 		return s.unlessTierFails("%s/%d cannot be pulled", t.name, queue)
 	}
 

@@ -1,7 +1,6 @@
 package simulation
 
 import (
-	"context"
 	"errors"
 	"math"
 	"os"
@@ -22,23 +21,32 @@ const noResponse wire.ResponseCode = -1
 type response struct {
 	*wire.Command // nil with noResponse; valid until the next request
 	code          wire.ResponseCode
+	// troubled marks an error from a cluster with faults. The request may be in a log by then.
+	troubled bool
 }
 
 func (r response) ok() bool { return r.code == wire.ResponseSuccess }
 
 // inDoubt reports whether the request may have taken effect without an acknowledgement.
 func (r response) inDoubt() bool {
-	return r.code == noResponse || r.code == wire.ResponseFlushDiskTimeout
+	return r.code == noResponse || r.code == wire.ResponseFlushDiskTimeout || r.troubled
 }
 
 func (s *simulation) connect() {
-	conn, err := client.Security{Network: s.clients}.Dial(context.Background(), brokerAddr, wire.EncodingBinary)
+	conn, err := s.dial(s.node.addr())
 	if err != nil {
 		s.connectionEnded(err)
 		return
 	}
 	s.conn = conn
 	s.announceProducer()
+}
+
+func (s *simulation) disconnect() {
+	if s.conn != nil {
+		_ = s.conn.Close()
+		s.conn = nil
+	}
 }
 
 // call makes a request. It does not start a broker.
@@ -55,24 +63,38 @@ func (s *simulation) do(r client.Request) response {
 		s.conn.Encoding = wire.EncodingJSON
 	}
 	opaque, err := s.conn.WriteRequest(r, 0)
-	for deadline := time.Now().Add(responseTime); err == nil; {
+	timeout := responseTime
+	if s.isTroubled() {
+		timeout = clientTimeout
+	}
+	for deadline := time.Now().Add(timeout); err == nil; {
 		var cmd *wire.Command
 		cmd, err = s.next(deadline)
 		if err == nil && cmd.Opaque == opaque {
-			if cmd.Code != 0 && r.Code != wire.RequestViewMessageByID && !isRoutine(wire.ResponseCode(cmd.Code)) {
-				s.trace.printf("  request %d: code %d, %s", r.Code, cmd.Code, cmd.Remark)
-			}
-			if wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported {
-				s.fail("bad response", "request %d is not supported", r.Code)
-			}
-			return response{cmd, wire.ResponseCode(cmd.Code)}
+			return s.responseTo(r, cmd)
 		}
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
+	if errors.Is(err, os.ErrDeadlineExceeded) && !s.isTroubled() {
 		s.fail("stuck request", "request %d got no response in %v", r.Code, responseTime)
 	}
 	s.connectionEnded(err)
 	return response{code: noResponse}
+}
+
+func (s *simulation) responseTo(request client.Request, cmd *wire.Command) response {
+	r := response{Command: cmd, code: wire.ResponseCode(cmd.Code)}
+	if r.code == wire.ResponseRequestCodeNotSupported {
+		s.fail("bad response", "request %d is not supported", request.Code)
+	}
+	if r.ok() || request.Code == wire.RequestViewMessageByID || isRoutine(r.code) {
+		return r
+	}
+	s.trace.printf("  request %d: code %d, %s", request.Code, cmd.Code, cmd.Remark)
+	if s.isTroubled() {
+		r.troubled = true
+		s.cluster.refreshRoute()
+	}
+	return r
 }
 
 func isRoutine(code wire.ResponseCode) bool {
@@ -95,10 +117,13 @@ func (s *simulation) next(deadline time.Time) (*wire.Command, error) {
 }
 
 func (s *simulation) connectionEnded(err error) {
-	if !s.node.process.dead.Load() {
+	if s.isTroubled() {
+		s.trace.printf("  the connection has ended: %v", err)
+		s.cluster.refreshRoute()
+	} else if s.node.runs() {
 		s.fail("closed connection", "the broker has closed the connection: %v", err)
 	}
-	s.conn = nil
+	s.disconnect()
 }
 
 // sleep lets time pass while the broker runs. It returns early if that crashes.

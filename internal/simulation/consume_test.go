@@ -179,6 +179,9 @@ func (s *simulation) consumeQueue(t *topic, queue, count int) (moved bool) {
 		_, d := s.receive(t, pullGroup, r)
 		consumed = append(consumed, d)
 	})
+	if committed && !slices.Contains(t.committed, queue) {
+		t.committed = append(t.committed, queue)
+	}
 	for _, d := range consumed {
 		d.acked = time.Now()
 		if !committed {
@@ -243,7 +246,7 @@ func (s *simulation) pop(st step) {
 func (s *simulation) popTopic(t *topic, group string, count int, invisible time.Duration) (popped []*handle) {
 	r := s.call(wire.RequestPopMessage, &wire.PopMessageRequestHeader{ConsumerGroup: group, Topic: t.name, QueueID: -1,
 		MaxMsgNums: int32(count), InvisibleTime: invisible.Milliseconds(), Order: group == fifoGroup}, nil)
-	if r.code == noResponse {
+	if r.inDoubt() {
 		for _, m := range t.messages {
 			s.delivery(m, group) // any of them may be in flight now
 		}
@@ -274,7 +277,7 @@ func ackHeader(group string, r record, h wire.PopMessageResponseHeader) wire.Ack
 	}
 	_, start, _ := strings.Cut(";"+h.StartOffsetInfo, fmt.Sprintf(";0 %d ", r.queue))
 	start, _, _ = strings.Cut(start, ";")
-	ack.ExtraInfo = fmt.Sprintf("%s %d %d %d 0 simulated %d %d", start, h.PopTime, h.InvisibleTime, h.ReviveQID, r.queue, r.offset)
+	ack.ExtraInfo = fmt.Sprintf("%s %d %d %d 0 %s %d %d", start, h.PopTime, h.InvisibleTime, h.ReviveQID, brokerName, r.queue, r.offset)
 	return ack
 }
 

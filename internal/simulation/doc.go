@@ -26,6 +26,26 @@
 // steps that matter, and saved with its trace. Once the fault is fixed, that script goes to
 // testdata/.
 //
+// # Clusters
+//
+// A script that begins with "cluster" runs three nodes. Each is the serve command with the settings
+// of deploy/cluster: a controller, a name server and a replica. The client takes the master from
+// the routes, so it may be talking to one that has been replaced. Steps name a node by its number
+// or by its role:
+//
+//	cluster features=acl
+//	set what=user name=a value=7
+//	isolate node=master
+//	wait for=5s
+//	heal
+//	audit
+//
+// The faults are cuts between nodes, also one-way; freezes; kill -9 and power cuts; replaced and
+// full disks; SIGTERM and elections. Only one node at a time loses data. A freeze stops a node's
+// traffic, but not its goroutines or its disk. Requests may fail from the start of a fault until
+// all replicas are in sync again, and one that fails may or may not take effect. At the end each
+// replica is elected and audited, and the logs are compared.
+//
 // # The model
 //
 // For each message, the model says one of three things:
@@ -38,6 +58,12 @@
 //   - It may be missing or repeated. Each reason for that is an allowance, which quotes the
 //     sentence of the documents that tells users so.
 //
+// A topic, a group, a request mode, a user or a policy has the value of its last acknowledged
+// change, or of a later one that failed. In a cluster, no queue offset is given out twice, no lock
+// goes to a second client within its period, and a planned handover keeps all committed offsets. A
+// slave accepts no change, nor does a master that has heard no other node for the heartbeat
+// timeout.
+//
 // One kind of fault is known and left out: a change of a topic is undone if it was made on a disk
 // without a free block just before a crash, or after the last upload before a restore. The model
 // then deletes that topic; see topicName.unsettled.
@@ -49,6 +75,8 @@
 //	node_test.go, client_test.go       the broker's machine, and the connection to it
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
 //	produce_, consume_, admin_, light_, faults_test.go   the steps
+//	settings_test.go                   groups, users and other settings; queue locks
+//	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
 //	audit_test.go, lookups_test.go     reading everything, and judging it
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

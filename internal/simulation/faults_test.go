@@ -19,6 +19,17 @@ func (s *simulation) waitStep(st step) {
 	s.sleep(st.duration("for"))
 }
 
+// waitInCluster does not need a master. Meanwhile the client keeps its route up to date.
+func (s *simulation) waitInCluster(st step) {
+	for end := time.Now().Add(st.duration("for")); time.Now().Before(end); {
+		s.pause(min(time.Until(end), time.Second))
+		s.checkRoles()
+		if master := s.cluster.master(); master != nil && !s.cluster.hasFault() {
+			s.up()
+		}
+	}
+}
+
 func (s *simulation) downtime(st step) {
 	s.down(stopped)
 	time.Sleep(st.duration("for"))

@@ -13,6 +13,7 @@ const stepsPerSeed = 200
 // same script.
 type generator struct {
 	*rand.Rand
+	cluster  bool
 	features feature
 	topics   []string
 	steps    script
@@ -82,14 +83,23 @@ var faults = []choice{
 
 func generate(seed uint64) script {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
-	var names []string
+	names := g.chooseFeatures()
+	g.add("broker seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(g.settings(), " "))
+	return g.fill(workload, faults, stepsPerSeed)
+}
+
+func (g *generator) chooseFeatures() (names []string) {
 	for i, name := range featureNames {
 		if g.IntN(5) < 3 {
 			g.features |= 1 << i
 			names = append(names, name)
 		}
 	}
-	g.add("broker seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(g.settings(), " "))
+	return names
+}
+
+// fill writes the steps after the first.
+func (g *generator) fill(workload, faults []choice, length int) script {
 	g.topics = []string{"A", "B", "C"}[:1+g.IntN(3)]
 	for _, name := range g.topics {
 		g.create(name)
@@ -97,7 +107,7 @@ func generate(seed uint64) script {
 
 	g.workload = g.weighted(workload, 8)
 	g.faults = g.weighted(faults, 2)
-	for len(g.steps) < stepsPerSeed {
+	for len(g.steps) < length {
 		if g.IntN(5) == 0 {
 			g.fault()
 		} else {
@@ -129,7 +139,7 @@ func (g *generator) fault() {
 	g.depth++
 	defer func() { g.depth-- }()
 	g.faults[g.IntN(len(g.faults))].write(g)
-	if g.depth == 1 && g.IntN(3) == 0 {
+	if !g.cluster && g.depth == 1 && g.IntN(3) == 0 {
 		for range 1 + g.IntN(4) {
 			g.work()
 		}
@@ -263,7 +273,7 @@ func (g *generator) expire() {
 	g.add("wait for=%s", g.oneOf("1s 12s"))
 	g.add("clock by=65m")
 	g.add("wait for=8s")
-	if g.IntN(3) == 0 {
+	if g.IntN(3) == 0 && !g.cluster {
 		g.add("clean what=queues")
 	}
 }

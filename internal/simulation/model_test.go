@@ -23,6 +23,8 @@ type model struct {
 	lights   map[string]*lightQueue
 	messages []*sent // oldest first
 	byID     map[string]*sent
+	settings map[string]*setting
+	locks    map[int]queueLock // by queue
 
 	// What happened before these moments is in the synced log, in the state files, in the copies of
 	// compaction topics, and in the tier.
@@ -80,11 +82,12 @@ type topicName struct {
 
 type topic struct {
 	*topicName
-	kind     feature // batchQueues, compaction or none
-	queues   int
-	reserve  int64 // hours, or 0
-	messages []*sent
-	byID     map[string]*sent
+	kind      feature // batchQueues, compaction or none
+	queues    int
+	reserve   int64 // hours, or 0
+	messages  []*sent
+	byID      map[string]*sent
+	committed []int // the queues in which the group that pulls has an offset
 }
 
 func (t *topic) deleted() bool { return t.current != t }
@@ -386,6 +389,25 @@ func (o *model) ended(how ending, c conditions) {
 	if how == powerCut {
 		o.undoAfter(&o.synced, unsynced, unsyncedPop)
 		o.synced.before = time.Now()
+	}
+}
+
+// failedOver accounts for a new master, or a new run of the same. It has every acknowledged message
+// and change, but may lack the last progress of consumers. A planned handover passes offsets on.
+func (o *model) failedOver(planned bool) {
+	for _, m := range o.messages {
+		if p := m.pending; p != nil && p.kind == transactions {
+			p.checks++ // one may have been on its way
+		}
+		for _, d := range m.deliveries {
+			switch {
+			case d.group != pullGroup:
+				d.crashed(o)
+				d.undoAfter(&o.saved, unreplicatedPop)
+			case !planned:
+				d.undoAfter(&o.saved, unreplicatedOffset)
+			}
+		}
 	}
 }
 

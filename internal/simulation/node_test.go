@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"peregrine/broker"
+	"peregrine/cli"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -28,7 +32,7 @@ import (
 const (
 	root       = "/store"
 	brokerIP   = "10.0.0.1"
-	brokerAddr = brokerIP + ":10911"
+	brokerName = "simulated"
 	diskBytes  = 256 << 20
 	everyHour  = "0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23"
 )
@@ -36,7 +40,7 @@ const (
 var delayLevels = []time.Duration{time.Second, 5 * time.Second, 30 * time.Second, 10 * time.Minute, 2 * time.Hour}
 
 // baseSettings apply to every run, unless its script overrides them.
-var baseSettings = strings.Fields(`storePathRootDir=` + root + ` brokerName=simulated brokerIP1=` + brokerIP + `
+var baseSettings = strings.Fields(`storePathRootDir=` + root + ` brokerName=` + brokerName + ` brokerIP1=` + brokerIP + `
 	mappedFileSizeCommitLog=16384 mappedFileSizeConsumeQueue=400 mapperFileSizeBatchConsumeQueue=4600
 	mappedFileSizeConsumeQueueExt=2048 maxHashSlotNum=50 maxIndexNum=2000 compactionMappedFileSize=9200
 	compactionCqMappedFileSize=460 diskSpaceCleanForciblyRatio=85 diskSpaceWarningLevelRatio=90 cleanResourceInterval=1000
@@ -52,21 +56,49 @@ var switches = map[string][2]string{
 	"tier":       {"peregrine.tier=", "peregrine.tier=/tier"},
 	"index":      {"messageIndexEnable=false", "messageIndexEnable=true"},
 	"ext":        {"enableConsumeQueueExt=false", "enableConsumeQueueExt=true"},
-	"flush":      {"flushDiskType=ASYNC_FLUSH", "flushDiskType=SYNC_FLUSH"},
+	"acl": {"authenticationEnabled=false authorizationEnabled=false", `authenticationEnabled=true authorizationEnabled=true
+		initAuthenticationUser={"username":"admin","password":"secret-admin"}
+		innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"secret-inner"}`},
+	"flush": {"flushDiskType=ASYNC_FLUSH", "flushDiskType=SYNC_FLUSH"},
+}
+
+// surroundings are what all nodes share.
+type surroundings struct {
+	network *memnet.Network
+	objects *tiertest.Store
+	tier    *tierWatch // below objects
+	random  *random
+	skew    atomic.Int64 // how far the wall clock is ahead of virtual time, in ns
+}
+
+// tierWatch notes an object that is put with a password in clear.
+type tierWatch struct {
+	objstore.Store
+	exposing atomic.Pointer[string]
+}
+
+func (w *tierWatch) Put(ctx context.Context, name string, data []byte) error {
+	if bytes.Contains(data, []byte(passwordPrefix)) {
+		w.exposing.Store(&name)
+	}
+	return w.Store.Put(ctx, name, data)
 }
 
 // node is a machine that runs one broker after another. Only the simulation's goroutine calls it.
 type node struct {
-	network *memnet.Network
-	objects *tiertest.Store
-	logger  *slog.Logger
-	random  *random
+	*surroundings
+	name, ip string
+	logger   *slog.Logger
 
 	settings []string // key=value; later ones win
 	cfg      *config.Config
 	disk     *faultfs.FS
-	skew     atomic.Int64 // how far the wall clock is ahead of virtual time, in ns
-	process  *process     // nil while no broker runs
+	process  *process // nil while no broker runs
+
+	// Only a node of a cluster has these.
+	diskUsed      int // percent
+	raftLog       *raft.InmemStore
+	raftSnapshots *raft.InmemSnapshotStore
 
 	// The process crashes at the start of the disk operation that counts countdown to 0.
 	countdown atomic.Int64
@@ -107,6 +139,11 @@ type process struct {
 	store  *store.Store
 	broker *broker.Broker
 
+	// In a cluster, these take the place of store and broker.
+	instance    *cli.Instance
+	exited      chan struct{}
+	metFullDisk bool // so it may exit
+
 	dead  atomic.Bool
 	fatal atomic.Pointer[error] // what made it exit by itself
 
@@ -116,6 +153,10 @@ type process struct {
 }
 
 func (n *node) now() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) }
+
+func (n *node) millis() message.Millis { return message.Millis(n.now().UnixMilli()) }
+
+func (n *node) addr() string { return n.ip + ":10911" }
 
 func (n *node) configure(settings ...string) {
 	n.settings = append(n.settings, settings...)
@@ -148,6 +189,8 @@ func (n *node) set(name string, on bool) {
 }
 
 func (n *node) replaceDisk() {
+	n.raftLog = raft.NewInmemStore()
+	n.raftSnapshots = raft.NewInmemSnapshotStore()
 	n.disk = faultfs.New()
 	n.disk.AllowMoves()
 	n.disk.SetClock(n.now)
@@ -163,12 +206,12 @@ func (n *node) fillDisk(percent int) {
 }
 
 func (n *node) newProcess() *process {
-	n.process = &process{host: n.network.Host(brokerIP), disk: n.disk}
+	n.process = &process{host: n.network.Host(n.ip), disk: n.disk, metFullDisk: n.diskUsed > 0}
 	return n.process
 }
 
-// start does what the serve command does. Whatever it returns, call stop later.
-func (n *node) start(p *process) (err error) {
+// watchDisk lets p crash when it is armed to.
+func (n *node) watchDisk(p *process) {
 	p.disk.Observe(func(e faultfs.Event) {
 		t := n.armed.Load()
 		counts := t != nil && !e.Done && e.Op&changesDisk != 0 && strings.Contains(e.Path, t.path)
@@ -176,27 +219,35 @@ func (n *node) start(p *process) (err error) {
 			n.crash(p, t.how)
 		}
 	})
+}
+
+// start does for a lone broker what the serve command does. Whatever it returns, call stop later.
+func (n *node) start(p *process) (err error) {
+	n.watchDisk(p)
 	logger := slog.New(untilDeath{n.logger.Handler(), p})
 	p.store, err = store.Open(store.Options{FS: p.disk, Config: n.cfg, Logger: logger, KV: pebbledb.Open,
-		Now: func() message.Millis { return message.Millis(n.now().UnixMilli()) }, IntN: n.random.IntN})
+		Now: n.millis, IntN: n.random.IntN})
 	if err != nil {
 		return err
 	}
 	p.broker, err = broker.New(broker.Options{Config: config.NewLive(n.cfg, nil), FS: p.disk, Store: p.store, Logger: logger,
-		Addr: brokerAddr, StoreHost: netip.MustParseAddrPort(brokerAddr), Network: p.host, Objects: objectsOf{n.objects, p},
-		Fatal: func(err error) {
-			if !p.dead.Load() {
-				p.fatal.Store(&err)
-			}
-			n.crash(p, killed)
-		}})
+		Addr: n.addr(), StoreHost: netip.MustParseAddrPort(n.addr()), Network: p.host, Objects: objectsOf{n.objects, p},
+		Fatal: func(err error) { n.exit(p, err) }})
 	if err != nil {
 		return err
 	}
 	if err := p.broker.Recover(p.store.Recovery()); err != nil {
 		return err
 	}
-	return p.broker.Start(context.Background(), brokerAddr, "", "")
+	return p.broker.Start(context.Background(), n.addr(), "", "")
+}
+
+// exit ends p for a fatal error.
+func (n *node) exit(p *process, err error) {
+	if !p.dead.Load() {
+		p.fatal.Store(&err)
+	}
+	n.crash(p, killed)
 }
 
 const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir |
@@ -210,6 +261,9 @@ const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | 
 func (n *node) crash(p *process, how ending) {
 	p.crashOnce.Do(func() {
 		p.dead.Store(true)
+		if how == powerCut && p.instance != nil {
+			p.host.PowerOff() // the client of a lone broker has no timeouts, and must be told
+		}
 		p.host.Close()
 		p.ending = how
 		if how == powerCut {

@@ -130,6 +130,7 @@ func (s *simulation) accepted(batch []*sent, r response) {
 		m.synced = s.node.cfg.SyncFlushed()
 		switch {
 		case m.pending == nil:
+			s.checkOffsetIsNew(m, h.QueueOffset+int64(i))
 			s.place(m, h.QueueOffset+int64(i), int64(position))
 			s.followsCommits(m)
 		case m.pending.kind == transactions:
@@ -139,6 +140,19 @@ func (s *simulation) accepted(batch []*sent, r response) {
 			m.pending.recallHandle = *h.RecallHandle
 		}
 		s.trace.printf("  %s: offset %d, position %d", m.id, h.QueueOffset+int64(i), position)
+	}
+}
+
+// checkOffsetIsNew fails if a replica gives out an offset that another one has given out. A lone
+// broker may do that for what a power cut or a lost file has taken.
+func (s *simulation) checkOffsetIsNew(m *sent, offset int64) {
+	if s.cluster == nil {
+		return
+	}
+	for _, earlier := range m.topic.messages {
+		if earlier.queue == m.queue && earlier.isPlaced() && earlier.offset >= offset {
+			s.fail("reused offset", "%v gets offset %d, after %v", m, offset, earlier)
+		}
 	}
 }
 
@@ -309,6 +323,9 @@ func (s *simulation) answerCheck(cmd *wire.Command) {
 		TranStateTableOffset: check.TranStateTableOffset, CommitLogOffset: check.CommitLogOffset, FromTransactionCheck: new(true)}
 	frame := wire.AppendRequest(nil, wire.EncodingBinary, wire.RequestEndTransaction, s.conn.NextOpaque(), wire.FlagOneway,
 		wire.LanguageJava, wire.Version, h, nil)
+	if signer := wire.NewSigner(s.credentials()); signer != nil {
+		frame, _ = signer.AppendSigned(nil, frame) // it fails only for a malformed frame
+	}
 	_ = s.conn.WriteRaw(frame, 0) // the next read fails as well
 }
 

@@ -50,8 +50,9 @@ func parseArgument[T any](s step, key string, parse func(string) (T, error)) (va
 	return value
 }
 
-// script is the input of a run. Its first step is "broker", which has the configuration. Any other
-// step can be left out: one that does not apply, such as a send to a missing topic, does nothing.
+// script is the input of a run. Its first step is "broker" or "cluster", and has the
+// configuration. Any other step can be left out: one that does not apply, such as a send to a
+// missing topic, does nothing.
 type script []step
 
 // parseScript ignores empty lines and those that begin with #.

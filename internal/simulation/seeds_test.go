@@ -24,12 +24,13 @@ import (
 )
 
 var (
-	firstSeed  = flag.Uint64("simulation.seed", 1, "the first seed; 0 takes one from the clock")
-	seedCount  = flag.Uint64("simulation.seeds", defaultSeeds(), "the number of seeds")
-	duration   = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
-	failures   = flag.Int("simulation.failures", 1, "stop after this many failures")
-	shrinkTime = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
-	scriptFile = flag.String("simulation.script", "", "run only the script in this file, and print its trace")
+	firstSeed        = flag.Uint64("simulation.seed", 1, "the first seed; 0 takes one from the clock")
+	seedCount        = flag.Uint64("simulation.seeds", defaultSeeds(), "the number of seeds")
+	clusterSeedCount = flag.Uint64("simulation.clusters", 0, "the number of seeds with three nodes")
+	duration         = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
+	failures         = flag.Int("simulation.failures", 1, "stop after this many failures")
+	shrinkTime       = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
+	scriptFile       = flag.String("simulation.script", "", "run only the script in this file, and print its trace")
 )
 
 const (
@@ -138,6 +139,7 @@ func cutAfter(o outcome, steps script) int {
 type summary struct {
 	mu                   sync.Mutex
 	seeds, steps, failed int
+	failovers, changes   int
 	meetings             meetings
 	allowed              map[string]int
 }
@@ -147,6 +149,8 @@ func (s *summary) add(o outcome) (failed int) {
 	defer s.mu.Unlock()
 	s.seeds++
 	s.steps += o.Steps
+	s.failovers += o.Failovers
+	s.changes += o.Changes
 	for pair, n := range o.Meetings {
 		s.meetings[pair] += n
 	}
@@ -160,6 +164,20 @@ func (s *summary) add(o outcome) (failed int) {
 }
 
 func TestSeeds(t *testing.T) {
+	total := runSeeds(t, "seed-", generate, *seedCount)
+	// A few seeds are run to repeat a failure, and cannot have every pair.
+	if missing := total.meetings.missing(); len(missing) > 0 && total.seeds >= 50 {
+		t.Errorf("these features never met: %s", strings.Join(missing, ", "))
+	}
+}
+
+func TestClusterSeeds(t *testing.T) {
+	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount)
+	t.Logf("%d failovers, %d acknowledged changes of settings", total.failovers, total.changes)
+}
+
+// runSeeds runs count seeds, or as many as fit into the time of the flag.
+func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count uint64) *summary {
 	first := *firstSeed
 	if first == 0 {
 		first = uint64(time.Now().Unix()) * 1000
@@ -173,7 +191,7 @@ func TestSeeds(t *testing.T) {
 		workers.Go(func() {
 			for !enough.Load() {
 				n := taken.Add(1) - 1
-				if *duration > 0 && time.Since(began) > *duration || *duration == 0 && n >= *seedCount {
+				if *duration > 0 && time.Since(began) > *duration || *duration == 0 && n >= count {
 					return
 				}
 				steps := generate(first + n)
@@ -182,7 +200,7 @@ func TestSeeds(t *testing.T) {
 					enough.Store(true)
 				}
 				if o.Kind != "" {
-					t.Errorf("after %v, %s", time.Since(began).Round(time.Second), explain(fmt.Sprint("seed-", first+n), steps, o, trace))
+					t.Errorf("after %v, %s", time.Since(began).Round(time.Second), explain(fmt.Sprint(prefix, first+n), steps, o, trace))
 				}
 			}
 		})
@@ -196,10 +214,7 @@ func TestSeeds(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(total.allowed)) {
 		t.Logf("missing or repeated, as documented: %7d %s", total.allowed[name], name)
 	}
-	// A few seeds are run to repeat a failure, and cannot have every pair.
-	if missing := total.meetings.missing(); len(missing) > 0 && total.seeds >= 50 {
-		t.Errorf("these features never met: %s", strings.Join(missing, ", "))
-	}
+	return total
 }
 
 // TestScripts runs the failures that seeds have found, as they were after shrinking.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"regexp"
 	"strings"
 	"sync"
 	"testing/synctest"
@@ -20,7 +21,8 @@ import (
 // simulation runs one script, on one goroutine within a bubble.
 type simulation struct {
 	model
-	node    *node
+	node    *node    // in a cluster, the one that the client has last connected to
+	cluster *cluster // nil for a lone broker
 	clients *memnet.Host
 	conn    *client.Conn // nil unless a broker runs
 	trace   *trace
@@ -43,6 +45,8 @@ type outcome struct {
 	// Kind classifies the failure, and is empty without one. Shrinking keeps the kind.
 	Kind, Failure string
 	Steps         int
+	Failovers     int // changes of the master from one node to another
+	Changes       int // of settings, that were acknowledged
 	Meetings      meetings
 	Allowed       map[string]int // messages that were missing or repeated, by allowance
 }
@@ -63,7 +67,7 @@ var steps = map[string]func(*simulation, step){
 	"consumelight": (*simulation).consumeLight, "audit": (*simulation).audit,
 
 	"create": (*simulation).create, "alter": (*simulation).alter, "delete": (*simulation).delete,
-	"deletelight": (*simulation).deleteLight, "clean": (*simulation).clean,
+	"deletelight": (*simulation).deleteLight, "clean": (*simulation).clean, "set": (*simulation).set, "reset": (*simulation).reset,
 
 	"wait": (*simulation).waitStep, "downtime": (*simulation).downtime, "clock": (*simulation).stepClock,
 	"disk": (*simulation).fillDisk, "failsync": (*simulation).failSync, "failio": (*simulation).failIO,
@@ -73,6 +77,16 @@ var steps = map[string]func(*simulation, step){
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
 	"arm": (*simulation).arm, "switch": (*simulation).switchFeature, "lose": (*simulation).lose,
 	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore,
+}
+
+// clusterSteps are added to steps in a cluster, or replace them. It has none of the others that
+// act on the machine.
+var clusterSteps = map[string]func(*simulation, step){
+	"stop": (*simulation).endNode, "kill": (*simulation).endNode, "powercut": (*simulation).endNode, "wipe": (*simulation).wipe,
+	"arm": (*simulation).armNode, "start": (*simulation).startNodes, "disk": (*simulation).fillNodeDisk,
+	"cut": (*simulation).cut, "isolate": (*simulation).isolate, "freeze": (*simulation).freeze, "heal": (*simulation).heal,
+	"elect": (*simulation).elect, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
+	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock,
 }
 
 // simulate runs a script and fills in o. It must be called within a bubble. After a failure the
@@ -104,14 +118,35 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	network := &memnet.Network{}
 	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o}
 	s.trace = &trace{out: w, began: time.Now()}
-	s.node = &node{
-		network: network, objects: &tiertest.Store{Store: tiertest.NewMemory()},
-		logger: slog.New(slog.NewTextHandler(s.trace, &slog.HandlerOptions{ReplaceAttr: withoutTime})),
-		random: &random{Rand: rand.New(rand.NewPCG(uint64(setup.number("seed")), 1))},
+	watch := &tierWatch{Store: tiertest.NewMemory()}
+	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch,
+		random: &random{Rand: rand.New(rand.NewPCG(uint64(setup.number("seed")), 1))}}
+	logger := slog.New(slog.NewTextHandler(s.trace, &slog.HandlerOptions{ReplaceAttr: withoutTime}))
+	if setup.name() == "cluster" {
+		s.cluster = &cluster{troubled: true}
+		for i, ip := range replicaIPs {
+			name := fmt.Sprint("n", i)
+			s.node = &node{surroundings: shared, name: name, ip: ip, logger: logger.With("node", name)}
+			s.node.setUp(replicaSettings(i), setup)
+			s.cluster.nodes = append(s.cluster.nodes, s.node)
+		}
+	} else {
+		s.node = &node{surroundings: shared, name: "the broker", ip: brokerIP, logger: logger}
+		s.node.setUp(baseSettings, setup)
 	}
-	s.node.replaceDisk()
 
-	settings := append(baseSettings, "messageIndexEnable=true", "messageDelayLevel=1s 5s 30s 10m 2h")
+	s.model = model{names: map[string]*topicName{}, levelDue: map[int]wall{}, lights: map[string]*lightQueue{},
+		byID: map[string]*sent{}, settings: map[string]*setting{}, locks: map[int]queueLock{}, now: time.Now()}
+	s.name(retryTopic).current = &topic{topicName: s.name(retryTopic), queues: 1, byID: map[string]*sent{}}
+	s.tick()
+	s.rejoin(nil)
+	return s
+}
+
+// setUp gives a node an empty disk, and the configuration of a script's first step.
+func (n *node) setUp(base []string, setup step) {
+	n.replaceDisk()
+	settings := append(base, "messageIndexEnable=true", "messageDelayLevel=1s 5s 30s 10m 2h")
 	for _, name := range setup.list("features") {
 		settings = append(settings, strings.Fields(switches[name][1])...)
 	}
@@ -120,18 +155,22 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 			settings = append(settings, setting)
 		}
 	}
-	s.node.configure(settings...)
+	n.configure(settings...)
+}
 
-	s.model = model{names: map[string]*topicName{}, levelDue: map[int]wall{}, lights: map[string]*lightQueue{},
-		byID: map[string]*sent{}, now: time.Now()}
-	s.name(retryTopic).current = &topic{topicName: s.name(retryTopic), queues: 1, byID: map[string]*sent{}}
-	s.tick()
-	return s
+func (s *simulation) nodes() []*node {
+	if s.cluster != nil {
+		return s.cluster.nodes
+	}
+	return []*node{s.node}
 }
 
 func (s *simulation) run(step step) {
 	s.trace.printf("%s", step)
 	do := steps[step.name()]
+	if s.cluster != nil && clusterSteps[step.name()] != nil {
+		do = clusterSteps[step.name()]
+	}
 	if do == nil {
 		panic("unknown step " + step.name())
 	}
@@ -141,6 +180,9 @@ func (s *simulation) run(step step) {
 	time.Sleep(time.Millisecond)
 	s.tick()
 	s.noticeCrash()
+	if s.cluster != nil {
+		s.checkRoles()
+	}
 	if line := s.trace.loggedBug(); line != "" {
 		s.fail("bug in the log", "%s", line)
 	}
@@ -149,6 +191,7 @@ func (s *simulation) run(step step) {
 // finish ends all faults, and then everything that is still owed must arrive.
 func (s *simulation) finish() {
 	s.node.countdown.Store(0)
+	s.rejoin(nil)
 	for _, step := range parseScript("disk used=0\ntier fault=none\ncomplete\nproducer") {
 		s.run(step)
 	}
@@ -163,9 +206,16 @@ func (s *simulation) finish() {
 			s.run(step{"switch", "what=" + name})
 		}
 	}
-	for _, step := range parseScript("clock by=3h\naudit\nstop\nverify") {
-		s.run(step)
+	s.checkPasswords() // before retention takes the log
+	s.run(step{"clock", "by=3h"})
+	s.run(step{"audit"})
+	if s.cluster != nil {
+		s.compareReplicas()
+	} else {
+		s.run(step{"stop"})
+		s.run(step{"verify"})
 	}
+	s.checkPasswords()
 	if name := s.node.objects.Rewritten(); name != "" {
 		s.fail("rewritten object", "the tier's object %s was put with two contents", name)
 	}
@@ -190,17 +240,33 @@ func (s *simulation) allowed(a *allowance) { s.outcome.Allowed[a.name]++ }
 
 func (s *simulation) conditions() conditions {
 	const noticeTime = 15 * time.Second
-	return conditions{cfg: s.node.cfg, running: s.node.process != nil, diskUsed: s.diskUsed, tierFails: s.tierFails,
+	c := conditions{cfg: s.node.cfg, running: s.node.process != nil, diskUsed: s.diskUsed, tierFails: s.tierFails,
 		mayReject: s.diskUsed > 85 || s.now.Sub(s.rejecting) < noticeTime, tierMayFail: s.tierFails || s.now.Sub(s.tierFailed) < noticeTime}
+	if s.cluster != nil {
+		// Some node may always be at work, but only in a whole cluster is that work sure to last.
+		c.running = true
+		c.cutShort = s.cluster.troubled
+		c.mayReject = s.cluster.troubled
+	}
+	return c
 }
 
 func (s *simulation) clock() wall { return wall(s.node.now().UnixMilli()) }
 
 // tick brings the model up to date. Call it before and after each change of the conditions.
-func (s *simulation) tick() { s.elapse(s.conditions(), s.clock()) }
+func (s *simulation) tick() {
+	s.elapse(s.conditions(), s.clock())
+	if s.cluster != nil {
+		s.observe()
+	}
+}
 
 // up starts a broker unless one runs. When it returns, s.conn is connected.
 func (s *simulation) up() {
+	if s.cluster != nil {
+		s.findMaster()
+		return
+	}
 	for s.noticeCrash(); s.node.process == nil; s.noticeCrash() {
 		s.tick()
 		s.trace.printf("(start)")
@@ -270,10 +336,7 @@ func (s *simulation) down(how ending) {
 	if how != stopped {
 		s.node.crash(p, how)
 	}
-	if s.conn != nil {
-		_ = s.conn.Close()
-		s.conn = nil
-	}
+	s.disconnect()
 	crashed := p.dead.Load()
 	running := s.conditions()
 	how = s.node.stop()
@@ -305,7 +368,9 @@ func (s *simulation) down(how ending) {
 
 // noticeCrash cleans up after a process that has ended within a step.
 func (s *simulation) noticeCrash() {
-	if p := s.node.process; p != nil && p.dead.Load() {
+	if s.cluster != nil {
+		s.reapDead()
+	} else if p := s.node.process; p != nil && p.dead.Load() {
 		s.down(killed)
 	}
 }
@@ -332,13 +397,16 @@ func (t *trace) printf(format string, args ...any) {
 	fmt.Fprintf(t.out, "%9.3f %s\n", time.Since(t.began).Seconds(), fmt.Sprintf(format, args...))
 }
 
+// bugWord does not match within the random name of a history.
+var bugWord = regexp.MustCompile(`\bBUG\b`)
+
 // Write takes a line of the broker's log.
 func (t *trace) Write(line []byte) (int, error) {
 	text := strings.TrimSpace(string(line))
 	t.printf("    %s", text)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if strings.Contains(text, "BUG") {
+	if bugWord.MatchString(text) {
 		t.bug = text
 	}
 	t.corrupt = t.corrupt || strings.Contains(text, "skipping corrupt log range") || strings.Contains(text, "plan fill")

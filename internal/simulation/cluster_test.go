@@ -1,0 +1,387 @@
+package simulation
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"peregrine/broker"
+	"peregrine/internal/sysio"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+const (
+	// clientTimeout is how long a client of a cluster with faults waits for a response. It exceeds
+	// slaveTimeout.
+	clientTimeout = 6 * time.Second
+	// routeInterval is how often clients refresh their routes, as the Java client does.
+	routeInterval = 30 * time.Second
+	// outageMax is how long the client goes without a master before the operator ends all faults.
+	outageMax = 12 * time.Second
+	// rejoinMax is how long a cluster without faults may take to have all its replicas in sync.
+	rejoinMax = 2 * time.Minute
+)
+
+// cluster is the part of a simulation with three nodes. It looks into them only for what an
+// operator sees too: roles, epochs, log ends and readiness.
+type cluster struct {
+	nodes  []*node
+	reaped []*process
+
+	epoch   int32 // the highest so far
+	elected *node // the last that was seen to serve as master
+
+	// troubled is set from the start of a fault or a handover until the cluster is whole again and
+	// the client has found its master. Only then may requests fail.
+	troubled bool
+	planned  bool // the trouble is only a handover
+	damage
+
+	// The client's connection is to this broker, of s.node.
+	connected  *broker.Broker
+	namesrv    int       // the index of the one that it asks first
+	routeUntil time.Time // when it asks again
+}
+
+// master returns the node that serves as the master of the latest epoch, or nil.
+func (c *cluster) master() *node {
+	for _, n := range c.nodes {
+		if b := n.broker(); b != nil && b.Replication().Master != nil && b.RoleErr() == nil {
+			if epoch, _, _ := b.Position(); epoch >= c.epoch {
+				return n
+			}
+		}
+	}
+	return nil
+}
+
+// isWhole reports whether there is no fault, and all replicas are in sync and have the whole log.
+func (c *cluster) isWhole() bool {
+	master := c.master()
+	if c.hasFault() || master == nil {
+		return false
+	}
+	_, end, confirmed := master.broker().Position()
+	inSync := 1
+	for _, slave := range master.broker().Replication().Master.Slaves {
+		if slave.InSync && slave.LagBytes == 0 {
+			inSync++
+		}
+	}
+	return confirmed == end && inSync == len(c.nodes) && !slices.ContainsFunc(c.nodes, func(n *node) bool { return !n.isReady() })
+}
+
+func (c *cluster) String() string {
+	var states []string
+	for _, n := range c.nodes {
+		state := "down"
+		if b := n.broker(); b != nil {
+			epoch, end, confirmed := b.Position()
+			state = fmt.Sprintf("epoch %d, end %d, confirmed %d, %+v", epoch, end, confirmed, n.process.instance.Readiness())
+		}
+		states = append(states, n.name+": "+state)
+	}
+	return strings.Join(states, "; ")
+}
+
+// nodeNamed takes a number, or master, slave or other, which is the second slave. Without a master,
+// the last one counts.
+func (c *cluster) nodeNamed(name string) *node {
+	if i, err := strconv.Atoi(name); err == nil {
+		return c.nodes[i]
+	}
+	distance := map[string]int{"master": 0, "slave": 1, "other": 2}[name]
+	return c.nodes[(slices.Index(c.nodes, c.elected)+distance)%len(c.nodes)]
+}
+
+func (s *simulation) isTroubled() bool { return s.cluster != nil && s.cluster.troubled }
+
+// onMaster reports whether the client is connected to the broker that has the present state.
+func (s *simulation) onMaster() bool {
+	c := s.cluster
+	return s.conn != nil && (c == nil || c.master() == s.node && s.node.broker() == c.connected)
+}
+
+// observe enters the elections since its last call.
+func (s *simulation) observe() {
+	c := s.cluster
+	for _, n := range c.nodes {
+		if n.broker() == nil {
+			continue
+		}
+		if epoch, _, _ := n.broker().Position(); epoch > c.epoch {
+			if !c.troubled {
+				s.fail("needless election", "a cluster without faults has gone to epoch %d", epoch)
+			}
+			c.epoch = epoch
+			s.failedOver(c.planned)
+		}
+	}
+	if master := c.master(); master != nil && master != c.elected {
+		if c.elected != nil {
+			s.outcome.Failovers++
+		}
+		s.trace.printf("(%s is the master in epoch %d)", master.name, c.epoch)
+		c.elected = master
+	}
+}
+
+// noticeRecovery ends the trouble if it is over.
+func (s *simulation) noticeRecovery() {
+	c := s.cluster
+	if !c.troubled || !s.onMaster() || !c.isWhole() {
+		return
+	}
+	s.tick()
+	s.trace.printf("(the cluster is whole)")
+	c.troubled = false
+	c.damage = damage{}
+	s.started = time.Now() // no request from before can still take effect
+}
+
+// reapDead cleans up after the processes that have ended.
+func (s *simulation) reapDead() {
+	for _, n := range s.cluster.nodes {
+		if n.process == nil || n.runs() {
+			continue
+		}
+		p := n.reap()
+		s.cluster.reaped = append(s.cluster.reaped, p)
+		s.trace.printf("(%s has ended by %s)", n.name, p.ending)
+		// A start may need to write, or to read the tier.
+		if err := p.fatal.Load(); err != nil && !p.metFullDisk && !s.conditions().tierMayFail {
+			s.fail("fatal error", "%s has exited: %v", n.name, *err)
+		}
+		n.fillDisk(n.diskUsed)
+	}
+}
+
+// findMaster is up for a cluster. The client may end up at a master that has been replaced.
+func (s *simulation) findMaster() {
+	c := s.cluster
+	for began := time.Now(); ; s.pause(250 * time.Millisecond) {
+		if c.troubled {
+			s.pause(time.Millisecond) // the client notices if its connection has been closed
+		}
+		if s.conn == nil || !time.Now().Before(c.routeUntil) {
+			s.followRoute()
+		}
+		if s.conn != nil {
+			s.noticeRecovery()
+			return
+		}
+		if time.Since(began) > outageMax && c.hasFault() {
+			s.endFaults()
+		}
+		if time.Since(began) > rejoinMax {
+			s.fail("no master", "the client finds no master; %v", c)
+		}
+	}
+}
+
+// pause lets time pass, whether or not the client has a connection.
+func (s *simulation) pause(d time.Duration) {
+	end := time.Now().Add(d)
+	s.sleep(d)
+	time.Sleep(time.Until(end))
+	s.tick()
+	s.reapDead()
+}
+
+// followRoute connects to the master that a name server names.
+func (s *simulation) followRoute() {
+	c := s.cluster
+	var routed *node
+	for i := 0; i < len(c.nodes) && routed == nil; i++ {
+		if routed = s.routeAt(c.nodes[c.namesrv]); routed == nil {
+			c.namesrv = (c.namesrv + 1) % len(c.nodes)
+		}
+	}
+	c.routeUntil = time.Now().Add(routeInterval)
+	if routed == s.node && s.conn != nil && routed.broker() == c.connected {
+		return
+	}
+	s.disconnect()
+	if routed == nil {
+		return
+	}
+	s.tick()
+	if routed.broker() != c.connected {
+		// What the client has told a deposed master since the election is lost as well.
+		s.failedOver(c.planned)
+	}
+	s.trace.printf("(the client turns to %s)", routed.name)
+	s.node = routed
+	c.connected = routed.broker()
+	s.connect()
+	s.settleTopics()
+}
+
+// refreshRoute makes the client ask another name server before its next step.
+func (c *cluster) refreshRoute() {
+	if !c.routeUntil.IsZero() {
+		c.routeUntil = time.Time{}
+		c.namesrv = (c.namesrv + 1) % len(c.nodes)
+	}
+}
+
+// routeAt returns the master according to the name server of n, or nil.
+func (s *simulation) routeAt(n *node) *node {
+	var route wire.TopicRouteData
+	r := s.ask(n.ip+namesrvPort, wire.RequestGetRouteInfoByTopic, &wire.GetRouteInfoRequestHeader{Topic: brokerName}, nil)
+	if !r.ok() || wire.DecodeBody(r.Body, &route) != nil || len(route.BrokerDatas) == 0 {
+		return nil
+	}
+	for _, master := range s.cluster.nodes {
+		if master.addr() == route.BrokerDatas[0].BrokerAddrs[0] {
+			return master
+		}
+	}
+	return nil
+}
+
+func (s *simulation) dial(addr string) (*client.Conn, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	return client.Security{Network: s.clients, Credentials: s.credentials()}.Dial(ctx, addr, wire.EncodingBinary)
+}
+
+// ask makes one request on a connection of its own.
+func (s *simulation) ask(addr string, code wire.RequestCode, header any, body []byte) response {
+	conn, err := s.dial(addr)
+	if err != nil {
+		return response{code: noResponse}
+	}
+	defer conn.Close()
+	return callOn(conn, 3*time.Second)(code, header, body)
+}
+
+// callOn returns a caller for a connection that the model does not follow.
+func callOn(conn *client.Conn, timeout time.Duration) caller {
+	return func(code wire.RequestCode, header any, body []byte) response {
+		cmd, err := conn.Do(client.Request{Code: code, Header: header, Body: body}, timeout)
+		if err != nil {
+			return response{code: noResponse}
+		}
+		return response{Command: cmd, code: wire.ResponseCode(cmd.Code)}
+	}
+}
+
+// rejoin ends all faults, and waits until the cluster is whole.
+func (s *simulation) rejoin(step) {
+	c := s.cluster
+	if c == nil {
+		return
+	}
+	s.endFaults()
+	began := time.Now()
+	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+		if !s.onMaster() {
+			c.refreshRoute()
+		}
+		s.up()
+		if !c.troubled {
+			return
+		}
+		if time.Since(began) > rejoinMax {
+			s.fail("no recovery", "the cluster does not become whole; %v", c)
+		}
+		s.pause(pause)
+		s.startNodes(nil) // one may have exited for a fault that has just ended
+	}
+}
+
+// compareReplicas ends a run. Each replica must have the same log, and serve the same state.
+func (s *simulation) compareReplicas() {
+	c := s.cluster
+	for range c.nodes {
+		for _, step := range parseScript("rejoin\nelect node=slave\nrejoin\naudit") {
+			s.run(step)
+		}
+	}
+	s.drain() // no group may have lost its position
+	s.compareLogs()
+	for _, name := range []string{"slave", "other", "master"} {
+		s.run(step{"stop", "node=" + name})
+	}
+	s.disconnect()
+	for _, p := range c.reaped {
+		<-p.exited
+		if files, _ := p.disk.Open(); files > 0 {
+			s.fail("open files", "a process has left %d files open", files)
+		}
+	}
+	for _, s.node = range c.nodes {
+		s.verify(nil)
+	}
+}
+
+// compareLogs compares the files that two replicas both have, up to the shorter log's end.
+func (s *simulation) compareLogs() {
+	s.settle()
+	first := s.cluster.nodes[0]
+	for i, n := range s.cluster.nodes {
+		other := s.cluster.nodes[(i+1)%len(s.cluster.nodes)]
+		_, end, _ := n.broker().Position()
+		_, otherEnd, _ := other.broker().Position()
+		theirs := other.logFiles()
+		for name, ours := range n.logFiles() {
+			start, _ := strconv.ParseInt(name, 10, 64)
+			size := min(int64(min(end, otherEnd))-start, first.cfg.MappedFileSizeCommitLog)
+			if theirs[name] != nil && size > 0 && !bytes.Equal(ours[:size], theirs[name][:size]) {
+				s.fail("different logs", "%s and %s differ in the log file %s", n.name, other.name, name)
+			}
+		}
+	}
+}
+
+// logFiles returns the contents of the log's files, by name.
+func (n *node) logFiles() map[string][]byte {
+	files := map[string][]byte{}
+	for _, dir := range n.cfg.LogDirs() {
+		entries, _ := n.disk.ReadDir(dir)
+		for _, e := range entries {
+			data, _ := sysio.ReadFile(n.disk, path.Join(dir, e.Name)) // retention may have deleted it
+			files[e.Name] = data
+		}
+	}
+	return files
+}
+
+// elect hands over to a node, as "peregrine controller elect" does, and waits for the election. If
+// the node is not in the SyncStateSet, it keeps trying for a few seconds.
+func (s *simulation) elect(st step) {
+	c := s.cluster
+	n := c.nodeNamed(cmp.Or(st.text("node"), "slave"))
+	s.beginTrouble(true)
+	epoch := c.epoch
+	for end := time.Now().Add(5 * time.Second); time.Now().Before(end) && c.epoch == epoch && n != c.master(); {
+		s.requestElection(n)
+		s.pause(50 * time.Millisecond)
+	}
+	if c.planned && c.epoch == epoch && n != c.master() {
+		s.fail("no handover", "%s cannot be elected; %v", n.name, c)
+	}
+}
+
+// requestElection asks one controller after another, until it has found the leader.
+func (s *simulation) requestElection(n *node) {
+	b := n.broker()
+	if b == nil || b.Replication().BrokerID < 1 {
+		return // it does not know its id yet
+	}
+	request := &wire.ElectMasterRequestHeader{ClusterName: n.cfg.BrokerClusterName, BrokerName: brokerName,
+		BrokerID: b.Replication().BrokerID, DesignateElect: true}
+	for _, at := range s.cluster.nodes {
+		if s.ask(at.ip+controllerPort, wire.RequestControllerElectMaster, request, nil).ok() {
+			return
+		}
+	}
+}

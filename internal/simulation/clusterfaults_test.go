@@ -1,0 +1,259 @@
+package simulation
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// fenceSlack is what a master may need beyond the heartbeat timeout to find itself alone.
+	fenceSlack = time.Second
+	// failoverMax is how long two healthy nodes may take to replace the third.
+	failoverMax = 20 * time.Second
+)
+
+// damage is what has been done to a cluster since it was last whole.
+type damage struct {
+	cuts   map[[2]*node]time.Time // since when, by sender and receiver
+	frozen []*node
+	// fenced has the nodes that have passed checkFenced in the present partition.
+	fenced []*node
+
+	// sole is the node that has failed entirely, at soleSince, if nothing else has happened.
+	sole      *node
+	soleSince time.Time
+	// wiped has lost its disk, and unpowered what it had not synced. A second such loss could take
+	// the last copy of a message.
+	wiped, unpowered *node
+}
+
+// hasFault reports whether one still lasts.
+func (c *cluster) hasFault() bool {
+	return len(c.cuts)+len(c.frozen) > 0 || slices.ContainsFunc(c.nodes, func(n *node) bool {
+		return !n.runs() || n.diskUsed > 0 || n.countdown.Load() > 0
+	})
+}
+
+// beginTrouble precedes each fault, and with planned each handover.
+func (s *simulation) beginTrouble(planned bool) {
+	c := s.cluster
+	if c.unpowered != nil {
+		// It may be in the SyncStateSet with a short log, and must not be its only living member.
+		s.rejoin(nil)
+	}
+	s.settle()
+	s.noticeRecovery()
+	c.planned = planned && !c.troubled
+	c.sole = nil
+	c.troubled = true
+}
+
+// failNode precedes a fault that makes the node of a step useless, and returns that node.
+func (s *simulation) failNode(st step, planned bool) *node {
+	c := s.cluster
+	s.beginTrouble(true)
+	n := c.nodeNamed(st.text("node"))
+	if c.planned {
+		c.sole = n
+		c.soleSince = time.Now()
+	}
+	c.planned = c.planned && planned
+	return n
+}
+
+// endNode is the steps stop, kill and powercut in a cluster. The node stays down until start.
+func (s *simulation) endNode(st step) {
+	c := s.cluster
+	how := ending(st.name())
+	n := s.failNode(st, how == stopped)
+	if !n.runs() {
+		return
+	}
+	if how == powerCut && c.sole == nil {
+		how = killed // no other replica may have what it would lose
+	}
+	if how == powerCut {
+		c.unpowered = n
+	}
+	if how == stopped {
+		n.process.instance.Terminate()
+		for n.runs() {
+			s.pause(10 * time.Millisecond)
+		}
+	} else {
+		n.crash(n.process, how)
+	}
+	s.reapDead()
+}
+
+// wipe replaces the machine of a node. It has the same address, and empty disks.
+func (s *simulation) wipe(st step) {
+	c := s.cluster
+	n := s.failNode(st, false)
+	if c.wiped != nil && c.wiped != n {
+		c.sole = nil
+		return
+	}
+	c.wiped = n
+	if n.runs() {
+		n.crash(n.process, powerCut)
+	}
+	s.reapDead()
+	n.diskUsed = 0
+	n.replaceDisk()
+}
+
+// startNodes starts the nodes that are down.
+func (s *simulation) startNodes(step) {
+	s.reapDead()
+	for _, n := range s.cluster.nodes {
+		if n.process == nil {
+			s.trace.printf("(start %s)", n.name)
+			s.cluster.sole = nil
+			n.serve()
+		}
+	}
+}
+
+// cut stops the packets from one node to another, and unless oneway those back.
+func (s *simulation) cut(st step) {
+	c := s.cluster
+	s.beginTrouble(false)
+	from := c.nodeNamed(st.text("from"))
+	to := c.nodeNamed(st.text("to"))
+	c.cutLink(from, to)
+	if !st.has("oneway") {
+		c.cutLink(to, from)
+	}
+}
+
+// isolate cuts a node off from the two others, but not from the client.
+func (s *simulation) isolate(st step) {
+	n := s.failNode(st, false)
+	for _, other := range s.cluster.nodes {
+		s.cluster.cutLink(n, other)
+		s.cluster.cutLink(other, n)
+	}
+}
+
+func (c *cluster) cutLink(from, to *node) {
+	if c.cuts == nil {
+		c.cuts = map[[2]*node]time.Time{}
+	}
+	if link := [2]*node{from, to}; from != to && c.cuts[link].IsZero() {
+		c.cuts[link] = time.Now()
+		from.network.Cut(from.ip, to.ip)
+	}
+}
+
+// freeze stops all traffic of a node. Its goroutines and its disk go on: a wait for the disk while
+// a mutex is held would stop the clock of all nodes.
+func (s *simulation) freeze(st step) {
+	n := s.failNode(st, false)
+	s.cluster.frozen = append(s.cluster.frozen, n)
+	n.network.Freeze(n.ip)
+}
+
+// heal ends all cuts and freezes. With reset, the connections that have stalled are lost.
+func (s *simulation) heal(st step) {
+	c := s.cluster
+	s.tick()
+	c.cuts = nil
+	c.frozen = nil
+	c.fenced = nil
+	c.sole = nil
+	s.node.network.Heal(st.has("reset"))
+	// A request or an election that was held up takes effect now, and not amid later steps.
+	s.pause(10 * time.Millisecond)
+}
+
+// fillNodeDisk is the step disk in a cluster.
+func (s *simulation) fillNodeDisk(st step) {
+	if st.number("used") == 0 {
+		s.freeDisks()
+		return
+	}
+	n := s.failNode(st, false)
+	s.cluster.sole = nil // an idle master need not notice
+	n.diskUsed = st.number("used")
+	n.fillDisk(n.diskUsed)
+	if n.process != nil {
+		n.process.metFullDisk = true
+	}
+}
+
+func (s *simulation) freeDisks() {
+	s.reapDead()
+	for _, n := range s.cluster.nodes {
+		n.diskUsed = 0
+		n.fillDisk(0)
+	}
+}
+
+// armNode is the step arm in a cluster. It can only kill; see endNode.
+func (s *simulation) armNode(st step) {
+	s.beginTrouble(false)
+	n := s.cluster.nodeNamed(st.text("node"))
+	n.armed.Store(&trap{path: st.text("path"), how: killed})
+	n.countdown.Store(int64(st.number("after")))
+}
+
+func (s *simulation) endFaults() {
+	if !s.cluster.hasFault() && !s.tierFails {
+		return
+	}
+	s.trace.printf("(all faults end)")
+	for _, n := range s.cluster.nodes {
+		n.countdown.Store(0)
+	}
+	s.freeDisks()
+	s.failTier(step{"tier", "fault=none"})
+	s.startNodes(nil)
+	s.heal(step{"heal"})
+}
+
+// checkRoles runs after each step.
+func (s *simulation) checkRoles() {
+	c := s.cluster
+	if c.sole != nil && time.Since(c.soleSince) > failoverMax {
+		if master := c.master(); master == nil || master == c.sole {
+			s.fail("no failover", "no other node is the master, %v after %s has failed; %v", time.Since(c.soleSince), c.sole.name, c)
+		}
+	}
+	for _, n := range c.nodes {
+		_, timeout := n.cfg.ControllerHeartbeat()
+		if n.runs() && !slices.Contains(c.frozen, n) && !slices.Contains(c.fenced, n) && c.isolation(n) > timeout+fenceSlack {
+			s.checkFenced(n)
+			c.fenced = append(c.fenced, n)
+		}
+	}
+}
+
+// isolation returns for how long a node has heard no other.
+func (c *cluster) isolation(n *node) time.Duration {
+	var since time.Time
+	for _, other := range c.nodes {
+		cut := c.cuts[[2]*node{other, n}]
+		if other != n && cut.IsZero() {
+			return 0
+		}
+		if cut.After(since) {
+			since = cut
+		}
+	}
+	return time.Since(since)
+}
+
+// checkFenced fails if a node that may have been replaced still acts as the master.
+func (s *simulation) checkFenced(n *node) {
+	alone := s.cluster.isolation(n).Round(time.Millisecond)
+	if b := n.broker(); b != nil && b.Replication().Master != nil && n.isReady() {
+		s.fail("deposed master", "%s is a ready master, although it has been cut off for %v", n.name, alone)
+	}
+	if s.routeAt(n) == n {
+		s.fail("deposed master", "the name server of %s names it as the master, although it has been cut off for %v", n.name, alone)
+	}
+	if s.changeAt(n, "group") {
+		s.fail("deposed master", "%s accepts a change, although it has been cut off for %v", n.name, alone)
+	}
+}

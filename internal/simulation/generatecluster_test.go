@@ -1,0 +1,145 @@
+package simulation
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// stepsPerClusterSeed is lower than stepsPerSeed, because three nodes are at work in each second.
+const stepsPerClusterSeed = 150
+
+// changes is what administrators do, apart from the changes of the topics that have messages.
+var changes = []choice{
+	{12, 0, (*generator).set},
+	{2, 0, func(g *generator) { g.add("reset topic=%s", g.topic()) }},
+}
+
+// clusterWorkload is added to workload and changes in a cluster.
+var clusterWorkload = []choice{
+	{5, 0, func(g *generator) { g.add("lock client=%s queue=%d release=%s", g.oneOf("a b"), g.IntN(2), g.maybe(5)) }},
+	{3, 0, func(g *generator) {
+		kind := g.oneOf("topic group forbidden mode user policy deletion reset commit lock")
+		g.add("misdirect node=%s what=%s", g.oneOf("slave other"), kind)
+	}},
+	{2, 0, func(g *generator) { g.add("alter topic=%s grow=%s reserve=%d", g.topic(), g.maybe(2), g.reserve()) }},
+}
+
+// clusterFaults takes the place of faults in a cluster.
+var clusterFaults = []choice{
+	{5, 0, func(g *generator) { g.outage("kill node=%s", "start") }},
+	{3, 0, func(g *generator) { g.outage("powercut node=%s", "start") }},
+	{3, 0, func(g *generator) { g.outage("stop node=%s", "start") }},
+	{3, 0, func(g *generator) { g.outage("wipe node=%s", "start") }},
+	{4, 0, func(g *generator) { g.outage("isolate node=%s", "heal reset="+g.maybe(2)) }},
+	{3, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
+	{2, 0, func(g *generator) { g.outage("disk node=%s used="+g.oneOf("95 100 200"), "disk used=0") }},
+	{4, 0, (*generator).partition},
+	{4, 0, func(g *generator) { g.add("elect node=%s", g.oneOf("slave other")); g.afterStart() }},
+	{1, 0, (*generator).rollingRestart},
+	{1, 0, func(g *generator) { g.addAll("kill node=0", "kill node=1", "kill node=2", "start"); g.afterStart() }},
+	{3, 0, (*generator).crashNodeMidway},
+	{4, 0, (*generator).outlastRetention},
+	{2, 0, (*generator).expire},
+	{3, 0, (*generator).recreate},
+	{1, 0, func(g *generator) { g.add("clock by=%s", g.oneOf("3s 10m 65m")) }},
+	{1, tier, (*generator).failTier},
+	{1, lightQueues, func(g *generator) { g.add("deletelight name=%s", g.oneOf(lightNames)) }},
+}
+
+// generateCluster writes the script of a seed with three nodes.
+func generateCluster(seed uint64) script {
+	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
+	names := g.chooseFeatures()
+	if g.IntN(3) > 0 {
+		names = append(names, "acl")
+	}
+	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
+	g.add("cluster seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(settings, " "))
+	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, stepsPerClusterSeed)
+}
+
+func (g *generator) addAll(lines ...string) {
+	for _, line := range lines {
+		g.add("%s", line)
+	}
+}
+
+func (g *generator) set() {
+	kind := g.oneOf("topic topic group forbidden mode user user policy")
+	value := g.IntN(3) * (1 + g.IntN(100))
+	if kind == "forbidden" {
+		value = min(value, 1)
+	}
+	g.add("set what=%s name=%s value=%d", kind, g.oneOf("a b"), value)
+}
+
+func (g *generator) node() string { return g.oneOf("master master master slave other") }
+
+// outage applies a fault to one node for a while. format has a verb for that node.
+func (g *generator) outage(format, end string) {
+	g.add(format, g.node())
+	g.during(end)
+}
+
+// during writes what happens while a fault lasts, and the step that ends it.
+func (g *generator) during(end string) {
+	if g.IntN(4) > 0 {
+		g.meanwhile()
+	}
+	g.add("wait for=%s", g.oneOf("1ms 500ms 3s 5s 8s 21s"))
+	if g.IntN(2) == 0 {
+		g.meanwhile()
+	}
+	g.add("%s", end)
+	if g.depth == 1 && g.IntN(3) > 0 {
+		g.add("rejoin")
+	}
+	g.afterStart()
+}
+
+// partition cuts some links, so that nodes may disagree about who is there.
+func (g *generator) partition() {
+	for range 1 + g.IntN(3) {
+		g.add("cut from=%s to=%s oneway=%s", g.oneOf("master slave other"), g.oneOf("master slave other"), g.maybe(2))
+	}
+	g.during("heal reset=" + g.maybe(2))
+}
+
+func (g *generator) rollingRestart() {
+	for _, i := range g.Perm(len(replicaIPs)) {
+		g.add("rejoin")
+		g.work()
+		g.add("stop node=%d", i)
+		g.work()
+		g.add("start")
+	}
+	g.afterStart()
+}
+
+// crashNodeMidway lets a process end within a request, its background work, or its catching up.
+func (g *generator) crashNodeMidway() {
+	node := g.node()
+	if g.IntN(2) == 0 {
+		node = g.oneOf("0 1 2")
+		g.add("%s node=%s", g.oneOf("kill wipe"), node)
+		g.meanwhile()
+		g.add("start")
+	}
+	g.add("arm node=%s after=%d", node, 1+g.IntN(1+g.IntN(200)))
+	g.during("start")
+}
+
+// outlastRetention elects a node that was away, or was replaced, while log files have expired.
+func (g *generator) outlastRetention() {
+	node := g.oneOf("0 1 2")
+	g.add("%s node=%s", g.oneOf("stop kill wipe wipe"), node)
+	g.meanwhile()
+	g.expire()
+	g.add("start")
+	if g.IntN(2) == 0 {
+		g.add("rejoin")
+	}
+	g.add("elect node=%s", node)
+	g.afterStart()
+}
