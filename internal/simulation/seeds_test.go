@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -36,8 +37,7 @@ var (
 const (
 	// childVariable is set in a process that runs the script on its standard input.
 	childVariable = "PEREGRINE_SIMULATION_CHILD"
-	// runTimeMax is real time. A run takes about a second, unless a wait for a mutex, during which
-	// the bubble's clock stands still, has become a deadlock.
+	// runTimeMax is real time. A run takes a second or two, unless a goroutine never ends its work.
 	runTimeMax = 2 * time.Minute
 )
 
@@ -65,6 +65,7 @@ func TestChild(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	go reportStoppedClock()
 	synctest.Test(t, func(*testing.T) {
 		simulate(parseScript(string(text)), os.Stderr, o)
 		if o.Kind != "" {
@@ -73,6 +74,30 @@ func TestChild(t *testing.T) {
 		}
 	})
 	report() // only now is it known that no goroutine has leaked
+}
+
+var (
+	// bubbleState matches the state in the header of a goroutine's stack.
+	bubbleState = regexp.MustCompile(`(?m)^goroutine \d+ \[([^,]*),.*synctest bubble`)
+	// mutexWaiter matches our first function in the stack of a goroutine that waits for a mutex.
+	mutexWaiter = regexp.MustCompile(`Mutex\.R?Lock.*\n(?:.+\n)*?(peregrine/.*)\(`)
+)
+
+// reportStoppedClock ends the process if all goroutines of the bubble wait, and one of them for a
+// mutex. Its holder then waits for time, which cannot pass. Call it outside the bubble.
+func reportStoppedClock() {
+	stacks := make([]byte, 8<<20)
+	for range time.Tick(2 * time.Second) {
+		text := string(stacks[:runtime.Stack(stacks, true)])
+		busy := slices.ContainsFunc(bubbleState.FindAllStringSubmatch(text, -1), func(state []string) bool {
+			return !strings.Contains(state[1], "(durable)") && !strings.Contains(state[1], "Mutex.")
+		})
+		if waiter := mutexWaiter.FindStringSubmatch(text); waiter != nil && !busy {
+			fmt.Fprintln(os.Stderr, text)
+			_ = json.NewEncoder(os.Stdout).Encode(outcome{Kind: "deadlock", Failure: waiter[1] + " waits for a mutex; see the trace"})
+			os.Exit(1)
+		}
+	}
 }
 
 // execute runs a script in a process of its own, so that a panic or a deadlock in the broker is an
