@@ -134,3 +134,9 @@ func (all registrars) TopicDeleted(name string, version wire.DataVersion) {
 		r.TopicDeleted(name, version)
 	}
 }
+
+func (all registrars) AwaitRoutes() {
+	for _, r := range all {
+		r.AwaitRoutes()
+	}
+}

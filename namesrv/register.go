@@ -73,6 +73,9 @@ func (s *Server) MasterOf(broker string) (addr, haAddr string) {
 	return "", ""
 }
 
+// AwaitRoutes returns at once, since the routes of the embedded broker change with its topics.
+func (s *Server) AwaitRoutes() {}
+
 // TopicsChanged adds or updates topics of the embedded broker.
 func (s *Server) TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion) {
 	s.mu.Lock()

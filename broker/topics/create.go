@@ -46,6 +46,7 @@ func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	if rejection := CheckName(c.Topic); rejection != nil {
 		return nil, rejection
 	}
+	defer t.awaitRoutes()
 	rejection := t.log.Append(t.planned(func() ([]wire.TopicConfig, *wire.Error) { return t.fromTemplate(c), nil }))
 	topic := t.Find(c.Topic)
 	switch {
@@ -138,7 +139,7 @@ func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) 
 }
 
 func (t *Table) create(r Required) (*Topic, *wire.Error) {
-	rejection := t.Ensure([]Required{r})
+	rejection := t.ensure([]Required{r}) // POP and transactions hold their locks
 	if topic := t.Find(r.Name); topic != nil {
 		return topic, nil
 	}
@@ -160,6 +161,15 @@ type Required struct {
 // an invalid name or do not fit. It does not wait for the gate: whatever is then stored in the
 // topics follows that record in the log.
 func (t *Table) Ensure(list []Required) *wire.Error {
+	before := t.generation.Load()
+	rejection := t.ensure(list)
+	if t.generation.Load() != before {
+		t.awaitRoutes()
+	}
+	return rejection
+}
+
+func (t *Table) ensure(list []Required) *wire.Error {
 	outdated := func(r Required) bool {
 		_, _, change := t.plan(r)
 		return change
@@ -221,6 +231,7 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 			return rejection
 		}
 	}
+	defer t.awaitRoutes()
 	return t.log.Change(t.planned(func() ([]wire.TopicConfig, *wire.Error) { return t.merged(configs) }))
 }
 

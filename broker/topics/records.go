@@ -59,6 +59,7 @@ func (t *Table) Delete(name string, retryTopics ...string) *wire.Error {
 func (t *Table) DeleteUnused(list []string) *wire.Error { return t.beginDeletions(list, false) }
 
 func (t *Table) beginDeletions(list []string, existing bool) *wire.Error {
+	defer t.awaitRoutes() // a registration that is under way would bring the route back
 	return t.log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
 		if len(t.Deleting()) >= deletingMax {
 			return nil, wire.NewError(wire.ResponseSystemError, "too many deletions are unfinished; the broker's log has the cause")

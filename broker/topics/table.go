@@ -45,6 +45,8 @@ type QueueOpener interface {
 type Registrar interface {
 	TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion)
 	TopicDeleted(name string, version wire.DataVersion)
+	// AwaitRoutes is the exception. It may wait for name servers, and is called without a lock.
+	AwaitRoutes()
 }
 
 // Settings are the parts of the configuration that topics depend on.
@@ -442,6 +444,13 @@ func (t *Table) bump(changed []wire.TopicConfig) {
 		notified[i] = t.registered(config)
 	}
 	t.registrar.TopicsChanged(notified, version)
+}
+
+// awaitRoutes precedes the response to a client that may ask for the route of a changed topic next.
+func (t *Table) awaitRoutes() {
+	if t.registrar != nil {
+		t.registrar.AwaitRoutes()
+	}
 }
 
 // Save writes topics.json if something changed since the last write.

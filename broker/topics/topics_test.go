@@ -67,6 +67,8 @@ func (r *recorder) TopicsChanged(changed []wire.TopicConfig, version wire.DataVe
 	r.counters = append(r.counters, version.Counter)
 }
 
+func (r *recorder) AwaitRoutes() {}
+
 func (r *recorder) TopicDeleted(name string, version wire.DataVersion) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -69,6 +69,8 @@ type Registrar struct {
 	settings   Settings
 	sessions   map[string]*session
 	stopLookup context.CancelFunc
+	changing   []chan struct{} // the attempts that carry the last change
+	changed    time.Time       // when that was made
 }
 
 // New returns a Registrar. The caller must call Stop.
@@ -154,8 +156,7 @@ func (r *Registrar) followDNS(ctx context.Context, names []string) {
 	}
 }
 
-// TopicsChanged registers the changed topics. It waits briefly for the name servers that are
-// responsive, so that a new topic normally has a route when its creation is acknowledged.
+// TopicsChanged registers the changed topics in the background.
 func (r *Registrar) TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion) {
 	r.change(version, func(topics map[string]wire.TopicConfig) {
 		for _, config := range changed {
@@ -170,12 +171,24 @@ func (r *Registrar) TopicDeleted(name string, version wire.DataVersion) {
 }
 
 func (r *Registrar) change(version wire.DataVersion, apply func(map[string]wire.TopicConfig)) {
-	var attempts []chan struct{}
 	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.changing = nil
 	for _, s := range r.sessions {
 		apply(s.next.topics)
 		s.next.version = &version
-		attempts = s.wakeLocked(attempts)
+		r.changing = s.wakeLocked(r.changing)
+	}
+	r.changed = time.Now()
+}
+
+// AwaitRoutes waits briefly until the name servers that are responsive have the changes so far, so
+// that a new topic normally has a route when its creation is acknowledged.
+func (r *Registrar) AwaitRoutes() {
+	r.mu.Lock()
+	attempts := r.changing
+	if time.Since(r.changed) > syncWait {
+		attempts = nil // a name server that has become silent must not delay every later request
 	}
 	r.mu.Unlock()
 	await(attempts)

@@ -96,6 +96,7 @@ func (b *broker) create(topic string) {
 	b.mu.Unlock()
 	all, version := b.table()
 	b.TopicsChanged(all[len(all)-1:], version)
+	b.AwaitRoutes()
 }
 
 func settings(addrs ...string) Settings {
