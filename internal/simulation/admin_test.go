@@ -98,7 +98,6 @@ func (s *simulation) deleteTopic(name *topicName) {
 }
 
 func (s *simulation) changed(name *topicName, r response) {
-	name.onFullDisk = s.conditions().exhausted() || name.onFullDisk && !s.saved.covers(name.changed)
 	name.changed = time.Now()
 	name.unsettled = !r.ok()
 	s.checkRejection("topic "+name.name, r)
@@ -146,7 +145,8 @@ func (s *simulation) reset(st step) {
 		return
 	}
 	r := resetOffsets(s.call, t.name)
-	if !s.tierFails {
+	// A lone broker's crash can take a group that a pull has created.
+	if !s.tierFails && (s.cluster != nil || r.code != wire.ResponseSubscriptionGroupNotExist) {
 		s.checkRejection("the offsets of "+t.name, r)
 	}
 	for _, m := range t.messages {

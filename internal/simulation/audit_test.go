@@ -58,9 +58,7 @@ func (s *simulation) eventually(kind string, look func() (complaint string)) {
 // audit reads everything and compares it with the model. pick selects the messages to look up.
 func (s *simulation) audit(st step) {
 	s.eventually("missing message", func() (complaint string) {
-		if s.cluster != nil {
-			complaint = cmp.Or(s.auditTopics(), s.auditSettings())
-		}
+		complaint = cmp.Or(s.auditTopics(), s.auditSettings())
 		for _, t := range s.topics() {
 			if s.cluster != nil {
 				s.auditCommits(t)

@@ -64,10 +64,6 @@
 // slave accepts no change, nor does a master that has heard no other node for the heartbeat
 // timeout.
 //
-// One kind of fault is known and left out: a change of a topic is undone if it was made on a disk
-// without a free block just before a crash, or after the last upload before a restore. The model
-// then deletes that topic; see topicName.unsettled.
-//
 // # Files
 //
 //	script_test.go, generate_test.go   scripts, shrinking, and what a seed chooses

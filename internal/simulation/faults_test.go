@@ -219,7 +219,7 @@ func (s *simulation) restore(step) {
 		s.fail("failed restore", "%v", err)
 	}
 	s.trace.printf("  %+v", restored)
-	s.restored()
+	s.restored(int64(restored.End))
 	s.verify(nil)
 }
 

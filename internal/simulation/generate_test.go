@@ -3,6 +3,7 @@ package simulation
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 )
 
@@ -57,6 +58,12 @@ var workload = []choice{
 	{3, 0, func(g *generator) { g.add("audit pick=%d", g.pick()) }},
 }
 
+// changes is what administrators do, apart from the changes of the topics that have messages.
+var changes = []choice{
+	{12, 0, (*generator).set},
+	{2, 0, func(g *generator) { g.add("reset topic=%s", g.topic()) }},
+}
+
 // faults is what operators and machines do. A seed uses about half of them, so that it meets those
 // often: with all of them, few messages would be left that the model can insist on.
 var faults = []choice{
@@ -85,7 +92,7 @@ func generate(seed uint64) script {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
 	names := g.chooseFeatures()
 	g.add("broker seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(g.settings(), " "))
-	return g.fill(workload, faults, stepsPerSeed)
+	return g.fill(slices.Concat(workload, changes), faults, stepsPerSeed)
 }
 
 func (g *generator) chooseFeatures() (names []string) {
@@ -244,6 +251,15 @@ func (g *generator) send(format string, args ...any) {
 func (g *generator) pop() {
 	g.add("pop topic=%s group=%s count=%d for=%s ack=%s", g.topic(), g.oneOf("pop pop fifo"), 1+g.IntN(20),
 		g.oneOf("1s 5s 60s"), g.maybe(2))
+}
+
+func (g *generator) set() {
+	kind := g.oneOf("topic topic group forbidden mode user user policy")
+	value := g.IntN(3) * (1 + g.IntN(100))
+	if kind == "forbidden" {
+		value = min(value, 1)
+	}
+	g.add("set what=%s name=%s value=%d", kind, g.oneOf("a b"), value)
 }
 
 func (g *generator) create(name string) {

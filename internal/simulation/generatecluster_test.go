@@ -9,12 +9,6 @@ import (
 // stepsPerClusterSeed is lower than stepsPerSeed, because three nodes are at work in each second.
 const stepsPerClusterSeed = 150
 
-// changes is what administrators do, apart from the changes of the topics that have messages.
-var changes = []choice{
-	{12, 0, (*generator).set},
-	{2, 0, func(g *generator) { g.add("reset topic=%s", g.topic()) }},
-}
-
 // clusterWorkload is added to workload and changes in a cluster.
 var clusterWorkload = []choice{
 	{5, 0, func(g *generator) { g.add("lock client=%s queue=%d release=%s", g.oneOf("a b"), g.IntN(2), g.maybe(5)) }},
@@ -63,15 +57,6 @@ func (g *generator) addAll(lines ...string) {
 	for _, line := range lines {
 		g.add("%s", line)
 	}
-}
-
-func (g *generator) set() {
-	kind := g.oneOf("topic topic group forbidden mode user user policy")
-	value := g.IntN(3) * (1 + g.IntN(100))
-	if kind == "forbidden" {
-		value = min(value, 1)
-	}
-	g.add("set what=%s name=%s value=%d", kind, g.oneOf("a b"), value)
 }
 
 func (g *generator) node() string { return g.oneOf("master master master slave other") }

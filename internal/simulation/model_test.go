@@ -74,10 +74,9 @@ type topicName struct {
 	current *topic // nil after a deletion
 	// unsettled means that the model does not know which topic has the name, if any. Clients leave
 	// it alone until it has been deleted again.
-	unsettled  bool
-	changed    time.Time       // by an administrator
-	onFullDisk bool            // that change could not be saved at once
-	lastRead   map[int]feature // of the last message that was read, by queue
+	unsettled bool
+	changed   time.Time       // by an administrator
+	lastRead  map[int]feature // of the last message that was read, by queue
 }
 
 type topic struct {
@@ -377,10 +376,6 @@ func (o *model) ended(how ending, c conditions) {
 		}
 	}
 
-	// Known: a change that a full disk has kept out of the state files is undone by a crash.
-	for _, name := range o.names {
-		name.unsettled = name.unsettled || name.onFullDisk && !o.saved.covers(name.changed)
-	}
 	for _, m := range o.messages {
 		for _, d := range m.deliveries {
 			d.crashed(o)
@@ -411,13 +406,27 @@ func (o *model) failedOver(planned bool) {
 	}
 }
 
-// restored accounts for the loss of the disk and its restore from the tier.
-func (o *model) restored() {
-	// Known: the state files in the tier are older than its log.
+// restored accounts for the loss of the disk and its restore from the tier, with the log up to end.
+func (o *model) restored(end int64) {
+	// Changes are records of the log too, so all that were made before a restored message are kept.
+	kept := o.uploaded
+	for _, m := range o.messages {
+		if m.pending == nil && m.isPlaced() && m.position < end && m.at.After(kept.before) {
+			kept.before = m.at
+		}
+	}
 	for _, name := range o.names {
-		name.unsettled = name.unsettled || !name.changed.IsZero() && !o.uploaded.covers(name.changed)
+		name.unsettled = name.unsettled || !name.changed.IsZero() && !kept.covers(name.changed)
+	}
+	for _, e := range o.settings {
+		for i, w := range e.writes {
+			e.writes[i].sure = w.sure && kept.covers(w.at)
+		}
 	}
 	for _, m := range o.messages {
+		if d := m.deliveries[pullGroup]; d != nil && !d.received && !kept.covers(d.changed) {
+			d.waived = true // the reset that would bring it again may be lost
+		}
 		m.synced = false
 		m.placedSynced = false
 	}
