@@ -67,8 +67,10 @@ func (t *Table) load(o Options) (loaded content, err error) {
 	if err != nil || t.source != sysio.SourceNone {
 		return loaded, err
 	}
-	t.source, err = statefile.New(o.FS, other, o.Logger).Load(read)
+	former := statefile.New(o.FS, other, o.Logger)
+	t.source, err = former.Load(read)
 	if t.source != sysio.SourceNone {
+		t.file.TakeStamp(former)
 		t.former.Store(&formerFile{from: other, to: path})
 	}
 	return loaded, err

@@ -70,6 +70,13 @@ func (f *File) Origin() Origin { return f.origin }
 // Position returns the log offset in the stamp that was loaded or saved last, or 0.
 func (f *File) Position() message.PhyOffset { return message.PhyOffset(f.position.Load()) }
 
+// TakeStamp is for a file whose content was loaded from another one. It would otherwise count as
+// missing, and the whole log would be replayed over that content.
+func (f *File) TakeStamp(from *File) {
+	f.origin = from.origin
+	f.position.Store(from.position.Load())
+}
+
 // Touch makes the next Save write the file, with a new stamp, even if its content is the same.
 func (f *File) Touch() { f.touches.Add(1) }
 
