@@ -85,7 +85,12 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	}
 
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
-	if err := s.Produce.Send(&m, false); err != nil {
+
+	// After the response the consumer moves on, so a failover that lost the retry would lose the
+	// message. Apache RocketMQ never waits here.
+	cfg := s.Config.Get()
+	replicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0
+	if err := s.Produce.Send(&m, replicated); err != nil {
 		return wire.ReplyOf(sendBackFailed(err))
 	}
 	s.countSentBack(&v, h.Group, dead)
