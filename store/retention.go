@@ -64,7 +64,7 @@ type cleaner struct {
 	// See Store.RetainBacklogs.
 	backlogs hooks[iter.Seq[Backlog]]
 
-	passMu          sync.Mutex // serializes passes and guards the fields below
+	passMu          loop.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
 	trimmed         message.PhyOffset // log start at the last successful trim
 	stuckAt         message.PhyOffset // end of the last file that warnIfStuck has named
