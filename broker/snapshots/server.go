@@ -165,8 +165,10 @@ func (s *Server) write(c *session) error {
 		return errors.New("this master's tables have no history yet")
 	}
 	dispatched := s.Engine.Dispatched()
+	// A save waits for the SyncStateSet, and this slave may be the only one left to fill that.
+	// Older files do as well, because retention keeps the records that they lack.
 	if err := s.State.Checkpoint(); err != nil {
-		return fmt.Errorf("saving the tables: %w", err)
+		s.Logger.Warn("sending a snapshot with older tables", "err", err)
 	}
 	header.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
 
