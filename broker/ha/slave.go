@@ -200,7 +200,12 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 	first, end := s.Store.MinPhy(), s.Store.Wrote()
 	switch {
-	case !u.HasRange || first >= end: // an empty log can begin anywhere
+	case !u.HasRange:
+		return nil
+	case first >= end && 0 < end && end < u.First && u.Snapshots:
+		// The log was moved before, and idle queues may have got their next offsets as of then.
+		return s.startAfresh(ctx, u, "the master has deleted the records that follow this empty log")
+	case first >= end: // an empty log can begin anywhere
 		return nil
 	case !bool(s.protocol()) && end > u.End:
 		// Only epochs can prove that the extra records were never acknowledged.
