@@ -26,6 +26,8 @@ const (
 	promotionPoll = 20 * time.Millisecond
 	// findMasterInterval is how often a slave that has only haMasterAddress asks the name servers.
 	findMasterInterval = time.Second
+	// deletionWait is how long one attempt to apply a topic's deletion waits for dispatch.
+	deletionWait = time.Second
 )
 
 const (

@@ -1,6 +1,9 @@
 package broker
 
 import (
+	"fmt"
+	"time"
+
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/groups"
@@ -12,6 +15,7 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // tables are the broker's metadata. The first ones are kept in the state log; the others start
@@ -37,8 +41,8 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 		return err
 	}
 	b.topics, err = topics.Open(topics.Options{
-		FS: b.fs, Path: b.statePath("topics.json"), Queues: b.store, Registrar: registrar, Logger: b.logger, Now: b.store.Now,
-		Log: b.state, Settings: topicSettings(cfg), Kinds: kinds{b},
+		FS: b.fs, Path: b.statePath("topics.json"), Queues: topicQueues{b.store, b}, Registrar: registrar, Logger: b.logger,
+		Now: b.store.Now, Log: b.state, Settings: topicSettings(cfg), Kinds: kinds{b},
 	})
 	if err != nil {
 		return err
@@ -94,4 +98,19 @@ func (t *tables) readQueues(name []byte) int32 {
 		return topic.Config().ReadQueueNums
 	}
 	return 0
+}
+
+// topicQueues implements topics.QueueOpener.
+type topicQueues struct {
+	*store.Store
+	b *Broker // for its engine, which is built later
+}
+
+// DeleteTopicBefore first waits for dispatch. The shard with the state log may be ahead of the one
+// with the topic, whose queues would then be missed, and keep the deleted messages.
+func (q topicQueues) DeleteTopicBefore(topic string, at message.PhyOffset) error {
+	if err := q.b.engine.WaitDispatched(at, time.Now().Add(deletionWait)); err != nil {
+		return fmt.Errorf("deleting topic %s: %w", topic, err)
+	}
+	return q.Store.DeleteTopicBefore(topic, at)
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 
 	"peregrine/broker/statefile"
@@ -69,7 +68,7 @@ type Log struct {
 	wake  loop.Signal // a slave has new records, or a master has a batch that should not wait
 	loops *loop.Group
 
-	mu     sync.Mutex // see the package comment; guards weight and the tables' fields
+	mu     loop.Mutex // see the package comment; guards weight and the tables' fields
 	weight int64      // the cost of reading all records that were applied; see replayBytesMax
 }
 
