@@ -9,7 +9,7 @@ const (
 	// fenceSlack is what a master may need beyond the heartbeat timeout to find itself alone.
 	fenceSlack = time.Second
 	// failoverMax is how long two healthy nodes may take to replace the third.
-	failoverMax = 20 * time.Second
+	failoverMax = 15 * time.Second
 )
 
 // damage is what has been done to a cluster since it was last whole.
@@ -174,7 +174,6 @@ func (s *simulation) fillNodeDisk(st step) {
 		return
 	}
 	n := s.failNode(st, false)
-	s.cluster.sole = nil // an idle master need not notice
 	n.diskUsed = st.number("used")
 	n.fillDisk(n.diskUsed)
 	if n.process != nil {
@@ -184,6 +183,7 @@ func (s *simulation) fillNodeDisk(st step) {
 
 func (s *simulation) freeDisks() {
 	s.reapDead()
+	s.cluster.sole = nil
 	for _, n := range s.cluster.nodes {
 		n.diskUsed = 0
 		n.fillDisk(0)
@@ -212,10 +212,13 @@ func (s *simulation) endFaults() {
 	s.heal(step{"heal"})
 }
 
+// hasFailedOver reports whether two healthy nodes have had the time to go on without the third.
+func (c *cluster) hasFailedOver() bool { return c.sole != nil && time.Since(c.soleSince) > failoverMax }
+
 // checkRoles runs after each step.
 func (s *simulation) checkRoles() {
 	c := s.cluster
-	if c.sole != nil && time.Since(c.soleSince) > failoverMax {
+	if c.hasFailedOver() {
 		if master := c.master(); master == nil || master == c.sole {
 			s.fail("no failover", "no other node is the master, %v after %s has failed; %v", time.Since(c.soleSince), c.sole.name, c)
 		}

@@ -45,7 +45,8 @@ var clusterFaults = []choice{
 func generateCluster(seed uint64) script {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
 	names := g.chooseFeatures()
-	if g.IntN(3) > 0 {
+	// With a tier, each start of a broker derives keys from passwords, which is slow on purpose.
+	if g.IntN(3) > 0 && (!g.features.has(tier) || g.IntN(4) == 0) {
 		names = append(names, "acl")
 	}
 	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })

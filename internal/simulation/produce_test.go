@@ -113,6 +113,9 @@ func (s *simulation) sendRequest(batch []*sent, st step) client.Request {
 
 // accepted enters the response to a send.
 func (s *simulation) accepted(batch []*sent, r response) {
+	if !r.ok() && s.cluster != nil && s.cluster.hasFailedOver() && s.onMaster() {
+		s.fail("rejected send", "%v got code %d, although only one node has failed", batch[0], r.code)
+	}
 	if !r.ok() {
 		for _, m := range batch {
 			s.refused(m, r)
