@@ -69,13 +69,15 @@ func (c *cluster) isWhole() bool {
 		return false
 	}
 	_, end, confirmed := master.broker().Position()
-	inSync := 1
-	for _, slave := range master.broker().Replication().Master.Slaves {
+	status := master.broker().Replication().Master
+	complete := 1
+	for _, slave := range status.Slaves {
 		if slave.InSync && slave.LagBytes == 0 {
-			inSync++
+			complete++
 		}
 	}
-	return confirmed == end && inSync == len(c.nodes) && !slices.ContainsFunc(c.nodes, func(n *node) bool { return !n.isReady() })
+	return confirmed == end && min(complete, status.InSync) == len(c.nodes) &&
+		!slices.ContainsFunc(c.nodes, func(n *node) bool { return !n.isReady() })
 }
 
 func (c *cluster) String() string {

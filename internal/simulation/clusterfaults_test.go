@@ -190,11 +190,17 @@ func (s *simulation) freeDisks() {
 	}
 }
 
-// armNode is the step arm in a cluster. It can only kill; see endNode.
+// armNode is the step arm in a cluster. A power cut becomes a kill, except on a node that is
+// still new: the others have all that it can lose.
 func (s *simulation) armNode(st step) {
 	s.beginTrouble(false)
 	n := s.cluster.nodeNamed(st.text("node"))
-	n.armed.Store(&trap{path: st.text("path"), how: killed})
+	t := &trap{path: st.text("path"), how: killed}
+	if n == s.cluster.wiped && st.text("how") == string(powerCut) {
+		t.how = powerCut
+		s.cluster.unpowered = n
+	}
+	n.armed.Store(t)
 	n.countdown.Store(int64(st.number("after")))
 }
 

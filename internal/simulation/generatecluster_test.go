@@ -33,6 +33,7 @@ var clusterFaults = []choice{
 	{1, 0, (*generator).rollingRestart},
 	{1, 0, func(g *generator) { g.addAll("kill node=0", "kill node=1", "kill node=2", "start"); g.afterStart() }},
 	{3, 0, (*generator).crashNodeMidway},
+	{3, 0, (*generator).interruptSnapshot},
 	{4, 0, (*generator).outlastRetention},
 	{2, 0, (*generator).expire},
 	{3, 0, (*generator).recreate},
@@ -114,6 +115,19 @@ func (g *generator) crashNodeMidway() {
 	}
 	g.add("arm node=%s after=%d", node, 1+g.IntN(1+g.IntN(200)))
 	g.during("start")
+}
+
+// interruptSnapshot lets a new replica crash while it gets or installs its master's state.
+func (g *generator) interruptSnapshot() {
+	node := g.oneOf("0 1 2")
+	g.addAll("rejoin", "wipe node="+node)
+	if g.IntN(2) == 0 {
+		g.expire()
+	}
+	g.add("arm node=%s how=%s path=/store/%s after=%d", node, g.oneOf("kill powercut"),
+		g.oneOf("peregrine.snapshot peregrine.snapshot peregrine. config consumequeue"), 1+g.IntN(1+g.IntN(80)))
+	g.addAll("start", "wait for=4s", "rejoin", "elect node="+node)
+	g.afterStart()
 }
 
 // outlastRetention elects a node that was away, or was replaced, while log files have expired.
