@@ -81,7 +81,8 @@ race:
 	$(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
 simulate:
-	$(GO) test ./internal/simulation -run TestSeeds -count=1 -v -timeout 0 -simulation.time=$(SIMULATE_TIME) -simulation.seed=$(SIMULATE_SEED)
+	$(GO) test ./internal/simulation -run 'TestSeeds|TestClusterSeeds' -count=1 -v -timeout 0 -parallel 2 \
+	  -simulation.time=$(SIMULATE_TIME) -simulation.seed=$(SIMULATE_SEED)
 
 crash:
 	$(GO) test ./internal/crashtest -run TestSeeds -count=1 -v -timeout $$((60 + 10 * $(CRASH_SECONDS)))s \

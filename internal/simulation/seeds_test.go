@@ -26,8 +26,8 @@ import (
 
 var (
 	firstSeed        = flag.Uint64("simulation.seed", 1, "the first seed; 0 takes one from the clock")
-	seedCount        = flag.Uint64("simulation.seeds", defaultSeeds(), "the number of seeds")
-	clusterSeedCount = flag.Uint64("simulation.clusters", 0, "the number of seeds with three nodes")
+	seedCount        = flag.Uint64("simulation.seeds", unlessRacing(60, 8), "the number of seeds with a lone broker")
+	clusterSeedCount = flag.Uint64("simulation.clusters", unlessRacing(8, 1), "the number of seeds with three nodes")
 	duration         = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
 	failures         = flag.Int("simulation.failures", 1, "stop after this many failures")
 	shrinkTime       = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
@@ -41,12 +41,12 @@ const (
 	runTimeMax = 2 * time.Minute
 )
 
-// defaultSeeds is lower under the race detector, which makes a run about twenty times slower.
-func defaultSeeds() uint64 {
+// unlessRacing returns fewer under the race detector, which makes a run about twenty times slower.
+func unlessRacing(seeds, fewer uint64) uint64 {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		return 8
+		return fewer
 	}
-	return 60
+	return seeds
 }
 
 // TestChild is the process that execute starts. It writes its trace to the standard error, and its
@@ -189,6 +189,7 @@ func (s *summary) add(o outcome) (failed int) {
 }
 
 func TestSeeds(t *testing.T) {
+	t.Parallel()
 	total := runSeeds(t, "seed-", generate, *seedCount)
 	// A few seeds are run to repeat a failure, and cannot have every pair.
 	if missing := total.meetings.missing(); len(missing) > 0 && total.seeds >= 50 {
@@ -197,6 +198,7 @@ func TestSeeds(t *testing.T) {
 }
 
 func TestClusterSeeds(t *testing.T) {
+	t.Parallel()
 	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount)
 	t.Logf("%d failovers, %d acknowledged changes of settings", total.failovers, total.changes)
 }
