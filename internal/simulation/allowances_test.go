@@ -64,7 +64,7 @@ var (
 	unsavedOffset = allow("unsaved offset", "storage.md",
 		"| consumer offsets, auto-created groups | up to 5 s lost | the same |")
 	restoredProgress = allow("restored progress", "tiering.md",
-		"Consumers receive again what they consumed in up to one upload interval")
+		"Consumers receive again what they consumed after that, and open transactions are checked again.")
 	decisionInGap = allow("decision in a gap", "tiering.md",
 		"After a restart that transaction is checked again, and its commit can be repeated.")
 	retriedTwice = allow("retried twice", "storage.md",
