@@ -106,6 +106,9 @@ func (s *Store) IntN(n int) int { return s.intN(n) }
 // Check returns the *RefusedError that Open would return, if any. It is read-only and ignores the
 // lock.
 func Check(fsys sysio.FS, c *config.Config) error {
+	if err := (snapshot.Dir{FS: fsys, Root: c.StorePathRootDir}).CheckRole(c.StartsAsSlave()); err != nil {
+		return err
+	}
 	_, err := Inspect(fsys, c)
 	return err
 }

@@ -27,12 +27,17 @@ func Finish(env base.Env) (installed string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("store: installing a snapshot: %w; the next start continues", err)
 	}
+	return installed, d.CheckRole(env.Settings.StartsAsSlave)
+}
+
+// CheckRole returns a *RefusedError if the store is incomplete and is to open as a master.
+func (d Dir) CheckRole(startsAsSlave bool) error {
 	incomplete, err := d.Incomplete()
-	if incomplete && !env.Settings.StartsAsSlave {
-		return "", base.Refuse(d.path(IncompleteName), "this replica has yet to get a snapshot from its master, and may lack "+
+	if incomplete && !startsAsSlave {
+		return base.Refuse(d.path(IncompleteName), "this replica has yet to get a snapshot from its master, and may lack "+
 			"topics, users, offsets, timers and messages; start it as a slave, or remove this file to accept the loss")
 	}
-	return installed, err
+	return err
 }
 
 func (d Dir) installIfCommitted(env base.Env) (history string, _ error) {
