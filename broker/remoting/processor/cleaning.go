@@ -118,6 +118,10 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 // cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have
 // all expired; they restart at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
+	if s.hasReplicas() {
+		return wire.NewError(wire.ResponseSystemError, "nothing was deleted: each replica's messages expire at their own time, so "+
+			"only this broker's queues would restart at 0; delete the topics or light queues that are no longer needed").Reply()
+	}
 	queues, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
 	if errors.Is(err, store.ErrProtected) {
 		return cleaned(err)
@@ -133,6 +137,11 @@ func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	}
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
+}
+
+func (s *service) hasReplicas() bool {
+	status := s.Replication.Status()
+	return s.Config.Get().EnableControllerMode || status.Expected > 1 || status.Master != nil && len(status.Master.Slaves) > 0
 }
 
 // rewind moves the groups of deleted queues to offset 0.
