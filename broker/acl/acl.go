@@ -122,6 +122,9 @@ func Open(o Options) (*Table, error) {
 	if err := t.addConfigured(t.seed); err != nil {
 		return nil, err
 	}
+	if err := t.admitPeers(); err != nil {
+		return nil, err
+	}
 	t.plain.Store(&plainACLs{})
 	if cfg.AclEnable || cfg.MigrateAuthFromV1Enabled {
 		if err := t.openPlain(t.seed); err != nil {

@@ -229,6 +229,8 @@ func (r *Rule) begin(source netip.AddrPort, name []byte, verify func(*User) bool
 		c.user = t.trusted
 	case len(name) == 0:
 		failure = "username cannot be null."
+	case r.peer != nil && string(name) == r.peer.info.Username && verify(r.peer):
+		c.user = r.peer
 	case u == nil:
 		failure = "User:%s is not found."
 	case u.disabled:
