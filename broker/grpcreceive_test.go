@@ -223,7 +223,7 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 		fields[i] = value
 		invalid = append(invalid, with(strings.Join(fields, " ")))
 	}
-	wrote := b.store.Wrote()
+	wrote := b.messageBytes()
 	for _, m := range invalid {
 		expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.AckMessage, ackOf("G", m), "receipt_handle")
 		expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.ChangeInvisibleDuration, changeOf("G", m, 0))
@@ -232,8 +232,8 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 				ReceiptHandle: *m.SystemProperties.ReceiptHandle})
 	}
 	expect(c, pb.Code_ILLEGAL_INVISIBLE_TIME, c.ChangeInvisibleDuration, changeOf("G", current, 13*time.Hour))
-	if b.store.Wrote() != wrote || b.pops.Stats().InFlight != 2 {
-		t.Errorf("%d bytes were written; %+v", b.store.Wrote()-wrote, b.pops.Stats())
+	if b.messageBytes() != wrote || b.pops.Stats().InFlight != 2 {
+		t.Errorf("%d bytes were written; %+v", b.messageBytes()-wrote, b.pops.Stats())
 	}
 	var results []pb.Code
 	for _, e := range expect(c, pb.Code_MULTIPLE_RESULTS, c.AckMessage, ackOf("G", with("x"), current, got[0], got[1])).Entries {

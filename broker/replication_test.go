@@ -198,7 +198,11 @@ func startPair(t *testing.T, settings ...string) (master, slave *replica) {
 	master.promote(1, 1)
 	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.createTopic("T", 1)
+
+	// Some tests have a slaveTimeout that a loaded machine can exceed.
+	create := &wire.CreateTopicRequestHeader{Topic: "T", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
+		TopicFilterType: "SINGLE_TAG"}
+	testutil.Eventually(t, "the topic", func() bool { return master.call(wire.RequestUpdateAndCreateTopic, create, nil).Code == 0 })
 	return master, slave
 }
 

@@ -81,8 +81,12 @@ func (r *replica) awaitMetadata(name string) {
 // traffic. inspect runs while both are up.
 func classicPair(t *testing.T, apacheMaster, apacheSlave bool, inspect func(nameServer string, master, slave *replica)) {
 	ns := startNameServer(t)
-	master := newReplica(t, apacheMaster, syncMaster, conf{"namesrvAddr": ns, "slaveTimeout": "1000"}).start()
-	awaitMaster(ns, master)
+	// A SYNC_MASTER cannot acknowledge a change without its slave. Apache RocketMQ does.
+	master := newReplica(t, apacheMaster, syncMaster, conf{"namesrvAddr": ns, "slaveTimeout": "1000"})
+	if !apacheMaster {
+		master.conf = merged(master.conf, asyncMaster)
+	}
+	awaitMaster(ns, master.start())
 	master.createTopic(trafficTopic, trafficQueues)
 	master.createMetadata("Early")
 	c, err := master.dial()
@@ -93,6 +97,10 @@ func classicPair(t *testing.T, apacheMaster, apacheSlave bool, inspect func(name
 		if err != nil || cmd.Code != 0 {
 			t.Fatalf("%+v, %v", cmd, err)
 		}
+	}
+	if !apacheMaster {
+		master.stop()
+		awaitMaster(ns, master.start(syncMaster))
 	}
 	slave := newReplica(t, apacheSlave, classicSlave, conf{"namesrvAddr": ns}).start()
 	awaitEqualLogs(t, master, slave)
