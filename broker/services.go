@@ -70,6 +70,7 @@ func (b *Broker) openServices() (err error) {
 		Stats: b.stats,
 	})
 	b.registerProgress()
+	b.watchState()
 	b.state.Attach(statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost})
 	return nil
 }

@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"io/fs"
+	"path/filepath"
 	"time"
 
 	"peregrine/broker/ha"
@@ -57,23 +58,45 @@ func (r *role) openSnapshots() (err error) {
 		Store: b.store, Engine: b.engine, Light: b.light, State: b.state, Logger: b.logger,
 	}
 	r.snapshots = snapshots.NewServer(o)
-	if b.cfg.StartsAsSlave() {
-		r.replica, err = snapshots.OpenReplica(o)
+	if !b.cfg.StartsAsSlave() {
+		return nil
 	}
+	r.replica, err = snapshots.OpenReplica(o)
 	if err != nil {
 		return err
 	}
-	return r.markIfTablesAreLost()
+	return r.markIfStateIsLost()
 }
 
-// markIfTablesAreLost keeps a member from being elected that has lost a table whose records have
-// left the log. The other replicas would take its history, and with it the loss.
-func (r *role) markIfTablesAreLost() error {
+// watchState adds what is not a table to the state whose loss markIfStateIsLost notices.
+func (b *Broker) watchState() {
+	b.state.Watch("timers", b.timers.Intact(), b.timers.Intact)
+	for name, found := range b.store.FoundDirs() {
+		b.state.Watch(name, found, func() bool {
+			_, err := b.fs.Stat(filepath.Join(b.cfg.StorePathRootDir, name))
+			return !errors.Is(err, fs.ErrNotExist)
+		})
+	}
+}
+
+// markIfStateIsLost keeps a replica from becoming master if it has lost a file that the log may not
+// restore. The other replicas would take a snapshot from it, and with that the loss.
+func (r *role) markIfStateIsLost() error {
 	b := r.b
-	lost := slices.Contains([]sysio.Source{b.topics.Found(), b.groups.Found(), b.offsets.Found()}, sysio.SourceNone)
-	if first := b.store.MinPhy(); !lost || !b.cfg.EnableControllerMode || first == 0 || first == b.store.Wrote() {
+	if b.store.InstalledSnapshot() != "" {
+		return nil // the list of saved state is the master's, until the next checkpoint
+	}
+	lost := b.state.Lost()
+
+	// That list may be gone too.
+	first := b.store.MinPhy()
+	if b.topics.Found() == sysio.SourceNone && first > 0 && first < b.store.Wrote() {
+		lost = []string{"all"}
+	}
+	if len(lost) == 0 {
 		return nil
 	}
+	b.logger.Warn("this replica has lost state, and needs a snapshot", "lost", lost)
 	return r.replica.MarkIncomplete()
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"slices"
 	"strings"
@@ -308,6 +307,29 @@ func TestReplicaFollowsAChangedPassword(t *testing.T) {
 	start(old.fs, "third").catchUp(1, next, 2, 2)
 }
 
+// A change needs the slaves, so they must be able to connect whatever has happened to their user.
+func TestReplicasConnectWithoutTheirUser(t *testing.T) {
+	t.Parallel()
+	for _, code := range []wire.RequestCode{wire.RequestAuthDeleteUser, wire.RequestAuthUpdateUser} {
+		start := func() *replica {
+			inner := client.Security{Credentials: wire.Credentials{AccessKey: "inner", SecretKey: "first"}}
+			settings := append([]string{`innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"first"}`}, aclSettings...)
+			return startReplicaWith(t, faultfs.New(), Options{Security: inner}, settings...)
+		}
+		master, slave := start(), start()
+		master.promote(1, 1)
+		slave.catchUp(2, master, 1, 1)
+		slave.stop()
+		master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+		dialAs(t, master.addr, "root", "root-secret").expectReply(0, code, wire.UserRequestHeader{Username: "inner"}, `{"password":"second"}`)
+		slave.restart(slave.fs)
+		slave.catchUp(2, master, 1, 1)
+		for _, refused := range []wire.RequestCode{wire.RequestGetSnapshot, wire.RequestAuthListUser, wire.RequestGetAllTopicConfig} {
+			dialAs(t, master.addr, "inner", "first").expectReply(wire.ResponseNoPermission, refused, nil, "")
+		}
+	}
+}
+
 func TestSnapshotSessionsAreBounded(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
@@ -360,38 +382,81 @@ func TestSnapshotWaitsForTheLog(t *testing.T) {
 }
 
 // Elected, it would hand its loss to every other replica.
-func TestMemberThatHasLostATableIsNotEligible(t *testing.T) {
+func TestMemberThatHasLostAFileIsNotEligible(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, expiring...)
+	for _, prefix := range []string{"config/subscriptionGroup.json", "config/acl.", "config/", "peregrine.timers/", "consumequeue", "compaction"} {
+		t.Run(prefix, func(t *testing.T) {
+			t.Parallel()
+			testLostFiles(t, prefix)
+		})
+	}
+}
+
+// removeMatching removes what is below dir and has a path with the prefix.
+func removeMatching(t *testing.T, disk sysio.FS, dir, prefix string) {
+	files, _ := disk.ReadDir(dir)
+	for _, f := range files {
+		name := dir + "/" + f.Name
+		if f.Dir {
+			removeMatching(t, disk, name, prefix)
+		}
+		if !strings.HasPrefix(name, prefix) {
+			continue
+		}
+		if err := disk.Remove(name); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func testLostFiles(t *testing.T, prefix string) {
+	start := func() *replica {
+		inner := client.Security{Credentials: wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}}
+		r := startReplicaWith(t, faultfs.New(), Options{Security: inner}, slices.Concat(quickCompaction, expiring, aclSettings)...)
+		r.testClient = dialAs(t, r.addr, "root", "root-secret")
+		return r
+	}
+	master, slave := start(), start()
+	master.promote(1, 1)
+	master.createTopic("T", 1)
 	master.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g","retryMaxTimes":3}`)
-	end := master.store.Wrote()
+	master.expectReply(0, wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "bob"}, `{"password":"secret"}`)
+	master.createWith("C", compacted)
+	master.put("C", "k=a")
+	master.sendTimer("T", "later", message.PropertyTimerDelayMs, 3_600_000)
+	testutil.Eventually(t, "the timer", func() bool { return master.timers.Stats().Pending == 1 })
+	master.restart(master.fs) // which saves the timer
+	master.testClient = dialAs(t, master.addr, "root", "root-secret")
+	master.promote(1, 2)
 	master.expire(t, master.testClient)
-	testutil.Eventually(t, "the slave's retention", func() bool {
-		slave.store.DeleteExpiredLog()
-		return slave.store.MinPhy() >= end
-	})
+	slave.catchUp(2, master, 1, 2)
 	slave.restart(slave.fs)
 	if !slave.Electable() {
 		t.Fatal("a member with all of its files is not electable")
 	}
 
 	slave.stop()
-	master.send(sendHeader("T", 0, ""), []byte("unconfirmed"))
-	for _, name := range []string{"subscriptionGroup.json", "subscriptionGroup.json.bak"} {
-		if err := slave.fs.Remove("/data/config/" + name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			t.Fatal(err)
-		}
-	}
-	for range 2 { // the second start finds the file that the first has written
+	removeMatching(t, slave.fs, "/data", "/data/"+prefix)
+	for range 2 { // the second start finds the files that the first has written
 		slave.restart(slave.fs)
 		if slave.Electable() {
-			t.Fatal("it is electable without the groups")
+			t.Fatal("it is electable without the files")
 		}
 	}
-	slave.catchUp(2, master, 1, 1)
-	if !slave.Electable() || slave.groups.Find("g") == nil {
+	slave.catchUp(2, master, 1, 2)
+	_, hasUser := slave.access.Password("bob")
+	if !slave.Electable() || slave.groups.Find("g") == nil || !hasUser || slave.timers.Stats().Pending != 1 {
 		t.Error("the snapshot has not restored it")
 	}
+}
+
+func TestMasterWithReplicasKeepsExpiredQueues(t *testing.T) {
+	t.Parallel()
+	master, _ := startPair(t, expiring...)
+	master.put("T", "k=a")
+	master.expire(t, master.testClient)
+	master.expectReply(wire.ResponseSystemError, wire.RequestCleanExpiredConsumeQueue, nil, "")
+	master.expectNext("T", 1)
 }
 
 // Without ACL anyone may ask for a snapshot, and the users of an earlier run are still on disk.

@@ -74,9 +74,11 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	installed := ""
+	var missing []string
 	set.Replace = func(env base.Env) error {
 		history, err := snapshot.Finish(env)
 		installed = cmp.Or(history, installed)
+		missing = append(missing, missingDirs(env)...)
 		return err
 	}
 	set.Prepare = o.Prepare
@@ -87,6 +89,7 @@ func Open(o Options) (*Store, error) {
 		if err == nil {
 			s.intN = o.IntN
 			s.installed = installed
+			s.missingDirs = missing
 		}
 		if !errors.Is(err, kv.ErrCorrupt) || tries == 2 {
 			return s, err

@@ -3,7 +3,10 @@ package store
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"iter"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -11,6 +14,7 @@ import (
 	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // StartsAsSlave reports whether the log may hold records that another broker has written.
@@ -18,6 +22,28 @@ func (s *Store) StartsAsSlave() bool { return s.set.StartsAsSlave }
 
 // InstalledSnapshot returns the history of the snapshot that Open has installed, or "".
 func (s *Store) InstalledSnapshot() string { return s.installed }
+
+// outlivingDirs have what outlives the log: the next offsets of idle queues, and compacted messages.
+var outlivingDirs = []string{format.QueueDirName, format.KVDirName, format.KVDirName + "/light", format.CompactionLogDirName}
+
+func missingDirs(env base.Env) []string {
+	return slices.DeleteFunc(slices.Clone(outlivingDirs), func(name string) bool {
+		_, err := env.FS.Stat(filepath.Join(env.Settings.Root, name))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+}
+
+// FoundDirs lists the directories that the log cannot always rebuild, relative to the root, and
+// whether each existed before Open.
+func (s *Store) FoundDirs() iter.Seq2[string, bool] {
+	return func(yield func(string, bool) bool) {
+		for _, name := range outlivingDirs {
+			if !yield(name, !slices.Contains(s.missingDirs, name)) {
+				return
+			}
+		}
+	}
+}
 
 // Reset durably requests that the log ends at end after the next Open, and rejects appends until
 // then. end is a record boundary in the log, or, if the log is empty, the start of any file. Units

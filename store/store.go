@@ -41,7 +41,8 @@ type Store struct {
 	cleaner *cleaner
 	report  RecoveryReport
 
-	installed string // see InstalledSnapshot
+	installed   string   // see InstalledSnapshot
+	missingDirs []string // see FoundDirs
 
 	lightGzipEnd atomic.Int64 // see NoteGzip
 

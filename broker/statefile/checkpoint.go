@@ -55,6 +55,7 @@ type Log interface {
 type checkpoint struct {
 	log      Log // nil for other files
 	origin   Origin
+	intact   bool
 	position atomic.Int64
 
 	touches      atomic.Uint64
@@ -67,6 +68,9 @@ func (f *File) StampFrom(log Log) { f.log = log }
 // Origin describes what Load has read.
 func (f *File) Origin() Origin { return f.origin }
 
+// Intact reports whether Load has read the file itself, and not its backup.
+func (f *File) Intact() bool { return f.intact }
+
 // Position returns the log offset in the stamp that was loaded or saved last, or 0.
 func (f *File) Position() message.PhyOffset { return message.PhyOffset(f.position.Load()) }
 
@@ -74,6 +78,7 @@ func (f *File) Position() message.PhyOffset { return message.PhyOffset(f.positio
 // missing, and the whole log would be replayed over that content.
 func (f *File) TakeStamp(from *File) {
 	f.origin = from.origin
+	f.intact = from.intact
 	f.position.Store(from.position.Load())
 }
 
@@ -102,6 +107,7 @@ func (c *checkpoint) readStamp(data []byte) []byte {
 
 // noteSource corrects the result of readStamp once it is known which copy is used.
 func (c *checkpoint) noteSource(source sysio.Source) {
+	c.intact = source == sysio.SourceMain
 	switch {
 	case source == sysio.SourceNone:
 		c.origin = Missing

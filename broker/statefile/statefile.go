@@ -114,6 +114,7 @@ func (f *File) loadPrivate(parse func([]byte) error) (sysio.Source, error) {
 		err = parse(f.readStamp(data))
 	}
 	f.loaded = err == nil
+	f.intact = err == nil
 	return sysio.SourceMain, err
 }
 

@@ -21,10 +21,12 @@ func (l *Log) Checkpoint() error {
 		l.touchIfBehind(t)
 		failed = errors.Join(failed, t.Save())
 	}
-	if failed == nil {
-		l.unstamped.Store(false)
+	if failed != nil {
+		return failed
 	}
-	return failed
+	l.unstamped.Store(false)
+	l.history.setSaved(l.present())
+	return l.history.save()
 }
 
 func (l *Log) touchIfBehind(t *table) {

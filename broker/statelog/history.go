@@ -28,6 +28,9 @@ type historyLayout struct {
 	// Skipped has the tables whose entries were left out because their feature was off. Their files
 	// are out of date when it is switched on again.
 	Skipped []string `json:"skipped,omitempty"`
+	// Saved names the state that was on disk at the last checkpoint. It tells a file that is lost from
+	// one that has never been written, such as that of a feature which was off.
+	Saved []string `json:"saved,omitempty"`
 }
 
 func (h *history) load(o Options) error {
@@ -63,7 +66,7 @@ func (l *Log) BeginHistory() bool {
 	if h.content.History != "" {
 		return false
 	}
-	h.content = historyLayout{History: rand.Text()}
+	h.content = historyLayout{History: rand.Text(), Saved: h.content.Saved}
 	h.generation++
 	return true
 }
@@ -83,6 +86,43 @@ func (h *history) hasSkipped(id TableID) bool {
 	return slices.Contains(h.content.Skipped, id.String())
 }
 
+func (h *history) setSaved(names []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !slices.Equal(h.content.Saved, names) {
+		h.content.Saved = names
+		h.generation++
+	}
+}
+
+// watched is state on disk that a snapshot would bring back.
+type watched struct {
+	name    string
+	present func() bool
+}
+
+// Watch adds state whose loss the next start must notice. found says whether this start has found it
+// intact, and present whether it is on disk after a checkpoint. Call it before Attach.
+func (l *Log) Watch(name string, found bool, present func() bool) {
+	l.watched = append(l.watched, watched{name, present})
+	if !found && slices.Contains(l.history.content.Saved, name) {
+		l.lost = append(l.lost, name)
+	}
+}
+
+func (l *Log) present() (names []string) {
+	for _, w := range l.watched {
+		if w.present() {
+			names = append(names, w.name)
+		}
+	}
+	return names
+}
+
+// Lost names the state that the last run had on disk, and that this one has found missing or
+// corrupt. The log alone may not restore it.
+func (l *Log) Lost() []string { return l.lost }
+
 // History returns the name of the tables' origin, or "" if they may differ from those of every
 // other broker. A master always has one.
 func (l *Log) History() string {
@@ -100,6 +140,6 @@ func (l *Log) LoseHistory(reason string) {
 		return
 	}
 	l.logger.Info("the tables no longer follow from the log alone", "reason", reason, "consequence", "replicas exchange a snapshot")
-	h.content = historyLayout{}
+	h.content = historyLayout{Saved: h.content.Saved}
 	h.generation++
 }

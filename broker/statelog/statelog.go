@@ -56,6 +56,8 @@ type Log struct {
 	journal Journal
 	history history
 	tables  [tablesEnd]*table // immutable after Attach
+	watched []watched         // likewise
+	lost    []string          // likewise
 
 	leading   atomic.Bool
 	rejection atomic.Pointer[wire.Error] // see Reject
@@ -83,6 +85,7 @@ func (l *Log) Register(id TableID, t Table) {
 	l.tables[id] = &table{Table: t}
 	if t.File != nil {
 		t.File.StampFrom(l)
+		l.Watch(id.String(), t.File.Intact(), func() bool { return true })
 	}
 }
 

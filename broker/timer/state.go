@@ -118,6 +118,7 @@ func (s *Service) load() error {
 	}
 
 	s.saves.hasState = true
+	s.intact.Store(!s.saves.stateLost)
 	s.follower.next.Store(int64(st.Next))
 	s.follower.copied = st.Copied
 	s.deliveries.logPosition = st.LogPosition
@@ -126,6 +127,9 @@ func (s *Service) load() error {
 	s.published.byTopic = st.Pending
 	return nil
 }
+
+// Intact reports whether there is a checkpoint with all of its runs. It is safe for concurrent use.
+func (s *Service) Intact() bool { return s.intact.Load() }
 
 // openRuns opens the runs among files: those in listed if that is valid, or else all. It returns
 // the listed ones that are missing or truncated.
@@ -300,6 +304,8 @@ func (s *Service) written(c *checkpoint, err error) {
 		s.saves.markDirty()
 		return
 	}
+
+	s.intact.Store(s.saves.hasState)
 
 	// Runs that were retired during the write are still named in the file, and stay in the list.
 	s.pending.obsolete = s.pending.obsolete[len(c.obsolete):]

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"peregrine/broker/delay"
@@ -59,6 +60,7 @@ type Service struct {
 
 	// These are for all goroutines.
 	published published
+	intact    atomic.Bool
 	counters  counters
 	arrived   loop.Signal
 	loops     *loop.Group // the delivery goroutine and its tasks
