@@ -89,6 +89,16 @@ func (s *Service) applyAll(key subKey, entries []entry) {
 	sub.applyAll(entries)
 }
 
+// applyRecord applies the entries of the record at a log offset.
+func (s *Service) applyRecord(key subKey, entries []entry, at message.PhyOffset) {
+	// The log may lack the end of a deleted topic's subscription, if the disk was full. Or this
+	// record is that end, and the topic was deleted once more.
+	if s.o.Store.TopicDeletedAfter(key.topic, at) {
+		entries = []entry{{op: opDrop}}
+	}
+	s.applyAll(key, entries)
+}
+
 // replay applies the snapshot and the records from there to end, and returns how far the saved
 // offsets can be believed, and whether it has reached end. It stops where the log has a gap,
 // because a later record may skip or acknowledge a message whose delivery or retry is missing.
@@ -144,10 +154,9 @@ func (s *Service) replay(f *snapshot, end message.QueueOffset) (_ trust, complet
 		}
 
 		// The snapshot took one subscription after another while pops went on, so it already
-		// contains some of the records after its first position. The log may also lack the end of
-		// a deleted topic's subscription, if the disk was full.
-		if c.Offset() >= positions[key] && !s.o.Store.TopicDeletedAfter(key.topic, u.Phy) {
-			s.applyAll(key, entries)
+		// contains some of the records after its first position.
+		if c.Offset() >= positions[key] {
+			s.applyRecord(key, entries, u.Phy)
 		}
 	}
 	if errors.Is(c.Err(), store.ErrOutOfRange) { // retention has deleted the records
