@@ -190,6 +190,11 @@ func (b *Broker) leadTables() error {
 	if b.role.polled {
 		b.topics.AddStored()
 	}
+	if b.cfg.StartsAsSlave() {
+		// A reserve time that has been raised would go on hiding messages until the cleaner's next
+		// pass, and consumers would skip them.
+		b.store.ExpireTopics()
+	}
 	b.locks.Renew(message.SteadyNow())
 	if rejection := b.access.AddConfigured(); rejection != nil {
 		b.logger.Error("adding the users of broker.conf failed", "err", rejection, "hint", "restart the broker once the cause is gone")
