@@ -274,12 +274,13 @@ func (r *reader) deleteOldGeneration() error {
 			return nil
 		}
 	}
+	// The state log may be bringing the deletion. The record needs the queue's successor, which can
+	// exist only when that has finished.
+	release := r.d.opts.Store.HoldDeletions()
 	last, ok := q.LastUnit()
-	if q.Gone() {
-		// The state log has brought the deletion. The record needs the queue's successor, which can
-		// exist only when that has finished.
-		release := r.d.opts.Store.HoldDeletions()
-		release()
+	gone := q.Gone()
+	release()
+	if gone {
 		return nil
 	}
 	if !ok || last.Phy >= r.at.Pos {
