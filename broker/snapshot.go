@@ -83,8 +83,12 @@ func (b *Broker) watchState() {
 // restore. The other replicas would take a snapshot from it, and with that the loss.
 func (r *role) markIfStateIsLost() error {
 	b := r.b
-	if b.store.InstalledSnapshot() != "" {
-		return nil // the list of saved state is the master's, until the next checkpoint
+	if b.store.InstalledSnapshot() != "" || b.tier.Restored() != nil {
+		return nil // the list of saved state is that of another store, until the next checkpoint
+	}
+	if b.tier.HoldsLogOfOthers() {
+		// If the controllers are new too, they would elect it in place of a restored replica.
+		return r.replica.MarkIncomplete()
 	}
 	lost := b.state.Lost()
 

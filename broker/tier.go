@@ -46,7 +46,7 @@ func (b *Broker) endRestore(r *tiered.Restoration) error {
 		b.offsets.RemoveTopics(deleted)
 		b.offsets.SetAsOf(min(b.offsets.AsOf(), r.AsOf))
 	}
-	if err := b.offsets.Persist(); err != nil {
+	if err := b.state.Checkpoint(); err != nil {
 		return err
 	}
 	return b.tier.EndRestore()

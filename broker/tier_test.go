@@ -655,3 +655,24 @@ func TestTierOverGRPC(t *testing.T) {
 	expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", c.expectIDs(r, "a#1")[0], time.Millisecond))
 	c.expectIDs(r, "a#2")
 }
+
+// If the whole group is lost with its controllers, only the restored replica may be elected.
+func TestEmptyReplicaOnAUsedTierIsNotEligible(t *testing.T) {
+	t.Parallel()
+	tier := "peregrine.tier=/tier"
+	disk := faultfs.New()
+	lost := startReplicaOn(t, disk, tier)
+	if !lost.Electable() {
+		t.Error("the first replica is not electable")
+	}
+	lost.promote(1, 1)
+	lost.put("T", "k=a")
+	if err := lost.SyncTier(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	lost.stop()
+	removeMatching(t, disk, "/data", "/data/")
+	if startReplicaOn(t, disk, tier).Electable() {
+		t.Error("the empty replica is electable")
+	}
+}

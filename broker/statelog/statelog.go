@@ -283,7 +283,11 @@ func (l *Log) pass(r Record, entries []Entry) {
 
 // discard gives up on a record. The broker goes on, since its messages are not affected.
 func (l *Log) discard(at message.PhyOffset, cause error) {
-	l.logger.Error("skipping a state record", "offset", int64(at), "err", cause,
+	level := slog.LevelError
+	if !l.Leads() && l.History() == "" {
+		level = slog.LevelInfo // a new replica cannot open sealed passwords before its snapshot
+	}
+	l.logger.Log(context.Background(), level, "skipping a state record", "offset", int64(at), "err", cause,
 		"hint", "a slave fetches a snapshot; on a master, check the recent administrative changes")
 	l.LoseHistory("a state record could not be applied")
 }

@@ -105,6 +105,7 @@ func (s *Service) bind() error {
 		s.st = newState(newWriterID())
 		s.st.Follower = h.last > 0
 		s.st.Rebuilding = last != nil
+		s.behind = last != nil && s.Store.MinPhy() == s.Store.Wrote()
 		s.st.Joined = last != nil && s.Config.StartsAsSlave() && s.Store.MinPhy() > 0
 	}
 	s.st.Location = location(s.Config)

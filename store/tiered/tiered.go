@@ -86,6 +86,7 @@ type Service struct {
 	root    string
 	catalog catalog
 	cache   *cache
+	behind bool // see HoldsLogOfOthers
 
 	role   role
 	saved  savedState
@@ -183,6 +184,10 @@ type Restoration struct {
 	AsOf    message.PhyOffset // they reflect what happened before it
 	Deleted []string          // topics that they may still have
 }
+
+// HoldsLogOfOthers reports whether Open has met the tier for the first time, with an empty log,
+// and found uploads in it. s may be nil.
+func (s *Service) HoldsLogOfOthers() bool { return s != nil && s.behind }
 
 // Restored returns nil unless the store was restored and EndRestore has not been called since.
 func (s *Service) Restored() *Restoration {
