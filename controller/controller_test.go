@@ -572,3 +572,32 @@ func FuzzRequests(f *testing.F) {
 		}
 	})
 }
+
+func TestTwoLivingBrokersCannotShareAnID(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first := k.startBroker(100)
+	k.awaitHeard(1)
+	twin := wire.RegisterBrokerToControllerRequestHeader{
+		ClusterName: first.Config.BrokerClusterName, BrokerName: "a", BrokerID: 1, BrokerAddress: "127.0.0.1:1",
+	}
+	if code := k.call(0, wire.RequestControllerRegisterBroker, twin, "").Code; wire.ResponseCode(code) != wire.ResponseControllerBrokerIDInvalid {
+		t.Errorf("code %d", code)
+	}
+
+	// A broker may move to another address.
+	first.Stop()
+	testutil.Eventually(t, "the registration", func() bool { return k.call(0, wire.RequestControllerRegisterBroker, twin, "").Code == 0 })
+}
+
+// New controllers may replace lost ones, and a replica that has survived must register first.
+func TestEmptyReplicaWaitsForSurvivors(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 3)
+	k.leader()
+	began := time.Now()
+	k.startBroker(0)
+	if took := time.Since(began); took < time.Second {
+		t.Errorf("it was elected after %v", took)
+	}
+}

@@ -180,6 +180,20 @@ func (c *Controller) applyID(h wire.ApplyBrokerIDRequestHeader) wire.Reply {
 	return wire.Reply{Header: wire.BrokerIDHeader{ClusterName: h.ClusterName, BrokerName: h.BrokerName}}
 }
 
+// checkIDIsFree rejects a second living broker with one id, since both would act as the master. A
+// replica can bring its id from earlier controllers, after these have given it to a new one.
+func (c *Controller) checkIDIsFree(g *group, h wire.RegisterBrokerToControllerRequestHeader) *wire.Error {
+	if g == nil || g.Cluster != h.ClusterName {
+		return nil
+	}
+	holder := g.Replicas[h.BrokerID].Addr
+	if holder == "" || holder == h.BrokerAddress || !slices.Contains(c.liveness.view(h.BrokerName, g).alive, h.BrokerID) {
+		return nil
+	}
+	return reject(wire.ResponseControllerBrokerIDInvalid, "replica %d of %s is running at %s; stop one of the two, or remove its "+
+		"file brokerIdentity", h.BrokerID, h.BrokerName, holder)
+}
+
 func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wire.Reply {
 	if err := cmp.Or(checkNames(h.ClusterName, h.BrokerName), checkAddress(h.BrokerAddress)); err != nil {
 		return invalid(err)
@@ -187,8 +201,12 @@ func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wi
 	if err := c.barrier(); err != nil {
 		return err.Reply()
 	}
+	g := c.state.get(h.BrokerName)
+	if err := c.checkIDIsFree(g, h); err != nil {
+		return err.Reply()
+	}
 	// This must precede the command, after which an election may follow at once.
-	if g := c.state.get(h.BrokerName); g != nil && g.Cluster == h.ClusterName && g.member(h.BrokerID) {
+	if g != nil && g.Cluster == h.ClusterName && g.member(h.BrokerID) {
 		c.liveness.restarted(brokerKey{h.ClusterName, h.BrokerName, h.BrokerID})
 	}
 	r := c.submit(&command{Op: opRegister, Cluster: h.ClusterName, Name: h.BrokerName, ID: h.BrokerID,

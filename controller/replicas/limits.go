@@ -11,6 +11,9 @@ const (
 	retryMax = 250 * time.Millisecond
 	// refreshGap is the least time between two rounds that Refresh causes.
 	refreshGap = 50 * time.Millisecond
+	// survivorWait lets a running broker find a new leader and make the three attempts that
+	// register it.
+	survivorWait = 4 * retryMax
 	// warnGap is the least time between two warnings about a lasting failure.
 	warnGap = 10 * time.Second
 	// setMax bounds the members of a SyncStateSet in a response.

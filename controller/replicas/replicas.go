@@ -77,6 +77,7 @@ type Manager struct {
 	// Owned by run.
 	identity   identity
 	registered bool
+	yielded    bool
 
 	mu        sync.Mutex // guards the fields below; leaf
 	links     []*link
@@ -315,6 +316,9 @@ func (m *Manager) obtainID(leader *client.Client) error {
 		if err := wire.DecodeHeader(response, &h); err != nil || h.NextBrokerID < 1 {
 			return cmp.Or(err, fmt.Errorf("the controller offered the id %d", h.NextBrokerID))
 		}
+		if m.yieldToSurvivors(h.NextBrokerID) {
+			return m.obtainID(leader)
+		}
 		if err := m.identity.propose(h.NextBrokerID, m.newCheckCode()); err != nil {
 			return err
 		}
@@ -326,6 +330,19 @@ func (m *Manager) obtainID(leader *client.Client) error {
 		return err
 	}
 	return m.identity.commit()
+}
+
+// yieldToSurvivors pauses a new replica once if the controllers know nothing of its group, and
+// reports whether it has. They may be new because machines were lost. A replica that has survived
+// must then register first, or this one would take its id and be elected with an empty log.
+func (m *Manager) yieldToSurvivors(nextID int64) bool {
+	_, end, _ := m.Position()
+	if m.yielded || nextID > 1 || end > 0 || len(m.Config.Controllers()) < 2 {
+		return false
+	}
+	m.yielded = true
+	loop.Sleep(m.tasks.Context(), survivorWait)
+	return true
 }
 
 func (m *Manager) newCheckCode() string { return fmt.Sprintf("%s;%d", m.Addr, time.Now().UnixMilli()) }
