@@ -239,6 +239,21 @@ func TestTruncatedDeletionBringsTheMessagesBack(t *testing.T) {
 	old.expectAll("T", "a b c")
 }
 
+// New controllers count epochs from 1, so an empty master seems to share the first one.
+func TestSurvivorKeepsItsLogUnderAnUnrelatedMaster(t *testing.T) {
+	t.Parallel()
+	survivor, fresh := startReplica(t), startReplica(t)
+	survivor.promote(1, 1)
+	survivor.put("T", "k=a k=b")
+	survivor.restart(survivor.fs)
+	fresh.promote(2, 1)
+	survivor.assign(1, fresh, 2, 1)
+	survivor.awaitRoleErr("started afresh")
+	survivor.restart(survivor.fs)
+	survivor.promote(1, 2)
+	survivor.expectAll("T", "a b")
+}
+
 func TestClassicSlaveGetsASnapshot(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -321,7 +336,8 @@ func TestReplicasConnectWithoutTheirUser(t *testing.T) {
 		slave.catchUp(2, master, 1, 1)
 		slave.stop()
 		master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
-		dialAs(t, master.addr, "root", "root-secret").expectReply(0, code, wire.UserRequestHeader{Username: "inner"}, `{"password":"second"}`)
+		root := dialAs(t, master.addr, "root", "root-secret")
+		root.expectReply(0, code, wire.UserRequestHeader{Username: "inner"}, `{"password":"second"}`)
 		slave.restart(slave.fs)
 		slave.catchUp(2, master, 1, 1)
 		for _, refused := range []wire.RequestCode{wire.RequestGetSnapshot, wire.RequestAuthListUser, wire.RequestGetAllTopicConfig} {
@@ -384,7 +400,8 @@ func TestSnapshotWaitsForTheLog(t *testing.T) {
 // Elected, it would hand its loss to every other replica.
 func TestMemberThatHasLostAFileIsNotEligible(t *testing.T) {
 	t.Parallel()
-	for _, prefix := range []string{"config/subscriptionGroup.json", "config/acl.", "config/", "peregrine.timers/", "consumequeue", "compaction"} {
+	lost := []string{"config/subscriptionGroup.json", "config/acl.", "config/", "peregrine.timers/", "consumequeue", "compaction"}
+	for _, prefix := range lost {
 		t.Run(prefix, func(t *testing.T) {
 			t.Parallel()
 			testLostFiles(t, prefix)

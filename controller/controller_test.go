@@ -581,7 +581,8 @@ func TestTwoLivingBrokersCannotShareAnID(t *testing.T) {
 	twin := wire.RegisterBrokerToControllerRequestHeader{
 		ClusterName: first.Config.BrokerClusterName, BrokerName: "a", BrokerID: 1, BrokerAddress: "127.0.0.1:1",
 	}
-	if code := k.call(0, wire.RequestControllerRegisterBroker, twin, "").Code; wire.ResponseCode(code) != wire.ResponseControllerBrokerIDInvalid {
+	code := k.call(0, wire.RequestControllerRegisterBroker, twin, "").Code
+	if wire.ResponseCode(code) != wire.ResponseControllerBrokerIDInvalid {
 		t.Errorf("code %d", code)
 	}
 

@@ -23,7 +23,8 @@ func (s *Store) StartsAsSlave() bool { return s.set.StartsAsSlave }
 // InstalledSnapshot returns the history of the snapshot that Open has installed, or "".
 func (s *Store) InstalledSnapshot() string { return s.installed }
 
-// outlivingDirs have what outlives the log: the next offsets of idle queues, and compacted messages.
+// outlivingDirs have what outlives the log: the next offsets of idle queues, and compacted
+// messages.
 var outlivingDirs = []string{format.QueueDirName, format.KVDirName, format.KVDirName + "/light", format.CompactionLogDirName}
 
 func missingDirs(env base.Env) []string {

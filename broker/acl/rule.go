@@ -92,9 +92,9 @@ func (t *Table) buildRules() {
 	}
 }
 
-// admitPeers lets a slave find the master's HA port with the credentials in broker.conf, even if that
-// user has been deleted or has another password. Otherwise nothing could repair it: a change needs
-// the slaves, and they learn a new password only from a record that they must first confirm.
+// admitPeers lets a slave find the master's HA port with the credentials in broker.conf, even if
+// that user has been deleted or has another password. Otherwise nothing could repair it: a change
+// needs the slaves, and they learn a new password only from a record that they must first confirm.
 func (t *Table) admitPeers() error {
 	name, password := t.cfg.InnerCredentials()
 	if name == "" || !t.cfg.EnableControllerMode && t.cfg.SlaveAcks() == 0 {

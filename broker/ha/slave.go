@@ -24,6 +24,8 @@ type Upstream struct {
 	HasRange   bool
 	// Snapshots is set if the master can replace all that the slave has.
 	Snapshots bool
+	// Unrelated is set if the master's data is not known to be of the same group as the slave's.
+	Unrelated bool
 	// Learn keeps the slave out of the SyncStateSet until Following returns. It then reconnects.
 	Learn bool
 }
@@ -70,7 +72,9 @@ type Slave struct {
 var (
 	errConnecting = errors.New("connecting to the master")
 	errLearned    = errors.New("connecting again to join the SyncStateSet")
-	errReopen     = errors.New("the store is being reopened to agree with the master")
+	// It is retried, since a master that is still taking over has no history to compare.
+	errUnrelated = errors.New("keeping this log, because the master is still taking over or was started afresh")
+	errReopen    = errors.New("the store is being reopened to agree with the master")
 )
 
 // StartSlave starts following, and retries until Stop. If the logs have diverged it gives up and
@@ -210,6 +214,8 @@ func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 	case !bool(s.protocol()) && end > u.End:
 		// Only epochs can prove that the extra records were never acknowledged.
 		return diverged("it ends at %d, and this one at %d", u.End, end)
+	case end < u.First && u.Unrelated:
+		return errUnrelated
 	case end < u.First && u.Snapshots:
 		return s.startAfresh(ctx, u, "the master has deleted the records that follow this log")
 	case end < u.First:
@@ -269,6 +275,8 @@ func (s *Slave) handshake(ctx context.Context, conn net.Conn, u Upstream) ([]Epo
 		return nil, diverged("they have no epoch in common")
 	case common < s.Store.MinPhy():
 		return nil, diverged("they part at offset %d, before this one begins", common)
+	case common < own.end && u.Unrelated:
+		return nil, errUnrelated
 	case common < own.end && u.Snapshots && s.Store.DeletedSince(common):
 		// The master still has the messages whose queues are gone here.
 		_ = conn.Close()

@@ -1,10 +1,12 @@
 package statelog
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"peregrine/broker/statefile"
@@ -25,11 +27,13 @@ type history struct {
 
 type historyLayout struct {
 	History string `json:"history"`
+	// Lineage is drawn with the first history of a group, and is the first part of all later ones.
+	Lineage string `json:"lineage,omitempty"`
 	// Skipped has the tables whose entries were left out because their feature was off. Their files
 	// are out of date when it is switched on again.
 	Skipped []string `json:"skipped,omitempty"`
-	// Saved names the state that was on disk at the last checkpoint. It tells a file that is lost from
-	// one that has never been written, such as that of a feature which was off.
+	// Saved names the state that was on disk at the last checkpoint. It tells a file that is lost
+	// from one that has never been written, such as that of a feature which was off.
 	Saved []string `json:"saved,omitempty"`
 }
 
@@ -40,7 +44,7 @@ func (h *history) load(o Options) error {
 		return json.Unmarshal(data, &h.content)
 	})
 	if source != sysio.SourceMain { // the backup may name a history that was lost since
-		h.content = historyLayout{}
+		h.content = historyLayout{Lineage: h.content.Lineage}
 	}
 	return err
 }
@@ -66,7 +70,8 @@ func (l *Log) BeginHistory() bool {
 	if h.content.History != "" {
 		return false
 	}
-	h.content = historyLayout{History: rand.Text(), Saved: h.content.Saved}
+	lineage := cmp.Or(h.content.Lineage, rand.Text())
+	h.content = historyLayout{History: lineage + "-" + rand.Text(), Lineage: lineage, Saved: h.content.Saved}
 	h.generation++
 	return true
 }
@@ -101,8 +106,8 @@ type watched struct {
 	present func() bool
 }
 
-// Watch adds state whose loss the next start must notice. found says whether this start has found it
-// intact, and present whether it is on disk after a checkpoint. Call it before Attach.
+// Watch adds state whose loss the next start must notice. found says whether this start has found
+// it intact, and present whether it is on disk after a checkpoint. Call it before Attach.
 func (l *Log) Watch(name string, found bool, present func() bool) {
 	l.watched = append(l.watched, watched{name, present})
 	if !found && slices.Contains(l.history.content.Saved, name) {
@@ -131,6 +136,15 @@ func (l *Log) History() string {
 	return l.history.content.History
 }
 
+// IsUnrelated reports whether a master's history has begun in another group than this broker's did.
+// Epochs cannot show that, because a new controller counts them from 1 again.
+func (l *Log) IsUnrelated(history string) bool {
+	l.history.mu.Lock()
+	defer l.history.mu.Unlock()
+	own := l.history.content.Lineage
+	return own != "" && !strings.HasPrefix(history, own)
+}
+
 // LoseHistory must precede any change of a slave's state that does not come from the log.
 func (l *Log) LoseHistory(reason string) {
 	h := &l.history
@@ -140,6 +154,6 @@ func (l *Log) LoseHistory(reason string) {
 		return
 	}
 	l.logger.Info("the tables no longer follow from the log alone", "reason", reason, "consequence", "replicas exchange a snapshot")
-	h.content = historyLayout{Saved: h.content.Saved}
+	h.content = historyLayout{Lineage: h.content.Lineage, Saved: h.content.Saved}
 	h.generation++
 }

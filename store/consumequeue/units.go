@@ -203,8 +203,8 @@ func (q *Queue) write(first message.QueueOffset, units []format.Unit, count int)
 		if err := q.writeTo(base.FileKey{Queue: q.key, Start: off - at}, at, buf[:n*format.UnitBytes]); err != nil {
 			return err
 		}
-		// The file may be from a failed write, of this run or of a killed one, and no flush has synced
-		// the name of a file without units.
+		// The file may be from a failed write, of this run or of a killed one, and no flush has
+		// synced the name of a file without units.
 		if at == 0 || q.firstFile < 0 {
 			q.dirChanged = true
 		}
