@@ -23,8 +23,8 @@ type query struct {
 	numbers []string // names of the numeric fields
 }
 
-// validQueries returns queries for a topic with messages in queue 0.
-func validQueries(topic string) []query {
+// validQueries returns queries for a topic with messages in queue 0. first is the log offset of one.
+func validQueries(topic, first string) []query {
 	return []query{
 		{12, map[string]string{"topic": topic, "key": "k1", "maxNum": "32", "beginTimestamp": "0",
 			"endTimestamp": "9223372036854775807"}, []string{"maxNum", "beginTimestamp", "endTimestamp"}},
@@ -33,7 +33,7 @@ func validQueries(topic string) []query {
 		{30, map[string]string{"topic": topic, "queueId": "0", "committed": "true"}, []string{"queueId"}},
 		{31, map[string]string{"topic": topic, "queueId": "0"}, []string{"queueId"}},
 		{32, map[string]string{"topic": topic, "queueId": "0"}, []string{"queueId"}},
-		{33, map[string]string{"topic": topic, "offset": "0"}, []string{"offset"}},
+		{33, map[string]string{"topic": topic, "offset": first}, []string{"offset"}},
 	}
 }
 
@@ -81,7 +81,7 @@ type queryResponse struct {
 
 // sendQueries sends every variant of every query and returns the responses by code and variant
 // name.
-func sendQueries(addr, topic string) (map[string]queryResponse, error) {
+func sendQueries(addr, topic, first string) (map[string]queryResponse, error) {
 	conn, err := net.DialTimeout("tcp", addr, callTimeout)
 	if err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func sendQueries(addr, topic string) (map[string]queryResponse, error) {
 	defer conn.Close()
 	responses := map[string]queryResponse{}
 	opaque := 0
-	for _, q := range validQueries(topic) {
+	for _, q := range validQueries(topic, first) {
 		for _, v := range q.variants() {
 			opaque++
 			frame, err := header{encoding: jsonHeader, code: q.code, opaque: opaque, fields: v.fields}.frame()
@@ -149,11 +149,14 @@ func TestInvalidQueriesMatchApache(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+		var position int64
 		for n := range 3 {
-			if cmd, err := c.Send(SendHeader(topic, 0, properties("KEYS", "k"+strconv.Itoa(n))), []byte("body")); err != nil ||
-				cmd.Code != 0 {
+			cmd, err := c.Send(SendHeader(topic, 0, properties("KEYS", "k"+strconv.Itoa(n))), []byte("body"))
+			if err != nil || cmd.Code != 0 {
 				t.Fatalf("send %d: %v %+v", n, err, cmd)
 			}
+			id, _ := cmd.GetExt("msgId")
+			position, _ = strconv.ParseInt(string(id[16:]), 16, 64)
 		}
 		if err := retry(indexMax, func() error { // until all three are indexed
 			cmd, err := c.Call(wire.RequestQueryMessage,
@@ -165,17 +168,21 @@ func TestInvalidQueriesMatchApache(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		if responses[i], err = sendQueries(broker.Addr(), topic); err != nil {
+		if responses[i], err = sendQueries(broker.Addr(), topic, fmt.Sprint(position)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, q := range validQueries(topic) {
+	for _, q := range validQueries(topic, "0") {
 		for _, v := range q.variants() {
 			name := fmt.Sprintf("%d %s", q.code, v.name)
 			ours, theirs := responses[0][name], responses[1][name]
 			// Deliberately, a view by id must name the topic of the record; Apache ignores that
 			// field.
 			if q.code == 33 && v.field == "topic" && v.fields["topic"] != "" && v.fields["topic"] != topic {
+				theirs.code = 1
+			}
+			// Our log begins with the state record of the topic, which no client may view.
+			if name == `33 offset "0"` {
 				theirs.code = 1
 			}
 			if ours.code != theirs.code || ours.code == 0 && (ours.fields != theirs.fields || ours.empty != theirs.empty) {

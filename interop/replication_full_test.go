@@ -3,6 +3,7 @@
 package interop
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -56,13 +57,25 @@ func testClassicPairs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			classicPair(t, pair[0], pair[1], func(nameServer string, master, slave *replica) {
 				expect := mqadminExpect(t, nameServer)
-				end, err := master.logEnd()
-				must(t, err)
+				end := master.awaitIdleLog()
 				expect("haStatus -b "+master.addr(), "#SlaveNum 1", "#InSyncSlaveNum 1", fmt.Sprint("#MasterCommitLogMaxOffset ", end))
 				expect("haStatus -b "+slave.addr(), "#MasterAddr "+address(master.ports.broker+1), fmt.Sprint("#CommitLogMaxOffset ", end))
 			})
 		})
 	}
+}
+
+// awaitIdleLog returns the end of the log. A master appends its progress for three seconds after a
+// slave has connected.
+func (r *replica) awaitIdleLog() (end int64) {
+	await(r.t, "an idle log", func() error {
+		before, beforeErr := r.logEnd()
+		time.Sleep(3 * time.Second)
+		after, afterErr := r.logEnd()
+		end = int64(after)
+		return cmp.Or(beforeErr, afterErr, unless(before == after, "it has grown to %d", after))
+	})
+	return end
 }
 
 // underApachesController returns a group with a running master and a slave that is yet to start.

@@ -68,6 +68,11 @@ func (r *replica) createMetadata(name string) {
 func (r *replica) awaitMetadata(name string) {
 	r.t.Helper()
 	r.awaitOffset(name, trafficTopic, 7)
+	r.awaitTables(name)
+}
+
+func (r *replica) awaitTables(name string) {
+	r.t.Helper()
 	for code, want := range map[wire.RequestCode]string{wire.RequestGetTopicConfig: `"readQueueNums":3`,
 		wire.RequestGetSubscriptionGroupConfig: `"retryMaxTimes":77`} {
 		await(r.t, want, func() error {
@@ -98,13 +103,15 @@ func classicPair(t *testing.T, apacheMaster, apacheSlave bool, inspect func(name
 			t.Fatalf("%+v, %v", cmd, err)
 		}
 	}
+	master.commit("Early", "Early", 3) // a start would move back an offset in the empty trafficTopic
 	if !apacheMaster {
 		master.stop()
 		awaitMaster(ns, master.start(syncMaster))
 	}
 	slave := newReplica(t, apacheSlave, classicSlave, conf{"namesrvAddr": ns}).start()
 	awaitEqualLogs(t, master, slave)
-	slave.awaitMetadata("Early")
+	slave.awaitOffset("Early", "Early", 3)
+	slave.awaitTables("Early")
 	inspect(ns, master, slave)
 
 	tr := newTraffic(t).followRoute(ns)

@@ -235,8 +235,8 @@ func TestApacheVerifiesOurPropertyCRCs(t *testing.T) {
 			"a\x01b\x02__CRC32#\x011234567890\x02c\x01d"} {
 			x.send("T", 0, properties, 1)
 		}
-		x.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "G", DelayLevel: 1}, "")
-		x.awaitEnd("T", 0, 4)
+		first := x.awaitEnd("T", 0, 4)[0]
+		x.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "G", DelayLevel: 1, Offset: first}, "")
 		x.awaitEnd("%RETRY%G", 0, 1)
 		for range 20 {
 			x.send("T", 0, "", 100)
