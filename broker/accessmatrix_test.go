@@ -36,10 +36,11 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
 		mayBeOpen := row.Role == wire.RoleNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
-		if open && !mayBeOpen || row.Need == "user" || row.Need == "super" {
+		super := row.Code == wire.RequestGetSnapshot // it has the passwords
+		if open && !mayBeOpen || row.Need == "user" || super != (row.Need == "super") {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
 		}
-		if !open {
+		if !open && !super {
 			needed := strings.Split(actions, "/")
 			others := slices.DeleteFunc(strings.Fields("Pub Sub Create Update Delete Get List"),
 				func(action string) bool { return slices.Contains(needed, action) })
@@ -66,7 +67,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			c.write(frame)
 			cmd, after := c.response(), b.access.Stats()
 			got := after.Denied+after.Unauthenticated > stats.Denied+stats.Unauthenticated
-			if got != (user.denied && !open) || got && (wire.ResponseCode(cmd.Code) != denied || b.fingerprint() != before) {
+			want := user.denied && !open || super && user.name != "root"
+			if got != want || got && (wire.ResponseCode(cmd.Code) != denied || b.fingerprint() != before) {
 				t.Errorf("%s as %q %s: denied %v, code %d %s", row.Name, user.name, user.password, got, cmd.Code, cmd.Remark)
 			}
 			if c.Close(); !got {

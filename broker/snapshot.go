@@ -86,7 +86,7 @@ func (r *role) markIfStateIsLost() error {
 	if b.store.InstalledSnapshot() != "" || b.tier.Restored() != nil {
 		return nil // the list of saved state is that of another store, until the next checkpoint
 	}
-	if b.tier.HoldsLogOfOthers() {
+	if b.cfg.EnableControllerMode && b.tier.HoldsLogOfOthers() {
 		// If the controllers are new too, they would elect it in place of a restored replica.
 		return r.replica.MarkIncomplete()
 	}

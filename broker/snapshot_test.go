@@ -27,6 +27,14 @@ func (r *replica) awaitMember() {
 	testutil.Eventually(r.testBroker.t, "the SyncStateSet", func() bool { return r.Replication().Master.InSync == 2 })
 }
 
+// goOnAlone removes a stopped slave from the set. Its connection must be gone first, or it could
+// join again.
+func (r *replica) goOnAlone(id int64, epoch int32) {
+	r.testBroker.t.Helper()
+	testutil.Eventually(r.testBroker.t, "the slave's end", func() bool { return len(r.Replication().Master.Slaves) == 0 })
+	r.assignments <- replicas.Assignment{ID: id, MasterID: id, MasterEpoch: epoch, SyncStateSet: []int64{id}, SyncStateSetEpoch: 99}
+}
+
 func (b *testBroker) awaitRoleErr(text string) {
 	b.t.Helper()
 	testutil.Eventually(b.t, "a reason with "+text, func() bool { return strings.Contains(fmt.Sprint(b.RoleErr()), text) })
@@ -192,7 +200,7 @@ func TestReplicaThatRetentionHasPassedStartsAfresh(t *testing.T) {
 		master.sendLight("old", "%LMQ%a")
 		testutil.Eventually(t, "the message", func() bool { return slave.store.Queue("T", 0).Max() == 1 })
 		slave.stop()
-		master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+		master.goOnAlone(1, 1)
 		master.sendLight("missed", "%LMQ%a")
 		master.createTopic("New", 1)
 		master.expire(t, master.testClient)
@@ -225,7 +233,7 @@ func TestTruncatedDeletionBringsTheMessagesBack(t *testing.T) {
 	old, next := startPair(t)
 	old.put("T", "k=a k=b")
 	next.stop()
-	old.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+	old.goOnAlone(1, 1)
 	old.mustSend(sendHeader("Other", 0, ""), []byte("m"))
 	old.deleteTopic("T")
 	old.restart(old.fs)
@@ -317,7 +325,7 @@ func TestReplicaFollowsAChangedPassword(t *testing.T) {
 
 	// A replica that was away knows the password only from broker.conf.
 	old.stop()
-	next.assignments <- replicas.Assignment{ID: 2, MasterID: 2, MasterEpoch: 2, SyncStateSet: []int64{2}, SyncStateSetEpoch: 99}
+	next.goOnAlone(2, 2)
 	change(next, "third")
 	start(old.fs, "third").catchUp(1, next, 2, 2)
 }
@@ -335,7 +343,7 @@ func TestReplicasConnectWithoutTheirUser(t *testing.T) {
 		master.promote(1, 1)
 		slave.catchUp(2, master, 1, 1)
 		slave.stop()
-		master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+		master.goOnAlone(1, 1)
 		root := dialAs(t, master.addr, "root", "root-secret")
 		root.expectReply(0, code, wire.UserRequestHeader{Username: "inner"}, `{"password":"second"}`)
 		slave.restart(slave.fs)

@@ -486,6 +486,9 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		slave.role.follow(2, logOnly)
 		testutil.Eventually(t, "the copy", func() bool { return slave.store.Wrote() == master.store.Wrote() })
 		master.stop()
+		if err := slave.role.replica.MarkComplete(); err != nil { // as after polling a master without snapshots
+			t.Fatal(err)
+		}
 
 		b, c := slave.testBroker, slave.testClient
 		if elected {

@@ -23,7 +23,8 @@ type query struct {
 	numbers []string // names of the numeric fields
 }
 
-// validQueries returns queries for a topic with messages in queue 0. first is the log offset of one.
+// validQueries returns queries for a topic with messages in queue 0. first is the log offset of
+// one.
 func validQueries(topic, first string) []query {
 	return []query{
 		{12, map[string]string{"topic": topic, "key": "k1", "maxNum": "32", "beginTimestamp": "0",
