@@ -36,7 +36,7 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
 		mayBeOpen := row.Role == wire.RoleNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
-		super := row.Code == wire.RequestGetSnapshot // it has the passwords
+		super := row.Code == wire.RequestGetSnapshot                                                 // it has the passwords
 		if open && !mayBeOpen || row.Need == "user" || super != (row.Need == "super") {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
 		}

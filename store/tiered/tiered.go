@@ -86,7 +86,7 @@ type Service struct {
 	root    string
 	catalog catalog
 	cache   *cache
-	behind bool // see HoldsLogOfOthers
+	behind  bool // see HoldsLogOfOthers
 
 	role   role
 	saved  savedState
