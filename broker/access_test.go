@@ -93,6 +93,7 @@ func (b aclBroker) grant(name string, entries ...string) {
 
 // fingerprint changes with the log, the topics, the groups, the configuration and the users.
 func (b aclBroker) fingerprint() string {
+	b.state.FlushAll() // or the record of an earlier group or commit could come between two calls
 	return fmt.Sprint(b.store.Wrote(), b.topics.Count(), b.groups.Count(), b.live.Changes(), b.access.Export())
 }
 

@@ -348,13 +348,13 @@ func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 	master.epoch.Store(2)
 	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 3}, SyncStateSetEpoch: 98}
 	testutil.Eventually(t, "the epoch", func() bool { s := master.Replication(); return len(s.Epochs) == 2 && s.Master.InSync == 2 })
-	before := master.store.Wrote()
+	before := master.messageBytes()
 	responded := make(chan *wire.Command)
 	go func() {
 		cmd, _ := master.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 		responded <- cmd
 	}()
-	testutil.Eventually(t, "the send", func() bool { return master.store.Wrote() > before })
+	testutil.Eventually(t, "the send", func() bool { return master.messageBytes() > before })
 	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
 	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseFlushSlaveTimeout {
 		t.Errorf("the response is %+v", cmd)
