@@ -17,6 +17,7 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("Cut", 2)
+	b.state.Stop() // once the commits had a record, saving their file would sync the messages too
 	send := func(queue int32, n int) {
 		for range n {
 			c.mustSend(sendHeader("Cut", queue, ""), make([]byte, 2000))
