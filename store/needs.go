@@ -28,8 +28,8 @@ func (s *Store) RetainFrom(first func() message.PhyOffset) { s.cleaner.retainFro
 func (s *Store) RetainedFrom() message.PhyOffset { return s.cleaner.retainedFrom() }
 
 func (c *cleaner) retainedFrom() message.PhyOffset {
-	c.asking <- struct{}{}
-	defer func() { <-c.asking }()
+	c.asking.Lock()
+	defer c.asking.Unlock()
 	first := Unlimited
 	for _, from := range c.retainFrom.all() {
 		first = min(first, from())

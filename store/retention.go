@@ -60,7 +60,7 @@ type cleaner struct {
 	lowWater atomic.Pointer[func() message.PhyOffset]
 	// See Store.RetainFrom.
 	retainFrom hooks[func() message.PhyOffset]
-	asking     chan struct{} // is full while those are called; passMu would make a snapshot wait for a pass
+	asking     loop.Mutex // held while those are called; passMu would make a snapshot wait for a pass
 	// See Store.RetainBacklogs.
 	backlogs hooks[iter.Seq[Backlog]]
 
@@ -81,7 +81,7 @@ type retentionCounts struct {
 }
 
 func newCleaner(s *Store) *cleaner {
-	return &cleaner{asking: make(chan struct{}, 1), s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
+	return &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
 }
 
 // set returns the current retention settings.

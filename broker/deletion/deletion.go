@@ -14,6 +14,7 @@ import (
 	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/loop"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -35,17 +36,17 @@ type Service struct {
 	o Options
 	// turn admits one call of Finish. A second one could otherwise delete the queues of a topic
 	// that was created again after the first.
-	turn chan struct{}
+	turn loop.Mutex
 }
 
 // New returns a Service.
-func New(o Options) *Service { return &Service{o: o, turn: make(chan struct{}, 1)} }
+func New(o Options) *Service { return &Service{o: o} }
 
 // Finish completes the deletions of topics that have begun, here or on an earlier master. After an
 // error, call it again later.
 func (s *Service) Finish() error {
-	s.turn <- struct{}{}
-	defer func() { <-s.turn }()
+	s.turn.Lock()
+	defer s.turn.Unlock()
 	begun := s.o.Topics.Deleting()
 	if len(begun) == 0 {
 		return nil

@@ -19,6 +19,7 @@ import (
 	"log/slog"
 	"path/filepath"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 )
 
@@ -39,9 +40,8 @@ type File struct {
 	private bool // see NewPrivate
 	checkpoint
 
-	// mu is held during I/O, and taken before the owner's locks. It is a channel because a save can
-	// wait for replicas, and a simulation's clock stops while a goroutine waits for a mutex.
-	mu chan struct{}
+	// mu is held during I/O, and taken before the owner's locks. A save can wait for replicas.
+	mu loop.Mutex
 
 	// Guarded by mu.
 	loaded  bool
@@ -51,7 +51,7 @@ type File struct {
 
 // New returns a File without touching the disk. The directory must exist before the first Save.
 func New(fsys sysio.FS, path string, logger *slog.Logger) *File {
-	return &File{fsys: fsys, path: path, logger: logger, mu: make(chan struct{}, 1)}
+	return &File{fsys: fsys, path: path, logger: logger}
 }
 
 // NewPrivate is New for a file that only its owner may read. It has no backup, which could bring
@@ -61,9 +61,6 @@ func NewPrivate(fsys sysio.FS, path string, logger *slog.Logger) *File {
 	f.private = true
 	return f
 }
-
-func (f *File) lock()   { f.mu <- struct{}{} }
-func (f *File) unlock() { <-f.mu }
 
 // Path returns the name of the main file.
 func (f *File) Path() string { return f.path }
@@ -75,8 +72,8 @@ func (f *File) Path() string { return f.path }
 // With SourceBackup the latest change may be missing; with SourceNone nothing was usable. An error
 // means that a file exists but cannot be read. It may be intact, so the owner must not start.
 func (f *File) Load(parse func([]byte) error) (sysio.Source, error) {
-	f.lock()
-	defer f.unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if f.private {
 		return f.loadPrivate(parse)
 	}
@@ -129,8 +126,8 @@ func (f *File) Save(want uint64, encode func() (data []byte, generation uint64))
 
 // SaveChecked is Save with an encode that may fail.
 func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation uint64, err error)) error {
-	f.lock()
-	defer f.unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if !f.loaded {
 		return fmt.Errorf("save %s: %w", filepath.Base(f.path), ErrNotLoaded)
 	}
