@@ -39,6 +39,8 @@ type Conn struct {
 	State any
 	// InFlight counts the requests being processed outside the loop; see BeginRequest.
 	InFlight int
+	// Sweeper, if set, replaces Limits.IdleTimeout for this connection.
+	Sweeper Sweeper
 
 	loop   *Loop
 	gc     socket
@@ -57,6 +59,7 @@ type Conn struct {
 
 	outBuf  *Buffer // backs Out
 	pending int     // bytes buffered by gnet at the last check; included in Loop.outPending
+	queued  int     // see HoldOutput
 
 	reserved      int  // bytes of responses being prepared; see Reserve
 	reservedLarge int  // the part of reserved that is for large responses
@@ -74,6 +77,7 @@ type Conn struct {
 	gather         *Buffer
 	gatherWant     int
 
+	unframed        bool   // its listener has a protocol; see Options.Protocols
 	plaintext       bool   // the input has turned out not to be TLS
 	pastProxyHeader bool   // past the place where a PROXY header can be
 	proxyHeader     []byte // the start of an incomplete header

@@ -35,6 +35,9 @@
 // so gnet's inbound ring stays empty and Peek never allocates. The gather buffer is sized by the
 // bytes received, not by the declared length.
 //
+// A listener with an entry in Options.Protocols is not framed. Its handler parses the input and
+// reports the memory that it holds (unframed.go); package h2 does so for HTTP/2.
+//
 // # TLS
 //
 // The first byte after an optional PROXY header tells TLS from plaintext (tls.go). The socket stays

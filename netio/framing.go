@@ -27,6 +27,10 @@ func (l *Loop) receive(c *Conn, data []byte) {
 //
 // hot: 0 allocs per frame.
 func (l *Loop) splitFrames(c *Conn, data []byte) {
+	if c.unframed {
+		l.deliverUnframed(c, data)
+		return
+	}
 	if c.prefixLen > 0 || c.gather != nil {
 		data = l.resume(c, data)
 	}

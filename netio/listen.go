@@ -164,7 +164,7 @@ func (s *Server) admit(listener int, conn net.Conn) {
 	s.enrolling <- struct{}{}
 	s.acceptors.Go(func() {
 		defer func() { <-s.enrolling }()
-		c := &Conn{Listener: listener, Remote: peer, Source: peer}
+		c := &Conn{Listener: listener, Remote: peer, Source: peer, unframed: s.protocol(listener) != ""}
 		if !engine.enroll(conn, c) {
 			refuse()
 		}

@@ -198,7 +198,7 @@ func (c *Conn) afterWrite(n int) bool {
 func (c *Conn) updatePending(written int) {
 	n := c.gc.OutboundBuffered()
 	l := c.loop
-	if n > 0 {
+	if n+c.queued > 0 {
 		c.outbound.advance(c.pending + written - n)
 	}
 	if n != c.pending {
@@ -207,7 +207,7 @@ func (c *Conn) updatePending(written int) {
 		}
 		l.outPending += int64(n - c.pending)
 		c.pending = n
-		l.srv.outbound.set(c, &c.outbound, int64(n))
+		l.srv.outbound.set(c, &c.outbound, int64(n+c.queued))
 		l.stats.outPending.Store(l.outPending)
 	}
 	if n > 0 {

@@ -24,6 +24,9 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 		had := len(c.proxyHeader)
 		c.proxyHeader = append(c.proxyHeader, data[:min(len(data), proxyproto.ParseMax-had)]...)
 		client, size, ok := proxyproto.Parse(c.proxyHeader)
+		if !ok && c.unframed && detectProtocol([lengthWordBytes]byte(c.proxyHeader)) != ErrProxyProtocol {
+			return c.restoreStart(had, data) // the preface of HTTP/2 also starts with a P
+		}
 		if !ok {
 			l.reject(c, [lengthWordBytes]byte(c.proxyHeader))
 		}
@@ -42,6 +45,18 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 		c.proxyHeader = nil
 	}
 	return data[n:]
+}
+
+// restoreStart returns all input of c so far, which has turned out not to be a PROXY header. The
+// first had bytes came before data.
+func (c *Conn) restoreStart(had int, data []byte) []byte {
+	earlier := c.proxyHeader[:had]
+	c.proxyHeader = nil
+	c.pastProxyHeader = true
+	if had == 0 {
+		return data
+	}
+	return append(earlier, data...)
 }
 
 func (l *Loop) setClient(c *Conn, client netip.AddrPort) {

@@ -65,18 +65,29 @@ var (
 		text: "the TLS handshake failed"}
 	ErrRecord = &Reason{index: 20, label: "tls_record",
 		text: "received an invalid TLS record or an alert"}
+	// These are for the handler of HTTP/2; see package h2.
+	ErrPreface = &Reason{index: 21, label: "http2_preface",
+		text: "the gRPC port received something other than HTTP/2: connect Remoting clients to the name server, and HTTP clients to --http"}
+	ErrHTTP2Protocol = &Reason{index: 22, label: "http2_protocol",
+		text: "the client violated HTTP/2; the GOAWAY frame that it was sent says how"}
+	ErrFlood = &Reason{index: 23, label: "http2_flood",
+		text: "the client sent too many HTTP/2 frames that do no work, such as resets, pings or settings"}
+	ErrKeepalive = &Reason{index: 24, label: "keepalive", quiet: true,
+		text: "the client did not answer a ping"}
+	ErrUnauthenticated = &Reason{index: 25, label: "unauthenticated", quiet: true,
+		text: "the client did not authenticate in time"}
 	// errHandler counts closes whose error is not a *Reason.
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )
 
-const reasonCount = 21
+const reasonCount = 26
 
 // reasons lists them by index, for the statistics.
 var reasons = [reasonCount]*Reason{
 	ErrPeerClosed, ErrPeerReset, ErrTLS, ErrHTTP2, ErrHTTP, ErrProxyProtocol, ErrFrameLength,
 	ErrGatherBudget, ErrFrameStalled, ErrOutboundHard, ErrOutboundBudget, ErrIdle,
 	ErrTooManyConnections, ErrPanic, ErrMailboxFull, ErrShutdown, errHandler, ErrNotReading,
-	ErrPlaintext, ErrHandshake, ErrRecord,
+	ErrPlaintext, ErrHandshake, ErrRecord, ErrPreface, ErrHTTP2Protocol, ErrFlood, ErrKeepalive, ErrUnauthenticated,
 }
 
 // reasonOf maps any close error to the reason that it is counted under.

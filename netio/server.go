@@ -45,6 +45,9 @@ type Options struct {
 	// Addrs lists numeric listen addresses such as "0.0.0.0:10911" or "[::]:9876". Port 0 picks a
 	// free port; see Server.Addrs.
 	Addrs []string
+	// Protocols has the indexes of Addrs and may be shorter. A non-empty element is the ALPN name
+	// of an unframed listener: Handler.Frame gets its plaintext as it arrives. See unframed.go.
+	Protocols []string
 	// Network, if set, replaces the system's sockets; see stream.go.
 	Network sysio.Network
 	// EventLoops is the number of loops, 1 to 256.

@@ -17,6 +17,8 @@ func (l *Loop) sweep() {
 			continue
 		}
 		switch {
+		case c.Sweeper != nil:
+			l.callSweeper(c)
 		case now-c.lastActive > idle:
 			c.abandon(ErrIdle)
 		case (c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil) && now-c.gatherSince > stalled:
@@ -94,13 +96,13 @@ func (l *Loop) checkWatched() {
 		switch {
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
 			c.abandon(c.reason)
-		case c.pending > progressBytes && l.srv.congested() && l.hasStalled(c):
+		case c.pending+c.queued > progressBytes && l.srv.congested() && l.hasStalled(c):
 			c.abandon(ErrOutboundBudget)
 		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
 			(c.pending == 0 && !c.needsRoom || !l.srv.congested()):
 			l.unpark(c)
 		}
-		if c.pending > 0 || c.parked || c.lingering {
+		if c.pending > 0 || c.queued > progressBytes || c.parked || c.lingering {
 			keep = append(keep, c)
 			continue
 		}

@@ -49,6 +49,8 @@ func (l *Loop) receivePreamble(c *Conn, data []byte) {
 	case data[0] == tlsconfig.FirstByte && policy != nil:
 		l.startHandshake(c)
 		l.receiveRecords(c, data)
+	case data[0] == tlsconfig.FirstByte:
+		c.CloseAfterIteration(ErrTLS)
 	case policy.Required():
 		c.CloseAfterIteration(ErrPlaintext)
 	default:
@@ -64,8 +66,12 @@ func (l *Loop) startHandshake(c *Conn) {
 	s := &session{c: c, cancel: cancel}
 	s.arrived.L = &s.mu
 	c.tls = s
+	var protocols []string
+	if c.unframed {
+		protocols = []string{l.srv.protocol(c.Listener)}
+	}
 	go func() {
-		conn, _ := l.srv.opts.TLS.Handshake(ctx, s) // logs the error
+		conn, _ := l.srv.opts.TLS.Handshake(ctx, s, protocols...) // logs the error
 		s.mu.Lock()
 		s.ended = true
 		s.result = conn

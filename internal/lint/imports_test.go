@@ -43,10 +43,13 @@ var trees = map[string]tree{
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
 	"internal/testutil":   {layers: []string{". gotest"}},
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
-	"netio":               {imports: "internal/budget internal/loop internal/proxyproto internal/sysio internal/tlsconfig wire"},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store store/commitlog"},
 	"namesrv":             {imports: "internal/loop internal/message wire wire/client", layers: []string{". registrar"}},
+	"netio": {
+		imports: "internal/budget internal/loop internal/proxyproto internal/sysio internal/tlsconfig wire",
+		layers:  []string{".", "h2"},
+	},
 	"controller": {
 		imports: "internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
 		layers:  []string{". replicas"},
@@ -98,8 +101,8 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "broker/remoting broker/remoting/* cli cli/doctor", // the core serves any protocol
-	"store/kv/pebbledb": "cli cli/doctor cli/dump",                          // Pebble slows every link
+	"netio":             "netio/h2 broker/remoting broker/remoting/* cli cli/doctor", // the core serves any protocol
+	"store/kv/pebbledb": "cli cli/doctor cli/dump",                                   // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }
 

@@ -1,0 +1,5 @@
+//go:build !race && !invariants
+
+package h2
+
+const reuseStreams = true

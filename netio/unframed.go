@@ -1,0 +1,86 @@
+package netio
+
+import "time"
+
+// This file has what a handler needs to implement a protocol of its own within netio's budgets.
+
+// Sweeper enforces the timeouts of a connection.
+type Sweeper interface {
+	// Sweep is called on the loop every Limits.SweepInterval, until the connection begins to close.
+	Sweep()
+}
+
+// protocol returns the ALPN name of a listener, or "" if it is framed.
+func (s *Server) protocol(listener int) string {
+	if listener < len(s.opts.Protocols) {
+		return s.opts.Protocols[listener]
+	}
+	return ""
+}
+
+// hot: 0 allocs.
+func (l *Loop) deliverUnframed(c *Conn, data []byte) {
+	if len(data) > 0 {
+		c.inbound.advance(len(data))
+		l.deliver(c, data[:len(data):len(data)])
+	}
+}
+
+func (l *Loop) callSweeper(c *Conn) {
+	defer func() {
+		if v := recover(); v != nil {
+			l.panicked(c, "Sweep", v)
+		}
+	}()
+	c.Sweeper.Sweep()
+	if len(l.dirty) >= outKeepMax {
+		l.flush() // thousands of connections can be due for a ping, and Out is outside the budget
+	}
+}
+
+// Limits returns the server's limits with their defaults. The result is read-only.
+func (l *Loop) Limits() *Limits { return &l.srv.limits }
+
+// Clock returns a monotonic time that advances once a second, or every SweepInterval if that is
+// shorter. Only differences are meaningful.
+func (l *Loop) Clock() time.Duration { return time.Duration(l.srv.clock.Load()) * time.Millisecond }
+
+// Iteration returns a number that identifies the running iteration.
+func (l *Loop) Iteration() uint64 { return l.stats.iterationEdges.Load() }
+
+// PutAfterIteration passes b to PutBuffer after Handler.IterationEnd has returned.
+func (l *Loop) PutAfterIteration(b *Buffer) { l.iterationBuffers = append(l.iterationBuffers, b) }
+
+// HoldInput sets the bytes that the handler of an unframed connection holds for its requests. They
+// count toward Limits.GatheredBytes until the next call or the close. It takes a lock that all
+// loops share, and may mark c or other connections for closing.
+func (c *Conn) HoldInput(bytes int) {
+	if !c.closed {
+		c.loop.srv.inbound.set(c, &c.inbound, int64(bytes))
+	}
+}
+
+// HoldOutput is like HoldInput for responses that the protocol's flow control holds back. They
+// count toward Limits.OutboundBytes, like those that the socket has not accepted.
+func (c *Conn) HoldOutput(bytes int) {
+	if c.closed {
+		return
+	}
+	c.queued = bytes
+	c.loop.srv.outbound.set(c, &c.outbound, int64(c.pending+bytes))
+	if bytes > progressBytes {
+		c.loop.watch(c) // see hasStalled
+	}
+}
+
+// IsInputCongested reports whether half of Limits.GatheredBytes is used.
+func (l *Loop) IsInputCongested() bool { return l.srv.inbound.total.Load() > l.srv.inbound.limit/2 }
+
+// FlushIfFull writes Out if it has grown large. A failed write calls Handler.Closed at once.
+//
+// hot: 0 allocs.
+func (c *Conn) FlushIfFull() {
+	if len(c.Out) > outFlushBytes {
+		c.flushOut()
+	}
+}
