@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Generates default.pgo, the profile that `make build` optimizes for, by running typical workloads
-# for a few seconds each. Run `make pgo` on an idle machine after changing the hot path.
+# for a few seconds each. Run `make pgo` on an idle machine after changing the hot path. It needs
+# a JDK and Maven, for the applications.
 set -euo pipefail
 peregrine=$1
 dir=$(mktemp -d)
@@ -28,7 +29,10 @@ load e2e e2e --encoding json --rate 20000
 "$peregrine" bench grpc --addr 127.0.0.1:8088 --admin 127.0.0.1:10918 --duration 3s &
 curl -sf -o "$dir/grpc.pprof" "http://127.0.0.1:10928/debug/pprof/profile?seconds=6"
 wait $!
+# Messages that arrive alone and meet a held pull, pop or receive take other paths than pipelines.
+go run ./interop/compare --binary "$peregrine" --apache=false --only app-pull,app-pop,app-grpc --rounds 1 --app-duration 2s \
+  --dir "$dir" --profile "$dir"
 # Strip the binary's local path. Padding the name to the same length keeps the protobuf valid.
 path=$(realpath "$peregrine")
-go tool pprof -proto "$dir"/*.pprof 2>/dev/null | gunzip | LC_ALL=C sed "s#$path#$(printf "%-${#path}s" peregrine)#g" | gzip -n >default.pgo
+go tool pprof -proto "$dir"/*.pprof "$dir"/app-*/cpu.pprof 2>/dev/null | gunzip | LC_ALL=C sed "s#$path#$(printf "%-${#path}s" peregrine)#g" | gzip -n >default.pgo
 ls -l default.pgo

@@ -3,7 +3,6 @@
 package sysio
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // PhysicalMemory returns the memory of the machine in bytes, or the limit of the cgroup when that
@@ -49,22 +50,18 @@ func RssAnonOf(pid int) (int64, error) {
 	return procField(fmt.Sprintf("/proc/%d/status", pid), "RssAnon:")
 }
 
-// CPUOf returns the processor time that a process has used, user and system, in steps of 10 ms.
+// CPUOf returns the processor time that a process has used, user and system.
 func CPUOf(pid int) (time.Duration, error) {
-	file := fmt.Sprintf("/proc/%d/stat", pid)
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return 0, err
+	// This is the id that clock_getcpuclockid returns. /proc counts only in steps of 10 ms.
+	const schedulerClock, pidMax = 2, 1 << 22
+	if pid <= 0 || pid > pidMax {
+		return 0, fmt.Errorf("%d is not a process id", pid)
 	}
-	// The command name may contain anything, so count from field 3 after it. Fields 14 and 15 are
-	// user and system time in USER_HZ, which is always 100.
-	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("%s: only %d fields after the command name", file, len(fields))
+	var used unix.Timespec
+	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &used); err != nil {
+		return 0, fmt.Errorf("reading the CPU time of process %d: %w", pid, err)
 	}
-	user, err := strconv.ParseInt(fields[11], 10, 64)
-	system, err2 := strconv.ParseInt(fields[12], 10, 64)
-	return time.Duration(user+system) * time.Second / 100, errors.Join(err, err2)
+	return time.Duration(used.Nano()), nil
 }
 
 // ListensOn reports whether a process listens on a TCP port. Inspecting another user's process

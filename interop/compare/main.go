@@ -3,9 +3,9 @@
 // table and can draw a chart.
 //
 // Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap. It
-// stays up between rows and is warmed up for each until its JIT compiler is nearly done; the
-// compiler's CPU time is never counted. peregrine starts each row with an empty store, which bounds
-// the disk space. The brokers of a row are loaded one at a time, in alternating order.
+// stays up between rows and is warmed up for a minute with each kind of load; its JIT compiler's
+// CPU time is never counted. peregrine starts each row with an empty store, which bounds the disk
+// space. The brokers of a row are loaded one at a time, in alternating order.
 package main
 
 import (
@@ -25,13 +25,15 @@ import (
 )
 
 type options struct {
-	binary, earlier string
-	apache          bool
-	heap, dir       string
-	warm, duration  time.Duration
-	rounds          int
-	only            []string
-	chart, profiles string
+	binary, earlier     string
+	apache              bool
+	heap, dir           string
+	warm, duration      time.Duration
+	applicationDuration time.Duration
+	rounds              int
+	only                []string
+	chart, profiles     string
+	write               bool
 }
 
 func main() {
@@ -39,18 +41,23 @@ func main() {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
 	pflag.BoolVar(&o.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
-	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure: "+rowNames()+" (default: all but gRPC)")
+	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure: "+rowNames()+" (default: all)")
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	pflag.DurationVar(&o.duration, "duration", 2*time.Second, "length of one run")
-	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "longest warm-up of a newly started Apache; further rows get a quarter of it")
+	pflag.DurationVar(&o.applicationDuration, "app-duration", 4*time.Second, "length of one run of an application row")
+	pflag.DurationVar(&o.warm, "warm", time.Minute, "Apache's warm-up for each kind of load; without Apache, the Java client gets a third")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
 	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
-	pflag.StringVar(&o.profiles, "profile", "", "save peregrine's profiles of each row's last round under this directory")
+	pflag.StringVar(&o.profiles, "profile", "", "run each row once more, and save peregrine's profiles in DIR/ROW")
+	pflag.BoolVar(&o.write, "write", false, "replace the tables in "+readmeFile+" and "+resultsFile+"")
 	pflag.Parse()
 	selected, err := selectRows(o.only)
 	if err == nil && (o.rounds < 1 || pflag.NArg() > 0) {
 		err = errors.New("expected only flags, and at least one round; see --help")
+	}
+	if err == nil && o.write && !o.apache {
+		err = errors.New("--write needs Apache's figures; leave out --apache=false")
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -76,11 +83,12 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 		c.sides = append(c.sides, &side{name: apacheName})
 	}
 	if o.earlier != "" {
-		c.sides = append(c.sides, &side{name: "earlier", binary: o.earlier})
+		c.sides = append(c.sides, &side{name: earlierName, binary: o.earlier})
 	}
 	c.sides = append(c.sides, &side{name: "peregrine", binary: o.binary})
 	began := time.Now()
-	rep := &report{conditions: fmt.Sprintf("Medians of %d interleaved rounds of %v on %s.", o.rounds, o.duration, sysio.Fingerprint(o.dir))}
+	rep := &report{conditions: fmt.Sprintf("Medians of %d interleaved rounds of %v (applications: %v) on %s.",
+		o.rounds, o.duration, o.applicationDuration, sysio.Fingerprint(o.dir))}
 	for _, s := range c.sides {
 		defer s.stop()
 		rep.sides = append(rep.sides, s.name)
@@ -100,6 +108,9 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
+	if o.write {
+		err = errors.Join(err, replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.table()))
+	}
 	if o.chart != "" && len(rep.results) > 0 {
 		err = errors.Join(err, os.WriteFile(o.chart, rep.svg(), 0o644))
 	}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"peregrine/bench"
@@ -28,7 +29,7 @@ const (
 	idleWaitMax  = 1500 * time.Millisecond
 	// touchedBytes covers the page cache that a run adds, per started 2 KiB of body size.
 	touchedBytes = 384 << 20
-	// Apache is warm once its JIT compiler takes less than warmJITShare of the CPU in a warmStep.
+	// The JIT compiler is nearly done once it takes under warmJITShare of the CPU in a warmStep.
 	warmStep     = 3 * time.Second
 	warmJITShare = 0.1
 	// peregrineWarmup lets the first files and buffers be allocated.
@@ -41,26 +42,56 @@ type sample struct {
 	cpu      float64 // µs per message
 	rate     float64 // messages per second, until dispatch has caught up
 	anon     float64 // RssAnon at the end, in MiB
-	delivery float64 // p99 in ms; 0 without live consumers
+	p50, p99 float64 // of the delivery, in ms; 0 without live consumers
+	switches float64 // the server's thread switches per message; 0 except in application rows
 	jit      float64 // share of the process's CPU time, not included in cpu
 	problems []string
 }
 
 type comparison struct {
 	options
-	sides []*side
+	sides       []*side
+	application *application // of the current row, if it has one
 }
 
 // measureRow returns the samples by side and round. It returns them with an error if peregrine's
-// runs had problems.
-func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample, problems error) {
+// runs had problems or, since a fixed rate must give all brokers the same work, those of any side
+// in an application row.
+func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample, err error) {
+	if r.isApplication() {
+		if c.application, err = startApplication(r, c.dir); err != nil {
+			return nil, err
+		}
+		defer func() { _ = c.application.Stop(syscall.SIGKILL, drainMax) }()
+	}
 	for _, s := range c.sides {
 		if err := c.prepare(ctx, s, r); err != nil {
 			s.stop()
 			return nil, fmt.Errorf("preparing %s: %w", s.name, err)
 		}
 	}
-	samples = make([][]sample, len(c.sides))
+	if samples, err = c.measureRounds(ctx, r); err != nil {
+		return nil, err
+	}
+	for i, s := range c.sides {
+		for _, m := range samples[i] {
+			if len(m.problems) > 0 && (r.isApplication() || i == len(c.sides)-1) {
+				err = errors.Join(err, fmt.Errorf("%s: %s", s.name, strings.Join(m.problems, "; ")))
+			}
+		}
+	}
+	if c.profiles != "" {
+		err = errors.Join(err, c.profile(ctx, r))
+	}
+	return samples, err
+}
+
+func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, error) {
+	duration := c.duration
+	if r.isApplication() {
+		duration = c.applicationDuration
+	}
+	samples := make([][]sample, len(c.sides))
 	for round := range c.rounds {
 		for i := range c.sides {
 			if round%2 == 1 {
@@ -70,25 +101,21 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 			if err := touchMemory(touchedBytes * (1 + r.options("", 0).Size/2048)); err != nil {
 				return nil, err
 			}
-			m, err := c.measure(ctx, s, r, c.duration)
+			m, err := c.measure(ctx, s, r, duration)
 			if err != nil {
 				defer s.stop()
 				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.Logs())
 			}
-			text := strings.Join(m.problems, "; ")
-			fmt.Fprintf(os.Stderr, "%-13s %-9s %7.2f µs %8.0f/s %5.0f MiB  p99 %6.1f ms  %s\n",
-				r.name, s.name, m.cpu, m.rate, m.anon, m.delivery, text)
-			if samples[i] = append(samples[i], m); text != "" && i == len(c.sides)-1 {
-				problems = errors.Join(problems, errors.New(text))
-			}
+			fmt.Fprintf(os.Stderr, "%-13s %-9s %7.2f µs %8.0f/s %5.0f MiB  p50 %5.2f ms  p99 %6.1f ms  %4.1f switches  %s\n",
+				r.name, s.name, m.cpu, m.rate, m.anon, m.p50, m.p99, m.switches, strings.Join(m.problems, "; "))
+			samples[i] = append(samples[i], m)
 		}
 	}
-	return samples, problems
+	return samples, nil
 }
 
 // prepare starts the broker if necessary, and warms it up with the row's load.
-func (c *comparison) prepare(ctx context.Context, s *side, r *row) error {
-	warm := c.warm / 4
+func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 	if !s.isApache() || s.Broker == nil || s.setup != r.setup {
 		s.stop()
 		if err := s.start(ctx, &c.options, r.setup); err != nil {
@@ -99,26 +126,45 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) error {
 				return err
 			}
 		}
-		warm = c.warm
 	}
-	if r.setup != withGRPC {
+	switch {
+	case r.isApplication():
+		err = prepareApplication(ctx, s, r)
+	case r.setup != withGRPC:
 		// Every queue gets its files now, however slow the broker is at creating them.
 		o := r.options(s.Addr(), 0)
-		if err := bench.Fill(ctx, o, max(o.Backlog, o.Queues)); err != nil {
-			return err
-		}
+		err = bench.Fill(ctx, o, max(o.Backlog, o.Queues))
 	}
-	if !s.isApache() {
-		_, err := c.measure(ctx, s, r, peregrineWarmup)
+	if err != nil {
 		return err
 	}
-	for began := time.Now(); ; {
+	if s.isApache() {
+		return c.warmApache(ctx, s, r)
+	}
+	duration := peregrineWarmup
+	if r.isApplication() && s == c.sides[0] {
+		duration = c.warm / 3 // for the client's JVM, which otherwise warms up with Apache
+	}
+	_, err = c.measure(ctx, s, r, max(duration, peregrineWarmup))
+	return err
+}
+
+// warmApache runs a kind of load that is new to this process for the whole warm-up time. A
+// variation of an earlier load runs until the JIT compiler is nearly done.
+func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
+	isVariation := s.warmed[r.kind()]
+	s.warmed[r.kind()] = true
+	var began time.Time
+	for {
 		m, err := c.measure(ctx, s, r, warmStep)
 		if err != nil {
 			return err
 		}
+		if began.IsZero() {
+			began = time.Now().Add(-warmStep) // the first step also waits for the clients to start
+		}
 		fmt.Fprintf(os.Stderr, "%-13s warm-up   %7.2f µs, and %.0f %% of the CPU for the JIT compiler\n", r.name, m.cpu, 100*m.jit)
-		if m.jit < warmJITShare || time.Since(began) >= warm {
+		if time.Since(began) >= c.warm || isVariation && (m.jit < warmJITShare || time.Since(began) >= c.warm/4) {
 			return nil
 		}
 	}
@@ -127,11 +173,15 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) error {
 // measure runs the row once. The CPU time runs from the first request until dispatch has caught up
 // and the broker is idle, so it includes indexing and flushing.
 func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
-	measure := c.measureRemoting
-	if r.setup == withGRPC {
-		measure = measureGRPC
+	switch {
+	case r.isApplication():
+		m, err = c.measureApplication(ctx, s, r, duration)
+	case r.setup == withGRPC:
+		m, err = measureGRPC(ctx, s, r, duration)
+	default:
+		m, err = c.measureRemoting(ctx, s, r, duration, "")
 	}
-	if m, err = measure(ctx, s, r, duration); err != nil {
+	if err != nil {
 		return m, err
 	}
 	anon, err := sysio.RssAnonOf(s.pid)
@@ -139,10 +189,11 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 	return m, errors.Join(err, ctx.Err())
 }
 
-func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+// measureRemoting saves the broker's profiles in the directory profiles, unless that is empty.
+func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, duration time.Duration, profiles string) (m sample, err error) {
 	o := r.options(s.Addr(), duration)
-	if c.profiles != "" && s == c.sides[len(c.sides)-1] && duration == c.duration {
-		o.ProfileDir, o.ProfileHTTP = filepath.Join(c.profiles, r.name), s.http
+	if profiles != "" {
+		o.ProfileDir, o.ProfileHTTP = profiles, s.http
 	}
 	if r.cold {
 		if err := evictLog(s.pid, filepath.Join(s.StoreDir(), "commitlog")); err != nil {
@@ -180,7 +231,7 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 			}
 		}
 		if l := rep.Consume.Delivery; l != nil {
-			m.delivery = float64(l.P99Ns) / 1e6
+			m.p50, m.p99 = float64(l.P50Ns)/1e6, float64(l.P99Ns)/1e6
 		}
 	}
 	if read := diskReads(s.pid) - readBefore; r.cold && read < int64(o.Backlog*o.Size/2) {
@@ -252,29 +303,6 @@ func diskReads(pid int) (n int64) {
 	_, rest, _ := strings.Cut(string(text), "read_bytes:")
 	_, _ = fmt.Sscan(rest, &n)
 	return n
-}
-
-// jitCPU returns the CPU time of a JVM's compiler threads, and 0 for any other process.
-func (s *side) jitCPU() (sum time.Duration) {
-	var threads []string
-	for _, pid := range s.pids() {
-		more, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
-		threads = append(threads, more...)
-	}
-	for _, dir := range threads {
-		if name, _ := os.ReadFile(dir + "/comm"); strings.Contains(string(name), " CompilerThre") {
-			var used time.Duration
-			text, _ := os.ReadFile(dir + "/schedstat")
-			_, _ = fmt.Sscan(string(text), &used) // the thread may have exited
-			sum += used
-		}
-	}
-	return sum
-}
-
-// jitShare returns the part of total that the compiler threads have used since jitCPU was before.
-func (s *side) jitShare(before, total time.Duration) float64 {
-	return min(float64(max(s.jitCPU()-before, 0))/float64(max(total, 1)), 1)
 }
 
 // await polls done. The pauses grow, since each poll costs the broker CPU time.

@@ -28,18 +28,30 @@ type result struct {
 func (rep *report) add(r *row, samples [][]sample) {
 	res := result{row: r}
 	for _, rounds := range samples {
-		var cpu, rate, anon, delivery []float64
-		var problems []string
-		for _, m := range rounds {
-			cpu, rate, anon, delivery = append(cpu, m.cpu), append(rate, m.rate), append(anon, m.anon), append(delivery, m.delivery)
-			problems = append(problems, m.problems...)
-		}
-		res.medians = append(res.medians,
-			sample{cpu: bench.Median(cpu), rate: bench.Median(rate), anon: bench.Median(anon), delivery: bench.Median(delivery),
-				problems: problems})
+		res.medians = append(res.medians, medianOf(rounds))
 	}
 	rep.results = append(rep.results, res)
 	slices.SortFunc(rep.results, func(a, b result) int { return slices.Index(rows, a.row) - slices.Index(rows, b.row) })
+}
+
+func medianOf(rounds []sample) (m sample) {
+	median := func(field func(sample) float64) float64 {
+		var values []float64
+		for _, round := range rounds {
+			values = append(values, field(round))
+		}
+		return bench.Median(values)
+	}
+	m.cpu = median(func(s sample) float64 { return s.cpu })
+	m.rate = median(func(s sample) float64 { return s.rate })
+	m.anon = median(func(s sample) float64 { return s.anon })
+	m.p50 = median(func(s sample) float64 { return s.p50 })
+	m.p99 = median(func(s sample) float64 { return s.p99 })
+	m.switches = median(func(s sample) float64 { return s.switches })
+	for _, round := range rounds {
+		m.problems = append(m.problems, round.problems...)
+	}
+	return m
 }
 
 // ratio returns the CPU of the first side as a multiple of peregrine's.
@@ -56,41 +68,6 @@ func figure(v float64) string {
 		return strconv.FormatFloat(v, 'f', 1, 64)
 	}
 	return strconv.FormatFloat(v, 'f', 0, 64)
-}
-
-func (rep *report) markdown() string {
-	var table, notes strings.Builder
-	line := func(cells []string) { fmt.Fprintf(&table, "| %s |\n", strings.Join(cells, " | ")) }
-	header := []string{"workload"}
-	for _, name := range rep.sides {
-		header = append(header, name+", µs")
-	}
-	compared := len(rep.sides) > 1
-	if compared {
-		header = append(header, "ratio")
-	}
-	header = append(header, "1,000 messages/s", "RssAnon, MiB", "delivery p99, ms")
-	line(header)
-	line(append([]string{"---"}, slices.Repeat([]string{"---:"}, len(header)-1)...))
-	for _, res := range rep.results {
-		cells := []string{res.title}
-		var rate, anon, delivery []string
-		for i, m := range res.medians {
-			cells, rate, anon = append(cells, figure(m.cpu)), append(rate, figure(m.rate/1000)), append(anon, figure(m.anon))
-			if m.delivery > 0 {
-				delivery = append(delivery, figure(m.delivery))
-			}
-			if len(m.problems) > 0 {
-				fmt.Fprintf(&notes, "\n%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
-			}
-		}
-		if compared {
-			cells = append(cells, "**"+res.ratio()+"**")
-		}
-		line(append(cells, strings.Join(rate, " / "), strings.Join(anon, " / "), strings.Join(delivery, " / ")))
-	}
-	return fmt.Sprintf("%s\nBroker CPU per message sent or, with consumers, delivered. The last three columns list %s.\n%s\n%s",
-		&table, strings.Join(rep.sides, " / "), rep.conditions, &notes)
 }
 
 // Layout of the chart, in pixels.
@@ -132,7 +109,7 @@ text { fill: #f0f6fc } .note { fill: #9198a1 }
 	rect("card", 1, 1, chartWidth-2, height-2)
 	text("title", "start", chartMargin, 36, "Broker CPU per message")
 	text("note", "start", chartMargin, 54, "Shorter is better. Each row has its own scale.")
-	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, "earlier", "earlier peregrine")
+	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, earlierName, "earlier peregrine")
 	for i, name := range rep.sides {
 		x := barsLeft + i*barsWidth/3
 		rect(name, x, 44, barHeight, barHeight)

@@ -2,25 +2,33 @@ package main
 
 import (
 	"encoding/xml"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
-	selected, err := selectRows([]string{"groups", "4-queues"})
+	selected, err := selectRows([]string{"groups", "app-pop"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	rep := &report{sides: []string{apacheName, "peregrine"}}
+	rep := &report{sides: []string{apacheName, earlierName, "peregrine"}}
 	rep.add(selected[1], [][]sample{
-		{{cpu: 20, rate: 9000, anon: 4096, delivery: 80, problems: []string{"1 not received"}}},
-		{{cpu: 8, rate: 99_000, anon: 9, delivery: 2}},
+		{{cpu: 20, rate: 9000, anon: 4096, p50: 3, p99: 80, problems: []string{"1 not received"}}},
+		{{cpu: 10, rate: 9000, anon: 8, p50: 2, p99: 4}},
+		{{cpu: 8, rate: 99_000, anon: 9, p50: 1, p99: 2}},
 	})
-	rep.add(selected[0], [][]sample{{{cpu: 90}, {cpu: 40}, {cpu: 45}}, {{cpu: 2}, {cpu: 9}, {cpu: 3}}})
-	const want = `| send, 4 queues | 45 | 3.0 | **15×** | 0.00 / 0.00 | 0.00 / 0.00 |  |
-| 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 9.0 / 99 | 4096 / 9.0 | 80 / 2.0 |
+	rep.add(selected[0], [][]sample{{{cpu: 90}, {cpu: 40}, {cpu: 45}}, {{cpu: 6, switches: 5}}, {{cpu: 2}, {cpu: 9}, {cpu: 3}}})
+	const want = `| application, Remoting POP, 2,000/s | 45 | 6.0 | 3.0 | **15×** | 0.50 |  |  | 0.00 / 5.0 / 0.00 |  |  |
+| 50 groups, 2,000 sends/s | 20 | 10 | 8.0 | **2.5×** | 0.80 | 3.0 / 2.0 / 1.0 | 80 / 4.0 / 2.0 |  | 9.0 / 9.0 / 99 | 4096 / 8.0 / 9.0 |
 `
 	if text := rep.markdown(); !strings.Contains(text, want) || !strings.Contains(text, "sends/s: 1 not received") {
+		t.Error(text)
+	}
+	const wantSummary = "| 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 0.80 | 3.0 / 80 | 1.0 / 2.0 |\n"
+	if text := rep.summary(); !strings.HasSuffix(text, wantSummary) {
 		t.Error(text)
 	}
 	var chart struct {
@@ -31,10 +39,45 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	if err := xml.Unmarshal(rep.svg(), &chart); err != nil {
 		t.Fatal(err)
 	}
-	if bars := chart.Rects[len(chart.Rects)-4:]; bars[0].Width != barsWidth || bars[1].Width != barsWidth/15 {
+	if bars := chart.Rects[len(chart.Rects)-6:]; bars[0].Width != barsWidth || bars[2].Width != barsWidth/15 {
 		t.Errorf("bars %v", bars)
 	}
 	if _, err := selectRows([]string{"group"}); err == nil {
 		t.Error("an unknown row was accepted")
+	}
+}
+
+func TestOnlyTheFirstComparisonOfEachPageIsReplaced(t *testing.T) {
+	const table = "| workload | Apache, µs |\n| --- | ---: |\n| new | 1 |\n"
+	for _, name := range []string{readmeFile, resultsFile} {
+		old, err := os.ReadFile(filepath.Join("..", "..", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		file := filepath.Join(t.TempDir(), "page.md")
+		if err := os.WriteFile(file, old, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if err := replaceTable(file, table); err != nil {
+			t.Fatal(err)
+		}
+		text, _ := os.ReadFile(file)
+		before, after, found := strings.Cut(string(text), "\n\n"+table+"\n")
+		if !found || !strings.HasPrefix(string(old), before) || !strings.HasSuffix(string(old), after) {
+			t.Errorf("%s became\n%s", name, text)
+		}
+	}
+}
+
+func TestAnApplicationRunMustDeliverEverythingAtItsRate(t *testing.T) {
+	for want, result := range map[string]applicationResult{
+		"": {Sent: 1000, Received: 1000, Sending: time.Second},
+		"0 sends failed, 1 not received, 0 duplicates": {Sent: 1000, Received: 999, Sending: time.Second},
+		"1 sends failed, 0 not received, 2 duplicates": {Sent: 999, Failed: 1, Received: 1000, Duplicates: 2, Sending: time.Second},
+		"sent only 800 of 1000 messages/s":             {Sent: 1000, Received: 1000, Sending: 1250 * time.Millisecond},
+	} {
+		if got := strings.Join(result.problems(1000), "; "); got != want {
+			t.Errorf("%+v: got %q, want %q", result, got, want)
+		}
 	}
 }

@@ -26,40 +26,58 @@ const (
 type row struct {
 	name, title string
 	setup       setup
-	mode        string // of the load generator; with gRPC, the phase that counts
+	mode        string // of the load generator; with gRPC, the phase that counts; or the application's protocol
 	change      func(*bench.Options)
 	cold        bool // the log is evicted from the page cache before each run
+	// applicationRate is in messages per second. If it is set, the load is Application.java.
+	applicationRate int
+}
+
+func (r *row) isApplication() bool { return r.applicationRate > 0 }
+
+// kind is equal for rows that run mostly the same code in a broker.
+func (r *row) kind() string {
+	switch {
+	case r.isApplication():
+		return r.name
+	case r.setup == withGRPC:
+		return "grpc"
+	}
+	return r.mode
 }
 
 // Rows with producers and consumers run at a fixed rate, so that every broker does the same work.
 // Thousands of queues come last, because they slow Apache down for as long as they exist.
 var rows = []*row{
-	{name: "4-queues", title: "send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "sync", title: "send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "secured", title: "send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "pair", title: "send, SYNC_MASTER and slave together", setup: paired, mode: "send",
+	{name: "app-pull", title: "application, Remoting pull, 3,000/s", setup: withGRPC, mode: "pull", applicationRate: 3000},
+	{name: "app-pop", title: "application, Remoting POP, 2,000/s", setup: withGRPC, mode: "pop", applicationRate: 2000},
+	{name: "app-grpc", title: "application, gRPC over TLS, 1,000/s", setup: withGRPC, mode: "grpc", applicationRate: 1000},
+	{name: "grpc-send", title: "pipelined gRPC send", setup: withGRPC, mode: "send"},
+	{name: "grpc-receive", title: "pipelined gRPC receive and acknowledge", setup: withGRPC, mode: "receive"},
+	{name: "4-queues", title: "pipelined send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "sync", title: "pipelined send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "secured", title: "pipelined send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "pair", title: "pipelined send, SYNC_MASTER and slave", setup: paired, mode: "send",
 		change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "4k", title: "send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
-	{name: "json", title: "send, JSON with a key and 5 properties", mode: "send", change: func(o *bench.Options) {
+	{name: "4k", title: "pipelined send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
+	{name: "json", title: "pipelined send, JSON, key, 5 properties", mode: "send", change: func(o *bench.Options) {
 		o.Encoding, o.Keys, o.Properties = wire.EncodingJSON, true, 5
 	}},
 	{name: "connections", title: "send, 1,000 connections", mode: "send", change: func(o *bench.Options) {
 		o.Connections, o.Inflight = 1000, 1
 	}},
-	{name: "pull", title: "pull", mode: "pull", change: func(o *bench.Options) { o.Backlog = 100_000 }},
+	{name: "pull", title: "pull of a backlog in memory", mode: "pull", change: func(o *bench.Options) { o.Backlog = 100_000 }},
 	{name: "groups", title: "50 groups, 2,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
 		o.Groups, o.PullConnections, o.Rate = 50, 1, 2000
 	}},
 	{name: "catchup", title: "catch-up from disk, 2,000 sends/s", mode: "e2e", cold: true, change: func(o *bench.Options) {
 		o.Groups, o.Queues, o.Backlog, o.Size, o.Rate = 2, 64, 200_000, 1024, 2000
 	}},
-	{name: "1k-queues", title: "send, 1,024 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 1024 }},
-	{name: "10k-queues", title: "send, 10,000 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 10_000 }},
+	{name: "1k-queues", title: "pipelined send, 1,024 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 1024 }},
+	{name: "10k-queues", title: "pipelined send, 10,000 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 10_000 }},
 	{name: "10k-consumers", title: "10,000 queues consumed, 10,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
 		o.Queues, o.Rate = 10_000, 10_000
 	}},
-	{name: "grpc-send", title: "gRPC send", setup: withGRPC, mode: "send"},
-	{name: "grpc-receive", title: "gRPC receive and acknowledge", setup: withGRPC, mode: "receive"},
 }
 
 // options returns the load of a Remoting row.
@@ -88,7 +106,7 @@ func rowNames() string {
 	return strings.Join(names, ", ")
 }
 
-// selectRows returns the named rows or, without names, all that use Remoting.
+// selectRows returns the named rows or, without names, all.
 func selectRows(names []string) ([]*row, error) {
 	for _, name := range names {
 		if !slices.ContainsFunc(rows, func(r *row) bool { return r.name == name }) {
@@ -96,9 +114,6 @@ func selectRows(names []string) ([]*row, error) {
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(rows), func(r *row) bool {
-		if len(names) == 0 {
-			return r.setup == withGRPC
-		}
-		return !slices.Contains(names, r.name)
+		return len(names) > 0 && !slices.Contains(names, r.name)
 	}), nil
 }

@@ -19,6 +19,7 @@ import (
 const (
 	apacheVersion = "5.5.0"
 	apacheName    = "Apache"
+	earlierName   = "earlier"
 	proxyStartMax = time.Minute
 )
 
@@ -35,6 +36,7 @@ type side struct {
 
 	interop.Broker // nil while stopped
 	setup          setup
+	warmed         map[string]bool // the kinds of load that this process has had
 	dir            string
 	pid            int
 	slave          *interop.Process // nil unless the setup is paired
@@ -46,6 +48,7 @@ func (s *side) isApache() bool { return s.binary == "" }
 // start starts the broker with an empty store.
 func (s *side) start(ctx context.Context, o *options, setup setup) error {
 	s.setup, s.dir = setup, filepath.Join(o.dir, s.name)
+	s.warmed = map[string]bool{}
 	if err := os.Mkdir(s.dir, 0o755); err != nil {
 		return err
 	}

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// The pages that show the comparison.
+const (
+	readmeFile  = "README.md"
+	resultsFile = "docs/performance.md"
+)
+
+type column struct {
+	title string
+	cell  func(result) string
+}
+
+// markdown returns the full table with its explanation and the problems of the runs.
+func (rep *report) markdown() string {
+	var notes strings.Builder
+	for _, res := range rep.results {
+		for i, m := range res.medians {
+			if len(m.problems) > 0 {
+				fmt.Fprintf(&notes, "\n%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
+			}
+		}
+	}
+	return fmt.Sprintf("%s\nBroker CPU per message sent or, with consumers, delivered. The last five columns list %s.\n%s\n%s",
+		rep.table(), strings.Join(rep.sides, " / "), rep.conditions, &notes)
+}
+
+// table returns all figures of all sides.
+func (rep *report) table() string {
+	var columns []column
+	for i := range rep.sides {
+		columns = append(columns, rep.cpuColumn(i))
+	}
+	columns = append(columns, rep.ratioColumns()...)
+	return rep.render(append(columns,
+		allSides("delivery p50, ms", func(m sample) float64 { return m.p50 }),
+		allSides("p99, ms", func(m sample) float64 { return m.p99 }),
+		allSides("thread switches", func(m sample) float64 { return m.switches }),
+		allSides("1,000 messages/s", func(m sample) float64 { return m.rate / 1000 }),
+		allSides("RssAnon, MiB", func(m sample) float64 { return m.anon })))
+}
+
+// summary returns the README's table, which sets the first side against peregrine.
+func (rep *report) summary() string {
+	last := len(rep.sides) - 1
+	columns := append([]column{rep.cpuColumn(0), rep.cpuColumn(last)}, rep.ratioColumns()...)
+	for _, i := range []int{0, last} {
+		columns = append(columns, column{rep.sides[i] + ", delivery p50 / p99, ms", func(res result) string {
+			return figures(res.medians[i].p50, res.medians[i].p99)
+		}})
+	}
+	return rep.render(columns)
+}
+
+func (rep *report) cpuColumn(side int) column {
+	return column{rep.sides[side] + ", µs", func(res result) string { return figure(res.medians[side].cpu) }}
+}
+
+func (rep *report) ratioColumns() (columns []column) {
+	if rep.sides[0] == apacheName {
+		columns = append(columns, column{"ratio", func(res result) string { return "**" + res.ratio() + "**" }})
+	}
+	if earlier := slices.Index(rep.sides, earlierName); earlier >= 0 {
+		columns = append(columns, column{"peregrine ÷ earlier", func(res result) string {
+			return fmt.Sprintf("%.2f", res.medians[len(res.medians)-1].cpu/res.medians[earlier].cpu)
+		}})
+	}
+	return columns
+}
+
+func allSides(title string, field func(sample) float64) column {
+	return column{title, func(res result) string {
+		var values []float64
+		for _, m := range res.medians {
+			values = append(values, field(m))
+		}
+		return figures(values...)
+	}}
+}
+
+// figures returns the text of a cell, which is empty if the row does not measure the values.
+func figures(values ...float64) string {
+	if slices.Max(values) == 0 {
+		return ""
+	}
+	var texts []string
+	for _, v := range values {
+		texts = append(texts, figure(v))
+	}
+	return strings.Join(texts, " / ")
+}
+
+func (rep *report) render(columns []column) string {
+	var table strings.Builder
+	line := func(first string, cell func(column) string) {
+		table.WriteString("| " + first + " |")
+		for _, c := range columns {
+			table.WriteString(" " + cell(c) + " |")
+		}
+		table.WriteString("\n")
+	}
+	line("workload", func(c column) string { return c.title })
+	line("---", func(column) string { return "---:" })
+	for _, res := range rep.results {
+		line(res.title, func(c column) string { return c.cell(res) })
+	}
+	return table.String()
+}
+
+var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+`)
+
+// replaceTable replaces the first comparison with Apache in a Markdown file.
+func replaceTable(file, table string) error {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	at := comparisonTable.FindIndex(text)
+	if at == nil {
+		return fmt.Errorf("%s has no table whose first columns are workload and Apache", file)
+	}
+	return os.WriteFile(file, slices.Concat(text[:at[0]], []byte(table), text[at[1]:]), 0o644)
+}
