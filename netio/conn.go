@@ -53,6 +53,7 @@ type Conn struct {
 	closing   bool // a close is scheduled; input is ignored
 	abandoned bool // closing without waiting for output
 	lingering bool // closing when the output has drained
+	shutDown  bool // see closeWrite
 	dirty     bool // on the loop's dirty list, Out attached
 	watched   bool // on the loop's watch list
 	parked    bool // IsBackedUp returned true; MailDrained is owed

@@ -108,7 +108,7 @@ func (l *Loop) closeNow(c *Conn) {
 	if c.closed {
 		return
 	}
-	if !c.abandoned && c.gc.OutboundBuffered() > 0 {
+	if !c.abandoned && (c.gc.OutboundBuffered() > 0 || c.closesInStages()) {
 		if !c.lingering {
 			c.lingering = true
 			c.lingerUntil = coarseNow() + coarse(l.srv.limits.CloseLinger)

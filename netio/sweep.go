@@ -94,6 +94,8 @@ func (l *Loop) checkWatched() {
 		}
 		c.updatePending(0) // c.watched is still set, so c is not added twice
 		switch {
+		case c.lingering && c.pending == 0 && now < c.lingerUntil && c.closesInStages():
+			c.closeWrite()
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
 			c.abandon(c.reason)
 		case c.pending+c.queued > progressBytes && l.srv.congested() && l.hasStalled(c):

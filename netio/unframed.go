@@ -1,6 +1,10 @@
 package netio
 
-import "time"
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // This file has what a handler needs to implement a protocol of its own within netio's budgets.
 
@@ -35,6 +39,24 @@ func (l *Loop) callSweeper(c *Conn) {
 	c.Sweeper.Sweep()
 	if len(l.dirty) >= outKeepMax {
 		l.flush() // thousands of connections can be due for a ping, and Out is outside the budget
+	}
+}
+
+// closesInStages reports whether c lingers until the client has closed its side too. A client of
+// HTTP/2 writes while it reads. A closed socket would answer with a reset, and drop the output that
+// it has not sent yet: the last response, or the GOAWAY that names an error.
+func (c *Conn) closesInStages() bool {
+	return c.unframed && c.reason != ErrPeerClosed && c.gc.Fd() >= 0
+}
+
+// closeWrite ends the output of c, none of which is pending.
+func (c *Conn) closeWrite() {
+	if c.tls != nil && !c.shutDown {
+		c.sendCloseNotify()
+	}
+	if !c.shutDown && !c.closed && c.pending == 0 {
+		c.shutDown = true
+		_ = unix.Shutdown(c.gc.Fd(), unix.SHUT_WR) // after an error, the next read closes c
 	}
 }
 

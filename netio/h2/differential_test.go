@@ -215,7 +215,8 @@ func TestFramesGetTheSameAsWithGRPCGo(t *testing.T) {
 		},
 		"padding and continuation": func(w *script) {
 			block := w.encode(callFields("Echo")...)
-			w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block[:9], PadLength: 7, Priority: http2.PriorityParam{Weight: 3}})
+			priority := http2.PriorityParam{Weight: 3}
+			w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block[:9], PadLength: 7, Priority: priority})
 			w.WriteContinuation(1, true, block[9:])
 			w.WriteDataPadded(1, true, append(hello, hello...), make([]byte, 200))
 		},

@@ -137,7 +137,6 @@ func (s *server) each(f func(*Conn)) {
 //	/t/Flow    returns as many messages of flowBytes as the message says, while there is room
 //	/t/Meta    returns the client ID and whether there is a timeout
 //	/t/Trust   trusts the connection and never answers
-//	/t/Panic   panics in Closed
 type service struct{ *server }
 
 const holdBytes, flowBytes = 1000, 50_000
@@ -168,7 +167,7 @@ func (v service) Opened(s *Stream) {
 		s.Charge(holdBytes)
 	case "/t/Trust":
 		s.Conn().Trust()
-	case "/t/Echo", "/t/Sum", "/t/Slow", "/t/Fail", "/t/Large", "/t/Flow", "/t/Meta", "/t/Panic":
+	case "/t/Echo", "/t/Sum", "/t/Slow", "/t/Fail", "/t/Large", "/t/Flow", "/t/Meta":
 	default:
 		s.Finish(Unimplemented, "unknown method")
 	}
@@ -220,7 +219,7 @@ func (v service) answerLater(s *Stream, msg []byte) {
 }
 
 func (v service) HalfClosed(s *Stream) {
-	if path := s.Path(); path != "/t/Hold" && path != "/t/Trust" && path != "/t/Panic" {
+	if path := s.Path(); path != "/t/Hold" && path != "/t/Trust" {
 		v.Drained(s)
 	}
 }
