@@ -11,6 +11,7 @@ type group struct {
 	first message.QueueOffset
 	count int32
 	next  int32 // used by sorted: the index of the group's next unit
+	done  bool  // its units are appended and announced
 }
 
 // batch holds the units for one shard in log order. The reader owns it while filling it, then the

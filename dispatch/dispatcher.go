@@ -27,9 +27,9 @@ type Log interface {
 
 // Announcer is notified when messages become visible.
 type Announcer interface {
-	// Arrived reports that units are readable in q, starting at offset first. The queue's shard
-	// calls it in offset order, after updating q.Max. Units may be reported again after a restart.
-	// Arrived must not block or retain units.
+	// Arrived reports that units are readable in q, starting at offset first. The queue's shard or
+	// RunInline calls it in offset order, after updating q.Max. Units may be reported again after a
+	// restart. Arrived must not block or retain units.
 	Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit)
 }
 
@@ -62,12 +62,16 @@ type Dispatcher struct {
 	logger       *slog.Logger
 	progress     *progress
 	shards       []*shard
+	reader       *reader       // set by Start
 	checkpointer *Checkpointer // nil or set before Start
 	indexer      *Indexer      // nil or set before Start
 
 	_ [cacheLinePad]byte
-	// parked is set while the reader sleeps or makes its last check before sleeping.
+	// parked is set while the reader sleeps or makes its last check before sleeping. Whoever clears
+	// it owns the reader's state, and must either set it again or write to wake.
 	parked atomic.Bool
+	// offered is set when RunInline has found the reader awake; see reader.rest.
+	offered atomic.Bool
 	// behind is the store time at the reader's position, or 0 once it has read everything.
 	// behindSince is the steady time at which it last ceased to be 0.
 	behind, behindSince atomic.Int64
@@ -126,8 +130,8 @@ func (d *Dispatcher) Start(from message.PhyOffset) {
 	for _, s := range d.shards {
 		all.Go(s.run)
 	}
-	r := newReader(d, from, report.Corrupt)
-	all.Go(r.run)
+	d.reader = newReader(d, from, report.Corrupt)
+	all.Go(d.reader.run)
 	go func() {
 		all.Wait()
 		err := d.Err()
@@ -237,7 +241,10 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 }
 
 // abort makes all goroutines exit without draining.
-func (d *Dispatcher) abort() { d.quitOnce.Do(func() { close(d.quit) }) }
+func (d *Dispatcher) abort() {
+	d.quitOnce.Do(func() { close(d.quit) })
+	d.Wake()
+}
 
 // fail records a permanent error.
 func (d *Dispatcher) fail(err error) {

@@ -15,6 +15,14 @@
 // The reader and the shards share a fixed set of batches and the progress table. There is no
 // allocation, lock or clock read per record.
 //
+// # Inline runs
+//
+// Waking the reader, a shard and then the consumer's event loop costs a hundred times more than
+// dispatching one record. So an event loop calls [Dispatcher.RunInline] after a small append. If the
+// reader is parked, the loop runs the reader's code and then the shards' on its own goroutine. It
+// leaves the rest to them at the first step that could block: a cold page, a queue without a file,
+// a full ring, or a queue that the checkpointer is writing.
+//
 // # Order and visibility
 //
 //   - A record is dispatched only if it ends at or before Store.Confirmed, which is the flushed
@@ -29,6 +37,7 @@
 //
 // The reader sets parked and then rechecks Confirmed. A writer advances Confirmed and then checks
 // parked in Wake. At least one of them sees the other, so no wakeup is lost and nothing polls.
+// An inline run ends with the same two steps as the reader.
 //
 // # Locks
 //

@@ -22,6 +22,10 @@ const (
 	// blockBytesMax is the amount of log read at a time, unless a single record is larger.
 	blockBytesMax = 1 << 20
 
+	// inlineBytesMax is the most log that RunInline reads. The work is per record, so one large
+	// message is no reason to wake the reader.
+	inlineBytesMax = blockBytesMax / 4
+
 	// After reading paceRecordsMin or more records, the reader sleeps for paceInterval instead of
 	// parking. Otherwise every event loop iteration would wake it under load. Single messages are
 	// not delayed. In a burst the delay can reach 1 ms, the runtime's timer resolution on an idle

@@ -9,7 +9,8 @@ import (
 	"peregrine/store"
 )
 
-// reader parses the log in order. Its fields are owned by its goroutine.
+// reader parses the log in order. Its fields are owned by its goroutine, or while that is parked by
+// a caller of Dispatcher.RunInline.
 type reader struct {
 	d       *Dispatcher
 	log     Log
@@ -21,6 +22,7 @@ type reader struct {
 	open      []*batch // by shard; may be nil
 	full      bool     // an open batch is full
 	serial    uint64   // of the last batch opened
+	inline    bool     // RunInline is at work, so nothing may block
 
 	starved int               // shard that had no batch free, -1 if none
 	tornAt  message.PhyOffset // Confirmed if it ends inside a record, otherwise -1
@@ -69,11 +71,7 @@ func (r *reader) run() {
 			if stopping {
 				return
 			}
-			if burst {
-				time.Sleep(paceInterval) // see paceRecordsMin
-				continue
-			}
-			r.park(confirmed)
+			r.rest(confirmed, burst)
 		case r.restarted != nil:
 			r.submit()
 			if err := r.deleteOldGeneration(); err != nil {
@@ -129,6 +127,9 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 	var b []byte
 	if r.log.IsHot(pos) {
 		b = r.log.Slice(pos, int(end-pos))
+	}
+	if b == nil && r.inline {
+		return errWouldBlock
 	}
 	if b == nil {
 		// A major page fault would block the Go processor; a system call releases it.
@@ -331,20 +332,44 @@ func (r *reader) submit() {
 	if r.at == r.submitted {
 		return
 	}
+	// A shard with an unfinished batch may have earlier units of the same queues.
+	inline := r.inline && r.d.LowWater() == r.submitted.Pos
 	r.d.progress.submit(r.open, r.at)
-	for i, b := range r.open {
-		if b != nil {
-			r.open[i] = nil
-			r.d.shards[i].in <- b // never blocks: the channel can hold all of the shard's batches
-		}
-	}
-	r.d.lowMoved() // the mark may have moved without any shard being involved
 	r.submitted = r.at
 	r.full = false
 	r.d.counters.add(r.records, r.skipped, r.coldBytes)
 	r.records = 0
 	r.skipped = 0
 	r.coldBytes = 0
+	for i, b := range r.open {
+		if b == nil {
+			continue
+		}
+		r.open[i] = nil
+		if s := r.d.shards[i]; inline && s.tryProcess(b) {
+			r.d.counters.inline.Add(int64(len(b.units)))
+			s.finish(b)
+		} else {
+			s.in <- b // never blocks: the channel can hold all of the shard's batches
+		}
+	}
+	r.d.lowMoved() // the mark may have moved without any shard being involved
+}
+
+// rest waits for more records than seen. After a burst it only pauses (see paceRecordsMin), unless
+// a writer has offered to dispatch its own records, which it can only while the reader is parked.
+func (r *reader) rest(seen message.PhyOffset, burst bool) {
+	if offered := r.d.offered.Swap(false); burst && !offered {
+		time.Sleep(paceInterval)
+		return
+	}
+	r.park(seen)
+}
+
+// hasWork reports whether the reader must not sleep. Call it after setting parked, because an
+// earlier advance or Stop has sent no wakeup. It reads no field that RunInline changes.
+func (r *reader) hasWork(seen message.PhyOffset) bool {
+	return r.log.Confirmed() != seen || r.d.stopping.Load() || r.quitting()
 }
 
 // park sleeps until Confirmed differs from seen or Stop is called.
@@ -352,18 +377,11 @@ func (r *reader) park(seen message.PhyOffset) {
 	d := r.d
 	r.block = nil
 	d.parked.Store(true)
-	// Recheck after setting parked: an earlier advance sent no wakeup.
-	if r.log.Confirmed() != seen || d.stopping.Load() {
-		if !d.parked.CompareAndSwap(true, false) {
-			<-d.wake
-		}
+	if r.hasWork(seen) && d.parked.CompareAndSwap(true, false) {
 		return
 	}
 	d.counters.parks.Add(1)
-	select {
-	case <-d.wake:
-	case <-d.quit:
-	}
+	<-d.wake
 }
 
 // skipExpired skips log files that retention deleted before they were dispatched.

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"errors"
+	"iter"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -39,16 +40,40 @@ func (s *shard) run() {
 		if !s.process(b) {
 			return
 		}
-		s.d.progress.done(s.index)
-		if s.d.checkpointer != nil {
-			s.d.checkpointer.dirtied()
+		s.finish(b)
+	}
+}
+
+// finish records that b is processed, and frees it.
+//
+// hot: 0 allocs.
+func (s *shard) finish(b *batch) {
+	s.counters.batches.Add(1)
+	s.counters.runs.Add(int64(len(b.groups)))
+	s.counters.units.Add(int64(len(b.units)))
+	b.reset()
+	s.d.progress.done(s.index)
+	if s.d.checkpointer != nil {
+		s.d.checkpointer.dirtied()
+	}
+	s.d.lowMoved()
+	s.free <- b
+}
+
+// runs iterates over the groups of b that are not done, with their units.
+//
+// hot: 0 allocs once scratch has grown.
+func (s *shard) runs(b *batch) iter.Seq2[*group, []store.Unit] {
+	return func(yield func(*group, []store.Unit) bool) {
+		var units []store.Unit
+		units, s.scratch = b.sorted(s.scratch)
+		for i := range b.groups {
+			g := &b.groups[i]
+			if !g.done && !yield(g, units[:g.count]) {
+				return
+			}
+			units = units[g.count:]
 		}
-		s.d.lowMoved()
-		s.counters.batches.Add(1)
-		s.counters.runs.Add(int64(len(b.groups)))
-		s.counters.units.Add(int64(len(b.units)))
-		b.reset()
-		s.free <- b
 	}
 }
 
@@ -56,12 +81,7 @@ func (s *shard) run() {
 //
 // hot: 0 allocs, one AppendUnits and one Arrived per queue.
 func (s *shard) process(b *batch) bool {
-	var units []store.Unit
-	units, s.scratch = b.sorted(s.scratch)
-	for i := range b.groups {
-		g := &b.groups[i]
-		run := units[:g.count]
-		units = units[g.count:]
+	for g, run := range s.runs(b) {
 		if err := g.queue.AppendUnits(g.first, run); err != nil {
 			if s.dropRejected(g, run, err) {
 				continue
@@ -70,11 +90,16 @@ func (s *shard) process(b *batch) bool {
 				return false
 			}
 		}
-		if a := s.d.opts.Announcer; a != nil {
-			a.Arrived(g.queue, g.first, run)
-		}
+		s.announce(g, run)
 	}
 	return true
+}
+
+func (s *shard) announce(g *group, run []store.Unit) {
+	g.done = true
+	if a := s.d.opts.Announcer; a != nil {
+		a.Arrived(g.queue, g.first, run)
+	}
 }
 
 // dropRejected reports whether units that their queue permanently rejected can be dropped. No CRC

@@ -10,7 +10,7 @@ import (
 type readerCounters struct {
 	_                                                           [cacheLinePad]byte
 	records, skipped, coldBytes, expiredBytes, submits, starved atomic.Int64
-	parks, corruptBytes                                         atomic.Int64
+	parks, corruptBytes, inline                                 atomic.Int64
 }
 
 func (c *readerCounters) add(records, skipped, coldBytes int64) {
@@ -27,6 +27,8 @@ type Stats struct {
 	// See the Dispatcher methods of the same names.
 	LagBytes int64 `metric:"dispatch_behind_bytes" help:"bytes stored but not yet visible to consumers, also known as reputBehind (limit peregrine.dispatchLagMaxBytes)"`
 	LagMs    int64 `metric:"dispatch_behind_seconds" unit:"ms" help:"age of the newest visible message while dispatch lags"`
+
+	Inline int64 `metric:"dispatch_inline_total" help:"messages that an event loop has made visible itself, without waking the dispatcher"`
 
 	Records      int64 // added to a batch
 	Skipped      int64 // prepared or rolled back, and so in no queue
@@ -56,6 +58,7 @@ func (d *Dispatcher) Stats() Stats {
 	s := Stats{
 		LowWater:     d.LowWater(),
 		LagMs:        d.LagMs(),
+		Inline:       d.counters.inline.Load(),
 		Records:      d.counters.records.Load(),
 		Skipped:      d.counters.skipped.Load(),
 		Submits:      d.counters.submits.Load(),

@@ -212,9 +212,23 @@ func (e *Engine) DelayLevels() dispatch.DelayLevels { return e.levels }
 //
 // hot: 0 allocs, atomic loads only while the dispatcher is awake.
 func (e *Engine) WakeDispatcher() {
-	if !e.syncFlush && e.store.CommitLog().ConfirmLimit() == store.Unlimited {
+	if e.visibleOnAppend() {
 		e.stages.Load().dispatcher.Wake()
 	}
+}
+
+// DispatchInline is WakeDispatcher for an event loop that has appended a few records. If dispatch
+// is idle, they are visible when it returns; see dispatch.Dispatcher.RunInline.
+//
+// hot: 0 allocs.
+func (e *Engine) DispatchInline() {
+	if e.visibleOnAppend() {
+		e.stages.Load().dispatcher.RunInline()
+	}
+}
+
+func (e *Engine) visibleOnAppend() bool {
+	return !e.syncFlush && e.store.CommitLog().ConfirmLimit() == store.Unlimited
 }
 
 // WaitDurable blocks until the log is synced up to end, in either flush mode. The errors are those

@@ -126,15 +126,35 @@ func (q *Queue) makeRoom(n int) (fits bool, err error) {
 			return false, err
 		}
 	}
-	if size != len(r.units) {
-		q.ringMu.Lock()
-		r.resize(size, budget)
-		q.ringMu.Unlock()
-	}
+	q.resizeRing(size)
 	if r.pending+n > len(r.units) {
 		err = q.writePending()
 	}
 	return n <= len(r.units), err
+}
+
+// makeRoomInMemory is makeRoom, but returns false instead of writing.
+//
+// hot: 0 allocs once the ring has its size
+func (q *Queue) makeRoomInMemory(n int) (fits bool) {
+	r := &q.ring
+	if !r.active {
+		return false
+	}
+	size := q.table.rings.sizeFor(len(r.units), r.count+n)
+	if size < len(r.units) {
+		return false
+	}
+	q.resizeRing(size)
+	return r.pending+n <= len(r.units)
+}
+
+func (q *Queue) resizeRing(size int) {
+	if size != len(q.ring.units) {
+		q.ringMu.Lock()
+		q.ring.resize(size, &q.table.rings)
+		q.ringMu.Unlock()
+	}
 }
 
 // WritePending writes the units that are only in memory, without syncing them.

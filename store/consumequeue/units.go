@@ -96,6 +96,25 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
+// TryAppendUnits is AppendUnits for an event loop. It returns false, without any effect, unless the
+// units are new, continue the queue and fit into its ring, and no writer has the queue.
+//
+// hot: 0 allocs once the ring has its size
+func (q *Queue) TryAppendUnits(first message.QueueOffset, units []format.Unit) bool {
+	// The checkpointer holds the lock while it writes the queue's file.
+	if q.seq.Disabled() || !q.writeMu.TryLock() {
+		return false
+	}
+	defer q.writeMu.Unlock()
+	isNew := units[0].Phy >= max(q.startOffset, q.table.recoveredEnd)
+	continues := first == q.Max() && q.firstFile >= 0 && !q.gone.Load()
+	if !isNew || !continues || !q.makeRoomInMemory(len(units)) {
+		return false
+	}
+	q.publish(first, units, true)
+	return true
+}
+
 // PlaceholderSize is the size in the unit that ContinueAt writes. No record is that short.
 const PlaceholderSize = 1
 

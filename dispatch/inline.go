@@ -1,0 +1,69 @@
+package dispatch
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+)
+
+// errWouldBlock ends an inline run at bytes that must be read from the file.
+var errWouldBlock = errors.New("dispatch: the log is not in memory")
+
+// RunInline is Wake for a goroutine that has just appended a few records and must not block. If
+// dispatch is idle, the caller takes the place of the reader and the shards, so that the records
+// are visible and announced when it returns. A message that arrives alone would otherwise change
+// threads three times on its way to a consumer. Whatever could block is left to the goroutines.
+//
+// The caller must hold no lock that the Announcer takes.
+//
+// hot: 0 allocs, no system call unless it wakes the reader or a shard.
+func (d *Dispatcher) RunInline() {
+	if !d.parked.Load() || !d.parked.CompareAndSwap(true, false) {
+		// The reader or another caller is at work, and looks at the log again before it sleeps.
+		if !d.offered.Load() {
+			d.offered.Store(true)
+		}
+		return
+	}
+
+	r := d.reader
+	r.inline = true
+	defer r.leaveInline()
+	confirmed := r.log.Confirmed()
+	if r.at.Pos >= max(d.recovered, r.log.MinPhy()) && r.at.Pos < confirmed && confirmed-r.at.Pos <= inlineBytesMax {
+		_ = r.readBlock(confirmed) // the reader meets the same error, and reports it
+		r.submit()
+	}
+}
+
+// leaveInline parks the reader again, and wakes it if there is more to do. It must be deferred.
+//
+// hot: 0 allocs.
+func (r *reader) leaveInline() {
+	// An event loop survives a panic. Dispatch must not, because the batch that it was working on
+	// would leave a gap in its queues.
+	if v := recover(); v != nil {
+		r.d.fail(fmt.Errorf("BUG: dispatch: panic: %v\n%s", v, debug.Stack()))
+		r.d.abort()
+	}
+	r.inline = false
+	seen := r.at.Pos
+	r.d.parked.Store(true)
+	if r.hasWork(seen) {
+		r.d.Wake()
+	}
+}
+
+// tryProcess is process without blocking. If it returns false, the rest of b is for the shard's
+// goroutine, which must be idle meanwhile.
+//
+// hot: 0 allocs.
+func (s *shard) tryProcess(b *batch) bool {
+	for g, run := range s.runs(b) {
+		if !g.queue.TryAppendUnits(g.first, run) {
+			return false
+		}
+		s.announce(g, run)
+	}
+	return true
+}
