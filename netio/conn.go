@@ -192,3 +192,12 @@ func (l *Loop) unregister(c *Conn) {
 	l.live--
 	l.stats.conns.Add(-1)
 }
+
+// Conns iterates over the open connections of the loop.
+func (l *Loop) Conns(yield func(*Conn) bool) {
+	for i := range l.slots {
+		if c := l.slots[i].conn; c != nil && !yield(c) {
+			return
+		}
+	}
+}

@@ -21,7 +21,8 @@
 //
 // # Waking a loop
 //
-// The first post to an empty mailbox wakes the loop by writing to an eventfd (waker.go), which does
+// A loop drains its mailbox after each read and each drain, so a post during those costs no system
+// call. Otherwise the first post wakes the loop by writing to an eventfd (waker.go), which does
 // not allocate. gnet exposes a loop only through its connections, so the eventfd is enrolled when
 // the first one opens. Until then, or if enrolling fails, EventLoop.Execute is used. A waker costs
 // two descriptors and, for about ten seconds, a goroutine of gnet's pool.

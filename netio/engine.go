@@ -94,7 +94,6 @@ func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 	if !c.closed {
 		_, _ = gc.Discard(-1) // keeps the inbound ring empty
 	}
-	l.drainEarly()
 	return gnet.None
 }
 

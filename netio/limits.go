@@ -44,10 +44,9 @@ const (
 	responseCopyBytes = 16 << 10
 	// mailKeepLen is the capacity a mailbox keeps after a burst.
 	mailKeepLen = 4096
-	// The mailbox is drained ahead of ready connections once earlyDrainMails entries are queued or
-	// earlyDrainIterations iterations have passed.
-	earlyDrainMails      = 256
-	earlyDrainIterations = 32
+	// attendedDrainsMax is how often a loop drains its mailbox in a row. Mail that keeps causing
+	// more must not starve the connections.
+	attendedDrainsMax = 4
 	// lostResponsesMax limits the list of connections to close because a full mailbox dropped their
 	// response. Only a stalled loop reaches it.
 	lostResponsesMax = 1024

@@ -62,8 +62,6 @@ type Loop struct {
 	overdrawn   *Conn // see grantOverdraft
 	overdrawnAt int64 // sinceStart
 
-	iterationsSinceDrain int
-
 	spare   []Mail
 	control atomic.Uint32 // control bits, see signal
 	mail    mailbox
@@ -207,6 +205,7 @@ func (l *Loop) opened(c *Conn, gc socket) {
 //
 // hot: 0 allocs.
 func (l *Loop) read(c *Conn, data []byte) {
+	l.mail.attended.Store(true)
 	l.beginIteration()
 	c.lastActive = l.srv.clock.Load()
 	if !c.closing {
@@ -216,6 +215,7 @@ func (l *Loop) read(c *Conn, data []byte) {
 	l.endIteration(c)
 	poison(data)
 	poison(l.decrypted)
+	l.drainAttended()
 }
 
 // onClose releases c. The descriptor is still open but must not be written. gnet may call this in

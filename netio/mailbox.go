@@ -47,6 +47,9 @@ type mailbox struct {
 	bytes   int // guarded by mu; size of the queued responses
 	// depth counts waiting mails. It is written under mu and read by the loop after each iteration.
 	depth atomic.Int64
+	// attended is set while the loop is at work and will look at depth before it sleeps, so that a
+	// post need not wake it.
+	attended atomic.Bool
 	// flushedPos is the largest position of the merged MailFlushed; guarded by mu.
 	flushedPos int64
 	hasFlushed bool // guarded by mu
@@ -67,7 +70,7 @@ type mailbox struct {
 // It returns false, leaving m.Held with the caller, if the mailbox is full (never for MailRerun),
 // the loop has never had a connection, or the server has stopped.
 //
-// hot: 0 allocs once the loop has a waker; the first post after a drain makes one system call.
+// hot: 0 allocs once the loop has a waker; the first post to an idle loop makes one system call.
 func (s *Server) Post(loop int, m Mail) bool {
 	if loop < 0 || loop >= len(s.loops) {
 		PutBuffer(m.Buf)
@@ -111,8 +114,11 @@ func (s *Server) Post(loop int, m Mail) bool {
 			l.stats.mailPeak.Store(n) // written under mu only
 		}
 	}
-	b.depth.Add(1)
-	notifier := b.wake()
+	b.depth.Add(1) // before attended is read; see drainAttended
+	var notifier notifier
+	if !b.attended.Load() {
+		notifier = b.wake()
+	}
 	b.mu.Unlock()
 	l.stats.mailPosts.Add(1)
 	if notifier != nil {
@@ -177,27 +183,34 @@ func (b *mailbox) take(spare []Mail, asleep bool) batch {
 
 // Run drains the mailbox on the loop. It implements gnet.Runnable and is also called by the waker.
 func (l *Loop) Run(context.Context) error {
+	l.mail.attended.Store(true)
 	l.beginIteration()
 	got := l.mail.take(l.spare, true)
 	l.drain(got, l.control.Swap(0))
+	l.drainAttended()
 	return nil
 }
 
-// drainEarly drains the mailbox between reads if mail has piled up or waited too long. Otherwise
-// gnet could serve up to 1,024 ready connections before the waker. The scheduled drain still runs.
-func (l *Loop) drainEarly() {
-	l.iterationsSinceDrain++
-	depth := l.mail.depth.Load()
-	if depth == 0 || depth < earlyDrainMails && l.iterationsSinceDrain < earlyDrainIterations {
-		return
+// drainAttended delivers the mail that has arrived during an iteration, such as the held pull that
+// its own send has woken. Waiting for the waker would cost two system calls, and gnet could serve
+// up to 1,024 ready connections first.
+//
+// hot: 0 allocs.
+func (l *Loop) drainAttended() {
+	b := &l.mail
+	for n := 0; n < attendedDrainsMax && b.depth.Load() > 0; n++ {
+		l.beginIteration()
+		l.drain(b.take(l.spare, false), 0)
 	}
-	l.beginIteration()
-	l.drain(l.mail.take(l.spare, false), 0)
+	// A post raises depth and then reads attended, so at least one of us sees the other.
+	b.attended.Store(false)
+	if b.depth.Load() > 0 {
+		l.signal(0)
+	}
 }
 
 // drain delivers a batch and ends the iteration.
 func (l *Loop) drain(got batch, control uint32) {
-	l.iterationsSinceDrain = 0
 	if got.hasFlushed {
 		l.callMail(Mail{Kind: MailFlushed, Pos: got.flushedPos})
 	}
