@@ -1,6 +1,7 @@
 // Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
 // serves no requests itself.
 //
+//	frontend   the event loops and control workers, which the two front ends share
 //	remoting   the Remoting front end
 //	grpc       the gRPC front end
 //	acl        users and policies; authenticates and authorizes for every front end
@@ -26,6 +27,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"peregrine/broker/frontend"
 	"peregrine/broker/monitor"
 	"peregrine/broker/remoting"
 	"peregrine/broker/topics"
@@ -58,7 +60,7 @@ type Options struct {
 	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
 	// cannot continue.
 	Fatal   func(error)
-	Limits  remoting.Limits // optional
+	Limits  frontend.Limits // optional
 	Objects objstore.Store  // optional; replaces the store that peregrine.tier names
 	// Network, if set, replaces the system's sockets for the Remoting ports and for all outgoing
 	// connections. The gRPC and HA ports are given as listeners.
@@ -92,7 +94,7 @@ type environment struct {
 	store     *store.Store
 	addr      string
 	storeHost message.Host
-	limits    remoting.Limits
+	limits    frontend.Limits
 	logger    *slog.Logger
 	fatal     func(error)
 	bootTime  message.Millis

@@ -228,7 +228,8 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 			served[row.Code] = true
 			switch row.Code {
 			case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestPullMessage,
-				wire.RequestLitePullMessage,
+				wire.RequestLitePullMessage, wire.RequestPopMessage, wire.RequestNotification, wire.RequestAckMessage,
+				wire.RequestChangeMessageInvisibleTime,
 				wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
 			default:
 				if processor.Processors(processor.Deps{})[row.Code] == nil {
@@ -258,7 +259,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 			t.Errorf("code %d: response %d", code, cmd.Code)
 		}
 	}
-	fast := dial(t, b.server.Addrs()[1].String(), wire.EncodingJSON)
+	fast := dial(t, b.front.Addrs()[1].String(), wire.EncodingJSON)
 	for code := range served {
 		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage ||
 			code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||

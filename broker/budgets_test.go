@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/remoting"
+	"peregrine/broker/frontend"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -14,7 +14,7 @@ import (
 )
 
 // smallContainer has the budgets of a container with 128 MiB.
-var smallContainer = Options{Limits: remoting.Limits{Memory: budget.Divide(128 << 20)}}
+var smallContainer = Options{Limits: frontend.Limits{Memory: budget.Divide(128 << 20)}}
 
 func requestFrame(code wire.RequestCode, header any, body []byte) []byte {
 	return wire.AppendRequest(nil, wire.EncodingJSON, code, 1, 0, wire.LanguageGo, wire.Version, header, body)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"peregrine/broker/cluster"
+	"peregrine/broker/frontend"
 	"peregrine/broker/grpc"
 	"peregrine/broker/remoting"
 	"peregrine/broker/remoting/processor"
@@ -16,7 +17,8 @@ import (
 
 // frontEnds are the servers through which clients reach the services, and what only they use.
 type frontEnds struct {
-	server   *remoting.Server // nil until Start has opened its ports
+	front    *frontend.Server // nil until Start has opened its ports
+	server   *remoting.Server // nil while front is
 	grpc     *grpc.Server     // nil until Start, and without an endpoint
 	endpoint grpc.Endpoint
 	tls      *tlsconfig.Server
@@ -38,7 +40,11 @@ func (b *Broker) newCluster(o Options) *cluster.Client {
 func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
 
 func (b *Broker) startFrontEnds(ctx context.Context, broker, fast, nameserver string) error {
-	server, err := remoting.New(remoting.Options{
+	b.front = frontend.New(frontend.Options{
+		Config: b.live, Network: b.network, TLS: b.tls, Access: b.access, Logger: b.logger, OnError: b.fatal, Limits: b.limits,
+		Engine: b.engine, Produce: b.produce, Pops: b.pops,
+	})
+	b.server = remoting.New(b.front, remoting.Options{
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
@@ -47,15 +53,11 @@ func (b *Broker) startFrontEnds(ctx context.Context, broker, fast, nameserver st
 			Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
-		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits, TLS: b.tls,
-		Network: b.network,
+		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver,
 	})
-	if err != nil {
-		return err
-	}
-	b.server = server // before its Start, because the first request may already need it
-	if err := server.Start(ctx); err != nil {
-		b.server = nil // there is nothing to drain
+	if err := b.front.Start(ctx); err != nil {
+		b.front = nil // there is nothing to drain
+		b.server = nil
 		return err
 	}
 	if b.endpoint.Listener != nil {
@@ -77,7 +79,9 @@ func (b *Broker) stopFrontEnds(drain time.Duration) error {
 	b.produce.Shutdown()
 	grpcStuck := make(chan error, 1)
 	go func() { grpcStuck <- b.grpc.Stop(drain) }() // both drain within the same period
-	stuck := errors.Join(b.server.Stop(drain), <-grpcStuck)
+	b.server.FailCalls()
+	stuck := errors.Join(b.front.Stop(drain), <-grpcStuck)
+	b.server.FailCalls() // those that the workers started during the drain
 	if stuck != nil {
 		b.logger.Error("abandoning requests at shutdown", "err", stuck)
 	}

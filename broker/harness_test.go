@@ -117,7 +117,7 @@ func (b *testBroker) start(o Options) {
 	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		t.Fatal(err)
 	}
-	b.addr = b.server.Addrs()[0].String()
+	b.addr = b.front.Addrs()[0].String()
 	t.Cleanup(func() { b.stop() })
 }
 

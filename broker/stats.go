@@ -159,7 +159,7 @@ func (b *Broker) Err() error {
 }
 
 // Stuck returns an error if an event loop or a worker makes no progress. Call it after Start.
-func (b *Broker) Stuck() error { return b.server.Stuck() }
+func (b *Broker) Stuck() error { return b.front.Stuck() }
 
 // Topics returns the topic table as a name server must see it, with brokerPermission applied.
 func (b *Broker) Topics() ([]wire.TopicConfig, wire.DataVersion) { return b.topics.Configs() }

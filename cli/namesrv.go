@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/broker/frontend"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/budget"
@@ -107,17 +108,14 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	}
 	defer s.stop()
 
-	server, err = remoting.NewNameserver(remoting.NameserverOptions{
-		Config: config.NewLive(cfg, nil), Nameserver: names, Access: s.access,
-		Addr: cfg.BrokerAddr(), TLS: p.tls, Logger: p.logger, OnError: s.fail,
+	front := frontend.New(frontend.Options{
+		Config: config.NewLive(cfg, nil), Access: s.access, TLS: p.tls, Logger: p.logger, OnError: s.fail,
 	})
-	if err == nil {
-		err = server.Start(s.ctx)
-	}
-	if err != nil {
+	server = remoting.NewNameserver(front, cfg.BrokerAddr(), names, s.access, p.logger)
+	if err := front.Start(s.ctx); err != nil {
 		return exit.Port, err
 	}
-	defer server.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
+	defer front.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
 	scanner := loop.NewGroup(s.ctx)
 	scanner.Go(names.Run)
 	defer scanner.Stop()
@@ -129,8 +127,8 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		addr:      server.NamesrvAddr(),
 		logAttrs:  []any{"kvConfigPath", kvPath},
 		metrics:   metrics,
-		live:      server.Stuck,
-		ready:     server.Stuck,
+		live:      front.Stuck,
+		ready:     front.Stuck,
 		notReady:  "stuck",
 		fatalCode: exit.Network,
 	})

@@ -67,8 +67,8 @@ type Dispatcher struct {
 	indexer      *Indexer      // nil or set before Start
 
 	_ [cacheLinePad]byte
-	// parked is set while the reader sleeps or makes its last check before sleeping. Whoever clears
-	// it owns the reader's state, and must either set it again or write to wake.
+	// parked is set while the reader sleeps or makes its last check before sleeping. The goroutine
+	// that clears it owns the reader's state, and must either set it again or write to wake.
 	parked atomic.Bool
 	// offered is set when RunInline has found the reader awake; see reader.rest.
 	offered atomic.Bool

@@ -18,10 +18,10 @@
 // # Inline runs
 //
 // Waking the reader, a shard and then the consumer's event loop costs a hundred times more than
-// dispatching one record. So an event loop calls [Dispatcher.RunInline] after a small append. If the
-// reader is parked, the loop runs the reader's code and then the shards' on its own goroutine. It
-// leaves the rest to them at the first step that could block: a cold page, a queue without a file,
-// a full ring, or a queue that the checkpointer is writing.
+// dispatching one record. So an event loop calls [Dispatcher.RunInline] after a small append. If
+// the reader is parked, the loop runs the reader's code and then the shards' on its own goroutine.
+// It leaves the rest to them at the first step that could block: a cold page, a queue without a
+// file, a full ring, or a queue that the checkpointer is writing.
 //
 // # Order and visibility
 //

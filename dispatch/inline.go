@@ -32,6 +32,7 @@ func (d *Dispatcher) RunInline() {
 	confirmed := r.log.Confirmed()
 	if r.at.Pos >= max(d.recovered, r.log.MinPhy()) && r.at.Pos < confirmed && confirmed-r.at.Pos <= inlineBytesMax {
 		_ = r.readBlock(confirmed) // the reader meets the same error, and reports it
+		r.noteBacklog(confirmed)
 		r.submit()
 	}
 }

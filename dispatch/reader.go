@@ -89,12 +89,17 @@ func (r *reader) run() {
 				r.d.fail(err)
 				return
 			}
-			if r.at.Pos < confirmed {
-				r.setBehind(r.view.StoreTimestamp) // of the last parsed record
-			} else {
-				r.setBehind(0)
-			}
+			r.noteBacklog(confirmed)
 		}
+	}
+}
+
+// noteBacklog follows readBlock, which may have stopped before confirmed.
+func (r *reader) noteBacklog(confirmed message.PhyOffset) {
+	if r.at.Pos < confirmed {
+		r.setBehind(r.view.StoreTimestamp) // of the last parsed record
+	} else {
+		r.setBehind(0)
 	}
 }
 

@@ -277,7 +277,7 @@ func (l *Loop) writeResponse(m *Mail) {
 			}
 		} else {
 			c.flushOut()
-			c.admitted = max(c.admitted, len(m.Buf.B))
+			c.Exempt(len(m.Buf.B))
 			sent = c.write(m.Buf.B)
 		}
 	}

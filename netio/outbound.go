@@ -58,6 +58,10 @@ func (c *Conn) Admit(size int) bool {
 	return true
 }
 
+// Exempt keeps a response of size bytes, which is written whether or not there is room, from
+// counting toward the hard limit.
+func (c *Conn) Exempt(size int) { c.admitted = max(c.admitted, size) }
+
 // Reserve counts an admitted response of up to size bytes while another goroutine prepares it.
 // Release, or closing c, ends the reservation.
 func (c *Conn) Reserve(size int) { c.reserve(size, size) }

@@ -11,19 +11,27 @@ const (
 // break the connection, so it is replaced by SYSTEM_ERROR.
 func AppendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, header any, body []byte) []byte {
 	begin := len(dst)
+	dst = AppendResponseHeader(dst, enc, opaque, code, remark, header, len(body))
+	if len(dst)-begin+len(body) > MaxFrameSize {
+		w := beginFrame(dst[:begin], enc, int32(ResponseSystemError), opaque, flagResponse, Version, LanguageJava,
+			"the response exceeds the maximum frame size")
+		return w.finish(0)
+	}
+	return append(dst, body...)
+}
+
+// AppendResponseHeader is AppendResponse without the body, whose bodyLen bytes the caller must
+// append. The caller must also enforce MaxFrameSize.
+//
+// hot: 0 allocs if dst has room and header is a pointer.
+func AppendResponseHeader(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, header any, bodyLen int) []byte {
 	w := beginFrame(dst, enc, int32(code), opaque, flagResponse, Version, LanguageJava, remark)
 	if header != nil {
 		w.beginExt()
 		w.header(header)
 		w.endExt()
 	}
-	dst = w.finish(len(body))
-	if len(dst)-begin+len(body) > MaxFrameSize {
-		w = beginFrame(dst[:begin], enc, int32(ResponseSystemError), opaque, flagResponse, Version, LanguageJava,
-			"the response exceeds the maximum frame size")
-		return w.finish(0)
-	}
-	return append(dst, body...)
+	return w.finish(bodyLen)
 }
 
 // AppendRequest appends a request frame to dst. header and body are as for AppendResponse, and flag

@@ -4,6 +4,8 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
+	"unsafe"
 )
 
 // headerField is a parsed `wire` tag.
@@ -16,9 +18,21 @@ type headerField struct {
 	omitEmpty bool
 }
 
-// headerFields parses the tags of struct type t. The result is not cached: about 100 ns per field
-// is negligible outside the hot path.
+// parsedHeaders holds the results of parseHeader by reflect.Type.
+var parsedHeaders sync.Map
+
+// headerFields returns the tagged fields of struct type t.
+//
+// hot: 0 allocs after the first call for t.
 func headerFields(t reflect.Type) []headerField {
+	fields, ok := parsedHeaders.Load(t)
+	if !ok {
+		fields, _ = parsedHeaders.LoadOrStore(t, parseHeader(t))
+	}
+	return fields.([]headerField)
+}
+
+func parseHeader(t reflect.Type) []headerField {
 	fields := make([]headerField, 0, t.NumField())
 	for i := range t.NumField() {
 		f := t.Field(i)
@@ -55,6 +69,19 @@ func headerFields(t reflect.Type) []headerField {
 // Unknown ext fields are ignored. An optional field keeps its value if it is absent, or numeric and
 // empty. The error is a *HeaderError. It mirrors RemotingCommand.decodeCommandCustomHeader.
 func DecodeHeader(c *Command, dst any) error {
+	return decodeHeader(c, dst, func(b []byte) string { return string(b) })
+}
+
+// BorrowHeader is DecodeHeader for an event loop. The strings alias c, so whatever outlives c must
+// be copied.
+//
+// hot: 0 allocs if dst is on the heap and has no pointers.
+func BorrowHeader(c *Command, dst any) error { return decodeHeader(c, dst, Borrow) }
+
+// Borrow returns a string that aliases b, and must not be used after b has changed.
+func Borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
+func decodeHeader(c *Command, dst any, text func([]byte) string) error {
 	v := reflect.ValueOf(dst).Elem()
 	for _, f := range headerFields(v.Type()) {
 		value, ok := c.GetExt(f.name)
@@ -75,7 +102,7 @@ func DecodeHeader(c *Command, dst any) error {
 		}
 		switch f.kind {
 		case reflect.String:
-			target.SetString(string(value))
+			target.SetString(text(value))
 		case reflect.Bool:
 			target.SetBool(parseBool(value))
 		case reflect.Int32:

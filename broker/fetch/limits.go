@@ -25,12 +25,6 @@ const (
 	// unitBytes is the size of a ConsumeQueue unit, in which maxFilterMessageSize is counted.
 	unitBytes = 20
 
-	// A loop checks the page cache in chunks of residentChunkBytes, and remembers up to
-	// residentChunksMax of them for residentTrustMillis.
-	residentChunkBytes  = 256 << 10
-	residentChunksMax   = 2048
-	residentTrustMillis = 250
-
 	// unitsPerRead is the size of the cursor's buffer.
 	unitsPerRead = 64
 

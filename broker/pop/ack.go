@@ -51,9 +51,30 @@ func (sub *subscription) wasAcked(h Handle, now message.Millis) bool {
 	return !sub.s.superseded.has(recentKey{q.serial, h.Offset})
 }
 
-// Ack acknowledges deliveries. errs is nil if all succeeded, and otherwise has one element per
-// handle. Acknowledging a message again succeeds while its handle has not expired.
+// Ack acknowledges deliveries, with one log record for up to 1,024 of them. errs is nil if all
+// succeeded, and otherwise has one element per handle. Acknowledging a message again succeeds while
+// its handle has not expired.
 func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error) {
+	return s.ack(s.lock(subKey{group, topic}, false), handles)
+}
+
+// TryAck is Ack for an event loop, which must then wake the dispatcher. If ok is false, nothing has
+// happened, and Ack must be called on a goroutine that may block.
+//
+// hot: 0 allocs on success.
+func (s *Service) TryAck(group, topic string, handles []Handle) (errs []*wire.Error, ok bool) {
+	if len(handles) > entriesPerRecord {
+		return nil, false
+	}
+	sub, err := s.lockFor(subKey{group, topic}, store.NonBlocking)
+	if err != nil {
+		return nil, false
+	}
+	return s.ack(sub, handles), true
+}
+
+// ack unlocks sub, which may be nil.
+func (s *Service) ack(sub *subscription, handles []Handle) (errs []*wire.Error) {
 	fail := func(i int, err *wire.Error) {
 		if errs == nil {
 			errs = make([]*wire.Error, len(handles))
@@ -65,14 +86,13 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 	}
 
 	// An ack creates no subscription: without one, no handle can be valid.
-	sub := s.lock(subKey{group, topic}, false)
 	if sub == nil {
 		for i := range handles {
 			fail(i, ErrStaleHandle)
 		}
 		return errs
 	}
-	defer sub.mu.Unlock()
+	defer sub.unlock()
 
 	now := s.o.Store.Now()
 	w := scratches.Get().(*scratch)
@@ -117,9 +137,15 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 }
 
 // withDelivery calls f with the delivery of h, under its subscription's lock.
-func (s *Service) withDelivery(group, topic string, h Handle, f func(*subscription, *delivery, message.Millis) *wire.Error) *wire.Error {
-	if sub := s.lock(subKey{group, topic}, false); sub != nil {
-		defer sub.mu.Unlock()
+func (s *Service) withDelivery(
+	key subKey, h Handle, mode store.ReadMode, f func(*subscription, *delivery, message.Millis) *wire.Error,
+) *wire.Error {
+	sub, err := s.lockFor(key, mode)
+	if err != nil {
+		return err
+	}
+	if sub != nil {
+		defer sub.unlock()
 		now := s.o.Store.Now()
 
 		// As in Ack, changes from outside come first.
@@ -139,10 +165,22 @@ func (s *Service) withDelivery(group, topic string, h Handle, f func(*subscripti
 // ChangeInvisible makes a message invisible for d from now, which may be 0, and returns its new
 // handle. With suspend, the delivery is not counted.
 func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
+	return s.changeInvisible(subKey{group, topic}, h, d, suspend, store.Blocking)
+}
+
+// TryChangeInvisible is ChangeInvisible for an event loop, which must then wake the dispatcher. It
+// may return ErrWouldBlock.
+//
+// hot: 0 allocs on success.
+func (s *Service) TryChangeInvisible(group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
+	return s.changeInvisible(subKey{group, topic}, h, d, suspend, store.NonBlocking)
+}
+
+func (s *Service) changeInvisible(key subKey, h Handle, d time.Duration, suspend bool, mode store.ReadMode) (Handle, *wire.Error) {
 	if d < 0 || d > InvisibleMax {
 		return h, errInvisible
 	}
-	err := s.withDelivery(group, topic, h, func(sub *subscription, old *delivery, now message.Millis) *wire.Error {
+	err := s.withDelivery(key, h, mode, func(sub *subscription, old *delivery, now message.Millis) *wire.Error {
 		// The pop time moves on even within one millisecond, so that the old handle becomes stale.
 		// The client has now chosen the time itself, which ends a renewal.
 		l := lease{
@@ -171,7 +209,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	// As in expire, the semaphore comes before the lock.
 	s.copiers <- struct{}{}
 	defer func() { <-s.copiers }()
-	return s.withDelivery(group, topic, h, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
+	return s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
 		var v message.View
 		if err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
 			sub.noteLost(d)
@@ -186,7 +224,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	})
 }
 
-// Release ends the renewal of owner's messages and makes them visible at once. End the contexts of
+// Release ends the renewal of owner's messages and makes them visible at once. Cancel
 // its pops first.
 func (s *Service) Release(owner clients.ConnID) {
 	for _, sub := range s.registry.ownedBy(owner) {

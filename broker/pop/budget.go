@@ -1,7 +1,6 @@
 package pop
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 
@@ -123,12 +122,13 @@ func (b *resultBudget) room(n int64) <-chan struct{} {
 	return c
 }
 
-// Result is the outcome of a pop. Its records count against a memory budget until it is released or
-// the pop's context ends.
+// Result is the outcome of a pop. Its records count against a memory budget until it is released.
 type Result struct {
 	// Fetched is set if Peek has failed because it waits for the tier; see store.Pending.
 	Fetched <-chan struct{}
 
+	// Found reports that there are Messages, or for a probe that there would be.
+	Found    bool
 	Messages []Message
 	// Rest is the number of messages that remain in the queues that were read.
 	Rest int64
@@ -137,15 +137,13 @@ type Result struct {
 	bytes    int // of Messages
 	budget   *resultBudget
 	reserved int64
-	stop     func() bool // cancels the release at the end of the context
 }
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// Release empties the result for reuse. Its views become invalid. Pop calls it first.
+// Release empties the result for reuse. Its views become invalid. Search calls it first.
 func (res *Result) Release() {
-	// If stop fails, the context has ended and releaseAfter has returned the reservation.
-	if res.budget != nil && (res.stop == nil || res.stop()) {
+	if res.budget != nil {
 		res.budget.release(res.reserved)
 	}
 
@@ -156,15 +154,6 @@ func (res *Result) Release() {
 	}
 	clear(res.Messages)
 	*res = Result{Messages: res.Messages[:0]}
-}
-
-// releaseAfter returns the reservation when ctx ends, so that a response which is never sent does
-// not starve other pops. The buffer stays, because the caller may still be reading it.
-func (res *Result) releaseAfter(ctx context.Context) {
-	if ctx.Done() != nil {
-		budget, n := res.budget, res.reserved
-		res.stop = context.AfterFunc(ctx, func() { budget.release(n) })
-	}
 }
 
 // recentSet remembers the latest messages that were given back while an earlier handle had not

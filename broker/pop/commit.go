@@ -15,10 +15,12 @@ var logTopic = []byte(topics.PopLogTopic)
 
 // scratch is the reusable memory of one operation.
 type scratch struct {
-	entries []entry
-	body    []byte
-	record  [1]store.Message
-	units   [unitsPerRead]store.Unit
+	entries  []entry
+	body     []byte
+	record   [1]store.Message
+	units    [unitsPerRead]store.Unit
+	read     bitSet // the queues that a search has read
+	resident store.Residency
 }
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
@@ -71,15 +73,21 @@ func (sub *subscription) log(entries []entry) error {
 
 	// A slave has only the log. Without a drop, it would bring a deleted group back.
 	w.record[0].Urgent = len(entries) > 0 && entries[0].op == opDrop
-	return sub.s.append(w.record[:])
+	return sub.append(w.record[:])
 }
 
 // append stores records, each of which reports its own error, and returns the first error.
-func (s *Service) append(batch []store.Message) error {
+func (sub *subscription) append(batch []store.Message) error {
+	s := sub.s
+
 	// The snapshot that Close writes is final, and the engine stops after it.
 	var end message.PhyOffset
 	var err error = store.ErrShutdown
-	if !s.closed.Load() {
+	switch {
+	case s.closed.Load():
+	case sub.onLoop:
+		end, err = s.o.Appender.AppendFromLoop(batch)
+	default:
 		end, err = s.o.Appender.Append(batch)
 	}
 

@@ -57,7 +57,7 @@
 //
 // # Files
 //
-//	request.go, wait.go                  checking a pop, and holding it until there is a message
+//	poll.go, check.go, wait.go           a pop, its checks, and holding it until there is a message
 //	search.go, take.go, peek.go          choosing queues and reading messages
 //	ack.go, retry.go                     how a delivery ends
 //	subscription.go, queue.go            the state; registry.go finds it, budget.go bounds it

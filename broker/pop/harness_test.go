@@ -1,6 +1,7 @@
 package pop
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/produce"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -119,6 +121,54 @@ func queueID(id message.QueueID) func(*Request) { return func(r *Request) { r.Qu
 
 func tags(expression string) func(*Request) {
 	return func(r *Request) { r.Filter, _ = filter.NewCache().Tags([]byte(expression)) }
+}
+
+type signal struct{ loop.Signal }
+
+func (s signal) Wake() { s.Notify() }
+
+// Pop drives a Poll as a front end does, until it has a result, r.Wait has passed or ctx ends. Each
+// search is first tried without blocking, so that all tests cover both modes.
+func (f *fixture) Pop(ctx context.Context, r *Request, res *Result) *wire.Error {
+	res.Release()
+	woken := signal{loop.NewSignal()}
+	p := &Poll{Request: *r, Waker: woken}
+	defer f.End(p)
+	timeout := time.After(r.Wait)
+	for {
+		if ctx.Err() != nil {
+			p.Cancel()
+		}
+		wait, err := f.Search(p, store.NonBlocking)
+		f.Engine.WakeDispatcher()
+		if err == ErrWouldBlock {
+			wait, err = f.Search(p, store.Blocking)
+		}
+		if !wait {
+			*res = p.Result
+			return err
+		}
+		if err := f.Park(p); err != nil {
+			return err
+		}
+		select {
+		case <-woken.Signal:
+		case <-ctx.Done():
+		case <-timeout:
+			p.Cancel()
+		}
+		f.Unpark(p)
+	}
+}
+
+// notify reports whether a notification finds a message.
+func (f *fixture) notify(options ...func(*Request)) bool {
+	f.t.Helper()
+	r := request(options...)
+	r.Probe = true
+	var res Result
+	f.ok(f.Pop(f.t.Context(), r, &res))
+	return res.Found
 }
 
 // describe lists the bodies, each followed by one ' per earlier counted delivery.

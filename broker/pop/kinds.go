@@ -2,7 +2,6 @@ package pop
 
 import (
 	"cmp"
-	"time"
 
 	"peregrine/broker/filter"
 	"peregrine/broker/names"
@@ -15,6 +14,10 @@ import (
 // POP reads every kind of queue that the store has. The rest of the package is written for a plain
 // queue, in which each offset has one unit and one record in the local log. This file holds what
 // differs for light queues, batch records, compacted queues and the tier.
+
+// isPlain reports whether an event loop may serve a topic. Light queues are in a database,
+// compacted ones in files of their own, and batch records must be taken apart.
+func isPlain(topic *topics.Topic) bool { return !topic.IsLight() && topic.Kind() == topics.Simple }
 
 // Light queues (LMQ) and light groups are not configured one by one, and can be very numerous.
 
@@ -105,26 +108,21 @@ func (sub *subscription) retryFailed(err *wire.Error) (pause message.Millis) {
 // unreadable says why a search has left messages in their queues. The search goes on with other
 // queues, which may not need the tier.
 type unreadable struct {
-	fetched <-chan struct{} // set if a queue waits for the tier, which is no error for a pop
-	err     *wire.Error     // any other cause
+	fetched    <-chan struct{} // set if a queue waits for the tier, which is no error for a pop
+	wouldBlock bool            // a NonBlocking search has stopped
+	err        *wire.Error     // any other cause
 }
 
 // note records the error of a read.
 func (u *unreadable) note(cause error) {
-	if fetched := store.Pending(cause); fetched != nil {
+	switch fetched := store.Pending(cause); {
+	case cause == store.ErrWouldBlock:
+		u.wouldBlock = true
+	case fetched != nil:
 		u.fetched = fetched
-	} else {
+	default:
 		u.err = readFailed(cause)
 	}
-}
-
-// fetching reports whether a held pop must wait on the channels of fetchWait.
-func (u *unreadable) fetching() bool { return u.fetched != nil }
-
-// fetchWait returns the end of the fetch, and a timer for looking at the other queues meanwhile.
-// The pop cannot wait in the waitList: its queue is still marked, and would wake it at once.
-func (u *unreadable) fetchWait() (fetched <-chan struct{}, poll <-chan time.Time) {
-	return u.fetched, time.After(fetchPoll * time.Millisecond)
 }
 
 // failPeek empties res and returns an error if anything was left. A peek is never held, so its

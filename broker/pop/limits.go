@@ -7,15 +7,15 @@ import (
 )
 
 const (
-	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the tier looks
-	// again.
+	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the tier or for
+	// memory looks again.
 	fetchPoll = 100
 	// CountMax is the largest number of messages in one pop.
 	CountMax = 32
 	// InvisibleMax is the longest invisible time. Apache RocketMQ's follows from timerMaxDelaySec.
 	InvisibleMax = 366 * 24 * time.Hour
-	// waitMax caps the time for which a pop is held.
-	waitMax = 2 * time.Minute
+	// WaitMax caps the time for which a pop is held.
+	WaitMax = 2 * time.Minute
 	// attemptIDBytesMax bounds Request.AttemptID. Clients send a UUID.
 	attemptIDBytesMax = 128
 
@@ -38,14 +38,15 @@ const (
 	recordUnitBytes = 256
 	// unitsPerRead is the size of a cursor's buffer.
 	unitsPerRead = 64
-	// entriesPerRecord bounds the entries of one log record.
+	// entriesPerRecord bounds the entries of one log record, and the acks of one call on an event
+	// loop.
 	entriesPerRecord = 1024
 
-	// Estimates of memory. A held pop includes its goroutine.
+	// Estimates of memory. A held pop includes the front end's entry.
 	subscriptionBytes = 2048
 	queueBytes        = 160
 	deliveryBytes     = 112
-	heldBytes         = 8 << 10
+	heldBytes         = 1 << 10
 
 	// supersededMax is the size of each generation of Service.superseded.
 	supersededMax = 1 << 14

@@ -22,7 +22,7 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 
 	// The empty subscription only lets search.read reach the service. It is never registered.
 	res.budget = &s.results
-	p := search{r: &Request{Count: count}, res: res, sub: &subscription{s: s}, work: scanUnitsMax}
+	p := search{r: &Request{Count: count}, res: res, mode: store.Blocking, sub: &subscription{s: s}, work: scanUnitsMax}
 	units := make([]store.Unit, CountMax)
 	for retry := range uint8(3) {
 		t := s.o.Topics.Find(RetryTopic(group, topic, retry))

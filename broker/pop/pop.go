@@ -1,7 +1,6 @@
 package pop
 
 import (
-	"context"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -44,6 +43,9 @@ type Request struct {
 	Owner clients.ConnID
 	// Client, if not 0, limits one connection's share of the held pops. The default is Owner.
 	Client clients.ConnID
+	// Probe makes it a notification, which only reports whether there is a message. It ignores
+	// Count, Invisible, FromMin, AttemptsMax and Owner.
+	Probe bool
 	// Turn, if not nil, is a semaphore for the pops of one connection. A pop takes messages only
 	// after sending to it. If it has taken some, the caller receives from it once they are written.
 	Turn chan struct{}
@@ -104,6 +106,7 @@ func BaseTopic(group, name string) (topic string, retry uint8) {
 // Appender stores the broker's own records; see produce.Service.
 type Appender interface {
 	Append(batch []store.Message) (end message.PhyOffset, err error)
+	AppendFromLoop(batch []store.Message) (end message.PhyOffset, err error)
 	Durable(end message.PhyOffset) error
 }
 
@@ -130,7 +133,8 @@ type Options struct {
 	Logger   *slog.Logger
 }
 
-// Service is safe for concurrent use. Its methods may block, except Arrived.
+// Service is safe for concurrent use. Its methods may block, except Arrived, those that take a Poll
+// or a store.ReadMode in NonBlocking mode, Names and Held.
 type Service struct {
 	o        Options
 	config   atomic.Pointer[config.Config] // replaced by Configure
@@ -145,8 +149,7 @@ type Service struct {
 	superseded recentSet
 	copiers    chan struct{} // a semaphore that bounds the memory for copying messages outside pops
 
-	serving  context.Context // ends with Shutdown
-	shutdown context.CancelFunc
+	stopping atomic.Bool  // set by Shutdown
 	closed   atomic.Bool  // Close has begun, so nothing more may be appended
 	logged   atomic.Int64 // end of the last record that this package appended
 }
@@ -166,7 +169,6 @@ func Open(o Options) (*Service, error) {
 	s := &Service{o: o, registry: newRegistry(), copiers: make(chan struct{}, copiersMax)}
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
-	s.serving, s.shutdown = context.WithCancel(context.Background())
 	s.state.limit = o.BytesMax
 	s.holds.limit = o.BytesMax
 	s.results.limit = o.BytesMax
@@ -195,7 +197,10 @@ func (s *Service) Configure(c *config.Config) { s.config.Store(c) }
 func (s *Service) Modes() *Modes { return s.modes }
 
 // Shutdown ends the held pops and makes further ones return nothing. Acknowledgements still work.
-func (s *Service) Shutdown() { s.shutdown() }
+func (s *Service) Shutdown() {
+	s.stopping.Store(true)
+	s.WakeAll()
+}
 
 // Stats is a snapshot for metrics. The counters run from the start of the process.
 type Stats struct {

@@ -133,22 +133,6 @@ func TestFailedPopPassesItsWakeUpOn(t *testing.T) {
 	})
 }
 
-// A connection that is not writable gets nothing, and does not keep a message from others.
-func TestPopWaitsForItsTurn(t *testing.T) {
-	run(t, func(f *fixture) {
-		turn := make(chan struct{}, 1)
-		inTurn := func(r *Request) { r.Turn, r.Count = turn, 1 }
-		first, second, other := f.hold(inTurn), f.hold(inTurn), f.hold(atMost(1))
-		for _, body := range []string{"a", "b", "c"} {
-			f.put(0, body)
-			f.sleep(0)
-		}
-		f.equal("pops", []string{ended(first), ended(second), ended(other)}, "[a waiting b]")
-		<-turn
-		f.equal("in its turn", ended(second), "c")
-	})
-}
-
 func TestEndedPopTakesNothing(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")
@@ -156,13 +140,13 @@ func TestEndedPopTakesNothing(t *testing.T) {
 		cancel()
 		var res Result
 		f.ok(f.Pop(ctx, request(waiting(time.Minute)), &res))
-		found, _ := f.Notify(f.t.Context(), request())
+		found := f.notify()
 		f.equal("notification", found, true)
 		f.ok(f.Peek("G", "T", AnyQueue, 5, &res))
 		f.equal("peek", describe(&res), "a")
 		res.Release()
 		f.pop("a")
-		found, _ = f.Notify(f.t.Context(), request(waiting(time.Second)))
+		found = f.notify(waiting(time.Second))
 		f.equal("notification", found, false)
 		f.equal("reserved", f.results.used.Load(), 0)
 	})

@@ -167,7 +167,7 @@ func TestNotificationDoesNotChooseTheStart(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a", "b")
 		before := f.Store.Wrote()
-		found, _ := f.Notify(f.t.Context(), request())
+		found := f.notify()
 		f.equal("after the notification", []any{found, f.Store.Wrote() - before, f.Offsets.Groups()}, "[true 0 []]")
 		f.pop("b")
 	}, "initPopOffsetByCheckMsgInMem=false")

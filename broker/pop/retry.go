@@ -147,7 +147,7 @@ func (r *retryRound) appendCopies() *wire.Error {
 	if len(r.retries) == 0 {
 		return nil
 	}
-	if err := r.sub.s.append(r.retries); err != nil {
+	if err := r.sub.append(r.retries); err != nil {
 		return rejectionOf(err)
 	}
 	return nil
@@ -264,7 +264,7 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 		p.Set([]byte(message.PropertyOriginMessageID), message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
 
-	if err := s.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
+	if err := sub.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
 		return rejectionOf(err)
 	}
 

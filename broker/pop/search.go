@@ -16,17 +16,15 @@ import (
 
 // search is the state of a pop. Each run looks through the ready queues once.
 type search struct {
-	r     *Request
-	res   *Result
-	probe bool // stop at the first message and take none
+	r    *Request
+	res  *Result
+	mode store.ReadMode
 
-	// The outcome of the last run, which tells poll whether and for what to wait.
+	// The outcome of the last run, which tells Park whether and for what to wait.
 	sub    *subscription
-	found  bool
+	found  bool  // by a probe
 	needs  int64 // bytes that the result budget did not have
 	unread unreadable
-
-	hasTurn, needsTurn bool // see Request.Turn
 
 	// Valid during one run.
 	w       *scratch
@@ -48,6 +46,14 @@ func (p *search) run() *wire.Error {
 		err = cmp.Or(err, p.unread.err)
 	}
 
+	// Nothing is applied yet, so a Blocking search starts over. Delivering only what is in memory
+	// would starve the queues that are not.
+	if p.unread.wouldBlock {
+		p.w.entries = p.w.entries[:0]
+		p.res.Release()
+		err = ErrWouldBlock
+	}
+
 	// This is step 1 of the package comment. What was collected before an error is delivered, but
 	// nothing is unless commit accepts it: a message without a delivery would be popped again.
 	if len(p.w.entries) > 0 {
@@ -60,11 +66,12 @@ func (p *search) run() *wire.Error {
 	p.sub.settle()
 	p.endRun()
 
-	if len(p.res.Messages) == 0 || p.probe {
+	if len(p.res.Messages) == 0 || p.r.Probe {
 		p.res.Release()
+		p.res.Found = p.found
 		return err
 	}
-	p.found = true
+	p.res.Found = true
 	p.count()
 	return nil
 }
@@ -75,9 +82,7 @@ func (p *search) beginRun() {
 	p.res.budget = &p.sub.s.results
 	p.now = p.sub.s.o.Store.Now()
 	p.work = scanUnitsMax
-	p.full = false
-	p.needs = 0
-	p.unread = unreadable{}
+	p.w.resident.Expire()
 }
 
 // endRun gives up the buffers, which a held pop must not keep.
@@ -156,6 +161,11 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 		return nil
 	}
 
+	if p.mode == store.NonBlocking { // start may read a queue's file
+		p.leave(store.ErrWouldBlock)
+		return ErrWouldBlock
+	}
+
 	// initMode applies only to a new group, and skipping a retry would lose it. The offsets tell
 	// start whether the group is new, unless their table was too full to take those of its queues.
 	fromMin := p.r.FromMin || len(sub.queues[retry]) > 0 || strings.HasPrefix(topic.Name(), topics.RetryPrefix)
@@ -204,8 +214,11 @@ func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, f
 
 // done reports whether the run has enough, or has held the subscription's lock for long enough.
 func (p *search) done() bool {
-	return p.found || p.full || p.work <= 0 || len(p.res.Messages) >= p.r.Count
+	return p.found || p.full || p.unread.wouldBlock || p.work <= 0 || len(p.res.Messages) >= p.r.Count
 }
+
+// The orders in which a pop reads its topic and the retry topics, as values of Handle.Retry.
+var topicFirst, topicLast = []uint8{0, 1, 2}, []uint8{1, 2, 0}
 
 // collect fills the result and the entries.
 func (p *search) collect() *wire.Error {
@@ -225,16 +238,16 @@ func (p *search) collect() *wire.Error {
 
 	// Deliveries stay in memory until they end, so a group that does not acknowledge must be
 	// stopped before it takes more.
-	if !p.probe && (!sub.s.state.allows(sub.group, deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
+	if !p.r.Probe && (!sub.s.state.allows(sub.group, deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
 		return errStateFull
 	}
 
 	start, retriesFirst := p.readOrder()
-	order := []uint8{0, 1, 2}
+	order := topicFirst
 	if r.Ordered {
 		order = order[:1] // ordered messages are repeated in place, not through a retry topic
 	} else if p.sub.s.o.Store.IntN(100) < retriesFirst {
-		order = []uint8{1, 2, 0} // or a backlog in the topic would starve the retries
+		order = topicLast // or a backlog in the topic would starve the retries
 	}
 	for _, retry := range order {
 		// The retries of all queues share queue 0, so the request's queue id does not apply.
@@ -289,7 +302,8 @@ func (p *search) byPriority() bool {
 // readTopic reads ready queues; id and start are as for waitList.take.
 func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Error {
 	sub := p.sub
-	var read bitSet
+	read := &p.w.read
+	read.clear()
 	for !p.done() {
 		next := sub.waits.take(retry, id, start)
 		if next < 0 {
@@ -354,7 +368,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 	before := len(p.w.entries)
 
 	// Retention may have deleted the messages at q.next.
-	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], store.Blocking)
+	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], p.mode)
 	if r.Filter == nil || r.Filter.All() {
 		c.Expect(r.Count - len(p.res.Messages)) // each unit is a match, so more would be wasted
 	}
@@ -399,8 +413,12 @@ func (p *search) setAttempt(q *queue, before int) {
 // repeat delivers the batch again from its first unacknowledged message, including later ones that
 // were acknowledged. The rest of the batch follows in later pops.
 func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
-	if p.probe {
+	if p.r.Probe {
 		p.found = true
+		return nil
+	}
+	if p.mode == store.NonBlocking { // these messages are older, and their units may be on disk
+		p.leave(store.ErrWouldBlock)
 		return nil
 	}
 

@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // subscription is the state of one group for one topic.
@@ -25,6 +26,7 @@ type subscription struct {
 	// has the entries in the order in which they took effect.
 	mu sync.Mutex
 
+	onLoop  bool // an event loop holds mu; see lockFor
 	dropped bool // it has left the registry; a request that still has the pointer looks it up again
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
@@ -64,6 +66,37 @@ func (s *Service) lock(key subKey, create bool) *subscription {
 		}
 		sub.mu.Unlock() // it was dropped while we waited, and may have a successor by now
 	}
+}
+
+// lockFor is lock, without creating, for a request that may be on an event loop. Release the result
+// with unlock. The only error is ErrWouldBlock.
+//
+// hot: 0 allocs.
+func (s *Service) lockFor(key subKey, mode store.ReadMode) (*subscription, *wire.Error) {
+	if mode == store.Blocking {
+		return s.lock(key, false), nil
+	}
+	sub := s.registry.find(key)
+	if sub == nil {
+		return nil, nil
+	}
+	// The holder may be waiting for the disk.
+	if !sub.mu.TryLock() {
+		return nil, ErrWouldBlock
+	}
+	// The next record of an unlogged subscription has its whole state, and that can be large. The
+	// first pop of a provisional one must decide where the group starts under one lock.
+	if sub.dropped || sub.unlogged || sub.provisional || sub.topicRef == nil || !isPlain(sub.topicRef) {
+		sub.mu.Unlock()
+		return nil, ErrWouldBlock
+	}
+	sub.onLoop = true
+	return sub, nil
+}
+
+func (sub *subscription) unlock() {
+	sub.onLoop = false
+	sub.mu.Unlock()
 }
 
 func (s *Service) newSubscription(key subKey) *subscription {

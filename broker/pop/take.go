@@ -39,10 +39,14 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	case fresh && !p.sub.selects(r, q.retry, &m.View): // a repeated message was selected before
 		p.res.dropLast()
 		return skipped, nil
-	case p.probe:
+	case r.Probe:
 		p.found = true
 		return left, nil
 	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, topics.DLQPrefix):
+		if p.mode == store.NonBlocking { // the dead letter topic may have to be created
+			p.res.dropLast()
+			return p.leave(store.ErrWouldBlock), nil
+		}
 		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
 		p.res.dropLast()
 		if err != nil {
@@ -103,6 +107,12 @@ func (s *Service) isRetryOf(key subKey, retry uint8, v *message.View) bool {
 func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome) {
 	res := p.res
 
+	// Resolving the unit of a batch may read the queue's file, and a large record takes long to
+	// copy.
+	if p.mode == store.NonBlocking && (u.IsInner() || u.Size > resultBytesMax) {
+		return nil, p.leave(store.ErrWouldBlock)
+	}
+
 	// The size is needed before the read, to reserve memory for it.
 	u, err := p.reader.Resolve(source, offset, u)
 	if err != nil && !isMissing(err) {
@@ -134,7 +144,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	res.Messages = append(res.Messages, Message{})
 	m := &res.Messages[len(res.Messages)-1]
 	start := len(*res.buf)
-	buf, err := p.reader.Read(source, *res.buf, offset, u, &m.View)
+	buf, err := p.readRecord(source, *res.buf, offset, u, &m.View)
 	if err != nil {
 		res.Messages = res.Messages[:len(res.Messages)-1]
 		res.budget.release(copies * size)
@@ -152,6 +162,13 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		res.budget.release(copies * spare)
 	}
 	return m, taken
+}
+
+func (p *search) readRecord(q *store.Queue, dst []byte, offset message.QueueOffset, u store.Unit, v *message.View) ([]byte, error) {
+	if p.mode == store.NonBlocking {
+		return q.ReadHotRecord(dst, offset, u, v, &p.w.resident)
+	}
+	return p.reader.Read(q, dst, offset, u, v)
 }
 
 // leave notes why a message cannot be read now.

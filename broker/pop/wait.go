@@ -1,11 +1,12 @@
 package pop
 
 import (
-	"container/list"
 	"math/bits"
 	"sync"
+	"sync/atomic"
+	"time"
 
-	"peregrine/internal/loop"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -25,9 +26,9 @@ func (s *Service) Arrived(q *store.Queue) {
 // if it leaves something. Each mark wakes one pop, and each pop that ends or waits wakes the next
 // while marks remain.
 type waitList struct {
-	mu      sync.Mutex                // guards the fields below and waiter.element; leaf, because dispatch takes it
+	mu      sync.Mutex                // guards the fields below and those of the waiters; dispatch takes it
 	ready   [3]bitSet                 // by Handle.Retry
-	waiters list.List                 // of *waiter, oldest first
+	waiters linked.List[*waiter]      // oldest first
 	held    map[message.QueueID]int64 // number of pops between park and unpark, by requested queue
 	closed  bool                      // the subscription is dropped
 }
@@ -36,8 +37,9 @@ type waitList struct {
 type waiter struct {
 	id      message.QueueID
 	ordered bool
-	woken   loop.Signal
-	element *list.Element // nil unless it is in the list
+	waker   Waker
+	counted bool // in waitList.held
+	element linked.Element[*waiter]
 }
 
 // reads reports whether the pop would read a queue. Its queue id applies only to the topic itself.
@@ -93,11 +95,10 @@ func (l *waitList) offers(w *waiter) bool {
 
 func (l *waitList) wakeFirst(wanted func(*waiter) bool) bool {
 	for e := l.waiters.Front(); e != nil; e = e.Next() {
-		if w := e.Value.(*waiter); wanted(w) {
+		if w := e.Value; wanted(w) {
 			// It leaves the list at once, so that the next mark wakes another pop.
-			l.waiters.Remove(e)
-			w.element = nil
-			w.woken.Notify()
+			e.Remove()
+			w.waker.Wake()
 			return true
 		}
 	}
@@ -138,35 +139,30 @@ func (l *waitList) close() {
 func (l *waitList) park(w *waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	w.counted = true
 	count(&l.held, w.id, 1)
 
 	// A mark that came between the search and now has found no waiter to wake.
 	if l.closed || l.offers(w) {
-		w.woken.Notify()
+		w.waker.Wake()
 		return
 	}
 
 	// This pop may have used up a wake-up while queues remain that only others read.
 	l.passOnLocked()
-	w.element = l.waiters.PushBack(w)
+	w.element.Value = w
+	l.waiters.PushBack(&w.element)
 }
 
-// unpark ends a wait, however it has ended.
-func (l *waitList) unpark(w *waiter) {
+// unpark ends a wait, however it has ended, and reports whether w was still to be woken.
+func (l *waitList) unpark(w *waiter) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	count(&l.held, w.id, -1)
-	if w.element != nil {
-		l.waiters.Remove(w.element)
-		w.element = nil
+	if w.counted {
+		w.counted = false
+		count(&l.held, w.id, -1)
 	}
-
-	// Discard a wake-up that lost the race with the timeout or the context. Its mark remains, and
-	// the pop passes it on when it ends.
-	select {
-	case <-w.woken:
-	default:
-	}
+	return w.element.Remove()
 }
 
 // count returns the number of pops that wait for id, or with all set for any id.
@@ -177,6 +173,37 @@ func (l *waitList) count(id message.QueueID, all bool) int {
 		return l.waiters.Len()
 	}
 	return int(l.held[id])
+}
+
+// sideWait is the wait of a pop for something other than a message. It is rare, and so may have a
+// goroutine.
+type sideWait struct {
+	ended   atomic.Bool
+	stopped chan struct{}
+}
+
+// startSideWait calls waker when done is closed, or after fetchPoll, so that the pop also looks at
+// its other queues.
+func startSideWait(waker Waker, done <-chan struct{}) *sideWait {
+	w := &sideWait{stopped: make(chan struct{})}
+	go func() {
+		select {
+		case <-done:
+		case <-time.After(fetchPoll * time.Millisecond):
+		case <-w.stopped:
+		}
+		if w.ended.CompareAndSwap(false, true) {
+			waker.Wake()
+		}
+	}()
+	return w
+}
+
+// stop reports whether it has prevented the wake-up. It must be called only once.
+func (w *sideWait) stop() bool {
+	prevented := w.ended.CompareAndSwap(false, true)
+	close(w.stopped)
+	return prevented
 }
 
 // bitSet is a set of queue ids.
@@ -198,6 +225,11 @@ func (b *bitSet) add(i int) bool {
 	b.words[i/64] |= 1 << (i % 64)
 	b.count++
 	return true
+}
+
+func (b *bitSet) clear() {
+	clear(b.words)
+	b.count = 0
 }
 
 // remove takes out i, which is an element.

@@ -103,6 +103,16 @@ func (b *Batch) Add(req *Request) *wire.Error {
 // Len returns the number of accepted sends.
 func (b *Batch) Len() int { return len(b.results) }
 
+// Truncate removes the accepted sends after the first n, for a request whose messages are stored
+// either all or not at all.
+func (b *Batch) Truncate(n int) {
+	clear(b.results[n:])
+	b.results = b.results[:n]
+	if n == 0 {
+		b.Reset() // the caller does not reset an empty batch
+	}
+}
+
 // Result returns the i-th accepted send.
 func (b *Batch) Result(i int) *Result {
 	r := &b.results[i]

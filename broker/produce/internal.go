@@ -15,6 +15,15 @@ import (
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
+	end, err = s.AppendFromLoop(batch)
+	s.engine.WakeDispatcher()
+	return end, err
+}
+
+// AppendFromLoop is Append for an event loop, which dispatches at the end of its iteration.
+//
+// hot: 0 allocs.
+func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, err error) {
 	if rejection := s.internalRejection.Load(); rejection != nil {
 		return 0, rejection
 	}
@@ -40,7 +49,6 @@ func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err erro
 		}
 	}
 	s.gate.Appended(end)
-	s.engine.WakeDispatcher()
 	return end, nil
 }
 

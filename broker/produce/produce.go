@@ -114,15 +114,15 @@ func (s *Service) Reject(err *wire.Error) {
 // it is nil. The services retry, as they do during overload.
 func (s *Service) RejectInternal(err *wire.Error) { s.internalRejection.Store(err) }
 
-// AckTimeout returns how long the send that ends at end may wait for the gate, and the response
-// code after that. Replicas take precedence over the sync.
+// AckTimeout returns how long the send that ends at end may wait for the gate, and its error after
+// that, which is FLUSH_SLAVE_TIMEOUT or FLUSH_DISK_TIMEOUT. Replicas take precedence over the sync.
 //
 // hot: atomic loads only.
-func (s *Service) AckTimeout(end message.PhyOffset) (message.Millis, wire.ResponseCode) {
+func (s *Service) AckTimeout(end message.PhyOffset) (message.Millis, *wire.Error) {
 	if s.gate.Replicated() < end {
-		return message.Millis(s.settings.Load().SlaveTimeout), wire.ResponseFlushSlaveTimeout
+		return message.Millis(s.settings.Load().SlaveTimeout), errSlaveTimeout
 	}
-	return message.Millis(s.settings.Load().SyncFlushTimeout), wire.ResponseFlushDiskTimeout
+	return message.Millis(s.settings.Load().SyncFlushTimeout), errFlushTimeout
 }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }

@@ -22,7 +22,7 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 	switch {
 	case r.Err != nil:
 		return nil, 0, r.Err
-	case err == errFlushTimeout, err == errSlaveTimeout:
+	case IsTimeout(err):
 		// The producer gets the offsets too: sending the message again would store it twice.
 		return r, err.Code, nil
 	case err != nil:
@@ -35,6 +35,10 @@ var (
 	errFlushTimeout = wire.NewError(wire.ResponseFlushDiskTimeout, "the message is stored, but was not synced within syncFlushTimeout")
 	errSlaveTimeout = wire.NewError(wire.ResponseFlushSlaveTimeout, engine.ErrSlaveTimeout.Error())
 )
+
+// IsTimeout reports whether err is about a send that is stored, but was not synced or replicated in
+// time.
+func IsTimeout(err *wire.Error) bool { return err == errFlushTimeout || err == errSlaveTimeout }
 
 // CommitAndWait commits the batch and blocks until its sends may be acknowledged. The error applies
 // to the sends whose Result has none; with FLUSH_DISK_TIMEOUT and FLUSH_SLAVE_TIMEOUT they are

@@ -1,34 +1,20 @@
 package remoting
 
 import (
-	"errors"
-
 	"peregrine/broker/acl"
-	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/wire"
 )
 
-var errUntrustedProxy = errors.New("PROXY header from a peer that is not in peregrine.trustedProxies")
-
-// proxied runs when a PROXY header has named the client. With access control, only a trusted peer
-// may send one.
-func (s *Server) proxied(c *netio.Conn) {
-	c.State.(*connState).host = message.HostOf(c.Remote)
-	if s.access != nil && c.Remote != c.Source {
-		_ = s.access.RejectProxy(c.Source, c.Remote)
-		c.CloseAfterIteration(errUntrustedProxy)
-	}
-}
-
-// admit authorizes a send or pull on its event loop, or responds with the denial. It keeps the
-// principal for a pull that has to wait.
+// admit authorizes a request on its event loop, or responds with the denial. It leaves the call in
+// the loop's state, for a request that has to wait or that names further resources.
 //
 // hot: 0 allocs on success.
-func (s *Server) admit(ls *loopState, c *netio.Conn, cmd *wire.Command) bool {
-	call, err := s.access.Remoting(&ls.verifier, cmd, c.Source)
+func (c *conn) admit(cmd *wire.Command) bool {
+	ls := c.loop
+	call, err := c.server.access.Remoting(&ls.verifier, cmd, c.Net.Source)
 	if err != nil {
-		ls.reject(c, cmd, err)
+		c.reject(cmd, err)
 	}
 	ls.pullRequest.principal = call.Principal
 	ls.call = call
@@ -52,10 +38,10 @@ func (r *pullRequest) reauthorize(c *netio.Conn) *wire.Error {
 }
 
 // authorize admits a request on a control worker. The call is nil without access control.
-func (s *Server) authorize(w *controlWorker, q *controlQueue, cmd *wire.Command) (*acl.Call, *wire.Error) {
-	if s.access == nil {
+func (c *conn) authorize(w *workerState, cmd *wire.Command) (*acl.Call, *wire.Error) {
+	if c.server.access == nil {
 		return nil, nil
 	}
-	call, err := s.access.Remoting(&w.verifier, cmd, q.source)
+	call, err := c.server.access.Remoting(&w.verifier, cmd, c.Net.Source)
 	return &call, err
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/fetch"
+	"peregrine/broker/frontend"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -13,17 +14,16 @@ import (
 // coldReaders serve pulls whose units or records are not in memory. A page fault on an event loop
 // would stall all its connections. They also parse and evaluate SQL92 filters.
 type coldReaders struct {
-	server  *Server
-	jobs    chan *coldPull
-	quit    chan struct{}
-	readers []activity
-	parked  atomic.Int64 // pulls that wait for the tier
+	server *Server
+	jobs   chan *coldPull
+	parked atomic.Int64 // pulls that wait for the tier
 }
 
 // coldPull is a pull for which bytes are reserved on its connection. That limits a connection to
 // a few at a time. The reader posts it back to the loop, after the response if there is one.
 type coldPull struct {
 	pullRequest
+	conn            *conn
 	reserved        int
 	again           bool // there is no response yet; the loop runs the pull again
 	messages, bytes int  // in the response
@@ -33,63 +33,66 @@ type coldPull struct {
 var errColdBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
 
 func startColdReaders(s *Server, count int) *coldReaders {
-	r := &coldReaders{server: s, jobs: make(chan *coldPull, coldJobsMax), quit: make(chan struct{}), readers: make([]activity, count)}
-	for i := range r.readers {
-		s.workers.Go(func() { r.run(&r.readers[i]) })
+	r := &coldReaders{server: s, jobs: make(chan *coldPull, coldJobsMax)}
+	for range count {
+		a := new(frontend.Activity)
+		s.front.Watch("a cold reader", a)
+		s.front.Go(func() { r.run(a) })
 	}
 	return r
 }
 
-// stop makes the readers exit.
-func (r *coldReaders) stop() { close(r.quit) }
-
 // submit queues a pull, or rejects it if the queue is full. It returns false if the pull must be
 // deferred.
-func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) bool {
+func (r *coldReaders) submit(c *conn, req *pullRequest) bool {
 	size := max(req.MaxBytes, r.server.fetch.BatchBytes())
-	if !c.Admit(size) {
+	if !c.Net.Admit(size) {
 		return false
 	}
-	job := &coldPull{pullRequest: *req, reserved: size}
+	job := &coldPull{pullRequest: *req, conn: c, reserved: size}
 	select {
 	case r.jobs <- job:
-		c.Reserve(size)
-		c.BeginRequest()
+		c.Net.Reserve(size)
+		c.Net.BeginRequest()
 		if req.MaxBytes == 0 && !req.IsSQL() {
-			ls.count[countColdPulls]++
+			c.loop.count[countColdPulls]++
 		}
 	default:
-		r.server.rejectPull(c, req, errColdBusy)
+		c.rejectPull(req, errColdBusy)
 	}
 	return true
 }
 
-// finished runs on the loop when a reader is done with job.
-func (r *coldReaders) finished(ls *loopState, c *netio.Conn, job *coldPull) {
-	c.Release(job.reserved)
-	if job.again {
-		r.server.rerun(ls, c, &job.pullRequest)
-	} else if !job.parked {
-		ls.countPull(job.messages, job.bytes)
+// RunOnLoop runs when a reader is done with job.
+func (job *coldPull) RunOnLoop() {
+	c := job.conn
+	if !c.Attach() {
+		return
 	}
-	ls.runDeferred(r.server, c)
+	c.Net.Release(job.reserved)
+	if job.again {
+		c.rerun(&job.pullRequest)
+	} else if !job.parked {
+		c.loop.countPull(job.messages, job.bytes)
+	}
+	c.runDeferred()
 }
 
-func (r *coldReaders) run(a *activity) {
+func (r *coldReaders) run(a *frontend.Activity) {
 	var res fetch.Result
 	for {
 		select {
-		case <-r.quit:
+		case <-r.server.front.Stopping():
 			return
 		case job := <-r.jobs:
-			a.begin()
+			a.Begin()
 			if buf := r.read(job, &res); buf != nil {
-				r.server.net.Post(int(job.ref.Loop), netio.Mail{Kind: netio.MailResponse, Ref: job.ref, Buf: buf})
+				r.server.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: job.ref, Buf: buf})
 			}
 			if !job.parked {
-				r.server.net.Post(int(job.ref.Loop), netio.Mail{Kind: netio.MailRerun, Done: 1, Ref: job.ref, Held: job})
+				job.conn.Finish(job)
 			}
-			a.end()
+			a.End()
 		}
 	}
 }
@@ -102,15 +105,15 @@ func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) bool {
 		return false
 	}
 	r.parked.Add(1)
-	next := &coldPull{pullRequest: job.pullRequest, again: true}
+	next := &coldPull{pullRequest: job.pullRequest, conn: job.conn, again: true}
 	job.parked = true
-	r.server.net.Post(int(job.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: job.ref, Held: job})
-	r.server.workers.Go(func() {
+	job.conn.loop.Post(job)
+	r.server.front.Go(func() {
 		defer r.parked.Add(-1)
 		select {
 		case <-fetched:
-			r.server.net.Post(int(next.ref.Loop), netio.Mail{Kind: netio.MailRerun, Done: 1, Ref: next.ref, Held: next})
-		case <-r.quit:
+			next.conn.Finish(next)
+		case <-r.server.front.Stopping():
 		}
 	})
 	return true

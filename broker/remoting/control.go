@@ -1,37 +1,67 @@
 package remoting
 
 import (
-	"runtime/debug"
+	"bytes"
 	"strings"
 	"sync"
 	"time"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/stats"
-	"peregrine/internal/message"
-	"peregrine/internal/stagetime"
 	"peregrine/netio"
 	"peregrine/wire"
 )
 
-// controlWorker is the state of one worker goroutine.
-type controlWorker struct {
-	activity
-	decoder  wire.Decoder
-	command  wire.Command
-	batch    *produce.Batch // nil outside laneBroker
-	codec    sendCodec
-	verifier acl.Verifier
-	waited   stagetime.Stage // time that requests spend in the queue
+// controlJob is a request for a control worker. It implements frontend.Job.
+type controlJob struct {
+	conn  *conn
+	frame []byte
+	to    sender
 }
 
-// work serves one request and returns the size of the response that it has posted.
-func (p *controlPool) work(w *controlWorker, q *controlQueue, job *controlJob) (size int) {
-	w.waited.Took(time.Since(job.since), 1)
-	response, later := p.serve(w, q, job)
-	if len(job.frame) > retainedFrameMax {
+// workerState is the scratch space of one control worker.
+type workerState struct {
+	decoder  wire.Decoder
+	command  wire.Command
+	batch    *produce.Batch // nil without a broker
+	codec    sendCodec
+	verifier acl.Verifier
+}
+
+// submit queues a copy of the frame, or rejects it if there is no room.
+func (c *conn) submit(cmd *wire.Command, frame []byte) {
+	o := frontend.JobOptions{Bytes: decodedPerByte * len(frame)}
+	switch wire.RequestCode(cmd.Code) {
+	case wire.RequestGetRouteInfoByTopic:
+		if c.role == roleNamesrv && o.Bytes <= frontend.SmallJobBytes {
+			o.Lane = frontend.LaneRoutes
+		}
+	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
+		wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
+		o.Bytes = len(frame) // the body is not decoded
+	}
+	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
+	o.Admitted = func() { job.frame = bytes.Clone(frame) }
+	if err := c.Submit(job, o); err != nil {
+		job.Reject(err)
+	}
+}
+
+// Reject implements frontend.Job.
+func (j *controlJob) Reject(err *wire.Error) {
+	if out := &j.conn.Net.Out; !j.to.oneway {
+		*out = wire.AppendResponse(*out, j.to.enc, j.to.opaque, err.Code, err.Remark, nil, nil)
+	}
+}
+
+// Run implements frontend.Job.
+func (j *controlJob) Run(worker *frontend.Worker) (size int) {
+	w := j.conn.server.stateOf(worker)
+	response, later := j.serve(worker, w)
+	if len(j.frame) > retainedFrameMax {
 		w.decoder = wire.Decoder{}
 		w.command = wire.Command{}
 		w.codec = sendCodec{}
@@ -40,34 +70,46 @@ func (p *controlPool) work(w *controlWorker, q *controlQueue, job *controlJob) (
 		size = len(response.B)
 	}
 	if !later {
-		p.post(q.ref, response)
+		j.conn.Respond(response)
 	}
 	return size
 }
 
-// forget removes a closed connection from the tables.
-func (s *Server) forget(q *controlQueue) {
-	if q.role == roleNamesrv {
-		s.namesrv.ConnClosed(q.ref)
-		return
+func (s *Server) stateOf(worker *frontend.Worker) *workerState {
+	if worker.State == nil {
+		w := new(workerState)
+		if s.produce != nil {
+			w.batch = s.produce.NewBatch()
+		}
+		worker.State = w
 	}
-	s.locks.ConnClosed(q.conn)
-	s.relay.ConnClosed(q.ref)
-	s.clients.ConnClosed(q.conn)
+	return worker.State.(*workerState)
 }
 
-// post completes a request. response is nil if there is nothing to write.
-func (p *controlPool) post(ref netio.ConnRef, response *netio.Buffer) {
-	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: ref, Buf: response})
+// forget removes a closed connection from the tables.
+func (s *Server) forget(c *frontend.Conn) {
+	if c.Handler().(*conn).role == roleNamesrv {
+		s.namesrv.ConnClosed(c.Net.Ref)
+		return
+	}
+	s.locks.ConnClosed(c.ID)
+	s.relay.ConnClosed(c.Net.Ref)
+	s.clients.ConnClosed(c.ID)
+}
+
+// clipRemark bounds a remark, which may quote the request.
+func clipRemark(remark string) string {
+	if len(remark) > remarkBytesMax {
+		return strings.ToValidUTF8(remark[:remarkBytesMax], "") + "…"
+	}
+	return remark
 }
 
 func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
 	if reply.None || oneway {
 		return nil
 	}
-	if len(reply.Remark) > remarkBytesMax { // it quotes the request
-		reply.Remark = strings.ToValidUTF8(reply.Remark[:remarkBytesMax], "") + "…"
-	}
+	reply.Remark = clipRemark(reply.Remark)
 	buf := netio.GetBuffer(512 + len(reply.Body))
 	buf.B = wire.AppendReply(buf.B, enc, opaque, reply)
 	return buf
@@ -76,96 +118,93 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 // controlCall is a request that a worker is serving. A processor that responds later may keep it
 // alive, so it does not refer to the job, which holds the frame.
 type controlCall struct {
-	pool   *controlPool
-	worker *controlWorker
-	queue  *controlQueue
+	conn   *conn
+	worker *frontend.Worker
+	state  *workerState
 	cmd    *wire.Command
 	access *acl.Call
 
 	reply    wire.Reply
 	response *netio.Buffer       // set in place of reply by sends, which encode their own responses
 	end      func(*netio.Buffer) // set if the request is completed asynchronously
+	parked   bool                // it waits for the tier, and is then served again
 }
 
 // serve returns the response frame, or nil if there is none. If later is true, the processor
 // completes the request itself. A panic fails only this request.
-func (p *controlPool) serve(w *controlWorker, q *controlQueue, job *controlJob) (response *netio.Buffer, later bool) {
-	s := p.server
+func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (response *netio.Buffer, later bool) {
+	s := j.conn.server
 	cmd := &w.command
-	if err := w.decoder.Decode(job.frame, cmd); err != nil {
+	if err := w.decoder.Decode(j.frame, cmd); err != nil {
 		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
 	}
 	if cmd.IsResponse() { // a client responds to a request of the broker
-		s.relay.Complete(q.ref, cmd)
+		s.relay.Complete(j.conn.Net.Ref, cmd)
 		return nil, false
 	}
 
-	c := &controlCall{pool: p, worker: w, queue: q, cmd: cmd, reply: wire.Reply{None: true}}
+	c := &controlCall{conn: j.conn, worker: worker, state: w, cmd: cmd, reply: wire.Reply{None: true}}
 	defer func() {
 		if v := recover(); v != nil {
-			s.panics.Add(1)
-			s.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
-			c.reply = wire.Reply{Code: wire.ResponseSystemError, Remark: "internal error, see the broker's log"}
+			s.front.Panicked(v, "code", cmd.Code)
+			c.reply = frontend.ErrPanic.Reply()
 		}
-		response, later = c.finish(job.parked)
+		response, later = c.finish()
 	}()
-	c.run(job)
+	c.run(j.to)
 	return nil, false // the deferred function sets the results, with or without a panic
 }
 
 // run authorizes the request and passes it to whatever serves its code.
-func (c *controlCall) run(job *controlJob) {
-	s := c.pool.server
-	access, denial := s.authorize(c.worker, c.queue, c.cmd)
+func (c *controlCall) run(from sender) {
+	s := c.conn.server
+	access, denial := c.conn.authorize(c.state, c.cmd)
 	if denial != nil {
 		c.reply = denial.Reply()
 		return
 	}
 	c.access = access
 	defer func() {
-		if !job.parked { // a parked request is served again, and audited then
+		if !c.parked { // a parked request is served again, and audited then
 			access.Audit(c.cmd, c.reply.Code)
 		}
 	}()
-	if c.queue.role == roleNamesrv {
-		c.reply = s.namesrv.Process(c.cmd, c.queue.ref, c.queue.source)
+	if c.conn.role == roleNamesrv {
+		c.reply = s.namesrv.Process(c.cmd, c.conn.Net.Ref, c.conn.Net.Source)
 		return
 	}
 
-	host := message.HostOf(c.queue.remote)
-	c.worker.codec.access = access
-	from := &sender{opaque: c.cmd.Opaque, enc: c.cmd.Encoding, oneway: c.cmd.IsOneway()}
+	c.state.codec.access = access
 	switch wire.RequestCode(c.cmd.Code) {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-		c.response = sendFrame(s.blockingSend(c.worker, c.cmd, from, &host), from.oneway)
+		c.response = sendFrame(s.blockingSend(c.state, c.cmd, &from, &c.conn.Host), from.oneway)
 	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
-		c.response = sendFrame(s.sendReply(c.worker, c.cmd, from, &host, c.respondLater), from.oneway)
+		c.response = sendFrame(s.sendReply(c.state, c.cmd, &from, &c.conn.Host, c.respondLater), from.oneway)
 	default:
-		c.process(job, from)
+		c.process(from)
 	}
 }
 
 // process runs the processor of the request's code.
-func (c *controlCall) process(job *controlJob, from *sender) {
-	s := c.pool.server
+func (c *controlCall) process(from sender) {
+	s := c.conn.server
 	code := wire.RequestCode(c.cmd.Code)
 	process := s.processors[code]
-	if process == nil || c.queue.role == roleFast && isPop(code) {
+	if process == nil || c.conn.role == roleFast && isPop(code) {
 		c.reply = wire.NotSupported(code)
 		return
 	}
 
-	since := job.since
+	since := c.worker.Queued()
 	request := c.newRequest(code, from, since)
 	c.reply = process(request)
-	if request.Fetched != nil {
-		if parked := c.pool.park(c.queue, job, request.Fetched); parked {
-			return
-		}
+	c.parked = request.Fetched != nil && c.worker.Park(request.Fetched)
+	if c.parked {
+		return
 	}
 
 	if pending := c.end != nil && c.reply.None; !pending { // a pending call is counted when it responds
-		s.countCall(code, stats.Call{Response: int32(c.reply.Code), Oneway: from.oneway}, since)
+		s.countCall(code, stats.Call{Response: int32(c.reply.Code), Oneway: from.oneway}, time.Since(since))
 	}
 	if deletesQueues(code) {
 		s.polls.WakeDeleted()
@@ -173,24 +212,22 @@ func (c *controlCall) process(job *controlJob, from *sender) {
 }
 
 // newRequest returns the request as a processor sees it. since is when it was queued.
-func (c *controlCall) newRequest(code wire.RequestCode, from *sender, since time.Time) *processor.Request {
-	s := c.pool.server
-	q := c.queue
+func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.Time) *processor.Request {
+	s := c.conn.server
+	nc := c.conn.Net
 	return &processor.Request{
 		Cmd:     c.cmd,
-		Conn:    q.conn,
-		Peer:    s.relay.Peer(q.ref),
-		Remote:  q.source,
-		Claimed: q.remote,
-		Context: q.ctx,
-		Turn:    q.turn,
+		Conn:    c.conn.ID,
+		Peer:    s.relay.Peer(nc.Ref),
+		Remote:  nc.Source,
+		Claimed: nc.Remote,
+		Context: c.worker.Context(),
 		Access:  c.access,
-		EndTurn: func() { s.net.Post(int(q.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: q.ref, Held: q.turn}) },
 		Later: func() func(wire.Reply) {
 			end := c.respondLater()
 			// By the time this runs, the worker has reused c.cmd for another request.
 			return func(reply wire.Reply) {
-				s.countCall(code, stats.Call{Response: int32(reply.Code), Held: true, Oneway: from.oneway}, since)
+				s.countCall(code, stats.Call{Response: int32(reply.Code), Held: true, Oneway: from.oneway}, time.Since(since))
 				end(replyFrame(from.enc, from.opaque, from.oneway, &reply))
 			}
 		},
@@ -200,16 +237,16 @@ func (c *controlCall) newRequest(code wire.RequestCode, from *sender, since time
 // respondLater makes the request asynchronous, and returns the function that completes it. Only the
 // first call counts, since after a panic both the worker and the processor may respond.
 func (c *controlCall) respondLater() func(*netio.Buffer) {
-	pool, ref := c.pool, c.queue.ref
+	conn := c.conn
 	var once sync.Once
-	c.end = func(response *netio.Buffer) { once.Do(func() { pool.post(ref, response) }) }
+	c.end = func(response *netio.Buffer) { once.Do(func() { conn.Respond(response) }) }
 	return c.end
 }
 
 // finish returns the results of serve.
-func (c *controlCall) finish(parked bool) (response *netio.Buffer, later bool) {
-	c.pool.server.throttled(c.reply.Cause, c.reply.Remark)
-	later = c.end != nil || parked
+func (c *controlCall) finish() (response *netio.Buffer, later bool) {
+	c.conn.server.front.Throttled(c.reply.Cause, c.reply.Remark)
+	later = c.end != nil || c.parked
 	switch {
 	case !later && c.response == nil:
 		return c.encodeReply(), false
@@ -228,20 +265,19 @@ func deletesQueues(code wire.RequestCode) bool {
 	return code == wire.RequestDeleteTopicInBroker || code == wire.RequestCleanExpiredConsumeQueue || code == wire.RequestCleanUnusedTopic
 }
 
-// countCall records the duration of a request that a processor has served.
-func (s *Server) countCall(code wire.RequestCode, call stats.Call, since time.Time) {
+// countCall records the duration of a request other than a send or a pull.
+func (s *Server) countCall(code wire.RequestCode, call stats.Call, took time.Duration) {
 	row, _ := wire.FindCode(code)
 	call.Request = row.Name
 	if call.Response != 0 && wire.ResponseCode(call.Response).Name() == "" { // relayed from a client
 		call.Response = int32(wire.ResponseSystemError)
 	}
-	s.calls.Took(call, time.Since(since))
+	s.calls.Took(call, took)
 }
 
-// isPop reports whether code reads or awaits messages, which the VIP port does not.
+// isPop reports whether a processor belongs to POP, which the VIP port does not serve.
 func isPop(code wire.RequestCode) bool {
-	return code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||
-		code == wire.RequestPollingInfo || code == wire.RequestPopLiteMessage
+	return code == wire.RequestPeekMessage || code == wire.RequestPollingInfo || code == wire.RequestPopLiteMessage
 }
 
 // sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.

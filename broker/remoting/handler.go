@@ -1,14 +1,13 @@
 package remoting
 
 import (
-	"peregrine/broker/clients"
+	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
-	"peregrine/internal/message"
-	"peregrine/netio"
+	"peregrine/internal/linked"
 	"peregrine/wire"
 )
 
-// role selects the requests that a listener serves.
+// role selects the requests that a port serves.
 type role uint8
 
 const (
@@ -17,138 +16,113 @@ const (
 	roleNamesrv
 )
 
-// lane returns the lane for most of the role's requests.
-func (r role) lane() lane {
-	if r == roleNamesrv {
-		return laneNamesrv
+// conn is one connection, and implements frontend.Handler. Other goroutines read only the first
+// four fields.
+type conn struct {
+	*frontend.Conn
+	server *Server
+	loop   *loopState
+	role   role
+
+	parked, deferred linked.List[*heldPull] // oldest first
+	heldBytes        int64
+	holder           int // index in holds.holders, if it has held pulls
+}
+
+func (s *Server) port(addr string, r role) frontend.Port {
+	p := frontend.Port{Addr: addr, Forget: s.forget}
+	p.Open = func(c *frontend.Conn) frontend.Handler {
+		return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index], role: r}
 	}
-	return laneBroker
+	if r == roleNamesrv {
+		p.Lane = frontend.LaneNamesrv
+	}
+	return p
 }
 
-// handler implements netio.Handler. Its methods run on event loops.
-type handler struct{ *Server }
-
-func (h handler) Opened(c *netio.Conn) {
-	c.State = &connState{id: clients.NewConnID(), host: message.HostOf(c.Remote)}
-}
-
-// Frame serves one request: sends and pulls here, everything else on a control worker.
+// Receive serves one request: those that carry or acknowledge messages here, and everything else
+// on a control worker.
 //
-// hot: 0 allocs for sends and hot pulls.
-func (h handler) Frame(c *netio.Conn, frame []byte) {
-	s, ls := h.Server, c.Loop().State.(*loopState)
+// hot: 0 allocs for sends, hot pulls and acks.
+func (c *conn) Receive(frame []byte) {
+	s, ls := c.server, c.loop
 	cmd := &ls.command
 	if len(frame) > retainedFrameMax {
 		ls.large = true
 	}
 	if err := ls.decoder.Decode(frame, cmd); err != nil {
 		ls.count[countUndecodable]++
-		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Source, "err", err)
-		c.CloseAfterIteration(err)
+		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Net.Source, "err", err)
+		c.Net.CloseAfterIteration(err)
 		return
 	}
 	if cmd.IsResponse() {
 		if s.relay.HasPending() {
-			s.control.submit(ls, c, cmd, frame)
+			c.submit(cmd, frame)
 		}
 		return
 	}
-	if role := s.roles[c.Listener]; role != roleNamesrv {
-		switch wire.RequestCode(cmd.Code) {
-		case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-			if s.access == nil || s.admit(ls, c, cmd) {
-				s.send(ls, c, cmd, frame)
-			}
-			return
-		case wire.RequestPullMessage, wire.RequestLitePullMessage:
-			if role == roleBroker {
-				if s.access == nil || s.admit(ls, c, cmd) {
-					s.pull(ls, c, cmd)
-				}
-				return
-			}
-		}
+
+	code := wire.RequestCode(cmd.Code)
+	if !c.servesOnLoop(code) {
+		c.submit(cmd, frame)
+		return
 	}
-	s.control.submit(ls, c, cmd, frame)
+	if s.access != nil && !c.admit(cmd) {
+		return
+	}
+	switch code {
+	case wire.RequestPullMessage, wire.RequestLitePullMessage:
+		c.pull(cmd)
+	case wire.RequestPopMessage, wire.RequestNotification:
+		c.pop(cmd)
+	case wire.RequestAckMessage:
+		c.ack(cmd)
+	case wire.RequestChangeMessageInvisibleTime:
+		c.changeInvisibleTime(cmd)
+	default:
+		c.send(cmd, frame)
+	}
 }
 
-// IterationEnd appends the sends collected during the loop iteration.
+// servesOnLoop reports whether a request begins on the event loop. A worker rejects the reads that
+// the VIP port does not serve.
 //
-// hot: 0 allocs, one acquisition of the append lock.
-func (h handler) IterationEnd(l *netio.Loop) {
-	ls := l.State.(*loopState)
-	if len(ls.senders) > 0 {
-		h.commitSends(ls)
+// hot: 0 allocs.
+func (c *conn) servesOnLoop(code wire.RequestCode) bool {
+	switch code {
+	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
+		wire.RequestAckMessage, wire.RequestChangeMessageInvisibleTime:
+		return c.role != roleNamesrv
+	case wire.RequestPullMessage, wire.RequestLitePullMessage, wire.RequestPopMessage, wire.RequestNotification:
+		return c.role == roleBroker
+	}
+	return false
+}
+
+// Drained implements frontend.Handler.
+func (c *conn) Drained() { c.runDeferred() }
+
+// Closed implements frontend.Handler.
+func (c *conn) Closed() { c.dropHolds() }
+
+// endIteration publishes the loop's counters, and lets go of a large request.
+//
+// hot: 0 allocs.
+func (ls *loopState) endIteration() {
+	if ls.answered > 0 {
+		ls.sendTime.Took(ls.AppendTook, ls.answered)
+		ls.answered = 0
 	}
 	if ls.large {
 		ls.large = false
 		ls.decoder.Release()
 		ls.command = wire.Command{}
 		ls.pullHeader = wire.PullMessageHeader{}
+		ls.pops.headers = popHeaders{}
 		ls.codec.request = produce.Request{}
 		ls.codec.header = wire.SendMessageHeader{}
 		ls.codec.response.TransactionID = nil
 	}
 	ls.publish()
-}
-
-// IterationWritten wakes the dispatcher. It runs after the responses are written, so none waits for
-// the system call.
-//
-// hot: 0 allocs, one atomic load while the dispatcher is awake.
-func (h handler) IterationWritten(l *netio.Loop) {
-	if ls := l.State.(*loopState); ls.appended > 0 {
-		ls.wakeDispatcher(h.Server)
-	}
-}
-
-// Mail handles an event posted by another goroutine or a timer.
-func (h handler) Mail(l *netio.Loop, m netio.Mail) {
-	ls := l.State.(*loopState)
-	switch m.Kind {
-	case netio.MailFlushed:
-		ls.releaseAcks(h.Server)
-	case netio.MailRerun:
-		switch held := m.Held.(type) {
-		case *heldPull:
-			ls.wakeHeld(h.Server, held)
-		case *dispatchWaker:
-			ls.wakeDispatcherNow(h.Server)
-		case *ackQueue:
-			ls.expireAcks(h.Server)
-		case *holds:
-			ls.runDueHolds(h.Server)
-		case *coldPull:
-			if c := l.Conn(m.Ref); c != nil {
-				h.cold.finished(ls, c, held)
-			}
-		case *controlQueue:
-			if c := l.Conn(m.Ref); c != nil {
-				c.State.(*connState).controlPaused = true
-				h.control.resume(c)
-			}
-		case popTurn:
-			if c := l.Conn(m.Ref); c != nil {
-				c.State.(*connState).popsPaused = true
-				h.control.resume(c)
-			}
-		case *closeRequest:
-			if c := l.Conn(m.Ref); c != nil {
-				c.CloseAfterIteration(held.reason)
-			}
-		}
-	case netio.MailDrained:
-		if c := l.Conn(m.Ref); c != nil {
-			h.control.resume(c)
-			ls.runDeferred(h.Server, c)
-		}
-	}
-}
-
-func (h handler) Closed(c *netio.Conn, _ error) {
-	ls := c.Loop().State.(*loopState)
-	if state, ok := c.State.(*connState); ok {
-		ls.dropHolds(h.Server, state)
-		h.control.connClosed(state.control)
-	}
 }

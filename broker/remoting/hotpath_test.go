@@ -1,13 +1,14 @@
 package remoting
 
 import (
+	"cmp"
 	"testing"
 
 	"peregrine/broker/fetch"
+	"peregrine/broker/frontend"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/offsets"
 	"peregrine/broker/produce"
-	"peregrine/broker/stats"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -20,8 +21,7 @@ import (
 type testLoop struct {
 	*Server
 	parts *brokertest.Parts
-	state loopState
-	conn  netio.Conn
+	conn  *conn
 }
 
 func newTestLoop(t testing.TB) *testLoop {
@@ -35,23 +35,28 @@ func newTestLoop(t testing.TB) *testLoop {
 		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
 		Pulled: offsets.NewPositions(), Polls: p.Polls, Stats: p.Stats, MemoryBytes: 1 << 30,
 	})
-	l := &testLoop{Server: s, parts: p}
-	l.state.batch, l.conn.State = s.produce.NewBatch(), &connState{host: brokertest.Host}
-	l.state.sendTime = new(stats.Histogram)
-	return l
+	s.front = frontend.New(frontend.Options{Config: s.config, Engine: p.Engine, Produce: s.produce})
+	ls := &loopState{Loop: s.front.Loops()[0]}
+	c := &conn{Conn: &frontend.Conn{Net: new(netio.Conn), Loop: ls.Loop, Host: brokertest.Host}, server: s, loop: ls}
+	return &testLoop{Server: s, parts: p, conn: c}
 }
 
 // sendFrame runs a send from its frame to its response.
 func (l *testLoop) sendFrame(t testing.TB, frame []byte) {
-	if err := l.state.decoder.Decode(frame[4:], &l.state.command); err != nil {
+	c, ls := l.conn, l.conn.loop
+	if err := ls.decoder.Decode(frame[4:], &ls.command); err != nil {
 		t.Fatal(err)
 	}
-	l.conn.Out = l.conn.Out[:0]
-	l.send(&l.state, &l.conn, &l.state.command, frame[4:])
-	l.commitSends(&l.state)
+	if err := cmp.Or(ls.codec.decode(&ls.command, &c.Host), ls.Batch.Add(&ls.codec.request)); err != nil {
+		t.Fatal(err)
+	}
+	c.Net.Out = c.Net.Out[:0]
+	ls.Batch.Commit()
+	c.Committed(requestOf(&ls.command), 0)
+	ls.Batch.Reset()
 	l.parts.Engine.WakeDispatcher()
-	if l.produce.Stats().Failed+l.state.count[countSendsRejected] > 0 {
-		t.Fatalf("rejected: %q", l.conn.Out)
+	if l.produce.Stats().Failed > 0 {
+		t.Fatalf("rejected: %q", c.Net.Out)
 	}
 }
 
@@ -93,7 +98,7 @@ func BenchmarkPullAssembly(b *testing.B) {
 		if err := l.fetch.Scan(&r.Request, store.NonBlocking, res); err != nil || res.Messages != 32 {
 			b.Fatal(res.Messages, err)
 		}
-		l.conn.Out = l.conn.Out[:0]
-		l.writePull(&l.state, &l.conn, r, res)
+		l.conn.Net.Out = l.conn.Net.Out[:0]
+		l.conn.writePull(r, res)
 	}
 }

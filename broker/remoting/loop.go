@@ -2,70 +2,44 @@ package remoting
 
 import (
 	"sync/atomic"
+	"time"
 
 	"peregrine/broker/acl"
-	"peregrine/broker/clients"
 	"peregrine/broker/fetch"
-	"peregrine/broker/produce"
+	"peregrine/broker/frontend"
 	"peregrine/broker/stats"
-	"peregrine/internal/message"
-	"peregrine/internal/stagetime"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
-// loopState is the state of one event loop. Other goroutines read only published, acks.waiting and
-// the histograms.
+// loopState is what Remoting keeps for one event loop. Other goroutines read only published.
 type loopState struct {
-	loop    *netio.Loop
+	*frontend.Loop
 	decoder wire.Decoder
 	command wire.Command
 	large   bool // the iteration has seen a frame above retainedFrameMax
 
 	verifier acl.Verifier
-	call     acl.Call // of the last send or pull
+	call     acl.Call // of the last request that was served on the loop
 
-	batch    *produce.Batch
-	senders  []sender // one per send in batch
 	codec    sendCodec
-	appended int // sends of this iteration; the dispatcher is woken after the responses are written
-	waker    dispatchWaker
-	acks     ackQueue
+	response []byte // of a send that waits for the gate
 	recode   wire.Decoder
+	answered int              // sends of this iteration that did not wait
+	sendTime *stats.Histogram // per successful send: its batch's append, or its wait for the gate
 
 	pullHeader  wire.PullMessageHeader
 	pullRequest pullRequest
 	pullResult  fetch.Result
 	holds       holds
+	pops        popState
 
 	count     [countKinds]uint64        // totals since the start
 	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
-
-	appendTime stagetime.Stage  // per batch: lock wait, copies and page faults
-	syncWait   stagetime.Stage  // per send: from the append to the acknowledgement
-	sendTime   *stats.Histogram // per successful send: its batch's append, or its wait for the sync
-}
-
-// connState is the state of one connection. It belongs to the connection's loop.
-type connState struct {
-	id   clients.ConnID
-	host message.Host // the client's address as it is stored in records
-
-	parked, deferred pullList
-	heldCount        int // pulls in both lists
-	heldBytes        int64
-	holder           int // index in holds.holders, if heldCount > 0
-
-	control       *controlQueue // nil until the first request for a worker
-	controlPaused bool          // the workers wait for controlPool.resume
-	popsPaused    bool          // and so do held pops
 }
 
 // Kinds of events that loops count.
 const (
 	countSendsRejected = iota
-	countFlushTimeouts
-	countSlaveTimeouts
 	countPulls
 	countPullsFound
 	countPullsMissed
@@ -74,7 +48,6 @@ const (
 	countColdPulls
 	countDeferred
 	countHoldsRejected
-	countControl
 	countUndecodable
 	countKinds
 )
@@ -91,8 +64,43 @@ func (ls *loopState) publish() {
 }
 
 // reject writes an error response, unless the request is one-way.
-func (ls *loopState) reject(c *netio.Conn, cmd *wire.Command, r *wire.Error) {
+func (c *conn) reject(cmd *wire.Command, r *wire.Error) {
 	if !cmd.IsOneway() {
-		c.Out = wire.AppendResponse(c.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
+		c.Net.Out = wire.AppendResponse(c.Net.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
 	}
+}
+
+// sender holds what is needed to respond to a request.
+type sender struct {
+	opaque int32
+	enc    wire.Encoding
+	oneway bool
+}
+
+// flagOneway is in frontend.Request.Flags, whose other bits are the encoding.
+const flagOneway = 0x80
+
+// requestOf returns what package frontend keeps of a request, and senderOf reads it.
+//
+// hot: 0 allocs.
+func requestOf(cmd *wire.Command) frontend.Request {
+	r := frontend.Request{ID: uint32(cmd.Opaque), Flags: uint8(cmd.Encoding)}
+	if cmd.IsOneway() {
+		r.Flags |= flagOneway
+	}
+	return r
+}
+
+func senderOf(r frontend.Request) sender {
+	return sender{opaque: int32(r.ID), enc: wire.Encoding(r.Flags &^ flagOneway), oneway: r.Flags&flagOneway != 0}
+}
+
+var processStart = time.Now()
+
+// timedRequestOf is requestOf for a request whose duration is measured by itself. Sends share the
+// clock reads of their batch.
+func timedRequestOf(cmd *wire.Command) frontend.Request {
+	r := requestOf(cmd)
+	r.Began = int64(time.Since(processStart))
+	return r
 }

@@ -25,86 +25,86 @@ type pullRequest struct {
 // pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
 //
 // hot: 0 allocs, no locks besides the read locks of the tables and the queue.
-func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
-	h, r := &ls.pullHeader, &ls.pullRequest
+func (c *conn) pull(cmd *wire.Command) {
+	h, r := &c.loop.pullHeader, &c.loop.pullRequest
 	if err := h.Decode(cmd); err != nil {
-		ls.reject(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
+		c.reject(cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
-	r.ref = c.Ref
+	r.ref = c.Net.Ref
 	r.opaque = cmd.Opaque
 	r.enc = cmd.Encoding
 	r.holdUntil = 0
 	r.tierWaits = 0
-	forbidden, err := s.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	forbidden, err := c.server.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	if err == nil {
-		ls.count[countPulls]++
+		c.loop.count[countPulls]++
 	}
 	switch {
 	case cmd.IsOneway():
 	case err != nil:
-		c.Out = r.appendError(c.Out, forbidden, err)
-	case !s.runPull(ls, c, r):
-		ls.deferPull(s, c, r)
+		c.Net.Out = r.appendError(c.Net.Out, forbidden, err)
+	case !c.runPull(r):
+		c.deferPull(r)
 	}
 }
 
 // rerun serves or defers a pull that has waited.
 //
 // hot: 0 allocs on success.
-func (s *Server) rerun(ls *loopState, c *netio.Conn, r *pullRequest) {
-	if !s.tryRerun(ls, c, r) {
-		ls.deferPull(s, c, r)
+func (c *conn) rerun(r *pullRequest) {
+	if !c.tryRerun(r) {
+		c.deferPull(r)
 	}
 }
 
 // tryRerun is runPull for a pull that has waited.
-func (s *Server) tryRerun(ls *loopState, c *netio.Conn, r *pullRequest) bool {
-	if s.access != nil {
-		if err := r.reauthorize(c); err != nil {
-			c.Out = r.appendError(c.Out, 0, err)
+func (c *conn) tryRerun(r *pullRequest) bool {
+	if c.server.access != nil {
+		if err := r.reauthorize(c.Net); err != nil {
+			c.Net.Out = r.appendError(c.Net.Out, 0, err)
 			return true
 		}
 	}
-	if forbidden, err := s.fetch.Revalidate(&r.Request); err != nil {
-		c.Out = r.appendError(c.Out, forbidden, err)
+	if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
+		c.Net.Out = r.appendError(c.Net.Out, forbidden, err)
 		return true
 	}
-	return s.runPull(ls, c, r)
+	return c.runPull(r)
 }
 
 // rejectPull responds with a flow-control error.
-func (s *Server) rejectPull(c *netio.Conn, r *pullRequest, err *wire.Error) {
-	s.throttled(err.Cause, err.Remark)
-	c.Out = wire.AppendPullResponse(c.Out, r.enc, r.opaque, err.Code, err.Remark, nil, 0)
+func (c *conn) rejectPull(r *pullRequest, err *wire.Error) {
+	c.server.front.Throttled(err.Cause, err.Remark)
+	c.Net.Out = wire.AppendPullResponse(c.Net.Out, r.enc, r.opaque, err.Code, err.Remark, nil, 0)
 }
 
 // runPull scans the queue and responds, holds the pull, or passes it to a cold reader. It returns
 // false if there is no room for the response until MailDrained.
 //
 // hot: 0 allocs.
-func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) bool {
-	if c.IsBackedUp() {
+func (c *conn) runPull(r *pullRequest) bool {
+	if c.Net.IsBackedUp() {
 		return false
 	}
-	for res := &ls.pullResult; ; {
-		if s.fetch.Scan(&r.Request, store.NonBlocking, res) != nil {
-			return s.cold.submit(ls, c, r)
+	for res := &c.loop.pullResult; ; {
+		if c.server.fetch.Scan(&r.Request, store.NonBlocking, res) != nil {
+			return c.server.cold.submit(c, r)
 		}
-		if res.Bytes > netio.LargeResponseBytes && !c.Admit(res.Bytes) {
+		if res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes) {
 			clear(res.Mapped)
 			return false
 		}
 		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
 			deadline := r.deadline()
 			r.Suspend = 0 // a pull is held only once, unless waitsAgain
-			if held, grown := ls.hold(s, c, r, deadline); held {
+			if held, grown := c.hold(r, deadline); held {
 				return true
 			} else if grown {
 				continue
 			}
 		}
-		s.writePull(ls, c, r, res)
+		c.writePull(r, res)
 		return true
 	}
 }
@@ -135,16 +135,16 @@ func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
 // writePull copies a small response into the output buffer and writes a large one from the mapping.
 //
 // hot: 0 allocs.
-func (s *Server) writePull(ls *loopState, c *netio.Conn, r *pullRequest, res *fetch.Result) {
-	s.fetch.Delivered(&r.Request, res)
-	c.Out = r.appendHeader(c.Out, res)
-	ls.countPull(res.Messages, res.Bytes)
+func (c *conn) writePull(r *pullRequest, res *fetch.Result) {
+	c.server.fetch.Delivered(&r.Request, res)
+	c.Net.Out = r.appendHeader(c.Net.Out, res)
+	c.loop.countPull(res.Messages, res.Bytes)
 	if res.Bytes > copiedBodyMax {
-		c.Writev(res.Mapped)
+		c.Net.Writev(res.Mapped)
 	} else {
 		prefetch(res.Mapped)
 		for _, data := range res.Mapped {
-			c.Out = append(c.Out, data...)
+			c.Net.Out = append(c.Net.Out, data...)
 		}
 	}
 	clear(res.Mapped)

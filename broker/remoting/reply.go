@@ -30,7 +30,7 @@ type pendingReply struct {
 // the client named by REPLY_TO_CLIENT and then stores it if storeReplyMessageEnable is set. It
 // either returns an error frame, or calls later and completes the request asynchronously.
 func (s *Server) sendReply(
-	w *controlWorker, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer),
+	w *workerState, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer),
 ) (rejection []byte) {
 	if err := w.codec.decode(cmd, host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)

@@ -2,24 +2,14 @@ package remoting
 
 import (
 	"strconv"
+	"time"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
-
-var errAckQueueFull = wire.Busy(wire.CausePendingAcks,
-	"[OVERLOAD]too many sends wait for the disk or a slave, start flow control for a while (limit pendingAcksMax)")
-
-// sender holds what is needed to respond to a send.
-type sender struct {
-	conn   *netio.Conn // nil on a control worker
-	opaque int32
-	enc    wire.Encoding
-	oneway bool
-}
 
 // sendCodec is one goroutine's scratch space for decoding sends and encoding their responses.
 type sendCodec struct {
@@ -61,72 +51,75 @@ func (c *sendCodec) decode(cmd *wire.Command, bornHost *message.Host) *wire.Erro
 // send adds a send to the loop's batch, or passes it to a control worker if its topic is missing.
 //
 // hot: 0 allocs.
-func (s *Server) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []byte) {
-	if ls.batch.Records() >= batchRecordsMax {
-		s.commitSends(ls)
-	}
-	err := errAckQueueFull
-	if !ls.acks.full(len(ls.senders)) {
-		err = ls.codec.decode(cmd, &c.State.(*connState).host)
+func (c *conn) send(cmd *wire.Command, frame []byte) {
+	s, ls := c.server, c.loop
+	first, err := ls.BeginSend()
+	if err == nil {
+		err = ls.codec.decode(cmd, &c.Host)
 	}
 	if err == nil {
-		err = ls.batch.Add(&ls.codec.request)
+		err = ls.Batch.Add(&ls.codec.request)
 	} else {
 		ls.count[countSendsRejected]++
 	}
-	switch err {
-	case nil:
-		ls.senders = append(ls.senders, sender{conn: c, opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()})
-	case produce.ErrTopicMissing:
-		s.control.submit(ls, c, cmd, frame)
+	switch {
+	case err == nil:
+		c.EndSend(requestOf(cmd), first)
+	case err == produce.ErrTopicMissing:
+		c.submit(cmd, frame)
+	case cmd.IsOneway():
+		s.front.Throttled(err.Cause, err.Remark)
 	default:
-		if cmd.IsOneway() {
-			s.throttled(err.Cause, err.Remark)
-		} else {
-			c.Out = s.appendSendError(c.Out, cmd.Encoding, cmd.Opaque, err)
-		}
+		c.Net.Out = s.appendSendError(c.Net.Out, cmd.Encoding, cmd.Opaque, err)
 	}
 }
 
-// commitSends appends the loop's batch. Each response is written now or queued for the gate.
+// Committed implements frontend.Handler.
 //
-// hot: 0 allocs, one acquisition of the append lock.
-func (s *Server) commitSends(ls *loopState) {
-	appended, took := ls.batch.Commit()
-	ls.appendTime.Took(took, 1)
-	ls.appended += len(ls.senders)
-	immediate := s.gate.Immediate()
-	queued := false
-	answered := 0
-	for i := range ls.senders {
-		switch to, r := &ls.senders[i], ls.batch.Result(i); {
-		case to.oneway:
-		case r.Err != nil:
-			to.conn.Out = s.appendSendError(to.conn.Out, to.enc, to.opaque, r.Err)
-		case immediate || !r.Wait:
-			to.conn.Out = s.appendSendResponse(to.conn.Out, &ls.codec, to, r, wire.ResponseSuccess)
-			answered++
-		default:
-			ls.queueAck(s, to, r, appended)
-			queued = true
-		}
+// hot: 0 allocs.
+func (c *conn) Committed(request frontend.Request, first int) {
+	s, ls := c.server, c.loop
+	switch to, r := senderOf(request), ls.Batch.Result(first); {
+	case to.oneway:
+	case r.Err != nil:
+		c.Net.Out = s.appendSendError(c.Net.Out, to.enc, to.opaque, r.Err)
+	case ls.MustAwaitGate(r):
+		ls.response = s.appendSendResponse(ls.response[:0], &ls.codec, &to, r, wire.ResponseSuccess)
+		c.AwaitGate(request, r.End(), ls.response)
+	default:
+		c.Net.Out = s.appendSendResponse(c.Net.Out, &ls.codec, &to, r, wire.ResponseSuccess)
+		ls.answered++
 	}
-	if answered > 0 {
-		ls.sendTime.Took(took, answered)
+}
+
+// Released implements frontend.Handler.
+//
+// hot: 0 allocs.
+func (c *conn) Released(request frontend.Request, response []byte, waited time.Duration, err *wire.Error) {
+	switch to := senderOf(request); {
+	case err == nil:
+		c.loop.sendTime.Took(waited, 1)
+		c.Net.Out = append(c.Net.Out, response...)
+	case produce.IsTimeout(err):
+		// The producer gets the offsets too: sending the message again would store it twice.
+		c.Net.Out = appendRecoded(c.Net.Out, response, err.Code, &c.loop.recode)
+	default:
+		c.Net.Out = wire.AppendResponse(c.Net.Out, to.enc, to.opaque, err.Code, err.Remark, nil, nil)
 	}
-	ls.batch.Reset()
-	clear(ls.senders)
-	ls.senders = ls.senders[:0]
-	if queued {
-		// The gate may have advanced or failed before the responses were queued, in which case
-		// postAcked skipped this loop. Both sides publish first and read second, so one sees the
-		// other.
-		ls.releaseAcks(s)
+}
+
+// appendRecoded appends a copy of a response frame with a different code.
+func appendRecoded(dst, frame []byte, code wire.ResponseCode, d *wire.Decoder) []byte {
+	var cmd wire.Command
+	if err := d.Decode(frame[4:], &cmd); err != nil {
+		panic("BUG: remoting: cannot decode a queued response: " + err.Error())
 	}
+	cmd.Code = int32(code)
+	return wire.AppendCommand(dst, &cmd)
 }
 
 // blockingSend serves a send on a control worker and returns the response frame.
-func (s *Server) blockingSend(w *controlWorker, cmd *wire.Command, from *sender, host *message.Host) []byte {
+func (s *Server) blockingSend(w *workerState, cmd *wire.Command, from *sender, host *message.Host) []byte {
 	if err := w.codec.decode(cmd, host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
@@ -169,7 +162,7 @@ type sendErrorHeader struct {
 
 // appendSendError encodes a rejection, and counts it if it is flow control.
 func (s *Server) appendSendError(dst []byte, enc wire.Encoding, opaque int32, err *wire.Error) []byte {
-	s.throttled(err.Cause, err.Remark)
+	s.front.Throttled(err.Cause, err.Remark)
 	return wire.AppendResponse(dst, enc, opaque, err.Code, err.Remark, sendErrorHeader{s.region(), s.traceOn()}, nil)
 }
 

@@ -21,8 +21,8 @@ type tree struct {
 	layers []string
 }
 
-const foundation = "internal/budget internal/config internal/loop internal/message internal/stagetime internal/sysio " +
-	"internal/tlsconfig internal/weakmap "
+const foundation = "internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
+	"internal/sysio internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -30,6 +30,7 @@ var trees = map[string]tree{
 	"internal/budget":     {imports: "internal/sysio"},
 	"internal/config":     {},
 	"internal/exit":       {},
+	"internal/linked":     {},
 	"internal/loop":       {},
 	"internal/message":    {},
 	"internal/stagetime":  {},
@@ -80,6 +81,7 @@ var trees = map[string]tree{
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
+		"frontend",
 		"deletion grpc monitor remoting/relay slavesync snapshots",
 		"remoting/processor",
 		"remoting",
@@ -101,8 +103,8 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "netio/h2 broker/remoting broker/remoting/* cli cli/doctor", // the core serves any protocol
-	"store/kv/pebbledb": "cli cli/doctor cli/dump",                                   // Pebble slows every link
+	"netio":             "netio/h2 broker/frontend broker/grpc broker/remoting broker/remoting/* cli cli/doctor",
+	"store/kv/pebbledb": "cli cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }
 

@@ -85,6 +85,28 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 	return b, err
 }
 
+// ReadHotRecord is ReadRecord for an event loop, and for a unit of a NonBlocking cursor. It fails
+// with ErrWouldBlock unless the record is in the page cache, valid and a single message.
+//
+// hot: 0 allocs if dst has room
+func (q *Queue) ReadHotRecord(
+	dst []byte, offset message.QueueOffset, u format.Unit, v *message.View, resident *commitlog.Residency,
+) ([]byte, error) {
+	log := q.table.log
+	if !u.Valid() || q.archiveOf(offset) != nil || !log.IsHot(u.Phy) || !resident.Covers(log, u.Phy, u.Phy+message.PhyOffset(u.Size)) {
+		return dst, ErrWouldBlock
+	}
+	b := append(dst, log.Slice(u.Phy, int(u.Size))...)
+	record := b[len(dst):]
+	if message.ParseView(record, v) != nil || log.Validate(record, v, u.Phy) != nil {
+		return dst, ErrWouldBlock // ReadRecord finds out why, and reports it
+	}
+	if v.Size != u.Size || v.IsBatch() || !q.owns(offset, v) {
+		return dst, ErrWouldBlock
+	}
+	return b, nil
+}
+
 func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
 	t := q.table
 	if u.Valid() && u.Phy < t.log.MinPhy() {

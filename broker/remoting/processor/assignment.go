@@ -2,6 +2,7 @@ package processor
 
 import (
 	"fmt"
+	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -227,4 +228,13 @@ func shareAt(strategy string, at, members, queues int) (first, end, step int) {
 	each, more := queues/members, queues%members
 	share := func(at int) int { return at*each + min(at, more) } // the first ones get one more
 	return share(at), share(at + 1), 1
+}
+
+// recoverPending must be deferred by the goroutine of a pending request. A panic then fails only
+// that request.
+func (s *service) recoverPending(later func(wire.Reply)) {
+	if v := recover(); v != nil {
+		s.Logger.Error("BUG: panic in a pending request", "panic", v, "stack", string(debug.Stack()))
+		later(failure(wire.ResponseSystemError, "internal error, see the broker's log"))
+	}
 }

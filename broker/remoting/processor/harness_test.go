@@ -235,3 +235,8 @@ func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Reques
 	return &Request{Context: b.t.Context(),
 		Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }
+
+// AppendFromLoop implements pop.Appender. Processors do not run on a loop.
+func (*fixture) AppendFromLoop([]store.Message) (message.PhyOffset, error) {
+	panic("a processor has appended as a loop")
+}

@@ -1,7 +1,7 @@
-// Package processor serves the Remoting requests other than sends and pulls: heartbeats, consumer
-// offsets, retries, and administration. Codes and remarks follow ClientManageProcessor,
-// ConsumerManageProcessor and AdminBrokerProcessor of Apache RocketMQ 5.5.0. To add a request code,
-// add a row to Processors and to the table in wire/supported.go.
+// Package processor serves the Remoting requests other than sends, pulls, pops and acks:
+// heartbeats, consumer offsets, retries, and administration. Codes and remarks follow
+// ClientManageProcessor, ConsumerManageProcessor and AdminBrokerProcessor of Apache RocketMQ 5.5.0.
+// To add a request code, add a row to Processors and to the table in wire/supported.go.
 //
 // A processor may block on the disk or build a large body, so it runs on a control worker, never on
 // an event loop.
@@ -114,10 +114,6 @@ type Request struct {
 	Access *acl.Call
 	// Context ends when the connection closes.
 	Context context.Context
-	// Turn is the pop.Request.Turn of the connection. EndTurn releases it as soon as the client has
-	// read the responses so far.
-	Turn    chan struct{}
-	EndTurn func()
 	// Remote is the address for access control and audit logs. Claimed, if set, is the one to show
 	// as the client's; any peer can choose it with a PROXY header.
 	Remote, Claimed netip.AddrPort
@@ -236,12 +232,8 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestQueryAssignment:                      s.queryAssignment,
 		wire.RequestSetMessageRequestMode:                s.masterOnly(s.setRequestMode),
 		wire.RequestGetAllMessageRequestMode:             s.allRequestModes,
-		wire.RequestPopMessage:                           s.masterOnly(typed(s.popMessage)),
-		wire.RequestAckMessage:                           s.masterOnly(typed(s.ackMessage)),
 		wire.RequestBatchAckMessage:                      s.masterOnly(s.batchAckMessage),
-		wire.RequestChangeMessageInvisibleTime:           s.masterOnly(typed(s.changeInvisibleTime)),
 		wire.RequestPeekMessage:                          s.masterOnly(typed(s.peekMessage)),
-		wire.RequestNotification:                         s.masterOnly(typed(s.notification)),
 		wire.RequestPollingInfo:                          typed(s.pollingInfo),
 		wire.RequestPopLiteMessage:                       typed(s.popLite),
 		wire.RequestLiteSubscriptionCtl:                  s.liteSubscriptionCtl,

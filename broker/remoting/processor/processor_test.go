@@ -21,7 +21,8 @@ func TestSupportedCodesMatchProcessors(t *testing.T) {
 	elsewhere := map[wire.RequestCode]bool{wire.RequestSendMessage: true, wire.RequestSendMessageV2: true,
 		wire.RequestSendBatchMessage: true,
 		wire.RequestSendReplyMessage: true, wire.RequestSendReplyMessageV2: true, wire.RequestPullMessage: true,
-		wire.RequestLitePullMessage: true}
+		wire.RequestLitePullMessage: true, wire.RequestPopMessage: true, wire.RequestNotification: true,
+		wire.RequestAckMessage: true, wire.RequestChangeMessageInvisibleTime: true}
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
 		if row.Role == wire.RoleBroker && !elsewhere[row.Code] {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/frontend"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/testutil"
@@ -21,6 +22,8 @@ import (
 type steppedServer struct {
 	Nameserver
 	t       *testing.T
+	front   *frontend.Server
+	stop    func() error
 	server  *Server
 	step    chan struct{}
 	release func() // ends the stepping
@@ -39,25 +42,23 @@ func (s *steppedServer) Process(cmd *wire.Command, _ any, _ netip.AddrPort) wire
 	return wire.Reply{}
 }
 
-func startStepped(t *testing.T, limits Limits) *steppedServer {
+func startStepped(t *testing.T, limits frontend.Limits) *steppedServer {
 	s := &steppedServer{t: t, step: make(chan struct{})}
 	s.release = sync.OnceFunc(func() { close(s.step) })
 	cfg, _, err := config.Load(nil, func(string) string { return "" }, os.ReadFile)
-	if err == nil {
-		s.server, err = NewNameserver(NameserverOptions{Config: config.NewLive(cfg, nil), Nameserver: s, Addr: "127.0.0.1:0",
-			Logger: slog.New(slog.DiscardHandler), Limits: limits})
-	}
-	if err == nil {
-		err = s.server.Start(t.Context())
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	logger := slog.New(slog.DiscardHandler)
+	s.front = frontend.New(frontend.Options{Config: config.NewLive(cfg, nil), Logger: logger, Limits: limits})
+	s.server = NewNameserver(s.front, "127.0.0.1:0", s, nil, logger)
+	if err := s.front.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.stop = sync.OnceValue(func() error { return s.front.Stop(time.Millisecond) })
 	t.Cleanup(func() {
 		s.release()
-		if !s.server.net.Stopping() {
-			s.server.Stop(0)
-		}
+		_ = s.stop()
 	})
 	return s
 }
@@ -73,7 +74,7 @@ func (s *steppedServer) queue(code wire.RequestCode, n, size int) *client.Conn {
 	}
 	s.t.Cleanup(func() { c.Close() })
 	s.frames += uint64(n)
-	testutil.Eventually(s.t, "the requests", func() bool { return s.server.net.Stats().Frames == s.frames })
+	testutil.Eventually(s.t, "the requests", func() bool { return s.front.Stats().Network.Frames == s.frames })
 	return c
 }
 
@@ -87,7 +88,7 @@ func (s *steppedServer) read(c *client.Conn) *wire.Command {
 }
 
 func TestConnectionsTakeTurnsAndKeepTheirOrder(t *testing.T) {
-	s := startStepped(t, Limits{})
+	s := startStepped(t, frontend.Limits{})
 	var greedy []*client.Conn
 	for range 4 {
 		greedy = append(greedy, s.queue(wire.RequestPutKVConfig, 100, 0))
@@ -95,7 +96,7 @@ func TestConnectionsTakeTurnsAndKeepTheirOrder(t *testing.T) {
 	s.read(s.queue(wire.RequestGetRouteInfoByTopic, 1, 0)) // while all other workers are blocked
 	modest := s.queue(wire.RequestPutKVConfig, 1, 0)
 	for i := range int64(20) {
-		testutil.Eventually(t, "busy workers", func() bool { return s.entered.Load() == i+namesrvWorkers })
+		testutil.Eventually(t, "busy workers", func() bool { return s.entered.Load() == i+frontend.NamesrvWorkers })
 		s.step <- struct{}{}
 	}
 	s.read(modest)
@@ -112,7 +113,7 @@ func TestConnectionsTakeTurnsAndKeepTheirOrder(t *testing.T) {
 func TestControlBudgetEvictsTheLargestHolder(t *testing.T) {
 	const sent, size = 100, 100 << 10
 	memory := budget.Divide(128 << 20)
-	s := startStepped(t, Limits{Memory: memory})
+	s := startStepped(t, frontend.Limits{Memory: memory})
 	greedy := s.queue(wire.RequestPutKVConfig, sent, size)
 	if queued := s.server.Stats().Network.InFlight; queued*size > memory.Control {
 		t.Fatalf("%d requests are queued", queued)
@@ -134,13 +135,13 @@ func TestControlBudgetEvictsTheLargestHolder(t *testing.T) {
 }
 
 func TestStuckWorkerIsNoticedAndAbandoned(t *testing.T) {
-	s := startStepped(t, Limits{StuckAfter: time.Millisecond})
-	if err := s.server.Stuck(); err != nil {
+	s := startStepped(t, frontend.Limits{StuckAfter: time.Millisecond})
+	if err := s.front.Stuck(); err != nil {
 		t.Fatal(err)
 	}
 	s.queue(wire.RequestPutKVConfig, 1, 0)
-	testutil.Eventually(t, "the health check to fail", func() bool { return errors.Is(s.server.Stuck(), ErrStuck) })
-	if err := s.server.Stop(time.Millisecond); !errors.Is(err, ErrStuck) {
+	testutil.Eventually(t, "the health check to fail", func() bool { return errors.Is(s.front.Stuck(), frontend.ErrStuck) })
+	if err := s.stop(); !errors.Is(err, frontend.ErrStuck) {
 		t.Errorf("Stop: %v", err)
 	}
 }

@@ -1,8 +1,9 @@
-package remoting
+package frontend
 
 import (
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -14,33 +15,41 @@ var ErrStuck = errors.New("stuck")
 
 var processStart = time.Now()
 
-// activity records since when a worker has been busy with its current request.
-type activity struct {
+// Activity records since when a worker has been busy with its current request.
+type Activity struct {
 	began atomic.Int64 // ns after processStart; 0 while idle
 }
 
-func (a *activity) begin() { a.began.Store(int64(time.Since(processStart))) }
-func (a *activity) end()   { a.began.Store(0) }
+// Begin and End enclose one request.
+func (a *Activity) Begin() { a.began.Store(int64(time.Since(processStart))) }
+func (a *Activity) End()   { a.began.Store(0) }
 
-func (a *activity) busyFor() time.Duration {
+func (a *Activity) busyFor() time.Duration {
 	if began := a.began.Load(); began != 0 {
 		return time.Since(processStart) - time.Duration(began)
 	}
 	return 0
 }
 
+type watchedActivity struct {
+	*Activity
+	who string
+}
+
+// Watch makes Stuck cover a goroutine, which who names, as in "a cold reader". Call it before
+// Start.
+func (s *Server) Watch(who string, a *Activity) {
+	s.watched = append(s.watched, watchedActivity{a, who})
+}
+
 // Stuck returns an error if an event loop or a worker has spent too long on one piece of work. It
 // takes no locks.
 func (s *Server) Stuck() error {
 	who, longest := "an event loop", s.net.Stalled()
-	for _, w := range s.control.workers {
+	for _, w := range s.watched {
 		if d := w.busyFor(); d > longest {
-			who, longest = "a control worker", d
-		}
-	}
-	for i := range s.cold.readers {
-		if d := s.cold.readers[i].busyFor(); d > longest {
-			who, longest = "a cold reader", d
+			who = w.who
+			longest = d
 		}
 	}
 	if longest < s.stuckAfter {
@@ -57,16 +66,26 @@ func (s *Server) watch() {
 		select {
 		case <-ticker.C:
 			if err := s.Stuck(); err != nil {
-				s.logger.Error("request processing is stuck",
+				s.o.Logger.Error("request processing is stuck",
 					"err", err, "hint", "check the disk; /debug/pprof/goroutine?debug=2 shows where")
 			}
 		case <-s.net.Done():
 			if err := s.net.Err(); err != nil {
-				s.onError(err)
+				s.o.OnError(err)
 			}
 			return
 		}
 	}
+}
+
+// ErrPanic is the response to a request whose job has panicked.
+var ErrPanic = wire.NewError(wire.ResponseSystemError, "internal error, see the broker's log")
+
+// Panicked counts and logs a value of recover. It must be called by the deferred function, so that
+// the stack shows the cause.
+func (s *Server) Panicked(v any, attrs ...any) {
+	s.panics.Add(1)
+	s.o.Logger.Error("BUG: panic in a request processor", append(attrs, "panic", v, "stack", string(debug.Stack()))...)
 }
 
 // flowControl counts the rejections of one cause.
@@ -75,15 +94,15 @@ type flowControl struct {
 	nextLog atomic.Int64 // ns after processStart
 }
 
-// throttled counts a rejection by flow control and logs each cause once per logInterval. It ignores
+// Throttled counts a rejection by flow control and logs each cause once per logInterval. It ignores
 // the zero cause.
-func (s *Server) throttled(cause wire.Cause, remark string) {
+func (s *Server) Throttled(cause wire.Cause, remark string) {
 	if cause == 0 {
 		return
 	}
 	f, now := &s.flow[cause], int64(time.Since(processStart))
 	total := f.count.Add(1)
 	if next := f.nextLog.Load(); now >= next && f.nextLog.CompareAndSwap(next, now+int64(logInterval)) {
-		s.logger.Warn("flow control is rejecting requests", "cause", cause.String(), "err", remark, "total", total)
+		s.o.Logger.Warn("flow control is rejecting requests", "cause", cause.String(), "err", remark, "total", total)
 	}
 }

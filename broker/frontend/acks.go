@@ -1,0 +1,165 @@
+package frontend
+
+import (
+	"slices"
+	"time"
+
+	"peregrine/broker/pop"
+	"peregrine/wire"
+)
+
+// ackBatch holds consecutive acks of one connection, group and topic. They share one log record.
+type ackBatch struct {
+	conn         *Conn
+	group, topic string
+	handles      []pop.Handle
+	requests     []batchedAck
+}
+
+// batchedAck is a request with the next count handles of its batch.
+type batchedAck struct {
+	Request
+	count int
+}
+
+// Ack acknowledges popped messages at the end of the iteration, or on a worker if that would block.
+// Handler.Acked follows. The arguments are borrowed for the call.
+//
+// hot: 0 allocs once the batch has grown.
+func (c *Conn) Ack(r Request, group, topic string, handles []pop.Handle) {
+	l := c.Loop
+	b := &l.acks
+	for len(b.requests) > 0 && (b.conn != c || b.group != group || b.topic != topic || len(b.handles)+len(handles) > batchAcksMax) {
+		l.commitAcks()
+	}
+	if len(b.requests) == 0 {
+		b.conn = c
+		b.group, b.topic = l.server.o.Pops.Names(group, topic)
+	}
+	b.handles = append(b.handles, handles...)
+	b.requests = append(b.requests, batchedAck{r, len(handles)})
+}
+
+// commitAcks logs and answers the collected acks.
+//
+// hot: 0 allocs on success.
+func (l *Loop) commitAcks() {
+	if len(l.acks.requests) == 0 {
+		return
+	}
+	// A handler that responds may begin the next batch, so this one leaves the loop meanwhile.
+	b := l.acks
+	l.acks = ackBatch{}
+	errs, ok := l.server.o.Pops.TryAck(b.group, b.topic, b.handles)
+	if !ok {
+		b.submit()
+		return
+	}
+	l.appended++
+	b.answer(errs)
+	if len(l.acks.requests) == 0 && cap(b.handles) <= 2*batchAcksMax {
+		clear(b.requests)
+		l.acks = ackBatch{handles: b.handles[:0], requests: b.requests[:0]}
+	}
+}
+
+// answer passes each request its part of the result of pop.Service.Ack.
+func (b *ackBatch) answer(errs []*wire.Error) {
+	at := 0
+	for i := range b.requests {
+		r := &b.requests[i]
+		var own []*wire.Error
+		if errs != nil {
+			own = errs[at : at+r.count]
+		}
+		if b.conn.Attach() {
+			b.conn.handler.Acked(r.Request, b.handles[at:at+r.count], own)
+		}
+		at += r.count
+	}
+}
+
+// submit passes the batch, with its memory, to a worker.
+func (b ackBatch) submit() {
+	j := &ackJob{ackBatch: b}
+	bytes := ackBytes * (cap(b.handles) + cap(b.requests))
+	if err := b.conn.Submit(j, JobOptions{Bytes: bytes + len(b.group) + len(b.topic)}); err != nil {
+		j.Reject(err)
+	}
+}
+
+type ackJob struct {
+	ackBatch
+	errs []*wire.Error
+}
+
+func (j *ackJob) Run(*Worker) (posted int) {
+	defer j.conn.Finish(j)
+	j.failAll(ErrPanic) // unless Ack returns
+	j.errs = j.conn.Loop.server.o.Pops.Ack(j.group, j.topic, j.handles)
+	return 0
+}
+
+func (j *ackJob) RunOnLoop() { j.answer(j.errs) }
+
+func (j *ackJob) Reject(err *wire.Error) {
+	j.failAll(err)
+	j.answer(j.errs)
+}
+
+func (j *ackJob) failAll(err *wire.Error) { j.errs = slices.Repeat([]*wire.Error{err}, len(j.handles)) }
+
+// Change is a request for a new invisible time; see pop.Service.ChangeInvisible.
+type Change struct {
+	Group, Topic string
+	Handle       pop.Handle
+	Invisible    time.Duration
+	Suspend      bool
+}
+
+// ChangeInvisible applies a change on the loop, or on a worker if that would block. Handler.Changed
+// follows, perhaps before it returns. The strings are borrowed for the call.
+//
+// hot: 0 allocs on success.
+func (c *Conn) ChangeInvisible(r Request, change Change) {
+	l := c.Loop
+	l.commitAcks() // an earlier ack of the same message wins
+	h, err := l.server.o.Pops.TryChangeInvisible(change.Group, change.Topic, change.Handle, change.Invisible, change.Suspend)
+	if err == pop.ErrWouldBlock {
+		j := &changeJob{Request: r, Change: change, conn: c}
+		j.Group, j.Topic = l.server.o.Pops.Names(change.Group, change.Topic)
+		if err := c.Submit(j, JobOptions{Bytes: len(j.Group) + len(j.Topic)}); err != nil {
+			j.Reject(err)
+		}
+		return
+	}
+	l.appended++
+	if c.Attach() {
+		c.handler.Changed(r, h, err)
+	}
+}
+
+type changeJob struct {
+	Request
+	Change
+	conn *Conn
+	err  *wire.Error
+}
+
+func (j *changeJob) Run(*Worker) (posted int) {
+	defer j.conn.Finish(j)
+	j.err = ErrPanic // unless ChangeInvisible returns
+	j.Handle, j.err = j.conn.Loop.server.o.Pops.ChangeInvisible(j.Group, j.Topic, j.Handle, j.Invisible, j.Suspend)
+	return 0
+}
+
+func (j *changeJob) RunOnLoop() {
+	if j.conn.Attach() {
+		j.conn.handler.Changed(j.Request, j.Handle, j.err)
+	}
+}
+
+func (j *changeJob) Reject(err *wire.Error) {
+	j.err = err
+	j.RunOnLoop()
+}

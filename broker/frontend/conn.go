@@ -1,0 +1,114 @@
+package frontend
+
+import (
+	"errors"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/pop"
+	"peregrine/internal/linked"
+	"peregrine/internal/message"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// Handler is the protocol of one connection. Its methods run on the connection's loop, with
+// Conn.Net.Out attached, and must not block. A write can close the connection, so Closed may be
+// called in the middle of any other method.
+type Handler interface {
+	// Receive gets a frame, or with Port.Protocol any piece of the input. data is read-only, and
+	// valid until the sends of the iteration are committed.
+	Receive(data []byte)
+	// Drained follows netio.Conn.IsBackedUp; see netio.MailDrained.
+	Drained()
+	// Closed is called once. Afterwards only Committed and Consumer.Respond are called.
+	Closed()
+
+	// Committed reports that the sends of r are appended or have failed. Their results are
+	// Loop.Batch.Result(first) and the following. It must respond, or call Conn.AwaitGate, and must
+	// not add to the batch.
+	Committed(r Request, first int)
+	// Released returns what was passed to Conn.AwaitGate, after the given time. If err is nil, the
+	// gate has passed the sends. If produce.IsTimeout(err), they are only stored. After any other
+	// error they may be lost. response is borrowed for the call.
+	Released(r Request, response []byte, waited time.Duration, err *wire.Error)
+	// Acked answers Conn.Ack. errs is nil, or has an element per handle; see pop.Service.Ack.
+	Acked(r Request, handles []pop.Handle, errs []*wire.Error)
+	// Changed answers Conn.ChangeInvisible, with the new handle unless it has failed.
+	Changed(r Request, h pop.Handle, err *wire.Error)
+}
+
+// Request is what a protocol needs to respond to a request later. This package only copies it.
+type Request struct {
+	ID    uint32 // Remoting's opaque, or a stream id
+	Flags uint8
+	Began int64 // for statistics
+	Call  any   // a pointer, or nil
+}
+
+// Conn is a client's connection. Other goroutines may read only ID, Host, Loop, and the addresses
+// and the Ref of Net. Its methods are for its loop, unless they say otherwise.
+type Conn struct {
+	Net  *netio.Conn
+	Loop *Loop
+	ID   clients.ConnID
+	Host message.Host // the client's address as it is stored in records
+
+	handler Handler
+	closed  bool
+
+	pops     linked.List[*Pop] // those that are parked, woken or on a worker
+	deferred linked.List[*Pop] // those whose consumer is not ready, oldest first
+
+	jobs       *jobQueue // nil until the first job
+	jobsPaused bool      // the workers wait until the client reads
+}
+
+// Handler returns the result of Port.Open.
+func (c *Conn) Handler() Handler { return c.handler }
+
+// Finish completes a request that Submit has counted, and runs t on the loop. Any goroutine may
+// call it. t runs even if the connection has closed, unless the server has stopped.
+func (c *Conn) Finish(t Task) {
+	c.Loop.server.Post(netio.Mail{Kind: netio.MailRerun, Done: 1, Ref: c.Net.Ref, Held: t})
+}
+
+// Respond completes a request that Submit has counted, and writes frames, which may be nil, as they
+// are. Any goroutine may call it.
+func (c *Conn) Respond(frames *netio.Buffer) {
+	c.Loop.server.Post(netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: c.Net.Ref, Buf: frames})
+}
+
+// Attach makes Net.Out usable by a Task, and reports whether Handler.Closed has yet to be called.
+//
+// hot: 0 allocs.
+func (c *Conn) Attach() bool {
+	c.Net.Touch()
+	return !c.closed
+}
+
+var errUntrustedProxy = errors.New("PROXY header from a peer that is not in peregrine.trustedProxies")
+
+// proxied runs when a PROXY header has named the client. With access control, only a trusted peer
+// may send one.
+func (s *Server) proxied(nc *netio.Conn) {
+	nc.State.(*Conn).Host = message.HostOf(nc.Remote)
+	if s.o.Access != nil && nc.Remote != nc.Source {
+		_ = s.o.Access.RejectProxy(nc.Source, nc.Remote)
+		nc.CloseAfterIteration(errUntrustedProxy)
+	}
+}
+
+// drained resumes whatever has waited for the client to read.
+func (c *Conn) drained() {
+	c.resumeJobs()
+	c.handler.Drained()
+	c.resumePops()
+}
+
+func (c *Conn) onClose() {
+	c.closed = true
+	c.Loop.server.pool.connClosed(c.jobs)
+	c.cancelPops()
+	c.handler.Closed()
+}

@@ -1,0 +1,158 @@
+package frontend
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/produce"
+	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// gatedSend is a stored send whose response waits for the gate.
+type gatedSend struct {
+	Request
+	conn  *Conn
+	end   message.PhyOffset
+	since int64 // time of the append; see message.SteadyNanos
+	size  int   // of the encoded response
+}
+
+// gateQueue holds a loop's waiting responses in log order. They are encoded at append time, when
+// all their fields are known, and stored back to back.
+//
+// Only the atomic fields and waited may be read from outside the loop.
+type gateQueue struct {
+	loop     *Loop
+	sends    []gatedSend // sends[head:] are waiting
+	head     int
+	bytes    []byte // bytes[at:] holds their responses
+	at       int
+	bytesMax int
+	appended time.Time // of the batch that is being committed
+	timeout  Deadline  // at or before that of the oldest
+
+	waiting                      atomic.Int64 // len(sends[head:]), for postAcked
+	flushTimeouts, slaveTimeouts atomic.Uint64
+	waited                       stagetime.Stage
+}
+
+func (q *gateQueue) init(l *Loop, bytesMax int) {
+	q.loop = l
+	q.bytesMax = bytesMax
+}
+
+func (q *gateQueue) len() int { return len(q.sends) - q.head }
+
+// full reports whether the queue is at its limit once the sends in the current batch are added.
+func (q *gateQueue) full(batched int) bool {
+	return q.len()+batched >= pendingAcksMax || len(q.bytes)-q.at > q.bytesMax
+}
+
+// MustAwaitGate reports whether the response to a stored send has to go through Conn.AwaitGate.
+//
+// hot: 0 allocs.
+func (l *Loop) MustAwaitGate(r *produce.Result) bool { return r.Wait && !l.server.gate.Immediate() }
+
+// AwaitGate keeps a copy of a response until the records before end are synced and replicated as
+// configured, and then passes it to Handler.Released. Only Handler.Committed may call it.
+//
+// hot: 0 allocs once the queue has grown.
+func (c *Conn) AwaitGate(r Request, end message.PhyOffset, response []byte) {
+	q := &c.Loop.gate
+	q.bytes = append(q.bytes, response...)
+	q.sends = append(q.sends, gatedSend{Request: r, conn: c, end: end, since: message.SteadyNanos(q.appended), size: len(response)})
+	q.waiting.Store(int64(q.len()))
+}
+
+// release answers the sends that the gate has passed, or fails all of them after a sync error or
+// the loss of the master's role.
+//
+// hot: 0 allocs.
+func (q *gateQueue) release() {
+	defer q.update()
+	gate := q.loop.server.gate
+	now := message.SteadyNanos(time.Now())
+	if err := gate.Err(); err != nil {
+		for failure := produce.StoreError(err); q.len() > 0; {
+			q.answerOldest(now, failure)
+		}
+		return
+	}
+	for acked := gate.Acked(); q.len() > 0 && q.sends[q.head].end <= acked; {
+		q.waited.Took(time.Duration(now-q.sends[q.head].since), 1)
+		q.answerOldest(now, nil)
+	}
+}
+
+// RunOnLoop answers the overdue sends. They are stored, but not known to be durable or replicated.
+func (q *gateQueue) RunOnLoop() {
+	defer q.update()
+	q.release()
+	for now := message.SteadyNanos(time.Now()); q.len() > 0; {
+		deadline, err := q.oldestDeadline()
+		if deadline > message.Millis(now/1e6) {
+			return
+		}
+		if err.Code == wire.ResponseFlushSlaveTimeout {
+			q.slaveTimeouts.Add(1)
+		} else {
+			q.flushTimeouts.Add(1)
+		}
+		q.answerOldest(now, err)
+	}
+}
+
+// oldestDeadline returns when the oldest response is due at the latest, and its error then.
+func (q *gateQueue) oldestDeadline() (message.Millis, *wire.Error) {
+	w := &q.sends[q.head]
+	timeout, err := q.loop.server.o.Produce.AckTimeout(w.end)
+	return message.Millis(w.since/1e6) + timeout, err
+}
+
+// hot: 0 allocs.
+func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
+	w := &q.sends[q.head]
+	response := q.bytes[q.at : q.at+w.size]
+	q.at += w.size
+	q.head++
+	if w.conn.Attach() {
+		w.conn.handler.Released(w.Request, response, time.Duration(now-w.since), err)
+	}
+}
+
+// update compacts the queue when over half of it is done, publishes its length and keeps the
+// timeout scheduled.
+func (q *gateQueue) update() {
+	if q.head > q.len() {
+		q.sends = slices.Delete(q.sends, 0, q.head)
+		q.head = 0
+		q.bytes = q.bytes[:copy(q.bytes, q.bytes[q.at:])]
+		q.at = 0
+	}
+	q.waiting.Store(int64(q.len()))
+	if q.len() > 0 && !q.timeout.Scheduled() {
+		deadline, _ := q.oldestDeadline()
+		q.loop.Schedule(&q.timeout, deadline, q)
+	}
+}
+
+// postAcked is the gate's subscriber. It wakes the loops that have waiting responses.
+func (s *Server) postAcked(upTo message.PhyOffset) {
+	for i, l := range s.loops {
+		if l.gate.waiting.Load() > 0 {
+			s.net.Post(i, netio.Mail{Kind: netio.MailFlushed, Pos: int64(upTo)})
+		}
+	}
+}
+
+// waitingForGate returns the number of waiting responses on all loops.
+func (s *Server) waitingForGate() (n int64) {
+	for _, l := range s.loops {
+		n += l.gate.waiting.Load()
+	}
+	return n
+}

@@ -1,0 +1,50 @@
+package frontend
+
+import "time"
+
+// SlowReaderTimeout is how long a pull or a pop waits for its client to read earlier responses.
+const SlowReaderTimeout = 30 * time.Second
+
+// SmallJobBytes is the largest JobOptions.Bytes of which a connection may queue one even over the
+// budget.
+const SmallJobBytes = 4<<10 - jobBytes
+
+const (
+	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
+	batchRecordsMax = 1024
+
+	// inlineRecordsMax is the most records of an iteration that its loop dispatches itself.
+	inlineRecordsMax = 64
+
+	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
+	// SYSTEM_BUSY.
+	pendingAcksMax = 1 << 17
+
+	// batchAcksMax is how many POP acks of different requests share a log record. ackBytes
+	// estimates the memory of one, and of a request.
+	batchAcksMax = 1024
+	ackBytes     = 64
+
+	// jobsMax bounds the queue of each connection. Further requests get SYSTEM_BUSY. A job is
+	// charged jobBytes besides what it declares.
+	jobsMax  = 4096
+	jobBytes = 128
+
+	// jobsPostedMax is the size of a connection's responses after which its jobs wait until the
+	// loop confirms that the client reads.
+	jobsPostedMax = 256 << 10
+
+	// brokerWorkersAuto is the default number of workers in LaneBroker. One that creates a topic
+	// blocks on the disk, so there are more workers than a small machine has CPUs.
+	brokerWorkersAuto = 8
+
+	// NamesrvWorkers is the number of workers in each of the name server's lanes.
+	NamesrvWorkers = 2
+
+	// stuckAfterDefault is how long one request may take before the health checks fail. It is far
+	// above the timeouts of clients, because a failed liveness check restarts the process.
+	stuckAfterDefault = 30 * time.Second
+
+	// logInterval is the minimum time between two log lines about one condition.
+	logInterval = 10 * time.Second
+)

@@ -1,0 +1,210 @@
+package frontend
+
+import (
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/produce"
+	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// Task is work for an event loop.
+type Task interface{ RunOnLoop() }
+
+// TaskFunc is a Task for work that is too rare for an allocation to matter.
+type TaskFunc func()
+
+// RunOnLoop calls f.
+func (f TaskFunc) RunOnLoop() { f() }
+
+// Loop is the state of one event loop. Only that loop may use it, except for Index and Post.
+type Loop struct {
+	Index int
+	Net   *netio.Loop // nil until Server.Start
+	// Batch has the sends of this iteration, of all protocols. A request calls BeginSend, adds its
+	// messages, and calls Conn.EndSend. It is nil without a broker.
+	Batch *produce.Batch
+	// AppendTook is the duration of the latest commit of Batch.
+	AppendTook time.Duration
+
+	server   *Server
+	atEnd    []func()
+	sends    []batchedSend
+	appended int // records of this iteration that dispatch has not been told about
+
+	gate      gateQueue
+	acks      ackBatch
+	deadlines deadlines
+
+	appendTime stagetime.Stage // per batch: lock wait, copies and page faults
+}
+
+// batchedSend is a request whose messages are in the batch, from the result first on.
+type batchedSend struct {
+	Request
+	conn  *Conn
+	first int
+}
+
+func newLoop(s *Server, index, count int) *Loop {
+	l := &Loop{Index: index, server: s}
+	l.deadlines.loop = l
+	l.gate.init(l, int(s.memory.Outbound)/4/count)
+	if s.o.Produce != nil {
+		l.Batch = s.o.Produce.NewBatch()
+	}
+	return l
+}
+
+// AtIterationEnd makes each iteration call f, after its sends and acks and before its output is
+// written. Call it before Server.Start.
+func (l *Loop) AtIterationEnd(f func()) { l.atEnd = append(l.atEnd, f) }
+
+// Post runs t on the loop, which must have had a connection. Any goroutine may call it. The mailbox
+// always accepts a task, so the caller must bound their number. A task that writes to a connection
+// must call its Attach. It returns false if the server has stopped.
+//
+// hot: 0 allocs if t is a pointer; no system call if the loop is at work.
+func (l *Loop) Post(t Task) bool {
+	return l.server.net.Post(l.Index, netio.Mail{Kind: netio.MailRerun, Held: t})
+}
+
+// Conns iterates over the open connections of the loop, of all protocols.
+func (l *Loop) Conns(yield func(*Conn) bool) {
+	for nc := range l.Net.Conns {
+		if !yield(nc.State.(*Conn)) {
+			return
+		}
+	}
+}
+
+var errGateFull = wire.Busy(wire.CausePendingAcks,
+	"[OVERLOAD]too many sends wait for the disk or a slave, start flow control for a while (limit pendingAcksMax)")
+
+// BeginSend makes room in Batch for the messages of one request, and returns the index that the
+// result of its first will have. The error is the response.
+//
+// hot: 0 allocs.
+func (l *Loop) BeginSend() (first int, err *wire.Error) {
+	if l.Batch.Records() >= batchRecordsMax {
+		l.commitSends()
+	}
+	if l.gate.full(len(l.sends)) {
+		return 0, errGateFull
+	}
+	return l.Batch.Len(), nil
+}
+
+// EndSend names the request whose messages Batch has accepted since BeginSend returned first.
+// Handler.Committed follows in this iteration.
+//
+// hot: 0 allocs once the list has grown.
+func (c *Conn) EndSend(r Request, first int) {
+	c.Loop.sends = append(c.Loop.sends, batchedSend{r, c, first})
+}
+
+// commitSends appends the batch. Each response is written now or queued for the gate.
+//
+// hot: 0 allocs, one acquisition of the append lock.
+func (l *Loop) commitSends() {
+	// After a panic in a handler, the next iteration must not append the same records again.
+	defer l.resetSends()
+
+	l.appended += l.Batch.Records()
+	appended, took := l.Batch.Commit()
+	l.AppendTook = took
+	l.appendTime.Took(took, 1)
+	l.gate.appended = appended
+	queued := l.gate.len()
+	for i := range l.sends {
+		send := &l.sends[i]
+		send.conn.Net.Touch()
+		send.conn.handler.Committed(send.Request, send.first)
+	}
+
+	// The gate may have advanced or failed before the responses were queued, in which case
+	// postAcked skipped this loop. Both sides publish first and read second, so one sees the other.
+	if l.gate.len() > queued {
+		l.gate.release()
+	}
+}
+
+func (l *Loop) resetSends() {
+	l.Batch.Reset()
+	clear(l.sends)
+	l.sends = l.sends[:0]
+}
+
+// dispatch makes the records of this iteration visible. If the loop does that itself, the pulls and
+// pops that they wake are in the mailbox, which netio drains before it reads or sleeps again.
+//
+// hot: 0 allocs.
+func (l *Loop) dispatch() {
+	records := l.appended
+	l.appended = 0
+	if records > inlineRecordsMax {
+		l.server.o.Engine.WakeDispatcher() // a pipeline is faster with a second core
+		return
+	}
+	l.server.o.Engine.DispatchInline()
+}
+
+// handler implements netio.Handler.
+type handler struct{ *Server }
+
+func (h handler) Opened(nc *netio.Conn) {
+	c := &Conn{Net: nc, Loop: nc.Loop().State.(*Loop), ID: clients.NewConnID(), Host: message.HostOf(nc.Remote)}
+	nc.State = c
+	c.handler = h.ports[nc.Listener].Open(c)
+}
+
+// hot: 0 allocs.
+func (handler) Frame(nc *netio.Conn, frame []byte) { nc.State.(*Conn).handler.Receive(frame) }
+
+// IterationEnd appends what the iteration has collected.
+//
+// hot: 0 allocs.
+func (handler) IterationEnd(nl *netio.Loop) {
+	l := nl.State.(*Loop)
+
+	// A response can let a protocol continue with input that it has held back.
+	for len(l.sends) > 0 || len(l.acks.requests) > 0 {
+		if len(l.sends) > 0 {
+			l.commitSends()
+		}
+		l.commitAcks()
+	}
+	for _, f := range l.atEnd {
+		f()
+	}
+}
+
+// IterationWritten dispatches. It runs after the responses are written, so that no producer waits
+// for it.
+//
+// hot: 0 allocs.
+func (handler) IterationWritten(nl *netio.Loop) {
+	if l := nl.State.(*Loop); l.appended > 0 {
+		l.dispatch()
+	}
+}
+
+// Mail handles an event posted by another goroutine, a timer or the loop itself.
+func (handler) Mail(nl *netio.Loop, m netio.Mail) {
+	nc := nl.Conn(m.Ref) // which attaches its output buffer
+	switch m.Kind {
+	case netio.MailFlushed:
+		nl.State.(*Loop).gate.release()
+	case netio.MailRerun:
+		m.Held.(Task).RunOnLoop()
+	case netio.MailDrained:
+		if nc != nil {
+			nc.State.(*Conn).drained()
+		}
+	}
+}
+
+func (handler) Closed(nc *netio.Conn, _ error) { nc.State.(*Conn).onClose() }

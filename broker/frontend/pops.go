@@ -1,0 +1,284 @@
+package frontend
+
+import (
+	"strings"
+	"time"
+
+	"peregrine/broker/pop"
+	"peregrine/internal/linked"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Consumer is the protocol's side of a Pop. Its methods run on the loop.
+type Consumer interface {
+	// Ready reports whether a response could be written now. A client that does not read must not
+	// make messages invisible with all its held pops. After false, the pop waits for
+	// netio.MailDrained or Pop.Resume.
+	Ready() bool
+	// Recheck is called whenever the pop has waited, since the client's permission may have been
+	// revoked meanwhile. Its error ends the pop.
+	Recheck() *wire.Error
+	// Respond is called exactly once, perhaps before Conn.Pop returns, and also for a pop that was
+	// cancelled or whose connection has closed. Such a pop has no messages. The consumer must call
+	// Result.Release, now or later, and may then reuse the Pop.
+	Respond(err *wire.Error)
+}
+
+// Pop is a pop or a notification of a connection. A protocol embeds it in its Consumer, and sets
+// Request before it calls Conn.Pop.
+type Pop struct {
+	pop.Poll
+
+	conn     *Conn
+	consumer Consumer
+	state    popState
+	element  linked.Element[*Pop] // in a list of conn, unless it is idle
+
+	until   message.Millis // when its wait ends; 0 until it first waits
+	timeout Deadline
+
+	// The outcome of a search on a worker.
+	waits bool
+	err   *wire.Error
+}
+
+type popState uint8
+
+const (
+	popIdle     popState = iota // not begun, running on the loop, or ended
+	popParked                   // it waits for a message, or its wake-up is in the mailbox
+	popDeferred                 // it waits for its consumer
+	popWorking                  // a worker has it, or its result is in the mailbox
+)
+
+// Pop serves p. The strings of its Request may alias the input.
+//
+// hot: see pop.Service.Search.
+func (c *Conn) Pop(p *Pop, consumer Consumer) {
+	p.conn = c
+	p.consumer = consumer
+	p.element.Value = p
+	p.until = 0
+	p.Waker = (*popWake)(p)
+	p.Group, p.Topic = c.Loop.server.o.Pops.Names(p.Group, p.Topic)
+	p.AttemptID = strings.Clone(p.AttemptID)
+
+	// An ordered consumer's earlier acks have unblocked the queue that it now pops.
+	c.Loop.commitAcks()
+	p.search()
+}
+
+// search looks for messages on the loop, or leaves that to a worker.
+func (p *Pop) search() {
+	l := p.conn.Loop
+	if !p.conn.Attach() || p.Cancelled() {
+		p.end(nil)
+		return
+	}
+	if !p.consumer.Ready() {
+		p.awaitConsumer()
+		return
+	}
+	waits, err := l.server.o.Pops.Search(&p.Poll, store.NonBlocking)
+	l.appended++ // even an empty search may have logged an offset that it follows
+	if err != pop.ErrWouldBlock {
+		p.searched(waits, err)
+		return
+	}
+	if err := p.conn.Submit((*popJob)(p), JobOptions{}); err != nil {
+		p.end(err)
+		return
+	}
+	p.enter(popWorking)
+}
+
+// searched responds, or parks p.
+func (p *Pop) searched(waits bool, err *wire.Error) {
+	if !waits || p.expired() {
+		p.end(err)
+		return
+	}
+	if err := p.conn.Loop.server.o.Pops.Park(&p.Poll); err != nil {
+		p.end(err)
+		return
+	}
+	p.enter(popParked)
+	p.keepTime(p.Wait)
+}
+
+// awaitConsumer keeps p until its client reads. Meanwhile other pops get the messages.
+func (p *Pop) awaitConsumer() {
+	pops := p.conn.Loop.server.o.Pops
+	if err := pops.Hold(&p.Poll); err != nil || p.expired() {
+		p.end(err)
+		return
+	}
+	pops.PassOn(&p.Poll)
+	p.enter(popDeferred)
+	if p.Wait > 0 {
+		p.keepTime(p.Wait)
+	} else {
+		p.keepTime(SlowReaderTimeout) // it wants what is there now, and has not even looked
+	}
+}
+
+// enter moves p to a state, and to the list for that.
+func (p *Pop) enter(state popState) {
+	p.state = state
+	p.element.Remove()
+	switch state {
+	case popDeferred:
+		p.conn.deferred.PushBack(&p.element)
+	case popParked, popWorking:
+		p.conn.pops.PushBack(&p.element)
+	}
+}
+
+// keepTime starts the time at the first wait. A pop that is woken in vain is not held for longer.
+func (p *Pop) keepTime(wait time.Duration) {
+	if p.until == 0 {
+		p.until = message.SteadyNow() + message.Millis(min(wait, pop.WaitMax).Milliseconds())
+		p.conn.Loop.Schedule(&p.timeout, p.until, (*popTimeout)(p))
+	}
+}
+
+// Waited reports whether p has been held.
+func (p *Pop) Waited() bool { return p.until != 0 }
+
+func (p *Pop) expired() bool { return p.until != 0 && !p.timeout.Scheduled() }
+
+// again searches for a pop that has waited.
+func (p *Pop) again() {
+	p.enter(popIdle)
+	if !p.Cancelled() {
+		if err := p.consumer.Recheck(); err != nil {
+			p.end(err)
+			return
+		}
+	}
+	p.search()
+}
+
+// Resume continues p if it waits for its consumer.
+func (p *Pop) Resume() {
+	if p.state == popDeferred {
+		p.again()
+	}
+}
+
+// Cancel ends p without messages, now or when its worker is done. It does nothing after
+// Consumer.Respond.
+func (p *Pop) Cancel() {
+	if p.consumer != nil {
+		p.Poll.Cancel()
+		p.stopWaiting()
+	}
+}
+
+// stopWaiting ends p, unless another goroutine has it or has woken it. Its mail then follows.
+func (p *Pop) stopWaiting() {
+	if p.state == popDeferred || p.state == popParked && p.conn.Loop.server.o.Pops.Unpark(&p.Poll) {
+		p.end(nil)
+	}
+}
+
+func (p *Pop) end(err *wire.Error) {
+	l := p.conn.Loop
+	p.enter(popIdle)
+	l.Unschedule(&p.timeout)
+	if p.Cancelled() {
+		l.GiveBack(p.Group, p.Topic, p.Result.Messages)
+		p.Result.Release()
+	}
+	l.server.o.Pops.End(&p.Poll)
+	consumer := p.consumer
+	p.consumer = nil
+	p.conn.Net.Touch()
+	consumer.Respond(err)
+}
+
+// resumePops continues the deferred pops, oldest first. Those that still cannot go to the end.
+func (c *Conn) resumePops() {
+	for n := c.deferred.Len(); n > 0 && c.deferred.Len() > 0 && !c.Net.IsBackedUp(); n-- {
+		c.deferred.Front().Value.again()
+	}
+}
+
+func (c *Conn) cancelPops() {
+	// A consumer's Respond may cancel other pops, so the lists cannot be walked meanwhile.
+	var all []*Pop
+	for _, list := range [...]*linked.List[*Pop]{&c.pops, &c.deferred} {
+		for e := list.Front(); e != nil; e = e.Next() {
+			all = append(all, e.Value)
+		}
+	}
+	for _, p := range all {
+		if p.conn == c {
+			p.Cancel()
+		}
+	}
+}
+
+// GiveBack makes popped messages that did not reach their consumer visible again, without counting
+// the attempt. If that fails, they return when their invisible time ends. messages is borrowed.
+func (l *Loop) GiveBack(group, topic string, messages []pop.Message) {
+	handles := make([]pop.Handle, len(messages))
+	for i := range messages {
+		handles[i] = messages[i].Handle
+	}
+	l.GiveBackHandles(group, topic, handles)
+}
+
+// GiveBackHandles is GiveBack for a caller that has kept only the handles. It keeps its arguments.
+func (l *Loop) GiveBackHandles(group, topic string, handles []pop.Handle) {
+	if len(handles) == 0 {
+		return
+	}
+	// The connection may have closed, and then has no workers. The quota of deliveries bounds the
+	// number of these goroutines.
+	l.server.Go(func() {
+		for _, h := range handles {
+			_, _ = l.server.o.Pops.ChangeInvisible(group, topic, h, 0, true)
+		}
+	})
+}
+
+// popWake brings a parked pop back to its loop.
+type popWake Pop
+
+func (w *popWake) Wake() { w.conn.Loop.Post(w) }
+
+func (w *popWake) RunOnLoop() {
+	p := (*Pop)(w)
+	p.conn.Loop.server.o.Pops.Unpark(&p.Poll)
+	p.again()
+}
+
+// popTimeout ends the wait of a pop.
+type popTimeout Pop
+
+func (t *popTimeout) RunOnLoop() { (*Pop)(t).stopWaiting() }
+
+// popJob is a search on a worker.
+type popJob Pop
+
+func (j *popJob) Run(*Worker) (posted int) {
+	p := (*Pop)(j)
+	defer p.conn.Finish(j)
+	p.waits = false
+	p.err = ErrPanic // unless Search returns
+	p.waits, p.err = p.conn.Loop.server.o.Pops.Search(&p.Poll, store.Blocking)
+	for i := range p.Result.Messages {
+		posted += len(p.Result.Messages[i].Record)
+	}
+	return posted
+}
+
+func (j *popJob) RunOnLoop() {
+	p := (*Pop)(j)
+	p.searched(p.waits && !p.Cancelled(), p.err)
+}
+
+func (j *popJob) Reject(err *wire.Error) { (*Pop)(j).end(err) }

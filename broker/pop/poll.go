@@ -1,0 +1,288 @@
+package pop
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"sync/atomic"
+
+	"peregrine/broker/groups"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// ErrWouldBlock is returned in store.NonBlocking mode, without any effect, by a request that needs
+// the disk, a lock that another goroutine holds, or much work. Repeat it as store.Blocking on a
+// goroutine that may block. Compare with ==.
+var ErrWouldBlock = wire.NewError(wire.ResponseSystemError, "the request cannot be served on an event loop")
+
+// Poll is one pop or notification, from its arrival to its response. It needs no goroutine. Its
+// owner sets Request and Waker, and then makes these calls, one at a time and from any goroutine:
+//
+//	Search → Park → (Waker.Wake) → Unpark → Search → ... → End
+//
+// After End and Result.Release it may be used for another request.
+type Poll struct {
+	Request
+	Result Result
+	// Waker is told once per Park that the search should be repeated, unless Unpark prevents it.
+	Waker Waker
+
+	search    search
+	waiter    waiter
+	sideWait  *sideWait // set while it is parked outside the waitList
+	held      bool      // it counts against the limits of held pops
+	cancelled atomic.Bool
+}
+
+// Waker wakes the owner of a parked Poll. Any goroutine may call it, with a lock held, so it must
+// not block or call the Service.
+type Waker interface{ Wake() }
+
+// Cancel keeps searches that have yet to begin from taking messages. It may be called at any time.
+func (p *Poll) Cancel() { p.cancelled.Store(true) }
+
+// Cancelled reports whether Cancel has been called.
+func (p *Poll) Cancelled() bool { return p.cancelled.Load() }
+
+// Search looks for messages once, and fills p.Result. If it finds none, wait reports whether p may
+// be parked: it has a Wait, is not cancelled, and the broker is not stopping.
+//
+// It creates the group if that is allowed. Errors have Apache's codes: TOPIC_NOT_EXIST,
+// SUBSCRIPTION_GROUP_NOT_EXIST, NO_PERMISSION, POLLING_FULL and others; or see ErrWouldBlock. All
+// messages of a result have the same PopTime.
+//
+// In NonBlocking mode it does not wake the dispatcher for its log record; the caller must.
+//
+// hot: in NonBlocking mode, one alloc per message, for its delivery.
+func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Error) {
+	p.Result.Release()
+	// An SQL92 expression comes from a client, and may take too long for an event loop.
+	if p.Filter != nil && p.Filter.IsSQL() {
+		if mode == store.NonBlocking {
+			return false, ErrWouldBlock
+		}
+		if err := p.Filter.Parse(); err != nil {
+			return false, err
+		}
+	}
+	if err := p.validate(); err != nil {
+		return false, err
+	}
+	p.search = search{r: &p.Request, res: &p.Result, mode: mode, sub: p.search.sub}
+	err = s.attempt(p)
+	return err == nil && !p.Result.Found && p.Wait > 0 && !s.ended(p), err
+}
+
+// validate checks the fields of r that are not names, and overrides those that a probe ignores.
+func (r *Request) validate() *wire.Error {
+	if r.Probe {
+		r.Count = 1
+		r.Invisible = 0
+		r.FromMin = true
+		r.AttemptsMax = 0
+		r.Client = cmp.Or(r.Client, r.Owner)
+		r.Owner = 0
+	}
+	switch {
+	case r.Count < 1 || r.Count > CountMax:
+		return invalid(fmt.Sprintf("maxMsgNums must be between 1 and %d", CountMax))
+	case r.Invisible < 0 || r.Invisible > InvisibleMax:
+		return errInvisible
+	case len(r.AttemptID) > attemptIDBytesMax:
+		return invalid(fmt.Sprintf("attemptId is longer than %d bytes", attemptIDBytesMax))
+	}
+	return nil
+}
+
+// attempt validates the names and searches once.
+func (s *Service) attempt(p *Poll) *wire.Error {
+	key := subKey{p.Group, p.Topic}
+	mode := p.search.mode
+	for {
+		// This is repeated after each wait, since the topic or the group may have changed
+		// meanwhile, and so may the broker's role.
+		if !s.isMaster() {
+			return errNotMaster
+		}
+		group, topic, err := s.check(key.group, key.topic, p.QueueID, true)
+		if err != nil {
+			return err
+		}
+
+		sub, err := s.lockFor(key, mode)
+		if err != nil {
+			return err
+		}
+		if sub == nil {
+			if mode == store.NonBlocking {
+				return ErrWouldBlock
+			}
+			// Clients choose the names, so a new subscription must fit the quota before it exists.
+			if !s.state.allows(key.group, subscriptionBytes+queueBytes*int64(topic.Config().ReadQueueNums)) {
+				return errStateFull
+			}
+			sub = s.lock(key, true)
+		}
+
+		if done, err := s.searchLocked(p, sub, group, topic); done {
+			return err
+		}
+	}
+}
+
+// searchLocked unlocks sub. It is not done if the group or the topic has been deleted since the
+// request or the subscription looked it up.
+func (s *Service) searchLocked(p *Poll, sub *subscription, g *groups.Group, t *topics.Topic) (bool, *wire.Error) {
+	defer sub.unlock()
+
+	// The subscription is new. It remembers which group and topic it is for, and settle charges its
+	// memory.
+	if sub.topicRef == nil {
+		sub.groupRef = g
+		sub.topicRef = t
+		sub.provisional = true
+		sub.settle()
+	}
+
+	// Positions in a deleted topic mean nothing in a new one of the same name.
+	if sub.orphaned() {
+		sub.drop()
+		return false, nil
+	}
+
+	// This is checked under the lock, for which the pop may have waited long. Messages taken for a
+	// client that has gone would stay invisible, or escape the Release of their owner.
+	p.search.sub = sub
+	if s.ended(p) {
+		return true, nil
+	}
+
+	// The first real pop decides where the group starts.
+	if sub.provisional && !p.Probe {
+		sub.confirm()
+	}
+	return true, p.search.run()
+}
+
+// ended reports whether a pop must take no more messages.
+func (s *Service) ended(p *Poll) bool { return s.stopping.Load() || p.Cancelled() }
+
+func (s *Service) isMaster() bool { return s.o.IsMaster == nil || s.o.IsMaster() }
+
+// Hold admits p to waiting, for a message or for its client. The limits apply only to the first
+// call, so that a pop which is woken in vain is not rejected.
+func (s *Service) Hold(p *Poll) *wire.Error {
+	if p.held {
+		return nil
+	}
+	c := s.config.Load()
+	if s.counters.held.Load() >= c.MaxPopPollingSize || s.Held(p.Group, p.Topic, p.QueueID) >= c.PopPollingSize {
+		return errHeldFull
+	}
+
+	// Apache RocketMQ's limits count pops. This one counts memory, and keeps one group or client
+	// from taking all of it.
+	if ok := s.holds.take(p.Group, cmp.Or(p.Client, p.Owner), p.heldCost()); !ok {
+		return errHeldFull
+	}
+	p.held = true
+	s.counters.held.Add(1)
+	return nil
+}
+
+func (r *Request) heldCost() int64 {
+	cost := heldBytes + int64(len(r.Group)+len(r.Topic)+len(r.AttemptID))
+	if r.Filter != nil {
+		cost += int64(r.Filter.Bytes())
+	}
+	return cost
+}
+
+// Park makes p, for which Search has reported wait, wait until another search may find something.
+// The owner keeps the time; see WaitMax. After an error, p is not parked.
+//
+// hot: 0 allocs, unless p waits for memory or the tier.
+func (s *Service) Park(p *Poll) *wire.Error {
+	if err := s.Hold(p); err != nil {
+		return err
+	}
+
+	// In the first two cases a new message would not help, and the marked queue would wake the pop
+	// at once. It waits for what it lacks, and passes any wake-up on to a pop that can use it.
+	switch last := &p.search; {
+	case last.needs > 0:
+		p.sideWait = startSideWait(p.Waker, s.results.room(last.needs))
+		s.PassOn(p)
+	case last.unread.fetched != nil:
+		p.sideWait = startSideWait(p.Waker, last.unread.fetched)
+		s.PassOn(p)
+	default:
+		p.waiter = waiter{id: p.QueueID, ordered: p.Ordered, waker: p.Waker}
+		last.sub.waits.park(&p.waiter)
+		if !s.isMaster() || s.stopping.Load() { // WakeAll has come too early for this pop
+			last.sub.waits.wakeAll()
+		}
+	}
+	return nil
+}
+
+// Unpark ends the wait of p, whether or not it has been woken. If it returns false, Wake has been
+// or will be called. It may be called again.
+func (s *Service) Unpark(p *Poll) (prevented bool) {
+	if w := p.sideWait; w != nil {
+		p.sideWait = nil
+		return w.stop()
+	}
+	return p.search.sub.waits.unpark(&p.waiter)
+}
+
+// PassOn gives a wake-up that p has had to another pop. A mark wakes only one pop. If that was this
+// one and it leaves a queue ready, the others would sleep although there are messages.
+func (s *Service) PassOn(p *Poll) {
+	if sub := p.search.sub; sub != nil {
+		sub.waits.passOn()
+	}
+}
+
+// End releases what p holds, except for its Result. p must not be parked.
+func (s *Service) End(p *Poll) {
+	if p.held {
+		p.held = false
+		s.counters.held.Add(-1)
+		s.holds.add(p.Group, cmp.Or(p.Client, p.Owner), -p.heldCost())
+	}
+	s.PassOn(p)
+	p.search = search{}
+	p.cancelled.Store(false)
+}
+
+// WakeAll makes the held pops search again. Call it when Options.IsMaster has become false, so that
+// they fail and their clients look for the successor. It does not wait for the disk.
+func (s *Service) WakeAll() {
+	for _, sub := range s.registry.all() {
+		sub.waits.wakeAll()
+	}
+}
+
+// Held returns the number of pops that wait with this queue id, which may be AnyQueue.
+func (s *Service) Held(group, topic string, id message.QueueID) int {
+	sub := s.registry.find(subKey{group, topic})
+	if sub == nil {
+		return 0
+	}
+	return sub.waits.count(id, false)
+}
+
+// Names returns strings that equal group and topic and do not alias them, so that a front end can
+// decode them in place.
+//
+// hot: 0 allocs once the group has popped the topic.
+func (s *Service) Names(group, topic string) (ownGroup, ownTopic string) {
+	if sub := s.registry.find(subKey{group, topic}); sub != nil {
+		return sub.group, sub.topic
+	}
+	return strings.Clone(group), strings.Clone(topic)
+}
