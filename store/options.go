@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/commitlog"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -173,6 +174,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		ReadAhead:      c.DataReadAheadEnable,
 		Warm:           c.WarmMapedFileEnable,
 		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
+		Prefaulters:    min(sysio.CPUCount()/4, commitlog.PrefaultersMax),
 		CheckCRC:       c.CheckCRCOnRecover,
 		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().QueueUnits),
 		HotWindowBytes: c.HotWindowMaxBytes,

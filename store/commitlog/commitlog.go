@@ -164,8 +164,7 @@ func (l *CommitLog) Prime() {
 func (l *CommitLog) Start() {
 	go l.alloc.run()
 	l.alloc.wake()
-	go l.prefault.run()
-	l.prefault.wake()
+	l.prefault.start()
 	l.prewrite.start()
 }
 

@@ -9,6 +9,11 @@ const (
 	prefaultWindowBytes = 16 << 20
 	// prefaultStepBytes is the size of one populate call, which bounds how long Unmap waits.
 	prefaultStepBytes = 1 << 20
+	// prefaultStripeBytes is what each of several workers takes at once. With adjacent steps they
+	// would wait for each other's read-ahead, and two would be slower than one.
+	prefaultStripeBytes = 4 << 20
+	// PrefaultersMax is how many stripes fit in the window.
+	PrefaultersMax = prefaultWindowBytes / prefaultStripeBytes
 	// prefaultEveryBytes is how much is appended between refills of the window. Large refills stall
 	// other work on the same CPU: 10 ms for 4 MiB on a virtual machine.
 	prefaultEveryBytes = 256 << 10

@@ -1,6 +1,7 @@
 package commitlog
 
 import (
+	"sync"
 	"time"
 
 	"peregrine/internal/message"
@@ -10,18 +11,30 @@ import (
 // prefaulter keeps a window of pages past the write offset present and writable, so that appends
 // take no page faults. Appends wake it; it has no timer. If they use pwrite, it only reads
 // prewritten pages back in, because a write to part of an evicted page would wait for the disk.
+//
+// Its cost is the kernel's clearing of new pages, which grows with the bytes written. One of its
+// goroutines does the work, and wakes another only when the appends have used up half the window.
 type prefaulter struct {
-	l      *CommitLog
-	wakeup chan struct{} // capacity 1
-	quit   chan struct{}
-	done   chan struct{}
-	// populated is the end of the window. It is owned by the prefaulter's goroutine.
-	populated message.PhyOffset
-	took      stagetime.Stage // of steps
+	l       *CommitLog
+	workers int
+	wakeup  chan struct{} // capacity 1
+	quit    chan struct{}
+	running sync.WaitGroup
+
+	mu sync.Mutex // guards the next two; leaf
+	// claimed is the end of the window. The pages before it are populated, or a worker is at it.
+	claimed message.PhyOffset
+	took    stagetime.Stage // of steps
+}
+
+// pageRange is n bytes of a file's mapping at the file offset at.
+type pageRange struct {
+	view  *mappedView
+	at, n int64
 }
 
 func newPrefaulter(l *CommitLog) *prefaulter {
-	return &prefaulter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{})}
+	return &prefaulter{l: l, workers: max(l.set.Prefaulters, 1), wakeup: make(chan struct{}, 1), quit: make(chan struct{})}
 }
 
 // wake never blocks.
@@ -38,8 +51,14 @@ func (p *prefaulter) wake() {
 // allocationGrew extends a window that had reached the end of the allocated space.
 func (p *prefaulter) allocationGrew() { p.wake() }
 
+func (p *prefaulter) start() {
+	for range p.workers {
+		p.running.Go(p.run)
+	}
+	p.wake()
+}
+
 func (p *prefaulter) run() {
-	defer close(p.done)
 	for {
 		select {
 		case <-p.quit:
@@ -50,8 +69,8 @@ func (p *prefaulter) run() {
 	}
 }
 
-// prime prefaults the first step before the goroutine starts.
-func (p *prefaulter) prime() { p.step(p.populated + prefaultStepBytes) }
+// prime prefaults the first step before the goroutines start.
+func (p *prefaulter) prime() { p.populate(p.claim(prefaultStepBytes)) }
 
 // work fills the window, following the write offset as it moves.
 func (p *prefaulter) work() {
@@ -62,9 +81,7 @@ func (p *prefaulter) work() {
 			return
 		default:
 		}
-		wrote := l.Wrote()
-		p.populated = max(p.populated, wrote)
-		if p.populated > wrote+prefaultWindowBytes-prefaultEveryBytes || !p.step(wrote+prefaultWindowBytes) {
+		if !p.populate(p.claim(prefaultStripeBytes)) {
 			break
 		}
 	}
@@ -77,39 +94,60 @@ func (p *prefaulter) work() {
 	l.prewrite.wake()
 }
 
-// step populates up to prefaultStepBytes and reports whether it made progress.
-func (p *prefaulter) step(limit message.PhyOffset) bool {
-	f := p.l.files.Load().at(p.populated)
-	if f == nil || p.l.set.Pwrite && p.l.prewrite == nil {
-		return false
+// claim takes up to bytesMax of the window for the caller to populate. The result is empty if the
+// window is full or has reached the end of the allocated space.
+func (p *prefaulter) claim(bytesMax int64) pageRange {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	wrote := p.l.Wrote()
+	p.claimed = max(p.claimed, wrote)
+	missing := int64(wrote + prefaultWindowBytes - p.claimed)
+	f := p.l.files.Load().at(p.claimed)
+	if missing < prefaultEveryBytes || f == nil || p.l.set.Pwrite && p.l.prewrite == nil {
+		return pageRange{}
 	}
-	at := int64(p.populated - f.start)
-	n := min(int64(limit-p.populated), f.allocated.Load()-at, prefaultStepBytes)
-	v := f.view.Load()
-	if n <= 0 || v == nil {
-		return false
+	needsHelp := p.workers > 1 && missing > prefaultWindowBytes/2
+	if !needsHelp {
+		bytesMax = prefaultStepBytes // the appends may overtake a longer range
 	}
-	began := time.Now()
-	if p.l.prewrite != nil {
-		_ = v.mapping.Fetch(at, n) // prewritten pages may have been evicted
+	r := pageRange{view: f.view.Load(), at: int64(p.claimed - f.start)}
+	r.n = min(missing, f.allocated.Load()-r.at, bytesMax)
+	if r.n <= 0 || r.view == nil {
+		return pageRange{}
 	}
-	if p.l.set.Pwrite {
-		p.populated += message.PhyOffset(n)
-		return true
+	p.claimed += message.PhyOffset(r.n)
+	if needsHelp {
+		p.wake()
 	}
-	// The range is allocated, so a failure only costs page faults.
-	if err := v.mapping.Populate(at, n); err != nil {
-		p.l.logger.Debug("commitlog prefault failed", "err", err)
-		return false
+	return r
+}
+
+// populate prefaults r in steps and reports whether it made progress.
+func (p *prefaulter) populate(r pageRange) bool {
+	for at, end := r.at, r.at+r.n; at < end; at += prefaultStepBytes {
+		n := min(end-at, prefaultStepBytes)
+		began := time.Now()
+		if p.l.prewrite != nil {
+			_ = r.view.mapping.Fetch(at, n) // prewritten pages may have been evicted
+		}
+		if p.l.set.Pwrite {
+			continue
+		}
+		// The range is allocated, so a failure only costs page faults.
+		if err := r.view.mapping.Populate(at, n); err != nil {
+			p.l.logger.Debug("commitlog prefault failed", "err", err)
+			return false
+		}
+		p.mu.Lock()
+		p.took.Took(time.Since(began), 1)
+		p.mu.Unlock()
 	}
-	p.took.Took(time.Since(began), 1)
-	p.populated += message.PhyOffset(n)
-	return true
+	return r.n > 0
 }
 
 func (p *prefaulter) stop() {
 	close(p.quit)
-	<-p.done
+	p.running.Wait()
 }
 
 // AddStageTimes adds the latencies of append lock contention and of prefault steps to the

@@ -183,5 +183,5 @@ func (l *CommitLog) Resume(p ResumePoint) {
 		l.mappedFrom.Store(int64(last.end()))
 	}
 	l.hotFrom.Store(max(int64(l.residentFrom), l.mappedFrom.Load()))
-	l.prefault.populated = end
+	l.prefault.claimed = end
 }

@@ -222,3 +222,41 @@ func TestNoPrewriteOnNearlyFullDisk(t *testing.T) {
 		t.Error("no prewrite although space is available")
 	}
 }
+
+// While one worker is slow, the others fill the rest of the window, and no page is done twice.
+func TestPrefaultersShareAnEmptyWindow(t *testing.T) {
+	x := faultfs.New()
+	var bytes atomic.Int64
+	var isFull atomic.Bool
+	slow := make(chan struct{})
+	x.Observe(func(e faultfs.Event) {
+		switch {
+		case e.Op != faultfs.OpPopulate:
+		case e.Done:
+			bytes.Add(e.N)
+			if e.Off+e.N == prefaultWindowBytes {
+				isFull.Store(true)
+			}
+		case e.Off == prefaultStepBytes: // the first step after Prime
+			<-slow
+		}
+	})
+	set := storetest.Settings("/s", largeFiles, func(set *base.Settings) { set.Prefaulters = 2 })
+	l, stop := openLoggedLog(t, x, set, new(testutil.Log))
+	release := sync.OnceFunc(func() { close(slow) })
+	defer release()
+	testutil.Eventually(t, "the second worker to fill the window", isFull.Load)
+	if n := bytes.Load(); n < prefaultWindowBytes-prefaultStripeBytes || n >= prefaultWindowBytes {
+		t.Errorf("%d bytes are populated beside the slow stripe", n)
+	}
+	release()
+	testutil.Eventually(t, "the slow stripe", func() bool { return bytes.Load() >= prefaultWindowBytes })
+
+	// Whichever worker finished last, an append must wake one again.
+	fill(t, l, 1)
+	testutil.Eventually(t, "the window to follow the append", func() bool { return bytes.Load() > prefaultWindowBytes })
+	stop()
+	if n := bytes.Load(); n > int64(l.Wrote())+prefaultWindowBytes {
+		t.Errorf("%d bytes are populated for a log of %d", n, l.Wrote())
+	}
+}

@@ -53,6 +53,7 @@ type Settings struct {
 
 	Warm          bool  // warmMapedFileEnable
 	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
+	Prefaulters   int   // goroutines that may prefault the log at once; 0 means 1
 
 	HotUnitsBytes  int64 // peregrine.hotUnitsMaxBytes, within the memory budget; 0 for the default
 	HotWindowBytes int64 // peregrine.hotWindowMaxBytes; 0 for a share of the available memory
