@@ -39,10 +39,10 @@ func TestBacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	}
 }
 
-// evictingFS is the real file system, except that its mappings report the byte at evicted as not
+// evictingFS is a file system whose mappings report the byte at evicted as not
 // resident.
 type evictingFS struct {
-	sysio.OS
+	sysio.FS
 	evicted atomic.Int64
 }
 
@@ -52,7 +52,7 @@ type evictingFile struct {
 }
 
 func (x *evictingFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
-	f, err := x.OS.OpenFile(path, flag, perm)
+	f, err := x.FS.OpenFile(path, flag, perm)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +75,7 @@ func (m evictingMapping) Resident(off, n int64) bool {
 }
 
 func TestEvictedRecordsUseAColdReader(t *testing.T) {
-	fsys := &evictingFS{}
+	fsys := &evictingFS{FS: sysio.OS{}}
 	b := startBroker(t, fsys, t.TempDir())
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
@@ -108,7 +108,7 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 // would stall the live traffic for as long as a consumer catches up.
 func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
 	t.Parallel()
-	fsys := &evictingFS{}
+	fsys := &evictingFS{FS: sysio.OS{}}
 	b := startBroker(t, fsys, t.TempDir())
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)

@@ -132,6 +132,56 @@ func TestWakeUpAllocatesNothing(t *testing.T) {
 	})
 }
 
+// countingNotifier counts the wake-ups of a loop.
+type countingNotifier struct {
+	notifier
+	count atomic.Int64
+}
+
+func (n *countingNotifier) notify() {
+	n.count.Add(1)
+	n.notifier.notify()
+}
+
+// Mail that a frame causes is delivered before the loop sleeps, without a wake-up. A chain of mail
+// that is too long for that continues after one.
+func TestLoopNeedsNoWakeUpForItsOwnMail(t *testing.T) {
+	var s *testServer
+	post := func(ref ConnRef, left int64) { s.Post(0, Mail{Kind: MailRerun, Ref: ref, Pos: left}) }
+	s = startServer(t, &scripted{
+		frame: func(c *Conn, frame []byte) { post(c.Ref, int64(frame[0])) },
+		mail: func(l *Loop, m Mail) {
+			if m.Pos > 1 {
+				post(m.Ref, m.Pos-1)
+				return
+			}
+			c := l.Conn(m.Ref)
+			c.Out = append(c.Out, 'x')
+		},
+	}, loops(1))
+	conn, err := net.Dial("tcp", s.Addrs()[0].String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	awaitWakers(t, s)
+	b := &s.loops[0].mail
+	b.mu.Lock()
+	wakeUps := &countingNotifier{notifier: b.notifier}
+	b.notifier = wakeUps
+	b.mu.Unlock()
+	for _, c := range []struct{ mails, wakeUps int }{{1, 0}, {attendedDrainsMax, 0}, {attendedDrainsMax + 1, 1}} {
+		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
+		_, _ = conn.Write([]byte{0, 0, 0, 4, byte(c.mails), 0, 0, 0})
+		if _, err := conn.Read(make([]byte, 1)); err != nil {
+			t.Fatal(err)
+		}
+		if got := wakeUps.count.Swap(0); got != int64(c.wakeUps) {
+			t.Errorf("%d wake-ups for %d mails, want %d", got, c.mails, c.wakeUps)
+		}
+	}
+}
+
 // No wake-up is lost if a waker fails during posts.
 func TestBrokenWakerFallsBackToExecute(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {

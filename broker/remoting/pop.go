@@ -99,7 +99,7 @@ func (c *conn) decodePop(cmd *wire.Command) (r pop.Request, err *wire.Error) {
 		err = decodeForMaster(c.server, cmd, h)
 		r = pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: message.QueueID(h.QueueID), Wait: millis(h.PollTime),
 			Ordered: h.Order, AttemptID: h.AttemptID, Count: int(h.MaxMsgNums), Invisible: millis(h.InvisibleTime),
-FromMin: h.InitMode == 0}
+			FromMin: h.InitMode == 0}
 		expressionType, expression = h.ExpType, h.Exp
 	}
 	if err != nil {
