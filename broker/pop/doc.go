@@ -71,5 +71,8 @@
 // # Concurrency
 //
 // Lock order: snapshotFile.mu; a subscription's mu, which is held during reads of the store; the
-// broker's tables and the append lock; registry.mu; leaves.
+// broker's tables and the append lock; registry.mu; waitList.mu; leaves.
+//
+// An event loop runs the same code in store.NonBlocking mode. It only tries a subscription's lock,
+// and gives up with ErrWouldBlock, before it has changed anything, at whatever needs the disk.
 package pop
