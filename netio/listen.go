@@ -84,9 +84,20 @@ func listenError(addr string, err error) error {
 	return fmt.Errorf("cannot listen on %s: %w", addr, err)
 }
 
-// openListeners fills s.listeners and s.bound.
+func (s *Server) isOptional(i int) bool { return i < len(s.opts.Optional) && s.opts.Optional[i] }
+
+func (s *Server) requiredAddrs() (addrs []string) {
+	for i, addr := range s.opts.Addrs {
+		if !s.isOptional(i) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// openListeners fills s.listeners and s.bound. The listener of an address that is left out is nil.
 func (s *Server) openListeners() error {
-	for _, addr := range s.opts.Addrs {
+	for i, addr := range s.opts.Addrs {
 		a, err := net.ResolveTCPAddr("tcp", addr)
 		if err != nil {
 			return listenError(addr, err)
@@ -96,6 +107,11 @@ func (s *Server) openListeners() error {
 			ln, err = s.opts.Network.Listen(addr)
 		} else {
 			ln, err = listen(a, nil)
+		}
+		if s.isOptional(i) && errors.Is(err, syscall.EADDRINUSE) {
+			s.listeners = append(s.listeners, nil)
+			s.bound = append(s.bound, netip.AddrPort{})
+			continue
 		}
 		if err != nil {
 			return listenError(addr, err)

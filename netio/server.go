@@ -48,6 +48,9 @@ type Options struct {
 	// Protocols has the indexes of Addrs and may be shorter. A non-empty element is the ALPN name
 	// of an unframed listener: Handler.Frame gets its plaintext as it arrives. See unframed.go.
 	Protocols []string
+	// Optional has the indexes of Addrs and may be shorter. Such an address is left out if its port
+	// is in use, and is then invalid in Server.Addrs. It should follow the others.
+	Optional []bool
 	// Network, if set, replaces the system's sockets; see stream.go.
 	Network sysio.Network
 	// EventLoops is the number of loops, 1 to 256.
@@ -169,7 +172,7 @@ func (s *Server) Addrs() []netip.AddrPort { return s.bound }
 func (s *Server) Start(ctx context.Context) error {
 	err := ctx.Err()
 	if err == nil && s.opts.Network == nil {
-		err = ProbeAddrs(s.opts.Addrs)
+		err = ProbeAddrs(s.requiredAddrs())
 	}
 	if err == nil {
 		err = s.startEngines()
@@ -181,9 +184,11 @@ func (s *Server) Start(ctx context.Context) error {
 		s.stopOnce.Do(func() { s.stop(err) })
 		return err
 	}
-	for i := range s.listeners {
-		spare := openSpare()
-		s.acceptors.Go(func() { s.accept(i, spare) })
+	for i, ln := range s.listeners {
+		if ln != nil {
+			spare := openSpare()
+			s.acceptors.Go(func() { s.accept(i, spare) })
+		}
 	}
 	go s.tick()
 	close(s.started)
@@ -291,7 +296,9 @@ func (s *Server) Shutdown(drain time.Duration, drained func() bool) bool {
 // stop closes the listeners and all connections, and ends the server with err.
 func (s *Server) stop(err error) {
 	for _, ln := range s.listeners {
-		_ = ln.Close()
+		if ln != nil {
+			_ = ln.Close()
+		}
 	}
 	s.acceptors.Wait()
 	s.closeMailboxes()
