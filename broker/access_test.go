@@ -21,7 +21,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"peregrine/broker/grpc"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -41,13 +40,8 @@ type aclBroker struct{ *grpcBroker }
 
 func startACL(t *testing.T, o Options, settings ...string) aclBroker {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	e := grpc.Endpoint{Listener: listener, Addr: listener.Addr().String(), MemoryBytes: 256 << 20, Connections: 100}
-	b := aclBroker{&grpcBroker{testBroker: startBrokerOn(t, faultfs.New(), "/data", o, e, append(settings, aclSettings...)...),
-		grpcAddr: e.Addr}}
+	started := startBrokerOn(t, faultfs.New(), "/data", o, anyGRPCPort, append(settings, aclSettings...)...)
+	b := aclBroker{&grpcBroker{testBroker: started, grpcAddr: started.grpc.Addr()}}
 	b.admin = b.as("root")
 	b.admin.createTopic("T", 1)
 	b.admin.createTopic("Other", 1)

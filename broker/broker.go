@@ -62,8 +62,8 @@ type Options struct {
 	Fatal   func(error)
 	Limits  frontend.Limits // optional
 	Objects objstore.Store  // optional; replaces the store that peregrine.tier names
-	// Network, if set, replaces the system's sockets for the Remoting ports and for all outgoing
-	// connections. The gRPC and HA ports are given as listeners.
+	// Network, if set, replaces the system's sockets for the Remoting and gRPC ports and for all
+	// outgoing connections. The HA port is given as a listener.
 	Network sysio.Network
 }
 

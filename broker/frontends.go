@@ -2,7 +2,7 @@ package broker
 
 import (
 	"context"
-	"errors"
+	"net/netip"
 	"time"
 
 	"peregrine/broker/cluster"
@@ -39,6 +39,12 @@ func (b *Broker) newCluster(o Options) *cluster.Client {
 // EnableGRPC makes Start serve gRPC on e.
 func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
 
+// GRPCAddr returns the address of the gRPC port, and the host:port under which routes list it. Call
+// it after Start. bound is invalid if gRPC is off, or if its port is optional and was in use.
+func (b *Broker) GRPCAddr() (bound netip.AddrPort, advertised string) {
+	return b.grpc.Bound(), b.grpc.Addr()
+}
+
 func (b *Broker) startFrontEnds(ctx context.Context, broker, fast, nameserver string) error {
 	b.front = frontend.New(frontend.Options{
 		Config: b.live, Network: b.network, TLS: b.tls, Access: b.access, Logger: b.logger, OnError: b.fatal, Limits: b.limits,
@@ -50,22 +56,23 @@ func (b *Broker) startFrontEnds(ctx context.Context, broker, fast, nameserver st
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Pops: b.pops, Light: b.light, Cluster: b.cluster, Access: b.access, Replication: b.role,
 			State: b.state, Deletions: b.deletions, Snapshots: b.role.snapshots,
-			Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
+			Addr: b.addr, GRPCAddr: func() string { return b.grpc.Addr() }, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
 		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver,
 	})
+	if b.endpoint.Listen != "" {
+		b.grpc = grpc.New(grpc.Deps{
+			Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce, Cluster: b.cluster, Pop: b.pops,
+			Transactions: b.transactions, Calls: &b.stats.Calls, Access: b.access, IsMaster: b.role.IsMaster, Logger: b.logger,
+			Now: b.store.Now, Front: b.front,
+		}, b.endpoint)
+	}
 	if err := b.front.Start(ctx); err != nil {
 		b.front = nil // there is nothing to drain
 		b.server = nil
+		b.grpc = nil
 		return err
-	}
-	if b.endpoint.Listener != nil {
-		b.grpc = grpc.Start(grpc.Deps{
-			Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce, Cluster: b.cluster, Pop: b.pops,
-			Transactions: b.transactions, Calls: &b.stats.Calls, Access: b.access, IsMaster: b.role.IsMaster, Logger: b.logger,
-			Now: b.store.Now,
-		}, b.endpoint)
 	}
 	return nil
 }
@@ -77,10 +84,10 @@ func (b *Broker) stopFrontEnds(drain time.Duration) error {
 		return nil
 	}
 	b.produce.Shutdown()
-	grpcStuck := make(chan error, 1)
-	go func() { grpcStuck <- b.grpc.Stop(drain) }() // both drain within the same period
 	b.server.FailCalls()
-	stuck := errors.Join(b.front.Stop(drain), <-grpcStuck)
+	began := time.Now()
+	b.grpc.Drain(drain)
+	stuck := b.front.Stop(drain - time.Since(began))
 	b.server.FailCalls() // those that the workers started during the drain
 	if stuck != nil {
 		b.logger.Error("abandoning requests at shutdown", "err", stuck)

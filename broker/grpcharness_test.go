@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"strings"
 	"testing"
 	"time"
@@ -31,38 +30,23 @@ type grpcBroker struct {
 
 func startGRPC(t *testing.T, settings ...string) *grpcBroker {
 	t.Helper()
-	return startGRPCOn(t, faultfs.New(), grpc.Endpoint{}, settings...)
+	return startGRPCOn(t, faultfs.New(), Options{}, settings...)
 }
 
-func startGRPCOn(t *testing.T, fsys sysio.FS, e grpc.Endpoint, settings ...string) *grpcBroker {
+// anyGRPCPort makes a broker serve gRPC on a free port.
+var anyGRPCPort = grpc.Endpoint{Listen: "127.0.0.1:0", Host: "127.0.0.1"}
+
+func startGRPCOn(t *testing.T, fsys sysio.FS, o Options, settings ...string) *grpcBroker {
 	t.Helper()
-	e = listenGRPC(t, e)
-	b := startBrokerOn(t, fsys, "/data", Options{}, e, append([]string{"enableMixedMessageType=true"}, settings...)...)
-	return &grpcBroker{b, e.Addr, dial(t, b.addr, wire.EncodingJSON)}
+	b := startBrokerOn(t, fsys, "/data", o, anyGRPCPort, append([]string{"enableMixedMessageType=true"}, settings...)...)
+	return &grpcBroker{b, b.grpc.Addr(), dial(t, b.addr, wire.EncodingJSON)}
 }
 
 // startGRPCReplica returns two views of one broker, which has no role yet.
 func startGRPCReplica(t *testing.T) (*replica, *grpcBroker) {
 	t.Helper()
-	e := listenGRPC(t, grpc.Endpoint{})
-	r := startReplicaWithGRPC(t, faultfs.New(), Options{}, e)
-	return r, &grpcBroker{r.testBroker, e.Addr, r.testClient}
-}
-
-// listenGRPC completes e with a port, and with the limits that it lacks.
-func listenGRPC(t *testing.T, e grpc.Endpoint) grpc.Endpoint {
-	t.Helper()
-	var err error
-	if e.Listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
-		t.Fatal(err)
-	}
-	if e.Addr = e.Listener.Addr().String(); e.MemoryBytes == 0 {
-		e.MemoryBytes = 256 << 20
-	}
-	if e.Connections == 0 {
-		e.Connections = 100
-	}
-	return e
+	r := startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort)
+	return r, &grpcBroker{r.testBroker, r.grpc.Addr(), r.testClient}
 }
 
 // createTopic creates a topic with a message.type, unless that is empty.

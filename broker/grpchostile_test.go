@@ -3,9 +3,11 @@ package broker
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -14,19 +16,22 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+	rpc "google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/grpc"
+	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/netio"
 )
 
 // rawHTTP2 writes frames and ignores the server's flow control and responses.
 type rawHTTP2 struct {
 	*http2.Framer
-	conn   net.Conn
-	stream uint32
+	conn     net.Conn
+	stream   uint32
+	metadata metadata.MD // besides the client id
 }
 
 func dialHTTP2(t *testing.T, addr string) *rawHTTP2 {
@@ -50,20 +55,46 @@ func (r *rawHTTP2) call(method string, request []byte, missing int) error {
 		{"content-type", "application/grpc"}, {"x-mq-client-id", "raw"}} {
 		encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
 	}
+	for name, values := range r.metadata {
+		encoder.WriteField(hpack.HeaderField{Name: name, Value: values[0], Sensitive: true})
+	}
 	r.stream += 2
 	if err := r.WriteHeaders(http2.HeadersFrameParam{StreamID: r.stream - 1, BlockFragment: block.Bytes(), EndHeaders: true}); err != nil {
 		return err
 	}
-	return r.WriteData(r.stream-1, missing == 0, append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request)+missing)), request...))
+	data := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request)+missing)), request...)
+	for len(data) > 0 {
+		n := min(len(data), 16<<10)
+		if err := r.WriteData(r.stream-1, missing == 0 && n == len(data), data[:n]); err != nil {
+			return err
+		}
+		data = data[n:]
+	}
+	return nil
+}
+
+func encode(m proto.Message) []byte {
+	encoded, _ := proto.Marshal(m)
+	return encoded
+}
+
+// withNetworkBudget returns options with this many bytes each for requests and for responses.
+func withNetworkBudget(bytes int64) (o Options) {
+	o.Limits.Memory = budget.Divide(256 << 20)
+	o.Limits.Memory.Inbound = bytes
+	o.Limits.Memory.Outbound = bytes
+	return o
+}
+
+// evicted returns the number of connections that were closed for the memory that they held.
+func (b *grpcBroker) evicted() uint64 {
+	closed := b.Stats().Network.Closed
+	return closed[netio.ErrGatherBudget.Label()] + closed[netio.ErrOutboundBudget.Label()]
 }
 
 // Each attack ends with its own connection closed, and leaves no memory charged.
 func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 	t.Parallel()
-	encode := func(m proto.Message) []byte {
-		b, _ := proto.Marshal(m)
-		return b
-	}
 	for name, attack := range map[string]func(*rawHTTP2) error{
 		"unfinished requests": func(r *rawHTTP2) error {
 			return r.call(pb.MessagingService_AckMessage_FullMethodName, make([]byte, 16000), 1<<20)
@@ -77,12 +108,12 @@ func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 4 << 20}, "maxMessageSize=100000")
+			b := startGRPCOn(t, faultfs.New(), withNetworkBudget(1<<20), "maxMessageSize=100000")
 			b.createTopic("T", "", 1)
 			b.createTopic("Wide", "", 256)
 			honest := b.dial("honest")
 			stream, _ := honest.settings(publishing("T"))
-			idle := b.Stats().GRPC.Bytes
+			idle := b.Stats().Network.GatheredBytes + 8<<10 // a connection's figure may lag by this much
 			raw := dialHTTP2(t, b.grpcAddr)
 			for range 2000 {
 				if attack(raw) != nil {
@@ -91,8 +122,8 @@ func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 				honest.send(newMessage("T", "x"))
 			}
 			testutil.Eventually(t, "only the honest client is left", func() bool {
-				s := b.Stats().GRPC
-				return s.Evicted == 1 && s.Connections == 1 && s.Bytes <= idle
+				s := b.Stats()
+				return b.evicted() == 1 && s.GRPC.Connections == 1 && s.Network.GatheredBytes <= idle && s.Pops.Held == 0
 			})
 			if stream.Context().Err() != nil {
 				t.Error("the honest client's stream has ended")
@@ -101,10 +132,101 @@ func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 	}
 }
 
+// A client with a window of 0 opens 4,000 calls on each of three connections, and writes 64 kB to
+// each. None can be answered, so the transport keeps them all. The test measures the heap and so
+// must not run in parallel.
+func TestGRPCCallsThatCannotBeAnsweredStayWithinTheBudget(t *testing.T) {
+	const budgetBytes, otherBytes = 16 << 20, 8 << 20
+	liveHeap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // empties the pools
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc + stats.StackInuse)
+	}
+	// The response to this request repeats it.
+	request := encode(&pb.AckMessageRequest{Group: named("G"), Topic: named("T"),
+		Entries: []*pb.AckMessageEntry{{MessageId: strings.Repeat("x", 64_000)}}})
+	for name, user := range map[string]string{"stranger": "", "user": "root"} {
+		t.Run(name, func(t *testing.T) {
+			b := startACL(t, withNetworkBudget(budgetBytes), "maxMessageSize=100000")
+			honest := b.grpcAs("honest", "root", "root-secret")
+			stream, _ := honest.settings(publishing("T"))
+			honest.send(newMessage("T", "before"))
+			var attackers []*rawHTTP2
+			for range 3 {
+				raw := dialHTTP2(t, b.grpcAddr)
+				raw.metadata, _ = metadata.FromOutgoingContext(b.grpcAs("raw", user, user+"-secret").ctx)
+				attackers = append(attackers, raw)
+			}
+			before, calls := liveHeap(), b.Stats().GRPC.Calls
+			for i := 0; i < 4000 && len(attackers) > 0; i++ {
+				attackers = slices.DeleteFunc(attackers, func(r *rawHTTP2) bool {
+					return r.call(pb.MessagingService_AckMessage_FullMethodName, request, i%2) != nil
+				})
+				if i%100 != 99 {
+					continue
+				}
+				honest.send(newMessage("T", "during"))
+				if grown := liveHeap() - before; grown > 2*budgetBytes+otherBytes {
+					t.Fatalf("after %d calls per connection, the heap has grown by %d MiB", i+1, grown>>20)
+				}
+			}
+			honest.send(newMessage("T", "after"))
+			if calls = b.Stats().GRPC.Calls - calls; calls < 300 || user != "" && b.evicted() == 0 || stream.Context().Err() != nil {
+				t.Errorf("%d calls; the honest stream: %v; %+v", calls, stream.Context().Err(), b.Stats().Network)
+			}
+		})
+	}
+}
+
+// Messages that were taken for a client, but never written, return at once and uncounted.
+func TestGRPCGivesBackWhatItCouldNotWrite(t *testing.T) {
+	t.Parallel()
+	for name, leave := range map[string]func(*rawHTTP2){
+		"reset": func(r *rawHTTP2) { r.WriteRSTStream(1, http2.ErrCodeCancel) },
+		"close": func(r *rawHTTP2) { r.conn.Close() },
+	} {
+		for _, size := range []int{1, 200 << 10, 1 << 20} { // encoded by the loop or a worker; popped by a worker
+			t.Run(fmt.Sprint(name, size), func(t *testing.T) {
+				b := startGRPC(t)
+				b.createTopic("T", "", 1)
+				c, m := b.dial("c"), newMessage("T", "m")
+				m.Body = make([]byte, size)
+				c.send(m)
+				raw := dialHTTP2(t, b.grpcAddr)
+				raw.call(pb.MessagingService_ReceiveMessage_FullMethodName, encode(receiveOf("T", "G")), 0)
+				testutil.Eventually(t, "the message is taken", func() bool { return b.pops.Stats().InFlight == 1 })
+				leave(raw)
+				c.expectIDs(receiveOf("T", "G"), "m#1")
+			})
+		}
+	}
+}
+
+// A client cannot keep a permission by sending its headers early.
+func TestGRPCJudgesARequestWhenItArrives(t *testing.T) {
+	t.Parallel()
+	b := startACL(t, Options{})
+	b.addUser("u", "Allow * Pub")
+	c := b.grpcAs("id", "u", "u-secret")
+	stream, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{ClientStreams: true}, pb.MessagingService_SendMessage_FullMethodName)
+	if err != nil {
+		t.Fatal(err)
+	}
+	testutil.Eventually(t, "the headers arrive", func() bool { return b.Stats().GRPC.Calls == 1 })
+	b.grant("u", "Deny Topic:T Pub")
+	var response pb.SendMessageResponse
+	if err := errors.Join(stream.SendMsg(sendOf(newMessage("T", "x"))), stream.RecvMsg(&response)); err != nil {
+		t.Fatal(err)
+	}
+	checkStatus(t, "the late request", response.Status, pb.Code_UNAUTHORIZED)
+}
+
 // Large sends wait for each other instead of exceeding the budget.
 func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 8 << 20}, "maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH")
+	b := startGRPCOn(t, faultfs.New(), withNetworkBudget(6<<20), "maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH")
 	b.createTopic("T", "", 1)
 	c, m := b.dial("c"), newMessage("T", "x")
 	m.Body = make([]byte, 1<<20)
@@ -123,7 +245,7 @@ func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
 	t.Parallel()
 	const count = 16
-	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 8 << 20}, "maxMessageSize=1048576")
+	b := startGRPCOn(t, faultfs.New(), withNetworkBudget(6<<20), "maxMessageSize=1048576")
 	b.createTopic("T", "", 1)
 	c, m := b.dial("c"), newMessage("T", "x")
 	m.Body = make([]byte, 1<<20)
@@ -143,14 +265,16 @@ func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
 		})
 	}
 	receives.Wait()
-	if s := b.Stats().GRPC; s.Evicted != 0 {
-		t.Errorf("%+v", s)
+	if b.evicted() != 0 {
+		t.Errorf("%+v", b.Stats().Network)
 	}
 }
 
 func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 4 << 20, Connections: 2}, "maxMessageSize=100000")
+	o := withNetworkBudget(4 << 20)
+	o.Limits.Memory.Sessions = 1 << 20
+	b := startGRPCOn(t, faultfs.New(), o, "maxMessageSize=100000", "peregrine.maxConnections=3") // one is the admin's
 	b.createTopic("T", "", 1)
 	c := b.dial("c")
 	c.settings(subscribing("G", "T", "*"))
@@ -183,7 +307,7 @@ func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	}
 	defer silent.Close()
 	dialHTTP2(t, b.grpcAddr)
-	testutil.Eventually(t, "the third connection is refused", func() bool { return b.Stats().GRPC.Refused == 1 })
+	testutil.Eventually(t, "the third gRPC connection is refused", func() bool { return b.Stats().Network.Rejected == 1 })
 	c.send(newMessage("T", "x"))
 	if !b.stop() {
 		t.Error("an unfinished handshake made the shutdown unclean")

@@ -21,7 +21,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"peregrine/broker/grpc"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -299,7 +298,7 @@ func TestGRPCDepartedConsumersTakeNoMessages(t *testing.T) {
 func TestGRPCConsumersContinueAfterARestart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, grpc.Endpoint{})
+	b := startGRPCOn(t, disk, Options{})
 	b.createTopic("T", "", 1)
 	c, r := b.dial("c"), receiveOf("T", "G")
 	stream, _ := c.settings(subscribing("G", "T", "*"))
@@ -312,7 +311,7 @@ func TestGRPCConsumersContinueAfterARestart(t *testing.T) {
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
 		t.Errorf("Telemetry ended with %v", err)
 	}
-	b = startGRPCOn(t, disk, grpc.Endpoint{})
+	b = startGRPCOn(t, disk, Options{})
 	c = b.dial("c") // sends no settings
 	expect(c, pb.Code_OK, c.AckMessage, ackOf("G", got[0]))
 	expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", got[1], 0))

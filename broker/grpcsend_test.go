@@ -20,7 +20,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"peregrine/broker/grpc"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -91,7 +90,7 @@ func TestGRPCDotNetDemo(t *testing.T) {
 
 func TestGRPCPortServesTLSAndProxies(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{TLS: tlstest.Server(t)})
+	b := startGRPCOn(t, faultfs.New(), Options{TLS: tlstest.Server(t)})
 	b.createTopic("T", "", 1)
 	secure := rpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
 	proxied := rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
@@ -275,7 +274,7 @@ func TestGRPCDelayedMessagesAndRecall(t *testing.T) {
 func TestGRPCTransactions(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, grpc.Endpoint{})
+	b := startGRPCOn(t, disk, Options{})
 	b.createTopic("T", "TRANSACTION", 1)
 	c := b.dial("c")
 	end := func(id string, resolution pb.TransactionResolution) *pb.EndTransactionRequest {
@@ -291,7 +290,7 @@ func TestGRPCTransactions(t *testing.T) {
 	expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end(" ", commit))
 
 	b.stop()
-	b = startGRPCOn(t, disk, grpc.Endpoint{})
+	b = startGRPCOn(t, disk, Options{})
 	c = b.dial("c")
 	expect(c, pb.Code_OK, c.EndTransaction, end("after the restart", commit))
 	for _, id := range []string{"committed", "rolled back", "after the restart", "forged"} {
@@ -299,7 +298,7 @@ func TestGRPCTransactions(t *testing.T) {
 	}
 
 	b.stop()
-	b = startGRPCOn(t, disk, grpc.Endpoint{}, append([]string{"transactionCheckMax=100000"}, quickChecks...)...)
+	b = startGRPCOn(t, disk, Options{}, append([]string{"transactionCheckMax=100000"}, quickChecks...)...)
 	c = b.dial("another producer")
 	stream, _ := c.settings(publishing("T"))
 	command, err := stream.Recv()
@@ -326,9 +325,8 @@ func TestGRPCTransactionEndsOnAPromotedSlave(t *testing.T) {
 	next := startReplica(t)
 	next.catchUp(2, old, 1, 1)
 	next.stop()
-	e := listenGRPC(t, grpc.Endpoint{})
-	next.open(t, next.fs, e)
-	nextGRPC := &grpcBroker{next.testBroker, e.Addr, next.testClient}
+	next.open(t, next.fs, anyGRPCPort)
+	nextGRPC := &grpcBroker{next.testBroker, next.grpc.Addr(), next.testClient}
 	next.catchUp(2, old, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return old.Replication().Master.InSync == 2 })
 	next.awaitSync()

@@ -95,7 +95,7 @@ func newTestBroker(t testing.TB, fsys sysio.FS, dir string, o Options, settings 
 	b.store = st
 	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911",
 		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"), Limits: o.Limits, Nameserver: o.Nameserver, NameServers: o.NameServers,
-		Network: o.Network, Security: o.Security,
+		Network: o.Network, Security: o.Security, TLS: o.TLS,
 		Objects: o.Objects, Logger: logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
 	if err != nil {
 		t.Fatal(err)

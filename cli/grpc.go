@@ -1,17 +1,11 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strconv"
-	"syscall"
 
 	"peregrine/broker/grpc"
-	"peregrine/internal/budget"
-	"peregrine/internal/config"
 	"peregrine/netio"
 )
 
@@ -21,43 +15,31 @@ func (s *service) probePorts() error {
 	if err := netio.ProbeAddrs(addrs); err != nil {
 		return err
 	}
-	if addr, on := s.cfg.GRPCAddr(); on {
-		return s.grpcUnavailable(netio.ProbeAddrs(append(addrs, addr)))
-	}
-	return nil
-}
-
-// grpcUnavailable turns gRPC off if err says that its default port is in use, and otherwise returns
-// err.
-func (s *service) grpcUnavailable(err error) error {
-	if err == nil {
+	e := s.grpcEndpoint()
+	if e.Listen == "" {
 		return nil
 	}
-	if s.explicit("peregrine.grpcListen") || !errors.Is(err, netio.ErrPortInUse) && !errors.Is(err, syscall.EADDRINUSE) {
+	if err := netio.ProbeAddrs(append(addrs, e.Listen)); err != nil && (!e.Optional || !errors.Is(err, netio.ErrPortInUse)) {
 		return fmt.Errorf("peregrine.grpcListen: %w", err)
 	}
-	s.logger.Warn("default gRPC port is in use; gRPC clients cannot connect", "port", s.cfg.GRPCListen,
-		"hint", "set peregrine.grpcListen to another port, or to off")
-	s.cfg.GRPCListen = config.Off
 	return nil
 }
 
-// listenGRPC opens the gRPC port for the broker, unless it is off.
-func (s *service) listenGRPC() error {
-	addr, on := s.cfg.GRPCAddr()
-	if !on {
-		return nil
+// grpcEndpoint returns the broker's gRPC port. Its Listen is empty if that is off.
+func (s *service) grpcEndpoint() grpc.Endpoint {
+	addr, _ := s.cfg.GRPCAddr()
+	return grpc.Endpoint{Listen: addr, Optional: !s.explicit("peregrine.grpcListen"), Advertise: s.cfg.GRPCAdvertise,
+		Host: s.cfg.Advertised.Host}
+}
+
+// announceGRPC logs what has become of the gRPC port, once the broker has started.
+func (s *service) announceGRPC() {
+	if bound, advertised := s.broker.GRPCAddr(); bound.IsValid() {
+		s.logger.Info("serving gRPC", "addr", bound, "advertised", advertised)
+	} else if _, on := s.cfg.GRPCAddr(); on {
+		s.logger.Warn("default gRPC port is in use; gRPC clients cannot connect", "port", s.cfg.GRPCListen,
+			"hint", "set peregrine.grpcListen to another port, or to off")
 	}
-	listener, err := net.Listen("tcp", addr)
-	if err != nil {
-		return s.grpcUnavailable(err)
-	}
-	port := strconv.Itoa(listener.Addr().(*net.TCPAddr).Port)
-	advertised := cmp.Or(s.cfg.GRPCAdvertise, net.JoinHostPort(s.cfg.Advertised.Host, port))
-	s.broker.EnableGRPC(grpc.Endpoint{Listener: listener, Addr: advertised, TLS: s.tls,
-		MemoryBytes: budget.Process().GRPC, Connections: budget.Files().GRPC})
-	s.logger.Info("serving gRPC", "addr", listener.Addr(), "advertised", advertised)
-	return nil
 }
 
 // nameServers returns the addresses of the name servers that know this broker's cluster.

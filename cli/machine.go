@@ -28,8 +28,7 @@ type Machine struct {
 }
 
 // Instance is what the serve command runs, within another program: the controller, the name server,
-// and a broker that is replaced when its role requires that. It has no HTTP port, and
-// peregrine.grpcListen must be off.
+// and a broker that is replaced when its role requires that. It has no HTTP port.
 type Instance struct {
 	service *service
 	signals chan os.Signal

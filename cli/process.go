@@ -88,8 +88,8 @@ func (p *process) startStandalone() (_ *standalone, code int, err error) {
 	s.ctx, s.fail = context.WithCancelCause(context.Background())
 	s.signals = stopSignals()
 
-	// Without a broker, the descriptors for gRPC are free for the controller.
-	connections := min(max(budget.Files().GRPC, 32), standaloneControllerConnections)
+	// Without a broker, the descriptors for its files are free for the controller.
+	connections := min(max(budget.Files().MappedLog, 32), standaloneControllerConnections)
 	if code, err := p.controller.start(p.cfg, p.secured, connections, p.logger, s.fail); err != nil {
 		s.stop()
 		return nil, code, err

@@ -413,14 +413,13 @@ func (s *service) listen() (int, error) {
 	if err := s.join(s.registrar); err != nil {
 		return exit.Port, err
 	}
-	if err := s.listenGRPC(); err != nil {
-		return exit.Port, err
-	}
+	s.broker.EnableGRPC(s.grpcEndpoint())
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if err := s.broker.Start(ctx, s.cfg.BrokerAddr(), fast, nameserver); err != nil {
 		return exit.Port, err
 	}
+	s.announceGRPC()
 	return exit.OK, nil
 }
 

@@ -12,7 +12,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 
 	"peregrine/wire"
 )
@@ -182,31 +181,30 @@ func (t *Table) Remoting(v *Verifier, cmd *wire.Command, source netip.AddrPort) 
 
 // GRPC authenticates a gRPC call by its metadata authorization and x-mq-date-time
 // (DefaultAuthenticationContextBuilder). The caller must authorize what the request names.
-func (r *Rule) GRPC(authorization, dateTime string, source netip.AddrPort) (*Call, *wire.Error) {
+//
+// hot: 0 allocs on success.
+func (r *Rule) GRPC(v *Verifier, authorization, dateTime string, source netip.AddrPort) (Call, *wire.Error) {
 	var name string
 	var signature []byte
+	var decoded [sha1.Size]byte
 	_, parameters, _ := strings.Cut(authorization, " ")
 	for parameter := range strings.SplitSeq(parameters, ",") {
 		switch key, value, _ := strings.Cut(strings.TrimSpace(parameter), "="); key {
 		case "Credential":
 			name, _, _ = strings.Cut(value, "/")
 		case "Signature":
-			if decoded, err := hex.DecodeString(value); err == nil {
-				signature = decoded
+			signature, _ = hex.AppendDecode(decoded[:0], []byte(value))
+			if hex.EncodedLen(len(signature)) != len(value) {
+				signature = nil
 			}
 		}
 	}
-	c, err := r.begin(source, []byte(name), func(u *User) bool {
-		v := verifiers.Get().(*Verifier)
-		defer verifiers.Put(v)
+	return r.begin(source, []byte(name), func(u *User) bool {
 		v.begin(&u.key)
-		v.add([]byte(dateTime))
+		v.text = append(v.text, dateTime...)
 		return dateTime != "" && subtle.ConstantTimeCompare(v.end(&u.key), signature) == 1
 	})
-	return &c, err
 }
-
-var verifiers = sync.Pool{New: func() any { return new(Verifier) }}
 
 // Password authenticates and authorizes a request that carries a password, as in HTTP Basic
 // authentication. known reports whether the credentials are valid.

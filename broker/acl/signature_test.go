@@ -110,7 +110,7 @@ func FuzzGRPCAuthorization(f *testing.F) {
 	f.Add("x Credential=root,Signature="+signature, "later")
 	rule := open(f, faultfs.New(), ".", enabled...).Rule("", "", "user")
 	f.Fuzz(func(t *testing.T, authorization, dateTime string) {
-		_, err := rule.GRPC(authorization, dateTime, local)
+		_, err := rule.GRPC(new(Verifier), authorization, dateTime, local)
 		signed := strings.Contains(strings.ToLower(authorization), hex.EncodeToString(macOf("secret", dateTime)))
 		if err == nil && !signed || err != nil && authorization == valid && dateTime == "now" {
 			t.Error(err)

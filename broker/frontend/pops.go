@@ -17,6 +17,8 @@ type Consumer interface {
 	// make messages invisible with all its held pops. After false, the pop waits for
 	// netio.MailDrained or Pop.Resume.
 	Ready() bool
+	// Parked follows a Ready if the search has found nothing, and the pop now waits for a message.
+	Parked()
 	// Recheck is called whenever the pop has waited, since the client's permission may have been
 	// revoked meanwhile. Its error ends the pop.
 	Recheck() *wire.Error
@@ -106,6 +108,7 @@ func (p *Pop) searched(waits bool, err *wire.Error) {
 	}
 	p.enter(popParked)
 	p.keepTime(p.Wait)
+	p.consumer.Parked()
 }
 
 // awaitConsumer keeps p until its client reads. Meanwhile other pops get the messages.

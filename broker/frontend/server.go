@@ -64,6 +64,8 @@ type Limits struct {
 // Port is an address and the protocol that is spoken there.
 type Port struct {
 	Addr string // numeric host:port
+	// Optional leaves the port out if it is in use. Its element of Server.Addrs is then invalid.
+	Optional bool
 	// Protocol is empty for Remoting's frames. Otherwise it is the name for ALPN, and
 	// Handler.Receive gets the input as it arrives.
 	Protocol string
@@ -169,6 +171,7 @@ func (s *Server) newNetwork() error {
 	}
 	for _, p := range s.ports {
 		o.Addrs = append(o.Addrs, p.Addr)
+		o.Optional = append(o.Optional, p.Optional)
 		o.Protocols = append(o.Protocols, p.Protocol)
 	}
 	s.net, err = netio.New(o)

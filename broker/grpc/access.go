@@ -1,22 +1,17 @@
 package grpc
 
 import (
-	"context"
-	"net/netip"
-	"path"
-	"slices"
+	"cmp"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"peregrine/broker/acl"
 	"peregrine/wire"
 )
 
-// needs is the permission that each method needs, as in wire.SupportedCode.Need. authorize finds
-// the resources in the request. A method that is missing here is for Super users only.
+// needs is the permission that each method needs, as in wire.SupportedCode.Need. The resources are
+// those that the request names. A method that is missing here is for Super users only.
 var needs = map[string]string{
 	"QueryRoute":                      "Pub/Sub body",
 	"Heartbeat":                       "Sub body",
@@ -38,49 +33,58 @@ var needs = map[string]string{
 	"ServerReflectionInfo":            "user",
 }
 
-// buildRules prepares access control, if it is on.
-func (s *Server) buildRules() {
+// ruleOf returns the rule of a method, or nil without access control.
+func (s *Server) ruleOf(m *method) *acl.Rule {
 	if s.Access == nil {
-		return
+		return nil
 	}
-	s.rules = map[string]*acl.Rule{"": s.Access.Rule("unknown method", "", "super")}
-	s.proxies, _ = s.Config.Get().TrustedProxyPrefixes() // checked at startup
-	for method, need := range needs {
-		request := method + "Request" // Apache's whitelists name the type of the request
-		if method == "Telemetry" {
-			request = "TelemetryCommand"
-		}
-		s.rules[method] = s.Access.Rule(method, "apache.rocketmq.v2."+request, need)
+	request := m.name + "Request" // Apache's whitelists name the type of the request
+	if m.name == "Telemetry" {
+		request = "TelemetryCommand"
 	}
+	return s.Access.Rule(m.name, "apache.rocketmq.v2."+request, cmp.Or(needs[m.name], "super"))
 }
 
-type accessKey struct{}
-
-// accessOf returns the authenticated call, or nil without access control.
-func accessOf(ctx context.Context) *acl.Call {
-	call, _ := ctx.Value(accessKey{}).(*acl.Call)
-	return call
-}
-
-// authenticate checks the signature of a call before its request is read, and returns the context
-// for accessOf.
-func (s *Server) authenticate(ctx context.Context, method string) (context.Context, error) {
-	if s.Access == nil {
-		return ctx, nil
-	}
-	c := connOf(ctx)
-	peer, _ := netip.ParseAddrPort(c.RemoteAddr().String())
-	peer = netip.AddrPortFrom(peer.Addr().Unmap(), peer.Port())
-	if peer != c.remote && !slices.ContainsFunc(s.proxies, func(p netip.Prefix) bool { return p.Contains(peer.Addr()) }) {
-		defer c.Close()
-		return ctx, denial(s.Access.RejectProxy(peer, c.remote))
-	}
-	rule := s.rules[method]
+// authenticate checks the signature of a call before its request is read, and sets c.access.
+//
+// hot: 0 allocs on success.
+func (c *call) authenticate() error {
+	rule := c.method.rule
 	if rule == nil {
-		rule = s.rules[""]
+		return nil
 	}
-	call, err := rule.GRPC(header(ctx, "authorization"), header(ctx, "x-mq-date-time"), c.remote)
-	return context.WithValue(ctx, accessKey{}, call), denial(err)
+	var err *wire.Error
+	authorization, dateTime := c.stream.Header(headerAuthorization), c.stream.Header(headerDateTime)
+	c.credentials, err = rule.GRPC(&c.conn.loop.verifier, authorization, dateTime, c.conn.remote())
+	if err != nil {
+		return denial(err)
+	}
+	c.access = &c.credentials
+	c.conn.transport.Trust()
+	return nil
+}
+
+// resumeAccess applies the current users and policies to a call that has waited. A stream can last
+// for days.
+//
+// hot: 0 allocs on success.
+func (c *call) resumeAccess() *wire.Error {
+	if c.access == nil {
+		return nil
+	}
+	resumed, err := c.credentials.Resume(c.conn.remote())
+	if err == nil {
+		c.credentials = resumed
+	}
+	return err
+}
+
+// copyAccess returns the call's credentials for a session, which outlives it.
+func (c *call) copyAccess() *acl.Call {
+	if c.access == nil {
+		return nil
+	}
+	return new(c.credentials)
 }
 
 // denial converts a failure of access control, which Apache's proxy always reports as UNAUTHORIZED.
@@ -91,10 +95,29 @@ func denial(err *wire.Error) error {
 	return errorf(pb.Code_UNAUTHORIZED, "%s", err.Remark)
 }
 
-// authorize checks the topics and the group that a request names.
-func authorize(call *acl.Call, request any) error {
+// authorizeNames checks a group and a topic, as the handler has decoded them. The methods that need
+// a group reject an empty name.
+//
+// hot: 0 allocs on success.
+func authorizeNames(call *acl.Call, group, topic []byte) *wire.Error {
 	if call == nil {
 		return nil
+	}
+	if len(group) > 0 {
+		if err := call.Authorize(acl.Group(group)); err != nil {
+			return err
+		}
+	}
+	return call.Authorize(acl.Topic(topic))
+}
+
+// authorize checks the topics and the group that a generated message names.
+func authorize(call *acl.Call, request proto.Message) error {
+	if call == nil {
+		return nil
+	}
+	if command, ok := request.(*pb.TelemetryCommand); ok {
+		request = command.GetSettings()
 	}
 	var group *pb.Resource
 	var topics []*pb.Resource
@@ -106,10 +129,6 @@ func authorize(call *acl.Call, request any) error {
 		topics = append(topics, r.GetTopic())
 	case interface{ GetMessageQueue() *pb.MessageQueue }:
 		topics = append(topics, r.GetMessageQueue().GetTopic())
-	case *pb.SendMessageRequest:
-		for _, m := range r.Messages {
-			topics = append(topics, m.Topic)
-		}
 	case *pb.HeartbeatRequest:
 		if r.ClientType == pb.ClientType_PRODUCER {
 			group = nil
@@ -131,53 +150,4 @@ func authorize(call *acl.Call, request any) error {
 		err = call.Authorize(acl.Topic([]byte(topics[i].GetName())))
 	}
 	return denial(err)
-}
-
-// guardedStream authorizes each request of a stream.
-type guardedStream struct {
-	grpc.ServerStream
-	ctx context.Context
-}
-
-// serveGuarded runs the handler of a streaming call under access control.
-func (s *Server) serveGuarded(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	ctx, err := s.authenticate(stream.Context(), path.Base(info.FullMethod))
-	if err == nil {
-		err = handler(server, guardedStream{stream, ctx})
-	}
-	denied, ok := err.(*statusError)
-	if !ok {
-		return err
-	}
-	s.failed.Add(1)
-	if info.FullMethod == pb.MessagingService_ReceiveMessage_FullMethodName {
-		return stream.SendMsg(&pb.ReceiveMessageResponse{Content: &pb.ReceiveMessageResponse_Status{Status: statusOf(err)}})
-	}
-	return status.Error(codes.Unauthenticated, validText(denied.text))
-}
-
-func (s guardedStream) Context() context.Context { return s.ctx }
-
-// RecvMsg applies the current users and policies, since a stream can last for days.
-func (s guardedStream) RecvMsg(m any) error {
-	if err := s.ServerStream.RecvMsg(m); err != nil {
-		return err
-	}
-	call, err := accessOf(s.ctx).Resume(connOf(s.ctx).remote)
-	if err != nil {
-		return denial(err)
-	}
-	if command, ok := m.(*pb.TelemetryCommand); ok {
-		m = command.GetSettings()
-	}
-	return authorize(&call, m)
-}
-
-// sessionKey identifies the session of a call. It includes the user, so that one user cannot end or
-// take over the session of another by repeating its client id.
-func sessionKey(ctx context.Context) string {
-	if call := accessOf(ctx); call != nil {
-		return call.Username() + "\x00" + clientID(ctx)
-	}
-	return clientID(ctx)
 }

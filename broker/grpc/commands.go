@@ -14,8 +14,15 @@ import (
 	"peregrine/wire"
 )
 
-// push queues a command for the session's Telemetry stream and reports whether it could.
-func (c *session) push(command *pb.TelemetryCommand) bool {
+// The fields of TelemetryCommand for the server's requests.
+const (
+	recoverTransactionField = 5
+	printStackTraceField    = 6
+	verifyMessageField      = 7
+)
+
+// push queues an encoded TelemetryCommand for the session's stream and reports whether it could.
+func (c *session) push(command []byte) bool {
 	c.mu.Lock()
 	t := c.telemetry
 	c.mu.Unlock()
@@ -32,7 +39,8 @@ type pendingCall struct {
 // (GrpcClientChannel).
 func (c *session) Call(code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(wire.Reply)) {
 	nonce, began := rand.Text(), time.Now()
-	command := &pb.TelemetryCommand{}
+	var command []byte
+	var start int
 	var reply func(result *pb.TelemetryCommand) any
 	var record message.View
 	switch h, _ := header.(wire.GetConsumerRunningInfoRequestHeader); {
@@ -41,14 +49,13 @@ func (c *session) Call(code wire.RequestCode, header any, body []byte, timeout t
 			done(wire.Reply{Body: wire.EncodeBody(reply(nil))})
 			return
 		}
-		command.Command = &pb.TelemetryCommand_PrintThreadStackTraceCommand{
-			PrintThreadStackTraceCommand: &pb.PrintThreadStackTraceCommand{Nonce: nonce},
-		}
+		command, start = beginField(nil, printStackTraceField)
+		command = appendText(command, 1, nonce)
 	case code == wire.RequestConsumeMessageDirectly && message.ParseView(body, &record) == nil:
 		reply = func(result *pb.TelemetryCommand) any { return consumeResult(result.Status, time.Since(began)) }
-		command.Command = &pb.TelemetryCommand_VerifyMessageCommand{
-			VerifyMessageCommand: &pb.VerifyMessageCommand{Nonce: nonce, Message: c.server.copiedMessage(&record)},
-		}
+		command, start = beginField(nil, verifyMessageField)
+		command = appendText(command, 1, nonce)
+		command = c.server.appendCopiedMessage(command, 2, &record)
 	default:
 		done(wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: "a gRPC client cannot serve this request"})
 		return
@@ -70,7 +77,7 @@ func (c *session) Call(code wire.RequestCode, header any, body []byte, timeout t
 	c.pending[nonce] = call
 	call.timer = time.AfterFunc(timeout, func() { c.finishCall(nonce, nil) })
 	c.mu.Unlock()
-	if full || !c.push(command) {
+	if full || !c.push(endField(command, start)) {
 		c.finishCall(nonce, nil)
 	}
 }

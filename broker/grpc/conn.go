@@ -1,186 +1,187 @@
 package grpc
 
 import (
-	"context"
-	"log/slog"
-	"net"
 	"net/netip"
-	"runtime"
-	"sync"
 	"sync/atomic"
+	"time"
 
-	"google.golang.org/grpc/peer"
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/internal/message"
+	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
+	"peregrine/broker/names"
+	"peregrine/broker/pop"
+	"peregrine/broker/stats"
+	"peregrine/internal/linked"
+	"peregrine/netio"
+	"peregrine/netio/h2"
 )
 
-// connTable is the listener. It bounds the number of connections and their memory: buffers,
-// running calls, requests and unsent responses. Above the budget, the connection that holds the
-// most is closed.
-type connTable struct {
-	net.Listener
-	logger    *slog.Logger
-	bytesMax  int64
-	connsMax  int
-	sendSlots int           // per connection; also its receive slots
-	costly    chan struct{} // one element per running call of conn.costly
+// loopState is what the gRPC connections of one event loop share. Other goroutines read only the
+// counters.
+type loopState struct {
+	server    *Server
+	transport *h2.Loop
+	verifier  acl.Verifier
+	durations map[outcome]*stats.Histogram
 
-	bytes            atomic.Int64 // sum over open connections
-	evicted, refused atomic.Uint64
+	spareCalls     spares[call]
+	spareReceivers spares[receiver]
 
-	mu   sync.Mutex // guards open; taken before a conn's mu
-	open map[*conn]bool
+	// Scratch space.
+	send    sendRequest
+	sender  sender
+	ack     ackRequest
+	handles []pop.Handle
+	out     []byte // a response
+
+	calls, failed atomic.Uint64
 }
 
-func newConnTable(e Endpoint, bodyBytesMax int, logger *slog.Logger) *connTable {
-	send := 2*int64(bodyBytesMax) + 1<<20 // the request and its decoded copy
-	t := &connTable{Listener: e.Listener, logger: logger, bytesMax: max(e.MemoryBytes, 2*send), open: map[*conn]bool{},
-		costly: make(chan struct{}, min(runtime.GOMAXPROCS(0), costlyMax))}
-	t.connsMax = min(e.Connections, int(t.bytesMax/2/connBytes))
-	t.sendSlots = int(min(max(t.bytesMax/send/4, 1), largeSendsMax))
-	return t
+type outcome struct {
+	method *method
+	code   pb.Code
 }
 
-// Accept returns the next connection within the limit.
-func (t *connTable) Accept() (net.Conn, error) {
-	for {
-		socket, err := t.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		if t.count() >= t.connsMax {
-			t.refused.Add(1)
-			t.logger.Warn("refusing a gRPC connection", "remote", socket.RemoteAddr(), "limit", t.connsMax,
-				"hint", "raise the open files limit (ulimit -n) or the memory limit")
-			socket.Close()
-			continue
-		}
-		c := &conn{Conn: socket, table: t, sendSlots: make(chan struct{}, t.sendSlots),
-			receiveSlots: make(chan struct{}, t.sendSlots), costlySlot: make(chan struct{}, 1)}
-		remote, _ := netip.ParseAddrPort(socket.RemoteAddr().String())
-		c.setRemote(remote)
-		t.mu.Lock()
-		t.open[c] = true
-		t.mu.Unlock()
-		c.charge(connBytes)
-		return c, nil
+// took records the duration of a unary call.
+//
+// hot: 0 allocs and no lock, after the first call with this outcome.
+func (l *loopState) took(m *method, code pb.Code, d time.Duration) {
+	h := l.durations[outcome{m, code}]
+	if h == nil {
+		h = l.server.Calls.Shard(stats.Call{GRPC: true, Request: m.name, Response: int32(code)})
+		l.durations[outcome{m, code}] = h
+	}
+	h.Took(d, 1)
+}
+
+// keepOut makes the memory of a response, which began as l.out[:0], available for the next.
+func (l *loopState) keepOut(response []byte) { l.out = reusable(response, bufferKeepBytes) }
+
+// reusable returns an empty buffer with the memory of b, unless that exceeds bytesMax.
+func reusable(b []byte, bytesMax int) []byte {
+	if cap(b) > bytesMax {
+		return nil
+	}
+	return b[:0]
+}
+
+// spares keeps values for reuse. They are reset only when they are taken, because callers further
+// up the stack may still look at a call that has just ended.
+type spares[T any] []*T
+
+// hot: 0 allocs if there is a spare one.
+func (s *spares[T]) take() *T {
+	last := len(*s) - 1
+	if last < 0 {
+		return new(T)
+	}
+	value := (*s)[last]
+	(*s)[last] = nil
+	*s = (*s)[:last]
+	return value
+}
+
+func (s *spares[T]) put(value *T) {
+	if len(*s) < sparesMax {
+		*s = append(*s, value)
 	}
 }
 
-func (t *connTable) count() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return len(t.open)
-}
-
-// evict closes the largest connections until the rest fit the budget.
-func (t *connTable) evict() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for t.bytes.Load() > t.bytesMax && len(t.open) > 0 {
-		var largest *conn
-		most := int64(-1)
-		for c := range t.open {
-			if n := c.held(); n > most {
-				largest, most = c, n
-			}
-		}
-		t.evicted.Add(1)
-		t.logger.Warn("closing the gRPC connection that holds the most memory", "remote", largest.RemoteAddr(), "bytes", most,
-			"bytesMax", t.bytesMax, "hint", "the client sends or requests more than it finishes or reads")
-		t.closeLocked(largest)
-	}
-}
-
-func (t *connTable) closeAll() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for c := range t.open {
-		t.closeLocked(c)
-	}
-}
-
-func (t *connTable) closeLocked(c *conn) error {
-	delete(t.open, c)
-	c.mu.Lock()
-	t.bytes.Add(-c.bytes)
-	c.bytes = 0
-	c.closed = true
-	c.mu.Unlock()
-	return c.Conn.Close()
-}
-
-// conn is a client's socket. It is also the credentials.AuthInfo of its calls.
+// conn is a client's connection. It implements frontend.Handler, and belongs to its loop.
 type conn struct {
-	net.Conn
-	table        *connTable
-	sendSlots    chan struct{} // one element per send that is being read, or is large
-	receiveSlots chan struct{} // the pop.Request.Turn of its receives
-	costlySlot   chan struct{}
+	server    *Server
+	loop      *loopState
+	front     *frontend.Conn
+	transport *h2.Conn
 
-	// The client's address, from a PROXY header if there is one. Constant after the handshake.
-	remote     netip.AddrPort
-	remoteText string
-	host       message.Host
+	remoteText []byte // see bornHost
 
-	mu     sync.Mutex // guards the rest; leaf
-	bytes  int64
-	closed bool
+	// See receiver.Ready.
+	turns       int
+	awaitsTurn  linked.List[*receiver]
+	passingTurn bool
+
+	waitingBytes int64 // its part of Server.waitingBytes
 }
 
-func connOf(ctx context.Context) *conn {
-	p, _ := peer.FromContext(ctx)
-	return p.AuthInfo.(*conn)
-}
-
-// AuthType implements credentials.AuthInfo.
-func (c *conn) AuthType() string { return "peregrine" }
-
-func (c *conn) setRemote(remote netip.AddrPort) {
-	c.remote = netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port())
-	c.remoteText = c.remote.String()
-	c.host = message.HostOf(c.remote)
-}
-
-// charge adds n bytes, which may be negative, to the connection's memory. It may close this
-// connection or another.
-func (c *conn) charge(n int) {
-	total := int64(0)
-	c.mu.Lock()
-	if !c.closed {
-		c.bytes += int64(n)
-		total = c.table.bytes.Add(int64(n))
+func (s *Server) open(front *frontend.Conn) frontend.Handler {
+	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front}
+	c.transport = h2.NewConn(front.Net, streamHandler{c}, c.loop.transport)
+	s.connections.Add(1)
+	if s.stopping.Load() {
+		c.transport.GoAway()
 	}
-	c.mu.Unlock()
-	if n > 0 && total > c.table.bytesMax {
-		c.table.evict()
-	}
+	return c
 }
 
-// costly runs work that takes far more time or memory than the size of its input suggests, unless
-// ctx ends first. Only a few run at once, and connections take turns.
-func (c *conn) costly(ctx context.Context, work func()) error {
-	for _, slots := range [...]chan struct{}{c.costlySlot, c.table.costly} {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+// remote returns the client's address, which a PROXY header may have named. With access control,
+// that header has come from a trusted peer.
+func (c *conn) remote() netip.AddrPort { return c.front.Net.Remote }
+
+// bornHost returns remote as text.
+//
+// hot: 0 allocs after the first call.
+func (c *conn) bornHost() []byte {
+	if c.remoteText == nil {
+		c.remoteText = c.remote().AppendTo(nil)
 	}
-	work()
+	return c.remoteText
+}
+
+// post runs f on the connection's loop, even if it has closed. Any goroutine may call it.
+func (c *conn) post(f func()) {
+	c.server.Front.Post(netio.Mail{Kind: netio.MailRerun, Ref: c.front.Net.Ref, Held: frontend.TaskFunc(f)})
+}
+
+// find returns the call of a stream, or nil if nothing more can be sent on it.
+//
+// hot: 0 allocs.
+func (c *conn) find(id uint32) *call {
+	if s := c.transport.Stream(id); s != nil && !s.IsDone() {
+		return s.State.(*call)
+	}
 	return nil
 }
 
-func (c *conn) held() int64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.bytes
+// Receive implements frontend.Handler.
+func (c *conn) Receive(data []byte) { c.transport.Receive(data) }
+
+// Drained implements frontend.Handler.
+func (c *conn) Drained() { c.transport.Drained() }
+
+// Closed implements frontend.Handler.
+func (c *conn) Closed() {
+	if c.server.connections.Add(-1) == 0 {
+		c.server.lastClosed.Notify()
+	}
+	c.transport.Closed()
 }
 
-// Close closes the socket and releases its memory.
-func (c *conn) Close() error {
-	c.table.mu.Lock()
-	defer c.table.mu.Unlock()
-	return c.table.closeLocked(c)
+// streamHandler implements h2.Handler.
+type streamHandler struct{ conn *conn }
+
+// hot: 0 allocs.
+func (h streamHandler) Opened(s *h2.Stream) {
+	m := h.conn.server.methods[s.Path()]
+	if m == nil {
+		s.Finish(h2.Unimplemented, "unknown method "+names.Quote(s.Path()))
+		return
+	}
+	l := h.conn.loop
+	l.calls.Add(1)
+	c := l.spareCalls.take()
+	*c = call{conn: h.conn, id: s.ID(), method: m, stream: s, kept: c.kept[:0]}
+	s.State = c
+	c.open()
+}
+
+func (streamHandler) Message(s *h2.Stream, encoded []byte) { s.State.(*call).take(encoded) }
+func (streamHandler) HalfClosed(s *h2.Stream)              { s.State.(*call).halfClosed() }
+func (streamHandler) Drained(s *h2.Stream)                 { s.State.(*call).drained() }
+
+func (streamHandler) Closed(s *h2.Stream) {
+	if c, ok := s.State.(*call); ok { // an unknown method has none
+		c.closed()
+	}
 }

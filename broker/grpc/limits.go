@@ -3,47 +3,65 @@ package grpc
 import (
 	"time"
 
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
-// Transport.
+// Calls. Package h2 has the limits of the transport.
 const (
 	// requestBytesMax bounds one request, like a Remoting frame.
 	requestBytesMax = wire.MaxFrameSize
 	// requestFieldsMax bounds the protobuf fields of one request, since two bytes can decode to a
 	// struct of fieldBytes.
 	requestFieldsMax = 1 << 15
-	// headerBytesMax bounds the metadata of one call.
-	headerBytesMax = 16 << 10
-	// streamsMax bounds the concurrent calls of a connection. A FIFO consumer holds one per queue.
-	streamsMax = 4096
-	// largeSendsMax bounds the sends above streamWindow that a connection has in memory. The others
-	// wait under HTTP/2 flow control. It also bounds the receives whose messages are being written.
-	largeSendsMax = 4
-	// costlyMax bounds the settings, SQL92 expressions and compressed bodies being expanded.
+	// deliveriesMax bounds the receives of a connection that have taken messages and not yet
+	// written them, so that a client which does not read cannot hide messages with all its polls.
+	deliveriesMax = 4
+	// costlyMax bounds the settings, SQL92 expressions and bodies that workers expand at once.
 	costlyMax = 4
-	// streamWindow is how much a client may write to a stream that is not being read.
-	streamWindow = 64 << 10
-	// connWindow does not bound memory: grpc-go replenishes it as data arrives.
-	connWindow = 4 << 20
+	// encodedBytesMax bounds the records that a loop encodes for one receive: their digests take
+	// about 0.2 ms. A worker encodes more than that, in pieces of this size.
+	encodedBytesMax = 128 << 10
 
-	// These estimate the memory of a connection with its buffers and goroutines, of a running call,
-	// of a buffered DATA frame or a decoded field besides its content, and of a session.
-	connBytes    = 96 << 10
-	streamBytes  = 24 << 10
-	fieldBytes   = 128
-	sessionBytes = 2 << 10
+	// These estimate the memory of a call, of what a receive adds to it, of a decoded message and
+	// field besides their content, of a goroutine that waits, and of a session.
+	callBytes        = 512
+	receiveBytes     = 1 << 10
+	sentMessageBytes = 512
+	fieldBytes       = 128
+	goroutineBytes   = 16 << 10
+	sessionBytes     = 2 << 10
 
-	// stackBytes is a frame size that makes the runtime allocate a stack of 8 KiB.
-	stackBytes = 4 << 10
+	// sparesMax bounds the unused calls that a loop keeps, and responseKeepBytes their buffers.
+	sparesMax, responseKeepBytes = 512, 2 << 10
 
-	handshakeTimeout = 10 * time.Second
-	// closeDelayMax is how long a shutdown waits before it closes the remaining connections.
+	// closeDelayMax is how long a shutdown waits for the clients to close their connections.
 	closeDelayMax = time.Second
-	// The server pings a connection that has been silent for pingInterval and closes it after
-	// pingTimeout.
-	pingInterval, pingTimeout = 30 * time.Second, 20 * time.Second
 )
+
+// limits are the bounds that depend on the memory of the process.
+type limits struct {
+	sessions     int   // without a running call
+	halves       int   // see halfTable
+	waitingBytes int64 // of the calls that wait on goroutines
+	commandBytes int   // that wait for one Telemetry stream
+	routeBytes   int   // of one response
+	deliveries   int   // see deliveriesMax
+}
+
+func limitsFor(m budget.Memory, bodyBytesMax int) limits {
+	// As in the shared budgets, there is always room for a message of the maximum size.
+	largest := int64(min(bodyBytesMax, requestBytesMax)) + 1<<20
+	outbound := max(m.Outbound, 2*largest)
+	return limits{
+		sessions:     int(m.Sessions / 4 / sessionBytes),
+		halves:       int(m.Sessions / 4 / halfEntryBytes),
+		waitingBytes: m.Sessions / 2,
+		commandBytes: int(outbound / 16),
+		routeBytes:   int(min(outbound/4, 2*requestBytesMax)),
+		deliveries:   int(min(max(outbound/largest/8, 1), deliveriesMax)),
+	}
+}
 
 // Sessions.
 const (
@@ -54,6 +72,10 @@ const (
 	// registerInterval is how often a live session renews its entry in the client registry.
 	registerInterval = 20 * time.Second
 	scanInterval     = 5 * time.Second
+	// sessionSearchMax bounds the search for an idle session in a full table.
+	sessionSearchMax = 256
+	// sessionCallsKept is the number of running calls for which an idle session keeps room.
+	sessionCallsKept = 8
 	// settingsBytesMax bounds a client's settings. Tag expressions grow tenfold when parsed.
 	settingsBytesMax = 1 << 20
 	// commandsMax bounds the commands that wait for a Telemetry stream, and the unanswered ones.
@@ -87,6 +109,8 @@ const (
 	endpointsMax, hostBytesMax = 16, 255
 	// bufferKeepBytes is the largest scratch buffer that is reused.
 	bufferKeepBytes = 64 << 10
+	// listKeepMax is the longest scratch list of messages, keys or entries that is reused.
+	listKeepMax = 256
 )
 
 // Other brokers.

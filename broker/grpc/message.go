@@ -4,14 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/md5"
-	"encoding/hex"
 	"strconv"
 	"strings"
-	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"peregrine/broker/pop"
 	"peregrine/internal/message"
 )
 
@@ -31,133 +29,206 @@ var reserved = func() map[string]bool {
 	return set
 }()
 
-// messageOf converts a record of topic (GrpcConverter.buildMessage). The body may alias v.
-func (s *Server) messageOf(v *message.View, topic *pb.Resource) *pb.Message {
-	system := &pb.SystemProperties{
-		BornTimestamp:   timestamp(v.BornTimestamp),
-		StoreTimestamp:  timestamp(v.StoreTimestamp),
-		StoreHost:       v.StoreHost.String(),
-		QueueId:         int32(v.QueueID),
-		QueueOffset:     new(int64(v.QueueOffset)),
-		DeliveryAttempt: new(v.ReconsumeTimes + 1),
-	}
-	m := &pb.Message{Topic: topic, SystemProperties: system}
-	var marks deliveryMarks
+// appendMessage appends a record as a field of type Message (GrpcConverter.buildMessage). topic is
+// an encoded Resource. popped is nil for a record that is not being delivered, and has no handle.
+//
+// hot: 0 allocs, unless the body must be decompressed.
+func (s *Server) appendMessage(dst []byte, field uint64, topic []byte, v *message.View, popped *pop.Message) []byte {
+	dst, start := beginField(dst, field)
+	dst = appendText(dst, 1, topic)
+	var stored storedProperties
 	for it := message.Properties(v.Properties); ; {
 		name, value, ok := it.Next()
 		if !ok {
 			break
 		}
-		setSystemProperty(system, name, value)
-		marks.note(name, value)
-		if !reserved[string(name)] {
-			if m.UserProperties == nil {
-				m.UserProperties = map[string]string{}
-			}
-			m.UserProperties[validText(string(name))] = validText(string(value))
+		if isUser := stored.note(name, value); isUser {
+			dst = appendUserProperty(dst, name, value)
 		}
 	}
 
-	// A Remoting producer need not set these properties.
-	if system.MessageId == "" {
-		system.MessageId = string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
+	body, encoding := s.bodyOf(v)
+	dst, system := beginField(dst, 3)
+	dst = stored.appendTo(dst, v)
+	dst = appendDigest(dst, body)
+	dst = appendNumber(dst, 5, encoding)
+	dst = appendRecordFields(dst, v)
+	if popped == nil {
+		dst = appendNumber(dst, 16, v.ReconsumeTimes+1)
+	} else {
+		dst = appendNumber(dst, 16, popped.ReconsumeTimes+1)
+		dst = s.appendHandleField(dst, 12, popped.Handle, v.PhyOffset)
 	}
-	if system.BornHost == "" {
-		system.BornHost = v.BornHost.AddrPort().Addr().String()
-	}
-	if at := cmp.Or(marks.due, marks.deliver); at != 0 {
-		system.DeliveryTimestamp = timestamp(max(at, marks.deliver))
-	}
-	system.MessageType = marks.messageType(system)
+	dst = endField(dst, system)
 
-	m.Body, system.BodyEncoding = s.bodyOf(v)
-	// MD5 is the only digest that all SDKs spell alike, and some require one.
-	sum := md5.Sum(m.Body)
-	system.BodyDigest = &pb.Digest{Type: pb.DigestType_MD5, Checksum: strings.ToUpper(hex.EncodeToString(sum[:]))}
-	return m
+	dst, content := beginField(dst, 4)
+	dst = endFieldBefore(dst, content, len(body))
+	dst = endFieldBefore(dst, start, len(body))
+	return append(dst, body...)
 }
 
-// setSystemProperty copies a property of a record to its field in system, if it has one.
-func setSystemProperty(system *pb.SystemProperties, name, value []byte) {
-	text := func() string { return validText(string(value)) }
-	switch string(name) {
-	case message.PropertyUniqKey:
-		system.MessageId = text()
-	case message.PropertyTags:
-		system.Tag = new(text())
-	case message.PropertyKeys:
-		system.Keys = strings.FieldsFunc(text(), func(r rune) bool { return r == ' ' })
-	case message.PropertyShardingKey:
-		system.MessageGroup = new(text())
-	case message.PropertyTraceContext:
-		system.TraceContext = new(text())
-	case message.PropertyBornHost:
-		system.BornHost = text()
-	case message.PropertyLiteTopic:
-		system.LiteTopic = new(text())
-	case message.PropertyPriority:
-		if n, ok := message.ParseInt32(value); ok {
-			system.Priority = new(n)
-		}
-	}
+// appendCopiedMessage is appendMessage for a record that a Telemetry command carries.
+func (s *Server) appendCopiedMessage(dst []byte, field uint64, v *message.View) []byte {
+	return s.appendMessage(dst, field, appendStoredText(nil, 2, v.Topic), v, nil)
 }
 
-// deliveryMarks are the properties that make a message transactional or delayed.
-type deliveryMarks struct {
+// appendUserProperty appends an entry of the map. Of two with one key, the client keeps the later.
+//
+// hot: 0 allocs.
+func appendUserProperty(dst, name, value []byte) []byte {
+	dst, start := beginField(dst, 2)
+	dst = appendStoredText(dst, 1, name)
+	dst = appendStoredText(dst, 2, value)
+	return endField(dst, start)
+}
+
+// appendDigest appends body_digest. MD5 is the only digest that all SDKs spell alike, and some
+// require one.
+//
+// hot: 0 allocs.
+func appendDigest(dst, body []byte) []byte {
+	const digits = "0123456789ABCDEF"
+	var text [2 * md5.Size]byte
+	for i, b := range md5.Sum(body) {
+		text[2*i] = digits[b>>4]
+		text[2*i+1] = digits[b&15]
+	}
+	dst, start := beginField(dst, 4)
+	dst = appendNumber(dst, 1, pb.DigestType_MD5)
+	dst = appendText(dst, 2, text[:])
+	return endField(dst, start)
+}
+
+// appendRecordFields appends the SystemProperties that come from the fixed part of a record.
+//
+// hot: 0 allocs.
+func appendRecordFields(dst []byte, v *message.View) []byte {
+	dst = appendTimestamp(dst, 7, v.BornTimestamp)
+	dst = appendTimestamp(dst, 9, v.StoreTimestamp)
+	dst, host := beginField(dst, 10)
+	dst = endField(v.StoreHost.AddrPort().AppendTo(dst), host)
+	dst = appendNonZero(dst, 13, v.QueueID)
+	return appendNumber(dst, 14, v.QueueOffset)
+}
+
+// appendTimestamp clamps t to the range of a protobuf timestamp. SDKs throw on others, and a
+// Remoting producer may store any born time.
+//
+// hot: 0 allocs.
+func appendTimestamp(dst []byte, field uint64, t message.Millis) []byte {
+	t = min(max(t, 0), timestampMax*1000+999)
+	dst, start := beginField(dst, field)
+	dst = appendNonZero(dst, 1, t/1000)
+	dst = appendNonZero(dst, 2, t%1000*1e6)
+	return endField(dst, start)
+}
+
+// storedProperties are the properties of a record that become SystemProperties. The slices alias
+// the record, and are nil for a property that is absent.
+type storedProperties struct {
+	id, tag, keys, group, liteTopic []byte
+	bornHost, traceContext          []byte
+	priority                        int32
+	hasPriority                     bool
+
 	half    bool
 	delayed bool
 	deliver message.Millis // TIMER_DELIVER_MS, which the producer has asked for
 	due     message.Millis // TIMER_OUT_MS, which the broker has scheduled
 }
 
-func (d *deliveryMarks) note(name, value []byte) {
+// note keeps a property if it has a field, and reports whether it is a user property. Two are both.
+//
+// hot: 0 allocs.
+func (p *storedProperties) note(name, value []byte) (isUser bool) {
 	switch string(name) {
+	case message.PropertyUniqKey:
+		p.id = value
+	case message.PropertyTags:
+		p.tag = value
+	case message.PropertyKeys:
+		p.keys = value
+	case message.PropertyShardingKey:
+		p.group = value
+	case message.PropertyTraceContext:
+		p.traceContext = value
+	case message.PropertyBornHost:
+		p.bornHost = value
+	case message.PropertyLiteTopic:
+		p.liteTopic = value
+	case message.PropertyPriority:
+		if n, ok := message.ParseInt32(value); ok {
+			p.priority = n
+			p.hasPriority = true
+		}
 	case message.PropertyTransactionPrepared:
-		d.half = bytes.EqualFold(value, []byte("true"))
+		p.half = bytes.EqualFold(value, []byte("true"))
 	case message.PropertyDelay, message.PropertyTimerDelaySec, message.PropertyTimerDelayMs:
-		d.delayed = true
+		p.delayed = true
 	case message.PropertyTimerDeliverMs:
-		d.delayed = true
-		d.deliver = parseMillis(value)
+		p.delayed = true
+		p.deliver = parseMillis(value)
 	case message.PropertyTimerOutMs:
-		d.due = parseMillis(value)
+		p.due = parseMillis(value)
 	}
+	return !reserved[string(name)]
+}
+
+// appendTo appends the fields of SystemProperties.
+//
+// hot: 0 allocs.
+func (p *storedProperties) appendTo(dst []byte, v *message.View) []byte {
+	dst = appendStoredText(dst, 1, p.tag)
+	for rest := p.keys; len(rest) > 0; {
+		var key []byte
+		key, rest, _ = bytes.Cut(rest, []byte(" "))
+		dst = appendStoredText(dst, 2, key)
+	}
+
+	// A Remoting producer need not set the id and the host.
+	var text [64]byte
+	if p.id == nil {
+		dst = appendText(dst, 3, v.StoreHost.AppendMsgID(text[:0], v.PhyOffset))
+	}
+	if p.bornHost == nil {
+		dst = appendText(dst, 8, v.BornHost.AddrPort().Addr().AppendTo(text[:0]))
+	}
+	dst = appendStoredText(dst, 3, p.id)
+	dst = appendStoredText(dst, 8, p.bornHost)
+
+	dst = appendNumber(dst, 6, p.messageType())
+	if at := cmp.Or(p.due, p.deliver); at != 0 {
+		dst = appendTimestamp(dst, 11, max(at, p.deliver))
+	}
+	dst = appendStoredText(dst, 17, p.group)
+	dst = appendStoredText(dst, 18, p.traceContext)
+	dst = appendStoredText(dst, 21, p.liteTopic)
+	if p.hasPriority {
+		dst = appendNumber(dst, 22, p.priority)
+	}
+	return dst
 }
 
 // messageType returns the first type that applies. A record can have the properties of several.
-func (d *deliveryMarks) messageType(system *pb.SystemProperties) pb.MessageType {
+func (p *storedProperties) messageType() pb.MessageType {
 	switch {
-	case d.half:
+	case p.half:
 		return pb.MessageType_TRANSACTION
-	case d.delayed:
+	case p.delayed:
 		return pb.MessageType_DELAY
-	case system.MessageGroup != nil:
+	case p.group != nil:
 		return pb.MessageType_FIFO
-	case system.Priority != nil:
+	case p.hasPriority:
 		return pb.MessageType_PRIORITY
-	case system.LiteTopic != nil:
+	case p.liteTopic != nil:
 		return pb.MessageType_LITE
 	}
 	return pb.MessageType_NORMAL
 }
 
-// copiedMessage is messageOf for a record that is only borrowed.
-func (s *Server) copiedMessage(v *message.View) *pb.Message {
-	m := s.messageOf(v, &pb.Resource{Name: validText(string(v.Topic))})
-	m.Body = bytes.Clone(m.Body)
-	return m
-}
-
 func parseMillis(text []byte) message.Millis {
 	n, _ := strconv.ParseInt(string(text), 10, 64)
 	return message.Millis(n)
-}
-
-// timestamp clamps t to the range of a protobuf timestamp. SDKs throw on others, and a Remoting
-// producer may store any born time.
-func timestamp(t message.Millis) *timestamppb.Timestamp {
-	const endOfYear9999 = 253402300799999
-	return timestamppb.New(time.UnixMilli(int64(min(max(t, 0), endOfYear9999))))
 }
 
 func needsInflating(v *message.View) bool {

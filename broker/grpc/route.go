@@ -2,7 +2,6 @@ package grpc
 
 import (
 	"cmp"
-	"context"
 	"net"
 	"net/netip"
 	"slices"
@@ -43,7 +42,7 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 		config = topic.Config()
 		endpoints := used
 		if len(others) > 0 || s.Config.Get().EnableControllerMode || len(used.GetAddresses()) == 0 {
-			endpoints = endpointsOf(s.endpoint.Addr)
+			endpoints = endpointsOf(s.Addr())
 		} else if len(used.Addresses) > endpointsMax ||
 			slices.ContainsFunc(used.Addresses, func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }) {
 			return r, errorf(pb.Code_ILLEGAL_ACCESS_POINT, "endpoints may have %d addresses with hosts of %d bytes", endpointsMax,
@@ -137,7 +136,7 @@ type queueList struct {
 }
 
 func (s *Server) newQueueList(topic *pb.Resource, r *route) *queueList {
-	return &queueList{topic: topic, types: r.types, left: int(min(s.conns.bytesMax/4, 2*requestBytesMax))}
+	return &queueList{topic: topic, types: r.types, left: s.limits.routeBytes}
 }
 
 // add appends n queues with consecutive ids from first.
@@ -159,10 +158,9 @@ func (l *queueList) err() error {
 	return nil
 }
 
-// QueryRoute lists the queues of a topic. As in RouteActivity, those that are only readable or only
-// writable come first.
-func (s *Server) QueryRoute(_ context.Context, r *pb.QueryRouteRequest) (*pb.QueryRouteResponse, error) {
-	topic, err := s.checkTopic(r.Topic)
+// queryRoute lists the queues of a topic (RouteActivity).
+func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, error) {
+	topic, _, err := s.checkTopic(resourceOf(r.Topic))
 	if err != nil {
 		return nil, err
 	}
@@ -170,6 +168,11 @@ func (s *Server) QueryRoute(_ context.Context, r *pb.QueryRouteRequest) (*pb.Que
 	if err != nil {
 		return nil, err
 	}
+	return c.continueOnWorker(func() (proto.Message, error) { return s.listQueues(r, found) })
+}
+
+// listQueues puts the queues that are only readable or only writable first, as RouteActivity does.
+func (s *Server) listQueues(r *pb.QueryRouteRequest, found route) (proto.Message, error) {
 	list := s.newQueueList(r.Topic, &found)
 	for _, e := range found.brokers {
 		read, write := e.queueNums()
@@ -184,10 +187,10 @@ func (s *Server) QueryRoute(_ context.Context, r *pb.QueryRouteRequest) (*pb.Que
 	return &pb.QueryRouteResponse{Status: statusOK, MessageQueues: list.queues}, list.err()
 }
 
-// QueryAssignment gives every consumer all brokers: one queue with id -1 for each or, in a FIFO
+// queryAssignment gives every consumer all brokers: one queue with id -1 for each or, in a FIFO
 // group, every readable queue.
-func (s *Server) QueryAssignment(_ context.Context, r *pb.QueryAssignmentRequest) (*pb.QueryAssignmentResponse, error) {
-	topic, group, err := s.checkConsumer(r.Topic, r.Group)
+func (s *Server) queryAssignment(c *call, r *pb.QueryAssignmentRequest) (proto.Message, error) {
+	topic, group, err := s.checkConsumer(resourceOf(r.Topic), resourceOf(r.Group))
 	if err != nil {
 		return nil, err
 	}
@@ -199,6 +202,10 @@ func (s *Server) QueryAssignment(_ context.Context, r *pb.QueryAssignmentRequest
 	if err != nil {
 		return nil, err
 	}
+	return c.continueOnWorker(func() (proto.Message, error) { return s.listAssignments(r, found, config.ConsumeMessageOrderly) })
+}
+
+func (s *Server) listAssignments(r *pb.QueryAssignmentRequest, found route, ordered bool) (proto.Message, error) {
 	list := s.newQueueList(r.Topic, &found)
 	for _, e := range found.brokers {
 		read, write := e.queueNums()
@@ -206,7 +213,7 @@ func (s *Server) QueryAssignment(_ context.Context, r *pb.QueryAssignmentRequest
 		if write > 0 {
 			permission = pb.Permission_READ_WRITE
 		}
-		if config.ConsumeMessageOrderly {
+		if ordered {
 			list.add(e.broker, 0, read, permission)
 		} else {
 			list.add(e.broker, -1, min(read, 1), permission)
@@ -216,7 +223,7 @@ func (s *Server) QueryAssignment(_ context.Context, r *pb.QueryAssignmentRequest
 		return nil, err
 	}
 	if len(list.queues) == 0 {
-		return nil, errorf(pb.Code_FORBIDDEN, "topic %s is not readable; check its perm and brokerPermission", topic)
+		return nil, errorf(pb.Code_FORBIDDEN, "topic %s is not readable; check its perm and brokerPermission", r.Topic.Name)
 	}
 	response := &pb.QueryAssignmentResponse{Status: statusOK}
 	for _, q := range list.queues {

@@ -2,49 +2,42 @@
 // Apache RocketMQ offers through its proxy. It calls produce, pop and transaction in process and
 // responds like the proxy of 5.5.0 in cluster mode.
 //
-//	server.go      start, stop, and what is common to all calls
-//	conn.go        the listener and the memory budget; handshake.go detects PROXY and TLS
-//	meter.go       the memory of requests that are still arriving; codec.go has the rest
+//	server.go      start and stop; methods.go lists the methods, and where each runs
+//	conn.go        a connection, and what those of one event loop share
+//	call.go        the life of a call; offloop.go has its steps on workers and goroutines
 //	access.go      what each method needs, authentication and authorization
+//	send.go        sends and recalls, with the rules in validate.go; transaction.go ends transactions
+//	receive.go     receives; deliver.go writes their messages, and ack.go settles them
 //	session.go     clients by id, and their entries in the client registry
 //	telemetry.go   the exchange of settings; commands.go has the server's requests
 //	route.go       routes and assignments; cluster.go finds the other brokers
-//	send.go        sends and recalls; transaction.go ends transactions
-//	receive.go     receive, acknowledge, change and forward; message.go converts records
+//	protobuf.go    encoding in place, for requests.go, responses.go, message.go and handle.go
 //
-// Every call runs on its own goroutine and may block. A failure travels in the status field of the
-// response; only Telemetry fails as a stream.
+// The port belongs to package frontend, and package h2 is its transport. Sends, receives, acks and
+// changes run on the connection's event loop, which must never block. The other methods use the
+// generated messages, on a control worker or, if they wait for another party, on a goroutine.
+//
+// A failure travels in the status field of the response; only Telemetry fails as a stream.
 package grpc
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
 	"path"
-	"runtime/debug"
-	"slices"
-	"sync"
+	"runtime"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/reflection"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/filter"
+	"peregrine/broker/frontend"
 	"peregrine/broker/groups"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
@@ -52,14 +45,16 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
-	"peregrine/internal/tlsconfig"
+	"peregrine/netio/h2"
 )
 
 // Deps are the parts of the broker that the front end calls. All but Access are required.
 type Deps struct {
 	// IsMaster reports whether this broker serves its queues. A slave only directs clients to it.
 	IsMaster     func() bool
+	Front        *frontend.Server // not started yet
 	Config       *config.Live
 	Topics       *topics.Table
 	Groups       *groups.Table
@@ -74,79 +69,81 @@ type Deps struct {
 	Logger       *slog.Logger
 }
 
-// Endpoint says where and how the front end serves.
+// Endpoint says where the front end serves.
 type Endpoint struct {
-	Listener net.Listener // owned by the server
-	// Addr is the host:port under which routes list this broker, unless they repeat the client's.
-	Addr string
-	TLS  *tlsconfig.Server // nil disables TLS
-	// MemoryBytes bounds the memory of all connections, and Connections their number.
-	MemoryBytes int64
-	Connections int
+	Listen string // numeric host:port; port 0 picks a free one
+	// Optional lets the broker start without gRPC if the port is in use.
+	Optional bool
+	// Advertise is the host:port under which routes list this broker, unless they repeat the
+	// client's. The default is Host with the port that was bound.
+	Advertise, Host string
 }
 
-// Server is a running front end.
+// Server is the front end. Its exported methods are safe for concurrent use.
 type Server struct {
-	pb.UnimplementedMessagingServiceServer
 	Deps
 	endpoint   Endpoint
+	port       int // index in Front.Addrs
 	brokerName string
-	rpc        *grpc.Server
-	conns      *connTable
+	limits     limits
+	methods    map[string]*method // by path
+	loops      []*loopState
 	sessions   sessionTable
 	peers      *peers
 	halves     halfTable
 	filters    *filter.Cache
-	senders    sync.Pool            // of *sender
-	rules      map[string]*acl.Rule // by method; see access.go
-	proxies    []netip.Prefix
+	costly     chan struct{} // see beginCostly
 
-	stopping context.Context
-	stop     context.CancelFunc
-	done     sync.WaitGroup
-
-	calls, failed, panics atomic.Uint64
+	stopping     atomic.Bool
+	connections  atomic.Int64
+	lastClosed   loop.Signal  // connections has become 0
+	waitingBytes atomic.Int64 // see call.onGoroutine
+	panics       atomic.Uint64
 }
 
-// Start serves e.Listener until Stop. Transactions must have been recovered.
-func Start(d Deps, e Endpoint) *Server {
+// New adds the gRPC port to d.Front, which starts and stops it. Transactions must have been
+// recovered.
+func New(d Deps, e Endpoint) *Server {
 	cfg := d.Config.Get()
-	s := &Server{Deps: d, endpoint: e, brokerName: validText(cfg.BrokerName), filters: filter.NewCache()}
-	s.stopping, s.stop = context.WithCancel(context.Background())
-	s.conns = newConnTable(e, min(cfg.MaxMessageSize, requestBytesMax), d.Logger)
-	s.sessions = sessionTable{byID: map[string]*session{}, limit: int(s.conns.bytesMax / 16 / sessionBytes)}
-	s.peers = &peers{Client: d.Cluster, self: cfg.BrokerName, logger: d.Logger}
-	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
-	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
-	s.peers.isMaster = d.IsMaster
+	s := &Server{Deps: d, endpoint: e, brokerName: validText(cfg.BrokerName), filters: filter.NewCache(), methods: newMethods(),
+		limits: limitsFor(d.Front.Memory(), cfg.MaxMessageSize), lastClosed: loop.NewSignal()}
+	s.sessions = sessionTable{byID: map[sessionKey]*session{}, limit: s.limits.sessions}
+	s.peers = &peers{Client: d.Cluster, self: cfg.BrokerName, isMaster: d.IsMaster, logger: d.Logger}
+	s.costly = make(chan struct{}, min(runtime.GOMAXPROCS(0), costlyMax))
+	s.halves.limit = s.limits.halves
 	if d.IsMaster() {
 		s.Promote()
 	}
-	s.buildRules()
-
-	s.rpc = grpc.NewServer(
-		grpc.Creds(handshaker{e.TLS}), grpc.ConnectionTimeout(handshakeTimeout),
-		grpc.ForceServerCodecV2(codec{}), grpc.StreamInterceptor(s.serveStream), grpc.WaitForHandlers(true),
-		grpc.MaxRecvMsgSize(requestBytesMax), grpc.MaxHeaderListSize(headerBytesMax), grpc.MaxConcurrentStreams(streamsMax),
-		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingInterval, Timeout: pingTimeout,
-			MaxConnectionIdle: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second}),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
-	)
-	service := pb.MessagingService_ServiceDesc
-	service.Methods = slices.Clone(service.Methods)
-	for i, m := range service.Methods {
-		service.Methods[i].Handler = s.unary(m)
+	for name, m := range s.methods {
+		m.name = path.Base(name)
+		m.schema = schemaOf(m.request.ProtoReflect().Descriptor())
+		m.rule = s.ruleOf(m)
 	}
-	s.rpc.RegisterService(&service, s)
-	reflection.Register(s.rpc)
-	s.done.Go(func() {
-		if err := s.rpc.Serve(s.conns); err != nil && s.stopping.Err() == nil {
-			s.Logger.Error("the gRPC port has stopped accepting connections", "err", err)
-		}
-	})
-	s.done.Go(s.scanSessions)
+	for range d.Front.Loops() {
+		transport := h2.NewLoop(h2.Options{Headers: headers, MessageBytes: requestBytesMax, RequireTrust: d.Access != nil})
+		s.loops = append(s.loops, &loopState{server: s, transport: transport, durations: map[outcome]*stats.Histogram{}})
+	}
+	s.port = d.Front.Listen(frontend.Port{Addr: e.Listen, Optional: e.Optional, Protocol: h2.Protocol, Open: s.open})
+	d.Front.Go(s.scanSessions)
 	return s
+}
+
+// Bound returns the address of the port, once Front has opened it. It is invalid if s is nil, or if
+// the port is optional and was in use.
+func (s *Server) Bound() netip.AddrPort {
+	if s == nil {
+		return netip.AddrPort{}
+	}
+	return s.Front.Addrs()[s.port]
+}
+
+// Addr returns the advertised host:port, or "" if Bound is invalid.
+func (s *Server) Addr() string {
+	bound := s.Bound()
+	if !bound.IsValid() {
+		return ""
+	}
+	return cmp.Or(s.endpoint.Advertise, net.JoinHostPort(s.endpoint.Host, strconv.Itoa(int(bound.Port()))))
 }
 
 // Promote takes over the open transactions when the broker becomes the master. s may be nil.
@@ -156,44 +153,48 @@ func (s *Server) Promote() {
 	}
 }
 
-var errSlave = errorf(pb.Code_HA_NOT_AVAILABLE, "this broker is not the master; query the route again")
-
-// slaveMethods are the unary methods that need no master.
-var slaveMethods = []string{"QueryRoute", "QueryAssignment", "Heartbeat", "NotifyClientTermination"}
-
-// Stop ends all polls and streams and lets the other calls finish. It fails if some are still
-// running after drain. s may be nil.
-func (s *Server) Stop(drain time.Duration) error {
+// Drain ends all polls and Telemetry streams, and tells the clients to start no more calls. It
+// waits until they have finished the others and left, but at most for half of drain and for a
+// second. Call it before Front.Stop, which waits for the calls that workers or the gate still have.
+// s may be nil.
+func (s *Server) Drain(drain time.Duration) {
 	if s == nil {
-		return nil
+		return
 	}
-	s.stop()
-	// grpc-go also waits for handshakes, and for every client to confirm the shutdown.
-	defer time.AfterFunc(min(drain/2, closeDelayMax), s.conns.closeAll).Stop()
-	stopped := make(chan struct{})
-	go func() {
-		s.rpc.GracefulStop()
-		s.done.Wait()
-		close(stopped)
-	}()
-	select {
-	case <-stopped:
-		return nil
-	case <-time.After(max(drain, closeDelayMax)):
-		return errors.New("gRPC calls are still running")
+	s.stopping.Store(true)
+	// GOAWAY comes first, or a client would open its Telemetry stream again on the same connection.
+	for _, l := range s.Front.Loops() {
+		l.Post(frontend.TaskFunc(func() { goAway(l) }))
+	}
+	for _, c := range s.sessions.all() {
+		c.interruptCalls()
+	}
+	timeout := time.NewTimer(min(drain/2, closeDelayMax))
+	defer timeout.Stop()
+	for s.connections.Load() > 0 {
+		select {
+		case <-s.lastClosed:
+		case <-timeout.C:
+			return
+		}
 	}
 }
 
-// Stats holds gauges and totals since the start.
+func goAway(l *frontend.Loop) {
+	for front := range l.Conns {
+		if c, ok := front.Handler().(*conn); ok {
+			c.transport.GoAway()
+		}
+	}
+}
+
+// Stats holds gauges and totals since the start. The metrics of the network include gRPC.
 type Stats struct {
-	Connections int    `metric:"grpc_connections" help:"open gRPC connections"`
+	Connections int    `metric:"grpc_connections" help:"open gRPC connections, which peregrine_connections includes"`
 	Sessions    int    `metric:"grpc_sessions" help:"gRPC clients, by client id"`
-	Bytes       int64  `metric:"grpc_memory_bytes" help:"memory charged to gRPC connections"`
 	Calls       uint64 `metric:"grpc_calls_total" help:"gRPC calls"`
 	Failed      uint64 `metric:"grpc_calls_failed_total" help:"gRPC calls that were rejected with an error status"`
-	Panics      uint64 `metric:"grpc_panics_total" help:"gRPC calls that ended in a panic"`
-	Evicted     uint64 `metric:"grpc_connections_evicted_total" help:"gRPC connections closed because the memory budget was exceeded"`
-	Refused     uint64 `metric:"grpc_connections_rejected_total" help:"gRPC connections rejected by the connection limit"`
+	Panics      uint64 `metric:"grpc_panics_total" help:"gRPC calls that ended in a panic outside the event loops"`
 }
 
 // Stats returns a snapshot. s may be nil.
@@ -201,124 +202,13 @@ func (s *Server) Stats() Stats {
 	if s == nil {
 		return Stats{}
 	}
-	return Stats{
-		Connections: s.conns.count(), Sessions: len(s.sessions.all()), Bytes: s.conns.bytes.Load(),
-		Calls: s.calls.Load(), Failed: s.failed.Load(), Panics: s.panics.Load(),
-		Evicted: s.conns.evicted.Load(), Refused: s.conns.refused.Load(),
+	st := Stats{Connections: int(s.connections.Load()), Sessions: len(s.sessions.all()), Panics: s.panics.Load()}
+	for _, l := range s.loops {
+		st.Calls += l.calls.Load()
+		st.Failed += l.failed.Load()
 	}
-}
-
-// unary wraps a generated handler. It charges the call's memory to the connection and turns an
-// error into a response with a status.
-func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
-	needsMaster := !slices.Contains(slaveMethods, m.MethodName)
-	isSend := m.MethodName == path.Base(pb.MessagingService_SendMessage_FullMethodName)
-	return func(server any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
-		in, began := incoming{conn: connOf(ctx)}, time.Now()
-		defer s.endCall(s.beginCall(in.conn), &err)
-		defer in.release()
-		ctx, denied := s.authenticate(ctx, m.MethodName)
-		response, err := m.Handler(server, ctx, func(request any) error {
-			if denied != nil {
-				return denied
-			}
-			if isSend && !in.acquireSendSlot(ctx) {
-				return status.FromContextError(ctx.Err()).Err()
-			}
-			if err := in.decode(decode, request); err != nil {
-				return err
-			}
-			if err := cmp.Or(authorize(accessOf(ctx), request), checkClientID(ctx)); err != nil || !needsMaster || s.IsMaster() {
-				return err
-			}
-			return errSlave
-		}, nil)
-		if err != nil {
-			if _, failsCall := status.FromError(err); failsCall {
-				return nil, err
-			}
-			s.failed.Add(1)
-			response = failedResponse(m.MethodName, err)
-		}
-		code := response.(interface{ GetStatus() *pb.Status }).GetStatus().GetCode()
-		s.Calls.Took(stats.Call{GRPC: true, Request: m.MethodName, Response: int32(code)}, time.Since(began))
-		return outgoing{in.conn, response.(proto.Message)}, nil
-	}
+	return st
 }
 
 // CodeName returns the name of a status code, such as TOPIC_NOT_FOUND.
 func CodeName(code int32) string { return pb.Code(code).String() }
-
-// failedResponse returns the response of a unary method that has only a status.
-func failedResponse(method string, err error) proto.Message {
-	name := protoreflect.FullName(pb.MessagingService_ServiceDesc.ServiceName).Append(protoreflect.Name(method))
-	descriptor, _ := protoregistry.GlobalFiles.FindDescriptorByName(name)
-	output, _ := protoregistry.GlobalTypes.FindMessageByName(descriptor.(protoreflect.MethodDescriptor).Output().FullName())
-	response := output.New()
-	response.Set(response.Descriptor().Fields().ByName("status"), protoreflect.ValueOfMessage(statusOf(err).ProtoReflect()))
-	return response.Interface()
-}
-
-// serveStream charges the memory of a streaming call to its connection.
-func (s *Server) serveStream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
-	charged := &chargedStream{ServerStream: stream, conn: connOf(stream.Context())}
-	defer s.endCall(s.beginCall(charged.conn), &err)
-	defer charged.close()
-	if s.Access != nil {
-		return s.serveGuarded(server, charged, info, handler)
-	}
-	return handler(server, charged)
-}
-
-func (s *Server) beginCall(c *conn) *conn {
-	growStack(0)
-	s.calls.Add(1)
-	c.charge(streamBytes)
-	return c
-}
-
-// growStack grows a call's new stack once, while it has few frames to copy. Growing on demand, deep
-// within grpc-go, takes twice as long: a sixth of the CPU of an acknowledgement.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [stackBytes]byte
-	frame[i] = 1
-	return frame[len(frame)-1-i]
-}
-
-// endCall must be deferred. A panic fails only its own call.
-func (s *Server) endCall(c *conn, err *error) {
-	c.charge(-streamBytes)
-	if cause := recover(); cause != nil {
-		s.panics.Add(1)
-		s.Logger.Error("panic in a gRPC call", "remote", c.remote, "panic", cause, "stack", string(debug.Stack()))
-		*err = status.Error(codes.Internal, "internal error; see the broker's log")
-	}
-}
-
-// header returns a value of the call's metadata, or "".
-func header(ctx context.Context, key string) string {
-	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
-		return values[0]
-	}
-	return ""
-}
-
-func clientID(ctx context.Context) string { return header(ctx, "x-mq-client-id") }
-
-func checkClientID(ctx context.Context) error {
-	if id := clientID(ctx); id == "" || len(id) > clientIDBytesMax {
-		return errorf(pb.Code_CLIENT_ID_REQUIRED, "metadata x-mq-client-id must have 1 to %d bytes", clientIDBytesMax)
-	}
-	return nil
-}
-
-var errLite = errorf(pb.Code_NOT_IMPLEMENTED, "lite topics are not supported by this version of peregrine")
-
-// SyncLiteSubscription is not supported, because lite topics need light message queues.
-func (s *Server) SyncLiteSubscription(context.Context, *pb.SyncLiteSubscriptionRequest) (*pb.SyncLiteSubscriptionResponse, error) {
-	return nil, errLite
-}
-
-var errStopping = errors.New("the broker is shutting down")

@@ -1,14 +1,15 @@
 package grpc
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/protobuf/proto"
 
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
@@ -21,14 +22,14 @@ import (
 // the last, and it owns the messages that are renewed for it. It implements clients.Peer.
 type session struct {
 	server  *Server
-	key     string         // see sessionKey
+	key     sessionKey
 	client  clients.Client // constant
 	started time.Time
-	ctx     context.Context
-	cancel  context.CancelFunc
+	ended   atomic.Bool
 
 	// Guarded by sessionTable.mu.
-	calls    int
+	calls    map[callRef]struct{} // the running ones
+	crowded  bool                 // calls has been large, and a map does not shrink
 	lastCall time.Time
 
 	// registering orders the changes to the client registry. It is taken before mu.
@@ -45,16 +46,22 @@ type session struct {
 	pending        map[string]*pendingCall
 }
 
+// sessionKey identifies a session. It includes the user, so that one user cannot end or take over
+// the session of another by repeating its client id.
+type sessionKey struct{ user, clientID string }
+
+func (c *call) sessionKey() sessionKey { return sessionKey{c.access.Username(), c.clientID} }
+
 type sessionTable struct {
 	limit int
 	mu    sync.Mutex // guards byID; leaf
-	byID  map[string]*session
+	byID  map[sessionKey]*session
 }
 
-func (t *sessionTable) find(id string) *session {
+func (t *sessionTable) find(key sessionKey) *session {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byID[id]
+	return t.byID[key]
 }
 
 func (t *sessionTable) all() []*session {
@@ -63,53 +70,104 @@ func (t *sessionTable) all() []*session {
 	return slices.Collect(maps.Values(t.byID))
 }
 
+// rejoin is enter for an event loop. It returns nil if the session does not exist.
+//
+// hot: 0 allocs, one lock.
+func (t *sessionTable) rejoin(c *call) *session {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	found := t.byID[c.sessionKey()]
+	if found != nil {
+		found.calls[c.ref()] = struct{}{}
+	}
+	return found
+}
+
 // enter returns the session of a call, creating it if needed. The caller must call leave. A full
 // table drops a session without running calls; the others are bounded by the memory of their calls.
-func (s *Server) enter(ctx context.Context) *session {
-	t, key := &s.sessions, sessionKey(ctx)
+// It may block.
+func (s *Server) enter(c *call) *session {
+	t, key := &s.sessions, c.sessionKey()
 	var dropped *session
 	t.mu.Lock()
-	c := t.byID[key]
-	if c == nil {
-		if len(t.byID) >= t.limit {
-			for _, other := range t.byID {
-				if other.calls == 0 {
-					dropped = other
-					delete(t.byID, other.key)
-					break
-				}
-			}
-		}
-		c = &session{server: s, key: strings.Clone(key), started: time.Now(), requestTimeout: requestTimeoutDefault, access: accessOf(ctx)}
-		c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, Remote: connOf(ctx).remote, ID: strings.Clone(clientID(ctx)),
-			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx)}
-		c.ctx, c.cancel = context.WithCancel(s.stopping)
-		t.byID[c.key] = c
+	found := t.byID[key]
+	if found == nil {
+		dropped = t.makeRoom()
+		found = s.newSession(c)
+		t.byID[key] = found
 	}
-	c.calls++
+	found.calls[c.ref()] = struct{}{}
 	t.mu.Unlock()
 	if dropped != nil {
 		dropped.end()
 	}
-	return c
+	return found
 }
 
-func (c *session) leave() {
-	t := &c.server.sessions
+// makeRoom removes a session without running calls if the table is full. The caller holds mu. The
+// search is short, because the event loops need the lock; it starts at a random place, so the table
+// outgrows its limit only while nearly all sessions have calls.
+func (t *sessionTable) makeRoom() (dropped *session) {
+	if len(t.byID) < t.limit {
+		return nil
+	}
+	visited := 0
+	for _, other := range t.byID {
+		if len(other.calls) == 0 {
+			delete(t.byID, other.key)
+			return other
+		}
+		visited++
+		if visited == sessionSearchMax {
+			break
+		}
+	}
+	return nil
+}
+
+func (s *Server) newSession(c *call) *session {
+	created := &session{server: s, key: c.sessionKey(), started: time.Now(), requestTimeout: requestTimeoutDefault,
+		access: c.copyAccess(), calls: map[callRef]struct{}{}}
+	created.client = clients.Client{Conn: clients.NewConnID(), Peer: created, Remote: c.conn.remote(), ID: c.clientID,
+		Language: languageOf(c.language), Version: wire.Version, SDK: sdkVersion(c.version)}
+	return created
+}
+
+// hot: 0 allocs, one lock.
+func (c *session) leave(ref callRef) {
+	t, now := &c.server.sessions, time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c.calls--
-	c.lastCall = time.Now()
+	delete(c.calls, ref)
+	c.lastCall = now
+	if len(c.calls) == 0 && c.crowded {
+		c.calls = map[callRef]struct{}{}
+		c.crowded = false
+	}
+	c.crowded = c.crowded || len(c.calls) > sessionCallsKept
+}
+
+// isOver reports whether the session's calls must end.
+func (c *session) isOver() bool { return c.ended.Load() || c.server.stopping.Load() }
+
+// interruptCalls ends the session's polls and streams, once isOver.
+func (c *session) interruptCalls() {
+	t := &c.server.sessions
+	t.mu.Lock()
+	refs := slices.Collect(maps.Keys(c.calls))
+	t.mu.Unlock()
+	for _, ref := range refs {
+		ref.post((*call).interrupt)
+	}
 }
 
 // sdkVersion returns the version that an SDK reports, or "unknown" if it is missing or implausible.
-func sdkVersion(ctx context.Context) string {
-	version := header(ctx, "x-mq-client-version")
+func sdkVersion(version string) string {
 	unprintable := func(r rune) bool { return r <= ' ' || r > '~' }
 	if version == "" || len(version) > sdkVersionBytesMax || strings.ContainsFunc(version, unprintable) {
 		return "unknown"
 	}
-	return strings.Clone(version)
+	return version
 }
 
 const sdkVersionBytesMax = 32
@@ -138,7 +196,8 @@ func (c *session) end() {
 		delete(t.byID, c.key)
 	}
 	t.mu.Unlock()
-	c.cancel()
+	c.ended.Store(true)
+	c.interruptCalls()
 	c.registering.Lock()
 	c.server.Clients.ConnClosed(c.client.Conn)
 	c.registering.Unlock()
@@ -159,7 +218,7 @@ func (c *session) ConsumersChanged(string) {}
 func (c *session) register(change func()) {
 	c.registering.Lock()
 	defer c.registering.Unlock()
-	if c.ctx.Err() != nil {
+	if c.isOver() {
 		return
 	}
 	c.mu.Lock()
@@ -196,29 +255,35 @@ func (c *session) heartbeat() *clients.Heartbeat {
 	return beat
 }
 
-// produces makes the session a producer of topic, so that it gets transaction checks.
-func (c *session) produces(topic string) {
+// needsProducer reports whether produces would change anything.
+//
+// hot: 0 allocs.
+func (c *session) needsProducer(topic string) bool {
 	c.mu.Lock()
-	known := slices.Contains(c.producers, topic) || len(c.producers) >= clients.GroupsPerConnectionMax
-	c.mu.Unlock()
-	if !known {
+	defer c.mu.Unlock()
+	return !slices.Contains(c.producers, topic) && len(c.producers) < clients.GroupsPerConnectionMax
+}
+
+// produces makes the session a producer of topic, so that it gets transaction checks. It may block.
+func (c *session) produces(topic string) {
+	if c.needsProducer(topic) {
 		c.register(func() { c.producers = append(slices.Clip(c.producers), topic) })
 	}
 }
 
-// scanSessions ends expired sessions and keeps the others registered, until Stop.
+// scanSessions ends expired sessions and keeps the others registered, until the loops exit.
 func (s *Server) scanSessions() {
 	ticker := time.NewTicker(scanInterval)
 	defer ticker.Stop()
 	for {
 		select {
-		case <-s.stopping.Done():
+		case <-s.Front.Stopping():
 			return
 		case <-ticker.C:
 		}
 		for _, c := range s.sessions.all() {
 			s.sessions.mu.Lock()
-			expired := c.calls == 0 && time.Since(c.lastCall) > sessionExpiry
+			expired := len(c.calls) == 0 && time.Since(c.lastCall) > sessionExpiry
 			if expired && s.sessions.byID[c.key] == c { // so that no call enters it before it ends
 				delete(s.sessions.byID, c.key)
 			}
@@ -235,9 +300,9 @@ func (s *Server) scanSessions() {
 	}
 }
 
-// Heartbeat keeps a session alive. It also registers a consumer that has sent no settings, as
+// heartbeat keeps a session alive. It also registers a consumer that has sent no settings, as
 // happens for minutes after a restart of the broker.
-func (s *Server) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest) (*pb.HeartbeatResponse, error) {
+func (s *Server) heartbeat(from *call, r *pb.HeartbeatRequest) (proto.Message, error) {
 	var consumer *wire.ConsumerData
 	if r.GetGroup().GetName() != "" && r.ClientType != pb.ClientType_PRODUCER {
 		var err error
@@ -245,8 +310,8 @@ func (s *Server) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest) (*pb.Hea
 			return nil, err
 		}
 	}
-	c := s.enter(ctx)
-	defer c.leave()
+	c := s.enter(from)
+	defer c.leave(from.ref())
 	c.mu.Lock()
 	isNew := consumer != nil && c.consumer == nil
 	c.mu.Unlock()
@@ -262,7 +327,7 @@ func (s *Server) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest) (*pb.Hea
 
 // consumerOf returns a consumer's registration, without subscriptions, and its group's settings.
 func (s *Server) consumerOf(group *pb.Resource, kind pb.ClientType) (*wire.ConsumerData, *wire.SubscriptionGroupConfig, error) {
-	name, err := checkGroup(group)
+	name, err := s.checkGroup(resourceOf(group))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -275,11 +340,9 @@ func (s *Server) consumerOf(group *pb.Resource, kind pb.ClientType) (*wire.Consu
 	return consumer, config, err
 }
 
-// NotifyClientTermination ends the caller's session.
-func (s *Server) NotifyClientTermination(
-	ctx context.Context, _ *pb.NotifyClientTerminationRequest,
-) (*pb.NotifyClientTerminationResponse, error) {
-	if c := s.sessions.find(sessionKey(ctx)); c != nil {
+// notifyClientTermination ends the caller's session.
+func (s *Server) notifyClientTermination(from *call, _ *pb.NotifyClientTerminationRequest) (proto.Message, error) {
+	if c := s.sessions.find(from.sessionKey()); c != nil {
 		c.end()
 	}
 	return &pb.NotifyClientTerminationResponse{Status: statusOK}, nil

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/pop"
 	"peregrine/broker/topics"
+	"peregrine/netio/h2"
 	"peregrine/wire"
 )
 
@@ -24,6 +25,24 @@ type statusError struct {
 }
 
 func (e *statusError) Error() string { return e.text }
+
+// callError is a failure of the call itself, with a gRPC status code.
+type callError struct {
+	code h2.Code
+	text string
+}
+
+func (e *callError) Error() string { return e.text }
+
+var (
+	errSlave = errorf(pb.Code_HA_NOT_AVAILABLE, "this broker is not the master; query the route again")
+	errBusy  = errorf(pb.Code_TOO_MANY_REQUESTS, "too many or too large calls are waiting; try again later")
+
+	errStopping   = &callError{h2.Unavailable, "the broker is shutting down"}
+	errDeadline   = &callError{h2.DeadlineExceeded, "the deadline has passed"}
+	errPanic      = &callError{h2.Internal, "internal error; see the broker's log"}
+	errOneRequest = &callError{h2.Internal, "the method takes exactly one request"}
+)
 
 func errorf(code pb.Code, format string, args ...any) error {
 	return &statusError{code, fmt.Sprintf(format, args...)}
@@ -72,24 +91,42 @@ func brokerError(e *wire.Error) error {
 // validText replaces invalid UTF-8, which stored text may contain and protobuf strings may not.
 func validText(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
-// checkTopic validates the name of a topic that a client uses (GrpcValidator.validateTopic).
-func (s *Server) checkTopic(topic *pb.Resource) (string, error) {
-	name := topic.GetName()
+// resourceOf converts a generated message, which may be nil.
+func resourceOf(r *pb.Resource) resource {
+	return resource{namespace: []byte(r.GetResourceNamespace()), name: []byte(r.GetName())}
+}
+
+// checkTopic validates the name of a topic that a client uses (GrpcValidator.validateTopic). found
+// is nil if the topic does not exist.
+//
+// hot: 0 allocs for a topic that exists.
+func (s *Server) checkTopic(topic resource) (name string, found *topics.Topic, err error) {
+	if found = s.Topics.Lookup(topic.name); found != nil {
+		name = found.Name()
+	} else {
+		name = string(topic.name)
+	}
 	if err := topics.CheckName(name); err != nil {
-		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s", err.Remark)
+		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s", err.Remark)
 	}
-	if len(topic.ResourceNamespace) > hostBytesMax { // it is ignored, but responses repeat it
-		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: resource_namespace is longer than %d bytes", hostBytesMax)
+	if len(topic.namespace) > hostBytesMax { // it is ignored, but responses repeat it
+		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: resource_namespace is longer than %d bytes", hostBytesMax)
 	}
-	if s.Topics.IsSystem(name) {
-		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s is a system topic", name)
+	if s.Topics.IsSystemName(topic.name) {
+		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s is a system topic", name)
 	}
-	return name, nil
+	return name, found, nil
 }
 
 // checkGroup validates the name of a consumer group (GrpcValidator.validateConsumerGroup).
-func checkGroup(group *pb.Resource) (string, error) {
-	name := group.GetName()
+//
+// hot: 0 allocs for a group that exists.
+func (s *Server) checkGroup(group resource) (name string, err error) {
+	if found := s.Groups.Lookup(group.name); found != nil {
+		name = found.Name()
+	} else {
+		name = string(group.name)
+	}
 	if err := groups.CheckName(name); err != nil {
 		return "", errorf(pb.Code_ILLEGAL_CONSUMER_GROUP, "group: %s", err.Remark)
 	}
@@ -99,9 +136,12 @@ func checkGroup(group *pb.Resource) (string, error) {
 	return name, nil
 }
 
-func (s *Server) checkConsumer(topic, group *pb.Resource) (topicName, groupName string, err error) {
-	if topicName, err = s.checkTopic(topic); err == nil {
-		groupName, err = checkGroup(group)
+// checkConsumer returns names that do not alias the request.
+//
+// hot: 0 allocs if both exist.
+func (s *Server) checkConsumer(topic, group resource) (topicName, groupName string, err error) {
+	if topicName, _, err = s.checkTopic(topic); err == nil {
+		groupName, err = s.checkGroup(group)
 	}
 	return topicName, groupName, err
 }

@@ -2,17 +2,12 @@ package grpc
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"io"
-	"strings"
 	"sync"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -22,121 +17,120 @@ import (
 	"peregrine/wire"
 )
 
-// telemetry queues the commands for one Telemetry stream, so that no sender waits for the client.
+// telemetry passes the server's commands to the loop of one Telemetry stream, so that no sender
+// waits for the client.
 type telemetry struct {
-	conn *conn
-	wake chan struct{} // capacity 1
+	call     callRef
+	bytesMax int
 
 	mu     sync.Mutex // guards the rest; leaf
-	queue  []*pb.TelemetryCommand
-	bytes  int // of queue, charged to conn
+	queue  [][]byte   // commands that the loop has yet to take
 	closed bool
+	// unwritten includes queue, and the commands for which the client has had no room.
+	unwritten, unwrittenBytes int
 }
 
-// push queues a command and reports whether it could.
-func (t *telemetry) push(command *pb.TelemetryCommand) bool {
-	size := proto.Size(command) + 8*fieldBytes
-	t.conn.charge(size)
+// push queues an encoded command and reports whether it could. Any goroutine may call it.
+func (t *telemetry) push(command []byte) bool {
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	// A backlog of transaction checks must not get an attentive producer evicted.
-	if t.closed || len(t.queue) >= commandsMax || int64(t.bytes) > t.conn.table.bytesMax/16 {
-		t.conn.charge(-size)
+	if t.closed || t.unwritten >= commandsMax || t.unwrittenBytes > t.bytesMax {
+		t.mu.Unlock()
 		return false
 	}
 	t.queue = append(t.queue, command)
-	t.bytes += size
-	select {
-	case t.wake <- struct{}{}:
-	default:
+	t.unwritten++
+	t.unwrittenBytes += len(command)
+	isFirst := len(t.queue) == 1
+	t.mu.Unlock()
+	if isFirst {
+		t.call.post((*call).flushCommands)
 	}
 	return true
 }
 
-// flush sends the queued commands. With last, later ones are rejected.
-func (t *telemetry) flush(send func(*pb.TelemetryCommand) error, last bool) error {
+// flushCommands passes the queued commands to the stream. It is also called when that has drained.
+func (c *call) flushCommands() {
+	if c.isDone() {
+		return
+	}
+	t, stream := c.telemetry, c.stream
 	t.mu.Lock()
-	queue, bytes := t.queue, t.bytes
+	queue := t.queue
 	t.queue = nil
-	t.bytes = 0
-	t.closed = last
 	t.mu.Unlock()
-	defer t.conn.charge(-bytes)
 	for _, command := range queue {
-		if err := send(command); err != nil {
-			return err
-		}
+		stream.Send(command)
 	}
-	return nil
-}
-
-// Telemetry answers a client's settings and carries the server's commands (ClientActivity).
-func (s *Server) Telemetry(stream pb.MessagingService_TelemetryServer) error {
-	ctx := stream.Context()
-	if err := checkClientID(ctx); err != nil {
-		return status.Error(codes.InvalidArgument, err.Error())
+	if stream.IsBackedUp() {
+		return
 	}
-	c := s.enter(ctx)
-	defer c.leave()
-	t := &telemetry{conn: connOf(ctx), wake: make(chan struct{}, 1)}
-	defer t.flush(func(*pb.TelemetryCommand) error { return nil }, true)
-	c.mu.Lock()
-	c.telemetry = t
-	c.mu.Unlock()
-
-	ended := make(chan error, 1)
-	go func() { // Recv fails once the handler has returned
-		var err error
-		defer func() { ended <- err }()
-		defer s.endCall(s.beginCall(t.conn), &err)
-		err = c.readCommands(stream, t)
-	}()
-	for {
-		select {
-		case <-t.wake:
-			if err := t.flush(stream.Send, false); err != nil {
-				return err
-			}
-		case err := <-ended:
-			return cmp.Or(t.flush(stream.Send, true), err)
-		case <-c.ctx.Done():
-			if s.stopping.Err() != nil {
-				return status.Error(codes.Unavailable, errStopping.Error())
-			}
-			return nil
-		}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.unwritten = len(t.queue)
+	t.unwrittenBytes = 0
+	for _, command := range t.queue {
+		t.unwrittenBytes += len(command)
 	}
 }
 
-// readCommands serves the client's side of a stream. It returns nil when the client closes it.
-func (c *session) readCommands(stream pb.MessagingService_TelemetryServer, t *telemetry) error {
-	for {
-		command, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		settings := command.GetSettings()
-		if settings == nil {
-			c.completeCall(command)
-			continue
-		}
-		if ended := t.conn.costly(stream.Context(), func() { err = c.applySettings(stream.Context(), settings) }); ended != nil {
-			return status.FromContextError(ended).Err()
-		} else if err != nil {
-			c.server.failed.Add(1)
-			return status.Error(codes.InvalidArgument, statusOf(err).Message)
-		}
-		if !t.push(&pb.TelemetryCommand{Status: statusOK, Command: &pb.TelemetryCommand_Settings{Settings: settings}}) {
-			return status.Error(codes.ResourceExhausted, "the client does not read its Telemetry stream")
-		}
+// close makes further pushes fail. The session must not keep the connection's memory alive.
+func (t *telemetry) close(owner *session) {
+	owner.mu.Lock()
+	if owner.telemetry == t {
+		owner.telemetry = nil
 	}
+	owner.mu.Unlock()
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.closed = true
+	t.queue = nil
+}
+
+// openTelemetry makes a stream the one that carries the commands for its session (ClientActivity).
+func (c *call) openTelemetry() {
+	if err := c.checkClientID(); err != nil {
+		c.fail(err)
+		return
+	}
+	c.stream.Pause()
+	if c.rejoinSession() {
+		c.attachTelemetry()
+	} else {
+		c.enterSession(0, c.attachTelemetry)
+	}
+}
+
+func (c *call) attachTelemetry() {
+	if c.session.isOver() {
+		c.interrupt()
+		return
+	}
+	c.telemetry = &telemetry{call: c.ref(), bytesMax: c.conn.server.limits.commandBytes}
+	c.session.mu.Lock()
+	c.session.telemetry = c.telemetry
+	c.session.mu.Unlock()
+	c.stream.Resume()
+}
+
+// serveCommand answers a client's settings, or takes its result for a command of the server.
+func (s *Server) serveCommand(c *call, command *pb.TelemetryCommand) (proto.Message, error) {
+	settings := command.GetSettings()
+	if settings == nil {
+		c.session.completeCall(command)
+		return nil, nil
+	}
+	defer s.beginCostly()()
+	if err := c.session.applySettings(c, settings); err != nil {
+		return nil, err
+	}
+	return &pb.TelemetryCommand{Status: statusOK, Command: &pb.TelemetryCommand_Settings{Settings: settings}}, nil
 }
 
 // applySettings registers the client and replaces the fields of settings that the server decides
 // (GrpcClientSettingsManager).
-func (c *session) applySettings(ctx context.Context, settings *pb.Settings) (err error) {
+func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 	s := c.server
 	beat := clients.Heartbeat{Client: c.client}
 	var consumer *wire.ConsumerData
@@ -166,7 +160,7 @@ func (c *session) applySettings(ctx context.Context, settings *pb.Settings) (err
 		c.producers = beat.Producers
 		c.consumer = consumer
 		c.subscribed = true
-		c.access = accessOf(ctx)
+		c.access = from.copyAccess()
 		if settings.RequestTimeout != nil {
 			c.requestTimeout = max(settings.RequestTimeout.AsDuration(), 0)
 		}
@@ -177,8 +171,8 @@ func (c *session) applySettings(ctx context.Context, settings *pb.Settings) (err
 // publishing completes a producer's settings and returns its topics.
 func (s *Server) publishing(settings *pb.Settings) (topics []string, err error) {
 	p, cfg := settings.GetPublishing(), s.Config.Get()
-	for _, resource := range p.Topics {
-		topic, err := s.checkTopic(resource)
+	for _, named := range p.Topics {
+		topic, _, err := s.checkTopic(resourceOf(named))
 		if err != nil {
 			return nil, err
 		}
@@ -198,11 +192,12 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 		return nil, err
 	}
 	for _, entry := range sub.Subscriptions {
-		topic, err := s.checkTopic(entry.Topic)
+		topic, _, err := s.checkTopic(resourceOf(entry.Topic))
 		if err != nil {
 			return nil, err
 		}
-		data, err := wire.BuildSubscription(topic, entry.Expression.GetExpression(), expressionType(entry.Expression))
+		expression := entry.Expression.GetExpression()
+		data, err := wire.BuildSubscription(topic, expression, string(expressionType(entry.Expression.GetType(), []byte(expression))))
 		if err != nil {
 			return nil, errorf(pb.Code_ILLEGAL_FILTER_EXPRESSION, "the filter expression for topic %s: %v", topic, err)
 		}
@@ -217,11 +212,14 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 	return consumer, nil
 }
 
-func expressionType(e *pb.FilterExpression) string {
-	if e.GetType() == pb.FilterType_SQL && strings.TrimSpace(e.Expression) != "" {
-		return "SQL92"
+var typeSQL, typeTag = []byte("SQL92"), []byte(filter.ExpressionTag)
+
+// expressionType returns a read-only name of the filter's type, as in Remoting.
+func expressionType(kind pb.FilterType, expression []byte) []byte {
+	if kind == pb.FilterType_SQL && !isBlank(expression) {
+		return typeSQL
 	}
-	return filter.ExpressionTag
+	return typeTag
 }
 
 // attemptsMax returns how often a group's messages are delivered before they become dead letters.

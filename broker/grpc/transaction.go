@@ -1,12 +1,12 @@
 package grpc
 
 import (
-	"context"
 	"crypto/sha256"
 	"math"
 	"sync"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/protobuf/proto"
 
 	"peregrine/broker/names"
 	"peregrine/broker/transaction"
@@ -70,13 +70,13 @@ func (t *halfTable) remove(key halfKey) {
 	delete(t.old, key)
 }
 
-// EndTransaction commits or rolls back a half message (EndTransactionActivity).
-func (s *Server) EndTransaction(_ context.Context, r *pb.EndTransactionRequest) (*pb.EndTransactionResponse, error) {
-	topic, err := s.checkTopic(r.Topic)
+// endTransaction commits or rolls back a half message (EndTransactionActivity).
+func (s *Server) endTransaction(_ *call, r *pb.EndTransactionRequest) (proto.Message, error) {
+	topic, _, err := s.checkTopic(resourceOf(r.Topic))
 	if err != nil {
 		return nil, err
 	}
-	if isBlank(r.TransactionId) {
+	if isBlank([]byte(r.TransactionId)) {
 		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id is blank")
 	}
 	key := halfKeyOf(topic, r.TransactionId)
@@ -136,7 +136,8 @@ func (c *session) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, r
 	group, _ := message.GetProperty(v.Properties, message.PropertyProducerGroup)
 	c.server.halves.add(transaction.Open{Topic: string(v.Topic), Group: string(group), ID: id,
 		PhyOffset: message.PhyOffset(h.CommitLogOffset), QueueOffset: message.QueueOffset(h.TranStateTableOffset)})
-	return c.push(&pb.TelemetryCommand{Command: &pb.TelemetryCommand_RecoverOrphanedTransactionCommand{
-		RecoverOrphanedTransactionCommand: &pb.RecoverOrphanedTransactionCommand{Message: c.server.copiedMessage(&v), TransactionId: id},
-	}})
+	command, start := beginField(nil, recoverTransactionField)
+	command = c.server.appendCopiedMessage(command, 1, &v)
+	command = appendText(command, 2, id)
+	return c.push(endField(command, start))
 }

@@ -141,11 +141,18 @@ type Result struct {
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// Release empties the result for reuse. Its views become invalid. Search calls it first.
-func (res *Result) Release() {
+// Unreserve takes the records out of the budget of results, for a caller that accounts for them
+// itself while it waits for its client. They stay valid until Release.
+func (res *Result) Unreserve() {
 	if res.budget != nil {
 		res.budget.release(res.reserved)
+		res.budget = nil
 	}
+}
+
+// Release empties the result for reuse. Its views become invalid. Search calls it first.
+func (res *Result) Release() {
+	res.Unreserve()
 
 	// The pool is outside the budget, so it does not keep the buffers of large messages.
 	if res.buf != nil && cap(*res.buf) <= pooledBytesMax {

@@ -156,6 +156,9 @@ func (st *popState) recycle(r *popRequest) {
 // Ready implements frontend.Consumer.
 func (r *popRequest) Ready() bool { return !r.conn.Net.IsBackedUp() }
 
+// Parked implements frontend.Consumer. Ready has reserved nothing.
+func (r *popRequest) Parked() {}
+
 // Recheck implements frontend.Consumer.
 func (r *popRequest) Recheck() *wire.Error {
 	if r.conn.server.access == nil {

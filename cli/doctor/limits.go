@@ -46,7 +46,7 @@ func readLimits() (l limits) {
 
 func (d *doctor) checkLimits(l limits, fileBytes int64) {
 	files := budget.DivideDescriptors(uint64(l.openFiles))
-	switch detail := fmt.Sprintf("%d, enough for about %d Remoting and %d gRPC connections", l.openFiles, files.Network, files.GRPC); {
+	switch detail := fmt.Sprintf("%d, enough for about %d connections", l.openFiles, files.Network); {
 	case l.openFiles == 0:
 		d.add("open files", ok, "no limit", "")
 	case l.openFiles < openFilesMin:

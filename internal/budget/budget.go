@@ -13,7 +13,7 @@ type Memory struct {
 	// Go is the soft limit of the Go runtime. It covers all other fields.
 	Go int64
 
-	Inbound    int64 // partially received frames
+	Inbound    int64 // partially received frames; gRPC streams and their requests
 	Outbound   int64 // responses being prepared or waiting for their client
 	Control    int64 // requests waiting for a worker
 	Holds      int64 // held and deferred pulls
@@ -22,7 +22,7 @@ type Memory struct {
 	Metadata   int64 // each of the topic, group, offset, pull position and statistics tables
 	NameServer int64 // routes and broker registrations
 	QueueUnits int64 // the queues' newest units
-	GRPC       int64 // connections, calls, requests and responses of the gRPC port
+	Sessions   int64 // gRPC sessions, their open transactions, and calls that wait for other parties
 	Timers     int64 // timer messages that are not yet in a file
 	Tier       int64 // each of the tier's cache, the log that is being uploaded, and other transfers
 }
@@ -32,7 +32,7 @@ func Divide(total int64) Memory {
 	share := func(percent, maxMiB int64) int64 { return min(total/100*percent, maxMiB<<20) }
 	m := Memory{
 		Go:         total / 4 * 3, // the rest is for the page cache and socket buffers
-		Inbound:    share(14, 256),
+		Inbound:    share(20, 512),
 		Outbound:   share(14, 256),
 		Control:    share(6, 64),
 		Holds:      share(3, 128),
@@ -41,12 +41,12 @@ func Divide(total int64) Memory {
 		Metadata:   share(2, 256),
 		NameServer: share(4, 512),
 		QueueUnits: share(4, 256),
-		GRPC:       share(8, 1024),
+		Sessions:   share(2, 256),
 		Timers:     share(1, 16),
 	}
 	// Most brokers have no tier, so it gets what the others leave.
 	others := m.Inbound + m.Outbound + m.Control + m.Holds + 3*m.Pops + m.Pops/4 + m.Clients + 5*m.Metadata + m.NameServer +
-		m.QueueUnits + m.GRPC + m.Timers
+		m.QueueUnits + m.Sessions + m.Timers
 	m.Tier = min(max(m.Go-others-1, 0)/3, 128<<20)
 	return m
 }

@@ -17,8 +17,7 @@ func LimitHeap() {
 
 // Descriptors holds limits in open file descriptors.
 type Descriptors struct {
-	Network   int // Remoting connections, listeners and event loops
-	GRPC      int // connections to the gRPC port
+	Network   int // Remoting and gRPC connections, listeners and event loops
 	HTTP      int // connections to the metrics port
 	FileCache int // cached queue files and unmapped log files
 	MappedLog int // mapped log files
@@ -29,13 +28,12 @@ type Descriptors struct {
 func DivideDescriptors(total uint64) Descriptors {
 	n := int(min(total, 1<<24))
 	d := Descriptors{
-		GRPC:      min(max(n-256, 32)/8, 65536),
 		HTTP:      min(n/32, 64),
 		FileCache: min(n/5, 65536),
 		MappedLog: min(n/8, 16384), // well below the kernel's default of 65,530 mappings
 		Other:     min(max(n/10, 24), 1024),
 	}
-	d.Network = n - d.GRPC - d.HTTP - d.FileCache - d.MappedLog - d.Other
+	d.Network = n - d.HTTP - d.FileCache - d.MappedLog - d.Other
 	return d
 }
 

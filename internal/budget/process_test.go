@@ -23,8 +23,8 @@ func TestSharesFitTheHeap(t *testing.T) {
 func TestDescriptorsFitTheLimit(t *testing.T) {
 	for _, total := range []int{128, 256, 1024, 4096, 65536, 1 << 20} {
 		d := DivideDescriptors(uint64(total))
-		if d.Network+d.GRPC+d.HTTP+d.FileCache+d.MappedLog+d.Other > total || d.Network < total*2/5 ||
-			min(d.GRPC, d.HTTP, d.FileCache, d.MappedLog) < 4 {
+		if d.Network+d.HTTP+d.FileCache+d.MappedLog+d.Other > total || d.Network < total*2/5 ||
+			min(d.HTTP, d.FileCache, d.MappedLog) < 4 {
 			t.Errorf("%d descriptors: %+v", total, d)
 		}
 	}

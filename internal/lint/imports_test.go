@@ -69,7 +69,7 @@ var trees = map[string]tree{
 		"tiered/objstore",
 		"compaction light migrate/apachetier tiered tiered/tiertest",
 	}},
-	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store store/compaction " +
+	"broker": {imports: foundation + "controller/replicas dispatch flush netio netio/h2 store store/compaction " +
 		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"names",
 		"filter/sql92",

@@ -17,7 +17,6 @@ var directCallers = map[string]string{
 	"store/options.go":           "the defaults of Store.Now and Store.IntN",
 	"netio/listen.go":            "the default of Options.Network",
 	"broker/grpc/commands.go":    "a nonce must not be predictable",
-	"broker/grpc/send.go":        "spreads the first sends of connections",
 	"broker/produce/batch.go":    "message ids must differ between runs",
 	"broker/statelog/history.go": "histories must differ between brokers",
 	"broker/acl/seal.go":         "keys and salts must not be predictable",

@@ -75,8 +75,10 @@ type Deps struct {
 	Cluster      *cluster.Client
 	Replication  Replication
 	Snapshots    *snapshots.Server
-	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
-	Addr, GRPCAddr string
+	// Addr and GRPCAddr are the host:port advertised to clients. Without gRPC, the latter is nil
+	// or returns "".
+	Addr     string
+	GRPCAddr func() string
 	// AppendTimes returns the durations of appends since the start.
 	AppendTimes func() stagetime.Times
 	Boot        message.Millis

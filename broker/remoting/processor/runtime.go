@@ -72,8 +72,8 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 		}
 	}
 	s.addTimerInfo(info, now, &c)
-	if s.GRPCAddr != "" {
-		info[wire.RuntimeGRPCAddr] = s.GRPCAddr
+	if s.GRPCAddr != nil && s.GRPCAddr() != "" {
+		info[wire.RuntimeGRPCAddr] = s.GRPCAddr()
 	}
 	s.addDiskInfo(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))

@@ -1,0 +1,167 @@
+package grpc
+
+import (
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/broker/pop"
+	"peregrine/netio/h2"
+)
+
+var (
+	statusNoMessage = &pb.Status{Code: pb.Code_MESSAGE_NOT_FOUND, Message: "no new message"}
+	receivedOK      = appendStatusResponse(nil, statusOK)
+)
+
+// respondWithoutMessages ends a receive.
+//
+// hot: 0 allocs.
+func (c *call) respondWithoutMessages(status *pb.Status) {
+	if c.isDone() {
+		return
+	}
+	response := appendStatusResponse(c.conn.loop.out[:0], status)
+	c.conn.loop.keepOut(response)
+	c.stream.Send(response)
+	if status.Code == pb.Code_UNAUTHORIZED { // Apache's proxy rejects it before the activity begins
+		c.finish(h2.OK, "")
+	} else {
+		c.endReceive()
+	}
+}
+
+// endReceive sends the delivery time, which is the last response.
+//
+// hot: 0 allocs.
+func (c *call) endReceive() {
+	if c.isDone() {
+		return
+	}
+	response := appendTimestamp(c.conn.loop.out[:0], deliveryTimestampField, c.conn.server.Now())
+	c.conn.loop.keepOut(response)
+	c.stream.Send(response)
+	c.finish(h2.OK, "")
+}
+
+// deliver responds with the messages of the pop.
+//
+// hot: 0 allocs, unless a worker must encode them.
+func (r *receiver) deliver() {
+	c, result := r.call, &r.pop.Result
+	l := c.conn.loop
+	size, inflates := 0, false
+	for i := range result.Messages {
+		m := &result.Messages[i]
+		r.handles = append(r.handles, m.Handle)
+		size += int(m.View.Size)
+		inflates = inflates || needsInflating(&m.View)
+	}
+	if inflates || size > encodedBytesMax {
+		// The records count for the connection from here on, so a slow client does not use up the
+		// budget of pops.
+		r.recordBytes = size
+		c.stream.Charge(size)
+		result.Unreserve()
+		r.encodeOnWorker()
+		return
+	}
+	c.stream.Send(receivedOK)
+	for !c.isDone() && r.sent < len(r.handles) {
+		response := r.encode(l.out[:0], &result.Messages[r.sent])
+		l.keepOut(response)
+		r.sent++
+		c.stream.Send(response)
+	}
+	result.Release()
+	c.endReceive()
+}
+
+// encode appends the response that carries m.
+//
+// hot: see appendMessage.
+func (r *receiver) encode(dst []byte, m *pop.Message) []byte {
+	return r.call.conn.server.appendMessage(dst, receivedMessageField, r.topic, &m.View, m)
+}
+
+// encodeOnWorker delivers the next messages. A small record can inflate to 16 MiB, so each piece
+// waits until the client has taken the previous one.
+func (r *receiver) encodeOnWorker() {
+	c, rest := r.call, r.pop.Result.Messages[r.sent:]
+	var responses [][]byte
+	work := func() error {
+		defer c.conn.server.beginCostly()()
+		for size := 0; size < encodedBytesMax && len(responses) < len(rest); {
+			response := r.encode(nil, &rest[len(responses)])
+			responses = append(responses, response)
+			size += len(response)
+		}
+		return nil
+	}
+	r.encoding = true
+	c.onWorker(r.recordBytes, work, func(err error) {
+		r.encoding = false
+		switch {
+		case c.stream == nil:
+			r.pop.Result.Release()
+		case err == errBusy && r.sent > 0: // the status has been sent, so the batch is just shorter
+			c.endReceive()
+		case err != nil:
+			c.fail(err)
+		default:
+			r.sendPiece(responses)
+		}
+	})
+}
+
+func (r *receiver) sendPiece(responses [][]byte) {
+	c, stream := r.call, r.call.stream
+	if r.sent == 0 {
+		stream.Send(receivedOK)
+	}
+	for _, response := range responses {
+		stream.Send(response)
+	}
+	if c.isDone() {
+		return
+	}
+	r.sent += len(responses)
+	if r.sent == len(r.handles) {
+		r.pop.Result.Release()
+		stream.Charge(-r.recordBytes)
+		c.endReceive()
+	} else if !stream.IsBackedUp() {
+		r.encodeOnWorker()
+	}
+}
+
+// drained continues a receive that has waited for its client to read.
+func (r *receiver) drained() {
+	if r.sent == len(r.handles) {
+		r.pop.Resume()
+	} else if !r.encoding {
+		r.encodeOnWorker()
+	}
+}
+
+// closed ends the pop, and makes the messages that did not reach the consumer visible again. SDKs
+// drop all messages of a stream that fails.
+//
+// hot: 0 allocs if they did.
+func (r *receiver) closed(undelivered bool) {
+	if r.call.pinned {
+		r.pop.Cancel() // Respond does the rest
+		return
+	}
+	lost := r.handles[r.sent:]
+	if undelivered || !r.call.succeeded {
+		lost = r.handles
+	}
+	if len(lost) > 0 {
+		r.handles = nil // GiveBackHandles keeps them
+		r.sent = 0
+		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost)
+	}
+	if !r.encoding {
+		r.pop.Result.Release()
+	}
+	r.returnTurn()
+}

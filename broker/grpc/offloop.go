@@ -1,0 +1,186 @@
+package grpc
+
+import (
+	"bytes"
+	"runtime/debug"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/protobuf/proto"
+
+	"peregrine/broker/frontend"
+	"peregrine/netio/h2"
+	"peregrine/wire"
+)
+
+// job is a step of a call that leaves the loop. It implements frontend.Job.
+type job struct {
+	call *call
+	work func() error
+	then func(error)
+	err  error
+}
+
+// onWorker runs work on a control worker, behind the other jobs of the connection. cost is the
+// memory that it keeps, in bytes. then runs on the loop, even if the stream has been closed or work
+// has not run, and perhaps before onWorker returns.
+func (c *call) onWorker(cost int, work func() error, then func(error)) {
+	c.escaped = true
+	if err := c.conn.front.Submit(&job{call: c, work: work, then: then}, frontend.JobOptions{Bytes: c.bytes() + cost}); err != nil {
+		then(errBusy)
+	}
+}
+
+// bytes estimates the memory of the call itself, which a job keeps even if the stream is reset.
+func (c *call) bytes() int { return callBytes + len(c.clientID) + len(c.language) + len(c.version) }
+
+// onGoroutine is onWorker for work that may wait for long. A stream that is reset no longer counts
+// in netio's budget, so the goroutines have their own. A connection gets as much as remains free.
+func (c *call) onGoroutine(cost int, work func() error, then func(error)) {
+	conn, s := c.conn, c.conn.server
+	charge := func(bytes int64) int64 {
+		conn.waitingBytes += bytes
+		return s.waitingBytes.Add(bytes)
+	}
+	held := int64(goroutineBytes + c.bytes() + cost)
+	if free := s.limits.waitingBytes - charge(held); conn.waitingBytes > free {
+		charge(-held)
+		then(errBusy)
+		return
+	}
+	c.escaped = true
+	conn.front.Net.BeginRequest() // so that a shutdown waits for it
+	j := &job{call: c, work: work, then: func(err error) {
+		charge(-held)
+		then(err)
+	}}
+	s.Front.Go(func() { j.Run(nil) })
+}
+
+// Run does the work, unless the client has given up by now. A panic fails only its own call. The
+// transport accounts for the response, so Run reports none.
+func (j *job) Run(*frontend.Worker) (posted int) {
+	conn := j.call.conn
+	defer conn.front.Finish(j)
+	defer func() {
+		if cause := recover(); cause != nil {
+			conn.server.panics.Add(1)
+			conn.server.Logger.Error("panic in a gRPC call", "remote", conn.remote(), "panic", cause, "stack", string(debug.Stack()))
+			j.err = errPanic
+		}
+	}()
+	j.err = errDeadline
+	if !j.call.isLate() {
+		j.err = j.work()
+	}
+	return 0
+}
+
+func (j *job) RunOnLoop()         { j.then(j.err) }
+func (j *job) Reject(*wire.Error) { j.then(errBusy) }
+
+// beginCostly precedes work that takes far more memory than the size of its input suggests. Only a
+// few workers do such work at once.
+func (s *Server) beginCostly() (end func()) {
+	s.costly <- struct{}{}
+	return func() { <-s.costly }
+}
+
+// serveOffLoop serves a request with the generated messages. It has this many fields.
+func (c *call) serveOffLoop(encoded []byte, fields int) {
+	m, cost := c.method, 2*len(encoded)+fields*fieldBytes
+	encoded = bytes.Clone(encoded)
+	if m.isConversation {
+		c.stream.Pause()
+	}
+	run := c.onWorker
+	if m.waits {
+		run = c.onGoroutine
+	}
+	c.runStep(run, cost, func() (proto.Message, error) {
+		request := m.request.ProtoReflect().New().Interface()
+		if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(encoded, request); err != nil {
+			return nil, &callError{h2.Internal, err.Error()}
+		}
+		if err := authorize(c.access, request); err != nil {
+			return nil, err
+		}
+		if err := c.admit(); err != nil && !m.failsAsStream {
+			return nil, err
+		}
+		return m.offLoop(c.conn.server, c, request)
+	})
+}
+
+// step computes a response outside the loop.
+type step func() (proto.Message, error)
+
+// continueOnWorker is what a method returns that has finished waiting, to let next build its
+// response. There can be many goroutines, and only a few may build a large response at once.
+func (c *call) continueOnWorker(next step) (proto.Message, error) {
+	c.next = next
+	return nil, nil
+}
+
+// runStep passes a step to run, which is onWorker or onGoroutine, and sends its response.
+func (c *call) runStep(run func(int, func() error, func(error)), cost int, compute step) {
+	var encoded []byte
+	var code pb.Code
+	work := func() error {
+		response, err := compute()
+		if err != nil || response == nil {
+			return err
+		}
+		if r, ok := response.(interface{ GetStatus() *pb.Status }); ok {
+			code = r.GetStatus().GetCode()
+		}
+		encoded, err = proto.Marshal(response)
+		return err
+	}
+	run(cost, work, func(err error) {
+		next := c.next
+		c.next = nil
+		switch {
+		case err != nil:
+			c.fail(err)
+		case c.isDone():
+		case next != nil:
+			c.runStep(c.onWorker, cost, next)
+		case c.method.isConversation:
+			c.reply(encoded)
+		default:
+			c.respond(encoded, code)
+		}
+	})
+}
+
+// openConversation starts a call whose requests are served one at a time. No goroutine waits for
+// the next.
+func (c *call) openConversation() {
+	if !c.deadline.IsZero() {
+		ref := c.ref()
+		c.timer = time.AfterFunc(time.Until(c.deadline), func() { ref.post(func(c *call) { c.fail(errDeadline) }) })
+	}
+	if c.method.name == "Telemetry" {
+		c.openTelemetry()
+	}
+}
+
+// reply sends the response to a request of a conversation, if it has one.
+func (c *call) reply(encoded []byte) {
+	if encoded != nil {
+		c.stream.Send(encoded)
+	}
+	c.readNextRequest()
+}
+
+// readNextRequest waits until the client has read the earlier responses.
+func (c *call) readNextRequest() {
+	if c.isDone() {
+		return
+	}
+	c.awaitsDrained = c.stream.IsBackedUp()
+	if !c.awaitsDrained {
+		c.stream.Resume()
+	}
+}

@@ -1,0 +1,172 @@
+package broker
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	rpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
+
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+)
+
+// Producers and consumers on different loops use every path between loops and workers: compressed
+// and large bodies, SQL92, changes, polls that are cancelled, and sessions that end.
+func TestGRPCOnSeveralLoops(t *testing.T) {
+	t.Parallel()
+	const producers, each = 4, 60
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	w.Write([]byte("content"))
+	w.Close()
+	for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
+		b := startGRPC(t, "peregrine.eventLoops=4", "flushDiskType="+flush)
+		b.createTopic("T", "", 4)
+		var received sync.Map
+		var clients sync.WaitGroup
+		polling, stop := context.WithCancel(t.Context())
+		for i := range 4 {
+			c := b.dial(fmt.Sprint("consumer", i%3)) // two connections share a session
+			c.settings(subscribing("G", "T", "*"))
+			clients.Go(func() { c.consumeAll(polling, i, &received) })
+		}
+		for i := range producers {
+			c := b.dial(fmt.Sprint("producer", i))
+			clients.Go(func() {
+				for n := range each {
+					m := newMessage("T", fmt.Sprint(i, "-", n))
+					if n%5 == 0 {
+						m.Body = packed.Bytes()
+						m.SystemProperties.BodyEncoding = pb.Encoding_GZIP
+					} else if n%21 == 0 {
+						m.Body = make([]byte, 300<<10)
+					}
+					if response, err := c.SendMessage(c.ctx, sendOf(m)); response.GetStatus().GetCode() != pb.Code_OK {
+						t.Errorf("%v, %v", response, err)
+					}
+				}
+			})
+		}
+		testutil.Eventually(t, "every message is received", func() bool {
+			n := 0
+			for range received.Range {
+				n++
+			}
+			return n == producers*each
+		})
+		stop()
+		clients.Wait()
+		testutil.Eventually(t, "no poll is left", func() bool { return b.pops.Stats().Held == 0 })
+		if s := b.Stats(); s.Sent != producers*each || s.Network.Panics+s.GRPC.Panics > 0 {
+			t.Errorf("%s: %d sent; %+v; %+v", flush, s.Sent, s.Network, s.GRPC)
+		}
+	}
+}
+
+// consumeAll receives until ctx ends. It returns some messages first, and notes those that it acks.
+func (c *grpcClient) consumeAll(ctx context.Context, kind int, received *sync.Map) {
+	polling, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	r := receiveOf("T", "G")
+	r.AutoRenew = true
+	if kind == 1 {
+		r.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: "a IS NULL"}
+	}
+	for round := 1; ctx.Err() == nil; round++ {
+		_, messages, _ := c.poll(polling, r)
+		for _, m := range messages {
+			id := m.SystemProperties.MessageId
+			if strings.HasSuffix(id, "7") && m.SystemProperties.GetDeliveryAttempt() == 1 {
+				c.ChangeInvisibleDuration(c.ctx, changeOf("G", m, 0))
+			} else if response, _ := c.AckMessage(c.ctx, ackOf("G", m)); response.GetStatus().GetCode() == pb.Code_OK {
+				received.Store(id, true)
+			}
+		}
+		if kind == 0 && round%5 == 0 {
+			c.NotifyClientTermination(c.ctx, &pb.NotifyClientTerminationRequest{})
+		}
+	}
+}
+
+func TestGRPCReflection(t *testing.T) {
+	t.Parallel()
+	c := startGRPC(t).dial("")
+	for _, version := range []string{"v1", "v1alpha"} {
+		stream, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{ClientStreams: true, ServerStreams: true},
+			"/grpc.reflection."+version+".ServerReflection/ServerReflectionInfo")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ask := func(r *rpb.ServerReflectionRequest) (*rpb.ServerReflectionResponse, error) {
+			var response rpb.ServerReflectionResponse
+			_ = stream.SendMsg(r) // RecvMsg has the error
+			return &response, stream.RecvMsg(&response)
+		}
+		list, err := ask(&rpb.ServerReflectionRequest{MessageRequest: &rpb.ServerReflectionRequest_ListServices{}})
+		var services []string
+		for _, service := range list.GetListServicesResponse().GetService() {
+			services = append(services, service.Name)
+			symbol := &rpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service.Name}
+			files, err := ask(&rpb.ServerReflectionRequest{MessageRequest: symbol})
+			if len(files.GetFileDescriptorResponse().GetFileDescriptorProto()) == 0 {
+				t.Errorf("%s, %s: %v, %v", version, service.Name, files, err)
+			}
+		}
+		if !slices.Equal(services, []string{"apache.rocketmq.v2.MessagingService", "grpc.reflection.v1.ServerReflection",
+			"grpc.reflection.v1alpha.ServerReflection"}) {
+			t.Errorf("%s: %v, %v", version, services, err)
+		}
+		if _, err := ask(&rpb.ServerReflectionRequest{}); status.Code(err) != codes.InvalidArgument {
+			t.Errorf("%s, an empty request: %v", version, err)
+		}
+	}
+	if err := c.conn.Invoke(c.ctx, "/no.Such/Method", &pb.Status{}, &pb.Status{}); status.Code(err) != codes.Unimplemented {
+		t.Errorf("an unknown method: %v", err)
+	}
+}
+
+// A route query that waits for a name server holds up neither the workers nor its connection, and a
+// shutdown lets it finish.
+func TestGRPCWaitingCallsDelayNoOthers(t *testing.T) {
+	t.Parallel()
+	release := make(chan struct{})
+	answer := sync.OnceFunc(func() { close(release) })
+	defer answer()
+	o := Options{NameServers: func() []string { <-release; return nil }}
+	b := startGRPCOn(t, faultfs.New(), o, "peregrine.controlWorkers=1")
+	b.createTopic("T", "", 1)
+	c := b.dial("c")
+	var queries sync.WaitGroup
+	for range 20 {
+		queries.Go(func() {
+			if response, err := c.QueryRoute(c.ctx, &pb.QueryRouteRequest{Topic: named("T")}); len(response.GetMessageQueues()) != 1 {
+				t.Errorf("%v, %v", response, err)
+			}
+		})
+	}
+	testutil.Eventually(t, "the queries arrive", func() bool { return b.Stats().GRPC.Calls == 20 })
+	stream, _ := c.settings(publishing("T"))
+	expect(c, pb.Code_OK, c.Heartbeat, &pb.HeartbeatRequest{})
+	c.send(newMessage("T", "x"))
+	queries.Go(func() {
+		if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
+			t.Errorf("Telemetry ended with %v", err)
+		}
+		answer()
+	})
+	if !b.stop() {
+		t.Error("the shutdown was unclean")
+	}
+	queries.Wait()
+}
