@@ -175,6 +175,10 @@ func (s *simulation) found(m *sent, r record) {
 		s.place(m, r.offset, r.position)
 		m.survived()
 	}
+	if m.unlocated {
+		m.unlocated = false
+		m.position = r.position
+	}
 	m.stored = r.stored
 	m.oldest = min(m.oldest, r.stored)
 
@@ -182,6 +186,7 @@ func (s *simulation) found(m *sent, r record) {
 	for f, met := range map[feature]bool{
 		batchQueues: m.topic.kind == batchQueues,
 		compaction:  m.topic.kind == compaction && cfg.EnableCompaction,
+		grpcCalls:   m.overGRPC,
 		pebble:      cfg.KVQueues(),
 		tier:        cfg.Tier != "" && s.uploaded.covers(m.placed),
 	} {

@@ -43,6 +43,7 @@ func (s *simulation) connect() {
 }
 
 func (s *simulation) disconnect() {
+	s.grpc.close()
 	if s.conn != nil {
 		_ = s.conn.Close()
 		s.conn = nil

@@ -224,17 +224,19 @@ type handle struct {
 	message  *sent
 	delivery *delivery
 	header   wire.AckMessageRequestHeader
+	receipt  string // takes its place for a message that has come over gRPC
 	expires  wall
 }
 
 // pop takes topic, group, count, and for, which is the invisible time. With ack, it acknowledges
-// all at once.
+// all at once. With grpc, the group uses that protocol until its next pop, and for these messages.
 func (s *simulation) pop(st step) {
 	s.up()
 	t := s.topic(st)
 	if t == nil {
 		return
 	}
+	s.receivesOverGRPC[st.text("group")] = s.overGRPC(st)
 	popped := s.popTopic(t, st.text("group"), st.number("count"), st.duration("for"))
 	if st.has("ack") {
 		for _, h := range popped {
@@ -244,26 +246,36 @@ func (s *simulation) pop(st step) {
 }
 
 func (s *simulation) popTopic(t *topic, group string, count int, invisible time.Duration) (popped []*handle) {
+	if s.receivesOverGRPC[group] {
+		return s.receiveOverGRPC(t, group, count, invisible)
+	}
 	r := s.call(wire.RequestPopMessage, &wire.PopMessageRequestHeader{ConsumerGroup: group, Topic: t.name, QueueID: -1,
 		MaxMsgNums: int32(count), InvisibleTime: invisible.Milliseconds(), Order: group == fifoGroup}, nil)
-	if r.inDoubt() {
-		for _, m := range t.messages {
-			s.delivery(m, group) // any of them may be in flight now
-		}
-	}
-	if !r.ok() {
+	if !s.hasPopped(t, group, r) {
 		return nil
 	}
-	s.tick()
 	h := header[wire.PopMessageResponseHeader](s, r.Command)
 	for _, record := range s.records(r.Body) {
 		m, d := s.receive(t, group, record)
 		m.features |= pops
 		d.hidden = wall(h.PopTime + h.InvisibleTime)
-		popped = append(popped, &handle{m, d, ackHeader(group, record, h), d.hidden})
+		popped = append(popped, &handle{message: m, delivery: d, header: ackHeader(group, record, h), expires: d.hidden})
 	}
 	s.handles = append(s.handles, popped...)
 	return popped
+}
+
+// hasPopped enters the response to a pop, and reports whether it has messages.
+func (s *simulation) hasPopped(t *topic, group string, r response) bool {
+	if r.inDoubt() {
+		for _, m := range t.messages {
+			s.delivery(m, group) // any of them may be in flight now
+		}
+	}
+	if r.ok() {
+		s.tick()
+	}
+	return r.ok()
 }
 
 // ackHeader builds a receipt handle as the Java client does (MQClientAPIImpl.processPopResponse).
@@ -294,7 +306,12 @@ func (s *simulation) ack(st step) {
 
 func (s *simulation) acknowledge(h *handle) {
 	s.handles = slices.DeleteFunc(s.handles, func(other *handle) bool { return other == h })
-	r := s.call(wire.RequestAckMessage, &h.header, nil)
+	var r response
+	if h.receipt != "" {
+		r = s.ackOverGRPC(h)
+	} else {
+		r = s.call(wire.RequestAckMessage, &h.header, nil)
+	}
 	s.trace.printf("  %s acknowledges %s: code %d", h.delivery.group, h.message.id, r.code)
 	d := h.delivery
 	d.changed = time.Now()
@@ -314,25 +331,35 @@ func (s *simulation) hide(st step) {
 	if h == nil {
 		return
 	}
-	a := h.header
-	d := h.delivery
-	r := s.call(wire.RequestChangeMessageInvisibleTime, &wire.ChangeInvisibleTimeRequestHeader{ConsumerGroup: a.ConsumerGroup,
-		Topic: a.Topic, QueueID: a.QueueID, ExtraInfo: a.ExtraInfo, Offset: a.Offset,
-		InvisibleTime: st.duration("for").Milliseconds()}, nil)
+	change := s.hideOverRemoting
+	if h.receipt != "" {
+		change = s.hideOverGRPC
+	}
+	r := change(h, st.duration("for"))
 	s.trace.printf("  %s: code %d", h.message.id, r.code)
+	d := h.delivery
 	d.changed = time.Now()
 	if r.inDoubt() {
 		d.hidden = 0
+	} else if r.ok() {
+		d.hidden = h.expires
 	}
+}
+
+// hideOverRemoting changes the invisible time, and with it h.
+func (s *simulation) hideOverRemoting(h *handle, invisible time.Duration) response {
+	a := h.header
+	r := s.call(wire.RequestChangeMessageInvisibleTime, &wire.ChangeInvisibleTimeRequestHeader{ConsumerGroup: a.ConsumerGroup,
+		Topic: a.Topic, QueueID: a.QueueID, ExtraInfo: a.ExtraInfo, Offset: a.Offset, InvisibleTime: invisible.Milliseconds()}, nil)
 	if !r.ok() {
-		return
+		return r
 	}
 	changed := header[wire.ChangeInvisibleTimeResponseHeader](s, r.Command)
 	fields := strings.Fields(a.ExtraInfo)
 	h.header.ExtraInfo = fmt.Sprintf("%d %d %d %d %s", a.Offset, changed.PopTime, changed.InvisibleTime, changed.ReviveQID,
 		strings.Join(fields[4:], " "))
 	h.expires = wall(changed.PopTime + changed.InvisibleTime)
-	d.hidden = h.expires
+	return r
 }
 
 // drain lets each group consume until it has acknowledged all that it is owed.

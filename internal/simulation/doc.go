@@ -46,6 +46,13 @@
 // all replicas are in sync again, and one that fails may or may not take effect. At the end each
 // replica is elected and audited, and the logs are compared.
 //
+// # Protocols
+//
+// The client speaks Remoting. With the feature grpc it also has a grpc-go connection to the same
+// broker, for the sends and pops that say grpc=yes. Acks, changes of the invisible time, recalls
+// and verdicts use the protocol that their message came with, and checks are answered over
+// Remoting. The model is the same for both.
+//
 // # The model
 //
 // For each message, the model says one of three things:
@@ -69,6 +76,7 @@
 //	script_test.go, generate_test.go   scripts, shrinking, and what a seed chooses
 //	simulation_test.go                 the table of steps, and a run from start to end
 //	node_test.go, client_test.go       the broker's machine, and the connection to it
+//	grpc_test.go                       the same requests over gRPC
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
 //	produce_, consume_, admin_, light_, faults_test.go   the steps
 //	settings_test.go                   groups, users and other settings; queue locks

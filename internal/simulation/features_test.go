@@ -20,9 +20,10 @@ const (
 	lightQueues
 	pebble
 	tier
+	grpcCalls
 )
 
-var featureNames = []string{"delay", "timer", "transaction", "pop", "batch", "compaction", "light", "pebble", "tier"}
+var featureNames = []string{"delay", "timer", "transaction", "pop", "batch", "compaction", "light", "pebble", "tier", "grpc"}
 
 // exclusive lists the pairs that no message can have both of. They meet when a message follows one
 // with the other feature in a queue, which may be that of a deleted topic with the same name.

@@ -244,13 +244,21 @@ func (g *generator) send(format string, args ...any) {
 	if g.features.has(lightQueues) && g.IntN(2) == 0 {
 		light = g.oneOf(lightNames + " " + strings.ReplaceAll(lightNames, " ", ","))
 	}
-	g.add("send topic=%s queue=%d key=%s size=%s light=%s %s", g.topic(), g.IntN(1+g.IntN(3)), g.oneOf("k1 k1 k1 k2 k3"),
-		g.oneOf("20 20 200 1200"), light, fmt.Sprintf(format, args...))
+	g.add("send topic=%s queue=%d key=%s size=%s light=%s grpc=%s %s", g.topic(), g.IntN(1+g.IntN(3)), g.oneOf("k1 k1 k1 k2 k3"),
+		g.oneOf("20 20 200 1200"), light, g.grpc(), fmt.Sprintf(format, args...))
 }
 
 func (g *generator) pop() {
-	g.add("pop topic=%s group=%s count=%d for=%s ack=%s", g.topic(), g.oneOf("pop pop fifo"), 1+g.IntN(20),
-		g.oneOf("1s 5s 60s"), g.maybe(2))
+	g.add("pop topic=%s group=%s count=%d for=%s ack=%s grpc=%s", g.topic(), g.oneOf("pop pop fifo"), 1+g.IntN(20),
+		g.oneOf("1s 5s 60s"), g.maybe(2), g.grpc())
+}
+
+// grpc chooses the protocol of a send or a pop. What follows from it has the same.
+func (g *generator) grpc() string {
+	if !g.features.has(grpcCalls) {
+		return ""
+	}
+	return g.maybe(2)
 }
 
 func (g *generator) set() {

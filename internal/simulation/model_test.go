@@ -100,6 +100,7 @@ type sent struct {
 	queue        int
 	light        []string
 	inBatch      bool
+	overGRPC     bool
 	features     feature // that it has met
 
 	at      time.Time
@@ -114,6 +115,7 @@ type sent struct {
 	placedSynced bool
 	offset       int64
 	position     int64 // in the log; unless placed, a lower bound
+	unlocated    bool  // it is a lower bound anyway, because gRPC does not tell a producer
 	repeats      *allowance
 	lifetime
 
@@ -411,7 +413,7 @@ func (o *model) restored(end int64) {
 	// Changes are records of the log too, so all that were made before a restored message are kept.
 	kept := o.uploaded
 	for _, m := range o.messages {
-		if m.pending == nil && m.isPlaced() && m.position < end && m.at.After(kept.before) {
+		if m.pending == nil && m.isPlaced() && !m.unlocated && m.position < end && m.at.After(kept.before) {
 			kept.before = m.at
 		}
 	}

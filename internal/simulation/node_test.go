@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/broker"
+	"peregrine/broker/grpc"
 	"peregrine/cli"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -54,6 +55,7 @@ var switches = map[string][2]string{
 	"light":      {"enableLmq=false enableMultiDispatch=false", "enableLmq=true enableMultiDispatch=true"},
 	"pebble":     {"storeType=default", "storeType=defaultRocksDB"},
 	"tier":       {"peregrine.tier=", "peregrine.tier=/tier"},
+	"grpc":       {"peregrine.grpcListen=off", "peregrine.grpcListen=8081 enableTopicMessageTypeCheck=false"},
 	"index":      {"messageIndexEnable=false", "messageIndexEnable=true"},
 	"ext":        {"enableConsumeQueueExt=false", "enableConsumeQueueExt=true"},
 	"acl": {"authenticationEnabled=false authorizationEnabled=false", `authenticationEnabled=true authorizationEnabled=true
@@ -235,6 +237,9 @@ func (n *node) start(p *process) (err error) {
 		Fatal: func(err error) { n.exit(p, err) }})
 	if err != nil {
 		return err
+	}
+	if n.isOn("grpc") {
+		p.broker.EnableGRPC(grpc.Endpoint{Listen: n.ip + grpcPort, Host: n.ip})
 	}
 	if err := p.broker.Recover(p.store.Recovery()); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,7 +18,7 @@ import (
 const producerGroup = "producers"
 
 // send takes topic, queue, key and size, and at most one of count (a batch), level, timer and half.
-// light names light queues, and repeat makes several sends.
+// light names light queues, and repeat makes several sends. With grpc, there are no levels.
 func (s *simulation) send(st step) {
 	for range max(st.number("repeat"), 1) {
 		s.up()
@@ -29,7 +30,11 @@ func (s *simulation) send(st step) {
 		for i := range batch {
 			batch[i] = s.newMessage(t, st)
 		}
-		s.accepted(batch, s.do(s.sendRequest(batch, st)))
+		if batch[0].overGRPC {
+			s.sendOverGRPC(batch)
+		} else {
+			s.accepted(batch, s.do(s.sendRequest(batch, st)))
+		}
 	}
 }
 
@@ -38,7 +43,9 @@ func (s *simulation) newMessage(t *topic, st step) *sent {
 	m := &sent{id: id, key: cmp.Or(st.text("key"), "k1"), tag: fmt.Sprint("t", len(s.messages)%2), topic: t,
 		queue: st.number("queue") % t.queues}
 	m.body = append([]byte(id+" "), bytes.Repeat([]byte{byte('a' + len(s.messages)%26)}, st.number("size"))...)
-	m.inBatch = t.kind == batchQueues && st.has("count")
+	m.overGRPC = s.overGRPC(st) && !st.has("level")
+	m.unlocated = m.overGRPC
+	m.inBatch = t.kind == batchQueues && st.has("count") && !m.overGRPC
 	if s.node.cfg.EnableLmq && !m.inBatch {
 		m.light = st.list("light")
 	}
@@ -77,13 +84,25 @@ func (s *simulation) add(m *sent) {
 	s.messages = append(s.messages, m)
 }
 
-func (m *sent) properties() []byte {
+func (m *sent) lightQueues() string {
 	var light []string
 	for _, name := range m.light {
 		light = append(light, lightPrefix+name)
 	}
+	return strings.Join(light, ",")
+}
+
+// producerGroup returns the group that is asked about a half message.
+func (m *sent) producerGroup() string {
+	if m.overGRPC {
+		return m.topic.name
+	}
+	return producerGroup
+}
+
+func (m *sent) properties() []byte {
 	return encodeProperties(message.PropertyUniqKey, m.id, message.PropertyKeys, m.key, message.PropertyTags, m.tag,
-		message.PropertyInnerMultiDispatch, strings.Join(light, ","))
+		message.PropertyInnerMultiDispatch, m.lightQueues())
 }
 
 func (s *simulation) sendRequest(batch []*sent, st step) client.Request {
@@ -113,12 +132,9 @@ func (s *simulation) sendRequest(batch []*sent, st step) client.Request {
 
 // accepted enters the response to a send.
 func (s *simulation) accepted(batch []*sent, r response) {
-	if !r.ok() && s.cluster != nil && s.cluster.hasFailedOver() && s.onMaster() {
-		s.fail("rejected send", "%v got code %d, although only one node has failed", batch[0], r.code)
-	}
 	if !r.ok() {
 		for _, m := range batch {
-			s.refused(m, r)
+			s.rejected(m, r)
 		}
 		return
 	}
@@ -129,21 +145,34 @@ func (s *simulation) accepted(batch []*sent, r response) {
 		if err != nil {
 			s.fail("bad response", "message id %q: %v", h.MsgID, err)
 		}
-		m.doubt = nil
-		m.synced = s.node.cfg.SyncFlushed()
-		switch {
-		case m.pending == nil:
-			s.checkOffsetIsNew(m, h.QueueOffset+int64(i))
-			s.place(m, h.QueueOffset+int64(i), int64(position))
-			s.followsCommits(m)
-		case m.pending.kind == transactions:
-			m.pending.half = &wire.EndTransactionRequestHeader{ProducerGroup: producerGroup, Topic: &m.topic.name, MsgID: m.id,
-				TranStateTableOffset: h.QueueOffset, CommitLogOffset: int64(position)}
-		case h.RecallHandle != nil:
-			m.pending.recallHandle = *h.RecallHandle
-		}
-		s.trace.printf("  %s: offset %d, position %d", m.id, h.QueueOffset+int64(i), position)
+		s.stored(m, h.QueueOffset+int64(i), int64(position), *cmp.Or(h.RecallHandle, new("")))
 	}
+}
+
+// stored enters a send that was acknowledged.
+func (s *simulation) stored(m *sent, offset, position int64, recallHandle string) {
+	m.doubt = nil
+	m.synced = s.node.cfg.SyncFlushed()
+	switch {
+	case m.pending == nil:
+		s.checkOffsetIsNew(m, offset)
+		s.place(m, offset, position)
+		s.followsCommits(m)
+	case m.pending.kind == transactions:
+		m.pending.half = &wire.EndTransactionRequestHeader{ProducerGroup: m.producerGroup(), Topic: &m.topic.name, MsgID: m.id,
+			TranStateTableOffset: offset, CommitLogOffset: position}
+	default:
+		m.pending.recallHandle = recallHandle
+	}
+	s.trace.printf("  %s: offset %d, position %d", m.id, offset, position)
+}
+
+// rejected enters a send that was not acknowledged.
+func (s *simulation) rejected(m *sent, r response) {
+	if s.cluster != nil && s.cluster.hasFailedOver() && s.onMaster() {
+		s.fail("rejected send", "%v got code %d, although only one node has failed", m, r.code)
+	}
+	s.refused(m, r)
 }
 
 // checkOffsetIsNew fails if a replica gives out an offset that another one has given out. A lone
@@ -199,7 +228,7 @@ func (s *simulation) sendBack(st step) {
 	s.up()
 	retries := s.name(retryTopic).current
 	eligible := func(m *sent) bool {
-		return m.isPlaced() && s.isUsable(m.topic) && !m.inBatch && retries.byID[m.id] == nil
+		return m.isPlaced() && !m.unlocated && s.isUsable(m.topic) && !m.inBatch && retries.byID[m.id] == nil
 	}
 	preferred := func(m *sent) bool {
 		return eligible(m) && m.pending != nil && featureNames[bits.TrailingZeros(uint(m.pending.kind))] == st.text("of")
@@ -237,7 +266,13 @@ func (s *simulation) recall(st step) {
 		return
 	}
 	s.trace.printf("  %v", m)
-	r := s.call(wire.RequestRecallMessage, &wire.RecallMessageRequestHeader{Topic: m.topic.name, RecallHandle: m.pending.recallHandle}, nil)
+	var r response
+	if m.overGRPC {
+		r = s.recallOverGRPC(m)
+	} else {
+		r = s.call(wire.RequestRecallMessage,
+			&wire.RecallMessageRequestHeader{Topic: m.topic.name, RecallHandle: m.pending.recallHandle}, nil)
+	}
 	s.tick()
 	switch {
 	case r.ok() && m.pending.due > s.wall.add(slack):
@@ -282,19 +317,33 @@ func (s *simulation) end(st step) {
 		return
 	}
 
-	h := *p.half
-	h.CommitOrRollback = p.verdict
 	if st.has("contrary") && !p.ended.IsZero() {
-		h.CommitOrRollback = message.SysFlagTransactionCommit + message.SysFlagTransactionRollback - p.verdict
-		s.call(wire.RequestEndTransaction, &h, nil)
+		s.tell(m, message.SysFlagTransactionCommit+message.SysFlagTransactionRollback-p.verdict)
 		return
 	}
+	wasOpen := p.told.IsZero()
 	p.told = time.Now()
 	s.tick()
+	r := s.tell(m, p.verdict)
 	// The broker also acknowledges the end of a transaction that it no longer has.
-	if r := s.call(wire.RequestEndTransaction, &h, nil); r.ok() && p.ended.IsZero() && m.doubt == nil {
+	if r.ok() && p.ended.IsZero() && m.doubt == nil {
 		p.ended = time.Now()
 	}
+	c := s.conditions()
+	isHealthy := !c.mayReject && !c.tierMayFail && !s.syncFails
+	if m.overGRPC && !r.ok() && !r.inDoubt() && wasOpen && m.doubt == nil && s.isUsable(m.topic) && isHealthy {
+		s.fail("unknown transaction", "%v cannot be ended: %s", m, r.Remark)
+	}
+}
+
+// tell sends a verdict in the protocol of the half message.
+func (s *simulation) tell(m *sent, verdict int32) response {
+	if m.overGRPC {
+		return s.endOverGRPC(m, verdict)
+	}
+	h := *m.pending.half
+	h.CommitOrRollback = verdict
+	return s.call(wire.RequestEndTransaction, &h, nil)
 }
 
 // followsCommits notes that the transactions which were committed before m was sent precede it.
@@ -322,7 +371,7 @@ func (s *simulation) answerCheck(cmd *wire.Command) {
 		p.told = time.Now()
 	}
 	s.tick()
-	h := &wire.EndTransactionRequestHeader{ProducerGroup: producerGroup, Topic: &m.topic.name, MsgID: m.id, CommitOrRollback: p.verdict,
+	h := &wire.EndTransactionRequestHeader{ProducerGroup: m.producerGroup(), Topic: &m.topic.name, MsgID: m.id, CommitOrRollback: p.verdict,
 		TranStateTableOffset: check.TranStateTableOffset, CommitLogOffset: check.CommitLogOffset, FromTransactionCheck: new(true)}
 	frame := wire.AppendRequest(nil, wire.EncodingBinary, wire.RequestEndTransaction, s.conn.NextOpaque(), wire.FlagOneway,
 		wire.LanguageJava, wire.Version, h, nil)
@@ -339,12 +388,24 @@ func (s *simulation) producer(st step) {
 	s.announceProducer()
 }
 
+// produceAs makes the producer answer the checks of another group as well.
+func (s *simulation) produceAs(group string) {
+	if !slices.Contains(s.producerGroups, group) {
+		s.producerGroups = append(s.producerGroups, group)
+		s.announceProducer()
+	}
+}
+
 func (s *simulation) announceProducer() {
 	const clientID = "producer"
-	if s.producerAway {
-		s.call(wire.RequestUnregisterClient, &wire.UnregisterClientRequestHeader{ClientID: clientID, ProducerGroup: producerGroup}, nil)
-		return
+	heartbeat := wire.HeartbeatData{ClientID: clientID}
+	for _, group := range s.producerGroups {
+		heartbeat.ProducerDataSet = append(heartbeat.ProducerDataSet, wire.ProducerData{GroupName: group})
+		if s.producerAway {
+			s.call(wire.RequestUnregisterClient, &wire.UnregisterClientRequestHeader{ClientID: clientID, ProducerGroup: group}, nil)
+		}
 	}
-	heartbeat := wire.HeartbeatData{ClientID: clientID, ProducerDataSet: []wire.ProducerData{{GroupName: producerGroup}}}
-	s.call(wire.RequestHeartBeat, nil, wire.EncodeBody(&heartbeat))
+	if !s.producerAway {
+		s.call(wire.RequestHeartBeat, nil, wire.EncodeBody(&heartbeat))
+	}
 }

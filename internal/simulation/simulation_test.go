@@ -25,6 +25,7 @@ type simulation struct {
 	cluster *cluster // nil for a lone broker
 	clients *memnet.Host
 	conn    *client.Conn // nil unless a broker runs
+	grpc    grpcClient
 	trace   *trace
 	outcome *outcome
 
@@ -38,6 +39,9 @@ type simulation struct {
 	lostCatalog  time.Time // when that of the tier was last removed
 	producerAway bool
 	handles      []*handle
+
+	producerGroups   []string
+	receivesOverGRPC map[string]bool // by group: whether its last pop has
 }
 
 // outcome is what a run reports.
@@ -116,7 +120,8 @@ func simulate(steps script, w io.Writer, o *outcome) {
 
 func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	network := &memnet.Network{}
-	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o}
+	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o, producerGroups: []string{producerGroup},
+		receivesOverGRPC: map[string]bool{}}
 	s.trace = &trace{out: w, began: time.Now()}
 	watch := &tierWatch{Store: tiertest.NewMemory()}
 	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch,
