@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	rpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/grpc/status"
 
+	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
@@ -96,6 +98,64 @@ func (c *grpcClient) consumeAll(ctx context.Context, kind int, received *sync.Ma
 		if kind == 0 && round%5 == 0 {
 			c.NotifyClientTermination(c.ctx, &pb.NotifyClientTerminationRequest{})
 		}
+	}
+}
+
+func TestGRPCAlternatingTopicsUseAllTheirQueues(t *testing.T) {
+	t.Parallel()
+	b := startGRPC(t)
+	c, names := b.dial("c"), []string{"A", "B"}
+	for _, name := range names {
+		b.createTopic(name, "", 8)
+	}
+	for i := range 160 {
+		c.send(newMessage(names[i%2], "x"))
+	}
+	b.settle()
+	for _, name := range names {
+		for id := range message.QueueID(8) {
+			if n := b.topics.Find(name).Queue(id).Max(); n < 7 || n > 13 {
+				t.Errorf("queue %d of %s has %d of 80 messages", id, name, n)
+			}
+		}
+	}
+}
+
+// The response waits for the sync. After syncFlushTimeout it says so, and still has the offsets.
+func TestGRPCSlowSyncTimesOut(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startGRPCOn(t, disk, Options{}, syncFlush, "syncFlushTimeout=200")
+	b.createTopic("T", "", 1)
+	c := b.dial("c")
+	disk.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(t), Times: 1})
+	const late = pb.Code_MASTER_PERSISTENCE_TIMEOUT
+	entries := expect(c, late, c.SendMessage, sendOf(newMessage("T", "a"), newMessage("T", "b")), "syncFlushTimeout").Entries
+	if len(entries) != 2 || entries[1].Status.Code != late || entries[1].MessageId != "b" || entries[1].Offset != 1 {
+		t.Errorf("entries %v", entries)
+	}
+}
+
+// Such a send becomes a dead letter, whose topic the loop cannot create.
+func TestGRPCSendToARetryTopicWithoutRetries(t *testing.T) {
+	t.Parallel()
+	b := startGRPC(t)
+	b.createTopic("%RETRY%G", "", 1)
+	b.updateGroup(`{"groupName":"G","retryMaxTimes":-1}`)
+	b.dial("c").send(newMessage("%RETRY%G", "dead"))
+	b.admin.expectAll("%DLQ%G", "dead")
+}
+
+func TestGRPCPanicFailsOnlyItsCall(t *testing.T) {
+	t.Parallel()
+	b := startGRPCOn(t, faultfs.New(), Options{NameServers: func() []string { panic("on purpose") }, Logger: slog.New(slog.DiscardHandler)})
+	b.createTopic("T", "", 1)
+	c := b.dial("c")
+	stream, _ := c.settings(publishing("T"))
+	_, err := c.QueryRoute(c.ctx, &pb.QueryRouteRequest{Topic: named("T")})
+	c.send(newMessage("T", "x"))
+	if status.Code(err) != codes.Internal || b.Stats().GRPC.Panics != 1 || stream.Context().Err() != nil {
+		t.Errorf("%v; %+v; the stream: %v", err, b.Stats().GRPC, stream.Context().Err())
 	}
 }
 

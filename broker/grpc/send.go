@@ -210,7 +210,10 @@ func (w *sender) add(c *call, messages []sentMessage, bornHost []byte, accept fu
 	cfg, topic := c.conn.server.Config.Get(), c.sent.topic
 	topicConfig := topic.Config()
 	defer w.reset()
-	w.turn++
+	// A loop's requests may alternate among topics. With a step of 1, each topic could then be left
+	// with a part of its queues; steps of the golden ratio spread evenly at any stride.
+	w.turn += 0x9e3779b9
+	queue := int32(uint64(w.turn) * uint64(max(topicConfig.WriteQueueNums, 0)) >> 32)
 	for i := range messages {
 		m := &messages[i]
 		kind := m.messageType()
@@ -223,7 +226,7 @@ func (w *sender) add(c *call, messages []sentMessage, bornHost []byte, accept fu
 		}
 		w.properties = m.appendProperties(w.properties[:0], topic.NameBytes(), bornHost)
 		w.header = wire.SendMessageHeader{ProducerGroup: topic.NameBytes(), Topic: topic.NameBytes(), Properties: w.properties,
-			QueueID: int32(w.turn % uint32(topicConfig.WriteQueueNums)), BornTimestamp: m.born.asTime().UnixMilli()}
+			QueueID: queue, BornTimestamp: m.born.asTime().UnixMilli()}
 		if group := m.shardingKey(); len(group) > 0 {
 			w.header.QueueID = queueOfGroup(group, topicConfig.WriteQueueNums)
 		}
