@@ -6,6 +6,8 @@ import (
 	"maps"
 	"strings"
 	"testing"
+
+	"peregrine/internal/tlsconfig/tlstest"
 )
 
 // These do not run in parallel with other suites, because the SDKs keep their timeouts of 3 s.
@@ -14,19 +16,38 @@ func TestJavaSDKWithDefaults(t *testing.T) {
 	sdkSuite(t, javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath)))
 }
 
+func TestJavaSDKWithoutTLS(t *testing.T) {
+	peregrineOnly(t)
+	sdkSuiteWith(t, javaSDK(t), sdkSettings, []string{"tls=off"}, "push")
+}
+
 func TestGoSDK(t *testing.T) {
 	peregrineOnly(t)
-	sdkSuite(t, goClient(need(t, "sdk", func() (string, error) { return bed.tools.goProgram("sdk/go", bed.dir) })), "push")
+	c := goClient(need(t, "sdk", func() (string, error) { return bed.tools.goProgram("sdk/go", bed.dir) }))
+	t.Run("TLS", func(t *testing.T) { sdkSuite(t, c, "push") })
+	t.Run("plaintext", func(t *testing.T) { sdkSuiteWith(t, c, sdkSettings, []string{"tls=off"}, "push") })
 }
 
 func TestPythonSDK(t *testing.T) {
 	peregrineOnly(t)
-	sdkSuite(t, pythonClient(need(t, "sdk", func() (string, error) { return bed.tools.pythonProgram("sdk/python", "rocketmq") })))
+	withAndWithoutTLS(t, pythonClient(need(t, "sdk", func() (string, error) { return bed.tools.pythonProgram("sdk/python", "rocketmq") })))
 }
 
 func TestNodeSDK(t *testing.T) {
 	peregrineOnly(t)
-	sdkSuite(t, nodeClient(need(t, "sdk", func() (string, error) { return bed.tools.nodeProgram("sdk/node") })))
+	withAndWithoutTLS(t, nodeClient(need(t, "sdk", func() (string, error) { return bed.tools.nodeProgram("sdk/node") })))
+}
+
+// withAndWithoutTLS runs the suite twice, for an SDK that has TLS off by default and then verifies
+// the broker's certificate.
+func withAndWithoutTLS(t *testing.T, c client) {
+	t.Run("plaintext", func(t *testing.T) { sdkSuite(t, c) })
+	t.Run("TLS", func(t *testing.T) {
+		files, values := tlstest.NewAuthority(t).Issue("broker"), maps.Clone(sdkSettings)
+		values["tlsCertPath"] = files.Cert
+		values["tlsKeyPath"] = files.Key
+		sdkSuiteWith(t, c, values, []string{"ca=" + files.CA})
+	})
 }
 
 // A client that knows one broker uses both.

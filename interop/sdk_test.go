@@ -83,14 +83,19 @@ func prepareSDKScenarios(t *testing.T, broker string, scenarios []string) {
 // sdkSuite runs the scenario "simple" and the others, and kills the broker once "simple" waits and
 // the others are done. The SDK knows only a forwarder's address.
 func sdkSuite(t *testing.T, c client, others ...string) {
-	broker := startBroker(t, settings{"sdk", sdkSettings}, true).(*Peregrine)
+	sdkSuiteWith(t, c, sdkSettings, nil, others...)
+}
+
+// sdkSuiteWith is sdkSuite with other settings of the broker, and more options for the client.
+func sdkSuiteWith(t *testing.T, c client, values map[string]string, options []string, others ...string) {
+	broker := startBroker(t, settings{"sdk", values}, true).(*Peregrine)
 	scenarios := append(others, "simple")
 	prepareSDKScenarios(t, broker.Addr(), scenarios)
 	var sent []Event
 	for name, codec := range map[string]int32{"zlib": 0x300, "lz4": 0x100, "zstd": 0x200} {
 		sent = append(sent, sendCompressed(t, broker.Addr(), name, codec))
 	}
-	r := c.start(t, broker, "", append([]string{"endpoint=" + forward(t, broker.GRPCAddr()), "before=3"}, scenarios...)...)
+	r := c.start(t, broker, "", slices.Concat([]string{"endpoint=" + forward(t, broker.GRPCAddr()), "before=3"}, options, scenarios)...)
 	defer r.logOnFailure()
 	r.awaitReady("simple")
 	for _, name := range others {

@@ -160,6 +160,7 @@ func main() {
 			options[name] = value
 			continue
 		}
+		rmq.EnableSsl = options["tls"] != "off"
 		scenario = argument
 		map[string]func(){"simple": simple, "push": push, "failover": failover}[scenario]()
 		emit("done", event{})

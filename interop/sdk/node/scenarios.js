@@ -3,9 +3,15 @@
 
 const crypto = require('node:crypto');
 const { setTimeout: sleep } = require('node:timers/promises');
-const { Producer, SimpleConsumer } = require('rocketmq-client-nodejs');
 
 const options = Object.fromEntries(process.argv.slice(2).map(argument => argument.split('=')));
+
+// With ca=FILE the SDK uses TLS. Its gRPC library reads the variable when it is loaded.
+const sslEnabled = 'ca' in options;
+if (sslEnabled) {
+  process.env.GRPC_DEFAULT_SSL_ROOTS_FILE_PATH = options.ca;
+}
+const { Producer, SimpleConsumer } = require('rocketmq-client-nodejs');
 
 function emit(e, fields) {
   console.log(JSON.stringify({ s: 'simple', e, ...fields }));
@@ -32,10 +38,10 @@ async function receive(consumer, count) {
 }
 
 async function main() {
-  const producer = new Producer({ endpoints: options.endpoint, namespace: '' });
+  const producer = new Producer({ endpoints: options.endpoint, sslEnabled, namespace: '' });
   await producer.startup();
   const consumer = new SimpleConsumer({
-    endpoints: options.endpoint, namespace: '', consumerGroup: 'simple', subscriptions: new Map([['simple', '*']]),
+    endpoints: options.endpoint, sslEnabled, namespace: '', consumerGroup: 'simple', subscriptions: new Map([['simple', '*']]),
   });
   await consumer.startup();
   for (let i = 0; i < 10; i++) {

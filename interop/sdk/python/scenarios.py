@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import sys
 
 from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
@@ -30,10 +31,13 @@ def receive(consumer, count):
             count -= 1
 
 
+tls = "ca" in options
+if tls:
+    os.environ["GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"] = options["ca"]
 configuration = ClientConfiguration(options["endpoint"], Credentials())
-producer = Producer(configuration, ("simple",))
+producer = Producer(configuration, ("simple",), tls_enable=tls)
 producer.startup()
-consumer = SimpleConsumer(configuration, "simple", {"simple": FilterExpression("*")})
+consumer = SimpleConsumer(configuration, "simple", {"simple": FilterExpression("*")}, tls_enable=tls)
 consumer.startup()
 for i in range(10):
     message = Message()

@@ -48,6 +48,9 @@ public final class Main {
         if (Long.getLong("timeoutSeconds") != null) {
             builder.setRequestTimeout(Duration.ofSeconds(Long.getLong("timeoutSeconds")));
         }
+        if ("off".equals(OPTIONS.get("tls"))) {
+            builder.enableSsl(false);
+        }
         if (OPTIONS.containsKey("user")) {
             builder.setCredentialProvider(new StaticSessionCredentialsProvider(OPTIONS.get("user"), OPTIONS.get("password")));
         }
