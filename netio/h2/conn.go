@@ -56,9 +56,10 @@ type Conn struct {
 	sendWindow int64 // of the connection
 	peerWindow int64 // the client's SETTINGS_INITIAL_WINDOW_SIZE
 
-	owesEmptyTable bool // the client has reduced its HPACK table
-	owesProbeAck   bool // see receivePing
-	sinceProbe     int  // bytes of DATA written since the client's last probe
+	owesEmptyTable bool            // the client has reduced its HPACK table
+	owesProbeAck   bool            // see receivePing
+	probe          [pingBytes]byte // its payload
+	sinceProbe     int             // bytes of DATA written since the client's last probe
 
 	input, output account
 

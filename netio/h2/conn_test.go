@@ -236,23 +236,23 @@ func TestBacklogGrowsWhileItIsRead(t *testing.T) {
 	})
 }
 
-func TestProbeIsAnsweredWithTheNextResponse(t *testing.T) {
-	inBubble(t, setup{}, func(t *testing.T, s *server) {
-		p, w := s.connect()
-		ping, ack := func() { w.WritePing(false, [8]byte([]byte(probe))) }, fmt.Sprintf("PING %q ack=true", probe)
-		ping()
-		p.expect(t, w, "")
-		w.call(1, "Fail", []byte{0})
-		p.expect(t, w, "HEADERS 1 :status=200 grpc-status=0 end; "+ack)
-		ping()
-		p.expect(t, w, "")
-		time.Sleep(10 * time.Second)
-		p.expect(t, w, ack)
-		w.call(3, "Large", number(20_000))
-		p.exchange(w)
-		ping()
-		p.expect(t, w, ack)
-	})
+func TestProbeIsAnsweredOnceDataFlows(t *testing.T) {
+	for _, probe := range []string{probeOfGo, probeOfJava} {
+		inBubble(t, setup{}, func(t *testing.T, s *server) {
+			p, w := s.connect()
+			ping, ack := func() { w.WritePing(false, [8]byte([]byte(probe))) }, fmt.Sprintf("PING %q ack=true", probe)
+			ping()
+			p.expectService(t, w, 1)
+			time.Sleep(10 * time.Second)
+			p.expect(t, w, ack)
+			ping()
+			w.call(3, "Large", number(probeBytes+95))
+			p.expect(t, w, "HEADERS 3 :status=200; DATA 3 16384 bytes; DATA 3 16384 bytes; "+ack+
+				"; DATA 3 100 bytes; HEADERS 3 grpc-status=0 end")
+			ping()
+			p.expect(t, w, ack)
+		})
+	}
 }
 
 // nghttp2 rejects the next block unless it confirms the reduction.

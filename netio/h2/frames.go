@@ -225,24 +225,28 @@ func (c *Conn) receiveSettings(payload []byte) {
 	c.writeFrame(frameSettings, flagAck, 0, nil)
 }
 
-// probe is the payload of the pings with which grpc-go estimates the bandwidth-delay product.
-const probe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
+// The payloads of the pings with which clients estimate the bandwidth-delay product.
+const (
+	probeOfGo   = "\x02\x04\x10\x10\x09\x0e\x07\x07" // bdpPing of grpc-go
+	probeOfJava = "\x00\x00\x00\x00\x00\x00\x04\xd2" // AbstractNettyHandler.BDP_MEASUREMENT_PING
+)
 
 // receivePing answers a ping.
 //
-// grpc-go sends a probe after every response unless one is unanswered, which would double the reads
-// and writes of a client that makes one call at a time. While too little data flows for its
-// estimate to matter, the answer therefore waits for the next response or sweep.
+// The Go and Java SDKs send a probe after every response unless one is unanswered, which doubles
+// the reads and writes of a client that makes one call at a time. Their estimate matters only when
+// a window fills up, so the answer waits until probeBytes have been written, or for the next sweep.
 func (c *Conn) receivePing(payload []byte) {
 	switch {
 	case c.frame.flags&flagAck != 0:
 		if c.phase == phaseWarned && string(payload) == pingGoAway {
 			c.refuseNewStreams()
 		}
-	case string(payload) == probe:
+	case string(payload) == probeOfGo, string(payload) == probeOfJava:
 		c.writeProbeAck()
+		c.probe = [pingBytes]byte(payload)
 		c.owesProbeAck = true
-		if c.sinceProbe > frameBytesMax {
+		if c.sinceProbe > probeBytes {
 			c.writeProbeAck()
 		}
 		c.sinceProbe = 0
@@ -254,7 +258,7 @@ func (c *Conn) receivePing(payload []byte) {
 func (c *Conn) writeProbeAck() {
 	if c.owesProbeAck {
 		c.owesProbeAck = false
-		c.writeFrame(framePing, flagAck, 0, []byte(probe))
+		c.writeFrame(framePing, flagAck, 0, c.probe[:])
 	}
 }
 

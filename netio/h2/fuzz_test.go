@@ -45,7 +45,7 @@ func fuzzSeeds(f *testing.F) {
 		w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block[:1], PadLength: 2, Priority: priority})
 		w.WriteContinuation(1, true, block[1:])
 		w.WritePriority(1, http2.PriorityParam{StreamDep: 3})
-		w.WritePing(false, [8]byte([]byte(probe)))
+		w.WritePing(false, [8]byte([]byte(probeOfJava)))
 		w.WritePing(false, [8]byte{})
 		w.WriteGoAway(0, 0, nil)
 		w.data(1, true, []byte("body"))

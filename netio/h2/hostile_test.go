@@ -126,7 +126,7 @@ func TestFloodsAreBounded(t *testing.T) {
 			w.headers(id, true, ":method", "HEAD", ":scheme", "http", ":path", "/")
 		}, rounds},
 		{"pings", nil, func(w *script, _ uint32) { w.WritePing(false, [8]byte{}) }, rounds},
-		{"probes", nil, func(w *script, _ uint32) { w.WritePing(false, [8]byte([]byte(probe))) }, rounds},
+		{"probes", nil, func(w *script, _ uint32) { w.WritePing(false, [8]byte([]byte(probeOfGo))) }, rounds},
 		{"settings", nil, func(w *script, _ uint32) { w.WriteSettings() }, rounds},
 		{"priorities", nil, func(w *script, id uint32) { w.WritePriority(id, http2.PriorityParam{}) }, rounds},
 		{"unknown frames", nil, func(w *script, _ uint32) { w.WriteRawFrame(0x20, 0, 0, nil) }, rounds},

@@ -65,6 +65,8 @@ const (
 	grantBytesMax = 16 << 20
 	// queuedSoftBytes is how much may wait for windows before all streams count as backed up.
 	queuedSoftBytes = 4 << 20
+	// probeBytes is half of the smallest window that clients start with; see Conn.receivePing.
+	probeBytes = 32 << 10
 	// chunkBytes is the largest buffer in a stream's queue of output.
 	chunkBytes = 64 << 10
 	// gatherGrowth is the ratio of a new buffer's capacity to the bytes received.

@@ -89,7 +89,7 @@ func (s *Stream) beginData(n int) {
 	c.sendWindow -= int64(n)
 	c.sinceProbe += n
 	c.earn(n / bytesPerEarned)
-	if c.sinceProbe > frameBytesMax {
+	if c.sinceProbe > probeBytes {
 		c.writeProbeAck()
 	}
 	c.net.Touch()
@@ -185,7 +185,6 @@ func (s *Stream) endOutput() {
 	if !s.ended {
 		c.writeReset(s.id, errNone) // RFC 9113, section 8.1: the client may stop sending
 	}
-	c.writeProbeAck()
 	c.net.FlushIfFull()
 	c.drop(s)
 }
