@@ -89,6 +89,9 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	began := time.Now()
 	rep := &report{conditions: fmt.Sprintf("Medians of %d interleaved rounds of %v (applications: %v) on %s.",
 		o.rounds, o.duration, o.applicationDuration, sysio.Fingerprint(o.dir))}
+	if o.earlier != "" {
+		rep.conditions += fmt.Sprintf("\n\"Earlier\" is %s.", filepath.Base(o.earlier))
+	}
 	for _, s := range c.sides {
 		defer s.stop()
 		rep.sides = append(rep.sides, s.name)
@@ -109,7 +112,7 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
 	if o.write {
-		err = errors.Join(err, replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.table()))
+		err = errors.Join(err, replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.markdown()))
 	}
 	if o.chart != "" && len(rep.results) > 0 {
 		err = errors.Join(err, os.WriteFile(o.chart, rep.svg(), 0o644))

@@ -63,7 +63,8 @@ func TestOnlyTheFirstComparisonOfEachPageIsReplaced(t *testing.T) {
 		}
 		text, _ := os.ReadFile(file)
 		before, after, found := strings.Cut(string(text), "\n\n"+table+"\n")
-		if !found || !strings.HasPrefix(string(old), before) || !strings.HasSuffix(string(old), after) {
+		if !found || strings.HasPrefix(after, "Broker CPU") ||
+			!strings.HasPrefix(string(old), before) || !strings.HasSuffix(string(old), after) {
 			t.Errorf("%s became\n%s", name, text)
 		}
 	}

@@ -25,7 +25,7 @@ func (rep *report) markdown() string {
 	for _, res := range rep.results {
 		for i, m := range res.medians {
 			if len(m.problems) > 0 {
-				fmt.Fprintf(&notes, "\n%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
+				fmt.Fprintf(&notes, "%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
 			}
 		}
 	}
@@ -115,7 +115,8 @@ func (rep *report) render(columns []column) string {
 	return table.String()
 }
 
-var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+`)
+// comparisonTable matches a table and, if it has one, the paragraph that markdown puts below it.
+var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+(\nBroker CPU per message (.+\n)+)?`)
 
 // replaceTable replaces the first comparison with Apache in a Markdown file.
 func replaceTable(file, table string) error {
