@@ -36,13 +36,14 @@ func BenchmarkPopAndAck(b *testing.B) {
 			if err := broker.engine.WaitDispatched(broker.store.Wrote(), time.Time{}); err != nil {
 				b.Fatal(err)
 			}
-			r := pop.Request{Group: "G", Topic: "T", QueueID: pop.AnyQueue, Count: c.count, Invisible: time.Minute, FromMin: true}
-			var res pop.Result
+			var p pop.Poll
+			p.Request = pop.Request{Group: "G", Topic: "T", QueueID: pop.AnyQueue, Count: c.count, Invisible: time.Minute, FromMin: true}
+			res := &p.Result
 			cpuBefore, logBefore := cpu(), broker.store.Wrote()
 			b.ReportAllocs()
 			b.ResetTimer()
 			for n := 0; n < b.N; n += len(res.Messages) {
-				if err := broker.pops.Pop(b.Context(), &r, &res); err != nil {
+				if _, err := broker.pops.Search(&p, store.Blocking); err != nil {
 					b.Fatal(err)
 				}
 				for i := range res.Messages {

@@ -152,22 +152,6 @@ func (p Principal) current(source netip.Addr) *User {
 	return u
 }
 
-// Recheck returns a function that repeats the authorization of a group and a topic under the users
-// and policies of that time. It returns nil if c is nil.
-func (c *Call) Recheck(group, topic string) func() *wire.Error {
-	if c == nil {
-		return nil
-	}
-	p, source := c.Principal, c.source
-	return func() *wire.Error {
-		c, err := p.Resume(source)
-		if err != nil {
-			return err
-		}
-		return c.AuthorizeNames(&group, topic)
-	}
-}
-
 // MayPublish reports whether the caller may now publish to a topic. It logs nothing.
 func (c *Call) MayPublish(topic []byte) bool {
 	if c == nil {

@@ -78,7 +78,7 @@ func TestPlainACL(t *testing.T) {
 		user, addr, _ := strings.Cut(caller, " ")
 		source := netip.AddrPortFrom(netip.MustParseAddr(addr), 1)
 		c, err := f.callOf(user, "Pub", source)
-		if (err == nil && c.AuthorizeNames(nil, "T") == nil && c.Recheck("G", "T")() == nil) != want {
+		if (err == nil && c.AuthorizeNames(nil, "T") == nil && recheck(c, "G", "T") == nil) != want {
 			t.Errorf("%q without a signature: %v", caller, err)
 		}
 	}
@@ -94,11 +94,11 @@ func TestPlainACLIsReloaded(t *testing.T) {
 		_ = disk.Remove(plainPath)
 		time.Sleep(time.Minute)
 		f.expect("app", appRequests...)
-		f.must(held.Recheck("G", "read")())
+		f.must(recheck(held, "G", "read"))
 		write(t, disk, plainPath, strings.Replace(plainSample, "read=SUB", "read=PUB", 1))
 		time.Sleep(3 * plainPollInterval)
 		f.expect("app", "Pub Topic:read")
-		if held.Recheck("G", "read")() == nil || f.Stats().ReloadsFailed != 2 || f.log.Count("stay in force") != 2 {
+		if recheck(held, "G", "read") == nil || f.Stats().ReloadsFailed != 2 || f.log.Count("stay in force") != 2 {
 			t.Errorf("%+v, %s", f.Stats(), f.log)
 		}
 	})
@@ -168,4 +168,13 @@ func FuzzPlainACL(f *testing.F) {
 			open(t, disk, "/home", enabled...)
 		}
 	})
+}
+
+// recheck authorizes a call again, as a front end does for a pop that has waited.
+func recheck(c *Call, group, topic string) *wire.Error {
+	resumed, err := c.Resume(c.source)
+	if err != nil {
+		return err
+	}
+	return resumed.AuthorizeNames(&group, topic)
 }

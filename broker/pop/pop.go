@@ -46,11 +46,6 @@ type Request struct {
 	// Probe makes it a notification, which only reports whether there is a message. It ignores
 	// Count, Invisible, FromMin, AttemptsMax and Owner.
 	Probe bool
-	// Turn, if not nil, is a semaphore for the pops of one connection. A pop takes messages only
-	// after sending to it. If it has taken some, the caller receives from it once they are written.
-	Turn chan struct{}
-	// Recheck, if not nil, is called whenever the pop has waited. Its error ends the pop.
-	Recheck func() *wire.Error
 }
 
 // Handle identifies one delivery of a message.
