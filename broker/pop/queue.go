@@ -114,7 +114,9 @@ func (q *queue) remove(d *delivery) {
 	// proportion to them.
 	manyEnded := len(list) > q.live+q.live/4+CountMax
 	oversized := cap(list) > 4*len(list)+CountMax
-	if len(list) == 0 || manyEnded || oversized {
+	if len(list) == 0 {
+		list = nil
+	} else if manyEnded || oversized {
 		list = slices.AppendSeq([]*delivery(nil), q.each)
 	}
 	q.deliveries = list
