@@ -11,7 +11,7 @@ import (
 	"peregrine/wire"
 )
 
-// Consumer is the protocol's side of a Pop. Its methods run on the loop.
+// Consumer is the protocol's side of a Pop. Its methods run on the loop, except for Recheck.
 type Consumer interface {
 	// Ready reports whether a response could be written now. A client that does not read must not
 	// make messages invisible with all its held pops. After false, the pop waits for
@@ -20,7 +20,7 @@ type Consumer interface {
 	// Parked follows a Ready if the search has found nothing, and the pop now waits for a message.
 	Parked()
 	// Recheck is called whenever the pop has waited, since the client's permission may have been
-	// revoked meanwhile. Its error ends the pop.
+	// revoked meanwhile. Its error ends the pop. A worker calls it too, before it searches.
 	Recheck() *wire.Error
 	// Respond is called exactly once, perhaps before Conn.Pop returns, and also for a pop that was
 	// cancelled or whose connection has closed. Such a pop has no messages. The consumer must call
@@ -272,6 +272,12 @@ func (j *popJob) Run(*Worker) (posted int) {
 	defer p.conn.Finish(j)
 	p.waits = false
 	p.err = ErrPanic // unless Search returns
+
+	// A client that does not read decides how long its jobs wait.
+	if err := p.consumer.Recheck(); err != nil {
+		p.err = err
+		return 0
+	}
 	p.waits, p.err = p.conn.Loop.server.o.Pops.Search(&p.Poll, store.Blocking)
 	for i := range p.Result.Messages {
 		posted += len(p.Result.Messages[i].Record)
