@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"strings"
 	"testing"
 
 	"peregrine/internal/testutil"
@@ -36,5 +37,29 @@ func TestRevocationAppliesToPopsThatWaitForAWorker(t *testing.T) {
 		if cmd := popper.receive(); len(cmd.Body) > 0 && string(records(t, cmd.Body)[0].Body) == "late" {
 			t.Error("got a message that was sent after the revocation")
 		}
+	}
+}
+
+// The client chooses the size of these strings, and they are validated only on the worker.
+func TestPopsThatWaitForAWorkerAreCharged(t *testing.T) {
+	const size = 1 << 20
+	b, _, gate := startWithColdMessage(t)
+	defer gate.Open()
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.write(c.frameOf(wire.RequestPopMessage, popHeader("G", "T", 0)))
+	gate.Await(1)
+	h := sqlPopHeader("G", "T", 0)
+	h.AttemptID = strings.Repeat("x", size)
+	frame := c.frameOf(wire.RequestPopMessage, h)
+	fitting := max(b.front.Memory().Control/size, 5)
+	sent := fitting + 8
+	for range sent {
+		c.write(frame)
+	}
+	c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, pullHeader("T", 0, 2, "*")))
+	for wire.ResponseCode(c.receive().Code) == wire.ResponseSystemBusy { // the pull is answered last
+	}
+	if queued := int64(b.front.Stats().Network.InFlight) - 1; queued > fitting {
+		t.Errorf("%d pops of 1 MiB are queued, and the budget has room for %d", queued, fitting)
 	}
 }

@@ -89,7 +89,7 @@ func (p *Pop) search() {
 		p.searched(waits, err)
 		return
 	}
-	if err := p.conn.Submit((*popJob)(p), JobOptions{}); err != nil {
+	if err := p.conn.Submit((*popJob)(p), JobOptions{Bytes: int(p.Bytes())}); err != nil {
 		p.end(err)
 		return
 	}

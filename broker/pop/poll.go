@@ -185,7 +185,7 @@ func (s *Service) Hold(p *Poll) *wire.Error {
 
 	// Apache RocketMQ's limits count pops. This one counts memory, and keeps one group or client
 	// from taking all of it.
-	if ok := s.holds.take(p.Group, cmp.Or(p.Client, p.Owner), p.heldCost()); !ok {
+	if ok := s.holds.take(p.Group, cmp.Or(p.Client, p.Owner), p.Bytes()); !ok {
 		return errHeldFull
 	}
 	p.held = true
@@ -193,7 +193,8 @@ func (s *Service) Hold(p *Poll) *wire.Error {
 	return nil
 }
 
-func (r *Request) heldCost() int64 {
+// Bytes estimates the memory of a pop that waits, for a message or for a worker.
+func (r *Request) Bytes() int64 {
 	cost := heldBytes + int64(len(r.Group)+len(r.Topic)+len(r.AttemptID))
 	if r.Filter != nil {
 		cost += int64(r.Filter.Bytes())
@@ -252,7 +253,7 @@ func (s *Service) End(p *Poll) {
 	if p.held {
 		p.held = false
 		s.counters.held.Add(-1)
-		s.holds.add(p.Group, cmp.Or(p.Client, p.Owner), -p.heldCost())
+		s.holds.add(p.Group, cmp.Or(p.Client, p.Owner), -p.Bytes())
 	}
 	s.PassOn(p)
 	p.search = search{}
