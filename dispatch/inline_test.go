@@ -65,17 +65,6 @@ func TestInlineRunLeavesAColdLogToTheReader(t *testing.T) {
 // such a write hangs, and later units must not overtake it.
 func TestInlineRunNeverWaitsForAQueueFile(t *testing.T) {
 	disk, r, _ := faulty(t, 1)
-	rnd := rand.New(rand.NewPCG(7, 7))
-	for range 100 {
-		if _, err := r.send(rnd, false); err != nil {
-			t.Fatal(err)
-		}
-	}
-	r.dispatcher.awaitIdle(t)
-	gate := faultfs.NewGate()
-	fault := queueWrites(nil, 0)
-	fault.Gate = gate
-	disk.Inject(fault)
 	appendTo := func(topic string) {
 		batch := []store.Message{{Record: message.Record{Topic: []byte(topic), Body: []byte("x"), BornHost: message.Host{IPLen: 4},
 			StoreHost: message.Host{IPLen: 4}}, Queue: r.store.Queue(topic, 0).Sequence()}}
@@ -85,10 +74,24 @@ func TestInlineRunNeverWaitsForAQueueFile(t *testing.T) {
 		}
 		r.dispatcher.RunInline()
 	}
-	for range 50 {
+	appendTo("Old")
+	r.dispatcher.awaitIdle(t)
+	gate := faultfs.NewGate()
+	fault := queueWrites(nil, 0)
+	fault.Gate = gate
+	disk.Inject(fault)
+	before := r.dispatcher.LowWater()
+	appendTo("New")
+	gate.Await(1)
+
+	// The shard is busy, so even a unit that needs no file has to wait behind it.
+	appendTo("Old")
+	if low := r.dispatcher.LowWater(); low != before {
+		t.Errorf("the low-water mark has moved from %d to %d, past a unit that is not written", before, low)
+	}
+	for range 49 {
 		appendTo("New")
 	}
-	gate.Await(1)
 	if end := r.store.Queue("New", 0).Max(); end != 0 {
 		t.Errorf("%d units are visible before the first is written", end)
 	}

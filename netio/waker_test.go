@@ -158,7 +158,10 @@ func TestLoopNeedsNoWakeUpForItsOwnMail(t *testing.T) {
 			c := l.Conn(m.Ref)
 			c.Out = append(c.Out, 'x')
 		},
-	}, loops(1))
+	}, func(o *Options) {
+		o.EventLoops = 1
+		o.Limits.SweepInterval = time.Hour // a sweep would make up for a lost wake-up
+	})
 	conn, err := net.Dial("tcp", s.Addrs()[0].String())
 	if err != nil {
 		t.Fatal(err)

@@ -123,7 +123,7 @@ type Change struct {
 // hot: 0 allocs on success.
 func (c *Conn) ChangeInvisible(r Request, change Change) {
 	l := c.Loop
-	l.commitAcks() // an earlier ack of the same message wins
+	l.commitAcks() // so that an earlier ack of the same message comes first, unless it needs a worker
 	h, err := l.server.o.Pops.TryChangeInvisible(change.Group, change.Topic, change.Handle, change.Invisible, change.Suspend)
 	if err == pop.ErrWouldBlock {
 		j := &changeJob{Request: r, Change: change, conn: c}
