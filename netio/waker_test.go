@@ -146,9 +146,9 @@ func (n *countingNotifier) notify() {
 // Mail that a frame causes is delivered before the loop sleeps, without a wake-up. A chain of mail
 // that is too long for that continues after one.
 func TestLoopNeedsNoWakeUpForItsOwnMail(t *testing.T) {
-	var s *testServer
-	post := func(ref ConnRef, left int64) { s.Post(0, Mail{Kind: MailRerun, Ref: ref, Pos: left}) }
-	s = startServer(t, &scripted{
+	var server atomic.Pointer[testServer] // the loop that reads it starts before it is set
+	post := func(ref ConnRef, left int64) { server.Load().Post(0, Mail{Kind: MailRerun, Ref: ref, Pos: left}) }
+	s := startServer(t, &scripted{
 		frame: func(c *Conn, frame []byte) { post(c.Ref, int64(frame[0])) },
 		mail: func(l *Loop, m Mail) {
 			if m.Pos > 1 {
@@ -162,6 +162,7 @@ func TestLoopNeedsNoWakeUpForItsOwnMail(t *testing.T) {
 		o.EventLoops = 1
 		o.Limits.SweepInterval = time.Hour // a sweep would make up for a lost wake-up
 	})
+	server.Store(s)
 	conn, err := net.Dial("tcp", s.Addrs()[0].String())
 	if err != nil {
 		t.Fatal(err)
