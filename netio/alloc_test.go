@@ -1,7 +1,6 @@
 package netio
 
 import (
-	"context"
 	"io"
 	"runtime"
 	"sync"
@@ -86,7 +85,7 @@ func TestPostAndDrainAllocateNothing(t *testing.T) {
 			l.srv.Post(0, Mail{Kind: MailFlushed, Pos: 1})
 			l.srv.Post(0, Mail{Kind: MailRerun, Held: l})
 		}
-		_ = l.Run(context.Background())
+		l.run()
 	}
 	round()
 	round()

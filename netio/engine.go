@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"sync/atomic"
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
@@ -19,17 +18,12 @@ type driver interface {
 }
 
 // gnetDriver is the driver for the system's sockets.
-type gnetDriver struct {
-	*gnet.Client
-	tasks *atomic.Int64 // Server.gnetTasks
-}
+type gnetDriver struct{ *gnet.Client }
 
 func (d gnetDriver) enroll(conn net.Conn, c *Conn) bool {
 	// gnet would recycle the memory of these strings, which package net shares.
 	conn.LocalAddr().(*net.TCPAddr).Zone = ""
 	conn.RemoteAddr().(*net.TCPAddr).Zone = ""
-	d.tasks.Add(1)
-	defer d.tasks.Add(-1)
 	// This fails if there is no descriptor for gnet's duplicate. Only OnOpen proves success.
 	_, err := d.EnrollContext(conn, c)
 	return err == nil && c.loop != nil

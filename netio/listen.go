@@ -180,6 +180,8 @@ func (s *Server) admit(listener int, conn net.Conn) {
 	s.enrolling <- struct{}{}
 	s.acceptors.Go(func() {
 		defer func() { <-s.enrolling }()
+		s.gnetTasks.Add(1)
+		defer s.gnetTasks.Add(-1)
 		c := &Conn{Listener: listener, Remote: peer, Source: peer, unframed: s.protocol(listener) != ""}
 		if !engine.enroll(conn, c) {
 			refuse()

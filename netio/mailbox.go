@@ -1,7 +1,6 @@
 package netio
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 )
@@ -139,7 +138,7 @@ func (b *mailbox) wake() notifier {
 	return b.notifier
 }
 
-// signal sets a control bit and wakes the loop. The bit is set before awake is read, and Run reads
+// signal sets a control bit and wakes the loop. The bit is set before awake is read, and run reads
 // it after clearing awake, so no signal is lost.
 func (l *Loop) signal(bit uint32) {
 	l.control.Or(bit)
@@ -181,14 +180,13 @@ func (b *mailbox) take(spare []Mail, asleep bool) batch {
 	return got
 }
 
-// Run drains the mailbox on the loop. It implements gnet.Runnable and is also called by the waker.
-func (l *Loop) Run(context.Context) error {
+// run drains the mailbox on the loop, which has been woken for that.
+func (l *Loop) run() {
 	l.mail.attended.Store(true)
 	l.beginIteration()
 	got := l.mail.take(l.spare, true)
 	l.drain(got, l.control.Swap(0))
 	l.drainAttended()
-	return nil
 }
 
 // drainAttended delivers the mail that has arrived during an iteration, such as the held pull that

@@ -210,7 +210,7 @@ func (s *Server) startEngines() error {
 		if err != nil {
 			return fmt.Errorf("cannot start an event loop: %w", err)
 		}
-		s.engines = append(s.engines, gnetDriver{e, &s.gnetTasks})
+		s.engines = append(s.engines, gnetDriver{e})
 	}
 	return nil
 }

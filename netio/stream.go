@@ -38,7 +38,7 @@ func (d *streamDriver) run(ctx context.Context) {
 		case task := <-d.tasks:
 			task()
 		case <-d.mail:
-			_ = d.loop.Run(ctx)
+			d.loop.run()
 		case <-ctx.Done():
 			for s := range d.open {
 				s.close(nil)

@@ -24,13 +24,14 @@ type waker struct {
 // notifier wakes a loop. It is the loop's *waker or, as a fallback, the *Loop itself.
 type notifier interface{ notify() }
 
-// notify schedules l.Run through gnet, which allocates. It fails only after the engine has stopped,
+// notify schedules l.run through gnet, which allocates. It fails only after the engine has stopped,
 // when Server.releaseLoops releases the remaining mail.
 func (l *Loop) notify() {
 	l.srv.gnetTasks.Add(1)
-	_ = l.el.Execute(context.Background(), gnet.RunnableFunc(func(ctx context.Context) error {
+	_ = l.el.Execute(context.Background(), gnet.RunnableFunc(func(context.Context) error {
 		l.srv.gnetTasks.Add(-1)
-		return l.Run(ctx)
+		l.run()
+		return nil
 	}))
 }
 
@@ -135,13 +136,13 @@ func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 	return gnet.None
 }
 
-// onTraffic drains the mailbox. gnet resets the eventfd before Run clears awake, so a post that
+// onTraffic drains the mailbox. gnet resets the eventfd before run clears awake, so a post that
 // sees awake cleared makes it readable again and no wake-up is lost.
 //
 // hot: 0 allocs.
 func (w *waker) onTraffic() gnet.Action {
 	_, _ = w.gc.Discard(-1)
-	_ = w.loop.Run(context.Background())
+	w.loop.run()
 	w.loop.awaitEvent()
 	return gnet.None
 }
