@@ -20,7 +20,7 @@ import (
 )
 
 // replication is the part of a service that outlives a broker. A master that is deposed, or a slave
-// that must truncate its log, has its broker, store and name server replaced; see package broker.
+// that must truncate its log, has its broker and store replaced; see package broker.
 type replication struct {
 	manager *replicas.Manager // nil without a controller
 	elected atomic.Pointer[broker.Broker]

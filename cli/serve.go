@@ -184,7 +184,12 @@ func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (c
 		defer s.manager.Stop() // after the broker, so that the successor has all its records
 	}
 	s.reopen = loop.NewSignal()
+	tasks := loop.NewGroup(context.Background()) // they outlive a broker
+	defer tasks.Stop()
 	ready := sync.OnceFunc(func() {
+		if s.namesrv != nil {
+			tasks.Go(s.namesrv.Run)
+		}
 		if s.manager != nil {
 			s.manager.Start()
 		}
@@ -210,11 +215,6 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 		// Close cleanly, so that the next start need not recover.
 		_ = s.store.Close(s.broker.Stop(time.Second))
 		return code, err
-	}
-	if s.namesrv != nil {
-		scanner := loop.NewGroup(context.Background())
-		scanner.Go(s.namesrv.Run)
-		defer scanner.Stop()
 	}
 	defer s.live.Watch(s.registrar.configure)()
 	if s.manager == nil {
@@ -244,7 +244,7 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 		return stopWithin(shutdownLimit(s.live.Get()), s.stop)
 	case <-s.reopen:
 		s.state.Store(&perf.Readiness{Code: "recovering", Reason: "reopening the store as a slave", Percent: 0})
-		s.registrar.Stop()
+		s.registrar.withdraw()
 		withdraw()
 		return stopWithin(shutdownLimit(s.live.Get()), s.stopToReopen)
 	}
@@ -385,8 +385,10 @@ func (s *service) open() (int, error) {
 	return exit.OK, nil
 }
 
+// openNamesrv opens the name server with the first store, whose lock also covers its files. It
+// outlives the broker, so that a change of role costs no other broker its routes.
 func (s *service) openNamesrv() (err error) {
-	if _, on := s.cfg.NamesrvAddrToListen(); !on {
+	if _, on := s.cfg.NamesrvAddrToListen(); !on || s.namesrv != nil {
 		return nil
 	}
 	kvPath := filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json")
