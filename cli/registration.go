@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/broker"
@@ -15,6 +16,10 @@ import (
 	"peregrine/netio"
 	"peregrine/wire"
 )
+
+// successorWait is how long a former master stays in the routes for a successor that does not
+// register.
+const successorWait = 5 * time.Second
 
 // chooseNamesrv decides whether to run the embedded name server, unless peregrine.namesrvListen
 // does. With namesrvAddr set, it runs only in place of a listed local one that is not running.
@@ -32,12 +37,13 @@ func (s *service) chooseNamesrv() {
 		"hint", "set peregrine.namesrvListen=off if a separate name server will use this port")
 }
 
-// registration lists one broker with the embedded and the external name servers.
+// registration lists the process with the embedded and the external name servers. It outlives a
+// broker, because a name server drops the routes of a connection that ends.
 type registration struct {
 	*registrar.Registrar
 	live     *config.Live
-	embedded *namesrv.Server // nil without one
-	broker   *broker.Broker  // set before the first call of register
+	embedded *namesrv.Server               // nil without one
+	broker   atomic.Pointer[broker.Broker] // the latest; set before the first call of register
 
 	mu        sync.Mutex // guards the fields below
 	identity  namesrv.Embedded
@@ -53,7 +59,7 @@ func (s *service) newRegistration() *registration {
 	id := &r.identity
 	r.Registrar = registrar.New(registrar.Options{
 		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: s.logger, Security: s.security,
-		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Topics() },
+		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
 	})
 	return r
 }
@@ -69,7 +75,7 @@ func (r *registration) registerEmbedded(id int64) {
 	defer r.mu.Unlock()
 	r.identity.ID = id
 	if r.embedded != nil {
-		r.broker.WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
+		r.broker.Load().WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
 			r.embedded.RegisterEmbedded(r.identity, configs, version)
 		})
 	}
@@ -82,6 +88,29 @@ func (r *registration) list() {
 	r.withdrawn = false
 	r.mu.Unlock()
 	r.configure(r.live.Get())
+}
+
+// stepDown gives a former master its id as a slave. It passes requests on to its successor, so each
+// name server keeps it as the master until that one has registered there. A producer that got a
+// route without a master would fail all sends until its next refresh, 30 s later.
+func (r *registration) stepDown(id int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.listed == 0 || r.identity.ID != 0 {
+		return
+	}
+	r.identity.ID = id
+	if r.embedded != nil {
+		r.embedded.StepDownEmbedded(id, successorWait)
+	}
+	r.StepDown(id, successorWait)
+}
+
+// unregister ends the registration with the external name servers, if a store was ever opened.
+func (s *service) unregister() {
+	if s.registrar != nil {
+		s.registrar.Stop()
+	}
 }
 
 // withdraw removes the broker from all name servers until the next call of register.

@@ -184,6 +184,7 @@ func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (c
 		defer s.manager.Stop() // after the broker, so that the successor has all its records
 	}
 	s.reopen = loop.NewSignal()
+	defer s.unregister()
 	tasks := loop.NewGroup(context.Background()) // they outlive a broker
 	defer tasks.Stop()
 	ready := sync.OnceFunc(func() {
@@ -209,7 +210,6 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 	if code, err := s.open(); err != nil {
 		return code, err
 	}
-	defer s.registrar.Stop()
 	stop := signals()
 	if code, err := s.listen(); err != nil {
 		// Close cleanly, so that the next start need not recover.
@@ -244,7 +244,9 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 		return stopWithin(shutdownLimit(s.live.Get()), s.stop)
 	case <-s.reopen:
 		s.state.Store(&perf.Readiness{Code: "recovering", Reason: "reopening the store as a slave", Percent: 0})
-		s.registrar.withdraw()
+		if s.manager != nil {
+			s.registrar.stepDown(s.manager.ID())
+		}
 		withdraw()
 		return stopWithin(shutdownLimit(s.live.Get()), s.stopToReopen)
 	}
@@ -360,7 +362,9 @@ func (s *service) open() (int, error) {
 	if err := s.openNamesrv(); err != nil {
 		return close(err)
 	}
-	s.registrar = s.newRegistration()
+	if s.registrar == nil {
+		s.registrar = s.newRegistration()
+	}
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.machine.FS, Store: st, Logger: s.logger, Addr: s.addr,
 		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls, Network: s.machine.Network,
 		Objects: s.machine.Objects,
@@ -374,7 +378,7 @@ func (s *service) open() (int, error) {
 	if err != nil {
 		return close(err)
 	}
-	s.registrar.broker = s.broker
+	s.registrar.broker.Store(s.broker)
 	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "dispatching the log to the queues", Percent: 99})
 	if err := s.broker.Recover(recovered); err != nil {
 		return close(err)

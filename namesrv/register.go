@@ -42,6 +42,25 @@ func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version
 	s.renewEmbedded(topics, s.now())
 }
 
+// StepDownEmbedded gives the embedded broker, which was the master, the id of a slave. It stays in
+// the routes as the master until another one registers, or until the first Scan after wait.
+func (s *Server) StepDownEmbedded(id int64, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.embedded != nil {
+		s.embedded.ID = id
+		s.successorDue = s.now() + message.Millis(wait.Milliseconds())
+		s.finishStepDown()
+	}
+}
+
+// finishStepDown lists a former master as a slave, unless it still waits for its successor.
+func (s *Server) finishStepDown() {
+	if s.embedded != nil && s.successorDue != 0 {
+		s.renewEmbedded(nil, s.embedded.renewed)
+	}
+}
+
 // UnregisterEmbedded removes the embedded broker from the routes until the next RegisterEmbedded.
 func (s *Server) UnregisterEmbedded() {
 	s.mu.Lock()
@@ -109,6 +128,11 @@ func (s *Server) TopicDeleted(name string, version wire.DataVersion) {
 func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis) {
 	e := s.embedded
 	e.renewed = renewed
+	master, _ := s.routes.brokers[e.Broker].member(0)
+	if e.ID != 0 && master.addr == e.Addr && s.now() < s.successorDue {
+		return // an address has one id, so the routes would have no master
+	}
+	s.successorDue = 0
 	acting := false
 	s.routes.register(&registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
 		topics: topics, version: e.version, elected: e.elected}, s.now())
@@ -142,6 +166,7 @@ func (s *Server) Scan(at time.Time) {
 		closing = append(closing, live.conn)
 		s.routes.unregister(key)
 	}
+	s.finishStepDown()
 	if e := s.embedded; e != nil && now-e.renewed >= embeddedEvery {
 		s.renewEmbedded(slices.Collect(maps.Values(e.topics)), now)
 	}
@@ -261,6 +286,7 @@ func (s *Server) addBroker(c *call, r *registration) wire.Reply {
 	r.deleteMissing = s.settings["deleteTopicWithBrokerRegistration"] == "true"
 	isNew := s.routes.live[liveKey{r.cluster, r.addr}] == nil
 	result := s.routes.register(r, s.now())
+	s.finishStepDown()
 	s.evict()
 	evicted := s.routes.brokers[r.broker] == nil
 	s.mu.Unlock()

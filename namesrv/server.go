@@ -73,6 +73,8 @@ type Server struct {
 	// withdrawn is the name of the embedded broker from UnregisterEmbedded until it registers
 	// again.
 	withdrawn string
+	// successorDue is when the embedded broker stops waiting for a successor to take id 0 from it.
+	successorDue message.Millis
 }
 
 // call is one request.

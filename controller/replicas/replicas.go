@@ -132,6 +132,9 @@ func (m *Manager) Stop() {
 // set epoch, than one sent before.
 func (m *Manager) Assignments() <-chan Assignment { return m.assignments }
 
+// ID returns the id that the controller has granted, or 0 until the broker has registered.
+func (m *Manager) ID() int64 { return m.id.Load() }
+
 // Refresh asks for the group's state, at once unless that was just done. It never blocks.
 func (m *Manager) Refresh() { m.refresh.Notify() }
 

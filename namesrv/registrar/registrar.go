@@ -29,6 +29,8 @@ const (
 	// dialTimeout also bounds a DNS lookup.
 	dialTimeout       = 3 * time.Second
 	unregisterTimeout = 500 * time.Millisecond
+	// successorPoll is how often a former master asks whether its successor has registered.
+	successorPoll = 50 * time.Millisecond
 	// lookupInterval is how often Settings.LookupAll resolves the addresses again.
 	lookupInterval = 10 * time.Second
 )
@@ -71,6 +73,8 @@ type Registrar struct {
 	stopLookup context.CancelFunc
 	changing   []chan struct{} // the attempts that carry the last change
 	changed    time.Time       // when that was made
+	// successorDue is when a former master stops waiting for a successor to take id 0 from it.
+	successorDue time.Time
 }
 
 // New returns a Registrar. The caller must call Stop.
@@ -104,6 +108,28 @@ func (r *Registrar) Configure(s Settings) {
 	}
 	r.mu.Unlock()
 	await(attempts)
+}
+
+// StepDown gives a former master the id of a slave. A name server knows an address under one id, so
+// each is told only once it lists another master, or after wait. It does not block.
+func (r *Registrar) StepDown(id int64, wait time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.settings.ID = id
+	r.successorDue = time.Now().Add(wait)
+	r.renewLocked()
+}
+
+// ListedAsMaster reports whether a name server may still name this broker as the master.
+func (r *Registrar) ListedAsMaster() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range r.sessions {
+		if s.asMaster {
+			return true
+		}
+	}
+	return false
 }
 
 // setSessions returns the first attempts of the sessions that it starts. The caller holds mu.

@@ -36,6 +36,7 @@ type session struct {
 	// Guarded by Registrar.mu.
 	next       update
 	registered bool
+	asMaster   bool      // the last registration on this connection was with id 0
 	busySince  time.Time // start of the attempt in progress, if any
 	master     wire.RegisterBrokerResponseHeader
 	masterTime time.Time // of that response
@@ -90,9 +91,10 @@ func (s *session) run(ctx context.Context) {
 func (s *session) attempt(ctx context.Context) (err error) {
 	r := s.r
 	r.mu.Lock()
+	s.busySince = time.Now()
+	s.awaitSuccessorLocked(ctx)
 	u, settings := s.next, r.settings
 	s.next = newUpdate()
-	s.busySince = time.Now()
 	r.mu.Unlock()
 	defer func() {
 		r.mu.Lock()
@@ -139,6 +141,29 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	return nil
 }
 
+// awaitSuccessorLocked returns once a registration would not take the master out of the routes.
+// The caller holds Registrar.mu, which is released meanwhile.
+func (s *session) awaitSuccessorLocked(ctx context.Context) {
+	r := s.r
+	for waiting := s.asMaster; waiting && r.settings.ID != 0 && time.Now().Before(r.successorDue); {
+		r.mu.Unlock()
+		waiting = s.listedMaster(ctx) == r.opts.Addr && loop.Sleep(ctx, successorPoll)
+		r.mu.Lock()
+	}
+}
+
+// listedMaster returns the address of the master in the name server's routes, or "" if it does not
+// name one.
+func (s *session) listedMaster(ctx context.Context) string {
+	header := wire.GetBrokerMemberGroupRequestHeader{ClusterName: s.r.opts.Cluster, BrokerName: s.r.opts.Broker}
+	response, err := s.client.Call(ctx, wire.RequestGetBrokerMemberGroup, header, nil)
+	var body wire.BrokerMemberGroupBody
+	if err != nil || wire.DecodeBody(response.Body, &body) != nil {
+		return ""
+	}
+	return body.BrokerMemberGroup.BrokerAddrs[0]
+}
+
 func (s *session) register(ctx context.Context, topics map[string]wire.TopicConfig, version wire.DataVersion) error {
 	o := &s.r.opts
 	header := wire.RegisterBrokerRequestHeader{
@@ -162,21 +187,28 @@ func (s *session) register(ctx context.Context, topics map[string]wire.TopicConf
 	err = wire.DecodeHeader(response, &master)
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
+	s.asMaster = s.id == 0
 	s.master = master
 	s.masterTime = time.Now()
 	return err
 }
 
-// fail drops the connection, so that the next attempt resolves the name and registers in full.
+// fail makes the next attempt register in full. It drops the connection, so that the name is
+// resolved again, unless a master was refused: the name server may have heard of a handover first,
+// and would be left without a master until the successor registers.
 func (s *session) fail(err error) {
-	if s.client != nil {
-		s.client.Close()
-	}
-	s.client = nil
-	s.fullDue = time.Time{}
+	rejection, ok := errors.AsType[*client.ResponseError](err)
 	s.r.mu.Lock()
+	keep := s.asMaster && ok && rejection.Code == wire.ResponseNoPermission
+	s.asMaster = keep
 	s.registered = false
+	s.next.full = true
 	s.r.mu.Unlock()
+	if s.client != nil && !keep {
+		s.client.Close()
+		s.client = nil
+	}
+	s.fullDue = time.Time{}
 	if !s.failing {
 		s.failing = true
 		s.r.opts.Logger.Warn("not registered with name server; retrying", "namesrv", s.addr, "err", err)
