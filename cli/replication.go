@@ -26,6 +26,9 @@ type replication struct {
 	elected atomic.Pointer[broker.Broker]
 	reopen  loop.Signal
 
+	warmUp  *warmUp                        // nil without a controller, or without the embedded name server
+	joining atomic.Pointer[perf.Readiness] // nil once the node has joined its cluster
+
 	// handlers is held for reading by HTTP handlers, which may use the store's mappings, and for
 	// writing while service.running is cleared. interrupt first fails their writes.
 	handlers  sync.RWMutex
@@ -92,6 +95,7 @@ func (s *service) newManager() (err error) {
 	if !s.cfg.EnableControllerMode {
 		return nil
 	}
+	s.setJoining("not all masters have registered with this name server yet")
 	s.manager, err = replicas.New(replicas.Options{Config: s.cfg, Addr: s.addr, FS: s.machine.FS, Logger: s.logger, Security: s.security,
 		Electable: func() bool { return s.elected.Load().Electable() },
 		Position: func() (int32, int64, int64) {

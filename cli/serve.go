@@ -193,6 +193,7 @@ func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (c
 		}
 		if s.manager != nil {
 			s.manager.Start()
+			tasks.Go(s.awaitJoined)
 		}
 		started()
 	})
@@ -405,6 +406,9 @@ func (s *service) openNamesrv() (err error) {
 			}
 		},
 	})
+	if err == nil && s.manager != nil {
+		s.beginWarmUp()
+	}
 	return err
 }
 
@@ -498,6 +502,9 @@ func (s *service) readiness() perf.Readiness {
 		}
 		if err := s.broker.RoleErr(); err != nil {
 			return perf.Readiness{Code: roleCode(err), Reason: err.Error(), Percent: -1}
+		}
+		if joining := s.joining.Load(); joining != nil {
+			return *joining
 		}
 	}
 	return state

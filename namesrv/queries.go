@@ -11,8 +11,16 @@ import (
 const faqHint = "\nSee https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details."
 
 func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply {
+	warmUp := s.warmUp.Load()
+	relayed, err := warmUp.relay(h)
+	if err != nil {
+		return errNotReady
+	}
 	s.mu.RLock()
 	route, ok := s.routes.route(h.Topic)
+	if relayed != nil {
+		route, ok = *relayed, true
+	}
 	if ok && s.settings["orderMessageEnable"] == "true" {
 		route.OrderTopicConf = s.kv[orderNamespace][h.Topic]
 	}
@@ -23,6 +31,9 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 	// client stays with one name server for as long as the connection lasts.
 	if conn := c.conn; cutOff && s.close != nil {
 		time.AfterFunc(cutOffCloseDelay, func() { s.close(conn, "this name server is cut off from the master") })
+	}
+	if warmUp.withholds(&route) {
+		return errNotReady
 	}
 	if !ok {
 		topic := h.Topic

@@ -16,6 +16,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -60,6 +61,7 @@ type Server struct {
 	reconfigured loop.Signal // restarts the timer of Run
 	facts        map[string]string
 	codes        map[wire.RequestCode]func(*call) wire.Reply
+	warmUp       atomic.Pointer[warmUp] // nil outside of one
 
 	files       sync.Mutex // held while a file is written
 	kvFile      Storage

@@ -100,6 +100,8 @@ type QueryDataVersionResponseHeader struct {
 type GetRouteInfoRequestHeader struct {
 	Topic                  string `wire:"topic,required"`
 	AcceptStandardJSONOnly *bool  `wire:"acceptStandardJsonOnly"`
+	// Relayed is peregrine's addition. A name server that asks another one for a client sets it.
+	Relayed bool `wire:"relayed,omitempty"`
 }
 
 // BrokerNameRequestHeader is the header of WIPE_WRITE_PERM_OF_BROKER (205) and

@@ -82,6 +82,7 @@ type Manager struct {
 	mu        sync.Mutex // guards the fields below; leaf
 	links     []*link
 	last      Assignment // the newest that was sent
+	member    bool       // of its set, which belongs to the receiver
 	err       error
 	mandate   Mandate
 	condition Condition
@@ -134,6 +135,13 @@ func (m *Manager) Assignments() <-chan Assignment { return m.assignments }
 
 // ID returns the id that the controller has granted, or 0 until the broker has registered.
 func (m *Manager) ID() int64 { return m.id.Load() }
+
+// InSyncStateSet reports whether the broker is a member according to the last Assignment.
+func (m *Manager) InSyncStateSet() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.member
+}
 
 // Refresh asks for the group's state, at once unless that was just done. It never blocks.
 func (m *Manager) Refresh() { m.refresh.Notify() }
@@ -439,6 +447,7 @@ func (m *Manager) publish(a Assignment) error {
 		return nil
 	}
 	m.last = a
+	m.member = slices.Contains(a.SyncStateSet, a.ID)
 	if a.MasterID != 0 {
 		m.err = nil
 	}
