@@ -116,6 +116,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return exit.Port, err
 	}
 	defer front.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
+	defer names.Stopping()
 	scanner := loop.NewGroup(s.ctx)
 	scanner.Go(names.Run)
 	defer scanner.Stop()

@@ -4,13 +4,13 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/broker"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/namesrv"
 	"peregrine/namesrv/registrar"
 	"peregrine/netio"
@@ -45,7 +45,7 @@ type registration struct {
 	embedded *namesrv.Server               // nil without one
 	broker   atomic.Pointer[broker.Broker] // the latest; set before the first call of register
 
-	mu        sync.Mutex // guards the fields below
+	mu        loop.Mutex // guards the fields below; held while name servers respond
 	identity  namesrv.Embedded
 	listed    int  // calls of list; 0 until the broker has a role and accepts clients
 	withdrawn bool // since the last of them

@@ -179,10 +179,21 @@ func (s *Server) Scan(at time.Time) {
 	}
 }
 
+// Stopping precedes the closing of the name server's port. The brokers' connections may be closed
+// before those of the clients, whose last routes must not lack them.
+func (s *Server) Stopping() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.stopping = true
+}
+
 // ConnClosed removes the brokers that registered on conn.
 func (s *Server) ConnClosed(conn any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.stopping {
+		return
+	}
 	for key := range s.routes.byConn[conn] {
 		s.logger.Info("broker disconnected; removing its routes", "cluster", key.cluster, "broker", key.addr)
 		s.routes.unregister(key)

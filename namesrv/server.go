@@ -77,6 +77,7 @@ type Server struct {
 	withdrawn string
 	// successorDue is when the embedded broker stops waiting for a successor to take id 0 from it.
 	successorDue message.Millis
+	stopping     bool
 }
 
 // call is one request.

@@ -11,8 +11,8 @@ import (
 // moment.
 type RouteSource func(topic string) (*wire.TopicRouteData, error)
 
-// errNotReady is what ClientRequestProcessor responds during waitSecondsForService. Clients keep the
-// route that they have.
+// errNotReady is what ClientRequestProcessor responds during waitSecondsForService. Clients keep
+// the route that they have.
 var errNotReady = failure(wire.ResponseSystemError, "name server not ready")
 
 // warmUp is the state of a name server with which the brokers have yet to register.

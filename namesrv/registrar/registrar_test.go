@@ -173,3 +173,43 @@ func TestNameResolvesLater(t *testing.T) {
 		return lookups.Load() > 3 && b.Status()[ns.addr] && len(b.Status()) == 2
 	})
 }
+
+func TestAFormerMasterStaysListedUntilItsSuccessorIs(t *testing.T) {
+	b := newBroker(t)
+	var master atomic.Pointer[string]
+	var deposed atomic.Bool
+	var id, questions atomic.Int64
+	master.Store(&b.opts.Addr)
+	serve := func(_ *client.Client, cmd *wire.Command) wire.Reply {
+		if wire.RequestCode(cmd.Code) == wire.RequestGetBrokerMemberGroup {
+			questions.Add(1)
+			group := wire.BrokerMemberGroup{BrokerAddrs: map[int64]string{0: *master.Load()}}
+			return wire.Reply{Body: wire.EncodeBody(wire.BrokerMemberGroupBody{BrokerMemberGroup: group})}
+		}
+		var h wire.RegisterBrokerRequestHeader
+		if wire.DecodeHeader(cmd, &h) != nil || h.BrokerID == 0 && deposed.Load() {
+			return wire.Reply{Code: wire.ResponseNoPermission}
+		}
+		id.Store(h.BrokerID)
+		return wire.Reply{}
+	}
+	l := listen(t)
+	b.Configure(settings(l.Addr().String()))
+	conn, err := l.Accept() // only one, since its end would remove the routes
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.New(client.NewConn(conn, wire.EncodingJSON), client.Options{Handler: serve}).Close()
+	testutil.Eventually(t, "a registration", b.ListedAsMaster)
+
+	deposed.Store(true)
+	b.create("C")
+	testutil.Eventually(t, "a rejection", func() bool { return strings.Contains(b.log.String(), "not registered") })
+	b.StepDown(2, time.Hour)
+	testutil.Eventually(t, "two questions", func() bool { return questions.Load() >= 2 })
+	if id.Load() != 0 || !b.ListedAsMaster() {
+		t.Fatal("the broker has given up id 0 without a successor")
+	}
+	master.Store(new("10.0.0.2:10911"))
+	testutil.Eventually(t, "a registration as a slave", func() bool { return id.Load() == 2 && !b.ListedAsMaster() })
+}
