@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Replication connects a Broker to its group. The zero value is a master without slaves.
@@ -33,6 +34,8 @@ type Replication struct {
 	Withdraw func()
 	// Reopen asks for a new Broker and store in place of these. It must not block.
 	Reopen func()
+	// OnDrain serves DRAIN_BROKER in controller mode; on is its field Drain. It must not block.
+	OnDrain func(on *bool) (wire.DrainBrokerResponseHeader, *wire.Error)
 }
 
 // Controller is the part of replicas.Manager that a Broker needs.
@@ -363,6 +366,16 @@ func (r *role) RoleChanged() {
 	if r.Controller != nil {
 		r.Controller.Refresh()
 	}
+}
+
+var errNoDrain = wire.NewError(wire.ResponseInvalidParameter, "only a broker in controller mode can be drained")
+
+// Drain implements processor.Replication.
+func (r *role) Drain(on *bool) (wire.DrainBrokerResponseHeader, *wire.Error) {
+	if r.OnDrain == nil {
+		return wire.DrainBrokerResponseHeader{}, errNoDrain
+	}
+	return r.OnDrain(on)
 }
 
 // Status implements processor.Replication.

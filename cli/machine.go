@@ -36,7 +36,7 @@ type Instance struct {
 
 // NewInstance prepares an Instance. cfg must be resolved, with numeric addresses and fixed ports.
 func NewInstance(m Machine, cfg *config.Config, logger *slog.Logger) *Instance {
-	return &Instance{service: newService(&process{cfg: cfg, logger: logger}, m), signals: make(chan os.Signal, 1)}
+	return &Instance{service: newService(&process{cfg: cfg, logger: logger}, m), signals: make(chan os.Signal, 2)}
 }
 
 // Run returns where the process would exit, with the error that it would print. Call Release then.

@@ -63,7 +63,7 @@ func (p *process) registerProcess(r *perf.Registry) {
 
 // stopSignals returns the signals that request a clean shutdown.
 func stopSignals() <-chan os.Signal {
-	signals := make(chan os.Signal, 1)
+	signals := make(chan os.Signal, 2) // the second one ends the grace period
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
 	return signals
 }

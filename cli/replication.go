@@ -28,6 +28,7 @@ type replication struct {
 
 	warmUp  *warmUp                        // nil without a controller, or without the embedded name server
 	joining atomic.Pointer[perf.Readiness] // nil once the node has joined its cluster
+	leaving leaving
 
 	// handlers is held for reading by HTTP handlers, which may use the store's mappings, and for
 	// writing while service.running is cleared. interrupt first fails their writes.
@@ -85,6 +86,7 @@ func (s *service) join(r *registration) (err error) {
 	if s.cfg.EnableControllerMode {
 		s.elected.Store(b)
 		joined.Controller = s.manager
+		joined.OnDrain = s.leaving.drain
 	}
 	b.Join(joined)
 	return nil

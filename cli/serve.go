@@ -187,6 +187,7 @@ func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (c
 	defer s.unregister()
 	tasks := loop.NewGroup(context.Background()) // they outlive a broker
 	defer tasks.Stop()
+	signals = s.afterLeaving(tasks, signals)
 	ready := sync.OnceFunc(func() {
 		if s.namesrv != nil {
 			tasks.Go(s.namesrv.Run)
@@ -473,6 +474,9 @@ func (s *service) lossWindow() string {
 
 // stop drains requests, syncs all state and records a clean shutdown.
 func (s *service) stop() (int, error) {
+	if s.namesrv != nil {
+		s.namesrv.Stopping()
+	}
 	clean := s.broker.Stop(time.Duration(s.cfg.DrainMs) * time.Millisecond)
 	if err := s.store.Close(clean); err != nil {
 		return exit.NotClean, fmt.Errorf("unclean shutdown: %w", err)
@@ -493,6 +497,9 @@ func (s *service) liveness() error {
 
 func (s *service) readiness() perf.Readiness {
 	state := *s.state.Load()
+	if leaving, ok := s.leaving.readiness(); ok && (state.Ready || state.Code == "recovering") {
+		return leaving
+	}
 	if state.Ready && s.running.Load() {
 		if err := s.liveness(); err != nil {
 			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}

@@ -191,6 +191,24 @@ func (c *Controller) Stop() {
 	}
 }
 
+// Resign passes the lead to another controller if this one has it, so that a Stop does not leave
+// the group without a leader. It gives up after half a second.
+func (c *Controller) Resign(ctx context.Context) {
+	if len(c.peers) < 2 || !c.Status().Leader {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, raftTimeout)
+	defer cancel()
+	// The future can complete while the successor still needs the vote of this controller.
+	c.raft.Load().LeadershipTransfer()
+	for loop.Sleep(ctx, tick/20) {
+		if leader := c.Status().LeaderID; leader != "" && leader != c.self {
+			c.logger.Info("passed on the lead of the controllers", "leader", leader)
+			return
+		}
+	}
+}
+
 // Addr returns the address that the controller listens on.
 func (c *Controller) Addr() string { return c.listener.Addr().String() }
 

@@ -1,8 +1,10 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,8 +13,8 @@ import (
 	"peregrine/wire/client"
 )
 
-// A handover replaces a master that is alive: at an operator's request, or because its disk is full
-// or hangs.
+// A handover replaces a master that is alive: at an operator's request, at its own because it is
+// leaving, or because its disk is full or hangs.
 //
 //  1. The leader notifies the master, and sets handOver in its responses to 1004.
 //  2. The master stops serving, appends the consumer offsets that it has only in memory, and waits
@@ -69,8 +71,12 @@ func (c *Controller) handOver(name string, successor int64) result {
 		return result{err: notRegistered(name)}
 	}
 	// The master must not stop for an election that cannot succeed.
-	if _, err := c.plan(name, g, c.liveness.view(name, g), successor); err != nil {
+	v := c.liveness.view(name, g)
+	if _, err := c.plan(name, g, v, successor); err != nil {
 		return result{group: g, err: err}
+	}
+	if master, alive := v.beats[g.Master]; alive && v.beats[successor].leaving > master.leaving { // it would hand back at once
+		return result{err: reject(wire.ResponseControllerElectMasterFailed, "replica %d of %s is drained or stopping", successor, name)}
 	}
 	if !c.handovers.begin(name, g.MasterEpoch, 0) {
 		return result{err: reject(wire.ResponseControllerElectMasterFailed, "the master of %s is being replaced; try again", name)}
@@ -88,6 +94,7 @@ func (c *Controller) relieveFaultyMaster(name string, g *group, v view) {
 	if len(healthy) == 0 || !c.handovers.begin(name, g.MasterEpoch, reliefGap) {
 		return
 	}
+	slices.SortStableFunc(healthy, func(a, b int64) int { return cmp.Compare(v.beats[a].leaving, v.beats[b].leaving) })
 	c.logger.Warn("replacing a master whose disk is full or hangs", "broker", name, "id", g.Master, "successor", healthy[0])
 	c.tasks.Go(func(context.Context) { c.finishHandover(name, g, healthy[0]) })
 }

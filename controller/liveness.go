@@ -24,6 +24,7 @@ type heartbeat struct {
 	setMin         int
 	dledgerMembers int
 	diskFault      bool
+	leaving        int32
 	handedOver     *int32 // a master epoch or 0; nil if the broker knows no handover
 
 	expires time.Duration // on liveness.now
@@ -166,11 +167,11 @@ func (l *liveness) view(name string, g *group) (v view) {
 	// The epoch counts before the length: a longer log of an older epoch ends in records that a
 	// later master has dropped. The length counts before the disk, because a power cut may have
 	// cost the shorter log acknowledged records. A winner with a faulty disk passes them on, and
-	// hands over.
+	// hands over, as does one that is leaving.
 	slices.SortFunc(v.alive, func(a, b int64) int {
 		x, y := v.beats[a], v.beats[b]
 		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), compareDisks(x, y),
-			cmp.Compare(x.priority, y.priority), cmp.Compare(a, b))
+			cmp.Compare(x.leaving, y.leaving), cmp.Compare(x.priority, y.priority), cmp.Compare(a, b))
 	})
 	return v
 }

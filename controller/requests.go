@@ -126,6 +126,7 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		setMin:         int(h.SyncStateSetMin),
 		dledgerMembers: int(h.DLedgerMembers),
 		diskFault:      h.DiskFault,
+		leaving:        h.Leaving,
 		handedOver:     h.HandedOverEpoch,
 	}
 	if h.Incomplete {
@@ -343,14 +344,19 @@ func (c *Controller) syncStateData(body []byte) wire.Reply {
 		}
 		info := wire.ReplicasInfo{MasterBrokerID: g.Master, MasterAddress: g.Replicas[g.Master].Addr, MasterEpoch: g.MasterEpoch,
 			SyncStateSetEpoch: g.SetEpoch}
-		alive := c.liveness.view(name, g).alive
+		v := c.liveness.view(name, g)
 		for _, id := range g.ids() {
 			list := &info.NotInSyncReplicas
 			if g.member(id) {
 				list = &info.InSyncReplicas
 			}
-			*list = append(*list,
-				wire.ReplicaIdentity{Alive: slices.Contains(alive, id), BrokerAddress: g.Replicas[id].Addr, BrokerID: id, BrokerName: name})
+			beat, alive := v.beats[id]
+			identity := wire.ReplicaIdentity{Alive: alive, BrokerAddress: g.Replicas[id].Addr, BrokerID: id, BrokerName: name,
+				DiskFault: beat.diskFault, Leaving: beat.leaving}
+			if alive && beat.priority != math.MaxInt32 {
+				identity.ElectionPriority = &beat.priority
+			}
+			*list = append(*list, identity)
 		}
 		table[name] = info
 	}

@@ -102,7 +102,7 @@ func (r *replica) start(changes ...conf) *replica {
 			args = append([]string{"ip", "netns", "exec", r.namespace}, args...)
 		}
 		closed := conf{"peregrine.namesrvListen": "off", "peregrine.grpcListen": "off", "peregrine.http": "off"}
-		for key, value := range merged(closed, r.conf) {
+		for key, value := range merged(closed, conf{"peregrine.graceMs": "0"}, r.conf) {
 			args = append(args, key+"="+value)
 		}
 		r.process, err = StartProcess("peregrine", filepath.Join(r.dir, "peregrine.log"), command(r.dir, args[0], args[1:]...), nil)

@@ -166,6 +166,11 @@ type ReplicaIdentity struct {
 	BrokerAddress string `json:"brokerAddress"`
 	BrokerID      int64  `json:"brokerId"`
 	BrokerName    string `json:"brokerName"`
+
+	// peregrine adds these from the last heartbeat, for a master that chooses its successor.
+	DiskFault        bool   `json:"diskFault,omitempty"`
+	ElectionPriority *int32 `json:"electionPriority,omitempty"` // nil for the default
+	Leaving          int32  `json:"leaving,omitempty"`
 }
 
 // EpochEntryCache is the response body of GET_BROKER_EPOCH_CACHE (1007).

@@ -80,6 +80,8 @@ type BrokerHeartbeatRequestHeader struct {
 	HandedOverEpoch *int32 `wire:"handedOverEpoch"`
 	// Incomplete is set while the broker lacks state that only a snapshot can bring.
 	Incomplete bool `wire:"incomplete,omitempty"`
+	// Leaving is LeavingNot or one of the constants beside it.
+	Leaving int32 `wire:"leaving,omitempty"`
 }
 
 // QueryDataVersionRequestHeader is the header of QUERY_DATA_VERSION (322); its body is a

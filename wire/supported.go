@@ -184,6 +184,7 @@ var supportedCodes = []SupportedCode{
 	{RequestAuthListACL, "AUTH_LIST_ACL", RoleBroker, "Get cluster", ListACLsRequestHeader{}, nil},
 	{RequestSwitchTimerEngine, "SWITCH_TIMER_ENGINE", RoleBroker, "Update cluster", SwitchTimerEngineRequestHeader{}, nil},
 	{RequestGetSnapshot, "GET_SNAPSHOT", RoleBroker, "super", GetSnapshotRequestHeader{}, GetSnapshotResponseHeader{}},
+	{RequestDrainBroker, "DRAIN_BROKER", RoleBroker, "Update cluster", DrainBrokerRequestHeader{}, DrainBrokerResponseHeader{}},
 	{RequestPopMessage, "POP_MESSAGE", RoleBroker, "Sub topic consumerGroup", PopMessageRequestHeader{}, PopMessageResponseHeader{}},
 	{RequestAckMessage, "ACK_MESSAGE", RoleBroker, "Sub consumerGroup handle", AckMessageRequestHeader{}, nil},
 	{RequestPeekMessage, "PEEK_MESSAGE", RoleBroker, "Sub topic consumerGroup", PeekMessageRequestHeader{}, PopMessageResponseHeader{}},

@@ -1,6 +1,6 @@
 // Package admin implements the commands that talk to a running cluster: produce, consume, topic,
 // group, message, dlq, cluster, config, user, acl and top. They use only Remoting requests that
-// Apache RocketMQ serves too. docs/cli.md describes them.
+// Apache RocketMQ serves too, except for "cluster drain". docs/cli.md describes them.
 //
 // A command validates its arguments and connects to every broker that it will change before it
 // changes the first.

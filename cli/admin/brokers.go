@@ -32,7 +32,7 @@ func (a *app) clusterCommand() *cobra.Command {
 			a.printValues(brokers, tables, nil)
 		}
 		return err
-	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas))
+	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas), a.drainCommand())
 	return cmd
 }
 

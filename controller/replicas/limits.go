@@ -14,6 +14,10 @@ const (
 	// survivorWait lets a running broker find a new leader and make the three attempts that
 	// register it.
 	survivorWait = 4 * retryMax
+	// handOverWait is how long HandOver waits for the broker to make way, and then to hear of the
+	// election.
+	handOverWait = 1500 * time.Millisecond
+	handOverPoll = 2 * time.Millisecond
 	// warnGap is the least time between two warnings about a lasting failure.
 	warnGap = 10 * time.Second
 	// setMax bounds the members of a SyncStateSet in a response.

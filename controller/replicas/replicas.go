@@ -37,7 +37,7 @@ type Mandate struct {
 	// Asked is when the request was sent, together with a heartbeat. The controller does not give
 	// this master up for its silence until a heartbeat timeout after that.
 	Asked time.Time
-	// HandOver is set while the controller waits for this master to make way for a successor.
+	// HandOver is set while the controller, or Manager.HandOver, waits for this master to make way.
 	HandOver bool
 }
 
@@ -73,6 +73,8 @@ type Manager struct {
 	refresh     loop.Signal
 	assignments chan Assignment // capacity 1; only publish sends, under mu
 	id          atomic.Int64    // 0 until the controller has granted one
+	leaving     atomic.Int32    // see SetLeaving
+	handingOver atomic.Int32    // the epoch that HandOver is ending, or 0
 
 	// Owned by run.
 	identity   identity
@@ -150,7 +152,11 @@ func (m *Manager) Refresh() { m.refresh.Notify() }
 func (m *Manager) Mandate() Mandate {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mandate
+	mandate := m.mandate
+	if mandate.Epoch != 0 && mandate.Epoch == m.handingOver.Load() {
+		mandate.HandOver = true
+	}
+	return mandate
 }
 
 // Report sets the content of the heartbeats, and sends one at once if it is news. It never blocks.

@@ -15,7 +15,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  stop_grace_period: 30s
+  # peregrine.graceMs, and 30 s for the shutdown itself.
+  stop_grace_period: 75s
   restart: unless-stopped
 services:
   # Owns the network, so that any node can be stopped.

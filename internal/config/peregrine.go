@@ -36,6 +36,7 @@ type PeregrineConfig struct {
 	HotUnitsMaxBytes    int64 `key:"peregrine.hotUnitsMaxBytes" default:"33554432" unit:"bytes" range:"1048576..17179869184" doc:"memory for the newest and the unwritten units of all queues"`
 	HotWindowMaxBytes   int64 `key:"peregrine.hotWindowMaxBytes" default:"0" unit:"bytes" range:"0..1099511627776" doc:"size of the log's tail that is read from memory; 0 = automatic"`
 	DrainMs             int64 `key:"peregrine.drainMs" default:"5000" unit:"ms" range:"0..600000" doc:"time allowed for in-flight requests at shutdown"`
+	GraceMs             int64 `key:"peregrine.graceMs" default:"45000" unit:"ms" range:"0..3600000" doc:"in controller mode, how long a stopping or drained node waits for its clients to move"`
 
 	Tier             string `key:"peregrine.tier" default:"" important:"yes" doc:"directory or s3://BUCKET/PREFIX that keeps a copy of the log and older messages"`
 	TierEndpoint     string `key:"peregrine.tierEndpoint" default:"" doc:"URL of the S3 service, such as http://HOST:PORT; default: Amazon S3"`

@@ -297,6 +297,7 @@ func (s *simulation) rejoin(step) {
 		}
 		s.pause(pause)
 		s.startNodes(nil) // one may have exited for a fault that has just ended
+		s.undoDrains()    // or have been reopening its store
 	}
 }
 

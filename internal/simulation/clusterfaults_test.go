@@ -30,7 +30,7 @@ type damage struct {
 // hasFault reports whether one still lasts.
 func (c *cluster) hasFault() bool {
 	return len(c.cuts)+len(c.frozen) > 0 || slices.ContainsFunc(c.nodes, func(n *node) bool {
-		return !n.runs() || n.diskUsed > 0 || n.countdown.Load() > 0
+		return !n.runs() || n.isLeaving() || n.diskUsed > 0 || n.countdown.Load() > 0
 	})
 }
 
@@ -216,6 +216,7 @@ func (s *simulation) endFaults() {
 	s.failTier(step{"tier", "fault=none"})
 	s.startNodes(nil)
 	s.heal(step{"heal"})
+	s.undoDrains()
 }
 
 // hasFailedOver reports whether two healthy nodes have had the time to go on without the third.

@@ -41,10 +41,10 @@
 //	audit
 //
 // The faults are cuts between nodes, also one-way; freezes; kill -9 and power cuts; replaced and
-// full disks; SIGTERM and elections. Only one node at a time loses data. A freeze stops a node's
-// traffic, but not its goroutines or its disk. Requests may fail from the start of a fault until
-// all replicas are in sync again, and one that fails may or may not take effect. At the end each
-// replica is elected and audited, and the logs are compared.
+// full disks; SIGTERM, drains, elections. Only one node at a time loses data. A freeze stops a
+// node's traffic, but not its goroutines or its disk. Requests may fail from the start of a fault
+// until all replicas are in sync again, and one that fails may or may not take effect. At the end
+// each replica is elected and audited, and the logs are compared.
 //
 // # Protocols
 //

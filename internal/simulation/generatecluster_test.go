@@ -30,6 +30,7 @@ var clusterFaults = []choice{
 	{2, 0, func(g *generator) { g.outage("disk node=%s used="+g.oneOf("95 100 200"), "disk used=0") }},
 	{4, 0, (*generator).partition},
 	{4, 0, func(g *generator) { g.add("elect node=%s", g.oneOf("slave other")); g.afterStart() }},
+	{3, 0, func(g *generator) { g.outage("drainnode node=%s", "drainnode undo=yes") }},
 	{1, 0, (*generator).rollingRestart},
 	{1, 0, func(g *generator) { g.addAll("kill node=0", "kill node=1", "kill node=2", "start"); g.afterStart() }},
 	{3, 0, (*generator).crashNodeMidway},
@@ -97,6 +98,10 @@ func (g *generator) rollingRestart() {
 	for _, i := range g.Perm(len(replicaIPs)) {
 		g.add("rejoin")
 		g.work()
+		if g.IntN(2) == 0 {
+			g.add("drainnode node=%d", i)
+			g.work()
+		}
 		g.add("stop node=%d", i)
 		g.work()
 		g.add("start")

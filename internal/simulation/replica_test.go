@@ -44,7 +44,7 @@ func replicaSettings(index int) []string {
 	return slices.Concat(settings, baseSettings, []string{"cleanFileForciblyEnable=false", "bindAddress=" + ip, "brokerIP1=" + ip,
 		"namesrvAddr=" + strings.Join(namesrvs, ";"), "controllerDLegerPeers=" + strings.Join(peers, ";"),
 		fmt.Sprint("controllerDLegerSelfId=n", index), "peregrine.grpcListen=off", "peregrine.haAllow=" + strings.Join(replicaIPs, ","),
-		"peregrine.controllerAllow=10.0.0.0/24"})
+		"peregrine.controllerAllow=10.0.0.0/24", "peregrine.graceMs=500"})
 }
 
 // serve starts the process of a cluster's node, which is the serve command itself. Once that is
@@ -76,6 +76,7 @@ func (n *node) reap() *process {
 	n.crash(p, killed) // it has crashed before, and this waits for the image
 	n.disk = p.image
 	p.instance.Terminate()
+	p.instance.Terminate() // without a grace period
 	return p
 }
 

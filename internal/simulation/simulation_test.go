@@ -89,7 +89,7 @@ var clusterSteps = map[string]func(*simulation, step){
 	"stop": (*simulation).endNode, "kill": (*simulation).endNode, "powercut": (*simulation).endNode, "wipe": (*simulation).wipe,
 	"arm": (*simulation).armNode, "start": (*simulation).startNodes, "disk": (*simulation).fillNodeDisk,
 	"cut": (*simulation).cut, "isolate": (*simulation).isolate, "freeze": (*simulation).freeze, "heal": (*simulation).heal,
-	"elect": (*simulation).elect, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
+	"elect": (*simulation).elect, "drainnode": (*simulation).drainNode, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
 	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock,
 }
 

@@ -154,6 +154,10 @@ func (loneMaster) Status() ha.Status { return ha.Status{Master: &ha.MasterStatus
 func (loneMaster) IsMaster() bool    { return true }
 func (loneMaster) RoleChanged()      {}
 
+func (loneMaster) Drain(*bool) (wire.DrainBrokerResponseHeader, *wire.Error) {
+	return wire.DrainBrokerResponseHeader{State: wire.DrainOff}, nil
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

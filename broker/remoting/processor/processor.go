@@ -268,6 +268,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
 		wire.RequestGetSnapshot:                          typed(s.snapshot),
+		wire.RequestDrainBroker:                          typed(s.drain),
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}
 }

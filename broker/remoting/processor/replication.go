@@ -15,6 +15,8 @@ type Replication interface {
 	IsMaster() bool
 	// RoleChanged makes the broker ask its controller.
 	RoleChanged()
+	// Drain begins or undoes a drain of this node, unless on is nil, and returns its state.
+	Drain(on *bool) (wire.DrainBrokerResponseHeader, *wire.Error)
 }
 
 // masterOnly makes a slave reject a change, or a request that uses state which only a master has.
@@ -96,4 +98,12 @@ func (s *service) snapshot(r *Request, h wire.GetSnapshotRequestHeader) wire.Rep
 		return failure(wire.ResponseSystemError, err.Error())
 	}
 	return success(wire.GetSnapshotResponseHeader{Last: last}, data)
+}
+
+func (s *service) drain(_ *Request, h wire.DrainBrokerRequestHeader) wire.Reply {
+	status, rejection := s.Replication.Drain(h.Drain)
+	if rejection != nil {
+		return rejection.Reply()
+	}
+	return wire.Reply{Header: status}
 }

@@ -1,0 +1,81 @@
+package replicas
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+// SetLeaving puts one of the constants beside wire.LeavingNot into the heartbeats. It never blocks.
+func (m *Manager) SetLeaving(leaving int32) {
+	if m.leaving.Swap(leaving) == leaving {
+		return
+	}
+	for _, l := range m.currentLinks() {
+		l.beat.Notify()
+	}
+}
+
+// Group asks the leading controller about the replicas of this broker name. It tries until ctx
+// ends.
+func (m *Manager) Group(ctx context.Context) (wire.ReplicasInfo, error) {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
+	for {
+		var all wire.BrokerReplicasInfo
+		response, err := m.callLeader(ctx, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string{m.Config.BrokerName}))
+		if err == nil {
+			err = wire.DecodeBody(response.Body, &all)
+		}
+		if err == nil || !retry.Sleep(ctx) {
+			return all.ReplicasInfoTable[m.Config.BrokerName], err
+		}
+	}
+}
+
+func (m *Manager) callLeader(ctx context.Context, code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
+	leader, err := m.leader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m.sendHeartbeat(leader) // on the same connection, so that the request finds the present condition
+	return call(ctx, leader, code, header, body)
+}
+
+// HandOver has a member of the SyncStateSet elected in place of this broker, the master of epoch.
+// Apache's controller does not ask a master to make way, so Mandate does that first. After an error
+// the broker serves again, unless the election has taken place nevertheless.
+func (m *Manager) HandOver(ctx context.Context, epoch int32, successor int64) error {
+	m.handingOver.Store(epoch)
+	defer m.handingOver.Store(0)
+	m.await(ctx, func() bool { return m.condition.HandedOverEpoch == epoch || m.mandate.Epoch != epoch })
+	if m.Mandate().Epoch != epoch {
+		return errors.New("the master has changed meanwhile")
+	}
+	_, err := m.callLeader(ctx, wire.RequestControllerElectMaster, wire.ElectMasterRequestHeader{
+		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: successor, DesignateElect: true,
+		InvokeTime: time.Now().UnixMilli(),
+	}, nil)
+	m.Refresh()
+	if err == nil {
+		// With its old mandate, the broker would take the handover for called off.
+		m.await(ctx, func() bool { return m.mandate.Epoch != epoch })
+	}
+	return err
+}
+
+// await returns when done, which is called under mu, reports true, or after handOverWait.
+func (m *Manager) await(ctx context.Context, done func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, handOverWait)
+	defer cancel()
+	for {
+		m.mu.Lock()
+		ok := done()
+		m.mu.Unlock()
+		if ok || !loop.Sleep(ctx, handOverPoll) {
+			return
+		}
+	}
+}

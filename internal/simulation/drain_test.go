@@ -1,0 +1,52 @@
+package simulation
+
+import (
+	"time"
+
+	"peregrine/wire"
+)
+
+// drainMax is how long a drain may take in a whole cluster, with the simulation's grace period.
+const drainMax = 2 * time.Second
+
+func (n *node) isLeaving() bool { return n.runs() && n.process.instance.Readiness().Code == "leaving" }
+
+// drainNode does what "peregrine cluster drain" does. With undo, all nodes take clients again.
+func (s *simulation) drainNode(st step) {
+	if st.has("undo") {
+		s.undoDrains()
+		return
+	}
+	c := s.cluster
+	s.beginTrouble(true)
+	n := c.nodeNamed(st.text("node"))
+	state := s.requestDrain(n, new(true))
+	for end := time.Now().Add(drainMax); state != wire.DrainDone && time.Now().Before(end); {
+		s.pause(50 * time.Millisecond)
+		state = s.requestDrain(n, nil)
+	}
+	if !c.planned || s.conditions().tierMayFail {
+		return
+	}
+	if master := c.master(); state != wire.DrainDone || master == nil || master == n || !n.isLeaving() {
+		s.fail("no drain", "%s is in the state %q; %v", n.name, state, c)
+	}
+}
+
+// undoDrains leaves out the nodes that cannot be reached.
+func (s *simulation) undoDrains() {
+	for _, n := range s.cluster.nodes {
+		if n.isLeaving() {
+			s.requestDrain(n, new(false))
+		}
+	}
+}
+
+// requestDrain returns the state of the node, or "" if it does not tell.
+func (s *simulation) requestDrain(n *node, on *bool) string {
+	var status wire.DrainBrokerResponseHeader
+	if r := s.ask(n.addr(), wire.RequestDrainBroker, &wire.DrainBrokerRequestHeader{Drain: on}, nil); r.ok() {
+		_ = wire.DecodeHeader(r.Command, &status)
+	}
+	return status.State
+}
