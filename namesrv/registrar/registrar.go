@@ -25,7 +25,7 @@ const (
 	syncWait = 250 * time.Millisecond
 	// The pause after a failure doubles from retryMin to retryMax.
 	retryMin = 100 * time.Millisecond
-	retryMax = 2 * time.Second
+	retryMax = 500 * time.Millisecond
 	// dialTimeout also bounds a DNS lookup.
 	dialTimeout       = 3 * time.Second
 	unregisterTimeout = 500 * time.Millisecond
