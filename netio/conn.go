@@ -23,7 +23,7 @@ type socket interface {
 // Conn is a client connection. Only its loop may use it.
 type Conn struct {
 	Ref ConnRef
-	// Listener is the index into Options.Addrs of the address the client connected to.
+	// Listener is the index into Options.Addrs of the address the client connected to, or Outgoing.
 	Listener int
 	// Remote is the client's address: IPv4 unmapped, without a zone. Any peer can set it with a
 	// PROXY header, so it is only for display.
@@ -47,6 +47,9 @@ type Conn struct {
 	tls    *session // nil without TLS
 	reason error
 
+	driver      driver
+	destination *Destination // of an outgoing connection, until its greeting is written
+
 	// closed is set at the start of OnClose and checked before every write, because gnet would
 	// write to the descriptor even after it has been reused.
 	closed    bool
@@ -56,6 +59,7 @@ type Conn struct {
 	shutDown  bool // see closeWrite
 	dirty     bool // on the loop's dirty list, Out attached
 	watched   bool // on the loop's watch list
+	throttled bool // see Throttle
 	parked    bool // IsBackedUp returned true; MailDrained is owed
 
 	outBuf  *Buffer // backs Out
@@ -79,6 +83,7 @@ type Conn struct {
 	gatherWant     int
 
 	unframed        bool   // its listener has a protocol; see Options.Protocols
+	undecided       bool   // its first byte may still make it framed
 	plaintext       bool   // the input has turned out not to be TLS
 	pastProxyHeader bool   // past the place where a PROXY header can be
 	proxyHeader     []byte // the start of an incomplete header
@@ -96,6 +101,9 @@ func (c *Conn) Loop() *Loop { return c.loop }
 
 // Closed reports whether the connection is closed or closing.
 func (c *Conn) Closed() bool { return c.closed || c.closing }
+
+// IsFramed reports whether Handler.Frame gets frames, rather than the input as it arrives.
+func (c *Conn) IsFramed() bool { return !c.unframed }
 
 // Touch attaches Out and schedules it to be written in this iteration. It is needed only for a
 // *Conn kept from an earlier iteration; Opened, Frame and Loop.Conn call it implicitly.
@@ -124,8 +132,8 @@ func (c *Conn) CloseAfterIteration(reason error) {
 	c.loop.closing = append(c.loop.closing, c)
 }
 
-// abandon is like CloseAfterIteration, but discards pending output, even if c is already lingering.
-func (c *Conn) abandon(reason error) {
+// Abandon is like CloseAfterIteration, but discards pending output, even if c is already lingering.
+func (c *Conn) Abandon(reason error) {
 	if c.closed || c.abandoned {
 		return
 	}

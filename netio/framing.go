@@ -27,6 +27,10 @@ func (l *Loop) receive(c *Conn, data []byte) {
 //
 // hot: 0 allocs per frame.
 func (l *Loop) splitFrames(c *Conn, data []byte) {
+	if c.undecided && len(data) > 0 {
+		c.undecided = false
+		c.unframed = data[0] != 0 // a frame is shorter than 16 MiB
+	}
 	if c.unframed {
 		l.deliverUnframed(c, data)
 		return

@@ -60,7 +60,7 @@ func (g *ledger) set(c *Conn, h *holding, bytes int64) {
 	g.mu.Unlock()
 	for _, ref := range victims {
 		if victim := c.loop.Conn(ref); victim != nil {
-			victim.abandon(g.reason)
+			victim.Abandon(g.reason)
 		} else {
 			c.loop.srv.Post(int(ref.Loop), Mail{Kind: MailRerun, Ref: ref, Held: g})
 		}

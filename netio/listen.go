@@ -179,12 +179,19 @@ func (s *Server) admit(listener int, conn net.Conn) {
 	engine := s.engines[(s.turn.Add(1)-1)%uint64(len(s.engines))]
 	s.enrolling <- struct{}{}
 	s.acceptors.Go(func() {
-		defer func() { <-s.enrolling }()
-		s.gnetTasks.Add(1)
-		defer s.gnetTasks.Add(-1)
 		c := &Conn{Listener: listener, Remote: peer, Source: peer, unframed: s.protocol(listener) != ""}
-		if !engine.enroll(conn, c) {
+		c.undecided = listener < len(s.opts.AlsoFramed) && s.opts.AlsoFramed[listener]
+		if !s.enroll(engine, conn, c) {
 			refuse()
 		}
 	})
+}
+
+// enroll passes conn to a loop, and gives up the caller's place in s.enrolling.
+func (s *Server) enroll(engine driver, conn net.Conn, c *Conn) bool {
+	defer func() { <-s.enrolling }()
+	s.gnetTasks.Add(1)
+	defer s.gnetTasks.Add(-1)
+	c.driver = engine
+	return engine.enroll(conn, c)
 }

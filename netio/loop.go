@@ -22,6 +22,7 @@ type Loop struct {
 
 	srv     *Server
 	handler Handler
+	driver  driver         // set by the first connection
 	el      gnet.EventLoop // guarded by Server.claimMu for writing; constant once set
 	// enrolled is closed once enrolling the waker has succeeded or failed. It is nil before the
 	// first connection, guarded by Server.claimMu, and immutable once Server.mailboxesClosed is
@@ -189,8 +190,11 @@ func (l *Loop) panicked(c *Conn, where string, v any) {
 	}
 }
 
-// opened registers an accepted connection.
+// opened registers a connection.
 func (l *Loop) opened(c *Conn, gc socket) {
+	if l.driver == nil {
+		l.driver = c.driver
+	}
 	c.loop = l
 	c.gc = gc
 	c.lastActive = l.srv.clock.Load()
@@ -198,6 +202,9 @@ func (l *Loop) opened(c *Conn, gc socket) {
 	l.stats.accepted.Add(1)
 	l.beginIteration()
 	c.Touch()
+	if c.destination != nil {
+		l.greet(c)
+	}
 	l.callOpened(c)
 	l.endIteration(c)
 }

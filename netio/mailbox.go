@@ -217,7 +217,7 @@ func (l *Loop) drain(got batch, control uint32) {
 			l.writeResponse(m)
 		} else if g, evicted := m.Held.(*ledger); evicted {
 			if c := l.Conn(m.Ref); c != nil {
-				c.abandon(g.reason)
+				c.Abandon(g.reason)
 			}
 		} else if s, ok := m.Held.(*session); ok {
 			l.handshakes = append(l.handshakes, s)
@@ -234,7 +234,7 @@ func (l *Loop) drain(got batch, control uint32) {
 	l.stats.inFlight.Add(-got.lostDone)
 	for _, ref := range got.lost {
 		if c := l.Conn(ref); c != nil {
-			c.abandon(ErrMailboxFull)
+			c.Abandon(ErrMailboxFull)
 		}
 	}
 	clear(got.mails) // do not retain pointers in the spare slice

@@ -13,7 +13,7 @@ func (c *Conn) OutboundBuffered() int {
 //
 // hot: 0 allocs.
 func (c *Conn) IsBackedUp() bool {
-	if c.closed {
+	if c.closed || c.throttled {
 		return true
 	}
 	n := c.gc.OutboundBuffered()
@@ -23,6 +23,20 @@ func (c *Conn) IsBackedUp() bool {
 	}
 	c.park()
 	return true
+}
+
+// Unsent returns all output of c that has not reached the socket, including Out and HoldOutput.
+//
+// hot: 0 allocs.
+func (c *Conn) Unsent() int { return c.OutboundBuffered() + len(c.Out) + c.queued }
+
+// Throttle makes c count as backed up, whatever its socket accepts. It is for a peer that passes
+// the output on to a slow client, and cannot stop reading. MailDrained follows Throttle(false).
+func (c *Conn) Throttle(on bool) {
+	c.throttled = on
+	if !on && !c.closed {
+		c.park()
+	}
 }
 
 func (c *Conn) park() {
@@ -180,7 +194,7 @@ func (c *Conn) admitWrite() bool {
 		return false
 	}
 	if c.gc.OutboundBuffered()-c.admitted > c.loop.srv.limits.OutboundHardBytes {
-		c.abandon(ErrOutboundHard)
+		c.Abandon(ErrOutboundHard)
 		return false
 	}
 	return true

@@ -48,6 +48,9 @@ type Options struct {
 	// Protocols has the indexes of Addrs and may be shorter. A non-empty element is the ALPN name
 	// of an unframed listener: Handler.Frame gets its plaintext as it arrives. See unframed.go.
 	Protocols []string
+	// AlsoFramed has the indexes of Addrs and may be shorter. On such an unframed listener, a
+	// connection that starts like a frame is framed; see Conn.IsFramed.
+	AlsoFramed []bool
 	// Optional has the indexes of Addrs and may be shorter. Such an address is left out if its port
 	// is in use, and is then invalid in Server.Addrs. It should follow the others.
 	Optional []bool

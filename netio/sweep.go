@@ -20,9 +20,9 @@ func (l *Loop) sweep() {
 		case c.Sweeper != nil:
 			l.callSweeper(c)
 		case now-c.lastActive > idle:
-			c.abandon(ErrIdle)
+			c.Abandon(ErrIdle)
 		case (c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil) && now-c.gatherSince > stalled:
-			c.abandon(ErrFrameStalled)
+			c.Abandon(ErrFrameStalled)
 		}
 	}
 }
@@ -97,9 +97,9 @@ func (l *Loop) checkWatched() {
 		case c.lingering && c.pending == 0 && now < c.lingerUntil && c.closesInStages():
 			c.closeWrite()
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
-			c.abandon(c.reason)
+			c.Abandon(c.reason)
 		case c.pending+c.queued > progressBytes && l.srv.congested() && l.hasStalled(c):
-			c.abandon(ErrOutboundBudget)
+			c.Abandon(ErrOutboundBudget)
 		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
 			(c.pending == 0 && !c.needsRoom || !l.srv.congested()):
 			l.unpark(c)

@@ -47,7 +47,7 @@ func (l *Loop) receivePreamble(c *Conn, data []byte) {
 		l.receiveRecords(c, data)
 	case len(data) == 0 || c.closing:
 	case data[0] == tlsconfig.FirstByte && policy != nil:
-		l.startHandshake(c)
+		l.startHandshake(c, l.serverHandshake(c))
 		l.receiveRecords(c, data)
 	case data[0] == tlsconfig.FirstByte:
 		c.CloseAfterIteration(ErrTLS)
@@ -59,19 +59,29 @@ func (l *Loop) receivePreamble(c *Conn, data []byte) {
 	}
 }
 
-// startHandshake runs the handshake on a goroutine, because it cannot be resumed after a read has
-// failed, and because it takes too long for a loop.
-func (l *Loop) startHandshake(c *Conn) {
-	ctx, cancel := context.WithCancel(context.Background())
-	s := &session{c: c, cancel: cancel}
-	s.arrived.L = &s.mu
-	c.tls = s
+// handshakeFunc secures a transport, or returns nil.
+type handshakeFunc func(ctx context.Context, transport net.Conn) *tls.Conn
+
+func (l *Loop) serverHandshake(c *Conn) handshakeFunc {
 	var protocols []string
 	if c.unframed {
 		protocols = []string{l.srv.protocol(c.Listener)}
 	}
+	return func(ctx context.Context, transport net.Conn) *tls.Conn {
+		conn, _ := l.srv.opts.TLS.Handshake(ctx, transport, protocols...) // logs the error
+		return conn
+	}
+}
+
+// startHandshake runs the handshake on a goroutine, because it cannot be resumed after a read has
+// failed, and because it takes too long for a loop.
+func (l *Loop) startHandshake(c *Conn, handshake handshakeFunc) {
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &session{c: c, cancel: cancel}
+	s.arrived.L = &s.mu
+	c.tls = s
 	go func() {
-		conn, _ := l.srv.opts.TLS.Handshake(ctx, s, protocols...) // logs the error
+		conn := handshake(ctx, s)
 		s.mu.Lock()
 		s.ended = true
 		s.result = conn
@@ -101,7 +111,7 @@ func (l *Loop) receiveRecords(c *Conn, data []byte) {
 	s.arrived.Signal()
 	s.mu.Unlock()
 	if s.charge(handshakeMemory + capacity); size > earlyBytesMax {
-		c.abandon(ErrGatherBudget)
+		c.Abandon(ErrGatherBudget)
 	}
 }
 
@@ -136,6 +146,7 @@ func (l *Loop) advanceHandshake(s *session) {
 	}
 	if conn != nil {
 		s.conn = conn
+		c.writeGreeting()
 	} else if ended {
 		c.CloseAfterIteration(ErrHandshake)
 	}

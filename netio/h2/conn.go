@@ -2,6 +2,7 @@ package h2
 
 import (
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"golang.org/x/net/http2/hpack"
@@ -154,6 +155,9 @@ func (c *Conn) Trust() {
 
 // Streams returns the number of open streams, including those that only wait to be written.
 func (c *Conn) Streams() int { return len(c.streams) }
+
+// AllStreams returns the open streams in a new slice, which is valid for this iteration.
+func (c *Conn) AllStreams() []*Stream { return slices.Clone(c.streams) }
 
 // GoAway tells the client to start no more calls. Those that are running or on their way continue,
 // and the connection is closed after the last one.

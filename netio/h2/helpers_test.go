@@ -189,7 +189,7 @@ func (v service) Message(s *Stream, msg []byte) {
 	}
 	switch s.Path() {
 	case "/t/Echo":
-		s.Send(msg[:len(msg)/2], nil, msg[len(msg)/2:])
+		s.Send(msg)
 	case "/t/Sum":
 		s.Send(checksum(msg))
 	case "/t/Slow":

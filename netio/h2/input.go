@@ -168,6 +168,7 @@ func (s *Stream) receivePart(part []byte) {
 	s.prefixLen = 0
 	s.size = 0
 	s.starving.Remove()
+	s.requests++
 	c.handler.Message(s, msg)
 	// Otherwise the handler is probably still working on a copy, and further requests should wait.
 	if !s.paused && !s.ended {

@@ -6,13 +6,13 @@ import (
 	"peregrine/netio"
 )
 
-// Send sends one message, which is the concatenation of parts, after the response's headers if it
-// is the first. It copies the parts. What the client has no room for is queued without limit, at
-// the risk of eviction, so a handler with much to send should ask IsBackedUp. Send does nothing if
-// IsDone. A failed write calls Handler.Closed before Send returns.
+// Send sends one message, after the response's headers if it is the first. It copies msg. What the
+// client has no room for is queued without limit, at the risk of eviction, so a handler with much
+// to send should ask IsBackedUp. Send does nothing if IsDone. A failed write calls Handler.Closed
+// before Send returns.
 //
 // hot: 0 allocs.
-func (s *Stream) Send(parts ...[]byte) {
+func (s *Stream) Send(msg []byte) {
 	if s.IsDone() {
 		s.undelivered = !s.closed || s.undelivered
 		return
@@ -27,14 +27,10 @@ func (s *Stream) Send(parts ...[]byte) {
 	if s.size == 0 {
 		s.releaseGrant()
 	}
-	size := 0
-	for _, part := range parts {
-		size += len(part)
-	}
 	var prefix [prefixBytes]byte
-	binary.BigEndian.PutUint32(prefix[1:], uint32(size))
+	binary.BigEndian.PutUint32(prefix[1:], uint32(len(msg)))
 	c.earn(earnedPerMessage)
-	s.write(prefix[:], parts, prefixBytes+size)
+	s.write(prefix[:], [][]byte{msg}, prefixBytes+len(msg))
 }
 
 // write sends part and then parts, which together have size bytes, as far as there is room, and

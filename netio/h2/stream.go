@@ -49,6 +49,7 @@ type Stream struct {
 	endPending  bool // all input has arrived, and HalfClosed is owed
 	paused      bool
 	delivering  bool // consume is running
+	requests    int  // see Requests
 	prefixLen   uint8
 	prefix      [prefixBytes]byte
 	size        int           // of the message being received, if its prefix is complete
@@ -90,6 +91,9 @@ func (s *Stream) Header(name string) string {
 
 // Timeout returns the request's grpc-timeout, if it has one. The transport does not enforce it.
 func (s *Stream) Timeout() (timeout time.Duration, ok bool) { return max(s.timeout, 0), s.timeout >= 0 }
+
+// Requests returns the number of calls of Handler.Message, including a running one.
+func (s *Stream) Requests() int { return s.requests }
 
 // IsDone reports whether Send would be in vain: the call has been finished, by the handler or
 // because of a bad message, or the stream or its connection has been closed.

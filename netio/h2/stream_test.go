@@ -104,7 +104,7 @@ func TestWaitingRequestHoldsOneWindowUntilAResponse(t *testing.T) {
 			if c.input.used > initialWindow+4*holdBytes {
 				t.Errorf("%d bytes are held", c.input.used)
 			}
-			c.Stream(1).Send()
+			c.Stream(1).Send(nil)
 		})
 		p.expect(t, w, `HEADERS 1 :status=200; WINDOW 3 550854; DATA 1 "\x00\x00\x00\x00\x00"`)
 	})
@@ -118,7 +118,7 @@ func TestTextsAreChargedUntilTheStreamIsWritten(t *testing.T) {
 		w.open(3, "Hold")
 		p.exchange(w)
 		s.onLoop(func(c *Conn) {
-			c.Stream(3).Send()
+			c.Stream(3).Send(nil)
 			c.Stream(3).Finish(Internal, text)
 			if c.input.used < 2*len(text)+holdBytes {
 				t.Errorf("%d bytes are charged", c.input.used)
