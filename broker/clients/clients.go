@@ -56,6 +56,8 @@ type Client struct {
 	SDK      string         // the version of a gRPC client; empty for Remoting
 	LastSeen message.Millis // on the clock of message.SteadyNow
 	Access   *acl.Call      // the request that registered it; nil without access control
+	// Forwarded marks a connection through another node. See distinct.
+	Forwarded bool
 }
 
 // Registry holds the clients of a broker.
@@ -198,16 +200,9 @@ func (r *Registry) find(group string) *ConsumerGroup {
 	return r.consumers[group]
 }
 
-// ConsumerIDs returns the client ids of a group's members, one per connection.
-func (r *Registry) ConsumerIDs(group string) []string {
-	r.change.Lock()
-	defer r.change.Unlock()
-	g := r.find(group)
-	if g == nil {
-		return nil
-	}
-	ids := make([]string, 0, len(g.members))
-	for _, m := range g.members {
+// ConsumerIDs returns the client ids of a group's members, sorted.
+func (r *Registry) ConsumerIDs(group string) (ids []string) {
+	for _, m := range r.Consumers(group) {
 		if m.ID != "" {
 			ids = append(ids, m.ID)
 		}
@@ -228,7 +223,7 @@ func (r *Registry) Consumers(group string) []Client {
 	for _, m := range g.members {
 		list = append(list, m.Client)
 	}
-	return list
+	return distinct(list)
 }
 
 // Producers returns the members of a producer group and whether the group is known.
@@ -240,19 +235,15 @@ func (r *Registry) Producers(group string) ([]Client, bool) {
 	for _, c := range clients {
 		list = append(list, *c)
 	}
-	return list, known
+	return distinct(list), known
 }
 
 // FindConsumer returns the member of a consumer group with a client id
 // (ConsumerManager.findChannel).
 func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
-	r.change.Lock()
-	defer r.change.Unlock()
-	if g := r.find(group); g != nil {
-		for _, m := range g.members {
-			if m.ID == clientID {
-				return m.Client, true
-			}
+	for _, c := range r.Consumers(group) {
+		if c.ID == clientID {
+			return c, true
 		}
 	}
 	return Client{}, false
@@ -279,6 +270,7 @@ func (r *Registry) AllProducers() map[string][]Client {
 		for _, c := range clients {
 			list[group] = append(list[group], *c)
 		}
+		list[group] = distinct(list[group])
 	}
 	return list
 }

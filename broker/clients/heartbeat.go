@@ -273,7 +273,7 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionDa
 // queues, and others get no consumer.
 func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
 	for conn, other := range g.members {
-		if conn == c.Conn || other.ID != c.ID {
+		if conn == c.Conn || other.ID != c.ID || c.Forwarded || other.Forwarded {
 			continue
 		}
 		if suppressed, write := g.duplicateID.due(c.LastSeen); write {

@@ -10,8 +10,11 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 		if m.producers[producerGroup] {
 			r.leaveProducers(conn, m, producerGroup)
 		}
-		if m.consumers[consumerGroup] && r.leave(conn, m, consumerGroup) {
-			changed = append(changed, consumerGroup)
+		if m.consumers[consumerGroup] {
+			r.leaveForwarded(conn, consumerGroup)
+			if r.leave(conn, m, consumerGroup) {
+				changed = append(changed, consumerGroup)
+			}
 		}
 		r.forget(conn, m)
 	}
@@ -102,8 +105,10 @@ func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain
 
 func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 	delete(m.producers, group)
-	r.releaseProducer(group, r.producers[group][conn])
+	gone := r.producers[group][conn]
+	r.releaseProducer(group, gone)
 	delete(r.producers[group], conn)
+	r.keepReachable(gone, group)
 	if len(r.producers[group]) == 0 {
 		delete(r.producers, group)
 	}

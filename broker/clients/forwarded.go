@@ -1,0 +1,58 @@
+package clients
+
+import (
+	"cmp"
+	"slices"
+)
+
+// A consumer sends its heartbeats to all replicas, and the slaves forward them. So the master has
+// several registrations of one client. If it listed them all, the client would be assigned a share
+// of the queues for each, and take only the first.
+
+// distinct removes the forwarded registrations of clients that have a direct or a more recent one.
+// It modifies list.
+func distinct(list []Client) []Client {
+	if !slices.ContainsFunc(list, func(c Client) bool { return c.Forwarded }) {
+		return list
+	}
+	listed := map[claim]bool{}
+	for _, c := range list {
+		if !c.Forwarded {
+			listed[c.claim()] = true
+		}
+	}
+	slices.SortFunc(list, func(a, b Client) int { return cmp.Compare(b.LastSeen, a.LastSeen) })
+	return slices.DeleteFunc(list, func(c Client) bool {
+		repeats := c.Forwarded && listed[c.claim()]
+		listed[c.claim()] = true
+		return repeats
+	})
+}
+
+// claim includes the user, who could otherwise hide or unregister the client of another one.
+func (c *Client) claim() claim { return claim{id: c.ID, user: c.Access.Username()} }
+
+// leaveForwarded removes the other, forwarded registrations of the consumer on conn. It no longer
+// talks to a node that has left the routes. The caller holds change.
+func (r *Registry) leaveForwarded(conn ConnID, group string) {
+	members := r.find(group).members
+	for other, m := range members {
+		if other != conn && m.Forwarded && m.claim() == members[conn].claim() {
+			r.leave(other, r.connections[other], group)
+			r.forget(other, r.connections[other])
+		}
+	}
+}
+
+// keepReachable lets FindProducer find another connection of a client, after that of gone has left
+// the group. The caller holds change.
+func (r *Registry) keepReachable(gone *Client, group string) {
+	if !gone.Forwarded || r.producerIDs[gone.ID] != nil {
+		return
+	}
+	for _, c := range r.producers[group] {
+		if c.ID == gone.ID {
+			r.producerIDs[c.ID] = c
+		}
+	}
+}
