@@ -1,6 +1,7 @@
 // Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
 // serves no requests itself.
 //
+//	gateway    the ports; passes each request to this broker or to a master on another node
 //	frontend   the event loops and control workers, which the two front ends share
 //	remoting   the Remoting front end
 //	grpc       the gRPC front end
@@ -28,6 +29,7 @@ import (
 	"time"
 
 	"peregrine/broker/frontend"
+	"peregrine/broker/gateway"
 	"peregrine/broker/monitor"
 	"peregrine/broker/remoting"
 	"peregrine/broker/topics"
@@ -47,6 +49,8 @@ type Options struct {
 	ConfigFile string // the broker.conf to which setting changes are saved; may be empty
 	FS         sysio.FS
 	Store      *store.Store
+	// Gateway is that of the Broker which this one replaces, with its ports and clients, or nil.
+	Gateway    *gateway.Gateway
 	Nameserver remoting.Nameserver // nil if this process is not a name server
 	Registrar  topics.Registrar    // notified of every change to the topic table; may be nil
 	// NameServers returns the addresses at which other brokers can be found. It is not called
@@ -113,7 +117,7 @@ func New(o Options) (_ *Broker, err error) {
 			cfg: o.Config.Get(), live: o.Config, file: o.ConfigFile, fs: o.FS, store: o.Store, addr: o.Addr,
 			storeHost: message.HostOf(o.StoreHost), limits: o.Limits, logger: o.Logger, fatal: o.Fatal, bootTime: o.Store.Now(),
 		},
-		frontEnds: frontEnds{namesrv: o.Nameserver, tls: o.TLS, network: o.Network},
+		frontEnds: frontEnds{namesrv: o.Nameserver, gateway: newGateway(o), network: o.Network},
 		scheduler: loop.NewGroup(context.Background()),
 	}
 	if err := b.makeConfigDir(); err != nil {
@@ -142,7 +146,6 @@ func New(o Options) (_ *Broker, err error) {
 	if err != nil {
 		return nil, err
 	}
-	b.cluster = b.newCluster(o)
 	b.monitor = b.newMonitor()
 	b.losses = newLosses(b.offsets, b.logger)
 	b.store.OnTrim(b.losses.trimmed)
@@ -164,7 +167,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	if !b.cfg.StartsAsSlave() {
 		b.role.admitClients()
 	}
-	if err := b.startFrontEnds(ctx, broker, fast, nameserver); err != nil {
+	if err := b.startFrontEnds(ctx, gateway.Ports{Broker: broker, Fast: fast, Namesrv: nameserver, GRPC: b.endpoint}); err != nil {
 		return err
 	}
 	b.scheduler.Go(b.runScheduler)
@@ -173,7 +176,13 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 
 // Stop drains the requests in flight and makes everything durable. It reports whether the shutdown
 // was clean: every record is synced, dispatched and indexed, and the state files are saved.
-func (b *Broker) Stop(drain time.Duration) (clean bool) {
+func (b *Broker) Stop(drain time.Duration) (clean bool) { return b.stop(drain, false) }
+
+// StopForReplacement is Stop, except that the ports stay open and go on forwarding. The caller must
+// pass Gateway to another Broker, or stop it.
+func (b *Broker) StopForReplacement(drain time.Duration) (clean bool) { return b.stop(drain, true) }
+
+func (b *Broker) stop(drain time.Duration, keepPorts bool) (clean bool) {
 	deadline := time.Now().Add(drain)
 	b.unwatch()
 	b.role.stopFollowing() // the role must not change under the steps below
@@ -181,8 +190,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	b.locks.KeepOnClose()
 
 	// First the writers stop: clients, then the broker's own services.
-	b.pops.Shutdown() // a held pop would use up the whole drain
-	stuck := b.stopFrontEnds(drain)
+	stuck := b.stopFrontEnds(drain, keepPorts)
 	b.role.stopServices()
 	if b.live.Get().TimerHandOver && b.role.inOffice() && b.server != nil {
 		took := b.handOverTimers()

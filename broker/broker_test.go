@@ -259,7 +259,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 			t.Errorf("code %d: response %d", code, cmd.Code)
 		}
 	}
-	fast := dial(t, b.front.Addrs()[1].String(), wire.EncodingJSON)
+	fast := dial(t, b.gateway.Net().Addrs()[1].String(), wire.EncodingJSON)
 	for code := range served {
 		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage ||
 			code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||

@@ -35,13 +35,12 @@ func (blockingJob) Reject(*wire.Error) {}
 // by not reading its responses.
 func (b *grpcBroker) pauseJobs() (resume func()) {
 	release := make(chan struct{})
-	port := b.grpc.Bound()
 	for _, l := range b.front.Loops() {
 		done := make(chan struct{})
 		l.Post(frontend.TaskFunc(func() {
 			defer close(done)
 			for c := range l.Conns {
-				if b.front.Addrs()[c.Net.Listener] == port {
+				if c.Port == frontend.PortGRPC {
 					_ = c.Submit(blockingJob{c, release}, frontend.JobOptions{})
 				}
 			}

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
@@ -34,7 +34,7 @@ func startGRPC(t *testing.T, settings ...string) *grpcBroker {
 }
 
 // anyGRPCPort makes a broker serve gRPC on a free port.
-var anyGRPCPort = grpc.Endpoint{Listen: "127.0.0.1:0", Host: "127.0.0.1"}
+var anyGRPCPort = gateway.Endpoint{Listen: "127.0.0.1:0", Host: "127.0.0.1"}
 
 func startGRPCOn(t *testing.T, fsys sysio.FS, o Options, settings ...string) *grpcBroker {
 	t.Helper()

@@ -128,7 +128,7 @@ func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 			}
 			testutil.Eventually(t, "only the honest client is left", func() bool {
 				s := b.Stats()
-				return s.GRPC.Connections == 1 && s.Network.GatheredBytes <= idle && s.Pops.Held == 0
+				return s.Gateway.GRPCConnections == 1 && s.Network.GatheredBytes <= idle && s.Pops.Held == 0
 			})
 			if stream.Context().Err() != nil {
 				t.Error("the honest client's stream has ended")

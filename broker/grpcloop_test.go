@@ -148,7 +148,8 @@ func TestGRPCSendToARetryTopicWithoutRetries(t *testing.T) {
 
 func TestGRPCPanicFailsOnlyItsCall(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), Options{NameServers: func() []string { panic("on purpose") }, Logger: slog.New(slog.DiscardHandler)})
+	b := startGRPCOn(t, faultfs.New(), Options{Logger: slog.New(slog.DiscardHandler)})
+	b.grpc.Addr = func() string { panic("on purpose") }
 	b.createTopic("T", "", 1)
 	c := b.dial("c")
 	stream, _ := c.settings(publishing("T"))

@@ -16,7 +16,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -60,11 +60,11 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 // startBrokerWith is startBroker with the Limits, Nameserver and Logger of o.
 func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
 	t.Helper()
-	return startBrokerOn(t, fsys, dir, o, grpc.Endpoint{}, settings...)
+	return startBrokerOn(t, fsys, dir, o, gateway.Endpoint{}, settings...)
 }
 
 // startBrokerOn is startBrokerWith with a gRPC endpoint.
-func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e grpc.Endpoint, settings ...string) *testBroker {
+func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e gateway.Endpoint, settings ...string) *testBroker {
 	t.Helper()
 	b := newTestBroker(t, fsys, dir, o, settings...)
 	b.EnableGRPC(e)
@@ -95,7 +95,7 @@ func newTestBroker(t testing.TB, fsys sysio.FS, dir string, o Options, settings 
 	b.store = st
 	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911",
 		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"), Limits: o.Limits, Nameserver: o.Nameserver, NameServers: o.NameServers,
-		Network: o.Network, Security: o.Security, TLS: o.TLS,
+		Network: o.Network, Security: o.Security, TLS: o.TLS, Gateway: o.Gateway,
 		Objects: o.Objects, Logger: logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
 	if err != nil {
 		t.Fatal(err)
@@ -117,7 +117,7 @@ func (b *testBroker) start(o Options) {
 	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		t.Fatal(err)
 	}
-	b.addr = b.front.Addrs()[0].String()
+	b.addr = b.gateway.Net().Addrs()[0].String()
 	t.Cleanup(func() { b.stop() })
 }
 

@@ -161,9 +161,9 @@ func (r *role) followHandover(master *ha.Master, running context.CancelFunc) con
 	case running == nil && mandate.HandOver:
 		r.b.logger.Info("handing over to a successor", "epoch", mandate.Epoch)
 		r.lease.handedOver.Store(0)
-		r.setYielding(true)
 		ctx, cancel := context.WithCancel(r.lease.loops.Context())
 		r.lease.loops.Go(func(context.Context) {
+			r.b.gateway.Yield(ctx, func() { r.yield(ctx) })
 			if r.inOffice() {
 				r.settle(ctx, master, time.Now().Add(catchUpMax))
 			}
@@ -176,16 +176,24 @@ func (r *role) followHandover(master *ha.Master, running context.CancelFunc) con
 	case running != nil && !mandate.HandOver && mandate.Epoch != 0: // without a mandate, obey demotes
 		r.b.logger.Warn("the handover was called off; serving again")
 		running()
-		r.setYielding(false)
+		r.resume()
 		return nil
 	}
 	return running
 }
 
-func (r *role) setYielding(yielding bool) {
+// yield stops serving, unless the handover has been called off by ending ctx.
+func (r *role) yield(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.yielding = yielding
+	r.yielding = r.yielding || ctx.Err() == nil
+	r.admit()
+}
+
+func (r *role) resume() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.yielding = false
 	r.admit()
 }
 

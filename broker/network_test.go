@@ -11,7 +11,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	rpc "google.golang.org/grpc"
 
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
 	"peregrine/wire"
@@ -34,7 +34,7 @@ func TestPairOnANetworkInMemory(t *testing.T) {
 		first := network.Host("10.0.0.1")
 		master := newTestBroker(t, faultfs.New(), "/data", Options{Network: first}, smallFiles)
 		master.Join(Replication{Listener: listen(first, "10.0.0.1:10912"), Addr: "10.0.0.1:10912"})
-		master.EnableGRPC(grpc.Endpoint{Listen: "10.0.0.1:8081", Host: "10.0.0.1"})
+		master.EnableGRPC(gateway.Endpoint{Listen: "10.0.0.1:8081", Host: "10.0.0.1"})
 		master.start(Options{})
 		master.addr = strings.Replace(master.addr, "127.0.0.1", "10.0.0.1", 1)
 

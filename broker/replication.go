@@ -43,6 +43,7 @@ type Controller interface {
 	ha.Controller
 	Assignments() <-chan replicas.Assignment
 	Err() error
+	Master() string
 	Mandate() replicas.Mandate
 	Report(replicas.Condition)
 }
@@ -322,6 +323,15 @@ func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error))
 	defer r.mu.Unlock()
 	r.slave = slave
 	r.brokerID = id
+}
+
+// masterAddr returns the Remoting address of the master as far as it is known, or "".
+func (r *role) masterAddr() string {
+	if r.Controller != nil {
+		return r.Controller.Master()
+	}
+	addr, _ := r.FindMaster()
+	return addr
 }
 
 // findClassic finds the master without a controller.

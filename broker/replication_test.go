@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/broker/ha"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/controller/replicas"
@@ -34,15 +34,21 @@ type replica struct {
 	master      *replica // of the last assignment
 	options     Options
 	settings    []string
-	endpoint    grpc.Endpoint
+	endpoint    gateway.Endpoint
 
 	mandate   atomic.Pointer[replicas.Mandate] // if set, it replaces the one that never grows old
 	epoch     atomic.Int32
+	masterAt  atomic.Value // its address
 	condition atomic.Pointer[replicas.Condition]
 	listed    atomic.Bool // with the name servers
 }
 
 func (r *replica) Report(c replicas.Condition) { r.condition.Store(&c) }
+
+func (r *replica) Master() string {
+	addr, _ := r.masterAt.Load().(string)
+	return addr
+}
 
 func (r *replica) Mandate() replicas.Mandate {
 	if m := r.mandate.Load(); m != nil {
@@ -71,10 +77,10 @@ func startReplicaOn(t *testing.T, disk sysio.FS, settings ...string) *replica {
 }
 
 func startReplicaWith(t *testing.T, disk sysio.FS, o Options, settings ...string) *replica {
-	return startReplicaWithGRPC(t, disk, o, grpc.Endpoint{}, settings...)
+	return startReplicaWithGRPC(t, disk, o, gateway.Endpoint{}, settings...)
 }
 
-func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e grpc.Endpoint, settings ...string) *replica {
+func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e gateway.Endpoint, settings ...string) *replica {
 	r := &replica{options: o, settings: settings, endpoint: e}
 	r.open(t, disk)
 	return r
@@ -121,6 +127,7 @@ func (r *replica) open(t testing.TB, disk sysio.FS) {
 
 func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
 	r.master = master
+	r.masterAt.Store(master.addr)
 	r.epoch.Store(epoch)
 	r.assignments <- replicas.Assignment{ID: id, MasterID: masterID, MasterAddr: master.addr, MasterEpoch: epoch,
 		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch}
@@ -226,6 +233,7 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
 	}
 	slave.awaitSync()
+	slave.masterAt.Store("") // so that it cannot forward
 	expect(slave.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
 	expect(slave.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
 	expect(slave.pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/gateway"
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
 	"peregrine/broker/snapshots"
@@ -41,7 +42,7 @@ import (
 // are pauses: it keeps its state, and resumes in place.
 //
 // A role only rises. For a demotion or a truncation, the process replaces the Broker and its store;
-// recovery, which the crash tests cover, then does the work.
+// recovery, which the crash tests cover, then does the work. The gateway keeps the clients.
 
 // masterID is the broker id by which name servers and clients know a master (MixAll.MASTER_ID).
 const masterID = 0
@@ -325,5 +326,13 @@ func (r *role) admit() {
 	}
 	if wasServing && !serving {
 		r.b.pops.WakeAll()
+	}
+	switch { // last, because the requests that it holds follow at once
+	case serving:
+		r.b.gateway.SetRole(gateway.Master)
+	case r.promoted:
+		r.b.gateway.SetRole(gateway.Paused)
+	default:
+		r.b.gateway.SetRole(gateway.Slave)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/broker/delay"
+	"peregrine/broker/gateway"
 	"peregrine/broker/grpc"
 	"peregrine/broker/ha"
 	"peregrine/broker/monitor"
@@ -29,8 +30,9 @@ import (
 // Stats is a snapshot for metrics. The fields are not read atomically as a set.
 type Stats struct {
 	remoting.Stats
-	GRPC   grpc.Stats
-	Access acl.Stats
+	Gateway gateway.Stats
+	GRPC    grpc.Stats
+	Access  acl.Stats
 
 	Sent         uint64 `metric:"messages_in_total" help:"messages stored"`
 	SentBytes    uint64 `metric:"message_bytes_in_total" help:"body bytes of stored messages"`
@@ -95,6 +97,7 @@ func (b *Broker) Stats() Stats {
 	}
 	s.LogDirs = b.store.LogDirUsage()
 	s.Transactions = b.transactions.Stats()
+	s.Gateway = b.gateway.Stats()
 	s.GRPC = b.grpc.Stats()
 	s.Access = b.access.Stats()
 	s.Replication = b.role.Status()
@@ -175,7 +178,7 @@ func (b *Broker) Dispatched() message.PhyOffset { return b.engine.Dispatched() }
 func (b *Broker) DispatchedRecords() int64 { return b.engine.Stats().Dispatch.Records }
 
 // NamesrvAddr returns the name server's bound address, or "" if there is none. Call it after Start.
-func (b *Broker) NamesrvAddr() string { return b.server.NamesrvAddr() }
+func (b *Broker) NamesrvAddr() string { return b.gateway.NamesrvAddr() }
 
 // CloseConn closes a connection that was passed to the name server.
 func (b *Broker) CloseConn(conn any, reason string) { b.server.CloseConn(conn, reason) }

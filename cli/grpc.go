@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/netio"
 )
 
@@ -25,15 +25,18 @@ func (s *service) probePorts() error {
 	return nil
 }
 
-// grpcEndpoint returns the broker's gRPC port. Its Listen is empty if that is off.
-func (s *service) grpcEndpoint() grpc.Endpoint {
-	addr, _ := s.cfg.GRPCAddr()
-	return grpc.Endpoint{Listen: addr, Optional: !s.explicit("peregrine.grpcListen"), Advertise: s.cfg.GRPCAdvertise,
-		Host: s.cfg.Advertised.Host}
+// grpcEndpoint returns the gRPC port. Its Listen is empty if that is off.
+func (p *process) grpcEndpoint() gateway.Endpoint {
+	addr, _ := p.cfg.GRPCAddr()
+	return gateway.Endpoint{Listen: addr, Optional: !p.explicit("peregrine.grpcListen"), Advertise: p.cfg.GRPCAdvertise,
+		Host: p.cfg.Advertised.Host}
 }
 
-// announceGRPC logs what has become of the gRPC port, once the broker has started.
+// announceGRPC logs what has become of the ports for gRPC, once the broker has started.
 func (s *service) announceGRPC() {
+	if addr, advertised := s.cfg.ProxyAddrs(); addr != "" {
+		s.logger.Info("serving the proxy's port", "addr", addr, "advertised", advertised)
+	}
 	if bound, advertised := s.broker.GRPCAddr(); bound.IsValid() {
 		s.logger.Info("serving gRPC", "addr", bound, "advertised", advertised)
 	} else if _, on := s.cfg.GRPCAddr(); on {
@@ -46,7 +49,7 @@ func (s *service) announceGRPC() {
 func (s *service) nameServers() []string {
 	cfg := s.live.Get()
 	addrs := slices.DeleteFunc(cfg.NameServers(), cfg.IsEmbeddedNamesrv)
-	if embedded := s.broker.NamesrvAddr(); embedded != "" {
+	if embedded := s.gateway.NamesrvAddr(); embedded != "" {
 		addrs = append(addrs, embedded)
 	}
 	return addrs

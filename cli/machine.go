@@ -63,6 +63,9 @@ func (i *Instance) Release() {
 	if s.abandoned {
 		s.broker.Stop(time.Second)
 	}
+	if s.gateway != nil {
+		_ = s.gateway.Stop(0) // it has no broker if a reopen has failed
+	}
 	if s.store != nil {
 		_ = s.store.Close(false) // this does nothing if it is closed
 	}

@@ -11,7 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/broker/cluster"
 	"peregrine/broker/frontend"
+	"peregrine/broker/gateway"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/budget"
@@ -108,14 +110,19 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	}
 	defer s.stop()
 
-	front := frontend.New(frontend.Options{
-		Config: config.NewLive(cfg, nil), Access: s.access, TLS: p.tls, Logger: p.logger, OnError: s.fail,
-	})
-	server = remoting.NewNameserver(front, cfg.BrokerAddr(), names, s.access, p.logger)
-	if err := front.Start(s.ctx); err != nil {
+	ports := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(nil, p.security), TLS: p.tls, Logger: p.logger, OnError: s.fail})
+	if err := ports.Prepare(gateway.Ports{Namesrv: cfg.BrokerAddr()}); err != nil {
+		return exit.Usage, err
+	}
+	front := frontend.New(frontend.Options{Config: config.NewLive(cfg, nil), Net: ports.Net(), Logger: p.logger})
+	server = remoting.NewNameserver(front, names, s.access, p.logger)
+	front.Start()
+	defer front.Stop()
+	ports.Attach(&gateway.Broker{Front: front, Access: s.access})
+	if err := ports.Start(s.ctx); err != nil {
 		return exit.Port, err
 	}
-	defer front.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
+	defer ports.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
 	defer names.Stopping()
 	scanner := loop.NewGroup(s.ctx)
 	scanner.Go(names.Run)
@@ -125,7 +132,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	registerNamesrv(metrics, names.Counts)
 	return s.serve(cmd.OutOrStdout(), standaloneServer{
 		name:      "name server",
-		addr:      server.NamesrvAddr(),
+		addr:      ports.NamesrvAddr(),
 		logAttrs:  []any{"kvConfigPath", kvPath},
 		metrics:   metrics,
 		live:      front.Stuck,

@@ -18,7 +18,7 @@ import (
 	"peregrine/perf"
 )
 
-// process is what the commands serve, namesrv and controller have in common.
+// process is what the commands serve, proxy, namesrv and controller have in common.
 type process struct {
 	version string
 	cfg     *config.Config // the configuration at startup
@@ -68,7 +68,7 @@ func stopSignals() <-chan os.Signal {
 	return signals
 }
 
-// standalone is a process without a broker: a name server, a controller or both.
+// standalone is a process without a broker: a proxy, a name server or a controller.
 type standalone struct {
 	*process
 	access  *acl.Table      // nil without access control
@@ -111,6 +111,7 @@ type standaloneServer struct {
 	live       func() error
 	ready      func() error
 	notReady   string // the code that /readyz reports if ready fails
+	leave      func() // if set, runs after a signal, while the HTTP port is still open
 	fatalCode  int    // the exit code after a fatal error
 }
 
@@ -139,6 +140,9 @@ func (s *standalone) serve(stdout io.Writer, server standaloneServer) (int, erro
 		return server.fatalCode, context.Cause(s.ctx)
 	case sig := <-s.signals:
 		s.logger.Info("stopping", "signal", sig.String())
+		if server.leave != nil {
+			server.leave()
+		}
 		return exit.OK, nil
 	}
 }

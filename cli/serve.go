@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/broker"
+	"peregrine/broker/gateway"
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -52,30 +53,42 @@ func serveCommand(version string) *cobra.Command {
 	return cmd
 }
 
-// serve runs the broker until a signal or a fatal error.
-func serve(cmd *cobra.Command, args []string, version string) error {
-	stdout, stderr := cmd.OutOrStdout(), cmd.ErrOrStderr()
-	cfg, report, err := config.Load(args, config.Getenv, os.ReadFile)
+// loader is config.Load or config.LoadProxy.
+type loader func(args []string, getenv func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error)
+
+// loadConfig returns a resolved configuration. That is nil if the command is done, because it has
+// failed or was only to print something.
+func loadConfig(cmd *cobra.Command, args []string, load loader) (*config.Config, config.Report, error) {
+	cfg, report, err := load(args, config.Getenv, os.ReadFile)
 	if errors.Is(err, config.ErrHelp) {
-		return cmd.Help()
+		return nil, report, cmd.Help()
+	}
+	if err == nil {
+		err = resolveBindAddress(cfg)
 	}
 	if err != nil {
-		return exit.With(exit.Usage, err)
-	}
-	if err := resolveBindAddress(cfg); err != nil {
-		return exit.With(exit.Usage, err)
+		return nil, report, exit.With(exit.Usage, err)
 	}
 	cfg.Resolve(config.ThisMachine())
-	if report.Print != config.PrintNothing {
-		for _, line := range report.Lines() {
-			fmt.Fprintln(stderr, "peregrine: warning:", line)
-		}
-		if err := cfg.Write(stdout, report.Print == config.PrintImportant); err != nil {
-			return exit.With(exit.Failed, err)
-		}
-		return nil
+	if report.Print == config.PrintNothing {
+		return cfg, report, nil
 	}
-	p := startProcess(stderr, version, cfg, report)
+	for _, line := range report.Lines() {
+		fmt.Fprintln(cmd.ErrOrStderr(), "peregrine: warning:", line)
+	}
+	if err := cfg.Write(cmd.OutOrStdout(), report.Print == config.PrintImportant); err != nil {
+		return nil, report, exit.With(exit.Failed, err)
+	}
+	return nil, report, nil
+}
+
+// serve runs the broker until a signal or a fatal error.
+func serve(cmd *cobra.Command, args []string, version string) error {
+	cfg, report, err := loadConfig(cmd, args, config.Load)
+	if cfg == nil {
+		return err
+	}
+	p := startProcess(cmd.ErrOrStderr(), version, cfg, report)
 	defer p.log.Close()
 	s := newService(p, Machine{FS: sysio.OS{}})
 	if report.File != "" {
@@ -92,7 +105,7 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 			return exit.With(exit.Usage, err)
 		}
 	}
-	return exit.With(s.run(stdout))
+	return exit.With(s.run(cmd.OutOrStdout()))
 }
 
 // service holds the components of a running process.
@@ -108,7 +121,8 @@ type service struct {
 
 	store     *store.Store
 	broker    *broker.Broker
-	namesrv   *namesrv.Server // nil without the embedded name server
+	gateway   *gateway.Gateway // of the first broker, and then of all
+	namesrv   *namesrv.Server  // nil without the embedded name server
 	registrar *registration
 	replication
 
@@ -256,7 +270,7 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 
 // stopToReopen returns errReopen unless goroutines may still be using the store.
 func (s *service) stopToReopen() (int, error) {
-	if !s.broker.Stop(reopenDrain) {
+	if !s.broker.StopForReplacement(reopenDrain) {
 		return exit.NotClean, errors.New("the broker did not stop for its change of role (see the log); start it again")
 	}
 	if err := s.store.Close(true); err != nil {
@@ -323,6 +337,9 @@ func (s *service) listenAddrs() []string {
 	if nameserver, ok := s.cfg.NamesrvAddrToListen(); ok {
 		addrs = append(addrs, nameserver)
 	}
+	if proxy, _ := s.cfg.ProxyAddrs(); proxy != "" {
+		addrs = append(addrs, proxy)
+	}
 	return addrs
 }
 
@@ -375,10 +392,14 @@ func (s *service) open() (int, error) {
 		options.Nameserver = s.namesrv
 		options.Registrar = registrars{s.namesrv, s.registrar}
 	}
+	options.Gateway = s.gateway
 	options.NameServers = s.nameServers
 	s.broker, err = broker.New(options)
 	if err != nil {
 		return close(err)
+	}
+	if s.gateway == nil {
+		s.gateway = s.broker.Gateway()
 	}
 	s.registrar.broker.Store(s.broker)
 	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "dispatching the log to the queues", Percent: 99})
@@ -430,12 +451,12 @@ func (s *service) listen() (int, error) {
 	if err := s.broker.Start(ctx, s.cfg.BrokerAddr(), fast, nameserver); err != nil {
 		return exit.Port, err
 	}
-	s.announceGRPC()
 	return exit.OK, nil
 }
 
 // announce logs the startup summary and prints the ready line.
 func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
+	s.announceGRPC()
 	advertised := s.cfg.Advertised
 	console := ""
 	if web == "" {

@@ -88,7 +88,7 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 			Cluster: cfg.BrokerClusterName, Broker: cfg.BrokerName, FlushMode: cfg.FlushDiskType,
 			MessagesIn: s.Sent, MessagesOut: s.Pulled + s.Pops.Delivered, BytesIn: s.SentBytes, Rejected: s.SendFailed,
 			DeadLetters:         s.DeadLetters + s.Pops.DeadLettered,
-			RemotingConnections: max(s.Network.Connections-int64(s.GRPC.Connections), 0), GRPCConnections: s.GRPC.Connections,
+			RemotingConnections: max(s.Network.Connections-int64(s.Gateway.GRPCConnections), 0), GRPCConnections: s.Gateway.GRPCConnections,
 			DiskUsedPercent: s.Retention.UsedPercent, Replication: replicationOf(&s.Replication),
 			Log: logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed,
 				OldestStored: max(s.OldestStored, 0)},

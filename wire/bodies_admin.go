@@ -68,6 +68,9 @@ type KVTable struct {
 // reports the host:port of its gRPC port, if that is open.
 const RuntimeGRPCAddr = "peregrineGrpcAddr"
 
+// RuntimeGRPCOff is the value of RuntimeGRPCAddr for a broker without a gRPC port.
+const RuntimeGRPCOff = "off"
+
 // TopicList is the body of the responses that list topics (body.TopicList).
 type TopicList struct {
 	BrokerAddr string   `json:"brokerAddr,omitempty"`

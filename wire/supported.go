@@ -185,6 +185,7 @@ var supportedCodes = []SupportedCode{
 	{RequestSwitchTimerEngine, "SWITCH_TIMER_ENGINE", RoleBroker, "Update cluster", SwitchTimerEngineRequestHeader{}, nil},
 	{RequestGetSnapshot, "GET_SNAPSHOT", RoleBroker, "super", GetSnapshotRequestHeader{}, GetSnapshotResponseHeader{}},
 	{RequestDrainBroker, "DRAIN_BROKER", RoleBroker, "Update cluster", DrainBrokerRequestHeader{}, DrainBrokerResponseHeader{}},
+	{RequestForwardConnection, "FORWARD_CONNECTION", RoleBroker, "super", nil, nil},
 	{RequestPopMessage, "POP_MESSAGE", RoleBroker, "Sub topic consumerGroup", PopMessageRequestHeader{}, PopMessageResponseHeader{}},
 	{RequestAckMessage, "ACK_MESSAGE", RoleBroker, "Sub consumerGroup handle", AckMessageRequestHeader{}, nil},
 	{RequestPeekMessage, "PEEK_MESSAGE", RoleBroker, "Sub topic consumerGroup", PeekMessageRequestHeader{}, PopMessageResponseHeader{}},

@@ -59,12 +59,17 @@ func (c *Client) Brokers() (info wire.ClusterInfo, err error) {
 
 // Route returns a name server's queues of a topic, or none if it does not know the topic.
 func (c *Client) Route(topic string) ([]wire.QueueData, error) {
-	var route wire.TopicRouteData
-	err := c.callNameServer(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic}, &route)
-	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseTopicNotExist {
-		return nil, nil
-	}
+	route, err := c.FullRoute(topic)
 	return route.QueueDatas, err
+}
+
+// FullRoute is like Route, and also returns the brokers.
+func (c *Client) FullRoute(topic string) (route wire.TopicRouteData, err error) {
+	err = c.callNameServer(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic}, &route)
+	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseTopicNotExist {
+		return route, nil
+	}
+	return route, err
 }
 
 // callNameServer tries the name servers until one responds. It returns to a preferred one that has

@@ -1,7 +1,6 @@
 package frontend
 
 import (
-	"errors"
 	"time"
 
 	"peregrine/broker/clients"
@@ -16,9 +15,8 @@ import (
 // Conn.Net.Out attached, and must not block. A write can close the connection, so Closed may be
 // called in the middle of any other method.
 type Handler interface {
-	// Receive gets a frame, or with Port.Protocol any piece of the input. data is read-only, and
-	// valid until the sends of the iteration are committed.
-	Receive(data []byte)
+	// EndPolls answers the requests other than pops that wait for a message.
+	EndPolls()
 	// Drained follows netio.Conn.IsBackedUp; see netio.MailDrained.
 	Drained()
 	// Closed is called once. Afterwards only Committed and Consumer.Respond are called.
@@ -46,15 +44,19 @@ type Request struct {
 	Call  any   // a pointer, or nil
 }
 
-// Conn is a client's connection. Other goroutines may read only ID, Host, Loop, and the addresses
-// and the Ref of Net. Its methods are for its loop, unless they say otherwise.
+// Conn is a client's connection. Other goroutines may read only Client, ID, Host, Loop, and the
+// addresses and the Ref of Net. Its methods are for its loop, unless they say otherwise.
 type Conn struct {
+	Client
 	Net  *netio.Conn
 	Loop *Loop
 	ID   clients.ConnID
 	Host message.Host // the client's address as it is stored in records
+	// Moved tells Protocol.Forget that the client has not left, and so keeps what it holds.
+	Moved bool
 
 	handler Handler
+	element linked.Element[*Conn] // in Loop.conns
 	closed  bool
 
 	pops     linked.List[*Pop] // those that are parked, woken or on a worker
@@ -70,7 +72,7 @@ type Conn struct {
 	changeJobs int
 }
 
-// Handler returns the result of Port.Open.
+// Handler returns the result of Protocol.Open.
 func (c *Conn) Handler() Handler { return c.handler }
 
 // Finish completes a request that Submit has counted, and runs t on the loop. Any goroutine may
@@ -93,27 +95,26 @@ func (c *Conn) Attach() bool {
 	return !c.closed
 }
 
-var errUntrustedProxy = errors.New("PROXY header from a peer that is not in peregrine.trustedProxies")
-
-// proxied runs when a PROXY header has named the client. With access control, only a trusted peer
-// may send one.
-func (s *Server) proxied(nc *netio.Conn) {
-	nc.State.(*Conn).Host = message.HostOf(nc.Remote)
-	if s.o.Access != nil && nc.Remote != nc.Source {
-		_ = s.o.Access.RejectProxy(nc.Source, nc.Remote)
-		nc.CloseAfterIteration(errUntrustedProxy)
+// EndPolls answers the held pulls and pops as if their time were up, so that the client asks again.
+func (c *Conn) EndPolls() {
+	if c.Attach() {
+		c.cancelPops()
+		c.handler.EndPolls()
 	}
 }
 
-// drained resumes whatever has waited for the client to read.
-func (c *Conn) drained() {
+// Drained resumes whatever has waited for the client to read; see netio.MailDrained.
+func (c *Conn) Drained() {
 	c.resumeJobs()
 	c.handler.Drained()
 	c.resumePops()
 }
 
-func (c *Conn) onClose() {
+// Close releases what c holds, because Net has closed or is no longer served here. See Moved.
+func (c *Conn) Close(moved bool) {
+	c.Moved = moved
 	c.closed = true
+	c.element.Remove()
 	c.Loop.server.pool.connClosed(c.jobs)
 	c.cancelPops()
 	c.handler.Closed()

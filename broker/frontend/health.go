@@ -58,7 +58,7 @@ func (s *Server) Stuck() error {
 	return fmt.Errorf("%s has been %w for %v", who, ErrStuck, longest.Round(time.Second))
 }
 
-// watch logs stuck goroutines and reports a failure of the network engine.
+// watch logs stuck goroutines.
 func (s *Server) watch() {
 	ticker := time.NewTicker(logInterval)
 	defer ticker.Stop()
@@ -69,10 +69,7 @@ func (s *Server) watch() {
 				s.o.Logger.Error("request processing is stuck",
 					"err", err, "hint", "check the disk; /debug/pprof/goroutine?debug=2 shows where")
 			}
-		case <-s.net.Done():
-			if err := s.net.Err(); err != nil {
-				s.o.OnError(err)
-			}
+		case <-s.stopping:
 			return
 		}
 	}

@@ -41,9 +41,9 @@ const (
 	// NamesrvWorkers is the number of workers in each of the name server's lanes.
 	NamesrvWorkers = 2
 
-	// stuckAfterDefault is how long one request may take before the health checks fail. It is far
+	// StuckAfter is how long one request may take before the health checks fail. It is far
 	// above the timeouts of clients, because a failed liveness check restarts the process.
-	stuckAfterDefault = 30 * time.Second
+	StuckAfter = 30 * time.Second
 
 	// logInterval is the minimum time between two log lines about one condition.
 	logInterval = 10 * time.Second

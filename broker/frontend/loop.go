@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/produce"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
@@ -23,7 +24,7 @@ func (f TaskFunc) RunOnLoop() { f() }
 // Loop is the state of one event loop. Only that loop may use it, except for Index and Post.
 type Loop struct {
 	Index int
-	Net   *netio.Loop // nil until Server.Start
+	Net   *netio.Loop
 	// Batch has the sends of this iteration, of all protocols. A request calls BeginSend, adds its
 	// messages, and calls Conn.EndSend. It is nil without a broker.
 	Batch *produce.Batch
@@ -31,6 +32,7 @@ type Loop struct {
 	AppendTook time.Duration
 
 	server   *Server
+	conns    linked.List[*Conn]
 	atEnd    []func()
 	sends    []batchedSend
 	appended int // records of this iteration that dispatch has not been told about
@@ -50,7 +52,7 @@ type batchedSend struct {
 }
 
 func newLoop(s *Server, index, count int) *Loop {
-	l := &Loop{Index: index, server: s}
+	l := &Loop{Index: index, server: s, Net: s.net.Loop(index)}
 	l.deadlines.loop = l
 	l.gate.init(l, int(s.memory.Outbound)/4/count)
 	if s.o.Produce != nil {
@@ -69,13 +71,13 @@ func (l *Loop) AtIterationEnd(f func()) { l.atEnd = append(l.atEnd, f) }
 //
 // hot: 0 allocs if t is a pointer; no system call if the loop is at work.
 func (l *Loop) Post(t Task) bool {
-	return l.server.net.Post(l.Index, netio.Mail{Kind: netio.MailRerun, Held: t})
+	return l.server.net.Post(l.Index, netio.Mail{Kind: netio.MailRerun, Pos: l.server.id, Held: t})
 }
 
-// Conns iterates over the open connections of the loop, of all protocols.
+// Conns iterates over the open connections of the loop, of all protocols. They may close meanwhile.
 func (l *Loop) Conns(yield func(*Conn) bool) {
-	for nc := range l.Net.Conns {
-		if !yield(nc.State.(*Conn)) {
+	for _, c := range l.conns.Values() {
+		if !c.closed && !yield(c) {
 			return
 		}
 	}
@@ -152,24 +154,19 @@ func (l *Loop) dispatch() {
 	l.server.o.Engine.DispatchInline()
 }
 
-// handler implements netio.Handler.
-type handler struct{ *Server }
-
-func (h handler) Opened(nc *netio.Conn) {
-	c := &Conn{Net: nc, Loop: nc.Loop().State.(*Loop), ID: clients.NewConnID(), Host: message.HostOf(nc.Remote)}
-	nc.State = c
-	c.handler = h.ports[nc.Listener].Open(c)
+// Open begins to serve a connection, whose addresses are final. Conn.Close ends that.
+func (l *Loop) Open(nc *netio.Conn, client Client) *Conn {
+	c := &Conn{Client: client, Net: nc, Loop: l, ID: clients.NewConnID(), Host: message.HostOf(nc.Remote)}
+	c.handler = l.server.protocols[client.Port].Open(c)
+	c.element.Value = c
+	l.conns.PushBack(&c.element)
+	return c
 }
 
-// hot: 0 allocs.
-func (handler) Frame(nc *netio.Conn, frame []byte) { nc.State.(*Conn).handler.Receive(frame) }
-
-// IterationEnd appends what the iteration has collected.
+// IterationEnd appends what the iteration has collected; see netio.Handler.
 //
 // hot: 0 allocs.
-func (handler) IterationEnd(nl *netio.Loop) {
-	l := nl.State.(*Loop)
-
+func (l *Loop) IterationEnd() {
 	// A response can let a protocol continue with input that it has held back.
 	for len(l.sends) > 0 || len(l.acks.requests) > 0 {
 		if len(l.sends) > 0 {
@@ -186,25 +183,19 @@ func (handler) IterationEnd(nl *netio.Loop) {
 // for it.
 //
 // hot: 0 allocs.
-func (handler) IterationWritten(nl *netio.Loop) {
-	if l := nl.State.(*Loop); l.appended > 0 {
+func (l *Loop) IterationWritten() {
+	if l.appended > 0 {
 		l.dispatch()
 	}
 }
 
 // Mail handles an event posted by another goroutine, a timer or the loop itself.
-func (handler) Mail(nl *netio.Loop, m netio.Mail) {
-	nc := nl.Conn(m.Ref) // which attaches its output buffer
-	switch m.Kind {
-	case netio.MailFlushed:
-		nl.State.(*Loop).gate.release()
-	case netio.MailRerun:
+func (l *Loop) Mail(m netio.Mail) {
+	switch {
+	case m.Kind == netio.MailFlushed:
+		l.gate.release()
+	case m.Pos == l.server.id: // a timer of an earlier Server would use a store that is closed
+		l.Net.Conn(m.Ref) // which attaches its output buffer
 		m.Held.(Task).RunOnLoop()
-	case netio.MailDrained:
-		if nc != nil {
-			nc.State.(*Conn).drained()
-		}
 	}
 }
-
-func (handler) Closed(nc *netio.Conn, _ error) { nc.State.(*Conn).onClose() }

@@ -216,13 +216,7 @@ func (c *Conn) resumePops() {
 
 func (c *Conn) cancelPops() {
 	// A consumer's Respond may cancel other pops, so the lists cannot be walked meanwhile.
-	var all []*Pop
-	for _, list := range [...]*linked.List[*Pop]{&c.pops, &c.deferred} {
-		for e := list.Front(); e != nil; e = e.Next() {
-			all = append(all, e.Value)
-		}
-	}
-	for _, p := range all {
+	for _, p := range append(c.pops.Values(), c.deferred.Values()...) {
 		if p.conn == c {
 			p.Cancel()
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"container/list"
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +18,7 @@ import (
 // Lane is a class of jobs with its own workers, so that it never waits for another class.
 type Lane uint8
 
-// The lanes. Those of the name server have workers only if a port has LaneNamesrv.
+// The lanes. Those of the name server have workers only if PortNamesrv is served.
 const (
 	LaneBroker  Lane = iota
 	LaneNamesrv      // may parse large bodies and write files
@@ -62,10 +61,10 @@ type queuedJob struct {
 // jobQueue holds the jobs of one connection.
 type jobQueue struct {
 	// Immutable.
-	conn   *Conn
-	port   *Port
-	ctx    context.Context // ends when the connection closes
-	cancel context.CancelFunc
+	conn     *Conn
+	protocol *Protocol
+	ctx      context.Context // ends when the connection closes
+	cancel   context.CancelFunc
 
 	// Guarded by workerPool.mu.
 	jobs    []queuedJob
@@ -97,7 +96,7 @@ func (w *Worker) Context() context.Context { return w.queue.ctx }
 func (w *Worker) Queued() time.Time { return w.job.since }
 
 // workerPool runs the jobs. Connections take turns, one job at a time. Each is served in order and
-// Port.Forget comes last, so a heartbeat cannot register a connection that has been cleaned up.
+// Protocol.Forget comes last, so a heartbeat cannot register a connection that has been cleaned up.
 type workerPool struct {
 	server    *Server
 	workers   []*Worker
@@ -127,7 +126,7 @@ func (p *workerPool) start() {
 	if s.o.Produce != nil {
 		workers[LaneBroker] = cmp.Or(s.o.Config.Get().ControlWorkers, brokerWorkersAuto)
 	}
-	if slices.ContainsFunc(s.ports, func(port Port) bool { return port.Lane == LaneNamesrv }) {
+	if s.protocols[PortNamesrv].Open != nil {
 		workers[LaneNamesrv] = NamesrvWorkers
 		workers[LaneRoutes] = NamesrvWorkers
 	}
@@ -159,14 +158,15 @@ var errWorkersBusy = wire.Busy(wire.CauseControlQueue,
 func (c *Conn) Submit(job Job, o JobOptions) *wire.Error {
 	s := c.Loop.server
 	if c.closed {
-		return errWorkersBusy // nothing may follow Port.Forget
+		return errWorkersBusy // nothing may follow Protocol.Forget
 	}
 	if c.jobs == nil {
-		c.jobs = &jobQueue{conn: c, port: &s.ports[c.Net.Listener]}
+		c.jobs = &jobQueue{conn: c, protocol: &s.protocols[c.Port]}
 		c.jobs.ctx, c.jobs.cancel = context.WithCancel(context.Background())
 	}
 	q := c.jobs
-	queued := queuedJob{Job: job, permit: o.Permit, cost: int64(jobBytes + o.Bytes), since: time.Now(), lane: cmp.Or(o.Lane, q.port.Lane)}
+	queued := queuedJob{Job: job, permit: o.Permit, cost: int64(jobBytes + o.Bytes), since: time.Now()}
+	queued.lane = cmp.Or(o.Lane, q.protocol.Lane)
 	if !s.pool.makeRoom(q, queued.cost) {
 		s.Throttled(errWorkersBusy.Cause, errWorkersBusy.Remark)
 		return errWorkersBusy
@@ -270,7 +270,7 @@ func (p *workerPool) schedule(q *jobQueue) {
 	if q.running || q.ready != nil || !q.closed && (len(q.jobs) == 0 || q.posted > jobsPostedMax) {
 		return
 	}
-	q.readyIn = q.port.Lane
+	q.readyIn = q.protocol.Lane
 	if len(q.jobs) > 0 {
 		q.readyIn = q.jobs[0].lane
 	}
@@ -377,8 +377,8 @@ func (p *workerPool) run(w *Worker, l Lane) {
 		}
 		w.activity.Begin()
 		if job.Job == nil {
-			if q.port.Forget != nil {
-				q.port.Forget(q.conn)
+			if q.protocol.Forget != nil {
+				q.protocol.Forget(q.conn)
 			}
 			continue // q stays marked as running, so it is never scheduled again
 		}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
 	"peregrine/wire"
 )
 
@@ -54,13 +55,13 @@ func (c *call) authenticate() error {
 		return nil
 	}
 	var err *wire.Error
-	authorization, dateTime := c.stream.Header(headerAuthorization), c.stream.Header(headerDateTime)
+	authorization, dateTime := c.stream.Header(frontend.HeaderAuthorization), c.stream.Header(frontend.HeaderDateTime)
 	c.credentials, err = rule.GRPC(&c.conn.loop.verifier, authorization, dateTime, c.conn.remote())
 	if err != nil {
 		return denial(err)
 	}
 	c.access = &c.credentials
-	c.conn.transport.Trust()
+	c.conn.front.Streams.Trust()
 	return nil
 }
 

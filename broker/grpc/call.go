@@ -7,19 +7,9 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
 	"peregrine/netio/h2"
 )
-
-// The metadata that the front end reads.
-const (
-	headerClientID      = "x-mq-client-id"
-	headerLanguage      = "x-mq-language"
-	headerVersion       = "x-mq-client-version"
-	headerAuthorization = "authorization"
-	headerDateTime      = "x-mq-date-time"
-)
-
-var headers = []string{headerClientID, headerLanguage, headerVersion, headerAuthorization, headerDateTime}
 
 // call is one gRPC call. It belongs to its connection's loop. Work that leaves the loop may use the
 // constant fields and access, which the loop leaves alone meanwhile.
@@ -35,9 +25,9 @@ type call struct {
 	access      *acl.Call // points to credentials; nil without access control
 	credentials acl.Call
 
-	stream    *h2.Stream // nil once it has been closed
-	requested bool       // a request has arrived
-	succeeded bool       // it has been finished with the gRPC status OK
+	stream    frontend.Stream // nil once it has been closed
+	requested bool            // a request has arrived
+	succeeded bool            // it has been finished with the gRPC status OK
 	// A call is reused after its stream, unless it is then pinned by the batch or by a pop, or has
 	// ever left the loop.
 	pinned, escaped bool
@@ -74,18 +64,19 @@ func (r callRef) post(f func(*call)) {
 	})
 }
 
-// open starts a call whose headers have arrived.
+// Opened starts a call whose headers have arrived.
 //
 // hot: 0 allocs.
-func (c *call) open() {
+func (c *call) Opened() {
 	stream := c.stream
+	c.conn.loop.calls.Add(1)
 	c.began = time.Now()
 	if timeout, ok := stream.Timeout(); ok {
 		c.deadline = c.began.Add(timeout)
 	}
-	c.clientID = stream.Header(headerClientID)
-	c.language = stream.Header(headerLanguage)
-	c.version = stream.Header(headerVersion)
+	c.clientID = stream.Header(frontend.HeaderClientID)
+	c.language = stream.Header(frontend.HeaderLanguage)
+	c.version = stream.Header(frontend.HeaderVersion)
 	stream.Charge(callBytes)
 	if err := c.authenticate(); err != nil {
 		c.fail(err)
@@ -94,10 +85,10 @@ func (c *call) open() {
 	}
 }
 
-// take serves a request. encoded is valid until the end of the iteration.
+// Message serves a request. encoded is valid until the end of the iteration.
 //
 // hot: 0 allocs for the methods that run on the loop.
-func (c *call) take(encoded []byte) {
+func (c *call) Message(encoded []byte) {
 	if c.requested && !c.method.isConversation {
 		c.fail(errOneRequest)
 		return
@@ -195,8 +186,8 @@ func (c *call) finish(code h2.Code, text string) {
 	}
 }
 
-// halfClosed follows the client's last request.
-func (c *call) halfClosed() {
+// HalfClosed follows the client's last request.
+func (c *call) HalfClosed() {
 	switch {
 	case c.method.isConversation:
 		if c.telemetry != nil {
@@ -208,8 +199,8 @@ func (c *call) halfClosed() {
 	}
 }
 
-// drained continues whatever has waited for the client to read.
-func (c *call) drained() {
+// Drained continues whatever has waited for the client to read.
+func (c *call) Drained() {
 	if c.receiver != nil {
 		c.receiver.drained()
 	}
@@ -227,17 +218,15 @@ func (c *call) interrupt() {
 	case c.session == nil: // it notices when it has entered the session
 	case c.method.isReceive:
 		c.receiver.pop.Cancel()
-	case c.conn.server.stopping.Load():
-		c.fail(errStopping)
 	default:
 		c.finish(h2.OK, "")
 	}
 }
 
-// closed releases what the call holds for its stream.
+// Closed releases what the call holds for its stream.
 //
 // hot: 0 allocs.
-func (c *call) closed() {
+func (c *call) Closed() {
 	undelivered := c.stream.Undelivered()
 	c.stream = nil
 	if c.timer != nil {

@@ -24,9 +24,9 @@ const (
 // push queues an encoded TelemetryCommand for the session's stream and reports whether it could.
 func (c *session) push(command []byte) bool {
 	c.mu.Lock()
-	t := c.telemetry
+	latest := c.telemetry.Back()
 	c.mu.Unlock()
-	return t != nil && t.push(command)
+	return latest != nil && latest.Value.push(command)
 }
 
 // pendingCall is a command that waits for the client's result.

@@ -9,19 +9,16 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/broker/frontend"
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
 	"peregrine/internal/linked"
 	"peregrine/netio"
-	"peregrine/netio/h2"
 )
 
 // loopState is what the gRPC connections of one event loop share. Other goroutines read only the
 // counters.
 type loopState struct {
 	server    *Server
-	transport *h2.Loop
 	verifier  acl.Verifier
 	durations map[outcome]*stats.Histogram
 
@@ -90,10 +87,9 @@ func (s *spares[T]) put(value *T) {
 
 // conn is a client's connection. It implements frontend.Handler, and belongs to its loop.
 type conn struct {
-	server    *Server
-	loop      *loopState
-	front     *frontend.Conn
-	transport *h2.Conn
+	server *Server
+	loop   *loopState
+	front  *frontend.Conn
 
 	remoteText []byte // see bornHost
 
@@ -106,13 +102,7 @@ type conn struct {
 }
 
 func (s *Server) open(front *frontend.Conn) frontend.Handler {
-	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front}
-	c.transport = h2.NewConn(front.Net, streamHandler{c}, c.loop.transport)
-	s.connections.Add(1)
-	if s.stopping.Load() {
-		c.transport.GoAway()
-	}
-	return c
+	return &conn{server: s, loop: s.loops[front.Loop.Index], front: front}
 }
 
 // remote returns the client's address, which a PROXY header may have named. With access control,
@@ -138,50 +128,24 @@ func (c *conn) post(f func()) {
 //
 // hot: 0 allocs.
 func (c *conn) find(id uint32) *call {
-	if s := c.transport.Stream(id); s != nil && !s.IsDone() {
-		return s.State.(*call)
-	}
-	return nil
+	found, _ := c.front.Streams.Call(id).(*call)
+	return found
 }
 
-// Receive implements frontend.Handler.
-func (c *conn) Receive(data []byte) { c.transport.Receive(data) }
+// These implement frontend.Handler. Each call is told for itself, and all polls are pops.
+func (*conn) Drained()  {}
+func (*conn) Closed()   {}
+func (*conn) EndPolls() {}
 
-// Drained implements frontend.Handler.
-func (c *conn) Drained() { c.transport.Drained() }
-
-// Closed implements frontend.Handler.
-func (c *conn) Closed() {
-	if c.server.connections.Add(-1) == 0 {
-		c.server.lastClosed.Notify()
-	}
-	c.transport.Closed()
-}
-
-// streamHandler implements h2.Handler.
-type streamHandler struct{ conn *conn }
-
+// Accept implements frontend.CallHandler.
+//
 // hot: 0 allocs.
-func (h streamHandler) Opened(s *h2.Stream) {
-	m := h.conn.server.methods[s.Path()]
+func (c *conn) Accept(s frontend.Stream) frontend.Call {
+	m := c.server.methods[s.Path()]
 	if m == nil {
-		s.Finish(h2.Unimplemented, "unknown method "+names.Quote(s.Path()))
-		return
+		return nil
 	}
-	l := h.conn.loop
-	l.calls.Add(1)
-	c := l.spareCalls.take()
-	*c = call{conn: h.conn, id: s.ID(), method: m, stream: s, kept: c.kept[:0]}
-	s.State = c
-	c.open()
-}
-
-func (streamHandler) Message(s *h2.Stream, encoded []byte) { s.State.(*call).take(encoded) }
-func (streamHandler) HalfClosed(s *h2.Stream)              { s.State.(*call).halfClosed() }
-func (streamHandler) Drained(s *h2.Stream)                 { s.State.(*call).drained() }
-
-func (streamHandler) Closed(s *h2.Stream) {
-	if c, ok := s.State.(*call); ok { // an unknown method has none
-		c.closed()
-	}
+	accepted := c.loop.spareCalls.take()
+	*accepted = call{conn: c, id: s.ID(), method: m, stream: s, kept: accepted.kept[:0]}
+	return accepted
 }

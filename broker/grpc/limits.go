@@ -34,9 +34,6 @@ const (
 
 	// sparesMax bounds the unused calls that a loop keeps, and responseKeepBytes their buffers.
 	sparesMax, responseKeepBytes = 512, 2 << 10
-
-	// closeDelayMax is how long a shutdown waits for the clients to close their connections.
-	closeDelayMax = time.Second
 )
 
 // limits are the bounds that depend on the memory of the process.
@@ -111,12 +108,4 @@ const (
 	bufferKeepBytes = 64 << 10
 	// listKeepMax is the longest scratch list of messages, keys or entries that is reused.
 	listKeepMax = 256
-)
-
-// Other brokers.
-const (
-	brokersMax = 256
-	// clusterInterval is how long the name server's list of brokers is reused, and endpointInterval
-	// how long a broker's gRPC address is.
-	clusterInterval, endpointInterval = 2 * time.Second, 30 * time.Second
 )

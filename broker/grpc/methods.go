@@ -10,6 +10,13 @@ import (
 	"peregrine/netio/h2"
 )
 
+// The paths of methods.
+const (
+	service           = "/apache.rocketmq.v2.MessagingService/"
+	reflectionV1      = grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName
+	reflectionV1Alpha = grpc_reflection_v1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
+)
+
 // method describes a method of the service. It is constant once the server is built.
 type method struct {
 	name    string
@@ -48,7 +55,6 @@ func workerMethod[Request proto.Message](serve func(*Server, *call, Request) (pr
 
 // newMethods returns the methods by path.
 func newMethods() map[string]*method {
-	const service = "/apache.rocketmq.v2.MessagingService/"
 	conversation := method{isConversation: true, failsAsStream: true}
 	return map[string]*method{
 		service + "SendMessage":             {request: &pb.SendMessageRequest{}, onLoop: (*call).send},
@@ -73,8 +79,8 @@ func newMethods() map[string]*method {
 		service + "QueryOffset":  workerMethod(unimplemented[*pb.QueryOffsetRequest], method{}),
 
 		// The two versions have the same encoding.
-		grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      workerMethod((*Server).reflect, conversation),
-		grpc_reflection_v1alpha.ServerReflection_ServerReflectionInfo_FullMethodName: workerMethod((*Server).reflect, conversation),
+		reflectionV1:      workerMethod((*Server).reflect, conversation),
+		reflectionV1Alpha: workerMethod((*Server).reflect, conversation),
 	}
 }
 

@@ -196,7 +196,7 @@ func (r *receiver) Ready() bool {
 	c, conn := r.call, r.call.conn
 	r.element.Remove()
 	switch {
-	case c.isDone() || c.stream.IsBackedUp(): // call.closed or call.drained follows
+	case c.isDone() || c.stream.IsBackedUp(): // call.Closed or call.Drained follows
 		return false
 	case conn.turns >= conn.server.limits.deliveries:
 		conn.awaitsTurn.PushBack(&r.element)

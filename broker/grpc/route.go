@@ -11,6 +11,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/proto"
 
+	"peregrine/broker/cluster"
 	"peregrine/broker/topics"
 	"peregrine/wire"
 )
@@ -26,32 +27,25 @@ type routeEntry struct {
 	broker *pb.Broker
 }
 
-// findRoute returns a topic's queues on all brokers that serve gRPC.
-//
-// A broker that is alone repeats the endpoints that the client used, which works behind any port
-// mapping. In a cluster those may lead to another broker, so each is listed at its own address.
-func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
+// findRoute returns a topic's queues on all peregrine brokers.
+func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, error) {
 	var r route
 	var config *wire.TopicConfig
-	others := s.peers.brokers()
-	_, follows := others[s.peers.self]
-	if topic := s.Topics.Find(name); topic != nil && !follows {
+	view := s.Cluster.View(cluster.ViewAgeMax)
+	others := view.Endpoints(s.Addr())
+	own, err := s.ownEndpoints(c, used, len(others) > 0)
+	if err != nil {
+		return r, err
+	}
+	if topic := s.Topics.Find(name); topic != nil {
 		if !s.IsMaster() { // the client keeps its route
 			return r, errorf(pb.Code_HA_NOT_AVAILABLE, "%s has no master that serves gRPC", s.brokerName)
 		}
 		config = topic.Config()
-		endpoints := used
-		if len(others) > 0 || s.Config.Get().EnableControllerMode || len(used.GetAddresses()) == 0 {
-			endpoints = endpointsOf(s.Addr())
-		} else if len(used.Addresses) > endpointsMax ||
-			slices.ContainsFunc(used.Addresses, func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }) {
-			return r, errorf(pb.Code_ILLEGAL_ACCESS_POINT, "endpoints may have %d addresses with hosts of %d bytes", endpointsMax,
-				hostBytesMax)
-		}
 		r.brokers = append(r.brokers, routeEntry{
 			wire.QueueData{ReadQueueNums: config.ReadQueueNums, WriteQueueNums: config.WriteQueueNums,
 				Perm: config.Perm & int32(s.Config.Get().BrokerPermission)},
-			&pb.Broker{Name: s.brokerName, Endpoints: endpoints},
+			&pb.Broker{Name: s.brokerName, Endpoints: own},
 		})
 	}
 	if len(others) > 0 {
@@ -62,13 +56,17 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 			return r, err
 		}
 		for _, q := range queues {
-			other, ok := others[q.BrokerName]
+			addr, ok := others[q.BrokerName]
 			if !ok {
 				continue
 			}
-			r.brokers = append(r.brokers, routeEntry{q, &pb.Broker{Name: validText(q.BrokerName), Endpoints: endpointsOf(other.grpcAddr)}})
+			endpoints := own
+			if !c.conn.front.Proxied && addr != s.Addr() {
+				endpoints = endpointsOf(addr)
+			}
+			r.brokers = append(r.brokers, routeEntry{q, &pb.Broker{Name: validText(q.BrokerName), Endpoints: endpoints}})
 			if config == nil {
-				config, err = s.peers.topicConfig(other, name)
+				config, err = s.Cluster.TopicConfig(view.Brokers[q.BrokerName], name)
 			}
 		}
 		if config == nil && err != nil {
@@ -81,6 +79,26 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
 	r.types = acceptedTypes(config)
 	return r, nil
+}
+
+// ownEndpoints returns where a route lists this broker.
+//
+// A broker that is alone or behind a proxy repeats the endpoints that the client used, which works
+// behind any port mapping. In a cluster those may lead to another node, so each broker is listed
+// at the address that it advertises.
+func (s *Server) ownEndpoints(c *call, used *pb.Endpoints, hasOthers bool) (*pb.Endpoints, error) {
+	client := c.conn.front.Client
+	addrs := used.GetAddresses()
+	isAlone := !hasOthers && !client.Forwarded && !s.Config.Get().EnableControllerMode
+	if !client.Proxied && s.Addr() != "" && (!isAlone || len(addrs) == 0) {
+		return endpointsOf(s.Addr()), nil
+	}
+	isLong := func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }
+	if len(addrs) == 0 || len(addrs) > endpointsMax || slices.ContainsFunc(addrs, isLong) {
+		return nil, errorf(pb.Code_ILLEGAL_ACCESS_POINT, "endpoints must have 1 to %d addresses with hosts of up to %d bytes",
+			endpointsMax, hostBytesMax)
+	}
+	return used, nil
 }
 
 // endpointsOf converts a host:port.
@@ -164,7 +182,7 @@ func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
-	found, err := s.findRoute(topic, r.Endpoints)
+	found, err := s.findRoute(c, topic, r.Endpoints)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +212,7 @@ func (s *Server) queryAssignment(c *call, r *pb.QueryAssignmentRequest) (proto.M
 	if err != nil {
 		return nil, err
 	}
-	found, err := s.findRoute(topic, r.Endpoints)
+	found, err := s.findRoute(c, topic, r.Endpoints)
 	if err != nil {
 		return nil, err
 	}

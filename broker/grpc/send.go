@@ -10,7 +10,6 @@ import (
 
 	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
-	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/message"
@@ -312,14 +311,6 @@ func (s *Server) recallMessage(_ *call, r *pb.RecallMessageRequest) (proto.Messa
 	name, topic, err := s.checkTopic(resourceOf(r.Topic))
 	if err != nil {
 		return nil, err
-	}
-	// Unlike other requests, this one comes to the client's access point, whichever broker that is.
-	if h, ok := timer.ParseHandle(r.RecallHandle); ok && h.Broker != s.brokerName {
-		if other, known := s.peers.brokers()[h.Broker]; known {
-			err := s.Cluster.Call(other.addr, wire.RequestRecallMessage,
-				wire.RecallMessageRequestHeader{Topic: name, RecallHandle: r.RecallHandle}, nil)
-			return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(h.UniqKey)}, err
-		}
 	}
 	if topic == nil {
 		return nil, s.noTopic(pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, name)

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -43,7 +44,7 @@ type session struct {
 	subscribed     bool // consumer has the client's subscriptions, until register passes them on
 	registered     time.Time
 	requestTimeout time.Duration
-	telemetry      *telemetry // the latest stream, or nil
+	telemetry      linked.List[*telemetry] // oldest first; there is one through each node that it uses
 	pending        map[string]*pendingCall
 }
 
@@ -152,7 +153,7 @@ func (c *session) leave(ref callRef) {
 }
 
 // isOver reports whether the session's calls must end.
-func (c *session) isOver() bool { return c.ended.Load() || c.server.stopping.Load() }
+func (c *session) isOver() bool { return c.ended.Load() }
 
 // interruptCalls ends the session's polls and streams, once isOver.
 func (c *session) interruptCalls() {

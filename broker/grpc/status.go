@@ -38,7 +38,6 @@ var (
 	errSlave = errorf(pb.Code_HA_NOT_AVAILABLE, "this broker is not the master; query the route again")
 	errBusy  = errorf(pb.Code_TOO_MANY_REQUESTS, "too many or too large calls are waiting; try again later")
 
-	errStopping   = &callError{h2.Unavailable, "the broker is shutting down"}
 	errDeadline   = &callError{h2.DeadlineExceeded, "the deadline has passed"}
 	errPanic      = &callError{h2.Internal, "internal error; see the broker's log"}
 	errOneRequest = &callError{h2.Internal, "the method takes exactly one request"}

@@ -14,6 +14,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/filter"
 	"peregrine/broker/names"
+	"peregrine/internal/linked"
 	"peregrine/wire"
 )
 
@@ -22,6 +23,7 @@ import (
 type telemetry struct {
 	call     callRef
 	bytesMax int
+	element  linked.Element[*telemetry] // guarded by session.mu
 
 	mu     sync.Mutex // guards the rest; leaf
 	queue  [][]byte   // commands that the loop has yet to take
@@ -77,9 +79,7 @@ func (c *call) flushCommands() {
 // close makes further pushes fail. The session must not keep the connection's memory alive.
 func (t *telemetry) close(owner *session) {
 	owner.mu.Lock()
-	if owner.telemetry == t {
-		owner.telemetry = nil
-	}
+	t.element.Remove()
 	owner.mu.Unlock()
 
 	t.mu.Lock()
@@ -109,7 +109,8 @@ func (c *call) attachTelemetry() {
 	}
 	c.telemetry = &telemetry{call: c.ref(), bytesMax: c.conn.server.limits.commandBytes}
 	c.session.mu.Lock()
-	c.session.telemetry = c.telemetry
+	c.telemetry.element.Value = c.telemetry
+	c.session.telemetry.PushBack(&c.telemetry.element)
 	c.session.mu.Unlock()
 	c.stream.Resume()
 }

@@ -36,7 +36,7 @@ func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	o := frontend.JobOptions{Bytes: decodedPerByte * len(frame)}
 	switch wire.RequestCode(cmd.Code) {
 	case wire.RequestGetRouteInfoByTopic:
-		if c.role == roleNamesrv && o.Bytes <= frontend.SmallJobBytes {
+		if c.Port == frontend.PortNamesrv && o.Bytes <= frontend.SmallJobBytes {
 			o.Lane = frontend.LaneRoutes
 		}
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
@@ -88,11 +88,16 @@ func (s *Server) stateOf(worker *frontend.Worker) *workerState {
 
 // forget removes a closed connection from the tables.
 func (s *Server) forget(c *frontend.Conn) {
-	if c.Handler().(*conn).role == roleNamesrv {
+	switch {
+	case c.Moved: // an orderly consumer keeps its queues, and a broker its routes
+	case c.Port == frontend.PortNamesrv:
 		s.namesrv.ConnClosed(c.Net.Ref)
+	default:
+		s.locks.ConnClosed(c.ID)
+	}
+	if c.Port == frontend.PortNamesrv {
 		return
 	}
-	s.locks.ConnClosed(c.ID)
 	s.relay.ConnClosed(c.Net.Ref)
 	s.clients.ConnClosed(c.ID)
 }
@@ -169,7 +174,7 @@ func (c *controlCall) run(from sender) {
 			access.Audit(c.cmd, c.reply.Code)
 		}
 	}()
-	if c.conn.role == roleNamesrv {
+	if c.conn.Port == frontend.PortNamesrv {
 		c.reply = s.namesrv.Process(c.cmd, c.conn.Net.Ref, c.conn.Net.Source)
 		return
 	}
@@ -190,7 +195,7 @@ func (c *controlCall) process(from sender) {
 	s := c.conn.server
 	code := wire.RequestCode(c.cmd.Code)
 	process := s.processors[code]
-	if process == nil || c.conn.role == roleFast && isPop(code) {
+	if process == nil || c.conn.Port == frontend.PortFast && isPop(code) {
 		c.reply = wire.NotSupported(code)
 		return
 	}
@@ -216,13 +221,14 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 	s := c.conn.server
 	nc := c.conn.Net
 	return &processor.Request{
-		Cmd:     c.cmd,
-		Conn:    c.conn.ID,
-		Peer:    s.relay.Peer(nc.Ref),
-		Remote:  nc.Source,
-		Claimed: nc.Remote,
-		Context: c.worker.Context(),
-		Access:  c.access,
+		Cmd:       c.cmd,
+		Conn:      c.conn.ID,
+		Peer:      s.relay.Peer(nc.Ref),
+		Remote:    nc.Source,
+		Claimed:   nc.Remote,
+		Context:   c.worker.Context(),
+		Access:    c.access,
+		Forwarded: c.conn.Forwarded,
 		Later: func() func(wire.Reply) {
 			end := c.respondLater()
 			// By the time this runs, the worker has reused c.cmd for another request.

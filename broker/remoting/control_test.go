@@ -10,7 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/cluster"
 	"peregrine/broker/frontend"
+	"peregrine/broker/gateway"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/testutil"
@@ -20,6 +22,7 @@ import (
 
 // steppedServer is a name server in which every request but a route query waits for a step.
 type steppedServer struct {
+	ports *gateway.Gateway
 	Nameserver
 	t       *testing.T
 	front   *frontend.Server
@@ -50,12 +53,18 @@ func startStepped(t *testing.T, limits frontend.Limits) *steppedServer {
 		t.Fatal(err)
 	}
 	logger := slog.New(slog.DiscardHandler)
-	s.front = frontend.New(frontend.Options{Config: config.NewLive(cfg, nil), Logger: logger, Limits: limits})
-	s.server = NewNameserver(s.front, "127.0.0.1:0", s, nil, logger)
-	if err := s.front.Start(t.Context()); err != nil {
+	s.ports = gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(nil, client.Security{}), Logger: logger, Memory: limits.Memory})
+	if err := s.ports.Prepare(gateway.Ports{Namesrv: "127.0.0.1:0"}); err != nil {
 		t.Fatal(err)
 	}
-	s.stop = sync.OnceValue(func() error { return s.front.Stop(time.Millisecond) })
+	s.front = frontend.New(frontend.Options{Config: config.NewLive(cfg, nil), Net: s.ports.Net(), Logger: logger, Limits: limits})
+	s.server = NewNameserver(s.front, s, nil, logger)
+	s.front.Start()
+	s.ports.Attach(&gateway.Broker{Front: s.front})
+	if err := s.ports.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.stop = sync.OnceValue(func() error { return errors.Join(s.ports.Stop(time.Millisecond), s.front.Stop()) })
 	t.Cleanup(func() {
 		s.release()
 		_ = s.stop()
@@ -65,7 +74,7 @@ func startStepped(t *testing.T, limits frontend.Limits) *steppedServer {
 
 // queue sends n requests on a new connection and waits until the server has read them.
 func (s *steppedServer) queue(code wire.RequestCode, n, size int) *client.Conn {
-	c, err := client.Dial(s.server.NamesrvAddr(), wire.EncodingBinary, 0)
+	c, err := client.Dial(s.ports.NamesrvAddr(), wire.EncodingBinary, 0)
 	for i := 0; i < n && err == nil; i++ {
 		err = c.WriteRaw(wire.AppendRequest(nil, c.Encoding, code, int32(i), 0, wire.LanguageGo, wire.Version, nil, make([]byte, size)), 0)
 	}

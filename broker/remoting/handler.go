@@ -7,54 +7,31 @@ import (
 	"peregrine/wire"
 )
 
-// role selects the requests that a port serves.
-type role uint8
-
-const (
-	roleBroker role = iota // all broker requests
-	roleFast               // the VIP port: no pulls or pops
-	roleNamesrv
-)
-
 // conn is one connection, and implements frontend.Handler. Other goroutines read only the first
-// four fields.
+// three fields.
 type conn struct {
 	*frontend.Conn
 	server *Server
 	loop   *loopState
-	role   role
 
 	parked, deferred linked.List[*heldPull] // oldest first
 	heldBytes        int64
 	holder           int // index in holds.holders, if it has held pulls
 }
 
-func (s *Server) port(addr string, r role) frontend.Port {
-	p := frontend.Port{Addr: addr, Forget: s.forget}
-	p.Open = func(c *frontend.Conn) frontend.Handler {
-		return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index], role: r}
-	}
-	if r == roleNamesrv {
-		p.Lane = frontend.LaneNamesrv
-	}
-	return p
+func (s *Server) serve(port frontend.Port, lane frontend.Lane) {
+	open := func(c *frontend.Conn) frontend.Handler { return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]} }
+	s.front.Serve(port, frontend.Protocol{Lane: lane, Open: open, Forget: s.forget})
 }
 
 // Receive serves one request: those that carry or acknowledge messages here, and everything else
 // on a control worker.
 //
 // hot: 0 allocs for sends, hot pulls and acks.
-func (c *conn) Receive(frame []byte) {
+func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 	s, ls := c.server, c.loop
-	cmd := &ls.command
 	if len(frame) > retainedFrameMax {
 		ls.large = true
-	}
-	if err := ls.decoder.Decode(frame, cmd); err != nil {
-		ls.count[countUndecodable]++
-		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Net.Source, "err", err)
-		c.Net.CloseAfterIteration(err)
-		return
 	}
 	if cmd.IsResponse() {
 		if s.relay.HasPending() {
@@ -93,9 +70,9 @@ func (c *conn) servesOnLoop(code wire.RequestCode) bool {
 	switch code {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
 		wire.RequestAckMessage, wire.RequestChangeMessageInvisibleTime:
-		return c.role != roleNamesrv
+		return c.Port != frontend.PortNamesrv
 	case wire.RequestPullMessage, wire.RequestLitePullMessage, wire.RequestPopMessage, wire.RequestNotification:
-		return c.role == roleBroker
+		return c.Port == frontend.PortBroker
 	}
 	return false
 }
@@ -116,8 +93,6 @@ func (ls *loopState) endIteration() {
 	}
 	if ls.large {
 		ls.large = false
-		ls.decoder.Release()
-		ls.command = wire.Command{}
 		ls.pullHeader = wire.PullMessageHeader{}
 		ls.pops.headers = popHeaders{}
 		ls.codec.request = produce.Request{}

@@ -225,6 +225,16 @@ func (c *conn) runDeferred() {
 	}
 }
 
+// EndPolls implements frontend.Handler.
+func (c *conn) EndPolls() {
+	for e := c.parked.Front(); e != nil; e = e.Next() {
+		if p := e.Value; c.server.polls.Remove(&p.Held) { // otherwise a wake-up is in flight
+			p.request.holdUntil = message.SteadyNow() // see waitsAgain
+			postWake(&p.Held)
+		}
+	}
+}
+
 // dropHolds discards the held pulls of a closed connection.
 func (c *conn) dropHolds() {
 	for c.heldCount() > 0 {

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/broker/fetch"
 	"peregrine/broker/frontend"
+	"peregrine/broker/gateway"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/offsets"
 	"peregrine/broker/produce"
@@ -19,6 +20,8 @@ import (
 
 // testLoop is one event loop with one connection, without a socket.
 type testLoop struct {
+	decoder wire.Decoder
+	command wire.Command
 	*Server
 	parts *brokertest.Parts
 	conn  *conn
@@ -35,7 +38,11 @@ func newTestLoop(t testing.TB) *testLoop {
 		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
 		Pulled: offsets.NewPositions(), Polls: p.Polls, Stats: p.Stats, MemoryBytes: 1 << 30,
 	})
-	s.front = frontend.New(frontend.Options{Config: s.config, Engine: p.Engine, Produce: s.produce})
+	ports := gateway.New(gateway.Options{Config: p.Config})
+	if err := ports.Prepare(gateway.Ports{Broker: "127.0.0.1:0"}); err != nil {
+		t.Fatal(err)
+	}
+	s.front = frontend.New(frontend.Options{Config: s.config, Net: ports.Net(), Engine: p.Engine, Produce: s.produce})
 	ls := &loopState{Loop: s.front.Loops()[0]}
 	c := &conn{Conn: &frontend.Conn{Net: new(netio.Conn), Loop: ls.Loop, Host: brokertest.Host}, server: s, loop: ls}
 	return &testLoop{Server: s, parts: p, conn: c}
@@ -44,15 +51,15 @@ func newTestLoop(t testing.TB) *testLoop {
 // sendFrame runs a send from its frame to its response.
 func (l *testLoop) sendFrame(t testing.TB, frame []byte) {
 	c, ls := l.conn, l.conn.loop
-	if err := ls.decoder.Decode(frame[4:], &ls.command); err != nil {
+	if err := l.decoder.Decode(frame[4:], &l.command); err != nil {
 		t.Fatal(err)
 	}
-	if err := cmp.Or(ls.codec.decode(&ls.command, &c.Host), ls.Batch.Add(&ls.codec.request)); err != nil {
+	if err := cmp.Or(ls.codec.decode(&l.command, &c.Host), ls.Batch.Add(&ls.codec.request)); err != nil {
 		t.Fatal(err)
 	}
 	c.Net.Out = c.Net.Out[:0]
 	ls.Batch.Commit()
-	c.Committed(requestOf(&ls.command), 0)
+	c.Committed(requestOf(&l.command), 0)
 	ls.Batch.Reset()
 	l.parts.Engine.WakeDispatcher()
 	if l.produce.Stats().Failed > 0 {

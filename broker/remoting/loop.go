@@ -14,9 +14,7 @@ import (
 // loopState is what Remoting keeps for one event loop. Other goroutines read only published.
 type loopState struct {
 	*frontend.Loop
-	decoder wire.Decoder
-	command wire.Command
-	large   bool // the iteration has seen a frame above retainedFrameMax
+	large bool // the iteration has seen a frame above retainedFrameMax
 
 	verifier acl.Verifier
 	call     acl.Call // of the last request that was served on the loop
@@ -48,7 +46,6 @@ const (
 	countColdPulls
 	countDeferred
 	countHoldsRejected
-	countUndecodable
 	countKinds
 )
 

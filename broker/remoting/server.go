@@ -56,11 +56,8 @@ type Options struct {
 	Produce    *produce.Service
 	Fetch      *fetch.Service
 	Polls      *longpoll.Table
-	Nameserver Nameserver // required if NamesrvAddr is set
+	Nameserver Nameserver // nil if this process is none
 	StoreHost  message.Host
-
-	// Listen addresses as host:port. An empty one is not opened.
-	BrokerAddr, FastAddr, NamesrvAddr string
 }
 
 // Server serves the Remoting ports of a frontend.Server. Its methods are safe for concurrent use
@@ -72,8 +69,7 @@ type Server struct {
 	loops  []*loopState
 	relay  *relay.Table
 
-	namesrv     Nameserver
-	namesrvPort int // index in front.Addrs, or -1
+	namesrv Nameserver
 
 	// The rest is unset without a broker.
 	config    *config.Live
@@ -99,8 +95,7 @@ type Server struct {
 	coldErrors, repliesFailed atomic.Uint64
 }
 
-// New adds the ports of a broker to front, in the order broker, fast, name server. front must then
-// be started, since that ends the goroutines of the server if it fails.
+// New makes front serve the Remoting ports of a broker. Stopping front ends the server.
 func New(front *frontend.Server, o Options) *Server {
 	s := newServer(front, o.Nameserver, o.Access, o.Logger)
 	s.config = o.Config
@@ -123,18 +118,15 @@ func New(front *frontend.Server, o Options) *Server {
 	for _, ls := range s.loops {
 		ls.sendTime = s.calls.Shard(stats.Call{Request: "SEND_MESSAGE_V2"})
 	}
-	s.listen(o.BrokerAddr, roleBroker)
-	s.listen(o.FastAddr, roleFast)
-	s.namesrvPort = s.listen(o.NamesrvAddr, roleNamesrv)
+	s.serve(frontend.PortBroker, frontend.LaneBroker)
+	s.serve(frontend.PortFast, frontend.LaneBroker)
 	return s
 }
 
-// NewNameserver adds the port of a name server without a broker to front. access may be nil.
-// SampleRates must not be called on the result.
-func NewNameserver(front *frontend.Server, addr string, names Nameserver, access *acl.Table, logger *slog.Logger) *Server {
-	s := newServer(front, names, access, logger)
-	s.namesrvPort = s.listen(addr, roleNamesrv)
-	return s
+// NewNameserver makes front serve a name server without a broker. access may be nil. SampleRates
+// must not be called on the result.
+func NewNameserver(front *frontend.Server, names Nameserver, access *acl.Table, logger *slog.Logger) *Server {
+	return newServer(front, names, access, logger)
 }
 
 func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logger *slog.Logger) *Server {
@@ -146,6 +138,9 @@ func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logg
 		s.loops = append(s.loops, ls)
 	}
 	s.relay = relay.New(pusher{s}, max(front.Memory().Outbound/2, front.BudgetFloor()))
+	if names != nil {
+		s.serve(frontend.PortNamesrv, frontend.LaneNamesrv)
+	}
 	return s
 }
 
@@ -163,25 +158,9 @@ func (s *Server) completeDeps(o Options) processor.Deps {
 	return d
 }
 
-// listen adds a port and returns its index, or -1 if addr is empty.
-func (s *Server) listen(addr string, r role) int {
-	if addr == "" {
-		return -1
-	}
-	return s.front.Listen(s.port(addr, r))
-}
-
-// FailCalls ends the broker's pending calls to clients. Call it before frontend.Server.Stop, so
-// that the drain does not wait for clients, and again afterwards.
+// FailCalls ends the broker's pending calls to clients. Call it before the drain, so that that
+// does not wait for clients, and again afterwards.
 func (s *Server) FailCalls() { s.relay.Stop() }
-
-// NamesrvAddr returns the bound address of the name server, or "" if there is none.
-func (s *Server) NamesrvAddr() string {
-	if s.namesrvPort < 0 {
-		return ""
-	}
-	return s.front.Addrs()[s.namesrvPort].String()
-}
 
 // CloseConn closes a connection that was passed to Nameserver.Process.
 func (s *Server) CloseConn(conn any, reason string) {

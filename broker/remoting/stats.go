@@ -20,7 +20,6 @@ type Stats struct {
 	PullsDeferred uint64 `metric:"pulls_deferred_total" help:"pulls deferred until earlier responses were prepared and read"`
 	HoldsRejected uint64 `metric:"holds_rejected_total" help:"pulls that returned immediately because too many were held"`
 
-	Undecodable   uint64 `metric:"undecodable_total" help:"malformed frames; each closes its connection"`
 	SentBack      uint64 `metric:"sent_back_total" help:"messages that consumers sent back (code 36)"`
 	SentBackDead  uint64
 	RepliesFailed uint64 `metric:"replies_failed_total" help:"replies (324, 325) that did not reach their requester"`
@@ -40,7 +39,6 @@ func (s *Server) Stats() Stats {
 		ColdErrors:    s.coldErrors.Load(),
 		PullsDeferred: s.total(countDeferred),
 		HoldsRejected: s.total(countHoldsRejected),
-		Undecodable:   s.total(countUndecodable),
 		SentBack:      s.retries.SentBack.Load(),
 		SentBackDead:  s.retries.DeadLetters.Load(),
 		RepliesFailed: s.repliesFailed.Load(),

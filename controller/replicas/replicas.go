@@ -148,6 +148,13 @@ func (m *Manager) InSyncStateSet() bool {
 // Refresh asks for the group's state, at once unless that was just done. It never blocks.
 func (m *Manager) Refresh() { m.refresh.Notify() }
 
+// Master returns the Remoting address of the master in the latest Assignment, or "".
+func (m *Manager) Master() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.last.MasterAddr
+}
+
 // Mandate returns the last confirmation of this broker as the master. Refresh renews it.
 func (m *Manager) Mandate() Mandate {
 	m.mu.Lock()

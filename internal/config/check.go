@@ -82,6 +82,7 @@ func (l *loader) checkAddresses(c *Config) {
 	if _, err := c.TrustedProxyPrefixes(); err != nil {
 		l.failKey("peregrine.trustedProxies", c, err.Error())
 	}
+	l.checkProxy(c)
 	if c.BindAddress == "" {
 		c.BindAddress = "127.0.0.1" // as Java resolves it
 		l.warn(l.setting("bindAddress", c), "empty, so listening on loopback only")

@@ -79,7 +79,10 @@ func (s flagSpec) variable() string {
 // file. On failure the Config is nil, the Report is still valid, and the error joins all problems,
 // with an *Error for each invalid setting. Call Resolve to fill in the host-dependent values.
 func Load(args []string, env func(string) string, readFile func(path string) ([]byte, error)) (*Config, Report, error) {
-	l := newLoader()
+	return newLoader().load(args, env, readFile)
+}
+
+func (l *loader) load(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
 	flags, err := l.readArguments(args, env)
 	if err != nil {
 		return nil, l.report, err
@@ -124,6 +127,7 @@ type loader struct {
 	reasons  map[string]string  // why each known key is ignored
 	settings map[string]Setting // the winning setting by canonical key
 	namesrv  map[string]string  // the keys of a standalone name server; nil for a broker
+	isProxy  bool               // the process has no broker
 	report   Report
 	errs     []error
 }

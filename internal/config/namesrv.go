@@ -55,8 +55,14 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	return c, l.namesrv, l.report, nil
 }
 
-// divert keeps a setting that only the standalone name server can interpret.
+// divert keeps a setting that only the standalone name server can interpret, and reports one
+// that a proxy has no use for.
 func (l *loader) divert(name string, s Setting) bool {
+	if l.isProxy && !slices.Contains(standaloneProxyKeys, name) && !isTLSKey(name) {
+		s.Value = "…" // it may be a secret
+		l.warn(s, "has no effect in a proxy; the brokers decide")
+		return true
+	}
 	if l.namesrv == nil || slices.Contains(namesrvKeys, name) || isTLSKey(name) {
 		return false
 	}

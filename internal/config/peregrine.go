@@ -25,6 +25,10 @@ type PeregrineConfig struct {
 
 	ConsoleMessages string `key:"peregrine.consoleMessages" default:"local" values:"local|all|off" doc:"who may read messages in the web console: this machine, all who reach peregrine.http, or off"`
 
+	RemotingListenPort int    `key:"remotingListenPort" default:"0" range:"0..65535" doc:"the proxy's port, through which Remoting and gRPC clients reach all brokers; 0 = off"`
+	RemotingAccessAddr string `key:"remotingAccessAddr" default:"" doc:"HOST or HOST:PORT that the routes of that port name; default: the advertised host"`
+	ForwardAllow       string `key:"peregrine.forwardAllow" default:"" doc:"comma-separated addresses or CIDR ranges of the nodes that may forward clients; default: any"`
+
 	TrustedProxies string `key:"peregrine.trustedProxies" default:"" doc:"comma-separated addresses or CIDR ranges whose PROXY headers are trusted"`
 
 	LogDebug         bool `key:"peregrine.logDebug" default:"false" doc:"log per-request decisions, such as the start offset of a new group"`
@@ -51,6 +55,11 @@ type PeregrineConfig struct {
 // TrustedProxyPrefixes parses TrustedProxies.
 func (c *PeregrineConfig) TrustedProxyPrefixes() ([]netip.Prefix, error) {
 	return parsePrefixes(c.TrustedProxies)
+}
+
+// ForwardAllowPrefixes parses ForwardAllow.
+func (c *PeregrineConfig) ForwardAllowPrefixes() ([]netip.Prefix, error) {
+	return parsePrefixes(c.ForwardAllow)
 }
 
 func parsePrefixes(list string) (prefixes []netip.Prefix, err error) {

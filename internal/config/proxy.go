@@ -1,16 +1,23 @@
 package config
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/spf13/pflag"
 )
 
 // proxyKeys maps the settings of Apache RocketMQ's proxy (ProxyConfig, AuthConfig) to ours.
 var proxyKeys = map[string]string{
 	"grpcServerPort": "peregrine.grpcListen", "enableTopicMessageTypeCheck": "enableTopicMessageTypeCheck",
+	"remotingListenPort": "remotingListenPort", "remotingAccessAddr": "remotingAccessAddr",
 	"tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath", "tlsTestModeEnable": "tlsTestModeEnable",
 	"enableACL": "aclEnable", "authenticationEnabled": "authenticationEnabled", "authorizationEnabled": "authorizationEnabled",
 	"initAuthenticationUser": "initAuthenticationUser", "innerClientAuthenticationCredentials": "innerClientAuthenticationCredentials",
@@ -43,6 +50,9 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 		s := Setting{Key: name, Value: string(settings[name]), Origin: Origin{FromFile, path, 0}}
 		_ = json.Unmarshal(settings[name], &s.Value) // unquotes a string
 		key, ok := proxyKeys[name]
+		if l.isProxy && name == "namesrvAddr" {
+			key, ok = name, true
+		}
 		if !ok {
 			s.Value = "…" // it may be a secret
 			l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, "specific to Apache's proxy"})
@@ -53,4 +63,75 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 			l.add(s)
 		}
 	}
+}
+
+// ProxyAddrs returns the listen address of the proxy's Remoting port, and the host:port that its
+// routes name. Both are empty if it is off. The configuration must be resolved.
+func (c *Config) ProxyAddrs() (listen, advertised string) {
+	if c.RemotingListenPort == 0 {
+		return "", ""
+	}
+	host, port, _ := splitAdvertise(c.RemotingAccessAddr)
+	listen = net.JoinHostPort(c.BindAddress, strconv.Itoa(c.RemotingListenPort))
+	return listen, net.JoinHostPort(cmp.Or(host, c.Advertised.Host), strconv.Itoa(cmp.Or(port, c.RemotingListenPort)))
+}
+
+func (l *loader) checkProxy(c *Config) {
+	if _, err := c.ForwardAllowPrefixes(); err != nil {
+		l.failKey("peregrine.forwardAllow", c, err.Error())
+	}
+	switch host, _, ok := splitAdvertise(c.RemotingAccessAddr); {
+	case c.RemotingAccessAddr == "":
+	case !ok || !validHost(host):
+		l.failKey("remotingAccessAddr", c, "expected HOST or HOST:PORT")
+	case c.RemotingListenPort == 0:
+		c.RemotingListenPort = proxyPortDefault // a file of Apache's proxy need not name it
+	}
+}
+
+const proxyPortDefault = 8080
+
+// ProxyHTTP is the default address of a standalone proxy's HTTP endpoints.
+const ProxyHTTP = "127.0.0.1:8090"
+
+// standaloneProxyKeys are the keys that a proxy shares with the broker, besides those of TLSConfig.
+var standaloneProxyKeys = append([]string{
+	"namesrvAddr", "bindAddress", "remotingListenPort", "remotingAccessAddr", "serverChannelMaxIdleTimeSeconds", "peregrine.advertise",
+	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
+	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
+}, accessKeys...)
+
+// ProxyFlags returns the flags of LoadProxy, for its help.
+func ProxyFlags() *pflag.FlagSet {
+	flags := Flags()
+	for _, name := range []string{"store", "port", "enable-proxy", "print-important"} {
+		flags.Lookup(name).Hidden = true
+	}
+	flags.Lookup("namesrv").Usage = "find the brokers through the name servers in `LIST`, separated by ;"
+	flags.Lookup("http").Usage = "serve metrics and health on `ADDR`: HOST:PORT, PORT or off (default " + ProxyHTTP + ")"
+	return flags
+}
+
+// LoadProxy is Load for the standalone proxy. It warns of the keys that only a broker has.
+func LoadProxy(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
+	l := newLoader()
+	l.isProxy = true
+	for i, k := range l.keys {
+		switch k.Name {
+		case "peregrine.http":
+			l.keys[i].Default = ProxyHTTP
+		case "peregrine.namesrvListen":
+			l.keys[i].Default = Off
+		}
+	}
+	c, report, err := l.load(args, env, readFile)
+	switch {
+	case err != nil:
+		return nil, report, err
+	case len(c.NameServers()) == 0:
+		return nil, report, errors.New("a proxy needs name servers; pass -n HOST:PORT, or set " + namesrvEnv)
+	case c.GRPCListen == Off && c.RemotingListenPort == 0:
+		return nil, report, errors.New("this proxy would open no port; set peregrine.grpcListen or remotingListenPort")
+	}
+	return c, report, nil
 }

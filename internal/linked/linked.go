@@ -76,3 +76,12 @@ func (l *List[T]) link(a, b *Element[T]) {
 		l.back = a
 	}
 }
+
+// Values returns the values in a new slice, for a walk during which elements may be removed.
+func (l *List[T]) Values() []T {
+	values := make([]T, 0, l.len)
+	for e := l.front; e != nil; e = e.next {
+		values = append(values, e.Value)
+	}
+	return values
+}

@@ -83,7 +83,7 @@ var trees = map[string]tree{
 		"fetch pop produce internal/brokertest",
 		"frontend",
 		"deletion grpc monitor remoting/relay slavesync snapshots",
-		"remoting/processor",
+		"gateway remoting/processor",
 		"remoting",
 		".",
 	}},
@@ -103,7 +103,7 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "netio/h2 broker/frontend broker/grpc broker/remoting broker/remoting/* cli cli/doctor",
+	"netio":             "netio/h2 broker/frontend broker/gateway broker/grpc broker/remoting broker/remoting/* cli cli/doctor",
 	"store/kv/pebbledb": "cli cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }

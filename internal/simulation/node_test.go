@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/broker"
-	"peregrine/broker/grpc"
+	"peregrine/broker/gateway"
 	"peregrine/cli"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -239,7 +239,7 @@ func (n *node) start(p *process) (err error) {
 		return err
 	}
 	if n.isOn("grpc") {
-		p.broker.EnableGRPC(grpc.Endpoint{Listen: n.ip + grpcPort, Host: n.ip})
+		p.broker.EnableGRPC(gateway.Endpoint{Listen: n.ip + grpcPort, Host: n.ip})
 	}
 	if err := p.broker.Recover(p.store.Recovery()); err != nil {
 		return err

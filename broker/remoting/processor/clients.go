@@ -32,7 +32,7 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	beat := clients.Heartbeat{
 		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
 			ID: data.ClientID, Language: r.Cmd.Language,
-			Version: r.Cmd.Version, LastSeen: s.SteadyNow(), Access: r.Access},
+			Version: r.Cmd.Version, LastSeen: s.SteadyNow(), Access: r.Access, Forwarded: r.Forwarded},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
 	beat.Consumers = names.LastOfEach(data.ConsumerDataSet, func(c wire.ConsumerData) string { return c.GroupName })

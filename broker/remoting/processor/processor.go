@@ -119,6 +119,8 @@ type Request struct {
 	// Remote is the address for access control and audit logs. Claimed, if set, is the one to show
 	// as the client's; any peer can choose it with a PROXY header.
 	Remote, Claimed netip.AddrPort
+	// Forwarded means that the client is connected to another node.
+	Forwarded bool
 	// Later makes the response asynchronous. The processor calls Later, returns Pending, and then
 	// calls the returned function once, from any goroutine.
 	Later func() func(wire.Reply)
@@ -265,6 +267,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestAuthListACL:                          s.managing(typed(s.listACLs)),
 		wire.RequestSwitchTimerEngine:                    typed(s.switchTimerEngine),
 		wire.RequestExchangeBrokerHAInfo:                 s.haInfo,
+		wire.RequestForwardConnection:                    forwardAgain,
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
 		wire.RequestGetSnapshot:                          typed(s.snapshot),

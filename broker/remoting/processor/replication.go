@@ -37,6 +37,12 @@ func (s *service) roleChanged(*Request) wire.Reply {
 	return success(nil, nil)
 }
 
+// forwardAgain rejects a FORWARD_CONNECTION that has arrived on a forwarded connection. Package
+// gateway serves the others.
+func forwardAgain(*Request) wire.Reply {
+	return failure(wire.ResponseNoPermission, "this connection is forwarded already, and its client cannot change")
+}
+
 // haInfo serves EXCHANGE_BROKER_HA_INFO (906). A slave ignores the master that it may name.
 func (s *service) haInfo(*Request) wire.Reply {
 	var h wire.ExchangeHAInfoResponseHeader

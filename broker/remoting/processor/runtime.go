@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -72,8 +73,8 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 		}
 	}
 	s.addTimerInfo(info, now, &c)
-	if s.GRPCAddr != nil && s.GRPCAddr() != "" {
-		info[wire.RuntimeGRPCAddr] = s.GRPCAddr()
+	if s.GRPCAddr != nil {
+		info[wire.RuntimeGRPCAddr] = cmp.Or(s.GRPCAddr(), wire.RuntimeGRPCOff)
 	}
 	s.addDiskInfo(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))

@@ -1,0 +1,155 @@
+package cluster
+
+import (
+	"cmp"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+// ViewAgeMax is how long the name server's list of brokers is normally reused.
+const ViewAgeMax = 2 * time.Second
+
+const (
+	brokersMax   = 256
+	addrBytesMax = 255
+	// checkInterval is how long a broker's gRPC address is reused.
+	checkInterval = 30 * time.Second
+)
+
+// Directory finds the other broker names. The name server lists their replicas, and each peregrine
+// broker reports its gRPC address in GET_BROKER_RUNTIME_INFO. It is safe for concurrent use.
+type Directory struct {
+	*Client
+	self   string
+	logger *slog.Logger
+
+	refreshing loop.Mutex // guards view; held during requests
+	view       View
+}
+
+// View is what a Directory knew at some time. It must not be modified.
+type View struct {
+	Brokers map[string]Broker // by name, without that of this process
+	Asked   time.Time         // when the name server was asked, even if in vain
+	done    time.Time
+}
+
+// Broker is another broker name.
+type Broker struct {
+	Master string // its Remoting address; empty during an election
+	// Peregrine is false for Apache RocketMQ, and until one of the replicas has responded.
+	Peregrine bool
+	GRPCAddr  string // as advertised; empty if it has no gRPC port
+
+	replica string // the one that is asked
+	checked time.Time
+}
+
+// IsApache reports whether the broker has responded, and is not peregrine.
+func (b Broker) IsApache() bool { return !b.Peregrine && !b.checked.IsZero() }
+
+// NewDirectory returns a directory that leaves out the broker name self, which may be empty.
+func NewDirectory(c *Client, self string, logger *slog.Logger) *Directory {
+	return &Directory{Client: c, self: self, logger: logger}
+}
+
+// View asks the name server and the brokers, unless that was done within ageMax. If no name server
+// responds, it returns the last known brokers.
+func (d *Directory) View(ageMax time.Duration) View {
+	d.refreshing.Lock()
+	defer d.refreshing.Unlock()
+	if time.Since(d.view.done) < ageMax {
+		return d.view
+	}
+	d.view.Asked = time.Now()
+	if info, err := d.Brokers(); err != nil {
+		d.logger.Warn("cannot list the other brokers", "err", err)
+	} else {
+		d.view.Brokers = d.describe(info.BrokerAddrTable)
+	}
+	d.view.done = time.Now()
+	return d.view
+}
+
+func (d *Directory) describe(listed map[string]wire.BrokerData) map[string]Broker {
+	delete(listed, d.self)
+	names := slices.Sorted(maps.Keys(listed))
+	found := make([]Broker, min(len(names), brokersMax))
+	var checks sync.WaitGroup
+	for i := range found {
+		b := &found[i]
+		*b = d.view.Brokers[names[i]]
+		addrs := listed[names[i]].BrokerAddrs
+		if len(addrs) == 0 {
+			continue
+		}
+		b.Master = addrs[0]
+		if first := addrs[slices.Min(slices.Collect(maps.Keys(addrs)))]; first != b.replica {
+			b.replica = first
+			b.checked = time.Time{}
+		}
+		if time.Since(b.checked) >= checkInterval {
+			checks.Go(func() { d.check(b) })
+		}
+	}
+	checks.Wait()
+
+	brokers := map[string]Broker{}
+	var inUse []string
+	for i, b := range found {
+		brokers[names[i]] = b
+		if b.Peregrine {
+			inUse = append(inUse, b.replica)
+		}
+	}
+	d.Retain(inUse)
+	return brokers
+}
+
+// check updates a broker's gRPC address. It keeps the old one if the broker does not respond.
+func (d *Directory) check(b *Broker) {
+	var info wire.KVTable
+	if err := d.Call(b.replica, wire.RequestGetBrokerRuntimeInfo, nil, &info); err != nil {
+		d.logger.Warn("cannot get the gRPC address of another broker", "broker", b.replica, "err", err)
+		return
+	}
+	b.GRPCAddr, b.Peregrine = info.Table[wire.RuntimeGRPCAddr]
+	if len(b.GRPCAddr) > addrBytesMax || b.GRPCAddr == wire.RuntimeGRPCOff {
+		b.GRPCAddr = ""
+	}
+	b.checked = time.Now()
+}
+
+// Endpoints returns a new map with the gRPC address of each other peregrine broker, given that of
+// this one. Those without a gRPC port get the lowest address of the cluster. All brokers must agree
+// on it, or the messages of one group would take different ways.
+func (v View) Endpoints(own string) map[string]string {
+	lowest := own
+	for _, b := range v.Brokers {
+		if b.GRPCAddr != "" && (lowest == "" || b.GRPCAddr < lowest) {
+			lowest = b.GRPCAddr
+		}
+	}
+	endpoints := map[string]string{}
+	for name, b := range v.Brokers {
+		if b.Peregrine {
+			endpoints[name] = cmp.Or(b.GRPCAddr, lowest)
+		}
+	}
+	return endpoints
+}
+
+// TopicConfig returns the settings of a topic on another broker.
+func (d *Directory) TopicConfig(b Broker, topic string) (*wire.TopicConfig, error) {
+	var config wire.TopicConfig
+	if err := d.Call(b.replica, wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, &config); err != nil {
+		return nil, err
+	}
+	return &config, nil
+}

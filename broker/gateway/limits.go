@@ -1,0 +1,111 @@
+package gateway
+
+import (
+	"sync/atomic"
+	"time"
+
+	"peregrine/wire"
+)
+
+// Waiting for a master.
+const (
+	// holdMax is how long requests wait for a master. Clients allow 3 s for a send and its retries,
+	// so after that time requests fail at once, until there is a master again.
+	holdMax = 2 * time.Second
+	// deadlineMargin ends the wait of a gRPC call before its deadline, so that the error arrives.
+	deadlineMargin = 100 * time.Millisecond
+	// yieldMax is how long a handover waits for the requests in flight. The controller allows
+	// 1.5 s, which must also cover the slaves' catching up.
+	yieldMax       = 700 * time.Millisecond
+	reviewInterval = 10 * time.Millisecond
+
+	// A master is asked whether it serves every probeInterval, but during the first electionMax of
+	// an outage every searchInterval.
+	probeInterval  = 500 * time.Millisecond
+	searchInterval = 20 * time.Millisecond
+	electionMax    = 10 * time.Second
+	// refusedInterval applies to a master that denies or does not know FORWARD_CONNECTION.
+	refusedInterval = 5 * time.Second
+	// peerTimeout bounds a probe, the opening of a link, and its last responses.
+	peerTimeout = 3 * time.Second
+	// A link that has failed is opened again after redialMin, doubling up to redialMax.
+	redialMin, redialMax = 10 * time.Millisecond, time.Second
+	// silenceMax closes a link without input. Each end pings at each of netio's sweeps, every 10 s.
+	silenceMax = 35 * time.Second
+)
+
+// Leaving.
+const (
+	// routeAgeMax is how long clients use a route: they refresh it every 30 s.
+	routeAgeMax = 35 * time.Second
+	// balancerDelay is the time for a load balancer to notice that this node is not ready. A
+	// connection must be as old to be sent away, because a client follows GO_AWAY once per request.
+	balancerDelay = 5 * time.Second
+	// quietMin is the time without messages after which the clients count as gone.
+	quietMin = 3 * time.Second
+	// closeDelayMax is how long a shutdown waits for gRPC clients to close their connections.
+	closeDelayMax = time.Second
+)
+
+// Sizes.
+const (
+	// heartbeatAgeMax keeps a frozen client from being registered again and again.
+	heartbeatAgeMax = 65 * time.Second
+	// pendingMax is the number of unanswered Remoting requests at which a link is replaced.
+	pendingMax = 1 << 17
+	// askedMax bounds the requests of masters that a client has yet to answer.
+	askedMax = 1 << 12
+	// linkUnsentMax bounds the requests that a master has not read, as does a quarter of the
+	// outbound budget.
+	linkUnsentMax = 32 << 20
+	// payloadMax fits into a frame of a link, and responseBytesMax into several.
+	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
+	responseBytesMax = 4 * payloadMax
+	// greetingBytesMax bounds the body of FORWARD_CONNECTION.
+	greetingBytesMax = 1 << 10
+	// retainedFrameMax is the largest frame that a decoder may keep reachable after its iteration.
+	retainedFrameMax = 4 << 10
+	// These estimate the memory of a held request and of a forwarded call, besides their content.
+	requestBytes, callBytes = 96, 512
+)
+
+// Routes.
+const (
+	// viewGap is the least time between two requests for the list of brokers.
+	viewGap = 100 * time.Millisecond
+	// A route is fetched again when it is used after routeFresh. It serves meanwhile, up to
+	// routeStale.
+	routeFresh, routeStale = time.Second, 10 * time.Second
+	routesMax              = 1 << 14
+	fetchesMax             = 64
+	topicBytesMax          = 255
+)
+
+// allowance is memory that all connections share. Each may have as much as remains free, so none
+// can take the last part.
+type allowance struct {
+	limit int64
+	used  atomic.Int64
+}
+
+// account is one connection's part of an allowance.
+type account struct {
+	of   *allowance
+	used int64
+}
+
+// take reports whether there is room for bytes, and adds them if so.
+func (a *account) take(bytes int) bool {
+	a.add(bytes)
+	if a.used > a.of.limit-a.of.used.Load() {
+		a.add(-bytes)
+		return false
+	}
+	return true
+}
+
+// add changes the account by bytes, which may be negative, whether or not there is room.
+func (a *account) add(bytes int) {
+	a.used += int64(bytes)
+	a.of.used.Add(int64(bytes))
+}

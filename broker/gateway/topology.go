@@ -1,0 +1,190 @@
+package gateway
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/cluster"
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+// topology is what the name servers know, for loops, which cannot wait for them. It is kept up to
+// date only while there are clients of gRPC or of the proxy's port.
+type topology struct {
+	gateway *Gateway
+	latest  atomic.Pointer[view]
+	wanted  loop.Signal // asks for a new view
+
+	mu      sync.RWMutex // guards the fields below; leaf
+	routes  map[string]*route
+	fetches int
+}
+
+// view is an immutable list of the broker names. That of this process is the first in each slice.
+type view struct {
+	cluster.View
+	all    []string
+	shared []string // those whose gRPC address is ours
+}
+
+func (v *view) isKnown() bool { return !v.Asked.IsZero() }
+
+// hot: 0 allocs.
+func (t *topology) view() *view { return t.latest.Load() }
+
+func (t *topology) run(ctx context.Context) {
+	g := t.gateway
+	var refresh <-chan time.Time
+	for {
+		ageMax := time.Duration(0)
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.wanted:
+		case <-refresh:
+			ageMax = cluster.ViewAgeMax / 2
+		}
+		refresh = nil
+		if ageMax > 0 && g.counters.grpcConns.Load()+g.counters.proxyConns.Load() == 0 {
+			t.forget()
+			continue
+		}
+		t.publish(g.directory.View(ageMax), g.GRPCAddr())
+		refresh = time.After(cluster.ViewAgeMax)
+		loop.Sleep(ctx, viewGap)
+	}
+}
+
+// forget makes the next request wait for a view, rather than use one that has grown old.
+func (t *topology) forget() {
+	t.publish(cluster.View{}, "")
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	clear(t.routes)
+}
+
+func (t *topology) publish(known cluster.View, grpcAddr string) {
+	g := t.gateway
+	v := &view{View: known}
+	if own := g.o.BrokerName; own != "" {
+		v.all = []string{own}
+		v.shared = []string{own}
+	}
+	endpoints := known.Endpoints(grpcAddr)
+	for _, name := range slices.Sorted(maps.Keys(known.Brokers)) {
+		v.all = append(v.all, name)
+		if addr, ok := endpoints[name]; ok && addr == grpcAddr {
+			v.shared = append(v.shared, name)
+		}
+	}
+	if old := t.latest.Swap(v); old != nil && (!slices.Equal(old.all, v.all) || !slices.Equal(old.shared, v.shared)) {
+		g.reviewAll()
+	}
+	t.wakeLoops()
+}
+
+func (t *topology) wakeLoops() {
+	for _, l := range t.gateway.loops {
+		l.post(l.reviewWaiting)
+	}
+}
+
+// find returns a broker name if there is such a broker. Unless isSure, the request must wait for a
+// new view: its client may have a later route than this node. arrived is when it began to wait, or
+// zero. For an empty name, isSure means that some broker is known.
+//
+// hot: 0 allocs.
+func (t *topology) find(named []byte, arrived time.Time) (name string, isSure bool) {
+	v := t.view()
+	for _, name := range v.all {
+		if name == string(named) {
+			return name, true
+		}
+	}
+	isSure = v.isKnown() && len(v.all) > 0 && (len(named) == 0 || !arrived.IsZero() && !v.Asked.Before(arrived))
+	if !isSure {
+		t.wanted.Notify()
+	}
+	return "", isSure
+}
+
+// route is a topic's entry in the cache.
+type route struct {
+	data     *wire.TopicRouteData // read-only; nil until a name server has responded
+	asked    time.Time            // of the last request that has ended, even if in vain
+	fetching bool
+}
+
+// route returns the queues of a topic, which are none if it does not exist, with each broker at the
+// proxy's address. It returns nil if the request must wait. arrived is as for find.
+//
+// hot: 0 allocs for a topic that is in use.
+func (t *topology) route(topic []byte, arrived time.Time) *wire.TopicRouteData {
+	if len(topic) == 0 || len(topic) > topicBytesMax {
+		return &wire.TopicRouteData{}
+	}
+	var r route
+	t.mu.RLock()
+	if cached := t.routes[string(topic)]; cached != nil {
+		r = *cached
+	}
+	t.mu.RUnlock()
+
+	// A topic that was missing may have been created just before this request.
+	age := time.Since(r.asked)
+	usable := r.data != nil && (len(r.data.QueueDatas) > 0 && age < routeStale || !arrived.IsZero() && !r.asked.Before(arrived))
+	if !r.fetching && (age > routeFresh || !usable && age >= reviewInterval) {
+		t.fetch(string(topic))
+	}
+	if !usable {
+		return nil
+	}
+	return r.data
+}
+
+// fetch asks a name server for a route in the background, unless too many such requests run.
+func (t *topology) fetch(topic string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r := t.routes[topic]
+	if t.fetches >= fetchesMax || r != nil && r.fetching || t.gateway.state.Load().stopping {
+		return
+	}
+	if r == nil {
+		for other := range t.routes { // a random one makes room
+			if len(t.routes) >= routesMax {
+				delete(t.routes, other)
+			}
+			break
+		}
+		r = &route{}
+		t.routes[topic] = r
+	}
+	r.fetching = true
+	t.fetches++
+	t.gateway.tasks.Go(func(context.Context) { t.update(topic, r) })
+}
+
+// update keeps the old route if no name server responds.
+func (t *topology) update(topic string, r *route) {
+	defer t.wakeLoops()
+	asked := time.Now()
+	data, err := t.gateway.directory.FullRoute(topic)
+	for i := range data.BrokerDatas {
+		// It is listed as the master also during an election, since its requests are held here.
+		data.BrokerDatas[i].BrokerAddrs = map[int64]string{0: t.gateway.proxyAddr}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.fetches--
+	r.fetching = false
+	r.asked = asked
+	if err == nil {
+		r.data = &data
+	}
+}

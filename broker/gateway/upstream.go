@@ -1,0 +1,179 @@
+package gateway
+
+import (
+	"slices"
+	"time"
+
+	"peregrine/internal/loop"
+)
+
+// upstream is the way from one client to the master of one broker name. It exists only while that
+// master is on another node or missing.
+type upstream struct {
+	conn   *conn
+	name   string
+	master *master
+	held   queue
+
+	link     *link   // opening or open, or nil
+	ending   []*link // earlier ones, which still owe responses
+	redial   loop.Backoff
+	redialAt time.Time
+}
+
+// hot: 0 allocs.
+func (c *conn) findUpstream(name string) *upstream {
+	for _, u := range c.upstreams {
+		if u.name == name {
+			return u
+		}
+	}
+	return nil
+}
+
+// upstream returns that of a broker name. A new one needs a review to connect.
+//
+// hot: 0 allocs if it exists.
+func (c *conn) upstream(name string) *upstream {
+	u := c.findUpstream(name)
+	if u == nil {
+		u = &upstream{conn: c, name: name, master: c.loop.gateway.masters.acquire(name)}
+		u.redial = loop.Backoff{Min: redialMin, Max: redialMax}
+		c.upstreams = append(c.upstreams, u)
+	}
+	return u
+}
+
+// isInReach reports whether a broker name has a master, as far as this connection has noticed.
+func (c *conn) isInReach(name string) bool {
+	u := c.findUpstream(name)
+	return u == nil || c.servesHere(name) || !u.master.status.Load().isHopeless()
+}
+
+// firstInReach returns the first of some broker names that is in reach, or else the first.
+func (c *conn) firstInReach(names []string) string {
+	return names[max(slices.IndexFunc(names, c.isInReach), 0)]
+}
+
+func (c *conn) reviewUpstreams() {
+	for i := 0; i < len(c.upstreams); i++ {
+		c.upstreams[i].review()
+	}
+	c.upstreams = slices.DeleteFunc(c.upstreams, func(u *upstream) bool {
+		if u.link != nil || len(u.ending) > 0 || u.isHolding() || !c.closed && !c.servesHere(u.name) && u.isListed() {
+			return false
+		}
+		c.loop.gateway.masters.release(u.master)
+		return true
+	})
+}
+
+func (u *upstream) isListed() bool { return slices.Contains(u.conn.brokers(), u.name) }
+
+// isHolding may be called on nil.
+func (u *upstream) isHolding() bool { return u != nil && !u.held.isEmpty() }
+
+// canForward reports whether a new request can be written to the link.
+//
+// hot: 0 allocs.
+func (u *upstream) canForward() bool {
+	return u.link.isOpen() && u.held.isEmpty() && !u.link.isCongested()
+}
+
+// review ends, opens and uses the link as the master's status requires.
+func (u *upstream) review() {
+	c, st := u.conn, u.master.status.Load()
+	isHere := c.loop.isMaster && u.master.isOwn()
+	if isHere || c.loop.state.stopping {
+		st = &status{failure: failLeaving}
+	}
+	if k := u.link; k != nil && (k.addr != st.addr || !k.review()) {
+		u.endLink()
+	}
+	switch {
+	case isHere:
+		for u.isHolding() {
+			c.serveHeld(c.next(&u.held))
+		}
+	case u.link.isOpen():
+		u.flush()
+	}
+	if st.isHopeless() || u.held.isOverdue() {
+		u.giveUp(st.failure)
+	}
+	if c.closed && u.link != nil && !u.isHolding() {
+		u.endLink()
+	}
+	u.ending = slices.DeleteFunc(u.ending, func(k *link) bool { return !k.review() })
+	if u.link == nil && st.addr != "" && (u.isHolding() || c.isRegistered()) {
+		u.connect(st.addr)
+	}
+	if u.isHolding() {
+		c.reviewLater()
+	}
+}
+
+// connect opens a link, unless it is too early.
+func (u *upstream) connect(addr string) {
+	// If a handover is called off, a request on a new link must not overtake those on the old one.
+	isUnread := func(k *link) bool { return k.addr == addr && !k.isRead }
+	if time.Now().Before(u.redialAt) || slices.ContainsFunc(u.ending, isUnread) {
+		u.conn.reviewLater()
+		return
+	}
+	u.link = dial(u, addr)
+}
+
+func (u *upstream) endLink() {
+	k := u.link
+	u.link = nil
+	if time.Since(k.since) > redialMax && k.wasOpen {
+		u.redial.Reset()
+	}
+	u.redialAt = time.Now().Add(u.redial.Next())
+	u.ending = append(u.ending, k)
+	k.end()
+}
+
+// flush forwards the held requests, as far as the master reads them.
+func (u *upstream) flush() {
+	c, k := u.conn, u.link
+	for u.isHolding() && k.isOpen() && !k.isCongested() {
+		if r := c.next(&u.held); r.leg != nil {
+			r.leg.openOn(k)
+		} else {
+			k.forward(c.loop.stored.again(r.frame), r.frame)
+		}
+		u.held.until = time.Now().Add(holdMax) // the master is there, if slow
+	}
+}
+
+// giveUp ends the wait of the held requests. cause is nil if the master seems to serve.
+func (u *upstream) giveUp(cause *failure) {
+	c := u.conn
+	// A slave serves consumers whose master is down. It rejects the rest with a code that makes
+	// clients retry.
+	fallsBack := u.master.isOwn() && c.loop.state.hasBroker() && !u.link.isOpen()
+	if u.link.isOpen() {
+		cause = failBusy
+	} else if cause == nil {
+		cause = failNoMaster
+	}
+	for u.isHolding() {
+		c.loop.gateway.counters.unserved.Add(1)
+		if r := c.next(&u.held); fallsBack {
+			c.serveHeld(r)
+		} else {
+			c.fail(r, cause)
+		}
+	}
+}
+
+// serveHeld passes a request of an upstream to the broker of this process.
+func (c *conn) serveHeld(r request) {
+	if r.leg != nil {
+		r.leg.openHere()
+	} else {
+		c.serveStored(r.frame)
+	}
+}

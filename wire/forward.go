@@ -1,0 +1,33 @@
+package wire
+
+import (
+	"encoding/json"
+	"net/netip"
+)
+
+// RequestForwardConnection is peregrine's own request, from a node to a master. After its success,
+// the connection carries the requests of one client of that node; see package broker/gateway.
+const RequestForwardConnection RequestCode = 29020
+
+// ForwardConnectionBody is the body of FORWARD_CONNECTION. The request has no header fields,
+// because a signature does not cover their names or boundaries.
+type ForwardConnectionBody struct {
+	BrokerName string `json:"brokerName"` // whose master is meant
+	// Port is where the client has connected: "broker", "fast" or "grpc". Without it, the request
+	// only asks whether a client would be accepted.
+	Port string `json:"port,omitempty"`
+	// Source is the client's address for access control, and Remote the one that it has claimed in
+	// a PROXY header, or else the same.
+	Source netip.AddrPort `json:"source,omitzero"`
+	Remote netip.AddrPort `json:"remote,omitzero"`
+	// Proxied means that the client reaches all brokers through this connection.
+	Proxied bool `json:"proxied,omitempty"`
+	// Authenticate means that the node has access control on, which it leaves to the master.
+	Authenticate bool `json:"authenticate,omitempty"`
+}
+
+// Encode returns the body as standard JSON, with the addresses as text.
+func (b ForwardConnectionBody) Encode() []byte {
+	encoded, _ := json.Marshal(b) // no field can fail
+	return encoded
+}
