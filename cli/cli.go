@@ -32,7 +32,7 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 	}
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), doctor.Command(),
-		restoreCommand(), controllerCommand(version), versionCommand(version))
+		restoreCommand(), controllerCommand(version), proxyCommand(version), versionCommand(version))
 	clients := admin.Commands()
 	root.AddCommand(clients...)
 	addCompletion(root, stdout)
