@@ -156,3 +156,30 @@ func TestNodesThatStopTogetherDoNotWaitForTheirClients(t *testing.T) {
 		}
 	}
 }
+
+func TestAStoppingNodeForwardsUntilASecondSignal(t *testing.T) {
+	peregrineOnly(t)
+	g := newGroup(t, loopback, conf{"peregrine.graceMs": "3600000"})
+	for _, r := range g.replicas {
+		r.conf["peregrine.http"] = address(freePort(t))
+	}
+	master := g.start().awaitInSync()
+	master.createTopic(trafficTopic, trafficQueues)
+	c, err := master.dial()
+	must(t, err)
+	defer c.Close()
+	send := func() {
+		response, err := c.Send(SendHeader(trafficTopic, 0, ""), []byte("body"))
+		must(t, err)
+		must(t, unless(response.Code == 0, "code %d, %s", response.Code, response.Remark))
+	}
+	send()
+	master.signal(syscall.SIGTERM)
+	master.awaitReadyz("clients still use this node")
+	send()
+	if g.awaitInSync() == master {
+		t.Fatal("the master has not handed over")
+	}
+	must(t, master.process.Stop(syscall.SIGTERM, 20*time.Second)) // the client counts as moved only later
+	must(t, unless(master.process.ExitCode() == 0, "exit code %d", master.process.ExitCode()))
+}
