@@ -274,11 +274,6 @@ func extremeRequests(row wire.SupportedCode, try func(what string, frames ...[]b
 	try("all topics", rawRequest(row.Code, m, expand(sample, "")))
 }
 
-type discardedFile struct{}
-
-func (discardedFile) Load(func([]byte) error) ([]byte, error) { return nil, nil }
-func (discardedFile) Save([]byte) error                       { return nil }
-
 // processWork returns the user CPU time and the allocated bytes of this process.
 func processWork() (time.Duration, int64) {
 	var usage syscall.Rusage

@@ -327,3 +327,8 @@ func (b *testBroker) messageBytes() (n int64) {
 	}
 	return n
 }
+
+type discardedFile struct{}
+
+func (discardedFile) Load(func([]byte) error) ([]byte, error) { return nil, nil }
+func (discardedFile) Save([]byte) error                       { return nil }

@@ -1,0 +1,295 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/broker/frontend"
+	"peregrine/controller/replicas"
+	"peregrine/internal/budget"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// startGRPCPair returns a master and its slave, with the topic T of any type.
+func startGRPCPair(t *testing.T, settings ...string) (master, slave *replica) {
+	settings = append(settings, "enableMixedMessageType=true", "peregrine.eventLoops=2")
+	master = startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort, settings...)
+	slave = startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort, settings...)
+	master.promote(1, 1)
+	slave.catchUp(2, master, 1, 1)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
+	master.overGRPC().createTopic("T", "MIXED", 1)
+	return master, slave
+}
+
+func (r *replica) overGRPC() *grpcBroker {
+	return &grpcBroker{r.testBroker, r.grpc.Addr(), r.testClient}
+}
+
+// yield does the master's part of a planned handover.
+func (r *replica) yield() {
+	epoch := r.epoch.Load()
+	r.mandate.Store(&replicas.Mandate{Epoch: epoch, Asked: time.Now(), HandOver: true})
+	r.role.lease.wake.Notify()
+	testutil.Eventually(r.testBroker.t, "the handover", func() bool {
+		c := r.condition.Load()
+		return c != nil && c.HandedOverEpoch == epoch
+	})
+}
+
+// handOver makes next the master, and replaces the broker of r as the process does.
+func (r *replica) handOver(id int64, next *replica, nextID int64) {
+	t := r.testBroker.t
+	epoch := r.epoch.Load() + 1
+	r.yield()
+	next.promote(nextID, epoch)
+	r.assign(id, next, nextID, epoch)
+	<-r.reopen
+	r.ended = true
+	if err := r.store.Close(r.StopForReplacement(5 * time.Second)); err != nil {
+		t.Fatal(err)
+	}
+	r.mandate.Store(nil)
+	r.options.Gateway = r.gateway
+	r.open(t, r.fs)
+	r.assign(id, next, nextID, epoch)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return r.RoleErr() == nil && next.Replication().Master.InSync == 2 })
+}
+
+func onewaySend(topic, body string) []byte {
+	return wire.AppendSendRequestV2(nil, wire.EncodingJSON, 0, wire.FlagOneway, sendHeader(topic, 0, ""), []byte(body))
+}
+
+// sendNumbers sends numbered messages until ctx ends, 16 at a time, of which every other one is
+// one-way. It returns their number.
+func sendNumbers(ctx context.Context, t *testing.T, c *client.Conn, topic string) (sent int) {
+	for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+		for range 8 { // the reads have the errors
+			_ = c.WriteRaw(onewaySend(topic, strconv.Itoa(sent)), waitMax)
+			_, _ = c.WriteRequest(client.Send(sendHeader(topic, 0, ""), []byte(strconv.Itoa(sent+1))), waitMax)
+			sent += 2
+		}
+		for range 8 {
+			if cmd, err := c.ReadCommand(waitMax); err != nil || cmd.Code != 0 {
+				t.Errorf("a send before %d to %s: %v, %+v", sent, topic, err, cmd)
+				return 0
+			}
+		}
+	}
+	return sent
+}
+
+func TestHandoverFailsRepeatsAndReordersNoSend(t *testing.T) {
+	a, b := startGRPCPair(t)
+	ctx, stop := context.WithCancel(t.Context())
+	var producers sync.WaitGroup
+	defer producers.Wait()
+	defer stop()
+	var sent [4]int
+	for i, node := range []*replica{a, b, a, b} {
+		topic := fmt.Sprint("T", i)
+		a.createTopic(topic, 1)
+		if i < 2 {
+			c := dial(t, node.addr, wire.EncodingJSON)
+			producers.Go(func() { sent[i] = sendNumbers(ctx, t, c.Conn, topic) })
+			continue
+		}
+		c := node.overGRPC().dial(topic)
+		producers.Go(func() {
+			for ; ctx.Err() == nil; sent[i]++ {
+				c.send(newMessage(topic, strconv.Itoa(sent[i])))
+			}
+		})
+	}
+	for range 2 {
+		a.handOver(1, b, 2)
+		b.handOver(2, a, 1)
+	}
+	stop()
+	producers.Wait()
+	for i, n := range sent {
+		topic := fmt.Sprint("T", i)
+		for at, body := range a.drain(topic, 0, 0, n) {
+			if body != strconv.Itoa(at) {
+				t.Fatalf("%s has message %s at offset %d", topic, body, at)
+			}
+		}
+		if stored := int(a.store.Queue(topic, 0).Max()); stored != n || n == 0 {
+			t.Errorf("%s has %d of %d messages", topic, stored, n)
+		}
+	}
+}
+
+// response skips the broker's own requests.
+func (c *testClient) response(code wire.RequestCode, header any, body string) *wire.Command {
+	c.t.Helper()
+	cmd, err := c.Do(client.Request{Code: code, Header: header, Body: []byte(body)}, waitMax)
+	if err != nil || cmd.Code != 0 {
+		c.t.Fatalf("request %d: %v, %+v", code, err, cmd)
+	}
+	return cmd
+}
+
+func (c *testClient) locksQueue(id string, queue int) bool {
+	body := fmt.Sprintf(`{"clientId":%q,"consumerGroup":"g","mqSet":[{"brokerName":"test","topic":"T","queueId":%d}]}`, id, queue)
+	return strings.Contains(string(c.response(wire.RequestLockBatchMQ, nil, body).Body), "queueId")
+}
+
+func (b *testBroker) awaitMembers(want ...string) {
+	b.t.Helper()
+	testutil.Eventually(b.t, fmt.Sprint("the members ", want), func() bool { return slices.Equal(b.clients.ConsumerIDs("g"), want) })
+}
+
+// The clients say nothing after the handover.
+func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
+	t.Parallel()
+	a, b := startGRPCPair(t)
+	var consumers []*testClient
+	var polls sync.WaitGroup
+	for i, node := range []*replica{a, b} {
+		c := dial(t, node.addr, wire.EncodingJSON)
+		c.join("g", fmt.Sprint("remoting", i), "T", "*", 1)
+		c.locksQueue("owner", i)
+		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 777, heldPullHeader("T", 0, 0, "*")))
+		consumers = append(consumers, c)
+
+		gone := dial(t, node.addr, wire.EncodingJSON)
+		gone.join("g", "gone", "T", "*", 1)
+		gone.response(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "gone", ConsumerGroup: "g"}, "")
+
+		sdk := node.overGRPC().dial(fmt.Sprint("grpc", i))
+		sdk.settings(subscribing("g", "T", "*"))
+		polls.Go(func() {
+			if status, _, err := sdk.poll(sdk.ctx, receiveOf("T", "g")); status.GetCode() != pb.Code_MESSAGE_NOT_FOUND {
+				t.Errorf("a receive through node %d: %v, %v", i, status, err)
+			}
+		})
+	}
+	testutil.Eventually(t, "the polls", func() bool { return a.polls.Held() == 2 && a.Stats().Pops.Held == 2 })
+
+	a.handOver(1, b, 2)
+	polls.Wait()
+	b.awaitMembers("grpc0", "grpc1", "remoting0", "remoting1")
+	for i, c := range consumers {
+		if cmd, err := c.ReadResponse(777, waitMax); err != nil || wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
+			t.Errorf("a pull through node %d: %+v, %v", i, cmd, err)
+		}
+		if b.locksQueue("other", i) {
+			t.Errorf("the lock that was taken through node %d is lost", i)
+		}
+	}
+
+	// A client that leaves gives up both, also through another node.
+	consumers[0].locksQueue("owner", 0)
+	consumers[0].Close()
+	b.awaitMembers("grpc0", "grpc1", "remoting1")
+	testutil.Eventually(t, "the lock", func() bool { return b.locksQueue("other", 0) })
+}
+
+func TestSlaveRelaysTheMastersRequests(t *testing.T) {
+	t.Parallel()
+	master, slave := startGRPCPair(t, "notifyConsumerIdsChangedEnable=false")
+	forwarded := dial(t, slave.addr, wire.EncodingJSON)
+	forwarded.join("g", "c", "T", "*", 1)
+	ask := client.Request{Code: wire.RequestGetConsumerRunningInfo,
+		Header: wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: "g", ClientID: "c"}}
+	if _, err := master.WriteRequest(ask, waitMax); err != nil {
+		t.Fatal(err)
+	}
+	question := forwarded.receive()
+	forwarded.write(wire.AppendResponse(nil, question.Encoding, question.Opaque, 0, "", nil, []byte("running")))
+	if cmd := master.receive(); string(cmd.Body) != "running" {
+		t.Errorf("code %d %s, body %q", cmd.Code, cmd.Remark, cmd.Body)
+	}
+
+	// Consumers send heartbeats to every replica.
+	direct := dial(t, master.addr, wire.EncodingJSON)
+	direct.join("g", "c", "T", "*", 1)
+	master.awaitMembers("c")
+	direct.response(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "c", ConsumerGroup: "g"}, "")
+	master.awaitMembers()
+}
+
+func TestSlaveReadsStayLocal(t *testing.T) {
+	t.Parallel()
+	for _, local := range []bool{true, false} {
+		master, slave := startPair(t, fmt.Sprint("slaveReadEnable=", local))
+		slave.mustSend(sendHeader("T", 0, ""), []byte("m"))
+		slave.awaitSync()
+		got := records(t, slave.pull(pullHeader("T", 0, 0, "*")).Body)
+		if len(got) != 1 || got[0].BornHost.String() != slave.NetConn().LocalAddr().String() {
+			t.Errorf("the client is %v, the records are %+v", slave.NetConn().LocalAddr(), got)
+		}
+		if served := master.Stats().Pulls; (served == 0) != local {
+			t.Errorf("slaveReadEnable=%v: the master has served %d pulls", local, served)
+		}
+	}
+}
+
+func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
+	t.Parallel()
+	memory := budget.Divide(64 << 20)
+	r := startReplicaWith(t, faultfs.New(), Options{Limits: frontend.Limits{Memory: memory}}, "maxMessageSize=200000")
+	r.promote(1, 1)
+	r.createTopic("T", 1)
+	r.yield()
+
+	greedy := dial(t, r.addr, wire.EncodingBinary)
+	for range memory.Control / 100_000 {
+		_, _ = greedy.WriteRequest(client.Send(sendHeader("TBW102", 0, ""), make([]byte, 100_000)), waitMax)
+	}
+	if cmd := greedy.receive(); !strings.Contains(string(cmd.Remark), "wait for the master") {
+		t.Errorf("code %d %s", cmd.Code, cmd.Remark)
+	}
+	before := r.Stats().Gateway
+	if before.HeldBytes > memory.Control/2 {
+		t.Errorf("one client holds %d of %d bytes", before.HeldBytes, memory.Control)
+	}
+
+	brief := dial(t, r.addr, wire.EncodingBinary)
+	brief.write(onewaySend("T", "last words"))
+	brief.Close()
+	testutil.Eventually(t, "the close", func() bool { return r.Stats().Network.Closed["peer_closed"] > 0 })
+	r.mandate.Store(nil)
+	r.role.lease.wake.Notify()
+	if got := r.drain("T", 0, 0, 1); got[0] != "last words" {
+		t.Errorf("stored: %q", got)
+	}
+	testutil.Eventually(t, "the memory", func() bool { return r.Stats().Gateway.HeldBytes == 0 })
+}
+
+// The responses are several times what a connection may have pending.
+func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t)
+	master.mustSend(sendHeader("T", 0, ""), make([]byte, 400_000))
+	master.drain("T", 0, 0, 1)
+	const pulls = 200
+	for i := range int32(pulls) {
+		slave.write(wire.AppendPullRequest(nil, slave.Encoding, wire.RequestPullMessage, i, pullHeader("T", 0, 0, "*")))
+	}
+	testutil.Eventually(t, "a pause", func() bool {
+		before := master.Stats().Pulled
+		time.Sleep(100 * time.Millisecond)
+		return master.Stats().Pulls > pulls && master.Stats().Pulled == before
+	})
+	if served := master.Stats().Pulled; served > pulls*3/4 {
+		t.Errorf("the master has answered %d pulls of a client that does not read", served)
+	}
+	for i := range pulls {
+		if cmd := slave.receive(); len(cmd.Body) < 400_000 {
+			t.Fatalf("pull %d: code %d %s", i, cmd.Code, cmd.Remark)
+		}
+	}
+}

@@ -1,0 +1,404 @@
+package broker
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"crypto/tls"
+
+	"peregrine/broker/cluster"
+	"peregrine/broker/gateway"
+	"peregrine/internal/config"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/internal/tlsconfig/tlstest"
+	"peregrine/namesrv"
+	"peregrine/netio"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// testCluster is a name server, with which the test registers brokers.
+type testCluster struct {
+	t       *testing.T
+	namesrv *testClient
+	options Options // for its brokers and proxies
+}
+
+func startCluster(t *testing.T, o Options) *testCluster {
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: 1 << 20,
+		Logger: slog.New(slog.DiscardHandler), Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr := startBrokerWith(t, faultfs.New(), "/data", Options{Nameserver: routes, TLS: o.TLS}).NamesrvAddr()
+	o.NameServers = func() []string { return []string{addr} }
+	return &testCluster{t, dial(t, addr, wire.EncodingJSON), o}
+}
+
+// register lists a master that has the topic T.
+func (c *testCluster) register(name, addr string) {
+	h := wire.RegisterBrokerRequestHeader{BrokerName: name, BrokerAddr: addr, ClusterName: "DefaultCluster", HAServerAddr: addr}
+	c.namesrv.response(wire.RequestRegisterBroker, h, `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":1},`+
+		`"topicConfigTable":{"T":{"topicName":"T","perm":6,"readQueueNums":1,"writeQueueNums":1},"U":{"topicName":"U"}}}}`)
+}
+
+func (c *testCluster) startBroker(name string, e gateway.Endpoint, settings ...string) *grpcBroker {
+	settings = append(settings, "brokerName="+name, "enableMixedMessageType=true", "recallMessageEnable=true")
+	started := startBrokerOn(c.t, faultfs.New(), "/data", c.options, e, settings...)
+	bound, _ := started.GRPCAddr()
+	b := &grpcBroker{started, bound.String(), dial(c.t, started.addr, wire.EncodingJSON)}
+	b.createTopic("T", "MIXED", 1)
+	c.register(name, b.addr)
+	return b
+}
+
+// testProxy has one address for both protocols.
+type testProxy struct {
+	*gateway.Gateway
+	*grpcBroker // only for dial
+}
+
+func (c *testCluster) startProxy(settings ...string) testProxy {
+	for {
+		free, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		_ = free.Close()
+		args := append([]string{"-n", "unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
+			fmt.Sprint("remotingListenPort=", free.Addr().(*net.TCPAddr).Port)}, settings...)
+		cfg, _, err := config.LoadProxy(args, func(string) string { return "" }, os.ReadFile)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		g := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(c.options.NameServers, c.options.Security),
+			Security: c.options.Security, Logger: slog.New(slog.NewTextHandler(testLog{c.t}, nil))})
+		err = errors.Join(g.Prepare(gateway.Ports{}), g.Start(c.t.Context()))
+		if errors.Is(err, netio.ErrPortInUse) { // another test was faster
+			continue
+		} else if err != nil {
+			c.t.Fatal(err)
+		}
+		c.t.Cleanup(func() { _ = g.Stop(time.Second) })
+		return testProxy{g, &grpcBroker{testBroker: &testBroker{t: c.t}, grpcAddr: free.Addr().String()}}
+	}
+}
+
+func routeOf(topic string) *pb.QueryRouteRequest {
+	return &pb.QueryRouteRequest{Topic: named(topic), Endpoints: &pb.Endpoints{Addresses: []*pb.Address{{Host: "one.example", Port: 1}}}}
+}
+
+func receiveFrom(broker string) *pb.ReceiveMessageRequest {
+	r := receiveOf("T", "g")
+	r.MessageQueue.Broker = &pb.Broker{Name: broker}
+	return r
+}
+
+// oneAddress runs a test for each way to put the brokers a and b behind one gRPC address. A client
+// may reach either of the entries.
+func oneAddress(t *testing.T, run func(t *testing.T, brokers, entries [2]*grpcBroker), settings ...string) {
+	shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
+	for name, endpoints := range map[string][2]gateway.Endpoint{
+		"a load balancer": {shared, shared}, "b without gRPC": {shared, {}}, "a proxy": {anyGRPCPort, {}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t, Options{})
+			brokers := [2]*grpcBroker{c.startBroker("a", endpoints[0], settings...), c.startBroker("b", endpoints[1], settings...)}
+			entries := brokers
+			switch name {
+			case "b without gRPC":
+				entries[1] = brokers[0]
+			case "a proxy":
+				entries = [2]*grpcBroker{c.startProxy().grpcBroker, c.startProxy().grpcBroker}
+			}
+			run(t, brokers, entries)
+		})
+	}
+}
+
+func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
+	t.Parallel()
+	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {
+		c, other := entries[0].dial("c"), entries[1].dial("c")
+		var route []string
+		for _, q := range expect(c, pb.Code_OK, c.QueryRoute, routeOf("T")).MessageQueues {
+			route = append(route, q.Broker.Name+"@"+q.Broker.Endpoints.Addresses[0].Host)
+		}
+		if fmt.Sprint(route) != "[a@one.example b@one.example]" {
+			t.Errorf("route: %v", route)
+		}
+		for _, group := range strings.Split("abcdefghijkl", "") {
+			c.send(newMessage("T", group+"1", inGroup(group)))
+			other.send(newMessage("T", group+"2", inGroup(group)))
+		}
+		var got []string
+		for _, b := range brokers {
+			messages := c.receive(receiveFrom(b.cfg.BrokerName), int(b.Stats().Sent))
+			for _, m := range messages {
+				got = append(got, string(m.Body))
+			}
+			got = append(got, "|")
+			changed := expect(other, pb.Code_OK, other.ChangeInvisibleDuration, changeOf("g", messages[0], time.Hour))
+			messages[0].SystemProperties.ReceiptHandle = &changed.ReceiptHandle
+			expect(other, pb.Code_OK, other.AckMessage, ackOf("g", messages...))
+		}
+		// Nodes of different builds must agree on this distribution.
+		if want := "a1a2e1e2h1h2k1k2|b1b2c1c2d1d2f1f2g1g2i1i2j1j2l1l2|"; strings.Join(got, "") != want {
+			t.Errorf("received %s, want %s", strings.Join(got, ""), want)
+		}
+		if _, _, err := c.poll(c.ctx, receiveFrom("c")); !strings.Contains(fmt.Sprint(err), "no name server lists the broker") {
+			t.Errorf("a receive from an unknown broker: %v", err)
+		}
+	})
+}
+
+func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
+	t.Parallel()
+	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {
+		sender := entries[0].dial("sender")
+		sender.send(newMessage("T", "waits for the list of brokers", inGroup("g")))
+		successor := entries[1].dial("successor")
+		open := map[string]bool{}
+		for i := range 12 {
+			open[sender.send(newMessage("T", fmt.Sprint("half", i), asHalf))[0].TransactionId] = true
+			later := func(p *pb.SystemProperties) { p.DeliveryTimestamp = timestamppb.New(time.Now().Add(time.Hour)) }
+			handle := sender.send(newMessage("T", fmt.Sprint("timer", i), later))[0].RecallHandle
+			expect(successor, pb.Code_OK, successor.RecallMessage, &pb.RecallMessageRequest{Topic: named("T"), RecallHandle: handle})
+		}
+		stream, _, err := successor.trySettings(publishing("T"))
+		for err == nil && len(open) > 0 {
+			var command *pb.TelemetryCommand
+			command, err = stream.Recv()
+			if id := command.GetRecoverOrphanedTransactionCommand().GetTransactionId(); open[id] {
+				delete(open, id)
+				expect(successor, pb.Code_OK, successor.EndTransaction, &pb.EndTransactionRequest{Topic: named("T"), TransactionId: id,
+					Resolution: pb.TransactionResolution_COMMIT, Source: pb.TransactionSource_SOURCE_SERVER_CHECK})
+			}
+		}
+		stored := func(b *grpcBroker) int { return int(b.store.Queue("T", 0).Max()) }
+		testutil.Eventually(t, "the commits", func() bool { return stored(brokers[0])+stored(brokers[1]) == 13 })
+		if err != nil || min(stored(brokers[0]), stored(brokers[1])) < 2 {
+			t.Errorf("%v; a has %d messages", err, stored(brokers[0]))
+		}
+	}, "transactionCheckInterval=100", "transactionTimeOut=100", "transactionCheckMax=100000")
+}
+
+func TestForwardedMessagesReturnIfTheyDoNotReachTheConsumer(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{})
+	b := cluster.startBroker("a", anyGRPCPort)
+	proxy := cluster.startProxy()
+	b.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 1<<20))
+	stalled := proxy.dial("stalled", rpc.WithInitialWindowSize(1<<16))
+	if _, err := stalled.ReceiveMessage(stalled.ctx, receiveFrom("a")); err != nil {
+		t.Fatal(err)
+	}
+	testutil.Eventually(t, "the response", func() bool { return proxy.Net().Stats().BytesIn > 1<<20 })
+	stalled.conn.Close()
+	proxy.dial("next").receive(receiveFrom("a"), 1)
+}
+
+func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{})
+	a, b := cluster.startBroker("a", anyGRPCPort), cluster.startBroker("test", anyGRPCPort)
+	c := dial(t, cluster.startProxy().grpcAddr, wire.EncodingJSON)
+	route := string(c.response(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "").Body)
+	if strings.Count(route, `{"0":"proxy.example:80"}`) != 2 {
+		t.Errorf("route: %s", route)
+	}
+	c.expectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "missing"}, "")
+	for _, code := range []wire.RequestCode{wire.RequestDeleteTopicInBroker, wire.RequestGetBrokerConfig, wire.RequestForwardConnection} {
+		c.expectReply(wire.ResponseRequestCodeNotSupported, code, nil, "")
+	}
+	for name, want := range map[string]wire.ResponseCode{
+		"a": 0, "test": 0, "": wire.ResponseVersionNotSupported, "unknown": wire.ResponseServiceNotAvailable,
+	} {
+		h := sendHeader("T", 0, "")
+		h.BrokerName = []byte(name)
+		if cmd := c.send(h, []byte("for-"+name)); wire.ResponseCode(cmd.Code) != want {
+			t.Errorf("a send to %q: code %d %s", name, cmd.Code, cmd.Remark)
+		}
+	}
+	a.admin.expectAll("T", "for-a")
+	b.admin.expectAll("T", "for-test")
+	if !c.locksQueue("c", 0) || b.Stats().QueueLocks != 1 {
+		t.Error("the lock is not on the broker that its body names")
+	}
+	c.join("g", "c", "T", "*", 1)
+	a.awaitMembers("c")
+	b.awaitMembers("c")
+	c.Close()
+	a.awaitMembers()
+	b.awaitMembers()
+	testutil.Eventually(t, "the end of the links", func() bool { return a.Stats().Gateway.Inbound+b.Stats().Gateway.Inbound == 0 })
+}
+
+// fakeBroker answers requests with reply, and closes the connection if that is nil.
+func fakeBroker(t *testing.T, reply func(wire.RequestCode) *wire.Reply) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = listener.Close() })
+	serve := func(c *client.Conn) {
+		defer c.Close()
+		for cmd, err := c.ReadCommand(0); err == nil; cmd, err = c.ReadCommand(0) {
+			r := reply(wire.RequestCode(cmd.Code))
+			if r == nil {
+				return
+			}
+			_ = c.WriteRaw(wire.AppendReply(nil, cmd.Encoding, cmd.Opaque, r), 0)
+		}
+	}
+	go func() {
+		for socket, err := listener.Accept(); err == nil; socket, err = listener.Accept() {
+			go serve(client.NewConn(socket, wire.EncodingJSON))
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func TestProxyExplainsThatItCannotReachApache(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{})
+	cluster.startBroker("a", anyGRPCPort)
+	cluster.register("b", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
+		if code == wire.RequestGetBrokerRuntimeInfo {
+			return &wire.Reply{Body: []byte(`{"table":{}}`)}
+		}
+		return new(wire.NotSupported(code))
+	}))
+	c := cluster.startProxy().dial("c")
+	if _, err := c.QueryRoute(c.ctx, routeOf("T")); !strings.Contains(fmt.Sprint(err), "use Apache's proxy") {
+		t.Errorf("the route of a topic with queues on Apache RocketMQ: %v", err)
+	}
+}
+
+func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{})
+	var sends atomic.Int32
+	cluster.register("a", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
+		if code == wire.RequestSendMessageV2 {
+			sends.Add(1)
+			return nil
+		}
+		return &wire.Reply{Body: []byte(`{}`)}
+	}))
+	proxy := cluster.startProxy()
+	c := dial(t, proxy.grpcAddr, wire.EncodingJSON)
+	for i := range int32(2) {
+		if cmd := c.send(sendHeader("T", 0, ""), []byte("m")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError || sends.Load() != i+1 {
+			t.Errorf("code %d %s, after %d sends", cmd.Code, cmd.Remark, sends.Load())
+		}
+	}
+	sdk := proxy.dial("c")
+	if _, err := sdk.SendMessage(sdk.ctx, sendOf(newMessage("T", "m"))); status.Code(err) != codes.Unavailable {
+		t.Errorf("over gRPC: %v", err)
+	}
+}
+
+// dialFrom connects with a PROXY header, and signs as user.
+func dialFrom(t *testing.T, addr, source, user string) *testClient {
+	c := dialAs(t, addr, user, user+"-secret")
+	if err := c.WriteRaw([]byte("PROXY TCP4 "+source+" 127.0.0.1 4000 80\r\n"), 0); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// The proxy is a Super user, and its links use TLS.
+func TestMasterJudgesTheClientAndNotTheForwarder(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{TLS: tlstest.Server(t), Security: client.Security{
+		Credentials: wire.Credentials{AccessKey: "root", SecretKey: "root-secret"},
+		TLS:         func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} },
+	}})
+	b := startACL(t, cluster.options)
+	cluster.register("test", b.addr)
+	b.addUser("near", "Allow Topic:T Pub 127.0.0.1")
+	b.addUser("far", "Allow Topic:T Pub 10.1.1.1")
+	trusting, wary := cluster.startProxy("peregrine.trustedProxies=127.0.0.1"), cluster.startProxy()
+	h, body := sendHeader("T", 0, ""), []byte("m")
+	dialFrom(t, trusting.grpcAddr, "10.1.1.1", "far").mustSend(h, body)
+	expectDenied(t, dialFrom(t, trusting.grpcAddr, "10.1.1.1", "near").send(h, body), "")
+	expectDenied(t, dialFrom(t, wary.grpcAddr, "10.1.1.1", "far").send(h, body), "")
+	expectDenied(t, dial(t, wary.grpcAddr, wire.EncodingJSON).send(h, body), "username")
+
+	claiming := rpc.WithContextDialer(func(_ context.Context, addr string) (net.Conn, error) {
+		return dialFrom(t, addr, "10.1.1.1", "").NetConn(), nil
+	})
+	for proxy, want := range map[testProxy]pb.Code{trusting: pb.Code_OK, wary: pb.Code_UNAUTHORIZED} {
+		c := aclBroker{proxy.grpcBroker}.grpcAs("c", "far", "far-secret", claiming)
+		expect(c, want, c.SendMessage, sendOf(newMessage("T", "m")))
+	}
+	if _, _, err := wary.dial("stranger").trySettings(publishing("T")); status.Code(err) != codes.Unauthenticated {
+		t.Errorf("Telemetry without credentials: %v", err)
+	}
+}
+
+func TestForgedForwardingIsRejected(t *testing.T) {
+	t.Parallel()
+	far := netip.MustParseAddrPort("10.1.1.1:4000")
+	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "broker", Source: far, Remote: far}
+	forward := func(c *testClient, want wire.ResponseCode) {
+		t.Helper()
+		c.expectReply(want, wire.RequestForwardConnection, nil, string(greeting.Encode()))
+	}
+	b := startACL(t, Options{})
+	user := b.addUser("far", "Allow * All 10.1.1.1", "Allow Cluster:DefaultCluster All")
+	forward(user, denied)
+	expectDenied(t, user.send(sendHeader("T", 0, ""), []byte("m")), "")
+	forward(b.admin, wire.ResponseSystemError) // which has made other requests
+	link := b.as("root")
+	forward(link, 0)
+	forward(link, denied)
+
+	forward(startGRPC(t, "peregrine.forwardAllow=10.0.0.0/8").admin, denied)
+	_, slave := startPair(t)
+	forward(slave.testClient, wire.ResponseServiceNotAvailable) // or a request could go in a circle
+	greeting.Authenticate = true
+	forward(startGRPC(t).admin, denied)
+}
+
+// Without access control, anyone can open a link.
+func FuzzLinkFrames(f *testing.F) {
+	open := "\x86\x00\x00\x00\x02\x00\x2e/apache.rocketmq.v2.MessagingService/Telemetry\x01c"
+	f.Add(open + "|\x88\x00\x00\x00\x02\x12\x02\x2a\x00|\x89\x00\x00\x00\x02|\x84\x00\x00\x00\x00\x01|\x8b\x00\x00\x00\x02\x01")
+	f.Add(open + "|" + open)
+	f.Add("\x86\x00\x00\x00\x01\xff\xff|\x82\x00\x00\x00\x00")
+	b := startBrokerWith(f, faultfs.New(), "/data", Options{Logger: slog.New(slog.DiscardHandler)})
+	addr := netip.MustParseAddrPort("10.1.1.1:4000")
+	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
+	f.Fuzz(func(t *testing.T, frames string) {
+		c := dial(t, b.addr, wire.EncodingBinary)
+		c.response(wire.RequestForwardConnection, nil, string(greeting.Encode()))
+		for frame := range strings.SplitSeq(frames+"|", "|") { // the empty one closes the link
+			_ = c.WriteRaw(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...), 0)
+		}
+		_, _ = io.Copy(io.Discard, c.NetConn())
+		if st := b.Stats(); st.Network.Panics+st.GRPC.Panics > 0 {
+			t.Fatal("a panic")
+		}
+	})
+}
