@@ -171,6 +171,23 @@ func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 	})
 }
 
+// A name server that has restarted lacks each broker until that registers again.
+func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
+	t.Parallel()
+	brokers := startCluster(t, Options{})
+	a, b := brokers.startBroker("a", anyGRPCPort), brokers.startBroker("b", anyGRPCPort)
+	c := brokers.startProxy().dial("c")
+	c.send(newMessage("T", "m", inGroup("b")))
+	gone := wire.UnregisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.addr, ClusterName: "DefaultCluster"}
+	brokers.namesrv.response(wire.RequestUnregisterBroker, gone, "")
+	for began := time.Now(); time.Since(began) < cluster.ViewAgeMax*5/4; time.Sleep(50 * time.Millisecond) {
+		c.send(newMessage("T", "m", inGroup("b")))
+	}
+	if moved := a.Stats().Sent; moved > 0 {
+		t.Errorf("%d messages of the group went to the other broker", moved)
+	}
+}
+
 func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 	t.Parallel()
 	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {

@@ -15,6 +15,11 @@ import (
 // ViewAgeMax is how long the name server's list of brokers is normally reused.
 const ViewAgeMax = 2 * time.Second
 
+// AbsenceMax is how long a broker name still counts after the name server has last listed its
+// master. It may be in an election, or the name server may have restarted, and message groups must
+// not move to another broker for that. Brokers register every 30 s.
+const AbsenceMax = 35 * time.Second
+
 const (
 	brokersMax   = 256
 	addrBytesMax = 255
@@ -29,8 +34,9 @@ type Directory struct {
 	self   string
 	logger *slog.Logger
 
-	refreshing loop.Mutex // guards view; held during requests
+	refreshing loop.Mutex // guards the rest; held during requests
 	view       View
+	known      map[string]Broker // also those that have only had slaves for AbsenceMax
 }
 
 // View is what a Directory knew at some time. It must not be modified.
@@ -42,13 +48,14 @@ type View struct {
 
 // Broker is another broker name.
 type Broker struct {
-	Master string // its Remoting address; empty during an election
+	Master string // its Remoting address as last listed, or ""
 	// Peregrine is false for Apache RocketMQ, and until one of the replicas has responded.
 	Peregrine bool
 	GRPCAddr  string // as advertised; empty if it has no gRPC port
 
 	replica string // the one that is asked
 	checked time.Time
+	listed  time.Time // when it last had a master, or was first seen
 }
 
 // IsApache reports whether the broker has responded, and is not peregrine.
@@ -71,45 +78,58 @@ func (d *Directory) View(ageMax time.Duration) View {
 	if info, err := d.Brokers(); err != nil {
 		d.logger.Warn("cannot list the other brokers", "err", err)
 	} else {
-		d.view.Brokers = d.describe(info.BrokerAddrTable)
+		d.update(info.BrokerAddrTable)
 	}
 	d.view.done = time.Now()
 	return d.view
 }
 
-func (d *Directory) describe(listed map[string]wire.BrokerData) map[string]Broker {
+func (d *Directory) update(listed map[string]wire.BrokerData) {
 	delete(listed, d.self)
-	names := slices.Sorted(maps.Keys(listed))
+	names := slices.Collect(maps.Keys(listed))
+	for name, b := range d.known {
+		if _, isListed := listed[name]; !isListed && time.Since(b.listed) < AbsenceMax {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
 	found := make([]Broker, min(len(names), brokersMax))
 	var checks sync.WaitGroup
 	for i := range found {
 		b := &found[i]
-		*b = d.view.Brokers[names[i]]
-		addrs := listed[names[i]].BrokerAddrs
-		if len(addrs) == 0 {
-			continue
-		}
-		b.Master = addrs[0]
-		if first := addrs[slices.Min(slices.Collect(maps.Keys(addrs)))]; first != b.replica {
-			b.replica = first
-			b.checked = time.Time{}
-		}
-		if time.Since(b.checked) >= checkInterval {
+		*b = d.known[names[i]]
+		if addrs := listed[names[i]].BrokerAddrs; len(addrs) > 0 && b.relist(addrs) {
 			checks.Go(func() { d.check(b) })
 		}
 	}
 	checks.Wait()
 
-	brokers := map[string]Broker{}
+	d.known = map[string]Broker{}
+	d.view.Brokers = map[string]Broker{}
 	var inUse []string
 	for i, b := range found {
-		brokers[names[i]] = b
+		d.known[names[i]] = b
+		if time.Since(b.listed) < AbsenceMax {
+			d.view.Brokers[names[i]] = b
+		}
 		if b.Peregrine {
 			inUse = append(inUse, b.replica)
 		}
 	}
 	d.Retain(inUse)
-	return brokers
+}
+
+// relist takes the addresses of the replicas by id, and reports whether one must be asked.
+func (b *Broker) relist(addrs map[int64]string) (needsCheck bool) {
+	if addrs[0] != "" || b.listed.IsZero() {
+		b.Master = addrs[0]
+		b.listed = time.Now()
+	}
+	if first := addrs[slices.Min(slices.Collect(maps.Keys(addrs)))]; first != b.replica {
+		b.replica = first
+		b.checked = time.Time{}
+	}
+	return time.Since(b.checked) >= checkInterval
 }
 
 // check updates a broker's gRPC address. It keeps the old one if the broker does not respond.

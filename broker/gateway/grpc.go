@@ -10,7 +10,6 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/topics"
 	"peregrine/netio/h2"
-	"peregrine/wire"
 )
 
 func (c *conn) startGRPC() {
@@ -204,8 +203,8 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 	return c.loop.only(name), true
 }
 
-// needsAllBrokers reports whether a call that names no broker must wait until the others are known.
-// The rest can be served here, and must not suffer from a name server that hangs.
+// needsAllBrokers reports whether a call that names no broker would go wrong if one were
+// overlooked. The rest can be served by any, and must not suffer from a name server that hangs.
 func needsAllBrokers(kind grpc.Kind, request []byte) bool {
 	if kind == grpc.KindSend {
 		_, ordered := grpc.SendKey(request)
@@ -222,10 +221,14 @@ func (l *eventLoop) only(name string) []string {
 // brokersOfTopic is destinations for a call that names only a topic.
 //
 // hot: 0 allocs.
-func (c *conn) brokersOfTopic(kind grpc.Kind, request []byte, route *wire.TopicRouteData, reached []string) []string {
+func (c *conn) brokersOfTopic(kind grpc.Kind, request []byte, route *topicRoute, reached []string) []string {
 	l := c.loop
 	l.names = l.names[:0]
-	for _, q := range route.QueueDatas {
+	queues := route.QueueDatas
+	if len(route.left) > 0 && needsAllBrokers(kind, request) {
+		queues = route.recent
+	}
+	for _, q := range queues {
 		isWritable := q.Perm&topics.PermWrite != 0 && q.WriteQueueNums > 0
 		if (isWritable || kind != grpc.KindSend) && slices.Contains(reached, q.BrokerName) {
 			l.names = append(l.names, q.BrokerName)

@@ -176,9 +176,13 @@ func (handler) Frame(nc *netio.Conn, frame []byte) {
 // hot: 0 allocs.
 func (handler) IterationEnd(nl *netio.Loop) {
 	l := nl.State.(*eventLoop)
+	defer l.endIteration() // also after a panic, since the batch refers to this iteration's input
 	for l.due.Len() > 0 {
 		l.due.Front().Value.review()
 	}
+}
+
+func (l *eventLoop) endIteration() {
 	if l.front != nil {
 		l.front.IterationEnd()
 	}

@@ -147,6 +147,10 @@ func (c *conn) toAll(name string, cmd *wire.Command, frame []byte) {
 	oneway := *cmd
 	oneway.Flag |= wire.FlagOneway
 	copied := wire.AppendCommand(nil, &oneway)[lengthBytes:]
+	if _, err := c.loop.stored.decode(copied); err != nil || len(copied) > payloadMax { // escapes can make it grow
+		c.reject(cmd, wire.ResponseSystemError, "the request is too large to be forwarded")
+		return
+	}
 	if c.loop.state.hasBroker() && !c.servesHere(name) {
 		c.serveStored(copied)
 	}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -113,10 +114,35 @@ func (t *topology) find(named []byte, arrived time.Time) (name string, isSure bo
 	return "", isSure
 }
 
+// topicRoute is immutable.
+type topicRoute struct {
+	wire.TopicRouteData
+	// recent is QueueDatas with the brokers that have left them within cluster.AbsenceMax.
+	recent []wire.QueueData
+	left   map[string]time.Time // when each of those was first missed
+}
+
+// newTopicRoute returns the successor of old, which may be nil.
+func newTopicRoute(data wire.TopicRouteData, old *topicRoute) *topicRoute {
+	r := &topicRoute{TopicRouteData: data, recent: slices.Clone(data.QueueDatas), left: map[string]time.Time{}}
+	if old == nil {
+		return r
+	}
+	for _, q := range old.recent {
+		left := cmp.Or(old.left[q.BrokerName], time.Now())
+		isListed := slices.ContainsFunc(data.QueueDatas, func(listed wire.QueueData) bool { return listed.BrokerName == q.BrokerName })
+		if !isListed && time.Since(left) < cluster.AbsenceMax {
+			r.recent = append(r.recent, q)
+			r.left[q.BrokerName] = left
+		}
+	}
+	return r
+}
+
 // route is a topic's entry in the cache.
 type route struct {
-	data     *wire.TopicRouteData // read-only; nil until a name server has responded
-	asked    time.Time            // of the last request that has ended, even if in vain
+	data     *topicRoute // nil until a name server has responded
+	asked    time.Time   // of the last request that has ended, even if in vain
 	fetching bool
 }
 
@@ -124,9 +150,9 @@ type route struct {
 // proxy's address. It returns nil if the request must wait. arrived is as for find.
 //
 // hot: 0 allocs for a topic that is in use.
-func (t *topology) route(topic []byte, arrived time.Time) *wire.TopicRouteData {
+func (t *topology) route(topic []byte, arrived time.Time) *topicRoute {
 	if len(topic) == 0 || len(topic) > topicBytesMax {
-		return &wire.TopicRouteData{}
+		return &topicRoute{}
 	}
 	var r route
 	t.mu.RLock()
@@ -175,9 +201,13 @@ func (t *topology) update(topic string, r *route) {
 	defer t.wakeLoops()
 	asked := time.Now()
 	data, err := t.gateway.directory.FullRoute(topic)
-	for i := range data.BrokerDatas {
+	for i, b := range data.BrokerDatas {
 		// It is listed as the master also during an election, since its requests are held here.
-		data.BrokerDatas[i].BrokerAddrs = map[int64]string{0: t.gateway.proxyAddr}
+		id := int64(0)
+		if b.BrokerAddrs[0] == "" && !slices.Contains(t.view().all, b.BrokerName) {
+			id = 1
+		}
+		data.BrokerDatas[i].BrokerAddrs = map[int64]string{id: t.gateway.proxyAddr}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -185,6 +215,6 @@ func (t *topology) update(topic string, r *route) {
 	r.fetching = false
 	r.asked = asked
 	if err == nil {
-		r.data = &data
+		r.data = newTopicRoute(data, r.data)
 	}
 }

@@ -233,6 +233,10 @@ func (c *conn) EndPolls() {
 			postWake(&p.Held)
 		}
 	}
+	for c.deferred.Len() > 0 {
+		r := c.deferred.Front().Value.end()
+		c.rejectPull(&r, errNoRoom)
+	}
 }
 
 // dropHolds discards the held pulls of a closed connection.
