@@ -221,6 +221,20 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	master.awaitMembers()
 }
 
+// A new code that needs a master must be listed in the gateway's classOf.
+func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
+	t.Parallel()
+	_, slave := startPair(t)
+	for _, row := range wire.SupportedCodes() {
+		if row.Role != wire.RoleBroker || row.Code == wire.RequestGetSnapshot {
+			continue
+		}
+		if cmd := slave.call(row.Code, nil, nil); wire.ResponseCode(cmd.Code) == wire.ResponseSlaveNotAvailable {
+			t.Errorf("%s: %s", row.Name, cmd.Remark)
+		}
+	}
+}
+
 func TestSlaveReadsStayLocal(t *testing.T) {
 	t.Parallel()
 	for _, local := range []bool{true, false} {

@@ -112,6 +112,7 @@ func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 func TestSlaveRefusesEveryChange(t *testing.T) {
 	t.Parallel()
 	master, slave := startPair(t, "slaveReadEnable=true")
+	slave.masterAt.Store("") // so that it cannot forward
 	master.sendTwo()
 	for _, c := range everyChange[:7] {
 		master.expectReply(0, c.code, c.header, c.body)
