@@ -6,7 +6,7 @@
 //	remoting   the Remoting front end
 //	grpc       the gRPC front end
 //	acl        users and policies; authenticates and authorizes for every front end
-//	produce    validates, routes and appends messages
+//	produce    validates, routes and appends messages; idempotence leaves out repeated ones
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
@@ -191,6 +191,7 @@ func (b *Broker) stop(drain time.Duration, keepPorts bool) (clean bool) {
 
 	// First the writers stop: clients, then the broker's own services.
 	stuck := b.stopFrontEnds(drain, keepPorts)
+	b.idempotence.Stop()
 	b.role.stopServices()
 	if b.live.Get().TimerHandOver && b.role.inOffice() && b.server != nil {
 		took := b.handOverTimers()

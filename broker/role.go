@@ -168,6 +168,11 @@ func (b *Broker) roleServices() []roleService {
 		start:   func(int32) { b.transactions.Start() },
 		stop:    b.stopTransactions,
 	}, {
+		// It appends nothing. Broker.Stop ends it, since it may be at work before any start step.
+		name:    "idempotent sends",
+		follow:  b.idempotence.Follow,
+		recover: b.leadIdempotence,
+	}, {
 		// It appends nothing, and runs until the end because it uploads the final state files.
 		name:   "the tier",
 		follow: b.tier.Follow,

@@ -7,18 +7,21 @@ import (
 	"peregrine/broker/delay"
 	"peregrine/broker/deletion"
 	"peregrine/broker/fetch"
+	"peregrine/broker/idempotence"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
 	"peregrine/broker/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
 // services implement the broker's rules for any protocol. role.go starts and stops those that work
 // in the background.
 type services struct {
+	idempotence  *idempotence.Service
 	produce      *produce.Service
 	fetch        *fetch.Service
 	pops         *pop.Service
@@ -30,9 +33,10 @@ type services struct {
 
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
+	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied})
 	b.produce = produce.New(produce.Options{
 		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
-		StoreHost: b.storeHost, Light: b.light,
+		StoreHost: b.storeHost, Light: b.light, Idempotence: b.idempotence,
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
@@ -75,9 +79,20 @@ func (b *Broker) openServices() (err error) {
 	return nil
 }
 
+// applied returns a log offset before which a slave has every record in its queue or table.
+func (b *Broker) applied() (message.PhyOffset, error) {
+	end := b.engine.Dispatched()
+	return end, b.state.CatchUp()
+}
+
+func (b *Broker) leadIdempotence() error {
+	b.idempotence.Lead()
+	return nil
+}
+
 func (b *Broker) newTransactions() *transaction.Service {
 	return transaction.New(transaction.Options{
-		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues,
+		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues, Duplicates: b.idempotence,
 		Store: b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, rejection := b.topics.CreateDiscardTopic()

@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/gateway"
 	"peregrine/broker/grpc"
 	"peregrine/broker/ha"
+	"peregrine/broker/idempotence"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting"
@@ -65,6 +66,7 @@ type Stats struct {
 	LockWaits     stagetime.Times `metric:"append_lock_wait_seconds" help:"time spent waiting for a contended append lock"`
 	PopulateTimes stagetime.Times `metric:"populate_seconds" help:"duration of each step that prefaults pages past the end of the log"`
 
+	Idempotence  idempotence.Stats
 	Delays       delay.Stats
 	Timers       timer.Stats
 	Pops         pop.Stats
@@ -109,6 +111,7 @@ func (b *Broker) Stats() Stats {
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
+	s.Idempotence = b.idempotence.Stats()
 	s.Delays = b.delays.Stats()
 	s.Timers = b.timers.Stats()
 	s.Pops = b.pops.Stats()

@@ -19,6 +19,7 @@ type (
 	LockedError   = base.LockedError
 	CommitLog     = commitlog.CommitLog
 	Message       = commitlog.Message
+	Reader        = commitlog.Reader
 	WarmStats     = commitlog.WarmStats
 	Queue         = consumequeue.Queue
 	Cursor        = consumequeue.Cursor

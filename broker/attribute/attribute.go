@@ -20,6 +20,13 @@ const ListBytesMax = 64 << 10
 // valueBytesMax bounds a stored value.
 const valueBytesMax = 1024
 
+// IdempotenceWindow is the topic attribute with the seconds for which a repeated send is not stored
+// again. Apache RocketMQ does not have it.
+const IdempotenceWindow = "idempotence.window"
+
+// IdempotenceWindowMax is the shortest reserve.time, so that no original has expired by that.
+const IdempotenceWindowMax = 3600
+
 // Definition is one attribute.
 type Definition struct {
 	Changeable bool // may be changed after the topic or group was created
@@ -38,6 +45,7 @@ func TopicSet() Set {
 			verify: oneOf("UNSPECIFIED", "MIXED", "TRANSACTION", "PRIORITY", "FIFO", "DELAY", "LITE", "NORMAL")},
 		"reserve.time":          {Changeable: true, verify: within(-1, math.MaxInt64)},
 		"lite.topic.expiration": {Changeable: true, verify: within(-1, 43200)},
+		IdempotenceWindow:       {Changeable: true, verify: within(0, IdempotenceWindowMax)},
 	}
 }
 

@@ -22,7 +22,8 @@ type gatedSend struct {
 }
 
 // gateQueue holds a loop's waiting responses in log order. They are encoded at append time, when
-// all their fields are known, and stored back to back.
+// all their fields are known, and stored back to back. Only a duplicate on an idempotent topic is
+// out of order: it has the end of its original, and also waits for the responses before it.
 //
 // Only the atomic fields and waited may be read from outside the loop.
 type gateQueue struct {

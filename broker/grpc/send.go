@@ -266,7 +266,7 @@ func (c *conn) Committed(r frontend.Request, first int) {
 	}
 
 	var status *pb.Status
-	var awaited message.PhyOffset // the gate passes the log in order, so the last send covers the others
+	var awaited message.PhyOffset // the gate passes the log in order, so the highest end covers the others
 	response := c.loop.out[:0]
 	for i := range call.sent.count {
 		result := batch.Result(first + i)
@@ -278,7 +278,7 @@ func (c *conn) Committed(r frontend.Request, first int) {
 		}
 		response = appendSendEntry(response, own, result.UniqKey, result.Records[0].QueueOffset, result.RecallHandle)
 		if c.front.Loop.MustAwaitGate(result) {
-			awaited = result.End()
+			awaited = max(awaited, result.End())
 		}
 	}
 	response = appendStatusResponse(response, status)

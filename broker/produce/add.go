@@ -21,6 +21,8 @@ type sendState struct {
 
 	props sendProperties // validate sets it
 	first int            // build sets it: the send's records are Batch.messages[first:]
+
+	idempotent bool // admit sets it
 }
 
 // storedQueueID returns the queue of the send's records, unless route changes it.
@@ -194,6 +196,9 @@ func (b *Batch) admit(req *Request) *wire.Error {
 	if send.topic == nil {
 		return ErrTopicMissing
 	}
+	if err := b.admitIdempotent(); err != nil {
+		return err
+	}
 	if err := b.admitKinds(); err != nil {
 		return err
 	}
@@ -237,5 +242,7 @@ func (b *Batch) accept() {
 	res.first = send.first
 	res.end = len(b.messages)
 	res.topic = send.topic
+	res.idempotent = send.idempotent
+	res.exempt = send.props.exempt
 	res.received = send.topic.Traffic.Received[send.props.messageType()].Get()
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/idempotence"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
@@ -45,10 +46,19 @@ type Result struct {
 	first, end int              // Records is Batch.messages[first:end]
 	topic      *topics.Topic    // to which the send was addressed
 	received   *stats.Histogram // of topic
+
+	// See idempotence.go.
+	idempotent, exempt bool
+	duplicates         []idempotence.Duplicate // among Records
+	repeatedEnd        message.PhyOffset       // End, if there are any
 }
 
-// End returns the log offset after the last record of a committed send.
+// End returns the log offset after the last record of a committed send. For a duplicate that is
+// the end of its original, so a later send can have a lower one.
 func (r *Result) End() message.PhyOffset {
+	if len(r.duplicates) > 0 {
+		return r.repeatedEnd
+	}
 	last := &r.Records[len(r.Records)-1]
 	return last.PhyOffset + message.PhyOffset(last.Size())
 }
@@ -62,6 +72,9 @@ type Batch struct {
 	arena    []byte // properties that were copied or rewritten
 	uniqIDs  message.UniqIDGen
 	light    lightSends
+
+	appender   *idempotence.Appender // nil until it is needed
+	idempotent bool                  // a send may be for an idempotent topic
 
 	topic        *topics.Topic // result of the last lookup, valid while the table has topicVersion
 	topicVersion uint64
@@ -127,13 +140,22 @@ func (b *Batch) Result(i int) *Result {
 // hot: 0 allocs, one acquisition of the append lock.
 func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 	began := time.Now()
-	// Records past those of the accepted sends are left over from a send that was rejected.
-	end := b.s.store.Append(b.messages[:b.Records()])
+	var end message.PhyOffset
+	if b.idempotent {
+		end = b.appendOnce()
+	} else {
+		// Records past those of the accepted sends are left over from a send that was rejected.
+		end = b.s.store.Append(b.messages[:b.Records()])
+	}
 	appended = time.Now()
 	b.s.gate.Appended(end)
 	var sum tally
 	for i := range b.results {
 		r := b.Result(i)
+		if len(r.duplicates) > 0 {
+			b.completeRepeated(r, &sum)
+			continue
+		}
 		// The records of one send are joined, so they are stored or rejected together.
 		if err := r.Records[0].Err; err != nil {
 			r.Err = StoreError(err)
@@ -149,6 +171,10 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 // Reset empties the batch and releases the memory of its requests.
 func (b *Batch) Reset() {
 	b.releaseLight()
+	if b.idempotent {
+		b.idempotent = false
+		b.appender.Reset()
+	}
 
 	// The records point into the requests' buffers, which would otherwise stay reachable.
 	clear(b.messages)

@@ -22,6 +22,7 @@ import (
 
 	"peregrine/broker/engine"
 	"peregrine/broker/groups"
+	"peregrine/broker/idempotence"
 	"peregrine/broker/locks"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
@@ -32,35 +33,38 @@ import (
 	"peregrine/wire"
 )
 
-// Options are the dependencies of a Service. All but Light are required.
+// Options are the dependencies of a Service. Light may be nil, and so may Idempotence if no topic
+// has a window.
 type Options struct {
-	Config    *config.Config
-	Store     *store.Store
-	Engine    *engine.Engine
-	Topics    *topics.Table
-	Groups    *groups.Table
-	Locks     *locks.Table
-	Stats     *stats.Table
-	Light     *light.Service
-	StoreHost message.Host // this broker's address, as written into records
+	Config      *config.Config
+	Store       *store.Store
+	Engine      *engine.Engine
+	Topics      *topics.Table
+	Groups      *groups.Table
+	Locks       *locks.Table
+	Stats       *stats.Table
+	Light       *light.Service
+	Idempotence *idempotence.Service
+	StoreHost   message.Host // this broker's address, as written into records
 }
 
 // Service is the state shared by all batches. It is safe for concurrent use.
 type Service struct {
 	internalRejection atomic.Pointer[wire.Error] // see RejectInternal
 
-	store      *store.Store
-	engine     *engine.Engine
-	gate       *engine.Gate
-	topics     *topics.Table
-	groups     *groups.Table
-	locks      *locks.Table
-	stats      *stats.Table
-	light      *light.Service // nil without enableLmq
-	storeHost  message.Host
-	settings   atomic.Pointer[settings]   // replaced as a whole by Configure
-	rejection  atomic.Pointer[wire.Error] // of all client sends; nil while they are admitted
-	timersFull atomic.Bool                // see SetTimersFull
+	store       *store.Store
+	engine      *engine.Engine
+	gate        *engine.Gate
+	topics      *topics.Table
+	groups      *groups.Table
+	locks       *locks.Table
+	stats       *stats.Table
+	light       *light.Service // nil without enableLmq
+	idempotence *idempotence.Service
+	storeHost   message.Host
+	settings    atomic.Pointer[settings]   // replaced as a whole by Configure
+	rejection   atomic.Pointer[wire.Error] // of all client sends; nil while they are admitted
+	timersFull  atomic.Bool                // see SetTimersFull
 
 	brokerPuts *stats.Item
 	userPuts   *stats.Item // excludes system topics
@@ -80,7 +84,7 @@ func New(o Options) *Service {
 	cluster := []byte(o.Config.BrokerClusterName)
 	s := &Service{
 		store: o.Store, engine: o.Engine, gate: o.Engine.Gate(), topics: o.Topics, groups: o.Groups, locks: o.Locks,
-		stats: o.Stats, light: o.Light, storeHost: o.StoreHost,
+		stats: o.Stats, light: o.Light, idempotence: o.Idempotence, storeHost: o.StoreHost,
 		brokerPuts: o.Stats.Item(stats.BrokerPutNums, cluster), userPuts: o.Stats.Item(stats.UserPutNums, cluster),
 	}
 	s.Configure(o.Config)

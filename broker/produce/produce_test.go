@@ -3,6 +3,7 @@ package produce
 import (
 	"bytes"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"syscall"
@@ -10,20 +11,32 @@ import (
 	"testing/synctest"
 	"time"
 
+	"peregrine/broker/idempotence"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
 func open(t *testing.T, settings ...string) (*Service, *brokertest.Parts) {
 	p := brokertest.Open(t, faultfs.New(), settings...)
+	return serve(t, p), p
+}
+
+// serve returns a Service that knows only what is in the log, as after a restart.
+func serve(t *testing.T, p *brokertest.Parts) *Service {
+	p.WaitDispatched(t)
+	remembered := idempotence.New(idempotence.Options{Store: p.Store, Topics: p.Topics, Logger: slog.New(slog.DiscardHandler)})
+	t.Cleanup(remembered.Stop)
+	remembered.Lead()
+	testutil.Eventually(t, "the end of the rebuild", remembered.Ready)
 	return New(Options{
 		Config: p.Config, Store: p.Store, Engine: p.Engine, Topics: p.Topics, Groups: p.Groups, Locks: p.Locks, Stats: p.Stats,
-		StoreHost: brokertest.Host,
-	}), p
+		StoreHost: brokertest.Host, Idempotence: remembered,
+	})
 }
 
 // request returns a send to queue 1 of topic. properties are written as "NAME=value;".

@@ -22,6 +22,9 @@ type sendProperties struct {
 	lite         bool   // __LITE_TOPIC is set
 	rewrite      bool   // malformed, duplicate or reserved entries must be removed
 	unterminated bool   // the last entry lacks its 0x02
+	// exempt means that the send is not a retry, even if an idempotent topic has an equal message.
+	// It is set for the signs of that which the record will no longer show.
+	exempt bool
 
 	priority          int32 // _SYS_MSG_PRIORITY_; -1 if absent or not a number
 	overridesPriority bool  // DELAY or __SHARDINGKEY is set
@@ -161,8 +164,12 @@ func (p *sendProperties) note(name, value []byte) {
 		p.timed = true
 	case message.PropertyTimerOutMs:
 		p.wasTimer = true
-	case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK,
-		message.PropertyOriginGroup:
+	case message.PropertyTransactionID:
+		p.exempt = true // the Java client adds it to a Message whose transaction has begun
+	case message.PropertyCluster, message.PropertyPopCK:
+		p.exempt = true // the client has read the message from a broker
+		p.rewrite = true
+	case message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyOriginGroup:
 		p.rewrite = true // see droppedProperties
 	}
 }

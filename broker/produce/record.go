@@ -131,6 +131,9 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 func (b *Batch) checkElement(req *Request, index int, e *message.BatchElement) *wire.Error {
 	props := &b.element
 	props.scan(e.Properties)
+	if props.exempt {
+		b.send.props.exempt = true
+	}
 	if err := b.checkLightElement(req, index, e.Properties); err != nil {
 		return err
 	}
@@ -179,6 +182,7 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 		}
 	}
 	if p.uniqKey == nil {
+		p.exempt = true
 		b.arena = append(b.arena, message.PropertyUniqKey...)
 		b.arena = append(b.arena, message.NameValueSeparator)
 		at := len(b.arena)

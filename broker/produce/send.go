@@ -6,6 +6,7 @@ import (
 	"peregrine/broker/engine"
 	"peregrine/broker/topics"
 	"peregrine/flush"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -46,13 +47,17 @@ func IsTimeout(err *wire.Error) bool { return err == errFlushTimeout || err == e
 func (b *Batch) CommitAndWait() *wire.Error {
 	b.Commit()
 	b.s.engine.WakeDispatcher()
-	// The gate passes the log in order, so the last send that waits covers the earlier ones.
-	for i := b.Len() - 1; i >= 0; i-- {
+	// The gate passes the log in order, so the highest end covers the others.
+	var end message.PhyOffset
+	for i := range b.Len() {
 		if r := b.Result(i); r.Err == nil && r.Wait {
-			return awaitError(b.s.Await(r.End()))
+			end = max(end, r.End())
 		}
 	}
-	return nil
+	if end == 0 {
+		return nil
+	}
+	return awaitError(b.s.Await(end))
 }
 
 func awaitError(err error) *wire.Error {

@@ -106,6 +106,9 @@ func (s *Service) Recall(topic, handle string) (uniqKey string, err *wire.Error)
 	if errors.As(failure, &err) {
 		return "", err
 	}
+	if s.idempotence != nil {
+		s.idempotence.Cancel(&m.Record)
+	}
 	// Only a recall that was appended before the due time is certain to be seen by delivery.
 	if h.Time <= s.store.Now() {
 		return "", errRecallTime

@@ -44,7 +44,7 @@ func (l *Log) Attach(j Journal) {
 // Recover applies the records that the files lack. Dispatch must have caught up with the confirmed
 // part of the log.
 func (l *Log) Recover() error {
-	if err := l.catchUp(); err != nil {
+	if err := l.CatchUp(); err != nil {
 		return fmt.Errorf("replaying the state log: %w", err)
 	}
 	// The usual cause of a failure is a full disk. Changes are refused until this has succeeded.
@@ -59,7 +59,7 @@ func (l *Log) Follow() {
 	l.loops.Go(func(ctx context.Context) {
 		retry := loop.Backoff{Min: retryMin, Max: retryMax}
 		for !l.Leads() {
-			if err := l.catchUp(); err != nil {
+			if err := l.CatchUp(); err != nil {
 				l.logger.Warn("applying a state record failed; will retry", "err", err)
 				if !retry.Sleep(ctx) {
 					return
@@ -86,7 +86,7 @@ func (l *Log) Arrived() {
 
 // Lead applies the rest of the log, which must be dispatched, and then accepts changes.
 func (l *Log) Lead() error {
-	if err := l.catchUp(); err != nil {
+	if err := l.CatchUp(); err != nil {
 		return err
 	}
 	l.BeginHistory()
@@ -133,8 +133,8 @@ func (l *Log) flushBatches() {
 	}
 }
 
-// catchUp applies the dispatched records after the position.
-func (l *Log) catchUp() error {
+// CatchUp applies the dispatched records after the position. On a master it does nothing.
+func (l *Log) CatchUp() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.Leads() {

@@ -282,6 +282,9 @@ func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Er
 		if err := servable(&config); err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
+		if err := t.checkWindow(&config); err != nil {
+			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
+		}
 		added += sizeOf(&config)
 		if current == nil || !equalConfigs(current, &config) {
 			changed = append(changed, config)

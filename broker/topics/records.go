@@ -184,6 +184,7 @@ func (t *Table) remove(name string) {
 	t.announce(&wire.TopicConfig{TopicName: name})
 	t.mu.Unlock()
 	t.bytes -= sizeOf(topic.Config())
+	t.countIdempotent(topic.IdempotenceWindow(), 0)
 	version := t.nextVersion()
 	t.logger.Info("topic deleted", "topic", name)
 	if t.registrar != nil && t.log.Leads() {

@@ -100,6 +100,7 @@ type Table struct {
 	registrar       Registrar     // may be nil; called under change
 	bytes, bytesMax int64         // guarded by change
 	generation      atomic.Uint64 // incremented after each change of the map
+	idempotent      atomic.Int64  // see HasIdempotent
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
@@ -216,6 +217,7 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.deleting, config.TopicName)
+	var before message.Millis
 	topic := t.byName[config.TopicName]
 	if topic == nil {
 		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), system: t.IsSystem(config.TopicName),
@@ -224,8 +226,10 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 		t.byName[config.TopicName] = topic
 	} else {
 		t.bytes -= sizeOf(topic.Config())
+		before = topic.IdempotenceWindow()
 	}
 	t.bytes += sizeOf(&config)
+	t.countIdempotent(before, windowOf(&config))
 	topic.setConfig(config)
 	return topic
 }

@@ -42,12 +42,13 @@ type Topic struct {
 type topicState struct {
 	config wire.TopicConfig
 	kind   Kind
+	window message.Millis // see IdempotenceWindow
 	text   []byte
 }
 
 func (t *Topic) setConfig(config wire.TopicConfig) {
 	const depth = 2 // below topicConfigTable
-	t.state.Store(&topicState{config: config, kind: KindOf(&config),
+	t.state.Store(&topicState{config: config, kind: KindOf(&config), window: windowOf(&config),
 		text: statefile.AppendPrettyAt(nil, statefile.Merge(&config, t.extra), depth)})
 }
 

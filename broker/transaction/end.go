@@ -66,7 +66,7 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) (wire.Re
 	case int64(m.QueueOffset) != h.TranStateTableOffset:
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The transaction state table offset wrong"}, nil
 	}
-	reply := s.decide(&m, commit)
+	reply := s.decide(&m, commit, fromCheck)
 	if commit && reply.Remark == remarkNotOpen {
 		return s.repeatedCommit(&m)
 	}
@@ -115,7 +115,7 @@ func isNamedBy(v *message.View, h *wire.EndTransactionRequestHeader) bool {
 }
 
 // decide ends a transaction, unless it has ended before.
-func (s *Service) decide(m *half, commit bool) wire.Reply {
+func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 	if s.recovering.Load() {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: remarkRecovering}
 	}
@@ -160,9 +160,29 @@ func (s *Service) decide(m *half, commit bool) wire.Reply {
 		return wire.Reply{}
 	}
 
+	if !s.mayRollBack(m, fromCheck) {
+		return wire.Reply{Code: wire.ResponseServiceNotAvailable,
+			Remark: "the half message has just been sent again; repeat the rollback after transactionTimeOut, or leave it to a check"}
+	}
 	s.settle(id, m.QueueOffset, newest, false)
 	s.countEnd(m, topic, false)
 	return s.recordRollback()
+}
+
+// mayRollBack reports whether a rollback can take effect now. On an idempotent topic, two attempts
+// of a producer share one half message. The Java client rolls back after FLUSH_SLAVE_TIMEOUT with a
+// one-way request, which the application's next attempt can overtake, and the response to a check
+// can cross that attempt too. Such a rollback would make the broker ignore the commit that follows.
+func (s *Service) mayRollBack(m *half, fromCheck bool) bool {
+	if s.duplicates == nil {
+		return true
+	}
+	immunity := s.settings.Load().TimeOut
+	// A gRPC producer, whose messages have this property, takes new ids for each transaction.
+	if !fromCheck && m.props.Get(message.PropertyBornTimestamp) != nil {
+		immunity = 0
+	}
+	return s.duplicates.RollBack(new(m.View.Record()), immunity)
 }
 
 // recordRollback responds to a rollback that is in effect. Recover finds a commit by its message,

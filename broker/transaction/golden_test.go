@@ -67,7 +67,7 @@ func TestRecordsMatchApache(t *testing.T) {
 		case string(v.Topic) == string(opTopic):
 			ops++
 			var offsets []message.QueueOffset
-			eachOp(v.Body, func(half message.QueueOffset) { offsets = append(offsets, half) })
+			EachOp(v.Body, func(half message.QueueOffset) { offsets = append(offsets, half) })
 			var body []byte
 			for _, o := range offsets {
 				body = appendOp(body, o)
@@ -84,7 +84,7 @@ func TestRecordsMatchApache(t *testing.T) {
 	old := 0
 	for _, v := range apacheRecords(t, "clean-4.9.4") {
 		if string(v.Topic) == string(opTopic) {
-			eachOp(v.Body, func(message.QueueOffset) { old++ })
+			EachOp(v.Body, func(message.QueueOffset) { old++ })
 		}
 	}
 	if old != 6 {

@@ -18,9 +18,9 @@ func appendOp(body []byte, half message.QueueOffset) []byte {
 	return append(strconv.AppendInt(body, int64(half), 10), ',')
 }
 
-// eachOp calls visit for each half offset in the body of an op message, skipping invalid and
+// EachOp calls visit for each half offset in the body of an op message, skipping invalid and
 // negative ones. 4.9 writes a single number without a comma.
-func eachOp(body []byte, visit func(half message.QueueOffset)) {
+func EachOp(body []byte, visit func(half message.QueueOffset)) {
 	for len(body) > 0 {
 		part := body
 		if at := bytes.IndexByte(body, ','); at >= 0 {

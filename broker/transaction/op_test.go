@@ -9,7 +9,7 @@ import (
 )
 
 func readOp(body string) (list []message.QueueOffset) {
-	eachOp([]byte(body), func(o message.QueueOffset) { list = append(list, o) })
+	EachOp([]byte(body), func(o message.QueueOffset) { list = append(list, o) })
 	return list
 }
 
@@ -42,7 +42,7 @@ func FuzzOpBody(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		var again []byte
 		n := 0
-		eachOp(body, func(o message.QueueOffset) {
+		EachOp(body, func(o message.QueueOffset) {
 			if o < 0 {
 				t.Fatal(o)
 			}

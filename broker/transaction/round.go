@@ -189,7 +189,7 @@ func (r *round) readOps(rebuild bool) error {
 			r.stats.corrupt.Add(1)
 		default:
 			if tag, _ := message.GetProperty(v.Properties, message.PropertyTags); string(tag) == opTag {
-				eachOp(v.Body, func(half message.QueueOffset) { last = max(last, r.mark(half)) })
+				EachOp(v.Body, func(half message.QueueOffset) { last = max(last, r.mark(half)) })
 			}
 		}
 		r.ops.add(op, last)
@@ -468,6 +468,9 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 
 // gaveUp records a discard. The caller holds ledger.mu.
 func (r *round) gaveUp(m *move) {
+	if r.duplicates != nil {
+		r.duplicates.Cancel(new(m.View.Record()))
+	}
 	r.leave(m.offset)
 	r.ledger.discarded.put(m.id, false)
 	r.stats.discarded.Add(1)

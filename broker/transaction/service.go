@@ -49,6 +49,14 @@ type Settings struct {
 	ReservedTime message.Millis // for how long messages are kept; older half messages are discarded
 }
 
+// Duplicates answers a repeated send with the half message of the first; see idempotence.Service.
+type Duplicates interface {
+	// RollBack ends that for a message, unless it was repeated in the last immunity milliseconds.
+	RollBack(half *message.Record, immunity message.Millis) (allowed bool)
+	// Cancel ends it in any case.
+	Cancel(half *message.Record)
+}
+
 // Options are the dependencies of a Service.
 type Options struct {
 	Settings  Settings
@@ -64,6 +72,8 @@ type Options struct {
 	DiscardTopic func() *wire.Error
 	// Recovered, if set, is called when EachOpen begins to work, if that is only after Start.
 	Recovered func()
+	// Duplicates, if set, is told of the half messages that will not be delivered.
+	Duplicates Duplicates
 	// Ended, if set, is told of each decision, with the time since the half message was stored. It
 	// must not block.
 	Ended  func(topic []byte, commit bool, age message.Millis)
@@ -82,6 +92,7 @@ type Service struct {
 	caughtUp     func(message.PhyOffset, time.Time) error
 	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
+	duplicates   Duplicates
 	ended        func([]byte, bool, message.Millis)
 	recovered    func()
 	host         message.Host
@@ -139,6 +150,7 @@ func New(o Options) *Service {
 		caughtUp:      o.CaughtUp,
 		readQueues:    o.ReadQueues,
 		discardTopic:  o.DiscardTopic,
+		duplicates:    o.Duplicates,
 		ended:         o.Ended,
 		recovered:     o.Recovered,
 		host:          o.Host,

@@ -178,7 +178,7 @@ func TestRedriveWaitsForTheIndex(t *testing.T) {
 	s.intercept(func(request *wire.Command, reply *wire.Reply) {
 		if wire.RequestCode(request.Code) == wire.RequestQueryMessage {
 			if *reply, queries = incomplete, queries+1; queries > 1 {
-				*reply = wire.Reply{Body: encode(message.Record{Properties: []byte(propertyRedrivenFrom + "\x01" + from)})}
+				*reply = wire.Reply{Body: encode(message.Record{Properties: []byte(message.PropertyRedrivenFrom + "\x01" + from)})}
 			}
 		}
 	})

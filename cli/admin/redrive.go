@@ -17,9 +17,6 @@ import (
 	"peregrine/wire"
 )
 
-// propertyRedrivenFrom holds the offset id of the dead letter that a message is a copy of.
-const propertyRedrivenFrom = "REDRIVEN_FROM"
-
 type redriveOptions struct {
 	ids                    []string
 	count                  int64
@@ -205,7 +202,7 @@ func (r *redrive) hasCopy(ctx context.Context, brokers []broker, topic string, l
 		} else if err != nil {
 			return false, err
 		}
-		if slices.ContainsFunc(copies, func(m *record) bool { return m.property(propertyRedrivenFrom) == letter.offsetID() }) {
+		if slices.ContainsFunc(copies, func(m *record) bool { return m.property(message.PropertyRedrivenFrom) == letter.offsetID() }) {
 			return true, nil
 		}
 	}
@@ -283,12 +280,12 @@ var staleProperties = []string{message.PropertyDelay, message.PropertyWait, mess
 	message.PropertyReconsumeTime, message.PropertyMaxReconsumeTimes, message.PropertyConsumeStartTime, message.PropertyPopCK,
 	message.PropertyFirstPopTime, message.PropertyStartDeliverTime, message.PropertyTimerEngine, message.PropertyCRC32,
 	message.PropertyInnerMultiDispatch, message.PropertyInnerMultiQueueOffset, message.PropertyMinOffset, message.PropertyMaxOffset,
-	message.PropertyUniqKey, propertyRedrivenFrom}
+	message.PropertyUniqKey, message.PropertyRedrivenFrom}
 
 // copyHeader describes the copy of a letter, whose body stays compressed.
 func copyHeader(letter *record) wire.SendMessageHeader {
 	text := message.AppendProperty(nil, message.PropertyUniqKey, letter.id())
-	text = message.AppendProperty(text, propertyRedrivenFrom, letter.offsetID())
+	text = message.AppendProperty(text, message.PropertyRedrivenFrom, letter.offsetID())
 	for it := message.Properties(letter.Properties); ; {
 		name, value, ok := it.Next()
 		if !ok {

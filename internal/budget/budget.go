@@ -66,6 +66,9 @@ func (m Memory) LightQueues() int64 { return m.Go / 6 }
 // LightOffsets returns the same for the consumer offsets of light groups and queues.
 func (m Memory) LightOffsets() int64 { return m.Go / 18 }
 
+// Idempotence returns the same for the messages that idempotent topics remember.
+func (m Memory) Idempotence() int64 { return min(m.Go/15, 256<<20) }
+
 // TotalMemory returns the cgroup's memory limit or, without one, the machine's memory, in bytes.
 // Where neither is known it assumes 2 GiB.
 var TotalMemory = sync.OnceValue(func() int64 {

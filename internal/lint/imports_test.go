@@ -79,7 +79,7 @@ var trees = map[string]tree{
 		"acl",
 		"clients",
 		"delay locks transaction",
-		"timer",
+		"idempotence timer",
 		"fetch pop produce internal/brokertest",
 		"frontend",
 		"deletion grpc monitor remoting/relay slavesync snapshots",

@@ -26,6 +26,8 @@ var directCallers = map[string]string{
 	"broker/ha/stream.go":        "a time that is only displayed",
 	"store/commitlog/recover.go": "names a backup file",
 	"store/recovery/damaged.go":  "names a backup file",
+
+	"broker/idempotence/fingerprint.go": "a client that knew the keys could make two messages collide",
 }
 
 // The broker takes its clock and its random choices from the store, and its sockets from a

@@ -74,3 +74,7 @@ const (
 	PropertyStartDeliverTime             = "__STARTDELIVERTIME"
 	KeySeparator                    byte = ' ' // between the keys in KEYS
 )
+
+// PropertyRedrivenFrom holds the offset id of the dead letter that a message is a copy of. Only
+// "peregrine dlq redrive" sets it.
+const PropertyRedrivenFrom = "REDRIVEN_FROM"

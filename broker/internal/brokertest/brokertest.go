@@ -119,6 +119,19 @@ func (p *Parts) WaitDispatched(t testing.TB) {
 	}
 }
 
+// SetTopic creates or updates a topic with eight queues. attributes is a list of changes.
+func (p *Parts) SetTopic(t testing.TB, name, attributes string) *topics.Topic {
+	t.Helper()
+	changes, err := topics.ParseAttributes(attributes)
+	if err == nil {
+		err = p.Topics.UpdateOrCreate(wire.TopicConfig{TopicName: name, ReadQueueNums: 8, WriteQueueNums: 8, Perm: 6, Attributes: changes})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p.Topics.Find(name)
+}
+
 // SendHeader returns a send header like the Java client's.
 func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
 	return &wire.SendMessageHeader{ProducerGroup: []byte("p"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),

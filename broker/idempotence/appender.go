@@ -1,0 +1,245 @@
+package idempotence
+
+import (
+	"slices"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Duplicate is a record that was not appended. Its PhyOffset, QueueOffset and Err are set to those
+// of its original, and this is the rest of that result.
+type Duplicate struct {
+	Index      int               // in the batch
+	QueueID    message.QueueID   // to report to the producer
+	End        message.PhyOffset // of its original, which the gate must pass before the response
+	HandleTime message.Millis    // for the recall handle; 0 unless its original is a timer
+}
+
+// Appender appends batches without their duplicates. It is meant to be reused, and is not safe for
+// concurrent use.
+type Appender struct {
+	s          *Service
+	hasher     hasher
+	candidates []candidate
+	duplicates []Duplicate
+	kept       []store.Message // the batch without its duplicates
+	prefetched uint32          // keeps the compiler from removing the reads of prefetch
+}
+
+// candidate is a record for an idempotent topic.
+type candidate struct {
+	identity
+	index int
+	topic *topics.Topic
+
+	table     *table
+	entry     *entry // nil for a duplicate
+	duplicate bool
+	twin      *candidate // its original, if that is in the same batch
+}
+
+// NewAppender returns an Appender, which may be used once the Service is Ready.
+func (s *Service) NewAppender() *Appender { return &Appender{s: s, hasher: hasher{keys: s.keys}} }
+
+// Reset begins a batch, and releases the memory of a large one.
+//
+// hot: 0 allocs.
+func (a *Appender) Reset() {
+	clear(a.candidates)
+	a.candidates = a.candidates[:0]
+	a.duplicates = a.duplicates[:0]
+	if max(cap(a.candidates), cap(a.kept)) > keepMax {
+		*a = Appender{s: a.s, hasher: a.hasher}
+	}
+}
+
+// Add says that r, which has that index in the batch, was sent to an idempotent topic. The indexes
+// must ascend. With exempt, r is stored in any case and matters only if it recalls a timer.
+//
+// hot: 0 allocs once the list has grown, no locks.
+func (a *Appender) Add(topic *topics.Topic, index int, r *message.Record, exempt bool) {
+	id := a.hasher.identify(r)
+	if id.kind == kindRecall || id.kind != kindNone && !exempt {
+		a.candidates = append(a.candidates, candidate{identity: id, index: index, topic: topic})
+	}
+}
+
+// Append is store.Store.Append for all records but the duplicates, which it returns in order. That
+// slice is valid until Reset.
+//
+// hot: allocates only while a table grows; the lock of the tables and the append lock, once each.
+func (a *Appender) Append(batch []store.Message) (end message.PhyOffset, _ []Duplicate) {
+	s := a.s
+	// After a failed sync, a remembered record may be lost. And the sends that a full disk rejects
+	// must not push stored messages out of the tables.
+	if err := s.o.Store.AppendError(); err != nil {
+		for i := range batch {
+			batch[i].Err = err
+		}
+		return s.o.Store.Wrote(), nil
+	}
+
+	s.mu.Lock()
+	defer s.unlock()
+	a.prefetch()
+	a.lookUp(batch)
+	if len(a.duplicates) == 0 {
+		end = s.o.Store.Append(batch)
+	} else {
+		end = a.appendOthers(batch)
+	}
+	a.complete(batch)
+	return end, a.duplicates
+}
+
+// prefetch finds the table of each candidate and reads its first slot. Each of those reads misses
+// the cache, and in this short loop the CPU waits for several at once.
+//
+// hot: allocates only for the first message of a topic.
+func (a *Appender) prefetch() {
+	var t *table
+	for i := range a.candidates {
+		c := &a.candidates[i]
+		if t == nil || t.topic != c.topic {
+			t = a.s.tableOf(c.topic)
+		}
+		c.table = t
+		if s, hash := t.shardOf(&c.fingerprint); s.used > 0 {
+			a.prefetched += s.slots[s.home(hash)].hash
+		}
+	}
+}
+
+// lookUp finds the duplicates, and gives each of the other candidates an entry.
+//
+// hot: allocates only while a table grows.
+func (a *Appender) lookUp(batch []store.Message) {
+	now := currentMoment()
+	for i := range a.candidates {
+		c := &a.candidates[i]
+		t := c.table
+		e, position := t.find(&c.fingerprint)
+		if e == nil || !a.isOriginal(t, e, now) || e.kind() == kindTimer && a.recallOf(t, &batch[c.index]) > position {
+			c.entry = t.add(&c.identity, now)
+			c.entry.phy = message.PhyOffset(i) // until the append; see ownerOf
+			continue
+		}
+
+		c.duplicate = true
+		c.twin = a.ownerOf(e)
+		if e.kind() == kindHalf {
+			e.set(kindHalf, message.SteadyNow()) // see RollBack
+		}
+		// The result is taken now. If the window is shortened at this moment, the chunk may be
+		// reused for a later candidate.
+		a.duplicates = append(a.duplicates, answer(batch, c.index, e))
+	}
+}
+
+// ownerOf returns the candidate of this batch for which e was added, or nil.
+func (a *Appender) ownerOf(e *entry) *candidate {
+	if e.size == 0 && int(e.phy) < len(a.candidates) && a.candidates[e.phy].entry == e {
+		return &a.candidates[e.phy]
+	}
+	return nil
+}
+
+// isOriginal reports whether the record of e can stand in for a message that is sent now.
+func (a *Appender) isOriginal(t *table, e *entry, now moment) bool {
+	s := a.s
+	switch {
+	case e.kind() == kindNone, e.kind() == kindRecall, now.since(e.stored) > t.topic.IdempotenceWindow():
+		return false
+	case e.size == 0:
+		return a.ownerOf(e) != nil // otherwise its append has failed
+	case e.phy < s.o.Store.MinPhy():
+		s.cuts.Add(1) // the disk limit may have deleted it unread
+		return false
+	case e.kind() == kindHalf && e.phy < s.halvesFrom:
+		return false
+	}
+	// A rebuild finds the records of a deleted topic under the name of its successor.
+	return !s.o.Store.TopicDeletedAfter(t.topic.Name(), e.phy)
+}
+
+// recallOf returns the position in t of the last recall of a timer's id, or -1.
+func (a *Appender) recallOf(t *table, m *store.Message) (position int) {
+	id, _ := message.GetProperty(m.Properties, message.PropertyUniqKey)
+	recall := a.hasher.ofRecall(id)
+	_, position = t.find(&recall)
+	return position
+}
+
+// answer gives a record the result of its original.
+func answer(batch []store.Message, index int, original *entry) Duplicate {
+	m := &batch[index]
+	m.PhyOffset = original.phy
+	m.QueueOffset = original.queueOffset
+	m.Err = nil
+	d := Duplicate{Index: index, QueueID: original.queueID, End: original.phy + message.PhyOffset(original.size)}
+	if original.kind() == kindTimer {
+		d.HandleTime = original.time()
+	}
+	return d
+}
+
+// appendOthers appends the records that are not duplicates. A crash or a failover can keep the
+// first messages of a batch send and lose the others, so a send can have both kinds.
+func (a *Appender) appendOthers(batch []store.Message) message.PhyOffset {
+	kept := slices.Grow(a.kept[:0], len(batch))
+	skipped := a.duplicates
+	begun := false // the current send has a record in kept
+	for i := range batch {
+		begun = begun && batch[i].Joined
+		if len(skipped) > 0 && skipped[0].Index == i {
+			skipped = skipped[1:]
+			continue
+		}
+		kept = append(kept, batch[i])
+		kept[len(kept)-1].Joined = begun
+		begun = true
+	}
+	a.kept = kept
+	defer clear(a.kept) // they point into requests
+
+	end := a.s.o.Store.Append(kept)
+	skipped = a.duplicates
+	for i := range batch {
+		if len(skipped) > 0 && skipped[0].Index == i {
+			skipped = skipped[1:]
+			continue
+		}
+		batch[i] = kept[0]
+		kept = kept[1:]
+	}
+	return end
+}
+
+// complete enters the offsets of the appended records, and passes them on to their twins.
+//
+// hot: 0 allocs.
+func (a *Appender) complete(batch []store.Message) {
+	duplicates := a.duplicates
+	for i := range a.candidates {
+		c := &a.candidates[i]
+		m := &batch[c.index]
+		if c.twin != nil {
+			duplicates[0] = answer(batch, c.index, c.twin.entry)
+			m.Err = batch[c.twin.index].Err
+		}
+		if c.duplicate {
+			duplicates = duplicates[1:]
+		}
+		switch {
+		case m.Err != nil:
+		case c.duplicate:
+			a.s.duplicates.Add(1)
+		default:
+			c.entry.phy = m.PhyOffset
+			c.entry.queueOffset = m.QueueOffset
+			c.entry.size = int32(m.Size())
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package idempotence
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/budget"
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Options are the dependencies of a Service.
+type Options struct {
+	Store  *store.Store
+	Topics *topics.Table
+	Logger *slog.Logger
+	// Applied returns a log offset before which all records are in their queues, and all changes of
+	// topics in effect. Only Follow needs it.
+	Applied func() (message.PhyOffset, error)
+	// BytesMax bounds the memory of the tables. 0 selects the budget of the process.
+	BytesMax int64
+}
+
+// Service remembers the recent messages of idempotent topics. It is safe for concurrent use.
+type Service struct {
+	o    Options
+	keys keys
+
+	loops      *loop.Group
+	started    sync.Once
+	leadAt     chan message.PhyOffset // the end of the log at the promotion
+	rebuilt    chan struct{}          // closed once ready is set
+	rebuildMax message.PhyOffset      // rebuildBytesMax, which tests lower
+
+	leading, ready   atomic.Bool
+	duplicates, cuts atomic.Uint64
+	entries, bytes   atomic.Int64 // copies from memory, so that Stats waits for no append
+
+	mu      loop.Mutex // guards the rest; held during appends, which may wait for the allocator
+	byTopic map[*topics.Topic]*table
+	tables  []*table
+	memory  memory
+	// halvesFrom is the log offset before which open half messages do not count, because the end of
+	// one could not be read.
+	halvesFrom message.PhyOffset
+	postponed  []cancellation
+	lastCut    *topics.Topic // by the memory limit, since the last warning
+}
+
+// Stats is a snapshot for metrics.
+type Stats struct {
+	Duplicates uint64 `metric:"idempotence_duplicates_total" help:"messages that were sent again and not stored again"`
+	Cuts       uint64 `metric:"idempotence_window_cuts_total" help:"times that messages were forgotten within their idempotence.window"`
+	Entries    int64  `metric:"idempotence_ids" help:"messages that are remembered for idempotent topics"`
+	Bytes      int64  `metric:"idempotence_memory_bytes" help:"memory of the remembered messages"`
+	Rebuilding int    `metric:"idempotence_rebuilding" help:"1 while a new master reads the log and rejects sends to idempotent topics"`
+}
+
+// New returns a Service that does nothing until Follow or Lead.
+func New(o Options) *Service {
+	o.BytesMax = cmp.Or(o.BytesMax, budget.Process().Idempotence())
+	return &Service{o: o, keys: newKeys(), loops: loop.NewGroup(context.Background()), leadAt: make(chan message.PhyOffset, 1),
+		rebuilt: make(chan struct{}), rebuildMax: rebuildBytesMax, byTopic: map[*topics.Topic]*table{}}
+}
+
+// Follow keeps the tables level with the log of a slave, until Lead.
+func (s *Service) Follow() { s.started.Do(func() { s.loops.Go(s.run) }) }
+
+// Lead reads the rest of the log, which must be dispatched. If that takes longer than leadWaitMax,
+// it continues in the background, so that other topics do not wait. Call it once.
+func (s *Service) Lead() {
+	s.leading.Store(true)
+	s.leadAt <- s.o.Store.Wrote()
+	s.Follow()
+	select {
+	case <-s.rebuilt:
+	case <-time.After(leadWaitMax):
+		s.o.Logger.Info("idempotent topics reject sends until their recent messages are read from the log")
+	}
+}
+
+// Ready reports whether the tables are complete, so that an Appender may be used. It stays true.
+//
+// hot: one atomic load.
+func (s *Service) Ready() bool { return s.ready.Load() }
+
+// Stop ends the background work.
+func (s *Service) Stop() { s.loops.Stop() }
+
+// Stats returns the counters. They are not read atomically as a set.
+func (s *Service) Stats() Stats {
+	stats := Stats{Duplicates: s.duplicates.Load(), Cuts: s.cuts.Load(), Entries: s.entries.Load(), Bytes: s.bytes.Load()}
+	if s.leading.Load() && !s.Ready() {
+		stats.Rebuilding = 1
+	}
+	return stats
+}
+
+func (s *Service) run(ctx context.Context) {
+	if !newFollower(s).run(ctx) {
+		return
+	}
+	s.endRebuild()
+	close(s.rebuilt)
+
+	var warned time.Time
+	for loop.Sleep(ctx, sweepInterval) {
+		if cut := s.sweep(); cut != nil && time.Since(warned) >= warnInterval {
+			warned = time.Now()
+			s.o.Logger.Warn("the memory limit cuts idempotence.window short", "topic", cut.Name(), "limitBytes", s.o.BytesMax,
+				"hint", "shorten the window, or spread the topic over more brokers")
+		}
+	}
+}
+
+// tableOf returns the table of a topic, which it creates if needed. A new topic with the name of a
+// deleted one gets a new table. The caller holds mu.
+func (s *Service) tableOf(topic *topics.Topic) *table {
+	t := s.byTopic[topic]
+	if t == nil {
+		t = &table{topic: topic, shared: &s.memory}
+		s.byTopic[topic] = t
+		s.tables = append(s.tables, t)
+		s.memory.bytes += tableBytes
+	}
+	return t
+}
+
+// unlock enforces the memory limit and releases mu. Until then no entry that was added is dropped.
+//
+// hot: 0 allocs.
+func (s *Service) unlock() {
+	defer s.mu.Unlock()
+	for s.memory.bytes > s.o.BytesMax {
+		// The largest table pays, so that a flood on one topic takes nothing from a smaller one.
+		t := slices.MaxFunc(s.tables, func(a, b *table) int { return a.len() - b.len() })
+		if !t.oldestHasExpired(currentMoment()) {
+			s.cuts.Add(1)
+			s.lastCut = t.topic
+		}
+		s.shorten(t)
+	}
+	s.entries.Store(s.memory.entries)
+	s.bytes.Store(s.memory.bytes)
+}
+
+// shorten drops the oldest chunk of a table, and the table with its last. The caller holds mu.
+func (s *Service) shorten(t *table) {
+	if t.len() > 0 {
+		t.dropOldest()
+	}
+	if t.len() > 0 {
+		return
+	}
+	s.memory.bytes -= tableBytes
+	for i := range t.shards {
+		s.memory.bytes -= int64(len(t.shards[i].slots)) * slotBytes
+	}
+	delete(s.byTopic, t.topic)
+	s.tables = slices.DeleteFunc(s.tables, func(other *table) bool { return other == t })
+}
+
+// forgetAll drops all tables. The caller holds mu.
+func (s *Service) forgetAll() {
+	clear(s.byTopic)
+	s.tables = nil
+	s.memory = memory{}
+}
+
+// sweep releases the entries that have expired or whose topic is deleted. It returns a topic whose
+// window the memory limit has cut since the last sweep, or nil.
+func (s *Service) sweep() (cut *topics.Topic) {
+	s.mu.Lock()
+	tables := slices.Clone(s.tables)
+	cut = s.lastCut
+	s.lastCut = nil
+	s.unlock()
+	for _, t := range tables {
+		deleted := s.o.Topics.Find(t.topic.Name()) != t.topic
+		for s.sweepSome(t, deleted) {
+		}
+	}
+	return cut
+}
+
+func (s *Service) sweepSome(t *table, deleted bool) (more bool) {
+	s.mu.Lock()
+	defer s.unlock()
+	now := currentMoment()
+	for range sweepChunksMax {
+		if s.byTopic[t.topic] != t || !deleted && !t.oldestHasExpired(now) {
+			return false
+		}
+		s.shorten(t)
+	}
+	return true
+}
