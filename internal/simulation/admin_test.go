@@ -37,7 +37,7 @@ func (o *model) topics() (list []*topic) {
 	return list
 }
 
-// create takes topic, kind, queues and reserve, which is in hours.
+// create takes topic, kind, queues, idempotent and reserve, which is in hours.
 func (s *simulation) create(st step) {
 	s.up()
 	s.settleTopics()
@@ -54,6 +54,10 @@ func (s *simulation) create(st step) {
 	case "compaction":
 		t.kind = compaction
 		attributes = []string{"+cleanup.policy=COMPACTION"}
+	}
+	if st.has("idempotent") {
+		t.idempotent = true
+		attributes = append(attributes, windowAttribute())
 	}
 	name.current = t
 	s.updateTopic(t, st, attributes)

@@ -65,6 +65,9 @@
 //   - It may be missing or repeated. Each reason for that is an allowance, which quotes the
 //     sentence of the documents that tells users so.
 //
+// On an idempotent topic the producer retries a send that is in doubt, and the step resend repeats
+// acknowledged ones. Neither has an allowance, and a resend must get its first result.
+//
 // A topic, a group, a request mode, a user or a policy has the value of its last acknowledged
 // change, or of a later one that failed. In a cluster, no queue offset is given out twice, no lock
 // goes to a second client within its period, and a planned handover keeps all committed offsets. A
@@ -79,6 +82,7 @@
 //	grpc_test.go                       the same requests over gRPC
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
 //	produce_, consume_, admin_, light_, faults_test.go   the steps
+//	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
 //	audit_test.go, lookups_test.go     reading everything, and judging it

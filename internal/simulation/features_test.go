@@ -21,9 +21,11 @@ const (
 	pebble
 	tier
 	grpcCalls
+	idempotence
 )
 
-var featureNames = []string{"delay", "timer", "transaction", "pop", "batch", "compaction", "light", "pebble", "tier", "grpc"}
+var featureNames = []string{"delay", "timer", "transaction", "pop", "batch", "compaction", "light", "pebble", "tier", "grpc",
+	"idempotence"}
 
 // exclusive lists the pairs that no message can have both of. They meet when a message follows one
 // with the other feature in a queue, which may be that of a deleted topic with the same name.

@@ -46,6 +46,7 @@ var workload = []choice{
 	{3, transactions, func(g *generator) { g.add("end pick=%d verdict=%s silent=%s", g.pick(), g.verdict(), g.maybe(2)) }},
 	{2, transactions, func(g *generator) { g.add("end pick=%d again=yes contrary=%s", g.pick(), g.maybe(2)) }},
 	{1, transactions, func(g *generator) { g.add("producer away=%s", g.maybe(3)) }},
+	{6, idempotence, (*generator).resend},
 	{12, pops, (*generator).pop},
 	{5, pops, func(g *generator) { g.add("ack pick=%d count=%d", g.pick(), 1+g.IntN(8)) }},
 	{2, pops, func(g *generator) { g.add("hide pick=%d for=%s", g.pick(), g.oneOf("10ms 3s 50s")) }},
@@ -248,6 +249,8 @@ func (g *generator) send(format string, args ...any) {
 		g.oneOf("20 20 200 1200"), light, g.grpc(), fmt.Sprintf(format, args...))
 }
 
+func (g *generator) resend() { g.add("resend count=%d", 1+g.IntN(20)) }
+
 func (g *generator) pop() {
 	g.add("pop topic=%s group=%s count=%d for=%s ack=%s grpc=%s", g.topic(), g.oneOf("pop pop fifo"), 1+g.IntN(20),
 		g.oneOf("1s 5s 60s"), g.maybe(2), g.grpc())
@@ -278,7 +281,11 @@ func (g *generator) create(name string) {
 	if g.features.has(compaction) {
 		kinds += " compaction"
 	}
-	g.add("create topic=%s kind=%s queues=%d reserve=%d", name, g.oneOf(kinds), 1+g.IntN(2), g.reserve())
+	idempotent := ""
+	if g.features.has(idempotence) && g.IntN(4) > 0 {
+		idempotent = "yes"
+	}
+	g.add("create topic=%s kind=%s queues=%d reserve=%d idempotent=%s", name, g.oneOf(kinds), 1+g.IntN(2), g.reserve(), idempotent)
 }
 
 // recreate deletes a topic. Sometimes other steps come before it is created again.
@@ -337,6 +344,9 @@ func (g *generator) restart(how string) {
 }
 
 func (g *generator) afterStart() {
+	if g.features.has(idempotence) && g.IntN(2) == 0 {
+		g.resend()
+	}
 	if g.IntN(3) > 0 {
 		g.add("audit pick=%d", g.pick())
 	}

@@ -21,7 +21,8 @@ type model struct {
 	names    map[string]*topicName
 	levelDue map[int]wall
 	lights   map[string]*lightQueue
-	messages []*sent // oldest first
+	messages []*sent    // oldest first
+	requests []*request // oldest first
 	byID     map[string]*sent
 	settings map[string]*setting
 	locks    map[int]queueLock // by queue
@@ -81,12 +82,13 @@ type topicName struct {
 
 type topic struct {
 	*topicName
-	kind      feature // batchQueues, compaction or none
-	queues    int
-	reserve   int64 // hours, or 0
-	messages  []*sent
-	byID      map[string]*sent
-	committed []int // the queues in which the group that pulls has an offset
+	kind       feature // batchQueues, compaction or none
+	queues     int
+	reserve    int64 // hours, or 0
+	messages   []*sent
+	byID       map[string]*sent
+	committed  []int // the queues in which the group that pulls has an offset
+	idempotent bool
 }
 
 func (t *topic) deleted() bool { return t.current != t }
@@ -101,7 +103,9 @@ type sent struct {
 	light        []string
 	inBatch      bool
 	overGRPC     bool
-	features     feature // that it has met
+	features     feature  // that it has met
+	request      *request // nil unless the topic is idempotent
+	result       *result  // nil until it is acknowledged
 
 	at      time.Time
 	atWall  wall
@@ -217,6 +221,9 @@ func millis[T int | int64](n T) time.Duration { return time.Duration(n) * time.M
 func (o *model) elapse(c conditions, clock wall) {
 	began := clock.add(-time.Since(o.now))
 	o.now = time.Now()
+	for _, r := range o.requests {
+		r.elapse(c, millis(int64(clock-o.wall)))
+	}
 	o.stepped = o.stepped || clock < o.wall
 	o.wall = clock
 	o.wallMax = max(o.wallMax, clock)
@@ -432,6 +439,7 @@ func (o *model) restored(end int64) {
 		m.synced = false
 		m.placedSynced = false
 	}
+	o.requests = nil // the log is empty
 	o.undoAfter(&o.uploaded, notUploaded, restoredProgress)
 	o.mayRestartLights()
 	o.logBegin = 0

@@ -30,11 +30,19 @@ func (s *simulation) send(st step) {
 		for i := range batch {
 			batch[i] = s.newMessage(t, st)
 		}
-		if batch[0].overGRPC {
-			s.sendOverGRPC(batch)
+		if t.idempotent {
+			s.sendWithRetries(batch, st)
 		} else {
-			s.accepted(batch, s.do(s.sendRequest(batch, st)))
+			s.attempt(batch, st)
 		}
+	}
+}
+
+func (s *simulation) attempt(batch []*sent, st step) {
+	if batch[0].overGRPC {
+		s.sendOverGRPC(batch)
+	} else {
+		s.accepted(batch, s.do(s.sendRequest(batch, st)))
 	}
 }
 
@@ -109,6 +117,10 @@ func (s *simulation) sendRequest(batch []*sent, st step) client.Request {
 	m := batch[0]
 	h := &wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(m.topic.name), DefaultTopic: []byte("TBW102"),
 		DefaultTopicQueueNums: 1, QueueID: int32(m.queue), BornTimestamp: int64(m.atWall), Properties: m.properties()}
+	if m.isResent() {
+		h.QueueID = int32((m.queue + 1) % m.topic.queues)
+		h.BornTimestamp = int64(s.clock())
+	}
 	switch {
 	case st.has("count"):
 		h.Batch = true
@@ -139,21 +151,37 @@ func (s *simulation) accepted(batch []*sent, r response) {
 		return
 	}
 	h := header[wire.SendMessageResponseHeader](s, r.Command)
+	if int(h.QueueID) != batch[0].queue {
+		s.fail("moved message", "the response names queue %d for %v", h.QueueID, batch[0])
+	}
 	ids := strings.Split(h.MsgID, ",") // one for a batch record
 	for i, m := range batch {
 		_, position, err := message.ParseOffsetMsgID([]byte(ids[min(i, len(ids)-1)]))
 		if err != nil {
 			s.fail("bad response", "message id %q: %v", h.MsgID, err)
 		}
-		s.stored(m, h.QueueOffset+int64(i), int64(position), *cmp.Or(h.RecallHandle, new("")))
+		offset, known := h.QueueOffset+int64(i), true
+		if i > 0 && !m.inBatch && m.isRetry() && !m.isResent() {
+			offset, known = s.offsetAt(m, position)
+		}
+		if known {
+			s.stored(m, offset, int64(position), *cmp.Or(h.RecallHandle, new("")))
+		}
 	}
 }
 
 // stored enters a send that was acknowledged.
 func (s *simulation) stored(m *sent, offset, position int64, recallHandle string) {
+	if m.isResent() {
+		s.answeredAgain(m, result{offset, position, recallHandle})
+		return
+	}
+	m.result = &result{offset, position, recallHandle}
 	m.doubt = nil
 	m.synced = s.node.cfg.SyncFlushed()
 	switch {
+	case m.pending == nil && m.isRetry():
+		s.place(m, offset, position) // an earlier attempt may have got it
 	case m.pending == nil:
 		s.checkOffsetIsNew(m, offset)
 		s.place(m, offset, position)
@@ -193,7 +221,9 @@ func (s *simulation) refused(m *sent, r response) {
 	if r.inDoubt() || s.syncFails {
 		return
 	}
-	m.never = fmt.Sprint("its send got code ", r.code)
+	if !m.isRetry() {
+		m.never = fmt.Sprint("its send got code ", r.code)
+	}
 	if m.topic.name != retryTopic && !s.conditions().mayReject {
 		s.fail("rejected send", "%v got code %d, %s", m, r.code, r.Remark)
 	}

@@ -65,7 +65,7 @@ func (s *simulation) fail(kind, format string, args ...any) {
 // steps are the operations that a script can have.
 var steps = map[string]func(*simulation, step){
 	"send": (*simulation).send, "sendback": (*simulation).sendBack, "recall": (*simulation).recall,
-	"end": (*simulation).end, "producer": (*simulation).producer,
+	"end": (*simulation).end, "producer": (*simulation).producer, "resend": (*simulation).resend,
 
 	"consume": (*simulation).consume, "pop": (*simulation).pop, "ack": (*simulation).ack, "hide": (*simulation).hide,
 	"consumelight": (*simulation).consumeLight, "audit": (*simulation).audit,
