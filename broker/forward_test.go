@@ -131,8 +131,8 @@ func TestHandoverFailsRepeatsAndReordersNoSend(t *testing.T) {
 	}
 }
 
-// response skips the broker's own requests.
-func (c *testClient) response(code wire.RequestCode, header any, body string) *wire.Command {
+// mustCall skips the broker's own requests.
+func (c *testClient) mustCall(code wire.RequestCode, header any, body string) *wire.Command {
 	c.t.Helper()
 	cmd, err := c.Do(client.Request{Code: code, Header: header, Body: []byte(body)}, waitMax)
 	if err != nil || cmd.Code != 0 {
@@ -143,7 +143,7 @@ func (c *testClient) response(code wire.RequestCode, header any, body string) *w
 
 func (c *testClient) locksQueue(id string, queue int) bool {
 	body := fmt.Sprintf(`{"clientId":%q,"consumerGroup":"g","mqSet":[{"brokerName":"test","topic":"T","queueId":%d}]}`, id, queue)
-	return strings.Contains(string(c.response(wire.RequestLockBatchMQ, nil, body).Body), "queueId")
+	return strings.Contains(string(c.mustCall(wire.RequestLockBatchMQ, nil, body).Body), "queueId")
 }
 
 func (b *testBroker) awaitMembers(want ...string) {
@@ -166,7 +166,7 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 
 		gone := dial(t, node.addr, wire.EncodingJSON)
 		gone.join("g", "gone", "T", "*", 1)
-		gone.response(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "gone", ConsumerGroup: "g"}, "")
+		gone.mustCall(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "gone", ConsumerGroup: "g"}, "")
 
 		sdk := node.overGRPC().dial(fmt.Sprint("grpc", i))
 		sdk.settings(subscribing("g", "T", "*"))
@@ -217,7 +217,7 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	direct := dial(t, master.addr, wire.EncodingJSON)
 	direct.join("g", "c", "T", "*", 1)
 	master.awaitMembers("c")
-	direct.response(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "c", ConsumerGroup: "g"}, "")
+	direct.mustCall(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "c", ConsumerGroup: "g"}, "")
 	master.awaitMembers()
 }
 

@@ -56,7 +56,7 @@ func startCluster(t *testing.T, o Options) *testCluster {
 // register lists a master that has the topic T.
 func (c *testCluster) register(name, addr string) {
 	h := wire.RegisterBrokerRequestHeader{BrokerName: name, BrokerAddr: addr, ClusterName: "DefaultCluster", HAServerAddr: addr}
-	c.namesrv.response(wire.RequestRegisterBroker, h, `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":1},`+
+	c.namesrv.mustCall(wire.RequestRegisterBroker, h, `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":1},`+
 		`"topicConfigTable":{"T":{"topicName":"T","perm":6,"readQueueNums":1,"writeQueueNums":1},"U":{"topicName":"U"}}}}`)
 }
 
@@ -179,7 +179,7 @@ func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
 	c := brokers.startProxy().dial("c")
 	c.send(newMessage("T", "m", inGroup("b")))
 	gone := wire.UnregisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.addr, ClusterName: "DefaultCluster"}
-	brokers.namesrv.response(wire.RequestUnregisterBroker, gone, "")
+	brokers.namesrv.mustCall(wire.RequestUnregisterBroker, gone, "")
 	for began := time.Now(); time.Since(began) < cluster.ViewAgeMax*5/4; time.Sleep(50 * time.Millisecond) {
 		c.send(newMessage("T", "m", inGroup("b")))
 	}
@@ -239,7 +239,7 @@ func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {
 	cluster := startCluster(t, Options{})
 	a, b := cluster.startBroker("a", anyGRPCPort), cluster.startBroker("test", anyGRPCPort)
 	c := dial(t, cluster.startProxy().grpcAddr, wire.EncodingJSON)
-	route := string(c.response(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "").Body)
+	route := string(c.mustCall(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "").Body)
 	if strings.Count(route, `{"0":"proxy.example:80"}`) != 2 {
 		t.Errorf("route: %s", route)
 	}
@@ -409,7 +409,7 @@ func FuzzLinkFrames(f *testing.F) {
 	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
 	f.Fuzz(func(t *testing.T, frames string) {
 		c := dial(t, b.addr, wire.EncodingBinary)
-		c.response(wire.RequestForwardConnection, nil, string(greeting.Encode()))
+		c.mustCall(wire.RequestForwardConnection, nil, string(greeting.Encode()))
 		for frame := range strings.SplitSeq(frames+"|", "|") { // the empty one closes the link
 			_ = c.WriteRaw(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...), 0)
 		}
