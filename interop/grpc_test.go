@@ -50,7 +50,7 @@ func grpcRoute(t *testing.T, addr string, security credentials.TransportCredenti
 	return text
 }
 
-func TestGRPCRoutesListTheBrokersThatServeGRPC(t *testing.T) {
+func TestGRPCRoutesListAllPeregrineBrokers(t *testing.T) {
 	peregrineOnly(t)
 	t.Parallel()
 	a := startBroker(t, settings{"a", map[string]string{"brokerName": "a"}}, true).(*Peregrine)
@@ -66,12 +66,12 @@ func TestGRPCRoutesListTheBrokersThatServeGRPC(t *testing.T) {
 	prepareSDKScenarios(t, a.Addr(), []string{"push"})
 	prepareSDKScenarios(t, without.Addr(), []string{"push"})
 	awaitRoute(t, a.NameServer(), "push", map[string]int32{"a": 6, "without": 6})
-	await(a, "push", "OK a@used:1 [NORMAL]")
+	await(a, "push", "OK a@used:1 [NORMAL] without@used:1 [NORMAL]")
 
 	b := join("b", "peregrine.grpcAdvertise", "b.example:18081")
 	prepareSDKScenarios(t, b.Addr(), []string{"push", "fifo"})
 	for _, via := range []*Peregrine{a, b} {
-		await(via, "push", "OK a@"+a.GRPCAddr()+" [NORMAL] b@b.example:18081 [NORMAL]")
+		await(via, "push", "OK a@"+a.GRPCAddr()+" [NORMAL] b@b.example:18081 [NORMAL] without@"+a.GRPCAddr()+" [NORMAL]")
 		await(via, "fifo", "OK b@b.example:18081 [FIFO]")
 		await(via, "missing", "TOPIC_NOT_FOUND")
 	}
@@ -94,7 +94,7 @@ func TestGRPCRoutesListTheBrokersThatServeGRPC(t *testing.T) {
 		}
 	}
 	must(t, b.Stop(syscall.SIGTERM))
-	await(a, "push", "OK a@used:1 [NORMAL]")
+	await(a, "push", "OK a@used:1 [NORMAL] without@used:1 [NORMAL]")
 }
 
 func TestGRPCUsesTheConfiguredCertificate(t *testing.T) {
@@ -132,7 +132,7 @@ func TestBrokerRunsWithoutItsDefaultGRPCPort(t *testing.T) {
 	info := mustCall(t, host+":"+port, wire.RequestGetBrokerRuntimeInfo, nil, "")
 	stopCleanly(t, p)
 	if log := LogTail(p.LogFile); !strings.Contains(log, "default gRPC port is in use") ||
-		strings.Contains(string(info.Body), wire.RuntimeGRPCAddr) {
+		!strings.Contains(string(info.Body), wire.RuntimeGRPCAddr+`":"off"`) {
 		t.Errorf("%s\n%s", info.Body, log)
 	}
 }

@@ -53,9 +53,10 @@ type Broker struct {
 	Peregrine bool
 	GRPCAddr  string // as advertised; empty if it has no gRPC port
 
-	replica string // the one that is asked
-	checked time.Time
-	listed  time.Time // when it last had a master, or was first seen
+	replica  string // the one that is asked
+	checked  time.Time
+	isAbsent bool      // from the latest list
+	listed   time.Time // when it last had a master, or was first seen
 }
 
 // IsApache reports whether the broker has responded, and is not peregrine.
@@ -98,7 +99,9 @@ func (d *Directory) update(listed map[string]wire.BrokerData) {
 	for i := range found {
 		b := &found[i]
 		*b = d.known[names[i]]
-		if addrs := listed[names[i]].BrokerAddrs; len(addrs) > 0 && b.relist(addrs) {
+		addrs := listed[names[i]].BrokerAddrs
+		b.isAbsent = len(addrs) == 0
+		if !b.isAbsent && b.relist(addrs) {
 			checks.Go(func() { d.check(b) })
 		}
 	}
@@ -146,13 +149,23 @@ func (d *Directory) check(b *Broker) {
 	b.checked = time.Now()
 }
 
+// HasOtherPorts reports whether another running broker has a gRPC port.
+func (v View) HasOtherPorts() bool {
+	for _, b := range v.Brokers {
+		if b.GRPCAddr != "" && !b.isAbsent {
+			return true
+		}
+	}
+	return false
+}
+
 // Endpoints returns a new map with the gRPC address of each other peregrine broker, given that of
 // this one. Those without a gRPC port get the lowest address of the cluster. All brokers must agree
 // on it, or the messages of one group would take different ways.
 func (v View) Endpoints(own string) map[string]string {
 	lowest := own
 	for _, b := range v.Brokers {
-		if b.GRPCAddr != "" && (lowest == "" || b.GRPCAddr < lowest) {
+		if b.GRPCAddr != "" && !b.isAbsent && (lowest == "" || b.GRPCAddr < lowest) {
 			lowest = b.GRPCAddr
 		}
 	}

@@ -33,7 +33,7 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 	var config *wire.TopicConfig
 	view := s.Cluster.View(cluster.ViewAgeMax)
 	others := view.Endpoints(s.Addr())
-	own, err := s.ownEndpoints(c, used, len(others) > 0)
+	own, err := s.ownEndpoints(c, used, view.HasOtherPorts())
 	if err != nil {
 		return r, err
 	}
@@ -83,9 +83,9 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 
 // ownEndpoints returns where a route lists this broker.
 //
-// A broker that is alone or behind a proxy repeats the endpoints that the client used, which works
-// behind any port mapping. In a cluster those may lead to another node, so each broker is listed
-// at the address that it advertises.
+// A broker that has the only gRPC port, or is behind a proxy, repeats the endpoints that the client
+// used, which works behind any port mapping. In a cluster those may lead to another node, so each
+// broker is listed at the address that it advertises.
 func (s *Server) ownEndpoints(c *call, used *pb.Endpoints, hasOthers bool) (*pb.Endpoints, error) {
 	client := c.conn.front.Client
 	addrs := used.GetAddresses()
