@@ -171,6 +171,26 @@ func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 	})
 }
 
+// A client that a load balancer has moved sends at once, to a node that may have had no client yet.
+// Its own broker may lack the topic, or the first copy of a message that is repeated.
+func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, Options{})
+	nameServers := c.options.NameServers
+	c.options.NameServers = func() []string {
+		time.Sleep(20 * time.Millisecond) // the send arrives before the list of brokers
+		return nameServers()
+	}
+	shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
+	a, b := c.startBroker("a", shared), c.startBroker("b", shared)
+	m := newMessage("T", "m")
+	a.dial("c").send(m)
+	b.dial("c").send(m)
+	if a.Stats().Sent == 1 {
+		t.Error("each node has kept the message for its own broker")
+	}
+}
+
 // A name server that has restarted lacks each broker until that registers again.
 func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
 	t.Parallel()

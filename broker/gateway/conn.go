@@ -238,13 +238,18 @@ func (c *conn) noteMessages() {
 	c.loop.lastMessage = c.loop.net.Clock()
 }
 
+// mayShareAddress reports whether the address that the client has used may lead to other nodes too.
+func (c *conn) mayShareAddress() bool {
+	return c.client.Proxied || c.loop.gateway.endpoint.Advertise != ""
+}
+
 // mustGoAway reports whether the client should connect again, which a load balancer will turn into
 // a connection to another node.
 //
 // hot: 0 allocs.
 func (c *conn) mustGoAway() bool {
 	l := c.loop
-	if l.state.leaving.IsZero() || !c.client.Proxied && l.gateway.endpoint.Advertise == "" {
+	if l.state.leaving.IsZero() || !c.mayShareAddress() {
 		return false
 	}
 	if time.Since(l.state.leaving) < balancerDelay || l.net.Clock()-c.opened < balancerDelay {

@@ -186,6 +186,8 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 	switch {
 	case len(reached) == 0, !isSure && (len(named) > 0 || needsAllBrokers(kind, request)):
 		return nil, false
+	case !isSure && kind == grpc.KindSend && c.mayShareAddress() && (arrived.IsZero() || time.Since(arrived) < viewWaitMax):
+		return nil, false // only another broker may have the topic, or the first copy of a retry
 	case name != "":
 	case kind == grpc.KindReceive && len(named) > 0:
 		return nil, true

@@ -73,6 +73,8 @@ const (
 const (
 	// viewGap is the least time between two requests for the list of brokers.
 	viewGap = 100 * time.Millisecond
+	// viewWaitMax is how long a send without a message group waits for the first such list.
+	viewWaitMax = time.Second
 	// A route is fetched again when it is used after routeFresh. It serves meanwhile, up to
 	// routeStale.
 	routeFresh, routeStale = time.Second, 10 * time.Second
