@@ -197,6 +197,28 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 	testutil.Eventually(t, "the lock", func() bool { return b.locksQueue("other", 0) })
 }
 
+func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {
+	t.Parallel()
+	b := startGRPC(t)
+	b.admin.createTopic("T", 1)
+	b.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 400_000))
+	b.admin.drain("T", 0, 0, 1)
+	stored := records(t, b.admin.pull(pullHeader("T", 0, 0, "*")).Body)[0]
+	view := client.Request{Code: wire.RequestViewMessageByID, Header: wire.ViewMessageRequestHeader{Offset: int64(stored.PhyOffset)}}
+	for range 100 {
+		_, _ = b.admin.WriteRequest(view, waitMax)
+	}
+	testutil.Eventually(t, "a pause", func() bool {
+		before := b.Stats().Network.InFlight
+		time.Sleep(100 * time.Millisecond)
+		return before > 0 && b.Stats().Network.InFlight == before
+	})
+	began := time.Now()
+	if err := b.gateway.Detach(waitMax); err != nil || time.Since(began) >= waitMax {
+		t.Errorf("the broker was detached after %v: %v", time.Since(began), err)
+	}
+}
+
 func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	t.Parallel()
 	master, slave := startGRPCPair(t, "notifyConsumerIdsChangedEnable=false")

@@ -41,6 +41,8 @@ const (
 	// balancerDelay is the time for a load balancer to notice that this node is not ready. A
 	// connection must be as old to be sent away, because a client follows GO_AWAY once per request.
 	balancerDelay = 5 * time.Second
+	// slowReaderMax is how long a client that does not read delays the replacement of the broker.
+	slowReaderMax = 250 * time.Millisecond
 	// quietMin is the time without messages after which the clients count as gone.
 	quietMin = 3 * time.Second
 	// closeDelayMax is how long a shutdown waits for gRPC clients to close their connections.

@@ -132,6 +132,16 @@ func (l *eventLoop) endPolls() {
 	}
 }
 
+// closeSlowReaders ends the requests that wait until their client reads. Until the broker has been
+// replaced, this node neither replicates nor serves as a name server.
+func (l *eventLoop) closeSlowReaders() {
+	for c := range l.conns {
+		if c.net.InFlight > 0 && c.net.IsBackedUp() {
+			c.net.Abandon(errReplaced)
+		}
+	}
+}
+
 // reviewWaiting reviews the connections that wait for something.
 func (l *eventLoop) reviewWaiting() {
 	for l.waiting.Len() > 0 {

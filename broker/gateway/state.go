@@ -104,12 +104,13 @@ func (g *Gateway) await(ctx context.Context, limit time.Duration, done func() bo
 
 // finishRequests waits until b, which gets no new requests, has answered the others.
 func (g *Gateway) finishRequests(ctx context.Context, b *Broker, limit time.Duration) {
-	isQuiet := func() bool { return g.counters.unended.Load() == 0 && b.isIdle() }
 	// A poll that was with a worker is held only afterwards, and one that ends may need a worker.
 	g.await(ctx, limit, func() bool {
-		return isQuiet() && g.onLoops((*eventLoop).endPolls) && g.onLoops(func(*eventLoop) {}) && isQuiet()
+		return g.isQuiet(b) && g.onLoops((*eventLoop).endPolls) && g.onLoops(func(*eventLoop) {}) && g.isQuiet(b)
 	})
 }
+
+func (g *Gateway) isQuiet(b *Broker) bool { return g.counters.unended.Load() == 0 && b.isIdle() }
 
 // Attach passes requests to b, in the role that was last set. No other broker may be attached.
 func (g *Gateway) Attach(b *Broker) {
@@ -145,7 +146,14 @@ func (g *Gateway) Yield(ctx context.Context, pause func()) {
 // clients stay connected. After an error, which wraps frontend.ErrStuck, a loop may still use it.
 func (g *Gateway) Detach(drain time.Duration) error {
 	st := g.change(func(st *state) { st.detaching = true })
-	g.finishRequests(context.Background(), st.broker, drain)
+	deadline := time.Now().Add(drain)
+	for {
+		g.finishRequests(context.Background(), st.broker, min(time.Until(deadline), slowReaderMax))
+		if g.isQuiet(st.broker) || !time.Now().Before(deadline) {
+			break
+		}
+		g.onLoops((*eventLoop).closeSlowReaders)
+	}
 	g.change(func(st *state) {
 		st.broker = nil
 		st.detaching = false
