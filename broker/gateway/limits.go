@@ -63,6 +63,8 @@ const (
 	// payloadMax fits into a frame of a link, and responseBytesMax into several.
 	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
 	responseBytesMax = 4 * payloadMax
+	// smallAccountBytes is enough for a usual heartbeat, or a few usual sends; see allowance.
+	smallAccountBytes = 16 << 10
 	// greetingBytesMax bounds the body of FORWARD_CONNECTION.
 	greetingBytesMax = 1 << 10
 	// retainedFrameMax is the largest frame that a decoder may keep reachable after its iteration.
@@ -86,7 +88,8 @@ const (
 )
 
 // allowance is memory that all connections share. Each may have as much as remains free, so none
-// can take the last part.
+// can take the last part. A few dozen together could, and they need no credentials for it. So the
+// last quarter is for those that have at most smallAccountBytes.
 type allowance struct {
 	limit int64
 	used  atomic.Int64
@@ -101,7 +104,8 @@ type account struct {
 // take reports whether there is room for bytes, and adds them if so.
 func (a *account) take(bytes int) bool {
 	a.add(bytes)
-	if a.used > a.of.limit-a.of.used.Load() {
+	free := a.of.limit - a.of.used.Load()
+	if a.used > free || a.used > smallAccountBytes && free < a.of.limit/4 {
 		a.add(-bytes)
 		return false
 	}
