@@ -418,6 +418,36 @@ func TestForgedForwardingIsRejected(t *testing.T) {
 	forward(startGRPC(t).admin, denied)
 }
 
+func TestLinkLimitsItsCallsAndRejectsAnIdThatWasUsed(t *testing.T) {
+	t.Parallel()
+	const open, finish, closeCall, callsMax = 0x86, 0x8a, 0x8b, 8192
+	addr := netip.MustParseAddrPort("10.1.1.1:4000")
+	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
+	c := startGRPC(t).admin
+	c.response(wire.RequestForwardConnection, nil, string(greeting.Encode()))
+	var frames []byte
+	add := func(kind byte, id uint32) {
+		const head = "\x00\x30/apache.rocketmq.v2.MessagingService/SendMessage"
+		frames = append(frames, 0, 0, 0, byte(5+len(head)), kind)
+		frames = append(binary.BigEndian.AppendUint32(frames, id), head...)
+	}
+	for i := range uint32(callsMax + 1) {
+		add(open, i+1)
+	}
+	add(closeCall, 1)
+	add(open, 1)
+	_ = c.WriteRaw(frames, waitMax) // the read has the error
+	_ = c.NetConn().SetReadDeadline(time.Now().Add(waitMax))
+	output, err := io.ReadAll(c.NetConn())
+	if err != nil {
+		t.Errorf("the link was not closed: %v", err)
+	}
+	rejection := append(binary.BigEndian.AppendUint32([]byte{finish}, callsMax+1), byte(codes.ResourceExhausted))
+	if !strings.Contains(string(output), string(rejection)) {
+		t.Errorf("the call beyond the limit was not rejected: %.100q", output)
+	}
+}
+
 // Without access control, anyone can open a link.
 func FuzzLinkFrames(f *testing.F) {
 	open := "\x86\x00\x00\x00\x02\x00\x2e/apache.rocketmq.v2.MessagingService/Telemetry\x01c"

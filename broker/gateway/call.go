@@ -271,6 +271,8 @@ func (g *leg) openOn(k *link) {
 	}
 	l := k.client.loop
 	l.forwarded.Add(1)
+	k.lastCall++
+	g.id = k.lastCall
 	g.link = k
 	k.legs[g.id] = g
 	l.scratch = g.call.currentHead().append(l.scratch[:0])

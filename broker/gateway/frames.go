@@ -32,7 +32,7 @@ const (
 	frameRead                              // the master has taken all requests before frameEnd
 	frameThrottle                          // the flag says that the client is behind with reading
 	frameTrust                             // the master has authenticated the gRPC client
-	frameOpen                              // begins a call; see head.append
+	frameOpen                              // begins a call, with a higher id than the last; see head.append
 	framePart                              // the start of a response that is too large for one frame
 	frameMessage                           // a request or a response of a call
 	frameHalfClose                         // the client has sent its last request

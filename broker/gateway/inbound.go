@@ -18,6 +18,7 @@ type inbound struct {
 	keepalive keepalive
 	memory    account // of its calls
 	lastHead  head
+	lastCall  uint32
 
 	dismissed  time.Time // when frameDismiss was sent, or zero
 	ended      time.Time // when frameEnd arrived, or zero
@@ -132,12 +133,14 @@ func (in *inbound) receive(frame []byte) {
 
 func (in *inbound) open(f linkFrame) {
 	c := in.conn
-	if c.streams[f.id] != nil || !in.lastHead.parse(f.payload) {
+	// With an id that was used before, a call would get the late results of another one.
+	if f.id <= in.lastCall || !in.lastHead.parse(f.payload) {
 		c.net.CloseAfterIteration(errLinkFrame)
 		return
 	}
+	in.lastCall = f.id
 	bytes := callBytes + in.lastHead.bytes()
-	if !in.memory.take(bytes) {
+	if len(c.streams) >= linkCallsMax || !in.memory.take(bytes) {
 		in.finish(f.id, failBusy.status, failBusy.text)
 		return
 	}

@@ -55,6 +55,8 @@ const (
 	heartbeatAgeMax = 65 * time.Second
 	// pendingMax is the number of unanswered Remoting requests at which a link is replaced.
 	pendingMax = 1 << 17
+	// linkCallsMax is twice what HTTP/2 admits, since a call can outlast its client's stream.
+	linkCallsMax = 1 << 13
 	// askedMax bounds the requests of masters that a client has yet to answer.
 	askedMax = 1 << 12
 	// linkUnsentMax bounds the requests that a master has not read, as does a quarter of the

@@ -27,9 +27,10 @@ type link struct {
 	isRead    bool // frameRead has arrived
 	throttled bool
 
-	pending map[int32]wire.Encoding // the Remoting requests without a response, by opaque
-	legs    map[uint32]*leg
-	parts   []byte // see framePart
+	pending  map[int32]wire.Encoding // the Remoting requests without a response, by opaque
+	legs     map[uint32]*leg
+	lastCall uint32 // the id of the latest leg
+	parts    []byte // see framePart
 }
 
 type phase uint8
