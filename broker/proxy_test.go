@@ -24,7 +24,9 @@ import (
 	"crypto/tls"
 
 	"peregrine/broker/cluster"
+	"peregrine/broker/frontend"
 	"peregrine/broker/gateway"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -352,6 +354,61 @@ func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
 	sdk := proxy.dial("c")
 	if _, err := sdk.SendMessage(sdk.ctx, sendOf(newMessage("T", "m"))); status.Code(err) != codes.Unavailable {
 		t.Errorf("over gRPC: %v", err)
+	}
+}
+
+func TestRequestsWaitForAMasterThatDoesNotRead(t *testing.T) {
+	t.Parallel()
+	cluster := startCluster(t, Options{})
+	cluster.register("a", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
+		if code == wire.RequestSendMessageV2 {
+			<-t.Context().Done()
+			return nil
+		}
+		return &wire.Reply{Body: []byte(`{}`)}
+	}))
+	proxy := cluster.startProxy()
+	c := dial(t, proxy.grpcAddr, wire.EncodingJSON)
+	c.response(wire.RequestGetMaxOffset, nil, "") // opens the link
+	before := proxy.Stats().Held
+	send := onewaySend("T", strings.Repeat("x", 1<<20))
+	for sent := 0; proxy.Stats().Held == before; sent++ {
+		if sent == 100 {
+			t.Fatal("the link has taken 100 MiB")
+		}
+		c.write(send)
+	}
+}
+
+func TestForwardedCallsReturnTheirMemory(t *testing.T) {
+	t.Parallel()
+	memory := budget.Divide(64 << 20)
+	memory.Inbound = 1 << 20
+	cluster := startCluster(t, Options{Limits: frontend.Limits{Memory: memory}})
+	cluster.startBroker("a", anyGRPCPort, "maxMessageSize=200000")
+	c := cluster.startProxy().dial("c")
+	for range 1000 {
+		c.send(newMessage("T", "m"))
+	}
+}
+
+// Until then, a connection has at most 100 calls and is soon closed.
+func TestForwarderTrustsAClientThatTheMasterHasAuthenticated(t *testing.T) {
+	t.Parallel()
+	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
+	cluster := startCluster(t, Options{Security: client.Security{Credentials: root}})
+	cluster.register("test", startACL(t, cluster.options).addr)
+	var dials atomic.Int32
+	counting := rpc.WithContextDialer(func(_ context.Context, addr string) (net.Conn, error) {
+		dials.Add(1)
+		return net.Dial("tcp", addr)
+	})
+	c := aclBroker{cluster.startProxy(aclSettings...).grpcBroker}.grpcAs("c", root.AccessKey, root.SecretKey, counting)
+	for range 101 {
+		c.settings(publishing("T"))
+	}
+	if dials.Load() != 1 {
+		t.Errorf("the client has needed %d connections", dials.Load())
 	}
 }
 
