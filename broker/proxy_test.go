@@ -347,7 +347,8 @@ func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
 	proxy := cluster.startProxy()
 	c := dial(t, proxy.grpcAddr, wire.EncodingJSON)
 	for i := range int32(2) {
-		if cmd := c.send(sendHeader("T", 0, ""), []byte("m")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError || sends.Load() != i+1 {
+		cmd := c.send(sendHeader("T", 0, ""), []byte("m"))
+		if wire.ResponseCode(cmd.Code) != wire.ResponseSystemError || sends.Load() != i+1 {
 			t.Errorf("code %d %s, after %d sends", cmd.Code, cmd.Remark, sends.Load())
 		}
 	}
