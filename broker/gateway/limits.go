@@ -26,8 +26,9 @@ const (
 	electionMax    = 10 * time.Second
 	// refusedInterval applies to a master that denies or does not know FORWARD_CONNECTION.
 	refusedInterval = 5 * time.Second
-	// peerTimeout bounds a probe, the opening of a link, and its last responses.
-	peerTimeout = 3 * time.Second
+	// peerTimeout bounds a probe, the opening of a link, and its last responses. Together with
+	// probeInterval, it is how long a request can wait for a silent master; clients allow 3 s.
+	peerTimeout = 2 * time.Second
 	// A link that has failed is opened again after redialMin, doubling up to redialMax.
 	redialMin, redialMax = 10 * time.Millisecond, time.Second
 	// silenceMax closes a link without input. Each end pings at each of netio's sweeps, every 10 s.

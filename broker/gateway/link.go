@@ -21,7 +21,7 @@ type link struct {
 	net       *netio.Conn // nil until it has connected
 	keepalive keepalive
 	phase     phase
-	since     time.Time // of the dial, or of frameEnd
+	since     time.Time // of the dial, or of the wait for the last responses
 
 	wasOpen   bool
 	isRead    bool // frameRead has arrived

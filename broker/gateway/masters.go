@@ -37,6 +37,8 @@ type status struct {
 	failure *failure // why it does not
 	// hopeUntil is how long requests may wait for it. It is zero if they would wait in vain.
 	hopeUntil time.Time
+	// probed is the start of the probe that has failed, if one has.
+	probed time.Time
 }
 
 func (s *status) isHopeless() bool { return s.failure != nil && time.Now().After(s.hopeUntil) }
@@ -99,6 +101,7 @@ func (m *master) watch(ctx context.Context) {
 	lost := time.Now() // zero while it serves
 	for ctx.Err() == nil && g.masters.keeps(m) {
 		addr := m.locate()
+		probed := time.Now()
 		f, isRejection := m.explain(addr, m.probe(ctx, pool, addr))
 		pause := probeInterval
 		switch {
@@ -114,15 +117,15 @@ func (m *master) watch(ctx context.Context) {
 			if st := g.state.Load(); lost.IsZero() || m.isOwn() && (st.role == Master || st.lastMaster.After(lost)) {
 				lost = time.Now()
 			}
-			pause = m.reportOutage(f, lost)
+			pause = m.reportOutage(f, lost, probed)
 		}
 		m.sleep(ctx, addr, pause)
 	}
 }
 
 // reportOutage returns the time until the next probe.
-func (m *master) reportOutage(f *failure, since time.Time) time.Duration {
-	down := status{failure: f, hopeUntil: since.Add(holdMax)}
+func (m *master) reportOutage(f *failure, since, probed time.Time) time.Duration {
+	down := status{failure: f, hopeUntil: since.Add(holdMax), probed: probed}
 	if !m.isOwn() {
 		m.gateway.topology.wanted.Notify()
 	} else if !m.gateway.o.Config.EnableControllerMode {

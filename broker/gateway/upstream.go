@@ -104,6 +104,11 @@ func (u *upstream) review() {
 	if c.closed && u.link != nil && !u.isHolding() {
 		u.endLink()
 	}
+	for _, k := range u.ending {
+		if !st.probed.IsZero() && st.probed.Before(k.since) {
+			k.since = st.probed // a master that has let a probe wait does not get that time again
+		}
+	}
 	u.ending = slices.DeleteFunc(u.ending, func(k *link) bool { return !k.review() })
 	if u.link == nil && st.addr != "" && (u.isHolding() || c.isRegistered()) {
 		u.connect(st.addr)
