@@ -47,7 +47,7 @@ func (c *conn) upstream(name string) *upstream {
 // isInReach reports whether a broker name has a master, as far as this connection has noticed.
 func (c *conn) isInReach(name string) bool {
 	u := c.findUpstream(name)
-	return u == nil || c.servesHere(name) || !u.master.status.Load().isHopeless()
+	return u == nil || c.servesHere(name) || !u.isHopeless(u.master.status.Load())
 }
 
 // firstInReach returns the first of some broker names that is in reach, or else the first.
@@ -69,6 +69,17 @@ func (c *conn) reviewUpstreams() {
 }
 
 func (u *upstream) isListed() bool { return slices.Contains(u.conn.brokers(), u.name) }
+
+// isHopeless reports whether requests would wait in vain. If this node has just been the master,
+// st may be left over from an outage before that, until the next probe.
+func (u *upstream) isHopeless(st *status) bool {
+	if !st.isHopeless() {
+		return false
+	}
+	here := u.conn.loop.state
+	wasMaster := u.master.isOwn() && (here.role == Master || time.Since(here.lastMaster) < holdMax)
+	return !wasMaster || st.hopeUntil.IsZero()
+}
 
 // isHolding may be called on nil.
 func (u *upstream) isHolding() bool { return u != nil && !u.held.isEmpty() }
@@ -98,7 +109,7 @@ func (u *upstream) review() {
 	case u.link.isOpen():
 		u.flush()
 	}
-	if st.isHopeless() || u.held.isOverdue() {
+	if u.isHopeless(st) || u.held.isOverdue() {
 		u.giveUp(st.failure)
 	}
 	if c.closed && u.link != nil && !u.isHolding() {
