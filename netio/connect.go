@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"net"
 
+	"golang.org/x/sys/unix"
+
 	"peregrine/internal/sysio"
 )
 
@@ -21,6 +23,10 @@ type Destination struct {
 
 // Connect dials a server and adds the connection to the loop, where it is framed, limited and
 // counted like one that was accepted. Unless it fails, Handler.Opened has been called.
+//
+// Unless it is closed with CloseAfterIteration, the connection is reset, also if the process dies.
+// The kernel would otherwise go on retransmitting, and after a partition the server would get
+// requests that have long been reported as failed.
 //
 // It blocks, so the loop itself must not call it. The loop must have had a connection, and all
 // calls must return before Server.Shutdown.
@@ -54,8 +60,24 @@ func (l *Loop) Connect(ctx context.Context, d Destination) error {
 	return nil
 }
 
+// resetOnClose sets whether closing the socket discards the output that the kernel still has.
+func (c *Conn) resetOnClose(on bool) {
+	linger, seconds := unix.Linger{}, -1
+	if on {
+		linger.Onoff = 1
+		seconds = 0
+	}
+	// These fail only for a socket that has been reset already.
+	if s, isStream := c.gc.(*stream); !isStream {
+		_ = unix.SetsockoptLinger(c.gc.Fd(), unix.SOL_SOCKET, unix.SO_LINGER, &linger)
+	} else if tcp, ok := s.socket.(interface{ SetLinger(int) error }); ok {
+		_ = tcp.SetLinger(seconds)
+	}
+}
+
 // greet begins an outgoing connection. With TLS, advanceHandshake writes the greeting.
 func (l *Loop) greet(c *Conn) {
+	c.resetOnClose(true)
 	config := c.destination.TLS
 	if config == nil {
 		c.plaintext = true

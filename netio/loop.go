@@ -122,6 +122,9 @@ func (l *Loop) closeNow(c *Conn) {
 			return
 		}
 	}
+	if c.Listener == Outgoing && !c.abandoned {
+		c.resetOnClose(false)
+	}
 	if s, ok := c.gc.(*stream); ok {
 		s.close(nil)
 		return

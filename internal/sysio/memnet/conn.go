@@ -93,6 +93,7 @@ type conn struct {
 	host          *Host
 	local, remote netip.AddrPort
 	in, out       *pipe
+	resets        bool // see SetLinger; guarded by the network's lock
 }
 
 func (c *conn) Read(b []byte) (int, error) {
@@ -129,9 +130,26 @@ func (c *conn) Close() error {
 	c.host.network.mu.Lock()
 	delete(c.host.open, c)
 	delete(c.host.network.conns, c)
+	// A frozen peer's kernel has taken the data, so that is not lost.
+	n, from := c.host.network, c.local.Addr()
+	discards := c.resets && (n.drops(from, c.remote.Addr()) || n.frozen[from])
 	c.host.network.mu.Unlock()
 	c.in.change(func() { c.in.readerClosed = true })
-	c.out.change(func() { c.out.writerClosed = true })
+	c.out.change(func() {
+		c.out.writerClosed = true
+		if discards {
+			c.out.held = nil
+		}
+	})
+	return nil
+}
+
+// SetLinger with 0 makes Close discard what has not reached the peer's machine, as for a
+// net.TCPConn.
+func (c *conn) SetLinger(seconds int) error {
+	c.host.network.mu.Lock()
+	defer c.host.network.mu.Unlock()
+	c.resets = seconds == 0
 	return nil
 }
 

@@ -1,0 +1,41 @@
+package netio
+
+import (
+	"errors"
+	"io"
+	"net"
+	"syscall"
+	"testing"
+	"time"
+)
+
+func TestOutgoingConnectionIsResetUnlessClosedInOrder(t *testing.T) {
+	for want, end := range map[error]func(*Conn, error){io.EOF: (*Conn).CloseAfterIteration, syscall.ECONNRESET: (*Conn).Abandon} {
+		s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
+			if c.Listener == Outgoing {
+				end(c, ErrShutdown)
+			} else {
+				c.Out = appendFrame(c.Out, f)
+			}
+		}}, loops(1))
+		dial(t, s.addr).ping(1) // Connect needs a loop that has had a connection
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer listener.Close()
+		if err := s.Loop(0).Connect(t.Context(), Destination{Addr: listener.Addr().String()}); err != nil {
+			t.Fatal(err)
+		}
+		peer, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer peer.Close()
+		_ = peer.SetDeadline(time.Now().Add(testTimeout))
+		_, _ = peer.Write(appendFrame(nil, make([]byte, 16))) // the read fails as well
+		if _, err := peer.Read(make([]byte, 1)); !errors.Is(err, want) {
+			t.Errorf("the peer reads %v, want %v", err, want)
+		}
+	}
+}
