@@ -31,7 +31,8 @@ type conn struct {
 
 	// For requests that are not simply served here.
 	upstreams []*upstream
-	unrouted  queue // waiting for the broker of this process, or for a name server
+	unrouted  queue     // waiting for the broker of this process, or for a name server
+	routing   time.Time // the arrival of the request that is just leaving unrouted, or zero
 	held      account
 
 	// Remoting.

@@ -12,6 +12,8 @@ const (
 	// holdMax is how long requests wait for a master. Clients allow 3 s for a send and its retries,
 	// so after that time requests fail at once, until there is a master again.
 	holdMax = 2 * time.Second
+	// waitMax bounds the sum for a request that has first waited for a name server.
+	waitMax = 2500 * time.Millisecond
 	// deadlineMargin ends the wait of a gRPC call before its deadline, so that the error arrives.
 	deadlineMargin = 100 * time.Millisecond
 	// yieldMax is how long a handover waits for the requests in flight. The controller allows

@@ -72,6 +72,9 @@ func (c *conn) hold(q *queue, r request) {
 	if q.isEmpty() {
 		q.until = r.arrived.Add(holdMax)
 	}
+	if last := c.routing.Add(waitMax); !c.routing.IsZero() && last.Before(q.until) {
+		q.until = last
+	}
 	if call != nil {
 		call.keepRequest()
 		if last := call.deadline.Add(-deadlineMargin); last.After(r.arrived) && last.Before(q.until) {
@@ -109,7 +112,9 @@ func (c *conn) fail(r request, f *failure) {
 func (c *conn) reviewUnrouted() {
 	q := &c.unrouted
 	for !q.isEmpty() {
+		c.routing = q.requests[0].arrived
 		f := c.tryRoute(q.requests[0])
+		c.routing = time.Time{}
 		switch {
 		case f == nil:
 			c.next(q)
