@@ -36,7 +36,7 @@ func (s *simulation) eventually(kind string, look func() (complaint string)) {
 		s.up()
 		s.settle()
 		complaint := "the client does not reach the master"
-		if s.onMaster() {
+		if s.onMaster() && (!s.isTroubled() || s.findsMaster(s.node)) {
 			complaint = look()
 		}
 		if complaint == "" && s.onMaster() {

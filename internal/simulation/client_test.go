@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -59,19 +60,20 @@ func (s *simulation) do(r client.Request) response {
 	if s.conn == nil {
 		return response{code: noResponse}
 	}
+	if s.isForwarded() && slices.Contains(readsOfCopy, r.Code) {
+		return s.readAtMaster(r)
+	}
 	s.conn.Encoding = wire.EncodingBinary
 	if r.Code > math.MaxInt16 { // too large for a binary header
 		s.conn.Encoding = wire.EncodingJSON
 	}
 	opaque, err := s.conn.WriteRequest(r, 0)
-	timeout := responseTime
-	if s.isTroubled() {
-		timeout = clientTimeout
-	}
-	for deadline := time.Now().Add(timeout); err == nil; {
+	watch := s.watchRequest(r.Code)
+	for deadline := time.Now().Add(s.timeout()); err == nil; {
 		var cmd *wire.Command
-		cmd, err = s.next(deadline)
+		cmd, err = s.nextWatched(deadline, watch)
 		if err == nil && cmd.Opaque == opaque {
+			s.countForwarded("Remoting responses")
 			return s.responseTo(r, cmd)
 		}
 	}
@@ -80,6 +82,13 @@ func (s *simulation) do(r client.Request) response {
 	}
 	s.connectionEnded(err)
 	return response{code: noResponse}
+}
+
+func (s *simulation) timeout() time.Duration {
+	if s.isTroubled() {
+		return clientTimeout
+	}
+	return responseTime
 }
 
 func (s *simulation) responseTo(request client.Request, cmd *wire.Command) response {
@@ -94,6 +103,8 @@ func (s *simulation) responseTo(request client.Request, cmd *wire.Command) respo
 	if s.isTroubled() {
 		r.troubled = true
 		s.cluster.refreshRoute()
+	} else if s.cluster != nil {
+		s.checkServed(request.Code, r)
 	}
 	return r
 }
@@ -111,10 +122,21 @@ func (s *simulation) next(deadline time.Time) (*wire.Command, error) {
 			return cmd, err
 		}
 		if wire.RequestCode(cmd.Code) == wire.RequestCheckTransactionState {
+			s.countForwarded("transaction checks")
 			s.answerCheck(cmd)
 		}
 	}
 	return nil, os.ErrDeadlineExceeded
+}
+
+// nextWatched is next for a request that may be owed an error.
+func (s *simulation) nextWatched(deadline time.Time, w *errorWatch) (*wire.Command, error) {
+	for ; w.applies; s.checkWaiting(w) {
+		if cmd, err := s.next(time.Now().Add(100 * time.Millisecond)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			return cmd, err
+		}
+	}
+	return s.next(deadline)
 }
 
 func (s *simulation) connectionEnded(err error) {

@@ -35,19 +35,24 @@ type cluster struct {
 	nodes  []*node
 	reaped []*process
 
-	epoch   int32 // the highest so far
-	elected *node // the last that was seen to serve as master
+	epoch   int32          // the highest so far
+	elected *node          // the last that was seen to serve as master
+	serving *broker.Broker // its broker at that time
 
 	// troubled is set from the start of a fault or a handover until the cluster is whole again and
-	// the client has found its master. Only then may requests fail.
+	// the client has found its master. Only then may requests fail, unless it is seamless.
 	troubled bool
 	planned  bool // the trouble is only a handover
+	seamless bool // and no process ends for it
 	damage
 
-	// The client's connection is to this broker, of s.node.
+	// connected was the master when the client last looked for one. It need not be on s.node.
 	connected  *broker.Broker
+	process    *process  // of s.node, when the client connected
 	namesrv    int       // the index of the one that it asks first
 	routeUntil time.Time // when it asks again
+	heartbeat  time.Time // when it has last sent one
+	home       *node     // where it stays, or nil
 }
 
 // master returns the node that serves as the master of the latest epoch, or nil.
@@ -103,12 +108,20 @@ func (c *cluster) nodeNamed(name string) *node {
 	return c.nodes[(slices.Index(c.nodes, c.elected)+distance)%len(c.nodes)]
 }
 
-func (s *simulation) isTroubled() bool { return s.cluster != nil && s.cluster.troubled }
+// isTroubled reports whether requests may fail.
+func (s *simulation) isTroubled() bool {
+	return s.cluster != nil && s.cluster.troubled && !s.cluster.seamless
+}
 
-// onMaster reports whether the client is connected to the broker that has the present state.
+// onMaster reports whether the client's requests go to the broker that has the present state, and
+// have done so since the last call of up.
 func (s *simulation) onMaster() bool {
 	c := s.cluster
-	return s.conn != nil && (c == nil || c.master() == s.node && s.node.broker() == c.connected)
+	if s.conn == nil || c == nil {
+		return s.conn != nil
+	}
+	master := c.master()
+	return master != nil && master.broker() == c.connected && s.node.runs() && s.node.process == c.process && c.hasMasterInReach(s.node)
 }
 
 // observe enters the elections since its last call.
@@ -126,7 +139,13 @@ func (s *simulation) observe() {
 			s.failedOver(c.planned)
 		}
 	}
-	if master := c.master(); master != nil && master != c.elected {
+	master := c.master()
+	if master != nil && master.broker() != c.serving {
+		// What the client has told a deposed master since the election is lost as well.
+		s.failedOver(c.planned)
+		c.serving = master.broker()
+	}
+	if master != nil && master != c.elected {
 		if c.elected != nil {
 			s.outcome.Failovers++
 		}
@@ -141,8 +160,16 @@ func (s *simulation) noticeRecovery() {
 	if !c.troubled || !s.onMaster() || !c.isWhole() {
 		return
 	}
+	if c.seamless {
+		s.tick()
+		s.checkRegistered()
+	} else if slices.ContainsFunc(c.nodes, func(n *node) bool { return !s.findsMaster(n) }) {
+		return
+	}
+	s.dropEndedGRPC()
 	s.tick()
 	s.trace.printf("(the cluster is whole)")
+	c.seamless = false
 	c.troubled = false
 	c.damage = damage{}
 	s.started = time.Now() // no request from before can still take effect
@@ -165,7 +192,7 @@ func (s *simulation) reapDead() {
 	}
 }
 
-// findMaster is up for a cluster. The client may end up at a master that has been replaced.
+// findMaster is up for a cluster. The client may end up at a node that has no master in reach.
 func (s *simulation) findMaster() {
 	c := s.cluster
 	for began := time.Now(); ; s.pause(250 * time.Millisecond) {
@@ -174,6 +201,14 @@ func (s *simulation) findMaster() {
 		}
 		if s.conn == nil || !time.Now().Before(c.routeUntil) {
 			s.followRoute()
+		}
+		if s.conn != nil && time.Since(c.heartbeat) >= heartbeatInterval {
+			c.heartbeat = time.Now()
+			s.announceProducer()
+		}
+		if s.conn != nil && c.connected != c.serving {
+			c.connected = c.serving
+			s.settleTopics()
 		}
 		if s.conn != nil {
 			s.noticeRecovery()
@@ -197,33 +232,45 @@ func (s *simulation) pause(d time.Duration) {
 	s.reapDead()
 }
 
-// followRoute connects to the master that a name server names.
+// followRoute connects to the node where the client stays, or to the master that a name server
+// names.
 func (s *simulation) followRoute() {
 	c := s.cluster
+	if c.home != nil && c.home.runs() {
+		s.turnTo(c.home)
+		if s.conn != nil {
+			return
+		}
+	}
 	var routed *node
 	for i := 0; i < len(c.nodes) && routed == nil; i++ {
 		if routed = s.routeAt(c.nodes[c.namesrv]); routed == nil {
 			c.namesrv = (c.namesrv + 1) % len(c.nodes)
 		}
 	}
+	if routed != nil {
+		s.turnTo(routed)
+	} else if !c.seamless {
+		s.disconnect()
+	}
+}
+
+// turnTo connects to n, unless the client is there.
+func (s *simulation) turnTo(n *node) {
+	c := s.cluster
 	c.routeUntil = time.Now().Add(routeInterval)
-	if routed == s.node && s.conn != nil && routed.broker() == c.connected {
+	if n == s.node && s.conn != nil && n.process == c.process {
 		return
 	}
+	s.sleep(time.Millisecond) // for the checks that have arrived
 	s.disconnect()
-	if routed == nil {
-		return
-	}
 	s.tick()
-	if routed.broker() != c.connected {
-		// What the client has told a deposed master since the election is lost as well.
-		s.failedOver(c.planned)
-	}
-	s.trace.printf("(the client turns to %s)", routed.name)
-	s.node = routed
-	c.connected = routed.broker()
+	s.trace.printf("(the client turns to %s)", n.name)
+	s.node = n
+	c.process = n.process
+	c.connected = nil
+	c.heartbeat = time.Now()
 	s.connect()
-	s.settleTopics()
 }
 
 // refreshRoute makes the client ask another name server before its next step.
@@ -359,16 +406,18 @@ func (n *node) logFiles() map[string][]byte {
 }
 
 // elect hands over to a node, as "peregrine controller elect" does, and waits for the election. If
-// the node is not in the SyncStateSet, it keeps trying for a few seconds.
+// the node is not in the SyncStateSet, it keeps trying for a few seconds. See also sendDuring.
 func (s *simulation) elect(st step) {
 	c := s.cluster
 	n := c.nodeNamed(cmp.Or(st.text("node"), "slave"))
-	s.beginTrouble(true)
+	s.beginHandover()
 	epoch := c.epoch
-	for end := time.Now().Add(5 * time.Second); time.Now().Before(end) && c.epoch == epoch && n != c.master(); {
-		s.requestElection(n)
-		s.pause(50 * time.Millisecond)
-	}
+	s.sendDuring(st, func() {
+		for end := time.Now().Add(5 * time.Second); time.Now().Before(end) && c.epoch == epoch && n != c.master(); {
+			s.requestElection(n)
+			s.pause(50 * time.Millisecond)
+		}
+	})
 	if c.planned && c.epoch == epoch && n != c.master() {
 		s.fail("no handover", "%s cannot be elected; %v", n.name, c)
 	}

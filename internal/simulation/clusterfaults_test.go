@@ -44,6 +44,7 @@ func (s *simulation) beginTrouble(planned bool) {
 	s.settle()
 	s.noticeRecovery()
 	c.planned = planned && !c.troubled
+	c.seamless = false
 	c.sole = nil
 	c.troubled = true
 }
@@ -263,7 +264,7 @@ func (s *simulation) checkFenced(n *node) {
 	if s.routeAt(n) == n {
 		s.fail("deposed master", "the name server of %s names it as the master, although it has been cut off for %v", n.name, alone)
 	}
-	if s.changeAt(n, "group") {
-		s.fail("deposed master", "%s accepts a change, although it has been cut off for %v", n.name, alone)
+	if kind := s.acceptedChange(n); kind != "" {
+		s.fail("deposed master", "%s accepts a change of the kind %s, although it has been cut off for %v", n.name, kind, alone)
 	}
 }

@@ -46,6 +46,17 @@
 // until all replicas are in sync again, and one that fails may or may not take effect. At the end
 // each replica is elected and audited, and the logs are compared.
 //
+// # Forwarding
+//
+// With the step stay, the client keeps to one node whatever its role, and misdirect does so for one
+// change. The model is the same. Only what a slave would answer from its own copy, such as a lookup
+// by key, is asked of the master. There are two more rules:
+//
+//   - An election or a drain in a whole cluster is no fault. No request fails, no connection
+//     closes, and the new master knows the producer without another heartbeat. If the step has a
+//     topic, further producers send to all nodes meanwhile, and their messages keep their order.
+//   - A node that has no master in reach responds within 3 s.
+//
 // # Protocols
 //
 // The client speaks Remoting. With the feature grpc it also has a grpc-go connection to the same
@@ -71,8 +82,7 @@
 // A topic, a group, a request mode, a user or a policy has the value of its last acknowledged
 // change, or of a later one that failed. In a cluster, no queue offset is given out twice, no lock
 // goes to a second client within its period, and a planned handover keeps all committed offsets. A
-// slave accepts no change, nor does a master that has heard no other node for the heartbeat
-// timeout.
+// node that has heard no other for the heartbeat timeout accepts no change, whatever its role.
 //
 // # Files
 //
@@ -85,6 +95,7 @@
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
+//	forward_test.go, handover_test.go  clients of a slave; sends during a handover
 //	audit_test.go, lookups_test.go     reading everything, and judging it
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

@@ -18,13 +18,16 @@ func (s *simulation) drainNode(st step) {
 		return
 	}
 	c := s.cluster
-	s.beginTrouble(true)
+	s.beginHandover()
 	n := c.nodeNamed(st.text("node"))
-	state := s.requestDrain(n, new(true))
-	for end := time.Now().Add(drainMax); state != wire.DrainDone && time.Now().Before(end); {
-		s.pause(50 * time.Millisecond)
-		state = s.requestDrain(n, nil)
-	}
+	var state string
+	s.sendDuring(st, func() {
+		state = s.requestDrain(n, new(true))
+		for end := time.Now().Add(drainMax); state != wire.DrainDone && time.Now().Before(end); {
+			s.pause(50 * time.Millisecond)
+			state = s.requestDrain(n, nil)
+		}
+	})
 	if !c.planned || s.conditions().tierMayFail {
 		return
 	}

@@ -98,6 +98,9 @@ func (s *simulation) failTier(st step) {
 	fault := tierFaults[st.text("fault")]
 	s.node.objects.Set(fault)
 	s.tierFails = fault != tiertest.None
+	if s.tierFails && s.cluster != nil {
+		s.cluster.seamless = false // see beginHandover
+	}
 }
 
 // completeLate lets the puts and deletions take effect that have failed with the fault "late".

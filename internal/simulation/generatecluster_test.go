@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -12,10 +13,9 @@ const stepsPerClusterSeed = 150
 // clusterWorkload is added to workload and changes in a cluster.
 var clusterWorkload = []choice{
 	{5, 0, func(g *generator) { g.add("lock client=%s queue=%d release=%s", g.oneOf("a b"), g.IntN(2), g.maybe(5)) }},
-	{3, 0, func(g *generator) {
-		kind := g.oneOf("topic group forbidden mode user policy deletion reset commit lock")
-		g.add("misdirect node=%s what=%s", g.oneOf("slave other"), kind)
-	}},
+	{3, 0, (*generator).misdirect},
+	{3, 0, func(g *generator) { g.add("stay node=%s", g.oneOf("master slave other")) }},
+	{2, 0, func(g *generator) { g.add("stay") }},
 	{2, 0, func(g *generator) { g.add("alter topic=%s grow=%s reserve=%d", g.topic(), g.maybe(2), g.reserve()) }},
 }
 
@@ -29,8 +29,8 @@ var clusterFaults = []choice{
 	{3, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
 	{2, 0, func(g *generator) { g.outage("disk node=%s used="+g.oneOf("95 100 200"), "disk used=0") }},
 	{4, 0, (*generator).partition},
-	{4, 0, func(g *generator) { g.add("elect node=%s", g.oneOf("slave other")); g.afterStart() }},
-	{3, 0, func(g *generator) { g.outage("drainnode node=%s", "drainnode undo=yes") }},
+	{4, 0, func(g *generator) { g.add("elect node=%s %s", g.oneOf("slave other"), g.traffic()); g.afterStart() }},
+	{3, 0, func(g *generator) { g.outage("drainnode node=%s "+g.traffic(), "drainnode undo=yes") }},
 	{1, 0, (*generator).rollingRestart},
 	{1, 0, func(g *generator) { g.addAll("kill node=0", "kill node=1", "kill node=2", "start"); g.afterStart() }},
 	{3, 0, (*generator).crashNodeMidway},
@@ -53,6 +53,9 @@ func generateCluster(seed uint64) script {
 	}
 	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
 	g.add("cluster seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(settings, " "))
+	if g.IntN(2) == 0 {
+		g.add("stay node=%s", g.oneOf("master slave"))
+	}
 	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, stepsPerClusterSeed)
 }
 
@@ -63,6 +66,32 @@ func (g *generator) addAll(lines ...string) {
 }
 
 func (g *generator) node() string { return g.oneOf("master master master slave other") }
+
+func (g *generator) misdirect() {
+	start := "misdirect node=" + g.oneOf("slave other")
+	switch kind := g.oneOf(changeKinds); kind {
+	case "deletion":
+		name := g.topic()
+		g.add("%s what=deletion topic=%s", start, name)
+		g.create(name)
+	case "reset":
+		g.add("%s what=reset topic=%s", start, g.topic())
+	case "commit":
+		g.add("%s what=commit topic=%s count=%d", start, g.topic(), 1+g.IntN(30))
+	case "lock":
+		g.add("%s what=lock client=%s queue=%d", start, g.oneOf("a b"), g.IntN(2))
+	default:
+		g.add("%s what=%s name=%s value=%d", start, kind, g.oneOf("a b"), g.IntN(2))
+	}
+}
+
+// traffic mostly returns the arguments for sends during a handover.
+func (g *generator) traffic() string {
+	if g.IntN(4) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("topic=%s gap=%s grpc=%s", g.topic(), g.oneOf("2ms 4ms 20ms 50ms"), g.grpc())
+}
 
 // outage applies a fault to one node for a while. format has a verb for that node.
 func (g *generator) outage(format, end string) {

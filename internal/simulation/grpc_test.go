@@ -58,27 +58,40 @@ func (c *grpcClient) close() {
 // overGRPC reports whether a step asks for gRPC, and the broker offers it.
 func (s *simulation) overGRPC(st step) bool { return st.has("grpc") && s.node.isOn("grpc") }
 
+// dropEndedGRPC forgets a connection that a fault has ended.
+func (s *simulation) dropEndedGRPC() {
+	if s.grpc.conn == nil || s.grpc.conn.GetState() == connectivity.Ready {
+		return
+	}
+	if s.cluster != nil && !s.isTroubled() {
+		s.fail("closed connection", "%s has closed the gRPC connection", s.node.name)
+	}
+	s.grpc.close()
+}
+
 // stub returns a client whose connection has not ended, or is yet to be made.
 func (s *simulation) stub() pb.MessagingServiceClient {
-	if s.grpc.conn != nil && s.grpc.conn.GetState() != connectivity.Ready {
-		s.grpc.close()
-	}
+	s.dropEndedGRPC()
 	if s.grpc.conn == nil {
-		var dialed atomic.Bool
-		dial := func(ctx context.Context, addr string) (net.Conn, error) {
-			if dialed.Swap(true) {
-				return nil, errors.New("a second connection might reach another broker than the model thinks")
-			}
-			return s.clients.Dial(ctx, addr)
-		}
-		var err error
-		s.grpc.conn, err = grpc.NewClient("passthrough:///"+s.node.ip+grpcPort, grpc.WithContextDialer(dial),
-			grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			panic(err)
-		}
+		s.grpc.conn = s.dialGRPC(s.node)
 	}
 	return pb.NewMessagingServiceClient(s.grpc.conn)
+}
+
+func (s *simulation) dialGRPC(n *node) *grpc.ClientConn {
+	var dialed atomic.Bool
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
+		if dialed.Swap(true) {
+			return nil, errors.New("a second connection might reach another broker than the model thinks")
+		}
+		return s.clients.Dial(ctx, addr)
+	}
+	conn, err := grpc.NewClient("passthrough:///"+n.ip+grpcPort, grpc.WithContextDialer(dial),
+		grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		panic(err)
+	}
+	return conn
 }
 
 // signed adds the metadata of the SDKs to ctx.
@@ -102,10 +115,8 @@ func invoke[T withStatus](s *simulation, like wire.RequestCode, method func(cont
 	if s.conn == nil {
 		return result, response{code: noResponse}
 	}
-	timeout := responseTime
-	if s.isTroubled() {
-		timeout = clientTimeout
-	}
+	timeout := s.timeout()
+	watch := s.watchRequest(like)
 	ctx, cancel := context.WithTimeout(s.signed(context.Background()), timeout)
 	defer cancel()
 	var err error
@@ -116,6 +127,7 @@ func invoke[T withStatus](s *simulation, like wire.RequestCode, method func(cont
 	}(s.stub())
 	synctest.Wait()
 	for pause := time.Millisecond; !done.Load(); pause = min(2*pause, 500*time.Millisecond) {
+		s.checkWaiting(watch)
 		end := time.Now().Add(pause)
 		s.sleep(pause)
 		time.Sleep(time.Until(end))
@@ -124,10 +136,15 @@ func invoke[T withStatus](s *simulation, like wire.RequestCode, method func(cont
 	if status.Code(err) == codes.DeadlineExceeded && !s.isTroubled() {
 		s.fail("stuck request", "the gRPC call like request %d got no response in %v", like, timeout)
 	}
+	if status.Code(err) == codes.Unavailable && s.isTroubled() && s.conn != nil && s.grpc.conn.GetState() == connectivity.Ready {
+		// The node has no master. Its clients stay connected.
+		return result, s.responseOf(like, &pb.Status{Code: pb.Code_INTERNAL_ERROR, Message: err.Error()})
+	}
 	if err != nil {
 		s.connectionEnded(err)
 		return result, response{code: noResponse}
 	}
+	s.countForwarded("gRPC responses")
 	return result, s.responseOf(like, result.GetStatus())
 }
 

@@ -59,7 +59,7 @@ func TestChild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &outcome{Meetings: meetings{}, Allowed: map[string]int{}}
+	o := &outcome{Meetings: meetings{}, Allowed: map[string]int{}, Forwarded: map[string]int{}}
 	report := func() {
 		if err := json.NewEncoder(os.Stdout).Encode(o); err != nil {
 			t.Error(err)
@@ -166,7 +166,7 @@ type summary struct {
 	seeds, steps, failed int
 	failovers, changes   int
 	meetings             meetings
-	allowed              map[string]int
+	allowed, forwarded   map[string]int
 }
 
 func (s *summary) add(o outcome) (failed int) {
@@ -181,6 +181,9 @@ func (s *summary) add(o outcome) (failed int) {
 	}
 	for name, n := range o.Allowed {
 		s.allowed[name] += n
+	}
+	for name, n := range o.Forwarded {
+		s.forwarded[name] += n
 	}
 	if o.Kind != "" {
 		s.failed++
@@ -201,6 +204,12 @@ func TestClusterSeeds(t *testing.T) {
 	t.Parallel()
 	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount)
 	t.Logf("%d failovers, %d acknowledged changes of settings", total.failovers, total.changes)
+	for _, what := range []string{"Remoting responses", "gRPC responses", "transaction checks", "sends during handovers"} {
+		t.Logf("through other nodes: %7d %s", total.forwarded[what], what)
+		if total.forwarded[what] == 0 && total.seeds >= 50 {
+			t.Errorf("no %s went through another node than the master", what)
+		}
+	}
 }
 
 // runSeeds runs count seeds, or as many as fit into the time of the flag.
@@ -210,7 +219,7 @@ func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count u
 		first = uint64(time.Now().Unix()) * 1000
 	}
 	began := time.Now()
-	total := &summary{meetings: meetings{}, allowed: map[string]int{}}
+	total := &summary{meetings: meetings{}, allowed: map[string]int{}, forwarded: map[string]int{}}
 	var taken atomic.Uint64
 	var enough atomic.Bool
 	var workers sync.WaitGroup

@@ -115,26 +115,26 @@ func (s *simulation) auditSettings() (complaint string) {
 	return complaint
 }
 
-// misdirect sends a change to a slave, as a tool with an old address does.
-func (s *simulation) misdirect(st step) {
-	s.up()
-	if s.isTroubled() || !s.hasKind(st.text("what")) {
-		return
-	}
-	if n := s.cluster.nodeNamed(st.text("node")); n != s.node && s.changeAt(n, st.text("what")) {
-		s.fail("change on a slave", "%s accepts a change of the kind %s", n.name, st.text("what"))
-	}
-}
-
-// changeAt reports whether a node accepts a change, which is of one of settingKinds, or a deletion,
-// a reset, a commit or a lock.
-func (s *simulation) changeAt(n *node, kind string) bool {
+// acceptedChange tries each kind of change at a node without a master. It returns one that the node
+// accepts, or "".
+func (s *simulation) acceptedChange(n *node) string {
 	conn, err := s.dial(n.addr())
 	if err != nil {
-		return false
+		return ""
 	}
 	defer conn.Close()
-	call := callOn(conn, clientTimeout)
+	for kind := range strings.FieldsSeq(changeKinds) {
+		if s.hasKind(kind) && makeChange(callOn(conn, clientTimeout), kind) {
+			return kind
+		}
+	}
+	return ""
+}
+
+const changeKinds = "topic group forbidden mode user policy deletion reset commit lock"
+
+// makeChange reports whether a change has succeeded. The model does not follow it.
+func makeChange(call caller, kind string) bool {
 	switch kind {
 	case "deletion":
 		return writeTopic(call, "A", 0).ok()

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -53,6 +54,7 @@ type outcome struct {
 	Changes       int // of settings, that were acknowledged
 	Meetings      meetings
 	Allowed       map[string]int // messages that were missing or repeated, by allowance
+	Forwarded     map[string]int // what has gone through another node than the master
 }
 
 // violation is the value of the panic that ends a run.
@@ -90,7 +92,7 @@ var clusterSteps = map[string]func(*simulation, step){
 	"arm": (*simulation).armNode, "start": (*simulation).startNodes, "disk": (*simulation).fillNodeDisk,
 	"cut": (*simulation).cut, "isolate": (*simulation).isolate, "freeze": (*simulation).freeze, "heal": (*simulation).heal,
 	"elect": (*simulation).elect, "drainnode": (*simulation).drainNode, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
-	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock,
+	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock, "stay": (*simulation).stay,
 }
 
 // simulate runs a script and fills in o. It must be called within a bubble. After a failure the
@@ -251,7 +253,7 @@ func (s *simulation) conditions() conditions {
 		// Some node may always be at work, but only in a whole cluster is that work sure to last.
 		c.running = true
 		c.cutShort = s.cluster.troubled
-		c.mayReject = s.cluster.troubled
+		c.mayReject = s.isTroubled()
 	}
 	return c
 }
@@ -388,7 +390,8 @@ func (s *simulation) settle() {
 
 // trace is the record of a run: the steps, and the broker's log.
 type trace struct {
-	began time.Time
+	began       time.Time
+	handingOver atomic.Bool // a master has logged that; see keepSending
 
 	mu      sync.Mutex // guards the rest
 	out     io.Writer
@@ -413,6 +416,9 @@ func (t *trace) Write(line []byte) (int, error) {
 	defer t.mu.Unlock()
 	if bugWord.MatchString(text) {
 		t.bug = text
+	}
+	if strings.Contains(text, `msg="handing over to a successor"`) {
+		t.handingOver.Store(true)
 	}
 	t.corrupt = t.corrupt || strings.Contains(text, "skipping corrupt log range") || strings.Contains(text, "plan fill")
 	return len(line), nil
