@@ -21,6 +21,9 @@ type lightQueue struct {
 	attempted time.Time                 // the last one
 	deleted   time.Time                 // the last one that was acknowledged, unless it may have been undone
 	received  map[string]map[*sent]bool // by group
+	// logBegin is the highest of the replicas at which it was consumed. A later master may still
+	// have an expired file that the groups have passed.
+	logBegin int64
 
 	// newest has had the highest offset that was seen. It is nil if the offsets may have restarted.
 	newest       *sent
@@ -136,6 +139,10 @@ func (s *simulation) consumeLight(st step) {
 	s.up()
 	if s.node.cfg.EnableLmq {
 		s.takeLight(st.text("name"), st.text("group"), st.number("count"), st.has("ack"))
+		if q := s.lightQueue(st.text("name")); s.cluster != nil {
+			s.readLogBegin()
+			q.logBegin = max(q.logBegin, s.logBegin)
+		}
 	}
 }
 
@@ -190,7 +197,8 @@ func (s *simulation) drainLightQueues() (complaint string) {
 			s.readLogBegin()
 			for _, m := range s.messages {
 				owed := s.entered(m, name) && m.at.After(q.attempted) && !s.outOfLog(m) && m.expired == nil
-				if owed && !q.received[group][m] {
+				passed := m.leftLog != nil && m.position < q.logBegin
+				if owed && !passed && !q.received[group][m] {
 					complaint = fmt.Sprintf("group %s does not get %v from light queue %s", group, m, name)
 				}
 			}
