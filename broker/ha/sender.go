@@ -120,7 +120,9 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 			return fmt.Errorf("the slave reports offset %d, but was sent the log only up to %d", end, sent)
 		}
 		m.reported(c, end)
-		if bool(p) && !c.echoes && r.Buffered() == 0 {
+		// A member that waits for a snapshot connects as a learner, and so cannot offer echoes. It
+		// can be elected sooner than the long lease for an Apache slave would end.
+		if bool(p) && !c.echoes && !c.learner && r.Buffered() == 0 {
 			c.heard()
 		}
 	}
