@@ -45,6 +45,7 @@ type cluster struct {
 	planned  bool // the trouble is only a handover
 	seamless bool // and no process ends for it
 	damage
+	repowered time.Time // when it was last whole again after a machine had lost power
 
 	// connected was the master when the client last looked for one. It need not be on s.node.
 	connected  *broker.Broker
@@ -171,6 +172,9 @@ func (s *simulation) noticeRecovery() {
 	s.trace.printf("(the cluster is whole)")
 	c.seamless = false
 	c.troubled = false
+	if c.wiped != nil || c.unpowered != nil {
+		c.repowered = time.Now()
+	}
 	c.damage = damage{}
 	s.started = time.Now() // no request from before can still take effect
 }

@@ -9,6 +9,15 @@ import (
 // drainMax is how long a drain may take in a whole cluster, with the simulation's grace period.
 const drainMax = 2 * time.Second
 
+// drainLimit allows for a successor whose last registration went to a machine without power. It
+// registers there again only after a timeout, and the former master waits up to 5 s for that.
+func (c *cluster) drainLimit() time.Duration {
+	if time.Since(c.repowered) < millis(c.elected.cfg.RegisterBrokerTimeoutMills) {
+		return drainMax + 5*time.Second
+	}
+	return drainMax
+}
+
 func (n *node) isLeaving() bool { return n.runs() && n.process.instance.Readiness().Code == "leaving" }
 
 // drainNode does what "peregrine cluster drain" does. With undo, all nodes take clients again.
@@ -23,7 +32,7 @@ func (s *simulation) drainNode(st step) {
 	var state string
 	s.sendDuring(st, func() {
 		state = s.requestDrain(n, new(true))
-		for end := time.Now().Add(drainMax); state != wire.DrainDone && time.Now().Before(end); {
+		for end := time.Now().Add(c.drainLimit()); state != wire.DrainDone && time.Now().Before(end); {
 			s.pause(50 * time.Millisecond)
 			state = s.requestDrain(n, nil)
 		}
