@@ -75,6 +75,10 @@ func (s flagSpec) variable() string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(s.name, "-", "_"))
 }
 
+// isServiceLink recognizes the PEREGRINE_PORT that Kubernetes gives to every container in a
+// namespace that has a Service named peregrine.
+func isServiceLink(value string) bool { return strings.HasPrefix(value, "tcp://") }
+
 // Load builds a Config from the arguments after "serve", the environment and the configuration
 // file. On failure the Config is nil, the Report is still valid, and the error joins all problems,
 // with an *Error for each invalid setting. Call Resolve to fill in the host-dependent values.
@@ -159,7 +163,7 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 		value, origin := "", Origin{FromFlag, "--" + spec.name, 0}
 		if flags.Changed(spec.name) {
 			value = flags.Lookup(spec.name).Value.String()
-		} else if value = env(spec.variable()); value != "" {
+		} else if value = env(spec.variable()); value != "" && !isServiceLink(value) {
 			origin = Origin{FromEnv, spec.variable(), 0}
 		} else {
 			continue

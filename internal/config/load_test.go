@@ -445,3 +445,12 @@ func FuzzLoad(f *testing.F) {
 		}
 	})
 }
+
+func TestKubernetesServiceLinkIsNotAPort(t *testing.T) {
+	env := map[string]string{"PEREGRINE_PORT": "tcp://10.96.0.7:8080"}
+	c, _, err := Load(nil, func(name string) string { return env[name] }, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	equal(t, "listenPort", c.ListenPort, 10911)
+}
