@@ -23,6 +23,8 @@ type Replication struct {
 	// Listener is the HA port, which the Broker closes. It is required in controller mode.
 	Listener net.Listener
 	Addr     string // of the HA port, as advertised
+	// Allow lists who may use that port; nil means anyone.
+	Allow *ha.AllowList
 	// Controller is required in controller mode. It outlives the Broker.
 	Controller Controller
 	// FindMaster returns the Remoting and HA addresses of the master that the name servers know, or
@@ -210,9 +212,8 @@ func (r *role) announceEpoch(epoch int32) {
 
 // lead accepts slaves.
 func (r *role) lead(group ha.Group) error {
-	allow, _ := r.b.cfg.HAAllowPrefixes() // checked when the configuration was loaded
 	master, err := ha.StartMaster(ha.MasterOptions{
-		Options: r.options(), Listener: r.Listener, Allow: allow, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
+		Options: r.options(), Listener: r.Listener, Allow: r.Allow, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
 	})
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -25,6 +25,7 @@ type replication struct {
 	manager *replicas.Manager // nil without a controller
 	elected atomic.Pointer[broker.Broker]
 	reopen  loop.Signal
+	haAllow ha.AllowList
 
 	warmUp  *warmUp                        // nil without a controller, or without the embedded name server
 	joining atomic.Pointer[perf.Readiness] // nil once the node has joined its cluster
@@ -43,6 +44,14 @@ func (s *service) checkHAAccess() error {
 			"list the replicas' addresses in peregrine.haAllow")
 	}
 	return nil
+}
+
+// followHAAllow fills haAllow, and keeps it current until stop is called.
+func (s *service) followHAAllow() (stop func()) {
+	prefixes, hosts, _ := s.cfg.HAAllowList() // checked when the configuration was loaded
+	s.haAllow.Prefixes = prefixes
+	s.haAllow.Hosts = hosts
+	return s.haAllow.FollowDNS(net.DefaultResolver.LookupNetIP, s.logger)
 }
 
 func (s *service) haExposes() bool {
@@ -78,7 +87,7 @@ func (s *service) listenHA() (net.Listener, error) {
 func (s *service) join(r *registration) (err error) {
 	b := s.broker
 	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Withdraw: r.withdraw,
-		Reopen: s.reopen.Notify}
+		Reopen: s.reopen.Notify, Allow: &s.haAllow}
 	joined.Listener, err = s.listenHA()
 	if err != nil {
 		return err

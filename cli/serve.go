@@ -191,6 +191,7 @@ func (s *service) runBrokers(signals func() <-chan os.Signal, started func()) (c
 		return code, err
 	}
 	defer s.controller.stop()
+	defer s.followHAAllow()()
 	if err := s.newManager(); err != nil {
 		return exit.Store, err
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -173,13 +172,13 @@ func TestEachOfSeveralReplicasCounts(t *testing.T) {
 func TestAllowList(t *testing.T) {
 	master := newNode(t, syncMaster)
 	master.put(3, "secret")
-	p := connect(t, master.lead(func(o *MasterOptions) { o.Allow = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")} }), 0)
+	p := connect(t, master.lead(allowing("192.0.2.0/24")), 0)
 	_, _ = p.Write(make([]byte, 8))
 	if got, _ := io.ReadAll(p); len(got) > 0 {
 		t.Errorf("received %q", got)
 	}
 	slave := newNode(t, classicSlave)
-	addr := master.lead(func(o *MasterOptions) { o.Allow = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")} })
+	addr := master.lead(allowing("127.0.0.0/8"))
 	slave.follow(0, Upstream{HAAddr: addr})
 	slave.expectCopy(master)
 }

@@ -35,8 +35,8 @@ type MasterOptions struct {
 	Options
 	// Listener is the HA port. The Master closes it.
 	Listener net.Listener
-	// Allow lists who may connect; empty means anyone.
-	Allow []netip.Prefix
+	// Allow lists who may connect; nil means anyone.
+	Allow *AllowList
 
 	// The remaining fields are required in controller mode.
 	Group      Group
@@ -126,9 +126,7 @@ func (m *Master) accept(ctx context.Context) {
 
 func (m *Master) admit(conn net.Conn) error {
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
-	// A listener on all addresses reports an IPv4 peer in IPv6 form, which no IPv4 prefix contains.
-	allowed := func(p netip.Prefix) bool { return p.Contains(remote.Addr().Unmap().WithZone("")) }
-	if len(m.Allow) > 0 && !slices.ContainsFunc(m.Allow, allowed) {
+	if !m.Allow.allows(remote.Addr()) {
 		return errors.New("the address is not in peregrine.haAllow")
 	}
 	m.mu.Lock()

@@ -63,7 +63,7 @@ func (c *PeregrineConfig) ForwardAllowPrefixes() ([]netip.Prefix, error) {
 }
 
 func parsePrefixes(list string) (prefixes []netip.Prefix, err error) {
-	for item := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ';' || r == ' ' }) {
+	for item := range strings.FieldsFuncSeq(list, separatesAddresses) {
 		prefix, err := netip.ParsePrefix(item)
 		if addr, addrErr := netip.ParseAddr(item); addrErr == nil {
 			prefix, err = addr.Prefix(addr.BitLen())
@@ -75,3 +75,5 @@ func parsePrefixes(list string) (prefixes []netip.Prefix, err error) {
 	}
 	return prefixes, nil
 }
+
+func separatesAddresses(r rune) bool { return r == ',' || r == ';' || r == ' ' }

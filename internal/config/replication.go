@@ -2,10 +2,12 @@ package config
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"net/netip"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -15,7 +17,7 @@ type ReplicationConfig struct {
 	BrokerRole           string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" important:"yes" doc:"role in a replicated group without a controller"`
 	EnableControllerMode bool   `key:"enableControllerMode" default:"false" guard:"yes" doc:"let a controller elect the master"`
 	HaListenPort         int    `key:"haListenPort" default:"0" range:"0..65535" doc:"port for slaves; 0 = listenPort+1"`
-	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses and CIDR ranges that may use the HA port; empty = any, or none with access control or enforced TLS"`
+	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses, CIDR ranges and hosts that may use the HA port; empty = any, or none with access control or enforced TLS"`
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
 	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; if not set on a broker that runs a controller, that of controllerDLegerPeers"`
@@ -93,8 +95,21 @@ func (c *Config) HAPort() int {
 // HAAddr returns the listen address for slaves.
 func (c *Config) HAAddr() string { return net.JoinHostPort(c.BindAddress, strconv.Itoa(c.HAPort())) }
 
-// HAAllowPrefixes parses peregrine.haAllow.
-func (c *Config) HAAllowPrefixes() ([]netip.Prefix, error) { return parsePrefixes(c.HaAllow) }
+// HAAllowList parses peregrine.haAllow.
+func (c *Config) HAAllowList() (prefixes []netip.Prefix, hosts []string, err error) {
+	for item := range strings.FieldsFuncSeq(c.HaAllow, separatesAddresses) {
+		parsed, err := parsePrefixes(item)
+		switch {
+		case err == nil:
+			prefixes = append(prefixes, parsed...)
+		case validHost(item):
+			hosts = append(hosts, item)
+		default:
+			return nil, nil, fmt.Errorf("%w, or host names", err)
+		}
+	}
+	return prefixes, hosts, nil
+}
 
 // EpochFile returns storePathEpochFile or its default.
 func (c *Config) EpochFile() string {
@@ -140,7 +155,7 @@ func (l *loader) checkReplication(c *Config) {
 		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
 		c.BrokerId = 0
 	}
-	if _, err := c.HAAllowPrefixes(); err != nil {
+	if _, _, err := c.HAAllowList(); err != nil {
 		l.failKey("peregrine.haAllow", c, err.Error())
 	}
 	if _, _, err := net.SplitHostPort(c.HaMasterAddress); c.HaMasterAddress != "" && err != nil {

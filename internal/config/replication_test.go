@@ -33,3 +33,15 @@ func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
 		}
 	}
 }
+
+func TestHAAllowTakesHostNames(t *testing.T) {
+	c, _ := mustLoad(t, "peregrine.haAllow=10.0.0.0/8, mq-0.mq;::1")
+	if prefixes, hosts, _ := c.HAAllowList(); len(prefixes) != 2 || len(hosts) != 1 || hosts[0] != "mq-0.mq" {
+		t.Errorf("prefixes %v, hosts %v", prefixes, hosts)
+	}
+	for _, mistake := range []string{"10.0.0.256", "10.0.0.0/33", "mq:10912"} {
+		if _, _, err := load("peregrine.haAllow=" + mistake); err == nil {
+			t.Errorf("%s was accepted", mistake)
+		}
+	}
+}
