@@ -118,6 +118,24 @@ func TestHandoverLetsTheSlaveCatchUpAndCanBeCalledOff(t *testing.T) {
 	testutil.Eventually(t, "the heartbeat", func() bool { return master.condition.Load().HandedOverEpoch == 0 })
 }
 
+// A record that only some slaves get makes them truncate, and the successor's sends wait for that.
+func TestMasterAppendsNoBatchAfterItHasHandedOver(t *testing.T) {
+	t.Parallel()
+	master, _ := startPair(t)
+	master.awaitSend()
+	master.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
+	testutil.Eventually(t, "the handover", func() bool { c := master.condition.Load(); return c != nil && c.HandedOverEpoch == 1 })
+	handedOver := master.store.Wrote()
+	master.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
+	master.state.FlushSoon()
+	time.Sleep(200 * time.Millisecond)
+	if master.store.Wrote() != handedOver {
+		t.Error("the log has grown")
+	}
+	master.mandate.Store(nil)
+	testutil.Eventually(t, "the batch", func() bool { return master.store.Wrote() > handedOver })
+}
+
 func TestFaultyDiskIsReported(t *testing.T) {
 	t.Parallel()
 	awaitReport := func(t *testing.T, r *replica, fault bool) {

@@ -329,6 +329,9 @@ func (r *role) admit() {
 	if r.promoted {
 		r.b.state.Reject(rejection)
 	}
+	// A batch after settle could reach one slave but not the successor. That slave would have to
+	// reopen its store to truncate it, while the successor's first sends wait for it.
+	r.b.state.PauseBatches(r.yielding)
 	if wasServing && !serving {
 		r.b.pops.WakeAll()
 	}

@@ -119,7 +119,9 @@ func (l *Log) flushLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		l.flushBatches()
+		if !l.paused.Load() {
+			l.flushBatches()
+		}
 		loop.Sleep(ctx, flushGap)
 	}
 }

@@ -60,6 +60,7 @@ type Log struct {
 	lost    []string          // likewise
 
 	leading   atomic.Bool
+	paused    atomic.Bool                // see PauseBatches
 	rejection atomic.Pointer[wire.Error] // see Reject
 	position  atomic.Int64               // records that end at or before it have been applied
 	appended  atomic.Int64               // end of the last record that this broker has appended
@@ -97,6 +98,9 @@ func (l *Log) Leads() bool { return l.leading.Load() }
 // Reject makes Change and Append fail with err before anything is changed, until it is called with
 // nil.
 func (l *Log) Reject(err *wire.Error) { l.rejection.Store(err) }
+
+// PauseBatches stops or resumes the batches that a master appends by itself. Flush still works.
+func (l *Log) PauseBatches(paused bool) { l.paused.Store(paused) }
 
 // ErrNotMaster is the error for a change on a slave.
 var ErrNotMaster = wire.NewError(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
