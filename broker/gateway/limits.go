@@ -41,6 +41,8 @@ const (
 const (
 	// routeAgeMax is how long clients use a route: they refresh it every 30 s.
 	routeAgeMax = 35 * time.Second
+	// heartbeatGapMax is when a Remoting client has sent its next heartbeat, which is due in 30 s.
+	heartbeatGapMax = 35 * time.Second
 	// balancerDelay is the time for a load balancer to notice that this node is not ready. A
 	// connection must be as old to be sent away, because a client follows GO_AWAY once per request.
 	balancerDelay = 5 * time.Second

@@ -39,6 +39,13 @@ func (c *conn) receiveProxied(cmd *wire.Command, frame []byte) {
 	}
 }
 
+// holdsOnlyRegistration reports whether the masters may know a client by this connection alone.
+// After GO_AWAY it sends no heartbeat on the new one until the next is due. Without a registration
+// in the meantime its pulls would fail, and its queues would go to other consumers.
+func (c *conn) holdsOnlyRegistration() bool {
+	return c.client.Proxied && len(c.registration.frames) > 0 && time.Since(c.registration.renewed) < heartbeatGapMax
+}
+
 // routeProxied passes a request on or answers it, or else returns what it must wait for. arrived is
 // zero unless it has waited.
 //

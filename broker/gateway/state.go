@@ -186,6 +186,7 @@ func (g *Gateway) ClientsHaveMoved() bool {
 	g.onLoops(func(l *eventLoop) {
 		for c := range l.conns {
 			hasClients.CompareAndSwap(false, c.isClient)
+			isBusy.CompareAndSwap(false, c.holdsOnlyRegistration())
 		}
 		isBusy.CompareAndSwap(false, l.lastMessage != 0 && l.net.Clock()-l.lastMessage <= quietMin)
 	})
