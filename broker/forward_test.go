@@ -11,6 +11,9 @@ import (
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 
 	"peregrine/broker/frontend"
 	"peregrine/controller/replicas"
@@ -216,6 +219,29 @@ func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {
 	began := time.Now()
 	if err := b.gateway.Detach(waitMax); err != nil || time.Since(began) >= waitMax {
 		t.Errorf("the broker was detached after %v: %v", time.Since(began), err)
+	}
+}
+
+func TestSlaveThatStopsForwardsTheCallsThatCrossItsGoAway(t *testing.T) {
+	master, slave := startGRPCPair(t)
+	endpoints := manual.NewBuilderWithScheme("passthrough")
+	endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: slave.grpc.Addr()}, {Addr: master.grpc.Addr()}}})
+	c := slave.overGRPC().dial("producer", rpc.WithResolvers(endpoints))
+	c.send(newMessage("T", "first"))
+	ctx, stop := context.WithCancel(t.Context())
+	var producers sync.WaitGroup
+	defer producers.Wait()
+	defer stop()
+	for range 32 {
+		producers.Go(func() {
+			for ctx.Err() == nil {
+				c.send(newMessage("T", "m"))
+			}
+		})
+	}
+	c.send(newMessage("T", "second"))
+	if err := slave.gateway.Stop(waitMax); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -178,7 +178,7 @@ func (c *conn) review() {
 		c.inbound.review()
 		return
 	}
-	if c.loop.state.stopping && c.transport != nil {
+	if c.loop.state.closing && c.transport != nil {
 		c.goAway()
 	}
 	c.reviewUnrouted()

@@ -203,12 +203,19 @@ func (g *Gateway) Start(ctx context.Context) error {
 // abandons a loop that does not stop within netio.StopGrace, and then returns an error that wraps
 // frontend.ErrStuck. A second call does nothing.
 func (g *Gateway) Stop(drain time.Duration) error {
-	if g.state.Load().stopping || g.net == nil {
+	if g.state.Load().closing || g.net == nil {
 		return nil
 	}
 	deadline := time.Now().Add(drain)
+	closeBy := time.Now().Add(min(drain/2, closeDelayMax))
+	// A client that lists this node as an endpoint uses it to the end, whatever its routes say. The
+	// calls that cross the GOAWAY must still reach the master.
+	g.change(func(st *state) { st.closing = true })
+	if g.counters.grpcConns.Load() > 0 {
+		g.await(context.Background(), time.Until(closeBy)/2, func() bool { return !g.expectsCalls() })
+	}
 	st := g.change(func(st *state) { st.stopping = true })
-	g.await(context.Background(), min(drain/2, closeDelayMax), func() bool {
+	g.await(context.Background(), time.Until(closeBy), func() bool {
 		return g.counters.grpcConns.Load()+g.counters.unended.Load() == 0
 	})
 	g.o.Cluster.Close()
@@ -217,6 +224,19 @@ func (g *Gateway) Stop(drain time.Duration) error {
 		return fmt.Errorf("an event loop is %w", frontend.ErrStuck)
 	}
 	return nil
+}
+
+// expectsCalls reports whether a gRPC call may be on its way from a client, or waits for a link.
+func (g *Gateway) expectsCalls() bool {
+	var found atomic.Bool
+	g.onLoops(func(l *eventLoop) {
+		for c := range l.conns {
+			if c.transport != nil && (c.transport.ExpectsCalls() || c.held.used > 0) {
+				found.Store(true)
+			}
+		}
+	})
+	return found.Load()
 }
 
 // Bound returns the address of a port, from the first request on. It is invalid if that is off.

@@ -20,7 +20,7 @@ func (c *conn) startGRPC() {
 	if !g.topology.view().isKnown() {
 		g.topology.wanted.Notify()
 	}
-	if c.loop.state.stopping {
+	if c.loop.state.closing {
 		c.goAway()
 	}
 }

@@ -45,7 +45,8 @@ type state struct {
 	yields     int       // running calls of Yield
 	detaching  bool      // the broker gets no more requests from the clients of this node
 	leaving    time.Time // since when, or zero
-	stopping   bool
+	closing    bool      // gRPC clients get GOAWAY
+	stopping   bool      // nothing more is forwarded
 }
 
 // isMaster reports whether the requests that need a master are served here.

@@ -163,6 +163,9 @@ func (c *Conn) AllStreams() []*Stream { return slices.Clone(c.streams) }
 // and the connection is closed after the last one.
 func (c *Conn) GoAway() { c.goAway(netio.ErrShutdown) }
 
+// ExpectsCalls reports whether a call can still arrive, as it can for a round trip after GoAway.
+func (c *Conn) ExpectsCalls() bool { return c.phase == phaseOpen || c.phase == phaseWarned }
+
 // goAway starts the two steps of RFC 9113, section 6.8. The answer to the ping proves that no more
 // calls are on their way.
 func (c *Conn) goAway(reason *netio.Reason) {
