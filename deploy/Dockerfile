@@ -17,8 +17,8 @@ USER 10001:10001
 WORKDIR /var/lib/peregrine
 VOLUME /var/lib/peregrine
 ENV PEREGRINE_STORE=/var/lib/peregrine/store PEREGRINE_HTTP=0.0.0.0:10920
-# Name server, broker, its VIP channel, gRPC, HTTP.
-EXPOSE 9876 10911 10909 10912 8081 10920
+# Name server, controller, broker, its VIP channel, HA, the proxy's port, gRPC, HTTP.
+EXPOSE 9876 9878 10911 10909 10912 8080 8081 10920
 HEALTHCHECK --interval=10s --start-period=5m CMD ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:10920/readyz"]
 ENTRYPOINT ["peregrine"]
 CMD ["serve"]

@@ -1,0 +1,10 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "peregrine.name" . }}
+  {{- include "peregrine.metadata" . | nindent 2 }}
+spec:
+  # A send needs two replicas, and an election two controllers.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "peregrine.selector" . | nindent 6 }}

@@ -1,0 +1,132 @@
+{{- $name := include "peregrine.name" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  {{- include "peregrine.metadata" . | nindent 2 }}
+spec:
+  # The members of a controller group are fixed.
+  replicas: 3
+  serviceName: {{ $name }}-pods
+  # No pod becomes ready alone, so they must start together. Updates still take one at a time.
+  podManagementPolicy: Parallel
+  updateStrategy:
+    type: RollingUpdate
+  selector:
+    matchLabels: {{- include "peregrine.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "peregrine.selector" . | nindent 8 }}
+      annotations:
+        checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum | quote }}
+        kubectl.kubernetes.io/default-container: peregrine
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      terminationGracePeriodSeconds: {{ add .Values.graceSeconds 30 }}
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      imagePullSecrets: {{- toYaml .Values.image.pullSecrets | nindent 8 }}
+      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
+      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      {{- with .Values.spreadBy }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: {{ . }}
+              labelSelector:
+                matchLabels: {{- include "peregrine.selector" $ | nindent 18 }}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        # Otherwise each start would walk the whole store, and open the file of passwords to the group.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      initContainers:
+        # The passwords join the other keys in a file, because arguments are visible on the whole machine.
+        - name: configure
+          {{- include "peregrine.container" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - >-
+              cat /etc/peregrine/pods/$(POD_NAME).conf
+              {{- if .Values.auth.existingSecret }} /etc/peregrine/auth/broker.conf{{ end }}
+              > /etc/peregrine/merged/broker.conf
+          volumeMounts:
+            - {name: pods, mountPath: /etc/peregrine/pods}
+            - {name: merged, mountPath: /etc/peregrine/merged}
+            {{- if .Values.auth.existingSecret }}
+            - {name: auth, mountPath: /etc/peregrine/auth}
+            {{- end }}
+      containers:
+        - name: peregrine
+          {{- include "peregrine.container" . | nindent 10 }}
+          args:
+            - serve
+            - --config=/etc/peregrine/merged/broker.conf
+            - --store=/var/lib/peregrine/store
+            - --http=0.0.0.0:10920
+            # With an address instead of a name, the others reach a new master without asking DNS.
+            - brokerIP1=$(POD_IP)
+          ports:
+            - {name: remoting, containerPort: 8080}
+            - {name: grpc, containerPort: 8081}
+            - {name: namesrv, containerPort: 9876}
+            - {name: controller, containerPort: 9878}
+            - {name: broker, containerPort: 10911}
+            - {name: ha, containerPort: 10912}
+            - {name: http, containerPort: 10920}
+          # This succeeds during recovery too, however long that takes, so there is no startup probe.
+          livenessProbe:
+            httpGet: {path: /livez, port: 10920}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: 10920}
+            periodSeconds: 1
+            timeoutSeconds: 2
+            # Longer than an election, and shorter than the 5 s after which a drained node sends its clients away.
+            failureThreshold: 4
+            # The others find a new pod's controller before the next pod may stop. Unlike minReadySeconds, this delays evictions too.
+            successThreshold: 5
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/peregrine}
+            - {name: merged, mountPath: /etc/peregrine/merged, readOnly: true}
+            {{- if .Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/peregrine/tls}
+            {{- end }}
+      volumes:
+        - name: pods
+          configMap:
+            name: {{ $name }}
+        - name: merged
+          emptyDir:
+            medium: Memory
+        {{- with .Values.auth.existingSecret }}
+        - name: auth
+          secret:
+            secretName: {{ . | quote }}
+        {{- end }}
+        {{- with .Values.tls.existingSecret }}
+        - name: tls
+          secret:
+            secretName: {{ . | quote }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}

@@ -1,0 +1,55 @@
+# No image is published. Build deploy/Dockerfile and push it to your registry.
+image:
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+brokerName: broker-a
+
+# Further keys of broker.conf, such as flushDiskType: SYNC_FLUSH. A change restarts the pods in turn.
+config: {}
+
+auth:
+  # The name of a Secret whose item broker.conf sets initAuthenticationUser and
+  # innerClientAuthenticationCredentials. It turns access control on.
+  existingSecret: ""
+
+tls:
+  # The name of a Secret of type kubernetes.io/tls. Without one, the certificate is self-signed.
+  existingSecret: ""
+
+service:
+  type: ClusterIP
+  annotations: {}
+  # The host that all clients are told to use; empty = the DNS name of the Service. Set it if
+  # clients come from outside Kubernetes.
+  advertisedHost: ""
+
+clusterDomain: cluster.local
+
+# How long a pod that is stopping may keep forwarding for its clients. It is killed 30 s after that.
+graceSeconds: 45
+
+persistence:
+  size: 100Gi
+  # Empty = the default class.
+  storageClass: ""
+
+networkPolicy:
+  # Closes all ports but 8080 and 8081 to everyone except the three pods.
+  enabled: true
+  # NetworkPolicy peers that may also reach the name server, broker and HTTP ports: admin tools and Prometheus.
+  adminFrom: []
+
+# Each pod needs a value of this node label to itself. Empty lets them share a node, for trials.
+spreadBy: kubernetes.io/hostname
+
+resources:
+  requests:
+    cpu: "1"
+    memory: 2Gi
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
