@@ -65,7 +65,7 @@ ci:
 
 test-full: build
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
-	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 30m ./interop
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 40m ./interop
 	$(MAKE) race RACE='$(PACKAGES)' RACE_SKIP=
 	$(MAKE) simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 

@@ -19,6 +19,8 @@ type namespaces struct {
 	name   string // the prefix of all names
 	subnet string // its first three numbers and a dot
 	nodes  []*replica
+
+	machines int
 }
 
 func newNamespaces(t *testing.T) *namespaces {
@@ -52,13 +54,30 @@ func (n *namespaces) addNamespace(name string) {
 // add moves a node that has not been started into a new namespace.
 func (n *namespaces) add(r *replica) {
 	n.nodes = append(n.nodes, r)
-	i := len(n.nodes)
-	r.namespace = fmt.Sprint(n.name, "-", i)
-	r.host = fmt.Sprint(n.subnet, i)
-	n.addNamespace(r.namespace)
-	n.run("", "ip -n %s link add name eth0 up type veth peer name node%d netns %s", r.namespace, i, n.name)
-	n.run("", "ip -n %s link set dev node%d master br0 up", n.name, i)
-	n.run("", "ip -n %s addr add %s/24 dev eth0", r.namespace, r.host)
+	m := n.addMachine()
+	r.namespace = m.namespace
+	r.host = m.ip
+}
+
+// machine is a namespace on the bridge.
+type machine struct {
+	namespace, ip string
+	port          string // of the bridge
+}
+
+func (n *namespaces) addMachine() machine {
+	n.machines++
+	m := machine{fmt.Sprint(n.name, "-", n.machines), fmt.Sprint(n.subnet, n.machines), fmt.Sprint("node", n.machines)}
+	n.addNamespace(m.namespace)
+	n.run("", "ip -n %s link add name eth0 up type veth peer name %s netns %s", m.namespace, m.port, n.name)
+	n.run("", "ip -n %s link set dev %s master br0 up", n.name, m.port)
+	n.run("", "ip -n %s addr add %s/24 dev eth0", m.namespace, m.ip)
+	return m
+}
+
+// silence loses all packets from and to a machine, also those of the test.
+func (n *namespaces) silence(m machine) {
+	n.run("", "ip -n %s link set dev %s nomaster", n.name, m.port)
 }
 
 func (n *namespaces) attach(*replica) {}

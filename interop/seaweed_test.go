@@ -22,24 +22,25 @@ import (
 
 const s3Key, s3Secret, s3Bucket = "test", "testtest", "tier"
 
-// weedBinary returns SeaweedFS from PATH or from the user's cache, where it installs it if needed.
-func weedBinary() (string, error) {
-	if path, err := exec.LookPath("weed"); err == nil {
+// condaProgram returns a program from PATH or from the user's cache, where it installs its package
+// of conda-forge if needed.
+func condaProgram(program, pkg string) (string, error) {
+	if path, err := exec.LookPath(program); err == nil {
 		return path, nil
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return "", err
 	}
-	dir := filepath.Join(cache, "peregrine", "seaweedfs")
-	path := filepath.Join(dir, "bin", "weed")
+	dir := filepath.Join(cache, "peregrine", pkg)
+	path := filepath.Join(dir, "bin", program)
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
 	if err := haveAll("micromamba"); err != nil {
-		return "", fmt.Errorf("weed is not in PATH, and it cannot be installed: %w", err)
+		return "", fmt.Errorf("%s is not in PATH, and it cannot be installed: %w", program, err)
 	}
-	return path, run(cache, "micromamba", "create", "-y", "-p", dir, "-c", "conda-forge", "seaweedfs")
+	return path, run(cache, "micromamba", "create", "-y", "-p", dir, "-c", "conda-forge", pkg)
 }
 
 // startSeaweed starts an S3 service on loopback with an empty bucket, and returns its URL. Brokers
@@ -47,7 +48,7 @@ func weedBinary() (string, error) {
 func startSeaweed(t *testing.T) (*Process, string) {
 	t.Helper()
 	const grpcDistance = 10_000
-	binary, err := weedBinary()
+	binary, err := condaProgram("weed", "seaweedfs")
 	if err != nil {
 		t.Fatal(err)
 	}

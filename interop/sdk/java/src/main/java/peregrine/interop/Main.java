@@ -82,7 +82,11 @@ public final class Main {
             Main.class.getDeclaredMethod(name).invoke(this);
             emit("done");
         } catch (Exception e) {
-            emit("failed", "error", e + " " + e.getCause());
+            StringBuilder causes = new StringBuilder();
+            for (Throwable cause = e; cause != null; cause = cause.getCause()) {
+                causes.append(cause).append(' ');
+            }
+            emit("failed", "error", causes);
         }
     }
 

@@ -1,0 +1,144 @@
+//go:build full
+
+package interop
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// This does not run beside other suites, because the clients keep their timeouts of 3 s.
+func TestUpgradeWithoutAFailedSend(t *testing.T) {
+	peregrineOnly(t)
+	t.Run("direct", upgradeWithDirectRoutes)
+	t.Run("chart", upgradeChartBehindHAProxy)
+}
+
+func upgradeWithDirectRoutes(t *testing.T) {
+	t.Parallel()
+	must(t, haveAll("curl"))
+	g := newGroup(t, loopback, conf{"recallMessageEnable": "true", "peregrine.graceMs": "45000"}) // the default
+	var endpoints []string
+	for _, r := range g.replicas {
+		r.conf["peregrine.grpcListen"] = address(r.ports.grpc)
+		r.conf["peregrine.http"] = address(freePort(t))
+		endpoints = append(endpoints, address(r.ports.grpc))
+	}
+	for _, r := range g.start().replicas {
+		await(t, "readiness", func() error { return getOK("http://" + r.conf["peregrine.http"] + "/readyz") })
+	}
+	nameServers := strings.Join(g.nameServers, ";")
+	admin := adminOf(t, nameServers)
+	createSteadyTopics(admin)
+	s := startSteady(t, nil, "namesrv="+nameServers, "endpoint="+strings.Join(endpoints, ";"))
+	s.undisturbed("elect", func() {
+		admin("controller", "elect", "broker-a", fmt.Sprint(g.others(g.awaitInSync())[0].id()), "--yes", "-a", g.controllers[0])
+	})
+	// The clients' routes still name the former master when this begins.
+	s.undisturbed("rolling upgrade", func() {
+		master := g.awaitInSync()
+		for _, r := range append(g.others(master), master) {
+			followRunbook(t, r)
+		}
+	})
+	s.finish()
+}
+
+// followRunbook executes the commands under "Rolling upgrade" for a node, and acts as its systemd.
+func followRunbook(t *testing.T, r *replica) {
+	page, err := os.ReadFile(filepath.Join(bed.tools.Root, "..", "docs", "replication.md"))
+	must(t, err)
+	_, section, _ := strings.Cut(string(page), "\n## Rolling upgrade\n")
+	_, commands, _ := strings.Cut(section, "\n\n    ")
+	commands, _, _ = strings.Cut(commands, "\n\n")
+
+	download := t.TempDir()
+	must(t, os.Symlink(r.binary, filepath.Join(download, "peregrine")))
+	r.binary = filepath.Join(t.TempDir(), "peregrine")
+	local := strings.NewReplacer("10.0.0.1:10911", r.addr(), "127.0.0.1:10920", r.conf["peregrine.http"],
+		"/usr/local/bin/peregrine", r.binary)
+	before := r.process
+	for line := range strings.Lines(commands) {
+		line, _, _ = strings.Cut(line, "#")
+		line = strings.TrimSpace(line)
+		began := time.Now()
+		switch line {
+		case "systemctl stop peregrine":
+			r.stop()
+		case "systemctl start peregrine":
+			r.start()
+		default:
+			cmd := command(download, "sh", "-c", local.Replace(line))
+			cmd.Env = append(cmd.Env, "PATH="+download+":"+os.Getenv("PATH"))
+			must(t, runCommand(cmd))
+		}
+		t.Logf("%v, %v: %s", r, time.Since(began).Round(time.Millisecond), line)
+	}
+	if r.process == before {
+		t.Fatalf("the runbook has not restarted the node:\n%s", commands)
+	}
+}
+
+func upgradeChartBehindHAProxy(t *testing.T) {
+	t.Parallel()
+	r := installChart(t)
+	createSteadyTopics(r.admin)
+	r.admin("user", "create", "app")
+	r.admin("acl", "grant", "app", "topic:*", "group:*", "--actions", "pub,sub")
+	// All clients begin on the pod that is replaced first. As a slave it has the least to wait for.
+	r.elect(r.pods[0])
+	r.balancer.setState("drain", 0, 1)
+	s := startSteady(t, []string{"-Djdk.net.hosts.file=" + r.hostsFile()},
+		"namesrv="+serviceHost+":8080", "endpoint="+serviceHost+":8081", "user=app", "password=app-secret")
+	r.balancer.setState("ready", 0, 1)
+
+	s.undisturbed("elect", func() { r.elect(r.pods[1]) })
+	checkStrangersAreRefused(t, r.pods[1])
+	// A StatefulSet sends SIGTERM without a drain, and ignores the roles. The last pod is drained
+	// first, as in the runbook.
+	s.undisturbed("rolling update", func() {
+		for _, p := range slices.Backward(r.pods) {
+			if p == r.pods[0] {
+				r.admin("cluster", "drain", p.ip+":10911", "--yes")
+			}
+			r.terminate(p)
+			r.replace(p)
+		}
+	})
+
+	// The worst case is a master that also has the clients' connections.
+	master := r.busiest()
+	s.undisturbed("elect", func() { r.elect(master) })
+	s.interrupted("kill -9", 5*time.Second, master.process.kill)
+	s.undisturbed("repair", func() {
+		r.replace(master)
+		master = r.busiest()
+		r.elect(master)
+	})
+	s.interrupted("silence", 15*time.Second, func() { r.network.silence(master.machine) })
+	s.finish()
+}
+
+// checkStrangersAreRefused connects to the ports that know no users, from the pods' own subnet.
+func checkStrangersAreRefused(t *testing.T, master *pod) {
+	for port, want := range (conf{"10912": "not in peregrine.haAllow", "9878": "rejected a connection to the controller"}) {
+		conn, err := net.Dial("tcp", master.ip+":"+port)
+		must(t, err)
+		defer conn.Close()
+		await(t, "the rejection on port "+port, func() error {
+			log, err := os.ReadFile(master.process.LogFile)
+			for line := range strings.Lines(string(log)) {
+				if strings.Contains(line, want) && strings.Contains(line, conn.LocalAddr().(*net.TCPAddr).IP.String()) {
+					return nil
+				}
+			}
+			return fmt.Errorf("it is not in the log: %v", err)
+		})
+	}
+}
