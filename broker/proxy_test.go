@@ -210,6 +210,27 @@ func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
 	}
 }
 
+func TestMessageGroupFailsWhileItsBrokerIsUnknown(t *testing.T) {
+	t.Parallel()
+	const nowhere = "127.0.0.1:1"
+	for _, down := range []string{"the name server", "the other broker"} {
+		brokers := startCluster(t, Options{})
+		brokers.register("b", nowhere)
+		if down == "the name server" {
+			brokers.options.NameServers = func() []string { return []string{nowhere} }
+		}
+		a := brokers.startBroker("a", gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"})
+		c := a.dial("c")
+		c.send(newMessage("T", "needs no order"))
+		ctx, cancel := context.WithTimeout(c.ctx, 300*time.Millisecond)
+		_, err := c.SendMessage(ctx, sendOf(newMessage("T", "m", inGroup("b"))))
+		cancel()
+		if err == nil || a.Stats().Sent != 1 {
+			t.Errorf("%s is down: %v, and a has %d messages", down, err, a.Stats().Sent)
+		}
+	}
+}
+
 func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 	t.Parallel()
 	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {
@@ -370,7 +391,7 @@ func TestRequestsWaitForAMasterThatDoesNotRead(t *testing.T) {
 	}))
 	proxy := cluster.startProxy()
 	c := dial(t, proxy.grpcAddr, wire.EncodingJSON)
-	c.response(wire.RequestGetMaxOffset, nil, "") // opens the link
+	c.mustCall(wire.RequestGetMaxOffset, nil, "") // opens the link
 	before := proxy.Stats().Held
 	send := onewaySend("T", strings.Repeat("x", 1<<20))
 	for sent := 0; proxy.Stats().Held == before; sent++ {
@@ -482,7 +503,7 @@ func TestLinkLimitsItsCallsAndRejectsAnIdThatWasUsed(t *testing.T) {
 	addr := netip.MustParseAddrPort("10.1.1.1:4000")
 	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
 	c := startGRPC(t).admin
-	c.response(wire.RequestForwardConnection, nil, string(greeting.Encode()))
+	c.mustCall(wire.RequestForwardConnection, nil, string(greeting.Encode()))
 	var frames []byte
 	add := func(kind byte, id uint32) {
 		const head = "\x00\x30/apache.rocketmq.v2.MessagingService/SendMessage"

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"peregrine/internal/loop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // ViewAgeMax is how long the name server's list of brokers is normally reused.
@@ -41,7 +43,7 @@ type Directory struct {
 
 // View is what a Directory knew at some time. It must not be modified.
 type View struct {
-	Brokers map[string]Broker // by name, without that of this process
+	Brokers map[string]Broker // by name, without our own; nil until a name server has responded
 	Asked   time.Time         // when the name server was asked, even if in vain
 	done    time.Time
 }
@@ -52,6 +54,9 @@ type Broker struct {
 	// Peregrine is false for Apache RocketMQ, and until one of the replicas has responded.
 	Peregrine bool
 	GRPCAddr  string // as advertised; empty if it has no gRPC port
+
+	// Silent means that no replica has ever responded, so that its gRPC address may be any.
+	Silent bool
 
 	replica  string // the one that is asked
 	checked  time.Time
@@ -124,6 +129,7 @@ func (d *Directory) update(listed map[string]wire.BrokerData) {
 
 // relist takes the addresses of the replicas by id, and reports whether one must be asked.
 func (b *Broker) relist(addrs map[int64]string) (needsCheck bool) {
+	b.Silent = b.Silent || b.listed.IsZero()
 	if addrs[0] != "" || b.listed.IsZero() {
 		b.Master = addrs[0]
 		b.listed = time.Now()
@@ -138,7 +144,11 @@ func (b *Broker) relist(addrs map[int64]string) (needsCheck bool) {
 // check updates a broker's gRPC address. It keeps the old one if the broker does not respond.
 func (d *Directory) check(b *Broker) {
 	var info wire.KVTable
-	if err := d.Call(b.replica, wire.RequestGetBrokerRuntimeInfo, nil, &info); err != nil {
+	err := d.Call(b.replica, wire.RequestGetBrokerRuntimeInfo, nil, &info)
+	if _, responded := errors.AsType[*client.ResponseError](err); err == nil || responded {
+		b.Silent = false
+	}
+	if err != nil {
 		d.logger.Warn("cannot get the gRPC address of another broker", "broker", b.replica, "err", err)
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/topics"
 	"peregrine/netio/h2"
+	"peregrine/wire"
 )
 
 func (c *conn) startGRPC() {
@@ -188,6 +189,9 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 		return nil, false
 	case !isSure && kind == grpc.KindSend && c.mayShareAddress() && (arrived.IsZero() || time.Since(arrived) < viewWaitMax):
 		return nil, false // only another broker may have the topic, or the first copy of a retry
+	case kind == grpc.KindSend && c.mayMisplaceGroup(request, arrived):
+		g.topology.wanted.Notify()
+		return nil, false
 	case name != "":
 	case kind == grpc.KindReceive && len(named) > 0:
 		return nil, true
@@ -213,6 +217,24 @@ func needsAllBrokers(kind grpc.Kind, request []byte) bool {
 		return ordered
 	}
 	return kind == grpc.KindEndTransaction
+}
+
+// mayMisplaceGroup reports whether a send has a message group that may belong to a broker which is
+// not known to share this address. It must then fail, rather than lose its order without an error.
+//
+// hot: 0 allocs.
+func (c *conn) mayMisplaceGroup(request []byte, arrived time.Time) bool {
+	t := &c.loop.gateway.topology
+	v := t.view()
+	isComplete := v.Brokers != nil && (len(v.silent) == 0 || c.client.Proxied)
+	if isComplete || !c.mayShareAddress() || !needsAllBrokers(grpc.KindSend, request) {
+		return false
+	}
+	if v.Brokers == nil {
+		return true
+	}
+	route := t.route(grpc.KindSend.TopicOf(request), arrived)
+	return route == nil || slices.ContainsFunc(route.recent, func(q wire.QueueData) bool { return slices.Contains(v.silent, q.BrokerName) })
 }
 
 func (l *eventLoop) only(name string) []string {

@@ -26,7 +26,7 @@ var (
 	failBroken = &failure{wire.ResponseSystemError, h2.Unavailable,
 		"the connection to the master was lost, and the request may have taken effect; try again"}
 	failNoMaster  = unavailable("no master is in reach; try again")
-	failNoRoute   = unavailable("no name server has listed a broker for this request; check namesrvAddr")
+	failNoRoute   = unavailable("the broker for this request is not known yet; check namesrvAddr, and that all brokers respond")
 	failReopening = unavailable("the broker is changing its role; try again")
 	failLeaving   = unavailable("the broker is shutting down")
 )

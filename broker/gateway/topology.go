@@ -31,6 +31,7 @@ type view struct {
 	cluster.View
 	all    []string
 	shared []string // those whose gRPC address is ours
+	silent []string // those whose gRPC address is not known
 }
 
 func (v *view) isKnown() bool { return !v.Asked.IsZero() }
@@ -81,6 +82,8 @@ func (t *topology) publish(known cluster.View, grpcAddr string) {
 		v.all = append(v.all, name)
 		if addr, ok := endpoints[name]; ok && addr == grpcAddr {
 			v.shared = append(v.shared, name)
+		} else if known.Brokers[name].Silent {
+			v.silent = append(v.silent, name)
 		}
 	}
 	if old := t.latest.Swap(v); old != nil && (!slices.Equal(old.all, v.all) || !slices.Equal(old.shared, v.shared)) {
