@@ -102,8 +102,8 @@ func New(o Options) *Gateway {
 	g.masters = masterTable{gateway: g, byName: map[string]*master{}}
 	g.topology = topology{gateway: g, wanted: loop.NewSignal(), routes: map[string]*route{}}
 	g.held.limit = max(o.Memory.Control, frontend.BudgetFloor(o.Config))
-	g.kept.limit = o.Memory.Clients
-	g.forwarded.limit = max(o.Memory.Inbound, frontend.BudgetFloor(o.Config))
+	g.kept.limit = o.Memory.Clients / 4
+	g.forwarded.limit = max(o.Memory.Inbound/4, frontend.BudgetFloor(o.Config))
 	g.state.Store(&state{})
 	g.topology.forget()
 	return g
