@@ -320,6 +320,7 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 	}
 
 	brief := dial(t, r.addr, wire.EncodingBinary)
+	_, _ = brief.WriteRequest(client.Request{Code: wire.RequestDeleteTopicInBroker, Header: wire.TopicRequestHeader{Topic: "T"}}, waitMax)
 	brief.write(onewaySend("T", "last words"))
 	brief.Close()
 	testutil.Eventually(t, "the close", func() bool { return r.Stats().Network.Closed["peer_closed"] > 0 })
@@ -328,7 +329,10 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 	if got := r.drain("T", 0, 0, 1); got[0] != "last words" {
 		t.Errorf("stored: %q", got)
 	}
-	testutil.Eventually(t, "the memory", func() bool { return r.Stats().Gateway.HeldBytes == 0 })
+	testutil.Eventually(t, "the memory", func() bool { return r.Stats().Gateway.HeldBytes == 0 && r.front.IsIdle() })
+	if r.topics.Find("T") == nil {
+		t.Error("a deletion has taken effect after its client had given up")
+	}
 }
 
 // The responses are several times what a connection may have pending.
