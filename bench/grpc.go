@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -251,7 +252,7 @@ func (r *grpcRun) findQueue() error {
 		case len(route.GetMessageQueues()) > 0:
 			r.queue = route.MessageQueues[0]
 			r.queue.Id = -1
-			return nil
+			return r.checkOneBroker(route.MessageQueues)
 		case route.GetStatus().GetCode() != pb.Code_TOPIC_NOT_FOUND || !deadline.IsZero() && time.Now().After(deadline):
 			return cmp.Or(statusError("QueryRoute", route.GetStatus(), err), errors.New("the topic has no queues"))
 		case deadline.IsZero():
@@ -261,6 +262,18 @@ func (r *grpcRun) findQueue() error {
 			deadline = time.Now().Add(time.Minute) // Apache's proxy caches missing routes
 		}
 	}
+}
+
+// checkOneBroker fails if the server would spread the sends over brokers that the run does not
+// read.
+func (r *grpcRun) checkOneBroker(queues []*pb.MessageQueue) error {
+	first := r.queue.GetBroker()
+	for _, q := range queues {
+		if other := q.GetBroker(); other.GetName() != first.GetName() && proto.Equal(other.GetEndpoints(), first.GetEndpoints()) {
+			return fmt.Errorf("topic %s is on several brokers behind one address; choose a --topic that is on one", r.Topic)
+		}
+	}
+	return nil
 }
 
 func (r *grpcRun) createTopic(admin string) error {
