@@ -24,6 +24,8 @@ load json send --encoding json
 load keys send --encoding json --connections 8 --inflight 64 --keys --properties 5
 load batch send --encoding binary --batch 32 --inflight 4
 load queues send --encoding binary --topic PeregrineBenchWide --queues 1024
+"$peregrine" topic create Idempotent -n 127.0.0.1:9878 --attribute idempotence.window=2
+load idempotent send --encoding json --topic Idempotent
 load pull pull --encoding binary
 load e2e e2e --encoding json --rate 20000
 "$peregrine" bench grpc --addr 127.0.0.1:8088 --admin 127.0.0.1:10918 --duration 3s &
