@@ -36,7 +36,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
 		mayBeOpen := row.Role == wire.RoleNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
-		super := row.Code == wire.RequestGetSnapshot                                                 // it has the passwords
+		// One has the passwords, and the other names the address of a client.
+		super := row.Code == wire.RequestGetSnapshot || row.Code == wire.RequestForwardConnection
 		if open && !mayBeOpen || row.Need == "user" || super != (row.Need == "super") {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
 		}
