@@ -10,6 +10,7 @@ import (
 	"peregrine/cli/dump"
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/tiertest"
 )
@@ -183,7 +184,7 @@ func (s *simulation) dump(args ...string) (code int, output string) {
 	if _, err := s.node.disk.Stat(path.Join(root, "checkpoint")); err != nil {
 		return exit.OK, ""
 	}
-	var stdout, stderr strings.Builder // written concurrently
+	var stdout, stderr testutil.Log // written concurrently
 	code = exit.Run(dump.CommandOn(s.node.disk), slices.Concat(args, s.node.settings), &stdout, &stderr)
 	return code, stdout.String() + stderr.String()
 }
