@@ -120,13 +120,34 @@ func (s session) putGroup(name string, retries int32) error {
 	return s.change(wire.RequestUpdateAndCreateSubscriptionGroup, nil, config)
 }
 
-// asMaster runs read between two changes. If they succeed, the broker was the master all along.
+// asMaster runs read between two changes. If they succeed, the broker was the master all along,
+// unless it has forwarded them. It then reads from its own tables, which may lag.
 func (s session) asMaster(read func() error) error {
 	fence := func() error { return s.putTopic("Fence", 1+rand.Int32N(60_000)) }
+	before, err := s.masterEpoch()
+	if err != nil {
+		return err
+	}
 	if err := fence(); err != nil {
 		return err
 	}
-	return cmp.Or(read(), fence())
+	if err := cmp.Or(read(), fence()); err != nil {
+		return err
+	}
+	after, err := s.masterEpoch()
+	return cmp.Or(err, unless(after == before, "the master has changed"))
+}
+
+// masterEpoch fails unless the broker has been elected.
+func (s session) masterEpoch() (int32, error) {
+	var cache wire.EpochEntryCache
+	if _, err := s.do(wire.RequestGetBrokerEpochCache, nil, nil, &cache); err != nil {
+		return 0, err
+	}
+	if cache.BrokerID != 0 || len(cache.EpochList) == 0 {
+		return 0, errors.New("the broker is not the master")
+	}
+	return cache.EpochList[len(cache.EpochList)-1].Epoch, nil
 }
 
 func hasCode(err error, code wire.ResponseCode) bool {

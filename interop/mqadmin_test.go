@@ -103,6 +103,7 @@ var differentStatus = regexp.MustCompile(
 var differentSettings = regexp.MustCompile(
 	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|` +
 		`waitTimeMillsIn(Send|Pull)Queue|` +
+		`remotingListenPort|remotingAccessAddr|` + // Apache has these in its proxy
 		`osPageCacheBusyTimeOutMills|tls\..*|bitMapLengthConsumeQueueExt|` +
 		`brokerHeartbeatInterval|controllerHeartBeatTimeoutMills|haMaxTimeSlaveNotCatchup|` + // shorter with our controller
 		`dLegerGroup|dLegerSelfId|` +
