@@ -7,6 +7,8 @@ const (
 	burst = time.Second
 	// DelayMax is the longest that a response is delayed. Clients allow 3 s for a send.
 	DelayMax = time.Second
+	// jitterMax spreads the reads that wait for the same quota. It must be well below burst.
+	jitterMax = 250 * time.Millisecond
 	// debtMax keeps large messages at a tiny rate from overflowing a meter.
 	debtMax = 24 * time.Hour
 

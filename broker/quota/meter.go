@@ -158,6 +158,17 @@ func (ms *Meters) charge(now int64, messages, bytes int) (delay time.Duration) {
 	return min(debt, DelayMax)
 }
 
+// Delay returns by how long the rates are exceeded, up to DelayMax, and charges nothing.
+//
+// hot: 0 allocs.
+func (ms *Meters) Delay() time.Duration {
+	if ms.count == 0 {
+		return 0
+	}
+	_, debt := ms.tightest(steadyNow())
+	return min(debt, DelayMax)
+}
+
 // Turn is the state of a read that may have to wait for its quota. The zero value has not waited.
 type Turn struct {
 	since   int64
@@ -188,9 +199,10 @@ func (ms *Meters) Await(turn *Turn, left time.Duration) (wait time.Duration, err
 		return 0, r.exceeded
 	}
 	// Thousands of reads may wait for the same moment, and one of them will pass. The random part
-	// gives each its chance, and grows so that they do not all run again for every message.
-	jitter := time.Duration(ms.intN(int(min(waited, burst)/2 + time.Millisecond)))
-	return min(debt+jitter, left, DelayMax), nil
+	// must be alike for all, or the client that has just been served would win again. It wastes no
+	// quota, since that is saved up meanwhile.
+	jitter := time.Duration(ms.intN(int(jitterMax)))
+	return min(min(debt, DelayMax)+jitter, left), nil
 }
 
 // Clamp returns how many of the wanted messages one read may take, and how many bytes unless it

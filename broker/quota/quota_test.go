@@ -1,7 +1,9 @@
 package quota
 
 import (
+	"cmp"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -99,10 +101,45 @@ func TestAReadWaitsForWhatEarlierOnesHaveUsed(t *testing.T) {
 		if took, err := read(0); took != DelayMax || err == nil {
 			t.Errorf("without a long poll: %v after %v", err, took)
 		}
-		if took, err := read(time.Minute); took != 4*time.Second || err != nil {
+		if took, err := read(time.Minute); took < 4*time.Second || took > 4*time.Second+jitterMax || err != nil {
 			t.Errorf("with one: %v after %v", err, took)
 		}
 	})
+}
+
+// Each reader has a backlog, and asks again as soon as it is served.
+func TestNoReaderIsStarved(t *testing.T) {
+	for _, batch := range []int{1, 32, 100} {
+		synctest.Test(t, func(t *testing.T) {
+			const perSecond, seconds = 100, 600
+			ms := tableOf(wire.Quota{Subject: "Topic:T", ConsumeMessages: perSecond}).Find(Consume, alice, "T")
+			ms.intN = rand.New(rand.NewPCG(1, 2)).IntN
+			began := time.Now()
+			type reader struct {
+				turn        Turn
+				due, served time.Duration
+			}
+			readers := []*reader{{}, {}, {}}
+			total := 0
+			for time.Since(began) < seconds*time.Second {
+				r := slices.MinFunc(readers, func(a, b *reader) int { return cmp.Compare(a.due, b.due) })
+				time.Sleep(r.due - time.Since(began))
+				if r.due-r.served > 30*time.Second {
+					t.Fatalf("batches of %d: a reader has got nothing from %v to %v", batch, r.served, r.due)
+				}
+				wait, _ := ms.Await(&r.turn, time.Hour)
+				if wait == 0 {
+					ms.Charge(batch, 1)
+					total += batch
+					r.served = r.due
+				}
+				r.due += wait + 100*time.Microsecond
+			}
+			if total < perSecond*(seconds-3) || total > perSecond*(seconds+3) {
+				t.Errorf("batches of %d: %d messages", batch, total)
+			}
+		})
+	}
 }
 
 func FuzzFile(f *testing.F) {
