@@ -45,8 +45,9 @@ type Pop struct {
 	retry   Deadline // see passesQuota
 
 	// The outcome of a search on a worker.
-	waits bool
-	err   *wire.Error
+	waits     bool
+	throttled bool // it has not searched
+	err       *wire.Error
 }
 
 type popState uint8
@@ -95,6 +96,7 @@ func (p *Pop) search() {
 	waits, err := l.server.o.Pops.Search(&p.Poll, store.NonBlocking)
 	l.appended++ // even an empty search may have logged an offset that it follows
 	if err != pop.ErrWouldBlock {
+		p.chargeQuota()
 		p.searched(waits, err)
 		return
 	}
@@ -206,7 +208,6 @@ func (p *Pop) end(err *wire.Error) {
 	p.enter(popIdle)
 	l.Unschedule(&p.timeout)
 	l.Unschedule(&p.retry)
-	p.chargeQuota()
 	if p.Cancelled() {
 		l.GiveBack(p.Group, p.Topic, p.Result.Messages)
 		p.Result.Release()
@@ -282,13 +283,20 @@ func (j *popJob) Run(w *Worker) (posted int) {
 	defer p.conn.Finish(j)
 	p.waits = false
 	p.err = nil
+	p.throttled = false
 
 	// Its client has given up by now, so the messages would only stay invisible.
 	if time.Since(w.Queued()) > max(min(p.Wait, pop.WaitMax), SlowReaderTimeout) {
 		return 0
 	}
+	// The pops before it in the queue had not been charged when it passed the quota.
+	if meters := p.meters(); meters.Delay() > 0 {
+		p.throttled = true
+		return 0
+	}
 	p.err = ErrPanic // unless Search returns
 	p.waits, p.err = p.conn.Loop.server.o.Pops.Search(&p.Poll, store.Blocking)
+	p.chargeQuota()
 	return p.resultBytes()
 }
 
@@ -301,6 +309,10 @@ func (p *Pop) resultBytes() (n int) {
 
 func (j *popJob) RunOnLoop() {
 	p := (*Pop)(j)
+	if p.throttled {
+		p.again()
+		return
+	}
 	p.searched(p.waits && !p.Cancelled(), p.err)
 }
 

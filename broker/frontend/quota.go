@@ -141,12 +141,13 @@ func (p *Pop) passesQuota() bool {
 	return false
 }
 
-// chargeQuota counts the result of p.
+// chargeQuota counts what the last search of p has taken. A worker may call it.
 //
 // hot: 0 allocs.
 func (p *Pop) chargeQuota() {
 	if meters := p.meters(); meters.IsLimited() {
-		meters.Charge(len(p.Result.Messages), p.resultBytes())
+		dead, deadBytes := p.DeadLettered()
+		meters.Charge(len(p.Result.Messages)+dead, p.resultBytes()+deadBytes)
 	}
 }
 

@@ -327,5 +327,6 @@ func (s *Server) recallMessage(from *call, r *pb.RecallMessageRequest) (proto.Me
 			name, topicType(topic.Config()))
 	}
 	id, rejection := s.Produce.Recall(from.access.Account(), name, r.RecallHandle)
+	from.conn.front.Slow(s.Produce.Delay(from.access.Account()))
 	return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(id)}, brokerError(rejection)
 }

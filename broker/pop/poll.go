@@ -47,6 +47,10 @@ func (p *Poll) Cancel() { p.cancelled.Store(true) }
 // Cancelled reports whether Cancel has been called.
 func (p *Poll) Cancelled() bool { return p.cancelled.Load() }
 
+// DeadLettered returns what the last Search has moved to the dead letter queue instead of
+// delivering it; see Request.AttemptsMax.
+func (p *Poll) DeadLettered() (messages, bytes int) { return p.search.dead, p.search.deadBytes }
+
 // Search looks for messages once, and fills p.Result. If it finds none, wait reports whether p may
 // be parked: it has a Wait, is not cancelled, and the broker is not stopping.
 //

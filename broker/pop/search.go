@@ -26,6 +26,8 @@ type search struct {
 	needs  int64 // bytes that the result budget did not have
 	unread unreadable
 
+	dead, deadBytes int // see Poll.DeadLettered
+
 	// Valid during one run.
 	w       *scratch
 	reader  store.MessageReader

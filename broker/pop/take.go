@@ -49,10 +49,12 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 			return p.leave(store.ErrWouldBlock), nil
 		}
 		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
+		size := len(m.Record)
 		p.res.dropLast()
 		if err != nil {
 			return left, err
 		}
+		p.countDeadLetter(size)
 		// Unlike a filter's skip, this one is logged, or a restart would store a second dead
 		// letter. For a message that has a delivery, repeat logs an ack.
 		if fresh {
@@ -81,6 +83,16 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	m.Handle = Handle{Retry: q.retry, Ordered: r.Ordered, QueueID: q.id, Offset: offset, PopTime: e.popTime, Invisible: e.invisible}
 	p.w.entries = append(p.w.entries, e)
 	return taken, nil
+}
+
+// countDeadLetter ends a run that has moved more than it could have delivered, so that the quota of
+// its consumer applies before the next one.
+func (p *search) countDeadLetter(size int) {
+	p.dead++
+	p.deadBytes += size
+	if p.dead > p.r.Count || p.r.QuotaBytes > 0 && p.deadBytes > p.r.QuotaBytes {
+		p.work = 0
+	}
 }
 
 // selects reports whether a record belongs to the request.

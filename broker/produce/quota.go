@@ -116,6 +116,12 @@ func (s *Service) Admit(user account.ID, bytes int, level int32) (time.Duration,
 	return delay, s.admitDisk(user, bytes, level > 0)
 }
 
+// Delay returns how long a client of the user should be slowed after a Recall.
+func (s *Service) Delay(user account.ID) time.Duration {
+	meters := s.quotas.Find(quota.Produce, user, "")
+	return meters.Delay()
+}
+
 // Deliverer is the Service for those who deliver delayed, timer and half messages, for whose copies
 // promiseCopy has set space aside.
 type Deliverer struct{ *Service }

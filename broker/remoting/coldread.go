@@ -169,6 +169,11 @@ func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 		buf.B = req.appendError(buf.B[:0], forbidden, err)
 		return buf
 	}
+	if s.isOverQuota(&req.pullRequest) {
+		netio.PutBuffer(buf)
+		req.again = true
+		return nil
+	}
 	req.MaxBytes = req.reserved
 	res.Copied = buf.B[:coldHeaderBytes]
 	err := s.fetch.Scan(&req.Request, store.Blocking, res)

@@ -185,7 +185,7 @@ func (c *controlCall) run(from sender, isNew bool) {
 	c.state.codec.access = access
 	switch wire.RequestCode(c.cmd.Code) {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-		c.response = sendFrame(s.blockingSend(c.state, c.cmd, &from, &c.conn.Host), from.oneway)
+		c.response = sendFrame(s.blockingSend(c.state, c.cmd, &from, c.conn), from.oneway)
 	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
 		c.response = sendFrame(s.sendReply(c.state, c.cmd, &from, c.conn, c.respondLater), from.oneway)
 	default:

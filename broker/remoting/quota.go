@@ -40,6 +40,13 @@ func (c *conn) passesQuota(r *pullRequest) bool {
 	return false
 }
 
+// isOverQuota is for a pull that has queued for a cold reader. Those before it had not been charged
+// when it passed the quota.
+func (s *Server) isOverQuota(r *pullRequest) bool {
+	meters := s.quotas.Find(quota.Consume, r.Account, r.Topic())
+	return meters.Delay() > 0 && r.MayFind()
+}
+
 // delivered counts the result of a pull.
 //
 // hot: 0 allocs.

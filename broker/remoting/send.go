@@ -122,8 +122,8 @@ func appendRecoded(dst, frame []byte, code wire.ResponseCode, d *wire.Decoder) [
 }
 
 // blockingSend serves a send on a control worker and returns the response frame.
-func (s *Server) blockingSend(w *workerState, cmd *wire.Command, from *sender, host *message.Host) []byte {
-	if err := w.codec.decode(cmd, host); err != nil {
+func (s *Server) blockingSend(w *workerState, cmd *wire.Command, from *sender, c *conn) []byte {
+	if err := w.codec.decode(cmd, &c.Host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
 	defer w.batch.Reset()
@@ -131,6 +131,7 @@ func (s *Server) blockingSend(w *workerState, cmd *wire.Command, from *sender, h
 	if err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
+	c.Slow(r.Delay)
 	return s.appendSendResponse(nil, &w.codec, from, r, status)
 }
 

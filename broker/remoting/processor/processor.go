@@ -104,6 +104,7 @@ type Engine interface {
 type Producer interface {
 	Send(m *store.Message, wait bool) error
 	Admit(user account.ID, bytes int, level int32) (time.Duration, *wire.Error)
+	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
 	DeleteLightQueue(name string) error
 }

@@ -12,6 +12,7 @@ func (s *service) recallMessage(r *Request, h wire.RecallMessageRequestHeader) w
 	if err != nil {
 		return wire.Reply{Code: err.Code, Remark: err.Remark, Cause: err.Cause, Header: response}
 	}
+	r.Delay = s.Produce.Delay(r.Access.Account())
 	response.MsgID = &id
 	return success(response, nil)
 }

@@ -1,0 +1,47 @@
+//go:build !portable
+
+package broker
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/wire"
+)
+
+// These requests are slowed by leaving their connection unread, which only Linux can do.
+func TestQuotasSlowRequestsOnWorkers(t *testing.T) {
+	t.Parallel()
+	const limit, count = 20, 30
+	for name, one := range map[string]func(c *testClient, sdk *grpcClient, handle string){
+		"recall": func(c *testClient, _ *grpcClient, handle string) {
+			c.mustCall(wire.RequestRecallMessage, wire.RecallMessageRequestHeader{Topic: "T", RecallHandle: handle}, "")
+		},
+		"gRPC recall": func(_ *testClient, sdk *grpcClient, handle string) {
+			expect(sdk, pb.Code_OK, sdk.RecallMessage, &pb.RecallMessageRequest{Topic: named("T"), RecallHandle: handle})
+		},
+		"send to a new topic": func(c *testClient, _ *grpcClient, _ string) {
+			c.mustSend(sendHeader(fmt.Sprint("New", c.next()), 0, ""), []byte("x"))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := startACL(t, Options{}, "recallMessageEnable=true", "enableTopicMessageTypeCheck=false")
+			c := b.addUser("u", "Allow * Pub")
+			sdk := b.grpcAs("id", "u", "u-secret")
+			handle, _ := c.mustSend(sendHeader("T", 0, inAnHour), []byte("x")).GetExt("recallHandle")
+			kept := string(handle)
+			began := time.Now()
+			b.admin.setQuota(rates{Subject: "User:u", ProduceMessages: perSecond(limit)})
+			for range count {
+				one(c, sdk, kept)
+			}
+			if took := time.Since(began); took < (count-limit)*time.Second/limit/2 {
+				t.Errorf("%d requests in %v: %+v", count, took, b.quotaUsage())
+			}
+		})
+	}
+}
