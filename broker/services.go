@@ -33,17 +33,20 @@ type services struct {
 
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
+	memory := cmp.Or(b.limits.Memory, budget.Process())
 	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied})
+	halves := transaction.NewAccounts(b.usage, memory.Sessions/2)
 	b.produce = produce.New(produce.Options{
 		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
 		StoreHost: b.storeHost, Light: b.light, Idempotence: b.idempotence, Quotas: b.quotas, Disk: b.disk, Usage: b.usage,
+		Halves: halves,
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
 		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(),
 	})
 	deliverer := produce.Deliverer{Service: b.produce}
-	b.transactions = b.newTransactions()
+	b.transactions = b.newTransactions(halves)
 	b.delays, err = delay.Open(delay.Options{
 		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: deliverer, Logger: b.logger, Now: b.store.Now,
 		Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues, VersionStep: cfg.DelayOffsetUpdateVersionStep,
@@ -91,11 +94,11 @@ func (b *Broker) leadIdempotence() error {
 	return nil
 }
 
-func (b *Broker) newTransactions() *transaction.Service {
+func (b *Broker) newTransactions(accounts *transaction.Accounts) *transaction.Service {
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues, Duplicates: b.idempotence,
 		Store: b.store, Log: produce.Deliverer{Service: b.produce},
-		Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
+		Progress: b.offsets, Producers: b.clients, Accounts: accounts, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, rejection := b.topics.CreateDiscardTopic()
 			return rejection

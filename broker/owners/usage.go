@@ -22,10 +22,11 @@ type Limit string
 
 // The limits whose entries have no place for an owner.
 const (
-	Timers      Limit = "the timer files"
-	Recalls     Limit = "the recalls in the timer files"
-	LightQueues Limit = "the light message queues"
-	Tombstones  Limit = "the deleted topics that are still in the log"
+	Timers       Limit = "the timer files"
+	Recalls      Limit = "the recalls in the timer files"
+	LightQueues  Limit = "the light message queues"
+	Tombstones   Limit = "the deleted topics that are still in the log"
+	Transactions Limit = "the open transactions"
 )
 
 // Charge is an amount that counts for a user.
@@ -66,7 +67,7 @@ type usageLayout struct {
 // OpenUsage reads the checkpoint. It changes nothing on disk.
 func OpenUsage(log *statelog.Log, file *statefile.File, now func() message.Millis) (*Usage, error) {
 	u := &Usage{log: log, file: file, now: now, amounts: map[chargeKey]int64{}, unlogged: map[chargeKey]bool{}, generation: 1,
-		shares: map[Limit]*account.Shares{Timers: {}, Recalls: {}, LightQueues: {}, Tombstones: {}}}
+		shares: map[Limit]*account.Shares{Timers: {}, Recalls: {}, LightQueues: {}, Tombstones: {}, Transactions: {}}}
 	var content usageLayout
 	_, err := file.Load(func(data []byte) error {
 		content = usageLayout{}
@@ -103,10 +104,65 @@ func (u *Usage) Take(limit Limit, by account.ID, n int64, until message.Millis, 
 	}
 	shares.Limit = capacity - max(used-shares.Used(), 0)
 	if !Fits(shares, by, n) {
-		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[OVERLOAD]%v has used its share of %s", by, limit))
+		return limit.rejection(by)
 	}
 	u.add(chargeKey{limit, by, until}, n)
 	return nil
+}
+
+func (limit Limit) rejection(by account.ID) *wire.Error {
+	return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[OVERLOAD]%v has used its share of %s", by, limit))
+}
+
+// Check returns SYSTEM_BUSY if n more would exceed a user's share of capacity. It charges nothing.
+//
+// hot: 0 allocs on success.
+func (u *Usage) Check(limit Limit, by account.ID, n, capacity int64) *wire.Error {
+	if u == nil || by.Username() == "" {
+		return nil
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	shares := u.shares[limit]
+	shares.Limit = capacity
+	if !shares.Allows(by, n) {
+		return limit.rejection(by)
+	}
+	return nil
+}
+
+// Add charges n to a user until Release, whatever its share.
+//
+// hot: 0 allocs once the maps have grown.
+func (u *Usage) Add(limit Limit, by account.ID, n int64) {
+	if u == nil || by.Username() == "" {
+		return
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.add(chargeKey{limit: limit, user: by}, n)
+}
+
+// Reconcile lowers the sums to what is really held. held[account.None] is the amount whose owners a
+// restart has forgotten. It stays with the users whose sums exceed what they are known to hold, in
+// proportion to that excess.
+func (u *Usage) Reconcile(limit Limit, held map[account.ID]int64) {
+	if u == nil || !u.log.Leads() {
+		return
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	var total int64
+	excess := map[account.ID]int64{}
+	for key, amount := range u.amounts {
+		if n := amount - held[key.user]; key.limit == limit && n > 0 {
+			excess[key.user] = n
+			total += n
+		}
+	}
+	for user, n := range excess {
+		u.release(limit, user, n-n*held[account.None]/total)
+	}
 }
 
 // Release gives back what was taken without a time. If the owner is account.None, because a restart

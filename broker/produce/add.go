@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/owners"
 	"peregrine/broker/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -28,6 +29,7 @@ type sendState struct {
 	idempotent bool
 	delay      time.Duration
 	copyDue    message.Millis
+	halfOwner  account.ID
 }
 
 // storedQueueID returns the queue of the send's records, unless route changes it.
@@ -207,6 +209,13 @@ func (b *Batch) admit(req *Request) *wire.Error {
 	if err := b.admitIdempotent(); err != nil {
 		return err
 	}
+	send.halfOwner = account.None
+	if send.props.half && bytes.Equal(b.messages[send.first].Topic, halfTopic) {
+		send.halfOwner = req.Access.Account()
+		if err := b.s.halves.Admit(send.halfOwner, b.messages[send.first].Size()); err != nil {
+			return err
+		}
+	}
 	if err := b.admitQuotas(req); err != nil {
 		return err
 	}
@@ -255,6 +264,7 @@ func (b *Batch) accept() {
 	res.Wait = send.props.wait
 	res.Delay = send.delay
 	res.copyDue = send.copyDue
+	res.halfOwner = send.halfOwner
 	res.UniqKey = send.props.uniqKey
 	res.RecallHandle = send.props.recallHandle
 	res.first = send.first

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/idempotence"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -51,6 +52,7 @@ type Result struct {
 	first, end int              // Records is Batch.messages[first:end]
 	topic      *topics.Topic    // to which the send was addressed
 	copyDue    message.Millis   // see Batch.copyDue
+	halfOwner  account.ID       // who has sent it, if it is a half message
 	received   *stats.Histogram // of topic
 
 	// See idempotence.go.
@@ -170,6 +172,9 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 			continue
 		}
 		b.s.promiseCopy(&r.Records[0], r.copyDue)
+		if r.halfOwner != account.None {
+			b.s.halves.Opened(r.halfOwner, r.Records[0].QueueOffset, r.Records[0].Size())
+		}
 		sum.add(b.s, r)
 	}
 	sum.flush(b.s)

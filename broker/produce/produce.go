@@ -28,6 +28,7 @@ import (
 	"peregrine/broker/quota"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -47,7 +48,8 @@ type Options struct {
 	Stats       *stats.Table
 	Light       *light.Service
 	Idempotence *idempotence.Service
-	Usage       *owners.Usage // may be nil
+	Usage       *owners.Usage         // may be nil
+	Halves      *transaction.Accounts // may be nil
 	Quotas      *quota.Table
 	Disk        *quota.Disk
 	StoreHost   message.Host // this broker's address, as written into records
@@ -67,6 +69,7 @@ type Service struct {
 	light       *light.Service // nil without enableLmq
 	idempotence *idempotence.Service
 	usage       *owners.Usage
+	halves      *transaction.Accounts
 	quotas      *quota.Table
 	disk        *quota.Disk
 	storeHost   message.Host
@@ -93,7 +96,8 @@ func New(o Options) *Service {
 	cluster := []byte(o.Config.BrokerClusterName)
 	s := &Service{
 		store: o.Store, engine: o.Engine, gate: o.Engine.Gate(), topics: o.Topics, groups: o.Groups, locks: o.Locks, usage: o.Usage,
-		stats: o.Stats, light: o.Light, idempotence: o.Idempotence, quotas: o.Quotas, disk: o.Disk, storeHost: o.StoreHost,
+		halves: o.Halves,
+		stats:  o.Stats, light: o.Light, idempotence: o.Idempotence, quotas: o.Quotas, disk: o.Disk, storeHost: o.StoreHost,
 		brokerPuts: o.Stats.Item(stats.BrokerPutNums, cluster), userPuts: o.Stats.Item(stats.UserPutNums, cluster),
 	}
 	s.Configure(o.Config)

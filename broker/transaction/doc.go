@@ -6,6 +6,7 @@
 //	record.go   half, committed, copied and discarded records
 //	op.go       the body of op messages: half offsets, each followed by a comma
 //	ledger.go   which transactions are open, and the newest copy of each
+//	accounts.go the users' shares of the open and of the discarded transactions
 //	recover.go  rebuilding the ledger at startup
 //	end.go      END_TRANSACTION and RESUME_CHECK_HALF_MESSAGE
 //	round.go    one round of checks
@@ -40,5 +41,5 @@
 //
 // End and Resume may block and are safe for concurrent use. The checker goroutine runs the rounds,
 // and the op writer appends op messages in batches. Lock order: Store.HoldDeletions, ledger.mu,
-// opWrite, the append lock.
+// opWrite, the append lock. Accounts.mu also comes after ledger.mu.
 package transaction

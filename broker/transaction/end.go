@@ -352,6 +352,7 @@ func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error
 	}
 	s.ledger.copied(id, copied.QueueOffset)
 	s.ledger.discarded.put(id, false)
+	s.ledger.accounts.Opened(s.ledger.discarded.ownerOf(id), copied.QueueOffset, copied.Size())
 	return copied.QueueOffset, nil
 }
 

@@ -24,16 +24,18 @@ type ledger struct {
 	// committed tells a repeated decision from a conflicting one. Neither has any effect.
 	committed recent
 	// discarded holds discarded transactions, and whether each has been decided since.
-	discarded recent
+	discarded discards
+	accounts  *Accounts
 
 	rollbackUnwritten bool // the op message of the last rollback may not be in the log
 }
 
-func newLedger() *ledger {
-	return &ledger{closed: make(map[message.QueueOffset]uint64), newest: make(map[identity]message.QueueOffset)}
+func newLedger(accounts *Accounts) *ledger {
+	return &ledger{accounts: accounts, closed: make(map[message.QueueOffset]uint64), newest: make(map[identity]message.QueueOffset)}
 }
 
 func (l *ledger) close(offset message.QueueOffset) {
+	l.accounts.closed(offset)
 	if offset >= l.floor {
 		l.closed[offset/64] |= 1 << (offset % 64)
 	}

@@ -26,9 +26,18 @@ const (
 	// 20,000.
 	opPendingBytesMax = 512 << 10
 
-	// recentMax is how many outcomes and discarded transactions are remembered at least, at about
-	// 40 bytes each. A transaction that was discarded earlier must be resumed before it can end.
+	// recentMax is how many outcomes are remembered at least, at about 40 bytes each, and how many
+	// discarded transactions a start reads.
 	recentMax = 1 << 14
+
+	// discardsMax is how many discarded transactions are remembered, at about 130 bytes each. One
+	// that is forgotten must be resumed before it can end.
+	discardsMax = 2 * recentMax
+
+	// An open transaction counts once more for each costBytes of its half message, since a round
+	// reads those. chargeBytes is the memory of its entry in Accounts.
+	costBytes   = 16 << 10
+	chargeBytes = 48
 
 	// copiesMax bounds ledger.newest and Service.checksSent, at about 50 bytes per entry. Rounds
 	// stop copying at roundCopiesMax, which leaves room for the transactions that are resumed.

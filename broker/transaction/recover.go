@@ -133,6 +133,7 @@ func (s *Service) recoverCopies(halves *store.Queue, begin message.QueueOffset) 
 				open.oldest[q] = h.PhyOffset
 			}
 			open.at[h.PhyOffset] = openHalf{h.identity(), h.QueueOffset}
+			l.accounts.recovered(h.QueueOffset, int(h.Size))
 		}
 	})
 	return open, err

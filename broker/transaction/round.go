@@ -93,6 +93,7 @@ func (s *Service) Round() (again bool) {
 
 	s.ledger.mu.Lock()
 	s.ledger.passed(progress, reached)
+	s.ledger.accounts.reconcile(s.ledger.isClosed)
 	s.ledger.mu.Unlock()
 
 	s.stats.rounds.Add(1)
@@ -464,6 +465,7 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 			// look valid, so it is rolled back.
 			r.settle(m.id, m.offset, stored.QueueOffset, false)
 		default:
+			r.ledger.accounts.copied(m.offset, stored.QueueOffset)
 			r.leave(m.offset)
 			r.ledger.copied(m.id, stored.QueueOffset)
 			m.record = stored.Record // with the offsets that the check must name
@@ -478,8 +480,9 @@ func (r *round) gaveUp(m *move) {
 	if r.duplicates != nil {
 		r.duplicates.Cancel(new(m.View.Record()))
 	}
+	owner := r.ledger.accounts.closed(m.offset)
 	r.leave(m.offset)
-	r.ledger.discarded.put(m.id, false)
+	r.ledger.discarded.putFor(owner, m.id, false)
 	r.stats.discarded.Add(1)
 	r.logger.Warn("discarding undecided transaction", append(m.logAttrs(), "movedTo", string(discardTopic))...)
 }

@@ -64,6 +64,7 @@ type Options struct {
 	Log       Log
 	Progress  Progress
 	Producers Producers
+	Accounts  *Accounts // may be nil
 	// CaughtUp blocks until every record before target is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
 	// ReadQueues returns the number of queues of a topic that consumers read.
@@ -156,7 +157,7 @@ func New(o Options) *Service {
 		host:          o.Host,
 		logger:        o.Logger,
 		now:           o.Now,
-		ledger:        newLedger(),
+		ledger:        newLedger(o.Accounts),
 		checksSent:    map[message.QueueOffset]int64{},
 		carryAfterMin: carryDistanceMin,
 		wakeOps:       loop.NewSignal(),
