@@ -3,10 +3,12 @@ package store
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"maps"
 	"sync"
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
 )
@@ -38,8 +40,31 @@ const PendingWaitsMax = consumequeue.PendingWaitsMax
 // nil if err is no *PendingError.
 func Pending(err error) <-chan struct{} { return consumequeue.Pending(err) }
 
+// ChargeFetch makes the fetch that err waits for count for an account, unless it has one already.
+// The broker's own services pass account.None. It does nothing if err is no *PendingError.
+//
+// With access control, a fetch without an account starts late, and shares the turns of
+// account.Strangers.
+func ChargeFetch(err error, by account.ID) {
+	if pending, ok := errors.AsType[*PendingError](err); ok {
+		select {
+		case pending.Owner <- by:
+		default:
+		}
+	}
+}
+
 // Await calls read until it is no longer pending. It must not run on a worker that others need.
-func Await(read func() error) error { return consumequeue.Await(read) }
+func Await(read func() error) error { return AwaitFor(account.None, read) }
+
+// AwaitFor is Await on behalf of a client.
+func AwaitFor(by account.ID, read func() error) error {
+	return consumequeue.Await(func() error {
+		err := read()
+		ChargeFetch(err, by)
+		return err
+	})
+}
 
 // SetTier connects a tier for the rest of the store's life.
 func (s *Store) SetTier(t Tier) { s.tier.Store(&t) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -56,6 +57,7 @@ func (s *Service) releaseCounted(shot *snapshot) {
 // awaitTier reports whether err is that of a read that waits for the tier. If so, it returns when
 // the read should be repeated, or ctx has ended.
 func awaitTier(ctx context.Context, err error) bool {
+	store.ChargeFetch(err, account.None)
 	fetched := store.Pending(err)
 	if fetched == nil {
 		return false

@@ -168,6 +168,7 @@ func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOf
 	res.Status = StatusNoMatchedMessage
 	err := s.collect(r, mode, memoryFrom, res)
 	if err != nil && respondsAheadOfTier(r, mode, res, err) {
+		store.ChargeFetch(err, r.Account)
 		err = nil
 	}
 	if res.Messages == 0 {

@@ -351,21 +351,23 @@ func (c *Conn) resumeJobs() {
 	}
 }
 
+var errTierBusy = wire.Busy(wire.CauseControlQueue, "[OVERLOAD]too many requests are waiting for the tier")
+
 // Park runs the job again when the tier has fetched what it needs, so that it delays no other one.
-// It returns false if the job must fail instead.
-func (w *Worker) Park(fetched <-chan struct{}) bool {
+// If parked is false the job must fail instead, with busy if that is set.
+func (w *Worker) Park(fetched <-chan struct{}) (parked bool, busy *wire.Error) {
 	p := w.pool
 	q := w.queue
 	next := w.job
 	next.tierWaits++
 	if next.tierWaits > store.PendingWaitsMax {
-		return false
+		return false, nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	owner := q.owner
 	if q.parked >= jobsMax || p.backlogOf(q).bytes > p.shares.Share(owner.Class())/2 || owner.IsTenant() && !p.parked.Allows(owner, 1) {
-		return false
+		return false, ForAccount(errTierBusy, owner)
 	}
 	p.parked.Add(owner, 1)
 	q.parked++
@@ -387,7 +389,7 @@ func (w *Worker) Park(fetched <-chan struct{}) bool {
 			q.conn.reject(errWorkersBusy, next.Job)
 		}
 	}()
-	return true
+	return true, nil
 }
 
 // connClosed queues the close event. q is nil if the workers have never seen the connection.

@@ -106,7 +106,7 @@ func (t *halfTable) removeLocked(key halfKey) {
 }
 
 // endTransaction commits or rolls back a half message (EndTransactionActivity).
-func (s *Server) endTransaction(_ *call, r *pb.EndTransactionRequest) (proto.Message, error) {
+func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.Message, error) {
 	topic, _, err := s.checkTopic(resourceOf(r.Topic))
 	if err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func (s *Server) endTransaction(_ *call, r *pb.EndTransactionRequest) (proto.Mes
 	// After a start, the table too may be waiting for the tier.
 	var at halfOffsets
 	var ok bool
-	err = store.Await(func() error {
+	err = store.AwaitFor(from.copyAccess().Account(), func() error {
 		if err := s.Transactions.Fetch(math.MaxInt64); err != nil {
 			return err
 		}
@@ -147,7 +147,7 @@ func (s *Server) endTransaction(_ *call, r *pb.EndTransactionRequest) (proto.Mes
 	}
 
 	var reply wire.Reply
-	_ = store.Await(func() (err error) { // the reply reports the error too
+	_ = store.AwaitFor(from.copyAccess().Account(), func() (err error) { // the reply reports the error too
 		reply, err = s.Transactions.End(&h)
 		return err
 	})

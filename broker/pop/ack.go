@@ -213,6 +213,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		if err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
 			sub.noteLost(d)
 		} else if err != nil {
+			store.ChargeFetch(err, sub.account())
 			return readFailed(err)
 		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, d.repeats)); err != nil {
 			return err

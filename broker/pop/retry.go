@@ -125,6 +125,7 @@ func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
 		return nil
 	}
 	if err != nil {
+		store.ChargeFetch(err, r.sub.account())
 		return readFailed(err)
 	}
 

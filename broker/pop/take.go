@@ -197,6 +197,7 @@ func (p *search) readRecord(q *store.Queue, dst []byte, offset message.QueueOffs
 
 // leave notes why a message cannot be read now.
 func (p *search) leave(cause error) outcome {
+	store.ChargeFetch(cause, p.r.Account)
 	p.unread.note(cause)
 	return left
 }

@@ -40,6 +40,8 @@ type coldPull struct {
 
 var errColdBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
 
+var errTierBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]too many pulls are waiting for the tier (limit coldJobsMax)")
+
 func startColdReaders(s *Server, count int) *coldReaders {
 	r := &coldReaders{server: s, queued: account.NewPool(coldJobsMax), parked: account.NewPool(coldJobsMax)}
 	r.wake = make(chan struct{}, count)
@@ -136,12 +138,12 @@ func (r *coldReaders) serveNext(res *fetch.Result) {
 }
 
 // park runs a pull again when the tier has fetched its messages. Meanwhile it occupies neither a
-// reader nor the bytes of its connection. It returns false if the pull must fail.
-func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) bool {
+// reader nor the bytes of its connection. It fails if too many pulls wait.
+func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) *wire.Error {
 	job.tierWaits++
 	owner := job.conn.Net.Account()
-	if job.tierWaits > store.PendingWaitsMax || !r.parked.Take(owner, 1) {
-		return false
+	if !r.parked.Take(owner, 1) {
+		return frontend.ForAccount(errTierBusy, owner)
 	}
 	next := &coldPull{pullRequest: job.pullRequest, conn: job.conn, again: true}
 	job.parked = true
@@ -154,7 +156,7 @@ func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) bool {
 		case <-r.server.front.Stopping():
 		}
 	})
-	return true
+	return nil
 }
 
 // read returns the response frame, or sets req.again or req.parked and returns nil.
@@ -185,7 +187,13 @@ func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 		req.MaxBytes = res.Bytes
 		return nil
 	}
-	if fetched := store.Pending(err); fetched != nil && r.park(req, fetched) {
+	store.ChargeFetch(err, req.Account)
+	if fetched := store.Pending(err); fetched != nil && req.tierWaits < store.PendingWaitsMax {
+		if rejection := r.park(req, fetched); rejection != nil {
+			s.front.Throttled(rejection.Cause, rejection.Remark)
+			buf.B = wire.AppendPullResponse(buf.B[:0], req.enc, req.opaque, rejection.Code, rejection.Remark, nil, 0)
+			return buf
+		}
 		netio.PutBuffer(buf)
 		return nil
 	}

@@ -210,7 +210,14 @@ func (c *controlCall) process(from sender) {
 		request.Delay = frontend.RejectionPause
 	}
 	c.conn.Slow(request.Delay)
-	c.parked = request.Fetched != nil && c.worker.Park(request.Fetched)
+	c.parked = false
+	if request.Fetched != nil {
+		parked, busy := c.worker.Park(request.Fetched)
+		c.parked = parked
+		if busy != nil {
+			c.reply = busy.Reply()
+		}
+	}
 	if c.parked {
 		return
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -103,6 +104,7 @@ func (s *Service) readRecord(u *units, dst []byte, offset, end message.QueueOffs
 		}
 
 		if fetched := store.Pending(err); fetched != nil {
+			store.ChargeFetch(err, account.None)
 			select {
 			case <-fetched:
 				continue

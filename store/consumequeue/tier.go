@@ -3,6 +3,7 @@ package consumequeue
 import (
 	"errors"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 )
 
@@ -19,7 +20,11 @@ type Tier interface {
 
 // PendingError means that a read should be repeated once Done is closed, which takes at most a few
 // seconds.
-type PendingError struct{ Done <-chan struct{} }
+type PendingError struct {
+	Done <-chan struct{}
+	// Owner, if set, takes the account that the fetch counts for; see store.ChargeFetch.
+	Owner chan<- account.ID
+}
 
 func (*PendingError) Error() string { return "the messages are being fetched from the tier; try again" }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/store"
 )
 
@@ -15,7 +16,8 @@ import (
 type cache struct {
 	s        *Service
 	bytesMax int64
-	turns    chan struct{} // a semaphore for the running fetches, whose memory bytes does not count yet
+	turns    *account.Semaphore // for the running fetches, whose memory bytes does not count yet
+	shares   *account.Pool      // of waitingMax; nil without policies
 
 	mu      sync.Mutex // leaf; guards the rest
 	items   map[any]*item
@@ -46,7 +48,12 @@ const itemBytes = 512
 var errBusy = errors.New("too many reads are waiting for the tier")
 
 func newCache(s *Service, bytesMax int64) *cache {
-	return &cache{s: s, bytesMax: bytesMax, turns: make(chan struct{}, min(fetchesMax, bytesMax/blockBytes/2)), items: map[any]*item{}}
+	turns := account.NewSemaphore(int(min(fetchesMax, bytesMax/blockBytes/2)))
+	c := &cache{s: s, bytesMax: bytesMax, turns: turns, items: map[any]*item{}}
+	if s.Config.HasPolicies() {
+		c.shares = account.NewPool(waitingMax)
+	}
+	return c
 }
 
 // lookup returns the result for a key. found is false if it has not been asked for.
@@ -89,29 +96,48 @@ func (c *cache) get(key any, keep time.Duration, do fetch) (any, error) {
 
 	// The goroutine starts under mu, so that none starts after close has returned.
 	done := make(chan struct{})
-	it := &item{key: key, pending: &store.PendingError{Done: done}}
+	owner := make(chan account.ID, 1)
+	it := &item{key: key, pending: &store.PendingError{Done: done, Owner: owner}}
 	c.items[key] = it
 	c.waiting++
 	c.s.loops.Go(func(ctx context.Context) {
 		// The waiting requests are woken only when they can find the result.
 		defer close(done)
-		value, size, err := c.run(ctx, do)
+		value, size, err := c.run(ctx, owner, do)
 		c.finish(it, value, size, keep, err)
 	})
 	return nil, it.pending
 }
 
-func (c *cache) run(ctx context.Context, do fetch) (any, int, error) {
+func (c *cache) run(ctx context.Context, owner <-chan account.ID, do fetch) (any, int, error) {
 	// The timeout includes the wait for a turn, because that is how long a client's request is
 	// parked.
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	select {
-	case c.turns <- struct{}{}:
-		defer func() { <-c.turns }()
-		return do(ctx)
-	case <-ctx.Done():
+	by := account.None
+	if c.shares != nil {
+		by = awaitOwner(owner)
+		if !c.shares.Take(by, 1) {
+			return nil, 0, fmt.Errorf("%w; %v has used its share", errBusy, by)
+		}
+		defer c.shares.Add(by, -1)
+	}
+	release := c.turns.Acquire(by, ctx.Done())
+	if release == nil {
 		return nil, 0, errBusy
+	}
+	defer release()
+	return do(ctx)
+}
+
+// awaitOwner waits for store.ChargeFetch. A read passes through cursors and queues, which know no
+// accounts, so its request can name one only when it has got the error.
+func awaitOwner(owner <-chan account.ID) account.ID {
+	select {
+	case id := <-owner:
+		return id
+	case <-time.After(ownerWait):
+		return account.Strangers
 	}
 }
 

@@ -32,6 +32,8 @@ const (
 	// fetchesMax is the number of concurrent reads for clients. More than waitingMax are refused.
 	fetchesMax = 16
 	waitingMax = 4096
+	// ownerWait is how long a fetch waits to learn its account.
+	ownerWait = 100 * time.Millisecond
 	// aheadBlocks is how far a queue is read ahead.
 	aheadBlocks = 4
 	// A failed read is repeated after failureKept. The result of a search is kept for resultKept.

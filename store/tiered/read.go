@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"unsafe"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/format"
@@ -218,7 +219,8 @@ func (t *queueTier) readAhead(qs *queueState, l *located) {
 			// From there on the consumer reads the log.
 			return
 		}
-		_, _ = t.s.load(next)
+		_, err := t.s.load(next)
+		store.ChargeFetch(err, account.None) // hasRoom keeps these few
 		l.ahead = append(l.ahead, next)
 	}
 }

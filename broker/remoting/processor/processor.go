@@ -141,6 +141,7 @@ type Request struct {
 
 // awaits reports whether err is a *store.PendingError, and if so sets Fetched.
 func (r *Request) awaits(err error) bool {
+	store.ChargeFetch(err, r.Access.Account())
 	r.Fetched = store.Pending(err)
 	return r.Fetched != nil
 }

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
 	"peregrine/broker/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -35,7 +36,7 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 	if s.Groups.Find(h.Group) == nil {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.Group)+" does not exist")
 	}
-	targets, search := map[int32]int64{}, timeSearch{at: h.Timestamp}
+	targets, search := map[int32]int64{}, timeSearch{by: r.Access.Account(), at: h.Timestamp}
 	if h.QueueID != nil && *h.QueueID >= 0 {
 		target, rejection := s.resetTarget(&h, *h.QueueID, &search)
 		if rejection != nil {
@@ -94,6 +95,7 @@ func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32, search
 // timeSearch looks up one time in several queues. It continues after an error, so that the tier
 // fetches for all of them at once.
 type timeSearch struct {
+	by              account.ID
 	at              int64
 	failed, pending error
 }
@@ -109,6 +111,7 @@ func (t *timeSearch) in(q *store.Queue) int64 {
 	}
 	offset, err := q.FindTime(message.Millis(t.at), false)
 	if store.Pending(err) != nil {
+		store.ChargeFetch(err, t.by)
 		t.pending = err // the last one to start
 	} else if err != nil {
 		t.failed = err
@@ -121,7 +124,7 @@ func (t *timeSearch) err() error { return cmp.Or(t.failed, t.pending) }
 // resetByClients pushes the new offsets to each member (Broker2Client.resetOffset). Without
 // isForce, offsets only move backwards.
 func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, queues int32) wire.Reply {
-	table, search := make(map[wire.MessageQueue]int64), timeSearch{at: h.Timestamp}
+	table, search := make(map[wire.MessageQueue]int64), timeSearch{by: r.Access.Account(), at: h.Timestamp}
 	for id := range min(queues, topics.QueueNumsMax) {
 		committed, ok := s.Offsets.Query([]byte(h.Group), []byte(h.Topic), message.QueueID(id))
 		if !ok {
