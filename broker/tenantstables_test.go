@@ -213,7 +213,9 @@ func heartbeatWith(kind, user string, n int) []byte {
 }
 
 func exhaustByHeartbeats(b tenants) {
-	b.greedy().request(wire.RequestHeartBeat, heartbeatWith("consumer", "greedy", 1000))
+	const remark = "user greedy has used its share of the subscription groups"
+	expectRemark(b.t, b.greedy().heartbeatResponse(heartbeatWith("consumer", "greedy", 1000)), wire.ResponseSuccess, remark)
+	expectBusy(b.t, b.greedy().heartbeatResponse(heartbeatWith("consumer", "greedy-new", 1)), remark)
 	if !b.hasTopic("%RETRY%greedy-0") || b.hasTopic("%RETRY%greedy-999") {
 		b.t.Fatal("greedy has no retry topics, or all")
 	}
@@ -271,11 +273,22 @@ func holdsAPop(b tenants) {
 
 // Each of greedy's connections is smaller than the one of modest.
 func exhaustRegistrations(b tenants) {
-	for i := range 30 {
-		c := b.greedy()
-		c.write(requestFrame(wire.RequestHeartBeat, nil, heartbeatWith("producer", entryName("greedy", i), 5)))
+	first, beat := b.greedy(), heartbeatWith("consumer", "greedy", 1)
+	first.request(wire.RequestHeartBeat, beat)
+	filling{nil, func(_ *testClient, user string, i int) *wire.Command {
+		return b.as(user).call(wire.RequestHeartBeat, nil, heartbeatWith("producer", entryName(user, i), 1))
+	}, wire.ResponseSystemBusy}.exhaust(b)
+	expectRemark(b.t, first.heartbeatResponse(beat), wire.ResponseSuccess, "")
+}
+
+// heartbeatResponse skips the notifications that a heartbeat causes.
+func (c *testClient) heartbeatResponse(body []byte) *wire.Command {
+	c.write(requestFrame(wire.RequestHeartBeat, nil, body))
+	for {
+		if cmd := c.receive(); cmd.IsResponse() {
+			return cmd
+		}
 	}
-	testutil.Eventually(b.t, "an eviction", func() bool { return strings.Contains(b.lines.String(), "largest registrations") })
 }
 
 func staysRegistered(b tenants) {
@@ -285,19 +298,27 @@ func staysRegistered(b tenants) {
 	}
 }
 
-// lockQueues returns how many of n queues a new connection gets.
-func (b tenants) lockQueues(user string, group, n int) int {
+// lockQueues returns how many of n queues a new connection gets, and the response.
+func (b tenants) lockQueues(user string, group, n int) (int, *wire.Command) {
 	var list []string
 	for i := range n {
 		list = append(list, fmt.Sprintf(`{"brokerName":"test","topic":%q,"queueId":%d}`, topicOfTenant[user], i))
 	}
 	body := fmt.Sprintf(`{"clientId":"c","consumerGroup":%q,"mqSet":[%s]}`, entryName(user, group), strings.Join(list, ","))
-	return strings.Count(string(b.as(user).mustCall(wire.RequestLockBatchMQ, nil, body).Body), "queueId")
+	cmd := b.as(user).call(wire.RequestLockBatchMQ, nil, []byte(body))
+	return strings.Count(string(cmd.Body), "queueId"), cmd
 }
 
 func exhaustLocks(b tenants) {
+	const remark = "user greedy has used its share of the queue locks"
 	for i := range 30 {
-		if b.lockQueues("greedy", i, 2) == 0 {
+		if n, cmd := b.lockQueues("greedy", i, 2); n == 0 {
+			expectBusy(b.t, cmd, remark)
+			n, cmd = b.lockQueues("greedy", 0, 4)
+			expectRemark(b.t, cmd, wire.ResponseSuccess, remark)
+			if n != 2 {
+				b.t.Errorf("%d locks, want the 2 renewals", n)
+			}
 			return
 		}
 	}
@@ -305,7 +326,7 @@ func exhaustLocks(b tenants) {
 }
 
 func getsLocks(b tenants) {
-	if n := b.lockQueues("modest", 0, 8); n != 8 {
+	if n, _ := b.lockQueues("modest", 0, 8); n != 8 {
 		b.t.Fatalf("modest has got %d locks of 8", n)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/filter/sql92"
 	"peregrine/broker/names"
+	"peregrine/broker/owners"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )
@@ -52,6 +53,61 @@ func (r *Registry) Check(b *Heartbeat) error {
 	return nil
 }
 
+// CheckShare returns SYSTEM_BUSY if a heartbeat does not fit and by would hold the most. One of its
+// connections would otherwise be closed without learning why. A heartbeat that adds nothing passes.
+func (r *Registry) CheckShare(by account.ID, b *Heartbeat) *wire.Error {
+	if !by.IsTenant() {
+		return nil
+	}
+	r.change.Lock()
+	defer r.change.Unlock()
+	added := r.growth(b)
+	if r.bytes+added <= r.bytesMax {
+		return nil
+	}
+	held := r.byAccount()
+	for _, n := range held {
+		if n > held[by]+added {
+			return nil
+		}
+	}
+	return owners.Rejection(by, "the client registrations", nil)
+}
+
+// growth estimates the bytes that a heartbeat adds. The caller holds change.
+func (r *Registry) growth(b *Heartbeat) (n int64) {
+	for _, group := range b.Producers {
+		if r.producers[group][b.Client.Conn] == nil {
+			n += memberSize(group, &b.Client)
+		}
+	}
+	for i := range b.Consumers {
+		c := &b.Consumers[i]
+		size := int64(groupBytes + len(c.ConsumeType) + len(c.MessageModel) + len(c.ConsumeFromWhere))
+		for j := range c.SubscriptionDataSet {
+			size += subscriptionSize(&c.SubscriptionDataSet[j])
+		}
+		g := r.find(c.GroupName)
+		if g != nil {
+			size = max(size-g.bytes, 0)
+		}
+		if g == nil || g.members[b.Client.Conn] == nil {
+			size += memberSize(c.GroupName, &b.Client)
+		}
+		n += size
+	}
+	return n
+}
+
+// byAccount returns the bytes of each account. The caller holds change.
+func (r *Registry) byAccount() map[account.ID]int64 {
+	held := map[account.ID]int64{}
+	for _, m := range r.connections {
+		held[m.account] += m.bytes
+	}
+	return held
+}
+
 func memberSize(group string, c *Client) int64 {
 	return int64(memberBytes + len(group) + min(len(c.ID), ClientIDBytesMax))
 }
@@ -90,10 +146,7 @@ func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
 // largest returns the largest connection of the account that holds the most. The caller holds
 // change.
 func (r *Registry) largest() (conn ConnID, largest *membership) {
-	held := map[account.ID]int64{}
-	for _, m := range r.connections {
-		held[m.account] += m.bytes
-	}
+	held := r.byAccount()
 	for id, m := range r.connections {
 		if largest == nil || cmp.Or(held[m.account]-held[largest.account], m.bytes-largest.bytes) > 0 {
 			conn, largest = id, m

@@ -158,7 +158,11 @@ func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 	if err := s.Clients.Check(&beat); err != nil {
 		return err
 	}
-	if by := from.copyAccess().Account(); consumer != nil && s.Groups.LookupOrCreate(by, consumer.GroupName) == nil {
+	by := from.copyAccess().Account()
+	if rejection := s.Clients.CheckShare(by, &beat); rejection != nil {
+		return rejection
+	}
+	if consumer != nil && s.Groups.LookupOrCreate(by, consumer.GroupName) == nil {
 		if rejection := s.Groups.Rejection(by, consumer.GroupName, nil); rejection != nil {
 			return rejection
 		}

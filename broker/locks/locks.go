@@ -95,11 +95,12 @@ func (e *entry) size() int64 {
 // Lock acquires or renews locks and returns the queues that were granted (tryLockBatch). A queue is
 // denied if another client holds an unexpired lock on it. If the table is full, the connection that
 // holds the most loses its locks; if that would be conn, its new locks are denied instead.
-// A tenant is denied what exceeds its share, and so never takes a lock from another.
+// A tenant is denied what exceeds its share, and so never takes a lock from another. overShare
+// is the number of elements of queues that were denied for that reason.
 func (t *Table) Lock(
 	by account.ID, group, client string, queues []wire.MessageQueue, conn clients.ConnID, now message.Millis,
-) []wire.MessageQueue {
-	granted := []wire.MessageQueue{}
+) (granted []wire.MessageQueue, overShare int) {
+	granted = []wire.MessageQueue{}
 	seen := make(map[wire.MessageQueue]bool)
 	mayEvict := !by.IsTenant()
 	for i, queue := range queues {
@@ -126,10 +127,13 @@ func (t *Table) Lock(
 			seen[queue] = true
 		} else {
 			t.denied++
+			if available && by.IsTenant() {
+				overShare++
+			}
 		}
 		t.mu.Unlock()
 	}
-	return granted
+	return granted, overShare
 }
 
 // evictFor releases the locks of the largest holder if it has more than conn would have with wanted

@@ -37,18 +37,18 @@ func TestHandOver(t *testing.T) {
 		{"another connection closes", false, func(t *Table) { t.ConnClosed(conn(2)) }, LiveTime + 1},
 	} {
 		table := New(Options{KeepOnClose: c.keepOnClose})
-		if got := table.Lock(account.None, "g", "A", all, conn(1), 1000); !slices.Equal(got, all) {
+		if got, _ := table.Lock(account.None, "g", "A", all, conn(1), 1000); !slices.Equal(got, all) {
 			t.Fatalf("%s: %v", c.name, got)
 		}
 		c.leave(table)
 		if c.free > 0 {
-			if got := table.Lock(account.None, "g", "B", all, conn(3), 1000+c.free-1); len(got) != 0 || !table.Held("g", 1000+c.free-1) {
+			if got, _ := table.Lock(account.None, "g", "B", all, conn(3), 1000+c.free-1); len(got) != 0 || !table.Held("g", 1000+c.free-1) {
 				t.Errorf("%s: B got %v too early", c.name, got)
 			}
 		} else if table.Held("g", 1000) {
 			t.Errorf("%s: still held", c.name)
 		}
-		if got := table.Lock(account.None, "g", "B", all, conn(3), 1000+c.free); !slices.Equal(got, all) {
+		if got, _ := table.Lock(account.None, "g", "B", all, conn(3), 1000+c.free); !slices.Equal(got, all) {
 			t.Errorf("%s: B got %v", c.name, got)
 		}
 	}
@@ -60,7 +60,7 @@ func TestLastConnectionCounts(t *testing.T) {
 	table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(0), queue(1)}, conn(1), 0)
 	table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(0)}, conn(2), 1)
 	table.ConnClosed(conn(1))
-	if got := table.Lock(account.None, "g", "B", []wire.MessageQueue{queue(0), queue(1)}, conn(3), 2); !slices.Equal(got,
+	if got, _ := table.Lock(account.None, "g", "B", []wire.MessageQueue{queue(0), queue(1)}, conn(3), 2); !slices.Equal(got,
 		[]wire.MessageQueue{queue(1)}) {
 		t.Errorf("B got %v", got)
 	}
@@ -72,7 +72,7 @@ func TestLocksAreBounded(t *testing.T) {
 	for i := range int32(locksMax) {
 		table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(i)}, conn(1), 0)
 	}
-	if got := table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(locksMax), queue(7)}, conn(1), 0); !slices.Equal(got,
+	if got, _ := table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(locksMax), queue(7)}, conn(1), 0); !slices.Equal(got,
 		[]wire.MessageQueue{queue(7)}) {
 		t.Errorf("got %v", got)
 	}
@@ -138,7 +138,8 @@ func TestNeverTwoOwners(t *testing.T) {
 			}
 			switch n := r.IntN(100); {
 			case n < 50:
-				got, want := table.Lock(account.None, group, client, queues, refs[client], now), m.lock(group, client, queues,
+				got, _ := table.Lock(account.None, group, client, queues, refs[client], now)
+				want := m.lock(group, client, queues,
 					refs[client], now)
 				if !slices.Equal(got, want) {
 					t.Fatalf("step %d: %v, the model says %v", step, got, want)
@@ -206,7 +207,7 @@ func TestLargestHolderLosesItsLocks(t *testing.T) {
 	}
 	table.Lock(account.None, "a", "A", many[:8], conn(1), 0)
 	table.Lock(account.None, "b", "B", many, conn(2), 0)
-	got := table.Lock(account.None, "c", "C", many[:8], conn(3), 0)
+	got, _ := table.Lock(account.None, "c", "C", many[:8], conn(3), 0)
 	table.mu.Lock() // Held must not need it
 	defer table.mu.Unlock()
 	if len(got) != 8 || !table.Held("a", 0) || table.Held("b", 0) {

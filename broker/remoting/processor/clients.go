@@ -45,12 +45,26 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if err := s.Clients.Check(&beat); err != nil {
 		return failure(wire.ResponseSystemError, "the heartbeat is too large: "+err.Error())
 	}
-	beat.Consumers = s.admitConsumers(r.Access.Account(), beat.Consumers)
+	if err := s.Clients.CheckShare(r.Access.Account(), &beat); err != nil {
+		return err.Reply()
+	}
+	admitted, overShare := s.admitConsumers(r.Access.Account(), beat.Consumers)
+	beat.Consumers = admitted
 	changed := s.Clients.Heartbeat(&beat)
 	if producerNameless { // Apache fails only after registering the consumers
 		return failure(wire.ResponseSystemError, "a producer of the heartbeat has no groupName")
 	}
-	return success(wire.HeartbeatResponseHeader{SupportHeartbeatV2: true, SubChange: changed}, nil)
+	if overShare != nil && len(admitted) == 0 {
+		return overShare.Reply()
+	}
+
+	// The Java client learns the broker's version only from a successful heartbeat, and the groups
+	// that have joined need that to pull with an SQL92 filter.
+	reply := success(wire.HeartbeatResponseHeader{SupportHeartbeatV2: true, SubChange: changed}, nil)
+	if overShare != nil {
+		reply.Remark = overShare.Remark
+	}
+	return reply
 }
 
 // nameless reports whether an entry's groupName is missing or null. Apache RocketMQ treats an empty
@@ -74,8 +88,9 @@ func nameless(body []byte, data *wire.HeartbeatData) (consumer, producer bool) {
 }
 
 // admitConsumers creates missing groups and retry topics. It returns the consumers that may join
-// their group; one can work without its retry topic.
-func (s *service) admitConsumers(by account.ID, all []wire.ConsumerData) (admitted []wire.ConsumerData) {
+// their group; one can work without its retry topic. overShare is set if the share of by has kept
+// a group or a topic from being created.
+func (s *service) admitConsumers(by account.ID, all []wire.ConsumerData) (admitted []wire.ConsumerData, overShare *wire.Error) {
 	var retryTopics []topics.Required
 	for _, c := range all {
 		if s.Config.Get().RejectPullConsumerEnable && c.ConsumeType == wire.ConsumeActively {
@@ -83,6 +98,7 @@ func (s *service) admitConsumers(by account.ID, all []wire.ConsumerData) (admitt
 		}
 		group := s.Groups.LookupOrCreate(by, c.GroupName)
 		if group == nil {
+			overShare = cmp.Or(overShare, s.Groups.Rejection(by, c.GroupName, nil))
 			continue
 		}
 		admitted = append(admitted, c)
@@ -98,9 +114,11 @@ func (s *service) admitConsumers(by account.ID, all []wire.ConsumerData) (admitt
 	// Nothing waits for the gate. If a failover undoes these, the next heartbeat creates them
 	// again.
 	if s.Replication.IsMaster() {
-		_ = s.Topics.Ensure(by, retryTopics)
+		if err := s.Topics.Ensure(by, retryTopics); err != nil && err.Code == wire.ResponseSystemBusy {
+			overShare = cmp.Or(overShare, err)
+		}
 	}
-	return admitted
+	return admitted, overShare
 }
 
 // unregisterClient serves UNREGISTER_CLIENT (35).

@@ -2,21 +2,34 @@ package processor
 
 import (
 	"peregrine/broker/locks"
+	"peregrine/broker/owners"
 	"peregrine/wire"
 )
 
 // lockQueues serves LOCK_BATCH_MQ (41; AdminBrokerProcessor.lockBatchMQ). The response lists the
-// granted queues; a denied one is not an error.
+// granted queues; a denied one is not an error, unless all exceed the user's share.
 func (s *service) lockQueues(r *Request) wire.Reply {
 	body, rejection := lockBody(r)
 	if rejection != nil {
 		return rejection.Reply()
 	}
-	granted := s.Locks.Lock(r.Access.Account(), body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.SteadyNow())
+	granted, overShare := s.Locks.Lock(r.Access.Account(), body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.SteadyNow())
 	if rejection := s.Locks.Settle(); rejection != nil {
 		return rejection.Reply()
 	}
-	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
+	reply := success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
+	if overShare == 0 {
+		return reply
+	}
+
+	// The Java client ignores the body of an error. It would not learn which of its locks were
+	// renewed, nor which another client has now.
+	rejection = owners.Rejection(r.Access.Account(), "the queue locks", nil)
+	reply.Remark = rejection.Remark
+	if overShare == len(body.MQSet) {
+		reply.Code = rejection.Code
+	}
+	return reply
 }
 
 // unlockQueues serves UNLOCK_BATCH_MQ (42), often one-way.
