@@ -34,7 +34,8 @@ type services struct {
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
 	memory := cmp.Or(b.limits.Memory, budget.Process())
-	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied})
+	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied,
+		BytesMax: memory.Idempotence()})
 	halves := transaction.NewAccounts(b.usage, memory.Sessions/2)
 	b.produce = produce.New(produce.Options{
 		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
@@ -43,7 +44,7 @@ func (b *Broker) openServices() (err error) {
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
-		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(),
+		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), HoldBytes: memory.Holds,
 	})
 	deliverer := produce.Deliverer{Service: b.produce}
 	b.transactions = b.newTransactions(halves)

@@ -11,6 +11,7 @@
 package fetch
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"peregrine/broker/clients"
@@ -20,6 +21,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -39,6 +41,7 @@ type Options struct {
 	Polls       *longpoll.Table
 	Stats       *stats.Table
 	MemoryBytes int64 // physical memory of the machine
+	HoldBytes   int64 // budget.Memory.Holds, or 0 for that of MemoryBytes
 }
 
 // Service serves pulls. It is safe for concurrent use.
@@ -54,6 +57,7 @@ type Service struct {
 	filters     *filter.Cache
 	memoryBytes int64
 	queuesMax   int                           // see findQueue
+	spareQueues *account.Pool                 // what tenants may add beyond queuesMax
 	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
 	slave       atomic.Bool                   // see SetSlave
 	rejection   atomic.Pointer[wire.Error]    // see Reject
@@ -69,9 +73,10 @@ func New(o Options) *Service {
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
 		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
-		queuesMax:  int(budget.Divide(o.MemoryBytes).Holds / queueBytes),
+		queuesMax:  int(cmp.Or(o.HoldBytes, budget.Divide(o.MemoryBytes).Holds) / queueBytes),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
+	s.spareQueues = account.NewPool(int64(s.queuesMax) / 8)
 	s.Configure(o.Config)
 	return s
 }

@@ -229,15 +229,20 @@ const (
 var unusedQueue = new(store.Queue)
 
 // findQueue sets r.queue. A queue stays in memory once it is created, so a pull creates one only to
-// wait on it, and only within queuesMax. Beyond that it polls.
+// wait on it, and only within queuesMax or its account's share of spareQueues. Beyond that it
+// polls.
 //
 // hot: 0 allocs if the queue exists.
 func (s *Service) findQueue(r *Request) {
-	if r.Suspend > 0 && s.store.QueueCount() < s.queuesMax && !r.footprint.noQueue {
+	mayCreate := r.Suspend > 0 && !r.footprint.noQueue
+	if mayCreate && s.store.QueueCount() < s.queuesMax {
 		r.queue = r.topic.Queue(r.id)
 		return
 	}
 	r.queue = s.store.LookupQueue(r.topic.NameBytes(), r.id)
+	if r.queue == nil && mayCreate && r.Account.IsTenant() && s.spareQueues.Take(r.Account, 1) {
+		r.queue = r.topic.Queue(r.id)
+	}
 	if r.queue == nil {
 		r.queue = unusedQueue
 		r.Suspend = min(r.Suspend, unusedQueuePoll)

@@ -56,6 +56,7 @@ func newLoop(s *Server, index, count int) *Loop {
 	l := &Loop{Index: index, server: s, Net: s.net.Loop(index)}
 	l.deadlines.loop = l
 	l.gate.init(l, int(s.memory.Outbound)/4/count)
+	l.delayed.shares.Limit = int64(l.gate.bytesMax) / 4
 	if s.o.Produce != nil {
 		l.Batch = s.o.Produce.NewBatch()
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"peregrine/broker/quota"
+	"peregrine/internal/account"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -15,6 +16,7 @@ import (
 type delayedResponse struct {
 	Request
 	conn     *Conn
+	owner    account.ID
 	since    int64 // as in gatedSend
 	response []byte
 	due      Deadline
@@ -23,8 +25,9 @@ type delayedResponse struct {
 
 // delayedResponses is a loop's memory for those.
 type delayedResponses struct {
-	free  []*delayedResponse
-	bytes atomic.Int64 // in use
+	free   []*delayedResponse
+	bytes  atomic.Int64   // in use
+	shares account.Shares // of bytes
 }
 
 // delayResponse keeps a copy of the response to w until its delay has passed. Without the memory
@@ -34,7 +37,7 @@ type delayedResponses struct {
 func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 	l := c.Loop
 	cost := int64(delayedBytes + len(response))
-	if l.delayed.bytes.Load()+cost > int64(l.gate.bytesMax)/4 {
+	if !l.delayed.shares.Take(w.owner, cost) {
 		c.Net.PauseReading(w.delay)
 		return false
 	}
@@ -46,7 +49,7 @@ func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 	} else {
 		d = new(delayedResponse)
 	}
-	*d = delayedResponse{Request: w.Request, conn: c, since: w.since, response: append(d.response[:0], response...)}
+	*d = delayedResponse{Request: w.Request, conn: c, owner: w.owner, since: w.since, response: append(d.response[:0], response...)}
 	d.element.Value = d
 	c.delayed.PushBack(&d.element)
 	l.Schedule(&d.due, message.Millis((w.since+int64(w.delay))/1e6), d)
@@ -61,7 +64,9 @@ func (d *delayedResponse) RunOnLoop() {
 	l := c.Loop
 	d.element.Remove()
 	l.Unschedule(&d.due)
-	l.delayed.bytes.Add(-int64(delayedBytes + len(d.response)))
+	cost := int64(delayedBytes + len(d.response))
+	l.delayed.bytes.Add(-cost)
+	l.delayed.shares.Add(d.owner, -cost)
 	if c.Attach() {
 		c.handler.Released(d.Request, d.response, time.Duration(message.SteadyNanos(time.Now())-d.since), nil)
 	}

@@ -86,19 +86,6 @@ func (sub *subscription) chargeTo(id account.ID) {
 	sub.s.state.add(sub.holder(), sub.bytes)
 }
 
-// awaitCopier returns when id may copy messages. A tenant gets half of the turns that run at once,
-// so that the alarms of its many subscriptions do not queue up before those of others.
-func (s *Service) awaitCopier(id account.ID) (release func()) {
-	if !id.IsTenant() {
-		s.copiers <- struct{}{}
-		return func() { <-s.copiers }
-	}
-	value, _ := s.tenantCopiers.LoadOrStore(id, make(chan struct{}, copiersMax/2))
-	own := value.(chan struct{})
-	own <- struct{}{}
-	s.copiers <- struct{}{}
-	return func() {
-		<-s.copiers
-		<-own
-	}
-}
+// awaitCopier returns when id may copy messages. Accounts take turns, so that the alarms of one
+// tenant's many subscriptions do not queue up before those of others.
+func (s *Service) awaitCopier(id account.ID) (release func()) { return s.copiers.Acquire(id, nil) }

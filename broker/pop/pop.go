@@ -4,7 +4,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -151,9 +150,7 @@ type Service struct {
 	heldCounts tenantShares // of maxPopPollingSize
 	results    resultBudget
 	superseded recentSet
-	copiers    chan struct{} // a semaphore that bounds the memory for copying messages outside pops
-
-	tenantCopiers sync.Map // a semaphore for each user; see awaitCopier
+	copiers    *account.Semaphore // bounds the memory for copying messages outside pops
 
 	stopping atomic.Bool  // set by Shutdown
 	closed   atomic.Bool  // Close has begun, so nothing more may be appended
@@ -172,7 +169,7 @@ type counters struct {
 
 // Open reads messageRequestMode.json. Call Recover before anything else.
 func Open(o Options) (*Service, error) {
-	s := &Service{o: o, registry: newRegistry(), copiers: make(chan struct{}, copiersMax)}
+	s := &Service{o: o, registry: newRegistry(), copiers: account.NewSemaphore(copiersMax)}
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.state.shares.Limit = o.BytesMax
