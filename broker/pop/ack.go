@@ -95,8 +95,8 @@ func (s *Service) ack(sub *subscription, handles []Handle) (errs []*wire.Error) 
 	defer sub.unlock()
 
 	now := s.o.Store.Now()
-	w := scratches.Get().(*scratch)
-	defer scratches.Put(w)
+	w := s.scratches.Get().(*scratch)
+	defer s.scratches.Put(w)
 	for from := 0; from < len(handles); from += entriesPerRecord {
 		part := handles[from:min(from+entriesPerRecord, len(handles))]
 		w.entries = w.entries[:0]

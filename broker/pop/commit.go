@@ -23,7 +23,9 @@ type scratch struct {
 	resident store.Residency
 }
 
-var scratches = sync.Pool{New: func() any { return new(scratch) }}
+// newScratches returns the pool of one Service. It cannot be shared, since scratch.resident is
+// about one log: with that of another, an event loop would read a record from the disk.
+func newScratches() *sync.Pool { return &sync.Pool{New: func() any { return new(scratch) }} }
 
 // commit logs entries and then applies them. After an error, a prefix of them may be in effect.
 //
@@ -65,8 +67,8 @@ func (sub *subscription) commit(entries ...entry) *wire.Error {
 // log appends one record. It does not wait for a sync, because losing the end of the log only
 // repeats messages.
 func (sub *subscription) log(entries []entry) error {
-	w := scratches.Get().(*scratch)
-	defer scratches.Put(w)
+	w := sub.s.scratches.Get().(*scratch)
+	defer sub.s.scratches.Put(w)
 	w.body = appendRecord(w.body[:0], sub.subKey, entries)
 	w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
 		BornHost: sub.s.o.Host}}

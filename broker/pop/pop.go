@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -150,6 +151,7 @@ type Service struct {
 	heldCounts tenantShares // of maxPopPollingSize
 	results    resultBudget
 	superseded recentSet
+	scratches  *sync.Pool
 	copiers    *account.Semaphore // bounds the memory for copying messages outside pops
 
 	stopping atomic.Bool  // set by Shutdown
@@ -169,7 +171,7 @@ type counters struct {
 
 // Open reads messageRequestMode.json. Call Recover before anything else.
 func Open(o Options) (*Service, error) {
-	s := &Service{o: o, registry: newRegistry(), copiers: account.NewSemaphore(copiersMax)}
+	s := &Service{o: o, registry: newRegistry(), scratches: newScratches(), copiers: account.NewSemaphore(copiersMax)}
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.state.shares.Limit = o.BytesMax

@@ -79,7 +79,7 @@ func (p *search) run() *wire.Error {
 }
 
 func (p *search) beginRun() {
-	p.w = scratches.Get().(*scratch)
+	p.w = p.sub.s.scratches.Get().(*scratch)
 	p.w.entries = p.w.entries[:0]
 	p.res.budget = &p.sub.s.results
 	p.res.account = p.r.Account
@@ -90,7 +90,7 @@ func (p *search) beginRun() {
 
 // endRun gives up the buffers, which a held pop must not keep.
 func (p *search) endRun() {
-	scratches.Put(p.w)
+	p.sub.s.scratches.Put(p.w)
 	p.w = nil
 	p.reader = store.MessageReader{}
 }

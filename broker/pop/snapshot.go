@@ -200,8 +200,8 @@ func (sub *subscription) image(yield func(entry) bool) {
 
 // eachImagePart passes the image to f, one record's entries at a time, until f fails.
 func (sub *subscription) eachImagePart(f func([]entry) error) error {
-	w := scratches.Get().(*scratch)
-	defer scratches.Put(w)
+	w := sub.s.scratches.Get().(*scratch)
+	defer sub.s.scratches.Put(w)
 	w.entries = w.entries[:0]
 	for e := range sub.image {
 		if len(w.entries) == entriesPerRecord {
