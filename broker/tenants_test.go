@@ -72,6 +72,17 @@ var sharedLimits = []sharedLimit{
 	{name: "timers", exhaust: fillsTimers.exhaust, served: fillsTimers.servedAcrossRestarts},
 	{name: "deleted topics", exhaust: fillsTombstones.exhaust, served: fillsTombstones.servedAcrossRestarts},
 
+	// What services do or remember; see tenantswork_test.go.
+	{name: "open transactions", shrink: fewSessions, exhaust: fillsTransactions.exhaust, served: fillsTransactions.servedAcrossRestarts},
+	{name: "recalls", settings: []string{"recallMessageEnable=true"}, exhaust: fillsRecalls.exhaust,
+		served: fillsRecalls.servedAcrossRestarts},
+	{name: "idempotence", shrink: smallIdempotence, exhaust: exhaustIdempotence, served: storesNoDuplicate},
+	{name: "unused queues", shrink: func(m *budget.Memory) { m.Holds = 16 << 10 }, exhaust: exhaustUnusedQueues,
+		served: waitsOnAnUnusedQueue},
+	{name: "reads of the tier", settings: tierSettings("/tier"), options: stallingTier, exhaust: exhaustTier, served: readsTheTier},
+
+	// Discarded transactions, delayed responses, and POP's results and copiers are tested in their
+	// packages. For label sets, see TestOneUsersLabelSetsLeaveRoomForAnothers in cli.
 	// The disk needs a file system of its own; see TestNoUserCanFillTheDisk.
 }
 

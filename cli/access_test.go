@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -80,4 +81,34 @@ func TestHTTPShowsAccountsAndLimitsGuesses(t *testing.T) {
 		}
 	}
 	t.Error("all guesses were checked")
+}
+
+// The topics of greedy come first, both by name and by age.
+func TestOneUsersLabelSetsLeaveRoomForAnothers(t *testing.T) {
+	s := startServer(t, "authenticationEnabled=true", "authorizationEnabled=true", "metricsOtelCardinalityLimit=4",
+		`initAuthenticationUser={"username":"root","password":"hunter2"}`)
+	login := func(user string) {
+		conn, err := client.Security{Credentials: wire.Credentials{AccessKey: user, SecretKey: "hunter2"}}.
+			Dial(t.Context(), s.addr, wire.EncodingJSON)
+		s.check(err)
+		t.Cleanup(func() { conn.Close() })
+		s.conn = conn
+	}
+	sendAs := func(user, suffixes string) {
+		login("root")
+		s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: user}, `{"password":"hunter2"}`)
+		s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:" + user},
+			`{"policies":[{"entries":[{"resource":"Topic:`+user+`*","actions":["Pub"],"decision":"Allow"}]}]}`)
+		login(user)
+		for _, suffix := range suffixes {
+			s.send(user+string(suffix), 0, "x")
+		}
+	}
+	sendAs("greedy", "ABCDEFGH")
+	sendAs("modest", "AB")
+	_, page := s.get("/metrics", "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("root:hunter2")))
+	series := strings.Join(regexp.MustCompile(`(?m)^rocketmq_messages_in_total.*`).FindAllString(page, -1), "\n")
+	if strings.Count(series, "greedy") != 2 || strings.Count(series, "modest") != 2 {
+		t.Errorf("want two topics of each user:\n%s", series)
+	}
 }

@@ -13,6 +13,8 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/offsets"
+	"peregrine/broker/owners"
+	"peregrine/broker/statefile"
 	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -30,6 +32,7 @@ type fixture struct {
 	clock message.Millis
 	store *store.Store
 	table *offsets.Table
+	usage *owners.Usage // outlives restarts
 	*Service
 	settings Settings
 
@@ -42,6 +45,9 @@ type fixture struct {
 	appended []message.Record // in log order
 	durable  int              // how many of them are synced
 }
+
+// openMax is the number of open transactions that the users of a fixture share.
+const openMax = 8
 
 // check is one CHECK_TRANSACTION_STATE.
 type check struct {
@@ -66,6 +72,8 @@ func newFixture(t *testing.T, settings Settings) *fixture {
 	cfg.Resolve(config.ThisMachine())
 	b := &fixture{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1},
 		dead: map[clients.ConnID]bool{}}
+	b.usage, err = owners.OpenUsage(statelogtest.New(t), statefile.New(b.fs, "usage.json", slog.New(slog.DiscardHandler)), b.now)
+	must(t, err)
 	b.open()
 	t.Cleanup(func() { must(t, b.store.Close(true)) })
 	return b
@@ -82,6 +90,7 @@ func (b *fixture) open() {
 		Logger: quiet, Now: b.now})
 	must(t, err)
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
+		Accounts:     NewAccounts(b.usage, openMax*chargeBytes),
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
 		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
 		ReadQueues: func([]byte) int32 { return 4 }, Logger: quiet, Now: b.now})

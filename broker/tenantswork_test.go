@@ -1,0 +1,150 @@
+package broker
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"sync/atomic"
+
+	"peregrine/broker/owners"
+	"peregrine/broker/timer"
+	"peregrine/internal/budget"
+	"peregrine/internal/message"
+	"peregrine/internal/testutil"
+	"peregrine/store/tiered/objstore"
+	"peregrine/store/tiered/tiertest"
+	"peregrine/wire"
+)
+
+// This file has the rows of sharedLimits for what the broker's services do or remember for a user.
+
+var fillsTransactions = filling{nil, func(c *testClient, user string, i int) *wire.Command {
+	properties := fmt.Sprintf("UNIQ_KEY\x01%d\x02TRAN_MSG\x01true\x02PGROUP\x01PG\x02", i)
+	return c.send(sendHeader(topicOfTenant[user], 0, properties), []byte("x"))
+}, wire.ResponseSystemBusy}
+
+// A recall need not name a timer that exists.
+var fillsRecalls = filling{func(b tenants, user string) {
+	disk, _ := b.fs.DiskUsage("/data")
+	b.startNear(user, owners.Recalls, disk.Total/16-20_000)
+}, func(c *testClient, user string, i int) *wire.Command {
+	topic := topicOfTenant[user]
+	_, handle := timer.AppendHandle(nil, []byte(topic), "test", now()+3600_000, fmt.Append(nil, i))
+	return c.call(wire.RequestRecallMessage, wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: string(handle)}, nil)
+}, wire.ResponseSystemBusy}
+
+func smallIdempotence(m *budget.Memory) { m.Go = 15 * 256 << 10 }
+
+// sendKeys sends the same n messages each time, and returns how many of them were stored.
+func (b tenants) sendKeys(user, topic string, n int) message.QueueOffset {
+	c, q := b.as(user), b.store.Queue(topic, 0)
+	before := q.Next()
+	for i := range n {
+		h := sendHeader(topic, 0, fmt.Sprintf("UNIQ_KEY\x01%d\x02", i))
+		h.BornTimestamp = 1
+		c.mustSend(h, []byte("x"))
+	}
+	return q.Next() - before
+}
+
+// Each of greedy's topics is smaller than the one of modest.
+func exhaustIdempotence(b tenants) {
+	allowAll(b, "greedy")
+	b.admin.setWindow("Other", "3600")
+	testutil.Eventually(b.t, "the end of the rebuild", b.idempotence.Ready)
+	b.sendKeys("modest", "Other", 200)
+	for i := range 60 {
+		if !b.greedy().setWindow(entryName("greedy", i), "3600") {
+			b.t.Fatal("greedy cannot create a topic")
+		}
+		b.sendKeys("greedy", entryName("greedy", i), 1)
+	}
+	if b.sendKeys("greedy", "greedy-0", 1) == 0 {
+		b.t.Fatal("greedy has met no limit")
+	}
+}
+
+func storesNoDuplicate(b tenants) {
+	if n := b.sendKeys("modest", "Other", 200); n > 0 {
+		b.t.Errorf("%d messages were stored again", n)
+	}
+}
+
+// pullCreatesQueue reports whether a held pull gets a queue on which a message would wake it.
+func (b tenants) pullCreatesQueue(user string, i int) bool {
+	topic := entryName(user, i)
+	b.admin.createTopic(topic, 1)
+	h := pullAs(user+"-g", topic)
+	h.SysFlag |= wire.PullSysFlagSuspend
+	h.SuspendTimeoutMillis = 1
+	b.as(user).pull(h)
+	return b.store.LookupQueue([]byte(topic), 0) != nil
+}
+
+func exhaustUnusedQueues(b tenants) {
+	for i := range 30 {
+		if !b.pullCreatesQueue("greedy", i) {
+			return
+		}
+	}
+	b.t.Fatal("greedy has met no limit")
+}
+
+func waitsOnAnUnusedQueue(b tenants) {
+	if !b.pullCreatesQueue("modest", 0) {
+		b.t.Error("the pull of modest has to poll")
+	}
+}
+
+// stallingObjects is a tier whose large reads hang once until is set.
+type stallingObjects struct {
+	objstore.Store
+	until atomic.Value // a context.Context
+}
+
+const stallingBytes = 2000
+
+func stallingTier(o *Options) { o.Objects = &stallingObjects{Store: tiertest.NewMemory()} }
+
+func (s *stallingObjects) Get(ctx context.Context, name string, offset, n int64) ([]byte, error) {
+	if until, ok := s.until.Load().(context.Context); ok && n >= stallingBytes {
+		<-until.Done()
+	}
+	return s.Store.Get(ctx, name, offset, n)
+}
+
+// Greedy asks for more blocks than are fetched at once, with more pulls than may wait.
+func exhaustTier(b tenants) {
+	const blocks = 20
+	body := make([]byte, stallingBytes)
+	_, _ = rand.Read(body)
+	var pulls, searches []byte
+	signer := b.greedy().signer
+	for i := range blocks {
+		topic := entryName("greedy", i)
+		b.admin.createWith(topic, "+reserve.time=1000")
+		at := offsetOf(b.t, b.admin.mustSend(sendHeader(topic, 0, ""), body))
+		pulls, _ = signer.AppendSigned(pulls, longPollOf("greedy-g", topic))
+		searches, _ = signer.AppendSigned(searches, requestFrame(wire.RequestConsumerSendMsgBack, sendBackOf("greedy-g", at, 1), nil))
+	}
+	b.admin.createWith("Other", "+reserve.time=1000")
+	storeOne(b, "modest")
+	b.admin.offload(b.testBroker)
+	b.startOptions.Objects.(*stallingObjects).until.Store(b.t.Context())
+	for _, frames := range [][]byte{pulls, searches} {
+		c := b.greedy()
+		c.signer = nil
+		c.write(bytes.Repeat(frames, 110))
+		cmd := c.receive()
+		for !strings.Contains(string(cmd.Remark), "waiting for the tier") || cmd.Code == int32(wire.ResponseSystemError) {
+			cmd = c.receive() // another limit, or a timeout on a slow machine
+		}
+		expectBusy(b.t, cmd, "user greedy has used its share")
+	}
+}
+
+func readsTheTier(b tenants) {
+	expectRemark(b.t, b.modest().pull(pullAs("modest-g", "Other")), wire.ResponseSuccess, "")
+}
