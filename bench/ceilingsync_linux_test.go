@@ -57,7 +57,7 @@ func TestGroupCommitRespondsAfterSync(t *testing.T) {
 	if _, err := c.Write(all); err != nil {
 		t.Fatal(err)
 	}
-	gate.Await(1)
+	gate.Await(t, 1)
 	var b [1 << 10]byte
 	_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 	if n, err := c.Read(b[:]); !errors.Is(err, os.ErrDeadlineExceeded) {

@@ -47,6 +47,7 @@ func newPipeline(t *testing.T, b *testBroker, inflight int, frame []byte) *pipel
 }
 
 func (p *pipeline) run(requests int) error {
+	_ = p.conn.SetDeadline(time.Now().Add(testutil.Scale(time.Minute, 8*time.Minute))) // a lost response must fail the test
 	have, pending := 0, 0
 	frameSize := len(p.frames) / p.inflight
 	for completed := 0; completed < requests; {

@@ -19,6 +19,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -90,7 +91,7 @@ func (b *grpcBroker) dial(id string, options ...rpc.DialOption) *grpcClient {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(func() { conn.Close() })
-	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), testutil.Scale(90*time.Second, 8*time.Minute))
 	b.t.Cleanup(cancel)
 	ctx = metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", id, "x-mq-language", "DOTNET")
 	return &grpcClient{pb.NewMessagingServiceClient(conn), b.t, conn, ctx}

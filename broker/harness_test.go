@@ -175,7 +175,7 @@ func (c *testClient) write(b []byte) {
 	if c.signer != nil {
 		b, _ = c.signer.AppendSigned(nil, b)
 	}
-	if err := c.WriteRaw(b, 0); err != nil {
+	if err := c.WriteRaw(b, time.Minute); err != nil {
 		c.t.Fatal(err)
 	}
 }

@@ -157,7 +157,7 @@ func (b coldBroker) hang(begin func()) *faultfs.Gate {
 	remove := b.disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "*/commitlog/*", Gate: gate})
 	defer remove()
 	begin()
-	gate.Await(1)
+	gate.Await(b.t, 1)
 	return gate
 }
 

@@ -70,7 +70,7 @@ func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 		gate := newGate(t)
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})()
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
-		gate.Await(1) // the sync of this send is under way
+		gate.Await(t, 1) // the sync of this send is under way
 		if cmd, err := c.ReadCommand(100 * time.Millisecond); err == nil {
 			t.Fatalf("acknowledged before the sync ended: code %d", cmd.Code)
 		}
@@ -88,7 +88,7 @@ func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 		if cmd := c.receive(); cmd.Code != 0 {
 			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
 		}
-		second.Await(1)
+		second.Await(t, 1)
 		if cmd, err := later.ReadCommand(100 * time.Millisecond); err == nil {
 			t.Fatalf("acknowledged by a sync that started too early: code %d", cmd.Code)
 		}

@@ -180,7 +180,7 @@ func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 	if _, err := r.send(rand.New(rand.NewPCG(5, 5)), false); err != nil {
 		t.Fatal(err)
 	}
-	gate.Await(1)
+	gate.Await(t, 1)
 	if r.dispatcher.Stop(time.Now()) {
 		t.Fatal("drained?")
 	}

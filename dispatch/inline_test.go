@@ -82,7 +82,7 @@ func TestInlineRunNeverWaitsForAQueueFile(t *testing.T) {
 	disk.Inject(fault)
 	before := r.dispatcher.LowWater()
 	appendTo("New")
-	gate.Await(1)
+	gate.Await(t, 1)
 
 	// The shard is busy, so even a unit that needs no file has to wait behind it.
 	appendTo("Old")

@@ -74,7 +74,7 @@ func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 			upTo, _ := s.CommitLog().Sync(before)
 			done <- upTo
 		}()
-		gate.Await(1)
+		gate.Await(t, 1)
 		send(t, s, q, "meanwhile")
 		if s.Confirmed() != 0 {
 			t.Errorf("confirmed %d before the sync returned", s.Confirmed())

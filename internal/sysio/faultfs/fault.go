@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 )
 
 // Op is a set of operations of FS, File and Mapping.
@@ -135,12 +136,25 @@ func NewGate() *Gate {
 	return g
 }
 
-// Await blocks until a total of n calls have reached the gate.
-func (g *Gate) Await(n int) {
+// awaitMax is how long Await waits.
+const awaitMax = 30 * time.Second
+
+// Await blocks until a total of n calls have reached the gate. After awaitMax it fails the test,
+// and opens the gate so that the cleanup does not hang either.
+func (g *Gate) Await(t interface {
+	Helper()
+	Fatalf(format string, args ...any)
+}, n int) {
+	t.Helper()
+	timeout := time.AfterFunc(awaitMax, g.Open)
+	defer timeout.Stop()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for g.arrived < n {
+	for g.arrived < n && !g.open {
 		g.changed.Wait()
+	}
+	if g.arrived < n {
+		t.Fatalf("only %d of %d calls reached the gate before it opened, after at most %v", g.arrived, n, awaitMax)
 	}
 }
 

@@ -276,7 +276,7 @@ func TestASlowSyncCoversWhatWasWrittenBeforeIt(t *testing.T) {
 	copy(m.Bytes(), "before")
 	done := make(chan error, 1)
 	go func() { done <- m.SyncRange(0, 2*sysio.PageSize) }()
-	gate.Await(1)
+	gate.Await(t, 1)
 	copy(m.Bytes()[sysio.PageSize:], "during")
 	select {
 	case err := <-done:
