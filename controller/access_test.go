@@ -52,6 +52,29 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 	}
 }
 
+func TestBoundRequestIsServedOnce(t *testing.T) {
+	t.Parallel()
+	k := startVerifying(t, 1)
+	conn, err := client.Dial(k.nodes[0].Addr(), wire.EncodingJSON, time.Minute)
+	must(t, err)
+	defer conn.Close()
+	send := func(nonce string, want int32) *wire.Command {
+		signer := wire.NewSigner(wire.Credentials{AccessKey: "root"})
+		signer.Binding = &wire.Binding{Receiver: wire.ReceiverAny, Nonce: nonce, Sequence: 1}
+		frame, err := signer.AppendSigned(nil, wire.AppendRequest(nil, wire.EncodingJSON, 1005, 1, 0, wire.LanguageGo, wire.Version, nil, nil))
+		must(t, err)
+		must(t, conn.WriteRaw(frame, time.Minute))
+		response, err := conn.ReadCommand(time.Minute)
+		if err != nil || response.Code != want {
+			t.Fatalf("%+v, %v; want code %d", response, err, want)
+		}
+		return response
+	}
+	nonce := wire.NonceOf(send("", 16))
+	send(nonce, 0)
+	send(nonce, 16)
+}
+
 func TestStrangersCannotDisplaceAHandshake(t *testing.T) {
 	t.Parallel()
 	k := startVerifying(t, 1)

@@ -25,6 +25,7 @@ type conn struct {
 	socket    *tlsconfig.Incoming
 	remote    netip.AddrPort
 	serial    uint64
+	challenge wire.Challenge
 	node      bool        // it has passed the node handshake
 	essential atomic.Bool // it is a node's, or carries Raft or the heartbeats of a registered broker
 }
@@ -132,7 +133,7 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 	}
 	requests := make(chan struct{}, connRequestsMax)
 	for ; ; from.extendDeadline() {
-		request, err := readRequest(in)
+		request, err := c.readFreshRequest(from, in, respond)
 		if err != nil {
 			return
 		}
@@ -173,6 +174,25 @@ func (c *conn) extendDeadline() {
 		deadline = time.Time{} // it could pass while this process is frozen; TCP keep-alive suffices
 	}
 	_ = c.socket.SetReadDeadline(deadline)
+}
+
+// readFreshRequest returns the next request that passes the connection's wire.Challenge.
+func (c *Controller) readFreshRequest(from *conn, in io.Reader, respond func(*wire.Command, wire.Reply)) (*wire.Command, error) {
+	for {
+		request, err := readRequest(in)
+		if err != nil {
+			return nil, err
+		}
+		rejection := from.challenge.Check(request)
+		if rejection == nil {
+			return request, nil
+		}
+		respond(request, rejection.Reply())
+		if rejection == wire.ErrReplayed {
+			c.logger.Warn("refused a replayed request", "remote", from.remote, "code", request.Code)
+			return nil, rejection
+		}
+	}
 }
 
 // readRequest returns the next request, which the caller owns.

@@ -3,6 +3,7 @@
 package interop
 
 import (
+	"bytes"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -10,7 +11,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -272,11 +275,55 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	inner := wireclient.Security{Credentials: wire.Credentials{AccessKey: "inner", SecretKey: "inner-secret"}}
 	expectDenied(t, inner, master.addr(), wireclient.Request{Code: wire.RequestAuthListUser})
 
-	// The request of an admin command is served only once.
-	tap, toMaster := startTap(t, master.addr())
-	_, err := dialSigned(t, tap, "root", "root-secret").Do(wireclient.Request{Code: 28, Receiver: "broker-a"}, replicaWait)
-	must(t, errors.Join(err, unless(toMaster.Count("commitLogMaxOffset") > 0, "denied")))
-	replayAs(t, master, toMaster.String(), wire.RequestGetBrokerRuntimeInfo, wire.RequestAuthListUser)
+	// The request of an admin command is served only once, by all replicas and across restarts.
+	create := wireclient.Request{Code: wire.RequestUpdateAndCreateSubscriptionGroup, Body: []byte(`{"groupName":"G"}`), Receiver: "broker-a"}
+	query := wireclient.Request{Code: wire.RequestGetBrokerHAStatus, Receiver: "broker-a"}
+	captured := slices.Concat(captureBound(t, slave, create), captureBound(t, master, query))
+	expectNoReplay(t, captured, master.addr(), slave.addr())
+	master.kill()
+	expectNoReplay(t, captured, master.start().addr())
+}
+
+// captureBound sends r several times at once, as the admin commands do, and returns the frames.
+func captureBound(t *testing.T, to *replica, r wireclient.Request) (frames [][]byte) {
+	tap, seen := startTap(t, to.addr())
+	conn, err := to.security.Dial(t.Context(), tap, wire.EncodingJSON)
+	must(t, err)
+	c := wireclient.New(conn, wireclient.Options{})
+	defer c.Close()
+	var calls sync.WaitGroup
+	for range 4 {
+		calls.Go(func() {
+			if response, err := c.Do(t.Context(), r); err != nil || response.Code != 0 {
+				t.Errorf("request %d: %+v, %v", r.Code, response, err)
+			}
+		})
+	}
+	calls.Wait()
+	for rest := []byte(seen.String()); len(rest) > 0; {
+		frame, size, err := wire.SplitFrame(rest)
+		must(t, err)
+		if bytes.Contains(frame, []byte("Signature")) {
+			frames = append(frames, rest[:size])
+		}
+		rest = rest[size:]
+	}
+	must(t, unless(len(frames) > 4, "%d frames", len(frames)))
+	return frames
+}
+
+// expectNoReplay requires that each server denies all the frames, in their order on one connection.
+func expectNoReplay(t *testing.T, frames [][]byte, addrs ...string) {
+	t.Helper()
+	for _, addr := range addrs {
+		conn := dialSigned(t, addr, "", "")
+		for _, frame := range frames {
+			must(t, conn.WriteRaw(frame, replicaWait))
+			if response, err := conn.ReadCommand(replicaWait); err != nil || wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
+				t.Errorf("a replay to %s: %+v, %v", addr, response, err)
+			}
+		}
+	}
 }
 
 // replayAs requires that the first signed request in some traffic is denied with each of the codes.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -32,9 +33,8 @@ const RemarkOtherReceiver = "the request was signed for another server."
 // Binding ties a signature to one use.
 type Binding struct {
 	Receiver string
-	Time     int64  // Unix milliseconds
-	Session  uint64 // random, for each connection
-	Sequence uint32 // counts the requests of the session, from 1
+	Nonce    string // from the connection's Challenge; empty until the server has sent one
+	Sequence uint64 // rises with each request of the connection, from 1
 }
 
 // encode returns the value of BindingField, which ends with a digest of the names and the lengths
@@ -48,7 +48,7 @@ func (b *Binding) encode(code RequestCode, fields ExtTable) []byte {
 	}
 	slices.Sort(layout)
 	digest := sha256.Sum256([]byte(strings.Join(layout, "")))
-	return fmt.Appendf(nil, "%s%d %d %d %+q %d %x", BindingPrefix, b.Time, b.Session, b.Sequence, b.Receiver, code, digest[:16])
+	return fmt.Appendf(nil, "%s%+q %d %+q %d %x", BindingPrefix, b.Nonce, b.Sequence, b.Receiver, code, digest[:16])
 }
 
 // bindingBytesMax bounds the value of BindingField.
@@ -57,9 +57,76 @@ const bindingBytesMax = 2048
 // ParseBinding decodes a value of BindingField. ok is false unless it was made for the code and the
 // fields of cmd.
 func ParseBinding(value []byte, cmd *Command) (b Binding, ok bool) {
+	b, ok = scanBinding(value)
+	return b, ok && slices.Equal(value, b.encode(RequestCode(cmd.Code), cmd.ExtTable()))
+}
+
+func scanBinding(value []byte) (b Binding, ok bool) {
 	if len(value) > bindingBytesMax {
 		return b, false
 	}
-	_, err := fmt.Sscanf(string(value), BindingPrefix+"%d %d %d %q", &b.Time, &b.Session, &b.Sequence, &b.Receiver)
-	return b, err == nil && slices.Equal(value, b.encode(RequestCode(cmd.Code), cmd.ExtTable()))
+	_, err := fmt.Sscanf(string(value), BindingPrefix+"%q %d %q", &b.Nonce, &b.Sequence, &b.Receiver)
+	return b, err == nil
+}
+
+// IsForApache reports whether a node has made b for a server that is no node.
+func (b *Binding) IsForApache() bool { return strings.HasPrefix(b.Receiver, ReceiverApache) }
+
+// Challenge makes a bound request valid once, and on one connection. As in HTTP Digest
+// authentication, the server rejects a request without a nonce and names one, and the client signs
+// again. So Apache RocketMQ sees no request that it does not know.
+//
+// It needs no password, and belongs to the server that has accepted the client's connection, even
+// if another one checks the signature. The zero value is ready. It is not safe for concurrent use.
+type Challenge struct {
+	nonce    string
+	sequence uint64 // of the latest request
+}
+
+const remarkChallenge = "sign the request again with the nonce "
+
+// ErrReplayed rejects a bound request that was made for another connection, or has been seen.
+var ErrReplayed = NewError(ResponseNoPermission, "the signature has been used already, or was made for another connection.")
+
+// Check must see each request of the connection once, in order. It returns nil, ErrReplayed, or a
+// rejection for NonceOf.
+//
+// hot: 0 allocs for a request without a Binding.
+func (c *Challenge) Check(cmd *Command) *Error {
+	fields := cmd.ExtTable()
+	for i := range fields {
+		// If the field is renamed, or repeated with another value, the signature is refused.
+		if string(fields.Key(i)) == BindingField {
+			return c.checkValue(fields.Value(i))
+		}
+	}
+	return nil
+}
+
+func (c *Challenge) checkValue(value []byte) *Error {
+	b, ok := scanBinding(value)
+	switch {
+	case !ok:
+		return ErrReplayed
+	case b.IsForApache():
+		return nil // access control refuses it, and without that the signature means nothing
+	case b.Nonce == "":
+		if c.nonce == "" {
+			c.nonce = rand.Text()
+		}
+		return NewError(ResponseNoPermission, remarkChallenge+c.nonce)
+	case b.Nonce != c.nonce || b.Sequence <= c.sequence:
+		return ErrReplayed
+	}
+	c.sequence = b.Sequence
+	return nil
+}
+
+// NonceOf returns the nonce that a response asks for, or "".
+func NonceOf(response *Command) string {
+	nonce, found := strings.CutPrefix(string(response.Remark), remarkChallenge)
+	if !found || ResponseCode(response.Code) != ResponseNoPermission {
+		return ""
+	}
+	return nonce
 }

@@ -79,7 +79,6 @@ type Table struct {
 	node     *User // see Node
 	peers    *tlsconfig.Peers
 	reserved string // the inner user's name, unless clients may sign as that user
-	replays  replays
 	now      func() message.Millis
 
 	users atomic.Pointer[userSet]   // those of ACL 2.0

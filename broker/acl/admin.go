@@ -80,7 +80,7 @@ func (t *Table) DeleteUser(by *Call, name string) *wire.Error {
 // mqadmin copies. Our own commands need none, and a false broker could relay their request.
 func (t *Table) Users(by *Call, match func(name string) bool) []wire.UserInfo {
 	list := slices.DeleteFunc(t.Export().Users, func(u wire.UserInfo) bool { return !match(u.Username) })
-	for i := 0; i < len(list) && (!by.user.super || by.binding != nil); i++ {
+	for i := 0; i < len(list) && (!by.user.super || by.isBound); i++ {
 		list[i].Password = ""
 	}
 	return list

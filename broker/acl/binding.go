@@ -1,12 +1,7 @@
 package acl
 
 import (
-	"cmp"
-	"maps"
 	"net/netip"
-	"slices"
-	"sync"
-	"time"
 
 	"peregrine/internal/account"
 	"peregrine/internal/tlsconfig"
@@ -32,7 +27,8 @@ func (v *Verifier) isBound(cmd *wire.Command) bool {
 	return rest == ""
 }
 
-// checkBinding applies wire.Binding to a request whose signature is valid.
+// checkBinding applies wire.Binding to a request whose signature is valid. The wire.Challenge of
+// the client's connection has checked its nonce.
 //
 // hot: 0 allocs for a request without one.
 func (c *Call) checkBinding(v *Verifier, cmd *wire.Command) *wire.Error {
@@ -49,78 +45,11 @@ func (c *Call) checkBinding(v *Verifier, cmd *wire.Command) *wire.Error {
 	switch {
 	case !ok || string(fields.Key(first)) != wire.BindingField:
 		return c.reject(name, "the signature was made for another request.")
-	case b.Receiver != wire.ReceiverAny && b.Receiver != t.cfg.BrokerName:
+	case b.IsForApache(), b.Receiver != wire.ReceiverAny && b.Receiver != t.cfg.BrokerName:
 		return c.reject(name, wire.RemarkOtherReceiver)
-	case time.UnixMilli(int64(t.now())).Sub(time.UnixMilli(b.Time)).Abs() > bindingWindow:
-		return c.reject(name, "the time of the signature is off by more than "+bindingWindow.String()+"; check both clocks.")
 	}
-	c.binding = new(b)
+	c.isBound = true
 	return nil
-}
-
-// CheckReplay refuses a bound request that was seen before. A request may be authenticated again
-// after it has waited, so this is a step of its own, to be taken once.
-//
-// hot: 0 allocs for a request without a binding.
-func (c *Call) CheckReplay() *wire.Error {
-	if c.binding == nil || c.rule.table.replays.admit(c.Username(), c.binding) {
-		return nil
-	}
-	return c.reject(c.Username(), "the signature has been used already.")
-}
-
-// replays remembers the bindings that were used. Each user has its own, so that none can make
-// another's be forgotten.
-type replays struct {
-	mu     sync.Mutex // leaf
-	byUser map[string]*sessions
-}
-
-type sessions struct {
-	byID      map[uint64]*session
-	forgotten int64 // the latest time in an evicted session
-}
-
-type session struct {
-	after  int64 // sessions.forgotten when it was added
-	latest int64
-	// highest is indexed by sequence number modulo its length, since requests are reordered.
-	highest [bindingReorderMax]uint32
-}
-
-func (r *replays) admit(user string, b *wire.Binding) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.byUser == nil {
-		r.byUser = map[string]*sessions{}
-	}
-	all := r.byUser[user]
-	if all == nil {
-		all = &sessions{byID: map[uint64]*session{}}
-		r.byUser[user] = all
-	}
-	s := all.byID[b.Session]
-	if s == nil {
-		s = &session{after: all.forgotten}
-	}
-	highest := &s.highest[b.Sequence%bindingReorderMax]
-	if b.Time <= s.after || b.Sequence <= *highest {
-		return false
-	}
-	*highest = b.Sequence
-	s.latest = max(s.latest, b.Time)
-	all.byID[b.Session] = s
-	if len(all.byID) > bindingSessionsMax {
-		all.evictOldest()
-	}
-	return true
-}
-
-func (all *sessions) evictOldest() {
-	byAge := func(a, b uint64) int { return cmp.Compare(all.byID[a].latest, all.byID[b].latest) }
-	oldest := slices.MinFunc(slices.Collect(maps.Keys(all.byID)), byAge)
-	all.forgotten = max(all.forgotten, all.byID[oldest].latest)
-	delete(all.byID, oldest)
 }
 
 func (t *Table) admitNodes(peers *tlsconfig.Peers) {
@@ -147,8 +76,5 @@ func (t *Table) Controller(cmd *wire.Command, source netip.AddrPort, isChange bo
 		rule = &Rule{table: t, name: "controller change", actions: Update, cluster: true, super: true, audited: true}
 	}
 	c, err := rule.remoting(new(Verifier), cmd, source)
-	if err == nil {
-		err = c.CheckReplay()
-	}
 	return &c, err
 }

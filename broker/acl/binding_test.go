@@ -2,7 +2,6 @@ package acl
 
 import (
 	"testing"
-	"time"
 
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
@@ -24,14 +23,17 @@ func bind(t testing.TB, b wire.Binding) (binding, signature string) {
 
 func TestBoundSignatureHasOneUse(t *testing.T) {
 	f := open(t, faultfs.New(), ".", append([]string{"brokerName=root-a"}, enabled...)...)
-	now := time.Now().UnixMilli()
-	binding, signature := bind(t, wire.Binding{Receiver: "root-a", Time: now, Sequence: 1})
+	var challenge wire.Challenge
+	first, _ := bind(t, wire.Binding{Receiver: "root-a", Sequence: 1})
+	asked := challenge.Check(commandOf(t, wire.RequestAuthGetUser, 513, "", wire.BindingField, first))
+	nonce := wire.NonceOf(&wire.Command{Code: int32(asked.Code), Remark: []byte(asked.Remark)})
+	binding, signature := bind(t, wire.Binding{Receiver: "root-a", Nonce: nonce, Sequence: 1})
 	try := func(want bool, code wire.RequestCode, body string, fields ...string) *Call {
 		t.Helper()
 		cmd := commandOf(t, code, 513, body, append(fields, "AccessKey", "root", "Signature", signature)...)
 		c, err := f.Remoting(new(Verifier), cmd, local)
 		if err == nil {
-			err = c.CheckReplay()
+			err = challenge.Check(cmd)
 		}
 		if (err == nil) != want {
 			t.Fatalf("%d %q: %v", code, fields, err)
@@ -51,31 +53,19 @@ func TestBoundSignatureHasOneUse(t *testing.T) {
 	}
 	try(false, get, "", field, binding, "username", "ab")
 
-	for _, b := range []wire.Binding{{Receiver: "b", Time: now}, {Receiver: "*", Time: now - 3600e3}, {Receiver: "*", Time: now + 3600e3}} {
+	next, _ := bind(t, wire.Binding{Receiver: "root-a", Nonce: nonce, Sequence: 2})
+	try(false, get, "", field, next, field, binding, "username", "ab")
+	try(false, get, "", field, binding, field, next, "username", "ab")
+
+	for _, b := range []wire.Binding{{Receiver: "b", Nonce: nonce}, {Receiver: "*"}, {Receiver: "*", Nonce: "other"}, {Receiver: "apache:a"}} {
 		b.Sequence = 2
 		binding, signature = bind(t, b)
 		try(false, get, "", field, binding, "username", "ab")
 	}
 }
 
-func TestForgottenSessionsCannotBeReplayed(t *testing.T) {
-	var r replays
-	for _, isNew := range []bool{true, false} {
-		for i := range 3 * bindingSessionsMax {
-			for _, sequence := range []uint32{2, 1, 1 + bindingReorderMax} {
-				if r.admit("u", &wire.Binding{Time: int64(i + 1), Session: uint64(i), Sequence: sequence}) != isNew {
-					t.Fatalf("session %d, request %d: want %v", i, sequence, isNew)
-				}
-			}
-		}
-	}
-	if n := len(r.byUser["u"].byID); n != bindingSessionsMax {
-		t.Errorf("%d sessions", n)
-	}
-}
-
 func FuzzBinding(f *testing.F) {
-	valid, _ := bind(f, wire.Binding{Receiver: "é \"", Time: 1, Session: 2, Sequence: 3})
+	valid, _ := bind(f, wire.Binding{Receiver: "é \"", Nonce: "n", Sequence: 3})
 	f.Add(valid)
 	cmd := commandOf(f, wire.RequestAuthGetUser, 513, "", "AccessKey", "root", "username", "ab")
 	f.Fuzz(func(t *testing.T, value string) {

@@ -14,7 +14,7 @@ import (
 type Call struct {
 	Principal
 	source  netip.AddrPort
-	binding *wire.Binding // nil if the signature has none
+	isBound bool // the signature has a wire.Binding
 
 	// For the audit log, which is not rate limited and so records only permitted requests.
 	permitted bool

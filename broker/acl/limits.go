@@ -26,14 +26,3 @@ const (
 	plainPollInterval = time.Second
 	plainFilesMax     = 1000
 )
-
-// Limits of wire.Binding.
-const (
-	// bindingWindow is how far its time may be from ours.
-	bindingWindow = 15 * time.Minute
-	// bindingSessionsMax bounds the sessions of one user that are remembered. A request from
-	// before the last one of a forgotten session is refused.
-	bindingSessionsMax = 128
-	// bindingReorderMax is how many later requests of its session may overtake a request.
-	bindingReorderMax = 256
-)

@@ -9,6 +9,7 @@ import (
 	"peregrine/internal/linked"
 	"peregrine/netio"
 	"peregrine/netio/h2"
+	"peregrine/wire"
 )
 
 // conn is a client's connection, or a link that another node has opened for one. It belongs to its
@@ -37,6 +38,7 @@ type conn struct {
 	held      account.Part
 
 	// Remoting.
+	challenge    wire.Challenge
 	registration registration
 	asked        map[int32]question // by the opaque that the client was given
 	lastAsked    int32

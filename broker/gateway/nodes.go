@@ -32,6 +32,23 @@ func (c *conn) refuseStranger(cmd *wire.Command) (refused bool) {
 	return refused
 }
 
+// refuseReplay rejects a bound request unless it is new and was signed for this connection. A
+// master relies on that for what arrives on a link, so it is done even without access control here.
+//
+// hot: 0 allocs for a request without a wire.Binding.
+func (c *conn) refuseReplay(cmd *wire.Command) (refused bool) {
+	err := c.challenge.Check(cmd)
+	if err == nil {
+		return false
+	}
+	c.reject(cmd, err.Code, err.Remark)
+	if err == wire.ErrReplayed {
+		c.loop.gateway.o.Logger.Warn("refused a replayed request", "remote", c.net.Source, "code", cmd.Code)
+		c.net.Penalize()
+	}
+	return true
+}
+
 // linksNeedNodes reports whether both ends of a link must be verified nodes. It carries the
 // signatures of a client, and vouches for its address.
 func (g *Gateway) linksNeedNodes() bool {

@@ -81,6 +81,7 @@ func (c *conn) receiveCommand(frame []byte) {
 	case cmd == nil:
 	case cmd.IsResponse():
 		c.receiveAnswer(cmd, frame)
+	case c.refuseReplay(cmd):
 	case c.client.Port == frontend.PortNamesrv:
 		c.toNode(cmd, frame)
 	case c.client.Proxied:

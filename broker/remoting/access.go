@@ -33,7 +33,7 @@ func (c *conn) deny(cmd *wire.Command, err *wire.Error) {
 // hot: 0 allocs on success.
 func (c *conn) admit(cmd *wire.Command) bool {
 	ls := c.loop
-	call, err := c.authenticate(&ls.verifier, cmd, true)
+	call, err := c.authenticate(&ls.verifier, cmd)
 	if err != nil {
 		c.deny(cmd, err)
 	}
@@ -60,28 +60,24 @@ func (r *pullRequest) reauthorize(c *netio.Conn) *wire.Error {
 }
 
 // authorize admits a request on a control worker. The call is nil without access control.
-func (c *conn) authorize(w *workerState, cmd *wire.Command, isNew bool) (*acl.Call, *wire.Error) {
+func (c *conn) authorize(w *workerState, cmd *wire.Command) (*acl.Call, *wire.Error) {
 	if c.server.access == nil {
 		return nil, nil
 	}
-	call, err := c.authenticate(&w.verifier, cmd, isNew)
+	call, err := c.authenticate(&w.verifier, cmd)
 	if acl.IsGuess(err) {
 		c.loop.Post(frontend.TaskFunc(c.Net.Penalize))
 	}
 	return &call, err
 }
 
-// authenticate judges a request. isNew is false if that has been done before.
+// authenticate judges a request.
 //
 // hot: 0 allocs on success.
-func (c *conn) authenticate(v *acl.Verifier, cmd *wire.Command, isNew bool) (acl.Call, *wire.Error) {
+func (c *conn) authenticate(v *acl.Verifier, cmd *wire.Command) (acl.Call, *wire.Error) {
 	if c.Net.Node {
 		return c.server.access.Node(cmd, c.Net.Source)
 	}
 	v.Established = c.Net.Account()
-	call, err := c.server.access.Remoting(v, cmd, c.Net.Source)
-	if err == nil && isNew {
-		err = call.CheckReplay()
-	}
-	return call, err
+	return c.server.access.Remoting(v, cmd, c.Net.Source)
 }

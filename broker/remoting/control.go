@@ -20,8 +20,6 @@ type controlJob struct {
 	conn  *conn
 	frame []byte
 	to    sender
-
-	isRepeated bool // it has run before, and has waited for the tier
 }
 
 // workerState is the scratch space of one control worker.
@@ -157,16 +155,14 @@ func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (response *n
 		}
 		response, later = c.finish()
 	}()
-	isNew := !j.isRepeated && !j.conn.servesOnLoop(wire.RequestCode(cmd.Code))
-	j.isRepeated = true
-	c.run(j.to, isNew)
+	c.run(j.to)
 	return nil, false // the deferred function sets the results, with or without a panic
 }
 
 // run authorizes the request and passes it to whatever serves its code.
-func (c *controlCall) run(from sender, isNew bool) {
+func (c *controlCall) run(from sender) {
 	s := c.conn.server
-	access, denial := c.conn.authorize(c.state, c.cmd, isNew)
+	access, denial := c.conn.authorize(c.state, c.cmd)
 	if denial != nil {
 		c.reply = denial.Reply()
 		return

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/tlsconfig"
@@ -39,6 +40,10 @@ type Client struct {
 	open    context.Context // canceled, with the cause, when the connection closes
 	cancel  context.CancelCauseFunc
 	loops   sync.WaitGroup
+	nonce   atomic.Value // the string from the server's wire.Challenge
+	// signing has capacity 1, and is held from the signature of a bound request until writeLoop has
+	// it, because the server insists on their order.
+	signing chan struct{}
 
 	mu      sync.Mutex // guards pending
 	pending map[int32]chan *wire.Command
@@ -57,6 +62,7 @@ func New(conn *Conn, options Options) *Client {
 		options.Handler = func(*Client, *wire.Command) wire.Reply { return wire.Reply{Code: wire.ResponseRequestCodeNotSupported} }
 	}
 	c := &Client{conn: conn, options: options, writes: make(chan write), pending: map[int32]chan *wire.Command{}}
+	c.signing = make(chan struct{}, 1)
 	c.open, c.cancel = context.WithCancelCause(context.Background())
 	c.loops.Go(c.readLoop)
 	c.loops.Go(c.writeLoop)
@@ -80,6 +86,17 @@ func (c *Client) IsNode() bool { return c.conn.isNode }
 // Do sends r and returns its response, whatever the response code. The caller owns the response.
 // If ctx ends first, the error matches ctx.Err() and the server may still execute the request.
 func (c *Client) Do(ctx context.Context, r Request) (*wire.Command, error) {
+	r.nonce, _ = c.nonce.Load().(string)
+	response, err := c.send(ctx, r, 0)
+	// A request with a nonce is never signed again: it may have been served, and the challenge forged.
+	if err != nil || r.Receiver == "" || r.nonce != "" {
+		return response, err
+	}
+	r.nonce = wire.NonceOf(response)
+	if r.nonce == "" {
+		return response, nil
+	}
+	c.nonce.Store(r.nonce)
 	return c.send(ctx, r, 0)
 }
 
@@ -105,21 +122,19 @@ func (c *Client) send(ctx context.Context, r Request, flag int32) (*wire.Command
 		defer cancel()
 	}
 	opaque := c.conn.NextOpaque()
-	frame, err := c.conn.encode(nil, r, opaque, flag)
-	w, result := write{frame: frame}, make(chan *wire.Command, 1)
+	result := make(chan *wire.Command, 1)
+	var written chan *wire.Command
 	if flag == wire.FlagOneway {
-		w.done = result
+		written = result
 	} else {
 		c.mu.Lock()
 		c.pending[opaque] = result
 		c.mu.Unlock()
 		defer c.takePending(opaque)
 	}
-	err = cmp.Or(err, ctx.Err())
-	for writes := c.writes; err == nil; {
+	err := c.enqueue(ctx, r, opaque, flag, written)
+	if err == nil {
 		select {
-		case writes <- w:
-			writes = nil
 		case response := <-result:
 			return response, nil
 		case <-ctx.Done():
@@ -133,6 +148,30 @@ func (c *Client) send(ctx context.Context, r Request, flag int32) (*wire.Command
 		return response, nil
 	default:
 		return nil, fmt.Errorf("request %d to %s: %w", r.Code, c.conn.conn.RemoteAddr(), err)
+	}
+}
+
+// enqueue encodes r and passes it to writeLoop. done is that of write.
+func (c *Client) enqueue(ctx context.Context, r Request, opaque, flag int32, done chan *wire.Command) error {
+	if r.Receiver != "" {
+		select {
+		case c.signing <- struct{}{}:
+			defer func() { <-c.signing }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	frame, err := c.conn.encode(nil, r, opaque, flag)
+	if err := cmp.Or(err, ctx.Err()); err != nil {
+		return err
+	}
+	select {
+	case c.writes <- write{frame, done}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-c.Done():
+		return context.Cause(c.open)
 	}
 }
 

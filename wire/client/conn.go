@@ -35,8 +35,11 @@ type Request struct {
 	Code   wire.RequestCode
 	Header any // nil, or a struct (or pointer to one) with `wire` tags
 	Body   []byte
-	// Receiver, if set, binds the signature to this one use; see wire.Binding.
+	// Receiver, if set, binds the signature to this one use; see wire.Binding. Only Client.Do
+	// answers the wire.Challenge that this causes.
 	Receiver string
+
+	nonce string
 }
 
 // Send returns a SEND_MESSAGE_V2 request, or SEND_BATCH_MESSAGE if h.Batch is set.
@@ -65,7 +68,7 @@ func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err 
 	}
 	if signer := wire.NewSigner(c.credentials); signer != nil && len(buf) <= wire.MaxFrameSize {
 		if receiver := cmp.Or(c.receiver, r.Receiver); receiver != "" {
-			signer.Binding = &wire.Binding{Receiver: receiver, Time: time.Now().UnixMilli(), Session: c.session, Sequence: uint32(opaque)}
+			signer.Binding = &wire.Binding{Receiver: receiver, Nonce: r.nonce, Sequence: c.sequence.Add(1)}
 		}
 		buf, err = signer.AppendSigned(nil, buf)
 	}
@@ -91,8 +94,8 @@ type Conn struct {
 	frame  frame
 
 	credentials wire.Credentials
-	receiver    string // overrides Request.Receiver
-	session     uint64
+	receiver    string        // overrides Request.Receiver
+	sequence    atomic.Uint64 // of the latest wire.Binding
 	isNode      bool
 }
 

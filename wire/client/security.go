@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"math/rand/v2"
 	"net"
 
 	"peregrine/internal/sysio"
@@ -39,7 +38,6 @@ func (s Security) Dial(ctx context.Context, addr string, enc wire.Encoding) (*Co
 		return conn, nil
 	}
 	conn.credentials = s.Credentials
-	conn.session = rand.Uint64()
 	if s.Peers.HasIdentity() {
 		conn.receiver = wire.ReceiverApache + addr
 	}
