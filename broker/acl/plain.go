@@ -152,6 +152,7 @@ func (t *Table) migrate(sources []plainSource, users userSet) error {
 		}
 		if users[a.AccessKey] == u && (*t.users.Load())[a.AccessKey] == nil {
 			t.logger.Info(AuditMessage, "request", "migrateAuthFromV1Enabled", "what", wire.SubjectUser+a.AccessKey)
+			t.warnIfWeak(a.AccessKey, a.SecretKey)
 		}
 	}
 	return nil
@@ -173,7 +174,12 @@ func (t *Table) enforcePlain(sources []plainSource) error {
 			return err
 		}
 	}
-	t.plain.Store(next)
+	previous := t.plain.Swap(next)
+	for _, a := range file.Accounts {
+		if old := previous.users[a.AccessKey]; old == nil || old.info.Password != a.SecretKey {
+			t.warnIfWeak(a.AccessKey, a.SecretKey)
+		}
+	}
 	t.announceChange()
 	return nil
 }

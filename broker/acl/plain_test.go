@@ -63,6 +63,23 @@ func write(t testing.TB, disk *faultfs.FS, path, text string) *faultfs.FS {
 var appRequests = []string{"Pub Topic:T", "Sub Topic:T", "Sub Topic:read", "!Pub Topic:read", "!Pub Topic:closed", "!Sub Topic:closed",
 	"Sub Group:G", "Pub Topic:%RETRY%G", "!Sub Group:H", "!Create Topic:T", "!Get Cluster:DefaultCluster"}
 
+func TestWeakAccountsGetOneWarning(t *testing.T) {
+	const accounts = "accounts: [{accessKey: weak, secretKey: 12345678}, {accessKey: changed, secretKey: u7Hq0xLm3RtZ9wKd}]"
+	migrated := open(t, write(t, faultfs.New(), plainPath, accounts), "/home", migrating...)
+	if migrated.log.Count("user=weak") != 1 || migrated.log.Count("user=changed") != 0 {
+		t.Errorf("after a migration:\n%s", migrated.log)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		disk := write(t, faultfs.New(), plainPath, accounts)
+		f := open(t, disk, "/home", plainEnabled...)
+		write(t, disk, plainPath, strings.Replace(accounts, "u7Hq0xLm3", "", 1))
+		time.Sleep(3 * plainPollInterval)
+		if f.log.Count("weak password") != 2 || f.log.Count("user=changed") != 1 {
+			t.Errorf("after a reload:\n%s", f.log)
+		}
+	})
+}
+
 func TestPlainACL(t *testing.T) {
 	disk := write(t, faultfs.New(), plainPath, plainSample)
 	write(t, disk, "/home/conf/acl/more/x.yaml", "accounts: [{accessKey: more, secretKey: secret}, {accessKey: app, secretKey: other}]")
