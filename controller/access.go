@@ -40,9 +40,9 @@ func (c *Controller) authorize(from *conn, request *wire.Command) (done func(wir
 		return nil, reject(wire.ResponseNoPermission, "%s is %v", from.ip(), tlsconfig.ErrNotNode)
 	case c.options.Authorize != nil:
 		return c.options.Authorize(request, from.remote, may.isChange)
-	case may.isChange && !c.allowed.Contains(from.ip()):
-		return nil, reject(wire.ResponseNoPermission, "without access control, only the hosts in peregrine.controllerAllow "+
-			"may change the controller")
+	case may.isChange:
+		return nil, reject(wire.ResponseNoPermission, "without access control, only a node may change the controller; "+
+			"run peregrine controller with --as-node, or set authenticationEnabled")
 	}
 	return func(wire.ResponseCode) {}, nil
 }

@@ -29,6 +29,8 @@ func startVerifying(t *testing.T, n int, settings ...string) *cluster {
 func TestListedHostIsOnlyABroker(t *testing.T) {
 	t.Parallel()
 	k := startVerifying(t, 2, "peregrine.apachePeers=127.0.0.1")
+	k.stop(0)
+	k.start(0, "peregrine.controllerAllow=127.0.0.1")
 	dial := func() *client.Conn {
 		conn, err := client.Dial(k.nodes[0].Addr(), wire.EncodingJSON, time.Minute)
 		must(t, err)

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"peregrine/internal/loop"
+	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -35,6 +36,7 @@ type options struct {
 	namesrv                 string
 	onlyCluster, onlyBroker string
 	timeout                 time.Duration
+	asNode                  string // a configuration file, or empty
 	dialFlags               client.Flags
 	security                client.Security // from dialFlags; set by newCluster
 }
@@ -83,6 +85,12 @@ func newCluster(o options) (_ *cluster, err error) {
 	if err != nil {
 		return nil, usageError{err}
 	}
+	if o.asNode != "" {
+		o.security.Peers, err = loadNodeIdentity(o.asNode)
+		if err != nil {
+			return nil, usagef("--as-node: %v", err)
+		}
+	}
 	// With NoRedial, a command waits only once for a server that is down.
 	c := &cluster{options: o, pool: client.NewPool(client.PoolOptions{Security: o.security, Timeout: o.timeout, NoRedial: true})}
 	list := cmp.Or(o.namesrv, os.Getenv("NAMESRV_ADDR"), defaultNamesrv)
@@ -109,6 +117,8 @@ func (c *cluster) connect(b broker) (*client.Client, error) {
 	switch op, _ := errors.AsType[*net.OpError](err); {
 	case err == nil:
 		return conn, nil
+	case errors.Is(err, tlsconfig.ErrNotNode):
+		return nil, fmt.Errorf("--as-node: %w", err)
 	case c.options.security.TLS != nil && (op == nil || op.Op != "dial"):
 		return nil, fmt.Errorf("TLS handshake with %s failed: %w; check --tls-ca, --tls-server-name and its tls.server.mode", b, err)
 	case b.controller:

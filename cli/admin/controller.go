@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/internal/config"
+	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 )
 
@@ -45,9 +48,23 @@ func ControllerCommands() []*cobra.Command {
 	}
 	for _, cmd := range commands {
 		cmd.Flags().StringVarP(&list, "controller", "a", defaultController, "one or more controllers, a `LIST` separated by ;")
+		cmd.Flags().StringVar(&a.options.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")
 		a.addFlags(cmd.Flags())
 	}
 	return commands
+}
+
+// loadNodeIdentity reads the file of a broker, a name server or a controller. In a cluster without
+// users, only that can prove that someone is its administrator.
+func loadNodeIdentity(path string) (*tlsconfig.Peers, error) {
+	cfg, _, _, err := config.LoadNamesrv(path, []string{"enableControllerInNamesrv=false"}, os.ReadFile)
+	if err != nil {
+		return nil, err
+	}
+	if !cfg.HasIdentity() {
+		return nil, fmt.Errorf("%s has no node identity; name a file with peregrine.clusterSecretFile or a node certificate", path)
+	}
+	return tlsconfig.NewPeers(cfg, true, slog.New(slog.DiscardHandler))
 }
 
 // controllerInfo is what one controller says about itself.
