@@ -107,6 +107,7 @@ func (r *role) markIfStateIsLost() error {
 // connect returns a connection to the master at a Remoting address. The caller closes it.
 func (r *role) connect(addr string) *slavesync.Master {
 	m := &slavesync.Master{Addr: addr, Security: r.security}
+	m.Security.Peers = r.security.Peers.Replicas()
 
 	// If the password was changed through the admin API, broker.conf is out of date. If that
 	// happened while this replica was away, its table is, and the operator corrects broker.conf.

@@ -243,6 +243,24 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	}
 	expectSilence(t, wireclient.Security{}, ha, string(make([]byte, 8)))
 
+	// The connections of another broker's slave are diverted to this master, on each of its ports.
+	for name, settings := range map[string]conf{"by-ha": {"haMasterAddress": haTap}, "by-route": nil} {
+		tap, _ := startTap(t, master.addr())
+		if settings == nil {
+			r := falseRegistration(name, tap)
+			h := r.Header.(wire.RegisterBrokerRequestHeader)
+			h.HAServerAddr = address(1) // so that the rejection is that of the Remoting port
+			r.Header = h
+			_, err := callOK(dialSigned(t, ns, "", ""), r.Code, r.Header, string(r.Body))
+			must(t, err)
+		}
+		diverted := start(asSlave, settings, conf{"brokerName": name})
+		await(t, "the rejection of the slave "+name, func() error {
+			return unless(strings.Contains(LogTail(diverted.process.LogFile), "not a verified node"), "not yet")
+		})
+		diverted.kill()
+	}
+
 	// A proxy asks every registered broker, as for a gRPC route, and forwards to the real one.
 	proxy := freePort(t)
 	launch(t, t.TempDir(), nil, "proxy", "-n", nsTap, "--bind", loopback, "--http", "off", "peregrine.grpcListen=off",

@@ -77,7 +77,7 @@ func (c *sender) serve(ctx context.Context) {
 // read handles the handshake and the reports. The first report is no acknowledgement: it only asks
 // for a part of the log, and the slave may have other records before it.
 func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err error) {
-	c.stream, err = c.m.Peers.Accept(c.conn)
+	c.stream, err = c.m.Peers.Replicas().Accept(c.conn)
 	if err != nil {
 		return err
 	}

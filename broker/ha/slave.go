@@ -166,7 +166,7 @@ func (s *Slave) dial(ctx context.Context, u Upstream) (socket, conn net.Conn, er
 	if !u.IsNode && s.Peers.TrustsServer(u.HAAddr, socket.RemoteAddr()) {
 		return socket, socket, nil
 	}
-	conn, err = s.Peers.Connect(ctx, socket)
+	conn, err = s.Peers.Replicas().Connect(ctx, socket)
 	return socket, conn, err
 }
 

@@ -2,6 +2,7 @@ package tlsconfig
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -23,6 +24,8 @@ var ErrNotNode = errors.New("not a verified node of this cluster; give all nodes
 
 var errNoCommonIdentity = errors.New("the two sides share neither a cluster secret nor node certificates")
 
+var errOtherBroker = errors.New("the connection is meant for another broker; a slave needs the brokerName of its master")
+
 // Peers decides who belongs to the cluster: nodes, which prove it by mutual TLS 1.3, and the listed
 // addresses of Apache RocketMQ. A nil *Peers trusts everyone. It is safe for concurrent use.
 type Peers struct {
@@ -30,8 +33,11 @@ type Peers struct {
 	files    *source // nil without a node certificate
 	// identities is nil if there is none. It derives them on first use, so a start does not wait.
 	identities    func() ([]identity, error)
-	apache        allowlist.List
+	apache        *allowlist.List
 	apacheServers []string
+	// A handshake's server name says whom the client means: NodeName is any node, and replicaName
+	// one with our broker name. We send dialedName, and accept both of these.
+	replicaName, dialedName string
 }
 
 // NewPeers reads the files that c names. Unless required is set, it also trusts peers that prove
@@ -41,7 +47,10 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 		return nil, nil
 	}
 	prefixes, hosts, servers, _ := c.ApachePeerList() // checked when c was loaded
-	p := &Peers{required: required, apache: allowlist.List{Prefixes: prefixes, Hosts: hosts}, apacheServers: servers}
+	p := &Peers{required: required, apache: &allowlist.List{Prefixes: prefixes, Hosts: hosts}, apacheServers: servers}
+	digest := sha256.Sum256([]byte(c.BrokerName)) // which need not be a valid DNS label
+	p.replicaName = fmt.Sprintf("%x.%s", digest[:16], NodeName)
+	p.dialedName = NodeName
 	secret, err := currentSecret(c)
 	if err != nil {
 		return nil, err
@@ -90,6 +99,18 @@ func (p *Peers) derive(secrets ...string) (all []identity, err error) {
 		all = append(all, id)
 	}
 	return all, nil
+}
+
+// Replicas returns p for connections, in or out, between nodes with the same broker name. The HA
+// protocol and snapshots name no broker. So someone who passed a slave's connection on to another
+// broker's master could make the slave truncate its log, or replace its tables.
+func (p *Peers) Replicas() *Peers {
+	if p == nil {
+		return nil
+	}
+	narrowed := *p
+	narrowed.dialedName = p.replicaName
+	return &narrowed
 }
 
 // FollowDNS keeps the addresses of the listed hosts current until stop is called.
@@ -143,7 +164,7 @@ func (p *Peers) ClientConfig() (*tls.Config, error) {
 	}
 	identities, err := p.identities()
 	c := nodeConfig()
-	c.ServerName = NodeName
+	c.ServerName = p.dialedName
 	for _, id := range identities {
 		c.NextProtos = append(c.NextProtos, id.protocol)
 	}
@@ -175,6 +196,9 @@ func (p *Peers) serverConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	i := slices.IndexFunc(identities, func(id identity) bool { return slices.Contains(hello.SupportedProtos, id.protocol) })
 	if i < 0 {
 		return nil, errNoCommonIdentity
+	}
+	if hello.ServerName != p.dialedName && hello.ServerName != p.replicaName {
+		return nil, errOtherBroker
 	}
 	noteNamed(hello.Context())
 	id := identities[i]
