@@ -63,7 +63,8 @@ func TestBoundRequestIsServedOnce(t *testing.T) {
 	send := func(nonce string, want int32) *wire.Command {
 		signer := wire.NewSigner(wire.Credentials{AccessKey: "root"})
 		signer.Binding = &wire.Binding{Receiver: wire.ReceiverAny, Nonce: nonce, Sequence: 1}
-		frame, err := signer.AppendSigned(nil, wire.AppendRequest(nil, wire.EncodingJSON, 1005, 1, 0, wire.LanguageGo, wire.Version, nil, nil))
+		unsigned := wire.AppendRequest(nil, wire.EncodingJSON, 1005, 1, 0, wire.LanguageGo, wire.Version, nil, nil)
+		frame, err := signer.AppendSigned(nil, unsigned)
 		must(t, err)
 		must(t, conn.WriteRaw(frame, time.Minute))
 		response, err := conn.ReadCommand(time.Minute)
@@ -83,9 +84,10 @@ func TestStrangersCannotDisplaceAHandshake(t *testing.T) {
 	socket, err := net.Dial("tcp", k.nodes[0].Addr())
 	must(t, err)
 	defer socket.Close()
-	flood := func(from net.IP) {
+	flood := func(first, addresses int) {
 		var last net.Conn
-		for range 100 {
+		for i := range 100 {
+			from := net.IPv4(127, 0, 0, byte(first+i%addresses))
 			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}).Dial("tcp", k.nodes[0].Addr())
 			must(t, err)
 			t.Cleanup(func() { conn.Close() })
@@ -94,11 +96,12 @@ func TestStrangersCannotDisplaceAHandshake(t *testing.T) {
 		_, err := client.NewConn(last, wire.EncodingJSON).Do(client.Request{Code: 1005}, time.Minute) // so all were accepted
 		must(t, err)
 	}
-	flood(net.IPv4(127, 0, 0, 9))
+	flood(9, 1)
 	config, err := k.security.Peers.ClientConfig()
 	must(t, err)
 	config.VerifyPeerCertificate = func([][]byte, [][]*x509.Certificate) error {
-		flood(net.IPv4(127, 0, 0, 1)) // from the node's own host, in the middle of its handshake
+		flood(1, 1) // from the node's own host, in the middle of its handshake
+		flood(10, 100)
 		return nil
 	}
 	response, err := client.NewConn(tls.Client(socket, config), wire.EncodingJSON).Do(client.Request{Code: 1009}, time.Minute)

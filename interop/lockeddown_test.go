@@ -294,7 +294,8 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	expectDenied(t, inner, master.addr(), wireclient.Request{Code: wire.RequestAuthListUser})
 
 	// The request of an admin command is served only once, by all replicas and across restarts.
-	create := wireclient.Request{Code: wire.RequestUpdateAndCreateSubscriptionGroup, Body: []byte(`{"groupName":"G"}`), Receiver: "broker-a"}
+	create := wireclient.Request{Code: wire.RequestUpdateAndCreateSubscriptionGroup, Body: []byte(`{"groupName":"G"}`),
+		Receiver: "broker-a"}
 	query := wireclient.Request{Code: wire.RequestGetBrokerHAStatus, Receiver: "broker-a"}
 	captured := slices.Concat(captureBound(t, slave, create), captureBound(t, master, query))
 	expectNoReplay(t, captured, master.addr(), slave.addr())

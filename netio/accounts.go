@@ -119,14 +119,15 @@ func (t *connTable) takeStranger() *Conn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	// If the silent ones always went first, each newcomer would close the one before it.
-	from := &t.anonymous
-	if t.silent.Len() > t.anonymous.Len()/4 {
-		from = &t.silent
-	}
-	if from.Len() == 0 {
+	var victim *Conn
+	switch {
+	case t.silent.Len() > t.anonymous.Len()/4:
+		victim = t.silent.Victim()
+	case t.anonymous.Len() > 0:
+		victim = t.anonymous.Oldest(t.anonymous.Largest())
+	default:
 		return nil
 	}
-	victim := from.Oldest(from.Largest())
 	victim.member.markEvicted()
 	return victim
 }

@@ -2,14 +2,18 @@ package netio
 
 import (
 	"bytes"
+	"crypto/tls"
+	"fmt"
+	"net"
 	"testing"
 
 	"peregrine/internal/account"
 	"peregrine/internal/testutil"
+	"peregrine/internal/tlsconfig/tlstest"
 )
 
 // startWithUsers starts an echo server on which a frame that begins with "user" authenticates.
-func startWithUsers(t *testing.T, limits Limits) *testServer {
+func startWithUsers(t *testing.T, limits Limits, changes ...func(*Options)) *testServer {
 	echo := func(c *Conn, frame []byte) {
 		if bytes.HasPrefix(frame, []byte("user")) {
 			c.SetAccount(account.User(string(frame)))
@@ -20,6 +24,9 @@ func startWithUsers(t *testing.T, limits Limits) *testServer {
 		o.Accounts = true
 		o.EventLoops = 1
 		o.Limits = limits
+		for _, change := range changes {
+			change(o)
+		}
 	})
 }
 
@@ -41,6 +48,46 @@ func TestSilentConnectionsHaveAShortDeadline(t *testing.T) {
 	})
 	silent.expectClosed()
 	anonymous.ping(2)
+}
+
+func TestNodesConnectToAFullServerAndStay(t *testing.T) {
+	policy, peers := tlstest.Node(t, tlstest.ClusterSecret)
+	s := startWithUsers(t, Limits{Connections: 128}, func(o *Options) { o.TLS = policy })
+	for i := range 112 { // all that users may have
+		s.login(t, fmt.Sprint("user ", i))
+	}
+	arrive := func(connect func()) {
+		before := s.Stats().Accepted
+		connect()
+		testutil.Eventually(t, "the connection", func() bool { return s.Stats().Accepted > before })
+	}
+	flood := func(n, first, addresses int) {
+		for i := range n {
+			arrive(func() {
+				from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(first+i%addresses))}}
+				conn, err := from.Dial("tcp", s.addr)
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { conn.Close() })
+			})
+		}
+	}
+	flood(20, 2, 20)
+	socket := new(heldSocket)
+	arrive(func() { socket.client = dial(t, s.addr) })
+	flood(4, 1, 1) // the node's address now has the most, and the node is its oldest
+	config, err := peers.ClientConfig()
+	if err != nil {
+		t.Fatal(err)
+	}
+	node := &tlsClient{tls.Client(socket, config), socket}
+	node.ping(1)
+	flood(20, 1, 1)
+	for i := range 40 {
+		dial(t, s.addr).ping(i)
+	}
+	node.ping(2)
 }
 
 func TestAFullMailboxTakesTheResponsesOfOtherUsers(t *testing.T) {

@@ -57,7 +57,7 @@ func TestBoundSignatureHasOneUse(t *testing.T) {
 	try(false, get, "", field, next, field, binding, "username", "ab")
 	try(false, get, "", field, binding, field, next, "username", "ab")
 
-	for _, b := range []wire.Binding{{Receiver: "b", Nonce: nonce}, {Receiver: "*"}, {Receiver: "*", Nonce: "other"}, {Receiver: "apache:a"}} {
+	for _, b := range []wire.Binding{{Receiver: "b", Nonce: nonce}, {Receiver: "*"}, {Receiver: "*", Nonce: "x"}, {Receiver: "apache:a"}} {
 		b.Sequence = 2
 		binding, signature = bind(t, b)
 		try(false, get, "", field, binding, "username", "ab")

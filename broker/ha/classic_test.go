@@ -191,13 +191,28 @@ func TestSilentAndStalledConnectionsDisturbNoSlave(t *testing.T) {
 	stalled := connect(t, addr, 0)
 	stalled.report(0)
 	testutil.Eventually(t, "the stalled slave", func() bool { return len(master.master.Status().Slaves) == 1 })
-	for range 2 * connectionsMax {
+	for range 2 * connectionsMax() {
 		connect(t, addr, 0)
 	}
 	slave.follow(0, Upstream{HAAddr: addr})
 	master.expectAck(master.put(200, strings.Repeat("x", 100_000))) // more than the sockets hold
 	if s := master.master.Status().Slaves[0]; s.Acked != 0 || s.Sent >= master.Store.Wrote() || s.Lag == 0 {
 		t.Errorf("the stalled slave: %+v", s)
+	}
+}
+
+func TestSlavesAreLimited(t *testing.T) {
+	master := newNode(t, syncMaster)
+	addr := master.lead()
+	for range slavesMax {
+		connect(t, addr, 0).report(0)
+	}
+	testutil.Eventually(t, "the slaves", func() bool { return len(master.master.Status().Slaves) == slavesMax })
+	extra := connect(t, addr, 0)
+	extra.report(0)
+	expectClosed(t, extra)
+	if n := len(master.master.Status().Slaves); n != slavesMax {
+		t.Errorf("%d slaves", n)
 	}
 }
 

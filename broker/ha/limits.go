@@ -1,10 +1,14 @@
 package ha
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/budget"
+)
 
 const (
-	// connectionsMax bounds the connections of a master, including those before their first report.
-	connectionsMax = 32
+	// slavesMax bounds the connections of a master that are past their first report.
+	slavesMax = 32
 	// bufferBytes is the most that a master writes, or a slave reads, in one system call.
 	bufferBytes = 256 << 10
 	// epochsMax bounds the epochs in a file or a handshake.
@@ -37,5 +41,9 @@ const (
 	proposalTimeout = 3 * time.Second
 	proposalPause   = 250 * time.Millisecond
 )
+
+// connectionsMax includes those before their first report. In a flood, it decides how much time a
+// slave has for its ClientHello.
+func connectionsMax() int { return max(budget.Files().Other/4, slavesMax) }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }

@@ -127,6 +127,8 @@ func (m *Master) accept(ctx context.Context) {
 	}
 }
 
+var errTooManySlaves = errors.New("too many slaves")
+
 func (m *Master) admit(conn net.Conn) error {
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
 	if !m.Allow.Allows(remote.Addr()) && !m.Peers.IsApache(remote.Addr()) {
@@ -137,11 +139,11 @@ func (m *Master) admit(conn net.Conn) error {
 	if m.loops.Stopping() {
 		return store.ErrShutdown
 	}
-	if len(m.conns) >= connectionsMax {
+	if len(m.conns) >= connectionsMax() {
 		// Strangers must not keep a slave out.
 		waiting := slices.DeleteFunc(slices.Clone(m.conns), func(c *sender) bool { return c.started })
 		if len(waiting) == 0 {
-			return errors.New("too many slaves")
+			return errTooManySlaves
 		}
 		m.removeLocked(tlsconfig.Evict(waiting, func(c *sender) *tlsconfig.Incoming { return c.conn }))
 	}
@@ -152,11 +154,11 @@ func (m *Master) admit(conn net.Conn) error {
 }
 
 // started registers a connection whose first report was valid.
-func (m *Master) started(c *sender) {
+func (m *Master) started(c *sender) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !slices.Contains(m.conns, c) {
-		return // admit has closed it to make space
+		return net.ErrClosed // admit has closed it to make space
 	}
 	// Connecting proves nothing about the slave's log. It inherits its last known state, or one
 	// that reconnects again and again would never leave the SyncStateSet.
@@ -166,11 +168,15 @@ func (m *Master) started(c *sender) {
 		c.caughtUp = old.caughtUp
 		m.removeLocked(old)
 	}
+	if slaves := slices.DeleteFunc(slices.Clone(m.conns), func(c *sender) bool { return !c.started }); len(slaves) >= slavesMax {
+		return errTooManySlaves
+	}
 	c.started = true
 	c.reportedAt = time.Now()
 	c.target = m.Store.Wrote()
 	c.targetTime = time.Now()
 	m.connectionsChanged()
+	return nil
 }
 
 // slave returns the connection of a broker id in controller mode, or nil. The caller holds mu.

@@ -105,7 +105,9 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	if err := c.position(); err != nil {
 		return err
 	}
-	m.started(c)
+	if err := m.started(c); err != nil {
+		return err
+	}
 	m.Logger.Info("slave connected", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "from", int64(c.from))
 	m.loops.Go(func(context.Context) {
 		stop(c.write(ctx))

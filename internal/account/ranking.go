@@ -14,7 +14,7 @@ type Ranking[T any] struct {
 	holders map[ID]*holder[T]
 	order   holderHeap[T]
 	added   uint64
-	len     int
+	all     linked.List[*Item[T]] // oldest first
 }
 
 // Item is an entry of at most one Ranking. Its owner sets Value.
@@ -23,7 +23,8 @@ type Item[T any] struct {
 
 	holder   *holder[T]
 	sequence uint64
-	element  linked.Element[*Item[T]]
+	element  linked.Element[*Item[T]] // in holder.items
+	arrival  linked.Element[*Item[T]] // in Ranking.all
 }
 
 type holder[T any] struct {
@@ -45,7 +46,8 @@ func (r *Ranking[T]) Add(id ID, item *Item[T]) {
 		r.holders[id] = h
 	}
 	r.added++
-	r.len++
+	item.arrival.Value = item
+	r.all.PushBack(&item.arrival)
 	item.holder = h
 	item.sequence = r.added
 	item.element.Value = item
@@ -64,7 +66,7 @@ func (item *Item[T]) Remove() {
 		return
 	}
 	r := h.ranking
-	r.len--
+	item.arrival.Remove()
 	item.holder = nil
 	item.element.Remove()
 	if h.items.Len() > 0 {
@@ -76,7 +78,7 @@ func (item *Item[T]) Remove() {
 }
 
 // Len returns the number of items.
-func (r *Ranking[T]) Len() int { return r.len }
+func (r *Ranking[T]) Len() int { return r.all.Len() }
 
 // Held returns the number of items of id.
 func (r *Ranking[T]) Held(id ID) int {
@@ -92,6 +94,18 @@ func (r *Ranking[T]) Largest() ID { return r.order[0].id }
 
 // Oldest returns the first item of id, which must have one.
 func (r *Ranking[T]) Oldest(id ID) T { return r.holders[id].items.Front().Value.Value }
+
+// Victim chooses among items that need only a moment, such as handshakes: the oldest of the largest
+// holder or, if that is recent, the oldest of all. So each item outlasts Len/2 arrivals. Otherwise
+// a peer could hold one item at each of many addresses, and replace a newcomer by the next arrival
+// from the newcomer's own. r must not be empty.
+func (r *Ranking[T]) Victim() T {
+	item := r.order[0].items.Front().Value
+	if r.added-item.sequence < uint64(r.Len()/2) {
+		item = r.all.Front().Value
+	}
+	return item.Value
+}
 
 // Newest returns the last item of id, which must have one.
 func (r *Ranking[T]) Newest(id ID) T { return r.holders[id].items.Back().Value.Value }

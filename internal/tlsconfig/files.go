@@ -24,9 +24,10 @@ type Files struct {
 
 // material is the parsed content of Files. A field is nil if its path is empty.
 type material struct {
-	certificates []tls.Certificate
-	chain        []*x509.Certificate // of certificates[0]
-	authorities  *x509.CertPool
+	certificates  []tls.Certificate
+	chain         []*x509.Certificate // of certificates[0]
+	authorities   *x509.CertPool
+	authorityKeys [][]byte // their public keys
 }
 
 // source holds the last valid content of Files.
@@ -119,6 +120,7 @@ func (s *source) parse(cert, key, ca []byte) (*material, error) {
 		m.authorities = x509.NewCertPool()
 		for _, authority := range authorities {
 			m.authorities.AddCert(authority)
+			m.authorityKeys = append(m.authorityKeys, authority.RawSubjectPublicKeyInfo)
 		}
 	}
 	return m, nil

@@ -21,7 +21,7 @@ var (
 	errTimeout  = fmt.Errorf("not finished after %v", handshakeTimeout)
 	errTooLarge = fmt.Errorf("the client sent more than %d bytes", handshakeBytesMax)
 	errBusy     = fmt.Errorf("%d handshakes are already running", handshakesMax)
-	errEvicted  = errors.New("too many handshakes are unfinished, and this is the oldest of the address with the most")
+	errEvicted  = errors.New("too many handshakes are unfinished, and this is among the oldest")
 )
 
 // handshakes bounds the number of handshakes and the CPUs that they use. A handshake is in hellos
@@ -98,7 +98,7 @@ func (h *handshake) enter(p *pool) bool {
 		if isComputing && p.running.Held(largest) <= p.running.Held(h.address)+1 {
 			return false
 		}
-		victim := p.running.Oldest(largest)
+		victim := p.running.Victim()
 		victim.item.Remove()
 		victim.cancel(errEvicted)
 	}

@@ -31,7 +31,7 @@ const secretSalt = "peregrine node identity 1"
 // identity is one way in which nodes recognize each other.
 type identity struct {
 	protocol    string
-	certificate func() *tls.Certificate
+	certificate *tls.Certificate
 	// verify judges the peer's chain, which is not empty. crypto/tls checks that it has the key.
 	verify func(chain []*x509.Certificate) error
 }
@@ -41,12 +41,20 @@ func IsNode(conn *tls.Conn) bool { return isNodeProtocol(conn.ConnectionState().
 
 func isNodeProtocol(name string) bool { return strings.HasPrefix(name, nodeProtocol) }
 
-func certificateIdentity(files *source) identity {
-	return identity{
-		protocol:    nodeProtocol + "certificate",
-		certificate: func() *tls.Certificate { return &files.get().certificates[0] },
-		verify:      func(chain []*x509.Certificate) error { return verifyNode(chain, files.get().authorities) },
+// protocolOf names an identity by a public key. A stranger must not be able to guess the name,
+// because a handshake that has it is preferred to others.
+func protocolOf(publicKey []byte) string {
+	fingerprint := sha256.Sum256(publicKey)
+	return fmt.Sprintf("%s%x", nodeProtocol, fingerprint[:8])
+}
+
+// certificateIdentities returns the node's certificate under the name of each trusted authority.
+func certificateIdentities(m *material) (all []identity) {
+	verify := func(chain []*x509.Certificate) error { return verifyNode(chain, m.authorities) }
+	for _, key := range m.authorityKeys {
+		all = append(all, identity{protocol: protocolOf(key), certificate: &m.certificates[0], verify: verify})
 	}
+	return all
 }
 
 func verifyNode(chain []*x509.Certificate, roots *x509.CertPool) error {
@@ -71,10 +79,9 @@ func secretIdentity(secret string) (identity, error) {
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{NodeName}}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
 	certificate := &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
-	fingerprint := sha256.Sum256(public)
 	return identity{
-		protocol:    fmt.Sprintf("%s%x", nodeProtocol, fingerprint[:8]),
-		certificate: func() *tls.Certificate { return certificate },
+		protocol:    protocolOf(public),
+		certificate: certificate,
 		verify: func(chain []*x509.Certificate) error {
 			if !public.Equal(chain[0].PublicKey) {
 				return errors.New("its key is not that of the cluster secret")

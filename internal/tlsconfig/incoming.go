@@ -13,8 +13,8 @@ import (
 type Incoming struct {
 	net.Conn
 	address account.ID
-	// named is set once its ClientHello has named an identity. That proves nothing, but the name of
-	// a secret is unknown to a stranger who cannot read the traffic.
+	// named is set once its ClientHello has named an identity. That proves nothing, but the name
+	// is unknown to a stranger who cannot read the traffic.
 	named atomic.Bool
 }
 
@@ -36,24 +36,25 @@ func noteNamed(ctx context.Context) {
 	}
 }
 
-// Evict chooses which of conns, the oldest first, must make room: the oldest from the address that
-// has the most. Those that have named an identity are counted apart, so that a flood does not
-// interrupt a node's handshake even if it comes from that node's host. It returns nil for none.
+// Evict chooses which of conns, the oldest first, must make room, by account.Ranking.Victim. Those
+// that have named an identity stay unless they are the majority, so that a flood does not interrupt
+// a node's handshake even if it comes from that node's host. It returns nil for none.
 func Evict[T any](conns []*T, socketOf func(*T) *Incoming) (victim *T) {
-	type class struct {
-		address account.ID
-		named   bool
+	if len(conns) == 0 {
+		return nil
 	}
-	counts := map[class]int{}
-	most := 0
-	for i := len(conns) - 1; i >= 0; i-- {
-		in := socketOf(conns[i])
-		c := class{in.address, in.named.Load()}
-		counts[c]++
-		if counts[c] >= most {
-			most = counts[c]
-			victim = conns[i]
+	var named, others account.Ranking[*T]
+	items := make([]account.Item[*T], len(conns))
+	for i, conn := range conns {
+		items[i].Value = conn
+		if in := socketOf(conn); in.named.Load() {
+			named.Add(in.address, &items[i])
+		} else {
+			others.Add(in.address, &items[i])
 		}
 	}
-	return victim
+	if named.Len() > others.Len() {
+		return named.Victim()
+	}
+	return others.Victim()
 }

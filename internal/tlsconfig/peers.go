@@ -22,7 +22,7 @@ import (
 var ErrNotNode = errors.New("not a verified node of this cluster; give all nodes the same peregrine.clusterSecret, " +
 	"and list those of Apache RocketMQ in peregrine.apachePeers")
 
-var errNoCommonIdentity = errors.New("the two sides share neither a cluster secret nor node certificates")
+var errNoCommonIdentity = errors.New("the two sides share neither a cluster secret nor an authority for node certificates")
 
 var errOtherBroker = errors.New("the connection is meant for another broker; a slave needs the brokerName of its master")
 
@@ -31,8 +31,8 @@ var errOtherBroker = errors.New("the connection is meant for another broker; a s
 type Peers struct {
 	required bool
 	files    *source // nil without a node certificate
-	// identities is nil if there is none. It derives them on first use, so a start does not wait.
-	identities    func() ([]identity, error)
+	// secrets is nil without any identity. It derives keys on first use, so a start does not wait.
+	secrets       func() ([]identity, error)
 	apache        *allowlist.List
 	apacheServers []string
 	// A handshake's server name says whom the client means: NodeName is any node, and replicaName
@@ -61,7 +61,7 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 		}
 	}
 	if c.HasIdentity() {
-		p.identities = sync.OnceValues(func() ([]identity, error) { return p.derive(secret, c.PreviousClusterSecret) })
+		p.secrets = sync.OnceValues(func() ([]identity, error) { return derive(secret, c.PreviousClusterSecret) })
 	}
 	return p, nil
 }
@@ -83,11 +83,16 @@ func (p *Peers) openFiles(c *config.Config, logger *slog.Logger) (err error) {
 	return nil
 }
 
-// derive returns the identities, the preferred one first.
-func (p *Peers) derive(secrets ...string) (all []identity, err error) {
-	if p.files != nil {
-		all = append(all, certificateIdentity(p.files))
+// identities returns the present ones, the preferred one first.
+func (p *Peers) identities() ([]identity, error) {
+	derived, err := p.secrets()
+	if p.files == nil {
+		return derived, err
 	}
+	return append(certificateIdentities(p.files.get()), derived...), err
+}
+
+func derive(secrets ...string) (all []identity, err error) {
 	for _, secret := range secrets {
 		if secret == "" {
 			continue
@@ -125,7 +130,7 @@ func (p *Peers) FollowDNS(logger *slog.Logger) (stop func()) {
 func (p *Peers) Required() bool { return p != nil && p.required }
 
 // HasIdentity reports whether this process can take part in a node handshake.
-func (p *Peers) HasIdentity() bool { return p != nil && p.identities != nil }
+func (p *Peers) HasIdentity() bool { return p != nil && p.secrets != nil }
 
 // IsApache reports whether peregrine.apachePeers admits connections from an address.
 func (p *Peers) IsApache(ip netip.Addr) bool { return p != nil && p.apache.Contains(ip) }
@@ -177,7 +182,7 @@ func (p *Peers) ClientConfig() (*tls.Config, error) {
 		if i < 0 {
 			return errNoCommonIdentity
 		}
-		own = identities[i].certificate()
+		own = identities[i].certificate
 		return identities[i].verify(state.PeerCertificates)
 	}
 	return c, err
@@ -204,7 +209,7 @@ func (p *Peers) serverConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	id := identities[i]
 	c := nodeConfig()
 	c.NextProtos = []string{id.protocol}
-	c.Certificates = []tls.Certificate{*id.certificate()}
+	c.Certificates = []tls.Certificate{*id.certificate}
 	c.ClientAuth = tls.RequireAnyClientCert
 	c.VerifyConnection = func(state tls.ConnectionState) error { return id.verify(state.PeerCertificates) }
 	return c, nil

@@ -88,7 +88,7 @@ func (c *Client) IsNode() bool { return c.conn.isNode }
 func (c *Client) Do(ctx context.Context, r Request) (*wire.Command, error) {
 	r.nonce, _ = c.nonce.Load().(string)
 	response, err := c.send(ctx, r, 0)
-	// A request with a nonce is never signed again: it may have been served, and the challenge forged.
+	// With a nonce it is never signed again: it may have been served, and the challenge forged.
 	if err != nil || r.Receiver == "" || r.nonce != "" {
 		return response, err
 	}
