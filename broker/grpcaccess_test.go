@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -153,4 +154,26 @@ func TestGRPCRevocationEndsRenewal(t *testing.T) {
 		other.expectIDs(receiveOf("T", user), "m#2")
 	}
 	expect(permitted, pb.Code_OK, permitted.ChangeInvisibleDuration, changeOf("permitted", kept[0], time.Hour))
+}
+
+// A call is authenticated at its headers, and a client can send the request much later.
+func TestGRPCJudgesACallAgainAtItsRequest(t *testing.T) {
+	t.Parallel()
+	b := startACL(t, Options{})
+	b.addUser("u", "Allow Topic:T Pub")
+	c := b.grpcAs("id", "u", "u-secret")
+	late, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{}, "/apache.rocketmq.v2.MessagingService/SendMessage")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.send(newMessage("T", "early")) // so the broker has read the headers before it
+	b.admin.mustCall(wire.RequestAuthDeleteUser, wire.UserRequestHeader{Username: "u"}, "")
+
+	request := sendOf(newMessage("T", "late"))
+	var response pb.SendMessageResponse
+	_ = late.SendMsg(request) // RecvMsg has the error
+	if err := late.RecvMsg(&response); err != nil {
+		t.Fatal(err)
+	}
+	checkStatus(t, request, response.Status, pb.Code_UNAUTHORIZED)
 }
