@@ -136,6 +136,11 @@ func TestLockedDownCluster(t *testing.T) {
 	slave.createTopic("Forwarded", 1)
 	expectDenied(t, wireclient.Security{TLS: k.admin.TLS}, slave.addr(),
 		wireclient.Request{Code: wire.RequestDeleteTopicInBroker, Header: wire.TopicRequestHeader{Topic: "orders"}})
+	reader := wireclient.Security{TLS: k.admin.TLS, Credentials: k.admin.Credentials}
+	reader.Credentials.AccessKey = "billing"
+	for _, as := range []wireclient.Security{reader, {TLS: k.admin.TLS}} {
+		expectDenied(t, as, slave.addr(), wireclient.Send(SendHeader("orders", 0, ""), []byte("x")))
+	}
 
 	// The master loses its disk, and returns by a snapshot.
 	master.kill()
