@@ -13,7 +13,9 @@ func TestDelayedResponsesLeaveRoomForAnotherUser(t *testing.T) {
 	c := &Conn{Loop: new(Loop)}
 	c.Loop.delayed.shares.Limit = 16 * delayedBytes
 	later := message.SteadyNanos(time.Now().Add(time.Hour))
-	delays := func(user string) bool { return c.delayResponse(&gatedSend{owner: account.User(user), since: later}, nil) }
+	delays := func(user string) bool {
+		return c.delayResponse(&gatedSend{owner: account.User(user), since: later}, nil)
+	}
 	for i := 0; delays("greedy"); i++ {
 		if i == 16 {
 			t.Fatal("greedy has met no limit")
