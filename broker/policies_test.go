@@ -69,6 +69,39 @@ func TestOldRetryTopicNamesKeepTenantsApart(t *testing.T) {
 	expectDenied(t, other.call(wire.RequestConsumerSendMsgBack, sendBackOf("G_T", at, 1), nil), "Group:G ")
 }
 
+func TestRetriesFromAnOlderApacheGoToTheirOwnGroup(t *testing.T) {
+	t.Parallel()
+	const shared = "%RETRY%G_T"
+	b := startACL(t, Options{})
+	at := offsetOf(t, b.admin.mustSend(sendHeader(shared, 0, "1ST_POP_TIME\x011\x02"), []byte("popped")))
+	b.admin.mustSend(sendHeader(shared, 0, "1ST_POP_TIME\x011\x02REAL_TOPIC\x01"+shared+"\x02"), []byte("sent back"))
+	b.admin.drain(shared, 0, 0, 2)
+
+	other := b.addUser("other", "Allow Group:G_T Sub,Get")
+	if got := records(t, other.pull(pullAs("G_T", shared)).Body); len(got) != 1 || string(got[0].Body) != "sent back" {
+		t.Errorf("the other group has pulled %d messages", len(got))
+	}
+	expectDenied(t, other.call(wire.RequestViewMessageByID, wire.ViewMessageRequestHeader{Offset: at}, nil), "Topic:"+shared)
+	b.addUser("popper", "Allow Topic:T Sub", "Allow Group:G Sub").expectPop(popHeader("G", "T", 10_000), "popped")
+}
+
+func TestAPopRetryWithFullPropertiesKeepsItsGroup(t *testing.T) {
+	t.Parallel()
+	b := startACL(t, Options{}, "enableRetryTopicV2=false")
+	var filled string
+	for _, name := range strings.Fields(`RETRY_TOPIC REAL_TOPIC REAL_QID ORIGIN_MESSAGE_ID MIN_OFFSET MAX_OFFSET CONSUME_START_TIME
+		RECONSUME_TIME MAX_RECONSUME_TIMES TRANSACTION_CHECK_TIMES TRAN_PREPARED_QUEUE_OFFSET`) {
+		filled += name + "\x01" + strings.Repeat("1", 255) + "\x02"
+	}
+	padding := strings.Repeat("x", message.PropertiesBytesMax-len(filled))
+	for b.admin.send(sendHeader("T", 0, filled+"a\x01"+padding+"\x02"), []byte("full")).Code != 0 {
+		padding = padding[8:]
+	}
+	h := popHeader(strings.Repeat("G", 100), "T", 10_000)
+	b.admin.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(b.admin.expectPop(h, "full")[0].ack, 0), "")
+	b.admin.expectPop(h, "full'")
+}
+
 func TestRetriesOfADeletedGroupStayPrivate(t *testing.T) {
 	t.Parallel()
 	b := startACL(t, Options{})

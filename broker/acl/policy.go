@@ -98,6 +98,9 @@ func Record(v *message.View) Resource {
 	if group, topic, ok := topics.PopRetryOf(v); ok {
 		return Resource{kind: kindGroup, name: group, source: topic}
 	}
+	if topics.IsUnnamedPopRetry(v) { // it does not belong to the group that its topic is named after
+		return Resource{kind: kindTopic, name: v.Topic}
+	}
 	return Topic(v.Topic)
 }
 

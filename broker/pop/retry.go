@@ -238,9 +238,17 @@ func copyOf(v *message.View, p *message.PropertyMap, target *topics.Topic, recon
 	m.ReconsumeTimes = reconsumeTimes
 	m.Properties = p.AppendTo(nil)
 
-	// The store would reject the copy every time, so it goes without the additions, and without
-	// the producer's claims that they would have replaced. Two bytes are left for Record.Terminate.
-	if len(m.Properties) > message.PropertiesBytesMax-2 {
+	// A send leaves room for these, which say nothing about a copy. Without them there is room for
+	// ORIGIN_GROUP, which keeps the copy from another group.
+	const bytesMax = message.PropertiesBytesMax - 2 // for Record.Terminate
+	if len(m.Properties) > bytesMax {
+		m.Properties = message.AppendPropertiesWithout(nil, m.Properties,
+			message.PropertyRealTopic, message.PropertyMinOffset, message.PropertyMaxOffset, message.PropertyConsumeStartTime)
+	}
+
+	// Apache RocketMQ leaves no room. The store would reject the copy every time, so it goes
+	// without the additions, and without the producer's claims that they would have replaced.
+	if len(m.Properties) > bytesMax {
 		m.Properties = message.AppendPropertiesWithout(nil, v.Properties,
 			message.PropertyOriginGroup, message.PropertyRetryTopic, message.PropertyDLQOriginTopic)
 	}

@@ -116,11 +116,7 @@ func (s *Service) belongsTo(key subKey, retry uint8, v *message.View) bool {
 		return string(origin) == key.group
 	}
 	if hasTenants && retry == 1 {
-		// Apache RocketMQ before 5.5 marks its retries only with this property, which is removed
-		// from whatever a tenant sends to a retry topic or sends back.
-		if _, isPopped := message.GetProperty(v.Properties, message.PropertyFirstPopTime); !isPopped {
-			return false
-		}
+		return topics.IsUnnamedPopRetry(v)
 	}
 	// While new retries go to this topic, some may lack the property; see copyOf.
 	return retry != 1 || !s.config.Load().EnableRetryTopicV2 ||

@@ -42,7 +42,23 @@ func PopRetryOf(v *message.View) (group, topic []byte, ok bool) {
 // hot: 0 allocs.
 func IsForeignRetry(v *message.View) bool {
 	_, _, isPopped := PopRetryOf(v)
-	return isPopped && MayBeShared(v.Topic)
+	return isPopped && MayBeShared(v.Topic) || IsUnnamedPopRetry(v)
+}
+
+// IsUnnamedPopRetry reports whether v is a POP retry in a shared topic that does not name its
+// group, as Apache RocketMQ wrote them before 5.5.
+//
+// hot: 0 allocs.
+func IsUnnamedPopRetry(v *message.View) bool {
+	if !MayBeShared(v.Topic) {
+		return false
+	}
+	// This property is removed from whatever a tenant sends to a retry topic or sends back.
+	_, isPopped := message.GetProperty(v.Properties, message.PropertyFirstPopTime)
+	_, isNamed := message.GetProperty(v.Properties, message.PropertyOriginGroup)
+	// Apache RocketMQ keeps it in a message that is sent back. But only such a one was delayed.
+	delayedFor, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
+	return isPopped && !isNamed && !bytes.Equal(delayedFor, v.Topic)
 }
 
 // HoldsCopies reports whether a topic is a retry or a dead letter topic.
