@@ -232,6 +232,31 @@ func TestRepliesReachOnlyClientsThatMayHaveThem(t *testing.T) {
 	}
 }
 
+func TestAReplyReachesOnlyTheUserOfItsRequest(t *testing.T) {
+	t.Parallel()
+	const beat, replies = `{"clientID":"id","producerDataSet":[{"groupName":"P"}]}`, "DefaultCluster_REPLY_TOPIC"
+	first := startACL(t, Options{})
+	first.addUser("owner", "Allow Topic:T Pub").mustSend(sendHeader("T", 0, "REPLY_TO_CLIENT\x01id\x02"), []byte("request"))
+	to := propertyOf(&first.stored("T", 1)[0], message.PropertyReplyToClient)
+	first.admin.mustSend(sendHeader("T", 0, "REPLY_TO_CLIENT\x01"+to+"\x02"), []byte("passed on"))
+	to = propertyOf(&first.stored("T", 2)[1], message.PropertyReplyToClient)
+
+	// The reply goes to a broker that has seen neither the request nor its client.
+	b := startACL(t, Options{})
+	owner, spy, responder := b.addUser("owner"), b.addUser("spy"), b.addUser("responder", "Allow Topic:"+replies+" Pub")
+	spy.expectReply(0, wire.RequestHeartBeat, nil, beat)
+	responder.writeReply(replies, to, []byte("secret"))
+	if cmd := responder.receive(); !strings.Contains(string(cmd.Remark), "not found") {
+		t.Errorf("while the owner is away: code %d %q", cmd.Code, cmd.Remark)
+	}
+	owner.expectReply(0, wire.RequestHeartBeat, nil, beat)
+	spy.expectReply(0, wire.RequestHeartBeat, nil, beat)
+	responder.writeReply(replies, to, []byte("secret"))
+	if cmd := owner.receive(); string(cmd.Body) != "secret" {
+		t.Errorf("the owner got code %d with %q", cmd.Code, cmd.Body)
+	}
+}
+
 func TestRepliesWaitAtTheExpenseOfTheirSender(t *testing.T) {
 	const count = 8
 	b := startACL(t, Options{Limits: frontend.Limits{Memory: budget.Divide(8 << 30)}}, "storeReplyMessageEnable=false")

@@ -72,8 +72,7 @@ type Registry struct {
 
 	change      sync.Mutex // guards the fields below and the member tables of groups
 	producers   map[string]map[ConnID]*Client
-	producerIDs map[string]*Client // by client id; the most recent connection wins
-	claims      map[claim]int      // producer registrations; empty without access control
+	producerIDs map[string][]*Client // by client id, the most recent connection of each user
 	connections map[ConnID]*membership
 	bytes       int64           // sum over connections
 	pending     map[string]bool // groups to notify at the next scan
@@ -83,11 +82,8 @@ type Registry struct {
 	consumers map[string]*ConsumerGroup
 }
 
-// claim is the use of a client id by one user, or by all of them.
-type claim struct {
-	id, user string
-	total    bool
-}
+// claim is the use of a client id by one user.
+type claim struct{ id, user string }
 
 // membership lists the groups of one connection.
 type membership struct {
@@ -142,8 +138,8 @@ func NewRegistry(o Options) *Registry {
 	r := &Registry{
 		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
 		bytesMax:  cmp.Or(o.BytesMax, budget.Process().Clients/4*3),
-		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string]*Client), connections: make(map[ConnID]*membership),
-		claims: make(map[claim]int), pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
+		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string][]*Client), connections: make(map[ConnID]*membership),
+		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
 	}
 	r.Configure(o.RealTime)
 	return r
@@ -247,18 +243,6 @@ func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
 		if c.ID == clientID {
 			return c, true
 		}
-	}
-	return Client{}, false
-}
-
-// FindProducer returns the producer with a client id (ProducerManager.findChannel). Any user can
-// claim any id, so it finds none while several do.
-func (r *Registry) FindProducer(clientID string) (Client, bool) {
-	r.change.Lock()
-	defer r.change.Unlock()
-	c := r.producerIDs[clientID]
-	if c != nil && r.claims[claim{id: clientID, user: c.Access.Username()}] == r.claims[claim{id: clientID, total: true}] {
-		return *c, true
 	}
 	return Client{}, false
 }

@@ -47,12 +47,12 @@ func (r *Registry) leaveForwarded(conn ConnID, group string) {
 // keepReachable lets FindProducer find another connection of a client, after that of gone has left
 // the group. The caller holds change.
 func (r *Registry) keepReachable(gone *Client, group string) {
-	if !gone.Forwarded || r.producerIDs[gone.ID] != nil {
+	if !gone.Forwarded || slices.ContainsFunc(r.producerIDs[gone.ID], gone.isSameClient) {
 		return
 	}
 	for _, c := range r.producers[group] {
-		if c.ID == gone.ID {
-			r.producerIDs[c.ID] = c
+		if gone.isSameClient(c) {
+			r.indexProducer(c)
 		}
 	}
 }

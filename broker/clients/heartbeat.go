@@ -141,20 +141,7 @@ func (r *Registry) joinProducers(b *Heartbeat, group string) {
 	r.charge(client.Conn, memberSize(group, &client))
 	r.connections[client.Conn].producerIDs[client.ID]++
 	clients[b.Client.Conn] = &client
-	r.producerIDs[client.ID] = &client
-	r.countClaim(&client, 1)
-}
-
-func (r *Registry) countClaim(c *Client, n int) {
-	if c.Access == nil {
-		return
-	}
-	for _, key := range [...]claim{{id: c.ID, user: c.Access.Username()}, {id: c.ID, total: true}} {
-		r.claims[key] += n
-		if r.claims[key] == 0 {
-			delete(r.claims, key)
-		}
-	}
+	r.indexProducer(&client)
 }
 
 // admit registers a new (connection, group) pair unless a limit is reached.

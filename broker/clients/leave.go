@@ -147,16 +147,13 @@ func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 // removed.
 func (r *Registry) releaseProducer(group string, c *Client) {
 	r.charge(c.Conn, -memberSize(group, c))
-	r.countClaim(c, -1)
 	ids := r.connections[c.Conn].producerIDs
 	ids[c.ID]--
 	if ids[c.ID] > 0 {
 		return
 	}
 	delete(ids, c.ID)
-	if latest := r.producerIDs[c.ID]; latest != nil && latest.Conn == c.Conn {
-		delete(r.producerIDs, c.ID)
-	}
+	r.unindexProducer(c)
 }
 
 func (r *Registry) forget(conn ConnID, m *membership) {

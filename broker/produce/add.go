@@ -139,6 +139,9 @@ func (b *Batch) validate(req *Request) *wire.Error {
 	}
 	props := &send.props
 	props.scan(h.Properties)
+	if props.wantsReply {
+		b.nameRequester(req)
+	}
 	if send.retry {
 		props.lite = false // Apache RocketMQ dispatches no retry to lite topics
 	}

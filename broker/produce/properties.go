@@ -20,6 +20,7 @@ type sendProperties struct {
 	wasTimer     bool   // TIMER_OUT_MS is set: a client forwards a delivered timer message
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
 	lite         bool   // __LITE_TOPIC is set
+	wantsReply   bool   // REPLY_TO_CLIENT is set
 	rewrite      bool   // malformed, duplicate or reserved entries must be removed
 	unterminated bool   // the last entry lacks its 0x02
 	// exempt means that the send is not a retry, even if an idempotent topic has an equal message.
@@ -144,6 +145,8 @@ func (p *sendProperties) note(name, value []byte) {
 	case message.PropertyInnerMultiQueueOffset:
 		p.light.hasOffsets = true
 		p.rewrite = true
+	case message.PropertyReplyToClient:
+		p.wantsReply = true
 	case message.PropertyLiteTopic:
 		p.lite = true
 	case message.PropertyTransactionPrepared:

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/clients"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -80,4 +81,20 @@ func namespaceOf(retryTopic []byte) []byte {
 		return nil
 	}
 	return group[:bytes.IndexByte(group, '%')+1]
+}
+
+// nameRequester adds the user to the REPLY_TO_CLIENT of a request; see clients.ReplyAddress.
+// Header.Properties is replaced by new memory.
+func (b *Batch) nameRequester(req *Request) {
+	h, user := req.Header, req.Access.Username()
+	// A reply, a retry and a dead letter are sent by the responder.
+	if user == "" || !b.s.settings.Load().RepliesNeedUser || req.IsReply || topics.HoldsCopies(h.Topic) {
+		return
+	}
+	p := &b.rewritten
+	p.Parse(h.Properties)
+	address := clients.ReplyAddress(string(p.Get(message.PropertyReplyToClient)), user)
+	p.Set([]byte(message.PropertyReplyToClient), []byte(address))
+	h.Properties = p.AppendTo(nil)
+	b.send.props.scan(h.Properties)
 }

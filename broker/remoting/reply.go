@@ -2,6 +2,7 @@ package remoting
 
 import (
 	"bytes"
+	"errors"
 	"strconv"
 	"time"
 
@@ -39,8 +40,10 @@ func (s *Server) sendReply(
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
 	defer w.batch.Reset()
-	h := w.codec.request.Header
-	p, err := w.batch.Prepare(&w.codec.request)
+	request := w.codec.request
+	request.IsReply = true
+	h := request.Header
+	p, err := w.batch.Prepare(&request)
 	if err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
@@ -67,12 +70,12 @@ func (s *Server) sendReply(
 	m.PropertiesSuffix = nil
 	to := string(properties.Get(message.PropertyReplyToClient))
 	if to == "" {
-		reply.pushed("reply message properties[" + message.PropertyReplyToClient + "] is null")
+		reply.pushed(wire.ResponseSystemError, "reply message properties["+message.PropertyReplyToClient+"] is null")
 		return nil
 	}
 	requester, ok := s.clients.FindProducer(to)
 	if !ok || !s.takesReplies(&requester, h.Topic) {
-		reply.pushed("push reply message fail, channel of <" + to + "> not found.")
+		reply.pushed(wire.ResponseSystemError, "push reply message fail, channel of <"+to+"> not found.")
 		return nil
 	}
 	properties.Set([]byte(message.PropertyPushReplyTime), strconv.AppendInt(nil, int64(s.now()), 10))
@@ -85,11 +88,14 @@ func (s *Server) sendReply(
 		Properties: string(properties.AppendTo(nil)), ReconsumeTimes: h.ReconsumeTimes, UnitMode: h.UnitMode, BornHost: c.Host.String(),
 		StoreHost: s.storeHost.String(), StoreTimestamp: int64(s.now())}
 	answered := func(a *relay.Response, err error) {
-		if err != nil || a.Code != wire.ResponseSuccess {
-			reply.pushed("push reply message to " + to + "fail.")
-			return
+		switch {
+		case errors.Is(err, relay.ErrLimit):
+			reply.pushed(wire.ResponseSystemBusy, "[OVERLOAD]the sender has used its share of the pending calls to clients; slow down")
+		case err != nil || a.Code != wire.ResponseSuccess:
+			reply.pushed(wire.ResponseSystemError, "push reply message to "+to+"fail.")
+		default:
+			reply.pushed(wire.ResponseSuccess, "")
 		}
-		reply.pushed("")
 	}
 	s.relay.Call(w.codec.access.Account(), requester.Peer, wire.RequestPushReplyMessageToClient, header, m.Body, replyPushTimeout, answered)
 	return nil
@@ -123,11 +129,9 @@ func replyProperties(m *store.Message, sent *message.PropertyMap) []byte {
 
 // pushed stores the reply and responds. failure is the remark if the push failed; the message is
 // stored regardless.
-func (r *pendingReply) pushed(failure string) {
+func (r *pendingReply) pushed(code wire.ResponseCode, failure string) {
 	s := r.server
-	code := wire.ResponseSuccess
-	if failure != "" {
-		code = wire.ResponseSystemError
+	if code != wire.ResponseSuccess {
 		s.repliesFailed.Add(1)
 	}
 	response := wire.SendMessageResponse{MsgID: []byte("0"), QueueID: int32(r.queueID), Region: s.region(), TraceOn: s.traceOn()}

@@ -68,6 +68,8 @@ func (d *doctor) tenantOpenings() []opening {
 		{c.InnerClientAuthenticationCredentials != "" && !c.ReservesInnerUser(), "clients may sign as the inner user",
 			"name another user in initAuthenticationUser, and leave peregrine.innerUserForClients false"},
 		{!c.ListingsNeedUser, "the name server lists all topics and groups for anyone", "set peregrine.listingsNeedUser=true"},
+		{!c.RepliesNeedUser, "a user who claims the id of an absent client gets its replies",
+			"set peregrine.repliesNeedUser=true once no broker of the cluster is Apache RocketMQ"},
 		{c.AutoCreateTopicEnable, "producers can create topics", "set autoCreateTopicEnable=false"},
 		{c.AutoCreateSubscriptionGroup, "consumers can create groups", "set autoCreateSubscriptionGroup=false"},
 		{c.CleanFileForciblyEnable, "a full disk deletes messages that have not expired", "set cleanFileForciblyEnable=false"},

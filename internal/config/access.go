@@ -22,6 +22,8 @@ type AccessConfig struct {
 
 	GRPCDateWindowSeconds int64 `key:"peregrine.grpcDateWindowSeconds" default:"54000" range:"1..100000000000" unit:"s" doc:"how far the signed date of a gRPC call may be from now"`
 
+	RepliesNeedUser bool `key:"peregrine.repliesNeedUser" default:"false" doc:"a reply reaches only the user of its request; default true with ACL and no Apache peers"`
+
 	MigrateAuthFromV1Enabled bool   `key:"migrateAuthFromV1Enabled" default:"false" doc:"at startup, import the accounts of plain_acl.yml whose names are new"`
 	RocketmqHome             string `key:"rocketmqHome" default:"" doc:"directory with conf/plain_acl.yml; default: ROCKETMQ_HOME"`
 	AclFile                  string `key:"peregrine.aclFile" default:"" doc:"path of plain_acl.yml; default: in rocketmqHome's conf, or else next to broker.conf"`
@@ -81,6 +83,9 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.ListingsNeedUser && !c.Authenticates() {
 		l.failKey("peregrine.listingsNeedUser", c, "there are no users; also set authenticationEnabled=true")
 	}
+	if c.RepliesNeedUser && !c.Authenticates() {
+		l.failKey("peregrine.repliesNeedUser", c, "there are no users; also set authenticationEnabled=true")
+	}
 	if c.MigrateAuthFromV1Enabled && !c.AuthenticationEnabled {
 		l.warn(l.setting("migrateAuthFromV1Enabled", c), "has no effect without authenticationEnabled=true")
 	}
@@ -92,6 +97,10 @@ func (l *loader) checkAccess(c *Config, home string) {
 	}
 	if _, set := l.settings["enableRetryTopicV2"]; !set && c.HasPolicies() {
 		c.EnableRetryTopicV2 = true
+	}
+	// A broker of Apache RocketMQ would not find the client of such a reply.
+	if _, set := l.settings["peregrine.repliesNeedUser"]; !set && c.HasPolicies() {
+		c.RepliesNeedUser = c.ApachePeers == "" && (c.HasIdentity() || !c.hasExternalNameServer())
 	}
 	// The oldest file has the messages of all tenants. With a tier, deleting it early is routine.
 	if _, set := l.settings["cleanFileForciblyEnable"]; !set && c.HasPolicies() && c.Tier == "" {
