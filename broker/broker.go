@@ -162,6 +162,7 @@ func (e *environment) makeConfigDir() error {
 // one is not opened. Call Stop also after an error.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
 	b.access.Start()
+	b.reviewDisk() // the first sends must leave room for the waiting messages of earlier runs
 	// A configured master must reject no early send. Its services wait until the ports are open: a
 	// broker that cannot listen may be a second one, and must not take the tier from the first.
 	if !b.cfg.StartsAsSlave() {
@@ -267,7 +268,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-sample.C:
-			b.disk.Review()
+			b.reviewDisk()
 			b.server.SampleRates()
 			b.stats.Sample(b.store.Now())
 		case <-b.accessChanged:

@@ -214,6 +214,38 @@ func TestNoUserCanFillTheDisk(t *testing.T) {
 	}
 }
 
+// Their delivery cannot be refused, however late it comes.
+func TestWaitingMessagesCannotFillTheDiskAfterARestart(t *testing.T) {
+	t.Parallel()
+	large := make([]byte, 100<<10)
+	for name, properties := range map[string]string{
+		"delay": "DELAY\x0118\x02",
+		"timer": "TIMER_DELAY_SEC\x013600\x02",
+		"half":  "TRAN_MSG\x01true\x02PGROUP\x01P\x02",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const waiting = 50
+			disk := faultfs.New()
+			disk.SetCapacity(32<<20, 0)
+			b := startACLOn(t, disk, Options{}, "mappedFileSizeCommitLog=1048576")
+			c := b.addUser("u", "Allow Topic:T Pub")
+			for range waiting {
+				c.mustSend(sendHeader("T", 0, properties), large)
+			}
+			b.stop()
+
+			b = startACLOn(t, disk, Options{}, "mappedFileSizeCommitLog=1048576")
+			c = b.as("u")
+			for c.send(sendHeader("T", 0, ""), large).Code == 0 {
+			}
+			if room, _ := b.store.Room(); room < waiting*int64(len(large)) || room > 2*waiting*int64(len(large)) {
+				t.Errorf("%d bytes remain for the delivery of %d", room, waiting*len(large))
+			}
+		})
+	}
+}
+
 func TestRejectedSendsTakeNoDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()

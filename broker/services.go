@@ -15,6 +15,7 @@ import (
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -29,6 +30,8 @@ type services struct {
 	timers       *timer.Service
 	transactions *transaction.Service
 	deletions    *deletion.Service
+
+	copies *store.CopyMeter // for reviewDisk
 }
 
 func (b *Broker) openServices() (err error) {
@@ -78,10 +81,27 @@ func (b *Broker) openServices() (err error) {
 		Log: b.state, Store: b.store, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops,
 		Stats: b.stats,
 	})
+	b.copies = b.store.NewCopyMeter()
 	b.registerProgress()
 	b.watchState()
 	b.state.Attach(statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost})
 	return nil
+}
+
+// reviewDisk brings the users' shares of the disk up to date.
+func (b *Broker) reviewDisk() {
+	if b.disk == nil {
+		return
+	}
+	b.disk.Review(func() int64 {
+		// Any record that is not in its queue yet could be a waiting message.
+		const dispatchWait = 100 * time.Millisecond
+		wrote := b.store.Wrote()
+		_ = b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(dispatchWait))
+		undispatched := max(int64(wrote-b.engine.Dispatched()), 0)
+		timerBytes, uncopied := b.timers.Unwritten()
+		return undispatched + timerBytes + b.copies.Measure(uncopied)
+	})
 }
 
 // applied returns a log offset before which a slave has every record in its queue or table.
@@ -98,7 +118,7 @@ func (b *Broker) leadIdempotence() error {
 func (b *Broker) newTransactions(accounts *transaction.Accounts) *transaction.Service {
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues, Duplicates: b.idempotence,
-		Store: b.store, Log: produce.Deliverer{Service: b.produce},
+		Store: b.store, Log: produce.Deliverer{Service: b.produce}, HasRoom: b.disk.HasRoom,
 		Progress: b.offsets, Producers: b.clients, Accounts: accounts, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, rejection := b.topics.CreateDiscardTopic()

@@ -68,10 +68,13 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
+	if cfg.HasPolicies() {
+		b.disk = quota.NewDisk(b.store, func(id account.ID) bool { return b.access.IsSuper(id) })
+	}
 	b.offsets, err = offsets.Open(offsets.Options{
 		FS: b.fs, Path: b.statePath("consumerOffset.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
 		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq, BytesMax: memory.Metadata,
-		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode,
+		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode, Disk: b.disk,
 	})
 	if err != nil {
 		return err
@@ -87,9 +90,6 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	b.quotas, err = quota.Open(b.state, statefile.New(b.fs, b.statePath("quotas.json"), b.logger), b.store.IntN)
 	if err != nil {
 		return err
-	}
-	if cfg.HasPolicies() {
-		b.disk = quota.NewDisk(b.store, b.access.IsSuper)
 	}
 	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose, BytesMax: memory.Clients / 4})
 	if cfg.EnableControllerMode {

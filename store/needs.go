@@ -59,6 +59,13 @@ type Backlog struct {
 	Count func(from, to message.QueueOffset) int64
 }
 
+func (b Backlog) count(from, to message.QueueOffset) int64 {
+	if b.Count == nil {
+		return int64(to - from)
+	}
+	return b.Count(from, to)
+}
+
 // RetainBacklogs adds the backlogs of a service. They are listed on the goroutines of the cleaner
 // and of the tier, so listing them must not wait for either.
 func (s *Store) RetainBacklogs(backlogs iter.Seq[Backlog]) { s.cleaner.backlogs.add(backlogs) }
@@ -115,10 +122,8 @@ func (s *Store) onlyInLog(start, end message.PhyOffset) (counts backlogCounts, _
 		case err != nil && !q.Gone():
 			return counts, err
 		case err != nil, from == to, uploaded && (*tier).Holds(q, from):
-		case b.Count == nil:
-			counts[b.Kind] += int64(to - from)
 		default:
-			counts[b.Kind] += b.Count(from, to)
+			counts[b.Kind] += b.count(from, to)
 		}
 	}
 	return counts, nil

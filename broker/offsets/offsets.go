@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"peregrine/broker/quota"
 	"peregrine/broker/statefile"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
@@ -38,6 +39,7 @@ type Options struct {
 	Path  string // of consumerOffset.json; its directory exists
 	Light bool   // enableLmq: lmqConsumerOffset.json takes the place of that file
 	Log   *statelog.Log
+	Disk  *quota.Disk // is charged for the records of commits; may be nil
 	// SlaveCommits lets consumers commit on a slave, for a setup in which no controller replaces a
 	// master that is down.
 	SlaveCommits bool
@@ -55,6 +57,7 @@ type Options struct {
 type Table struct {
 	Positions
 	log     *statelog.Log
+	disk    *quota.Disk
 	onSlave *Positions // the commits that a slave has for its master; nil without SlaveCommits
 	file    *statefile.File
 	source  sysio.Source                                       // which copy of it was read; immutable after Open
@@ -83,7 +86,7 @@ type Table struct {
 // Open reads consumerOffset.json or its backup; without either the table is empty. It changes
 // nothing on disk.
 func Open(o Options) (*Table, error) {
-	t := &Table{log: o.Log, logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
+	t := &Table{log: o.Log, disk: o.Disk, logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
 	loaded, err := t.load(o)
 	if err != nil {
 		return nil, err
@@ -147,7 +150,7 @@ func (t *Table) Found() sysio.Source { return t.source }
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
-	if string(group) == TransactionGroup {
+	if string(group) == TransactionGroup || t.disk.AdmitChange(by) != nil {
 		return false
 	}
 	if !t.log.Leads() && (t.onSlave == nil || !t.onSlave.Commit(by, group, topic, id, offset)) {

@@ -14,6 +14,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"peregrine/broker/quota"
+	"peregrine/broker/statelog"
 	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -48,6 +50,30 @@ func query(table *Table, group, topic string, id message.QueueID) message.QueueO
 		return offset
 	}
 	return -1
+}
+
+// nearlyFull is a disk whose reserve is in use.
+type nearlyFull struct{}
+
+func (nearlyFull) Room() (room, total int64) { return 500, 8000 }
+func (nearlyFull) SetShortOfSpace(bool)      {}
+
+func TestRecordsOfCommitsCountForTheirUser(t *testing.T) {
+	table := open(t, faultfs.New())
+	table.disk = quota.NewDisk(nearlyFull{}, func(account.ID) bool { return false })
+	commit := func(user string, offset message.QueueOffset) bool {
+		must(t, table.collect(func([]statelog.Entry) error { return nil }))
+		return table.Commit(account.User(user), []byte("g"), []byte("t"), 0, offset)
+	}
+	commit("owner", 0)
+	for offset := message.QueueOffset(1); commit("busy", offset); offset++ {
+		if offset == 500 {
+			t.Fatal("the user is never refused")
+		}
+	}
+	if !commit("owner", 1000) {
+		t.Error("another user is refused")
+	}
 }
 
 func TestLastCommitCounts(t *testing.T) {

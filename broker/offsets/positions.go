@@ -48,6 +48,7 @@ type pair struct {
 	offsets      []queueOffset // sorted by id; adding one also requires Positions.mu
 	bytes        int64         // guarded by Positions.mu
 	owner        account.ID    // changing it requires both locks
+	committer    account.ID    // of the last change, who is charged for its record; guarded by mu
 }
 
 // queueOffset is an element of a slice and not of a map, which would take three times the memory
@@ -86,6 +87,7 @@ func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueI
 		if known && p.offsets[i].offset != offset {
 			old := p.offsets[i].offset
 			p.offsets[i].offset = offset
+			p.committer = by
 			t.changes.Add(1)
 			t.unlogged.add(p, offset < old || old < 0)
 		}
@@ -147,6 +149,7 @@ func (t *Positions) add(by account.ID, group, topic string, id message.QueueID, 
 	} else if mode == ifAbsent || p.offsets[i].offset == offset {
 		return true
 	}
+	p.committer = by
 	old := p.offsets[i].offset
 	p.offsets[i].offset = offset
 	t.changes.Add(1)

@@ -227,7 +227,12 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 		}
 		values = append(values, queueValue{q.id, q.offset, reset})
 	}
-	return appendEntries(entries, p.owner, p.group, p.topic, values)
+	first := len(entries)
+	entries = appendEntries(entries, p.owner, p.group, p.topic, values)
+	for _, e := range entries[first:] {
+		t.disk.ChargeChange(p.committer, int64(len(e.Key)+len(e.Value)))
+	}
+	return entries
 }
 
 // listAgain keeps the pairs of a batch that has failed. Those in read may have been listed again by

@@ -28,7 +28,6 @@ type sendState struct {
 	// admit sets these.
 	idempotent bool
 	delay      time.Duration
-	copyDue    message.Millis
 	halfOwner  account.ID
 }
 
@@ -266,7 +265,6 @@ func (b *Batch) accept() {
 	res.QueueID = send.queueID
 	res.Wait = send.props.wait
 	res.Delay = send.delay
-	res.copyDue = send.copyDue
 	res.halfOwner = send.halfOwner
 	res.UniqKey = send.props.uniqKey
 	res.RecallHandle = send.props.recallHandle

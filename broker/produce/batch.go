@@ -53,7 +53,6 @@ type Result struct {
 
 	first, end int              // Records is Batch.messages[first:end]
 	topic      *topics.Topic    // to which the send was addressed
-	copyDue    message.Millis   // see Batch.copyDue
 	halfOwner  account.ID       // who has sent it, if it is a half message
 	received   *stats.Histogram // of topic
 
@@ -173,7 +172,10 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 			b.s.count.failed.Add(uint64(len(r.Records)))
 			continue
 		}
-		b.s.promiseCopy(&r.Records[0], r.copyDue)
+		// Not at admission, or rejected sends would take the disk from other users at no cost.
+		if later := b.s.laterBytes(&r.Records[0]); later > 0 {
+			b.s.disk.Promise(later)
+		}
 		if r.halfOwner != account.None {
 			b.s.halves.Opened(r.halfOwner, r.Records[0].QueueOffset, r.Records[0].Size())
 		}

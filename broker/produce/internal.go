@@ -47,9 +47,6 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 		if m.Err == nil {
 			s.countInternal(m)
 		}
-		if m.Err == nil && string(m.Topic) == message.ScheduleTopic { // a retry, in the queue of its level
-			s.promiseCopy(m, s.dueOfLevel(int32(m.QueueID)+1))
-		}
 	}
 	s.gate.Appended(end)
 	return end, nil

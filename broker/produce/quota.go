@@ -25,7 +25,6 @@ type cachedMeters struct {
 func (b *Batch) admitQuotas(req *Request) (err *wire.Error) {
 	send := &b.send
 	send.delay = 0
-	send.copyDue = 0
 	version := b.s.quotas.Version()
 	if version == 0 && b.s.disk == nil {
 		return nil
@@ -49,71 +48,40 @@ func (b *Batch) admitQuotas(req *Request) (err *wire.Error) {
 	if err != nil {
 		return err
 	}
-	send.copyDue = b.copyDue()
-	return b.s.admitDisk(user, bytes, send.copyDue != 0)
+	return b.s.disk.Admit(user, int64(bytes)+b.s.laterBytes(&b.messages[send.first]))
 }
 
-// copyDue returns when the broker will append the send's message a second time, or 0.
+// laterBytes returns the disk space that the broker will need for copies of m, or 0 if the disk is
+// not divided.
 //
 // hot: 0 allocs.
-func (b *Batch) copyDue() message.Millis {
-	switch props := &b.send.props; {
-	case b.send.deadLetter:
-		return 0
-	case props.half: // most transactions end before their first check
-		return b.s.store.Now() + message.Millis(b.s.settings.Load().TransactionTimeOut)
-	case props.due > 0:
-		return props.due
-	default:
-		return b.s.dueOfLevel(props.level)
-	}
-}
-
-func (s *Service) dueOfLevel(level int32) message.Millis {
-	if level <= 0 {
+func (s *Service) laterBytes(m *store.Message) int64 {
+	if s.disk == nil {
 		return 0
 	}
-	levels := s.engine.DelayLevels()
-	return levels.DueTime(min(level, levels.Max()), s.store.Now())
-}
-
-// hot: 0 allocs on success.
-func (s *Service) admitDisk(user account.ID, bytes int, isCopied bool) *wire.Error {
-	if isCopied {
-		return s.disk.Admit(user, int64(bytes)+s.footprint(bytes))
+	switch string(m.Topic) {
+	case message.ScheduleTopic, topics.HalfTopic:
+		return s.store.Footprint(m.Size())
+	case message.TimerTopic: // it waits in a timer file
+		return s.store.Footprint(m.Size()) + int64(m.Size())
 	}
-	return s.disk.Admit(user, int64(bytes))
+	return 0
 }
 
-// promiseCopy sets space aside for the delivery of a waiting message. That must have been stored,
-// or rejected sends would take the disk from other users at no cost.
-//
-// hot: 0 allocs.
-func (s *Service) promiseCopy(m *store.Message, due message.Millis) {
-	if due != 0 {
-		s.disk.Promise(s.footprint(m.Size()), due)
-	}
-}
-
-// footprint returns the disk space for a record, with its unit, its index entries and its part of
-// the unused end of a log file. Those add up over half a disk of promised copies.
-//
-// hot: 0 allocs.
-func (s *Service) footprint(recordBytes int) int64 {
-	const derivedBytes = 128
-	n := int64(recordBytes)
-	return n + n*n/max(s.store.SegmentBytes()-n, n) + derivedBytes
-}
-
-// Admit charges a record that the broker is about to Send on a user's request, with its delay level
-// or 0. It returns how long the client should be slowed, or SYSTEM_BUSY.
-func (s *Service) Admit(user account.ID, bytes int, level int32) (time.Duration, *wire.Error) {
+// Admit charges a record that the broker is about to Send on a user's request. It returns how long
+// the client should be slowed, or SYSTEM_BUSY.
+func (s *Service) Admit(user account.ID, m *store.Message) (time.Duration, *wire.Error) {
 	meters := s.quotas.Find(quota.Produce, user, "")
-	delay, err := meters.Admit(1, bytes)
+	delay, err := meters.Admit(1, m.Size())
 	if err != nil {
 		return 0, err
 	}
-	return delay, s.admitDisk(user, bytes, level > 0)
+	later := s.laterBytes(m)
+	if err := s.disk.Admit(user, int64(m.Size())+later); err != nil {
+		return delay, err
+	}
+	s.disk.Promise(later)
+	return delay, nil
 }
 
 // Delay returns how long a client of the user should be slowed after a Recall.
@@ -123,7 +91,7 @@ func (s *Service) Delay(user account.ID) time.Duration {
 }
 
 // Deliverer is the Service for those who deliver delayed, timer and half messages, for whose copies
-// promiseCopy has set space aside.
+// space has been set aside.
 type Deliverer struct{ *Service }
 
 // Append is Service.Append.
@@ -151,8 +119,8 @@ func (d Deliverer) fulfill(batch ...store.Message) {
 	var bytes int64
 	for i := range batch {
 		if m := &batch[i]; m.Err == nil && !topics.HoldsOthers(m.Topic) {
-			bytes += d.footprint(m.Size())
+			bytes += d.store.Footprint(m.Size())
 		}
 	}
-	d.disk.Fulfill(bytes)
+	d.disk.Promise(-bytes)
 }

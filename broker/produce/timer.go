@@ -125,7 +125,7 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, e
 	if len(m.Properties) > message.PropertiesBytesMax { // a client can make up any id in a handle
 		return "", illegalRecall("recall handle is invalid")
 	}
-	if _, err := s.Admit(by, m.Size(), 0); err != nil {
+	if _, err := s.Admit(by, &m); err != nil {
 		return "", err
 	}
 	if err := s.chargeTimer(owners.Recalls, by, &m, h.Time); err != nil {

@@ -3,12 +3,10 @@ package quota
 import (
 	"fmt"
 	"math"
-	"math/bits"
 	"sync"
 	"sync/atomic"
 
 	"peregrine/internal/account"
-	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -16,25 +14,23 @@ import (
 type Space interface {
 	Room() (room, total int64)
 	SetShortOfSpace(short bool)
-	Now() message.Millis
 }
 
 // Disk keeps any one user from filling the disk, which would stop the sends of all others or delete
 // their messages.
 //
 // Most of the disk is free for all. Of its last part, the reserve, a user may have written as much
-// as still remains. Nothing of that is durable: after a restart a user can take half of what is
+// as still remains. The accounts are not durable: after a restart a user can take half of what is
 // then left, which is still not the end.
 //
 // It is safe for concurrent use. A nil *Disk, that of a broker without policies, admits everything.
 type Disk struct {
 	space    Space
 	isExempt func(account.ID) bool
-	promised atomic.Int64 // the sum of copies; written under mu
+	promised atomic.Int64 // bytes that the delivery of the waiting messages will take
 
 	mu      sync.Mutex // guards the fields below; leaf
 	holders map[account.ID]holding
-	copies  map[message.Millis]int64 // bytes that the broker will write, by when it will have
 }
 
 // holding is what an account has written into the reserve.
@@ -45,7 +41,7 @@ type holding struct {
 
 // NewDisk returns a Disk. isExempt reports the administrators, and must not block.
 func NewDisk(space Space, isExempt func(account.ID) bool) *Disk {
-	return &Disk{space: space, isExempt: isExempt, holders: map[account.ID]holding{}, copies: map[message.Millis]int64{}}
+	return &Disk{space: space, isExempt: isExempt, holders: map[account.ID]holding{}}
 }
 
 // measure returns the bytes that are neither written nor promised, and the size of the reserve.
@@ -56,7 +52,7 @@ func (d *Disk) measure() (room, reserve int64) {
 	if total == 0 {
 		return math.MaxInt64, 0
 	}
-	return room - d.promised.Load(), min(total/reserveDivisor, reserveBytesMax)
+	return room - max(d.promised.Load(), 0), min(total/reserveDivisor, reserveBytesMax)
 }
 
 // counts reports whether a write of n bytes is charged to id, and returns the room after it.
@@ -93,43 +89,24 @@ func shareExceeded(id account.ID, held, room int64) *wire.Error {
 		"it has written %d bytes, and %d remain; add space or lower fileReservedTime", id, held, max(room, 0)))
 }
 
-// Promise sets n bytes aside for the copy that the broker will make of a waiting message at due.
-// Otherwise a user could store half a disk of timers, whose delivery would then fill the rest.
+// Promise sets n bytes aside for the delivery of a stored message that waits. Otherwise a user
+// could store half a disk of timers, whose delivery would then fill the rest. A negative n reports
+// a delivery. Either counts only until Review has measured the waiting messages themselves.
 //
-// hot: 0 allocs once the map has grown.
-func (d *Disk) Promise(n int64, due message.Millis) {
-	if d == nil {
-		return
+// hot: 0 allocs.
+func (d *Disk) Promise(n int64) {
+	if d != nil {
+		d.promised.Add(n)
 	}
-	// Rounding up by about a sixteenth of the wait keeps the map at a few hundred entries.
-	step := message.Millis(1) << bits.Len64(uint64(max((due-d.space.Now())/16, 1000)))
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.copies[(due/step+1)*step+promiseGrace] += n
-	d.promised.Add(n)
 }
 
-// Fulfill reports n bytes of copies, which would otherwise count both as promised and as written.
-// A promise that is not fulfilled, as after a recall or a rollback, lapses in Review.
-func (d *Disk) Fulfill(n int64) {
+// HasRoom reports whether n bytes fit before the reserve, for a write that can be done without.
+func (d *Disk) HasRoom(n int64) bool {
 	if d == nil {
-		return
+		return true
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for n > 0 && len(d.copies) > 0 {
-		first := message.Millis(math.MaxInt64)
-		for due := range d.copies {
-			first = min(first, due)
-		}
-		part := min(n, d.copies[first])
-		n -= part
-		d.promised.Add(-part)
-		d.copies[first] -= part
-		if d.copies[first] == 0 {
-			delete(d.copies, first)
-		}
-	}
+	room, reserve := d.measure()
+	return room-n >= reserve
 }
 
 // AdmitChange is Admit for a request that may change a table, by a size that ChargeChange reports
@@ -160,21 +137,15 @@ func (d *Disk) ChargeChange(id account.ID, n int64) {
 	d.holders[id] = holding{bytes: h.bytes + n, state: h.state + n}
 }
 
-// Review gives back what retention has freed. Call it about once a second.
-func (d *Disk) Review() {
-	if d == nil {
-		return
-	}
-	now := d.space.Now()
+// Review gives back what retention has freed, and replaces the promises by the result of pending:
+// the bytes that the delivery of all waiting messages will take. So neither a restart nor a
+// rollback leaves them wrong. Call it about once a second, from one goroutine.
+func (d *Disk) Review(pending func() int64) {
+	before := d.promised.Load() // later promises are kept, since pending may miss their messages
+	d.promised.Add(pending() - before)
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for due, n := range d.copies {
-		if due <= now {
-			d.promised.Add(-n)
-			delete(d.copies, due)
-		}
-	}
-
 	room, reserve := d.measure()
 	d.space.SetShortOfSpace(room < reserve)
 	if room >= reserve {

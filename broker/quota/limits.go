@@ -21,6 +21,4 @@ const (
 	// The reserve is an eighth of the disk, up to reserveBytesMax.
 	reserveDivisor  = 8
 	reserveBytesMax = 16 << 30
-	// promiseGrace is how many ms late a copy may be, and still find its space set aside.
-	promiseGrace = 60_000
 )

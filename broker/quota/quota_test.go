@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"peregrine/internal/account"
-	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -160,17 +159,16 @@ func FuzzFile(f *testing.F) {
 // fakeSpace has a reserve of 1,000 bytes.
 type fakeSpace struct {
 	room  int64
-	now   message.Millis
 	short bool
 }
 
 func (s *fakeSpace) Room() (room, total int64)  { return s.room, 1000 * reserveDivisor }
 func (s *fakeSpace) SetShortOfSpace(short bool) { s.short = short }
-func (s *fakeSpace) Now() message.Millis        { return s.now }
 
 func TestDiskShares(t *testing.T) {
 	space := &fakeSpace{room: 5000}
 	d := NewDisk(space, func(id account.ID) bool { return id == root })
+	pending := int64(2000)
 	expectWrites := func(id account.ID, want int64) {
 		t.Helper()
 		before := space.room
@@ -180,9 +178,9 @@ func TestDiskShares(t *testing.T) {
 		if got := before - space.room; got != want {
 			t.Errorf("%v has written %d bytes, want %d", id, got, want)
 		}
-		d.Review()
+		d.Review(func() int64 { return pending })
 	}
-	d.Promise(2000, 60_000)
+	d.Promise(pending)
 	expectWrites(alice, 2500)
 	expectWrites(bob, 250)
 	expectWrites(alice, 0)
@@ -194,15 +192,15 @@ func TestDiskShares(t *testing.T) {
 		t.Error("changes of tables are not limited")
 	}
 
-	d.Fulfill(500)
+	d.Promise(-500)
 	if left := d.promised.Load(); left != 1500 {
 		t.Errorf("%d bytes are still promised", left)
 	}
-	space.now = 70_000 + promiseGrace // the other copies were never made
-	d.Review()
+	pending = 0 // the other copies were never made
+	d.Review(func() int64 { return pending })
 	expectWrites(alice, 1750)
 	space.room += 250 // by retention
-	d.Review()
+	d.Review(func() int64 { return pending })
 	expectWrites(alice, 250)
 	expectWrites(root, 500)
 }

@@ -57,6 +57,7 @@ const forever = time.Duration(-1)
 // has finished, wake is ready or Stop is called.
 func (s *Service) wait(alarm *time.Timer, d time.Duration, wake <-chan struct{}) {
 	s.maintain()
+	s.counters.unwritten.Store(s.pending.unwrittenBytes())
 
 	// There is more work. Yield, so that a backlog of timers does not starve the event loops.
 	if d == 0 && len(s.tasks.finished) == 0 {

@@ -84,6 +84,15 @@ func (p *pendingSet) diskBytes() (size int64) {
 	return size
 }
 
+// unwrittenBytes returns the size of all deliveries, and of the runs that have no file yet.
+func (p *pendingSet) unwrittenBytes() int64 {
+	size := 2 * int64(p.memtable.bytes)
+	for _, r := range p.runs {
+		size += r.size - r.at + int64(len(r.data))
+	}
+	return size
+}
+
 func (p *pendingSet) closeFiles() {
 	for _, r := range p.runs {
 		if r.file != nil {

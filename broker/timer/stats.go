@@ -8,6 +8,7 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -16,6 +17,7 @@ type counters struct {
 	lateness                stats.Histogram
 	enqueued, recalled      atomic.Uint64
 	undeliverable, failures atomic.Uint64
+	unwritten               atomic.Int64 // see pendingSet.unwrittenBytes
 	overdue                 atomic.Int64 // due time of the next entry if that has passed, or 0
 }
 
@@ -124,6 +126,13 @@ func (s *Service) Stats() Stats {
 	}
 	st.Pending = s.published.total()
 	return st
+}
+
+// Unwritten returns about how many bytes the pending timers will yet add to the disk, and the
+// records of the timer queue that this does not include. Any goroutine may call it.
+func (s *Service) Unwritten() (bytes int64, uncopied store.Backlog) {
+	uncopied = store.Backlog{Kind: store.BacklogDelayed, Queue: s.queue(), From: message.QueueOffset(s.follower.next.Load())}
+	return s.counters.unwritten.Load(), uncopied
 }
 
 // PendingByTopic returns a copy of the numbers of pending timers.

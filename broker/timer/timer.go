@@ -96,6 +96,7 @@ func Open(o Options) (*Service, error) {
 	o.Store.RetainFrom(func() message.PhyOffset { return min(s.follower.firstUnsaved(s.queue()), s.deliveries.retainedFrom()) })
 	o.Store.RetainTombstones(s.published.has)
 	s.reportSpace()
+	s.counters.unwritten.Store(s.pending.unwrittenBytes())
 	return s, nil
 }
 

@@ -3,6 +3,7 @@ package transaction
 import (
 	"errors"
 	"fmt"
+	"math/bits"
 	"time"
 
 	"peregrine/internal/account"
@@ -37,10 +38,11 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 func (s *Service) countOpen(from, to message.QueueOffset) (n int64) {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
-	for offset := from; offset < to; offset++ {
-		if !s.ledger.isClosed(offset) {
-			n++
-		}
+	for offset := max(from, s.ledger.floor); offset < to; {
+		width := min(64-offset%64, to-offset)
+		open := ^s.ledger.closed[offset/64] >> (offset % 64)
+		n += int64(bits.OnesCount64(open << (64 - width)))
+		offset += width
 	}
 	return n
 }

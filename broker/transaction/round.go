@@ -334,6 +334,10 @@ func (r *round) isCurrent(m *move) bool {
 // mayCopy reports whether the ledger could lead from m to a copy. Otherwise the many transactions
 // of one tenant would keep the producers of others from ending theirs.
 func (r *round) mayCopy(m *move) bool {
+	// The sender has been charged for the commit, but not for this copy.
+	if r.hasRoom != nil && !r.hasRoom(int64(r.size)+int64(m.Size)) {
+		return false
+	}
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
 	_, known := r.ledger.newest[m.id]

@@ -71,6 +71,8 @@ type Options struct {
 	ReadQueues func(topic []byte) int32
 	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
 	DiscardTopic func() *wire.Error
+	// HasRoom, if set, reports whether the disk has bytes to spare for copies of half messages.
+	HasRoom func(bytes int64) bool
 	// Recovered, if set, is called when EachOpen begins to work, if that is only after Start.
 	Recovered func()
 	// Duplicates, if set, is told of the half messages that will not be delivered.
@@ -93,6 +95,7 @@ type Service struct {
 	caughtUp     func(message.PhyOffset, time.Time) error
 	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
+	hasRoom      func(int64) bool
 	duplicates   Duplicates
 	ended        func([]byte, bool, message.Millis)
 	recovered    func()
@@ -151,6 +154,7 @@ func New(o Options) *Service {
 		caughtUp:      o.CaughtUp,
 		readQueues:    o.ReadQueues,
 		discardTopic:  o.DiscardTopic,
+		hasRoom:       o.HasRoom,
 		duplicates:    o.Duplicates,
 		ended:         o.Ended,
 		recovered:     o.Recovered,

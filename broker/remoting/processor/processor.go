@@ -103,7 +103,7 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
-	Admit(user account.ID, bytes int, level int32) (time.Duration, *wire.Error)
+	Admit(user account.ID, m *store.Message) (time.Duration, *wire.Error)
 	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
 	DeleteLightQueue(name string) error

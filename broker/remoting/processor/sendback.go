@@ -87,7 +87,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	}
 
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
-	r.Delay, rejection = s.Produce.Admit(r.Access.Account(), m.Size(), level)
+	r.Delay, rejection = s.Produce.Admit(r.Access.Account(), &m)
 	if rejection != nil {
 		return rejection.Reply()
 	}

@@ -1,0 +1,71 @@
+package store
+
+import "peregrine/internal/message"
+
+// Footprint returns the disk space for a record, with its unit, its index entries and its part of
+// the unused end of a log file. Those add up over half a disk of pending messages.
+//
+// hot: 0 allocs.
+func (s *Store) Footprint(recordBytes int) int64 {
+	const derivedBytes = 128
+	n := int64(recordBytes)
+	return n + n*n/max(s.SegmentBytes()-n, n) + derivedBytes
+}
+
+// CopyMeter measures the space that the delivery of the delayed and half messages will take. It
+// keeps the sums of ranges of units, and reads only those again that have changed. It is not safe
+// for concurrent use.
+type CopyMeter struct {
+	s     *Store
+	sums  map[pendingRange]int64
+	units [copyRangeUnits]Unit
+}
+
+const copyRangeUnits = 1024
+
+// pendingRange identifies the pending messages among some offsets of a queue. Their number is
+// enough for that, since a message that has ended never becomes pending again.
+type pendingRange struct {
+	queue    *Queue
+	from, to message.QueueOffset
+	pending  int64
+}
+
+// NewCopyMeter returns a meter that has read nothing yet.
+func (s *Store) NewCopyMeter() *CopyMeter { return &CopyMeter{s: s} }
+
+// Measure returns the sum of Footprint over the pending messages that are dispatched and in the
+// log, including those of further backlogs. It may wait for the disk.
+func (m *CopyMeter) Measure(further ...Backlog) (bytes int64) {
+	sums := make(map[pendingRange]int64, len(m.sums))
+	for _, b := range append(m.s.listBacklogs(), further...) {
+		if b.Queue == nil || b.Kind == BacklogPopped { // a POP retry can wait for space
+			continue
+		}
+		for from, end := max(b.From, b.Queue.Min()), b.Queue.Max(); from < end; {
+			to := min(from-from%copyRangeUnits+copyRangeUnits, end)
+			r := pendingRange{queue: b.Queue, from: from, to: to, pending: b.count(from, to)}
+			sum, ok := m.sums[r]
+			if !ok && r.pending > 0 {
+				sum, ok = m.read(b, r)
+			}
+			if ok {
+				sums[r] = sum
+			}
+			bytes += sum
+			from = to
+		}
+	}
+	m.sums = sums
+	return bytes
+}
+
+func (m *CopyMeter) read(b Backlog, r pendingRange) (sum int64, complete bool) {
+	c := r.queue.Cursor(r.from, r.to, m.units[:r.to-r.from], Blocking)
+	for c.Next() {
+		if u := c.Unit(); !u.Hidden() && b.count(c.Offset(), c.Offset()+1) > 0 {
+			sum += m.s.Footprint(int(u.Size))
+		}
+	}
+	return sum, c.Err() == nil
+}
