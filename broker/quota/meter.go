@@ -130,11 +130,22 @@ func (ms *Meters) Admit(messages, bytes int) (delay time.Duration, err *wire.Err
 		return 0, nil
 	}
 	now := steadyNow()
-	if r, debt := ms.tightest(now); debt > DelayMax {
-		r.rejected.Add(1)
-		return 0, r.exceeded
+	if err := ms.check(now); err != nil {
+		return 0, err
 	}
 	return ms.charge(now, messages, bytes), nil
+}
+
+// Check returns the error of Admit, for a request whose size only Charge will know.
+func (ms *Meters) Check() *wire.Error { return ms.check(steadyNow()) }
+
+func (ms *Meters) check(now int64) *wire.Error {
+	r, debt := ms.tightest(now)
+	if debt <= DelayMax {
+		return nil
+	}
+	r.rejected.Add(1)
+	return r.exceeded
 }
 
 // Charge is Admit for what can no longer be refused.

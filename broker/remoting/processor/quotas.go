@@ -31,7 +31,7 @@ func (s *service) reading(process Processor) Processor {
 		if !meters.IsLimited() {
 			return process(r)
 		}
-		if _, err := meters.Admit(0, 0); err != nil {
+		if err := meters.Check(); err != nil {
 			return err.Reply()
 		}
 		reply := process(r)
