@@ -4,7 +4,6 @@ package interop
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
@@ -27,24 +26,12 @@ import (
 // TestMeasureForwarding reports the CPU per send of a master and of the node that forwards to it.
 // A slave also copies the log, which the same load without forwarding shows.
 func TestMeasureForwarding(t *testing.T) {
-	root, _ := os.Getwd()
-	binary, err := (&Toolchain{Root: root}).PeregrineBinary(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	start := func(settings map[string]string) *Peregrine {
-		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: t.TempDir(), Settings: settings})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = p.Stop(syscall.SIGKILL) })
-		return p
-	}
+	start := func(settings map[string]string) *Peregrine { return startMeasured(t, settings).Peregrine }
 	master := start(map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2"})
 	slave := start(map[string]string{"brokerRole": "SLAVE", "brokerId": "1", "namesrvAddr": master.NameServer()})
 	testutil.Eventually(t, "the slave", func() bool { _, err := slave.Fetch("/readyz"); return err == nil })
-	lone := start(nil)
-	proxy, proxyAddr := startMeasuredProxy(t, binary, lone)
+	lone := startMeasured(t, nil)
+	proxy, proxyAddr := startMeasuredProxy(t, lone.binary, lone.Peregrine)
 
 	for _, load := range []forwardedLoad{
 		{"Remoting, pipelined", false, 32}, {"Remoting, blocking", false, 1}, {"gRPC, pipelined", true, 32}, {"gRPC, blocking", true, 1},
@@ -56,7 +43,7 @@ func TestMeasureForwarding(t *testing.T) {
 		for range 3 {
 			_, copying := load.run(t, addr(master), master, slave.Process())
 			ofMaster, ofSlave := load.run(t, addr(slave), master, slave.Process())
-			ofLone, ofProxy := load.run(t, proxyAddr, lone, proxy)
+			ofLone, ofProxy := load.run(t, proxyAddr, lone.Peregrine, proxy)
 			t.Logf("%s: master %.1f µs, slave's forwarding %.1f µs; lone broker %.1f µs, proxy %.1f µs",
 				load.name, ofMaster, ofSlave-copying, ofLone, ofProxy)
 		}
