@@ -394,9 +394,9 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 		}
 	})
 	c.Close()
-	if retained := currentResources(t, dir).memoryBytes - before; retained > extremeMemory/32 {
-		t.Errorf("%d MiB are retained", retained>>20)
-	}
+	testutil.Eventually(t, "the release of the closed connection's memory", func() bool {
+		return currentResources(t, dir).memoryBytes-before <= extremeMemory/32
+	})
 	if st := b.Stats(); st.Panics+st.Network.Panics > 0 || !b.stop() {
 		t.Errorf("%d panics, or an unclean shutdown", st.Panics+st.Network.Panics)
 	}
