@@ -67,7 +67,7 @@ func (t *connTable) add(c *connState) (victim net.Conn) {
 		if t.active.Len() > t.waiting.Len() {
 			from = &t.active
 		}
-		victim = from.Oldest(from.Largest())
+		victim = from.Victim()
 		t.clients[victim].item.Remove()
 		delete(t.clients, victim)
 	}
