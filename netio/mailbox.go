@@ -242,10 +242,6 @@ func (l *Loop) drain(got batch, control uint32) {
 			if c := l.Conn(m.Ref); c != nil {
 				c.applyPause()
 			}
-		} else if _, ok := m.Held.(*pause); ok {
-			if c := l.Conn(m.Ref); c != nil {
-				c.applyPause()
-			}
 		} else if s, ok := m.Held.(*session); ok {
 			l.handshakes = append(l.handshakes, s)
 		} else {
