@@ -225,7 +225,7 @@ func (b tenants) replyToSelf(user, topic, id string) *wire.Command {
 func exhaustRelay(b tenants) {
 	for i := range 100 {
 		if cmd := b.replyToSelf("greedy", "T", fmt.Sprint("greedy-", i)); cmd.IsResponse() {
-			expectRemark(b.t, cmd, wire.ResponseSystemError, "push reply message to")
+			expectRemark(b.t, cmd, wire.ResponseSystemBusy, "share of the pending calls to clients")
 			return
 		}
 	}
