@@ -1,20 +1,15 @@
 // Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
 // serves no requests itself.
 //
-//	gateway    the ports; passes each request to this broker or to a master on another node
-//	frontend   the event loops and control workers, which the two front ends share
-//	remoting   the Remoting front end
-//	grpc       the gRPC front end
-//	acl        users and policies; authenticates and authorizes for every front end
-//	produce    validates, routes and appends messages; idempotence leaves out repeated ones
-//	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
-//	pop        hands out messages until they are acknowledged; lite does so for lite topics
-//	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
-//	ha, slavesync  replicate the log and the other state; role.go explains the roles
-//	snapshots  bring a new replica the state beside the log; see snapshot.go
-//	monitor    read-only views for metrics and the console
-//	delay, timer, transaction                      background services that append messages
-//	topics, groups, offsets, clients, locks, stats the tables; statelog keeps them in the log
+//	storage.go    compaction, light queues and the tier; announcing new messages
+//	tables.go     topics, groups, offsets and the other tables
+//	services.go   sending, pulling, POP and the background services
+//	frontends.go  the event loops and the two protocols
+//	role.go       what a master and a slave do; replication.go follows the controller
+//	lease.go      for how long an elected master may serve
+//	snapshot.go   how a new replica gets the state beside the log
+//
+// ARCHITECTURE.md lists the sub-packages, and follows a send, a pull and a pop through them.
 //
 // Lock order: the tables, then the store's append lock, then a longpoll stripe, then a mailbox. No
 // lock is held during a callback into another package, unless its package documents it.

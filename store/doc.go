@@ -6,27 +6,29 @@
 //
 // # Packages
 //
-// Each imports only those listed before it.
+// This package is built from the following. Each imports only those listed before it.
 //
-//	format         encodings, file names and the record scanner
-//	rocksdb        reads the databases of Apache RocketMQ
-//	internal/base  settings, errors, the descriptor cache and file helpers
-//	datadir        locks, layout validation, checkpoint, state file and tombstones
-//	takeover       converts directories that Apache RocketMQ wrote with other settings
-//	commitlog      append, sync and read
-//	consumequeue   the queues and their table
-//	index          lookup by key
-//	batchqueue     the files of topics with queue.type=BatchCQ
-//	recovery       start-up after a shutdown or crash
+//	format            encodings, file names and the record scanner
+//	migrate/rocksdb   reads the databases of Apache RocketMQ
+//	internal/base     settings, errors, the descriptor cache and file helpers
+//	datadir           locks, layout validation, checkpoint, state file and tombstones
+//	kv, kvqueue       a key-value store, and the queue files in it
+//	migrate/takeover  converts directories that Apache RocketMQ wrote with other settings
+//	snapshot          the state beside the log, for replicas and the tier
+//	commitlog         append, sync and read
+//	consumequeue      the queues and their table
+//	index             lookup by key
+//	batchqueue        the files of topics with queue.type=BatchCQ
+//	recovery          start-up after a shutdown or crash
 //
-// Package compaction builds on this one. Packages inspect and repair implement peregrine dump and
-// depend only on format.
+// Packages compaction, light, tiered and migrate/apachetier build on this one. Packages inspect and
+// repair implement peregrine dump, and share no rules with recovery.
 //
 // # Goroutines
 //
 // A ticker checks disk space, moves the hot window, frees idle rings and writes the checkpoint once
-// a second. A cleaner runs retention. Package commitlog has three more. Everything else runs on its
-// caller's goroutine.
+// a second. A cleaner runs retention. Packages commitlog and batchqueue have goroutines of their
+// own.
 //
 // # Lock order
 //

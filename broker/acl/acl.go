@@ -7,6 +7,7 @@
 //	rule.go      what a kind of request needs
 //	call.go      one request: authorization and the audit log
 //	signature.go authentication for Remoting, gRPC and HTTP
+//	binding.go   signatures that are valid only once; date.go bounds the age of those of gRPC
 //	guessing.go  the limit on wrong passwords
 //	admin.go     changes to users and policies; records.go puts them in the state log
 //	seal.go      keeps passwords out of the log and the tier

@@ -9,6 +9,9 @@
 //	upstream.go   the way from one client to one broker name: hold, forward or serve here
 //	link.go       a connection to a master; inbound.go is its other end, frames.go its format
 //	stream.go     a forwarded or held gRPC call, as the broker sees it
+//	queue.go      the requests that are held
+//	lite.go       where the calls for lite topics go
+//	nodes.go      the requests that only a member of the cluster may make
 //	console.go    connections on behalf of a user of the web console
 //	masters.go    where each master is, and whether it serves; topology.go has brokers and routes
 //

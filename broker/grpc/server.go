@@ -12,6 +12,8 @@
 //	session.go     clients by id, and their entries in the client registry
 //	telemetry.go   the exchange of settings; commands.go has the server's requests
 //	route.go       routes and assignments; destination.go finds the broker of a request
+//	firstuse.go    topics and groups that development mode creates
+//	status.go      the codes of failures
 //	protobuf.go    encoding in place, for requests.go, responses.go, message.go and handle.go
 //
 // The port belongs to package gateway, and package h2 is its transport. Sends, receives, acks and

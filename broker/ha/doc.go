@@ -14,7 +14,7 @@
 //
 // A master has two goroutines per slave and none per send: a report moves the engine's gate, which
 // releases every response that it covers. It reads what a slave needs from the log, so a slow slave
-// costs one buffer. A slave has one goroutine.
+// costs one buffer. A slave copies the log on one goroutine.
 //
 // # Safety with allAckInSyncStateSet
 //

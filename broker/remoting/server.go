@@ -7,6 +7,8 @@
 //	pop.go       pops and notifications; popack.go has acks and changes of the invisible time
 //	control.go   all other requests, which control workers pass to package processor
 //	access.go    authentication and authorization
+//	quota.go     pulls that wait for a quota
+//	lite.go      pops of lite topics
 //	reply.go     request-reply messages
 package remoting
 

@@ -1,3 +1,3 @@
 // Package lint holds the tests that check rules of the whole repository: the import graph, file
-// size and line width, the shape of functions, vocabulary, and the links in documents.
+// size and line width, the shape of functions, vocabulary, and the files that documents name.
 package lint

@@ -91,7 +91,7 @@
 //	node_test.go, client_test.go       the broker's machine, and the connection to it
 //	grpc_test.go                       the same requests over gRPC
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
-//	produce_, consume_, admin_, light_, faults_test.go   the steps
+//	produce_, consume_, admin_, light_, lite_, faults_test.go   the steps
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults

@@ -6,7 +6,7 @@
 //	|-------------|---------------|-------------|----------------|
 //	    durable     in page cache   dirty zeros   blocks on disk
 //
-// Three goroutines work ahead of the write offset so that Append does not wait: the allocator
+// Three stages work ahead of the write offset so that Append does not wait: the allocator
 // creates files, the prefaulter populates pages, and the prewriter writes blocks for the first
 // time.
 //
