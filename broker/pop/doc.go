@@ -49,9 +49,9 @@
 //
 // A message may thus be repeated, but it is never lost. That rests on three rules:
 //
-//   - The copy (step 3) precedes the ack (step 4) in the same log, so a power cut cannot keep the
-//     ack alone.
-//   - Corruption could, so the replay stops at the first gap in the log.
+//   - The copy (step 3) precedes the ack (step 4) in the same log.
+//   - The replay stops at the first gap in the log, because corruption or a power cut could take
+//     the copy and keep the ack.
 //   - The snapshot and the committed offsets are written only after the log is synced, so neither
 //     can show step 4 while step 3 is not durable.
 //

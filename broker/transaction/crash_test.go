@@ -110,3 +110,37 @@ func runCrashModel(t *testing.T, r *rand.Rand) {
 		t.Errorf("visible %v, want %v; %d checks of ended transactions", got, want, len(checks))
 	}
 }
+
+// A power cut can lose a committed message that is not synced, and keep the records after it.
+func TestPowerCutKeepsNoOpMessageWithoutItsCommit(t *testing.T) {
+	for _, name := range []string{"op writer", "rollback of another", "discarded"} {
+		t.Run(name, func(t *testing.T) {
+			s := defaults()
+			s.CheckMax = 1
+			b := newFixture(t, s)
+			at := b.half("p", "paid")
+			other := b.half("p", "other")
+			if name == "discarded" {
+				b.rounds(3)
+			}
+			must(t, b.Durable(0))
+			b.mustEnd(at, commit)
+			switch name {
+			case "op writer":
+				must(t, b.flushOps())
+			case "rollback of another":
+				b.mustEnd(other, rollback)
+			}
+
+			if i := slices.IndexFunc(b.appended, func(r message.Record) bool { return string(r.Topic) == "T" }); i >= b.durable {
+				b.appended = slices.Delete(b.appended, i, i+1)
+			}
+			half, op := b.progressed()
+			b.crash(len(b.appended), half, op)
+			b.end("p", at, commit, true)
+			if got := b.bodies("T", 1); got != "[paid]" {
+				t.Errorf("visible %s after the producer has repeated its commit", got)
+			}
+		})
+	}
+}

@@ -35,8 +35,9 @@
 //
 // Unlike in Apache, the first decision is final. A transaction is open only while its newest copy
 // is at or after the progress and has not ended, so ended ones need no memory. A rollback writes
-// its op message at once. Those of commits are batched, and after a crash the committed messages
-// stand in for them. A discard is not a decision: the producer may still end the transaction, once.
+// its op message at once. Those of commits are batched and follow a sync, and after a crash the
+// committed messages stand in for them. A discard is not a decision: the producer may still end the
+// transaction, once.
 //
 // # Concurrency
 //

@@ -154,7 +154,7 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 		if rejection := s.commit(m); rejection != nil {
 			return rejection.Reply()
 		}
-		s.settle(id, m.QueueOffset, newest, true)
+		s.addOp(s.settle(id, m.QueueOffset, newest, true)...)
 		s.pending.noteCommit(before)
 		s.countEnd(m, topic, true)
 		return wire.Reply{}
@@ -164,9 +164,9 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 		return wire.Reply{Code: wire.ResponseServiceNotAvailable,
 			Remark: "the half message has just been sent again; repeat the rollback after transactionTimeOut, or leave it to a check"}
 	}
-	s.settle(id, m.QueueOffset, newest, false)
+	closed := s.settle(id, m.QueueOffset, newest, false)
 	s.countEnd(m, topic, false)
-	return s.recordRollback()
+	return s.recordRollback(closed)
 }
 
 // mayRollBack reports whether a rollback can take effect now. On an idempotent topic, two attempts
@@ -188,14 +188,33 @@ func (s *Service) mayRollBack(m *half, fromCheck bool) bool {
 // recordRollback responds to a rollback that is in effect. Recover finds a commit by its message,
 // but the op message is the only record of a rollback, so it is written at once. Until then a crash
 // would open the transaction again. The caller holds ledger.mu.
-func (s *Service) recordRollback() wire.Reply {
-	err := s.flushOps()
-	s.ledger.rollbackUnwritten = err != nil
-	if err != nil {
-		s.wakeOps.Notify() // retries, and logs the error
-		return wire.Reply{Code: wire.ResponseServiceNotAvailable, Remark: "the rollback is not stored yet; repeat it: " + err.Error()}
+func (s *Service) recordRollback(closed []message.QueueOffset) wire.Reply {
+	// It bypasses the queued entries, which would have to wait for a sync.
+	var body []byte
+	for _, offset := range closed {
+		body = appendOp(body, offset)
+	}
+	if err := s.appendOpMessage(0, body); err != nil {
+		s.ledger.rollbackUnwritten = true
+		s.addOp(closed...) // the op writer retries, and logs the error
+		return rollbackNotStored(err)
 	}
 	return wire.Reply{}
+}
+
+// repeatRollback responds to the repetition of a rollback. The caller holds ledger.mu.
+func (s *Service) repeatRollback() wire.Reply {
+	if s.ledger.rollbackUnwritten {
+		if err := s.flushOps(); err != nil {
+			return rollbackNotStored(err)
+		}
+		s.ledger.rollbackUnwritten = false
+	}
+	return wire.Reply{}
+}
+
+func rollbackNotStored(err error) wire.Reply {
+	return wire.Reply{Code: wire.ResponseServiceNotAvailable, Remark: "the rollback is not stored yet; repeat it: " + err.Error()}
 }
 
 func (s *Service) countEnd(m *half, topic []byte, commit bool) {
@@ -209,25 +228,38 @@ func (s *Service) countEnd(m *half, topic []byte, commit bool) {
 	}
 }
 
-// settle records a decision that named the half message at offset. The caller holds ledger.mu.
-func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit bool) {
+// settle records a decision that named the half message at offset, and returns the half messages
+// that need an op entry. The caller holds ledger.mu.
+func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit bool) []message.QueueOffset {
 	s.ledger.committed.put(id, commit)
 
 	// Its record stays in the discard topic, from which Recover and Resume would take it for
 	// undecided. So the decision is also stored by identity.
 	if _, discarded := s.ledger.discarded.get(id); discarded {
 		s.ledger.discarded.put(id, true)
-		if err := s.appendOpMessage(decidedQueue, slices.Clone(id[:])); err != nil {
+		if err := s.recordDecided(id, commit); err != nil {
 			s.logger.Error("recording the end of a discarded transaction failed", "offset", offset, "err", err)
 		}
 	}
 
 	// Op entries name offsets, not transactions. The newest copy needs one, or it would be checked
 	// after a restart. So does the one that was named, if the saved progress is still before it.
-	for _, at := range slices.Compact([]message.QueueOffset{newest, offset}) {
+	closed := slices.Compact([]message.QueueOffset{newest, offset})
+	for _, at := range closed {
 		s.ledger.close(at)
-		s.addOp(at)
 	}
+	return closed
+}
+
+// recordDecided stores that a discarded transaction has ended. That is rare enough for a commit to
+// wait for the disk under ledger.mu.
+func (s *Service) recordDecided(id identity, commit bool) error {
+	if commit {
+		if err := s.syncLog(); err != nil {
+			return err
+		}
+	}
+	return s.appendOpMessage(decidedQueue, slices.Clone(id[:]))
 }
 
 // endedBefore responds to a decision that has no effect. The caller holds ledger.mu.
@@ -235,8 +267,8 @@ func (s *Service) endedBefore(m *half, id identity, commit bool) wire.Reply {
 	// A repetition is normal: the producer's own commit and its response to a check can cross.
 	first, known := s.ledger.committed.get(id)
 	if known && first == commit {
-		if !commit && s.ledger.rollbackUnwritten {
-			return s.recordRollback()
+		if !commit {
+			return s.repeatRollback()
 		}
 		return wire.Reply{}
 	}

@@ -27,11 +27,18 @@ type ledger struct {
 	discarded discards
 	accounts  *Accounts
 
-	rollbackUnwritten bool // the op message of the last rollback may not be in the log
+	rollbackUnwritten bool // the op entry of a rollback may still be queued
 }
 
 func newLedger(accounts *Accounts) *ledger {
 	return &ledger{accounts: accounts, closed: make(map[message.QueueOffset]uint64), newest: make(map[identity]message.QueueOffset)}
+}
+
+// awaitDecision waits for a decision that has appended its message but not yet queued its op entry.
+// Unlike the other methods, it takes mu itself.
+func (l *ledger) awaitDecision() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 }
 
 func (l *ledger) close(offset message.QueueOffset) {

@@ -200,7 +200,6 @@ func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset, open *op
 			named = h.offset
 		}
 
-		// settle also queues the op entry that was lost.
 		newest, isOpen := s.ledger.current(id, named)
 		if !isOpen {
 			continue
@@ -208,7 +207,7 @@ func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset, open *op
 		if named < 0 {
 			named = newest
 		}
-		s.settle(id, named, newest, true)
+		s.addOp(s.settle(id, named, newest, true)...)
 		s.pending.noteCommit(u.Phy)
 	}
 }

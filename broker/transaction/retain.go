@@ -58,9 +58,7 @@ func (s *Service) recordCommits() message.PhyOffset {
 		return 0 // the commits of the last run have not been searched for yet
 	}
 
-	// The lock waits for a decision that has appended its message but not yet queued its entry.
-	s.ledger.mu.Lock()
-	defer s.ledger.mu.Unlock()
+	s.ledger.awaitDecision()
 	firstCommit, err := s.flushOpsOrRetain()
 	if firstCommit == 0 || !s.store.HasTier() {
 		return noOffset

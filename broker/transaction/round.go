@@ -76,18 +76,13 @@ func (s *Service) Round() (again bool) {
 	opProgress := r.ops.doneBelow(progress, r.opBegin)
 
 	// The progress must not reach the disk before the copies and commits that justify it. A power
-	// cut could otherwise leave an open transaction behind it, which no round would check. The same
-	// holds for op entries, because a power cut can keep later pages of the log and lose a copy.
-	if progress > r.begin || opProgress > r.opBegin || len(s.left) > 0 {
+	// cut could otherwise leave an open transaction behind it, which no round would check.
+	if progress > r.begin || opProgress > r.opBegin {
 		if err := s.log.Durable(s.store.Wrote()); err != nil {
 			s.logger.Warn("progress of transaction checks not saved: syncing the log failed", "err", err)
 			return false
 		}
 	}
-	for _, offset := range s.left {
-		s.addOp(offset)
-	}
-	s.left = nil
 
 	// A failure to write the file costs only a longer scan after a restart, so the round goes on.
 	s.save(halfTopic, r.begin, progress)
@@ -369,7 +364,7 @@ func (r *round) leave(offset message.QueueOffset) {
 	// Normally the progress passes it. Behind a waiting message it does not, and without an op
 	// entry the next start, or Apache RocketMQ, would take it for another open transaction.
 	if offset > r.cycle.firstWaiting && !r.ledger.isClosed(offset) {
-		r.left = append(r.left, offset)
+		r.addOp(offset)
 	}
 	r.ledger.close(offset)
 }
@@ -480,7 +475,7 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 		case r.topicDeleted(&m.half):
 			// The topic was deleted since visit. The copy may be newer than the deletion and would
 			// look valid, so it is rolled back.
-			r.settle(m.id, m.offset, stored.QueueOffset, false)
+			r.addOp(r.settle(m.id, m.offset, stored.QueueOffset, false)...)
 		default:
 			r.ledger.accounts.copied(m.offset, stored.QueueOffset)
 			r.leave(m.offset)

@@ -16,11 +16,12 @@ func TestEndRecordsMatchApache(t *testing.T) {
 	one, two, three := b.half("p", "one"), b.half("p", "two"), b.half("p", "three")
 	b.mustEnd(one, commit)
 	b.mustEnd(two, rollback)
+	b.mustEnd(b.half("p", "four"), commit)
 	if r := b.end("p", three, 0, false); !r.None {
 		t.Errorf("the unknown state got a response: %+v", r)
 	}
 	must(t, b.flushOps())
-	if got := b.bodies("T", 1); got != "[one]" {
+	if got := b.bodies("T", 1); got != "[one four]" {
 		t.Errorf("visible: %s", got)
 	}
 	v := b.read("T", 1)[0]
@@ -28,9 +29,14 @@ func TestEndRecordsMatchApache(t *testing.T) {
 		property(&v, "TRAN_MSG") != "true" {
 		t.Errorf("committed: %+v %q", v, v.Properties)
 	}
-	op := b.read("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0)
-	if len(op) != 1 || string(op[0].Body) != "0,1," || string(op[0].Properties) != "WAIT\x01true\x02TAGS\x01d\x02" {
-		t.Errorf("op messages: %d %+v", len(op), op)
+	// The rollback is written at once, and the commits share an op message.
+	if got := b.bodies("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0); got != "[1, 0,3,]" {
+		t.Errorf("op messages: %s", got)
+	}
+	for _, op := range b.read("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0) {
+		if string(op.Properties) != "WAIT\x01true\x02TAGS\x01d\x02" {
+			t.Errorf("properties of an op message: %q", op.Properties)
+		}
 	}
 }
 

@@ -67,6 +67,9 @@ type Options struct {
 	Accounts  *Accounts // may be nil
 	// CaughtUp blocks until every record before target is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
+	// Synced blocks until the log before target is on this broker's disk. Unlike Log.Durable, it
+	// does not wait for slaves.
+	Synced func(target message.PhyOffset, deadline time.Time) error
 	// ReadQueues returns the number of queues of a topic that consumers read.
 	ReadQueues func(topic []byte) int32
 	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
@@ -93,6 +96,7 @@ type Service struct {
 	progress     Progress
 	producers    Producers
 	caughtUp     func(message.PhyOffset, time.Time) error
+	synced       func(message.PhyOffset, time.Time) error
 	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
 	hasRoom      func(int64) bool
@@ -113,7 +117,6 @@ type Service struct {
 
 	// Owned by the checker.
 	cycle         cycle
-	left          []message.QueueOffset // closed by rounds; their op entries wait for a sync
 	unread        readFailures
 	checksSent    map[message.QueueOffset]int64 // where that differs from the count in the half message
 	warned        message.Millis                // when the lack of a producer was last logged
@@ -153,6 +156,7 @@ func New(o Options) *Service {
 		progress:      o.Progress,
 		producers:     o.Producers,
 		caughtUp:      o.CaughtUp,
+		synced:        o.Synced,
 		readQueues:    o.ReadQueues,
 		discardTopic:  o.DiscardTopic,
 		hasRoom:       o.HasRoom,
@@ -264,14 +268,16 @@ func (s *Service) writeOps(ctx context.Context) {
 	}
 }
 
-// addOp queues the op entry for a half message.
-func (s *Service) addOp(offset message.QueueOffset) {
-	if wake := s.pending.add(offset, s.now(), s.settings.Load().OpBytesMax); wake {
-		s.wakeOps.Notify()
+// addOp queues the op entries for half messages.
+func (s *Service) addOp(offsets ...message.QueueOffset) {
+	for _, offset := range offsets {
+		if wake := s.pending.add(offset, s.now(), s.settings.Load().OpBytesMax); wake {
+			s.wakeOps.Notify()
+		}
 	}
 }
 
-// flushOps appends all unwritten op entries and keeps those that fail.
+// flushOps appends all unwritten op entries and keeps those that fail. It waits for the disk.
 func (s *Service) flushOps() error {
 	_, err := s.flushOpsOrRetain()
 	return err
@@ -284,17 +290,38 @@ func (s *Service) flushOpsOrRetain() (firstCommit message.PhyOffset, _ error) {
 
 	// A commit is noted after its entry is added, so this order takes none without its entry.
 	firstCommit = s.pending.takeFirstCommit()
-	for ops := s.pending.takeOps(); len(ops) > 0; {
+	unwritten, err := s.appendOps(s.pending.takeOps())
+	if err != nil {
+		s.pending.putBack(unwritten, s.now())
+		s.pending.noteCommit(firstCommit)
+		return firstCommit, errors.Join(errOpNotWritten, err)
+	}
+	return 0, nil
+}
+
+// appendOps writes op entries. With an error it returns those that it has not written.
+func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
+	if len(ops) == 0 {
+		return nil, nil
+	}
+	if err := s.syncLog(); err != nil {
+		return ops, err
+	}
+	for len(ops) > 0 {
 		body, rest := splitOps(ops, s.settings.Load().OpBytesMax)
 		if err := s.appendOpMessage(0, body); err != nil {
-			// ops still starts with body, so nothing is lost and nothing written is repeated.
-			s.pending.putBack(ops, s.now())
-			s.pending.noteCommit(firstCommit)
-			return firstCommit, errors.Join(errOpNotWritten, err)
+			return ops, err
 		}
 		ops = rest
 	}
-	return 0, nil
+	return nil, nil
+}
+
+// syncLog must come between a committed message or a copy and the op message that stands for it. A
+// power cut can keep later pages of the log and lose earlier ones. If it kept only the op message,
+// the transaction would be neither delivered nor checked, however old its half message.
+func (s *Service) syncLog() error {
+	return s.synced(s.store.Wrote(), time.Time{})
 }
 
 func (s *Service) appendOpMessage(queue message.QueueID, body []byte) error {

@@ -112,7 +112,9 @@ func TestOpEntryWaitsUntilItsCopyIsSynced(t *testing.T) {
 	b.half("p", "copied")
 	b.syncErr = errors.New("slow disk")
 	b.rounds(1)
-	must(t, b.flushOps())
+	if err := b.flushOps(); !errors.Is(err, b.syncErr) {
+		t.Fatalf("writing the op entries: %v", err)
+	}
 	if ops := b.bodies(string(opTopic), 0); b.halfCount() != 3 || ops != "[]" {
 		t.Fatalf("%d half messages, and op entries %s before the sync", b.halfCount(), ops)
 	}
