@@ -28,12 +28,11 @@ WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
 # The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker
-RACE = $(addprefix ./broker/,acl clients engine ha longpoll pop statelog timer) ./controller/... ./dispatch ./flush \
+RACE = $(addprefix ./broker/,acl clients engine ha pop statelog timer) ./controller/... ./dispatch ./flush \
   ./namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
 # test-full includes them.
-RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat|Fixtures|Take.*Over|Takeover|DLedger|Compressed|BatchTopic|ManyLight|FloodsAre|NotAFlood|$(RACE_BULK)
-RACE_BULK = FillTheDisk|TakeNoDisk|ExpenseOf|OneTenants|ThatInflate
+RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: build run cluster release cross test ci test-full integration race simulate crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
