@@ -27,7 +27,7 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	if text := rep.markdown(); !strings.Contains(text, want) || !strings.Contains(text, "sends/s: 1 not received") {
 		t.Error(text)
 	}
-	const wantSummary = "| 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 0.80 | 3.0 / 80 | 1.0 / 2.0 |\n"
+	const wantSummary = "| 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 3.0 / 80 | 1.0 / 2.0 |\n"
 	if text := rep.summary(); !strings.HasSuffix(text, wantSummary) {
 		t.Error(text)
 	}

@@ -39,7 +39,7 @@ func (rep *report) table() string {
 	for i := range rep.sides {
 		columns = append(columns, rep.cpuColumn(i))
 	}
-	columns = append(columns, rep.ratioColumns()...)
+	columns = slices.Concat(columns, rep.apacheRatio(), rep.earlierRatio())
 	return rep.render(append(columns,
 		allSides("delivery p50, ms", func(m sample) float64 { return m.p50 }),
 		allSides("p99, ms", func(m sample) float64 { return m.p99 }),
@@ -51,7 +51,7 @@ func (rep *report) table() string {
 // summary returns the README's table, which sets the first side against peregrine.
 func (rep *report) summary() string {
 	last := len(rep.sides) - 1
-	columns := append([]column{rep.cpuColumn(0), rep.cpuColumn(last)}, rep.ratioColumns()...)
+	columns := append([]column{rep.cpuColumn(0), rep.cpuColumn(last)}, rep.apacheRatio()...)
 	for _, i := range []int{0, last} {
 		columns = append(columns, column{rep.sides[i] + ", delivery p50 / p99, ms", func(res result) string {
 			return figures(res.medians[i].p50, res.medians[i].p99)
@@ -64,16 +64,23 @@ func (rep *report) cpuColumn(side int) column {
 	return column{rep.sides[side] + ", µs", func(res result) string { return figure(res.medians[side].cpu) }}
 }
 
-func (rep *report) ratioColumns() (columns []column) {
-	if rep.sides[0] == apacheName {
-		columns = append(columns, column{"ratio", func(res result) string { return "**" + res.ratio() + "**" }})
+// apacheRatio returns one column, or none if Apache was not measured.
+func (rep *report) apacheRatio() []column {
+	if rep.sides[0] != apacheName {
+		return nil
 	}
-	if earlier := slices.Index(rep.sides, earlierName); earlier >= 0 {
-		columns = append(columns, column{"peregrine ÷ earlier", func(res result) string {
-			return fmt.Sprintf("%.2f", res.medians[len(res.medians)-1].cpu/res.medians[earlier].cpu)
-		}})
+	return []column{{"ratio", func(res result) string { return "**" + res.ratio() + "**" }}}
+}
+
+// earlierRatio returns one column, or none if no earlier build was measured.
+func (rep *report) earlierRatio() []column {
+	earlier := slices.Index(rep.sides, earlierName)
+	if earlier < 0 {
+		return nil
 	}
-	return columns
+	return []column{{"peregrine ÷ earlier", func(res result) string {
+		return fmt.Sprintf("%.2f", res.medians[len(res.medians)-1].cpu/res.medians[earlier].cpu)
+	}}}
 }
 
 func allSides(title string, field func(sample) float64) column {
