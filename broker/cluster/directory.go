@@ -100,6 +100,9 @@ func (d *Directory) update(listed map[string]wire.BrokerData) {
 		}
 	}
 	slices.Sort(names)
+	if len(names) > brokersMax {
+		d.logger.Warn("too many broker names; requests are not forwarded to the last ones", "limit", brokersMax, "from", names[brokersMax])
+	}
 	found := make([]Broker, min(len(names), brokersMax))
 	var checks sync.WaitGroup
 	for i := range found {
