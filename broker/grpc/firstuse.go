@@ -3,21 +3,15 @@ package grpc
 import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )
 
 // These steps have an effect only in development mode; see topics.Table.CreateOnFirstUse.
 
-// neededType returns the message.type without which m would lose its meaning, or "".
 func (m *sentMessage) neededType() string {
-	switch {
-	case len(m.liteTopic) > 0:
-		return "LITE"
-	case m.hasPriority:
-		return "PRIORITY"
-	}
-	return ""
+	return topics.NeededType(len(m.liteTopic) > 0, m.hasPriority)
 }
 
 // adoptType gives the topic of a send the type that its messages need. It may block.

@@ -44,7 +44,7 @@ func (c *call) send(encoded []byte) {
 		return
 	}
 	if !c.needsPreparing(r.messages) {
-		if err := c.addToBatch(r.messages); err != error(produce.ErrTopicMissing) {
+		if err := c.addToBatch(r.messages); err != error(produce.ErrTopicNotReady) {
 			c.failIf(err)
 			return
 		}
@@ -147,7 +147,7 @@ func (c *call) prepareSend(encoded []byte, decodedBytes int) {
 		if err == nil && !c.isDone() {
 			err = c.addToBatch(r.messages)
 		}
-		if err == error(produce.ErrTopicMissing) { // it has been deleted meanwhile
+		if err == error(produce.ErrTopicNotReady) { // it has been deleted meanwhile
 			err = c.conn.server.noTopic(pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, c.sent.topic.Name())
 		}
 		c.failIf(err)

@@ -152,7 +152,7 @@ func (b *Batch) validate(req *Request) *wire.Error {
 	props := &send.props
 	props.scan(h.Properties)
 	if props.neededType() != "" && b.s.topics.AdoptsType(send.topic) {
-		return ErrTopicMissing // a topic of that type
+		return ErrTopicNotReady
 	}
 	if props.wantsReply {
 		b.nameRequester(req)
@@ -224,7 +224,7 @@ func (b *Batch) build(req *Request) *wire.Error {
 func (b *Batch) admit(req *Request) *wire.Error {
 	h, send := req.Header, &b.send
 	if send.topic == nil {
-		return ErrTopicMissing
+		return ErrTopicNotReady
 	}
 	if err := b.admitIdempotent(); err != nil {
 		return err

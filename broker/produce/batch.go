@@ -102,8 +102,8 @@ func (s *Service) NewBatch() *Batch {
 	return &Batch{s: s, uniqIDs: message.NewUniqIDGen(s.storeHost, os.Getpid(), rand.Uint32())}
 }
 
-// Add validates a send and adds its records to the batch. If it returns ErrTopicMissing, repeat the
-// request with Send on a goroutine that may block; any other error is the response to the producer.
+// Add validates a send and adds its records to the batch. If it returns ErrTopicNotReady, repeat
+// the request with Send on a goroutine that may block; any other error goes to the producer.
 //
 // hot: 0 allocs, no locks besides the read lock of the topic table. A send that names light queues
 // allocates, and takes the lock of their table.
@@ -115,7 +115,7 @@ func (b *Batch) Add(req *Request) *wire.Error {
 	}
 	// A stream of rejected sends must not grow the arena, which only Reset would release.
 	b.arena = b.arena[:used]
-	if err == ErrTopicMissing {
+	if err == ErrTopicNotReady {
 		return err // not a failure yet; Send counts it if the topic cannot be created
 	}
 	b.s.count.failed.Add(1)

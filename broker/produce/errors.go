@@ -9,8 +9,9 @@ import (
 	"peregrine/wire"
 )
 
-// ErrTopicMissing is returned by Batch.Add when a topic must be created first. Compare with ==.
-var ErrTopicMissing = wire.NewError(wire.ResponseTopicNotExist, "the topic must be created first")
+// ErrTopicNotReady is returned by Batch.Add when a topic must first be created or, in development
+// mode, given the type that the message needs. Batch.Prepare does both. Compare with ==.
+var ErrTopicNotReady = wire.NewError(wire.ResponseTopicNotExist, "the topic must be created first")
 
 // StoreError converts an append or sync error to a response. The code is the one that
 // SendMessageProcessor uses for the matching PutMessageStatus, and the remark names the cause. A

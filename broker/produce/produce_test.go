@@ -137,8 +137,8 @@ func TestRouting(t *testing.T) {
 func TestOnlySendCreatesTopics(t *testing.T) {
 	s, p := open(t)
 	b := s.NewBatch()
-	if err := b.Add(request("New", "")); err != ErrTopicMissing || p.Topics.Find("New") != nil {
-		t.Fatalf("Add = %v, want ErrTopicMissing and no topic", err)
+	if err := b.Add(request("New", "")); err != ErrTopicNotReady || p.Topics.Find("New") != nil {
+		t.Fatalf("Add = %v, want ErrTopicNotReady and no topic", err)
 	}
 	r, _, err := b.Send(request("New", "", asBatch))
 	if err != nil || len(r.Records) != 2 || r.End() != p.Store.Wrote() {

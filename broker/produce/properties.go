@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 )
 
@@ -41,16 +42,7 @@ type sendProperties struct {
 // isTimer reports whether the timer properties apply (HookUtils.checkIfTimerMessage).
 func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 && !p.wasTimer }
 
-// neededType returns the message.type without which the properties would have no effect, or "".
-func (p *sendProperties) neededType() string {
-	switch {
-	case p.lite:
-		return "LITE"
-	case p.priority >= 0:
-		return "PRIORITY"
-	}
-	return ""
-}
+func (p *sendProperties) neededType() string { return topics.NeededType(p.lite, p.priority >= 0) }
 
 // messageType classifies the message for the metrics.
 //

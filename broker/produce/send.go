@@ -70,25 +70,26 @@ func awaitError(err error) *wire.Error {
 	return StoreError(err)
 }
 
-// Prepare is like Add, but creates missing topics, which blocks on the disk.
+// Prepare is like Add, but creates a missing topic or sets its type, which blocks on the disk.
 func (b *Batch) Prepare(req *Request) (*Result, *wire.Error) {
 	for created := 0; ; created++ {
 		switch err := b.add(req); {
 		case err == nil:
 			return b.Result(b.Len() - 1), nil
-		case err != ErrTopicMissing:
+		case err != ErrTopicNotReady:
 			return nil, err
 		case created == 2: // a send needs at most a retry topic and a DLQ, so they are being deleted
 			return nil, topics.NotExist(string(req.Header.Topic))
 		}
-		if err := b.createTopic(req); err != nil {
+		if err := b.prepareTopic(req); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// createTopic creates the topic for which add has just returned ErrTopicMissing.
-func (b *Batch) createTopic(req *Request) *wire.Error {
+// prepareTopic creates the topic for which add has just returned ErrTopicNotReady, or sets its
+// type.
+func (b *Batch) prepareTopic(req *Request) *wire.Error {
 	h := req.Header
 	if b.send.deadLetter {
 		_, err := b.s.topics.CreateDeadLetterTopic(req.Access.Account(), groupOfRetry(h.Topic))

@@ -66,7 +66,7 @@ func (c *conn) send(cmd *wire.Command, frame []byte) {
 	switch {
 	case err == nil:
 		c.EndSend(requestOf(cmd), first)
-	case err == produce.ErrTopicMissing:
+	case err == produce.ErrTopicNotReady:
 		c.submit(cmd, frame)
 	case cmd.IsOneway():
 		s.front.Throttled(err.Cause, err.Remark)

@@ -26,6 +26,20 @@ func (t *Table) isOrdinary(name string) bool {
 	return !strings.HasPrefix(name, "%") && !t.IsSystem(name) && !IsUnlisted(name)
 }
 
+// NeededType returns the message.type without which a message's lite topic or priority would have
+// no effect, or "".
+//
+// hot: 0 allocs.
+func NeededType(hasLiteTopic, hasPriority bool) string {
+	switch {
+	case hasLiteTopic:
+		return "LITE"
+	case hasPriority:
+		return "PRIORITY"
+	}
+	return ""
+}
+
 // AdoptsType reports whether AdoptType would change topic, which may be nil.
 //
 // hot: 0 allocs.
