@@ -8,7 +8,7 @@
 //
 //	call                       what is durable
 //	write to a Mapping         nothing
-//	WriteAt, Pwritev           nothing
+//	WriteAt                    nothing
 //	Mapping.SyncRange          those pages, and the file size
 //	File.Datasync              all earlier writes to the file, and its size
 //	File.Sync                  the same, plus times and mode

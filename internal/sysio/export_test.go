@@ -9,7 +9,3 @@ var (
 	AllocateByWriting = allocateByWriting
 	Touch             = touch
 )
-
-func WriteRest(f File, parts [][]byte, done int, off int64) (int, error) {
-	return f.(*osFile).writeRest(parts, done, off)
-}

@@ -20,10 +20,10 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 		if f.Name() != path {
 			t.Errorf("Name = %q", f.Name())
 		}
-		n, err := f.Pwritev([][]byte{[]byte("12"), nil, []byte("345")}, 5)
+		n, err := f.WriteAt([]byte("12345"), 5)
 		must(t, err)
 		if n != 5 {
-			t.Errorf("Pwritev = %d", n)
+			t.Errorf("WriteAt = %d", n)
 		}
 		buf := make([]byte, 10)
 		n, err = f.ReadAt(buf, 0)
@@ -65,51 +65,6 @@ func TestReadCachedAt(t *testing.T) {
 			t.Errorf("%d bytes of a closed file", n)
 		}
 	})
-}
-
-func TestPwritevTakesMorePartsThanTheKernel(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
-		f := create(t, fsys, filepath.Join(dir, "f"), "")
-		defer f.Close()
-		var parts [][]byte
-		var want []byte
-		for i := range 2*sysio.IovecMax + 7 {
-			part := bytes.Repeat([]byte{byte(i)}, i%5)
-			parts = append(parts, part)
-			want = append(want, part...)
-		}
-		n, err := f.Pwritev(parts, 3)
-		if n != len(want) || err != nil {
-			t.Fatalf("Pwritev = %d, %v; want %d", n, err, len(want))
-		}
-		if got := content(t, fsys, f.Name()); got != "\x00\x00\x00"+string(want) {
-			t.Error("content differs from what was written")
-		}
-	})
-}
-
-func TestPwritevOfEightPartsAllocatesNothing(t *testing.T) {
-	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
-	defer f.Close()
-	parts := make([][]byte, 8)
-	for i := range parts {
-		parts[i] = []byte("abcdefgh")
-	}
-	if n := testing.AllocsPerRun(100, func() { f.Pwritev(parts, 0) }); n != 0 {
-		t.Errorf("%v allocations", n)
-	}
-}
-
-func TestWriteRestResumesWithinAPart(t *testing.T) {
-	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "ab")
-	defer f.Close()
-	n, err := sysio.WriteRest(f, [][]byte{[]byte("abc"), []byte("de"), []byte("f")}, 2, 0)
-	if n != 6 || err != nil {
-		t.Fatal(n, err)
-	}
-	if got := content(t, sysio.OS{}, f.Name()); got != "abcdef" {
-		t.Errorf("%q", got)
-	}
 }
 
 func TestAllocateKeepsBytesAndRaisesTheSize(t *testing.T) {
@@ -259,11 +214,10 @@ func TestClosedFilesReturnErrClosed(t *testing.T) {
 		must(t, f.Close())
 		_, rerr := f.ReadAt(make([]byte, 1), 0)
 		_, werr := f.WriteAt([]byte("x"), 0)
-		_, verr := f.Pwritev([][]byte{[]byte("x")}, 0)
 		_, serr := f.Size()
 		_, merr := f.Map(1)
 		for name, err := range map[string]error{
-			"ReadAt": rerr, "WriteAt": werr, "Pwritev": verr, "Size": serr, "Map": merr, "Truncate": f.Truncate(1),
+			"ReadAt": rerr, "WriteAt": werr, "Size": serr, "Map": merr, "Truncate": f.Truncate(1),
 			"Allocate": f.Allocate(0, 1), "Datasync": f.Datasync(), "Sync": f.Sync(), "Close": f.Close(),
 		} {
 			if !errors.Is(err, fs.ErrClosed) {

@@ -65,10 +65,6 @@ type File interface {
 	// WriteAt is io.WriterAt (pwrite). With an error the first n bytes are written. Durable after
 	// Datasync or Sync.
 	WriteAt(p []byte, off int64) (int, error)
-	// Pwritev writes parts consecutively at off, normally in one system call per IovecMax parts. It
-	// neither modifies nor retains parts, and does not allocate for up to 8 of them. On error, the
-	// first n bytes were written. Durable after Datasync or Sync.
-	Pwritev(parts [][]byte, off int64) (int, error)
 	// Truncate sets the size. New bytes are zero and have no disk blocks: Allocate before mapping
 	// them.
 	Truncate(size int64) error

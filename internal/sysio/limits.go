@@ -6,9 +6,6 @@ const (
 	// larger pages ranges are widened to those.
 	PageSize = 4096
 
-	// IovecMax is the maximum number of parts in one pwritev call (IOV_MAX on Linux).
-	IovecMax = 1024
-
 	// WholeFileMax is the size limit of ReadFile and ReadFileWithBackup in bytes. State files reach
 	// tens of MiB; the limit keeps a corrupt one from exhausting memory.
 	WholeFileMax = 512 << 20

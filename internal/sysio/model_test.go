@@ -71,7 +71,7 @@ func TestFaultFSMatchesOS(t *testing.T) {
 						return "", err
 					}
 					defer f.Close()
-					wrote, err := f.Pwritev([][]byte{data[:len(data)/2], data[len(data)/2:]}, off)
+					wrote, err := f.WriteAt(data, off)
 					return fmt.Sprint(wrote), err
 				})
 			},

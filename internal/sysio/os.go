@@ -212,54 +212,6 @@ func (o *osFile) fail(op string, err error) error {
 	return &fs.PathError{Op: op, Path: o.f.Name(), Err: err}
 }
 
-func (o *osFile) Pwritev(parts [][]byte, off int64) (int, error) {
-	if err := o.acquire("pwritev"); err != nil {
-		return 0, err
-	}
-	defer o.release()
-	written := 0
-	for len(parts) > 0 {
-		chunk := parts[:min(len(parts), IovecMax)]
-		want := 0
-		for _, p := range chunk {
-			want += len(p)
-		}
-		n, err := unix.Pwritev(o.fd, chunk, off+int64(written))
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil {
-			return written, o.fail("pwritev", err)
-		}
-		if n < want {
-			// After a short write, pwrite either finishes the chunk or reports the cause, without
-			// modifying the caller's slices.
-			rest, err := o.writeRest(chunk, n, off+int64(written))
-			if err != nil {
-				return written + rest, err
-			}
-		}
-		written += want
-		parts = parts[len(chunk):]
-	}
-	return written, nil
-}
-
-// writeRest writes parts after their first done bytes. The returned count includes done.
-func (o *osFile) writeRest(parts [][]byte, done int, off int64) (int, error) {
-	at := 0
-	for _, p := range parts {
-		if skip := max(done-at, 0); skip < len(p) {
-			n, err := o.f.WriteAt(p[skip:], off+int64(at+skip))
-			if err != nil {
-				return at + skip + n, err
-			}
-		}
-		at += len(p)
-	}
-	return at, nil
-}
-
 func (o *osFile) Allocate(off, n int64) error {
 	if off < 0 || n <= 0 || off+n < off {
 		return o.fail("allocate", ErrRange)

@@ -128,10 +128,6 @@ func (f *file) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-func (f *file) Pwritev(parts [][]byte, off int64) (int, error) {
-	return f.WriteAt(slices.Concat(parts...), off)
-}
-
 func (f *file) Truncate(size int64) error {
 	return f.replace(size, math.MaxInt64, nil, func(int64) int64 { return size })
 }

@@ -14,7 +14,7 @@ type Op uint32
 const (
 	OpOpen Op = 1 << iota
 	OpRead
-	OpWrite // WriteAt and Pwritev
+	OpWrite // WriteAt
 	OpTruncate
 	OpAllocate
 	OpSync

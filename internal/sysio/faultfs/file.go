@@ -171,13 +171,8 @@ func (h *faultFile) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-func (h *faultFile) WriteAt(p []byte, off int64) (int, error) { return h.Pwritev([][]byte{p}, off) }
-
-func (h *faultFile) Pwritev(parts [][]byte, off int64) (int, error) {
-	total := 0
-	for _, p := range parts {
-		total += len(p)
-	}
+func (h *faultFile) WriteAt(p []byte, off int64) (int, error) {
+	total := len(p)
 	call := h.fs.begin(OpWrite, h.path, off, int64(total))
 	fault := call.err()
 	if fault != nil {
@@ -189,13 +184,8 @@ func (h *faultFile) Pwritev(parts [][]byte, off int64) (int, error) {
 	if off < 0 {
 		err = syscall.EINVAL
 	}
-	for _, p := range parts {
-		if err != nil || n >= total {
-			break
-		}
-		var done int
-		done, err = h.fs.write(h.file, p[:min(len(p), total-n)], off+int64(n))
-		n += done
+	if err == nil && total > 0 {
+		n, err = h.fs.write(h.file, p[:total], off)
 	}
 	h.fs.mu.Unlock()
 	if err == nil {
