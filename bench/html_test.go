@@ -62,7 +62,7 @@ func TestPageMatchesTextReport(t *testing.T) {
 	closed := &Report{Conditions: Conditions{Command: "send", Connections: 1}, Rate: 5431, Service: times}
 	for _, rep := range []*Report{open, closed} {
 		var text, b bytes.Buffer
-		rep.WriteText(&text)
+		rep.write(&text, false)
 		if err := pageOf(&runs{Rounds: []*Report{rep}}).write(&b); err != nil {
 			t.Fatal(err)
 		}

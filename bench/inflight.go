@@ -37,8 +37,7 @@ func newInflight(capacity int) inflight {
 	return t
 }
 
-func (t *inflight) full() bool   { return len(t.free) == 0 }
-func (t *inflight) waiting() int { return len(t.slots) - len(t.free) }
+func (t *inflight) full() bool { return len(t.free) == 0 }
 
 // add stores a request and returns its opaque. The table must not be full.
 //

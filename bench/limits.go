@@ -12,10 +12,9 @@ const (
 	batchMax        = 4096
 	bodyBytesMax    = 4 << 20 // the default message size limit of brokers
 	keyBytesMax     = 255
-	inflightPerMax  = 1 << 17  // pending requests per connection
-	inflightSumMax  = 1 << 21  // pending requests in total
-	streamsMax      = 1 << 24  // pairs of a connection and a queue, each with its own sequence numbers
-	frameBytesMax   = 16 << 20 // of one response
+	inflightPerMax  = 1 << 17 // pending requests per connection
+	inflightSumMax  = 1 << 21 // pending requests in total
+	streamsMax      = 1 << 24 // pairs of a connection and a queue, each with its own sequence numbers
 	rateMax         = 50_000_000
 	errorCodesMax   = 32 // distinct error codes; further ones count as "other"
 	remarkBytesMax  = 200
@@ -39,7 +38,7 @@ const (
 )
 
 const (
-	readBufferBytes = 256 << 10 // per connection; grows up to frameBytesMax for a larger response
+	readBufferBytes = 256 << 10 // per connection; grows for a larger response
 	writeSoftBytes  = 1 << 20   // unsent bytes of one connection above which no further frame is composed
 
 	latencyMaxNs  = int64(120 * time.Second) // longer latencies are clamped

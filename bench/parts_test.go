@@ -385,3 +385,12 @@ func TestCompressedBodiesAreWholeStreams(t *testing.T) {
 		}
 	}
 }
+
+func (t *inflight) waiting() int { return len(t.slots) - len(t.free) }
+
+func (t *tally) sum() (n uint64) {
+	for _, r := range t.rows[:t.n] {
+		n += r.count
+	}
+	return n
+}

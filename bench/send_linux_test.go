@@ -66,7 +66,7 @@ func TestClosedLoopCountsExactlyWhatTheBrokerStored(t *testing.T) {
 					}
 				})
 				var page bytes.Buffer
-				rep.WriteText(&page)
+				rep.write(&page, false)
 				for _, want := range []string{"closed loop", "V5_5_0", "flushDiskType=ASYNC_FLUSH", "dispatch: caught up"} {
 					if !strings.Contains(page.String(), want) {
 						t.Errorf("the report does not mention %q:\n%s", want, page.String())

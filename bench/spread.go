@@ -12,10 +12,9 @@ import (
 
 // figure is a metric by which runs are compared.
 type figure struct {
-	name   string
-	value  func(*Report) (v float64, ok bool)
-	show   func(float64) string
-	higher bool // higher is better
+	name  string
+	value func(*Report) (v float64, ok bool)
+	show  func(float64) string
 }
 
 const cpuFigure = "broker CPU per message"
@@ -25,14 +24,14 @@ func figures() []figure {
 	rate := func(v float64) string { return grouped(int64(v)) }
 	nanoseconds := func(v float64) string { return short(int64(v)) }
 	all := []figure{
-		{"messages/s acknowledged", func(r *Report) (float64, bool) { return r.Rate, r.Conditions.Connections > 0 }, rate, true},
+		{"messages/s acknowledged", func(r *Report) (float64, bool) { return r.Rate, r.Conditions.Connections > 0 }, rate},
 		{"messages/s received", func(r *Report) (float64, bool) {
 			if r.Consume == nil {
 				return 0, false
 			}
 			return r.Consume.Rate, true
-		}, rate, true},
-		{cpuFigure, func(r *Report) (float64, bool) { return r.cpuPerMessage(), r.cpuPerMessage() > 0 }, nanoseconds, false},
+		}, rate},
+		{cpuFigure, func(r *Report) (float64, bool) { return r.cpuPerMessage(), r.cpuPerMessage() > 0 }, nanoseconds},
 	}
 	for _, kind := range []struct {
 		name string
@@ -72,10 +71,10 @@ func figures() []figure {
 					return 0, false
 				}
 				return float64(at.of(l)), true
-			}, nanoseconds, false})
+			}, nanoseconds})
 		}
 	}
-	return append(all, figure{"cores of the generator", func(r *Report) (float64, bool) { return r.GeneratorCores, true }, digits3, false})
+	return append(all, figure{"cores of the generator", func(r *Report) (float64, bool) { return r.GeneratorCores, true }, digits3})
 }
 
 // Spread summarizes one metric over several runs.

@@ -36,9 +36,6 @@ func problems(caveat string, warnings, failures []string) (all statements) {
 	return all
 }
 
-// WriteText writes the report as plain text.
-func (rep *Report) WriteText(w io.Writer) { rep.write(w, false) }
-
 func (rep *Report) write(w io.Writer, markdown bool) {
 	rep.writeConditions(w)
 	fmt.Fprintln(w)

@@ -44,13 +44,6 @@ func (t *tally) merge(from *tally) {
 	}
 }
 
-func (t *tally) sum() (n uint64) {
-	for _, r := range t.rows[:t.n] {
-		n += r.count
-	}
-	return n
-}
-
 // codeName returns the name of an error code. The names are keys in the JSON report.
 func codeName(code int32) string {
 	switch code {

@@ -1,9 +1,6 @@
 package broker
 
 import (
-	"context"
-	"errors"
-
 	"peregrine/broker/statefile"
 	"peregrine/broker/topics"
 	"peregrine/store/tiered"
@@ -50,16 +47,6 @@ func (b *Broker) endRestore(r *tiered.Restoration) error {
 		return err
 	}
 	return b.tier.EndRestore()
-}
-
-// SyncTier returns when the tier has all messages and tables as of the call. On a slave it only
-// reads the master's latest uploads.
-func (b *Broker) SyncTier(ctx context.Context) error {
-	if b.tier == nil {
-		return errors.New("peregrine.tier is not set")
-	}
-	b.persist()
-	return b.tier.Sync(ctx)
 }
 
 // TierBytes returns the size of each topic in the tier.

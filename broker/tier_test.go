@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -679,4 +680,14 @@ func TestEmptyReplicaOnAUsedTierIsNotEligible(t *testing.T) {
 	if startReplicaOn(t, disk, tier).Electable() {
 		t.Error("the empty replica is electable")
 	}
+}
+
+// SyncTier returns when the tier has all messages and tables as of the call. On a slave it only
+// reads the master's latest uploads.
+func (b *Broker) SyncTier(ctx context.Context) error {
+	if b.tier == nil {
+		return errors.New("peregrine.tier is not set")
+	}
+	b.persist()
+	return b.tier.Sync(ctx)
 }

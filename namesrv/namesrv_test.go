@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -485,4 +486,14 @@ func TestNameServerThatIsCutOffSendsItsClientsAway(t *testing.T) {
 	if conn := <-closed; conn != "cut off" || len(closed) > 0 {
 		t.Errorf("closed %q and %d more", conn, len(closed))
 	}
+}
+
+// Codes returns the request codes that Process serves, ascending.
+func (s *Server) Codes() []wire.RequestCode {
+	codes := make([]wire.RequestCode, 0, len(s.codes))
+	for code := range s.codes {
+		codes = append(codes, code)
+	}
+	slices.Sort(codes)
+	return codes
 }

@@ -14,7 +14,6 @@ package namesrv
 import (
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -147,16 +146,6 @@ func (s *Server) Counts() (brokers, routes, kvBytes int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return len(s.routes.live), s.routes.pairs, s.kv.bytes()
-}
-
-// Codes returns the request codes that Process serves, ascending.
-func (s *Server) Codes() []wire.RequestCode {
-	codes := make([]wire.RequestCode, 0, len(s.codes))
-	for code := range s.codes {
-		codes = append(codes, code)
-	}
-	slices.Sort(codes)
-	return codes
 }
 
 // Process serves one request. conn is a comparable value that identifies the connection until

@@ -189,7 +189,6 @@ func (l *Loop) register(c *Conn) {
 	}
 	l.slots[i].conn = c
 	c.Ref = ConnRef{Loop: uint16(l.Index), Slot: i, Gen: l.slots[i].gen}
-	l.live++
 	l.stats.conns.Add(1)
 }
 
@@ -202,7 +201,6 @@ func (l *Loop) unregister(c *Conn) {
 		s.gen = 1
 	}
 	l.free = append(l.free, c.Ref.Slot)
-	l.live--
 	l.stats.conns.Add(-1)
 }
 

@@ -71,7 +71,7 @@ func runChild(mode string) int {
 			files = append(files, f)
 		}
 	}
-	fmt.Println(s.Addrs()[0], s.MaxConnections())
+	fmt.Println(s.Addrs()[0], s.limits.Connections)
 	end := make(chan struct{})
 	go func() {
 		_, _ = fmt.Scanln()

@@ -31,7 +31,6 @@ type Loop struct {
 
 	slots []slot
 	free  []uint32
-	live  int // connections in slots
 
 	// State of the current iteration.
 	inIteration      bool

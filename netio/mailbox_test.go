@@ -231,7 +231,7 @@ func TestPostToUnusedOrStoppedLoopFails(t *testing.T) {
 		s.Shutdown(0, nil)
 		close(end)
 	}()
-	testutil.Eventually(t, "shutdown to begin", s.Stopping)
+	testutil.Eventually(t, "shutdown to begin", s.stopping.Load)
 	close(hold)
 	<-end
 	if s.Post(0, Mail{Kind: MailRerun}) {

@@ -173,9 +173,6 @@ func (s *Server) Loops() int { return len(s.loops) }
 // Loop returns loop i, to set its State before Start.
 func (s *Server) Loop(i int) *Loop { return s.loops[i] }
 
-// MaxConnections returns the effective connection limit.
-func (s *Server) MaxConnections() int { return s.limits.Connections }
-
 // Addrs returns the bound addresses, in the order of Options.Addrs. Valid after Start.
 func (s *Server) Addrs() []netip.AddrPort { return s.bound }
 
@@ -278,9 +275,6 @@ func (s *Server) Err() error {
 		return nil
 	}
 }
-
-// Stopping reports whether Shutdown has been called.
-func (s *Server) Stopping() bool { return s.stopping.Load() }
 
 // Shutdown rejects new connections and waits, for at most drain, until drained returns true and all
 // mailboxes and outbound buffers are empty. It then closes all connections and waits for the engine

@@ -105,7 +105,7 @@ func TestShutdownDrainsAndThePortIsFreeAgain(t *testing.T) {
 			s.Shutdown(testTimeout, func() bool { return s.Stats().InFlight == 0 })
 			close(end)
 		}()
-		testutil.Eventually(t, "shutdown to begin", s.Stopping)
+		testutil.Eventually(t, "shutdown to begin", s.stopping.Load)
 		late := dial(t, s.addr)
 		late.expectClosed()
 		select {

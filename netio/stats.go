@@ -46,11 +46,10 @@ type Stats struct {
 	Connections int64  `metric:"connections" help:"open connections (limit peregrine.maxConnections)"`
 	Accepted    uint64 `metric:"connections_total" help:"connections accepted"`
 	// Rejected also counts connections that arrived without a free descriptor or while stopping.
-	Rejected   uint64 `metric:"connections_rejected_total" help:"connections rejected by the connection limit"`
-	Closed     map[string]uint64
-	Iterations uint64
-	Frames     uint64 `metric:"frames_in_total" help:"requests read"`
-	BytesIn    uint64 `metric:"network_bytes_in_total" help:"bytes read"`
+	Rejected uint64 `metric:"connections_rejected_total" help:"connections rejected by the connection limit"`
+	Closed   map[string]uint64
+	Frames   uint64 `metric:"frames_in_total" help:"requests read"`
+	BytesIn  uint64 `metric:"network_bytes_in_total" help:"bytes read"`
 	// BytesOut counts bytes when they are handed to gnet.
 	BytesOut uint64 `metric:"network_bytes_out_total" help:"bytes written"`
 	// OutboundPending is the number of bytes buffered by gnet at the last check.
@@ -82,7 +81,6 @@ func (s *Server) Stats() Stats {
 		c := &l.stats
 		st.Connections += c.conns.Load()
 		st.Accepted += c.accepted.Load()
-		st.Iterations += c.iterationEdges.Load() / 2
 		st.Frames += c.frames.Load()
 		st.BytesIn += c.bytesIn.Load()
 		st.BytesOut += c.bytesOut.Load()

@@ -19,6 +19,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 )
 
@@ -387,7 +388,7 @@ func TestVersionAndFingerprint(t *testing.T) {
 	if v := Version(""); !strings.HasPrefix(v, "peregrine ") || strings.Contains(v, "(devel)") {
 		t.Errorf("%q", v)
 	}
-	m := FingerprintAt(t.TempDir())
+	m := sysio.Fingerprint(t.TempDir())
 	if m.CPU == "" || m.LogicalCores < 1 || m.GoVersion == "" {
 		t.Errorf("%+v", m)
 	}

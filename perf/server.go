@@ -20,11 +20,8 @@ import (
 	"peregrine/internal/tlsconfig"
 )
 
-// Special values of Options.Addr: Off disables the server, and DefaultAddr is the usual address.
-const (
-	Off         = "off"
-	DefaultAddr = "127.0.0.1:10920"
-)
+// Off is the value of Options.Addr that disables the server.
+const Off = "off"
 
 // Options configures the HTTP server.
 type Options struct {

@@ -135,9 +135,6 @@ func (s *Store) ReadRecord(dst []byte, phy message.PhyOffset, v *message.View) (
 // Health returns why messages cannot be stored durably, or nil; see CommitLog.Health.
 func (s *Store) Health() error { return s.log.Health() }
 
-// Fail rejects all further appends with ErrSyncFailed, wrapping err.
-func (s *Store) Fail(err error) { s.log.Fail(err) }
-
 // SetDispatchError rejects appends until it is called with nil.
 func (s *Store) SetDispatchError(err error) { s.log.SetDispatchError(err) }
 

@@ -71,7 +71,6 @@ var (
 	ErrNoRecord       = base.ErrNoRecord
 	ErrWouldBlock     = consumequeue.ErrWouldBlock
 	ErrIndexFull      = index.ErrFull
-	ErrIndexStopped   = index.ErrStopped
 )
 
 // Repairable reports whether err rejects a directory for a problem that dump --repair can fix.

@@ -180,9 +180,6 @@ func (g *ConsumerGroup) Broadcasting() bool {
 // Rebalances returns how often the group's members or topics have changed since it came online.
 func (g *ConsumerGroup) Rebalances() uint64 { return g.rebalances.Load() }
 
-// Name returns the group's name.
-func (g *ConsumerGroup) Name() string { return g.name }
-
 // Settings returns the group-wide fields of the latest heartbeat.
 func (g *ConsumerGroup) Settings() GroupSettings { return *g.settings.Load() }
 

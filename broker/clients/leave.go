@@ -53,7 +53,7 @@ func (r *Registry) leaveAll(conn ConnID) (changed []string) {
 
 // Scan removes and disconnects members whose last heartbeat is too old. As in Apache RocketMQ, the
 // others find out at their next rebalance. Scan also sends pending notifications. Call it every
-// ScanEvery.
+// few seconds.
 func (r *Registry) Scan(now message.Millis) {
 	silent := make(map[ConnID]Client)
 	var late []string

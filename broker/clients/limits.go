@@ -1,16 +1,10 @@
 package clients
 
-import (
-	"time"
-
-	"peregrine/internal/message"
-)
+import "peregrine/internal/message"
 
 const (
 	// expiredAfter is the default of channelExpiredTimeout, in ms.
 	expiredAfter message.Millis = 120_000
-	// ScanEvery is how often Scan should be called.
-	ScanEvery = 10 * time.Second
 	// These estimate the memory, without text, of a connection's membership in a group, a consumer
 	// group, a subscription and one of its tags.
 	memberBytes       = 700

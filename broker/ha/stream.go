@@ -22,7 +22,6 @@ type stream struct {
 
 	following bool              // verified has been called
 	idle      int               // heartbeats that have arrived in place of the bytes to compare
-	from      message.PhyOffset // the first report
 	next      message.PhyOffset // of the next byte to arrive; -1 if the master chooses
 	left      int               // bytes of the current packet that are yet to arrive
 	pending   []byte            // the bytes from the end of the log to next
@@ -35,7 +34,6 @@ type stream struct {
 
 // run asks for the log from an offset on, and returns only with an error.
 func (s *stream) run(from message.PhyOffset) error {
-	s.from = from
 	s.next = from
 	if from == 0 {
 		s.next = -1

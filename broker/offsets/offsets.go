@@ -201,10 +201,3 @@ func (t *Table) removeGroup(group string) {
 	defer t.mu.Unlock()
 	t.forgetResets(group, nil)
 }
-
-// Version returns the table's data version.
-func (t *Table) Version() wire.DataVersion {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.version
-}

@@ -390,3 +390,10 @@ func countPairs(table *Table) int {
 	_, n := table.Pairs(0)
 	return n
 }
+
+// Version returns the table's data version.
+func (t *Table) Version() wire.DataVersion {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.version
+}

@@ -153,9 +153,6 @@ func (c *Conn) Trust() {
 	}
 }
 
-// Streams returns the number of open streams, including those that only wait to be written.
-func (c *Conn) Streams() int { return len(c.streams) }
-
 // AllStreams returns the open streams in a new slice, which is valid for this iteration.
 func (c *Conn) AllStreams() []*Stream { return slices.Clone(c.streams) }
 

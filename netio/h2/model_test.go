@@ -217,8 +217,8 @@ func TestRandomFlowControl(t *testing.T) {
 				}
 				m.finish()
 				s.each(func(c *Conn) {
-					if c.input.used != 0 || c.output.reported != 0 || c.granted != 0 || c.Streams() != 0 {
-						t.Errorf("input %+v, output %+v, grants %d, streams %d", c.input, c.output, c.granted, c.Streams())
+					if c.input.used != 0 || c.output.reported != 0 || c.granted != 0 || len(c.streams) != 0 {
+						t.Errorf("input %+v, output %+v, grants %d, streams %d", c.input, c.output, c.granted, len(c.streams))
 					}
 				})
 				synctest.Wait()

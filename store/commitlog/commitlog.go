@@ -334,11 +334,6 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 // hot: 0 allocs, no locks
 func (l *CommitLog) LastStoreTime() message.Millis { return message.Millis(l.storeTime.Load()) }
 
-// Fail permanently rejects appends with ErrSyncFailed, wrapping err.
-func (l *CommitLog) Fail(err error) {
-	l.fail(&syncError{at: l.Flushed(), cause: err})
-}
-
 // SetDispatchError rejects appends until it is called with nil, because they would not become
 // visible.
 func (l *CommitLog) SetDispatchError(err error) {

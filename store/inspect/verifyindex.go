@@ -26,7 +26,6 @@ type indexWalk struct {
 	win     []byte
 	winAt   int32
 	heads   []int32 // newest item of each slot so far; nil = chains are not checked
-	used    int32
 	first   message.PhyOffset
 	last    message.PhyOffset
 	chains  int64 // broken links of this file
@@ -92,7 +91,6 @@ func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 			w.file = file
 			w.winAt = 0
 			w.win = w.win[:0]
-			w.used = 0
 			w.chains = 0
 			w.heads = nil
 			if f.Slots <= slotsCheckedMax {
@@ -129,9 +127,6 @@ func (w *indexWalk) advance(item format.IndexItem) {
 			if w.chains == 1 {
 				w.chainAt = w.n
 			}
-		}
-		if w.heads[slot] == 0 {
-			w.used++
 		}
 		w.heads[slot] = w.n
 	}

@@ -21,7 +21,6 @@ import (
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
 	"peregrine/broker/deletion"
-	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/lite"
 	"peregrine/broker/locks"
@@ -180,7 +179,6 @@ func typed[H any](serve func(*Request, H) wire.Reply) Processor {
 // service is the receiver of all processors.
 type service struct {
 	Deps
-	filters         *filter.Cache
 	settingsChanged atomic.Int64  // time of the last change of settings
 	assignments     *account.Pool // that wait for a name server
 	assigning       sync.Mutex    // lets one of them at a time build its response
@@ -189,7 +187,7 @@ type service struct {
 
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
-	s := &service{Deps: d, filters: filter.NewCache(), cold: coldThresholds{byGroup: map[string]int64{}}}
+	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
 	s.assignments = account.NewPool(assignmentsMax)
 	return map[wire.RequestCode]Processor{
 		wire.RequestQueryMessage:                         s.reading(typed(s.queryMessage)),
