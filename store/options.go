@@ -117,20 +117,14 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	return err
 }
 
-// CorruptHeaders returns the records with corrupt headers that the state file lists, as sizes by
-// log offset. Once their queues have been rebuilt, nothing else identifies them.
-func CorruptHeaders(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
+// KnownCorrupt returns the corrupt ranges that the state file lists, in log order. Once the queues
+// have been rebuilt or lost, nothing else identifies a corrupt header or the end of a range.
+func KnownCorrupt(fsys sysio.FS, c *config.Config) []CorruptRange {
 	st, err := datadir.ReadState(fsys, c.StorePathRootDir)
 	if err != nil || st == nil {
 		return nil
 	}
-	headers := map[message.PhyOffset]int64{}
-	for _, d := range st.Corrupt {
-		if d.Kind.InHeader() {
-			headers[d.Phy] = d.Bytes
-		}
-	}
-	return headers
+	return st.Corrupt
 }
 
 // LastRun describes the last run on a directory; ok is false unless that was one of peregrine.

@@ -2,6 +2,7 @@ package dump
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -210,5 +211,34 @@ func TestRenamedQueueKeepsItsRecords(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// Once the queues are lost, only the state file leads past an unparsable range. A repair must keep
+// the later records, also if an earlier one has ended before its first filler.
+func TestRepairResumesWhereRecoveryDid(t *testing.T) {
+	fsys, all := withQueues(t)
+	edit(t, fsys, "commitlog/00000000000000000000", int64(all[messageRef{"T", 0, 10}]), make([]byte, 64))
+	if err := fsys.Remove(filepath.Join(repairRoot, "peregrine.state")); err != nil {
+		t.Fatal(err)
+	}
+	if err := started(t, fsys).Close(true); err != nil {
+		t.Fatal(err)
+	}
+	if err := fsys.Rename(filepath.Join(repairRoot, "consumequeue"), filepath.Join(repairRoot, "lost")); err != nil {
+		t.Fatal(err)
+	}
+
+	interrupted := errors.New("interrupted")
+	_, err := store.Open(store.Options{FS: fsys, Config: repairConfig(t),
+		Prepare: func(begin func() error) error { return cmp.Or(begin(), interrupted) }})
+	if !errors.Is(err, interrupted) {
+		t.Fatal(err)
+	}
+	if code, printed, err := repairOn(t, fsys, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
+		t.Fatalf("exit %d: %v\n%s", code, err, printed)
+	}
+	if got := len(contentsOf(t, fsys).messages); got != len(all)-1 {
+		t.Errorf("%d messages are left, want %d", got, len(all)-1)
 	}
 }

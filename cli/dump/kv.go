@@ -161,7 +161,7 @@ func (r *repairRun) leaveKV() (needed bool, err error) {
 	if !ok {
 		return true, nil
 	}
-	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Headers: r.o.corruptHeaders(r.where),
+	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Known: r.o.knownCorrupt(r.where),
 		Progress: r.progress("checking"), Found: func(inspect.Finding) {}})
 	if err == nil && plan.Nothing() {
 		r.print(plan, "will")

@@ -130,7 +130,7 @@ func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) b
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
 	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d),
-		Headers:  r.o.corruptHeaders(r.where),
+		Known:    r.o.knownCorrupt(r.where),
 		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
@@ -298,7 +298,8 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	}
 	r.printStep("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s",
 		applied.Filled, applied.Moved, backupText(applied))
-	if r.o.fill && !second && len(r.o.corruptHeaders(r.where)) > 0 {
+	inHeader := func(c store.CorruptRange) bool { return c.Kind.InHeader() }
+	if r.o.fill && !second && slices.ContainsFunc(r.o.knownCorrupt(r.where), inHeader) {
 		return r.repair(cfg, true)
 	}
 	after, err := inspect.Open(r.where)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/dispatch"
+	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -62,6 +63,15 @@ type contents struct {
 // opened opens the store with repairSizes.
 func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 	t.Helper()
+	st, err := store.Open(store.Options{FS: fsys, Config: repairConfig(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return st
+}
+
+func repairConfig(t *testing.T) *config.Config {
+	t.Helper()
 	o, err := parseDump(append([]string{"--repair", "--store", repairRoot}, repairSizes...))
 	if err != nil {
 		t.Fatal(err)
@@ -70,11 +80,7 @@ func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 	if err != nil {
 		t.Fatal(err)
 	}
-	st, err := store.Open(store.Options{FS: fsys, Config: cfg})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return st
+	return cfg
 }
 
 // started opens the store and dispatches the log.

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"peregrine/internal/config"
-	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/inspect"
 	"peregrine/store/tiered"
@@ -53,14 +52,13 @@ func sizesOf(d *inspect.Directory) (args []string) {
 	return args
 }
 
-// corruptHeaders returns the offset and size of each record in which an earlier recovery found a
-// corrupt header.
-func (o *options) corruptHeaders(where inspect.Options) map[message.PhyOffset]int64 {
+// knownCorrupt returns the ranges of the log that an earlier recovery has skipped.
+func (o *options) knownCorrupt(where inspect.Options) []store.CorruptRange {
 	cfg, err := o.startConfig(nil)
 	if err != nil {
 		return nil
 	}
-	return store.CorruptHeaders(where.FS, cfg)
+	return store.KnownCorrupt(where.FS, cfg)
 }
 
 // startupError returns the error with which the broker would refuse to start on the directory, or

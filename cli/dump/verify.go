@@ -29,7 +29,7 @@ func (o *options) open(where inspect.Options) (*inspect.Directory, error) {
 func (o *options) verifyAll(
 	d *inspect.Directory, where inspect.Options, progress func(done, all int64), found func(inspect.Finding),
 ) (inspect.Report, error) {
-	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Headers: o.corruptHeaders(where),
+	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Known: o.knownCorrupt(where),
 		LastRun: o.lastRun(d), Progress: progress, Found: found})
 	if err == nil {
 		err = verifyLight(d, where, func(f inspect.Finding) {

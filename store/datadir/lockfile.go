@@ -8,11 +8,13 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
 
@@ -83,11 +85,19 @@ func markRunning(fsys sysio.FS, root string) error {
 	return nil
 }
 
-// markChanging forces a full scan at the next start by writing the abort file and removing the
-// state file.
+// markChanging forces a full scan at the next start by writing the abort file and removing or
+// emptying the state file.
 func markChanging(fsys sysio.FS, root string) error {
 	if err := markRunning(fsys, root); err != nil {
 		return err
+	}
+	// If a repair is interrupted before it has filled a range, only this file may know its end. A
+	// corrupt header is left out, because its filler would be mistaken for it.
+	if st, _ := ReadState(fsys, root); st != nil {
+		ranges := slices.DeleteFunc(st.Corrupt, func(c format.CorruptRange) bool { return c.Kind.InHeader() })
+		if len(ranges) > 0 {
+			return WriteState(fsys, root, &State{Running: true, CorruptCount: int64(len(ranges)), Corrupt: ranges})
+		}
 	}
 	if err := fsys.Remove(filepath.Join(root, StateName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("store: %w", err)

@@ -15,8 +15,8 @@
 //	checkpoint      present, of full length and not past the log
 //
 // Log, queues and index are read together in one pass, since all are in log order. After unparsable
-// data the pass resumes only where a unit, an index item or a file start points. It never searches
-// for a magic number, because bodies can contain records.
+// data the pass resumes only where a unit, an index item, a file start or the state file points.
+// It never searches for a magic number, because bodies can contain records.
 //
 // Memory use is bounded: read buffers (limits.go), 4 bytes per index slot (20 MB by default) and
 // about 200 bytes per queue. A Directory is not safe for concurrent use.

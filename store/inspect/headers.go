@@ -8,7 +8,7 @@ import (
 )
 
 // No CRC covers a record's header, so its corruption needs other evidence: an earlier recovery
-// (VerifyOptions.Headers), a sysFlag that contradicts the queue, or a unit elsewhere that points to
+// (VerifyOptions.Known), a sysFlag that contradicts the queue, or a unit elsewhere that points to
 // the record while the unit it claims does not. In the last case a neighbouring unit must be
 // correct, which rules out renamed queues and units shifted by Apache. Records without such a
 // neighbour are left to recovery.

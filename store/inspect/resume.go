@@ -11,8 +11,8 @@ import (
 	"peregrine/store/format"
 )
 
-// reference is a log offset taken from a unit (q is set), an index item (file is set) or the start
-// of a log file.
+// reference is a log offset taken from a unit (q is set), an index item (file is set), the start
+// of a log file or the end of a known corrupt range.
 type reference struct {
 	phy  message.PhyOffset
 	q    *Queue
@@ -46,26 +46,45 @@ func (h *referenceHeap) Pop() any {
 	return last
 }
 
-// resume returns the first offset after pos at which a reference matches a record.
-func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error) {
-	var refs referenceHeap
+// knownAt returns the range of VerifyOptions.Known that contains pos, or an empty one.
+func (v *verifier) knownAt(pos message.PhyOffset) format.CorruptRange {
+	known := v.o.Known
+	i := sort.Search(len(known), func(i int) bool { return known[i].Phy > pos }) - 1
+	if i < 0 || int64(pos-known[i].Phy) >= known[i].Bytes {
+		return format.CorruptRange{}
+	}
+	return known[i]
+}
+
+// firstReferences returns the first reference after pos from each source.
+func (v *verifier) firstReferences(pos message.PhyOffset) (refs referenceHeap, _ error) {
 	if f := v.d.nextLogFile(pos); f != nil {
 		refs = append(refs, reference{phy: message.PhyOffset(f.Start)})
+	}
+	// A second power cut can take the units by which recovery got past this range. A repair would
+	// then cut off records that the broker has kept.
+	if known := v.knownAt(pos); known.Bytes > 0 {
+		refs = append(refs, reference{phy: known.Phy + message.PhyOffset(known.Bytes)})
 	}
 	for _, q := range v.d.Queues {
 		end, err := v.units.lastWritten(q)
 		if err != nil {
-			return 0, false, err
+			return nil, err
 		}
 		off, err := v.units.lowerBound(q, pos+1, end)
 		if err != nil {
-			return 0, false, err
+			return nil, err
 		}
 		if refs, err = v.pushUnit(refs, reference{q: q, off: off, end: end}); err != nil {
-			return 0, false, err
+			return nil, err
 		}
 	}
-	refs, err := v.pushItem(refs, pos)
+	return v.pushItem(refs, pos)
+}
+
+// resume returns the first offset after pos at which a reference matches a record.
+func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error) {
+	refs, err := v.firstReferences(pos)
 	if err != nil {
 		return 0, false, err
 	}

@@ -17,9 +17,8 @@ type VerifyOptions struct {
 	// LastRun turns what a crash of peregrine or a full disk leaves into notes. If it is nil, only
 	// undispatched records are notes, and all else that disagrees is a fault.
 	LastRun *LastRun
-	// Headers lists the records whose headers an earlier recovery found corrupt, as sizes by log
-	// offset.
-	Headers  map[message.PhyOffset]int64
+	// Known lists the ranges that an earlier recovery found corrupt, in log order.
+	Known    []format.CorruptRange
 	Found    func(Finding)         // required; called for each finding
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
 	Corrupt  func(Corruption)      // called for each corrupt range, in order; may be nil
@@ -368,7 +367,8 @@ func (v *verifier) validRecord(view *message.View) error {
 	if v.crash.at >= 0 {
 		v.crash.lost++
 	}
-	if v.o.Headers[view.PhyOffset] == int64(view.Size) && !view.IsFiller() {
+	known := v.knownAt(view.PhyOffset)
+	if known.Kind.InHeader() && known.Phy == view.PhyOffset && known.Bytes == int64(view.Size) && !view.IsFiller() {
 		v.reportCorruptHeader(view, nil, 0)
 		return v.index.skip(view.PhyOffset)
 	}

@@ -17,8 +17,8 @@ import (
 type Options struct {
 	Inspect  inspect.Options
 	Fill     bool   // overwrite corrupt records
-	Refused  string // Refused and Headers: see inspect.VerifyOptions
-	Headers  map[message.PhyOffset]int64
+	Refused  string // Refused and Known: see inspect.VerifyOptions
+	Known    []format.CorruptRange
 	Found    func(inspect.Finding) // may be nil
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
 }
@@ -111,7 +111,7 @@ func Make(o Options) (*Plan, error) {
 	p.plan.fill = o.Fill
 	p.plan.Crashed = d.Abort
 	p.plan.Report, err = d.Verify(inspect.VerifyOptions{
-		Refused: o.Refused, Headers: o.Headers, Found: p.found, Progress: o.Progress,
+		Refused: o.Refused, Known: o.Known, Found: p.found, Progress: o.Progress,
 		Corrupt: func(x inspect.Corruption) {
 			if len(p.corrupt) < rangesMax {
 				p.corrupt = append(p.corrupt, x)
