@@ -69,13 +69,17 @@ func (s *Service) skip() error {
 	return s.write(s.position, func(b kv.Batch) error { b.Set([]byte{skippedKey}, []byte{1}); return nil })
 }
 
+func hasSkipped(db kv.DB) (skipped bool, err error) {
+	err = db.Scan([]byte{skippedKey}, []byte{skippedKey + 1}, func(_, _ []byte) bool { skipped = true; return false })
+	return skipped, err
+}
+
 // undoSkip makes load apply the whole log again, if it has been skipped and is now needed.
 func (s *Service) undoSkip() error {
 	if !s.o.Config.EnableLmq {
 		return nil
 	}
-	skipped := false
-	err := s.db.Scan([]byte{skippedKey}, []byte{skippedKey + 1}, func(_, _ []byte) bool { skipped = true; return false })
+	skipped, err := hasSkipped(s.db)
 	if err != nil || !skipped {
 		return err
 	}

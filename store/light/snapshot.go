@@ -182,7 +182,14 @@ func (c *checker) check(v *message.View) (err error) {
 
 // checkRest reports records whose queue is missing, and units that no record has claimed.
 func (c *checker) checkRest(minPhy message.PhyOffset) error {
+	skipped, err := hasSkipped(c)
+	if err != nil {
+		return err
+	}
 	for name, phy := range c.absent {
+		if skipped && !message.IsLiteQueue(name) {
+			continue // the first start with enableLmq reads its records
+		}
 		if c.deletion.end <= c.applied.end { // otherwise the queue may have been deleted by the next record
 			c.report(1, "%q lacks the record at %d", name, phy)
 		}
@@ -190,7 +197,7 @@ func (c *checker) checkRest(minPhy message.PhyOffset) error {
 
 	// Units below minPhy are not counted, because trimming follows retention with a delay.
 	stray := -c.matched
-	err := scan(c, []byte{unitPrefix}, []byte{unitPrefix + 1}, format.UnitBytes, func(_, value []byte) bool {
+	err = scan(c, []byte{unitPrefix}, []byte{unitPrefix + 1}, format.UnitBytes, func(_, value []byte) bool {
 		if format.DecodeUnit(value).Phy >= minPhy {
 			stray++
 		}
