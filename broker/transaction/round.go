@@ -96,7 +96,6 @@ func (s *Service) Round() (again bool) {
 	s.ledger.accounts.reconcile(s.ledger.isClosed)
 	s.ledger.mu.Unlock()
 
-	s.stats.rounds.Add(1)
 	r.endRound(progress, reached)
 	return s.cycle.continued
 }

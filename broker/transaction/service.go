@@ -128,7 +128,7 @@ type Service struct {
 type counters struct {
 	commits, rollbacks, unknown, rejected atomic.Uint64 // END_TRANSACTION requests
 	checks, noProducer, uncheckable       atomic.Uint64 // checks: sent, and not sent for either reason
-	discarded, corrupt, rounds            atomic.Uint64
+	discarded, corrupt                    atomic.Uint64
 	endedAhead                            atomic.Int64 // closed half messages that the last round saw after the progress
 }
 
@@ -145,7 +145,6 @@ type Stats struct {
 	// EndsForgotten counts the entries that were dropped above opPendingBytesMax.
 	EndsForgotten uint64 `metric:"transaction_ends_forgotten_total" help:"ended transactions whose op message was dropped; they are checked again"`
 	Pending       int64  `metric:"transaction_halves_pending" help:"half messages that are open or ended since the last check round"`
-	OpBytes       int    // size of the unwritten op entries
 }
 
 // New returns a Service that does nothing until Start.
@@ -216,7 +215,6 @@ func (s *Service) Stats() Stats {
 	s.pending.mu.Lock()
 	defer s.pending.mu.Unlock()
 	out.EndsForgotten = s.pending.lost
-	out.OpBytes = len(s.pending.ops)
 	return out
 }
 
