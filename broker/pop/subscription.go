@@ -180,10 +180,18 @@ func (sub *subscription) hasWork(q *queue, now message.Millis) bool {
 
 // source returns the store's queue, or nil if there is none yet.
 func (sub *subscription) source(q *queue) *store.Queue {
-	if q.source == nil {
-		q.source = sub.s.o.Store.LookupQueue(sub.names[q.retry], q.id)
+	if q.source != nil {
+		return q.source
 	}
-	return q.source
+
+	// A deleted queue stays in the store for as long as its files cannot be removed. Once follow
+	// has gone back to offset 0 it must not be found again, or each search would wake the next.
+	source := sub.s.o.Store.LookupQueue(sub.names[q.retry], q.id)
+	if source != nil && source.Gone() && q.next == 0 {
+		return nil
+	}
+	q.source = source
+	return source
 }
 
 // stamp returns a pop time that is at least lowest, unless the clock was set back.
