@@ -7,4 +7,11 @@ stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 cp -RL "$(dirname "$0")/rocketmq" "$stage/$name"
 cp "$1" "$stage/$name/bin/peregrine"
-tar -czf "$2" -C "$stage" "$name"
+# When root unpacks, tar restores owners and modes. With the builder's, a user with the same ID
+# on that machine could replace the binary.
+chmod -R u=rwX,go=rX "$stage/$name"
+case $(tar --version) in
+bsdtar*) owner='--uid 0 --gid 0' ;;
+*) owner='--owner=0 --group=0' ;;
+esac
+tar -czf "$2" $owner --numeric-owner -C "$stage" "$name"
