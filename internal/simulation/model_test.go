@@ -333,6 +333,10 @@ func (o *model) age(m *sent, c conditions) {
 		m.expired = pastReserveTime
 		m.expiredAt = o.now
 	}
+	// Until a pending message is placed, its store time is only the earliest that it can have.
+	if !m.isPlaced() || !m.stored.reached(o.wall, m.topic.reserve) {
+		m.expiredAt = o.now
+	}
 	if m.topic.reserve > 0 && o.wall < o.wallMax && m.oldest.reached(o.wall, m.topic.reserve) {
 		m.expired = cmp.Or(m.expired, clockWasAhead)
 	}
