@@ -262,3 +262,45 @@ func TestTakeoverOfDLedger(t *testing.T) {
 	x.run(false, syscall.SIGTERM, func() { x.awaitEnd("KRaft", 1, 124) })
 	x.verify()
 }
+
+// An index in RocksDB can be rebuilt, but not the state of timers and transactions.
+func TestTakeoverOfPendingMessagesInRocksDB(t *testing.T) {
+	for key, properties := range map[string]string{
+		"indexRocksDBEnable": "KEYS\x01k\x02",
+		"timerRocksDBEnable": "TIMER_DELAY_SEC\x012\x02",
+		"transRocksDBEnable": "TRAN_MSG\x01true\x02PGROUP\x01p\x02",
+	} {
+		t.Run(key, func(t *testing.T) {
+			const uniqKey = "7F0000010000000000000000000ABCDE"
+			x := newTakeover(t, map[string]string{key: "true", "mappedFileSizeCommitLog": "4194304", "maxMessageSize": "1048576"})
+			delivered := 1
+			switch key {
+			case "timerRocksDBEnable":
+				x.values["timerStopEnqueue"] = "true" // stops the timer wheel
+			case "transRocksDBEnable":
+				x.values["transWriteOriginTransHalfEnable"] = "false"
+				delivered = 0
+			}
+			database := filepath.Join(x.dir, "store", "rocksdbstore")
+			x.run(true, syscall.SIGTERM, func() {
+				x.createTopic("T", 1)
+				x.send("T", 0, properties+"UNIQ_KEY\x01"+uniqKey+"\x02", 1)
+				x.awaitEnd("T", 0, delivered)
+				time.Sleep(3 * time.Second) // nothing shows when its batch has reached RocksDB
+			})
+			if key != "indexRocksDBEnable" {
+				out, err := command(x.dir, x.binary, "dump", "--verify", "--store", x.broker.StoreDir()).CombinedOutput()
+				if err == nil || !strings.Contains(string(out), "it has records of "+key) {
+					t.Fatalf("dump --verify: %v\n%s", err, out)
+				}
+				x.must(os.Rename(database, filepath.Join(x.dir, "moved")))
+			}
+
+			if key == "timerRocksDBEnable" {
+				delete(x.values, "timerStopEnqueue")
+				delivered++ // as the error has said
+			}
+			x.run(false, syscall.SIGTERM, func() { x.awaitEnd("T", 0, delivered) })
+		})
+	}
+}

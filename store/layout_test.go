@@ -350,7 +350,7 @@ func TestEmptyStoreOpensQuickly(t *testing.T) {
 	}
 }
 
-// Empty RocksDB directories are ignored. Non-essential ones with data cause a warning.
+// Empty RocksDB directories are ignored. Unreadable data may hold timers, and is refused.
 func TestRocksDirsWithoutData(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
@@ -370,10 +370,8 @@ func TestRocksDirsWithoutData(t *testing.T) {
 	if err := put(filepath.Join(root, "rocksdbstore", "000004.log"), 100); err != nil {
 		t.Fatal(err)
 	}
-	s = openTest(t, sysio.OS{}, set)
-	defer s.Close(false)
-	if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, "rocksdbstore") {
-		t.Errorf("warnings: %s", w)
+	if _, err := open(sysio.OS{}, set, quietLogger(), nowMillis, nil); err == nil || !strings.Contains(err.Error(), "rocksdbstore") {
+		t.Errorf("opening the store: %v", err)
 	}
 }
 

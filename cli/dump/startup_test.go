@@ -41,7 +41,10 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 			do(func() error { return put("consumequeue/000004.sst", 16) }),
 		},
 		"`peregrine.incomplete` exists": {do(func() error { return put("peregrine.incomplete", 0) })},
-		"`kvStore` has data":            {do(func() error { return put("kvStore/000004.log", 10) })},
+		"`rocksdbstore` has records": {
+			do(func() error { return errors.Join(mkdir("rocksdbstore"), put("rocksdbstore/000004.log", 10)) }),
+		},
+		"`kvStore` has data": {do(func() error { return put("kvStore/000004.log", 10) })},
 		"All log, queue or index files differ from the configured size": {
 			func() ([]string, error) { return []string{"mappedFileSizeConsumeQueue=8000"}, nil },
 			func() ([]string, error) { return []string{"mappedFileSizeCommitLog=131072"}, nil },

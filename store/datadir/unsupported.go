@@ -25,10 +25,12 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		case e.Name == "tieredstore" && set.ApacheTierDir == "":
 			why = whyTiered
 		case e.Name == "rocksdbstore":
-			holds, refused = rocksdb.HoldsData, false
-			why = "RocksDB index, timers and transactions (indexRocksDBEnable, timerRocksDBEnable, transRocksDBEnable) are not read: " +
-				"keys are reindexed " +
-				"from the log; pending timers and transactions are left untouched"
+			if err := checkRocksDBStore(fsys, path); err != nil {
+				return err
+			}
+			holds = rocksdb.HoldsData
+			refused = false
+			why = "the index in RocksDB (indexRocksDBEnable) is not read; keys are indexed again from the log"
 		case e.Name == "kvStore":
 			holds = rocksdb.HoldsData
 			why = "these are POP records in RocksDB (popConsumerKVServiceEnable), which peregrine does not read, so unacknowledged " +
@@ -47,6 +49,34 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		}
 	}
 	return checkConfigDir(fsys, filepath.Join(set.Root, configDirName), set.ApacheTierDir)
+}
+
+// checkRocksDBStore rejects timers and transactions whose state is in RocksDB
+// (MessageRocksDBStorage). Open transactions would be lost, and delivered timers repeated.
+func checkRocksDBStore(fsys sysio.FS, dir string) error {
+	const remedy = "let its transactions end under Apache RocketMQ, then move this directory away; " +
+		"those of its timers that are still in the log are then delivered, even for a second time"
+	if found, err := findFile(fsys, dir, rocksdb.HoldsData); found == "" {
+		return err
+	}
+	db, err := rocksdb.Open(fsys, dir)
+	if err != nil {
+		return base.Refuse(dir, "it cannot be read: %v; %s", err, remedy)
+	}
+	if db == nil {
+		return nil
+	}
+	for _, family := range []string{"timer", "trans"} {
+		// A record's key begins with a big-endian time or offset. Those of checkpoints are text.
+		records, err := db.Read(family, "\x00")
+		if err != nil {
+			return base.Refuse(dir, "it cannot be read: %v; %s", err, remedy)
+		}
+		if len(records) > 0 {
+			return base.Refuse(dir, "it has records of %sRocksDBEnable, which peregrine does not read; %s", family, remedy)
+		}
+	}
+	return nil
 }
 
 const whyTiered = "this is tiered store data, but no tier is configured, so offloaded messages would be missing; " +
