@@ -42,7 +42,7 @@ func run() error {
 
 func report(w io.Writer, events io.Reader) error {
 	output := map[string][]event{} // by package, until it ends
-	passed := map[[2]string]bool{}
+	finished := map[[2]string]bool{}
 	var timed []event
 	for dec := json.NewDecoder(events); dec.More(); {
 		var e event
@@ -56,13 +56,16 @@ func report(w io.Writer, events io.Reader) error {
 		case e.Action == "output" && e.Output != "PASS\n" && !strings.HasPrefix(e.Output, "=== "):
 			output[e.Package] = append(output[e.Package], e)
 		case ended && e.Test != "":
-			passed[[2]string{e.Package, e.Test}] = e.Action == "pass"
+			finished[[2]string{e.Package, e.Test}] = true
+			if e.Action == "fail" { // its package may run for another half hour
+				printOutput(w, output[e.Package], e.Test)
+			}
 			if !strings.Contains(e.Test, "/") {
 				timed = append(timed, e)
 			}
 		case ended:
 			for _, line := range output[e.Package] {
-				if !passed[[2]string{e.Package, line.Test}] {
+				if !finished[[2]string{e.Package, line.Test}] {
 					fmt.Fprint(w, line.Output)
 				}
 			}
@@ -75,4 +78,12 @@ func report(w io.Writer, events io.Reader) error {
 		fmt.Fprintf(w, "%7.1fs  %s %s\n", e.Elapsed, e.Package, e.Test)
 	}
 	return nil
+}
+
+func printOutput(w io.Writer, lines []event, test string) {
+	for _, line := range lines {
+		if line.Test == test {
+			fmt.Fprint(w, line.Output)
+		}
+	}
 }
