@@ -58,6 +58,7 @@ type Conn struct {
 	// write to the descriptor even after it has been reused.
 	closed    bool
 	closing   bool // a close is scheduled; input is ignored
+	wasReset  bool // by the client; output is dropped while the remaining input is read
 	abandoned bool // closing without waiting for output
 	lingering bool // closing when the output has drained
 	shutDown  bool // see closeWrite

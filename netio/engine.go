@@ -129,7 +129,7 @@ func (s *Server) socketClosed(c *Conn, err error) {
 	case reason != nil:
 	case err == nil:
 		reason = ErrShutdown // gnet closes all connections at shutdown
-	case errors.Is(err, io.EOF):
+	case errors.Is(err, io.EOF) && !c.wasReset:
 		reason = ErrPeerClosed
 	default:
 		reason = ErrPeerReset

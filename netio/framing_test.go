@@ -131,6 +131,7 @@ type bareConn struct {
 	out []byte
 }
 
+func (*bareConn) Fd() int                 { return -1 }
 func (b *bareConn) OutboundBuffered() int { return 0 }
 func (b *bareConn) Write(p []byte) (int, error) {
 	b.out = append(b.out, p...)

@@ -1,6 +1,10 @@
 package netio
 
-import "peregrine/internal/account"
+import (
+	"golang.org/x/sys/unix"
+
+	"peregrine/internal/account"
+)
 
 // OutboundBuffered returns the bytes that were written to c and have not reached the socket.
 func (c *Conn) OutboundBuffered() int {
@@ -15,7 +19,7 @@ func (c *Conn) OutboundBuffered() int {
 //
 // hot: 0 allocs.
 func (c *Conn) IsBackedUp() bool {
-	if c.closed || c.throttled {
+	if c.closed || c.throttled || c.wasReset {
 		return true
 	}
 	n := c.gc.OutboundBuffered()
@@ -184,7 +188,9 @@ func (c *Conn) writeChunk(n int) bool {
 	for _, p := range c.loop.iov[:n] {
 		size += len(p)
 	}
-	_, _ = c.gc.Writev(c.loop.iov[:n]) // gnet closes c on error, which afterWrite detects
+	if rest := c.writeDirectly(c.loop.iov[:n]); len(rest) > 0 {
+		_, _ = c.gc.Writev(rest) // gnet closes c on error, which afterWrite detects
+	}
 	return c.afterWrite(size)
 }
 
@@ -203,8 +209,44 @@ func (c *Conn) write(b []byte) bool {
 }
 
 func (c *Conn) writeSocket(b []byte) bool {
-	_, _ = c.gc.Write(b)
+	if rest := c.writeDirectly([][]byte{b}); len(rest) > 0 {
+		_, _ = c.gc.Write(b[len(b)-len(rest[0]):])
+	}
 	return c.afterWrite(len(b))
+}
+
+// writeDirectly writes to an idle socket without gnet, and returns what is left for that. It
+// modifies parts.
+//
+// gnet closes a connection at a failed write, and so drops the requests that are not read yet. The
+// Go client does not mark its one-way sends and commits, so it resets the connection if it exits
+// before their responses. Here only the output is dropped, and the end of the input closes c.
+//
+// hot: 0 allocs.
+func (c *Conn) writeDirectly(parts [][]byte) (rest [][]byte) {
+	fd := c.gc.Fd()
+	if fd < 0 || c.gc.OutboundBuffered() > 0 {
+		return parts
+	}
+	var n int
+	var err error
+	if len(parts) == 1 {
+		n, err = unix.Write(fd, parts[0])
+	} else {
+		n, err = unix.Writev(fd, parts)
+	}
+	if err == unix.EPIPE || err == unix.ECONNRESET {
+		c.wasReset = true
+		return nil
+	}
+	for len(parts) > 0 && n >= len(parts[0]) {
+		n -= len(parts[0])
+		parts = parts[1:]
+	}
+	if n > 0 {
+		parts[0] = parts[0][n:]
+	}
+	return parts
 }
 
 // admitWrite reports whether c may be written, and closes it if too much output is pending. The

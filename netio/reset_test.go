@@ -1,6 +1,7 @@
 package netio
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"net"
@@ -36,6 +37,40 @@ func TestOutgoingConnectionIsResetUnlessClosedInOrder(t *testing.T) {
 		_, _ = peer.Write(appendFrame(nil, make([]byte, 16))) // the read fails as well
 		if _, err := peer.Read(make([]byte, 1)); !errors.Is(err, want) {
 			t.Errorf("the peer reads %v, want %v", err, want)
+		}
+	}
+}
+
+// A client sends its last requests and exits while the loop is busy with an earlier one.
+func TestRequestsBeforeAResetAreServed(t *testing.T) {
+	for _, vectored := range []bool{false, true} {
+		busy := make(chan struct{})
+		gone := make(chan struct{})
+		served := make(chan int)
+		frames := 0
+		s := startServer(t, &scripted{
+			frame: func(c *Conn, frame []byte) {
+				frames++
+				if frames == 1 {
+					close(busy)
+					<-gone
+				}
+				c.Out = appendFrame(c.Out, frame)
+				if vectored {
+					c.Writev([][]byte{appendFrame(nil, frame)})
+				}
+			},
+			closed: func(*Conn, error) { served <- frames },
+		}, nil)
+		request := appendFrame(nil, frameOf(1, 64))
+		c := dial(t, s.addr)
+		c.send(request)
+		<-busy
+		c.send(bytes.Repeat(request, 3))
+		c.reset()
+		close(gone)
+		if n := <-served; n != 4 {
+			t.Errorf("vectored=%v: %d of 4 requests were served", vectored, n)
 		}
 	}
 }
