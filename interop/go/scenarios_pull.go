@@ -91,6 +91,7 @@ func pull(s *session) error {
 	if err := first.PersistOffset(context.Background(), topic); err != nil {
 		return err
 	}
+	s.awaitQuiet() // Shutdown can reset the connection, which discards unsent commits
 	if err := first.Shutdown(); err != nil {
 		return err
 	}
