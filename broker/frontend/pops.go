@@ -153,7 +153,7 @@ func (p *Pop) enter(state popState) {
 // keepTime starts the time at the first wait. A pop that is woken in vain is not held for longer.
 func (p *Pop) keepTime(wait time.Duration) {
 	if p.until == 0 {
-		p.until = message.SteadyNow() + message.Millis(min(wait, pop.WaitMax).Milliseconds())
+		p.until = message.SteadyAfter(min(wait, pop.WaitMax))
 		p.conn.Loop.Schedule(&p.timeout, p.until, (*popTimeout)(p))
 	}
 }

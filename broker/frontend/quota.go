@@ -137,7 +137,7 @@ func (p *Pop) passesQuota() bool {
 		l.server.Throttled(err.Cause, err.Remark)
 		p.end(err)
 	case wait > 0:
-		l.Schedule(&p.retry, message.SteadyNow()+message.Millis(wait.Milliseconds())+1, (*popRetry)(p))
+		l.Schedule(&p.retry, message.SteadyAfter(wait), (*popRetry)(p))
 		p.awaitResume()
 	default:
 		p.Count, p.QuotaBytes = meters.Clamp(p.Count)

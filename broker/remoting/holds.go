@@ -144,7 +144,7 @@ func (c *conn) deferPull(r *pullRequest) {
 		p := c.newHeldPull(r)
 		p.deferred = true
 		c.loop.count[countDeferred]++
-		p.until = message.SteadyNow() + message.Millis(frontend.SlowReaderTimeout.Milliseconds())
+		p.until = message.SteadyAfter(frontend.SlowReaderTimeout)
 		c.deferred.PushBack(&p.element)
 		c.keep(p)
 	}

@@ -120,7 +120,7 @@ func (c *conn) runPull(r *pullRequest) bool {
 // deadline returns when the pull's hold ends. The first call starts the time.
 func (r *pullRequest) deadline() message.Millis {
 	if r.holdUntil == 0 {
-		r.holdUntil = message.SteadyNow() + message.Millis(r.Suspend.Milliseconds())
+		r.holdUntil = message.SteadyAfter(r.Suspend)
 	}
 	return r.holdUntil
 }
