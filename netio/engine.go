@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
+	"golang.org/x/sys/unix"
 )
 
 // driver runs one event loop.
@@ -117,8 +118,25 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	if !ok {
 		return gnet.None // rejected in OnOpen
 	}
+	if err != nil && !c.closing && !c.loop.inIteration {
+		c.readAfterReset()
+	}
 	(*Server)(e).socketClosed(c, err)
 	return gnet.None
+}
+
+// readAfterReset serves a client's last requests, such as the commits of a consumer that exits.
+// gnet does not read them if c is paused or has buffered output when the reset arrives; for other
+// connections, see writeDirectly. The socket closes when this callback returns, so there is only
+// one read: a full receive buffer would hold up the loop's other clients.
+func (c *Conn) readAfterReset() {
+	b := GetBuffer(readBufferBytes)
+	defer PutBuffer(b)
+	n, _ := unix.Read(c.gc.Fd(), b.B[:readBufferBytes])
+	if n > 0 {
+		c.wasReset = true
+		c.loop.read(c, b.B[:n])
+	}
 }
 
 // socketClosed runs on the loop of c. err is that of a read or write, or nil if we closed it.

@@ -210,6 +210,7 @@ func (c *Conn) write(b []byte) bool {
 
 func (c *Conn) writeSocket(b []byte) bool {
 	if rest := c.writeDirectly([][]byte{b}); len(rest) > 0 {
+		// Passing rest[0] to the interface would move the vector to the heap.
 		_, _ = c.gc.Write(b[len(b)-len(rest[0]):])
 	}
 	return c.afterWrite(len(b))
@@ -224,6 +225,9 @@ func (c *Conn) writeSocket(b []byte) bool {
 //
 // hot: 0 allocs.
 func (c *Conn) writeDirectly(parts [][]byte) (rest [][]byte) {
+	if c.wasReset {
+		return nil
+	}
 	fd := c.gc.Fd()
 	if fd < 0 || c.gc.OutboundBuffered() > 0 {
 		return parts

@@ -74,3 +74,42 @@ func TestRequestsBeforeAResetAreServed(t *testing.T) {
 		}
 	}
 }
+
+// gnet learns of the reset by itself here, from its buffered output or from epoll.
+func TestRequestsBeforeAResetAreServedOnAStalledConnection(t *testing.T) {
+	for name, stall := range map[string]func(*Conn){
+		"backed up": func(c *Conn) {
+			for c.OutboundBuffered() == 0 {
+				c.Writev([][]byte{make([]byte, 1<<20)})
+			}
+		},
+		"paused": func(c *Conn) { c.PauseReading(time.Hour) },
+	} {
+		busy := make(chan struct{})
+		gone := make(chan struct{})
+		served := make(chan int)
+		frames := 0
+		s := startServer(t, &scripted{
+			frame: func(c *Conn, frame []byte) {
+				frames++
+				if frames == 1 {
+					stall(c)
+					close(busy)
+					<-gone
+				}
+				c.Out = appendFrame(c.Out, frame)
+			},
+			closed: func(*Conn, error) { served <- frames },
+		}, nil)
+		request := appendFrame(nil, frameOf(1, 64))
+		c := dial(t, s.addr)
+		c.send(request)
+		<-busy
+		c.send(bytes.Repeat(request, 3))
+		c.reset()
+		close(gone)
+		if n := <-served; n != 4 {
+			t.Errorf("%s: %d of 4 requests were served", name, n)
+		}
+	}
+}
