@@ -75,10 +75,9 @@ type Checkpointer struct {
 	done     chan struct{}
 	started  bool
 
-	passes, thoroughPasses atomic.Int64
-	saved                  atomic.Int64 // offset of the last saved mark
-	failure                atomic.Pointer[error]
-	unwritten              atomic.Pointer[store.UnwrittenError] // until a thorough pass succeeds
+	saved     atomic.Int64 // offset of the last saved mark
+	failure   atomic.Pointer[error]
+	unwritten atomic.Pointer[store.UnwrittenError] // until a thorough pass succeeds
 
 	// Owned by the checkpointer goroutine.
 	unsynced     bool // units were appended since the last thorough pass began
@@ -151,7 +150,6 @@ func (c *Checkpointer) Err() error {
 
 // CheckpointerStats is a snapshot for metrics.
 type CheckpointerStats struct {
-	Passes, ThoroughPasses int64
 	// SavedTo is the low-water mark of the last saved checkpoint.
 	SavedTo message.PhyOffset
 	Failed  bool
@@ -160,10 +158,8 @@ type CheckpointerStats struct {
 // Stats is safe for concurrent use.
 func (c *Checkpointer) Stats() CheckpointerStats {
 	return CheckpointerStats{
-		Passes:         c.passes.Load(),
-		ThoroughPasses: c.thoroughPasses.Load(),
-		SavedTo:        message.PhyOffset(c.saved.Load()),
-		Failed:         c.failure.Load() != nil,
+		SavedTo: message.PhyOffset(c.saved.Load()),
+		Failed:  c.failure.Load() != nil,
 	}
 }
 
@@ -255,9 +251,7 @@ func (c *Checkpointer) pass(thorough bool, now time.Time) {
 	leastPages := c.pace.Load().LeastPages
 	if thorough {
 		leastPages = 0
-		c.thoroughPasses.Add(1)
 	}
-	c.passes.Add(1)
 	mark := c.dispatcher.LowMark() // before the queues are synced
 	err := c.files.FlushQueues(leastPages)
 	if unwritten, ok := errors.AsType[*store.UnwrittenError](err); ok {

@@ -3,7 +3,6 @@ package dispatch
 import (
 	"errors"
 	"iter"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -17,14 +16,6 @@ type shard struct {
 	in      chan *batch // capacity batchesPerShard; closed by the reader when it ends
 	free    chan *batch // capacity batchesPerShard; empty ones
 	scratch []store.Unit
-
-	counters shardCounters
-}
-
-// shardCounters are written by the shard, once per batch, and read by Stats.
-type shardCounters struct {
-	_                                       [cacheLinePad]byte
-	batches, runs, units, retries, rejected atomic.Int64
 }
 
 func newShard(d *Dispatcher, index int) *shard {
@@ -48,9 +39,6 @@ func (s *shard) run() {
 //
 // hot: 0 allocs.
 func (s *shard) finish(b *batch) {
-	s.counters.batches.Add(1)
-	s.counters.runs.Add(int64(len(b.groups)))
-	s.counters.units.Add(int64(len(b.units)))
 	b.reset()
 	s.d.progress.done(s.index)
 	if s.d.checkpointer != nil {
@@ -109,7 +97,6 @@ func (s *shard) dropRejected(g *group, run []store.Unit, err error) bool {
 	if !isPermanent(err) || run[len(run)-1].Phy >= s.d.recovered {
 		return false
 	}
-	s.counters.rejected.Add(int64(len(run)))
 	s.d.logger.Error("skipping records with an invalid queue or offset", "topic", g.queue.Topic(),
 		"queue", int32(g.queue.ID()), "offset", int64(g.first), "records", len(run), "phyOffset", int64(run[0].Phy), "err", err)
 	return true
@@ -146,7 +133,6 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 			return false
 		}
 		pause = min(2*pause, retryPauseMax)
-		s.counters.retries.Add(1)
 		if err = g.queue.AppendUnits(g.first, run); err == nil {
 			if raised {
 				d.alarm.clear()

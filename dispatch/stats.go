@@ -8,16 +8,15 @@ import (
 
 // readerCounters are updated at most once per submit.
 type readerCounters struct {
-	_                                                           [cacheLinePad]byte
-	records, skipped, coldBytes, expiredBytes, submits, starved atomic.Int64
-	parks, corruptBytes, inline                                 atomic.Int64
+	_                                                  [cacheLinePad]byte
+	records, skipped, coldBytes, expiredBytes, starved atomic.Int64
+	parks, corruptBytes, inline                        atomic.Int64
 }
 
 func (c *readerCounters) add(records, skipped, coldBytes int64) {
 	c.records.Add(records)
 	c.skipped.Add(skipped)
 	c.coldBytes.Add(coldBytes)
-	c.submits.Add(1)
 }
 
 // Stats holds counters for metrics. The fields are not read atomically as a set.
@@ -32,25 +31,12 @@ type Stats struct {
 
 	Records      int64 // added to a batch
 	Skipped      int64 // prepared or rolled back, and so in no queue
-	Submits      int64 // times batches were given to the shards
 	Parks        int64 // times the reader went to sleep
 	Starved      int64 // times the reader waited for a shard
 	ColdBytes    int64 // read with pread because they were not mapped
 	ExpiredBytes int64 // removed by retention before they were dispatched
 	CorruptBytes int64 // skipped as corrupt
 	Failed       bool  // see Dispatcher.Err
-
-	Shards []ShardStats
-}
-
-// ShardStats is a shard's part of Stats.
-type ShardStats struct {
-	Batches  int64 // done
-	Runs     int64 // calls of AppendUnits that succeeded
-	Units    int64 // appended or already present
-	Retries  int64 // attempts after a failed append
-	Rejected int64 // units of recovered records that their queue rejected
-	Queued   int   // batches waiting
 }
 
 // Stats is safe for concurrent use.
@@ -61,26 +47,14 @@ func (d *Dispatcher) Stats() Stats {
 		Inline:       d.counters.inline.Load(),
 		Records:      d.counters.records.Load(),
 		Skipped:      d.counters.skipped.Load(),
-		Submits:      d.counters.submits.Load(),
 		Parks:        d.counters.parks.Load(),
 		Starved:      d.counters.starved.Load(),
 		ColdBytes:    d.counters.coldBytes.Load(),
 		ExpiredBytes: d.counters.expiredBytes.Load(),
 		CorruptBytes: d.counters.corruptBytes.Load(),
 		Failed:       d.Err() != nil,
-		Shards:       make([]ShardStats, len(d.shards)),
 	}
 	s.Confirmed = d.log.Confirmed()
 	s.LagBytes = max(0, int64(s.Confirmed-s.LowWater))
-	for i, sh := range d.shards {
-		s.Shards[i] = ShardStats{
-			Batches:  sh.counters.batches.Load(),
-			Runs:     sh.counters.runs.Load(),
-			Units:    sh.counters.units.Load(),
-			Retries:  sh.counters.retries.Load(),
-			Rejected: sh.counters.rejected.Load(),
-			Queued:   len(sh.in),
-		}
-	}
 	return s
 }
