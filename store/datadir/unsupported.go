@@ -19,18 +19,15 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		}
 		path := filepath.Join(set.Root, e.Name)
 		holds := isAnyFile
-		refused := true
 		why := ""
 		switch {
 		case e.Name == "tieredstore" && set.ApacheTierDir == "":
 			why = whyTiered
 		case e.Name == "rocksdbstore":
-			if err := checkRocksDBStore(fsys, path); err != nil {
+			if err := lay.checkRocksDBStore(fsys, path); err != nil {
 				return err
 			}
-			holds = rocksdb.HoldsData
-			refused = false
-			why = "the index in RocksDB (indexRocksDBEnable) is not read; keys are indexed again from the log"
+			continue
 		case e.Name == "kvStore":
 			holds = rocksdb.HoldsData
 			why = "these are POP records in RocksDB (popConsumerKVServiceEnable), which peregrine does not read, so unacknowledged " +
@@ -42,10 +39,8 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		switch {
 		case err != nil:
 			return fmt.Errorf("store: %w", err)
-		case found != "" && refused:
-			return base.Refuse(path, "%s (first file: %s)", why, found)
 		case found != "":
-			lay.Warn("%s: %s", path, why)
+			return base.Refuse(path, "%s (first file: %s)", why, found)
 		}
 	}
 	return checkConfigDir(fsys, filepath.Join(set.Root, configDirName), set.ApacheTierDir)
@@ -53,12 +48,13 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 
 // checkRocksDBStore rejects timers and transactions whose state is in RocksDB
 // (MessageRocksDBStorage). Open transactions would be lost, and delivered timers repeated.
-func checkRocksDBStore(fsys sysio.FS, dir string) error {
+func (lay *Layout) checkRocksDBStore(fsys sysio.FS, dir string) error {
 	const remedy = "let its transactions end under Apache RocketMQ, then move this directory away; " +
 		"those of its timers that are still in the log are then delivered, even for a second time"
 	if found, err := findFile(fsys, dir, rocksdb.HoldsData); found == "" {
 		return err
 	}
+	lay.Warn("%s: the index in RocksDB (indexRocksDBEnable) is not read; keys are indexed again from the log", dir)
 	db, err := rocksdb.Open(fsys, dir)
 	if err != nil {
 		return base.Refuse(dir, "it cannot be read: %v; %s", err, remedy)
