@@ -127,7 +127,8 @@ func (b *Broker) newTransactions(accounts *transaction.Accounts) *transaction.Se
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues, Duplicates: b.idempotence,
 		Store: b.store, Log: produce.Deliverer{Service: b.produce}, HasRoom: b.disk.HasRoom,
-		Progress: b.offsets, Producers: b.clients, Accounts: accounts, CaughtUp: b.engine.WaitDispatched, Synced: b.engine.WaitDurable,
+		Progress: b.offsets, Producers: b.clients, Accounts: accounts, CaughtUp: b.engine.WaitDispatched,
+		SyncLog: func() error { return b.engine.WaitDurable(b.store.Wrote(), time.Time{}) },
 		DiscardTopic: func() *wire.Error {
 			_, rejection := b.topics.CreateDiscardTopic()
 			return rejection

@@ -251,8 +251,8 @@ func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit
 	return closed
 }
 
-// recordDecided stores that a discarded transaction has ended. That is rare enough for a commit to
-// wait for the disk under ledger.mu.
+// recordDecided stores that a discarded transaction has ended. As in appendOps, a commit is synced
+// first. That is rare enough to wait for the disk under ledger.mu.
 func (s *Service) recordDecided(id identity, commit bool) error {
 	if commit {
 		if err := s.syncLog(); err != nil {

@@ -93,7 +93,7 @@ func (b *fixture) open() {
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
 		Accounts:     NewAccounts(b.usage, openMax*chargeBytes),
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
-		Synced:       func(end message.PhyOffset, _ time.Time) error { return b.Durable(end) },
+		SyncLog:      func() error { return b.Durable(st.Wrote()) },
 		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
 		ReadQueues: func([]byte) int32 { return 4 }, Logger: quiet, Now: b.now})
 	b.Recover()

@@ -67,9 +67,9 @@ type Options struct {
 	Accounts  *Accounts // may be nil
 	// CaughtUp blocks until every record before target is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
-	// Synced blocks until the log before target is on this broker's disk. Unlike Log.Durable, it
-	// does not wait for slaves.
-	Synced func(target message.PhyOffset, deadline time.Time) error
+	// SyncLog blocks until all that has been appended is on this broker's disk. Unlike Log.Durable,
+	// it does not wait for slaves.
+	SyncLog func() error
 	// ReadQueues returns the number of queues of a topic that consumers read.
 	ReadQueues func(topic []byte) int32
 	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
@@ -96,7 +96,7 @@ type Service struct {
 	progress     Progress
 	producers    Producers
 	caughtUp     func(message.PhyOffset, time.Time) error
-	synced       func(message.PhyOffset, time.Time) error
+	syncLog      func() error
 	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
 	hasRoom      func(int64) bool
@@ -155,7 +155,7 @@ func New(o Options) *Service {
 		progress:      o.Progress,
 		producers:     o.Producers,
 		caughtUp:      o.CaughtUp,
-		synced:        o.Synced,
+		syncLog:       o.SyncLog,
 		readQueues:    o.ReadQueues,
 		discardTopic:  o.DiscardTopic,
 		hasRoom:       o.HasRoom,
@@ -302,6 +302,10 @@ func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
 	if len(ops) == 0 {
 		return nil, nil
 	}
+
+	// A power cut can keep later pages of the log and lose earlier ones. If it kept an op message
+	// without the committed message or the copy that it stands for, the transaction would be
+	// neither delivered nor checked.
 	if err := s.syncLog(); err != nil {
 		return ops, err
 	}
@@ -313,13 +317,6 @@ func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
 		ops = rest
 	}
 	return nil, nil
-}
-
-// syncLog must come between a committed message or a copy and the op message that stands for it. A
-// power cut can keep later pages of the log and lose earlier ones. If it kept only the op message,
-// the transaction would be neither delivered nor checked, however old its half message.
-func (s *Service) syncLog() error {
-	return s.synced(s.store.Wrote(), time.Time{})
 }
 
 func (s *Service) appendOpMessage(queue message.QueueID, body []byte) error {
