@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"peregrine/internal/budget"
@@ -128,14 +127,10 @@ func KnownCorrupt(fsys sysio.FS, c *config.Config) []CorruptRange {
 }
 
 // LastRun describes the last run on a directory; ok is false unless that was one of peregrine.
-// powerCut means that unsynced writes may be lost, provided that it has crashed. holes are the
-// ranges that earlier power cuts have taken from the log, as far as the state file lists them.
-func LastRun(fsys sysio.FS, c *config.Config) (powerCut bool, holes []format.CorruptRange, ok bool) {
+// powerCut means that unsynced writes may be lost, provided that it has crashed.
+func LastRun(fsys sysio.FS, c *config.Config) (powerCut, ok bool) {
 	st, _ := datadir.ReadState(fsys, c.StorePathRootDir) // recovery does without a corrupt one too
-	if st != nil {
-		holes = slices.DeleteFunc(st.Corrupt, func(d format.CorruptRange) bool { return d.Kind != format.CorruptUnsynced })
-	}
-	return st.MayHaveLostWrites(fsys), holes, datadir.RanLast(fsys, c.StorePathRootDir)
+	return st.MayHaveLostWrites(fsys), datadir.RanLast(fsys, c.StorePathRootDir)
 }
 
 func dledgerDirs(fsys sysio.FS, c *config.Config) ([]string, error) {

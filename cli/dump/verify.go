@@ -48,12 +48,12 @@ func (o *options) lastRun(d *inspect.Directory) *inspect.LastRun {
 	}
 
 	// A crash of the first start can come before the lock file says who it was.
-	powerCut, holes, ok := store.LastRun(o.fs, cfg)
+	powerCut, ok := store.LastRun(o.fs, cfg)
 	restored := tiered.IsRestored(o.fs, cfg.StorePathRootDir)
 	if !ok && !restored && len(d.Log) > 0 {
 		return nil
 	}
-	return &inspect.LastRun{PowerCut: powerCut, Holes: holes, Restored: restored}
+	return &inspect.LastRun{PowerCut: powerCut, Restored: restored}
 }
 
 // wasBeingCreated reports whether err is about a key-value store whose creation a crash has

@@ -1,6 +1,10 @@
 package format
 
-import "peregrine/internal/message"
+import (
+	"sort"
+
+	"peregrine/internal/message"
+)
 
 // CorruptRange is a part of the log that recovery skipped because it holds no valid record. Its
 // bytes stay on disk.
@@ -9,6 +13,15 @@ type CorruptRange struct {
 	Bytes  int64
 	Kind   CorruptKind
 	Reason string // for people; no code depends on the wording
+}
+
+// CorruptRangeAt returns the range that contains phy. ranges must be in log order.
+func CorruptRangeAt(ranges []CorruptRange, phy message.PhyOffset) (_ CorruptRange, found bool) {
+	i := sort.Search(len(ranges), func(i int) bool { return ranges[i].Phy > phy }) - 1
+	if i < 0 || int64(phy-ranges[i].Phy) >= ranges[i].Bytes {
+		return CorruptRange{}, false
+	}
+	return ranges[i], true
 }
 
 // CorruptKind classifies a corrupt range. The values are stored in the state file.

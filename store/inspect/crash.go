@@ -18,8 +18,6 @@ type LastRun struct {
 	PowerCut bool
 	// Restored means that the directory comes from a tier, and its first start has not finished.
 	Restored bool
-	// Holes are the ranges of the log that earlier power cuts have taken.
-	Holes []format.CorruptRange
 }
 
 // crashed reports whether peregrine's last run has ended without a clean shutdown. A restored
@@ -41,15 +39,17 @@ func (v *verifier) lostByPowerCut(position int64) bool {
 	if v.powerCut() && v.unsynced(position) {
 		return true
 	}
-	return slices.ContainsFunc(v.o.LastRun.Holes, func(hole format.CorruptRange) bool {
-		return position >= int64(hole.Phy) && position < int64(hole.Phy)+hole.Bytes
-	})
+	known, _ := format.CorruptRangeAt(v.o.Known, message.PhyOffset(position))
+	return isHole(known)
 }
+
+// isHole reports whether an earlier power cut has taken c from the log.
+func isHole(c format.CorruptRange) bool { return c.Kind == format.CorruptUnsynced }
 
 // endsInHole reports whether no record has yet followed a hole, which recovery has kept because the
 // mark at the end of its file survived.
 func (v *verifier) endsInHole() bool {
-	return slices.ContainsFunc(v.o.LastRun.Holes, func(hole format.CorruptRange) bool { return hole.Phy == v.end })
+	return slices.ContainsFunc(v.o.Known, func(c format.CorruptRange) bool { return isHole(c) && c.Phy == v.end })
 }
 
 // excuse makes f a note if the way in which the last run has ended explains it.
@@ -95,8 +95,8 @@ func (v *verifier) isExplained(f *Finding) bool {
 // mayLackRecords reports whether records after the checkpoint may be lost, without the placeholders
 // for their units being written yet.
 func (v *verifier) mayLackRecords() bool {
-	return v.powerCut() || v.crashed() && slices.ContainsFunc(v.o.LastRun.Holes, func(hole format.CorruptRange) bool {
-		return v.unsynced(int64(hole.Phy) + hole.Bytes)
+	return v.powerCut() || v.crashed() && slices.ContainsFunc(v.o.Known, func(c format.CorruptRange) bool {
+		return isHole(c) && v.unsynced(int64(c.Phy)+c.Bytes)
 	})
 }
 

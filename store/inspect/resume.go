@@ -46,16 +46,6 @@ func (h *referenceHeap) Pop() any {
 	return last
 }
 
-// knownAt returns the range of VerifyOptions.Known that contains pos, or an empty one.
-func (v *verifier) knownAt(pos message.PhyOffset) format.CorruptRange {
-	known := v.o.Known
-	i := sort.Search(len(known), func(i int) bool { return known[i].Phy > pos }) - 1
-	if i < 0 || int64(pos-known[i].Phy) >= known[i].Bytes {
-		return format.CorruptRange{}
-	}
-	return known[i]
-}
-
 // firstReferences returns the first reference after pos from each source.
 func (v *verifier) firstReferences(pos message.PhyOffset) (refs referenceHeap, _ error) {
 	if f := v.d.nextLogFile(pos); f != nil {
@@ -63,7 +53,7 @@ func (v *verifier) firstReferences(pos message.PhyOffset) (refs referenceHeap, _
 	}
 	// A second power cut can take the units by which recovery got past this range. A repair would
 	// then cut off records that the broker has kept.
-	if known := v.knownAt(pos); known.Bytes > 0 {
+	if known, found := format.CorruptRangeAt(v.o.Known, pos); found {
 		refs = append(refs, reference{phy: known.Phy + message.PhyOffset(known.Bytes)})
 	}
 	for _, q := range v.d.Queues {

@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"cmp"
 	"path/filepath"
 	"slices"
 
@@ -132,13 +131,8 @@ func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffs
 
 // inCorruptRange reports whether phy is in a skipped range. The ranges must be sorted.
 func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
-	i, found := slices.BinarySearchFunc(r.report.Corrupt, phy, func(d format.CorruptRange, phy message.PhyOffset) int {
-		return cmp.Compare(d.Phy, phy)
-	})
-	if found {
-		return true
-	}
-	return i > 0 && phy < r.report.Corrupt[i-1].Phy+message.PhyOffset(r.report.Corrupt[i-1].Bytes)
+	_, found := format.CorruptRangeAt(r.report.Corrupt, phy)
+	return found
 }
 
 // carryOverCorrupt keeps the previously found ranges that precede this scan.
