@@ -214,21 +214,36 @@ func TestRenamedQueueKeepsItsRecords(t *testing.T) {
 	}
 }
 
-// Once the queues are lost, only the state file leads past an unparsable range. A repair must keep
-// the later records, also if an earlier one has ended before its first filler.
-func TestRepairResumesWhereRecoveryDid(t *testing.T) {
+// withKnownRange returns a store in which recovery has skipped six zeroed records, and which has
+// then lost some queues. The record after the range belongs to queue 0 of T.
+func withKnownRange(t *testing.T, lost ...string) (_ *faultfs.FS, intact int) {
+	t.Helper()
 	fsys, all := withQueues(t)
-	edit(t, fsys, "commitlog/00000000000000000000", int64(all[messageRef{"T", 0, 10}]), make([]byte, 64))
+	from, to := all[messageRef{"T", 0, 10}], all[messageRef{"T", 0, 14}]
+	edit(t, fsys, "commitlog/00000000000000000000", int64(from), make([]byte, to-from))
 	if err := fsys.Remove(filepath.Join(repairRoot, "peregrine.state")); err != nil {
 		t.Fatal(err)
 	}
 	if err := started(t, fsys).Close(true); err != nil {
 		t.Fatal(err)
 	}
-	if err := fsys.Rename(filepath.Join(repairRoot, "consumequeue"), filepath.Join(repairRoot, "lost")); err != nil {
-		t.Fatal(err)
+	for _, queue := range lost {
+		dir := filepath.Join(repairRoot, "consumequeue", queue)
+		files, err := fsys.ReadDir(dir)
+		for _, f := range files {
+			err = errors.Join(err, fsys.Remove(filepath.Join(dir, f.Name)))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
+	return fsys, len(all) - 6
+}
 
+// Once the queues are lost, only the state file leads past an unparsable range. A repair must keep
+// the later records, also if an earlier one has ended before its first filler.
+func TestRepairResumesWhereRecoveryDid(t *testing.T) {
+	fsys, intact := withKnownRange(t, "T/0", "T/1", "U/0")
 	interrupted := errors.New("interrupted")
 	_, err := store.Open(store.Options{FS: fsys, Config: repairConfig(t),
 		Prepare: func(begin func() error) error { return cmp.Or(begin(), interrupted) }})
@@ -238,7 +253,19 @@ func TestRepairResumesWhereRecoveryDid(t *testing.T) {
 	if code, printed, err := repairOn(t, fsys, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
-	if got := len(contentsOf(t, fsys).messages); got != len(all)-1 {
-		t.Errorf("%d messages are left, want %d", got, len(all)-1)
+	if got := len(contentsOf(t, fsys).messages); got != intact {
+		t.Errorf("%d messages are left, want %d", got, intact)
+	}
+}
+
+func TestRecoveryResumesAfterAPartlyFilledRange(t *testing.T) {
+	fsys, intact := withKnownRange(t, "T/0") // the other queue gets two fillers
+	remove := fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: filepath.Join(repairRoot, "commitlog", "*"), After: 1})
+	if _, printed, err := repairOn(t, fsys, "--repair", "--fill", "--yes"); err == nil {
+		t.Fatalf("the second filler has not failed:\n%s", printed)
+	}
+	remove()
+	if got := len(contentsOf(t, fsys).messages); got != intact {
+		t.Errorf("%d messages are left, want %d", got, intact)
 	}
 }

@@ -210,17 +210,15 @@ func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, erro
 	return next, nil
 }
 
-// nextByStateFile returns the end of a previously found corrupt range that starts at pos, or -1.
-// The reference that located it then may no longer exist.
+// nextByStateFile returns the end of a previously found corrupt range that contains pos, or -1.
+// The reference that located it then may no longer exist. pos is past the start of the range if a
+// repair was interrupted between two of its fillers.
 func (r *recovery) nextByStateFile(pos, limit message.PhyOffset) (message.PhyOffset, error) {
-	known := r.knownCorrupt
-	i, found := slices.BinarySearchFunc(known, pos, func(d format.CorruptRange, pos message.PhyOffset) int {
-		return cmp.Compare(d.Phy, pos)
-	})
-	if !found || pos+message.PhyOffset(known[i].Bytes) >= limit {
+	known, found := format.CorruptRangeAt(r.knownCorrupt, pos)
+	next := known.Phy + message.PhyOffset(known.Bytes)
+	if !found || next >= limit {
 		return -1, nil
 	}
-	next := pos + message.PhyOffset(known[i].Bytes)
 	if v, err := r.probe.Read(next); v != format.RecordValid || err != nil {
 		return -1, err
 	}
