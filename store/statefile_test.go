@@ -327,6 +327,38 @@ func TestFullDiskKeepsWhatOnlyTheStateFileKnows(t *testing.T) {
 	}
 }
 
+// Without the step, reserve.time would take the messages after it for older than they are.
+func TestRepairKeepsAClockStepThatHasLeftTheLog(t *testing.T) {
+	a := newAged(t, withPwrite)
+	a.fill(1)
+	a.now.Add(-time.Hour.Milliseconds())
+	a.fill(3)
+	a.pass(89 * time.Hour)
+	a.expect("the step has left the log", 2, 2)
+	steps := a.s.log.AllClockSteps()
+	closeTest(t, a.s, true)
+
+	a.set.Prepare = func(begin func() error) error { return begin() }
+	a.open()
+	if got := a.s.log.AllClockSteps(); len(got) != 1 || !reflect.DeepEqual(got, steps) {
+		t.Fatalf("the clock steps are %v, want %v", got, steps)
+	}
+
+	// The next recovery saves that a range is gone, and a crash can leave that second file.
+	a.s.report.Corrupt = []format.CorruptRange{{Phy: 100, Bytes: 100}}
+	closeTest(t, a.s, true)
+	var saved format.ClockSteps
+	a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: datadir.StateName, After: 2, Times: 1, Wait: func() {
+		st, err := datadir.ReadState(a.fsys, "/s")
+		noError(t, err)
+		saved = st.ClockSteps
+	}})
+	a.open()
+	if !reflect.DeepEqual(saved, steps) {
+		t.Errorf("an interrupted recovery leaves the clock steps %v, want %v", saved, steps)
+	}
+}
+
 // Start-up cost is independent of the log size: almost nothing is read after a clean shutdown, and
 // only the part after the checkpoint after a kill.
 func TestStartsDoNotReadTheLog(t *testing.T) {

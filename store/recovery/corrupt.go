@@ -155,7 +155,7 @@ func (r *recovery) saveCorruptRanges() {
 	if slices.Equal(r.report.Corrupt, r.knownCorrupt) && !r.lay.TombstonesLost {
 		return
 	}
-	st := &datadir.State{Running: true}
+	st := &datadir.State{Running: true, ClockSteps: r.steps}
 	if r.saved != nil {
 		copied := *r.saved
 		copied.Queues = r.withNextOffsets(copied.Queues)
