@@ -269,3 +269,27 @@ func TestRecoveryResumesAfterAPartlyFilledRange(t *testing.T) {
 		t.Errorf("%d messages are left, want %d", got, intact)
 	}
 }
+
+// Recovery blanks the unit that shows a header to be corrupt. If a repair forgot the header too,
+// the consumers of the topic that it claims would get the message.
+func TestInterruptedRepairRemembersACorruptHeader(t *testing.T) {
+	const topicAt = 93
+	fsys, all := withQueues(t)
+	edit(t, fsys, "commitlog/00000000000000000000", int64(all[messageRef{"U", 0, 0}])+topicAt, []byte("V"))
+	if err := fsys.Remove(filepath.Join(repairRoot, "peregrine.state")); err != nil {
+		t.Fatal(err)
+	}
+	if err := started(t, fsys).Close(true); err != nil {
+		t.Fatal(err)
+	}
+
+	remove := fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: filepath.Join(repairRoot, "commitlog", "*")})
+	if _, printed, err := repairOn(t, fsys, "--repair", "--fill", "--yes"); err == nil {
+		t.Fatalf("the filler has not failed:\n%s", printed)
+	}
+	remove()
+	got := contentsOf(t, fsys).messages
+	if _, exposed := got["V-0-0"]; exposed || len(got) != len(all)-1 {
+		t.Errorf("%d of %d messages are served; one in the wrong topic: %v", len(got), len(all), exposed)
+	}
+}

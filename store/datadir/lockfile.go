@@ -8,13 +8,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"peregrine/internal/sysio"
-	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
 
@@ -91,15 +89,12 @@ func markChanging(fsys sysio.FS, root string) error {
 	if err := markRunning(fsys, root); err != nil {
 		return err
 	}
-	// If a repair is interrupted before it has filled a range, only this file may know its end. A
-	// corrupt header is left out, because its filler would be mistaken for it. No scan finds a
-	// clock step that has left the log. On a full disk the write fails, before anything is changed.
-	if st, _ := ReadState(fsys, root); st != nil {
-		ranges := slices.DeleteFunc(st.Corrupt, func(c format.CorruptRange) bool { return c.Kind.InHeader() })
-		if len(ranges) > 0 || len(st.ClockSteps) > 0 {
-			kept := &State{Running: true, CorruptCount: int64(len(ranges)), Corrupt: ranges, ClockSteps: st.ClockSteps}
-			return WriteState(fsys, root, kept)
-		}
+	// If a repair is interrupted before it has filled a range, only this file may know where that
+	// ends, or that a header is corrupt. No scan finds a clock step that has left the log. On a
+	// full disk the write fails, before anything is changed.
+	if st, _ := ReadState(fsys, root); st != nil && len(st.Corrupt)+len(st.ClockSteps) > 0 {
+		kept := &State{Running: true, CorruptCount: int64(len(st.Corrupt)), Corrupt: st.Corrupt, ClockSteps: st.ClockSteps}
+		return WriteState(fsys, root, kept)
 	}
 	if err := fsys.Remove(filepath.Join(root, StateName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("store: %w", err)

@@ -1,9 +1,7 @@
 package recovery
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
@@ -407,7 +405,7 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 // The evidence, a unit in another queue, has since been replaced by a pre-blank one.
 func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (format.CorruptRange, bool, error) {
 	known, was := r.knownCorruptHeader(v)
-	if !was || v.IsFiller() {
+	if !was {
 		return known, false, nil
 	}
 	u, err := r.unitAt(q, v.QueueOffset)
@@ -415,15 +413,13 @@ func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (forma
 }
 
 // knownCorruptHeader returns the state file's entry for v if an earlier recovery found its header
-// corrupt.
+// corrupt. The entry does not apply to the filler that a repair has put in its place.
 func (r *recovery) knownCorruptHeader(v *message.View) (format.CorruptRange, bool) {
-	i, found := slices.BinarySearchFunc(r.knownCorrupt, v.PhyOffset, func(d format.CorruptRange, phy message.PhyOffset) int {
-		return cmp.Compare(d.Phy, phy)
-	})
-	if !found || r.knownCorrupt[i].Bytes != int64(v.Size) || !r.knownCorrupt[i].Kind.InHeader() {
+	known, _ := format.CorruptRangeAt(r.knownCorrupt, v.PhyOffset)
+	if !known.Kind.InHeader() || known.Phy != v.PhyOffset || known.Bytes != int64(v.Size) || v.IsFiller() {
 		return format.CorruptRange{}, false
 	}
-	return r.knownCorrupt[i], true
+	return known, true
 }
 
 // unitAt returns the unit at off, or an invalid unit if off is out of range.
