@@ -285,6 +285,10 @@ func TestTakeoverOfPendingMessagesInRocksDB(t *testing.T) {
 			x.run(true, syscall.SIGTERM, func() {
 				x.createTopic("T", 1)
 				x.send("T", 0, properties+"UNIQ_KEY\x01"+uniqKey+"\x02", 1)
+				if key == "timerRocksDBEnable" {
+					// A slow Apache finds the first timer due, and delivers it without RocksDB.
+					x.send("T", 0, "TIMER_DELAY_SEC\x013600\x02UNIQ_KEY\x01"+uniqKey+"\x02", 1)
+				}
 				x.awaitEnd("T", 0, delivered)
 				time.Sleep(3 * time.Second) // nothing shows when its batch has reached RocksDB
 			})

@@ -62,14 +62,19 @@ func (lay *Layout) checkRocksDBStore(fsys sysio.FS, dir string) error {
 	if db == nil {
 		return nil
 	}
-	for _, family := range []string{"timer", "trans"} {
-		// A record's key begins with a big-endian time or offset. Those of checkpoints are text.
-		records, err := db.Read(family, "\x00")
+	// A record's key begins with a big-endian time or offset. Apache RocketMQ deletes those of
+	// delivered timers before they leave the log, and then only its offset in their queue is left.
+	for _, sign := range []struct{ family, prefix string }{
+		{"timer", "sys_topic_scan_offset_checkpoint"},
+		{"timer", "\x00"},
+		{"trans", "\x00"},
+	} {
+		records, err := db.Read(sign.family, sign.prefix)
 		if err != nil {
 			return base.Refuse(dir, "it cannot be read: %v; %s", err, remedy)
 		}
 		if len(records) > 0 {
-			return base.Refuse(dir, "it has records of %sRocksDBEnable, which peregrine does not read; %s", family, remedy)
+			return base.Refuse(dir, "it has records of %sRocksDBEnable, which peregrine does not read; %s", sign.family, remedy)
 		}
 	}
 	return nil
