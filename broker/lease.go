@@ -42,6 +42,9 @@ type lease struct {
 	deposed    atomic.Bool               // the broker only waits to be replaced
 	diskFault  atomic.Bool               // as last reported to the controller
 
+	// electedAddr is the address under which the controller has elected this broker, or nil.
+	electedAddr atomic.Pointer[string]
+
 	// Owned by obey.
 	registered bool // the broker wants to be in the routes as the master
 	withdrawn  bool // but it is not, for lack of a lease

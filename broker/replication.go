@@ -162,6 +162,9 @@ func (r *role) obey(ctx context.Context) {
 func (r *role) assign(a, previous replicas.Assignment) error {
 	group := ha.Group{Self: a.ID, Epoch: a.MasterEpoch, Members: a.SyncStateSet, SetEpoch: a.SyncStateSetEpoch}
 	newEpoch := a.MasterEpoch != previous.MasterEpoch
+	if a.MasterID == a.ID {
+		r.lease.electedAddr.Store(&a.MasterAddr)
+	}
 	switch {
 	case r.master != nil:
 		if err := r.master.Assign(group); err != nil {
@@ -391,6 +394,24 @@ func (r *role) Drain(on *bool) (wire.DrainBrokerResponseHeader, *wire.Error) {
 	return r.OnDrain(on)
 }
 
+var errReplaced = errors.New("this broker is no longer the master, and has yet to reopen its store as a slave")
+
+// isReplaced reports whether a broker that was elected knows that it has lost the role. It lives on
+// until the name servers have been told and its disk works. Meanwhile its tables miss the changes
+// that it forwards, so tools and alerts must not take it for the master.
+func (r *role) isReplaced() bool {
+	own := r.lease.electedAddr.Load()
+	if own == nil { // a configured master
+		return false
+	}
+	if r.lease.deposed.Load() {
+		return true
+	}
+	// The gateway forwards to this address even before obey has seen the assignment.
+	elected := r.Controller.Master()
+	return elected != "" && elected != *own
+}
+
 // Status implements processor.Replication.
 func (r *role) Status() ha.Status {
 	r.mu.Lock()
@@ -403,6 +424,9 @@ func (r *role) Status() ha.Status {
 		status.Epochs = r.epochs.List()
 	}
 	switch {
+	case master != nil && r.isReplaced():
+		status.BrokerID = -1
+		status.Slave.Err = errReplaced
 	case master != nil:
 		status.Master = new(master.Status())
 	case !r.b.cfg.StartsAsSlave():

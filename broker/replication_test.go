@@ -128,10 +128,16 @@ func (r *replica) open(t testing.TB, disk sysio.FS) {
 
 func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
 	r.master = master
-	r.masterAt.Store(master.addr)
 	r.epoch.Store(epoch)
-	r.assignments <- replicas.Assignment{ID: id, MasterID: masterID, MasterAddr: master.addr, MasterEpoch: epoch,
-		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch}
+	r.publish(master, replicas.Assignment{ID: id, MasterID: masterID, MasterEpoch: epoch,
+		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch})
+}
+
+// publish sends a with the address of master. As in replicas.Manager, Master then returns the same.
+func (r *replica) publish(master *replica, a replicas.Assignment) {
+	a.MasterAddr = master.addr
+	r.masterAt.Store(a.MasterAddr)
+	r.assignments <- a
 }
 
 func (r *replica) promote(id int64, epoch int32) {
@@ -275,6 +281,38 @@ func TestDemotionFailsWaitingSends(t *testing.T) {
 	}
 }
 
+// A former master forwards changes to its successor, while its own tables stand still.
+func TestReplacedMasterDoesNotClaimTheRole(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t)
+	expectID := func(when string, want int64) {
+		t.Helper()
+		var cache wire.EpochEntryCache
+		if err := wire.DecodeBody(old.mustCall(wire.RequestGetBrokerEpochCache, nil, "").Body, &cache); err != nil {
+			t.Fatal(err)
+		}
+		isMaster := old.Replication().Master != nil
+		if cache.BrokerID != want || isMaster != (want == masterID) {
+			t.Errorf("%s: the id is %d, want %d; master: %v", when, cache.BrokerID, want, isMaster)
+		}
+		if old.RoleErr() == nil {
+			t.Errorf("%s: the broker is ready", when)
+		}
+	}
+	old.yield()
+	expectID("during the handover", masterID)
+
+	next.promote(2, 2)
+	old.masterAt.Store(next.addr)
+	old.createTopic("Forwarded", 1)
+	expectID("before the demotion", -1)
+
+	old.assign(1, next, 2, 2)
+	<-old.reopen
+	old.masterAt.Store("")
+	expectID("after the demotion, with no master elected", -1)
+}
+
 func TestTooFewReplicasStoreNothing(t *testing.T) {
 	t.Parallel()
 	master := startReplica(t, "minInSyncReplicas=2")
@@ -356,7 +394,7 @@ func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 	slave.stop()
 	// In a new epoch, sends wait for a member that has yet to connect.
 	master.epoch.Store(2)
-	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 3}, SyncStateSetEpoch: 98}
+	master.publish(master, replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 3}, SyncStateSetEpoch: 98})
 	testutil.Eventually(t, "the epoch", func() bool { s := master.Replication(); return len(s.Epochs) == 2 && s.Master.InSync == 2 })
 	before := master.messageBytes()
 	responded := make(chan *wire.Command)
@@ -365,7 +403,7 @@ func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 		responded <- cmd
 	}()
 	testutil.Eventually(t, "the send", func() bool { return master.messageBytes() > before })
-	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+	master.publish(master, replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99})
 	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseFlushSlaveTimeout {
 		t.Errorf("the response is %+v", cmd)
 	}

@@ -34,7 +34,7 @@ func (r *replica) awaitMember() {
 func (r *replica) goOnAlone(id int64, epoch int32) {
 	r.testBroker.t.Helper()
 	testutil.Eventually(r.testBroker.t, "the slave's end", func() bool { return len(r.Replication().Master.Slaves) == 0 })
-	r.assignments <- replicas.Assignment{ID: id, MasterID: id, MasterEpoch: epoch, SyncStateSet: []int64{id}, SyncStateSetEpoch: 99}
+	r.publish(r, replicas.Assignment{ID: id, MasterID: id, MasterEpoch: epoch, SyncStateSet: []int64{id}, SyncStateSetEpoch: 99})
 }
 
 func (b *testBroker) awaitRoleErr(text string) {
@@ -186,7 +186,7 @@ func TestElectedMasterSendsSnapshots(t *testing.T) {
 		t.Fatal(err)
 	}
 	master.restart(master.fs)
-	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20}
+	master.publish(master, replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20})
 	master.awaitRoleErr("SyncStateSet")
 	slave := startReplica(t)
 	slave.catchUp(3, master, 1, 2)

@@ -77,6 +77,9 @@ func (c *cluster) isWhole() bool {
 	}
 	_, end, confirmed := master.broker().Position()
 	status := master.broker().Replication().Master
+	if status == nil { // it has just been replaced
+		return false
+	}
 	complete := 1
 	for _, slave := range status.Slaves {
 		if slave.InSync && slave.LagBytes == 0 {
