@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -18,6 +17,7 @@ import (
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -373,12 +373,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		t.Errorf("exit %d with errors only\n%s", code, out)
 	}
 
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closedAddr := ln.Addr().String()
-	ln.Close()
+	closedAddr := freeAddr(t)
 	if code, _, errs = run("send", "--addr", closedAddr); code != exit.Failed || strings.Count(errs, "\n") != 1 ||
 		!strings.Contains(errs, "refused") {
 		t.Errorf("exit %d, %q", code, errs)
@@ -451,10 +446,5 @@ func TestLoadAllocatesNothingPerMessage(t *testing.T) {
 
 func freeAddr(t *testing.T) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
+	return "127.0.0.1:" + testutil.FreePort(t)
 }

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 var screenshots = flag.String("screenshots", "", "write screenshots of the console to this directory")
@@ -243,8 +245,7 @@ func TestConsoleInBrowser(t *testing.T) {
 
 // The page is that of a slave, in a cluster of two brokers with access control.
 func TestChangesInBrowser(t *testing.T) {
-	l, haPort := listenAnywhere(t)
-	l.Close()
+	haPort := testutil.FreePort(t)
 	settings := func(own ...string) []string {
 		return slices.Concat(withUsers, own,
 			[]string{"peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz", "enablePropertyFilter=true"})

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
 // This is how a test container publishes its mapped port.
 func TestAdvertisedAddressChangesAtRunTime(t *testing.T) {
-	free, proxyPort := listenAnywhere(t)
-	free.Close()
+	proxyPort := testutil.FreePort(t)
 	s := startServer(t, "remotingListenPort="+proxyPort)
 	s.createTopics("T")
 	expectRoute := func(addr, want string) {

@@ -5,15 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
 func TestChangedSettingsOutliveADemotion(t *testing.T) {
-	listener, port := listenAnywhere(t)
-	haListener, haPort := listenAnywhere(t)
-	listener.Close()
-	haListener.Close()
+	port := testutil.FreePort(t)
+	haPort := testutil.FreePort(t)
 	s := startServer(t, "enableControllerMode=true", "enableControllerInNamesrv=true", "controllerDLegerGroup=g",
 		"controllerDLegerSelfId=n0", "controllerDLegerPeers=n0-127.0.0.1:"+port, "haListenPort="+haPort, "enableElectUncleanMaster=true",
 		"controllerHeartBeatTimeoutMills=600000")

@@ -309,12 +309,12 @@ func resolveBindAddress(cfg *config.Config) error {
 func (s *service) resolveAddr() error {
 	s.fastAddr, _ = s.cfg.FastAddr() // first, because the neighbour of a free port may be taken
 	if s.cfg.ListenPort == 0 {
-		l, err := net.Listen("tcp", s.cfg.BrokerAddr())
+		// The store needs the port now, but the listener opens only after recovery.
+		port, err := sysio.ReservePort(s.cfg.BindAddress)
 		if err != nil {
 			return err
 		}
-		s.cfg.ListenPort = l.Addr().(*net.TCPAddr).Port
-		l.Close()
+		s.cfg.ListenPort = port
 	}
 	s.addr = s.cfg.Advertised.HostPort(s.cfg.ListenPort)
 	resolved, err := net.ResolveTCPAddr("tcp", s.addr)

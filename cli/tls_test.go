@@ -64,8 +64,7 @@ func TestMutualTLSOnEveryPort(t *testing.T) {
 	go Main("test", append([]string{"namesrv", "--bind", "127.0.0.1", "--port", "0", "--http", "127.0.0.1:0",
 		"kvConfigPath=" + filepath.Join(t.TempDir(), "kv.json")}, mutual...), &standalone, &standalone)
 	separate := (&testServer{t: t}).printed(&standalone, `listens on ([^,]+),`)
-	exporter, port := listenAnywhere(t)
-	exporter.Close()
+	port := testutil.FreePort(t)
 	s := startServer(t, slices.Concat(mutual, []string{"namesrvAddr=" + separate, "metricsExporterType=PROM",
 		"metricsPromExporterHost=127.0.0.1", "metricsPromExporterPort=" + port})...)
 	embedded, rpc := s.nameServer, s.printed(&s.log, `"serving gRPC" addr=(\S+)`)

@@ -99,15 +99,10 @@ func frameOf(number, size int) []byte {
 
 func quietLog() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// freePort returns an address that was just free.
+// freePort returns an address on which nothing listens.
 func freePort(t testing.TB) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
+	return "127.0.0.1:" + testutil.FreePort(t)
 }
 
 type testServer struct {

@@ -44,7 +44,7 @@ var trees = map[string]tree{
 	"internal/crashtest":  {},
 	"internal/simulation": {},
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
-	"internal/testutil":   {layers: []string{". gotest"}},
+	"internal/testutil":   {imports: "internal/sysio", layers: []string{". gotest"}},
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store store/commitlog"},
