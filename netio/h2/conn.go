@@ -161,7 +161,14 @@ func (c *Conn) AllStreams() []*Stream { return slices.Clone(c.streams) }
 func (c *Conn) GoAway() { c.goAway(netio.ErrShutdown) }
 
 // ExpectsCalls reports whether a call can still arrive, as it can for a round trip after GoAway.
-func (c *Conn) ExpectsCalls() bool { return c.phase == phaseOpen || c.phase == phaseWarned }
+// A call has arrived when its first request has.
+func (c *Conn) ExpectsCalls() bool {
+	if c.phase == phaseOpen || c.phase == phaseWarned {
+		return true
+	}
+	// A client may answer the ping between the headers of a call and its request.
+	return slices.ContainsFunc(c.streams, func(s *Stream) bool { return s.requests == 0 && !s.IsDone() })
+}
 
 // goAway starts the two steps of RFC 9113, section 6.8. The answer to the ping proves that no more
 // calls are on their way.

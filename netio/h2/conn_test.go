@@ -74,6 +74,30 @@ func TestGoAwayLosesNoCall(t *testing.T) {
 	})
 }
 
+func TestCallIsExpectedUntilItsRequestArrives(t *testing.T) {
+	inBubble(t, setup{}, func(t *testing.T, s *server) {
+		p, w := s.connect()
+		expectsCalls := func() bool {
+			result := make(chan bool, 1)
+			s.each(func(c *Conn) { result <- c.ExpectsCalls() })
+			return <-result
+		}
+		s.each((*Conn).GoAway)
+		p.expect(t, w, warning)
+		w.open(1, "Echo")
+		w.pong(pingGoAway)
+		p.expect(t, w, "GOAWAY 1 NO_ERROR")
+		if !expectsCalls() {
+			t.Error("a call that has only sent its headers is not expected")
+		}
+		w.data(1, false, framed(nil))
+		p.exchange(w)
+		if expectsCalls() {
+			t.Error("a call is still expected after its request")
+		}
+	})
+}
+
 // The client's frames must not reach a closed socket, whose reset would discard the response.
 func TestLastResponseSurvivesTheClose(t *testing.T) {
 	s := startServer(t, setup{})
