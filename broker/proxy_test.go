@@ -32,7 +32,6 @@ import (
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/namesrv"
-	"peregrine/netio"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -79,29 +78,20 @@ type testProxy struct {
 }
 
 func (c *testCluster) startProxy(settings ...string) testProxy {
-	for {
-		free, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		_ = free.Close()
-		args := append([]string{"-n", "unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
-			fmt.Sprint("remotingListenPort=", free.Addr().(*net.TCPAddr).Port)}, settings...)
-		cfg, _, err := config.LoadProxy(args, func(string) string { return "" }, os.ReadFile)
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		g := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(c.options.NameServers, c.options.Security),
-			Security: c.options.Security, Logger: slog.New(slog.NewTextHandler(testLog{c.t}, nil))})
-		err = errors.Join(g.Prepare(gateway.Ports{}), g.Start(c.t.Context()))
-		if errors.Is(err, netio.ErrPortInUse) { // another test was faster
-			continue
-		} else if err != nil {
-			c.t.Fatal(err)
-		}
-		c.t.Cleanup(func() { _ = g.Stop(time.Second) })
-		return testProxy{g, &grpcBroker{testBroker: &testBroker{t: c.t}, grpcAddr: free.Addr().String()}}
+	port := testutil.FreePort(c.t)
+	args := append([]string{"-n", "unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
+		"remotingListenPort=" + port}, settings...)
+	cfg, _, err := config.LoadProxy(args, func(string) string { return "" }, os.ReadFile)
+	if err != nil {
+		c.t.Fatal(err)
 	}
+	g := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(c.options.NameServers, c.options.Security),
+		Security: c.options.Security, Logger: slog.New(slog.NewTextHandler(testLog{c.t}, nil))})
+	if err := errors.Join(g.Prepare(gateway.Ports{}), g.Start(c.t.Context())); err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = g.Stop(time.Second) })
+	return testProxy{g, &grpcBroker{testBroker: &testBroker{t: c.t}, grpcAddr: net.JoinHostPort("127.0.0.1", port)}}
 }
 
 func routeOf(topic string) *pb.QueryRouteRequest {
