@@ -24,6 +24,16 @@ func CorruptRangeAt(ranges []CorruptRange, phy message.PhyOffset) (_ CorruptRang
 	return ranges[i], true
 }
 
+// CorruptHeaderOf returns the range that marks the header of the record v as corrupt. It does not
+// apply to the filler that a repair has put in the record's place. ranges must be in log order.
+func CorruptHeaderOf(ranges []CorruptRange, v *message.View) (_ CorruptRange, found bool) {
+	known, _ := CorruptRangeAt(ranges, v.PhyOffset)
+	if !known.Kind.InHeader() || known.Phy != v.PhyOffset || known.Bytes != int64(v.Size) || v.IsFiller() {
+		return CorruptRange{}, false
+	}
+	return known, true
+}
+
 // CorruptKind classifies a corrupt range. The values are stored in the state file.
 type CorruptKind uint8
 

@@ -367,8 +367,7 @@ func (v *verifier) validRecord(view *message.View) error {
 	if v.crash.at >= 0 {
 		v.crash.lost++
 	}
-	known, _ := format.CorruptRangeAt(v.o.Known, view.PhyOffset)
-	if known.Kind.InHeader() && known.Phy == view.PhyOffset && known.Bytes == int64(view.Size) && !view.IsFiller() {
+	if _, known := format.CorruptHeaderOf(v.o.Known, view); known {
 		v.reportCorruptHeader(view, nil, 0)
 		return v.index.skip(view.PhyOffset)
 	}

@@ -92,7 +92,7 @@ func (r *recovery) checkUnqueued(v *message.View) error {
 	if q == nil || v.PhyOffset < q.StartOffset() {
 		return nil
 	}
-	if _, known := r.knownCorruptHeader(v); known {
+	if _, known := format.CorruptHeaderOf(r.knownCorrupt, v); known {
 		return r.confirmCorrupt(corruptHeader(q, v.QueueOffset, v))
 	}
 	seq := r.sequences.get(q)
@@ -188,14 +188,14 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	case successor >= 0 && successor == expected+1:
 		misnumbered = true
 	case successor >= 0 && successor == seq.next:
-		_, known := r.knownCorruptHeader(v)
+		_, known := format.CorruptHeaderOf(r.knownCorrupt, v)
 		misrouted = known || v.QueueOffset > seq.next || v.QueueOffset < 0
 	default:
 		u, err := r.unitAt(q, expected)
 		if err != nil {
 			return err
 		}
-		before, known := r.knownCorruptHeader(v)
+		before, known := format.CorruptHeaderOf(r.knownCorrupt, v)
 		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && successor < 0 && before.Kind == format.CorruptQueueOffset
 		misrouted = known && !misnumbered
 	}
@@ -404,22 +404,12 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 // stillMisrouted reports whether an earlier recovery found v misrouted and q has no unit for it.
 // The evidence, a unit in another queue, has since been replaced by a pre-blank one.
 func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (format.CorruptRange, bool, error) {
-	known, was := r.knownCorruptHeader(v)
+	known, was := format.CorruptHeaderOf(r.knownCorrupt, v)
 	if !was {
 		return known, false, nil
 	}
 	u, err := r.unitAt(q, v.QueueOffset)
 	return known, u.Phy != v.PhyOffset && !u.IsPreBlank(), err
-}
-
-// knownCorruptHeader returns the state file's entry for v if an earlier recovery found its header
-// corrupt. The entry does not apply to the filler that a repair has put in its place.
-func (r *recovery) knownCorruptHeader(v *message.View) (format.CorruptRange, bool) {
-	known, _ := format.CorruptRangeAt(r.knownCorrupt, v.PhyOffset)
-	if !known.Kind.InHeader() || known.Phy != v.PhyOffset || known.Bytes != int64(v.Size) || v.IsFiller() {
-		return format.CorruptRange{}, false
-	}
-	return known, true
 }
 
 // unitAt returns the unit at off, or an invalid unit if off is out of range.
