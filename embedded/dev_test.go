@@ -35,3 +35,13 @@ func TestToolsRecognizeADevelopmentStore(t *testing.T) {
 	expectOffline(t, "dump consumequeue "+o.Dir, "orders")
 	expect(t, ForTest(t, o), "message key orders key", "kept")
 }
+
+func TestVerifyOfADevelopmentStoreIgnoresTheClientsNameServer(t *testing.T) {
+	o := Options{Dir: t.TempDir()}
+	b := ForTest(t, o)
+	expect(t, b, "produce orders kept", "broker-a")
+	must(t, b.Close())
+
+	t.Setenv("NAMESRV_ADDR", "127.0.0.1:19876")
+	expectOffline(t, "dump --verify "+o.Dir, "\n0 findings")
+}

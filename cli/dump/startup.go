@@ -17,6 +17,7 @@ func (o *options) startConfig(d *inspect.Directory) (*config.Config, error) {
 	args := o.configArgs()
 	if o.isDev {
 		args = append(args, "peregrine.dev=true") // rebuilt files must have the sizes that it expects
+		args = append(args, "namesrvAddr=")       // --dev would refuse a NAMESRV_ADDR that is set for clients
 	}
 	if d != nil {
 		args = append(args, sizesOf(d)...)
