@@ -7,6 +7,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
+	"peregrine/store/format"
 )
 
 // Apache RocketMQ deletes a topic without leaving a tombstone. If the topic is recreated, its
@@ -17,6 +18,10 @@ import (
 // older generation if a unit with the same or a lower queue offset points to a later record.
 // Recovery turns that evidence into a tombstone. Apache has a similar rule based on log offsets
 // alone (ConsumeQueue.putMessagePositionInfo, 5.5.0).
+//
+// A record with a corrupt header, or one whose offset Apache has reused, gives the same evidence,
+// and a tombstone would drop all earlier messages of its topic. A deletion leaves no unit of an
+// earlier record. If there is one, the record is only displaced, and is skipped alone.
 
 // isSuperseded reports whether v must not get a unit at its queue offset: either it belongs to an
 // older generation, or the preceding unit already points to it because Apache shifted the units.
@@ -36,8 +41,7 @@ func (r *recovery) isSuperseded(q *consumequeue.Queue, v *message.View) (bool, e
 			return owned, err
 		}
 		if r.probe.View.QueueOffset == o {
-			r.inferTombstone(q, v)
-			return true, nil
+			return true, r.inferTombstone(q, v)
 		}
 		return false, nil
 	}
@@ -50,17 +54,106 @@ type inferredTombstone struct {
 	datadir.Tombstone
 	before  datadir.Tombstone
 	records int64
+	first   format.CorruptRange // the first such record
 }
 
-// inferTombstone records that the topic was deleted after v was stored.
-func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) {
+// inferTombstone records that the topic was deleted after v was stored, unless q disproves that.
+func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) error {
+	record := format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting,
+		Reason: "corrupt header or reused offset: its place in the queue belongs to a later record"}
+	disproved, err := r.hasUnitBefore(q, v.PhyOffset)
+	if err != nil {
+		return err
+	}
+	if disproved {
+		if len(r.displaced) < corruptRangesMax {
+			r.displaced = append(r.displaced, record)
+		}
+		return nil
+	}
 	if r.inferred == nil {
 		r.inferred = map[string]inferredTombstone{}
 	}
-	if d := r.inferred[q.Topic()]; d.At <= v.PhyOffset {
-		r.inferred[q.Topic()] = inferredTombstone{datadir.Tombstone{At: v.PhyOffset + 1, Time: max(r.highestTime, r.steps.Latest())},
-			d.Tombstone, d.records + 1}
+	d := r.inferred[q.Topic()]
+	if d.At > v.PhyOffset {
+		return nil
 	}
+	if d.records == 0 {
+		d.first = record
+	}
+	d.records++
+	d.before = d.Tombstone
+	d.Tombstone = datadir.Tombstone{At: v.PhyOffset + 1, Time: max(r.highestTime, r.steps.Latest())}
+	r.inferred[q.Topic()] = d
+	return nil
+}
+
+// hasUnitBefore reports whether the last unit of q that points before phy has its own record.
+func (r *recovery) hasUnitBefore(q *consumequeue.Queue, phy message.PhyOffset) (bool, error) {
+	// An older generation may have millions of records, and the first unit answers for them.
+	var first [1]format.Unit
+	n, err := q.ReadRaw(first[:], q.Min(), q.Max())
+	if err != nil || n == 0 || first[0].Phy >= phy {
+		return false, err
+	}
+	end, err := q.Search(q.Min(), q.Max(), phy)
+	if err != nil {
+		return false, err
+	}
+	for offset := end - 1; offset >= max(q.Min(), end-unitWindowUnits); offset-- {
+		u, err := r.unitAt(q, offset)
+		switch {
+		case err != nil:
+			return false, err
+		case u.IsPreBlank():
+			continue
+		case !u.Valid() || u.Phy >= phy || u.Phy < q.StartOffset():
+			return false, nil
+		}
+		return pointsToOwnRecord(r.probe, q, u)
+	}
+	return false, nil
+}
+
+// confirmDisplaced reports the displaced records as corrupt, so that they do not take the place of
+// the later ones in a rebuilt queue. It runs last, because other checks can name the real queue.
+func (r *recovery) confirmDisplaced() error {
+	for _, topic := range slices.Sorted(maps.Keys(r.inferred)) {
+		if err := r.checkInferred(topic); err != nil {
+			return err
+		}
+	}
+	for _, record := range r.displaced {
+		if r.queues.IsCorrupt(record.Phy) {
+			continue
+		}
+		if err := r.confirmMisrouted(record); err != nil {
+			return err
+		}
+	}
+	r.displaced = nil
+	return nil
+}
+
+// checkInferred lets a topic's other queues disprove a deletion that rests on a single record. They
+// do not outweigh several: after a crash, Apache dispatches an older generation into unused queues.
+func (r *recovery) checkInferred(topic string) error {
+	d := r.inferred[topic]
+	if d.records != 1 {
+		return nil
+	}
+	for _, q := range r.queues.OfTopic(topic) {
+		disproved, err := r.hasUnitBefore(q, d.first.Phy)
+		if err != nil {
+			return err
+		}
+		if disproved {
+			delete(r.inferred, topic)
+			r.displaced = append(r.displaced, d.first)
+			return nil
+		}
+	}
+	return nil
 }
 
 // revertTombstone undoes a topic deletion inferred from a record with a corrupt header.
@@ -71,7 +164,7 @@ func (r *recovery) revertTombstone(phy message.PhyOffset) {
 		case d.before.At == 0:
 			delete(r.inferred, topic)
 		default:
-			r.inferred[topic] = inferredTombstone{Tombstone: d.before, records: d.records - 1}
+			r.inferred[topic] = inferredTombstone{Tombstone: d.before, records: d.records - 1, first: d.first}
 		}
 	}
 }

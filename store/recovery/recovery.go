@@ -75,6 +75,7 @@ type recovery struct {
 	fullScanReason string
 	saved          *datadir.State        // of the crashed run; nil if it is not trusted
 	knownCorrupt   []format.CorruptRange // from the state file, trusted or not; sorted
+	displaced      []format.CorruptRange // see confirmDisplaced
 	extQueues      []*consumequeue.Queue // cleanShutdown: the queues that end in an ext address
 
 	// Shared with the progress goroutine.

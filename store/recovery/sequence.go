@@ -49,16 +49,13 @@ func (r *recovery) checkSequence(v *message.View) error {
 	if q == nil {
 		return nil
 	}
+	if skipped, err := r.skipKnownCorrupt(q, v); skipped || err != nil {
+		return err
+	}
 	seq := r.sequences.get(q)
 	if seq == nil {
 		if err := r.findMisroutedAtEdge(q, 0, v.QueueOffset); err != nil {
 			return err
-		}
-		if known, misrouted, err := r.stillMisrouted(q, v); misrouted || err != nil {
-			if err != nil {
-				return err
-			}
-			return r.hideAndConfirm(q, v, &suspect{CorruptRange: known, apacheIgnores: true})
 		}
 		offset, err := r.firstOffset(q, v)
 		if err != nil {
@@ -288,7 +285,7 @@ func (r *recovery) finishSequences() error {
 			return err
 		}
 	}
-	return nil
+	return r.confirmDisplaced()
 }
 
 // findMisroutedAtEdge checks the units before the first or after the last scanned record of a
@@ -315,8 +312,8 @@ func (r *recovery) findMisroutedInGap(q *consumequeue.Queue, from, to message.Qu
 }
 
 // findMisrouted examines up to unitWindowUnits units that no scanned record claims. If one points
-// to a valid record that claims another location, no unit there points back, and a neighbouring
-// unit is correct, then the record's header is corrupt.
+// to a valid record that claims another location, no unit there points back, and other units
+// support this one, then the record's header is corrupt.
 func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOffset, atEdge bool) error {
 	for off := from; off < min(to, from+unitWindowUnits); off++ {
 		u, err := r.unitAt(q, off)
@@ -350,7 +347,7 @@ func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOf
 			}
 		}
 		if view.QueueID != q.ID() || view.QueueOffset != off || string(view.Topic) != q.Topic() {
-			if agrees, err := r.neighbourMatches(q, off); err != nil || !agrees {
+			if agrees, err := r.unitOutweighsHeader(q, off, view); err != nil || !agrees {
 				if err != nil {
 					return err
 				}
@@ -365,6 +362,24 @@ func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOf
 		}
 	}
 	return nil
+}
+
+// unitOutweighsHeader reports whether other units support the one at off against the header v of
+// its record. It overwrites r.probe.View, which v may point to.
+func (r *recovery) unitOutweighsHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.View) (bool, error) {
+	claimed := r.queues.Lookup(v.Topic, v.QueueID)
+	claimedOffset := v.QueueOffset
+	if q.Max()-q.Min() > 1 || claimed == nil || claimed == q {
+		return r.neighbourMatches(q, off)
+	}
+
+	// A queue's only unit has no neighbour, but the place that v claims may have its own record.
+	u, err := r.unitAt(claimed, claimedOffset)
+	if err != nil || !u.Valid() || u.IsPreBlank() {
+		return false, err
+	}
+	owned, err := pointsToOwnRecord(r.probe, claimed, u)
+	return owned && r.probe.View.QueueOffset == claimedOffset, err
 }
 
 // neighbourMatches reports whether the nearest non-blank unit on either side of off matches its
@@ -401,15 +416,31 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 		topic: q.Topic(), queueID: q.ID(), offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
-// stillMisrouted reports whether an earlier recovery found v misrouted and q has no unit for it.
-// The evidence, a unit in another queue, has since been replaced by a pre-blank one.
-func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (format.CorruptRange, bool, error) {
-	known, was := format.CorruptHeaderOf(r.knownCorrupt, v)
-	if !was {
-		return known, false, nil
+// skipKnownCorrupt skips v if an earlier recovery found that it does not belong where it claims.
+// The evidence, its real unit, has since been replaced by a pre-blank one, and v may fit the
+// sequence of q by chance.
+func (r *recovery) skipKnownCorrupt(q *consumequeue.Queue, v *message.View) (skipped bool, _ error) {
+	known, found := format.CorruptHeaderOf(r.knownCorrupt, v)
+	if !found {
+		return false, nil
 	}
 	u, err := r.unitAt(q, v.QueueOffset)
-	return known, u.Phy != v.PhyOffset && !u.IsPreBlank(), err
+	if err != nil {
+		return false, err
+	}
+	if u.Phy == v.PhyOffset && !u.IsPreBlank() {
+		return false, nil // another broker may have truncated the log and stored this record since
+	}
+	if known.Kind == format.CorruptQueueOffset && (r.sequences.get(q) != nil || u.IsPreBlank()) {
+		return false, nil // the sequence also finds the offset that must stay reserved
+	}
+	return true, r.confirmMisrouted(known)
+}
+
+// confirmMisrouted is confirmCorrupt for a record whose real queue is unknown.
+func (r *recovery) confirmMisrouted(record format.CorruptRange) error {
+	r.queues.MarkCorrupt(record.Phy)
+	return r.confirmCorrupt(&suspect{CorruptRange: record, apacheIgnores: true})
 }
 
 // unitAt returns the unit at off, or an invalid unit if off is out of range.

@@ -83,7 +83,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 		owned, err := pointsToOwnRecord(r.probe, q, u)
 		if owned || err != nil {
 			if owned && u.Phy > v.PhyOffset && r.probe.View.QueueOffset == v.QueueOffset {
-				r.inferTombstone(q, v)
+				return r.inferTombstone(q, v)
 			}
 			return err
 		}
