@@ -15,6 +15,13 @@ import (
 	"peregrine/store"
 )
 
+// Positions in the records of a misroutedStore.
+const (
+	queueOffsetLowByteAt = 27
+	sysFlagLowByteAt     = 39
+	topicAt              = 93
+)
+
 // misroutedStore is a store in which one record of T has the topic U in its header.
 type misroutedStore struct {
 	t      *testing.T
@@ -25,10 +32,9 @@ type misroutedStore struct {
 // newMisroutedStore sends the messages and damages the one at index hit. The next start scans the
 // whole log.
 func newMisroutedStore(t *testing.T, letters string, hit int) *misroutedStore {
-	const topicAt = 93
 	s := &misroutedStore{t, faultfs.New(), map[string]message.PhyOffset{}}
 	damaged := s.send(letters)[hit]
-	edit(t, s.fsys, "commitlog/00000000000000000000", int64(s.intact[damaged])+topicAt, []byte("U"))
+	s.setByte(damaged, topicAt, 'U')
 	delete(s.intact, damaged)
 	s.removeState()
 	return s
@@ -64,6 +70,10 @@ func (s *misroutedStore) send(letters string) (names []string) {
 		s.t.Fatal(err)
 	}
 	return names
+}
+
+func (s *misroutedStore) setByte(name string, at int64, value byte) {
+	edit(s.t, s.fsys, "commitlog/00000000000000000000", int64(s.intact[name])+at, []byte{value})
 }
 
 func (s *misroutedStore) removeState() {
@@ -139,4 +149,38 @@ func TestMisroutedOnlyRecordKeepsItsOffset(t *testing.T) {
 		t.Errorf("the next message is %s, want T-0-1", next)
 	}
 	s.checkThroughRepairs()
+}
+
+// An operator has restored the log file from a copy, and the state file still lists the record.
+func TestRepairServesARestoredRecord(t *testing.T) {
+	for field, c := range map[string]struct {
+		at               int64
+		corrupt, correct byte
+	}{
+		"topic":        {topicAt, 'U', 'T'},
+		"queue offset": {queueOffsetLowByteAt, 99, 2},
+		"sysFlag":      {sysFlagLowByteAt, byte(message.SysFlagTransactionMask), 0},
+	} {
+		for _, letters := range []string{"TTTTT", "TTTV"} {
+			for _, fill := range []string{"--fill=false", "--fill"} {
+				t.Run(field+" "+letters+" "+fill, func(t *testing.T) {
+					s := &misroutedStore{t, faultfs.New(), map[string]message.PhyOffset{}}
+					name := s.send(letters)[2]
+					s.setByte(name, c.at, c.corrupt)
+					s.removeState()
+					s.send("")
+					if _, served := contentsOf(t, s.fsys).messages[name]; served {
+						t.Fatal("the corrupt record is served")
+					}
+
+					s.setByte(name, c.at, c.correct)
+					s.send("")
+					if code, printed, err := repairOn(t, s.fsys, "--repair", fill, "--yes"); code != 0 || err != nil {
+						t.Fatal(code, printed, err)
+					}
+					s.check("a repair")
+				})
+			}
+		}
+	}
 }

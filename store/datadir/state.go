@@ -28,7 +28,7 @@ import (
 //	log start, log end, tail checksum, newest store time
 //	log file size, queue file size, checkpoint (48 bytes)
 //	corrupt ranges found, ranges listed; for each:
-//	    log offset, length, kind (since version 2), reason (string)
+//	    log offset, length, header CRC << 32 | kind (since version 2), reason (string)
 //	queues; for each:
 //	    topic (string), id, start of the oldest file or -1, min, max, next, last unit (20 bytes)
 //	clock steps, up to the checksum; for each: log offset, store time before it
@@ -104,7 +104,7 @@ func (st *State) Encode() []byte {
 	b = append(b, cp[:]...)
 	num(st.CorruptCount, int64(len(st.Corrupt)))
 	for _, d := range st.Corrupt {
-		num(int64(d.Phy), d.Bytes, int64(d.Kind))
+		num(int64(d.Phy), d.Bytes, int64(d.HeaderCRC)<<32|int64(d.Kind))
 		text(d.Reason)
 	}
 	num(int64(len(st.Queues)))
@@ -185,7 +185,9 @@ func decodeState(b []byte) (*State, error) {
 			d.Reason = r.text()
 			d.Kind = kindOfV1Reason(d.Reason)
 		} else {
-			d.Kind = format.CorruptKind(r.num())
+			crcAndKind := r.num()
+			d.HeaderCRC = uint32(crcAndKind >> 32)
+			d.Kind = format.CorruptKind(crcAndKind)
 			d.Reason = r.text()
 		}
 		st.Corrupt = append(st.Corrupt, d)

@@ -17,7 +17,7 @@ func TestStateFileRoundTrip(t *testing.T) {
 			PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 2, IndexMsgTimestamp: 3,
 			MasterFlushedOffset: 4, ConfirmPhyOffset: 5, LogicsPhysicalOffset: 6,
 		}, CorruptCount: 9,
-		Corrupt: []format.CorruptRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r"}},
+		Corrupt: []format.CorruptRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r", HeaderCRC: 0xF1020304}},
 		Queues: []QueueState{{Topic: "%RETRY%订单", ID: 3, FirstFile: -1, Next: 4},
 			{Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{Phy: 5, Size: 6, Tags: -7}}},
 	}

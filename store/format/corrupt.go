@@ -1,6 +1,8 @@
 package format
 
 import (
+	"encoding/binary"
+	"hash/crc32"
 	"sort"
 
 	"peregrine/internal/message"
@@ -13,6 +15,24 @@ type CorruptRange struct {
 	Bytes  int64
 	Kind   CorruptKind
 	Reason string // for people; no code depends on the wording
+
+	// HeaderCRC identifies the corrupt header if Kind.InHeader. It is 0 if that is unknown.
+	HeaderCRC uint32
+}
+
+// CorruptHeader returns the range of the record v, which has a corrupt header.
+func CorruptHeader(v *message.View, kind CorruptKind, reason string) CorruptRange {
+	return CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: kind, Reason: reason, HeaderCRC: headerCRC(v)}
+}
+
+// headerCRC covers the fields that place v in a queue, and the store time, which distinguishes it
+// from a later record at the same log offset. The result is stored in the state file.
+func headerCRC(v *message.View) uint32 {
+	b := binary.BigEndian.AppendUint32(nil, uint32(v.QueueID))
+	b = binary.BigEndian.AppendUint64(b, uint64(v.QueueOffset))
+	b = binary.BigEndian.AppendUint32(b, uint32(v.SysFlag))
+	b = binary.BigEndian.AppendUint64(b, uint64(v.StoreTimestamp))
+	return crc32.ChecksumIEEE(append(b, v.Topic...))
 }
 
 // CorruptRangeAt returns the range that contains phy. ranges must be in log order.
@@ -25,10 +45,14 @@ func CorruptRangeAt(ranges []CorruptRange, phy message.PhyOffset) (_ CorruptRang
 }
 
 // CorruptHeaderOf returns the range that marks the header of the record v as corrupt. It does not
-// apply to the filler that a repair has put in the record's place. ranges must be in log order.
+// apply to what has replaced the corrupt record: a repair's filler, or the intact record from a
+// copy of the file. ranges must be in log order.
 func CorruptHeaderOf(ranges []CorruptRange, v *message.View) (_ CorruptRange, found bool) {
 	known, _ := CorruptRangeAt(ranges, v.PhyOffset)
 	if !known.Kind.InHeader() || known.Phy != v.PhyOffset || known.Bytes != int64(v.Size) || v.IsFiller() {
+		return CorruptRange{}, false
+	}
+	if known.HeaderCRC != 0 && known.HeaderCRC != headerCRC(v) {
 		return CorruptRange{}, false
 	}
 	return known, true

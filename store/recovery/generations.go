@@ -59,8 +59,8 @@ type inferredTombstone struct {
 
 // inferTombstone records that the topic was deleted after v was stored, unless q disproves that.
 func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) error {
-	record := format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting,
-		Reason: "corrupt header or reused offset: its place in the queue belongs to a later record"}
+	record := format.CorruptHeader(v, format.CorruptRouting,
+		"corrupt header or reused offset: its place in the queue belongs to a later record")
 	disproved, err := r.hasUnitBefore(q, v.PhyOffset)
 	if err != nil {
 		return err

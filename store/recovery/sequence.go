@@ -196,18 +196,16 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && successor < 0 && before.Kind == format.CorruptQueueOffset
 		misrouted = known && !misnumbered
 	}
-	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(),
-		queueID: q.ID(), offset: expected,
-		sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
+	d := suspect{apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: expected, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case misrouted:
-		d.Kind = format.CorruptRouting
-		d.Reason = fmt.Sprintf("corrupt header: claims offset %d in a queue that continues at %d", v.QueueOffset, seq.next)
+		reason := fmt.Sprintf("corrupt header: claims offset %d in a queue that continues at %d", v.QueueOffset, seq.next)
+		d.CorruptRange = format.CorruptHeader(v, format.CorruptRouting, reason)
 		return r.hideAndConfirm(q, v, &d)
 	case misnumbered:
 		d.isRecord = true
-		d.Kind = format.CorruptQueueOffset
-		d.Reason = fmt.Sprintf("corrupt header: claims queue offset %d, expected %d", v.QueueOffset, expected)
+		reason := fmt.Sprintf("corrupt header: claims queue offset %d, expected %d", v.QueueOffset, expected)
+		d.CorruptRange = format.CorruptHeader(v, format.CorruptQueueOffset, reason)
 		seq.next = expected + 1
 		return r.hideAndConfirm(q, v, &d)
 	}
@@ -411,8 +409,8 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 	if !format.EntersQueue(v.SysFlag) {
 		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", v.SysFlag)
 	}
-	return &suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting,
-		Reason: "corrupt header: claims " + claims}, isRecord: true, apacheIgnores: true,
+	record := format.CorruptHeader(v, format.CorruptRouting, "corrupt header: claims "+claims)
+	return &suspect{CorruptRange: record, isRecord: true, apacheIgnores: true,
 		topic: q.Topic(), queueID: q.ID(), offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
