@@ -11,13 +11,18 @@ broker=$!
 trap 'kill $broker 2>/dev/null || true; wait $broker || true; rm -rf "$dir"' EXIT
 until curl -sf -o /dev/null http://127.0.0.1:10928/readyz; do sleep 0.1; done
 
+# On a noisy machine, generator lag invalidates a run's latencies. Its CPU profile is still good.
+only_generator_lag() { # only_generator_lag REPORT
+  [ "$(grep -c 'FAILED:' "$1")" = 1 ] && grep -q 'FAILED: generator lag' "$1"
+}
+
 # With --keep, the pulls find their backlog at once, and no profile has a deletion in it.
 load() { # load NAME bench-arguments
   "$peregrine" bench "${@:2}" --keep --addr 127.0.0.1:10918 --warmup 1s --duration 7s >"$dir/$1.txt" &
   local generator=$!
   sleep 2
   curl -sf -o "$dir/$1.pprof" "http://127.0.0.1:10928/debug/pprof/profile?seconds=5"
-  wait $generator || { cat "$dir/$1.txt" "$dir/log"; exit 1; }
+  wait $generator || only_generator_lag "$dir/$1.txt" || { cat "$dir/$1.txt" "$dir/log"; exit 1; }
   grep -h 'rate:' "$dir/$1.txt" | sed "s/^/$1 /" || true
 }
 load binary send --encoding binary
