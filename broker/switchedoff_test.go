@@ -223,7 +223,11 @@ func TestCompactionTopicIsTieredWithoutCompaction(t *testing.T) {
 		r.restart(compactionOff)
 		r.put("T", "l=c m=d")
 		r.offload(r.b)
-		r.expectRecords(pullHeader("T", 0, 2, "*"), "0 to 4: 2+1 3+1")
+
+		// An upload between the sends puts them in two blocks, which can take two pulls.
+		if got := strings.Join(r.drain("T", 0, 2, 2), " "); got != "c d" {
+			t.Errorf("the tier has %q from offset 2, want c and d", got)
+		}
 		r.put("T", "n=e")
 		r.b.syncTier()
 		if restored {

@@ -117,6 +117,10 @@ func TestTierReadThrough(t *testing.T) {
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", "+reserve.time=1000")
 	c.createWith("B", batchCQ)
+
+	// The upload that follows a start must not split these messages. A search for the time at which
+	// a block begins reads nothing, and so would not fail below.
+	b.syncTier()
 	for _, pair := range []string{"k=a", "j=b", "k=c"} {
 		c.put("T", pair)
 		time.Sleep(2 * time.Millisecond)
