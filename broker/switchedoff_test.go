@@ -228,6 +228,7 @@ func TestCompactionTopicIsTieredWithoutCompaction(t *testing.T) {
 		if got := strings.Join(r.drain("T", 0, 2, 2), " "); got != "c d" {
 			t.Errorf("the tier has %q from offset 2, want c and d", got)
 		}
+		r.expectRecords(pullHeader("T", 0, 3, "*"), "0 to 4: 3+1")
 		r.put("T", "n=e")
 		r.b.syncTier()
 		if restored {
