@@ -59,15 +59,13 @@ type inferredTombstone struct {
 
 // inferTombstone records that the topic was deleted after v was stored, unless q disproves that.
 func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) error {
-	record := format.CorruptHeader(v, format.CorruptRouting,
-		"corrupt header or reused offset: its place in the queue belongs to a later record")
 	disproved, err := r.hasUnitBefore(q, v.PhyOffset)
 	if err != nil {
 		return err
 	}
 	if disproved {
 		if len(r.displaced) < corruptRangesMax {
-			r.displaced = append(r.displaced, record)
+			r.displaced = append(r.displaced, displacedRecord(v))
 		}
 		return nil
 	}
@@ -79,13 +77,19 @@ func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) error 
 		return nil
 	}
 	if d.records == 0 {
-		d.first = record
+		d.first = displacedRecord(v)
 	}
 	d.records++
 	d.before = d.Tombstone
 	d.Tombstone = datadir.Tombstone{At: v.PhyOffset + 1, Time: max(r.highestTime, r.steps.Latest())}
 	r.inferred[q.Topic()] = d
 	return nil
+}
+
+// displacedRecord describes v as corrupt, for the case that its topic was not deleted.
+func displacedRecord(v *message.View) format.CorruptRange {
+	return format.CorruptHeader(v, format.CorruptRouting,
+		"corrupt header or reused offset: its place in the queue belongs to a later record")
 }
 
 // hasUnitBefore reports whether the last unit of q that points before phy has its own record.
