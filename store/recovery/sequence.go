@@ -432,7 +432,8 @@ func (r *recovery) skipKnownCorrupt(q *consumequeue.Queue, v *message.View) (ski
 	if known.Kind == format.CorruptQueueOffset && (r.sequences.get(q) != nil || u.IsPreBlank()) {
 		return false, nil // the sequence also finds the offset that must stay reserved
 	}
-	return true, r.confirmMisrouted(known)
+	// The range is rebuilt because an older state file lacks the CRC of the header.
+	return true, r.confirmMisrouted(format.CorruptHeader(v, known.Kind, known.Reason))
 }
 
 // confirmMisrouted is confirmCorrupt for a record whose real queue is unknown.
