@@ -81,11 +81,13 @@ func (s *service) join(r *registration) (err error) {
 		return err
 	}
 	if s.cfg.EnableControllerMode {
-		s.elected.Store(b)
 		joined.Controller = s.manager
 		joined.OnDrain = s.leaving.drain
 	}
 	b.Join(joined)
+	if s.cfg.EnableControllerMode {
+		s.elected.Store(b) // only now, because other goroutines read what Join has written
+	}
 	return nil
 }
 
