@@ -42,6 +42,7 @@ type (
 const (
 	NonBlocking        = consumequeue.NonBlocking
 	Blocking           = consumequeue.Blocking
+	CorruptUnsynced    = format.CorruptUnsynced
 	IndexAnyKey        = index.AnyKey
 	IndexUnique        = index.Unique
 	IndexTag           = index.Tag

@@ -113,7 +113,9 @@ func Open(o Options) (*Table, error) {
 		t.onSlave = NewPositions(o.BytesMax)
 	}
 	t.unlogged = &unlogged{log: o.Log}
-	o.Log.Register(statelog.Offsets, statelog.Table{Apply: t.apply, Collect: t.collect, File: t.file, Save: t.Persist})
+	o.Log.Register(statelog.Offsets, statelog.Table{
+		Apply: t.apply, ApplyAfterHole: t.applyAfterHole, Collect: t.collect, File: t.file, Save: t.Persist,
+	})
 	return t, nil
 }
 

@@ -397,3 +397,46 @@ func (t *Table) Version() wire.DataVersion {
 	defer t.mu.RUnlock()
 	return t.version
 }
+
+func TestCommitsAfterAHoleMoveNoGroupForward(t *testing.T) {
+	disk, journal := faultfs.New(), new(statelogtest.Journal)
+	start := func() *Table {
+		o := options(disk)
+		o.Log = statelogtest.Slave(t, journal)
+		table, err := Open(o)
+		must(t, err)
+		o.Log.Attach(journal)
+		must(t, o.Log.Recover())
+		must(t, o.Log.Lead())
+		return table
+	}
+	commit := func(table *Table, offsets ...message.QueueOffset) {
+		for id, offset := range offsets {
+			table.Commit(account.None, []byte("g"), []byte("t"), message.QueueID(id), offset)
+		}
+		if rejection := table.log.Flush(statelog.Offsets); rejection != nil {
+			t.Fatal(rejection)
+		}
+	}
+	expect := func(table *Table, offsets ...message.QueueOffset) {
+		t.Helper()
+		for id, want := range offsets {
+			if got := query(table, "g", "t", message.QueueID(id)); got != want {
+				t.Errorf("queue %d is at %d, want %d", id, got, want)
+			}
+		}
+	}
+
+	table := start()
+	must(t, table.Persist())
+	commit(table, 5, 5)
+	journal.Tear()
+	commit(table, 6, 4, 3, 0)
+	table = start()
+	expect(table, 5, 4, -1, 0)
+
+	// The hole must not count against the commits of a later run, even if no record follows it.
+	journal.Tear()
+	commit(start(), 7)
+	expect(start(), 7)
+}

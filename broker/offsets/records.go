@@ -96,6 +96,31 @@ func parseValues(b []byte) (values []queueValue, err error) {
 
 // apply implements statelog.Table.
 func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) error {
+	return t.applyExcept(entries, func(Key, queueValue) bool { return false })
+}
+
+// applyAfterHole implements statelog.Table. A group moves past a message that it has failed once
+// the retry or the dead letter is appended. The hole may have held that copy, so no later commit
+// moves a group forward, and it gets the message again.
+func (t *Table) applyAfterHole(entries []statelog.Entry, first statelog.Hole) error {
+	return t.applyExcept(entries, func(key Key, v queueValue) bool {
+		// An administrator's reset depends on no copy, and the progress of transaction checks is
+		// committed only after a sync.
+		if v.reset || key.Group == TransactionGroup {
+			return false
+		}
+		if current, ok := t.Query([]byte(key.Group), []byte(key.Topic), key.QueueID); ok {
+			return v.offset > current
+		}
+
+		// Without a first offset the group chooses its start again. That may be the end of the
+		// queue, which is acceptable only if the messages that have arrived since were not synced.
+		return v.offset > 0 && first.Unsynced
+	})
+}
+
+// applyExcept applies entries, but not the offsets for which ignore returns true.
+func (t *Table) applyExcept(entries []statelog.Entry, ignore func(Key, queueValue) bool) error {
 	// A removal scans the table, so those of one record share a pass. No record mixes them with
 	// offsets.
 	removed := map[string]bool{}
@@ -107,6 +132,7 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 		case !ok || err != nil:
 			return statelog.Invalid(e, errMalformed)
 		case len(values) > 0:
+			values = slices.DeleteFunc(values, func(v queueValue) bool { return ignore(Key{group, topic, v.id}, v) })
 			t.applyValues(owner, group, topic, values)
 		case topic != "":
 			removed[strings.TrimSuffix(e.Key, "@")] = true

@@ -51,7 +51,7 @@
 //
 //   - The copy (step 3) precedes the ack (step 4) in the same log.
 //   - The replay stops at the first gap in the log, because corruption or a power cut could take
-//     the copy and keep the ack.
+//     the copy and keep the ack. The replay of the committed offsets raises none after it.
 //   - The snapshot and the committed offsets are written only after the log is synced, so neither
 //     can show step 4 while step 3 is not durable.
 //

@@ -176,10 +176,8 @@ func (s *Service) replay(f *snapshot, end message.QueueOffset) (_ trust, complet
 // firstHole returns the start of the first range that recovery has skipped from a log offset on.
 // One before the snapshot is accounted for in it, and must not end every later replay.
 func (s *Service) firstHole(from message.PhyOffset) message.PhyOffset {
-	for _, r := range s.o.Store.Recovery().Corrupt {
-		if r.Phy >= from {
-			return r.Phy
-		}
+	if holes := s.o.Store.HolesFrom(from); len(holes) > 0 {
+		return holes[0].Phy
 	}
 	return math.MaxInt64
 }

@@ -42,6 +42,10 @@ func (l *Log) Attach(j Journal) {
 			t.File.Touch()
 			l.unstamped.Store(true)
 		}
+		// Any other file can be older than a hole that an earlier start has dealt with.
+		if origin == statefile.Logged && t.ApplyAfterHole != nil {
+			t.holes = j.Holes(t.loaded)
+		}
 		from = min(from, t.loaded)
 	}
 	l.position.Store(int64(from))
@@ -54,11 +58,29 @@ func (l *Log) Recover() error {
 	if err := l.CatchUp(); err != nil {
 		return fmt.Errorf("replaying the state log: %w", err)
 	}
+	l.passHoles()
+
 	// The usual cause of a failure is a full disk. Changes are refused until this has succeeded.
 	if err := l.stamp(); err != nil {
 		l.logger.Error("saving state files failed", "err", err)
 	}
 	return nil
+}
+
+// passHoles makes the files move past the holes before a new record is appended. The next start
+// would otherwise mistake that record for one that may depend on what was lost.
+func (l *Log) passHoles() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, t := range l.tables {
+		if t == nil || len(t.holes) == 0 {
+			continue
+		}
+		l.position.Store(int64(max(l.Position(), t.holes[len(t.holes)-1].End)))
+		t.holes = nil
+		t.File.Touch()
+		l.unstamped.Store(true)
+	}
 }
 
 // Follow applies records as they are dispatched, until Lead or Stop.

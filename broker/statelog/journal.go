@@ -18,6 +18,13 @@ type Record struct {
 	Body       []byte
 }
 
+// Hole is a range of the CommitLog whose records, of any topic, are lost.
+type Hole struct {
+	Start, End message.PhyOffset
+	// Unsynced means that a power cut has torn it, so that nothing after it was synced either.
+	Unsynced bool
+}
+
 // Journal is where a Log keeps its records.
 type Journal interface {
 	// Append stores a record. With urgent it may pass the disk limit; see store.Message.
@@ -27,6 +34,8 @@ type Journal interface {
 	// Records yields the confirmed records that begin at or after an offset. A Body is valid until
 	// the next one. An error ends the sequence, unless it matches ErrInvalid.
 	Records(from message.PhyOffset) iter.Seq2[Record, error]
+	// Holes returns the confirmed ranges at or after an offset that recovery has skipped, in order.
+	Holes(from message.PhyOffset) []Hole
 	// End returns the end of the CommitLog.
 	End() message.PhyOffset
 	// Await, Sync and Final block until the log before end may be acknowledged, is on this broker's
@@ -97,6 +106,16 @@ func (c CommitLog) Records(from message.PhyOffset) iter.Seq2[Record, error] {
 			yield(Record{}, err)
 		}
 	}
+}
+
+// Holes implements Journal.
+func (c CommitLog) Holes(from message.PhyOffset) (holes []Hole) {
+	for _, r := range c.Store.HolesFrom(from) {
+		if end := r.Phy + message.PhyOffset(r.Bytes); end <= c.Store.Confirmed() {
+			holes = append(holes, Hole{Start: r.Phy, End: end, Unsynced: r.Kind == store.CorruptUnsynced})
+		}
+	}
+	return holes
 }
 
 // End implements Journal.

@@ -22,6 +22,10 @@ type Table struct {
 	// it is tried again. For the entries that this broker appends as a master, it must not fail.
 	Apply func(entries []Entry, end message.PhyOffset) error
 
+	// ApplyAfterHole, if set, takes the place of Apply when a start replays records that follow a
+	// hole. It is for a table whose entries can depend on earlier messages. It requires File.
+	ApplyAfterHole func(entries []Entry, first Hole) error
+
 	// File is the table's checkpoint, which has been loaded. Save writes it if it has changed or
 	// was touched. Tables may share a file.
 	File *statefile.File
@@ -40,6 +44,15 @@ type table struct {
 	first  message.PhyOffset // start of the first record that File may lack, if it lacks last
 	last   message.PhyOffset // end of its last record
 	weight int64             // Log.weight when File was last known to be current
+	holes  []Hole            // after loaded, for ApplyAfterHole; nil once Recover has passed them
+}
+
+// apply passes entries of the record r to the table.
+func (t *table) apply(entries []Entry, r Record) error {
+	if len(t.holes) > 0 && r.Start >= t.holes[0].End {
+		return t.ApplyAfterHole(entries, t.holes[0])
+	}
+	return t.Apply(entries, r.End)
 }
 
 // Options are the dependencies of a Log.
@@ -257,7 +270,7 @@ func (l *Log) apply(r Record, entries []Entry) error {
 		case t == nil:
 			l.history.skip(id)
 		case r.End > t.loaded:
-			err = t.Apply(rest[:n], r.End)
+			err = t.apply(rest[:n], r)
 		}
 		if errors.Is(err, ErrInvalid) {
 			l.discard(r.Start, err)

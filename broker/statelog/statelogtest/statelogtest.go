@@ -20,6 +20,7 @@ import (
 type Journal struct {
 	mu          sync.Mutex
 	records     []statelog.Record
+	holes       []statelog.Hole
 	appendErr   error
 	confirmErr  error
 	firstNeeded func() message.PhyOffset
@@ -75,6 +76,21 @@ func (j *Journal) Truncate(n int) {
 	j.records = j.records[:n]
 }
 
+// Tear appends a hole, as a power cut leaves one in the place of some messages.
+func (j *Journal) Tear() {
+	start := j.End()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.holes = append(j.holes, statelog.Hole{Start: start, End: start + 100, Unsynced: true})
+}
+
+// Holes implements statelog.Journal.
+func (j *Journal) Holes(from message.PhyOffset) []statelog.Hole {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(j.holes), func(h statelog.Hole) bool { return h.Start < from })
+}
+
 // FirstNeeded calls the function that was passed to RetainFrom last.
 func (j *Journal) FirstNeeded() message.PhyOffset { return j.firstNeeded() }
 
@@ -106,13 +122,16 @@ func (j *Journal) Records(from message.PhyOffset) iter.Seq2[statelog.Record, err
 }
 
 // End implements statelog.Journal.
-func (j *Journal) End() message.PhyOffset {
+func (j *Journal) End() (end message.PhyOffset) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if len(j.records) == 0 {
-		return 0
+	if len(j.records) > 0 {
+		end = j.records[len(j.records)-1].End
 	}
-	return j.records[len(j.records)-1].End
+	if len(j.holes) > 0 {
+		end = max(end, j.holes[len(j.holes)-1].End)
+	}
+	return end
 }
 
 // Await implements statelog.Journal.
