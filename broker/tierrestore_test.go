@@ -6,12 +6,16 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"peregrine/broker/offsets"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store"
@@ -188,5 +192,43 @@ func TestInterruptedRestore(t *testing.T) {
 		r.b.syncTier()
 		r.expectAll("T", "a b")
 		r.b.stop()
+	}
+}
+
+// The rounds that are left of an expired queue end before the queue does, if any is left at all.
+func TestRebuiltCatalogKeepsTheOffsetsOfExpiredQueues(t *testing.T) {
+	t.Parallel()
+	for _, losses := range [][]string{{"peregrine.tier consumequeue"}, {"peregrine.tier", "consumequeue"}} {
+		tier, dir := t.TempDir(), t.TempDir()
+		settings := tierSettings(tier, "peregrine.tierIntervalMs=10")
+		b := startBroker(t, sysio.OS{}, dir, settings...)
+		c := dial(t, b.addr, wire.EncodingJSON)
+		for _, topic := range []string{"Old", "Quiet", "None"} {
+			c.createWith(topic, "+reserve.time=1")
+		}
+		c.createWith("Old", "+reserve.time=5")
+		c.put("Quiet", "k=a k=b")
+		c.put("Old", "k=a")
+		b.syncTier()
+		c.put("Quiet", "k=c k=d k=e")
+		c.put("None", "k=a k=b k=c k=d k=e")
+		b.syncTier()
+		c.offload(b)
+		b.store.SetReserveTime("Quiet", time.Millisecond)
+		b.store.SetReserveTime("None", time.Millisecond)
+		testutil.Eventually(t, "the garbage collection", func() bool { return len(tierObjects(t, tier, "data/*-*-*-*-1-*")) == 0 })
+		for _, lost := range losses {
+			b.syncTier()
+			b.stop()
+			for name := range strings.FieldsSeq(lost) {
+				_ = os.RemoveAll(filepath.Join(dir, name))
+			}
+			b = startBroker(t, sysio.OS{}, dir, settings...)
+		}
+		for _, topic := range []string{"Quiet", "None"} {
+			if next := b.store.Queue(topic, 0).Next(); next != 5 {
+				t.Errorf("without %q, %s continues at %d", losses, topic, next)
+			}
+		}
 	}
 }

@@ -109,8 +109,9 @@ func (s *Store) DeletedSince(offset message.PhyOffset) bool {
 const PlaceholderSize = consumequeue.PlaceholderSize
 
 // ContinueQueue makes a queue that has no record in this log continue at next, after the messages
-// that another log or the tier has. It returns nil if the queue needs no such offset. The log must
-// be dispatched as far as when next was read. The result is not durable until FlushQueues.
+// that another log or the tier has. Of several calls, the highest offset wins. It returns nil if
+// the queue needs no such offset. The log must be dispatched as far as when next was read. The
+// result is not durable until FlushQueues.
 func (s *Store) ContinueQueue(topic string, id message.QueueID, next message.QueueOffset) (*Queue, error) {
 	// A deletion between the check below and ContinueAt would leave a queue of a deleted topic.
 	defer s.HoldDeletions()()
@@ -122,8 +123,16 @@ func (s *Store) ContinueQueue(topic string, id message.QueueID, next message.Que
 		return nil, nil
 	}
 	q := s.Queue(topic, id)
-	if q.Next() > 0 {
-		return nil, nil // it has got a record, which brings its own offset
+	if q.Next() >= next {
+		return nil, nil
+	}
+
+	// The tier and a snapshot can both know a queue, and the one that comes first may be outdated.
+	// Only a record, which brings its own offset, settles the matter.
+	last, ok := q.LastUnit()
+	isPlaceholder := ok && last.Size == PlaceholderSize && q.Next() == q.Max()
+	if q.Next() > 0 && !isPlaceholder {
+		return nil, nil
 	}
 	return q, q.ContinueAt(next, first)
 }

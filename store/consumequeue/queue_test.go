@@ -343,3 +343,15 @@ func storedUnits(t testing.TB, q *Queue) []format.Unit {
 	}
 	return units
 }
+
+func TestNewRecordWithATakenOffsetIsAnError(t *testing.T) {
+	q := openTable(t, faultfs.New(), storetest.Settings("/s")).Queue("T", 0)
+	for range 2 { // the same units may come again
+		if err := q.AppendUnits(0, numbered(0, 25)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := q.AppendUnits(5, numbered(25, 1)); !errors.Is(err, base.ErrQueueGap) || q.Max() != 25 {
+		t.Errorf("%v, max %d", err, q.Max())
+	}
+}

@@ -32,7 +32,7 @@ func (p *pool[T]) put(b *T) { p.pool.Put(b) }
 // later, and are not durable until Flush. Dispatch calls it from one goroutine per queue, in log
 // order. It does not retain units.
 //
-// Units below Max and units of a deleted topic are skipped. A gap before first is filled with
+// Repeated units and units of a deleted topic are skipped. A gap before first is filled with
 // pre-blank units, so offsets never shift.
 //
 // After an error nothing is visible and the call can be retried, except that ErrBadTopic and
@@ -64,6 +64,10 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 		return fmt.Errorf("%w: %s-%d: the queue ends at %d, a unit has %d", base.ErrQueueGap, q.topic, q.id, end, first)
 	}
 	if skip := end - first; skip > 0 {
+		if q.reusesOffset(units[0]) {
+			return fmt.Errorf("%w: %s-%d: the queue ends at %d, and the new record at %d has offset %d again",
+				base.ErrQueueGap, q.topic, q.id, end, units[0].Phy, first)
+		}
 		if int64(skip) >= int64(len(units)) {
 			return nil
 		}
@@ -96,6 +100,17 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
+// reusesOffset reports whether u, whose offset is below Max, is that of a new record. A master that
+// gives out an offset twice has lost its place in the queue. A slave that skipped such a record
+// would confirm a message that it can never serve.
+func (q *Queue) reusesOffset(u format.Unit) bool {
+	if u.Phy < q.table.recoveredEnd || u.Size == PlaceholderSize {
+		return false
+	}
+	last, ok := q.LastUnit()
+	return ok && last.Phy < u.Phy
+}
+
 // TryAppendUnits is AppendUnits for an event loop. It returns false, without any effect, unless the
 // units are new, continue the queue and fit into its ring, and no writer has the queue.
 //
@@ -118,10 +133,18 @@ func (q *Queue) TryAppendUnits(first message.QueueOffset, units []format.Unit) b
 // PlaceholderSize is the size in the unit that ContinueAt writes. No record is that short.
 const PlaceholderSize = 1
 
-// ContinueAt makes an empty queue end at next, with a unit that points before the log, which begins
-// at minPhy. Both must be positive. It is not durable until Flush.
+// ContinueAt makes a queue without a record end at next, with a unit that points before the log,
+// which begins at minPhy. Both must be positive. It is not durable until Flush.
 func (q *Queue) ContinueAt(next message.QueueOffset, minPhy message.PhyOffset) error {
-	if err := q.AppendUnits(next-1, []format.Unit{{Phy: minPhy - 1, Size: PlaceholderSize}}); err != nil {
+	placeholder := []format.Unit{{Phy: minPhy - 1, Size: PlaceholderSize}}
+
+	// A queue that has a file is filled up to the new end, and AppendUnits bounds each gap.
+	for at := q.Max(); at > 0 && at+PreBlankUnitsMax < next-1; at += PreBlankUnitsMax {
+		if err := q.AppendUnits(at+PreBlankUnitsMax, placeholder); err != nil {
+			return err
+		}
+	}
+	if err := q.AppendUnits(next-1, placeholder); err != nil {
 		return err
 	}
 	_, _, err := q.CorrectMin(minPhy)

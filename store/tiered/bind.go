@@ -106,7 +106,10 @@ func (s *Service) bind() error {
 		s.st.Follower = h.last > 0
 		s.st.Rebuilding = last != nil
 		s.behind = last != nil && s.Store.MinPhy() == s.Store.Wrote()
-		s.st.Joined = last != nil && s.Config.StartsAsSlave() && s.Store.MinPhy() > 0
+
+		// A full scan may have rebuilt the queues, and then those without a record are missing.
+		mayLackQueues := s.Config.StartsAsSlave() || s.Store.Recovery().FullScan
+		s.st.Joined = last != nil && mayLackQueues && s.Store.MinPhy() > 0
 	}
 	s.st.Location = location(s.Config)
 	s.dirty = true

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
+
+	"peregrine/internal/message"
 )
 
 // errStop ends eachRound without a failure.
@@ -172,20 +174,48 @@ func (s *Service) adopt(outdated bool) error {
 			// The master has a queue of this name, but not these blocks, although their records had
 			// left its log. It has deleted the topic, and the new one has nothing in the tier yet.
 			s.change(func() { s.setQueue(k, nil) })
-		case listed && row.Born == qs.Born && row.First > qs.First && qs.Keep > 0:
+		case listed && row.Born == qs.Born && row.First > qs.First && qs.Keep == 0:
+			s.expireUpTo(k, row.Born, row.First)
+		case listed && row.Born == qs.Born && row.First > qs.First:
 			// A slave expires nothing by its own clock. It follows the master, which deletes the
 			// objects.
 			if err := s.advance(k, qs, func(e *entry) bool { return e.End > row.First }); err != nil {
 				return err
 			}
+			s.expireUpTo(k, row.Born, row.First)
 		}
 	}
 
 	s.change(func() {
 		s.dropDeleted(snap.Deleted)
+		s.restoreEnds(snap.Queues, ref)
 		s.st.Adopted = ref.Name
 	})
 	return nil
+}
+
+// restoreEnds completes a rebuilt catalog from a snapshot, since no round may be left of a queue
+// whose messages have all expired. A replica gets these offsets from its master instead, because it
+// may not know of a later deletion. The caller holds mu.
+func (s *Service) restoreEnds(rows []queueRow, ref *snapshotRef) {
+	if !s.st.Rebuilding || s.Config.StartsAsSlave() {
+		return
+	}
+	for _, row := range rows {
+		if s.Store.TopicDeletedAfter(row.Topic, message.PhyOffset(ref.Taken-1)) {
+			continue
+		}
+		if s.st.Joined {
+			s.st.Unpadded = append(s.st.Unpadded, row)
+		}
+
+		// The queue's files may be lost later. One that ends earlier has been cleaned since.
+		q := s.Store.LookupQueue([]byte(row.Topic), row.Queue)
+		continues := s.st.Joined || q != nil && q.Next() >= row.First
+		if row.Born >= 0 && continues && s.st.Queues[row.Topic][row.Queue] == nil {
+			s.setQueue(queueKey{row.Topic, row.Queue}, &queueState{Born: row.Born, Newest: row.Born, First: row.First, End: row.First})
+		}
+	}
 }
 
 // mayLead returns errSuperseded unless this store may start an epoch.

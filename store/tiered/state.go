@@ -36,7 +36,7 @@ type state struct {
 	Follower bool
 	// Joined is set from when a replica begins its copy past offset 0 until the queues that have no
 	// record in that copy have their next offsets. If the master has no snapshots, only the
-	// tier knows those.
+	// tier knows those. It is also set for a broker that may have lost its queues with its catalog.
 	Joined bool `json:",omitempty"`
 	// Restored is set until EndRestore. The restored snapshot was begun at the log offset Taken,
 	// and Outdated are the topics that were deleted after it.
@@ -364,6 +364,22 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 	return nil
 }
 
+// expireUpTo notes that the master's messages before end have expired. The rounds with the last of
+// them may be gone, while an older round stays for the sake of another topic. A catalog that was
+// rebuilt from those would let the queue continue too early.
+func (s *Service) expireUpTo(k queueKey, born int64, end message.QueueOffset) {
+	s.change(func() {
+		old := s.st.Queues[k.topic][k.id]
+		if old == nil || old.Born != born || old.Keep > 0 || old.End >= end {
+			return
+		}
+		qs := *old
+		qs.First = end
+		qs.End = end
+		s.setQueue(k, &qs)
+	})
+}
+
 func (s *Service) reader(floor int64) *catalogReader {
 	return &catalogReader{catalog: s.catalog, floor: floor}
 }
@@ -524,7 +540,7 @@ func (s *Service) pad() error {
 	s.mu.Lock()
 	rows := slices.Clone(s.st.Unpadded)
 	for k, qs := range s.st.eachQueue {
-		if q := s.Store.LookupQueue([]byte(k.topic), k.id); qs.Newest < int64(s.Store.MinPhy()) && (q == nil || q.Next() == 0) {
+		if q := s.Store.LookupQueue([]byte(k.topic), k.id); qs.Newest < int64(s.Store.MinPhy()) && (q == nil || q.Next() < qs.End) {
 			rows = slices.Insert(rows, 0, queueRow{Topic: k.topic, Queue: k.id, Next: qs.End})
 		}
 	}

@@ -262,7 +262,7 @@ func (s *Service) Recover() error {
 	// background.
 	if !s.Config.StartsAsSlave() && !s.Promote() {
 		if _, _, err := s.follow(); err != nil {
-			return fmt.Errorf("this former slave must read its queue offsets before it can be the master: %w", s.describe(err))
+			return fmt.Errorf("this broker must read its queue offsets from the tier before it can be the master: %w", s.describe(err))
 		}
 	}
 

@@ -34,7 +34,7 @@ var (
 	// ErrOutOfRange means that a position or offset is not in the log or queue.
 	ErrOutOfRange = errors.New("store: position out of range")
 	// ErrQueueGap means that a queue offset is so far past the end of its queue that the record
-	// must be corrupt.
+	// must be corrupt, or that a new record has an offset that is taken.
 	ErrQueueGap = errors.New("store: queue offset jumps")
 	// ErrRole means that a slave's log was given a new record, or a master's a replicated one.
 	ErrRole = errors.New("store: this broker is not the master")
