@@ -193,11 +193,13 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 		}
 	}
 
-	// A client that leaves gives up both, also through another node.
+	// A client whose connection closes is no member, but may still work on its queue.
 	consumers[0].locksQueue("owner", 0)
 	consumers[0].Close()
 	b.awaitMembers("grpc0", "grpc1", "remoting1")
-	testutil.Eventually(t, "the lock", func() bool { return b.locksQueue("other", 0) })
+	if b.locksQueue("other", 0) {
+		t.Error("the end of a link has freed a lock")
+	}
 }
 
 func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {

@@ -69,7 +69,7 @@ func TestExpiredClientReceivesNothing(t *testing.T) {
 // A lock is released at once by an unlock or a closed connection, but not by silence.
 func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
+		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, "peregrine.releaseLocksOnClose=true")...)
 		one, two := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		one.createTopic("T", 8)
 		var queues []string

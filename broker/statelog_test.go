@@ -2,6 +2,7 @@ package broker
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -195,6 +196,29 @@ func TestLocksSurviveAFailover(t *testing.T) {
 	if fmt.Sprint(got) != "[false true true]" {
 		t.Errorf("granted: %v", got)
 	}
+}
+
+func TestLocksSurviveAResetAndARestart(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "/data")
+	owner := dial(t, b.addr, wire.EncodingJSON)
+	owner.createTopic("T", 2)
+	owner.join("g", "owner", "T", "*", 1)
+	owner.locksQueue("owner", 0)
+	afterPowerCut := disk.PowerCut(rand.New(rand.NewPCG(1, 1)))
+	owner.Close()
+	b.awaitMembers()
+	check := func(event string, b *testBroker) {
+		c := dial(t, b.addr, wire.EncodingJSON)
+		if c.locksQueue("other", 0) || !c.locksQueue("other", 1) || !c.locksQueue("owner", 0) {
+			t.Errorf("the locks have changed after a %s", event)
+		}
+	}
+	check("reset", b)
+	b.stop()
+	check("restart", startBroker(t, disk, "/data"))
+	check("power cut", startBroker(t, afterPowerCut, "/data"))
 }
 
 // The slave's snapshot lets retention delete the POP log.

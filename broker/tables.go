@@ -35,7 +35,7 @@ type tables struct {
 	offsets *offsets.Table
 	access  *acl.Table // nil without access control
 	quotas  *quota.Table
-	locks   *locks.Table // in the state log only in controller mode
+	locks   *locks.Table
 
 	accessChanged loop.Signal
 	disk          *quota.Disk // nil without policies
@@ -91,11 +91,10 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
-	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose, BytesMax: memory.Clients / 4})
-	if cfg.EnableControllerMode {
-		if err := b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger)); err != nil {
-			return err
-		}
+	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, BytesMax: memory.Clients / 4})
+	err = b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger), cfg.EnableControllerMode)
+	if err != nil {
+		return err
 	}
 	if cfg.HasPolicies() {
 		b.usage, err = owners.OpenUsage(b.state, statefile.New(b.fs, b.statePath("usage.json"), b.logger), b.store.Now)

@@ -30,8 +30,7 @@ func TestMixedFailovers(t *testing.T) {
 	g := newGroupOn(t, hosts.add, quickFailover, conf{
 		"slaveReadEnable": "true", "authenticationEnabled": "true", "authorizationEnabled": "true",
 		"innerClientAuthenticationCredentials": string(wire.EncodeBody(credentials)), "messageDelayLevel": "1s 2s",
-		"peregrine.keepLocksOnClose": "true", // the actors connect again after each error
-		"peregrine.haAllow":          hosts.subnet + "0/24", "peregrine.controllerAllow": hosts.subnet + "0/24",
+		"peregrine.haAllow": hosts.subnet + "0/24", "peregrine.controllerAllow": hosts.subnet + "0/24",
 	})
 	for _, node := range g.replicas {
 		node.security.Credentials = credentials

@@ -1,12 +1,11 @@
 // Package locks holds the queue locks of orderly consumers (RebalanceLockManager in Apache RocketMQ
 // 5.5.0). The locks are advisory: pulls do not check them.
 //
-// A lock belongs to a client id and expires LiveTime after its last renewal. Unlike in Apache, it
-// is also released when the connection that renewed it closes, so a crashed consumer does not block
-// its queues for a minute; see Options.KeepOnClose.
+// A lock belongs to a client id and expires LiveTime after its last renewal. A client goes on
+// working for 30 s after a renewal and learns of no loss. So only its own unlock ends a lock early:
+// a closed connection does not, nor a full table, a restart or a failover (see records.go).
 //
-// All methods are safe for concurrent use. Held may run on event loops. Locks are only in memory,
-// unless a controller can replace the broker; see records.go.
+// All methods are safe for concurrent use. Held may run on event loops.
 package locks
 
 import (
@@ -27,8 +26,9 @@ import (
 
 // Options configure a Table.
 type Options struct {
-	// KeepOnClose keeps locks of closed connections until they expire, as in Apache RocketMQ.
-	KeepOnClose bool
+	// ReleaseOnClose frees the locks of a connection when that closes. The queues of a crashed
+	// consumer move at once, but so do those of a live one whose connection was reset.
+	ReleaseOnClose bool
 	// BytesMax bounds the memory of all locks. 0 selects a quarter of the budget for clients.
 	BytesMax int64
 }
@@ -37,17 +37,18 @@ type Options struct {
 type Table struct {
 	groups sync.Map // name to *groupLocks; written under mu
 
-	log  *statelog.Log // nil without Replicate
-	file *statefile.File
+	log         *statelog.Log // nil without Replicate
+	file        *statefile.File
+	mayFailOver bool
 
-	mu          sync.Mutex // guards the fields below
-	keepOnClose bool
-	unlogged    map[lockKey]bool // the locks whose owner has changed since the last batch
-	generation  uint64           // counts changes of owners
-	locks       map[lockKey]*entry
-	held        map[clients.ConnID]*holder
-	shares      account.Shares // estimated memory
-	denied      uint64
+	mu             sync.Mutex // guards the fields below
+	releaseOnClose bool
+	unlogged       map[lockKey]bool // the locks whose owner has changed since the last batch
+	generation     uint64           // counts changes of owners
+	locks          map[lockKey]*entry
+	held           map[clients.ConnID]*holder
+	shares         account.Shares // estimated memory
+	denied         uint64
 }
 
 // lock is the owner of a queue. An expired one stays until it is replaced or Scan removes it.
@@ -82,7 +83,7 @@ type holder struct {
 
 // New returns an empty table.
 func New(o Options) *Table {
-	return &Table{keepOnClose: o.KeepOnClose, shares: account.Shares{Limit: cmp.Or(o.BytesMax, budget.Process().Clients/4)},
+	return &Table{releaseOnClose: o.ReleaseOnClose, shares: account.Shares{Limit: cmp.Or(o.BytesMax, budget.Process().Clients/4)},
 		locks: make(map[lockKey]*entry), held: make(map[clients.ConnID]*holder)}
 }
 
@@ -93,17 +94,16 @@ func (e *entry) size() int64 {
 }
 
 // Lock acquires or renews locks and returns the queues that were granted (tryLockBatch). A queue is
-// denied if another client holds an unexpired lock on it. If the table is full, the connection that
-// holds the most loses its locks; if that would be conn, its new locks are denied instead.
-// A tenant is denied what exceeds its share, and so never takes a lock from another. overShare
-// is the number of elements of queues that were denied for that reason.
+// denied if another client holds an unexpired lock on it. A full table takes no lock from
+// anyone. Instead, a tenant is denied what exceeds its share, and any other connection what would
+// give it more than remains free. overShare is the number of elements of queues that a tenant was
+// denied for that reason.
 func (t *Table) Lock(
 	by account.ID, group, client string, queues []wire.MessageQueue, conn clients.ConnID, now message.Millis,
 ) (granted []wire.MessageQueue, overShare int) {
 	granted = []wire.MessageQueue{}
 	seen := make(map[wire.MessageQueue]bool)
-	mayEvict := !by.IsTenant()
-	for i, queue := range queues {
+	for _, queue := range queues {
 		if seen[queue] {
 			continue
 		}
@@ -115,10 +115,8 @@ func (t *Table) Lock(
 		}
 		renewal := had != nil && had.client == client
 		available := renewal || (had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax
-		if available && mayEvict && !owners.Fits(&t.shares, by, added) {
-			mayEvict = t.evictFor(conn, e.size()*int64(len(queues)-i))
-		}
-		if available && owners.Fits(&t.shares, by, added) {
+		fits := owners.Fits(&t.shares, by, added) && (by.IsTenant() || t.leavesRoom(conn, added))
+		if available && fits {
 			t.put(e)
 			if !renewal {
 				t.changed(e.key)
@@ -136,27 +134,29 @@ func (t *Table) Lock(
 	return granted, overShare
 }
 
-// evictFor releases the locks of the largest holder if it has more than conn would have with wanted
-// further bytes. The caller holds mu.
-func (t *Table) evictFor(conn clients.ConnID, wanted int64) bool {
+// leavesRoom reports whether conn, with added further bytes, holds no more than remains free. One
+// client that locks without end can then not keep the others from their queues. The caller holds
+// mu.
+func (t *Table) leavesRoom(conn clients.ConnID, added int64) bool {
+	if added <= 0 {
+		return true
+	}
+	held := added
 	if own := t.held[conn]; own != nil {
-		wanted += own.bytes
+		held += own.bytes
 	}
-	var largest *holder
-	for _, h := range t.held {
-		if h.bytes > wanted {
-			largest, wanted = h, h.bytes
-		}
-	}
-	t.release(largest)
-	return largest != nil
+	return held <= t.shares.Limit-t.shares.Used()-added
 }
 
-// Unlock releases those of the queues that the client holds (unlockBatch).
-func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
+// Unlock releases those of the queues that the client holds (unlockBatch). conn has sent the
+// request.
+func (t *Table) Unlock(group, client string, queues []wire.MessageQueue, conn clients.ConnID) {
 	for _, queue := range queues {
 		t.mu.Lock()
-		if e := t.locks[lockKey{group, queue}]; e != nil && e.client == client {
+
+		// An unlock can be delayed on a connection that the client has given up. If the client has
+		// locked the queue again on a newer one, it trusts that lock.
+		if e := t.locks[lockKey{group, queue}]; e != nil && e.client == client && e.conn <= conn {
 			t.remove(e)
 			t.changed(e.key)
 		}
@@ -164,21 +164,21 @@ func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 	}
 }
 
-// ConnClosed releases the locks that were last renewed on conn.
+// ConnClosed releases the locks that were last renewed on conn, with Options.ReleaseOnClose.
 func (t *Table) ConnClosed(conn clients.ConnID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.keepOnClose {
+	if t.releaseOnClose {
 		t.release(t.held[conn])
 	}
 }
 
-// KeepOnClose sets Options.KeepOnClose. A broker that stops closes all connections, and their
+// KeepOnClose clears Options.ReleaseOnClose. A broker that stops closes all connections, and their
 // clients must keep their locks on its successor.
 func (t *Table) KeepOnClose() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.keepOnClose = true
+	t.releaseOnClose = false
 }
 
 // Held reports whether the group holds any lock, which means that it consumes in order (the

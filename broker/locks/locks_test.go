@@ -19,24 +19,25 @@ func queue(id int32) wire.MessageQueue {
 
 func conn(slot uint32) clients.ConnID { return clients.ConnID(slot) }
 
-// A lock is available at the next attempt, unless its owner has merely gone silent.
+// A lock is available early only if its owner has given it up.
 func TestHandOver(t *testing.T) {
 	all := []wire.MessageQueue{queue(0), queue(1), queue(2)}
 	for _, c := range []struct {
-		name        string
-		keepOnClose bool
-		leave       func(*Table)
-		free        message.Millis // after the last request of A
+		name           string
+		releaseOnClose bool
+		leave          func(*Table)
+		free           message.Millis // after the last request of A
 	}{
-		{"unlock", false, func(t *Table) { t.Unlock("g", "A", all) }, 0},
-		{"close", false, func(t *Table) { t.ConnClosed(conn(1)) }, 0},
-		{"close, kept", true, func(t *Table) { t.ConnClosed(conn(1)) }, LiveTime + 1},
+		{"unlock", false, func(t *Table) { t.Unlock("g", "A", all, conn(1)) }, 0},
+		{"close, released", true, func(t *Table) { t.ConnClosed(conn(1)) }, 0},
+		{"close", false, func(t *Table) { t.ConnClosed(conn(1)) }, LiveTime + 1},
 		{"silence", false, func(*Table) {}, LiveTime + 1},
-		{"another client unlocks", false, func(t *Table) { t.Unlock("g", "B", all) }, LiveTime + 1},
-		{"another group unlocks", false, func(t *Table) { t.Unlock("h", "A", all) }, LiveTime + 1},
-		{"another connection closes", false, func(t *Table) { t.ConnClosed(conn(2)) }, LiveTime + 1},
+		{"a late unlock on an older connection", false, func(t *Table) { t.Unlock("g", "A", all, conn(0)) }, LiveTime + 1},
+		{"another client unlocks", false, func(t *Table) { t.Unlock("g", "B", all, conn(1)) }, LiveTime + 1},
+		{"another group unlocks", false, func(t *Table) { t.Unlock("h", "A", all, conn(1)) }, LiveTime + 1},
+		{"another connection closes", true, func(t *Table) { t.ConnClosed(conn(2)) }, LiveTime + 1},
 	} {
-		table := New(Options{KeepOnClose: c.keepOnClose})
+		table := New(Options{ReleaseOnClose: c.releaseOnClose})
 		if got, _ := table.Lock(account.None, "g", "A", all, conn(1), 1000); !slices.Equal(got, all) {
 			t.Fatalf("%s: %v", c.name, got)
 		}
@@ -56,7 +57,7 @@ func TestHandOver(t *testing.T) {
 
 // A client that has reconnected keeps its locks when the old connection closes.
 func TestLastConnectionCounts(t *testing.T) {
-	table := New(Options{})
+	table := New(Options{ReleaseOnClose: true})
 	table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(0), queue(1)}, conn(1), 0)
 	table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(0)}, conn(2), 1)
 	table.ConnClosed(conn(1))
@@ -68,7 +69,7 @@ func TestLastConnectionCounts(t *testing.T) {
 
 func TestLocksAreBounded(t *testing.T) {
 	const locksMax = 100
-	table := New(Options{BytesMax: locksMax * (lockBytes + 4)})
+	table := New(Options{BytesMax: 2 * locksMax * (lockBytes + 4)})
 	for i := range int32(locksMax) {
 		table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(i)}, conn(1), 0)
 	}
@@ -111,13 +112,12 @@ func (m *model) lock(
 }
 
 // Three clients, four queues and two groups lock, renew, unlock, disconnect and wait in random
-// order, with broker restarts. Going by the responses alone, two clients of a group never own the
-// same queue.
+// order. Going by the responses alone, two clients of a group never own the same queue.
 func TestNeverTwoOwners(t *testing.T) {
 	steps := 100_000 / testutil.Scale(20, 1)
 	for _, keep := range []bool{false, true} {
 		r := rand.New(rand.NewPCG(1, 2))
-		table, m := New(Options{KeepOnClose: keep}), &model{map[string]lock{}}
+		table, m := New(Options{ReleaseOnClose: !keep}), &model{map[string]lock{}}
 		type belief struct {
 			ref  clients.ConnID
 			last message.Millis
@@ -157,7 +157,7 @@ func TestNeverTwoOwners(t *testing.T) {
 					believes[key][client] = belief{refs[client], now}
 				}
 			case n < 70:
-				table.Unlock(group, client, queues)
+				table.Unlock(group, client, queues, refs[client])
 				for _, q := range queues {
 					key := fmt.Sprint(group, q)
 					delete(believes[key], client)
@@ -165,7 +165,7 @@ func TestNeverTwoOwners(t *testing.T) {
 						delete(m.locks, key)
 					}
 				}
-			case n < 80: // disconnect; with KeepOnClose the client still owns its queues
+			case n < 80: // disconnect; by default the client still owns its queues
 				table.ConnClosed(refs[client])
 				for key, l := range m.locks {
 					if l.conn == refs[client] && !keep {
@@ -179,8 +179,8 @@ func TestNeverTwoOwners(t *testing.T) {
 				if r.IntN(4) == 0 {
 					table.Scan(now)
 				}
-			default: // a broker restart releases all locks
-				table = New(Options{KeepOnClose: keep})
+			default: // start again
+				table = New(Options{ReleaseOnClose: !keep})
 				m.locks = map[string]lock{}
 				clear(believes)
 				clear(refs)
@@ -199,7 +199,7 @@ func TestNeverTwoOwners(t *testing.T) {
 	}
 }
 
-func TestLargestHolderLosesItsLocks(t *testing.T) {
+func TestGreedyClientLeavesRoomAndKeepsItsLocks(t *testing.T) {
 	table := New(Options{BytesMax: 1 << 20})
 	var many []wire.MessageQueue
 	for i := range int32(100_000) {
@@ -210,7 +210,7 @@ func TestLargestHolderLosesItsLocks(t *testing.T) {
 	got, _ := table.Lock(account.None, "c", "C", many[:8], conn(3), 0)
 	table.mu.Lock() // Held must not need it
 	defer table.mu.Unlock()
-	if len(got) != 8 || !table.Held("a", 0) || table.Held("b", 0) {
+	if len(got) != 8 || !table.Held("a", 0) || !table.Held("b", 0) {
 		t.Errorf("%d granted, %d locks", len(got), len(table.locks))
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"peregrine/wire"
 )
 
-// A consumer trusts a lock for 30 s, whatever happens to the broker that granted it. If a new
-// master knew nothing of it, two consumers would work on one queue. So each change of an owner is
-// in the state log before it is acknowledged. Renewals are not: a new master renews every lock
-// once.
+// A consumer trusts a lock for 30 s, whatever happens to the broker that granted it. If a restarted
+// broker or a new master knew nothing of it, two consumers would work on one queue. So each change
+// of an owner is in the state log, and synced, before it is acknowledged. Renewals are not: a
+// broker that becomes the master renews every lock once.
 
 // owner is the value of an entry, and an element of the file. An empty Client releases the lock.
 type owner struct {
@@ -28,8 +28,8 @@ type fileLayout struct {
 }
 
 // Replicate reads the checkpoint, and keeps the locks in the log from now on. Call it before the
-// table is shared.
-func (t *Table) Replicate(log *statelog.Log, file *statefile.File) error {
+// table is shared. mayFailOver says that a controller can replace this broker by a slave.
+func (t *Table) Replicate(log *statelog.Log, file *statefile.File, mayFailOver bool) error {
 	var content fileLayout
 	_, err := file.Load(func(data []byte) error {
 		content = fileLayout{}
@@ -40,6 +40,7 @@ func (t *Table) Replicate(log *statelog.Log, file *statefile.File) error {
 	}
 	t.log = log
 	t.file = file
+	t.mayFailOver = mayFailOver
 	t.unlogged = map[lockKey]bool{}
 	t.generation = 1
 	for _, o := range content.Locks {
@@ -49,13 +50,17 @@ func (t *Table) Replicate(log *statelog.Log, file *statefile.File) error {
 	return nil
 }
 
-// Settle must precede the response to Lock and Unlock. It waits until their changes have passed the
-// gate.
+// Settle must precede the response to Lock and Unlock. It waits until their changes are synced and,
+// under a controller, have passed the gate.
 func (t *Table) Settle() *wire.Error {
-	if t.log == nil {
+	switch {
+	case t.log == nil:
 		return nil
+	case t.mayFailOver:
+		return t.log.FlushSynced(statelog.Locks)
 	}
-	return t.log.Flush(statelog.Locks)
+	// No slave takes over by itself, so one that is down must not stop the consumers.
+	return t.log.FlushLocal(statelog.Locks)
 }
 
 // Renew gives every lock its full time. A new master calls it before it serves.

@@ -26,7 +26,9 @@ func (l *Log) Attach(j Journal) {
 		t.loaded = t.File.Position()
 		// The table was empty up to the positions of the others. Losing the history for its file
 		// would make an upgraded slave fetch one snapshot after another from an older master.
-		if origin == statefile.Missing && l.history.predates(TableID(id)) && TableID(id) >= Quotas {
+		// Release 0.1.0 has the locks only in controller mode.
+		isRecent := TableID(id) >= Quotas || TableID(id) == Locks
+		if origin == statefile.Missing && l.history.predates(TableID(id)) && isRecent {
 			t.File.Touch()
 			l.unstamped.Store(true)
 			continue

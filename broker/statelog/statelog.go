@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"syscall"
 
 	"peregrine/broker/statefile"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -188,6 +190,37 @@ func (l *Log) Flush(ids ...TableID) *wire.Error {
 		return unsaved(err)
 	}
 	return unconfirmed(l.journal.Await(end))
+}
+
+// FlushSynced is Flush for one table, and also waits for a sync, whatever the flush mode.
+func (l *Log) FlushSynced(id TableID) *wire.Error {
+	if !l.Leads() {
+		return ErrNotMaster
+	}
+	end, err := l.collect([]TableID{id}, true)
+	if err != nil {
+		return unsaved(err)
+	}
+	if err := l.journal.Await(end); err != nil {
+		return unconfirmed(err)
+	}
+	return unconfirmed(l.journal.Sync(end))
+}
+
+// FlushLocal is FlushSynced without the wait for the gate. It succeeds on a disk that has no room
+// for the records, since consumers must be able to drain that. The table then keeps its batch.
+func (l *Log) FlushLocal(id TableID) *wire.Error {
+	if !l.Leads() {
+		return ErrNotMaster
+	}
+	end, err := l.collect([]TableID{id}, true)
+	if errors.Is(err, store.ErrDiskFull) || errors.Is(err, syscall.ENOSPC) {
+		return nil
+	}
+	if err != nil {
+		return unsaved(err)
+	}
+	return unconfirmed(l.journal.Sync(end))
 }
 
 // FlushAll is Flush for all tables, as a master needs it before it hands over.

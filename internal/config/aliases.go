@@ -13,7 +13,11 @@ var aliases = [...]alias{
 	{"tlsKeyPath", "tls.server.keyPath", ""},
 	{"tlsTestModeEnable", "tls.test.mode.enable", ""},
 	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},
+	{keepLocksKey, "peregrine.releaseLocksOnClose", "replaced by a key with the opposite value"},
 }
+
+// keepLocksKey is the one alias whose value is the opposite of its key's.
+const keepLocksKey = "peregrine.keepLocksOnClose"
 
 // indexFlushKey appears in tuning guides but exists in neither broker.
 const (

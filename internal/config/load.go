@@ -371,6 +371,9 @@ func (l *loader) build() *Config {
 		if s.padded && value == true {
 			l.warn(s, "trailing whitespace ignored; Apache would read false")
 		}
+		if s.Key == keepLocksKey {
+			value = value == false
+		}
 		if text := fmt.Sprint(value); k.Only != nil && !contains(k.Only, text) {
 			l.fail(s, fmt.Sprintf("%s; remove the line or set %s", k.Why, onlyText(k)))
 			continue

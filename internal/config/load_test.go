@@ -454,3 +454,16 @@ func TestKubernetesServiceLinkIsNotAPort(t *testing.T) {
 	}
 	equal(t, "listenPort", c.ListenPort, 10911)
 }
+
+func TestOldKeyForLocksKeepsItsMeaning(t *testing.T) {
+	for file, want := range map[string]bool{
+		"":                                 false,
+		"peregrine.keepLocksOnClose=true":  false,
+		"peregrine.keepLocksOnClose=false": true,
+		"peregrine.releaseLocksOnClose=false\nperegrine.keepLocksOnClose=false": false,
+	} {
+		if c, _ := mustLoad(t, file); c.ReleaseLocksOnClose != want {
+			t.Errorf("%q: released on close: %v", file, c.ReleaseLocksOnClose)
+		}
+	}
+}

@@ -180,7 +180,8 @@ func soak(ctx context.Context, o options) (err error) {
 	}
 	broker, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: o.binary, Dir: dir,
 		Settings: map[string]string{"brokerName": brokerName,
-			"transactionTimeOut": "3000", "transactionCheckInterval": "2000"}})
+			"peregrine.releaseLocksOnClose": "true", // a member stops working when its connection ends
+			"transactionTimeOut":            "3000", "transactionCheckInterval": "2000"}})
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ func (s *service) unlockQueues(r *Request) wire.Reply {
 	if rejection != nil {
 		return rejection.Reply()
 	}
-	s.Locks.Unlock(body.ConsumerGroup, body.ClientID, body.MQSet)
+	s.Locks.Unlock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn)
 	return replyOf(s.Locks.Settle())
 }
 
