@@ -18,7 +18,7 @@ func (p *process) loadSecurity() (err error) {
 		return err
 	}
 	// A proxy leaves access control to the brokers, so its credentials are the only sign of it.
-	required := p.cfg.VerifiesPeers() || p.isProxy && p.cfg.HasIdentity()
+	required := p.cfg.VerifiesPeers() || p.isProxy && (p.cfg.HasIdentity() || p.cfg.SignsWithoutIdentity())
 	p.security.Peers, err = tlsconfig.NewPeers(p.cfg, required, p.logger)
 	if err != nil {
 		return err

@@ -14,6 +14,8 @@ import (
 	wireclient "peregrine/wire/client"
 )
 
+const clusterSecret = "0123456789abcdef0123456789abcdef"
+
 var aclSettings = map[string]string{"authenticationEnabled": "true", "authorizationEnabled": "true",
 	"initAuthenticationUser": `{"username":"root","password":"root-secret"}`}
 
@@ -82,11 +84,12 @@ func TestJavaClientWithCredentials(t *testing.T) {
 func TestStandaloneNameServerTakesChangesOnlyFromItsUsers(t *testing.T) {
 	t.Parallel()
 	const inner = `innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"inner-secret"}`
+	const secret = "peregrine.clusterSecret=" + clusterSecret
 	port := freePort(t)
 	ns := address(port)
 	launch(t, t.TempDir(), nil, "namesrv", "--port", strconv.Itoa(port), "--bind", loopback, "--http", "off",
-		"authenticationEnabled=true", "authorizationEnabled=true", inner)
-	for _, settings := range []string{"brokerName=stranger", "brokerName=member " + inner} {
+		"authenticationEnabled=true", "authorizationEnabled=true", inner, secret)
+	for _, settings := range []string{"brokerName=stranger " + inner, "brokerName=member " + secret} {
 		launch(t, t.TempDir(), nil, append([]string{"serve", "-n", ns, "--bind", loopback, "--http", "off", "peregrine.grpcListen=off",
 			"--port", strconv.Itoa(freePort(t))}, strings.Fields(settings)...)...)
 	}

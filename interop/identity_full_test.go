@@ -173,12 +173,12 @@ func electAsNode(g *group, r *replica) {
 func TestClusterSecretRotates(t *testing.T) {
 	t.Parallel()
 	const secret, previous = "peregrine.clusterSecret", "peregrine.previousClusterSecret"
-	password, old, next := strings.Repeat("inner", 8), strings.Repeat("old", 11), strings.Repeat("next", 8)
+	old, next := strings.Repeat("old", 11), strings.Repeat("next", 8)
 	g := newIdentityGroup(t, nil).start()
 	sender := startSteadySender(g)
 	for _, round := range []conf{
-		{"innerClientAuthenticationCredentials": `{"accessKey":"inner","secretKey":"` + password + `"}`},
-		{secret: old, previous: password},
+		{previous: old},
+		{secret: old, previous: ""},
 		{secret: next, previous: old},
 		{previous: ""},
 	} {
@@ -189,7 +189,7 @@ func TestClusterSecretRotates(t *testing.T) {
 		}
 	}
 	for _, r := range g.replicas {
-		if !isNodeAt(r, secret+"="+next) || isNodeAt(r, secret+"="+old) || isNodeAt(r, secret+"="+password) {
+		if !isNodeAt(r, secret+"="+next) || isNodeAt(r, secret+"="+old) {
 			t.Errorf("%v does not accept exactly the new secret", r)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 func TestListedApachePeersUnderAccessControl(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
-	settings := merged(aclSettings, conf{"peregrine.apachePeers": loopback,
+	settings := merged(aclSettings, conf{"peregrine.apachePeers": loopback, "peregrine.clusterSecret": clusterSecret,
 		"innerClientAuthenticationCredentials": `{"accessKey":"inner","secretKey":"inner-secret"}`})
 	t.Run("their controller", func(t *testing.T) {
 		classPath := need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })

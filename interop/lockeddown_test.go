@@ -225,7 +225,7 @@ func startTap(t *testing.T, to string) (addr string, seen *testutil.Log) {
 	return listener.Addr().String(), seen
 }
 
-// The name server has no access control, like Apache's, and the nodes only their inner credentials.
+// The name server has no access control, like Apache's.
 func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
@@ -241,7 +241,8 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	}
 	start := func(settings ...conf) *replica {
 		r := newReplica(t, false, aclSettings, conf{"namesrvAddr": nsTap, "peregrine.apachePeers": nsTap + "," + listed,
-			"peregrine.haAllow": loopback, "innerClientAuthenticationCredentials": `{"accessKey":"inner","secretKey":"inner-secret"}`})
+			"peregrine.haAllow": loopback, "peregrine.clusterSecret": clusterSecret,
+			"innerClientAuthenticationCredentials": `{"accessKey":"inner","secretKey":"inner-secret"}`})
 		r.security.Credentials = wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
 		return r.start(settings...)
 	}
@@ -282,6 +283,7 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	proxy := freePort(t)
 	launch(t, t.TempDir(), nil, "proxy", "-n", nsTap, "--bind", loopback, "--http", "off", "peregrine.grpcListen=off",
 		fmt.Sprint("remotingListenPort=", proxy), "peregrine.apachePeers="+nsTap+","+listed,
+		"peregrine.clusterSecret="+clusterSecret,
 		"innerClientAuthenticationCredentials="+master.conf["innerClientAuthenticationCredentials"])
 	throughProxy := func(name string) error {
 		_, err := callOK(dialSigned(t, address(proxy), "root", "root-secret"), wire.RequestGetMaxOffset, struct {

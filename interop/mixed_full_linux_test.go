@@ -31,6 +31,7 @@ func TestMixedFailovers(t *testing.T) {
 		"slaveReadEnable": "true", "authenticationEnabled": "true", "authorizationEnabled": "true",
 		"innerClientAuthenticationCredentials": string(wire.EncodeBody(credentials)), "messageDelayLevel": "1s 2s",
 		"peregrine.haAllow": hosts.subnet + "0/24", "peregrine.controllerAllow": hosts.subnet + "0/24",
+		"peregrine.clusterSecret": clusterSecret,
 	})
 	for _, node := range g.replicas {
 		node.security.Credentials = credentials

@@ -343,7 +343,7 @@ func TestUsersSurviveAFailover(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
 	ca := tlstest.NewAuthority(t)
-	settings := merged(aclSettings, conf{"peregrine.haAllow": loopback,
+	settings := merged(aclSettings, conf{"peregrine.haAllow": loopback, "peregrine.clusterSecret": clusterSecret,
 		"innerClientAuthenticationCredentials": `{"accessKey":"root","secretKey":"root-secret"}`})
 	for _, setting := range tlstest.MutualSettings(ca.Issue("broker")) {
 		key, value, _ := strings.Cut(setting, "=")

@@ -219,6 +219,7 @@ func (t *Table) save() error {
 	if err != nil {
 		return err
 	}
+	t.warnOfRevokedSeal()
 	return t.backup.update(t.file.Path())
 }
 

@@ -10,7 +10,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
@@ -73,6 +75,8 @@ type tierCopy struct {
 	path string
 	cfg  *config.Config
 
+	warned atomic.Bool // see warnOfRevokedSeal
+
 	mu        sync.Mutex // guards the fields below; held during file I/O
 	salt, key []byte     // nil until they are needed
 	sum       [sha256.Size]byte
@@ -86,6 +90,23 @@ func (c *tierCopy) secrets() (list []string) {
 		}
 	}
 	return list
+}
+
+// warnOfRevokedSeal warns once if the password that seals the copy is no longer its user's. The key
+// cannot follow such a change, because a restore has only broker.conf.
+func (t *Table) warnOfRevokedSeal() {
+	name, sealing := t.cfg.InitUser()
+	if name == "" {
+		name, sealing = t.cfg.InnerCredentials()
+	}
+	present, exists := t.Password(name)
+	t.mu.Lock()
+	isRevoked := exists && present != sealing || slices.Contains(t.revoked, name)
+	t.mu.Unlock()
+	if t.cfg.Tier != "" && isRevoked && !t.backup.warned.Swap(true) {
+		t.logger.Warn("a revoked password still opens the copy of all users in the tier", "user", name,
+			"hint", "put another password in broker.conf, and restart")
+	}
 }
 
 func deriveKey(secret string, salt []byte) []byte {

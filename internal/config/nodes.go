@@ -14,9 +14,9 @@ const ClusterSecretMin = 32
 // NodeConfig holds the keys with which the processes of a cluster recognize each other. None is
 // reloadable, but the certificate files are.
 type NodeConfig struct {
-	ClusterSecret         string `key:"peregrine.clusterSecret" default:"" guard:"yes" doc:"32 or more random characters that all nodes share; default: the password of the inner user"`
+	ClusterSecret         string `key:"peregrine.clusterSecret" default:"" guard:"yes" doc:"32 or more random characters that all nodes share"`
 	ClusterSecretFile     string `key:"peregrine.clusterSecretFile" default:"" guard:"yes" doc:"file with that secret, in place of the key"`
-	PreviousClusterSecret string `key:"peregrine.previousClusterSecret" default:"" doc:"the secret that some nodes still have while it is being changed"`
+	PreviousClusterSecret string `key:"peregrine.previousClusterSecret" default:"" doc:"the secret that some nodes still have while it is being changed; alone, it offers proof but demands none"`
 
 	NodeCertPath      string `key:"peregrine.nodeCertPath" default:"" guard:"yes" doc:"PEM certificate chain for the name peregrine-node, in place of a cluster secret"`
 	NodeKeyPath       string `key:"peregrine.nodeKeyPath" default:"" doc:"its PEM key"`
@@ -38,8 +38,12 @@ func (c *NodeConfig) NamesIdentity() bool {
 }
 
 // HasIdentity reports whether the process can prove that it is a node.
-func (c *Config) HasIdentity() bool {
-	return c.NamesIdentity() || c.InnerClientAuthenticationCredentials != ""
+func (c *NodeConfig) HasIdentity() bool { return c.NamesIdentity() || c.PreviousClusterSecret != "" }
+
+// SignsWithoutIdentity reports whether the process has credentials for its own requests, but cannot
+// prove to another that it is a node. They are then only for the servers of Apache RocketMQ.
+func (c *Config) SignsWithoutIdentity() bool {
+	return c.InnerClientAuthenticationCredentials != "" && !c.HasIdentity()
 }
 
 // VerifiesPeers reports whether a peer must be a node or be listed in peregrine.apachePeers. Any
@@ -120,15 +124,21 @@ func (l *loader) checkNodes(c *Config) {
 	if c.ClusterSecret != "" && c.ClusterSecretFile != "" {
 		l.failKey("peregrine.clusterSecretFile", c, "peregrine.clusterSecret is set too; remove one of them")
 	}
-	if c.PreviousClusterSecret != "" && !c.HasIdentity() {
-		l.failKey("peregrine.previousClusterSecret", c, "also set peregrine.clusterSecret")
+	if c.PreviousClusterSecret != "" && len(c.PreviousClusterSecret) < ClusterSecretMin {
+		l.failKey("peregrine.previousClusterSecret", c, fmt.Sprintf("expected at least %d characters; a password is no cluster secret",
+			ClusterSecretMin))
+	}
+	verifiesServers := c.VerifiesPeers() || l.isProxy
+	if c.SignsWithoutIdentity() && verifiesServers && c.ApachePeers == "" && c.hasExternalNameServer() {
+		l.warn(l.setting("namesrvAddr", c), "no other process will be trusted; set the same peregrine.clusterSecret on all nodes, "+
+			"or list those of Apache RocketMQ in peregrine.apachePeers")
 	}
 	if files := []string{c.NodeCertPath, c.NodeKeyPath, c.NodeTrustCertPath}; slices.Contains(files, "") && slices.Max(files) != "" {
 		l.failKey("peregrine.nodeCertPath", c, "set it together with peregrine.nodeKeyPath and peregrine.nodeTrustCertPath")
 	}
 	if _, _, _, err := c.ApachePeerList(); err != nil {
 		l.failKey("peregrine.apachePeers", c, err.Error())
-	} else if c.ApachePeers != "" && !c.VerifiesPeers() && !c.HasIdentity() {
+	} else if c.ApachePeers != "" && !verifiesServers && !c.HasIdentity() {
 		l.warn(l.setting("peregrine.apachePeers", c), "all other hosts are trusted too; set peregrine.clusterSecret")
 	}
 }

@@ -3,7 +3,6 @@ package tlsconfig
 import (
 	"crypto/ed25519"
 	"crypto/hkdf"
-	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
@@ -69,7 +68,7 @@ func verifyNode(chain []*x509.Certificate, roots *x509.CertPool) error {
 
 // secretIdentity derives a key pair, so every holder of the secret has the same one.
 func secretIdentity(secret string) (identity, error) {
-	seed, err := deriveSeed(secret)
+	seed, err := hkdf.Key(sha256.New, []byte(secret), []byte(secretSalt), "", ed25519.SeedSize)
 	if err != nil {
 		return identity{}, err
 	}
@@ -91,20 +90,12 @@ func secretIdentity(secret string) (identity, error) {
 	}, err
 }
 
-// deriveSeed is slow for a short secret, which is the inner user's password, because anyone who
-// sees a handshake can test guesses against it.
-func deriveSeed(secret string) ([]byte, error) {
-	if len(secret) < config.ClusterSecretMin {
-		return pbkdf2.Key(sha256.New, secret, []byte(secretSalt), passwordIterations, ed25519.SeedSize)
-	}
-	return hkdf.Key(sha256.New, []byte(secret), []byte(secretSalt), "", ed25519.SeedSize)
-}
-
 // currentSecret returns the cluster secret, or "" if there is none.
 func currentSecret(c *config.Config) (string, error) {
-	if !c.NamesIdentity() {
-		_, password := c.InnerCredentials()
-		return password, nil
+	if c.SignsWithoutIdentity() {
+		// Only a process with an identity keeps its signatures from servers that are not listed. No
+		// other process has this secret, so it is a cluster of its own.
+		return rand.Text() + rand.Text(), nil
 	}
 	if c.ClusterSecretFile == "" {
 		return c.ClusterSecret, nil

@@ -10,8 +10,9 @@ const (
 	handshakeBytesMax = 64 << 10
 	// handshakeTimeout is counted from the first byte.
 	handshakeTimeout = 10 * time.Second
-	// passwordIterations is the cost of PBKDF2 for a short secret. All nodes must agree on it.
-	passwordIterations = 600_000
+	// identitiesMax bounds the identities that one handshake offers, since each can be a guess of
+	// the secret. A node has one per authority in its trust file, and up to two secrets.
+	identitiesMax = 8
 	// reloadInterval is the minimum time between two checks of the certificate files.
 	reloadInterval = time.Second
 )

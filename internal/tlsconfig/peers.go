@@ -24,6 +24,9 @@ var ErrNotNode = errors.New("not a verified node of this cluster; give all nodes
 
 var errNoCommonIdentity = errors.New("the two sides share neither a cluster secret nor an authority for node certificates")
 
+var errTooManyIdentities = fmt.Errorf("a node may offer at most %d authorities and secrets; shorten peregrine.nodeTrustCertPath",
+	identitiesMax)
+
 var errOtherBroker = errors.New("the connection is meant for another broker; a slave needs the brokerName of its master")
 
 // Peers decides who belongs to the cluster: nodes, which prove it by mutual TLS 1.3, and the listed
@@ -41,9 +44,10 @@ type Peers struct {
 }
 
 // NewPeers reads the files that c names. Unless required is set, it also trusts peers that prove
-// nothing, and returns nil if c has no identity.
+// nothing, and returns nil if c has neither an identity nor credentials to protect.
 func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, error) {
-	if !required && !c.HasIdentity() {
+	handshakes := c.HasIdentity() || c.SignsWithoutIdentity()
+	if !required && !handshakes {
 		return nil, nil
 	}
 	prefixes, hosts, servers, _ := c.ApachePeerList() // checked when c was loaded
@@ -60,7 +64,7 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 			return nil, fmt.Errorf("%w; check peregrine.nodeCertPath, peregrine.nodeKeyPath and peregrine.nodeTrustCertPath", err)
 		}
 	}
-	if c.HasIdentity() {
+	if handshakes {
 		p.secrets = sync.OnceValues(func() ([]identity, error) { return derive(secret, c.PreviousClusterSecret) })
 	}
 	return p, nil
@@ -168,6 +172,9 @@ func (p *Peers) ClientConfig() (*tls.Config, error) {
 		return nil, errNoCommonIdentity
 	}
 	identities, err := p.identities()
+	if len(identities) > identitiesMax {
+		return nil, errTooManyIdentities
+	}
 	c := nodeConfig()
 	c.ServerName = p.dialedName
 	for _, id := range identities {
@@ -193,6 +200,9 @@ func (p *Peers) ClientConfig() (*tls.Config, error) {
 func (p *Peers) serverConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if !p.HasIdentity() {
 		return nil, errNoCommonIdentity
+	}
+	if len(hello.SupportedProtos) > identitiesMax {
+		return nil, errTooManyIdentities
 	}
 	identities, err := p.identities()
 	if err != nil {

@@ -48,6 +48,8 @@ func TestNodesNeedACommonIdentity(t *testing.T) {
 	const old = tlstest.ClusterSecret
 	previous := " " + strings.Replace(old, "cluster", "previousCluster", 1)
 	certificate := nodeFiles(ca.Issue(tlsconfig.NodeName))
+	password := strings.Repeat("word", 8)
+	inner := `innerClientAuthenticationCredentials={"accessKey":"i","secretKey":"` + password + `"}`
 	for _, c := range []struct {
 		a, b string
 		want bool
@@ -62,7 +64,9 @@ func TestNodesNeedACommonIdentity(t *testing.T) {
 		{old, certificate, false},
 		{certificate, nodeFiles(ca.Issue(tlsconfig.NodeName)), true},
 		{certificate, nodeFiles(tlstest.NewAuthority(t).Issue(tlsconfig.NodeName)), false},
-		{`innerClientAuthenticationCredentials={"accessKey":"i","secretKey":"word"}`, old + " peregrine.previousClusterSecret=word", true},
+		{old, previous, true},
+		{inner, inner, false},
+		{inner, "peregrine.clusterSecret=" + password, false},
 	} {
 		_, a := tlstest.Node(t, strings.Fields(c.a)...)
 		ports, b := tlstest.Node(t, strings.Fields(c.b)...)
@@ -100,6 +104,26 @@ func TestImpostorIsNoNode(t *testing.T) {
 	}
 }
 
+// The server would tell which of the names is right, so each of them is a guess of the secret.
+func TestOneHandshakeTestsFewGuesses(t *testing.T) {
+	t.Parallel()
+	_, node := tlstest.Node(t, tlstest.ClusterSecret)
+	for wrong, want := range map[int]bool{7: true, 8: false, 1500: false} {
+		guessing, err := node.ClientConfig()
+		must(t, err)
+		for i := range wrong {
+			guessing.NextProtos = append(guessing.NextProtos, fmt.Sprintf("peregrine-node/%016x", i))
+		}
+		_, told := handshakeAsNode(t, node.Accept, func(socket net.Conn) (net.Conn, error) {
+			conn := tls.Client(socket, guessing)
+			return conn, conn.Handshake()
+		})
+		if told != want {
+			t.Errorf("with %d wrong names, the right one was selected: %v", wrong, told)
+		}
+	}
+}
+
 func TestNodeCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
 	old, next := tlstest.NewAuthority(t).Issue(tlsconfig.NodeName), tlstest.NewAuthority(t).Issue(tlsconfig.NodeName)
@@ -118,6 +142,7 @@ func TestUnsafeIdentitiesAreRefused(t *testing.T) {
 	ca := tlstest.NewAuthority(t)
 	for _, c := range [][2]string{
 		{"peregrine.clusterSecret=hunter2", "at least 32"},
+		{"peregrine.previousClusterSecret=hunter2", "at least 32"},
 		{"peregrine.clusterSecretFile=/dev/null", "fewer than 32"},
 		{"peregrine.nodeKeyPath=key", "together"},
 		{nodeFiles(ca.Issue("other")), "not peregrine-node"},
