@@ -29,10 +29,10 @@ type AccessConfig struct {
 	AclFile                  string `key:"peregrine.aclFile" default:"" doc:"path of plain_acl.yml; default: in rocketmqHome's conf, or else next to broker.conf"`
 
 	AuthenticationProvider         string `key:"authenticationProvider" default:"" doc:"empty or Apache's DefaultAuthenticationProvider"`
-	AuthenticationMetadataProvider string `key:"authenticationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthenticationMetadataProvider"`
+	AuthenticationMetadataProvider string `key:"authenticationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthenticationMetadataProvider, or that of its proxy"`
 	AuthenticationStrategy         string `key:"authenticationStrategy" default:"" doc:"empty or one of Apache's two strategies; every request is checked"`
 	AuthorizationProvider          string `key:"authorizationProvider" default:"" doc:"empty or Apache's DefaultAuthorizationProvider"`
-	AuthorizationMetadataProvider  string `key:"authorizationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthorizationMetadataProvider"`
+	AuthorizationMetadataProvider  string `key:"authorizationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthorizationMetadataProvider, or that of its proxy"`
 	AuthorizationStrategy          string `key:"authorizationStrategy" default:"" doc:"empty or one of Apache's two strategies; every request is checked"`
 }
 
@@ -125,8 +125,18 @@ func (l *loader) checkAccess(c *Config, home string) {
 	}
 }
 
-// checkClass rejects a plug-in other than the given classes of Apache RocketMQ's auth module.
+// proxyClasses are the plug-ins with which Apache's proxy uses the users and policies of a broker.
+var proxyClasses = map[string]string{
+	"authenticationMetadataProvider": "org.apache.rocketmq.proxy.auth.ProxyAuthenticationMetadataProvider",
+	"authorizationMetadataProvider":  "org.apache.rocketmq.proxy.auth.ProxyAuthorizationMetadataProvider",
+}
+
+// checkClass rejects a plug-in other than the given classes of Apache RocketMQ's auth module, and
+// that of its proxy.
 func (l *loader) checkClass(c *Config, key, value string, classes ...string) {
+	if value == proxyClasses[key] {
+		return
+	}
 	const module = "org.apache.rocketmq.auth."
 	if class, ok := strings.CutPrefix(value, module); value != "" && (!ok || !contains(classes, class)) {
 		l.failKey(key, c, "Java classes cannot be loaded; remove the line or set it to "+module+classes[0])

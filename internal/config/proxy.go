@@ -69,7 +69,7 @@ func (l *loader) proxyFile(flags map[string]string, env func(string) string, rea
 }
 
 // readProxyFile reads an rmq-proxy.json. Its settings take precedence over those of broker.conf,
-// except that it cannot switch access control off.
+// with the exceptions in appliesFromProxy.
 func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error)) {
 	var settings map[string]json.RawMessage
 	data, err := readFile(path)
@@ -80,9 +80,9 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 		l.errs = append(l.errs, fmt.Errorf("proxy configuration file %s: %w", path, err))
 		return
 	}
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		s := Setting{Key: name, Value: string(settings[name]), Origin: Origin{FromFile, path, 0}}
-		_ = json.Unmarshal(settings[name], &s.Value) // unquotes a string
+	values := proxyValues(settings)
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		s := Setting{Key: name, Value: values[name], Origin: Origin{FromFile, path, 0}}
 		key, ok := proxyKey(name)
 		if l.isProxy && name == "namesrvAddr" {
 			key, ok = name, true
@@ -95,11 +95,53 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 			l.reportIgnoredOfProxy(s)
 			continue
 		}
-		s.Key = key
-		if !slices.Contains(proxyAccessKeys, name) || !strings.EqualFold(s.Value, "false") {
+		if l.appliesFromProxy(s, key, values) {
+			s.Key = key
 			l.add(s)
 		}
 	}
+}
+
+// proxyValues returns the settings of rmq-proxy.json as text. null is the same as no setting.
+func proxyValues(settings map[string]json.RawMessage) map[string]string {
+	values := map[string]string{}
+	for name, raw := range settings {
+		value := string(raw)
+		if value == "null" {
+			continue
+		}
+		_ = json.Unmarshal(raw, &value) // unquotes a string
+		values[name] = value
+	}
+	return values
+}
+
+// appliesFromProxy reports whether a setting of rmq-proxy.json becomes that of our key. Apache's
+// proxy and broker each have their own value, so the proxy's must not undo what broker.conf says.
+func (l *loader) appliesFromProxy(s Setting, key string, values map[string]string) bool {
+	isOn := func(name string) bool { return strings.EqualFold(values[name], "true") }
+	switch s.Key {
+	case "authenticationEnabled", "authorizationEnabled":
+		return !strings.EqualFold(s.Value, "false")
+	case "enableACL":
+		// Guides to ACL 2.0 keep this switch of ACL 1.0, which Apache RocketMQ 5.5.0 ignores.
+		// Such a setup has no plain_acl.yml, or only the example with its well-known passwords.
+		if isOn("enableACL") && isOn("authenticationEnabled") && isOn("authorizationEnabled") {
+			l.warn(s, "ignored beside the switches of ACL 2.0; to enforce plain_acl.yml too, set aclEnable in broker.conf")
+			return false
+		}
+		return !strings.EqualFold(s.Value, "false")
+	case "initAuthenticationUser", "innerClientAuthenticationCredentials":
+		// The proxy creates no users: its credentials are those of one that the broker has.
+		return s.Value != "" && l.settings[key].Value == ""
+	case "tlsCertPath", "tlsKeyPath":
+		// The proxy does not read them in test mode, so they often name files that do not exist.
+		if isOn("tlsTestModeEnable") && s.Value != "" {
+			l.warn(s, "ignored, as in Apache RocketMQ, because tlsTestModeEnable is true")
+			return false
+		}
+	}
+	return s.Value != ""
 }
 
 // reportIgnoredOfProxy is reportIgnored for rmq-proxy.json.

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"fmt"
 	"io/fs"
+	"os"
 	"strings"
 	"testing"
 )
@@ -67,5 +69,45 @@ func TestProxyFileInTheHomeDirectoryApplies(t *testing.T) {
 		if _, _, err := LoadProxy([]string{"-n", "localhost:9876", setting}, env, files("")); err == nil {
 			t.Errorf("a proxy starts with %s", setting)
 		}
+	}
+}
+
+// The files in testdata/proxy have the shapes that guides, charts and start scripts give them.
+func TestWholeProxyFilesStart(t *testing.T) {
+	const conf = `brokerName=b
+authenticationEnabled=true
+authenticationMetadataProvider=org.apache.rocketmq.auth.authentication.provider.LocalAuthenticationMetadataProvider
+initAuthenticationUser={"username":"root","password":"of-the-broker"}
+innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"of-the-broker"}
+tlsCertPath=/broker.crt
+tlsKeyPath=/broker.key
+`
+	for file, want := range map[string]string{
+		"acl2.json":     "policies true, ACL 1.0 false, certificate /broker.crt, gRPC 0.0.0.0:8081",
+		"upgraded.json": "policies true, ACL 1.0 false, certificate /broker.crt, gRPC 0.0.0.0:28081",
+		"acl1.json":     "policies true, ACL 1.0 true, certificate /proxy.crt, gRPC 0.0.0.0:8081",
+		"defaults.json": "policies false, ACL 1.0 false, certificate /broker.crt, gRPC 0.0.0.0:8081",
+	} {
+		read := func(path string) ([]byte, error) {
+			if path == "broker.conf" {
+				return []byte(conf), nil
+			}
+			return fs.ReadFile(os.DirFS("testdata/proxy"), strings.TrimPrefix(path, "/"))
+		}
+		if _, _, err := LoadProxy([]string{"-n", "ns:9876", "-pc", file}, noEnv, read); err != nil {
+			t.Errorf("%s in a standalone proxy: %v", file, err)
+		}
+		c, _, err := Load([]string{"--enable-proxy", "-c", "broker.conf", "-pc", file}, noEnv, read)
+		if err != nil {
+			t.Errorf("%s: %v", file, err)
+			continue
+		}
+		grpc, _ := c.GRPCAddr()
+		got := fmt.Sprintf("policies %v, ACL 1.0 %v, certificate %s, gRPC %s", c.HasPolicies(), c.AclEnable, c.TLSServerCertPath, grpc)
+		equal(t, file, got, want)
+		_, password := c.InitUser()
+		equal(t, file+": the administrator's password", password, "of-the-broker")
+		_, password = c.InnerCredentials()
+		equal(t, file+": the inner password", password, "of-the-broker")
 	}
 }
