@@ -230,7 +230,7 @@ func (r *role) lead(group ha.Group) error {
 func (r *role) setSizeChanged(members int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.few = members < r.b.cfg.MinInSyncReplicas
+	r.few = members < r.b.cfg.Copies().InSyncMin
 	r.admit()
 }
 
@@ -268,6 +268,9 @@ func (r *role) tryPromotion(epoch int32) error {
 	}
 	b.topics.Promote(epoch)
 	b.logger.Info("serving as master", "epoch", epoch)
+	if !b.cfg.WaitsForAllReplicas() && b.cfg.SlaveAcks() == 0 {
+		b.logger.Warn("sends wait for no slave, so a failover can lose acknowledged messages", "hint", "set allAckInSyncStateSet=true")
+	}
 	r.registerAsMaster() // last, because clients come as soon as they have the route
 	return nil
 }
@@ -419,7 +422,8 @@ func (r *role) Status() ha.Status {
 	master := r.master
 	slave := r.slave
 	r.mu.Unlock()
-	status.Expected = max(r.b.cfg.TotalReplicas, r.b.cfg.InSyncReplicas, r.b.cfg.MinInSyncReplicas)
+	copies := r.b.cfg.Copies()
+	status.Expected = max(copies.Total, r.b.cfg.InSyncReplicas, copies.InSyncMin)
 	if r.epochs != nil {
 		status.Epochs = r.epochs.List()
 	}

@@ -46,16 +46,23 @@ func (s *testServer) change(action, body string, status int, want string, header
 	}
 }
 
+// command runs an admin command, and returns its output.
+func (s *testServer) command(line string) (string, error) {
+	var out strings.Builder
+	root := &cobra.Command{}
+	root.AddCommand(admin.Commands()...)
+	root.SetOut(&out)
+	root.SetErr(&out)
+	root.SetArgs(append(strings.Fields(line), "-n", s.nameServer))
+	err := root.Execute()
+	return out.String(), err
+}
+
 func (s *testServer) awaitCommand(line string, want ...string) {
 	s.t.Helper()
 	testutil.Eventually(s.t, fmt.Sprint(line, want), func() bool {
-		var out strings.Builder
-		root := &cobra.Command{}
-		root.AddCommand(admin.Commands()...)
-		root.SetOut(&out)
-		root.SetErr(&out)
-		root.SetArgs(append(strings.Fields(line), "-n", s.nameServer))
-		return root.Execute() == nil && !slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(out.String(), text) })
+		out, err := s.command(line)
+		return err == nil && !slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(out, text) })
 	})
 }
 

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -36,4 +38,55 @@ func TestChangedSettingsOutliveADemotion(t *testing.T) {
 	s.printed(&s.log, `(?s)(becoming a slave).*serving as master`)
 	s.conn = s.dial()
 	s.send("T", 0, strings.Repeat("m", 6000000))
+}
+
+// startController returns a node with a lone controller, and a function that starts a replica of
+// broker-b under that controller.
+func startController(t *testing.T) (s *testServer, addr string, startReplica func(settings ...string) *testServer) {
+	addr = "127.0.0.1:" + testutil.FreePort(t)
+	patient := []string{"enableControllerMode=true", "controllerHeartBeatTimeoutMills=600000", "peregrine.graceMs=0"}
+	s = startServer(t, append(patient, "enableControllerInNamesrv=true", "controllerDLegerGroup=g", "controllerDLegerSelfId=n0",
+		"controllerDLegerPeers=n0-"+addr)...)
+	s.printed(&s.log, `(serving as master)`)
+	return s, addr, func(settings ...string) *testServer {
+		own := []string{"brokerName=broker-b", "controllerAddr=" + addr, "namesrvAddr=" + s.nameServer, "peregrine.namesrvListen=off"}
+		replica := startServer(t, slices.Concat(patient, own, settings)...)
+		replica.printed(&replica.log, `(serving as master|becoming a slave)`)
+		return replica
+	}
+}
+
+func TestAGroupWithoutControllersOfItsOwnKeepsTwoCopies(t *testing.T) {
+	s, addr, startReplica := startController(t)
+	master := startReplica()
+	master.createTopics("T")
+	master.send("T", 0, "alone")
+
+	// Two more replicas become known to the controller, but never connect to the master.
+	conn, err := client.Dial(addr, wire.EncodingJSON, time.Minute)
+	s.check(err)
+	defer conn.Close()
+	for _, id := range []int64{2, 3} {
+		s.do(conn, client.Request{Code: wire.RequestControllerApplyBrokerID, Header: wire.ApplyBrokerIDRequestHeader{
+			ClusterName: "DefaultCluster", BrokerName: "broker-b", AppliedBrokerID: id, RegisterCheckCode: fmt.Sprint("127.0.0.1:", id)}})
+	}
+	master.service.manager.Refresh()
+	testutil.Eventually(t, "the rejection of a send with one copy", func() bool {
+		response, err := master.conn.Do(sendRequest("T", 0, "m"), time.Minute)
+		return err == nil && strings.Contains(string(response.Remark), "in-sync replicas not enough")
+	})
+}
+
+func TestHealthReportsAReplicaThatWouldKeepOneCopy(t *testing.T) {
+	s, _, startReplica := startController(t)
+	master := startReplica()
+	startReplica()
+	careless := startReplica("allAckInSyncStateSet=false")
+	s.awaitCommand("health --max-disk 100 --min-brokers 2 --min-copies 1", "3 replicas in sync", "at least 1 replica")
+	master.createTopics("T")
+	master.send("T", 0, "m")
+	testutil.Eventually(t, "the finding", func() bool {
+		_, err := s.command("health --max-disk 100")
+		return strings.Contains(fmt.Sprint(err), "copies broker-b: as the master, "+careless.addr)
+	})
 }

@@ -223,7 +223,14 @@ func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wi
 	}
 	response.ClusterName = h.ClusterName
 	response.BrokerName = h.BrokerName
+	response.Replicas = c.expectedReplicas(r.group)
 	return wire.Reply{Header: response, Body: r.group.setBody()}
+}
+
+// expectedReplicas returns wire.MasterHeader.Replicas. The controllers count too, because the first
+// replica of a new group must not acknowledge alone while the others are still starting.
+func (c *Controller) expectedReplicas(g *group) int32 {
+	return int32(max(len(c.peers), len(g.Replicas)))
 }
 
 func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
@@ -258,7 +265,9 @@ func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 	for id, replica := range r.group.Replicas {
 		members.BrokerAddrs[id] = replica.Addr
 	}
-	reply.Header = r.group.masterHeader()
+	response := r.group.masterHeader()
+	response.Replicas = c.expectedReplicas(r.group)
+	reply.Header = response
 	reply.Body = wire.EncodeBody(wire.ElectMasterResponseBody{BrokerMemberGroup: members, SyncStateSet: r.group.Set})
 	return reply
 }
@@ -303,6 +312,7 @@ func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply 
 	}
 	response := g.masterHeader()
 	response.SyncStateSetEpoch = nil // GetReplicaInfoResponseHeader has no such field
+	response.Replicas = c.expectedReplicas(g)
 	response.HandOver = awaited != 0 && awaited == g.MasterEpoch
 	return wire.Reply{Header: response, Body: g.setBody()}
 }

@@ -78,6 +78,9 @@ type MasterHeader struct {
 	// HandOver is peregrine's addition to the response to 1004. It asks the master to stop serving,
 	// and to say in its heartbeats when the slaves have all its state.
 	HandOver bool `wire:"handOver,omitempty"`
+	// Replicas is peregrine's addition to the responses: the number of controllers or, if they are
+	// more, of the group's registered replicas. The broker's defaults depend on it.
+	Replicas int32 `wire:"replicas,omitempty"`
 }
 
 // RegisterBrokerToControllerRequestHeader is the header of CONTROLLER_REGISTER_BROKER (1003). The

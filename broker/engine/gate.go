@@ -20,7 +20,7 @@ var ErrSlaveTimeout = errors.New("the message is stored, but was not replicated 
 // their responses and Subscribe.
 type Gate struct {
 	engine       *Engine
-	unreplicated bool                                            // no record waits for a replica
+	unreplicated atomic.Bool                                     // no record waits for a replica
 	slaveAcks    atomic.Int64                                    // end of what enough slaves have, or store.Unlimited
 	fenced       atomic.Pointer[error]                           // see Fence
 	onAppend     atomic.Pointer[func()]                          // see OnAppend
@@ -31,10 +31,20 @@ type Gate struct {
 
 func (g *Gate) init(e *Engine, cfg *config.Config) {
 	g.engine = e
-	g.unreplicated = cfg.SlaveAcks() == 0 && !cfg.WaitsForAllReplicas()
+	g.unreplicated.Store(cfg.SlaveAcks() == 0 && !cfg.WaitsForAllReplicas())
 	if cfg.SlaveAcks() == 0 {
 		g.slaveAcks.Store(int64(store.Unlimited))
 	}
+}
+
+// AwaitReplicas makes the records from now on wait for replicas, and with countsSlaves also for
+// SlavesAcked. It is for a broker that learns this from its controller. It must not overlap with
+// SlavesAcked.
+func (g *Gate) AwaitReplicas(countsSlaves bool) {
+	if countsSlaves {
+		g.slaveAcks.CompareAndSwap(int64(store.Unlimited), int64(g.engine.store.Wrote()))
+	}
+	g.unreplicated.Store(false)
 }
 
 // Appended reports that the log has grown to end. Every append calls it.
@@ -57,7 +67,7 @@ func (g *Gate) OnAppend(f func()) {
 }
 
 // Immediate reports whether records may be acknowledged as soon as they are appended.
-func (g *Gate) Immediate() bool { return g.unreplicated && !g.engine.SyncFlush() }
+func (g *Gate) Immediate() bool { return g.unreplicated.Load() && !g.engine.SyncFlush() }
 
 // Acked returns the offset before which every record may be acknowledged.
 //

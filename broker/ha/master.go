@@ -62,6 +62,7 @@ type Master struct {
 	mu      sync.Mutex // guards the fields below, and those of the senders that say so
 	conns   []*sender  // oldest first
 	set     syncSet
+	copies  config.Copies       // as last applied
 	scratch []message.PhyOffset // for advance
 }
 

@@ -65,6 +65,7 @@ type candidate struct {
 func (m *Master) Assign(g Group) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.followCopies()
 	switch {
 	case g.Epoch > m.set.Epoch:
 		if err := m.Epochs.begin(g.Epoch, m.Store.MinPhy(), m.Store.Wrote()); err != nil {
@@ -84,6 +85,26 @@ func (m *Master) Assign(g Group) error {
 	}
 	m.adopt(g)
 	return nil
+}
+
+// followCopies applies config.Copies, which can grow with any response of the controller: when a
+// third replica registers, or when the controllers have been upgraded. The caller holds mu.
+func (m *Master) followCopies() {
+	copies := m.Config.Copies()
+	if copies == m.copies {
+		return
+	}
+	m.copies = copies
+	if !copies.AllAck {
+		return
+	}
+	if len(m.set.Members) > 1 || m.set.proposed != nil || len(m.set.joining) > 0 {
+		m.Store.CommitLog().HoldConfirmed()
+	}
+	m.gate.AwaitReplicas(m.Config.SlaveAcks() > 0)
+	if m.set.inSync > 0 { // otherwise adopt is about to count
+		m.OnSetSize(m.set.inSync)
+	}
 }
 
 // adopt makes g the known set. Proposals for an earlier one can no longer succeed. The caller holds

@@ -40,6 +40,7 @@ func findingOf(check, subject, detail string, err error) finding {
 type health struct {
 	*app
 	brokersMin, inSyncMin, diskPercentMax uint16
+	copiesMin                             uint16
 	lagMax                                uint64
 	topicList, groupList                  []string
 	skipController                        bool
@@ -57,6 +58,7 @@ func (a *app) healthCommand() *cobra.Command {
 	flags.DurationVar(&h.wait, "wait", 0, "repeat the checks for this long until all pass")
 	flags.Uint16Var(&h.brokersMin, "min-brokers", 1, "expect this `NUMBER` of broker names")
 	flags.Uint16Var(&h.inSyncMin, "min-in-sync", 1, "expect this `NUMBER` of replicas in sync for each, the master included")
+	flags.Uint16Var(&h.copiesMin, "min-copies", 2, "expect three or more replicas under a controller to keep this `NUMBER` of copies")
 	flags.Uint16Var(&h.diskPercentMax, "max-disk", defaultDiskPercent, "allow the disk of a log to be this `PERCENT` full")
 	flags.StringArrayVar(&h.topicList, "topic", nil, "expect this `TOPIC` to have queues to write; repeatable")
 	flags.StringArrayVar(&h.groupList, "group", nil, "check the lag of this `GROUP`; repeatable")
@@ -109,6 +111,7 @@ func (h *health) check(ctx context.Context) []finding {
 	for _, set := range sets {
 		replicas, _ := each(set.members, func(s replicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
 		findings = append(findings, h.checkMaster(set))
+		findings = append(findings, h.checkCopies(ctx, set)...)
 		findings = append(findings, replicas...)
 	}
 	for _, topic := range h.topicList {
@@ -168,6 +171,43 @@ func (h *health) checkMaster(set *replicaSet) finding {
 		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
 	}
 	return f
+}
+
+// checkCopies looks at the settings of all replicas, since each of them can be elected. A smaller
+// group cannot both keep two copies and lose a member, so it has no finding.
+func (h *health) checkCopies(ctx context.Context, set *replicaSet) []finding {
+	if len(set.members) < 3 {
+		return nil
+	}
+	copies, _ := each(set.members, func(s replicaStatus) (int, error) { return h.copiesOf(ctx, s), nil })
+	known := slices.DeleteFunc(slices.Clone(copies), func(n int) bool { return n == 0 })
+	if len(known) == 0 {
+		return nil
+	}
+	least := slices.Min(known)
+	var err error
+	if least < int(h.copiesMin) {
+		err = fmt.Errorf("as the master, %s acknowledges what is on %s, so a failover can lose it; "+
+			"set allAckInSyncStateSet=true and minInSyncReplicas=%d", set.members[slices.Index(copies, least)].Addr,
+			output.Count(least, "replica"), h.copiesMin)
+	}
+	return []finding{findingOf("copies", set.name, "an acknowledged message is on at least "+output.Count(least, "replica"), err)}
+}
+
+// copiesOf returns how many replicas have a message that s acknowledges as an elected master, or 0
+// if it cannot be elected or does not respond.
+func (h *health) copiesOf(ctx context.Context, s replicaStatus) int {
+	if s.End < 0 {
+		return 0
+	}
+	settings, err := h.settings(ctx, s.server())
+	if err != nil || settings["enableControllerMode"] != "true" || settings["asyncLearner"] == "true" {
+		return 0
+	}
+	if settings["allAckInSyncStateSet"] == "true" {
+		return int(firstNumber(settings["minInSyncReplicas"]))
+	}
+	return int(firstNumber(settings["inSyncReplicas"]))
 }
 
 func (h *health) checkReplica(ctx context.Context, s replicaStatus) finding {

@@ -393,6 +393,9 @@ func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) 
 	if err != nil && codeOf(err) != wire.ResponseControllerMasterStillExist {
 		return false, err
 	}
+	var h wire.MasterHeader
+	_ = wire.DecodeHeader(response, &h)      // decodeAssignment checks it
+	m.Config.ExpectReplicas(int(h.Replicas)) // before the first heartbeat and the first assignment
 	a, known, err := decodeAssignment(response)
 	if err != nil || !known {
 		return false, err
@@ -404,16 +407,14 @@ func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) 
 	if a.MasterEpoch == 0 { // no master was ever elected
 		return false, nil
 	}
-	m.noteMandate(a, asked, response) // first, so that an elected broker finds its lease
+	m.noteMandate(a, asked, h.HandOver) // first, so that an elected broker finds its lease
 	return a.MasterID != 0, m.publish(a)
 }
 
-func (m *Manager) noteMandate(a Assignment, asked time.Time, response *wire.Command) {
+func (m *Manager) noteMandate(a Assignment, asked time.Time, handOver bool) {
 	var mandate Mandate
 	if a.MasterID == a.ID {
-		var h wire.MasterHeader
-		_ = wire.DecodeHeader(response, &h) // decodeAssignment has checked it
-		mandate = Mandate{Epoch: a.MasterEpoch, Asked: asked, HandOver: h.HandOver}
+		mandate = Mandate{Epoch: a.MasterEpoch, Asked: asked, HandOver: handOver}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -20,9 +20,9 @@ type ReplicationConfig struct {
 	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses, CIDR ranges and hosts that may connect to the HA port; empty = any. It replaces no proof of identity"`
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
-	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; if not set on a broker that runs a controller, that of controllerDLegerPeers"`
+	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; unset = as peregrine's controller says, at least the number of controllers"`
 	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before a SYNC_MASTER or an elected master acknowledges it"`
-	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends with fewer in sync; unset = 2 with controllerDLegerPeers and 3 replicas"`
+	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends with fewer in sync; unset = 2 with peregrine's controller and 3 replicas"`
 	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends and consumers wait for the whole SyncStateSet; unset = true, likewise"`
 	SlaveTimeout         int64 `key:"slaveTimeout" default:"3000" unit:"ms" range:"1.." reload:"yes" doc:"how long a send waits for replicas before FLUSH_SLAVE_TIMEOUT"`
 	SlaveReadEnable      bool  `key:"slaveReadEnable" default:"false" reload:"yes" doc:"serve pulls on a slave; on a master, direct lagging consumers to one"`
@@ -39,35 +39,14 @@ type ReplicationConfig struct {
 	AsyncLearner              bool  `key:"asyncLearner" default:"false" doc:"controller mode: replicate without ever joining the SyncStateSet"`
 
 	StorePathEpochFile string `key:"storePathEpochFile" default:"" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
+
+	// copies is nil without a controller. All copies of a Config share it.
+	copies *copyDefaults
 }
 
 // StartsAsSlave reports whether the log can receive records from another broker. That is so for
 // every broker under a controller, until it is elected, and never for a configured master.
 func (c *Config) StartsAsSlave() bool { return c.EnableControllerMode || c.BrokerRole == Slave }
-
-// WaitsForAllReplicas reports whether sends and consumers wait for the whole SyncStateSet.
-func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.AllAckInSyncStateSet }
-
-// SlaveAcks returns how many slaves, whichever they are, must have a message before it is
-// acknowledged.
-func (c *Config) SlaveAcks() int {
-	switch {
-	case c.WaitsForAllReplicas():
-		return c.MinInSyncReplicas - 1 // the set may shrink further while a send waits
-	case !c.EnableControllerMode && c.BrokerRole != SyncMaster:
-		return 0
-	}
-	return c.InSyncReplicas - 1
-}
-
-// SyncStateSetMin returns the size below which the SyncStateSet does not shrink. Members are kept
-// only if sends wait for them, since otherwise they would fall behind and could still be elected.
-func (c *Config) SyncStateSetMin() int {
-	if c.WaitsForAllReplicas() {
-		return c.MinInSyncReplicas
-	}
-	return 1
-}
 
 // SlaveLagMax returns haMaxTimeSlaveNotCatchup with "auto" resolved. The rest of the heartbeat
 // timeout is for noticing the lag and for the controller's consent, so that a silent slave stops
@@ -126,29 +105,6 @@ func (l *loader) isSet(key string) bool {
 	return set
 }
 
-// defaultToTwoCopies makes a group of three or more under peregrine's controller keep two copies of
-// what it acknowledges. Apache's brokers have no controllerDLegerPeers, so the files written for
-// them keep their meaning.
-func (l *loader) defaultToTwoCopies(c *Config) {
-	peers, _ := c.ControllerPeers()
-	if !c.EnableControllerMode || len(peers) == 0 || c.DLedgerMembers() > 0 { // checkDLedger has a rule of its own
-		return
-	}
-	if c.EnableControllerInNamesrv && !l.isSet("totalReplicas") {
-		c.TotalReplicas = len(peers)
-	}
-	if c.TotalReplicas < 3 {
-		return
-	}
-	// inSyncReplicas asks for another rule of acknowledgement, which this one would override.
-	if !l.isSet("allAckInSyncStateSet") && !l.isSet("inSyncReplicas") {
-		c.AllAckInSyncStateSet = true
-	}
-	if c.AllAckInSyncStateSet && !l.isSet("minInSyncReplicas") {
-		c.MinInSyncReplicas = 2
-	}
-}
-
 func (l *loader) checkReplication(c *Config) {
 	l.defaultToTwoCopies(c)
 	switch {
@@ -171,9 +127,7 @@ func (l *loader) checkReplication(c *Config) {
 		l.failKey("inSyncReplicas", c, "exceeds totalReplicas, so no send would succeed")
 	}
 	switch waits := c.WaitsForAllReplicas() || c.SlaveAcks() > 0; {
-	case !waits && c.EnableControllerMode:
-		l.warn(l.setting("enableControllerMode", c),
-			"sends wait for no slave, so a failover can lose acknowledged messages; set allAckInSyncStateSet=true")
+	case c.EnableControllerMode: // it depends on the controller, so an elected master warns
 	case !waits && c.BrokerRole == SyncMaster:
 		l.warn(l.setting("brokerRole", c), "sends wait for no slave, as in Apache RocketMQ; set inSyncReplicas=2")
 	case !waits && c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:

@@ -14,7 +14,7 @@ func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
 	for settings, want := range map[string]string{ // totalReplicas, allAckInSyncStateSet, minInSyncReplicas
 		three + embedded:                                "3 true 2",
 		three + "totalReplicas=3":                       "3 true 2",
-		three:                                           "1 false 1",
+		three:                                           "3 true 2",
 		three + embedded + "totalReplicas=2":            "2 false 1",
 		three + embedded + "minInSyncReplicas=1":        "3 true 1",
 		three + embedded + "allAckInSyncStateSet=false": "3 false 1",
@@ -31,6 +31,32 @@ func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
 		if _, timeout := c.ControllerHeartbeat(); c.SlaveLagMax() >= timeout || c.MasterLease() >= timeout {
 			t.Errorf("%s: a slave may lag for %v, and a lease lasts for %v", settings, c.SlaveLagMax(), c.MasterLease())
 		}
+	}
+}
+
+func TestTheControllerDecidesTheDefaults(t *testing.T) {
+	for _, c := range []struct {
+		settings string
+		told     []int
+		want     Copies
+	}{
+		{"", []int{3}, Copies{3, true, 2}},
+		{"", []int{1, 2}, Copies{2, false, 1}},
+		{"", []int{3, 0, 2}, Copies{3, true, 2}},
+		{"totalReplicas=3", []int{0}, Copies{3, false, 1}},
+		{"totalReplicas=3", []int{1}, Copies{3, true, 2}},
+		{"totalReplicas=1", []int{3}, Copies{1, false, 1}},
+		{"allAckInSyncStateSet=true", []int{3}, Copies{3, true, 2}},
+		{"allAckInSyncStateSet=false", []int{3}, Copies{3, false, 1}},
+		{"minInSyncReplicas=1", []int{3}, Copies{3, true, 1}},
+		{"inSyncReplicas=2", []int{3}, Copies{3, false, 1}},
+	} {
+		cfg, _ := mustLoad(t, "enableControllerMode=true\ncontrollerAddr=h:1\n"+c.settings)
+		changed := *cfg // as by UPDATE_BROKER_CONFIG
+		for _, n := range c.told {
+			cfg.ExpectReplicas(n)
+		}
+		equal(t, fmt.Sprint(c.settings, c.told), changed.Copies(), c.want)
 	}
 }
 

@@ -78,7 +78,7 @@ func (s *service) persistSettings(changes []config.Change) error {
 func (s *service) getConfig(*Request) wire.Reply {
 	// mqadmin's exports read this as the number of CPUs.
 	values := map[string]string{"clientCallbackExecutorThreads": strconv.Itoa(runtime.NumCPU())}
-	cfg, changes := s.Config.Get(), s.Config.Changes()
+	cfg, changes := s.Config.Get().InForce(), s.Config.Changes()
 	for _, key := range config.Keys() {
 		values[key.Name] = key.Get(cfg)
 	}

@@ -1,0 +1,107 @@
+package config
+
+import "sync/atomic"
+
+// A group of three or more under peregrine's controller keeps two copies of what it acknowledges,
+// unless its keys say otherwise. A broker that runs no controller cannot tell from its file whose
+// controller it has, so that controller tells it. Apache's says nothing, and the files that were
+// written for it keep their meaning.
+
+// replicasForTwoCopies is the size from which a group can keep two copies and still lose a member.
+const replicasForTwoCopies = 3
+
+// Copies has the values in force of the keys that decide how many replicas have a message.
+type Copies struct {
+	Total     int  // totalReplicas
+	AllAck    bool // allAckInSyncStateSet
+	InSyncMin int  // minInSyncReplicas
+}
+
+// copyDefaults replaces the values of those keys that the user has not set.
+type copyDefaults struct {
+	setsTotal, setsAllAck, setsMin bool // the user has
+	inForce                        atomic.Pointer[Copies]
+}
+
+// Copies returns the values in force. They change with ExpectReplicas, and only ever grow.
+//
+// hot: 0 allocs.
+func (c *ReplicationConfig) Copies() Copies {
+	if c.copies != nil {
+		if told := c.copies.inForce.Load(); told != nil {
+			return *told
+		}
+	}
+	return Copies{Total: c.TotalReplicas, AllAck: c.AllAckInSyncStateSet, InSyncMin: c.MinInSyncReplicas}
+}
+
+// ExpectReplicas applies the word of peregrine's controller that the group has n replicas. It
+// ignores 0, which is what other controllers say. Calls must not overlap.
+func (c *ReplicationConfig) ExpectReplicas(n int) {
+	d := c.copies
+	if d == nil || n <= 0 {
+		return
+	}
+	next := c.Copies()
+	if !d.setsTotal {
+		next.Total = max(next.Total, n)
+	}
+	if next.Total >= replicasForTwoCopies && !d.setsAllAck {
+		next.AllAck = true
+	}
+	if next.Total >= replicasForTwoCopies && next.AllAck && !d.setsMin {
+		next.InSyncMin = 2
+	}
+	d.inForce.Store(&next)
+}
+
+// InForce returns a copy of c whose keys show the values of Copies.
+func (c *Config) InForce() *Config {
+	shown := *c
+	copies := c.Copies()
+	shown.TotalReplicas = copies.Total
+	shown.AllAckInSyncStateSet = copies.AllAck
+	shown.MinInSyncReplicas = copies.InSyncMin
+	return &shown
+}
+
+// defaultToTwoCopies prepares ExpectReplicas, and anticipates it if the file already shows that the
+// controller is peregrine's: Apache's brokers have no controllerDLegerPeers.
+func (l *loader) defaultToTwoCopies(c *Config) {
+	if !c.EnableControllerMode || c.DLedgerMembers() > 0 { // checkDLedger has a rule of its own
+		return
+	}
+	c.copies = &copyDefaults{
+		setsTotal: l.isSet("totalReplicas"),
+		// inSyncReplicas asks for another rule of acknowledgement, which this one would override.
+		setsAllAck: l.isSet("allAckInSyncStateSet") || l.isSet("inSyncReplicas"),
+		setsMin:    l.isSet("minInSyncReplicas"),
+	}
+	peers, _ := c.ControllerPeers()
+	c.ExpectReplicas(len(peers))
+	*c = *c.InForce()
+}
+
+// WaitsForAllReplicas reports whether sends and consumers wait for the whole SyncStateSet.
+func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.Copies().AllAck }
+
+// SlaveAcks returns how many slaves, whichever they are, must have a message before it is
+// acknowledged.
+func (c *Config) SlaveAcks() int {
+	switch {
+	case c.WaitsForAllReplicas():
+		return c.Copies().InSyncMin - 1 // the set may shrink further while a send waits
+	case !c.EnableControllerMode && c.BrokerRole != SyncMaster:
+		return 0
+	}
+	return c.InSyncReplicas - 1
+}
+
+// SyncStateSetMin returns the size below which the SyncStateSet does not shrink. Members are kept
+// only if sends wait for them, since otherwise they would fall behind and could still be elected.
+func (c *Config) SyncStateSetMin() int {
+	if c.WaitsForAllReplicas() {
+		return c.Copies().InSyncMin
+	}
+	return 1
+}
