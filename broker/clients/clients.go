@@ -195,7 +195,9 @@ func (r *Registry) find(group string) *ConsumerGroup {
 	return r.consumers[group]
 }
 
-// ConsumerIDs returns the client ids of a group's members, sorted.
+// ConsumerIDs returns the client ids of a group's members, sorted and each once. A client that has
+// connected again may still have its old connection, and takes only the first share of the queues
+// for its id. Apache RocketMQ lists it twice, which leaves the second share without a consumer.
 func (r *Registry) ConsumerIDs(group string) (ids []string) {
 	for _, m := range r.Consumers(group) {
 		if m.ID != "" {
@@ -203,7 +205,7 @@ func (r *Registry) ConsumerIDs(group string) (ids []string) {
 		}
 	}
 	slices.Sort(ids)
-	return ids
+	return slices.Compact(ids)
 }
 
 // Consumers returns the members of a consumer group, nil when it has none.

@@ -540,3 +540,19 @@ func TestDuplicateIDsAndMixedConsumersAreLogged(t *testing.T) {
 		}
 	}
 }
+
+func TestAClientWithSeveralConnectionsIsListedOnce(t *testing.T) {
+	p, r := &fakePeers{}, registry()
+	old, renewed, forwarded := p.client(1, "id", 1), p.client(2, "id", 3), p.client(3, "id", 2)
+	forwarded.Forwarded = true
+	for _, c := range []Client{old, forwarded, renewed, p.client(4, "other", 1)} {
+		r.Heartbeat(beat(c, consumer("g", subscription("T", "*", 1))))
+	}
+	for _, ended := range []ConnID{old.Conn, forwarded.Conn, renewed.Conn} {
+		found, _ := r.FindConsumer("g", "id")
+		if ids := r.ConsumerIDs("g"); !slices.Equal(ids, []string{"id", "other"}) || found.Conn != renewed.Conn {
+			t.Errorf("before the end of %v: the ids are %v, and %v gets the client's requests", ended, ids, found.Conn)
+		}
+		r.ConnClosed(ended)
+	}
+}

@@ -10,8 +10,10 @@ import (
 // of the queues for each, and take only the first.
 
 // distinct removes the forwarded registrations of clients that have a direct or a more recent one.
-// It modifies list.
+// It modifies list, and puts the most recent first: of two connections with one id, the older one
+// is probably dead.
 func distinct(list []Client) []Client {
+	slices.SortFunc(list, func(a, b Client) int { return cmp.Compare(b.LastSeen, a.LastSeen) })
 	if !slices.ContainsFunc(list, func(c Client) bool { return c.Forwarded }) {
 		return list
 	}
@@ -21,7 +23,6 @@ func distinct(list []Client) []Client {
 			listed[c.claim()] = true
 		}
 	}
-	slices.SortFunc(list, func(a, b Client) int { return cmp.Compare(b.LastSeen, a.LastSeen) })
 	return slices.DeleteFunc(list, func(c Client) bool {
 		repeats := c.Forwarded && listed[c.claim()]
 		listed[c.claim()] = true
