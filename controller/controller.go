@@ -81,6 +81,7 @@ type Controller struct {
 	raftLogger hclog.Logger
 	listener   net.Listener
 	self       string
+	clock      wire.Clock
 	peers      []config.ControllerPeer // including this one
 	ids        []string                // of peers, sorted
 	allowed    allowlist.List
@@ -127,7 +128,7 @@ func Start(o Options) (*Controller, error) {
 		woken: loop.NewSignal(), accepted: make(chan net.Conn),
 		listings: make(chan struct{}, listingsMax), notifications: make(chan struct{}, notificationsMax),
 		conns: map[*conn]bool{}, peerConns: map[string][]*conn{}, unreachable: map[raft.ServerID]bool{},
-		notifying: map[string]*context.CancelFunc{},
+		notifying: map[string]*context.CancelFunc{}, clock: wire.NewClock(),
 	}
 	c.tasks = loop.NewGroup(context.Background())
 	c.state.groups = map[string]*group{}

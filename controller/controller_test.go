@@ -604,3 +604,19 @@ func TestEmptyReplicaWaitsForSurvivors(t *testing.T) {
 		t.Errorf("it was elected after %v", took)
 	}
 }
+
+func TestLateChangesAreRefused(t *testing.T) {
+	k := startCluster(t, 1)
+	const change = "enableElectUncleanMaster=true"
+	expired := struct {
+		Deadline string `wire:"deadline"`
+	}{"another:1"}
+	if response := k.call(0, wire.RequestUpdateControllerConfig, expired, change); response.Code != int32(wire.ErrLate.Code) {
+		t.Errorf("a change with a foreign deadline got code %d", response.Code)
+	}
+	ended := make(chan struct{})
+	close(ended)
+	if k.nodes[0].refuseLate(&wire.Command{Code: int32(wire.RequestCleanBrokerData)}, ended) == nil || k.nodes[0].unclean.Load() {
+		t.Error("a change takes effect after its connection or its deadline has ended")
+	}
+}

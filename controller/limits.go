@@ -76,3 +76,6 @@ const (
 	// polls of the brokers have told them.
 	outcomeWait = 20 * time.Second
 )
+
+// closeWait is how long a change without a deadline waits to see whether its sender has gone.
+const closeWait = 50 * time.Millisecond

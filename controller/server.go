@@ -119,6 +119,8 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 			c.woken.Notify()
 		}
 	}()
+	ended := make(chan struct{})
+	defer close(ended)
 	var writing sync.Mutex // keeps the responses of concurrent requests apart
 	respond := func(request *wire.Command, reply wire.Reply) {
 		if request.IsOneway() {
@@ -156,15 +158,33 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 		select {
 		case slots <- struct{}{}:
 			running.Go(func() {
+				defer func() { <-slots }()
+				if rejection := c.refuseLate(request, ended); rejection != nil {
+					respond(request, *rejection)
+					return
+				}
 				reply := c.process(from, request)
 				done(reply.Code)
 				respond(request, reply)
-				<-slots
 			})
 		default:
 			respond(request, wire.Reply{Code: wire.ResponseSystemBusy, Remark: "too many requests are waiting for the controller"})
 		}
 	}
+}
+
+// refuseLate returns the response to an administrator's change whose sender has given up, and
+// otherwise nil. ended is closed when the connection has been read to its end. mqadmin sends no
+// deadline, but if this process was frozen, that end follows the request at once.
+func (c *Controller) refuseLate(request *wire.Command, ended <-chan struct{}) *wire.Reply {
+	if may := sendersOf(request); may.isChange && !may.brokers && !request.IsOneway() && !request.HasDeadline() {
+		select {
+		case <-ended:
+			return new(wire.ErrLate.Reply())
+		case <-time.After(closeWait):
+		}
+	}
+	return c.clock.Rejection(request)
 }
 
 // extendDeadline sets the time by which the next request must arrive.

@@ -34,6 +34,9 @@ type Conn struct {
 	// Node is set, before the first frame, if a node of the cluster has opened the connection and
 	// proved its identity. A handler clears it before the connection carries a client's requests.
 	Node bool
+
+	hasWaited bool  // Waited has found the input of this read old
+	emptiedAt int64 // sinceStart after the last such read that left nothing in the socket
 	// Out collects whole frames during an iteration; handlers append to it and must not retain it.
 	// It is written after IterationEnd, or earlier if it exceeds outFlushBytes. A handler that
 	// keeps a *Conn across iterations or mails must call Touch before appending.

@@ -178,3 +178,12 @@ func connectionsFor(descriptors, listeners, loops int) int {
 	)
 	return max(descriptors-perListener*listeners-perLoop*loops-enrollingMax, 1)
 }
+
+// Stalls of the process or of a loop; see Conn.Waited.
+const (
+	tickInterval = 250 * time.Millisecond
+	// stallMin is the time without a tick from which input counts as old.
+	stallMin = 2 * tickInterval
+	// catchUpTime is what the acceptors and a loop get to read the input from during a stall.
+	catchUpTime = 100 * time.Millisecond
+)

@@ -14,7 +14,7 @@ const (
 	controlWatch
 )
 
-// Loop is an event loop. Only mail, control and stats are shared with other goroutines.
+// Loop is an event loop. Only mail, control, attentive and stats are shared with other goroutines.
 type Loop struct {
 	Index int
 	// State is for the handler's use and may be set before Start.
@@ -68,6 +68,8 @@ type Loop struct {
 	control atomic.Uint32 // control bits, see signal
 	mail    mailbox
 	stats   loopStats
+
+	attentive atomic.Int64 // sinceStart when it was last seen to keep up; see Conn.Waited
 }
 
 // beginIteration marks the loop as busy; see Server.idle.
@@ -201,6 +203,7 @@ func (l *Loop) opened(c *Conn, gc socket) {
 	c.loop = l
 	c.gc = gc
 	c.lastActive = l.srv.clock.Load()
+	c.emptiedAt = l.attentive.Load()
 	l.register(c)
 	l.stats.accepted.Add(1)
 	l.beginIteration()
@@ -225,6 +228,9 @@ func (l *Loop) read(c *Conn, data []byte) {
 		l.receive(c, data)
 	}
 	l.endIteration(c)
+	if c.hasWaited {
+		c.noteRead(len(data))
+	}
 	poison(data)
 	poison(l.decrypted)
 	l.drainAttended()

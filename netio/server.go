@@ -193,6 +193,9 @@ func (s *Server) Start(ctx context.Context) error {
 		s.stopOnce.Do(func() { s.stop(err) })
 		return err
 	}
+	for _, l := range s.loops {
+		l.attentive.Store(sinceStart())
+	}
 	for i, ln := range s.listeners {
 		if ln != nil {
 			spare := openSpare()
@@ -225,10 +228,11 @@ func (s *Server) startEngines() error {
 
 // tick advances the coarse clock, schedules sweeps and measures stalls until the server stops.
 func (s *Server) tick() {
-	period := min(time.Second, s.limits.SweepInterval)
+	period := min(tickInterval, s.limits.SweepInterval)
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
 	edges, stalls := make([]uint64, len(s.loops)), make([]time.Duration, len(s.loops))
+	var attentive []*Loop
 	for n := time.Duration(1); ; n++ {
 		select {
 		case <-s.done:
@@ -236,17 +240,20 @@ func (s *Server) tick() {
 		case <-ticker.C:
 		}
 		s.clock.Store(coarseNow())
+		attentive = attentive[:0]
 		for i, l := range s.loops {
 			stalls[i] += period
 			if e := l.stats.iterationEdges.Load(); e != edges[i] || e%2 == 0 {
 				edges[i] = e
 				stalls[i] = 0
+				attentive = append(attentive, l)
 			}
 			if n%(s.limits.SweepInterval/period) == 0 && l.stats.conns.Load() > 0 {
 				l.signal(controlSweep)
 			}
 		}
 		s.stalled.Store(int64(slices.Max(stalls)))
+		s.noteAttentive(attentive)
 	}
 }
 

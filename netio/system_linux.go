@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// pollPeerClosed is the event of a FIN, whether or not input precedes it.
+const pollPeerClosed = unix.POLLRDHUP
+
 // socketQueued returns the bytes in a socket's send queue.
 func socketQueued(fd int) (int, error) { return unix.IoctlGetInt(fd, unix.SIOCOUTQ) }
 

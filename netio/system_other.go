@@ -7,6 +7,9 @@ import (
 	"net"
 )
 
+// pollPeerClosed is no event, so only a reset is noticed ahead of the loop.
+const pollPeerClosed = 0
+
 // socketQueued is unsupported, so a slow reader shows progress only in the steps of gnet's buffer.
 func socketQueued(int) (int, error) { return 0, errors.ErrUnsupported }
 

@@ -63,7 +63,7 @@ func (c *Conn) closeWrite() {
 // Limits returns the server's limits with their defaults. The result is read-only.
 func (l *Loop) Limits() *Limits { return &l.srv.limits }
 
-// Clock returns a monotonic time that advances once a second, or every SweepInterval if that is
+// Clock returns a monotonic time that advances every 250 ms, or every SweepInterval if that is
 // shorter. Only differences are meaningful.
 func (l *Loop) Clock() time.Duration { return time.Duration(l.srv.clock.Load()) * time.Millisecond }
 

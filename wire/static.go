@@ -109,13 +109,13 @@ func (c *Command) NamesPhysicalQueue() bool {
 	return string(value) == "false"
 }
 
-// WithPhysicalQueue returns a copy of an unsigned request frame in which LogicalField is false.
-func WithPhysicalQueue(frame []byte) ([]byte, error) {
+// WithField returns a copy of an unsigned request frame with one more field, such as LogicalField.
+func WithField(frame []byte, name, value string) ([]byte, error) {
 	var c Command
 	if err := new(Decoder).Decode(frame[min(4, len(frame)):], &c); err != nil {
 		return nil, err
 	}
-	fields := addExt(slices.Clone(c.ExtTable()), []byte(LogicalField), []byte("false"))
+	fields := addExt(slices.Clone(c.ExtTable()), []byte(name), []byte(value))
 	c.HasExt = true
 	c.ext = ExtIter{table: fields}
 	return AppendCommand(nil, &c), nil

@@ -55,6 +55,8 @@ type Conn struct {
 	Host message.Host // the client's address as it is stored in records
 	// Moved tells Protocol.Forget that the client has not left, and so keeps what it holds.
 	Moved bool
+	// Left is set if the client of a forwarded connection has closed its own.
+	Left bool
 
 	handler Handler
 	element linked.Element[*Conn] // in Loop.conns

@@ -77,6 +77,8 @@ type jobQueue struct {
 	parked  int // jobs that wait for the tier
 	posted  int // response bytes since the loop last confirmed that the client reads
 	closed  bool
+
+	lastBegan time.Time // of the latest job; only the worker that runs q uses it
 }
 
 // Worker is the goroutine that runs a job.
@@ -89,6 +91,7 @@ type Worker struct {
 	waited   stagetime.Stage // time that jobs spend in the queue
 	queue    *jobQueue
 	job      queuedJob
+	starved  time.Duration
 }
 
 // Context returns a context that ends when the connection of the running job closes.
@@ -96,6 +99,27 @@ func (w *Worker) Context() context.Context { return w.queue.ctx }
 
 // Queued returns when the running job was submitted.
 func (w *Worker) Queued() time.Time { return w.job.since }
+
+// IsStarved reports whether the running job has waited for longer than
+// waitTimeMillsInAdminBrokerQueue. The time behind a long series of quick jobs of its own
+// connection does not count, since their client sees progress.
+func (w *Worker) IsStarved() bool {
+	return w.starved.Milliseconds() > w.pool.server.o.Config.Get().WaitTimeMillsInAdminBrokerQueue
+}
+
+// ClientWaits reports whether the client of the running job is still connected. It asks the loop,
+// because that may not have got as far as the end of the connection.
+func (w *Worker) ClientWaits() bool {
+	c := w.queue.conn
+	waits := make(chan bool, 1)
+	c.Loop.Post(TaskFunc(func() { waits <- !c.closed && !c.Left && !c.Net.PeerHasClosed() }))
+	select {
+	case answer := <-waits:
+		return answer
+	case <-w.Context().Done():
+		return false
+	}
+}
 
 // workerPool runs the jobs. Accounts share the workers' time, and the connections of one account
 // take turns, one job at a time. Each is served in order and Protocol.Forget comes last, so a
@@ -470,7 +494,10 @@ func (w *Worker) run(q *jobQueue, job queuedJob) (posted int) {
 	}()
 	w.queue = q
 	w.job = job
-	w.waited.Took(time.Since(job.since), 1)
+	now := time.Now()
+	w.waited.Took(now.Sub(job.since), 1)
+	w.starved = min(now.Sub(job.since), now.Sub(q.lastBegan))
+	q.lastBegan = now
 	if err := job.permit.Check(q.conn.Net.Source); err != nil {
 		q.conn.reject(err, job.Job)
 		return 0

@@ -266,6 +266,7 @@ func (a *call) currentHead() *head {
 
 // openOn forwards a leg, unless its call has ended while it was held.
 func (g *leg) openOn(k *link) {
+	g.refuseLate()
 	if !g.element.InList() {
 		return
 	}
@@ -286,6 +287,7 @@ func (g *leg) openHere() {
 	if a.kind == grpc.KindTelemetry && g.upstream != nil { // it has a leg of its own here
 		g.lost(failNoMaster)
 	}
+	g.refuseLate()
 	if !g.element.InList() || a.conn.closed {
 		return
 	}

@@ -10,6 +10,7 @@
 //	link.go       a connection to a master; inbound.go is its other end, frames.go its format
 //	stream.go     a forwarded or held gRPC call, as the broker sees it
 //	queue.go      the requests that are held
+//	late.go       the requests whose sender may have given up
 //	lite.go       where the calls for lite topics go
 //	nodes.go      the requests that only a member of the cluster may make
 //	console.go    connections on behalf of a user of the web console

@@ -126,6 +126,10 @@ func (h streamHandler) Opened(s *h2.Stream) {
 // hot: 0 allocs for a call that is served here.
 func (h streamHandler) Message(s *h2.Stream, encoded []byte) {
 	c, handler := h.conn, callOf(s)
+	if timeout, _ := s.Timeout(); c.isLate(s.Path(), timeout) {
+		s.Finish(failLate.status, failLate.text)
+		return
+	}
 	kind := grpc.KindOf(s.Path())
 	if kind == grpc.KindReceive && c.loop.gateway.topology.view().hasOthers() && string(kind.BrokerOf(encoded)) == grpc.AnyBroker {
 		c.receives++

@@ -135,6 +135,9 @@ func (in *inbound) receive(frame []byte) {
 		c.net.Throttle(f.flag())
 	case f.kind == frameEnd:
 		in.clientLeft = f.flag()
+		if c.local != nil {
+			c.local.Left = in.clientLeft
+		}
 		in.end()
 		c.reviewSoon()
 	default:
@@ -165,6 +168,8 @@ func (in *inbound) continueCall(f linkFrame) {
 	case s == nil:
 	case f.kind == frameMessage && !in.memory.Take(in.conn.net.Account(), 0):
 		s.Finish(failBusy.status, in.conn.busy().text)
+	case f.kind == frameMessage && in.conn.isLate(s.Path(), s.head.timeout):
+		s.Finish(failLate.status, failLate.text)
 	case f.kind == frameMessage:
 		s.deliver(f.payload)
 	case f.kind == frameHalfClose:

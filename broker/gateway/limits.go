@@ -14,6 +14,9 @@ const (
 	holdMax = 2 * time.Second
 	// waitMax bounds the sum for a request that has first waited for a name server.
 	waitMax = 2500 * time.Millisecond
+	// changeWaitMax is how long a change without a deadline may wait in a socket or be held. It is
+	// the default timeout of Remoting clients.
+	changeWaitMax = 3 * time.Second
 	// deadlineMargin ends the wait of a gRPC call before its deadline, so that the error arrives.
 	deadlineMargin = 100 * time.Millisecond
 	// yieldMax is how long a handover waits for the requests in flight. The controller allows

@@ -143,6 +143,8 @@ func (c *conn) tryRoute(r request) *failure {
 		return c.routeProxied(c.loop.input.again(r.frame), r.frame, r.arrived)
 	case !c.loop.state.hasBroker():
 		return failReopening
+	case c.refuseHeld(r):
+		return nil
 	}
 	c.serveStored(r.frame)
 	return nil

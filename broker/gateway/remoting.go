@@ -59,7 +59,7 @@ func classOf(code wire.RequestCode) class {
 	return classNode
 }
 
-// decode returns the command in a frame of c, or nil after closing c.
+// decode returns the command in a frame of c, or nil after refusing it or closing c.
 //
 // hot: 0 allocs.
 func (c *conn) decode(frame []byte) *wire.Command {
@@ -71,7 +71,7 @@ func (c *conn) decode(frame []byte) *wire.Command {
 		c.net.CloseAfterIteration(err)
 		return nil
 	}
-	if c.refuseStranger(cmd) {
+	if c.refuseStranger(cmd) || c.refuseLate(cmd) {
 		return nil
 	}
 	return cmd

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"peregrine/internal/loop"
-	"peregrine/wire"
 )
 
 // upstream is the way from one client to the master of one broker name. It exists only while that
@@ -158,7 +157,7 @@ func (u *upstream) flush() {
 	for u.isHolding() && k.isOpen() && !k.isCongested() {
 		if r := c.next(&u.held); r.leg != nil {
 			r.leg.openOn(k)
-		} else if !c.isAbandoned(r.frame) {
+		} else if !c.refuseHeld(r) {
 			k.forward(c.loop.stored.again(r.frame), r.frame)
 		}
 		u.held.until = time.Now().Add(holdMax) // the master is there, if slow
@@ -190,17 +189,7 @@ func (u *upstream) giveUp(cause *failure) {
 func (c *conn) serveHeld(r request) {
 	if r.leg != nil {
 		r.leg.openHere()
-	} else if !c.isAbandoned(r.frame) {
+	} else if !c.refuseHeld(r) {
 		c.serveStored(r.frame)
 	}
-}
-
-// isAbandoned reports whether a held frame is a change for whose response no tool waits any more.
-// If this node was frozen, it may be minutes old, and delete a topic that has been created again.
-func (c *conn) isAbandoned(frame []byte) bool {
-	if !c.closed {
-		return false
-	}
-	cmd := c.loop.stored.again(frame)
-	return !cmd.IsOneway() && classOf(wire.RequestCode(cmd.Code)) == classAdmin
 }

@@ -167,6 +167,10 @@ func (c *controlCall) run(from sender) {
 		c.reply = denial.Reply()
 		return
 	}
+	if rejection := c.refuseLate(); rejection != nil {
+		c.reply = *rejection
+		return
+	}
 	c.access = access
 	defer func() {
 		if !c.parked { // a parked request is served again, and audited then
@@ -187,6 +191,18 @@ func (c *controlCall) run(from sender) {
 	default:
 		c.process(from)
 	}
+}
+
+// refuseLate returns the response to a change whose sender may have given up, and otherwise nil.
+// Package gateway judges the time before the queue.
+func (c *controlCall) refuseLate() *wire.Reply {
+	if wire.RequestCode(c.cmd.Code).IsChange() {
+		isStarved := !c.cmd.HasDeadline() && c.worker.IsStarved()
+		if isStarved || !c.cmd.IsOneway() && !c.worker.ClientWaits() {
+			return new(wire.ErrLate.Reply())
+		}
+	}
+	return c.conn.server.clock.Rejection(c.cmd)
 }
 
 // process runs the processor of the request's code.

@@ -100,7 +100,7 @@ func TestConnectionsTakeTurnsAndKeepTheirOrder(t *testing.T) {
 	s := startStepped(t, frontend.Limits{})
 	var greedy []*client.Conn
 	for range 4 {
-		greedy = append(greedy, s.queue(wire.RequestPutKVConfig, 100, 0))
+		greedy = append(greedy, s.queue(wire.RequestGetKVConfig, 100, 0))
 	}
 	s.read(s.queue(wire.RequestGetRouteInfoByTopic, 1, 0)) // while all other workers are blocked
 	modest := s.queue(wire.RequestPutKVConfig, 1, 0)

@@ -73,6 +73,7 @@ type Server struct {
 	access *acl.Table // nil without access control
 	loops  []*loopState
 	relay  *relay.Table
+	clock  wire.Clock
 
 	namesrv Nameserver
 
@@ -139,7 +140,7 @@ func NewNameserver(front *frontend.Server, names Nameserver, access *acl.Table, 
 }
 
 func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logger *slog.Logger) *Server {
-	s := &Server{front: front, namesrv: names, access: access, logger: logger}
+	s := &Server{front: front, namesrv: names, access: access, logger: logger, clock: wire.NewClock()}
 	for _, l := range front.Loops() {
 		ls := &loopState{Loop: l}
 		ls.holds.limit = front.Memory().Holds / int64(len(front.Loops()))

@@ -206,7 +206,11 @@ func (c *cluster) doOnce(ctx context.Context, b broker, r client.Request, hold t
 	if b.name == "" || b.unnamed {
 		r.Receiver = wire.ReceiverAny
 	}
-	response, err := conn.Do(ctx, r)
+	send := conn.Do
+	if r.Code.IsChange() || r.Code == wire.RequestUpdateConsumerOffset { // the latter is a reset here
+		send = conn.DoInTime
+	}
+	response, err := send(ctx, r)
 	switch {
 	case err == nil && !c.budget.take(len(response.Body)):
 		return nil, errOverBudget

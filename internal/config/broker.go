@@ -54,7 +54,7 @@ type BrokerConfig struct {
 	WaitTimeMillsInPullQueue        int64 `key:"waitTimeMillsInPullQueue" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"pull queue timeout"`
 	WaitTimeMillsInLitePullQueue    int64 `key:"waitTimeMillsInLitePullQueue" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"lite pull queue timeout"`
 	WaitTimeMillsInHeartbeatQueue   int64 `key:"waitTimeMillsInHeartbeatQueue" default:"31000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"heartbeat queue timeout"`
-	WaitTimeMillsInAdminBrokerQueue int64 `key:"waitTimeMillsInAdminBrokerQueue" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"admin queue timeout"`
+	WaitTimeMillsInAdminBrokerQueue int64 `key:"waitTimeMillsInAdminBrokerQueue" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" doc:"how long a change without a deadline may be queued"`
 	StartAcceptSendRequestTimeStamp int64 `key:"startAcceptSendRequestTimeStamp" default:"0" unit:"epoch ms" range:"0.." reload:"yes" doc:"reject sends before this time"`
 
 	EnablePropertyFilter       bool `key:"enablePropertyFilter" default:"false" reload:"yes" doc:"allow SQL92 filters in pulls; POP and gRPC always allow them"`

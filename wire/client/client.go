@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -98,6 +99,36 @@ func (c *Client) Do(ctx context.Context, r Request) (*wire.Command, error) {
 	}
 	c.nonce.Store(r.nonce)
 	return c.send(ctx, r, 0)
+}
+
+// clocksMax bounds the servers that DoInTime tries. A second one follows a handover.
+const clocksMax = 3
+
+// DoInTime is like Do, but peregrine does not execute the request after the deadline of ctx; see
+// wire.DeadlineField.
+func (c *Client) DoInTime(ctx context.Context, r Request) (*wire.Command, error) {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(c.options.Timeout)
+	}
+	r.deadline = wire.DeadlineUnknown
+	var tried []string
+	for {
+		response, err := c.Do(ctx, r)
+		if err != nil || wire.ResponseCode(response.Code) != wire.ErrLate.Code {
+			return response, err
+		}
+		var h wire.ClockHeader
+		_ = wire.DecodeHeader(response, &h) // another rejection has no clock
+		t, ok := wire.ParseClockTime(h.Clock)
+		// It is signed only once for each clock: it may have been served, and the rejection forged.
+		if !ok || len(tried) == clocksMax || slices.Contains(tried, t.ID) {
+			return response, nil
+		}
+		tried = append(tried, t.ID)
+		t.Millis += time.Until(deadline).Milliseconds()
+		r.deadline = t.String()
+	}
 }
 
 // Call is like Do, but returns a *ResponseError for any response code other than SUCCESS.

@@ -39,7 +39,8 @@ type Request struct {
 	// answers the wire.Challenge that this causes.
 	Receiver string
 
-	nonce string
+	nonce    string
+	deadline string // see Client.DoInTime
 }
 
 // Send returns a SEND_MESSAGE_V2 request, or SEND_BATCH_MESSAGE if h.Batch is set.
@@ -67,7 +68,13 @@ func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err 
 		buf = wire.AppendRequest(buf[:0], enc, r.Code, opaque, flag, wire.LanguageGo, wire.Version, h, r.Body)
 	}
 	if c.physicalQueues && r.Code.TakesLogicalQueue() && len(buf) <= wire.MaxFrameSize {
-		buf, err = wire.WithPhysicalQueue(buf)
+		buf, err = wire.WithField(buf, wire.LogicalField, "false")
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.deadline != "" && len(buf) <= wire.MaxFrameSize {
+		buf, err = wire.WithField(buf, wire.DeadlineField, r.deadline)
 		if err != nil {
 			return nil, err
 		}
