@@ -151,7 +151,7 @@ func TestGRPCRevocationEndsRenewal(t *testing.T) {
 	}
 	other := b.grpcAs("other", "root", "root-secret")
 	for user := range revocations {
-		other.expectIDs(receiveOf("T", user), "m#2")
+		other.expectIDs(receiveOf("T", user), "m#1")
 	}
 	expect(permitted, pb.Code_OK, permitted.ChangeInvisibleDuration, changeOf("permitted", kept[0], time.Hour))
 }

@@ -26,21 +26,22 @@ import (
 type frameClient struct {
 	*http2.Framer
 	t      *testing.T
+	conn   net.Conn
 	output *bufio.Writer
 }
 
-func (b *grpcBroker) dialFrames(t *testing.T, window uint32) *frameClient {
+func (b *grpcBroker) dialFrames(t *testing.T, window uint32, settings ...http2.Setting) *frameClient {
 	conn, err := net.Dial("tcp", b.grpcAddr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
-	c := &frameClient{t: t, output: bufio.NewWriter(conn)}
+	c := &frameClient{t: t, conn: conn, output: bufio.NewWriter(conn)}
 	c.Framer = http2.NewFramer(c.output, conn)
 	c.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 	c.output.WriteString(http2.ClientPreface)
-	c.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
+	c.WriteSettings(append(settings, http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})...)
 	return c
 }
 

@@ -554,6 +554,9 @@ func TestGRPCLiteConsumers(t *testing.T) {
 	}
 	expect(old, pb.Code_OK, old.NotifyClientTermination, &pb.NotifyClientTerminationRequest{})
 
+	// An announced end is no attempt.
+	expect(next, pb.Code_OK, next.ChangeInvisibleDuration, changeOf("G", receive(next, "a0 a/0 #1"), time.Millisecond))
+
 	// Dead letters, by the broker and by the client, do not enter the lite topic again.
 	expect(next, pb.Code_OK, next.ChangeInvisibleDuration, changeOf("G", receive(next, "a0 a/0 #2"), time.Millisecond))
 	expect(next, pb.Code_OK, next.ForwardMessageToDeadLetterQueue, &pb.ForwardMessageToDeadLetterQueueRequest{Group: named("G"),

@@ -3,12 +3,17 @@ package store
 import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
+	"peregrine/store/datadir"
 	"peregrine/store/format"
 )
 
 // Recovery returns the report of the recovery that Open ran.
 func (s *Store) Recovery() RecoveryReport { return s.report }
+
+// BootID identifies the current boot of the machine that has fsys. It is "" if that is unknown.
+func BootID(fsys sysio.FS) string { return datadir.BootID(fsys) }
 
 // CommitLog returns the log, which implements flush.Log.
 func (s *Store) CommitLog() *CommitLog { return s.log }

@@ -236,27 +236,23 @@ func (c *Conn) cancelPops() {
 }
 
 // GiveBack makes popped messages that did not reach their consumer visible again, without counting
-// the attempt. If that fails, they return when their invisible time ends. messages is borrowed.
+// the attempt. messages is borrowed.
 func (l *Loop) GiveBack(group, topic string, messages []pop.Message) {
 	handles := make([]pop.Handle, len(messages))
 	for i := range messages {
 		handles[i] = messages[i].Handle
 	}
-	l.GiveBackHandles(group, topic, handles)
+	l.GiveBackHandles(group, topic, handles, pop.Unsent)
 }
 
-// GiveBackHandles is GiveBack for a caller that has kept only the handles. It keeps its arguments.
-func (l *Loop) GiveBackHandles(group, topic string, handles []pop.Handle) {
+// GiveBackHandles calls pop.Service.GiveBack off the loop. It keeps its arguments.
+func (l *Loop) GiveBackHandles(group, topic string, handles []pop.Handle, why pop.Cause) {
 	if len(handles) == 0 {
 		return
 	}
 	// The connection may have closed, and then has no workers. The quota of deliveries bounds the
 	// number of these goroutines.
-	l.server.Go(func() {
-		for _, h := range handles {
-			_, _ = l.server.o.Pops.ChangeInvisible(group, topic, h, 0, true)
-		}
-	})
+	l.server.Go(func() { l.server.o.Pops.GiveBack(group, topic, handles, why) })
 }
 
 // popWake brings a parked pop back to its loop.

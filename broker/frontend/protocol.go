@@ -42,6 +42,8 @@ type CallHandler interface {
 	// Accept returns the call of a new stream, without using the stream yet. Call.Opened follows.
 	// It returns nil if the method is unknown.
 	Accept(s Stream) Call
+	// Cancelled is h2.Conn.Cancelled for the client's own connection; see Stream.Receipt.
+	Cancelled(receipt uint32)
 }
 
 // Call is a gRPC call. Its methods are those of h2.Handler. Closed also comes before the first
@@ -69,6 +71,8 @@ type Stream interface {
 	IsBackedUp() bool
 	IsDone() bool
 	Undelivered() bool
+	Receipt() uint32
+	WasAborted() bool
 }
 
 // Streams are those of a gRPC connection.
@@ -77,6 +81,8 @@ type Streams interface {
 	Call(id uint32) Call
 	// Trust reports that the client has authenticated; see h2.Conn.Trust.
 	Trust()
+	// Ping is h2.Conn.Ping for the client's own connection. Only one may be unanswered.
+	Ping(answered func())
 }
 
 // The metadata of a gRPC call that Stream.Header can return.

@@ -220,14 +220,14 @@ func (a *call) Drained() {
 
 // Closed implements frontend.Call.
 func (a *call) Closed() {
-	undelivered := a.stream.Undelivered()
+	e := ending{undelivered: a.stream.Undelivered(), aborted: a.stream.WasAborted(), receipt: a.stream.Receipt()}
 	a.stream = nil
 	a.element.Remove()
 	if a.fansOut && a.answered {
 		return // the other brokers need the heartbeat too
 	}
 	for a.legs.Len() > 0 {
-		a.legs.Front().Value.close(undelivered)
+		a.legs.Front().Value.close(e)
 	}
 }
 
@@ -394,7 +394,7 @@ func (g *leg) lost(f *failure) {
 // leave closes a leg before its call.
 func (g *leg) leave() {
 	a := g.call
-	g.close(false)
+	g.close(ending{})
 	a.conclude()
 	if g.local != nil && g.local.paused && a.stream != nil {
 		a.stream.Resume()
@@ -402,18 +402,19 @@ func (g *leg) leave() {
 }
 
 // close tells the broker that the client no longer waits, and whether it has missed a response.
-func (g *leg) close(undelivered bool) {
+func (g *leg) close(e ending) {
 	if !g.element.Remove() {
 		return
 	}
-	undelivered = undelivered || !g.isOver
+	e.undelivered = e.undelivered || !g.isOver
 	switch {
 	case g.local != nil:
-		g.local.close(undelivered)
+		g.local.close(e)
 	case g.link != nil:
 		delete(g.link.legs, g.id)
 		if !g.isOver || awaitsDelivery(g.call.kind) {
-			g.link.write(frameClose, g.id, flag(undelivered))
+			var payload [endingBytes]byte
+			g.link.write(frameClose, g.id, e.append(payload[:0]))
 		}
 	}
 }

@@ -158,7 +158,7 @@ func (c *conn) onClose() {
 		go g.o.NamesrvConnClosed(c.net.Ref)
 	}
 	for _, s := range c.streams {
-		s.close(true)
+		s.close(ending{undelivered: true})
 	}
 }
 

@@ -38,7 +38,10 @@ const (
 	frameMessage                           // a request or a response of a call
 	frameHalfClose                         // the client has sent its last request
 	frameFinish                            // the master ends a call: its h2.Code in 1 byte, and a text
-	frameClose                             // the client's stream has closed; the flag says that output was lost
+	frameClose                             // the client's stream has closed; see ending.append
+	frameProbe                             // the master asks for a ping of the client
+	frameProbed                            // the client has answered that
+	frameCancel                            // the client has reset a closed stream, whose receipt is the id
 )
 
 // linkFrame is a frame of a link's own.
@@ -58,6 +61,39 @@ func flag(set bool) []byte {
 		return flagSet
 	}
 	return nil
+}
+
+// ending is how a client's stream has closed. The fields are those of frontend.Stream.
+type ending struct {
+	undelivered, aborted bool
+	receipt              uint32
+}
+
+const endingBytes = 6
+
+// append encodes the two flags in a byte each, and then the receipt.
+//
+// hot: 0 allocs.
+func (e ending) append(dst []byte) []byte {
+	var flags [2]byte
+	if e.undelivered {
+		flags[0] = 1
+	}
+	if e.aborted {
+		flags[1] = 1
+	}
+	return binary.BigEndian.AppendUint32(append(dst, flags[:]...), e.receipt)
+}
+
+// ending decodes frameClose. Release 0.1.0 sends only the first flag. It would not answer
+// frameProbe, and a receipt of 0 keeps the master from sending that.
+func (f *linkFrame) ending() ending {
+	e := ending{undelivered: f.flag()}
+	if len(f.payload) >= endingBytes {
+		e.aborted = f.payload[1] != 0
+		e.receipt = binary.BigEndian.Uint32(f.payload[2:])
+	}
+	return e
 }
 
 // parseFrame returns false for a Remoting frame. The payload aliases frame, which has no length.

@@ -17,6 +17,7 @@ func (c *conn) startGRPC() {
 	g := c.loop.gateway
 	c.client.Port = frontend.PortGRPC
 	c.transport = h2.NewConn(c.net, streamHandler{c}, c.loop.transport)
+	c.transport.Cancelled = c.cancelled
 	g.counters.grpcConns.Add(1)
 	if !g.topology.view().isKnown() {
 		g.topology.wanted.Notify()
@@ -28,8 +29,12 @@ func (c *conn) startGRPC() {
 
 // goAway makes the client start its next call on a new connection.
 func (c *conn) goAway() {
-	// GOAWAY comes first, or a client would open its Telemetry stream again on this connection.
+	// The answer to GOAWAY may end the connection, so the ping for the last deliveries precedes it.
+	// Telemetry ends after it, or a client would open that stream again on this connection.
 	c.goingAway = true
+	if c.local != nil {
+		c.local.Handler().EndPolls()
+	}
 	c.transport.GoAway()
 	for c.telemetry.Len() > 0 {
 		c.telemetry.Front().Value.finish(failLeaving.status, failLeaving.text)
@@ -49,6 +54,33 @@ func (c *conn) Call(id uint32) frontend.Call {
 		return s.handler
 	}
 	return nil
+}
+
+// Ping implements frontend.Streams. The other end of a link asks its client.
+func (c *conn) Ping(answered func()) {
+	if c.inbound == nil {
+		c.transport.Ping(answered)
+		return
+	}
+	c.inbound.probed = answered
+	writeFrame(c.net, frameProbe, 0, nil)
+}
+
+// cancelled tells all brokers of a late reset, since the call that knew its broker is gone.
+func (c *conn) cancelled(receipt uint32) {
+	if c.local != nil {
+		c.calls.Cancelled(receipt)
+	}
+	for _, u := range c.upstreams {
+		if k := u.link; k != nil && k.wasOpen {
+			k.write(frameCancel, receipt, nil)
+		}
+		for _, k := range u.ending {
+			if k.wasOpen {
+				k.write(frameCancel, receipt, nil)
+			}
+		}
+	}
 }
 
 // callOf returns who handles a client's stream: the broker of this process or a *call. It may be
@@ -72,7 +104,7 @@ func (c *conn) detachCalls() {
 		if s.leg != nil {
 			s.leg.lost(failReopening)
 		}
-		s.close(!s.finished)
+		s.close(ending{undelivered: true})
 	}
 	if c.transport == nil {
 		return

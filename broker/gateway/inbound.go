@@ -20,6 +20,7 @@ type inbound struct {
 	memory    account.Part // of its calls
 	lastHead  head
 	lastCall  uint32
+	probed    func() // awaits frameProbed, or nil
 
 	dismissed  time.Time  // when frameDismiss was sent, or zero
 	ended      time.Time  // when frameEnd arrived, or zero
@@ -133,6 +134,12 @@ func (in *inbound) receive(frame []byte) {
 		in.open(f)
 	case f.kind == frameThrottle:
 		c.net.Throttle(f.flag())
+	case f.kind == frameProbed && in.probed != nil:
+		answered := in.probed
+		in.probed = nil
+		answered()
+	case f.kind == frameCancel && isGRPC && c.local != nil:
+		c.calls.Cancelled(f.id)
 	case f.kind == frameEnd:
 		in.clientLeft = f.flag()
 		if c.local != nil {
@@ -175,7 +182,7 @@ func (in *inbound) continueCall(f linkFrame) {
 	case f.kind == frameHalfClose:
 		s.halfClose()
 	case f.kind == frameClose:
-		s.close(f.flag())
+		s.close(f.ending())
 	}
 }
 

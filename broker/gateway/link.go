@@ -28,6 +28,7 @@ type link struct {
 	wasOpen   bool
 	isRead    bool // frameRead has arrived
 	throttled bool
+	probing   bool // the client has yet to answer the ping for a frameProbe
 
 	pending  map[int32]wire.Encoding // the Remoting requests without a response, by opaque
 	legs     map[uint32]*leg
@@ -215,6 +216,8 @@ func (k *link) receiveOwn(f linkFrame) {
 		k.isRead = true
 	case frameTrust:
 		k.trusted(account.User(string(f.payload)))
+	case frameProbe:
+		k.probe()
 	case framePart:
 		k.parts = append(k.parts, f.payload...)
 		if len(k.parts) > responseBytesMax {
@@ -233,6 +236,19 @@ func (k *link) receiveOwn(f linkFrame) {
 			g.finished(h2.Code(f.payload[0]), string(f.payload[1:]))
 		}
 	}
+}
+
+// probe tells the master when the client has read the responses so far.
+func (k *link) probe() {
+	if k.probing || k.client.transport == nil {
+		return
+	}
+	k.probing = true
+	k.client.transport.Ping(func() {
+		k.probing = false
+		k.write(frameProbed, 0, nil)
+		k.client.reviewSoon()
+	})
 }
 
 func (k *link) dismissed() {
@@ -266,7 +282,8 @@ func (k *link) review() bool {
 		k.write(frameThrottle, 0, flag(false))
 	}
 	isTimed := k.phase == phaseOpening || k.phase == phaseEnding
-	if k.isRead && (c.closed || len(k.pending)+len(k.legs) == 0) || isTimed && time.Since(k.since) > peerTimeout {
+	isIdle := len(k.pending)+len(k.legs) == 0 && !k.probing
+	if k.isRead && (c.closed || isIdle) || isTimed && time.Since(k.since) > peerTimeout {
 		k.lost()
 	}
 	if isTimed || k.throttled {

@@ -24,7 +24,7 @@ type stream struct {
 	owesDrained bool
 	finished    bool
 	closed      bool
-	undelivered bool
+	ending      ending // once it is closed
 }
 
 // open passes the call to the broker of this process, which must be attached.
@@ -81,14 +81,14 @@ func (s *stream) drained() {
 	}
 }
 
-// close ends the call for the broker. undelivered means that the client may lack its responses.
-func (s *stream) close(undelivered bool) {
+// close ends the call for the broker.
+func (s *stream) close(e ending) {
 	if s.closed {
 		return
 	}
 	s.Charge(-s.charged)
 	s.closed = true
-	s.undelivered = undelivered
+	s.ending = e
 	delete(s.conn.streams, s.id)
 	if s.handler != nil {
 		s.handler.Closed()
@@ -107,7 +107,9 @@ func (s *stream) ID() uint32                     { return s.id }
 func (s *stream) Path() string                   { return s.head.texts[0] }
 func (s *stream) Timeout() (time.Duration, bool) { return s.head.timeout, s.head.timeout > 0 }
 func (s *stream) IsDone() bool                   { return s.finished || s.closed || s.conn.net.Closed() }
-func (s *stream) Undelivered() bool              { return s.undelivered }
+func (s *stream) Undelivered() bool              { return s.ending.undelivered }
+func (s *stream) Receipt() uint32                { return s.ending.receipt }
+func (s *stream) WasAborted() bool               { return s.ending.aborted }
 
 func (s *stream) Header(name string) string { return s.head.header(name) }
 
@@ -170,7 +172,7 @@ func (s *stream) Finish(code h2.Code, text string) {
 	}
 	s.conn.inbound.finish(s.id, code, text)
 	if !awaitsDelivery(grpc.KindOf(s.Path())) {
-		s.close(false)
+		s.close(ending{})
 	}
 }
 

@@ -230,19 +230,22 @@ func (c *call) interrupt() {
 // hot: 0 allocs.
 func (c *call) Closed() {
 	undelivered := c.stream.Undelivered()
+	receipt := c.stream.Receipt()
+	aborted := c.stream.WasAborted()
 	c.stream = nil
 	if c.timer != nil {
 		c.timer.Stop()
 	}
 	if c.telemetry != nil {
 		c.telemetry.close(c.session)
+		c.session.telemetryEnded(aborted, c.conn.front.Net.Closed())
 	}
 	if c.session != nil {
 		c.session.leave(c.ref())
 	}
 	isFree := !c.pinned && !c.escaped
 	if c.receiver != nil {
-		c.receiver.closed(undelivered)
+		c.receiver.closed(undelivered, receipt)
 	}
 	if isFree {
 		c.recycle()

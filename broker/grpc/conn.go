@@ -23,6 +23,8 @@ type loopState struct {
 	verifier  acl.Verifier
 	durations map[outcome]*stats.Histogram
 
+	unprovable receipts // of the calls that have come through a proxy; see receiver.awaitReceipt
+
 	spareCalls     spares[call]
 	spareReceivers spares[receiver]
 
@@ -99,11 +101,17 @@ type conn struct {
 	awaitsTurn  linked.List[*receiver]
 	passingTurn bool
 
+	receipts receipts
+
 	waiting account.Part // of Server.waiting
 }
 
 func (s *Server) open(front *frontend.Conn) frontend.Handler {
-	return &conn{server: s, loop: s.loops[front.Loop.Index], front: front, waiting: account.Part{Of: s.waiting}}
+	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front, waiting: account.Part{Of: s.waiting}}
+	c.receipts = receipts{server: s, loop: front.Loop, conn: c}
+	c.loop.unprovable.server = s
+	c.loop.unprovable.loop = front.Loop
+	return c
 }
 
 // remote returns the client's address, which a PROXY header may have named. With access control,
@@ -133,10 +141,21 @@ func (c *conn) find(id uint32) *call {
 	return found
 }
 
-// These implement frontend.Handler. Each call is told for itself, and all polls are pops.
-func (*conn) Drained()  {}
-func (*conn) Closed()   {}
-func (*conn) EndPolls() {}
+// Drained implements frontend.Handler. Each call is told for itself.
+func (*conn) Drained() {}
+
+// Closed implements frontend.Handler.
+func (c *conn) Closed() { c.receipts.close() }
+
+// EndPolls implements frontend.Handler. All polls are pops. The broker may be about to stop, so it
+// asks now what the client has read.
+func (c *conn) EndPolls() {
+	c.receipts.review(0)
+	c.loop.unprovable.review(0)
+}
+
+// Cancelled implements frontend.CallHandler.
+func (c *conn) Cancelled(receipt uint32) { c.receipts.cancel(receipt) }
 
 // Accept implements frontend.CallHandler.
 //

@@ -142,23 +142,26 @@ func (r *receiver) drained() {
 	}
 }
 
-// closed ends the pop, and makes the messages that did not reach the consumer visible again. SDKs
-// drop all messages of a stream that fails.
+// closed ends the pop, and makes the messages that were not written visible again. SDKs drop all
+// messages of a stream that fails. The others await their receipt.
 //
-// hot: 0 allocs if they did.
-func (r *receiver) closed(undelivered bool) {
+// hot: 0 allocs if all were written.
+func (r *receiver) closed(undelivered bool, receipt uint32) {
 	if r.call.pinned {
 		r.pop.Cancel() // Respond does the rest
 		return
 	}
-	lost := r.handles[r.sent:]
+	written := r.sent
 	if undelivered || !r.call.succeeded {
-		lost = r.handles
+		written = 0
 	}
-	if len(lost) > 0 {
+	if written > 0 {
+		r.awaitReceipt(r.handles[:written], receipt)
+	}
+	if lost := r.handles[written:]; len(lost) > 0 {
 		r.handles = nil // GiveBackHandles keeps them
 		r.sent = 0
-		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost)
+		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost, pop.Unsent)
 	}
 	if !r.encoding {
 		r.pop.Result.Release()

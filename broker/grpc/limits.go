@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -60,12 +61,31 @@ func limitsFor(m budget.Memory, bodyBytesMax int) limits {
 	}
 }
 
+// Receipts.
+const (
+	// receiptDelay is how long a delivery may wait for its ack before the client is pinged. Reviews
+	// run at multiples of it, so that the connections of a loop share one wake-up.
+	receiptDelay message.Millis = 50
+	// receiptTimeout is how long a client may take to read a response and answer a ping. The calls
+	// of the SDKs have timed out by then.
+	receiptTimeout message.Millis = 30_000
+	// receiptPoll is the time between reviews while a ping is unanswered.
+	receiptPoll message.Millis = 1000
+	// deadlineSlack is how long after the deadline of a call a ping still proves that it succeeded.
+	deadlineSlack = time.Second
+	// unconfirmedMax is the number of unconfirmed messages at which a connection gets no more.
+	unconfirmedMax = 8192
+	// proxyDelayMax is how long a proxy may take to report that a connection has broken.
+	proxyDelayMax = 10 * time.Second
+)
+
 // Sessions.
 const (
 	clientIDBytesMax = 1024
-	// sessionExpiry is how long a session outlives its last call. With the ping times, it releases
-	// the messages of a vanished client within two minutes.
-	sessionExpiry = 45 * time.Second
+	// sessionExpiry is how long a session outlives its last call. With the ping times and
+	// scanInterval, it releases the messages of a vanished client within 100 s. The SDKs send a
+	// heartbeat every 10 to 30 s.
+	sessionExpiry = 35 * time.Second
 	// registerInterval is how often a live session renews its entry in the client registry.
 	registerInterval = 20 * time.Second
 	scanInterval     = 5 * time.Second

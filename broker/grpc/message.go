@@ -176,6 +176,8 @@ func (p *storedProperties) note(name, value []byte) (isUser bool) {
 		p.deliver = parseMillis(value)
 	case message.PropertyTimerOutMs:
 		p.due = parseMillis(value)
+	case message.PropertyPopReturns:
+		return false
 	}
 	return !reserved[string(name)]
 }

@@ -230,7 +230,7 @@ func (r *receiver) Ready() bool {
 	switch {
 	case c.isDone() || c.stream.IsBackedUp(): // call.Closed or call.Drained follows
 		return false
-	case conn.turns >= conn.server.limits.deliveries:
+	case !conn.hasTurnLeft():
 		conn.awaitsTurn.PushBack(&r.element)
 		return false
 	}
@@ -252,17 +252,26 @@ func (r *receiver) returnTurn() {
 		r.hasTurn = false
 		conn.turns--
 	}
+	conn.passTurns()
+}
+
+func (c *conn) hasTurnLeft() bool {
+	return c.turns < c.server.limits.deliveries && len(c.receipts.handles) < unconfirmedMax
+}
+
+// hot: 0 allocs.
+func (c *conn) passTurns() {
 	// Most of those return their turn at once, and there may be thousands.
-	if conn.passingTurn {
+	if c.passingTurn {
 		return
 	}
-	conn.passingTurn = true
-	for conn.awaitsTurn.Len() > 0 && conn.turns < conn.server.limits.deliveries {
-		next := conn.awaitsTurn.Front().Value
+	c.passingTurn = true
+	for c.awaitsTurn.Len() > 0 && c.hasTurnLeft() {
+		next := c.awaitsTurn.Front().Value
 		next.element.Remove()
 		next.pop.Resume()
 	}
-	conn.passingTurn = false
+	c.passingTurn = false
 }
 
 // Respond implements frontend.Consumer.

@@ -8,6 +8,7 @@
 //	access.go      what each method needs, authentication and authorization
 //	send.go        sends and recalls, with the rules in validate.go; transaction.go ends transactions
 //	receive.go     receives; deliver.go writes their messages, and ack.go settles them
+//	receipts.go    finds out whether the client has read them
 //	lite.go        subscriptions to lite topics
 //	session.go     clients by id, and their entries in the client registry
 //	telemetry.go   the exchange of settings; commands.go has the server's requests

@@ -14,6 +14,7 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
+	"peregrine/broker/pop"
 	"peregrine/internal/account"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
@@ -24,19 +25,22 @@ import (
 // load balancer can spread them. It lives while it has a running call and for sessionExpiry after
 // the last, and it owns the messages that are renewed for it. It implements clients.Peer.
 type session struct {
-	server  *Server
-	key     sessionKey
-	client  clients.Client // constant
-	started time.Time
-	ended   atomic.Bool
-	revoked atomic.Bool              // that is why it has ended
-	judged  atomic.Pointer[acl.User] // see endIfRevoked
+	server    *Server
+	key       sessionKey
+	client    clients.Client // constant
+	recipient pop.Recipient  // constant
+	proxied   atomic.Bool    // it has had a renewed delivery that no ping could confirm
+	started   time.Time
+	ended     atomic.Bool
+	revoked   atomic.Bool              // that is why it has ended
+	judged    atomic.Pointer[acl.User] // see endIfRevoked
 
 	// Guarded by sessionTable.mu.
-	calls    map[callRef]struct{} // the running ones
-	crowded  bool                 // calls has been large, and a map does not shrink
-	lastCall time.Time
-	item     account.Item[*session]
+	calls     map[callRef]struct{} // the running ones
+	crowded   bool                 // calls has been large, and a map does not shrink
+	lastCall  time.Time
+	lastHeard time.Time // the start of the latest call; zero once scanSessions has acted on it
+	item      account.Item[*session]
 
 	// registering orders the changes to the client registry. It is taken before mu.
 	registering sync.Mutex
@@ -50,6 +54,8 @@ type session struct {
 	requestTimeout time.Duration
 	telemetry      linked.List[*telemetry] // oldest first; there is one through each node that it uses
 	pending        map[string]*pendingCall
+	doubtWithin    time.Duration // see doubt; 0 if nothing is to be done
+	doubting       bool
 }
 
 // sessionKey identifies a session. It includes the user, so that one user cannot end or take over
@@ -92,6 +98,7 @@ func (t *sessionTable) rejoin(c *call) *session {
 	found := t.byID[c.sessionKey()]
 	if found != nil {
 		found.calls[c.ref()] = struct{}{}
+		found.lastHeard = c.began
 	}
 	return found
 }
@@ -104,7 +111,8 @@ func (s *Server) enter(c *call) *session {
 	var dropped *session
 	t.mu.Lock()
 	found := t.byID[key]
-	if found == nil {
+	isNew := found == nil
+	if isNew {
 		owner := c.access.Account().Class()
 		dropped = t.makeRoom(owner)
 		found = s.newSession(c)
@@ -113,9 +121,13 @@ func (s *Server) enter(c *call) *session {
 		t.ranking.Add(owner, &found.item)
 	}
 	found.calls[c.ref()] = struct{}{}
+	found.lastHeard = c.began
 	t.mu.Unlock()
 	if dropped != nil {
-		dropped.end()
+		dropped.end(pop.Declined)
+	}
+	if isNew {
+		found.adopt()
 	}
 	return found
 }
@@ -149,12 +161,21 @@ func (t *sessionTable) makeRoom(newcomer account.ID) (dropped *session) {
 func (s *Server) newSession(c *call) *session {
 	created := &session{server: s, key: c.sessionKey(), started: time.Now(), requestTimeout: requestTimeoutDefault,
 		access: c.copyAccess(), calls: map[callRef]struct{}{}}
+	created.recipient = s.Pop.RecipientOf(created.key.user, created.key.clientID)
 	if c.access != nil {
 		created.judged.Store(c.access.User())
 	}
 	created.client = clients.Client{Conn: clients.NewConnID(), Peer: created, Remote: c.conn.remote(), ID: c.clientID,
 		Language: languageOf(c.language), Version: wire.Version, SDK: sdkVersion(c.version)}
 	return created
+}
+
+// adopt renews the messages that the client had before a restart of the broker.
+func (c *session) adopt() {
+	c.server.Pop.Adopt(c.recipient, c.client.Conn)
+	if c.isOver() { // its release may have come first
+		c.server.Pop.Release(c.client.Conn, pop.Declined)
+	}
 }
 
 // hot: 0 allocs, one lock.
@@ -174,14 +195,14 @@ func (c *session) leave(ref callRef) {
 // isOver reports whether the session's calls must end.
 func (c *session) isOver() bool { return c.ended.Load() }
 
-// interruptCalls ends the session's polls and streams, once isOver.
-func (c *session) interruptCalls() {
+// eachCall runs f on the loop of each running call.
+func (c *session) eachCall(f func(*call)) {
 	t := &c.server.sessions
 	t.mu.Lock()
 	refs := slices.Collect(maps.Keys(c.calls))
 	t.mu.Unlock()
 	for _, ref := range refs {
-		ref.post((*call).interrupt)
+		ref.post(f)
 	}
 }
 
@@ -213,7 +234,7 @@ func languageOf(name string) wire.Language {
 }
 
 // end removes the session, ends its polls and streams, and makes its messages visible again.
-func (c *session) end() {
+func (c *session) end(why pop.Cause) {
 	t := &c.server.sessions
 	t.mu.Lock()
 	if t.byID[c.key] == c {
@@ -221,17 +242,17 @@ func (c *session) end() {
 	}
 	t.mu.Unlock()
 	c.ended.Store(true)
-	c.interruptCalls()
+	c.eachCall((*call).interrupt)
 	c.registering.Lock()
 	c.server.Clients.ConnClosed(c.client.Conn)
 	c.registering.Unlock()
-	c.server.Pop.Release(c.client.Conn)
+	c.server.Pop.Release(c.client.Conn, why)
 }
 
 // Close implements clients.Peer. The registry may call it from within register.
 func (c *session) Close(reason string) {
 	c.server.Logger.Warn("ending a gRPC session", "client", c.client.ID, "remote", c.client.Remote, "reason", reason)
-	go c.end()
+	go c.end(pop.Declined)
 }
 
 // ConsumersChanged implements clients.Peer. POP consumers do not rebalance.
@@ -311,13 +332,20 @@ func (s *Server) scanSessions() {
 			if expired && s.sessions.byID[c.key] == c { // so that no call enters it before it ends
 				s.sessions.remove(c)
 			}
+			isSilent := !c.lastHeard.IsZero() && time.Since(c.lastHeard) > sessionExpiry
+			if isSilent {
+				c.lastHeard = time.Time{}
+			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()
 			due := time.Since(c.registered) >= registerInterval
 			c.mu.Unlock()
 			if expired {
-				c.end()
+				c.end(pop.Abandoned)
 				continue
+			}
+			if isSilent && c.proxied.Load() { // only the proxy keeps its Telemetry stream open
+				c.doubt(sessionExpiry + scanInterval + proxyDelayMax)
 			}
 			if due {
 				c.register(func() {})
@@ -348,14 +376,15 @@ func (c *session) endIfRevoked() {
 	user := access.CurrentUser()
 	if user == nil || consumer != nil && !access.MayConsume(acl.Group([]byte(consumer.GroupName))) {
 		c.revoked.Store(true)
-		c.end()
+		c.end(pop.Declined)
 		return
 	}
 
 	// Each change is acted on once, because finding a session's messages takes time in proportion
 	// to all sessions.
 	if consumer != nil && c.judged.Swap(user) != user {
-		c.server.Pop.ReleaseTopics(c.client.Conn, func(topic string) bool { return !access.MayConsume(acl.Topic([]byte(topic))) })
+		isDenied := func(topic string) bool { return !access.MayConsume(acl.Topic([]byte(topic))) }
+		c.server.Pop.ReleaseTopics(c.client.Conn, pop.Declined, isDenied)
 	}
 }
 
@@ -427,7 +456,7 @@ func (s *Server) consumerOf(group *pb.Resource, kind pb.ClientType) (*wire.Consu
 // notifyClientTermination ends the caller's session.
 func (s *Server) notifyClientTermination(from *call, _ *pb.NotifyClientTerminationRequest) (proto.Message, error) {
 	if c := s.sessions.find(from.sessionKey()); c != nil {
-		c.end()
+		c.end(pop.Declined)
 	}
 	return &pb.NotifyClientTerminationResponse{Status: statusOK}, nil
 }

@@ -118,7 +118,13 @@ func (c *call) attachTelemetry() {
 	c.session.mu.Lock()
 	c.telemetry.element.Value = c.telemetry
 	c.session.telemetry.PushBack(&c.telemetry.element)
+	isSecond := c.session.telemetry.Len() > 1
 	c.session.mu.Unlock()
+
+	// The client may have given up a connection that its proxy still takes for alive.
+	if isSecond && c.session.proxied.Load() {
+		c.session.doubt(sessionExpiry + scanInterval + proxyDelayMax)
+	}
 	c.stream.Resume()
 }
 

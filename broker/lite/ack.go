@@ -34,6 +34,15 @@ type delivery struct {
 	suspended bool // it does not count as an attempt
 	changed   bool // its client has chosen a new time
 	renewed   bool // it stays invisible while its client is there
+	excuse    pop.Excuse
+}
+
+// giveBack ends the renewal of d. The caller must call expire.
+func (d *delivery) giveBack(now message.Millis, why pop.Cause) {
+	d.due = min(d.due, now+why.Wait())
+	d.renewed = false
+	d.suspended = why != pop.Abandoned
+	d.excuse.Set(why.IsExcuse())
 }
 
 func (d delivery) isPending() bool { return !d.acked && d.due != 0 }
@@ -55,7 +64,7 @@ func (list deliveries) historyOf(offset message.QueueOffset) pop.History {
 	switch {
 	case d == nil:
 		return pop.History{}
-	case d.suspended:
+	case d.suspended && !d.excuse.IsUsedUp():
 		return pop.History{Count: d.repeats, Acked: d.wasAcked}
 	}
 	return pop.History{Count: d.repeats + 1, Acked: d.wasAcked}
@@ -124,21 +133,31 @@ func (ch *channel) expire() {
 	ch.settle()
 }
 
-// endRenewal limits the deliveries that are renewed for m. A member that stays may still be working
-// on them, and gets one more invisible time.
-func (ch *channel) endRenewal(m *member, stays bool) {
+// endRenewal limits the deliveries that are renewed for m, which no longer subscribes to ch. It may
+// still be working on them, and gets one more invisible time.
+func (ch *channel) endRenewal(m *member) {
 	if ch.batch == nil || ch.batch.holder != m {
 		return
 	}
 	for i := range ch.batch.deliveries {
-		d := &ch.batch.deliveries[i]
-		if d.renewed && stays {
+		if d := &ch.batch.deliveries[i]; d.renewed {
 			d.due = min(d.due, ch.group.s.o.Store.Now()+d.invisible)
-		} else if d.renewed {
-			d.due = 0
 		}
 	}
 	ch.expire()
+}
+
+// giveBack returns the deliveries that are renewed for m and were popped at or after since.
+func (m *member) giveBack(since message.Millis, why pop.Cause) {
+	now := m.group.s.o.Store.Now()
+	for ch := range m.working {
+		for i := range ch.batch.deliveries {
+			if d := &ch.batch.deliveries[i]; d.renewed && d.isPending() && d.popTime >= since {
+				d.giveBack(now, why)
+			}
+		}
+		ch.expire()
+	}
 }
 
 // takeBack makes the batches of a pop visible, uncounted. A client that has lost the response sends
@@ -251,6 +270,7 @@ func (s *Service) ChangeInvisible(group, parent string, h pop.Handle, invisible 
 			other.suspended = suspend
 			other.changed = true
 			other.renewed = false
+			other.excuse.Set(false)
 		}
 	}
 	ch.expire()
@@ -268,12 +288,32 @@ func (s *Service) Locate(group, parent string, h pop.Handle) (*store.Queue, int3
 	return s.o.Light.View(s.o.Light.RangeOf(ch.queue)), d.repeats, ch.batch.holder.Account, nil
 }
 
+// GiveBack implements pop.Lite.
+func (s *Service) GiveBack(group, parent string, h pop.Handle, why pop.Cause) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ch, d, isCurrent := s.lookup(group, parent, h); isCurrent && !d.acked {
+		d.giveBack(s.o.Store.Now(), why)
+		ch.expire()
+	}
+}
+
+// Doubt implements pop.Lite.
+func (s *Service) Doubt(session clients.ConnID, since message.Millis) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for m := range s.sessions[session] {
+		m.giveBack(since, pop.Unconfirmed)
+	}
+}
+
 // Release implements pop.Lite. The members of a session leave, if their parent matches.
-func (s *Service) Release(session clients.ConnID, match func(parent string) bool) {
+func (s *Service) Release(session clients.ConnID, why pop.Cause, match func(parent string) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for m := range s.sessions[session] {
 		if match(m.group.parent.Name()) {
+			m.giveBack(0, why)
 			m.leave()
 		}
 	}

@@ -173,6 +173,10 @@ func (p *search) deliver(ch *channel, taken []pop.Message, earlier deliveries) {
 		history := earlier.historyOf(h.Offset)
 		d := delivery{offset: h.Offset, popTime: h.PopTime, invisible: h.Invisible, due: now + h.Invisible,
 			repeats: history.Count, wasAcked: history.Acked, renewed: p.r.Owner != 0}
+		if last := earlier.find(h.Offset); last != nil {
+			d.excuse = last.excuse
+			d.excuse.Set(false)
+		}
 		if d.renewed {
 			d.due = max(d.due, now+message.Millis(p.o.Config.Get().RenewMaxTimeMillis))
 		}

@@ -205,9 +205,7 @@ func (m *member) isGone() bool { return m.group.members[m.Client] != m }
 func (m *member) leave() {
 	g := m.group
 	s := g.s
-	for ch := range m.working {
-		ch.endRenewal(m, false)
-	}
+	m.giveBack(0, pop.Abandoned)
 	for queue := range m.subscriptions {
 		m.unsubscribe(queue)
 	}
@@ -266,7 +264,7 @@ func (sub *subscription) detach() {
 	ch := sub.ready.Value
 	sub.ready.Remove()
 	sub.ready.Value = nil
-	ch.endRenewal(sub.member, true)
+	ch.endRenewal(sub.member)
 	ch.forgetIfUnused()
 }
 

@@ -3,7 +3,6 @@ package pop
 import (
 	"time"
 
-	"peregrine/broker/clients"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -234,42 +233,4 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		// As for a retry, the ack follows the copy, so a crash between them loses nothing.
 		return sub.commit(d.queue.entry(opAck, d.offset))
 	})
-}
-
-// Release ends the renewal of owner's messages and makes them visible at once. Cancel
-// its pops first.
-func (s *Service) Release(owner clients.ConnID) {
-	s.ReleaseTopics(owner, func(string) bool { return true })
-}
-
-// ReleaseTopics is Release for the topics that match. match must not call the Service.
-func (s *Service) ReleaseTopics(owner clients.ConnID, match func(topic string) bool) {
-	if s.lite != nil {
-		s.lite.Release(owner, match)
-	}
-	for _, sub := range s.registry.ownedBy(owner) {
-		if match(sub.topic) {
-			sub.visit(func(sub *subscription) { sub.release(owner, s.o.Store.Now()) })
-		}
-	}
-}
-
-func (sub *subscription) release(owner clients.ConnID, now message.Millis) {
-	// Making the deliveries due is enough: the alarm then retries them like any others.
-	var entries []entry
-	for _, d := range sub.timeouts {
-		if d.owner == owner {
-			e := d.entry(d.lease)
-			e.due = now
-			e.flags = e.flags&^flagRenewed | flagChanged
-			entries = append(entries, e)
-		}
-	}
-
-	// The connection is gone and cannot try again, so the change applies even if it is not logged.
-	// That is safe, because a restart also ends the renewal.
-	if err := sub.commit(entries...); err != nil {
-		sub.applyAll(entries)
-		sub.settle()
-	}
 }

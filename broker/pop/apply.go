@@ -24,6 +24,10 @@ func (sub *subscription) apply(e *entry) {
 		sub.forget()
 		return
 	}
+	if e.op == opConfirm {
+		sub.applyConfirm(e)
+		return
+	}
 	q := sub.queue(e.retry, e.id)
 	if q == nil {
 		q = sub.addQueue(e.retry, e.id)
@@ -94,6 +98,8 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 
 	sub.unwatch(d)
 	d.lease = e.lease
+	d.recipient = 0
+	d.Excuse.Set(e.excused)
 	if d.is(flagAcked) {
 		return // from a snapshot or a takeover; it only waits for the earlier ones of its batch
 	}
@@ -109,7 +115,7 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 // unwatch takes d from the timeouts and from its owner.
 func (sub *subscription) unwatch(d *delivery) {
 	if d.index >= 0 {
-		heap.Remove(&sub.timeouts, d.index)
+		heap.Remove(&sub.timeouts, int(d.index))
 	}
 	if d.owner != 0 && count(&sub.owned, d.owner, -1) == 0 {
 		sub.s.registry.removeOwner(d.owner, sub)

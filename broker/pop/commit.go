@@ -58,10 +58,24 @@ func (sub *subscription) commit(entries ...entry) *wire.Error {
 			return rejectionOf(err)
 		}
 
-		sub.unlogged = err != nil
 		sub.applyAll(part)
+		if err != nil {
+			sub.noteUnlogged()
+		} else {
+			sub.unlogged = false
+			sub.missesAcks = false
+		}
 	}
 	return nil
+}
+
+// force is commit for a change that no client would repeat, so it applies even if it is not logged.
+func (sub *subscription) force(entries []entry) {
+	if err := sub.commit(entries...); err != nil {
+		sub.applyAll(entries)
+		sub.noteUnlogged()
+		sub.settle()
+	}
 }
 
 // log appends one record. It does not wait for a sync, because losing the end of the log only
@@ -73,8 +87,9 @@ func (sub *subscription) log(entries []entry) error {
 	w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
 		BornHost: sub.s.o.Host}}
 
-	// A slave has only the log. Without a drop, it would bring a deleted group back.
-	w.record[0].Urgent = len(entries) > 0 && entries[0].op == opDrop
+	// A slave has only the log. Without a drop, it would bring a deleted group back. See
+	// noteUnlogged for the other entry.
+	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0] == acksMissing)
 	return sub.append(w.record[:])
 }
 

@@ -21,6 +21,9 @@ const (
 	opAck                   // end the delivery of offset
 	opAttempt               // set the attempt id of the queue's ordered batch
 	opDrop                  // forget the subscription
+	// opConfirm says that a client has the delivery of offset; see receipts.go. It is stored as an
+	// opSkip with the Recipient in place of the pop time, which has no effect in release 0.1.0.
+	opConfirm
 )
 
 // flags describe a delivery. The values are stored.
@@ -45,12 +48,13 @@ type lease struct {
 
 // entry is one change to a subscription.
 type entry struct {
-	op     op
-	retry  uint8
-	id     message.QueueID
-	offset message.QueueOffset
-	lease                 // of opDeliver
-	owner  clients.ConnID // of opDeliver; not stored
+	op      op
+	retry   uint8
+	id      message.QueueID
+	offset  message.QueueOffset
+	lease                  // of opDeliver
+	owner   clients.ConnID // of opDeliver; not stored
+	excused bool           // of opDeliver; not stored
 	// attempt belongs to opAttempt.
 	attempt string
 }
@@ -77,7 +81,11 @@ func appendRecord(dst []byte, key subKey, entries []entry) []byte {
 	var previous fields
 	for i := range entries {
 		e := &entries[i]
-		dst = append(dst, byte(e.op), 0)
+		kind := e.op
+		if kind == opConfirm {
+			kind = opSkip
+		}
+		dst = append(dst, byte(kind), 0)
 		mask := len(dst) - 1
 		current := e.fields()
 		for bit, value := range current {
@@ -121,6 +129,9 @@ func parseRecord(data []byte, entries []entry) (subKey, []entry, error) {
 			repeats: int32(f[6]), flags: flags(f[7])}}
 		if kind == opAttempt {
 			e.attempt = string(r.bytes())
+		}
+		if kind == opSkip && e.popTime != 0 {
+			e.op = opConfirm
 		}
 		entries = append(entries, e)
 		f[2]++ // the offset, as in appendRecord

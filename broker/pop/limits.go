@@ -22,6 +22,17 @@ const (
 	// ownedMax is how many messages of one topic an owner may keep.
 	ownedMax = 1 << 16
 
+	// excusesMax is how often a message may return without a counted attempt although its consumer
+	// may have seen it.
+	excusesMax = 8
+	// doubtWait is the time in which a client that may have a message can still acknowledge it. The
+	// SDKs connect again after a second.
+	doubtWait message.Millis = 3000
+	// After a restart, a renewed delivery waits recipientWait for the client that is known to have
+	// it, and unconfirmedWait if none is.
+	recipientWait   message.Millis = 90_000
+	unconfirmedWait message.Millis = 10_000
+
 	// resultBytesMax bounds the records of a pop or of one round of retries. The first is exempt.
 	resultBytesMax = 1 << 20
 	// pooledBytesMax is the largest buffer that is reused.
@@ -43,7 +54,7 @@ const (
 	// Estimates of memory. A held pop includes the front end's entry.
 	subscriptionBytes = 2048
 	queueBytes        = 160
-	deliveryBytes     = 112
+	deliveryBytes     = 128
 	heldBytes         = 1 << 10
 
 	// supersededMax is the size of each generation of Service.superseded.

@@ -41,7 +41,8 @@ type Request struct {
 	// letter queue instead of delivering it. It does not apply to dead letter topics.
 	AttemptsMax int32
 	// Owner, if not 0, keeps the messages invisible, under their first handles, until they are
-	// acknowledged, changed or released, for at most three hours (auto-renew).
+	// acknowledged, changed or released, for at most three hours (auto-renew). The front end must
+	// then call Confirm or GiveBack.
 	Owner clients.ConnID
 	// Client, if not 0, limits one connection's share of the held pops. The default is Owner.
 	Client clients.ConnID
@@ -156,6 +157,8 @@ type Service struct {
 	heldCounts tenantShares // of maxPopPollingSize
 	results    resultBudget
 	superseded recentSet
+	orphans    orphans
+	boot       string // see RecipientOf
 	scratches  *sync.Pool
 	copiers    *account.Semaphore // bounds the memory for copying messages outside pops
 
@@ -177,6 +180,7 @@ type counters struct {
 // Open reads messageRequestMode.json. Call Recover before anything else.
 func Open(o Options) (*Service, error) {
 	s := &Service{o: o, registry: newRegistry(), scratches: newScratches(), copiers: account.NewSemaphore(copiersMax)}
+	s.boot = store.BootID(o.FS)
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.state.shares.Limit = o.BytesMax

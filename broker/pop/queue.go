@@ -16,7 +16,10 @@ type delivery struct {
 	queue  *queue // nil once the delivery has ended
 	offset message.QueueOffset
 	owner  clients.ConnID
-	index  int // in subscription.timeouts, or -1
+	// recipient is the client that is known to have this renewed delivery, or 0.
+	recipient Recipient
+	index     int32 // in subscription.timeouts, or -1
+	Excuse
 }
 
 func (d *delivery) is(f flags) bool { return d.flags&f != 0 }
@@ -159,13 +162,13 @@ func (h timeouts) Less(i, j int) bool {
 
 func (h timeouts) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].index = i
-	h[j].index = j
+	h[i].index = int32(i)
+	h[j].index = int32(j)
 }
 
 func (h *timeouts) Push(x any) {
 	d := x.(*delivery)
-	d.index = len(*h)
+	d.index = int32(len(*h))
 	*h = append(*h, d)
 }
 

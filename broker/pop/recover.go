@@ -25,12 +25,12 @@ func (s *Service) Recover() error {
 	if err != nil {
 		return err
 	}
-	t, _, err := s.replay(f, s.dispatchedEnd())
+	t, complete, err := s.replay(f, s.dispatchedEnd())
 	if err != nil {
 		return err
 	}
 	now := s.o.Store.Now()
-	s.each(func(sub *subscription) { sub.resume(t, now) })
+	s.each(func(sub *subscription) { sub.resume(t, now, complete && s.hasAllAcks()) })
 	imported, err := s.takeOver(now)
 	if err != nil {
 		return fmt.Errorf("taking over the POP state of Apache RocketMQ: %w", err)
@@ -183,8 +183,8 @@ func (s *Service) firstHole(from message.PhyOffset) message.PhyOffset {
 }
 
 // resume fits a recovered subscription to the tables and the store, which are saved separately and
-// may be older or newer than it.
-func (sub *subscription) resume(t trust, now message.Millis) {
+// may be older or newer than it. hasAllAcks says that the log has lost none of its records.
+func (sub *subscription) resume(t trust, now message.Millis, hasAllAcks bool) {
 	o := &sub.s.o
 	if sub.s.config.Load().HasPolicies() {
 		sub.chargeTo(cmp.Or(o.Offsets.OwnerOf(sub.group, sub.topic), o.Groups.Find(sub.group).Owner()))
@@ -206,8 +206,9 @@ func (sub *subscription) resume(t trust, now message.Millis) {
 	sub.lastPop = now - activeFor
 	for q := range sub.eachQueue {
 		sub.resumeOffset(q, t)
-		sub.endRenewals(q, now)
+		sub.suspendRenewals(q, now, hasAllAcks && !sub.missesAcks)
 	}
+	sub.missesAcks = false
 }
 
 // resumeOffset decides between the position of q and the offset in consumerOffset.json.
@@ -235,17 +236,4 @@ func (sub *subscription) resumeOffset(q *queue, t trust) {
 		return
 	}
 	sub.apply(&e)
-}
-
-// endRenewals limits the renewed deliveries of q to one more invisible time. An owner may still be
-// working on its messages, but its connection is gone, so no Release would ever come for them.
-func (sub *subscription) endRenewals(q *queue, now message.Millis) {
-	for d := range q.each {
-		if d.is(flagRenewed) {
-			e := d.entry(d.lease)
-			e.due = min(e.due, now+e.invisible)
-			e.flags &^= flagRenewed
-			sub.apply(&e)
-		}
-	}
 }

@@ -206,7 +206,7 @@ func (sub *subscription) retryQueues() int32 {
 // retryTopic returns the topic for a retry of v, creating it if needed.
 func (sub *subscription) retryTopic(v *message.View, queues int32) (*topics.Topic, *wire.Error) {
 	// A copy that has no room for the name of its group must not share a topic with other tenants.
-	isUnmarked := len(v.Properties)+len(sub.group)+retryMarksBytes > message.PropertiesBytesMax
+	isUnmarked := !sub.hasRoomForMarks(v)
 	name := sub.names[1]
 	if c := sub.s.config.Load(); c.EnableRetryTopicV2 || isUnmarked && c.HasPolicies() {
 		name = sub.names[2]
@@ -239,10 +239,28 @@ func (sub *subscription) retryOf(d *delivery, v *message.View, target *topics.To
 
 	// The count travels in the copy, since the delivery that knows it is about to end.
 	times := addCounts(v.ReconsumeTimes, d.repeats)
-	if !d.is(flagSuspended) {
+	if d.countsAsAttempt() || d.IsSet() && !sub.excuseCopy(d, v, &p) {
 		times = addCounts(times, 1)
 	}
 	return copyOf(v, &p, target, times)
+}
+
+// excuseCopy counts an Excuse in the properties of a copy, and reports whether the message had one
+// left.
+func (sub *subscription) excuseCopy(d *delivery, v *message.View, p *message.PropertyMap) bool {
+	var used uint64
+	if d.queue.retry != 0 { // anywhere else the property is from a producer
+		used, _ = strconv.ParseUint(string(p.Get(message.PropertyPopReturns)), 10, 8)
+	}
+	if used >= excusesMax || !sub.hasRoomForMarks(v) {
+		return false
+	}
+	p.Set([]byte(message.PropertyPopReturns), strconv.AppendUint(nil, used+1, 10))
+	return true
+}
+
+func (sub *subscription) hasRoomForMarks(v *message.View) bool {
+	return len(v.Properties)+len(sub.group)+retryMarksBytes <= message.PropertiesBytesMax
 }
 
 // copyOf addresses v to queue 0 of a topic, with the properties p if they fit.
@@ -282,6 +300,7 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	// As after a send-back, the dead letter names the topic and the id that it first had.
 	var p message.PropertyMap
 	p.Parse(v.Properties)
+	p.Delete(message.PropertyPopReturns) // a redrive starts afresh
 	if p.Get(message.PropertyRetryTopic) == nil {
 		p.Set([]byte(message.PropertyRetryTopic), sub.names[0])
 	} else if s.config.Load().HasPolicies() {

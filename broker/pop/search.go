@@ -447,10 +447,17 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 
 	before := len(p.w.entries)
 	batch := q.batch()
+	results := len(p.res.Messages)
 	for ; len(batch) > 0 && !p.done(); batch = batch[1:] {
 		d := batch[0]
+
+		// An acknowledged message is repeated only to follow an earlier one. If those have all
+		// become dead letters, their acks end it too.
+		if d.is(flagAcked) && len(p.res.Messages) == results {
+			continue
+		}
 		repeats := d.repeats
-		if counted && !d.is(flagSuspended) {
+		if counted && d.countsAsAttempt() {
 			repeats++
 		}
 
@@ -484,8 +491,8 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 	for _, d := range batch {
 		e := d.entry(d.lease)
 		e.due = min(e.due, p.now)
-		e.flags &^= flagAcked | flagRenewed
-		if !counted {
+		e.flags &^= flagAcked | flagRenewed | flagSuspended
+		if !counted || !d.countsAsAttempt() {
 			e.flags |= flagSuspended
 		}
 		rest = append(rest, e)

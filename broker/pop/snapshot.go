@@ -188,6 +188,12 @@ func (sub *subscription) image(yield func(entry) bool) {
 			}
 		}
 
+		for d := range q.each {
+			if d.recipient != 0 && !yield(d.confirmation(d.recipient)) {
+				return
+			}
+		}
+
 		// Only now is it safe to pass the acknowledged messages after the last delivery.
 		if q.live > 0 && !yield(q.entry(opSkip, q.next)) {
 			return
@@ -235,6 +241,11 @@ func (f *snapshot) add(sub *subscription, position message.QueueOffset) {
 		f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
 		return nil
 	})
+
+	// Further acks will be missing too, unless this is the last snapshot of a run.
+	if sub.missesAcks && f.trust != trustAll {
+		f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, []entry{acksMissing})})
+	}
 }
 
 // save writes the snapshot once the log is durable up to the state in it. It requires file.mu.
@@ -268,6 +279,7 @@ func (s *Service) Persist() error {
 		return s.advanceSnapshot()
 	}
 
+	s.orphans.forgetIfLate(s.o.Store.Now())
 	s.forgetUnused(s.o.Store.Now())
 	if !s.file.changed.Load() {
 		return nil

@@ -32,19 +32,21 @@ type subscription struct {
 	dropped bool // it has left the registry; a request that still has the pointer looks it up again
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
-	provisional bool
-	warned      bool          // see warnIfUnordered
-	unlogged    bool          // the log lacks changes that were made by Recover or on a full disk
-	groupRef    *groups.Group // with topicRef, detects deletion and re-creation
-	topicRef    *topics.Topic
-	queues      [3][]*queue              // by Handle.Retry and id; an element may be nil
-	readable    [3]int32                 // how many of them are open for pops
-	timeouts    timeouts                 // the deliveries that can still expire
-	alarm       alarm                    // for the first of the timeouts
-	owned       map[clients.ConnID]int64 // number of renewed deliveries by owner
-	attempts    map[string]int64         // number of queues by attempt id
-	lastPop     message.Millis
-	stampMin    message.Millis // earliest pop time that repeats no handle
+	provisional  bool
+	warned       bool          // see warnIfUnordered
+	unlogged     bool          // the log lacks changes that were made by Recover or on a full disk
+	hasConfirmed bool          // some delivery has had a recipient
+	missesAcks   bool          // see noteUnlogged
+	groupRef     *groups.Group // with topicRef, detects deletion and re-creation
+	topicRef     *topics.Topic
+	queues       [3][]*queue              // by Handle.Retry and id; an element may be nil
+	readable     [3]int32                 // how many of them are open for pops
+	timeouts     timeouts                 // the deliveries that can still expire
+	alarm        alarm                    // for the first of the timeouts
+	owned        map[clients.ConnID]int64 // number of renewed deliveries by owner
+	attempts     map[string]int64         // number of queues by attempt id
+	lastPop      message.Millis
+	stampMin     message.Millis // earliest pop time that repeats no handle
 
 	// Work that apply leaves to settle.
 	touched []*queue

@@ -349,7 +349,7 @@ func (s *Service) takeOver(now message.Millis) (bool, error) {
 	}
 
 	// The saved offsets are Apache's, which are past the deliveries that were just added.
-	s.each(func(sub *subscription) { sub.resume(trustNone, now) })
+	s.each(func(sub *subscription) { sub.resume(trustNone, now, false) })
 	s.o.Logger.Info("took over unacknowledged POP messages from Apache RocketMQ", "messages", others, "orderedQueues", ordered)
 	return true, nil
 }

@@ -75,6 +75,10 @@ const (
 	KeySeparator                    byte = ' ' // between the keys in KEYS
 )
 
+// PropertyPopReturns counts, in a POP retry, the earlier deliveries that were no attempts although
+// a consumer may have seen them. Only peregrine knows it.
+const PropertyPopReturns = "POP_RETURNS"
+
 // PropertyRedrivenFrom holds the offset id of the dead letter that a message is a copy of. Only
 // "peregrine dlq redrive" sets it.
 const PropertyRedrivenFrom = "REDRIVEN_FROM"

@@ -17,6 +17,7 @@ const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 const (
 	pingKeepalive = "liveness"
 	pingGoAway    = "shutdown"
+	pingReceipt   = "rcpt" // and a counter of four bytes
 )
 
 // phase is the stage of a connection's life.
@@ -32,6 +33,10 @@ const (
 
 // Conn is the HTTP/2 state of a netio.Conn. Only its loop may use it.
 type Conn struct {
+	// Cancelled, if set, is called when the client resets a stream that has been closed here. It
+	// has then given up the call before it had read the end of the response.
+	Cancelled func(id uint32)
+
 	net     *netio.Conn
 	handler Handler
 	loop    *Loop
@@ -66,6 +71,10 @@ type Conn struct {
 	owesProbeAck   bool            // see receivePing
 	probe          [pingBytes]byte // its payload
 	sinceProbe     int             // bytes of DATA written since the client's last probe
+
+	pings      []func() // the callbacks of Ping that await their answers, oldest first
+	pingsEnded uint32   // the number of those before them
+	isOneByOne bool     // see Stream.Receipt
 
 	input, output account
 
@@ -150,6 +159,28 @@ func (c *Conn) Trust() {
 	c.trusted = true
 	if c.phase != phasePreface {
 		c.writeSettings()
+	}
+}
+
+// Ping calls answered when the peer has read all that has been written so far. Cancelled is called
+// before that for the calls that it had given up by then. answered is never called if the
+// connection ends first. The caller bounds the number of unanswered pings.
+func (c *Conn) Ping(answered func()) {
+	number := c.pingsEnded + uint32(len(c.pings))
+	c.pings = append(c.pings, answered)
+	var payload [pingBytes]byte
+	copy(payload[:], pingReceipt)
+	binary.BigEndian.PutUint32(payload[len(pingReceipt):], number)
+	c.writeFrame(framePing, 0, 0, payload[:])
+}
+
+// receivePingAck ends the ping with this number and those before it.
+func (c *Conn) receivePingAck(number uint32) {
+	for number-c.pingsEnded < uint32(len(c.pings)) {
+		answered := c.pings[0]
+		c.pings = slices.Delete(c.pings, 0, 1)
+		c.pingsEnded++
+		answered()
 	}
 }
 

@@ -189,9 +189,7 @@ func (c *Conn) receiveFrame(payload []byte) {
 			c.reset(f.id, errProtocol)
 		}
 	case frameReset:
-		if s := c.Stream(f.id); s != nil {
-			c.drop(s)
-		}
+		c.receiveReset(f.id, errorCode(binary.BigEndian.Uint32(payload)))
 	case frameSettings:
 		if f.flags&flagAck == 0 {
 			c.receiveSettings(payload)
@@ -203,8 +201,18 @@ func (c *Conn) receiveFrame(payload []byte) {
 	}
 }
 
+func (c *Conn) receiveReset(id uint32, code errorCode) {
+	if s := c.Stream(id); s != nil {
+		s.wasReset = true
+		c.drop(s)
+	} else if code != errNone && c.Cancelled != nil { // some clients close a complete call with errNone
+		c.Cancelled(id)
+	}
+}
+
 func (c *Conn) receiveSettings(payload []byte) {
 	window := c.peerWindow
+	hasNoTable := false
 	for ; len(payload) > 0; payload = payload[settingBytes:] {
 		id, value := binary.BigEndian.Uint16(payload), binary.BigEndian.Uint32(payload[2:])
 		switch {
@@ -218,7 +226,11 @@ func (c *Conn) receiveSettings(payload []byte) {
 			window = int64(value)
 		case id == settingTable && value < tableBytes:
 			c.owesEmptyTable = true
+			hasNoTable = value == 0
 		}
+	}
+	if c.phase == phaseSettings {
+		c.isOneByOne = hasNoTable && window == windowMax
 	}
 	c.phase = max(c.phase, phaseOpen)
 	c.setPeerWindow(window)
@@ -241,6 +253,8 @@ func (c *Conn) receivePing(payload []byte) {
 	case c.frame.flags&flagAck != 0:
 		if c.phase == phaseWarned && string(payload) == pingGoAway {
 			c.refuseNewStreams()
+		} else if string(payload[:len(pingReceipt)]) == pingReceipt {
+			c.receivePingAck(binary.BigEndian.Uint32(payload[len(pingReceipt):]))
 		}
 	case string(payload) == probeOfGo, string(payload) == probeOfJava:
 		c.writeProbeAck()

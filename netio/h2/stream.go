@@ -40,9 +40,10 @@ type Stream struct {
 
 	ready, parked, starving linked.Element[*Stream] // in the lists of Conn
 
-	opened  bool // the handler knows it
-	foreign bool // not a gRPC call; see Conn.refuse
-	closed  bool
+	opened   bool // the handler knows it
+	foreign  bool // not a gRPC call; see Conn.refuse
+	closed   bool
+	wasReset bool // by the client
 
 	// The request.
 	ended       bool // the client has sent END_STREAM
@@ -107,6 +108,21 @@ func (s *Stream) IsDone() bool {
 // Undelivered reports, in Handler.Closed, whether a message given to Send was not completely passed
 // to the connection. False does not prove that the client has received it.
 func (s *Stream) Undelivered() bool { return s.undelivered }
+
+// Receipt returns the number by which Conn.Cancelled would name the stream. It is 0 if the peer is
+// a proxy like nginx, which uses a connection for one call at a time and may close it after each.
+// Neither a ping nor the end of that connection says what the client has read. Such a peer is known
+// by its first settings: no HPACK table, and the largest window.
+func (s *Stream) Receipt() uint32 {
+	if s.conn.isOneByOne {
+		return 0
+	}
+	return s.id
+}
+
+// WasAborted reports, in Handler.Closed, whether the peer has ended this one call before it was
+// finished, rather than all calls of its client.
+func (s *Stream) WasAborted() bool { return !s.finished && (s.wasReset || s.conn.isOneByOne) }
 
 // Charge adds bytes, which may be negative, to the handler's memory for this stream. It counts
 // toward the inbound budget until the stream is closed. Charge calls no callback.

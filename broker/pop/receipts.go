@@ -1,0 +1,328 @@
+package pop
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+	"sync"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// A renewed delivery is invisible for hours, which is right only while a client has the message. A
+// response that was written may still be lost, so the front end reports what has become of each:
+//
+//   - Confirm: the client has read it. That is logged with the client's Recipient.
+//   - GiveBack, Doubt: the client lacks it, or may. The renewal ends.
+//   - Release: the client is gone.
+//
+// A restart ends all sessions. Recover lets a confirmed delivery wait for its recipient, and Adopt
+// renews it again when that is back. This needs a log that has lost no ack: a client does not
+// repeat an ack that has succeeded, so its message would be renewed for hours and block an ordered
+// queue. After a power cut or a failover, the delivery therefore ends with that wait.
+
+// Cause is why deliveries return early.
+type Cause uint8
+
+// The causes.
+const (
+	Unsent      Cause = iota // the response was not written completely
+	Declined                 // the client has cancelled the call, has announced its end or is no longer admitted
+	Unconfirmed              // the response may not have arrived
+	Abandoned                // the client has vanished, perhaps because of the message
+)
+
+// Wait returns how long the handles stay valid.
+func (c Cause) Wait() message.Millis {
+	if c == Unconfirmed {
+		return doubtWait
+	}
+	return 0
+}
+
+// IsExcuse reports whether the consumer is not known to have failed the messages, but may have seen
+// them.
+func (c Cause) IsExcuse() bool { return c == Declined || c == Unconfirmed }
+
+// Excuse keeps a delivery from counting as an attempt. A message has only excusesMax of them, since
+// one that crashes its consumer at once looks like a lost response, and must still become a dead
+// letter. The zero value is not set.
+type Excuse struct {
+	isSet bool
+	used  uint8
+}
+
+// Set says whether the present delivery is excused.
+func (e *Excuse) Set(excused bool) {
+	if excused && !e.isSet {
+		e.used = min(e.used, excusesMax) + 1
+	}
+	e.isSet = excused
+}
+
+// IsSet reports whether the present delivery is excused.
+func (e Excuse) IsSet() bool { return e.isSet }
+
+// IsUsedUp reports whether the present delivery counts although it is excused.
+func (e Excuse) IsUsedUp() bool { return e.isSet && e.used > excusesMax }
+
+// countsAsAttempt reports whether the consumer may have failed d, which has expired.
+func (d *delivery) countsAsAttempt() bool {
+	return !d.is(flagAcked) && (!d.is(flagSuspended) || d.IsUsedUp())
+}
+
+// returned gives the entry that ends the renewal of d. Making it due is enough: the alarm then
+// retries it like any other.
+func (d *delivery) returned(due message.Millis, why Cause) entry {
+	e := d.entry(d.lease)
+	e.due = min(e.due, due)
+	e.flags = e.flags&^flagRenewed | flagChanged
+	e.excused = why.IsExcuse()
+	if why != Abandoned {
+		e.flags |= flagSuspended
+	}
+	return e
+}
+
+// Recipient identifies a client in the log. It is never 0, and fits the field of a pop time.
+type Recipient uint64
+
+// RecipientOf returns the Recipient of a client. It includes the boot of this machine, so that no
+// client adopts a delivery after a power cut, however many starts later.
+func (s *Service) RecipientOf(user, clientID string) Recipient {
+	sum := sha256.Sum256(appendText(appendText(appendText(nil, s.boot), user), clientID))
+	return Recipient(binary.BigEndian.Uint64(sum[:])>>4 | 2)
+}
+
+func (d *delivery) confirmation(by Recipient) entry {
+	e := d.queue.entry(opConfirm, d.offset)
+	e.popTime = message.Millis(by)
+	return e
+}
+
+// acksMissing is the entry of noteUnlogged. No Recipient is 1.
+var acksMissing = entry{op: opConfirm, lease: lease{popTime: 1}}
+
+func (sub *subscription) applyConfirm(e *entry) {
+	if e.popTime == acksMissing.popTime {
+		sub.missesAcks = true
+		return
+	}
+	if q := sub.queue(e.retry, e.id); q != nil {
+		if d := q.find(e.offset); d != nil {
+			d.recipient = Recipient(e.popTime)
+			sub.hasConfirmed = true
+			sub.touch(q)
+		}
+	}
+}
+
+// noteUnlogged follows a change that the log lacks. It uses the room that a full disk keeps for
+// urgent records to say so once, or a restart would renew messages that have been acknowledged.
+func (sub *subscription) noteUnlogged() {
+	sub.unlogged = true
+	if sub.hasConfirmed && !sub.missesAcks {
+		sub.missesAcks = true
+		_ = sub.log([]entry{acksMissing}) // the next snapshot has it too
+	}
+}
+
+// IsSettled reports whether none of the deliveries is open any more. It returns false if it cannot
+// tell without blocking.
+//
+// hot: 0 allocs.
+func (s *Service) IsSettled(group, topic string, handles []Handle) bool {
+	if anyLite(handles) {
+		return false
+	}
+	sub, err := s.lockFor(subKey{group, topic}, store.NonBlocking)
+	if sub == nil {
+		return err == nil
+	}
+	defer sub.unlock()
+	now := s.o.Store.Now()
+	return !slices.ContainsFunc(handles, func(h Handle) bool { return sub.lookup(h, now) != nil })
+}
+
+// Confirm records that a client has the renewed deliveries. It ignores stale handles.
+func (s *Service) Confirm(group, topic string, handles []Handle, by Recipient) {
+	s.changeEach(subKey{group, topic}, handles, func(d *delivery, _ message.Millis) (entry, bool) {
+		return d.confirmation(by), d.is(flagRenewed)
+	})
+}
+
+// GiveBack makes deliveries visible after why.Wait. It ignores stale handles.
+func (s *Service) GiveBack(group, topic string, handles []Handle, why Cause) {
+	for _, h := range handles {
+		if h.isLite() {
+			s.lite.GiveBack(group, topic, h, why)
+		}
+	}
+	s.changeEach(subKey{group, topic}, handles, func(d *delivery, now message.Millis) (entry, bool) {
+		return d.returned(now+why.Wait(), why), true
+	})
+}
+
+// changeEach commits the entries that change returns for the open deliveries, except lite ones.
+func (s *Service) changeEach(key subKey, handles []Handle, change func(*delivery, message.Millis) (entry, bool)) {
+	sub := s.lock(key, false)
+	if sub == nil {
+		return
+	}
+	defer sub.unlock()
+	now := s.o.Store.Now()
+
+	// As in Ack, changes from outside come first. If that fails, the next pop tries again.
+	for _, h := range handles {
+		if q := sub.queue(h.Retry, h.QueueID); q != nil {
+			_ = sub.follow(q, now)
+		}
+	}
+	var entries []entry
+	for _, h := range handles {
+		if h.isLite() {
+			continue
+		}
+		if d := sub.lookup(h, now); d != nil {
+			if e, ok := change(d, now); ok {
+				entries = append(entries, e)
+			}
+		}
+	}
+	sub.force(entries)
+}
+
+// Release ends the renewal of owner's messages and makes them visible at once. Cancel its pops
+// first.
+func (s *Service) Release(owner clients.ConnID, why Cause) {
+	s.ReleaseTopics(owner, why, func(string) bool { return true })
+}
+
+// ReleaseTopics is Release for the topics that match. match must not call the Service.
+func (s *Service) ReleaseTopics(owner clients.ConnID, why Cause, match func(topic string) bool) {
+	if s.lite != nil {
+		s.lite.Release(owner, why, match)
+	}
+	for _, sub := range s.registry.ownedBy(owner) {
+		if match(sub.topic) {
+			sub.visit(func(sub *subscription) { sub.release(owner, 0, why) })
+		}
+	}
+}
+
+// Doubt gives back as Unconfirmed what is renewed for owner and was popped within the given time.
+func (s *Service) Doubt(owner clients.ConnID, within time.Duration) {
+	since := s.o.Store.Now() - message.Millis(within.Milliseconds())
+	if s.lite != nil {
+		s.lite.Doubt(owner, since)
+	}
+	for _, sub := range s.registry.ownedBy(owner) {
+		sub.visit(func(sub *subscription) { sub.release(owner, since, Unconfirmed) })
+	}
+}
+
+func (sub *subscription) release(owner clients.ConnID, since message.Millis, why Cause) {
+	due := sub.s.o.Store.Now() + why.Wait()
+	var entries []entry
+	for _, d := range sub.timeouts {
+		if d.owner == owner && d.popTime >= since {
+			entries = append(entries, d.returned(due, why))
+		}
+	}
+	sub.force(entries)
+}
+
+// hasAllAcks reports whether the log that this broker has recovered is the one that it last wrote
+// to. A power cut is left to RecipientOf.
+func (s *Service) hasAllAcks() bool {
+	return s.boot != "" && !s.config.Load().StartsAsSlave() && !s.o.Store.Recovery().FullScan
+}
+
+// suspendRenewals limits the renewed deliveries of q after a restart, since no Release would ever
+// come for them. With mayAdopt, the confirmed ones can be renewed again.
+func (sub *subscription) suspendRenewals(q *queue, now message.Millis, mayAdopt bool) {
+	for d := range q.each {
+		if !d.is(flagRenewed) || d.is(flagAcked) {
+			continue
+		}
+		by := d.recipient
+		wait := recipientWait
+		if by == 0 {
+			wait = unconfirmedWait
+		}
+		e := d.returned(now+wait, Unconfirmed)
+		if by == 0 || !mayAdopt {
+			sub.apply(&e)
+			continue
+		}
+
+		// It stays renewed and confirmed, in case of another restart before its recipient is back.
+		e.flags |= flagRenewed
+		sub.applyAll([]entry{e, d.confirmation(by)})
+		sub.s.orphans.add(by, sub, d, now+wait)
+	}
+}
+
+// Adopt renews for owner the deliveries that a client had before a restart.
+func (s *Service) Adopt(by Recipient, owner clients.ConnID) {
+	for sub, list := range s.orphans.take(by) {
+		sub.visit(func(sub *subscription) { sub.adopt(list, by, owner) })
+	}
+}
+
+func (sub *subscription) adopt(list []*delivery, by Recipient, owner clients.ConnID) {
+	now := sub.s.o.Store.Now()
+	var entries, confirmations []entry
+	for _, d := range list {
+		if d.queue == nil || d.recipient != by || d.index < 0 || d.due <= now {
+			continue // it has ended, changed or expired meanwhile
+		}
+		e := d.entry(d.lease)
+		e.owner = owner
+		e.due = max(d.due, d.popTime+message.Millis(sub.s.config.Load().RenewMaxTimeMillis))
+		e.flags &^= flagSuspended
+		entries = append(entries, e)
+		confirmations = append(confirmations, d.confirmation(by))
+	}
+	sub.force(append(entries, confirmations...))
+}
+
+// orphans are the recovered deliveries that wait for their recipients. It is safe for concurrent
+// use.
+type orphans struct {
+	mu    sync.Mutex // leaf
+	of    map[Recipient]map[*subscription][]*delivery
+	until message.Millis
+}
+
+func (o *orphans) add(by Recipient, sub *subscription, d *delivery, until message.Millis) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.of == nil {
+		o.of = map[Recipient]map[*subscription][]*delivery{}
+	}
+	if o.of[by] == nil {
+		o.of[by] = map[*subscription][]*delivery{}
+	}
+	o.of[by][sub] = append(o.of[by][sub], d)
+	o.until = until
+}
+
+func (o *orphans) take(by Recipient) map[*subscription][]*delivery {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	taken := o.of[by]
+	delete(o.of, by)
+	return taken
+}
+
+func (o *orphans) forgetIfLate(now message.Millis) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if now > o.until {
+		o.of = nil
+	}
+}
