@@ -89,7 +89,7 @@ func newTestBroker(t testing.TB, fsys sysio.FS, dir string, o Options, settings 
 	b := &testBroker{t: t, began: time.Now()}
 	logger := slog.New(slog.NewTextHandler(io.MultiWriter(testLog{t}, &b.lines), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	logger = cmp.Or(o.Logger, logger)
-	st, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: logger, KV: pebbledb.Open})
+	st, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: logger, KV: pebbledb.Open, Now: clockOf(fsys)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -39,3 +39,10 @@ const (
 	// covers more and no send waits for it.
 	asyncSyncFactor = 3
 )
+
+// A slave compares its clock with the master's every clockPoll, unless the response takes longer
+// than clockRoundTripMax, in ms.
+const (
+	clockPoll         = 5 * time.Second
+	clockRoundTripMax = 1000
+)

@@ -196,6 +196,7 @@ func (r *role) takeOverLog(group ha.Group) error {
 		r.refused.Store(true)
 		return nil
 	}
+	st.UseOwnClock()
 	if err := r.lead(group); err != nil {
 		return err
 	}
@@ -369,7 +370,7 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 			return u, err
 		}
 	}
-	info, err := m.Info(ctx)
+	info, err := r.askMaster(ctx, m)
 	u.IsNode = m.IsNode
 	u.First = info.First
 	u.End = info.End

@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/slavesync"
 	"peregrine/broker/snapshots"
 	"peregrine/internal/loop"
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/snapshot"
 	"peregrine/wire"
@@ -119,6 +120,22 @@ func (r *role) connect(addr string) *slavesync.Master {
 	return m
 }
 
+// askMaster returns the master's state, and compares its clock with ours.
+func (r *role) askMaster(ctx context.Context, m *slavesync.Master) (slavesync.Info, error) {
+	st := r.b.store
+	asked := message.SteadyNow()
+	info, err := m.Info(ctx)
+	took := message.SteadyNow() - asked
+	switch {
+	case err != nil || took > clockRoundTripMax:
+	case info.Time == 0: // Apache RocketMQ, or peregrine 0.1.0
+		st.LearnClocks("", 0, info.End, asked)
+	default: // the master has read its clock at some moment in between
+		st.LearnClocks(info.Clocks, info.Time-(st.Now()-took/2), info.End, asked)
+	}
+	return info, err
+}
+
 // copyState runs for as long as the log of a master is followed, and gets what that does not bring.
 // If it returns earlier, a learner connects again as an ordinary slave.
 func (r *role) copyState(ctx context.Context, u ha.Upstream) {
@@ -146,7 +163,7 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 	defer m.Close()
 
 	// u is from before the connection, and the master may have restarted or taken over since.
-	info, err := m.Info(ctx)
+	info, err := r.askMaster(ctx, m)
 	switch {
 	case err != nil:
 		return err
@@ -160,8 +177,12 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 	}
 
 	// A record that cannot be applied can cost the replica its history at any time.
-	for !r.replica.Needs(info.History) {
+	for asked := time.Now(); !r.replica.Needs(info.History); {
 		r.snapshotErr.Store(nil)
+		if time.Since(asked) >= clockPoll {
+			asked = time.Now()
+			_, _ = r.askMaster(ctx, m) // the HA connection reports a master that is gone
+		}
 		if err := r.syncer.PassOn(ctx, m); err != nil {
 			return err
 		}

@@ -31,6 +31,7 @@ type Store struct {
 	set    base.Settings
 	logger *slog.Logger
 	intN   func(n int) int
+	clocks atomic.Pointer[Clocks] // nil until a master has been asked
 
 	fdCache *base.FileCache
 	dir     *datadir.Dir

@@ -62,8 +62,10 @@ func (f *follower) advance(ctx context.Context, end message.PhyOffset) {
 		f.restartAt(nil)
 		return
 	}
+	// A slave that has just started reads its own log before it has asked a master for the time.
+	wasUninformed := f.clock.writers.Asked == 0
 	f.clock = readClock(st)
-	if f.reader == nil {
+	if f.reader == nil || wasUninformed && f.clock.writers.Differ() {
 		f.restartAt(st.Records(f.firstInWindow(ctx, end)))
 	}
 	if from := end - f.rebuildMax; f.reader.Offset() < from {
@@ -257,9 +259,13 @@ func (f *follower) readHalf(halves *store.Queue, offset message.QueueOffset) (me
 
 // clock converts store times to ages at one moment.
 type clock struct {
-	moment moment
-	now    message.Millis
-	steps  []clockStep
+	moment  moment
+	now     message.Millis
+	steps   []clockStep
+	writers store.Clocks
+	// sinceAsked bounds the age of the records from writers.End on, which is exact whatever happens
+	// to either clock.
+	sinceAsked message.Millis
 }
 
 // clockStep is a place in the log at which store times go back.
@@ -269,10 +275,13 @@ type clockStep struct {
 }
 
 func readClock(st *store.Store) clock {
-	// The newest record is ahead if the clock was set back, or is behind that of the last master.
-	c := clock{moment: currentMoment(), now: max(st.Now(), st.LastStoreTime())}
+	c := clock{moment: currentMoment(), now: st.Now(), writers: st.Clocks()}
+	c.sinceAsked = message.SteadyNow() - c.writers.Asked
+	// The newest record is ahead if its clock was set back.
+	c.now = max(c.now, st.LastStoreTime()-c.writers.Ahead(st.Wrote()-1))
 	for _, step := range st.CommitLog().ClockSteps() {
-		if after := st.CommitLog().StoreTimeFrom(step.Phy); after >= 0 {
+		isHandover := c.writers.Ahead(step.Phy) != c.writers.Ahead(step.Phy-1) // which age allows for
+		if after := st.CommitLog().StoreTimeFrom(step.Phy); after >= 0 && !isHandover {
 			c.steps = append(c.steps, clockStep{step.Phy, step.Before - after})
 		}
 	}
@@ -282,9 +291,12 @@ func readClock(st *store.Store) clock {
 // age returns how long ago the record at phy was stored. Without the steps, a clock that is set
 // back by an hour would bring all messages of that hour into the window.
 func (c *clock) age(phy message.PhyOffset, stored message.Millis) message.Millis {
-	age := c.now - stored
+	age := c.now + c.writers.Ahead(phy) - stored
 	for i := len(c.steps) - 1; i >= 0 && c.steps[i].phy > phy; i-- {
 		age += c.steps[i].by
+	}
+	if c.writers.Asked != 0 && phy >= c.writers.End {
+		age = min(age, c.sinceAsked)
 	}
 	return max(age, 0)
 }

@@ -103,10 +103,14 @@ func (s *Service) Expire(now message.Millis) error {
 				return r.First == r.End
 			}
 			stored := s.storeTime(r, r.End-1)
-			if stored >= before {
+			if stored < 0 {
+				return false
+			}
+			isOld := stored-s.o.Store.Clocks().Ahead(r.Newest) < before
+			if !isOld {
 				young = r.Newest
 			}
-			return stored >= 0 && stored < before
+			return isOld
 		})
 	})
 }

@@ -98,6 +98,13 @@ func (s *Service) applyRecord(key subKey, entries []entry, at message.PhyOffset)
 	if s.o.Store.TopicDeletedAfter(key.topic, at) {
 		entries = []entry{{op: opDrop}}
 	}
+	// The rest of an invisible time must not depend on the clock of the master that has begun it.
+	ahead := s.o.Store.Clocks().Ahead(at)
+	for i := range entries {
+		if entries[i].op == opDeliver {
+			entries[i].due -= ahead
+		}
+	}
 	s.applyAll(key, entries)
 }
 

@@ -98,6 +98,9 @@ type Info struct {
 	// empty until it has taken over.
 	Logs    bool
 	History string
+	// Time is the master's clock, or 0 if it does not tell. Clocks is its store.Clocks.
+	Time   message.Millis
+	Clocks string
 }
 
 // Info returns the master's state.
@@ -112,9 +115,10 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 		return Info{}, errors.New("the master's runtime information lacks the range of its log")
 	}
 	history, logs := info.Table["stateHistory"]
+	now, _ := strconv.ParseInt(info.Table["peregrineTime"], 10, 64)
 	return Info{
 		First: message.PhyOffset(max(first, 0)), End: message.PhyOffset(max(end, 0)), Active: info.Table["brokerActive"] != "false",
-		Logs: logs, History: history,
+		Logs: logs, History: history, Time: message.Millis(now), Clocks: info.Table["peregrineClocks"],
 	}, nil
 }
 

@@ -140,12 +140,17 @@ func (s *Service) endsTooLate(h *half) bool {
 	return known && age > max(inMillis(seconds), s.settings.Load().TimeOut)
 }
 
+// storeTime returns that of h on this machine's clock, also if another master has stored it.
+func (s *Service) storeTime(h *half) message.Millis {
+	return h.StoreTimestamp - s.store.Clocks().Ahead(h.PhyOffset)
+}
+
 // age returns the time since the transaction's first half message was stored. The born time is not
 // used, because it comes from the producer's clock. The age is unknown if the clock was set back,
 // the first record has expired, or h was copied for a check and does not refer to it.
 func (s *Service) age(h *half) (age message.Millis, known bool) {
 	// A copy's own store time would make the transaction young again in every round.
-	stored := h.StoreTimestamp
+	stored := s.storeTime(h)
 	if n, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); ok {
 		q, first := s.store.LookupQueue(halfTopic, 0), message.QueueOffset(n)
 		if q == nil || first < q.First() || first > h.QueueOffset {
@@ -153,6 +158,9 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 		}
 		if stored, _ = q.StoreTimeAt(first); stored < 0 {
 			return 0, false
+		}
+		if u, err := q.LogUnitAt(first); err == nil {
+			stored -= s.store.Clocks().Ahead(u.Phy)
 		}
 	} else if _, checked := h.checkTimes(); checked {
 		return 0, false

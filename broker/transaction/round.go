@@ -293,7 +293,7 @@ func (r *round) visit() bool {
 	}
 	times, checked := m.checkTimes()
 	if !known {
-		age = r.now() - m.StoreTimestamp // the transaction is at least as old as this copy
+		age = r.now() - r.storeTime(&m.half) // the transaction is at least as old as this copy
 	}
 	switch {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:

@@ -392,6 +392,28 @@ func TestFailedTemplateCommitsNothing(t *testing.T) {
 	}
 }
 
+func TestHealthComparesTheClocksOfReplicas(t *testing.T) {
+	clockOf := func(ahead time.Duration) replicaStatus {
+		s := newServer(t, nil)
+		s.setRespond(func(_ *wire.Command, reply *wire.Reply) {
+			*reply = wire.Reply{Body: fmt.Appendf(nil, `{"table":{"peregrineTime":"%d"}}`, time.Now().Add(ahead).UnixMilli())}
+		})
+		return replicaStatus{Broker: "b", Addr: s.addr}
+	}
+	for skew, want := range map[time.Duration]bool{0: true, 10 * time.Minute: false, -10 * time.Minute: false} {
+		c, err := newCluster(options{timeout: time.Minute})
+		if err != nil {
+			t.Fatal(err)
+		}
+		h := &health{app: &app{cluster: c}, skewMax: 2 * time.Second}
+		set := &replicaSet{members: []replicaStatus{clockOf(time.Hour), clockOf(time.Hour + skew)}}
+		if got := h.checkClocks(t.Context(), []*replicaSet{set}); len(got) != 1 || got[0].OK != want {
+			t.Errorf("%v apart: %+v", skew, got)
+		}
+		h.close()
+	}
+}
+
 func TestHealthFailsForABrokerThatCannotStore(t *testing.T) {
 	for entry, want := range map[string]string{`"peregrineFault":"no space"`: "no space", `"commitLogDiskRatio":"0.91"`: "91% full"} {
 		s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetBrokerHAStatus: {Body: []byte(`{"master":true}`)},

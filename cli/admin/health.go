@@ -44,7 +44,7 @@ type health struct {
 	lagMax                                uint64
 	topicList, groupList                  []string
 	skipController                        bool
-	wait                                  time.Duration
+	wait, skewMax                         time.Duration
 }
 
 func (a *app) healthCommand() *cobra.Command {
@@ -60,6 +60,7 @@ func (a *app) healthCommand() *cobra.Command {
 	flags.Uint16Var(&h.inSyncMin, "min-in-sync", 1, "expect this `NUMBER` of replicas in sync for each, the master included")
 	flags.Uint16Var(&h.copiesMin, "min-copies", 2, "expect three or more replicas under a controller to keep this `NUMBER` of copies")
 	flags.Uint16Var(&h.diskPercentMax, "max-disk", defaultDiskPercent, "allow the disk of a log to be this `PERCENT` full")
+	flags.DurationVar(&h.skewMax, "max-clock-skew", 2*time.Second, "allow the clocks of two replicas to differ by this much")
 	flags.StringArrayVar(&h.topicList, "topic", nil, "expect this `TOPIC` to have queues to write; repeatable")
 	flags.StringArrayVar(&h.groupList, "group", nil, "check the lag of this `GROUP`; repeatable")
 	flags.Uint64Var(&h.lagMax, "max-lag", 0, "allow each --group to be this `NUMBER` of messages behind")
@@ -69,8 +70,8 @@ func (a *app) healthCommand() *cobra.Command {
 }
 
 func (h *health) run(ctx context.Context, _ []string) error {
-	if h.wait < 0 || h.diskPercentMax > 100 {
-		return usagef("--wait must not be negative, and --max-disk must be at most 100")
+	if h.wait < 0 || h.skewMax < 0 || h.diskPercentMax > 100 {
+		return usagef("--wait and --max-clock-skew must not be negative, and --max-disk must be at most 100")
 	}
 	deadline := time.Now().Add(h.wait)
 	poll := loop.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
@@ -114,6 +115,7 @@ func (h *health) check(ctx context.Context) []finding {
 		findings = append(findings, h.checkCopies(ctx, set)...)
 		findings = append(findings, replicas...)
 	}
+	findings = append(findings, h.checkClocks(ctx, sets)...)
 	for _, topic := range h.topicList {
 		queues, err := h.writeQueues(ctx, topic)
 		findings = append(findings, findingOf("topic", topic, output.Count(len(queues), "queue")+" to write", err))
@@ -226,6 +228,48 @@ func (h *health) checkReplica(ctx context.Context, s replicaStatus) finding {
 		err = fmt.Errorf("%s, allowed are %d%%", detail, h.diskPercentMax)
 	}
 	return findingOf("replica", subject, detail, err)
+}
+
+// clockRange is how far a replica's clock is ahead of ours: it was read at some moment between the
+// request and the response.
+type clockRange struct {
+	addr        string // empty if it does not tell, as Apache RocketMQ
+	least, most time.Duration
+}
+
+// checkClocks compares the replicas with each other, since this machine's clock does not matter.
+func (h *health) checkClocks(ctx context.Context, sets []*replicaSet) []finding {
+	var replicas []replicaStatus
+	for _, set := range sets {
+		replicas = append(replicas, set.members...)
+	}
+	clocks, _ := each(replicas, func(s replicaStatus) (clockRange, error) { return h.readClock(ctx, s), nil })
+	clocks = slices.DeleteFunc(clocks, func(c clockRange) bool { return c.addr == "" })
+	if len(clocks) < 2 {
+		return nil
+	}
+	fast := slices.MaxFunc(clocks, func(a, b clockRange) int { return cmp.Compare(a.least, b.least) })
+	slow := slices.MinFunc(clocks, func(a, b clockRange) int { return cmp.Compare(a.most, b.most) })
+	var err error
+	if skew := fast.least - slow.most; skew > h.skewMax {
+		err = fmt.Errorf("the clock of %s is %v ahead of that of %s; synchronize them, as with NTP",
+			fast.addr, skew.Round(100*time.Millisecond), slow.addr)
+	}
+	return []finding{findingOf("clocks", output.Count(len(clocks), "replica"), fmt.Sprint("within ", h.skewMax), err)}
+}
+
+func (h *health) readClock(ctx context.Context, s replicaStatus) clockRange {
+	if s.End < 0 {
+		return clockRange{}
+	}
+	asked := time.Now()
+	info, _ := h.runtimeInfo(ctx, s.server()) // checkReplica reports an error
+	ms := int64(firstNumber(info["peregrineTime"]))
+	if ms <= 0 {
+		return clockRange{}
+	}
+	// The time is rounded down to a millisecond.
+	return clockRange{s.Addr, time.Until(time.UnixMilli(ms)), time.UnixMilli(ms + 1).Sub(asked)}
 }
 
 func (h *health) checkLag(ctx context.Context, group string) finding {

@@ -25,6 +25,8 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		"brokerVersionDesc":               "V5_5_0",
 		"brokerVersion":                   number(int64(wire.Version)),
 		"stateHistory":                    s.State.History(),
+		"peregrineTime":                   number(int64(s.Store.Now())),
+		"peregrineClocks":                 s.Store.Clocks().String(),
 		"brokerActive":                    strconv.FormatBool(s.Replication.IsMaster()),
 		"bootTimestamp":                   number(int64(s.Boot)),
 		"runtime":                         upTime(now - s.Boot),

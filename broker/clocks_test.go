@@ -1,0 +1,75 @@
+package broker
+
+import (
+	"testing"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// skewedMachine is the disk of a machine whose clock is ahead.
+type skewedMachine struct {
+	sysio.FS
+	ahead time.Duration
+}
+
+// clockOf returns the clock of the machine with a disk, or nil for the system's.
+func clockOf(disk sysio.FS) func() message.Millis {
+	if m, ok := disk.(skewedMachine); ok {
+		return func() message.Millis { return now() + message.Millis(m.ahead.Milliseconds()) }
+	}
+	return nil
+}
+
+func TestHandoversDoNotDependOnTheClocks(t *testing.T) {
+	t.Parallel()
+	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
+		t.Run(skew.String(), func(t *testing.T) {
+			t.Parallel()
+			const small = "mappedFileSizeCommitLog=16777216"
+			settings := []string{small, "mappedFileSizeConsumeQueue=60000", "transactionTimeOut=600000", "transactionCheckInterval=100"}
+			a := startReplicaOn(t, faultfs.New(), settings...)
+			b := startReplicaOn(t, skewedMachine{faultfs.New(), skew}, settings...)
+			a.promote(1, 1)
+			b.catchUp(2, a, 1, 1)
+			a.awaitMember()
+			a.setWindow("T", "600")
+			a.createParent()
+			a.sendLite("a1")
+			send := func(via *replica) { via.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01once\x02"), []byte("m")) }
+			send(a)
+			transactional{a.testClient}.begin("T", 0, "open", "")
+			pop := popHeader("G", "T", 0)
+			pop.InvisibleTime = 600_000
+			a.expectPop(pop, "m")
+
+			expectUnchanged := func(master *replica) {
+				t.Helper()
+				testutil.Eventually(t, "the rebuild", master.idempotence.Ready)
+				producer := transactional{dial(t, master.addr, wire.EncodingJSON)}
+				producer.join()
+				send(master)
+				if end := master.store.LookupQueue([]byte("T"), 0).Max(); end != 1 || master.idempotence.Stats().Duplicates != 1 {
+					t.Errorf("the retry was not recognized: %d messages", end)
+				}
+				if err := master.lite.Expire(master.store.Now()); err != nil || master.light.RangeOf("%LMQ%$P$a").End != 1 {
+					t.Errorf("the lite topic has expired: %v", err)
+				}
+				if cmd, err := producer.ReadCommand(300 * time.Millisecond); err == nil {
+					t.Errorf("the producer got request %d for a young transaction", cmd.Code)
+				}
+				if cmd := master.call(wire.RequestPopMessage, pop, nil); cmd.Code == 0 {
+					t.Error("the invisible message is delivered again")
+				}
+			}
+			a.handOver(1, b, 2)
+			expectUnchanged(b)
+			b.handOver(2, a, 1) // which has reopened its store, and knows its own clock only from b
+			expectUnchanged(a)
+		})
+	}
+}
