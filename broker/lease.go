@@ -203,6 +203,7 @@ func (r *role) resume() {
 // settle gives the slaves all that a successor needs, before a planned handover or a shutdown.
 // Clients are no longer served.
 func (r *role) settle(ctx context.Context, master *ha.Master, deadline time.Time) {
+	r.b.lite.LogAll()
 	// The second turn is for a commit that was admitted just before the clients were stopped.
 	for range 2 {
 		if rejection := r.b.state.FlushAll(); rejection != nil {

@@ -81,3 +81,8 @@ func (b *Broker) firstLiteRecord(parents []string) message.PhyOffset {
 	}
 	return first
 }
+
+func (b *Broker) leadLite() error {
+	b.lite.Lead()
+	return nil
+}

@@ -466,8 +466,47 @@ func TestLiteTopicsOnAPromotedSlave(t *testing.T) {
 	next.promote(2, 2)
 	c = liteConsumer{next.testClient, next.testBroker, "G", "c"}
 	c.sendLite("a2")
-	c.subscribe("a")
-	c.gets("a1 a2")
+	c.gets("a1 a2") // without subscribing again
+}
+
+// The clients connect to each new master, and do not repeat their subscriptions.
+func TestLiteSubscriptionsSurviveHandovers(t *testing.T) {
+	t.Parallel()
+	const add, remove = pb.LiteSubscriptionAction_PARTIAL_ADD, pb.LiteSubscriptionAction_PARTIAL_REMOVE
+	a, b := startGRPCPair(t)
+	a.createParent()
+	a.bindGroup("G", "model=Exclusive")
+	first, second := a.overGRPC().dial("first"), a.overGRPC().dial("second")
+	expect(first, pb.Code_OK, first.SyncLiteSubscription, syncOf(add, "a", "b", "c"))
+	expect(first, pb.Code_OK, first.SyncLiteSubscription, syncOf(remove, "c"))
+	expect(second, pb.Code_OK, second.SyncLiteSubscription, syncOf(add, "b"))
+	expectDeliveries := func(master *replica, round string) {
+		t.Helper()
+		master.sendLite("c" + round + " b" + round + " a" + round)
+		for _, want := range [][2]string{{"first", "a" + round}, {"second", "b" + round}} {
+			c := master.overGRPC().dial(want[0])
+			got := c.receive(receiveOf("P", "G"), 1)
+			if len(got) != 1 || string(got[0].Body) != want[1] {
+				t.Fatalf("%s got %v, want %s", want[0], got, want[1])
+			}
+			expect(c, pb.Code_OK, c.AckMessage, ackOf("G", got...))
+		}
+		if stats := master.lite.Stats(); stats.Clients != 2 || stats.Subscriptions != 2 {
+			t.Errorf("%+v", stats)
+		}
+	}
+	a.handOver(1, b, 2)
+	expectDeliveries(b, "1")
+	b.handOver(2, a, 1) // which has reopened its store
+	expectDeliveries(a, "2")
+
+	// A failover follows, to a slave that has reopened its store too.
+	if rejection := a.state.FlushAll(); rejection != nil {
+		t.Fatal(rejection)
+	}
+	b.awaitSync()
+	b.promote(2, 4)
+	expectDeliveries(b, "3")
 }
 
 // Only the snapshot can tell the replica where the lite topic continues.

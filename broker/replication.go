@@ -231,6 +231,7 @@ func (r *role) lead(group ha.Group) error {
 func (r *role) setSizeChanged(members int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.b.lite.LogAll() // for a slave that has joined
 	r.few = members < r.b.cfg.Copies().InSyncMin
 	r.admit()
 }

@@ -153,9 +153,10 @@ func (b *Broker) roleServices() []roleService {
 		name:  "deletions",
 		start: func(int32) { b.scheduler.Go(b.finishDeletions) },
 	}, {
-		name:  "lite topics",
-		start: func(int32) { b.scheduler.Go(b.lite.RunExpiry) },
-		stop:  b.lite.Stop,
+		name:    "lite topics",
+		recover: b.leadLite,
+		start:   func(int32) { b.scheduler.Go(b.lite.RunExpiry) },
+		stop:    b.lite.Stop,
 	}, {
 		name:  "delayed messages",
 		start: func(int32) { b.delays.Start() },

@@ -17,6 +17,8 @@ const (
 	// pageQueues is how many queues are listed at a time. A wildcard group keeps up to three pages
 	// of ready channels, and finds the others by listing the parent's queues.
 	pageQueues = 256
+	// entryNamesMax bounds the lite topics in one entry of the state log.
+	entryNamesMax = 64
 	// stepsMax bounds the channels and pages that one search examines.
 	stepsMax = 64
 	// deletionQueues is how many lite topics share one change of the offset table.

@@ -4,7 +4,8 @@
 //
 // It has no durable state of its own. The messages of a lite topic are a light queue, and a group's
 // progress is an entry of the offset table. Subscriptions and deliveries are in memory: clients
-// repeat the former, and after a restart delivery resumes at the committed offset.
+// repeat the former, and after a restart delivery resumes at the committed offset. Only a failover
+// keeps the subscriptions.
 //
 // A receive never scans subscriptions. Each client has a list of its ready channels, to which an
 // arrival, an ack or an expired delivery adds one. The members of a wildcard group share a list.
@@ -13,10 +14,11 @@
 //	subscribe.go  changes of a client's set; seek.go moves offsets
 //	search.go     a pop, which package pop holds and wakes; ack.go ends its deliveries
 //	expire.go     expiry and deletion; retention.go has what the log keeps and loses
+//	replicate.go  the subscriptions that a successor needs
 //	info.go       views for administrators and metrics
 //
-// Lock order: Service.deletions; the follower of the light queues; Service.mu, which no event loop
-// takes and which is not held during I/O; the tables; leaves.
+// Lock order: Service.deletions; the follower of the light queues; the state log; Service.mu, which
+// no event loop takes and which is not held during I/O; the tables; leaves.
 package lite
 
 import (
@@ -65,7 +67,8 @@ type Options struct {
 type Service struct {
 	o         Options
 	stopped   atomic.Bool
-	deletions loop.Mutex // admits one deletion, which waits for replicas
+	wantsAll  atomic.Bool // see LogAll
+	deletions loop.Mutex  // admits one deletion, which waits for replicas
 
 	mu       sync.Mutex                   // guards the rest, and all that it leads to
 	parents  map[string]map[string]*group // the groups that have members, by parent and name
@@ -77,6 +80,7 @@ type Service struct {
 	additions     map[account.ID]int // requests in the current second
 	second        message.Millis
 	stats         Stats
+	replication
 }
 
 type set[T comparable] map[T]bool
@@ -87,6 +91,8 @@ func New(o Options) *Service {
 		o: o, memory: account.Shares{Limit: o.BytesMax},
 		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{}, additions: map[account.ID]int{},
 	}
+	s.followed = map[memberKey]set[string]{}
+	o.Log.Register(statelog.LiteSubscriptions, statelog.Table{Apply: s.apply, Collect: s.collect})
 	o.Store.RetainBacklogs(s.backlogs)
 	return s
 }

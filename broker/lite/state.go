@@ -53,7 +53,8 @@ type member struct {
 	ready         *readyList
 	subscriptions map[string]*subscription // by queue
 	working       set[*channel]            // at least those with a delivery that counts; see unacked
-	displaced     func(name string)        // see Change.Displaced
+	displaced     func(name string)        // see Change.Displaced; nil until the first change
+	isRestored    bool                     // it is from the log, and has no session yet
 
 	seen               message.Millis // by the steady clock
 	accessed, consumed message.Millis
@@ -137,9 +138,9 @@ func (s *Service) findGroup(name, parent string) *group {
 // join returns a member, adding it and its group if necessary.
 func (s *Service) join(groupName, parentName string, c Client) (*member, *wire.Error) {
 	g := s.findGroup(groupName, parentName)
-	if g != nil && g.members[c] != nil {
-		g.members[c].touch()
-		return g.members[c], nil
+	if m := g.find(c); m != nil {
+		m.touch()
+		return m, nil
 	}
 	ref, parent, err := s.resolve(groupName, parentName)
 	if err != nil {
@@ -184,14 +185,29 @@ func (g *group) addMember(c Client) *member {
 		m.ready = &g.wildcard.ready
 	}
 	m.touch()
-	g.members[c] = m
-	if s.sessions[c.Session] == nil {
-		s.sessions[c.Session] = set[*member]{}
-	}
-	s.sessions[c.Session][m] = true
+	m.list()
 	s.memory.Add(c.Account, c.bytes())
 	s.stats.Clients++
 	return m
+}
+
+// list enters m into its group and its session.
+func (m *member) list() {
+	s := m.group.s
+	m.group.members[m.Client] = m
+	if s.sessions[m.Session] == nil {
+		s.sessions[m.Session] = set[*member]{}
+	}
+	s.sessions[m.Session][m] = true
+}
+
+func (m *member) unlist() {
+	s := m.group.s
+	delete(m.group.members, m.Client)
+	delete(s.sessions[m.Session], m)
+	if len(s.sessions[m.Session]) == 0 {
+		delete(s.sessions, m.Session)
+	}
 }
 
 func (m *member) touch() {
@@ -215,11 +231,7 @@ func (m *member) leave() {
 	if g.wildcard == nil {
 		m.ready.waiters.Close()
 	}
-	delete(g.members, m.Client)
-	delete(s.sessions[m.Session], m)
-	if len(s.sessions[m.Session]) == 0 {
-		delete(s.sessions, m.Session)
-	}
+	m.unlist()
 	s.memory.Add(m.Account, -m.bytes())
 	s.stats.Clients--
 }
@@ -253,6 +265,9 @@ func (g *group) attach(queue string, sub *subscription) {
 	sub.ready.Value = ch
 	sub.ofChannel.Value = sub
 	ch.subscriptions.PushBack(&sub.ofChannel)
+	if sub.member != nil {
+		sub.member.note(queue, false)
+	}
 	ch.settle()
 }
 
@@ -262,6 +277,9 @@ func (sub *subscription) detach() {
 		return
 	}
 	ch := sub.ready.Value
+	if sub.member != nil {
+		sub.member.note(ch.queue, true)
+	}
 	sub.ready.Remove()
 	sub.ready.Value = nil
 	ch.endRenewal(sub.member)

@@ -125,8 +125,8 @@ func (s *Service) update(u *update) *wire.Error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !u.Action.adds() {
-		if g := s.findGroup(u.Group, u.Parent); g != nil && g.members[u.Client] != nil {
-			g.members[u.Client].remove(u)
+		if m := s.findGroup(u.Group, u.Parent).find(u.Client); m != nil {
+			m.remove(u)
 		}
 		return nil
 	}
@@ -237,6 +237,9 @@ func (sub *subscription) displaceOthers(u *update) {
 }
 
 func (m *member) tellDisplaced(queue string) {
+	if m.displaced == nil {
+		return // a restored member is told at its next full sync
+	}
 	_, name := message.SplitLiteQueue(queue)
 	m.displaced(name)
 }

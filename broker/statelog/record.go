@@ -27,11 +27,12 @@ const (
 	Timers // the progress of timer delivery
 	Quotas
 	Usage // what users hold of the limits whose entries name no owner
+	LiteSubscriptions
 	tablesEnd
 )
 
 var tableNames = [tablesEnd]string{"", "topics", "groups", "forbidden", "modes", "users", "offsets", "locks", "delays", "timers",
-	"quotas", "usage"}
+	"quotas", "usage", "lite subscriptions"}
 
 func (id TableID) String() string {
 	if id > 0 && id < tablesEnd {

@@ -1,0 +1,199 @@
+package lite
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"peregrine/broker/pop"
+	"peregrine/broker/statelog"
+	"peregrine/internal/account"
+	"peregrine/internal/message"
+)
+
+// An SDK repeats its subscriptions only every 30 s, and does not notice a new master. So under a
+// controller they are in the state log, and a successor begins with them. A restored member has no
+// session until its client's first request, and expires like any other if none comes.
+//
+// They have no file, since they are of no use after a restart of all replicas. A slave that has
+// just started therefore lacks some, and the master logs them all again when one joins.
+
+// memberKey identifies a member on any replica.
+type memberKey struct {
+	User   string `json:"user,omitempty"`
+	Client string `json:"client"`
+	Group  string `json:"group"`
+	Parent string `json:"parent"`
+}
+
+// logEntry is the value of an entry. An empty value removes all subscriptions.
+type logEntry struct {
+	memberKey
+	Removes bool     `json:"removes,omitempty"`
+	Names   []string `json:"names"`
+}
+
+// replication is the part of a Service for this. It requires Service.mu.
+type replication struct {
+	followed map[memberKey]set[string] // on a slave, the names of each member
+
+	logs     bool       // this is an elected master
+	unlogged []logEntry // in the order of the changes
+	lacksAll bool       // the next batch has all subscriptions, in place of unlogged
+}
+
+// note records that a member has got or lost the lite topic of a queue.
+func (m *member) note(queue string, removes bool) {
+	s := m.group.s
+	if !s.logs || s.lacksAll || s.stopped.Load() {
+		return
+	}
+	s.unlogged = m.appendChange(s.unlogged, queue, removes)
+	s.o.Log.FlushSoon()
+}
+
+func (m *member) appendChange(list []logEntry, queue string, removes bool) []logEntry {
+	parent, name := message.SplitLiteQueue(queue)
+	key := memberKey{User: m.Account.Username(), Client: m.ID, Group: m.group.ref.Name(), Parent: parent}
+	last := len(list) - 1
+	if last < 0 || list[last].memberKey != key || list[last].Removes != removes || len(list[last].Names) == entryNamesMax {
+		return append(list, logEntry{key, removes, []string{name}})
+	}
+	list[last].Names = append(list[last].Names, name)
+	return list
+}
+
+// LogAll makes a master log all subscriptions again. It does not wait for that.
+func (s *Service) LogAll() {
+	s.wantsAll.Store(true)
+	s.o.Log.FlushSoon()
+}
+
+// takeUnlogged returns the next batch. isAll means that it replaces all earlier ones.
+func (s *Service) takeUnlogged() (list []logEntry, isAll bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.logs {
+		return nil, false
+	}
+	list = s.unlogged
+	// After Stop the members are gone, but their clients go on at the successor.
+	isAll = (s.wantsAll.Swap(false) || s.lacksAll) && !s.stopped.Load() && s.InUse()
+	s.unlogged = nil
+	s.lacksAll = false
+	if !isAll {
+		return list, false
+	}
+	list = nil
+	for _, members := range s.sessions {
+		for m := range members {
+			for queue, sub := range m.subscriptions {
+				if sub.ofChannel.InList() {
+					list = m.appendChange(list, queue, false)
+				}
+			}
+		}
+	}
+	return list, true
+}
+
+func (s *Service) collect(write func([]statelog.Entry) error) error {
+	list, isAll := s.takeUnlogged()
+	var entries []statelog.Entry
+	if isAll {
+		entries = append(entries, statelog.Entry{Table: statelog.LiteSubscriptions})
+	}
+	for _, e := range list {
+		value, _ := json.Marshal(e) // it has only strings
+		entries = append(entries, statelog.Entry{Table: statelog.LiteSubscriptions, Value: value})
+	}
+	err := write(entries)
+	if err != nil {
+		// The changes could pile up without a limit while the disk is full.
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.lacksAll = true
+		s.unlogged = nil
+	}
+	return err
+}
+
+func (s *Service) apply(entries []statelog.Entry, _ message.PhyOffset) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range entries {
+		if len(e.Value) == 0 {
+			clear(s.followed)
+			continue
+		}
+		var change logEntry
+		if err := json.Unmarshal(e.Value, &change); err != nil {
+			return statelog.Invalid(e, err)
+		}
+		s.follow(&change)
+	}
+	return nil
+}
+
+func (s *Service) follow(change *logEntry) {
+	names := s.followed[change.memberKey]
+	if names == nil {
+		names = set[string]{}
+		s.followed[change.memberKey] = names
+	}
+	for _, name := range change.Names {
+		if change.Removes {
+			delete(names, name)
+		} else {
+			names[name] = true
+		}
+	}
+	if len(names) == 0 {
+		delete(s.followed, change.memberKey)
+	}
+}
+
+// Lead makes members of the subscriptions in the log, and logs the changes from now on. Call it
+// once, when the tables and the light queues are those of a master.
+func (s *Service) Lead() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key, names := range s.followed {
+		m, err := s.join(key.Group, key.Parent, Client{account.User(key.User), pop.LiteClient{ID: key.Client}})
+		if err != nil || m.group.wildcard != nil {
+			continue // an administrator has changed the group or the parent
+		}
+		m.isRestored = true
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			queue := message.LiteQueue(key.Parent, name)
+			m.subscriptions[queue] = &subscription{member: m}
+			m.charge(1)
+			m.group.attach(queue, m.subscriptions[queue])
+		}
+	}
+	s.followed = nil
+	s.logs = s.o.Config.Get().EnableControllerMode
+	s.lacksAll = true
+}
+
+// find returns the member of a client, or nil. A restored one gets the client's session. g may be
+// nil.
+func (g *group) find(c Client) *member {
+	if g == nil {
+		return nil
+	}
+	if m := g.members[c]; m != nil {
+		return m
+	}
+	restored := c
+	restored.Session = 0
+	m := g.members[restored]
+	if m == nil || !m.isRestored {
+		return nil
+	}
+	m.unlist()
+	m.isRestored = false
+	m.Session = c.Session
+	m.list()
+	return m
+}
