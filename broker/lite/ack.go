@@ -75,6 +75,16 @@ func (b *batch) blocks() bool {
 	return b != nil && slices.ContainsFunc(b.deliveries, delivery.isPending)
 }
 
+// prolongAfter follows the ack of a delivery that was in doubt. Its client has the response after
+// all, and works through the rest. The alarm rings early, and is then set again.
+func (b *batch) prolongAfter(offset message.QueueOffset, now message.Millis) {
+	for i := range b.deliveries {
+		if d := &b.deliveries[i]; d.offset > offset && d.excuse.IsSet() && d.due > now {
+			d.due = max(d.due, now+pop.FollowerWait)
+		}
+	}
+}
+
 func sizeOfBatch(messages int) int64 { return batchBytes + deliveryBytes*int64(messages) }
 
 func (ch *channel) beginBatch(holder *member, attempt string, list deliveries) {
@@ -241,6 +251,9 @@ func (s *Service) Ack(group, parent string, h pop.Handle) *wire.Error {
 		}
 	}
 	d.wasAcked = true
+	if d.excuse.IsSet() {
+		b.prolongAfter(h.Offset, s.o.Store.Now())
+	}
 	b.deliveries = b.deliveries[n:]
 	if len(b.deliveries) == 0 {
 		ch.endBatch()

@@ -102,6 +102,7 @@ func (s *Service) ack(sub *subscription, handles []Handle) (errs []*wire.Error) 
 	for from := 0; from < len(handles); from += entriesPerRecord {
 		part := handles[from:min(from+entriesPerRecord, len(handles))]
 		w.entries = w.entries[:0]
+		var arrived map[*queue]message.QueueOffset
 		var followed *queue
 		var err *wire.Error
 		for i, h := range part {
@@ -112,6 +113,7 @@ func (s *Service) ack(sub *subscription, handles []Handle) (errs []*wire.Error) 
 				err = sub.follow(q, now)
 			}
 			if d := sub.lookup(h, now); d != nil {
+				arrived = d.noteArrival(arrived)
 				w.entries = append(w.entries, d.queue.entry(opAck, d.offset))
 			} else if !sub.wasAcked(h, now) {
 				fail(from+i, ErrStaleHandle)
@@ -124,6 +126,7 @@ func (s *Service) ack(sub *subscription, handles []Handle) (errs []*wire.Error) 
 		}
 		if err == nil {
 			s.counters.acked.Add(uint64(len(w.entries)))
+			sub.prolongFollowers(arrived, now)
 			continue
 		}
 

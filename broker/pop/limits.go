@@ -28,6 +28,8 @@ const (
 	// doubtWait is the time in which a client that may have a message can still acknowledge it. The
 	// SDKs connect again after a second.
 	doubtWait message.Millis = 3000
+	// FollowerWait is the time that each such ack gives to the later messages of an ordered batch.
+	FollowerWait message.Millis = 10_000
 	// After a restart, a renewed delivery waits recipientWait for the client that is known to have
 	// it, and unconfirmedWait if none is.
 	recipientWait   message.Millis = 90_000

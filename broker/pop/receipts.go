@@ -87,6 +87,45 @@ func (d *delivery) returned(due message.Millis, why Cause) entry {
 	return e
 }
 
+// noteArrival adds d to the argument of prolongFollowers if it is ordered and in doubt.
+//
+// hot: 0 allocs otherwise.
+func (d *delivery) noteArrival(arrived map[*queue]message.QueueOffset) map[*queue]message.QueueOffset {
+	if !d.IsSet() || !d.is(flagOrdered) {
+		return arrived
+	}
+	if arrived == nil {
+		arrived = map[*queue]message.QueueOffset{}
+	}
+	arrived[d.queue] = d.offset
+	return arrived
+}
+
+// prolongFollowers follows the acks of deliveries that were in doubt. Their client has the response
+// after all, and works through the rest of the batch, so no other member may get the queue yet.
+func (sub *subscription) prolongFollowers(arrived map[*queue]message.QueueOffset, now message.Millis) {
+	if len(arrived) == 0 {
+		return
+	}
+	var entries []entry
+	for q := range sub.eachQueue {
+		acked, ok := arrived[q]
+		if !ok {
+			continue
+		}
+		for _, d := range q.batch() {
+			isInDoubt := d.IsSet() && !d.is(flagAcked|flagRenewed) && d.due > now
+			if d.offset > acked && isInDoubt {
+				e := d.entry(d.lease)
+				e.due = max(d.due, now+FollowerWait)
+				e.excused = true
+				entries = append(entries, e)
+			}
+		}
+	}
+	sub.force(entries)
+}
+
 // Recipient identifies a client in the log. It is never 0, and fits the field of a pop time.
 type Recipient uint64
 

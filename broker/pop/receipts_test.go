@@ -19,17 +19,32 @@ func runRenewed(t *testing.T, test func(f *fixture, renewed func(*Request))) {
 	}
 }
 
+func TestAckOfAnUnconfirmedDeliveryKeepsTheQueue(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b", "c", "d")
+		h := f.pop("a b c d", ordered, func(r *Request) { r.Owner = 7 })
+		f.GiveBack("G", "T", h, Unconfirmed)
+		f.ack(h[1], h[0])
+		f.sleep(9 * time.Second)
+		f.ack(h[2])
+		f.sleep(9 * time.Second)
+		f.pop("", ordered)
+		f.sleep(time.Second)
+		f.pop("d", ordered)
+	})
+}
+
 func TestUnconfirmedDeliveryReturnsUnlessItIsAcknowledged(t *testing.T) {
 	runRenewed(t, func(f *fixture, renewed func(*Request)) {
 		f.put(0, "a", "b")
 		h := f.pop("a b", renewed)
 		f.GiveBack("G", "T", h, Unconfirmed)
 		f.sleep(2 * time.Second)
-		f.ack(h[0])
+		f.ack(h[1])
 		f.pop("", renewed)
 		f.sleep(time.Second)
-		f.pop("b", renewed)
-		f.stale(h[1])
+		f.pop("a", renewed, atMost(1))
+		f.stale(h[0])
 	})
 }
 
