@@ -45,7 +45,7 @@ type Event struct {
 	Code      int      `json:"code"`      // refused
 	Remark    string   `json:"remark"`    // refused
 	Limit     int      `json:"limit"`     // refused
-	From      int64    `json:"from"`      // pulled: requested offset
+	From      int64    `json:"from"`      // pulled: requested offset; finished: when it began
 	Next      int64    `json:"next"`      // pulled
 	Min       int64    `json:"min"`       // pulled
 	Max       int64    `json:"max"`       // pulled

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"syscall"
@@ -172,27 +171,4 @@ func sendCompressed(t *testing.T, broker, name string, codec int32) Event {
 		t.Fatalf("%+v, %v", cmd, err)
 	}
 	return Event{Scenario: "simple", E: "sent", ID: name, Keys: name, Tag: "A", SHA256: fmt.Sprintf("%x", sha256.Sum256(body))}
-}
-
-// forward returns the address of a TCP forwarder to target, like a container's port mapping.
-func forward(t *testing.T, target string) string {
-	listener, err := net.Listen("tcp", loopback+":0")
-	must(t, err)
-	t.Cleanup(func() { listener.Close() })
-	go func() {
-		for {
-			near, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				defer near.Close()
-				if far, err := net.Dial("tcp", target); err == nil {
-					go func() { io.Copy(far, near); far.Close() }()
-					io.Copy(near, far)
-				}
-			}()
-		}
-	}()
-	return listener.Addr().String()
 }

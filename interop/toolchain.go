@@ -86,6 +86,14 @@ func (c *Toolchain) SpringClassPath() (string, error) { return c.compile("spring
 // SDKClassPath compiles the program for the gRPC SDK and returns its class path.
 func (c *Toolchain) SDKClassPath() (string, error) { return c.compile("sdk/java") }
 
+// SDKJars returns the class path of a version of the gRPC SDK, without any program.
+func (c *Toolchain) SDKJars(version string) (string, error) {
+	return c.once("sdk "+version, func() (string, error) {
+		file := filepath.Join(c.Root, "sdk", "java", "target", version, "classpath.txt")
+		return c.mavenIn("sdk/java", file, "", "-Dsdk.version="+version, "-Dmdep.outputFile="+file)
+	})
+}
+
 func (c *Toolchain) compile(project string) (string, error) {
 	return c.once(project, func() (string, error) {
 		dir := filepath.Join(c.Root, project, "target")

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/apache/rocketmq-client-go/v2"
+	"github.com/apache/rocketmq-client-go/v2/consumer"
 	"github.com/apache/rocketmq-client-go/v2/primitive"
 )
 
@@ -107,4 +108,32 @@ func (s *session) sendWithRetry(p rocketmq.Producer, m *primitive.Message) (*pri
 		s.event("retry", fields{"failures": failures, "error": err.Error()})
 		time.Sleep(250 * time.Millisecond)
 	}
+}
+
+// cuts runs two consumers for each of the topics plain and fifo until the harness ends it.
+func cuts(s *session) error {
+	// A queue that the first orderly member lost to the second would stay locked for a minute.
+	s.waitForMembers(2)
+	for _, topic := range []string{"plain", "fifo"} {
+		for _, member := range []string{topic + "A", topic + "B"} {
+			listen := func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+				for _, m := range messages {
+					from := time.Now().UnixMilli()
+					if topic == "fifo" {
+						time.Sleep(100 * time.Millisecond)
+					}
+					s.event("finished", fields{"by": member, "id": string(m.Body), "from": from, "at": time.Now().UnixMilli()})
+				}
+				return consumer.ConsumeSuccess, nil
+			}
+			if _, err := s.pushConsumer(member, topic, topic, "*", listen, consumer.WithConsumerOrder(topic == "fifo")); err != nil {
+				return err
+			}
+		}
+	}
+	until(waitTimeout, func() bool { return len(s.share("fifoA")) > 0 && len(s.share("fifoB")) > 0 })
+	s.waitForMembers(0)
+	s.event("ready", nil)
+	<-s.gate
+	return nil
 }

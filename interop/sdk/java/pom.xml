@@ -7,6 +7,7 @@
   <name>Scenarios driven by the unmodified RocketMQ 5 SDK for Java (gRPC)</name>
 
   <properties>
+    <sdk.version>5.2.2</sdk.version>
     <maven.compiler.release>11</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <mdep.outputFile>${project.basedir}/target/classpath.txt</mdep.outputFile>
@@ -16,7 +17,7 @@
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-client-java</artifactId>
-      <version>5.2.2</version>
+      <version>${sdk.version}</version>
     </dependency>
   </dependencies>
 
