@@ -19,6 +19,7 @@ type (
 	LockedError   = base.LockedError
 	CommitLog     = commitlog.CommitLog
 	Message       = commitlog.Message
+	Lifetime      = commitlog.Lifetime
 	Reader        = commitlog.Reader
 	WarmStats     = commitlog.WarmStats
 	Queue         = consumequeue.Queue
@@ -61,6 +62,7 @@ var (
 	ErrNoQueue        = base.ErrNoQueue
 	ErrRole           = base.ErrRole
 	ErrDiverged       = base.ErrDiverged
+	ErrTooLate        = base.ErrTooLate
 	ErrQueueGone      = base.ErrQueueGone
 	ErrTooManyDeleted = base.ErrTooManyDeleted
 	ErrProperties     = base.ErrProperties

@@ -8,12 +8,17 @@ import (
 	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 )
 
 // TombstonesMax bounds the deleted topics that still have records in the log.
 const TombstonesMax = datadir.TombstonesMax
+
+// DeletedQueue returns a queue that is empty and gone, for a request whose topic has been deleted
+// since it was looked up. Store.Queue would create one that nothing removes.
+func DeletedQueue() *Queue { return consumequeue.Deleted }
 
 // DeleteTopic deletes a topic's queues and their files. Its records stay in the log but never enter
 // a queue again, even after a restart; a new topic of the same name starts at offset 0. Appends to
@@ -25,6 +30,7 @@ func (s *Store) DeleteTopic(topic string) error {
 	}
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
+	s.log.AwaitAppend() // it may be storing the first delayed message, which needs a tombstone
 	queues := s.queues.OfTopic(topic)
 	if len(queues) == 0 && !s.needsTombstoneWithoutQueues() {
 		return nil

@@ -162,7 +162,7 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	}
 	s.fill(r, h, topic, group)
 	r.GroupSysFlag = groupConfig.GroupSysFlag
-	s.commitOffset(r.Account, h, r.id)
+	s.commitOffset(r, h)
 	return 0, nil
 }
 
@@ -220,15 +220,11 @@ func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topi
 // not after a wait, when it could overwrite a newer commit.
 //
 // hot: 0 allocs once the group has an offset for the queue.
-func (s *Service) commitOffset(by account.ID, h *wire.PullMessageHeader, id message.QueueID) {
+func (s *Service) commitOffset(r *Request, h *wire.PullMessageHeader) {
 	if h.SysFlag&wire.PullSysFlagCommitOffset == 0 || h.CommitOffset < 0 {
 		return
 	}
-	// The consumer does not know of the reset yet, and its old position would undo it.
-	if s.offsets.ResetPending(h.ConsumerGroup, h.Topic, id) {
-		return
-	}
-	s.offsets.Commit(by, h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
+	s.offsets.CommitForClient(r.Account, r.group, r.topic, r.id, message.QueueOffset(h.CommitOffset))
 }
 
 const (

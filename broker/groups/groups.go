@@ -28,6 +28,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/weakmap"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -97,7 +98,14 @@ type Group struct {
 	config atomic.Pointer[wire.SubscriptionGroupConfig]
 	owner  atomic.Value    // an account.ID, if the group is in the table
 	extra  statefile.Extra // unknown JSON fields from the state file; immutable
+
+	lifetime store.Lifetime
 }
+
+// Lifetime ends when the group is deleted, which precedes the removal of its offsets.
+//
+// hot: 0 allocs.
+func (g *Group) Lifetime() *store.Lifetime { return &g.lifetime }
 
 // Owner returns the account that the group counts for. g may be nil.
 func (g *Group) Owner() (owner account.ID) {

@@ -60,6 +60,7 @@ func (t *Table) remove(name string) {
 			t.setForbidden(name, nil)
 		}
 	}
+	g.lifetime.End()
 	t.logger.Info("subscription group deleted", "group", name)
 }
 

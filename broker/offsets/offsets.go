@@ -25,6 +25,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -149,13 +150,38 @@ func (t *Table) Found() sysio.Source { return t.source }
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
+	return t.commit(never, by, group, topic, id, offset)
+}
+
+// Named is a group or a topic as a request has found it.
+type Named interface {
+	NameBytes() []byte
+	Lifetime() *store.Lifetime
+}
+
+// CommitForClient is Commit for an offset that a consumer has sent. It succeeds without any effect
+// while a reset is pending, which the consumer does not know of yet and would undo. It also does
+// if the group or the topic has just been deleted, since a successor would inherit the offset.
+//
+// hot: 0 allocs once the queue is known, one read lock.
+func (t *Table) CommitForClient(by account.ID, group, topic Named, id message.QueueID, offset message.QueueOffset) (ok bool) {
+	groupName, topicName := group.NameBytes(), topic.NameBytes()
+	outdated := func() bool {
+		_, isReset := t.resets[string(groupName)][string(topicName)][id]
+		return isReset || group.Lifetime().Ended() || topic.Lifetime().Ended()
+	}
+	return t.commit(outdated, by, groupName, topicName, id, offset)
+}
+
+// hot: 0 allocs once the queue is known, one read lock.
+func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
 	if string(group) == TransactionGroup || t.disk.AdmitChange(by) != nil {
 		return false
 	}
-	if !t.log.Leads() && (t.onSlave == nil || !t.onSlave.Commit(by, group, topic, id, offset)) {
+	if !t.log.Leads() && (t.onSlave == nil || !t.ResetPending(group, topic, id) && !t.onSlave.Commit(by, group, topic, id, offset)) {
 		return false
 	}
-	if !t.Positions.Commit(by, group, topic, id, offset) {
+	if !t.commitUnless(outdated, by, group, topic, id, offset) {
 		if minute := int64(t.now() / 60_000); id >= 0 && id <= QueueIDMax && t.warned.Swap(minute) != minute {
 			t.logger.Warn("offset not stored: the offset table is full", "group", string(group), "topic", string(topic),
 				"account", by.String(), "hint", "delete unused groups with their offsets or raise the memory limit")

@@ -21,6 +21,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -439,4 +440,31 @@ func TestCommitsAfterAHoleMoveNoGroupForward(t *testing.T) {
 	journal.Tear()
 	commit(start(), 7)
 	expect(start(), 7)
+}
+
+type named struct {
+	name     string
+	lifetime store.Lifetime
+}
+
+func (n *named) NameBytes() []byte         { return []byte(n.name) }
+func (n *named) Lifetime() *store.Lifetime { return &n.lifetime }
+
+// The request has looked up its names before the deletion, and gets to the table after it.
+func TestLateRequestsLeaveNoOffsetForASuccessor(t *testing.T) {
+	for deleted := range 2 {
+		table := open(t, faultfs.New())
+		group, topic := &named{name: "g"}, &named{name: "t"}
+		table.CommitForClient(account.None, group, topic, 0, 5)
+		if got := query(table, "g", "t", 0); got != 5 {
+			t.Fatalf("a commit gives %d", got)
+		}
+		[]*named{group, topic}[deleted].lifetime.End()
+		table.RemoveTopic("t")
+		table.CommitForClient(account.None, group, topic, 0, 6)
+		rejection := table.Reset(account.None, "g", "t", map[message.QueueID]message.QueueOffset{0: 7}, group, topic)
+		if got := query(table, "g", "t", 0); got != -1 || rejection == nil {
+			t.Errorf("the offset is %d, and the reset has got %v", got, rejection)
+		}
+	}
 }

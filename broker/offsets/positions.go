@@ -81,22 +81,47 @@ func (t *Positions) find(group, topic []byte) *pair {
 //
 // hot: 0 allocs once the queue is known; one read lock and the pair's lock.
 func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
-	if p := t.find(group, topic); p != nil {
-		p.mu.Lock()
-		i, known := p.search(id)
-		if known && p.offsets[i].offset != offset {
-			old := p.offsets[i].offset
-			p.offsets[i].offset = offset
-			p.committer = by
-			t.changes.Add(1)
-			t.unlogged.add(p, offset < old || old < 0)
-		}
-		p.mu.Unlock()
-		if known {
-			return true
-		}
+	return t.commitUnless(never, by, group, topic, id, offset)
+}
+
+func never() bool { return false }
+
+// commitUnless is Commit, but succeeds without any effect if outdated returns true. That is called
+// under mu, so neither a removal nor a reset can come between it and the commit.
+//
+// hot: 0 allocs once the queue is known; one read lock and the pair's lock.
+func (t *Positions) commitUnless(
+	outdated func() bool, by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset,
+) (ok bool) {
+	t.mu.RLock()
+	done := outdated() || t.update(t.groups[string(group)][string(topic)], by, id, offset)
+	t.mu.RUnlock()
+	if done {
+		return true
 	}
-	return t.add(by, string(group), string(topic), id, offset, withinLimit)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return outdated() || t.addLocked(by, string(group), string(topic), id, offset, withinLimit)
+}
+
+// update changes an offset of p, which may be nil, and reports whether p has that queue.
+//
+// hot: 0 allocs.
+func (t *Positions) update(p *pair, by account.ID, id message.QueueID, offset message.QueueOffset) (known bool) {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i, known := p.search(id)
+	if known && p.offsets[i].offset != offset {
+		old := p.offsets[i].offset
+		p.offsets[i].offset = offset
+		p.committer = by
+		t.changes.Add(1)
+		t.unlogged.add(p, offset < old || old < 0)
+	}
+	return known
 }
 
 func pairSize(group, topic string) int64 { return int64(pairBytes + 2*(len(group)+len(topic))) }
@@ -113,11 +138,15 @@ const (
 
 // add is the slow path of Commit, which creates missing entries.
 func (t *Positions) add(by account.ID, group, topic string, id message.QueueID, offset message.QueueOffset, mode addMode) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.addLocked(by, group, topic, id, offset, mode)
+}
+
+func (t *Positions) addLocked(by account.ID, group, topic string, id message.QueueID, offset message.QueueOffset, mode addMode) bool {
 	if id < 0 || id > QueueIDMax {
 		return false
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	p := t.groups[group][topic]
 	shares := t.sharesOf(group, topic)
 	owner, added := t.resize(by, group, topic, 1)

@@ -13,10 +13,12 @@ import (
 
 var errFull = wire.NewError(wire.ResponseSystemError, "the offset table is full; delete unused groups with their offsets")
 
+var errDeleted = wire.NewError(wire.ResponseSystemError, "the offsets are not reset: the topic or the group has just been deleted")
+
 // Reset commits an administrator's offsets and keeps them pending for the group's next pulls
 // (ConsumerOffsetManager.assignResetOffset). Until then client commits are stale and must be
-// ignored. It changes all the queues or none.
-func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+// ignored. It changes all the queues or none, and fails if one of needs has been deleted.
+func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.QueueID]message.QueueOffset, needs ...Named) *wire.Error {
 	var values []queueValue
 	for id, offset := range offsets {
 		if id < 0 || id > QueueIDMax || group == TransactionGroup {
@@ -25,6 +27,9 @@ func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.Qu
 		values = append(values, queueValue{id, offset, true})
 	}
 	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+		if slices.ContainsFunc(needs, func(n Named) bool { return n.Lifetime().Ended() }) {
+			return nil, errDeleted
+		}
 		return t.plan(by, group, map[string][]queueValue{topic: values})
 	})
 }

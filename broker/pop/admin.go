@@ -44,9 +44,16 @@ func (s *Service) Active(group, topic string) bool {
 	return sub.active(s.o.Store.Now())
 }
 
-// Seek makes a group continue at the given offsets, which an administrator has just committed, and
-// forgets its deliveries from those queues. It does nothing if the group does not pop the topic.
-func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+// Mark is a point in the order in which queues are moved by anything but pops and acks.
+type Mark uint64
+
+// NewMark returns a Mark that is higher than all earlier ones.
+func NewMark() Mark { return Mark(serials.Add(1)) }
+
+// Seek makes a group continue at the given offsets, which an administrator has committed since
+// before, and forgets its deliveries from those queues. It does nothing if the group does not pop
+// the topic.
+func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.QueueOffset, before Mark) *wire.Error {
 	base, retry := BaseTopic(group, topic)
 	sub := s.lock(subKey{group, base}, false)
 	if sub == nil {
@@ -56,7 +63,15 @@ func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.
 	// A queue without state needs no seek: its first pop starts at the committed offset.
 	var entries []entry
 	for id, offset := range offsets {
-		if q := sub.queue(retry, id); q != nil {
+		q := sub.queue(retry, id)
+		if q == nil {
+			continue
+		}
+
+		// A pop may have followed the new offset while that waited for its sync. A second seek
+		// would repeat what the group has consumed since.
+		followed := q.moved > before && !s.o.Offsets.ResetPending(sub.groupName, sub.names[retry], id)
+		if !followed {
 			entries = append(entries, q.entry(opSeek, min(max(offset, 0), sub.endOf(q))))
 		}
 	}

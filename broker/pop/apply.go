@@ -39,7 +39,9 @@ func (sub *subscription) apply(e *entry) {
 		q.next = e.offset
 		q.committed = -1          // so that settle overwrites whatever the offset table has
 		q.serial = serials.Add(1) // so that Service.superseded no longer applies to these offsets
+		q.moved = NewMark()
 	case opAdvance:
+		q.moved = NewMark()
 		for q.live > 0 && q.deliveries[0].offset < e.offset {
 			sub.end(q.deliveries[0])
 		}

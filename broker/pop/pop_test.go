@@ -330,7 +330,7 @@ func TestOffsetsMovedByOthers(t *testing.T) {
 		h := f.pop("a b c")
 		held := f.hold()
 		f.Offsets.Reset(account.None, "G", "T", map[message.QueueID]message.QueueOffset{0: 1})
-		f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}))
+		f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}, NewMark()))
 		f.equal("after a reset", ended(held), "b c")
 		f.stale(h[1])
 

@@ -37,6 +37,7 @@ type queue struct {
 	touched bool // in subscription.touched
 	id      message.QueueID
 	serial  uint64       // distinct for each queue, and changed by a seek
+	moved   Mark         // of the last seek or advance
 	source  *store.Queue // nil until the store has it
 
 	next      message.QueueOffset // first message that was never delivered

@@ -394,7 +394,7 @@ func TestConsumersDrainAFullDisk(t *testing.T) {
 		"a reset is durable": func(f *fixture, a Handle) {
 			f.ack(a)
 			f.must(f.Persist())
-			f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}))
+			f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}, NewMark()))
 			f.reopen(f.Disk.Kill()).pop("b c d")
 		},
 	} {

@@ -267,6 +267,7 @@ func (sub *subscription) hasRoomForMarks(v *message.View) bool {
 func copyOf(v *message.View, p *message.PropertyMap, target *topics.Topic, reconsumeTimes int32) store.Message {
 	m := store.Message{Record: v.Record()}
 	m.Topic = target.NameBytes()
+	m.Lifetime = target.Lifetime()
 	m.QueueID = 0
 	m.ReconsumeTimes = reconsumeTimes
 	m.Properties = p.AppendTo(nil)

@@ -267,6 +267,10 @@ func (b *Batch) admit(req *Request) *wire.Error {
 func (b *Batch) accept() {
 	send := &b.send
 	records := b.messages[send.first:]
+	for i := range records {
+		records[i].Lifetime = send.topic.Lifetime()
+	}
+
 	// A queue stays in memory once it is created, so an invalid send must not get this far. A
 	// record that route has sent elsewhere has its queue already.
 	if records[0].Queue == nil {

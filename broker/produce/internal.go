@@ -11,7 +11,7 @@ import (
 // Append stores records that the broker creates itself, notifies the gate and returns the end of
 // the log. It fills in StoreHost and Queue; the topic need not be configured. Each record's Err
 // reports whether it was stored. A record whose topic has just been deleted goes into a new queue
-// of the same name. batch is borrowed for the call.
+// of the same name, unless it has a Lifetime. batch is borrowed for the call.
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
@@ -40,7 +40,7 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 		m := &batch[i]
 		// The topic was deleted between address and the append. The caller would take an error for
 		// a failure of the store, and hold back everything after this record.
-		if errors.Is(m.Err, store.ErrQueueGone) && !m.Joined {
+		if errors.Is(m.Err, store.ErrQueueGone) && !m.Joined && m.Lifetime == nil {
 			s.address(m)
 			end = s.store.Append(batch[i : i+1])
 		}
@@ -53,7 +53,11 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 }
 
 func (s *Service) address(m *store.Message) {
-	m.Queue = s.queueOf(m).Sequence()
+	if m.Lifetime.Ended() {
+		m.Queue = store.DeletedQueue().Sequence()
+	} else {
+		m.Queue = s.queueOf(m).Sequence()
+	}
 	m.StoreHost = s.storeHost
 	m.Accepted = true // its send was acknowledged, perhaps under a larger maxMessageSize
 }

@@ -131,16 +131,19 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, e
 	if err := s.chargeTimer(owners.Recalls, by, &m, h.Time); err != nil {
 		return "", err
 	}
+
+	// Only a recall that is stored before the due time is certain to be seen by delivery. A later
+	// one may or may not be, so it must not be stored at all.
+	m.Lifetime = &store.Lifetime{Until: h.Time}
 	failure := s.Send(&m, false) // without waiting, it fails only with a *wire.Error
+	if errors.Is(m.Err, store.ErrTooLate) {
+		return "", errRecallTime
+	}
 	if errors.As(failure, &err) {
 		return "", err
 	}
 	if s.idempotence != nil {
 		s.idempotence.Cancel(&m.Record)
-	}
-	// Only a recall that was appended before the due time is certain to be seen by delivery.
-	if h.Time <= s.store.Now() {
-		return "", errRecallTime
 	}
 	// Apache RocketMQ reports success after a flush timeout, but a power cut can still undo it.
 	switch failure := s.Await(m.PhyOffset + message.PhyOffset(m.Size())); {

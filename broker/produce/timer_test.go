@@ -4,13 +4,16 @@ import (
 	"encoding/base64"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"peregrine/broker/timer"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -113,6 +116,35 @@ func TestRecallRules(t *testing.T) {
 			t.Errorf("too late: %v", err)
 		}
 	})
+}
+
+// Delivery may or may not see a recall that is stored after the due time.
+func TestRecallThatWaitsUntilItIsLateIsNotStored(t *testing.T) {
+	s, p := open(t, "recallMessageEnable=true", "flushDiskType=SYNC_FLUSH")
+	r, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=60;UNIQ_KEY=k;"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	h, _ := timer.ParseHandle(string(r.RecallHandle))
+	due := now() + 200
+	_, handle := timer.AppendHandle(nil, []byte(h.Topic), h.Broker, due, []byte(h.UniqKey))
+
+	// Another append holds the lock until then.
+	locked := make(chan struct{})
+	var once sync.Once
+	other := store.Message{Record: message.Record{Topic: []byte("T"), Body: []byte("x")}}
+	p.Disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/data/commitlog/*", Wait: func() {
+		once.Do(func() { close(locked) })
+		time.Sleep(time.Duration(due-now()+1) * time.Millisecond)
+	}})
+	var appending sync.WaitGroup
+	appending.Go(func() { _ = s.Send(&other, false) })
+	defer appending.Wait()
+	<-locked
+	_, err = s.Recall(account.None, "T", string(handle))
+	if stored := p.Store.Queue(message.TimerTopic, 0).Next() > 1; stored != (err == nil) {
+		t.Errorf("the recall has got %v, and is stored: %v", err, stored)
+	}
 }
 
 func TestUnsyncedRecallIsNotAcknowledged(t *testing.T) {

@@ -17,6 +17,9 @@ import (
 func (s *Service) deliverDue() (sleep time.Duration, err error) {
 	// The clock is read again for each batch, however long the last sleep was meant to be.
 	now := s.opts.Now()
+
+	// A recall that has been found early enough may not have its queue offset yet.
+	s.opts.Store.CommitLog().AwaitAppend()
 	horizon := s.follower.horizon(s.queue(), now)
 	for n := 0; ; n++ {
 		r, head, err := s.pending.head()

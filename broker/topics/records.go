@@ -194,6 +194,7 @@ func (t *Table) remove(name string) {
 	delete(t.byName, name)
 	t.announce(&wire.TopicConfig{TopicName: name})
 	t.mu.Unlock()
+	topic.end()
 	t.release(topic)
 	t.countIdempotent(topic.IdempotenceWindow(), 0)
 	version := t.nextVersion()

@@ -31,10 +31,11 @@ type Topic struct {
 	opener    QueueOpener
 	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
+	lifetime  store.Lifetime // ended under mu
 
 	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of handles; see cachedQueuesMax
 	cached atomic.Int32                                  // handles in queues
-	mu     sync.Mutex                                    // serialises growth of queues; innermost
+	mu     sync.Mutex                                    // serialises growth of queues; before the lock of the queue table
 
 	Traffic stats.Topic
 }
@@ -64,6 +65,18 @@ func (t *Topic) Owner() account.ID {
 		return account.None
 	}
 	return t.state.Load().owner
+}
+
+// Lifetime ends when the topic leaves the table, which precedes its tombstone. A record for the
+// topic must carry it, also if it waits in a system queue, or it could reach a successor.
+//
+// hot: 0 allocs.
+func (t *Topic) Lifetime() *store.Lifetime { return &t.lifetime }
+
+func (t *Topic) end() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lifetime.End()
 }
 
 // Name returns the topic's name.
@@ -107,13 +120,18 @@ func (t *Topic) openQueue(id message.QueueID) *store.Queue {
 	if id < 0 {
 		return nil
 	}
+
+	// Under the lock, a new queue exists before the deletion of the topic lists its queues.
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lifetime.Ended() {
+		return store.DeletedQueue()
+	}
 	q := t.opener.Queue(t.name, id)
 	limit := cachedQueuesMax + 2*message.QueueID(t.cached.Load())
 	if q == nil || id >= limit {
 		return q
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	var known []atomic.Pointer[store.Queue]
 	if p := t.queues.Load(); p != nil {
 		known = *p

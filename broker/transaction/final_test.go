@@ -120,6 +120,26 @@ func TestTopicDeletionWaitsForACommit(t *testing.T) {
 	}
 }
 
+// The deletion has its offset as soon as it begins, but is known only after a sync.
+func TestTopicDeletionWaitsForTheCopyOfACheck(t *testing.T) {
+	b := newFixture(t, defaults())
+	b.half("p", "old")
+	deleted := make(chan error, 1)
+	b.reject = func(*store.Message) error {
+		b.reject = nil
+		go func() { deleted <- b.store.DeleteTopic("T") }()
+		time.Sleep(50 * time.Millisecond)
+		return nil
+	}
+	b.rounds(1)
+	must(t, <-deleted)
+	for _, v := range b.read("RMQ_SYS_TRANS_HALF_TOPIC", 0) {
+		if !b.store.TopicDeletedAfter("T", v.PhyOffset) {
+			t.Errorf("the half message at %d is newer than the deletion", v.PhyOffset)
+		}
+	}
+}
+
 func TestCommitToAnUnreadQueueIsLogged(t *testing.T) {
 	b := newFixture(t, defaults())
 	var log strings.Builder

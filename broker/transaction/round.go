@@ -437,8 +437,16 @@ func (r *round) clearBatch() {
 // appendBatch appends the moves whose transactions are still open and returns the end of the log.
 // The other results are those of flush.
 func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffset, ok bool) {
+	defer r.store.HoldDeletions()()
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
+
+	// A topic may have been deleted since visit, and a copy would be newer than that.
+	for i := range r.batch {
+		if m := &r.batch[i]; r.topicDeleted(&m.half) {
+			r.leave(m.offset)
+		}
+	}
 
 	// A producer may have ended a transaction since visit, and a copy would open it again. The lock
 	// is held until the copies are in the ledger, so that no decision comes in between.
@@ -471,10 +479,6 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 			}
 		case m.kind == moveDiscard:
 			r.gaveUp(m)
-		case r.topicDeleted(&m.half):
-			// The topic was deleted since visit. The copy may be newer than the deletion and would
-			// look valid, so it is rolled back.
-			r.addOp(r.settle(m.id, m.offset, stored.QueueOffset, false)...)
 		default:
 			r.ledger.accounts.copied(m.offset, stored.QueueOffset)
 			r.leave(m.offset)

@@ -18,6 +18,8 @@ type Message struct {
 	// Queue assigns the queue offset. It is required and must belong to the Record's topic and
 	// queue id.
 	Queue *Sequence
+	// Lifetime, if set in the first record of a run, is checked under the append lock.
+	Lifetime *Lifetime
 	// Joined places the record directly after the previous element, in the same file, as a batch
 	// message requires. An element and those joined to it form a run, which succeeds or fails as a
 	// whole.
@@ -75,11 +77,11 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 			failRun(run, base.ErrRole)
 			continue
 		}
-		if anyClosed(run) { // checked under the lock; see CloseSequences
-			failRun(run, base.ErrQueueGone)
+		if err := l.reserve(run[0].runBytes, run[0].Urgent); err != nil {
+			failRun(run, err)
 			continue
 		}
-		if err := l.reserve(run[0].runBytes, run[0].Urgent); err != nil {
+		if err := l.checkCurrent(run); err != nil { // last, because reserve may release the lock
 			failRun(run, err)
 			continue
 		}
@@ -190,6 +192,21 @@ func (l *CommitLog) check(m *Message) error {
 		return base.ErrProperties
 	case int64(m.bytes) > l.set.Current().RecordBytesMax && !m.Accepted:
 		return base.ErrTooLarge
+	}
+	return nil
+}
+
+// checkCurrent fails if another client has made a run obsolete since it was validated; see
+// CloseSequences and Lifetime. The caller holds mu.
+//
+// hot: 0 allocs.
+func (l *CommitLog) checkCurrent(run []Message) error {
+	life := run[0].Lifetime
+	if anyClosed(run) || life.Ended() {
+		return base.ErrQueueGone
+	}
+	if life != nil && life.Until != 0 && max(l.now(), l.lastStore) >= life.Until {
+		return base.ErrTooLate
 	}
 	return nil
 }

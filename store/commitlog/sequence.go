@@ -27,6 +27,33 @@ func (s *Sequence) Disable() { s.badTopic = true }
 // Disabled reports whether Disable was called.
 func (s *Sequence) Disabled() bool { return s.badTopic }
 
+// Lifetime is the time during which a record may be appended, such as that for which its topic
+// exists. A check before Append would leave a gap in which another client can end it. The zero
+// value lasts until End, and nil lasts forever.
+type Lifetime struct {
+	// Until, if not 0, is the time of day at which it ends by itself. It must not change.
+	Until message.Millis
+	ended atomic.Bool
+}
+
+// End makes further appends fail with ErrQueueGone. One that has passed the check precedes the next
+// acquisition of the append lock.
+func (t *Lifetime) End() { t.ended.Store(true) }
+
+// Ended reports whether End was called.
+//
+// hot: one atomic load.
+func (t *Lifetime) Ended() bool { return t != nil && t.ended.Load() }
+
+// Close makes every append fail with ErrQueueGone. Call it before s is shared.
+func (s *Sequence) Close() { s.closed.Store(true) }
+
+// AwaitAppend returns when the append that holds the lock, if any, has assigned its offsets.
+func (l *CommitLog) AwaitAppend() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+}
+
 // RaiseNext raises the next offset of s to at least next.
 func (l *CommitLog) RaiseNext(s *Sequence, next message.QueueOffset) {
 	l.mu.Lock()

@@ -113,3 +113,12 @@ func (q *Queue) removeFiles() error {
 	}
 	return base.RemoveDir(fsys, q.dir())
 }
+
+// Deleted stands in for the queues of a topic that no longer exists. It is empty and gone, and
+// takes no record.
+var Deleted = func() *Queue {
+	q := new(Queue)
+	q.gone.Store(true)
+	q.seq.Close()
+	return q
+}()

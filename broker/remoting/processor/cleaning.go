@@ -47,6 +47,9 @@ func (s *service) deleteNamedTopic(r *Request, h wire.TopicRequestHeader) wire.R
 		return rejection.Reply()
 	}
 	failed := s.Deletions.Finish()
+	if failed == nil {
+		failed = s.deleteLateRetryTopics(h.Topic)
+	}
 	if t := s.Topics.Find(h.Topic); t != nil && t.IsLight() {
 		failed = errors.Join(failed, s.deleteLightQueue(h.Topic))
 	}
@@ -57,6 +60,20 @@ func (s *service) deleteNamedTopic(r *Request, h wire.TopicRequestHeader) wire.R
 	}
 	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
+}
+
+// deleteLateRetryTopics follows the deletion of a topic. POP may have created a retry topic after
+// the list of those was made, and its retries would reach the consumers of a successor.
+func (s *service) deleteLateRetryTopics(topic string) error {
+	late := s.popRetryTopics(topic)
+	late = slices.DeleteFunc(late, func(name string) bool { return s.Topics.Find(name) == nil })
+	if len(late) == 0 || s.Topics.Find(topic) != nil {
+		return nil
+	}
+	if rejection := s.Topics.Delete(late[0], late[1:]...); rejection != nil {
+		return rejection
+	}
+	return s.Deletions.Finish()
 }
 
 func (s *service) deleteLightQueue(name string) error {

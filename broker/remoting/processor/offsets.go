@@ -93,14 +93,15 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	reply := func(code wire.ResponseCode, remark string) wire.Reply {
 		return wire.Reply{Code: code, Remark: remark, Header: noFields{}}
 	}
+	group, topic := s.Groups.Find(h.ConsumerGroup), s.Topics.Find(h.Topic)
 	switch {
 	case h.ConsumerGroup == offsets.TransactionGroup:
 		return reservedOffsets
 	case !s.Replication.IsMaster() && !s.Offsets.TakesSlaveCommits():
 		return statelog.ErrNotMaster.Reply()
-	case s.Groups.Find(h.ConsumerGroup) == nil:
+	case group == nil:
 		return reply(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.ConsumerGroup)+" not exist!")
-	case s.Topics.Find(h.Topic) == nil:
+	case topic == nil:
 		return reply(wire.ResponseTopicNotExist, "Topic "+names.Quote(h.Topic)+" not exist!")
 	case absent && field == "queueId":
 		return reply(wire.ResponseInvalidParameter, "QueueId is null, topic is "+h.Topic)
@@ -114,7 +115,7 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 		return reply(wire.ResponseSuccess, "Offset has been previously reset")
 	}
 	by := r.adminAccount() // a slave passes on the commits of all tenants as one Super user
-	if !s.Offsets.Commit(by, []byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID), message.QueueOffset(h.CommitOffset)) {
+	if !s.Offsets.CommitForClient(by, group, topic, message.QueueID(h.QueueID), message.QueueOffset(h.CommitOffset)) {
 		rejection := wire.NewError(wire.ResponseInvalidParameter, "the offset is not kept: queue id out of range, or too many offsets")
 		if h.QueueID >= 0 && h.QueueID <= offsets.QueueIDMax {
 			rejection = offsets.Rejection(by, rejection)

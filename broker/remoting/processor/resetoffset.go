@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -27,7 +28,8 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "Topic "+names.Quote(h.Topic)+" does not exist")
 	}
-	if group := s.Groups.Find(h.Group); group.LiteParent() == h.Topic {
+	group := s.Groups.Find(h.Group)
+	if group.LiteParent() == h.Topic {
 		return s.resetLite(r, group, &h)
 	}
 	if isTooWide(topic.Config()) {
@@ -37,7 +39,7 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 	if !s.Config.Get().UseServerSideResetOffset && !s.Pops.Active(h.Group, h.Topic) && !topic.IsStatic() {
 		return s.resetByClients(r, &h, topic.Config().WriteQueueNums)
 	}
-	if s.Groups.Find(h.Group) == nil {
+	if group == nil {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.Group)+" does not exist")
 	}
 	targets, search := map[int32]int64{}, timeSearch{by: r.Access.Account(), at: h.Timestamp}
@@ -64,13 +66,14 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 		moved[message.QueueID(id)] = message.QueueOffset(target)
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
 	}
-	if rejection := s.Offsets.Reset(r.adminAccount(), h.Group, h.Topic, moved); rejection != nil {
+	before := pop.NewMark()
+	if rejection := s.Offsets.Reset(r.adminAccount(), h.Group, h.Topic, moved, group, topic); rejection != nil {
 		return rejection.Reply()
 	}
 	for id := range moved {
 		s.Fetch.WakeQueue(h.Topic, id)
 	}
-	if rejection := s.Pops.Seek(h.Group, h.Topic, moved); rejection != nil {
+	if rejection := s.Pops.Seek(h.Group, h.Topic, moved, before); rejection != nil {
 		return rejection.Reply()
 	}
 	s.Logger.Info("offsets reset by an administrator", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp,
@@ -192,13 +195,14 @@ func (s *service) cloneOffset(r *Request, h wire.CloneGroupOffsetRequestHeader) 
 	cloned = slices.DeleteFunc(cloned, func(name string) bool {
 		return s.Topics.Find(name) == nil || !h.Offline && s.shownTo(h.SrcGroup, name) == nil
 	})
+	before := pop.NewMark()
 	if rejection := s.Offsets.Clone(r.adminAccount(), h.SrcGroup, h.DestGroup, cloned...); rejection != nil {
 		return rejection.Reply()
 	}
 	for _, name := range cloned {
 		copied := s.Offsets.Of(h.SrcGroup, name)
 		maps.DeleteFunc(copied, func(_ message.QueueID, offset message.QueueOffset) bool { return offset < 0 }) // these mean none
-		if rejection := s.Pops.Seek(h.DestGroup, name, copied); rejection != nil {
+		if rejection := s.Pops.Seek(h.DestGroup, name, copied, before); rejection != nil {
 			return rejection.Reply()
 		}
 	}

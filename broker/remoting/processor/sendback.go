@@ -43,7 +43,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	group := s.Groups.Peek(h.Group)
 	switch {
 	case group == nil:
-		return failure(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+names.Quote(h.Group)+" "+topics.Hint)
+		return noSendBackGroup(h.Group)
 	case int32(s.Config.Get().BrokerPermission)&topics.PermWrite == 0:
 		return failure(wire.ResponseNoPermission, "the broker["+s.Config.Get().BrokerIP1+"] sending message is forbidden")
 	}
@@ -86,7 +86,13 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		level = retryLevelFirst + v.ReconsumeTimes
 	}
 
+	// A group is deleted before its topics, so those may have been created again just now.
+	if s.Groups.Peek(h.Group) == nil {
+		return noSendBackGroup(h.Group)
+	}
+
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
+	m.Lifetime = topic.Lifetime()
 	r.Delay, rejection = s.Produce.Admit(r.Access.Account(), &m)
 	if rejection != nil {
 		return rejection.Reply()
@@ -96,11 +102,18 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	// message. Apache RocketMQ never waits here.
 	cfg := s.Config.Get()
 	replicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0
-	if err := s.Produce.Send(&m, replicated); err != nil {
+	err := s.Produce.Send(&m, replicated)
+	if errors.Is(m.Err, store.ErrQueueGone) {
+		return success(nil, nil) // as if it had come just before the deletion of its topic
+	} else if err != nil {
 		return wire.ReplyOf(sendBackFailed(err))
 	}
 	s.countSentBack(&v, h.Group, dead)
 	return success(nil, nil)
+}
+
+func noSendBackGroup(group string) wire.Reply {
+	return failure(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+names.Quote(group)+" "+topics.Hint)
 }
 
 // readSentBack reads the message that h names into v. It returns the response if the request must

@@ -23,6 +23,8 @@ var (
 	ErrBadTopic = errors.New("store: topic name cannot be stored")
 	// ErrNoQueue means that Message.Queue is nil.
 	ErrNoQueue = errors.New("store: message without queue")
+	// ErrTooLate means that the time of a record's Lifetime has passed.
+	ErrTooLate = errors.New("store: the record comes too late")
 	// ErrQueueGone means that the queue was deleted after it was looked up.
 	ErrQueueGone = errors.New("store: the topic was deleted")
 	// ErrTooManyDeleted means that the tombstone list is full until retention deletes log files.
