@@ -3,12 +3,15 @@
 package broker
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/statelog"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -43,5 +46,30 @@ func TestQuotasSlowRequestsOnWorkers(t *testing.T) {
 				t.Errorf("%d requests in %v: %+v", count, took, b.quotaUsage())
 			}
 		})
+	}
+}
+
+// The requests are many more than may wait for a worker.
+func TestBurstOfSendBacksIsHeldAndNotRefused(t *testing.T) {
+	t.Parallel()
+	const count = 12_000
+	b := startBroker(t, faultfs.New(), "store")
+	c := dial(t, b.addr, wire.EncodingJSON)
+	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
+	request := requestFrame(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 18), nil)
+
+	// The first of them waits for the state log, to create the retry topic.
+	locked := make(chan struct{})
+	go b.state.Append(func() ([]statelog.Entry, *wire.Error) {
+		close(locked)
+		time.Sleep(time.Second)
+		return nil, nil
+	})
+	<-locked
+	go c.WriteRaw(bytes.Repeat(request, count), waitMax)
+	for i := range count {
+		if cmd := c.receive(); cmd.Code != 0 {
+			t.Fatalf("send-back %d: code %d %s", i, cmd.Code, cmd.Remark)
+		}
 	}
 }

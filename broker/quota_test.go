@@ -94,7 +94,6 @@ func TestAClientFarOverItsQuotaIsRejected(t *testing.T) {
 	at := offsetOf(t, other.mustSend(sendHeader("T", 0, ""), []byte("x")))
 	const sent, read = "User:u exceeds its quota produce_bytes of 1 per second", "consume_bytes"
 	expectBusy(t, c.send(sendHeader("Other", 0, ""), []byte("x")), sent)
-	expectBusy(t, c.call(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 1), nil), sent)
 	expect(sdk, pb.Code_TOO_MANY_REQUESTS, sdk.SendMessage, sendOf(newMessage("T", "x")), sent)
 
 	other.drain("T", 0, 0, 3)

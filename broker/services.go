@@ -74,7 +74,7 @@ func (b *Broker) openServices() (err error) {
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
 		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), AdmitWrite: b.disk.Admit, Logger: b.logger,
-		IsMaster: func() bool { return b.role.IsMaster() },
+		AdmitCopy: b.disk.AdmitCopy, IsMaster: func() bool { return b.role.IsMaster() },
 	})
 	if err != nil {
 		return err

@@ -60,6 +60,21 @@ type extEntry struct{ key, value []byte }
 // IsResponse reports whether c is a response.
 func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 
+// IgnoresRejection reports whether c is a send-back whose client takes any response for a success,
+// and commits past the message. rocketmq-client-go v2 does (pushConsumer.sendMessageBack), but
+// after a timeout it keeps the message and tries again. Our own Go client has our Version.
+//
+// hot: 0 allocs.
+func (c *Command) IgnoresRejection() bool {
+	return RequestCode(c.Code) == RequestConsumerSendMsgBack && c.Language == LanguageGo && c.Version != Version
+}
+
+// IsTemporary reports whether a code refuses a request that may succeed later. Such a response is
+// withheld from a client that ignores rejections.
+func (c ResponseCode) IsTemporary() bool {
+	return c == ResponseSystemBusy || c == ResponseServiceNotAvailable || c == ResponseSlaveNotAvailable
+}
+
 // IsOneway reports whether c is a request that must get no response, even on error.
 func (c *Command) IsOneway() bool { return c.Flag&flagOneway != 0 && !c.IsResponse() }
 

@@ -99,7 +99,7 @@ func (b ackBatch) submit() {
 	b.conn.ackJobs++
 	bytes := ackBytes * (cap(b.handles) + cap(b.requests))
 	bytes += len(b.permit.Group) + len(b.permit.Topic)
-	if err := b.conn.Submit(j, JobOptions{Bytes: bytes, Permit: b.permit}); err != nil {
+	if err := b.conn.Submit(j, JobOptions{Bytes: bytes, Permit: b.permit, Settles: true}); err != nil {
 		j.Reject(err)
 	}
 }
@@ -162,7 +162,7 @@ func (c *Conn) submitChange(r Request, change Change) {
 	j := &changeJob{Request: r, Change: change, conn: c}
 	j.Permit = c.Loop.keep(change.Permit)
 	c.changeJobs++
-	if err := c.Submit(j, JobOptions{Bytes: len(j.Group) + len(j.Topic), Permit: j.Permit}); err != nil {
+	if err := c.Submit(j, JobOptions{Bytes: len(j.Group) + len(j.Topic), Permit: j.Permit, Settles: true}); err != nil {
 		j.Reject(err)
 	}
 }

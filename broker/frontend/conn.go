@@ -69,6 +69,7 @@ type Conn struct {
 
 	jobs       *jobQueue // nil until the first job
 	jobsPaused bool      // the workers wait until the client reads
+	inputCheck Deadline  // of inputHold
 
 	// The jobs whose result the loop has yet to see. The first of an ack and a change makes the
 	// handle of the second stale, so neither may overtake the other on the loop. Acks may pass each

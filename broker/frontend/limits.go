@@ -41,6 +41,9 @@ const (
 	jobsMax  = 4096
 	jobBytes = 128
 
+	// inputCheckInterval is how often a connection that is left unread for its jobs is looked at.
+	inputCheckInterval = 10 * time.Millisecond
+
 	// parkedJobsMax bounds the jobs of tenants that wait for the tier, whose queue is twice as
 	// long.
 	parkedJobsMax = 2048

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/linked"
+	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
 	"peregrine/store"
@@ -47,6 +49,9 @@ type JobOptions struct {
 	// Admitted, if set, is called by Submit once there is room, so that the job copies its input
 	// only then.
 	Admitted func()
+	// Settles marks a send-back, an ack or a commit, which some clients never repeat. Its
+	// connection is left unread before the queue is full, and the job does not yield its place.
+	Settles bool
 }
 
 // queuedJob is a Job in a jobQueue.
@@ -56,6 +61,7 @@ type queuedJob struct {
 	cost      int64 // bytes charged to the budget
 	since     time.Time
 	lane      Lane
+	settles   bool
 	tierWaits int // see Worker.Park
 }
 
@@ -202,9 +208,9 @@ func (c *Conn) Submit(job Job, o JobOptions) *wire.Error {
 		c.jobs.ctx, c.jobs.cancel = context.WithCancel(context.Background())
 	}
 	q := c.jobs
-	queued := queuedJob{Job: job, permit: o.Permit, cost: int64(jobBytes + o.Bytes), since: time.Now()}
+	queued := queuedJob{Job: job, permit: o.Permit, cost: int64(jobBytes + o.Bytes), since: time.Now(), settles: o.Settles}
 	queued.lane = cmp.Or(o.Lane, q.protocol.Lane)
-	if !s.pool.makeRoom(q, queued.cost) {
+	if !s.pool.makeRoom(q, queued.cost, o.Settles) {
 		err := ForAccount(errWorkersBusy, c.Net.Account())
 		s.Throttled(err.Cause, err.Remark)
 		return err
@@ -215,7 +221,42 @@ func (c *Conn) Submit(job Job, o JobOptions) *wire.Error {
 	c.Net.BeginRequest()
 	s.pool.submitted.Add(1)
 	s.pool.update(q, func() { q.jobs = append(q.jobs, queued) })
+	if o.Settles {
+		(*inputHold)(c).RunOnLoop()
+	}
 	return nil
+}
+
+// inputHold leaves a connection unread for as long as its jobs are near their limits.
+type inputHold Conn
+
+func (h *inputHold) RunOnLoop() {
+	c := (*Conn)(h)
+	// The queue of a client that does not read stands still, and must not keep the loop busy.
+	if c.closed || c.jobsPaused {
+		return
+	}
+	waited, isCrowded := c.Loop.server.pool.crowding(c.jobs)
+	if !isCrowded {
+		return
+	}
+
+	// Each pause that ends before the next check lets a whole read in, so a queue that stands still
+	// gets longer ones.
+	c.Net.PauseReading(min(2*inputCheckInterval+waited, quota.DelayMax))
+	c.Loop.Schedule(&c.inputCheck, message.SteadyAfter(inputCheckInterval), h)
+}
+
+// crowding reports whether q should get shorter before it takes more jobs, and if so for how long
+// its next job has waited.
+func (p *workerPool) crowding(q *jobQueue) (waited time.Duration, isCrowded bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isShortOfMemory := len(q.jobs) > 1 && p.backlogOf(q).bytes > p.limitFor(q, 0)/2
+	if len(q.jobs) < jobsMax/4 && !isShortOfMemory {
+		return 0, false
+	}
+	return time.Since(q.jobs[0].since), true
 }
 
 // backlogOf returns that of the owner of q. There is one for each user that has had a job.
@@ -254,7 +295,7 @@ func (p *workerPool) limitFor(q *jobQueue, cost int64) int64 {
 
 // makeRoom charges cost to q, if necessary by rejecting the newest jobs of the connections of its
 // account that hold the most. It returns false if q is one of those, or if that frees too little.
-func (p *workerPool) makeRoom(q *jobQueue, cost int64) (ok bool) {
+func (p *workerPool) makeRoom(q *jobQueue, cost int64, settles bool) (ok bool) {
 	var evicted map[*Conn][]Job
 	p.mu.Lock()
 	p.follow(q)
@@ -262,7 +303,7 @@ func (p *workerPool) makeRoom(q *jobQueue, cost int64) (ok bool) {
 	free := len(q.jobs) == 0 && cost <= smallCost
 	switch {
 	case len(q.jobs) >= jobsMax || cost > limit:
-	case b.bytes+cost <= limit || free && b.bytes <= limit+limit/4:
+	case b.bytes+cost <= limit || (free || settles) && b.bytes <= limit+limit/4:
 		ok = true
 	case free || q.bytes == 0 || q.bytes+cost <= limit/int64(len(b.holders)):
 		evicted = p.evict(q, cost, (limit-cost)/int64(2*len(b.holders)))
@@ -302,6 +343,9 @@ func (p *workerPool) evict(keep *jobQueue, cost, share int64) map[*Conn][]Job {
 	for q := range p.backlogOf(keep).holders {
 		for n := len(q.jobs) - 1; n >= 0 && q != keep && q.bytes > share; n-- {
 			if n == 0 && q.ready.InList() && !q.closed && q.bytes <= max(cost, smallCost) {
+				break
+			}
+			if q.jobs[n].settles && !q.closed && q.posted <= jobsPostedMax {
 				break
 			}
 			evicted[q.conn] = append(evicted[q.conn], q.jobs[n].Job)

@@ -30,10 +30,16 @@ type link struct {
 	throttled bool
 	probing   bool // the client has yet to answer the ping for a frameProbe
 
-	pending  map[int32]wire.Encoding // the Remoting requests without a response, by opaque
+	pending  map[int32]pendingRequest // the Remoting requests without a response, by opaque
 	legs     map[uint32]*leg
 	lastCall uint32 // the id of the latest leg
 	parts    []byte // see framePart
+}
+
+// pendingRequest is what a link keeps of a Remoting request until its response.
+type pendingRequest struct {
+	enc              wire.Encoding
+	ignoresRejection bool // see wire.Command.IgnoresRejection
 }
 
 type phase uint8
@@ -128,7 +134,7 @@ func (k *link) forward(cmd *wire.Command, frame []byte) {
 	if cmd.IsOneway() {
 		return
 	}
-	k.pending[cmd.Opaque] = cmd.Encoding
+	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, ignoresRejection: cmd.IgnoresRejection()}
 	// Some requests never get a response, such as an END_TRANSACTION without a decision.
 	if len(k.pending) >= pendingMax {
 		k.dismissed()
@@ -172,7 +178,7 @@ func (k *link) receiveWelcome(frame []byte) {
 	}
 	k.phase = phaseOpen
 	k.wasOpen = true
-	k.pending = map[int32]wire.Encoding{}
+	k.pending = map[int32]pendingRequest{}
 	k.legs = map[uint32]*leg{}
 	k.keepalive.start(k.net)
 	for _, registration := range c.registration.current() {
@@ -190,10 +196,12 @@ func (k *link) receiveCommand(frame []byte) {
 		k.lost()
 		return
 	}
+	withheld := false
 	if cmd.IsResponse() {
+		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].ignoresRejection
 		delete(k.pending, cmd.Opaque)
 	}
-	if c.net.Closed() {
+	if c.net.Closed() || withheld {
 		return
 	}
 	// What was on its way before frameThrottle is not the client's fault.
@@ -319,8 +327,10 @@ func (k *link) failRequests() {
 	if !c.closed {
 		c.loop.gateway.counters.broken.Add(uint64(len(k.pending) + len(k.legs)))
 	}
-	for opaque, enc := range k.pending {
-		c.respond(enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
+	for opaque, request := range k.pending {
+		if !request.ignoresRejection {
+			c.respond(request.enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
+		}
 	}
 	k.pending = nil
 	for _, g := range k.legs {

@@ -190,7 +190,8 @@ func (c *conn) serveStored(frame []byte) {
 }
 
 func (c *conn) reject(cmd *wire.Command, code wire.ResponseCode, remark string) {
-	if !cmd.IsOneway() {
+	withheld := cmd.IgnoresRejection() && code.IsTemporary()
+	if !cmd.IsOneway() && !withheld {
 		c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{Code: code, Remark: remark})
 	}
 }

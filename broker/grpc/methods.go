@@ -33,6 +33,8 @@ type method struct {
 	// waits gives offLoop a goroutine of its own, because it may wait for another broker, the tier,
 	// a sync or a replica.
 	waits bool
+	// settles is frontend.JobOptions.Settles. Without room for a goroutine, it waits for a worker.
+	settles bool
 	// onSlave means that the method needs no master.
 	onSlave bool
 	// isConversation means that the client sends any number of requests.
@@ -66,9 +68,9 @@ func newMethods() map[string]*method {
 		service + "NotifyClientTermination":         workerMethod((*Server).notifyClientTermination, method{onSlave: true}),
 		service + "QueryRoute":                      workerMethod((*Server).queryRoute, method{onSlave: true, waits: true}),
 		service + "QueryAssignment":                 workerMethod((*Server).queryAssignment, method{onSlave: true, waits: true}),
-		service + "EndTransaction":                  workerMethod((*Server).endTransaction, method{waits: true}),
+		service + "EndTransaction":                  workerMethod((*Server).endTransaction, method{waits: true, settles: true}),
 		service + "RecallMessage":                   workerMethod((*Server).recallMessage, method{waits: true}),
-		service + "ForwardMessageToDeadLetterQueue": workerMethod((*Server).forwardToDeadLetterQueue, method{waits: true}),
+		service + "ForwardMessageToDeadLetterQueue": workerMethod((*Server).forwardToDeadLetterQueue, method{waits: true, settles: true}),
 		service + "SyncLiteSubscription":            workerMethod((*Server).syncLiteSubscription, method{waits: true}),
 		service + "Telemetry":                       workerMethod((*Server).serveCommand, conversation),
 

@@ -26,7 +26,7 @@ type job struct {
 // has not run, and perhaps before onWorker returns.
 func (c *call) onWorker(cost int, work func() error, then func(error)) {
 	c.escaped = true
-	o := frontend.JobOptions{Bytes: c.bytes() + cost, Permit: c.permit()}
+	o := frontend.JobOptions{Bytes: c.bytes() + cost, Permit: c.permit(), Settles: c.method.settles}
 	if err := c.conn.front.Submit(&job{call: c, work: work, then: then}, o); err != nil {
 		then(err)
 	}
@@ -40,7 +40,12 @@ func (c *call) bytes() int { return callBytes + len(c.clientID) + len(c.language
 func (c *call) onGoroutine(cost int, work func() error, then func(error)) {
 	conn, s := c.conn, c.conn.server
 	held := int64(goroutineBytes + c.bytes() + cost)
-	if owner := conn.front.Net.Account(); !conn.waiting.Take(owner, held) {
+	owner := conn.front.Net.Account()
+	hasRoom := conn.waiting.Take(owner, held)
+	if !hasRoom && c.method.settles {
+		c.onWorker(cost, work, then)
+		return
+	} else if !hasRoom {
 		then(frontend.ForAccount(errBusy, owner))
 		return
 	}

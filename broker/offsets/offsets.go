@@ -175,8 +175,16 @@ func (t *Table) CommitForClient(by account.ID, group, topic Named, id message.Qu
 
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
-	if string(group) == TransactionGroup || t.disk.AdmitChange(by) != nil {
+	if string(group) == TransactionGroup {
 		return false
+	}
+
+	// Beyond its share of the disk a user still moves forward; see appendPair. A step back would
+	// need a record each time.
+	if t.disk.AdmitChange(by) != nil {
+		if current, ok := t.Query(group, topic, id); offset < 0 || ok && offset < current {
+			return false
+		}
 	}
 	if !t.log.Leads() && (t.onSlave == nil || !t.ResetPending(group, topic, id) && !t.onSlave.Commit(by, group, topic, id, offset)) {
 		return false

@@ -62,18 +62,22 @@ func (nearlyFull) SetShortOfSpace(bool)      {}
 func TestRecordsOfCommitsCountForTheirUser(t *testing.T) {
 	table := open(t, faultfs.New())
 	table.disk = quota.NewDisk(nearlyFull{}, func(account.ID) bool { return false })
-	commit := func(user string, offset message.QueueOffset) bool {
-		must(t, table.collect(func([]statelog.Entry) error { return nil }))
-		return table.Commit(account.User(user), []byte("g"), []byte("t"), 0, offset)
+	commit := func(user string, offset message.QueueOffset) (kept, logged bool) {
+		kept = table.Commit(account.User(user), []byte("g"), []byte("t"), 0, offset)
+		must(t, table.collect(func(entries []statelog.Entry) error { logged = len(entries) > 0; return nil }))
+		return kept && query(table, "g", "t", 0) == offset, logged
 	}
 	commit("owner", 0)
-	for offset := message.QueueOffset(1); commit("busy", offset); offset++ {
-		if offset == 500 {
-			t.Fatal("the user is never refused")
+	for offset := range message.QueueOffset(500) {
+		if kept, logged := commit("busy", offset+1); !kept || logged && offset == 499 {
+			t.Fatalf("commit %d: kept %v, logged %v", offset, kept, logged)
 		}
 	}
-	if !commit("owner", 1000) {
-		t.Error("another user is refused")
+	if kept, _ := commit("busy", 1); kept {
+		t.Error("the user may step back, which needs a record")
+	}
+	if _, logged := commit("owner", 1000); !logged {
+		t.Error("another user's commit is not logged")
 	}
 }
 

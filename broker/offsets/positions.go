@@ -44,6 +44,7 @@ type pair struct {
 	group, topic string
 	mu           sync.Mutex    // before unlogged.mu
 	listed       bool          // it is in unlogged; guarded by mu
+	pressing     bool          // it has a change that unlogged.pressed counts; guarded by mu
 	next         *pair         // in unlogged, which guards it
 	offsets      []queueOffset // sorted by id; adding one also requires Positions.mu
 	bytes        int64         // guarded by Positions.mu

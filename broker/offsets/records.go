@@ -184,6 +184,7 @@ func (u *unlogged) add(p *pair, pressing bool) {
 		u.mu.Unlock()
 	}
 	if pressing {
+		p.pressing = true
 		u.pressed.Add(1)
 		u.log.FlushSoon()
 	}
@@ -244,6 +245,13 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 	if t.groups[p.group][p.topic] != p {
 		return entries
 	}
+
+	// The progress of a user beyond its share of the disk reaches only the file. A failover then
+	// repeats more messages, and skips none.
+	if !p.pressing && t.disk.AdmitChange(p.committer) != nil {
+		return entries
+	}
+	p.pressing = false
 	values := make([]queueValue, 0, len(p.offsets))
 	for _, q := range p.offsets {
 		// A commit that overlapped the reset may have overwritten its offset, but not the reset.
@@ -269,6 +277,7 @@ func (t *Table) listAgain(read, unread []*pair) {
 		if i >= len(read) {
 			p.listed = false
 		}
+		p.pressing = true // appendPair may have cleared it
 		t.unlogged.add(p, false)
 		p.mu.Unlock()
 	}

@@ -52,7 +52,7 @@ func (sub *subscription) commit(entries ...entry) *wire.Error {
 			err = sub.log(part)
 		}
 
-		// If the log rejects the change for another reason, such as overload, the change does not
+		// If the log rejects the change for another reason, such as a handover, the change does not
 		// happen and the client tries again.
 		if err != nil && !errors.Is(err, store.ErrDiskFull) {
 			return rejectionOf(err)
@@ -90,6 +90,9 @@ func (sub *subscription) log(entries []entry) error {
 	// A slave has only the log. Without a drop, it would bring a deleted group back. See
 	// noteUnlogged for the other entry.
 	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0] == acksMissing)
+
+	// These records are small, and let consumers drain an overloaded broker.
+	w.record[0].Settles = true
 	return sub.append(w.record[:])
 }
 
@@ -134,6 +137,9 @@ func (sub *subscription) append(batch []store.Message) error {
 // hot: 0 allocs on success.
 func (sub *subscription) admitWrite(batch []store.Message) error {
 	admit := sub.s.o.AdmitWrite
+	if batch[0].Settles && topics.HoldsCopies(batch[0].Topic) { // a dead letter
+		admit = sub.s.o.AdmitCopy
+	}
 	if admit == nil || !sub.account().IsTenant() || batch[0].Urgent {
 		return nil
 	}

@@ -137,8 +137,8 @@ type Options struct {
 	// results.
 	BytesMax int64
 	Logger   *slog.Logger
-	// AdmitWrite, if set, is quota.Disk.Admit.
-	AdmitWrite func(by account.ID, bytes int64) *wire.Error
+	// AdmitWrite and AdmitCopy, if set, are quota.Disk.Admit and quota.Disk.AdmitCopy.
+	AdmitWrite, AdmitCopy func(by account.ID, bytes int64) *wire.Error
 }
 
 // Service is safe for concurrent use. Its methods may block, except Arrived, those that take a Poll

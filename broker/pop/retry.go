@@ -311,7 +311,9 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 		p.Set([]byte(message.PropertyOriginMessageID), message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
 
-	if err := sub.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
+	m := copyOf(v, &p, target, addCounts(reconsumeTimes, 1))
+	m.Settles = true
+	if err := sub.append([]store.Message{m}); err != nil {
 		return rejectionOf(err)
 	}
 

@@ -14,6 +14,7 @@ import (
 // of the same name, unless it has a Lifetime. batch is borrowed for the call.
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
+// That does not happen if the first record has Settles.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
 	end, err = s.AppendFromLoop(batch)
 	s.engine.WakeDispatcher()
@@ -28,7 +29,8 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 		return 0, rejection
 	}
 	// checkAvailable would be too strict: the services finish their work during a shutdown.
-	if rejection := s.checkLag(); rejection != nil {
+	settles := len(batch) > 0 && batch[0].Settles
+	if rejection := s.checkLag(); rejection != nil && !settles {
 		return 0, rejection
 	}
 	for i := range batch {

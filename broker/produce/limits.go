@@ -1,5 +1,7 @@
 package produce
 
+import "time"
+
 const (
 	// batchElementsMax bounds the messages of one batch send; its bytes are bounded by
 	// maxMessageSize.
@@ -14,3 +16,6 @@ const (
 	// arenaKeepBytes is the largest arena that survives Reset.
 	arenaKeepBytes = 1 << 20
 )
+
+// overloadPause is how long a consumer is slowed after a send-back while sends are refused.
+const overloadPause = 100 * time.Millisecond

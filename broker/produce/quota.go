@@ -84,6 +84,26 @@ func (s *Service) Admit(user account.ID, m *store.Message) (time.Duration, *wire
 	return delay, nil
 }
 
+// AdmitSendBack is Admit for the copy of a message that a consumer has failed, which only a user
+// far beyond its quota or its share of the disk is refused. It sets m.Settles.
+func (s *Service) AdmitSendBack(user account.ID, m *store.Message) (time.Duration, *wire.Error) {
+	meters := s.quotas.Find(quota.Produce, user, "")
+	delay, err := meters.AdmitSendBack(m.Size())
+	if err != nil {
+		return 0, err
+	}
+	later := s.laterBytes(m)
+	if err := s.disk.AdmitCopy(user, int64(m.Size())+later); err != nil {
+		return delay, err
+	}
+	s.disk.Promise(later)
+	m.Settles = true
+	if s.checkLag() != nil {
+		delay = max(delay, overloadPause)
+	}
+	return delay, nil
+}
+
 // Delay returns how long a client of the user should be slowed after a Recall.
 func (s *Service) Delay(user account.ID) time.Duration {
 	meters := s.quotas.Find(quota.Produce, user, "")

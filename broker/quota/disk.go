@@ -35,8 +35,9 @@ type Disk struct {
 
 // holding is what an account has written into the reserve.
 type holding struct {
-	bytes int64
-	state int64 // the part of bytes that is in the state log
+	bytes  int64
+	state  int64 // the part of bytes that is in the state log
+	copies int64 // the part that AdmitCopy has charged
 }
 
 // NewDisk returns a Disk. isExempt reports the administrators, and must not block.
@@ -80,6 +81,25 @@ func (d *Disk) Admit(id account.ID, n int64) *wire.Error {
 		return shareExceeded(id, h.bytes, room+n)
 	}
 	h.bytes += n
+	d.holders[id] = h
+	return nil
+}
+
+// AdmitCopy is Admit for a retry or a dead letter that a consumer asks for. Only such copies count
+// against it, so that a user whose sends are refused can still fail the messages that it has.
+func (d *Disk) AdmitCopy(id account.ID, n int64) *wire.Error {
+	room, ok := d.counts(id, n)
+	if !ok {
+		return nil
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	h := d.holders[id]
+	if h.copies+n > room {
+		return shareExceeded(id, h.bytes, room+n)
+	}
+	h.bytes += n
+	h.copies += n
 	d.holders[id] = h
 	return nil
 }
@@ -134,7 +154,7 @@ func (d *Disk) ChargeChange(id account.ID, n int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h := d.holders[id]
-	d.holders[id] = holding{bytes: h.bytes + n, state: h.state + n}
+	d.holders[id] = holding{bytes: h.bytes + n, state: h.state + n, copies: h.copies}
 }
 
 // Review gives back what retention has freed, and replaces the promises by the result of pending:
@@ -158,8 +178,9 @@ func (d *Disk) Review(pending func() int64) {
 	}
 	// A record does not name its user, so freed space is credited to all in proportion.
 	kept := min(float64(reserve-room)/float64(max(charged, 1)), 1)
+	scale := func(n int64) int64 { return int64(float64(n) * kept) }
 	for id, h := range d.holders {
-		d.holders[id] = holding{bytes: int64(float64(h.bytes) * kept), state: int64(float64(h.state) * kept)}
+		d.holders[id] = holding{bytes: scale(h.bytes), state: scale(h.state), copies: scale(h.copies)}
 	}
 }
 

@@ -17,4 +17,5 @@
 //     and its connection is not read for a moment, so that the rejections cost little.
 //
 // A read is charged when its size is known, and the next one waits until that time has come.
+// A send-back is charged as produced, and it too makes the next read wait.
 package quota

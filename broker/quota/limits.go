@@ -12,6 +12,11 @@ const (
 	// debtMax keeps large messages at a tiny rate from overflowing a meter.
 	debtMax = 24 * time.Hour
 
+	// sendBackBytesMax is how far a user's send-backs may be ahead of its quota. Each counts
+	// as sendBackBytesMin or more.
+	sendBackBytesMax = 256 << 20
+	sendBackBytesMin = 4 << 10
+
 	// quotasMax bounds the table, and subjectBytesMax a subject, so that the list fits one frame.
 	quotasMax       = 10_000
 	subjectBytesMax = 520

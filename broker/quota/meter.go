@@ -3,6 +3,7 @@ package quota
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -29,6 +30,22 @@ type meter struct {
 	subject   string
 	isDefault bool       // it has no quota of its own
 	rates     [2][]*rate // by Direction
+	sentBack  *sendBacks // nil unless it has a rate for Produce
+}
+
+// sendBacks is the debt that a user's consumers have run up on its rates for Produce. Its reads
+// wait for that as for a rate of their own, which nothing else uses up.
+type sendBacks struct {
+	rate
+	bytes atomic.Int64 // since the debt began
+}
+
+func newSendBacks(subject string) *sendBacks {
+	debt := new(sendBacks)
+	debt.perSecond = math.MaxInt32
+	debt.exceeded = wire.Busy(wire.CauseQuota,
+		"[QUOTA]"+subject+" sends messages back faster than its quota for producing allows; slow down, or see peregrine quota")
+	return debt
 }
 
 // rate is a token bucket in the form of one time, as in the generic cell rate algorithm.
@@ -50,6 +67,9 @@ func newMeter(subject string, own, fallback wire.Quota) *meter {
 	m.addRate(Produce, "produce_bytes", cmp.Or(own.ProduceBytes, fallback.ProduceBytes))
 	m.addRate(Consume, "consume_messages", cmp.Or(own.ConsumeMessages, fallback.ConsumeMessages))
 	m.addRate(Consume, "consume_bytes", cmp.Or(own.ConsumeBytes, fallback.ConsumeBytes))
+	if len(m.rates[Produce]) > 0 && strings.HasPrefix(subject, wire.SubjectUser) {
+		m.sentBack = newSendBacks(subject)
+	}
 	return m
 }
 
@@ -93,14 +113,24 @@ func (r *rate) charge(now int64, messages, bytes int) {
 
 // Meters are the rates that one request counts toward. The zero value limits nothing.
 type Meters struct {
-	rates [4]*rate // of the user and of the topic
-	count int
-	intN  func(n int) int
+	rates    [5]*rate   // of the user and of the topic, and the debt of the user's send-backs
+	sentBack *sendBacks // for Produce
+	count    int
+	intN     func(n int) int
 }
 
 func (ms *Meters) add(m *meter, d Direction) {
-	if m != nil {
-		ms.count += copy(ms.rates[ms.count:], m.rates[d])
+	if m == nil {
+		return
+	}
+	ms.count += copy(ms.rates[ms.count:], m.rates[d])
+	switch {
+	case m.sentBack == nil:
+	case d == Produce:
+		ms.sentBack = m.sentBack
+	case m.sentBack.bytes.Load() > 0 && m.sentBack.usedUntil.Load() > steadyNow():
+		ms.rates[ms.count] = &m.sentBack.rate
+		ms.count++
 	}
 }
 
@@ -134,6 +164,31 @@ func (ms *Meters) Admit(messages, bytes int) (delay time.Duration, err *wire.Err
 		return 0, err
 	}
 	return ms.charge(now, messages, bytes), nil
+}
+
+// AdmitSendBack is Admit for the copy of a message that a consumer has failed. A rejection could
+// lose the message, so it passes, and the user's next reads wait for the quota. Only a client that
+// goes on without reading gets far enough ahead for an error.
+func (ms *Meters) AdmitSendBack(bytes int) (delay time.Duration, err *wire.Error) {
+	debt := ms.sentBack
+	if debt == nil {
+		return 0, nil
+	}
+	now := steadyNow()
+	if debt.usedUntil.Load() <= now {
+		debt.bytes.Store(0)
+	}
+	if debt.bytes.Load() >= sendBackBytesMax {
+		if err := ms.check(now); err != nil {
+			return 0, err
+		}
+	}
+	delay = ms.charge(now, 1, bytes)
+	if _, ahead := ms.tightest(now); ahead > 0 {
+		debt.usedUntil.Store(now + int64(ahead))
+		debt.bytes.Add(int64(max(bytes, sendBackBytesMin)))
+	}
+	return delay, nil
 }
 
 // Check returns the error of Admit, for a request whose size only Charge will know.

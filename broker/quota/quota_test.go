@@ -204,3 +204,54 @@ func TestDiskShares(t *testing.T) {
 	expectWrites(alice, 250)
 	expectWrites(root, 500)
 }
+
+func TestSendBacksPassAndMakeReadsWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := tableOf(wire.Quota{Subject: "User:*", ProduceMessages: 20})
+		mayRead := func(user account.ID) bool {
+			reads := table.Find(Consume, user, "T")
+			return reads.Delay() == 0
+		}
+		passed(table.Find(Produce, bob, "T"), 1)
+		sends := table.Find(Produce, alice, "")
+		for i := range 220 {
+			if _, err := sends.AdmitSendBack(100); err != nil {
+				t.Fatalf("send-back %d: %v", i, err)
+			}
+		}
+		if !mayRead(bob) {
+			t.Error("a user's own sends make its reads wait")
+		}
+		if time.Sleep(9900 * time.Millisecond); mayRead(alice) {
+			t.Error("a read passes before the quota has caught up")
+		}
+		if time.Sleep(100 * time.Millisecond); !mayRead(alice) {
+			t.Error("a read still waits")
+		}
+
+		// A client that never reads is stopped in the end.
+		accepted := 0
+		for ; accepted < 1000; accepted++ {
+			if _, err := sends.AdmitSendBack(1 << 20); err != nil {
+				break
+			}
+		}
+		if accepted != sendBackBytesMax>>20 {
+			t.Errorf("%d MiB are accepted", accepted)
+		}
+	})
+}
+
+type lastKilobyte struct{}
+
+func (lastKilobyte) Room() (room, total int64) { return 1000, 80_000 }
+func (lastKilobyte) SetShortOfSpace(bool)      {}
+
+func TestCopiesHaveAShareOfTheirOwn(t *testing.T) {
+	d := NewDisk(lastKilobyte{}, func(account.ID) bool { return false })
+	for _, admit := range []func(account.ID, int64) *wire.Error{d.Admit, d.AdmitCopy} {
+		if first, second := admit(alice, 400), admit(alice, 400); first != nil || second == nil {
+			t.Errorf("%v, and then %v", first, second)
+		}
+	}
+}

@@ -20,6 +20,13 @@ type controlJob struct {
 	conn  *conn
 	frame []byte
 	to    sender
+	quiet bool // see withholdsRejection
+}
+
+// withholdsRejection reports whether cmd gets no response if it is refused for now, so that its
+// client keeps the message. A node that has forwarded it waits for the response, and drops it.
+func (c *conn) withholdsRejection(cmd *wire.Command) bool {
+	return cmd.IgnoresRejection() && !c.Forwarded
 }
 
 // workerState is the scratch space of one control worker.
@@ -42,8 +49,11 @@ func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
 		wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
 		o.Bytes = len(frame) // the body is not decoded
+	case wire.RequestConsumerSendMsgBack, wire.RequestBatchAckMessage, wire.RequestUpdateConsumerOffset, wire.RequestEndTransaction:
+		o.Settles = true
 	}
 	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
+	job.quiet = c.withholdsRejection(cmd)
 	o.Admitted = func() { job.frame = bytes.Clone(frame) }
 	if err := c.Submit(job, o); err != nil {
 		job.Reject(err)
@@ -52,7 +62,8 @@ func (c *conn) submit(cmd *wire.Command, frame []byte) {
 
 // Reject implements frontend.Job.
 func (j *controlJob) Reject(err *wire.Error) {
-	if out := &j.conn.Net.Out; !j.to.oneway {
+	withheld := j.quiet && err.Code.IsTemporary()
+	if out := &j.conn.Net.Out; !j.to.oneway && !withheld {
 		*out = wire.AppendResponse(*out, j.to.enc, j.to.opaque, err.Code, err.Remark, nil, nil)
 	}
 }
@@ -289,6 +300,9 @@ func (c *controlCall) finish() (response *netio.Buffer, later bool) {
 }
 
 func (c *controlCall) encodeReply() *netio.Buffer {
+	if c.reply.Code.IsTemporary() && c.conn.withholdsRejection(c.cmd) {
+		return nil
+	}
 	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), &c.reply)
 }
 

@@ -135,6 +135,13 @@ func (t *Table) fits(by account.ID, n int64) bool {
 	return false
 }
 
+// fitsWithMargin is fits for the retry or dead letter topic of a failed message, for which a full
+// table still has some room. The caller holds change.
+func (t *Table) fitsWithMargin(by account.ID, n int64) bool {
+	margin := t.shares.Limit / copyMarginDivisor
+	return n <= t.shares.Room(by)+margin && t.shares.Used()+n <= t.shares.Limit+margin
+}
+
 // CreateRetryTopic returns %RETRY%group, creating it if needed
 // (createTopicInSendMessageBackMethod). An existing topic takes on order and grows to queueNums.
 func (t *Table) CreateRetryTopic(by account.ID, group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
@@ -163,6 +170,7 @@ func (t *Table) createPlain(by account.ID, name string, queueNums int32, order, 
 }
 
 func (t *Table) create(by account.ID, r Required) (*Topic, *wire.Error) {
+	r.forCopy = true
 	rejection := t.ensure(by, []Required{r}) // POP and transactions hold their locks
 	if topic := t.Find(r.Name); topic != nil {
 		return topic, nil
@@ -179,6 +187,7 @@ type Required struct {
 	QueueNums       int32 // at least
 	Order, UnitMode bool
 	popRetry        bool
+	forCopy         bool // a message that has been handed out is waiting for it
 }
 
 // Ensure creates or updates topics with one record and one notification. It omits those that have
@@ -208,7 +217,7 @@ func (t *Table) ensure(by account.ID, list []Required) *wire.Error {
 			config, change := t.plan(r)
 			if _, growth := t.resize(by, &config); change && growth > 0 {
 				added += growth
-				full = full || !t.fits(by, added)
+				full = full || !(r.forCopy && t.fitsWithMargin(by, added)) && !t.fits(by, added)
 				change = !full
 			}
 			if change {

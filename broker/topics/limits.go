@@ -38,3 +38,7 @@ const (
 	// hostedQueueBytes is the memory of a logical queue, without the broker's name.
 	hostedQueueBytes = 400
 )
+
+// copyMarginDivisor gives the part of the table's memory by which retry and dead letter topics may
+// exceed it, or a user's share of it.
+const copyMarginDivisor = 16

@@ -41,3 +41,23 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 		t.Errorf("%d of %d topics loaded", n, table.Count())
 	}
 }
+
+func TestFullTableStillTakesSomeDeadLetterTopics(t *testing.T) {
+	o := options(faultfs.New(), nil)
+	o.BytesMax = 100_000
+	for _, by := range []account.ID{account.None, account.User("u")} {
+		o.FS = faultfs.New()
+		table := open(t, o)
+		for i := 0; table.UpdateOrCreate(by, defaultConfig(fmt.Sprint("T", i))) == nil; i++ {
+		}
+		created := 0
+		for ; created < 100; created++ {
+			if topic, _ := table.CreateDeadLetterTopic(by, fmt.Sprint("G", created)); topic == nil {
+				break
+			}
+		}
+		if created < 4 || created > 12 {
+			t.Errorf("%v has got %d dead letter topics", by, created)
+		}
+	}
+}

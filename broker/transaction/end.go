@@ -316,6 +316,7 @@ func (s *Service) commit(m *half) *wire.Error {
 
 // append stores one record without waiting for the flush.
 func (s *Service) append(m *store.Message) *wire.Error {
+	m.Settles = true
 	err := s.log.Send(m, false)
 	if err == nil {
 		return nil

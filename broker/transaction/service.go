@@ -321,7 +321,7 @@ func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
 
 func (s *Service) appendOpMessage(queue message.QueueID, body []byte) error {
 	return s.log.Send(&store.Message{Record: message.Record{Topic: opTopic, QueueID: queue, Body: body, BodyCRC: message.BodyCRC(body),
-		Properties: opProperties, BornTimestamp: s.now(), BornHost: s.host}}, false)
+		Properties: opProperties, BornTimestamp: s.now(), BornHost: s.host}, Settles: true}, false)
 }
 
 var errOpNotWritten = errors.New("transaction: op message not written")

@@ -29,6 +29,9 @@ type Message struct {
 	// Urgent lets a small record of the broker's own pass the disk limit for sends, so that a full
 	// broker can still be administered and drained. Such records share urgentBytesMax.
 	Urgent bool
+	// Settles marks the record of a send-back, an ack or a commit. The broker does not refuse it
+	// because dispatch or the flusher lags. Append ignores it.
+	Settles bool
 	// Count is the number of messages in a batch record, and otherwise 0. Its PropertiesSuffix must
 	// end in InnerBase, and is modified.
 	Count int16

@@ -108,7 +108,7 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
-	Admit(user account.ID, m *store.Message) (time.Duration, *wire.Error)
+	AdmitSendBack(user account.ID, m *store.Message) (time.Duration, *wire.Error)
 	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
 	DeleteLightQueue(name string) error
@@ -192,7 +192,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 	return map[wire.RequestCode]Processor{
 		wire.RequestQueryMessage:                         s.reading(typed(s.queryMessage)),
 		wire.RequestQueryConsumerOffset:                  typed(s.queryOffset),
-		wire.RequestUpdateConsumerOffset:                 s.changing(s.updateOffset),
+		wire.RequestUpdateConsumerOffset:                 s.updateOffset,
 		wire.RequestUpdateAndCreateTopic:                 s.changing(s.masterOnly(typed(s.updateTopic))),
 		wire.RequestUpdateAndCreateStaticTopic:           s.changing(s.masterOnly(typed(s.updateStaticTopic))),
 		wire.RequestUpdateAndCreateTopicList:             s.changing(s.masterOnly(s.updateTopicList)),

@@ -2,6 +2,7 @@ package processor
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"slices"
 	"strconv"
@@ -40,20 +41,21 @@ var (
 // delay or in its dead letter queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for
 // a sync.
 func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) wire.Reply {
+	// Other clients send the message to another broker if this one is read-only.
+	isReadOnly := int32(s.Config.Get().BrokerPermission)&topics.PermWrite == 0
 	group := s.Groups.Peek(h.Group)
 	switch {
 	case group == nil:
 		return noSendBackGroup(h.Group)
-	case int32(s.Config.Get().BrokerPermission)&topics.PermWrite == 0:
+	case isReadOnly && !r.Cmd.IgnoresRejection():
 		return failure(wire.ResponseNoPermission, "the broker["+s.Config.Get().BrokerIP1+"] sending message is forbidden")
 	}
 	config := group.Config()
 	if config.RetryQueueNums <= 0 {
 		return success(nil, nil)
 	}
-	topic := s.Topics.Find(topics.RetryPrefix + h.Group)
-	if topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
-		return failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden")
+	if topic := s.Topics.Find(topics.RetryPrefix + h.Group); topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
+		return forNow(r, failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden"))
 	}
 
 	var v message.View
@@ -62,38 +64,16 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	}
 
 	// Only now is anything created, so that a rejected request leaves no topic or group behind.
-	by := r.Access.Account()
-	topic, rejection := s.Topics.CreateRetryTopic(by, h.Group, config.RetryQueueNums, topic != nil && topic.Config().Order, h.UnitMode)
+	m, rejection := s.copyOfSentBack(r, &h, config, &v)
 	if rejection != nil {
-		return notCreated(topics.RetryPrefix+names.Quote(h.Group), rejection)
-	}
-	s.Groups.LookupOrCreate(by, h.Group)
-
-	retriesMax := config.RetryMaxTimes
-	if h.MaxReconsumeTimes != nil && r.Cmd.Version >= wire.VersionMaxReconsume {
-		retriesMax = *h.MaxReconsumeTimes
-	}
-	level := h.DelayLevel
-	dead := v.ReconsumeTimes >= retriesMax || level < 0
-	queueID := message.QueueID(s.Store.IntN(int(max(1, min(config.RetryQueueNums, topic.Config().ReadQueueNums)))))
-	switch {
-	case dead:
-		if topic, rejection = s.Topics.CreateDeadLetterTopic(by, h.Group); rejection != nil {
-			return notCreated(topics.DLQPrefix+names.Quote(h.Group), rejection)
-		}
-		level, queueID = 0, 0
-	case level == 0:
-		level = retryLevelFirst + v.ReconsumeTimes
+		return forNow(r, rejection.Reply())
 	}
 
 	// A group is deleted before its topics, so those may have been created again just now.
 	if s.Groups.Peek(h.Group) == nil {
 		return noSendBackGroup(h.Group)
 	}
-
-	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
-	m.Lifetime = topic.Lifetime()
-	r.Delay, rejection = s.Produce.Admit(r.Access.Account(), &m)
+	r.Delay, rejection = s.Produce.AdmitSendBack(r.Access.Account(), &m)
 	if rejection != nil {
 		return rejection.Reply()
 	}
@@ -106,10 +86,58 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	if errors.Is(m.Err, store.ErrQueueGone) {
 		return success(nil, nil) // as if it had come just before the deletion of its topic
 	} else if err != nil {
-		return wire.ReplyOf(sendBackFailed(err))
+		return forNow(r, wire.ReplyOf(sendBackFailed(err)))
 	}
-	s.countSentBack(&v, h.Group, dead)
+	s.countSentBack(&v, h.Group, bytes.HasPrefix(m.Topic, []byte(topics.DLQPrefix)))
 	return success(nil, nil)
+}
+
+// forNow returns a rejection of a send-back that may succeed later. A client that would take it for
+// a success gets a code for which the response is withheld; see wire.Command.IgnoresRejection.
+func forNow(r *Request, rejection wire.Reply) wire.Reply {
+	if r.Cmd.IgnoresRejection() && !rejection.Code.IsTemporary() {
+		rejection.Code = wire.ResponseServiceNotAvailable
+	}
+	return rejection
+}
+
+// copyOfSentBack returns the retry or the dead letter for v, and creates its topic.
+func (s *service) copyOfSentBack(
+	r *Request, h *wire.ConsumerSendMsgBackRequestHeader, config *wire.SubscriptionGroupConfig, v *message.View,
+) (m store.Message, _ *wire.Error) {
+	by := r.Access.Account()
+	ordered := s.Topics.IsOrder(topics.RetryPrefix + h.Group)
+	topic, rejection := s.Topics.CreateRetryTopic(by, h.Group, config.RetryQueueNums, ordered, h.UnitMode)
+	if rejection != nil {
+		return m, notCreated(topics.RetryPrefix+names.Quote(h.Group), rejection)
+	}
+	s.Groups.LookupOrCreate(by, h.Group)
+
+	retriesMax := config.RetryMaxTimes
+	if h.MaxReconsumeTimes != nil && r.Cmd.Version >= wire.VersionMaxReconsume {
+		retriesMax = *h.MaxReconsumeTimes
+	}
+	if v.ReconsumeTimes < retriesMax && h.DelayLevel >= 0 {
+		queueID := message.QueueID(s.Store.IntN(int(max(1, min(config.RetryQueueNums, topic.Config().ReadQueueNums)))))
+		m = s.retryOf(v, topic, queueID, cmp.Or(h.DelayLevel, retryLevelFirst+v.ReconsumeTimes))
+		if len(m.Properties) <= message.PropertiesBytesMax {
+			return m, nil
+		}
+		// Apache RocketMQ leaves no room in a message, and a retry needs its additions.
+		s.Logger.Warn("a message has no room for the properties of a retry; storing a dead letter", "group", h.Group,
+			"position", int64(v.PhyOffset))
+	}
+
+	if topic, rejection = s.Topics.CreateDeadLetterTopic(by, h.Group); rejection != nil {
+		return m, notCreated(topics.DLQPrefix+names.Quote(h.Group), rejection)
+	}
+	m = s.retryOf(v, topic, 0, 0)
+	if len(m.Properties) > message.PropertiesBytesMax {
+		// It also goes without the producer's claims that the additions would have replaced.
+		m.Properties = message.AppendPropertiesWithout(nil, v.Properties,
+			message.PropertyOriginGroup, message.PropertyRetryTopic, message.PropertyDLQOriginTopic)
+	}
+	return m, nil
 }
 
 func noSendBackGroup(group string) wire.Reply {
@@ -121,12 +149,12 @@ func noSendBackGroup(group string) wire.Reply {
 func (s *service) readSentBack(r *Request, h *wire.ConsumerSendMsgBackRequestHeader, v *message.View) *wire.Reply {
 	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), v, s.Engine.WaitDispatched); err != nil {
 		if r.awaits(err) {
-			return new(r.unreadable(err))
+			return new(forNow(r, r.unreadable(err)))
 		}
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
-			remark += ": " + err.Error()
+			return new(forNow(r, failure(wire.ResponseSystemError, remark+": "+err.Error())))
 		}
 		return new(failure(wire.ResponseSystemError, remark))
 	}
@@ -187,7 +215,7 @@ func sendBackFailed(err error) error {
 
 // retryOf returns a copy of v addressed to topic and queueID, by way of the schedule topic if level
 // is above 0. The result aliases v.
-func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID, level int32) store.Message {
+func (s *service) retryOf(v *message.View, topic *topics.Topic, queueID message.QueueID, level int32) store.Message {
 	m := store.Message{Record: v.Record()}
 	var p message.PropertyMap
 	p.Parse(v.Properties)
@@ -203,7 +231,8 @@ func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID
 	p.Delete(message.PropertyOriginGroup) // it would pass for a POP retry of that group
 	p.Set(nameWait, textFalse)
 	p.Set(nameDelay, strconv.AppendInt(nil, int64(level), 10))
-	m.Topic = topic
+	m.Topic = topic.NameBytes()
+	m.Lifetime = topic.Lifetime()
 	m.QueueID = queueID
 	m.ReconsumeTimes = v.ReconsumeTimes + 1
 	if level > 0 {
@@ -215,9 +244,9 @@ func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID
 }
 
 // notCreated is the response to a send-back whose topic could not be created.
-func notCreated(topic string, cause *wire.Error) wire.Reply {
+func notCreated(topic string, cause *wire.Error) *wire.Error {
 	if cause.Code == wire.ResponseSystemBusy {
-		return cause.Reply()
+		return cause
 	}
-	return failure(wire.ResponseSystemError, "topic["+topic+"] not exist")
+	return wire.NewError(wire.ResponseSystemError, "topic["+topic+"] not exist")
 }
