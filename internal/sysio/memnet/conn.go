@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -21,11 +22,39 @@ type pipe struct {
 	readerClosed bool
 	writerClosed bool
 
+	// inFlight is on its way to data, oldest first.
+	inFlight []segment
+	// A broken pipe drops what is written. Its ends learn of that only when it is reset.
+	broken, reset bool
+
 	// While the pipe is cut, what is written waits in held, and the reader does not see a close.
 	cut  bool
 	held []byte
 	// silent hides that the writer has closed, because its machine has lost power.
 	silent bool
+}
+
+// segment is the data of one write.
+type segment struct {
+	arrival time.Time
+	data    []byte
+}
+
+// send lets a copy of b arrive after latency, but not before earlier data. The caller holds mu.
+func (p *pipe) send(b []byte, latency time.Duration) {
+	if latency == 0 && len(p.inFlight) == 0 {
+		p.data.Write(b)
+		return
+	}
+	p.inFlight = append(p.inFlight, segment{time.Now().Add(latency), bytes.Clone(b)})
+}
+
+// receive moves the segments that have arrived to data. The caller holds mu.
+func (p *pipe) receive() {
+	for len(p.inFlight) > 0 && !p.inFlight[0].arrival.After(time.Now()) {
+		p.data.Write(p.inFlight[0].data)
+		p.inFlight = p.inFlight[1:]
+	}
 }
 
 func newPipe() *pipe { return &pipe{changed: make(chan struct{}, 1)} }
@@ -50,18 +79,20 @@ func (p *pipe) setCut(cut, reset bool) (ended bool) {
 			return
 		}
 		ended = reset && len(p.held) > 0
-		if !ended {
-			p.data.Write(p.held)
+		if !ended && len(p.held) > 0 {
+			p.send(p.held, 0)
 		}
 		p.held = nil
 	})
 	return ended
 }
 
-// tryRead returns no bytes and no error if the reader must wait.
-func (p *pipe) tryRead(b []byte) (n int, deadline time.Time, err error) {
+// tryRead returns no bytes and no error if the reader must wait. It must then try again at the
+// given time, unless that is zero.
+func (p *pipe) tryRead(b []byte) (n int, again time.Time, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.receive()
 	switch {
 	case p.readerClosed:
 		err = net.ErrClosed
@@ -69,7 +100,13 @@ func (p *pipe) tryRead(b []byte) (n int, deadline time.Time, err error) {
 		err = os.ErrDeadlineExceeded
 	case p.data.Len() > 0:
 		n, err = p.data.Read(b)
-	case p.writerClosed && !p.cut && !p.silent:
+	case p.reset:
+		err = syscall.ECONNRESET
+	case len(p.inFlight) > 0:
+		if arrival := p.inFlight[0].arrival; p.deadline.IsZero() || arrival.Before(p.deadline) {
+			return 0, arrival, nil
+		}
+	case p.writerClosed && !p.cut && !p.silent && !p.broken:
 		err = io.EOF
 	}
 	return n, p.deadline, err
@@ -98,26 +135,33 @@ type conn struct {
 
 func (c *conn) Read(b []byte) (int, error) {
 	for {
-		n, deadline, err := c.in.tryRead(b)
+		n, again, err := c.in.tryRead(b)
 		if n > 0 || err != nil || len(b) == 0 {
 			return n, err
 		}
-		c.in.wait(deadline)
+		c.in.wait(again)
 	}
 }
 
 func (c *conn) Write(b []byte) (n int, err error) {
+	var latency time.Duration
+	if n := c.host.network; n.Latency != nil && c.local.Addr() != c.remote.Addr() {
+		latency = n.Latency()
+	}
 	c.out.change(func() {
 		switch {
 		case c.out.writerClosed:
 			err = net.ErrClosed
+		case c.out.broken:
+			n = len(b)
 		case c.out.cut:
 			c.out.held = append(c.out.held, b...)
 			n = len(b)
 		case c.out.readerClosed:
 			err = syscall.EPIPE
 		default:
-			n, err = c.out.data.Write(b)
+			c.out.send(b, latency)
+			n = len(b)
 		}
 	})
 	if err == syscall.EPIPE { // the peer's reset also ends the wait of the reader
@@ -128,8 +172,8 @@ func (c *conn) Write(b []byte) (n int, err error) {
 
 func (c *conn) Close() error {
 	c.host.network.mu.Lock()
-	delete(c.host.open, c)
-	delete(c.host.network.conns, c)
+	c.host.forget(c)
+	c.host.network.conns = slices.DeleteFunc(c.host.network.conns, func(other *conn) bool { return other == c })
 	// A frozen peer's kernel has taken the data, so that is not lost.
 	n, from := c.host.network, c.local.Addr()
 	discards := c.resets && (n.drops(from, c.remote.Addr()) || n.frozen[from])

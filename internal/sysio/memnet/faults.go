@@ -39,7 +39,7 @@ func (h *Host) PowerOff() {
 	n := h.network
 	n.change(false, func() {
 		n.powerless[h.ip] = true
-		for c := range n.conns {
+		for _, c := range n.conns {
 			if c.remote.Addr() != h.ip {
 				continue
 			}
@@ -53,19 +53,42 @@ func (h *Host) PowerOff() {
 	h.Close()
 }
 
+// Break does to the present connections of h what a failing relay does. From now on they deliver
+// nothing, not even what is on its way, although writes succeed. A read of h fails after ours, and
+// one of its peer after theirs. New connections work.
+func (h *Host) Break(ours, theirs time.Duration) {
+	h.network.mu.Lock()
+	defer h.network.mu.Unlock()
+	for _, open := range h.open {
+		if c, ok := open.(*conn); ok {
+			c.in.breakAndReset(ours)
+			c.out.breakAndReset(theirs)
+		}
+	}
+}
+
+func (p *pipe) breakAndReset(after time.Duration) {
+	p.change(func() {
+		p.receive()
+		p.broken = true
+		p.inFlight = nil
+		p.held = nil
+	})
+	time.AfterFunc(after, func() { p.change(func() { p.reset = true }) })
+}
+
 // change applies f to the faults, and them to the connections.
 func (n *Network) change(reset bool, f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.conns == nil {
-		n.conns = map[*conn]bool{}
+	if n.cuts == nil {
 		n.cuts = map[link]bool{}
 		n.frozen = map[netip.Addr]bool{}
 		n.powerless = map[netip.Addr]bool{}
 	}
 	f()
 	// Both directions are set from each end, since the other end may be closed.
-	for c := range n.conns {
+	for _, c := range n.conns {
 		lostIn := c.in.setCut(n.holds(c.remote.Addr(), c.local.Addr()), reset)
 		lostOut := c.out.setCut(n.holds(c.local.Addr(), c.remote.Addr()), reset)
 		if lostIn || lostOut {

@@ -7,8 +7,10 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
+	"time"
 )
 
 const (
@@ -17,10 +19,17 @@ const (
 )
 
 // Network connects hosts. The zero value is ready for use, by any goroutine.
+//
+// Connections are kept in slices, not in maps with their addresses as keys, so that a fault meets
+// them in the same order in each run.
 type Network struct {
+	// Latency, if set before the first use, returns how long the next write to another machine
+	// takes to arrive. Any goroutine may call it.
+	Latency func() time.Duration
+
 	mu        sync.Mutex // guards the network and its hosts; the lock of a pipe comes after it
 	listeners map[netip.AddrPort]*listener
-	conns     map[*conn]bool // the ends that are open
+	conns     []*conn // the ends that are open
 
 	cuts      map[link]bool
 	frozen    map[netip.Addr]bool
@@ -33,14 +42,14 @@ type Host struct {
 	network *Network
 	ip      netip.Addr
 	ports   uint16 // local ports handed out
-	open    map[io.Closer]bool
+	open    []io.Closer
 	down    bool
 }
 
 // Host returns a new host with the given IP address. Hosts may share an address, as the successive
 // processes of one machine do. A machine that has lost power has it again.
 func (n *Network) Host(ip string) *Host {
-	h := &Host{network: n, ip: netip.MustParseAddr(ip), open: map[io.Closer]bool{}}
+	h := &Host{network: n, ip: netip.MustParseAddr(ip)}
 	n.change(false, func() { delete(n.powerless, h.ip) })
 	return h
 }
@@ -53,9 +62,14 @@ func (h *Host) Close() {
 	h.open = nil
 	h.down = true
 	h.network.mu.Unlock()
-	for c := range open {
+	for _, c := range open {
 		_ = c.Close()
 	}
+}
+
+// forget requires the network's lock.
+func (h *Host) forget(c io.Closer) {
+	h.open = slices.DeleteFunc(h.open, func(other io.Closer) bool { return other == c })
 }
 
 func (h *Host) localAddr() netip.AddrPort {
@@ -86,7 +100,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	}
 	l := &listener{host: h, addr: at, waiting: make(chan *conn, backlog)}
 	n.listeners[at] = l
-	h.open[l] = true
+	h.open = append(h.open, l)
 	return l, nil
 }
 
@@ -109,10 +123,10 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	request, response := newPipe(), newPipe()
 	ours := &conn{host: h, local: from, remote: to, in: response, out: request}
 	theirs := &conn{host: l.host, local: to, remote: from, in: request, out: response}
-	h.open[ours] = true
-	l.host.open[theirs] = true
+	h.open = append(h.open, ours)
+	l.host.open = append(l.host.open, theirs)
 	for _, c := range []*conn{ours, theirs} {
-		h.network.conns[c] = true
+		h.network.conns = append(h.network.conns, c)
 		c.in.cut = h.network.holds(c.remote.Addr(), c.local.Addr())
 	}
 	l.waiting <- theirs
@@ -139,7 +153,7 @@ func (l *listener) Close() error {
 	n.mu.Lock()
 	if n.listeners[l.addr] == l {
 		delete(n.listeners, l.addr)
-		delete(l.host.open, l)
+		l.host.forget(l)
 		close(l.waiting)
 	}
 	n.mu.Unlock()

@@ -144,3 +144,45 @@ func TestPowerOffTellsNoPeer(t *testing.T) {
 		expectRead(t, ours, "", true)
 	})
 }
+
+func TestLatencyKeepsTheOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		latency := time.Second
+		n := Network{Latency: func() time.Duration { return latency }}
+		_, _, theirs, ours := connected(t, &n)
+		began := time.Now()
+		_, _ = ours.Write([]byte("slow "))
+		latency = 0
+		_, _ = ours.Write([]byte("fast"))
+		_ = ours.Close()
+		got, err := io.ReadAll(theirs)
+		if string(got) != "slow fast" || err != nil || time.Since(began) != time.Second {
+			t.Errorf("read %q, %v after %v", got, err, time.Since(began))
+		}
+	})
+}
+
+func TestBreakLosesWrittenBytes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := Network{Latency: func() time.Duration { return time.Millisecond }}
+		_, client, theirs, ours := connected(t, &n)
+		began := time.Now()
+		_, _ = theirs.Write([]byte("on its way"))
+		client.Break(time.Second, time.Minute)
+		if _, err := theirs.Write([]byte("later")); err != nil {
+			t.Errorf("a write after the break: %v", err)
+		}
+		expectReset := func(c net.Conn, after time.Duration) {
+			got, err := io.ReadAll(c)
+			if len(got) > 0 || !errors.Is(err, syscall.ECONNRESET) || time.Since(began) != after {
+				t.Errorf("read %q, %v after %v", got, err, time.Since(began))
+			}
+			_ = c.Close()
+		}
+		expectReset(ours, time.Second)
+		expectReset(theirs, time.Minute)
+		if err := dialError(client); err != nil {
+			t.Errorf("Dial after the break: %v", err)
+		}
+	})
+}
