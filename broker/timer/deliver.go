@@ -47,7 +47,8 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 		// cap keeps a distant time from overflowing the duration.
 		if due > now {
 			s.counters.overdue.Store(0)
-			return time.Duration(min(due-now, message.Millis(tickInterval.Milliseconds()))) * time.Millisecond, nil
+			left := max(due-s.opts.Now(), 0) // the batch has taken time, which must not make this timer late
+			return time.Duration(min(left, message.Millis(tickInterval.Milliseconds()))) * time.Millisecond, nil
 		}
 
 		s.counters.overdue.Store(int64(due))
