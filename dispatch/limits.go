@@ -1,19 +1,14 @@
 package dispatch
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
 	// ShardsMax bounds peregrine.reputShards. More shards than cores only add wake-ups.
 	ShardsMax = 64
-
-	// batchRecordsMax amortizes queue writes and channel operations while keeping batches, at 28
-	// bytes per record, in the L2 cache. In BenchmarkDispatch, larger values are no faster with 8
-	// queues and slower with 512.
-	batchRecordsMax = 4096
-
-	// batchLogBytesMax is the amount of log after which partial batches are submitted. It bounds
-	// the delay with large records.
-	batchLogBytesMax = 4 << 20
 
 	// batchesPerShard bounds a shard's open, queued and active batches. More would only make them
 	// smaller.
@@ -42,9 +37,6 @@ const (
 	// readTriesMax is the number of failed log reads after which the error is permanent.
 	readTriesMax = 8
 
-	// indexBatchMax bounds one call to Add, which blocks queries for about 1 ms.
-	indexBatchMax = 1024
-
 	// indexRest is how long the indexer sleeps after catching up, and so how stale a query can be.
 	indexRest = 10 * time.Millisecond
 
@@ -58,4 +50,19 @@ const (
 	// cacheLinePad keeps two atomics on different pairs of cache lines (adjacent-line prefetch
 	// makes it 128).
 	cacheLinePad = 128
+)
+
+// The simulation lowers these.
+var (
+	// batchRecordsMax amortizes queue writes and channel operations while keeping batches, at 28
+	// bytes per record, in the L2 cache. In BenchmarkDispatch, larger values are no faster with 8
+	// queues and slower with 512.
+	batchRecordsMax = shrink.Limit("dispatch.batchRecordsMax", 4096, 2)
+
+	// indexBatchMax bounds one call to Add, which blocks queries for about 1 ms.
+	indexBatchMax = shrink.Limit("dispatch.indexBatchMax", 1024, 2)
+
+	// batchLogBytesMax is the amount of log after which partial batches are submitted. It bounds
+	// the delay with large records.
+	batchLogBytesMax = shrink.Limit("dispatch.batchLogBytesMax", 4<<20, 2048)
 )

@@ -165,7 +165,7 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 			r.submit()
 		}
 	}
-	if r.at.Pos-r.submitted.Pos >= batchLogBytesMax {
+	if int(r.at.Pos-r.submitted.Pos) >= batchLogBytesMax {
 		r.submit()
 	}
 	return nil

@@ -284,7 +284,7 @@ func TestSlowShardBlocksReader(t *testing.T) {
 	for b.Stats().Starved == 0 {
 		time.Sleep(time.Millisecond)
 	}
-	if s := b.Stats(); s.Records > batchesPerShard*batchRecordsMax || s.LowWater != 0 {
+	if s := b.Stats(); int(s.Records) > batchesPerShard*batchRecordsMax || s.LowWater != 0 {
 		t.Fatalf("%+v", s)
 	}
 	close(b.arrivalChecker.hold)

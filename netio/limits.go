@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/shrink"
 )
 
 // lengthWordBytes is the size of the length field that precedes each frame.
@@ -18,9 +19,6 @@ const (
 	readBufferBytes = 64 << 10
 	// writeBufferBytes is where gnet's outbound buffer changes from a ring to a list of slices.
 	writeBufferBytes = 64 << 10
-	// outFlushBytes is the size above which Conn.Out is written before the iteration ends.
-	// Otherwise one read full of pulls could produce gigabytes of responses.
-	outFlushBytes = 256 << 10
 	// outKeepBytes is the largest output buffer that a loop caches between iterations.
 	outKeepBytes = 64 << 10
 	// outKeepMax is the number of cached output buffers per loop.
@@ -186,4 +184,11 @@ const (
 	stallMin = 2 * tickInterval
 	// catchUpTime is what the acceptors and a loop get to read the input from during a stall.
 	catchUpTime = 100 * time.Millisecond
+)
+
+// The simulation lowers these.
+var (
+	// outFlushBytes is the size above which Conn.Out is written before the iteration ends.
+	// Otherwise one read full of pulls could produce gigabytes of responses.
+	outFlushBytes = shrink.Limit("netio.outFlushBytes", 256<<10, 512)
 )

@@ -1,13 +1,14 @@
 package delay
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
-	// batchMax is how many messages a level delivers before it yields, so that a large backlog does
-	// not starve the event loops.
-	batchMax = 64
 	// unitsPerRead is the size of a level's cursor buffer.
-	unitsPerRead = batchMax
+	unitsPerRead = 64
 
 	// bufferKeepBytes is the largest record buffer that an idle level keeps.
 	bufferKeepBytes = 64 << 10
@@ -27,4 +28,11 @@ const (
 
 	// levelsInFileMax bounds the levels in delayOffset.json.
 	levelsInFileMax = 1 << 12
+)
+
+// The simulation lowers these.
+var (
+	// batchMax is how many messages a level delivers before it yields, so that a large backlog does
+	// not starve the event loops.
+	batchMax = shrink.Limit("delay.batchMax", unitsPerRead, 1)
 )

@@ -1,6 +1,10 @@
 package fetch
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
 	// suspendMax caps the long-poll timeout that a client requests.
@@ -9,12 +13,6 @@ const (
 	// scanAttemptsMax bounds the attempts of a blocking scan that races with retention.
 	scanAttemptsMax = 3
 
-	// scanUnitsMax bounds the units that one pull examines, whatever the settings.
-	scanUnitsMax = 1 << 16
-
-	// filterWorkMax bounds the bytes that a pull with an SQL92 filter reads, plus Matcher.Cost. It
-	// takes a few milliseconds.
-	filterWorkMax = 4 << 20
 	// parseWorkPerByte is the work of parsing a filter, per byte of Matcher.Bytes.
 	parseWorkPerByte = 16
 
@@ -31,4 +29,14 @@ const (
 	// pullBodyMax is the hard limit of a result. The first message is exempt; it is no larger than
 	// the frame it arrived in.
 	pullBodyMax = 8 << 20
+)
+
+// The simulation lowers these.
+var (
+	// scanUnitsMax bounds the units that one pull examines, whatever the settings.
+	scanUnitsMax = shrink.Limit("fetch.scanUnitsMax", 1<<16, 4)
+
+	// filterWorkMax bounds the bytes that a pull with an SQL92 filter reads, plus Matcher.Cost. It
+	// takes a few milliseconds.
+	filterWorkMax = shrink.Limit("fetch.filterWorkMax", 4<<20, 2048)
 )

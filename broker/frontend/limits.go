@@ -1,6 +1,10 @@
 package frontend
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 // SlowReaderTimeout is how long a pull or a pop waits for its client to read earlier responses.
 const SlowReaderTimeout = 30 * time.Second
@@ -21,20 +25,12 @@ const (
 	delayedBytes   = 512
 	freeDelayedMax = 4096
 
-	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
-	batchRecordsMax = 1024
-
-	// inlineRecordsMax is the most records of an iteration that its loop dispatches itself.
-	inlineRecordsMax = 64
-
 	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
 	// SYSTEM_BUSY.
 	pendingAcksMax = 1 << 17
 
-	// batchAcksMax is how many POP acks of different requests share a log record. ackBytes
-	// estimates the memory of one, and of a request.
-	batchAcksMax = 1024
-	ackBytes     = 64
+	// ackBytes estimates the memory of a POP ack, and of a request.
+	ackBytes = 64
 
 	// jobsMax bounds the queue of each connection. Further requests get SYSTEM_BUSY. A job is
 	// charged jobBytes besides what it declares.
@@ -65,4 +61,16 @@ const (
 
 	// logInterval is the minimum time between two log lines about one condition.
 	logInterval = 10 * time.Second
+)
+
+// The simulation lowers these.
+var (
+	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
+	batchRecordsMax = shrink.Limit("frontend.batchRecordsMax", 1024, 1)
+
+	// inlineRecordsMax is the most records of an iteration that its loop dispatches itself.
+	inlineRecordsMax = shrink.Limit("frontend.inlineRecordsMax", 64, 1)
+
+	// batchAcksMax is how many POP acks of different requests share a log record.
+	batchAcksMax = shrink.Limit("frontend.batchAcksMax", 1024, 1)
 )

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/shrink"
 	"peregrine/wire"
 )
 
@@ -20,9 +21,6 @@ const (
 	deliveriesMax = 4
 	// costlyMax bounds the settings, SQL92 expressions and bodies that workers expand at once.
 	costlyMax = 4
-	// encodedBytesMax bounds the records that a loop encodes for one receive: their digests take
-	// about 0.2 ms. A worker encodes more than that, in pieces of this size.
-	encodedBytesMax = 128 << 10
 
 	// These estimate the memory of a call, of what a receive adds to it, of a decoded message and
 	// field besides their content, of a goroutine that waits, and of a session.
@@ -113,4 +111,11 @@ const (
 	bufferKeepBytes = 64 << 10
 	// listKeepMax is the longest scratch list of messages, keys or entries that is reused.
 	listKeepMax = 256
+)
+
+// The simulation lowers these.
+var (
+	// encodedBytesMax bounds the records that a loop encodes for one receive: their digests take
+	// about 0.2 ms. A worker encodes more than that, in pieces of this size.
+	encodedBytesMax = shrink.Limit("grpc.encodedBytesMax", 128<<10, 512)
 )

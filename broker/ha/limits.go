@@ -4,13 +4,12 @@ import (
 	"time"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/shrink"
 )
 
 const (
 	// slavesMax bounds the connections of a master that are past their first report.
 	slavesMax = 32
-	// bufferBytes is the most that a master writes, or a slave reads, in one system call.
-	bufferBytes = 256 << 10
 	// epochsMax bounds the epochs in a file or a handshake.
 	epochsMax = 1 << 16
 	// overlapBytes is how much of its own log a slave asks for again, to compare it.
@@ -47,3 +46,9 @@ const (
 func connectionsMax() int { return max(budget.Files().Other/4, slavesMax) }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
+
+// The simulation lowers these.
+var (
+	// bufferBytes is the most that a master writes, or a slave reads, in one system call.
+	bufferBytes = shrink.Limit("ha.bufferBytes", 256<<10, 256)
+)

@@ -175,7 +175,7 @@ func (c *sender) write(ctx context.Context) error {
 	limit := bufferBytes
 	if cfg.HaFlowControlEnable {
 		// The rate is checked after each write, so one write must be a small part of it.
-		limit = int(min(bufferBytes, cfg.MaxHaTransferByteInSecond/8))
+		limit = int(min(int64(bufferBytes), cfg.MaxHaTransferByteInSecond/8))
 	}
 	buf := make([]byte, 0, limit+2*c.m.protocol().headerBytes())
 	timer := time.NewTimer(0)

@@ -1,6 +1,10 @@
 package lite
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
 	// quotaDefault is the default of lite.sub.client.quota. An SDK enforces the quota itself, and
@@ -19,8 +23,6 @@ const (
 	pageQueues = 256
 	// entryNamesMax bounds the lite topics in one entry of the state log.
 	entryNamesMax = 64
-	// stepsMax bounds the channels and pages that one search examines.
-	stepsMax = 64
 	// deletionQueues is how many lite topics share one change of the offset table.
 	deletionQueues = 8192
 	// alarmMax bounds a timer, because that does not follow a step of the clock.
@@ -32,4 +34,10 @@ const (
 	batchBytes        = 768 // with its channel, timer and attempt id
 	deliveryBytes     = 64
 	wildcardBytes     = 3 * pageQueues * 512
+)
+
+// The simulation lowers these.
+var (
+	// stepsMax bounds the channels and pages that one search examines.
+	stepsMax = shrink.Limit("lite.stepsMax", 64, 2)
 )

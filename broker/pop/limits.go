@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/shrink"
 )
 
 const (
@@ -35,23 +36,17 @@ const (
 	recipientWait   message.Millis = 90_000
 	unconfirmedWait message.Millis = 10_000
 
-	// resultBytesMax bounds the records of a pop or of one round of retries. The first is exempt.
-	resultBytesMax = 1 << 20
 	// pooledBytesMax is the largest buffer that is reused.
 	pooledBytesMax = 256 << 10
 	// copiersMax is how many subscriptions copy expired messages or dead letters at a time.
 	copiersMax = 4
 
-	// A pop examines at most scanUnitsMax units under the subscription's lock. Reading a record
-	// counts as recordUnits, plus one per recordUnitBytes of its size and of the filter's cost.
-	scanUnitsMax    = 1 << 14
+	// Toward scanUnitsMax, reading a record counts as recordUnits, plus one per recordUnitBytes of
+	// its size and of the filter's cost.
 	recordUnits     = 32
 	recordUnitBytes = 256
 	// unitsPerRead is the size of a cursor's buffer.
 	unitsPerRead = 64
-	// entriesPerRecord bounds the entries of one log record, and the acks of one call on an event
-	// loop.
-	entriesPerRecord = 1024
 
 	// Estimates of memory. A held pop includes the front end's entry.
 	subscriptionBytes = 2048
@@ -70,4 +65,17 @@ const (
 	retryPause message.Millis = 1000
 	// stampLeadMax is how far a pop time may be ahead of the clock to keep handles distinct.
 	stampLeadMax message.Millis = 1000
+)
+
+// The simulation lowers these.
+var (
+	// entriesPerRecord bounds the entries of one log record, and the acks of one call on an event
+	// loop.
+	entriesPerRecord = shrink.Limit("pop.entriesPerRecord", 1024, 2)
+
+	// resultBytesMax bounds the records of a pop or of one round of retries. The first is exempt.
+	resultBytesMax = shrink.Limit("pop.resultBytesMax", 1<<20, 1024)
+
+	// scanUnitsMax bounds the units that a pop examines under the subscription's lock.
+	scanUnitsMax = shrink.Limit("pop.scanUnitsMax", 1<<14, 128)
 )

@@ -157,7 +157,7 @@ func TestFilterSkipsWithBoundedWork(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, append(slices.Repeat([]string{"x"}, scanUnitsMax+10), "a")...)
 		f.pop("", tags("a"))
-		f.equal("committed", f.committed(0), scanUnitsMax)
+		f.equal("committed", int(f.committed(0)), scanUnitsMax)
 		f.ack(f.pop("a", tags("a"))...)
 		f.pop("a", group("H"), tags("a"), waiting(time.Second))
 		held := f.hold(tags("a"))

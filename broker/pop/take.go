@@ -129,7 +129,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 
 	// Resolving the unit of a batch may read the queue's file, and a large record takes long to
 	// copy.
-	if p.mode == store.NonBlocking && (u.IsInner() || u.Size > resultBytesMax) {
+	if p.mode == store.NonBlocking && (u.IsInner() || int(u.Size) > resultBytesMax) {
 		return nil, p.leave(store.ErrWouldBlock)
 	}
 
@@ -145,7 +145,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	// A corrupt unit can have any size. The first message is exempt from resultBytesMax, or a large
 	// one could never be popped.
 	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
-	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > min(resultBytesMax, cmp.Or(int64(p.r.QuotaBytes), resultBytesMax))
+	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > int64(min(resultBytesMax, cmp.Or(p.r.QuotaBytes, resultBytesMax)))
 	if p.full {
 		return nil, left
 	}

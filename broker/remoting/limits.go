@@ -1,5 +1,7 @@
 package remoting
 
+import "peregrine/internal/shrink"
+
 const (
 	// heldPullsPerConnMax and the memory budget bound long polling. Further empty pulls return at
 	// once.
@@ -23,10 +25,6 @@ const (
 	// freePopsMax is the same for pops, each of which keeps room for its messages.
 	freePopsMax = 64
 
-	// copiedBodyMax is the largest response body that is copied into the output buffer. Up to this
-	// size a copy is cheaper than a vectored write from the mapping.
-	copiedBodyMax = 32 << 10
-
 	// coldJobsMax bounds the queue of the cold readers. Further pulls get SYSTEM_BUSY.
 	coldJobsMax = 1024
 
@@ -39,4 +37,11 @@ const (
 
 	// remarkBytesMax bounds the remark of a processor's response.
 	remarkBytesMax = 16 << 10
+)
+
+// The simulation lowers these.
+var (
+	// copiedBodyMax is the largest response body that is copied into the output buffer. Up to this
+	// size a copy is cheaper than a vectored write from the mapping.
+	copiedBodyMax = shrink.Limit("remoting.copiedBodyMax", 32<<10, 256)
 )

@@ -32,7 +32,7 @@ func (l *Log) Checkpoint() error {
 func (l *Log) touchIfBehind(t *table) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t.last > t.File.Position() || l.weight-t.weight > replayBytesMax {
+	if t.last > t.File.Position() || l.weight-t.weight > int64(replayBytesMax) {
 		t.File.Touch()
 		t.weight = l.weight
 	}

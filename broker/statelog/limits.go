@@ -1,6 +1,10 @@
 package statelog
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
 	// recordBytesMax bounds a record with several entries. A change that is larger takes several
@@ -16,13 +20,17 @@ const (
 	// commit.
 	flushGap = 10 * time.Millisecond
 
-	// replayBytesMax bounds what a start reads of the state log. A file that lags by more is
-	// written again although its table has not changed. Reading a record costs as much as
-	// recordCost bytes.
-	replayBytesMax = 16 << 20
-	recordCost     = 4 << 10
+	// Toward replayBytesMax, reading a record costs as much as recordCost bytes.
+	recordCost = 4 << 10
 
 	// A slave's pause after a record that it could not apply doubles from retryMin to retryMax.
 	retryMin = 50 * time.Millisecond
 	retryMax = 5 * time.Second
+)
+
+// The simulation lowers these.
+var (
+	// replayBytesMax bounds what a start reads of the state log. A file that lags by more is
+	// written again although its table has not changed.
+	replayBytesMax = shrink.Limit("statelog.replayBytesMax", 16<<20, 8192)
 )

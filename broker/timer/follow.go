@@ -20,7 +20,7 @@ type follower struct {
 	copiedTime message.Millis      // store time of the last record that was copied
 	startEnd   message.QueueOffset // end of the queue at Recover or promotion, with any reserved offsets
 	ready      bool                // the crash scan has finished and the queue is copied up to startEnd
-	units      [batchMax]store.Unit
+	units      [unitsPerRead]store.Unit
 }
 
 // position returns the offset of the next record to copy.
@@ -113,7 +113,7 @@ func (s *Service) follow() (more bool, err error) {
 	defer func() { s.follower.next.Store(int64(next)) }()
 
 	// A full memtable pauses the follower. That bounds the memory, and retention keeps the rest.
-	c := q.Cursor(next, next+batchMax, s.follower.units[:], store.Blocking)
+	c := q.Cursor(next, next+message.QueueOffset(batchMax), s.follower.units[:], store.Blocking)
 	for !s.pending.full() && c.Next() {
 		// Records before copied come again after resume has moved the position back.
 		if u := c.Unit(); !u.Hidden() && u.Phy >= s.follower.copied {

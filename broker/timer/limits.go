@@ -1,16 +1,21 @@
 package timer
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
 
 const (
 	// memtablesPerBudget leaves room for the memtable, its sorted copy, the run that is being
 	// written, and buffers.
 	memtablesPerBudget = 4
 
-	// mergeWidth runs of the same tier are merged into one. Tier 0 holds runs below tierBytes, and
-	// each further tier is mergeWidth times larger.
-	mergeWidth = 8
-	tierBytes  = 1 << 20
+	// Tier 0 holds runs below tierBytes, and each further tier is mergeWidth times larger.
+	tierBytes = 1 << 20
+
+	// unitsPerRead is the size of the follower's cursor buffer.
+	unitsPerRead = 128
 
 	// runsMax bounds the run files and their descriptors. The follower pauses at this number until
 	// a merge has finished.
@@ -23,9 +28,6 @@ const (
 	// readBytes and writeBytes are the buffer sizes for reading and writing a run.
 	readBytes  = 32 << 10
 	writeBytes = 256 << 10
-
-	// batchMax is how many timers are copied or delivered before the other gets a turn.
-	batchMax = 128
 
 	// secondRecallsMax bounds the timers of one second that are cancelled without their exact time.
 	// Each takes about 50 bytes during that second.
@@ -56,4 +58,13 @@ const (
 
 	// handleBytesMax bounds a recall handle. Its parts come from the properties of one message.
 	handleBytesMax = 48 << 10
+)
+
+// The simulation lowers these.
+var (
+	// batchMax is how many timers are copied or delivered before the other gets a turn.
+	batchMax = shrink.Limit("timer.batchMax", unitsPerRead, 1)
+
+	// mergeWidth runs of the same tier are merged into one.
+	mergeWidth = shrink.Limit("timer.mergeWidth", 8, 2)
 )

@@ -22,7 +22,7 @@ func (m *mergeSchedule) pause() { m.pausedUntil = time.Now().Add(mergeRetryPause
 func (m *mergeSchedule) paused() bool { return time.Now().Before(m.pausedUntil) }
 
 func tierOf(size int64) (tier int) {
-	for size /= tierBytes; size > 0; size /= mergeWidth {
+	for size /= tierBytes; size > 0; size /= int64(mergeWidth) {
 		tier++
 	}
 	return tier

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/shrink"
 )
 
 const (
@@ -14,9 +15,6 @@ const (
 	// roundTimeMax bounds a round; the next one continues where it stopped
 	// (MAX_PROCESS_TIME_LIMIT).
 	roundTimeMax message.Millis = 60_000
-
-	// windowMax bounds the half messages of one round.
-	windowMax = 1 << 24
 
 	// opStepsMax bounds the steps of an opOrder. With more op messages it becomes coarser.
 	opStepsMax = 1 << 16
@@ -49,8 +47,7 @@ const (
 
 	// A waiting half message is copied forward when the log has grown past it by carryDistanceMin
 	// bytes, and by carryShare times the size of all waiting ones.
-	carryDistanceMin = 256 << 20
-	carryShare       = 16
+	carryShare = 16
 
 	// unaskedWarnInterval is the least time between warnings that no producer can be asked.
 	unaskedWarnInterval message.Millis = 300_000
@@ -58,8 +55,7 @@ const (
 	// clockSlack is how far a store time may be ahead before the clock counts as set back.
 	clockSlack message.Millis = 2000
 
-	// batchMax and batchBytesMax bound the copies that are appended at once.
-	batchMax      = 64
+	// batchBytesMax bounds the copies that are appended at once.
 	batchBytesMax = 1 << 20
 
 	// checkAttemptsMax is how many connections of a group are tried for one check (3 in Apache
@@ -86,4 +82,16 @@ const (
 const (
 	listedStepsMax = 1 << 16
 	listedBytesMax = 32 << 20
+)
+
+// The simulation lowers these.
+var (
+	// batchMax bounds the number of copies that are appended at once.
+	batchMax = shrink.Limit("transaction.batchMax", 64, 1)
+
+	// windowMax bounds the half messages of one round.
+	windowMax = shrink.Limit("transaction.windowMax", 1<<24, 4)
+
+	// See carryShare.
+	carryDistanceMin = shrink.Limit("transaction.carryDistanceMin", 256<<20, 8192)
 )

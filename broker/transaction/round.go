@@ -125,7 +125,7 @@ func (r *round) prepare() bool {
 	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor)
 	r.from = r.cycle.resume(r.begin, r.halves)
 	r.at = r.from
-	r.end = min(r.cycle.end, r.halves.Max(), r.from+windowMax)
+	r.end = min(r.cycle.end, r.halves.Max(), r.from+message.QueueOffset(windowMax))
 	r.early = r.end < r.cycle.end
 	r.units.queue = r.halves
 

@@ -167,7 +167,7 @@ func New(o Options) *Service {
 		now:           o.Now,
 		ledger:        newLedger(o.Accounts),
 		checksSent:    map[message.QueueOffset]int64{},
-		carryAfterMin: carryDistanceMin,
+		carryAfterMin: int64(carryDistanceMin),
 		wakeOps:       loop.NewSignal(),
 		loops:         loop.NewGroup(context.Background()),
 	}

@@ -22,7 +22,7 @@ type tree struct {
 }
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
-	"internal/allowlist internal/sysio internal/tlsconfig internal/weakmap "
+	"internal/allowlist internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -35,6 +35,7 @@ var trees = map[string]tree{
 	"internal/linked":     {},
 	"internal/loop":       {},
 	"internal/message":    {},
+	"internal/shrink":     {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
 	"internal/tlsconfig":  {imports: "internal/account internal/allowlist internal/config", layers: []string{".", "tlstest"}},
@@ -42,16 +43,16 @@ var trees = map[string]tree{
 	"internal/uplot":      {},
 	"internal/lint":       {},
 	"internal/crashtest":  {},
-	"internal/simulation": {},
+	"internal/simulation": {layers: []string{". overlay"}},
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
 	"internal/testutil":   {imports: "internal/sysio", layers: []string{". gotest"}},
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
-	"dispatch":            {imports: "internal/message store store/commitlog"},
+	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
 	"namesrv":             {imports: "internal/account internal/loop internal/message wire wire/client", layers: []string{". registrar"}},
 	"netio": {
 		imports: "internal/account internal/budget internal/linked internal/loop internal/proxyproto internal/sysio " +
-			"internal/tlsconfig wire",
+			"internal/shrink internal/tlsconfig wire",
 		layers: []string{".", "h2"},
 	},
 	"controller": {
