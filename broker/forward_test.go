@@ -361,3 +361,33 @@ func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
 		}
 	}
 }
+
+func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
+	t.Parallel()
+	a, b := startGRPCPair(t, "minInSyncReplicas=2", "slaveTimeout=2000", "haMaxTimeSlaveNotCatchup=2000")
+	a.mustSend(sendHeader("T", 0, ""), []byte("before"))
+	a.yield()
+	elected := replicas.Assignment{ID: 2, MasterID: 2, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20}
+	b.epoch.Store(2)
+	b.mandate.Store(&replicas.Mandate{Epoch: 2, Asked: time.Now().Add(time.Hour), Rejoining: 1})
+	b.publish(b, elected)
+	a.assign(1, b, 2, 2)
+	<-a.reopen
+	a.stop()
+	testutil.Eventually(t, "the promotion", b.role.IsMaster)
+
+	producer := dial(t, b.addr, wire.EncodingBinary)
+	const sends = 7
+	for i := range sends { // for longer than both timeouts
+		_, _ = producer.WriteRequest(client.Send(sendHeader("T", 0, ""), []byte(strconv.Itoa(i))), waitMax)
+		time.Sleep(500 * time.Millisecond)
+	}
+	a.mandate.Store(nil)
+	a.open(t, a.fs)
+	a.assign(1, b, 2, 2)
+	for i := range sends {
+		if cmd := producer.receive(); cmd.Code != 0 {
+			t.Errorf("send %d got code %d %s", i, cmd.Code, cmd.Remark)
+		}
+	}
+}

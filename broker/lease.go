@@ -79,10 +79,13 @@ func (r *role) keepLease(ctx context.Context) {
 		pause := min(length/8, leaseCheckMax)
 		if master := r.elected(); master != nil && !r.lease.deposed.Load() {
 			left := r.renewLease(master)
+			var rejoining int64 // without a lease, the controller's word may be old
 			if left > 0 {
 				pause = min(pause, left)
+				rejoining = r.Controller.Mandate().Rejoining
 			}
 			handover = r.followHandover(master, handover)
+			master.AwaitRejoining(rejoining)
 			if left < length*2/3 || handover != nil {
 				r.Controller.Refresh()
 			}

@@ -21,6 +21,9 @@ import (
 //     until its slaves have the whole log. It then names its epoch in its heartbeats.
 //  3. The leader holds the election, at the latest after handOverWait.
 //
+// If the successor needs the former master as its second copy, it is told so while that one reopens
+// its store, and keeps its sends waiting.
+//
 // None of this is replicated. If the leader changes, or the election fails, the master no longer
 // finds handOver in the responses and serves again.
 
@@ -34,10 +37,14 @@ type handover struct {
 	epoch   int32 // of the master that is to make way
 	running bool
 	began   time.Time
+
+	// These outlast it.
+	former      int64 // the id of that master
+	formerEpoch int32
 }
 
 // begin reports false if a handover of the group is running, or has begun less than gap ago.
-func (h *handovers) begin(name string, epoch int32, gap time.Duration) bool {
+func (h *handovers) begin(name string, g *group, gap time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if last, ok := h.byName[name]; ok && (last.running || time.Since(last.began) < gap) {
@@ -46,15 +53,18 @@ func (h *handovers) begin(name string, epoch int32, gap time.Duration) bool {
 	if h.byName == nil {
 		h.byName = map[string]handover{}
 	}
-	maps.DeleteFunc(h.byName, func(_ string, old handover) bool { return !old.running && time.Since(old.began) >= reliefGap })
-	h.byName[name] = handover{epoch: epoch, running: true, began: time.Now()}
+	maps.DeleteFunc(h.byName, func(_ string, old handover) bool { return !old.running && time.Since(old.began) >= rejoinMax })
+	h.byName[name] = handover{epoch: g.MasterEpoch, running: true, began: time.Now(), former: g.Master, formerEpoch: g.MasterEpoch}
 	return true
 }
 
 func (h *handovers) end(name string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.byName[name] = handover{began: h.byName[name].began}
+	ended := h.byName[name]
+	ended.epoch = 0
+	ended.running = false
+	h.byName[name] = ended
 }
 
 // awaited returns the epoch whose master is asked to make way, or 0.
@@ -62,6 +72,26 @@ func (h *handovers) awaited(name string) int32 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.byName[name].epoch
+}
+
+// predecessor returns the master that has recently made way for that of epoch, or 0.
+func (h *handovers) predecessor(name string, epoch int32) int64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if last := h.byName[name]; last.formerEpoch == epoch-1 && time.Since(last.began) < rejoinMax {
+		return last.former
+	}
+	return 0
+}
+
+// rejoining returns wire.MasterHeader.Rejoining. An election keeps the former master in the set
+// only if it is needed there.
+func (c *Controller) rejoining(name string, g *group) int64 {
+	id := c.handovers.predecessor(name, g.MasterEpoch)
+	if id == 0 || !slices.Contains(c.liveness.view(name, g).healthySlaves(g), id) {
+		return 0
+	}
+	return id
 }
 
 // handOver makes the replica that an operator has named the master.
@@ -78,7 +108,7 @@ func (c *Controller) handOver(name string, successor int64) result {
 	if master, alive := v.beats[g.Master]; alive && v.beats[successor].leaving > master.leaving { // it would hand back at once
 		return result{err: reject(wire.ResponseControllerElectMasterFailed, "replica %d of %s is drained or stopping", successor, name)}
 	}
-	if !c.handovers.begin(name, g.MasterEpoch, 0) {
+	if !c.handovers.begin(name, g, 0) {
 		return result{err: reject(wire.ResponseControllerElectMasterFailed, "the master of %s is being replaced; try again", name)}
 	}
 	return c.finishHandover(name, g, successor)
@@ -91,7 +121,7 @@ func (c *Controller) relieveFaultyMaster(name string, g *group, v view) {
 		return
 	}
 	healthy := v.healthySlaves(g)
-	if len(healthy) == 0 || !c.handovers.begin(name, g.MasterEpoch, reliefGap) {
+	if len(healthy) == 0 || !c.handovers.begin(name, g, reliefGap) {
 		return
 	}
 	slices.SortStableFunc(healthy, func(a, b int64) int { return cmp.Compare(v.beats[a].leaving, v.beats[b].leaving) })

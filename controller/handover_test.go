@@ -153,3 +153,22 @@ func TestFirstElectionOfADLedgerGroupWaitsForAllMembers(t *testing.T) {
 		t.Errorf("the epoch is %d", best.last.MasterEpoch)
 	}
 }
+
+func TestSuccessorIsToldOfAFormerMasterThatItNeeds(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	first, second := k.startBroker(10, twoCopies...), k.startBroker(10, twoCopies...)
+	first.alter(1, 2)
+	k.awaitHeard(2)
+	k.call(0, wire.RequestControllerElectMaster, wire.ElectMasterRequestHeader{BrokerName: "a", BrokerID: 2, DesignateElect: true}, "")
+	second.awaitMaster(2)
+	for _, want := range []int64{1, 0} {
+		testutil.Eventually(t, "the mandate", func() bool {
+			second.Refresh()
+			return second.Mandate().Rejoining == want
+		})
+		if want != 0 {
+			first.Stop()
+		}
+	}
+}

@@ -70,6 +70,9 @@ const (
 	// reliefGap is the least time between a handover of a group and one for a faulty disk. Disks
 	// that are all overloaded hang in turns.
 	reliefGap = 10 * time.Second
+	// rejoinMax is how long after a handover sends wait for the former master.
+	// It must be at least reliefGap.
+	rejoinMax = 30 * time.Second
 	// applyWait is how long a follower may take to apply what the leader has committed.
 	applyWait = 300 * time.Millisecond
 	// outcomeWait is how long a deposed leader watches an election of its own. After that, the

@@ -313,6 +313,7 @@ func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply 
 	response := g.masterHeader()
 	response.SyncStateSetEpoch = nil // GetReplicaInfoResponseHeader has no such field
 	response.Replicas = c.expectedReplicas(g)
+	response.Rejoining = c.rejoining(h.BrokerName, g)
 	response.HandOver = awaited != 0 && awaited == g.MasterEpoch
 	return wire.Reply{Header: response, Body: g.setBody()}
 }

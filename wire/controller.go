@@ -78,6 +78,9 @@ type MasterHeader struct {
 	// HandOver is peregrine's addition to the response to 1004. It asks the master to stop serving,
 	// and to say in its heartbeats when the slaves have all its state.
 	HandOver bool `wire:"handOver,omitempty"`
+	// Rejoining is another addition to that response: the id of a former master that has handed
+	// over and is reopening its store, if the SyncStateSet is too small without it.
+	Rejoining int64 `wire:"rejoining,omitempty"`
 	// Replicas is peregrine's addition to the responses: the number of controllers or, if they are
 	// more, of the group's registered replicas. The broker's defaults depend on it.
 	Replicas int32 `wire:"replicas,omitempty"`

@@ -22,6 +22,7 @@ type Gate struct {
 	engine       *Engine
 	unreplicated atomic.Bool                                     // no record waits for a replica
 	slaveAcks    atomic.Int64                                    // end of what enough slaves have, or store.Unlimited
+	postponed    atomic.Pointer[time.Time]                       // see Postpone
 	fenced       atomic.Pointer[error]                           // see Fence
 	onAppend     atomic.Pointer[func()]                          // see OnAppend
 	subscribers  atomic.Pointer[[]func(acked message.PhyOffset)] // copy-on-write
@@ -103,6 +104,19 @@ func (g *Gate) Confirm(end message.PhyOffset) {
 	}
 }
 
+// Postpone keeps all waits for replicas from timing out before until.
+func (g *Gate) Postpone(until time.Time) { g.postponed.Store(&until) }
+
+// Postponed returns the time that is left of that, which is not positive if there is none.
+//
+// hot: one atomic load, unless Postpone was called.
+func (g *Gate) Postponed() time.Duration {
+	if until := g.postponed.Load(); until != nil {
+		return time.Until(*until)
+	}
+	return 0
+}
+
 // Fence fails the waiting and all later records with err, because replication has ended.
 func (g *Gate) Fence(err error) {
 	g.fenced.CompareAndSwap(nil, &err)
@@ -162,7 +176,11 @@ func (g *Gate) await(position func() message.PhyOffset, end message.PhyOffset, d
 		select {
 		case <-*moved:
 		case <-timer.C:
-			return ErrSlaveTimeout
+			left := g.Postponed()
+			if left <= 0 {
+				return ErrSlaveTimeout
+			}
+			timer.Reset(left)
 		}
 	}
 }

@@ -129,7 +129,11 @@ func (q *gateQueue) RunOnLoop() {
 func (q *gateQueue) oldestDeadline() (message.Millis, *wire.Error) {
 	w := &q.sends[q.head]
 	timeout, err := q.loop.server.o.Produce.AckTimeout(w.end)
-	return message.Millis(w.since/1e6) + timeout, err
+	deadline := message.Millis(w.since/1e6) + timeout
+	if left := q.loop.server.gate.Postponed(); left > 0 {
+		deadline = max(deadline, message.SteadyAfter(left))
+	}
+	return deadline, err
 }
 
 // hot: 0 allocs.

@@ -59,6 +59,8 @@ type Master struct {
 	began    time.Time    // the origin of clock
 	leaseEnd atomic.Int64 // on clock, or unopposed; written under mu
 
+	rejoining atomic.Int64 // see AwaitRejoining
+
 	mu      sync.Mutex // guards the fields below, and those of the senders that say so
 	conns   []*sender  // oldest first
 	set     syncSet
@@ -100,15 +102,27 @@ func (m *Master) Stop(deadline time.Time) {
 	m.loops.Stop()
 }
 
-// AwaitSlaves returns when the connected slaves that are in sync have the whole log, or at the
-// deadline.
+// AwaitSlaves returns when the connected slaves that are in sync have the whole log, and were
+// told how much of it is confirmed, or at the deadline. A successor could otherwise not serve until
+// this broker has returned as its slave.
 func (m *Master) AwaitSlaves(ctx context.Context, deadline time.Time) {
 	for time.Now().Before(deadline) && m.lagging() && loop.Sleep(ctx, confirmDelay) {
 	}
 }
 
 func (m *Master) lagging() bool {
-	return slices.ContainsFunc(m.Status().Slaves, func(s SlaveStatus) bool { return s.InSync && s.LagBytes > 0 })
+	if slices.ContainsFunc(m.Status().Slaves, func(s SlaveStatus) bool { return s.InSync && s.LagBytes > 0 }) {
+		return true
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, id := range m.set.Members {
+		if c := m.slave(id); c != nil && c.writtenConfirm.Load() < int64(m.Store.Confirmed()) {
+			c.wake.Notify()
+			return true
+		}
+	}
+	return false
 }
 
 func (m *Master) accept(ctx context.Context) {

@@ -29,7 +29,9 @@ type sender struct {
 
 	sent   atomic.Int64 // end of the packets; stored before they are written
 	parked atomic.Bool  // the writer waits, or is about to, and needs wake after an append
-	wake   loop.Signal
+	// writtenConfirm is sentConfirm once it has been written to the socket.
+	writtenConfirm atomic.Int64
+	wake           loop.Signal
 
 	// Guarded by Master.mu.
 	started    bool
@@ -202,6 +204,7 @@ func (c *sender) write(ctx context.Context) error {
 		if _, err := c.stream.Write(buf); err != nil {
 			return err
 		}
+		c.writtenConfirm.Store(int64(c.sentConfirm))
 		thisSecond := c.rate.add(now, len(buf))
 		if cfg.HaFlowControlEnable && thisSecond >= cfg.MaxHaTransferByteInSecond {
 			loop.Sleep(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))

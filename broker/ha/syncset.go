@@ -211,6 +211,7 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 			pause = joinInterval
 		}
 	}
+	m.excuseRejoining(now)
 	remaining := m.remainingMembers(now)
 	m.countInSync(len(remaining))
 	ready := m.takeCandidates(now)
@@ -225,6 +226,20 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	s.proposed = members // under the same lock as takeCandidates, so sends never stop waiting for one
 	m.renewLease()
 	return s.Group, members, 0
+}
+
+// AwaitRejoining names a former master that is reopening its store after a planned handover, or is
+// called with 0. Until that member connects, sends wait for it without a timeout. It takes no lock.
+func (m *Master) AwaitRejoining(id int64) { m.rejoining.Store(id) }
+
+// excuseRejoining restarts the grace period of that member, and the timeouts of the sends that wait
+// for it. The caller holds mu.
+func (m *Master) excuseRejoining(now time.Time) {
+	id := m.rejoining.Load()
+	if _, expected := m.set.absent[id]; expected && m.slave(id) == nil {
+		m.set.absent[id] = now
+		m.gate.Postpone(now.Add(m.Config.SlaveLagMax()))
+	}
 }
 
 // remainingMembers returns the members that have not lagged for too long. The caller holds mu.

@@ -39,6 +39,8 @@ type Mandate struct {
 	Asked time.Time
 	// HandOver is set while the controller, or Manager.HandOver, waits for this master to make way.
 	HandOver bool
+	// Rejoining is the id of a former master for which sends should wait, or 0.
+	Rejoining int64
 }
 
 // Condition is what heartbeats tell the embedded controller beside the position of the log.
@@ -407,14 +409,14 @@ func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) 
 	if a.MasterEpoch == 0 { // no master was ever elected
 		return false, nil
 	}
-	m.noteMandate(a, asked, h.HandOver) // first, so that an elected broker finds its lease
+	m.noteMandate(a, asked, h) // first, so that an elected broker finds its lease
 	return a.MasterID != 0, m.publish(a)
 }
 
-func (m *Manager) noteMandate(a Assignment, asked time.Time, handOver bool) {
+func (m *Manager) noteMandate(a Assignment, asked time.Time, h wire.MasterHeader) {
 	var mandate Mandate
 	if a.MasterID == a.ID {
-		mandate = Mandate{Epoch: a.MasterEpoch, Asked: asked, HandOver: handOver}
+		mandate = Mandate{Epoch: a.MasterEpoch, Asked: asked, HandOver: h.HandOver, Rejoining: h.Rejoining}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
