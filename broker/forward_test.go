@@ -391,3 +391,16 @@ func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
 		}
 	}
 }
+
+// If the master has lost power, nothing tells the slave that its links are dead.
+func TestSlaveReplacesItsLinksToAMasterThatIsElectedAgain(t *testing.T) {
+	t.Parallel()
+	master, slave := startGRPCPair(t)
+	c := dial(t, slave.addr, wire.EncodingJSON)
+	c.mustSend(sendHeader("T", 0, ""), []byte("before"))
+	master.promote(1, 2)
+	slave.assign(2, master, 1, 2)
+	testutil.Eventually(t, "the end of the link", func() bool { return slave.Stats().Gateway.Links == 0 })
+	testutil.Eventually(t, "the slave", func() bool { return slave.RoleErr() == nil })
+	c.mustSend(sendHeader("T", 0, ""), []byte("after"))
+}

@@ -178,6 +178,9 @@ func (r *role) assign(a, previous replicas.Assignment) error {
 	case a.MasterID == 0:
 		// No master is elected. A slave keeps trying the last one, which may only be restarting.
 	case newEpoch || a.MasterAddr != previous.MasterAddr || r.slave == nil:
+		if newEpoch && a.MasterAddr == previous.MasterAddr {
+			r.b.gateway.MasterRestarted()
+		}
 		r.followElected(a)
 	}
 	return nil

@@ -19,6 +19,7 @@ type link struct {
 	upstream  *upstream
 	client    *conn
 	addr      string
+	restarts  int         // that of state at the dial
 	toNode    bool        // it uses the node handshake
 	net       *netio.Conn // nil until it has connected
 	keepalive keepalive
@@ -61,7 +62,7 @@ var errLinkEnded = errors.New("the link to a master has ended")
 func dial(u *upstream, addr string) *link {
 	c := u.conn
 	g := c.loop.gateway
-	k := &link{upstream: u, client: c, addr: addr, since: time.Now()}
+	k := &link{upstream: u, client: c, addr: addr, restarts: c.loop.state.restarts, since: time.Now()}
 	k.toNode = g.linksNeedNodes() || u.master.isNode.Load()
 	body := u.master.greeting()
 	body.Port = portNames[c.client.Port]

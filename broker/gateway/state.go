@@ -44,6 +44,7 @@ type state struct {
 	findMaster func() string
 	role       Role
 	lastMaster time.Time // when the role last ceased to be Master
+	restarts   int       // see MasterRestarted
 	yields     int       // running calls of Yield
 	detaching  bool      // the broker gets no more requests from the clients of this node
 	leaving    time.Time // since when, or zero
@@ -135,6 +136,11 @@ func (g *Gateway) SetRole(role Role) {
 		st.role = role
 	})
 }
+
+// MasterRestarted replaces the links to the master of this broker name, which has been elected
+// again at the same address. After a power cut they are dead, and would show that only by failing
+// their next request.
+func (g *Gateway) MasterRestarted() { g.change(func(st *state) { st.restarts++ }) }
 
 // Yield makes all nodes hold the new requests for this master, and waits a moment for it to answer
 // the others. It then calls pause, after which the role decides again.

@@ -98,7 +98,8 @@ func (u *upstream) review() {
 	if isHere || c.loop.state.stopping {
 		st = &status{failure: failLeaving}
 	}
-	if k := u.link; k != nil && (k.addr != st.addr || !k.review()) {
+	isOutdated := u.link != nil && u.master.isOwn() && u.link.restarts != c.loop.state.restarts
+	if k := u.link; k != nil && (k.addr != st.addr || isOutdated || !k.review()) {
 		u.endLink()
 	}
 	switch {
