@@ -4,11 +4,13 @@ import (
 	"peregrine/broker/delay"
 	"peregrine/broker/statelog"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 )
 
 // progress passes on to the slaves, as records of the state log, how far a master's delay levels or
 // timers have got. A slave that lacks a record only has more of the log to scan when it is
-// promoted, and keeps the delivered messages for longer. So a broker without slaves appends none.
+// promoted, and keeps the delivered messages for longer. So a broker without slaves appends none,
+// except for the delay levels of one with a tier; see recoverDelays.
 type progress struct {
 	b       *Broker
 	table   statelog.TableID
@@ -25,6 +27,7 @@ type progress struct {
 type progressKey struct {
 	changes  uint64
 	distance message.PhyOffset // the end of the log, in units of the longest scan
+	file     message.PhyOffset // the number of the last log file, from 1, if each needs a record
 	// connections has the addresses of the slaves. One that restarts ignores the records that it
 	// replays, because its own files may be newer.
 	connections string
@@ -57,7 +60,14 @@ func (p *progress) collect(write func([]statelog.Entry) error) error {
 			key.connections += slave.Addr + " "
 		}
 	}
-	if !ok || key.connections == "" || key == p.logged && p.repeats == 0 {
+	if p.table == statelog.Delays && p.b.store.HasTier() && p.b.delays.HasHadMessages() {
+		key.file = p.b.store.Wrote()/message.PhyOffset(p.b.store.SegmentBytes()) + 1
+	}
+	if key.connections == "" {
+		key = progressKey{file: key.file}
+		p.repeats = 0
+	}
+	if !ok || key == (progressKey{}) || key == p.logged && p.repeats == 0 {
 		return nil
 	}
 	if err := write([]statelog.Entry{{Table: p.table, Value: p.body()}}); err != nil {
@@ -77,6 +87,27 @@ func (p *progress) apply(entries []statelog.Entry, end message.PhyOffset) error 
 	}
 	if err := p.mirror(entries[len(entries)-1].Value, end); err != nil {
 		p.b.logger.Warn("taking over the master's progress failed", "table", p.table.String(), "err", err)
+	}
+	return nil
+}
+
+// recoverDelays makes up for the loss of delayOffset.json. The scan for delivered messages reads
+// only the log, while a tier keeps their sources for longer. So each log file has a record of the
+// offsets, and the scan continues from the oldest of those.
+func (b *Broker) recoverDelays() error {
+	if !b.store.HasTier() || b.delays.Found() == sysio.SourceMain {
+		return nil
+	}
+	body, end, err := b.state.FirstValue(statelog.Delays)
+	if err != nil || body == nil {
+		return err
+	}
+	if _, err := b.store.CommitLog().Sync(end); err != nil {
+		return err
+	}
+	// The usual cause of a failure is a full disk, and the offsets are in effect all the same.
+	if err := b.delays.CatchUpWith(body); err != nil {
+		b.logger.Error("saving delayOffset.json failed", "err", err)
 	}
 	return nil
 }

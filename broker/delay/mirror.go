@@ -2,8 +2,10 @@ package delay
 
 import (
 	"maps"
+	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // Progress returns a value that changes whenever a slave should get a new Body. ok is false while
@@ -13,6 +15,21 @@ func (s *Service) Progress() (changes uint64, ok bool) {
 		ok = ok || s.opts.Store.LookupQueue([]byte(message.ScheduleTopic), l.id) != nil
 	}
 	return s.changes.Load(), ok && s.counted.Load()
+}
+
+// HasHadMessages reports whether any level has ever had a message.
+func (s *Service) HasHadMessages() bool {
+	return slices.ContainsFunc(s.opts.Store.QueuesOf(message.ScheduleTopic), func(q *store.Queue) bool { return q.Next() > 0 })
+}
+
+// CatchUpWith is Mirror for an earlier Body of this log. It does nothing if the file that Open has
+// read is newer.
+func (s *Service) CatchUpWith(body []byte) error {
+	l, _, err := parse(body)
+	if err != nil || l.LogPosition == nil || int64(*l.LogPosition) <= s.position.Load() {
+		return err
+	}
+	return s.Mirror(body)
 }
 
 // Mirror takes over and saves the offsets of a slave's master, given as the response body of

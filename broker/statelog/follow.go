@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"peregrine/broker/statefile"
@@ -188,6 +189,23 @@ func (l *Log) CatchUp() error {
 		}
 	}
 	return nil
+}
+
+// FirstValue returns the value of a table's oldest entry in the log and the end of its record, or
+// nil. It is for a table without a File whose own checkpoint is lost.
+func (l *Log) FirstValue(id TableID) (value []byte, end message.PhyOffset, _ error) {
+	for r, err := range l.journal.Records(0) {
+		if errors.Is(err, ErrInvalid) {
+			continue
+		} else if err != nil {
+			return nil, 0, err
+		}
+		entries, _ := decode(r.Body) // an invalid record has none
+		if i := slices.IndexFunc(entries, func(e Entry) bool { return e.Table == id }); i >= 0 {
+			return slices.Clone(entries[i].Value), r.End, nil
+		}
+	}
+	return nil, 0, nil
 }
 
 // Position implements statefile.Log.

@@ -55,6 +55,8 @@ var (
 
 // Why a message may be repeated.
 var (
+	timerStateLost = allow("lost timer state", "operations.md",
+		"All timer files are read from their start; some timers may be delivered twice")
 	unsyncedPop = allow("unsynced pop", "storage.md",
 		"| pops, acks and changes of invisible time | kept | undone back to the last sync; the messages are delivered again |")
 	popOnFullDisk = allow("pop on a full disk", "storage.md",

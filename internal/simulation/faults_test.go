@@ -130,7 +130,7 @@ func (s *simulation) switchFeature(st step) {
 	s.node.set(st.text("what"), !s.node.isOn(st.text("what")))
 }
 
-const derivedNames = "queues index checkpoint state catalog light pop"
+const derivedNames = "queues index checkpoint state catalog light pop delays timers runs topics groups offsets"
 
 // derived are the files that the broker can rebuild.
 var derived = map[string][]string{
@@ -141,6 +141,13 @@ var derived = map[string][]string{
 	"catalog":    {"peregrine.tier"},
 	"light":      {"consumequeue_kv/light"},
 	"pop":        {"config/popState.bin"},
+	"delays":     {"config/delayOffset.json", "config/delayOffset.json.bak"},
+	"timers":     {"peregrine.timers/state.json"},
+	"runs":       nil, // see lose
+	"topics":     {"config/topics.json", "config/topics.json.bak"},
+	"groups":     {"config/subscriptionGroup.json", "config/subscriptionGroup.json.bak"},
+	"offsets": {"config/consumerOffset.json", "config/consumerOffset.json.bak",
+		"config/lmqConsumerOffset.json", "config/lmqConsumerOffset.json.bak"},
 }
 
 // lose removes one kind of derived file from the store of a stopped broker.
@@ -155,7 +162,30 @@ func (s *simulation) lose(st step) {
 		}
 		s.lostCatalog = time.Now()
 	}
-	for _, name := range derived[st.text("what")] {
+	names := derived[st.text("what")]
+	switch st.text("what") {
+	case "runs", "topics", "groups", "offsets":
+		// docs/operations.md lets these lose what has left the log. While that is whole, nothing
+		// is.
+		if !s.hasWholeLog() {
+			return
+		}
+	case "timers":
+		for _, m := range s.messages {
+			if m.pending != nil && m.pending.kind == timers {
+				m.repeats = timerStateLost
+			}
+		}
+	}
+	if st.text("what") == "runs" {
+		entries, _ := s.node.disk.ReadDir(path.Join(root, "peregrine.timers"))
+		for _, e := range entries {
+			if path.Ext(e.Name) == ".run" {
+				names = append(names, path.Join("peregrine.timers", e.Name))
+			}
+		}
+	}
+	for _, name := range names {
 		s.remove(path.Join(root, name))
 	}
 	s.damaged = true
@@ -165,6 +195,16 @@ func (s *simulation) lose(st step) {
 	if st.text("what") == "pop" {
 		s.mayRepeatPops(popLogGap)
 	}
+}
+
+// hasWholeLog reports whether the first file of the log is still there.
+func (s *simulation) hasWholeLog() bool {
+	for dir := range strings.SplitSeq(s.node.cfg.StorePathCommitLog, ",") {
+		if _, err := s.node.disk.Stat(path.Join(dir, "00000000000000000000")); err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *simulation) remove(name string) {
