@@ -296,6 +296,44 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 	}
 }
 
+func TestTimersKeepOnlyTheTombstonesOfTheirTopics(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "/data", expiringCompaction...)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	restart := func() {
+		b = startBroker(t, disk, "/data", expiringCompaction...)
+		c = dial(t, b.addr, wire.EncodingJSON)
+	}
+	deleteTopic := func(name string) {
+		c.mustCall(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
+	}
+	c.mustSend(sendHeader("Timed", 0, inAnHour), []byte("x"))
+	c.mustSend(sendHeader("Plain", 0, ""), []byte("x"))
+	deleteTopic("Timed")
+	deleteTopic("Plain")
+	testutil.Eventually(t, "the timer", func() bool { b.settle(); return b.timers.Stats().Uncopied == 0 })
+	b.stop() // saves it, for which retention would wait
+	restart()
+	end := b.store.Wrote()
+	c.fillLog(b)
+	b.awaitRetention(end)
+	deleteTopic("Filler")
+	if kept := b.store.DeletedTopics(); kept["Timed"] == 0 || kept["Plain"] != 0 {
+		t.Errorf("tombstones: %v", kept)
+	}
+
+	// Without its state file, the broker does not know the topics of its timers.
+	b.stop()
+	overwrite(t, disk, "/data/peregrine.timers/state.json", nil)
+	restart()
+	b.stop()
+	restart()
+	if deleteTopic("Other"); b.store.DeletedTopics()["Timed"] == 0 {
+		t.Error("the tombstone is gone after the loss of the state file")
+	}
+}
+
 // After a restart, only the committed message tells how the transaction has ended.
 func TestRepeatedCommitWaitsForTheTier(t *testing.T) {
 	t.Parallel()

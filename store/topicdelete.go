@@ -50,13 +50,13 @@ func (s *Store) DeleteTopic(topic string) error {
 	return s.removeQueues(queues)
 }
 
-// addTombstone adds a tombstone and drops those whose records have expired. Deferred messages can
-// outlive their records, and old tombstones are then kept until the list is full. Even then none is
-// dropped that a pending message needs. The messages in a tier outlive their records too, and only
-// a tombstone tells the tier to drop those.
+// addTombstone adds a tombstone and drops those whose records have expired. Timers outlive their
+// records, and keep the tombstones of their topics. So do delayed and half messages in a tier, but
+// their topics are not known, so all tombstones are then kept until the list is full. The messages
+// in a tier outlive their records too, and only a tombstone tells the tier to drop those.
 func (s *Store) addTombstone(topic string, mark datadir.Tombstone) error {
 	passed := min(s.MinPhy(), s.tombstonesKnown()) // first, so that the timers before it are counted
-	if s.defersOutsideLog() {
+	if s.defersInTier() {
 		none := func(string, datadir.Tombstone) bool { return false }
 		if err := s.dir.Tombstones.Add(topic, mark, none); !errors.Is(err, ErrTooManyDeleted) {
 			return err
@@ -94,9 +94,9 @@ func (s *Store) mayBePendingInTier() bool {
 // needsTombstoneWithoutQueues reports whether a topic that has no queue may still have messages.
 func (s *Store) needsTombstoneWithoutQueues() bool { return s.tierOff.Load() || s.hasDeferredRecords() }
 
-// defersOutsideLog reports whether a timer, delayed or half message may be older than the log.
-func (s *Store) defersOutsideLog() bool {
-	return s.hasHadTimers() || slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Tier() != nil })
+// defersInTier reports whether a delayed or half message may be older than the log.
+func (s *Store) defersInTier() bool {
+	return slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Tier() != nil })
 }
 
 func (s *Store) deferringQueues() []*Queue {

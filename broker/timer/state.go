@@ -37,6 +37,8 @@ type state struct {
 	Apache      apacheProgress    `json:"apache"`
 	Master      apacheProgress    `json:"master,omitzero"` // the same for the master of a slave
 	Pending     map[string]int64  `json:"pending"`         // by topic
+	// Uncounted means that the runs may have timers that Pending lacks.
+	Uncounted bool `json:"uncounted,omitempty"`
 }
 
 type runState struct {
@@ -111,6 +113,7 @@ func (s *Service) load() error {
 	if invalid != nil {
 		// An empty directory is what a crash during the first checkpoint leaves, and is no loss.
 		s.saves.stateLost = len(data) > 0 || len(s.pending.runs) > 0
+		s.published.uncounted = len(s.pending.runs) > 0
 		if s.saves.stateLost {
 			s.logger.Warn("state file is missing or corrupt", "file", path, "consequence", "timer messages may be delivered twice")
 		}
@@ -125,6 +128,8 @@ func (s *Service) load() error {
 	s.apache = st.Apache
 	s.slave.master = st.Master
 	s.published.byTopic = st.Pending
+	s.published.uncounted = st.Uncounted
+	s.published.endSave(&st)
 	return nil
 }
 
@@ -223,8 +228,8 @@ func (s *Service) newCheckpoint() *checkpoint {
 		LogPosition: s.deliveries.logPosition,
 		Apache:      s.apache,
 		Master:      s.slave.master,
-		Pending:     s.published.counts(),
 	}
+	s.published.beginSave(&c.state)
 	for _, r := range s.pending.runs {
 		c.state.Runs[r.id] = runState{r.at, r.size}
 		if r.file == nil {
@@ -272,6 +277,7 @@ func (s *Service) write(c *checkpoint) error {
 	}
 
 	// Only now are the copied records and the obsolete runs no longer needed after a crash.
+	s.published.endSave(&c.state)
 	s.follower.savedNext.Store(int64(c.state.Next))
 	for _, id := range c.obsolete {
 		if err := fsys.Remove(s.dir.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {

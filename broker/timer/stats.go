@@ -26,6 +26,11 @@ type counters struct {
 type published struct {
 	mu      sync.Mutex       // guards the fields below; leaf
 	byTopic map[string]int64 // pending timers
+	// saved has the topics of the checkpoint, and of one that is being written. A crash brings
+	// their timers back.
+	saved map[string]int64
+	// uncounted is set from the loss of the state file until the timers in the runs have ended.
+	uncounted, savedUncounted bool
 
 	// The timers before queue offset doneNext that are due before doneDue are delivered.
 	doneNext message.QueueOffset
@@ -45,11 +50,29 @@ func (p *published) count(topic []byte, change int64) {
 	}
 }
 
-// has reports whether a topic has pending timers.
+// has reports whether a topic may have pending timers, now or after a crash.
 func (p *published) has(topic string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.byTopic[topic] > 0
+	return p.byTopic[topic] > 0 || p.saved[topic] > 0 || p.uncounted || p.savedUncounted
+}
+
+// beginSave puts the numbers into the state of a new checkpoint.
+func (p *published) beginSave(st *state) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	st.Pending = maps.Clone(p.byTopic)
+	st.Uncounted = p.uncounted
+	maps.Copy(p.saved, p.byTopic)
+	p.savedUncounted = p.savedUncounted || p.uncounted
+}
+
+// endSave notes that st is the checkpoint that a start would read.
+func (p *published) endSave(st *state) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.saved = maps.Clone(st.Pending)
+	p.savedUncounted = st.Uncounted
 }
 
 // clearCounts forgets the timers that were lost to corruption.
@@ -57,6 +80,7 @@ func (p *published) clearCounts() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.byTopic)
+	p.uncounted = false
 }
 
 // counts returns a copy of the numbers by topic.

@@ -77,7 +77,7 @@ func Open(o Options) (*Service, error) {
 		dir:       runDir{fs: o.FS, path: filepath.Join(o.Root, dirName), logger: o.Logger},
 		slave:     slave{passive: o.Slave},
 		tasks:     tasks{finished: make(chan func(), runsMax)},
-		published: published{byTopic: map[string]int64{}},
+		published: published{byTopic: map[string]int64{}, saved: map[string]int64{}},
 		listings:  make(chan chan<- *listing, 1),
 		arrived:   loop.NewSignal(),
 		loops:     loop.NewGroup(context.Background()),
