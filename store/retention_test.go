@@ -3,6 +3,7 @@ package store
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/commitlog"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -648,5 +650,25 @@ func TestPoppedMessageHoldsTheLogForALimitedTime(t *testing.T) {
 		if lost := a.s.Retention().LostPopped; (lost > 0) != (first > 0) {
 			t.Errorf("%s: %d popped messages count as lost", kind, lost)
 		}
+	}
+}
+
+func TestDeletionThatMeetsRetentionLogsNothing(t *testing.T) {
+	a := newAged(t, withPwrite)
+	var log testutil.Log
+	a.s.logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	a.fill(6)
+	if err := a.s.FlushQueues(0); err != nil {
+		t.Fatal(err)
+	}
+
+	// The deletion comes while the pass reads the queue.
+	var deleted atomic.Bool
+	a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/s/consumequeue/T/0/*", Times: 1, Wait: func() {
+		deleted.Store(a.s.DeleteTopic("T") == nil)
+	}})
+	a.pass(88 * time.Hour) // 04:00
+	if !deleted.Load() || log.Count("minimum queue offset") > 0 {
+		t.Errorf("deleted: %v, log:\n%s", deleted.Load(), &log)
 	}
 }

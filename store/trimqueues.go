@@ -33,7 +33,9 @@ func (c *cleaner) trim() {
 		for _, q := range queues {
 			from := q.First()
 			_, _, err := q.CorrectMin(minPhy)
-			if err != nil {
+			if q.Gone() {
+				continue // a deletion has removed its files meanwhile
+			} else if err != nil {
 				c.s.logger.Warn("cannot determine minimum queue offset", "topic", q.Topic(), "queue", int32(q.ID()), "err", err)
 				failed = true
 				continue
@@ -86,8 +88,9 @@ func (c *cleaner) finish() error {
 	}
 	var failed error
 	c.s.queues.Each(func(q *Queue) bool {
-		_, _, err := q.CorrectMin(minPhy)
-		failed = errors.Join(failed, err)
+		if _, _, err := q.CorrectMin(minPhy); !q.Gone() {
+			failed = errors.Join(failed, err)
+		}
 		return true
 	})
 	return failed
