@@ -81,6 +81,11 @@ func TestDumpKnowsKeyValueStores(t *testing.T) {
 	expect("--verify", exit.OK, "30 valid units")
 	expect("", exit.OK, "the queues are in a key-value store", "2 light message queues have 30 units")
 
+	must(os.RemoveAll(kvqueue.Dir(root)))
+	expect("--repair --yes", exit.OK, "0 findings")
+	expect("--verify", exit.OK, "30 valid units")
+	start()
+
 	manifests, _ := filepath.Glob(filepath.Join(root, "consumequeue_kv/*/MANIFEST-*"))
 	for _, path := range manifests {
 		must(os.WriteFile(path, []byte("garbage"), 0o644))

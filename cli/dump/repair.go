@@ -302,11 +302,23 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	if r.o.fill && !second && slices.ContainsFunc(r.o.knownCorrupt(r.where), inHeader) {
 		return r.repair(cfg, true)
 	}
-	after, err := inspect.Open(r.where)
+	return r.verifyResult()
+}
+
+// verifyResult is dump --verify for the repaired store. If its queues were missing or in files,
+// storeType may have put them into a key-value store.
+func (r *repairRun) verifyResult() (int, error) {
+	r.o.corruptQueues = nil
+	where, unmount, err := r.o.mount(r.where)
 	if err != nil {
 		return exit.Store, err
 	}
-	return runVerify(after, r.o, r.where, r.p, r.stderr)
+	defer unmount()
+	after, err := r.o.open(where)
+	if err != nil {
+		return exit.Store, err
+	}
+	return runVerify(after, r.o, where, r.p, r.stderr)
 }
 
 func backupText(a repair.Applied) string {
