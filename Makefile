@@ -19,6 +19,7 @@ SOAK_SECONDS = 600
 # 0 selects half of the machine's capacity, and a seed from the clock.
 SOAK_RATE = 0
 SOAK_SEED = 0
+SOAK_ROUNDS = 3000
 FAILOVERS = 110
 FAILOVER_SEED = 0
 
@@ -101,7 +102,7 @@ crash:
 	  -crash.seeds=$(CRASH_SEEDS) -crash.seconds=$(CRASH_SECONDS)
 
 soak: build
-	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED)
+	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED) --rounds $(SOAK_ROUNDS)
 
 failover: build
 	$(WITH_BINARY) $(GO) test -tags integration,full ./interop -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \

@@ -16,6 +16,8 @@
 //
 // A second topic is popped by a plain and an ordered group; see pop.go.
 //
+// Before all that, pairs of requests race each other for thousands of rounds; see races.go.
+//
 // A failure prints the violations and the seed, which reproduces the workload but not the
 // interleaving.
 package main
@@ -65,6 +67,8 @@ type options struct {
 	seed    uint64
 	seconds int
 	rate    float64
+	rounds  int
+	race    string
 }
 
 func main() {
@@ -80,7 +84,9 @@ func run(ctx context.Context, args []string) int {
 	fs.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	fs.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary store")
 	fs.Uint64Var(&o.seed, "seed", 0, "workload seed; 0 derives one from the clock")
-	fs.IntVar(&o.seconds, "seconds", 600, "how long producers send")
+	fs.IntVar(&o.seconds, "seconds", 600, "how long producers send; 0 runs only the races")
+	fs.IntVar(&o.rounds, "rounds", 3000, "rounds of each race; 0 runs none")
+	fs.StringVar(&o.race, "race", "", "run only this race: reset, topic, group, recall or transaction")
 	fs.Float64Var(&o.rate, "rate", 0, "total messages per second; 0 selects half of the measured capacity, up to 20000")
 	if err := fs.Parse(args); err != nil {
 		if !errors.Is(err, pflag.ErrHelp) {
@@ -88,21 +94,34 @@ func run(ctx context.Context, args []string) int {
 		}
 		return 2
 	}
-	if o.seconds < 10 || o.rate < 0 {
-		fmt.Fprintln(os.Stderr, "--seconds must be at least 10 and --rate must not be negative")
+	if o.seconds < 10 && o.seconds != 0 || o.rate < 0 || o.rounds < 0 || o.seconds+o.rounds == 0 {
+		fmt.Fprintln(os.Stderr, "--seconds must be at least 10, or 0 with some --rounds; --rate and --rounds must not be negative")
 		return 2
 	}
 	if o.seed == 0 {
 		o.seed = uint64(time.Now().UnixNano())
 	}
 	fmt.Printf("soak: seed %d, %d s, rate %v (0: half of a calibration)\n", o.seed, o.seconds, o.rate)
-	if err := soak(ctx, o); err != nil {
-		fmt.Printf("soak FAILED, seed %d: %v\nrerun: go run ./interop/soak --seed %d --seconds %d --rate %v\n",
-			o.seed, err, o.seed, o.seconds, o.rate)
+	if err := runAll(ctx, o); err != nil {
+		fmt.Printf("soak FAILED, seed %d: %v\nrerun: go run ./interop/soak --seed %d --seconds %d --rate %v --rounds %d\n",
+			o.seed, err, o.seed, o.seconds, o.rate, o.rounds)
 		return 1
 	}
 	fmt.Println("soak passed")
 	return 0
+}
+
+func runAll(ctx context.Context, o options) (err error) {
+	if o.binary, err = filepath.Abs(o.binary); err != nil {
+		return err
+	}
+	if o.rounds > 0 {
+		err = runRaces(ctx, o)
+	}
+	if err != nil || o.seconds == 0 {
+		return err
+	}
+	return soak(ctx, o)
 }
 
 // harness is the state shared by all clients.
@@ -175,9 +194,6 @@ func soak(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	if o.binary, err = filepath.Abs(o.binary); err != nil {
-		return err
-	}
 	broker, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: o.binary, Dir: dir,
 		Settings: map[string]string{"brokerName": brokerName,
 			"peregrine.releaseLocksOnClose": "true", // a member stops working when its connection ends
