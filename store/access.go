@@ -60,16 +60,6 @@ func (s *Store) Records(from message.PhyOffset) *commitlog.Reader {
 	return s.log.Records(from, s.report.Corrupt)
 }
 
-// HolesFrom returns the ranges at or after a log offset that recovery has skipped, in log order. A
-// record after one of them may depend on a record that is lost. The result is read-only.
-func (s *Store) HolesFrom(from message.PhyOffset) []CorruptRange {
-	holes := s.report.Corrupt
-	for len(holes) > 0 && holes[0].Phy < from {
-		holes = holes[1:]
-	}
-	return holes
-}
-
 // IsHot reports whether phy is probably in memory.
 func (s *Store) IsHot(phy message.PhyOffset) bool { return s.log.IsHot(phy) }
 

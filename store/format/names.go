@@ -79,3 +79,6 @@ const (
 	RocksQueueDirName = "consumequeue_rocksdb" // useSeparateStorePathForRocksdbCQ
 	TakenOverDirName  = "taken-over"           // what a takeover has replaced; never read
 )
+
+// RepairDirName holds the backups of dump --repair, in one numbered subdirectory per run.
+const RepairDirName = "peregrine.repair"

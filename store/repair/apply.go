@@ -16,7 +16,7 @@ import (
 )
 
 // backupDirName holds one numbered subdirectory per repair.
-const backupDirName = "peregrine.repair"
+const backupDirName = format.RepairDirName
 
 // Applied reports what Apply changed.
 type Applied struct {
