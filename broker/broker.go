@@ -137,7 +137,7 @@ func New(o Options) (_ *Broker, err error) {
 	if err := b.openStorage(o.Objects); err != nil {
 		return nil, err
 	}
-	b.losses = newLosses(b.offsets, b.logger)
+	b.losses = newLosses(b.offsets, b.hasGroup, b.logger)
 	if err := b.openServices(); err != nil {
 		return nil, err
 	}

@@ -27,20 +27,22 @@ type GroupStats struct {
 
 // GroupStats computes the metrics.
 func (b *Broker) GroupStats() GroupStats {
-	exists := func(group string) bool { return b.groups.Find(group) != nil }
-	s := GroupStats{Lost: b.losses.series(exists)}
+	s := GroupStats{Lost: b.losses.series()}
 	for _, c := range b.clients.Conflicting() {
-		if exists(c.Group) {
+		if b.hasGroup(c.Group) {
 			s.Conflicts = append(s.Conflicts, GroupSeries{c.Group, float64(c.Subscriptions)})
 		}
 	}
 	return s
 }
 
+func (b *Broker) hasGroup(name string) bool { return b.groups.Find(name) != nil }
+
 // losses counts, per group, the messages that retention deleted before they were consumed. Only
 // queues for which the group has a committed offset count.
 type losses struct {
 	offsets *offsets.Table
+	exists  func(group string) bool
 	logger  *slog.Logger
 	now     func() time.Time
 
@@ -55,8 +57,8 @@ type groupLoss struct {
 	loggedAt time.Time // zero if never
 }
 
-func newLosses(table *offsets.Table, logger *slog.Logger) *losses {
-	return &losses{offsets: table, logger: logger, now: time.Now, groups: map[string]*groupLoss{}}
+func newLosses(table *offsets.Table, exists func(group string) bool, logger *slog.Logger) *losses {
+	return &losses{offsets: table, exists: exists, logger: logger, now: time.Now, groups: map[string]*groupLoss{}}
 }
 
 // trimmed is called when messages have expired.
@@ -84,6 +86,7 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 		}
 	}
 	l.count(lost)
+	l.dropDeleted() // a broker whose metrics are never read would keep them for ever
 }
 
 // count adds the losses and logs them, at most once per group and lossRepeatInterval.
@@ -110,11 +113,17 @@ func (l *losses) count(lost map[string]uint64) {
 	}
 }
 
-// series returns the losses by group name. It drops groups that no longer exist.
-func (l *losses) series(exists func(group string) bool) (series []GroupSeries) {
+func (l *losses) dropDeleted() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.groups, func(group string, _ *groupLoss) bool { return !exists(group) })
+	maps.DeleteFunc(l.groups, func(group string, _ *groupLoss) bool { return !l.exists(group) })
+}
+
+// series returns the losses of the existing groups, by name.
+func (l *losses) series() (series []GroupSeries) {
+	l.dropDeleted()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	for _, group := range slices.Sorted(maps.Keys(l.groups)) {
 		series = append(series, GroupSeries{Group: group, Value: float64(l.groups[group].lost)})
 	}

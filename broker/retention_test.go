@@ -107,7 +107,8 @@ func TestColdPullOfDeletedFiles(t *testing.T) {
 func TestLossLinesAreBounded(t *testing.T) {
 	var lines []string
 	now := time.Now()
-	l := newLosses(nil, slog.New(slog.NewTextHandler(writerFunc(func(b []byte) { lines = append(lines, string(b)) }), nil)))
+	exists := func(string) bool { return true }
+	l := newLosses(nil, exists, slog.New(slog.NewTextHandler(writerFunc(func(b []byte) { lines = append(lines, string(b)) }), nil)))
 	l.now = func() time.Time { return now }
 	l.count(map[string]uint64{"g": 5})
 	for range 50 {
@@ -130,10 +131,11 @@ func TestLossLinesAreBounded(t *testing.T) {
 	if len(lines) != 2+lossLinesMax {
 		t.Errorf("%d lines", len(lines))
 	}
-	if series := l.series(func(string) bool { return true }); len(series) != 51 {
+	if series := l.series(); len(series) != 51 {
 		t.Errorf("%d series", len(series))
 	}
-	if series := l.series(func(group string) bool { return group == "g" }); len(series) != 1 || series[0].Value != 56 || l.sum() != 56+50 {
+	l.exists = func(group string) bool { return group == "g" }
+	if series := l.series(); len(series) != 1 || series[0].Value != 56 || l.sum() != 56+50 {
 		t.Errorf("%v", series)
 	}
 }
