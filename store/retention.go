@@ -122,8 +122,12 @@ func (c *cleaner) onInterval() {
 	if c.intervals >= firstPassIntervals || errors.Is(c.s.Health(), ErrDiskFull) {
 		c.began.Store(true)
 	}
-	if c.began.Load() {
-		c.pass()
+	if !c.began.Load() {
+		return
+	}
+	c.pass()
+	if err := c.s.dropObsoleteTombstones(); err != nil {
+		c.s.logger.Warn("dropping tombstones failed; will retry", "err", err)
 	}
 }
 

@@ -50,25 +50,47 @@ func (s *Store) DeleteTopic(topic string) error {
 	return s.removeQueues(queues)
 }
 
-// addTombstone adds a tombstone and drops those whose records have expired. Timers outlive their
-// records, and keep the tombstones of their topics. So do delayed and half messages in a tier, but
-// their topics are not known, so all tombstones are then kept until the list is full. The messages
-// in a tier outlive their records too, and only a tombstone tells the tier to drop those.
+// addTombstone adds a tombstone and drops those that are obsolete. The topics of delayed and half
+// messages in a tier are not known, so while it has any, all tombstones are kept until the list is
+// full.
 func (s *Store) addTombstone(topic string, mark datadir.Tombstone) error {
-	passed := min(s.MinPhy(), s.tombstonesKnown()) // first, so that the timers before it are counted
+	none := func(string, datadir.Tombstone) bool { return false }
+	obsolete := s.obsoleteTombstones()
 	if s.defersInTier() {
-		none := func(string, datadir.Tombstone) bool { return false }
 		if err := s.dir.Tombstones.Add(topic, mark, none); !errors.Is(err, ErrTooManyDeleted) {
 			return err
 		}
 		if s.mayBePendingInTier() {
-			passed = 0 // only the tier knows their topics
+			obsolete = none
 		}
 	}
+	return s.dir.Tombstones.Add(topic, mark, obsolete)
+}
+
+// obsoleteTombstones returns a test for the tombstones whose records have expired. Timers outlive
+// their records, and keep the tombstones of their topics. The messages in a tier outlive their
+// records too, and only a tombstone tells the tier to drop those.
+func (s *Store) obsoleteTombstones() func(string, datadir.Tombstone) bool {
+	passed := min(s.MinPhy(), s.tombstonesKnown()) // first, so that the timers before it are counted
 	awaited := s.awaited.all()
-	return s.dir.Tombstones.Add(topic, mark, func(topic string, old datadir.Tombstone) bool {
+	return func(topic string, old datadir.Tombstone) bool {
 		return old.At <= passed && !slices.ContainsFunc(awaited, func(has func(string) bool) bool { return has(topic) })
-	})
+	}
+}
+
+// dropObsoleteTombstones is for a broker on which no further topic is deleted.
+func (s *Store) dropObsoleteTombstones() error {
+	// Deliveries wait for the lock, so it is taken only when there is work.
+	if !s.dir.Tombstones.Has(s.obsoleteTombstones()) || s.defersInTier() {
+		return nil
+	}
+	s.deleteMu.Lock()
+	defer s.deleteMu.Unlock()
+	obsolete := s.obsoleteTombstones()
+	if s.defersInTier() {
+		return nil
+	}
+	return s.dir.Tombstones.Drop(obsolete)
 }
 
 // RetainTombstones adds a function that reports whether a service has pending messages for a topic
@@ -96,7 +118,13 @@ func (s *Store) needsTombstoneWithoutQueues() bool { return s.tierOff.Load() || 
 
 // defersInTier reports whether a delayed or half message may be older than the log.
 func (s *Store) defersInTier() bool {
-	return slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Tier() != nil })
+	return slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool {
+		if q.Tier() == nil {
+			return false
+		}
+		inLog, err := q.Search(q.Min(), q.Max(), s.MinPhy())
+		return err != nil || q.First() < inLog
+	})
 }
 
 func (s *Store) deferringQueues() []*Queue {

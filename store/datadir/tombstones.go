@@ -129,9 +129,7 @@ func TombstonesChecksum(lines []byte) string {
 
 // Add durably adds a tombstone and drops those that are obsolete.
 func (d *Tombstones) Add(topic string, tombstone Tombstone, obsolete func(topic string, t Tombstone) bool) error {
-	d.mu.Lock()
-	byTopic := maps.Clone(d.byTopic)
-	d.mu.Unlock()
+	byTopic := d.snapshot()
 	maps.DeleteFunc(byTopic, obsolete)
 	byTopic[topic] = tombstone
 	if len(byTopic) > TombstonesMax {
@@ -139,6 +137,30 @@ func (d *Tombstones) Add(topic string, tombstone Tombstone, obsolete func(topic 
 			"failing; try again when those are gone", base.ErrTooManyDeleted, TombstonesMax)
 	}
 	return d.Replace(byTopic)
+}
+
+// Has reports whether a tombstone matches.
+func (d *Tombstones) Has(matches func(topic string, t Tombstone) bool) bool {
+	for topic, tombstone := range d.snapshot() {
+		if matches(topic, tombstone) {
+			return true
+		}
+	}
+	return false
+}
+
+// Drop durably removes the tombstones that are obsolete.
+func (d *Tombstones) Drop(obsolete func(topic string, t Tombstone) bool) error {
+	byTopic := d.snapshot()
+	maps.DeleteFunc(byTopic, obsolete)
+	return d.Replace(byTopic)
+}
+
+// snapshot returns a copy, so that callers' functions run without the lock.
+func (d *Tombstones) snapshot() map[string]Tombstone {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return maps.Clone(d.byTopic)
 }
 
 // Replace durably replaces the list and its backup. It takes ownership of byTopic.
