@@ -109,10 +109,14 @@ func (s *stream) reportIfDue(now time.Time) error {
 	return s.report(end)
 }
 
-// awaitSync makes a report under SYNC_FLUSH stand for bytes on the device. After a power cut of all
-// machines this replica may be elected, and the former master then truncates what it lacks.
+// awaitSync makes a report stand for bytes on the device: all of them under SYNC_FLUSH, and
+// otherwise the changes that the master syncs too. After a power cut of all machines this replica
+// may be elected, and the former master then truncates what it lacks.
 func (s *stream) awaitSync(end message.PhyOffset) error {
-	if !bool(s.protocol()) || !s.Engine.SyncFlush() || end <= s.Store.Flushed() {
+	if !s.Engine.SyncFlush() {
+		end = min(end, s.Store.CommitLog().RawSyncEnd())
+	}
+	if !bool(s.protocol()) || end <= s.Store.Flushed() {
 		return nil
 	}
 	s.notifyEngine()

@@ -161,7 +161,7 @@ func (l *Log) flushLoop(ctx context.Context) {
 func (l *Log) flushBatches() {
 	// A full disk and a demotion are reported elsewhere. The tables keep their batches, and their
 	// files are still saved.
-	_, err := l.collect(collected, false)
+	_, err := l.collect(collected, Periodic)
 	if err != nil && !errors.Is(err, store.ErrDiskFull) && !errors.Is(err, store.ErrRole) {
 		l.logger.Warn("appending to the state log failed; will retry", "err", err)
 	}

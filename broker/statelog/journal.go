@@ -25,10 +25,24 @@ type Hole struct {
 	Unsynced bool
 }
 
+// Urgency says who waits for a record.
+type Urgency uint8
+
+// The urgencies.
+const (
+	// Periodic is for a batch that no request waits for.
+	Periodic Urgency = iota
+	// Awaited may pass the disk limit; see store.Message.
+	Awaited
+	// Synced is Awaited, and slaves sync it before they report it. So it survives a power cut of
+	// all replicas also under ASYNC_FLUSH.
+	Synced
+)
+
 // Journal is where a Log keeps its records.
 type Journal interface {
-	// Append stores a record. With urgent it may pass the disk limit; see store.Message.
-	Append(body []byte, urgent bool) (Record, error)
+	// Append stores a record.
+	Append(body []byte, urgency Urgency) (Record, error)
 	// BodyBytesMax returns a size of body that Append accepts.
 	BodyBytesMax() int
 	// Records yields the confirmed records that begin at or after an offset. A Body is valid until
@@ -59,11 +73,14 @@ var topicName = []byte(Topic)
 
 // Append implements Journal. It bypasses the checks for overload, so that an administrator can
 // still stop the producer that causes it.
-func (c CommitLog) Append(body []byte, urgent bool) (Record, error) {
+func (c CommitLog) Append(body []byte, urgency Urgency) (Record, error) {
 	batch := []store.Message{{
 		Record: message.Record{Topic: topicName, Body: body, BodyCRC: message.BodyCRC(body), BornHost: c.Host, StoreHost: c.Host},
-		Queue:  c.Store.Queue(Topic, 0).Sequence(), Accepted: true, Urgent: urgent,
+		Queue:  c.Store.Queue(Topic, 0).Sequence(), Accepted: true, Urgent: urgency != Periodic,
 	}}
+	if urgency == Synced {
+		batch[0].Flag = message.FlagSynced
+	}
 	end := c.Store.Append(batch)
 	c.Engine.Gate().Appended(end)
 	c.Engine.WakeDispatcher()

@@ -134,7 +134,7 @@ type Plan func() ([]Entry, *wire.Error)
 // The error is that of plan, or says whether the change may have taken effect.
 func (l *Log) Change(plan Plan) *wire.Error {
 	var entries []Entry
-	rejection := l.Append(func() (_ []Entry, rejection *wire.Error) {
+	rejection := l.append(Synced, func() (_ []Entry, rejection *wire.Error) {
 		entries, rejection = plan()
 		return entries, rejection
 	})
@@ -166,7 +166,9 @@ func (l *Log) Change(plan Plan) *wire.Error {
 
 // Append is Change without the wait. It is for a change that matters only together with a later
 // record, such as the topic that a send creates.
-func (l *Log) Append(plan Plan) *wire.Error {
+func (l *Log) Append(plan Plan) *wire.Error { return l.append(Awaited, plan) }
+
+func (l *Log) append(urgency Urgency, plan Plan) *wire.Error {
 	if rejection := l.admit(); rejection != nil {
 		return rejection
 	}
@@ -176,7 +178,7 @@ func (l *Log) Append(plan Plan) *wire.Error {
 	if rejection != nil {
 		return rejection
 	}
-	return unsaved(l.write(entries, true, l.apply))
+	return unsaved(l.write(entries, urgency, l.apply))
 }
 
 // Flush appends what some tables have changed ahead of the log, and returns when all their records
@@ -185,7 +187,7 @@ func (l *Log) Flush(ids ...TableID) *wire.Error {
 	if !l.Leads() {
 		return ErrNotMaster
 	}
-	end, err := l.collect(ids, true)
+	end, err := l.collect(ids, Awaited)
 	if err != nil {
 		return unsaved(err)
 	}
@@ -197,7 +199,7 @@ func (l *Log) FlushSynced(id TableID) *wire.Error {
 	if !l.Leads() {
 		return ErrNotMaster
 	}
-	end, err := l.collect([]TableID{id}, true)
+	end, err := l.collect([]TableID{id}, Synced)
 	if err != nil {
 		return unsaved(err)
 	}
@@ -213,7 +215,7 @@ func (l *Log) FlushLocal(id TableID) *wire.Error {
 	if !l.Leads() {
 		return ErrNotMaster
 	}
-	end, err := l.collect([]TableID{id}, true)
+	end, err := l.collect([]TableID{id}, Awaited)
 	if errors.Is(err, store.ErrDiskFull) || errors.Is(err, syscall.ENOSPC) {
 		return nil
 	}
@@ -245,7 +247,7 @@ func (l *Log) admit() *wire.Error {
 }
 
 // collect appends the batches of some tables, and returns the end of their last record.
-func (l *Log) collect(ids []TableID, urgent bool) (end message.PhyOffset, err error) {
+func (l *Log) collect(ids []TableID, urgency Urgency) (end message.PhyOffset, err error) {
 	if err := l.stamp(); err != nil {
 		return 0, err
 	}
@@ -255,7 +257,7 @@ func (l *Log) collect(ids []TableID, urgent bool) (end message.PhyOffset, err er
 		l.pass(r, entries)
 		return nil
 	}
-	write := func(entries []Entry) error { return l.write(entries, urgent, pass) }
+	write := func(entries []Entry) error { return l.write(entries, urgency, pass) }
 	for _, id := range ids {
 		t := l.tables[id]
 		if t == nil || t.Collect == nil {
@@ -271,10 +273,10 @@ func (l *Log) collect(ids []TableID, urgent bool) (end message.PhyOffset, err er
 
 // write appends entries in as few records as possible, and passes each of those to apply. After an
 // error, a prefix of the entries is in effect. The caller holds mu.
-func (l *Log) write(entries []Entry, urgent bool, apply func(Record, []Entry) error) error {
+func (l *Log) write(entries []Entry, urgency Urgency, apply func(Record, []Entry) error) error {
 	for len(entries) > 0 {
 		body, n := encode(entries[:min(len(entries), entriesMax)], min(recordBytesMax, l.journal.BodyBytesMax()))
-		r, err := l.journal.Append(body, urgent)
+		r, err := l.journal.Append(body, urgency)
 		if err != nil {
 			return err
 		}

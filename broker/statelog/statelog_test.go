@@ -235,7 +235,7 @@ func TestRecordsThatAreLeftOutEndTheHistory(t *testing.T) {
 		t.Error("the history must end when the table that has missed a record is used again")
 	}
 
-	_, err := j.Append([]byte{1, 1, 200}, false)
+	_, err := j.Append([]byte{1, 1, 200}, statelog.Periodic)
 	must(t, err)
 	n.ok(n.Change(set("c", "3")))
 	again := slave(t, malformed, j)
@@ -249,7 +249,7 @@ func FuzzRecord(f *testing.F) {
 	f.Add([]byte("\x01\x01\x01a\x011\xff\x00\x00"))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		j := new(statelogtest.Journal)
-		_, err := j.Append(body, false)
+		_, err := j.Append(body, statelog.Periodic)
 		must(t, err)
 		if n := slave(t, faultfs.New(), j); n.Position() != j.End() {
 			t.Errorf("stopped at %d", n.Position())

@@ -27,6 +27,10 @@ const TimerTopic = "rmq_sys_wheel_timer"
 // StateLogTopic holds the changes of the broker's tables; see package broker/statelog.
 const StateLogTopic = "rmq_sys_STATE_LOG"
 
+// FlagSynced in the Flag of a record of StateLogTopic asks a slave to sync the record before it
+// reports it, whatever its flush mode.
+const FlagSynced = 1
+
 // Millis is a wall-clock time in milliseconds since the epoch.
 type Millis int64
 

@@ -39,6 +39,7 @@ type CommitLog struct {
 	failedWriteEnd message.PhyOffset // Pwrite: end of a failed write not yet zeroed, or 0
 	replica        bool              // see SetReplica
 	rawView        message.View      // owned by the caller of AppendRaw
+	rawSyncEnd     message.PhyOffset // likewise
 
 	_ cacheLinePad
 	// wrote is the end of the completely written records. It is stored once per batch, under mu.

@@ -76,16 +76,22 @@ func (l *CommitLog) AppendRaw(p []byte) (n int, err error) {
 			return n, err
 		}
 		n += span.bytes + span.padding
+		l.rawSyncEnd = max(l.rawSyncEnd, span.mustSync)
 	}
 	return n, err
 }
+
+// RawSyncEnd returns the end of the last record with message.FlagSynced that AppendRaw has
+// appended, or 0. Only the caller of AppendRaw may call it.
+func (l *CommitLog) RawSyncEnd() message.PhyOffset { return l.rawSyncEnd }
 
 // rawSpan describes valid records of one file, possibly followed by its end-of-file mark.
 type rawSpan struct {
 	bytes, padding int
 	endsFile       bool
-	storeTime      message.Millis // of the last record
-	stepped        bool           // the first record is much older than the one before
+	storeTime      message.Millis    // of the last record
+	stepped        bool              // the first record is much older than the one before
+	mustSync       message.PhyOffset // see RawSyncEnd; 0 if no record asks for it
 }
 
 // validateRaw returns the valid prefix of p, which belongs at offset at.
@@ -128,6 +134,9 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset) (s rawSpan, err 
 			}
 			s.stepped = true
 			s.storeTime = v.StoreTimestamp
+		}
+		if v.Flag == message.FlagSynced && string(v.Topic) == message.StateLogTopic {
+			s.mustSync = at + message.PhyOffset(v.Size)
 		}
 		s.bytes = s.bytes + gap + int(v.Size)
 		s.storeTime = max(s.storeTime, v.StoreTimestamp)

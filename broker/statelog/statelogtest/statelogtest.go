@@ -95,7 +95,7 @@ func (j *Journal) Holes(from message.PhyOffset) []statelog.Hole {
 func (j *Journal) FirstNeeded() message.PhyOffset { return j.firstNeeded() }
 
 // Append implements statelog.Journal.
-func (j *Journal) Append(body []byte, _ bool) (statelog.Record, error) {
+func (j *Journal) Append(body []byte, _ statelog.Urgency) (statelog.Record, error) {
 	start := j.End() // a Log appends one record at a time
 	j.mu.Lock()
 	defer j.mu.Unlock()
