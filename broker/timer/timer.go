@@ -137,8 +137,15 @@ func (s *Service) Recover() error {
 	if changed {
 		// Save at once. After new appends, the next start could not tell that the old offsets are
 		// wrong.
-		s.saves.markDirty()
-		if err := s.save(); err != nil {
+		c := s.newCheckpoint()
+		if !apacheRan {
+			// It says no more than the last one, for which the log was durable. A replica could
+			// not wait for that here, since nothing is confirmed before it has a role.
+			c.wrote = 0
+		}
+		err := s.write(c)
+		s.written(c, err)
+		if err != nil {
 			s.logger.Error("saving timers failed; will retry", "err", err)
 		}
 	}
