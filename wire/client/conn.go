@@ -65,7 +65,7 @@ func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err 
 	case *wire.PullMessageHeader:
 		buf = wire.AppendPullRequest(buf[:0], enc, r.Code, opaque, h)
 	default:
-		buf = wire.AppendRequest(buf[:0], enc, r.Code, opaque, flag, wire.LanguageGo, wire.Version, h, r.Body)
+		buf = wire.AppendRequest(buf[:0], enc, r.Code, opaque, flag, wire.LanguageGo, cmp.Or(c.Version, wire.Version), h, r.Body)
 	}
 	if c.physicalQueues && r.Code.TakesLogicalQueue() && len(buf) <= wire.MaxFrameSize {
 		buf, err = wire.WithField(buf, wire.LogicalField, "false")
@@ -99,6 +99,9 @@ func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err 
 type Conn struct {
 	// Encoding is the header encoding of subsequent requests.
 	Encoding wire.Encoding
+	// Version, if not 0, replaces wire.Version in requests other than sends and pulls. Set it
+	// before the first request.
+	Version int32
 
 	conn   net.Conn
 	in     *bufio.Reader
