@@ -11,6 +11,9 @@ export CGO_ENABLED = 0
 SIMULATE_TIME = 5m
 # 0 takes the first seed from the clock.
 SIMULATE_SEED = 0
+REPEATS = 10
+MUTATION_TIME = 5m
+MUTATIONS = $(wildcard internal/simulation/testdata/mutations/*.patch)
 CRASH_SEEDS = 4000
 CRASH_SECONDS = 20
 # A count, because Go's fuzzer sometimes reports a short duration as "context deadline exceeded".
@@ -35,7 +38,8 @@ RACE = $(addprefix ./broker/,acl clients engine ha pop statelog timer) ./control
 # test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build run cluster release cross test ci test-full integration race simulate crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
+.PHONY: build run cluster release cross test ci test-full integration race simulation-binary simulate simulate-fixed simulate-repeats \
+  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
 build:
 	$(GO) build -pgo=auto -o bin/peregrine .
@@ -80,7 +84,7 @@ test-full: build cross
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 60m ./interop
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=
-	$(MAKE) simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
+	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
@@ -93,9 +97,34 @@ integration:
 race:
 	CGO_ENABLED=1 $(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
-simulate:
-	$(GO) test ./internal/simulation -run 'TestSeeds|TestClusterSeeds' -count=1 -v -timeout 0 -parallel 2 \
+# Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
+SIMULATION = $(CURDIR)/bin/simulation
+SIMULATED = ./broker/...,./store/...,./dispatch,./flush,./controller/...
+RUN_SIMULATION = cd internal/simulation && $(SIMULATION)/test -test.timeout 0 -test.parallel 2
+simulation-binary:
+	$(GO) run ./internal/testutil/overlay $(SIMULATION)
+	$(GO) test -c -vet=off -tags simulation -overlay $(SIMULATION)/overlay.json -coverpkg=$(SIMULATED) -o $(SIMULATION)/test ./internal/simulation
+
+simulate: simulation-binary
+ifdef SIMULATE_SCRIPT
+	$(RUN_SIMULATION) -test.v -test.run TestScripts -simulation.script=$(abspath $(SIMULATE_SCRIPT))
+else
+	rm -rf $(SIMULATION)/coverage && mkdir $(SIMULATION)/coverage
+	$(RUN_SIMULATION) -test.v -test.run 'TestSeeds|TestClusterSeeds' -test.gocoverdir=$(SIMULATION)/coverage \
 	  -simulation.time=$(SIMULATE_TIME) -simulation.seed=$(SIMULATE_SEED)
+	$(GO) tool covdata percent -i=$(SIMULATION)/coverage
+endif
+
+# The saved scripts and some fixed seeds, with the latency of disks and the stalls that `make test` lacks.
+simulate-fixed: simulation-binary
+	$(RUN_SIMULATION) -test.run 'TestScripts|TestSeeds|TestClusterSeeds' -simulation.seeds=20 -simulation.clusters=2
+
+simulate-repeats: simulation-binary
+	$(RUN_SIMULATION) -test.v -test.run TestRunsRepeat -simulation.repeats=$(REPEATS) -simulation.seed=$(SIMULATE_SEED)
+
+# Plants each bug of internal/simulation/testdata/mutations in a copy of the tree, and expects the simulation to find it.
+mutations:
+	sh internal/simulation/mutations.sh $(MUTATION_TIME) $(MUTATIONS)
 
 crash:
 	$(GO) test ./internal/crashtest -run TestSeeds -count=1 -v -timeout $$((60 + 10 * $(CRASH_SECONDS)))s \

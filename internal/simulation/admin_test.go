@@ -113,7 +113,12 @@ func (s *simulation) changed(name *topicName, r response) {
 
 // checkRejection fails if a healthy broker has not made a change.
 func (s *simulation) checkRejection(what string, r response) {
-	if !r.ok() && !r.inDoubt() && !s.conditions().mayReject && !s.syncFails {
+	if r.ok() || r.inDoubt() {
+		return
+	}
+	// A broker serves before it has read the tier's list of objects.
+	awaitsTier := time.Since(s.started) < recoveryTime && strings.Contains(string(r.Remark), "the tier is not up to date yet")
+	if !s.conditions().mayReject && !s.syncFails && !awaitsTier {
 		s.fail("rejected change", "the change of %s got code %d, %s", what, r.code, r.Remark)
 	}
 }

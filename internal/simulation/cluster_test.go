@@ -46,6 +46,7 @@ type cluster struct {
 	planned  bool // the trouble is only a handover
 	seamless bool // and no process ends for it
 	damage
+	diskFault time.Time // when a disk was last seen to be full or to hang
 	repowered time.Time // when it was last whole again after a machine had lost power
 
 	// connected was the master when the client last looked for one. It need not be on s.node.
@@ -133,6 +134,9 @@ func (s *simulation) onMaster() bool {
 func (s *simulation) observe() {
 	c := s.cluster
 	for _, n := range c.nodes {
+		if n.diskUsed > 0 || n.hangs() {
+			c.diskFault = time.Now()
+		}
 		if n.broker() == nil {
 			continue
 		}
@@ -162,7 +166,8 @@ func (s *simulation) observe() {
 // noticeRecovery ends the trouble if it is over.
 func (s *simulation) noticeRecovery() {
 	c := s.cluster
-	if !c.troubled || !s.onMaster() || !c.isWhole() {
+	// A master notices only after a while that its disk works, and may be replaced meanwhile.
+	if !c.troubled || !s.onMaster() || !c.isWhole() || time.Since(c.diskFault) < recoveryTime {
 		return
 	}
 	if c.seamless {
@@ -193,7 +198,7 @@ func (s *simulation) reapDead() {
 		s.cluster.reaped = append(s.cluster.reaped, p)
 		s.trace.printf("(%s has ended by %s)", n.name, p.ending)
 		// A start may need to write, or to read the tier.
-		if err := p.fatal.Load(); err != nil && !p.metFullDisk && !s.conditions().tierMayFail {
+		if err := p.fatal.Load(); err != nil && !p.metFaultyDisk && !s.conditions().tierMayFail {
 			s.fail("fatal error", "%s has exited: %v", n.name, *err)
 		}
 		n.fillDisk(n.diskUsed)
@@ -372,8 +377,11 @@ func (s *simulation) compareReplicas() {
 	s.disconnect()
 	for _, p := range c.reaped {
 		<-p.exited
-		if files, _ := p.disk.Open(); files > 0 {
-			s.fail("open files", "a process has left %d files open", files)
+		// A shutdown that a hanging disk has outlasted leaves the rest to the end of the process.
+		gaveUp := p.fatal.Load() != nil && strings.Contains((*p.fatal.Load()).Error(), "the shutdown did not finish")
+		if files, _ := p.disk.Open(); files > 0 && !gaveUp {
+			s.fail("open files", "the process that ended by %s at %.6f has left %d files open", p.ending,
+				p.endedAt.Sub(s.trace.began).Seconds(), files)
 		}
 	}
 	for _, s.node = range c.nodes {

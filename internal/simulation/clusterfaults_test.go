@@ -30,7 +30,7 @@ type damage struct {
 // hasFault reports whether one still lasts.
 func (c *cluster) hasFault() bool {
 	return len(c.cuts)+len(c.frozen) > 0 || slices.ContainsFunc(c.nodes, func(n *node) bool {
-		return !n.runs() || n.isLeaving() || n.diskUsed > 0 || n.countdown.Load() > 0
+		return !n.runs() || n.isLeaving() || n.diskUsed > 0 || n.countdown.Load() > 0 || n.hangs()
 	})
 }
 
@@ -47,6 +47,8 @@ func (s *simulation) beginTrouble(planned bool) {
 	c.seamless = false
 	c.sole = nil
 	c.troubled = true
+	// Pops and acks do not wait for the slaves.
+	s.history.disturb(fault{crash: true, undoesAfter: time.Now().Add(-time.Second)})
 }
 
 // failNode precedes a fault that makes the node of a step useless, and returns that node.
@@ -147,15 +149,35 @@ func (c *cluster) cutLink(from, to *node) {
 	}
 }
 
-// freeze stops all traffic of a node. Its goroutines and its disk go on: a wait for the disk while
-// a mutex is held would stop the clock of all nodes.
+// freeze stops all traffic of a node, and its disk. Its timers go on.
 func (s *simulation) freeze(st step) {
 	n := s.failNode(st, false)
 	s.cluster.frozen = append(s.cluster.frozen, n)
 	n.network.Freeze(n.ip)
+	n.hangDisk(time.Hour)
 }
 
-// heal ends all cuts and freezes. With reset, the connections that have stalled are lost.
+// hangNode is the step hang in a cluster. The node's network works, so it may keep its role.
+func (s *simulation) hangNode(st step) {
+	s.beginTrouble(false)
+	s.cluster.nodeNamed(st.text("node")).hangDisk(st.duration("for"))
+}
+
+// blackout cuts the power of all nodes in one instant. They stay down until start.
+func (s *simulation) blackout(step) {
+	c := s.cluster
+	s.rejoin(nil)
+	s.beginTrouble(false)
+	for _, n := range c.nodes {
+		n.crash(n.process, powerCut)
+	}
+	c.unpowered = c.elected
+	s.reapDead()
+	s.history.disturb(s.faultOf(powerCut))
+	s.ended(powerCut, s.conditions())
+}
+
+// heal ends all cuts, freezes and hangs. With reset, the connections that have stalled are lost.
 func (s *simulation) heal(st step) {
 	c := s.cluster
 	s.tick()
@@ -163,6 +185,9 @@ func (s *simulation) heal(st step) {
 	c.frozen = nil
 	c.fenced = nil
 	c.sole = nil
+	for _, n := range c.nodes {
+		n.releaseDisk()
+	}
 	s.node.network.Heal(st.has("reset"))
 	// A request or an election that was held up takes effect now, and not amid later steps.
 	s.pause(10 * time.Millisecond)
@@ -178,7 +203,7 @@ func (s *simulation) fillNodeDisk(st step) {
 	n.diskUsed = st.number("used")
 	n.fillDisk(n.diskUsed)
 	if n.process != nil {
-		n.process.metFullDisk = true
+		n.process.metFaultyDisk = true
 	}
 }
 

@@ -348,18 +348,26 @@ func (s *simulation) hide(st step) {
 
 // hideOverRemoting changes the invisible time, and with it h.
 func (s *simulation) hideOverRemoting(h *handle, invisible time.Duration) response {
-	a := h.header
-	r := s.call(wire.RequestChangeMessageInvisibleTime, &wire.ChangeInvisibleTimeRequestHeader{ConsumerGroup: a.ConsumerGroup,
-		Topic: a.Topic, QueueID: a.QueueID, ExtraInfo: a.ExtraInfo, Offset: a.Offset, InvisibleTime: invisible.Milliseconds()}, nil)
+	r := s.call(wire.RequestChangeMessageInvisibleTime, changeOf(h.header, invisible), nil)
 	if !r.ok() {
 		return r
 	}
 	changed := header[wire.ChangeInvisibleTimeResponseHeader](s, r.Command)
-	fields := strings.Fields(a.ExtraInfo)
-	h.header.ExtraInfo = fmt.Sprintf("%d %d %d %d %s", a.Offset, changed.PopTime, changed.InvisibleTime, changed.ReviveQID,
-		strings.Join(fields[4:], " "))
+	h.header = changedHandle(h.header, changed)
 	h.expires = wall(changed.PopTime + changed.InvisibleTime)
 	return r
+}
+
+func changeOf(a wire.AckMessageRequestHeader, invisible time.Duration) *wire.ChangeInvisibleTimeRequestHeader {
+	return &wire.ChangeInvisibleTimeRequestHeader{ConsumerGroup: a.ConsumerGroup, Topic: a.Topic, QueueID: a.QueueID,
+		ExtraInfo: a.ExtraInfo, Offset: a.Offset, InvisibleTime: invisible.Milliseconds()}
+}
+
+func changedHandle(a wire.AckMessageRequestHeader, changed wire.ChangeInvisibleTimeResponseHeader) wire.AckMessageRequestHeader {
+	fields := strings.Fields(a.ExtraInfo)
+	a.ExtraInfo = fmt.Sprintf("%d %d %d %d %s", a.Offset, changed.PopTime, changed.InvisibleTime, changed.ReviveQID,
+		strings.Join(fields[4:], " "))
+	return a
 }
 
 // drain lets each group consume until it has acknowledged all that it is owed.

@@ -21,10 +21,54 @@
 // Every run ends with the faults lifted, the consumers drained, the clock past all that is pending,
 // and an audit.
 //
-// A script fixes the choices of a run, but not the order of the broker's goroutines. Each run has a
-// process of its own with one processor, so a failure nearly always repeats. It is shrunk to the
-// steps that matter, and saved with its trace. Once the fault is fixed, that script goes to
-// testdata/.
+// Each run has a process of its own with one processor. A failure is run again ten times, shrunk to
+// the steps that matter, and saved with its trace. Once the fault is fixed, that script goes to
+// testdata/, or to testdata/timed/ if it needs the changed runtime.
+//
+// # Time
+//
+// The first step says what takes time, as in "latency=disk,link,tier,stall". Delays are seeded, and
+// now and then long. With stall and yield, goroutines of the broker are held up before they take a
+// lock. With shrink, the limits that package shrink marks are lowered, and skew sets the clocks of
+// a cluster apart. The step hang stops a disk.
+//
+// Go's virtual clock stands still while a goroutine waits for a mutex, and its scheduler has random
+// choices of its own. So "make simulate" builds with a changed runtime, from
+// internal/testutil/overlay, in which the seed decides those too. Plain "go test" runs the same
+// scripts with instant disks, without stalls and with the usual limits.
+//
+// # Applications
+//
+// Every other seed does its work through applications, which run beside the script and beside each
+// other, on several event loops. They behave as the official clients do: they hold their pulls and
+// pops, send heartbeats, rebalance, lock queues, leave renewal to the broker, ignore the response
+// to a send-back, and connect again under their id. Their steps only start the work, so a crash
+// meets it at any instant:
+//
+//	broker latency=disk,link
+//	topic name=X queues=2
+//	group name=g topic=X kind=orderly
+//	join client=a group=g work=200ms
+//	join client=b group=g
+//	produce client=p topic=X count=50 depth=8
+//	break client=a ours=300ms gap=1s
+//	wait for=30ms
+//	powercut
+//
+// Their model is a history. It has the start and the end of each request, and accepts any order of
+// those that overlap. It insists on these promises:
+//
+//   - An acknowledged message is in its queue once, behind those that were acknowledged before it
+//     was sent. One that was rejected, recalled, rolled back or sent to a deleted topic is nowhere.
+//   - Each group processes it, in order if the group is ordered. It becomes a dead letter only
+//     after as many failures as the group allows.
+//   - It is not popped while it is invisible or after its ack, except once for each reset.
+//   - No queue has two consumers that trust their lock.
+//   - No pull or pop stays held while a message is ready for it. That is measured in idle time,
+//     during which no simulated delay was in progress, so it is exact up to the broker's own pauses
+//     in timing_test.go. After a lost response, a message is ready again at the documented time.
+//   - When all is deleted and has expired, a lone broker has no more files and goroutines than at
+//     its start, and no table has one of their names.
 //
 // # Clusters
 //
@@ -40,11 +84,12 @@
 //	heal
 //	audit
 //
-// The faults are cuts between nodes, also one-way; freezes; kill -9 and power cuts; replaced and
-// full disks; SIGTERM, drains, elections. Only one node at a time loses data. A freeze stops a
-// node's traffic, but not its goroutines or its disk. Requests may fail from the start of a fault
-// until all replicas are in sync again, and one that fails may or may not take effect. At the end
-// each replica is elected and audited, and the logs are compared.
+// The faults are cuts between nodes, also one-way; freezes; kill -9 and power cuts; replaced, full
+// and hanging disks; SIGTERM, drains, elections. Only one node at a time loses data, except in a
+// blackout, which cuts the power of all. A freeze stops a node's traffic and its disk, but not its
+// timers. Requests may fail from the start of a fault until all replicas are in sync again, and one
+// that fails may or may not take effect. At the end each replica is elected and audited, and the
+// logs are compared.
 //
 // # Forwarding
 //
@@ -59,14 +104,14 @@
 //
 // # Protocols
 //
-// The client speaks Remoting. With the feature grpc it also has a grpc-go connection to the same
-// broker, for the sends and pops that say grpc=yes. Acks, changes of the invisible time, recalls
-// and verdicts use the protocol that their message came with, and checks are answered over
-// Remoting. The model is the same for both.
+// The script's own client speaks Remoting. With the feature grpc it also has a grpc-go connection
+// to the same broker, for the sends and pops that say grpc=yes. Acks, changes of the invisible
+// time, recalls and verdicts use the protocol that their message came with, and checks are answered
+// over Remoting. The model is the same for both.
 //
 // # The model
 //
-// For each message, the model says one of three things:
+// For each message of the script's own client, the model says one of three things:
 //
 //   - It must be readable: it was acknowledged, is due or committed, and no allowance applies. A
 //     pull returns it once, unchanged, at the offset that its sender was given. So do its light
@@ -97,5 +142,9 @@
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
 //	forward_test.go, handover_test.go  clients of a slave; sends during a handover
 //	audit_test.go, lookups_test.go     reading everything, and judging it
+//	latency_test.go, runtime_test.go   delays and stalls; the hooks of the changed runtime
+//	app_test.go, generateapps_test.go  the connections of an application; seeds with applications
+//	producers_, pullers_, poppers_, administrator_test.go   what applications do
+//	history_, groups_, timing_, leftovers_test.go   the promises that they check
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

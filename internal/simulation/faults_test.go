@@ -9,14 +9,19 @@ import (
 
 	"peregrine/cli/dump"
 	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/tiertest"
+	"peregrine/wire"
 )
 
 func (s *simulation) waitStep(st step) {
 	s.up()
+	if len(s.history.topics) > 0 { // those runs let clients expire
+		s.announceProducer()
+	}
 	s.sleep(st.duration("for"))
 }
 
@@ -39,6 +44,7 @@ func (s *simulation) downtime(st step) {
 // stepClock sets the wall clock forward or back.
 func (s *simulation) stepClock(st step) {
 	s.settle()
+	s.history.stepClock()
 	s.node.skew.Add(int64(st.duration("by")))
 	s.tick()
 }
@@ -66,17 +72,51 @@ func (s *simulation) setDiskUsed(percent int) {
 func (s *simulation) failSync(step) {
 	s.up()
 	s.syncFails = true
+	s.tick()
 	for _, dir := range s.node.cfg.LogDirs() {
 		s.node.disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: dir + "/*", Times: 1})
 	}
 }
 
+// hang lets all changes of the disk wait for a time. The script goes on meanwhile.
+func (s *simulation) hang(st step) {
+	s.up()
+	s.tick()
+	s.node.hangDisk(st.duration("for"))
+	s.tick()
+}
+
 // failIO lets two reads or changes of the files that match a pattern fail, after some have worked.
-// A write that fails stores a part. Only scripts that were written by hand have this step.
+// A write that fails stores a part. With fatal, requests may fail and the process may exit, until
+// its next start.
 func (s *simulation) failIO(st step) {
 	s.up()
+	s.syncFails = s.syncFails || st.has("fatal")
+	s.tick()
 	s.node.disk.Inject(faultfs.Fault{Op: changesDisk | faultfs.OpRead, Path: path.Join(root, st.text("path")), After: st.number("after"),
 		Times: 2, Short: 10})
+}
+
+// throttle limits the messages per second that all users and topics may produce or consume, as what
+// says. Without a rate it ends both limits. Only applications may be at work meanwhile.
+func (s *simulation) throttle(st step) {
+	s.up()
+	s.throttled = true
+	s.tick()
+	rate := int64(st.number("rate"))
+	h := &wire.UpdateQuotaRequestHeader{ProduceMessages: new(int64(0)), ConsumeMessages: new(int64(0))}
+	if st.text("what") == "produce" {
+		h.ProduceMessages = &rate
+	} else {
+		h.ConsumeMessages = &rate
+	}
+	lifted := rate == 0
+	for _, h.Subject = range []string{wire.SubjectTopic + "*", wire.SubjectUser + "*"} {
+		if s.hasKind("user") || h.Subject == wire.SubjectTopic+"*" {
+			lifted = s.call(wire.RequestUpdateQuota, h, nil).ok() && lifted
+		}
+	}
+	s.throttled = !lifted
 }
 
 // lie makes the log's syncs succeed without writing. No seed has this step: it breaks a promise on
@@ -102,6 +142,7 @@ func (s *simulation) failTier(st step) {
 	if s.tierFails && s.cluster != nil {
 		s.cluster.seamless = false // see beginHandover
 	}
+	s.tick()
 }
 
 // completeLate lets the puts and deletions take effect that have failed with the fault "late".
@@ -117,6 +158,7 @@ func (s *simulation) endProcess(st step) {
 func (s *simulation) arm(st step) {
 	s.node.armed.Store(&trap{path: st.text("path"), how: ending(st.text("how"))})
 	s.node.countdown.Store(int64(st.number("after")))
+	s.tick()
 }
 
 // switchFeature changes one of the switches for the next start.
@@ -150,7 +192,8 @@ var derived = map[string][]string{
 		"config/lmqConsumerOffset.json", "config/lmqConsumerOffset.json.bak"},
 }
 
-// lose removes one kind of derived file from the store of a stopped broker.
+// lose removes one kind of derived file from the store of a stopped broker. With flip, it changes
+// that bit of the file instead.
 func (s *simulation) lose(st step) {
 	s.down(stopped)
 	if st.text("what") == "catalog" {
@@ -186,7 +229,11 @@ func (s *simulation) lose(st step) {
 		}
 	}
 	for _, name := range names {
-		s.remove(path.Join(root, name))
+		if st.has("flip") {
+			s.flipBit(path.Join(root, name), st.number("flip"))
+		} else {
+			s.remove(path.Join(root, name))
+		}
 	}
 	s.damaged = true
 	if st.text("what") == "light" {
@@ -205,6 +252,16 @@ func (s *simulation) hasWholeLog() bool {
 		}
 	}
 	return false
+}
+
+// flipBit changes one bit of a file, if that exists. bit is taken modulo its size.
+func (s *simulation) flipBit(name string, bit int) {
+	data, err := sysio.ReadFile(s.node.disk, name)
+	if err != nil || len(data) == 0 {
+		return
+	}
+	data[bit/8%len(data)] ^= 1 << (bit % 8)
+	_ = sysio.AtomicWriteFile(s.node.disk, name, data, false) // a full disk keeps the file as it was
 }
 
 func (s *simulation) remove(name string) {

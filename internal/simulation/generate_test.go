@@ -21,6 +21,7 @@ type generator struct {
 	// The choices that this seed uses, each repeated by its weight.
 	workload, faults []choice
 	depth            int // of faults within faults
+	cast
 }
 
 // choice is one kind of step, or a short sequence such as a crash and what the operator does next.
@@ -80,6 +81,10 @@ var faults = []choice{
 	{2, tier, func(g *generator) { g.restart("restore") }},
 	{3, 0, (*generator).switchFeature},
 	{2, 0, func(g *generator) { g.add("lose what=%s", g.oneOf(derivedNames)); g.afterStart() }},
+	{1, 0, func(g *generator) {
+		g.add("lose what=%s flip=%d", g.oneOf("state pop"), 1+g.IntN(1<<16))
+		g.afterStart()
+	}},
 	{1, 0, func(g *generator) { g.add("%s", g.oneOf("stop kill powercut")); g.add("repair"); g.afterStart() }},
 	{3, 0, (*generator).fillDisk},
 	{2, 0, func(g *generator) { g.add("clock by=%s", g.oneOf("3s 10m 65m 3h")) }},
@@ -92,10 +97,14 @@ var faults = []choice{
 	{1, lightQueues, func(g *generator) { g.add("deletelight name=%s", g.oneOf(lightNames)) }},
 }
 
+// generate writes the script of a seed with a lone broker. Every other seed has applications.
 func generate(seed uint64) script {
+	if seed%2 == 1 {
+		return generateApps(seed, false)
+	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
 	names := g.chooseFeatures()
-	g.add("broker seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(g.settings(), " "))
+	g.add("broker seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(), strings.Join(g.settings(), " "))
 	return g.fill(slices.Concat(workload, changes), faults, stepsPerSeed)
 }
 

@@ -28,6 +28,8 @@ var clusterFaults = []choice{
 	{4, 0, func(g *generator) { g.outage("isolate node=%s", "heal reset="+g.maybe(2)) }},
 	{3, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
 	{2, 0, func(g *generator) { g.outage("disk node=%s used="+g.oneOf("95 100 200"), "disk used=0") }},
+	{1, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
+	{1, 0, (*generator).blackout},
 	{4, 0, (*generator).partition},
 	{4, 0, func(g *generator) { g.add("elect node=%s %s", g.oneOf("slave other"), g.traffic()); g.afterStart() }},
 	{3, 0, func(g *generator) { g.outage("drainnode node=%s "+g.traffic(), "drainnode undo=yes") }},
@@ -45,6 +47,9 @@ var clusterFaults = []choice{
 
 // generateCluster writes the script of a seed with three nodes.
 func generateCluster(seed uint64) script {
+	if seed%2 == 1 {
+		return generateApps(seed, true)
+	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
 	names := g.chooseFeatures()
 	// With a tier, each start of a broker derives keys from passwords, which is slow on purpose.
@@ -52,7 +57,7 @@ func generateCluster(seed uint64) script {
 		names = append(names, "acl")
 	}
 	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
-	g.add("cluster seed=%d features=%s %s", seed, strings.Join(names, ","), strings.Join(settings, " "))
+	g.add("cluster seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(), strings.Join(settings, " "))
 	if g.IntN(2) == 0 {
 		g.add("stay node=%s", g.oneOf("master slave"))
 	}

@@ -96,9 +96,15 @@ func (s *simulation) dialGRPC(n *node) *grpc.ClientConn {
 
 // signed adds the metadata of the SDKs to ctx.
 func (s *simulation) signed(ctx context.Context) context.Context {
-	date := s.node.now().UTC().Format("20060102T150405Z")
-	fields := metadata.Pairs("x-mq-client-id", "simulation", "x-mq-date-time", date)
-	if user := s.credentials(); user.AccessKey != "" {
+	return signer{s.credentials()}.sign(ctx, "simulation", s.clock())
+}
+
+type signer struct{ wire.Credentials }
+
+func (user signer) sign(ctx context.Context, clientID string, now wall) context.Context {
+	date := time.UnixMilli(int64(now)).UTC().Format("20060102T150405Z")
+	fields := metadata.Pairs("x-mq-client-id", clientID, "x-mq-date-time", date)
+	if user.AccessKey != "" {
 		mac := hmac.New(sha1.New, []byte(user.SecretKey))
 		mac.Write([]byte(date))
 		fields.Set("authorization", fmt.Sprintf("MQv2-HMAC-SHA1 Credential=%s, SignedHeaders=x-mq-date-time, Signature=%X",
@@ -158,14 +164,18 @@ var remotingCodes = map[pb.Code]wire.ResponseCode{
 	pb.Code_TOPIC_NOT_FOUND:            wire.ResponseTopicNotExist,
 }
 
+func remotingCodeOf(status pb.Code) wire.ResponseCode {
+	if code, known := remotingCodes[status]; known {
+		return code
+	}
+	return wire.ResponseSystemError
+}
+
 func (s *simulation) responseOf(like wire.RequestCode, result *pb.Status) response {
 	if result == nil {
 		s.fail("bad response", "the gRPC call like request %d has no status", like)
 	}
-	code, known := remotingCodes[result.Code]
-	if !known {
-		code = wire.ResponseSystemError
-	}
+	code := remotingCodeOf(result.Code)
 	remark := fmt.Append(nil, "gRPC ", result.Code, ": ", result.Message)
 	return s.responseTo(client.Request{Code: like}, &wire.Command{Code: int32(code), Remark: remark})
 }

@@ -33,6 +33,7 @@ import (
 const (
 	root       = "/store"
 	brokerIP   = "10.0.0.1"
+	brokerPort = ":10911"
 	brokerName = "simulated"
 	diskBytes  = 256 << 20
 	everyHour  = "0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23"
@@ -70,6 +71,7 @@ type surroundings struct {
 	objects *tiertest.Store
 	tier    *tierWatch // below objects
 	random  *random
+	latency *latency
 	skew    atomic.Int64 // how far the wall clock is ahead of virtual time, in ns
 }
 
@@ -96,6 +98,11 @@ type node struct {
 	cfg      *config.Config
 	disk     *faultfs.FS
 	process  *process // nil while no broker runs
+
+	clockOffset time.Duration // from the clock of the clients
+	// The disk hangs until this context ends.
+	hang    atomic.Pointer[context.Context]
+	endHang context.CancelFunc
 
 	// Only a node of a cluster has these.
 	diskUsed      int // percent
@@ -142,23 +149,25 @@ type process struct {
 	broker *broker.Broker
 
 	// In a cluster, these take the place of store and broker.
-	instance    *cli.Instance
-	exited      chan struct{}
-	metFullDisk bool // so it may exit
+	instance      *cli.Instance
+	exited        chan struct{}
+	metFaultyDisk bool // so it may exit
 
 	dead  atomic.Bool
+	died  chan struct{}         // closed when dead is set
 	fatal atomic.Pointer[error] // what made it exit by itself
 
 	crashOnce sync.Once // publishes the rest
 	ending    ending
+	endedAt   time.Time
 	image     *faultfs.FS // the disk as the crash has left it
 }
 
-func (n *node) now() time.Time { return time.Now().Add(time.Duration(n.skew.Load())) }
+func (n *node) now() time.Time { return time.Now().Add(time.Duration(n.skew.Load()) + n.clockOffset) }
 
 func (n *node) millis() message.Millis { return message.Millis(n.now().UnixMilli()) }
 
-func (n *node) addr() string { return n.ip + ":10911" }
+func (n *node) addr() string { return n.ip + brokerPort }
 
 func (n *node) configure(settings ...string) {
 	n.settings = append(n.settings, settings...)
@@ -208,13 +217,14 @@ func (n *node) fillDisk(percent int) {
 }
 
 func (n *node) newProcess() *process {
-	n.process = &process{host: n.network.Host(n.ip), disk: n.disk, metFullDisk: n.diskUsed > 0}
+	n.process = &process{host: n.network.Host(n.ip), disk: n.disk, metFaultyDisk: n.diskUsed > 0 || n.hangs(), died: make(chan struct{})}
 	return n.process
 }
 
-// watchDisk lets p crash when it is armed to.
+// watchDisk gives the disk its latency, and lets p crash when it is armed to.
 func (n *node) watchDisk(p *process) {
 	p.disk.Observe(func(e faultfs.Event) {
+		n.delayDisk(p, e)
 		t := n.armed.Load()
 		counts := t != nil && !e.Done && e.Op&changesDisk != 0 && strings.Contains(e.Path, t.path)
 		if counts && !p.dead.Load() && n.countdown.Add(-1) == 0 {
@@ -233,7 +243,7 @@ func (n *node) start(p *process) (err error) {
 		return err
 	}
 	p.broker, err = broker.New(broker.Options{Config: config.NewLive(n.cfg, nil), FS: p.disk, Store: p.store, Logger: logger,
-		Addr: n.addr(), StoreHost: netip.MustParseAddrPort(n.addr()), Network: p.host, Objects: objectsOf{n.objects, p},
+		Addr: n.addr(), StoreHost: netip.MustParseAddrPort(n.addr()), Network: p.host, Objects: n.objectsFor(p),
 		Fatal: func(err error) { n.exit(p, err) }})
 	if err != nil {
 		return err
@@ -266,11 +276,13 @@ const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | 
 func (n *node) crash(p *process, how ending) {
 	p.crashOnce.Do(func() {
 		p.dead.Store(true)
+		close(p.died)
 		if how == powerCut && p.instance != nil {
 			p.host.PowerOff() // the client of a lone broker has no timeouts, and must be told
 		}
 		p.host.Close()
 		p.ending = how
+		p.endedAt = time.Now()
 		if how == powerCut {
 			p.image = p.disk.PowerCut(rand.New(rand.NewPCG(uint64(n.random.IntN(1<<30)), 0)))
 		} else {
@@ -314,6 +326,10 @@ func (h untilDeath) Enabled(ctx context.Context, level slog.Level) bool {
 type objectsOf struct {
 	objstore.Store
 	process *process
+}
+
+func (n *node) objectsFor(p *process) objstore.Store {
+	return slowObjects{objectsOf{n.objects, p}, n.latency}
 }
 
 var errDead = errors.New("the process has crashed")

@@ -53,7 +53,7 @@ func (n *node) serve() {
 	p := n.newProcess()
 	n.watchDisk(p)
 	storage := &controller.Storage{Log: raftLogOf{n.raftLog, p}, Snapshots: raftSnapshotsOf{n.raftSnapshots, p}}
-	machine := cli.Machine{FS: p.disk, Network: p.host, Now: n.millis, IntN: n.random.IntN, Objects: objectsOf{n.objects, p},
+	machine := cli.Machine{FS: p.disk, Network: p.host, Now: n.millis, IntN: n.random.IntN, Objects: n.objectsFor(p),
 		Controller: storage}
 	cfg := *n.cfg
 	p.instance = cli.NewInstance(machine, &cfg, slog.New(untilDeath{n.logger.Handler(), p}))

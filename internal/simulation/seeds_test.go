@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"flag"
@@ -31,6 +32,7 @@ var (
 	duration         = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
 	failures         = flag.Int("simulation.failures", 1, "stop after this many failures")
 	shrinkTime       = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
+	reruns           = flag.Int("simulation.reruns", 10, "how often to run a failure again")
 	scriptFile       = flag.String("simulation.script", "", "run only the script in this file, and print its trace")
 )
 
@@ -59,19 +61,22 @@ func TestChild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &outcome{Meetings: meetings{}, Allowed: map[string]int{}, Forwarded: map[string]int{}}
+	o := &outcome{Meetings: meetings{}, Allowed: map[string]int{}, Forwarded: map[string]int{}, Counts: map[string]int{}}
 	report := func() {
 		if err := json.NewEncoder(os.Stdout).Encode(o); err != nil {
 			t.Error(err)
 		}
 	}
-	go reportStoppedClock()
+	steps := parseScript(string(text))
+	seedRuntime(t, uint64(steps[0].number("seed")))
+	if !changedRuntime {
+		go reportStoppedClock()
+	}
 	synctest.Test(t, func(*testing.T) {
-		simulate(parseScript(string(text)), os.Stderr, o)
-		if o.Kind != "" {
+		simulate(steps, os.Stderr, o, func() {
 			report()
 			os.Exit(1)
-		}
+		})
 	})
 	report() // only now is it known that no goroutine has leaked
 }
@@ -107,7 +112,11 @@ func execute(steps script) (o outcome, trace string) {
 	ctx, cancel := context.WithTimeout(context.Background(), runTimeMax)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestChild$")
-	cmd.Env = append(os.Environ(), childVariable+"=1", "GOMAXPROCS=1", "GOGC=400", "TZ=UTC")
+	cmd.Env = append(os.Environ(), childVariable+"=1", "GOMAXPROCS=1", garbageSetting, "TZ=UTC")
+	if steps[0].has("shrink") {
+		cmd.Env = append(cmd.Env, "PEREGRINE_SIMULATION_LIMITS="+steps[0].text("seed"))
+	}
+	defer keepCoverage(cmd)()
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // it prints its goroutines
 	cmd.Stdin = strings.NewReader(steps.String())
 	var stdout, stderr bytes.Buffer
@@ -126,9 +135,44 @@ func execute(steps script) (o outcome, trace string) {
 	return o, stderr.String() + stdout.String()
 }
 
+// keepCoverage gives a run a directory of its own for its coverage, because it would read all that
+// is there when it ends. The result moves its counters to those of this process.
+func keepCoverage(cmd *exec.Cmd) (collect func()) {
+	shared := flag.Lookup("test.gocoverdir").Value.String()
+	if shared == "" {
+		return func() {}
+	}
+	own, err := os.MkdirTemp(shared, "run")
+	if err != nil {
+		panic(err)
+	}
+	cmd.Args = append(cmd.Args, "-test.gocoverdir="+own)
+	return func() {
+		counters, _ := filepath.Glob(filepath.Join(own, "covcounters.*"))
+		for _, file := range counters {
+			_ = os.Rename(file, filepath.Join(shared, filepath.Base(file))) // a run that is missing only lowers the figures
+		}
+		_ = os.RemoveAll(own)
+	}
+}
+
+// rerun says how often a script that has failed fails again. One that does not is a fault all the
+// same, and its first trace is the evidence.
+func rerun(steps script) string {
+	failed := 0
+	for range *reruns {
+		if o, _ := execute(steps); o.Kind != "" {
+			failed++
+		}
+	}
+	return fmt.Sprintf("It has failed again in %d of %d reruns.", failed, *reruns)
+}
+
 // explain shrinks a script that has failed, saves it and its trace, and returns the report.
 func explain(name string, steps script, o outcome, trace string) string {
+	repeats := ""
 	if o.Kind != "deadlock" {
+		repeats = rerun(steps)
 		steps = steps[:min(len(steps), cutAfter(o, steps))].shrink(time.Now().Add(*shrinkTime), func(shorter script) bool {
 			again, newTrace := execute(shorter)
 			if again.Kind == o.Kind {
@@ -148,8 +192,12 @@ func explain(name string, steps script, o outcome, trace string) string {
 	if err != nil {
 		return fmt.Sprintf("%s: %s: %s\n%s%s\nsaving this failed: %v", name, o.Kind, o.Failure, steps, trace, err)
 	}
-	return fmt.Sprintf("%s: %s: %s\n%s\nThe trace is in %s.log. Repeat it with:\n"+
-		"go test ./internal/simulation -run TestScripts -v -simulation.script=%s.txt", name, o.Kind, o.Failure, steps, file, file)
+	command := "go test ./internal/simulation -run TestScripts -v -simulation.script="
+	if changedRuntime {
+		command = "make simulate SIMULATE_SCRIPT="
+	}
+	return fmt.Sprintf("%s: %s: %s\n%s\n%s The trace is in %s.log. Repeat it with:\n%s%s.txt", name, o.Kind, o.Failure, steps, repeats,
+		file, command, file)
 }
 
 // cutAfter returns the number of steps up to the one that has failed.
@@ -167,9 +215,10 @@ type summary struct {
 	failovers, changes   int
 	meetings             meetings
 	allowed, forwarded   map[string]int
+	counts               map[string]int
 }
 
-func (s *summary) add(o outcome) (failed int) {
+func (s *summary) add(o outcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.seeds++
@@ -185,10 +234,12 @@ func (s *summary) add(o outcome) (failed int) {
 	for name, n := range o.Forwarded {
 		s.forwarded[name] += n
 	}
+	for name, n := range o.Counts {
+		s.counts[name] += n
+	}
 	if o.Kind != "" {
 		s.failed++
 	}
-	return s.failed
 }
 
 func TestSeeds(t *testing.T) {
@@ -212,30 +263,30 @@ func TestClusterSeeds(t *testing.T) {
 	}
 }
 
+var firstSeedNumber = sync.OnceValue(func() uint64 { return cmp.Or(*firstSeed, uint64(time.Now().Unix())*1000) })
+
+// failedSeeds counts the failures of both kinds of seeds, so that they stop together.
+var failedSeeds atomic.Int64
+
 // runSeeds runs count seeds, or as many as fit into the time of the flag.
 func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count uint64) *summary {
-	first := *firstSeed
-	if first == 0 {
-		first = uint64(time.Now().Unix()) * 1000
-	}
+	first := firstSeedNumber()
 	began := time.Now()
-	total := &summary{meetings: meetings{}, allowed: map[string]int{}, forwarded: map[string]int{}}
+	total := &summary{meetings: meetings{}, allowed: map[string]int{}, forwarded: map[string]int{}, counts: map[string]int{}}
 	var taken atomic.Uint64
-	var enough atomic.Bool
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
-			for !enough.Load() {
+			for failedSeeds.Load() < int64(*failures) {
 				n := taken.Add(1) - 1
 				if *duration > 0 && time.Since(began) > *duration || *duration == 0 && n >= count {
 					return
 				}
 				steps := generate(first + n)
 				o, trace := execute(steps)
-				if total.add(o) >= *failures {
-					enough.Store(true)
-				}
+				total.add(o)
 				if o.Kind != "" {
+					failedSeeds.Add(1)
 					t.Errorf("after %v, %s", time.Since(began).Round(time.Second), explain(fmt.Sprint(prefix, first+n), steps, o, trace))
 				}
 			}
@@ -250,12 +301,21 @@ func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count u
 	for _, name := range slices.Sorted(maps.Keys(total.allowed)) {
 		t.Logf("missing or repeated, as documented: %7d %s", total.allowed[name], name)
 	}
+	for _, name := range slices.Sorted(maps.Keys(total.counts)) {
+		t.Logf("%9d %s", total.counts[name], name)
+	}
 	return total
 }
 
 // TestScripts runs the failures that seeds have found, as they were after shrinking.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
+	if changedRuntime && err == nil {
+		// These need a disk that takes time, or a goroutine that is held up.
+		var timed []string
+		timed, err = filepath.Glob("testdata/timed/*.txt")
+		files = append(files, timed...)
+	}
 	if *scriptFile != "" {
 		files = []string{*scriptFile}
 	}

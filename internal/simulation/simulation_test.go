@@ -5,12 +5,13 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"testing/synctest"
 	"time"
 
 	"peregrine/internal/sysio/memnet"
@@ -29,11 +30,18 @@ type simulation struct {
 	grpc    grpcClient
 	trace   *trace
 	outcome *outcome
+	history *history
+	abort   func() // reports the outcome and ends the process
+
+	collectedAt    uint64    // see collectGarbage
+	firstFootprint footprint // of a lone broker, before the applications have used it
 
 	diskUsed     int // percent
 	tierFails    bool
+	throttled    bool      // quotas may be set
 	syncFails    bool      // the running process may exit for that reason
 	rejecting    time.Time // when the disk was last too full for sends
+	hung         time.Time // when the disk was last seen to hang
 	started      time.Time // the last start
 	damaged      bool      // files were removed since the last start
 	tierFailed   time.Time // when a fault of the tier has last ended
@@ -55,13 +63,34 @@ type outcome struct {
 	Meetings      meetings
 	Allowed       map[string]int // messages that were missing or repeated, by allowance
 	Forwarded     map[string]int // what has gone through another node than the master
+	Counts        map[string]int // what else the model has seen
 }
+
+// The keys of Counts that tell how much of its work a run has checked to the end.
+const (
+	acknowledgedCount = "acknowledged messages"
+	insistedCount     = "of them still insisted on at the end"
+)
 
 // violation is the value of the panic that ends a run.
 type violation struct{ kind, text string }
 
 func (s *simulation) fail(kind, format string, args ...any) {
 	panic(violation{kind, fmt.Sprintf(format, args...)})
+}
+
+// reportViolation is deferred by each goroutine that may call fail. The broker is still running
+// then, so the bubble could not end.
+func (s *simulation) reportViolation() {
+	switch v := recover().(type) {
+	case nil:
+	case violation:
+		s.outcome.Kind = v.kind
+		s.outcome.Failure = v.text
+		s.abort()
+	default:
+		panic(v)
+	}
 }
 
 // steps are the operations that a script can have.
@@ -77,7 +106,7 @@ var steps = map[string]func(*simulation, step){
 
 	"wait": (*simulation).waitStep, "downtime": (*simulation).downtime, "clock": (*simulation).stepClock,
 	"disk": (*simulation).fillDisk, "failsync": (*simulation).failSync, "failio": (*simulation).failIO,
-	"lie":  (*simulation).lie,
+	"lie": (*simulation).lie, "hang": (*simulation).hang, "throttle": (*simulation).throttle,
 	"tier": (*simulation).failTier, "complete": (*simulation).completeLate,
 
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
@@ -93,26 +122,21 @@ var clusterSteps = map[string]func(*simulation, step){
 	"cut": (*simulation).cut, "isolate": (*simulation).isolate, "freeze": (*simulation).freeze, "heal": (*simulation).heal,
 	"elect": (*simulation).elect, "drainnode": (*simulation).drainNode, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
 	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock, "stay": (*simulation).stay,
+	"hang": (*simulation).hangNode, "blackout": (*simulation).blackout,
 }
 
-// simulate runs a script and fills in o. It must be called within a bubble. After a failure the
-// broker is still running, so the bubble cannot end.
-func simulate(steps script, w io.Writer, o *outcome) {
-	defer func() {
-		switch v := recover().(type) {
-		case nil:
-		case violation:
-			o.Kind = v.kind
-			o.Failure = v.text
-		default:
-			panic(v)
-		}
-	}()
+// simulate runs a script and fills in o. It must be called within a bubble. After a failure it
+// calls abort, which must not return.
+func simulate(steps script, w io.Writer, o *outcome, abort func()) {
 	// A bubble begins in the year 2000. Code that measures from the real start of the process
 	// expects to be after that.
 	time.Sleep(time.Until(time.Date(2100, time.January, 1, 3, 0, 0, 0, time.UTC)))
 
 	s := newSimulation(steps[0], w, o)
+	s.abort = abort
+	defer s.reportViolation()
+	s.tick()
+	s.rejoin(nil)
 	for _, step := range steps[1:] {
 		o.Steps++
 		s.run(step)
@@ -121,12 +145,13 @@ func simulate(steps script, w io.Writer, o *outcome) {
 }
 
 func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
-	network := &memnet.Network{}
+	delays := newLatency(setup)
+	network := &memnet.Network{Latency: func() time.Duration { return delays.next("link") }}
 	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o, producerGroups: []string{producerGroup},
 		receivesOverGRPC: map[string]bool{}}
 	s.trace = &trace{out: w, began: time.Now()}
 	watch := &tierWatch{Store: tiertest.NewMemory()}
-	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch,
+	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch, latency: delays,
 		random: &random{Rand: rand.New(rand.NewPCG(uint64(setup.number("seed")), 1))}}
 	logger := slog.New(slog.NewTextHandler(s.trace, &slog.HandlerOptions{ReplaceAttr: withoutTime}))
 	if setup.name() == "cluster" {
@@ -134,6 +159,7 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 		for i, ip := range replicaIPs {
 			name := fmt.Sprint("n", i)
 			s.node = &node{surroundings: shared, name: name, ip: ip, logger: logger.With("node", name)}
+			s.node.clockOffset = time.Duration((i+setup.number("seed"))%len(replicaIPs)-1) * setup.duration("skew")
 			s.node.setUp(replicaSettings(i), setup)
 			s.cluster.nodes = append(s.cluster.nodes, s.node)
 		}
@@ -145,10 +171,23 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	s.model = model{names: map[string]*topicName{}, levelDue: map[int]wall{}, lights: map[string]*lightQueue{},
 		byID: map[string]*sent{}, settings: map[string]*setting{}, locks: map[int]queueLock{}, now: time.Now()}
 	s.name(retryTopic).current = &topic{topicName: s.name(retryTopic), queues: 1, byID: map[string]*sent{}}
-	s.tick()
-	s.rejoin(nil)
+	s.history = s.newHistory()
 	return s
 }
+
+func (s *simulation) newHistory() *history {
+	h := &history{surroundings: s.node.surroundings, s: s, signer: signer{s.credentials()}, topics: map[string]*liveTopic{},
+		groups: map[string]*liveGroup{}, apps: map[string]*app{}, messages: map[string]*liveMessage{}, counts: map[string]int{}}
+	for _, n := range s.nodes() {
+		h.addrs = append(h.addrs, n.ip)
+		h.ahead = max(h.ahead, n.clockOffset)
+		h.behind = max(h.behind, -n.clockOffset)
+	}
+	return h
+}
+
+// setupArguments are those of a script's first step that are not keys of broker.conf.
+var setupArguments = []string{"seed", "features", "latency", "yield", "shrink", "skew"}
 
 // setUp gives a node an empty disk, and the configuration of a script's first step.
 func (n *node) setUp(base []string, setup step) {
@@ -158,7 +197,7 @@ func (n *node) setUp(base []string, setup step) {
 		settings = append(settings, strings.Fields(switches[name][1])...)
 	}
 	for _, setting := range setup[1:] {
-		if !strings.HasPrefix(setting, "seed=") && !strings.HasPrefix(setting, "features=") {
+		if key, _, _ := strings.Cut(setting, "="); !slices.Contains(setupArguments, key) {
 			settings = append(settings, setting)
 		}
 	}
@@ -174,9 +213,13 @@ func (s *simulation) nodes() []*node {
 
 func (s *simulation) run(step step) {
 	s.trace.printf("%s", step)
+	s.node.latency.refocus()
 	do := steps[step.name()]
 	if s.cluster != nil && clusterSteps[step.name()] != nil {
 		do = clusterSteps[step.name()]
+	}
+	if start := appSteps[step.name()]; start != nil {
+		do = s.forApps(start)
 	}
 	if do == nil {
 		panic("unknown step " + step.name())
@@ -187,6 +230,7 @@ func (s *simulation) run(step step) {
 	time.Sleep(time.Millisecond)
 	s.tick()
 	s.noticeCrash()
+	s.collectGarbage()
 	if s.cluster != nil {
 		s.checkRoles()
 	}
@@ -195,16 +239,41 @@ func (s *simulation) run(step step) {
 	}
 }
 
+// forApps turns one of appSteps into a step.
+func (s *simulation) forApps(start func(*history, step)) func(*simulation, step) {
+	return func(_ *simulation, st step) {
+		if s.cluster == nil {
+			s.up()
+		}
+		if s.cluster == nil && s.firstFootprint == nil {
+			s.settle()
+			s.firstFootprint = s.footprint()
+		}
+		s.history.mu.Lock()
+		start(s.history, st)
+		s.history.mu.Unlock()
+	}
+}
+
 // finish ends all faults, and then everything that is still owed must arrive.
 func (s *simulation) finish() {
 	s.node.countdown.Store(0)
+	s.node.releaseDisk()
 	s.rejoin(nil)
 	for _, step := range parseScript("disk used=0\ntier fault=none\ncomplete\nproducer") {
 		s.run(step)
 	}
+	if s.syncFails {
+		s.run(step{"kill"})
+	}
+	if s.throttled {
+		s.run(step{"throttle"})
+	}
+	s.finishApps()
 	s.run(step{"clock", "by=" + millis(int64(s.wallMax-s.wall)).String()})
 	s.run(step{"audit"})
 	s.drain()
+	s.countInsisted()
 
 	// Whatever a feature has kept while it was off must be there again, and so must what is due in
 	// the next hours.
@@ -219,6 +288,7 @@ func (s *simulation) finish() {
 	if s.cluster != nil {
 		s.compareReplicas()
 	} else {
+		s.checkLeftovers()
 		s.run(step{"stop"})
 		s.run(step{"verify"})
 	}
@@ -235,6 +305,19 @@ func (s *simulation) wasOn(name string) bool {
 	return strings.Contains(strings.Join(s.node.settings, " "), switches[name][1])
 }
 
+func (s *simulation) countInsisted() {
+	maps.Copy(s.outcome.Counts, s.history.counts)
+	for _, m := range s.messages {
+		if m.result == nil {
+			continue
+		}
+		s.outcome.Counts[acknowledgedCount]++
+		if m.never == "" && m.doubt == nil && !m.waived && s.isUsable(m.topic) {
+			s.outcome.Counts[insistedCount]++
+		}
+	}
+}
+
 func (s *simulation) countMeetings() {
 	for _, m := range s.messages {
 		for pair := range m.features.pairs() {
@@ -249,6 +332,10 @@ func (s *simulation) conditions() conditions {
 	const noticeTime = 15 * time.Second
 	c := conditions{cfg: s.node.cfg, running: s.node.process != nil, diskUsed: s.diskUsed, tierFails: s.tierFails,
 		mayReject: s.diskUsed > 85 || s.now.Sub(s.rejecting) < noticeTime, tierMayFail: s.tierFails || s.now.Sub(s.tierFailed) < noticeTime}
+	if s.node.hangs() || s.now.Sub(s.hung) < time.Second {
+		c.cutShort = true
+		c.mayReject = true
+	}
 	if s.cluster != nil {
 		// Some node may always be at work, but only in a whole cluster is that work sure to last.
 		c.running = true
@@ -258,14 +345,41 @@ func (s *simulation) conditions() conditions {
 	return c
 }
 
-func (s *simulation) clock() wall { return wall(s.node.now().UnixMilli()) }
+// clock reads the master's clock, so a failover may step it.
+func (s *simulation) clock() wall {
+	if s.cluster != nil && s.cluster.elected != nil {
+		return wall(s.cluster.elected.millis())
+	}
+	return wall(s.node.millis())
+}
 
 // tick brings the model up to date. Call it before and after each change of the conditions.
 func (s *simulation) tick() {
 	s.elapse(s.conditions(), s.clock())
+	if s.node.hangs() {
+		s.hung = s.now
+	}
 	if s.cluster != nil {
 		s.observe()
 	}
+	if s.isDisturbed() {
+		s.history.disturb(fault{})
+	} else {
+		s.history.endFault()
+	}
+}
+
+// isDisturbed reports whether applications may see failures or delays now, or at any instant.
+func (s *simulation) isDisturbed() bool {
+	c := s.conditions()
+	if c.tierMayFail || s.throttled {
+		return true
+	}
+	if s.cluster != nil {
+		return s.cluster.troubled
+	}
+	mayCrash := s.syncFails || s.node.countdown.Load() > 0
+	return !s.node.runs() || s.conn == nil || mayCrash || c.mayReject
 }
 
 // up starts a broker unless one runs. When it returns, s.conn is connected.
@@ -339,12 +453,14 @@ func (s *simulation) down(how ending) {
 		return
 	}
 	s.tick()
+	s.history.disturb(fault{})
 	midway := p.dead.Load()
 	if how != stopped {
 		s.node.crash(p, how)
 	}
 	s.disconnect()
 	crashed := p.dead.Load()
+	s.node.releaseDisk()
 	running := s.conditions()
 	how = s.node.stop()
 	s.trace.printf("(ended by %s)", how)
@@ -355,6 +471,7 @@ func (s *simulation) down(how ending) {
 	}
 	time.Sleep(time.Millisecond)
 	s.tick()
+	s.history.disturb(s.faultOf(how))
 	s.ended(how, s.conditions())
 
 	if err := p.fatal.Load(); err != nil && !s.syncFails {
@@ -373,6 +490,19 @@ func (s *simulation) down(how ending) {
 	}
 }
 
+// faultOf returns what the end of all processes may have done to the applications.
+func (s *simulation) faultOf(how ending) fault {
+	f := fault{crash: how != stopped}
+	if how != powerCut {
+		return f
+	}
+	f.undoesAfter = latest(s.synced.before, always)
+	if !s.node.cfg.SyncFlushed() {
+		f.losesAfter = f.undoesAfter
+	}
+	return f
+}
+
 // noticeCrash cleans up after a process that has ended within a step.
 func (s *simulation) noticeCrash() {
 	if s.cluster != nil {
@@ -380,12 +510,6 @@ func (s *simulation) noticeCrash() {
 	} else if p := s.node.process; p != nil && p.dead.Load() {
 		s.down(killed)
 	}
-}
-
-// settle returns when the broker has done all that it can do without time passing.
-func (s *simulation) settle() {
-	synctest.Wait()
-	s.tick()
 }
 
 // trace is the record of a run: the steps, and the broker's log.
@@ -402,7 +526,7 @@ type trace struct {
 func (t *trace) printf(format string, args ...any) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fmt.Fprintf(t.out, "%9.3f %s\n", time.Since(t.began).Seconds(), fmt.Sprintf(format, args...))
+	fmt.Fprintf(t.out, "%11.6f %s\n", time.Since(t.began).Seconds(), fmt.Sprintf(format, args...))
 }
 
 // bugWord does not match within the random name of a history.

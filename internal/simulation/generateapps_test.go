@@ -1,0 +1,245 @@
+package simulation
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// stepsPerAppSeed is low, because most of these steps start many requests.
+const stepsPerAppSeed = 90
+
+// cast is what a seed with applications has named so far.
+type cast struct {
+	liveTopics, groups, producers, consumers []string
+	groupOf                                  map[string]string // by consumer
+	messageKinds                             string
+}
+
+// appWorkload is what applications do. Each choice is followed by a pause; see generator.overlap.
+var appWorkload = []choice{
+	{20, 0, (*generator).produce},
+	{6, 0, (*generator).join},
+	{3, 0, func(g *generator) {
+		g.add("leave client=%s how=%s", g.among(g.consumers), g.oneOf("close close kill vanish"))
+	}},
+	{6, 0, (*generator).breakConnections},
+	{3, 0, func(g *generator) {
+		g.produce()
+		g.add("rewind group=%s gap=20ms delete=%s", g.among(g.groups), g.maybe(5))
+	}},
+	{4, 0, func(g *generator) { g.changeTopic("recreate") }},
+	{1, 0, func(g *generator) { g.changeTopic("resize") }},
+	{2, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("4s 12s 12s 35s")) }},
+	{2, 0, (*generator).set},
+}
+
+// appFaults are those after which the model can still insist on nearly every message.
+var appFaults = []choice{
+	{2, 0, func(g *generator) { g.addAll("stop", "downtime for="+g.oneOf("1ms 1s 8s")) }},
+	{3, 0, func(g *generator) { g.addAll("kill", "downtime for="+g.oneOf("1ms 1s 8s")) }},
+	{4, 0, func(g *generator) { g.add("powercut") }},
+	{3, 0, func(g *generator) { g.add("arm how=%s after=%d", g.oneOf("kill powercut"), 1+g.IntN(1+g.IntN(120))) }},
+	{2, 0, (*generator).hang},
+	{2, 0, (*generator).failIO},
+	{2, 0, (*generator).throttle},
+	{1, 0, func(g *generator) { g.add("failsync") }},
+	{1, tier, func(g *generator) {
+		g.addAll("tier fault="+g.oneOf("down hanging lossy"), "wait for=3s", "tier fault=none")
+	}},
+	{1, 0, func(g *generator) { g.addAll("clock by=65m", "wait for=3s") }},
+}
+
+// appClusterFaults takes the place of appFaults in a cluster.
+var appClusterFaults = []choice{
+	{4, 0, func(g *generator) { g.outage("kill node=%s", "start") }},
+	{2, 0, func(g *generator) { g.outage("powercut node=%s", "start") }},
+	{2, 0, func(g *generator) { g.outage("stop node=%s", "start") }},
+	{2, 0, func(g *generator) { g.outage("wipe node=%s", "start") }},
+	{3, 0, func(g *generator) { g.outage("isolate node=%s", "heal reset="+g.maybe(2)) }},
+	{2, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
+	{2, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
+	{2, 0, (*generator).partition},
+	{4, 0, func(g *generator) { g.addAll("elect node="+g.oneOf("slave other"), "rejoin") }},
+	{2, 0, func(g *generator) { g.outage("drainnode node=%s", "drainnode undo=yes") }},
+	{2, 0, (*generator).blackout},
+	{1, 0, (*generator).throttle},
+}
+
+// generateApps writes the script of a seed whose work is done by applications that overlap.
+func generateApps(seed uint64, cluster bool) script {
+	g := &generator{Rand: rand.New(rand.NewPCG(seed, 5)), cluster: cluster}
+	g.groupOf = map[string]string{}
+	names := g.chooseFeatures()
+	kind, faults := "broker", appFaults
+	if cluster {
+		kind, faults = "cluster", appClusterFaults
+	}
+	if g.IntN(4) == 0 && !g.features.has(tier) {
+		names = append(names, "acl")
+	}
+	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
+	g.add("%s seed=%d features=%s %s %s transactionCheckMax=1000 enablePropertyFilter=true peregrine.eventLoops=%d "+
+		"peregrine.controlWorkers=4 channelExpiredTimeout=120000 defaultInvisibleTimeMills=%s", kind, seed, strings.Join(names, ","),
+		g.timing(), strings.Join(settings, " "), 2+g.IntN(3), g.oneOf("10000 60000"))
+	g.openAll()
+
+	g.workload = g.weighted(appWorkload, 6)
+	g.faults = g.weighted(faults, 2)
+	faultOneIn := []int{5, 12, 30, 1000}[g.IntN(4)]
+	for len(g.steps) < stepsPerAppSeed {
+		if g.IntN(faultOneIn) == 0 {
+			g.overlap((*generator).produce)
+			g.depth++
+			g.faults[g.IntN(len(g.faults))].write(g)
+			g.depth--
+		}
+		g.overlap((*generator).work)
+	}
+	return g.steps
+}
+
+// overlap writes a step and a pause, which is often shorter than the work that the step starts.
+func (g *generator) overlap(write func(*generator)) {
+	write(g)
+	g.add("wait for=%dus", 250*(1+g.IntN([]int{20, 200, 2000, 12000}[g.IntN(4)])))
+}
+
+func (g *generator) among(names []string) string { return names[g.IntN(len(names))] }
+
+// openAll creates the topics and groups, and starts a member of each group.
+func (g *generator) openAll() {
+	g.messageKinds = "plain,plain,plain"
+	for kind, f := range map[string]feature{"delay": delays, "timer": timers, "half": transactions} {
+		if g.features.has(f) {
+			g.messageKinds += "," + kind
+		}
+	}
+	g.messageKinds = strings.Join(slices.Sorted(strings.SplitSeq(g.messageKinds, ",")), ",")
+
+	// The last topic is the one that comes and goes.
+	g.liveTopics = []string{"X", "Y", "Z"}[g.IntN(2):]
+	isLite := g.features.has(liteTopics|grpcCalls) && g.IntN(2) == 0
+	for _, name := range g.liveTopics {
+		lite, idempotent := "", ""
+		if isLite && name == "Y" {
+			lite = "yes"
+		}
+		if g.features.has(idempotence) {
+			idempotent = g.maybe(2)
+		}
+		g.add("topic name=%s queues=%d lite=%s idempotent=%s", name, 1+g.IntN(3), lite, idempotent)
+	}
+	for i := range 2 + g.IntN(2) {
+		g.openGroup(fmt.Sprint("g", i), g.among(g.liveTopics[:len(g.liveTopics)-1]), isLite)
+	}
+	if g.IntN(2) == 0 {
+		g.groups = append(g.groups, "gz")
+		g.add("group name=gz topic=Z kind=%s invisible=2s", g.oneOf("pop popfifo"))
+	}
+	g.add("wait for=1s")
+	for range 2 * len(g.groups) {
+		g.join()
+	}
+	g.add("wait for=4s")
+}
+
+func (g *generator) openGroup(name, topic string, hasLiteTopic bool) {
+	kinds := slices.DeleteFunc(slices.Sorted(maps.Keys(groupKinds)), func(kind string) bool {
+		return groupKinds[kind].lite || groupKinds[kind].grpc && !g.features.has(grpcCalls)
+	})
+	kind := g.among(kinds)
+	if hasLiteTopic && topic == "Y" && g.IntN(3) > 0 {
+		kind = "lite"
+	}
+	g.groups = append(g.groups, name)
+	g.add("group name=%s topic=%s kind=%s filter=%s invisible=%s retries=%s", name, topic, kind, g.oneOf("0 0 0 tag sql"),
+		g.oneOf("2s 10s 20s"), g.oneOf("0 1 2"))
+}
+
+func (g *generator) produce() {
+	g.produceTo(g.among(g.liveTopics[:len(g.liveTopics)-1]), 1+g.IntN(1+g.IntN(80)))
+}
+
+func (g *generator) produceTo(topic string, count int) {
+	client := g.oneOf("p0 p1 p2")
+	if !slices.Contains(g.producers, client) {
+		g.producers = append(g.producers, client)
+	}
+	g.add("produce client=%s topic=%s count=%d depth=%d gap=%s size=%s kinds=%s fail=%s grpc=%s", client, topic, count,
+		1+g.IntN(1+g.IntN(24)), g.oneOf("0 1ms 1ms 10ms 100ms"), g.oneOf("20 20 200 1200"), g.oneOf("plain "+g.messageKinds),
+		g.oneOf("0 0 10 40"), g.grpc())
+}
+
+// join starts a new consumer, or one that has left under its old id.
+func (g *generator) join() {
+	client := fmt.Sprint("c", len(g.consumers))
+	if len(g.consumers) >= 3*len(g.groups) {
+		client = g.among(g.consumers)
+	} else {
+		g.groupOf[client] = g.groups[len(g.consumers)%len(g.groups)]
+		g.consumers = append(g.consumers, client)
+	}
+	g.add("join client=%s group=%s work=%s slow=%s", client, g.groupOf[client], g.oneOf("0 0 1ms 20ms 200ms"), g.oneOf("0 0 0 25s 70s"))
+}
+
+func (g *generator) breakConnections() {
+	g.produce()
+	g.add("break client=%s ours=%s theirs=%s repeat=%d gap=%s", g.among(slices.Concat(g.consumers, g.consumers, g.producers)),
+		g.oneOf("0 0 5ms 300ms 5s"), g.oneOf("0 0 0 2s 5m"), 1+g.IntN(1+g.IntN(4)), g.oneOf("5ms 50ms 2s"))
+}
+
+// changeTopic lets an administrator change the last topic again and again while it gets sends.
+func (g *generator) changeTopic(how string) {
+	g.produceTo("Z", 40+g.IntN(160))
+	g.add("%s topic=Z repeat=%d gap=%s keep=%s", how, 1+g.IntN(12), g.oneOf("2ms 20ms"), g.oneOf("0 0 0 2s"))
+	g.produceTo("Z", 40+g.IntN(160))
+}
+
+// hang stops a lone broker's disk. The machine may be switched off before that ends.
+func (g *generator) hang() {
+	lasts := g.oneOf("300ms 4s 12s")
+	g.add("hang for=%s", lasts)
+	g.overlap((*generator).work)
+	if g.IntN(2) == 0 {
+		g.add("%s", g.oneOf("kill powercut powercut"))
+	}
+	g.add("wait for=%s", lasts)
+}
+
+// failIO lets reads and writes of one kind of file fail, and then restarts the broker.
+func (g *generator) failIO() {
+	files := "commitlog/* consumequeue/*/*/* index/* config/* checkpoint peregrine.* peregrine.timers/* peregrine.tier/*"
+	g.add("failio path=%s after=%d fatal=yes", g.oneOf(files), g.IntN(12))
+	g.overlap((*generator).work)
+	g.addAll("wait for="+g.oneOf("1s 6s 12s"), g.oneOf("stop kill powercut"))
+}
+
+// throttle sets a quota while consumers have a backlog, some of which they fail.
+func (g *generator) throttle() {
+	g.add("throttle what=%s rate=%s", g.oneOf("produce produce consume"), g.oneOf("2 20"))
+	g.overlap((*generator).work)
+	g.addAll("wait for="+g.oneOf("1s 6s"), "throttle")
+}
+
+func (g *generator) blackout() {
+	g.addAll("blackout", "wait for="+g.oneOf("1ms 3s"), "start", "rejoin")
+	g.afterStart()
+}
+
+// timing returns the arguments of the first step that say what takes time, and what is shrunk.
+func (g *generator) timing() string {
+	var kinds []string
+	for _, kind := range slices.Sorted(maps.Keys(paces)) {
+		if g.IntN(3) > 0 {
+			kinds = append(kinds, kind)
+		}
+	}
+	skew := ""
+	if g.cluster {
+		skew = g.oneOf("0 0 300ms 900ms")
+	}
+	return fmt.Sprintf("latency=%s yield=%s shrink=%s skew=%s", strings.Join(kinds, ","), g.oneOf("0 10 50 200"), g.maybe(2), skew)
+}

@@ -1,0 +1,384 @@
+package simulation
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"peregrine/internal/loop"
+)
+
+const (
+	// pollTime is how long consumers let the broker hold a pull or a pop.
+	pollTime = 10 * time.Second
+	// returnMax is the documented time within which a push consumer's lost messages return.
+	returnMax = 100 * time.Second
+	// lockTrust is how long the official clients rely on a queue lock after it was granted.
+	lockTrust = 30 * time.Second
+)
+
+// groupKind says how a group consumes.
+type groupKind struct {
+	pops    bool // it does not pull
+	ordered bool
+	grpc    bool
+	renews  bool // the broker keeps a message invisible for as long as its consumer has it
+	lite    bool
+}
+
+var groupKinds = map[string]groupKind{
+	"pull":       {},
+	"orderly":    {ordered: true},
+	"pop":        {pops: true},
+	"popfifo":    {pops: true, ordered: true},
+	"simple":     {pops: true, grpc: true},
+	"simplefifo": {pops: true, grpc: true, ordered: true},
+	"push":       {pops: true, grpc: true, renews: true},
+	"pushfifo":   {pops: true, grpc: true, renews: true, ordered: true},
+	"lite":       {pops: true, grpc: true, renews: true, ordered: true, lite: true},
+}
+
+// liveGroup is a consumer group of the applications. It consumes one topic.
+type liveGroup struct {
+	*history
+	groupKind
+	name      string
+	topic     *liveTopic
+	filter    string // "", or how it selects the tag t0: "tag" or "sql"
+	invisible time.Duration
+	retries   int // before a message becomes a dead letter
+
+	created    time.Time // zero until members may consume
+	consumed   map[*liveMessage]*consumption
+	resets     []*reset
+	wasDeleted bool
+	locks      map[int]trustedLock // by queue
+	// A member may have lost a response at doubtAt, or the broker may have given messages to a
+	// member that is gone, up to doubtUntil.
+	doubtAt, doubtUntil time.Time
+}
+
+// reset is an administrator's request to consume everything again.
+type reset struct {
+	interval
+	binding bool // every message must come again
+}
+
+// trustedLock is a queue lock as its holder sees it.
+type trustedLock struct {
+	holder *app
+	until  time.Time
+}
+
+// consumption is what a group has done with a message.
+type consumption struct {
+	attempts  []*attempt
+	failures  int
+	processed time.Time // when the last attempt that succeeded was received
+	dead      bool      // it was seen in the dead letter queue, or was sent there
+}
+
+// attempt is one delivery of a message to a member.
+type attempt struct {
+	message *liveMessage
+	member  *app
+	record  record
+	request interval // that has brought it, or that has last changed its invisible time
+
+	// These are for pops. The message stays invisible at least until hidden, and at most until
+	// returns. While the broker renews it, hidden is only what a disconnected member is left.
+	hidden, returns time.Time
+	renewed         bool
+	ack             interval // zero unless it has certainly ended the delivery
+	released        bool     // a request may have ended the delivery
+	mayRepeat       bool     // it follows a message of its batch that was not acknowledged
+	popHandle
+}
+
+// consumer is the part of an application that consumes.
+type consumer struct {
+	group          *liveGroup
+	work           time.Duration // the most that a message takes
+	slow           time.Duration // what one in slowOneIn takes instead
+	leaving        bool
+	membersChanged loop.Signal
+	pullers        map[topicQueue]*puller
+	working        []*attempt // the popped messages that it has
+}
+
+func (g *liveGroup) of(m *liveMessage) *consumption {
+	if g.consumed[m] == nil {
+		g.consumed[m] = new(consumption)
+	}
+	return g.consumed[m]
+}
+
+func (g *liveGroup) selects(m *liveMessage) bool { return g.filter == "" || m.tag == "t0" }
+
+// doubt enters that the broker may give messages to a member that does not get them, from now on
+// for a time.
+func (g *liveGroup) doubt(lasts time.Duration) {
+	g.doubtAt = time.Now()
+	g.doubtUntil = latest(g.doubtUntil, time.Now().Add(lasts))
+}
+
+// hadDoubtSince reports whether a delivery may have got lost after a moment.
+func (g *liveGroup) hadDoubtSince(moment time.Time) bool {
+	return !g.doubtUntil.Before(moment) || !g.calmSince().Before(moment)
+}
+
+// isOwed reports whether the group must yet process m, or move it to its dead letter queue.
+func (g *liveGroup) isOwed(m *liveMessage) bool {
+	if !g.insists(m) || !g.selects(m) || g.lite && !m.send.began.After(g.created) {
+		return false
+	}
+	c := g.of(m)
+	return !c.dead && (c.processed.IsZero() || c.processed.Before(g.lastReset()))
+}
+
+// lastReset returns the moment since which every message must have come again, or the zero time.
+func (g *liveGroup) lastReset() time.Time {
+	for _, r := range slices.Backward(g.resets) {
+		// The broker tells a group that pulls of a reset only once.
+		if r.binding && (g.pops || !g.hadDoubtSince(r.began)) {
+			return r.began
+		}
+	}
+	return time.Time{}
+}
+
+// resetsSince returns how many resets may have taken effect after a moment.
+func (g *liveGroup) resetsSince(moment time.Time) (n int) {
+	for _, r := range g.resets {
+		if !r.endedBefore(moment) {
+			n++
+		}
+	}
+	return n
+}
+
+// deliver checks a record that a member has got, and enters it.
+func (a *app) deliver(next *attempt) *attempt {
+	g := a.group
+	r := next.record
+	m := a.read(g.topic, r, next.request, a.id)
+	next.message = m
+	next.member = a
+	a.printf("%s gets %s at %d, retry %v", a.id, m.id, r.offset, next.isRetry)
+	if !g.selects(m) {
+		a.failf("filtered message", "%s gets %v, which has the tag %s", a.id, m, m.tag)
+	}
+	if !next.isRetry && !g.lite {
+		a.place(m, r.queue, r.offset)
+	}
+	if g.pops && m.isTracked() && !a.mayMove(m) {
+		g.checkInvisible(next)
+	}
+	g.of(m).attempts = append(g.of(m).attempts, next)
+	a.counts["deliveries"]++
+	return next
+}
+
+// checkInvisible fails if a message is popped although it is acknowledged, or another consumer has
+// it. Each reset allows that once.
+func (g *liveGroup) checkInvisible(next *attempt) {
+	m := next.message
+	wasRetried := next.isRetry
+	var binding []*attempt
+	for _, earlier := range g.of(m).attempts {
+		wasRetried = wasRetried || earlier.isRetry
+		if g.binds(earlier, next) {
+			binding = append(binding, earlier)
+		}
+	}
+	switch {
+	case len(binding) <= g.resetsSince(m.send.began):
+	case wasRetried && g.wasDeleted: // its retry topic has outlived its offsets
+	case wasRetried && g.faultSince(m.send.began, isCrash):
+		g.counts[retriedTwice.name]++
+	default:
+		last := binding[len(binding)-1]
+		g.failf("repeated delivery", "%s gets %v, which %s has got %v ago; acknowledged: %v; resets: %d", next.member.id, m,
+			last.member.id, time.Since(last.request.ended), !last.ack.ended.IsZero(), g.resetsSince(m.send.began))
+	}
+}
+
+// binds reports whether an earlier delivery rules out the next one.
+func (g *liveGroup) binds(earlier, next *attempt) bool {
+	// The SDKs repeat a receive with its attempt id, and then get the same messages.
+	sameAttempt := earlier.attemptID != "" && earlier.attemptID == next.attemptID
+	// Responses can overtake each other, so next may be the older one, and have ended already.
+	overtaken := next.request.began.Before(earlier.request.ended) && !g.isHidden(next)
+	switch {
+	case earlier.mayRepeat || sameAttempt || overtaken || g.mayBeUndone(earlier.request):
+		return false
+	case g.lite && g.forgets(earlier):
+		return false
+	case !earlier.ack.ended.IsZero():
+		return !g.mayBeUndone(earlier.ack)
+	}
+	return !earlier.released && g.isHidden(earlier)
+}
+
+// forgets reports whether a fault may have undone the delivery of a lite message. The broker saves
+// only the offset before which a group has acknowledged all of a lite topic.
+func (g *liveGroup) forgets(d *attempt) bool {
+	const saveTime = 2 * time.Second
+	saved := interval{d.request.began, d.ack.ended.Add(saveTime)}
+	return g.faultSince(saved.began, func(f *fault) bool {
+		return d.ack.ended.IsZero() || f.crash && !saved.endedBefore(f.began) || g.mayBeUndone(saved)
+	})
+}
+
+// isHidden reports whether the broker must still keep a delivered message from other consumers.
+func (g *liveGroup) isHidden(d *attempt) bool {
+	if !d.renewed {
+		return time.Now().Before(d.hidden)
+	}
+	return d.member.runs() && !d.member.leaving && d.member.keeps(d)
+}
+
+// checkOrder fails if an ordered group is about to process m before an earlier message.
+func (g *liveGroup) checkOrder(m *liveMessage) {
+	if !g.ordered || !m.isTracked() || m.offset < 0 || g.mayMove(m) {
+		return
+	}
+	for _, earlier := range g.topic.messages {
+		precedes := g.sharesOrder(earlier, m) && earlier.offset >= 0 && earlier.offset < m.offset && !g.mayMove(earlier)
+		if precedes && g.isOwed(earlier) && g.of(earlier).processed.IsZero() && g.of(earlier).failures == 0 && !g.mayBeDead(earlier) {
+			g.failf("skipped message", "%s gets %v, but has not processed %v", g.name, m, earlier)
+		}
+	}
+}
+
+func (g *liveGroup) sharesOrder(a, b *liveMessage) bool {
+	if g.lite {
+		return a.lite == b.lite
+	}
+	return a.queue == b.queue
+}
+
+// mayBeDead reports whether the broker may have made a dead letter of m by itself.
+func (g *liveGroup) mayBeDead(m *liveMessage) bool {
+	return g.grpc && g.retries < poison && (len(g.of(m).attempts) > g.retries || g.hadDoubtSince(m.send.began))
+}
+
+// foundDead enters a message of the dead letter queue. Each of its attempts must have failed, or
+// have been in doubt.
+func (g *liveGroup) foundDead(m *liveMessage) {
+	c := g.of(m)
+	if c.dead {
+		return
+	}
+	c.dead = true
+	g.printf("%s is a dead letter of %s", m.id, g.name)
+	g.counts["dead letters"]++
+	failed := 0
+	for _, d := range c.attempts {
+		if d.ack.ended.IsZero() && !d.returned {
+			failed++
+		}
+	}
+	if failed <= g.retries && !g.hadDoubtSince(m.send.began) && m.isTracked() {
+		g.failf("needless dead letter", "%v is a dead letter of %s after %d failures and with %d retries", m, g.name, failed, g.retries)
+	}
+}
+
+// process runs the application's listener, and reports whether that has succeeded.
+func (a *app) process(d *attempt) bool {
+	const slowOneIn = 25
+	g := a.group
+	g.checkOrder(d.message)
+	takes := a.upTo(a.work)
+	if a.slow > 0 && a.random.IntN(slowOneIn) == 0 {
+		takes = a.slow
+		a.slow = 0 // once, or a run would take hours
+	}
+	if !a.sleep(takes) {
+		return false
+	}
+	c := g.of(d.message)
+	a.progress = time.Now()
+	failures := d.message.failures
+	if g.retries >= poison {
+		failures = min(failures, 2)
+	}
+	if c.failures < failures {
+		c.failures++
+		return false
+	}
+	c.processed = latest(c.processed, d.request.ended)
+	return true
+}
+
+// grant enters a queue lock that a member has just been told of.
+func (a *app) grant(queue int) {
+	g := a.group
+	if last := g.locks[queue]; time.Now().Before(last.until) && last.holder.id != a.id {
+		a.failf("second lock", "%s gets the lock of queue %d, which %s trusts for another %v", a.id, queue, last.holder.id,
+			time.Until(last.until))
+	}
+	g.locks[queue] = trustedLock{a, time.Now().Add(lockTrust)}
+}
+
+func (a *app) trusts(queue int) bool {
+	lock := a.group.locks[queue]
+	return lock.holder == a && time.Now().Before(lock.until)
+}
+
+func (a *app) distrust(queue int) {
+	if a.group.locks[queue].holder == a {
+		delete(a.group.locks, queue)
+	}
+}
+
+// join starts a consumer in a group. It takes up to work for a message, and once as long as slow.
+func (h *history) join(st step) {
+	g := h.groups[livePrefix+st.text("group")]
+	if g == nil || h.app(st) != nil {
+		return
+	}
+	a := h.newApp(livePrefix + st.text("client"))
+	if g.grpc { // the ids of those SDKs include the time at which the process has started
+		a.id += fmt.Sprint("@", time.Since(h.s.trace.began).Microseconds())
+	}
+	a.consumer = consumer{group: g, work: st.duration("work"), slow: st.duration("slow"), membersChanged: loop.NewSignal()}
+	a.spawn(func() {
+		for g.created.IsZero() && a.sleep(10*time.Millisecond) {
+		}
+		if g.pops {
+			a.startPopping()
+		} else {
+			a.startPulling()
+		}
+	})
+}
+
+// leave ends a consumer. how is close, kill, or vanish for a machine that loses power.
+func (h *history) leave(st step) {
+	a := h.app(st)
+	if a == nil || a.group == nil {
+		return
+	}
+	switch cmp.Or(st.text("how"), "close") {
+	case "close":
+		a.task(a.close)
+		return
+	case "vanish":
+		a.breakConnections(0, 5*time.Minute) // when TCP gives up
+	}
+	a.group.doubt(0)
+	a.terminate()
+}
+
+// close ends a consumer as its library does.
+func (a *app) close() {
+	a.leaving = true
+	if a.group.pops {
+		a.stopPopping()
+	} else {
+		a.stopPulling()
+	}
+	a.terminate()
+}

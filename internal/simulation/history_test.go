@@ -1,0 +1,291 @@
+package simulation
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+)
+
+// recoveryTime is how long after the end of a fault requests may still fail or be late.
+const recoveryTime = 3 * time.Second
+
+// history is the model for the applications, which run beside the script and beside each other. It
+// has the start and the end of each request, and its rules accept any order of those that overlap.
+//
+// A goroutine of an application holds mu except while it waits, so it sees no other one's work
+// half done.
+type history struct {
+	*surroundings
+	s      *simulation // applications use only what never changes: fail, records and the trace
+	addrs  []string    // the IP addresses of the nodes
+	signer signer
+	// behind and ahead are the most by which the clock of a node differs from that of the clients.
+	behind, ahead time.Duration
+	running       sync.WaitGroup
+
+	mu       sync.Mutex
+	topics   map[string]*liveTopic
+	groups   map[string]*liveGroup
+	apps     map[string]*app
+	messages map[string]*liveMessage
+	faults   []*fault // oldest first; only the last can be in progress
+	tasks    int      // producers and administrators that have work left
+	progress time.Time
+	stepped  time.Time      // when the clock was last set
+	sending  chan struct{}  // closed when the next send begins; nil if no one waits for that
+	counts   map[string]int // for the outcome
+}
+
+// interval is the time of a request or a fault. ended is zero while it lasts.
+type interval struct{ began, ended time.Time }
+
+// endedBefore reports whether i has certainly taken effect, if at all, before a moment. Events of
+// the same instant have no order.
+func (i interval) endedBefore(moment time.Time) bool {
+	return !i.ended.IsZero() && i.ended.Before(moment)
+}
+
+// fault is a time during which the brokers need not serve.
+type fault struct {
+	interval
+	crash bool // a process may have ended in the middle of its work
+	// Sends that were acknowledged after losesAfter may be gone, and so may the pops and acks after
+	// undoesAfter. Each is zero if nothing is.
+	losesAfter, undoesAfter time.Time
+}
+
+// always is before all events of a run.
+var always = time.Unix(1, 0)
+
+// disturb begins a fault or extends the present one. Call it before anything can fail.
+func (h *history) disturb(f fault) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.isDisturbed() {
+		h.faults = append(h.faults, &fault{interval: interval{began: time.Now()}})
+	}
+	present := h.faults[len(h.faults)-1]
+	present.crash = present.crash || f.crash
+	present.losesAfter = earliestSet(present.losesAfter, f.losesAfter)
+	present.undoesAfter = earliestSet(present.undoesAfter, f.undoesAfter)
+}
+
+// stepClock precedes a step of the clock. Retention may then take whatever the applications have
+// sent, and all invisible times end.
+func (h *history) stepClock() {
+	h.disturb(fault{losesAfter: always, undoesAfter: always})
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.stepped = time.Now()
+}
+
+func earliestSet(a, b time.Time) time.Time {
+	if a.IsZero() || b.IsZero() {
+		return latest(a, b)
+	}
+	return earliest(a, b)
+}
+
+func (h *history) endFault() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.isDisturbed() {
+		h.faults[len(h.faults)-1].ended = time.Now()
+	}
+}
+
+func (h *history) isDisturbed() bool {
+	return len(h.faults) > 0 && h.faults[len(h.faults)-1].ended.IsZero()
+}
+
+// calmSince returns the moment from which the brokers have owed full service. It may be ahead.
+func (h *history) calmSince() time.Time {
+	switch {
+	case len(h.faults) == 0:
+		return always
+	case h.isDisturbed():
+		return time.Now().Add(recoveryTime)
+	}
+	return h.faults[len(h.faults)-1].ended.Add(recoveryTime)
+}
+
+// faultSince reports whether a fault of some kind was in progress at a moment, or has come later.
+func (h *history) faultSince(moment time.Time, is func(*fault) bool) bool {
+	return slices.ContainsFunc(h.faults, func(f *fault) bool { return !f.endedBefore(moment) && is(f) })
+}
+
+func isCrash(f *fault) bool { return f.crash }
+
+func losesSends(f *fault) bool { return !f.losesAfter.IsZero() }
+
+// mayBeLost reports whether a fault may have taken the record that a request has appended.
+func (h *history) mayBeLost(request interval) bool {
+	return h.faultSince(request.began, func(f *fault) bool { return losesSends(f) && !request.endedBefore(f.losesAfter) })
+}
+
+// mayBeUndone is the same for a pop or an ack.
+func (h *history) mayBeUndone(request interval) bool {
+	// After a hole in the log, groups resume at their saved offsets.
+	hasHole := h.s.trace.sawCorruption()
+	return h.faultSince(request.began, func(f *fault) bool {
+		return !f.undoesAfter.IsZero() && (hasHole || !request.endedBefore(f.undoesAfter))
+	})
+}
+
+func (h *history) wall() wall { return wall(time.Now().Add(time.Duration(h.skew.Load())).UnixMilli()) }
+
+// momentOf returns when the clock of the clients shows a time, unless it is set before that.
+func (h *history) momentOf(w wall) time.Time {
+	return time.UnixMilli(int64(w)).Add(-time.Duration(h.skew.Load()))
+}
+
+func (h *history) failf(kind, format string, args ...any) { h.s.fail(kind, format, args...) }
+
+func (h *history) printf(format string, args ...any) { h.s.trace.printf("  "+format, args...) }
+
+// liveTopic is a topic of the applications. The script's own client leaves it alone.
+type liveTopic struct {
+	name       string
+	queues     int
+	attributes string
+	lite       bool
+	idempotent bool
+
+	lives    []*life // one for each creation
+	messages []*liveMessage
+	// changing means that an administrator deletes or shrinks it, so requests may be rejected.
+	changing bool
+	busy     bool // an administrator is at work on it
+}
+
+// life is a topic from its creation to its deletion.
+type life struct {
+	creation, deletion interval
+	byOffset           map[[2]int64]*liveMessage // by queue and offset
+}
+
+func (t *liveTopic) lastLife() *life { return t.lives[len(t.lives)-1] }
+
+// liveMessage is a message of an application.
+type liveMessage struct {
+	id, tag, lite string
+	body          []byte
+	topic         *liveTopic
+	queue         int
+	kind          string // plain, delay, timer or half
+	failures      int    // how often each group fails to process it
+
+	send  interval
+	acked bool
+	never string // why it must not be read
+	life  *life  // nil unless it is known to have gone to that one
+	// unsure means that a request which cancels it may have taken effect.
+	unsure bool
+
+	due     wall      // of a timer
+	commits bool      // the verdict on a half message
+	decided bool      // the producer has reached that verdict
+	ending  interval  // of the acknowledged request that has committed or recalled it
+	release time.Time // it is in its queue from then on; zero if that is not known
+
+	offset int64 // -1 until it is known
+}
+
+func (m *liveMessage) String() string {
+	return fmt.Sprintf("%s %s of %s/%d (offset %d)", m.kind, m.id, m.topic.name, m.queue, m.offset)
+}
+
+// isTracked reports whether m can only be in the topic that now has its name.
+func (m *liveMessage) isTracked() bool {
+	return m.life == m.topic.lastLife() && m.life.deletion.began.IsZero()
+}
+
+// insists reports whether m must be in its queue, now or when it is due.
+func (h *history) insists(m *liveMessage) bool {
+	return m.acked && m.never == "" && !m.unsure && m.isTracked() && !h.mayBeLost(m.send)
+}
+
+// read checks a record that a request has returned from t, or from a retry topic for t.
+func (h *history) read(t *liveTopic, r record, request interval, reader string) *liveMessage {
+	m := h.messages[r.id]
+	if m == nil || m.topic != t {
+		h.failf("foreign message", "%s gets %q from %s, to which it was not sent", reader, r.id, t.name)
+	}
+	recallUndone := m.kind == "timer" && m.acked && h.mayBeLost(m.ending)
+	switch {
+	case m.never != "" && !recallUndone:
+		h.failf("forbidden message", "%s gets %v, although %s", reader, m, m.never)
+	case m.wasDeletedBefore(request.began):
+		h.failf("deleted message", "%s gets %v at offset %d, which was sent to a deleted topic", reader, m, r.offset)
+	case h.isEarly(m):
+		h.failf("early message", "%s gets %v before it is due or committed", reader, m)
+	case !bytes.Equal(r.body, m.body) || r.tag != m.tag:
+		h.failf("changed message", "%s gets %v with tag %q and body %q", reader, m, r.tag, r.body)
+	}
+	return m
+}
+
+// wasDeletedBefore reports whether the topic that m went to was gone at a moment. A send that
+// overlaps a deletion belongs to the old topic, provided that it was answered before the next
+// creation began.
+func (m *liveMessage) wasDeletedBefore(moment time.Time) bool {
+	lives := m.topic.lives
+	for i, l := range lives {
+		beforeSuccessor := i == len(lives)-1 || m.send.endedBefore(lives[i+1].creation.began)
+		if m.acked && beforeSuccessor && l.deletion.endedBefore(moment) {
+			return true
+		}
+	}
+	return false
+}
+
+func (h *history) isEarly(m *liveMessage) bool {
+	switch m.kind {
+	case "timer", "delay":
+		// A delay may be counted from one node's clock, and ended by that of another.
+		return h.wall().add(h.ahead+h.behind) < m.due
+	case "half":
+		return !m.decided
+	}
+	return false
+}
+
+// place enters the offset that a send was given, or at which m was read from its own queue.
+func (h *history) place(m *liveMessage, queue int, offset int64) {
+	if !m.isTracked() {
+		return
+	}
+	at := [2]int64{int64(queue), offset}
+	other := m.life.byOffset[at]
+	switch {
+	case queue != m.queue:
+		h.failf("moved message", "%v is in queue %d", m, queue)
+	case m.offset >= 0 && m.offset != offset && !h.mayMove(m):
+		h.failf("repeated message", "%v is also at offset %d", m, offset)
+	case other != nil && other != m && !h.mayMove(other):
+		h.failf("reused offset", "%v gets offset %d, which %v has", m, offset, other)
+	}
+	m.offset = offset
+	m.life.byOffset[at] = m
+}
+
+// mayMove reports whether a fault may have taken m from its queue, or have made it enter again.
+func (h *history) mayMove(m *liveMessage) bool {
+	if m.kind == "plain" && m.acked && !m.topic.idempotent {
+		return h.mayBeLost(m.send)
+	}
+	copyIsCorrupt := h.s.trace.sawCorruption() && m.kind != "plain" && h.faultSince(m.send.began, isCrash)
+	return copyIsCorrupt || h.faultSince(m.send.began, losesSends)
+}
+
+// checkSendOrder fails if a send has got a lower offset than one that was answered before it began.
+func (h *history) checkSendOrder(m *liveMessage) {
+	for _, earlier := range m.topic.messages {
+		precedes := earlier.queue == m.queue && earlier.kind == "plain" && earlier.send.endedBefore(m.send.began)
+		if precedes && earlier.offset > m.offset && m.isTracked() && h.insists(earlier) {
+			h.failf("overtaken send", "%v was sent after %v", m, earlier)
+		}
+	}
+}

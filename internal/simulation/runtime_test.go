@@ -1,0 +1,31 @@
+//go:build simulation
+
+package simulation
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"testing/cryptotest"
+)
+
+// changedRuntime says that the test was built with the changes of package overlay.
+const changedRuntime = true
+
+// garbageSetting leaves the collections to collectGarbage.
+const garbageSetting = "GOGC=off"
+
+// seedRuntime makes the seed decide all that Go leaves to chance. Call it before the bubble begins.
+func seedRuntime(t *testing.T, seed uint64) {
+	cryptotest.SetGlobalRandom(t, seed)
+	runtime.SeedSimulation(seed)
+}
+
+// onLock calls f whenever a goroutine of the bubble is about to take a lock.
+func onLock(f func(caller uintptr)) {
+	sync.BeforeLock = func(caller uintptr) {
+		if runtime.Simulated() {
+			f(caller)
+		}
+	}
+}

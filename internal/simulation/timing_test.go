@@ -1,0 +1,169 @@
+package simulation
+
+import (
+	"time"
+)
+
+// These are the only waits that the broker chooses between a send and its delivery.
+const (
+	// dispatchPause follows a burst of records (paceInterval in package dispatch).
+	dispatchPause = 200 * time.Microsecond
+	// confirmPause is how long a master may wait to tell a slave what is confirmed.
+	confirmPause = 2 * time.Millisecond
+	// lightPause is the rest of the follower that builds the queues of lite topics.
+	lightPause = 2 * time.Millisecond
+	// clockTick is the resolution of due times and invisible times.
+	clockTick = time.Millisecond
+)
+
+// checkPoll is called when a pull or a pop has returned, and before its messages are entered. It
+// fails if the request was held although a message was ready for it. readyAt returns since when
+// one was, or the zero time.
+func (a *app) checkPoll(poll reply, readyAt func(*liveMessage) time.Time) {
+	g := a.group
+	connected := poll.began.After(a.connectedSince())
+	if poll.code == noResponse || !connected || !g.topic.lastLife().creation.endedBefore(poll.began) {
+		return
+	}
+	for _, m := range g.topic.messages {
+		if m.release.IsZero() || !g.selects(m) || m.release.After(poll.ended) {
+			continue
+		}
+		ready := readyAt(m)
+		if ready.IsZero() || !a.insists(m) || !m.ending.ended.IsZero() && a.mayBeLost(m.ending) {
+			continue
+		}
+		from := latest(ready, poll.began, a.calmSince())
+		if needsAlarm(m, ready) {
+			from = latest(from, a.stepped.Add(alarmMax))
+		}
+		if from.After(poll.ended) {
+			continue
+		}
+		a.counts["deliveries checked for their time"]++
+		if late := a.latency.idle(from, poll.ended); late > a.tolerance(m, ready) {
+			a.failf("late message", "%s waits with code %d for another %v of idle time, although %v is ready since %.6f", a.id, poll.code,
+				late, m, ready.Sub(a.s.trace.began).Seconds())
+		}
+	}
+}
+
+// alarmMax is how long an alarm that was set before a step of the clock may keep its old time.
+const alarmMax = time.Minute
+
+// needsAlarm reports whether m has become ready by the passing of time, and not by a request.
+func needsAlarm(m *liveMessage, ready time.Time) bool {
+	return m.kind == "timer" || m.kind == "delay" || ready.After(m.release)
+}
+
+// tolerance returns the idle time that may pass between the moment at which m is ready and its
+// delivery.
+func (a *app) tolerance(m *liveMessage, ready time.Time) time.Duration {
+	tolerance := dispatchPause
+	if len(a.addrs) > 1 {
+		tolerance += confirmPause
+	}
+	if a.group.lite {
+		tolerance += lightPause
+	}
+	if needsAlarm(m, ready) {
+		// A goroutine that is held up between reading the clock and setting its alarm is that late.
+		// A timer also waits for the dispatch of a recall that may be in the log.
+		tolerance += clockTick + a.latency.longest("stall") + dispatchPause
+	}
+	return tolerance
+}
+
+// readyToPull returns since when a pull from an offset of a queue has had m to return.
+func readyToPull(queue int, from int64) func(*liveMessage) time.Time {
+	return func(m *liveMessage) time.Time {
+		// A message whose offset no one has seen is not among those that the group has passed.
+		if m.queue != queue || m.offset >= 0 && m.offset < from {
+			return time.Time{}
+		}
+		return m.release
+	}
+}
+
+// readyToPop is the same for a pop of one queue, or of all if that is negative.
+func (g *liveGroup) readyToPop(queue int) func(*liveMessage) time.Time {
+	return func(m *liveMessage) time.Time {
+		if queue >= 0 && m.queue != queue || !g.isOwed(m) {
+			return time.Time{}
+		}
+		ready := g.visibleAt(m)
+		if !g.ordered || ready.IsZero() {
+			return ready
+		}
+		return g.unblockedAt(m, ready)
+	}
+}
+
+// visibleAt returns the moment by which the broker must offer m to the group again, or the zero
+// time if it need not.
+func (g *liveGroup) visibleAt(m *liveMessage) time.Time {
+	c := g.of(m)
+	if g.mayBeDead(m) || !c.processed.IsZero() {
+		return time.Time{}
+	}
+	ready := m.release
+	for _, r := range g.resets {
+		if r.ended.IsZero() {
+			return time.Time{}
+		}
+		ready = latest(ready, r.ended)
+	}
+	for _, d := range c.attempts {
+		returns := g.returnOf(d)
+		if returns.IsZero() {
+			return returns
+		}
+		ready = latest(ready, returns)
+	}
+	if g.hadDoubtSince(m.send.began) {
+		ready = g.afterDoubt(ready)
+	}
+	return ready
+}
+
+// returnOf returns when a delivery has ended at the latest, or the zero time while its member may
+// keep it.
+func (g *liveGroup) returnOf(d *attempt) time.Time {
+	if d.renewed && !d.member.runs() {
+		return g.afterDoubt(d.request.ended)
+	}
+	return d.returns
+}
+
+// afterDoubt returns when a message is back that was ready at a moment, and may have gone to a
+// member that never got it.
+func (g *liveGroup) afterDoubt(ready time.Time) time.Time {
+	if g.renews {
+		return latest(ready, g.doubtAt, g.calmSince()).Add(returnMax)
+	}
+	return latest(ready, g.doubtUntil, g.calmSince()).Add(g.invisible + g.ahead + g.behind + time.Second)
+}
+
+// unblockedAt returns since when no other delivery has kept an ordered group from getting m.
+func (g *liveGroup) unblockedAt(m *liveMessage, ready time.Time) time.Time {
+	for _, other := range g.topic.messages {
+		if !g.sharesOrder(other, m) && !other.topic.changing {
+			continue
+		}
+		for _, d := range g.of(other).attempts {
+			ended := g.returnOf(d)
+			if !d.ack.ended.IsZero() && !d.mayRepeat {
+				ended = d.ack.ended
+			}
+			if ended.IsZero() {
+				return ended
+			}
+			ready = latest(ready, ended)
+		}
+	}
+	// A delivery that got lost blocks the messages that are sent after it too.
+	if !g.doubtAt.IsZero() || len(g.faults) > 0 {
+		ready = latest(ready, g.afterDoubt(always))
+	}
+	return ready
+}
