@@ -63,6 +63,10 @@ func (b *Broker) activateLite() error {
 
 // firstLiteRecord returns the offset of a record before which none belongs to a lite topic.
 func (b *Broker) firstLiteRecord(parents []string) message.PhyOffset {
+	// A replica that has yet to get a snapshot does not know the parents from before its log.
+	if b.cfg.StartsAsSlave() && b.state.History() == "" {
+		return 0
+	}
 	first := b.engine.Dispatched()
 	if !b.state.Leads() { // the log may have further parents, with their messages
 		first = min(first, b.state.Position())
