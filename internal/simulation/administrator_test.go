@@ -118,7 +118,10 @@ func (h *history) recreate(st step) {
 
 // resize lets a topic take sends in fewer or more of its queues, like recreate.
 func (h *history) resize(st step) {
-	h.changeTopic(st, func(a *app, t *liveTopic) { a.configureTopic(t, 1+a.random.IntN(t.queues)) })
+	h.changeTopic(st, func(a *app, t *liveTopic) {
+		t.resized = true
+		a.configureTopic(t, 1+a.random.IntN(t.queues))
+	})
 }
 
 // openGroup creates a group for a topic. It takes name, topic, kind, filter, invisible and retries.

@@ -157,6 +157,7 @@ type liveTopic struct {
 	messages []*liveMessage
 	// changing means that an administrator deletes or shrinks it, so requests may be rejected.
 	changing bool
+	resized  bool // a send may have gone to another queue than it has named
 	busy     bool // an administrator is at work on it
 }
 
@@ -256,6 +257,9 @@ func (h *history) isEarly(m *liveMessage) bool {
 func (h *history) place(m *liveMessage, queue int, offset int64) {
 	if !m.isTracked() {
 		return
+	}
+	if m.topic.resized && m.offset < 0 {
+		m.queue = queue
 	}
 	at := [2]int64{int64(queue), offset}
 	other := m.life.byOffset[at]

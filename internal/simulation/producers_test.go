@@ -185,7 +185,7 @@ func (a *app) sendOverRemoting(m *liveMessage) (result sendResult, r reply) {
 	if err != nil {
 		a.failf("bad response", "message id %q: %v", response.MsgID, err)
 	}
-	if m.topic.changing { // the broker moves a send from a queue that no longer takes any
+	if m.topic.resized && m.kind == "plain" { // the broker moves a send from a queue that no longer takes any
 		m.queue = int(response.QueueID)
 	}
 	return sendResult{response.QueueOffset, int64(position), *cmp.Or(response.RecallHandle, new(""))}, r
@@ -202,13 +202,13 @@ func (a *app) sendOverGRPC(m *liveMessage) (result sendResult, r reply) {
 	case "half":
 		system.MessageType = pb.MessageType_TRANSACTION
 	}
-	if m.topic.changing && m.topic.queues > 1 {
-		m.life = nil // its queue depends on their number, and the response does not name it
-	}
 	request := &pb.SendMessageRequest{Messages: []*pb.Message{{Topic: named(m.topic.name), SystemProperties: system, Body: m.body}}}
 	response, r := rpc(a, requestTimeout, func(ctx context.Context, c stub) (*pb.SendMessageResponse, error) {
 		return c.SendMessage(ctx, request)
 	})
+	if m.topic.resized && m.kind == "plain" {
+		m.life = nil // the response does not name the queue that its offset is of
+	}
 	if !r.ok() {
 		return result, r
 	}

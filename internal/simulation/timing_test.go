@@ -147,7 +147,7 @@ func (g *liveGroup) afterDoubt(ready time.Time) time.Time {
 // unblockedAt returns since when no other delivery has kept an ordered group from getting m.
 func (g *liveGroup) unblockedAt(m *liveMessage, ready time.Time) time.Time {
 	for _, other := range g.topic.messages {
-		if !g.sharesOrder(other, m) && !other.topic.changing {
+		if !g.sharesOrder(other, m) && !other.topic.resized {
 			continue
 		}
 		for _, d := range g.of(other).attempts {
