@@ -109,6 +109,12 @@
 // time, recalls and verdicts use the protocol that their message came with, and checks are answered
 // over Remoting. The model is the same for both.
 //
+// # Exercises
+//
+// Many requests have one right answer only while nothing fails: invalid sends, SQL92 filters, lite
+// subscriptions, routes, replies, listings. The step exercise makes a series of them on a topic of
+// its own, if there is no fault at that point of the run, and compares each answer exactly.
+//
 // # The model
 //
 // For each message of the script's own client, the model says one of three things:
@@ -146,5 +152,6 @@
 //	app_test.go, generateapps_test.go  the connections of an application; seeds with applications
 //	producers_, pullers_, poppers_, administrator_test.go   what applications do
 //	history_, groups_, timing_, leftovers_test.go   the promises that they check
+//	exercise*_test.go                  requests with one right answer, between the faults
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

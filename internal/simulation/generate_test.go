@@ -61,6 +61,9 @@ var workload = []choice{
 	{10, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("5ms 300ms 1s 2s 2s 4s 12s")) }},
 	{4, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("30s 70s")) }},
 	{3, 0, func(g *generator) { g.add("audit pick=%d", g.pick()) }},
+	{2, 0, func(g *generator) { g.exercise("sql sends retries reply timers") }},
+	{1, liteTopics, func(g *generator) { g.exercise("lite") }},
+	{1, grpcCalls, func(g *generator) { g.exercise("grpc") }},
 }
 
 // changes is what administrators do, apart from the changes of the topics that have messages.
@@ -207,6 +210,9 @@ func (g *generator) settings() (list []string) {
 		{"peregrine.tierIntervalMs", "1000 5000 15000"},
 		{"peregrine.tierCompression", "none none none zstd"},
 		{"peregrine.reputShards", "1 3"},
+		{"enablePropertyFilter", "true true false"},
+		{"minLiteTTl", "30000 900000"},
+		{"remotingListenPort", "0 8080 8080"},
 	} {
 		list = append(list, s[0]+"="+g.oneOf(s[1]))
 	}

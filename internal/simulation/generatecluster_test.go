@@ -16,6 +16,7 @@ var clusterWorkload = []choice{
 	{3, 0, (*generator).misdirect},
 	{3, 0, func(g *generator) { g.add("stay node=%s", g.oneOf("master slave other")) }},
 	{2, 0, func(g *generator) { g.add("stay") }},
+	{3, 0, func(g *generator) { g.exercise("proxy proxy controller") }},
 	{2, 0, func(g *generator) { g.add("alter topic=%s grow=%s reserve=%d", g.topic(), g.maybe(2), g.reserve()) }},
 }
 

@@ -97,6 +97,7 @@ func (s *simulation) reportViolation() {
 var steps = map[string]func(*simulation, step){
 	"send": (*simulation).send, "sendback": (*simulation).sendBack, "recall": (*simulation).recall,
 	"end": (*simulation).end, "producer": (*simulation).producer, "resend": (*simulation).resend,
+	"exercise": (*simulation).exercise,
 
 	"consume": (*simulation).consume, "pop": (*simulation).pop, "ack": (*simulation).ack, "hide": (*simulation).hide,
 	"consumelight": (*simulation).consumeLight, "consumelite": (*simulation).consumeLite, "audit": (*simulation).audit,
