@@ -122,3 +122,20 @@ func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 	c.mustCall(wire.RequestConsumerSendMsgBack, sendBackOf("G", int64(m.PhyOffset), 1), "")
 	testutil.Eventually(t, "the dead letter", func() bool { return b.store.Queue("%DLQ%G", 0).Max() == 1 })
 }
+
+// A consumer that lives through the power cut commits past the message afterwards.
+func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "store", "flushDiskType=SYNC_FLUSH")
+	c := dial(t, b.addr, wire.EncodingJSON)
+	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
+	disk.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Wait: func() { time.Sleep(200 * time.Millisecond) }})
+	c.mustCall(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 10), "")
+	afterCut := disk.PowerCut(nil)
+	b.stop()
+	b = startBroker(t, afterCut, "store")
+	if retries := b.store.Queue(message.ScheduleTopic, 9).Next(); retries != 1 {
+		t.Errorf("%d retries after the power cut", retries)
+	}
+}

@@ -38,8 +38,8 @@ var (
 
 // sendBack serves CONSUMER_SEND_MSG_BACK (36; AbstractSendMessageProcessor.consumerSendMsgBack). A
 // message that a consumer failed to process is stored again, in the group's retry topic after a
-// delay or in its dead letter queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for
-// a sync.
+// delay or in its dead letter queue. Like Apache RocketMQ it sets WAIT=false, but its response
+// waits for all that a send waits for.
 func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) wire.Reply {
 	// Other clients send the message to another broker if this one is read-only.
 	isReadOnly := int32(s.Config.Get().BrokerPermission)&topics.PermWrite == 0
@@ -78,11 +78,11 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		return rejection.Reply()
 	}
 
-	// After the response the consumer moves on, so a failover that lost the retry would lose the
-	// message. Apache RocketMQ never waits here.
+	// After the response the consumer moves on, so a failover or a power cut that lost the retry
+	// would lose the message. Apache RocketMQ never waits here.
 	cfg := s.Config.Get()
 	replicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0
-	err := s.Produce.Send(&m, replicated)
+	err := s.Produce.Send(&m, replicated || cfg.SyncFlushed())
 	if errors.Is(m.Err, store.ErrQueueGone) {
 		return success(nil, nil) // as if it had come just before the deletion of its topic
 	} else if err != nil {
