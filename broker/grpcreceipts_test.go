@@ -19,9 +19,9 @@ func renewedReceive(topic string) *pb.ReceiveMessageRequest {
 }
 
 // receive reads the whole response of a receive, and answers no ping.
-func (c *frameClient) receive(id uint32, r *pb.ReceiveMessageRequest) {
+func (c *frameClient) receive(id uint32, r *pb.ReceiveMessageRequest, metadata ...string) {
 	c.t.Helper()
-	c.open(id, pb.MessagingService_ReceiveMessage_FullMethodName)
+	c.open(id, pb.MessagingService_ReceiveMessage_FullMethodName, metadata...)
 	c.request(id, true, r)
 	c.outcome(id)
 }
@@ -101,6 +101,19 @@ func TestGRPCConfirmedMessageOutlastsItsConnection(t *testing.T) {
 		c.receive(5, r)
 		c.conn.Close()
 		same.expectIDs(r, "lost#1")
+	})
+}
+
+// That SDK may never repeat an ack that was lost with the connection.
+func TestGRPCConfirmedMessageOfTheRustSDKEndsWithItsConnection(t *testing.T) {
+	onEachNode(t, func(t *testing.T, _, node *grpcBroker) {
+		other, r := node.dial("other"), renewedReceive("T")
+		other.send(newMessage("T", "a"))
+		c := node.dialFrames(t, framesWindow)
+		c.receive(1, r, "x-mq-language", "RUST")
+		c.answerPing()
+		c.conn.Close()
+		other.expectIDs(r, "a#1")
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/frontend"
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 // A response that has been written can still be lost: the connection breaks or falls silent, or the
@@ -46,6 +47,8 @@ type receipts struct {
 	pinging bool // a ping is unanswered
 	pinged  int  // how many of the list precede it
 	closed  bool
+
+	dropsAcks *session // the last recipient on this connection for which mayDropAcks holds, or nil
 }
 
 // awaitReceipt follows a response that has been written completely. handles is borrowed.
@@ -61,6 +64,9 @@ func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
 	switch {
 	case number != 0:
 		c.conn.receipts.add(added, handles)
+		if r.autoRenew && c.session.mayDropAcks() {
+			c.conn.receipts.dropsAcks = c.session
+		}
 	case r.autoRenew: // such a connection may close after each call, so the loop keeps the receipt
 		c.session.proxied.Store(true)
 		c.conn.loop.unprovable.add(added, handles)
@@ -199,7 +205,18 @@ func (rs *receipts) close() {
 		}
 		return true
 	})
+	if rs.dropsAcks != nil {
+		rs.dropsAcks.doubt(duration(rs.server.Config.Get().RenewMaxTimeMillis))
+	}
 }
+
+// mayDropAcks reports whether the client may never repeat an ack that has failed. Its confirmed
+// deliveries then end with their connection too, as in Apache RocketMQ. The Rust SDK repeats only
+// its oldest failed request, and does so for ever if that has a stale handle (AckEntryProcessor).
+// With its FIFO accelerator it repeats none.
+//
+// hot: 0 allocs.
+func (c *session) mayDropAcks() bool { return c.client.Language == wire.LanguageRust }
 
 func (rs *receipts) giveBack(r *receipt, handles []pop.Handle, why pop.Cause) {
 	// A client that has chosen the invisible time may close its connection and acknowledge later.

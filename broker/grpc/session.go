@@ -126,7 +126,7 @@ func (s *Server) enter(c *call) *session {
 	if dropped != nil {
 		dropped.end(pop.Declined)
 	}
-	if isNew {
+	if isNew && !found.mayDropAcks() {
 		found.adopt()
 	}
 	return found
