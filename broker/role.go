@@ -50,9 +50,11 @@ const masterID = 0
 var (
 	errSlave = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is not the master")
 	// Apache RocketMQ has the same code.
-	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: fewer than minInSyncReplicas keep up")
-	errNoLease     = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, "+ErrNoLease.Error())
-	errYielding    = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this master is handing over to a successor")
+	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: fewer than minInSyncReplicas keep up; "+
+		"start more, or set totalReplicas in a group of one or two")
+
+	errNoLease  = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, "+ErrNoLease.Error())
+	errYielding = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this master is handing over to a successor")
 )
 
 // role decides whether the broker serves as the master, and runs its side of replication.

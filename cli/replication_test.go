@@ -90,3 +90,12 @@ func TestHealthReportsAReplicaThatWouldKeepOneCopy(t *testing.T) {
 		return strings.Contains(fmt.Sprint(err), "copies broker-b: as the master, "+careless.addr)
 	})
 }
+
+func TestHealthReportsAMasterWithTooFewReplicasToStore(t *testing.T) {
+	s, _, startReplica := startController(t)
+	startReplica("totalReplicas=3")
+	testutil.Eventually(t, "the finding", func() bool {
+		_, err := s.command("health --max-disk 100")
+		return strings.Contains(fmt.Sprint(err), "1 replica in sync, so it rejects sends")
+	})
+}

@@ -111,7 +111,7 @@ func (h *health) check(ctx context.Context) []finding {
 	findings = append(findings, checkControllers(sets)...)
 	for _, set := range sets {
 		replicas, _ := each(set.members, func(s replicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
-		findings = append(findings, h.checkMaster(set))
+		findings = append(findings, h.checkMaster(ctx, set))
 		findings = append(findings, h.checkCopies(ctx, set)...)
 		findings = append(findings, replicas...)
 	}
@@ -162,7 +162,7 @@ func checkControllers(sets []*replicaSet) (findings []finding) {
 	return findings
 }
 
-func (h *health) checkMaster(set *replicaSet) finding {
+func (h *health) checkMaster(ctx context.Context, set *replicaSet) finding {
 	master := set.master()
 	if master == nil {
 		return findingOf("broker", set.name, "", errors.New("no master responds"))
@@ -171,8 +171,22 @@ func (h *health) checkMaster(set *replicaSet) finding {
 	if master.InSync < int32(h.inSyncMin) {
 		f.OK = false
 		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
+	} else if needed := h.inSyncNeeded(ctx, *master); master.InSync < needed {
+		f.OK = false
+		f.Detail += fmt.Sprintf(", so it rejects sends; minInSyncReplicas is %d, so start more replicas, "+
+			"or set totalReplicas in a group of one or two", needed)
 	}
 	return f
+}
+
+// inSyncNeeded returns the number of replicas in sync below which an elected master rejects sends.
+// It is 0 for another master, or if the settings cannot be read.
+func (h *health) inSyncNeeded(ctx context.Context, master replicaStatus) int32 {
+	settings, err := h.settings(ctx, master.server())
+	if err != nil || settings["enableControllerMode"] != "true" {
+		return 0
+	}
+	return int32(firstNumber(settings["minInSyncReplicas"]))
 }
 
 // checkCopies looks at the settings of all replicas, since each of them can be elected. A smaller
