@@ -26,7 +26,6 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		"brokerVersion":                   number(int64(wire.Version)),
 		"stateHistory":                    s.State.History(),
 		"peregrineTime":                   number(int64(s.Store.Now())),
-		"peregrineClocks":                 s.Store.Clocks().String(),
 		"brokerActive":                    strconv.FormatBool(s.Replication.IsMaster()),
 		"bootTimestamp":                   number(int64(s.Boot)),
 		"runtime":                         upTime(now - s.Boot),
@@ -59,6 +58,9 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 
 		"remainTransientStoreBufferNumbs": "2147483647", // the value for "no pool"
 		"EndTransactionQueueSize":         "0",
+	}
+	if clocks := s.Store.Clocks().String(); clocks != "" {
+		info["peregrineClocks"] = clocks
 	}
 	for _, pool := range []string{"send", "pull", "litePull", "query", "ack"} {
 		info[pool+"ThreadPoolQueueSize"] = "0"

@@ -191,6 +191,8 @@ func TestSentBackRecordsMatchApache(t *testing.T) {
 			t.Errorf("got  %q\nwant %q", one, other)
 		}
 	}
+	retries, _ := s.Topics.CreateRetryTopic(account.ID{}, "GRetry", 1, false, false)
+	deadLetters, _ := s.Topics.CreateDeadLetterTopic(account.ID{}, "GRetry")
 	scheduled, dead := 0, 0
 	for i := range order {
 		v := &order[i]
@@ -205,12 +207,12 @@ func TestSentBackRecordsMatchApache(t *testing.T) {
 			was := byPosition[phy]
 			level, _ := message.GetProperty(v.Properties, message.PropertyDelay)
 			n, _ := message.ParseInt32(level)
-			compare(s.retryOf(&was, []byte("%RETRY%GRetry"), 0, n), v)
+			compare(s.retryOf(&was, retries, 0, n), v)
 			scheduled++
 		case strings.HasPrefix(topic, "%DLQ%"):
 			for j := range order[:i] {
 				if string(order[j].Topic) == "%RETRY%GRetry" && bytes.Equal(order[j].Body, v.Body) {
-					compare(s.retryOf(&order[j], v.Topic, 0, 0), v)
+					compare(s.retryOf(&order[j], deadLetters, 0, 0), v)
 					dead++
 				}
 			}
