@@ -71,6 +71,8 @@ var (
 		"After a restart that transaction is checked again, and its commit can be repeated.")
 	retriedTwice = allow("retried twice", "storage.md",
 		"After step 3, message 5 is copied again and so is retried twice.")
+	resetAgain = allow("reset before a crash", "compatibility.md",
+		"A crash right after the group has first read from the new offset can send it there once more.")
 	orderedAgain = allow("ordered repeat", "compatibility.md",
 		"An ordered pop repeats from the first unacknowledged message, so it also repeats acknowledged ones after that.")
 	unreplicatedOffset = allow("unreplicated offset", "replication.md",

@@ -53,6 +53,8 @@ type liveGroup struct {
 	consumed   map[*liveMessage]*consumption
 	resets     []*reset
 	wasDeleted bool
+	// firstReads has the first delivery from each queue, and the first after each reset.
+	firstReads []*attempt
 	locks      map[int]trustedLock // by queue
 	// A member may have lost a response at doubtAt, or the broker may have given messages to a
 	// member that is gone, up to doubtUntil.
@@ -175,9 +177,29 @@ func (a *app) deliver(next *attempt) *attempt {
 	if g.pops && m.isTracked() && !a.mayMove(m) {
 		g.checkInvisible(next)
 	}
+	g.noteFirstRead(next)
 	g.of(m).attempts = append(g.of(m).attempts, next)
 	a.counts["deliveries"]++
 	return next
+}
+
+func (g *liveGroup) noteFirstRead(next *attempt) {
+	isEarlier := func(d *attempt) bool {
+		return d.record.queue == next.record.queue && g.resetsSince(d.request.began) == 0
+	}
+	if !next.isRetry && !slices.ContainsFunc(g.firstReads, isEarlier) {
+		g.firstReads = append(g.firstReads, next)
+	}
+}
+
+// mayResetAgain reports whether a crash may have come before the broker had logged that the group
+// has followed a reset in the queue of m. A gRPC group is reset when it is created.
+func (g *liveGroup) mayResetAgain(m *liveMessage) bool {
+	const logTime = 300 * time.Millisecond
+	return (g.grpc || len(g.resets) > 0) && slices.ContainsFunc(g.firstReads, func(d *attempt) bool {
+		comesRightAfter := func(f *fault) bool { return f.crash && f.began.Before(d.request.ended.Add(logTime)) }
+		return d.record.queue == m.queue && g.faultSince(d.request.began, comesRightAfter)
+	})
 }
 
 // checkInvisible fails if a message is popped although it is acknowledged, or another consumer has
@@ -194,9 +216,11 @@ func (g *liveGroup) checkInvisible(next *attempt) {
 	}
 	switch {
 	case len(binding) <= g.resetsSince(m.send.began):
+	case len(binding) == g.resetsSince(m.send.began)+1 && g.mayResetAgain(m):
+		g.allowed[resetAgain.name]++
 	case wasRetried && g.wasDeleted: // its retry topic has outlived its offsets
 	case wasRetried && g.faultSince(m.send.began, isCrash):
-		g.counts[retriedTwice.name]++
+		g.allowed[retriedTwice.name]++
 	default:
 		last := binding[len(binding)-1]
 		g.failf("repeated delivery", "%s gets %v, which %s has got %v ago; acknowledged: %v; resets: %d", next.member.id, m,

@@ -35,6 +35,7 @@ type history struct {
 	progress time.Time
 	stepped  time.Time      // when the clock was last set
 	sending  chan struct{}  // closed when the next send begins; nil if no one waits for that
+	allowed  map[string]int // repeats, by allowance
 	counts   map[string]int // for the outcome
 }
 

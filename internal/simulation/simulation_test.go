@@ -178,7 +178,8 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 
 func (s *simulation) newHistory() *history {
 	h := &history{surroundings: s.node.surroundings, s: s, signer: signer{s.credentials()}, topics: map[string]*liveTopic{},
-		groups: map[string]*liveGroup{}, apps: map[string]*app{}, messages: map[string]*liveMessage{}, counts: map[string]int{}}
+		groups: map[string]*liveGroup{}, apps: map[string]*app{}, messages: map[string]*liveMessage{}, counts: map[string]int{},
+		allowed: map[string]int{}}
 	for _, n := range s.nodes() {
 		h.addrs = append(h.addrs, n.ip)
 		h.ahead = max(h.ahead, n.clockOffset)
@@ -308,6 +309,9 @@ func (s *simulation) wasOn(name string) bool {
 
 func (s *simulation) countInsisted() {
 	maps.Copy(s.outcome.Counts, s.history.counts)
+	for name, n := range s.history.allowed {
+		s.outcome.Allowed[name] += n
+	}
 	for _, m := range s.messages {
 		if m.result == nil {
 			continue
