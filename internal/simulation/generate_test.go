@@ -197,6 +197,7 @@ func (g *generator) settings() (list []string) {
 		{"flushCommitLogThoroughInterval", "500 500 2000 10000 30000"},
 		{"flushConsumeQueueThoroughInterval", "1000 60000"},
 		{"flushConsumerOffsetInterval", "5000 5000 30000"},
+		{"flushDelayOffsetInterval", "10000 10000 60000"},
 		{"fileReservedTime", "1 1 1 72"},
 		{"deleteWhen", "04 " + everyHour + " " + everyHour},
 		{"cleanFileForciblyEnable", "true true false"},

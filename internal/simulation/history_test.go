@@ -186,7 +186,8 @@ type liveMessage struct {
 	// unsure means that a request which cancels it may have taken effect.
 	unsure bool
 
-	due     wall      // of a timer
+	due     wall      // of a timer or a delayed message
+	level   int       // of the latter
 	commits bool      // the verdict on a half message
 	decided bool      // the producer has reached that verdict
 	ending  interval  // of the acknowledged request that has committed or recalled it

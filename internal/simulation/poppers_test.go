@@ -142,6 +142,10 @@ func (a *app) handleInOrder(batch []*attempt) {
 			return
 		}
 		succeeded := a.process(d)
+		if !succeeded && g.lite && a.random.IntN(2) == 0 {
+			a.handleInOrder(a.suspend(batch[i:]))
+			return
+		}
 		// A push consumer of an ordered group retries by itself, and then gives up.
 		for tries := 0; !succeeded && g.ordered && g.renews && tries < g.retries && a.sleep(retryPause); tries++ {
 			succeeded = a.process(d)
@@ -153,10 +157,32 @@ func (a *app) handleInOrder(batch []*attempt) {
 		a.working = slices.DeleteFunc(a.working, func(other *attempt) bool { return other == d })
 		if g.ordered && d.ack.ended.IsZero() {
 			for _, later := range batch[i+1:] {
-				later.mayRepeat = later.mayRepeat || g.sharesOrder(d.message, later.message)
+				// The model may not know the queue of a message in a topic that has shrunk.
+				later.mayRepeat = later.mayRepeat || g.sharesOrder(d.message, later.message) || g.topic.resized
 			}
 		}
 	}
+}
+
+// suspend gives the first message of a batch back for a while, with the later ones of its lite
+// topic. It returns the others.
+func (a *app) suspend(batch []*attempt) (others []*attempt) {
+	pause := 10*time.Millisecond + a.upTo(2*time.Second).Truncate(time.Millisecond)
+	for _, d := range batch {
+		if d.message.lite != batch[0].message.lite {
+			others = append(others, d)
+			continue
+		}
+		// The rest of the batch may return with the first.
+		d.mayRepeat = d != batch[0]
+	}
+	for _, d := range batch {
+		if d.message.lite == batch[0].message.lite {
+			a.retryAfter(d, pause)
+			a.working = slices.DeleteFunc(a.working, func(other *attempt) bool { return other == d })
+		}
+	}
+	return others
 }
 
 // finish tells the broker how a delivery has ended.
@@ -372,7 +398,7 @@ func (a *app) changeInvisible(d *attempt, invisible time.Duration) reply {
 		return r
 	}
 	request := &pb.ChangeInvisibleDurationRequest{Group: named(a.group.name), Topic: named(a.group.topic.name), MessageId: d.message.id,
-		ReceiptHandle: d.receipt, InvisibleDuration: durationpb.New(invisible)}
+		ReceiptHandle: d.receipt, InvisibleDuration: durationpb.New(invisible), LiteTopic: d.liteTopic(), Suspend: new(a.group.lite)}
 	result, r := rpc(a, requestTimeout, func(ctx context.Context, c stub) (*pb.ChangeInvisibleDurationResponse, error) {
 		return c.ChangeInvisibleDuration(ctx, request)
 	})

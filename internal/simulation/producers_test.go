@@ -81,7 +81,8 @@ func (a *app) newMessage(t *liveTopic, st step) *liveMessage {
 	}
 	switch m.kind {
 	case "delay":
-		m.due = a.wall().add(delayLevels[0])
+		m.level = 1 + a.random.IntN(2)
+		m.due = a.wall().add(delayLevels[m.level-1])
 	case "timer":
 		m.due = a.wall().add(20*time.Millisecond + a.upTo(1500*time.Millisecond))
 	}
@@ -130,7 +131,7 @@ func (a *app) send(m *liveMessage) bool {
 		a.place(m, m.queue, result.offset)
 		a.checkSendOrder(m)
 	case "delay":
-		m.release = m.send.ended.Add(delayLevels[0] + a.ahead + a.behind)
+		m.release = m.send.ended.Add(delayLevels[m.level-1] + a.ahead + a.behind)
 	case "timer":
 		m.release = latest(m.send.ended, a.momentOf(m.due).Add(a.behind))
 		if result.recallHandle != "" && a.random.IntN(3) == 0 {
@@ -168,7 +169,7 @@ func (a *app) sendOverRemoting(m *liveMessage) (result sendResult, r reply) {
 		DefaultTopicQueueNums: 1, QueueID: int32(m.queue), BornTimestamp: int64(a.wall())}
 	switch m.kind {
 	case "delay":
-		pairs = append(pairs, message.PropertyDelay, "1")
+		pairs = append(pairs, message.PropertyDelay, strconv.Itoa(m.level))
 	case "timer":
 		pairs = append(pairs, message.PropertyTimerDeliverMs, strconv.FormatInt(int64(m.due), 10))
 	case "half":

@@ -68,8 +68,11 @@ func (a *app) tolerance(m *liveMessage, ready time.Time) time.Duration {
 	}
 	if needsAlarm(m, ready) {
 		// A goroutine that is held up between reading the clock and setting its alarm is that late.
-		// A timer also waits for the dispatch of a recall that may be in the log.
-		tolerance += clockTick + a.latency.longest("stall") + dispatchPause
+		tolerance += clockTick + a.latency.longest("stall")
+	}
+	// The record of such a timer would look like one of Apache RocketMQ, so it gets the next time.
+	if m.kind == "timer" && m.due%100 == 1 {
+		tolerance += clockTick
 	}
 	return tolerance
 }
