@@ -34,6 +34,8 @@ type fixture struct {
 	skew       atomic.Int64 // wall clock offset in ms
 	readQueues atomic.Int32
 	refusing   atomic.Bool
+	// unconfirmed makes it a replica that has no role yet.
+	unconfirmed atomic.Bool
 
 	deliveriesMu sync.Mutex
 	deliveries   []delivery // over all restarts
@@ -135,6 +137,9 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 }
 
 func (b *fixture) Durable(end message.PhyOffset) error {
+	if end > 0 && b.unconfirmed.Load() {
+		return engine.ErrSlaveTimeout
+	}
 	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
 }
 

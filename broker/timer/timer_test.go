@@ -528,3 +528,21 @@ func FuzzState(f *testing.F) {
 		})
 	})
 }
+
+// A replica can come back from a power cut with a log that ends before its master's checkpoint.
+func TestCheckpointMovesBackBeforeTheLogIsConfirmed(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "a", time.Hour, 1)
+		b.sleep(time.Second)
+		b.Stop()
+		b.slave.master.To = b.store.Wrote() + 1000
+		b.saves.markDirty()
+		b.restart(func() { b.unconfirmed.Store(true) })
+		if b.log.Count("saving timers failed") > 0 {
+			t.Error("the start has waited for a confirmation")
+		}
+		b.unconfirmed.Store(false)
+		b.sleep(time.Hour)
+		b.expect("a")
+	})
+}
