@@ -115,6 +115,17 @@
 // subscriptions, routes, replies, listings. The step exercise makes a series of them on a topic of
 // its own, if there is no fault at that point of the run, and compares each answer exactly.
 //
+// # Copies of the store
+//
+// Some damage loses a message for good, or keeps the broker from starting. So three steps stop a
+// lone broker and work on copies of its disk, and the run goes on with the untouched one:
+//
+//   - mistake makes each of the mistakes for which docs/operations.md says that the directory is
+//     refused. The start must fail and change nothing.
+//   - corrupt damages a record, a unit or a file. The copy must then serve what an intact copy
+//     does, apart from that record, also after a kill -9 or a repair.
+//   - migrate lets an empty slave follow the copy without a controller, and then promotes it.
+//
 // # The model
 //
 // For each message of the script's own client, the model says one of three things:
@@ -153,5 +164,6 @@
 //	producers_, pullers_, poppers_, administrator_test.go   what applications do
 //	history_, groups_, timing_, leftovers_test.go   the promises that they check
 //	exercise*_test.go                  requests with one right answer, between the faults
+//	copies_, corruption_, slave_test.go   copies of the store
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

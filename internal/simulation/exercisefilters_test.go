@@ -1,7 +1,11 @@
 package simulation
 
 import (
+	"fmt"
+	"math"
+	"slices"
 	"strings"
+	"time"
 
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -82,4 +86,42 @@ func (e *exercise) filters() {
 func (e *exercise) pullWhere(expression string, from int64) response {
 	return e.do(client.Pull(&wire.PullMessageHeader{ConsumerGroup: []byte(auditGroup), Topic: []byte(e.id), QueueOffset: from,
 		MaxMsgNums: 32, SysFlag: wire.PullSysFlagSubscription, Subscription: []byte(expression), ExpressionType: []byte("SQL92")}))
+}
+
+// queries looks messages up by one of their keys and by their tag, also within a span of time.
+func (e *exercise) queries() {
+	if !e.node.cfg.MessageIndexEnable || e.stepped {
+		return
+	}
+	e.openTopic(1, "")
+	e.put("a", "KEYS", "red round", "TAGS", "fruit")
+	e.put("b", "KEYS", "Aa red", "TAGS", "car")
+	e.sleep(3 * time.Second)
+	e.put("c", "KEYS", "BB red", "TAGS", "fruit") // Aa and BB have the same hash
+	list := e.holds(e.id, "a b c")
+	between := int64(list[2].stored.add(-time.Second))
+	for _, q := range []struct {
+		kind, key, want string
+		begin, end      int64
+	}{
+		{"K", "red", "a b c", 0, math.MaxInt64},
+		{"K", "Aa", "b", 0, math.MaxInt64},
+		{"K", "fruit", "", 0, math.MaxInt64},
+		{"K", "red", "c", between, math.MaxInt64},
+		{"K", "red", "a b", 0, between},
+		{"T", "fruit", "a c", 0, math.MaxInt64},
+		{"U", "b", "b", 0, math.MaxInt64},
+	} {
+		e.await(fmt.Sprintf("the result of the query %+v", q), q.want, func() any {
+			r := e.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: e.id, Key: q.key, IndexType: &q.kind, MaxNum: 32,
+				BeginTimestamp: q.begin, EndTimestamp: q.end}, nil)
+			if !r.ok() {
+				return ""
+			}
+			found := e.records(r.Body)
+			slices.SortFunc(found, func(a, b record) int { return strings.Compare(a.id, b.id) })
+			return idsOf(found)
+		})
+	}
+	e.closeTopic()
 }

@@ -61,7 +61,7 @@ var workload = []choice{
 	{10, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("5ms 300ms 1s 2s 2s 4s 12s")) }},
 	{4, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("30s 70s")) }},
 	{3, 0, func(g *generator) { g.add("audit pick=%d", g.pick()) }},
-	{2, 0, func(g *generator) { g.exercise("sql sends retries reply timers") }},
+	{2, 0, func(g *generator) { g.exercise("sql queries sends retries reply timers") }},
 	{1, liteTopics, func(g *generator) { g.exercise("lite") }},
 	{1, grpcCalls, func(g *generator) { g.exercise("grpc") }},
 }
@@ -89,6 +89,9 @@ var faults = []choice{
 		g.afterStart()
 	}},
 	{1, 0, func(g *generator) { g.add("%s", g.oneOf("stop kill powercut")); g.add("repair"); g.afterStart() }},
+	{1, 0, func(g *generator) { g.add("mistake") }},
+	{3, 0, (*generator).corrupt},
+	{2, compaction, (*generator).compactAndCopy},
 	{3, 0, (*generator).fillDisk},
 	{2, 0, func(g *generator) { g.add("clock by=%s", g.oneOf("3s 10m 65m 3h")) }},
 	{1, 0, func(g *generator) { g.add("clock by=-%s", g.oneOf("500ms 5s 10m 2h")) }},

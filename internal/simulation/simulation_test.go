@@ -113,6 +113,7 @@ var steps = map[string]func(*simulation, step){
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
 	"arm": (*simulation).arm, "switch": (*simulation).switchFeature, "lose": (*simulation).lose,
 	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore,
+	"mistake": (*simulation).mistake, "corrupt": (*simulation).corrupt, "migrate": (*simulation).migrate,
 }
 
 // clusterSteps are added to steps in a cluster, or replace them. It has none of the others that
