@@ -39,7 +39,7 @@ func (e *exercise) liteSubscriptions() {
 		e.openTopic(1, "+lite.topic.expiration=1")
 		e.await("the number of lite topics after their expiration", 0, func() any { return e.liteCount() })
 		e.put("v2", message.PropertyLiteTopic, "v")
-		e.ackLite(e.awaitLite("a", "v2"))
+		e.consumeLiteTopic("a", "v2")
 	}
 	e.closeTopic()
 }
@@ -52,26 +52,26 @@ func (e *exercise) startAndSuspend() {
 	start := variant(e.step, liteStart{"POLICY", 1, 0}, liteStart{"OFFSET", 2, 2}, liteStart{"TAIL_N", 1, 3}, liteStart{"TIMESTAMP", 1, 0})
 	e.hasCode("a subscription", e.subscribe("a", "PARTIAL_ADD", "u", &start), wire.ResponseSuccess)
 	owed := strings.Join(strings.Fields("u0 u1 u2 u3")[start.offset:], " ")
-	handles := e.awaitLite("a", owed)
+	handles := e.awaitLite("a")
 	progress := e.liteProgress(new("u")).LiteTopicOffsetWrapper
-	if progress == nil || progress.ConsumerOffset != start.offset || progress.PullOffset != 4 {
+	if progress == nil || progress.ConsumerOffset != start.offset || progress.PullOffset != start.offset+int64(len(handles)) {
 		e.fail("wrong answer", "a group that has popped u from offset %d has the progress %+v", start.offset, progress)
 	}
 
 	// A suspension brings the whole batch again, and outdates its handle.
-	suspension := changeOf(handles[0], time.Second)
+	suspension := changeOf(handles[0].ack, time.Second)
 	suspension.LiteTopic = "u"
 	suspension.Suspend = true
 	e.must(wire.RequestChangeMessageInvisibleTime, suspension, nil)
-	e.equal("the success of an ack with an old handle", e.call(wire.RequestAckMessage, &handles[0], nil).ok(), false)
-	e.ackLite(e.awaitLite("a", owed))
+	e.equal("the success of an ack with an old handle", e.call(wire.RequestAckMessage, &handles[0].ack, nil).ok(), false)
+	e.consumeLiteTopic("a", owed)
 	e.equal("the lag after the acks", e.liteProgress(nil).TotalLagCount, 0)
 }
 
 func (e *exercise) displace() {
 	e.hasCode("a subscription", e.subscribe("b", "PARTIAL_ADD", "u", nil), wire.ResponseSuccess)
 	e.equal("the messages of a displaced client", len(e.popLite("a")), 0)
-	e.ackLite(e.awaitLite("b", "u0 u1 u2 u3"))
+	e.consumeLiteTopic("b", "u0 u1 u2 u3")
 
 	// The periodic request of a client that has missed its displacement takes nothing back.
 	e.hasCode("a complete subscription", e.subscribe("a", "COMPLETE_ADD", "u v", nil), wire.ResponseSuccess)
@@ -89,7 +89,7 @@ func (e *exercise) resetLite() {
 	e.equal("the messages after a reset to the end", len(e.popLite("a")), 0)
 	e.must(wire.RequestInvokeBrokerToResetOffset, &wire.ResetOffsetRequestHeader{Topic: e.id, Group: e.id, Timestamp: 1}, nil)
 	e.must(wire.RequestTriggerLiteDispatch, &wire.TriggerLiteDispatchRequestHeader{Group: e.id}, nil)
-	e.ackLite(e.awaitLite("a", "v0 v1"))
+	e.consumeLiteTopic("a", "v0 v1")
 	e.equal("the lag after a reset to the start", e.liteProgress(nil).TotalLagCount, 4)
 }
 
@@ -149,22 +149,23 @@ type liteHandle struct {
 	ack wire.AckMessageRequestHeader
 }
 
-// awaitLite expects the next batch of a client to have these ids.
-func (e *exercise) awaitLite(clientID, want string) (acks []wire.AckMessageRequestHeader) {
-	var ids []string
-	e.await("whether client "+clientID+" gets "+want, true, func() any {
-		for _, h := range e.popLite(clientID) {
-			ids = append(ids, h.id)
-			acks = append(acks, h.ack)
-		}
-		return ids != nil
+// awaitLite returns the next batch of a client, which the broker may keep short.
+func (e *exercise) awaitLite(clientID string) (batch []liteHandle) {
+	e.await("whether client "+clientID+" gets a batch", true, func() any {
+		batch = e.popLite(clientID)
+		return batch != nil
 	})
-	e.equal("the batch of client "+clientID, strings.Join(ids, " "), want)
-	return acks
+	return batch
 }
 
-func (e *exercise) ackLite(acks []wire.AckMessageRequestHeader) {
-	for _, h := range acks {
-		e.must(wire.RequestAckMessage, &h, nil)
+// consumeLiteTopic expects the next messages of a client to have these ids, and acknowledges them.
+func (e *exercise) consumeLiteTopic(clientID, want string) {
+	var ids []string
+	for len(ids) < len(strings.Fields(want)) {
+		for _, h := range e.awaitLite(clientID) {
+			ids = append(ids, h.id)
+			e.must(wire.RequestAckMessage, &h.ack, nil)
+		}
 	}
+	e.equal("the messages of client "+clientID, strings.Join(ids, " "), want)
 }
