@@ -89,7 +89,7 @@ type BatchFile struct {
 	First, Last BatchUnit // zero without units
 }
 
-// LoadBatchFile finds the end of a file by binary search, assuming that it has no hole.
+// LoadBatchFile finds the end of a file by binary search, assuming holes of at most one unit.
 func LoadBatchFile(fsys sysio.FS, path string) (f BatchFile, err error) {
 	f.Path = path
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
@@ -102,7 +102,10 @@ func LoadBatchFile(fsys sysio.FS, path string) (f BatchFile, err error) {
 		return f, err
 	}
 	r := batchReader{file: file}
-	f.Units = r.search(size/BatchUnitBytes, func(u BatchUnit) bool { return !u.Valid() })
+	slots := size / BatchUnitBytes
+	isFree := func(i int64) bool { return i >= slots || !r.at(i).Valid() }
+	// One corrupt unit is not the end, or all later messages would be lost with it.
+	f.Units = int64(sort.Search(int(slots), func(i int) bool { return isFree(int64(i)) && isFree(int64(i)+1) }))
 	if f.Units > 0 {
 		f.First = r.at(0)
 		f.Last = r.at(f.Units - 1)
