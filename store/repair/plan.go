@@ -242,6 +242,9 @@ func (p *planner) parts(x *inspect.Corruption) (all []Range) {
 // fillRecord plans the filler for a single record. It returns false if the record's identity
 // contradicts its queue.
 func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
+	if disowned, err := p.unitContradicts(x); err != nil || disowned {
+		return false, err
+	}
 	fill := Fill{Phy: rng.Phy, Bytes: rng.Bytes}
 	if format.EntersQueue(x.SysFlag) {
 		_, fits, err := p.d.Neighbours(x.Topic, x.Queue, x.Offset, x.Phy)
@@ -264,6 +267,26 @@ func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
 	rng.Fills = []Fill{fill}
 	p.withinLimit(rng)
 	return true, nil
+}
+
+// unitContradicts reports whether the unit of a corrupt record is in another place than its header
+// claims. A property CRC also fails for a changed header, which may fit another queue.
+func (p *planner) unitContradicts(x *inspect.Corruption) (bool, error) {
+	if !x.PropertyCRC || x.Header {
+		return false, nil
+	}
+	lost, err := p.d.LostUnits(x.Phy, x.Phy+message.PhyOffset(x.Bytes), lostMax)
+	contradicts := false
+	for _, u := range lost {
+		if u.Phy != x.Phy || int64(u.Size) != x.Bytes {
+			continue
+		}
+		if u.Queue.Topic == x.Topic && u.Queue.ID == x.Queue && u.Offset == x.Offset {
+			return false, err
+		}
+		contradicts = true
+	}
+	return contradicts, err
 }
 
 // fillRange plans the fillers for a range of unknown content.
