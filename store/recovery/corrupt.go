@@ -50,6 +50,7 @@ func (r *recovery) confirmCorrupt(d *suspect) error {
 	}
 	q := r.queueOf(v)
 	if !r.trackOffset(q, v) {
+		r.revertTombstone(d.Phy) // its offset may be what is corrupt, and is no evidence of a deletion
 		return nil
 	}
 	if d.offset >= q.Max() {
