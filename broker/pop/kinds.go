@@ -70,6 +70,21 @@ func compactedAway(source *store.Queue) bool {
 	return source != nil && source.Compacted() != nil && !source.Gone()
 }
 
+// afterLastGap passes the offsets between the end of a compacted copy and the start of the log's
+// part of the queue, which have expired while compaction was off. If no message follows them, the
+// queue would seem to have work for ever, and a held pop would search without end.
+func afterLastGap(source *store.Queue, next message.QueueOffset) message.QueueOffset {
+	copied := source.Compacted()
+	if copied == nil || source.Tier() != nil {
+		return next
+	}
+	first := source.Min() // before the end of the copy, which retention may follow
+	if _, end := copied.Bounds(); next < end {
+		return next
+	}
+	return max(next, first)
+}
+
 // startsInMemory reports whether the first message that the queue has ever had is still recent
 // enough to be in the page cache. It asks for the unit in the log, because that of a compacted
 // queue may point elsewhere and would say nothing about the message's age.

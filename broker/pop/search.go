@@ -411,6 +411,8 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 	// If retention has overtaken the cursor, the next run starts at the new first message.
 	if cause := c.Err(); cause != nil && !errors.Is(cause, store.ErrOutOfRange) {
 		p.leave(cause)
+	} else {
+		next = afterLastGap(q.source, next)
 	}
 	p.res.Rest += int64(max(0, q.source.Max()-next))
 
