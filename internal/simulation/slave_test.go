@@ -56,7 +56,8 @@ func (s *simulation) migrate(st step) {
 	}
 	slave.configure(master.settings...)
 	slave.configure("bindAddress="+slaveIP, "brokerIP1="+slaveIP, "brokerRole=SLAVE", "brokerId=1", "namesrvAddr="+master.ip+namesrvPort)
-	stopSlave := slave.serveAlone(st.has("old"))
+	// Such a slave holds a mutex while it waits for the network, which would stop the stock clock.
+	stopSlave := slave.serveAlone(st.has("old") && changedRuntime)
 	slave.awaitLogOf(master)
 
 	// A new slave need not copy the old files of the log, but it needs all compacted messages.
