@@ -3,6 +3,7 @@ package netio
 import (
 	"context"
 	"net"
+	"slices"
 	"sync"
 
 	"peregrine/internal/loop"
@@ -16,12 +17,14 @@ type streamDriver struct {
 	readers sync.WaitGroup
 	mail    loop.Signal
 	tasks   chan func()
-	open    map[*stream]bool // used only on the loop
+	// open is used only on the loop. A map would make the order of the closes at a shutdown depend
+	// on addresses, which no seed of the simulation fixes.
+	open []*stream
 }
 
 func startStreamDriver(l *Loop) *streamDriver {
 	d := &streamDriver{
-		loop: l, running: loop.NewGroup(context.Background()), mail: loop.NewSignal(), tasks: make(chan func()), open: map[*stream]bool{},
+		loop: l, running: loop.NewGroup(context.Background()), mail: loop.NewSignal(), tasks: make(chan func()),
 	}
 	l.mail.mu.Lock()
 	l.mail.notifier = d
@@ -40,7 +43,7 @@ func (d *streamDriver) run(ctx context.Context) {
 		case <-d.mail:
 			d.loop.run()
 		case <-ctx.Done():
-			for s := range d.open {
+			for _, s := range slices.Clone(d.open) {
 				s.close(nil)
 			}
 			return
@@ -63,7 +66,7 @@ func (d *streamDriver) do(task func()) bool {
 func (d *streamDriver) enroll(conn net.Conn, c *Conn) bool {
 	s := &stream{driver: d, socket: conn, conn: c}
 	return d.do(func() {
-		d.open[s] = true
+		d.open = append(d.open, s)
 		d.loop.opened(c, s)
 		d.readers.Go(s.read)
 	})
@@ -102,10 +105,11 @@ func (s *stream) read() {
 
 // close runs on the loop, and does nothing the second time.
 func (s *stream) close(err error) {
-	if !s.driver.open[s] {
+	i := slices.Index(s.driver.open, s)
+	if i < 0 {
 		return
 	}
-	delete(s.driver.open, s)
+	s.driver.open = slices.Delete(s.driver.open, i, i+1)
 	_ = s.socket.Close()
 	s.driver.loop.srv.socketClosed(s.conn, err)
 }
