@@ -44,13 +44,15 @@ func TestChangedSettingsOutliveADemotion(t *testing.T) {
 // broker-b under that controller.
 func startController(t *testing.T) (s *testServer, addr string, startReplica func(settings ...string) *testServer) {
 	addr = "127.0.0.1:" + testutil.FreePort(t)
+	// The default is the port after the broker's, which is not reserved.
+	haPort := func() string { return "haListenPort=" + testutil.FreePort(t) }
 	patient := []string{"enableControllerMode=true", "controllerHeartBeatTimeoutMills=600000", "peregrine.graceMs=0"}
 	s = startServer(t, append(patient, "enableControllerInNamesrv=true", "controllerDLegerGroup=g", "controllerDLegerSelfId=n0",
-		"controllerDLegerPeers=n0-"+addr)...)
+		"controllerDLegerPeers=n0-"+addr, haPort())...)
 	s.printed(&s.log, `(serving as master)`)
 	return s, addr, func(settings ...string) *testServer {
 		own := []string{"brokerName=broker-b", "controllerAddr=" + addr, "namesrvAddr=" + s.nameServer, "peregrine.namesrvListen=off"}
-		replica := startServer(t, slices.Concat(patient, own, settings)...)
+		replica := startServer(t, slices.Concat(patient, own, []string{haPort()}, settings)...)
 		replica.printed(&replica.log, `(serving as master|becoming a slave)`)
 		return replica
 	}
