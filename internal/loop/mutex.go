@@ -11,9 +11,21 @@ type Mutex struct {
 }
 
 // Lock waits until m is free.
-func (m *Mutex) Lock() {
+func (m *Mutex) Lock() { m.slot() <- struct{}{} }
+
+// TryLock takes m if it is free, and reports whether it was.
+func (m *Mutex) TryLock() bool {
+	select {
+	case m.slot() <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (m *Mutex) slot() chan struct{} {
 	m.once.Do(func() { m.held = make(chan struct{}, 1) })
-	m.held <- struct{}{}
+	return m.held
 }
 
 // Unlock follows Lock.

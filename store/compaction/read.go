@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -51,8 +52,10 @@ type queueLog struct {
 	incomplete      atomic.Bool  // see Service.Incomplete
 	warned          atomic.Bool  // corruption has been logged, which happens once for each copy
 
-	writeMu     sync.Mutex // held to change the files; guards the fields below
-	replacement []segment  // the result of a pass, until it is in place
+	// writeMu is held to change the files, also while a slave waits for its master's copy. It
+	// guards the fields below.
+	writeMu     loop.Mutex
+	replacement []segment // the result of a pass, until it is in place
 	progress
 
 	// filesMu is held to read the files, and exclusively to change segments, which also takes

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"peregrine/internal/loop"
@@ -90,7 +89,7 @@ func (p Purpose) includes(name string) bool {
 type Dirs struct {
 	Paths []string // any may be missing
 	// Lock, if not nil, is held while the files are opened. Without it they are only appended to.
-	Lock *sync.Mutex
+	Lock *loop.Mutex
 	// Used, if not nil, is called under Lock. It returns the bytes in use of the files that are
 	// longer than that, by path.
 	Used func() map[string]int64

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -87,7 +87,7 @@ func contents(t testing.TB, disk sysio.FS, dir string) tree {
 }
 
 func masterSource(t testing.TB) Source {
-	copies := Dirs{Paths: []string{root + "/compaction/compactionCq/T/0", root + "/compaction/compactionLog/T/0"}, Lock: new(sync.Mutex)}
+	copies := Dirs{Paths: []string{root + "/compaction/compactionCq/T/0", root + "/compaction/compactionLog/T/0"}, Lock: new(loop.Mutex)}
 	return Source{FS: diskWith(t, masterState, masterOnly), Root: root, Copies: slices.Values([]Dirs{copies})}
 }
 
