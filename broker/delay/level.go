@@ -133,7 +133,7 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 		return 0, true
 	}
 
-	c := q.Cursor(l.next, l.next+unitsPerRead, l.units[:], store.Blocking)
+	c := q.Cursor(l.next, l.next+message.QueueOffset(batchMax), l.units[:], store.Blocking)
 	for c.Next() {
 		l.skipDeleted(c.Offset()) // the tier can have a gap
 		u := c.Unit()
