@@ -193,6 +193,10 @@ func (c *sender) write(ctx context.Context) error {
 		if len(buf) == 0 {
 			// A slave is not ready before a first packet, so that heartbeat is sent at once.
 			heartbeat := first || c.idle(ctx, timer)
+			// The connection is closed only under the master's lock, which a hanging disk can hold.
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
 			if !heartbeat {
 				continue
 			}
@@ -244,7 +248,7 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 			}
 		case <-timer.C:
 		case <-ctx.Done():
-			return true // the write fails
+			return false
 		}
 		news := bool(m.protocol()) && (m.Store.Confirmed() > c.sentConfirm || m.Epochs.Last().Number != c.sentEpoch)
 		if news || time.Since(began) >= interval {
