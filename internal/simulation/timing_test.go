@@ -30,7 +30,9 @@ func (a *app) checkPoll(poll reply, readyAt func(*liveMessage) time.Time) {
 			continue
 		}
 		ready := readyAt(m)
-		if ready.IsZero() || !a.insists(m) || !m.ending.ended.IsZero() && a.mayBeLost(m.ending) {
+		// A commit that a fault has undone takes effect only with the next check.
+		awaitsCheck := !m.ending.ended.IsZero() && a.mayBeUndone(m.ending)
+		if ready.IsZero() || !a.insists(m) || awaitsCheck {
 			continue
 		}
 		from := latest(ready, poll.began, a.calmSince())
