@@ -1,6 +1,7 @@
 package store
 
 import (
+	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
@@ -113,6 +114,36 @@ func TestStaleRecordsStayDead(t *testing.T) {
 	defer s.Close(false)
 	if s.Wrote() != end {
 		t.Errorf("the log ends at %d after another crash, it ended at %d", s.Wrote(), end)
+	}
+}
+
+// Records of one size make it possible that a corrupt position is that of another record. Such a
+// unit must not pass for one that Apache has shifted, or its own message would stay hidden.
+func TestUnitThatDuplicatesAnotherIsRebuilt(t *testing.T) {
+	const victim = 5
+	for _, target := range []int{0, victim - 1, victim + 1, 9} {
+		fsys := faultfs.New()
+		set := storetest.Settings("/s")
+		s := openTest(t, fsys, set)
+		var sent []Message
+		for range 10 {
+			sent = append(sent, send(t, s, s.Queue("T", 0), "same length"))
+		}
+		mustDispatch(t, s, 0)
+		closeTest(t, s, true)
+
+		position := binary.BigEndian.AppendUint64(nil, uint64(sent[target].PhyOffset))
+		writeRaw(t, fsys, "/s/consumequeue/T/0/"+format.FileName(0), victim*format.UnitBytes, position)
+		if err := fsys.Remove("/s/peregrine.state"); err != nil {
+			t.Fatal(err)
+		}
+		s = openTest(t, fsys, set)
+		mustDispatch(t, s, s.Recovery().RedispatchFrom)
+		units := unitsOf(t, s.Queue("T", 0))
+		if !slices.EqualFunc(units, sent, func(u Unit, m Message) bool { return u.Phy == m.PhyOffset }) {
+			t.Errorf("after unit %d has pointed to record %d, the units are %v", victim, target, units)
+		}
+		closeTest(t, s, true)
 	}
 }
 

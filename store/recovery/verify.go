@@ -80,7 +80,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 		return nil
 	}
 	if u.Valid() && !u.IsPreBlank() && u.Phy != v.PhyOffset {
-		owned, err := pointsToOwnRecord(r.probe, q, u)
+		owned, err := r.isOnlyUnitOfOwnRecord(q, v.QueueOffset, u)
 		if owned || err != nil {
 			if owned && u.Phy > v.PhyOffset && r.probe.View.QueueOffset == v.QueueOffset {
 				return r.inferTombstone(q, v)
@@ -98,6 +98,23 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	r.report.TruncatedUnits += int64(q.Max() - keep)
 	r.shortenQueue(q, keep)
 	return nil
+}
+
+// isOnlyUnitOfOwnRecord reports whether u, the unit at offset, points to a record of q that has no
+// other unit. Apache's shift moves a unit, while a flipped bit in a position can duplicate one. The
+// record is left in r.probe.View.
+func (r *recovery) isOnlyUnitOfOwnRecord(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) (bool, error) {
+	owned, err := pointsToOwnRecord(r.probe, q, u)
+	if !owned || err != nil {
+		return false, err
+	}
+	claimed := r.probe.View.QueueOffset
+	if claimed == offset || claimed < q.FirstStored() || claimed >= q.Max() {
+		return true, nil
+	}
+	var other [1]format.Unit
+	_, err = q.ReadRaw(other[:], claimed, q.Max())
+	return other[0].Phy != u.Phy || other[0].Size != u.Size, err
 }
 
 // orphanRun is a run of consecutive records whose queue file is missing: the queue offset of the
