@@ -83,7 +83,8 @@ func (e *export) truncateToQueue(f *format.BatchFile) error {
 	if len(e.files) > 0 {
 		newest = e.files[len(e.files)-1].Last.Phy
 	}
-	c := e.q.Cursor(max(e.q.Min(), found.First.First), e.q.Max(), make([]format.Unit, chunkUnits), consumequeue.Blocking)
+	// The comparison includes the gap before the file, in which a repair may have put a filler.
+	c := e.q.Cursor(max(e.q.Min(), next), e.q.Max(), make([]format.Unit, chunkUnits), consumequeue.Blocking)
 	err := found.Each(e.env.FS, 0, func(i int64, u format.BatchUnit) bool {
 		// A power cut can tear a unit that spans two sectors and zero the high bytes of its
 		// position. If its record has expired, only the order shows that.
