@@ -199,7 +199,12 @@ func TestGRPCRetriesAndDeadLetters(t *testing.T) {
 	m = (<-held)[0]
 	forward := &pb.ForwardMessageToDeadLetterQueueRequest{Group: named("G"), Topic: named("T"),
 		ReceiptHandle: *m.SystemProperties.ReceiptHandle}
-	expect(c, pb.Code_OK, c.ForwardMessageToDeadLetterQueue, forward)
+	for range 2 { // as after a lost response
+		expect(c, pb.Code_OK, c.ForwardMessageToDeadLetterQueue, forward)
+	}
+	if n := b.pops.Stats().DeadLettered; n != 2 {
+		t.Errorf("%d dead letters", n)
+	}
 	if dead := c.receive(receiveOf("%DLQ%G", "G"), 2); string(dead[0].Body) != "m" || string(dead[1].Body) != "forwarded" {
 		t.Errorf("dead letters %v", dead)
 	}
@@ -226,9 +231,15 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 	for _, m := range invalid {
 		expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.AckMessage, ackOf("G", m), "receipt_handle")
 		expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.ChangeInvisibleDuration, changeOf("G", m, 0))
-		expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.ForwardMessageToDeadLetterQueue,
-			&pb.ForwardMessageToDeadLetterQueueRequest{Group: named("G"), Topic: named("T"),
-				ReceiptHandle: *m.SystemProperties.ReceiptHandle})
+
+		// The SDKs would repeat a refused move for ever, so it fails only for a malformed handle.
+		handle := *m.SystemProperties.ReceiptHandle
+		want := pb.Code_INVALID_RECEIPT_HANDLE
+		if strings.Contains(handle, " test ") {
+			want = pb.Code_OK
+		}
+		expect(c, want, c.ForwardMessageToDeadLetterQueue,
+			&pb.ForwardMessageToDeadLetterQueueRequest{Group: named("G"), Topic: named("T"), ReceiptHandle: handle})
 	}
 	expect(c, pb.Code_ILLEGAL_INVISIBLE_TIME, c.ChangeInvisibleDuration, changeOf("G", current, 13*time.Hour))
 	if b.messageBytes() != wrote || b.pops.Stats().InFlight != 2 {

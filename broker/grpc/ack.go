@@ -147,5 +147,12 @@ func (s *Server) forwardToDeadLetterQueue(_ *call, r *pb.ForwardMessageToDeadLet
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ForwardMessageToDeadLetterQueueResponse{Status: statusOK}, brokerError(s.Pop.DeadLetter(group, topic, h))
+
+	// The SDKs repeat this call until it succeeds, and hold the rest of their batch meanwhile. The
+	// message of a stale handle is settled already, or is delivered again.
+	rejection := s.Pop.DeadLetter(group, topic, h)
+	if rejection == pop.ErrStaleHandle {
+		rejection = nil
+	}
+	return &pb.ForwardMessageToDeadLetterQueueResponse{Status: statusOK}, brokerError(rejection)
 }
