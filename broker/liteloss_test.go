@@ -8,8 +8,10 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/pop"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -54,6 +56,39 @@ func TestAcknowledgedLiteMessageIsNoDeadLetter(t *testing.T) {
 	admin.sendLite("a2")
 	if m := c.receive(receiveOf("P", "G"), 1)[0]; string(m.Body) != "a2" || b.pops.Stats().DeadLettered != 1 {
 		t.Errorf("got %s after %d dead letters", m.Body, b.pops.Stats().DeadLettered)
+	}
+}
+
+// An ordered consumer that fails a message never gets to the rest of its batch.
+func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
+	t.Parallel()
+	b := startGRPC(t)
+	admin := liteConsumerOf(b.testBroker, b.admin)
+	b.updateGroup(`{"groupName":"Fifo","retryMaxTimes":1,"consumeMessageOrderly":true}`)
+	admin.subscribe("a")
+	admin.sendLite("a0 a1 a2")
+	if err := b.light.CatchUp(); err != nil {
+		t.Fatal(err)
+	}
+	for group, client := range map[string]string{"Fifo": "", "G": admin.id} {
+		for _, want := range []string{"a0 a1 a2", "a0 a1 a2", "a1 a2", "a1 a2", "a2"} {
+			poll := &pop.Poll{Request: pop.Request{Group: group, Topic: "P", QueueID: pop.AnyQueue, Count: 32, Invisible: time.Hour,
+				Ordered: true, FromMin: true, AttemptsMax: 2, Lite: pop.LiteClient{ID: client}}}
+			if _, err := b.pops.Search(poll, store.Blocking); err != nil {
+				t.Fatal(err)
+			}
+			var bodies []string
+			var handles []pop.Handle
+			for _, m := range poll.Result.Messages {
+				bodies = append(bodies, string(m.View.Body))
+				handles = append(handles, m.Handle)
+			}
+			poll.Result.Release()
+			if got := strings.Join(bodies, " "); got != want {
+				t.Fatalf("%s got %q, want %q", group, got, want)
+			}
+			b.pops.GiveBack(group, "P", handles, pop.Abandoned)
+		}
 	}
 }
 

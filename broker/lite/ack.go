@@ -70,6 +70,17 @@ func (list deliveries) historyOf(offset message.QueueOffset) pop.History {
 	return pop.History{Count: d.repeats + 1, Acked: d.wasAcked}
 }
 
+// excuseFollowers keeps the deliveries after the first from counting as attempts, unless their
+// client has reported on them. It works in order, so it may never have got to them.
+func (list deliveries) excuseFollowers() {
+	for i := 1; i < len(list); i++ {
+		if d := &list[i]; !d.changed && !d.wasAcked {
+			d.suspended = true
+			d.excuse.Set(false)
+		}
+	}
+}
+
 // blocks reports whether a message is unacknowledged and invisible. b may be nil.
 func (b *batch) blocks() bool {
 	return b != nil && slices.ContainsFunc(b.deliveries, delivery.isPending)

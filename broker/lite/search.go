@@ -132,6 +132,9 @@ func (p *search) read(ch *channel, r queueRange, from message.QueueOffset) *wire
 	if ch.batch != nil {
 		earlier = slices.Clone(ch.batch.deliveries)
 	}
+	if p.r.AttemptsMax > 0 {
+		earlier.excuseFollowers()
+	}
 	ch.reading = true
 	ch.outdated = false
 	defer func() { ch.reading = false }()

@@ -435,6 +435,14 @@ func (p *search) setAttempt(q *queue, before int) {
 	}
 }
 
+// countsAgainst reports whether the expiry of d, a part of its queue's batch, uses up an attempt. A
+// consumer that fails the first message never gets to the others, which must not become dead letters
+// with it. A client that makes the dead letters itself gets Apache's counts.
+func (p *search) countsAgainst(d *delivery) bool {
+	isFirst := d == d.queue.batch()[0]
+	return d.countsAsAttempt() && (isFirst || p.r.AttemptsMax == 0)
+}
+
 // repeat delivers the batch again from its first unacknowledged message, including later ones that
 // were acknowledged. The rest of the batch follows in later pops.
 func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
@@ -459,7 +467,7 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 			continue
 		}
 		repeats := d.repeats
-		if counted && d.countsAsAttempt() {
+		if counted && p.countsAgainst(d) {
 			repeats++
 		}
 
@@ -494,7 +502,7 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 		e := d.entry(d.lease)
 		e.due = min(e.due, p.now)
 		e.flags &^= flagAcked | flagRenewed | flagSuspended
-		if !counted || !d.countsAsAttempt() {
+		if !counted || !p.countsAgainst(d) {
 			e.flags |= flagSuspended
 		}
 		rest = append(rest, e)
