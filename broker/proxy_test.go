@@ -280,6 +280,9 @@ func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {
 	for _, code := range []wire.RequestCode{wire.RequestDeleteTopicInBroker, wire.RequestGetBrokerConfig, wire.RequestForwardConnection} {
 		c.expectReply(wire.ResponseRequestCodeNotSupported, code, nil, "")
 	}
+	if c.sendBackAsGo("G", 0) {
+		t.Error("the Go client, which names no broker, gets a rejection that it takes for a success")
+	}
 	for name, want := range map[string]wire.ResponseCode{
 		"a": 0, "test": 0, "": wire.ResponseVersionNotSupported, "unknown": wire.ResponseServiceNotAvailable,
 	} {

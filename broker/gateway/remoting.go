@@ -190,7 +190,9 @@ func (c *conn) serveStored(frame []byte) {
 }
 
 func (c *conn) reject(cmd *wire.Command, code wire.ResponseCode, remark string) {
-	withheld := cmd.IgnoresRejection() && code.IsTemporary()
+	// A request without a broker name is refused only while there are several.
+	maySucceedLater := code.IsTemporary() || code == wire.ResponseVersionNotSupported
+	withheld := cmd.IgnoresRejection() && maySucceedLater
 	if !cmd.IsOneway() && !withheld {
 		c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{Code: code, Remark: remark})
 	}
