@@ -177,6 +177,11 @@ func (r *role) followHandover(master *ha.Master, running context.CancelFunc) con
 				r.lease.handedOver.Store(mandate.Epoch)
 				r.lease.wake.Notify()
 			}
+			// If the handover is called off, the batches that the slaves have got become outdated.
+			<-ctx.Done()
+			if r.lease.loops.Context().Err() == nil {
+				r.b.lite.SetHandingOver(false)
+			}
 		})
 		return cancel
 	case running != nil && !mandate.HandOver && mandate.Epoch != 0: // without a mandate, obey demotes
@@ -206,7 +211,7 @@ func (r *role) resume() {
 // settle gives the slaves all that a successor needs, before a planned handover or a shutdown.
 // Clients are no longer served.
 func (r *role) settle(ctx context.Context, master *ha.Master, deadline time.Time) {
-	r.b.lite.LogAll()
+	r.b.lite.SetHandingOver(true)
 	// The second turn is for a commit that was admitted just before the clients were stopped.
 	for range 2 {
 		if rejection := r.b.state.FlushAll(); rejection != nil {

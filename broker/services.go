@@ -82,7 +82,7 @@ func (b *Broker) openServices() (err error) {
 	b.lite = lite.New(lite.Options{
 		Config: b.live, Store: b.store, Light: b.light, Appender: b.produce, Log: b.state, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Host: b.storeHost, Logger: b.logger, BytesMax: cmp.Or(memory.Lite(), budget.Process().Lite()),
-		Lost: b.losses.count,
+		FS: b.fs, Lost: b.losses.count,
 	})
 	b.pops.ServeLite(b.lite)
 	b.deletions = deletion.New(deletion.Options{

@@ -34,6 +34,7 @@ type delivery struct {
 	suspended bool // it does not count as an attempt
 	changed   bool // its client has chosen a new time
 	renewed   bool // it stays invisible while its client is there
+	confirmed bool // its client is known to have it
 	excuse    pop.Excuse
 }
 
@@ -310,6 +311,15 @@ func (s *Service) Locate(group, parent string, h pop.Handle) (*store.Queue, int3
 		return nil, 0, account.None, pop.ErrStaleHandle
 	}
 	return s.o.Light.View(s.o.Light.RangeOf(ch.queue)), d.repeats, ch.batch.holder.Account, nil
+}
+
+// Confirm implements pop.Lite.
+func (s *Service) Confirm(group, parent string, h pop.Handle) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, d, isCurrent := s.lookup(group, parent, h); isCurrent {
+		d.confirmed = true
+	}
 }
 
 // GiveBack implements pop.Lite.

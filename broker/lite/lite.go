@@ -4,8 +4,8 @@
 //
 // It has no durable state of its own. The messages of a lite topic are a light queue, and a group's
 // progress is an entry of the offset table. Subscriptions and deliveries are in memory: clients
-// repeat the former, and after a restart delivery resumes at the committed offset. Only a failover
-// keeps the subscriptions.
+// repeat the former, and after a crash delivery resumes at the committed offset. Only a failover
+// keeps the subscriptions, and only a handover or a clean stop keeps the deliveries.
 //
 // A receive never scans subscriptions. Each client has a list of its ready channels, to which an
 // arrival, an ack or an expired delivery adds one. The members of a wildcard group share a list.
@@ -14,7 +14,7 @@
 //	subscribe.go  changes of a client's set; seek.go moves offsets
 //	search.go     a pop, which package pop holds and wakes; ack.go ends its deliveries
 //	expire.go     expiry and deletion; retention.go has what the log keeps and loses
-//	replicate.go  the subscriptions that a successor needs
+//	replicate.go  the subscriptions that a successor needs; handover.go passes the deliveries on
 //	info.go       views for administrators and metrics
 //
 // Lock order: Service.deletions; the follower of the light queues; the state log; Service.mu, which
@@ -35,6 +35,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/light"
 )
@@ -48,6 +49,7 @@ type Appender interface {
 // Options are the dependencies of a Service.
 type Options struct {
 	Config   *config.Live
+	FS       sysio.FS
 	Store    *store.Store
 	Light    *light.Service
 	Appender Appender
@@ -65,10 +67,11 @@ type Options struct {
 
 // Service implements pop.Lite. It is safe for concurrent use, and its methods may block.
 type Service struct {
-	o         Options
-	stopped   atomic.Bool
-	wantsAll  atomic.Bool // see LogAll
-	deletions loop.Mutex  // admits one deletion, which waits for replicas
+	o           Options
+	stopped     atomic.Bool
+	wantsAll    atomic.Bool // see LogAll
+	handingOver atomic.Bool
+	deletions   loop.Mutex // admits one deletion, which waits for replicas
 
 	mu       sync.Mutex                   // guards the rest, and all that it leads to
 	parents  map[string]map[string]*group // the groups that have members, by parent and name
@@ -100,9 +103,10 @@ func New(o Options) *Service {
 // InUse reports whether the broker may have lite topics.
 func (s *Service) InUse() bool { return s.o.Light.Active() }
 
-// Stop ends the timers and the deletions. Requests must have ended.
+// Stop passes the open batches on, and ends the timers and the deletions. Requests must have ended.
 func (s *Service) Stop() {
 	s.stopped.Store(true)
+	s.saveBatches()
 	s.eachGroup((*group).drop)
 }
 

@@ -26,16 +26,19 @@ type memberKey struct {
 	Parent string `json:"parent"`
 }
 
-// logEntry is the value of an entry. An empty value removes all subscriptions.
+// logEntry is the value of an entry. An empty value removes all subscriptions and batches.
 type logEntry struct {
 	memberKey
 	Removes bool     `json:"removes,omitempty"`
 	Names   []string `json:"names"`
+	// Batch takes the place of Names. A replica that does not know it ignores the entry.
+	Batch *openBatch `json:"batch,omitempty"`
 }
 
 // replication is the part of a Service for this. It requires Service.mu.
 type replication struct {
 	followed map[memberKey]set[string] // on a slave, the names of each member
+	batches  []logEntry                // and what its master has passed on
 
 	logs     bool       // this is an elected master
 	unlogged []logEntry // in the order of the changes
@@ -52,12 +55,16 @@ func (m *member) note(queue string, removes bool) {
 	s.o.Log.FlushSoon()
 }
 
+func (m *member) key() memberKey {
+	return memberKey{User: m.Account.Username(), Client: m.ID, Group: m.group.ref.Name(), Parent: m.group.parent.Name()}
+}
+
 func (m *member) appendChange(list []logEntry, queue string, removes bool) []logEntry {
-	parent, name := message.SplitLiteQueue(queue)
-	key := memberKey{User: m.Account.Username(), Client: m.ID, Group: m.group.ref.Name(), Parent: parent}
+	_, name := message.SplitLiteQueue(queue)
+	key := m.key()
 	last := len(list) - 1
 	if last < 0 || list[last].memberKey != key || list[last].Removes != removes || len(list[last].Names) == entryNamesMax {
-		return append(list, logEntry{key, removes, []string{name}})
+		return append(list, logEntry{memberKey: key, Removes: removes, Names: []string{name}})
 	}
 	list[last].Names = append(list[last].Names, name)
 	return list
@@ -94,6 +101,9 @@ func (s *Service) takeUnlogged() (list []logEntry, isAll bool) {
 			}
 		}
 	}
+	if s.handingOver.Load() {
+		list = append(list, s.openBatches()...)
+	}
 	return list, true
 }
 
@@ -104,7 +114,7 @@ func (s *Service) collect(write func([]statelog.Entry) error) error {
 		entries = append(entries, statelog.Entry{Table: statelog.LiteSubscriptions})
 	}
 	for _, e := range list {
-		value, _ := json.Marshal(e) // it has only strings
+		value, _ := json.Marshal(e) // it has only strings, numbers and flags
 		entries = append(entries, statelog.Entry{Table: statelog.LiteSubscriptions, Value: value})
 	}
 	err := write(entries)
@@ -124,6 +134,7 @@ func (s *Service) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 	for _, e := range entries {
 		if len(e.Value) == 0 {
 			clear(s.followed)
+			s.batches = nil
 			continue
 		}
 		var change logEntry
@@ -136,6 +147,10 @@ func (s *Service) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 }
 
 func (s *Service) follow(change *logEntry) {
+	if change.Batch != nil {
+		s.batches = append(s.batches, *change)
+		return
+	}
 	names := s.followed[change.memberKey]
 	if names == nil {
 		names = set[string]{}
@@ -153,17 +168,17 @@ func (s *Service) follow(change *logEntry) {
 	}
 }
 
-// Lead makes members of the subscriptions in the log, and logs the changes from now on. Call it
-// once, when the tables and the light queues are those of a master.
+// Lead takes over the subscriptions and the open batches of the last master, and logs the changes
+// from now on. Call it once, when the tables and the light queues are those of a master.
 func (s *Service) Lead() {
+	saved := s.takeSavedBatches()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for key, names := range s.followed {
-		m, err := s.join(key.Group, key.Parent, Client{account.User(key.User), pop.LiteClient{ID: key.Client}})
-		if err != nil || m.group.wildcard != nil {
-			continue // an administrator has changed the group or the parent
+		m := s.restore(key)
+		if m == nil || m.group.wildcard != nil {
+			continue
 		}
-		m.isRestored = true
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			queue := message.LiteQueue(key.Parent, name)
 			m.subscriptions[queue] = &subscription{member: m}
@@ -171,9 +186,26 @@ func (s *Service) Lead() {
 			m.group.attach(queue, m.subscriptions[queue])
 		}
 	}
+	for _, e := range append(saved, s.batches...) {
+		if m := s.restore(e.memberKey); m != nil && e.Batch != nil {
+			m.resumeBatch(e.Batch)
+		}
+	}
 	s.followed = nil
+	s.batches = nil
 	s.logs = s.o.Config.Get().EnableControllerMode
 	s.lacksAll = true
+}
+
+// restore returns a member that has no session yet, or nil if an administrator has changed its group
+// or its parent.
+func (s *Service) restore(key memberKey) *member {
+	m, err := s.join(key.Group, key.Parent, Client{account.User(key.User), pop.LiteClient{ID: key.Client}})
+	if err != nil {
+		return nil
+	}
+	m.isRestored = true
+	return m
 }
 
 // find returns the member of a client, or nil. A restored one gets the client's session. g may be

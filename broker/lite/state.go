@@ -255,13 +255,17 @@ func (g *group) drop() {
 	}
 }
 
+// channel returns the channel of a queue, adding it if necessary.
+func (g *group) channel(queue string) *channel {
+	if g.channels[queue] == nil {
+		g.channels[queue] = &channel{group: g, queue: queue}
+	}
+	return g.channels[queue]
+}
+
 // attach makes sub one of a channel's subscriptions.
 func (g *group) attach(queue string, sub *subscription) {
-	ch := g.channels[queue]
-	if ch == nil {
-		ch = &channel{group: g, queue: queue}
-		g.channels[queue] = ch
-	}
+	ch := g.channel(queue)
 	sub.ready.Value = ch
 	sub.ofChannel.Value = sub
 	ch.subscriptions.PushBack(&sub.ofChannel)

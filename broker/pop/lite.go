@@ -25,6 +25,7 @@ type Lite interface {
 	ChangeInvisible(group, parent string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error)
 	// Locate returns the queue of a valid handle, its earlier deliveries and who has received it.
 	Locate(group, parent string, h Handle) (source *store.Queue, repeats int32, by account.ID, err *wire.Error)
+	Confirm(group, parent string, h Handle)
 	GiveBack(group, parent string, h Handle, why Cause)
 	Release(owner clients.ConnID, why Cause, match func(parent string) bool)
 	Doubt(owner clients.ConnID, since message.Millis)

@@ -188,6 +188,11 @@ func (s *Service) IsSettled(group, topic string, handles []Handle) bool {
 
 // Confirm records that a client has the renewed deliveries. It ignores stale handles.
 func (s *Service) Confirm(group, topic string, handles []Handle, by Recipient) {
+	for _, h := range handles {
+		if h.isLite() {
+			s.lite.Confirm(group, topic, h)
+		}
+	}
 	s.changeEach(subKey{group, topic}, handles, func(d *delivery, _ message.Millis) (entry, bool) {
 		return d.confirmation(by), d.is(flagRenewed)
 	})
@@ -280,6 +285,14 @@ func (s *Service) hasAllAcks() bool {
 	return s.boot != "" && !s.config.Load().StartsAsSlave() && !s.o.Store.Recovery().FullScan
 }
 
+// RestartWait returns how long a renewed delivery stays invisible after the start of the next master.
+func RestartWait(confirmed bool) message.Millis {
+	if confirmed {
+		return recipientWait
+	}
+	return unconfirmedWait
+}
+
 // suspendRenewals limits the renewed deliveries of q after a restart, since no Release would ever
 // come for them. With mayAdopt, the confirmed ones can be renewed again.
 func (sub *subscription) suspendRenewals(q *queue, now message.Millis, mayAdopt bool) {
@@ -288,10 +301,7 @@ func (sub *subscription) suspendRenewals(q *queue, now message.Millis, mayAdopt 
 			continue
 		}
 		by := d.recipient
-		wait := recipientWait
-		if by == 0 {
-			wait = unconfirmedWait
-		}
+		wait := RestartWait(by != 0)
 		e := d.returned(now+wait, Unconfirmed)
 		if by == 0 || !mayAdopt {
 			sub.apply(&e)
