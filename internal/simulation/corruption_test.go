@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 	"peregrine/store"
+	"peregrine/store/kv"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -54,7 +55,10 @@ var corruptions = map[string]corruption{
 	"unit":       {apply: changeUnit(func(unit []byte, bit int) { unit[4+bit/8%8] ^= 1 << (bit % 8) })},
 	"hole":       {apply: changeUnit(func(unit []byte, _ int) { clear(unit) })},
 	"shortqueue": {apply: shorten("consumequeue/[A-C]/?/*")},
-	"shortext":   {apply: shorten("consumequeue_ext/[A-C]/?/*")},
+	"shortext": {apply: func(c *storeCopy, victim record) bool {
+		// While they are switched off, a repair reports these files and leaves them alone.
+		return c.cfg.EnableConsumeQueueExt && shorten("consumequeue_ext/[A-C]/?/*")(c, victim)
+	}},
 	"shortindex": {apply: shorten("index/*")},
 	"checkpoint": {apply: func(c *storeCopy, victim record) bool {
 		// With several directories, one that points past the log looks like a missing disk.
@@ -269,9 +273,7 @@ func (c *storeCopy) recoverFrom(kind corruption, want reading, victim record) {
 		maps.DeleteFunc(want.pulled, func(_ *sent, r record) bool { return r.position == victim.position })
 	}
 	if kind.late {
-		c.boot()
-		c.readAll(&want)
-		c.shutDown()
+		c.meetCorruption(want)
 	}
 	c.boot()
 	c.expect(want)
@@ -288,6 +290,17 @@ func (c *storeCopy) recoverFrom(kind corruption, want reading, victim record) {
 	}
 	c.boot()
 	c.expect(want)
+	c.shutDown()
+}
+
+// meetCorruption reads everything once. The start itself may make the read that fails.
+func (c *storeCopy) meetCorruption(want reading) {
+	switch err := c.start(c.newProcess()); {
+	case err == nil:
+		c.readAll(&want)
+	case !errors.Is(err, kv.ErrCorrupt):
+		c.fail("no start", "%v", err)
+	}
 	c.shutDown()
 }
 
