@@ -18,11 +18,14 @@ const livePrefix = "live-"
 var appSteps = map[string]func(*history, step){
 	"topic": (*history).openTopic, "group": (*history).openGroup, "produce": (*history).produce, "join": (*history).join,
 	"leave": (*history).leave, "break": (*history).breakStep, "rewind": (*history).rewind, "recreate": (*history).recreate,
-	"resize": (*history).resize,
+	"resize": (*history).resize, "configure": (*history).configure, "commit": (*history).commit, "contend": (*history).contend,
 }
 
-func (h *history) administrator() *app {
-	const id = livePrefix + "admin"
+func (h *history) administrator() *app { return h.client("admin") }
+
+// client returns an application that runs until the end.
+func (h *history) client(name string) *app {
+	id := livePrefix + name
 	if h.apps[id] == nil {
 		h.newApp(id)
 	}
@@ -221,6 +224,7 @@ func (s *simulation) finishApps() {
 	done := make(chan struct{})
 	a.spawn(func() {
 		a.drain()
+		a.auditChanges()
 		a.closeAll()
 		close(done)
 	})

@@ -45,6 +45,7 @@ type app struct {
 	ctx    context.Context // ends with the process
 	exit   context.CancelFunc
 	node   int
+	twin   *app // see withTwin
 
 	conn    *client.Client
 	dialing chan struct{} // closed when the dial ends; nil if there is none
@@ -131,6 +132,28 @@ func (a *app) awaitSends(most time.Duration) bool {
 	return a.runs()
 }
 
+// awaitStall returns in the instant in which the next goroutine is held up, or after up to most.
+func (a *app) awaitStall(most time.Duration) bool {
+	return a.await(a.latency.nextStall(), a.upTo(most))
+}
+
+// withTwin makes a request on two connections at once, which may be on different event loops or
+// nodes. Clients do so when they repeat one that has timed out but is still on its way.
+func (a *app) withTwin(request func(*app)) {
+	if a.twin == nil {
+		a.twin = a.newApp(a.id + "-twin")
+		a.twin.id = a.id
+		a.twin.settings = a.settings
+	}
+	done := make(chan struct{})
+	a.spawn(func() {
+		request(a.twin)
+		close(done)
+	})
+	request(a)
+	a.unlocked(func() { <-done })
+}
+
 // rest follows a poll. A broker that is stopping holds none, and without latency a consumer would
 // then poll for ever in one instant.
 func (a *app) rest(poll reply, messages int) {
@@ -197,7 +220,7 @@ func (a *app) inDoubt(r reply) bool {
 // expect fails if a valid request was rejected, or had no response, without a reason.
 func (a *app) expect(what string, r reply) bool {
 	// Only a request shows that a connection has ended with its machine's power.
-	mayBeStale := r.code == noResponse && a.faultSince(a.answered, isCrash)
+	mayBeStale := r.code == noResponse && a.faultSince(a.answered, interruptsMaster)
 	if !r.ok() && a.isCalm(r.interval) && !mayBeStale {
 		a.failf("failed request", "%s of %s gets code %d, %s", what, a.id, r.code, r.remark)
 	}

@@ -25,6 +25,8 @@ type damage struct {
 	// wiped has lost its disk, and unpowered what it had not synced. A second such loss could take
 	// the last copy of a message.
 	wiped, unpowered *node
+	// onlyHangs means that nothing but one step hang has happened, so a blackout may follow at once.
+	onlyHangs bool
 }
 
 // hasFault reports whether one still lasts.
@@ -34,21 +36,31 @@ func (c *cluster) hasFault() bool {
 	})
 }
 
-// beginTrouble precedes each fault, and with planned each handover.
+// beginTrouble precedes each fault. With planned, that may turn out to be only a handover.
 func (s *simulation) beginTrouble(planned bool) {
+	s.markTroubled(planned)
+	s.history.disturb(failover())
+}
+
+// failover is the fault of a master that is replaced. Pops and acks do not wait for the slaves.
+func failover() fault { return fault{crash: true, undoesAfter: time.Now().Add(-time.Second)} }
+
+func (s *simulation) markTroubled(planned bool) {
 	c := s.cluster
 	if c.unpowered != nil {
 		// It may be in the SyncStateSet with a short log, and must not be its only living member.
 		s.rejoin(nil)
 	}
-	s.settle()
+	// The work of applications is not awaited, so that the fault falls into the middle of it.
+	if c.troubled || len(s.history.topics) == 0 {
+		s.settle()
+	}
 	s.noticeRecovery()
+	c.onlyHangs = false
 	c.planned = planned && !c.troubled
 	c.seamless = false
 	c.sole = nil
 	c.troubled = true
-	// Pops and acks do not wait for the slaves.
-	s.history.disturb(fault{crash: true, undoesAfter: time.Now().Add(-time.Second)})
 }
 
 // failNode precedes a fault that makes the node of a step useless, and returns that node.
@@ -106,11 +118,12 @@ func (s *simulation) wipe(st step) {
 	n.replaceDisk()
 }
 
-// startNodes starts the nodes that are down.
-func (s *simulation) startNodes(step) {
+// startNodes starts the nodes that are down, apart from one that except names.
+func (s *simulation) startNodes(st step) {
 	s.reapDead()
 	for _, n := range s.cluster.nodes {
-		if n.process == nil {
+		staysDown := st != nil && st.has("except") && n == s.cluster.nodeNamed(st.text("except"))
+		if n.process == nil && !staysDown {
 			s.trace.printf("(start %s)", n.name)
 			s.cluster.sole = nil
 			n.serve()
@@ -154,22 +167,33 @@ func (s *simulation) freeze(st step) {
 	n := s.failNode(st, false)
 	s.cluster.frozen = append(s.cluster.frozen, n)
 	n.network.Freeze(n.ip)
-	n.hangDisk(time.Hour)
+	n.beginHang(step{"hang", "for=1h"})
 }
 
-// hangNode is the step hang in a cluster. The node's network works, so it may keep its role.
+// hangNode is the step hang in a cluster, for a list of nodes. Their network works, so they may
+// keep their roles.
 func (s *simulation) hangNode(st step) {
-	s.beginTrouble(false)
-	s.cluster.nodeNamed(st.text("node")).hangDisk(st.duration("for"))
+	c := s.cluster
+	s.beginTrouble(true)
+	c.onlyHangs = c.planned
+	c.planned = false
+	for _, name := range st.list("node") {
+		c.nodeNamed(name).beginHang(st)
+	}
 }
 
 // blackout cuts the power of all nodes in one instant. They stay down until start.
 func (s *simulation) blackout(step) {
 	c := s.cluster
-	s.rejoin(nil)
+	if !c.onlyHangs {
+		s.rejoin(nil)
+	}
 	s.beginTrouble(false)
 	for _, n := range c.nodes {
-		n.crash(n.process, powerCut)
+		if n.runs() {
+			n.crash(n.process, powerCut)
+		}
+		n.releaseDisk()
 	}
 	c.unpowered = c.elected
 	s.reapDead()
@@ -283,7 +307,7 @@ func (c *cluster) isolation(n *node) time.Duration {
 // checkFenced fails if a node that may have been replaced still acts as the master.
 func (s *simulation) checkFenced(n *node) {
 	alone := s.cluster.isolation(n).Round(time.Millisecond)
-	if b := n.broker(); b != nil && b.Replication().Master != nil && n.isReady() {
+	if n.isReadyMaster() {
 		s.fail("deposed master", "%s is a ready master, although it has been cut off for %v", n.name, alone)
 	}
 	if s.routeAt(n) == n {

@@ -28,9 +28,13 @@
 // # Time
 //
 // The first step says what takes time, as in "latency=disk,link,tier,stall". Delays are seeded, and
-// now and then long. With stall and yield, goroutines of the broker are held up before they take a
-// lock. With shrink, the limits that package shrink marks are lowered, and skew sets the clocks of
-// a cluster apart. The step hang stops a disk.
+// now and then long. With stall and yield, goroutines of the broker are held up around their locks.
+// With shrink, the limits that package shrink marks are lowered, and skew sets the clocks of a
+// cluster apart.
+//
+// The window of a race or of a misordered sync is short, so seeds aim at it. Requests and crashes
+// can wait for the instant in which a goroutine is held up. The step hang stops a disk, one
+// goroutine, or only the syncs of one kind of file, while all else runs on towards a power cut.
 //
 // Go's virtual clock stands still while a goroutine waits for a mutex, and its scheduler has random
 // choices of its own. So "make simulate" builds with a changed runtime, from
@@ -63,6 +67,8 @@
 //   - Each group processes it, in order if the group is ordered. It becomes a dead letter only
 //     after as many failures as the group allows.
 //   - It is not popped while it is invisible or after its ack, except once for each reset.
+//   - When a client learns of a message or of a change, every replica has it, and has synced it if
+//     that is promised. Changes and commits that overlap are all there at the end.
 //   - No queue has two consumers that trust their lock.
 //   - No pull or pop stays held while a message is ready for it. That is measured in idle time,
 //     during which no simulated delay was in progress, so it is exact up to the broker's own pauses
@@ -159,9 +165,11 @@
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
 //	forward_test.go, handover_test.go  clients of a slave; sends during a handover
 //	audit_test.go, lookups_test.go     reading everything, and judging it
-//	latency_test.go, runtime_test.go   delays and stalls; the hooks of the changed runtime
+//	latency_, stalls_, runtime_test.go   delays, hangs and stalls; the hooks of the changed runtime
+//	objects_test.go                    the tier as a map, a directory or a bucket
 //	app_test.go, generateapps_test.go  the connections of an application; seeds with applications
 //	producers_, pullers_, poppers_, administrator_test.go   what applications do
+//	contention_test.go                 clients that change one table at once
 //	history_, groups_, timing_, leftovers_test.go   the promises that they check
 //	exercise*_test.go                  requests with one right answer, between the faults
 //	copies_, corruption_, slave_test.go   copies of the store

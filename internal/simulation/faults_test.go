@@ -78,11 +78,11 @@ func (s *simulation) failSync(step) {
 	}
 }
 
-// hang lets all changes of the disk wait for a time. The script goes on meanwhile.
+// hang stops the disk or a goroutine for a time. The script goes on meanwhile.
 func (s *simulation) hang(st step) {
 	s.up()
 	s.tick()
-	s.node.hangDisk(st.duration("for"))
+	s.node.beginHang(st)
 	s.tick()
 }
 

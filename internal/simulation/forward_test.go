@@ -102,7 +102,8 @@ type errorWatch struct {
 }
 
 func (s *simulation) watchRequest(code wire.RequestCode) *errorWatch {
-	w := &errorWatch{code: code, began: time.Now(), applies: s.isTroubled()}
+	// A replaced master whose lease still runs stores a send, and then waits for slaveTimeout.
+	w := &errorWatch{code: code, began: time.Now(), applies: s.isTroubled() && !s.node.isReadyMaster()}
 	s.checkWaiting(w)
 	return w
 }

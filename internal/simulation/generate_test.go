@@ -80,6 +80,7 @@ var faults = []choice{
 	{3, 0, func(g *generator) { g.restart("powercut") }},
 	{3, 0, (*generator).crashMidway},
 	{4, 0, (*generator).crashAtFile},
+	{4, 0, (*generator).crashDuringSyncs},
 	{1, 0, func(g *generator) { g.add("failsync") }},
 	{2, tier, func(g *generator) { g.restart("restore") }},
 	{3, 0, (*generator).switchFeature},
@@ -411,6 +412,19 @@ func (g *generator) crashAtFile() {
 			g.oneOf("config checkpoint consumequeue compaction index peregrine.timers peregrine.tier"), 1+g.IntN(8))
 	}
 	g.add("wait for=35s")
+	g.afterStart()
+}
+
+// crashDuringSyncs cuts the power after the syncs of one kind of file have hung for long enough
+// that all other background work has had its turn.
+func (g *generator) crashDuringSyncs() {
+	for range 2 + g.IntN(6) {
+		g.work()
+	}
+	g.add("wait for=%s", g.oneOf("1ms 3s"))
+	g.add("hang syncs=%s for=2m", g.syncedFiles())
+	g.add("wait for=%s", g.oneOf("12s 35s 70s"))
+	g.add("powercut")
 	g.afterStart()
 }
 

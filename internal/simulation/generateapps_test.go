@@ -9,7 +9,7 @@ import (
 )
 
 // stepsPerAppSeed is low, because most of these steps start many requests.
-const stepsPerAppSeed = 90
+const stepsPerAppSeed = 110
 
 // cast is what a seed with applications has named so far.
 type cast struct {
@@ -34,6 +34,9 @@ var appWorkload = []choice{
 	{1, 0, func(g *generator) { g.changeTopic("resize") }},
 	{2, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("4s 12s 12s 35s")) }},
 	{2, 0, (*generator).set},
+	{3, 0, (*generator).configure},
+	{2, 0, (*generator).commit},
+	{2, 0, (*generator).contend},
 }
 
 // appFaults are those after which the model can still insist on nearly every message.
@@ -42,7 +45,10 @@ var appFaults = []choice{
 	{3, 0, func(g *generator) { g.addAll("kill", "downtime for="+g.oneOf("1ms 1s 8s")) }},
 	{4, 0, func(g *generator) { g.add("powercut") }},
 	{3, 0, func(g *generator) { g.add("arm how=%s after=%d", g.oneOf("kill powercut"), 1+g.IntN(1+g.IntN(120))) }},
-	{2, 0, (*generator).hang},
+	{4, 0, func(g *generator) { g.addAll("stall for=2s", g.oneOf("kill kill powercut")) }},
+	{1, 0, func(g *generator) { g.hang("") }},
+	{4, 0, func(g *generator) { g.hang("syncs=" + g.syncedFiles()) }},
+	{4, 0, func(g *generator) { g.hang("goroutine=yes") }},
 	{2, 0, (*generator).failIO},
 	{2, 0, (*generator).throttle},
 	{1, 0, func(g *generator) { g.add("failsync") }},
@@ -62,9 +68,11 @@ var appClusterFaults = []choice{
 	{2, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
 	{2, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
 	{2, 0, (*generator).partition},
-	{4, 0, func(g *generator) { g.addAll("elect node="+g.oneOf("slave other"), "rejoin") }},
+	{6, 0, (*generator).handOver},
 	{2, 0, func(g *generator) { g.outage("drainnode node=%s", "drainnode undo=yes") }},
 	{2, 0, (*generator).blackout},
+	{4, 0, (*generator).blackoutDuringSyncs},
+	{3, 0, (*generator).loseMasterAheadOfSlaves},
 	{1, 0, (*generator).throttle},
 }
 
@@ -88,10 +96,10 @@ func generateApps(seed uint64, cluster bool) script {
 
 	g.workload = g.weighted(appWorkload, 6)
 	g.faults = g.weighted(faults, 2)
-	faultOneIn := []int{5, 12, 30, 1000}[g.IntN(4)]
+	faultOneIn := []int{2, 2, 5, 12, 1000}[g.IntN(5)]
 	for len(g.steps) < stepsPerAppSeed {
 		if g.IntN(faultOneIn) == 0 {
-			g.overlap((*generator).produce)
+			g.buildUp()
 			g.depth++
 			g.faults[g.IntN(len(g.faults))].write(g)
 			g.depth--
@@ -99,6 +107,18 @@ func generateApps(seed uint64, cluster bool) script {
 		g.overlap((*generator).work)
 	}
 	return g.steps
+}
+
+// buildUp writes what precedes a fault. Now and then that takes some seconds, so that delays end
+// and messages are retried, but too few for the broker to save all that.
+func (g *generator) buildUp() {
+	if g.IntN(3) == 0 {
+		for _, pause := range []string{"1500ms", "5500ms"} {
+			g.produce()
+			g.add("wait for=%s", pause)
+		}
+	}
+	g.overlap((*generator).produce)
 }
 
 // overlap writes a step and a pause, which is often shorter than the work that the step starts.
@@ -118,6 +138,9 @@ func (g *generator) openAll() {
 		}
 	}
 	g.messageKinds = strings.Join(slices.Sorted(strings.SplitSeq(g.messageKinds, ",")), ",")
+	if g.IntN(3) == 0 { // then most crashes meet that one service at work
+		g.messageKinds = g.messageKind()
+	}
 
 	// The last topic is the one that comes and goes.
 	g.liveTopics = []string{"X", "Y", "Z"}[g.IntN(2):]
@@ -159,6 +182,10 @@ func (g *generator) openGroup(name, topic string, hasLiteTopic bool) {
 		g.oneOf("2s 10s 20s"), g.oneOf("0 1 2"))
 }
 
+func (g *generator) messageKind() string {
+	return g.among(slices.Compact(strings.Split(g.messageKinds, ",")))
+}
+
 func (g *generator) produce() {
 	g.produceTo(g.among(g.liveTopics[:len(g.liveTopics)-1]), 1+g.IntN(1+g.IntN(80)))
 }
@@ -168,9 +195,33 @@ func (g *generator) produceTo(topic string, count int) {
 	if !slices.Contains(g.producers, client) {
 		g.producers = append(g.producers, client)
 	}
-	g.add("produce client=%s topic=%s count=%d depth=%d gap=%s size=%s kinds=%s fail=%s grpc=%s", client, topic, count,
-		1+g.IntN(1+g.IntN(24)), g.oneOf("0 1ms 1ms 10ms 100ms"), g.oneOf("20 20 200 1200"), g.oneOf("plain "+g.messageKinds),
-		g.oneOf("0 0 10 40"), g.grpc())
+	// A burst of one kind keeps that service busy, which a mixture seldom does.
+	kinds := g.among([]string{"plain", g.messageKinds, g.messageKind()})
+	g.add("produce client=%s topic=%s count=%d depth=%d gap=%s size=%s kinds=%s fail=%s grpc=%s timer=%s level=%d stalls=%s", client, topic,
+		count, 1+g.IntN(1+g.IntN(24)), g.oneOf("0 1ms 1ms 10ms 100ms 1s"), g.oneOf("20 20 200 1200"), kinds, g.oneOf("0 0 3 10 40"),
+		g.grpc(), g.oneOf("0 0 15s"), g.IntN(3), g.maybe(3))
+}
+
+func (g *generator) configure() {
+	g.add("configure count=%d gap=%s", 1+g.IntN(6), g.oneOf("1ms 50ms 2s"))
+}
+
+func (g *generator) commit() {
+	g.add("commit topic=%s count=%d gap=%s", g.liveTopics[0], 1+g.IntN(12), g.oneOf("1ms 50ms 500ms"))
+}
+
+func (g *generator) contend() {
+	g.add("contend topic=%s count=%d gap=%s", g.liveTopics[0], 1+g.IntN(20), g.oneOf("20ms 200ms 2s"))
+}
+
+// acknowledge starts requests of each kind whose response promises that they will last.
+func (g *generator) acknowledge() {
+	g.produce()
+	for _, write := range []func(){g.configure, g.commit, g.contend} {
+		if g.IntN(2) == 0 {
+			write()
+		}
+	}
 }
 
 // join starts a new consumer, or one that has left under its old id.
@@ -198,15 +249,29 @@ func (g *generator) changeTopic(how string) {
 	g.produceTo("Z", 40+g.IntN(160))
 }
 
-// hang stops a lone broker's disk. The machine may be switched off before that ends.
-func (g *generator) hang() {
-	lasts := g.oneOf("300ms 4s 12s")
-	g.add("hang for=%s", lasts)
-	g.overlap((*generator).work)
-	if g.IntN(2) == 0 {
+// hang stops a part of a lone broker's machine. That is mostly switched off before the hang ends.
+func (g *generator) hang(part string) {
+	lasts := []int{300, 4000, 12000}[g.IntN(3)]
+	g.add("wait for=%s", g.oneOf("1ms 1ms 3s"))
+	g.add("hang for=%dms %s", lasts, part)
+	g.acknowledge()
+	g.work()
+	if g.IntN(3) == 0 {
+		g.add("wait for=%dms", lasts+g.IntN(200))
+	} else {
+		g.add("wait for=%dms", lasts/2+g.IntN(lasts/2))
+	}
+	if g.IntN(5) > 0 {
 		g.add("%s", g.oneOf("kill powercut powercut"))
 	}
-	g.add("wait for=%s", lasts)
+}
+
+// syncedFiles returns a part of the paths of one kind of file. Most state depends on the log.
+func (g *generator) syncedFiles() string {
+	if g.IntN(2) == 0 {
+		return "log"
+	}
+	return g.oneOf("consumequeue consumequeue config config checkpoint index compaction peregrine.")
 }
 
 // failIO lets reads and writes of one kind of file fail, and then restarts the broker.
@@ -224,12 +289,39 @@ func (g *generator) throttle() {
 	g.addAll("wait for="+g.oneOf("1s 6s"), "throttle")
 }
 
+// blackout often lets the slaves return first, so that all depends on what they have synced.
 func (g *generator) blackout() {
-	g.addAll("blackout", "wait for="+g.oneOf("1ms 3s"), "start", "rejoin")
+	g.addAll("blackout", "wait for="+g.oneOf("1ms 3s"))
+	if g.IntN(3) > 0 {
+		g.addAll("start except=master", "wait for=10s")
+	}
+	g.addAll("start", "rejoin")
 	g.afterStart()
 }
 
-// timing returns the arguments of the first step that say what takes time, and what is shrunk.
+func (g *generator) handOver() {
+	g.acknowledge()
+	g.addAll("elect node="+g.oneOf("slave other"), "rejoin")
+}
+
+func (g *generator) blackoutDuringSyncs() {
+	g.add("rejoin")
+	g.add("hang node=%s syncs=log for=30s", g.oneOf("master slave slave,other slave,other master,slave,other"))
+	g.acknowledge()
+	g.add("wait for=%s", g.oneOf("20ms 300ms 1500ms"))
+	g.blackout()
+}
+
+// loseMasterAheadOfSlaves shows whatever a master has acknowledged or delivered too early.
+func (g *generator) loseMasterAheadOfSlaves() {
+	for slave := range strings.SplitSeq(g.oneOf("slave other slave,other"), ",") {
+		g.add("cut from=master to=%s oneway=%s", slave, g.maybe(2))
+	}
+	g.acknowledge()
+	g.addAll("wait for="+g.oneOf("20ms 300ms 2200ms 4s"), "kill node=master", "heal reset=yes", "wait for=6s", "rejoin")
+}
+
+// timing returns the arguments of the first step that describe the machines and their timing.
 func (g *generator) timing() string {
 	var kinds []string
 	for _, kind := range slices.Sorted(maps.Keys(paces)) {
@@ -241,5 +333,6 @@ func (g *generator) timing() string {
 	if g.cluster {
 		skew = g.oneOf("0 0 300ms 900ms")
 	}
-	return fmt.Sprintf("latency=%s yield=%s shrink=%s skew=%s", strings.Join(kinds, ","), g.oneOf("0 10 50 200"), g.maybe(2), skew)
+	return fmt.Sprintf("latency=%s yield=%s shrink=%s skew=%s dropall=%s objects=%s", strings.Join(kinds, ","), g.oneOf("0 10 50 200"),
+		g.maybe(2), skew, g.maybe(2), g.oneOf("0 0 0 0 directory s3"))
 }

@@ -219,7 +219,7 @@ func (g *liveGroup) checkInvisible(next *attempt) {
 	case len(binding) == g.resetsSince(m.send.began)+1 && g.mayResetAgain(m):
 		g.allowed[resetAgain.name]++
 	case wasRetried && g.wasDeleted: // its retry topic has outlived its offsets
-	case wasRetried && g.faultSince(m.send.began, isCrash):
+	case wasRetried && g.faultSince(m.send.began, interruptsMaster):
 		g.allowed[retriedTwice.name]++
 	default:
 		last := binding[len(binding)-1]
@@ -245,14 +245,15 @@ func (g *liveGroup) binds(earlier, next *attempt) bool {
 	return !earlier.released && g.isHidden(earlier)
 }
 
-// forgets reports whether a fault may have undone the delivery of a lite message. The broker saves
+// forgets reports whether a fault may have undone the delivery of a lite message. A crash keeps
 // only the offset before which a group has acknowledged all of a lite topic.
 func (g *liveGroup) forgets(d *attempt) bool {
-	const saveTime = 2 * time.Second
-	saved := interval{d.request.began, d.ack.ended.Add(saveTime)}
-	return g.faultSince(saved.began, func(f *fault) bool {
-		return d.ack.ended.IsZero() || f.crash && !saved.endedBefore(f.began) || g.mayBeUndone(saved)
-	})
+	if d.ack.ended.IsZero() {
+		// After a clean stop it is no longer renewed, and its client has this long.
+		const restartWait = 90 * time.Second
+		return g.faultSince(d.request.began, func(f *fault) bool { return f.crash || f.failsIO || time.Since(f.began) >= restartWait })
+	}
+	return g.mayBeUnsaved(interval{d.request.began, d.ack.ended})
 }
 
 // isHidden reports whether the broker must still keep a delivered message from other consumers.

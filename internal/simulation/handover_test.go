@@ -24,8 +24,13 @@ const (
 
 // beginHandover precedes an election or a drain. In a whole cluster, no client may notice that.
 func (s *simulation) beginHandover() {
-	s.beginTrouble(true)
+	s.markTroubled(true)
 	s.cluster.seamless = s.cluster.planned && !s.conditions().tierMayFail // a store that reopens reads the tier
+	if s.cluster.seamless {
+		s.history.disturb(fault{handover: true})
+	} else {
+		s.history.disturb(failover())
+	}
 }
 
 // sender is a further producer at one node, which does not wait for its responses.

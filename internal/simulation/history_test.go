@@ -18,7 +18,7 @@ const recoveryTime = 3 * time.Second
 // half done.
 type history struct {
 	*surroundings
-	s      *simulation // applications use only what never changes: fail, records and the trace
+	s      *simulation // applications use only fail, records, the trace, and the disks while it is calm
 	addrs  []string    // the IP addresses of the nodes
 	signer signer
 	// behind and ahead are the most by which the clock of a node differs from that of the clients.
@@ -30,6 +30,8 @@ type history struct {
 	groups   map[string]*liveGroup
 	apps     map[string]*app
 	messages map[string]*liveMessage
+	changes  []*liveChange
+	commits  []*liveCommit
 	faults   []*fault // oldest first; only the last can be in progress
 	tasks    int      // producers and administrators that have work left
 	progress time.Time
@@ -51,7 +53,9 @@ func (i interval) endedBefore(moment time.Time) bool {
 // fault is a time during which the brokers need not serve.
 type fault struct {
 	interval
-	crash bool // a process may have ended in the middle of its work
+	crash    bool // a process may have ended in the middle of its work
+	handover bool // a master has given up its role as planned
+	failsIO  bool // so even a clean stop may not save everything
 	// Sends that were acknowledged after losesAfter may be gone, and so may the pops and acks after
 	// undoesAfter. Each is zero if nothing is.
 	losesAfter, undoesAfter time.Time
@@ -69,6 +73,8 @@ func (h *history) disturb(f fault) {
 	}
 	present := h.faults[len(h.faults)-1]
 	present.crash = present.crash || f.crash
+	present.handover = present.handover || f.handover
+	present.failsIO = present.failsIO || f.failsIO
 	present.losesAfter = earliestSet(present.losesAfter, f.losesAfter)
 	present.undoesAfter = earliestSet(present.undoesAfter, f.undoesAfter)
 }
@@ -117,7 +123,7 @@ func (h *history) faultSince(moment time.Time, is func(*fault) bool) bool {
 	return slices.ContainsFunc(h.faults, func(f *fault) bool { return !f.endedBefore(moment) && is(f) })
 }
 
-func isCrash(f *fault) bool { return f.crash }
+func interruptsMaster(f *fault) bool { return f.crash || f.handover }
 
 func losesSends(f *fault) bool { return !f.losesAfter.IsZero() }
 
@@ -133,6 +139,13 @@ func (h *history) mayBeUndone(request interval) bool {
 	return h.faultSince(request.began, func(f *fault) bool {
 		return !f.undoesAfter.IsZero() && (hasHole || !request.endedBefore(f.undoesAfter))
 	})
+}
+
+// mayBeUnsaved is the same for a committed offset, which reaches the log only after a while.
+func (h *history) mayBeUnsaved(request interval) bool {
+	const saveTime = 2 * time.Second
+	saved := interval{request.began, request.ended.Add(saveTime)}
+	return h.mayBeUndone(saved) || h.faultSince(saved.began, func(f *fault) bool { return f.crash && !saved.endedBefore(f.began) })
 }
 
 func (h *history) wall() wall { return wall(time.Now().Add(time.Duration(h.skew.Load())).UnixMilli()) }
@@ -193,7 +206,8 @@ type liveMessage struct {
 	ending  interval  // of the acknowledged request that has committed or recalled it
 	release time.Time // it is in its queue from then on; zero if that is not known
 
-	offset int64 // -1 until it is known
+	offset int64     // -1 until it is known
+	placed time.Time // when it was first known to be there
 }
 
 func (m *liveMessage) String() string {
@@ -226,6 +240,8 @@ func (h *history) read(t *liveTopic, r record, request interval, reader string) 
 		h.failf("early message", "%s gets %v before it is due or committed", reader, m)
 	case !bytes.Equal(r.body, m.body) || r.tag != m.tag:
 		h.failf("changed message", "%s gets %v with tag %q and body %q", reader, m, r.tag, r.body)
+	case m.send.ended.IsZero():
+		h.checkStored(m.id+" ", m.send.began, false)
 	}
 	return m
 }
@@ -273,6 +289,9 @@ func (h *history) place(m *liveMessage, queue int, offset int64) {
 	case other != nil && other != m && !h.mayMove(other):
 		h.failf("reused offset", "%v gets offset %d, which %v has", m, offset, other)
 	}
+	if m.offset != offset {
+		m.placed = time.Now()
+	}
 	m.offset = offset
 	m.life.byOffset[at] = m
 }
@@ -282,8 +301,26 @@ func (h *history) mayMove(m *liveMessage) bool {
 	if m.kind == "plain" && m.acked && !m.topic.idempotent {
 		return h.mayBeLost(m.send)
 	}
-	copyIsCorrupt := h.s.trace.sawCorruption() && m.kind != "plain" && h.faultSince(m.send.began, isCrash)
-	return copyIsCorrupt || h.faultSince(m.send.began, losesSends)
+	copyIsCorrupt := h.s.trace.sawCorruption() && m.kind != "plain" && h.faultSince(m.send.began, interruptsMaster)
+	return copyIsCorrupt || h.mayBeLost(interval{m.send.began, m.placed})
+}
+
+// checkStored is called in the instant in which a client learns of a record that contains text. It
+// fails unless every node has that in its log, and with synced on the device. A crash would have to
+// come in just this instant to show the same.
+func (h *history) checkStored(text string, began time.Time, synced bool) {
+	// During a fault, a node may be out of the SyncStateSet, and the script may replace its disk.
+	if !began.After(h.calmSince()) {
+		return
+	}
+	for _, n := range h.s.nodes() {
+		mustBeSynced := synced || n.cfg.SyncFlushed()
+		has := func(dir string) bool { return n.disk.Contains(dir, []byte(text), mustBeSynced) }
+		if !slices.ContainsFunc(n.cfg.LogDirs(), has) {
+			h.failf("early response", "a client is told of %q before %s has it in its log; synced: %v", text, n.name, mustBeSynced)
+		}
+	}
+	h.counts["responses checked against the disks"]++
 }
 
 // checkSendOrder fails if a send has got a lower offset than one that was answered before it began.

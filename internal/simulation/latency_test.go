@@ -2,7 +2,6 @@ package simulation
 
 import (
 	"context"
-	"hash/crc32"
 	"math/rand/v2"
 	"runtime"
 	"runtime/metrics"
@@ -34,23 +33,13 @@ var paces = map[string]pace{
 	"stall": {250 * time.Microsecond, 2 * time.Millisecond, 2, 40 * time.Millisecond},
 }
 
-// One in sitesPerFocus of the places that take a lock share stallsPerFocus stalls.
-const sitesPerFocus, stallsPerFocus = 16, 6
-
 // latency gives out the delays of a run, and records when any was in progress. All other time is
 // idle: nothing but the broker's own choice makes a request wait then. Promises about time are
 // checked in idle time, so they are as exact with slow disks and links as without.
 type latency struct {
 	kinds []string // of paces
 
-	// At a lock, one goroutine in yieldOneIn is held up. Only the changed runtime uses these, and
-	// it runs one goroutine at a time.
-	yieldOneIn int
-	sites      map[uintptr]uint64 // by the address of a call; see lockSite
-	focus      uint64             // see refocus
-	stallsLeft int
-	locks      int
-	lastCount  time.Time // see watchProgress
+	stalls
 
 	mu     sync.Mutex // guards the rest
 	random *rand.Rand
@@ -64,8 +53,7 @@ type span struct {
 }
 
 func newLatency(setup step) *latency {
-	l := &latency{kinds: setup.list("latency"), yieldOneIn: setup.number("yield"), sites: map[uintptr]uint64{},
-		random: rand.New(rand.NewPCG(uint64(setup.number("seed")), 3))}
+	l := &latency{kinds: setup.list("latency"), stalls: newStalls(setup), random: rand.New(rand.NewPCG(uint64(setup.number("seed")), 3))}
 	if !changedRuntime {
 		l.kinds = slices.DeleteFunc(l.kinds, func(kind string) bool { return kind == "disk" })
 	}
@@ -145,91 +133,60 @@ func earliest(first time.Time, others ...time.Time) time.Time {
 	return slices.MinFunc(append(others, first), time.Time.Compare)
 }
 
-// atLock now and then holds up a goroutine of the broker, as an operating system may. Most races
-// need another goroutine to come between two of its critical sections.
-func (l *latency) atLock(caller uintptr) {
-	l.watchProgress()
-	site := l.lockSite(caller)
-	switch {
-	case site == 0:
-	case l.stallsLeft > 0 && (site*l.focus>>32)%sitesPerFocus == 0 && rand.IntN(2) == 0:
-		l.stallsLeft--
-		time.Sleep(l.next("stall"))
-	case l.yieldOneIn > 0 && rand.IntN(l.yieldOneIn) == 0:
-		// A request passes through several goroutines, so one turn would not let it overtake.
-		for range 1 << rand.IntN(7) {
-			runtime.Gosched()
-		}
-	}
-}
-
-// watchProgress ends a run whose goroutines keep each other busy, so that no time can pass.
-func (l *latency) watchProgress() {
-	const locksPerInstantMax = 1 << 22
-	l.locks++
-	if l.locks%locksPerInstantMax > 0 {
-		return
-	}
-	if time.Now().Equal(l.lastCount) {
-		panic("livelock: millions of locks were taken in one instant")
-	}
-	l.lastCount = time.Now()
-}
-
-// refocus chooses the places in the code at which the next few stalls happen. If they were spread
-// over all places, the goroutine that should overtake would be held up as often as its rival.
-func (l *latency) refocus() {
-	if changedRuntime && slices.Contains(l.kinds, "stall") {
-		l.focus = rand.Uint64() | 1
-		l.stallsLeft = stallsPerFocus
-	}
-}
-
-// lockSite returns a hash of the place that takes the lock, or 0 if that is not in the code under
-// test. The simulated disk and network must not be held up, because a crash takes their state in
-// one instant.
-func (l *latency) lockSite(caller uintptr) uint64 {
-	if site, known := l.sites[caller]; known {
-		return site
-	}
-	frame, _ := runtime.CallersFrames([]uintptr{caller}).Next()
-	path, ours := strings.CutPrefix(frame.Function, "peregrine/")
-	isSimulated := strings.HasPrefix(path, "internal/sysio/") || strings.HasPrefix(path, "internal/simulation") ||
-		strings.HasPrefix(path, "store/tiered/tiertest")
-	l.sites[caller] = 0
-	if ours && !isSimulated {
-		// Unlike an address, the name keeps a saved script's schedule when other code changes.
-		l.sites[caller] = uint64(crc32.ChecksumIEEE([]byte(path))) + 1
-	}
-	return l.sites[caller]
-}
-
 // delayDisk is called before and after each operation of p. A sync takes time on both sides of the
 // instant at which it takes effect, so what is written meanwhile may or may not be covered.
 func (n *node) delayDisk(p *process, e faultfs.Event) {
 	if p.dead.Load() || e.Op&changesDisk == 0 {
 		return
 	}
-	if hang := n.hang.Load(); hang != nil && changedRuntime {
-		select {
-		case <-(*hang).Done():
-		case <-p.died:
-		}
+	isSync := e.Op&(faultfs.OpContentSync|faultfs.OpSyncDir) != 0
+	if h := n.hang.Load(); h != nil && h.holds(e.Path, isSync && !e.Done) {
+		h.wait(p)
 	}
-	if e.Op&(faultfs.OpContentSync|faultfs.OpSyncDir) != 0 {
+	if isSync {
 		time.Sleep(n.latency.next("disk"))
+	}
+	n.latency.mayStall()
+}
+
+// hang is a time during which a part of a machine stands still. By default that is the disk.
+type hang struct {
+	context.Context // ends with it
+
+	// syncs limits it to the syncs of the files whose paths contain this text. Whatever should wait
+	// for them and does not has then all the time to get ahead, before a power cut shows that.
+	syncs string
+	// goroutine means that the disk works, and the next stall lasts for the whole time instead.
+	goroutine bool
+}
+
+func (h *hang) holds(path string, beginsSync bool) bool {
+	if !changedRuntime || h.goroutine {
+		return false
+	}
+	return h.syncs == "" || beginsSync && strings.Contains(path, h.syncs)
+}
+
+func (h *hang) wait(p *process) {
+	select {
+	case <-h.Done():
+	case <-p.died:
 	}
 }
 
-// hangDisk lets all changes of the node's disk wait for a time.
-func (n *node) hangDisk(d time.Duration) {
+// beginHang takes the arguments for, syncs and goroutine. The last needs a lone broker that runs.
+func (n *node) beginHang(st step) {
 	n.releaseDisk()
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	n.endHang = cancel
-	if n.process != nil {
-		n.process.metFaultyDisk = true
+	h := &hang{syncs: st.text("syncs"), goroutine: st.has("goroutine")}
+	h.Context, n.endHang = context.WithTimeout(context.Background(), st.duration("for"))
+	p := n.process
+	if p != nil {
+		p.metFaultyDisk = true
 	}
-	n.hang.Store(&ctx)
+	if h.goroutine {
+		n.latency.longStall = func() { h.wait(p) }
+	}
+	n.hang.Store(h)
 }
 
 func (n *node) releaseDisk() {
@@ -239,8 +196,8 @@ func (n *node) releaseDisk() {
 }
 
 func (n *node) hangs() bool {
-	hang := n.hang.Load()
-	return hang != nil && (*hang).Err() == nil
+	h := n.hang.Load()
+	return h != nil && h.Err() == nil
 }
 
 // slowObjects adds latency to an object store. A put takes effect halfway.

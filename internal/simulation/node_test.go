@@ -100,8 +100,10 @@ type node struct {
 	process  *process // nil while no broker runs
 
 	clockOffset time.Duration // from the clock of the clients
-	// The disk hangs until this context ends.
-	hang    atomic.Pointer[context.Context]
+	// dropsAll lets a power cut keep nothing that was not synced. A torn log excuses some repeats.
+	dropsAll bool
+
+	hang    atomic.Pointer[hang] // the last one
 	endHang context.CancelFunc
 
 	// Only a node of a cluster has these.
@@ -283,10 +285,13 @@ func (n *node) crash(p *process, how ending) {
 		p.host.Close()
 		p.ending = how
 		p.endedAt = time.Now()
-		if how == powerCut {
-			p.image = p.disk.PowerCut(rand.New(rand.NewPCG(uint64(n.random.IntN(1<<30)), 0)))
-		} else {
+		switch {
+		case how != powerCut:
 			p.image = p.disk.Kill()
+		case n.dropsAll:
+			p.image = p.disk.PowerCut(nil)
+		default:
+			p.image = p.disk.PowerCut(rand.New(rand.NewPCG(uint64(n.random.IntN(1<<30)), 0)))
 		}
 	})
 }

@@ -141,6 +141,7 @@ func (a *app) handleInOrder(batch []*attempt) {
 		if a.leaving || !a.runs() {
 			return
 		}
+		a.mayExtend(d)
 		succeeded := a.process(d)
 		if !succeeded && g.lite && a.random.IntN(2) == 0 {
 			a.handleInOrder(a.suspend(batch[i:]))
@@ -162,6 +163,19 @@ func (a *app) handleInOrder(batch []*attempt) {
 			}
 		}
 	}
+}
+
+// mayExtend now and then renews the invisible time of a message, as a simple consumer does for long
+// work. It may wait with that until the broker is about to retry the message.
+func (a *app) mayExtend(d *attempt) {
+	g := a.group
+	if g.renews || g.ordered || !g.isHidden(d) || a.random.IntN(10) > 0 {
+		return
+	}
+	if a.random.IntN(8) == 0 {
+		a.sleep(time.Until(d.hidden) - 2*time.Millisecond + a.upTo(4*time.Millisecond))
+	}
+	a.retryAfter(d, g.invisible)
 }
 
 // suspend gives the first message of a batch back for a while, with the later ones of its lite
@@ -201,7 +215,8 @@ func (a *app) finish(d *attempt, succeeded bool) {
 	}
 }
 
-// end makes a request that ends a delivery. A push consumer repeats it until it gets a response.
+// end makes a request that ends a delivery. A push consumer repeats it until it gets a response, and
+// a move to the dead letter queue until that succeeds.
 func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 	g := a.group
 	for {
@@ -215,7 +230,8 @@ func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 		if r.ok() && g.isHidden(d) && !d.released {
 			d.ack = r.interval
 		}
-		if r.ok() || !a.inDoubt(r) || !g.renews || !a.sleep(time.Second) {
+		isFinal := r.ok() || !a.inDoubt(r) && what == "ack"
+		if isFinal || !g.renews || !a.sleep(time.Second) {
 			break
 		}
 		d.released = true
@@ -232,18 +248,18 @@ func (g *liveGroup) wasRepeated(d *attempt) bool {
 	return attempts[len(attempts)-1] != d
 }
 
-// retryAfter shortens the invisible time of a message that has failed.
+// retryAfter changes the invisible time of a message.
 func (a *app) retryAfter(d *attempt, invisible time.Duration) {
 	g := a.group
 	for {
-		wasHidden := g.isHidden(d) && !d.released
+		wasReleased := d.released
 		returns := d.returns
 		d.released = true
 		d.returns = time.Time{}
 		r := a.changeInvisible(d, invisible)
 		a.printf("%s retries %s after %v: code %d %s", a.id, d.message.id, invisible, r.code, failure(r))
 		if r.ok() {
-			d.released = !wasHidden
+			d.released = wasReleased || !g.isHidden(d)
 			d.renewed = false
 			d.request = r.interval
 			d.hidden = r.began.Add(invisible - clockTick - a.ahead - a.behind)

@@ -23,6 +23,8 @@ const poison = 1000
 // produce starts a burst of count sends of a client to a topic, with up to depth in flight and a
 // pause of up to gap after each. kinds lists plain, delay, timer and half. Consumers fail one
 // message in fail. The first step that names a client says with grpc which protocol it uses.
+// Timers are due within timer, and level fixes that of delays. With stalls, each send also waits
+// for a goroutine to be held up.
 func (h *history) produce(st step) {
 	t := h.topics[livePrefix+st.text("topic")]
 	if t == nil {
@@ -37,6 +39,9 @@ func (h *history) produce(st step) {
 		a.task(func() {
 			for left > 0 && a.runs() {
 				left--
+				if st.has("stalls") {
+					a.awaitStall(time.Second)
+				}
 				m := a.newMessage(t, st)
 				if !a.send(m) {
 					a.sleep(retryPause / 10)
@@ -81,10 +86,10 @@ func (a *app) newMessage(t *liveTopic, st step) *liveMessage {
 	}
 	switch m.kind {
 	case "delay":
-		m.level = 1 + a.random.IntN(2)
+		m.level = cmp.Or(st.number("level"), 1+a.random.IntN(2))
 		m.due = a.wall().add(delayLevels[m.level-1])
 	case "timer":
-		m.due = a.wall().add(20*time.Millisecond + a.upTo(1500*time.Millisecond))
+		m.due = a.wall().add(20*time.Millisecond + a.upTo(cmp.Or(st.duration("timer"), 1500*time.Millisecond)))
 	}
 	m.send.began = time.Now()
 	if a.sending != nil {
@@ -108,9 +113,9 @@ type sendResult struct {
 // send reports whether m was acknowledged. Only on an idempotent topic does it try again, because
 // elsewhere a second copy would be right and the model could not insist on one.
 func (a *app) send(m *liveMessage) bool {
-	attempt := a.sendOverRemoting
-	if a.settings != nil {
-		attempt = a.sendOverGRPC
+	attempt := a.sendOnce
+	if m.topic.idempotent && !m.topic.changing && a.random.IntN(3) == 0 {
+		attempt = a.sendTwice
 	}
 	result, r := attempt(m)
 	hadDoubt := !r.ok() && a.inDoubt(r)
@@ -141,6 +146,31 @@ func (a *app) send(m *liveMessage) bool {
 		a.task(func() { a.transact(m, result) })
 	}
 	return true
+}
+
+func (a *app) sendOnce(m *liveMessage) (sendResult, reply) {
+	request := a.sendOverRemoting
+	if a.settings != nil {
+		request = a.sendOverGRPC
+	}
+	result, r := request(m)
+	if r.ok() {
+		a.checkStored(m.id+" ", m.send.began, false)
+	}
+	return result, r
+}
+
+// sendTwice returns the outcome of the attempt that has got further. If both are stored, the
+// readers of the queue notice.
+func (a *app) sendTwice(m *liveMessage) (best sendResult, bestReply reply) {
+	a.withTwin(func(sender *app) {
+		result, r := sender.sendOnce(m)
+		if bestReply.ended.IsZero() || r.ok() || !bestReply.ok() && a.inDoubt(r) {
+			best, bestReply = result, r
+		}
+	})
+	a.counts["sends on two connections at once"]++
+	return best, bestReply
 }
 
 func failure(r reply) string {
@@ -231,7 +261,7 @@ func (a *app) recall(m *liveMessage, handle string) {
 	}
 	a.printf("%s recalls %s: code %d %s", a.id, m.id, r.code, failure(r))
 	// Another master, whose clock is ahead, may have delivered it.
-	clocksDiffer := a.ahead+a.behind > 0 && a.faultSince(m.send.began, isCrash)
+	clocksDiffer := a.ahead+a.behind > 0 && a.faultSince(m.send.began, interruptsMaster)
 	switch {
 	case !r.ok():
 		m.unsure = a.inDoubt(r)
@@ -254,9 +284,16 @@ func (a *app) transact(m *liveMessage, half sendResult) {
 	if !m.commits {
 		m.never = "it was rolled back"
 	}
-	if a.random.IntN(6) == 0 {
-		return
+	switch a.random.IntN(6) {
+	case 0:
+	case 1, 2:
+		a.withTwin(func(sender *app) { sender.endTransaction(m, half) })
+	default:
+		a.endTransaction(m, half)
 	}
+}
+
+func (a *app) endTransaction(m *liveMessage, half sendResult) {
 	var r reply
 	if a.settings != nil {
 		r = a.endOverGRPC(m, m.id, pb.TransactionSource_SOURCE_CLIENT)

@@ -138,6 +138,12 @@ func (a *app) lock(q topicQueue) (granted bool) {
 	return true
 }
 
+func (a *app) unlock(q topicQueue) (acknowledged bool) {
+	a.distrust(q.queue)
+	a.printf("%s unlocks queue %d", a.id, q.queue)
+	return a.call(wire.RequestUnlockBatchMQ, nil, a.lockBody(q)).ok()
+}
+
 func (p *puller) run() {
 	for p.assigned.Err() == nil {
 		if !p.step() {
@@ -149,9 +155,7 @@ func (p *puller) run() {
 			QueueID: int32(p.queue), CommitOffset: p.offset}, nil)
 	}
 	if p.group.ordered && p.runs() {
-		p.distrust(p.queue)
-		p.printf("%s unlocks queue %d", p.id, p.queue)
-		p.call(wire.RequestUnlockBatchMQ, nil, p.lockBody(p.topicQueue))
+		p.unlock(p.topicQueue)
 	}
 	delete(p.pullers, p.topicQueue)
 }

@@ -93,6 +93,11 @@ func (n *node) broker() *broker.Broker {
 // isReady reports what /readyz would.
 func (n *node) isReady() bool { return n.runs() && n.process.instance.Readiness().Ready }
 
+func (n *node) isReadyMaster() bool {
+	b := n.broker()
+	return b != nil && b.Replication().Master != nil && n.isReady()
+}
+
 // raftLogOf is a process's access to its controller's log. Raft syncs each write, so all that a
 // living process has written survives it.
 type raftLogOf struct {

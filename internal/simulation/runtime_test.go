@@ -21,9 +21,14 @@ func seedRuntime(t *testing.T, seed uint64) {
 	runtime.SeedSimulation(seed)
 }
 
-// onLock calls f whenever a goroutine of the bubble is about to take a lock.
+func callers() (stack callStack) {
+	runtime.SimulationCallers(stack[:])
+	return stack
+}
+
+// onLock calls f whenever a goroutine of the bubble is about to take a lock, or has released one.
 func onLock(f func(caller uintptr)) {
-	sync.BeforeLock = func(caller uintptr) {
+	sync.AtLock = func(caller uintptr) {
 		if runtime.Simulated() {
 			f(caller)
 		}

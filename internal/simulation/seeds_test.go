@@ -113,6 +113,7 @@ func execute(steps script) (o outcome, trace string) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestChild$")
 	cmd.Env = append(os.Environ(), childVariable+"=1", "GOMAXPROCS=1", garbageSetting, "TZ=UTC")
+	cmd.Env = append(cmd.Env, s3Credentials...)
 	if steps[0].has("shrink") {
 		cmd.Env = append(cmd.Env, "PEREGRINE_SIMULATION_LIMITS="+steps[0].text("seed"))
 	}

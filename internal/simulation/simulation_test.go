@@ -107,7 +107,7 @@ var steps = map[string]func(*simulation, step){
 
 	"wait": (*simulation).waitStep, "downtime": (*simulation).downtime, "clock": (*simulation).stepClock,
 	"disk": (*simulation).fillDisk, "failsync": (*simulation).failSync, "failio": (*simulation).failIO,
-	"lie": (*simulation).lie, "hang": (*simulation).hang, "throttle": (*simulation).throttle,
+	"stall": (*simulation).waitForStall, "lie": (*simulation).lie, "hang": (*simulation).hang, "throttle": (*simulation).throttle,
 	"tier": (*simulation).failTier, "complete": (*simulation).completeLate,
 
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
@@ -152,7 +152,7 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o, producerGroups: []string{producerGroup},
 		receivesOverGRPC: map[string]bool{}}
 	s.trace = &trace{out: w, began: time.Now()}
-	watch := &tierWatch{Store: tiertest.NewMemory()}
+	watch := &tierWatch{Store: newObjects(setup.text("objects"))}
 	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch, latency: delays,
 		random: &random{Rand: rand.New(rand.NewPCG(uint64(setup.number("seed")), 1))}}
 	logger := slog.New(slog.NewTextHandler(s.trace, &slog.HandlerOptions{ReplaceAttr: withoutTime}))
@@ -190,10 +190,11 @@ func (s *simulation) newHistory() *history {
 }
 
 // setupArguments are those of a script's first step that are not keys of broker.conf.
-var setupArguments = []string{"seed", "features", "latency", "yield", "shrink", "skew"}
+var setupArguments = []string{"seed", "features", "latency", "yield", "shrink", "skew", "dropall", "objects"}
 
 // setUp gives a node an empty disk, and the configuration of a script's first step.
 func (n *node) setUp(base []string, setup step) {
+	n.dropsAll = setup.has("dropall")
 	n.replaceDisk()
 	settings := append(base, "messageIndexEnable=true", "messageDelayLevel=1s 5s 30s 10m 2h")
 	for _, name := range setup.list("features") {
@@ -498,7 +499,7 @@ func (s *simulation) down(how ending) {
 
 // faultOf returns what the end of all processes may have done to the applications.
 func (s *simulation) faultOf(how ending) fault {
-	f := fault{crash: how != stopped}
+	f := fault{crash: how != stopped, failsIO: s.syncFails}
 	if how != powerCut {
 		return f
 	}

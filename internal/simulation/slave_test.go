@@ -59,6 +59,7 @@ func (s *simulation) migrate(st step) {
 	// Such a slave holds a mutex while it waits for the network, which would stop the stock clock.
 	stopSlave := slave.serveAlone(st.has("old") && changedRuntime)
 	slave.awaitLogOf(master)
+	s.settle() // it has yet to apply the deletions in that log
 
 	// A new slave need not copy the old files of the log, but it needs all compacted messages.
 	begin := slave.logBegin()
@@ -66,14 +67,34 @@ func (s *simulation) migrate(st step) {
 	maps.DeleteFunc(want.pulled, func(m *sent, r record) bool { return r.position < begin && !(compacts && m.topic.kind == compaction) })
 	slave.expect(want.withoutGaps())
 	time.Sleep(5 * time.Second) // for those with gaps
-	stopSlave()
 	stopMaster()
+	slave.commitWithout(master)
+	stopSlave()
 
 	slave.configure("brokerRole=ASYNC_MASTER", "brokerId=0", "namesrvAddr=")
 	slave.boot()
 	slave.expect(want)
 	slave.shutDown()
 	s.outcome.Counts["migrations through a slave"]++
+}
+
+// commitWithout lets a consumer commit on the slave while its master is down. The master must get
+// that offset when it is back.
+func (c *storeCopy) commitWithout(master *storeCopy) {
+	const topic = "K"
+	time.Sleep(3 * time.Second) // until the slave no longer forwards
+	commit := &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: auditGroup, Topic: topic, CommitOffset: 1}
+	if !c.s.ask(c.addr(), wire.RequestUpdateConsumerOffset, commit, nil).ok() {
+		return // the script has no such topic
+	}
+	stop := master.serveAlone(false)
+	c.waitUntil("its master has the offset that was committed on it", func() bool {
+		query := &wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: auditGroup, Topic: topic}
+		r := c.s.ask(master.addr(), wire.RequestQueryConsumerOffset, query, nil)
+		return r.ok() && header[wire.OffsetResponseHeader](c.s, r.Command).Offset == commit.CommitOffset
+	})
+	stop()
+	c.s.outcome.Counts["commits that a slave has passed on"]++
 }
 
 // withoutGaps leaves out the topics that may have lost messages while compaction was off.

@@ -12,4 +12,6 @@ const garbageSetting = "GOGC=400"
 
 func seedRuntime(*testing.T, uint64) {}
 
+func callers() callStack { return callStack{} }
+
 func onLock(func(uintptr)) {}

@@ -1,6 +1,7 @@
 package faultfs
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -57,6 +58,46 @@ func (x *FS) PowerCut(r *rand.Rand) *FS {
 	}, func(f, copied *memFile) { cutFile(f, copied, r) })
 	y.boot++
 	return y
+}
+
+// Contains reports whether a file of a directory has text. With synced, only what any power cut
+// would keep counts. It searches the highest names first, and meets no fault and no observer.
+func (x *FS) Contains(dir string, text []byte, synced bool) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	found, _ := x.lookup(dir)
+	d, ok := found.(*memDir)
+	if !ok {
+		return false
+	}
+	entries := d.entries
+	if synced {
+		entries = d.durable
+	}
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(entries))) {
+		if f, ok := entries[name].(*memFile); ok && f.contains(text, synced) {
+			return true
+		}
+	}
+	return false
+}
+
+// contains requires that text is shorter than a page.
+func (f *memFile) contains(text []byte, synced bool) bool {
+	var window [2 * sysio.PageSize]byte
+	current := (*memPage)(window[sysio.PageSize:])
+	for page := int64(0); page*sysio.PageSize < int64(len(f.data)); page++ {
+		copy(window[:], current[:])
+		if synced {
+			*current = *f.durable(page)
+		} else {
+			f.load(page, current)
+		}
+		if bytes.Contains(window[sysio.PageSize-len(text):], text) {
+			return true
+		}
+	}
+	return false
 }
 
 // BootID is unchanged by Kill and changed by PowerCut.

@@ -51,21 +51,26 @@ var changes = []change{
 	{"runtime/proc.go", "if preempted && sched.gcwaiting.Load() {",
 		"if simulation.seeded && gp.bubble != nil && !preempted { runqput(pp, gp, false) } else @"},
 
-	// The simulation can hold up a goroutine before it takes a lock.
+	// The simulation can hold up a goroutine before it takes a lock, and after it has released one.
 	{"sync/mutex.go", "import (", "@\n\"internal/runtime/sys\""},
 	{"sync/rwmutex.go", "import (", "@\n\"internal/runtime/sys\""},
-	{"sync/mutex.go", "func (m *Mutex) Lock() {", "@\nif BeforeLock != nil { BeforeLock(sys.GetCallerPC()) }"},
-	{"sync/rwmutex.go", "func (rw *RWMutex) Lock() {", "@\nif BeforeLock != nil { BeforeLock(sys.GetCallerPC()) }"},
-	{"sync/rwmutex.go", "func (rw *RWMutex) RLock() {", "@\nif BeforeLock != nil { BeforeLock(sys.GetCallerPC()) }"},
+	{"sync/mutex.go", "func (m *Mutex) Lock() {", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
+	{"sync/rwmutex.go", "func (rw *RWMutex) Lock() {", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
+	{"sync/rwmutex.go", "func (rw *RWMutex) RLock() {", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
+	{"sync/mutex.go", "m.mu.Unlock()", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
+	{"sync/rwmutex.go", "to proceed.\n\trw.w.Unlock()", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
+	{"sync/rwmutex.go", "rw.rUnlockSlow(r)\n\t}", "@\nif AtLock != nil { AtLock(sys.GetCallerPC()) }"},
 }
 
 // additions are new files. The simulation calls what they export.
 var additions = map[string]string{
 	"sync/simulation.go": `package sync
 
-var BeforeLock func(caller uintptr)
+var AtLock func(caller uintptr)
 `,
 	"runtime/simulation.go": `package runtime
+
+import "unsafe"
 
 var simulation struct {
 	seeded        bool
@@ -83,6 +88,11 @@ func SeedSimulation(seed uint64) {
 //
 //go:nosplit
 func Simulated() bool { return simulation.seeded && getg().bubble != nil }
+
+// SimulationCallers follows the frame pointers, since Callers is too slow to run at every lock.
+//
+//go:noinline
+func SimulationCallers(pcs []uintptr) { fpTracebackPCs(unsafe.Pointer(getfp()), pcs) }
 
 // simulationNext is SplitMix64.
 //

@@ -1,0 +1,175 @@
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"peregrine/wire"
+)
+
+// The steps of this file let several clients change one table of the broker at once. Each step uses
+// new names, so that no later request can cover up a change that was lost.
+
+// rivals is the number of those clients.
+const rivals = 3
+
+// rival returns one of them. Each has its own connection.
+func (h *history) rival(i int) *app { return h.client(fmt.Sprint("rival", i%rivals)) }
+
+// liveChange is a setting that one administrator writes; see settingKinds.
+type liveChange struct {
+	kind, name string
+	possible   []int // the last value that was acknowledged, and a later one that is in doubt
+}
+
+// asCaller lets an application use the requests of the script's client.
+func (a *app) asCaller(code wire.RequestCode, header any, body []byte) response {
+	r := a.call(code, header, body)
+	return response{Command: r.Command, code: r.code}
+}
+
+// configure lets each rival write count settings, with pauses of up to gap. Some of them are
+// changed again, or deleted.
+func (h *history) configure(st step) {
+	kinds := []string{"topic", "group", "mode", "quota"}
+	if h.s.hasKind("user") {
+		kinds = append(kinds, "user")
+	}
+	for i := range rivals {
+		a := h.rival(i)
+		a.task(func() {
+			for range st.number("count") {
+				c := &liveChange{kind: kinds[a.random.IntN(len(kinds))], name: fmt.Sprint("setting", len(h.changes)), possible: []int{0}}
+				h.changes = append(h.changes, c)
+				if a.change(c, 1, st.duration("gap")) && a.random.IntN(2) == 0 {
+					a.change(c, 2*a.random.IntN(2), st.duration("gap"))
+				}
+			}
+		})
+	}
+}
+
+func (a *app) change(c *liveChange, value int, gap time.Duration) (acknowledged bool) {
+	a.awaitStall(gap)
+	began := time.Now()
+	r := settingKinds[c.kind].write(a.asCaller, c.name, value)
+	a.printf("%s sets the %s %s to %d: code %d", a.id, c.kind, c.name, value, r.code)
+	a.progress = time.Now()
+	if r.ok() {
+		if c.kind != "user" && value == 1 { // users are sealed
+			a.checkStored(c.name, began, true)
+		}
+		c.possible = nil
+		a.counts["changes beside other changes"]++
+	}
+	c.possible = append(c.possible, value)
+	return r.ok()
+}
+
+// liveCommit is the acknowledged commit of a group that has no other consumer. It has passed a
+// message.
+type liveCommit struct {
+	interval
+	group   string
+	message *liveMessage
+	offset  int64
+}
+
+// commit lets each rival commit up to count rising offsets in a topic, for a group of its own.
+func (h *history) commit(st step) {
+	t := h.topics[livePrefix+st.text("topic")]
+	for i := 0; i < rivals && t != nil; i++ {
+		a := h.rival(i)
+		c := &liveCommit{group: fmt.Sprint("committer", len(h.commits))}
+		h.commits = append(h.commits, c)
+		a.task(func() {
+			left := st.number("count")
+			for _, m := range t.messages {
+				if left > 0 && m.kind == "plain" && m.queue == 0 && m.offset >= c.offset && a.insists(m) {
+					left--
+					a.awaitStall(st.duration("gap"))
+					if !a.commitPast(c, m) {
+						return // the request may still arrive, and undo a later one
+					}
+				}
+			}
+		})
+	}
+}
+
+func (a *app) commitPast(c *liveCommit, m *liveMessage) (acknowledged bool) {
+	if c.message == nil && !writeGroup(a.asCaller, c.group, 1).ok() {
+		return false
+	}
+	h := &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: c.group, Topic: m.topic.name, CommitOffset: m.offset + 1}
+	r := a.call(wire.RequestUpdateConsumerOffset, h, nil)
+	a.printf("%s commits %d for %s: code %d %s", a.id, h.CommitOffset, c.group, r.code, failure(r))
+	if r.ok() {
+		*c = liveCommit{r.interval, c.group, m, h.CommitOffset}
+	}
+	return r.ok()
+}
+
+// auditChanges fails if the work of configure or commit is undone.
+func (a *app) auditChanges() {
+	for _, c := range a.changes {
+		var value int
+		a.insist("reading "+c.name, func() reply {
+			began := time.Now()
+			var r response
+			value, r = settingKinds[c.kind].read(a.asCaller, c.name)
+			return reply{interval: interval{began, time.Now()}, code: r.code}
+		})
+		if !slices.Contains(c.possible, value) {
+			a.failf("lost change", "the %s %s has the value %d instead of one of %v", c.kind, c.name, value, c.possible)
+		}
+	}
+	for _, c := range a.commits {
+		if c.message != nil && a.insists(c.message) && !a.mayBeUnsaved(c.interval) {
+			a.auditCommit(c)
+		}
+	}
+}
+
+func (a *app) auditCommit(c *liveCommit) {
+	h := &wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: c.group, Topic: c.message.topic.name}
+	var r reply
+	a.insist("reading the offset of "+c.group, func() reply {
+		r = a.call(wire.RequestQueryConsumerOffset, h, nil)
+		return r
+	})
+	if offset := header[wire.OffsetResponseHeader](a.s, r.Command).Offset; offset < c.offset {
+		a.failf("lost offset", "%s is at offset %d, although it has committed %d", c.group, offset, c.offset)
+	}
+	a.counts["commits checked at the end"]++
+}
+
+// contend lets the members of a new orderly group ask for the lock of one queue in the same instant,
+// count times and every gap. Its holder renews it then, or gives it up. Members that rebalance do
+// so only while they disagree about who is in the group.
+func (h *history) contend(st step) {
+	t := h.topics[livePrefix+st.text("topic")]
+	if t == nil {
+		return
+	}
+	g := &liveGroup{history: h, name: fmt.Sprint("contenders", len(h.apps)), topic: t, locks: map[int]trustedLock{}}
+	q := topicQueue{t.name, 0}
+	gap := st.duration("gap")
+	for i := range rivals {
+		a := h.newApp(fmt.Sprint(livePrefix, g.name, "-", i))
+		a.group = g
+		a.task(func() {
+			defer a.terminate()
+			for range st.number("count") {
+				a.sleep(time.Until(time.Now().Truncate(gap).Add(gap)))
+				a.progress = time.Now()
+				if !a.trusts(q.queue) || a.random.IntN(2) == 0 {
+					a.lock(q)
+				} else if !a.unlock(q) {
+					return // the request may still arrive, and release a later lock
+				}
+			}
+		})
+	}
+}
