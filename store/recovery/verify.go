@@ -79,14 +79,8 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 		(whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
 		return nil
 	}
-	if u.Valid() && !u.IsPreBlank() && u.Phy != v.PhyOffset {
-		owned, err := r.isOnlyUnitOfOwnRecord(q, v.QueueOffset, u)
-		if owned || err != nil {
-			if owned && u.Phy > v.PhyOffset && r.probe.View.QueueOffset == v.QueueOffset {
-				return r.inferTombstone(q, v)
-			}
-			return err
-		}
+	if kept, err := r.keepsUnit(q, v, u); kept || err != nil {
+		return err
 	}
 	if earlier, err := r.isSuperseded(q, v); earlier || err != nil {
 		return err
@@ -98,6 +92,27 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	r.report.TruncatedUnits += int64(q.Max() - keep)
 	r.shortenQueue(q, keep)
 	return nil
+}
+
+// keepsUnit reports whether u, which is in the place of v, belongs to another record of q. If that
+// is a later one with the same offset, v is of an older generation.
+func (r *recovery) keepsUnit(q *consumequeue.Queue, v *message.View, u format.Unit) (kept bool, err error) {
+	offset := v.QueueOffset
+	if u.IsInner() && u.Phy > v.PhyOffset && offset+u.After() < q.Max() {
+		// Only the last unit of a batch record has its size.
+		offset += u.After()
+		if u, err = r.windows.at(q, offset); err != nil {
+			return false, err
+		}
+	}
+	if !u.Valid() || u.IsPreBlank() || u.Phy == v.PhyOffset {
+		return false, nil
+	}
+	kept, err = r.isOnlyUnitOfOwnRecord(q, offset, u)
+	if kept && err == nil && u.Phy > v.PhyOffset && r.probe.View.QueueOffset == offset {
+		err = r.inferTombstone(q, v)
+	}
+	return kept, err
 }
 
 // isOnlyUnitOfOwnRecord reports whether u, the unit at offset, points to a record of q that has no
