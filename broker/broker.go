@@ -177,6 +177,17 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 // was clean: every record is synced, dispatched and indexed, and the state files are saved.
 func (b *Broker) Stop(drain time.Duration) (clean bool) { return b.stop(drain, false) }
 
+// AbortRecovery takes the place of Stop after Recover has failed. It ends the goroutines that read
+// the store, so that the caller can close that. It saves no table, since those may be incomplete.
+func (b *Broker) AbortRecovery() {
+	b.unwatch()
+	// The caller reports the error of Recover, and the next start repeats whatever these leave out.
+	_ = b.timers.Close()
+	_ = b.engine.Stop(time.Now().Add(catchUpMax))
+	_ = b.compactor.Close()
+	_ = b.light.Close()
+}
+
 // StopForReplacement is Stop, except that the ports stay open and go on forwarding. The caller must
 // pass Gateway to another Broker, or stop it.
 func (b *Broker) StopForReplacement(drain time.Duration) (clean bool) { return b.stop(drain, true) }

@@ -408,6 +408,7 @@ func (s *service) open() (int, error) {
 	s.registrar.broker.Store(s.broker)
 	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "dispatching the log to the queues", Percent: 99})
 	if err := s.broker.Recover(recovered); err != nil {
+		s.broker.AbortRecovery()
 		return close(err)
 	}
 	s.controller.users.Store(s.broker.Access())
