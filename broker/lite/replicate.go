@@ -197,8 +197,8 @@ func (s *Service) Lead() {
 	s.lacksAll = true
 }
 
-// restore returns a member that has no session yet, or nil if an administrator has changed its group
-// or its parent.
+// restore returns a member that has no session yet, or nil if an administrator has changed its
+// group or its parent.
 func (s *Service) restore(key memberKey) *member {
 	m, err := s.join(key.Group, key.Parent, Client{account.User(key.User), pop.LiteClient{ID: key.Client}})
 	if err != nil {

@@ -285,7 +285,8 @@ func (s *Service) hasAllAcks() bool {
 	return s.boot != "" && !s.config.Load().StartsAsSlave() && !s.o.Store.Recovery().FullScan
 }
 
-// RestartWait returns how long a renewed delivery stays invisible after the start of the next master.
+// RestartWait returns how long a renewed delivery stays invisible after the start of the next
+// master.
 func RestartWait(confirmed bool) message.Millis {
 	if confirmed {
 		return recipientWait

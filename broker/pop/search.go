@@ -436,8 +436,8 @@ func (p *search) setAttempt(q *queue, before int) {
 }
 
 // countsAgainst reports whether the expiry of d, a part of its queue's batch, uses up an attempt. A
-// consumer that fails the first message never gets to the others, which must not become dead letters
-// with it. A client that makes the dead letters itself gets Apache's counts.
+// consumer that fails the first message never gets to the others, which must not become dead
+// letters with it. A client that makes the dead letters itself gets Apache's counts.
 func (p *search) countsAgainst(d *delivery) bool {
 	isFirst := d == d.queue.batch()[0]
 	return d.countsAsAttempt() && (isFirst || p.r.AttemptsMax == 0)
