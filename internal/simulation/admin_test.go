@@ -181,7 +181,8 @@ func resetOffsets(call caller, topic string) response {
 // auditCommits fails if a replica does not know that a group has an offset. A consumer that took
 // over the queue would start at its end.
 func (s *simulation) auditCommits(t *topic) {
-	for _, queue := range t.committed {
+	for _, c := range t.committed {
+		queue := c.queue
 		r := s.call(wire.RequestQueryConsumerOffset, &wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: pullGroup, Topic: t.name,
 			QueueID: int32(queue), SetZeroIfNotFound: new(false)}, nil)
 		if r.code == wire.ResponseQueryNotFound && s.onMaster() {

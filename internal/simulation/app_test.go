@@ -132,9 +132,10 @@ func (a *app) awaitSends(most time.Duration) bool {
 	return a.runs()
 }
 
-// awaitStall returns in the instant in which the next goroutine is held up, or after up to most.
-func (a *app) awaitStall(most time.Duration) bool {
-	return a.await(a.latency.nextStall(), a.upTo(most))
+// awaitStall returns in the instant in which a goroutine is held up at one of some places, or after
+// up to most; see nextStall.
+func (a *app) awaitStall(most time.Duration, places ...string) bool {
+	return a.await(a.latency.nextStall(places[a.random.IntN(len(places))]), a.upTo(most))
 }
 
 // withTwin makes a request on two connections at once, which may be on different event loops or

@@ -25,7 +25,8 @@ type damage struct {
 	// wiped has lost its disk, and unpowered what it had not synced. A second such loss could take
 	// the last copy of a message.
 	wiped, unpowered *node
-	// onlyHangs means that nothing but one step hang has happened, so a blackout may follow at once.
+	// onlyHangs means that nothing but one step hang has happened, so a blackout may follow at
+	// once.
 	onlyHangs bool
 }
 
@@ -198,6 +199,10 @@ func (s *simulation) blackout(step) {
 	c.unpowered = c.elected
 	s.reapDead()
 	s.history.disturb(s.faultOf(powerCut))
+	for _, t := range s.topics() {
+		isUnsynced := func(first firstCommit) bool { return !s.node.cfg.SyncFlushed() && !s.synced.covers(first.at) }
+		t.committed = slices.DeleteFunc(t.committed, isUnsynced)
+	}
 	s.ended(powerCut, s.conditions())
 }
 

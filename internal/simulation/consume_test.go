@@ -179,8 +179,8 @@ func (s *simulation) consumeQueue(t *topic, queue, count int) (moved bool) {
 		_, d := s.receive(t, pullGroup, r)
 		consumed = append(consumed, d)
 	})
-	if committed && !slices.Contains(t.committed, queue) {
-		t.committed = append(t.committed, queue)
+	if committed && !slices.ContainsFunc(t.committed, func(c firstCommit) bool { return c.queue == queue }) {
+		t.committed = append(t.committed, firstCommit{queue, time.Now()})
 	}
 	for _, d := range consumed {
 		d.acked = time.Now()

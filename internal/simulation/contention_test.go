@@ -51,7 +51,7 @@ func (h *history) configure(st step) {
 }
 
 func (a *app) change(c *liveChange, value int, gap time.Duration) (acknowledged bool) {
-	a.awaitStall(gap)
+	a.awaitStall(gap, "", "broker/state", "/config/")
 	began := time.Now()
 	r := settingKinds[c.kind].write(a.asCaller, c.name, value)
 	a.printf("%s sets the %s %s to %d: code %d", a.id, c.kind, c.name, value, r.code)
@@ -74,6 +74,7 @@ type liveCommit struct {
 	group   string
 	message *liveMessage
 	offset  int64
+	isReset bool // an acknowledged reset has followed
 }
 
 // commit lets each rival commit up to count rising offsets in a topic, for a group of its own.
@@ -84,17 +85,39 @@ func (h *history) commit(st step) {
 		c := &liveCommit{group: fmt.Sprint("committer", len(h.commits))}
 		h.commits = append(h.commits, c)
 		a.task(func() {
-			left := st.number("count")
-			for _, m := range t.messages {
-				if left > 0 && m.kind == "plain" && m.queue == 0 && m.offset >= c.offset && a.insists(m) {
-					left--
-					a.awaitStall(st.duration("gap"))
-					if !a.commitPast(c, m) {
-						return // the request may still arrive, and undo a later one
-					}
-				}
+			// A request that has failed may still arrive, and would undo a later one.
+			if a.commitSome(c, t, st) && c.message != nil && a.random.IntN(3) == 0 {
+				a.resetPartly(c)
 			}
 		})
+	}
+}
+
+func (a *app) commitSome(c *liveCommit, t *liveTopic, st step) (acknowledged bool) {
+	left := st.number("count")
+	for _, m := range t.messages {
+		if left == 0 || m.queue != 0 || m.offset < c.offset || !a.insists(m) {
+			continue
+		}
+		left--
+		a.awaitStall(st.duration("gap"), "", "broker/offsets", "broker/state")
+		if !a.commitPast(c, m) {
+			return false
+		}
+	}
+	return true
+}
+
+// resetPartly resets the group of c to the start. Its consumer follows in the other queues, and
+// pulls the first one again only at the end of the run.
+func (a *app) resetPartly(c *liveCommit) {
+	t := c.message.topic
+	c.isReset = a.resetGroup(&liveGroup{name: c.group, topic: t}).ok()
+	if !c.isReset {
+		c.message = nil // its offset is unknown
+	}
+	for queue := 1; queue < t.queues; queue++ {
+		a.pullOnce(c.group, topicQueue{t.name, queue}, 0)
 	}
 }
 
@@ -106,7 +129,7 @@ func (a *app) commitPast(c *liveCommit, m *liveMessage) (acknowledged bool) {
 	r := a.call(wire.RequestUpdateConsumerOffset, h, nil)
 	a.printf("%s commits %d for %s: code %d %s", a.id, h.CommitOffset, c.group, r.code, failure(r))
 	if r.ok() {
-		*c = liveCommit{r.interval, c.group, m, h.CommitOffset}
+		*c = liveCommit{interval: r.interval, group: c.group, message: m, offset: h.CommitOffset}
 	}
 	return r.ok()
 }
@@ -126,10 +149,25 @@ func (a *app) auditChanges() {
 		}
 	}
 	for _, c := range a.commits {
-		if c.message != nil && a.insists(c.message) && !a.mayBeUnsaved(c.interval) {
+		switch {
+		case c.message == nil || !a.insists(c.message) || a.mayMove(c.message):
+		case c.isReset:
+			a.auditReset(c)
+		case !a.mayBeUnsaved(c.interval):
 			a.auditCommit(c)
 		}
 	}
+}
+
+func (a *app) auditReset(c *liveCommit) {
+	r := a.pullOnce(c.group, topicQueue{c.message.topic.name, 0}, c.offset)
+	if !slices.Contains(pullResults, r.code) {
+		return // the broker tells of a reset only once
+	}
+	if next := header[wire.PullMessageResponseHeader](a.s, r.Command).NextBeginOffset; next >= c.offset {
+		a.failf("lost reset", "%s goes on at offset %d, although it was reset to the start", c.group, next)
+	}
+	a.counts["resets checked at the end"]++
 }
 
 func (a *app) auditCommit(c *liveCommit) {
@@ -145,9 +183,9 @@ func (a *app) auditCommit(c *liveCommit) {
 	a.counts["commits checked at the end"]++
 }
 
-// contend lets the members of a new orderly group ask for the lock of one queue in the same instant,
-// count times and every gap. Its holder renews it then, or gives it up. Members that rebalance do
-// so only while they disagree about who is in the group.
+// contend lets the members of a new orderly group ask for the lock of one queue in the same
+// instant, count times and every gap. Its holder renews it then, or gives it up. Members that
+// rebalance do so only while they disagree about who is in the group.
 func (h *history) contend(st step) {
 	t := h.topics[livePrefix+st.text("topic")]
 	if t == nil {
@@ -156,6 +194,7 @@ func (h *history) contend(st step) {
 	g := &liveGroup{history: h, name: fmt.Sprint("contenders", len(h.apps)), topic: t, locks: map[int]trustedLock{}}
 	q := topicQueue{t.name, 0}
 	gap := st.duration("gap")
+	h.rival(0).lockTwice(len(h.apps))
 	for i := range rivals {
 		a := h.newApp(fmt.Sprint(livePrefix, g.name, "-", i))
 		a.group = g
@@ -172,4 +211,18 @@ func (h *history) contend(st step) {
 			}
 		})
 	}
+}
+
+// lockTwice asks for the lock of a free queue on two connections at once. The second request only
+// renews it, but must wait like the first until no crash can undo it.
+func (a *app) lockTwice(queue int) {
+	client := fmt.Sprintf("locker-of-%d-alone", queue)
+	began := time.Now()
+	a.task(func() {
+		a.withTwin(func(sender *app) {
+			if lockQueue(sender.asCaller, client, queue) {
+				a.checkStored(client, began, true)
+			}
+		})
+	})
 }

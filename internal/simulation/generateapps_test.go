@@ -11,6 +11,9 @@ import (
 // stepsPerAppSeed is low, because most of these steps start many requests.
 const stepsPerAppSeed = 110
 
+// sendPath has parts of the names of the packages that work on a message after its send.
+const sendPath = "/commitlog. /flush. /dispatch. /dispatch. /consumequeue. /engine. /longpoll. /pop. /lite. /delay. /timer. /ha."
+
 // cast is what a seed with applications has named so far.
 type cast struct {
 	liveTopics, groups, producers, consumers []string
@@ -45,7 +48,8 @@ var appFaults = []choice{
 	{3, 0, func(g *generator) { g.addAll("kill", "downtime for="+g.oneOf("1ms 1s 8s")) }},
 	{4, 0, func(g *generator) { g.add("powercut") }},
 	{3, 0, func(g *generator) { g.add("arm how=%s after=%d", g.oneOf("kill powercut"), 1+g.IntN(1+g.IntN(120))) }},
-	{4, 0, func(g *generator) { g.addAll("stall for=2s", g.oneOf("kill kill powercut")) }},
+	{4, 0, func(g *generator) { g.addAll("stall for=2s at="+g.oneOf("0 "+sendPath), g.oneOf("kill kill powercut")) }},
+	{5, 0, (*generator).crashAfterSave},
 	{1, 0, func(g *generator) { g.hang("") }},
 	{4, 0, func(g *generator) { g.hang("syncs=" + g.syncedFiles()) }},
 	{4, 0, func(g *generator) { g.hang("goroutine=yes") }},
@@ -199,7 +203,7 @@ func (g *generator) produceTo(topic string, count int) {
 	kinds := g.among([]string{"plain", g.messageKinds, g.messageKind()})
 	g.add("produce client=%s topic=%s count=%d depth=%d gap=%s size=%s kinds=%s fail=%s grpc=%s timer=%s level=%d stalls=%s", client, topic,
 		count, 1+g.IntN(1+g.IntN(24)), g.oneOf("0 1ms 1ms 10ms 100ms 1s"), g.oneOf("20 20 200 1200"), kinds, g.oneOf("0 0 3 10 40"),
-		g.grpc(), g.oneOf("0 0 15s"), g.IntN(3), g.maybe(3))
+		g.grpc(), g.oneOf("0 0 15s"), g.IntN(3), g.among([]string{"", "", g.oneOf(sendPath)}))
 }
 
 func (g *generator) configure() {
@@ -264,6 +268,16 @@ func (g *generator) hang(part string) {
 	if g.IntN(5) > 0 {
 		g.add("%s", g.oneOf("kill powercut powercut"))
 	}
+}
+
+// crashAfterSave cuts the power when a service has just saved its progress. A steady stream of its
+// messages meets a slow log, so that progress must leave out what came during the last sync.
+func (g *generator) crashAfterSave() {
+	kind := g.messageKind()
+	files := map[string]string{"plain": "popState consumerOffset /checkpoint", "delay": "delayOffset", "timer": "timers/state",
+		"half": "consumerOffset"}
+	g.add("produce client=steady topic=%s count=150 depth=8 gap=1s kinds=%s fail=10", g.liveTopics[0], kind)
+	g.addAll("wait for=1s", "hang syncs=log each=200ms for=1m", "stall for=12s at="+g.oneOf(files[kind]), "wait for=80ms", "powercut")
 }
 
 // syncedFiles returns a part of the paths of one kind of file. Most state depends on the log.

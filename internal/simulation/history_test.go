@@ -210,6 +210,8 @@ type liveMessage struct {
 	placed time.Time // when it was first known to be there
 }
 
+func liveID(number int) string { return fmt.Sprint("L", number) }
+
 func (m *liveMessage) String() string {
 	return fmt.Sprintf("%s %s of %s/%d (offset %d)", m.kind, m.id, m.topic.name, m.queue, m.offset)
 }
@@ -315,12 +317,24 @@ func (h *history) checkStored(text string, began time.Time, synced bool) {
 	}
 	for _, n := range h.s.nodes() {
 		mustBeSynced := synced || n.cfg.SyncFlushed()
-		has := func(dir string) bool { return n.disk.Contains(dir, []byte(text), mustBeSynced) }
-		if !slices.ContainsFunc(n.cfg.LogDirs(), has) {
+		if !n.hasInLog(text, mustBeSynced) {
 			h.failf("early response", "a client is told of %q before %s has it in its log; synced: %v", text, n.name, mustBeSynced)
 		}
 	}
 	h.counts["responses checked against the disks"]++
+}
+
+// syncedBefore returns a moment before which all that a node has appended is on its device, or the
+// zero time. The log is synced in order, so the start of any send that is there will do.
+func (h *history) syncedBefore(n *node) time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for back := 1; back <= len(h.messages); back += 1 + back/2 {
+		if m := h.messages[liveID(len(h.messages)-back)]; m.acked && n.hasInLog(string(m.body), true) {
+			return m.send.began
+		}
+	}
+	return time.Time{}
 }
 
 // checkSendOrder fails if a send has got a lower offset than one that was answered before it began.

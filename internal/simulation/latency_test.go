@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"runtime"
@@ -133,20 +134,21 @@ func earliest(first time.Time, others ...time.Time) time.Time {
 	return slices.MinFunc(append(others, first), time.Time.Compare)
 }
 
+const syncsDisk = faultfs.OpContentSync | faultfs.OpSyncDir
+
 // delayDisk is called before and after each operation of p. A sync takes time on both sides of the
 // instant at which it takes effect, so what is written meanwhile may or may not be covered.
 func (n *node) delayDisk(p *process, e faultfs.Event) {
 	if p.dead.Load() || e.Op&changesDisk == 0 {
 		return
 	}
-	isSync := e.Op&(faultfs.OpContentSync|faultfs.OpSyncDir) != 0
-	if h := n.hang.Load(); h != nil && h.holds(e.Path, isSync && !e.Done) {
+	if h := n.hang.Load(); h != nil && h.Err() == nil && h.holds(e) {
 		h.wait(p)
 	}
-	if isSync {
+	if e.Op&syncsDisk != 0 {
 		time.Sleep(n.latency.next("disk"))
 	}
-	n.latency.mayStall()
+	n.latency.mayStall(e.Path)
 }
 
 // hang is a time during which a part of a machine stands still. By default that is the disk.
@@ -156,28 +158,31 @@ type hang struct {
 	// syncs limits it to the syncs of the files whose paths contain this text. Whatever should wait
 	// for them and does not has then all the time to get ahead, before a power cut shows that.
 	syncs string
+	// each, if set, lets those syncs go on, and take this long before and after their effect.
+	each time.Duration
 	// goroutine means that the disk works, and the next stall lasts for the whole time instead.
 	goroutine bool
 }
 
-func (h *hang) holds(path string, beginsSync bool) bool {
+func (h *hang) holds(e faultfs.Event) bool {
 	if !changedRuntime || h.goroutine {
 		return false
 	}
-	return h.syncs == "" || beginsSync && strings.Contains(path, h.syncs)
+	return h.syncs == "" || e.Op&syncsDisk != 0 && strings.Contains(e.Path, h.syncs)
 }
 
 func (h *hang) wait(p *process) {
 	select {
 	case <-h.Done():
+	case <-time.After(cmp.Or(h.each, time.Hour)):
 	case <-p.died:
 	}
 }
 
-// beginHang takes the arguments for, syncs and goroutine. The last needs a lone broker that runs.
+// beginHang takes the arguments for, syncs, each and goroutine. The last needs a lone broker.
 func (n *node) beginHang(st step) {
 	n.releaseDisk()
-	h := &hang{syncs: st.text("syncs"), goroutine: st.has("goroutine")}
+	h := &hang{syncs: st.text("syncs"), each: st.duration("each"), goroutine: st.has("goroutine")}
 	h.Context, n.endHang = context.WithTimeout(context.Background(), st.duration("for"))
 	p := n.process
 	if p != nil {

@@ -87,9 +87,15 @@ type topic struct {
 	reserve    int64 // hours, or 0
 	messages   []*sent
 	byID       map[string]*sent
-	committed  []int // the queues in which the group that pulls has an offset
+	committed  []firstCommit
 	idempotent bool
 	liteGroups map[string]*liteGroup // nil unless it is a parent of lite topics
+}
+
+// firstCommit says since when the group that pulls has had an offset in a queue.
+type firstCommit struct {
+	queue int
+	at    time.Time
 }
 
 func (t *topic) deleted() bool { return t.current != t }

@@ -11,6 +11,7 @@ passes_unpatched() {
 time=$1
 shift
 copy=$(mktemp -d)
+kept=${TMPDIR:-/tmp}/peregrine-simulation
 trap 'rm -rf "$copy"' EXIT
 git ls-files | tar -cf - -T - | tar -xf - -C "$copy"
 
@@ -37,6 +38,9 @@ for patch in "$@"; do
 		found=$((found + 1))
 	else
 		echo "FAILS WITHOUT $name too: $failure"
+		mkdir -p "$kept"
+		cp "$copy/peregrine-simulation/${failure%%:*}".* "$kept"
+		echo "        its script and its trace are in $kept"
 		status=1
 	fi
 	patch -s -R -p1 -d "$copy" <"$patch"

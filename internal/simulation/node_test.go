@@ -218,6 +218,10 @@ func (n *node) fillDisk(percent int) {
 	n.disk.SetCapacity(diskBytes, min(max(diskBytes*int64(percent)/100-ours.Used, 0), diskBytes))
 }
 
+func (n *node) hasInLog(text string, synced bool) bool {
+	return slices.ContainsFunc(n.cfg.LogDirs(), func(dir string) bool { return n.disk.Contains(dir, []byte(text), synced) })
+}
+
 func (n *node) newProcess() *process {
 	n.process = &process{host: n.network.Host(n.ip), disk: n.disk, metFaultyDisk: n.diskUsed > 0 || n.hangs(), died: make(chan struct{})}
 	return n.process

@@ -173,7 +173,8 @@ func (a *app) mayExtend(d *attempt) {
 		return
 	}
 	if a.random.IntN(8) == 0 {
-		a.sleep(time.Until(d.hidden) - 2*time.Millisecond + a.upTo(4*time.Millisecond))
+		a.sleep(time.Until(d.hidden) - 2*time.Millisecond)
+		a.awaitStall(6*time.Millisecond, "broker/pop")
 	}
 	a.retryAfter(d, g.invisible)
 }
@@ -215,14 +216,14 @@ func (a *app) finish(d *attempt, succeeded bool) {
 	}
 }
 
-// end makes a request that ends a delivery. A push consumer repeats it until it gets a response, and
-// a move to the dead letter queue until that succeeds.
+// end makes a request that ends a delivery. A push consumer repeats it until it gets a response,
+// and a move to the dead letter queue until that succeeds.
 func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 	g := a.group
 	for {
 		r := request(d)
 		isValid := g.isHidden(d) && !d.released && g.resetsSince(d.request.began) == 0 && d.message.isTracked()
-		isValid = isValid && !a.mayBeUndone(d.request) && !d.mayRepeat && !g.wasRepeated(d)
+		isValid = isValid && !a.mayBeUndone(d.request) && !d.mayRepeat && !g.wasRepeated(d) && !(g.lite && g.forgets(d))
 		a.printf("%s: %s of %s: code %d, valid %v %s", a.id, what, d.message.id, r.code, isValid, failure(r))
 		if isValid {
 			a.expect("the "+what+" of "+d.message.id, r)

@@ -24,7 +24,7 @@ const poison = 1000
 // pause of up to gap after each. kinds lists plain, delay, timer and half. Consumers fail one
 // message in fail. The first step that names a client says with grpc which protocol it uses.
 // Timers are due within timer, and level fixes that of delays. With stalls, each send also waits
-// for a goroutine to be held up.
+// for a goroutine to be held up, there or anywhere.
 func (h *history) produce(st step) {
 	t := h.topics[livePrefix+st.text("topic")]
 	if t == nil {
@@ -40,7 +40,7 @@ func (h *history) produce(st step) {
 			for left > 0 && a.runs() {
 				left--
 				if st.has("stalls") {
-					a.awaitStall(time.Second)
+					a.awaitStall(time.Second, "", st.text("stalls"))
 				}
 				m := a.newMessage(t, st)
 				if !a.send(m) {
@@ -71,7 +71,7 @@ func (h *history) newProducer(st step) *app {
 func (a *app) newMessage(t *liveTopic, st step) *liveMessage {
 	number := len(a.messages)
 	kinds := append(st.list("kinds"), "plain")
-	m := &liveMessage{id: fmt.Sprint("L", number), tag: fmt.Sprint("t", a.random.IntN(2)), topic: t, queue: a.random.IntN(t.queues),
+	m := &liveMessage{id: liveID(number), tag: fmt.Sprint("t", a.random.IntN(2)), topic: t, queue: a.random.IntN(t.queues),
 		kind: kinds[a.random.IntN(max(len(kinds)-1, 1))], offset: -1}
 	m.body = append([]byte(m.id+" "), bytes.Repeat([]byte{byte('a' + number%26)}, a.random.IntN(1+st.number("size")))...)
 	if oneIn := st.number("fail"); oneIn > 0 && a.random.IntN(oneIn) == 0 {
@@ -250,6 +250,9 @@ func (a *app) sendOverGRPC(m *liveMessage) (result sendResult, r reply) {
 func (a *app) recall(m *liveMessage, handle string) {
 	early := a.upTo([]time.Duration{4 * time.Millisecond, time.Second}[a.random.IntN(2)])
 	a.sleep(time.Until(a.momentOf(m.due)) - early)
+	if a.random.IntN(3) == 0 {
+		a.awaitStall(2*early, "broker/timer")
+	}
 	m.unsure = true
 	var r reply
 	if a.settings == nil {
@@ -279,6 +282,11 @@ func (a *app) recall(m *liveMessage, handle string) {
 // ask for the verdict, or takes so long that the broker's check overlaps its own request.
 func (a *app) transact(m *liveMessage, half sendResult) {
 	a.sleep(a.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, 9 * time.Second}[a.random.IntN(3)]))
+	if a.random.IntN(8) == 0 {
+		const transactionTimeOut = 6 * time.Second
+		a.sleep(time.Until(m.send.ended.Add(transactionTimeOut)))
+		a.awaitStall(30*time.Second, "transaction.(*round)")
+	}
 	m.decided = true
 	m.commits = a.random.IntN(4) > 0
 	if !m.commits {
@@ -357,11 +365,16 @@ func (a *app) answerCheckOverGRPC(check *pb.RecoverOrphanedTransactionCommand) {
 	}
 }
 
+// pullOnce makes a pull that is not held and commits nothing.
+func (a *app) pullOnce(group string, q topicQueue, from int64) reply {
+	return a.do(a.ctx, client.Pull(&wire.PullMessageHeader{ConsumerGroup: []byte(group), Topic: []byte(q.topic), QueueID: int32(q.queue),
+		QueueOffset: from, MaxMsgNums: 32, SysFlag: wire.PullSysFlagSubscription, Subscription: []byte("*")}), requestTimeout)
+}
+
 // readQueue pulls all that a queue has now, and reports whether it has got to the end.
 func (a *app) readQueue(topic string, queue int, each func(record, interval)) bool {
 	for from := int64(0); ; {
-		r := a.do(a.ctx, client.Pull(&wire.PullMessageHeader{ConsumerGroup: []byte(auditGroup), Topic: []byte(topic), QueueID: int32(queue),
-			QueueOffset: from, MaxMsgNums: 32, SysFlag: wire.PullSysFlagSubscription, Subscription: []byte("*")}), requestTimeout)
+		r := a.pullOnce(auditGroup, topicQueue{topic, queue}, from)
 		if !slices.Contains(pullResults, r.code) {
 			return false
 		}

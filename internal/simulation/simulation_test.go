@@ -41,6 +41,7 @@ type simulation struct {
 	throttled    bool      // quotas may be set
 	syncFails    bool      // the running process may exit for that reason
 	rejecting    time.Time // when the disk was last too full for sends
+	seenSynced   time.Time // see history.syncedBefore
 	hung         time.Time // when the disk was last seen to hang
 	started      time.Time // the last start
 	damaged      bool      // files were removed since the last start
@@ -462,6 +463,9 @@ func (s *simulation) down(how ending) {
 	s.tick()
 	s.history.disturb(fault{})
 	midway := p.dead.Load()
+	if how == powerCut && !midway && !s.syncFails {
+		s.seenSynced = s.history.syncedBefore(s.node)
+	}
 	if how != stopped {
 		s.node.crash(p, how)
 	}
@@ -503,7 +507,7 @@ func (s *simulation) faultOf(how ending) fault {
 	if how != powerCut {
 		return f
 	}
-	f.undoesAfter = latest(s.synced.before, always)
+	f.undoesAfter = latest(s.synced.before, s.seenSynced, always)
 	if !s.node.cfg.SyncFlushed() {
 		f.losesAfter = f.undoesAfter
 	}

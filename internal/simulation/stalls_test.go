@@ -29,8 +29,8 @@ type stalls struct {
 	focus      uint64 // see refocus; 0 in a run without stalls
 	focusedAt  time.Time
 	stallsLeft int
-	stalling   chan struct{} // closed when the next stall begins; nil if no one waits for that
-	longStall  func()        // extends the next stall; see hang
+	watches    []*stallWatch
+	longStall  func() // extends the next stall; see hang
 
 	locks     int
 	lastCount time.Time // see watchProgress
@@ -52,6 +52,7 @@ type place struct {
 }
 
 type function struct {
+	name string
 	// hash is that of its name. Unlike an address, that keeps a saved script's schedule when other
 	// code changes.
 	hash     uint64
@@ -74,6 +75,7 @@ func (s *stalls) functionAt(pc uintptr) function {
 	f, known := s.functions[pc]
 	if !known {
 		frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
+		f.name = frame.Function
 		f.hash = uint64(crc32.ChecksumIEEE([]byte(frame.Function)))
 		f.isTested = strings.HasPrefix(frame.Function, "peregrine/") && !untested.MatchString(frame.Function)
 		f.observes = observers.MatchString(frame.Function)
@@ -110,7 +112,7 @@ func (l *latency) atLock(caller uintptr) {
 	if !f.isTested {
 		return
 	}
-	l.mayStall()
+	l.mayStall(f.name)
 	if l.yieldOneIn > 0 && rand.IntN(l.yieldOneIn) == 0 {
 		// A request passes through several goroutines, so one turn would not let it overtake.
 		for range 1 << rand.IntN(7) {
@@ -119,22 +121,24 @@ func (l *latency) atLock(caller uintptr) {
 	}
 }
 
-// mayStall now and then holds up its caller.
-func (l *latency) mayStall() {
+// mayStall now and then holds up its caller. name is that of its function, or of the file that it
+// is changing.
+func (l *latency) mayStall(name string) {
 	if l.focus == 0 {
 		return
 	}
 	if time.Since(l.focusedAt) > focusTime {
 		l.refocus()
 	}
-	if l.stallsLeft == 0 || !l.placeOf(callers()).visit(l.focus) {
+	if l.stallsLeft == 0 {
+		return
+	}
+	p := l.placeOf(callers())
+	if p.hash == 0 || !p.visit(l.focus) && !l.isWanted(name) {
 		return
 	}
 	l.stallsLeft--
-	if l.stalling != nil {
-		close(l.stalling)
-		l.stalling = nil
-	}
+	l.announce(name)
 	if wait := l.longStall; wait != nil {
 		l.longStall = nil
 		wait()
@@ -145,7 +149,7 @@ func (l *latency) mayStall() {
 // visit reports whether to stall. The chance falls with each visit, so that a busy place leaves
 // some stalls to those that are seldom reached.
 func (p *place) visit(focus uint64) bool {
-	if p.hash == 0 || (p.hash*focus>>32)%placesPerFocus > 0 {
+	if (p.hash*focus>>32)%placesPerFocus > 0 {
 		return false
 	}
 	if p.focus != focus {
@@ -166,19 +170,49 @@ func (l *latency) refocus() {
 	}
 }
 
-// nextStall returns a channel that is closed when the next stall begins, or nil in a run without
-// stalls. A request or a crash at that instant meets a goroutine in the middle of its work.
-func (s *stalls) nextStall() <-chan struct{} {
-	if s.focus != 0 && s.stalling == nil {
-		s.stalling = make(chan struct{})
-	}
-	return s.stalling
+// stallWatch is the wait for a stall at a function or a file whose name contains a text.
+type stallWatch struct {
+	at    string
+	begun chan struct{}
 }
 
-// waitForStall returns when the next stall begins, or after the time that for gives.
+// nextStall returns a channel that is closed when the next such stall begins, or nil in a run
+// without stalls. A request or a crash at that instant meets a goroutine in the middle of its work.
+// Unless at is empty, the stall comes soon after that work has begun, whatever the focus.
+func (s *stalls) nextStall(at string) <-chan struct{} {
+	if s.focus == 0 {
+		return nil
+	}
+	for _, w := range s.watches {
+		if w.at == at {
+			return w.begun
+		}
+	}
+	w := &stallWatch{at, make(chan struct{})}
+	s.watches = append(s.watches, w)
+	return w.begun
+}
+
+func (s *stalls) isWanted(name string) bool {
+	const oneIn = 10
+	matches := func(w *stallWatch) bool { return w.at != "" && strings.Contains(name, w.at) }
+	return rand.IntN(oneIn) == 0 && slices.ContainsFunc(s.watches, matches)
+}
+
+func (s *stalls) announce(name string) {
+	s.watches = slices.DeleteFunc(s.watches, func(w *stallWatch) bool {
+		matches := strings.Contains(name, w.at)
+		if matches {
+			close(w.begun)
+		}
+		return matches
+	})
+}
+
+// waitForStall takes at, as for nextStall, and the longest wait in for.
 func (s *simulation) waitForStall(st step) {
 	select {
-	case <-s.node.latency.nextStall():
+	case <-s.node.latency.nextStall(st.text("at")):
 	case <-time.After(st.duration("for")):
 	}
 }
