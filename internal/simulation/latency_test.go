@@ -127,7 +127,12 @@ func (l *latency) remaining() time.Duration {
 }
 
 func latest(first time.Time, others ...time.Time) time.Time {
-	return slices.MaxFunc(append(others, first), time.Time.Compare)
+	for _, other := range others {
+		if other.After(first) {
+			first = other
+		}
+	}
+	return first
 }
 
 func earliest(first time.Time, others ...time.Time) time.Time {

@@ -92,6 +92,8 @@ func readyToPull(queue int, from int64) func(*liveMessage) time.Time {
 
 // readyToPop is the same for a pop of one queue, or of all if that is negative.
 func (g *liveGroup) readyToPop(queue int) func(*liveMessage) time.Time {
+	// Without this table, each poll would take time in the square of the backlog.
+	unblocked := map[topicQueue]time.Time{}
 	return func(m *liveMessage) time.Time {
 		if queue >= 0 && m.queue != queue || !g.isOwed(m) {
 			return time.Time{}
@@ -100,7 +102,14 @@ func (g *liveGroup) readyToPop(queue int) func(*liveMessage) time.Time {
 		if !g.ordered || ready.IsZero() {
 			return ready
 		}
-		return g.unblockedAt(m, ready)
+		order := topicQueue{m.lite, m.queue}
+		if _, known := unblocked[order]; !known {
+			unblocked[order] = g.unblockedAt(m)
+		}
+		if unblocked[order].IsZero() {
+			return time.Time{}
+		}
+		return latest(ready, unblocked[order])
 	}
 }
 
@@ -149,8 +158,10 @@ func (g *liveGroup) afterDoubt(ready time.Time) time.Time {
 	return latest(ready, g.doubtUntil, g.calmSince()).Add(g.invisible + g.ahead + g.behind + time.Second)
 }
 
-// unblockedAt returns since when no other delivery has kept an ordered group from getting m.
-func (g *liveGroup) unblockedAt(m *liveMessage, ready time.Time) time.Time {
+// unblockedAt returns since when no other delivery has kept an ordered group from getting m, or the
+// zero time while one does.
+func (g *liveGroup) unblockedAt(m *liveMessage) time.Time {
+	ready := always
 	for _, other := range g.topic.messages {
 		if !g.sharesOrder(other, m) && !other.topic.resized {
 			continue
