@@ -109,10 +109,17 @@ func (r *recovery) keepsUnit(q *consumequeue.Queue, v *message.View, u format.Un
 		return false, nil
 	}
 	kept, err = r.isOnlyUnitOfOwnRecord(q, offset, u)
-	if kept && err == nil && u.Phy > v.PhyOffset && r.probe.View.QueueOffset == offset {
-		err = r.inferTombstone(q, v)
+	if !kept || err != nil {
+		return false, err
 	}
-	return kept, err
+	other := &r.probe.View
+	if offset > v.QueueOffset && format.FirstOffset(other) > v.QueueOffset {
+		return false, nil // a unit in Apache's batch files also covers the lost records before it
+	}
+	if u.Phy > v.PhyOffset && other.QueueOffset == offset {
+		return true, r.inferTombstone(q, v)
+	}
+	return true, nil
 }
 
 // isOnlyUnitOfOwnRecord reports whether u, the unit at offset, points to a record of q that has no
