@@ -52,6 +52,7 @@ type liveGroup struct {
 	created    time.Time // zero until members may consume
 	consumed   map[*liveMessage]*consumption
 	resets     []*reset
+	failures   int // of all its messages
 	wasDeleted bool
 	// firstReads has the first delivery from each queue, and the first after each reset.
 	firstReads []*attempt
@@ -329,7 +330,11 @@ func (a *app) process(d *attempt) bool {
 	if g.retries >= poison {
 		failures = min(failures, 2)
 	}
-	if c.failures < failures {
+	// Each failure stops an ordered queue for an invisible time, and hundreds would take hours.
+	const stopsMax = 20
+	isSpared := g.ordered && g.pops && !g.renews && g.failures >= stopsMax && c.failures == 0
+	if c.failures < failures && !isSpared {
+		g.failures++
 		c.failures++
 		return false
 	}
