@@ -67,6 +67,7 @@ func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
 	b.updateGroup(`{"groupName":"Fifo","retryMaxTimes":1,"consumeMessageOrderly":true}`)
 	admin.subscribe("a")
 	admin.sendLite("a0 a1 a2")
+	b.settle() // these pops do not wait for dispatch
 	if err := b.light.CatchUp(); err != nil {
 		t.Fatal(err)
 	}
