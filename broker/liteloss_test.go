@@ -68,9 +68,6 @@ func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
 	admin.subscribe("a")
 	admin.sendLite("a0 a1 a2")
 	b.settle() // these pops do not wait for dispatch
-	if err := b.light.CatchUp(); err != nil {
-		t.Fatal(err)
-	}
 	for group, client := range map[string]string{"Fifo": "", "G": admin.id} {
 		for _, want := range []string{"a0 a1 a2", "a0 a1 a2", "a1 a2", "a1 a2", "a2"} {
 			poll := &pop.Poll{Request: pop.Request{Group: group, Topic: "P", QueueID: pop.AnyQueue, Count: 32, Invisible: time.Hour,

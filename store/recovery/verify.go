@@ -131,12 +131,11 @@ func (r *recovery) isOnlyUnitOfOwnRecord(q *consumequeue.Queue, offset message.Q
 		return false, err
 	}
 	claimed := r.probe.View.QueueOffset
-	if claimed == offset || claimed < q.FirstStored() || claimed >= q.Max() {
+	if claimed == offset {
 		return true, nil
 	}
-	var other [1]format.Unit
-	_, err = q.ReadRaw(other[:], claimed, q.Max())
-	return other[0].Phy != u.Phy || other[0].Size != u.Size, err
+	other, err := r.unitAt(q, claimed)
+	return other.Phy != u.Phy || other.Size != u.Size, err
 }
 
 // orphanRun is a run of consecutive records whose queue file is missing: the queue offset of the
