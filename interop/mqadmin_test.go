@@ -364,9 +364,10 @@ func diffStatus(ours, theirs string) (found problems) {
 			found.addf("%s is %q, want %q", name, got, want)
 		}
 	}
+	// Apache 4.9 prints brokerVersion. docs/compatibility.md lists the lines that are our own.
+	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks"}
 	for name := range o {
-		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && name != wire.RuntimeGRPCAddr &&
-			name != "stateHistory" && name != "brokerVersion" { // as in 4.9
+		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && !slices.Contains(extra, name) {
 			found.addf("%s is not in Apache's output", name)
 		}
 	}
