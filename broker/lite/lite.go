@@ -2,7 +2,7 @@
 // of which each client picks its own. Clients see the behaviour of PopLiteMessageProcessor,
 // LiteSubscriptionRegistry and LiteLifecycleManager in Apache RocketMQ 5.5.0.
 //
-// It has no durable state of its own. The messages of a lite topic are a light queue, and a group's
+// No message depends on its state. The messages of a lite topic are a light queue, and a group's
 // progress is an entry of the offset table. Subscriptions and deliveries are in memory: clients
 // repeat the former, and after a crash delivery resumes at the committed offset. Only a failover
 // keeps the subscriptions, and only a handover or a clean stop keeps the deliveries.

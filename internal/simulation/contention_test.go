@@ -15,7 +15,7 @@ import (
 const rivals = 3
 
 // rival returns one of them. Each has its own connection.
-func (h *history) rival(i int) *app { return h.client(fmt.Sprint("rival", i%rivals)) }
+func (h *history) rival(i int) *app { return h.client(fmt.Sprint("rival", i)) }
 
 // liveChange is a setting that one administrator writes; see settingKinds.
 type liveChange struct {

@@ -276,8 +276,8 @@ func (g *generator) crashAfterSave() {
 	kind := g.messageKind()
 	files := map[string]string{"plain": "popState consumerOffset /checkpoint", "delay": "delayOffset", "timer": "timers/state",
 		"half": "consumerOffset"}
-	g.add("produce client=steady topic=%s count=150 depth=8 gap=1s kinds=%s fail=10", g.liveTopics[0], kind)
-	g.addAll("wait for=1s", "hang syncs=log each=200ms for=1m", "stall for=12s at="+g.oneOf(files[kind]), "wait for=80ms", "powercut")
+	g.add("produce client=steady topic=%s count=200 depth=8 gap=1s kinds=%s fail=10", g.liveTopics[0], kind)
+	g.addAll("wait for=1s", "hang syncs=log each=200ms for=1m", "saved for=12s path="+g.oneOf(files[kind]), "wait for=80ms", "powercut")
 }
 
 // syncedFiles returns a part of the paths of one kind of file. Most state depends on the log.

@@ -154,6 +154,26 @@ func (n *node) delayDisk(p *process, e faultfs.Event) {
 		time.Sleep(n.latency.next("disk"))
 	}
 	n.latency.mayStall(e.Path)
+	if e.Done && e.Op&faultfs.OpContentSync != 0 {
+		n.announceSave(e.Path)
+	}
+}
+
+func (n *node) announceSave(path string) {
+	w := n.awaitedSave.Load()
+	if w != nil && strings.Contains(path, w.at) && n.awaitedSave.CompareAndSwap(w, nil) {
+		close(w.begun)
+	}
+}
+
+// waitForSave returns when a lone broker has synced a file whose path contains path, or after for.
+func (s *simulation) waitForSave(st step) {
+	w := &stallWatch{st.text("path"), make(chan struct{})}
+	s.node.awaitedSave.Store(w)
+	select {
+	case <-w.begun:
+	case <-time.After(st.duration("for")):
+	}
 }
 
 // hang is a time during which a part of a machine stands still. By default that is the disk.

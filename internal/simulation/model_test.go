@@ -180,6 +180,7 @@ type lifetime struct {
 	oldest wall // the lowest reading of the clock since, which its log file's time may be
 
 	leftLog     *allowance // why its log file may be deleted
+	leftBefore  *allowance // what leftLog was before the file was last seen
 	missedTier  *allowance // why that may have happened before it was uploaded
 	missedCopy  *allowance // likewise, before it was copied for compaction
 	expired     *allowance // why it is no longer served, wherever it is
@@ -382,6 +383,7 @@ func (o *model) setLogBegin(position int64) {
 	o.logBegin = position
 	for _, m := range o.messages {
 		if m.isPlaced() && m.position >= position {
+			m.leftBefore = cmp.Or(m.leftLog, m.leftBefore)
 			m.leftLog = nil
 			m.missedTier = nil
 			m.missedCopy = nil
@@ -458,6 +460,9 @@ func (o *model) restored(end int64) {
 		}
 		m.synced = false
 		m.placedSynced = false
+		// A power cut can bring back a deleted log file, but the tier remembers the deletion. The
+		// restored broker must then read the message from the tier.
+		m.leftLog = cmp.Or(m.leftLog, m.leftBefore)
 	}
 	o.requests = nil // the log is empty
 	o.undoAfter(&o.uploaded, notUploaded, restoredProgress)

@@ -114,6 +114,8 @@ type node struct {
 	// The process crashes at the start of the disk operation that counts countdown to 0.
 	countdown atomic.Int64
 	armed     atomic.Pointer[trap]
+	// awaitedSave is set while a step waits for a file to be synced.
+	awaitedSave atomic.Pointer[stallWatch]
 }
 
 // trap says which disk operations count towards a crash, and how that ends the process.
@@ -258,6 +260,8 @@ func (n *node) start(p *process) (err error) {
 		p.broker.EnableGRPC(gateway.Endpoint{Listen: n.ip + grpcPort, Host: n.ip})
 	}
 	if err := p.broker.Recover(p.store.Recovery()); err != nil {
+		p.broker.AbortRecovery()
+		p.broker = nil
 		return err
 	}
 	return p.broker.Start(context.Background(), n.addr(), "", "")

@@ -108,7 +108,8 @@ var steps = map[string]func(*simulation, step){
 
 	"wait": (*simulation).waitStep, "downtime": (*simulation).downtime, "clock": (*simulation).stepClock,
 	"disk": (*simulation).fillDisk, "failsync": (*simulation).failSync, "failio": (*simulation).failIO,
-	"stall": (*simulation).waitForStall, "lie": (*simulation).lie, "hang": (*simulation).hang, "throttle": (*simulation).throttle,
+	"stall": (*simulation).waitForStall, "saved": (*simulation).waitForSave,
+	"lie": (*simulation).lie, "hang": (*simulation).hang, "throttle": (*simulation).throttle,
 	"tier": (*simulation).failTier, "complete": (*simulation).completeLate,
 
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,

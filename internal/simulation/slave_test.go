@@ -84,8 +84,12 @@ func (c *storeCopy) commitWithout(master *storeCopy) {
 	const topic = "K"
 	time.Sleep(3 * time.Second) // until the slave no longer forwards
 	commit := &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: auditGroup, Topic: topic, CommitOffset: 1}
-	if !c.s.ask(c.addr(), wire.RequestUpdateConsumerOffset, commit, nil).ok() {
-		return // the script has no such topic
+	r := c.s.ask(c.addr(), wire.RequestUpdateConsumerOffset, commit, nil)
+	if r.code == wire.ResponseTopicNotExist {
+		return // not every script has that topic
+	}
+	if !r.ok() {
+		c.s.fail("rejected request", "a slave without its master responds to a commit with code %d", r.code)
 	}
 	stop := master.serveAlone(false)
 	c.waitUntil("its master has the offset that was committed on it", func() bool {
