@@ -59,7 +59,7 @@ func Invalid(e Entry, cause error) error {
 	return fmt.Errorf("%w: %v, key %.200q: %w", ErrInvalid, e.Table, e.Key, cause)
 }
 
-// The body of a record is its version and one or more entries. An entry is its table in one byte,
+// The body of a record is its version and any number of entries. An entry is its table in one byte,
 // and key and value, each after its length as a uvarint.
 const recordVersion = 1
 

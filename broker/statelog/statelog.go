@@ -87,8 +87,11 @@ type Log struct {
 	wake  loop.Signal // a slave has new records, or a master has a batch that should not wait
 	loops *loop.Group
 
-	mu     loop.Mutex // see the package comment; guards weight and the tables' fields
+	mu     loop.Mutex // see the package comment; guards the rest and the tables' fields
 	weight int64      // the cost of reading all records that were applied; see replayBytesMax
+
+	syncRequested message.PhyOffset // end of the last record that this broker has appended as Synced
+	synced        message.PhyOffset // awaitSynced has succeeded up to here
 }
 
 // Open reads the history. It changes nothing on disk.
@@ -141,13 +144,8 @@ func (l *Log) Change(plan Plan) *wire.Error {
 	if rejection != nil {
 		return rejection
 	}
-	end := message.PhyOffset(l.appended.Load())
-	err := l.journal.Await(end)
-	if err == nil {
-		err = l.journal.Sync(end)
-	}
-	if err != nil {
-		return unconfirmed(err)
+	if rejection := l.awaitSynced(message.PhyOffset(l.appended.Load())); rejection != nil {
+		return rejection
 	}
 
 	// Apache RocketMQ does not read the records. If it is started after a crash, it has only the
@@ -203,10 +201,47 @@ func (l *Log) FlushSynced(id TableID) *wire.Error {
 	if err != nil {
 		return unsaved(err)
 	}
-	if err := l.journal.Await(end); err != nil {
+	return l.awaitSynced(end)
+}
+
+// awaitSynced returns when this broker and the slaves that the gate waits for have synced the log
+// before end.
+func (l *Log) awaitSynced(end message.PhyOffset) *wire.Error {
+	end, err := l.requestSync(end)
+	if err == nil {
+		err = l.journal.Await(end)
+	}
+	if err == nil {
+		err = l.journal.Sync(end)
+	}
+	if err != nil {
 		return unconfirmed(err)
 	}
-	return unconfirmed(l.journal.Sync(end))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.synced = max(l.synced, end)
+	return nil
+}
+
+// requestSync returns the offset that a slave must report to have synced the log before end.
+func (l *Log) requestSync(end message.PhyOffset) (message.PhyOffset, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if end <= l.synced {
+		return end, nil // so the renewal of a lock does not wait for somebody else's later change
+	}
+	if end <= l.syncRequested {
+		return l.syncRequested, nil
+	}
+	// What the caller has changed went out with a periodic batch, or it repeats an Append. Slaves
+	// report such records without a sync, so a record without entries asks for one.
+	body, _ := encode(nil, 0)
+	r, err := l.appendRecord(body, Synced)
+	if err != nil {
+		return 0, err
+	}
+	l.pass(r, nil)
+	return r.End, nil
 }
 
 // FlushLocal is FlushSynced without the wait for the gate. It succeeds on a disk that has no room
@@ -276,18 +311,30 @@ func (l *Log) collect(ids []TableID, urgency Urgency) (end message.PhyOffset, er
 func (l *Log) write(entries []Entry, urgency Urgency, apply func(Record, []Entry) error) error {
 	for len(entries) > 0 {
 		body, n := encode(entries[:min(len(entries), entriesMax)], min(recordBytesMax, l.journal.BodyBytesMax()))
-		r, err := l.journal.Append(body, urgency)
+		r, err := l.appendRecord(body, urgency)
 		if err != nil {
 			return err
 		}
-		l.written.Add(int64(r.End - r.Start))
-		l.appended.Store(int64(r.End)) // before the tables show it, so that Durable covers it
 		if err := apply(r, entries[:n]); err != nil {
 			return err
 		}
 		entries = entries[n:]
 	}
 	return nil
+}
+
+// appendRecord requires mu.
+func (l *Log) appendRecord(body []byte, urgency Urgency) (Record, error) {
+	r, err := l.journal.Append(body, urgency)
+	if err != nil {
+		return r, err
+	}
+	l.written.Add(int64(r.End - r.Start))
+	l.appended.Store(int64(r.End)) // before the tables show it, so that Durable covers it
+	if urgency == Synced {
+		l.syncRequested = r.End
+	}
+	return r, nil
 }
 
 // apply makes a record take effect. It leaves out the tables whose files already reflected the

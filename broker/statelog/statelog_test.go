@@ -49,7 +49,8 @@ func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id state
 	n.content.Values = map[string]string{}
 	_, err = n.file.Load(func(data []byte) error { return json.Unmarshal(data, &n.content) })
 	must(t, err)
-	log.Register(id, statelog.Table{Apply: n.apply, File: n.file, Save: n.save})
+	noBatch := func(func([]statelog.Entry) error) error { return nil }
+	log.Register(id, statelog.Table{Apply: n.apply, Collect: noBatch, File: n.file, Save: n.save})
 	log.Attach(j)
 	must(t, log.Recover())
 	return n
@@ -191,6 +192,35 @@ func TestAnUnconfirmedChangeFailsAndIsNotSaved(t *testing.T) {
 	again.expect("[a:1]")
 	if again.History() != n.History() {
 		t.Error("a deposed master needs no snapshot")
+	}
+}
+
+// A request may find that its change is already in a record that slaves do not sync.
+func TestSlavesSyncAChangeThatWasAppendedEarlier(t *testing.T) {
+	unchanged := func() ([]statelog.Entry, *wire.Error) { return nil, nil }
+	for name, request := range map[string]func(*node) *wire.Error{
+		"Change":      func(n *node) *wire.Error { return n.Change(unchanged) },
+		"FlushSynced": func(n *node) *wire.Error { return n.FlushSynced(statelog.Topics) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			j := new(statelogtest.Journal)
+			n := master(t, faultfs.New(), j)
+			must(t, n.Checkpoint())
+			slaveDisk := n.disk.Kill()
+			n.ok(n.Append(set("a", "1")))
+			n.ok(request(n))
+			n.ok(request(n))
+			if records := len(j.All()); records > 2 {
+				t.Errorf("the log has %d records; the repeated request needs none", records)
+			}
+
+			j.Truncate(j.SyncedOnSlaves()) // all machines lose power
+			successor := slave(t, slaveDisk, j)
+			successor.expect("[a:1]")
+			if successor.History() != n.History() {
+				t.Error("the slave has left out a record")
+			}
+		})
 	}
 }
 

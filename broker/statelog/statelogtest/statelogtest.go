@@ -21,6 +21,7 @@ type Journal struct {
 	mu          sync.Mutex
 	records     []statelog.Record
 	holes       []statelog.Hole
+	synced      int // see SyncedOnSlaves
 	appendErr   error
 	confirmErr  error
 	firstNeeded func() message.PhyOffset
@@ -69,6 +70,13 @@ func (j *Journal) All() []statelog.Record {
 	return slices.Clone(j.records)
 }
 
+// SyncedOnSlaves returns the number of records that a slave under ASYNC_FLUSH would have synced.
+func (j *Journal) SyncedOnSlaves() int {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.synced
+}
+
 // Truncate keeps the first n records.
 func (j *Journal) Truncate(n int) {
 	j.mu.Lock()
@@ -95,7 +103,7 @@ func (j *Journal) Holes(from message.PhyOffset) []statelog.Hole {
 func (j *Journal) FirstNeeded() message.PhyOffset { return j.firstNeeded() }
 
 // Append implements statelog.Journal.
-func (j *Journal) Append(body []byte, _ statelog.Urgency) (statelog.Record, error) {
+func (j *Journal) Append(body []byte, urgency statelog.Urgency) (statelog.Record, error) {
 	start := j.End() // a Log appends one record at a time
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -104,6 +112,9 @@ func (j *Journal) Append(body []byte, _ statelog.Urgency) (statelog.Record, erro
 	}
 	r := statelog.Record{Start: start, End: start + message.PhyOffset(len(body)), Body: bytes.Clone(body)}
 	j.records = append(j.records, r)
+	if urgency == statelog.Synced {
+		j.synced = len(j.records)
+	}
 	return r, nil
 }
 
