@@ -11,6 +11,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/lite"
+	"peregrine/broker/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -247,6 +248,23 @@ func TestLiteOffsetOptions(t *testing.T) {
 	c.change(0, lite.Remove, "a", nil)
 	c.subscribe("a")
 	c.gets("a0 a1 a2 a3 a4")
+}
+
+func TestLiteResetSurvivesAPowerCut(t *testing.T) {
+	t.Parallel()
+	c := startLite(t, "flushIntervalCommitLog=60000")
+	c.subscribe("a")
+	c.sendLite("a0 a1")
+	c.consumes("a0 a1")
+	if err := c.b.state.FlushSynced(statelog.Offsets); err != nil {
+		t.Fatal(err)
+	}
+	c.expectReply(0, wire.RequestInvokeBrokerToResetOffset, wire.ResetOffsetRequestHeader{Topic: "P", Group: "G", Timestamp: 1}, "")
+
+	c.b = startBroker(t, c.b.fs.(*faultfs.FS).PowerCut(nil), "/data")
+	c = c.as("G", "c")
+	c.subscribe("a")
+	c.gets("a0 a1")
 }
 
 // There are more ready lite topics than the group keeps in memory, before it starts and afterwards.

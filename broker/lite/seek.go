@@ -131,7 +131,7 @@ func (s *Service) Reset(by account.ID, ref *groups.Group, at int64) (sum message
 		}
 		sum += offset
 	}
-	return sum, s.o.Log.Flush(statelog.Offsets)
+	return sum, s.o.Log.FlushSynced(statelog.Offsets)
 }
 
 // ClampOffsets moves the offsets that are past the end of their lite topic back to it, on a broker

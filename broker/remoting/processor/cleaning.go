@@ -161,7 +161,7 @@ func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 		err = errors.Join(err, s.Deletions.RemoveOffsets(maps.Keys(light))) // nothing else frees them
 		s.rewind(queues)
 	}
-	if rejection := s.State.Flush(statelog.Offsets); rejection != nil {
+	if rejection := s.State.FlushSynced(statelog.Offsets); rejection != nil {
 		err = errors.Join(err, rejection)
 	}
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
