@@ -98,7 +98,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 // is a later one with the same offset, v is of an older generation.
 func (r *recovery) keepsUnit(q *consumequeue.Queue, v *message.View, u format.Unit) (kept bool, err error) {
 	offset := v.QueueOffset
-	if u.IsInner() && u.Phy > v.PhyOffset && offset+u.After() < q.Max() {
+	if u.IsInner() && offset+u.After() < q.Max() {
 		// Only the last unit of a batch record has its size.
 		offset += u.After()
 		if u, err = r.windows.at(q, offset); err != nil {
