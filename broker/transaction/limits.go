@@ -89,8 +89,9 @@ var (
 	// batchMax bounds the number of copies that are appended at once.
 	batchMax = shrink.Limit("transaction.batchMax", 64, 1)
 
-	// windowMax bounds the half messages of one round.
-	windowMax = shrink.Limit("transaction.windowMax", 1<<24, 4)
+	// windowMax bounds the half messages of one round. Each round reads all op messages, so a
+	// window of only a few would make the work quadratic.
+	windowMax = shrink.Limit("transaction.windowMax", 1<<24, 32)
 
 	// See carryShare.
 	carryDistanceMin = shrink.Limit("transaction.carryDistanceMin", 256<<20, 8192)

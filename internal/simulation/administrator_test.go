@@ -19,6 +19,7 @@ var appSteps = map[string]func(*history, step){
 	"topic": (*history).openTopic, "group": (*history).openGroup, "produce": (*history).produce, "join": (*history).join,
 	"leave": (*history).leave, "break": (*history).breakStep, "rewind": (*history).rewind, "recreate": (*history).recreate,
 	"resize": (*history).resize, "configure": (*history).configure, "commit": (*history).commit, "contend": (*history).contend,
+	"lockmany": (*history).lockMany,
 }
 
 func (h *history) administrator() *app { return h.client("admin") }

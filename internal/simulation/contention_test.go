@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"peregrine/broker/locks"
 	"peregrine/wire"
 )
 
@@ -214,15 +215,54 @@ func (h *history) contend(st step) {
 }
 
 // lockTwice asks for the lock of a free queue on two connections at once. The second request only
-// renews it, but must wait like the first until no crash can undo it.
+// renews it, but must wait like the first until no crash can undo it. So must that of a successor,
+// who comes when the lock has just expired, if the run lasts that long.
 func (a *app) lockTwice(queue int) {
-	client := fmt.Sprintf("locker-of-%d-alone", queue)
-	began := time.Now()
-	a.task(func() {
+	lockAs := func(role string) {
+		client := fmt.Sprintf("%s-of-%d-alone", role, queue)
+		began := time.Now()
 		a.withTwin(func(sender *app) {
 			if lockQueue(sender.asCaller, client, queue) {
 				a.checkStored(client, began, true)
 			}
 		})
+	}
+	a.task(func() { lockAs("locker") })
+	a.spawn(func() {
+		if a.sleep(millis(int64(locks.LiveTime)) + time.Second) {
+			lockAs("successor")
+		}
 	})
+}
+
+// lockMany lets each of several new clients lock up to count free queues, with pauses of up to gap.
+// It stops at the first failure, which is often a crash. Nobody else may then get those locks.
+func (h *history) lockMany(st step) {
+	const queuesPerClient = 1000
+	for range rivals {
+		first := (len(h.apps) + 1) * queuesPerClient
+		a := h.newApp(fmt.Sprint("locker", first))
+		a.task(func() {
+			defer a.terminate()
+			var granted []time.Time
+			for began := time.Now(); len(granted) < st.number("count"); a.sleep(a.upTo(st.duration("gap"))) {
+				asked := time.Now()
+				if asked.Sub(began) > lockTrust/2 || !lockQueue(a.asCaller, a.id, first+len(granted)) {
+					break
+				}
+				granted = append(granted, asked)
+			}
+			a.sleep(recoveryTime)
+			for i, at := range granted {
+				a.expectLocked(first+i, at)
+			}
+		})
+	}
+}
+
+func (a *app) expectLocked(queue int, granted time.Time) {
+	isTrusted := func() bool { return time.Since(granted) < lockTrust && a.stepped.Before(granted) }
+	if isTrusted() && lockQueue(a.asCaller, "latecomer", queue) && isTrusted() {
+		a.failf("second lock", "another client gets the lock of queue %d, %v after %s got it", queue, time.Since(granted), a.id)
+	}
 }

@@ -209,8 +209,9 @@ func (s *simulation) lose(st step) {
 	switch st.text("what") {
 	case "runs", "topics", "groups", "offsets":
 		// docs/operations.md lets these lose what has left the log. While that is whole, nothing
-		// is.
-		if !s.hasWholeLog() {
+		// is. But commits on a full disk reach only the file.
+		wasFull := s.conditions().mayReject || !s.rejecting.IsZero()
+		if !s.hasWholeLog() || (wasFull && st.text("what") == "offsets") {
 			return
 		}
 	case "timers":

@@ -110,9 +110,14 @@ func (s *simulation) watchRequest(code wire.RequestCode) *errorWatch {
 
 // checkWaiting is called again and again while a request has no response.
 func (s *simulation) checkWaiting(w *errorWatch) {
+	if !w.applies {
+		return
+	}
 	c := s.cluster
 	// A slave that serves a read by itself may be waiting for the tier.
-	w.applies = w.applies && s.node.runs() && !slices.Contains(c.frozen, s.node) && !c.hasMasterInReach(s.node) && !s.tierFails
+	// On a disk that hangs, an earlier request of the connection may be stuck in its append.
+	isWorking := s.node.runs() && !slices.Contains(c.frozen, s.node) && !s.tierFails && !s.node.hangs()
+	w.applies = isWorking && !c.hasMasterInReach(s.node)
 	if w.applies && time.Since(w.began) >= errorMax {
 		s.fail("late error", "%s has no master in reach, but keeps request %d for %v; %v", s.node.name, w.code, errorMax, c)
 	}

@@ -216,6 +216,7 @@ func (g *generator) commit() {
 
 func (g *generator) contend() {
 	g.add("contend topic=%s count=%d gap=%s", g.liveTopics[0], 1+g.IntN(20), g.oneOf("20ms 200ms 2s"))
+	g.add("lockmany count=3 gap=%s", g.oneOf("1ms 200ms"))
 }
 
 // acknowledge starts requests of each kind whose response promises that they will last.
@@ -274,10 +275,16 @@ func (g *generator) hang(part string) {
 // messages meets a slow log, so that progress must leave out what came during the last sync.
 func (g *generator) crashAfterSave() {
 	kind := g.messageKind()
-	files := map[string]string{"plain": "popState consumerOffset /checkpoint", "delay": "delayOffset", "timer": "timers/state",
+	files := map[string]string{"plain": "popState consumerOffset queueLocks /checkpoint", "delay": "delayOffset", "timer": "timers/state",
 		"half": "consumerOffset"}
 	g.add("produce client=steady topic=%s count=200 depth=8 gap=1s kinds=%s fail=10", g.liveTopics[0], kind)
-	g.addAll("wait for=1s", "hang syncs=log each=200ms for=1m", "saved for=12s path="+g.oneOf(files[kind]), "wait for=80ms", "powercut")
+	file := g.oneOf(files[kind])
+	if file == "queueLocks" {
+		g.add("lockmany count=40 gap=400ms")
+	}
+	g.addAll("wait for=1s", "hang syncs=log each=200ms for=1m", "saved for=12s path="+file)
+	// The longer wait lets the requests that have overlapped the save be acknowledged.
+	g.addAll("wait for="+g.oneOf("80ms 80ms 900ms"), "powercut")
 }
 
 // syncedFiles returns a part of the paths of one kind of file. Most state depends on the log.

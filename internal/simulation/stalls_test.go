@@ -34,6 +34,8 @@ type stalls struct {
 
 	locks     int
 	lastCount time.Time // see watchProgress
+	spins     int       // calls of interruptSpin at lastSpin
+	lastSpin  time.Time
 }
 
 func newStalls(setup step) stalls {
@@ -107,7 +109,7 @@ func (l *latency) atLock(caller uintptr) {
 	l.watchProgress()
 	f := l.functionAt(caller)
 	if f.spins && rand.IntN(1000) == 0 {
-		runtime.Gosched()
+		l.interruptSpin()
 	}
 	if !f.isTested {
 		return
@@ -119,6 +121,21 @@ func (l *latency) atLock(caller uintptr) {
 			runtime.Gosched()
 		}
 	}
+}
+
+// interruptSpin lets other goroutines run. If that does not end the spin, it lets time pass too:
+// after a failed write, grpc-go spins until the end of the connection has crossed the link.
+func (s *stalls) interruptSpin() {
+	const spinsPerInstantMax = 30
+	if !time.Now().Equal(s.lastSpin) {
+		s.lastSpin = time.Now()
+		s.spins = 0
+	}
+	s.spins++
+	if s.spins > spinsPerInstantMax {
+		time.Sleep(10 * time.Millisecond)
+	}
+	runtime.Gosched()
 }
 
 // mayStall now and then holds up its caller. name is that of its function, or of the file that it
