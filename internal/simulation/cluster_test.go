@@ -163,6 +163,19 @@ func (s *simulation) observe() {
 	}
 }
 
+// isEpochFinal reports whether a leading controller confirms the master's epoch. Until one leads,
+// the Raft log may hold an election that was proposed during the fault, and is committed after it.
+func (s *simulation) isEpochFinal() bool {
+	request := &wire.GetReplicaInfoRequestHeader{BrokerName: brokerName}
+	for _, at := range s.cluster.nodes {
+		if r := s.ask(at.ip+controllerPort, wire.RequestControllerGetReplicaInfo, request, nil); r.ok() {
+			epoch := header[wire.MasterHeader](s, r.Command).MasterEpoch
+			return epoch != nil && *epoch == s.cluster.epoch
+		}
+	}
+	return false
+}
+
 // noticeRecovery ends the trouble if it is over.
 func (s *simulation) noticeRecovery() {
 	c := s.cluster
@@ -173,7 +186,7 @@ func (s *simulation) noticeRecovery() {
 	if c.seamless {
 		s.tick()
 		s.checkRegistered()
-	} else if slices.ContainsFunc(c.nodes, func(n *node) bool { return !s.findsMaster(n) }) {
+	} else if slices.ContainsFunc(c.nodes, func(n *node) bool { return !s.findsMaster(n) }) || !s.isEpochFinal() {
 		return
 	}
 	s.dropEndedGRPC()
