@@ -228,7 +228,7 @@ func (l *Log) requestSync(end message.PhyOffset) (message.PhyOffset, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if end <= l.synced {
-		return end, nil // so the renewal of a lock does not wait for somebody else's later change
+		return end, nil // so the renewal of a lock does not wait for another client's later change
 	}
 	if end <= l.syncRequested {
 		return l.syncRequested, nil

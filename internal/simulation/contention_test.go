@@ -236,7 +236,7 @@ func (a *app) lockTwice(queue int) {
 }
 
 // lockMany lets each of several new clients lock up to count free queues, with pauses of up to gap.
-// It stops at the first failure, which is often a crash. Nobody else may then get those locks.
+// It stops at the first failure, which is often a crash. No other client may then get them.
 func (h *history) lockMany(st step) {
 	const queuesPerClient = 1000
 	for range rivals {
