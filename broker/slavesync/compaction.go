@@ -61,7 +61,7 @@ func (s *Syncer) completeCopies(ctx context.Context, addr string, began time.Tim
 		complete := true
 		for _, q := range queues {
 			if s.Compactor.Incomplete(q) {
-				err := s.Compactor.Complete(q, m.source(ctx, q))
+				err := s.Compactor.Complete(q, s.source(ctx, m, q))
 				failure, complete = cmp.Or(err, failure), complete && (err == nil || isDenied(err))
 			}
 		}
@@ -93,6 +93,26 @@ func (s *Syncer) compactionQueues() (queues []*store.Queue) {
 		}
 	}
 	return queues
+}
+
+// source adds to the pulls of m the wait that compaction.Source requires for an empty queue.
+func (s *Syncer) source(ctx context.Context, m *Master, q *store.Queue) compaction.Source {
+	const catchUpMax = 10 * time.Second
+	pull := m.source(ctx, q)
+	return func(from message.QueueOffset) ([]byte, message.QueueOffset, error) {
+		records, next, err := pull(from)
+		if len(records) == 0 || q.Next() > 0 {
+			return records, next, err
+		}
+		info, err := m.Info(ctx)
+		if err != nil {
+			return nil, 0, err
+		}
+		if !s.awaitLog(ctx, info.End, catchUpMax) {
+			return nil, 0, errors.New("this slave's log has not caught up with the master's yet")
+		}
+		return records, next, nil
+	}
 }
 
 // source pulls the master's counterpart of q as the admin tools would.

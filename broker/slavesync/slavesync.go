@@ -166,14 +166,23 @@ func (r *session) round(ctx context.Context) error {
 	// A slave that lags keeps this state for a later round; it would never reach the newest.
 	began := time.Now()
 	defer func() { r.waited = time.Since(began) }()
-	for r.Engine.WaitDispatched(r.held.after.End, time.Now().Add(logPoll)) != nil {
-		if ctx.Err() != nil || time.Since(began) > interval || r.Engine.Err() != nil {
-			return err
-		}
+	if !r.awaitLog(ctx, r.held.after.End, interval) {
+		return err
 	}
 	held := r.held
 	r.held = nil
 	return errors.Join(err, r.apply(ctx, held))
+}
+
+// awaitLog reports whether this slave has dispatched the log before end within the timeout.
+func (s *Syncer) awaitLog(ctx context.Context, end message.PhyOffset, timeout time.Duration) bool {
+	began := time.Now()
+	for s.Engine.WaitDispatched(end, time.Now().Add(logPoll)) != nil {
+		if ctx.Err() != nil || time.Since(began) > timeout || s.Engine.Err() != nil {
+			return false
+		}
+	}
+	return true
 }
 
 func (r *session) syncTopics(ctx context.Context) error {

@@ -17,6 +17,9 @@ import (
 
 // Source pulls a queue from the master. It returns whole records, back to back, with ascending
 // offsets from an offset on, and the offset to continue at. At the end, next is not above from.
+//
+// While this replica's queue is empty, it must return records only when the replica has dispatched
+// all that the master's log had at the time of the pull.
 type Source func(from message.QueueOffset) (records []byte, next message.QueueOffset, err error)
 
 func (l *queueLog) markerPath() string {
@@ -102,13 +105,10 @@ func (l *queueLog) merge(master Source) error {
 	_, end := l.Bounds()
 
 	// Later records arrive through the log, and taking them now would put the copy ahead of the
-	// queue. An empty queue has no offset to compare, so it takes what is no newer than the start
-	// of the log.
-	limit := max(end, l.q.Min())
-	empty := l.q.Next() == 0
-	oldest := l.s.Store.OldestStoreTime()
+	// queue. While that is empty, a record from the Source must be older than the log. Its store
+	// time could not show this, because the master's clock may have been set back.
 	theirs := &sourceReader{source: master, wanted: func(v *message.View) bool {
-		return v.QueueOffset < limit || empty && v.StoreTimestamp <= oldest
+		return l.q.Next() == 0 || v.QueueOffset < max(end, l.q.Min())
 	}}
 	theirs.advance(l.q)
 
