@@ -283,7 +283,7 @@ func (c *storeCopy) recoverFrom(kind corruption, want reading, victim record) {
 		c.shutDown()
 	case "repair":
 		c.shutDown()
-		c.repair(kind.stays)
+		c.repair(kind.stays || (kind.revives && c.s.hasTopicDeletedTwice()))
 	default:
 		c.shutDown()
 		return
@@ -291,6 +291,22 @@ func (c *storeCopy) recoverFrom(kind corruption, want reading, victim record) {
 	c.boot()
 	c.expect(want)
 	c.shutDown()
+}
+
+// hasTopicDeletedTwice reports whether two deleted topics of one name had messages. Without their
+// tombstone, no queue is left to tell them apart, so a repair reports their offsets.
+func (s *simulation) hasTopicDeletedTwice() bool {
+	deleted := map[string]*topic{}
+	for _, m := range s.messages {
+		if !m.topic.deleted() {
+			continue
+		}
+		if other := deleted[m.topic.name]; other != nil && other != m.topic {
+			return true
+		}
+		deleted[m.topic.name] = m.topic
+	}
+	return false
 }
 
 // meetCorruption reads everything once. The start itself may make the read that fails.

@@ -369,6 +369,10 @@ func (h *history) join(st step) {
 	if g == nil || h.app(st) != nil {
 		return
 	}
+	// Two processes with one id are one client to a broker, and can release each other's locks.
+	if closing := h.apps[livePrefix+st.text("client")]; closing != nil && closing.runs() && !g.pops {
+		return
+	}
 	a := h.newApp(livePrefix + st.text("client"))
 	if g.grpc { // the ids of those SDKs include the time at which the process has started
 		a.id += fmt.Sprint("@", time.Since(h.s.trace.began).Microseconds())
