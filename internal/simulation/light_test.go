@@ -198,7 +198,7 @@ func (s *simulation) drainLightQueues() (complaint string) {
 			s.readLogBegin()
 			for _, m := range s.messages {
 				owed := s.entered(m, name) && m.at.After(q.attempted) && !s.outOfLog(m) && m.expired == nil
-				passed := m.leftLog != nil && m.position < q.logBegin
+				passed := m.wasDeleted != nil || (m.leftLog != nil && m.position < q.logBegin)
 				if owed && !passed && !q.received[group][m] {
 					complaint = fmt.Sprintf("group %s does not get %v from light queue %s", group, m, name)
 				}

@@ -98,7 +98,7 @@ func (s *simulation) owes(g *liteGroup, m *sent) bool {
 	if m.lite == "" || !m.isPlaced() || g.received[m] || m.expired != nil {
 		return false
 	}
-	if m.leftLog != nil && m.position < g.logBegin {
+	if m.wasDeleted != nil || (m.leftLog != nil && m.position < g.logBegin) {
 		s.allowed(lightOutOfLog)
 		return false
 	}

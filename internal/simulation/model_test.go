@@ -180,7 +180,7 @@ type lifetime struct {
 	oldest wall // the lowest reading of the clock since, which its log file's time may be
 
 	leftLog     *allowance // why its log file may be deleted
-	leftBefore  *allowance // what leftLog was before the file was last seen
+	wasDeleted  *allowance // why it has been; a power cut may have brought the file back since
 	missedTier  *allowance // why that may have happened before it was uploaded
 	missedCopy  *allowance // likewise, before it was copied for compaction
 	expired     *allowance // why it is no longer served, wherever it is
@@ -383,11 +383,20 @@ func (o *model) setLogBegin(position int64) {
 	o.logBegin = position
 	for _, m := range o.messages {
 		if m.isPlaced() && m.position >= position {
-			m.leftBefore = cmp.Or(m.leftLog, m.leftBefore)
 			m.leftLog = nil
 			m.missedTier = nil
 			m.missedCopy = nil
 			m.waived = m.expired != nil
+		}
+	}
+}
+
+// noteDeletions takes the begin of the log before a power cut. That can undo the deletion of a
+// file, but not what the tier and the light queues have concluded from it.
+func (o *model) noteDeletions(logBegin int64) {
+	for _, m := range o.messages {
+		if m.position < logBegin {
+			m.wasDeleted = cmp.Or(m.leftLog, m.wasDeleted)
 		}
 	}
 }
@@ -462,7 +471,7 @@ func (o *model) restored(end int64) {
 		m.placedSynced = false
 		// A power cut can bring back a deleted log file, but the tier remembers the deletion. The
 		// restored broker must then read the message from the tier.
-		m.leftLog = cmp.Or(m.leftLog, m.leftBefore)
+		m.leftLog = cmp.Or(m.leftLog, m.wasDeleted)
 	}
 	o.requests = nil // the log is empty
 	o.undoAfter(&o.uploaded, notUploaded, restoredProgress)

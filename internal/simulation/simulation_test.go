@@ -483,6 +483,9 @@ func (s *simulation) down(how ending) {
 	}
 	time.Sleep(time.Millisecond)
 	s.tick()
+	if how == powerCut && p.store != nil {
+		s.noteDeletions(int64(p.store.MinPhy()))
+	}
 	s.history.disturb(s.faultOf(how))
 	s.ended(how, s.conditions())
 
