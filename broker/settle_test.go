@@ -139,3 +139,29 @@ func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 		t.Errorf("%d retries after the power cut", retries)
 	}
 }
+
+// A commit reaches the log only within a second, so the file can be the first to have it.
+func TestSavedOffsetsPassNoUnsyncedSendBack(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "store", "flushIntervalCommitLog=60000")
+	b.state.PauseBatches(true)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
+
+	// Only the first round has a state record, that of the retry topic, whose sync would do.
+	const rounds = 2
+	for offset := range message.QueueOffset(rounds) {
+		c.mustCall(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 10), "")
+		b.offsets.Set("G", "T", 0, offset)
+		if err := b.offsets.Persist(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	afterCut := disk.PowerCut(nil)
+	b.stop()
+	b = startBroker(t, afterCut, "store")
+	if retries := b.store.Queue(message.ScheduleTopic, 9).Next(); retries != rounds {
+		t.Errorf("%d retries after the power cut, want %d", retries, rounds)
+	}
+}

@@ -52,9 +52,12 @@ func (l *Log) Durable() error {
 	if err := l.history.save(); err != nil {
 		return err
 	}
-	// What a slave has applied is confirmed, but need not be on its own disk yet.
 	appended := message.PhyOffset(l.appended.Load())
-	if err := l.journal.Sync(max(appended, l.Position())); err != nil {
+
+	// Our own records are not enough. A commit is in its table before it is in the log, and may
+	// have passed a message that was just sent back. If the file survived a power cut and that
+	// retry did not, the group would never get the message again.
+	if err := l.journal.Sync(l.journal.End()); err != nil {
 		return err
 	}
 	return l.journal.Final(appended)
