@@ -6,6 +6,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -18,7 +19,7 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("Cut", 2)
-	b.state.Stop() // once the commits had a record, saving their file would sync the messages too
+	b.state.Stop() // saving a file would sync the messages too
 	send := func(queue int32, n int) {
 		for range n {
 			c.mustSend(sendHeader("Cut", queue, ""), make([]byte, 2000))
@@ -37,12 +38,10 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 		b.offsets.Commit(account.None, []byte("g"), []byte("Cut"), id, end)
 		b.offsets.Commit(account.None, []byte("g"), []byte("Unknown"), id, end)
 	}
-	if err := b.offsets.Persist(); err != nil {
-		t.Fatal(err)
-	}
+
 	lost := 0
-	for seed := range uint64(4) {
-		dead := startBroker(t, fsys.PowerCut(newRand(seed)), "/s", smallFiles)
+	for seed, disk := range powerCutsThatKeepOffsets(t, b, fsys) {
+		dead := startBroker(t, disk, "/s", smallFiles)
 		c := dial(t, dead.addr, wire.EncodingBinary)
 		for id, end := range ends {
 			// Not Next: if the last record is corrupt, the next message follows a gap that pulls
@@ -68,6 +67,30 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	if lost == 0 {
 		t.Error("no seed lost a message: nothing was tested")
 	}
+}
+
+// powerCutsThatKeepOffsets returns disks that have the present offsets, but only a part of the
+// unsynced log. Apache RocketMQ leaves such disks. We sync the log before we save the offsets, so
+// the file is copied in afterwards.
+func powerCutsThatKeepOffsets(t *testing.T, b *testBroker, fsys *faultfs.FS) []*faultfs.FS {
+	t.Helper()
+	var disks []*faultfs.FS
+	for seed := range uint64(4) {
+		disks = append(disks, fsys.PowerCut(newRand(seed)))
+	}
+
+	if err := b.offsets.Persist(); err != nil {
+		t.Fatal(err)
+	}
+	const path = configPath + "consumerOffset.json"
+	saved, err := sysio.ReadFile(fsys, path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, disk := range disks {
+		overwrite(t, disk, path, saved)
+	}
+	return disks
 }
 
 // A cleaned queue begins at 0 again, which a group that is offline cannot notice.
