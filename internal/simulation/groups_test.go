@@ -93,9 +93,10 @@ type attempt struct {
 	// returns. While the broker renews it, hidden is only what a disconnected member is left.
 	hidden, returns time.Time
 	renewed         bool
-	ack             interval // zero unless it has certainly ended the delivery
-	released        bool     // a request may have ended the delivery
-	mayRepeat       bool     // it follows a message of its batch that was not acknowledged
+	ack             interval   // zero unless it has certainly ended the delivery
+	released        bool       // a request may have ended the delivery
+	mayRepeat       bool       // it may return with a suspended message of its batch
+	follows         []*attempt // the earlier ones in its ordered batch
 	popHandle
 }
 
@@ -235,7 +236,11 @@ func (g *liveGroup) binds(earlier, next *attempt) bool {
 	sameAttempt := earlier.attemptID != "" && earlier.attemptID == next.attemptID
 	// Responses can overtake each other, so next may be the older one, and have ended already.
 	overtaken := next.request.began.Before(earlier.request.ended) && !g.isHidden(next)
+	// An ordered pop repeats from the first message whose ack has failed, or was lost in a crash.
+	mayLackAck := func(d *attempt) bool { return d.ack.ended.IsZero() || g.mayBeUndone(d.ack) }
 	switch {
+	case slices.ContainsFunc(earlier.follows, mayLackAck):
+		return false
 	case earlier.mayRepeat || sameAttempt || overtaken || g.mayBeUndone(earlier.request):
 		return false
 	case g.lite && g.forgets(earlier):

@@ -156,10 +156,10 @@ func (a *app) handleInOrder(batch []*attempt) {
 		}
 		a.finish(d, succeeded)
 		a.working = slices.DeleteFunc(a.working, func(other *attempt) bool { return other == d })
-		if g.ordered && d.ack.ended.IsZero() {
-			for _, later := range batch[i+1:] {
-				// The model may not know the queue of a message in a topic that has shrunk.
-				later.mayRepeat = later.mayRepeat || g.sharesOrder(d.message, later.message) || g.topic.resized
+		for _, later := range batch[i+1:] {
+			// The model may not know the queue of a message in a topic that has shrunk.
+			if g.ordered && (g.sharesOrder(d.message, later.message) || g.topic.resized) {
+				later.follows = append(later.follows, d)
 			}
 		}
 	}
