@@ -84,6 +84,18 @@ func (d *delivery) undoAfter(kept *watermark, why *allowance) {
 	}
 }
 
+// mayRepeatUnlogged is for the loss of the offsets' file. If that was saved right before a crash,
+// it was the only place of the commits that the log had yet to get.
+func (o *model) mayRepeatUnlogged() {
+	for _, m := range o.messages {
+		for _, d := range m.deliveries {
+			if d.unsaved && d.repeats == nil {
+				d.repeats = unsavedOffset
+			}
+		}
+	}
+}
+
 // mayRepeatPops allows any popped message to come again.
 func (o *model) mayRepeatPops(why *allowance) {
 	for _, m := range o.messages {

@@ -221,6 +221,9 @@ func (s *simulation) lose(st step) {
 			}
 		}
 	}
+	if st.text("what") == "offsets" {
+		s.mayRepeatUnlogged()
+	}
 	if st.text("what") == "runs" {
 		entries, _ := s.node.disk.ReadDir(path.Join(root, "peregrine.timers"))
 		for _, e := range entries {
