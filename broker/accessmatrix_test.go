@@ -29,13 +29,13 @@ func TestRemotingAccessMatrix(t *testing.T) {
 	b.addUser("notG", "Allow * All", "Deny Group:G All")
 	b.addUser("notCluster", "Allow * All", "Deny Cluster:DefaultCluster All")
 	for _, row := range wire.SupportedCodes() {
-		if row.Role != wire.RoleBroker && row.Role != wire.RoleNamesrv {
+		if !row.ServedBy.IsBrokerOrNamesrv() {
 			continue
 		}
 		frame, namesT, namesG := b.sampleRequest(row)
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
-		mayBeOpen := row.Role == wire.RoleNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
+		mayBeOpen := row.ServedBy == wire.ByNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
 		// One has the passwords, and the other names the address of a client.
 		super := row.Code == wire.RequestGetSnapshot || row.Code == wire.RequestForwardConnection
 		if open && !mayBeOpen || row.Need == "user" || super != (row.Need == "super") {
@@ -60,7 +60,7 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			{"allowed", "", false}, {"root", "", false},
 		} {
 			addr := b.addr
-			if row.Role == wire.RoleNamesrv {
+			if row.ServedBy == wire.ByNamesrv {
 				addr = b.NamesrvAddr()
 			}
 			before, stats := b.fingerprint(), b.access.Stats()

@@ -226,7 +226,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 	c := dial(t, b.addr, wire.EncodingJSON)
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
-		if row.Role == wire.RoleBroker {
+		if row.ServedBy.IsBroker() {
 			served[row.Code] = true
 			switch row.Code {
 			case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestPullMessage,

@@ -307,7 +307,7 @@ func TestEveryCodeWithstandsExtremeInput(t *testing.T) {
 	extremeTexts() // built before memory is measured
 	extremeBodies()
 	for _, row := range wire.SupportedCodes() {
-		if row.Role != wire.RoleClient {
+		if row.ServedBy.IsBrokerOrNamesrv() {
 			t.Run(row.Name, func(t *testing.T) { checkExtremeInput(t, row) })
 		}
 	}
@@ -338,7 +338,7 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	other.createTopic("Other", 1)
 	configs, version := b.Topics()
 	routes.RegisterEmbedded(namesrv.Embedded{Cluster: "c", Broker: "embedded", Addr: b.addr}, configs, version)
-	if row.Role == wire.RoleNamesrv {
+	if row.ServedBy == wire.ByNamesrv {
 		c = dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 	}
 	echo := bytes.Repeat([]byte("x"), 128<<10)

@@ -271,12 +271,12 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	master.awaitMembers()
 }
 
-// A new code that needs a master must be listed in the gateway's classOf.
+// A new code that needs a master must say so in its row.
 func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
 	t.Parallel()
 	_, slave := startPair(t)
 	for _, row := range wire.SupportedCodes() {
-		if row.Role != wire.RoleBroker || row.Code == wire.RequestGetSnapshot {
+		if !row.ServedBy.IsBroker() || row.Code == wire.RequestGetSnapshot {
 			continue
 		}
 		if cmd := slave.call(row.Code, nil, nil); wire.ResponseCode(cmd.Code) == wire.ResponseSlaveNotAvailable {

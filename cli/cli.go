@@ -82,10 +82,10 @@ func versionCommand(version string) *cobra.Command {
 // printCodes formats the number, name, role and need of each request code that the process serves.
 func printCodes(w io.Writer, format string) {
 	for _, row := range wire.SupportedCodes() {
-		switch row.Role {
-		case wire.RoleBroker:
+		switch {
+		case row.ServedBy.IsBroker():
 			fmt.Fprintf(w, format, row.Code, row.Name, "broker", row.Need)
-		case wire.RoleNamesrv:
+		case row.ServedBy == wire.ByNamesrv:
 			fmt.Fprintf(w, format, row.Code, row.Name, "namesrv", row.Need)
 		}
 	}

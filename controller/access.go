@@ -15,19 +15,19 @@ type Authorizer func(request *wire.Command, from netip.AddrPort, isChange bool) 
 type senders struct{ brokers, administrators, isChange bool }
 
 func sendersOf(request *wire.Command) senders {
-	switch wire.RequestCode(request.Code) {
-	case wire.RequestControllerGetMetadataInfo, wire.RequestControllerGetReplicaInfo, wire.RequestControllerGetSyncStateData,
-		wire.RequestGetControllerConfig:
-		return senders{brokers: true, administrators: true}
-	case wire.RequestCleanBrokerData, wire.RequestUpdateControllerConfig:
-		return senders{administrators: true, isChange: true}
-	case wire.RequestControllerElectMaster:
+	row := request.Row()
+	switch {
+	case row.ServedBy != wire.ByController || row.Has(wire.ForNodesOnly): // the former includes heartbeats
+		return senders{brokers: true, isChange: true}
+	case row.Code == wire.RequestControllerElectMaster:
 		// A broker asks for an election, but does not choose the winner.
 		var h wire.ElectMasterRequestHeader
 		err := wire.DecodeHeader(request, &h)
 		return senders{brokers: err == nil && !h.DesignateElect, administrators: true, isChange: true}
+	case row.Has(wire.AdminChange):
+		return senders{administrators: true, isChange: true}
 	}
-	return senders{brokers: true, isChange: true}
+	return senders{brokers: true, administrators: true}
 }
 
 // authorize has the results of an Authorizer.

@@ -94,7 +94,7 @@ func routedTopics(t *testing.T, exchanges []wiretest.Exchange, client string) []
 func TestCodesMatchSupportedTable(t *testing.T) {
 	var want []wire.RequestCode
 	for _, row := range wire.SupportedCodes() {
-		if row.Role == wire.RoleNamesrv {
+		if row.ServedBy == wire.ByNamesrv {
 			want = append(want, row.Code)
 		}
 	}

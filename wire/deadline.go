@@ -28,29 +28,6 @@ const (
 var ErrLate = NewError(ResponseServiceNotAvailable, "the request has waited for so long that its sender may have given up; "+
 	"it had no effect, so try again")
 
-// IsChange reports whether a request is an administrator's change.
-//
-// hot: 0 allocs.
-func (code RequestCode) IsChange() bool {
-	switch code {
-	case RequestUpdateAndCreateTopic, RequestUpdateAndCreateTopicList, RequestUpdateAndCreateStaticTopic, RequestDeleteTopicInBroker,
-		RequestDeleteTopicInBrokerList, RequestUpdateAndCreateSubscriptionGroup, RequestUpdateAndCreateSubscriptionGroupList,
-		RequestDeleteSubscriptionGroup, RequestDeleteSubscriptionGroupList, RequestUpdateAndGetGroupForbidden,
-		RequestSetMessageRequestMode, RequestInvokeBrokerToResetOffset, RequestCloneGroupOffset, RequestResumeCheckHalfMessage,
-		RequestPopRollback, RequestTriggerLiteDispatch, RequestUpdateQuota,
-		RequestAuthCreateUser, RequestAuthUpdateUser, RequestAuthDeleteUser, RequestAuthCreateACL, RequestAuthUpdateACL,
-		RequestAuthDeleteACL,
-		RequestUpdateBrokerConfig, RequestCleanExpiredConsumeQueue, RequestCleanUnusedTopic, RequestDeleteExpiredCommitLog,
-		RequestResetMasterFlushOffset, RequestUpdateColdDataFlowCtrConfig, RequestRemoveColdDataFlowCtrConfig, RequestSetCommitLogReadMode,
-		RequestSwitchTimerEngine, RequestDrainBroker,
-		RequestPutKVConfig, RequestDeleteKVConfig, RequestWipeWritePermOfBroker, RequestAddWritePermOfBroker, RequestDeleteTopicInNamesrv,
-		RequestRegisterTopicInNamesrv, RequestUpdateNamesrvConfig,
-		RequestControllerElectMaster, RequestUpdateControllerConfig, RequestCleanBrokerData:
-		return true
-	}
-	return false
-}
-
 // HasDeadline reports whether the sender has set DeadlineField.
 func (c *Command) HasDeadline() bool {
 	_, has := c.GetExt(DeadlineField)

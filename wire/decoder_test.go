@@ -269,12 +269,12 @@ func TestSupportedCodesAreSortedAndComplete(t *testing.T) {
 		if i > 0 && rows[i-1].Code == row.Code {
 			t.Errorf("duplicate code %d", row.Code)
 		}
-		if found, ok := FindCode(row.Code); !ok || found.Name != row.Name || row.Role < RoleBroker || row.Role > RoleClient {
+		if found := row.Code.Row(); found.Name != row.Name || row.ServedBy < ByThisNode || row.ServedBy > ByClient {
 			t.Errorf("%d: %+v", row.Code, found)
 		}
 	}
-	for _, code := range []RequestCode{RequestAddBroker, RequestAckLiteMessage} {
-		if row, ok := FindCode(code); ok {
+	for _, code := range []RequestCode{RequestAddBroker, RequestAckLiteMessage, 0, -1, rows[len(rows)-1].Code + 1} {
+		if row := code.Row(); *row != (SupportedCode{}) {
 			t.Errorf("%+v is served", row)
 		}
 	}

@@ -174,8 +174,8 @@ func TestTypedHeadersKeepEveryField(t *testing.T) {
 	var c, c2 Command
 	seen := map[RequestCode]bool{}
 	for _, f := range capturedFrames(t) {
-		row, ok := FindCode(f.RequestCode)
-		if !ok {
+		row := f.RequestCode.Row()
+		if row.ServedBy == 0 {
 			continue
 		}
 		decodeWhole(t, &d, f.raw, &c)

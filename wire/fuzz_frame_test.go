@@ -389,9 +389,9 @@ func FuzzDecodeHeader(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, ext []byte, code int32, response bool) {
-		row, ok := FindCode(RequestCode(code))
-		if !ok {
-			row = supportedCodes[uint32(code)%uint32(len(supportedCodes))]
+		row := RequestCode(code).Row()
+		if row.ServedBy == 0 {
+			row = &supportedCodes[uint32(code)%uint32(len(supportedCodes))]
 		}
 		prototype := row.Header
 		if response {

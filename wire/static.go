@@ -120,15 +120,3 @@ func WithField(frame []byte, name, value string) ([]byte, error) {
 	c.ext = ExtIter{table: fields}
 	return AppendCommand(nil, &c), nil
 }
-
-// TakesLogicalQueue reports whether the queue id of a request is a logical one by default. That of
-// a pop or of an admin command never is.
-func (code RequestCode) TakesLogicalQueue() bool {
-	switch code {
-	case RequestSendMessage, RequestSendMessageV2, RequestSendBatchMessage, RequestPullMessage, RequestLitePullMessage,
-		RequestQueryConsumerOffset, RequestUpdateConsumerOffset, RequestSearchOffsetByTimestamp, RequestGetMaxOffset, RequestGetMinOffset,
-		RequestGetEarliestMsgStoreTime:
-		return true
-	}
-	return false
-}

@@ -135,7 +135,7 @@ func (f fixture) add(user string, entries ...string) {
 func TestEveryRequestDeclaresItsNeed(t *testing.T) {
 	for _, row := range wire.SupportedCodes() {
 		rule, ok := parseNeed(row.Need)
-		if !ok && row.Role != wire.RoleClient {
+		if !ok && row.ServedBy.IsBrokerOrNamesrv() {
 			t.Errorf("%s needs %q; see wire.SupportedCode.Need", row.Name, row.Need)
 		}
 		switch row.Header.(type) {

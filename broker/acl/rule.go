@@ -80,20 +80,14 @@ func parseNeed(need string) (r Rule, ok bool) {
 	return r, ok
 }
 
-// listings are the open requests that return the names of topics. Clients need none of them.
-var listings = []wire.RequestCode{
-	wire.RequestGetAllTopicListFromNameServer, wire.RequestGetTopicsByCluster, wire.RequestGetSystemTopicListFromNS,
-	wire.RequestGetUnitTopicList, wire.RequestGetHasUnitSubTopicList, wire.RequestGetHasUnitSubUnUnitTopicList,
-}
-
 func (t *Table) buildRules() {
 	t.rules = map[wire.RequestCode]*Rule{}
 	t.other = t.Rule("unknown request", "", "Update cluster quiet")
 	for _, row := range wire.SupportedCodes() {
-		if t.cfg.ListingsNeedUser && slices.Contains(listings, row.Code) {
+		if t.cfg.ListingsNeedUser && row.Has(wire.ListsTopics) {
 			row.Need = "user"
 		}
-		if row.Role != wire.RoleClient {
+		if row.ServedBy.IsBrokerOrNamesrv() {
 			t.rules[row.Code] = t.Rule(row.Name, strconv.Itoa(int(row.Code)), row.Need)
 		}
 	}

@@ -18,7 +18,7 @@ var failLate = unavailable(wire.ErrLate.Remark)
 //
 // hot: 0 allocs for other requests.
 func (c *conn) refuseLate(cmd *wire.Command) (refused bool) {
-	if !wire.RequestCode(cmd.Code).IsChange() || cmd.IsResponse() {
+	if !cmd.Row().Has(wire.AdminChange) || cmd.IsResponse() {
 		return false
 	}
 	return c.refuseAfter(cmd, c.net.Waited())
@@ -27,7 +27,7 @@ func (c *conn) refuseLate(cmd *wire.Command) (refused bool) {
 // refuseHeld is refuseLate for a frame that has been held.
 func (c *conn) refuseHeld(r request) (refused bool) {
 	cmd := c.loop.stored.again(r.frame)
-	return wire.RequestCode(cmd.Code).IsChange() && c.refuseAfter(cmd, time.Since(r.arrived))
+	return cmd.Row().Has(wire.AdminChange) && c.refuseAfter(cmd, time.Since(r.arrived))
 }
 
 func (c *conn) refuseAfter(cmd *wire.Command, waited time.Duration) (refused bool) {

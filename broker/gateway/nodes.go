@@ -16,13 +16,14 @@ func (c *conn) refuseStranger(cmd *wire.Command) (refused bool) {
 	if !peers.Required() || c.net.Node || cmd.IsResponse() {
 		return false
 	}
-	switch wire.RequestCode(cmd.Code) {
-	case wire.RequestGetSnapshot:
-		refused = true
-	case wire.RequestForwardConnection:
+	switch row := cmd.Row(); {
+	case !row.Has(wire.ForNodesOnly):
+	case row.Code == wire.RequestForwardConnection:
 		refused = g.linksNeedNodes()
-	case wire.RequestRegisterBroker, wire.RequestUnregisterBroker, wire.RequestQueryDataVersion, wire.RequestBrokerHeartbeat:
+	case row.ServedBy == wire.ByNamesrv: // Apache's brokers register too, and have no identity
 		refused = peers.HasIdentity() && !peers.IsApache(c.net.Source.Addr())
+	case row.ServedBy.IsBroker():
+		refused = true
 	}
 	if refused {
 		g.o.Logger.Warn("refused a request that is only for nodes", "remote", c.net.Source, "code", cmd.Code, "err", tlsconfig.ErrNotNode)

@@ -17,18 +17,17 @@ import (
 
 // hot: 0 allocs, unless the request is held.
 func (c *conn) receiveProxied(cmd *wire.Command, frame []byte) {
-	code := wire.RequestCode(cmd.Code)
 	if !c.started {
 		c.started = true
 		c.isClient = true
 		c.loop.gateway.counters.proxyConns.Add(1)
 	}
-	switch class := classOf(code); {
-	case code == wire.RequestGetRouteInfoByTopic:
-	case class == classNode || class == classAdmin:
-		c.reject(cmd, wire.ResponseRequestCodeNotSupported, wire.NotSupported(code).Remark)
+	row := cmd.Row()
+	if !row.Has(wire.ForClients) {
+		c.reject(cmd, wire.ResponseRequestCodeNotSupported, wire.NotSupported(wire.RequestCode(cmd.Code)).Remark)
 		return
-	case class == classMessage || class == classPull:
+	}
+	if row.Has(wire.MovesMessages) {
 		c.noteMessages()
 	}
 	// Such a client opens a new connection and repeats the request there, unnoticed by its caller.
@@ -53,8 +52,8 @@ func (c *conn) holdsOnlyRegistration() bool {
 //
 // hot: 0 allocs for a request that names its broker.
 func (c *conn) routeProxied(cmd *wire.Command, frame []byte, arrived time.Time) *failure {
-	code := wire.RequestCode(cmd.Code)
-	if code == wire.RequestGetRouteInfoByTopic {
+	row := cmd.Row()
+	if row.Code == wire.RequestGetRouteInfoByTopic {
 		return c.answerRoute(cmd, arrived)
 	}
 	t := &c.loop.gateway.topology
@@ -75,13 +74,13 @@ func (c *conn) routeProxied(cmd *wire.Command, frame []byte, arrived time.Time) 
 	case len(named) > 0:
 		c.reject(cmd, wire.ResponseServiceNotAvailable, unknownBroker(named))
 		return nil
-	case len(c.brokers()) > 1 && !suitsAnyBroker(code):
+	case len(c.brokers()) > 1 && !row.Has(wire.AnyBroker):
 		c.reject(cmd, wire.ResponseVersionNotSupported, "Request doesn't have field bname")
 		return nil
 	default:
 		name = c.firstInReach(c.brokers())
 	}
-	if classOf(code) == classRegistration {
+	if row.ServedBy == wire.ByAllBrokers {
 		c.toAll(name, cmd, frame)
 	} else {
 		c.toMaster(name, cmd, frame)
@@ -93,16 +92,6 @@ func unknownBroker(name []byte) string {
 	return "no name server lists the broker " + names.Quote(string(name)) + "; query the route again"
 }
 
-// suitsAnyBroker reports whether a request is about the clients, which all brokers know.
-func suitsAnyBroker(code wire.RequestCode) bool {
-	switch code {
-	case wire.RequestHeartBeat, wire.RequestUnregisterClient, wire.RequestCheckClientConfig, wire.RequestGetConsumerListByGroup,
-		wire.RequestGetConsumerConnectionList, wire.RequestQueryAssignment:
-		return true
-	}
-	return false
-}
-
 // brokerOfCommand returns the broker name in a request, which it may alias, or nil.
 //
 // hot: 0 allocs for a name in the header.
@@ -110,10 +99,10 @@ func brokerOfCommand(cmd *wire.Command) []byte {
 	if h := cmd.Send(); h != nil && len(h.BrokerName) > 0 {
 		return h.BrokerName
 	}
-	switch wire.RequestCode(cmd.Code) {
-	case wire.RequestLockBatchMQ, wire.RequestUnlockBatchMQ, wire.RequestBatchAckMessage:
+	switch row := cmd.Row(); {
+	case row.Has(wire.BrokerInBody):
 		return brokerOfBody(cmd.Body)
-	case wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestSendReplyMessageV2:
+	case row.Has(wire.ShortFields):
 		if name, ok := cmd.GetExt("n"); ok {
 			return name
 		}

@@ -10,55 +10,6 @@ import (
 	"peregrine/wire"
 )
 
-// class says who serves a Remoting request that arrives at a replica. If no master is in reach, the
-// replica gets any request: it serves what a slave can, and rejects the rest.
-type class uint8
-
-const (
-	classNode         class = iota // the replica: its settings, its status, its copy of the tables
-	classRead                      // the replica or, while its broker is replaced, the master
-	classPull                      // a slave with slaveReadEnable, or else the master
-	classMessage                   // the master; it produces or consumes
-	classClient                    // the master; any other request of a producer or a consumer
-	classRegistration              // the master, and a copy for the replica, whose pulls need it
-	classAdmin                     // the master; a change, or a question about its clients
-)
-
-// hot: 0 allocs.
-func classOf(code wire.RequestCode) class {
-	switch code {
-	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestSendReplyMessage,
-		wire.RequestSendReplyMessageV2, wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestRecallMessage,
-		wire.RequestPopMessage, wire.RequestNotification, wire.RequestAckMessage, wire.RequestBatchAckMessage,
-		wire.RequestChangeMessageInvisibleTime, wire.RequestPopLiteMessage:
-		return classMessage
-	case wire.RequestPullMessage, wire.RequestLitePullMessage:
-		return classPull
-	case wire.RequestHeartBeat, wire.RequestUnregisterClient:
-		return classRegistration
-	case wire.RequestQueryConsumerOffset, wire.RequestUpdateConsumerOffset, wire.RequestGetConsumerListByGroup, wire.RequestLockBatchMQ,
-		wire.RequestUnlockBatchMQ, wire.RequestQueryAssignment, wire.RequestGetConsumerConnectionList, wire.RequestLiteSubscriptionCtl:
-		return classClient
-	case wire.RequestGetMaxOffset, wire.RequestGetMinOffset, wire.RequestSearchOffsetByTimestamp, wire.RequestGetEarliestMsgStoreTime,
-		wire.RequestCheckClientConfig:
-		return classRead
-	case wire.RequestUpdateAndCreateTopic, wire.RequestUpdateAndCreateTopicList, wire.RequestDeleteTopicInBroker,
-		wire.RequestUpdateAndCreateStaticTopic,
-		wire.RequestUpdateAndCreateSubscriptionGroup, wire.RequestUpdateAndCreateSubscriptionGroupList, wire.RequestDeleteSubscriptionGroup,
-		wire.RequestDeleteTopicInBrokerList, wire.RequestDeleteSubscriptionGroupList,
-		wire.RequestUpdateAndGetGroupForbidden, wire.RequestSetMessageRequestMode, wire.RequestCleanExpiredConsumeQueue,
-		wire.RequestCleanUnusedTopic, wire.RequestInvokeBrokerToResetOffset, wire.RequestCloneGroupOffset,
-		wire.RequestResumeCheckHalfMessage, wire.RequestPeekMessage, wire.RequestPollingInfo, wire.RequestTriggerLiteDispatch,
-		wire.RequestGetLiteTopicInfo, wire.RequestGetLiteClientInfo, wire.RequestGetLiteGroupInfo,
-		wire.RequestGetProducerConnectionList, wire.RequestGetConsumerRunningInfo, wire.RequestConsumeMessageDirectly,
-		wire.RequestInvokeBrokerToGetConsumerStatus, wire.RequestAuthCreateUser, wire.RequestAuthUpdateUser, wire.RequestAuthDeleteUser,
-		wire.RequestAuthCreateACL, wire.RequestAuthUpdateACL, wire.RequestAuthDeleteACL, wire.RequestUpdateQuota,
-		wire.RequestListTimers, wire.RequestListTransactions:
-		return classAdmin
-	}
-	return classNode
-}
-
 // decode returns the command in a frame of c, or nil after refusing it or closing c.
 //
 // hot: 0 allocs.
@@ -101,22 +52,26 @@ func (c *conn) receiveCommand(frame []byte) {
 // hot: 0 allocs.
 func (c *conn) route(cmd *wire.Command, frame []byte) {
 	st, own := c.loop.state, c.loop.gateway.o.BrokerName
+	row := cmd.Row()
+	if row.Has(wire.MovesMessages) {
+		c.noteMessages()
+	}
+
 	here := false
-	switch classOf(wire.RequestCode(cmd.Code)) {
-	case classMessage:
-		c.noteMessages()
-	case classPull:
-		c.noteMessages()
+	switch row.ServedBy {
+	case wire.ByMaster, wire.ByMasterIfReachable:
+		// Without a master in reach, both come back to this broker, which rejects the former.
+	case wire.ByReadableReplica:
 		here = st.role == Slave && st.hasBroker() && st.broker.ReadsAsSlave()
-	case classRegistration:
+	case wire.ByAllBrokers:
 		c.isClient = true
 		if st.findMaster != nil {
 			c.toAll(own, cmd, frame)
 			return
 		}
-	case classRead:
+	case wire.ByAnyReplica:
 		here = st.hasBroker()
-	case classNode:
+	default: // this broker also rejects the codes that no broker serves
 		here = true
 	}
 	if here {

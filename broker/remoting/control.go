@@ -40,17 +40,15 @@ type workerState struct {
 
 // submit queues a copy of the frame, or rejects it if there is no room.
 func (c *conn) submit(cmd *wire.Command, frame []byte) {
-	o := frontend.JobOptions{Bytes: decodedPerByte * len(frame)}
-	switch wire.RequestCode(cmd.Code) {
-	case wire.RequestGetRouteInfoByTopic:
+	row := cmd.Row()
+	o := frontend.JobOptions{Bytes: decodedPerByte * len(frame), Settles: row.Has(wire.Settles)}
+	switch row.RunsOn {
+	case wire.OnRouteWorker:
 		if c.Port == frontend.PortNamesrv && o.Bytes <= frontend.SmallJobBytes {
 			o.Lane = frontend.LaneRoutes
 		}
-	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
-		wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
+	case wire.OnSendPath, wire.OnReplyWorker:
 		o.Bytes = len(frame) // the body is not decoded
-	case wire.RequestConsumerSendMsgBack, wire.RequestBatchAckMessage, wire.RequestUpdateConsumerOffset, wire.RequestEndTransaction:
-		o.Settles = true
 	}
 	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
 	job.quiet = c.withholdsRejection(cmd)
@@ -194,10 +192,10 @@ func (c *controlCall) run(from sender) {
 	}
 
 	c.state.codec.access = access
-	switch wire.RequestCode(c.cmd.Code) {
-	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
+	switch c.cmd.Row().RunsOn {
+	case wire.OnSendPath:
 		c.response = sendFrame(s.blockingSend(c.state, c.cmd, &from, c.conn), from.oneway)
-	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
+	case wire.OnReplyWorker:
 		c.response = sendFrame(s.sendReply(c.state, c.cmd, &from, c.conn, c.respondLater), from.oneway)
 	default:
 		c.process(from)
@@ -207,7 +205,7 @@ func (c *controlCall) run(from sender) {
 // refuseLate returns the response to a change whose sender may have given up, and otherwise nil.
 // Package gateway judges the time before the queue.
 func (c *controlCall) refuseLate() *wire.Reply {
-	if wire.RequestCode(c.cmd.Code).IsChange() {
+	if c.cmd.Row().Has(wire.AdminChange) {
 		isStarved := !c.cmd.HasDeadline() && c.worker.IsStarved()
 		if isStarved || !c.cmd.IsOneway() && !c.worker.ClientWaits() {
 			return new(wire.ErrLate.Reply())
@@ -221,7 +219,7 @@ func (c *controlCall) process(from sender) {
 	s := c.conn.server
 	code := wire.RequestCode(c.cmd.Code)
 	process := s.processors[code]
-	if process == nil || c.conn.Port == frontend.PortFast && isPop(code) {
+	if process == nil || !c.conn.portServes(code.Row()) {
 		c.reply = wire.NotSupported(code)
 		return
 	}
@@ -248,7 +246,7 @@ func (c *controlCall) process(from sender) {
 	if pending := c.end != nil && c.reply.None; !pending { // a pending call is counted when it responds
 		s.countCall(code, stats.Call{Response: int32(c.reply.Code), Oneway: from.oneway}, time.Since(since))
 	}
-	if deletesQueues(code) {
+	if code.Row().Has(wire.DeletesQueues) {
 		s.polls.WakeDeleted()
 	}
 }
@@ -306,29 +304,13 @@ func (c *controlCall) encodeReply() *netio.Buffer {
 	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), &c.reply)
 }
 
-// deletesQueues reports whether a request may delete queues on which pulls are held.
-func deletesQueues(code wire.RequestCode) bool {
-	switch code {
-	case wire.RequestDeleteTopicInBroker, wire.RequestDeleteTopicInBrokerList, wire.RequestCleanExpiredConsumeQueue,
-		wire.RequestCleanUnusedTopic:
-		return true
-	}
-	return false
-}
-
 // countCall records the duration of a request other than a send or a pull.
 func (s *Server) countCall(code wire.RequestCode, call stats.Call, took time.Duration) {
-	row, _ := wire.FindCode(code)
-	call.Request = row.Name
+	call.Request = code.Row().Name
 	if call.Response != 0 && wire.ResponseCode(call.Response).Name() == "" { // relayed from a client
 		call.Response = int32(wire.ResponseSystemError)
 	}
 	s.calls.Took(call, took)
-}
-
-// isPop reports whether a processor belongs to POP, which the VIP port does not serve.
-func isPop(code wire.RequestCode) bool {
-	return code == wire.RequestPeekMessage || code == wire.RequestPollingInfo
 }
 
 // sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.

@@ -44,41 +44,36 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 	if s.access != nil && c.Net.Account().IsAddress() && !c.identify(cmd) {
 		return
 	}
-	code := wire.RequestCode(cmd.Code)
-	if !c.servesOnLoop(code) {
+	row := cmd.Row()
+	if !row.RunsOn.IsLoop() || !c.portServes(row) { // a worker rejects the latter
 		c.submit(cmd, frame)
 		return
 	}
 	if s.access != nil && !c.admit(cmd) {
 		return
 	}
-	switch code {
-	case wire.RequestPullMessage, wire.RequestLitePullMessage:
-		c.pull(cmd)
-	case wire.RequestPopMessage, wire.RequestNotification, wire.RequestPopLiteMessage:
-		c.pop(cmd)
-	case wire.RequestAckMessage:
-		c.ack(cmd)
-	case wire.RequestChangeMessageInvisibleTime:
-		c.changeInvisibleTime(cmd)
-	default:
+	switch row.RunsOn {
+	case wire.OnSendPath:
 		c.send(cmd, frame)
+	case wire.OnPullPath:
+		c.pull(cmd)
+	case wire.OnPopPath:
+		c.pop(cmd)
+	case wire.OnAckPath:
+		c.ack(cmd)
+	case wire.OnInvisibleTimePath:
+		c.changeInvisibleTime(cmd)
 	}
 }
 
-// servesOnLoop reports whether a request begins on the event loop. A worker rejects the reads that
-// the VIP port does not serve.
+// portServes reports whether the port of the connection serves a request for the broker.
 //
 // hot: 0 allocs.
-func (c *conn) servesOnLoop(code wire.RequestCode) bool {
-	switch code {
-	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
-		wire.RequestAckMessage, wire.RequestChangeMessageInvisibleTime:
-		return c.Port != frontend.PortNamesrv
-	case wire.RequestPullMessage, wire.RequestLitePullMessage, wire.RequestPopMessage, wire.RequestNotification, wire.RequestPopLiteMessage:
-		return c.Port == frontend.PortBroker
+func (c *conn) portServes(row *wire.SupportedCode) bool {
+	if c.Port == frontend.PortFast {
+		return !row.Has(wire.NotOnVIPPort)
 	}
-	return false
+	return c.Port == frontend.PortBroker
 }
 
 // Drained implements frontend.Handler.

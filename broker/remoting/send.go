@@ -37,11 +37,10 @@ func (c *sendCodec) decode(cmd *wire.Command, bornHost *message.Host) *wire.Erro
 	}
 	r.Header = &c.header
 	var err error
-	switch wire.RequestCode(cmd.Code) {
-	case wire.RequestSendMessage, wire.RequestSendReplyMessage:
-		err = c.header.DecodeV1(cmd)
-	default:
+	if cmd.Row().Has(wire.ShortFields) {
 		err = c.header.DecodeV2(cmd)
+	} else {
+		err = c.header.DecodeV1(cmd)
 	}
 	if err != nil {
 		return wire.NewError(wire.ResponseSystemError, err.Error())

@@ -207,7 +207,7 @@ func (c *cluster) doOnce(ctx context.Context, b broker, r client.Request, hold t
 		r.Receiver = wire.ReceiverAny
 	}
 	send := conn.Do
-	if r.Code.IsChange() || r.Code == wire.RequestUpdateConsumerOffset { // the latter is a reset here
+	if r.Code.Row().Has(wire.AdminChange) || r.Code == wire.RequestUpdateConsumerOffset { // the latter is a reset here
 		send = conn.DoInTime
 	}
 	response, err := send(ctx, r)

@@ -67,7 +67,7 @@ func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err 
 	default:
 		buf = wire.AppendRequest(buf[:0], enc, r.Code, opaque, flag, wire.LanguageGo, cmp.Or(c.Version, wire.Version), h, r.Body)
 	}
-	if c.physicalQueues && r.Code.TakesLogicalQueue() && len(buf) <= wire.MaxFrameSize {
+	if c.physicalQueues && r.Code.Row().Has(wire.LogicalQueue) && len(buf) <= wire.MaxFrameSize {
 		buf, err = wire.WithField(buf, wire.LogicalField, "false")
 		if err != nil {
 			return nil, err

@@ -80,18 +80,6 @@ func authorizeConsumers(r *Request, consumers []wire.ConsumerData) *wire.Error {
 	})
 }
 
-// managing rejects an ACL 2.0 request while ACL 2.0 is off (AdminBrokerProcessor).
-func (s *service) managing(process Processor) Processor {
-	return func(r *Request) wire.Reply {
-		if !s.Access.Manages() {
-			reply := wire.NotSupported(wire.RequestCode(r.Cmd.Code))
-			reply.Remark += ": ACL 2.0 is off; set authenticationEnabled=true"
-			return reply
-		}
-		return process(r)
-	}
-}
-
 var blankUsername = failure(wire.ResponseInvalidParameter, "The username is blank")
 
 // putUser serves AUTH_CREATE_USER (3001) and AUTH_UPDATE_USER (3002).

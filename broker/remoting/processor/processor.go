@@ -1,7 +1,7 @@
 // Package processor serves the Remoting requests other than sends, pulls, pops and acks:
 // heartbeats, consumer offsets, retries, and administration. Codes and remarks follow
 // ClientManageProcessor, ConsumerManageProcessor and AdminBrokerProcessor of Apache RocketMQ 5.5.0.
-// To add a request code, add a row to Processors and to the table in wire/supported.go.
+// To add a request code, add a row to wire/supported.go and its function to service.functions.
 //
 // A processor may block on the disk or build a large body, so it runs on a control worker, never on
 // an event loop.
@@ -189,13 +189,44 @@ type service struct {
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
 	s.assignments = account.NewPool(assignmentsMax)
+	processors := s.functions()
+	for code, process := range processors {
+		row := code.Row()
+		processors[code] = func(r *Request) wire.Reply { return s.serve(row, process, r) }
+	}
+	return processors
+}
+
+// serve runs a processor under the rules in the row of its code.
+func (s *service) serve(row *wire.SupportedCode, process Processor, r *Request) wire.Reply {
+	if row.Has(wire.NeedsACL2) && !s.Access.Manages() {
+		reply := wire.NotSupported(row.Code)
+		reply.Remark += ": ACL 2.0 is off; set authenticationEnabled=true"
+		return reply
+	}
+	// The role is checked for each request, because a slave can be promoted while it runs.
+	if row.ServedBy == wire.ByMaster && !s.Replication.IsMaster() {
+		return statelog.ErrNotMaster.Reply()
+	}
+
+	switch row.Charges {
+	case wire.StateRecords:
+		return s.chargeStateRecords(process, r)
+	case wire.ReturnedMessages:
+		return s.chargeReturnedMessages(process, r)
+	}
+	return process(r)
+}
+
+// functions has an entry for each row of the broker that runs on a worker.
+func (s *service) functions() map[wire.RequestCode]Processor {
 	return map[wire.RequestCode]Processor{
-		wire.RequestQueryMessage:                         s.reading(typed(s.queryMessage)),
+		wire.RequestQueryMessage:                         typed(s.queryMessage),
 		wire.RequestQueryConsumerOffset:                  typed(s.queryOffset),
 		wire.RequestUpdateConsumerOffset:                 s.updateOffset,
-		wire.RequestUpdateAndCreateTopic:                 s.changing(s.masterOnly(typed(s.updateTopic))),
-		wire.RequestUpdateAndCreateStaticTopic:           s.changing(s.masterOnly(typed(s.updateStaticTopic))),
-		wire.RequestUpdateAndCreateTopicList:             s.changing(s.masterOnly(s.updateTopicList)),
+		wire.RequestUpdateAndCreateTopic:                 typed(s.updateTopic),
+		wire.RequestUpdateAndCreateStaticTopic:           typed(s.updateStaticTopic),
+		wire.RequestUpdateAndCreateTopicList:             s.updateTopicList,
 		wire.RequestGetAllTopicConfig:                    typed(s.allTopicConfig),
 		wire.RequestUpdateBrokerConfig:                   s.updateConfig,
 		wire.RequestGetBrokerConfig:                      s.getConfig,
@@ -204,39 +235,39 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestGetMaxOffset:                         typed(s.maxOffset),
 		wire.RequestGetMinOffset:                         typed(s.minOffset),
 		wire.RequestGetEarliestMsgStoreTime:              typed(s.earliestStoreTime),
-		wire.RequestViewMessageByID:                      s.reading(typed(s.viewMessage)),
-		wire.RequestHeartBeat:                            s.changing(s.heartbeat),
+		wire.RequestViewMessageByID:                      typed(s.viewMessage),
+		wire.RequestHeartBeat:                            s.heartbeat,
 		wire.RequestUnregisterClient:                     typed(s.unregisterClient),
-		wire.RequestConsumerSendMsgBack:                  s.masterOnly(typed(s.sendBack)),
+		wire.RequestConsumerSendMsgBack:                  typed(s.sendBack),
 		wire.RequestGetConsumerListByGroup:               typed(s.consumerList),
-		wire.RequestEndTransaction:                       s.masterOnly(typed(s.endTransaction)),
-		wire.RequestLockBatchMQ:                          s.changing(s.masterOnly(s.lockQueues)),
-		wire.RequestUnlockBatchMQ:                        s.masterOnly(s.unlockQueues),
+		wire.RequestEndTransaction:                       typed(s.endTransaction),
+		wire.RequestLockBatchMQ:                          s.lockQueues,
+		wire.RequestUnlockBatchMQ:                        s.unlockQueues,
 		wire.RequestGetAllConsumerOffset:                 typed(s.allOffsets),
 		wire.RequestGetAllDelayOffset:                    s.allDelayOffsets,
 		wire.RequestGetTimerCheckPoint:                   s.timerCheckpoint,
 		wire.RequestGetTimerMetrics:                      s.timerMetrics,
-		wire.RequestRecallMessage:                        s.masterOnly(typed(s.recallMessage)),
+		wire.RequestRecallMessage:                        typed(s.recallMessage),
 		wire.RequestCheckClientConfig:                    s.checkClientConfig,
-		wire.RequestUpdateAndCreateSubscriptionGroup:     s.changing(s.masterOnly(s.updateGroup)),
+		wire.RequestUpdateAndCreateSubscriptionGroup:     s.updateGroup,
 		wire.RequestGetAllSubscriptionGroupConfig:        typed(s.allGroupConfig),
 		wire.RequestGetTopicStatsInfo:                    typed(s.topicStats),
 		wire.RequestGetConsumerConnectionList:            typed(s.consumerConnections),
 		wire.RequestGetProducerConnectionList:            typed(s.producerConnections),
-		wire.RequestDeleteSubscriptionGroup:              s.changing(s.masterOnly(typed(s.deleteGroup))),
-		wire.RequestDeleteTopicInBroker:                  s.changing(s.masterOnly(s.deleteTopic)),
-		wire.RequestDeleteTopicInBrokerList:              s.changing(s.masterOnly(s.deleteTopicList)),
-		wire.RequestDeleteSubscriptionGroupList:          s.changing(s.masterOnly(s.deleteGroupList)),
-		wire.RequestCleanExpiredConsumeQueue:             s.masterOnly(s.cleanExpiredQueues),
-		wire.RequestCleanUnusedTopic:                     s.masterOnly(s.cleanUnusedTopics),
+		wire.RequestDeleteSubscriptionGroup:              typed(s.deleteGroup),
+		wire.RequestDeleteTopicInBroker:                  s.deleteTopic,
+		wire.RequestDeleteTopicInBrokerList:              s.deleteTopicList,
+		wire.RequestDeleteSubscriptionGroupList:          s.deleteGroupList,
+		wire.RequestCleanExpiredConsumeQueue:             s.cleanExpiredQueues,
+		wire.RequestCleanUnusedTopic:                     s.cleanUnusedTopics,
 		wire.RequestDeleteExpiredCommitLog:               s.deleteExpiredLog,
-		wire.RequestUpdateAndCreateSubscriptionGroupList: s.changing(s.masterOnly(s.updateGroupList)),
+		wire.RequestUpdateAndCreateSubscriptionGroupList: s.updateGroupList,
 		wire.RequestQueryTopicConsumeByWho:               typed(s.topicConsumeByWho),
 		wire.RequestGetConsumeStats:                      typed(s.consumeStats),
 		wire.RequestGetBrokerConsumeStats:                typed(s.brokerConsumeStats),
 		wire.RequestQueryConsumeTimeSpan:                 typed(s.consumeTimeSpan),
-		wire.RequestInvokeBrokerToResetOffset:            s.changing(s.masterOnly(typed(s.resetOffset))),
-		wire.RequestCloneGroupOffset:                     s.changing(s.masterOnly(typed(s.cloneOffset))),
+		wire.RequestInvokeBrokerToResetOffset:            typed(s.resetOffset),
+		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),
 		wire.RequestInvokeBrokerToGetConsumerStatus:      typed(s.consumerStatus),
 		wire.RequestGetConsumerRunningInfo:               typed(s.runningInfo),
@@ -249,15 +280,15 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestQuerySubscriptionByConsumer:          typed(s.subscriptionByConsumer),
 		wire.RequestGetTopicConfig:                       typed(s.topicConfig),
 		wire.RequestGetSubscriptionGroupConfig:           typed(s.groupConfig),
-		wire.RequestResumeCheckHalfMessage:               s.masterOnly(typed(s.resumeCheckHalfMessage)),
-		wire.RequestUpdateAndGetGroupForbidden:           s.changing(typed(s.groupForbidden)),
+		wire.RequestResumeCheckHalfMessage:               typed(s.resumeCheckHalfMessage),
+		wire.RequestUpdateAndGetGroupForbidden:           typed(s.groupForbidden),
 		wire.RequestQueryAssignment:                      s.queryAssignment,
-		wire.RequestSetMessageRequestMode:                s.changing(s.masterOnly(s.setRequestMode)),
+		wire.RequestSetMessageRequestMode:                s.setRequestMode,
 		wire.RequestGetAllMessageRequestMode:             s.allRequestModes,
-		wire.RequestBatchAckMessage:                      s.masterOnly(s.batchAckMessage),
-		wire.RequestPeekMessage:                          s.reading(s.masterOnly(typed(s.peekMessage))),
+		wire.RequestBatchAckMessage:                      s.batchAckMessage,
+		wire.RequestPeekMessage:                          typed(s.peekMessage),
 		wire.RequestPollingInfo:                          typed(s.pollingInfo),
-		wire.RequestLiteSubscriptionCtl:                  s.masterOnly(s.liteSubscriptionCtl),
+		wire.RequestLiteSubscriptionCtl:                  s.liteSubscriptionCtl,
 		wire.RequestGetBrokerLiteInfo:                    s.brokerLiteInfo,
 		wire.RequestGetParentTopicInfo:                   typed(s.parentTopicInfo),
 		wire.RequestGetLiteTopicInfo:                     typed(s.liteTopicInfo),
@@ -272,27 +303,27 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestCheckRocksDBCQWriteProgress:          s.checkQueueProgress,
 		wire.RequestExportRocksDBConfigToJSON:            s.exportConfig,
 		wire.RequestPopRollback:                          s.exportPopRecords,
-		wire.RequestAuthCreateUser:                       s.managing(s.masterOnly(typed(s.putUser))),
-		wire.RequestAuthUpdateUser:                       s.managing(s.masterOnly(typed(s.putUser))),
-		wire.RequestAuthDeleteUser:                       s.managing(s.masterOnly(typed(s.deleteUser))),
-		wire.RequestAuthGetUser:                          s.managing(typed(s.getUser)),
-		wire.RequestAuthListUser:                         s.managing(typed(s.listUsers)),
-		wire.RequestAuthCreateACL:                        s.managing(s.masterOnly(typed(s.putACL))),
-		wire.RequestAuthUpdateACL:                        s.managing(s.masterOnly(typed(s.putACL))),
-		wire.RequestAuthDeleteACL:                        s.managing(s.masterOnly(typed(s.deleteACL))),
-		wire.RequestAuthGetACL:                           s.managing(typed(s.getACL)),
-		wire.RequestAuthListACL:                          s.managing(typed(s.listACLs)),
+		wire.RequestAuthCreateUser:                       typed(s.putUser),
+		wire.RequestAuthUpdateUser:                       typed(s.putUser),
+		wire.RequestAuthDeleteUser:                       typed(s.deleteUser),
+		wire.RequestAuthGetUser:                          typed(s.getUser),
+		wire.RequestAuthListUser:                         typed(s.listUsers),
+		wire.RequestAuthCreateACL:                        typed(s.putACL),
+		wire.RequestAuthUpdateACL:                        typed(s.putACL),
+		wire.RequestAuthDeleteACL:                        typed(s.deleteACL),
+		wire.RequestAuthGetACL:                           typed(s.getACL),
+		wire.RequestAuthListACL:                          typed(s.listACLs),
 		wire.RequestSwitchTimerEngine:                    typed(s.switchTimerEngine),
 		wire.RequestExchangeBrokerHAInfo:                 s.haInfo,
 		wire.RequestForwardConnection:                    forwardAgain,
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
 		wire.RequestGetSnapshot:                          typed(s.snapshot),
-		wire.RequestUpdateQuota:                          s.masterOnly(typed(s.updateQuota)),
+		wire.RequestUpdateQuota:                          typed(s.updateQuota),
 		wire.RequestListQuotas:                           s.listQuotas,
 		wire.RequestGetConsoleView:                       typed(s.consoleView),
-		wire.RequestListTimers:                           s.masterOnly(typed(s.listTimers)),
-		wire.RequestListTransactions:                     s.masterOnly(typed(s.listTransactions)),
+		wire.RequestListTimers:                           typed(s.listTimers),
+		wire.RequestListTransactions:                     typed(s.listTransactions),
 		wire.RequestDrainBroker:                          typed(s.drain),
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}

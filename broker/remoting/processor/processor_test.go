@@ -19,14 +19,9 @@ import (
 
 func TestSupportedCodesMatchProcessors(t *testing.T) {
 	b := newFixture(t)
-	elsewhere := map[wire.RequestCode]bool{wire.RequestSendMessage: true, wire.RequestSendMessageV2: true,
-		wire.RequestSendBatchMessage: true,
-		wire.RequestSendReplyMessage: true, wire.RequestSendReplyMessageV2: true, wire.RequestPullMessage: true,
-		wire.RequestLitePullMessage: true, wire.RequestPopMessage: true, wire.RequestNotification: true, wire.RequestPopLiteMessage: true,
-		wire.RequestAckMessage: true, wire.RequestChangeMessageInvisibleTime: true}
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
-		if row.Role == wire.RoleBroker && !elsewhere[row.Code] {
+		if row.ServedBy.IsBroker() && row.RunsOn == wire.OnWorker {
 			served[row.Code] = true
 			if b.processors[row.Code] == nil {
 				t.Errorf("%s has no processor", row.Name)

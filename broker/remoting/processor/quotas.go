@@ -23,45 +23,42 @@ func (s *service) listQuotas(*Request) wire.Reply {
 	return success(nil, body)
 }
 
-// reading counts the records that a processor returns as consumed by its user, since a lookup would
-// otherwise be a way around that quota.
-func (s *service) reading(process Processor) Processor {
-	return func(r *Request) wire.Reply {
-		meters := s.Quotas.Find(quota.Consume, r.Access.Account(), "")
-		if !meters.IsLimited() {
-			return process(r)
-		}
-		if err := meters.Check(); err != nil {
-			return err.Reply()
-		}
-		reply := process(r)
-		count := 0
-		var v message.View
-		for rest := reply.Body; message.ParseView(rest, &v) == nil; rest = rest[v.Size:] {
-			count++
-		}
-		r.Delay = meters.Charge(count, len(reply.Body))
-		return reply
+// chargeReturnedMessages runs a processor, and counts the records that it returns as consumed by
+// its user. A lookup would otherwise be a way around that quota.
+func (s *service) chargeReturnedMessages(process Processor, r *Request) wire.Reply {
+	meters := s.Quotas.Find(quota.Consume, r.Access.Account(), "")
+	if !meters.IsLimited() {
+		return process(r)
 	}
+	if err := meters.Check(); err != nil {
+		return err.Reply()
+	}
+	reply := process(r)
+	count := 0
+	var v message.View
+	for rest := reply.Body; message.ParseView(rest, &v) == nil; rest = rest[v.Size:] {
+		count++
+	}
+	r.Delay = meters.Charge(count, len(reply.Body))
+	return reply
 }
 
-// changing charges the state records that a processor causes to its user's share of the disk.
-func (s *service) changing(process Processor) Processor {
+// chargeStateRecords runs a processor, and charges the state records that it causes to its user's
+// share of the disk.
+func (s *service) chargeStateRecords(process Processor, r *Request) wire.Reply {
 	if s.Disk == nil {
-		return process
+		return process(r)
 	}
-	return func(r *Request) wire.Reply {
-		user := r.Access.Account()
-		if err := s.Disk.AdmitChange(user); err != nil {
-			return err.Reply()
-		}
-		before := s.State.Written()
-		reply := process(r)
+	user := r.Access.Account()
+	if err := s.Disk.AdmitChange(user); err != nil {
+		return err.Reply()
+	}
+	before := s.State.Written()
+	reply := process(r)
 
-		// The records of other requests may have come in between, and this one cannot have caused
-		// much more than it has said.
-		const headerBytes, growth = 1 << 10, 8
-		s.Disk.ChargeChange(user, min(s.State.Written()-before, int64(headerBytes+growth*len(r.Cmd.Body))))
-		return reply
-	}
+	// The records of other requests may have come in between, and this one cannot have caused
+	// much more than it has said.
+	const headerBytes, growth = 1 << 10, 8
+	s.Disk.ChargeChange(user, min(s.State.Written()-before, int64(headerBytes+growth*len(r.Cmd.Body))))
+	return reply
 }

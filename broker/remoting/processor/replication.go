@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"peregrine/broker/ha"
-	"peregrine/broker/statelog"
 	"peregrine/wire"
 )
 
@@ -17,17 +16,6 @@ type Replication interface {
 	RoleChanged()
 	// Drain begins or undoes a drain of this node, unless on is nil, and returns its state.
 	Drain(on *bool) (wire.DrainBrokerResponseHeader, *wire.Error)
-}
-
-// masterOnly makes a slave reject a change, or a request that uses state which only a master has.
-// The role is checked for each request, because a slave can be promoted while it runs.
-func (s *service) masterOnly(process Processor) Processor {
-	return func(r *Request) wire.Reply {
-		if !s.Replication.IsMaster() {
-			return statelog.ErrNotMaster.Reply()
-		}
-		return process(r)
-	}
 }
 
 // roleChanged serves NOTIFY_BROKER_ROLE_CHANGED (1008). The request is not signed, so it is only a
