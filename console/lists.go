@@ -311,8 +311,7 @@ var offsetsView = view[queueOffsets]{"offsets", func(l *local) part[queueOffsets
 	var all []queueOffsets
 	for _, p := range progress {
 		for _, q := range p.Queues {
-			lag := int64(q.End-q.Delivered) + q.InFlight
-			all = append(all, queueOffsets{l.name, p.Topic, p.Retry, q.ID, q.Committed, q.Delivered, q.End, lag})
+			all = append(all, queueOffsets{l.name, p.Topic, p.Retry, q.ID, q.Committed, q.Delivered, q.End, q.Lag()})
 		}
 	}
 	return part[queueOffsets]{Items: all, LeftOut: leftOut}

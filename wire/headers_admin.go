@@ -27,6 +27,9 @@ type GetConsumeStatsRequestHeader struct {
 	ConsumerGroup string `wire:"consumerGroup,required"`
 	Topic         string `wire:"topic,omitempty"`
 	TopicList     string `wire:"topicList,omitempty"`
+	// Deliverable is peregrine's own field. It asks for the offsets at which the group will
+	// continue, so that the lag counts no message that has expired.
+	Deliverable bool `wire:"deliverable,omitempty"`
 }
 
 // GetBrokerConsumeStatsRequestHeader is the header of GET_BROKER_CONSUME_STATS (317).

@@ -1,5 +1,5 @@
-// Package monitor provides read-only views of a broker for the metrics and the web console: topics
-// with their traffic, the progress of consumer groups, and clients.
+// Package monitor provides read-only views of a broker for the metrics, the web console and the
+// admin requests: topics with their traffic, the progress of consumer groups, and clients.
 //
 // A view is computed from the broker's tables when it is requested, so deleted topics and groups
 // are gone from the next one, and nothing is spent while no view is requested. Views are not atomic

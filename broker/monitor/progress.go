@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"peregrine/broker/lite"
+	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
 
-// Progress is how far a group has consumed a topic, over the queues for which it has committed an
-// offset. Filters are not applied, so the counts include messages that the group will skip.
+// Progress is how far a group has consumed a topic. Its lag is what the group would get if it
+// consumed now. Filters are not applied, so the counts include messages that it will skip.
 type Progress struct {
 	Subscription
 	Ready    int64 // messages not yet delivered
@@ -29,14 +30,18 @@ type Progress struct {
 // Lag returns the number of unconsumed messages.
 func (p *Progress) Lag() int64 { return p.Ready + p.InFlight }
 
-// QueueProgress holds a group's offsets in one queue. Committed <= Delivered <= End.
+// QueueProgress holds a group's offsets in one queue.
 type QueueProgress struct {
 	ID                        message.QueueID
 	Committed, Delivered, End message.QueueOffset
 	InFlight                  int64 // below Delivered-Committed if POP has acknowledged out of order
+	HasOffset                 bool  // the group has committed one
 
 	queue *store.Queue // nil if it was never written
 }
+
+// Lag returns the number of unconsumed messages.
+func (q QueueProgress) Lag() int64 { return int64(q.End-q.Delivered) + q.InFlight }
 
 // Progress returns the progress of the subscriptions that match, sorted by group and topic, and the
 // number of those that it left out because of a limit. match may be nil. Groups without members are
@@ -46,37 +51,55 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 	if total > pairsMax {
 		leftOut = total - len(pairs)
 	}
-	at, visited := make(map[Subscription]int), 0 // POP can have two retry topics for one subscription
+	at := map[Subscription]int{} // POP can have two retry topics for one subscription
+	// A queue without an offset costs its group nothing, so one tenant could have them all.
+	visited := map[account.ID]int{}
 	for _, pair := range pairs {
 		sub, exists := m.subscription(pair.Group, pair.Topic)
-		if !exists || match != nil && !match(sub) || !sub.Retry && m.o.Groups.Find(sub.Group).LiteParent() == sub.Topic {
+		topic := m.o.Topics.Find(pair.Topic)
+		if !exists || topic == nil {
 			continue
 		}
-		if visited >= queuesMax {
+		isWanted := match == nil || match(sub)
+		isLite := !sub.Retry && m.o.Groups.Find(sub.Group).LiteParent() == sub.Topic
+		if !isWanted || isLite {
+			continue
+		}
+		if visited[pair.Owner()] >= queuesMax {
 			leftOut++
 			continue
 		}
 		i, known := at[sub]
 		if !known {
-			i, list = len(list), append(list, Progress{Subscription: sub})
+			i = len(list)
+			list = append(list, Progress{Subscription: sub})
 			if sub.Retry {
 				at[sub] = i
 			}
 		}
-		p := &list[i]
-		pair.Each(func(id message.QueueID, committed message.QueueOffset) {
-			q := m.queueProgress(pair.Group, pair.Topic, id, committed)
-			p.Ready += int64(q.End - q.Delivered)
-			p.InFlight += q.InFlight
-			p.Queues = append(p.Queues, q)
-			visited++
-		})
+		visited[pair.Owner()] += m.addQueues(&list[i], topic)
 	}
 	ofLite, liteLeftOut := m.liteProgress(match)
 	list = append(list, ofLite...)
 	leftOut += liteLeftOut
 	slices.SortFunc(list, func(a, b Progress) int { return a.compare(b.Subscription) })
 	return list, leftOut
+}
+
+// addQueues adds the queues of a topic that consumers can read, and returns their number. It lists
+// only those in which the group has an offset or a lag.
+func (m *Monitor) addQueues(p *Progress, topic *topics.Topic) (visited int) {
+	count := min(topic.Config().ReadQueueNums, topics.QueueNumsMax)
+	for id := range message.QueueID(count) {
+		q := m.QueueProgress(p.Group, topic, id)
+		if !q.HasOffset && q.Lag() == 0 {
+			continue
+		}
+		p.Ready += int64(q.End - q.Delivered)
+		p.InFlight += q.InFlight
+		p.Queues = append(p.Queues, q)
+	}
+	return int(count)
 }
 
 // liteProgress is Progress for lite groups. Each has the sum over its lite topics, without queues
@@ -109,28 +132,54 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 	return list, leftOut
 }
 
-func (m *Monitor) queueProgress(group, topic string, id message.QueueID, committed message.QueueOffset) QueueProgress {
-	p := QueueProgress{ID: id, queue: m.o.Store.LookupQueue([]byte(topic), id)}
+// QueueProgress returns a group's progress in one queue. Committed is the offset at which its next
+// consumer would begin, and Committed <= Delivered <= End. Every report of lag comes from here.
+func (m *Monitor) QueueProgress(group string, topic *topics.Topic, id message.QueueID) QueueProgress {
+	p := m.RecordedProgress(group, topic, id)
 	if p.queue == nil {
-		return p
+		return QueueProgress{ID: id, HasOffset: p.HasOffset}
 	}
-	first := p.queue.First()
-	p.End = p.queue.Max()
-	p.Committed = min(max(committed, first), p.End)
-	p.Delivered = p.Committed
-	if p.Committed == p.End {
-		return p
+
+	// A queue that was added after the group began is read from its start. In any other queue
+	// without an offset the client has yet to choose, and by default it skips the history.
+	if !p.HasOffset && !m.o.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), id) {
+		p.Committed = p.End
 	}
-	next, inFlight, popped := m.o.Pops.Progress(group, topic, id)
-	if !popped {
-		next, _ = m.o.Pulled.Query([]byte(group), []byte(topic), id)
-	}
-	p.Delivered = min(max(next, p.Committed), p.End)
-	p.InFlight = int64(p.Delivered - p.Committed)
-	if popped {
-		p.InFlight = min(p.InFlight, int64(inFlight))
-	}
+	// What retention has deleted will not be delivered.
+	p.Committed = min(max(p.Committed, p.queue.First()), p.End)
+	p.Delivered = min(max(p.Delivered, p.Committed), p.End)
+	p.InFlight = min(p.InFlight, int64(p.Delivered-p.Committed))
 	return p
+}
+
+// RecordedProgress returns the offsets as the tables have them, with 0 for a missing one. They may
+// lie outside the queue. mqadmin shows these (AdminBrokerProcessor.getConsumeStats).
+func (m *Monitor) RecordedProgress(group string, topic *topics.Topic, id message.QueueID) QueueProgress {
+	p := QueueProgress{ID: id, queue: m.o.Store.LookupQueue(topic.NameBytes(), id)}
+	p.Committed, p.HasOffset = m.o.Offsets.Query([]byte(group), topic.NameBytes(), id)
+	p.Delivered = p.Committed
+	// This is the usual case, and it spares POP's lock, which is held while messages are read.
+	if p.queue == nil || p.Committed == p.queue.Max() {
+		return p.withEnd()
+	}
+
+	if next, inFlight, popped := m.o.Pops.Progress(group, topic.Name(), id); popped {
+		p.Delivered = next
+		p.InFlight = int64(inFlight)
+		return p.withEnd()
+	}
+	pulled, _ := m.o.Pulled.Query([]byte(group), topic.NameBytes(), id)
+	p.Delivered = max(pulled, p.Committed)
+	p.InFlight = int64(p.Delivered - p.Committed)
+	return p.withEnd()
+}
+
+// withEnd is the last step, so that a busy consumer does not seem to be past the end.
+func (q QueueProgress) withEnd() QueueProgress {
+	if q.queue != nil {
+		q.End = q.queue.Max()
+	}
+	return q
 }
 
 // AddAges sets the ages of as many elements as agesTime allows, and returns the number of the

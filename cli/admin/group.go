@@ -128,7 +128,8 @@ type queueLag struct {
 func (c *cluster) lag(ctx context.Context, brokers []broker, group string) (rows []queueLag, err error) {
 	for _, b := range brokers {
 		var stats wire.ConsumeStats
-		if err := c.get(ctx, b, wire.RequestGetConsumeStats, wire.GetConsumeStatsRequestHeader{ConsumerGroup: group}, &stats); err != nil {
+		h := wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Deliverable: true}
+		if err := c.get(ctx, b, wire.RequestGetConsumeStats, h, &stats); err != nil {
 			return nil, err
 		}
 		for mq, o := range stats.OffsetTable {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/broker/monitor"
 	"peregrine/broker/names"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
@@ -33,6 +34,10 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 		list = slices.Values(s.Offsets.TopicsOf(h.ConsumerGroup))
 	}
 	body := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
+	progress := s.Monitor.RecordedProgress
+	if h.Deliverable {
+		progress = s.Monitor.QueueProgress
+	}
 	seen := make(map[string]bool)
 	for name := range list {
 		if seen[name] || s.Topics.Find(name) == nil {
@@ -43,7 +48,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > responseQueuesMax() {
 				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
 			}
-			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, true)
+			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, progress)
 		}
 	}
 	return success(nil, wire.EncodeBody(body))
@@ -69,26 +74,17 @@ func (s *service) shownTo(group, topic string) *topics.Topic {
 	return s.Topics.Find(topic)
 }
 
-func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *topics.Topic, queues int32, pulled bool) {
-	name := []byte(topic.Name())
+// progressFunc is Monitor.QueueProgress or Monitor.RecordedProgress.
+type progressFunc func(group string, topic *topics.Topic, id message.QueueID) monitor.QueueProgress
+
+func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *topics.Topic, queues int32, progress progressFunc) {
 	for id := range min(queues, topics.QueueNumsMax) {
-		var o wire.OffsetWrapper
-		committed, _ := s.Offsets.Query([]byte(group), name, message.QueueID(id))
-		o.ConsumerOffset = int64(committed)
-		if pulled {
-			next, _ := s.Pulled.Query([]byte(group), name, message.QueueID(id))
-			o.PullOffset = max(int64(next), o.ConsumerOffset)
-		}
-		// POP acknowledges out of order. These offsets give the true lag and number in flight.
-		if next, inFlight, ok := s.Pops.Progress(group, topic.Name(), message.QueueID(id)); ok {
-			o.ConsumerOffset = int64(next) - int64(inFlight)
-			if pulled {
-				o.PullOffset = int64(next)
-			}
-		}
-		if q := s.Store.LookupQueue(name, message.QueueID(id)); q != nil {
-			o.BrokerOffset = int64(q.Max())
-			o.LastTimestamp = s.storeTimeOf(q, committed-1)
+		p := progress(group, topic, message.QueueID(id))
+		// Tools subtract these offsets. POP acknowledges out of order, so its committed offset
+		// would overstate the lag and the number in flight.
+		o := wire.OffsetWrapper{BrokerOffset: int64(p.End), PullOffset: int64(p.Delivered), ConsumerOffset: int64(p.Delivered) - p.InFlight}
+		if q := s.Store.LookupQueue(topic.NameBytes(), p.ID); q != nil && p.HasOffset {
+			o.LastTimestamp = s.storeTimeOf(q, p.Committed-1)
 		}
 		body.OffsetTable[s.messageQueue(topic.Name(), id)] = o
 	}
@@ -128,8 +124,10 @@ func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsReq
 				return tooWide
 			}
 			one := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, false)
-			for _, o := range one.OffsetTable {
+			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, s.Monitor.RecordedProgress)
+			for queue, o := range one.OffsetTable {
+				o.PullOffset = 0
+				one.OffsetTable[queue] = o
 				body.TotalDiff += o.BrokerOffset - o.ConsumerOffset
 				body.TotalInflightDiff += o.PullOffset - o.ConsumerOffset
 			}

@@ -24,6 +24,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/lite"
 	"peregrine/broker/locks"
+	"peregrine/broker/monitor"
 	"peregrine/broker/offsets"
 	"peregrine/broker/owners"
 	"peregrine/broker/pop"
@@ -65,6 +66,7 @@ type Deps struct {
 	Locks      *locks.Table
 	Relay      *relay.Table
 	Stats      *stats.Table
+	Monitor    *monitor.Monitor
 	Access     *acl.Table // nil without access control
 	Quotas     *quota.Table
 	Disk       *quota.Disk // nil without policies
