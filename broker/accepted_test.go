@@ -196,7 +196,7 @@ func TestSendToAnInvalidQueueCreatesNoTopic(t *testing.T) {
 	for _, send := range []struct {
 		topic, template string
 		id, queues      int32
-	}{{"T", topics.AutoCreateTopic, 4, 4}, {"T", topics.AutoCreateTopic, -1, 0}, {"%RETRY%g", "missing", 1, 4}} {
+	}{{"T", wire.AutoCreateTopic, 4, 4}, {"T", wire.AutoCreateTopic, -1, 0}, {"%RETRY%g", "missing", 1, 4}} {
 		h := sendHeader(send.topic, send.id, "")
 		h.DefaultTopic, h.DefaultTopicQueueNums = []byte(send.template), send.queues
 		cmd := c.send(h, []byte("x"))

@@ -14,6 +14,7 @@ import (
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store/tiered"
 )
@@ -58,12 +59,12 @@ func restore(cmd *cobra.Command, args []string) error {
 		return exit.With(exit.Store, fmt.Errorf("restore: %w", err))
 	}
 	parts := []string{fmt.Sprintf("restored %s: the log from %d to %d, %s, %s", cfg.StorePathRootDir, done.Begin, done.End,
-		output.Count(done.Queues, "queue"), output.Count(done.Files, "state file"))}
+		plural.Count(done.Queues, "queue"), plural.Count(done.Files, "state file"))}
 	if done.Newest > 0 {
 		parts = append(parts, "the last message is of "+output.Time(int64(done.Newest)))
 	}
 	if done.Gaps > 0 {
-		parts = append(parts, "the tier has "+output.Count(done.Gaps, "gap"))
+		parts = append(parts, "the tier has "+plural.Count(done.Gaps, "gap"))
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), strings.Join(parts, "; "))
 	return nil

@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/cli/admin"
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 type topic struct {
@@ -46,7 +47,7 @@ var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 	}
 	for _, t := range l.view.Topics() {
 		name, config := t.Name(), t.Config()
-		if !l.matches(name) || l.query.Get("system") != "true" && (t.IsSystem() || strings.HasPrefix(name, topics.RetryPrefix)) {
+		if !l.matches(name) || l.query.Get("system") != "true" && (t.IsSystem() || strings.HasPrefix(name, wire.RetryPrefix)) {
 			continue
 		}
 		in := received(t)

@@ -14,7 +14,6 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"peregrine/broker/topics"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -338,7 +337,7 @@ func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
 		}
 	}
 	if enforce {
-		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + topics.TraceTopic,
+		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + wire.TraceTopic,
 			Actions: []string{"Pub"}, Decision: wire.DecisionAllow})
 	}
 	return []wire.PolicyInfo{{PolicyType: wire.PolicyCustom, Entries: custom}, {PolicyType: wire.PolicyDefault, Entries: defaults}}, nil

@@ -80,7 +80,7 @@ type Resource struct {
 	source []byte
 }
 
-var retryPrefix = []byte(topics.RetryPrefix)
+var retryPrefix = []byte(wire.RetryPrefix)
 
 // Topic returns the resource of a topic. A retry topic belongs to its group, and the queue of a
 // lite topic to its parent.

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -71,7 +70,7 @@ func (r *Request) Skip(res *Result, wait time.Duration) bool {
 func (s *Service) selects(r *Request, properties []byte, recordBytes int, res *Result) bool {
 	res.work += recordBytes
 	f := r.filter
-	if name, retry := strings.CutPrefix(r.topic.Name(), topics.RetryPrefix); retry && s.config.Load().FilterSupportRetry {
+	if name, retry := strings.CutPrefix(r.topic.Name(), wire.RetryPrefix); retry && s.config.Load().FilterSupportRetry {
 		// As in ExpressionForRetryMessageFilter, a message passes unless its group has a valid
 		// filter for the topic that it came from.
 		group := s.clients.LookupGroup([]byte(name))

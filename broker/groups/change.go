@@ -22,7 +22,7 @@ func CheckName(name string) *wire.Error {
 	switch {
 	case strings.TrimSpace(name) == "":
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified group is blank.")
-	case !names.Legal(name):
+	case !wire.IsLegalName(name):
 		return wire.NewError(wire.ResponseInvalidParameter,
 			"The specified group: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
 	case len(name) > NameBytesMax:
@@ -121,7 +121,7 @@ func isObjectOf[T any](text json.RawMessage) bool {
 		return false
 	}
 	for key := range object {
-		if !names.Legal(key) {
+		if !wire.IsLegalName(key) {
 			return false
 		}
 	}

@@ -39,15 +39,6 @@ const (
 	readForbiddenBit = 1 << 2
 )
 
-// systemGroups exist on every broker (MixAll, SubscriptionGroupManager.init, 5.5.0).
-func systemGroups() []string {
-	return []string{"TOOLS_CONSUMER", "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL",
-		"CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER", "CID_RMQ_SYS_TRANS"}
-}
-
-// IsPredefined reports whether a group exists on every broker.
-func IsPredefined(name string) bool { return slices.Contains(systemGroups(), name) }
-
 // Options are the dependencies and settings of a Table.
 type Options struct {
 	FS     sysio.FS
@@ -182,7 +173,7 @@ func Open(o Options) (_ *Table, err error) {
 	for name, config := range loaded.configs {
 		t.insert(config, loaded.extras[name], owners.In(loaded.extras[name]))
 	}
-	for _, name := range systemGroups() {
+	for _, name := range wire.PredefinedGroups() {
 		if t.byName[name] == nil {
 			t.insert(wire.NewSubscriptionGroupConfig(name), nil, account.None)
 		}

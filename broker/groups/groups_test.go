@@ -44,7 +44,7 @@ func open(t *testing.T, o Options) *Table {
 
 func TestFreshBrokerHasTheSystemGroups(t *testing.T) {
 	table := open(t, options(faultfs.New()))
-	for _, name := range systemGroups() {
+	for _, name := range wire.PredefinedGroups() {
 		if g := table.Find(name); g == nil || !g.Config().ConsumeBroadcastEnable || !g.Config().ConsumeEnable ||
 			g.Config().RetryMaxTimes != 16 {
 			t.Errorf("%s: %v", name, g)

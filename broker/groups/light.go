@@ -42,12 +42,5 @@ func (g *Group) LiteParent() string {
 	if g == nil {
 		return ""
 	}
-	return LiteParentOf(g.Config())
-}
-
-// LiteParentOf is LiteParent for the settings of a group.
-//
-// hot: 0 allocs.
-func LiteParentOf(config *wire.SubscriptionGroupConfig) string {
-	return config.Attributes["lite.bind.topic"]
+	return wire.LiteParentOf(g.Config())
 }

@@ -27,7 +27,7 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 	}
 	maps.DeleteFunc(t.byName, func(name string, g *Group) bool {
 		_, kept := master.SubscriptionGroupTable[name]
-		if kept = kept || IsPredefined(name); !kept {
+		if kept = kept || wire.IsPredefinedGroup(name); !kept {
 			t.charge(g.Owner(), -sizeOf(g.Config()))
 			changed = true
 		}

@@ -6,7 +6,6 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/groups"
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
 	"peregrine/wire"
@@ -54,7 +53,7 @@ func checkBinding(group, bound, parent string) error {
 // checkLiteSettings rejects a lite consumer in an ordinary group, and the reverse.
 func checkLiteSettings(settings *pb.Settings, group *wire.SubscriptionGroupConfig) error {
 	isLite := isLiteClient(settings)
-	bound := groups.LiteParentOf(group)
+	bound := wire.LiteParentOf(group)
 	if isLite != (bound != "") {
 		return errors.New("group " + group.GroupName + ": lite consumers need the attribute lite.bind.topic, and others a group without it")
 	}

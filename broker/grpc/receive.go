@@ -6,7 +6,6 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/frontend"
-	"peregrine/broker/groups"
 	"peregrine/broker/pop"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
@@ -149,7 +148,7 @@ func (r *receiver) applyGroup() error {
 	request.Ordered = config.ConsumeMessageOrderly
 	request.QueueID = r.queueOf(topic.Config())
 	request.AttemptsMax = attemptsMax(config)
-	if bound := groups.LiteParentOf(config); bound != "" {
+	if bound := wire.LiteParentOf(config); bound != "" {
 		r.isLite = true
 		return checkBinding(request.Group, bound, request.Topic)
 	}

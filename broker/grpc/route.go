@@ -117,7 +117,7 @@ func endpointsOf(addr string) *pb.Endpoints {
 
 // topicType returns a topic's message.type. Retry and dead letter topics hold every type.
 func topicType(config *wire.TopicConfig) string {
-	if strings.HasPrefix(config.TopicName, topics.RetryPrefix) || strings.HasPrefix(config.TopicName, topics.DLQPrefix) {
+	if strings.HasPrefix(config.TopicName, wire.RetryPrefix) || strings.HasPrefix(config.TopicName, wire.DLQPrefix) {
 		return "MIXED"
 	}
 	return cmp.Or(config.Attributes["message.type"], "NORMAL")

@@ -132,7 +132,7 @@ func (c *call) prepareSend(encoded []byte, decodedBytes int) {
 		if producer := c.transactionalProducer(r.messages); producer != nil {
 			producer.produces(c.sent.topic.Name())
 		}
-		if !bytes.HasPrefix(c.sent.topic.NameBytes(), []byte(topics.RetryPrefix)) {
+		if !bytes.HasPrefix(c.sent.topic.NameBytes(), []byte(wire.RetryPrefix)) {
 			return nil
 		}
 		// A send to a retry topic may become a dead letter, whose topic a trial run creates.

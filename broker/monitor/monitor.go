@@ -80,9 +80,9 @@ type Subscription struct {
 // subscription returns false if the group or the topic does not exist or is a light one, of which
 // there may be too many to list.
 func (m *Monitor) subscription(group, storedTopic string) (Subscription, bool) {
-	topic, retry := pop.BaseTopic(group, storedTopic)
+	topic, retry := wire.PopBaseTopic(group, storedTopic)
 	g, t := m.o.Groups.Find(group), m.o.Topics.Find(topic)
-	return Subscription{group, topic, retry > 0 || strings.HasPrefix(topic, topics.RetryPrefix)},
+	return Subscription{group, topic, retry > 0 || strings.HasPrefix(topic, wire.RetryPrefix)},
 		g != nil && t != nil && !g.IsLight() && !t.IsLight()
 }
 

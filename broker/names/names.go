@@ -1,20 +1,7 @@
-// Package names validates and quotes topic and group names. All functions are pure.
+// Package names quotes topic and group names, and merges lists of them. All functions are pure.
 package names
 
 import "strings"
-
-// Legal reports whether s contains only the characters [%|a-zA-Z0-9_-] (TopicValidator). The caller
-// must reject the empty name.
-func Legal(s string) bool {
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '%', c == '|', c == '_', c == '-':
-		default:
-			return false
-		}
-	}
-	return true
-}
 
 // Quote returns at most 1024 bytes of an untrusted name as valid UTF-8, for use in a remark or log.
 func Quote(name string) string {

@@ -1,21 +1,10 @@
 package names
 
 import (
-	"regexp"
 	"strings"
 	"testing"
 	"unicode/utf8"
 )
-
-func TestLegalMatchesApachePattern(t *testing.T) {
-	original := regexp.MustCompile(`^[%|a-zA-Z0-9_-]+$`)
-	for c := range 256 {
-		name := "a" + string([]byte{byte(c)}) + "Z"
-		if got, want := Legal(name), original.MatchString(name); got != want {
-			t.Errorf("Legal(%q) = %v, want %v", name, got, want)
-		}
-	}
-}
 
 func TestQuoteIsShortAndValid(t *testing.T) {
 	for name, want := range map[string]string{

@@ -9,7 +9,7 @@ import (
 // lockQueue returns the state of a queue of a topic or of one of the group's retry topics, or nil.
 // If sub is not nil, the caller must release its mu.
 func (s *Service) lockQueue(group, name string, id message.QueueID) (sub *subscription, q *queue) {
-	topic, retry := BaseTopic(group, name)
+	topic, retry := wire.PopBaseTopic(group, name)
 	if sub = s.lock(subKey{group, topic}, false); sub == nil {
 		return nil, nil
 	}
@@ -54,7 +54,7 @@ func NewMark() Mark { return Mark(serials.Add(1)) }
 // before, and forgets its deliveries from those queues. It does nothing if the group does not pop
 // the topic.
 func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.QueueOffset, before Mark) *wire.Error {
-	base, retry := BaseTopic(group, topic)
+	base, retry := wire.PopBaseTopic(group, topic)
 	sub := s.lock(subKey{group, base}, false)
 	if sub == nil {
 		return nil

@@ -37,7 +37,7 @@ func (s *Service) check(
 	forbidden := func(remark string) *wire.Error { return wire.NewError(wire.ResponseNoPermission, remark) }
 	c := s.config.Load()
 	topic := s.o.Topics.Find(topicName)
-	_, retry := BaseTopic(groupName, topicName)
+	_, retry := wire.PopBaseTopic(groupName, topicName)
 	switch {
 	case int32(c.BrokerPermission)&topics.PermRead == 0:
 		return nil, nil, forbidden("the broker[" + c.BrokerIP1 + "] pop message is forbidden")
@@ -52,7 +52,7 @@ func (s *Service) check(
 	case create && retry != 0:
 		// Two subscriptions would read the same queue and overwrite each other's offset.
 		return nil, nil, invalid("topic[" + topicName + "] holds the group's retries; pop their own topic to receive them")
-	case create && len(topics.RetryPrefix)+len(groupName)+1+len(topicName) > topics.RetryNameBytesMax:
+	case create && len(wire.RetryPrefix)+len(groupName)+1+len(topicName) > topics.RetryNameBytesMax:
 		// Here and in the next case, an expired message could never be retried.
 		return nil, nil, invalid("the names of group and topic are too long to form a retry topic of at most 255 bytes")
 	case create && hasIllegalLightName(groupName, topic, topicName):

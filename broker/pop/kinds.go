@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/names"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -24,7 +23,7 @@ func isPlain(topic *topics.Topic) bool { return !topic.IsLight() && topic.Kind()
 // hasIllegalLightName reports whether a light queue or a light group has characters that the name
 // of a retry topic cannot have. Ordinary names were checked when they were created.
 func hasIllegalLightName(group string, topic *topics.Topic, topicName string) bool {
-	return topic.IsLight() && !names.Legal(topicName) || message.IsLightName(group) && !names.Legal(group)
+	return topic.IsLight() && !wire.IsLegalName(topicName) || message.IsLightName(group) && !wire.IsLegalName(group)
 }
 
 // statsKey returns the key under which the traffic of the topic or of a retry topic is counted.

@@ -25,7 +25,7 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 	p := search{r: &Request{Count: count}, res: res, mode: store.Blocking, sub: &subscription{s: s}, work: scanUnitsMax}
 	units := make([]store.Unit, CountMax)
 	for retry := range uint8(3) {
-		t := s.o.Topics.Find(RetryTopic(group, topic, retry))
+		t := s.o.Topics.Find(wire.PopRetryTopic(group, topic, retry))
 		if t == nil {
 			continue
 		}

@@ -3,7 +3,6 @@ package pop
 import (
 	"log/slog"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -84,30 +83,6 @@ type Message struct {
 // ErrStaleHandle reports a handle that is forged, expired or superseded. Nothing has changed.
 // Compare with ==.
 var ErrStaleHandle = wire.NewError(wire.ResponseMessageIllegal, "the receipt handle is invalid or has expired")
-
-// RetryTopic returns the name of the topic that a Handle's Retry denotes (KeyBuilder).
-func RetryTopic(group, topic string, retry uint8) string {
-	switch retry {
-	case 0:
-		return topic
-	case 1:
-		return topics.RetryPrefix + group + "_" + topic
-	}
-	return topics.RetryPrefix + group + "+" + topic
-}
-
-// BaseTopic is the inverse of RetryTopic. retry is 0 if name is not a retry topic of the group.
-func BaseTopic(group, name string) (topic string, retry uint8) {
-	// The group's name may contain the separator itself, so the name cannot be split without it.
-	if rest, ok := strings.CutPrefix(name, topics.RetryPrefix); ok {
-		if rest, ok = strings.CutPrefix(rest, group); ok && len(rest) > 1 {
-			if i := strings.IndexByte("_+", rest[0]); i >= 0 {
-				return rest[1:], uint8(i + 1)
-			}
-		}
-	}
-	return name, 0
-}
 
 // Appender stores the broker's own records; see produce.Service.
 type Appender interface {

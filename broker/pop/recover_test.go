@@ -21,6 +21,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 const snapshotPath = "/data/config/" + snapshotName
@@ -45,7 +46,7 @@ func TestReplayStopsAtACorruptRange(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")
 		f.pop("a")
-		_, rejection := f.Topics.CreatePopRetryTopic(account.None, RetryTopic("G", "T", 1), 1)
+		_, rejection := f.Topics.CreatePopRetryTopic(account.None, wire.PopRetryTopic("G", "T", 1), 1)
 		f.ok(rejection)
 		f.must(f.Persist())
 		copied := f.Store.Wrote()

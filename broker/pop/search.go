@@ -191,7 +191,7 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 
 	// initMode applies only to a new group, and skipping a retry would lose it. The offsets tell
 	// start whether the group is new, unless their table was too full to take those of its queues.
-	fromMin := p.r.FromMin || len(sub.queues[retry]) > 0 || strings.HasPrefix(topic.Name(), topics.RetryPrefix)
+	fromMin := p.r.FromMin || len(sub.queues[retry]) > 0 || strings.HasPrefix(topic.Name(), wire.RetryPrefix)
 	var entries []entry
 	for id := message.QueueID(known); id < message.QueueID(n); id++ {
 		if q := sub.queue(retry, id); q != nil {

@@ -109,7 +109,7 @@ func (s *Service) newSubscription(key subKey) *subscription {
 	key = subKey{strings.Clone(key.group), strings.Clone(key.topic)}
 	sub := &subscription{s: s, subKey: key, groupName: []byte(key.group), grown: subscriptionBytes}
 	for retry := range uint8(len(sub.names)) {
-		name := RetryTopic(key.group, key.topic, retry)
+		name := wire.PopRetryTopic(key.group, key.topic, retry)
 		sub.names[retry] = []byte(name)
 		sub.statsKeys[retry] = []byte(name + "@" + key.group)
 		sub.grown += 4 * int64(len(name))

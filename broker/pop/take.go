@@ -43,7 +43,7 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	case r.Probe:
 		p.found = true
 		return left, nil
-	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, topics.DLQPrefix):
+	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, wire.DLQPrefix):
 		if p.mode == store.NonBlocking { // the dead letter topic may have to be created
 			p.res.dropLast()
 			return p.leave(store.ErrWouldBlock), nil
@@ -120,7 +120,7 @@ func (s *Service) belongsTo(key subKey, retry uint8, v *message.View) bool {
 	}
 	// While new retries go to this topic, some may lack the property; see copyOf.
 	return retry != 1 || !s.config.Load().EnableRetryTopicV2 ||
-		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), topics.RetryPrefix)) == nil
+		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), wire.RetryPrefix)) == nil
 }
 
 // read appends a record to the result, within the limits on its size.

@@ -17,6 +17,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Apache RocketMQ commits a group's offset when it pops. What is unacknowledged below that offset
@@ -365,7 +366,7 @@ func (s *Service) adopt(key reviveKey, c *checkpoint) (n int) {
 	if !ok {
 		return 0
 	}
-	topic, retry := BaseTopic(key.Group, key.Topic)
+	topic, retry := wire.PopBaseTopic(key.Group, key.Topic)
 	sub := s.lock(subKey{key.Group, topic}, true)
 	defer sub.mu.Unlock()
 

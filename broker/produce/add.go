@@ -129,7 +129,7 @@ func (b *Batch) resolveRetry(req *Request) *wire.Error {
 		return nil
 	}
 	send.deadLetter = true
-	send.topic = b.s.topics.Find(topics.DLQPrefix + groupOfRetry(h.Topic))
+	send.topic = b.s.topics.Find(wire.DLQPrefix + groupOfRetry(h.Topic))
 	if send.topic != nil {
 		send.config = send.topic.Config()
 	}

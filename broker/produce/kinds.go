@@ -88,7 +88,7 @@ func (b *Batch) checkCompactable(records []store.Message) *wire.Error {
 	// delayed or half message reaches it as a copy with more properties.
 	limit := compaction.RecordBytesMax(b.s.settings.Load().Config) - growthBytesMax - int64(b.send.props.extraGrowth())
 	for i := range records {
-		if compaction.Key(records[i].Properties) == nil {
+		if message.CompactionKey(records[i].Properties) == nil {
 			return errNoKey
 		}
 		if size := records[i].Size(); int64(size) > limit {

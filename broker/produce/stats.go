@@ -153,7 +153,7 @@ func (s *Service) countDeadLetter(h *wire.SendMessageHeader) {
 	s.stats.Add(stats.DeadLetterNums, key, 1)
 }
 
-var dlqPrefix = []byte(topics.DLQPrefix)
+var dlqPrefix = []byte(wire.DLQPrefix)
 
 // countInternal counts one of the broker's own records as Apache RocketMQ does: dead letters and
 // discarded transactions count for no topic, and a delayed retry for the schedule topic only.

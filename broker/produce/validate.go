@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	retryPrefix = []byte(topics.RetryPrefix)
+	retryPrefix = []byte(wire.RetryPrefix)
 
 	errBadLevel     = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
 	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,

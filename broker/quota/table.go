@@ -13,7 +13,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"peregrine/broker/names"
 	"peregrine/broker/statefile"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
@@ -90,7 +89,7 @@ func check(q wire.Quota) error {
 		return errors.New("a rate must be positive, 0 to remove it, or -1 for no limit")
 	case isUser && (user == "*" || user != "" && !strings.HasSuffix(user, "*")):
 		return nil
-	case isTopic && (topic == "*" || topic != "" && names.Legal(topic) && !isLightQueue(topic)):
+	case isTopic && (topic == "*" || topic != "" && wire.IsLegalName(topic) && !isLightQueue(topic)):
 		return nil
 	}
 	return fmt.Errorf("subject %q: expected User:NAME, Topic:NAME, User:* or Topic:*, and no pattern or light queue", q.Subject)

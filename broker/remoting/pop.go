@@ -13,7 +13,6 @@ import (
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/statelog"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -283,7 +282,7 @@ func beginItem(text []byte, h pop.Handle, prefix string) []byte {
 }
 
 var (
-	retryPrefix = []byte(topics.RetryPrefix)
+	retryPrefix = []byte(wire.RetryPrefix)
 	popCKName   = []byte(message.PropertyPopCK)
 )
 

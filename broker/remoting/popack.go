@@ -84,7 +84,7 @@ func (c *conn) Changed(r frontend.Request, h pop.Handle, err *wire.Error) {
 // hot: 0 allocs on success.
 func (c *conn) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop.Handle, rejection *wire.Error) {
 	s := c.server
-	topic, retry := pop.BaseTopic(a.ConsumerGroup, a.Topic)
+	topic, retry := wire.PopBaseTopic(a.ConsumerGroup, a.Topic)
 	if s.access != nil {
 		if err := c.loop.call.AuthorizeNames(nil, topic); err != nil {
 			return "", h, err

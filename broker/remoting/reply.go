@@ -9,7 +9,6 @@ import (
 	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/remoting/relay"
-	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/store"
@@ -105,7 +104,7 @@ func (s *Server) sendReply(
 // all replies to the cluster's reply topic, on which a requester needs no permission. With any
 // other, Pub on a topic of one's own would be enough to reach every client.
 func (s *Server) takesReplies(requester *clients.Client, topic []byte) bool {
-	return string(topic) == s.config.Get().BrokerClusterName+topics.ReplySuffix || requester.Access.MayConsume(acl.Topic(topic))
+	return string(topic) == s.config.Get().BrokerClusterName+wire.ReplySuffix || requester.Access.MayConsume(acl.Topic(topic))
 }
 
 // notForReplies are the properties that Apache RocketMQ rewrites for sends but not for replies.

@@ -57,7 +57,7 @@ func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 		return topic, nil
 	case rejection != nil:
 		return nil, rejection
-	case strings.HasPrefix(c.Topic, RetryPrefix):
+	case strings.HasPrefix(c.Topic, wire.RetryPrefix):
 		return t.createPlain(c.By, c.Topic, 1, false, c.UnitMode)
 	}
 	return nil, NotExist(c.Topic)
@@ -69,7 +69,7 @@ func (t *Table) QueueNumsOnSend(c SendCreation) (n int32, ok bool) {
 	if model, queues := t.template(c); model != nil {
 		return queues, true
 	}
-	return 1, strings.HasPrefix(c.Topic, RetryPrefix)
+	return 1, strings.HasPrefix(c.Topic, wire.RetryPrefix)
 }
 
 // template returns the configuration that a send may inherit, or nil, and the queues it would get.
@@ -145,12 +145,12 @@ func (t *Table) fitsWithMargin(by account.ID, n int64) bool {
 // CreateRetryTopic returns %RETRY%group, creating it if needed
 // (createTopicInSendMessageBackMethod). An existing topic takes on order and grows to queueNums.
 func (t *Table) CreateRetryTopic(by account.ID, group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
-	return t.createPlain(by, RetryPrefix+group, queueNums, order, unitMode)
+	return t.createPlain(by, wire.RetryPrefix+group, queueNums, order, unitMode)
 }
 
 // CreateDeadLetterTopic returns %DLQ%group, creating it or adding queues if needed.
 func (t *Table) CreateDeadLetterTopic(by account.ID, group string) (*Topic, *wire.Error) {
-	return t.createPlain(by, DLQPrefix+group, 1, false, false)
+	return t.createPlain(by, wire.DLQPrefix+group, 1, false, false)
 }
 
 // CreatePopRetryTopic returns a POP retry topic, creating it or adding queues if needed

@@ -18,7 +18,7 @@ const firstUseQueues = 4
 // After a failure the topic is missing, which the caller reports.
 func (t *Table) CreateOnFirstUse(name string) {
 	if t.settings.Load().OnFirstUse && t.Find(name) == nil && t.isOrdinary(name) {
-		_, _ = t.CreateOnSend(SendCreation{Topic: name, DefaultTopic: AutoCreateTopic, QueueNums: firstUseQueues})
+		_, _ = t.CreateOnSend(SendCreation{Topic: name, DefaultTopic: wire.AutoCreateTopic, QueueNums: firstUseQueues})
 	}
 }
 

@@ -10,12 +10,10 @@ import (
 
 // Reserved names (TopicValidator and MixAll in 5.5.0).
 const (
-	AutoCreateTopic   = "TBW102" // template for auto-created topics
 	SelfTestTopic     = "SELF_TEST_TOPIC"
 	BenchmarkTopic    = "BenchmarkTest"
 	OffsetMovedTopic  = "OFFSET_MOVED_EVENT"
 	ScheduleTopic     = message.ScheduleTopic
-	TraceTopic        = "RMQ_SYS_TRACE_TOPIC"
 	HalfTopic         = "RMQ_SYS_TRANS_HALF_TOPIC"
 	OpHalfTopic       = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
 	rocksHalfTopic    = "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"
@@ -26,11 +24,8 @@ const (
 	PopLogTopic       = "rmq_sys_POP_LOG" // see IsUnlisted
 	StateLogTopic     = message.StateLogTopic
 
-	RetryPrefix       = "%RETRY%"
-	DLQPrefix         = "%DLQ%"
 	LightQueuePrefix  = message.LightPrefix // light message queues, which are not topics
 	systemPrefix      = "rmq_sys_"
-	ReplySuffix       = "_REPLY_TOPIC"
 	RevivePrefix      = "rmq_sys_REVIVE_LOG_"
 	syncMemberPrefix  = "rmq_sys_SYNC_BROKER_MEMBER_"
 	scheduleQueueNums = 18 // constant, however many levels are configured
@@ -39,7 +34,7 @@ const (
 // alwaysSystem returns the system topics that do not depend on the configuration.
 func alwaysSystem() map[string]bool {
 	return map[string]bool{
-		AutoCreateTopic: true, ScheduleTopic: true, BenchmarkTopic: true, HalfTopic: true, TraceTopic: true, OpHalfTopic: true,
+		wire.AutoCreateTopic: true, ScheduleTopic: true, BenchmarkTopic: true, HalfTopic: true, wire.TraceTopic: true, OpHalfTopic: true,
 		CheckMaxTimeTopic: true, SelfTestTopic: true, OffsetMovedTopic: true, checkpointTopic: true,
 		rocksHalfTopic: true, rocksOpHalfTopic: true,
 	}
@@ -74,10 +69,10 @@ func CheckName(name string) *wire.Error {
 	switch {
 	case isBlank(name):
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
-	case !names.Legal(name):
+	case !wire.IsLegalName(name):
 		return wire.NewError(wire.ResponseInvalidParameter,
 			"The specified topic: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
-	case strings.HasPrefix(name, RetryPrefix) || strings.HasPrefix(name, DLQPrefix):
+	case strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix):
 		if len(name) > RetryNameBytesMax {
 			return wire.NewError(wire.ResponseInvalidParameter,
 				"The specified topic is DLQ or Retry topic: "+names.Quote(name)+", and it's longer than topic max length: 255")
@@ -91,7 +86,7 @@ func CheckName(name string) *wire.Error {
 
 // isPopRetryV2 reports whether name is %RETRY%group+topic, which only the broker creates.
 func isPopRetryV2(name string) bool {
-	return strings.HasPrefix(name, RetryPrefix) && CheckName(strings.Replace(name, "+", "_", 1)) == nil
+	return strings.HasPrefix(name, wire.RetryPrefix) && CheckName(strings.Replace(name, "+", "_", 1)) == nil
 }
 
 func isBlank(s string) bool { return strings.TrimSpace(s) == "" }

@@ -33,7 +33,7 @@ func (t *Table) GroupsNamed() (groups []string) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for name := range t.byName {
-		for _, prefix := range []string{RetryPrefix, DLQPrefix} {
+		for _, prefix := range []string{wire.RetryPrefix, wire.DLQPrefix} {
 			if group, found := strings.CutPrefix(name, prefix); found && group != "" {
 				groups = append(groups, group)
 			}

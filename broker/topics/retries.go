@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 // POP keeps the retries of group a on topic b in %RETRY%a+b or, by the older rule, in %RETRY%a_b
@@ -14,7 +15,7 @@ import (
 //
 // hot: 0 allocs.
 func MayBeShared(name []byte) bool {
-	return bytes.HasPrefix(name, []byte(RetryPrefix)) && bytes.ContainsRune(name, '_') && !bytes.ContainsRune(name, '+')
+	return bytes.HasPrefix(name, []byte(wire.RetryPrefix)) && bytes.ContainsRune(name, '_') && !bytes.ContainsRune(name, '+')
 }
 
 // PopRetryOf returns the group and the topic for which POP has written a retry. ok is false for any
@@ -22,7 +23,7 @@ func MayBeShared(name []byte) bool {
 //
 // hot: 0 allocs.
 func PopRetryOf(v *message.View) (group, topic []byte, ok bool) {
-	name, isRetry := bytes.CutPrefix(v.Topic, []byte(RetryPrefix))
+	name, isRetry := bytes.CutPrefix(v.Topic, []byte(wire.RetryPrefix))
 	if !isRetry {
 		return nil, nil, false
 	}
@@ -65,7 +66,7 @@ func IsUnnamedPopRetry(v *message.View) bool {
 //
 // hot: 0 allocs.
 func HoldsCopies(name []byte) bool {
-	return bytes.HasPrefix(name, []byte(RetryPrefix)) || bytes.HasPrefix(name, []byte(DLQPrefix))
+	return bytes.HasPrefix(name, []byte(wire.RetryPrefix)) || bytes.HasPrefix(name, []byte(wire.DLQPrefix))
 }
 
 // SourceOf returns the topic that a retry or a dead letter of v must name as RETRY_TOPIC. Any

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/wire"
 )
 
 func TestAutoCreationFollowsTheCurrentSettings(t *testing.T) {
@@ -13,7 +14,7 @@ func TestAutoCreationFollowsTheCurrentSettings(t *testing.T) {
 	for run, on := range []bool{true, false, true} {
 		o.Settings.AutoCreate, o.Settings.DefaultQueueNums = on, int32(4+run)
 		table := open(t, o)
-		for i, template := range []string{AutoCreateTopic, o.Settings.Cluster, o.Settings.Broker} {
+		for i, template := range []string{wire.AutoCreateTopic, o.Settings.Cluster, o.Settings.Broker} {
 			topic, _ := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d-%d", run, i), template, 16, false, account.None})
 			if (topic != nil) != on || on && i == 0 && topic.Config().WriteQueueNums != o.Settings.DefaultQueueNums {
 				t.Errorf("run %d, template %s: %v", run, template, topic)

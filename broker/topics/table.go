@@ -273,14 +273,14 @@ func (t *Table) addSystemTopics() {
 	}
 	const readWrite = PermRead | PermWrite
 	add(true, SelfTestTopic, 1, readWrite)
-	add(s.AutoCreate, AutoCreateTopic, s.DefaultQueueNums, PermInherit|readWrite)
+	add(s.AutoCreate, wire.AutoCreateTopic, s.DefaultQueueNums, PermInherit|readWrite)
 	add(true, BenchmarkTopic, 1024, readWrite)
 	add(true, s.Cluster, 16, templatePerm(s.ClusterTopic))
 	add(true, s.Broker, 1, templatePerm(s.BrokerTopic))
 	add(true, OffsetMovedTopic, 1, readWrite)
 	add(true, ScheduleTopic, scheduleQueueNums, readWrite)
 	add(s.Trace, s.TraceTopic, 1, readWrite)
-	add(true, s.Cluster+ReplySuffix, 1, readWrite)
+	add(true, s.Cluster+wire.ReplySuffix, 1, readWrite)
 	add(true, RevivePrefix+s.Cluster, s.ReviveQueueNums, readWrite)
 	add(true, syncMemberPrefix+s.Broker, 1, PermInherit)
 	add(true, HalfTopic, 1, readWrite)
@@ -314,11 +314,11 @@ func (t *Table) followSettings() (changed []wire.TopicConfig) {
 			t.logger.Info("system topic adjusted to the settings", "topic", name, "perm", config.Perm, "queues", config.WriteQueueNums)
 		}
 	}
-	created := s.AutoCreate && t.Find(AutoCreateTopic) == nil
+	created := s.AutoCreate && t.Find(wire.AutoCreateTopic) == nil
 	if created {
-		t.insert(defaultConfig(AutoCreateTopic))
+		t.insert(defaultConfig(wire.AutoCreateTopic))
 	}
-	update(AutoCreateTopic, func(c *wire.TopicConfig) {
+	update(wire.AutoCreateTopic, func(c *wire.TopicConfig) {
 		c.Perm &^= PermInherit
 		if s.AutoCreate {
 			c.Perm |= PermInherit

@@ -87,7 +87,7 @@ func (r *recorder) knows(topic string) bool {
 func stock() Settings {
 	return Settings{Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true,
 		BrokerTopic: true,
-		TraceTopic:  TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}
+		TraceTopic:  wire.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}
 }
 
 func options(fsys sysio.FS, registrar Registrar) Options {
@@ -159,7 +159,7 @@ func TestLoadedTopicsKnowWhetherTheyAreSystemTopics(t *testing.T) {
 
 func TestSystemTopicsMatchApache(t *testing.T) {
 	want := map[string][2]int32{
-		SelfTestTopic: {1, 6}, AutoCreateTopic: {8, 7}, BenchmarkTopic: {1024, 6}, "DefaultCluster": {16, 7}, "broker-a": {1, 7},
+		SelfTestTopic: {1, 6}, wire.AutoCreateTopic: {8, 7}, BenchmarkTopic: {1024, 6}, "DefaultCluster": {16, 7}, "broker-a": {1, 7},
 		OffsetMovedTopic: {1, 6}, ScheduleTopic: {18, 6}, "DefaultCluster_REPLY_TOPIC": {1, 6}, "rmq_sys_REVIVE_LOG_DefaultCluster": {8, 6},
 		"rmq_sys_SYNC_BROKER_MEMBER_broker-a": {1, 1}, HalfTopic: {1, 6}, OpHalfTopic: {1, 6}, rocksHalfTopic: {1, 6},
 		rocksOpHalfTopic: {1, 6}, TimerTopic: {1, 6},
@@ -191,7 +191,7 @@ func TestSystemTopicsMatchApache(t *testing.T) {
 	o := options(faultfs.New(), nil)
 	o.Settings.AutoCreate, o.Settings.TimerWheel, o.Settings.Trace, o.Settings.ClusterTopic = false, false, true, false
 	table = open(t, o)
-	if table.Find(AutoCreateTopic) != nil || table.Find(TimerTopic) != nil || table.Find(TraceTopic) == nil ||
+	if table.Find(wire.AutoCreateTopic) != nil || table.Find(TimerTopic) != nil || table.Find(wire.TraceTopic) == nil ||
 		config(t, table, "DefaultCluster").Perm != 1 {
 		t.Error("the conditions do not hold")
 	}
@@ -207,17 +207,17 @@ func TestAutoCreationMatchesApache(t *testing.T) {
 		perm, flags int32
 		code        wire.ResponseCode
 	}{
-		{SendCreation{"AC1", AutoCreateTopic, 4, false, account.None}, 4, 6, 0, 0},
+		{SendCreation{"AC1", wire.AutoCreateTopic, 4, false, account.None}, 4, 6, 0, 0},
 		{SendCreation{"AC1", "NODEF", 4, false, account.None}, 4, 6, 0, 0}, // already exists
 		{SendCreation{"AC2", "NODEF", 4, false, account.None}, 0, 0, 0, wire.ResponseTopicNotExist},
 		{SendCreation{"AC3", "AC1", 4, false, account.None}, 0, 0, 0, wire.ResponseTopicNotExist},
 		{SendCreation{"AC4", "DefaultCluster", 40, false, account.None}, 16, 6, 0, 0},
-		{SendCreation{"AC5", AutoCreateTopic, -3, false, account.None}, 0, 6, 0, 0},
-		{SendCreation{"AC6", AutoCreateTopic, 4, true, account.None}, 4, 6, 1, 0},
+		{SendCreation{"AC5", wire.AutoCreateTopic, -3, false, account.None}, 0, 6, 0, 0},
+		{SendCreation{"AC6", wire.AutoCreateTopic, 4, true, account.None}, 4, 6, 1, 0},
 		{SendCreation{"%RETRY%GZZ", "NODEF", 4, false, account.None}, 1, 6, 0, 0},
 		{SendCreation{"%RETRY%GZX", "NODEF", 4, true, account.None}, 1, 6, 2, 0},
-		{SendCreation{"%RETRY%GZY", AutoCreateTopic, 4, false, account.None}, 4, 6, 0, 0},
-		{SendCreation{"a b", AutoCreateTopic, 4, false, account.None}, 0, 0, 0, wire.ResponseInvalidParameter},
+		{SendCreation{"%RETRY%GZY", wire.AutoCreateTopic, 4, false, account.None}, 4, 6, 0, 0},
+		{SendCreation{"a b", wire.AutoCreateTopic, 4, false, account.None}, 0, 0, 0, wire.ResponseInvalidParameter},
 	}
 	for _, c := range cases {
 		before := table.Version()
@@ -259,11 +259,11 @@ func TestAutoCreationSwitchedOffClosesAnOldTemplate(t *testing.T) {
 	o := options(x, nil)
 	o.Settings.AutoCreate = false
 	table := open(t, o)
-	if _, rejection := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false, account.None}); rejection == nil ||
+	if _, rejection := table.CreateOnSend(SendCreation{"T", wire.AutoCreateTopic, 4, false, account.None}); rejection == nil ||
 		rejection.Code != wire.ResponseTopicNotExist {
 		t.Errorf("got %v", rejection)
 	}
-	if got := config(t, table, AutoCreateTopic).Perm; got != 6 {
+	if got := config(t, table, wire.AutoCreateTopic).Perm; got != 6 {
 		t.Errorf("the template has perm %d", got)
 	}
 }
@@ -294,7 +294,7 @@ func TestUpdatesMatchApache(t *testing.T) {
 		{topic("T1", "-message.type"), 1, "attempt to delete a nonexistent key: message.type", 0},
 		{topic("T3", "-message.type"), 1, "only add attribute is supported while creating topic. key: message.type", 0},
 		{topic("T4", "+message.type=MIXED"), 29, "MIXED message type is not supported.", 0},
-		{topic(AutoCreateTopic), 29, "The topic[TBW102] is conflict with system topic.", 0},
+		{topic(wire.AutoCreateTopic), 29, "The topic[TBW102] is conflict with system topic.", 0},
 		{topic("rmq_sys_foo"), 29, "The topic[rmq_sys_foo] is conflict with system topic.", 0},
 		{topic("a b"), 29, "The specified topic: a b, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$", 0},
 		{topic("T5", "+queue.type=SimpleCQ"), 0, "", 1},
@@ -340,9 +340,9 @@ func TestListUpdateIsAtomic(t *testing.T) {
 func TestDeleting(t *testing.T) {
 	notified := &recorder{}
 	table := open(t, options(faultfs.New(), notified))
-	table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false, account.None})
+	table.CreateOnSend(SendCreation{"T", wire.AutoCreateTopic, 4, false, account.None})
 	for name, remark := range map[string]string{"": "The specified topic is blank.",
-		AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
+		wire.AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
 		rejection := table.Delete(name)
 		if remark == "" && rejection != nil || remark != "" && (rejection == nil || rejection.Remark != remark || rejection.Code != 29) {
 			t.Errorf("%q: %v", name, rejection)
@@ -456,7 +456,7 @@ func TestRoutesPromiseNoMoreThanTheBroker(t *testing.T) {
 	o := options(faultfs.New(), notified)
 	o.Settings.Permission = 4
 	table := open(t, o)
-	topic, _ := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false, account.None})
+	topic, _ := table.CreateOnSend(SendCreation{"T", wire.AutoCreateTopic, 4, false, account.None})
 	if notified.perms["T"] != 4 || topic.Config().Perm != 6 {
 		t.Errorf("registered %d, stored %d", notified.perms["T"], topic.Config().Perm)
 	}
@@ -485,7 +485,7 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 		}
 		x.Observe(func(faultfs.Event) { check(x.Kill()); check(x.PowerCut(r)) })
 		for range 4 {
-			if _, rejection := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d", completed), AutoCreateTopic, 4,
+			if _, rejection := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d", completed), wire.AutoCreateTopic, 4,
 				false, account.None}); rejection != nil {
 				t.Fatal(rejection)
 			}
@@ -499,7 +499,7 @@ func TestFullDiskDoesNotStopCreation(t *testing.T) {
 	x := faultfs.New()
 	table := open(t, options(x, nil))
 	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
-	if topic, rejection := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false, account.None}); topic == nil {
+	if topic, rejection := table.CreateOnSend(SendCreation{"T", wire.AutoCreateTopic, 4, false, account.None}); topic == nil {
 		t.Fatal(rejection)
 	}
 	if err := table.Save(); !sysio.IsNoSpace(err) {
@@ -571,7 +571,7 @@ func TestConcurrentCreation(t *testing.T) {
 			defer wg.Done()
 			for i := range names {
 				name := fmt.Sprintf("C%d", i)
-				topic, rejection := table.CreateOnSend(SendCreation{name, AutoCreateTopic, 4, false, account.None})
+				topic, rejection := table.CreateOnSend(SendCreation{name, wire.AutoCreateTopic, 4, false, account.None})
 				if rejection != nil || table.Find(name) != topic || topic.Queue(message.QueueID(i%4)) == nil {
 					t.Errorf("%s: %v", name, rejection)
 				}

@@ -24,9 +24,10 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
-	"peregrine/broker/names"
 	"peregrine/cli/output"
 	"peregrine/internal/exit"
+	"peregrine/internal/plural"
+	"peregrine/wire"
 )
 
 // app is the state of one run of one command.
@@ -208,7 +209,7 @@ func missingArgument(declared []string, given int) error {
 	if given == 0 {
 		return fmt.Errorf("%s is missing", strings.Trim(declared[0], "."))
 	}
-	return fmt.Errorf("expected %s, but got only %s", strings.Join(declared, " "), output.Count(given, "argument"))
+	return fmt.Errorf("expected %s, but got only %s", strings.Join(declared, " "), plural.Count(given, "argument"))
 }
 
 // parent returns a command that only holds others. Without RunE, cobra would print the help and
@@ -222,7 +223,7 @@ func parent(name, short string, children ...*cobra.Command) *cobra.Command {
 
 // legalName also allows the plus sign, which is in the names of POP retry topics.
 func legalName(name string) bool {
-	return name != "" && names.Legal(strings.Replace(name, "+", "_", 1))
+	return name != "" && wire.IsLegalName(strings.Replace(name, "+", "_", 1))
 }
 
 func checkName(kind, name string) error {

@@ -20,8 +20,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/cli/output"
 	"peregrine/internal/config"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -69,7 +69,7 @@ func (b *bundle) run(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(b.problems) > 0 {
-		b.note("warning: %s could not be collected; see manifest.json in the bundle", output.Count(len(b.problems), "part"))
+		b.note("warning: %s could not be collected; see manifest.json in the bundle", plural.Count(len(b.problems), "part"))
 	}
 	if path != standardStream {
 		b.out.Object(map[string]any{"action": "wrote", "file": path, "missing": len(b.problems)})

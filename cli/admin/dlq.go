@@ -10,9 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/wire"
 )
 
 // redriveGroup's offset in a dead letter queue separates the letters that have been redriven or
@@ -43,7 +44,7 @@ func (a *app) dlqCommand() *cobra.Command {
 // deadLetters returns a cursor at the first pending letter of each of a group's dead letter queues.
 // It returns none if the group has never had a dead letter.
 func (c *cluster) deadLetters(ctx context.Context, group string) ([]*cursor, error) {
-	queues, err := c.queues(ctx, topics.DLQPrefix+group)
+	queues, err := c.queues(ctx, wire.DLQPrefix+group)
 	if errors.Is(err, errNoTopic) {
 		_, _, err = c.findGroup(ctx, group)
 	}
@@ -87,7 +88,7 @@ func (a *app) countLetters(ctx context.Context) error {
 			return err
 		}
 		for name := range table {
-			if group, ok := strings.CutPrefix(name, topics.DLQPrefix); ok {
+			if group, ok := strings.CutPrefix(name, wire.DLQPrefix); ok {
 				groups = append(groups, group)
 			}
 		}
@@ -163,7 +164,7 @@ func (a *app) skipCommand() *cobra.Command {
 		if n == 0 {
 			return fmt.Errorf(`group %s has no pending dead letters; see "peregrine dlq list"`, args[0])
 		}
-		if err := a.confirm("skip %s of group %s", output.Count(n, "dead letter"), args[0]); err != nil {
+		if err := a.confirm("skip %s of group %s", plural.Count(n, "dead letter"), args[0]); err != nil {
 			return err
 		}
 		lock, err := a.lockLetters(ctx, cursors)

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/cli/output"
+	"peregrine/internal/plural"
 )
 
 // standardStream is the FILE argument for the standard input or output.
@@ -70,7 +71,7 @@ func (e *export) run(ctx context.Context, topic, path string) error {
 	err = e.writeFile(path, func(w io.Writer) error { return writeExport(ctx, w, header, r) })
 	if err == nil && path != standardStream {
 		e.out.Object(map[string]any{"action": "exported", "topic": topic, "messages": r.handled, "file": path})
-		e.out.Line("exported %s of topic %s to %s", output.Count(r.handled, "message"), topic, path)
+		e.out.Line("exported %s of topic %s to %s", plural.Count(r.handled, "message"), topic, path)
 	}
 	return err
 }

@@ -11,10 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/pop"
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -60,7 +58,7 @@ func isSystemGroup(name string) bool {
 			return true
 		}
 	}
-	return name == redriveGroup || groups.IsPredefined(name)
+	return name == redriveGroup || wire.IsPredefinedGroup(name)
 }
 
 // groupTable holds the settings of each group on each broker that has it.
@@ -148,7 +146,7 @@ func (c *cluster) lag(ctx context.Context, brokers []broker, group string) (rows
 func topicsIn(rows []queueLag) []string {
 	list := []string{}
 	for _, row := range rows {
-		if !strings.HasPrefix(row.Topic, topics.RetryPrefix) {
+		if !strings.HasPrefix(row.Topic, wire.RetryPrefix) {
 			list = append(list, row.Topic)
 		}
 	}
@@ -259,7 +257,7 @@ func (c *cluster) members(ctx context.Context, brokers []broker, group string) (
 func (c *cluster) checkOffline(ctx context.Context, brokers []broker, group string) error {
 	members, err := c.members(ctx, brokers, group)
 	if len(members) > 0 {
-		return fmt.Errorf("group %s has %s online, such as %s; stop its consumers first", group, output.Count(len(members), "member"),
+		return fmt.Errorf("group %s has %s online, such as %s; stop its consumers first", group, plural.Count(len(members), "member"),
 			members[0].ClientID)
 	}
 	return err
@@ -280,7 +278,7 @@ func (a *app) groupMembers(ctx context.Context, args []string) error {
 	}
 	a.out.Table("CLIENT", "ADDRESS", "LANGUAGE", "VERSION", "TYPE", "MODEL", "SUBSCRIPTIONS")
 	for _, m := range members {
-		a.out.Row(m, m.ClientID, m.Addr, m.Language, m.Version, m.Type, m.Model, joinPairs(m.Subscriptions, topics.RetryPrefix+args[0]))
+		a.out.Row(m, m.ClientID, m.Addr, m.Language, m.Version, m.Type, m.Model, joinPairs(m.Subscriptions, wire.RetryPrefix+args[0]))
 	}
 	if len(members) == 0 && !a.json {
 		a.note("group %s has no members online", args[0])
@@ -405,7 +403,7 @@ func (c *cluster) popRetryTopics(ctx context.Context, brokers []broker, table gr
 			return nil, err
 		}
 		for name := range all {
-			if _, retry := pop.BaseTopic(group, name); retry > 0 && !table.claims(name, group) {
+			if _, retry := wire.PopBaseTopic(group, name); retry > 0 && !table.claims(name, group) {
 				list = append(list, name)
 			}
 		}
@@ -417,7 +415,7 @@ func (c *cluster) popRetryTopics(ctx context.Context, brokers []broker, table gr
 // claims reports whether a retry topic can belong to a group other than except.
 func (t groupTable) claims(topic, except string) bool {
 	for group := range t {
-		if _, retry := pop.BaseTopic(group, topic); group != except && (retry > 0 || topic == topics.RetryPrefix+group) {
+		if _, retry := wire.PopBaseTopic(group, topic); group != except && (retry > 0 || topic == wire.RetryPrefix+group) {
 			return true
 		}
 	}
@@ -437,14 +435,14 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	letters, err := each(brokers, func(b broker) ([]queue, error) { return a.queuesOn(ctx, b, topics.DLQPrefix+group, 0) })
+	letters, err := each(brokers, func(b broker) ([]queue, error) { return a.queuesOn(ctx, b, wire.DLQPrefix+group, 0) })
 	if err = cmp.Or(err, a.checkOffline(ctx, brokers, group), a.connectAll(a.nameServers)); err != nil {
 		return err
 	}
 	err = a.confirm("delete group %s with its offsets, its retries and %s", group,
-		output.Count(messagesIn(slices.Concat(letters...)), "dead letter"))
+		plural.Count(messagesIn(slices.Concat(letters...)), "dead letter"))
 	// The group goes last, so that the command can be repeated after a failure.
-	for _, topic := range append(owned, topics.RetryPrefix+group, topics.DLQPrefix+group) {
+	for _, topic := range append(owned, wire.RetryPrefix+group, wire.DLQPrefix+group) {
 		if err == nil {
 			err = a.removeTopic(ctx, brokers, topic)
 		}

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/cli/output"
 	"peregrine/internal/loop"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -96,7 +96,7 @@ func verdict(findings []finding) error {
 	if len(failed) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s failed; %s %s: %s", output.Count(len(failed), "check"), failed[0].Check, failed[0].Subject, failed[0].Detail)
+	return fmt.Errorf("%s failed; %s %s: %s", plural.Count(len(failed), "check"), failed[0].Check, failed[0].Subject, failed[0].Detail)
 }
 
 func (h *health) check(ctx context.Context) []finding {
@@ -118,7 +118,7 @@ func (h *health) check(ctx context.Context) []finding {
 	findings = append(findings, h.checkClocks(ctx, sets)...)
 	for _, topic := range h.topicList {
 		queues, err := h.writeQueues(ctx, topic)
-		findings = append(findings, findingOf("topic", topic, output.Count(len(queues), "queue")+" to write", err))
+		findings = append(findings, findingOf("topic", topic, plural.Count(len(queues), "queue")+" to write", err))
 	}
 	for _, group := range h.groupList {
 		findings = append(findings, h.checkLag(ctx, group))
@@ -131,7 +131,7 @@ func (h *health) checkNameServer(ctx context.Context, server broker, sets []*rep
 	var info wire.ClusterInfo
 	err := h.get(ctx, server, wire.RequestGetBrokerClusterInfo, nil, &info)
 	known := len(mastersOf(h.replicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))))
-	detail := "knows " + output.Count(known, "broker")
+	detail := "knows " + plural.Count(known, "broker")
 	if known < int(h.brokersMin) {
 		err = cmp.Or(err, fmt.Errorf("%s, expected %d", detail, h.brokersMin))
 	}
@@ -167,7 +167,7 @@ func (h *health) checkMaster(ctx context.Context, set *replicaSet) finding {
 	if master == nil {
 		return findingOf("broker", set.name, "", errors.New("no master responds"))
 	}
-	f := finding{"broker", set.name, true, fmt.Sprintf("master %s, %s in sync", master.Addr, output.Count(master.InSync, "replica"))}
+	f := finding{"broker", set.name, true, fmt.Sprintf("master %s, %s in sync", master.Addr, plural.Count(master.InSync, "replica"))}
 	if master.InSync < int32(h.inSyncMin) {
 		f.OK = false
 		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
@@ -205,9 +205,9 @@ func (h *health) checkCopies(ctx context.Context, set *replicaSet) []finding {
 	if least < int(h.copiesMin) {
 		err = fmt.Errorf("as the master, %s acknowledges what is on %s, so a failover can lose it; "+
 			"set allAckInSyncStateSet=true and minInSyncReplicas=%d", set.members[slices.Index(copies, least)].Addr,
-			output.Count(least, "replica"), h.copiesMin)
+			plural.Count(least, "replica"), h.copiesMin)
 	}
-	return []finding{findingOf("copies", set.name, "an acknowledged message is on at least "+output.Count(least, "replica"), err)}
+	return []finding{findingOf("copies", set.name, "an acknowledged message is on at least "+plural.Count(least, "replica"), err)}
 }
 
 // copiesOf returns how many replicas have a message that s acknowledges as an elected master, or 0
@@ -269,7 +269,7 @@ func (h *health) checkClocks(ctx context.Context, sets []*replicaSet) []finding 
 		err = fmt.Errorf("the clock of %s is %v ahead of that of %s; synchronize them, as with NTP",
 			fast.addr, skew.Round(100*time.Millisecond), slow.addr)
 	}
-	return []finding{findingOf("clocks", output.Count(len(clocks), "replica"), fmt.Sprint("within ", h.skewMax), err)}
+	return []finding{findingOf("clocks", plural.Count(len(clocks), "replica"), fmt.Sprint("within ", h.skewMax), err)}
 }
 
 func (h *health) readClock(ctx context.Context, s replicaStatus) clockRange {

@@ -9,10 +9,9 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/pop"
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -143,9 +142,9 @@ func (h *historian) addGroup(ctx context.Context, group string) error {
 		return err
 	}
 	m := h.message
-	dead := topics.DLQPrefix + group
+	dead := wire.DLQPrefix + group
 	var failed error
-	for _, topic := range []string{topics.RetryPrefix + group, pop.RetryTopic(group, m.Topic, 1), pop.RetryTopic(group, m.Topic, 2), dead} {
+	for _, topic := range []string{wire.RetryPrefix + group, wire.PopRetryTopic(group, m.Topic, 1), wire.PopRetryTopic(group, m.Topic, 2), dead} {
 		copies, err := h.query(ctx, h.home, topic, m.ID, true)
 		failed = cmp.Or(failed, err)
 		for _, c := range copies {
@@ -168,7 +167,7 @@ func (h *historian) addCopy(group, kind string, c *record) {
 	}
 	e := Event{Group: group, Kind: kind, Time: int64(c.StoreTimestamp), Topic: string(c.Topic), OffsetID: c.offsetID()}
 	if c.ReconsumeTimes > 0 {
-		e.Detail = "after " + output.Count(c.ReconsumeTimes, "attempt")
+		e.Detail = "after " + plural.Count(c.ReconsumeTimes, "attempt")
 	}
 	h.events = append(h.events, e)
 }
@@ -184,9 +183,9 @@ func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 			return nil
 		}
 	}
-	copies, err := h.query(ctx, h.home, topics.ScheduleTopic, h.message.ID, true)
+	copies, err := h.query(ctx, h.home, message.ScheduleTopic, h.message.ID, true)
 	for _, c := range copies {
-		group, isRetry := strings.CutPrefix(c.property(message.PropertyRealTopic), topics.RetryPrefix)
+		group, isRetry := strings.CutPrefix(c.property(message.PropertyRealTopic), wire.RetryPrefix)
 		if isRetry && slices.Contains(groups, group) {
 			h.addCopy(group, "sent back", c)
 		}
@@ -195,13 +194,13 @@ func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 }
 
 func (h *historian) addTraces(ctx context.Context) error {
-	route, err := h.route(ctx, topics.TraceTopic)
+	route, err := h.route(ctx, wire.TraceTopic)
 	if errors.Is(err, errNoTopic) {
 		return nil
 	}
 	var traces []Event
 	for _, p := range route {
-		records, queryErr := h.query(ctx, p.broker, topics.TraceTopic, h.message.ID, false)
+		records, queryErr := h.query(ctx, p.broker, wire.TraceTopic, h.message.ID, false)
 		err = cmp.Or(err, queryErr)
 		for _, r := range records {
 			body, _ := r.body(traceBytesMax)

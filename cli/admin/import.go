@@ -15,7 +15,7 @@ import (
 
 	"peregrine/cli/output"
 	"peregrine/internal/message"
-	"peregrine/store/compaction"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -89,7 +89,7 @@ func (im *importer) run(ctx context.Context, path string) error {
 		}
 	}
 	im.out.Object(map[string]any{"action": action, "topic": im.topic, "messages": im.messages})
-	im.out.Line("%s %s into topic %s", action, output.Count(im.messages, "message"), im.topic)
+	im.out.Line("%s %s into topic %s", action, plural.Count(im.messages, "message"), im.topic)
 	return nil
 }
 
@@ -150,7 +150,7 @@ func (im *importer) check(input io.Reader) error {
 		}
 	}
 	if im.fromLine > r.line {
-		return fmt.Errorf("it has only %s, fewer than --from-line", output.Count(r.line, "line"))
+		return fmt.Errorf("it has only %s, fewer than --from-line", plural.Count(r.line, "line"))
 	}
 	if r.header != nil && len(r.header.Type) < 32 && legalName(r.header.Type) { // a hint repeats it in a command
 		im.exported = *r.header
@@ -180,7 +180,7 @@ func (im *importer) survey(m *importedMessage) error {
 	if len(m.body) == 0 {
 		source.emptyLine = cmp.Or(source.emptyLine, m.line)
 	}
-	if compaction.Key(m.header.Properties) == nil {
+	if message.CompactionKey(m.header.Properties) == nil {
 		source.keylessLine = cmp.Or(source.keylessLine, m.line)
 	}
 	if name, _ := message.GetProperty(m.header.Properties, message.PropertyLiteTopic); name != nil && !message.IsLiteTopic(name) {
@@ -292,7 +292,7 @@ func (im *importer) sendAll(ctx context.Context, input *importInput) error {
 	for sent := int64(0); sent < im.messages; {
 		m, err := r.next()
 		if m == nil || im.sources[m.broker] == nil {
-			return fmt.Errorf("%s has changed or become unreadable after %s: %w", input.name, output.Count(sent, "message"),
+			return fmt.Errorf("%s has changed or become unreadable after %s: %w", input.name, plural.Count(sent, "message"),
 				cmp.Or(err, fmt.Errorf("line %d differs", r.line)))
 		}
 		if running.Err() != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/cli/output"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -47,7 +48,7 @@ func (a *app) liteParent(ctx context.Context, args []string) error {
 	for i, info := range infos {
 		expiration := "never"
 		if info.TTL > 0 {
-			expiration = output.Count(info.TTL, "minute")
+			expiration = plural.Count(info.TTL, "minute")
 		}
 		a.out.Row(row{brokers[i].name, info}, brokers[i].name, info.LiteTopicCount, expiration, strings.Join(info.Groups, ","))
 	}

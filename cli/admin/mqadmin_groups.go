@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/topics"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -91,7 +90,7 @@ func (m *mqadmin) deleteSubGroup() *cobra.Command {
 		if err := m.send(ctx, onlyMasters, r, deleted+" in cluster ["+literal(m.onlyCluster)+"] success."); err != nil {
 			return err
 		}
-		return cmp.Or(m.removeFromCluster(ctx, topics.RetryPrefix+h.GroupName), m.removeFromCluster(ctx, topics.DLQPrefix+h.GroupName))
+		return cmp.Or(m.removeFromCluster(ctx, wire.RetryPrefix+h.GroupName), m.removeFromCluster(ctx, wire.DLQPrefix+h.GroupName))
 	})
 	flags.StringVarP(&h.GroupName, "groupName", "g", "", "the `GROUP`")
 	flags.VarP((*boolWord)(&h.CleanOffset), "removeOffset", "r", "delete its offsets too")
@@ -219,7 +218,7 @@ func (m *mqadmin) printGroups(ctx context.Context) error {
 	}
 	m.out.Line(groupColumns, "#Group", "#Count", "#Version", "#Type", "#Model", "#TPS", "#Diff Total")
 	for _, topic := range list {
-		if strings.HasPrefix(topic, topics.RetryPrefix) {
+		if strings.HasPrefix(topic, wire.RetryPrefix) {
 			err = cmp.Or(err, m.printGroup(ctx, topic))
 		}
 	}
@@ -227,7 +226,7 @@ func (m *mqadmin) printGroups(ctx context.Context) error {
 }
 
 func (m *mqadmin) printGroup(ctx context.Context, retryTopic string) error {
-	group, _, _ := strings.Cut(strings.TrimPrefix(retryTopic, topics.RetryPrefix), "+")
+	group, _, _ := strings.Cut(strings.TrimPrefix(retryTopic, wire.RetryPrefix), "+")
 	brokers, err := m.brokersOfTopic(ctx, retryTopic)
 	if err != nil {
 		return err

@@ -15,13 +15,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
 	"peregrine/wire"
 )
 
 func (m *mqadmin) updateTopic() *cobra.Command {
-	h := wire.CreateTopicRequestHeader{DefaultTopic: topics.AutoCreateTopic, TopicFilterType: wire.TopicFilterSingleTag,
+	h := wire.CreateTopicRequestHeader{DefaultTopic: wire.AutoCreateTopic, TopicFilterType: wire.TopicFilterSingleTag,
 		TopicSysFlag: new(int32), Attributes: new(string)}
 	var unit, unitSub boolWord
 	cmd, flags := m.onBrokers("updateTopic", "Create a topic, or replace its settings", func(ctx context.Context) error {
@@ -166,7 +165,7 @@ func (m *mqadmin) topicList() *cobra.Command {
 		for _, topic := range list {
 			if !withGroups {
 				m.out.Line("%s", topic)
-			} else if !strings.HasPrefix(topic, topics.RetryPrefix) && !strings.HasPrefix(topic, topics.DLQPrefix) {
+			} else if !strings.HasPrefix(topic, wire.RetryPrefix) && !strings.HasPrefix(topic, wire.DLQPrefix) {
 				err = cmp.Or(err, m.printTopicGroups(ctx, topic))
 			}
 		}

@@ -20,10 +20,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/broker/topics"
-	"peregrine/cli/output"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -168,7 +167,7 @@ func (a *app) produce(ctx context.Context, topic string, bodies []string, o *pro
 	a.out.Table("BROKER", "QUEUE", "OFFSET", "ID")
 	err = a.eachBody(bodies, func(body []byte) error { return p.sendCopies(ctx, body) })
 	if err != nil && p.sent > 0 {
-		return fmt.Errorf("after %s: %w", output.Count(p.sent, "message"), err)
+		return fmt.Errorf("after %s: %w", plural.Count(p.sent, "message"), err)
 	}
 	return err
 }
@@ -193,7 +192,7 @@ func (p *producer) open(ctx context.Context) error {
 	queues, err := p.writeQueues(ctx, p.topic)
 	p.missing = errors.Is(err, errNoTopic)
 	if p.missing {
-		queues, err = p.writeQueues(ctx, topics.AutoCreateTopic)
+		queues, err = p.writeQueues(ctx, wire.AutoCreateTopic)
 		if errors.Is(err, errNoTopic) {
 			return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s"`, p.topic)
 		}
@@ -391,7 +390,7 @@ func (c *cluster) send(ctx context.Context, q queue, h wire.SendMessageHeader, b
 	h.Topic = []byte(q.topic)
 	h.QueueID = q.id
 	h.BrokerName = []byte(q.broker.name)
-	h.DefaultTopic = []byte(topics.AutoCreateTopic)
+	h.DefaultTopic = []byte(wire.AutoCreateTopic)
 	h.DefaultTopicQueueNums = autoCreatedQueues
 	response, err := c.call(ctx, q.broker, wire.RequestSendMessageV2, &h, body)
 	switch {

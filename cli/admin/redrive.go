@@ -11,9 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/topics"
-	"peregrine/cli/output"
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -93,7 +92,7 @@ func (r *redrive) run(ctx context.Context) error {
 			receivers = "all groups of the source topics"
 		}
 		n = min(n, cmp.Or(r.count, int64(len(r.ids)), n))
-		if err := r.confirm("deliver %s of group %s to %s", output.Count(n, "dead letter"), r.group, receivers); err != nil {
+		if err := r.confirm("deliver %s of group %s to %s", plural.Count(n, "dead letter"), r.group, receivers); err != nil {
 			return err
 		}
 		r.lock, err = r.lockLetters(ctx, cursors)
@@ -118,7 +117,7 @@ func (r *redrive) run(ctx context.Context) error {
 		err = errors.New("interrupted; run the command again to continue")
 	}
 	if err != nil {
-		return fmt.Errorf("after %s: %w", output.Count(r.sent, "dead letter"), err)
+		return fmt.Errorf("after %s: %w", plural.Count(r.sent, "dead letter"), err)
 	}
 	return nil
 }
@@ -155,7 +154,7 @@ func (r *redrive) checkRetryTopic(ctx context.Context, c *cursor) error {
 	if r.toTopic || c.next >= c.MaxOffset && !r.again {
 		return nil
 	}
-	retries := queue{broker: c.broker, topic: topics.RetryPrefix + r.group}
+	retries := queue{broker: c.broker, topic: wire.RetryPrefix + r.group}
 	offset, err := r.committed(ctx, r.group, retries)
 	if err != nil || offset != noOffset {
 		return err
@@ -171,7 +170,7 @@ func (r *redrive) checkRetryTopic(ctx context.Context, c *cursor) error {
 // destination returns the queue for the copy of a letter, and all brokers that may have a copy.
 func (r *redrive) destination(ctx context.Context, letter *record) (to queue, brokers []broker, err error) {
 	if !r.toTopic {
-		return queue{broker: letter.broker, topic: topics.RetryPrefix + r.group}, []broker{letter.broker}, nil
+		return queue{broker: letter.broker, topic: wire.RetryPrefix + r.group}, []broker{letter.broker}, nil
 	}
 	topic := originOf(letter)
 	if topic == "" {
@@ -266,7 +265,7 @@ func (r *redrive) deliver(ctx context.Context, letter *record) (outcome, topic s
 		// and reports success (SendMessageProcessor.handleRetryAndDLQ).
 		// peregrine shows a record only under its own topic, so this finds just a diverted one.
 		// Apache RocketMQ shows either.
-		stored, err := r.view(ctx, to.broker, topics.DLQPrefix+r.group, response.MsgID)
+		stored, err := r.view(ctx, to.broker, wire.DLQPrefix+r.group, response.MsgID)
 		if err != nil {
 			return "", "", err
 		}

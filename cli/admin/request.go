@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -117,7 +116,7 @@ func (r *requester) replyBrokers(ctx context.Context) []broker {
 	first := r.targets[0].broker
 	brokers := []broker{first}
 	var route wire.TopicRouteData
-	h := wire.GetRouteInfoRequestHeader{Topic: first.cluster + topics.ReplySuffix, NoCreate: true}
+	h := wire.GetRouteInfoRequestHeader{Topic: first.cluster + wire.ReplySuffix, NoCreate: true}
 	_ = r.lookup(ctx, wire.RequestGetRouteInfoByTopic, h, &route) // a responder would then find no others either
 	for _, d := range route.BrokerDatas {
 		if addr := d.BrokerAddrs[0]; addr != "" && d.BrokerName != first.name {
@@ -283,8 +282,8 @@ func (r *responder) answer(ctx context.Context, request *record) (answered bool,
 	}
 	properties = message.AppendProperty(properties, message.PropertyUniqKey, r.nextID())
 	// The request's broker is the only one that the requester is certain to be connected to.
-	h := replyHeader{ProducerGroup: producerGroup, Topic: request.broker.cluster + topics.ReplySuffix, BrokerName: request.broker.name,
-		DefaultTopic: topics.AutoCreateTopic, DefaultQueues: autoCreatedQueues, BornTimestamp: time.Now().UnixMilli(),
+	h := replyHeader{ProducerGroup: producerGroup, Topic: request.broker.cluster + wire.ReplySuffix, BrokerName: request.broker.name,
+		DefaultTopic: wire.AutoCreateTopic, DefaultQueues: autoCreatedQueues, BornTimestamp: time.Now().UnixMilli(),
 		Properties: string(properties)}
 	body := r.body
 	if body == nil {

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/cli/output"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 )
 
 // Limits of one search. Each queue gets an equal share of the pulls, but at least queuePullsMin.
@@ -254,7 +254,7 @@ func (r *searcher) summarize(scans []*scan) {
 		addToBound(newer, name, offset)
 	}
 	if len(r.absent) > 0 {
-		r.reader.note("messages may be missing: the topic's route now lacks %s", output.Count(len(r.absent), "queue"))
+		r.reader.note("messages may be missing: the topic's route now lacks %s", plural.Count(len(r.absent), "queue"))
 	}
 	r.result.Older = older.Encode()
 	r.result.Newer = newer.Encode()

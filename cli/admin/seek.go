@@ -7,8 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/groups"
-	"peregrine/cli/output"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -88,7 +87,7 @@ func (a *app) seek(ctx context.Context, group string, list []string, o *seekOpti
 	if err != nil {
 		return err
 	}
-	if bound := groups.LiteParentOf(new(table[group][brokers[0]])); bound != "" && (len(list) == 0 || slices.Equal(list, []string{bound})) {
+	if bound := wire.LiteParentOf(new(table[group][brokers[0]])); bound != "" && (len(list) == 0 || slices.Equal(list, []string{bound})) {
 		return a.seekLite(ctx, brokers, group, bound, o)
 	}
 	return a.seekQueues(ctx, brokers, group, list, o)
@@ -121,7 +120,7 @@ func (a *app) seekQueues(ctx context.Context, brokers []broker, group string, li
 		}
 		skipped, repeated = skipped+max(m.To-from, 0), repeated+max(from-m.To, 0)
 	}
-	effect := fmt.Sprintf("skip %s and repeat %d", output.Count(skipped, "message"), repeated)
+	effect := fmt.Sprintf("skip %s and repeat %d", plural.Count(skipped, "message"), repeated)
 	if !o.dryRun {
 		if err := a.confirm("make group %s %s", group, effect); err != nil {
 			return err
@@ -139,7 +138,7 @@ func (a *app) seekQueues(ctx context.Context, brokers []broker, group string, li
 			err = a.commit(ctx, group, m.queue, m.To)
 		}
 		if err != nil {
-			return fmt.Errorf("after %d of %s: %w", i, output.Count(len(moves), "queue"), err)
+			return fmt.Errorf("after %d of %s: %w", i, plural.Count(len(moves), "queue"), err)
 		}
 		from := ""
 		if m.From != nil {

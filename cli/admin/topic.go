@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/broker/topics"
 	"peregrine/cli/output"
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -56,7 +56,7 @@ func (c *cluster) topicsOn(ctx context.Context, b broker, all bool) (map[string]
 	err := c.get(ctx, b, wire.RequestGetSystemTopicListFromBroker, nil, &system)
 	maps.DeleteFunc(table.TopicConfigTable, func(name string, _ wire.TopicConfig) bool {
 		return slices.Contains(system.TopicList, name) || strings.HasPrefix(name, "rmq_sys_") ||
-			strings.HasPrefix(name, topics.RetryPrefix) || strings.HasPrefix(name, topics.DLQPrefix)
+			strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
 	})
 	return table.TopicConfigTable, err
 }
@@ -228,7 +228,7 @@ func (o *topicOptions) addFlags(flags *pflag.FlagSet, queues int32, perm string)
 
 // request returns the request that applies the options to a topic.
 func (o *topicOptions) request(c wire.TopicConfig) (*wire.CreateTopicRequestHeader, error) {
-	h := &wire.CreateTopicRequestHeader{Topic: c.TopicName, DefaultTopic: topics.AutoCreateTopic,
+	h := &wire.CreateTopicRequestHeader{Topic: c.TopicName, DefaultTopic: wire.AutoCreateTopic,
 		ReadQueueNums: cmp.Or(o.queues, c.ReadQueueNums), WriteQueueNums: cmp.Or(o.writeQueues, o.queues, c.WriteQueueNums), Perm: c.Perm,
 		TopicFilterType: cmp.Or(c.TopicFilterType, wire.TopicFilterSingleTag), TopicSysFlag: &c.TopicSysFlag, Order: c.Order}
 	switch perm := slices.Index(permNames, o.perm); {
@@ -343,7 +343,7 @@ func (a *app) deleteTopic(ctx context.Context, args []string) error {
 		err = a.connectAll(a.nameServers)
 	}
 	if err == nil {
-		err = a.confirm("delete topic %s with %s from %s", topic, output.Count(messagesIn(queues), "message"),
+		err = a.confirm("delete topic %s with %s from %s", topic, plural.Count(messagesIn(queues), "message"),
 			strings.Join(brokerNamesOf(brokers), ", "))
 	}
 	if err == nil {

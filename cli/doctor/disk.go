@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/cli/output"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -80,7 +80,7 @@ func (d *doctor) checkStore() (fileBytes int64) {
 		d.add("takeover", warn, "the next start takes over "+survey.Takeover,
 			"read docs/migration.md first: Apache RocketMQ cannot simply open the directory afterwards")
 	}
-	contents := fmt.Sprintf("%s has %s of log files and %s", root, bytesText(survey.LogBytes), output.Count(survey.Queues, "queue"))
+	contents := fmt.Sprintf("%s has %s of log files and %s", root, bytesText(survey.LogBytes), plural.Count(survey.Queues, "queue"))
 	switch {
 	case survey.LogBytes == 0 && d.report.File != "":
 		d.add(check, warn, root+" has no log; the broker would start empty",
@@ -179,7 +179,7 @@ func (d *doctor) judgeSync(times []time.Duration) {
 	slices.Sort(times)
 	median, longest := times[len(times)/2], times[len(times)-1]
 	detail := fmt.Sprintf("median %v, maximum %v in %s", median.Round(time.Microsecond), longest.Round(time.Microsecond),
-		output.Count(len(times), "sync"))
+		plural.Count(len(times), "sync"))
 	switch {
 	case longest > stalledSync:
 		d.add(check, warn, detail+"; the device stalls", "give the log a device that nothing else writes to")

@@ -15,6 +15,7 @@ import (
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/wire/client"
 )
@@ -115,7 +116,7 @@ func (d *doctor) print(out *output.Printer) error {
 		}
 	}
 	out.Line("")
-	out.Line("%s, %s", output.Count(counts[fail], "failure"), output.Count(counts[warn], "warning"))
+	out.Line("%s, %s", plural.Count(counts[fail], "failure"), plural.Count(counts[warn], "warning"))
 	if err := out.Flush(); err != nil || counts[fail] > 0 {
 		return exit.With(exit.Failed, err)
 	}
@@ -158,7 +159,7 @@ func (d *doctor) checkConfig(args []string) {
 		d.add(check, ok, r.Setting.String()+": no effect: "+r.Text, "")
 	}
 	if err == nil {
-		d.add(check, ok, "the broker accepts it ("+output.Count(len(d.report.Origins), "setting")+" in effect)", "")
+		d.add(check, ok, "the broker accepts it ("+plural.Count(len(d.report.Origins), "setting")+" in effect)", "")
 		return
 	}
 	// One run should show all obstacles, so go on with defaults for the rejected settings.

@@ -10,6 +10,7 @@ import (
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/plural"
 	"peregrine/store/tiered"
 )
 
@@ -51,7 +52,7 @@ func (o *options) runTier(stdout, stderr io.Writer) error {
 	}
 	out.Line("tier: %d rounds, %d blocks, %d bytes, %d state files, %d gaps; a restore has the log from %d to %d",
 		v.Rounds, v.Blocks, v.Bytes, v.Files, v.Gaps, v.Begin, v.End)
-	if out.Line("%s", output.Count(len(v.Findings), "finding")); o.json {
+	if out.Line("%s", plural.Count(len(v.Findings), "finding")); o.json {
 		out.Object(v)
 	}
 	return exit.With(code, out.Flush())

@@ -182,11 +182,3 @@ func Time(ms int64) string {
 	}
 	return time.UnixMilli(ms).Format(TimeLayout)
 }
-
-// Count returns n and the noun, which gets an s unless n is 1.
-func Count[N int | int32 | int64](n N, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
-}

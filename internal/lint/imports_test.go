@@ -35,6 +35,7 @@ var trees = map[string]tree{
 	"internal/linked":     {},
 	"internal/loop":       {},
 	"internal/message":    {},
+	"internal/plural":     {},
 	"internal/shrink":     {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
@@ -96,7 +97,7 @@ var trees = map[string]tree{
 	"cli": {
 		imports: foundation +
 			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
-			"internal/exit store store/compaction store/inspect store/repair store/tiered wire wire/client " +
+			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"output", "admin doctor dump security", "."},
 	},

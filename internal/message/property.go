@@ -118,3 +118,15 @@ next:
 	}
 	return dst
 }
+
+// CompactionKey returns the key by which a compaction topic keeps a message with these properties,
+// or nil if it has none. It aliases them.
+//
+// hot: 0 allocs.
+func CompactionKey(properties []byte) []byte {
+	key, _ := GetProperty(properties, PropertyKeys)
+	if len(bytes.TrimSpace(key)) == 0 {
+		return nil
+	}
+	return key
+}

@@ -1,7 +1,6 @@
 package compaction
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"errors"
@@ -30,17 +29,6 @@ type progress struct {
 
 // keyHash identifies the whole text of KEYS. Producers must not be able to make two collide.
 type keyHash [16]byte
-
-// Key returns the key of a message with these properties, or nil if it has none.
-//
-// hot: 0 allocs.
-func Key(properties []byte) []byte {
-	key, _ := message.GetProperty(properties, message.PropertyKeys)
-	if len(bytes.TrimSpace(key)) == 0 {
-		return nil
-	}
-	return key
-}
 
 // compactIfDue runs a pass once per interval, if that removes a deletion or is likely to be worth
 // rewriting the copy: it is small, or at least half of it is new.
@@ -117,7 +105,7 @@ func (l *queueLog) scan(from message.QueueOffset, visit func(*entry) bool) error
 			e.BatchUnit = u
 			e.keyed = false
 			if format.ParseCopy(e.record, u, &v) == nil {
-				key := Key(v.Properties)
+				key := message.CompactionKey(v.Properties)
 
 				// With a weaker hash, a producer could remove another key's message by a collision.
 				sum := sha256.Sum256(key)

@@ -168,7 +168,7 @@ func (s *service) requestMode(group *string, topic string) pop.Mode {
 			return mode
 		}
 	}
-	if strings.HasPrefix(topic, topics.RetryPrefix) {
+	if strings.HasPrefix(topic, wire.RetryPrefix) {
 		return pop.Mode{Mode: "PULL"}
 	}
 	c := s.Config.Get()
@@ -189,7 +189,7 @@ func (s *service) setRequestMode(r *Request) wire.Reply {
 	switch {
 	case mode.Mode != "PULL" && mode.Mode != "POP":
 		return failure(wire.ResponseSystemError, "mode must be PULL or POP, not "+names.Quote(mode.Mode))
-	case strings.HasPrefix(mode.Topic, topics.RetryPrefix):
+	case strings.HasPrefix(mode.Topic, wire.RetryPrefix):
 		return failure(wire.ResponseNoPermission, "retry topic is not allowed to set mode")
 	case s.Topics.Find(mode.Topic) == nil:
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(mode.Topic)+"] not exist")

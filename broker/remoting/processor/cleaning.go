@@ -101,8 +101,8 @@ func (s *service) popRetryTopics(topic string) (list []string) {
 	for _, group := range slices.Compact(candidates) {
 		for _, separator := range []string{"_", "+"} { // retry topic names V1 and V2 (KeyBuilder)
 			name := group + separator + topic
-			if s.hasRemains(group, topics.RetryPrefix+name) && !s.usedByOtherGroup(name, group) {
-				list = append(list, topics.RetryPrefix+name)
+			if s.hasRemains(group, wire.RetryPrefix+name) && !s.usedByOtherGroup(name, group) {
+				list = append(list, wire.RetryPrefix+name)
 			}
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"peregrine/broker/monitor"
 	"peregrine/broker/names"
-	"peregrine/broker/pop"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/budget"
@@ -67,7 +66,7 @@ func checkGroupLength(group string) *wire.Error {
 // shownTo returns a topic, or nil if it is unknown or the group is online without subscribing to
 // it.
 func (s *service) shownTo(group, topic string) *topics.Topic {
-	popped, _ := pop.BaseTopic(group, topic)
+	popped, _ := wire.PopBaseTopic(group, topic)
 	if subscribes, online := s.Clients.Subscribes(group, popped); online && !subscribes {
 		return nil
 	}

@@ -183,7 +183,7 @@ func (b *fixture) recordAt(position, topic, uniqKey string) {
 // consumed creates a topic with one message that the group has consumed.
 func (b *fixture) consumed(topic, group string) {
 	b.t.Helper()
-	b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: topics.AutoCreateTopic, QueueNums: 4})
+	b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: wire.AutoCreateTopic, QueueNums: 4})
 	b.deps.Groups.LookupOrCreate(account.None, group)
 	for id := range message.QueueID(4) {
 		b.send(topic, id, "x")
@@ -212,7 +212,7 @@ func prepare(t *testing.T, b *fixture, exchanges []wiretest.Exchange, client str
 		}
 		code := wire.RequestCode(e.Code)
 		if topic := field("topic"); topic != "" && code != wire.RequestUpdateAndCreateTopic {
-			b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: topics.AutoCreateTopic, QueueNums: 4})
+			b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: wire.AutoCreateTopic, QueueNums: 4})
 		}
 		group := field("consumerGroup")
 		if group != "" {

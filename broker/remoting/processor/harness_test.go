@@ -119,7 +119,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Log: state, Queues: st, Logger: quiet,
 		Now: b.now, Settings: topics.Settings{
 			Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
-			TraceTopic: topics.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
+			TraceTopic: wire.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
 	must(t, err)
 	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Log: state, Logger: quiet,
 		Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})

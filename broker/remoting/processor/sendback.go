@@ -54,7 +54,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	if config.RetryQueueNums <= 0 {
 		return success(nil, nil)
 	}
-	if topic := s.Topics.Find(topics.RetryPrefix + h.Group); topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
+	if topic := s.Topics.Find(wire.RetryPrefix + h.Group); topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
 		return forNow(r, failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden"))
 	}
 
@@ -88,7 +88,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	} else if err != nil {
 		return forNow(r, wire.ReplyOf(sendBackFailed(err)))
 	}
-	s.countSentBack(&v, h.Group, bytes.HasPrefix(m.Topic, []byte(topics.DLQPrefix)))
+	s.countSentBack(&v, h.Group, bytes.HasPrefix(m.Topic, []byte(wire.DLQPrefix)))
 	return success(nil, nil)
 }
 
@@ -106,10 +106,10 @@ func (s *service) copyOfSentBack(
 	r *Request, h *wire.ConsumerSendMsgBackRequestHeader, config *wire.SubscriptionGroupConfig, v *message.View,
 ) (m store.Message, _ *wire.Error) {
 	by := r.Access.Account()
-	ordered := s.Topics.IsOrder(topics.RetryPrefix + h.Group)
+	ordered := s.Topics.IsOrder(wire.RetryPrefix + h.Group)
 	topic, rejection := s.Topics.CreateRetryTopic(by, h.Group, config.RetryQueueNums, ordered, h.UnitMode)
 	if rejection != nil {
-		return m, notCreated(topics.RetryPrefix+names.Quote(h.Group), rejection)
+		return m, notCreated(wire.RetryPrefix+names.Quote(h.Group), rejection)
 	}
 	s.Groups.LookupOrCreate(by, h.Group)
 
@@ -129,7 +129,7 @@ func (s *service) copyOfSentBack(
 	}
 
 	if topic, rejection = s.Topics.CreateDeadLetterTopic(by, h.Group); rejection != nil {
-		return m, notCreated(topics.DLQPrefix+names.Quote(h.Group), rejection)
+		return m, notCreated(wire.DLQPrefix+names.Quote(h.Group), rejection)
 	}
 	m = s.retryOf(v, topic, 0, 0)
 	if len(m.Properties) > message.PropertiesBytesMax {

@@ -1,0 +1,70 @@
+package wire
+
+import (
+	"slices"
+	"strings"
+)
+
+// Names that clients, tools and brokers must agree on (TopicValidator and MixAll).
+const (
+	AutoCreateTopic = "TBW102" // the template for auto-created topics
+	TraceTopic      = "RMQ_SYS_TRACE_TOPIC"
+	RetryPrefix     = "%RETRY%"      // before the name of a group
+	DLQPrefix       = "%DLQ%"        // likewise
+	ReplySuffix     = "_REPLY_TOPIC" // after the name of a cluster
+)
+
+// IsLegalName reports whether s contains only the characters [%|a-zA-Z0-9_-] (TopicValidator). The
+// caller must reject the empty name.
+func IsLegalName(s string) bool {
+	for i := range len(s) {
+		switch c := s[i]; {
+		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '%', c == '|', c == '_', c == '-':
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+// PopRetryTopic returns the name of a POP retry topic in version 1 or 2 (KeyBuilder). For a retry
+// of 0 it returns the topic itself.
+func PopRetryTopic(group, topic string, retry uint8) string {
+	switch retry {
+	case 0:
+		return topic
+	case 1:
+		return RetryPrefix + group + "_" + topic
+	}
+	return RetryPrefix + group + "+" + topic
+}
+
+// PopBaseTopic is the inverse of PopRetryTopic. retry is 0 unless name is such a topic of the
+// group.
+func PopBaseTopic(group, name string) (topic string, retry uint8) {
+	// The group's name may contain the separator itself, so the name cannot be split without it.
+	if rest, ok := strings.CutPrefix(name, RetryPrefix); ok {
+		if rest, ok = strings.CutPrefix(rest, group); ok && len(rest) > 1 {
+			if i := strings.IndexByte("_+", rest[0]); i >= 0 {
+				return rest[1:], uint8(i + 1)
+			}
+		}
+	}
+	return name, 0
+}
+
+// PredefinedGroups exist on every broker (MixAll, SubscriptionGroupManager.init, 5.5.0).
+func PredefinedGroups() []string {
+	return []string{"TOOLS_CONSUMER", "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL",
+		"CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER", "CID_RMQ_SYS_TRANS"}
+}
+
+// IsPredefinedGroup reports whether a group exists on every broker.
+func IsPredefinedGroup(name string) bool { return slices.Contains(PredefinedGroups(), name) }
+
+// LiteParentOf returns the topic whose lite topics a group consumes, or "" for any other group.
+//
+// hot: 0 allocs.
+func LiteParentOf(config *SubscriptionGroupConfig) string {
+	return config.Attributes["lite.bind.topic"]
+}
