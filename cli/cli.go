@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/bench"
-	"peregrine/cli/admin"
+	"peregrine/cli/commands"
 	"peregrine/cli/doctor"
 	"peregrine/cli/dump"
 	"peregrine/cli/security"
@@ -39,10 +39,10 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), doctor.Command(),
 		security.Command(), restoreCommand(), controllerCommand(version), proxyCommand(version), versionCommand(version))
-	clients := admin.Commands()
+	clients := commands.Commands()
 	root.AddCommand(clients...)
 	addCompletion(root, stdout)
-	if args = admin.CommandFirst(args, clients); impliesServe(args) {
+	if args = commands.CommandFirst(args, clients); impliesServe(args) {
 		args = append([]string{"serve"}, args...)
 	}
 	return exit.Run(root, args, stdout, stderr)

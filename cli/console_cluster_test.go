@@ -16,7 +16,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/cli/admin"
+	"peregrine/admin"
+	"peregrine/cli/commands"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
@@ -50,7 +51,7 @@ func (s *testServer) change(action, body string, status int, want string, header
 func (s *testServer) command(line string) (string, error) {
 	var out strings.Builder
 	root := &cobra.Command{}
-	root.AddCommand(admin.Commands()...)
+	root.AddCommand(commands.Commands()...)
 	root.SetOut(&out)
 	root.SetErr(&out)
 	root.SetArgs(append(strings.Fields(line), "-n", s.nameServer))

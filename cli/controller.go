@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/broker/acl"
-	"peregrine/cli/admin"
+	"peregrine/cli/commands"
 	"peregrine/controller"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
@@ -112,7 +112,7 @@ func controllerCommand(version string) *cobra.Command {
 		Long: "Run only a controller, which elects the masters of peregrine and Apache RocketMQ brokers.\n\n" +
 			"The keys are those of Apache's controller. The state is kept in controllerStorePath, by default\n~/DledgerController.",
 	}
-	cmd.AddCommand(admin.ControllerCommands()...)
+	cmd.AddCommand(commands.ControllerCommands()...)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	flags.SetNormalizeFunc(config.Flags().GetNormalizeFunc())

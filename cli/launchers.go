@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/cli/admin"
+	"peregrine/cli/commands"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 )
@@ -44,7 +44,7 @@ func launcher(name, version string) (cmd *cobra.Command) {
 	case "mqshutdown":
 		return shutdownCommand()
 	case "mqadmin":
-		return admin.Mqadmin()
+		return commands.Mqadmin()
 	default:
 		return nil
 	}

@@ -1,15 +1,19 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"mime"
 	"net/http"
+	"strconv"
 	"strings"
+	"time"
 
-	"peregrine/cli/admin"
+	"peregrine/admin"
+	"peregrine/cli/output"
 	"peregrine/perf"
 )
 
@@ -25,58 +29,171 @@ type change struct {
 	ToTopic                                         bool
 }
 
-// command is a command line. No text of a user can become a flag of it.
-type command struct {
-	words, operands []string
-	// question is what to confirm, unless the command asks itself.
-	question string
+// actions is read-only. An action checks its fields, calls confirm, and prints what it has done.
+var actions = map[string]func(*changeRun, context.Context) error{
+	"send":         (*changeRun).send,
+	"create-topic": (*changeRun).createTopic,
+	"seek":         (*changeRun).seek,
+	"redrive":      (*changeRun).redrive,
 }
 
-func (c *command) flag(name string, values ...string) {
-	for _, value := range values {
-		if value != "" {
-			c.words = append(c.words, "--"+name+"="+value)
-		}
-	}
+// changeRun is one request for a change.
+type changeRun struct {
+	change
+	session  *admin.Session
+	out      *output.Printer
+	subjects []string // the names of the group and the topic, for the audit log
 }
 
-func (ch *change) command(action string) (c command, _ error) {
-	switch action {
-	case "send":
-		if ch.Body == "" {
-			return c, invalid("the body must not be empty")
-		}
-		c = command{[]string{"produce", "--file=-"}, []string{ch.Topic},
-			fmt.Sprintf("send a message of %d bytes to topic %s", len(ch.Body), ch.Topic)}
-		c.flag("tag", ch.Tag)
-		c.flag("key", strings.Fields(ch.Keys)...)
-		c.flag("property", strings.Split(ch.Properties, "\n")...)
-		c.flag("delay", ch.Delay)
-		c.flag("sharding-key", ch.ShardingKey)
-	case "create-topic":
-		c = command{[]string{"topic", "create"}, []string{ch.Topic}, "create topic " + ch.Topic + " on each broker that lacks it"}
-		c.flag("queues", ch.Queues)
-		c.flag("type", ch.Type)
-	case "seek":
-		c = command{words: []string{"group", "seek"}, operands: []string{ch.Group}}
-		if ch.Topic != "" {
-			c.operands = append(c.operands, ch.Topic)
-		}
-		c.flag("to", ch.To)
-	case "redrive":
-		c = command{words: []string{"dlq", "redrive"}, operands: []string{ch.Group}}
-		c.flag("to-topic", fmt.Sprint(ch.ToTopic))
-		c.flag("id", ch.ID)
-		if ch.ID == "" {
-			c.flag("count", fmt.Sprint(redrivenMax))
-		}
-	default:
-		return c, notFound("there is no action %.40q", action)
+// question is the error of an action that has changed nothing, because it needs a confirmation. It
+// describes the change in the imperative.
+type question string
+
+func (q question) Error() string { return "this would " + string(q) }
+
+func (r *changeRun) confirm(action string) error {
+	if r.Confirmed {
+		return nil
 	}
-	if c.question == "" && ch.Confirmed {
-		c.flag("yes", "true")
+	return question(action)
+}
+
+// addSubject checks the name of a topic or a group that the action changes.
+func (r *changeRun) addSubject(kind, name string) error {
+	r.subjects = append(r.subjects, name)
+	return admin.CheckName(kind, name)
+}
+
+func (r *changeRun) send(ctx context.Context) error {
+	if err := r.addSubject("topic", r.Topic); err != nil {
+		return err
 	}
-	return c, nil
+	if r.Body == "" {
+		return invalid("the body must not be empty")
+	}
+	delay, err := time.ParseDuration(cmp.Or(r.Delay, "0"))
+	if err != nil {
+		return invalid("invalid delay %.40q: expected a duration such as 90s", r.Delay)
+	}
+	properties := strings.FieldsFunc(r.Properties, func(c rune) bool { return c == '\n' })
+	producer, err := r.session.NewProducer(r.Topic, admin.ProduceOptions{Tag: r.Tag, Keys: strings.Fields(r.Keys),
+		Properties: properties, Delay: delay, ShardingKey: r.ShardingKey, Queue: admin.AllQueues})
+	if err != nil {
+		return err
+	}
+	if err := r.confirm(fmt.Sprintf("send a message of %d bytes to topic %s", len(r.Body), r.Topic)); err != nil {
+		return err
+	}
+
+	if err := producer.Connect(ctx); err != nil {
+		return err
+	}
+	sent, err := producer.Send(ctx, []byte(r.Body))
+	if err != nil {
+		return err
+	}
+	if sent.CreatedTopic {
+		r.session.AddNote("created topic " + r.Topic)
+	}
+	r.out.Table("BROKER", "QUEUE", "OFFSET", "ID")
+	r.out.Row(nil, sent.Broker, sent.Queue, output.Optional(sent.Offset, "delayed"), sent.ID)
+	return nil
+}
+
+func (r *changeRun) createTopic(ctx context.Context) error {
+	if err := r.addSubject("topic", r.Topic); err != nil {
+		return err
+	}
+	o := admin.TopicOptions{Kind: r.Type}
+	if r.Queues != "" {
+		queues, err := strconv.ParseInt(r.Queues, 10, 32)
+		if err != nil || queues < 1 {
+			return admin.ErrQueueCount
+		}
+		o.Queues = int32(queues)
+	}
+	if err := r.confirm("create topic " + r.Topic + " on each broker that lacks it"); err != nil {
+		return err
+	}
+
+	brokers, err := r.session.CreateTopic(ctx, r.Topic, o)
+	if err != nil {
+		return err
+	}
+	r.out.Line("created topic %s on %s", r.Topic, strings.Join(admin.BrokerNamesOf(brokers), ", "))
+	return nil
+}
+
+func (r *changeRun) seek(ctx context.Context) error {
+	if err := r.addSubject("group", r.Group); err != nil {
+		return err
+	}
+	var topics []string
+	if r.Topic != "" {
+		topics = []string{r.Topic}
+		if err := r.addSubject("topic", r.Topic); err != nil {
+			return err
+		}
+	}
+	o := admin.SeekOptions{Queue: admin.AllQueues}
+	if err := o.To.Set(r.To); err != nil {
+		return invalid("invalid position %.40q: %v", r.To, err)
+	}
+	plan, err := r.session.PlanSeek(ctx, r.Group, topics, &o)
+	if err != nil {
+		return err
+	}
+	if err := r.confirm(plan.Action); err != nil {
+		return err
+	}
+
+	if err := plan.Apply(ctx); err != nil {
+		return err
+	}
+	if plan.IsLite() {
+		r.out.Line("moved group %s on %s", r.Group, strings.Join(admin.BrokerNamesOf(plan.Brokers), ", "))
+		return nil
+	}
+	r.out.Table("TOPIC", "BROKER", "QUEUE", "FROM", "TO", "LAG")
+	for _, m := range plan.Moves {
+		r.out.Row(nil, m.Topic, m.Broker, m.Queue, output.Optional(m.From, ""), m.To, m.Lag)
+	}
+	r.out.Line("group %s will %s", r.Group, plan.Effect)
+	return nil
+}
+
+func (r *changeRun) redrive(ctx context.Context) error {
+	if err := r.addSubject("group", r.Group); err != nil {
+		return err
+	}
+	o := admin.RedriveOptions{ToTopic: r.ToTopic}
+	if r.ID == "" {
+		o.Count = redrivenMax
+	} else {
+		o.IDs = []string{r.ID}
+	}
+	plan, err := r.session.PlanRedrive(ctx, r.Group, o)
+	if err != nil {
+		return err
+	}
+	if plan == nil {
+		r.session.AddNote("group " + r.Group + " has no pending dead letters")
+		return nil
+	}
+	if err := r.confirm(plan.Action); err != nil {
+		return err
+	}
+
+	// A deadline would be reported as a server that does not respond.
+	reading, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	timer := time.AfterFunc(redriveTimeMax, interrupt)
+	defer timer.Stop()
+	r.out.Table("BROKER", "OFFSET", "ID", "OUTCOME", "TO")
+	return plan.Apply(ctx, reading, func(o admin.LetterOutcome) error {
+		r.out.Row(nil, o.Broker, o.Offset, o.ID, o.Outcome, o.To)
+		return nil
+	})
 }
 
 // outcome is the response to a change.
@@ -86,7 +203,7 @@ type outcome struct {
 	Notes    []string `json:"notes,omitempty"`
 }
 
-// Change runs the command that the path value "action" names. Unless the request is confirmed, it
+// Change runs the action that the path value "action" names. Unless the request is confirmed, it
 // only returns the question to ask.
 func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 	ch, err := readChange(w, r) // first, so that a slow sender holds no turn
@@ -95,24 +212,26 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c.serve(w, r, c.changing, func(r *request) (any, error) {
-		cmd, err := ch.command(r.PathValue("action"))
-		if err != nil {
-			return nil, err
-		}
-		if cmd.question != "" && !ch.Confirmed {
-			return outcome{Question: cmd.question}, nil
+		action := actions[r.PathValue("action")]
+		if action == nil {
+			return nil, notFound("there is no action %.40q", r.PathValue("action"))
 		}
 		// Closing the page must not leave a group moved in only some of its queues.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), requestTimeMax)
 		defer cancel()
-		output, err := r.session.Run(ctx, ch.Body, append(append(cmd.words, "--"), cmd.operands...)...)
-		if question, asks := errors.AsType[admin.Question](err); asks {
-			return outcome{Question: string(question)}, nil
+		r.session.LiftResponseLimit()
+
+		var text strings.Builder
+		run := &changeRun{change: ch, session: r.session, out: output.New(&text, false)}
+		err := action(run, ctx)
+		if q, asks := errors.AsType[question](err); asks {
+			return outcome{Question: string(q)}, nil
 		}
 		if ch.Confirmed {
-			c.audit(r, cmd, err)
+			c.audit(r, run.subjects, err)
 		}
-		return outcome{Output: fmt.Sprintf("%.*s", bodyBytesMax, output), Notes: r.session.Notes()}, err
+		err = cmp.Or(err, run.out.Flush())
+		return outcome{Output: fmt.Sprintf("%.*s", bodyBytesMax, text.String()), Notes: r.sessionNotes()}, err
 	})
 }
 
@@ -131,11 +250,11 @@ func readChange(w http.ResponseWriter, r *http.Request) (ch change, _ error) {
 
 // audit adds to the lines of the brokers, which record no sends, and nothing without access
 // control.
-func (c *Console) audit(r *request, cmd command, err error) {
+func (c *Console) audit(r *request, subjects []string, err error) {
 	result := "done"
 	if err != nil {
 		result = fmt.Sprintf("%.400v", err)
 	}
 	c.o.Logger.Info(perf.AuditMessage, "user", r.user, "remote", r.RemoteAddr, "request", "console "+r.PathValue("action"),
-		"what", fmt.Sprintf("%.400s", strings.Join(cmd.operands, " ")), "result", result)
+		"what", fmt.Sprintf("%.400s", strings.Join(subjects, " ")), "result", result)
 }

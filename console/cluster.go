@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"peregrine/admin"
 	"peregrine/broker"
-	"peregrine/cli/admin"
 	"peregrine/wire"
 )
 

@@ -3,7 +3,7 @@
 //
 // It reads its own broker's part of a list directly. For all else it is a Remoting client with the
 // password and the address of its user: for the parts of other nodes, for messages, and for
-// changes, which are the commands of package admin. So the brokers apply their policies, quotas and
+// changes, which go through package admin. So the brokers apply their policies, quotas and
 // audit log as they do for any client.
 //
 // The page in assets/ is plain JavaScript without a build step. It loads nothing from other hosts,
@@ -26,8 +26,8 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/admin"
 	"peregrine/broker"
-	"peregrine/cli/admin"
 	"peregrine/internal/account"
 	"peregrine/internal/uplot"
 	"peregrine/perf"

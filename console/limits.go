@@ -28,7 +28,8 @@ const (
 	inflatedMax  = 8 << 20  // a body that decompresses to more is shown as stored
 
 	changeBytesMax = 256 << 10
-	redrivenMax    = 1000 // dead letters per change
+	redrivenMax    = 1000             // dead letters per change
+	redriveTimeMax = 20 * time.Second // the next change continues
 
 	sampleInterval, samplesMax = 2 * time.Second, 300
 	samplesPerMark             = 5 // see history.recent

@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/admin"
 	"peregrine/broker/monitor"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
-	"peregrine/cli/admin"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"unicode/utf8"
 
-	"peregrine/cli/admin"
+	"peregrine/admin"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -43,7 +43,7 @@ func (c *Console) Messages(w http.ResponseWriter, r *http.Request) {
 	c.serve(w, r, c.searching, func(r *request) (any, error) {
 		found := &messages{Items: []storedMessage{}}
 		err := found.find(r)
-		found.Notes = r.session.Notes()
+		found.Notes = r.sessionNotes()
 		return found, err
 	})
 }
@@ -59,7 +59,7 @@ func (m *messages) find(r *request) (err error) {
 		m.SearchResult, err = r.session.Search(r.Context(), search, m.add)
 		return err
 	}
-	complete, err := r.session.Lookup(r.Context(), get("topic"), get("id"), get("key"), m.add)
+	complete, err := r.session.Find(r.Context(), get("topic"), get("id"), get("key"), m.add)
 	if err == nil && len(m.Items) == 0 && get("topic") == "" {
 		return notFound("no message has this offset id; for an id that a client generated, also give the topic")
 	}
@@ -71,6 +71,9 @@ func (m *messages) find(r *request) (err error) {
 func (c *Console) History(w http.ResponseWriter, r *http.Request) {
 	c.serve(w, r, c.searching, func(r *request) (any, error) {
 		if err := r.require("topic", "storedOn", "queue", "queueOffset", "id"); err != nil {
+			return nil, err
+		}
+		if err := admin.CheckName("topic", r.query.Get("topic")); err != nil {
 			return nil, err
 		}
 		events, err := r.session.History(r.Context(), admin.MessagePlace{Topic: r.query.Get("topic"), Broker: r.query.Get("storedOn"),

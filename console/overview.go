@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"peregrine/admin"
 	"peregrine/broker/ha"
-	"peregrine/cli/admin"
 	"peregrine/internal/message"
 	"peregrine/perf"
 )

@@ -15,9 +15,10 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/admin"
 	"peregrine/broker"
 	"peregrine/broker/monitor"
-	"peregrine/cli/admin"
+	"peregrine/cli/output"
 	"peregrine/wire"
 )
 
@@ -64,6 +65,15 @@ func (r *request) open(b *broker.Broker, timeout time.Duration) {
 // note says what a list lacks.
 func (r *request) note(format string, args ...any) {
 	r.notes = append(r.notes, fmt.Sprintf(format, args...))
+}
+
+// sessionNotes returns the warnings of the session, with control characters escaped.
+func (r *request) sessionNotes() []string {
+	notes := r.session.Notes()
+	for i, note := range notes {
+		notes[i] = output.Printable(note)
+	}
+	return notes
 }
 
 // require fails unless the request has the parameters.
@@ -133,5 +143,5 @@ func pageOf[T any](r *request, all []T, keys map[string]func(T) int64) *page[T] 
 	from := min(int(r.number("offset", 0, math.MaxInt32)), len(all))
 	to := min(from+int(r.number("limit", itemsDefault, itemsMax)), len(all))
 	return &page[T]{Time: time.Now().UnixMilli(), Total: len(all), Offset: from, Items: append([]T{}, all[from:to]...),
-		LeftOut: r.leftOut, Notes: append(r.notes, r.session.Notes()...)}
+		LeftOut: r.leftOut, Notes: append(r.notes, r.sessionNotes()...)}
 }

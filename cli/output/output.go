@@ -182,3 +182,11 @@ func Time(ms int64) string {
 	}
 	return time.UnixMilli(ms).Format(TimeLayout)
 }
+
+// Optional returns the cell for a number that may be absent.
+func Optional(n *int64, absent string) string {
+	if n == nil {
+		return absent
+	}
+	return fmt.Sprint(*n)
+}

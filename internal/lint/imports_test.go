@@ -60,8 +60,12 @@ var trees = map[string]tree{
 		imports: "internal/allowlist internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
 		layers:  []string{". replicas"},
 	},
+	"admin": {
+		imports: "internal/config internal/loop internal/message internal/plural internal/tlsconfig wire wire/client",
+		layers:  []string{". admintest"},
+	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
-	"console": {imports: "broker broker/* cli/admin flush internal/account internal/loop internal/message internal/stagetime " +
+	"console": {imports: "admin broker broker/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
 		"internal/uplot perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
@@ -96,10 +100,10 @@ var trees = map[string]tree{
 	}},
 	"cli": {
 		imports: foundation +
-			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
+			"admin bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
 			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
-		layers: []string{"output", "admin doctor dump security", "."},
+		layers: []string{"output", "commands doctor dump security", "."},
 	},
 	"embedded": {imports: "broker/topics cli wire"},
 	"interop":  {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
@@ -107,7 +111,7 @@ var trees = map[string]tree{
 
 // testOnly packages may be imported by tests and by each other.
 const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
-	"wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/statelog/statelogtest"
+	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/statelog/statelogtest"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{

@@ -1,0 +1,100 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"peregrine/wire"
+)
+
+// RuntimeInfo returns a broker's statistics (AdminBrokerProcessor.prepareRuntimeInfo).
+func (c *Client) RuntimeInfo(ctx context.Context, b Server) (map[string]string, error) {
+	var info wire.KVTable
+	err := c.Get(ctx, b, wire.RequestGetBrokerRuntimeInfo, nil, &info)
+	return info.Table, err
+}
+
+// FirstNumber returns the number that text starts with, or 0.
+func FirstNumber(text string) float64 {
+	first, _, _ := strings.Cut(text, " ")
+	n, err := strconv.ParseFloat(first, 64)
+	if err != nil || math.IsNaN(n) || math.Abs(n) > 1e18 {
+		return 0
+	}
+	return n
+}
+
+// BrokerStatus is the state of a broker. Rates are messages per second.
+type BrokerStatus struct {
+	Cluster     string  `json:"cluster"`
+	Broker      string  `json:"broker"`
+	ID          int64   `json:"id"`
+	Addr        string  `json:"addr"`
+	Version     string  `json:"version"`
+	InRate      float64 `json:"inRate"`
+	OutRate     float64 `json:"outRate"`
+	DiskPercent int     `json:"diskPercent"`
+	BootTime    int64   `json:"bootTime"`
+	Error       string  `json:"error,omitempty"`
+
+	In, Out int64 `json:"-"` // messages since the start
+}
+
+// Status returns the main figures of RuntimeInfo. With an error, it still names the broker.
+func (c *Client) Status(ctx context.Context, b Server) (BrokerStatus, error) {
+	info, err := c.RuntimeInfo(ctx, b)
+	return BrokerStatus{Cluster: b.Cluster, Broker: b.Name, ID: b.ID, Addr: b.Addr,
+		Version: strings.ReplaceAll(strings.TrimPrefix(info["brokerVersionDesc"], "V"), "_", "."),
+		InRate:  FirstNumber(info["putTps"]), OutRate: FirstNumber(info["getTransferredTps"]),
+		DiskPercent: int(math.Round(100 * FirstNumber(info["commitLogDiskRatio"]))), BootTime: int64(FirstNumber(info["bootTimestamp"])),
+		In: int64(FirstNumber(info["msgPutTotalTodayNow"])), Out: int64(FirstNumber(info["msgGetTotalTodayNow"]))}, err
+}
+
+// Settings returns a broker's configuration.
+func (c *Client) Settings(ctx context.Context, b Server) (map[string]string, error) {
+	response, err := c.Call(ctx, b, wire.RequestGetBrokerConfig, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	return ParseSettings(response.Body), nil
+}
+
+// ParseSettings is lenient, because Apache does not escape values (MixAll.properties2String).
+func ParseSettings(body []byte) map[string]string {
+	values := map[string]string{}
+	for line := range strings.Lines(string(body)) {
+		if key, value, ok := strings.Cut(strings.TrimRight(line, "\r\n"), "="); ok {
+			values[key] = strings.ReplaceAll(value, `\\`, `\`)
+		}
+	}
+	return values
+}
+
+// SettingsOf returns the configuration of each broker, and fails if one lacks a key. Apache would
+// accept a change of an unknown key and ignore it.
+func (c *Client) SettingsOf(ctx context.Context, brokers []Server, keys []string) ([]map[string]string, error) {
+	return Each(brokers, func(b Server) (map[string]string, error) {
+		values, err := c.Settings(ctx, b)
+		for _, key := range keys {
+			if _, ok := values[key]; !ok && err == nil {
+				err = fmt.Errorf(`%s has no setting %q; see "peregrine config get"`, b, key)
+			}
+		}
+		return values, err
+	})
+}
+
+// SettingNames returns the sorted keys of the first broker.
+func (c *Client) SettingNames(ctx context.Context) ([]string, error) {
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	values, err := c.Settings(ctx, brokers[0])
+	return slices.Sorted(maps.Keys(values)), err
+}

@@ -1,0 +1,301 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"peregrine/internal/loop"
+	"peregrine/internal/tlsconfig"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+const (
+	// DefaultNamesrvPort completes an address without a port.
+	DefaultNamesrvPort = "9876"
+	// requestsMax bounds the concurrent requests of a listing, to spare the broker's work queues.
+	requestsMax = 16
+	// remarkBytesMax bounds the part of a server's remark that an error repeats.
+	remarkBytesMax = 400
+)
+
+// Server is a broker, a name server or a controller. A name server has only an address.
+type Server struct {
+	Cluster, Name, Addr string
+	ID                  int64 // 0 for a master
+	controller          bool
+	Unnamed             bool   // the user has given its address, and name is only for messages
+	registered          string // the broker name, if name has been changed for display
+}
+
+func (b Server) String() string {
+	if b.controller {
+		return "controller " + b.Addr
+	}
+	if b.Name == "" {
+		return "name server " + b.Addr
+	}
+	if b.Name == b.Addr {
+		return "broker " + b.Addr
+	}
+	return "broker " + b.Name + " at " + b.Addr
+}
+
+// Options say how to reach a cluster, and which of its brokers to use.
+type Options struct {
+	NameServers     []Server      // see ParseNameServers
+	Cluster, Broker string        // names, or empty for all
+	Timeout         time.Duration // of each dial and request; positive
+	Security        client.Security
+	Handler         client.Handler // serves the requests of brokers; may be nil
+	// Notify gets each warning that is not part of a result, as one line. It may be nil.
+	Notify func(text string)
+}
+
+// Client holds one connection to each server that has been used. It does not reconnect, except
+// after Close. It is safe for concurrent use.
+type Client struct {
+	options   Options
+	indexLags atomic.Bool // a query has waited in vain for an index, so later ones do not wait
+	pool      *client.Pool
+	lookups   *client.Pool    // for the name servers, only in a Session
+	budget    *responseBudget // nil unless a Session reads
+}
+
+// New connects to nothing yet. The caller must call Close.
+func New(o Options) *Client {
+	// With NoRedial, a command waits only once for a server that is down.
+	pool := client.NewPool(client.PoolOptions{Security: o.Security, Timeout: o.Timeout, NoRedial: true, PhysicalQueues: true,
+		Handler: o.Handler})
+	return &Client{options: o, pool: pool}
+}
+
+// NameServers returns those of the options. The caller must not change the slice.
+func (c *Client) NameServers() []Server { return c.options.NameServers }
+
+// Security returns that of the options.
+func (c *Client) Security() client.Security { return c.options.Security }
+
+func (c *Client) note(format string, args ...any) {
+	if c.options.Notify != nil {
+		c.options.Notify(fmt.Sprintf(format, args...))
+	}
+}
+
+// ParseNameServers splits a list such as "a:9876;b". The error satisfies IsUsageError.
+func ParseNameServers(list string) (servers []Server, _ error) {
+	for _, addr := range strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' || r == ' ' }) {
+		if !strings.Contains(addr, ":") {
+			addr += ":" + DefaultNamesrvPort
+		}
+		_, port, _ := net.SplitHostPort(addr)
+		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+			return nil, Usagef("invalid name server address %q: expected HOST:PORT", addr)
+		}
+		servers = append(servers, Server{Addr: addr})
+	}
+	if servers == nil {
+		return nil, Usagef("invalid name server list %q: expected HOST:PORT", list)
+	}
+	return servers, nil
+}
+
+// Close closes the connections. A later request connects again.
+func (c *Client) Close() { c.pool.Close() }
+
+func (c *Client) connect(b Server) (*client.Client, error) {
+	if c.inSession() {
+		return c.connectInSession(b)
+	}
+	conn, err := c.pool.Get(context.Background(), b.Addr)
+	switch op, _ := errors.AsType[*net.OpError](err); {
+	case err == nil:
+		return conn, nil
+	case errors.Is(err, tlsconfig.ErrNotNode):
+		return nil, fmt.Errorf("--as-node: %w", err)
+	case c.options.Security.TLS != nil && (op == nil || op.Op != "dial"):
+		return nil, fmt.Errorf("TLS handshake with %s failed: %w; check --tls-ca, --tls-server-name and its tls.server.mode", b, err)
+	case b.controller:
+		return nil, fmt.Errorf("cannot connect to %s: %w; check that it is running and that this is its address", b, rootCause(err))
+	case b.Name == "":
+		return nil, fmt.Errorf("cannot connect to %s: %w; start one with \"peregrine serve\", or set -n or NAMESRV_ADDR", b, rootCause(err))
+	}
+	return nil, fmt.Errorf("cannot connect to %s: %w; if it is running, set its --advertise to an address that clients can reach",
+		b, rootCause(err))
+}
+
+// ConnectAll fails unless all the servers can be reached.
+func (c *Client) ConnectAll(servers []Server) error {
+	_, err := Each(servers, func(b Server) (*client.Client, error) { return c.connect(b) })
+	return err
+}
+
+// rootCause strips the operation and the addresses, which the caller names itself.
+func rootCause(err error) error {
+	for errors.Unwrap(err) != nil {
+		err = errors.Unwrap(err)
+	}
+	return err
+}
+
+// do returns the response to a request, whatever its code. hold is how long the server may keep the
+// request on purpose. A rejection for a quota has had no effect, so it is retried until --timeout.
+func (c *Client) do(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {
+	for deadline := time.Now().Add(c.options.Timeout); ; {
+		response, err := c.doOnce(ctx, b, r, hold)
+		if err != nil || !isOverQuota(response) || time.Now().After(deadline) || !loop.Sleep(ctx, quotaRetryPause) {
+			return response, err
+		}
+	}
+}
+
+const quotaRetryPause = 100 * time.Millisecond
+
+func isOverQuota(response *wire.Command) bool {
+	return wire.ResponseCode(response.Code) == wire.ResponseSystemBusy && bytes.Contains(response.Remark, []byte("exceeds its quota"))
+}
+
+func (c *Client) doOnce(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {
+	if c.wouldActAsNode(b, r.Code) {
+		return nil, fmt.Errorf("the console does not send request %d to %s", r.Code, b)
+	}
+	if !c.budget.take(0) {
+		return nil, errOverBudget
+	}
+	conn, err := c.connect(b)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout+hold)
+	defer cancel()
+	// The address is from a route, and a false broker must not get a signature for other uses.
+	r.Receiver = cmp.Or(b.registered, b.Name)
+	if b.Name == "" || b.Unnamed {
+		r.Receiver = wire.ReceiverAny
+	}
+	send := conn.Do
+	if r.Code.Row().Has(wire.AdminChange) || r.Code == wire.RequestUpdateConsumerOffset { // the latter is a reset here
+		send = conn.DoInTime
+	}
+	response, err := send(ctx, r)
+	switch {
+	case err == nil && !c.budget.take(len(response.Body)):
+		return nil, errOverBudget
+	case err == nil, errors.Is(err, context.Canceled):
+		return response, err
+	case errors.Is(err, client.ErrRequestTooLarge):
+		return nil, fmt.Errorf("%w of %d bytes; send less at once", err, wire.MaxFrameSize)
+	case errors.Is(err, context.DeadlineExceeded):
+		return nil, fmt.Errorf("%w from %s within %v; check the address, or raise --timeout", ErrNoResponse, b, c.options.Timeout)
+	}
+	hint := "and whether it needs --tls"
+	if c.options.Security.TLS != nil { // with TLS 1.3, the handshake ends before the server has checked it
+		hint = "and whether it needs another --tls-cert"
+	}
+	return nil, fmt.Errorf("%w from %s: the connection was closed; check that it is running, that this is its Remoting port, %s",
+		ErrNoResponse, b, hint)
+}
+
+// Call sends a request and fails unless the response has the code SUCCESS.
+func (c *Client) Call(ctx context.Context, b Server, code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
+	response, err := c.do(ctx, b, client.Request{Code: code, Header: header, Body: body}, 0)
+	if err == nil && wire.ResponseCode(response.Code) != wire.ResponseSuccess {
+		return nil, rejectionOf(b, response)
+	}
+	return response, err
+}
+
+// Get sends a request and decodes the JSON body of its response into result.
+func (c *Client) Get(ctx context.Context, b Server, code wire.RequestCode, header, result any) error {
+	response, err := c.Call(ctx, b, code, header, nil)
+	if err != nil {
+		return err
+	}
+	return Malformed(b, wire.DecodeBody(response.Body, result))
+}
+
+// getOffset sends a request whose response is one offset.
+func (c *Client) getOffset(ctx context.Context, b Server, code wire.RequestCode, header any) (int64, error) {
+	response, err := c.Call(ctx, b, code, header, nil)
+	if err != nil {
+		return 0, err
+	}
+	var h wire.OffsetResponseHeader
+	err = wire.DecodeHeader(response, &h)
+	return h.Offset, Malformed(b, err)
+}
+
+// Lookup is Get for the first name server that responds.
+func (c *Client) Lookup(ctx context.Context, code wire.RequestCode, header, result any) (err error) {
+	for _, server := range c.NameServers() {
+		err = c.Get(ctx, server, code, header, result)
+		if err == nil || RejectedWith(err, wire.ResponseTopicNotExist) {
+			break
+		}
+	}
+	return err
+}
+
+// Each calls f for all items concurrently and returns the results in order, or the first error.
+func Each[T, R any](items []T, f func(T) (R, error)) ([]R, error) {
+	results := make([]R, len(items))
+	group, failed := errgroup.WithContext(context.Background())
+	group.SetLimit(requestsMax)
+	for i := 0; i < len(items) && failed.Err() == nil; i++ {
+		group.Go(func() (err error) {
+			results[i], err = f(items[i])
+			return err
+		})
+	}
+	return results, group.Wait()
+}
+
+// Change calls f for each broker in turn, once all are known to be reachable. An error names the
+// brokers that have been changed.
+func (c *Client) Change(brokers []Server, f func(Server) error) error {
+	if err := c.ConnectAll(brokers); err != nil {
+		return err
+	}
+	for i, b := range brokers {
+		if err := f(b); err != nil && i > 0 {
+			return fmt.Errorf("%w; already done on %s", err, strings.Join(BrokerNamesOf(brokers[:i]), ", "))
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// GetOptional is like Get, but leaves result unchanged if the response has no body.
+func (c *Client) GetOptional(ctx context.Context, b Server, code wire.RequestCode, header, result any) error {
+	response, err := c.Call(ctx, b, code, header, nil)
+	if err != nil || len(response.Body) == 0 {
+		return err
+	}
+	return Malformed(b, wire.DecodeBody(response.Body, result))
+}
+
+// CallAll sends one request to each broker in turn. body, unless it is nil, is encoded as JSON.
+func (c *Client) CallAll(ctx context.Context, brokers []Server, code wire.RequestCode, header, body any) (err error) {
+	var encoded []byte
+	if body != nil {
+		if encoded, err = json.Marshal(body); err != nil {
+			return err
+		}
+	}
+	return c.Change(brokers, func(b Server) error {
+		_, err := c.Call(ctx, b, code, header, encoded)
+		return err
+	})
+}

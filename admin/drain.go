@@ -1,0 +1,17 @@
+package admin
+
+import (
+	"context"
+
+	"peregrine/wire"
+)
+
+// RequestDrain begins or undoes the drain of a node, unless on is nil, and returns its state.
+func (c *Client) RequestDrain(ctx context.Context, b Server, on *bool) (status wire.DrainBrokerResponseHeader, err error) {
+	response, err := c.Call(ctx, b, wire.RequestDrainBroker, wire.DrainBrokerRequestHeader{Drain: on}, nil)
+	if err != nil {
+		return status, err
+	}
+	err = wire.DecodeHeader(response, &status)
+	return status, Malformed(b, err)
+}

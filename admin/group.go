@@ -1,0 +1,270 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+// IsSystemGroup reports whether a group belongs to the brokers or to this package.
+func IsSystemGroup(name string) bool {
+	for _, prefix := range []string{"CID_RMQ_SYS_", "CID_SYS_", "CID_DefaultHeartBeatSyncerTopic"} {
+		if strings.HasPrefix(name, prefix) {
+			return true
+		}
+	}
+	return name == redriveGroup || wire.IsPredefinedGroup(name)
+}
+
+// GroupTable holds the settings of each group on each broker that has it.
+type GroupTable map[string]map[Server]wire.SubscriptionGroupConfig
+
+// Groups reads all groups. Asking a broker for a single one would create it.
+func (c *Client) Groups(ctx context.Context, brokers []Server) (GroupTable, error) {
+	lists, err := Each(brokers, func(b Server) (w wire.SubscriptionGroupWrapper, err error) {
+		err = c.Get(ctx, b, wire.RequestGetAllSubscriptionGroupConfig, nil, &w)
+		return w, err
+	})
+	table := GroupTable{}
+	for i, list := range lists {
+		for name, config := range list.SubscriptionGroupTable {
+			if table[name] == nil {
+				table[name] = map[Server]wire.SubscriptionGroupConfig{}
+			}
+			table[name][brokers[i]] = config
+		}
+	}
+	return table, err
+}
+
+// brokersWith returns the brokers that have a group, by name.
+func (t GroupTable) brokersWith(group string) []Server {
+	return slices.SortedFunc(maps.Keys(t[group]), func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+func (c *Client) allGroups(ctx context.Context) (GroupTable, error) {
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.Groups(ctx, brokers)
+}
+
+// FindGroup returns the brokers that have a group. There is at least one.
+func (c *Client) FindGroup(ctx context.Context, group string) ([]Server, GroupTable, error) {
+	table, err := c.allGroups(ctx)
+	if err == nil && table[group] == nil {
+		err = fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)
+	}
+	return table.brokersWith(group), table, err
+}
+
+// GroupNames returns the sorted names of the groups, without the system groups.
+func (c *Client) GroupNames(ctx context.Context) ([]string, error) {
+	table, err := c.allGroups(ctx)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(table)), IsSystemGroup), err
+}
+
+// QueueLag is a group's progress in one queue.
+type QueueLag struct {
+	Group     string `json:"group"`
+	Topic     string `json:"topic"`
+	Broker    string `json:"broker"`
+	Queue     int32  `json:"queue"`
+	Offset    int64  `json:"offset"`
+	MaxOffset int64  `json:"maxOffset"`
+	Lag       int64  `json:"lag"`
+	InFlight  int64  `json:"inFlight"` // the part of Lag that has been delivered
+	LastTime  int64  `json:"lastTime"` // the store time of the last consumed message
+}
+
+// Lag returns a group's progress, by topic, broker and queue.
+func (c *Client) Lag(ctx context.Context, brokers []Server, group string) (rows []QueueLag, err error) {
+	for _, b := range brokers {
+		var stats wire.ConsumeStats
+		h := wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Deliverable: true}
+		if err := c.Get(ctx, b, wire.RequestGetConsumeStats, h, &stats); err != nil {
+			return nil, err
+		}
+		for mq, o := range stats.OffsetTable {
+			lag := max(o.BrokerOffset-o.ConsumerOffset, 0)
+			rows = append(rows, QueueLag{group, mq.Topic, b.Name, mq.QueueID, o.ConsumerOffset, o.BrokerOffset, lag,
+				min(max(o.PullOffset-o.ConsumerOffset, 0), lag), o.LastTimestamp})
+		}
+	}
+	slices.SortFunc(rows, func(a, b QueueLag) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Broker, b.Broker), cmp.Compare(a.Queue, b.Queue))
+	})
+	return rows, nil
+}
+
+// ConsumeStats merges the answers of the brokers.
+func (c *Client) ConsumeStats(ctx context.Context, brokers []Server, h wire.GetConsumeStatsRequestHeader) (wire.ConsumeStats, error) {
+	all := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
+	for _, b := range brokers {
+		var stats wire.ConsumeStats
+		if err := c.Get(ctx, b, wire.RequestGetConsumeStats, h, &stats); err != nil {
+			return all, err
+		}
+		all.ConsumeTPS += stats.ConsumeTPS
+		maps.Copy(all.OffsetTable, stats.OffsetTable)
+	}
+	return all, nil
+}
+
+// GroupsOf returns the groups that consume a topic on one broker.
+func (c *Client) GroupsOf(ctx context.Context, b Server, topic string) ([]string, error) {
+	var who struct { // body.GroupList
+		Groups []string `json:"groupList"`
+	}
+	err := c.Get(ctx, b, wire.RequestQueryTopicConsumeByWho, wire.TopicRequestHeader{Topic: topic}, &who)
+	return who.Groups, err
+}
+
+// topicsIn returns the topics of sorted rows, without retry topics.
+func topicsIn(rows []QueueLag) []string {
+	list := []string{}
+	for _, row := range rows {
+		if !strings.HasPrefix(row.Topic, wire.RetryPrefix) {
+			list = append(list, row.Topic)
+		}
+	}
+	return slices.Compact(list)
+}
+
+// GroupSummary is the state of a group, summed over the brokers.
+type GroupSummary struct {
+	Group   string   `json:"group"`
+	Members int      `json:"members"`
+	Lag     int64    `json:"lag"`
+	Topics  []string `json:"topics"`
+
+	Delivered int64 `json:"-"` // the sum of the offsets up to which messages have been delivered
+}
+
+// SummarizeGroups returns the groups by name, optionally with the system groups.
+func (c *Client) SummarizeGroups(ctx context.Context, all bool) ([]GroupSummary, error) {
+	table, err := c.allGroups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list := slices.DeleteFunc(slices.Sorted(maps.Keys(table)), func(name string) bool { return !all && IsSystemGroup(name) })
+	return Each(list, func(group string) (s GroupSummary, err error) {
+		brokers := table.brokersWith(group)
+		rows, err := c.Lag(ctx, brokers, group)
+		if err != nil {
+			return s, err
+		}
+		members, err := c.Members(ctx, brokers, group)
+		s = GroupSummary{Group: group, Members: len(members), Topics: topicsIn(rows)}
+		for _, row := range rows {
+			s.Lag += row.Lag
+			s.Delivered += row.Offset + row.InFlight
+		}
+		return s, err
+	})
+}
+
+// Member is a connected consumer. Type, model and subscriptions are those of the whole group.
+type Member struct {
+	ClientID      string            `json:"clientId"`
+	Addr          string            `json:"addr"`
+	Language      string            `json:"language"`
+	Version       string            `json:"version"`
+	Type          string            `json:"type"`
+	Model         string            `json:"model"`
+	Subscriptions map[string]string `json:"subscriptions"` // expressions by topic
+
+	Broker Server `json:"-"` // one that it is connected to
+}
+
+// Members returns the consumers that are connected to any of the brokers, by client id.
+func (c *Client) Members(ctx context.Context, brokers []Server, group string) (list []Member, err error) {
+	for _, b := range brokers {
+		var body struct { // body.ConsumerConnection
+			Connections []struct {
+				ID       string `json:"clientId"`
+				Addr     string `json:"clientAddr"`
+				Language string `json:"language"`
+				Version  int32  `json:"version"`
+			} `json:"connectionSet"`
+			Type          string                           `json:"consumeType"`
+			Model         string                           `json:"messageModel"`
+			Subscriptions map[string]wire.SubscriptionData `json:"subscriptionTable"`
+		}
+		err := c.Get(ctx, b, wire.RequestGetConsumerConnectionList, wire.ConsumerGroupRequestHeader{ConsumerGroup: group}, &body)
+		if err != nil && !RejectedWith(err, wire.ResponseConsumerNotOnline) {
+			return nil, err
+		}
+		subscriptions := map[string]string{}
+		for topic, s := range body.Subscriptions {
+			subscriptions[topic] = s.SubString
+		}
+		kind := map[string]string{wire.ConsumeActively: "pull", wire.ConsumePassively: "push", wire.ConsumePop: "pop"}[body.Type]
+		for _, conn := range body.Connections {
+			list = append(list, Member{conn.ID, conn.Addr, conn.Language, wire.VersionName(conn.Version), cmp.Or(kind, body.Type),
+				strings.ToLower(body.Model), subscriptions, b})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b Member) int { return cmp.Compare(a.ClientID, b.ClientID) })
+	return slices.CompactFunc(list, func(a, b Member) bool { return a.ClientID == b.ClientID }), nil
+}
+
+// CheckOffline fails if the group has a member.
+func (c *Client) CheckOffline(ctx context.Context, brokers []Server, group string) error {
+	members, err := c.Members(ctx, brokers, group)
+	if len(members) > 0 {
+		return fmt.Errorf("group %s has %s online, such as %s; stop its consumers first", group, plural.Count(len(members), "member"),
+			members[0].ClientID)
+	}
+	return err
+}
+
+// MembersOf is Members for all brokers that have the group. It fails if there is none.
+func (c *Client) MembersOf(ctx context.Context, group string) ([]Member, error) {
+	brokers, _, err := c.FindGroup(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	return c.Members(ctx, brokers, group)
+}
+
+// PutGroup creates a group on one broker, or replaces its settings.
+func (c *Client) PutGroup(ctx context.Context, b Server, config wire.SubscriptionGroupConfig) error {
+	_, err := c.Call(ctx, b, wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(config))
+	return err
+}
+
+// PopRetryTopics returns the retry topics of a group's POP subscriptions. The name of one can
+// belong to another group too (a_b_c is a with b_c, or a_b with c); then it is left out.
+func (c *Client) PopRetryTopics(ctx context.Context, brokers []Server, table GroupTable, group string) (list []string, err error) {
+	for _, b := range brokers {
+		all, err := c.TopicsOn(ctx, b, true)
+		if err != nil {
+			return nil, err
+		}
+		for name := range all {
+			if _, retry := wire.PopBaseTopic(group, name); retry > 0 && !table.claims(name, group) {
+				list = append(list, name)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list), nil
+}
+
+// claims reports whether a retry topic can belong to a group other than except.
+func (t GroupTable) claims(topic, except string) bool {
+	for group := range t {
+		if _, retry := wire.PopBaseTopic(group, topic); group != except && (retry > 0 || topic == wire.RetryPrefix+group) {
+			return true
+		}
+	}
+	return false
+}

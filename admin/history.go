@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+const (
+	// historyGroupsMax bounds the groups in a history, each of which takes six requests.
+	historyGroupsMax = 100
+	// A history has up to traceEventsMax traces, from bodies of up to traceBytesMax.
+	traceEventsMax, traceBytesMax = 200, 1 << 20
+)
+
+// MessagePlace names a stored message.
+type MessagePlace struct {
+	Topic, Broker string
+	Queue         int32
+	Offset        int64
+	ID            string // the producer's, which its retries and dead letters keep
+}
+
+// Event is a line in the history of a message. docs/cli.md lists the kinds.
+type Event struct {
+	Group  string `json:"group"`
+	Kind   string `json:"event"`
+	Time   int64  `json:"time,omitempty"` // Unix milliseconds; a group's position has none
+	Detail string `json:"detail,omitempty"`
+	// Topic and OffsetID name the copy of the message, if the event has made one.
+	Topic    string `json:"topic,omitempty"`
+	OffsetID string `json:"offsetId,omitempty"`
+}
+
+// History returns the events by group and time. It notes what it could not look up.
+func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	at := slices.IndexFunc(brokers, func(b Server) bool { return b.Name == m.Broker })
+	if at < 0 {
+		return nil, Usagef("there is no broker %.255q", m.Broker)
+	}
+	groups, err := c.GroupsOf(ctx, brokers[at], m.Topic)
+	if err != nil {
+		return nil, err
+	}
+	groups = slices.DeleteFunc(groups, IsSystemGroup)
+	slices.Sort(groups)
+	if len(groups) > historyGroupsMax {
+		c.note("only the first %d of %d groups are shown", historyGroupsMax, len(groups))
+		groups = groups[:historyGroupsMax]
+	}
+	h := &historian{Client: c, message: m, home: brokers[at]}
+	for _, group := range groups {
+		h.noteGap("group "+group, h.addGroup(ctx, group))
+	}
+	h.noteGap("the retries that are not yet due", h.addScheduled(ctx, groups))
+	h.noteGap("the traces", h.addTraces(ctx))
+	slices.SortStableFunc(h.events, func(a, b Event) int { return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Time, b.Time)) })
+	return h.events, ctx.Err()
+}
+
+// historian collects the events of one message.
+type historian struct {
+	*Client
+	message MessagePlace
+	home    Server
+	events  []Event
+}
+
+func (h *historian) noteGap(what string, err error) {
+	if IsDenied(err) {
+		h.note("you may not see all about %s", what)
+	} else if err != nil {
+		h.note("cannot look up %s: %v", what, err)
+	}
+}
+
+func (h *historian) addPosition(ctx context.Context, group string) error {
+	m := h.message
+	committed, err := h.Committed(ctx, group, Queue{Broker: h.home, Topic: m.Topic, ID: m.Queue})
+	if err != nil {
+		return err
+	}
+	var stats wire.ConsumeStats
+	request := wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Topic: m.Topic}
+	if err := h.Get(ctx, h.home, wire.RequestGetConsumeStats, request, &stats); err != nil {
+		return err
+	}
+	offsets := stats.OffsetTable[wire.MessageQueue{Topic: m.Topic, BrokerName: m.Broker, QueueID: m.Queue}]
+	kind := "waiting"
+	if offsets.ConsumerOffset > m.Offset {
+		kind = "passed"
+	} else if offsets.PullOffset > m.Offset {
+		kind = "delivered"
+	} else if committed == NoOffset {
+		h.events = append(h.events, Event{Group: group, Kind: "unknown", Detail: "the group has no offset in this queue"})
+		return nil
+	}
+	h.events = append(h.events, Event{Group: group, Kind: kind, Detail: fmt.Sprint("the group's offset is ", offsets.ConsumerOffset)})
+	return nil
+}
+
+func (h *historian) addGroup(ctx context.Context, group string) error {
+	if err := h.addPosition(ctx, group); err != nil {
+		return err
+	}
+	m := h.message
+	dead := wire.DLQPrefix + group
+	var failed error
+	retries := []string{wire.RetryPrefix + group, wire.PopRetryTopic(group, m.Topic, 1), wire.PopRetryTopic(group, m.Topic, 2)}
+	for _, topic := range append(retries, dead) {
+		copies, err := h.query(ctx, h.home, topic, m.ID, true)
+		failed = cmp.Or(failed, err)
+		for _, c := range copies {
+			switch {
+			case topic == dead:
+				h.addCopy(group, "dead letter", c)
+			case c.ReconsumeTimes == 0 && c.Property(message.PropertyRedrivenFrom) != "":
+				h.addCopy(group, "redriven", c)
+			default:
+				h.addCopy(group, "retry", c)
+			}
+		}
+	}
+	return failed
+}
+
+func (h *historian) addCopy(group, kind string, c *Record) {
+	if cmp.Or(OriginOf(c), h.message.Topic) != h.message.Topic {
+		return // an application has passed the message on to another topic, with its id
+	}
+	e := Event{Group: group, Kind: kind, Time: int64(c.StoreTimestamp), Topic: string(c.Topic), OffsetID: c.OffsetID()}
+	if c.ReconsumeTimes > 0 {
+		e.Detail = "after " + plural.Count(c.ReconsumeTimes, "attempt")
+	}
+	h.events = append(h.events, e)
+}
+
+// addScheduled finds what push consumers have sent back. It reaches a retry topic only when due.
+func (h *historian) addScheduled(ctx context.Context, groups []string) error {
+	// Hardly any other user may read that topic, and operators alert on denied requests.
+	if name := h.options.Security.Credentials.AccessKey; name != "" {
+		var user wire.UserInfo
+		err := h.Get(ctx, h.home, wire.RequestAuthGetUser, wire.UserRequestHeader{Username: name}, &user)
+		if err == nil && user.UserType == wire.UserNormal {
+			h.note("a retry that is not yet due is shown only to Super users")
+			return nil
+		}
+	}
+	copies, err := h.query(ctx, h.home, message.ScheduleTopic, h.message.ID, true)
+	for _, c := range copies {
+		group, isRetry := strings.CutPrefix(c.Property(message.PropertyRealTopic), wire.RetryPrefix)
+		if isRetry && slices.Contains(groups, group) {
+			h.addCopy(group, "sent back", c)
+		}
+	}
+	return err
+}
+
+func (h *historian) addTraces(ctx context.Context) error {
+	route, err := h.Route(ctx, wire.TraceTopic)
+	if errors.Is(err, ErrNoTopic) {
+		return nil
+	}
+	var traces []Event
+	for _, p := range route {
+		records, queryErr := h.query(ctx, p.Broker, wire.TraceTopic, h.message.ID, false)
+		err = cmp.Or(err, queryErr)
+		for _, r := range records {
+			body, _ := r.PlainBody(traceBytesMax)
+			traces = appendTraces(traces, string(body), h.message.ID)
+		}
+	}
+	h.events = append(h.events, traces...)
+	return err
+}
+
+// traceFields has the positions of the fields in each type of trace (TraceDataEncoder). success is
+// 0 if there is none.
+var traceFields = map[string]struct {
+	what                     string
+	id, time, group, success int
+}{
+	"Pub":       {what: "send", id: 5, time: 1, group: 3, success: 13},
+	"SubBefore": {what: "consumption began", id: 5, time: 1, group: 3},
+	"SubAfter":  {what: "consumption", id: 2, time: 7, group: 8, success: 4},
+}
+
+// appendTraces appends the traces of one message. A body has those of many, and older clients write
+// fewer fields.
+func appendTraces(events []Event, body, id string) []Event {
+	for line := range strings.SplitSeq(body, "\x02") {
+		var fields [16]string
+		copy(fields[:], strings.SplitN(line, "\x01", len(fields)))
+		at, known := traceFields[fields[0]]
+		if !known || fields[at.id] != id || len(events) >= traceEventsMax {
+			continue
+		}
+		outcome := map[string]string{"true": " succeeded", "false": " failed"}[fields[at.success]]
+		millis, _ := strconv.ParseInt(fields[at.time], 10, 64)
+		events = append(events, Event{Group: fmt.Sprintf("%.255s", fields[at.group]), Kind: "trace", Time: millis,
+			Detail: at.what + outcome})
+	}
+	return events
+}

@@ -1,0 +1,144 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// queryMax is the default of maxMsgsNumBatch, the most that a broker returns for a key.
+const queryMax = 64
+
+var errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
+
+// query returns the newest messages of a topic on one broker that have the key or, if unique is
+// set, the id. It waits for an index that is catching up. If that takes longer than the timeout, it
+// returns what it has found with errIndexIncomplete.
+func (c *Client) query(ctx context.Context, b Server, topic, key string, unique bool) ([]*Record, error) {
+	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique,
+		IndexType: new("K")}
+	if unique {
+		h.IndexType = new("U")
+	}
+	var response *wire.Command
+	var incomplete error
+	for deadline := time.Now().Add(c.options.Timeout); ; time.Sleep(stallPause) {
+		var err error
+		if response, err = c.do(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: h}, 0); err != nil {
+			return nil, err
+		}
+		if !bytes.Contains(response.Remark, []byte(wire.RemarkIndexIncomplete)) {
+			break
+		}
+		if c.indexLags.Load() || time.Now().After(deadline) {
+			c.indexLags.Store(true)
+			incomplete = fmt.Errorf("%s: %w", b, errIndexIncomplete)
+			break
+		}
+	}
+	if code := wire.ResponseCode(response.Code); code == wire.ResponseQueryNotFound {
+		return nil, incomplete
+	} else if code != wire.ResponseSuccess {
+		return nil, rejectionOf(b, response)
+	}
+	records, err := parseRecords(b, response.Body)
+	return slices.DeleteFunc(records, func(r *Record) bool { // Apache also returns hash collisions
+		if unique {
+			return string(r.Topic) != topic || r.ID() != key
+		}
+		return string(r.Topic) != topic || !slices.Contains(strings.Split(r.Property(message.PropertyKeys), " "), key)
+	}), cmp.Or(err, incomplete)
+}
+
+// QueryAll returns the newest messages on each broker of a route that have the key or, if unique is
+// set, the id. It sorts them by store time.
+func (c *Client) QueryAll(ctx context.Context, route []Placement, topic, key string, unique bool) ([]*Record, error) {
+	var held atomic.Int64
+	lists, err := Each(route, func(p Placement) ([]*Record, error) {
+		records, err := c.query(ctx, p.Broker, topic, key, unique)
+		for _, r := range records {
+			if c.inSession() && held.Add(int64(r.Size)) > searchBytesMax {
+				return nil, Usagef("the messages have more than %d MiB; choose a broker", searchBytesMax>>20)
+			}
+		}
+		if errors.Is(err, errIndexIncomplete) {
+			err = nil
+		}
+		return records, err
+	})
+	if c.indexLags.Load() {
+		c.note("warning: a broker's index is catching up, so messages may be missing")
+	}
+	if slices.ContainsFunc(lists, func(list []*Record) bool { return len(list) >= queryMax }) {
+		c.note("a broker returns only its newest %d messages with a key; there may be older ones", queryMax)
+	}
+	records := slices.Concat(lists...)
+	slices.SortFunc(records, func(a, b *Record) int {
+		return cmp.Or(cmp.Compare(a.StoreTimestamp, b.StoreTimestamp), cmp.Compare(a.PhyOffset, b.PhyOffset))
+	})
+	return records, err
+}
+
+// view returns the record that has an offset id on b, or nil if there is none.
+func (c *Client) view(ctx context.Context, b Server, topic, offsetID string) (*Record, error) {
+	_, phy, err := message.ParseOffsetMsgID([]byte(offsetID))
+	if err != nil {
+		return nil, nil
+	}
+	// The address in the id is never dialed: it comes from outside. b is asked whatever its own
+	// address, which may have changed since.
+	response, err := c.Call(ctx, b, wire.RequestViewMessageByID, wire.ViewMessageRequestHeader{Topic: &topic, Offset: int64(phy)}, nil)
+	if RejectedWith(err, wire.ResponseSystemError) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	r := &Record{Broker: b}
+	if message.ParseView(response.Body, &r.View) != nil || !strings.EqualFold(r.OffsetID(), offsetID) {
+		return nil, nil // Apache returns whatever is at the offset
+	}
+	return r, nil
+}
+
+// FindByID tries both kinds of id, which look alike.
+func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, error) {
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	records, err := c.viewAll(ctx, BrokersOf(route), topic, id)
+	if err != nil || len(records) > 0 {
+		return records, err
+	}
+	return c.QueryAll(ctx, route, topic, id, true)
+}
+
+// viewAll is view for several brokers.
+func (c *Client) viewAll(ctx context.Context, brokers []Server, topic, id string) ([]*Record, error) {
+	records, err := Each(brokers, func(b Server) (*Record, error) {
+		r, err := c.view(ctx, b, topic, id)
+		if !namesPortOf(id, b) {
+			return r, nil // it is probably a client's id or another broker's, so the search goes on
+		}
+		return r, err
+	})
+	return slices.DeleteFunc(records, func(r *Record) bool { return r == nil }), err
+}
+
+// namesPortOf reports whether id is an offset id with the port of b. The host may be known by a
+// name or a translated address, so it is not compared.
+func namesPortOf(id string, b Server) bool {
+	host, _, err := message.ParseOffsetMsgID([]byte(id))
+	return err == nil && strings.HasSuffix(b.Addr, fmt.Sprint(":", host.AddrPort().Port()))
+}

@@ -1,0 +1,44 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"peregrine/wire"
+)
+
+// PendingMessage is a timer that is not due, or a transaction that is not decided.
+type PendingMessage struct {
+	Broker string `json:"broker"`
+	wire.PendingMessage
+}
+
+// Pending sends LIST_TIMERS or LIST_TRANSACTIONS to all masters, and returns the first count
+// messages. topic may be empty.
+func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic string, count int32) ([]PendingMessage, error) {
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	lists, err := Each(brokers, func(b Server) (list wire.PendingList, err error) {
+		err = c.Get(ctx, b, code, wire.ListPendingRequestHeader{Topic: topic, MaxNum: count}, &list)
+		return list, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var all []PendingMessage
+	more := false
+	for i, list := range lists {
+		more = more || list.More
+		for _, m := range list.Messages {
+			all = append(all, PendingMessage{brokers[i].Name, m})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b PendingMessage) int { return cmp.Compare(a.Time, b.Time) })
+	if more || len(all) > int(count) {
+		c.note("the list ends at a limit; there may be more")
+	}
+	return all[:min(len(all), int(count))], nil
+}

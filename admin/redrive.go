@@ -1,0 +1,356 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+// RedriveOptions select dead letters, and say where their copies go.
+type RedriveOptions struct {
+	IDs     []string // only the letters with these message ids
+	Count   int64    // only so many, unless it is 0
+	Again   bool     // also the letters that have been redriven or skipped
+	ToTopic bool     // to the source topic, and not to the group's retry topic
+	Trusted []string // source topics that a letter may name without proof
+	DryRun  bool
+}
+
+// RedrivePlan is a redrive that has been checked. For each letter it will look for an earlier copy,
+// send one, and then commit. So it can be repeated after any failure.
+type RedrivePlan struct {
+	Action string // what to confirm, in the imperative
+
+	client *Client
+	RedriveOptions
+	group   string
+	cursors []*Cursor
+	report  func(LetterOutcome) error
+
+	lock    *letterLock
+	pending map[*Cursor]int64  // the offset of the first pending letter
+	routes  map[string][]Queue // the writable queues of source topics
+	sent    int
+	unsure  bool // a lookup has failed
+}
+
+// PlanRedrive prepares to deliver a group's dead letters again. It returns nil if there are none.
+func (c *Client) PlanRedrive(ctx context.Context, group string, o RedriveOptions) (*RedrivePlan, error) {
+	if o.Count < 0 {
+		return nil, Usagef("--count must not be negative")
+	}
+	cursors, err := c.DeadLetters(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	n := Remaining(cursors)
+	if o.Again {
+		n = 0
+		for _, cursor := range cursors {
+			n += cursor.MaxOffset - cursor.MinOffset
+		}
+	}
+	if n == 0 && len(o.IDs) == 0 {
+		return nil, nil
+	}
+
+	r := &RedrivePlan{client: c, RedriveOptions: o, group: group, cursors: cursors, routes: map[string][]Queue{}}
+	for _, cursor := range cursors {
+		if err := r.checkRetryTopic(ctx, cursor); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.findIDs(ctx, cursors); err != nil {
+		return nil, err
+	}
+
+	receivers := "that group"
+	if o.ToTopic {
+		receivers = "all groups of the source topics"
+	}
+	n = min(n, cmp.Or(o.Count, int64(len(o.IDs)), n))
+	r.Action = fmt.Sprintf("deliver %s of group %s to %s", plural.Count(n, "dead letter"), group, receivers)
+	return r, nil
+}
+
+// Apply redrives the letters, oldest first, and reports each. When reading is canceled or a report
+// fails, it stops after the present letter. Canceling ctx interrupts that too.
+func (r *RedrivePlan) Apply(ctx, reading context.Context, report func(LetterOutcome) error) (err error) {
+	r.report = report
+	cursors := r.cursors
+	reader := &Reader{Client: r.client, Group: ToolsGroup, Cursors: cursors, Limit: r.Count}
+	if !r.DryRun {
+		r.lock, err = r.client.lockLetters(ctx, cursors)
+		if err != nil {
+			return err
+		}
+		defer r.lock.release(ctx)
+		reader.Group = redriveGroup // after a seek, the broker ignores commits until the group pulls
+	}
+	r.pending = map[*Cursor]int64{}
+	for _, c := range cursors {
+		r.pending[c] = c.Next
+	}
+	if r.Again {
+		Rewind(cursors)
+	}
+	reader.Handle = func(c *Cursor, letter *Record) error { return r.handle(ctx, c, letter) }
+	if err = reader.Read(reading); errors.Is(err, context.Canceled) {
+		err = errors.New("interrupted; run the command again to continue")
+	}
+	if err != nil {
+		return fmt.Errorf("after %s: %w", plural.Count(r.sent, "dead letter"), err)
+	}
+	return nil
+}
+
+func (r *RedrivePlan) selects(letter *Record) bool {
+	return len(r.IDs) == 0 || slices.Contains(r.IDs, letter.ID())
+}
+
+// findIDs fails unless each --id names a letter that the run will reach.
+func (r *RedrivePlan) findIDs(ctx context.Context, cursors []*Cursor) error {
+	if len(r.IDs) == 0 {
+		return nil
+	}
+	missing := slices.Clone(r.IDs)
+	search := &Reader{Client: r.client, Group: ToolsGroup, Handle: func(_ *Cursor, letter *Record) error {
+		missing = slices.DeleteFunc(missing, func(id string) bool { return id == letter.ID() })
+		return nil
+	}}
+	for _, c := range cursors {
+		search.Cursors = append(search.Cursors, new(*c))
+	}
+	if r.Again {
+		Rewind(search.Cursors)
+	}
+	if err := search.Read(ctx); err != nil || len(missing) == 0 {
+		return err
+	}
+	return fmt.Errorf(`group %s has no pending dead letter %q; see "peregrine dlq list %s --all" and --again`, r.group, missing[0], r.group)
+}
+
+// checkRetryTopic fails unless the group is known to read its retry topic. Only push consumers of
+// the Remoting protocol do; copies for others would never be delivered.
+func (r *RedrivePlan) checkRetryTopic(ctx context.Context, c *Cursor) error {
+	if r.ToTopic || c.Next >= c.MaxOffset && !r.Again {
+		return nil
+	}
+	retries := Queue{Broker: c.Broker, Topic: wire.RetryPrefix + r.group}
+	offset, err := r.client.Committed(ctx, r.group, retries)
+	if err != nil || offset != NoOffset {
+		return err
+	}
+	members, err := r.client.Members(ctx, []Server{c.Broker}, r.group)
+	if err != nil || len(members) > 0 && members[0].Subscriptions[retries.Topic] != "" {
+		return err
+	}
+	return fmt.Errorf("group %s does not read its retry topic on %s, as with gRPC and pull consumers; pass --to-topic",
+		r.group, c.Broker.Name)
+}
+
+// destination returns the queue for the copy of a letter, and all brokers that may have a copy.
+func (r *RedrivePlan) destination(ctx context.Context, letter *Record) (to Queue, brokers []Server, err error) {
+	if !r.ToTopic {
+		return Queue{Broker: letter.Broker, Topic: wire.RetryPrefix + r.group}, []Server{letter.Broker}, nil
+	}
+	topic := OriginOf(letter)
+	if topic == "" {
+		return to, nil, errors.New("it does not name its source topic")
+	}
+	if sender := letter.Property(message.PropertyUnverifiedSender); sender != "" && !slices.Contains(r.Trusted, topic) {
+		return to, nil, fmt.Errorf("it was sent by user %q, who may not publish to %q and could have made it up; "+
+			"if it is genuine, as the letters of orderly consumers are, pass --trust %[2]q", sender, topic)
+	}
+	if r.routes[topic] == nil {
+		r.routes[topic], err = r.client.WriteQueues(ctx, topic)
+		if err != nil {
+			return to, nil, err
+		}
+	}
+	for _, q := range r.routes[topic] {
+		brokers = append(brokers, q.Broker)
+	}
+	// Letters without a sharding key share a queue, to keep their order.
+	return queueFor(r.routes[topic], cmp.Or(letter.Property(message.PropertyShardingKey), r.group)), MastersOf(brokers), nil
+}
+
+// hasCopy reports whether an earlier run has sent the letter to the topic.
+func (r *RedrivePlan) hasCopy(ctx context.Context, brokers []Server, topic string, letter *Record) (bool, error) {
+	for _, b := range brokers {
+		copies, err := r.client.query(ctx, b, topic, letter.ID(), true)
+		// SYSTEM_ERROR means that the index is off or corrupt.
+		if RejectedWith(err, wire.ResponseSystemError) || errors.Is(err, errIndexIncomplete) {
+			if !r.unsure {
+				r.client.note("warning: letters that an interrupted run has sent may be sent twice: %v", err)
+			}
+			r.unsure = true
+		} else if err != nil {
+			return false, err
+		}
+		if slices.ContainsFunc(copies, func(m *Record) bool { return m.Property(message.PropertyRedrivenFrom) == letter.OffsetID() }) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+func (r *RedrivePlan) handle(ctx context.Context, c *Cursor, letter *Record) error {
+	if !r.selects(letter) {
+		r.pending[c] = NoOffset // nothing after a letter that stays pending may be committed
+		return nil
+	}
+	outcome, to, err := r.deliver(ctx, letter)
+	if err != nil {
+		return fmt.Errorf(`dead letter %s stays pending until it is redriven or skipped: %w`, letter.ID(), err)
+	}
+	reportErr := r.report(outcomeOf(letter, outcome, to))
+	if next := int64(letter.QueueOffset) + 1; !r.DryRun && r.pending[c] != NoOffset && next > r.pending[c] {
+		if err := r.client.Commit(ctx, redriveGroup, c.Queue, next); err != nil {
+			return err
+		}
+	}
+	if outcome == outcomeReturned {
+		return fmt.Errorf("the broker returned the copy to the dead letter queue, since group %s consumes in order; pass --to-topic",
+			r.group)
+	}
+	return reportErr
+}
+
+const outcomeReturned = "returned"
+
+func (r *RedrivePlan) deliver(ctx context.Context, letter *Record) (outcome, topic string, err error) {
+	to, brokers, err := r.destination(ctx, letter)
+	if err != nil {
+		return "", "", err
+	}
+	if !r.Again {
+		if copied, err := r.hasCopy(ctx, brokers, to.Topic, letter); err != nil || copied {
+			return "already-sent", to.Topic, err
+		}
+	}
+	if !letter.CheckCRC() { // the copy would get a valid checksum
+		return "", "", errors.New("its body is corrupt")
+	}
+	if r.DryRun {
+		return "would-send", to.Topic, nil
+	}
+	if err := r.lock.renew(ctx); err != nil {
+		return "", "", err
+	}
+	response, err := r.client.Send(ctx, to, copyHeader(letter), letter.Body)
+	if err != nil {
+		return "", "", err
+	}
+	if !r.ToTopic {
+		// While a group holds queue locks, a broker diverts its retries to the dead letter queue
+		// and reports success (SendMessageProcessor.handleRetryAndDLQ).
+		// peregrine shows a record only under its own topic, so this finds just a diverted one.
+		// Apache RocketMQ shows either.
+		stored, err := r.client.view(ctx, to.Broker, wire.DLQPrefix+r.group, response.MsgID)
+		if err != nil {
+			return "", "", err
+		}
+		if stored != nil && string(stored.Topic) != to.Topic {
+			return outcomeReturned, string(stored.Topic), nil
+		}
+	}
+	r.sent++
+	return "sent", to.Topic, nil
+}
+
+// StaleProperties describe a letter's earlier deliveries. On a copy they would delay it, make it a
+// half message or spoil its checksum. So would those that start with TIMER_.
+var StaleProperties = []string{message.PropertyDelay, message.PropertyWait, message.PropertyRealTopic, message.PropertyRealQueueID,
+	message.PropertyTransactionPrepared, message.PropertyTransactionCheckTimes, message.PropertyTranPreparedQueueOffset,
+	message.PropertyReconsumeTime, message.PropertyMaxReconsumeTimes, message.PropertyConsumeStartTime, message.PropertyPopCK,
+	message.PropertyFirstPopTime, message.PropertyStartDeliverTime, message.PropertyTimerEngine, message.PropertyCRC32,
+	message.PropertyInnerMultiDispatch, message.PropertyInnerMultiQueueOffset, message.PropertyMinOffset, message.PropertyMaxOffset,
+	message.PropertyUniqKey, message.PropertyRedrivenFrom}
+
+// copyHeader describes the copy of a letter, whose body stays compressed.
+func copyHeader(letter *Record) wire.SendMessageHeader {
+	text := message.AppendProperty(nil, message.PropertyUniqKey, letter.ID())
+	text = message.AppendProperty(text, message.PropertyRedrivenFrom, letter.OffsetID())
+	for it := message.Properties(letter.Properties); ; {
+		name, value, ok := it.Next()
+		if !ok {
+			break
+		}
+		if !slices.Contains(StaleProperties, string(name)) && !strings.HasPrefix(string(name), "TIMER_") {
+			text = message.AppendProperty(text, name, value)
+		}
+	}
+	return wire.SendMessageHeader{Properties: text, Flag: letter.Flag, BornTimestamp: int64(letter.BornTimestamp),
+		SysFlag: letter.SysFlag & (message.SysFlagCompressed | message.SysFlagCompressionMask)}
+}
+
+// lockRenewal leaves time for a slow request within the 60 s for which a broker keeps a lock.
+const lockRenewal = 10 * time.Second
+
+// letterLock keeps other runs away from dead letter queues.
+type letterLock struct {
+	*Client
+	id      string
+	cursors []*Cursor
+	renewed time.Time
+}
+
+// lockLetters locks the queues, creates redriveGroup, and moves the cursors past the letters that
+// another run has handled meanwhile.
+func (c *Client) lockLetters(ctx context.Context, cursors []*Cursor) (*letterLock, error) {
+	l := &letterLock{Client: c, id: ClientID(), cursors: cursors}
+	err := l.renew(ctx)
+	for _, cursor := range cursors {
+		if err == nil {
+			err = c.PutGroup(ctx, cursor.Broker, wire.NewSubscriptionGroupConfig(redriveGroup))
+		}
+		if err == nil {
+			cursor.Next, err = c.firstPending(ctx, cursor.Queue)
+		}
+	}
+	if err != nil {
+		l.release(ctx)
+	}
+	return l, err
+}
+
+func (l *letterLock) body(c *Cursor) []byte {
+	return wire.EncodeBody(wire.LockBatchBody{ClientID: l.id, ConsumerGroup: redriveGroup,
+		MQSet: []wire.MessageQueue{{BrokerName: c.Broker.Name, Topic: c.Topic, QueueID: c.ID}}})
+}
+
+func (l *letterLock) renew(ctx context.Context) error {
+	if time.Since(l.renewed) < lockRenewal {
+		return nil
+	}
+	l.renewed = time.Now()
+	for _, c := range l.cursors {
+		response, err := l.Call(ctx, c.Broker, wire.RequestLockBatchMQ, nil, l.body(c))
+		if err != nil {
+			return err
+		}
+		var locked wire.LockBatchResponseBody
+		if err := wire.DecodeBody(response.Body, &locked); err != nil {
+			return Malformed(c.Broker, err)
+		}
+		if len(locked.LockOKMQSet) == 0 {
+			return fmt.Errorf("another redrive is working on %s; wait for it, or for a minute if it was killed", c)
+		}
+	}
+	return nil
+}
+
+func (l *letterLock) release(ctx context.Context) {
+	for _, c := range l.cursors {
+		_, _ = l.Call(ctx, c.Broker, wire.RequestUnlockBatchMQ, nil, l.body(c)) // it expires anyway
+	}
+}

@@ -1,0 +1,148 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/internal/config"
+	"peregrine/wire"
+)
+
+// ReplicaStatus is a broker's part in replication. The lag is in bytes of the log.
+type ReplicaStatus struct {
+	Broker string `json:"broker"`
+	ID     int64  `json:"id"` // the controller's, if there is one; a name server calls any master 0
+	Addr   string `json:"addr"`
+	Master bool   `json:"master"`
+	End    int64  `json:"end"`              // -1 if it has not responded
+	Lag    *int64 `json:"lag,omitempty"`    // of a slave whose master has responded
+	InSync int32  `json:"inSync,omitempty"` // replicas, the master included
+	Error  string `json:"error,omitempty"`
+
+	OutOfSync bool `json:"outOfSync,omitempty"` // it is not in the controller's SyncStateSet
+}
+
+// Server returns the replica as a receiver of requests.
+func (s *ReplicaStatus) Server() Server { return Server{Name: s.Broker, Addr: s.Addr} }
+
+// ReplicaSet is the replicas of one broker name.
+type ReplicaSet struct {
+	Name    string
+	Members []ReplicaStatus // by id
+
+	Controllers   []ControllerInfo // nil unless one has responded
+	ControllerErr error            // if set, members has only those that a name server knows
+}
+
+// Master returns the member that says that it is the master, or nil.
+func (set *ReplicaSet) Master() *ReplicaStatus {
+	if i := slices.IndexFunc(set.Members, func(s ReplicaStatus) bool { return s.Master }); i >= 0 {
+		return &set.Members[i]
+	}
+	return nil
+}
+
+// ReplicaSets returns the state of all selected brokers, by name.
+func (c *Client) ReplicaSets(ctx context.Context, askController bool) ([]*ReplicaSet, error) {
+	replicas, err := c.Replicas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	byName := map[string][]ReplicaStatus{}
+	for _, b := range replicas {
+		byName[b.Name] = append(byName[b.Name], ReplicaStatus{Broker: b.Name, ID: b.ID, Addr: b.Addr})
+	}
+	return Each(slices.Sorted(maps.Keys(byName)), func(name string) (*ReplicaSet, error) {
+		set := &ReplicaSet{Name: name, Members: byName[name]}
+		if askController {
+			set.ControllerErr = c.addControllerMembers(ctx, set)
+		}
+		set.Members, _ = Each(set.Members, func(s ReplicaStatus) (ReplicaStatus, error) { return c.withHAStatus(ctx, s), nil })
+		master := set.Master()
+		for i, s := range set.Members {
+			if master != nil && !s.Master && s.End >= 0 {
+				set.Members[i].Lag = new(max(master.End-s.End, 0))
+			}
+		}
+		return set, nil
+	})
+}
+
+// controllersOf returns the controllers of the first member that responds, or "" if it has none.
+func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
+	for _, s := range set.Members {
+		settings, err := c.Settings(ctx, s.Server())
+		if err != nil {
+			continue // its own row will have the error
+		}
+		if settings["enableControllerMode"] != "true" {
+			return ""
+		}
+		var cfg config.Config
+		cfg.ControllerAddr = settings["controllerAddr"]
+		cfg.ControllerDLegerPeers = settings["controllerDLegerPeers"]
+		addrs := cfg.Controllers()
+		return strings.Join(addrs[:min(len(addrs), config.ControllersMax)], ";")
+	}
+	return ""
+}
+
+// addControllerMembers gives the members their ids in the controller, and adds the dead ones, which
+// a name server forgets.
+func (c *Client) addControllerMembers(ctx context.Context, set *ReplicaSet) error {
+	list := c.controllersOf(ctx, set)
+	if list == "" {
+		return nil
+	}
+	controllers, leader, err := c.Controllers(ctx, list)
+	set.Controllers = controllers
+	if err != nil {
+		return err
+	}
+	response, err := c.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string{set.Name}))
+	if err != nil {
+		return err
+	}
+	var groups wire.BrokerReplicasInfo
+	if err := wire.DecodeBody(response.Body, &groups); err != nil {
+		return Malformed(leader, err)
+	}
+	g := groups.ReplicasInfoTable[set.Name]
+	var members []ReplicaStatus
+	known := map[string]bool{}
+	for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
+		s := ReplicaStatus{Broker: set.Name, ID: r.BrokerID, Addr: r.BrokerAddress, OutOfSync: i >= len(g.InSyncReplicas)}
+		if !r.Alive {
+			s.Error = "down: the controller gets no heartbeats from it"
+		}
+		members = append(members, s)
+		known[s.Addr] = true
+	}
+	others := slices.DeleteFunc(set.Members, func(s ReplicaStatus) bool { return known[s.Addr] })
+	set.Members = append(members, others...)
+	slices.SortFunc(set.Members, func(a, b ReplicaStatus) int { return cmp.Compare(a.ID, b.ID) })
+	return nil
+}
+
+func (c *Client) withHAStatus(ctx context.Context, s ReplicaStatus) ReplicaStatus {
+	s.End = -1
+	if s.Error != "" { // its successor may have its address now
+		return s
+	}
+	var info wire.HARuntimeInfo
+	if err := c.Get(ctx, s.Server(), wire.RequestGetBrokerHAStatus, nil, &info); err != nil {
+		s.Error = err.Error()
+		return s
+	}
+	s.Master = info.Master
+	s.End = info.HAClientRuntimeInfo.MaxOffset
+	s.Error = info.HAClientRuntimeInfo.Error
+	if s.Master {
+		s.End = info.MasterCommitLogMaxOffset
+		s.InSync = info.InSyncSlaveNums + 1
+	}
+	return s
+}

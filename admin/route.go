@@ -1,0 +1,241 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+const (
+	// QueuesMax is the most queues that a topic can have on one broker.
+	QueuesMax = 1 << 16
+	// routeQueuesMax bounds the queues that a route may claim for all its brokers together.
+	routeQueuesMax = 8 * QueuesMax
+)
+
+// ReplicasOf returns the selected brokers among list, by name and id.
+func (c *Client) ReplicasOf(list []wire.BrokerData) (replicas []Server) {
+	for _, d := range list {
+		if cmp.Or(c.options.Cluster, d.Cluster) == d.Cluster && cmp.Or(c.options.Broker, d.BrokerName) == d.BrokerName {
+			for id, addr := range d.BrokerAddrs {
+				replicas = append(replicas, Server{Cluster: d.Cluster, Name: d.BrokerName, Addr: addr, ID: id})
+			}
+		}
+	}
+	slices.SortFunc(replicas, func(a, b Server) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
+	return replicas
+}
+
+// MastersOf keeps the master of each broker name or, while that is down, its first slave.
+func MastersOf(replicas []Server) []Server {
+	return slices.CompactFunc(replicas, func(a, b Server) bool { return a.Name == b.Name })
+}
+
+// Replicas returns the selected masters and slaves. There is at least one.
+func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
+	var info wire.ClusterInfo
+	if err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info); err != nil {
+		return nil, err
+	}
+	replicas := c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))
+	switch {
+	case len(info.BrokerAddrTable) == 0:
+		return nil, errors.New("no broker is registered with the name server; start one with the same -n")
+	case len(replicas) == 0:
+		return nil, errors.New(`no broker matches --broker and --cluster; see "peregrine cluster"`)
+	}
+	return replicas, nil
+}
+
+// Registered is like Replicas, but may return none.
+func (c *Client) Registered(ctx context.Context) ([]Server, error) {
+	var info wire.ClusterInfo
+	err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info)
+	return c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable))), err
+}
+
+// ClusterInfo returns the brokers that one name server knows.
+func (c *Client) ClusterInfo(ctx context.Context, nameServer Server) (info wire.ClusterInfo, err error) {
+	err = c.Get(ctx, nameServer, wire.RequestGetBrokerClusterInfo, nil, &info)
+	return info, err
+}
+
+// Brokers returns the selected masters. There is at least one.
+func (c *Client) Brokers(ctx context.Context) ([]Server, error) {
+	replicas, err := c.Replicas(ctx)
+	return MastersOf(replicas), err
+}
+
+// BrokersOfOneCluster is Brokers for changes that should not spread to other clusters by accident.
+func (c *Client) BrokersOfOneCluster(ctx context.Context) ([]Server, error) {
+	brokers, err := c.Brokers(ctx)
+	return brokers, cmp.Or(err, ExpectOneCluster(brokers))
+}
+
+// ExpectOneCluster fails if the brokers belong to several clusters.
+func ExpectOneCluster(brokers []Server) error {
+	for _, b := range brokers {
+		if b.Cluster != brokers[0].Cluster {
+			return fmt.Errorf("there are several clusters, such as %s and %s; pass --cluster", brokers[0].Cluster, b.Cluster)
+		}
+	}
+	return nil
+}
+
+// BrokerNames returns the sorted names of the selected brokers.
+func (c *Client) BrokerNames(ctx context.Context) ([]string, error) {
+	brokers, err := c.Brokers(ctx)
+	return BrokerNamesOf(brokers), err
+}
+
+// BrokerNamesOf returns the names in the same order.
+func BrokerNamesOf(brokers []Server) (list []string) {
+	for _, b := range brokers {
+		list = append(list, b.Name)
+	}
+	return list
+}
+
+// Placement is the part of a topic that is on one broker.
+type Placement struct {
+	Broker Server
+	wire.QueueData
+}
+
+// BrokersOf returns the brokers of a route in the same order.
+func BrokersOf(route []Placement) (brokers []Server) {
+	for _, p := range route {
+		brokers = append(brokers, p.Broker)
+	}
+	return brokers
+}
+
+// ErrNoTopic marks a topic that no broker has.
+var ErrNoTopic = errors.New("does not exist")
+
+// Route returns where a topic is among the selected brokers. The error matches ErrNoTopic if no
+// broker has it.
+func (c *Client) Route(ctx context.Context, topic string) (route []Placement, err error) {
+	var data wire.TopicRouteData
+	err = c.Lookup(ctx, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}, &data)
+	if RejectedWith(err, wire.ResponseTopicNotExist) {
+		if route, err = c.lightRoute(ctx, topic); route != nil || err != nil {
+			return route, err
+		}
+		return nil, fmt.Errorf(`topic %s %w; see "peregrine topic list"`, topic, ErrNoTopic)
+	} else if err != nil {
+		return nil, err
+	}
+	byBroker, total := map[string]wire.QueueData{}, int64(0)
+	for _, q := range data.QueueDatas {
+		byBroker[q.BrokerName] = q
+	}
+	for _, b := range MastersOf(c.ReplicasOf(data.BrokerDatas)) {
+		if q, ok := byBroker[b.Name]; ok {
+			route, total = append(route, Placement{b, q}), total+int64(max(q.ReadQueueNums, q.WriteQueueNums, 0))
+		}
+	}
+	if total > routeQueuesMax {
+		return nil, fmt.Errorf("topic %s has %d queues, more than %d; choose a broker with --broker", topic, total, routeQueuesMax)
+	}
+	if route == nil {
+		return nil, fmt.Errorf(`topic %s is on no broker that matches --broker and --cluster; see "peregrine topic list"`, topic)
+	}
+	return route, nil
+}
+
+// lightRoute stands in for the route of a light message queue, which no name server has. Such a
+// queue is on every broker with enableLmq.
+func (c *Client) lightRoute(ctx context.Context, topic string) (route []Placement, _ error) {
+	if !message.IsLightName(topic) {
+		return nil, nil
+	}
+	brokers, err := c.BrokersOfOneCluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	configs, err := c.TopicConfigs(ctx, brokers, topic)
+	for _, b := range brokers {
+		if configs[b] != nil {
+			route = append(route, Placement{b, wire.QueueData{BrokerName: b.Name, ReadQueueNums: 1, Perm: wire.PermRead}})
+		}
+	}
+	return route, err
+}
+
+// Queue is a queue with its offset range at the time it was looked up.
+type Queue struct {
+	Broker Server
+	Topic  string
+	ID     int32
+	wire.TopicOffset
+	Readable bool // false beyond readQueueNums
+}
+
+func (q Queue) String() string {
+	return fmt.Sprintf("queue %d of %s on %s", q.ID, q.Topic, q.Broker.Name)
+}
+
+// Queues returns all queues of a topic, by broker and id.
+func (c *Client) Queues(ctx context.Context, topic string) ([]Queue, error) {
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	lists, err := Each(route, func(p Placement) ([]Queue, error) { return c.QueuesOn(ctx, p.Broker, topic, p.ReadQueueNums) })
+	return slices.Concat(lists...), err
+}
+
+// QueuesOn returns the queues of a topic on one broker, by id. Those below readQueues are Readable.
+func (c *Client) QueuesOn(ctx context.Context, b Server, topic string, readQueues int32) (list []Queue, err error) {
+	var stats wire.TopicStatsTable
+	err = c.Get(ctx, b, wire.RequestGetTopicStatsInfo, wire.TopicRequestHeader{Topic: topic}, &stats)
+	if RejectedWith(err, wire.ResponseTopicNotExist) {
+		return nil, nil // the route is outdated
+	}
+	for mq, offsets := range stats.OffsetTable {
+		list = append(list, Queue{b, topic, mq.QueueID, offsets, mq.QueueID < readQueues})
+	}
+	slices.SortFunc(list, func(a, b Queue) int { return cmp.Compare(a.ID, b.ID) })
+	return list, err
+}
+
+// AllQueues is the default of the --queue flags.
+const AllQueues = -1
+
+// ReadQueues returns the readable queues of a topic with the given id, or AllQueues. There is at
+// least one.
+func (c *Client) ReadQueues(ctx context.Context, topic string, id int32) ([]Queue, error) {
+	list, err := c.Queues(ctx, topic)
+	list = slices.DeleteFunc(list, func(q Queue) bool { return !q.Readable || id != AllQueues && q.ID != id })
+	if err == nil && len(list) == 0 {
+		err = fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %s"`, topic, topic)
+	}
+	return list, err
+}
+
+// NoOffset is the offset of a group that has not committed one.
+const NoOffset = -1
+
+// Committed returns a group's offset in a queue, or NoOffset. It creates no group.
+func (c *Client) Committed(ctx context.Context, group string, q Queue) (int64, error) {
+	offset, err := c.getOffset(ctx, q.Broker, wire.RequestQueryConsumerOffset,
+		wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: q.Topic, QueueID: q.ID, SetZeroIfNotFound: new(false)})
+	if RejectedWith(err, wire.ResponseQueryNotFound) {
+		return NoOffset, nil
+	}
+	return offset, err
+}
+
+// Commit sets a group's offset in a queue. A member that is online may overwrite it.
+func (c *Client) Commit(ctx context.Context, group string, q Queue, offset int64) error {
+	_, err := c.Call(ctx, q.Broker, wire.RequestUpdateConsumerOffset,
+		wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: q.Topic, QueueID: q.ID, CommitOffset: offset}, nil)
+	return err
+}

@@ -1,0 +1,325 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+)
+
+// Limits of one search. Each queue gets an equal share of the pulls, but at least queuePullsMin.
+const (
+	searchQueuesMax = 512
+	searchPullsMax  = 256
+	queuePullsMin   = 4
+	searchBytesMax  = 32 << 20
+	searchTimeMax   = 3 * time.Second
+	// After each pull a search pauses for searchIdleFactor times as long, up to searchPauseMax.
+	searchIdleFactor = 9
+	searchPauseMax   = 10 * time.Millisecond
+	// A queue is read backwards in windows that grow from windowMin to windowMax messages.
+	windowMin, windowMax = 2, 512
+)
+
+// Visitor takes a message, which it must not keep, and reports whether it wants another.
+type Visitor func(broker string, m *message.View) (more bool)
+
+// Search selects messages in the queues of a topic. Without From and After, it reads backwards.
+type Search struct {
+	Topic, Tag, SQL string
+	Queue           int32  // or -1 for all
+	Count           int    // the most messages that the Visitor wants
+	From            string // a POSITION, as in "consume --from"
+	Before, After   string // Older and Newer of an earlier result
+	// Tail reads backwards from the end down to After, so that it keeps up with any rate.
+	Tail bool
+}
+
+// SearchResult says which part of each queue a search has covered.
+type SearchResult struct {
+	// Older and Newer are its bounds, and HasOlder and HasNewer whether messages lie beyond them.
+	Older    string `json:"older"`
+	Newer    string `json:"newer"`
+	HasOlder bool   `json:"hasOlder"`
+	HasNewer bool   `json:"hasNewer"`
+	Examined int64  `json:"examined"` // the messages between the bounds
+	Skipped  int64  `json:"skipped"`  // by a tail
+	// Incomplete means that a limit has stopped the search. The next page goes on from there.
+	Incomplete bool `json:"incomplete"`
+}
+
+// scan is the progress of a search in one queue.
+type scan struct {
+	Queue
+	start, reached int64
+	found          []*Record // in the direction of the search
+	pulls          int       // that are left
+}
+
+// searcher is one run of a Search.
+type searcher struct {
+	Search
+	reader    *Reader
+	absent    map[queueName]int64 // the part of Before or After whose queues are not in the route
+	backwards bool
+	bytes     int
+	deadline  time.Time
+	result    SearchResult
+}
+
+// Search visits messages by their store time. It pulls one batch at a time, and commits nothing.
+func (s *Session) Search(ctx context.Context, query Search, visit Visitor) (SearchResult, error) {
+	r := &searcher{Search: query, reader: &Reader{Client: s.Client, Group: ToolsGroup}}
+	r.backwards = query.Tail || query.From == "" && query.After == ""
+	queues, err := r.open(ctx)
+	if err != nil {
+		return r.result, err
+	}
+	scans, err := r.place(ctx, queues)
+	if err != nil {
+		return r.result, err
+	}
+	r.deadline = time.Now().Add(searchTimeMax)
+	for _, q := range scans {
+		if r.backwards {
+			err = r.readBackwards(ctx, q)
+		} else {
+			q.found, q.reached, err = r.readRange(ctx, q, q.start, q.MaxOffset)
+		}
+		if err != nil {
+			return r.result, err
+		}
+	}
+	r.merge(scans, visit)
+	r.summarize(scans)
+	return r.result, nil
+}
+
+// open checks the search, and returns its queues.
+func (r *searcher) open(ctx context.Context) ([]Queue, error) {
+	filter, err := NewFilter(r.Topic, r.Tag, r.SQL)
+	if err = cmp.Or(CheckName("topic", r.Topic), err); err != nil {
+		return nil, err
+	}
+	if r.Tag != "" && r.SQL != "" {
+		return nil, Usagef("a tag and an SQL92 filter exclude each other")
+	}
+	r.reader.Filter = filter
+	queues, err := r.reader.ReadQueues(ctx, r.Topic, r.Queue)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(queues) > searchQueuesMax:
+		return nil, Usagef("topic %s has more than %d queues; choose a broker or a queue", r.Topic, searchQueuesMax)
+	case r.SQL != "":
+		return queues, r.reader.CheckSQL(ctx, []Server{queues[0].Broker}, &filter)
+	}
+	return queues, nil
+}
+
+// place finds where the search starts in each queue.
+func (r *searcher) place(ctx context.Context, queues []Queue) ([]*scan, error) {
+	bound, err := parseBound(cmp.Or(r.After, r.Before))
+	if err != nil {
+		return nil, err
+	}
+	r.absent = maps.Clone(bound)
+	for _, q := range queues {
+		delete(r.absent, queueName{q.Broker.Name, q.ID})
+	}
+	var from Position
+	if err := from.Set(cmp.Or(r.From, "end")); err != nil {
+		return nil, Usagef("invalid start: %v", err)
+	}
+	return Each(queues, func(q Queue) (_ *scan, err error) {
+		s := &scan{Queue: q, pulls: max(searchPullsMax/len(queues), queuePullsMin)}
+		// A queue that the bound lacks is newer than it.
+		s.start = min(max(bound[queueName{q.Broker.Name, q.ID}], q.MinOffset), q.MaxOffset)
+		if r.Tail {
+			s.MinOffset = s.start
+			s.start = q.MaxOffset
+		} else if len(bound) == 0 {
+			s.start, err = r.reader.Resolve(ctx, from, q)
+		}
+		s.reached = s.start
+		return s, err
+	})
+}
+
+// readRange returns the matches from an offset on, and how far it has got. That is before end if
+// it has met a limit or, going forwards, has found enough.
+func (r *searcher) readRange(ctx context.Context, q *scan, at, end int64) (found []*Record, reached int64, _ error) {
+	for at < end && (r.backwards || len(found) < r.Count) {
+		if q.pulls == 0 || r.bytes >= searchBytesMax || time.Now().After(r.deadline) {
+			r.result.Incomplete = true
+			break
+		}
+		q.pulls--
+		began := time.Now()
+		r.reader.batchMax = int32(min(end-at, PullBatch))
+		b := r.reader.pull(ctx, &Cursor{Queue: q.Queue}, at, 0)
+		if b.err != nil {
+			return nil, at, b.err
+		}
+		r.bytes += b.bytes
+		matches := slices.DeleteFunc(b.records, func(m *Record) bool { return int64(m.QueueOffset) >= end })
+		// A batch record can have thousands of messages. Only a forward search drops any here, and
+		// it keeps the one with which its next page starts.
+		found = append(found, matches[:min(len(matches), max(windowMax, r.Count+1))]...)
+		at = min(max(b.next, at), end)
+		loop.Sleep(ctx, min(searchIdleFactor*time.Since(began), searchPauseMax))
+	}
+	return found, at, nil
+}
+
+// readBackwards reads one window after another, since a broker reads only forwards. A window counts
+// only if it was read to its end. The first is small, so that even the largest messages fit.
+func (r *searcher) readBackwards(ctx context.Context, q *scan) error {
+	for window := int64(windowMin); q.reached > q.MinOffset && len(q.found) < r.Count; window = min(16*window, windowMax) {
+		if r.Tag == "" && r.SQL == "" {
+			window = min(window, int64(r.Count-len(q.found)))
+		}
+		from := max(q.reached-window, q.MinOffset)
+		found, reached, err := r.readRange(ctx, q, from, q.reached)
+		if err != nil || reached < q.reached {
+			return err
+		}
+		slices.Reverse(found)
+		q.found = append(q.found, found...)
+		q.reached = from
+	}
+	return nil
+}
+
+// merge takes only the first message of a scan, so that pages leave no gaps even if a
+// broker's clock has been set back.
+func (r *searcher) merge(scans []*scan, visit Visitor) {
+	active := slices.Clone(scans)
+	for range r.Count {
+		active = slices.DeleteFunc(active, func(q *scan) bool { return len(q.found) == 0 })
+		if len(active) == 0 {
+			return
+		}
+		next := slices.MinFunc(active, func(a, b *scan) int {
+			if r.backwards {
+				return compareStored(b.found[0], a.found[0])
+			}
+			return compareStored(a.found[0], b.found[0])
+		})
+		m := next.found[0]
+		next.found = next.found[1:]
+		if !visit(m.Broker.Name, &m.View) {
+			return
+		}
+	}
+}
+
+func compareStored(a, b *Record) int {
+	return cmp.Or(cmp.Compare(a.StoreTimestamp, b.StoreTimestamp), cmp.Compare(a.Broker.Name, b.Broker.Name),
+		cmp.Compare(a.PhyOffset, b.PhyOffset))
+}
+
+func (r *searcher) summarize(scans []*scan) {
+	older, newer := url.Values{}, url.Values{}
+	for _, q := range scans {
+		if len(q.found) > 0 { // these are for the next page
+			q.reached = int64(q.found[0].QueueOffset)
+			if r.backwards {
+				q.reached++
+			}
+		}
+		low, high := min(q.start, q.reached), max(q.start, q.reached)
+		addToBound(older, queueName{q.Broker.Name, q.ID}, low)
+		addToBound(newer, queueName{q.Broker.Name, q.ID}, high)
+		r.result.HasOlder = r.result.HasOlder || low > q.MinOffset
+		r.result.HasNewer = r.result.HasNewer || high < q.MaxOffset
+		r.result.Examined += high - low
+		if r.Tail && r.After != "" {
+			r.result.Skipped += low - q.MinOffset
+		}
+	}
+	// A broker leaves the route while it restarts or fails over. Without its offsets, a tail would
+	// then repeat its messages, and older pages would omit them.
+	for name, offset := range r.absent {
+		addToBound(older, name, offset)
+		addToBound(newer, name, offset)
+	}
+	if len(r.absent) > 0 {
+		r.reader.note("messages may be missing: the topic's route now lacks %s", plural.Count(len(r.absent), "queue"))
+	}
+	r.result.Older = older.Encode()
+	r.result.Newer = newer.Encode()
+}
+
+type queueName struct {
+	broker string
+	id     int32
+}
+
+// addToBound adds an offset to a bound, which has the form "broker-a=0-17.1-20.&broker-b=0-3.".
+func addToBound(bound url.Values, q queueName, offset int64) {
+	bound.Set(q.broker, fmt.Sprintf("%s%d-%d.", bound.Get(q.broker), q.id, offset))
+}
+
+func parseBound(text string) (map[queueName]int64, error) {
+	values, err := url.ParseQuery(text)
+	bound := map[queueName]int64{}
+	for name := range values {
+		for item := range strings.SplitSeq(strings.TrimSuffix(values.Get(name), "."), ".") {
+			idText, offsetText, _ := strings.Cut(item, "-")
+			id, idErr := strconv.ParseUint(idText, 10, 31)
+			offset, offsetErr := strconv.ParseUint(offsetText, 10, 63)
+			err = cmp.Or(err, idErr, offsetErr)
+			bound[queueName{name, int32(id)}] = int64(offset)
+		}
+	}
+	if err != nil || len(bound) > 2*searchQueuesMax {
+		return nil, Usagef("before and after must come from an earlier result")
+	}
+	return bound, nil
+}
+
+// Find visits the messages that have an id or else a key, newest first, and reports whether those
+// were all. An offset id needs no topic.
+func (s *Session) Find(ctx context.Context, topic, id, key string, visit Visitor) (complete bool, err error) {
+	records, err := s.findRecords(ctx, topic, id, key)
+	if err != nil {
+		return false, err
+	}
+	for i, m := range slices.Backward(records) {
+		if !visit(m.Broker.Name, &m.View) {
+			return i == 0, nil
+		}
+	}
+	return true, nil
+}
+
+func (c *Client) findRecords(ctx context.Context, topic, id, key string) ([]*Record, error) {
+	if topic == "" && id != "" {
+		brokers, err := c.Brokers(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return c.viewAll(ctx, brokers, "", id)
+	}
+	if err := CheckName("topic", topic); err != nil {
+		return nil, err
+	}
+	if id != "" {
+		return c.FindByID(ctx, topic, id)
+	}
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	return c.QueryAll(ctx, route, topic, key, false)
+}

@@ -1,0 +1,182 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+// SeekOptions say where a group is to continue.
+type SeekOptions struct {
+	To     Position
+	Queue  int32 // an id, or AllQueues
+	DryRun bool  // the plan will not be applied, so the group may be online on any broker
+}
+
+// Move is a change of one offset.
+type Move struct {
+	Topic   string `json:"topic"`
+	Broker  string `json:"broker"`
+	Queue   int32  `json:"queue"`
+	From    *int64 `json:"from"` // nil if the group had no offset
+	To      int64  `json:"to"`
+	Lag     int64  `json:"lag"` // afterwards
+	Applied bool   `json:"applied"`
+
+	queue Queue
+}
+
+func (c *Client) planMoves(ctx context.Context, brokers []Server, group string, list []string, o *SeekOptions) (moves []Move, err error) {
+	if len(list) == 0 {
+		rows, err := c.Lag(ctx, brokers, group)
+		if err != nil {
+			return nil, err
+		}
+		if list = topicsIn(rows); len(list) == 0 {
+			return nil, fmt.Errorf("group %s has no offsets yet; name a topic", group)
+		}
+	}
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(list))) {
+		queues, err := c.ReadQueues(ctx, topic, o.Queue)
+		if err != nil {
+			return nil, err
+		}
+		planned, err := Each(queues, func(q Queue) (m Move, err error) {
+			if !slices.Contains(brokers, q.Broker) {
+				return m, fmt.Errorf(`group %s does not exist on %s; add it with "peregrine group create %s"`, group, q.Broker, group)
+			}
+			m = Move{Topic: topic, Broker: q.Broker.Name, Queue: q.ID, queue: q}
+			if from, err := c.Committed(ctx, group, q); err != nil {
+				return m, err
+			} else if from != NoOffset {
+				m.From = &from
+			}
+			m.To, err = c.Resolve(ctx, o.To, q)
+			m.Lag = q.MaxOffset - m.To
+			return m, err
+		})
+		if err != nil {
+			return nil, err
+		}
+		moves = append(moves, planned...)
+	}
+	return moves, nil
+}
+
+// SeekPlan is a change of a group's offsets that has been checked, but not made.
+type SeekPlan struct {
+	Action  string   // what to confirm, in the imperative
+	Brokers []Server // those that have the group
+	// Moves and Effect, such as "skip 2 messages and repeat 0", are empty for a lite group.
+	Moves  []Move
+	Effect string
+
+	client *Client
+	group  string
+	resets map[Server]bool // it has useServerSideResetOffset
+	lite   *wire.ResetOffsetRequestHeader
+}
+
+// PlanSeek prepares to move a group in some topics or, without any, in all that it has consumed.
+func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o *SeekOptions) (*SeekPlan, error) {
+	brokers, table, err := c.FindGroup(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	p := &SeekPlan{client: c, group: group, Brokers: brokers}
+	parent := wire.LiteParentOf(new(table[group][brokers[0]]))
+	if parent != "" && (len(topics) == 0 || slices.Equal(topics, []string{parent})) {
+		return p, p.planLite(parent, o)
+	}
+
+	p.Moves, err = c.planMoves(ctx, brokers, group, topics, o)
+	if err != nil {
+		return nil, err
+	}
+	p.Effect = effectOf(p.Moves)
+	p.Action = fmt.Sprintf("make group %s %s", group, p.Effect)
+	return p, p.chooseRequests(ctx, o)
+}
+
+// planLite is for a lite group, which has an offset in each lite topic and none in a queue.
+func (p *SeekPlan) planLite(parent string, o *SeekOptions) error {
+	p.lite = &wire.ResetOffsetRequestHeader{Topic: parent, Group: p.group, IsForce: true}
+	namesOffset := o.To.time.IsZero() && o.To.offset != 0
+	switch {
+	case o.DryRun || o.Queue != AllQueues || namesOffset:
+		return Usagef("group %s consumes lite topics; move it to beginning, end or a time, without --queue and --dry-run", p.group)
+	case !o.To.time.IsZero():
+		p.lite.Timestamp = max(o.To.time.UnixMilli(), 0)
+	case o.To.fromEnd:
+		p.lite.Timestamp = -1
+	}
+	p.Action = fmt.Sprintf("move group %s to %s in all its lite topics", p.group, o.To.text)
+	return nil
+}
+
+func effectOf(moves []Move) string {
+	var skipped, repeated int64
+	for _, m := range moves {
+		from := m.queue.MinOffset
+		if m.From != nil {
+			from = max(from, *m.From)
+		}
+		skipped += max(m.To-from, 0)
+		repeated += max(from-m.To, 0)
+	}
+	return fmt.Sprintf("skip %s and repeat %d", plural.Count(skipped, "message"), repeated)
+}
+
+// chooseRequests decides between a reset and a commit. Without useServerSideResetOffset, a broker
+// ignores the queue and offset of a reset and moves the whole topic to the timestamp. A commit
+// works there, unless members overwrite it.
+func (p *SeekPlan) chooseRequests(ctx context.Context, o *SeekOptions) error {
+	p.resets = map[Server]bool{}
+	for _, m := range p.Moves {
+		b := m.queue.Broker
+		if _, known := p.resets[b]; known {
+			continue
+		}
+		settings, err := p.client.Settings(ctx, b)
+		if err != nil {
+			return err
+		}
+		p.resets[b] = settings["useServerSideResetOffset"] == "true"
+		if p.resets[b] || o.DryRun {
+			continue
+		}
+		if err := p.client.CheckOffline(ctx, []Server{b}, p.group); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// IsLite reports whether the group consumes lite topics.
+func (p *SeekPlan) IsLite() bool { return p.lite != nil }
+
+// Apply moves the group, one queue after the other, and sets Applied in each move that it has made.
+func (p *SeekPlan) Apply(ctx context.Context) error {
+	if p.IsLite() {
+		return p.client.CallAll(ctx, p.Brokers, wire.RequestInvokeBrokerToResetOffset, *p.lite, nil)
+	}
+	for i, m := range p.Moves {
+		if err := p.applyMove(ctx, m); err != nil {
+			return fmt.Errorf("after %d of %s: %w", i, plural.Count(len(p.Moves), "queue"), err)
+		}
+		p.Moves[i].Applied = true
+	}
+	return nil
+}
+
+func (p *SeekPlan) applyMove(ctx context.Context, m Move) error {
+	if !p.resets[m.queue.Broker] {
+		return p.client.Commit(ctx, p.group, m.queue, m.To)
+	}
+	h := wire.ResetOffsetRequestHeader{Topic: m.Topic, Group: p.group, QueueID: &m.Queue, Offset: &m.To, IsForce: true}
+	_, err := p.client.Call(ctx, m.queue.Broker, wire.RequestInvokeBrokerToResetOffset, h, nil)
+	return err
+}

@@ -1,0 +1,127 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// sessionBytesMax bounds all responses to a Session that reads. It runs in a broker's memory, and
+// others choose the number of brokers, and of the copies of a message.
+const sessionBytesMax = 64 << 20
+
+var errOverBudget = fmt.Errorf("the responses have more than %d MiB; choose a broker, or use the command line", sessionBytesMax>>20)
+
+// responseBudget counts toward sessionBytesMax. A nil one has no limit.
+type responseBudget struct{ used atomic.Int64 }
+
+func (b *responseBudget) take(bytes int) bool {
+	return b == nil || b.used.Add(int64(bytes)) <= sessionBytesMax
+}
+
+// SessionOptions say how the web console reaches its cluster for one user.
+type SessionOptions struct {
+	Cluster     string
+	Broker      string // if set, the only broker name to use
+	NameServers []string
+	Credentials wire.Credentials // the user's; they sign every request to a broker
+	Timeout     time.Duration    // of each dial and request
+	// DialBroker must return a connection that has no rights but the user's. One from DialNamesrv
+	// may have more, and gets only the route queries that are open to everyone.
+	DialBroker, DialNamesrv func(ctx context.Context, addr string) (net.Conn, error)
+}
+
+// Session is a Client within a server, for one request to the web console. It acts with the rights
+// of its user, bounds the memory of the responses, and collects the warnings. Only View is safe for
+// concurrent use.
+type Session struct {
+	*Client
+	notes []string
+}
+
+// NewSession connects to nothing yet. The caller must call Close.
+func NewSession(o SessionOptions) *Session {
+	c := &Client{options: Options{Cluster: o.Cluster, Broker: o.Broker, Timeout: o.Timeout}}
+	c.budget = new(responseBudget)
+	c.options.Security.Credentials = o.Credentials
+	c.pool = client.NewPool(client.PoolOptions{Security: c.options.Security, Dial: o.DialBroker,
+		Timeout: o.Timeout, NoRedial: true, PhysicalQueues: true})
+	c.lookups = client.NewPool(client.PoolOptions{Dial: o.DialNamesrv, Timeout: o.Timeout, NoRedial: true})
+	for _, addr := range o.NameServers {
+		c.options.NameServers = append(c.options.NameServers, Server{Addr: addr})
+	}
+	s := &Session{Client: c}
+	c.options.Notify = s.AddNote
+	return s
+}
+
+// Close closes the connections.
+func (s *Session) Close() {
+	s.pool.Close()
+	s.lookups.Close()
+}
+
+// AddNote adds a warning.
+func (s *Session) AddNote(text string) { s.notes = append(s.notes, text) }
+
+// Notes returns the warnings so far. They may quote a server, and are not escaped.
+func (s *Session) Notes() []string { return slices.Clone(s.notes) }
+
+// LiftResponseLimit is for a change, which must not stop halfway. A redrive may read any amount,
+// but keeps only heldBytesMax.
+func (s *Session) LiftResponseLimit() { s.budget = nil }
+
+func (c *Client) inSession() bool { return c.lookups != nil }
+
+// connectInSession is connect without the advice about flags.
+func (c *Client) connectInSession(b Server) (*client.Client, error) {
+	pool := c.pool
+	if b.Name == "" {
+		pool = c.lookups
+	}
+	conn, err := pool.Get(context.Background(), b.Addr)
+	if err != nil {
+		return nil, fmt.Errorf("cannot connect to %s: %w", b, rootCause(err))
+	}
+	return conn, nil
+}
+
+// wouldActAsNode reports whether a request would use the rights of SessionOptions.DialNamesrv.
+func (c *Client) wouldActAsNode(b Server, code wire.RequestCode) bool {
+	return c.inSession() && b.Name == "" && code != wire.RequestGetRouteInfoByTopic && code != wire.RequestGetBrokerClusterInfo
+}
+
+// Node is a replica of a broker.
+type Node struct {
+	Broker string `json:"broker"`
+	ID     int64  `json:"id"` // 0 for a master
+	Addr   string `json:"addr"`
+}
+
+// Nodes returns the registered replicas, by broker name and id.
+func (s *Session) Nodes(ctx context.Context) ([]Node, error) {
+	replicas, err := s.Registered(ctx)
+	var nodes []Node
+	for _, b := range replicas {
+		nodes = append(nodes, Node{b.Name, b.ID, b.Addr})
+	}
+	return nodes, err
+}
+
+// View sends GET_CONSOLE_VIEW, and decodes the response into result with encoding/json. The type
+// of result must bound the memory of its arrays.
+func (s *Session) View(ctx context.Context, n Node, h wire.ConsoleViewRequestHeader, result any) error {
+	b := Server{Name: n.Broker, Addr: n.Addr}
+	response, err := s.Call(ctx, b, wire.RequestGetConsoleView, h, nil)
+	if err != nil {
+		return err
+	}
+	return Malformed(b, json.Unmarshal(response.Body, result))
+}

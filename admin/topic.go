@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/wire"
+)
+
+// TypeAttribute is the attribute that has the message type of a topic (TopicAttributes).
+const TypeAttribute = "message.type"
+
+// TopicNames returns the sorted names of all topics that a name server knows.
+func (c *Client) TopicNames(ctx context.Context) ([]string, error) {
+	var list wire.TopicList
+	err := c.Lookup(ctx, wire.RequestGetAllTopicListFromNameServer, nil, &list)
+	slices.Sort(list.TopicList)
+	return list.TopicList, err
+}
+
+// TopicsOn returns a broker's topics, optionally with the internal ones.
+func (c *Client) TopicsOn(ctx context.Context, b Server, all bool) (map[string]wire.TopicConfig, error) {
+	var table wire.TopicConfigSerializeWrapper
+	if err := c.Get(ctx, b, wire.RequestGetAllTopicConfig, nil, &table); err != nil || all {
+		return table.TopicConfigTable, err
+	}
+	var system wire.TopicList
+	err := c.Get(ctx, b, wire.RequestGetSystemTopicListFromBroker, nil, &system)
+	maps.DeleteFunc(table.TopicConfigTable, func(name string, _ wire.TopicConfig) bool {
+		return slices.Contains(system.TopicList, name) || strings.HasPrefix(name, "rmq_sys_") ||
+			strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
+	})
+	return table.TopicConfigTable, err
+}
+
+// PermNames is indexed by the read and write bits, shifted right by one.
+var PermNames = []string{"none", "w", "r", "rw"}
+
+// PermBits is the part of a topic's permission that PermNames describes.
+const PermBits = wire.PermRead | wire.PermWrite
+
+// TopicConfigs returns a topic's settings on those of the brokers that have it.
+func (c *Client) TopicConfigs(ctx context.Context, brokers []Server, topic string) (map[Server]*wire.TopicConfig, error) {
+	list, err := Each(brokers, func(b Server) (*wire.TopicConfig, error) {
+		var config wire.TopicConfig
+		err := c.Get(ctx, b, wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, &config)
+		if RejectedWith(err, wire.ResponseTopicNotExist) {
+			return nil, nil
+		}
+		return &config, err
+	})
+	configs := map[Server]*wire.TopicConfig{}
+	for i, config := range list {
+		if config != nil {
+			configs[brokers[i]] = config
+		}
+	}
+	return configs, err
+}
+
+// FindTopic returns the brokers that have a topic, and its settings there.
+func (c *Client) FindTopic(ctx context.Context, topic string) ([]Server, map[Server]*wire.TopicConfig, error) {
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil, nil, err
+	}
+	configs, err := c.TopicConfigs(ctx, BrokersOf(route), topic)
+	if err == nil && len(configs) == 0 {
+		err = fmt.Errorf(`topic %s has a route but %w on its brokers; remove the route with "peregrine topic delete"`, topic, ErrNoTopic)
+	}
+	return slices.DeleteFunc(BrokersOf(route), func(b Server) bool { return configs[b] == nil }), configs, err
+}
+
+// A new topic has these settings, unless others are given.
+const (
+	DefaultQueues = 8
+	DefaultPerm   = "rw"
+)
+
+// TopicOptions are changes to the settings of a topic. A zero field changes nothing.
+type TopicOptions struct {
+	Queues, WriteQueues int32    // on each broker
+	Perm                string   // rw, r, w or none
+	Kind                string   // message.type, such as FIFO
+	Attributes          []string // KEY=VALUE sets one, and KEY= removes it
+}
+
+// ErrQueueCount rejects a number of queues.
+var ErrQueueCount = Usagef("the number of queues must be between 1 and %d", QueuesMax)
+
+// Request returns the request that applies the options to a topic.
+func (o *TopicOptions) Request(c wire.TopicConfig) (*wire.CreateTopicRequestHeader, error) {
+	h := &wire.CreateTopicRequestHeader{Topic: c.TopicName, DefaultTopic: wire.AutoCreateTopic,
+		ReadQueueNums: cmp.Or(o.Queues, c.ReadQueueNums), WriteQueueNums: cmp.Or(o.WriteQueues, o.Queues, c.WriteQueueNums), Perm: c.Perm,
+		TopicFilterType: cmp.Or(c.TopicFilterType, wire.TopicFilterSingleTag), TopicSysFlag: &c.TopicSysFlag, Order: c.Order}
+	switch perm := slices.Index(PermNames, o.Perm); {
+	case o.Queues < 0, o.WriteQueues < 0, o.Queues > QueuesMax:
+		return nil, ErrQueueCount
+	case o.WriteQueues > h.ReadQueueNums:
+		return nil, Usagef("--write-queues exceeds the %d queues that consumers read", h.ReadQueueNums)
+	case perm >= 0:
+		h.Perm = h.Perm&^PermBits | int32(perm)<<1
+	case o.Perm != "":
+		return nil, Usagef("invalid permission %q: expected rw, r, w or none", o.Perm)
+	}
+	changes, err := AttributeChanges(o.Attributes)
+	if err != nil {
+		return nil, err
+	}
+	if o.Kind != "" {
+		changes["+"+TypeAttribute] = strings.ToUpper(o.Kind)
+	}
+	var list []string
+	for _, key := range slices.Sorted(maps.Keys(changes)) {
+		list = append(list, strings.TrimSuffix(key+"="+changes[key], "="))
+	}
+	h.Attributes = new(strings.Join(list, ","))
+	return h, nil
+}
+
+// AttributeChanges returns KEY=VALUE arguments in the form of AttributeParser: +KEY sets an
+// attribute and -KEY removes it.
+func AttributeChanges(list []string) (map[string]string, error) {
+	values, err := Pairs("attribute", list)
+	changes := map[string]string{}
+	for key, value := range values {
+		switch {
+		case strings.ContainsAny(key+value, ",="):
+			return nil, Usagef("the attribute %q contains a comma or an equals sign", key)
+		case value == "":
+			changes["-"+key] = ""
+		default:
+			changes["+"+key] = value
+		}
+	}
+	return changes, err
+}
+
+// CreateTopic creates a topic on each broker that lacks it, and returns those. It fails if there is
+// none.
+func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
+	o.Queues = cmp.Or(o.Queues, DefaultQueues)
+	o.Perm = cmp.Or(o.Perm, DefaultPerm)
+	h, err := o.Request(wire.TopicConfig{TopicName: topic})
+	if err != nil {
+		return nil, err
+	}
+	brokers, err := c.BrokersOfOneCluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	configs, err := c.TopicConfigs(ctx, brokers, topic)
+	if err != nil {
+		return nil, err
+	}
+	if brokers = slices.DeleteFunc(brokers, func(b Server) bool { return configs[b] != nil }); len(brokers) == 0 {
+		return nil, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
+	}
+	return brokers, c.CallAll(ctx, brokers, wire.RequestUpdateAndCreateTopic, h, nil)
+}
+
+// RemoveTopic deletes a topic from the brokers, and its routes to their clusters from all name
+// servers.
+func (c *Client) RemoveTopic(ctx context.Context, brokers []Server, topic string) error {
+	clusters := map[string]bool{}
+	err := c.Change(brokers, func(b Server) error {
+		clusters[b.Cluster] = true
+		_, err := c.Call(ctx, b, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: topic}, nil)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, server := range c.NameServers() {
+		for name := range clusters {
+			h := wire.DeleteTopicFromNamesrvRequestHeader{Topic: topic, ClusterName: &name}
+			if _, err := c.Call(ctx, server, wire.RequestDeleteTopicInNamesrv, h, nil); err != nil {
+				return fmt.Errorf("topic %s is deleted, but a route to it remains: %w", topic, err)
+			}
+		}
+	}
+	return nil
+}

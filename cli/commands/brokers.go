@@ -1,0 +1,162 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf16"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/config"
+	"peregrine/wire"
+)
+
+func (a *app) clusterCommand() *cobra.Command {
+	cmd := a.command("cluster", "List the brokers with their rates and disk usage", a.listBrokers)
+	cmd.AddCommand(a.command("status", "Show all runtime statistics of each broker", func(ctx context.Context, _ []string) error {
+		brokers, err := a.Brokers(ctx)
+		if err != nil {
+			return err
+		}
+		tables, err := admin.Each(brokers, func(b admin.Server) (map[string]string, error) { return a.RuntimeInfo(ctx, b) })
+		if err == nil {
+			a.printValues(brokers, tables, nil)
+		}
+		return err
+	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas), a.drainCommand())
+	return cmd
+}
+
+var brokerColumns = []string{"CLUSTER", "BROKER", "ID", "ADDRESS", "VERSION", "IN/S", "OUT/S", "DISK", "UPTIME"}
+
+func brokerCells(s *admin.BrokerStatus) []any {
+	if s.Error != "" {
+		return []any{s.Cluster, s.Broker, s.ID, s.Addr, "", "", "", "", "down"}
+	}
+	return []any{s.Cluster, s.Broker, s.ID, s.Addr, s.Version, rate(s.InRate), rate(s.OutRate), fmt.Sprint(s.DiskPercent, "%"),
+		max(time.Since(time.UnixMilli(s.BootTime)), 0).Round(time.Second)}
+}
+
+func rate(perSecond float64) string { return strconv.FormatFloat(perSecond, 'f', 1, 64) }
+
+// listBrokers lists all brokers, and then fails if one did not respond.
+func (a *app) listBrokers(ctx context.Context, _ []string) (failed error) {
+	replicas, err := a.Replicas(ctx)
+	if err != nil {
+		return err
+	}
+	list, _ := admin.Each(replicas, func(b admin.Server) (admin.BrokerStatus, error) {
+		s, err := a.Status(ctx, b)
+		if err != nil {
+			s.Error = err.Error()
+		}
+		return s, nil
+	})
+	a.out.Table(brokerColumns...)
+	for _, s := range list {
+		if a.out.Row(s, brokerCells(&s)...); s.Error != "" && failed == nil {
+			failed = errors.New(s.Error)
+		}
+	}
+	return failed
+}
+
+func (a *app) configCommand() *cobra.Command {
+	return parent("config", "Show and change the settings of running brokers",
+		a.command("get [SETTING...]", "Show the given settings, or all", a.getSettings),
+		a.destructive(a.command("set SETTING=VALUE...", "Change settings without a restart", a.setSettings)))
+}
+
+// printValues prints the given keys of each broker's table, or all.
+func (a *app) printValues(brokers []admin.Server, tables []map[string]string, keys []string) {
+	a.out.Table("BROKER", "KEY", "VALUE")
+	for i, b := range brokers {
+		shown := keys
+		if len(keys) == 0 {
+			shown = slices.Sorted(maps.Keys(tables[i]))
+		}
+		for _, key := range shown {
+			value := config.Redact(key, tables[i][key])
+			a.out.Row(map[string]string{"broker": b.Name, "key": key, "value": value}, b.Name, key, value)
+		}
+	}
+}
+
+func (a *app) getSettings(ctx context.Context, keys []string) error {
+	brokers, err := a.Brokers(ctx)
+	if err != nil {
+		return err
+	}
+	tables, err := a.SettingsOf(ctx, brokers, keys)
+	if err == nil {
+		a.printValues(brokers, tables, keys)
+	}
+	return err
+}
+
+// escapeValue encodes a value for java.util.Properties.
+func escapeValue(value string) string {
+	var text strings.Builder
+	for _, unit := range utf16.Encode([]rune(value)) {
+		if unit < ' ' || unit >= unicode.MaxASCII || unit == '\\' {
+			fmt.Fprintf(&text, `\u%04x`, unit)
+		} else {
+			text.WriteByte(byte(unit))
+		}
+	}
+	return text.String()
+}
+
+func (a *app) setSettings(ctx context.Context, args []string) error {
+	values, err := admin.Pairs("setting", args)
+	if err != nil {
+		return err
+	}
+	keys := slices.Sorted(maps.Keys(values))
+	brokers, err := a.BrokersOfOneCluster(ctx)
+	if err != nil {
+		return err
+	}
+	before, err := a.SettingsOf(ctx, brokers, keys)
+	if err != nil {
+		return err
+	}
+	var body []byte
+	var changes []string
+	for _, key := range keys {
+		body = fmt.Appendf(body, "%s=%s\n", key, escapeValue(values[key]))
+		changes = append(changes, fmt.Sprintf("%s to %q", key, config.Redact(key, values[key])))
+	}
+	if err := a.confirm("set %s on %s", strings.Join(changes, ", "), strings.Join(admin.BrokerNamesOf(brokers), ", ")); err != nil {
+		return err
+	}
+	a.out.Table("BROKER", "KEY", "FROM", "TO", "NOTE")
+	return a.Change(brokers, func(b admin.Server) error {
+		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, nil, body)
+		if err != nil {
+			return err
+		}
+		after, err := a.Settings(ctx, b)
+		if err != nil {
+			return fmt.Errorf("the change was accepted but cannot be read back: %w", err)
+		}
+		for _, key := range keys {
+			from, to := config.Redact(key, before[slices.Index(brokers, b)][key]), config.Redact(key, after[key])
+			note := string(response.Remark)
+			if after[key] != values[key] {
+				note = cmp.Or(note, "the broker reports another value than the one given")
+			}
+			a.out.Row(map[string]string{"broker": b.Name, "key": key, "from": from, "to": to, "note": note}, b.Name, key, from, to, note)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,188 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+	"peregrine/wire"
+)
+
+var errRawOutput = admin.Usagef("--raw, --json and --template exclude each other")
+
+type consumeOptions struct {
+	from            admin.Position
+	group, tag, sql string
+	queue           int32
+	count           int64
+	follow, raw     bool
+}
+
+func (a *app) consumeCommand() *cobra.Command {
+	var o consumeOptions
+	cmd := a.command("consume TOPIC", "Print the messages of a topic", func(ctx context.Context, args []string) error {
+		return a.consume(ctx, args[0], &o)
+	})
+	cmd.Long = "Print the messages of a topic, oldest first, and stop at its end unless --follow is set.\n\n" +
+		"Without --group nothing changes on the broker. With it, reading resumes at the group's offsets\n" +
+		"and commits what has been printed. The command reads all queues itself, so the group must have\n" +
+		"no members online.\n\n" + positionHelp
+	cmd.Example = "  peregrine consume orders --from 15m --tag 'paid || shipped'\n" +
+		"  peregrine consume orders --from end --follow --sql \"region = 'eu'\" --json"
+	flags := cmd.Flags()
+	flags.BoolVarP(&o.follow, "follow", "f", false, "wait for new messages until interrupted")
+	flags.Var(&o.from, "from", "where to start; with --group, only in queues without an offset (default beginning)")
+	flags.Int64VarP(&o.count, "count", "c", 0, "stop after `N` messages")
+	flags.StringVarP(&o.group, "group", "g", "", "consume as the group with this `NAME`")
+	flags.StringVarP(&o.tag, "tag", "t", "", "print only messages with one of these `TAGS`, separated by ||")
+	flags.StringVar(&o.sql, "sql", "", "print only messages that match this SQL92 `EXPRESSION`")
+	flags.Int32VarP(&o.queue, "queue", "q", admin.AllQueues, "read only the queue with this `ID`")
+	flags.BoolVar(&o.raw, "raw", false, "print only the bodies, one per line; unescaped unless the output is a terminal")
+	cmd.MarkFlagsMutuallyExclusive("tag", "sql")
+	_ = cmd.RegisterFlagCompletionFunc("group", a.complete((*admin.Client).GroupNames))
+	return cmd
+}
+
+func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) error {
+	filter, err := admin.NewFilter(topic, o.tag, o.sql)
+	switch {
+	case err != nil:
+		return err
+	case o.count < 0:
+		return admin.Usagef("--count must not be negative")
+	case o.raw && a.json:
+		return errRawOutput
+	case o.group != "" && !admin.LegalName(o.group):
+		return admin.CheckName("group", o.group)
+	}
+	queues, err := a.ReadQueues(ctx, topic, o.queue)
+	if err != nil {
+		return err
+	}
+	var brokers []admin.Server
+	for _, q := range queues {
+		brokers = append(brokers, q.Broker)
+	}
+	brokers = admin.MastersOf(brokers)
+	if o.sql != "" {
+		if err := a.CheckSQL(ctx, brokers, &filter); err != nil {
+			return err
+		}
+	}
+	r := &admin.Reader{Client: a.Client, Group: cmp.Or(o.group, admin.ToolsGroup), Filter: filter, Limit: o.count}
+	offsets := &committer{Reader: r, app: a, brokers: brokers, saved: map[*admin.Cursor]int64{}, last: time.Now(), off: o.group == ""}
+	if err := offsets.open(ctx, queues, o.from); err != nil {
+		return err
+	}
+	a.out.Table("TIME", "BROKER", "QUEUE", "OFFSET", "TAG", "KEYS", "BODY")
+	escape := isTerminal(a.stdout)
+	r.Handle = func(_ *admin.Cursor, record *admin.Record) error {
+		if err := offsets.saveIfDue(ctx); err != nil {
+			return err
+		}
+		switch {
+		case !o.raw:
+			m := a.show(record)
+			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Queue, m.Offset, m.Tag, strings.Join(m.Keys, ","), m.text())
+		case escape:
+			a.out.Line("%s", a.show(record).text())
+		default:
+			body, _ := a.bodyOf(record, rawBytesMax)
+			a.out.Raw(body)
+		}
+		return nil
+	}
+	reading, stop := interruptible(ctx)
+	defer stop()
+	if err = r.Read(reading); err == nil && o.follow && !r.Full() {
+		err = r.Follow(reading, func() error { return cmp.Or(a.out.Flush(), offsets.saveIfDue(ctx)) })
+	}
+	if err = cmp.Or(ignoreInterrupt(err), offsets.save(ctx)); err == nil && r.Handled == 0 && !o.follow && !a.json {
+		a.note("no messages; --follow waits for new ones")
+	}
+	return err
+}
+
+// committer keeps a group's offsets in step with the output of a reader.
+type committer struct {
+	*admin.Reader
+	app     *app
+	brokers []admin.Server
+	off     bool // there is no group
+	saved   map[*admin.Cursor]int64
+	last    time.Time
+}
+
+// open creates the reader's cursors, and the group if necessary.
+func (c *committer) open(ctx context.Context, queues []admin.Queue, from admin.Position) (err error) {
+	if !c.off {
+		if err := c.CheckOffline(ctx, c.brokers, c.Group); err != nil {
+			return err
+		}
+	}
+	offsets, err := admin.Each(queues, func(q admin.Queue) (int64, error) {
+		if c.off {
+			return admin.NoOffset, nil
+		}
+		return c.Committed(ctx, c.Group, q)
+	})
+	resumed := false
+	for i := 0; i < len(queues) && err == nil; i++ {
+		cursor := &admin.Cursor{Queue: queues[i], Next: offsets[i]}
+		c.Cursors = append(c.Cursors, cursor)
+		c.saved[cursor] = offsets[i]
+		if offsets[i] == admin.NoOffset {
+			cursor.Next, err = c.Resolve(ctx, from, queues[i])
+		} else {
+			resumed = true
+		}
+	}
+	if err != nil || c.off {
+		return err
+	}
+	if resumed && from.String() != "" {
+		c.app.note(`group %s resumes at its offsets, whatever --from says; move them with "peregrine group seek"`, c.Group)
+	}
+	return c.Change(c.brokers, func(b admin.Server) error { // this request creates the group if the broker allows it
+		_, err := c.Call(ctx, b, wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: c.Group}, nil)
+		return err
+	})
+}
+
+func (c *committer) saveIfDue(ctx context.Context) error {
+	if time.Since(c.last) < time.Second {
+		return nil
+	}
+	return c.save(ctx)
+}
+
+// save writes the output and only then commits, so that a failure repeats messages but skips none.
+func (c *committer) save(ctx context.Context) error {
+	c.last = time.Now()
+	if err := c.app.out.Flush(); err != nil || c.off {
+		return err
+	}
+	checked := false
+	for _, cursor := range c.Cursors {
+		at := cursor.Position()
+		if at == c.saved[cursor] {
+			continue
+		}
+		if !checked { // a member that has started since would lose messages to these commits
+			if err := c.CheckOffline(ctx, c.brokers, c.Group); err != nil {
+				return err
+			}
+			checked = true
+		}
+		if err := c.Commit(ctx, c.Group, cursor.Queue, at); err != nil {
+			return err
+		}
+		c.saved[cursor] = at
+	}
+	return nil
+}

@@ -1,0 +1,145 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/config"
+	"peregrine/internal/tlsconfig"
+	"peregrine/wire"
+)
+
+const defaultController = "127.0.0.1:9878"
+
+// ControllerCommands returns the subcommands of "peregrine controller".
+func ControllerCommands() []*cobra.Command {
+	a := new(app)
+	var list string
+	// onReplica returns a command that changes one replica of a broker.
+	onReplica := func(name, short string, run func(ctx context.Context, leader admin.Server, name string, id int64) error) *cobra.Command {
+		return a.destructive(a.command(name+" BROKER ID", short, func(ctx context.Context, args []string) error {
+			id, err := strconv.ParseInt(args[1], 10, 64)
+			if err != nil || id < 1 {
+				return admin.Usagef("invalid id %q: expected a number from \"peregrine controller status\"", args[1])
+			}
+			_, leader, err := a.Controllers(ctx, list)
+			if err != nil {
+				return err
+			}
+			return run(ctx, leader, args[0], id)
+		}))
+	}
+	commands := []*cobra.Command{
+		a.command("status", "Show the controllers, and the master and replicas of each broker",
+			func(ctx context.Context, _ []string) error { return a.controllerStatus(ctx, list) }),
+		onReplica("elect", "Make a member of the SyncStateSet the master", a.elect),
+		onReplica("remove", "Forget a replica that is gone for good", a.removeReplica),
+	}
+	for _, cmd := range commands {
+		cmd.Flags().StringVarP(&list, "controller", "a", defaultController, "one or more controllers, a `LIST` separated by ;")
+		cmd.Flags().StringVar(&a.options.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")
+		a.addFlags(cmd.Flags())
+	}
+	return commands
+}
+
+// loadNodeIdentity reads the file of a broker, a name server or a controller. In a cluster without
+// users, only that can prove that someone is its administrator.
+func loadNodeIdentity(path string) (*tlsconfig.Peers, error) {
+	cfg, _, _, err := config.LoadNamesrv(path, []string{"enableControllerInNamesrv=false"}, os.ReadFile)
+	if err != nil {
+		return nil, err
+	}
+	if !cfg.HasIdentity() {
+		return nil, fmt.Errorf("%s has no node identity; name a file with peregrine.clusterSecretFile or a node certificate", path)
+	}
+	return tlsconfig.NewPeers(cfg, true, slog.New(slog.DiscardHandler))
+}
+
+// replicaInfo is the state of one replica according to the controller.
+type replicaInfo struct {
+	Broker      string `json:"broker"`
+	ID          int64  `json:"id"`
+	Addr        string `json:"addr"`
+	Role        string `json:"role"`
+	InSync      bool   `json:"inSync"`
+	Alive       bool   `json:"alive"`
+	MasterEpoch int32  `json:"masterEpoch"`
+	SetEpoch    int32  `json:"syncStateSetEpoch"`
+}
+
+func (a *app) controllerStatus(ctx context.Context, list string) error {
+	members, leader, err := a.Controllers(ctx, list)
+	a.out.Table("CONTROLLER", "ADDRESS", "STATE")
+	for _, m := range members {
+		a.out.Row(m, m.ID, m.Addr, m.State)
+	}
+	if err != nil {
+		return err
+	}
+	var names []string
+	if a.onlyBroker != "" {
+		names = []string{a.onlyBroker}
+	}
+	response, err := a.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody(names))
+	if err == nil && (len(response.Body) == 0 || a.onlyCluster != "") { // Apache's controller needs the names
+		if names, err = a.BrokerNames(ctx); err == nil {
+			response, err = a.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody(names))
+		}
+	}
+	var groups wire.BrokerReplicasInfo
+	if err == nil {
+		err = admin.Malformed(leader, wire.DecodeBody(response.Body, &groups))
+	}
+	a.out.Table("BROKER", "ID", "ADDRESS", "ROLE", "IN SYNC", "ALIVE", "EPOCH")
+	for _, name := range slices.Sorted(maps.Keys(groups.ReplicasInfoTable)) {
+		g := groups.ReplicasInfoTable[name]
+		for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
+			info := replicaInfo{name, r.BrokerID, r.BrokerAddress, "slave", i < len(g.InSyncReplicas), r.Alive, g.MasterEpoch,
+				g.SyncStateSetEpoch}
+			if r.BrokerID == g.MasterBrokerID {
+				info.Role = "master"
+			}
+			a.out.Row(info, name, info.ID, info.Addr, info.Role, info.InSync, info.Alive, info.MasterEpoch)
+		}
+	}
+	return err
+}
+
+func (a *app) elect(ctx context.Context, leader admin.Server, name string, id int64) error {
+	if err := a.confirm("make replica %d the master of %s", id, name); err != nil {
+		return err
+	}
+	request := wire.ElectMasterRequestHeader{ClusterName: a.onlyCluster, BrokerName: name, BrokerID: id, DesignateElect: true}
+	if _, err := a.Call(ctx, leader, wire.RequestControllerElectMaster, request, nil); err != nil &&
+		!admin.RejectedWith(err, wire.ResponseControllerMasterStillExist) {
+		return err
+	}
+	a.out.Object(map[string]any{"action": "elected", "broker": name, "id": id})
+	a.out.Line("replica %d is the master of %s", id, name)
+	return nil
+}
+
+func (a *app) removeReplica(ctx context.Context, leader admin.Server, name string, id int64) error {
+	if err := a.confirm("remove replica %d of %s, and give up any messages that only it has", id, name); err != nil {
+		return err
+	}
+	// Apache's controller looks up by cluster name whether the replica is alive.
+	request := wire.CleanControllerBrokerDataRequestHeader{ClusterName: cmp.Or(a.onlyCluster, "DefaultCluster"), BrokerName: name,
+		BrokerIDs: fmt.Sprint(id)}
+	if _, err := a.Call(ctx, leader, wire.RequestCleanBrokerData, request, nil); err != nil {
+		return err
+	}
+	a.out.Object(map[string]any{"action": "removed", "broker": name, "id": id})
+	a.out.Line("removed replica %d of %s", id, name)
+	return nil
+}

@@ -1,0 +1,233 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+func (a *app) groupCommand() *cobra.Command {
+	var all bool
+	list := a.command("list", "List consumer groups with their members and lag", func(ctx context.Context, _ []string) error {
+		groups, err := a.SummarizeGroups(ctx, all)
+		if err != nil {
+			return err
+		}
+		a.out.Table("GROUP", "MEMBERS", "LAG", "TOPICS")
+		for _, g := range groups {
+			a.out.Row(g, g.Group, g.Members, g.Lag, strings.Join(g.Topics, ","))
+		}
+		if len(groups) == 0 && !a.json {
+			a.note("no groups; --all includes the internal ones")
+		}
+		return nil
+	})
+	list.Aliases = []string{"ls"}
+	list.Flags().BoolVarP(&all, "all", "a", false, "include system groups")
+	var created, updated groupOptions
+	create := a.command("create GROUP", "Create a group on each broker that lacks it", func(ctx context.Context, args []string) error {
+		return a.setGroup(ctx, args[0], &created, true)
+	})
+	created.addFlags(create.Flags())
+	update := a.command("update GROUP", "Change the given settings of a group", func(ctx context.Context, args []string) error {
+		return a.setGroup(ctx, args[0], &updated, false)
+	})
+	updated.addFlags(update.Flags())
+	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute")
+	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(),
+		a.command("lag GROUP", "Show how far a group is behind in each queue", a.groupLag),
+		a.command("members GROUP", "List the connected consumers of a group", a.groupMembers),
+		a.command("stack GROUP CLIENT", "Show the thread stacks of a member, if its client library reports them", a.memberStack),
+		a.command("describe GROUP", "Show the settings of a group", a.describeGroup),
+		a.destructive(a.command("delete GROUP", "Delete a group with its offsets, retries and dead letters", a.deleteGroup)))
+}
+
+func (a *app) groupLag(ctx context.Context, args []string) error {
+	brokers, _, err := a.FindGroup(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	rows, err := a.Lag(ctx, brokers, args[0])
+	if err != nil {
+		return err
+	}
+	a.out.Table("TOPIC", "BROKER", "QUEUE", "OFFSET", "MAX-OFFSET", "LAG", "IN-FLIGHT", "CONSUMED-UP-TO")
+	var total int64
+	for _, r := range rows {
+		a.out.Row(r, r.Topic, r.Broker, r.Queue, r.Offset, r.MaxOffset, r.Lag, r.InFlight, output.Time(r.LastTime))
+		total += r.Lag
+	}
+	if len(rows) > 0 {
+		a.out.Line("total lag: %d", total)
+	} else if !a.json {
+		a.note("group %s has no offsets: it has not consumed yet, or it broadcasts", args[0])
+	}
+	return nil
+}
+
+func (a *app) groupMembers(ctx context.Context, args []string) error {
+	members, err := a.MembersOf(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	a.out.Table("CLIENT", "ADDRESS", "LANGUAGE", "VERSION", "TYPE", "MODEL", "SUBSCRIPTIONS")
+	for _, m := range members {
+		a.out.Row(m, m.ClientID, m.Addr, m.Language, m.Version, m.Type, m.Model, joinPairs(m.Subscriptions, wire.RetryPrefix+args[0]))
+	}
+	if len(members) == 0 && !a.json {
+		a.note("group %s has no members online", args[0])
+	}
+	return nil
+}
+
+func (a *app) memberStack(ctx context.Context, args []string) error {
+	group, id := args[0], args[1]
+	members, err := a.MembersOf(ctx, group)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(members, func(m admin.Member) bool { return m.ClientID == id })
+	if i < 0 {
+		return fmt.Errorf(`group %s has no member %q; see "peregrine group members %s"`, group, id, group)
+	}
+	var info struct { // body.ConsumerRunningInfo
+		Stack string `json:"jstack"`
+	}
+	h := wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: group, ClientID: id, JstackEnable: true}
+	if err := a.Get(ctx, members[i].Broker, wire.RequestGetConsumerRunningInfo, h, &info); err != nil {
+		return err
+	}
+	if info.Stack == "" {
+		return fmt.Errorf("the %s client %s reports no stacks; use the tools of its language", members[i].Language, id)
+	}
+	a.out.Object(map[string]string{"clientId": id, "stack": info.Stack})
+	for line := range strings.Lines(strings.ReplaceAll(info.Stack, "\t", "    ")) {
+		a.out.Line("%s", strings.TrimRight(line, "\r\n"))
+	}
+	return nil
+}
+
+func (a *app) describeGroup(ctx context.Context, args []string) error {
+	brokers, table, err := a.FindGroup(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	a.out.Table("GROUP", "BROKER", "PAUSED", "ORDERLY", "RETRIES", "RETRY-POLICY", "ATTRIBUTES")
+	for _, b := range brokers {
+		c := table[args[0]][b]
+		a.out.Row(map[string]any{"group": args[0], "broker": b.Name, "paused": !c.ConsumeEnable, "orderly": c.ConsumeMessageOrderly,
+			"retries": c.RetryMaxTimes, "retryPolicy": c.GroupRetryPolicy.Type, "attributes": c.Attributes},
+			args[0], b.Name, !c.ConsumeEnable, c.ConsumeMessageOrderly, c.RetryMaxTimes, c.GroupRetryPolicy.Type,
+			joinPairs(c.Attributes, ""))
+	}
+	return nil
+}
+
+type groupOptions struct {
+	flags           *pflag.FlagSet
+	retries         int32
+	orderly, paused bool
+	attributes      []string
+}
+
+func (o *groupOptions) addFlags(flags *pflag.FlagSet) {
+	o.flags = flags
+	flags.Int32Var(&o.retries, "retries", 0, "the `NUMBER` of retries before a message is a dead letter; 16 in a new group")
+	flags.BoolVar(&o.orderly, "orderly", false, "deliver in order to gRPC consumers; undo with --orderly=false")
+	flags.BoolVar(&o.paused, "paused", false, "deliver nothing; undo with --paused=false")
+	flags.StringArrayVar(&o.attributes, "attribute", nil, "set an attribute, `KEY=VALUE`, or remove it with KEY=; repeatable")
+}
+
+func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, create bool) error {
+	attributes, err := admin.AttributeChanges(o.attributes)
+	if err != nil {
+		return err
+	} else if o.retries < 0 {
+		return admin.Usagef("--retries must not be negative")
+	}
+	var brokers []admin.Server
+	var table admin.GroupTable
+	action := "updated"
+	if !create {
+		brokers, table, err = a.FindGroup(ctx, group)
+	} else if brokers, err = a.BrokersOfOneCluster(ctx); err == nil {
+		action = "created"
+		table, err = a.Groups(ctx, brokers)
+		brokers = slices.DeleteFunc(brokers, func(b admin.Server) bool { return table[group][b].GroupName != "" })
+	}
+	if err != nil {
+		return err
+	} else if len(brokers) == 0 {
+		return fmt.Errorf(`group %s already exists; change it with "peregrine group update"`, group)
+	}
+	err = a.Change(brokers, func(b admin.Server) error {
+		config := table[group][b]
+		if create {
+			config = wire.NewSubscriptionGroupConfig(group)
+		}
+		config.Attributes = attributes
+		if o.flags.Changed("retries") {
+			config.RetryMaxTimes = o.retries
+		}
+		if o.flags.Changed("orderly") {
+			config.ConsumeMessageOrderly = o.orderly
+		}
+		if o.flags.Changed("paused") {
+			config.ConsumeEnable = !o.paused
+		}
+		return a.PutGroup(ctx, b, config)
+	})
+	if err == nil {
+		a.done(action, "group", group, brokers)
+	}
+	return err
+}
+
+func (a *app) deleteGroup(ctx context.Context, args []string) error {
+	group := args[0]
+	if a.onlyBroker != "" {
+		return errOneBroker
+	}
+	brokers, table, err := a.FindGroup(ctx, group)
+	if err != nil {
+		return err
+	}
+	owned, err := a.PopRetryTopics(ctx, brokers, table, group)
+	if err != nil {
+		return err
+	}
+	letters, err := admin.Each(brokers, func(b admin.Server) ([]admin.Queue, error) { return a.QueuesOn(ctx, b, wire.DLQPrefix+group, 0) })
+	if err = cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectAll(a.NameServers())); err != nil {
+		return err
+	}
+	err = a.confirm("delete group %s with its offsets, its retries and %s", group,
+		plural.Count(messagesIn(slices.Concat(letters...)), "dead letter"))
+	// The group goes last, so that the command can be repeated after a failure.
+	for _, topic := range append(owned, wire.RetryPrefix+group, wire.DLQPrefix+group) {
+		if err == nil {
+			err = a.RemoveTopic(ctx, brokers, topic)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	err = a.Change(brokers, func(b admin.Server) error {
+		h := wire.DeleteSubscriptionGroupRequestHeader{GroupName: group, CleanOffset: true}
+		_, err := a.Call(ctx, b, wire.RequestDeleteSubscriptionGroup, h, nil)
+		return err
+	})
+	if err == nil {
+		a.done("deleted", "group", group, brokers)
+	}
+	return err
+}

@@ -1,0 +1,307 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/loop"
+	"peregrine/internal/plural"
+)
+
+// defaultDiskPercent is the default of diskSpaceWarningLevelRatio, above which sends are rejected.
+const defaultDiskPercent = 90
+
+// finding is the result of one check of one subject.
+type finding struct {
+	Check   string `json:"check"`
+	Subject string `json:"subject"`
+	OK      bool   `json:"ok"`
+	Detail  string `json:"detail"`
+}
+
+// findingOf returns a failure with err, or else a success with detail.
+func findingOf(check, subject, detail string, err error) finding {
+	if err != nil {
+		detail = err.Error()
+	}
+	return finding{check, subject, err == nil, detail}
+}
+
+// health is one run of the command. It only reads.
+type health struct {
+	*app
+	brokersMin, inSyncMin, diskPercentMax uint16
+	copiesMin                             uint16
+	lagMax                                uint64
+	topicList, groupList                  []string
+	skipController                        bool
+	wait, skewMax                         time.Duration
+}
+
+func (a *app) healthCommand() *cobra.Command {
+	h := &health{app: a}
+	cmd := a.command("health", "Check a running cluster; the exit code is 1 if it has a problem", h.run)
+	cmd.Long = "Check that all name servers, controllers and replicas respond, that each broker has a master that\n" +
+		"can store messages, and that its slaves follow it. The exit code is 0 if so, and otherwise 1.\n\n" +
+		"A name server forgets a broker that is down, so say how many you expect."
+	cmd.Example = "  peregrine health --wait 30s\n  peregrine health --min-brokers 2 --min-in-sync 2 --group billing --max-lag 1000"
+	flags := cmd.Flags()
+	flags.DurationVar(&h.wait, "wait", 0, "repeat the checks for this long until all pass")
+	flags.Uint16Var(&h.brokersMin, "min-brokers", 1, "expect this `NUMBER` of broker names")
+	flags.Uint16Var(&h.inSyncMin, "min-in-sync", 1, "expect this `NUMBER` of replicas in sync for each, the master included")
+	flags.Uint16Var(&h.copiesMin, "min-copies", 2, "expect three or more replicas under a controller to keep this `NUMBER` of copies")
+	flags.Uint16Var(&h.diskPercentMax, "max-disk", defaultDiskPercent, "allow the disk of a log to be this `PERCENT` full")
+	flags.DurationVar(&h.skewMax, "max-clock-skew", 2*time.Second, "allow the clocks of two replicas to differ by this much")
+	flags.StringArrayVar(&h.topicList, "topic", nil, "expect this `TOPIC` to have queues to write; repeatable")
+	flags.StringArrayVar(&h.groupList, "group", nil, "check the lag of this `GROUP`; repeatable")
+	flags.Uint64Var(&h.lagMax, "max-lag", 0, "allow each --group to be this `NUMBER` of messages behind")
+	flags.BoolVar(&h.skipController, "skip-controller", false, "do not contact the controllers, as from outside their network")
+	cmd.MarkFlagsRequiredTogether("group", "max-lag")
+	return cmd
+}
+
+func (h *health) run(ctx context.Context, _ []string) error {
+	if h.wait < 0 || h.skewMax < 0 || h.diskPercentMax > 100 {
+		return admin.Usagef("--wait and --max-clock-skew must not be negative, and --max-disk must be at most 100")
+	}
+	deadline := time.Now().Add(h.wait)
+	poll := loop.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	findings := h.check(ctx)
+	for verdict(findings) != nil && time.Now().Before(deadline) && poll.Sleep(ctx) {
+		h.Close() // so that the next round connects again
+		findings = h.check(ctx)
+	}
+	h.out.Table("RESULT", "CHECK", "SUBJECT", "DETAIL")
+	for _, f := range findings {
+		result := "FAIL"
+		if f.OK {
+			result = "ok"
+		}
+		h.out.Row(f, result, f.Check, f.Subject, f.Detail)
+	}
+	return verdict(findings)
+}
+
+func verdict(findings []finding) error {
+	failed := slices.DeleteFunc(slices.Clone(findings), func(f finding) bool { return f.OK })
+	if len(failed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s failed; %s %s: %s", plural.Count(len(failed), "check"), failed[0].Check, failed[0].Subject, failed[0].Detail)
+}
+
+func (h *health) check(ctx context.Context) []finding {
+	sets, err := h.ReplicaSets(ctx, !h.skipController)
+	findings, _ := admin.Each(h.NameServers(),
+		func(server admin.Server) (finding, error) { return h.checkNameServer(ctx, server, sets), nil })
+	if err != nil {
+		if verdict(findings) == nil {
+			findings = append(findings, findingOf("namesrv", "brokers", "", err))
+		}
+		return findings
+	}
+	findings = append(findings, checkControllers(sets)...)
+	for _, set := range sets {
+		replicas, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
+		findings = append(findings, h.checkMaster(ctx, set))
+		findings = append(findings, h.checkCopies(ctx, set)...)
+		findings = append(findings, replicas...)
+	}
+	findings = append(findings, h.checkClocks(ctx, sets)...)
+	for _, topic := range h.topicList {
+		queues, err := h.WriteQueues(ctx, topic)
+		findings = append(findings, findingOf("topic", topic, plural.Count(len(queues), "queue")+" to write", err))
+	}
+	for _, group := range h.groupList {
+		findings = append(findings, h.checkLag(ctx, group))
+	}
+	return findings
+}
+
+// checkNameServer expects a server to know all masters, since a client asks only one.
+func (h *health) checkNameServer(ctx context.Context, server admin.Server, sets []*admin.ReplicaSet) finding {
+	info, err := h.ClusterInfo(ctx, server)
+	known := len(admin.MastersOf(h.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))))
+	detail := "knows " + plural.Count(known, "broker")
+	if known < int(h.brokersMin) {
+		err = cmp.Or(err, fmt.Errorf("%s, expected %d", detail, h.brokersMin))
+	}
+	if sets != nil && known != len(sets) {
+		err = cmp.Or(err, fmt.Errorf("%s, but another name server knows %d", detail, len(sets)))
+	}
+	for _, set := range sets {
+		if master := set.Master(); master != nil && info.BrokerAddrTable[set.Name].BrokerAddrs[0] != master.Addr {
+			err = cmp.Or(err, fmt.Errorf("does not know that %s is the master of %s", master.Addr, set.Name))
+		}
+	}
+	return findingOf("namesrv", server.Addr, detail, err)
+}
+
+func checkControllers(sets []*admin.ReplicaSet) (findings []finding) {
+	seen := map[string]bool{}
+	for _, set := range sets {
+		if set.ControllerErr != nil {
+			findings = append(findings, findingOf("controller", set.Name, "", set.ControllerErr))
+		}
+		for _, c := range set.Controllers {
+			if !seen[c.Addr] {
+				findings = append(findings, finding{"controller", c.Addr, c.Error == "", cmp.Or(c.Error, c.State)})
+			}
+			seen[c.Addr] = true
+		}
+	}
+	return findings
+}
+
+func (h *health) checkMaster(ctx context.Context, set *admin.ReplicaSet) finding {
+	master := set.Master()
+	if master == nil {
+		return findingOf("broker", set.Name, "", errors.New("no master responds"))
+	}
+	f := finding{"broker", set.Name, true, fmt.Sprintf("master %s, %s in sync", master.Addr, plural.Count(master.InSync, "replica"))}
+	if master.InSync < int32(h.inSyncMin) {
+		f.OK = false
+		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
+	} else if needed := h.inSyncNeeded(ctx, *master); master.InSync < needed {
+		f.OK = false
+		f.Detail += fmt.Sprintf(", so it rejects sends; minInSyncReplicas is %d, so start more replicas, "+
+			"or set totalReplicas in a group of one or two", needed)
+	}
+	return f
+}
+
+// inSyncNeeded returns the number of replicas in sync below which an elected master rejects sends.
+// It is 0 for another master, or if the settings cannot be read.
+func (h *health) inSyncNeeded(ctx context.Context, master admin.ReplicaStatus) int32 {
+	settings, err := h.Settings(ctx, master.Server())
+	if err != nil || settings["enableControllerMode"] != "true" {
+		return 0
+	}
+	return int32(admin.FirstNumber(settings["minInSyncReplicas"]))
+}
+
+// checkCopies looks at the settings of all replicas, since each of them can be elected. A smaller
+// group cannot both keep two copies and lose a member, so it has no finding.
+func (h *health) checkCopies(ctx context.Context, set *admin.ReplicaSet) []finding {
+	if len(set.Members) < 3 {
+		return nil
+	}
+	copies, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (int, error) { return h.copiesOf(ctx, s), nil })
+	known := slices.DeleteFunc(slices.Clone(copies), func(n int) bool { return n == 0 })
+	if len(known) == 0 {
+		return nil
+	}
+	least := slices.Min(known)
+	var err error
+	if least < int(h.copiesMin) {
+		err = fmt.Errorf("as the master, %s acknowledges what is on %s, so a failover can lose it; "+
+			"set allAckInSyncStateSet=true and minInSyncReplicas=%d", set.Members[slices.Index(copies, least)].Addr,
+			plural.Count(least, "replica"), h.copiesMin)
+	}
+	return []finding{findingOf("copies", set.Name, "an acknowledged message is on at least "+plural.Count(least, "replica"), err)}
+}
+
+// copiesOf returns how many replicas have a message that s acknowledges as an elected master, or 0
+// if it cannot be elected or does not respond.
+func (h *health) copiesOf(ctx context.Context, s admin.ReplicaStatus) int {
+	if s.End < 0 {
+		return 0
+	}
+	settings, err := h.Settings(ctx, s.Server())
+	if err != nil || settings["enableControllerMode"] != "true" || settings["asyncLearner"] == "true" {
+		return 0
+	}
+	if settings["allAckInSyncStateSet"] == "true" {
+		return int(admin.FirstNumber(settings["minInSyncReplicas"]))
+	}
+	return int(admin.FirstNumber(settings["inSyncReplicas"]))
+}
+
+func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) finding {
+	subject := fmt.Sprint(s.Broker, "/", s.ID, " at ", s.Addr)
+	if s.Error != "" {
+		return finding{"replica", subject, false, s.Error}
+	}
+	info, err := h.RuntimeInfo(ctx, s.Server())
+	percent := math.Round(100 * admin.FirstNumber(info["commitLogDiskRatio"]))
+	detail := fmt.Sprintf("disk %.0f%% full", percent)
+	switch fault := info["peregrineFault"]; {
+	case err != nil:
+	case fault != "":
+		err = errors.New(fault)
+	case percent > float64(h.diskPercentMax):
+		err = fmt.Errorf("%s, allowed are %d%%", detail, h.diskPercentMax)
+	}
+	return findingOf("replica", subject, detail, err)
+}
+
+// clockRange is how far a replica's clock is ahead of ours: it was read at some moment between the
+// request and the response.
+type clockRange struct {
+	addr        string // empty if it does not tell, as Apache RocketMQ
+	least, most time.Duration
+}
+
+// checkClocks compares the replicas with each other, since this machine's clock does not matter.
+func (h *health) checkClocks(ctx context.Context, sets []*admin.ReplicaSet) []finding {
+	var replicas []admin.ReplicaStatus
+	for _, set := range sets {
+		replicas = append(replicas, set.Members...)
+	}
+	clocks, _ := admin.Each(replicas, func(s admin.ReplicaStatus) (clockRange, error) { return h.readClock(ctx, s), nil })
+	clocks = slices.DeleteFunc(clocks, func(c clockRange) bool { return c.addr == "" })
+	if len(clocks) < 2 {
+		return nil
+	}
+	fast := slices.MaxFunc(clocks, func(a, b clockRange) int { return cmp.Compare(a.least, b.least) })
+	slow := slices.MinFunc(clocks, func(a, b clockRange) int { return cmp.Compare(a.most, b.most) })
+	var err error
+	if skew := fast.least - slow.most; skew > h.skewMax {
+		err = fmt.Errorf("the clock of %s is %v ahead of that of %s; synchronize them, as with NTP",
+			fast.addr, skew.Round(100*time.Millisecond), slow.addr)
+	}
+	return []finding{findingOf("clocks", plural.Count(len(clocks), "replica"), fmt.Sprint("within ", h.skewMax), err)}
+}
+
+func (h *health) readClock(ctx context.Context, s admin.ReplicaStatus) clockRange {
+	if s.End < 0 {
+		return clockRange{}
+	}
+	asked := time.Now()
+	info, _ := h.RuntimeInfo(ctx, s.Server()) // checkReplica reports an error
+	ms := int64(admin.FirstNumber(info["peregrineTime"]))
+	if ms <= 0 {
+		return clockRange{}
+	}
+	// The time is rounded down to a millisecond.
+	return clockRange{s.Addr, time.Until(time.UnixMilli(ms)), time.UnixMilli(ms + 1).Sub(asked)}
+}
+
+func (h *health) checkLag(ctx context.Context, group string) finding {
+	brokers, _, err := h.FindGroup(ctx, group)
+	if err != nil {
+		return findingOf("group", group, "", err)
+	}
+	rows, err := h.Lag(ctx, brokers, group)
+	var total uint64
+	for _, row := range rows {
+		total += uint64(row.Lag)
+	}
+	switch {
+	case err != nil:
+	case len(rows) == 0:
+		err = errors.New("its lag is unknown: it has not consumed yet, or it broadcasts")
+	case total > h.lagMax:
+		err = fmt.Errorf("lag %d, allowed are %d", total, h.lagMax)
+	}
+	return findingOf("group", group, fmt.Sprint("lag ", total), err)
+}

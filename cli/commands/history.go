@@ -1,0 +1,33 @@
+package commands
+
+import (
+	"context"
+	"fmt"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+)
+
+func (a *app) messageHistory(ctx context.Context, args []string) error {
+	records, err := a.FindByID(ctx, args[0], args[1])
+	if err != nil {
+		return err
+	}
+	if len(records) == 0 {
+		return a.printFound(nil, fmt.Sprintf("topic %s has no message with the id %q", args[0], args[1]))
+	}
+	if len(records) > 1 {
+		a.note("%d messages have this id; this is about the first, and an offset id selects another", len(records))
+	}
+	m := records[0]
+	events, err := a.History(ctx, admin.MessagePlace{Topic: string(m.Topic), Broker: m.Broker.Name, Queue: int32(m.QueueID),
+		Offset: int64(m.QueueOffset), ID: m.ID()})
+	a.out.Table("GROUP", "EVENT", "TIME", "DETAIL")
+	for _, e := range events {
+		a.out.Row(e, e.Group, e.Kind, output.Time(e.Time), e.Detail)
+	}
+	if err == nil && len(events) == 0 && !a.json {
+		a.note("no group consumes topic %s", m.Topic)
+	}
+	return err
+}

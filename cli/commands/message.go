@@ -1,0 +1,76 @@
+package commands
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+)
+
+func (a *app) messageCommand() *cobra.Command {
+	return parent("message", "Look up messages, their history, timers and transactions",
+		a.command("key TOPIC KEY", "Show the newest messages with a key", a.messagesByKey),
+		a.command("id TOPIC ID", "Show the message with an id or offset id", a.messagesByID),
+		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset),
+		a.command("history TOPIC ID", "Show which groups have passed a message, and its retries and traces", a.messageHistory),
+		a.timersCommand(), a.transactionsCommand())
+}
+
+func (a *app) messagesByKey(ctx context.Context, args []string) error {
+	route, err := a.Route(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	records, err := a.QueryAll(ctx, route, args[0], args[1], false)
+	if err != nil {
+		return err
+	}
+	return a.printFound(records, fmt.Sprintf("topic %s has no message with the key %q", args[0], args[1]))
+}
+
+func (a *app) messagesByID(ctx context.Context, args []string) error {
+	records, err := a.FindByID(ctx, args[0], args[1])
+	if err != nil {
+		return err
+	}
+	return a.printFound(records, fmt.Sprintf("topic %s has no message with the id %q", args[0], args[1]))
+}
+
+func (a *app) printFound(records []*admin.Record, missing string) error {
+	if len(records) == 0 {
+		return fmt.Errorf("%s; it may have expired, or not be due or indexed yet", missing)
+	}
+	a.printDetails(records)
+	return nil
+}
+
+func (a *app) messageByOffset(ctx context.Context, args []string) error {
+	id, idErr := strconv.ParseUint(args[1], 10, 31)
+	number, offsetErr := strconv.ParseUint(args[2], 10, 63)
+	if idErr != nil || offsetErr != nil {
+		return admin.Usagef("QUEUE and OFFSET must be numbers, not %q and %q", args[1], args[2])
+	}
+	queues, err := a.ReadQueues(ctx, args[0], int32(id))
+	if err != nil {
+		return err
+	}
+	if len(queues) > 1 {
+		return fmt.Errorf("%s and %s both have a queue %d; choose one with --broker", queues[0].Broker.Name, queues[1].Broker.Name, id)
+	}
+	q, offset := queues[0], int64(number)
+	r := &admin.Reader{Client: a.Client, Group: admin.ToolsGroup, Handle: func(_ *admin.Cursor, m *admin.Record) error {
+		a.printDetails([]*admin.Record{m})
+		return nil
+	}}
+	if offset >= q.MinOffset && offset < q.MaxOffset {
+		r.Cursors = []*admin.Cursor{{Queue: q, Next: offset}}
+		r.Cursors[0].MaxOffset = offset + 1
+	}
+	if err := r.Read(ctx); err != nil || r.Handled > 0 {
+		return err
+	}
+	return fmt.Errorf("%s has no message at offset %d; it starts at %d and ends before %d", q, offset, q.MinOffset, q.MaxOffset)
+}

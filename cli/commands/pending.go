@@ -1,0 +1,45 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+	"peregrine/wire"
+)
+
+func (a *app) timersCommand() *cobra.Command {
+	return a.pendingCommand("timers", "pending timer messages", wire.RequestListTimers, "DUE", "BROKER", "TOPIC", "ID")
+}
+
+func (a *app) transactionsCommand() *cobra.Command {
+	return a.pendingCommand("transactions", "open transactions", wire.RequestListTransactions,
+		"BORN", "BROKER", "TOPIC", "ID", "PRODUCER-GROUP")
+}
+
+func (a *app) pendingCommand(name, what string, code wire.RequestCode, columns ...string) *cobra.Command {
+	var count int32
+	cmd := a.command(name+" [TOPIC]", "List the "+what+" on peregrine brokers", func(ctx context.Context, args []string) error {
+		if count < 1 || count > wire.PendingMax {
+			return admin.Usagef("--count must be from 1 to %d", wire.PendingMax)
+		}
+		list, err := a.Pending(ctx, code, cmp.Or(args...), count)
+		if err != nil {
+			return err
+		}
+		a.out.Table(columns...)
+		for _, m := range list {
+			cells := []any{output.Time(m.Time), m.Broker, m.Topic, m.ID, m.ProducerGroup}
+			a.out.Row(m, cells[:len(columns)]...)
+		}
+		if len(list) == 0 && !a.json {
+			a.note("found no %s", what)
+		}
+		return nil
+	})
+	cmd.Flags().Int32VarP(&count, "count", "c", 100, "list the first `N`")
+	return cmd
+}

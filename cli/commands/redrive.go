@@ -1,0 +1,54 @@
+package commands
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+)
+
+func (a *app) redriveCommand() *cobra.Command {
+	var o admin.RedriveOptions
+	cmd := a.command("redrive GROUP", "Deliver the pending dead letters of a group again", func(ctx context.Context, args []string) error {
+		return a.redriveLetters(ctx, args[0], o)
+	})
+	cmd.Long = "Copy the pending dead letters of a group to its retry topic, oldest first, so that only this group\n" +
+		"receives them. A copy keeps the message id and has a fresh retry count.\n\n" +
+		"A letter stays pending until the broker has acknowledged its copy, and is not sent if the broker's\n" +
+		"index already has a copy. So the command can be run again after any failure."
+	flags := cmd.Flags()
+	flags.BoolVar(&o.ToTopic, "to-topic", false, "send to the source topic, and so to all its groups; for gRPC, pull and orderly consumers")
+	flags.StringArrayVar(&o.Trusted, "trust", nil, "with --to-topic, also send what a consumer only claims to be from `TOPIC`; repeatable")
+	flags.StringArrayVar(&o.IDs, "id", nil, "redrive only the letter with this `ID`; repeatable")
+	flags.Int64VarP(&o.Count, "count", "c", 0, "redrive only the oldest `N` letters")
+	flags.BoolVar(&o.Again, "again", false, "also send letters that have been redriven or skipped")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "show what would be sent and change nothing")
+	cmd.MarkFlagsMutuallyExclusive("id", "count")
+	return a.destructive(cmd)
+}
+
+func (a *app) redriveLetters(ctx context.Context, group string, o admin.RedriveOptions) error {
+	plan, err := a.PlanRedrive(ctx, group, o)
+	if err != nil {
+		return err
+	}
+	if plan == nil {
+		if !a.json {
+			a.note("group %s has no pending dead letters", group)
+		}
+		return nil
+	}
+	if !o.DryRun {
+		if err := a.confirm("%s", plan.Action); err != nil {
+			return err
+		}
+	}
+	a.out.Table(outcomeColumns...)
+	reading, stop := interruptible(ctx)
+	defer stop()
+	return plan.Apply(ctx, reading, func(o admin.LetterOutcome) error {
+		a.printOutcome(o)
+		return a.out.Flush()
+	})
+}

@@ -1,0 +1,60 @@
+package commands
+
+import (
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+)
+
+func (a *app) seekCommand() *cobra.Command {
+	var o admin.SeekOptions
+	cmd := a.command("seek GROUP [TOPIC...]", "Move the offsets of a group", func(ctx context.Context, args []string) error {
+		return a.seek(ctx, args[0], args[1:], &o)
+	})
+	cmd.Long = "Move the offsets of a group in the given topics, or in all that it has consumed. Members that are\n" +
+		"online continue at the new offsets.\n\n" + positionHelp
+	cmd.Example = "  peregrine group seek billing orders --to 2h --dry-run"
+	cmd.Flags().Var(&o.To, "to", "the new position (required)")
+	cmd.Flags().Int32VarP(&o.Queue, "queue", "q", admin.AllQueues, "move only the queue with this `ID`")
+	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show the new offsets and change nothing")
+	_ = cmd.MarkFlagRequired("to")
+	return a.destructive(cmd)
+}
+
+func (a *app) seek(ctx context.Context, group string, topics []string, o *admin.SeekOptions) error {
+	plan, err := a.PlanSeek(ctx, group, topics, o)
+	if err != nil {
+		return err
+	}
+	if o.DryRun {
+		a.printMoves(plan.Moves)
+		a.out.Line("dry run: group %s would %s", group, plan.Effect)
+		return nil
+	}
+	if err := a.confirm("%s", plan.Action); err != nil {
+		return err
+	}
+
+	if err := plan.Apply(ctx); err != nil {
+		a.printMoves(slices.DeleteFunc(plan.Moves, func(m admin.Move) bool { return !m.Applied }))
+		return err
+	}
+	if plan.IsLite() {
+		a.done("moved", "group", group, plan.Brokers)
+		return nil
+	}
+	a.printMoves(plan.Moves)
+	a.out.Line("group %s will %s", group, plan.Effect)
+	return nil
+}
+
+func (a *app) printMoves(moves []admin.Move) {
+	a.out.Table("TOPIC", "BROKER", "QUEUE", "FROM", "TO", "LAG")
+	for _, m := range moves {
+		a.out.Row(m, m.Topic, m.Broker, m.Queue, output.Optional(m.From, ""), m.To, m.Lag)
+	}
+}

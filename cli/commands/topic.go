@@ -1,0 +1,245 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"peregrine/admin"
+	"peregrine/cli/output"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+func (a *app) topicCommand() *cobra.Command {
+	var all bool
+	list := a.command("list", "List topics", func(ctx context.Context, _ []string) error { return a.listTopics(ctx, all) })
+	list.Aliases = []string{"ls"}
+	list.Flags().BoolVarP(&all, "all", "a", false, "include system, retry and dead letter topics")
+	var created, updated topicFlags
+	create := a.command("create TOPIC", "Create a topic on each broker that lacks it", func(ctx context.Context, args []string) error {
+		return a.createTopic(ctx, args[0], &created)
+	})
+	created.addFlags(create.Flags(), admin.DefaultQueues, admin.DefaultPerm)
+	update := a.command("update TOPIC", "Change the given settings of a topic", func(ctx context.Context, args []string) error {
+		return a.updateTopic(ctx, args[0], &updated)
+	})
+	updated.addFlags(update.Flags(), 0, "")
+	update.MarkFlagsOneRequired("queues", "write-queues", "perm", "type", "attribute")
+	return parent("topic", "List, inspect, create, delete, export and import topics", list, create, a.destructive(update),
+		a.exportCommand(), a.importCommand(),
+		a.command("describe TOPIC", "Show the settings, queues and consumer groups of a topic", a.describeTopic),
+		a.destructive(a.command("delete TOPIC", "Delete a topic with its messages", a.deleteTopic)))
+}
+
+// shownTopic is a topic's settings on one broker.
+type shownTopic struct {
+	Topic       string            `json:"topic"`
+	Broker      string            `json:"broker"`
+	Type        string            `json:"type"`
+	ReadQueues  int32             `json:"readQueues"`
+	WriteQueues int32             `json:"writeQueues"`
+	Perm        string            `json:"perm"`
+	Attributes  map[string]string `json:"attributes,omitempty"`
+}
+
+func showTopic(b admin.Server, name string, c wire.TopicConfig) shownTopic {
+	return shownTopic{name, b.Name, cmp.Or(c.Attributes[admin.TypeAttribute], "NORMAL"), c.ReadQueueNums, c.WriteQueueNums,
+		admin.PermNames[c.Perm&admin.PermBits>>1], c.Attributes}
+}
+
+func (a *app) printTopics(list []shownTopic, asObjects bool) {
+	a.out.Table("TOPIC", "BROKER", "TYPE", "READ-QUEUES", "WRITE-QUEUES", "PERM", "ATTRIBUTES")
+	for _, t := range list {
+		if asObjects {
+			a.out.Object(t)
+		}
+		a.out.Row(nil, t.Topic, t.Broker, t.Type, t.ReadQueues, t.WriteQueues, t.Perm, joinPairs(t.Attributes, admin.TypeAttribute))
+	}
+}
+
+// joinPairs formats all entries of m except one.
+func joinPairs(m map[string]string, except string) string {
+	var list []string
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		if key != except {
+			list = append(list, key+"="+m[key])
+		}
+	}
+	return strings.Join(list, ",")
+}
+
+func (a *app) listTopics(ctx context.Context, all bool) error {
+	brokers, err := a.Brokers(ctx)
+	if err != nil {
+		return err
+	}
+	lists, err := admin.Each(brokers, func(b admin.Server) (list []shownTopic, err error) {
+		table, err := a.TopicsOn(ctx, b, all)
+		for name, config := range table {
+			list = append(list, showTopic(b, name, config))
+		}
+		return list, err
+	})
+	if err != nil {
+		return err
+	}
+	list := slices.Concat(lists...)
+	slices.SortStableFunc(list, func(a, b shownTopic) int { return cmp.Compare(a.Topic, b.Topic) })
+	if a.printTopics(list, true); len(list) == 0 && !a.json {
+		a.note("no topics; --all includes the internal ones")
+	}
+	return nil
+}
+
+func (a *app) describeTopic(ctx context.Context, args []string) error {
+	type shownQueue struct {
+		Broker    string `json:"broker"`
+		Queue     int32  `json:"queue"`
+		MinOffset int64  `json:"minOffset"`
+		MaxOffset int64  `json:"maxOffset"`
+		LastTime  int64  `json:"lastTime"`
+	}
+	d := struct {
+		Topic    string       `json:"topic"`
+		Messages int64        `json:"messages"`
+		Brokers  []shownTopic `json:"brokers"`
+		Queues   []shownQueue `json:"queues"`
+		Groups   []string     `json:"groups"`
+	}{Topic: args[0], Groups: []string{}}
+	brokers, configs, err := a.FindTopic(ctx, d.Topic)
+	if err != nil {
+		return err
+	}
+	for _, b := range brokers {
+		queues, err := a.QueuesOn(ctx, b, d.Topic, 0)
+		if err != nil {
+			return err
+		}
+		groups, err := a.GroupsOf(ctx, b, d.Topic)
+		if err != nil {
+			return err
+		}
+		d.Brokers = append(d.Brokers, showTopic(b, d.Topic, *configs[b]))
+		d.Groups = append(d.Groups, groups...)
+		d.Messages += messagesIn(queues)
+		for _, q := range queues {
+			d.Queues = append(d.Queues, shownQueue{b.Name, q.ID, q.MinOffset, q.MaxOffset, q.LastUpdateTimestamp})
+		}
+	}
+	slices.Sort(d.Groups)
+	d.Groups = slices.Compact(d.Groups)
+	a.out.Object(d)
+	a.printTopics(d.Brokers, false)
+	a.out.Table("BROKER", "QUEUE", "MESSAGES", "MIN-OFFSET", "MAX-OFFSET", "LAST-MESSAGE")
+	for _, q := range d.Queues {
+		a.out.Row(nil, q.Broker, q.Queue, q.MaxOffset-q.MinOffset, q.MinOffset, q.MaxOffset, output.Time(q.LastTime))
+	}
+	a.out.Table("GROUP")
+	for _, group := range d.Groups {
+		a.out.Row(nil, group)
+	}
+	return nil
+}
+
+type topicFlags struct {
+	admin.TopicOptions
+	flags *pflag.FlagSet
+}
+
+// check rejects the values that would be taken for no change.
+func (o *topicFlags) check() error {
+	switch {
+	case o.flags.Changed("queues") && o.Queues == 0, o.flags.Changed("write-queues") && o.WriteQueues == 0:
+		return admin.ErrQueueCount
+	case o.flags.Changed("perm") && o.Perm == "":
+		return admin.Usagef(`invalid permission "": expected rw, r, w or none`)
+	}
+	return nil
+}
+
+func (o *topicFlags) addFlags(flags *pflag.FlagSet, queues int32, perm string) {
+	o.flags = flags
+	flags.Int32VarP(&o.Queues, "queues", "q", queues, "the `NUMBER` of queues on each broker")
+	flags.Int32Var(&o.WriteQueues, "write-queues", 0, "write only to this `NUMBER` of queues, to drain the others")
+	flags.StringVar(&o.Perm, "perm", perm, "the `PERMISSION`: rw, r, w or none")
+	flags.StringVar(&o.Kind, "type", "", "the message `TYPE`: NORMAL, FIFO, DELAY, TRANSACTION, PRIORITY, LITE or MIXED")
+	flags.StringArrayVar(&o.Attributes, "attribute", nil, "set an attribute, `KEY=VALUE`, or remove it with KEY=; repeatable")
+}
+
+func (a *app) createTopic(ctx context.Context, topic string, o *topicFlags) error {
+	if err := o.check(); err != nil {
+		return err
+	}
+	brokers, err := a.CreateTopic(ctx, topic, o.TopicOptions)
+	if err == nil {
+		a.done("created", "topic", topic, brokers)
+	}
+	return err
+}
+
+func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) error {
+	if err := o.check(); err != nil {
+		return err
+	}
+	brokers, configs, err := a.FindTopic(ctx, topic)
+	if err != nil {
+		return err
+	}
+	requests, shrinks := map[admin.Server]*wire.CreateTopicRequestHeader{}, false
+	for b, config := range configs {
+		requests[b], err = o.Request(*config)
+		if err != nil {
+			return err
+		}
+		shrinks = shrinks || requests[b].ReadQueueNums < config.ReadQueueNums
+	}
+	if shrinks {
+		if err := a.confirm("hide the messages in queue %d and above of topic %s from consumers", o.Queues, topic); err != nil {
+			return err
+		}
+	}
+	err = a.Change(brokers, func(b admin.Server) error {
+		_, err := a.Call(ctx, b, wire.RequestUpdateAndCreateTopic, requests[b], nil)
+		return err
+	})
+	if err == nil {
+		a.done("updated", "topic", topic, brokers)
+	}
+	return err
+}
+
+// errOneBroker explains why deletions refuse --broker.
+var errOneBroker = admin.Usagef("--broker does not apply: name servers delete a route for a whole cluster")
+
+func (a *app) deleteTopic(ctx context.Context, args []string) error {
+	topic := args[0]
+	if a.onlyBroker != "" {
+		return errOneBroker
+	}
+	route, err := a.Route(ctx, topic)
+	if err != nil {
+		return err
+	}
+	brokers := admin.BrokersOf(route)
+	queues, err := a.Queues(ctx, topic)
+	if err == nil {
+		err = a.ConnectAll(a.NameServers())
+	}
+	if err == nil {
+		err = a.confirm("delete topic %s with %s from %s", topic, plural.Count(messagesIn(queues), "message"),
+			strings.Join(admin.BrokerNamesOf(brokers), ", "))
+	}
+	if err == nil {
+		err = a.RemoveTopic(ctx, brokers, topic)
+	}
+	if err == nil {
+		a.done("deleted", "topic", topic, brokers)
+	}
+	return err
+}
