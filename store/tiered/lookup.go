@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -134,10 +135,29 @@ func (s *Service) isReadable(v *message.View) bool {
 	return qs != nil && int64(v.PhyOffset) >= qs.Born
 }
 
+// catalogKey is the key of the cache under which all lookups wait for the catalog.
+type catalogKey struct{}
+
+// awaitCatalog returns the error for a lookup while the catalog is incomplete. It is pending for as
+// long as a fetch may take. A consumer repeats a pull that has failed, but not a send-back, and its
+// first ones come right after a restore or a promotion.
+func (s *Service) awaitCatalog() error {
+	const pause = 20 * time.Millisecond
+	_, err := s.cache.get(catalogKey{}, failureKept, func(ctx context.Context) (any, int, error) {
+		for s.unsure.Load() {
+			if !loop.Sleep(ctx, pause) {
+				break
+			}
+		}
+		return nil, 0, nil
+	})
+	return cmp.Or(err, errUnsure)
+}
+
 // Message implements store.Tier.
 func (s *Service) Message(phy message.PhyOffset) ([]byte, error) {
 	if s.unsure.Load() {
-		return nil, errUnsure
+		return nil, s.awaitCatalog()
 	}
 	value, err := s.cache.get(phy, resultKept, func(ctx context.Context) (any, int, error) {
 		record, err := s.findMessage(ctx, phy)
