@@ -86,4 +86,16 @@ func TestLagOmitsTheHistoryThatANewGroupMaySkip(t *testing.T) {
 	b.offsets.LeaveUndecided(account.None, []byte("g"), []byte("T"), 1)
 	b.offsets.Set("g", "T", 0, 7)
 	b.expectLag(c, 3, 13)
+
+	// A member that does not pull may be stuck anywhere.
+	c.join("g", "c", "T", "*", 1)
+	b.expectLag(c, 13, 13)
+
+	// It has chosen the end, and is stuck on the first message after that.
+	c.fillQueues(2, 5)
+	b.settle()
+	pull := pullHeader("T", 1, 10, "*")
+	pull.ConsumerGroup = []byte("g")
+	c.pull(pull)
+	b.expectLag(c, 8+5, 8+15)
 }

@@ -105,7 +105,7 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		return // pulls of queues that never had a message must not fill the table of positions
 	}
 	if !r.footprint.noPosition {
-		s.pulled.Commit(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, res.Next)
+		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset, res.Next)
 	}
 	if res.Messages == 0 {
 		return

@@ -132,24 +132,42 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 	return list, leftOut
 }
 
-// QueueProgress returns a group's progress in one queue. Committed is the offset at which its next
-// consumer would begin, and Committed <= Delivered <= End. Every report of lag comes from here.
+// QueueProgress returns a group's progress in one queue. Committed is the first message that it has
+// yet to consume, and Committed <= Delivered <= End. Every report of lag comes from here.
 func (m *Monitor) QueueProgress(group string, topic *topics.Topic, id message.QueueID) QueueProgress {
 	p := m.RecordedProgress(group, topic, id)
 	if p.queue == nil {
 		return QueueProgress{ID: id, HasOffset: p.HasOffset}
 	}
 
-	// A queue that was added after the group began is read from its start. In any other queue
-	// without an offset the client has yet to choose, and by default it skips the history.
-	if !p.HasOffset && !m.o.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), id) {
-		p.Committed = p.End
+	if !p.HasOffset {
+		p.Committed = m.startWithoutOffset(group, topic, p)
 	}
 	// What retention has deleted will not be delivered.
 	p.Committed = min(max(p.Committed, p.queue.First()), p.End)
 	p.Delivered = min(max(p.Delivered, p.Committed), p.End)
 	p.InFlight = min(p.InFlight, int64(p.Delivered-p.Committed))
 	return p
+}
+
+// startWithoutOffset returns from where the lag counts in a queue in which a group has committed
+// nothing.
+func (m *Monitor) startWithoutOffset(group string, topic *topics.Topic, q QueueProgress) message.QueueOffset {
+	// The queue was added after the group began.
+	if m.o.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID) {
+		return q.queue.First()
+	}
+	// The client has chosen its start. If it is stuck on its first message, it never commits.
+	if start, hasPulled := m.o.Pulled.Start([]byte(group), topic.NameBytes(), q.ID); hasPulled {
+		return start
+	}
+	// Such a client stops pulling once its buffer is full, so after our restart its choice is
+	// unknown. A lag that is too high is better than none.
+	if subscribes, online := m.o.Clients.Subscribes(group, topic.Name()); online && subscribes {
+		return q.queue.First()
+	}
+	// The next client chooses, and by default it skips the history.
+	return q.End
 }
 
 // RecordedProgress returns the offsets as the tables have them, with 0 for a missing one. They may

@@ -57,6 +57,7 @@ type pair struct {
 type queueOffset struct {
 	id     message.QueueID
 	offset message.QueueOffset
+	start  message.QueueOffset // the first value of offset in this process
 }
 
 // search returns the index that a queue has in p.offsets, or would have. The caller holds p.mu.
@@ -83,6 +84,33 @@ func (t *Positions) find(group, topic []byte) *pair {
 // hot: 0 allocs once the queue is known; one read lock and the pair's lock.
 func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
 	return t.commitUnless(never, by, group, topic, id, offset)
+}
+
+// Advance is Commit for a pull that began at from. Start returns that of the first pull.
+//
+// hot: 0 allocs once the queue is known; one read lock and the pair's lock.
+func (t *Positions) Advance(by account.ID, group, topic []byte, id message.QueueID, from, next message.QueueOffset) {
+	if known := t.update(t.find(group, topic), by, id, next); known {
+		return
+	}
+	if ok := t.Commit(by, group, topic, id, min(from, next)); ok {
+		t.Commit(by, group, topic, id, next)
+	}
+}
+
+// Start returns the first position that a group has had in a queue since the broker started.
+func (t *Positions) Start(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
+	p := t.find(group, topic)
+	if p == nil {
+		return 0, false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i, known := p.search(id)
+	if !known {
+		return 0, false
+	}
+	return p.offsets[i].start, true
 }
 
 func never() bool { return false }
@@ -172,7 +200,7 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 		t.setOwner(p, owner)
 	}
 	if !known {
-		p.offsets = slices.Insert(p.offsets, i, queueOffset{id: id})
+		p.offsets = slices.Insert(p.offsets, i, queueOffset{id: id, start: offset})
 		p.bytes += queueBytes
 		shares.Add(p.owner, queueBytes)
 	} else if mode == ifAbsent || p.offsets[i].offset == offset {
