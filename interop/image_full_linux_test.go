@@ -50,7 +50,8 @@ func TestImage(t *testing.T) {
 			defer h.removeAll()
 			defer func() {
 				if t.Failed() {
-					t.Log(h.sh("podman ps -a; " + allLogs))
+					// The sockets show whether podman's DNS server still reads its queries.
+					t.Log(h.sh("podman ps -a; ip neighbour; ss -uanp; " + allLogs))
 				}
 			}()
 			test(h)
