@@ -148,7 +148,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Log:    state,
 		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
 	must(t, err)
-	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable, Pulled: b.deps.Pulled, Pops: b.deps.Pops})
+	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
 	b.deps.Quotas, err = quota.Open(state, statefile.New(x, "data/config/quotas.json", quiet), st.IntN)
 	must(t, err)
 	b.deps.State = state
