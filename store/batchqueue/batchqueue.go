@@ -63,6 +63,9 @@ func (x *Exporter) Start(unchanged bool) {
 	if !unchanged {
 		clear(x.resumed)
 	}
+	// Even after a clean shutdown, recovery empties a queue whose tombstone came with a snapshot.
+	maps.DeleteFunc(x.resumed, func(q *consumequeue.Queue, _ bool) bool { return q.Max() == 0 })
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.started = true

@@ -1,0 +1,38 @@
+package broker
+
+import (
+	"fmt"
+	"hash/crc32"
+	"testing"
+
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/format"
+	"peregrine/wire"
+)
+
+// A snapshot can bring a slave a tombstone between a clean stop and the next start, which then
+// empties the queue. Apache RocketMQ would read the old units in place of the new ones.
+func TestBatchQueueIsExportedAgainAfterRecoveryHasPurgedIt(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startBroker(t, disk, "/s", smallFiles)
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.mustCall(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: "T", DefaultTopic: wire.AutoCreateTopic,
+		ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag,
+		Attributes: new("+queue.type=BatchCQ")}, "")
+	c.fillQueues(1, 3)
+	deletedAt := b.store.Wrote()
+	b.stop()
+
+	line := fmt.Appendf(nil, "%d,0 T\n", deletedAt)
+	sum := crc32.Checksum(line, crc32.MakeTable(crc32.Castagnoli))
+	overwrite(t, disk, "/s/peregrine.deleted", fmt.Appendf(nil, "crc32c %08x\n%s", sum, line))
+	b = startBroker(t, disk, "/s", smallFiles)
+	dial(t, b.addr, wire.EncodingBinary).fillQueues(1, 1)
+	b.stop()
+
+	f, err := format.LoadBatchFile(disk, format.DataPath("/s/batchconsumequeue/T/0", 0))
+	if err != nil || f.Units != 1 || f.Last.Phy < deletedAt {
+		t.Errorf("the topic was deleted at %d, and its file is %+v: %v", deletedAt, f, err)
+	}
+}
