@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	retryPrefix = "%RETRY%"
+	retryPrefix = wire.RetryPrefix
 	keepUsage   = "do not delete the topic and groups that this command creates"
 	// holdCheckGap is a little more than the time between two checks of PullRequestHoldService.
 	holdCheckGap = 6 * time.Second

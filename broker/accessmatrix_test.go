@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/namesrv"
 	"peregrine/wire"
@@ -18,7 +19,7 @@ import (
 // Every request is sent with the topic T and the group G wherever it can name them. A user who is
 // denied one of these must be rejected, so a row that omits a field fails.
 func TestRemotingAccessMatrix(t *testing.T) {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: 1 << 20,
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)

@@ -28,6 +28,7 @@ import (
 	"peregrine/broker/monitor"
 	"peregrine/broker/remoting"
 	"peregrine/broker/topics"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -63,6 +64,7 @@ type Options struct {
 	// cannot continue.
 	Fatal   func(error)
 	Limits  frontend.Limits // optional
+	Ledgers *budget.Ledgers // optional; those that the process already has, for its name server
 	Objects objstore.Store  // optional; replaces the store that peregrine.tier names
 	// Network, if set, replaces the system's sockets for the Remoting and gRPC ports and for all
 	// outgoing connections. The HA port is given as a listener.
@@ -97,6 +99,7 @@ type environment struct {
 	store     *store.Store
 	storeHost message.Host
 	limits    frontend.Limits
+	ledgers   *budget.Ledgers
 	logger    *slog.Logger
 	fatal     func(error)
 	bootTime  message.Millis
@@ -118,6 +121,8 @@ func New(o Options) (_ *Broker, err error) {
 		frontEnds: frontEnds{namesrv: o.Nameserver, gateway: newGateway(o), network: o.Network, peers: o.Security.Peers},
 		scheduler: loop.NewGroup(context.Background()),
 	}
+	b.ledgers = b.gateway.Ledgers()
+	b.ledgers.Open(budget.Caches).SetUsed(b.ledgers.Memory().Caches().Sum(b.cfg.Tier != ""))
 	if err := b.makeConfigDir(); err != nil {
 		return nil, err
 	}

@@ -77,7 +77,7 @@ func TestClientsThatDoNotReadYieldToOneThatDoes(t *testing.T) {
 	}
 	testutil.Eventually(t, "the pulls", func() bool { return b.Stats().Pulls >= before+70*4 })
 	c.drain("Large", 0, 0, 1)
-	if pending := b.Stats().Network.OutboundPending; pending > smallContainer.Limits.Memory.Outbound {
+	if pending := b.Stats().Network.OutboundPending; pending > smallContainer.Limits.Memory.Requests/2 {
 		t.Errorf("%d bytes are pending", pending)
 	}
 }
@@ -86,7 +86,7 @@ func TestHeldPullsAreLimited(t *testing.T) {
 	for name, c := range map[string]struct{ bytes, held int64 }{"per connection": {64 << 20, 8192}, "in total": {25600, 100}} {
 		t.Run(name, func(t *testing.T) {
 			o := smallContainer
-			o.Limits.Memory.Holds = c.bytes
+			o.Limits.Memory.Ceilings[budget.HeldPulls] = c.bytes
 			b := startBrokerWith(t, faultfs.New(), "store", o, smallFiles, "peregrine.eventLoops=1")
 			greedy, modest := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 			greedy.createTopic("Greedy", 1)

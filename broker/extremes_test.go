@@ -315,7 +315,7 @@ func TestEveryCodeWithstandsExtremeInput(t *testing.T) {
 
 func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	memory, dir, files := budget.Divide(extremeMemory), t.TempDir(), "mappedFileSizeCommitLog=16777216"
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: memory.NameServer,
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.NewLedgers(memory),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)

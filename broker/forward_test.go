@@ -303,22 +303,24 @@ func TestSlaveReadsStayLocal(t *testing.T) {
 
 func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 	t.Parallel()
+	const limit = 4 << 20
 	memory := budget.Divide(64 << 20)
+	memory.Ceilings[budget.AwaitingMaster] = limit
 	r := startReplicaWith(t, faultfs.New(), Options{Limits: frontend.Limits{Memory: memory}}, "maxMessageSize=200000")
 	r.promote(1, 1)
 	r.createTopic("T", 1)
 	r.yield()
 
 	greedy := dial(t, r.addr, wire.EncodingBinary)
-	for range memory.Control / 100_000 {
+	for range limit / 100_000 {
 		_, _ = greedy.WriteRequest(client.Send(sendHeader("TBW102", 0, ""), make([]byte, 100_000)), waitMax)
 	}
 	if cmd := greedy.receive(); !strings.Contains(string(cmd.Remark), "wait for the master") {
 		t.Errorf("code %d %s", cmd.Code, cmd.Remark)
 	}
 	before := r.Stats().Gateway
-	if before.HeldBytes > memory.Control/2 {
-		t.Errorf("one client holds %d of %d bytes", before.HeldBytes, memory.Control)
+	if before.HeldBytes > limit/2 {
+		t.Errorf("one client holds %d of %d bytes", before.HeldBytes, limit)
 	}
 
 	brief := dial(t, r.addr, wire.EncodingBinary)

@@ -41,7 +41,7 @@ func newGateway(o Options) *gateway.Gateway {
 	names, host := o.Nameserver, o.StoreHost
 	c := cluster.New(o.NameServers, o.Security)
 	options := gateway.Options{Config: cfg, BrokerName: cfg.BrokerName, Addr: o.Addr, Cluster: c, TLS: o.TLS, Security: o.Security,
-		Memory: o.Limits.Memory, Logger: o.Logger, OnError: o.Fatal}
+		Ledgers: cmp.Or(o.Ledgers, o.Limits.NewLedgers(cfg)), Logger: o.Logger, OnError: o.Fatal}
 	if names == nil {
 		return gateway.New(options)
 	}
@@ -136,13 +136,11 @@ func (b *Broker) stopFrontEnds(drain time.Duration, keepPorts bool) (stuck error
 	return stuck
 }
 
-// Usage returns what each user and address holds of the limits on connections and requests. Call it
+// Usage returns what each user and address holds of the connections and of the two ledgers. Call it
 // after Start.
 func (b *Broker) Usage() account.Usage {
 	u := account.Usage{}
 	b.gateway.Report(u)
-	b.front.Report(u)
 	b.server.Report(u)
-	b.grpc.Report(u)
 	return u
 }

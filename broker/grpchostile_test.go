@@ -81,8 +81,8 @@ func encode(m proto.Message) []byte {
 // withNetworkBudget returns options with this many bytes each for requests and for responses.
 func withNetworkBudget(bytes int64) (o Options) {
 	o.Limits.Memory = budget.Divide(256 << 20)
-	o.Limits.Memory.Inbound = bytes
-	o.Limits.Memory.Outbound = bytes
+	o.Limits.Memory.Ceilings[budget.Inbound] = bytes
+	o.Limits.Memory.Ceilings[budget.Outbound] = bytes
 	return o
 }
 
@@ -296,7 +296,7 @@ func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
 func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	t.Parallel()
 	o := withNetworkBudget(4 << 20)
-	o.Limits.Memory.Sessions = 1 << 20
+	o.Limits.Memory.Ceilings[budget.Sessions] = 256 << 10
 	b := startGRPCOn(t, faultfs.New(), o, "maxMessageSize=100000", "peregrine.maxConnections=3") // one is the admin's
 	b.createTopic("T", "", 1)
 	c := b.dial("c")

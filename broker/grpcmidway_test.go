@@ -12,6 +12,7 @@ import (
 
 	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -136,7 +137,7 @@ func TestGRPCChecksUseTheNewerTelemetryStream(t *testing.T) {
 func TestGRPCCallThatEndsBeforeItsSessionExistsLeavesIt(t *testing.T) {
 	t.Parallel()
 	o := withNetworkBudget(4 << 20)
-	o.Limits.Memory.Sessions = 8 << 10 // room for one idle session
+	o.Limits.Memory.Ceilings[budget.Sessions] = budget.SessionBytes
 	b := startGRPCOn(t, faultfs.New(), o, "maxMessageSize=100000", "peregrine.eventLoops=1")
 	b.createTopic("T", "", 1)
 	c := b.dial("c")

@@ -13,6 +13,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/frontend"
+	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
 	"peregrine/internal/testutil"
@@ -154,7 +155,7 @@ func TestPopsThatWaitForAWorkerAreCharged(t *testing.T) {
 	h := sqlPopHeader("G", "T", 0)
 	h.AttemptID = strings.Repeat("x", size)
 	frame := c.frameOf(wire.RequestPopMessage, h)
-	fitting := max(b.front.Memory().Control/size, 5)
+	fitting := max(budget.NewLedgers(b.ledgers.Memory()).Open(budget.Jobs).Max()/size, 5)
 	sent := fitting + 8
 	for range sent {
 		c.write(frame)

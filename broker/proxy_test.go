@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,8 +21,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
-
-	"crypto/tls"
 
 	"peregrine/broker/cluster"
 	"peregrine/broker/frontend"
@@ -44,7 +43,7 @@ type testCluster struct {
 }
 
 func startCluster(t *testing.T, o Options) *testCluster {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: 1 << 20,
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)
@@ -398,7 +397,7 @@ func TestRequestsWaitForAMasterThatDoesNotRead(t *testing.T) {
 func TestForwardedCallsReturnTheirMemory(t *testing.T) {
 	t.Parallel()
 	memory := budget.Divide(64 << 20)
-	memory.Inbound = 1 << 20
+	memory.Ceilings[budget.ForwardedCalls] = 9 << 20
 	cluster := startCluster(t, Options{Limits: frontend.Limits{Memory: memory}})
 	cluster.startBroker("a", anyGRPCPort, "maxMessageSize=200000")
 	c := cluster.startProxy().dial("c")

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"time"
 
 	"peregrine/broker/delay"
@@ -38,10 +37,9 @@ type services struct {
 
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
-	memory := cmp.Or(b.limits.Memory, budget.Process())
 	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied,
-		BytesMax: memory.Idempotence()})
-	halves := transaction.NewAccounts(b.usage, memory.Sessions/2)
+		Ledgers: b.ledgers})
+	halves := transaction.NewAccounts(b.usage, b.ledgers)
 	b.produce = produce.New(produce.Options{
 		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
 		StoreHost: b.storeHost, Light: b.light, Idempotence: b.idempotence, Quotas: b.quotas, Disk: b.disk, Usage: b.usage,
@@ -49,7 +47,7 @@ func (b *Broker) openServices() (err error) {
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
-		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), HoldBytes: memory.Holds,
+		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
 	})
 	deliverer := produce.Deliverer{Service: b.produce}
 	b.transactions = b.newTransactions(halves)
@@ -73,7 +71,7 @@ func (b *Broker) openServices() (err error) {
 	b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
-		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), AdmitWrite: b.disk.Admit, Logger: b.logger,
+		Ledgers: b.ledgers, AdmitWrite: b.disk.Admit, Logger: b.logger,
 		AdmitCopy: b.disk.AdmitCopy, IsMaster: func() bool { return b.role.IsMaster() },
 	})
 	if err != nil {
@@ -81,7 +79,7 @@ func (b *Broker) openServices() (err error) {
 	}
 	b.lite = lite.New(lite.Options{
 		Config: b.live, Store: b.store, Light: b.light, Appender: b.produce, Log: b.state, Topics: b.topics, Groups: b.groups,
-		Offsets: b.offsets, Host: b.storeHost, Logger: b.logger, BytesMax: cmp.Or(memory.Lite(), budget.Process().Lite()),
+		Offsets: b.offsets, Host: b.storeHost, Logger: b.logger, Ledgers: b.ledgers,
 		FS: b.fs, Lost: b.losses.count,
 	})
 	b.pops.ServeLite(b.lite)

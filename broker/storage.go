@@ -50,7 +50,8 @@ func (b *Broker) openStorage(objects objstore.Store) (err error) {
 
 // openLight opens the light message queues, if they are in use.
 func (b *Broker) openLight() (err error) {
-	o := light.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Deleted: b.polls.Wake, Arrived: b.wakeConsumers}
+	o := light.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Deleted: b.polls.Wake, Arrived: b.wakeConsumers,
+		Ledgers: b.ledgers}
 	if b.usage != nil {
 		o.Accounts = lightAccounts{b.usage}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/testutil"
 	"peregrine/namesrv"
 	"peregrine/netio"
@@ -19,7 +20,7 @@ import (
 )
 
 func startWithNamesrv(t *testing.T, settings ...string) tenants {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: 1 << 20,
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)

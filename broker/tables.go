@@ -48,14 +48,13 @@ type tables struct {
 
 func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	cfg := b.cfg
-	memory := b.limits.Memory // zero, which selects the budgets of the process, except in tests
 	b.state, err = statelog.Open(statelog.Options{FS: b.fs, Dir: b.configDir(), Logger: b.logger})
 	if err != nil {
 		return err
 	}
 	b.topics, err = topics.Open(topics.Options{
 		FS: b.fs, Path: b.statePath("topics.json"), Queues: topicQueues{b.store, b}, Registrar: registrar, Logger: b.logger,
-		Now: b.store.Now, Log: b.state, Settings: topicSettings(cfg), Kinds: kinds{b}, BytesMax: memory.Metadata,
+		Now: b.store.Now, Log: b.state, Settings: topicSettings(cfg), Kinds: kinds{b}, Ledgers: b.ledgers,
 	})
 	if err != nil {
 		return err
@@ -63,7 +62,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	b.groups, err = groups.Open(groups.Options{
 		FS: b.fs, Path: b.statePath("subscriptionGroup.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
 		AutoCreate: cfg.AutoCreateSubscriptionGroup, AutoCreateSystem: cfg.EnableCreateSysGroup, Light: cfg.EnableLmq,
-		BytesMax: memory.Metadata,
+		Ledgers: b.ledgers,
 	})
 	if err != nil {
 		return err
@@ -73,7 +72,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	}
 	b.offsets, err = offsets.Open(offsets.Options{
 		FS: b.fs, Path: b.statePath("consumerOffset.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
-		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq, BytesMax: memory.Metadata,
+		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq, Ledgers: b.ledgers,
 		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode, Disk: b.disk,
 	})
 	if err != nil {
@@ -91,7 +90,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
-	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, BytesMax: memory.Clients / 4})
+	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, Ledgers: b.ledgers})
 	err = b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger), cfg.EnableControllerMode)
 	if err != nil {
 		return err
@@ -103,14 +102,14 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 		}
 	}
 
-	b.stats = stats.New(b.store.Now())
+	b.stats = stats.New(b.store.Now(), b.ledgers)
 	b.polls = longpoll.New()
-	b.pulled = offsets.NewPositions(memory.Metadata)
-	b.stats.Share(cmp.Or(memory.Metadata, budget.Process().Metadata), b.ownerOfStats)
+	b.pulled = offsets.NewPositions(b.ledgers.Open(budget.PullPositions))
+	b.stats.Share(b.ownerOfStats)
 	b.clients = clients.NewRegistry(clients.Options{
 		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
 		Notify:       b.notifiesConsumers,
-		BytesMax:     memory.Clients / 4 * 3,
+		Ledgers:      b.ledgers,
 		Resubscribed: func(topic string) { b.fetch.WakeTopic(topic) },
 	})
 	return nil

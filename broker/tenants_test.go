@@ -39,20 +39,21 @@ type sharedLimit struct {
 
 var sharedLimits = []sharedLimit{
 	// What connections and requests hold; see tenantsheld_test.go.
-	{name: "held pulls", shrink: func(m *budget.Memory) { m.Holds = 100 * 256 }, exhaust: exhaustHeldPulls, served: holdsPulls},
+	{name: "held pulls", shrink: ceiling(100*256, budget.HeldPulls), exhaust: exhaustHeldPulls, served: holdsPulls},
 	{name: "connections", settings: fewConnections, exhaust: exhaustConnections, served: connectsOften},
 	{name: "partial frames", settings: smallMessages, shrink: smallNetwork, exhaust: exhaustInbound, served: sends},
 	{name: "unsent responses", exhaust: exhaustOutbound, served: pullsALargeMessage},
-	{name: "control workers and their queue", settings: smallMessages, shrink: func(m *budget.Memory) { m.Control = 1 },
+	{name: "control workers and their queue", settings: smallMessages, shrink: ceiling(1400<<10, budget.Jobs),
 		exhaust: exhaustWorkers, served: usesAWorker},
 	{name: "cold readers", settings: []string{"enablePropertyFilter=true"}, exhaust: exhaustColdReaders, served: pullsWithAFilter},
 	{name: "requests that wait for a client", settings: smallMessages, shrink: smallNetwork, exhaust: exhaustRelay, served: getsAReply},
 	{name: "gRPC sessions", shrink: fewSessions, exhaust: exhaustSessions, served: keepsOne("grpc_sessions")},
 	{name: "open gRPC transactions", shrink: fewSessions, exhaust: exhaustHalves, served: keepsOne("grpc_transactions")},
 	{name: "sends that wait for a sync", settings: []string{"flushDiskType=SYNC_FLUSH", "syncFlushTimeout=60000"},
-		shrink: func(m *budget.Memory) { m.Outbound = 64 << 10 }, exhaust: exhaustGate, served: waitsForTheGate},
+		shrink: ceiling(16<<10, budget.GatedSends), exhaust: exhaustGate, served: waitsForTheGate},
 	{name: "QUERY_ASSIGNMENT", exhaust: exhaustAssignments, served: waitsForAnAssignment, hangs: true},
-	{name: "gRPC calls that wait", exhaust: exhaustWaitingCalls, served: waitsForARoute, hangs: true},
+	{name: "gRPC calls that wait", shrink: ceiling(1300<<10, budget.WaitingCalls),
+		exhaust: exhaustWaitingCalls, served: waitsForARoute, hangs: true},
 
 	// The entries of tables; see tenantstables_test.go.
 	{name: "groups", shrink: smallTables, exhaust: fillsGroups.exhaust, served: fillsGroups.servedAcrossRestarts},
@@ -62,10 +63,10 @@ var sharedLimits = []sharedLimit{
 	{name: "offsets", shrink: smallTables, exhaust: fillsOffsets.exhaust, served: fillsOffsets.servedAcrossRestarts},
 	{name: "pull positions and statistics", shrink: smallTables, exhaust: exhaustTracking, served: isTracked},
 	{name: "POP deliveries", shrink: smallPops, exhaust: fillsDeliveries.exhaust, served: fillsDeliveries.servedAcrossRestarts},
-	{name: "request modes", shrink: smallPops, exhaust: fillsModes.exhaust, served: fillsModes.servedAcrossRestarts},
+	{name: "request modes", shrink: ceiling(24<<10, budget.Modes), exhaust: fillsModes.exhaust, served: fillsModes.servedAcrossRestarts},
 	{name: "held pops", settings: []string{"maxPopPollingSize=8"}, exhaust: exhaustHeldPops, served: holdsAPop},
-	{name: "client registrations", shrink: smallClients, exhaust: exhaustRegistrations, served: staysRegistered},
-	{name: "queue locks", shrink: smallClients, exhaust: exhaustLocks, served: getsLocks},
+	{name: "client registrations", shrink: ceiling(72<<10, budget.Registrations), exhaust: exhaustRegistrations, served: staysRegistered},
+	{name: "queue locks", shrink: ceiling(24<<10, budget.Locks), exhaust: exhaustLocks, served: getsLocks},
 	{name: "light queues", settings: fewLightQueues, exhaust: fillsLight("").exhaust, served: fillsLight("").servedAcrossRestarts},
 	{name: "light queues of delayed messages", settings: fewLightQueues, exhaust: fillsLight("DELAY\x0118\x02").exhaust,
 		served: fillsLight("").served},
@@ -73,11 +74,12 @@ var sharedLimits = []sharedLimit{
 	{name: "deleted topics", exhaust: fillsTombstones.exhaust, served: fillsTombstones.servedAcrossRestarts},
 
 	// What services do or remember; see tenantswork_test.go.
-	{name: "open transactions", shrink: fewSessions, exhaust: fillsTransactions.exhaust, served: fillsTransactions.servedAcrossRestarts},
+	{name: "open transactions", shrink: ceiling(32<<10, budget.Transactions),
+		exhaust: fillsTransactions.exhaust, served: fillsTransactions.servedAcrossRestarts},
 	{name: "recalls", settings: []string{"recallMessageEnable=true"}, exhaust: fillsRecalls.exhaust,
 		served: fillsRecalls.servedAcrossRestarts},
 	{name: "idempotence", shrink: smallIdempotence, exhaust: exhaustIdempotence, served: storesNoDuplicate},
-	{name: "unused queues", shrink: func(m *budget.Memory) { m.Holds = 16 << 10 }, exhaust: exhaustUnusedQueues,
+	{name: "unused queues", shrink: ceiling(16<<10, budget.Queues), exhaust: exhaustUnusedQueues,
 		served: waitsOnAnUnusedQueue},
 	{name: "reads of the tier", settings: tierSettings("/tier"), options: stallingTier, exhaust: exhaustTier, served: readsTheTier},
 
@@ -113,4 +115,13 @@ func startTenants(t *testing.T, limit sharedLimit) tenants {
 		b.addUser(user, "Allow Topic:"+topic+" Pub,Sub", "Allow Topic:"+user+"-* Pub,Sub", "Allow Group:"+user+"-* Sub").Close()
 	}
 	return b
+}
+
+// ceiling returns a sharedLimit.shrink that gives each of some kinds the given bytes.
+func ceiling(bytes int64, kinds ...budget.Kind) func(*budget.Memory) {
+	return func(m *budget.Memory) {
+		for _, k := range kinds {
+			m.Ceilings[k] = bytes
+		}
+	}
 }

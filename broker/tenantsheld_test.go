@@ -41,12 +41,9 @@ var (
 	smallMessages  = []string{"maxMessageSize=400000"}
 )
 
-func smallNetwork(m *budget.Memory) {
-	m.Inbound = 2 << 20
-	m.Outbound = 2 << 20
-}
+var smallNetwork = ceiling(2<<20, budget.Inbound, budget.Outbound, budget.ClientCalls)
 
-func fewSessions(m *budget.Memory) { m.Sessions = 64 << 10 }
+var fewSessions = ceiling(16<<10, budget.Sessions, budget.HalfOffsets)
 
 func (b tenants) heldBy(user, limit string) int64 { return b.Usage()[limit][account.User(user)] }
 

@@ -29,9 +29,10 @@ import (
 
 // This file has the rows of sharedLimits for the entries of tables.
 
-func smallTables(m *budget.Memory)  { m.Metadata = 96 << 10 }
-func smallPops(m *budget.Memory)    { m.Pops = 96 << 10 }
-func smallClients(m *budget.Memory) { m.Clients = 96 << 10 }
+var (
+	smallTables = ceiling(96<<10, budget.Topics, budget.Groups, budget.Offsets, budget.PullPositions, budget.Statistics)
+	smallPops   = ceiling(96<<10, budget.Deliveries, budget.Modes)
+)
 
 var topicOfTenant = map[string]string{"greedy": "T", "modest": "Other"}
 
@@ -349,7 +350,7 @@ func TestDeletingAnEntryGivesItsShareBack(t *testing.T) {
 
 // Apache RocketMQ's slaves and mqadmin ask for all offsets in one frame.
 func TestOneTenantsOffsetsDoNotStopTheCopyOfOthers(t *testing.T) {
-	b := startTenants(t, sharedLimit{shrink: func(m *budget.Memory) { m.Metadata = 256 << 20 }})
+	b := startTenants(t, sharedLimit{shrink: func(m *budget.Memory) { m.State = 4 << 30 }})
 	const side = 260
 	for i := range side * side {
 		b.offsets.Commit(account.User("greedy"), fmt.Appendf(nil, "%0120d", i/side), fmt.Appendf(nil, "%0120d", i%side), 0, 1)
@@ -363,7 +364,7 @@ func TestOneTenantsOffsetsDoNotStopTheCopyOfOthers(t *testing.T) {
 
 // serveNamesrv returns the address of a standalone name server.
 func serveNamesrv(t *testing.T, bytesMax int64) string {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: bytesMax,
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(bytesMax),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ var fillsRecalls = filling{func(b tenants, user string) {
 	return c.call(wire.RequestRecallMessage, wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: string(handle)}, nil)
 }, wire.ResponseSystemBusy}
 
-func smallIdempotence(m *budget.Memory) { m.Go = 15 * 256 << 10 }
+var smallIdempotence = ceiling(256<<10, budget.Idempotence)
 
 // sendKeys sends the same n messages each time, and returns how many of them were stored.
 func (b tenants) sendKeys(user, topic string, n int) message.QueueOffset {

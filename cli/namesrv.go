@@ -16,7 +16,6 @@ import (
 	"peregrine/broker/gateway"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
-	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/loop"
@@ -101,7 +100,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	}
 	var server *remoting.Server // set before any broker can register, and so before Close is called
 	names, err := newNamesrv(sysio.OS{}, kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
-		Initial: settings, Logger: p.logger, Vouches: p.controller.vouches,
+		Initial: settings, Logger: p.logger, Vouches: p.controller.vouches, Ledgers: p.ledgers(),
 		Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
 	})
 	if err != nil {
@@ -114,7 +113,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	defer s.stop()
 
 	ports := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(nil, p.security), TLS: p.tls, Security: p.security,
-		Logger: p.logger, OnError: s.fail})
+		Ledgers: p.ledgers(), Logger: p.logger, OnError: s.fail})
 	if err := ports.Prepare(gateway.Ports{Namesrv: cfg.BrokerAddr()}); err != nil {
 		return exit.Usage, err
 	}
@@ -154,7 +153,6 @@ func newNamesrv(fs sysio.FS, kvPath, listen string, o namesrv.Options) (*namesrv
 	o.KV = newStateFile(fs, kvPath, o.Logger)
 	o.Settings = newStateFile(fs, settingsPath, o.Logger)
 	o.Facts = map[string]string{"kvConfigPath": kvPath, "configStorePath": settingsPath, "listenPort": listen}
-	o.BytesMax = budget.Process().NameServer
 	o.Now = message.SteadyNow
 	return namesrv.New(o)
 }

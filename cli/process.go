@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"peregrine/broker/acl"
+	"peregrine/broker/frontend"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -29,6 +30,15 @@ type process struct {
 
 	secured    // set by loadSecurity
 	controller embeddedController
+	memory     *budget.Ledgers
+}
+
+// ledgers returns those that the name server, the ports and each broker of the process share.
+func (p *process) ledgers() *budget.Ledgers {
+	if p.memory == nil {
+		p.memory = frontend.Limits{}.NewLedgers(p.cfg)
+	}
+	return p.memory
 }
 
 // startProcess prepares the process to run a server, and logs the warnings about its configuration.

@@ -388,6 +388,7 @@ func (s *service) open() (int, error) {
 		s.registrar = s.newRegistration()
 	}
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.machine.FS, Store: st, Logger: s.logger, Addr: s.addr,
+		Ledgers:   s.ledgers(),
 		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls, Network: s.machine.Network,
 		Objects: s.machine.Objects,
 		Fatal:   func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
@@ -425,7 +426,7 @@ func (s *service) openNamesrv() (err error) {
 		return nil
 	}
 	kvPath := filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json")
-	s.namesrv, err = newNamesrv(s.machine.FS, kvPath, s.cfg.NamesrvListen, namesrv.Options{
+	s.namesrv, err = newNamesrv(s.machine.FS, kvPath, s.cfg.NamesrvListen, namesrv.Options{Ledgers: s.ledgers(),
 		Logger: s.logger, Vouches: s.controller.vouches, BeforeRoute: s.beforeRoute(), Close: func(conn any, reason string) {
 			s.handlers.RLock()
 			defer s.handlers.RUnlock()

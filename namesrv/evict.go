@@ -5,6 +5,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"peregrine/internal/budget"
+	"peregrine/wire"
 )
 
 // holding is the routes of one broker for the topics of one account.
@@ -19,21 +22,24 @@ type holding struct {
 // its tenants take the routes of all others. It frees a little more than it must, since it reads
 // the whole table.
 func (s *Server) evict() {
-	if s.remoteBytes() <= s.bytesMax {
+	limit := s.memory.Limit()
+	defer func() { s.memory.SetUsed(s.remoteBytes()) }()
+	if s.remoteBytes() <= limit {
 		return
 	}
-	holdings := s.holdings()
-	for excess := s.remoteBytes() - s.bytesMax + s.bytesMax/evictDivisor; excess > 0 && len(holdings) > 0; {
-		h := slices.MaxFunc(holdings, func(a, b *holding) int { return cmp.Compare(a.weight(), b.weight()) })
-		if h.bytes == 0 {
-			break
-		}
-		excess -= s.shorten(h, min(excess, h.bytes/4))
+	var candidates []budget.Candidate[*holding]
+	for _, h := range s.holdings() {
+		candidates = append(candidates, budget.Candidate[*holding]{Value: h, Bytes: h.weight()})
 	}
+	excess := func() int64 { return s.remoteBytes() - limit + limit/evictDivisor }
+	budget.Evict(candidates, func() bool { return excess() > 0 }, func(c *budget.Candidate[*holding]) int64 {
+		s.shorten(c.Value, min(excess(), c.Value.bytes/4))
+		return c.Bytes - c.Value.weight()
+	})
 
 	// The registrations alone exceed the budget.
 	for key, live := range s.routes.live {
-		if s.remoteBytes() > s.bytesMax && live.conn != nil {
+		if s.remoteBytes() > limit && live.conn != nil {
 			s.routes.unregister(key)
 		}
 	}
@@ -69,9 +75,9 @@ func (s *Server) holdings() (all []*holding) {
 }
 
 // shorten drops routes of more than n bytes: those of retry topics first, and the newest first.
-func (s *Server) shorten(h *holding, n int64) (freed int64) {
+func (s *Server) shorten(h *holding, n int64) {
 	rank := func(topic string) uint64 {
-		if strings.HasPrefix(topic, "%RETRY%") {
+		if strings.HasPrefix(topic, wire.RetryPrefix) {
 			return 1<<63 | h.group.topics[topic].serial
 		}
 		return h.group.topics[topic].serial
@@ -79,11 +85,11 @@ func (s *Server) shorten(h *holding, n int64) (freed int64) {
 	slices.SortFunc(h.topics, func(a, b string) int { return cmp.Compare(rank(b), rank(a)) })
 	s.logger.Warn("route table is full; dropping routes of the largest account", "broker", h.group.BrokerName, "first", h.topics[0],
 		"hint", "delete unused topics or give the name server more memory")
+	var freed int64
 	for freed <= n {
 		freed += routeBytes(h.topics[0]) + h.group.mappingBytes(h.topics[0])
 		s.routes.dropRoute(h.topics[0], h.group.BrokerName)
 		h.topics = h.topics[1:]
 	}
 	h.bytes -= freed
-	return freed
 }

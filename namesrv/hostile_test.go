@@ -74,7 +74,7 @@ func TestLargestBrokerLosesItsNewestRoutes(t *testing.T) {
 	expect(t, "oversized", register(t, s, "a", "large", "1.1.1.1:1", 0, 1, topics(5000)), 0, "", "")
 	expect(t, "small", register(t, s, "b", "small", "1.1.1.2:1", 0, 1, topics(100)), 0, "", "")
 	routes := &s.routes
-	if s.remoteBytes() > s.bytesMax || len(routes.brokers["small"].topics) != 100 || len(routes.topics["N9"]) != 2 ||
+	if s.remoteBytes() > s.memory.Max() || len(routes.brokers["small"].topics) != 100 || len(routes.topics["N9"]) != 2 ||
 		routes.topics["%RETRY%g"] != nil {
 		t.Errorf("%d bytes; an old topic has the routes %v", s.remoteBytes(), routes.topics["N9"])
 	}

@@ -80,7 +80,7 @@ func (s *Server) putKV(c *call) wire.Reply {
 		}
 		return wire.ReplyOf(err)
 	}
-	limit := int(min(KVBytesMax, s.bytesMax/8)) // a change makes several copies of the table
+	limit := int(min(KVBytesMax, s.memory.Max()/8)) // a change makes several copies of the table
 	return s.changeKV(func(t kvTable) *wire.Error {
 		if t.bytes()+len(h.Namespace)+len(h.Key)+len(h.Value) > limit {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")

@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -54,7 +55,7 @@ func newServer(t *testing.T, f *fixture) *Server {
 	if f == nil {
 		f = &fixture{}
 	}
-	s, err := New(Options{BytesMax: 1 << 20, KV: &f.kv, Settings: &f.settings,
+	s, err := New(Options{Ledgers: budget.Limited(1 << 20), KV: &f.kv, Settings: &f.settings,
 		Facts: map[string]string{"listenPort": "9876", "kvConfigPath": "namesrv/kvConfig.json"},
 		Close: func(conn any, _ string) { f.closed = append(f.closed, conn) }, Logger: slog.New(slog.DiscardHandler),
 		Now: func() message.Millis { return f.now }})
@@ -303,7 +304,7 @@ func TestKeyValues(t *testing.T) {
 	if string(f.kv.data) != `{"configTable":{"NS":{}}}` {
 		t.Errorf("the file holds %s", f.kv.data)
 	}
-	huge := strings.Repeat("x", int(s.bytesMax)/16)
+	huge := strings.Repeat("x", int(s.memory.Max())/16)
 	expect(t, "half", send(t, s, 1, 100, "", "namespace", "NS", "key", "a", "value", huge), 0, "", "")
 	expect(t, "full", send(t, s, 1, 100, "", "namespace", "NS", "key", "b", "value", huge), 1, "full", "")
 	f.kv.data = []byte("{")

@@ -218,7 +218,7 @@ func (s *Server) registerTopic(c *call, h wire.TopicRequestHeader) wire.Reply {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.remoteBytes()+int64(len(route.QueueDatas))*routeBytes(h.Topic) > s.bytesMax {
+	if s.remoteBytes()+int64(len(route.QueueDatas))*routeBytes(h.Topic) > s.memory.Limit() {
 		return errTableFull
 	}
 	if slices.ContainsFunc(route.QueueDatas, func(q wire.QueueData) bool { return s.isEmbedded(q.BrokerName) }) {

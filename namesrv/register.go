@@ -166,6 +166,7 @@ func (s *Server) Scan(at time.Time) {
 		closing = append(closing, live.conn)
 		s.routes.unregister(key)
 	}
+	s.memory.SetUsed(s.remoteBytes()) // also for the brokers that have left by themselves
 	s.finishStepDown()
 	if e := s.embedded; e != nil && now-e.renewed >= embeddedEvery {
 		s.renewEmbedded(slices.Collect(maps.Values(e.topics)), now)
@@ -242,7 +243,7 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "crc32 not match", Header: wire.RegisterBrokerResponseHeader{}}
 	}
 	// A route takes over four times its encoded size, so more would not fit into the table.
-	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed, max(s.bytesMax/4, 1<<20), int(s.bytesMax/entryBytes))
+	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed, max(s.memory.Max()/4, 1<<20), int(s.memory.Max()/entryBytes))
 	if err != nil {
 		return failure(wire.ResponseSystemError, "Failed to decode RegisterBrokerBody: "+err.Error())
 	}

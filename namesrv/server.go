@@ -17,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -38,8 +39,7 @@ type Options struct {
 	Facts map[string]string
 	// Initial are settings from the command line or a file. They override the stored ones.
 	Initial map[string]string
-	// BytesMax is the memory budget for the routes of remote brokers.
-	BytesMax int64
+	Ledgers *budget.Ledgers // optional
 	// Close, if not nil, closes the connection of an expired broker, or of a client that should ask
 	// another name server.
 	Close func(conn any, reason string)
@@ -59,8 +59,8 @@ type Server struct {
 	close        func(conn any, reason string)
 	vouches      func(broker, addr string, epoch int64) (isMaster, known bool)
 	beforeRoute  func(topic string)
-	bytesMax     int64
-	reconfigured loop.Signal // restarts the timer of Run
+	memory       *budget.Pool // of the routes of remote brokers
+	reconfigured loop.Signal  // restarts the timer of Run
 	facts        map[string]string
 	codes        map[wire.RequestCode]func(*call) wire.Reply
 	warmUp       atomic.Pointer[warmUp] // nil outside of one
@@ -104,7 +104,7 @@ func typed[H any](serve func(*call, H) wire.Reply) func(*call) wire.Reply {
 // New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
-		routes: newRouteTable(), settings: defaultSettings(), bytesMax: o.BytesMax, reconfigured: loop.NewSignal()}
+		routes: newRouteTable(), settings: defaultSettings(), memory: o.Ledgers.Open(budget.Routes), reconfigured: loop.NewSignal()}
 	s.vouches = o.Vouches
 	s.beforeRoute = o.BeforeRoute
 	if err := s.loadKV(); err != nil {

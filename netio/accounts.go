@@ -54,10 +54,11 @@ func (c *Conn) SetAccount(id account.ID) bool {
 	}
 	c.member.account.Store(new(id))
 	c.member.silent = c.member.silent && id.IsAddress()
-	s.inbound.transfer(&c.inbound, id)
-	s.outbound.transfer(&c.outbound, id)
+	c.inbound.MoveTo(id)
+	c.outbound.MoveTo(id)
+	c.preparing.MoveTo(id)
 	if c.tls != nil {
-		s.inbound.transfer(&c.tls.memory, id)
+		c.tls.memory.MoveTo(id)
 	}
 	victim := s.conns.place(c, s.limits.Connections-max(s.limits.Connections/8, 1))
 	if victim == c {
@@ -204,10 +205,8 @@ func (c *Conn) Penalize() {
 	c.CloseAfterIteration(ErrWrongCredentials)
 }
 
-// Report adds what each tenant holds to u.
+// Report adds the connections of each tenant to u.
 func (s *Server) Report(u account.Usage) {
-	s.inbound.report(u, "inbound_bytes")
-	s.outbound.report(u, "outbound_bytes")
 	s.conns.mu.Lock()
 	defer s.conns.mu.Unlock()
 	s.conns.silent.Report(u, "connections")

@@ -2,6 +2,8 @@ package netio
 
 import (
 	"net/netip"
+
+	"peregrine/internal/budget"
 )
 
 // ConnRef is a comparable handle for referring to a connection from outside its loop. The zero
@@ -98,6 +100,7 @@ type Conn struct {
 	proxySkip       int    // bytes of a parsed header that are still to arrive
 
 	inbound, outbound holding
+	preparing         budget.Holding // reservedLarge
 	pause             pause
 
 	gatherSince int64 // ms of the server's coarse clock
@@ -183,6 +186,9 @@ func (l *Loop) Conn(ref ConnRef) *Conn {
 
 // register gives c a slot. Generations start at 1, so the zero ConnRef is never valid.
 func (l *Loop) register(c *Conn) {
+	c.inbound.init(c, l.srv.inbound, ErrGatherBudget)
+	c.outbound.init(c, l.srv.outbound, ErrOutboundBudget)
+	c.preparing.Pool = l.srv.preparing
 	var i uint32
 	if n := len(l.free); n > 0 {
 		i = l.free[n-1]

@@ -115,7 +115,7 @@ func (l *Loop) resume(c *Conn, data []byte) []byte {
 	frame := c.gather.B
 	l.iterationBuffers = append(l.iterationBuffers, c.gather)
 	c.gather = nil
-	l.srv.inbound.set(c, &c.inbound, 0)
+	c.inbound.set(0)
 	l.deliver(c, frame)
 	return data[n:]
 }
@@ -136,7 +136,7 @@ func (l *Loop) gather(c *Conn, part []byte) bool {
 	}
 	if c.gather == nil || cap(c.gather.B) < have+len(part) {
 		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), 1<<bufferClassMinBits))
-		if l.srv.inbound.set(c, &c.inbound, int64(BufferCapacity(size))); c.closing {
+		if c.inbound.set(int64(BufferCapacity(size))); c.closing {
 			return false
 		}
 		b := GetBuffer(size)

@@ -204,7 +204,7 @@ func FuzzChunkedFrames(f *testing.F) {
 		if tls := len(data) > 0 && data[0] == 0x16; legal == c.closing && !tls {
 			t.Fatalf("legal %v, closing %v", legal, c.closing)
 		}
-		if held := l.srv.inbound.total.Load(); c.gather == nil && held != 0 {
+		if held := l.srv.inbound.Used(); c.gather == nil && held != 0 {
 			t.Fatalf("%d gathered bytes leaked", held)
 		}
 	})

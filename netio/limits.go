@@ -3,7 +3,6 @@ package netio
 import (
 	"time"
 
-	"peregrine/internal/budget"
 	"peregrine/internal/shrink"
 )
 
@@ -111,7 +110,7 @@ type Limits struct {
 	// Excess connections are closed immediately, unless Options.Accounts makes room for them.
 	Connections int
 	// GatheredBytes limits the total memory for incomplete frames. Beyond it, connections are
-	// evicted with ErrGatherBudget; see ledger. The default is the process budget.
+	// evicted with ErrGatherBudget; see holding. The default is that of the ledger.
 	GatheredBytes int64
 	// OutboundSoftBytes is the pending output per connection above which IsBackedUp returns true.
 	// Default 1 MiB.
@@ -120,7 +119,7 @@ type Limits struct {
 	// with ErrOutboundHard. Admitted responses do not count. Default 8 MiB.
 	OutboundHardBytes int
 	// OutboundBytes limits the total pending output. Above half of it, large responses wait. Beyond
-	// it, connections are evicted with ErrOutboundBudget. The default is the process budget.
+	// it, connections are evicted with ErrOutboundBudget. The default is that of the ledger.
 	OutboundBytes int64
 	// MailboxLen limits the entries in a mailbox, excluding MailRerun. If Post has to drop a
 	// response, the connection is closed with ErrMailboxFull. Default 65,536.
@@ -144,20 +143,13 @@ func (l Limits) withDefaults() Limits {
 			*v = def
 		}
 	}
-	setInt64 := func(v *int64, def int64) {
-		if *v <= 0 {
-			*v = def
-		}
-	}
 	setDuration := func(v *time.Duration, def time.Duration) {
 		if *v <= 0 {
 			*v = def
 		}
 	}
-	setInt64(&l.GatheredBytes, budget.Process().Inbound)
 	setInt(&l.OutboundSoftBytes, 1<<20)
 	setInt(&l.OutboundHardBytes, 8<<20)
-	setInt64(&l.OutboundBytes, budget.Process().Outbound)
 	setInt(&l.MailboxLen, 1<<16)
 	setInt(&l.MailboxBytes, 64<<20)
 	setDuration(&l.IdleTimeout, 120*time.Second)

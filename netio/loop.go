@@ -253,8 +253,8 @@ func (l *Loop) onClose(c *Conn, reason error) {
 	}
 	PutBuffer(c.gather)
 	c.gather = nil
-	l.srv.inbound.set(c, &c.inbound, 0)
-	l.srv.outbound.set(c, &c.outbound, 0)
+	c.inbound.set(0)
+	c.outbound.set(0)
 	if c.tls != nil {
 		c.tls.cancel()
 		c.tls.charge(0)

@@ -55,7 +55,7 @@ func (c *Conn) park() {
 
 // congested reports whether half of the outbound budget is used or reserved.
 func (s *Server) congested() bool {
-	return s.outbound.total.Load()+s.reservedLarge.Load() > s.outbound.limit/2
+	return s.outbound.Used()+s.preparing.Used() > s.outbound.Limit()/2
 }
 
 // congested reports whether c must help to relieve the outbound budget. A user that holds little
@@ -68,7 +68,7 @@ func (c *Conn) congested() bool {
 		return false
 	}
 	id := c.Account()
-	return id == account.None || id.IsAddress() || s.outbound.held(id) > s.outbound.limit/8
+	return id == account.None || id.IsAddress() || s.outbound.Held(id)+s.preparing.Held(id) > s.outbound.Limit()/8
 }
 
 // Admit reports whether there is room for a response of size bytes, counting those being prepared.
@@ -111,8 +111,7 @@ func (c *Conn) reserve(size, delta int) {
 
 func (c *Conn) reserveLarge(delta int) {
 	c.reservedLarge += delta
-	c.loop.srv.reservedLarge.Add(int64(delta))
-	c.loop.srv.outbound.reserve(&c.outbound, int64(delta))
+	c.preparing.Add(int64(delta))
 }
 
 // Writev sends Out followed by parts. Small adjacent parts are merged; large ones are copied only
@@ -291,7 +290,7 @@ func (c *Conn) updatePending(written int) {
 		}
 		l.outPending += int64(n - c.pending)
 		c.pending = n
-		l.srv.outbound.set(c, &c.outbound, int64(n+c.queued))
+		c.outbound.set(int64(n + c.queued))
 		l.stats.outPending.Store(l.outPending)
 	}
 	if n > 0 {

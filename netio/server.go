@@ -60,8 +60,10 @@ type Options struct {
 	// EventLoops is the number of loops, 1 to 256.
 	EventLoops int
 	Limits     Limits
-	Logger     *slog.Logger
-	Handler    Handler
+	// Ledgers have the memory of the buffers. Without them, the server makes its own.
+	Ledgers *budget.Ledgers
+	Logger  *slog.Logger
+	Handler Handler
 	// TLS applies to all addresses. If it is nil, a handshake closes the connection.
 	TLS *tlsconfig.Server
 	// Accounts divides the limits among users and addresses; see Conn.Account.
@@ -97,9 +99,9 @@ type Server struct {
 	dialingLocal sync.RWMutex // shared by DialLocal; guards localClosed
 	localClosed  bool
 
-	inbound       ledger       // incomplete frames
-	outbound      ledger       // output buffered by gnet
-	reservedLarge atomic.Int64 // sum of Conn.reservedLarge
+	inbound   *budget.Pool // incomplete frames
+	outbound  *budget.Pool // output buffered by gnet
+	preparing *budget.Pool // sum of Conn.reservedLarge
 
 	claimMu         sync.Mutex // guards Loop.el against two loops claiming one index
 	mailboxesClosed bool       // guarded by claimMu; no new wakers are created
@@ -147,10 +149,7 @@ func New(opts Options) (*Server, error) {
 	s.gnetLog.failed = func(cause string) { s.end(fmt.Errorf("%w: %s", ErrEngineEnded, cause)) }
 	s.enrolling = make(chan struct{}, enrollingMax)
 	s.conns.byRef = map[ConnRef]*Conn{}
-	s.inbound.limit = s.limits.GatheredBytes
-	s.inbound.reason = ErrGatherBudget
-	s.outbound.limit = s.limits.OutboundBytes
-	s.outbound.reason = ErrOutboundBudget
+	s.openPools()
 	connections := connectionsFor(budget.Files().Network, len(opts.Addrs), opts.EventLoops)
 	if s.limits.Connections > connections {
 		s.log.Warn("peregrine.maxConnections exceeds the open files limit",

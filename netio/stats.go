@@ -71,7 +71,7 @@ type Stats struct {
 func (s *Server) Stats() Stats {
 	st := Stats{
 		Rejected:      s.rejected.Load(),
-		GatheredBytes: s.inbound.used(),
+		GatheredBytes: s.inbound.Used(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
 	for i, r := range reasons {

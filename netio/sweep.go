@@ -74,7 +74,7 @@ func (l *Loop) hasStalled(c *Conn) bool {
 	if now-l.lastStall > int64(stallTimeout) {
 		l.stalls = 0
 	}
-	if c.abandoned || now-c.outbound.progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
+	if c.abandoned || now-c.outbound.Progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
 		return false
 	}
 	l.stalls++

@@ -21,7 +21,7 @@ type session struct {
 	c       *Conn
 	conn    *tls.Conn
 	cancel  context.CancelFunc // ends the handshake
-	memory  holding            // in the inbound ledger
+	memory  holding            // of Server.inbound
 	charged int                // the bytes last set in memory
 
 	input      []byte // records that conn has yet to read
@@ -80,7 +80,8 @@ func (l *Loop) startHandshake(c *Conn, handshake handshakeFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &session{c: c, cancel: cancel}
 	s.arrived.L = &s.mu
-	s.memory.owner = c.Account()
+	s.memory.init(c, l.srv.inbound, ErrGatherBudget)
+	s.memory.MoveTo(c.Account())
 	c.tls = s
 	go func() {
 		conn := handshake(ctx, s)
@@ -121,7 +122,7 @@ func (l *Loop) receiveRecords(c *Conn, data []byte) {
 func (s *session) charge(bytes int) {
 	if bytes != s.charged {
 		s.charged = bytes
-		s.c.loop.srv.inbound.set(s.c, &s.memory, int64(bytes))
+		s.memory.set(int64(bytes))
 	}
 }
 

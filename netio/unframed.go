@@ -78,7 +78,7 @@ func (l *Loop) PutAfterIteration(b *Buffer) { l.iterationBuffers = append(l.iter
 // loops share, and may mark c or other connections for closing.
 func (c *Conn) HoldInput(bytes int) {
 	if !c.closed {
-		c.loop.srv.inbound.set(c, &c.inbound, int64(bytes))
+		c.inbound.set(int64(bytes))
 	}
 }
 
@@ -89,14 +89,14 @@ func (c *Conn) HoldOutput(bytes int) {
 		return
 	}
 	c.queued = bytes
-	c.loop.srv.outbound.set(c, &c.outbound, int64(c.pending+bytes))
+	c.outbound.set(int64(c.pending + bytes))
 	if bytes > progressBytes {
 		c.loop.watch(c) // see hasStalled
 	}
 }
 
 // IsInputCongested reports whether half of Limits.GatheredBytes is used.
-func (l *Loop) IsInputCongested() bool { return l.srv.inbound.total.Load() > l.srv.inbound.limit/2 }
+func (l *Loop) IsInputCongested() bool { return l.srv.inbound.Used() > l.srv.inbound.Limit()/2 }
 
 // FlushIfFull writes Out if it has grown large. A failed write calls Handler.Closed at once.
 //

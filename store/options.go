@@ -166,7 +166,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
 		Prefaulters:    min(sysio.CPUCount()/4, commitlog.PrefaultersMax),
 		CheckCRC:       c.CheckCRCOnRecover,
-		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().QueueUnits),
+		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().Caches().QueueUnits),
 		HotWindowBytes: c.HotWindowMaxBytes,
 		TickEvery:      tickInterval,
 

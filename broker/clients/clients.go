@@ -12,7 +12,6 @@
 package clients
 
 import (
-	"cmp"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -41,9 +40,7 @@ type Options struct {
 	RealTime bool
 	// ExpiredAfter is channelExpiredTimeout in ms; 0 means the default of 120 s.
 	ExpiredAfter message.Millis
-	// BytesMax bounds the memory of the registry. Above it, the connection that holds the most is
-	// closed. 0 selects three quarters of the budget for clients.
-	BytesMax int64
+	Ledgers      *budget.Ledgers // optional
 }
 
 // Client is one connection that sent a heartbeat.
@@ -68,13 +65,12 @@ type Registry struct {
 	resubscribed func(topic string)
 	realTime     atomic.Bool
 	expiry       message.Millis
-	bytesMax     int64
+	memory       *budget.Pool
 
 	change      sync.Mutex // guards the fields below and the member tables of groups
 	producers   map[string]map[ConnID]*Client
 	producerIDs map[string][]*Client // by client id, the most recent connection of each user
 	connections map[ConnID]*membership
-	bytes       int64           // sum over connections
 	pending     map[string]bool // groups to notify at the next scan
 	full        warning
 
@@ -137,7 +133,7 @@ func NewRegistry(o Options) *Registry {
 	}
 	r := &Registry{
 		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
-		bytesMax:  cmp.Or(o.BytesMax, budget.Process().Clients/4*3),
+		memory:    o.Ledgers.Open(budget.Registrations),
 		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string][]*Client), connections: make(map[ConnID]*membership),
 		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
 	}

@@ -135,8 +135,8 @@ func TestMembersAreNotifiedOfChanges(t *testing.T) {
 	check("a connection ends", 3)
 	r.ConnClosed(p.client(3, "b", 0).Conn)
 	check("the last one goes")
-	if r.LookupGroup([]byte("g")) != nil || len(r.ConsumerIDs("g")) != 0 || r.bytes != 0 {
-		t.Errorf("something is left: %d bytes", r.bytes)
+	if r.LookupGroup([]byte("g")) != nil || len(r.ConsumerIDs("g")) != 0 || r.memory.Used() != 0 {
+		t.Errorf("something is left: %d bytes", r.memory.Used())
 	}
 }
 
@@ -288,8 +288,8 @@ func TestHostileHeartbeatsAreBounded(t *testing.T) {
 		t.Errorf("%d topics", n)
 	}
 	r.ConnClosed(p.client(1, "", 0).Conn)
-	if r.bytes != 0 || len(r.consumers)+len(r.producers)+len(r.connections) != 0 {
-		t.Errorf("%d bytes are left", r.bytes)
+	if r.memory.Used() != 0 || len(r.consumers)+len(r.producers)+len(r.connections) != 0 {
+		t.Errorf("%d bytes are left", r.memory.Used())
 	}
 }
 
@@ -340,9 +340,9 @@ func TestConcurrentUse(t *testing.T) {
 	}
 	wg.Wait()
 	consumers, producers, connections := r.Counts()
-	if consumers+producers+connections+int(r.bytes) != 0 {
+	if consumers+producers+connections+int(r.memory.Used()) != 0 {
 		t.Errorf("left: %d consumer groups, %d producer groups, %d connections, %d bytes",
-			consumers, producers, connections, r.bytes)
+			consumers, producers, connections, r.memory.Used())
 	}
 }
 
@@ -492,7 +492,7 @@ func TestModel(t *testing.T) {
 func TestLargestConnectionIsEvicted(t *testing.T) {
 	p, r := &fakePeers{}, registry()
 	r.Heartbeat(beat(p.client(1, "large", 1), consumer("g", subscription("T", strings.Repeat("x", 50_000), 1))))
-	r.bytesMax = r.bytes
+	r.memory.SetCeiling(r.memory.Used())
 	r.Heartbeat(beat(p.client(2, "small", 1), consumer("h", subscription("T", "*", 1))))
 	if !slices.Equal(p.closed, []ConnID{1}) || r.find("g") != nil || r.find("h") == nil {
 		t.Errorf("closed %v", p.closed)
@@ -505,8 +505,8 @@ func TestChangingClientIDsLeaveNothing(t *testing.T) {
 		r.Heartbeat(&Heartbeat{Client: p.client(1, fmt.Sprint(i), 1), Producers: []string{fmt.Sprint(i % 3)}})
 	}
 	open := len(r.producerIDs)
-	if r.ConnClosed(1); open != 3 || len(r.producerIDs) != 0 || r.bytes != 0 {
-		t.Errorf("%d ids while open, then %d ids and %d bytes", open, len(r.producerIDs), r.bytes)
+	if r.ConnClosed(1); open != 3 || len(r.producerIDs) != 0 || r.memory.Used() != 0 {
+		t.Errorf("%d ids while open, then %d ids and %d bytes", open, len(r.producerIDs), r.memory.Used())
 	}
 }
 

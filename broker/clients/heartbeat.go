@@ -34,6 +34,7 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	v2 := b.Fingerprint != 0
 	subscriptionChanged = !v2
 	r.change.Lock()
+	limit := r.memory.Limit() // first, because it is never less than what is in use
 	for i := range b.Consumers {
 		data := &b.Consumers[i]
 		g, isNew := r.join(b, data)
@@ -62,7 +63,7 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	for _, group := range b.Producers {
 		r.joinProducers(b, group)
 	}
-	evicted, left := r.evict()
+	evicted, left := r.evict(limit)
 	r.change.Unlock()
 	for _, peer := range evicted {
 		peer.Close("registrations exceed the memory budget")
@@ -276,7 +277,7 @@ func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
 // retry topic, and reports whether that is among them.
 func declaration(group string, wanted []wire.SubscriptionData) (text string, retries bool) {
 	var parts []string
-	retryTopic := "%RETRY%" + group
+	retryTopic := wire.RetryPrefix + group
 	for i := range wanted {
 		if wanted[i].Topic == retryTopic {
 			retries = true

@@ -1,7 +1,6 @@
 package clients
 
 import (
-	"cmp"
 	"fmt"
 
 	"peregrine/broker/filter"
@@ -9,6 +8,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/owners"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -47,8 +47,8 @@ func (r *Registry) Check(b *Heartbeat) error {
 	switch {
 	case longest > NameBytesMax:
 		return fmt.Errorf("a name has %d bytes, at most %d are allowed", longest, NameBytesMax)
-	case size > r.bytesMax:
-		return fmt.Errorf("its groups and subscriptions need %d bytes, the memory limit allows %d", size, r.bytesMax)
+	case size > r.memory.Max():
+		return fmt.Errorf("its groups and subscriptions need %d bytes, the memory limit allows %d", size, r.memory.Max())
 	}
 	return nil
 }
@@ -62,7 +62,7 @@ func (r *Registry) CheckShare(by account.ID, b *Heartbeat) *wire.Error {
 	r.change.Lock()
 	defer r.change.Unlock()
 	added := r.growth(b)
-	if r.bytes+added <= r.bytesMax {
+	if r.memory.Used()+added <= r.memory.Limit() {
 		return nil
 	}
 	held := r.byAccount()
@@ -71,7 +71,7 @@ func (r *Registry) CheckShare(by account.ID, b *Heartbeat) *wire.Error {
 			return nil
 		}
 	}
-	return owners.Rejection(by, "the client registrations", nil)
+	return owners.Rejection(by, budget.Registrations, nil)
 }
 
 // growth estimates the bytes that a heartbeat adds. The caller holds change.
@@ -125,8 +125,9 @@ func subscriptionSize(s *wire.SubscriptionData) int64 {
 
 // charge adds n bytes to a registered connection. The caller holds change.
 func (r *Registry) charge(conn ConnID, n int64) {
-	r.connections[conn].bytes += n
-	r.bytes += n
+	m := r.connections[conn]
+	m.bytes += n
+	r.memory.Add(m.account, n)
 }
 
 // chargeGroup makes the memory of g count for the member conn. The caller holds change.
@@ -143,34 +144,31 @@ func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
 	r.charge(conn, g.bytes)
 }
 
-// largest returns the largest connection of the account that holds the most. The caller holds
-// change.
-func (r *Registry) largest() (conn ConnID, largest *membership) {
-	held := r.byAccount()
-	for id, m := range r.connections {
-		if largest == nil || cmp.Or(held[m.account]-held[largest.account], m.bytes-largest.bytes) > 0 {
-			conn, largest = id, m
-		}
+// evict removes the largest connections until the registry has at most limit bytes. It returns the
+// peers to close and the groups to notify. The caller holds change.
+func (r *Registry) evict(limit int64) (peers []Peer, changed []string) {
+	isFull := func() bool { return r.memory.Used() > limit }
+	if !isFull() {
+		return nil, nil
 	}
-	return conn, largest
-}
-
-// evict removes the largest connections until the registry fits its budget. It returns the peers to
-// close and the groups to notify. The caller holds change.
-func (r *Registry) evict() (peers []Peer, changed []string) {
-	for r.bytes > r.bytesMax {
-		conn, largest := r.largest()
-		r.logger.Warn("closing the connection with the largest registrations", "remote", largest.remote, "bytes", largest.bytes,
-			"account", largest.account.String(), "bytesMax", r.bytesMax,
-			"hint", "use fewer groups and subscriptions or raise the memory limit")
-		for group := range largest.consumers {
+	var candidates []budget.Candidate[ConnID]
+	for conn, m := range r.connections {
+		candidates = append(candidates, budget.Candidate[ConnID]{Value: conn, Owner: m.account, Bytes: m.bytes})
+	}
+	budget.Evict(candidates, isFull, func(c *budget.Candidate[ConnID]) int64 {
+		m := r.connections[c.Value]
+		r.logger.Warn("closing the connection with the largest registrations", "remote", m.remote, "bytes", m.bytes,
+			"account", m.account.String(), "bytesMax", limit, "hint", "use fewer groups and subscriptions or raise the memory limit")
+		for group := range m.consumers {
 			// Passing its subscriptions on would get the next member evicted for them.
-			if g := r.find(group); g.chargedTo == conn {
+			if g := r.find(group); g.chargedTo == c.Value {
 				g.subscriptions.Store(&map[string]*filter.Subscription{})
 				g.authors = nil
 			}
 		}
-		peers, changed = append(peers, largest.peer), append(changed, r.leaveAll(conn)...)
-	}
+		peers = append(peers, m.peer)
+		changed = append(changed, r.leaveAll(c.Value)...)
+		return c.Bytes
+	})
 	return peers, changed
 }

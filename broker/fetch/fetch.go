@@ -11,7 +11,6 @@
 package fetch
 
 import (
-	"cmp"
 	"sync/atomic"
 
 	"peregrine/broker/clients"
@@ -40,8 +39,8 @@ type Options struct {
 	Pulled      *offsets.Positions // where each group's next pull starts
 	Polls       *longpoll.Table
 	Stats       *stats.Table
-	MemoryBytes int64 // physical memory of the machine
-	HoldBytes   int64 // budget.Memory.Holds, or 0 for that of MemoryBytes
+	MemoryBytes int64           // physical memory of the machine
+	Ledgers     *budget.Ledgers // optional
 }
 
 // Service serves pulls. It is safe for concurrent use.
@@ -56,8 +55,8 @@ type Service struct {
 	stats       *stats.Table
 	filters     *filter.Cache
 	memoryBytes int64
-	queuesMax   int                           // see findQueue
-	spareQueues *account.Pool                 // what tenants may add beyond queuesMax
+	queues      *budget.Pool                  // see findQueue
+	spareQueues *account.Slots                // what tenants may add beyond the limit of queues
 	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
 	slave       atomic.Bool                   // see SetSlave
 	rejection   atomic.Pointer[wire.Error]    // see Reject
@@ -73,10 +72,10 @@ func New(o Options) *Service {
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
 		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
-		queuesMax:  int(cmp.Or(o.HoldBytes, budget.Divide(o.MemoryBytes).Holds) / queueBytes),
+		queues:     o.Ledgers.Open(budget.Queues),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
-	s.spareQueues = account.NewPool(int64(s.queuesMax) / 8)
+	s.spareQueues = account.NewSlots(s.queues.Max() / queueBytes / 8)
 	s.Configure(o.Config)
 	return s
 }

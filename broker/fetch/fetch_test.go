@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
@@ -27,7 +28,8 @@ func open(t *testing.T, disk *faultfs.FS, settings ...string) *fixture {
 	p := brokertest.Open(t, disk, settings...)
 	return &fixture{t: t, parts: p, Service: New(Options{
 		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
-		Pulled: offsets.NewPositions(0), Polls: p.Polls, Stats: p.Stats, MemoryBytes: 1 << 30,
+		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)), Polls: p.Polls, Stats: p.Stats,
+		MemoryBytes: 1 << 30,
 	})}
 }
 
@@ -210,7 +212,7 @@ func suspending(tags string) *wire.PullMessageHeader {
 
 func TestPullBeyondTheQueueBudgetPolls(t *testing.T) {
 	f := open(t, faultfs.New())
-	f.queuesMax = 0
+	f.queues.SetCeiling(0)
 	r := f.accept(suspending("*"))
 	if !f.Park(r, new(longpoll.Held)) || r.Suspend != unusedQueuePoll || f.store.LookupQueue([]byte("T"), 0) != nil {
 		t.Fatalf("want a short wait without a queue, got %v", r.Suspend)

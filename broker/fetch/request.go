@@ -237,14 +237,21 @@ const (
 // unusedQueue stands in for the queues that never had a message. It stays empty.
 var unusedQueue = new(store.Queue)
 
+// hot: no lock unless the number of queues has changed.
+func (s *Service) hasRoomForQueue() bool {
+	used := int64(s.store.QueueCount()) * queueBytes
+	s.queues.SetUsed(used)
+	return used+queueBytes <= s.queues.Limit()
+}
+
 // findQueue sets r.queue. A queue stays in memory once it is created, so a pull creates one only to
-// wait on it, and only within queuesMax or its account's share of spareQueues. Beyond that it
+// wait on it, and only within the ledger or its account's share of spareQueues. Beyond that it
 // polls.
 //
 // hot: 0 allocs if the queue exists.
 func (s *Service) findQueue(r *Request) {
 	mayCreate := r.Suspend > 0 && !r.footprint.noQueue
-	if mayCreate && s.store.QueueCount() < s.queuesMax {
+	if mayCreate && s.hasRoomForQueue() {
 		r.queue = r.topic.Queue(r.id)
 		return
 	}

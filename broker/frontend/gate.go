@@ -35,34 +35,50 @@ type gateQueue struct {
 	head     int
 	bytes    []byte // bytes[at:] holds their responses
 	at       int
-	bytesMax int
-	shares   account.Shares // of bytesMax; see cost
-	appended time.Time      // of the batch that is being committed
-	timeout  Deadline       // at or before that of the oldest
+	appended time.Time // of the batch that is being committed
+	timeout  Deadline  // at or before that of the oldest
+
+	// All loops share the lock of the ledger, so a series of sends of one account takes it once.
+	owner     account.ID
+	uncharged int64 // what the ledger has yet to add for owner
+	hasRoom   bool  // for owner, until the next change
 
 	waiting                      atomic.Int64 // len(sends[head:]), for postAcked
 	flushTimeouts, slaveTimeouts atomic.Uint64
 	waited                       stagetime.Stage
 }
 
-func (q *gateQueue) init(l *Loop, bytesMax int) {
-	q.loop = l
-	q.bytesMax = bytesMax
-	q.shares.Limit = int64(bytesMax)
-}
-
 func (q *gateQueue) len() int { return len(q.sends) - q.head }
 
-// cost makes a share of the bytes a share of pendingAcksMax too.
-func (q *gateQueue) cost(size int) int64 { return int64(max(size, q.bytesMax/pendingAcksMax+1)) }
-
-// full reports whether id has used its share, or the queue is at its limit once the sends in the
-// current batch are added.
-func (q *gateQueue) full(id account.ID, batched int) bool {
-	if q.len() > 0 && id.IsTenant() && !q.shares.Allows(id, q.cost(0)) {
-		return true
+// full reports whether id has used its share. The sends of one batch can exceed it.
+//
+// hot: 0 allocs.
+func (q *gateQueue) full(id account.ID) bool {
+	if q.len() == 0 {
+		return false
 	}
-	return q.len()+batched >= pendingAcksMax || len(q.bytes)-q.at > q.bytesMax
+	q.charge(id, 0)
+	if !q.hasRoom {
+		q.hasRoom = q.loop.server.gated.Fits(id, gatedBytes)
+	}
+	return !q.hasRoom
+}
+
+func (q *gateQueue) charge(id account.ID, bytes int) {
+	if id != q.owner {
+		q.settle()
+		q.owner = id
+	}
+	q.uncharged += int64(bytes)
+}
+
+// settle brings the ledger up to date.
+func (q *gateQueue) settle() {
+	if q.uncharged != 0 {
+		q.loop.server.gated.Add(q.owner, q.uncharged)
+	}
+	q.uncharged = 0
+	q.hasRoom = false
 }
 
 // MustAwaitGate reports whether the response to a stored send has to go through Conn.AwaitGate.
@@ -81,7 +97,7 @@ func (c *Conn) AwaitGate(r Request, end message.PhyOffset, delay time.Duration, 
 	q := &c.Loop.gate
 	q.bytes = append(q.bytes, response...)
 	owner := c.Net.Account()
-	q.shares.Add(owner, q.cost(len(response)))
+	q.charge(owner, gatedBytes+len(response))
 	q.sends = append(q.sends, gatedSend{Request: r, conn: c, owner: owner, end: end,
 		since: message.SteadyNanos(q.appended), delay: delay, size: len(response)})
 	q.waiting.Store(int64(q.len()))
@@ -142,7 +158,7 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 	response := q.bytes[q.at : q.at+w.size]
 	q.at += w.size
 	q.head++
-	q.shares.Add(w.owner, -q.cost(w.size))
+	q.charge(w.owner, -gatedBytes-w.size)
 	waited := time.Duration(now - w.since)
 	if !w.conn.Attach() || err == nil && waited < w.delay && w.conn.delayResponse(w, response) {
 		return
@@ -153,6 +169,7 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 // update compacts the queue when over half of it is done, publishes its length and keeps the
 // timeout scheduled.
 func (q *gateQueue) update() {
+	q.settle()
 	if q.head > q.len() {
 		q.sends = slices.Delete(q.sends, 0, q.head)
 		q.head = 0

@@ -25,9 +25,8 @@ const (
 	delayedBytes   = 512
 	freeDelayedMax = 4096
 
-	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
-	// SYSTEM_BUSY.
-	pendingAcksMax = 1 << 17
+	// gatedBytes estimates the memory of a gatedSend besides its response.
+	gatedBytes = 96
 
 	// ackBytes estimates the memory of a POP ack, and of a request.
 	ackBytes = 64

@@ -37,10 +37,10 @@ type Loop struct {
 	sends    []batchedSend
 	appended int // records of this iteration that dispatch has not been told about
 
-	gate      gateQueue
-	delayed   delayedResponses
-	acks      ackBatch
-	deadlines deadlines
+	gate        gateQueue
+	freeDelayed []*delayedResponse
+	acks        ackBatch
+	deadlines   deadlines
 
 	appendTime stagetime.Stage // per batch: lock wait, copies and page faults
 }
@@ -52,11 +52,10 @@ type batchedSend struct {
 	first int
 }
 
-func newLoop(s *Server, index, count int) *Loop {
+func newLoop(s *Server, index int) *Loop {
 	l := &Loop{Index: index, server: s, Net: s.net.Loop(index)}
 	l.deadlines.loop = l
-	l.gate.init(l, int(s.memory.Outbound)/4/count)
-	l.delayed.shares.Limit = int64(l.gate.bytesMax) / 4
+	l.gate.loop = l
 	if s.o.Produce != nil {
 		l.Batch = s.o.Produce.NewBatch()
 	}
@@ -86,7 +85,7 @@ func (l *Loop) Conns(yield func(*Conn) bool) {
 }
 
 var errGateFull = wire.Busy(wire.CausePendingAcks,
-	"[OVERLOAD]too many sends wait for the disk or a slave, start flow control for a while (limit pendingAcksMax)")
+	"[OVERLOAD]too many sends wait for the disk or a slave, start flow control for a while (memory limit)")
 
 // BeginSend makes room in Batch for the messages of one request, and returns the index that the
 // result of its first will have. The error is the response.
@@ -97,7 +96,7 @@ func (c *Conn) BeginSend() (first int, err *wire.Error) {
 	if l.Batch.Records() >= batchRecordsMax {
 		l.commitSends()
 	}
-	if id := c.Net.Account(); l.gate.full(id, len(l.sends)) {
+	if id := c.Net.Account(); l.gate.full(id) {
 		return 0, ForAccount(errGateFull, id)
 	}
 	return l.Batch.Len(), nil

@@ -1,7 +1,6 @@
 package frontend
 
 import (
-	"sync/atomic"
 	"time"
 
 	"peregrine/broker/quota"
@@ -23,13 +22,6 @@ type delayedResponse struct {
 	element  linked.Element[*delayedResponse] // in Conn.delayed
 }
 
-// delayedResponses is a loop's memory for those.
-type delayedResponses struct {
-	free   []*delayedResponse
-	bytes  atomic.Int64   // in use
-	shares account.Shares // of bytes
-}
-
 // delayResponse keeps a copy of the response to w until its delay has passed. Without the memory
 // for that it returns false, and slows the client by not reading it.
 //
@@ -37,15 +29,14 @@ type delayedResponses struct {
 func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 	l := c.Loop
 	cost := int64(delayedBytes + len(response))
-	if !l.delayed.shares.Take(w.owner, cost) {
+	if !l.server.delayed.Take(w.owner, cost) {
 		c.Net.PauseReading(w.delay)
 		return false
 	}
-	l.delayed.bytes.Add(cost)
 	var d *delayedResponse
-	if n := len(l.delayed.free); n > 0 {
-		d = l.delayed.free[n-1]
-		l.delayed.free = l.delayed.free[:n-1]
+	if n := len(l.freeDelayed); n > 0 {
+		d = l.freeDelayed[n-1]
+		l.freeDelayed = l.freeDelayed[:n-1]
 	} else {
 		d = new(delayedResponse)
 	}
@@ -65,14 +56,13 @@ func (d *delayedResponse) RunOnLoop() {
 	d.element.Remove()
 	l.Unschedule(&d.due)
 	cost := int64(delayedBytes + len(d.response))
-	l.delayed.bytes.Add(-cost)
-	l.delayed.shares.Add(d.owner, -cost)
+	l.server.delayed.Add(d.owner, -cost)
 	if c.Attach() {
 		c.handler.Released(d.Request, d.response, time.Duration(message.SteadyNanos(time.Now())-d.since), nil)
 	}
 	d.conn = nil
-	if len(l.delayed.free) < freeDelayedMax && cap(d.response) <= delayedBytes {
-		l.delayed.free = append(l.delayed.free, d)
+	if len(l.freeDelayed) < freeDelayedMax && cap(d.response) <= delayedBytes {
+		l.freeDelayed = append(l.freeDelayed, d)
 	}
 }
 
@@ -86,14 +76,7 @@ func (c *Conn) endDelays() {
 
 // DelaysResponses reports whether a response waits for a quota, which takes at most
 // quota.DelayMax. Conn.EndPolls ends that wait.
-func (s *Server) DelaysResponses() bool {
-	for _, l := range s.loops {
-		if l.delayed.bytes.Load() > 0 {
-			return true
-		}
-	}
-	return false
-}
+func (s *Server) DelaysResponses() bool { return s.delayed.Used() > 0 }
 
 // PaceRejection follows the rejection of a request. One for a quota costs nearly as much as a
 // send, so a client that ignores them must not get them as fast as it can ask.

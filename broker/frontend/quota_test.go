@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
 
 // A delay lasts a second at most, so a test over sockets would depend on the machine's speed.
 func TestDelayedResponsesLeaveRoomForAnotherUser(t *testing.T) {
 	c := &Conn{Loop: new(Loop)}
-	c.Loop.delayed.shares.Limit = 16 * delayedBytes
+	c.Loop.server = &Server{delayed: budget.Limited(16 * delayedBytes).Open(budget.DelayedSends)}
 	later := message.SteadyNanos(time.Now().Add(time.Hour))
 	delays := func(user string) bool {
 		return c.delayResponse(&gatedSend{owner: account.User(user), since: later}, nil)

@@ -57,12 +57,19 @@ type Limits struct {
 	StuckAfter time.Duration // see Server.Stuck
 }
 
+// NewLedgers returns the ledgers for a server with these limits.
+func (l Limits) NewLedgers(cfg *config.Config) *budget.Ledgers {
+	largest := min(cfg.MaxMessageSize, wire.MaxFrameSize)
+	return budget.NewLedgers(cmp.Or(l.Memory, budget.Process()).WithRoomFor(int64(largest)))
+}
+
 // Server is a broker's part of the event loops, and its control workers. Call Serve for each port,
 // then Start. Its other methods are safe for concurrent use once Start has returned.
 type Server struct {
 	id         int64 // tells its mail from that of earlier servers on the same loops
 	o          Options
-	memory     budget.Memory
+	gated      *budget.Pool // see gateQueue
+	delayed    *budget.Pool // see delayedResponse
 	stuckAfter time.Duration
 	gate       *engine.Gate // nil without a broker
 
@@ -86,15 +93,15 @@ func New(o Options) *Server {
 		id:         lastID.Add(1),
 		o:          o,
 		net:        o.Net,
-		memory:     cmp.Or(o.Limits.Memory, budget.Process()),
+		gated:      o.Net.Ledgers().Open(budget.GatedSends),
+		delayed:    o.Net.Ledgers().Open(budget.DelayedSends),
 		stuckAfter: cmp.Or(o.Limits.StuckAfter, StuckAfter),
 		stopping:   make(chan struct{}),
 	}
 	s.pool = newWorkerPool(s)
 
-	count := o.Net.Loops()
-	for i := range count {
-		s.loops = append(s.loops, newLoop(s, i, count))
+	for i := range o.Net.Loops() {
+		s.loops = append(s.loops, newLoop(s, i))
 	}
 	if o.Engine != nil {
 		s.gate = o.Engine.Gate()
@@ -109,17 +116,11 @@ func (s *Server) Serve(port Port, p Protocol) { s.protocols[port] = p }
 // Loops returns the event loops, by Loop.Index.
 func (s *Server) Loops() []*Loop { return s.loops }
 
-// Memory returns the budgets of the server.
-func (s *Server) Memory() budget.Memory { return s.memory }
+// Ledgers returns those of the process.
+func (s *Server) Ledgers() *budget.Ledgers { return s.net.Ledgers() }
 
-// BudgetFloor is the least that a budget of buffers may be. However small the others are, a message
-// of the maximum size takes at most half of it.
-func BudgetFloor(cfg *config.Config) int64 {
-	return 2 * int64(netio.BufferCapacity(cfg.MaxMessageSize+64<<10))
-}
-
-// BudgetFloor returns that of the server's configuration.
-func (s *Server) BudgetFloor() int64 { return BudgetFloor(s.o.Config.Get()) }
+// OutboundBytes returns the most memory that unsent responses may have.
+func (s *Server) OutboundBytes() int64 { return s.net.Loop(0).Limits().OutboundBytes }
 
 // Start starts the workers.
 func (s *Server) Start() {

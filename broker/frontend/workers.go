@@ -3,6 +3,7 @@ package frontend
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"peregrine/broker/acl"
 	"peregrine/broker/quota"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -76,6 +78,7 @@ type jobQueue struct {
 	// Guarded by workerPool.mu.
 	jobs    []queuedJob
 	bytes   int64                     // cost of jobs and of the running one
+	memory  budget.Holding            // the part of bytes that counts; see counted
 	owner   account.ID                // of the connection, at its latest job
 	ready   linked.Element[*jobQueue] // its place in a lane, if it waits for a worker
 	readyIn Lane
@@ -133,28 +136,21 @@ func (w *Worker) ClientWaits() bool {
 type workerPool struct {
 	server    *Server
 	workers   []*Worker
+	memory    *budget.Pool
 	submitted atomic.Uint64
 
-	mu    sync.Mutex // a leaf lock
+	mu    sync.Mutex // only the lock of the ledger is taken under it
 	lanes [laneCount]struct {
 		ready account.Queue[*jobQueue]
 		wake  sync.Cond
 	}
-	backlogs map[account.ID]*backlog // by class
-	shares   account.Shares          // of the memory, by class; see charge
-	parked   account.Shares          // of parkedJobsMax
-	stopped  bool
-}
-
-// backlog is the memory of one account's jobs. All addresses have one together, in which each
-// connection finds room for a route query.
-type backlog struct {
-	holders map[*jobQueue]struct{} // queues with bytes > 0
-	bytes   int64
+	evicted map[*Conn][]Job // by the running makeRoom
+	parked  account.Shares  // of parkedJobsMax
+	stopped bool
 }
 
 func newWorkerPool(s *Server) *workerPool {
-	p := &workerPool{server: s, backlogs: map[account.ID]*backlog{}, parked: account.Shares{Limit: parkedJobsMax}}
+	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), parked: account.Shares{Limit: parkedJobsMax}}
 	for l := range p.lanes {
 		p.lanes[l].wake.L = &p.mu
 	}
@@ -205,6 +201,8 @@ func (c *Conn) Submit(job Job, o JobOptions) *wire.Error {
 	if c.jobs == nil {
 		c.jobs = &jobQueue{conn: c, protocol: &s.protocols[c.Port]}
 		c.jobs.ready.Value = c.jobs
+		c.jobs.memory.Pool = s.pool.memory
+		c.jobs.memory.Holder = c.jobs
 		c.jobs.ctx, c.jobs.cancel = context.WithCancel(context.Background())
 	}
 	q := c.jobs
@@ -252,66 +250,44 @@ func (h *inputHold) RunOnLoop() {
 func (p *workerPool) crowding(q *jobQueue) (waited time.Duration, isCrowded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	isShortOfMemory := len(q.jobs) > 1 && p.backlogOf(q).bytes > p.limitFor(q, 0)/2
+	isShortOfMemory := len(q.jobs) > 1 && q.usesHalfOfShare()
 	if len(q.jobs) < jobsMax/4 && !isShortOfMemory {
 		return 0, false
 	}
 	return time.Since(q.jobs[0].since), true
 }
 
-// backlogOf returns that of the owner of q. There is one for each user that has had a job.
-func (p *workerPool) backlogOf(q *jobQueue) *backlog {
-	b := p.backlogs[q.owner.Class()]
-	if b == nil {
-		b = &backlog{holders: map[*jobQueue]struct{}{}}
-		p.backlogs[q.owner.Class()] = b
-	}
-	return b
+func (q *jobQueue) usesHalfOfShare() bool {
+	held, limit := q.memory.Share()
+	return held > limit/2
 }
 
 // follow moves q to the present account of its connection.
 func (p *workerPool) follow(q *jobQueue) {
-	id, held := q.conn.Net.Account(), q.bytes
+	id := q.conn.Net.Account()
 	if id == q.owner {
 		return
 	}
 	p.lanes[q.readyIn].ready.Remove(q.owner, &q.ready)
-	p.charge(q, -held)
 	q.owner = id
-	p.charge(q, held)
+	q.memory.MoveTo(id.Class())
 	p.schedule(q)
-}
-
-// limitFor returns the memory that the account of q may have, with a new job of the given cost.
-func (p *workerPool) limitFor(q *jobQueue, cost int64) int64 {
-	p.shares.Limit = max(p.server.memory.Control, int64(p.server.o.Config.Get().MaxMessageSize)+1<<20)
-	id := q.owner.Class()
-	limit := max(p.shares.Share(id), smallCost)
-	if cost > limit && p.shares.Allows(id, cost) { // a user's only large job
-		return p.backlogOf(q).bytes + cost
-	}
-	return limit
 }
 
 // makeRoom charges cost to q, if necessary by rejecting the newest jobs of the connections of its
 // account that hold the most. It returns false if q is one of those, or if that frees too little.
 func (p *workerPool) makeRoom(q *jobQueue, cost int64, settles bool) (ok bool) {
-	var evicted map[*Conn][]Job
 	p.mu.Lock()
 	p.follow(q)
-	b, limit := p.backlogOf(q), p.limitFor(q, cost)
-	free := len(q.jobs) == 0 && cost <= smallCost
-	switch {
-	case len(q.jobs) >= jobsMax || cost > limit:
-	case b.bytes+cost <= limit || (free || settles) && b.bytes <= limit+limit/4:
-		ok = true
-	case free || q.bytes == 0 || q.bytes+cost <= limit/int64(len(b.holders)):
-		evicted = p.evict(q, cost, (limit-cost)/int64(2*len(b.holders)))
-		ok = free || b.bytes+cost <= limit
-	}
-	if ok {
-		p.charge(q, cost)
-	}
+	ok = len(q.jobs) < jobsMax && q.take(cost, settles)
+	p.unlockAndReject()
+	return ok
+}
+
+// unlockAndReject releases mu, and then answers the jobs that were evicted under it.
+func (p *workerPool) unlockAndReject() {
+	evicted := p.evicted
+	p.evicted = nil
 	p.mu.Unlock()
 	for c, jobs := range evicted {
 		err := ForAccount(errWorkersBusy, c.Net.Account())
@@ -320,7 +296,24 @@ func (p *workerPool) makeRoom(q *jobQueue, cost int64, settles bool) (ok bool) {
 		}
 		c.reject(err, jobs...)
 	}
-	return ok
+}
+
+// take charges the cost of a new job, if there is room.
+func (q *jobQueue) take(cost int64, settles bool) bool {
+	mayExceed := len(q.jobs) == 0 && cost <= smallCost
+	if settles && !mayExceed {
+		held, limit := q.memory.Share()
+		mayExceed = cost <= limit && held <= limit+limit/4
+	}
+	if mayExceed {
+		q.charge(cost)
+		return true
+	}
+	if !q.memory.Take(q.owner.Class(), q.counted(q.bytes+cost)-q.counted(q.bytes)) {
+		return false
+	}
+	q.bytes += cost
+	return true
 }
 
 const smallCost = jobBytes + SmallJobBytes
@@ -335,46 +328,61 @@ func (c *Conn) reject(err *wire.Error, jobs ...Job) {
 	c.Loop.server.Post(netio.Mail{Kind: netio.MailRerun, Done: int32(len(jobs)), Ref: c.Net.Ref, Held: task})
 }
 
-// evict shortens the other queues of keep's account to share bytes and returns the removed jobs. A
-// job that is next in turn yields only to a smaller one of the given cost, unless its client
-// has left.
-func (p *workerPool) evict(keep *jobQueue, cost, share int64) map[*Conn][]Job {
-	evicted := map[*Conn][]Job{}
-	for q := range p.backlogOf(keep).holders {
-		for n := len(q.jobs) - 1; n >= 0 && q != keep && q.bytes > share; n-- {
-			if n == 0 && q.ready.InList() && !q.closed && q.bytes <= max(cost, smallCost) {
-				break
-			}
-			if q.jobs[n].settles && !q.closed && q.posted <= jobsPostedMax {
-				break
-			}
-			evicted[q.conn] = append(evicted[q.conn], q.jobs[n].Job)
-			p.charge(q, -q.jobs[n].cost)
-			q.jobs[n] = queuedJob{}
-			q.jobs = q.jobs[:n]
-			if n == 0 && p.lanes[q.readyIn].ready.Remove(q.owner, &q.ready) {
-				p.schedule(q)
-			}
+// Shed implements budget.Holder. The claimant holds workerPool.mu.
+func (q *jobQueue) Shed(keep int64, claim budget.Claim) {
+	p := q.conn.Loop.server.pool
+	before := len(q.jobs)
+	for q.counted(q.bytes) > keep && q.lastJobYields(claim) {
+		last := len(q.jobs) - 1
+		if p.evicted == nil {
+			p.evicted = map[*Conn][]Job{}
 		}
-		if len(evicted[q.conn]) > len(q.jobs) {
-			q.jobs = append([]queuedJob(nil), q.jobs...) // frees the array
-		}
+		p.evicted[q.conn] = append(p.evicted[q.conn], q.jobs[last].Job)
+		q.charge(-q.jobs[last].cost)
+		q.jobs = slices.Delete(q.jobs, last, last+1)
 	}
-	return evicted
+	if len(q.jobs) == before {
+		return
+	}
+	q.jobs = append([]queuedJob(nil), q.jobs...) // frees the rest of the array
+
+	// A worker would take the turn of an empty queue for the close event.
+	if len(q.jobs) == 0 && p.lanes[q.readyIn].ready.Remove(q.owner, &q.ready) {
+		p.schedule(q)
+	}
 }
 
-// charge changes the memory of q. The one small job that a connection may always have stays out of
-// the shares, or thousands of connections could leave nothing of them.
-func (p *workerPool) charge(q *jobQueue, delta int64) {
-	b := p.backlogOf(q)
-	p.shares.Add(q.owner.Class(), max(q.bytes+delta, smallCost)-max(q.bytes, smallCost))
-	b.bytes += delta
-	q.bytes += delta
-	if q.bytes > 0 {
-		b.holders[q] = struct{}{}
-	} else {
-		delete(b.holders, q)
+func (q *jobQueue) lastJobYields(claim budget.Claim) bool {
+	switch {
+	case len(q.jobs) == 0:
+		return false
+	case q.closed:
+		return true
+	case q.jobs[len(q.jobs)-1].settles && q.posted <= jobsPostedMax:
+		return false
+	case len(q.jobs) == 1 && q.ready.InList():
+		// It is next in turn. If equal jobs displaced each other, none of them would ever run.
+		return q.counted(q.bytes) > claim.Bytes
 	}
+	return true
+}
+
+// counted returns what the ledger has for jobs of the given cost. The one small job that an open
+// connection may always have is bounded by the number of connections. If it counted, thousands of
+// those could leave nothing for other accounts.
+func (q *jobQueue) counted(bytes int64) int64 {
+	if q.closed {
+		return bytes
+	}
+	return max(bytes-smallCost, 0)
+}
+
+// charge changes the memory of q, whether or not there is room.
+func (q *jobQueue) charge(delta int64) {
+	if change := q.counted(q.bytes+delta) - q.counted(q.bytes); change != 0 {
+		q.memory.Add(change)
+	}
+	q.bytes += delta
 }
 
 // update changes q under the lock and schedules it.
@@ -434,12 +442,12 @@ func (w *Worker) Park(fetched <-chan struct{}) (parked bool, busy *wire.Error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	owner := q.owner
-	if q.parked >= jobsMax || p.backlogOf(q).bytes > p.shares.Share(owner.Class())/2 || owner.IsTenant() && !p.parked.Allows(owner, 1) {
+	if q.parked >= jobsMax || q.usesHalfOfShare() || owner.IsTenant() && !p.parked.Allows(owner, 1) {
 		return false, ForAccount(errTierBusy, owner)
 	}
 	p.parked.Add(owner, 1)
 	q.parked++
-	p.charge(q, next.cost)
+	q.charge(next.cost)
 	go func() {
 		<-fetched
 		queued := false
@@ -447,7 +455,7 @@ func (w *Worker) Park(fetched <-chan struct{}) (parked bool, busy *wire.Error) {
 			q.parked--
 			p.parked.Add(owner, -1)
 			if q.closed {
-				p.charge(q, -next.cost)
+				q.charge(-next.cost)
 			} else {
 				q.jobs = append(q.jobs, next)
 				queued = true
@@ -462,10 +470,24 @@ func (w *Worker) Park(fetched <-chan struct{}) (parked bool, busy *wire.Error) {
 
 // connClosed queues the close event. q is nil if the workers have never seen the connection.
 func (p *workerPool) connClosed(q *jobQueue) {
-	if q != nil {
-		q.cancel()
-		p.update(q, func() { q.closed = true })
+	if q == nil {
+		return
 	}
+	q.cancel()
+	p.mu.Lock()
+	defer p.unlockAndReject()
+
+	// Its jobs still run, since a client may leave right after a one-way commit. But a client that
+	// connects again and again must not pile up jobs that count nowhere.
+	counted := q.counted(q.bytes)
+	q.closed = true
+	if rest := q.bytes - counted; !q.memory.Take(q.owner.Class(), rest) {
+		q.memory.Add(rest)
+		if held, limit := q.memory.Share(); held > limit+limit/4 {
+			q.Shed(counted, budget.Claim{})
+		}
+	}
+	p.schedule(q)
 }
 
 // next waits for a turn in lane l. An empty job is the close event. q is nil after stop.
@@ -514,7 +536,7 @@ func (p *workerPool) run(w *Worker, l Lane) {
 		size := w.run(q, job)
 		paused := false
 		p.update(q, func() {
-			p.charge(q, -job.cost)
+			q.charge(-job.cost)
 			q.running = false
 			q.posted += size
 			paused = q.posted > jobsPostedMax && !q.closed
@@ -547,15 +569,4 @@ func (w *Worker) run(q *jobQueue, job queuedJob) (posted int) {
 		return 0
 	}
 	return job.Run(w)
-}
-
-// Report adds what each tenant holds to u.
-func (s *Server) Report(u account.Usage) {
-	s.pool.mu.Lock()
-	defer s.pool.mu.Unlock()
-	for _, b := range s.pool.backlogs {
-		for q := range b.holders {
-			u.Add("control_bytes", q.owner, q.bytes)
-		}
-	}
 }

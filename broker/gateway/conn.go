@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"peregrine/broker/frontend"
-	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 	"peregrine/netio/h2"
@@ -35,7 +35,7 @@ type conn struct {
 	upstreams []*upstream
 	unrouted  queue     // waiting for the broker of this process, or for a name server
 	routing   time.Time // the arrival of the request that is just leaving unrouted, or zero
-	held      account.Part
+	held      budget.Holding
 
 	// Remoting.
 	challenge    wire.Challenge
@@ -54,9 +54,9 @@ type conn struct {
 
 func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
 	g := l.gateway
-	c := &conn{loop: l, net: nc, opened: l.net.Clock(), held: account.Part{Of: g.held}}
+	c := &conn{loop: l, net: nc, opened: l.net.Clock(), held: budget.Holding{Pool: g.held}}
 	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || on.port == frontend.PortGRPC && g.o.BrokerName == ""}
-	c.registration.memory.Of = g.kept
+	c.registration.memory.Pool = g.kept
 	c.element.Value = c
 	if on.port == frontend.PortGRPC {
 		c.startGRPC()

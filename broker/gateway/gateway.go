@@ -39,7 +39,7 @@ type Options struct {
 	NamesrvConnClosed func(conn any)
 	TLS               *tlsconfig.Server // of the ports; nil disables TLS
 	Security          client.Security   // of links; its Network is also that of the ports
-	Memory            budget.Memory     // optional
+	Ledgers           *budget.Ledgers   // optional
 	Logger            *slog.Logger
 	// OnError is called if the network engine fails after Start.
 	OnError func(error)
@@ -84,9 +84,9 @@ type Gateway struct {
 	advertised atomic.Pointer[addresses]
 	forwarders []netip.Prefix
 
-	held      *account.Pool // requests that wait for a master or a route
-	kept      *account.Pool // heartbeats
-	forwarded *account.Pool // the calls that other nodes have forwarded
+	held      *budget.Pool // requests that wait for a master or a route
+	kept      *budget.Pool // heartbeats
+	forwarded *budget.Pool // the calls that other nodes have forwarded
 
 	mu    sync.Mutex // serializes the changes of state; guards loops until Start
 	loops []*eventLoop
@@ -98,18 +98,23 @@ type Gateway struct {
 
 // New returns a gateway without ports.
 func New(o Options) *Gateway {
-	o.Memory = cmp.Or(o.Memory, budget.Process())
+	if o.Ledgers == nil {
+		o.Ledgers = frontend.Limits{}.NewLedgers(o.Config)
+	}
 	g := &Gateway{o: o, tasks: loop.NewGroup(context.Background()), directory: cluster.NewDirectory(o.Cluster, o.BrokerName, o.Logger)}
 	g.masters = masterTable{gateway: g, byName: map[string]*master{}}
 	g.topology = topology{gateway: g, wanted: loop.NewSignal(), routes: map[string]*route{}}
 	g.topology.fetches.Limit = fetchesMax
-	g.held = newPool(max(o.Memory.HeldRequests(), frontend.BudgetFloor(o.Config)))
-	g.kept = newPool(o.Memory.KeptHeartbeats())
-	g.forwarded = newPool(max(o.Memory.ForwardedCalls(), frontend.BudgetFloor(o.Config)))
+	g.held = o.Ledgers.Open(budget.AwaitingMaster)
+	g.kept = o.Ledgers.Open(budget.KeptHeartbeats)
+	g.forwarded = o.Ledgers.Open(budget.ForwardedCalls)
 	g.state.Store(&state{})
 	g.topology.forget()
 	return g
 }
+
+// Ledgers returns those of the process. Like the ports, they outlast a broker.
+func (g *Gateway) Ledgers() *budget.Ledgers { return g.o.Ledgers }
 
 // Directory returns the other brokers of the cluster.
 func (g *Gateway) Directory() *cluster.Directory { return g.directory }
@@ -159,17 +164,15 @@ func (g *Gateway) Prepare(p Ports) error {
 
 func (g *Gateway) netOptions() (netio.Options, error) {
 	cfg := g.o.Config
-	floor := frontend.BudgetFloor(cfg)
 	proxies, err := cfg.TrustedProxyPrefixes()
 	return netio.Options{
 		Handler: handler{g}, Logger: g.o.Logger, TLS: g.o.TLS, TrustedProxies: proxies, Proxied: g.proxied, Network: g.o.Security.Network,
-		Accounts: cfg.Authenticates(),
+		Accounts: cfg.Authenticates(), Ledgers: g.o.Ledgers,
 		// By default half the CPUs are left for dispatch, syncs and the kernel.
 		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),
 		Limits: netio.Limits{
 			Connections: cfg.MaxConnections, IdleTimeout: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second,
 			OutboundSoftBytes: int(cfg.OutboundSoftBytes), OutboundHardBytes: int(cfg.OutboundHardBytes),
-			GatheredBytes: max(g.o.Memory.Inbound, floor), OutboundBytes: max(g.o.Memory.Outbound, floor),
 		},
 	}, err
 }
@@ -326,7 +329,5 @@ func (g *Gateway) Stats() Stats {
 // Report adds what each tenant holds to u. Call it after Prepare.
 func (g *Gateway) Report(u account.Usage) {
 	g.net.Report(u)
-	g.held.Report(u, "forward_held_bytes")
-	g.kept.Report(u, "kept_heartbeat_bytes")
-	g.forwarded.Report(u, "forwarded_call_bytes")
+	g.o.Ledgers.Report(u)
 }

@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker/frontend"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/netio/h2"
 	"peregrine/wire"
 )
@@ -17,7 +18,7 @@ import (
 type inbound struct {
 	conn      *conn
 	keepalive keepalive
-	memory    account.Part // of its calls
+	memory    budget.Holding // of its calls
 	lastHead  head
 	lastCall  uint32
 	probed    func() // awaits frameProbed, or nil
@@ -71,7 +72,7 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 	c.client.Port = frontend.Port(slices.Index(portNames[:], body.Port))
 	c.client.Forwarded = true
 	c.client.Proxied = body.Proxied
-	c.inbound = &inbound{conn: c, memory: account.Part{Of: g.forwarded}}
+	c.inbound = &inbound{conn: c, memory: budget.Holding{Pool: g.forwarded}}
 	c.inbound.keepalive.start(c.net)
 	g.counters.inbound.Add(1)
 	g.counters.unended.Add(1)

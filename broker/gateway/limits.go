@@ -3,7 +3,6 @@ package gateway
 import (
 	"time"
 
-	"peregrine/internal/account"
 	"peregrine/wire"
 )
 
@@ -73,8 +72,6 @@ const (
 	// payloadMax fits into a frame of a link, and responseBytesMax into several.
 	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
 	responseBytesMax = 4 * payloadMax
-	// smallPartBytes is enough for a usual heartbeat, or a few usual sends; see account.Pool.
-	smallPartBytes = 16 << 10
 	// greetingBytesMax bounds the body of FORWARD_CONNECTION.
 	greetingBytesMax = 1 << 10
 	// These estimate the memory of a held request and of a forwarded call, besides their content.
@@ -94,10 +91,3 @@ const (
 	fetchesMax             = 64
 	topicBytesMax          = 255
 )
-
-// newPool returns memory that all connections share.
-func newPool(limit int64) *account.Pool {
-	p := account.NewPool(limit)
-	p.Small = smallPartBytes
-	return p
-}

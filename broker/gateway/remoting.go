@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/frontend"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -196,7 +197,7 @@ func (c *conn) receiveAnswer(cmd *wire.Command, frame []byte) {
 type registration struct {
 	frames  [][]byte
 	renewed time.Time
-	memory  account.Part
+	memory  budget.Holding
 }
 
 // withoutSubscriptions marks a heartbeat of version 2 that only confirms the previous one.

@@ -7,14 +7,16 @@ import (
 
 	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
-	o := Options{FS: faultfs.New(), Path: "groups.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true, BytesMax: 100_000,
-		Now: func() message.Millis { return 1 }}
+	o := Options{FS: faultfs.New(), Path: "groups.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true,
+		Ledgers: budget.Limited(100_000),
+		Now:     func() message.Millis { return 1 }}
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
@@ -26,7 +28,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 	if table.Delete("g10"); !full || table.Update(account.None, config) != nil {
 		t.Error("a full table must accept a group only after a deletion")
 	}
-	o.BytesMax = 1
+	o.Ledgers = budget.Limited(1)
 	loaded, err := Open(o)
 	must(t, err)
 	if n := loaded.Count(); n != table.Count() || n > 120 {

@@ -13,6 +13,7 @@ import (
 	"peregrine/broker/owners"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -83,7 +84,7 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 		}
 		if !t.fits(by, added) {
 			full := wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
-			return nil, owners.Rejection(by, limitName, full)
+			return nil, owners.Rejection(by, budget.Groups, full)
 		}
 	}
 	return entries, nil
@@ -169,7 +170,7 @@ func (t *Table) SetReadForbidden(by account.ID, group, topic string, forbid bool
 			pairs *= 2
 		}
 		if forbid && (pairs >= forbiddenMax || !t.fits(by, size)) {
-			return nil, owners.Rejection(by, "the forbidden topics", wire.NewError(wire.ResponseSystemError, "the forbidden table is full"))
+			return nil, owners.Rejection(by, budget.Groups, wire.NewError(wire.ResponseSystemError, "the forbidden table is full"))
 		}
 		value, _ := json.Marshal(forbiddenValue{topic, bits})
 		return []statelog.Entry{{Table: statelog.Forbidden, Key: group, Value: value}}, nil
@@ -179,7 +180,7 @@ func (t *Table) SetReadForbidden(by account.ID, group, topic string, forbid bool
 // setForbidden replaces the entries of a group. The caller holds admin.
 func (t *Table) setForbidden(group string, topics map[string]int32) {
 	all := maps.Clone(*t.forbidden.Load())
-	t.charge(account.None, forbiddenSize(group, topics)-forbiddenSize(group, all[group]))
+	t.memory.Add(account.None, forbiddenSize(group, topics)-forbiddenSize(group, all[group]))
 	all[group] = topics
 	if len(topics) == 0 {
 		delete(all, group)

@@ -8,7 +8,6 @@
 package groups
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,10 +47,8 @@ type Options struct {
 	Now    func() message.Millis
 	// AutoCreate is autoCreateSubscriptionGroup, AutoCreateSystem enableCreateSysGroup.
 	AutoCreate, AutoCreateSystem bool
-	Light                        bool // enableLmq
-	// BytesMax bounds the memory to which requests can grow the table. The file is loaded whatever
-	// its size. 0 selects the budget of the process.
-	BytesMax int64
+	Light                        bool            // enableLmq
+	Ledgers                      *budget.Ledgers // optional
 }
 
 // Table holds the subscription groups of a broker.
@@ -69,10 +66,9 @@ type Table struct {
 	generation atomic.Uint64                               // incremented by every change
 	forbidden  atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under admin
 
-	sharesMu sync.Mutex     // guards shares; leaf
-	shares   account.Shares // estimated memory
-	warned   atomic.Int64   // minute of the last warning about a full table
-	admin    sync.Mutex     // serializes records with Mirror; before mu
+	memory *budget.Pool
+	warned atomic.Int64 // minute of the last warning about a full table
+	admin  sync.Mutex   // serializes records with Mirror; before mu
 
 	mu       sync.RWMutex // guards the fields below
 	byName   map[string]*Group
@@ -143,7 +139,7 @@ func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		log: o.Log, file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, autoSystem: o.AutoCreateSystem,
 		attributes: attribute.GroupSet(), byName: make(map[string]*Group),
-		shares: account.Shares{Limit: cmp.Or(o.BytesMax, budget.Process().Metadata)},
+		memory: o.Ledgers.Open(budget.Groups),
 	}
 	t.autoCreate.Store(o.AutoCreate)
 	if o.Light {
@@ -168,7 +164,7 @@ func Open(o Options) (_ *Table, err error) {
 	}
 	t.forbidden.Store(&forbidden)
 	for group, topics := range forbidden {
-		t.charge(account.None, forbiddenSize(group, topics))
+		t.memory.Add(account.None, forbiddenSize(group, topics))
 	}
 	for name, config := range loaded.configs {
 		t.insert(config, loaded.extras[name], owners.In(loaded.extras[name]))
@@ -252,9 +248,9 @@ func (t *Table) insert(config wire.SubscriptionGroupConfig, extra statefile.Extr
 		g = &Group{name: config.GroupName, bytes: []byte(config.GroupName), extra: extra}
 		t.byName[config.GroupName] = g
 	} else {
-		t.charge(g.Owner(), -sizeOf(g.Config()))
+		t.memory.Add(g.Owner(), -sizeOf(g.Config()))
 	}
-	t.charge(owner, sizeOf(&config))
+	t.memory.Add(owner, sizeOf(&config))
 	g.owner.Store(owner)
 	g.config.Store(&config)
 	return g
@@ -332,26 +328,16 @@ func (t *Table) Rejection(by account.ID, name string, missing *wire.Error) *wire
 	if !t.AutoCreates(name) {
 		return missing
 	}
-	return owners.Rejection(by, limitName, missing)
-}
-
-const limitName = "the subscription groups"
-
-func (t *Table) charge(owner account.ID, n int64) {
-	t.sharesMu.Lock()
-	defer t.sharesMu.Unlock()
-	t.shares.Add(owner, n)
+	return owners.Rejection(by, budget.Groups, missing)
 }
 
 // fits reports whether the table may grow by n bytes. If not, it warns at most once a minute.
 func (t *Table) fits(by account.ID, n int64) bool {
-	t.sharesMu.Lock()
-	defer t.sharesMu.Unlock()
-	if owners.Fits(&t.shares, by, n) {
+	if t.memory.Fits(by, n) {
 		return true
 	}
 	if minute := int64(t.now() / 60_000); t.warned.Swap(minute) != minute {
-		t.logger.Warn("the table of subscription groups is full", "account", by.String(), "bytesMax", t.shares.Limit,
+		t.logger.Warn("the table of subscription groups is full", "account", by.String(), "bytesMax", t.memory.Limit(),
 			"hint", "delete unused groups or raise the memory limit")
 	}
 	return false

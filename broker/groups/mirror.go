@@ -28,7 +28,7 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 	maps.DeleteFunc(t.byName, func(name string, g *Group) bool {
 		_, kept := master.SubscriptionGroupTable[name]
 		if kept = kept || wire.IsPredefinedGroup(name); !kept {
-			t.charge(g.Owner(), -sizeOf(g.Config()))
+			t.memory.Add(g.Owner(), -sizeOf(g.Config()))
 			changed = true
 		}
 		return !kept
@@ -38,10 +38,10 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 		all := map[string]map[string]int32{}
 		for group, topics := range master.ForbiddenTable {
 			all[group] = topics
-			t.charge(account.None, forbiddenSize(group, topics))
+			t.memory.Add(account.None, forbiddenSize(group, topics))
 		}
 		for group, topics := range old {
-			t.charge(account.None, -forbiddenSize(group, topics))
+			t.memory.Add(account.None, -forbiddenSize(group, topics))
 		}
 		t.forbidden.Store(&all)
 		changed = true

@@ -55,7 +55,7 @@ func (t *Table) remove(name string) {
 		t.mu.Lock()
 		delete(t.byName, name)
 		t.mu.Unlock()
-		t.charge(g.Owner(), -sizeOf(g.Config()))
+		t.memory.Add(g.Owner(), -sizeOf(g.Config()))
 		if (*t.forbidden.Load())[name] != nil {
 			t.setForbidden(name, nil)
 		}

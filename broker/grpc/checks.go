@@ -4,18 +4,19 @@ import (
 	"sync"
 
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
 
-// checkQueueBytesMax bounds a checkQueue, and checkBytes is the cost of an empty entry.
-const checkQueueBytesMax, checkBytes = 8 << 20, 1 << 10
+// checkBytes is the cost of an empty entry of a checkQueue.
+const checkBytes = 1 << 10
 
 // checkQueue sends the transaction checks whose bodies must be decompressed. A small body can
 // inflate a thousandfold, and the checker, which all tenants share, must not wait for that. The
 // accounts take turns on one goroutine, which runs only while there is work.
 type checkQueue struct {
 	mu      sync.Mutex // guards the rest; leaf
-	shares  account.Shares
+	memory  *budget.Pool
 	waiting map[account.ID][]compressedCheck
 	turns   []account.ID // the keys of waiting
 	running bool
@@ -28,16 +29,13 @@ type compressedCheck struct {
 	record message.View
 }
 
-// cost lets a record of any size pass through an empty queue.
-func (c *compressedCheck) cost() int64 {
-	return min(checkBytes+int64(c.record.Size), checkQueueBytesMax/2)
-}
+func (c *compressedCheck) cost() int64 { return checkBytes + int64(c.record.Size) }
 
 // add reports whether there was room. If not, a later round repeats the check.
 func (q *checkQueue) add(c compressedCheck) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !q.shares.Take(c.by, c.cost()) {
+	if !q.memory.Take(c.by, c.cost()) {
 		return false
 	}
 	if !q.running {
@@ -72,7 +70,7 @@ func (q *checkQueue) next() (c compressedCheck, ok bool) {
 	list := q.waiting[by]
 	c = list[0]
 	clear(list[:1])
-	q.shares.Add(by, -c.cost())
+	q.memory.Add(by, -c.cost())
 	delete(q.waiting, by)
 	if len(list) > 1 {
 		q.waiting[by] = list[1:]

@@ -11,7 +11,7 @@ import (
 	"peregrine/broker/frontend"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
-	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 )
@@ -103,11 +103,11 @@ type conn struct {
 
 	receipts receipts
 
-	waiting account.Part // of Server.waiting
+	waiting budget.Holding // of Server.waiting
 }
 
 func (s *Server) open(front *frontend.Conn) frontend.Handler {
-	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front, waiting: account.Part{Of: s.waiting}}
+	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front, waiting: budget.Holding{Pool: s.waiting}}
 	c.receipts = receipts{server: s, loop: front.Loop, conn: c}
 	c.loop.unprovable.server = s
 	c.loop.unprovable.loop = front.Loop

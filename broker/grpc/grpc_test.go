@@ -13,6 +13,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -33,7 +34,7 @@ func TestMethodsMatchTheService(t *testing.T) {
 }
 
 func TestHalfTableForgetsTheOldest(t *testing.T) {
-	table := halfTable{limit: 100}
+	table := halfTable{memory: budget.Limited(100 * budget.HalfOffsetBytes).Open(budget.HalfOffsets)}
 	table.add(account.User("modest"), transaction.Open{Topic: "Other", Group: "Other", ID: "0"})
 	for i := range 1000 {
 		table.add(account.User("greedy"), transaction.Open{Topic: "T", Group: "T", ID: fmt.Sprint(i), QueueOffset: message.QueueOffset(i)})
@@ -67,9 +68,10 @@ func TestCompressedChecksLeaveTheCheckerAndTakeTurns(t *testing.T) {
 	stream := &telemetry{}
 	stream.element.Value = stream
 	c.telemetry.PushBack(&stream.element)
-	c.server.halves.limit = 10
+	ledgers := budget.Limited(100 * checkBytes)
+	c.server.halves.memory = ledgers.Open(budget.HalfOffsets)
 	q := &c.server.checks
-	*q = checkQueue{shares: account.Shares{Limit: 100 * checkBytes}, running: true, waiting: map[account.ID][]compressedCheck{}}
+	*q = checkQueue{memory: ledgers.Open(budget.CompressedChecks), running: true, waiting: map[account.ID][]compressedCheck{}}
 	for q.add(compressedCheck{by: account.User("greedy")}) {
 	}
 

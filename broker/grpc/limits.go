@@ -3,7 +3,6 @@ package grpc
 import (
 	"time"
 
-	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/shrink"
 	"peregrine/wire"
@@ -23,13 +22,12 @@ const (
 	costlyMax = 4
 
 	// These estimate the memory of a call, of what a receive adds to it, of a decoded message and
-	// field besides their content, of a goroutine that waits, and of a session.
+	// field besides their content, and of a goroutine that waits.
 	callBytes        = 512
 	receiveBytes     = 1 << 10
 	sentMessageBytes = 512
 	fieldBytes       = 128
 	goroutineBytes   = 16 << 10
-	sessionBytes     = 2 << 10
 
 	// sparesMax bounds the unused calls that a loop keeps, and responseKeepBytes their buffers.
 	sparesMax, responseKeepBytes = 512, 2 << 10
@@ -37,22 +35,16 @@ const (
 
 // limits are the bounds that depend on the memory of the process.
 type limits struct {
-	sessions     int   // without a running call
-	halves       int   // see halfTable
-	waitingBytes int64 // of the calls that wait on goroutines
-	commandBytes int   // that wait for one Telemetry stream
-	routeBytes   int   // of one response
-	deliveries   int   // see deliveriesMax
+	commandBytes int // that wait for one Telemetry stream
+	routeBytes   int // of one response
+	deliveries   int // see deliveriesMax
 }
 
-func limitsFor(m budget.Memory, bodyBytesMax int) limits {
-	// As in the shared budgets, there is always room for a message of the maximum size.
+func limitsFor(outbound int64, bodyBytesMax int) limits {
+	// As in the ledger, there is always room for a message of the maximum size.
 	largest := int64(min(bodyBytesMax, requestBytesMax)) + 1<<20
-	outbound := max(m.Outbound, 2*largest)
+	outbound = max(outbound, 2*largest)
 	return limits{
-		sessions:     int(m.Sessions / 4 / sessionBytes),
-		halves:       int(m.Sessions / 4 / halfEntryBytes),
-		waitingBytes: m.Sessions / 2,
 		commandBytes: int(outbound / 16),
 		routeBytes:   int(min(outbound/4, 2*requestBytesMax)),
 		deliveries:   int(min(max(outbound/largest/8, 1), deliveriesMax)),

@@ -45,6 +45,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 )
@@ -83,7 +84,7 @@ type Server struct {
 	filters    *filter.Cache
 	costly     *account.Semaphore // see beginCostly
 
-	waiting *account.Pool // see call.onGoroutine
+	waiting *budget.Pool // see call.onGoroutine
 	panics  atomic.Uint64
 }
 
@@ -92,12 +93,13 @@ type Server struct {
 func New(d Deps) *Server {
 	cfg := d.Config.Get()
 	s := &Server{Deps: d, brokerName: validText(cfg.BrokerName), filters: filter.NewCache(), methods: newMethods(),
-		limits: limitsFor(d.Front.Memory(), cfg.MaxMessageSize)}
-	s.sessions = sessionTable{byID: map[sessionKey]*session{}, limit: s.limits.sessions}
+		limits: limitsFor(d.Front.OutboundBytes(), cfg.MaxMessageSize)}
+	ledgers := d.Front.Ledgers()
+	s.sessions = sessionTable{byID: map[sessionKey]*session{}, memory: ledgers.Open(budget.Sessions)}
 	s.costly = account.NewSemaphore(min(runtime.GOMAXPROCS(0), costlyMax))
-	s.waiting = account.NewPool(s.limits.waitingBytes)
-	s.halves.limit = s.limits.halves
-	s.checks.shares.Limit = checkQueueBytesMax
+	s.waiting = ledgers.Open(budget.WaitingCalls)
+	s.halves.memory = ledgers.Open(budget.HalfOffsets)
+	s.checks.memory = ledgers.Open(budget.CompressedChecks)
 	if d.IsMaster() {
 		s.Promote()
 	}
@@ -140,17 +142,6 @@ func (s *Server) Stats() Stats {
 		st.Failed += l.failed.Load()
 	}
 	return st
-}
-
-// Report adds what each tenant holds to u.
-func (s *Server) Report(u account.Usage) {
-	s.waiting.Report(u, "grpc_waiting_bytes")
-	s.sessions.mu.Lock()
-	s.sessions.ranking.Report(u, "grpc_sessions")
-	s.sessions.mu.Unlock()
-	s.halves.mu.Lock()
-	s.halves.shares.Report(u, "grpc_transactions")
-	s.halves.mu.Unlock()
 }
 
 // CodeName returns the name of a status code, such as TOPIC_NOT_FOUND.

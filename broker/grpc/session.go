@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/pop"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -40,7 +41,7 @@ type session struct {
 	crowded   bool                 // calls has been large, and a map does not shrink
 	lastCall  time.Time
 	lastHeard time.Time // the start of the latest call; zero once scanSessions has acted on it
-	item      account.Item[*session]
+	owner     account.ID
 
 	// registering orders the changes to the client registry. It is taken before mu.
 	registering sync.Mutex
@@ -65,16 +66,15 @@ type sessionKey struct{ user, clientID string }
 func (c *call) sessionKey() sessionKey { return sessionKey{c.access.Username(), c.clientID} }
 
 type sessionTable struct {
-	limit   int
-	mu      sync.Mutex // guards the rest; leaf
-	byID    map[sessionKey]*session
-	ranking account.Ranking[*session]
+	memory *budget.Pool
+	mu     sync.Mutex // guards the rest; leaf
+	byID   map[sessionKey]*session
 }
 
 // remove takes c out of the table, which has it. The caller holds mu.
 func (t *sessionTable) remove(c *session) {
 	delete(t.byID, c.key)
-	c.item.Remove()
+	t.memory.Add(c.owner, -budget.SessionBytes)
 }
 
 func (t *sessionTable) find(key sessionKey) *session {
@@ -114,11 +114,11 @@ func (s *Server) enter(c *call) *session {
 	isNew := found == nil
 	if isNew {
 		owner := c.access.Account().Class()
-		dropped = t.makeRoom(owner)
+		dropped = t.makeRoom()
 		found = s.newSession(c)
-		found.item.Value = found
+		found.owner = owner
 		t.byID[key] = found
-		t.ranking.Add(owner, &found.item)
+		t.memory.Add(owner, budget.SessionBytes)
 	}
 	found.calls[c.ref()] = struct{}{}
 	found.lastHeard = c.began
@@ -132,30 +132,37 @@ func (s *Server) enter(c *call) *session {
 	return found
 }
 
-// makeRoom removes a session without running calls if the table is full: one of the largest holder,
-// or else of the newcomer. The caller holds mu. The search is short, because the event loops need
-// the lock; the next one continues it, so the table outgrows its limit only while nearly all those
-// sessions have calls.
-func (t *sessionTable) makeRoom(newcomer account.ID) (dropped *session) {
-	if len(t.byID) < max(t.limit, 1) {
+// makeRoom removes a session without running calls if the table is full. The caller holds mu. It
+// looks only at a sample, because the event loops need the lock. So the table outgrows its limit
+// while nearly all sessions have calls.
+func (t *sessionTable) makeRoom() (dropped *session) {
+	limit := t.memory.Limit()
+	if t.memory.Used()+budget.SessionBytes <= limit {
 		return nil
 	}
-	for _, id := range [...]account.ID{t.ranking.Largest(), newcomer} {
-		for range min(t.ranking.Held(id), sessionSearchMax) {
-			oldest := t.ranking.Oldest(id)
-			if len(oldest.calls) == 0 {
-				t.remove(oldest)
-				return oldest
-			}
-			t.ranking.Add(id, &oldest.item)
-		}
-		// A user's few sessions must not displace each other because another keeps all its own
-		// busy.
-		if newcomer.IsTenant() && t.ranking.Held(newcomer) <= t.limit/8 {
+	var sample []budget.Candidate[*session]
+	for _, c := range t.byID {
+		sample = append(sample, budget.Candidate[*session]{Value: c, Owner: c.owner, Bytes: budget.SessionBytes,
+			Since: c.started.UnixNano()})
+		if len(sample) == sessionSearchMax {
 			break
 		}
 	}
-	return nil
+	var largest int64
+	budget.Evict(sample, func() bool { return dropped == nil }, func(c *budget.Candidate[*session]) int64 {
+		// A user's few sessions must not displace each other because another keeps all its own
+		// busy.
+		held := t.memory.Held(c.Owner)
+		largest = max(largest, held)
+		hasFew := held < largest && held <= limit/8
+		if hasFew || len(c.Value.calls) > 0 {
+			return 0
+		}
+		dropped = c.Value
+		t.remove(dropped)
+		return c.Bytes
+	})
+	return dropped
 }
 
 func (s *Server) newSession(c *call) *session {

@@ -11,23 +11,20 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
-// halfEntryBytes estimates the memory of one entry of a halfTable.
-const halfEntryBytes = 64
-
 // halfTable finds the half message of an open transaction, since EndTransaction carries no offsets.
-// Beyond limit entries it forgets an old one of the account with the most; the next check of
+// When it is full it forgets an old one of the account with the most; the next check of
 // such a transaction adds it again.
 type halfTable struct {
-	limit int
+	memory *budget.Pool
 
 	mu      sync.Mutex // guards the rest; leaf
 	entries map[halfKey]halfOffsets
-	shares  account.Shares
 }
 
 type halfKey [16]byte
@@ -55,34 +52,32 @@ func (t *halfTable) add(by account.ID, h transaction.Open) {
 		t.entries = map[halfKey]halfOffsets{}
 	}
 	t.removeLocked(key)
-	if len(t.entries) >= t.limit {
+	if t.isFull() {
 		t.evict()
 	}
 	t.entries[key] = halfOffsets{h.PhyOffset, h.QueueOffset, by}
-	t.shares.Add(by, 1)
+	t.memory.Add(by, budget.HalfOffsetBytes)
 }
 
-// evict forgets the oldest of a few entries of the largest account. A list in order of age would
-// double the memory, and an event loop has no time to scan them all.
+func (t *halfTable) isFull() bool { return t.memory.Used()+budget.HalfOffsetBytes > t.memory.Limit() }
+
+// evict chooses among a sample. A list in order of age would double the memory, and an event loop
+// has no time to scan all entries.
 func (t *halfTable) evict() {
-	const samples = 32
-	largest := t.shares.Largest()
-	var oldest halfKey
-	first := message.QueueOffset(math.MaxInt64)
-	seen := 0
+	const sampleLen = 64
+	sample := make([]budget.Candidate[halfKey], 0, sampleLen)
 	for key, at := range t.entries {
-		// Those from before a restart have no owner. They go only if no tenant has many.
-		if at.owner != largest && (at.owner.IsTenant() || t.shares.Held(largest) > int64(t.limit/4)) {
-			continue
-		}
-		if at.queue < first {
-			oldest, first = key, at.queue
-		}
-		if seen++; seen == samples {
+		sample = append(sample, budget.Candidate[halfKey]{Value: key, Owner: at.owner, Bytes: budget.HalfOffsetBytes,
+			Since: int64(at.queue)})
+		if len(sample) == sampleLen {
 			break
 		}
 	}
-	t.removeLocked(oldest)
+	before := len(t.entries)
+	budget.Evict(sample, func() bool { return len(t.entries) == before }, func(c *budget.Candidate[halfKey]) int64 {
+		t.removeLocked(c.Value)
+		return c.Bytes
+	})
 }
 
 func (t *halfTable) find(key halfKey) (at halfOffsets, ok bool) {
@@ -100,7 +95,7 @@ func (t *halfTable) remove(key halfKey) {
 
 func (t *halfTable) removeLocked(key halfKey) {
 	if at, ok := t.entries[key]; ok {
-		t.shares.Add(at.owner, -1)
+		t.memory.Add(at.owner, -budget.HalfOffsetBytes)
 		delete(t.entries, key)
 	}
 }

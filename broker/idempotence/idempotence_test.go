@@ -110,7 +110,7 @@ func TestAFloodCutsOnlyItsOwnWindow(t *testing.T) {
 	run(t, func(t *testing.T, f *fixture) {
 		quiet := f.SetTopic(t, "Quiet", "+idempotence.window=60")
 		s := f.service()
-		s.o.BytesMax = 128 << 10
+		s.pool.SetCeiling(128 << 10)
 		s.Lead()
 		f.send(s, quiet, 0, 300, false)
 		if stats := s.Stats(); stats.Cuts != 0 || stats.Entries != 300 {
@@ -120,7 +120,7 @@ func TestAFloodCutsOnlyItsOwnWindow(t *testing.T) {
 		f.send(s, quiet, 0, 300, true)
 		f.send(s, f.topic, 4500, 5000, true)
 		f.send(s, f.topic, 0, 10, false)
-		if stats := s.Stats(); stats.Cuts == 0 || stats.Bytes > s.o.BytesMax || stats.Duplicates != 800 {
+		if stats := s.Stats(); stats.Cuts == 0 || stats.Bytes > s.pool.Max() || stats.Duplicates != 800 {
 			t.Errorf("%+v", stats)
 		}
 		time.Sleep(time.Minute + 2*sweepInterval)

@@ -25,13 +25,13 @@ type Options struct {
 	// Applied returns a log offset before which all records are in their queues, and all changes of
 	// topics in effect. Only Follow needs it.
 	Applied func() (message.PhyOffset, error)
-	// BytesMax bounds the memory of the tables. 0 selects the budget of the process.
-	BytesMax int64
+	Ledgers *budget.Ledgers // optional
 }
 
 // Service remembers the recent messages of idempotent topics. It is safe for concurrent use.
 type Service struct {
 	o    Options
+	pool *budget.Pool
 	keys keys
 
 	loops      *loop.Group
@@ -66,8 +66,8 @@ type Stats struct {
 
 // New returns a Service that does nothing until Follow or Lead.
 func New(o Options) *Service {
-	o.BytesMax = cmp.Or(o.BytesMax, budget.Process().Idempotence())
-	return &Service{o: o, keys: newKeys(), loops: loop.NewGroup(context.Background()), leadAt: make(chan message.PhyOffset, 1),
+	return &Service{o: o, pool: o.Ledgers.Open(budget.Idempotence), keys: newKeys(), loops: loop.NewGroup(context.Background()),
+		leadAt:  make(chan message.PhyOffset, 1),
 		rebuilt: make(chan struct{}), rebuildMax: rebuildBytesMax, byTopic: map[*topics.Topic]*table{}}
 }
 
@@ -115,7 +115,7 @@ func (s *Service) run(ctx context.Context) {
 	for loop.Sleep(ctx, sweepInterval) {
 		if cut := s.sweep(); cut != nil && time.Since(warned) >= warnInterval {
 			warned = time.Now()
-			s.o.Logger.Warn("the memory limit cuts idempotence.window short", "topic", cut.Name(), "limitBytes", s.o.BytesMax,
+			s.o.Logger.Warn("the memory limit cuts idempotence.window short", "topic", cut.Name(), "limitBytes", s.pool.Limit(),
 				"hint", "shorten the window, or spread the topic over more brokers")
 		}
 	}
@@ -139,7 +139,7 @@ func (s *Service) tableOf(topic *topics.Topic) *table {
 // hot: 0 allocs.
 func (s *Service) unlock() {
 	defer s.mu.Unlock()
-	for s.memory.bytes > s.o.BytesMax {
+	for s.memory.bytes > s.pool.Limit() {
 		t := s.largest()
 		if !t.oldestHasExpired(currentMoment()) {
 			s.cuts.Add(1)
@@ -149,6 +149,7 @@ func (s *Service) unlock() {
 	}
 	s.entries.Store(s.memory.entries)
 	s.bytes.Store(s.memory.bytes)
+	s.pool.SetUsed(s.memory.bytes)
 }
 
 // largest returns the table that pays, so that a flood on one topic takes nothing from a smaller

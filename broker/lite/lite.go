@@ -32,6 +32,7 @@ import (
 	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -59,7 +60,7 @@ type Options struct {
 	Offsets  *offsets.Table
 	Host     message.Host
 	Logger   *slog.Logger
-	BytesMax int64 // for members, subscriptions and deliveries
+	Ledgers  *budget.Ledgers // optional
 	// Lost is told how many unconsumed messages retention has taken from each group. It must not
 	// call the Service.
 	Lost func(byGroup map[string]uint64)
@@ -78,7 +79,7 @@ type Service struct {
 	sessions map[clients.ConnID]set[*member]
 	deleting set[string] // queues that are neither read nor committed; see deleteQueues
 
-	memory        account.Shares
+	memory        *budget.Pool
 	subscriptions account.Shares     // of maxLiteSubscriptionCount
 	additions     map[account.ID]int // requests in the current second
 	second        message.Millis
@@ -91,7 +92,7 @@ type set[T comparable] map[T]bool
 // New returns a Service.
 func New(o Options) *Service {
 	s := &Service{
-		o: o, memory: account.Shares{Limit: o.BytesMax},
+		o: o, memory: o.Ledgers.Open(budget.LiteConsumers),
 		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{}, additions: map[account.ID]int{},
 	}
 	s.followed = map[memberKey]set[string]{}

@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/pop"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/store/light"
@@ -89,10 +90,10 @@ var errMemory = wire.NewError(wire.ResponseSystemBusy,
 
 // checkMemory returns an error unless by may take n more bytes.
 func (s *Service) checkMemory(by account.ID, n int64) *wire.Error {
-	if owners.Fits(&s.memory, by, n) {
+	if s.memory.Fits(by, n) {
 		return nil
 	}
-	return owners.Rejection(by, "the memory for consumers of lite topics", errMemory)
+	return owners.Rejection(by, budget.LiteConsumers, errMemory)
 }
 
 func invalid(remark string) *wire.Error { return wire.NewError(wire.ResponseInvalidParameter, remark) }

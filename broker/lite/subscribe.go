@@ -9,7 +9,6 @@ import (
 
 	"peregrine/broker/groups"
 	"peregrine/broker/names"
-	"peregrine/broker/owners"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -178,7 +177,7 @@ func (m *member) checkRoom(u *update) *wire.Error {
 		}
 	}
 	s.subscriptions.Limit = s.o.Config.Get().MaxLiteSubscriptionCount
-	if !owners.Fits(&s.subscriptions, m.Account, int64(added)) {
+	if !s.subscriptions.Fits(m.Account, int64(added)) {
 		remark := fmt.Sprintf("too many lite subscriptions; unsubscribe or raise maxLiteSubscriptionCount (%d)", s.subscriptions.Limit)
 		if m.Account.IsTenant() {
 			remark = m.Account.String() + " has used its share: " + remark

@@ -9,13 +9,11 @@
 package locks
 
 import (
-	"cmp"
 	"container/list"
 	"sync"
 	"sync/atomic"
 
 	"peregrine/broker/clients"
-	"peregrine/broker/owners"
 	"peregrine/broker/statefile"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
@@ -29,8 +27,7 @@ type Options struct {
 	// ReleaseOnClose frees the locks of a connection when that closes. The queues of a crashed
 	// consumer move at once, but so do those of a live one whose connection was reset.
 	ReleaseOnClose bool
-	// BytesMax bounds the memory of all locks. 0 selects a quarter of the budget for clients.
-	BytesMax int64
+	Ledgers        *budget.Ledgers // optional
 }
 
 // Table holds the locks of all groups.
@@ -47,7 +44,7 @@ type Table struct {
 	generation     uint64           // counts changes of owners
 	locks          map[lockKey]*entry
 	held           map[clients.ConnID]*holder
-	shares         account.Shares // estimated memory
+	memory         *budget.Pool
 	denied         uint64
 }
 
@@ -83,7 +80,7 @@ type holder struct {
 
 // New returns an empty table.
 func New(o Options) *Table {
-	return &Table{releaseOnClose: o.ReleaseOnClose, shares: account.Shares{Limit: cmp.Or(o.BytesMax, budget.Process().Clients/4)},
+	return &Table{releaseOnClose: o.ReleaseOnClose, memory: o.Ledgers.Open(budget.Locks),
 		locks: make(map[lockKey]*entry), held: make(map[clients.ConnID]*holder)}
 }
 
@@ -115,7 +112,7 @@ func (t *Table) Lock(
 		}
 		renewal := had != nil && had.client == client
 		available := renewal || (had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax
-		fits := owners.Fits(&t.shares, by, added) && (by.IsTenant() || t.leavesRoom(conn, added))
+		fits := t.memory.Fits(by, added) && (by.IsTenant() || t.leavesRoom(conn, added))
 		if available && fits {
 			t.put(e)
 			if !renewal {
@@ -145,7 +142,7 @@ func (t *Table) leavesRoom(conn clients.ConnID, added int64) bool {
 	if own := t.held[conn]; own != nil {
 		held += own.bytes
 	}
-	return held <= t.shares.Limit-t.shares.Used()-added
+	return held <= t.memory.Limit()-t.memory.Used()-added
 }
 
 // Unlock releases those of the queues that the client holds (unlockBatch). conn has sent the
@@ -230,7 +227,7 @@ func (t *Table) put(e *entry) {
 	e.inHolder = h.entries.PushBack(e)
 	g.last.Store(int64(e.last))
 	h.bytes += e.size()
-	t.shares.Add(e.user, e.size())
+	t.memory.Add(e.user, e.size())
 	if had := t.locks[e.key]; had != nil {
 		t.remove(had) // only now, so that Held stays true during a renewal
 	}
@@ -250,7 +247,7 @@ func (t *Table) remove(e *entry) {
 		delete(t.held, e.conn)
 	}
 	h.bytes -= e.size()
-	t.shares.Add(e.user, -e.size())
+	t.memory.Add(e.user, -e.size())
 }
 
 // release deletes the locks of h, which may be nil. The caller holds mu.

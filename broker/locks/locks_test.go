@@ -8,6 +8,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -69,7 +70,7 @@ func TestLastConnectionCounts(t *testing.T) {
 
 func TestLocksAreBounded(t *testing.T) {
 	const locksMax = 100
-	table := New(Options{BytesMax: 2 * locksMax * (lockBytes + 4)})
+	table := New(Options{Ledgers: budget.Limited(2 * locksMax * (lockBytes + 4))})
 	for i := range int32(locksMax) {
 		table.Lock(account.None, "g", "A", []wire.MessageQueue{queue(i)}, conn(1), 0)
 	}
@@ -85,8 +86,8 @@ func TestLocksAreBounded(t *testing.T) {
 		t.Errorf("%d locks before they expire", count)
 	}
 	table.Scan(LiveTime + 1)
-	if count, _ := table.Counts(); count != 0 || table.group("g") != nil || table.shares.Used() != 0 || len(table.held) != 0 {
-		t.Errorf("%d locks, %d bytes, %d connections remain", count, table.shares.Used(), len(table.held))
+	if count, _ := table.Counts(); count != 0 || table.group("g") != nil || table.memory.Used() != 0 || len(table.held) != 0 {
+		t.Errorf("%d locks, %d bytes, %d connections remain", count, table.memory.Used(), len(table.held))
 	}
 }
 
@@ -200,7 +201,7 @@ func TestNeverTwoOwners(t *testing.T) {
 }
 
 func TestGreedyClientLeavesRoomAndKeepsItsLocks(t *testing.T) {
-	table := New(Options{BytesMax: 1 << 20})
+	table := New(Options{Ledgers: budget.Limited(1 << 20)})
 	var many []wire.MessageQueue
 	for i := range int32(100_000) {
 		many = append(many, queue(i))

@@ -4,7 +4,7 @@ import "time"
 
 const (
 	// pairsMax is the number of group and topic pairs above which no progress is reported, and
-	// queuesMax the number of queues that one view visits for each account.
+	// queuesMax the number of queues that one view visits. Accounts share it.
 	pairsMax  = 100_000
 	queuesMax = 1_000_000
 

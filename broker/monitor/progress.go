@@ -53,7 +53,7 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 	}
 	at := map[Subscription]int{} // POP can have two retry topics for one subscription
 	// A queue without an offset costs its group nothing, so one tenant could have them all.
-	visited := map[account.ID]int{}
+	visited := account.Shares{Limit: queuesMax}
 	for _, pair := range pairs {
 		sub, exists := m.subscription(pair.Group, pair.Topic)
 		topic := m.o.Topics.Find(pair.Topic)
@@ -65,7 +65,7 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 		if !isWanted || isLite {
 			continue
 		}
-		if visited[pair.Owner()] >= queuesMax {
+		if !visited.Fits(pair.Owner(), 1) {
 			leftOut++
 			continue
 		}
@@ -77,7 +77,7 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 				at[sub] = i
 			}
 		}
-		visited[pair.Owner()] += m.addQueues(&list[i], topic)
+		visited.Add(pair.Owner(), int64(m.addQueues(&list[i], topic)))
 	}
 	ofLite, liteLeftOut := m.liteProgress(match)
 	list = append(list, ofLite...)
@@ -109,19 +109,19 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 		return nil, 0
 	}
 	all, _, _ := m.o.Groups.Snapshot()
-	visited := map[account.ID]int{}
+	visited := account.Shares{Limit: queuesMax}
 	for _, g := range all {
 		sub, exists := m.subscription(g.Name(), g.LiteParent())
 		if !exists || match != nil && !match(sub) {
 			continue
 		}
-		if visited[g.Owner()] >= queuesMax {
+		if !visited.Fits(g.Owner(), 1) {
 			leftOut++
 			continue
 		}
 		n := 0
 		sum, err := m.o.Lite.Total(g, func(lite.Progress) { n++ })
-		visited[g.Owner()] += n
+		visited.Add(g.Owner(), int64(n))
 		if err != nil {
 			leftOut++
 			continue

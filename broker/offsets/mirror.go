@@ -138,7 +138,7 @@ func (t *Positions) removeQueue(key Key) {
 	}
 	p.offsets = slices.Delete(p.offsets, i, i+1)
 	p.bytes -= queueBytes
-	t.sharesOf(key.Group, key.Topic).Add(p.owner, -queueBytes)
+	t.memoryOf(key.Group, key.Topic).Add(p.owner, -queueBytes)
 	if t.changes.Add(1); len(p.offsets) == 0 {
 		t.removeLocked(key.Group, key.Topic)
 	}

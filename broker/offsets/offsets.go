@@ -48,10 +48,7 @@ type Options struct {
 	Now          func() message.Millis
 	// VersionStep is consumerOffsetUpdateVersionStep; 0 selects its default.
 	VersionStep int64
-	// BytesMax bounds the memory to which requests can grow the table, and separately the offsets
-	// of light groups and queues. The file is loaded whatever its size. 0 selects the budget of the
-	// process.
-	BytesMax int64
+	Ledgers     *budget.Ledgers // optional
 }
 
 // Table holds the committed offsets of a broker.
@@ -99,8 +96,8 @@ func Open(o Options) (*Table, error) {
 		t.version = *loaded.version
 	}
 	t.rest = loaded.rest
-	t.shares.Limit = cmp.Or(o.BytesMax, budget.Process().Metadata)
-	t.lightShares.Limit = cmp.Or(o.BytesMax, budget.Process().LightOffsets())
+	t.memory = o.Ledgers.Open(budget.Offsets)
+	t.lightMemory = o.Ledgers.Open(budget.LightOffsets)
 	t.fileBytes.Store(2 * int64(len(loaded.table)))
 	_ = loaded.each(t.adopt) // it fails only if there is no file
 	t.adoptOwners(loaded.owners)
@@ -111,7 +108,7 @@ func Open(o Options) (*Table, error) {
 		}
 	}
 	if o.SlaveCommits {
-		t.onSlave = NewPositions(o.BytesMax)
+		t.onSlave = NewPositions(o.Ledgers.Open(budget.SlaveOffsets))
 	}
 	t.unlogged = &unlogged{log: o.Log}
 	o.Log.Register(statelog.Offsets, statelog.Table{

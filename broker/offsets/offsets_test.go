@@ -18,6 +18,7 @@ import (
 	"peregrine/broker/statelog"
 	"peregrine/broker/statelog/statelogtest"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -109,7 +110,7 @@ func TestCommitsAboveLimitsAreRejected(t *testing.T) {
 	if countPairs(table) != 0 || len(table.GroupsOf("t")) != 0 {
 		t.Error("rejected commits changed the table")
 	}
-	table.shares.Limit = pairBytes
+	table.memory.SetCeiling(pairBytes)
 	if table.Commit(account.None, []byte("g"), []byte("t"), 0, 1) {
 		t.Error("a pair above the limit was accepted")
 	}
@@ -335,7 +336,7 @@ func TestModel(t *testing.T) {
 
 func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 	o := options(faultfs.New())
-	o.BytesMax, o.VersionStep = 100_000, 1
+	o.Ledgers, o.VersionStep = budget.Limited(100_000), 1
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
@@ -347,21 +348,21 @@ func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 		t.Errorf("%d pairs, version %d", countPairs(table), table.Version().Counter)
 	}
 	must(t, table.Persist())
-	o.BytesMax = 1
+	o.Ledgers = budget.Limited(1)
 	o.Log = statelogtest.New(t)
 	table, err = Open(o)
 	must(t, err)
 	if countPairs(table) != n || !table.Commit(account.None, []byte("0"), []byte("t"), QueueIDMax, 2) {
 		t.Errorf("%d of %d pairs loaded, or a known offset was rejected", countPairs(table), n)
 	}
-	if table.RemoveTopic("t"); table.shares.Used() != 0 {
-		t.Errorf("%d bytes remain", table.shares.Used())
+	if table.RemoveTopic("t"); table.memory.Used() != 0 {
+		t.Errorf("%d bytes remain", table.memory.Used())
 	}
 }
 
 func TestLightOffsetsHaveTheirOwnBudget(t *testing.T) {
 	o := options(faultfs.New())
-	o.BytesMax, o.Light = 10_000, true
+	o.Ledgers, o.Light = budget.Limited(10_000), true
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
 	must(t, err)
@@ -376,8 +377,8 @@ func TestLightOffsetsHaveTheirOwnBudget(t *testing.T) {
 		table.Clone(account.None, "g", "%LMQ%copy", "t") == nil {
 		t.Error("the budgets are not separate")
 	}
-	if table.Mirror(nil); table.shares.Used() != 0 || table.lightShares.Used() != 0 {
-		t.Errorf("%d and %d bytes remain", table.shares.Used(), table.lightShares.Used())
+	if table.Mirror(nil); table.memory.Used() != 0 || table.lightMemory.Used() != 0 {
+		t.Errorf("%d and %d bytes remain", table.memory.Used(), table.lightMemory.Used())
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/broker/owners"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -13,7 +14,7 @@ import (
 
 // Rejection returns the error for a commit that has not fit; see owners.Rejection.
 func Rejection(by account.ID, full *wire.Error) *wire.Error {
-	return owners.Rejection(by, "the consumer offsets", full)
+	return owners.Rejection(by, budget.Offsets, full)
 }
 
 // Owner returns the account that the pair counts for.
@@ -40,7 +41,7 @@ func (t *Positions) Claim(by account.ID, group, topic string) bool {
 	defer t.mu.Unlock()
 	p := t.groups[group][topic]
 	if p == nil {
-		return owners.Fits(t.sharesOf(group, topic), by, pairSize(group, topic)+queueBytes)
+		return t.memoryOf(group, topic).Fits(by, pairSize(group, topic)+queueBytes)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -64,9 +65,9 @@ func (t *Positions) setOwner(p *pair, owner account.ID) {
 	if p.owner == owner {
 		return
 	}
-	shares := t.sharesOf(p.group, p.topic)
-	shares.Add(p.owner, -p.bytes)
-	shares.Add(owner, p.bytes)
+	memory := t.memoryOf(p.group, p.topic)
+	memory.Add(p.owner, -p.bytes)
+	memory.Add(owner, p.bytes)
 	p.owner = owner
 	t.changes.Add(1)
 }

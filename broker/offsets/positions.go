@@ -21,22 +21,22 @@ type Positions struct {
 
 	mu          sync.RWMutex // guards the fields below, not the offsets
 	groups      map[string]map[string]*pair
-	shares      account.Shares // estimated memory
-	lightShares account.Shares // for lite topics, and with light for all pairs with a light name
-	light       bool           // enableLmq; constant
+	memory      *budget.Pool
+	lightMemory *budget.Pool // for lite topics, and with light for all pairs with a light name
+	light       bool         // enableLmq; constant
 }
 
-// isLight reports whether a pair belongs to lightShares. There can be so many of these that they
+// isLight reports whether a pair belongs to lightMemory. There can be so many of these that they
 // would leave no room for the others.
 func (t *Positions) isLight(group, topic string) bool {
 	return message.IsLiteQueue(topic) || t.light && (message.IsLightName(group) || message.IsLightName(topic))
 }
 
-func (t *Positions) sharesOf(group, topic string) *account.Shares {
+func (t *Positions) memoryOf(group, topic string) *budget.Pool {
 	if t.isLight(group, topic) {
-		return &t.lightShares
+		return t.lightMemory
 	}
-	return &t.shares
+	return t.memory
 }
 
 // pair is the offsets of one topic for one group.
@@ -65,10 +65,10 @@ func (p *pair) search(id message.QueueID) (i int, known bool) {
 	return slices.BinarySearchFunc(p.offsets, id, func(q queueOffset, id message.QueueID) int { return cmp.Compare(q.id, id) })
 }
 
-// NewPositions returns an empty set. A bytesMax of 0 selects the budget of the process.
-func NewPositions(bytesMax int64) *Positions {
-	bytesMax = cmp.Or(bytesMax, budget.Process().Metadata)
-	return &Positions{groups: make(map[string]map[string]*pair), shares: account.Shares{Limit: bytesMax}}
+// NewPositions returns an empty set that counts in memory. It takes no positions in lite topics.
+func NewPositions(memory *budget.Pool) *Positions {
+	noRoom := budget.NewLedgers(budget.Memory{}).Open(budget.LightOffsets)
+	return &Positions{groups: make(map[string]map[string]*pair), memory: memory, lightMemory: noRoom}
 }
 
 func (t *Positions) find(group, topic []byte) *pair {
@@ -177,12 +177,12 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 		return false
 	}
 	p := t.groups[group][topic]
-	shares := t.sharesOf(group, topic)
+	memory := t.memoryOf(group, topic)
 	owner, added := t.resize(by, group, topic, 1)
 	if mode == logged {
 		owner = by
 	}
-	if mode != always && mode != logged && !owners.Fits(shares, by, added) {
+	if mode != always && mode != logged && !memory.Fits(by, added) {
 		return false
 	}
 	if p == nil {
@@ -190,7 +190,7 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 			t.groups[group] = make(map[string]*pair)
 		}
 		p = &pair{group: group, topic: topic, bytes: pairSize(group, topic)}
-		shares.Add(p.owner, p.bytes)
+		memory.Add(p.owner, p.bytes)
 		t.groups[group][topic] = p
 	}
 	p.mu.Lock()
@@ -202,7 +202,7 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 	if !known {
 		p.offsets = slices.Insert(p.offsets, i, queueOffset{id: id, start: offset})
 		p.bytes += queueBytes
-		shares.Add(p.owner, queueBytes)
+		memory.Add(p.owner, queueBytes)
 	} else if mode == ifAbsent || p.offsets[i].offset == offset {
 		return true
 	}
@@ -287,7 +287,7 @@ func (t *Positions) removeLocked(group, topic string) {
 	if topics[topic] == nil {
 		return
 	}
-	t.sharesOf(group, topic).Add(topics[topic].owner, -topics[topic].bytes)
+	t.memoryOf(group, topic).Add(topics[topic].owner, -topics[topic].bytes)
 	if delete(topics, topic); len(topics) == 0 {
 		delete(t.groups, group)
 	}

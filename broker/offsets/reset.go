@@ -4,9 +4,9 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -58,7 +58,7 @@ func (t *Table) Clone(by account.ID, from, to string, topics ...string) *wire.Er
 
 // plan returns the entries for offsets of a group, if the table has room for them.
 func (t *Table) plan(by account.ID, group string, byTopic map[string][]queueValue) (entries []statelog.Entry, _ *wire.Error) {
-	added := map[*account.Shares]int64{}
+	added := map[*budget.Pool]int64{}
 	for _, topic := range slices.Sorted(maps.Keys(byTopic)) {
 		own := t.Of(group, topic)
 		var queues int64
@@ -67,11 +67,11 @@ func (t *Table) plan(by account.ID, group string, byTopic map[string][]queueValu
 				queues++
 			}
 		}
-		shares := t.sharesOf(group, topic)
+		memory := t.memoryOf(group, topic)
 		t.mu.RLock()
 		owner, growth := t.resize(by, group, topic, queues)
-		added[shares] += growth
-		fits := owners.Fits(shares, by, added[shares])
+		added[memory] += growth
+		fits := memory.Fits(by, added[memory])
 		t.mu.RUnlock()
 		if queues > 0 && !fits {
 			return nil, Rejection(by, errFull)

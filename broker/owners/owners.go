@@ -15,6 +15,7 @@ import (
 
 	"peregrine/broker/statefile"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -71,20 +72,14 @@ func Resize(by, owner account.ID, before, after int64) (_ account.ID, added int6
 	return by, after
 }
 
-// Fits is Shares.Allows without its exception for a first item, since one request can have entries
-// enough for the whole table.
-func Fits(s *account.Shares, by account.ID, n int64) bool {
-	return n <= 0 || s.Allows(by, n) && (!by.IsTenant() || s.Held(by)+n <= s.Limit-s.Used()-n)
-}
-
-// Rejection returns the error for what does not fit into a limit. That is full, unless by is held
-// to a share.
-func Rejection(by account.ID, limit string, full *wire.Error) *wire.Error {
+// Rejection returns the error for what does not fit into the ledger. That is full, unless by is
+// held to a share.
+func Rejection(by account.ID, kind budget.Kind, full *wire.Error) *wire.Error {
 	if !by.IsTenant() {
 		return full
 	}
 	return wire.NewError(wire.ResponseSystemBusy,
-		fmt.Sprintf("[OVERLOAD]%v has used its share of %s; delete unused ones or raise the memory limit", by, limit))
+		fmt.Sprintf("[OVERLOAD]%v has used its share of %s; delete unused ones or raise the memory limit", by, kind))
 }
 
 // Trim removes the last items of the tenants with the most until the sizes add up to limit, or

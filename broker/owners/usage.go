@@ -103,7 +103,7 @@ func (u *Usage) Take(limit Limit, by account.ID, n int64, until message.Millis, 
 		u.release(limit, account.None, shares.Used()-used) // entries that a crash has lost
 	}
 	shares.Limit = capacity - max(used-shares.Used(), 0)
-	if !Fits(shares, by, n) {
+	if !shares.Fits(by, n) {
 		return limit.rejection(by)
 	}
 	u.add(chargeKey{limit, by, until}, n)

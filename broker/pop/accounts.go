@@ -26,16 +26,6 @@ func (t *tenantShares) take(by account.ID, n, limit int64) bool {
 	return t.shares.Take(by, n)
 }
 
-// allows uses the limit of the last take.
-func (t *tenantShares) allows(by account.ID, n int64) bool {
-	if !by.IsTenant() {
-		return true
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.shares.Allows(by, n)
-}
-
 func (t *tenantShares) add(by account.ID, n int64) {
 	if !by.IsTenant() || n == 0 {
 		return

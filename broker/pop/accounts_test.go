@@ -15,7 +15,7 @@ func byUser(name string) func(*Request) { return func(r *Request) { r.Account = 
 
 func TestUnsentResultsLeaveRoomForAnotherUser(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.results.limit = 1 << 20
+		f.results.memory.SetCeiling(1 << 20)
 		f.put(0, strings.Repeat("x", 50_000))
 		finds := func(user string, i int) bool {
 			res := new(Result)

@@ -6,14 +6,16 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
 
 // quota divides memory among accounts, and by the same rule among groups and clients: each may hold
 // as much as remains free.
 type quota struct {
-	mu      sync.Mutex // guards the fields below; leaf
-	shares  account.Shares
+	memory *budget.Pool
+
+	mu      sync.Mutex // guards the fields below; only the lock of the ledger is taken under it
 	groups  map[string]int64
 	clients map[clients.ConnID]int64
 }
@@ -34,8 +36,10 @@ func (q *quota) allows(h holder, n int64) bool {
 
 // allowsLocked gives a client a quarter of what a group gets.
 func (q *quota) allowsLocked(h holder, n int64) bool {
-	free := q.shares.Limit - q.shares.Used() - n
-	return q.groups[h.group]+n <= free && 4*q.clients[h.client] <= free && q.shares.Allows(h.account, n)
+	// The groups of a tenant are not held to less because other tenants have filled the ledger.
+	room := q.memory.Room(h.account)
+	free := max(q.memory.Limit()-q.memory.Used(), room) - n
+	return n <= room && q.groups[h.group]+n <= free && 4*q.clients[h.client] <= free
 }
 
 // take adds n bytes if they are allowed.
@@ -57,7 +61,7 @@ func (q *quota) add(h holder, n int64) {
 }
 
 func (q *quota) addLocked(h holder, n int64) {
-	q.shares.Add(h.account, n)
+	q.memory.Add(h.account, n)
 	count(&q.groups, h.group, n)
 	if h.client != 0 {
 		count(&q.clients, h.client, n)
@@ -79,38 +83,29 @@ func count[K comparable](m *map[K]int64, key K, n int64) int64 {
 
 // resultBudget bounds the records that are copied but not yet sent.
 type resultBudget struct {
-	tenants tenantShares
-	limit   int64
-	used    atomic.Int64                  // bytes that are reserved
-	freed   atomic.Pointer[chan struct{}] // closed by the next release
+	memory *budget.Pool
+	freed  atomic.Pointer[chan struct{}] // closed by the next release
 }
 
 // take reserves n bytes. A record of any size fits if nothing is reserved.
 func (b *resultBudget) take(by account.ID, n int64) bool {
-	if !b.tenants.take(by, min(n, b.limit), b.limit) {
+	if b.memory.Take(by, n) {
+		return true
+	}
+
+	// Without the exception, a record above the limit would block its queue forever.
+	if b.memory.Used() > 0 {
 		return false
 	}
-	b.tenants.add(by, n-min(n, b.limit))
-	for {
-		used := b.used.Load()
-
-		// Without the exception, a record above the limit would block its queue forever.
-		if used > 0 && used+n > b.limit {
-			b.tenants.add(by, -n)
-			return false
-		}
-		if b.used.CompareAndSwap(used, used+n) {
-			return true
-		}
-	}
+	b.memory.Add(by, n)
+	return true
 }
 
 func (b *resultBudget) release(by account.ID, n int64) {
 	if n == 0 {
 		return
 	}
-	b.tenants.add(by, -n)
-	b.used.Add(-n)
+	b.memory.Add(by, -n)
 
 	// There is rarely a waiter, so load before the more expensive swap. Only the release that gets
 	// the channel closes it.
@@ -134,7 +129,7 @@ func (b *resultBudget) room(by account.ID, n int64) <-chan struct{} {
 	}
 
 	// Check again: a release that came before the channel was there has closed nothing.
-	if used := b.used.Load(); used == 0 || used+n <= b.limit && b.tenants.allows(by, n) {
+	if b.memory.Used() == 0 || b.memory.Fits(by, n) {
 		c = make(chan struct{})
 		close(c)
 	}

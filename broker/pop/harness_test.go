@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/produce"
+	"peregrine/internal/budget"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -44,7 +45,7 @@ func open(t testing.TB, disk *faultfs.FS, settings ...string) *fixture {
 	f.Service, err = Open(Options{Config: p.Config, FS: disk, Dir: "/data/config", Store: p.Store, Appender: f.produce, Topics: p.Topics,
 		Log: p.State, Groups: p.Groups, Offsets: p.Offsets, Stats: p.Stats, Host: brokertest.Host,
 		MemoryWindow: func() int64 { return 1 << 30 },
-		BytesMax:     16 << 20, Logger: f.log.Logger()})
+		Ledgers:      budget.Limited(16 << 20), Logger: f.log.Logger()})
 	f.must(err)
 	arrived := f.Arrived
 	p.OnArrival.Store(&arrived)

@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/statefile"
 	"peregrine/broker/statelog"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -36,10 +37,11 @@ func (m Mode) bytes() int64 { return int64(modeBytes + 2*(len(m.ConsumerGroup)+l
 // Modes is the table of request modes (MessageRequestModeManager). A change is a record of the
 // state log, and messageRequestMode.json is its checkpoint. It is safe for concurrent use.
 type Modes struct {
-	log      *statelog.Log
-	file     *statefile.File
-	bytesMax int64
-	deleted  func(subKey) bool
+	log     *statelog.Log
+	file    *statefile.File
+	memory  *budget.Pool
+	charged map[account.ID]int64 // as of the last call of fits; guarded by mu
+	deleted func(subKey) bool
 
 	mu         sync.Mutex // guards the fields below
 	modes      map[subKey]Mode
@@ -51,8 +53,8 @@ type modesLayout struct {
 }
 
 func openModes(o Options) (*Modes, error) {
-	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger), bytesMax: o.BytesMax / 4,
-		log: o.Log, modes: map[subKey]Mode{}, generation: 1}
+	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger),
+		memory: o.Ledgers.Open(budget.Modes), log: o.Log, modes: map[subKey]Mode{}, generation: 1}
 	m.deleted = func(key subKey) bool { return o.Topics.Find(key.topic) == nil || o.Groups.Find(key.group) == nil }
 	_, err := m.file.Load(func(data []byte) (err error) {
 		m.modes, err = parseModes(data)
@@ -105,7 +107,7 @@ func (m *Modes) Set(by account.ID, mode Mode) *wire.Error {
 			entries = m.prune()
 			if !m.fits(by, mode, m.deleted) {
 				full := wire.NewError(wire.ResponseSystemError, "the table of request modes is full; delete unused groups or topics")
-				return nil, owners.Rejection(by, "the request modes", full)
+				return nil, owners.Rejection(by, budget.Modes, full)
 			}
 		}
 		return append(entries, mode.entry()), nil
@@ -115,13 +117,20 @@ func (m *Modes) Set(by account.ID, mode Mode) *wire.Error {
 // fits reports whether there is room for a mode once some others are gone. It scans the table, as
 // does the save that follows each change. It requires mu.
 func (m *Modes) fits(by account.ID, added Mode, isGone func(subKey) bool) bool {
-	shares := account.Shares{Limit: m.bytesMax}
+	held := map[account.ID]int64{}
 	for key, mode := range m.modes {
 		if !isGone(key) {
-			shares.Add(account.User(mode.Owner), mode.bytes())
+			held[account.User(mode.Owner)] += mode.bytes()
 		}
 	}
-	return owners.Fits(&shares, by, added.bytes())
+	for id, n := range m.charged {
+		m.memory.Add(id, min(held[id]-n, 0))
+	}
+	for id, n := range held {
+		m.memory.Add(id, max(n-m.charged[id], 0))
+	}
+	m.charged = held
+	return m.memory.Fits(by, added.bytes())
 }
 
 // entry returns the entry that stores m, or deletes it if its Mode is empty. The value says it all.

@@ -15,6 +15,7 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -108,10 +109,8 @@ type Options struct {
 	IsMaster func() bool
 	// MemoryWindow is fetch.Service.MemoryWindow.
 	MemoryWindow func() int64
-	// BytesMax bounds each of the subscriptions with their deliveries, the held pops and the
-	// results.
-	BytesMax int64
-	Logger   *slog.Logger
+	Ledgers      *budget.Ledgers // optional
+	Logger       *slog.Logger
 	// AdmitWrite and AdmitCopy, if set, are quota.Disk.Admit and quota.Disk.AdmitCopy.
 	AdmitWrite, AdmitCopy func(by account.ID, bytes int64) *wire.Error
 }
@@ -158,9 +157,9 @@ func Open(o Options) (*Service, error) {
 	s.boot = store.BootID(o.FS)
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
-	s.state.shares.Limit = o.BytesMax
-	s.holds.shares.Limit = o.BytesMax
-	s.results.limit = o.BytesMax
+	s.state.memory = o.Ledgers.Open(budget.Deliveries)
+	s.holds.memory = o.Ledgers.Open(budget.HeldPops)
+	s.results.memory = o.Ledgers.Open(budget.PopResults)
 	s.Configure(o.Config)
 
 	cluster := []byte(o.Config.BrokerClusterName)

@@ -149,7 +149,7 @@ func TestEndedPopTakesNothing(t *testing.T) {
 		f.pop("a")
 		found = f.notify(waiting(time.Second))
 		f.equal("notification", found, false)
-		f.equal("reserved", f.results.used.Load(), 0)
+		f.equal("reserved", f.results.memory.Used(), 0)
 	})
 }
 
@@ -283,14 +283,14 @@ func TestLimits(t *testing.T) {
 		f.hold()
 		f.equal("over popPollingSize", ended(f.hold()), "209")
 
-		f.holds.shares.Limit = 20 * heldBytes
+		f.holds.memory.SetCeiling(20 * heldBytes)
 		greedy := func(name string) string { return ended(f.hold(group(name), func(r *Request) { r.Client = 1 })) }
 		f.equal("one client", []string{greedy("a"), greedy("b"), greedy("c"), greedy("d"), greedy("e")},
 			"[waiting waiting waiting waiting 209]")
 		f.equal("another client", ended(f.hold(group("e"))), "waiting")
 	}, "popPollingSize=2")
 	run(t, func(f *fixture) {
-		f.state.shares.Limit = 64 << 10
+		f.state.memory.SetCeiling(64 << 10)
 		f.put(0, slices.Repeat([]string{"m"}, 1000)...)
 		var res Result
 		var handles []Handle
@@ -304,7 +304,7 @@ func TestLimits(t *testing.T) {
 		f.equal("stopped early", len(handles) < 10, true)
 	})
 	run(t, func(f *fixture) {
-		f.results.limit = 1
+		f.results.memory.SetCeiling(1)
 		f.put(0, "a", "b")
 		var res Result
 		f.ok(f.Pop(f.t.Context(), request(), &res))
@@ -365,7 +365,7 @@ func TestDeletion(t *testing.T) {
 			return []statelog.Entry{offsets.TopicRemoval("T"), topics.Deleted("T", f.Store.DeletedTopics()["T"])}, nil
 		}))
 		f.equal("held pop", ended(held), "17")
-		f.equal("memory", []int64{f.state.shares.Used(), f.counters.inFlight.Load(), int64(len(f.registry.watchers))}, "[0 0 0]")
+		f.equal("memory", []int64{f.state.memory.Used(), f.counters.inFlight.Load(), int64(len(f.registry.watchers))}, "[0 0 0]")
 
 		f.Topics.Ensure(account.None, []topics.Required{{Name: "T", QueueNums: 1}})
 		f.put(0, "c", "d")

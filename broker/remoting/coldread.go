@@ -18,9 +18,9 @@ import (
 // would stall all its connections. They also parse and evaluate SQL92 filters.
 type coldReaders struct {
 	server *Server
-	queued *account.Pool // pulls in jobs
-	parked *account.Pool // pulls that wait for the tier
-	wake   chan struct{} // has room for an element per reader
+	queued *account.Slots // pulls in jobs
+	parked *account.Slots // pulls that wait for the tier
+	wake   chan struct{}  // has room for an element per reader
 
 	mu   sync.Mutex // a leaf lock
 	jobs account.Queue[*coldPull]
@@ -43,7 +43,7 @@ var errColdBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start f
 var errTierBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]too many pulls are waiting for the tier (limit coldJobsMax)")
 
 func startColdReaders(s *Server, count int) *coldReaders {
-	r := &coldReaders{server: s, queued: account.NewPool(coldJobsMax), parked: account.NewPool(coldJobsMax)}
+	r := &coldReaders{server: s, queued: account.NewSlots(coldJobsMax), parked: account.NewSlots(coldJobsMax)}
 	r.wake = make(chan struct{}, count)
 	r.jobs.Workers = count
 	for range count {

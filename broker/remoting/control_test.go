@@ -53,7 +53,8 @@ func startStepped(t *testing.T, limits frontend.Limits) *steppedServer {
 		t.Fatal(err)
 	}
 	logger := slog.New(slog.DiscardHandler)
-	s.ports = gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(nil, client.Security{}), Logger: logger, Memory: limits.Memory})
+	s.ports = gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(nil, client.Security{}), Logger: logger,
+		Ledgers: limits.NewLedgers(cfg)})
 	if err := s.ports.Prepare(gateway.Ports{Namesrv: "127.0.0.1:0"}); err != nil {
 		t.Fatal(err)
 	}
@@ -124,7 +125,7 @@ func TestControlBudgetEvictsTheLargestHolder(t *testing.T) {
 	memory := budget.Divide(128 << 20)
 	s := startStepped(t, frontend.Limits{Memory: memory})
 	greedy := s.queue(wire.RequestPutKVConfig, sent, size)
-	if queued := s.server.Stats().Network.InFlight; queued*size > memory.Control {
+	if queued := s.server.Stats().Network.InFlight; queued*size > memory.Requests/8 {
 		t.Fatalf("%d requests are queued", queued)
 	}
 	modest := s.queue(wire.RequestPutKVConfig, 1, 2*size)

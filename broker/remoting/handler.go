@@ -3,6 +3,7 @@ package remoting
 import (
 	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/wire"
 )
@@ -15,13 +16,16 @@ type conn struct {
 	loop   *loopState
 
 	parked, deferred linked.List[*heldPull] // oldest first
-	share            *holdShare             // from its first held pull on
-	heldBytes        int64
-	holder           int // index in share.holders, if it has held pulls
+	memory           budget.Holding
 }
 
 func (s *Server) serve(port frontend.Port, lane frontend.Lane) {
-	open := func(c *frontend.Conn) frontend.Handler { return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]} }
+	open := func(c *frontend.Conn) frontend.Handler {
+		h := &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]}
+		h.memory.Pool = s.held
+		h.memory.Holder = h
+		return h
+	}
 	s.front.Serve(port, frontend.Protocol{Lane: lane, Open: open, Forget: s.forget})
 }
 

@@ -2,11 +2,10 @@ package remoting
 
 import (
 	"cmp"
-	"slices"
 
 	"peregrine/broker/frontend"
 	"peregrine/broker/longpoll"
-	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -36,43 +35,7 @@ var (
 
 // holds is the memory of a loop's held pulls.
 type holds struct {
-	free    []*heldPull
-	limit   int64 // the loop's part of the budget
-	tenants *account.Pool
-	shares  map[account.ID]*holdShare // by class
-}
-
-// holdShare is what one account has of that.
-type holdShare struct {
-	owner   account.ID
-	bytes   int64
-	holders []*conn // connections with held pulls
-}
-
-// findShare sets c.share, and returns the bytes that it may have.
-//
-// hot: 0 allocs after an account's first call.
-func (c *conn) findShare() (limit int64) {
-	h, id := &c.loop.holds, c.Net.Account().Class()
-	if c.share == nil || c.share.owner != id && c.heldCount() == 0 {
-		if h.shares[id] == nil {
-			h.shares[id] = &holdShare{owner: id}
-		}
-		c.share = h.shares[id]
-	}
-	if !c.share.owner.IsTenant() {
-		return h.limit
-	}
-	return h.tenants.Share(c.share.owner)
-}
-
-// hot: 0 allocs.
-func (c *conn) chargeHold(bytes int64) {
-	c.heldBytes += bytes
-	c.share.bytes += bytes
-	if c.share.owner.IsTenant() {
-		c.loop.holds.tenants.Add(c.share.owner, bytes)
-	}
+	free []*heldPull
 }
 
 func (c *conn) holdsFull() *wire.Error { return frontend.ForAccount(errHoldsFull, c.Net.Account()) }
@@ -95,6 +58,7 @@ func (c *conn) hold(r *pullRequest, deadline message.Millis) (held, grown bool) 
 	p.Owner = p
 	if !s.fetch.Park(&r.Request, &p.Held) {
 		ls.holds.recycle(p)
+		c.memory.Add(-r.cost())
 		return false, true
 	}
 	p.until = deadline
@@ -106,30 +70,24 @@ func (c *conn) hold(r *pullRequest, deadline message.Millis) (held, grown bool) 
 // makeRoom reports whether c may hold another pull. If its account's share is used up and c has
 // no more than its part of that, the account's largest holder loses its newest pulls.
 func (c *conn) makeRoom(cost int64) bool {
-	limit := c.findShare()
-	h := c.share
-	switch {
-	case c.heldCount() >= heldPullsPerConnMax:
-		return false
-	case h.bytes+cost <= limit:
-		return true
-	case c.heldBytes+cost > limit/int64(len(h.holders)+1):
+	return c.heldCount() < heldPullsPerConnMax && c.memory.Take(c.Net.Account().Class(), cost)
+}
+
+// Shed implements budget.Holder.
+func (c *conn) Shed(keep int64, _ budget.Claim) {
+	if c.memory.Promise(keep) {
+		c.loop.Post(frontend.TaskFunc(func() { c.memory.KeepPromise(c.rejectNewest) }))
+	}
+}
+
+func (c *conn) rejectNewest() bool {
+	e := cmp.Or(c.deferred.Back(), c.parked.Back())
+	if e == nil || !c.Attach() || !e.Value.withdraw() {
 		return false
 	}
-	victim := slices.MaxFunc(h.holders, func(a, b *conn) int { return cmp.Compare(a.heldBytes, b.heldBytes) })
-	victim.Net.Touch()
-	keep := victim.heldBytes - max(cost, victim.heldBytes/8) // more than needed, to amortize the search
-	for _, e := range [...]*linked.Element[*heldPull]{victim.deferred.Back(), victim.parked.Back()} {
-		for e != nil && victim.heldBytes > keep {
-			p := e.Value
-			e = e.Prev()
-			if p.withdraw() {
-				r := p.end()
-				victim.rejectPull(&r, victim.holdsFull())
-			}
-		}
-	}
-	return h.bytes+cost <= limit
+	r := e.Value.end()
+	c.rejectPull(&r, c.holdsFull())
+	return true
 }
 
 // deferPull keeps r until there is room for its response.
@@ -172,14 +130,8 @@ func (h *holds) recycle(p *heldPull) {
 	}
 }
 
-// keep charges p, which has just entered a list of c, and keeps its time.
+// keep keeps the time of p, which has just entered a list of c.
 func (c *conn) keep(p *heldPull) {
-	h := c.share
-	if c.heldCount() == 1 {
-		c.holder = len(h.holders)
-		h.holders = append(h.holders, c)
-	}
-	c.chargeHold(p.request.cost())
 	c.loop.Schedule(&p.deadline, p.until, (*holdTimeout)(p))
 }
 
@@ -189,16 +141,8 @@ func (p *heldPull) release() {
 		return
 	}
 	c := p.conn
-	h := c.share
 	c.loop.Unschedule(&p.deadline)
-	c.chargeHold(-p.request.cost())
-	if c.heldCount() == 0 {
-		last := len(h.holders) - 1
-		h.holders[last].holder = c.holder
-		h.holders[c.holder] = h.holders[last]
-		h.holders[last] = nil
-		h.holders = h.holders[:last]
-	}
+	c.memory.Add(-p.request.cost())
 }
 
 // withdraw ends the wait of p. It returns false if a wake-up is in flight, which will run it.
@@ -260,6 +204,7 @@ func (c *conn) runDeferred() {
 		p.release()
 		if !c.tryRerun(&p.request) {
 			c.deferred.PushFront(&p.element)
+			c.memory.Add(p.request.cost())
 			c.keep(p)
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/offsets"
 	"peregrine/broker/produce"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -36,7 +37,8 @@ func newTestLoop(t testing.TB) *testLoop {
 	})
 	s.fetch = fetch.New(fetch.Options{
 		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
-		Pulled: offsets.NewPositions(0), Polls: p.Polls, Stats: p.Stats, MemoryBytes: 1 << 30,
+		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)), Polls: p.Polls, Stats: p.Stats,
+		MemoryBytes: 1 << 30,
 	})
 	ports := gateway.New(gateway.Options{Config: p.Config})
 	if err := ports.Prepare(gateway.Ports{Broker: "127.0.0.1:0"}); err != nil {

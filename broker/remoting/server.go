@@ -34,7 +34,7 @@ import (
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
-	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -74,6 +74,7 @@ type Server struct {
 	loops  []*loopState
 	relay  *relay.Table
 	clock  wire.Clock
+	held   *budget.Pool
 
 	namesrv Nameserver
 
@@ -143,13 +144,11 @@ func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logg
 	s := &Server{front: front, namesrv: names, access: access, logger: logger, clock: wire.NewClock()}
 	for _, l := range front.Loops() {
 		ls := &loopState{Loop: l}
-		ls.holds.limit = front.Memory().Holds / int64(len(front.Loops()))
-		ls.holds.tenants = account.NewPool(ls.holds.limit)
-		ls.holds.shares = map[account.ID]*holdShare{}
 		l.AtIterationEnd(ls.endIteration)
 		s.loops = append(s.loops, ls)
 	}
-	s.relay = relay.New(pusher{s}, max(front.Memory().Outbound/2, front.BudgetFloor()))
+	s.relay = relay.New(pusher{s}, front.Ledgers())
+	s.held = front.Ledgers().Open(budget.HeldPulls)
 	if names != nil {
 		s.serve(frontend.PortNamesrv, frontend.LaneNamesrv)
 	}

@@ -75,9 +75,6 @@ func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
 
 // Report adds what each tenant holds to u. The server must be that of a broker.
 func (s *Server) Report(u account.Usage) {
-	for _, ls := range s.loops {
-		ls.holds.tenants.Report(u, "held_pull_bytes")
-	}
 	s.cold.queued.Report(u, "cold_pulls")
 	s.cold.parked.Report(u, "tier_pulls")
 }

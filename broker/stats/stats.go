@@ -158,26 +158,22 @@ type Table struct {
 	mu       sync.RWMutex // guards the fields below, but not the items' contents
 	items    [kinds]map[string]*Item
 	count    int
-	shares   account.Shares // estimated memory
+	memory   *budget.Pool
 	rejected uint64
 	last     [3]message.Millis // time of the last sample of each window
 }
 
-// New returns an empty table whose windows start at now.
-func New(now message.Millis) *Table {
-	t := &Table{last: [3]message.Millis{now, now, now}, shares: account.Shares{Limit: budget.Process().Metadata}}
+// New returns an empty table whose windows start at now. ledgers may be nil.
+func New(now message.Millis, ledgers *budget.Ledgers) *Table {
+	t := &Table{last: [3]message.Millis{now, now, now}, memory: ledgers.Open(budget.Statistics)}
 	for k := range t.items {
 		t.items[k] = make(map[string]*Item)
 	}
 	return t
 }
 
-// Share sets the table's limit, and makes each new item count for the account of its key. Call it
-// before the table is shared.
-func (t *Table) Share(bytesMax int64, ownerOf func(key string) account.ID) {
-	t.shares.Limit = bytesMax
-	t.ownerOf = ownerOf
-}
+// Share makes each new item count for the account of its key. Call it before the table is shared.
+func (t *Table) Share(ownerOf func(key string) account.ID) { t.ownerOf = ownerOf }
 
 // Item returns the item for a key, creating it if needed. It returns nil if the table is full.
 //
@@ -201,7 +197,7 @@ func (t *Table) add(k Kind, key string) *Item {
 	defer t.mu.Unlock()
 	i := t.items[k][key]
 	if i == nil {
-		if !t.shares.Take(owner, sizeOf(key)) {
+		if !t.memory.Take(owner, sizeOf(key)) {
 			t.rejected++
 			return nil
 		}
@@ -284,7 +280,7 @@ func (t *Table) Remove(matches func(k Kind, key string) bool) {
 				i.removed.Store(true)
 				delete(t.items[k], key)
 				t.count--
-				t.shares.Add(i.owner, -sizeOf(key))
+				t.memory.Add(i.owner, -sizeOf(key))
 			}
 			t.mu.Unlock()
 		}

@@ -11,7 +11,7 @@ import (
 // The windows agree with a model that keeps the full history, at every second of two days.
 func TestWindowsAgreeWithAFullHistory(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
-	table := New(0)
+	table := New(0, nil)
 	key := []byte("T")
 	type point struct{ value, times int64 }
 	history := map[message.Millis]point{}
@@ -56,20 +56,20 @@ func TestWindowsAgreeWithAFullHistory(t *testing.T) {
 }
 
 func TestItemsAreBoundedAndRemoved(t *testing.T) {
-	table := New(0)
+	table := New(0, nil)
 	for {
 		table.Add(GroupGetNums, []byte("t@g"+strings.Repeat("x", table.count%7)+string(rune(table.count))), 1)
 		if table.count == 10 {
 			break
 		}
 	}
-	table.shares.Limit = table.shares.Used() + itemBytes // simulate a full table
+	table.memory.SetCeiling(table.memory.Used() + itemBytes) // simulate a full table
 	table.Add(TopicPutNums, []byte("one more"), 1)
 	if _, rejected := table.Counts(); rejected != 1 || table.Find(TopicPutNums, "one more") != nil {
 		t.Error("over the limit")
 	}
 	table.Remove(func(k Kind, key string) bool { return k == GroupGetNums })
-	if count, _ := table.Counts(); count != 0 || table.shares.Used() != 0 || len(table.items[GroupGetNums]) != 0 {
+	if count, _ := table.Counts(); count != 0 || table.memory.Used() != 0 || len(table.items[GroupGetNums]) != 0 {
 		t.Error(count)
 	}
 	for k := range kinds {
@@ -83,7 +83,7 @@ func TestItemsAreBoundedAndRemoved(t *testing.T) {
 }
 
 func TestAddAllocatesNothing(t *testing.T) {
-	table, key := New(0), []byte("topic@group")
+	table, key := New(0, nil), []byte("topic@group")
 	table.Add(GroupGetNums, key, 1)
 	if n := testing.AllocsPerRun(100, func() { table.Add(GroupGetNums, key, 32) }); n != 0 {
 		t.Errorf("%v allocations", n)

@@ -84,7 +84,7 @@ func Open(o Options) (*Service, error) {
 	}
 	s.pending.memtableBytesMax = o.MemtableBytes
 	if o.MemtableBytes == 0 {
-		s.pending.memtableBytesMax = int(budget.Process().Timers / memtablesPerBudget)
+		s.pending.memtableBytesMax = int(budget.Process().Caches().Timers / memtablesPerBudget)
 	}
 
 	if err := s.load(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/owners"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -101,13 +102,11 @@ func (t *Table) fromTemplate(c SendCreation) ([]wire.TopicConfig, *wire.Error) {
 		config.TopicSysFlag = wire.TopicSysFlagUnit
 	}
 	if !t.fits(c.By, sizeOf(&config, c.By)) {
-		return nil, owners.Rejection(c.By, limitName, nil)
+		return nil, owners.Rejection(c.By, budget.Topics, nil)
 	}
 	t.logger.Info("auto-creating a topic", "topic", c.Topic, "queues", queues, "template", c.DefaultTopic)
 	return []wire.TopicConfig{config}, nil
 }
-
-const limitName = "the topics and their queues"
 
 // resize is owners.Resize for a topic that is to get config.
 func (t *Table) resize(by account.ID, config *wire.TopicConfig) (owner account.ID, added int64) {
@@ -127,10 +126,10 @@ func (t *Table) resize(by account.ID, config *wire.TopicConfig) (owner account.I
 
 // fits reports whether the table may grow by n bytes. The caller holds change.
 func (t *Table) fits(by account.ID, n int64) bool {
-	if owners.Fits(&t.shares, by, n) {
+	if t.memory.Fits(by, n) {
 		return true
 	}
-	t.logger.Warn("the topic table is full", "account", by.String(), "topics", t.Count(), "bytesMax", t.shares.Limit,
+	t.logger.Warn("the topic table is full", "account", by.String(), "topics", t.Count(), "bytesMax", t.memory.Limit(),
 		"hint", "delete unused topics or raise the memory limit")
 	return false
 }
@@ -138,8 +137,8 @@ func (t *Table) fits(by account.ID, n int64) bool {
 // fitsWithMargin is fits for the retry or dead letter topic of a failed message, for which a full
 // table still has some room. The caller holds change.
 func (t *Table) fitsWithMargin(by account.ID, n int64) bool {
-	margin := t.shares.Limit / copyMarginDivisor
-	return n <= t.shares.Room(by)+margin && t.shares.Used()+n <= t.shares.Limit+margin
+	margin := t.memory.Max() / copyMarginDivisor
+	return n <= t.memory.Room(by)+margin && t.memory.Used()+n <= t.memory.Max()+margin
 }
 
 // CreateRetryTopic returns %RETRY%group, creating it if needed
@@ -225,7 +224,7 @@ func (t *Table) ensure(by account.ID, list []Required) *wire.Error {
 			}
 		}
 		if full && len(changed) == 0 {
-			return nil, owners.Rejection(by, limitName, nil)
+			return nil, owners.Rejection(by, budget.Topics, nil)
 		}
 		return changed, nil
 	}))
@@ -331,7 +330,7 @@ func (t *Table) merged(by account.ID, configs []wire.TopicConfig) ([]wire.TopicC
 	}
 	if !t.fits(by, added) {
 		full := wire.NewError(wire.ResponseSystemError, "the topic table is full; delete unused topics or raise the memory limit")
-		return nil, owners.Rejection(by, limitName, full)
+		return nil, owners.Rejection(by, budget.Topics, full)
 	}
 	return changed, nil
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
@@ -26,7 +27,7 @@ func TestAutoCreationFollowsTheCurrentSettings(t *testing.T) {
 
 func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 	o := options(faultfs.New(), nil)
-	o.BytesMax = 100_000
+	o.Ledgers = budget.Limited(100_000)
 	table := open(t, o)
 	var list []Required
 	for i := range 1000 {
@@ -37,7 +38,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 		table.UpdateOrCreate(account.None, defaultConfig("New")) != nil {
 		t.Error("a full table must accept a topic only after a deletion")
 	}
-	o.BytesMax = 1
+	o.Ledgers = budget.Limited(1)
 	if n := open(t, o).Count(); n != table.Count() || n > 120 {
 		t.Errorf("%d of %d topics loaded", n, table.Count())
 	}
@@ -45,7 +46,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 
 func TestFullTableStillTakesSomeDeadLetterTopics(t *testing.T) {
 	o := options(faultfs.New(), nil)
-	o.BytesMax = 100_000
+	o.Ledgers = budget.Limited(100_000)
 	for _, by := range []account.ID{account.None, account.User("u")} {
 		o.FS = faultfs.New()
 		table := open(t, o)

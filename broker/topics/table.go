@@ -72,7 +72,7 @@ type Settings struct {
 	Light               bool // enableLmq; it cannot change
 }
 
-// Options are the dependencies of a Table. All but Kinds, Registrar and BytesMax are required.
+// Options are the dependencies of a Table. All but Kinds, Registrar and Ledgers are required.
 type Options struct {
 	FS        sysio.FS
 	Path      string // of topics.json; its directory exists
@@ -83,9 +83,7 @@ type Options struct {
 	Registrar Registrar
 	Logger    *slog.Logger
 	Now       func() message.Millis
-	// BytesMax bounds the memory to which requests can grow the table. The file is loaded whatever
-	// its size. 0 selects the budget of the process.
-	BytesMax int64
+	Ledgers   *budget.Ledgers // optional
 }
 
 // Table holds the topics of a broker.
@@ -107,11 +105,11 @@ type Table struct {
 	savesMappings  atomic.Bool
 	loadedMappings map[string]wire.QueueMapping // until Reconcile
 
-	change     sync.Mutex     // serializes changes
-	registrar  Registrar      // may be nil; called under change
-	shares     account.Shares // estimated memory; guarded by change
-	generation atomic.Uint64  // incremented after each change of the map
-	idempotent atomic.Int64   // see HasIdempotent
+	change     sync.Mutex // serializes changes
+	registrar  Registrar  // may be nil; called under change
+	memory     *budget.Pool
+	generation atomic.Uint64 // incremented after each change of the map
+	idempotent atomic.Int64  // see HasIdempotent
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
@@ -127,7 +125,7 @@ func Open(o Options) (_ *Table, err error) {
 		queues: o.Queues, kinds: o.Kinds, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
 		log: o.Log, byName: make(map[string]*Topic), deleting: map[string]bool{},
-		shares: account.Shares{Limit: cmp.Or(o.BytesMax, budget.Process().Metadata)},
+		memory: o.Ledgers.Open(budget.Topics),
 	}
 	t.mappingFile = statefile.New(o.FS, filepath.Join(filepath.Dir(o.Path), "topicQueueMapping.json"), o.Logger)
 	t.settings.Store(&o.Settings)
@@ -252,7 +250,7 @@ func (t *Table) insertFor(owner account.ID, config wire.TopicConfig, extra state
 		t.release(topic)
 		before = topic.IdempotenceWindow()
 	}
-	t.shares.Add(owner, sizeOf(&config, owner))
+	t.memory.Add(owner, sizeOf(&config, owner))
 	t.countIdempotent(before, windowOf(&config))
 	topic.setConfig(config, owner)
 	return topic
@@ -336,7 +334,7 @@ func (t *Table) followSettings() (changed []wire.TopicConfig) {
 }
 
 func (t *Table) release(topic *Topic) {
-	t.shares.Add(topic.Owner(), -sizeOf(topic.Config(), topic.Owner()))
+	t.memory.Add(topic.Owner(), -sizeOf(topic.Config(), topic.Owner()))
 }
 
 // sizeOf estimates the memory of a topic, which exceeds its size in the file.

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/owners"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -14,8 +15,8 @@ import (
 //
 // It is safe for concurrent use. A nil *Accounts, that of a broker without policies, allows all.
 type Accounts struct {
-	usage    *owners.Usage
-	capacity int64
+	usage  *owners.Usage
+	memory *budget.Pool
 
 	// Event loops take mu, so it is never held during I/O, as ledger.mu is.
 	mu   sync.Mutex
@@ -28,13 +29,15 @@ type charge struct {
 	cost  int64
 }
 
-// NewAccounts returns Accounts that take about bytesMax of memory at most, or nil if usage is nil.
-func NewAccounts(usage *owners.Usage, bytesMax int64) *Accounts {
+// NewAccounts returns Accounts whose memory counts in ledgers, or nil if usage is nil.
+func NewAccounts(usage *owners.Usage, ledgers *budget.Ledgers) *Accounts {
 	if usage == nil {
 		return nil
 	}
-	return &Accounts{usage: usage, capacity: min(bytesMax/chargeBytes, roundCopiesMax), open: map[message.QueueOffset]charge{}}
+	return &Accounts{usage: usage, memory: ledgers.Open(budget.Transactions), open: map[message.QueueOffset]charge{}}
 }
+
+func (a *Accounts) capacity() int64 { return min(a.memory.Limit()/chargeBytes, roundCopiesMax) }
 
 func costOf(recordBytes int) int64 { return int64(1 + recordBytes/costBytes) }
 
@@ -46,7 +49,7 @@ func (a *Accounts) Admit(by account.ID, recordBytes int) *wire.Error {
 	if a == nil {
 		return nil
 	}
-	return a.usage.Check(owners.Transactions, by, costOf(recordBytes), a.capacity)
+	return a.usage.Check(owners.Transactions, by, costOf(recordBytes), a.capacity())
 }
 
 // Opened charges the half message that was stored at offset, if by is a user.
@@ -69,13 +72,14 @@ func (a *Accounts) recovered(offset message.QueueOffset, recordBytes int) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, known := a.open[offset]; !known && a.used < a.capacity {
+	if _, known := a.open[offset]; !known && a.used < a.capacity() {
 		a.put(offset, charge{account.None, costOf(recordBytes)})
 	}
 }
 
 func (a *Accounts) put(offset message.QueueOffset, c charge) {
 	a.used += c.cost - a.open[offset].cost
+	a.memory.SetUsed(a.used * chargeBytes)
 	a.open[offset] = c
 }
 
@@ -106,6 +110,7 @@ func (a *Accounts) release(offset message.QueueOffset) account.ID {
 	c := a.open[offset]
 	delete(a.open, offset)
 	a.used -= c.cost
+	a.memory.SetUsed(a.used * chargeBytes)
 	if c.owner != account.None { // the others are left to reconcile
 		a.usage.Release(owners.Transactions, c.owner, c.cost)
 	}

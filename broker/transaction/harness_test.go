@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/owners"
 	"peregrine/broker/statefile"
 	"peregrine/broker/statelog/statelogtest"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -91,7 +92,7 @@ func (b *fixture) open() {
 		Logger: quiet, Now: b.now})
 	must(t, err)
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
-		Accounts:     NewAccounts(b.usage, openMax*chargeBytes),
+		Accounts:     NewAccounts(b.usage, budget.Limited(openMax*chargeBytes)),
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
 		SyncLog:      func() error { return b.Durable(st.Wrote()) },
 		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),

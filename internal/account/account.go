@@ -2,8 +2,8 @@
 //
 // Connections and groups cost nothing to create, so a share for each of those is no limit.
 // Whatever a request holds is therefore charged to its user, or before authentication to its
-// address. Every limit uses one of the two rules of Shares: Allows where a request can be refused,
-// and Largest where something that is already held must go.
+// address. Shares divides any limit among accounts, Ranking their connections, and Queue the time
+// of workers. Package budget applies Shares to memory.
 package account
 
 import (

@@ -6,28 +6,42 @@ type Shares struct {
 	Limit int64
 
 	used      int64
+	tenants   int64        // the sum over held
 	addresses int64        // the part of used that peers without credentials hold
 	held      map[ID]int64 // of tenants only; it has no zeros
 }
 
-// Allows reports whether id may take n more.
+// Room returns how much more id may take. It is negative if id holds more than its share.
 //
 // A tenant may hold as much as remains free afterwards. So one alone gets half, the next a
-// quarter, and there is always room for a newcomer. A user who holds nothing may take one item of
-// any size that fits, or a large message could never pass. Addresses are cheap, so all of them
-// together are held to the rule too, and each gets half of what a user does.
+// quarter, and there is always room for a newcomer. Addresses are cheap, so all of them together
+// are held to the rule too, and each gets half of what a user does.
+//
+// hot: 0 allocs.
+func (s *Shares) Room(id ID) int64 {
+	free := s.Limit - s.used
+	switch {
+	case !id.IsTenant():
+		return free
+	case id.IsAddress():
+		return min((free-2*s.held[id])/3, s.RoomOfAddresses())
+	}
+	return (free - s.held[id]) / 2
+}
+
+// RoomOfAddresses returns how much more all addresses together may take.
+func (s *Shares) RoomOfAddresses() int64 { return (s.Limit - s.used - s.addresses) / 2 }
+
+// Fits reports whether id has Room for n more.
+func (s *Shares) Fits(id ID, n int64) bool { return n <= 0 || n <= s.Room(id) }
+
+// Allows is Fits, except that a user who holds nothing may take one item of any size that the limit
+// has room for.
 //
 // hot: 0 allocs.
 func (s *Shares) Allows(id ID, n int64) bool {
-	free := s.Limit - s.used - n
-	if free < 0 || !id.IsTenant() {
-		return free >= 0
-	}
-	held := s.held[id]
-	if id.IsAddress() {
-		return s.addresses+n <= free && 2*(held+n) <= free
-	}
-	return held == 0 || held+n <= free
+	isFirst := !id.IsAddress() && s.held[id] == 0
+	return n <= s.Room(id) || (isFirst && s.used+n <= s.Limit)
 }
 
 // Take adds n to id if Allows it, and reports whether it did.
@@ -49,6 +63,7 @@ func (s *Shares) Add(id ID, n int64) {
 	if !id.IsTenant() {
 		return
 	}
+	s.tenants += n
 	if id.IsAddress() {
 		s.addresses += n
 	}
@@ -68,6 +83,24 @@ func (s *Shares) Used() int64 { return s.used }
 
 // Held returns what a tenant holds. It is 0 for None and Cluster.
 func (s *Shares) Held(id ID) int64 { return s.held[id] }
+
+// Of is Held, except that None and Cluster each get what both hold together.
+func (s *Shares) Of(id ID) int64 {
+	if !id.IsTenant() {
+		return s.used - s.tenants
+	}
+	return s.held[id]
+}
+
+// All iterates over None and the tenants, with the result of Of. They may give back meanwhile.
+func (s *Shares) All(yield func(ID, int64) bool) {
+	for id, n := range s.held {
+		if !yield(id, n) {
+			return
+		}
+	}
+	yield(None, s.Of(None))
+}
 
 // Largest returns the tenant that must give way when the limit is exceeded, or None if no tenant
 // holds anything. All addresses count as one against the users, so that a stranger gains nothing

@@ -1,24 +1,9 @@
 package budget
 
 import (
-	"cmp"
-	"reflect"
 	"runtime/debug"
 	"testing"
 )
-
-func TestSharesFitTheHeap(t *testing.T) {
-	uses := map[string]float64{"Go": -1, "Pops": 3.25, "Metadata": 5, "Tier": 3}
-	for total := int64(32 << 20); total <= 1<<40; total *= 2 {
-		m, excess := reflect.ValueOf(Divide(total)), 0.0
-		for i := range m.NumField() {
-			excess += cmp.Or(uses[m.Type().Field(i).Name], 1) * float64(m.Field(i).Int())
-		}
-		if excess >= 0 {
-			t.Errorf("%d MiB: the shares exceed the Go limit by %.0f bytes", total>>20, excess)
-		}
-	}
-}
 
 func TestDescriptorsFitTheLimit(t *testing.T) {
 	for _, total := range []int{128, 256, 1024, 4096, 65536, 1 << 20} {

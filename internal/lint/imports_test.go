@@ -29,7 +29,7 @@ var trees = map[string]tree{
 	".":                   {imports: "cli"},
 	"internal/account":    {imports: "internal/linked"},
 	"internal/allowlist":  {imports: "internal/loop"},
-	"internal/budget":     {imports: "internal/sysio"},
+	"internal/budget":     {imports: "internal/account internal/linked internal/sysio"},
 	"internal/config":     {},
 	"internal/exit":       {},
 	"internal/linked":     {},
@@ -50,7 +50,8 @@ var trees = map[string]tree{
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
-	"namesrv":             {imports: "internal/account internal/loop internal/message wire wire/client", layers: []string{". registrar"}},
+	"namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
+		layers: []string{". registrar"}},
 	"netio": {
 		imports: "internal/account internal/budget internal/linked internal/loop internal/proxyproto internal/sysio " +
 			"internal/shrink internal/tlsconfig wire",

@@ -186,7 +186,7 @@ func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u
 		}
 		batch := &batchRecord{queue: q, count: v.Count()}
 		_ = message.ParseView(bytes.Clone(b[len(dst):]), &batch.View) // as it has just been
-		q.table.batches.add(batch, budget.Process().Batches())
+		q.table.batches.add(batch, budget.Process().Caches().Batches)
 		r.use(batch)
 		r.seek(q, offset, u)
 	}

@@ -110,6 +110,7 @@ func (s *Service) PinFor(by account.ID, p *Pins, names [][]byte, later bool) err
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before := p.Len()
+	limit := s.memory.Limit() // first, because it is never less than what is in use
 	created := s.pin(p, names)
 
 	// The limits are checked afterwards, because only the table knows how many names are new.
@@ -120,8 +121,8 @@ func (s *Service) PinFor(by account.ID, p *Pins, names [][]byte, later bool) err
 		return nil
 	case c.EnableLmqQuota && s.queues.len() > c.MaxLmqConsumeQueueNum:
 		err = fmt.Errorf("%w: maxLmqConsumeQueueNum is %d; raise it or delete unused ones", ErrQuota, c.MaxLmqConsumeQueueNum)
-	case int64(s.queues.len())*queueBytes > s.o.BytesMax:
-		err = fmt.Errorf("%w: they may take %d bytes; raise the memory limit or delete unused ones", ErrQuota, s.o.BytesMax)
+	case int64(s.queues.len())*queueBytes > limit:
+		err = fmt.Errorf("%w: they may take %d bytes; raise the memory limit or delete unused ones", ErrQuota, limit)
 	default:
 		err = s.charge(by, created, later)
 	}
@@ -136,7 +137,7 @@ func (s *Service) charge(by account.ID, created []*queue, later bool) error {
 	if s.o.Accounts == nil || !by.IsTenant() {
 		return nil
 	}
-	capacity := s.o.BytesMax / queueBytes
+	capacity := s.memory.Limit() / queueBytes
 	if c := s.o.Config; c.EnableLmqQuota {
 		capacity = min(capacity, int64(c.MaxLmqConsumeQueueNum))
 	}

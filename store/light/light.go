@@ -45,10 +45,8 @@ type Options struct {
 	LiteArrived func(queue string)
 	// LiteTrimmed is told, after Start, which of their units have left the log. It may be nil.
 	LiteTrimmed func(removed []Range)
-	// BytesMax bounds the memory to which sends can grow the table of queues. 0 selects the budget
-	// of the process.
-	BytesMax int64
-	Accounts Accounts // may be nil
+	Ledgers     *budget.Ledgers // optional
+	Accounts    Accounts        // may be nil
 }
 
 // Accounts divides the queues among tenants; see owners.Usage. Its methods must not block.
@@ -60,9 +58,10 @@ type Accounts interface {
 // Service is safe for concurrent use. It may be inactive; see lite.go. The methods that allow a nil
 // *Service say so, and only those and Activate allow an inactive one.
 type Service struct {
-	o     Options
-	db    kv.DB
-	views *weakmap.Map[store.Queue] // changed and read under mu
+	o      Options
+	memory *budget.Pool
+	db     kv.DB
+	views  *weakmap.Map[store.Queue] // changed and read under mu
 
 	mu     sync.Mutex // guards the next two, and keeps each view equal to its queue's head
 	queues table
@@ -112,8 +111,8 @@ func Open(o Options) (*Service, error) {
 }
 
 func newService(o Options) *Service {
-	o.BytesMax = cmp.Or(o.BytesMax, budget.Process().LightQueues())
-	return &Service{o: o, views: new(weakmap.Map[store.Queue]), wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
+	return &Service{o: o, memory: o.Ledgers.Open(budget.LightQueues), views: new(weakmap.Map[store.Queue]), wake: loop.NewSignal(),
+		loops: loop.NewGroup(context.Background())}
 }
 
 // open loads the database, without any effect on the store.
@@ -157,7 +156,7 @@ func (s *Service) Close() error {
 	err := cmp.Or(s.CatchUp(), s.flush(), s.db.Close())
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.queues = newTable(nil) // a broker that replaces this one loads its own
+	s.queues = newTable(s.memory, nil) // a broker that replaces this one loads its own
 	return err
 }
 

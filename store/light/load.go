@@ -18,7 +18,7 @@ import (
 func (s *Service) load(db kv.DB) error {
 	// kv.Open may call load a second time, with an empty database.
 	s.db = db
-	s.queues = newTable(s.o.Accounts)
+	s.queues = newTable(s.memory, s.o.Accounts)
 	s.follower = follower{}
 	began := time.Now()
 

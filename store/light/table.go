@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
 
@@ -37,6 +38,7 @@ type table struct {
 	chunks []*[chunkQueues]queue
 	free   []int32 // with those in slots, all slots below some number
 
+	memory   *budget.Pool
 	accounts Accounts // may be nil
 	owners   []account.ID
 }
@@ -44,8 +46,9 @@ type table struct {
 // unknownOwner is the owner of a queue that no tenant has created since the start.
 const unknownOwner = 1
 
-func newTable(accounts Accounts) table {
-	return table{slots: map[id]int32{}, accounts: accounts, owners: make([]account.ID, unknownOwner+1)}
+func newTable(memory *budget.Pool, accounts Accounts) table {
+	memory.SetUsed(0)
+	return table{slots: map[id]int32{}, memory: memory, accounts: accounts, owners: make([]account.ID, unknownOwner+1)}
 }
 
 // numberOf returns the value of queue.owner for a tenant.
@@ -88,6 +91,7 @@ func (t *table) get(key id) *queue {
 		t.chunks = append(t.chunks, new([chunkQueues]queue))
 	}
 	t.slots[key] = slot
+	t.memory.Add(account.None, queueBytes)
 	return t.at(slot)
 }
 
@@ -117,5 +121,6 @@ func (t *table) dropIfUnused(key id, q *queue) {
 		*q = queue{}
 		t.free = append(t.free, t.slots[key])
 		delete(t.slots, key)
+		t.memory.Add(account.None, -queueBytes)
 	}
 }

@@ -17,7 +17,7 @@ type cache struct {
 	s        *Service
 	bytesMax int64
 	turns    *account.Semaphore // for the running fetches, whose memory bytes does not count yet
-	shares   *account.Pool      // of waitingMax; nil without policies
+	shares   *account.Slots     // of waitingMax; nil without policies
 
 	mu      sync.Mutex // leaf; guards the rest
 	items   map[any]*item
@@ -51,7 +51,7 @@ func newCache(s *Service, bytesMax int64) *cache {
 	turns := account.NewSemaphore(int(min(fetchesMax, bytesMax/blockBytes/2)))
 	c := &cache{s: s, bytesMax: bytesMax, turns: turns, items: map[any]*item{}}
 	if s.Config.HasPolicies() {
-		c.shares = account.NewPool(waitingMax)
+		c.shares = account.NewSlots(waitingMax)
 	}
 	return c
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // memoryBytes is the size of the cache. Below its minimum, a tier cannot work.
-func memoryBytes() int64 { return max(budget.Process().Tier, 8<<20) }
+func memoryBytes() int64 { return budget.Process().Caches().Tier }
 
 func roundBytes() int64 { return min(roundBytesMax, memoryBytes()) }
 

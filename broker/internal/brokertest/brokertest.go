@@ -73,7 +73,7 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 	must(err)
 	quiet := slog.New(slog.DiscardHandler)
 	now := func() message.Millis { return message.Millis(time.Now().UnixMilli()) }
-	p := &Parts{Config: cfg, Disk: disk, Locks: locks.New(locks.Options{}), Polls: longpoll.New(), Stats: stats.New(now())}
+	p := &Parts{Config: cfg, Disk: disk, Locks: locks.New(locks.Options{}), Polls: longpoll.New(), Stats: stats.New(now(), nil)}
 	p.Store, err = store.Open(store.Options{FS: disk, Config: cfg})
 	must(err)
 	p.Engine, err = engine.New(p.Store, cfg, engine.Options{Announcer: announcer{p}})

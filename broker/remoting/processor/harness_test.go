@@ -32,6 +32,7 @@ import (
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -130,7 +131,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
 		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
-		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, 64<<20), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(0),
+		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, budget.Limited(64<<20)), Stats: stats.New(b.now(), nil),
+		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)),
 
 		Rates: NewRates(func() Counters { return b.counters }), Addr: func() string { return "127.0.0.1:10911" },
 		Engine: b, Produce: b, Fetch: b,
@@ -146,7 +148,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	must(t, err)
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
 		Log:    state,
-		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
+		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
+		Logger: quiet})
 	must(t, err)
 	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
 		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
@@ -154,7 +157,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	must(t, err)
 	b.deps.State = state
 	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
-		Offsets: offsetTable, BytesMax: 1 << 20})
+		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
 		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats})
 	b.deps.Replication = loneMaster{}

@@ -3,6 +3,7 @@ package processor
 import (
 	"peregrine/broker/locks"
 	"peregrine/broker/owners"
+	"peregrine/internal/budget"
 	"peregrine/wire"
 )
 
@@ -24,7 +25,7 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 
 	// The Java client ignores the body of an error. It would not learn which of its locks were
 	// renewed, nor which another client has now.
-	rejection = owners.Rejection(r.Access.Account(), "the queue locks", nil)
+	rejection = owners.Rejection(r.Access.Account(), budget.Locks, nil)
 	reply.Remark = rejection.Remark
 	if overShare == len(body.MQSet) {
 		reply.Code = rejection.Code

@@ -181,16 +181,16 @@ func typed[H any](serve func(*Request, H) wire.Reply) Processor {
 // service is the receiver of all processors.
 type service struct {
 	Deps
-	settingsChanged atomic.Int64  // time of the last change of settings
-	assignments     *account.Pool // that wait for a name server
-	assigning       sync.Mutex    // lets one of them at a time build its response
+	settingsChanged atomic.Int64   // time of the last change of settings
+	assignments     *account.Slots // that wait for a name server
+	assigning       sync.Mutex     // lets one of them at a time build its response
 	cold            coldThresholds
 }
 
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
-	s.assignments = account.NewPool(assignmentsMax)
+	s.assignments = account.NewSlots(assignmentsMax)
 	processors := s.functions()
 	for code, process := range processors {
 		row := code.Row()

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -49,7 +50,7 @@ type Table struct {
 	calls    map[int32]*call
 	load     map[route]load
 	windows  map[netio.ConnRef]*window
-	memory   account.Shares
+	memory   *budget.Pool
 	timeouts uint64
 	rejected uint64
 }
@@ -76,11 +77,11 @@ type call struct {
 	done   func(*Response, error)
 }
 
-// New returns an empty table whose pending requests may take bytesMax. A connection gets at most
+// New returns an empty table, whose pending requests count in ledgers. A connection gets at most
 // half of what the others leave of a caller's share, so one that never responds cannot use it up.
-func New(p Pusher, bytesMax int64) *Table {
+func New(p Pusher, ledgers *budget.Ledgers) *Table {
 	return &Table{pusher: p, calls: map[int32]*call{}, load: map[route]load{}, windows: map[netio.ConnRef]*window{},
-		memory: account.Shares{Limit: bytesMax}}
+		memory: ledgers.Open(budget.ClientCalls)}
 }
 
 // charge adds c to the budget if sign is 1 and removes it if sign is -1. The caller holds mu.
@@ -97,7 +98,7 @@ func (t *Table) charge(c *call, sign int) {
 func (t *Table) fits(c *call) bool {
 	l := t.load[c.route]
 	isFirst := c.by.IsTenant() && l.calls == 0 // half of a share may be less than the largest message
-	return l.calls < CallsMax && t.memory.Allows(c.by, c.cost) && (isFirst || l.bytes+c.cost <= t.memory.Room(c.by)-c.cost)
+	return l.calls < CallsMax && t.memory.Fits(c.by, c.cost) && (isFirst || l.bytes+c.cost <= t.memory.Room(c.by)-c.cost)
 }
 
 // Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.

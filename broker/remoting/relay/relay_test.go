@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -42,7 +43,7 @@ func response(opaque int32, body string) *wire.Command {
 func TestEachCallEndsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeClients{}
-		table := New(f, 64<<20)
+		table := New(f, budget.Limited(64<<20))
 		ref, other := netio.ConnRef{Slot: 1, Gen: 1}, netio.ConnRef{Slot: 1, Gen: 2}
 		var mu sync.Mutex // guards ended: timers end calls, too
 		var ended []string
@@ -115,7 +116,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 }
 
 func TestCallsAreBounded(t *testing.T) {
-	table := New(&fakeClients{}, 64<<20)
+	table := New(&fakeClients{}, budget.Limited(64<<20))
 	rejected := 0
 	for range CallsMax + 1 {
 		table.Call(account.None, table.Peer(netio.ConnRef{}), wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour,
@@ -146,7 +147,7 @@ func (l *lastFrame) Push(ref netio.ConnRef, frame []byte) bool {
 func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
 	var last lastFrame
 	ref := netio.ConnRef{Slot: 1, Gen: 1}
-	p := New(&last, 64<<20).Peer(ref)
+	p := New(&last, budget.Limited(64<<20)).Peer(ref)
 	expect := func(code wire.RequestCode, field, value, body string) {
 		t.Helper()
 		var d wire.Decoder
@@ -171,7 +172,7 @@ type silentPusher struct{ Pusher }
 func (silentPusher) Push(netio.ConnRef, []byte) bool { return true }
 
 func TestSilentClientCannotUseUpTheBudget(t *testing.T) {
-	table := New(silentPusher{}, 1<<20)
+	table := New(silentPusher{}, budget.Limited(1<<20))
 	for range 2 { // Stop returns the budget
 		for slot, want := range []int64{5, 7} {
 			for range 20 {

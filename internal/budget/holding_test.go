@@ -1,4 +1,4 @@
-package gateway
+package budget
 
 import (
 	"net/netip"
@@ -16,14 +16,14 @@ func TestGreedyConnectionsLeaveRoomForOthers(t *testing.T) {
 		modest account.ID
 		needs  int64
 	}{
-		"no access control": {500, func(int) account.ID { return account.None }, account.None, smallPartBytes},
+		"no access control": {500, func(int) account.ID { return account.None }, account.None, smallHoldingBytes},
 		"another user":      {20_000, func(int) account.ID { return account.User("a") }, account.User("b"), 4 << 20},
 		"another address":   {20_000, func(int) account.ID { return address(0) }, address(1), 1 << 20},
 		"many addresses":    {20_000, address, account.User("b"), 4 << 20},
 	} {
-		shared := newPool(limit)
+		shared := Limited(limit).Open(AwaitingMaster)
 		for i := range c.conns {
-			greedy, id := account.Part{Of: shared}, c.greedy(i)
+			greedy, id := Holding{Pool: shared}, c.greedy(i)
 			for bytes := int64(32 << 20); bytes > 0; bytes /= 2 {
 				greedy.Take(id, bytes)
 			}
@@ -31,7 +31,7 @@ func TestGreedyConnectionsLeaveRoomForOthers(t *testing.T) {
 				t.Errorf("%s: the first connection has got %d bytes", name, greedy.Used())
 			}
 		}
-		if modest := (account.Part{Of: shared}); !modest.Take(c.modest, c.needs) {
+		if modest := (Holding{Pool: shared}); !modest.Take(c.modest, c.needs) {
 			t.Errorf("%s: %d bytes are left", name, limit-shared.Used())
 		}
 	}

@@ -56,7 +56,7 @@ func TestPromptReaderIsServedDuringLastingCongestion(t *testing.T) {
 	}
 	s := startServer(t, &scripted{frame: respond, mail: func(l *Loop, m Mail) { respond(l.Conn(m.Ref), nil) }},
 		func(o *Options) { o.Limits.OutboundBytes = limit })
-	s.reservedLarge.Add(limit/2 + 1) // stands for clients that read slowly but never stall
+	s.preparing.SetUsed(limit/2 + 1) // stands for clients that read slowly but never stall
 	reader := dial(t, s.addr)
 	for range 3 {
 		reader.send(requestOfSize(1))
