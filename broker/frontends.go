@@ -141,6 +141,6 @@ func (b *Broker) stopFrontEnds(drain time.Duration, keepPorts bool) (stuck error
 func (b *Broker) Usage() account.Usage {
 	u := account.Usage{}
 	b.gateway.Report(u)
-	b.server.Report(u)
+	b.front.Report(u)
 	return u
 }

@@ -19,18 +19,14 @@ import (
 )
 
 // blockingJob keeps the later jobs of its connection waiting.
-type blockingJob struct {
-	conn    *frontend.Conn
-	release <-chan struct{}
-}
+type blockingJob struct{ release <-chan struct{} }
 
-func (j blockingJob) Run(*frontend.Worker) int {
+func (j blockingJob) Run(*frontend.Worker) frontend.Outcome {
 	<-j.release
-	j.conn.Finish(frontend.TaskFunc(func() {}))
-	return 0
+	return frontend.Outcome{}
 }
 
-func (blockingJob) Reject(*wire.Error) {}
+func (blockingJob) End(*wire.Error) {}
 
 // pauseJobs keeps the workers from the calls of the broker's gRPC connections, as a client can do
 // by not reading its responses.
@@ -42,7 +38,7 @@ func (b *grpcBroker) pauseJobs() (resume func()) {
 			defer close(done)
 			for c := range l.Conns {
 				if c.Port == frontend.PortGRPC {
-					_ = c.Submit(blockingJob{c, release}, frontend.JobOptions{})
+					c.Submit(new(frontend.Request), blockingJob{release})
 				}
 			}
 		}))

@@ -132,7 +132,7 @@ func TestAChangeThatHasWaitedForAWorkerIsRefused(t *testing.T) {
 		l := b.front.Loops()[0]
 		l.Post(frontend.TaskFunc(func() {
 			for c := range l.Conns {
-				_ = c.Submit(blockingJob{c, release}, frontend.JobOptions{})
+				c.Submit(new(frontend.Request), blockingJob{release})
 			}
 		}))
 		testutil.Eventually(t, "the busy worker", func() bool { return b.Stats().Network.InFlight == 1 })

@@ -3,8 +3,12 @@ package broker
 import (
 	"context"
 	"strings"
+	"sync"
 	"testing"
 
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -115,6 +119,36 @@ func TestReadsThatQueueForAWorkerKeepTheQuota(t *testing.T) {
 				t.Errorf("%d reads are served, although the first uses the quota of minutes", served)
 			}
 		})
+	}
+}
+
+// A receive has one of its connection's few turns when a worker finds that the quota is used up.
+func TestReceivesThatAWorkerThrottlesReturnTheirTurn(t *testing.T) {
+	t.Parallel()
+	const rounds, atOnce = 3, 4
+	b := startACL(t, Options{}, "enablePropertyFilter=true", "peregrine.eventLoops=1")
+	b.addUser("u", "Allow * Pub,Sub")
+	sdk := b.grpcAs("c", "u", "u-secret")
+	for range rounds*atOnce + 1 {
+		sdk.send(newMessage("T", strings.Repeat("x", 1000)))
+	}
+	request := receiveOf("T", "G")
+	request.BatchSize = 1
+	request.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: "a IS NULL"}
+	sdk.receive(request, 1)
+	for range rounds {
+		b.admin.setQuota(rates{Subject: "Topic:T", ConsumeBytes: perSecond(1000)})
+		release := tenants{aclBroker: b, t: t}.blockWorkers(account.User("u"))
+		before := b.Stats().Control
+		var receives sync.WaitGroup
+		for range atOnce {
+			receives.Go(func() { sdk.receive(request, 1) })
+		}
+		testutil.Eventually(t, "two receives with a turn", func() bool { return b.Stats().Control >= before+2 })
+		release()
+		testutil.Eventually(t, "the workers", b.front.IsIdle)
+		b.admin.setQuota(rates{Subject: "Topic:T", ConsumeBytes: perSecond(1e9)})
+		receives.Wait()
 	}
 }
 

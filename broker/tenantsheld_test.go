@@ -145,7 +145,7 @@ func (b tenants) blockWorkers(id account.ID) (release func()) {
 		defer close(done)
 		for c := range l.Conns {
 			if c.Net.Account() == id {
-				_ = c.Submit(blockingJob{c, released}, frontend.JobOptions{})
+				c.Submit(new(frontend.Request), blockingJob{released})
 			}
 		}
 	}))

@@ -2,9 +2,11 @@ package store
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"maps"
+	"math"
 	"sync"
 	"time"
 
@@ -34,7 +36,7 @@ type Tier interface {
 type PendingError = consumequeue.PendingError
 
 // PendingWaitsMax is how often one request may wait for a Tier.
-const PendingWaitsMax = consumequeue.PendingWaitsMax
+const PendingWaitsMax = 8
 
 // Pending returns a channel that is closed when the read that returned err should be repeated, or
 // nil if err is no *PendingError.
@@ -54,16 +56,32 @@ func ChargeFetch(err error, by account.ID) {
 	}
 }
 
-// Await calls read until it is no longer pending. It must not run on a worker that others need.
-func Await(read func() error) error { return AwaitFor(account.None, read) }
+// Await calls read until it is no longer pending or ctx has ended, and returns its last error. It
+// is how a background service waits for the tier. read should hold no lock when it returns.
+func Await(ctx context.Context, read func() error) error {
+	return await(ctx, account.None, math.MaxInt, read)
+}
 
-// AwaitFor is Await on behalf of a client.
+// AwaitFor is Await for a caller that cannot be cancelled, and so gives up after PendingWaitsMax
+// waits. The fetches count for an account. It must not run on a worker that others need.
 func AwaitFor(by account.ID, read func() error) error {
-	return consumequeue.Await(func() error {
+	return await(context.Background(), by, PendingWaitsMax, read)
+}
+
+func await(ctx context.Context, by account.ID, waitsMax int, read func() error) error {
+	for waits := 0; ; waits++ {
 		err := read()
 		ChargeFetch(err, by)
-		return err
-	})
+		fetched := Pending(err)
+		if fetched == nil || waits == waitsMax {
+			return err
+		}
+		select {
+		case <-fetched:
+		case <-ctx.Done():
+			return err
+		}
+	}
 }
 
 // SetTier connects a tier for the rest of the store's life.

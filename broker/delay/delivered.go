@@ -130,18 +130,24 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 // on without the message would have it delivered again.
 func (c *copySearch) readNext(l *level, v *message.View) (unit store.Unit, err error) {
 	ctx := c.s.loops.Context()
-	for {
+	read := func() (err error) {
 		unit, err = l.queue.UnitAt(l.next)
-		if err == nil && unit.IsPreBlank() {
-			return unit, store.ErrNoRecord
+		if err != nil {
+			return err
 		}
-		inLog := l.next >= l.queue.Min()
-		if err == nil {
-			c.source, err = l.queue.ReadRecord(c.source[:0], l.next, unit, v)
+		if unit.IsPreBlank() {
+			return store.ErrNoRecord
 		}
-		if err == nil || IsLost(err) || inLog && store.Pending(err) == nil || !loop.Sleep(ctx, l.failed(err)) || ctx.Err() != nil {
+		c.source, err = l.queue.ReadRecord(c.source[:0], l.next, unit, v)
+		return err
+	}
+	for {
+		err = store.Await(ctx, read)
+		tierHasFailed := err != nil && !IsLost(err) && l.next < l.queue.Min()
+		if !tierHasFailed || ctx.Err() != nil {
 			return unit, err
 		}
+		loop.Sleep(ctx, l.failed(err))
 	}
 }
 

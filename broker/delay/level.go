@@ -92,9 +92,17 @@ func (l *level) correct() {
 // run delivers until Stop.
 func (l *level) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		sleep, idle := l.deliverBatch()
+		var sleep time.Duration
+		var idle bool
+		err := store.Await(ctx, func() (err error) {
+			sleep, idle, err = l.deliverBatch()
+			return err
+		})
 
 		switch {
+		case ctx.Err() != nil:
+		case err != nil:
+			loop.Sleep(ctx, l.failed(err))
 		case idle:
 			l.park(ctx)
 		case sleep == 0:
@@ -125,12 +133,12 @@ func (l *level) park(ctx context.Context) {
 }
 
 // deliverBatch delivers up to batchMax due messages. It returns how long to sleep, or idle at the
-// end of the queue.
-func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
+// end of the queue. An error means retry.
+func (l *level) deliverBatch() (sleep time.Duration, idle bool, err error) {
 	q := l.open()
 	l.skipDeleted(q.First())
 	if l.next >= q.Max() {
-		return 0, true
+		return 0, true, nil
 	}
 
 	c := q.Cursor(l.next, l.next+message.QueueOffset(batchMax), l.units[:], store.Blocking)
@@ -142,23 +150,20 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 		} else {
 			due, sleep, err := l.dueTime(q, u)
 			if err != nil {
-				return l.failed(err), false
+				return 0, false, err
 			}
 			if sleep > 0 {
-				return sleep, false // the later messages of the level are due later still
+				return sleep, false, nil // the later messages of the level are due later still
 			}
 			if err := l.deliver(q, u, due); err != nil {
-				return l.failed(err), false
+				return 0, false, err
 			}
 		}
 		if l.s.loops.Stopping() {
 			break
 		}
 	}
-	if err := c.Err(); err != nil {
-		return l.failed(err), false
-	}
-	return 0, false
+	return 0, false, c.Err()
 }
 
 // skipDeleted moves the offset up to first, the next one that can be read.
@@ -284,9 +289,6 @@ func (l *level) move(to message.QueueOffset) {
 
 // failed records a failure and returns the backoff.
 func (l *level) failed(err error) time.Duration {
-	if awaitTier(l.s.loops.Context(), err) {
-		return 0
-	}
 	l.counters.failures.Add(1)
 	l.warn("delivering a delayed message failed; will retry", "offset", l.next, "err", err)
 	return l.retry.Next()

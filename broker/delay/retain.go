@@ -1,10 +1,8 @@
 package delay
 
 import (
-	"context"
 	"math"
 
-	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -52,19 +50,4 @@ func (s *Service) releaseCounted(shot *snapshot) {
 	} else {
 		s.uncountedFrom.Store(int64(shot.wrote))
 	}
-}
-
-// awaitTier reports whether err is that of a read that waits for the tier. If so, it returns when
-// the read should be repeated, or ctx has ended.
-func awaitTier(ctx context.Context, err error) bool {
-	store.ChargeFetch(err, account.None)
-	fetched := store.Pending(err)
-	if fetched == nil {
-		return false
-	}
-	select {
-	case <-fetched:
-	case <-ctx.Done():
-	}
-	return true
 }

@@ -20,7 +20,7 @@ type ackBatch struct {
 
 // batchedAck is a request with the next count handles of its batch.
 type batchedAck struct {
-	Request
+	ReplyTo
 	count int
 }
 
@@ -28,7 +28,7 @@ type batchedAck struct {
 // on a worker if that would block. Handler.Acked follows. The arguments are borrowed for the call.
 //
 // hot: 0 allocs once the batch has grown.
-func (c *Conn) Ack(r Request, permit acl.Permit, handles []pop.Handle) {
+func (c *Conn) Ack(r ReplyTo, permit acl.Permit, handles []pop.Handle) {
 	l := c.Loop
 	b := &l.acks
 	for len(b.requests) > 0 && (b.conn != c || b.permit != permit || len(b.handles)+len(handles) > batchAcksMax) {
@@ -87,7 +87,7 @@ func (b *ackBatch) answer(errs []*wire.Error) {
 			own = errs[at : at+r.count]
 		}
 		if b.conn.Attach() {
-			b.conn.handler.Acked(r.Request, b.handles[at:at+r.count], own)
+			b.conn.handler.Acked(r.ReplyTo, b.handles[at:at+r.count], own)
 		}
 		at += r.count
 	}
@@ -99,9 +99,7 @@ func (b ackBatch) submit() {
 	b.conn.ackJobs++
 	bytes := ackBytes * (cap(b.handles) + cap(b.requests))
 	bytes += len(b.permit.Group) + len(b.permit.Topic)
-	if err := b.conn.Submit(j, JobOptions{Bytes: bytes, Permit: b.permit, Settles: true}); err != nil {
-		j.Reject(err)
-	}
+	b.conn.Submit(&Request{Bytes: bytes, Permit: b.permit, Settles: true}, j)
 }
 
 type ackJob struct {
@@ -109,24 +107,18 @@ type ackJob struct {
 	errs []*wire.Error
 }
 
-func (j *ackJob) Run(*Worker) (posted int) {
-	defer j.conn.Finish(j)
-	j.failAll(ErrPanic) // unless Ack returns
+func (j *ackJob) Run(*Worker) Outcome {
 	j.errs = j.conn.Loop.server.o.Pops.Ack(j.permit.Group, j.permit.Topic, j.handles)
-	return 0
+	return Outcome{Next: Done}
 }
 
-func (j *ackJob) RunOnLoop() {
+func (j *ackJob) End(err *wire.Error) {
+	if err != nil {
+		j.errs = slices.Repeat([]*wire.Error{err}, len(j.handles))
+	}
 	j.conn.ackJobs--
 	j.answer(j.errs)
 }
-
-func (j *ackJob) Reject(err *wire.Error) {
-	j.failAll(err)
-	j.RunOnLoop()
-}
-
-func (j *ackJob) failAll(err *wire.Error) { j.errs = slices.Repeat([]*wire.Error{err}, len(j.handles)) }
 
 // Change is a request for a new invisible time; see pop.Service.ChangeInvisible.
 type Change struct {
@@ -140,7 +132,7 @@ type Change struct {
 // follows, perhaps before it returns. The strings are borrowed for the call.
 //
 // hot: 0 allocs on success.
-func (c *Conn) ChangeInvisible(r Request, change Change) {
+func (c *Conn) ChangeInvisible(r ReplyTo, change Change) {
 	l := c.Loop
 	l.commitAcks() // so that an earlier ack of the same message comes first
 	if c.ackJobs > 0 || c.changeJobs > 0 {
@@ -158,37 +150,27 @@ func (c *Conn) ChangeInvisible(r Request, change Change) {
 	}
 }
 
-func (c *Conn) submitChange(r Request, change Change) {
-	j := &changeJob{Request: r, Change: change, conn: c}
+func (c *Conn) submitChange(r ReplyTo, change Change) {
+	j := &changeJob{ReplyTo: r, Change: change, conn: c}
 	j.Permit = c.Loop.keep(change.Permit)
 	c.changeJobs++
-	if err := c.Submit(j, JobOptions{Bytes: len(j.Group) + len(j.Topic), Permit: j.Permit, Settles: true}); err != nil {
-		j.Reject(err)
-	}
+	c.Submit(&Request{Bytes: len(j.Group) + len(j.Topic), Permit: j.Permit, Settles: true}, j)
 }
 
 type changeJob struct {
-	Request
+	ReplyTo
 	Change
 	conn *Conn
-	err  *wire.Error
 }
 
-func (j *changeJob) Run(*Worker) (posted int) {
-	defer j.conn.Finish(j)
-	j.err = ErrPanic // unless ChangeInvisible returns
-	j.Handle, j.err = j.conn.Loop.server.o.Pops.ChangeInvisible(j.Group, j.Topic, j.Handle, j.Invisible, j.Suspend)
-	return 0
+func (j *changeJob) Run(*Worker) (o Outcome) {
+	j.Handle, o.Err = j.conn.Loop.server.o.Pops.ChangeInvisible(j.Group, j.Topic, j.Handle, j.Invisible, j.Suspend)
+	return o
 }
 
-func (j *changeJob) RunOnLoop() {
+func (j *changeJob) End(err *wire.Error) {
 	j.conn.changeJobs--
 	if j.conn.Attach() {
-		j.conn.handler.Changed(j.Request, j.Handle, j.err)
+		j.conn.handler.Changed(j.ReplyTo, j.Handle, err)
 	}
-}
-
-func (j *changeJob) Reject(err *wire.Error) {
-	j.err = err
-	j.RunOnLoop()
 }

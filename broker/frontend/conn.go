@@ -6,6 +6,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/pop"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -16,29 +17,27 @@ import (
 // Conn.Net.Out attached, and must not block. A write can close the connection, so Closed may be
 // called in the middle of any other method.
 type Handler interface {
-	// EndPolls answers the requests other than pops that wait for a message.
+	// EndPolls follows Conn.EndPolls.
 	EndPolls()
-	// Drained follows netio.Conn.IsBackedUp; see netio.MailDrained.
-	Drained()
-	// Closed is called once. Afterwards only Committed and Consumer.Respond are called.
+	// Closed is called once. Afterwards only Committed and Job.End are called.
 	Closed()
 
 	// Committed reports that the sends of r are appended or have failed. Their results are
 	// Loop.Batch.Result(first) and the following. It must respond, or call Conn.AwaitGate, and must
 	// not add to the batch.
-	Committed(r Request, first int)
+	Committed(r ReplyTo, first int)
 	// Released returns what was passed to Conn.AwaitGate, after the given time. If err is nil, the
 	// gate has passed the sends. If produce.IsTimeout(err), they are only stored. After any other
 	// error they may be lost. response is borrowed for the call.
-	Released(r Request, response []byte, waited time.Duration, err *wire.Error)
+	Released(r ReplyTo, response []byte, waited time.Duration, err *wire.Error)
 	// Acked answers Conn.Ack. errs is nil, or has an element per handle; see pop.Service.Ack.
-	Acked(r Request, handles []pop.Handle, errs []*wire.Error)
+	Acked(r ReplyTo, handles []pop.Handle, errs []*wire.Error)
 	// Changed answers Conn.ChangeInvisible, with the new handle unless it has failed.
-	Changed(r Request, h pop.Handle, err *wire.Error)
+	Changed(r ReplyTo, h pop.Handle, err *wire.Error)
 }
 
-// Request is what a protocol needs to respond to a request later. This package only copies it.
-type Request struct {
+// ReplyTo is what a protocol needs to respond to a request later. This package only copies it.
+type ReplyTo struct {
 	ID    uint32 // Remoting's opaque, or a stream id
 	Flags uint8
 	Began int64 // for statistics
@@ -62,8 +61,12 @@ type Conn struct {
 	element linked.Element[*Conn] // in Loop.conns
 	closed  bool
 
-	pops     linked.List[*Pop] // those that are parked, woken or on a worker
-	deferred linked.List[*Pop] // those whose consumer is not ready, oldest first
+	// Its pulls and pops, oldest first.
+	readers  linked.List[*Request]
+	deferred linked.List[*Request] // those in AwaitsRoom
+	held     budget.Holding        // of those that have waited
+
+	waiting budget.Holding // of the requests that have a goroutine
 
 	delayed linked.List[*delayedResponse]
 
@@ -95,14 +98,8 @@ func (c *Conn) Authenticated(id account.ID) *wire.Error {
 	return nil
 }
 
-// Finish completes a request that Submit has counted, and runs t on the loop. Any goroutine may
-// call it. t runs even if the connection has closed, unless the server has stopped.
-func (c *Conn) Finish(t Task) {
-	c.Loop.server.Post(netio.Mail{Kind: netio.MailRerun, Done: 1, Ref: c.Net.Ref, Held: t})
-}
-
-// Respond completes a request that Submit has counted, and writes frames, which may be nil, as they
-// are. Any goroutine may call it.
+// Respond completes a request whose Job.Run returns Responded, and writes frames, which may be nil,
+// as they are. Any goroutine may call it.
 func (c *Conn) Respond(frames *netio.Buffer) {
 	c.Loop.server.Post(netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: c.Net.Ref, Buf: frames})
 }
@@ -119,7 +116,7 @@ func (c *Conn) Attach() bool {
 func (c *Conn) EndPolls() {
 	if c.Attach() {
 		c.endDelays()
-		c.cancelPops()
+		c.cancelReaders()
 		c.handler.EndPolls()
 	}
 }
@@ -127,8 +124,7 @@ func (c *Conn) EndPolls() {
 // Drained resumes whatever has waited for the client to read; see netio.MailDrained.
 func (c *Conn) Drained() {
 	c.resumeJobs()
-	c.handler.Drained()
-	c.resumePops()
+	c.resumeDeferred()
 }
 
 // Close releases what c holds, because Net has closed or is no longer served here. See Moved.
@@ -138,6 +134,6 @@ func (c *Conn) Close(moved bool) {
 	c.element.Remove()
 	c.Loop.server.pool.connClosed(c.jobs)
 	c.endDelays()
-	c.cancelPops()
+	c.cancelReaders()
 	c.handler.Closed()
 }

@@ -15,7 +15,7 @@ import (
 
 // gatedSend is a stored send whose response waits for the gate.
 type gatedSend struct {
-	Request
+	ReplyTo
 	conn  *Conn
 	owner account.ID
 	end   message.PhyOffset
@@ -93,12 +93,12 @@ func (l *Loop) MustAwaitGate(r *produce.Result) bool {
 // Handler.Committed may call it.
 //
 // hot: 0 allocs once the queue has grown.
-func (c *Conn) AwaitGate(r Request, end message.PhyOffset, delay time.Duration, response []byte) {
+func (c *Conn) AwaitGate(r ReplyTo, end message.PhyOffset, delay time.Duration, response []byte) {
 	q := &c.Loop.gate
 	q.bytes = append(q.bytes, response...)
 	owner := c.Net.Account()
 	q.charge(owner, gatedBytes+len(response))
-	q.sends = append(q.sends, gatedSend{Request: r, conn: c, owner: owner, end: end,
+	q.sends = append(q.sends, gatedSend{ReplyTo: r, conn: c, owner: owner, end: end,
 		since: message.SteadyNanos(q.appended), delay: delay, size: len(response)})
 	q.waiting.Store(int64(q.len()))
 }
@@ -163,7 +163,7 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 	if !w.conn.Attach() || err == nil && waited < w.delay && w.conn.delayResponse(w, response) {
 		return
 	}
-	w.conn.handler.Released(w.Request, response, waited, err)
+	w.conn.handler.Released(w.ReplyTo, response, waited, err)
 }
 
 // update compacts the queue when over half of it is done, publishes its length and keeps the

@@ -16,40 +16,29 @@ var ErrStuck = errors.New("stuck")
 
 var processStart = time.Now()
 
-// Activity records since when a worker has been busy with its current request.
-type Activity struct {
+// activity records since when a worker has been busy with its current request.
+type activity struct {
 	began atomic.Int64 // ns after processStart; 0 while idle
 }
 
 // Begin and End enclose one request.
-func (a *Activity) Begin() { a.began.Store(int64(time.Since(processStart))) }
-func (a *Activity) End()   { a.began.Store(0) }
+func (a *activity) Begin() { a.began.Store(int64(time.Since(processStart))) }
+func (a *activity) End()   { a.began.Store(0) }
 
-func (a *Activity) busyFor() time.Duration {
+func (a *activity) busyFor() time.Duration {
 	if began := a.began.Load(); began != 0 {
 		return time.Since(processStart) - time.Duration(began)
 	}
 	return 0
 }
 
-type watchedActivity struct {
-	*Activity
-	who string
-}
-
-// Watch makes Stuck cover a goroutine, which who names, as in "a cold reader". Call it before
-// Start.
-func (s *Server) Watch(who string, a *Activity) {
-	s.watched = append(s.watched, watchedActivity{a, who})
-}
-
 // Stuck returns an error if an event loop or a worker has spent too long on one piece of work. It
 // takes no locks.
 func (s *Server) Stuck() error {
 	who, longest := "an event loop", s.net.Stalled()
-	for _, w := range s.watched {
-		if d := w.busyFor(); d > longest {
-			who = w.who
+	for _, w := range s.pool.workers {
+		if d := w.activity.busyFor(); d > longest {
+			who = w.name
 			longest = d
 		}
 	}

@@ -12,7 +12,7 @@ const SlowReaderTimeout = 30 * time.Second
 // RetainedFrameMax is the largest frame that scratch space may keep reachable after its request.
 const RetainedFrameMax = 4 << 10
 
-// SmallJobBytes is the largest JobOptions.Bytes of which a connection may queue one even over the
+// SmallJobBytes is the largest Request.Bytes of which a connection may queue one even over the
 // budget.
 const SmallJobBytes = 4<<10 - jobBytes
 
@@ -34,12 +34,12 @@ const (
 	// jobsMax bounds the queue of each connection. Further requests get SYSTEM_BUSY. A job is
 	// charged jobBytes besides what it declares.
 	jobsMax  = 4096
-	jobBytes = 128
+	jobBytes = 384
 
 	// inputCheckInterval is how often a connection that is left unread for its jobs is looked at.
 	inputCheckInterval = 10 * time.Millisecond
 
-	// parkedJobsMax bounds the jobs of tenants that wait for the tier, whose queue is twice as
+	// parkedJobsMax bounds the jobs that wait for the tier, whose queue is twice as
 	// long.
 	parkedJobsMax = 2048
 
@@ -50,6 +50,16 @@ const (
 	// brokerWorkersAuto is the default number of workers in LaneBroker. One that creates a topic
 	// blocks on the disk, so there are more workers than a small machine has CPUs.
 	brokerWorkersAuto = 8
+
+	// coldJobsMax bounds the queue of the cold readers, and the pulls that wait for the tier.
+	// Further pulls get SYSTEM_BUSY.
+	coldJobsMax = 1024
+
+	// coldReadersAuto is the default number of cold readers.
+	coldReadersAuto = 4
+
+	// goroutineBytes estimates the memory of a goroutine that waits.
+	goroutineBytes = 16 << 10
 
 	// NamesrvWorkers is the number of workers in each of the name server's lanes.
 	NamesrvWorkers = 2

@@ -47,7 +47,7 @@ type Loop struct {
 
 // batchedSend is a request whose messages are in the batch, from the result first on.
 type batchedSend struct {
-	Request
+	ReplyTo
 	conn  *Conn
 	first int
 }
@@ -106,7 +106,7 @@ func (c *Conn) BeginSend() (first int, err *wire.Error) {
 // Handler.Committed follows in this iteration.
 //
 // hot: 0 allocs once the list has grown.
-func (c *Conn) EndSend(r Request, first int) {
+func (c *Conn) EndSend(r ReplyTo, first int) {
 	c.Loop.sends = append(c.Loop.sends, batchedSend{r, c, first})
 }
 
@@ -126,7 +126,7 @@ func (l *Loop) commitSends() {
 	for i := range l.sends {
 		send := &l.sends[i]
 		send.conn.Net.Touch()
-		send.conn.handler.Committed(send.Request, send.first)
+		send.conn.handler.Committed(send.ReplyTo, send.first)
 	}
 
 	// The gate may have advanced or failed before the responses were queued, in which case
@@ -159,6 +159,9 @@ func (l *Loop) dispatch() {
 // Open begins to serve a connection, whose addresses are final. Conn.Close ends that.
 func (l *Loop) Open(nc *netio.Conn, client Client) *Conn {
 	c := &Conn{Client: client, Net: nc, Loop: l, ID: clients.NewConnID(), Host: message.HostOf(nc.Remote)}
+	c.held.Pool = l.server.held
+	c.held.Holder = (*heldReaders)(c)
+	c.waiting.Pool = l.server.waiting
 	c.handler = l.server.protocols[client.Port].Open(c)
 	c.element.Value = c
 	l.conns.PushBack(&c.element)

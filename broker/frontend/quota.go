@@ -13,7 +13,7 @@ import (
 // delayedResponse is that of a send which has passed the gate, and whose client is over its quota.
 // It waits by itself, so that it holds up no other client's response.
 type delayedResponse struct {
-	Request
+	ReplyTo
 	conn     *Conn
 	owner    account.ID
 	since    int64 // as in gatedSend
@@ -40,7 +40,7 @@ func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 	} else {
 		d = new(delayedResponse)
 	}
-	*d = delayedResponse{Request: w.Request, conn: c, owner: w.owner, since: w.since, response: append(d.response[:0], response...)}
+	*d = delayedResponse{ReplyTo: w.ReplyTo, conn: c, owner: w.owner, since: w.since, response: append(d.response[:0], response...)}
 	d.element.Value = d
 	c.delayed.PushBack(&d.element)
 	l.Schedule(&d.due, message.Millis((w.since+int64(w.delay))/1e6), d)
@@ -58,7 +58,7 @@ func (d *delayedResponse) RunOnLoop() {
 	cost := int64(delayedBytes + len(d.response))
 	l.server.delayed.Add(d.owner, -cost)
 	if c.Attach() {
-		c.handler.Released(d.Request, d.response, time.Duration(message.SteadyNanos(time.Now())-d.since), nil)
+		c.handler.Released(d.ReplyTo, d.response, time.Duration(message.SteadyNanos(time.Now())-d.since), nil)
 	}
 	d.conn = nil
 	if len(l.freeDelayed) < freeDelayedMax && cap(d.response) <= delayedBytes {
@@ -93,53 +93,3 @@ func (c *Conn) Slow(d time.Duration) {
 		c.Loop.Post(TaskFunc(func() { c.Net.PauseReading(d) }))
 	}
 }
-
-// meters returns the quotas that the messages of p count toward.
-//
-// hot: 0 allocs.
-func (p *Pop) meters() quota.Meters {
-	o := &p.conn.Loop.server.o
-	if o.Quotas.Version() == 0 || p.Probe || o.Topics.Find(p.Topic) == nil {
-		return quota.Meters{}
-	}
-	return o.Quotas.Find(quota.Consume, p.Account, p.Topic)
-}
-
-// passesQuota reports whether p may search now. Otherwise it waits, or has ended.
-//
-// hot: 0 allocs.
-func (p *Pop) passesQuota() bool {
-	meters := p.meters()
-	if !meters.IsLimited() {
-		return true
-	}
-	// A long poll always has time left here, and ends without messages at its own timeout.
-	wait, err := meters.Await(&p.turn, p.Wait)
-	switch l := p.conn.Loop; {
-	case err != nil:
-		l.server.Throttled(err.Cause, err.Remark)
-		p.end(err)
-	case wait > 0:
-		l.Schedule(&p.retry, message.SteadyAfter(wait), (*popRetry)(p))
-		p.awaitResume()
-	default:
-		p.Count, p.QuotaBytes = meters.Clamp(p.Count)
-		return true
-	}
-	return false
-}
-
-// chargeQuota counts what the last search of p has taken. A worker may call it.
-//
-// hot: 0 allocs.
-func (p *Pop) chargeQuota() {
-	if meters := p.meters(); meters.IsLimited() {
-		dead, deadBytes := p.DeadLettered()
-		meters.Charge(len(p.Result.Messages)+dead, p.resultBytes()+deadBytes)
-	}
-}
-
-// popRetry continues a pop that has waited for its quota.
-type popRetry Pop
-
-func (r *popRetry) RunOnLoop() { (*Pop)(r).Resume() }

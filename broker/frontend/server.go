@@ -6,14 +6,15 @@
 //	conn.go       a connection, and the Handler that is its protocol
 //	protocol.go   how requests arrive from package gateway, which owns the ports
 //	gate.go       responses to sends that wait for a sync or for replicas
-//	pops.go       pops, on the loop, held or on a worker; acks.go has their acks and changes
-//	quota.go      responses and pops that wait for a quota
+//	request.go    the one way in which a request leaves its loop; wait.go has its waits there
+//	pops.go       pops, as such a request; acks.go has their acks and changes
+//	quota.go      responses to sends that wait for a quota
 //	deadlines.go  one timer per loop, for everything that waits
-//	workers.go    the control workers, for all that may block
+//	workers.go    the control workers and cold readers, for all that may block
 //	health.go     stuck goroutines and flow-control counters
 //
 // A connection belongs to one event loop, which must never block. Other goroutines reach it only
-// through Loop.Post, Conn.Finish and Conn.Respond.
+// through Loop.Post, Conn.Respond and the Outcome of a Request.
 package frontend
 
 import (
@@ -29,6 +30,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/quota"
 	"peregrine/broker/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/stagetime"
@@ -68,6 +70,10 @@ func (l Limits) NewLedgers(cfg *config.Config) *budget.Ledgers {
 type Server struct {
 	id         int64 // tells its mail from that of earlier servers on the same loops
 	o          Options
+	held       *budget.Pool // see Conn.held
+	waiting    *budget.Pool // see Conn.waiting
+	tierPulls  *account.Slots
+	tierJobs   *account.Slots
 	gated      *budget.Pool // see gateQueue
 	delayed    *budget.Pool // see delayedResponse
 	stuckAfter time.Duration
@@ -79,7 +85,6 @@ type Server struct {
 	pool       *workerPool
 	goroutines sync.WaitGroup // see Go
 	stopping   chan struct{}
-	watched    []watchedActivity
 
 	panics atomic.Uint64
 	flow   [wire.CauseCount]flowControl
@@ -93,6 +98,10 @@ func New(o Options) *Server {
 		id:         lastID.Add(1),
 		o:          o,
 		net:        o.Net,
+		held:       o.Net.Ledgers().Open(budget.HeldPulls),
+		waiting:    o.Net.Ledgers().Open(budget.WaitingCalls),
+		tierPulls:  account.NewSlots(coldJobsMax),
+		tierJobs:   account.NewSlots(parkedJobsMax),
 		gated:      o.Net.Ledgers().Open(budget.GatedSends),
 		delayed:    o.Net.Ledgers().Open(budget.DelayedSends),
 		stuckAfter: cmp.Or(o.Limits.StuckAfter, StuckAfter),
@@ -199,4 +208,10 @@ func (s *Server) Stats() Stats {
 		w.waited.AddTo(&st.ControlWaits)
 	}
 	return st
+}
+
+// Report adds the pulls that each tenant has with the cold readers and the tier to u.
+func (s *Server) Report(u account.Usage) {
+	s.pool.reads.Report(u, "cold_pulls")
+	s.tierPulls.Report(u, "tier_pulls")
 }

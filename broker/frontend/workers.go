@@ -8,15 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
-	"peregrine/netio"
-	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -28,44 +25,19 @@ const (
 	LaneBroker  Lane = iota
 	LaneNamesrv      // may parse large bodies and write files
 	LaneRoutes       // route queries of the name server
+	laneReads        // the cold readers; see NeedsReader
 	laneCount
 )
 
-// Job is a request that may block.
-type Job interface {
-	// Run serves it on a worker, and returns the size of its response. Unless it parks, Conn.Finish
-	// or Conn.Respond must be called once, now or later, and also after a panic.
-	Run(w *Worker) (posted int)
-	// Reject is called on the loop, in place of Run, if the job has lost its place in the queue or
-	// its permit. The connection may have closed.
-	Reject(err *wire.Error)
+// turn is what waits in a lane: the next job of a connection, or a cold read. Reads keep no order,
+// so that those of one consumer overlap and its heartbeats do not wait for the disk.
+type turn struct {
+	queue *jobQueue
+	read  *Request
 }
 
-// JobOptions describe a job for Conn.Submit.
-type JobOptions struct {
-	Bytes int  // of memory, until Run returns
-	Lane  Lane // if it is not that of the port
-	// Permit is checked when the job's turn comes, since a client that does not read decides how
-	// long its jobs wait. Only a job that authorizes its request in Run may leave it out.
-	Permit acl.Permit
-	// Admitted, if set, is called by Submit once there is room, so that the job copies its input
-	// only then.
-	Admitted func()
-	// Settles marks a send-back, an ack or a commit, which some clients never repeat. Its
-	// connection is left unread before the queue is full, and the job does not yield its place.
-	Settles bool
-}
-
-// queuedJob is a Job in a jobQueue.
-type queuedJob struct {
-	Job
-	permit    acl.Permit
-	cost      int64 // bytes charged to the budget
-	since     time.Time
-	lane      Lane
-	settles   bool
-	tierWaits int // see Worker.Park
-}
+// cost returns the memory of a request in a jobQueue.
+func (r *Request) cost() int64 { return int64(jobBytes + r.Bytes) }
 
 // jobQueue holds the jobs of one connection.
 type jobQueue struct {
@@ -76,38 +48,37 @@ type jobQueue struct {
 	cancel   context.CancelFunc
 
 	// Guarded by workerPool.mu.
-	jobs    []queuedJob
-	bytes   int64                     // cost of jobs and of the running one
-	memory  budget.Holding            // the part of bytes that counts; see counted
-	owner   account.ID                // of the connection, at its latest job
-	ready   linked.Element[*jobQueue] // its place in a lane, if it waits for a worker
+	jobs    []*Request
+	bytes   int64                // cost of jobs and of the running one
+	memory  budget.Holding       // the part of bytes that counts; see counted
+	owner   account.ID           // of the connection, at its latest job
+	ready   linked.Element[turn] // its place in a lane, if it waits for a worker
 	readyIn Lane
 	running bool
-	parked  int // jobs that wait for the tier
 	posted  int // response bytes since the loop last confirmed that the client reads
 	closed  bool
 
 	lastBegan time.Time // of the latest job; only the worker that runs q uses it
 }
 
-// Worker is the goroutine that runs a job.
+// Worker is the goroutine that runs a job. Its methods are only for the jobs of Conn.Submit.
 type Worker struct {
 	// State is for the protocol of Remoting, which keeps its scratch space there.
 	State any
 
 	pool     *workerPool
-	activity Activity
+	name     string // for Server.Stuck
+	activity activity
 	waited   stagetime.Stage // time that jobs spend in the queue
 	queue    *jobQueue
-	job      queuedJob
 	starved  time.Duration
 }
 
 // Context returns a context that ends when the connection of the running job closes.
 func (w *Worker) Context() context.Context { return w.queue.ctx }
 
-// Queued returns when the running job was submitted.
-func (w *Worker) Queued() time.Time { return w.job.since }
+// Queued returns when r was passed to the control workers.
+func (r *Request) Queued() time.Time { return r.queued }
 
 // IsStarved reports whether the running job has waited for longer than
 // waitTimeMillsInAdminBrokerQueue. The time behind a long series of quick jobs of its own
@@ -137,20 +108,20 @@ type workerPool struct {
 	server    *Server
 	workers   []*Worker
 	memory    *budget.Pool
+	reads     *account.Slots // that wait in laneReads
 	submitted atomic.Uint64
 
 	mu    sync.Mutex // only the lock of the ledger is taken under it
 	lanes [laneCount]struct {
-		ready account.Queue[*jobQueue]
+		ready account.Queue[turn]
 		wake  sync.Cond
 	}
-	evicted map[*Conn][]Job // by the running makeRoom
-	parked  account.Shares  // of parkedJobsMax
+	evicted []*Request // by the running makeRoom
 	stopped bool
 }
 
 func newWorkerPool(s *Server) *workerPool {
-	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), parked: account.Shares{Limit: parkedJobsMax}}
+	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(coldJobsMax)}
 	for l := range p.lanes {
 		p.lanes[l].wake.L = &p.mu
 	}
@@ -162,6 +133,7 @@ func (p *workerPool) start() {
 	var workers [laneCount]int
 	if s.o.Produce != nil {
 		workers[LaneBroker] = cmp.Or(s.o.Config.Get().ControlWorkers, brokerWorkersAuto)
+		workers[laneReads] = cmp.Or(s.o.Config.Get().ColdReaders, coldReadersAuto)
 	}
 	if s.protocols[PortNamesrv].Open != nil {
 		workers[LaneNamesrv] = NamesrvWorkers
@@ -170,9 +142,11 @@ func (p *workerPool) start() {
 	for l := range laneCount {
 		p.lanes[l].ready.Workers = workers[l]
 		for range workers[l] {
-			w := &Worker{pool: p}
+			w := &Worker{pool: p, name: "a control worker"}
+			if l == laneReads {
+				w.name = "a cold reader"
+			}
 			p.workers = append(p.workers, w)
-			s.Watch("a control worker", &w.activity)
 			s.Go(func() { p.run(w, l) })
 		}
 	}
@@ -191,37 +165,57 @@ func (p *workerPool) stop() {
 var errWorkersBusy = wire.Busy(wire.CauseControlQueue,
 	"[OVERLOAD]system busy, start flow control for a while (too many or too large requests for the control workers)")
 
-// Submit queues a job behind the others of the connection, and counts it as a request in flight.
-// The error, if there is no room or the connection has closed, is the response.
-func (c *Conn) Submit(job Job, o JobOptions) *wire.Error {
-	s := c.Loop.server
+// submit queues r behind the other jobs of its connection, or returns why not.
+func (p *workerPool) submit(r *Request) *wire.Error {
+	c := r.conn
 	if c.closed {
 		return errWorkersBusy // nothing may follow Protocol.Forget
 	}
 	if c.jobs == nil {
-		c.jobs = &jobQueue{conn: c, protocol: &s.protocols[c.Port]}
-		c.jobs.ready.Value = c.jobs
-		c.jobs.memory.Pool = s.pool.memory
-		c.jobs.memory.Holder = c.jobs
-		c.jobs.ctx, c.jobs.cancel = context.WithCancel(context.Background())
+		c.jobs = p.newQueue(c)
 	}
 	q := c.jobs
-	queued := queuedJob{Job: job, permit: o.Permit, cost: int64(jobBytes + o.Bytes), since: time.Now(), settles: o.Settles}
-	queued.lane = cmp.Or(o.Lane, q.protocol.Lane)
-	if !s.pool.makeRoom(q, queued.cost, o.Settles) {
-		err := ForAccount(errWorkersBusy, c.Net.Account())
-		s.Throttled(err.Cause, err.Remark)
-		return err
+	if !p.makeRoom(q, r.cost(), r.Settles) {
+		return errWorkersBusy
 	}
-	if o.Admitted != nil {
-		o.Admitted()
+	if r.Admitted != nil {
+		r.Admitted()
+		r.Admitted = nil
 	}
-	c.Net.BeginRequest()
-	s.pool.submitted.Add(1)
-	s.pool.update(q, func() { q.jobs = append(q.jobs, queued) })
-	if o.Settles {
+	if r.tierWaits == 0 {
+		r.queued = time.Now()
+		p.submitted.Add(1)
+	}
+	r.leave(NeedsWorker)
+	p.update(q, func() { q.jobs = append(q.jobs, r) })
+	if r.Settles {
 		(*inputHold)(c).RunOnLoop()
 	}
+	return nil
+}
+
+func (p *workerPool) newQueue(c *Conn) *jobQueue {
+	q := &jobQueue{conn: c, protocol: &p.server.protocols[c.Port]}
+	q.ready.Value.queue = q
+	q.memory.Pool = p.memory
+	q.memory.Holder = q
+	q.ctx, q.cancel = context.WithCancel(context.Background())
+	return q
+}
+
+var errReadersBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
+
+// submitRead queues r for a cold reader, or returns why not.
+func (p *workerPool) submitRead(r *Request) *wire.Error {
+	owner := r.conn.Net.Account()
+	if !p.reads.Take(owner, 1) {
+		return errReadersBusy
+	}
+	r.leave(NeedsReader)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lanes[laneReads].ready.Push(owner, &linked.Element[turn]{Value: turn{read: r}})
+	p.lanes[laneReads].wake.Signal()
 	return nil
 }
 
@@ -254,7 +248,7 @@ func (p *workerPool) crowding(q *jobQueue) (waited time.Duration, isCrowded bool
 	if len(q.jobs) < jobsMax/4 && !isShortOfMemory {
 		return 0, false
 	}
-	return time.Since(q.jobs[0].since), true
+	return time.Since(q.jobs[0].queued), true
 }
 
 func (q *jobQueue) usesHalfOfShare() bool {
@@ -289,12 +283,10 @@ func (p *workerPool) unlockAndReject() {
 	evicted := p.evicted
 	p.evicted = nil
 	p.mu.Unlock()
-	for c, jobs := range evicted {
-		err := ForAccount(errWorkersBusy, c.Net.Account())
-		for range jobs {
-			p.server.Throttled(err.Cause, err.Remark)
-		}
-		c.reject(err, jobs...)
+	for _, r := range evicted {
+		err := ForAccount(errWorkersBusy, r.conn.Net.Account())
+		p.server.Throttled(err.Cause, err.Remark)
+		r.postBack(Outcome{Err: err})
 	}
 }
 
@@ -318,33 +310,20 @@ func (q *jobQueue) take(cost int64, settles bool) bool {
 
 const smallCost = jobBytes + SmallJobBytes
 
-// reject completes jobs that will not run. Any goroutine may call it.
-func (c *Conn) reject(err *wire.Error, jobs ...Job) {
-	task := TaskFunc(func() {
-		for _, job := range jobs {
-			job.Reject(err)
-		}
-	})
-	c.Loop.server.Post(netio.Mail{Kind: netio.MailRerun, Done: int32(len(jobs)), Ref: c.Net.Ref, Held: task})
-}
-
 // Shed implements budget.Holder. The claimant holds workerPool.mu.
 func (q *jobQueue) Shed(keep int64, claim budget.Claim) {
 	p := q.conn.Loop.server.pool
 	before := len(q.jobs)
 	for q.counted(q.bytes) > keep && q.lastJobYields(claim) {
 		last := len(q.jobs) - 1
-		if p.evicted == nil {
-			p.evicted = map[*Conn][]Job{}
-		}
-		p.evicted[q.conn] = append(p.evicted[q.conn], q.jobs[last].Job)
-		q.charge(-q.jobs[last].cost)
+		p.evicted = append(p.evicted, q.jobs[last])
+		q.charge(-q.jobs[last].cost())
 		q.jobs = slices.Delete(q.jobs, last, last+1)
 	}
 	if len(q.jobs) == before {
 		return
 	}
-	q.jobs = append([]queuedJob(nil), q.jobs...) // frees the rest of the array
+	q.jobs = append([]*Request(nil), q.jobs...) // frees the rest of the array
 
 	// A worker would take the turn of an empty queue for the close event.
 	if len(q.jobs) == 0 && p.lanes[q.readyIn].ready.Remove(q.owner, &q.ready) {
@@ -358,7 +337,7 @@ func (q *jobQueue) lastJobYields(claim budget.Claim) bool {
 		return false
 	case q.closed:
 		return true
-	case q.jobs[len(q.jobs)-1].settles && q.posted <= jobsPostedMax:
+	case q.jobs[len(q.jobs)-1].Settles && q.posted <= jobsPostedMax:
 		return false
 	case len(q.jobs) == 1 && q.ready.InList():
 		// It is next in turn. If equal jobs displaced each other, none of them would ever run.
@@ -400,7 +379,7 @@ func (p *workerPool) schedule(q *jobQueue) {
 	}
 	q.readyIn = q.protocol.Lane
 	if len(q.jobs) > 0 {
-		q.readyIn = q.jobs[0].lane
+		q.readyIn = cmp.Or(q.jobs[0].Lane, q.protocol.Lane)
 	}
 	p.lanes[q.readyIn].ready.Push(q.owner, &q.ready)
 	p.lanes[q.readyIn].wake.Signal()
@@ -414,8 +393,10 @@ func (q *jobQueue) RunOnLoop() {
 
 	// A pop that waits in the queue may have had the wake-up for a message, which other consumers
 	// could take meanwhile. Its search is not running, since the queue is paused.
-	for e := c.pops.Front(); e != nil && c.jobsPaused && !c.closed; e = e.Next() {
-		c.Loop.server.o.Pops.PassOn(&e.Value.Poll)
+	for e := c.readers.Front(); e != nil && c.jobsPaused && !c.closed; e = e.Next() {
+		if p, isPop := e.Value.job.(*Pop); isPop {
+			p.service().PassOn(&p.Poll)
+		}
 	}
 }
 
@@ -425,47 +406,6 @@ func (c *Conn) resumeJobs() {
 		c.jobsPaused = false
 		c.Loop.server.pool.update(c.jobs, func() { c.jobs.posted = 0 })
 	}
-}
-
-var errTierBusy = wire.Busy(wire.CauseControlQueue, "[OVERLOAD]too many requests are waiting for the tier")
-
-// Park runs the job again when the tier has fetched what it needs, so that it delays no other one.
-// If parked is false the job must fail instead, with busy if that is set.
-func (w *Worker) Park(fetched <-chan struct{}) (parked bool, busy *wire.Error) {
-	p := w.pool
-	q := w.queue
-	next := w.job
-	next.tierWaits++
-	if next.tierWaits > store.PendingWaitsMax {
-		return false, nil
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	owner := q.owner
-	if q.parked >= jobsMax || q.usesHalfOfShare() || owner.IsTenant() && !p.parked.Allows(owner, 1) {
-		return false, ForAccount(errTierBusy, owner)
-	}
-	p.parked.Add(owner, 1)
-	q.parked++
-	q.charge(next.cost)
-	go func() {
-		<-fetched
-		queued := false
-		p.update(q, func() {
-			q.parked--
-			p.parked.Add(owner, -1)
-			if q.closed {
-				q.charge(-next.cost)
-			} else {
-				q.jobs = append(q.jobs, next)
-				queued = true
-			}
-		})
-		if !queued {
-			q.conn.reject(errWorkersBusy, next.Job)
-		}
-	}()
-	return true, nil
 }
 
 // connClosed queues the close event. q is nil if the workers have never seen the connection.
@@ -490,8 +430,9 @@ func (p *workerPool) connClosed(q *jobQueue) {
 	p.schedule(q)
 }
 
-// next waits for a turn in lane l. An empty job is the close event. q is nil after stop.
-func (p *workerPool) next(l Lane) (q *jobQueue, job queuedJob, owner account.ID) {
+// next waits for a turn in lane l. A queue without a request is the close event, and a request
+// without a queue is a cold read. Both are nil after stop.
+func (p *workerPool) next(l Lane) (q *jobQueue, r *Request, owner account.ID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	ready := &p.lanes[l].ready
@@ -499,74 +440,74 @@ func (p *workerPool) next(l Lane) (q *jobQueue, job queuedJob, owner account.ID)
 		p.lanes[l].wake.Wait()
 	}
 	if p.stopped {
-		return nil, job, owner
+		return nil, nil, owner
 	}
-	q, owner, _ = ready.Pop()
+	next, owner, _ := ready.Pop()
 	if ready.IsReady() { // the end of this worker's last job may have let its account continue
 		p.lanes[l].wake.Signal()
 	}
+	q = next.queue
+	if q == nil {
+		return nil, next.read, owner
+	}
 	q.running = true
 	if len(q.jobs) > 0 {
-		job = q.jobs[0]
-		q.jobs[0] = queuedJob{}
+		r = q.jobs[0]
+		q.jobs[0] = nil
 		q.jobs = q.jobs[1:]
 		if len(q.jobs) == 0 {
 			q.jobs = nil
 		}
 	}
-	return q, job, owner
+	return q, r, owner
 }
 
 func (p *workerPool) run(w *Worker, l Lane) {
 	for {
 		w.activity.End()
-		q, job, owner := p.next(l)
-		if q == nil {
+		q, r, owner := p.next(l)
+		if q == nil && r == nil {
 			return
 		}
 		w.activity.Begin()
 		began := time.Now()
-		if job.Job == nil {
-			if q.protocol.Forget != nil {
-				q.protocol.Forget(q.conn)
-			}
-			p.update(q, func() { p.lanes[l].ready.Done(owner, time.Since(began)) })
-			continue // q stays marked as running, so it is never scheduled again
+		switch {
+		case q == nil:
+			p.reads.Add(owner, -1)
+			r.postBack(r.run(w))
+		case r != nil:
+			w.runJob(q, r, began)
+		case q.protocol.Forget != nil:
+			q.protocol.Forget(q.conn) // q stays marked as running, so it is never scheduled again
 		}
-		size := w.run(q, job)
-		paused := false
-		p.update(q, func() {
-			q.charge(-job.cost)
-			q.running = false
-			q.posted += size
-			paused = q.posted > jobsPostedMax && !q.closed
-			p.schedule(q) // first, because the time of an account without jobs is forgotten
-			p.lanes[l].ready.Done(owner, time.Since(began))
-		})
-		if paused {
-			q.conn.Loop.Post(q)
-		}
+
+		// This follows the scheduling of q, because the time of an account without jobs is
+		// forgotten.
+		p.mu.Lock()
+		p.lanes[l].ready.Done(owner, time.Since(began))
+		p.mu.Unlock()
 	}
 }
 
-// run runs one job. A panic fails only that.
-func (w *Worker) run(q *jobQueue, job queuedJob) (posted int) {
-	defer func() {
-		w.queue = nil
-		w.job = queuedJob{}
-		if v := recover(); v != nil {
-			w.pool.server.Panicked(v)
-		}
-	}()
-	w.queue = q
-	w.job = job
-	now := time.Now()
-	w.waited.Took(now.Sub(job.since), 1)
-	w.starved = min(now.Sub(job.since), now.Sub(q.lastBegan))
+// runJob runs the job whose turn it is in q, and lets the next one follow if the client reads.
+func (w *Worker) runJob(q *jobQueue, r *Request, now time.Time) {
+	cost := r.cost() // the loop may reuse r once it is back
+	w.waited.Took(now.Sub(r.queued), 1)
+	w.starved = min(now.Sub(r.queued), now.Sub(q.lastBegan))
 	q.lastBegan = now
-	if err := job.permit.Check(q.conn.Net.Source); err != nil {
-		q.conn.reject(err, job.Job)
-		return 0
+	w.queue = q
+	outcome := r.run(w)
+	w.queue = nil
+	r.postBack(outcome)
+
+	paused := false
+	w.pool.update(q, func() {
+		q.charge(-cost)
+		q.running = false
+		q.posted += outcome.Bytes
+		paused = q.posted > jobsPostedMax && !q.closed
+	})
+	if paused {
+		q.conn.Loop.Post(q)
 	}
-	return job.Run(w)
 }

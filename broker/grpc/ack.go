@@ -60,14 +60,14 @@ func (c *call) ack(encoded []byte) {
 		c.respond(c.kept, c.code)
 		return
 	}
-	c.conn.front.Ack(frontend.Request{ID: c.id}, c.permitFor(group, topic), handles)
+	c.conn.front.Ack(frontend.ReplyTo{ID: c.id}, c.permitFor(group, topic), handles)
 	l.handles = emptied(handles)
 }
 
 // Acked implements frontend.Handler.
 //
 // hot: 0 allocs on success.
-func (c *conn) Acked(r frontend.Request, _ []pop.Handle, errs []*wire.Error) {
+func (c *conn) Acked(r frontend.ReplyTo, _ []pop.Handle, errs []*wire.Error) {
 	call := c.find(r.ID)
 	if call == nil {
 		return
@@ -97,7 +97,7 @@ func (c *call) changeInvisible(encoded []byte) {
 	}
 	c.kept = append(c.kept, r.handle...)
 	c.stream.Charge(len(c.kept))
-	c.conn.front.ChangeInvisible(frontend.Request{ID: c.id}, change)
+	c.conn.front.ChangeInvisible(frontend.ReplyTo{ID: c.id}, change)
 }
 
 // hot: 0 allocs on success.
@@ -117,7 +117,7 @@ func (c *call) checkChange(r *changeRequest) (change frontend.Change, err error)
 // Changed implements frontend.Handler. The call has kept the handle of its request.
 //
 // hot: 0 allocs on success.
-func (c *conn) Changed(r frontend.Request, h pop.Handle, err *wire.Error) {
+func (c *conn) Changed(r frontend.ReplyTo, h pop.Handle, err *wire.Error) {
 	call := c.find(r.ID)
 	if call == nil {
 		return

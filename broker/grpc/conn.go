@@ -11,7 +11,6 @@ import (
 	"peregrine/broker/frontend"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
-	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 )
@@ -102,12 +101,10 @@ type conn struct {
 	passingTurn bool
 
 	receipts receipts
-
-	waiting budget.Holding // of Server.waiting
 }
 
 func (s *Server) open(front *frontend.Conn) frontend.Handler {
-	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front, waiting: budget.Holding{Pool: s.waiting}}
+	c := &conn{server: s, loop: s.loops[front.Loop.Index], front: front}
 	c.receipts = receipts{server: s, loop: front.Loop, conn: c}
 	c.loop.unprovable.server = s
 	c.loop.unprovable.loop = front.Loop
@@ -140,9 +137,6 @@ func (c *conn) find(id uint32) *call {
 	found, _ := c.front.Streams.Call(id).(*call)
 	return found
 }
-
-// Drained implements frontend.Handler. Each call is told for itself.
-func (*conn) Drained() {}
 
 // Closed implements frontend.Handler.
 func (c *conn) Closed() { c.receipts.close() }

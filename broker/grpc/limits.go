@@ -21,13 +21,12 @@ const (
 	// costlyMax bounds the settings, SQL92 expressions and bodies that workers expand at once.
 	costlyMax = 4
 
-	// These estimate the memory of a call, of what a receive adds to it, of a decoded message and
-	// field besides their content, and of a goroutine that waits.
+	// These estimate the memory of a call, of what a receive adds to it, and of a decoded message
+	// and field besides their content.
 	callBytes        = 512
 	receiveBytes     = 1 << 10
 	sentMessageBytes = 512
 	fieldBytes       = 128
-	goroutineBytes   = 16 << 10
 
 	// sparesMax bounds the unused calls that a loop keeps, and responseKeepBytes their buffers.
 	sparesMax, responseKeepBytes = 512, 2 << 10

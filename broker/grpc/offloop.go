@@ -15,6 +15,7 @@ import (
 
 // job is a step of a call that leaves the loop. It implements frontend.Job.
 type job struct {
+	frontend.Request
 	call *call
 	work func() error
 	then func(error)
@@ -25,44 +26,29 @@ type job struct {
 // memory that it keeps, in bytes. then runs on the loop, even if the stream has been closed or work
 // has not run, and perhaps before onWorker returns.
 func (c *call) onWorker(cost int, work func() error, then func(error)) {
+	j := c.newJob(cost, work, then)
+	c.conn.front.Submit(&j.Request, j)
+}
+
+func (c *call) newJob(cost int, work func() error, then func(error)) *job {
 	c.escaped = true
-	o := frontend.JobOptions{Bytes: c.bytes() + cost, Permit: c.permit(), Settles: c.method.settles}
-	if err := c.conn.front.Submit(&job{call: c, work: work, then: then}, o); err != nil {
-		then(err)
-	}
+	request := frontend.Request{Bytes: c.bytes() + cost, Permit: c.permit(), Settles: c.method.settles}
+	return &job{Request: request, call: c, work: work, then: then}
 }
 
 // bytes estimates the memory of the call itself, which a job keeps even if the stream is reset.
 func (c *call) bytes() int { return callBytes + len(c.clientID) + len(c.language) + len(c.version) }
 
-// onGoroutine is onWorker for work that may wait for long. A stream that is reset no longer counts
-// in netio's budget, so the goroutines have their own.
+// onGoroutine is onWorker for work that may wait for long.
 func (c *call) onGoroutine(cost int, work func() error, then func(error)) {
-	conn, s := c.conn, c.conn.server
-	held := int64(goroutineBytes + c.bytes() + cost)
-	owner := conn.front.Net.Account()
-	hasRoom := conn.waiting.Take(owner, held)
-	if !hasRoom && c.method.settles {
-		c.onWorker(cost, work, then)
-		return
-	} else if !hasRoom {
-		then(frontend.ForAccount(errBusy, owner))
-		return
-	}
-	c.escaped = true
-	conn.front.Net.BeginRequest() // so that a shutdown waits for it
-	j := &job{call: c, work: work, then: func(err error) {
-		conn.waiting.Add(-held)
-		then(err)
-	}}
-	s.Front.Go(func() { j.Run(nil) })
+	j := c.newJob(cost, work, then)
+	c.conn.front.Go(&j.Request, j)
 }
 
 // Run does the work, unless the client has given up by now. A panic fails only its own call. The
 // transport accounts for the response, so Run reports none.
-func (j *job) Run(*frontend.Worker) (posted int) {
+func (j *job) Run(*frontend.Worker) (done frontend.Outcome) {
 	conn := j.call.conn
-	defer conn.front.Finish(j)
 	defer func() {
 		if cause := recover(); cause != nil {
 			conn.server.panics.Add(1)
@@ -74,17 +60,18 @@ func (j *job) Run(*frontend.Worker) (posted int) {
 	if !j.call.isLate() {
 		j.err = j.work()
 	}
-	return 0
+	return done
 }
 
-func (j *job) RunOnLoop() { j.then(j.err) }
-
-func (j *job) Reject(err *wire.Error) {
-	if err.Code == wire.ResponseNoPermission {
+func (j *job) End(err *wire.Error) {
+	switch {
+	case err == nil:
+		j.then(j.err)
+	case err.Code == wire.ResponseNoPermission:
 		j.then(denial(err))
-		return
+	default:
+		j.then(err)
 	}
-	j.then(err)
 }
 
 // beginCostly precedes work that takes far more memory than the size of its input suggests. Only a

@@ -207,7 +207,7 @@ func (c *call) addToBatch(messages []sentMessage) error {
 			c.sent.halves = append(c.sent.halves, i)
 		}
 	}
-	front.EndSend(frontend.Request{ID: c.id, Call: c}, first)
+	front.EndSend(frontend.ReplyTo{ID: c.id, Call: c}, first)
 	added = true
 	return nil
 }
@@ -266,7 +266,7 @@ func (w *sender) reset() {
 // Committed implements frontend.Handler.
 //
 // hot: 0 allocs, except for transactions.
-func (c *conn) Committed(r frontend.Request, first int) {
+func (c *conn) Committed(r frontend.ReplyTo, first int) {
 	call, batch := r.Call.(*call), c.front.Loop.Batch
 	call.pinned = false
 	for _, i := range call.sent.halves {
@@ -299,7 +299,7 @@ func (c *conn) Committed(r frontend.Request, first int) {
 	c.loop.keepOut(response)
 	call.code = status.Code
 	if awaited > 0 {
-		c.front.AwaitGate(frontend.Request{ID: r.ID}, awaited, delay, response)
+		c.front.AwaitGate(frontend.ReplyTo{ID: r.ID}, awaited, delay, response)
 	} else {
 		call.respond(response, call.code)
 	}
@@ -308,7 +308,7 @@ func (c *conn) Committed(r frontend.Request, first int) {
 // Released implements frontend.Handler. An error applies to the entries that have none.
 //
 // hot: 0 allocs on success.
-func (c *conn) Released(r frontend.Request, response []byte, _ time.Duration, err *wire.Error) {
+func (c *conn) Released(r frontend.ReplyTo, response []byte, _ time.Duration, err *wire.Error) {
 	call := c.find(r.ID)
 	if call == nil {
 		return

@@ -84,8 +84,7 @@ type Server struct {
 	filters    *filter.Cache
 	costly     *account.Semaphore // see beginCostly
 
-	waiting *budget.Pool // see call.onGoroutine
-	panics  atomic.Uint64
+	panics atomic.Uint64
 }
 
 // New makes d.Front serve gRPC, until that is stopped. Transactions must have been
@@ -97,7 +96,6 @@ func New(d Deps) *Server {
 	ledgers := d.Front.Ledgers()
 	s.sessions = sessionTable{byID: map[sessionKey]*session{}, memory: ledgers.Open(budget.Sessions)}
 	s.costly = account.NewSemaphore(min(runtime.GOMAXPROCS(0), costlyMax))
-	s.waiting = ledgers.Open(budget.WaitingCalls)
 	s.halves.memory = ledgers.Open(budget.HalfOffsets)
 	s.checks.memory = ledgers.Open(budget.CompressedChecks)
 	if d.IsMaster() {

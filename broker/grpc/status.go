@@ -36,7 +36,6 @@ func (e *callError) Error() string { return e.text }
 
 var (
 	errSlave = errorf(pb.Code_HA_NOT_AVAILABLE, "this broker is not the master; query the route again")
-	errBusy  = wire.Busy(0, "too many or too large calls are waiting; try again later")
 
 	errDeadline   = &callError{h2.DeadlineExceeded, "the deadline has passed"}
 	errPanic      = &callError{h2.Internal, "internal error; see the broker's log"}

@@ -3,7 +3,6 @@ package remoting
 import (
 	"peregrine/broker/acl"
 	"peregrine/broker/frontend"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -37,26 +36,9 @@ func (c *conn) admit(cmd *wire.Command) bool {
 	if err != nil {
 		c.deny(cmd, err)
 	}
-	ls.pullRequest.principal = call.Principal
-	ls.pullRequest.Restricted = call.IsRestricted()
 	ls.call = call
 	ls.codec.access = &ls.call
 	return err == nil
-}
-
-// reauthorize checks a pull that has waited against the current users and policies.
-//
-// hot: 0 allocs on success.
-func (r *pullRequest) reauthorize(c *netio.Conn) *wire.Error {
-	call, err := r.principal.Resume(c.Source)
-	group, topic := r.Names()
-	if err == nil {
-		err = call.Authorize(acl.Topic(topic))
-	}
-	if err == nil {
-		err = call.Authorize(acl.Group(group))
-	}
-	return err
 }
 
 // authorize admits a request on a control worker. The call is nil without access control.

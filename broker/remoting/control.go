@@ -17,6 +17,7 @@ import (
 
 // controlJob is a request for a control worker. It implements frontend.Job.
 type controlJob struct {
+	frontend.Request
 	conn  *conn
 	frame []byte
 	to    sender
@@ -41,25 +42,24 @@ type workerState struct {
 // submit queues a copy of the frame, or rejects it if there is no room.
 func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	row := cmd.Row()
-	o := frontend.JobOptions{Bytes: decodedPerByte * len(frame), Settles: row.Has(wire.Settles)}
-	switch row.RunsOn {
-	case wire.OnRouteWorker:
-		if c.Port == frontend.PortNamesrv && o.Bytes <= frontend.SmallJobBytes {
-			o.Lane = frontend.LaneRoutes
-		}
-	case wire.OnSendPath, wire.OnReplyWorker:
-		o.Bytes = len(frame) // the body is not decoded
-	}
 	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
 	job.quiet = c.withholdsRejection(cmd)
-	o.Admitted = func() { job.frame = bytes.Clone(frame) }
-	if err := c.Submit(job, o); err != nil {
-		job.Reject(err)
+	job.Bytes = decodedPerByte * len(frame)
+	job.Settles = row.Has(wire.Settles)
+	switch row.RunsOn {
+	case wire.OnRouteWorker:
+		if c.Port == frontend.PortNamesrv && job.Bytes <= frontend.SmallJobBytes {
+			job.Lane = frontend.LaneRoutes
+		}
+	case wire.OnSendPath, wire.OnReplyWorker:
+		job.Bytes = len(frame) // the body is not decoded
 	}
+	job.Admitted = func() { job.frame = bytes.Clone(frame) }
+	c.Submit(&job.Request, job)
 }
 
-// Reject implements frontend.Job.
-func (j *controlJob) Reject(err *wire.Error) {
+// End implements frontend.Job. It always has an error, since Run responds by itself.
+func (j *controlJob) End(err *wire.Error) {
 	withheld := j.quiet && err.Code.IsTemporary()
 	if out := &j.conn.Net.Out; !j.to.oneway && !withheld {
 		*out = wire.AppendResponse(*out, j.to.enc, j.to.opaque, err.Code, err.Remark, nil, nil)
@@ -67,21 +67,15 @@ func (j *controlJob) Reject(err *wire.Error) {
 }
 
 // Run implements frontend.Job.
-func (j *controlJob) Run(worker *frontend.Worker) (size int) {
+func (j *controlJob) Run(worker *frontend.Worker) frontend.Outcome {
 	w := j.conn.server.stateOf(worker)
-	response, later := j.serve(worker, w)
+	outcome := j.serve(worker, w)
 	if len(j.frame) > frontend.RetainedFrameMax {
 		w.decoder = wire.Decoder{}
 		w.command = wire.Command{}
 		w.codec = sendCodec{}
 	}
-	if response != nil {
-		size = len(response.B)
-	}
-	if !later {
-		j.conn.Respond(response)
-	}
-	return size
+	return outcome
 }
 
 func (s *Server) stateOf(worker *frontend.Worker) *workerState {
@@ -137,15 +131,17 @@ type controlCall struct {
 	cmd    *wire.Command
 	access *acl.Call
 
+	queued       time.Time
+	mayAwaitTier bool
+
 	reply    wire.Reply
 	response *netio.Buffer       // set in place of reply by sends, which encode their own responses
 	end      func(*netio.Buffer) // set if the request is completed asynchronously
-	parked   bool                // it waits for the tier, and is then served again
+	fetched  <-chan struct{}     // set if it waits for the tier, and is then served again
 }
 
-// serve returns the response frame, or nil if there is none. If later is true, the processor
-// completes the request itself. A panic fails only this request.
-func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (response *netio.Buffer, later bool) {
+// serve runs the request. After a panic it responds too, since a processor may have begun to.
+func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (outcome frontend.Outcome) {
 	s := j.conn.server
 	cmd := &w.command
 	if err := w.decoder.Decode(j.frame, cmd); err != nil {
@@ -153,19 +149,22 @@ func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (response *n
 	}
 	if cmd.IsResponse() { // a client responds to a request of the broker
 		s.relay.Complete(j.conn.Net.Ref, cmd)
-		return nil, false
+		j.conn.Respond(nil)
+		return frontend.Outcome{Next: frontend.Responded}
 	}
 
 	c := &controlCall{conn: j.conn, worker: worker, state: w, cmd: cmd, reply: wire.Reply{None: true}}
+	c.queued = j.Queued()
+	c.mayAwaitTier = j.MayAwaitTier()
 	defer func() {
 		if v := recover(); v != nil {
 			s.front.Panicked(v, "code", cmd.Code)
 			c.reply = frontend.ErrPanic.Reply()
 		}
-		response, later = c.finish()
+		outcome = c.finish()
 	}()
 	c.run(j.to)
-	return nil, false // the deferred function sets the results, with or without a panic
+	return outcome // the deferred function sets it, with or without a panic
 }
 
 // run authorizes the request and passes it to whatever serves its code.
@@ -182,7 +181,7 @@ func (c *controlCall) run(from sender) {
 	}
 	c.access = access
 	defer func() {
-		if !c.parked { // a parked request is served again, and audited then
+		if c.fetched == nil { // otherwise it is served again, and audited then
 			access.Audit(c.cmd, c.reply.Code)
 		}
 	}()
@@ -224,22 +223,15 @@ func (c *controlCall) process(from sender) {
 		return
 	}
 
-	since := c.worker.Queued()
+	since := c.queued
 	request := c.newRequest(code, from, since)
 	c.reply = process(request)
 	if c.reply.Cause == wire.CauseQuota {
 		request.Delay = frontend.RejectionPause
 	}
 	c.conn.Slow(request.Delay)
-	c.parked = false
-	if request.Fetched != nil {
-		parked, busy := c.worker.Park(request.Fetched)
-		c.parked = parked
-		if busy != nil {
-			c.reply = busy.Reply()
-		}
-	}
-	if c.parked {
+	if request.Fetched != nil && c.mayAwaitTier {
+		c.fetched = request.Fetched
 		return
 	}
 
@@ -284,17 +276,27 @@ func (c *controlCall) respondLater() func(*netio.Buffer) {
 	return c.end
 }
 
-// finish returns the results of serve.
-func (c *controlCall) finish() (response *netio.Buffer, later bool) {
+// finish responds, unless the request waits for the tier or has become asynchronous.
+func (c *controlCall) finish() frontend.Outcome {
 	c.conn.server.front.Throttled(c.reply.Cause, c.reply.Remark)
-	later = c.end != nil || c.parked
-	switch {
-	case !later && c.response == nil:
-		return c.encodeReply(), false
-	case c.end != nil && !c.reply.None: // it failed after it had become asynchronous
-		c.end(c.encodeReply())
+	if c.fetched != nil {
+		return frontend.Outcome{Next: frontend.AwaitsTier, Fetched: c.fetched}
 	}
-	return c.response, later
+	outcome := frontend.Outcome{Next: frontend.Responded}
+	if c.end != nil {
+		if !c.reply.None { // it failed after it had become asynchronous
+			c.end(c.encodeReply())
+		}
+		return outcome
+	}
+	if c.response == nil {
+		c.response = c.encodeReply()
+	}
+	if c.response != nil {
+		outcome.Bytes = len(c.response.B)
+	}
+	c.conn.Respond(c.response)
+	return outcome
 }
 
 func (c *controlCall) encodeReply() *netio.Buffer {

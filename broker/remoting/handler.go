@@ -3,29 +3,18 @@ package remoting
 import (
 	"peregrine/broker/frontend"
 	"peregrine/broker/produce"
-	"peregrine/internal/budget"
-	"peregrine/internal/linked"
 	"peregrine/wire"
 )
 
-// conn is one connection, and implements frontend.Handler. Other goroutines read only the first
-// three fields.
+// conn is one connection, and implements frontend.Handler. Its own fields never change.
 type conn struct {
 	*frontend.Conn
 	server *Server
 	loop   *loopState
-
-	parked, deferred linked.List[*heldPull] // oldest first
-	memory           budget.Holding
 }
 
 func (s *Server) serve(port frontend.Port, lane frontend.Lane) {
-	open := func(c *frontend.Conn) frontend.Handler {
-		h := &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]}
-		h.memory.Pool = s.held
-		h.memory.Holder = h
-		return h
-	}
+	open := func(c *frontend.Conn) frontend.Handler { return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]} }
 	s.front.Serve(port, frontend.Protocol{Lane: lane, Open: open, Forget: s.forget})
 }
 
@@ -80,11 +69,11 @@ func (c *conn) portServes(row *wire.SupportedCode) bool {
 	return c.Port == frontend.PortBroker
 }
 
-// Drained implements frontend.Handler.
-func (c *conn) Drained() { c.runDeferred() }
+// EndPolls implements frontend.Handler. All that waits is a frontend.Request.
+func (c *conn) EndPolls() {}
 
 // Closed implements frontend.Handler.
-func (c *conn) Closed() { c.dropHolds() }
+func (c *conn) Closed() {}
 
 // endIteration publishes the loop's counters, and lets go of a large request.
 //

@@ -3,6 +3,7 @@ package remoting
 import (
 	"cmp"
 	"testing"
+	"unsafe"
 
 	"peregrine/broker/fetch"
 	"peregrine/broker/frontend"
@@ -61,7 +62,7 @@ func (l *testLoop) sendFrame(t testing.TB, frame []byte) {
 	}
 	c.Net.Out = c.Net.Out[:0]
 	ls.Batch.Commit()
-	c.Committed(requestOf(&l.command), 0)
+	c.Committed(replyTo(&l.command), 0)
 	ls.Batch.Reset()
 	l.parts.Engine.WakeDispatcher()
 	if l.produce.Stats().Failed > 0 {
@@ -99,7 +100,7 @@ func BenchmarkPullAssembly(b *testing.B) {
 		l.sendFrame(b, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, h, make([]byte, 128)))
 	}
 	l.parts.WaitDispatched(b)
-	h, r, res := brokertest.PullHeader("T", 0, 0, "TagA"), &pullRequest{enc: wire.EncodingBinary}, new(fetch.Result)
+	h, r, res := brokertest.PullHeader("T", 0, 0, "TagA"), &pullRequest{conn: l.conn, enc: wire.EncodingBinary}, new(fetch.Result)
 	for b.Loop() {
 		if _, err := l.fetch.Accept(h, false, &r.Request); err != nil {
 			b.Fatal(err)
@@ -109,5 +110,11 @@ func BenchmarkPullAssembly(b *testing.B) {
 		}
 		l.conn.Net.Out = l.conn.Net.Out[:0]
 		l.conn.writePull(r, res)
+	}
+}
+
+func TestHeldPullIsChargedItsSize(t *testing.T) {
+	if size := unsafe.Sizeof(pullRequest{}); size > heldPullBytes {
+		t.Errorf("a pull takes %d bytes", size)
 	}
 }

@@ -9,7 +9,7 @@ const (
 
 	// heldPullBytes is the memory of a held pull with its entries in the heap and the long-poll
 	// table.
-	heldPullBytes = 256
+	heldPullBytes = 640
 
 	// skippingHoldMax is how long, in ms, a pull stays held after its SQL92 filter has rejected a
 	// message. The response lets the consumer advance its offset.
@@ -20,16 +20,10 @@ const (
 	coldBufferBytes = 64 << 10
 	coldHeaderBytes = 512
 
-	// freeHoldsMax is how many held pulls a loop keeps for reuse.
-	freeHoldsMax = 1024
+	// freePullsMax is how many pulls a loop keeps for reuse.
+	freePullsMax = 1024
 	// freePopsMax is the same for pops, each of which keeps room for its messages.
 	freePopsMax = 64
-
-	// coldJobsMax bounds the queue of the cold readers. Further pulls get SYSTEM_BUSY.
-	coldJobsMax = 1024
-
-	// coldReadersAuto is the default number of cold readers.
-	coldReadersAuto = 4
 
 	// A control request is charged decodedPerByte times its size, for the copies that decoding
 	// makes.

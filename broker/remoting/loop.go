@@ -25,11 +25,10 @@ type loopState struct {
 	answered int              // sends of this iteration that did not wait
 	sendTime *stats.Histogram // per successful send: its batch's append, or its wait for the gate
 
-	pullHeader  wire.PullMessageHeader
-	pullRequest pullRequest
-	pullResult  fetch.Result
-	holds       holds
-	pops        popState
+	pullHeader wire.PullMessageHeader
+	pullResult fetch.Result
+	freePulls  []*pullRequest
+	pops       popState
 
 	count     [countKinds]uint64        // totals since the start
 	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
@@ -43,7 +42,6 @@ const (
 	countPullsMissed
 	countPulled
 	countPulledBytes
-	countColdPulls
 	countDeferred
 	countHoldsRejected
 	countKinds
@@ -74,30 +72,30 @@ type sender struct {
 	oneway bool
 }
 
-// flagOneway is in frontend.Request.Flags, whose other bits are the encoding.
+// flagOneway is in frontend.ReplyTo.Flags, whose other bits are the encoding.
 const flagOneway = 0x80
 
-// requestOf returns what package frontend keeps of a request, and senderOf reads it.
+// replyTo returns what package frontend keeps of a request, and senderOf reads it.
 //
 // hot: 0 allocs.
-func requestOf(cmd *wire.Command) frontend.Request {
-	r := frontend.Request{ID: uint32(cmd.Opaque), Flags: uint8(cmd.Encoding)}
+func replyTo(cmd *wire.Command) frontend.ReplyTo {
+	r := frontend.ReplyTo{ID: uint32(cmd.Opaque), Flags: uint8(cmd.Encoding)}
 	if cmd.IsOneway() {
 		r.Flags |= flagOneway
 	}
 	return r
 }
 
-func senderOf(r frontend.Request) sender {
+func senderOf(r frontend.ReplyTo) sender {
 	return sender{opaque: int32(r.ID), enc: wire.Encoding(r.Flags &^ flagOneway), oneway: r.Flags&flagOneway != 0}
 }
 
 var processStart = time.Now()
 
-// timedRequestOf is requestOf for a request whose duration is measured by itself. Sends share the
+// timedReplyTo is replyTo for a request whose duration is measured by itself. Sends share the
 // clock reads of their batch.
-func timedRequestOf(cmd *wire.Command) frontend.Request {
-	r := requestOf(cmd)
+func timedReplyTo(cmd *wire.Command) frontend.ReplyTo {
+	r := replyTo(cmd)
 	r.Began = int64(time.Since(processStart))
 	return r
 }

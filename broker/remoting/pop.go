@@ -43,7 +43,7 @@ type popHeaders struct {
 type popRequest struct {
 	frontend.Pop
 	conn *conn
-	to   frontend.Request
+	to   frontend.ReplyTo
 }
 
 // millis converts a time from a request without overflow.
@@ -66,7 +66,7 @@ func reviveQueue(ordered bool) int32 {
 //
 // hot: see pop.Service.Search.
 func (c *conn) pop(cmd *wire.Command) {
-	to := timedRequestOf(cmd)
+	to := timedReplyTo(cmd)
 	request, err := c.decodePop(cmd)
 	if err != nil {
 		c.respond(wire.RequestCode(cmd.Code), to, err, nil, false)

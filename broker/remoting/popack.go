@@ -21,7 +21,7 @@ import (
 //
 // hot: 0 allocs on success.
 func (c *conn) ack(cmd *wire.Command) {
-	to := timedRequestOf(cmd)
+	to := timedReplyTo(cmd)
 	a := &c.loop.pops.headers.ack
 	if err := decodeForMaster(c.server, cmd, a); err != nil {
 		c.respond(wire.RequestAckMessage, to, err, nil, false)
@@ -41,7 +41,7 @@ func (c *conn) permit(group, topic string) acl.Permit {
 }
 
 // Acked implements frontend.Handler.
-func (c *conn) Acked(r frontend.Request, handles []pop.Handle, errs []*wire.Error) {
+func (c *conn) Acked(r frontend.ReplyTo, handles []pop.Handle, errs []*wire.Error) {
 	c.respond(wire.RequestAckMessage, r, processor.AckError(handles, errs), nil, false)
 }
 
@@ -50,7 +50,7 @@ func (c *conn) Acked(r frontend.Request, handles []pop.Handle, errs []*wire.Erro
 //
 // hot: 0 allocs on success.
 func (c *conn) changeInvisibleTime(cmd *wire.Command) {
-	to := timedRequestOf(cmd)
+	to := timedReplyTo(cmd)
 	r := &c.loop.pops.headers.change
 	if err := decodeForMaster(c.server, cmd, r); err != nil {
 		c.respond(wire.RequestChangeMessageInvisibleTime, to, err, nil, false)
@@ -67,7 +67,7 @@ func (c *conn) changeInvisibleTime(cmd *wire.Command) {
 }
 
 // Changed implements frontend.Handler.
-func (c *conn) Changed(r frontend.Request, h pop.Handle, err *wire.Error) {
+func (c *conn) Changed(r frontend.ReplyTo, h pop.Handle, err *wire.Error) {
 	header := &c.loop.pops.headers.changed
 	*header = wire.ChangeInvisibleTimeResponseHeader{} // the Java client decodes it in any case
 	if err == nil {
@@ -142,7 +142,7 @@ func parseExtraInfo(text string) (h pop.Handle, ok bool) {
 // respond writes and counts a response without a body. err is nil for SUCCESS, and header may be.
 //
 // hot: 0 allocs.
-func (c *conn) respond(code wire.RequestCode, r frontend.Request, err *wire.Error, header any, held bool) {
+func (c *conn) respond(code wire.RequestCode, r frontend.ReplyTo, err *wire.Error, header any, held bool) {
 	var reply wire.Reply
 	if err != nil {
 		reply = err.Reply()
@@ -156,8 +156,8 @@ func (c *conn) respond(code wire.RequestCode, r frontend.Request, err *wire.Erro
 	}
 }
 
-// countCall records the duration of a request from timedRequestOf.
-func (c *conn) countCall(code wire.RequestCode, r frontend.Request, call stats.Call) {
+// countCall records the duration of a request from timedReplyTo.
+func (c *conn) countCall(code wire.RequestCode, r frontend.ReplyTo, call stats.Call) {
 	call.Oneway = senderOf(r).oneway
 	c.server.countCall(code, call, time.Since(processStart)-time.Duration(r.Began))
 }

@@ -5,6 +5,8 @@ import (
 
 	"peregrine/broker/acl"
 	"peregrine/broker/fetch"
+	"peregrine/broker/frontend"
+	"peregrine/broker/longpoll"
 	"peregrine/broker/quota"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -12,108 +14,224 @@ import (
 	"peregrine/wire"
 )
 
-// pullRequest is an accepted pull and the destination of its response.
+// pullRequest is an accepted pull and the destination of its response. It implements
+// frontend.Reader; coldread.go has the part that may block.
 type pullRequest struct {
 	fetch.Request
-	ref       netio.ConnRef
-	opaque    int32
-	enc       wire.Encoding
-	holdUntil message.Millis // steady time; 0 until the pull first waits
-	tierWaits int            // see coldReaders.park
-	turn      quota.Turn
-	principal acl.Principal // set only with access control
+	front frontend.Request
+	held  longpoll.Held
+
+	conn        *conn
+	opaque      int32
+	forbidden   int32 // the forbiddenType of an error
+	enc         wire.Encoding
+	wasTried    bool
+	wasDeferred bool
+	holdUntil   message.Millis // steady time; 0 until the pull first waits
+
+	// The result, for the counters of the loop.
+	isServed        bool
+	messages, bytes int
 }
 
 // pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
 //
 // hot: 0 allocs, no locks besides the read locks of the tables and the queue.
 func (c *conn) pull(cmd *wire.Command) {
-	h, r := &c.loop.pullHeader, &c.loop.pullRequest
-	if err := h.Decode(cmd); err != nil {
+	ls := c.loop
+	if err := ls.pullHeader.Decode(cmd); err != nil {
 		c.reject(cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
-	r.ref = c.Net.Ref
+	r := ls.takePull()
+	r.conn = c
 	r.opaque = cmd.Opaque
 	r.enc = cmd.Encoding
-	r.holdUntil = 0
-	r.tierWaits = 0
-	r.Account = c.loop.call.UserAccount()
-	r.turn = quota.Turn{}
-	r.QuotaBytes = 0
-	forbidden, err := c.server.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	r.Account = ls.call.UserAccount()
+	r.Restricted = c.server.access != nil && ls.call.IsRestricted()
+	forbidden, err := c.server.fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	r.forbidden = forbidden
 	if err == nil {
-		c.loop.count[countPulls]++
+		ls.count[countPulls]++
 	}
 	switch {
 	case cmd.IsOneway():
+		r.End(nil)
 	case err != nil:
-		c.Net.Out = r.appendError(c.Net.Out, forbidden, err)
-	case !c.runPull(r):
-		c.deferPull(r)
+		r.End(err)
+	default:
+		group, topic := r.Names()
+		r.front.Permit = acl.Permit{Principal: ls.call.Principal, Group: wire.Borrow(group), Topic: wire.Borrow(topic)}
+		r.front.Bytes = heldPullBytes + r.FilterBytes()
+		c.Read(&r.front, r)
 	}
 }
 
-// rerun serves or defers a pull that has waited.
-//
-// hot: 0 allocs on success.
-func (c *conn) rerun(r *pullRequest) {
-	if !c.tryRerun(r) {
-		c.deferPull(r)
+// hot: 0 allocs once the free list has grown.
+func (ls *loopState) takePull() *pullRequest {
+	n := len(ls.freePulls)
+	if n == 0 {
+		return new(pullRequest)
 	}
+	r := ls.freePulls[n-1]
+	ls.freePulls = ls.freePulls[:n-1]
+	return r
 }
 
-// tryRerun is runPull for a pull that has waited.
-func (c *conn) tryRerun(r *pullRequest) bool {
-	if c.server.access != nil {
-		if err := r.reauthorize(c.Net); err != nil {
-			c.Net.Out = r.appendError(c.Net.Out, 0, err)
-			return true
-		}
-	}
-	if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
-		c.Net.Out = r.appendError(c.Net.Out, forbidden, err)
-		return true
-	}
-	return c.runPull(r)
-}
-
-// rejectPull responds with a flow-control error.
-func (c *conn) rejectPull(r *pullRequest, err *wire.Error) {
-	c.server.front.Throttled(err.Cause, err.Remark)
-	c.Net.Out = wire.AppendPullResponse(c.Net.Out, r.enc, r.opaque, err.Code, err.Remark, nil, 0)
-}
-
-// runPull scans the queue and responds, holds the pull, or passes it to a cold reader. It returns
-// false if there is no room for the response until MailDrained.
+// Try scans the queue, and responds if that is in memory and has messages.
 //
 // hot: 0 allocs.
-func (c *conn) runPull(r *pullRequest) bool {
-	if c.Net.IsBackedUp() {
-		return false
+func (r *pullRequest) Try() frontend.Outcome {
+	c := r.conn
+	if r.wasTried {
+		if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
+			r.forbidden = forbidden
+			return frontend.Outcome{Err: err}
+		}
 	}
-	for res := &c.loop.pullResult; ; {
-		if c.server.quotas.Version() != 0 && !c.passesQuota(r) {
-			return true
+	r.wasTried = true
+	if c.Net.IsBackedUp() {
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
+	}
+	if c.server.quotas.Version() != 0 {
+		if outcome, passes := r.awaitQuota(); !passes {
+			return outcome
 		}
-		if c.server.fetch.Scan(&r.Request, store.NonBlocking, res) != nil {
-			return c.server.cold.submit(c, r)
+	}
+
+	res := &c.loop.pullResult
+	switch err := c.server.fetch.Scan(&r.Request, store.NonBlocking, res); {
+	case err != nil:
+		return frontend.Outcome{Next: frontend.NeedsReader, Bytes: r.coldBytes()}
+	case res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes):
+		clear(res.Mapped)
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
+	case res.Code == wire.ResponsePullNotFound && r.Suspend > 0:
+		until := r.deadline()
+		r.Suspend = 0 // a pull is held only once, unless waitsAgain
+		return frontend.Outcome{Next: frontend.AwaitsMessage, Until: until}
+	}
+	c.writePull(r, res)
+	return frontend.Outcome{Next: frontend.Done}
+}
+
+func (r *pullRequest) meters() quota.Meters {
+	return r.conn.server.quotas.Find(quota.Consume, r.Account, r.Topic())
+}
+
+// awaitQuota holds a pull until it may read. An empty response would make a client that does not
+// poll think that it is at the end.
+//
+// hot: 0 allocs.
+func (r *pullRequest) awaitQuota() (outcome frontend.Outcome, passes bool) {
+	meters := r.meters()
+	if !meters.IsLimited() || !r.MayFind() {
+		return outcome, true
+	}
+	left := time.Duration(r.deadline()-message.SteadyNow()) * time.Millisecond
+	outcome, passes = r.front.AwaitQuota(&meters, left)
+	if passes {
+		r.Count, r.QuotaBytes = meters.Clamp(r.Count)
+	}
+	return outcome, passes
+}
+
+// Hold implements frontend.Reader.
+//
+// hot: 0 allocs.
+func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
+	c := r.conn
+	switch {
+	case c.Readers() > heldPullsPerConnMax:
+		if awaits == frontend.AwaitsRoom && c.Net.IsBackedUp() {
+			c.Net.CloseAfterIteration(netio.ErrOutboundHard)
 		}
-		if res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes) {
-			clear(res.Mapped)
-			return false
+		return frontend.ErrHoldsFull
+	case awaits == frontend.AwaitsRoom && !r.wasDeferred:
+		r.wasDeferred = true
+		c.loop.count[countDeferred]++
+	case awaits == frontend.AwaitsMessage:
+		r.held.Wake = wakePull
+		r.held.Owner = r
+		if isParked := c.server.fetch.Park(&r.Request, &r.held); !isParked {
+			r.front.Wake() // the queue has grown since the scan
 		}
-		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
-			deadline := r.deadline()
-			r.Suspend = 0 // a pull is held only once, unless waitsAgain
-			if held, grown := c.hold(r, deadline); held {
-				return true
-			} else if grown {
-				continue
-			}
+	}
+	return nil
+}
+
+func wakePull(h *longpoll.Held) { h.Owner.(*pullRequest).front.Wake() }
+
+// Unpark implements frontend.Reader.
+func (r *pullRequest) Unpark() bool { return r.conn.server.polls.Remove(&r.held) }
+
+// Cancelling implements frontend.Reader. A pull takes nothing from other consumers, so it may
+// finish.
+func (r *pullRequest) Cancelling() {}
+
+var errNoRoom = wire.Busy(wire.CauseOutbound, "[OVERLOAD]too many responses are pending, start flow control for a while")
+
+// Interrupted implements frontend.Reader.
+func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) frontend.Outcome {
+	c := r.conn
+	var err *wire.Error
+	switch {
+	case !c.Attach():
+		return frontend.Outcome{Next: frontend.Done}
+	case rejection != nil:
+		err = frontend.ForAccount(rejection, c.Net.Account())
+	case awaits == frontend.AwaitsQuota:
+		err = frontend.ErrHoldsFull
+	case awaits == frontend.AwaitsRoom:
+		err = errNoRoom
+		if !r.front.Cancelled() && c.Net.IsBackedUp() { // otherwise it has waited for the disk or for other clients
+			c.Net.CloseAfterIteration(netio.ErrNotReading)
 		}
-		c.writePull(r, res)
-		return true
+	}
+	if err != nil {
+		c.server.front.Throttled(err.Cause, err.Remark)
+	}
+	if awaits != frontend.AwaitsMessage {
+		return frontend.Outcome{Err: err}
+	}
+
+	// Another scan gives the response the present offsets of the queue.
+	if rejection != nil {
+		c.loop.count[countHoldsRejected]++
+	}
+	r.holdUntil = message.SteadyNow() // see waitsAgain
+	return frontend.Outcome{Next: frontend.Again}
+}
+
+// End implements frontend.Job.
+//
+// hot: 0 allocs.
+func (r *pullRequest) End(err *wire.Error) {
+	c := r.conn
+	ls := c.loop
+	if r.isServed {
+		ls.countPull(r.messages, r.bytes)
+	} else if err != nil && c.Attach() {
+		c.Net.Out = r.appendError(c.Net.Out, err)
+	}
+	*r = pullRequest{}
+	if len(ls.freePulls) < freePullsMax {
+		ls.freePulls = append(ls.freePulls, r)
+	}
+}
+
+// delivered counts the result of a pull.
+//
+// hot: 0 allocs.
+func (r *pullRequest) delivered(res *fetch.Result) {
+	s := r.conn.server
+	r.isServed = true
+	r.messages = res.Messages
+	r.bytes = res.Bytes
+	s.fetch.Delivered(&r.Request, res)
+	if res.Messages > 0 && s.quotas.Version() != 0 {
+		meters := r.meters()
+		meters.Charge(res.Messages, res.Bytes)
 	}
 }
 
@@ -144,9 +262,8 @@ func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
 //
 // hot: 0 allocs.
 func (c *conn) writePull(r *pullRequest, res *fetch.Result) {
-	c.server.delivered(r, res)
+	r.delivered(res)
 	c.Net.Out = r.appendHeader(c.Net.Out, res)
-	c.loop.countPull(res.Messages, res.Bytes)
 	if res.Bytes > copiedBodyMax {
 		c.Net.Writev(res.Mapped)
 	} else {
@@ -179,8 +296,12 @@ func (r *pullRequest) appendHeader(dst []byte, res *fetch.Result) []byte {
 	return wire.AppendPullResponse(dst, r.enc, r.opaque, res.Code, res.Status.String(), &h, res.Bytes)
 }
 
-func (r *pullRequest) appendError(dst []byte, forbidden int32, err *wire.Error) []byte {
-	return wire.AppendPullResponse(dst, r.enc, r.opaque, err.Code, err.Remark, &wire.PullMessageResponse{ForbiddenType: forbidden}, 0)
+func (r *pullRequest) appendError(dst []byte, err *wire.Error) []byte {
+	h := &wire.PullMessageResponse{ForbiddenType: r.forbidden}
+	if err.Cause != 0 {
+		h = nil // as in Apache RocketMQ, whose flow control precedes the processor
+	}
+	return wire.AppendPullResponse(dst, r.enc, r.opaque, err.Code, err.Remark, h, 0)
 }
 
 // prefetch reads one byte of each cache line. A queue's records are scattered over the log, and

@@ -64,7 +64,7 @@ func (c *conn) send(cmd *wire.Command, frame []byte) {
 	}
 	switch {
 	case err == nil:
-		c.EndSend(requestOf(cmd), first)
+		c.EndSend(replyTo(cmd), first)
 	case err == produce.ErrTopicNotReady:
 		c.submit(cmd, frame)
 	case cmd.IsOneway():
@@ -79,7 +79,7 @@ func (c *conn) send(cmd *wire.Command, frame []byte) {
 // Committed implements frontend.Handler.
 //
 // hot: 0 allocs.
-func (c *conn) Committed(request frontend.Request, first int) {
+func (c *conn) Committed(request frontend.ReplyTo, first int) {
 	s, ls := c.server, c.loop
 	switch to, r := senderOf(request), ls.Batch.Result(first); {
 	case to.oneway:
@@ -98,7 +98,7 @@ func (c *conn) Committed(request frontend.Request, first int) {
 // Released implements frontend.Handler.
 //
 // hot: 0 allocs.
-func (c *conn) Released(request frontend.Request, response []byte, waited time.Duration, err *wire.Error) {
+func (c *conn) Released(request frontend.ReplyTo, response []byte, waited time.Duration, err *wire.Error) {
 	switch to := senderOf(request); {
 	case err == nil:
 		c.loop.sendTime.Took(waited, 1)

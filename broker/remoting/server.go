@@ -3,17 +3,15 @@
 //
 //	handler.go   every request arrives here, on its event loop
 //	send.go      sends
-//	pull.go      pulls; holds.go has long polling and backpressure, coldread.go disk reads
+//	pull.go      pulls; coldread.go has those that read the disk
 //	pop.go       pops and notifications; popack.go has acks and changes of the invisible time
 //	control.go   all other requests, which control workers pass to package processor
 //	access.go    authentication and authorization
-//	quota.go     pulls that wait for a quota
 //	lite.go      pops of lite topics
 //	reply.go     request-reply messages
 package remoting
 
 import (
-	"cmp"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -34,7 +32,6 @@ import (
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
-	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -74,7 +71,6 @@ type Server struct {
 	loops  []*loopState
 	relay  *relay.Table
 	clock  wire.Clock
-	held   *budget.Pool
 
 	namesrv Nameserver
 
@@ -96,12 +92,11 @@ type Server struct {
 	calls     *stats.Calls
 	filters   *filter.Cache // of pops
 
-	cold       *coldReaders
 	processors map[wire.RequestCode]processor.Processor
 	rates      *processor.Rates
 
-	retries                   processor.Retries
-	coldErrors, repliesFailed atomic.Uint64
+	retries                              processor.Retries
+	coldPulls, coldErrors, repliesFailed atomic.Uint64
 }
 
 // New makes front serve the Remoting ports of a broker. Stopping front ends the server.
@@ -123,7 +118,6 @@ func New(front *frontend.Server, o Options) *Server {
 	s.quotas = o.Quotas
 	s.calls = &o.Stats.Calls
 	s.filters = filter.NewCache()
-	s.cold = startColdReaders(s, cmp.Or(o.Config.Get().ColdReaders, coldReadersAuto))
 	s.rates = processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
 	s.processors = processor.Processors(s.completeDeps(o))
 	for _, ls := range s.loops {
@@ -148,7 +142,6 @@ func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logg
 		s.loops = append(s.loops, ls)
 	}
 	s.relay = relay.New(pusher{s}, front.Ledgers())
-	s.held = front.Ledgers().Open(budget.HeldPulls)
 	if names != nil {
 		s.serve(frontend.PortNamesrv, frontend.LaneNamesrv)
 	}

@@ -5,7 +5,6 @@ import (
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/timer"
-	"peregrine/internal/account"
 )
 
 // Stats is a snapshot of the front end. Counters are totals since the start.
@@ -36,7 +35,7 @@ func (s *Server) Stats() Stats {
 		Pulls:         s.total(countPulls),
 		Pulled:        s.total(countPulled),
 		PulledBytes:   s.total(countPulledBytes),
-		ColdPulls:     s.total(countColdPulls),
+		ColdPulls:     s.coldPulls.Load(),
 		ColdErrors:    s.coldErrors.Load(),
 		PullsDeferred: s.total(countDeferred),
 		HoldsRejected: s.total(countHoldsRejected),
@@ -71,10 +70,4 @@ func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
 		TimersEnqueued:  timers.Enqueued,
 		TimersDelivered: timers.Delivered,
 	}
-}
-
-// Report adds what each tenant holds to u. The server must be that of a broker.
-func (s *Server) Report(u account.Usage) {
-	s.cold.queued.Report(u, "cold_pulls")
-	s.cold.parked.Report(u, "tier_pulls")
 }

@@ -6,7 +6,6 @@ import (
 	"math/bits"
 	"time"
 
-	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -91,32 +90,26 @@ var errTier = errors.New("transaction: the tier cannot be read")
 
 // readRecord appends the record at offset, which is before end, to dst. It waits for the tier.
 func (s *Service) readRecord(u *units, dst []byte, offset, end message.QueueOffset, v *message.View) ([]byte, error) {
-	for {
-		record := dst
+	record := dst
+	var inLog bool
+	err := store.Await(s.loops.Context(), func() error {
 		unit, err := u.at(offset, end)
-		inLog := offset >= u.queue.Min()
-		if err == nil && unit.Hidden() {
-			err = store.ErrNoRecord
+		inLog = offset >= u.queue.Min()
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			record, err = u.queue.ReadRecord(dst, offset, unit, v)
-			inLog = unit.Phy >= s.store.MinPhy()
+		if unit.Hidden() {
+			return store.ErrNoRecord
 		}
-
-		if fetched := store.Pending(err); fetched != nil {
-			store.ChargeFetch(err, account.None)
-			select {
-			case <-fetched:
-				continue
-			case <-s.loops.Context().Done():
-				inLog = false
-			}
-		}
-		if err != nil && !inLog && !isLost(err) {
-			err = fmt.Errorf("%w: %w", errTier, err)
-		}
-		return record, err
+		record, err = u.queue.ReadRecord(dst, offset, unit, v)
+		inLog = unit.Phy >= s.store.MinPhy()
+		return err
+	})
+	isFromTier := !inLog || store.Pending(err) != nil
+	if err != nil && isFromTier && !isLost(err) {
+		err = fmt.Errorf("%w: %w", errTier, err)
 	}
+	return record, err
 }
 
 func isLost(err error) bool {

@@ -275,18 +275,11 @@ func (s *Service) run(ctx context.Context) {
 
 // copyAll copies the new records of all queues. It waits for a tier without holding a lock.
 func (s *Service) copyAll(ctx context.Context) error {
-	for {
-		err := s.each((*queueLog).catchUp)
-		fetched := store.Pending(err)
-		if fetched == nil {
-			return err
-		}
-		select {
-		case <-fetched:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	err := store.Await(ctx, func() error { return s.each((*queueLog).catchUp) })
+	if store.Pending(err) != nil {
+		return ctx.Err()
 	}
+	return err
 }
 
 // Close abandons a running pass and copies the remaining records, because Apache RocketMQ serves

@@ -8,6 +8,7 @@ import (
 	"math"
 	"path/filepath"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -168,7 +169,7 @@ func (l *queueLog) isInTier(offset message.QueueOffset) (found bool, err error) 
 	if first, end := tier.Bounds(); offset < first || offset >= end {
 		return false, nil
 	}
-	err = store.Await(func() error {
+	err = store.AwaitFor(account.None, func() error {
 		var units [1]format.Unit
 		first, n, err := tier.Units(units[:], offset)
 		found = err == nil && n == 1 && first == offset && !units[0].Hidden()

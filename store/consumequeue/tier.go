@@ -36,19 +36,6 @@ func Pending(err error) <-chan struct{} {
 	return nil
 }
 
-// Await calls read until it is no longer pending, and returns its last error.
-func Await(read func() error) error {
-	err := read()
-	for waits := 0; Pending(err) != nil && waits < PendingWaitsMax; waits++ {
-		<-Pending(err)
-		err = read()
-	}
-	return err
-}
-
-// PendingWaitsMax is how often one request may wait for a Tier.
-const PendingWaitsMax = 8
-
 // SetTier gives the queue a tier for the rest of its life.
 func (q *Queue) SetTier(t Tier) { q.tier.Store(&t) }
 

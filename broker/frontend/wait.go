@@ -1,0 +1,195 @@
+package frontend
+
+import (
+	"time"
+
+	"peregrine/broker/quota"
+	"peregrine/internal/budget"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// This file has the waits of a Reader on its loop.
+
+// ErrHoldsFull means that a Reader has no room to wait.
+var ErrHoldsFull = wire.Busy(wire.CauseHeldPulls, "[OVERLOAD]too many pulls are waiting, start flow control for a while")
+
+// wait keeps r until o.Next happens, or its time is up.
+//
+// hot: 0 allocs.
+func (r *Request) wait(o Outcome) {
+	c := r.conn
+	if r.cancelled || c.closed {
+		r.interrupt(o.Next, nil)
+		return
+	}
+
+	// The memory is kept until the end, so that a request which is woken in vain is not refused.
+	if r.charged == 0 && !r.ChargesItself {
+		if !c.held.Take(c.Net.Account().Class(), int64(r.Bytes)) {
+			r.interrupt(o.Next, ErrHoldsFull)
+			return
+		}
+		r.charged = int64(r.Bytes)
+	}
+	if o.Until == 0 {
+		o.Until = message.SteadyAfter(SlowReaderTimeout)
+	}
+	r.enter(o.Next)
+	r.outcome = o
+	c.Loop.Schedule(&r.deadline, o.Until, (*timedOut)(r))
+
+	// Hold comes last. It may let other requests respond, and their output can close the
+	// connection.
+	hadWaited := r.waited
+	r.waited = true
+	if err := r.reader.Hold(o.Next); err != nil {
+		r.waited = hadWaited
+		r.interrupt(o.Next, err)
+	}
+}
+
+func (r *Request) interrupt(awaits Step, err *wire.Error) {
+	r.enter(Done)
+	r.follow(r.reader.Interrupted(awaits, err))
+}
+
+// withdraw reports whether the loop may end the wait of r. If not, another goroutine has r or has
+// woken it, and its mail follows.
+func (r *Request) withdraw() bool {
+	switch r.step {
+	case AwaitsMessage:
+		return r.reader.Unpark()
+	case AwaitsQuota, AwaitsRoom, AwaitsResume:
+		return true
+	}
+	return false
+}
+
+func (r *Request) resume() {
+	r.enter(Done)
+	r.follow(r.retry())
+}
+
+// Wake ends AwaitsMessage. Any goroutine may call it, once for each Reader.Hold.
+//
+// hot: 0 allocs.
+func (r *Request) Wake() { r.conn.Loop.Post((*woken)(r)) }
+
+type woken Request
+
+func (w *woken) RunOnLoop() {
+	r := (*Request)(w)
+	r.reader.Unpark()
+	r.resume()
+}
+
+type timedOut Request
+
+func (t *timedOut) RunOnLoop() {
+	switch r := (*Request)(t); {
+	case r.step == AwaitsQuota:
+		r.resume()
+	case r.withdraw():
+		r.interrupt(r.step, nil)
+	}
+}
+
+// Resume continues r if it waits for its client.
+func (r *Request) Resume() {
+	if r.step == AwaitsResume || r.step == AwaitsRoom {
+		r.resume()
+	}
+}
+
+// Cancel interrupts the wait of a Reader, and any later one. It does nothing before Conn.Read and
+// after Job.End.
+func (r *Request) Cancel() {
+	if r.conn == nil {
+		return
+	}
+	r.cancelled = true
+	r.reader.Cancelling()
+	if r.withdraw() {
+		r.interrupt(r.step, nil)
+	}
+}
+
+// Cancelled reports whether Cancel has been called. Only the loop may ask.
+func (r *Request) Cancelled() bool { return r.cancelled }
+
+// Waited reports whether r has been held on its loop.
+func (r *Request) Waited() bool { return r.waited }
+
+// AwaitQuota returns what Reader.Try must return, unless the quotas let r read now. left is how
+// much longer its client waits.
+//
+// hot: 0 allocs.
+func (r *Request) AwaitQuota(meters *quota.Meters, left time.Duration) (o Outcome, passes bool) {
+	wait, err := meters.Await(&r.turn, left)
+	switch {
+	case err != nil:
+		r.conn.Loop.server.Throttled(err.Cause, err.Remark)
+		return Outcome{Err: err}, false
+	case wait > 0:
+		return Outcome{Next: AwaitsQuota, Until: message.SteadyAfter(wait)}, false
+	}
+	return Outcome{}, true
+}
+
+// Readers returns the number of the connection's pulls and pops that wait for anything.
+func (c *Conn) Readers() int { return c.readers.Len() + c.deferred.Len() }
+
+// resumeDeferred continues the requests that wait for room, oldest first, until one still has none.
+func (c *Conn) resumeDeferred() {
+	for c.deferred.Len() > 0 && !c.Net.IsBackedUp() {
+		r := c.deferred.Front().Value
+		until := r.outcome.Until
+		r.resume()
+		if r.step != AwaitsRoom {
+			continue
+		}
+
+		// It keeps its place and its deadline.
+		r.outcome.Until = until
+		r.element.Remove()
+		c.deferred.PushFront(&r.element)
+		c.Loop.Schedule(&r.deadline, until, (*timedOut)(r))
+		return
+	}
+}
+
+func (c *Conn) cancelReaders() {
+	// The end of one may cancel others, so the lists cannot be walked meanwhile.
+	for _, r := range append(c.readers.Values(), c.deferred.Values()...) {
+		if r.conn == c {
+			r.Cancel()
+		}
+	}
+}
+
+// heldReaders implements budget.Holder for Conn.held.
+type heldReaders Conn
+
+func (h *heldReaders) Shed(keep int64, _ budget.Claim) {
+	if isFirst := h.held.Promise(keep); isFirst {
+		h.Loop.Post(h)
+	}
+}
+
+// RunOnLoop rejects the newest requests, first those whose client does not read.
+func (h *heldReaders) RunOnLoop() {
+	c := (*Conn)(h)
+	rest := append(c.readers.Values(), c.deferred.Values()...)
+	c.held.KeepPromise(func() bool {
+		if len(rest) == 0 {
+			return false
+		}
+		r := rest[len(rest)-1]
+		rest = rest[:len(rest)-1]
+		if r.conn == c && r.charged > 0 && r.withdraw() {
+			r.refuse(ErrHoldsFull)
+		}
+		return true
+	})
+}
