@@ -1,10 +1,8 @@
 package broker
 
 import (
-	"peregrine/broker/delay"
 	"peregrine/broker/statelog"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 )
 
 // progress passes on to the slaves, as records of the state log, how far a master's delay levels or
@@ -38,14 +36,7 @@ type progressKey struct {
 const progressRepeats = 2
 
 func (b *Broker) registerProgress() {
-	mirrorDelays := func(body []byte, end message.PhyOffset) error {
-		if _, err := b.store.CommitLog().Sync(end); err != nil {
-			return err
-		}
-		return b.delays.Mirror(body)
-	}
 	for _, p := range []*progress{
-		{b: b, table: statelog.Delays, changes: b.delays.Progress, body: b.delays.Body, mirror: mirrorDelays},
 		{b: b, table: statelog.Timers, changes: b.timers.Progress, body: b.timers.CheckpointBody, mirror: b.timers.Mirror},
 	} {
 		b.state.Register(p.table, statelog.Table{Apply: p.apply, Collect: p.collect})
@@ -54,14 +45,11 @@ func (b *Broker) registerProgress() {
 
 func (p *progress) collect(write func([]statelog.Entry) error) error {
 	changes, ok := p.changes()
-	key := progressKey{changes: changes, distance: p.b.store.Wrote() / delay.ScanDistanceMax}
+	key := progressKey{changes: changes, distance: p.b.store.Wrote() / statelog.ReadBytesMax}
 	if master := p.b.role.Status().Master; master != nil {
 		for _, slave := range master.Slaves {
 			key.connections += slave.Addr + " "
 		}
-	}
-	if p.table == statelog.Delays && p.b.store.HasTier() && p.b.delays.HasHadMessages() {
-		key.file = p.b.store.Wrote()/message.PhyOffset(p.b.store.SegmentBytes()) + 1
 	}
 	if key.connections == "" {
 		key = progressKey{file: key.file}
@@ -87,27 +75,6 @@ func (p *progress) apply(entries []statelog.Entry, end message.PhyOffset) error 
 	}
 	if err := p.mirror(entries[len(entries)-1].Value, end); err != nil {
 		p.b.logger.Warn("taking over the master's progress failed", "table", p.table.String(), "err", err)
-	}
-	return nil
-}
-
-// recoverDelays makes up for the loss of delayOffset.json. The scan for delivered messages reads
-// only the log, while a tier keeps their sources for longer. So each log file has a record of the
-// offsets, and the scan continues from the oldest of those.
-func (b *Broker) recoverDelays() error {
-	if !b.store.HasTier() || b.delays.Found() == sysio.SourceMain {
-		return nil
-	}
-	body, end, err := b.state.FirstValue(statelog.Delays)
-	if err != nil || body == nil {
-		return err
-	}
-	if _, err := b.store.CommitLog().Sync(end); err != nil {
-		return err
-	}
-	// The usual cause of a failure is a full disk, and the offsets are in effect all the same.
-	if err := b.delays.CatchUpWith(body); err != nil {
-		b.logger.Error("saving delayOffset.json failed", "err", err)
 	}
 	return nil
 }

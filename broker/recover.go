@@ -37,7 +37,10 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := errors.Join(b.tier.Recover(), b.tierOff.Recover()); err != nil {
 		return fmt.Errorf("recovering the catalog of the tier: %w", err)
 	}
-	if err := b.recoverDelays(); err != nil {
+	if wasAhead := b.delays.Recover(); wasAhead {
+		b.state.LoseHistory("the delay offsets are ahead of the log")
+	}
+	if err := b.delays.RestoreFrom(b.state); err != nil {
 		return fmt.Errorf("reading the progress of the delay levels from the log: %w", err)
 	}
 	if err := b.tierOff.CheckPending(topics.ScheduleTopic, topics.HalfTopic); err != nil {

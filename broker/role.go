@@ -160,9 +160,10 @@ func (b *Broker) roleServices() []roleService {
 		start:   func(int32) { b.scheduler.Go(b.lite.RunExpiry) },
 		stop:    b.lite.Stop,
 	}, {
-		name:  "delayed messages",
-		start: func(int32) { b.delays.Start() },
-		stop:  b.delays.Stop,
+		name:   "delayed messages",
+		follow: b.delays.Follow,
+		start:  func(int32) { b.delays.Start() },
+		stop:   b.delays.Stop,
 	}, {
 		// A slave sorts the timers as they arrive, so that a promotion need not read them all.
 		name:   "timer messages",

@@ -37,6 +37,7 @@ type services struct {
 
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
+	journal := b.journal(b.state)
 	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied,
 		Ledgers: b.ledgers})
 	halves := transaction.NewAccounts(b.usage, b.ledgers)
@@ -54,7 +55,7 @@ func (b *Broker) openServices() (err error) {
 	b.delays, err = delay.Open(delay.Options{
 		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: deliverer, Logger: b.logger, Now: b.store.Now,
 		Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues, VersionStep: cfg.DelayOffsetUpdateVersionStep,
-		PersistInterval: time.Duration(cfg.FlushDelayOffsetInterval) * time.Millisecond,
+		PersistInterval: time.Duration(cfg.FlushDelayOffsetInterval) * time.Millisecond, Journal: journal,
 		// A slave's offsets are a copy that lags behind its log, as they would after a crash.
 		Crashed: !b.store.Recovery().Clean || cfg.StartsAsSlave(),
 	})
@@ -89,9 +90,15 @@ func (b *Broker) openServices() (err error) {
 	})
 	b.copies = b.store.NewCopyMeter()
 	b.registerProgress()
+	b.delays.RecordIn(b.state)
 	b.watchState()
-	b.state.Attach(statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost})
+	b.state.Attach(b.journal(nil))
 	return nil
+}
+
+// journal returns the log, for a reader that must not get ahead of some tables.
+func (b *Broker) journal(tables *statelog.Log) statelog.Journal {
+	return statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost, Tables: tables}
 }
 
 // reviewDisk brings the users' shares of the disk up to date.

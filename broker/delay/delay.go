@@ -11,30 +11,28 @@
 //
 // # Durability
 //
-// delayOffset.json holds the next offset of each level. It is saved every flushDelayOffsetInterval
-// and at shutdown, and only once the delivered copies are durable, so a power cut loses no message.
-// It also records the log offset from which copies are not yet counted (peregrineLogPosition, which
-// Apache ignores). After a crash the log is scanned from there, so nothing is delivered twice. If
-// that field or the file is missing, the scan starts at the oldest due message.
+// delayOffset.json holds the next offset of each level, and the log offset from which copies are
+// not yet counted (peregrineLogPosition, which Apache ignores). A copy names its source in the
+// field for the prepared transaction offset, which no client can set. At a start and on a slave, a
+// statelog.Follower passes the later copies to replay.go, so nothing is delivered twice.
 //
 // A message that waits for long may be read from the tier; see retain.go.
 //
 // # Concurrency
 //
-// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu or
-// Store.HoldDeletions, the levels' mu in ascending order, the store's locks. A level's mu is held
-// while it appends a record.
+// The methods are safe for concurrent use. Lock order: replay.mu or Store.HoldDeletions, a level's
+// mu, the store's locks. A level's mu is held while it appends a record.
 package delay
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/broker/statefile"
+	"peregrine/broker/statelog"
 	"peregrine/dispatch"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -58,6 +56,7 @@ type Options struct {
 	Path     string // of delayOffset.json; its directory exists
 	Store    *store.Store
 	Appender Appender
+	Journal  statelog.Journal
 	Levels   dispatch.DelayLevels
 	// ReadQueues returns the number of readable queues of a topic, or 0 if it is unknown.
 	ReadQueues func(topic []byte) int32
@@ -78,48 +77,45 @@ type Service struct {
 	target Target
 	levels []*level // by queue id
 
+	follower *statelog.Follower
+	replay   replay
+	isSlave  atomic.Bool
+
 	file      *statefile.File
 	source    sysio.Source  // which copy of it was read; immutable after Open
-	persistMu sync.Mutex    // one write at a time; guards saved
-	saved     uint64        // generation that is on disk
-	changes   atomic.Uint64 // generation, incremented by each offset change
-	counted   atomic.Bool   // the crash scan has finished; the file must not be saved before
+	needsFile bool          // the file has no position; immutable after Open
 	updates   atomic.Int64  // offset increments since the start
 	corrected atomic.Uint64 // stored offsets that were outside their queue
-	found     atomic.Uint64 // deliveries found by the crash scan
-	position  atomic.Int64  // peregrineLogPosition in the file, or -1
-
-	// uncountedFrom is at or before the first copy that the file does not count, or noOffset.
-	uncountedFrom atomic.Int64
-	saveNow       loop.Signal // retention waits for the file
-
-	// hasUnknownLevels is set by Start if messages wait at levels beyond the table. position is
-	// then frozen, so that their uncounted copies can still be found once the levels are configured
-	// again.
-	hasUnknownLevels bool
+	found     atomic.Uint64 // deliveries found at a start or a promotion
 
 	mu      sync.Mutex // guards the rest; leaf
 	version wire.DataVersion
-	unknown map[int]message.QueueOffset // offsets in the file for levels beyond the table
+	// unknown has the levels beyond the table, by number. They deliver nothing, but keep their
+	// offsets, and so do not start over if they are configured again.
+	unknown map[int]*level
 	extra   statefile.Extra
 
-	loops *loop.Group // the levels and persistLoop
+	loops *loop.Group // the levels
 }
 
 // Open reads delayOffset.json. It changes nothing on disk and delivers nothing.
 func Open(o Options) (*Service, error) {
 	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), loops: loop.NewGroup(context.Background())}
-	s.saveNow = loop.NewSignal()
+	s.replay.Service = s
+	s.replay.rewind = statelog.Nothing
+	s.unknown = map[int]*level{}
 	s.target = Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger}
 
 	for i, wait := range o.Levels {
 		s.levels = append(s.levels, newLevel(s, message.QueueID(i), message.Millis(wait)))
 	}
-	if err := s.load(); err != nil {
+	position, isCurrent, err := s.load()
+	if err != nil {
 		return nil, err
 	}
-	s.uncountedFrom.Store(noOffset)
-	o.Store.RetainFrom(s.retainUncounted)
+	s.follower = statelog.NewFollower(statelog.FollowerOptions{Name: "the delay offsets", Machine: &s.replay, Journal: o.Journal,
+		Logger: o.Logger, Capture: s.capture, Saved: position, Interval: o.PersistInterval})
+	s.needsFile = !isCurrent
 	o.Store.RetainBacklogs(s.backlogs)
 	return s, nil
 }
@@ -130,42 +126,40 @@ func (s *Service) Levels() dispatch.DelayLevels { return s.opts.Levels }
 // Found reports which copy of delayOffset.json was read.
 func (s *Service) Found() sysio.Source { return s.source }
 
-// Start starts delivery. Dispatch must have caught up with the log.
+// Recover is statelog.Follower.Recover.
+func (s *Service) Recover() (wasAhead bool) { return s.follower.Recover() }
+
+// Follow keeps the offsets of a slave level with its log, until Start.
+func (s *Service) Follow() {
+	s.isSlave.Store(true)
+	s.follower.Follow()
+}
+
+// Start starts delivery, once the rest of the log is read. Dispatch must have caught up.
 func (s *Service) Start() {
+	s.replay.mu.Lock()
+	defer s.replay.mu.Unlock()
+	s.isSlave.Store(false)
 	for _, l := range s.levels {
 		l.correct()
 	}
-	s.hasUnknownLevels = s.warnUnknown()
-	// Even a clean shutdown leaves position before the end of the log if hasUnknownLevels was set.
-	uncounted := s.position.Load() >= 0 && message.PhyOffset(s.position.Load()) < s.opts.Store.Wrote()
-
-	scan := s.opts.Crashed || s.source != sysio.SourceMain || uncounted
-	if scan {
-		s.uncountedFrom.Store(max(s.position.Load(), 0))
-	}
-
-	// The scan can be long, so it does not hold up the start of the broker. No level runs before it
-	// has finished, or that would repeat what the scan is about to count.
-	s.loops.Go(func(ctx context.Context) {
-		if scan {
-			firstCopy := s.countDelivered()
-			if s.loops.Stopping() {
-				return // the scan may be incomplete
-			}
-			// On a full disk the file cannot be saved until retention has made room.
-			s.uncountedFrom.Store(int64(firstCopy))
+	s.warnUnknown()
+	s.follower.LeadSoon(func(bool) {
+		if s.needsFile {
+			s.follower.Changed()
+			s.follower.SaveSoon()
 		}
-
-		s.counted.Store(true)
 		for _, l := range s.levels {
 			s.loops.Go(l.run)
 		}
-		s.persistLoop(ctx)
 	})
 }
 
 // Stop stops delivery. Call Persist afterwards to save the offsets.
-func (s *Service) Stop() { s.loops.Stop() }
+func (s *Service) Stop() {
+	s.follower.Stop() // first, because it starts the levels
+	s.loops.Stop()
+}
 
 // Arrived signals that a schedule queue has new units. It does not block.
 //
@@ -176,23 +170,42 @@ func (s *Service) Arrived(id message.QueueID) {
 	}
 }
 
-// warnUnknown logs messages at levels beyond the table and reports whether there are any. Apache
-// RocketMQ does not deliver them either.
-func (s *Service) warnUnknown() (any bool) {
-	s.opts.Store.Queues(func(q *store.Queue) bool {
-		if q.Topic() == message.ScheduleTopic && int(q.ID()) >= len(s.levels) && s.unknown[int(q.ID())+1] < q.Max() {
-			any = true
-			s.logger.Warn("delayed messages wait at a level that is not in messageDelayLevel", "level", q.ID()+1,
-				"maxMessages", q.Max()-max(s.unknown[int(q.ID())+1], q.First()))
+// level returns the level with a number, which may be beyond the table.
+func (s *Service) level(number int) *level {
+	if number >= 1 && number <= len(s.levels) {
+		return s.levels[number-1]
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unknown[number] == nil {
+		s.unknown[number] = newLevel(s, message.QueueID(number-1), 0)
+	}
+	return s.unknown[number]
+}
+
+// usedLevels returns the levels that have had a message.
+func (s *Service) usedLevels() (levels []*level) {
+	for _, q := range s.opts.Store.QueuesOf(message.ScheduleTopic) {
+		if q.Next() > 0 {
+			levels = append(levels, s.level(int(q.ID())+1))
 		}
-		return true
-	})
-	return any
+	}
+	return levels
+}
+
+// warnUnknown logs messages at levels beyond the table. Apache RocketMQ does not deliver them
+// either.
+func (s *Service) warnUnknown() {
+	for _, l := range s.usedLevels() {
+		if q := l.open(); int(l.id) >= len(s.levels) && l.next < q.Max() {
+			l.warn("delayed messages wait at a level that is not in messageDelayLevel", "maxMessages", q.Max()-max(l.next, q.First()))
+		}
+	}
 }
 
 // advanced records that an offset has advanced by n.
 func (s *Service) advanced(n int64) {
-	s.changes.Add(1)
+	s.follower.Changed()
 
 	// As in Apache RocketMQ, the data version grows once per step. n can be large, so this asks
 	// whether a multiple was passed and not whether one was hit.
@@ -205,63 +218,5 @@ func (s *Service) advanced(n int64) {
 	}
 }
 
-// persistLoop saves the offsets periodically until Stop.
-func (s *Service) persistLoop(ctx context.Context) {
-	persist := time.NewTicker(s.opts.PersistInterval)
-	defer persist.Stop()
-	check := time.NewTicker(logCheckInterval)
-	defer check.Stop()
-	for {
-		// The first save comes at once, so that another crash does not repeat the scan.
-		if err := s.Persist(); err != nil {
-			s.logger.Error("saving delayOffset.json failed", "err", err)
-		}
-
-		for due := false; !due; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-check.C:
-				// Save early if the crash scan would get long. That cannot help while position is
-				// frozen.
-				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= ScanDistanceMax
-			case <-s.saveNow:
-				due = true
-			case <-persist.C:
-				due = true
-			}
-		}
-	}
-}
-
-// Persist saves delayOffset.json if an offset has changed, after waiting for the delivered copies
-// to become durable. It does nothing until the crash scan has finished, because the next start
-// would need the old file to repeat the scan.
-func (s *Service) Persist() error {
-	if !s.counted.Load() {
-		return nil
-	}
-
-	s.persistMu.Lock()
-	defer s.persistMu.Unlock()
-	shot := s.snapshot()
-	if shot.generation == s.saved {
-		s.releaseCounted(shot) // a failed delivery retains the log, but changes no offset
-		return nil
-	}
-
-	// If a power cut kept the offsets and not the copies that they count, those messages would
-	// never be delivered.
-	if err := s.opts.Appender.Durable(shot.wrote); err != nil {
-		return fmt.Errorf("waiting for delivered messages to be durable: %w", err)
-	}
-	err := s.file.Save(shot.generation, func() ([]byte, uint64) { return shot.encode(true), shot.generation })
-	if err != nil {
-		return err
-	}
-
-	s.saved = shot.generation
-	s.position.Store(int64(shot.position))
-	s.releaseCounted(shot)
-	return nil
-}
+// Persist saves delayOffset.json; see statelog.Follower.Save.
+func (s *Service) Persist() error { return s.follower.Save() }

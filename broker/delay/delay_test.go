@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"peregrine/broker/statefile"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -414,7 +415,7 @@ func TestDataVersionGrowsWithDeliveries(t *testing.T) {
 			b.send(1, "m")
 		}
 		time.Sleep(2 * time.Second)
-		if v := b.service.snapshot().layout.DataVersion; v.Counter != 2 {
+		if v := b.service.version; v.Counter != 2 {
 			t.Errorf("version %+v after 5 deliveries", v)
 		}
 	})
@@ -448,7 +449,7 @@ func FuzzDelayOffsetFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, extraAgain, err := parse((&snapshot{layout: l, extra: extra}).encode(true))
+		again, extraAgain, err := parse(statefile.AppendPretty(nil, statefile.Merge(l, extra)))
 		if err != nil || fmt.Sprint(again.OffsetTable) != fmt.Sprint(l.OffsetTable) || len(extra) != len(extraAgain) {
 			t.Fatalf("%q: %+v, %v", text, again, err)
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/broker/engine"
+	"peregrine/broker/statelog"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -39,6 +40,7 @@ type options struct {
 	syncFlush  bool
 	segment    int64
 	ext        bool
+	slave      bool
 	readQueues int32
 }
 
@@ -54,6 +56,7 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 		cfg.MappedFileSizeCommitLog = o.segment
 	}
 	cfg.EnableConsumeQueueExt, cfg.MappedFileSizeConsumeQueueExt = o.ext, 1<<10
+	cfg.SyncFlushTimeout = 5000
 	cfg.MaxMessageSize = 1 << 16
 	cfg.FlushDiskType = config.AsyncFlush
 	if o.syncFlush {
@@ -78,11 +81,17 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	must(t, err)
 	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(),
 		ReadQueues:      func([]byte) int32 { return o.readQueues },
+		Journal:         statelog.CommitLog{Store: b.store, Engine: b.engine, Config: func() *config.Config { return cfg }},
 		PersistInterval: 10 * time.Second,
 		VersionStep:     2, Logger: b.log.Logger(), Now: b.now, Crashed: !b.store.Recovery().Clean})
 	must(t, err)
 	must(t, b.engine.Start())
 	must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(timeout)))
+	b.service.Recover()
+	if o.slave {
+		b.service.Follow()
+		return b
+	}
 	b.service.Start()
 	return b
 }

@@ -78,7 +78,7 @@ func (l *level) correct() {
 	}
 	l.next = to
 	l.published.Store(int64(to))
-	l.s.changes.Add(1)
+	l.s.follower.Changed()
 
 	if !l.known {
 		l.known = true // no offset was stored, so this is not a correction
@@ -246,7 +246,7 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	// have a log position after the copy and an offset before it, and a crash would then repeat it.
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.s.uncountedFrom.CompareAndSwap(noOffset, int64(l.s.opts.Store.Wrote()))
+	l.s.follower.Changed()
 	switch err = l.s.target.Deliver(l.batch[:], u.Phy); {
 	case err == nil:
 		l.counters.lateness.AddLateness(m.StoreTimestamp - due)

@@ -21,11 +21,6 @@ const (
 	// clockCheckInterval caps a level's sleep, so that it notices changes of the wall clock.
 	clockCheckInterval = 5 * time.Second
 
-	// ScanDistanceMax bounds the crash scan: changed offsets are saved early once the log has grown
-	// by this many bytes. That is checked every logCheckInterval.
-	ScanDistanceMax  = 256 << 20
-	logCheckInterval = time.Second
-
 	// levelsInFileMax bounds the levels in delayOffset.json.
 	levelsInFileMax = 1 << 12
 )

@@ -1,53 +1,54 @@
 package delay
 
 import (
-	"math"
-
+	"peregrine/broker/statelog"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store"
 )
-
-// noOffset is beyond every log offset, so it makes retention keep nothing.
-const noOffset = math.MaxInt64
 
 // backlogs lists the undelivered messages, also those of levels beyond the table.
 func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	for _, q := range s.opts.Store.QueuesOf(message.ScheduleTopic) {
-		if !yield(store.Backlog{Kind: store.BacklogDelayed, Queue: q, From: s.nextOf(q.ID())}) {
+		next := message.QueueOffset(s.level(int(q.ID()) + 1).published.Load())
+		if !yield(store.Backlog{Kind: store.BacklogDelayed, Queue: q, From: next}) {
 			return
 		}
 	}
 }
 
-func (s *Service) nextOf(id message.QueueID) message.QueueOffset {
-	if id >= 0 && int(id) < len(s.levels) {
-		return message.QueueOffset(s.levels[id].published.Load())
+// A tier keeps delivered messages for longer than the log keeps their copies. If delayOffset.json
+// were lost, they would all be delivered again. So with a tier, each log file has a record of the
+// offsets.
+
+// RecordIn makes a master with a tier append those records.
+func (s *Service) RecordIn(log *statelog.Log) {
+	st := s.opts.Store
+	recorded := message.PhyOffset(-1) // the number of the last file that has one
+	collect := func(write func([]statelog.Entry) error) error {
+		file := st.Wrote() / message.PhyOffset(st.SegmentBytes())
+		isNeeded := st.HasTier() && file != recorded && len(s.usedLevels()) > 0
+		if !isNeeded || !s.follower.Leads() {
+			return nil
+		}
+		if err := write([]statelog.Entry{{Table: statelog.Delays, Value: s.Body()}}); err != nil {
+			return err
+		}
+		recorded = file
+		return nil
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.unknown[int(id)+1]
+	log.Register(statelog.Delays, statelog.Table{Apply: statelog.Ignore, Collect: collect})
 }
 
-// retainUncounted keeps the log that a crash scan would read. A source can outlive its copy in the
-// tier, and would then be delivered again.
-func (s *Service) retainUncounted() message.PhyOffset {
-	from := s.uncountedFrom.Load()
-	if from != noOffset {
-		s.saveNow.Notify()
+// RestoreFrom continues from the oldest of those records, if the file is lost. Dispatch must have
+// caught up.
+func (s *Service) RestoreFrom(log *statelog.Log) error {
+	if !s.opts.Store.HasTier() || s.source == sysio.SourceMain {
+		return nil
 	}
-	return message.PhyOffset(from)
-}
-
-// releaseCounted lets retention pass the copies that a saved snapshot counts.
-func (s *Service) releaseCounted(shot *snapshot) {
-	// With all levels locked, no delivery is between its append and the change of its offset.
-	for _, l := range s.levels {
-		l.mu.Lock()
-		defer l.mu.Unlock()
+	body, err := log.FirstValue(statelog.Delays)
+	if err != nil || body == nil {
+		return err
 	}
-	if s.changes.Load() == shot.generation {
-		s.uncountedFrom.Store(noOffset)
-	} else {
-		s.uncountedFrom.Store(int64(shot.wrote))
-	}
+	return s.Mirror(body, statelog.Nothing)
 }

@@ -1,10 +1,12 @@
 package delay
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"peregrine/broker/statefile"
 	"peregrine/internal/message"
@@ -39,105 +41,67 @@ func parse(data []byte) (l layout, extra statefile.Extra, err error) {
 	return l, statefile.Unknown(standard, layout{}), nil
 }
 
-func (s *Service) load() error {
+// load reads the file, and returns the offset from which the log may have copies that it lacks.
+// isCurrent reports that the file itself says so.
+func (s *Service) load() (position message.PhyOffset, isCurrent bool, err error) {
 	var l layout
-	var err error
 	s.source, err = s.file.Load(func(data []byte) (err error) {
 		l, s.extra, err = parse(data)
 		return err
 	})
 	if err != nil {
-		return err
+		return 0, false, err
 	}
 	if s.source == sysio.SourceNone {
 		// Discard anything parsed from a corrupt file.
 		l = layout{}
 		s.extra = nil
 	}
-
-	// In these cases the file has no usable position, or the next start would repeat the scan. It
-	// is written again even if no offset changes.
-	if s.source != sysio.SourceMain || l.LogPosition == nil || *l.LogPosition > s.opts.Store.Wrote() || s.opts.Crashed {
-		s.changes.Store(1) // makes the next Persist write the file
-	}
-	s.adopt(l)
-	return nil
-}
-
-// adopt sets the state from a file. The levels must not be running.
-func (s *Service) adopt(l layout) {
-	version := wire.DataVersion{Timestamp: int64(s.opts.Now())}
-	if l.DataVersion != nil {
-		version = *l.DataVersion
-	}
-	s.position.Store(-1)
-	if l.LogPosition != nil {
-		s.position.Store(int64(*l.LogPosition))
-	}
-
-	// Levels beyond the table keep their offsets in the file. If they are configured again, they
-	// must not start over.
-	unknown := map[int]message.QueueOffset{}
+	s.version = *cmp.Or(l.DataVersion, &wire.DataVersion{Timestamp: int64(s.opts.Now())})
 	for number, offset := range l.OffsetTable {
-		if number < 1 || number > len(s.levels) {
-			unknown[number] = offset
-		}
+		level := s.level(number)
+		level.next = offset
+		level.known = true
+		level.published.Store(int64(offset))
 	}
 
-	for i, level := range s.levels {
-		level.mu.Lock()
-		level.next, level.known = l.OffsetTable[i+1]
-		level.published.Store(int64(level.next))
-		level.mu.Unlock()
+	isIntact := s.source == sysio.SourceMain
+	switch {
+	case l.LogPosition != nil:
+		return *l.LogPosition, isIntact, nil
+	case isIntact && !s.opts.Crashed: // Apache RocketMQ has saved it at its shutdown
+		return s.opts.Store.Wrote(), false, nil
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.version = version
-	s.unknown = unknown
+	return 0, false, nil
 }
 
-// snapshot is the state at one instant.
-type snapshot struct {
-	layout     layout
-	extra      statefile.Extra
-	generation uint64
-	wrote      message.PhyOffset // all counted copies are before this offset
-	position   message.PhyOffset // layout.LogPosition
+// capture implements statelog.Capture.
+func (s *Service) capture(position message.PhyOffset, hasChanged bool) (write func() error) {
+	if !hasChanged {
+		return nil // a start reads nothing before the oldest due message
+	}
+	data := statefile.AppendPretty(nil, s.encode(position))
+	return func() error {
+		s.file.Touch()
+		return s.file.Save(0, func() ([]byte, uint64) { return data, 0 })
+	}
 }
 
-func (s *Service) snapshot() *snapshot {
-	// The generation is read first, so that a change during the snapshot leads to another save.
-	shot := &snapshot{generation: s.changes.Load()}
+// encode returns the offsets, which count at least the copies before position.
+func (s *Service) encode(position message.PhyOffset) []byte {
 	s.mu.Lock()
-	version := s.version
-	shot.layout = layout{DataVersion: &version, OffsetTable: maps.Clone(s.unknown), LogPosition: &shot.position}
-	shot.extra = s.extra
+	content := layout{DataVersion: new(s.version), OffsetTable: map[int]message.QueueOffset{}, LogPosition: &position}
+	levels := slices.AppendSeq(slices.Clone(s.levels), maps.Values(s.unknown))
 	s.mu.Unlock()
-	// With all levels locked no append is in progress, so the log holds exactly the counted copies.
-	for _, l := range s.levels {
-		l.mu.Lock()
-	}
-	shot.wrote = s.opts.Store.Wrote()
-	shot.position = shot.wrote
-	if s.hasUnknownLevels {
-		shot.position = message.PhyOffset(max(s.position.Load(), 0))
-	}
-	for _, l := range s.levels {
+	for _, l := range levels {
+		l.mu.Lock() // which waits for a delivery that has appended its copy
 		if l.known {
-			shot.layout.OffsetTable[int(l.id)+1] = l.next
+			content.OffsetTable[int(l.id)+1] = l.next
 		}
 		l.mu.Unlock()
 	}
-	return shot
-}
-
-func (shot *snapshot) encode(pretty bool) []byte {
-	text := statefile.Merge(shot.layout, shot.extra)
-	if pretty {
-		return statefile.AppendPretty(nil, text)
-	}
-	return text
+	return statefile.Merge(content, s.extra)
 }
 
 // Body returns the response body of GET_ALL_DELAY_OFFSET: the file's content as compact JSON.
-func (s *Service) Body() []byte { return s.snapshot().encode(false) }
+func (s *Service) Body() []byte { return s.encode(s.follower.Position()) }

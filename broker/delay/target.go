@@ -26,10 +26,11 @@ type Target struct {
 	Logger     *slog.Logger
 }
 
-// Deliver appends the only element of batch, a copy of the record at source. If its queue is no
-// longer readable, another is used. The caller holds Store.HoldDeletions.
+// Deliver appends the only element of batch, a copy of the record at source, and makes it name
+// that. If its queue is no longer readable, another is used. The caller holds Store.HoldDeletions.
 func (t *Target) Deliver(batch []store.Message, source message.PhyOffset) error {
 	m := &batch[0]
+	m.PreparedTransactionOffset = source
 	if t.Store.TopicDeletedAfter(string(m.Topic), source) {
 		return fmt.Errorf("%w: topic %s was deleted after the message was sent", ErrUndeliverable, m.Topic)
 	}

@@ -185,8 +185,10 @@ func (f *follower) apply(topic *topics.Topic, v *message.View) {
 	case id.kind == kindRecall, string(v.Topic) == topics.CheckMaxTimeTopic:
 		f.cancel(&cancellation{id, topic}, f.clock.moment)
 	case v.PreparedTransactionOffset != 0:
-		// It is a commit. The op message that follows must not be taken for a rollback.
-		if e := f.openHalf(topic, &id); e != nil && e.phy <= v.PreparedTransactionOffset {
+		// It is a delayed copy or a commit. The op message after the latter must not be taken for a
+		// rollback.
+		isCommit := v.SysFlag&message.SysFlagTransactionMask == message.SysFlagTransactionCommit
+		if e := f.openHalf(topic, &id); isCommit && e != nil && e.phy <= v.PreparedTransactionOffset {
 			e.set(kindPlain, 0)
 		}
 	case id.kind == kindNone && string(v.Topic) == topics.HalfTopic:

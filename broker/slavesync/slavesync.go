@@ -379,7 +379,7 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 	r.Offsets.SetAsOf(p.before.End)
 	errs := []error{r.deleteTopics(ctx, p), r.Pops.FollowApache()}
 	if len(p.delays) > 0 {
-		errs = append(errs, r.Delays.Mirror(p.delays))
+		errs = append(errs, r.Delays.Mirror(p.delays, p.before.End))
 	}
 	if len(p.timers) > 0 {
 		errs = append(errs, r.Timers.Mirror(p.timers, p.after.End))

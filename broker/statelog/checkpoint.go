@@ -57,10 +57,7 @@ func (l *Log) Durable() error {
 	// Our own records are not enough. A commit is in its table before it is in the log, and may
 	// have passed a message that was just sent back. If the file survived a power cut and that
 	// retry did not, the group would never get the message again.
-	if err := l.journal.Sync(l.journal.End()); err != nil {
-		return err
-	}
-	return l.journal.Final(appended)
+	return awaitDurable(l.journal, l.journal.End(), appended)
 }
 
 // firstUnsaved returns the offset of the first record that a start would need.
@@ -69,7 +66,10 @@ func (l *Log) firstUnsaved() message.PhyOffset {
 	defer l.mu.Unlock()
 	first := message.PhyOffset(math.MaxInt64)
 	if !l.Leads() {
-		for r := range l.journal.Records(l.Position()) {
+		for r, err := range l.journal.Records(Topic, l.Position(), Nothing) {
+			if err != nil {
+				return 0
+			}
 			first = r.Start
 			break
 		}

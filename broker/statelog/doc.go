@@ -6,6 +6,14 @@
 // One function, Log.apply, changes the tables: on the master when it has appended a record, on a
 // slave when the record is confirmed, and at a start for the records that the files lack.
 //
+// # The follower
+//
+// Other state follows from the log too, such as which delayed messages are delivered. All of it
+// comes back in one way. A service is a Machine: it loads its checkpoint, and a Follower passes it
+// the later records. A slave is a start that does not end, and a promotion reads what is left and
+// starts the alarms. The Follower also decides when to save, waits for the log to be durable first,
+// and keeps the log that the checkpoint lacks; see follower.go and saver.go.
+//
 // # A change
 //
 // An administrator raises a topic from 1 to 4 queues.

@@ -47,12 +47,16 @@ func (l *Log) Attach(j Journal) {
 		}
 		// Any other file can be older than a hole that an earlier start has dealt with.
 		if origin == statefile.Logged && t.ApplyAfterHole != nil {
-			t.holes = j.Holes(t.loaded)
+			t.holes = slices.DeleteFunc(j.Holes(t.loaded), func(h Hole) bool { return h.End > j.Confirmed() })
 		}
 		from = min(from, t.loaded)
 	}
 	l.position.Store(int64(from))
-	j.RetainFrom(l.firstUnsaved, l.Checkpoint)
+
+	// The tables have a file each, and a change saves its own before it responds. So they take only
+	// the reading from the Follower.
+	l.follower = NewFollower(FollowerOptions{Name: "the tables", Machine: (*tableSet)(l), Journal: j, Logger: l.logger, Topic: Topic})
+	j.RetainFrom(l.firstUnsaved, func() { _ = l.Checkpoint() }) // the periodic one reports a failure
 }
 
 // Recover applies the records that the files lack. Dispatch must have caught up with the confirmed
@@ -87,45 +91,19 @@ func (l *Log) passHoles() {
 }
 
 // Follow applies records as they are dispatched, until Lead or Stop.
-func (l *Log) Follow() {
-	l.loops.Go(func(ctx context.Context) {
-		retry := loop.Backoff{Min: retryMin, Max: retryMax}
-		for !l.Leads() {
-			if err := l.CatchUp(); err != nil {
-				l.logger.Warn("applying a state record failed; will retry", "err", err)
-				if !retry.Sleep(ctx) {
-					return
-				}
-				continue
-			}
-			retry.Reset()
-			select {
-			case <-l.wake:
-			case <-ctx.Done():
-				return
-			}
-		}
-		l.wake.Notify() // the last one was meant for flushLoop
-	})
-}
+func (l *Log) Follow() { l.follower.Follow() }
 
 // Arrived signals that the topic has new units. It does not block.
-func (l *Log) Arrived() {
-	if !l.Leads() {
-		l.wake.Notify()
-	}
-}
+func (l *Log) Arrived() { l.follower.Arrived() }
 
 // Lead applies the rest of the log, which must be dispatched, and then accepts changes.
 func (l *Log) Lead() error {
-	if err := l.CatchUp(); err != nil {
+	if err := l.follower.Lead(); err != nil {
 		return err
 	}
 	l.BeginHistory()
-	l.mu.Lock() // so that the goroutine of Follow cannot read a record that this broker appends
 	l.leading.Store(true)
-	l.mu.Unlock()
-	l.wake.Notify()
+	l.FlushSoon()
 	return nil
 }
 
@@ -135,6 +113,7 @@ func (l *Log) Start() { l.loops.Go(l.flushLoop) }
 // Stop ends the background work. A master then appends its last batch, without waiting for the
 // gate.
 func (l *Log) Stop() {
+	l.follower.Stop()
 	l.loops.Stop()
 	if l.Leads() {
 		l.flushBatches()
@@ -168,44 +147,54 @@ func (l *Log) flushBatches() {
 }
 
 // CatchUp applies the dispatched records after the position. On a master it does nothing.
-func (l *Log) CatchUp() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.Leads() {
+func (l *Log) CatchUp() error { return l.follower.CatchUp() }
+
+func (l *Log) catchUpTo(end message.PhyOffset) error {
+	if l.follower.Position() >= end {
 		return nil
 	}
-	for r, err := range l.journal.Records(l.Position()) {
-		var entries []Entry
-		if err == nil {
-			entries, err = decode(r.Body)
-		}
-		if errors.Is(err, ErrInvalid) {
-			l.discard(r.Start, err)
-		} else if err != nil {
-			return err
-		}
-		if err := l.apply(r, entries); err != nil {
-			return err
-		}
-	}
-	return nil
+	return l.CatchUp()
 }
 
-// FirstValue returns the value of a table's oldest entry in the log and the end of its record, or
+// tableSet is the tables as a Machine.
+type tableSet Log
+
+func (t *tableSet) Resume(context.Context, message.PhyOffset, message.PhyOffset) message.PhyOffset {
+	return (*Log)(t).Position()
+}
+
+func (t *tableSet) Apply(_ context.Context, r *Record) error {
+	l := (*Log)(t)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	entries, err := r.entries()
+	if err != nil {
+		l.discard(r.Start, err)
+	}
+	return l.apply(*r, entries)
+}
+
+// entries decodes a record of Topic. The error matches ErrInvalid.
+func (r *Record) entries() ([]Entry, error) {
+	if r.Invalid != nil {
+		return nil, r.Invalid
+	}
+	return decode(r.Body)
+}
+
+// FirstValue returns the value of a table's oldest entry in the log, or
 // nil. It is for a table without a File whose own checkpoint is lost.
-func (l *Log) FirstValue(id TableID) (value []byte, end message.PhyOffset, _ error) {
-	for r, err := range l.journal.Records(0) {
-		if errors.Is(err, ErrInvalid) {
-			continue
-		} else if err != nil {
-			return nil, 0, err
+func (l *Log) FirstValue(id TableID) ([]byte, error) {
+	for r, err := range l.journal.Records(Topic, 0, Nothing) {
+		if err != nil {
+			return nil, err
 		}
-		entries, _ := decode(r.Body) // an invalid record has none
+		entries, _ := r.entries() // an invalid record has none
 		if i := slices.IndexFunc(entries, func(e Entry) bool { return e.Table == id }); i >= 0 {
-			return slices.Clone(entries[i].Value), r.End, nil
+			return slices.Clone(entries[i].Value), nil
 		}
 	}
-	return nil, 0, nil
+	return nil, nil
 }
 
 // Position implements statefile.Log.

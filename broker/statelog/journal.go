@@ -12,10 +12,14 @@ import (
 	"peregrine/store"
 )
 
-// Record is one record of the topic. It is in the log from Start to End.
+// Record is one record, which is in the log from Start to End.
 type Record struct {
 	Start, End message.PhyOffset
 	Body       []byte
+	// View is all of it. Only Journal.Records sets it.
+	View *message.View
+	// Invalid is set, and matches ErrInvalid, if a queue lists the record but it cannot be read.
+	Invalid error
 }
 
 // Hole is a range of the CommitLog whose records, of any topic, are lost.
@@ -39,16 +43,22 @@ const (
 	Synced
 )
 
-// Journal is where a Log keeps its records.
+// Journal is the CommitLog, as a Log and a Follower use it.
 type Journal interface {
-	// Append stores a record.
+	// Append stores a record of Topic.
 	Append(body []byte, urgency Urgency) (Record, error)
 	// BodyBytesMax returns a size of body that Append accepts.
 	BodyBytesMax() int
-	// Records yields the confirmed records that begin at or after an offset. A Body is valid until
-	// the next one. An error ends the sequence, unless it matches ErrInvalid.
-	Records(from message.PhyOffset) iter.Seq2[Record, error]
-	// Holes returns the confirmed ranges at or after an offset that recovery has skipped, in order.
+	// Records yields the records from one offset to another, each valid until the next. With a
+	// topic, it yields only those of its queue 0, and as far as they are dispatched. An error ends
+	// the sequence.
+	Records(topic string, from, end message.PhyOffset) iter.Seq2[*Record, error]
+	// Applied returns an offset before which all records are in their queues, and in the tables
+	// that the reader depends on.
+	Applied() (message.PhyOffset, error)
+	// Confirmed returns an offset at or after the end of every dispatched record.
+	Confirmed() message.PhyOffset
+	// Holes returns the ranges at or after an offset that recovery has skipped, in order.
 	Holes(from message.PhyOffset) []Hole
 	// End returns the end of the CommitLog.
 	End() message.PhyOffset
@@ -58,15 +68,16 @@ type Journal interface {
 	Sync(end message.PhyOffset) error
 	Final(end message.PhyOffset) error
 	// RetainFrom keeps the log from the offset that first returns. It may call save to move that.
-	RetainFrom(first func() message.PhyOffset, save func() error)
+	RetainFrom(first func() message.PhyOffset, save func())
 }
 
-// CommitLog is the Journal of a broker. All fields are required.
+// CommitLog is the Journal of a broker.
 type CommitLog struct {
 	Store  *store.Store
 	Engine *engine.Engine
 	Config func() *config.Config
 	Host   message.Host
+	Tables *Log // nil in the Journal of that Log itself
 }
 
 var topicName = []byte(Topic)
@@ -91,46 +102,79 @@ func (c CommitLog) Append(body []byte, urgency Urgency) (Record, error) {
 func (c CommitLog) BodyBytesMax() int { return int(c.Store.SegmentBytes() / 4) }
 
 // Records implements Journal.
-func (c CommitLog) Records(from message.PhyOffset) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
-		q := c.Store.LookupQueue(topicName, 0)
-		if q == nil {
-			return
+func (c CommitLog) Records(topic string, from, end message.PhyOffset) iter.Seq2[*Record, error] {
+	return func(yield func(*Record, error) bool) {
+		var err error
+		if topic == "" {
+			err = c.readLog(from, end, yield)
+		} else if q := c.Store.LookupQueue([]byte(topic), 0); q != nil {
+			err = readQueue(q, from, yield)
 		}
-		end := q.Max()
-		first, err := q.Search(q.Min(), end, from)
 		if err != nil {
-			yield(Record{}, err)
-			return
-		}
-		var buf []byte
-		var v message.View
-		cursor := q.Cursor(first, end, make([]store.Unit, 64), store.Blocking)
-		for cursor.Next() {
-			u := *cursor.Unit()
-			if u.Hidden() {
-				continue
-			}
-			buf, err = q.ReadRecord(buf[:0], cursor.Offset(), u, &v)
-			if errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange) {
-				err = fmt.Errorf("%w: %w", ErrInvalid, err)
-			}
-			if !yield(Record{Start: u.Phy, End: u.Phy + message.PhyOffset(u.Size), Body: v.Body}, err) {
-				return
-			}
-		}
-		if err := cursor.Err(); err != nil {
-			yield(Record{}, err)
+			yield(nil, err)
 		}
 	}
 }
 
+func (c CommitLog) readLog(from, end message.PhyOffset, yield func(*Record, error) bool) error {
+	records := c.Store.Records(from)
+	r := &Record{View: &records.View}
+	for records.Next(end) {
+		r.Start = r.View.PhyOffset
+		r.End = records.Offset()
+		r.Body = r.View.Body
+		if !yield(r, nil) {
+			return nil
+		}
+	}
+	return records.Err()
+}
+
+func readQueue(q *store.Queue, from message.PhyOffset, yield func(*Record, error) bool) error {
+	end := q.Max()
+	first, err := q.Search(q.Min(), end, from)
+	if err != nil {
+		return err
+	}
+	var buf []byte
+	var v message.View
+	var r Record
+	cursor := q.Cursor(first, end, make([]store.Unit, 256), store.Blocking)
+	for cursor.Next() {
+		u := *cursor.Unit()
+		if u.Hidden() {
+			continue
+		}
+		buf, err = q.ReadRecord(buf[:0], cursor.Offset(), u, &v)
+		r = Record{Start: u.Phy, End: u.Phy + message.PhyOffset(u.Size), Body: v.Body, View: &v}
+		if errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange) {
+			r.Invalid = fmt.Errorf("%w: %w", ErrInvalid, err)
+		} else if err != nil {
+			return err
+		}
+		if !yield(&r, nil) {
+			return nil
+		}
+	}
+	return cursor.Err()
+}
+
+// Applied implements Journal.
+func (c CommitLog) Applied() (message.PhyOffset, error) {
+	end := c.Engine.Dispatched()
+	if c.Tables == nil {
+		return end, nil
+	}
+	return end, c.Tables.catchUpTo(end)
+}
+
+// Confirmed implements Journal.
+func (c CommitLog) Confirmed() message.PhyOffset { return c.Store.Confirmed() }
+
 // Holes implements Journal.
 func (c CommitLog) Holes(from message.PhyOffset) (holes []Hole) {
 	for _, r := range c.Store.HolesFrom(from) {
-		if end := r.Phy + message.PhyOffset(r.Bytes); end <= c.Store.Confirmed() {
-			holes = append(holes, Hole{Start: r.Phy, End: end, Unsynced: r.Kind == store.CorruptUnsynced})
-		}
+		holes = append(holes, Hole{Start: r.Phy, End: r.Phy + message.PhyOffset(r.Bytes), Unsynced: r.Kind == store.CorruptUnsynced})
 	}
 	return holes
 }
@@ -162,13 +206,13 @@ func (c CommitLog) Final(end message.PhyOffset) error {
 }
 
 // RetainFrom implements Journal.
-func (c CommitLog) RetainFrom(first func() message.PhyOffset, save func() error) {
+func (c CommitLog) RetainFrom(first func() message.PhyOffset, save func()) {
 	c.Store.RetainFrom(func() message.PhyOffset {
 		// The newest file is never deleted. For any other, a full disk must not wait for the
-		// scheduler, which also reports a save that fails.
+		// next periodic save.
 		end := c.Store.Wrote()
 		if first() < end-end%message.PhyOffset(c.Store.SegmentBytes()) {
-			_ = save()
+			save()
 		}
 		return first()
 	})

@@ -23,6 +23,15 @@ const (
 	// Toward replayBytesMax, reading a record costs as much as recordCost bytes.
 	recordCost = 4 << 10
 
+	// A slave reads its log every followInterval, which bounds what is left for its promotion.
+	// After a round without a record it pauses for idleInterval.
+	followInterval = 100 * time.Millisecond
+	idleInterval   = time.Second
+
+	// ReadBytesMax bounds the log that a start reads for a Machine. It is saved early once the log
+	// has grown by this much.
+	ReadBytesMax = 256 << 20
+
 	// A slave's pause after a record that it could not apply doubles from retryMin to retryMax.
 	retryMin = 50 * time.Millisecond
 	retryMax = 5 * time.Second

@@ -39,6 +39,9 @@ type Table struct {
 	Collect func(write func([]Entry) error) error
 }
 
+// Ignore is the Apply of a table whose records no replica needs.
+func Ignore([]Entry, message.PhyOffset) error { return nil }
+
 // table is a Table with what the log knows about it. The added fields are guarded by Log.mu.
 type table struct {
 	Table
@@ -67,12 +70,13 @@ type Options struct {
 // Log is the state log of one broker. Call Open, Register for each table, Attach and Recover. Then
 // call Lead on a master; or Follow on a slave, and Lead if it is promoted. Call Stop at the end.
 type Log struct {
-	logger  *slog.Logger
-	journal Journal
-	history history
-	tables  [tablesEnd]*table // immutable after Attach
-	watched []watched         // likewise
-	lost    []string          // likewise
+	logger   *slog.Logger
+	journal  Journal
+	follower *Follower
+	history  history
+	tables   [tablesEnd]*table // immutable after Attach
+	watched  []watched         // likewise
+	lost     []string          // likewise
 
 	leading   atomic.Bool
 	paused    atomic.Bool                // see PauseBatches
@@ -84,7 +88,7 @@ type Log struct {
 	// other file would hide the records that were appended in the meantime.
 	unstamped atomic.Bool
 
-	wake  loop.Signal // a slave has new records, or a master has a batch that should not wait
+	wake  loop.Signal // a master has a batch that should not wait
 	loops *loop.Group
 
 	mu     loop.Mutex // see the package comment; guards the rest and the tables' fields

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/delay"
+	"peregrine/broker/statelog"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -111,7 +112,7 @@ func (s *Service) mayCheckpoint() bool {
 // so while there are timers that must keep up with the log, even if they have not changed.
 func (s *Service) scanTooLong() bool {
 	inUse := s.saves.dirty || len(s.pending.runs) > 0
-	return s.deliveries.scanned && inUse && s.opts.Store.Wrote()-s.deliveries.logPosition >= delay.ScanDistanceMax
+	return s.deliveries.scanned && inUse && s.opts.Store.Wrote()-s.deliveries.logPosition >= statelog.ReadBytesMax
 }
 
 // step copies and delivers one batch each, and returns how long there is nothing to do.

@@ -122,10 +122,10 @@ func (j *Journal) Append(body []byte, urgency statelog.Urgency) (statelog.Record
 func (j *Journal) BodyBytesMax() int { return 1 << 20 }
 
 // Records implements statelog.Journal.
-func (j *Journal) Records(from message.PhyOffset) iter.Seq2[statelog.Record, error] {
-	return func(yield func(statelog.Record, error) bool) {
+func (j *Journal) Records(_ string, from, _ message.PhyOffset) iter.Seq2[*statelog.Record, error] {
+	return func(yield func(*statelog.Record, error) bool) {
 		for _, r := range j.All() {
-			if r.Start >= from && !yield(r, nil) {
+			if r.Start >= from && !yield(&r, nil) {
 				return
 			}
 		}
@@ -145,6 +145,12 @@ func (j *Journal) End() (end message.PhyOffset) {
 	return end
 }
 
+// Applied implements statelog.Journal.
+func (j *Journal) Applied() (message.PhyOffset, error) { return j.End(), nil }
+
+// Confirmed implements statelog.Journal.
+func (j *Journal) Confirmed() message.PhyOffset { return j.End() }
+
 // Await implements statelog.Journal.
 func (j *Journal) Await(end message.PhyOffset) error { return j.Final(end) }
 
@@ -162,4 +168,4 @@ func (j *Journal) Final(end message.PhyOffset) error {
 }
 
 // RetainFrom implements statelog.Journal.
-func (j *Journal) RetainFrom(first func() message.PhyOffset, _ func() error) { j.firstNeeded = first }
+func (j *Journal) RetainFrom(first func() message.PhyOffset, _ func()) { j.firstNeeded = first }

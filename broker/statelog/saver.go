@@ -1,0 +1,216 @@
+package statelog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// saver is the part of a Follower that writes checkpoints.
+type saver struct {
+	started sync.Once
+	soon    loop.Signal
+
+	// These are at or before the first record that has changed the state since the last capture,
+	// and the same for the capture that is being written. Each is Nothing if there is none.
+	firstChange  atomic.Int64
+	firstPending atomic.Int64
+
+	saving  loop.Mutex // guards the rest; held from a capture until it is written
+	saved   message.PhyOffset
+	pending *captured
+}
+
+// captured is a checkpoint that is not written yet.
+type captured struct {
+	position message.PhyOffset
+	shows    message.PhyOffset // it may show any record before this offset
+	write    func() error
+}
+
+func (f *Follower) initSaver() {
+	f.soon = loop.NewSignal()
+	f.saved = f.o.Saved
+	f.firstChange.Store(int64(Nothing))
+	f.firstPending.Store(int64(Nothing))
+	if f.o.Capture != nil {
+		f.o.Journal.RetainFrom(f.firstNeeded, f.SaveSoon)
+	}
+}
+
+// Recover reports whether the checkpoint is ahead of the log, which was then truncated or lost. A
+// replica needs a snapshot after that. Nothing may have been appended since the store was opened.
+func (f *Follower) Recover() (wasAhead bool) {
+	end := f.o.Journal.End()
+	if f.o.Saved <= end {
+		return false
+	}
+	f.Restamp(end)
+	return true
+}
+
+// Restamp moves the checkpoint to another position, before the log is read. It saves at once,
+// because new records may get the offsets that the old checkpoint has called applied.
+func (f *Follower) Restamp(position message.PhyOffset) {
+	f.position.Store(int64(position))
+	f.Changed()
+	f.saving.Lock()
+	defer f.saving.Unlock()
+	f.capture()
+	if f.pending == nil {
+		return
+	}
+
+	// It shows no more than the files did before. A replica could not wait for its log to be final
+	// here, since nothing is confirmed before it has a role.
+	f.pending.shows = 0
+	f.report(f.writePending())
+}
+
+// Changed notes that the checkpoint lacks something. A master calls it before it appends, under a
+// lock that Capture takes, so that retention keeps the record from the moment that it exists.
+//
+// hot: one atomic load, except for the first call after a checkpoint.
+func (f *Follower) Changed() {
+	if !f.HasChanged() {
+		f.firstChange.CompareAndSwap(int64(Nothing), int64(f.Position()))
+	}
+}
+
+// HasChanged reports whether Changed has been called since the last capture.
+func (f *Follower) HasChanged() bool { return f.firstChange.Load() != int64(Nothing) }
+
+// firstNeeded returns the offset of the first record that a start would need. An offset moves from
+// each of its three sources to the next, so they are read in that order.
+func (f *Follower) firstNeeded() message.PhyOffset {
+	unread := int64(Nothing)
+	if !f.Leads() {
+		unread = f.position.Load()
+	}
+	changed := f.firstChange.Load()
+	return message.PhyOffset(min(unread, changed, f.firstPending.Load()))
+}
+
+// SaveSoon makes a changed state be saved in the background, without waiting for its interval.
+func (f *Follower) SaveSoon() { f.soon.Notify() }
+
+func (f *Follower) startSaver() {
+	if f.o.Capture != nil {
+		f.started.Do(func() { f.loops.Go(f.saveLoop) })
+	}
+}
+
+func (f *Follower) saveLoop(ctx context.Context) {
+	periodic := time.Tick(f.o.Interval)
+	check := time.Tick(idleInterval)
+	for {
+		var isDue bool
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.soon:
+			isDue = f.HasChanged()
+		case <-periodic:
+			isDue = f.HasChanged()
+		case <-check:
+			isDue = f.isBehind()
+		}
+		if isDue {
+			f.report(f.Save())
+		}
+	}
+}
+
+// isBehind reports whether a save has failed, or a start would have too much to read.
+func (f *Follower) isBehind() bool {
+	f.saving.Lock()
+	defer f.saving.Unlock()
+	return f.pending != nil || f.o.Topic == "" && f.Position()-f.saved >= ReadBytesMax
+}
+
+func (f *Follower) report(err error) {
+	// A master that is deposed fails to save until it has reopened its store, as it must.
+	if err != nil && !errors.Is(err, store.ErrRole) {
+		f.o.Logger.Error("saving a checkpoint failed; will retry", "err", err)
+	}
+}
+
+// Save writes a checkpoint, unless the last one is as good. If it fails, nothing is lost.
+func (f *Follower) Save() error {
+	f.saving.Lock()
+	defer f.saving.Unlock()
+
+	// A failed one comes first. Each capture takes memory, and may rely on the one before.
+	if err := f.writePending(); err != nil {
+		return err
+	}
+	if f.HasChanged() || f.Position() != f.saved {
+		f.capture()
+	}
+	return f.writePending()
+}
+
+// capture requires saving.
+func (f *Follower) capture() {
+	// The mark is cleared first, so that a change during the capture leads to another one.
+	first := f.firstChange.Load()
+	hasChanged := first != int64(Nothing)
+	if hasChanged {
+		f.firstPending.Store(min(first, f.firstPending.Load()))
+		f.firstChange.Store(int64(Nothing))
+	}
+
+	// The position comes before the content, so that the content is at least that new.
+	position := f.Position()
+	write := f.o.Capture(position, hasChanged)
+	if write == nil {
+		if !f.HasChanged() { // otherwise the Machine has put the checkpoint off
+			f.firstPending.Store(int64(Nothing))
+		}
+		return
+	}
+
+	// A slave must not wait for the end of its log, which may never be confirmed.
+	shows := f.o.Journal.Confirmed()
+	if f.Leads() {
+		shows = f.o.Journal.End()
+	}
+	f.pending = &captured{position: position, shows: shows, write: write}
+}
+
+// writePending requires saving.
+func (f *Follower) writePending() error {
+	c := f.pending
+	if c == nil {
+		return nil
+	}
+
+	// The checkpoint counts messages as done. If a power cut or a failover kept it and took their
+	// copies, they would never be delivered.
+	err := awaitDurable(f.o.Journal, c.shows, c.shows)
+	if err == nil {
+		err = c.write()
+	}
+	if err != nil {
+		return fmt.Errorf("saving %s: %w", f.o.Name, err)
+	}
+	f.saved = c.position
+	f.pending = nil
+	f.firstPending.Store(int64(Nothing))
+	return nil
+}
+
+// awaitDurable returns when the log is synced up to one offset, and final up to the other.
+func awaitDurable(j Journal, synced, final message.PhyOffset) error {
+	if err := j.Sync(synced); err != nil {
+		return err
+	}
+	return j.Final(final)
+}

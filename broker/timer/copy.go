@@ -1,0 +1,175 @@
+package timer
+
+import (
+	"bytes"
+	"errors"
+	"sync/atomic"
+
+	"peregrine/broker/delay"
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// copier is how far the timer queue is copied to the pendingSet. Service.mu guards it,
+// but any goroutine may read the atomic fields.
+type copier struct {
+	queue      *store.Queue        // the one to which the offsets refer
+	next       atomic.Int64        // state.Next; published for Stats
+	savedNext  atomic.Int64        // the same in the state file; published for retention
+	copied     message.PhyOffset   // state.Copied
+	copiedTime message.Millis      // store time of the last record that was copied
+	startEnd   message.QueueOffset // end of the queue at Recover or promotion, with any reserved offsets
+	ready      bool                // the queue is copied up to startEnd
+	units      [unitsPerRead]store.Unit
+}
+
+// position returns the offset of the next record to copy.
+func (c *copier) position() message.QueueOffset { return message.QueueOffset(c.next.Load()) }
+
+// resume fits the saved position to q, which may be nil, and reports whether that moved it back.
+func (c *copier) resume(q *store.Queue) (movedBack bool) {
+	saved := c.position()
+	next := saved
+	if q == nil {
+		next = 0
+	} else {
+		c.startEnd = q.Next()
+
+		// The unit before the position must be that of a copied record. If it is not, the queue has
+		// lost units or was rebuilt with other offsets. Starting over copies nothing twice, because
+		// copyBatch skips the records before copied.
+		if next != q.Min() {
+			if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= c.copied {
+				next = q.Min()
+			}
+		}
+	}
+
+	c.next.Store(int64(next))
+	c.savedNext.Store(int64(next))
+	return next < saved
+}
+
+// attach makes the offsets refer to q. After a deletion of the timer topic that is a new queue,
+// which starts at 0.
+func (c *copier) attach(q *store.Queue) {
+	if c.queue != nil && c.queue != q {
+		c.startEnd = 0
+		c.next.Store(0)
+		c.savedNext.Store(0)
+	}
+	c.queue = q
+}
+
+// firstRecordFrom returns the log offset of the first record of q at or after next, or
+// statelog.Nothing. q may be nil.
+func firstRecordFrom(q *store.Queue, next message.QueueOffset) message.PhyOffset {
+	if q == nil {
+		return statelog.Nothing
+	}
+	next = max(next, q.Min())
+	if next >= q.Max() {
+		return statelog.Nothing
+	}
+	u, err := q.UnitAt(next)
+	if err != nil {
+		return 0 // the record could be anywhere
+	}
+	return u.Phy
+}
+
+// horizon returns the time up to which timers may be delivered. It is never after now, so it can
+// only postpone a timer. It keeps a timer from being delivered while its recall is not copied yet.
+func (c *copier) horizon(q *store.Queue, now message.Millis) message.Millis {
+	// After a start, the records from before it may recall or replace any timer in the runs.
+	next := c.position()
+	if q == nil || next >= min(c.startEnd, q.Max()) {
+		c.ready = true
+	}
+	if !c.ready {
+		return -1
+	}
+
+	// A recall is accepted only before its timer is due. So once a record that was stored at time t
+	// is copied, so are the recalls of the timers that are due by t. Next also counts the records
+	// that are not dispatched yet.
+	if q != nil && max(next, c.startEnd) < q.Next() {
+		return min(now, c.copiedTime)
+	}
+	return now
+}
+
+// copyBatch copies a batch of records from the timer queue to the memtable, and reports whether
+// more are waiting.
+func (s *Service) copyBatch() (more bool, err error) {
+	q := s.queue()
+	if q == nil {
+		return false, nil
+	}
+	s.copier.attach(q)
+
+	// The position is kept after an error too, so that the records before it are not read again.
+	next := max(s.copier.position(), q.Min())
+	defer func() { s.copier.next.Store(int64(next)) }()
+
+	// A full memtable pauses the copier. That bounds the memory, and retention keeps the rest.
+	c := q.Cursor(next, next+message.QueueOffset(batchMax), s.copier.units[:], store.Blocking)
+	for !s.pending.full() && c.Next() {
+		// Records before copied come again after resume has moved the position back.
+		if u := c.Unit(); !u.Hidden() && u.Phy >= s.copier.copied {
+			if err := s.copyRecord(q, next, u); err != nil {
+				return false, err
+			}
+		}
+		next++
+		s.follower.Changed()
+	}
+	return next < q.Max(), c.Err()
+}
+
+func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
+	var v message.View
+	s.buf.record, err = q.ReadRecord(s.buf.record[:0], offset, *u, &v)
+
+	// A corrupt record would block all later timers. Any other error may pass, and is retried.
+	if delay.IsLost(err) {
+		s.skipped(u.Phy, err)
+		return nil
+	} else if err != nil {
+		return err
+	}
+
+	s.copier.copied = u.Phy + message.PhyOffset(v.Size)
+	s.copier.copiedTime = v.StoreTimestamp
+	k, ok := appendKey(s.buf.text[:0], v.Properties, u.Phy, kindTimer)
+	s.buf.text = k
+	switch {
+	case !ok:
+		s.skipped(u.Phy, errors.New("the record has no valid TIMER_OUT_MS and REAL_TOPIC"))
+	case bytes.HasPrefix(k.topic(), []byte(revivePrefix)):
+		// This is a POP checkpoint or ack of Apache RocketMQ, which package pop takes over.
+	case s.deliveredElsewhere(k):
+		// Apache RocketMQ or the master is done with it.
+	default:
+		s.add(k, s.buf.record)
+	}
+
+	// Another broker may be past the recall's own time, and not yet past that of its timer.
+	if ok && isSentRecall(k, &v) {
+		if wide := secondKey(secondOf(k.due()), k.name(), k.phy()); !s.deliveredElsewhere(wide) {
+			s.add(wide, nil)
+		}
+	}
+	return nil
+}
+
+// add puts an entry into the memtable. It copies k and record.
+func (s *Service) add(k key, record []byte) {
+	s.pending.push(newEntry(k, record))
+	s.follower.Changed()
+	if k.kind() == kindTimer {
+		s.counters.enqueued.Add(1)
+		s.published.count(k.topic(), 1)
+	}
+}
