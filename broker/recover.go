@@ -51,8 +51,10 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	}
 	// Timers compare their checkpoint with the end of the log, so they come before POP, whose
 	// retries append to it.
-	if err := b.timers.Recover(); err != nil {
+	if wasAhead, err := b.timers.Recover(); err != nil {
 		return err
+	} else if wasAhead {
+		b.state.LoseHistory("the timers are ahead of the log")
 	}
 	b.store.ExpireTopics()
 	if b.cfg.StartsAsSlave() {

@@ -150,10 +150,8 @@ func (r *replica) awaitSync() {
 	t := r.testBroker.t
 	t.Helper()
 	testutil.Eventually(t, "the connection", func() bool { return r.RoleErr() == nil })
-	for range 1 + progressRepeats {
-		if rejection := r.master.state.FlushAll(); rejection != nil {
-			t.Fatal(rejection)
-		}
+	if rejection := r.master.state.FlushAll(); rejection != nil {
+		t.Fatal(rejection)
 	}
 	end := r.master.store.Wrote()
 	position := r.master.state.Position()

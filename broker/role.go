@@ -80,8 +80,6 @@ type role struct {
 	polled    bool // the tables were a copy that may lack the newest topics
 	started   bool // the follow or the start steps have run
 
-	following atomic.Bool // the follow steps have run
-
 	// serving is set while clients are served as by a master. It changes only under mu, together
 	// with the admission of sends.
 	serving atomic.Bool
@@ -270,7 +268,6 @@ func (r *role) recoverAsMaster() error {
 
 // followServices starts the services as those of a slave.
 func (r *role) followServices() {
-	r.following.Store(true)
 	r.started = true
 	for _, s := range r.services {
 		if s.follow != nil {

@@ -64,7 +64,7 @@ func (b *Broker) openServices() (err error) {
 	}
 	b.timers, err = timer.Open(timer.Options{
 		FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: deliverer, Logger: b.logger, Now: b.store.Now,
-		ReadQueues: b.readQueues, SetSpace: b.produce.SetTimerSpace, Slave: cfg.StartsAsSlave(),
+		ReadQueues: b.readQueues, SetSpace: b.produce.SetTimerSpace, Journal: journal,
 	})
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (b *Broker) openServices() (err error) {
 		Stats: b.stats, Lite: b.lite,
 	})
 	b.copies = b.store.NewCopyMeter()
-	b.registerProgress()
+	b.state.Register(statelog.Timers, statelog.Table{Apply: statelog.Ignore})
 	b.delays.RecordIn(b.state)
 	b.watchState()
 	b.state.Attach(b.journal(nil))

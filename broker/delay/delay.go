@@ -46,8 +46,6 @@ type Appender interface {
 	// Append sets Err in each record that is not stored. After an error, nothing was stored; retry
 	// later.
 	Append(batch []store.Message) (end message.PhyOffset, err error)
-	// Durable blocks until the log is synced up to end.
-	Durable(end message.PhyOffset) error
 }
 
 // Options are the dependencies and settings of a Service.

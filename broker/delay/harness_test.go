@@ -122,10 +122,6 @@ func (b *fixture) append(batch []store.Message) message.PhyOffset {
 	return end
 }
 
-func (b *fixture) Durable(end message.PhyOffset) error {
-	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
-}
-
 // send stores a delayed message for topic T, with the level as its queue id.
 func (b *fixture) send(level int32, body string) store.Message {
 	b.t.Helper()

@@ -382,7 +382,7 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 		errs = append(errs, r.Delays.Mirror(p.delays, p.before.End))
 	}
 	if len(p.timers) > 0 {
-		errs = append(errs, r.Timers.Mirror(p.timers, p.after.End))
+		errs = append(errs, r.Timers.Mirror(p.timers))
 	}
 	errs = append(errs, r.State.Checkpoint())
 	r.mu.Lock()

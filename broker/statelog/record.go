@@ -24,7 +24,7 @@ const (
 	Offsets
 	Locks
 	Delays // the progress of the delay levels
-	Timers // the progress of timer delivery
+	Timers // the progress of timer delivery, from a master of release 0.1.0
 	Quotas
 	Usage // what users hold of the limits whose entries name no owner
 	LiteSubscriptions

@@ -32,6 +32,7 @@ type saver struct {
 type captured struct {
 	position message.PhyOffset
 	shows    message.PhyOffset // it may show any record before this offset
+	final    message.PhyOffset // the same, except in Restamp
 	write    func() error
 }
 
@@ -70,7 +71,7 @@ func (f *Follower) Restamp(position message.PhyOffset) {
 
 	// It shows no more than the files did before. A replica could not wait for its log to be final
 	// here, since nothing is confirmed before it has a role.
-	f.pending.shows = 0
+	f.pending.final = 0
 	f.report(f.writePending())
 }
 
@@ -182,7 +183,7 @@ func (f *Follower) capture() {
 	if f.Leads() {
 		shows = f.o.Journal.End()
 	}
-	f.pending = &captured{position: position, shows: shows, write: write}
+	f.pending = &captured{position: position, shows: shows, final: shows, write: write}
 }
 
 // writePending requires saving.
@@ -194,7 +195,7 @@ func (f *Follower) writePending() error {
 
 	// The checkpoint counts messages as done. If a power cut or a failover kept it and took their
 	// copies, they would never be delivered.
-	err := awaitDurable(f.o.Journal, c.shows, c.shows)
+	err := awaitDurable(f.o.Journal, c.shows, c.final)
 	if err == nil {
 		err = c.write()
 	}

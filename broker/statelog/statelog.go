@@ -273,7 +273,7 @@ func (l *Log) FlushAll() *wire.Error { return l.Flush(collected...) }
 func (l *Log) FlushSoon() { l.wake.Notify() }
 
 // collected are the tables that may have Collect. A group comes before its offsets.
-var collected = []TableID{Groups, Offsets, Locks, Delays, Timers, Usage, LiteSubscriptions}
+var collected = []TableID{Groups, Offsets, Locks, Delays, Usage, LiteSubscriptions}
 
 func (l *Log) admit() *wire.Error {
 	if !l.Leads() {

@@ -93,7 +93,7 @@ func (s *Service) takeOver() (ran bool, err error) {
 // Stop, while the log still accepts records.
 func (s *Service) HandOver() error {
 	// Until then the set lacks deliveries and recalls, so it would roll timers that are done.
-	if !s.follower.ready {
+	if !s.delivers || !s.copier.ready {
 		return errors.New("the timers were still being recovered; start and stop the broker again")
 	}
 
@@ -117,9 +117,9 @@ func (s *Service) HandOver() error {
 		}
 	}
 
-	// This syncs the rolled copies before anything refers to them. They are after the follower's
+	// This syncs the rolled copies before anything refers to them. They are after the copier's
 	// position, so this broker would copy them again if it ran next.
-	if err := s.save(); err != nil {
+	if err := s.follower.Save(); err != nil {
 		return err
 	}
 
@@ -127,7 +127,7 @@ func (s *Service) HandOver() error {
 	if err := s.removeApacheFiles(); err != nil {
 		return err
 	}
-	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), s.follower.position())
+	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), s.copier.position())
 	if err := sysio.AtomicWriteFile(s.opts.FS, s.timercheckPath(), check[:timercheckFileBytes], false); err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 
 	// A recall that has been found early enough may not have its queue offset yet.
 	s.opts.Store.CommitLog().AwaitAppend()
-	horizon := s.follower.horizon(s.queue(), now)
+	horizon := s.copier.horizon(s.queue(), now)
 	for n := 0; ; n++ {
 		r, head, err := s.pending.head()
 		if err != nil {
@@ -31,16 +31,16 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 			s.pending.recalls.passed(horizon)
 			s.counters.overdue.Store(0)
 			s.published.clearCounts()
-			s.published.setDone(s.follower.position(), math.MaxInt64)
+			s.published.setDone(s.copier.position(), math.MaxInt64)
 			return forever, nil
 		}
 
-		// Slaves learn the progress at the start of each batch and at the end of a backlog. Doing
-		// it for every timer would take a lock each time.
+		// Slaves that poll learn the progress at the start of each batch and at the end of a
+		// backlog. Doing it for every timer would take a lock each time.
 		due := head.key().due()
 		s.pending.recalls.passed(min(due, horizon))
 		if n == 0 || due > now {
-			s.published.setDone(s.follower.position(), due)
+			s.published.setDone(s.copier.position(), due)
 		}
 
 		// No timer gets past here before its time, and all other entries are due later still. The
@@ -57,9 +57,9 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 			// It goes at once. last is not saved, so a checkpoint between an entry and the timer
 			// that it cancels would let a restart deliver that timer.
 		case due > horizon:
-			return forever, nil // its recall may be on the way; the follower has to catch up
+			return forever, nil // its recall may be on the way; the copier has to catch up
 		case n >= batchMax:
-			return 0, nil // the follower's turn
+			return 0, nil // the copier's turn
 		}
 		if err := s.take(r, head, s.deliver); err != nil {
 			return 0, err
@@ -68,7 +68,7 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 }
 
 // take removes the entry that head has returned. Unless it is cancelled, its record is first passed
-// to use. After an error the entry is still there.
+// to use, which may be nil. After an error the entry is still there.
 func (s *Service) take(r *run, head entry, use func(key, *message.View) error) error {
 	k := head.key()
 	if k.kind() == kindSecond {
@@ -79,9 +79,10 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	recalled := s.pending.recalls.cancels(k)
 	cancelled := recalled || s.pending.last.cancels(k)
 
-	// Recalls are passed on too, because HandOver must roll them. An entry of the crash scan has no
+	// Recalls are passed on too, because HandOver must roll them. An entry of the replay has no
 	// record.
-	if !cancelled && k.kind() != kindDelivered && !s.deliveredElsewhere(k) {
+	isDone := cancelled || k.kind() == kindDelivered || s.deliveredElsewhere(k)
+	if use != nil && !isDone {
 		var v message.View
 		if err = s.readRecord(r, head, &v); err == nil {
 			err = use(k, &v)
@@ -108,7 +109,7 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	if k.kind() == kindTimer {
 		s.published.count(k.topic(), -1)
 	}
-	s.saves.markDirty()
+	s.follower.Changed()
 	s.pending.removeHead(r)
 	return nil
 }
@@ -151,13 +152,12 @@ func (s *Service) deliver(k key, v *message.View) error {
 	if k.kind() != kindTimer {
 		return nil // a recall has its effect through pendingSet.last
 	}
-	s.saves.markDirty() // even after a failure, a checkpoint must close the deliveryWindow
 	record, ok := delay.Restore(v)
 	if !ok {
 		return delay.ErrNoDestination
 	}
 
-	// Apache RocketMQ adds these two properties. The crash scan knows a delivery by the second.
+	// Apache RocketMQ adds these two properties. The replay knows a delivery by the second.
 	s.buf.properties.Parse(v.Properties)
 	s.buf.text = s.buf.properties.SetNumber(nameEnqueue, int64(v.StoreTimestamp), s.buf.text[:0])
 	s.buf.text = s.buf.properties.SetNumber(nameDequeue, int64(s.opts.Now()), s.buf.text)
@@ -166,20 +166,17 @@ func (s *Service) deliver(k key, v *message.View) error {
 		record.Properties = v.Properties // Apache RocketMQ accepts timers that leave no space
 	}
 
-	// The offset tells the crash scan which of several timers with one UNIQ_KEY this is.
-	record.PreparedTransactionOffset = k.phy()
 	s.buf.batch[0] = store.Message{Record: record}
 
 	// Until the next checkpoint the copy is the only record of the delivery, so retention must keep
 	// it from the moment that it exists.
-	s.deliveries.open(s.opts.Store.Wrote())
+	s.follower.Changed()
 
 	// The topic must not be deleted between Deliver's check and its append.
 	defer s.opts.Store.HoldDeletions()()
 	if err := s.target.Deliver(s.buf.batch[:], k.phy()); err != nil {
 		return err
 	}
-	s.deliveries.delivered(s.buf.batch[0].PhyOffset)
 	s.counters.lateness.AddLateness(s.buf.batch[0].StoreTimestamp - k.due())
 	return nil
 }

@@ -4,7 +4,7 @@
 //
 // # Storage
 //
-// The pending timers form a priority queue on disk. The follower copies each record of the timer
+// The pending timers form a priority queue on disk. The copier copies each record of the timer
 // queue into the memtable, a heap. A checkpoint writes that to an immutable sorted file, a run, and
 // runs of similar size are merged. Delivery takes the smallest entry of the memtable and the runs.
 // So memory and the number of files depend neither on the number of timers nor on their times, and
@@ -17,7 +17,7 @@
 //  1. The send turns the delay into a time on the wall clock, 12:00:05.250 (Requested), and stores
 //     that in the record as TIMER_OUT_MS (Divert). Nothing counts the delay again later, so a
 //     restart, a merge or the promotion of a slave cannot shorten it.
-//  2. The follower reads the due time back from TIMER_OUT_MS (dueOf), and starts the entry's key
+//  2. The copier reads the due time back from TIMER_OUT_MS (dueOf), and starts the entry's key
 //     with it. That rounds up, never down; see below.
 //  3. deliverDue, the only function that delivers, reads the wall clock and stops at the first
 //     entry that is due later. The end of a sleep only makes it look again. If the clock is set
@@ -32,31 +32,38 @@
 //	peregrine   12:00:05.301  12:00:05.301  12:00:05.302  05.300 would look like Apache's
 //
 // Everything else can only make a timer later: a backlog, a failed append, or the wait for a recall
-// that may not be copied yet (follower.horizon). The crash scan and slaves rely on this guarantee.
+// that may not be copied yet (copier.horizon). The replay relies on this guarantee.
 //
 // # Durability
 //
 // The log is the source of truth. A checkpoint names the runs, the position in each, and how far
-// the queue is copied. It is written after the log is synced, and retention keeps the records that
-// it does not cover. After a crash those are copied again, and the log is scanned for deliveries
-// since the checkpoint, so nothing is delivered twice. A delivered copy names its timer in the
-// field for the prepared transaction offset, which no client can set.
+// the queue is copied. A statelog.Follower has it written after the log is synced, and retention
+// keeps the records that it does not cover. A delivered copy names its timer in the field for the
+// prepared transaction offset, which no client can set.
+//
+// # How a timer survives a crash or a failover
+//
+//  1. The timer's record is replicated like any message. Each replica copies it to its own runs.
+//  2. The master appends the delivery. A slave's follower finds that in the log, and cancels the
+//     timer. After a crash, the master's own follower does so for all since the checkpoint.
+//  3. Start waits until the follower has read the whole log. So a timer is pending exactly if this
+//     log has no delivery of it: none is lost, and none is delivered twice.
 //
 // # Files
 //
 //	record.go                       what a send and a recall store
 //	timer.go, loop.go               Service, and the delivery goroutine
-//	follow.go, deliver.go           from the timer queue to the entries, and from those to the topics
+//	copy.go, deliver.go             from the timer queue to the entries, and from those to the topics
 //	entry.go, pending.go            the entries, their order, and how one cancels another
 //	second.go                       recalls that have only the second of their timer
 //	list.go                         the pending timers, for administrators
 //	run.go, merge.go                their files
-//	state.go, scan.go               checkpoints, and the crash scan
-//	mirror.go, apache.go, stats.go  slaves, moving from and to Apache RocketMQ, and statistics
+//	state.go, replay.go             checkpoints, and the deliveries since
+//	mirror.go, apache.go, stats.go  following, replacing and going back to Apache RocketMQ; statistics
 //
 // # Concurrency
 //
-// One goroutine, the delivery goroutine, follows the queue, delivers, and owns the state.
-// Checkpoints and merges do their I/O in the background and pass their result back to it. Arrived,
-// Stats and the admin bodies are safe for concurrent use.
+// One goroutine, the delivery goroutine, copies the queue and delivers. Between its batches the
+// follower can take Service.mu. Checkpoints and merges do their I/O without it. Arrived, Stats and
+// the admin bodies are safe for concurrent use.
 package timer

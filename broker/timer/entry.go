@@ -35,7 +35,7 @@ const (
 type kind byte
 
 const (
-	kindDelivered kind = iota // the crash scan has found the timer's copy; has no record
+	kindDelivered kind = iota // the replay has found the timer's copy; has no record
 	kindTimer
 	kindRecall
 	kindSecond // a recall for a whole second; has no record, and its own form of key (second.go)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/broker/engine"
+	"peregrine/broker/statelog"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -36,6 +37,7 @@ type fixture struct {
 	refusing   atomic.Bool
 	// unconfirmed makes it a replica that has no role yet.
 	unconfirmed atomic.Bool
+	asSlave     bool
 
 	deliveriesMu sync.Mutex
 	deliveries   []delivery // over all restarts
@@ -78,13 +80,19 @@ func (b *fixture) start() {
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(b.t, err)
 	b.Service, err = Open(Options{FS: b.disk, Root: root, Store: b.store, Appender: b, Logger: b.log.Logger(), Now: b.now,
+		Journal:    journal{statelog.CommitLog{Store: b.store, Engine: b.engine, Config: func() *config.Config { return cfg }}, b},
 		ReadQueues: func([]byte) int32 { return b.readQueues.Load() },
 		SetSpace:   func(used, limit int64) { b.refusing.Store(used > limit) }, MemtableBytes: 8 << 10})
 	must(b.t, err)
 	must(b.t, b.engine.Start())
 	must(b.t, b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}))
-	must(b.t, b.Recover())
-	b.Start()
+	_, err = b.Recover()
+	must(b.t, err)
+	if b.asSlave {
+		b.Follow()
+	} else {
+		b.Start()
+	}
 }
 
 func (b *fixture) stop() {
@@ -136,11 +144,16 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 	return end, nil
 }
 
-func (b *fixture) Durable(end message.PhyOffset) error {
-	if end > 0 && b.unconfirmed.Load() {
+type journal struct {
+	statelog.CommitLog
+	b *fixture
+}
+
+func (j journal) Final(end message.PhyOffset) error {
+	if end > 0 && j.b.unconfirmed.Load() {
 		return engine.ErrSlaveTimeout
 	}
-	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
+	return nil
 }
 
 func (b *fixture) put(r message.Record) {

@@ -14,10 +14,10 @@ const (
 	// Tier 0 holds runs below tierBytes, and each further tier is mergeWidth times larger.
 	tierBytes = 1 << 20
 
-	// unitsPerRead is the size of the follower's cursor buffer.
+	// unitsPerRead is the size of the copier's cursor buffer.
 	unitsPerRead = 128
 
-	// runsMax bounds the run files and their descriptors. The follower pauses at this number until
+	// runsMax bounds the run files and their descriptors. The copier pauses at this number until
 	// a merge has finished.
 	runsMax = 64
 
@@ -39,6 +39,10 @@ const (
 	// checkpointInterval is how long a change may stay unsaved. It only bounds the work after a
 	// crash.
 	checkpointInterval = 10 * time.Second
+
+	// A slave gives a timer up once its master has delivered one that was due this much later, in
+	// ms.
+	overtakenBy = 60_000
 
 	// mergeRetryPause follows a failed merge.
 	mergeRetryPause = time.Minute

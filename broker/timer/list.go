@@ -20,7 +20,7 @@ type listing struct {
 }
 
 func (s *Service) newListing() *listing {
-	l := &listing{apache: s.apache, master: s.slave.master}
+	l := &listing{apache: s.apache, master: s.master}
 	l.memtable.entries = slices.Clone(s.pending.memtable.entries)
 	l.last = slices.Clone(s.pending.last)
 	l.recalls = secondRecalls{s.pending.recalls.second, maps.Clone(s.pending.recalls.names)}

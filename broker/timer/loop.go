@@ -7,28 +7,21 @@ import (
 	"time"
 
 	"peregrine/broker/delay"
-	"peregrine/broker/statelog"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
 
-// loop is the delivery goroutine. It follows the queue and delivers until Stop.
+// loop is the delivery goroutine. It copies the queue and delivers until Stop.
 func (s *Service) loop(ctx context.Context) {
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.merges.reclaimed = time.Now()
 
 	// Every shutdown may add a run, so a broker that runs only briefly must merge too.
 	s.compact(false)
-
-	// A slave stays in followMaster until it is promoted or stopped. Nothing is delivered before
-	// the scan has found what the last run, or the old master, has delivered already.
-	if s.slave.passive {
-		s.followMaster(alarm)
-	}
-	if !s.slave.passive {
-		s.scan(alarm)
-	}
 
 	retry := delay.NewBackoff()
 	for ctx.Err() == nil {
@@ -62,80 +55,85 @@ func (s *Service) wait(alarm *time.Timer, d time.Duration, wake <-chan struct{})
 
 	// There is more work. Yield, so that a backlog of timers does not starve the event loops.
 	if d == 0 && len(s.tasks.finished)+len(s.listings) == 0 {
+		s.mu.Unlock()
 		runtime.Gosched()
+		s.mu.Lock()
 		return
 	}
 
 	switch {
-	case d == forever && !s.saves.dirty && len(s.pending.runs) == 0:
+	case d == forever && s.pending.memtable.Len()+len(s.pending.runs) == 0:
 		alarm.Stop() // a broker without timers never wakes for them
 	case d == forever:
-		alarm.Reset(tickInterval) // maintain still has checkpoints or runs to look after
+		alarm.Reset(tickInterval) // maintain still has runs to look after
 	default:
 		alarm.Reset(min(d, tickInterval)) // the alarm does not follow a step of the wall clock
 	}
+	var result func()
+	var reply chan<- *listing
+	s.mu.Unlock()
 	select {
-	case result := <-s.tasks.finished:
-		s.finish(result)
-	case reply := <-s.listings:
-		reply <- s.newListing()
+	case result = <-s.tasks.finished:
+	case reply = <-s.listings:
 	case <-alarm.C:
 	case <-wake:
 	case <-s.loops.Context().Done():
 	}
+	s.mu.Lock()
+	if result != nil {
+		s.finish(result)
+	}
+	if reply != nil {
+		reply <- s.newListing()
+	}
 }
 
-// maintain starts the checkpoints and merges that are due.
+// maintain starts the merges that are due, and asks for a checkpoint of a full memtable.
 func (s *Service) maintain() {
-	periodic := s.saves.intervalOver()
-	if periodic {
-		s.compact(true)
+	reclaim := time.Since(s.merges.reclaimed) >= checkpointInterval
+	if reclaim {
+		s.merges.reclaimed = time.Now()
 	}
-	if s.mayCheckpoint() && (s.pending.full() || s.scanTooLong() || periodic && s.saves.dirty) {
-		s.saveInBackground()
+	if reclaim || s.merges.isDue {
+		s.merges.isDue = false
+		s.compact(reclaim)
 	}
-
-	// The interval starts again even without a checkpoint, or every call would compact.
-	if periodic {
-		s.saves.savedAt = time.Now()
+	if !s.pending.full() {
+		s.room.Notify()
+	} else if !s.saves.requested && !s.hasTooManyRuns() {
+		s.saves.requested = true
+		s.follower.SaveSoon()
 	}
-}
-
-// mayCheckpoint reports whether a checkpoint can start. One must not overtake another, and none may
-// add a run at the limit. A full memtable then pauses the follower, and the timers wait in the log.
-func (s *Service) mayCheckpoint() bool {
-	tooManyRuns := len(s.pending.runs) >= runsMax && s.pending.memtable.Len() > 0
-	return !s.saves.saving && !tooManyRuns
-}
-
-// scanTooLong reports whether a crash scan would have too much to read. It starts at logPosition,
-// so while there are timers that must keep up with the log, even if they have not changed.
-func (s *Service) scanTooLong() bool {
-	inUse := s.saves.dirty || len(s.pending.runs) > 0
-	return s.deliveries.scanned && inUse && s.opts.Store.Wrote()-s.deliveries.logPosition >= statelog.ReadBytesMax
 }
 
 // step copies and delivers one batch each, and returns how long there is nothing to do.
 func (s *Service) step() (sleep time.Duration, err error) {
+	if progress := s.mirrored.Swap(nil); progress != nil {
+		s.master = *progress
+	}
+
 	// A failure to copy does not stop the delivery of what is copied.
-	more, followErr := s.follow()
-	sleep, err = s.deliverDue()
+	more, copyErr := s.copyBatch()
+	if s.delivers {
+		sleep, err = s.deliverDue()
+	} else {
+		sleep, err = s.dropEnded()
+	}
 
 	// This is asked after the deliveries. They can make space in a full memtable, and no event
-	// would then wake the follower.
+	// would then wake the copier.
 	if more && !s.pending.full() {
 		sleep = 0
 	}
 	if sleep != 0 {
 		s.buf.trim()
 	}
-	return sleep, errors.Join(followErr, err)
+	return sleep, errors.Join(copyErr, err)
 }
 
-// tasks runs file I/O in the background, so that delivery does not wait for it. A task leaves the
-// state of the delivery goroutine alone, except for the atomic follower.savedNext. It returns a
-// function that changes that state, which the delivery goroutine receives from finished and calls;
-// that is why the state needs no lock. tasks belongs to that goroutine.
+// tasks runs the merges in the background, so that delivery does not wait for them. A task leaves
+// the state alone. It returns a function that changes it, which the delivery goroutine receives and
+// calls.
 type tasks struct {
 	running  int
 	finished chan func()

@@ -9,10 +9,12 @@ import (
 	"time"
 )
 
-// mergeSchedule decides when merges may start. It belongs to the delivery goroutine.
+// mergeSchedule decides when merges may start. Service.mu guards it.
 type mergeSchedule struct {
 	running     int
 	pausedUntil time.Time
+	isDue       bool // a checkpoint has added a run
+	reclaimed   time.Time
 }
 
 // pause follows a failure. The end of every task calls compact, which would otherwise start the
@@ -85,7 +87,7 @@ func (s *Service) reportSpace() {
 // retire removes runs. Their files are deleted once a checkpoint no longer names them.
 func (s *Service) retire(done func(*run) bool) {
 	if removed := s.pending.retire(done); removed {
-		s.saves.markDirty()
+		s.follower.Changed()
 	}
 }
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// pendingSet is the priority queue of all entries: the memtable and the runs. It belongs to the
-// delivery goroutine. Background tasks read a run through a reader of their own.
+// pendingSet is the priority queue of all entries: the memtable and the runs. Service.mu
+// guards it. Background tasks read a run through a reader of their own.
 type pendingSet struct {
 	memtable         memtable
 	memtableBytesMax int

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"peregrine/broker/statelog"
-	"peregrine/internal/loop"
 	"peregrine/internal/message"
 )
 
@@ -40,7 +39,9 @@ func (p *replay) Apply(ctx context.Context, r *statelog.Record) error {
 
 	// The entries may outgrow the memtable, and then wait for a checkpoint.
 	for !(*Service)(p).addDelivery(r.View) {
-		if !loop.Sleep(ctx, fullPause) {
+		select {
+		case <-p.room:
+		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}

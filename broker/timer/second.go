@@ -105,7 +105,7 @@ func (p *pendingSet) requeueRecalls() {
 // takeSecond is take for an entry of kindSecond.
 func (s *Service) takeSecond(r *run, head entry) {
 	k := append(key(nil), head.key()...) // head may alias the buffer of its run
-	s.saves.markDirty()
+	s.follower.Changed()
 	s.pending.removeHead(r)
 	if !s.deliveredElsewhere(k) && !s.pending.activate(k) {
 		s.logger.Warn("too many timer messages are cancelled within one second; this recall needs the exact time", "position", k.phy(),

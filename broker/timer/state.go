@@ -1,7 +1,6 @@
 package timer
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,9 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
-	"peregrine/broker/delay"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )
@@ -35,7 +32,7 @@ type state struct {
 	// LogPosition is the offset from which the log may hold copies of timers that are not done.
 	LogPosition message.PhyOffset `json:"logPosition"`
 	Apache      apacheProgress    `json:"apache"`
-	Master      apacheProgress    `json:"master,omitzero"` // the same for the master of a slave
+	Master      apacheProgress    `json:"master,omitzero"` // the same for a master that is polled
 	Pending     map[string]int64  `json:"pending"`         // by topic
 	// Uncounted means that the runs may have timers that Pending lacks.
 	Uncounted bool `json:"uncounted,omitempty"`
@@ -100,11 +97,11 @@ func (s *Service) load() error {
 		s.logger.Error("timer file is missing or truncated", "file", s.dir.runPath(id),
 			"consequence", "its messages are lost unless they are still in the log")
 		s.pending.lastRunID = max(s.pending.lastRunID, id)
-		s.saves.markDirty()
+		s.saves.isOutdated = true
 		s.saves.stateLost = true
 
-		// Copy and scan all that the log still has. That repeats nothing: a timer that is also in
-		// another run cancels its twin, and the scan cancels those that were delivered.
+		// Copy and replay all that the log still has. That repeats nothing: a timer that is also in
+		// another run cancels its twin, and the replay cancels those that were delivered.
 		st.Next = 0
 		st.Copied = 0
 		st.LogPosition = 0
@@ -122,11 +119,11 @@ func (s *Service) load() error {
 
 	s.saves.hasState = true
 	s.intact.Store(!s.saves.stateLost)
-	s.follower.next.Store(int64(st.Next))
-	s.follower.copied = st.Copied
-	s.deliveries.logPosition = st.LogPosition
+	s.copier.next.Store(int64(st.Next))
+	s.copier.copied = st.Copied
+	s.saves.loaded = st.LogPosition
 	s.apache = st.Apache
-	s.slave.master = st.Master
+	s.master = st.Master
 	s.published.byTopic = st.Pending
 	s.published.uncounted = st.Uncounted
 	s.published.endSave(&st)
@@ -153,7 +150,7 @@ func (s *Service) openRuns(files []sysio.Info, listed map[uint64]runState, valid
 		saved, isListed := listed[id]
 		if valid && !isListed {
 			s.pending.obsolete = append(s.pending.obsolete, id)
-			s.saves.markDirty()
+			s.saves.isOutdated = true
 			continue
 		}
 
@@ -172,62 +169,67 @@ func (s *Service) openRuns(files []sysio.Info, listed map[uint64]runState, valid
 	return incomplete, nil
 }
 
-// saveSchedule is what decides when the next checkpoint is written, and how. It belongs to the
-// delivery goroutine.
-type saveSchedule struct {
-	dirty   bool // something has changed since the last checkpoint began
-	saving  bool // one is being written in the background
-	savedAt time.Time
-
-	hasState  bool // the state file exists
-	stateLost bool // it, or a run that it names, was unusable at Open
+// saves is what is known about the state file.
+type saves struct {
+	loaded     message.PhyOffset // its LogPosition at Open
+	hasState   bool              // it exists
+	stateLost  bool              // it, or a run that it names, was unusable at Open
+	isOutdated bool              // Open has found other runs than it names
+	requested  bool              // a full memtable waits for the next checkpoint
 }
-
-func (sc *saveSchedule) markDirty() { sc.dirty = true }
-
-// begin notes that a checkpoint has captured the state. Later changes need another one.
-func (sc *saveSchedule) begin() {
-	sc.dirty = false
-	sc.savedAt = time.Now()
-}
-
-func (sc *saveSchedule) intervalOver() bool { return time.Since(sc.savedAt) >= checkpointInterval }
 
 // isFirst reports whether there has never been a state file. If one was lost, an empty one must not
 // take its place, since that would make the surviving runs obsolete.
-func (sc *saveSchedule) isFirst() bool { return !sc.hasState && !sc.stateLost }
+func (sc *saves) isFirst() bool { return !sc.hasState && !sc.stateLost }
 
 // checkpoint is the state at one instant, with what must happen before and after it is written.
 type checkpoint struct {
 	state    state
-	wrote    message.PhyOffset // the state depends on the log before this offset
 	unsaved  []*run
 	files    []sysio.File // of unsaved, as far as they are written
 	obsolete []uint64
 	first    bool // there has never been a state file
 }
 
-// newCheckpoint captures the state. It does no I/O, and delivery goes on while write does.
-func (s *Service) newCheckpoint() *checkpoint {
-	s.pending.freeze(&s.dir)
-	s.retire((*run).finished)
-	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.pending.obsolete), first: s.saves.isFirst()}
-
-	if s.deliveries.scanned {
-		// Only this goroutine delivers, so the state has every delivery up to the end of the log.
-		// Before the scan has finished, it lacks some.
-		s.deliveries.logPosition = c.wrote
-	} else if s.slave.passive {
-		// A slave waits only for what the state depends on. The rest may never be confirmed.
-		c.wrote = max(s.follower.copied, s.slave.masterEnd)
+// capture implements statelog.Capture.
+func (s *Service) capture(position message.PhyOffset, hasChanged bool) (write func() error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.saves.requested = false
+	if !hasChanged && len(s.pending.runs) == 0 {
+		return nil // without timers, a start reads nothing
 	}
+	if s.hasTooManyRuns() && !s.loops.Stopping() {
+		s.follower.Changed()
+		return nil
+	}
+	c := s.newCheckpoint(position)
+	s.Arrived() // the memtable has room again
+	return func() error {
+		err := s.write(c)
+		s.written(c, err)
+		return err
+	}
+}
+
+// hasTooManyRuns reports whether a checkpoint would add a run at the limit. A full memtable then
+// pauses the copier, and the timers wait in the log.
+func (s *Service) hasTooManyRuns() bool {
+	return len(s.pending.runs) >= runsMax && s.pending.memtable.Len() > 0
+}
+
+// newCheckpoint does no I/O, and delivery goes on while write does.
+func (s *Service) newCheckpoint(position message.PhyOffset) *checkpoint {
+	s.pending.freeze(&s.dir)
+	s.pending.retire((*run).finished)
+	c := &checkpoint{obsolete: slices.Clone(s.pending.obsolete), first: s.saves.isFirst()}
 	c.state = state{
 		Runs:        map[uint64]runState{},
-		Next:        s.follower.position(),
-		Copied:      s.follower.copied,
-		LogPosition: s.deliveries.logPosition,
+		Next:        s.copier.position(),
+		Copied:      s.copier.copied,
+		LogPosition: position,
 		Apache:      s.apache,
-		Master:      s.slave.master,
+		Master:      s.master,
 	}
 	s.published.beginSave(&c.state)
 	for _, r := range s.pending.runs {
@@ -236,19 +238,12 @@ func (s *Service) newCheckpoint() *checkpoint {
 			c.unsaved = append(c.unsaved, r)
 		}
 	}
-	s.saves.begin()
 	return c
 }
 
 // write makes c durable. It may run on any goroutine, and may be repeated after an error.
 func (s *Service) write(c *checkpoint) error {
 	fsys := s.opts.FS
-
-	// The log comes first. The state counts timers as done, and they would be lost if a power cut
-	// kept it but not their copies.
-	if err := s.opts.Appender.Durable(c.wrote); err != nil {
-		return fmt.Errorf("waiting for the log to be durable: %w", err)
-	}
 
 	if c.first {
 		if err := errors.Join(fsys.MkdirAll(s.dir.path, sysio.DirMode), fsys.SyncDir(s.opts.Root)); err != nil {
@@ -278,7 +273,7 @@ func (s *Service) write(c *checkpoint) error {
 
 	// Only now are the copied records and the obsolete runs no longer needed after a crash.
 	s.published.endSave(&c.state)
-	s.follower.savedNext.Store(int64(c.state.Next))
+	s.copier.savedNext.Store(int64(c.state.Next))
 	for _, id := range c.obsolete {
 		if err := fsys.Remove(s.dir.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.logger.Warn("deleting a timer file failed", "err", err) // the next start tries again
@@ -298,6 +293,9 @@ func (s *Service) writeState(st state) error {
 
 // written applies the result of write.
 func (s *Service) written(c *checkpoint, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	// A run that is written is read from its file from now on, even if a later step has failed.
 	for i, f := range c.files {
 		r := c.unsaved[i]
@@ -307,7 +305,6 @@ func (s *Service) written(c *checkpoint, err error) {
 	}
 	s.saves.hasState = !c.first
 	if err != nil {
-		s.saves.markDirty()
 		return
 	}
 
@@ -316,42 +313,6 @@ func (s *Service) written(c *checkpoint, err error) {
 	// Runs that were retired during the write are still named in the file, and stay in the list.
 	s.pending.obsolete = s.pending.obsolete[len(c.obsolete):]
 
-	// A slave delivers nothing. A master needs another checkpoint if this one lacks deliveries.
-	if s.slave.passive {
-		s.deliveries.release()
-	} else if complete := s.deliveries.saved(c.state.LogPosition); !complete {
-		s.saves.markDirty()
-	}
-}
-
-// saveInBackground starts a checkpoint, which is retried until it succeeds or the service stops.
-func (s *Service) saveInBackground() {
-	c := s.newCheckpoint()
-	s.saves.saving = true
-	s.tasks.start(s.loops, func(ctx context.Context) (finish func()) {
-		err := s.write(c)
-		for retry := delay.NewBackoff(); err != nil && ctx.Err() == nil; {
-			s.logger.Error("saving timers failed; will retry", "err", err)
-			if retry.Sleep(ctx) {
-				err = s.write(c)
-			}
-		}
-		return func() {
-			s.saves.saving = false
-			s.written(c, err)
-		}
-	})
-}
-
-// save writes a checkpoint if anything has changed. No background task may be running.
-func (s *Service) save() error {
-	// With pending timers, a log that has grown counts as a change: saving its end spares the next
-	// start the scan.
-	if !s.saves.dirty && (len(s.pending.runs) == 0 || s.deliveries.logPosition == s.opts.Store.Wrote()) {
-		return nil
-	}
-	c := s.newCheckpoint()
-	err := s.write(c)
-	s.written(c, err)
-	return err
+	s.merges.isDue = true // the new run may complete a tier
+	s.Arrived()
 }

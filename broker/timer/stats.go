@@ -143,7 +143,7 @@ func (s *Service) Stats() Stats {
 	c.lateness.AddTo(&st.Lateness)
 	st.Delivered = st.Lateness.Count
 	if q := s.queue(); q != nil {
-		st.Uncopied = max(0, int64(q.Max())-s.follower.next.Load())
+		st.Uncopied = max(0, int64(q.Max())-s.copier.next.Load())
 	}
 	if due := message.Millis(s.counters.overdue.Load()); due > 0 {
 		st.Behind = max(0, s.opts.Now()-due)
@@ -155,7 +155,7 @@ func (s *Service) Stats() Stats {
 // Unwritten returns about how many bytes the pending timers will yet add to the disk, and the
 // records of the timer queue that this does not include. Any goroutine may call it.
 func (s *Service) Unwritten() (bytes int64, uncopied store.Backlog) {
-	uncopied = store.Backlog{Kind: store.BacklogDelayed, Queue: s.queue(), From: message.QueueOffset(s.follower.next.Load())}
+	uncopied = store.Backlog{Kind: store.BacklogDelayed, Queue: s.queue(), From: message.QueueOffset(s.copier.next.Load())}
 	return s.counters.unwritten.Load(), uncopied
 }
 

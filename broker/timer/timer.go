@@ -4,12 +4,11 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"path/filepath"
 	"sync/atomic"
-	"time"
 
 	"peregrine/broker/delay"
+	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -23,6 +22,7 @@ type Options struct {
 	Root     string // storePathRootDir
 	Store    *store.Store
 	Appender delay.Appender
+	Journal  statelog.Journal
 	// ReadQueues returns the number of readable queues of a topic, or 0 if it is unknown.
 	ReadQueues func(topic []byte) int32
 	Logger     *slog.Logger
@@ -30,39 +30,45 @@ type Options struct {
 	// SetSpace, if not nil, is told the bytes of the runs, and above how many new timers must be
 	// rejected.
 	SetSpace func(used, limit int64)
-	// Slave is set if the broker starts as a slave. Follow must then precede Start.
-	Slave bool
 	// MemtableBytes is the size at which the memtable is written to a run, or 0 for the default.
-	// The follower pauses if it fills up again before that has finished.
+	// The copier pauses if it fills up again before that has finished.
 	MemtableBytes int
 }
 
-// Service delivers timer messages. Call Open, Recover, Start, Stop and Close in that order; Close
-// may follow any of them.
+// Service delivers timer messages. Call Open, Recover, Follow on a slave, Start, Stop and Close in
+// that order; Close may follow any of them.
 type Service struct {
 	opts   Options
 	logger *slog.Logger
 	target delay.Target
 	dir    runDir
 
-	// The delivery goroutine owns these while it runs, except for their atomic fields. Before Start
-	// and after Stop they belong to the caller of Open, Recover, HandOver and Close.
-	pending    pendingSet
-	follower   follower
-	deliveries deliveryWindow
-	saves      saveSchedule
-	merges     mergeSchedule
-	slave      slave
-	apache     apacheProgress // see state
-	tasks      tasks
-	buf        buffers
-	recovered  bool // Recover has succeeded, so Close may save
+	follower *statelog.Follower
+
+	// mu guards these, except for their atomic fields. The delivery goroutine holds it unless it
+	// waits. Before that runs and after Stop they belong to the caller of Open, Recover, HandOver
+	// and Close.
+	mu        loop.Mutex
+	pending   pendingSet
+	copier    copier
+	saves     saves
+	merges    mergeSchedule
+	apache    apacheProgress // see state
+	master    apacheProgress // see state
+	overtaken apacheProgress // see addDelivery
+	tasks     tasks
+	buf       buffers
+	recovered bool // Recover has succeeded, so the state may be saved
+	isSlave   bool // Follow has been called
+	delivers  bool // the whole log is applied
 
 	// These are for all goroutines.
 	published published
 	intact    atomic.Bool
+	mirrored  atomic.Pointer[apacheProgress] // from Mirror to the delivery goroutine
 	counters  counters
 	arrived   loop.Signal
+	room      loop.Signal          // the memtable is not full, for the replay
 	listings  chan chan<- *listing // the requests of List
 	loops     *loop.Group          // the delivery goroutine and its tasks
 }
@@ -75,10 +81,10 @@ func Open(o Options) (*Service, error) {
 		logger:    o.Logger,
 		target:    delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
 		dir:       runDir{fs: o.FS, path: filepath.Join(o.Root, dirName), logger: o.Logger},
-		slave:     slave{passive: o.Slave},
 		tasks:     tasks{finished: make(chan func(), runsMax)},
 		published: published{byTopic: map[string]int64{}, saved: map[string]int64{}},
 		listings:  make(chan chan<- *listing, 1),
+		room:      loop.NewSignal(),
 		arrived:   loop.NewSignal(),
 		loops:     loop.NewGroup(context.Background()),
 	}
@@ -92,80 +98,85 @@ func Open(o Options) (*Service, error) {
 		return nil, fmt.Errorf("reading the pending timers: %w", err)
 	}
 
-	// Recovery needs two things from the log: the timers that are in no run yet, and the deliveries
-	// that the checkpoint does not know.
-	s.deliveries.retain()
-	o.Store.RetainFrom(func() message.PhyOffset { return min(s.follower.firstUnsaved(s.queue()), s.deliveries.retainedFrom()) })
+	s.follower = statelog.NewFollower(statelog.FollowerOptions{Name: "the timers", Machine: (*replay)(s), Journal: o.Journal,
+		Logger: o.Logger, Capture: s.capture, Saved: s.saves.loaded, Interval: checkpointInterval})
+
+	// The follower keeps the deliveries that the checkpoint lacks. This keeps the timers that are
+	// in no run.
+	o.Store.RetainFrom(func() message.PhyOffset {
+		return firstRecordFrom(s.queue(), message.QueueOffset(s.copier.savedNext.Load()))
+	})
 	o.Store.RetainTombstones(s.published.has)
 	s.reportSpace()
 	s.counters.unwritten.Store(s.pending.unwrittenBytes())
 	return s, nil
 }
 
-// noOffset is beyond every log offset, so it makes retention keep nothing.
-const noOffset = math.MaxInt64
-
 // queue returns the timer queue, or nil if there has never been a timer.
 func (s *Service) queue() *store.Queue { return s.opts.Store.LookupQueue(timerTopic, 0) }
 
 // Recover reconciles the checkpoint with the log and with the files of Apache RocketMQ. Dispatch
-// must have caught up, and nothing may have been appended since the store was opened.
-func (s *Service) Recover() error {
+// must have caught up, and nothing may have been appended since the store was opened. For wasAhead,
+// see statelog.Follower.Recover.
+func (s *Service) Recover() (wasAhead bool, err error) {
 	// If the log was truncated or lost, the checkpoint has offsets beyond its end. New records will
-	// get those offsets, and must not count as copied or scanned.
+	// get those offsets, and must not count as copied or applied.
 	end := s.opts.Store.Wrote()
-	changed := s.follower.copied > end || s.deliveries.logPosition > end || s.slave.master.To > end
-	s.follower.copied = min(s.follower.copied, end)
-	s.deliveries.logPosition = min(s.deliveries.logPosition, end)
-	s.slave.master.To = min(s.slave.master.To, end)
-	if movedBack := s.follower.resume(s.queue()); movedBack {
-		changed = true
-	}
+	wasAhead = max(s.copier.copied, s.saves.loaded, s.master.To) > end
+	s.copier.copied = min(s.copier.copied, end)
+	s.master.To = min(s.master.To, end)
+	movedBack := s.copier.resume(s.queue())
 
 	apacheRan, err := s.takeOver()
 	if err != nil {
-		return fmt.Errorf("reading the timer checkpoint of Apache RocketMQ: %w", err)
+		return false, fmt.Errorf("reading the timer checkpoint of Apache RocketMQ: %w", err)
 	}
-	if apacheRan && s.apache.To > s.apache.From && !s.saves.stateLost {
-		// Apache's checkpoint tells what is delivered, so all that it has written needs no scan.
-		s.deliveries.logPosition = end
-		changed = true
-	}
-
 	s.recovered = true
-	s.saves.savedAt = time.Now()
-	if changed {
-		// Save at once. After new appends, the next start could not tell that the old offsets are
-		// wrong.
-		c := s.newCheckpoint()
-		if !apacheRan {
-			// It says no more than the last one, for which the log was durable. A replica could
-			// not wait for that here, since nothing is confirmed before it has a role.
-			c.wrote = 0
-		}
-		err := s.write(c)
-		s.written(c, err)
-		if err != nil {
-			s.logger.Error("saving timers failed; will retry", "err", err)
-		}
+	switch {
+	case apacheRan && s.apache.To > s.apache.From && !s.saves.stateLost:
+		// Apache's checkpoint tells what is delivered, so nothing that it has written needs to be
+		// read.
+		s.follower.Restamp(end)
+	case wasAhead || movedBack:
+		s.follower.Restamp(min(s.saves.loaded, end))
+	case s.saves.isOutdated:
+		s.follower.Changed()
 	}
-	return nil
+	return wasAhead, nil
 }
 
-// Start starts delivery.
-func (s *Service) Start() {
-	if s.slave.promoted == nil {
-		s.loops.Go(s.loop)
-		return
-	}
+// Follow keeps the timers of a slave level with its log, until Start.
+func (s *Service) Follow() {
+	s.isSlave = true
+	s.loops.Go(s.loop)
+	s.follower.Follow()
+}
 
-	// Follow has started the goroutine, which may be asleep. It takes over the new role itself.
-	close(s.slave.promoted)
-	s.Arrived()
+// Start starts delivery, once the log has shown what the last run or the old master has delivered.
+func (s *Service) Start() {
+	if !s.isSlave {
+		s.loops.Go(s.loop)
+	}
+	s.follower.LeadSoon(func(bool) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+
+		// A promotion is like a start: any record so far may recall a timer, and is copied first.
+		if q := s.queue(); q != nil && s.isSlave {
+			s.copier.startEnd = q.Next()
+			s.copier.ready = false
+		}
+		s.delivers = true
+		s.Arrived()
+	})
 }
 
 // Stop stops delivery.
-func (s *Service) Stop() { s.loops.Stop() }
+func (s *Service) Stop() {
+	s.loops.Cancel()
+	s.follower.Stop()
+	s.loops.Stop()
+}
 
 // Close writes a checkpoint and closes the files. If it fails, nothing is lost.
 func (s *Service) Close() error {
@@ -176,7 +187,7 @@ func (s *Service) Close() error {
 		return nil
 	}
 	s.recovered = false
-	return s.save()
+	return s.follower.Save()
 }
 
 // Arrived signals that the timer queue has new units. It does not block.

@@ -96,7 +96,7 @@ func TestRecallNeedsTopicKeyAndTime(t *testing.T) {
 	})
 }
 
-// While the files cannot be written, the log is kept, and a recall that the follower has not
+// While the files cannot be written, the log is kept, and a recall that the copier has not
 // reached still counts.
 func TestFullDisk(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
@@ -107,7 +107,7 @@ func TestFullDisk(t *testing.T) {
 		}
 		b.put(recalled.Recall(b.now()))
 		b.expireLog()
-		if b.store.MinPhy() > 0 || b.Stats().Uncopied == 0 || b.log.Count("saving timers failed") == 0 {
+		if b.store.MinPhy() > 0 || b.Stats().Uncopied == 0 || b.log.Count("saving a checkpoint failed") == 0 {
 			t.Errorf("the log starts at %d; %+v", b.store.MinPhy(), b.Stats())
 		}
 		heal()
@@ -125,13 +125,13 @@ func TestFullDisk(t *testing.T) {
 func TestCheckpointWaitsForTheLog(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		b.send("T", "a", time.Second, 1)
-		must(t, b.Durable(b.store.Wrote()))
+		must(t, b.opts.Journal.Sync(b.store.Wrote()))
 		b.sleep(2 * time.Second)
 		b.Stop()
 		if b.store.Flushed() == b.store.Wrote() {
 			t.Fatal("the delivery is already synced")
 		}
-		if must(t, b.save()); b.store.Flushed() < b.store.Wrote() {
+		if must(t, b.follower.Save()); b.store.Flushed() < b.store.Wrote() {
 			t.Error("the checkpoint is ahead of the log")
 		}
 	})
@@ -319,7 +319,7 @@ func TestMissingRunRepeatsNothing(t *testing.T) {
 	})
 }
 
-// A producer can send all the properties of a delivered timer. The crash scan must not believe it.
+// A producer can send all the properties of a delivered timer. The replay must not believe it.
 func TestForgedDeliveryCancelsNothing(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		h := b.send("T", "a", time.Hour, 1)
@@ -535,10 +535,10 @@ func TestCheckpointMovesBackBeforeTheLogIsConfirmed(t *testing.T) {
 		b.send("T", "a", time.Hour, 1)
 		b.sleep(time.Second)
 		b.Stop()
-		b.slave.master.To = b.store.Wrote() + 1000
-		b.saves.markDirty()
+		b.master.To = b.store.Wrote() + 1000
+		b.follower.Changed()
 		b.restart(func() { b.unconfirmed.Store(true) })
-		if b.log.Count("saving timers failed") > 0 {
+		if b.log.Count("saving a checkpoint failed") > 0 {
 			t.Error("the start has waited for a confirmation")
 		}
 		b.unconfirmed.Store(false)

@@ -145,7 +145,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Journal: new(statelogtest.Journal),
 		Levels:  levels, Logger: quiet, Now: b.now})
 	must(t, err)
-	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Logger: quiet, Now: b.now})
+	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Journal: new(statelogtest.Journal),
+		Logger: quiet, Now: b.now})
 	must(t, err)
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
 		Log:    state,
