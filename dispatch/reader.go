@@ -280,6 +280,22 @@ func (r *reader) deleteOldGeneration() error {
 			return nil
 		}
 	}
+
+	// A failure stops dispatch until a restart, and a disk that is full will have room again.
+	for {
+		err := r.deleteBefore(q)
+		if !diskFull(err) {
+			return err
+		}
+		r.d.logger.Warn("deleting a recreated topic failed, retrying", "topic", q.Topic(), "err", err)
+		if !r.d.pause(retryPauseMax) {
+			return err
+		}
+	}
+}
+
+// deleteBefore deletes what precedes the present record, which begins q again.
+func (r *reader) deleteBefore(q *store.Queue) error {
 	// The state log may be bringing the deletion. The record needs the queue's successor, which can
 	// exist only when that has finished.
 	release := r.d.opts.Store.HoldDeletions()
