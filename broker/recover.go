@@ -65,8 +65,8 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 }
 
 func (b *Broker) followPops() error {
-	usable, err := b.pops.Follow()
-	if !usable {
+	wasAhead, err := b.pops.RecoverAsSlave()
+	if wasAhead {
 		b.state.LoseHistory("the POP state is ahead of the log")
 	}
 	return err

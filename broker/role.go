@@ -147,6 +147,7 @@ func (b *Broker) roleServices() []roleService {
 		recover: b.recoverOffsets,
 	}, {
 		name:    "the POP state",
+		follow:  b.pops.Follow,
 		recover: b.pops.Recover, // also starts the retries, which end when the state is saved
 	}, {
 		// It waits for slaves, which the promotion must not.

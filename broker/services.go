@@ -73,7 +73,7 @@ func (b *Broker) openServices() (err error) {
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
 		Ledgers: b.ledgers, AdmitWrite: b.disk.Admit, Logger: b.logger,
-		AdmitCopy: b.disk.AdmitCopy, IsMaster: func() bool { return b.role.IsMaster() },
+		AdmitCopy: b.disk.AdmitCopy, IsMaster: func() bool { return b.role.IsMaster() }, Journal: journal,
 	})
 	if err != nil {
 		return err

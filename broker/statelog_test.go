@@ -221,7 +221,7 @@ func TestLocksSurviveAResetAndARestart(t *testing.T) {
 	check("power cut", startBroker(t, afterPowerCut, "/data"))
 }
 
-// The slave's snapshot lets retention delete the POP log.
+// The slave's snapshot lets retention delete the POP log, but it keeps the popped messages.
 func TestSlaveFollowsThePopLog(t *testing.T) {
 	t.Parallel()
 	old, next := startPair(t, smallFiles, "fileReservedTime=0")
@@ -232,12 +232,15 @@ func TestSlaveFollowsThePopLog(t *testing.T) {
 		old.mustSend(sendHeader("Filler", 0, ""), make([]byte, old.store.SegmentBytes()/2))
 	}
 	next.awaitSync()
-	next.persist()
-	log := next.store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0)
-	testutil.Eventually(t, "retention", func() bool {
-		next.store.DeleteExpiredLog()
-		return log.Min() == log.Max()
+	last, _ := next.store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0).LastUnit()
+	testutil.Eventually(t, "the snapshot", func() bool {
+		next.persist()
+		return next.store.RetainedFrom() > last.Phy
 	})
+	starts, _ := next.store.BacklogStarts()
+	if from, isKept := starts[next.store.Queue("T", 0)]; !isKept || from != 0 {
+		t.Errorf("the slave keeps %v", starts)
+	}
 	next.promote(2, 2)
 	if got := next.pops.Stats(); got != (pop.Stats{InFlight: 2}) {
 		t.Errorf("the successor has %+v", got)

@@ -68,7 +68,6 @@ type Table struct {
 	former atomic.Pointer[formerFile] // see adoptFormer
 
 	fileBytes   atomic.Int64 // room for the next version of the file, so that its buffer need not grow
-	beforeSave  func() error
 	versionStep uint64
 	warned      atomic.Int64 // minute of the last warning about a full table
 

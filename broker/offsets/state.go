@@ -110,21 +110,8 @@ func (c *content) each(visit func(key string, queues map[message.QueueID]message
 // Persist writes consumerOffset.json if anything was committed or removed since the last write. It
 // does file I/O.
 func (t *Table) Persist() error {
-	return t.file.SaveChecked(t.changes.Load(), func() ([]byte, uint64, error) {
-		if err := t.adoptFormer(); err != nil {
-			return nil, 0, err
-		}
-		data, generation := t.encode()
-		if t.beforeSave == nil {
-			return data, generation, nil
-		}
-		return data, generation, t.beforeSave()
-	})
+	return t.file.Save(t.changes.Load(), t.encode)
 }
-
-// BeforeSave makes Persist call f after it has read the offsets and before it writes them. An error
-// cancels the write. Call it before the table is shared.
-func (t *Table) BeforeSave(f func() error) { t.beforeSave = f }
 
 func (t *Table) encode() ([]byte, uint64) {
 	// Read the generation first, so that the saved content is at least that new.

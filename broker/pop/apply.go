@@ -170,8 +170,8 @@ func (sub *subscription) forget() {
 	sub.grown = 0
 
 	sub.alarm.stop()
-	sub.s.registry.remove(sub)
-	sub.s.file.markChanged()
+	sub.registry.remove(sub)
+	sub.s.follower.Changed()
 	sub.waits.close()
 }
 
@@ -203,7 +203,7 @@ func (sub *subscription) settleQueues() {
 		}
 	}
 	if len(sub.touched) > 0 {
-		sub.s.file.markChanged()
+		sub.s.follower.Changed()
 	}
 	sub.touched = sub.touched[:0]
 

@@ -100,22 +100,16 @@ func (sub *subscription) log(entries []entry) error {
 func (sub *subscription) append(batch []store.Message) error {
 	s := sub.s
 
-	var end message.PhyOffset
+	s.follower.Changed()
 	err := sub.admitWrite(batch)
 	switch {
 	case s.closed.Load(): // the snapshot that Close writes is final, and the engine stops after it
 		err = store.ErrShutdown
 	case err != nil:
 	case sub.onLoop:
-		end, err = s.o.Appender.AppendFromLoop(batch)
+		_, err = s.o.Appender.AppendFromLoop(batch)
 	default:
-		end, err = s.o.Appender.Append(batch)
-	}
-
-	// The offsets are not saved until the log is synced up to here. Other subscriptions append at
-	// the same time, so only ever raise it.
-	for old := s.logged.Load(); old < int64(end) && !s.logged.CompareAndSwap(old, int64(end)); {
-		old = s.logged.Load()
+		_, err = s.o.Appender.Append(batch)
 	}
 
 	// retryDue goes by the error in each record, so a failure of the whole call is copied there.
@@ -159,12 +153,4 @@ func rejectionOf(err error) *wire.Error {
 		return rejection
 	}
 	return wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: "+err.Error())
-}
-
-// sync blocks until the log is durable up to end.
-func (s *Service) sync(end message.PhyOffset) error {
-	if s.o.Store.Flushed() >= end {
-		return nil
-	}
-	return s.o.Appender.Durable(end)
 }

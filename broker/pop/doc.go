@@ -33,10 +33,11 @@
 //
 // # How a pop is retried after a crash
 //
-// Recover loads the snapshot and applies the entries that were logged after it, with the function
-// that applied them the first time. That brings back each delivery with its handle and its due
-// time. Recover then sets the alarms, which ring at once for what expired while the broker was
-// down. There is no other retry path for a restart.
+// Open loads the snapshot, and a statelog.Follower passes on the entries that were logged after it,
+// to the function that applied them the first time. A slave does the same as its log grows. That
+// brings back each delivery with its handle and its due time. Recover then sets the alarms, which
+// ring at once for what expired while the broker was down. There is no other retry path for a
+// restart.
 //
 // No step waits for a sync, so a power cut can end the log after any of them:
 //
@@ -63,17 +64,17 @@
 //	receipts.go                          renewal, and deliveries that a client may lack
 //	subscription.go, queue.go            the state; registry.go finds it, budget.go bounds it
 //	entry.go, commit.go, apply.go        logging and applying a change
-//	snapshot.go, recover.go, mirror.go   restarts and slaves
+//	snapshot.go, replay.go, recover.go   restarts and slaves
 //	follow.go, admin.go                  offsets that others commit, resets and deletions
 //	retain.go                            what retention must keep
 //	kinds.go                             light queues, batch records, compaction and the tier
 //	lite.go                              the seam for lite topics
-//	takeover.go, modes.go                Apache RocketMQ's state; the choice between pull and POP
+//	takeover.go, mirror.go, modes.go     Apache RocketMQ's state; the choice between pull and POP
 //
 // # Concurrency
 //
-// Lock order: snapshotFile.mu; a subscription's mu, which is held during reads of the store; the
-// broker's tables and the append lock; registry.mu; waitList.mu; leaves.
+// Lock order: snapshotFile.mu; replay.mu; a subscription's mu, which is held during reads of the
+// store; the broker's tables and the append lock; registry.mu; waitList.mu; leaves.
 //
 // An event loop runs the same code in store.NonBlocking mode. It only tries a subscription's lock,
 // and gives up with ErrWouldBlock, before it has changed anything, at whatever needs the disk.

@@ -89,7 +89,6 @@ var ErrStaleHandle = wire.NewError(wire.ResponseMessageIllegal, "the receipt han
 type Appender interface {
 	Append(batch []store.Message) (end message.PhyOffset, err error)
 	AppendFromLoop(batch []store.Message) (end message.PhyOffset, err error)
-	Durable(end message.PhyOffset) error
 }
 
 // Options are the dependencies of a Service. All are required.
@@ -100,6 +99,7 @@ type Options struct {
 	Store    *store.Store
 	Appender Appender
 	Log      *statelog.Log
+	Journal  statelog.Journal
 	Topics   *topics.Table
 	Groups   *groups.Table
 	Offsets  *offsets.Table
@@ -124,6 +124,8 @@ type Service struct {
 	lite     Lite // nil until ServeLite
 	registry *registry
 	file     snapshotFile
+	follower *statelog.Follower
+	replay   replay
 	counters counters
 
 	state      quota        // memory of the subscriptions and their deliveries
@@ -136,9 +138,8 @@ type Service struct {
 	scratches  *sync.Pool
 	copiers    *account.Semaphore // bounds the memory for copying messages outside pops
 
-	stopping atomic.Bool  // set by Shutdown
-	closed   atomic.Bool  // Close has begun, so nothing more may be appended
-	logged   atomic.Int64 // end of the last record that this package appended
+	stopping atomic.Bool // set by Shutdown
+	closed   atomic.Bool // Close has begun, so nothing more may be appended
 }
 
 // counters are updated by all requests, and read by Stats without a lock.
@@ -151,7 +152,7 @@ type counters struct {
 	staleHandle               atomic.Uint64
 }
 
-// Open reads messageRequestMode.json. Call Recover before anything else.
+// Open reads the snapshot and messageRequestMode.json. Call Recover before anything else.
 func Open(o Options) (*Service, error) {
 	s := &Service{o: o, registry: newRegistry(), scratches: newScratches(), copiers: account.NewSemaphore(copiersMax)}
 	s.boot = store.BootID(o.FS)
@@ -166,14 +167,17 @@ func Open(o Options) (*Service, error) {
 	s.counters.brokerGets = o.Stats.Item(stats.BrokerGetNums, cluster)
 	s.counters.userGets = o.Stats.Item(stats.UserGetNums, cluster)
 
-	// An offset passes an expired message once that is copied to the retry topic. If the offset
-	// reached the disk before the copy, a power cut would lose the message.
-	o.Offsets.BeforeSave(func() error { return s.sync(message.PhyOffset(s.logged.Load())) })
-
-	o.Store.RetainFrom(s.firstUnsaved)
+	saved, err := s.file.read(o.Logger)
+	if err != nil {
+		return nil, err
+	}
+	s.follower = statelog.NewFollower(statelog.FollowerOptions{Name: "the POP state", Machine: &s.replay, Journal: o.Journal,
+		Logger: o.Logger, Topic: topics.PopLogTopic, Capture: s.capture, Saved: saved.wrote})
+	s.replay.s = s
+	s.replay.subs = newRegistry()
+	s.replay.load(saved)
 	o.Store.RetainBacklogs(s.backlogs)
 
-	var err error
 	s.modes, err = openModes(o)
 	return s, err
 }
@@ -205,6 +209,9 @@ type Stats struct {
 
 // Stats returns the current values.
 func (s *Service) Stats() Stats {
+	if !s.follower.Leads() {
+		return Stats{} // or a sum over the replicas would count each delivery several times
+	}
 	c := &s.counters
 	return Stats{
 		InFlight:     c.inFlight.Load(),

@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 
 	"peregrine/internal/account"
 	"peregrine/internal/message"
-	"peregrine/store"
 )
 
 // Recover rebuilds the state, takes over the unacknowledged messages of Apache RocketMQ, and starts
@@ -21,14 +19,10 @@ func (s *Service) Recover() error {
 	// Bring back the deliveries. These steps change only memory: nothing is logged, no offset is
 	// committed and no alarm is set.
 	s.file.apacheTimers = s.hasApacheTimers()
-	f, err := s.file.read(s.o.Logger)
-	if err != nil {
+	if err := s.follower.Lead(); err != nil {
 		return err
 	}
-	t, complete, err := s.replay(f, s.dispatchedEnd())
-	if err != nil {
-		return err
-	}
+	t, complete := s.replay.finish()
 	now := s.o.Store.Now()
 	s.each(func(sub *subscription) { sub.resume(t, now, complete && s.hasAllAcks()) })
 	imported, err := s.takeOver(now)
@@ -37,7 +31,7 @@ func (s *Service) Recover() error {
 	}
 
 	// A snapshot with trustNone is from a takeover that a crash has interrupted.
-	if imported || f.trust == trustNone {
+	if imported || s.replay.trust == trustNone {
 		if err := s.startAfterTakeOver(); err != nil {
 			return err
 		}
@@ -48,13 +42,32 @@ func (s *Service) Recover() error {
 	return nil
 }
 
+// RecoverAsSlave reports whether the snapshot was ahead of the log, which a new master has
+// truncated. The snapshot is then removed, and only the master's can replace it.
+func (s *Service) RecoverAsSlave() (wasAhead bool, err error) {
+	s.file.mu.Lock()
+	defer s.file.mu.Unlock()
+	if s.replay.from <= s.o.Store.Wrote() {
+		return false, nil
+	}
+	if err := errors.Join(s.o.FS.Remove(s.file.path), s.o.FS.SyncDir(s.o.Dir)); err != nil {
+		return true, err
+	}
+	s.file.imported = importMarks{}
+	s.replay.load(&snapshot{})
+	s.follower.Restamp(0)
+	return true, nil
+}
+
+// Follow keeps the state of a slave level with its log, until Recover.
+func (s *Service) Follow() { s.follower.Follow() }
+
 // startRetries commits the offsets and sets the alarms of the recovered subscriptions. From here on
 // an expired delivery is retried as if the broker had never stopped. It requires file.mu.
 func (s *Service) startRetries() {
 	s.each((*subscription).settle)
 
 	if !s.file.exists && s.logEnd() == 0 {
-		s.file.savedTo.Store(new(message.QueueOffset))
 		return // a broker that has never served a pop gets no file
 	}
 	// Later entries build on what resume has decided, which is not in the log. A failure must not
@@ -89,104 +102,6 @@ func (s *Service) applyAll(key subKey, entries []entry) {
 	sub := s.lock(key, true)
 	defer sub.mu.Unlock()
 	sub.applyAll(entries)
-}
-
-// applyRecord applies the entries of the record at a log offset.
-func (s *Service) applyRecord(key subKey, entries []entry, at message.PhyOffset) {
-	// The log may lack the end of a deleted topic's subscription, if the disk was full. Or this
-	// record is that end, and the topic was deleted once more.
-	if s.o.Store.TopicDeletedAfter(key.topic, at) {
-		entries = []entry{{op: opDrop}}
-	}
-	// The rest of an invisible time must not depend on the clock of the master that has begun it.
-	ahead := s.o.Store.Clocks().Ahead(at)
-	for i := range entries {
-		if entries[i].op == opDeliver {
-			entries[i].due -= ahead
-		}
-	}
-	s.applyAll(key, entries)
-}
-
-// replay applies the snapshot and the records from there to end, and returns how far the saved
-// offsets can be believed, and whether it has reached end. It stops where the log has a gap,
-// because a later record may skip or acknowledge a message whose delivery or retry is missing.
-func (s *Service) replay(f *snapshot, end message.QueueOffset) (_ trust, complete bool, _ error) {
-	var entries []entry
-	var key subKey
-	positions := map[subKey]message.QueueOffset{}
-	for _, p := range f.parts {
-		key, entries, _ = parseRecord(p.record, entries) // parseSnapshot has validated it
-		positions[key] = p.position
-		s.applyAll(key, entries)
-	}
-
-	// Without later records, what the snapshot says about the offsets still holds.
-	if end <= f.position {
-		return f.trust, true, nil
-	}
-	log := s.o.Store.LookupQueue(logTopic, 0)
-
-	// After a gap the state is out of date in unknown ways, and the saved offsets are the only safe
-	// place to resume.
-	gap := func(at message.QueueOffset, cause error) (trust, bool, error) {
-		s.o.Logger.Warn("the POP log is incomplete; acknowledged messages may be delivered again", "offset", int64(at), "err", cause)
-		return trustAll, false, nil
-	}
-	var buf []byte
-	var v message.View
-	from := f.wrote
-	if f.position == 0 && len(f.parts) == 0 {
-		// There was no delivery before the first record, so an earlier hole cannot have had a copy.
-		if first, err := log.UnitAt(0); err == nil {
-			from = max(from, first.Phy)
-		}
-	}
-	hole := s.firstHole(from)
-	c := log.Cursor(f.position, end, make([]store.Unit, 1024), store.Blocking)
-	for c.Next() {
-		u := *c.Unit()
-
-		// A corrupt range is a gap even if the POP log itself is complete. It may have held the
-		// copy (step 3) that this record acknowledges (step 4).
-		if u.Hidden() || u.Phy > hole {
-			return gap(c.Offset(), store.ErrNoRecord)
-		}
-		var err error
-		if buf, err = log.ReadRecord(buf[:0], c.Offset(), u, &v); err == nil {
-			key, entries, err = parseRecord(v.Body, entries)
-		}
-		if isMissing(err) || err == errFormat {
-			return gap(c.Offset(), err)
-		} else if err != nil {
-			return 0, false, err // an I/O error may pass, so the next start should read the record
-		}
-
-		// The snapshot took one subscription after another while pops went on, so it already
-		// contains some of the records after its first position.
-		if c.Offset() >= positions[key] {
-			s.applyRecord(key, entries, u.Phy)
-		}
-	}
-	if errors.Is(c.Err(), store.ErrOutOfRange) { // retention has deleted the records
-		return gap(c.Offset(), c.Err())
-	}
-
-	// An interrupted takeover is still unfinished. Otherwise the broker has run since the snapshot,
-	// and the saved offsets may lag behind the entries.
-	if f.trust == trustNone {
-		return trustNone, true, c.Err()
-	}
-	return trustHigher, true, c.Err()
-}
-
-// firstHole returns the start of the first range that recovery has skipped from a log offset on.
-// One before the snapshot is accounted for in it, and must not end every later replay.
-func (s *Service) firstHole(from message.PhyOffset) message.PhyOffset {
-	if holes := s.o.Store.HolesFrom(from); len(holes) > 0 {
-		return holes[0].Phy
-	}
-	return math.MaxInt64
 }
 
 // resume fits a recovered subscription to the tables and the store, which are saved separately and

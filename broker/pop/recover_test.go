@@ -437,4 +437,27 @@ func TestPrefixOfAnImageSkipsNothing(t *testing.T) {
 	})
 }
 
+func TestImageThatACrashHasCutShortChangesNothing(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, slices.Repeat([]string{"m"}, entriesPerRecord+CountMax)...)
+		for range entriesPerRecord/CountMax + 1 {
+			f.pop(strings.TrimSpace(strings.Repeat("m ", CountMax)))
+		}
+		for _, isCut := range []bool{true, false} {
+			f.each(func(sub *subscription) {
+				_ = sub.eachImagePart(func(part []entry) error {
+					f.must(sub.log(part))
+					if isCut {
+						return store.ErrShutdown
+					}
+					return nil
+				})
+			})
+			f = f.reopen(f.Disk.Kill())
+			f.pop("")
+			f.equal("in flight", f.Service.Stats().InFlight, entriesPerRecord+CountMax)
+		}
+	})
+}
+
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

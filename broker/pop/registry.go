@@ -55,6 +55,13 @@ func (r *registry) all() []*subscription {
 	return slices.Collect(maps.Values(r.subs))
 }
 
+// each calls visit for every subscription, with its mu held.
+func (r *registry) each(visit func(*subscription)) {
+	for _, sub := range r.all() {
+		sub.visit(visit)
+	}
+}
+
 // add registers and returns sub. If a concurrent pop was first, it returns that pop's subscription.
 func (r *registry) add(sub *subscription) *subscription {
 	r.mu.Lock()
@@ -66,6 +73,7 @@ func (r *registry) add(sub *subscription) *subscription {
 	for retry, name := range sub.names {
 		r.watchers[string(name)] = append(r.watchers[string(name)], watcher{sub, uint8(retry)})
 	}
+	sub.registry = r
 	r.subs[sub.subKey] = sub
 	r.size.Add(1)
 	return sub

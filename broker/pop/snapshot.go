@@ -3,14 +3,12 @@ package pop
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"peregrine/broker/statelog"
 	"peregrine/internal/message"
@@ -28,27 +26,14 @@ type snapshotFile struct {
 	fs   sysio.FS
 	path string
 
-	// changed says that the state is newer than the file. Requests set it without mu.
-	changed atomic.Bool
-	// savedTo is the position of the snapshot that a restart would load, or nil if retention need
-	// not keep the records after it.
-	savedTo atomic.Pointer[message.QueueOffset]
-
 	// mu guards the fields below. It is held from taking a snapshot until that is written, so that
 	// an older one never replaces a newer one. It comes before the subscriptions' locks.
 	mu           sync.Mutex
 	exists       bool
 	imported     importMarks // those in the file
 	apacheTimers bool        // see hasApacheTimers
+	trust        trust       // for the next one of a master
 	recovered    bool        // the state in memory is complete, and may replace the file
-}
-
-// markChanged is called for every pop and ack. It loads first, so that they do not all write to one
-// cache line.
-func (file *snapshotFile) markChanged() {
-	if !file.changed.Load() {
-		file.changed.Store(true)
-	}
 }
 
 // read returns the snapshot. A missing or corrupt one is empty: the committed offsets are always a
@@ -80,7 +65,6 @@ func (file *snapshotFile) write(f *snapshot) error {
 	}
 	file.exists = true
 	file.imported = f.imported
-	file.savedTo.Store(new(f.position))
 	return nil
 }
 
@@ -178,7 +162,7 @@ func (s *Service) logEnd() message.QueueOffset {
 func (sub *subscription) image(yield func(entry) bool) {
 	for q := range sub.eachQueue {
 		// Start at the first unacknowledged message, and let each delivery move the position on.
-		// If a crash cuts the image short, the messages that it has not reached are popped again.
+		// Release 0.1.0 applies even a part of an image, and then pops the rest again.
 		if !yield(q.entry(opSeek, q.first())) {
 			return
 		}
@@ -206,8 +190,19 @@ func (sub *subscription) image(yield func(entry) bool) {
 
 // eachImagePart passes the image to f, one record's entries at a time, until f fails.
 func (sub *subscription) eachImagePart(f func([]entry) error) error {
+	total := 0
+	for range sub.image {
+		total++
+	}
 	w := sub.s.scratches.Get().(*scratch)
 	defer sub.s.scratches.Put(w)
+	if total <= entriesPerRecord {
+		w.entries = slices.AppendSeq(w.entries[:0], sub.image)
+		return f(w.entries)
+	}
+
+	count := (total-1)/(entriesPerRecord-1) + 1
+	index := 0
 	w.entries = w.entries[:0]
 	for e := range sub.image {
 		if len(w.entries) == entriesPerRecord {
@@ -215,15 +210,33 @@ func (sub *subscription) eachImagePart(f func([]entry) error) error {
 				return err
 			}
 			w.entries = w.entries[:0]
+			index++
+		}
+		if len(w.entries) == 0 {
+			w.entries = append(w.entries, partHeader(e, index, count))
 		}
 		w.entries = append(w.entries, e)
 	}
 	return f(w.entries)
 }
 
+// partHeader returns the entry that begins each record of an image that takes several. It is an
+// opSkip to offset 0 in the queue of the next entry, which has no effect in any release.
+func partHeader(next entry, index, count int) entry {
+	return entry{op: opSkip, retry: next.retry, id: next.id, lease: lease{repeats: int32(index), invisible: message.Millis(count)}}
+}
+
+// partOf returns the numbers in the partHeader of a record, or zeros if it has none.
+func partOf(entries []entry) (index, count int) {
+	if len(entries) == 0 || entries[0].op != opSkip {
+		return 0, 0
+	}
+	return int(entries[0].repeats), int(entries[0].invisible)
+}
+
 // snapshot returns the current state.
-func (s *Service) snapshot(t trust) *snapshot {
-	f := &snapshot{trust: t, wrote: s.o.Store.Wrote(), position: s.logEnd(), imported: s.importedNow()}
+func (s *Service) snapshot(wrote message.PhyOffset) *snapshot {
+	f := &snapshot{trust: s.file.trust, wrote: wrote, position: s.logEnd(), imported: s.importedNow()}
 	s.each(func(sub *subscription) {
 		if sub.provisional {
 			return // its positions must not decide where the group starts
@@ -250,20 +263,25 @@ func (f *snapshot) add(sub *subscription, position message.QueueOffset) {
 
 // save writes the snapshot once the log is durable up to the state in it. It requires file.mu.
 func (s *Service) save(t trust) error {
-	// Clear the flag first, so that a change during the snapshot leads to another one.
-	s.file.changed.Store(false)
-	f := s.snapshot(t)
+	s.file.trust = t
+	s.follower.Changed()
+	return s.follower.Save()
+}
 
-	// The snapshot may show a delivery as ended whose copy is not synced yet.
-	err := s.sync(s.o.Store.Wrote())
-	if err == nil {
-		err = s.file.write(f)
+// capture implements statelog.Capture. The caller of the save holds file.mu.
+func (s *Service) capture(position message.PhyOffset, hasChanged bool) (write func() error) {
+	var f *snapshot
+	switch {
+	case !hasChanged:
+	case s.follower.Leads():
+		f = s.snapshot(position)
+	default:
+		f = s.replay.snapshot(position)
 	}
-	if err != nil {
-		s.file.changed.Store(true)
-		return fmt.Errorf("save %s: %w", snapshotName, err)
+	if f == nil {
+		return nil
 	}
-	return nil
+	return func() error { return s.file.write(f) }
 }
 
 // Persist writes a snapshot if the state has changed, and forgets subscriptions that are long
@@ -275,16 +293,12 @@ func (s *Service) Persist() error {
 	if s.closed.Load() {
 		return nil // the file is final
 	}
-	if !s.file.recovered {
-		return s.advanceSnapshot()
+	if s.follower.Leads() && !s.file.recovered {
+		return nil // Recover has failed midway
 	}
-
 	s.orphans.forgetIfLate(s.o.Store.Now())
 	s.forgetUnused(s.o.Store.Now())
-	if !s.file.changed.Load() {
-		return nil
-	}
-	return s.save(trustHigher)
+	return s.follower.Save()
 }
 
 // forgetUnused frees the memory of groups that have stopped popping.
@@ -332,6 +346,7 @@ func (sub *subscription) unused(now message.Millis) bool {
 // engine must still run.
 func (s *Service) Close() error {
 	s.Shutdown()
+	s.follower.Stop()
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
 	if s.closed.Swap(true) {
@@ -343,7 +358,8 @@ func (s *Service) Close() error {
 
 	// Without Recover there is no state to save, and a broker that has never served a pop gets no
 	// file.
-	if !s.file.recovered || !s.file.exists && !s.file.changed.Load() && maps.Equal(s.file.imported, s.importedNow()) {
+	isUnused := !s.file.exists && !s.follower.HasChanged() && maps.Equal(s.file.imported, s.importedNow())
+	if !s.file.recovered || isUnused {
 		return nil
 	}
 

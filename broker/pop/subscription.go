@@ -28,8 +28,9 @@ type subscription struct {
 	// has the entries in the order in which they took effect.
 	mu sync.Mutex
 
-	onLoop  bool // an event loop holds mu; see lockFor
-	dropped bool // it has left the registry; a request that still has the pointer looks it up again
+	registry *registry // that of the Service, or of its replay
+	onLoop   bool      // an event loop holds mu; see lockFor
+	dropped  bool      // it has left the registry; a request that still has the pointer looks it up again
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
 	provisional  bool
@@ -118,11 +119,7 @@ func (s *Service) newSubscription(key subKey) *subscription {
 }
 
 // each calls visit for every subscription, with its mu held.
-func (s *Service) each(visit func(*subscription)) {
-	for _, sub := range s.registry.all() {
-		sub.visit(visit)
-	}
-}
+func (s *Service) each(visit func(*subscription)) { s.registry.each(visit) }
 
 // visit calls f with mu held, unless the subscription has been dropped.
 func (sub *subscription) visit(f func(*subscription)) {

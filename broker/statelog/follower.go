@@ -52,7 +52,7 @@ type FollowerOptions struct {
 	// The rest is for a Machine with a checkpoint.
 	Capture  Capture
 	Saved    message.PhyOffset // the position of the checkpoint that it has loaded
-	Interval time.Duration     // between the saves of a state that changes; 0 is never
+	Interval time.Duration     // between the saves of a state that changes; with 0, only Save saves
 }
 
 // Follower keeps one Machine level with the log, saves it, and makes retention keep what its

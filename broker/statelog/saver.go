@@ -103,7 +103,7 @@ func (f *Follower) firstNeeded() message.PhyOffset {
 func (f *Follower) SaveSoon() { f.soon.Notify() }
 
 func (f *Follower) startSaver() {
-	if f.o.Capture != nil {
+	if f.o.Interval > 0 {
 		f.started.Do(func() { f.loops.Go(f.saveLoop) })
 	}
 }

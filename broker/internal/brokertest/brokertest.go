@@ -147,3 +147,8 @@ func PullHeader(topic string, queueID int32, offset int64, expression string) *w
 		QueueOffset: offset, MaxMsgNums: 32,
 		SysFlag: wire.PullSysFlagSubscription, Subscription: []byte(expression), ExpressionType: []byte("TAG")}
 }
+
+// Journal returns the log for a statelog.Follower.
+func (p *Parts) Journal() statelog.Journal {
+	return statelog.CommitLog{Store: p.Store, Engine: p.Engine, Config: func() *config.Config { return p.Config }, Tables: p.State}
+}

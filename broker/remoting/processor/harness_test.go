@@ -149,8 +149,9 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Logger: quiet, Now: b.now})
 	must(t, err)
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
-		Log:    state,
-		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
+		Journal: new(statelogtest.Journal),
+		Log:     state,
+		Groups:  groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
 		Logger: quiet})
 	must(t, err)
 	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,

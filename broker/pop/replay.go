@@ -1,0 +1,206 @@
+package pop
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/broker/statelog"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// replay builds the subscriptions from the snapshot and the POP log, at a start and on a slave. It
+// implements statelog.Machine.
+//
+// They have a registry of their own until Recover. So no request, deletion or alarm can act on a
+// state that is half built, or change it out of the order of the log.
+type replay struct {
+	s    *Service
+	subs *registry
+
+	mu        sync.Mutex // guards the fields below; comes before the subscriptions' locks
+	trust     trust
+	next      message.QueueOffset            // of the first record that is not applied
+	positions map[subKey]message.QueueOffset // the snapshot has a subscription's records before this
+	from      message.PhyOffset              // an earlier hole is accounted for in the snapshot
+	images    map[subKey][][]entry           // the first parts of those whose last is yet to come
+	entries   []entry
+
+	// hasGap ends the replay, because a later record may skip or acknowledge a message whose
+	// delivery or retry is missing.
+	hasGap atomic.Bool
+}
+
+// load begins at a snapshot.
+func (p *replay) load(f *snapshot) {
+	p.subs.each((*subscription).forget)
+	p.trust = f.trust
+	p.next = f.position
+	p.from = f.wrote
+	p.positions = map[subKey]message.QueueOffset{}
+	p.images = map[subKey][][]entry{}
+	for _, part := range f.parts {
+		var key subKey
+		key, p.entries, _ = parseRecord(part.record, p.entries) // parseSnapshot has validated it
+		p.positions[key] = part.position
+		p.applyWhole(key, p.entries)
+	}
+}
+
+// Resume goes by the queue offset, which also shows whether a record is missing.
+func (p *replay) Resume(context.Context, message.PhyOffset, message.PhyOffset) message.PhyOffset {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.hasGap.Load() || p.next >= p.s.dispatchedEnd() {
+		return statelog.Nothing
+	}
+	u, err := p.s.o.Store.LookupQueue(logTopic, 0).LogUnitAt(p.next)
+	if isMissing(err) || err == nil && u.Hidden() {
+		p.stopAtGap(cmp.Or(err, store.ErrNoRecord))
+		return statelog.Nothing
+	}
+	return u.Phy // or 0 after an I/O error, which the follower then meets and reports
+}
+
+// Apply implements statelog.Machine.
+func (p *replay) Apply(_ context.Context, r *statelog.Record) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isRepeated := r.Invalid == nil && r.View.QueueOffset < p.next
+	if p.hasGap.Load() || isRepeated {
+		return nil
+	}
+	if p.next == 0 && len(p.positions) == 0 {
+		p.from = max(p.from, r.Start) // there was no delivery before, so no copy can be lost there
+	}
+
+	// A hole is a gap even if the POP log itself is complete. It may have held the copy (step 3)
+	// that this record acknowledges (step 4).
+	if r.Invalid != nil || r.View.QueueOffset != p.next || p.s.follower.HasHole(p.from, r.Start) {
+		p.stopAtGap(cmp.Or(r.Invalid, store.ErrNoRecord))
+		return nil
+	}
+	key, entries, err := parseRecord(r.Body, p.entries)
+	p.entries = entries
+	if err != nil {
+		p.stopAtGap(err)
+		return nil
+	}
+
+	// The snapshot took one subscription after another while pops went on, so it already
+	// contains some of the records after its first position.
+	if p.next >= p.positions[key] {
+		p.applyRecord(key, entries, r.Start)
+	}
+	p.next++
+	p.s.follower.Changed()
+
+	// The broker has run since the snapshot, so the saved offsets may lag behind the entries. But
+	// an interrupted takeover is still unfinished.
+	if p.trust != trustNone {
+		p.trust = trustHigher
+	}
+	return nil
+}
+
+// stopAtGap leaves a state that is out of date in unknown ways. The saved offsets are then the only
+// safe place to resume.
+func (p *replay) stopAtGap(cause error) {
+	p.s.o.Logger.Warn("the POP log is incomplete; acknowledged messages may be delivered again", "offset", int64(p.next), "err", cause)
+	p.hasGap.Store(true)
+}
+
+// applyRecord applies the entries of the record at a log offset.
+func (p *replay) applyRecord(key subKey, entries []entry, at message.PhyOffset) {
+	// The log may lack the end of a deleted topic's subscription, if the disk was full. Or this
+	// record is that end, and the topic was deleted once more.
+	st := p.s.o.Store
+	if st.TopicDeletedAfter(key.topic, at) {
+		entries = []entry{{op: opDrop}}
+	}
+	// The rest of an invisible time must not depend on the clock of the master that has begun it.
+	ahead := st.Clocks().Ahead(at)
+	for i := range entries {
+		if entries[i].op == opDeliver {
+			entries[i].due -= ahead
+		}
+	}
+	p.applyWhole(key, entries)
+}
+
+// applyWhole keeps the parts of an image back until the last has come. An image begins by
+// forgetting the deliveries, so one that a crash has cut short would bring back acknowledged
+// messages.
+func (p *replay) applyWhole(key subKey, entries []entry) {
+	parts := p.images[key]
+	delete(p.images, key)
+	index, count := partOf(entries)
+	if index == 0 {
+		parts = nil
+	}
+	if index == len(parts) && index+1 < count {
+		p.images[key] = append(parts, slices.Clone(entries))
+		return
+	}
+	for _, part := range parts {
+		p.applyAll(key, part)
+	}
+	p.applyAll(key, entries)
+}
+
+// applyAll does not settle, so no offset is committed and no retry starts.
+func (p *replay) applyAll(key subKey, entries []entry) {
+	sub := p.subs.find(key)
+	if sub == nil {
+		sub = p.subs.add(p.s.newSubscription(key))
+	}
+	sub.visit(func(sub *subscription) { sub.applyAll(entries) })
+}
+
+// snapshot returns the state so far, or nil after a gap, at which the next start must stop too.
+func (p *replay) snapshot(position message.PhyOffset) *snapshot {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.hasGap.Load() {
+		return nil
+	}
+	f := &snapshot{trust: p.trust, wrote: position, position: p.next, imported: p.s.file.imported}
+	p.subs.each(func(sub *subscription) { f.add(sub, max(p.next, p.positions[sub.subKey])) })
+	for key, parts := range p.images {
+		for _, entries := range parts {
+			f.parts = append(f.parts, snapshotPart{p.next, appendRecord(nil, key, entries)})
+		}
+	}
+	return f
+}
+
+// finish gives the subscriptions to the service. It returns how far the saved offsets can be
+// believed, and whether the whole POP log is applied.
+func (p *replay) finish() (_ trust, isComplete bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.hasGap.Load() && p.next < p.s.dispatchedEnd() {
+		p.stopAtGap(store.ErrNoRecord)
+	}
+	p.subs.each(func(sub *subscription) {
+		p.subs.remove(sub)
+		p.s.registry.add(sub)
+	})
+	p.positions = nil
+	p.images = nil
+	if p.hasGap.Load() {
+		return trustAll, false
+	}
+	return p.trust, true
+}
+
+// dispatchedEnd returns the queue offset after the last record of the POP log that can be read.
+func (s *Service) dispatchedEnd() message.QueueOffset {
+	if q := s.o.Store.LookupQueue(logTopic, 0); q != nil {
+		return q.Max()
+	}
+	return 0
+}
