@@ -14,7 +14,6 @@ import (
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
-	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -38,7 +37,7 @@ type services struct {
 func (b *Broker) openServices() (err error) {
 	cfg := b.cfg
 	journal := b.journal(b.state)
-	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Applied: b.applied,
+	b.idempotence = idempotence.New(idempotence.Options{Store: b.store, Topics: b.topics, Logger: b.logger, Journal: journal,
 		Ledgers: b.ledgers})
 	halves := transaction.NewAccounts(b.usage, b.ledgers)
 	b.produce = produce.New(produce.Options{
@@ -115,12 +114,6 @@ func (b *Broker) reviewDisk() {
 		timerBytes, uncopied := b.timers.Unwritten()
 		return undispatched + timerBytes + b.copies.Measure(uncopied)
 	})
-}
-
-// applied returns a log offset before which a slave has every record in its queue or table.
-func (b *Broker) applied() (message.PhyOffset, error) {
-	end := b.engine.Dispatched()
-	return end, b.state.CatchUp()
 }
 
 func (b *Broker) leadIdempotence() error {

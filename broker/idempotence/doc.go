@@ -6,7 +6,7 @@
 //	service.go      the tables of all topics, and their memory
 //	appender.go     the send path
 //	cancel.go       rollbacks, discards and recalls
-//	follow.go       building the tables from the log
+//	replay.go       building the tables from the log
 //
 // A message that is wrongly taken for a duplicate is lost, although it was acknowledged. One that
 // is wrongly taken for new is only stored twice. So every doubt is decided for storing.

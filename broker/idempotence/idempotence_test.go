@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -24,19 +25,30 @@ type fixture struct {
 	t     *testing.T
 	topic *topics.Topic
 	body  []byte
+	stall time.Duration // of each round of the follower
+}
+
+type slowJournal struct {
+	statelog.Journal
+	stall time.Duration
+}
+
+func (j slowJournal) Applied() (message.PhyOffset, error) {
+	time.Sleep(j.stall)
+	return j.Journal.Applied()
 }
 
 func run(t *testing.T, test func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		p := brokertest.Open(t, faultfs.New())
-		test(t, &fixture{p, t, p.SetTopic(t, "T", "+idempotence.window=60"), []byte("body")})
+		test(t, &fixture{p, t, p.SetTopic(t, "T", "+idempotence.window=60"), []byte("body"), 0})
 	})
 }
 
 func (f *fixture) service() *Service {
 	f.WaitDispatched(f.t)
 	s := New(Options{Store: f.Store, Topics: f.Topics, Logger: slog.New(slog.DiscardHandler),
-		Applied: func() (message.PhyOffset, error) { return f.Engine.Dispatched(), nil }})
+		Journal: slowJournal{f.Journal(), f.stall}})
 	f.t.Cleanup(s.Stop)
 	return s
 }
@@ -140,7 +152,7 @@ func TestARestartReadsOnlyTheWindowAndDoesNotExtendIt(t *testing.T) {
 		time.Sleep(40 * time.Second)
 
 		s = f.master()
-		reader := newFollower(s)
+		reader := newReplay(s)
 		reader.clock = readClock(f.Store)
 		if got := reader.firstInWindow(t.Context(), f.Store.Wrote()); got != want {
 			t.Errorf("the window begins at %d, want %d", got, want)
@@ -157,7 +169,7 @@ func TestASlaveIsLevelBeforeItsPromotion(t *testing.T) {
 		slave.Follow()
 		f.send(master, f.topic, 0, 100, false)
 		f.WaitDispatched(t)
-		time.Sleep(2 * followInterval)
+		time.Sleep(200 * time.Millisecond)
 		if stats := slave.Stats(); stats.Entries != 100 {
 			t.Errorf("%+v", stats)
 		}
@@ -173,11 +185,8 @@ func TestASlowRebuildDelaysNoPromotionAndMissesNoRollback(t *testing.T) {
 		open := f.record(topics.HalfTopic, "UNIQ_KEY\x01a\x02REAL_TOPIC\x01T")
 		rolledBack := f.record(topics.HalfTopic, "UNIQ_KEY\x01b\x02REAL_TOPIC\x01T")
 		f.Store.Append([]store.Message{open, rolledBack})
+		f.stall = 5 * time.Second
 		s := f.service()
-		s.o.Applied = func() (message.PhyOffset, error) {
-			time.Sleep(5 * time.Second)
-			return 0, nil
-		}
 		s.Follow()
 		time.Sleep(time.Second)
 

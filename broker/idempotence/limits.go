@@ -11,8 +11,6 @@ const (
 	// postponedMax bounds the rollbacks and recalls that are noted during the rest of it.
 	postponedMax = 1 << 16
 
-	// followInterval bounds what a slave that keeps up has left to read at its promotion.
-	followInterval = 100 * time.Millisecond
 	// sweepInterval is the time between two releases of expired entries.
 	sweepInterval = time.Second
 	// sweepChunksMax bounds the chunks that a sweep releases while it holds the lock.

@@ -5,10 +5,10 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
@@ -19,12 +19,10 @@ import (
 
 // Options are the dependencies of a Service.
 type Options struct {
-	Store  *store.Store
-	Topics *topics.Table
-	Logger *slog.Logger
-	// Applied returns a log offset before which all records are in their queues, and all changes of
-	// topics in effect. Only Follow needs it.
-	Applied func() (message.PhyOffset, error)
+	Store   *store.Store
+	Topics  *topics.Table
+	Logger  *slog.Logger
+	Journal statelog.Journal
 	Ledgers *budget.Ledgers // optional
 }
 
@@ -35,10 +33,9 @@ type Service struct {
 	keys keys
 
 	loops      *loop.Group
-	started    sync.Once
-	leadAt     chan message.PhyOffset // the end of the log at the promotion
-	rebuilt    chan struct{}          // closed once ready is set
-	rebuildMax message.PhyOffset      // rebuildBytesMax, which tests lower
+	follower   *statelog.Follower
+	rebuilt    chan struct{}     // closed once ready is set
+	rebuildMax message.PhyOffset // rebuildBytesMax, which tests lower
 
 	leading, ready   atomic.Bool
 	duplicates, cuts atomic.Uint64
@@ -66,20 +63,29 @@ type Stats struct {
 
 // New returns a Service that does nothing until Follow or Lead.
 func New(o Options) *Service {
-	return &Service{o: o, pool: o.Ledgers.Open(budget.Idempotence), keys: newKeys(), loops: loop.NewGroup(context.Background()),
-		leadAt:  make(chan message.PhyOffset, 1),
+	s := &Service{o: o, pool: o.Ledgers.Open(budget.Idempotence), keys: newKeys(), loops: loop.NewGroup(context.Background()),
 		rebuilt: make(chan struct{}), rebuildMax: rebuildBytesMax, byTopic: map[*topics.Topic]*table{}}
+	s.follower = statelog.NewFollower(statelog.FollowerOptions{Name: "the idempotent topics", Machine: newReplay(s), Journal: o.Journal,
+		Logger: o.Logger})
+	return s
 }
 
 // Follow keeps the tables level with the log of a slave, until Lead.
-func (s *Service) Follow() { s.started.Do(func() { s.loops.Go(s.run) }) }
+func (s *Service) Follow() { s.follower.Follow() }
 
 // Lead reads the rest of the log, which must be dispatched. If that takes longer than leadWaitMax,
 // it continues in the background, so that other topics do not wait. Call it once.
 func (s *Service) Lead() {
 	s.leading.Store(true)
-	s.leadAt <- s.o.Store.Wrote()
-	s.Follow()
+	s.follower.LeadSoon(func(isComplete bool) {
+		if !isComplete {
+			s.cuts.Add(1)
+			s.clear()
+		}
+		s.endRebuild()
+		close(s.rebuilt)
+		s.loops.Go(s.sweepLoop)
+	})
 	select {
 	case <-s.rebuilt:
 	case <-time.After(leadWaitMax):
@@ -93,7 +99,10 @@ func (s *Service) Lead() {
 func (s *Service) Ready() bool { return s.ready.Load() }
 
 // Stop ends the background work.
-func (s *Service) Stop() { s.loops.Stop() }
+func (s *Service) Stop() {
+	s.follower.Stop()
+	s.loops.Stop()
+}
 
 // Stats returns the counters. They are not read atomically as a set.
 func (s *Service) Stats() Stats {
@@ -104,13 +113,7 @@ func (s *Service) Stats() Stats {
 	return stats
 }
 
-func (s *Service) run(ctx context.Context) {
-	if !newFollower(s).run(ctx) {
-		return
-	}
-	s.endRebuild()
-	close(s.rebuilt)
-
+func (s *Service) sweepLoop(ctx context.Context) {
 	var warned time.Time
 	for loop.Sleep(ctx, sweepInterval) {
 		if cut := s.sweep(); cut != nil && time.Since(warned) >= warnInterval {

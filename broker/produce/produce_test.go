@@ -29,7 +29,8 @@ func open(t *testing.T, settings ...string) (*Service, *brokertest.Parts) {
 // serve returns a Service that knows only what is in the log, as after a restart.
 func serve(t *testing.T, p *brokertest.Parts) *Service {
 	p.WaitDispatched(t)
-	remembered := idempotence.New(idempotence.Options{Store: p.Store, Topics: p.Topics, Logger: slog.New(slog.DiscardHandler)})
+	remembered := idempotence.New(idempotence.Options{Journal: p.Journal(), Store: p.Store, Topics: p.Topics,
+		Logger: slog.New(slog.DiscardHandler)})
 	t.Cleanup(remembered.Stop)
 	remembered.Lead()
 	testutil.Eventually(t, "the end of the rebuild", remembered.Ready)

@@ -117,7 +117,8 @@ func (f *Follower) CatchUp() error {
 // errUnreadable marks an error of the log, as opposed to one of the Machine.
 var errUnreadable = errors.New("reading the log")
 
-func (f *Follower) round(ctx context.Context) (hasRead bool, err error) {
+// round reads up to the present end. isActive reports that the next one is likely to have work too.
+func (f *Follower) round(ctx context.Context) (isActive bool, err error) {
 	f.reading.Lock()
 	defer f.reading.Unlock()
 	if f.Leads() {
@@ -134,17 +135,21 @@ func (f *Follower) round(ctx context.Context) (hasRead bool, err error) {
 		end = leadAt
 	}
 	if from := f.o.Machine.Resume(ctx, f.Position(), end); from != Nothing {
-		hasRead, err = f.read(ctx, from, end)
+		isActive, err = f.read(ctx, from, end)
+		isActive = isActive || f.o.Topic == ""
 	}
 	if err = cmp.Or(err, ctx.Err()); err != nil {
-		return hasRead, err
+		return false, err
 	}
 	f.position.Store(int64(max(f.Position(), end)))
 	f.leading.Store(leadAt != Nothing)
-	return hasRead, nil
+	return isActive, nil
 }
 
 func (f *Follower) read(ctx context.Context, from, end message.PhyOffset) (hasRead bool, _ error) {
+	if from < end {
+		f.position.Store(int64(from)) // where the next round goes on if this one fails at once
+	}
 	for r, err := range f.o.Journal.Records(f.o.Topic, from, end) {
 		if err != nil {
 			return hasRead, fmt.Errorf("%w: %w", errUnreadable, err)
@@ -168,14 +173,14 @@ func (f *Follower) Follow() {
 	f.loops.Go(func(ctx context.Context) {
 		retry := loop.Backoff{Min: retryMin, Max: retryMax}
 		for !f.Leads() && ctx.Err() == nil {
-			hasRead, err := f.round(ctx)
+			isActive, err := f.round(ctx)
 			if err != nil {
 				f.backOff(ctx, &retry, err)
 				continue
 			}
 			retry.Reset()
 			pause := idleInterval
-			if hasRead {
+			if isActive {
 				pause = followInterval
 			}
 			select {
@@ -218,7 +223,7 @@ func (f *Follower) LeadSoon(start func(isComplete bool)) {
 	f.loops.Go(func(ctx context.Context) {
 		retry := loop.Backoff{Min: retryMin, Max: retryMax}
 		for ctx.Err() == nil {
-			hasRead, err := f.round(ctx)
+			_, err := f.round(ctx)
 			if err != nil && !errors.Is(err, errUnreadable) {
 				f.backOff(ctx, &retry, err)
 				continue
@@ -226,7 +231,7 @@ func (f *Follower) LeadSoon(start func(isComplete bool)) {
 			if err != nil {
 				f.skipRest(err)
 			}
-			if hasRead {
+			if f.leadAt.Load() > int64(f.o.Saved) {
 				f.SaveSoon() // so that another crash does not repeat the reading
 			}
 			start(err == nil)

@@ -1,0 +1,271 @@
+package idempotence
+
+import (
+	"context"
+	"math"
+	"slices"
+	"sort"
+
+	"peregrine/broker/statelog"
+	"peregrine/broker/topics"
+	"peregrine/broker/transaction"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// replay builds the tables from the log, until the broker is the master and has read all of it. It
+// implements statelog.Machine, and has no checkpoint.
+type replay struct {
+	*Service
+	hasher   hasher
+	hasBegun bool // the tables have the log up to the follower's position
+	clock    clock
+
+	topic     *topics.Topic       // result of the last lookup in this round
+	firstHalf message.QueueOffset // of the half messages that got an entry
+	half      []byte
+}
+
+func newReplay(s *Service) *replay {
+	return &replay{Service: s, hasher: hasher{keys: s.keys}, firstHalf: math.MaxInt64}
+}
+
+// Resume begins with the oldest record in any window, once there is an idempotent topic.
+func (p *replay) Resume(ctx context.Context, position, end message.PhyOffset) message.PhyOffset {
+	st := p.o.Store
+	// An empty log is not followed, because a slave may still move it to where its master's begins.
+	if !p.o.Topics.HasIdempotent() || end <= st.MinPhy() {
+		p.clear()
+		p.hasBegun = false
+		return statelog.Nothing
+	}
+	p.sweep()
+	p.topic = nil
+
+	// A slave that has just started reads its own log before it has asked a master for the time.
+	wasUninformed := p.clock.writers.Asked == 0
+	p.clock = readClock(st)
+	if !p.hasBegun || (wasUninformed && p.clock.writers.Differ()) {
+		p.clear()
+		p.hasBegun = true
+		position = p.firstInWindow(ctx, end)
+	}
+
+	// A file is the nearest place at which a record is known to begin.
+	first := max(end-p.rebuildMax, 0)
+	first -= first % message.PhyOffset(st.SegmentBytes())
+	if position >= first {
+		return position
+	}
+	p.o.Logger.Warn("idempotence.window is cut short: it covers too much of the log to be read", "bytes", end-position, "hint",
+		"shorten the window")
+	p.cuts.Add(1)
+	p.clear()
+	return first
+}
+
+// clear empties the tables, because the log that is skipped may cancel any of their messages.
+func (s *Service) clear() {
+	s.mu.Lock()
+	defer s.unlock()
+	s.forgetAll()
+}
+
+// firstInWindow returns the log offset of the first record that may need an entry, or end. It asks
+// the queues, so that a start reads no log for a topic that has been idle.
+func (p *replay) firstInWindow(ctx context.Context, end message.PhyOffset) message.PhyOffset {
+	st := p.o.Store
+	windows := map[string]message.Millis{}
+	all, _ := p.o.Topics.Snapshot()
+	for _, topic := range all {
+		if window := topic.IdempotenceWindow(); window > 0 {
+			for _, name := range [...]string{topic.Name(), message.ScheduleTopic, message.TimerTopic, topics.HalfTopic} {
+				windows[name] = max(windows[name], window)
+			}
+		}
+	}
+
+	first := end
+	for _, q := range slices.Collect(st.Queues) {
+		if window := windows[q.Topic()]; window > 0 && ctx.Err() == nil {
+			first = p.firstInQueue(q, window, first)
+		}
+	}
+	return first
+}
+
+// firstInQueue returns the log offset of a queue's first record within window, or limit if that is
+// lower.
+func (p *replay) firstInQueue(q *store.Queue, window message.Millis, limit message.PhyOffset) message.PhyOffset {
+	log := p.o.Store.CommitLog()
+	from := q.Min()
+	sort.Search(int(q.Max()-from), func(i int) bool {
+		for u := range q.LogUnits(from + message.QueueOffset(i)) { // the next that leads to a record
+			if u.Phy < limit && p.clock.age(u.Phy, log.StoreTimeFrom(u.Phy)) > window {
+				return false
+			}
+			limit = min(limit, u.Phy)
+			break
+		}
+		return true
+	})
+	return limit
+}
+
+// Apply implements statelog.Machine.
+func (p *replay) Apply(_ context.Context, r *statelog.Record) error {
+	v := r.View
+	if string(v.Topic) == topics.OpHalfTopic && v.QueueID == 0 {
+		p.applyOps(v) // which needs further reads, for which the lock is not held
+		return nil
+	}
+	if topic := p.topicOf(v.Topic, v.Properties); topic != nil {
+		p.mu.Lock()
+		defer p.unlock()
+		p.apply(topic, v)
+	}
+	return nil
+}
+
+// topicOf returns the topic to which a record was sent, or nil if that is of no interest. It
+// needs no lock, since only the replay adds and removes tables until the rebuild ends.
+func (p *replay) topicOf(name, properties []byte) *topics.Topic {
+	switch string(name) {
+	case message.ScheduleTopic, message.TimerTopic, topics.HalfTopic, topics.CheckMaxTimeTopic:
+		name, _ = message.GetProperty(properties, message.PropertyRealTopic)
+	}
+	if p.topic == nil || p.topic.Name() != string(name) {
+		p.topic = p.o.Topics.Lookup(name)
+	}
+	// A table must learn of cancellations also while its topic has no window, which may come back.
+	if p.topic == nil || p.topic.IdempotenceWindow() == 0 && p.byTopic[p.topic] == nil {
+		return nil
+	}
+	return p.topic
+}
+
+// apply does for a record what the master did when it appended it. The caller holds mu.
+func (p *replay) apply(topic *topics.Topic, v *message.View) {
+	r := v.Record()
+	id := p.hasher.identify(&r)
+	age := p.clock.age(v.PhyOffset, v.StoreTimestamp)
+	switch {
+	case id.kind == kindRecall, string(v.Topic) == topics.CheckMaxTimeTopic:
+		p.cancel(&cancellation{id, topic}, p.clock.moment)
+	case v.PreparedTransactionOffset != 0:
+		// It is a delayed copy or a commit. The op message after the latter must not be taken for a
+		// rollback.
+		isCommit := v.SysFlag&message.SysFlagTransactionMask == message.SysFlagTransactionCommit
+		if e := p.openHalf(topic, &id); isCommit && e != nil && e.phy <= v.PreparedTransactionOffset {
+			e.set(kindPlain, 0)
+		}
+	case id.kind == kindNone && string(v.Topic) == topics.HalfTopic:
+		if e := p.openHalf(topic, &id); e != nil {
+			e.setLastCopy(v.QueueOffset)
+		}
+	case id.kind != kindNone && age <= topic.IdempotenceWindow():
+		e := p.tableOf(topic).add(&id, p.clock.moment-moment(age))
+		e.phy = v.PhyOffset
+		e.queueOffset = v.QueueOffset
+		e.size = v.Size
+		if id.kind == kindHalf {
+			p.firstHalf = min(p.firstHalf, v.QueueOffset)
+		}
+	}
+}
+
+// applyOps forgets the half messages that an op message ends, unless they were committed.
+func (p *replay) applyOps(op *message.View) {
+	halves := p.o.Store.LookupQueue([]byte(topics.HalfTopic), 0)
+	transaction.EachOp(op.Body, func(offset message.QueueOffset) {
+		if halves == nil || offset < max(p.firstHalf, halves.Min()) {
+			return
+		}
+		if err := p.applyOp(halves, offset); err != nil {
+			p.cuts.Add(1)
+			p.mu.Lock()
+			defer p.unlock()
+			p.halvesFrom = op.PhyOffset
+		}
+	})
+}
+
+func (p *replay) applyOp(halves *store.Queue, offset message.QueueOffset) error {
+	// The offset may be that of a copy, so only the record tells which message is meant.
+	closed, err := p.readHalf(halves, offset)
+	if err != nil {
+		return err
+	}
+	id := p.hasher.identify(&closed)
+	p.mu.Lock()
+	e := p.openHalf(p.topicOf(closed.Topic, closed.Properties), &id)
+	p.unlock() // until the rebuild ends, only the replay changes entries
+	if e == nil {
+		return nil
+	}
+
+	// A round of checks also closes a half message that it has copied. The transaction then goes
+	// on, and its end will name the last copy. But that may be of an equal message in another one.
+	if e.lastCopy() > offset {
+		copied, err := p.readHalf(halves, e.lastCopy())
+		if err != nil || copied.BornTimestamp == closed.BornTimestamp && p.hasher.identify(&copied).queueID == id.queueID {
+			return err
+		}
+	}
+	e.set(kindNone, 0)
+	return nil
+}
+
+// readHalf returns a record whose slices are valid until the next call.
+func (p *replay) readHalf(halves *store.Queue, offset message.QueueOffset) (message.Record, error) {
+	var v message.View
+	u, err := halves.LogUnitAt(offset)
+	if err == nil {
+		p.half, err = p.o.Store.ReadRecord(p.half[:0], u.Phy, &v)
+	}
+	return v.Record(), err
+}
+
+// clock converts store times to ages at one moment.
+type clock struct {
+	moment  moment
+	now     message.Millis
+	steps   []clockStep
+	writers store.Clocks
+	// sinceAsked bounds the age of the records from writers.End on, which is exact whatever happens
+	// to either clock.
+	sinceAsked message.Millis
+}
+
+// clockStep is a place in the log at which store times go back.
+type clockStep struct {
+	phy message.PhyOffset
+	by  message.Millis
+}
+
+func readClock(st *store.Store) clock {
+	c := clock{moment: currentMoment(), now: st.Now(), writers: st.Clocks()}
+	c.sinceAsked = message.SteadyNow() - c.writers.Asked
+	// The newest record is ahead if its clock was set back.
+	c.now = max(c.now, st.LastStoreTime()-c.writers.Ahead(st.Wrote()-1))
+	for _, step := range st.CommitLog().ClockSteps() {
+		isHandover := c.writers.Ahead(step.Phy) != c.writers.Ahead(step.Phy-1) // which age allows for
+		if after := st.CommitLog().StoreTimeFrom(step.Phy); after >= 0 && !isHandover {
+			c.steps = append(c.steps, clockStep{step.Phy, step.Before - after})
+		}
+	}
+	return c
+}
+
+// age returns how long ago the record at phy was stored. Without the steps, a clock that is set
+// back by an hour would bring all messages of that hour into the window.
+func (c *clock) age(phy message.PhyOffset, stored message.Millis) message.Millis {
+	age := c.now + c.writers.Ahead(phy) - stored
+	for i := len(c.steps) - 1; i >= 0 && c.steps[i].phy > phy; i-- {
+		age += c.steps[i].by
+	}
+	if c.writers.Asked != 0 && phy >= c.writers.End {
+		age = min(age, c.sinceAsked)
+	}
+	return max(age, 0)
+}
