@@ -159,10 +159,9 @@ func newNamesrv(fs sysio.FS, kvPath, listen string, o namesrv.Options) (*namesrv
 
 // stateFile adapts statefile.File for the name server.
 type stateFile struct {
-	fs    sysio.FS
-	dir   string // created by the first save, so that a name server can run on a read-only disk
-	file  *statefile.File
-	saves uint64 // generation; the name server serializes saves
+	fs   sysio.FS
+	dir  string // created by the first save, so that a name server can run on a read-only disk
+	file *statefile.File
 }
 
 func newStateFile(fs sysio.FS, path string, logger *slog.Logger) *stateFile {
@@ -184,6 +183,5 @@ func (f *stateFile) Save(data []byte) error {
 	if err := errors.Join(f.fs.MkdirAll(f.dir, sysio.DirMode), f.fs.SyncDir(filepath.Dir(f.dir))); err != nil {
 		return err
 	}
-	f.saves++
-	return f.file.Save(f.saves, func() ([]byte, uint64) { return data, f.saves })
+	return f.file.Replace(data)
 }

@@ -89,9 +89,8 @@ type Table struct {
 	key    []byte  // seals the passwords in the state log; immutable after Open
 	backup tierCopy
 
-	mu         sync.Mutex // guards the fields below, and serializes changes of users
-	revoked    []string   // see AddConfigured
-	generation uint64     // counts changes
+	mu      sync.Mutex // guards the fields below, and serializes changes of users
+	revoked []string   // see AddConfigured
 
 	// Checksums of the files of ACL 1.0 as last applied and as last read, for their watcher.
 	plainSum, plainSeen [sha256.Size]byte
@@ -177,7 +176,7 @@ func (t *Table) load(o Options) error {
 	if t.key == nil {
 		t.key = newKey()
 	}
-	t.generation = 1
+	t.file.Touch()
 	o.Log.Register(statelog.Users, statelog.Table{Apply: t.apply, File: t.file, Save: t.save})
 	return nil
 }
@@ -207,14 +206,11 @@ func (t *Table) parse(data []byte) error {
 
 // save writes acl.json if it is out of date.
 func (t *Table) save() error {
-	t.mu.Lock()
-	want := t.generation
-	t.mu.Unlock()
-	err := t.file.Save(want, func() ([]byte, uint64) {
+	err := t.file.Save(func() []byte {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		data, _ := json.MarshalIndent(fileLayout{t.Export(), t.key, t.revoked}, "", "\t") // it has only strings
-		return data, t.generation
+		return data
 	})
 	if err != nil {
 		return err
@@ -298,7 +294,7 @@ func (t *Table) Replace(state State) error {
 	}
 	t.users.Store(&next)
 	t.announceChange()
-	t.generation++
+	t.file.Touch()
 	t.changes.Add(1)
 	t.logger.Info(AuditMessage, "request", "replace", "what", "all users and policies", "users", len(next))
 	return nil

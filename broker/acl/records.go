@@ -82,7 +82,7 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid er
 	}
 	t.users.Store(&users)
 	t.announceChange()
-	t.generation++
+	t.file.Touch()
 	return invalid
 }
 

@@ -81,10 +81,7 @@ func (s *Service) capture(position message.PhyOffset, hasChanged bool) (write fu
 		return nil // a start reads nothing before the oldest due message
 	}
 	data := statefile.AppendPretty(nil, s.encode(position))
-	return func() error {
-		s.file.Touch()
-		return s.file.Save(0, func() ([]byte, uint64) { return data, 0 })
-	}
+	return func() error { return s.file.Replace(data) }
 }
 
 // encode returns the offsets, which count at least the copies before position.

@@ -63,8 +63,7 @@ type Table struct {
 	attributes attribute.Set
 	light      *weakmap.Map[Group] // nil without enableLmq
 
-	generation atomic.Uint64                               // incremented by every change
-	forbidden  atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under admin
+	forbidden atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under admin
 
 	memory *budget.Pool
 	warned atomic.Int64 // minute of the last warning about a full table
@@ -174,7 +173,7 @@ func Open(o Options) (_ *Table, err error) {
 			t.insert(wire.NewSubscriptionGroupConfig(name), nil, account.None)
 		}
 	}
-	t.generation.Store(1)
+	t.file.Touch()
 	o.Log.Register(statelog.Groups, statelog.Table{Apply: t.applyGroups, Collect: t.collect, File: t.file, Save: t.Save})
 	o.Log.Register(statelog.Forbidden, statelog.Table{Apply: t.applyForbidden, File: t.file, Save: t.Save})
 	return t, nil
@@ -368,7 +367,7 @@ func forbiddenSize(group string, topics map[string]int32) (n int64) {
 func (t *Table) bumpLocked() {
 	t.version.Counter++
 	t.version.Timestamp = int64(t.now())
-	t.generation.Add(1)
+	t.file.Touch()
 }
 
 // ReadForbidden reports whether a group is forbidden to pull from a topic.
@@ -420,11 +419,9 @@ func (t *Table) Page(
 }
 
 // Save writes subscriptionGroup.json if something changed since the last write. It does file I/O.
-func (t *Table) Save() error { return t.file.Save(t.generation.Load(), t.encode) }
+func (t *Table) Save() error { return t.file.Save(t.encode) }
 
-func (t *Table) encode() ([]byte, uint64) {
-	// Read the generation first, so that the saved content is at least that new.
-	generation := t.generation.Load()
+func (t *Table) encode() []byte {
 	groups, version, forbidden := t.Snapshot()
 	l := fileLayout{DataVersion: &version, ForbiddenTable: forbidden, SubscriptionGroupTable: make(map[string]json.RawMessage, len(groups))}
 	for _, g := range groups {
@@ -433,7 +430,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	t.mu.RLock()
 	rest := t.rest
 	t.mu.RUnlock()
-	return statefile.AppendPretty(nil, statefile.Merge(l, rest)), generation
+	return statefile.AppendPretty(nil, statefile.Merge(l, rest))
 }
 
 // DataVersion returns the version of the table.

@@ -47,7 +47,7 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 		changed = true
 	}
 	if changed {
-		t.generation.Add(1)
+		t.file.Touch()
 	}
 	t.admin.Unlock()
 }

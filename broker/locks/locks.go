@@ -41,7 +41,6 @@ type Table struct {
 	mu             sync.Mutex // guards the fields below
 	releaseOnClose bool
 	unlogged       map[lockKey]bool // the locks whose owner has changed since the last batch
-	generation     uint64           // counts changes of owners
 	locks          map[lockKey]*entry
 	held           map[clients.ConnID]*holder
 	memory         *budget.Pool

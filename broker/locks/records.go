@@ -42,7 +42,7 @@ func (t *Table) Replicate(log *statelog.Log, file *statefile.File, mayFailOver b
 	t.file = file
 	t.mayFailOver = mayFailOver
 	t.unlogged = map[lockKey]bool{}
-	t.generation = 1
+	t.file.Touch()
 	for _, o := range content.Locks {
 		t.setOwner(o)
 	}
@@ -77,7 +77,7 @@ func (t *Table) Renew(now message.Millis) {
 func (t *Table) changed(key lockKey) {
 	if t.log != nil {
 		t.unlogged[key] = true
-		t.generation++
+		t.file.Touch()
 	}
 }
 
@@ -90,7 +90,7 @@ func (t *Table) setOwner(o owner) {
 	} else if e := t.locks[key]; e != nil {
 		t.remove(e)
 	}
-	t.generation++
+	t.file.Touch()
 }
 
 func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) error {
@@ -137,18 +137,14 @@ func (t *Table) collect(write func([]statelog.Entry) error) error {
 }
 
 func (t *Table) save() error {
-	t.mu.Lock()
-	want := t.generation
-	t.mu.Unlock()
-	return t.file.Save(want, func() ([]byte, uint64) {
+	return t.file.Save(func() []byte {
 		content := fileLayout{Locks: []owner{}}
 		t.mu.Lock()
 		for key, e := range t.locks {
 			content.Locks = append(content.Locks, owner{key.group, key.queue, e.client, e.user.Username()})
 		}
-		generation := t.generation
 		t.mu.Unlock()
 		data, _ := json.Marshal(content)
-		return data, generation
+		return data
 	})
 }

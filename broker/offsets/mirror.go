@@ -110,7 +110,7 @@ func (t *Table) SetAsOf(phy message.PhyOffset) {
 		rest[asOfName] = strconv.AppendInt(nil, int64(phy), 10)
 	}
 	t.rest = rest
-	t.changes.Add(1)
+	t.file.Touch()
 }
 
 // AsOf returns the value of SetAsOf, or Current.
@@ -139,7 +139,8 @@ func (t *Positions) removeQueue(key Key) {
 	p.offsets = slices.Delete(p.offsets, i, i+1)
 	p.bytes -= queueBytes
 	t.memoryOf(key.Group, key.Topic).Add(p.owner, -queueBytes)
-	if t.changes.Add(1); len(p.offsets) == 0 {
+	t.file.Touch()
+	if len(p.offsets) == 0 {
 		t.removeLocked(key.Group, key.Topic)
 	}
 }

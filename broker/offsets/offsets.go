@@ -56,8 +56,7 @@ type Table struct {
 	Positions
 	log     *statelog.Log
 	disk    *quota.Disk
-	onSlave *Positions // the commits that a slave has for its master; nil without SlaveCommits
-	file    *statefile.File
+	onSlave *Positions                                         // the commits that a slave has for its master; nil without SlaveCommits
 	source  sysio.Source                                       // which copy of it was read; immutable after Open
 	unused  map[string]map[message.QueueID]message.QueueOffset // invalid entries, preserved in the file; immutable after Open
 	logger  *slog.Logger
@@ -90,7 +89,7 @@ func Open(o Options) (*Table, error) {
 	t.groups = make(map[string]map[string]*pair)
 	t.version = wire.DataVersion{Timestamp: int64(t.now())}
 	t.versionStep = uint64(cmp.Or(o.VersionStep, defaultVersionStep))
-	t.changes.Store(1) // makes the next Persist create the file
+	t.file.Touch() // makes the next Persist create the file
 	if loaded.version != nil {
 		t.version = *loaded.version
 	}

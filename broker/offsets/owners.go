@@ -69,7 +69,7 @@ func (t *Positions) setOwner(p *pair, owner account.ID) {
 	memory.Add(p.owner, -p.bytes)
 	memory.Add(owner, p.bytes)
 	p.owner = owner
-	t.changes.Add(1)
+	t.file.Touch()
 }
 
 // keysByOwner returns the sorted topic@group of each user's pairs.

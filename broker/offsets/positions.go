@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"peregrine/broker/owners"
+	"peregrine/broker/statefile"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
@@ -16,8 +16,8 @@ import (
 
 // Positions holds one offset per group, topic and queue, in memory.
 type Positions struct {
-	changes  atomic.Uint64 // generation, incremented by each change
-	unlogged *unlogged     // nil except in a Table
+	file     *statefile.File // nil except in a Table
+	unlogged *unlogged       // nil except in a Table
 
 	mu          sync.RWMutex // guards the fields below, not the offsets
 	groups      map[string]map[string]*pair
@@ -147,7 +147,7 @@ func (t *Positions) update(p *pair, by account.ID, id message.QueueID, offset me
 		old := p.offsets[i].offset
 		p.offsets[i].offset = offset
 		p.committer = by
-		t.changes.Add(1)
+		t.file.Touch()
 		t.unlogged.add(p, offset < old || old < 0)
 	}
 	return known
@@ -209,7 +209,7 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 	p.committer = by
 	old := p.offsets[i].offset
 	p.offsets[i].offset = offset
-	t.changes.Add(1)
+	t.file.Touch()
 	if mode != logged {
 		t.unlogged.add(p, !known || offset < old)
 	}
@@ -291,7 +291,7 @@ func (t *Positions) removeLocked(group, topic string) {
 	if delete(topics, topic); len(topics) == 0 {
 		delete(t.groups, group)
 	}
-	t.changes.Add(1)
+	t.file.Touch()
 }
 
 // RemoveGroup deletes the offsets of a group.

@@ -87,7 +87,7 @@ func (t *Table) Rewind(group, topic string, id message.QueueID, offset message.Q
 	t.mu.Lock()
 	if target, pending := t.resets[group][topic][id]; pending && target > offset {
 		t.resets[group][topic][id] = offset
-		t.changes.Add(1)
+		t.file.Touch()
 	}
 	t.mu.Unlock()
 	t.Set(group, topic, id, offset)
@@ -117,14 +117,14 @@ func (t *Table) setReset(key Key, offset message.QueueOffset, pending bool) {
 		t.waiting.Add(1)
 	}
 	t.resets[key.Group][key.Topic][key.QueueID] = offset
-	t.changes.Add(1)
+	t.file.Touch()
 }
 
 // endReset removes a reset that is pending. The caller holds mu.
 func (t *Table) endReset(group, topic string, id message.QueueID) {
 	delete(t.resets[group][topic], id)
 	t.waiting.Add(-1)
-	t.changes.Add(1)
+	t.file.Touch()
 	if len(t.resets[group][topic]) == 0 {
 		delete(t.resets[group], topic)
 	}

@@ -24,10 +24,12 @@ func TestCopiesKeepUndecidedQueues(t *testing.T) {
 	if left := table.Of("gone", "T"); left != nil {
 		t.Errorf("the master lacks %v", left)
 	}
-	changes := table.changes.Load()
+	must(t, table.Persist())
 	master[Key{"cloned", "T", 0}] = 3
 	master[Key{"cloned", "T", 1}] = undecided
-	if table.Mirror(master); table.changes.Load() != changes {
+	table.Mirror(master)
+	must(t, table.file.Save(func() []byte {
 		t.Error("mirroring the same offsets counts as a change")
-	}
+		return table.encode()
+	}))
 }

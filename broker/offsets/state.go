@@ -110,13 +110,10 @@ func (c *content) each(visit func(key string, queues map[message.QueueID]message
 // Persist writes consumerOffset.json if anything was committed or removed since the last write. It
 // does file I/O.
 func (t *Table) Persist() error {
-	return t.file.Save(t.changes.Load(), t.encode)
+	return t.file.Save(t.encode)
 }
 
-func (t *Table) encode() ([]byte, uint64) {
-	// Read the generation first, so that the saved content is at least that new.
-	generation := t.changes.Load()
-
+func (t *Table) encode() []byte {
 	// The offsets are written straight into the text of the rest, for the reason given at text.
 	// Those that the file has in other places are few, or have a budget of their own.
 	isSpecial := func(p Pair) bool {
@@ -131,7 +128,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	frame := statefile.AppendPretty(nil, statefile.Merge(l, rest))
 	pairs := t.filter(func(p Pair) bool { return !isSpecial(p) })
 	if len(pairs) == 0 {
-		return frame, generation
+		return frame
 	}
 
 	// Only top-level members are indented by a single tab.
@@ -143,7 +140,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	file = appendOffsets(append(endMembers(file, frame[groupsAt]), frame[groupsAt:offsetsAt]...), pairs)
 	file = append(endMembers(file, frame[offsetsAt]), frame[offsetsAt:]...)
 	t.fileBytes.Store(int64(len(file) + len(file)/16))
-	return file, generation
+	return file
 }
 
 // endMembers ends members that each have a comma after them. next is the byte that follows.

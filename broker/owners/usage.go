@@ -53,11 +53,10 @@ type Usage struct {
 	file *statefile.File
 	now  func() message.Millis
 
-	mu         sync.Mutex // guards the fields below; leaf
-	amounts    map[chargeKey]int64
-	shares     map[Limit]*account.Shares
-	unlogged   map[chargeKey]bool
-	generation uint64
+	mu       sync.Mutex // guards the fields below; leaf
+	amounts  map[chargeKey]int64
+	shares   map[Limit]*account.Shares
+	unlogged map[chargeKey]bool
 }
 
 type usageLayout struct {
@@ -66,7 +65,7 @@ type usageLayout struct {
 
 // OpenUsage reads the checkpoint. It changes nothing on disk.
 func OpenUsage(log *statelog.Log, file *statefile.File, now func() message.Millis) (*Usage, error) {
-	u := &Usage{log: log, file: file, now: now, amounts: map[chargeKey]int64{}, unlogged: map[chargeKey]bool{}, generation: 1,
+	u := &Usage{log: log, file: file, now: now, amounts: map[chargeKey]int64{}, unlogged: map[chargeKey]bool{},
 		shares: map[Limit]*account.Shares{Timers: {}, Recalls: {}, LightQueues: {}, Tombstones: {}, Transactions: {}}}
 	var content usageLayout
 	_, err := file.Load(func(data []byte) error {
@@ -79,6 +78,7 @@ func OpenUsage(log *statelog.Log, file *statefile.File, now func() message.Milli
 	for _, c := range content.Charges {
 		_ = u.adopt(c) // a sum that is lost only forgives its user
 	}
+	file.Touch()
 	log.Register(statelog.Usage, statelog.Table{Apply: u.apply, Collect: u.collect, File: file, Save: u.save})
 	return u, nil
 }
@@ -197,7 +197,7 @@ func (u *Usage) set(key chargeKey, amount int64) {
 	if amount == 0 {
 		delete(u.amounts, key)
 	}
-	u.generation++
+	u.file.Touch()
 }
 
 func (u *Usage) adopt(c Charge) error {
@@ -271,15 +271,11 @@ func (u *Usage) collect(write func([]statelog.Entry) error) error {
 }
 
 func (u *Usage) save() error {
-	u.mu.Lock()
-	want := u.generation
-	u.mu.Unlock()
-	return u.file.Save(want, func() ([]byte, uint64) {
+	return u.file.Save(func() []byte {
 		u.mu.Lock()
 		list := u.charges(slices.Collect(maps.Keys(u.amounts)))
-		generation := u.generation
 		u.mu.Unlock()
 		data, _ := json.Marshal(usageLayout{list})
-		return data, generation
+		return data
 	})
 }

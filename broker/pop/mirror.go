@@ -26,7 +26,7 @@ func (m *Modes) Mirror(body []byte) error {
 	m.mu.Lock()
 	if !maps.Equal(modes, m.modes) {
 		m.modes = modes
-		m.generation++
+		m.file.Touch()
 	}
 	m.mu.Unlock()
 	return nil

@@ -43,9 +43,8 @@ type Modes struct {
 	charged map[account.ID]int64 // as of the last call of fits; guarded by mu
 	deleted func(subKey) bool
 
-	mu         sync.Mutex // guards the fields below
-	modes      map[subKey]Mode
-	generation uint64 // counts changes, so that save skips a file that is up to date
+	mu    sync.Mutex // guards the fields below
+	modes map[subKey]Mode
 }
 
 type modesLayout struct {
@@ -54,12 +53,13 @@ type modesLayout struct {
 
 func openModes(o Options) (*Modes, error) {
 	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger),
-		memory: o.Ledgers.Open(budget.Modes), log: o.Log, modes: map[subKey]Mode{}, generation: 1}
+		memory: o.Ledgers.Open(budget.Modes), log: o.Log, modes: map[subKey]Mode{}}
 	m.deleted = func(key subKey) bool { return o.Topics.Find(key.topic) == nil || o.Groups.Find(key.group) == nil }
 	_, err := m.file.Load(func(data []byte) (err error) {
 		m.modes, err = parseModes(data)
 		return err
 	})
+	m.file.Touch()
 	o.Log.Register(statelog.Modes, statelog.Table{Apply: m.apply, File: m.file, Save: m.save})
 	return m, err
 }
@@ -142,7 +142,7 @@ func (m Mode) entry() statelog.Entry {
 func (m *Modes) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.generation++
+	m.file.Touch()
 	for _, e := range entries {
 		var mode Mode
 		if err := json.Unmarshal(e.Value, &mode); err != nil {
@@ -170,18 +170,15 @@ func (m *Modes) prune() (entries []statelog.Entry) {
 }
 
 func (m *Modes) save() error {
-	m.mu.Lock()
-	want := m.generation
-	m.mu.Unlock()
-	return m.file.Save(want, func() ([]byte, uint64) {
-		list, generation := m.list()
-		return statefile.AppendPretty(nil, encodeModes(list)), generation
+	return m.file.Save(func() []byte {
+		list := m.list()
+		return statefile.AppendPretty(nil, encodeModes(list))
 	})
 }
 
 // Body returns the response body of GET_ALL_MESSAGE_REQUEST_MODE.
 func (m *Modes) Body() []byte {
-	list, _ := m.list()
+	list := m.list()
 	list = owners.Trim(list, owners.ListBytesMax, func(mode Mode) (account.ID, int64) {
 		const textBytes = 100
 		return account.User(mode.Owner), mode.bytes() - modeBytes + textBytes
@@ -192,10 +189,10 @@ func (m *Modes) Body() []byte {
 	return encodeModes(list)
 }
 
-func (m *Modes) list() (_ []Mode, generation uint64) {
+func (m *Modes) list() []Mode {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Collect(maps.Values(m.modes)), m.generation
+	return slices.Collect(maps.Values(m.modes))
 }
 
 func encodeModes(list []Mode) []byte {

@@ -28,12 +28,11 @@ type Table struct {
 	intN    func(n int) int
 	version atomic.Uint64 // see Version
 
-	mu         sync.RWMutex          // guards the fields below; leaf
-	quotas     map[string]wire.Quota // by subject
-	users      meterSet
-	topics     meterSet
-	generation uint64 // counts the changes of quotas
-	changes    uint64 // counts those of the meters too
+	mu      sync.RWMutex          // guards the fields below; leaf
+	quotas  map[string]wire.Quota // by subject
+	users   meterSet
+	topics  meterSet
+	changes uint64 // counts the changes of quotas and of meters
 }
 
 // meterSet has a meter for each user, or for each topic, that has a quota of its own or has lately
@@ -45,7 +44,7 @@ type meterSet struct {
 }
 
 func newTable(intN func(n int) int) *Table {
-	return &Table{intN: intN, generation: 1, quotas: map[string]wire.Quota{},
+	return &Table{intN: intN, quotas: map[string]wire.Quota{},
 		users:  meterSet{prefix: wire.SubjectUser, byName: map[string]*meter{}},
 		topics: meterSet{prefix: wire.SubjectTopic, byName: map[string]*meter{}}}
 }
@@ -58,6 +57,7 @@ func Open(log *statelog.Log, file *statefile.File, intN func(n int) int) (*Table
 	if _, err := file.Load(t.parse); err != nil {
 		return nil, err
 	}
+	file.Touch()
 	log.Register(statelog.Quotas, statelog.Table{Apply: t.apply, File: file, Save: t.save})
 	return t, nil
 }
@@ -127,7 +127,7 @@ func (t *Table) Update(h wire.UpdateQuotaRequestHeader) *wire.Error {
 func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.generation++
+	t.file.Touch()
 	for _, e := range entries {
 		var q wire.Quota
 		err := json.Unmarshal(e.Value, &q)
@@ -251,28 +251,18 @@ func (t *Table) Prune() {
 }
 
 // List returns the quotas that are set.
-func (t *Table) List() wire.QuotaList {
-	list, _ := t.snapshot()
+func (t *Table) List() (list wire.QuotaList) {
+	t.mu.RLock()
+	list.Quotas = slices.AppendSeq([]wire.Quota{}, maps.Values(t.quotas))
+	t.mu.RUnlock()
+	slices.SortFunc(list.Quotas, func(a, b wire.Quota) int { return strings.Compare(a.Subject, b.Subject) })
 	return list
 }
 
-func (t *Table) snapshot() (list wire.QuotaList, generation uint64) {
-	t.mu.RLock()
-	list.Quotas = slices.AppendSeq([]wire.Quota{}, maps.Values(t.quotas))
-	generation = t.generation
-	t.mu.RUnlock()
-	slices.SortFunc(list.Quotas, func(a, b wire.Quota) int { return strings.Compare(a.Subject, b.Subject) })
-	return list, generation
-}
-
 func (t *Table) save() error {
-	t.mu.RLock()
-	want := t.generation
-	t.mu.RUnlock()
-	return t.file.Save(want, func() ([]byte, uint64) {
-		list, generation := t.snapshot()
-		data, _ := json.MarshalIndent(list, "", "\t")
-		return data, generation
+	return t.file.Save(func() []byte {
+		data, _ := json.MarshalIndent(t.List(), "", "\t")
+		return data
 	})
 }
 

@@ -57,9 +57,6 @@ type checkpoint struct {
 	origin   Origin
 	intact   bool
 	position atomic.Int64
-
-	touches      atomic.Uint64
-	savedTouches uint64 // guarded by File.mu
 }
 
 // StampFrom makes the file a checkpoint of log. Call it before the file is shared.
@@ -81,9 +78,6 @@ func (f *File) TakeStamp(from *File) {
 	f.intact = from.intact
 	f.position.Store(from.position.Load())
 }
-
-// Touch makes the next Save write the file, with a new stamp, even if its content is the same.
-func (f *File) Touch() { f.touches.Add(1) }
 
 // readStamp notes the stamp of a file, and returns the file without it. It modifies data.
 func (c *checkpoint) readStamp(data []byte) []byte {
@@ -118,25 +112,20 @@ func (c *checkpoint) noteSource(source sysio.Source) {
 }
 
 // encodeStamped adds the stamp to the result of encode, which is a JSON object with members.
-func (c *checkpoint) encodeStamped(
-	encode func() ([]byte, uint64, error),
-) (data []byte, generation uint64, position message.PhyOffset, err error) {
+func (c *checkpoint) encodeStamped(encode func() []byte) (data []byte, position message.PhyOffset, _ error) {
 	if c.log == nil {
-		data, generation, err = encode()
-		return data, generation, 0, err
+		return encode(), 0, nil
 	}
 
 	// The position comes first, so that the content is at least that new.
 	position = c.log.Position()
-	data, generation, err = encode()
-	if err == nil {
-		// The content may show a change that a successor will never get.
-		err = c.log.Durable()
-	}
-	if err != nil {
-		return nil, 0, 0, err
+	data = encode()
+
+	// The content may show a change that a successor will never get.
+	if err := c.log.Durable(); err != nil {
+		return nil, 0, err
 	}
 	rest := bytes.TrimPrefix(data, []byte("{"))
 	stamp := fmt.Appendf(nil, "{\n\t%q:\"%d-%08x\",", stampName, position, crc32.ChecksumIEEE(rest))
-	return slices.Replace(data, 0, len(data)-len(rest), stamp...), generation, position, nil
+	return slices.Replace(data, 0, len(data)-len(rest), stamp...), position, nil
 }

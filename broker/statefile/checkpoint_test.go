@@ -31,9 +31,10 @@ func TestStampCoversNoRecordThatCameAfterTheContent(t *testing.T) {
 	}
 	saved := load()
 	saved.StampFrom(log)
-	err := saved.Save(1, func() ([]byte, uint64) {
+	saved.Touch()
+	err := saved.Save(func() []byte {
 		log.position += 10
-		return []byte(`{"a":1}`), 1
+		return []byte(`{"a":1}`)
 	})
 	if err != nil {
 		t.Fatal(err)

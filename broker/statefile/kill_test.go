@@ -66,10 +66,10 @@ func saveForEver(dir string) error {
 		}
 		files, next = append(files, f), max(next, version+1)
 	}
-	for generation := uint64(1); ; generation, next = generation+1, next+1 {
+	for ; ; next++ {
 		for i, f := range files {
 			fmt.Printf("saving %d %d\n", i, next)
-			if err := f.Save(generation, func() ([]byte, uint64) { return []byte(versioned(next)), generation }); err != nil {
+			if err := f.Replace([]byte(versioned(next))); err != nil {
 				return err
 			}
 			fmt.Printf("saved %d %d\n", i, next)

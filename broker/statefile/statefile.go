@@ -18,6 +18,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"path/filepath"
+	"sync/atomic"
 
 	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
@@ -38,6 +39,7 @@ type File struct {
 	logger *slog.Logger
 
 	private bool // see NewPrivate
+	touches atomic.Uint64
 	checkpoint
 
 	// mu is held during I/O, and taken before the owner's locks. A save can wait for replicas.
@@ -46,7 +48,7 @@ type File struct {
 	// Guarded by mu.
 	loaded  bool
 	corrupt []string // unusable files, which the next save renames
-	saved   uint64   // generation of the owner's state that is on disk
+	saved   uint64   // the value of touches that is on disk
 }
 
 // New returns a File without touching the disk. The directory must exist before the first Save.
@@ -115,27 +117,30 @@ func (f *File) loadPrivate(parse func([]byte) error) (sysio.Source, error) {
 	return sysio.SourceMain, err
 }
 
-// Save makes generation want or a later one durable. Unless an earlier save already has, it calls
-// encode once, under the file's lock, for the content and its generation.
-func (f *File) Save(want uint64, encode func() (data []byte, generation uint64)) error {
-	return f.SaveChecked(want, func() ([]byte, uint64, error) {
-		data, generation := encode()
-		return data, generation, nil
-	})
+// Touch makes the next Save write the file. Call it after a change, or under a lock that the encode
+// function takes. f may be nil.
+//
+// hot: one atomic add.
+func (f *File) Touch() {
+	if f != nil {
+		f.touches.Add(1)
+	}
 }
 
-// SaveChecked is Save with an encode that may fail.
-func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation uint64, err error)) error {
+// Save makes the changes durable that Touch has reported so far. Unless an earlier or a concurrent
+// save already has, it calls encode once, under the file's lock.
+func (f *File) Save(encode func() []byte) error {
+	want := f.touches.Load()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.loaded {
 		return fmt.Errorf("save %s: %w", filepath.Base(f.path), ErrNotLoaded)
 	}
-	touches := f.touches.Load()
-	if f.saved >= want && f.savedTouches >= touches {
+	if f.saved >= want {
 		return nil
 	}
-	data, generation, position, err := f.encodeStamped(encode)
+	touches := f.touches.Load() // first, so that the content is at least that new
+	data, position, err := f.encodeStamped(encode)
 	if err != nil {
 		return fmt.Errorf("save %s: %w", f.path, err)
 	}
@@ -152,10 +157,15 @@ func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation u
 	if err := f.write(data); err != nil {
 		return fmt.Errorf("save %s: %w", f.path, err)
 	}
-	f.saved = generation
-	f.savedTouches = touches
+	f.saved = touches
 	f.position.Store(int64(position))
 	return nil
+}
+
+// Replace is Touch and Save for content that is already encoded.
+func (f *File) Replace(data []byte) error {
+	f.Touch()
+	return f.Save(func() []byte { return data })
 }
 
 func (f *File) write(data []byte) error {

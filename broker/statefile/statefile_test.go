@@ -45,15 +45,11 @@ func read(t *testing.T, fsys sysio.FS, path string) string {
 	return string(data)
 }
 
-func always(text string, generation uint64) func() ([]byte, uint64) {
-	return func() ([]byte, uint64) { return []byte(text), generation }
-}
-
 func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 	x := faultfs.New()
 	must(t, sysio.AtomicWriteFile(x, "f", []byte(`"precious"`), false))
 	f := New(x, "f", quiet())
-	if err := f.Save(1, always(`"empty"`, 1)); !errors.Is(err, ErrNotLoaded) {
+	if err := f.Replace([]byte(`"empty"`)); !errors.Is(err, ErrNotLoaded) {
 		t.Errorf("got %v", err)
 	}
 	// An unreadable file counts as not loaded.
@@ -61,7 +57,7 @@ func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 	if _, err := f.Load(valid); err == nil {
 		t.Error("an unreadable file counts as an empty one")
 	}
-	if err := f.Save(1, always(`"empty"`, 1)); !errors.Is(err, ErrNotLoaded) {
+	if err := f.Replace([]byte(`"empty"`)); !errors.Is(err, ErrNotLoaded) {
 		t.Errorf("got %v", err)
 	}
 	if got := read(t, x.Kill(), "f"); got != `"precious"` {
@@ -98,8 +94,8 @@ func TestCorruptFilesAreSurvivedAndKept(t *testing.T) {
 			if got := read(t, x, "f"); got != variant {
 				t.Errorf("%s: loading changed the file to %q", name, got)
 			}
-			must(t, f.Save(1, always(`{"a":2}`, 1)))
-			must(t, f.Save(2, always(`{"a":3}`, 2)))
+			must(t, f.Replace([]byte(`{"a":2}`)))
+			must(t, f.Replace([]byte(`{"a":3}`)))
 			want := `{"a":3}|{"a":2}|` + variant
 			if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged"); got != want {
 				t.Errorf("%s: %q, want %q", name, got, want)
@@ -115,7 +111,7 @@ func TestSaveAfterCorruptionKeepsTheGoodBackup(t *testing.T) {
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
 	must(t, err)
-	must(t, f.Save(1, always(`{"a":2}`, 1)))
+	must(t, f.Replace([]byte(`{"a":2}`)))
 	if got := read(t, x, "f") + read(t, x, "f.bak"); got != `{"a":2}{"a":1}` {
 		t.Error(got)
 	}
@@ -147,7 +143,7 @@ func TestTwoCorruptCopiesAreKept(t *testing.T) {
 			t.Errorf("%q: logged %s", main, lines.String())
 		}
 		for i := uint64(1); i <= 2; i++ {
-			must(t, f.Save(i, always(fmt.Sprint(i), i)))
+			must(t, f.Replace([]byte(fmt.Sprint(i))))
 		}
 		if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged") + "|" +
 			read(t, x, "f.bak.damaged"); got != "2|1|"+main+"|{{" {
@@ -173,13 +169,16 @@ func TestSavesOfOneFileShareWrites(t *testing.T) {
 	_, err := f.Load(valid)
 	must(t, err)
 	encoded := 0
-	encode := func() ([]byte, uint64) { encoded++; return []byte(fmt.Sprint(encoded)), 100 }
+	encode := func() []byte { encoded++; return []byte(fmt.Sprint(encoded)) }
+	for range 100 {
+		f.Touch()
+	}
 	var wg sync.WaitGroup
-	for want := uint64(1); want <= 100; want++ {
+	for range 100 {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
-			if err := f.Save(want, encode); err != nil {
+			if err := f.Save(encode); err != nil {
 				t.Error(err)
 			}
 		}()
@@ -195,16 +194,16 @@ func TestFailedSaveIsTriedAgain(t *testing.T) {
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
 	must(t, err)
-	must(t, f.Save(1, always("1", 1)))
+	must(t, f.Replace([]byte("1")))
 	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
-	if err := f.Save(2, always("2", 2)); !sysio.IsNoSpace(err) {
+	if err := f.Replace([]byte("2")); !sysio.IsNoSpace(err) {
 		t.Errorf("got %v", err)
 	}
 	if got := read(t, x, "f"); got != "1" {
 		t.Errorf("the file holds %q", got)
 	}
 	lift()
-	must(t, f.Save(2, always("2", 2)))
+	must(t, f.Save(func() []byte { return []byte("2") }))
 	if got := read(t, x, "f"); got != "2" {
 		t.Errorf("the file holds %q", got)
 	}
@@ -227,7 +226,7 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 		x.Observe(func(faultfs.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
 		for i := 1; i <= 3; i++ {
 			cuts = cuts[:0]
-			must(t, f.Save(uint64(i), always(fmt.Sprint(i), uint64(i))))
+			must(t, f.Replace([]byte(fmt.Sprint(i))))
 			for n, y := range cuts {
 				got := "0"
 				source, err := New(y, "f", quiet()).Load(func(data []byte) error { got = string(data); return valid(data) })

@@ -20,9 +20,8 @@ const HistoryFile = "stateLog.json"
 type history struct {
 	file *statefile.File
 
-	mu         sync.Mutex // guards the fields below; leaf
-	content    historyLayout
-	generation uint64
+	mu      sync.Mutex // guards the fields below; leaf
+	content historyLayout
 }
 
 type historyLayout struct {
@@ -50,14 +49,11 @@ func (h *history) load(o Options) error {
 }
 
 func (h *history) save() error {
-	h.mu.Lock()
-	want := h.generation
-	h.mu.Unlock()
-	return h.file.Save(want, func() ([]byte, uint64) {
+	return h.file.Save(func() []byte {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		data, _ := json.Marshal(h.content) // it has only strings
-		return data, h.generation
+		return data
 	})
 }
 
@@ -72,7 +68,7 @@ func (l *Log) BeginHistory() bool {
 	}
 	lineage := cmp.Or(h.content.Lineage, rand.Text())
 	h.content = historyLayout{History: lineage + "-" + rand.Text(), Lineage: lineage, Saved: h.content.Saved}
-	h.generation++
+	h.file.Touch()
 	return true
 }
 
@@ -81,7 +77,7 @@ func (h *history) skip(id TableID) {
 	defer h.mu.Unlock()
 	if !slices.Contains(h.content.Skipped, id.String()) {
 		h.content.Skipped = append(h.content.Skipped, id.String())
-		h.generation++
+		h.file.Touch()
 	}
 }
 
@@ -102,7 +98,7 @@ func (h *history) setSaved(names []string) {
 	defer h.mu.Unlock()
 	if !slices.Equal(h.content.Saved, names) {
 		h.content.Saved = names
-		h.generation++
+		h.file.Touch()
 	}
 }
 
@@ -161,5 +157,5 @@ func (l *Log) LoseHistory(reason string) {
 	}
 	l.logger.Info("the tables no longer follow from the log alone", "reason", reason, "consequence", "replicas exchange a snapshot")
 	h.content = historyLayout{Lineage: h.content.Lineage, Saved: h.content.Saved}
-	h.generation++
+	h.file.Touch()
 }

@@ -28,7 +28,6 @@ type node struct {
 	content struct {
 		Values map[string]string `json:"values"`
 	}
-	generation uint64
 }
 
 const tablePath = "/table.json"
@@ -45,7 +44,8 @@ func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id state
 	quiet := slog.New(slog.DiscardHandler)
 	log, err := statelog.Open(statelog.Options{FS: disk, Dir: "/", Logger: quiet})
 	must(t, err)
-	n := &node{Log: log, t: t, disk: disk, file: statefile.New(disk, tablePath, quiet), generation: 1}
+	n := &node{Log: log, t: t, disk: disk, file: statefile.New(disk, tablePath, quiet)}
+	n.file.Touch()
 	n.content.Values = map[string]string{}
 	_, err = n.file.Load(func(data []byte) error { return json.Unmarshal(data, &n.content) })
 	must(t, err)
@@ -72,12 +72,12 @@ func (n *node) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 	for _, e := range entries {
 		n.content.Values[e.Key] = string(e.Value)
 	}
-	n.generation++
+	n.file.Touch()
 	return nil
 }
 
 func (n *node) save() error {
-	return n.file.Save(n.generation, func() ([]byte, uint64) { return wire.EncodeBody(n.content), n.generation })
+	return n.file.Save(func() []byte { return wire.EncodeBody(n.content) })
 }
 
 func set(key, value string) statelog.Plan {

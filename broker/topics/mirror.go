@@ -28,7 +28,7 @@ func (t *Table) Mirror(configs map[string]wire.TopicConfig, version wire.DataVer
 	t.version = version
 	t.mu.Unlock()
 	if changed {
-		t.generation.Add(1)
+		t.touch()
 	}
 }
 
@@ -45,7 +45,7 @@ func (t *Table) AddStored() {
 	t.change.Lock()
 	defer t.change.Unlock()
 	if len(t.addStored(t.storedQueues())) > 0 {
-		t.generation.Add(1)
+		t.touch()
 	}
 }
 
@@ -57,5 +57,5 @@ func (t *Table) Promote(epoch int32) {
 	t.mu.Lock()
 	t.version = wire.DataVersion{StateVersion: int64(epoch), Timestamp: int64(t.now()), Counter: t.version.Counter + 1}
 	t.mu.Unlock()
-	t.generation.Add(1)
+	t.touch()
 }

@@ -181,7 +181,7 @@ func (t *Table) setDeleting(name string, deleting bool) {
 	if deleting {
 		t.deleting[name] = true
 	}
-	t.generation.Add(1)
+	t.touch()
 }
 
 // remove takes a topic out of the table, if it is there. The caller holds change.

@@ -225,8 +225,7 @@ func (t *Table) saveMappings() error {
 	if !t.savesMappings.Load() {
 		return nil
 	}
-	return t.mappingFile.Save(t.generation.Load(), func() ([]byte, uint64) {
-		generation := t.generation.Load()
+	return t.mappingFile.Save(func() []byte {
 		topics, version := t.Snapshot()
 		content := mappingLayout{DataVersion: version, Mappings: map[string]wire.QueueMapping{}}
 		for _, topic := range topics {
@@ -234,6 +233,6 @@ func (t *Table) saveMappings() error {
 				content.Mappings[topic.name] = *m
 			}
 		}
-		return wire.EncodeBody(content), generation
+		return wire.EncodeBody(content)
 	})
 }

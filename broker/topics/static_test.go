@@ -38,7 +38,7 @@ func TestMappingsOfApacheAreAdoptedUnlessAQueueHasMoved(t *testing.T) {
 		} {
 			file := statefile.New(disk, name, nil)
 			_, _ = file.Load(nil)
-			must(t, file.Save(1, func() ([]byte, uint64) { return []byte(text), 1 }))
+			must(t, file.Replace([]byte(text)))
 		}
 		return options(disk, nil)
 	}

@@ -155,7 +155,7 @@ func Open(o Options) (_ *Table, err error) {
 	if len(t.followSettings()) > 0 {
 		t.version.Counter++
 	}
-	t.generation.Store(1)
+	t.touch()
 	o.Log.Register(statelog.Topics, statelog.Table{Apply: t.apply, File: t.file, Save: t.Save})
 	return t, nil
 }
@@ -472,7 +472,7 @@ func (t *Table) nextVersion() wire.DataVersion {
 	defer t.mu.Unlock()
 	t.version.Timestamp = int64(t.now())
 	t.version.Counter++
-	t.generation.Add(1)
+	t.touch()
 	return t.version
 }
 
@@ -496,17 +496,22 @@ func (t *Table) awaitRoutes() {
 	}
 }
 
+// touch follows each change of the map.
+func (t *Table) touch() {
+	t.generation.Add(1)
+	t.file.Touch()
+	t.mappingFile.Touch()
+}
+
 // Save writes topics.json if something changed since the last write.
 func (t *Table) Save() error {
-	if err := t.file.Save(t.generation.Load(), t.encode); err != nil {
+	if err := t.file.Save(t.encode); err != nil {
 		return err
 	}
 	return t.saveMappings()
 }
 
-func (t *Table) encode() ([]byte, uint64) {
-	// Read the generation first, so that the saved content is at least that new.
-	generation := t.generation.Load()
+func (t *Table) encode() []byte {
 	topics, version := t.Snapshot()
 	t.mu.RLock()
 	rest := t.restExtra
@@ -514,7 +519,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	frame := fileLayout{DataVersion: &version, Deleting: t.Deleting(), TopicConfigTable: map[string]json.RawMessage{}}
 	text := statefile.AppendPretty(nil, statefile.Merge(frame, rest))
 	if len(topics) == 0 {
-		return text, generation
+		return text
 	}
 	// Splice in the pre-encoded entries. Only the top-level member is indented by a single tab.
 	const table = "\n\t\"topicConfigTable\":{"
@@ -533,7 +538,7 @@ func (t *Table) encode() ([]byte, uint64) {
 		file = append(file, topic.state.Load().text...)
 	}
 	file = append(file, "\n\t"...)
-	return append(file, text[at:]...), generation
+	return append(file, text[at:]...)
 }
 
 // DataVersion returns the version of the table.

@@ -17,7 +17,7 @@ func BenchmarkSaveOf30kTopics(b *testing.B) {
 		table.insert(defaultConfig(fmt.Sprint("topic-number-", i)))
 	}
 	for b.Loop() {
-		data, _ := table.encode()
+		data := table.encode()
 		b.SetBytes(int64(len(data)))
 	}
 }
