@@ -85,8 +85,8 @@ func (s *Service) Round() (again bool) {
 	}
 
 	// A failure to write the file costs only a longer scan after a restart, so the round goes on.
-	s.save(halfTopic, r.begin, progress)
-	s.save(opTopic, r.opBegin, opProgress)
+	s.save(halfTopic, progress)
+	s.save(opTopic, opProgress)
 	if err := s.progress.Persist(); err != nil {
 		s.logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
@@ -145,10 +145,12 @@ func (s *Service) progressOf(topic []byte, q *store.Queue) message.QueueOffset {
 }
 
 // save puts the progress in a queue into the offset table.
-func (s *Service) save(topic []byte, before, now message.QueueOffset) {
-	// An idle round must not change the table, which would then be written every time.
+func (s *Service) save(topic []byte, now message.QueueOffset) {
+	// An idle round must not change the table, which would then be written every time. But the
+	// start of the queue is no substitute for an offset: it moves back when a tier is switched on
+	// again, to half messages whose op messages the progress has passed.
 	stored, ok := s.progress.Query(groupBytes, topic, 0)
-	if ok && stored == now || !ok && now == before {
+	if ok && stored == now || !ok && now == 0 {
 		return
 	}
 	s.progress.Set(string(groupBytes), string(topic), 0, now)
