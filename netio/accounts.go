@@ -49,7 +49,7 @@ func (c *Conn) Account() account.ID {
 // one with the most loses its newest. It returns false if that is c, which is then closing.
 func (c *Conn) SetAccount(id account.ID) bool {
 	s := c.loop.srv
-	if !s.opts.Accounts || c.closed {
+	if !s.opts.Accounts || c.phase == phaseClosed {
 		return true
 	}
 	c.member.account.Store(new(id))

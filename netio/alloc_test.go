@@ -58,7 +58,7 @@ func TestIterationAllocatesNothing(t *testing.T) {
 	}
 	preface := []byte("PRI * HTTP/2.0")
 	rejected := func() {
-		c.sawValidLength, c.closing = false, false
+		c.sawValidLength, c.phase = false, phaseOpen
 		l.receive(c, preface)
 		l.closing = l.closing[:0]
 		l.flush()

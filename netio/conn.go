@@ -59,14 +59,8 @@ type Conn struct {
 	driver      driver
 	destination *Destination // of an outgoing connection, until its greeting is written
 
-	// closed is set at the start of OnClose and checked before every write, because gnet would
-	// write to the descriptor even after it has been reused.
-	closed    bool
-	closing   bool // a close is scheduled; input is ignored
+	phase     phase
 	wasReset  bool // by the client; output is dropped while the remaining input is read
-	abandoned bool // closing without waiting for output
-	lingering bool // closing when the output has drained
-	shutDown  bool // see closeWrite
 	dirty     bool // on the loop's dirty list, Out attached
 	watched   bool // on the loop's watch list
 	throttled bool // see Throttle
@@ -112,7 +106,7 @@ type Conn struct {
 func (c *Conn) Loop() *Loop { return c.loop }
 
 // Closed reports whether the connection is closed or closing.
-func (c *Conn) Closed() bool { return c.closed || c.closing }
+func (c *Conn) Closed() bool { return c.phase != phaseOpen }
 
 // IsFramed reports whether Handler.Frame gets frames, rather than the input as it arrives.
 func (c *Conn) IsFramed() bool { return !c.unframed }
@@ -122,7 +116,7 @@ func (c *Conn) IsFramed() bool { return !c.unframed }
 //
 // hot: 0 allocs.
 func (c *Conn) Touch() {
-	if c.dirty || c.closed {
+	if c.dirty || c.phase == phaseClosed {
 		return
 	}
 	l := c.loop
@@ -136,21 +130,18 @@ func (c *Conn) Touch() {
 // output is still sent, for at most Limits.CloseLinger. The reason is counted and passed to
 // Handler.Closed.
 func (c *Conn) CloseAfterIteration(reason error) {
-	if c.closed || c.closing {
+	if !c.enter(phaseClosing) {
 		return
 	}
-	c.closing = true
 	c.reason = reason
 	c.loop.closing = append(c.loop.closing, c)
 }
 
 // Abandon is like CloseAfterIteration, but discards pending output, even if c is already lingering.
 func (c *Conn) Abandon(reason error) {
-	if c.closed || c.abandoned {
+	if !c.enter(phaseAbandoned) {
 		return
 	}
-	c.abandoned = true
-	c.closing = true
 	c.reason = reason
 	c.loop.closing = append(c.loop.closing, c)
 }

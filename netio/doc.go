@@ -72,7 +72,7 @@
 //	- A half-close ends the connection, as it does in Apache RocketMQ.
 //
 //	Writing
-//	- Write on a closed connection reaches the descriptor's next owner. See Conn.closed.
+//	- Write on a closed connection reaches the descriptor's next owner. See phaseClosed.
 //	- Outbound buffers are unbounded. outbound.go limits them per connection and in total.
 //	- Callbacks of asynchronous writes fire before the data is sent, lack a context and are
 //	  lost at shutdown. ReadFrom and Flush can hang. We use none of them.

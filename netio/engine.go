@@ -100,7 +100,7 @@ func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 	l := c.loop
 	data, _ := gc.Peek(-1)
 	l.read(c, data)
-	if !c.closed {
+	if c.phase != phaseClosed {
 		_, _ = gc.Discard(-1) // keeps the inbound ring empty
 	}
 	c.applyPause()
@@ -118,7 +118,7 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	if !ok {
 		return gnet.None // rejected in OnOpen
 	}
-	if err != nil && !c.closing && !c.loop.inIteration {
+	if err != nil && !c.Closed() && !c.loop.inIteration {
 		c.readAfterReset()
 	}
 	(*Server)(e).socketClosed(c, err)

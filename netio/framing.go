@@ -38,7 +38,7 @@ func (l *Loop) splitFrames(c *Conn, data []byte) {
 	if c.prefixLen > 0 || c.gather != nil {
 		data = l.resume(c, data)
 	}
-	for len(data) >= lengthWordBytes && !c.closing && !c.closed {
+	for len(data) >= lengthWordBytes && !c.Closed() {
 		n, err := wire.FrameLength(int32(binary.BigEndian.Uint32(data)))
 		if err != nil {
 			l.reject(c, [lengthWordBytes]byte(data))
@@ -53,7 +53,7 @@ func (l *Loop) splitFrames(c *Conn, data []byte) {
 		l.deliver(c, data[lengthWordBytes:end:end])
 		data = data[end:]
 	}
-	if len(data) > 0 && !c.closing && !c.closed {
+	if len(data) > 0 && !c.Closed() {
 		l.savePrefix(c, data)
 	}
 }
@@ -136,7 +136,7 @@ func (l *Loop) gather(c *Conn, part []byte) bool {
 	}
 	if c.gather == nil || cap(c.gather.B) < have+len(part) {
 		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), 1<<bufferClassMinBits))
-		if c.inbound.set(int64(BufferCapacity(size))); c.closing {
+		if c.inbound.set(int64(BufferCapacity(size))); c.Closed() {
 			return false
 		}
 		b := GetBuffer(size)

@@ -184,7 +184,7 @@ func FuzzChunkedFrames(f *testing.F) {
 		c.plaintext = true // FuzzProxyHeader covers what may come before
 		rng := rand.New(rand.NewPCG(seed, 0))
 		read := make([]byte, 0, len(data))
-		for rest := data; len(rest) > 0 && !c.closing; {
+		for rest := data; len(rest) > 0 && !c.Closed(); {
 			k := 1 + rng.IntN(min(len(rest), 1+rng.IntN(600)))
 			read = append(read[:0], rest[:k]...) // one buffer for all reads, as in gnet
 			l.receive(c, read)
@@ -201,8 +201,8 @@ func FuzzChunkedFrames(f *testing.F) {
 			t.Fatalf("echoed %d bytes, want %d", len(gc.out), len(want))
 		}
 		// TLS may be detected before the length field is complete.
-		if tls := len(data) > 0 && data[0] == 0x16; legal == c.closing && !tls {
-			t.Fatalf("legal %v, closing %v", legal, c.closing)
+		if tls := len(data) > 0 && data[0] == 0x16; legal == c.Closed() && !tls {
+			t.Fatalf("legal %v, closing %v", legal, c.Closed())
 		}
 		if held := l.srv.inbound.Used(); c.gather == nil && held != 0 {
 			t.Fatalf("%d gathered bytes leaked", held)

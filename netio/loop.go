@@ -107,24 +107,22 @@ func (l *Loop) endIteration(c *Conn) {
 
 // closeNow closes c, or lets it linger while output is pending.
 func (l *Loop) closeNow(c *Conn) {
-	if c.closed {
+	if c.phase == phaseClosed {
 		return
 	}
-	if !c.abandoned && (c.gc.OutboundBuffered() > 0 || c.closesInStages()) {
-		if !c.lingering {
-			c.lingering = true
+	if c.phase < phaseAbandoned && (c.gc.OutboundBuffered() > 0 || c.closesInStages()) {
+		if c.enter(phaseLingering) {
 			c.lingerUntil = coarseNow() + coarse(l.srv.limits.CloseLinger)
-			l.waiting++
 			l.watch(c)
 		}
 		return
 	}
-	if c.tls != nil && !c.abandoned {
-		if c.sendCloseNotify(); c.closed {
+	if c.tls != nil && c.phase < phaseAbandoned {
+		if c.sendCloseNotify(); c.phase == phaseClosed {
 			return
 		}
 	}
-	if c.Listener == Outgoing && !c.abandoned {
+	if c.Listener == Outgoing && c.phase < phaseAbandoned {
 		c.resetOnClose(false)
 	}
 	if s, ok := c.gc.(*stream); ok {
@@ -223,7 +221,7 @@ func (l *Loop) read(c *Conn, data []byte) {
 	l.mail.attended.Store(true)
 	l.beginIteration()
 	c.lastActive = l.srv.clock.Load()
-	if !c.closing {
+	if !c.Closed() {
 		l.bytesIn += uint64(len(data))
 		l.receive(c, data)
 	}
@@ -239,16 +237,13 @@ func (l *Loop) read(c *Conn, data []byte) {
 // onClose releases c. The descriptor is still open but must not be written. gnet may call this in
 // the middle of any iteration.
 func (l *Loop) onClose(c *Conn, reason error) {
-	c.closed = true
+	c.enter(phaseClosed)
 	l.unregister(c)
 	l.srv.conns.remove(c)
 	l.outPending -= int64(c.pending)
 	c.pending = 0
 	l.stats.outPending.Store(l.outPending)
 	if c.parked {
-		l.waiting--
-	}
-	if c.lingering {
 		l.waiting--
 	}
 	PutBuffer(c.gather)

@@ -290,7 +290,7 @@ func (l *Loop) writeResponse(m *Mail) {
 		return
 	}
 	sent := false
-	if c := l.Conn(m.Ref); c != nil && !c.abandoned {
+	if c := l.Conn(m.Ref); c != nil && c.phase < phaseAbandoned {
 		if sent = true; len(m.Buf.B) <= responseCopyBytes {
 			c.Out = append(c.Out, m.Buf.B...)
 			if len(c.Out) > outFlushBytes {

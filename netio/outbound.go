@@ -8,7 +8,7 @@ import (
 
 // OutboundBuffered returns the bytes that were written to c and have not reached the socket.
 func (c *Conn) OutboundBuffered() int {
-	if c.closed {
+	if c.phase == phaseClosed {
 		return 0
 	}
 	return c.gc.OutboundBuffered()
@@ -19,7 +19,7 @@ func (c *Conn) OutboundBuffered() int {
 //
 // hot: 0 allocs.
 func (c *Conn) IsBackedUp() bool {
-	if c.closed || c.throttled || c.wasReset {
+	if c.phase == phaseClosed || c.throttled || c.wasReset {
 		return true
 	}
 	n := c.gc.OutboundBuffered()
@@ -40,7 +40,7 @@ func (c *Conn) Unsent() int { return c.OutboundBuffered() + len(c.Out) + c.queue
 // the output on to a slow client, and cannot stop reading. MailDrained follows Throttle(false).
 func (c *Conn) Throttle(on bool) {
 	c.throttled = on
-	if !on && !c.closed {
+	if !on && c.phase != phaseClosed {
 		c.park()
 	}
 }
@@ -77,7 +77,7 @@ func (c *Conn) congested() bool {
 //
 // hot: 0 allocs.
 func (c *Conn) Admit(size int) bool {
-	if c.closed {
+	if c.phase == phaseClosed {
 		return false
 	}
 	s, ahead := c.loop.srv, c.gc.OutboundBuffered()+len(c.Out)+c.reserved
@@ -121,7 +121,7 @@ func (c *Conn) reserveLarge(delta int) {
 // hot: 0 allocs.
 func (c *Conn) Writev(parts [][]byte) {
 	l := c.loop
-	if c.closed || c.abandoned {
+	if c.phase >= phaseAbandoned {
 		return
 	}
 	if l.scratch == nil {
@@ -255,7 +255,7 @@ func (c *Conn) writeDirectly(parts [][]byte) (rest [][]byte) {
 // admitWrite reports whether c may be written, and closes it if too much output is pending. The
 // check precedes the write, so one response may exceed the hard limit.
 func (c *Conn) admitWrite() bool {
-	if c.closed || c.abandoned {
+	if c.phase >= phaseAbandoned {
 		return false
 	}
 	if c.gc.OutboundBuffered()-c.admitted > c.loop.srv.limits.OutboundHardBytes {
@@ -267,7 +267,7 @@ func (c *Conn) admitWrite() bool {
 
 // afterWrite accounts for n written bytes. It returns false if gnet closed c during the write.
 func (c *Conn) afterWrite(n int) bool {
-	if c.closed {
+	if c.phase == phaseClosed {
 		return false
 	}
 	c.loop.bytesOut += uint64(n)

@@ -40,7 +40,7 @@ func (c *Conn) KeepReading() {
 //
 // hot: one comparison without a pause.
 func (c *Conn) applyPause() {
-	if c.pause.until != 0 && !c.closed {
+	if c.pause.until != 0 && c.phase != phaseClosed {
 		c.setEvents()
 	}
 }

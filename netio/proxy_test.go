@@ -39,7 +39,7 @@ func feed(t *testing.T, data []byte, size int, trusted string) (*Conn, []byte) {
 	l.srv.opts.TrustedProxies = []netip.Prefix{netip.MustParsePrefix(trusted)}
 	c.Remote, c.Source = proxyPeer, proxyPeer
 	for read := range slices.Chunk(data, size) {
-		if !c.closing {
+		if !c.Closed() {
 			l.receive(c, read)
 			l.flush()
 		}
@@ -55,7 +55,7 @@ func TestProxyHeaders(t *testing.T) {
 		if c.reason == ErrProxyProtocol {
 			got = "closed"
 		}
-		if got != want || c.Source != c.Remote || bytes.Equal(echo, frame) == c.closing {
+		if got != want || c.Source != c.Remote || bytes.Equal(echo, frame) == c.Closed() {
 			t.Errorf("%q: %s, want %s; source %v, %d bytes echoed", header, got, want, c.Source, len(echo))
 		}
 	}
@@ -70,7 +70,7 @@ func FuzzProxyHeader(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte, size uint8) {
 		whole, want := feed(t, data, len(data)+1, "192.0.2.0/24")
 		c, got := feed(t, data, int(size)+1, "192.0.2.0/24")
-		if !bytes.Equal(got, want) || c.Remote != whole.Remote || c.closing != whole.closing || c.Source != proxyPeer {
+		if !bytes.Equal(got, want) || c.Remote != whole.Remote || c.Closed() != whole.Closed() || c.Source != proxyPeer {
 			t.Fatalf("in pieces: %+v, whole: %+v", c, whole)
 		}
 	})

@@ -90,7 +90,7 @@ func (s *stream) read() {
 	for {
 		n, err := s.socket.Read(buf)
 		served := s.driver.do(func() {
-			if n > 0 && !s.conn.closed {
+			if n > 0 && s.conn.phase != phaseClosed {
 				s.driver.loop.read(s.conn, buf[:n])
 			}
 			if err != nil {

@@ -13,7 +13,7 @@ func (l *Loop) sweep() {
 	stalled := coarse(l.srv.limits.FrameTimeout)
 	for i := range l.slots {
 		c := l.slots[i].conn
-		if c == nil || c.closing {
+		if c == nil || c.Closed() {
 			continue
 		}
 		switch {
@@ -74,7 +74,7 @@ func (l *Loop) hasStalled(c *Conn) bool {
 	if now-l.lastStall > int64(stallTimeout) {
 		l.stalls = 0
 	}
-	if c.abandoned || now-c.outbound.Progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
+	if c.phase >= phaseAbandoned || now-c.outbound.Progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
 		return false
 	}
 	l.stalls++
@@ -91,22 +91,22 @@ func (l *Loop) checkWatched() {
 	l.watched = nil // updatePending and the handler may add entries
 	keep := list[:0]
 	for _, c := range list {
-		if c.closed {
+		if c.phase == phaseClosed {
 			continue
 		}
 		c.updatePending(0) // c.watched is still set, so c is not added twice
 		switch {
-		case c.lingering && c.pending == 0 && now < c.lingerUntil && c.closesInStages():
+		case c.lingers() && c.pending == 0 && now < c.lingerUntil && c.closesInStages():
 			c.closeWrite()
-		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
+		case c.lingers() && (c.pending == 0 || now >= c.lingerUntil):
 			c.Abandon(c.reason)
 		case c.pending+c.queued > progressBytes && c.congested() && l.hasStalled(c):
 			c.Abandon(ErrOutboundBudget)
-		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
+		case c.parked && !c.Closed() && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
 			(c.pending == 0 && !c.needsRoom || !c.congested()):
 			l.unpark(c)
 		}
-		if c.pending > 0 || c.queued > progressBytes || c.parked || c.lingering {
+		if c.pending > 0 || c.queued > progressBytes || c.parked || c.lingers() {
 			keep = append(keep, c)
 			continue
 		}
@@ -132,7 +132,7 @@ func (l *Loop) unpark(c *Conn) {
 // clients never leave l.watched. All loops together add at most one slowly read response per
 // stallTimeout, and the ledger still enforces the budget.
 func (l *Loop) grantOverdraft() {
-	if c := l.overdrawn; c != nil && !c.closed && c.pending+c.reservedLarge > 0 {
+	if c := l.overdrawn; c != nil && c.phase != phaseClosed && c.pending+c.reservedLarge > 0 {
 		if sinceStart()-l.overdrawnAt < int64(stallTimeout)*int64(len(l.srv.loops)) {
 			return
 		}
@@ -140,7 +140,7 @@ func (l *Loop) grantOverdraft() {
 	}
 	l.overdrawn = nil
 	for _, c := range slices.Backward(l.watched) {
-		if c.parked && c.needsRoom && c.pending+c.reservedLarge == 0 && !c.slow && !c.closing && !c.closed {
+		if c.parked && c.needsRoom && c.pending+c.reservedLarge == 0 && !c.slow && !c.Closed() {
 			l.overdrawn = c
 			l.overdrawnAt = sinceStart()
 			c.mayOverdraw = true

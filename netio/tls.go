@@ -46,7 +46,7 @@ func (l *Loop) receivePreamble(c *Conn, data []byte) {
 	switch policy := l.srv.opts.TLS; {
 	case c.tls != nil:
 		l.receiveRecords(c, data)
-	case len(data) == 0 || c.closing:
+	case len(data) == 0 || c.Closed():
 	case data[0] == tlsconfig.FirstByte && policy != nil:
 		l.startHandshake(c, l.serverHandshake(c))
 		l.receiveRecords(c, data)
@@ -191,7 +191,7 @@ func (l *Loop) decrypt(c *Conn, data []byte) {
 	if c.Closed() {
 		return
 	}
-	if s.charge(max(max(s.bufferSize, s.undecoded)-sessionFreeBytes, 0)); !c.closing {
+	if s.charge(max(max(s.bufferSize, s.undecoded)-sessionFreeBytes, 0)); !c.Closed() {
 		l.splitFrames(c, plain)
 	}
 	switch {

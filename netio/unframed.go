@@ -51,11 +51,10 @@ func (c *Conn) closesInStages() bool {
 
 // closeWrite ends the output of c, none of which is pending.
 func (c *Conn) closeWrite() {
-	if c.tls != nil && !c.shutDown {
+	if c.tls != nil && c.phase == phaseLingering {
 		c.sendCloseNotify()
 	}
-	if !c.shutDown && !c.closed && c.pending == 0 {
-		c.shutDown = true
+	if c.pending == 0 && c.enter(phaseHalfClosed) {
 		_ = unix.Shutdown(c.gc.Fd(), unix.SHUT_WR) // after an error, the next read closes c
 	}
 }
@@ -77,7 +76,7 @@ func (l *Loop) PutAfterIteration(b *Buffer) { l.iterationBuffers = append(l.iter
 // count toward Limits.GatheredBytes until the next call or the close. It takes a lock that all
 // loops share, and may mark c or other connections for closing.
 func (c *Conn) HoldInput(bytes int) {
-	if !c.closed {
+	if c.phase != phaseClosed {
 		c.inbound.set(int64(bytes))
 	}
 }
@@ -85,7 +84,7 @@ func (c *Conn) HoldInput(bytes int) {
 // HoldOutput is like HoldInput for responses that the protocol's flow control holds back. They
 // count toward Limits.OutboundBytes, like those that the socket has not accepted.
 func (c *Conn) HoldOutput(bytes int) {
-	if c.closed {
+	if c.phase == phaseClosed {
 		return
 	}
 	c.queued = bytes

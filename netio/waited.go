@@ -52,7 +52,7 @@ func (c *Conn) noteRead(n int) {
 // PeerHasClosed reports whether the connection has ended, also if the loop has yet to read that
 // far. It makes a system call.
 func (c *Conn) PeerHasClosed() bool {
-	if c.closed || c.wasReset {
+	if c.phase == phaseClosed || c.wasReset {
 		return true
 	}
 	polled := []unix.PollFd{{Fd: int32(c.gc.Fd()), Events: pollPeerClosed}} // a negative descriptor has no events
