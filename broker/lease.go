@@ -35,11 +35,10 @@ var ErrNoLease = errors.New("this master has lost its lease: it reaches neither 
 type lease struct {
 	loops   *loop.Group // runs keepLease and a handover; it outlasts obey, for the drain of a shutdown
 	wake    loop.Signal // for keepLease
-	changed loop.Signal // tells obey that role.lapsed has changed
+	changed loop.Signal // tells obey that the lease has ended or come back
 
 	end        atomic.Pointer[time.Time] // nil unless the broker has been elected
 	handedOver atomic.Int32              // the epoch of a handover that is complete, or 0
-	deposed    atomic.Bool               // the broker only waits to be replaced
 	diskFault  atomic.Bool               // as last reported to the controller
 
 	// electedAddr is the address under which the controller has elected this broker, or nil.
@@ -77,7 +76,7 @@ func (r *role) keepLease(ctx context.Context) {
 		case <-r.lease.wake:
 		}
 		pause := min(length/8, leaseCheckMax)
-		if master := r.elected(); master != nil && !r.lease.deposed.Load() {
+		if master := r.elected(); master != nil && r.phase() != phaseDeposed {
 			left := r.renewLease(master)
 			var rejoining int64 // without a lease, the controller's word may be old
 			if left > 0 {
@@ -123,9 +122,9 @@ func (r *role) renewLease(master *ha.Master) time.Duration {
 	}
 	r.lease.end.Store(&end)
 	left := time.Until(end)
-	if lapsed := left <= 0; lapsed != r.lapsed {
-		r.lapsed = lapsed
-		r.admit()
+	hadLapsed := r.obstacles&noLease != 0
+	if lapsed := left <= 0; lapsed != hadLapsed {
+		r.setObstacle(noLease, lapsed)
 		r.lease.changed.Notify()
 	}
 	return left
@@ -197,15 +196,15 @@ func (r *role) followHandover(master *ha.Master, running context.CancelFunc) con
 func (r *role) yield(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.yielding = r.yielding || ctx.Err() == nil
-	r.admit()
+	if ctx.Err() == nil {
+		r.setObstacle(handingOver, true)
+	}
 }
 
 func (r *role) resume() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.yielding = false
-	r.admit()
+	r.setObstacle(handingOver, false)
 }
 
 // settle gives the slaves all that a successor needs, before a planned handover or a shutdown.

@@ -136,7 +136,7 @@ func (r *role) obey(ctx context.Context) {
 		// An elected broker may wait for its slaves for long. It does so in short turns, because
 		// it can be deposed, or told of a smaller SyncStateSet, in the meantime.
 		var poll <-chan time.Time
-		if r.master != nil && !r.recovered {
+		if r.phase() == phaseElected {
 			poll = time.After(0)
 		}
 		select {
@@ -196,9 +196,10 @@ func (r *role) takeOverLog(group ha.Group) error {
 	if r.replica.Incomplete() {
 		// Its slaves would copy the loss. The controller replaces a master that is not electable.
 		r.b.logger.Error("not taking over", "epoch", group.Epoch, "err", errNotElectable)
-		r.refused.Store(true)
+		r.enter(phaseIncomplete)
 		return nil
 	}
+	r.enter(phaseElected)
 	st.UseOwnClock()
 	if err := r.lead(group); err != nil {
 		return err
@@ -235,8 +236,7 @@ func (r *role) setSizeChanged(members int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.b.lite.LogAll() // for a slave that has joined
-	r.few = members < r.b.cfg.Copies().InSyncMin
-	r.admit()
+	r.setObstacle(fewReplicas, members < r.b.cfg.Copies().InSyncMin)
 }
 
 // tryPromotion is the second half of a promotion. It returns nil without an effect, after about
@@ -283,8 +283,7 @@ func (r *role) tryPromotion(epoch int32) error {
 // demote stops appends and fails the sends that wait, before anything else: the successor may lack
 // their records, so none may be acknowledged.
 func (r *role) demote(ctx context.Context, a replicas.Assignment) {
-	r.setPromoted(false)
-	r.lease.deposed.Store(true)
+	r.enter(phaseDeposed)
 	r.b.engine.Gate().Fence(store.ErrRole)
 	// This is before the append lock is needed, which a disk that hangs may be holding up.
 	if r.lease.diskFault.Load() {
@@ -310,7 +309,7 @@ func (r *role) demote(ctx context.Context, a replicas.Assignment) {
 func (r *role) followElected(a replicas.Assignment) {
 	r.b.logger.Info("becoming a slave", "master", a.MasterAddr, "epoch", a.MasterEpoch, "brokerId", a.ID)
 	first := r.slave == nil
-	r.refused.Store(false)
+	r.enter(phaseFollowing)
 	r.stopSlave()
 	r.follow(a.ID, func(ctx context.Context) (ha.Upstream, error) {
 		u, err := r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
@@ -363,7 +362,7 @@ func (r *role) findClassic(ctx context.Context) (ha.Upstream, error) {
 // describe asks the master for the range of its log, its history and, unless it is known, its HA
 // address.
 func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err error) {
-	if r.installing.Load() {
+	if r.phase() == phaseInstalling {
 		return u, errInstalling // another master could truncate the log that the snapshot needs
 	}
 	m := r.connect(u.Addr)
@@ -412,7 +411,7 @@ func (r *role) isReplaced() bool {
 	if own == nil { // a configured master
 		return false
 	}
-	if r.lease.deposed.Load() {
+	if r.phase() == phaseDeposed {
 		return true
 	}
 	// The gateway forwards to this address even before obey has seen the assignment.
@@ -440,7 +439,7 @@ func (r *role) Status() ha.Status {
 		status.Master = new(master.Status())
 	case !r.b.cfg.StartsAsSlave():
 		status.Master = &ha.MasterStatus{InSync: 1}
-	case r.refused.Load():
+	case r.phase() == phaseIncomplete:
 		status.Slave.Err = errNotElectable
 	case slave != nil:
 		status.Slave = slave.Status()

@@ -1,13 +1,11 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/gateway"
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
 	"peregrine/broker/snapshots"
@@ -41,8 +39,9 @@ import (
 // An elected master serves only while it has a lease, and not while it hands over (lease.go). Both
 // are pauses: it keeps its state, and resumes in place.
 //
-// A role only rises. For a demotion or a truncation, the process replaces the Broker and its store;
-// recovery, which the crash tests cover, then does the work. The gateway keeps the clients.
+// A role only rises (phase.go). For a demotion or a truncation, the process replaces the Broker and
+// its store; recovery, which the crash tests cover, then does the work. The gateway keeps the
+// clients.
 
 // masterID is the broker id by which name servers and clients know a master (MixAll.MASTER_ID).
 const masterID = 0
@@ -71,37 +70,30 @@ type role struct {
 	snapshots   *snapshots.Server
 	replica     *snapshots.Replica    // nil on a configured master
 	snapshotErr atomic.Pointer[error] // of the last attempt to get the master's state
-	refused     atomic.Bool           // the broker is elected, but incomplete
-	installing  atomic.Bool           // the next open of the store has work to do
 
 	// These belong to the caller of Recover, Start and Stop, and to obey while it runs.
-	services  []roleService
-	recovered bool // the recover steps have run
-	polled    bool // the tables were a copy that may lack the newest topics
-	started   bool // the follow or the start steps have run
+	services []roleService
+	polled   bool // the tables were a copy that may lack the newest topics
+	started  bool // the follow or the start steps have run
 
-	// serving is set while clients are served as by a master. It changes only under mu, together
-	// with the admission of sends.
-	serving atomic.Bool
+	// current is the phase. It changes only under mu, together with the admission of sends.
+	current atomic.Int32
 	// givenUp counts the bytes at the end of a DLedger log that go when the store is reopened. They
 	// must not count in an election.
 	givenUp atomic.Int64
 
-	mu       sync.Mutex // guards the fields below; ha.Master's lock comes before it
-	brokerID int64      // -1 until the controller has assigned a role
-	master   *ha.Master
-	slave    *ha.Slave
-	few      bool // fewer than minInSyncReplicas keep up
-	promoted bool // the recover steps have run, and the broker has not been demoted
-	lapsed   bool // an elected master has no lease
-	yielding bool // it hands over to a successor
+	mu        sync.Mutex // guards the fields below; ha.Master's lock comes before it
+	brokerID  int64      // -1 until the controller has assigned a role
+	master    *ha.Master
+	slave     *ha.Slave
+	obstacles obstacles
 }
 
 func (b *Broker) newRole(security client.Security) (r *role, err error) {
 	r = &role{b: b, security: security, brokerID: b.cfg.BrokerId, services: b.roleServices()}
 	r.assignments = loop.NewGroup(context.Background())
 	r.lease.init()
-	r.setPromoted(false)
+	r.admit(phaseOpening)
 	if b.cfg.StartsAsSlave() {
 		r.syncer = slavesync.New(slavesync.Options{
 			State: b.state, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
@@ -247,12 +239,12 @@ func (r *role) becomeMaster(epoch int32) error {
 
 // admitClients serves requests as a master does. They need the recover steps, but not the start
 // steps. A second call changes nothing.
-func (r *role) admitClients() { r.setPromoted(true) }
+func (r *role) admitClients() { r.enter(phaseServing) }
 
 // recoverAsMaster runs the recover steps, once. A configured master runs them ahead of becomeMaster
 // so that they count as recovery: for readiness, and for the exit code if one fails.
 func (r *role) recoverAsMaster() error {
-	if r.recovered {
+	if r.phase() >= phaseRecovered {
 		return nil
 	}
 	for _, s := range r.services {
@@ -263,12 +255,13 @@ func (r *role) recoverAsMaster() error {
 			return fmt.Errorf("recovering %s: %w", s.name, err)
 		}
 	}
-	r.recovered = true
+	r.enter(phaseRecovered)
 	return nil
 }
 
 // followServices starts the services as those of a slave.
 func (r *role) followServices() {
+	r.enter(phaseFollowing)
 	r.started = true
 	for _, s := range r.services {
 		if s.follow != nil {
@@ -293,60 +286,12 @@ func (r *role) stopServices() {
 // IsMaster implements processor.Replication. It looks at the clock itself, because a process that
 // thaws may serve a request before keepLease has run. A send can slip in during that moment, but it
 // waits for the replicas like any other.
-func (r *role) IsMaster() bool { return r.serving.Load() && !r.lease.expired() }
+func (r *role) IsMaster() bool { return r.phase() == phaseServing && !r.lease.expired() }
 
 // inOffice reports whether the broker is the master as far as it knows, although it may be stopping
 // or handing over.
 func (r *role) inOffice() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.promoted && !r.lapsed
-}
-
-func (r *role) setPromoted(promoted bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.promoted = promoted
-	r.admit()
-}
-
-// admit lets in the requests that can be served. The caller holds mu, so that a change of the
-// SyncStateSet cannot admit sends again just after a demotion has stopped them.
-func (r *role) admit() {
-	var paused, rejection *wire.Error
-	switch {
-	case !r.promoted:
-		rejection = errSlave
-	case r.lapsed:
-		paused = errNoLease
-	case r.yielding:
-		paused = errYielding
-	case r.few:
-		rejection = errFewReplicas
-	}
-	rejection = cmp.Or(paused, rejection)
-	serving := r.promoted && paused == nil
-	wasServing := r.serving.Swap(serving)
-	r.b.produce.Reject(rejection)
-	r.b.produce.RejectInternal(paused)
-	r.b.fetch.SetSlave(!r.promoted)
-	r.b.fetch.Reject(paused) // also with slaveReadEnable, because a pull commits an offset
-	// The recover steps make changes, such as the users without which no slave could join.
-	if r.promoted {
-		r.b.state.Reject(rejection)
-	}
-	// A batch after settle could reach one slave but not the successor. That slave would have to
-	// reopen its store to truncate it, while the successor's first sends wait for it.
-	r.b.state.PauseBatches(r.yielding)
-	if wasServing && !serving {
-		r.b.pops.WakeAll()
-	}
-	switch { // last, because the requests that it holds follow at once
-	case serving:
-		r.b.gateway.SetRole(gateway.Master)
-	case r.promoted:
-		r.b.gateway.SetRole(gateway.Paused)
-	default:
-		r.b.gateway.SetRole(gateway.Slave)
-	}
+	return r.phase().isPromoted() && r.obstacles&noLease == 0
 }

@@ -201,7 +201,7 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 	if err := r.replica.Fetch(ctx, m, info.History); err != nil {
 		return err
 	}
-	r.installing.Store(true)
+	r.enter(phaseInstalling)
 	r.Reopen()
 	<-ctx.Done() // the Broker stops
 	return nil
@@ -243,13 +243,13 @@ func (r *role) Discard(ctx context.Context, u ha.Upstream) error {
 	if err := r.replica.Discard(ctx, m); err != nil {
 		return err
 	}
-	r.installing.Store(true)
+	r.enter(phaseInstalling)
 	return nil
 }
 
 // stateErr returns why a slave that follows the log of u lacks its state, or nil.
 func (r *role) stateErr(u ha.Upstream) error {
-	if r.installing.Load() {
+	if r.phase() == phaseInstalling {
 		return errInstalling
 	}
 	lacks := r.replica.Incomplete() || u.Snapshots && u.Learn
