@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"peregrine/broker/ha"
+	"peregrine/broker/migrate/dledger"
 	"peregrine/controller/replicas"
 	"peregrine/dispatch"
 	"peregrine/internal/allowlist"
@@ -71,7 +72,7 @@ func (r *role) start() error {
 		return r.lead(ha.Group{})
 	}
 	if cfg.DLedgerMembers() > 0 {
-		end, err := r.epochs.AdoptDLedger(r.b.store)
+		end, err := dledger.Adopt(r.epochs, r.b.store)
 		if err != nil {
 			return err
 		}

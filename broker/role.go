@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/ha"
-	"peregrine/broker/slavesync"
+	"peregrine/broker/migrate/slavesync"
 	"peregrine/broker/snapshots"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

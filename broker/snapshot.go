@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"peregrine/broker/ha"
-	"peregrine/broker/slavesync"
 	"peregrine/broker/snapshots"
+	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -106,8 +106,8 @@ func (r *role) markIfStateIsLost() error {
 }
 
 // connect returns a connection to the master at a Remoting address. The caller closes it.
-func (r *role) connect(addr string) *slavesync.Master {
-	m := &slavesync.Master{Addr: addr, Security: r.security}
+func (r *role) connect(addr string) *upstream.Master {
+	m := &upstream.Master{Addr: addr, Security: r.security}
 	m.Security.Peers = r.security.Peers.Replicas()
 
 	// If the password was changed through the admin API, broker.conf is out of date. If that
@@ -121,7 +121,7 @@ func (r *role) connect(addr string) *slavesync.Master {
 }
 
 // askMaster returns the master's state, and compares its clock with ours.
-func (r *role) askMaster(ctx context.Context, m *slavesync.Master) (slavesync.Info, error) {
+func (r *role) askMaster(ctx context.Context, m *upstream.Master) (upstream.Info, error) {
 	st := r.b.store
 	asked := message.SteadyNow()
 	info, err := m.Info(ctx)
@@ -183,7 +183,7 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 			asked = time.Now()
 			_, _ = r.askMaster(ctx, m) // the HA connection reports a master that is gone
 		}
-		if err := r.syncer.PassOn(ctx, m); err != nil {
+		if err := m.PassOn(ctx, r.b.offsets); err != nil {
 			return err
 		}
 		if !loop.Sleep(ctx, historyPoll) {
@@ -195,7 +195,7 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 		return err
 	}
 	// The snapshot replaces the offsets that consumers have committed here.
-	if err := r.syncer.PassOn(ctx, m); err != nil {
+	if err := m.PassOn(ctx, r.b.offsets); err != nil {
 		return err
 	}
 	if err := r.replica.Fetch(ctx, m, info.History); err != nil {
@@ -207,7 +207,7 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 	return nil
 }
 
-// pollState follows a master that has no snapshots: Apache RocketMQ or an older peregrine.
+// pollState follows Apache RocketMQ, which has no snapshots.
 func (r *role) pollState(ctx context.Context, u ha.Upstream) error {
 	r.snapshotErr.Store(nil)
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/store/storetest"
 )
 
@@ -43,8 +44,11 @@ func dledgerMember(t *testing.T, terms ...[]int64) *node {
 
 func term(number int64, entries int) []int64 { return slices.Repeat([]int64{number}, entries) }
 
+// AdoptDLedger is dledger.Adopt, which only an external test can import.
+var AdoptDLedger func(*Epochs, *store.Store) (message.PhyOffset, error)
+
 func (n *node) adopt() {
-	end, err := n.Epochs.AdoptDLedger(n.Store)
+	end, err := AdoptDLedger(n.Epochs, n.Store)
 	must(n.t, err)
 	if end < n.Store.Wrote() {
 		n.reopen()

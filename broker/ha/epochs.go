@@ -51,7 +51,7 @@ func OpenEpochs(fsys sysio.FS, path string) (*Epochs, error) {
 
 func parseEpochs(data []byte) (list []Epoch, err error) {
 	lines := strings.Fields(string(data))
-	if len(lines) < 2 || len(lines)-2 > epochsMax || lines[0] != strconv.Itoa(len(lines)-2) {
+	if len(lines) < 2 || len(lines)-2 > EpochsMax || lines[0] != strconv.Itoa(len(lines)-2) {
 		return nil, errors.New("the number of epochs is wrong")
 	}
 	for _, line := range lines[2:] {
@@ -123,11 +123,11 @@ func (e *Epochs) begin(number int32, first, end message.PhyOffset) error {
 		list = append(list, Epoch{number, end})
 	}
 	oldest := max(0, len(upTo(list, first-1))-1) // the epoch in which the log now begins
-	return e.replace(list[oldest:])
+	return e.Replace(list[oldest:])
 }
 
-// replace durably sets the epochs, unless they are the same.
-func (e *Epochs) replace(list []Epoch) error {
+// Replace durably sets the epochs, unless they are the same.
+func (e *Epochs) Replace(list []Epoch) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if slices.Equal(list, e.List()) {

@@ -205,7 +205,7 @@ func readMasterHello(r io.Reader) (h history, err error) {
 	}
 	length := be.Uint32(b[4:])
 	h.end = offsetAt(b[8:])
-	if be.Uint32(b[:]) != stateHandshake || length%epochBytes != 0 || length/epochBytes > epochsMax || h.end < 0 {
+	if be.Uint32(b[:]) != stateHandshake || length%epochBytes != 0 || length/epochBytes > EpochsMax || h.end < 0 {
 		return h, errProtocol
 	}
 	for range length / epochBytes {

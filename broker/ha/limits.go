@@ -10,8 +10,8 @@ import (
 const (
 	// slavesMax bounds the connections of a master that are past their first report.
 	slavesMax = 32
-	// epochsMax bounds the epochs in a file or a handshake.
-	epochsMax = 1 << 16
+	// EpochsMax bounds the epochs in a file or a handshake.
+	EpochsMax = 1 << 16
 	// overlapBytes is how much of its own log a slave asks for again, to compare it.
 	overlapBytes = 4 << 10
 

@@ -166,7 +166,7 @@ func (s *stream) takeHeader(h header) error {
 	// A master that is elected again begins an epoch without a new handshake.
 	if last := lastOf(s.epochs); bool(s.protocol()) && h.epoch.Number > max(last.Number, 0) {
 		// The list is saved, and a start would refuse a file that is out of order or too long.
-		if h.epoch.Start < last.Start || len(s.epochs) >= epochsMax {
+		if h.epoch.Start < last.Start || len(s.epochs) >= EpochsMax {
 			return fmt.Errorf("the master begins epoch %d at %d, after epoch %d at %d",
 				h.epoch.Number, h.epoch.Start, last.Number, last.Start)
 		}
@@ -250,7 +250,7 @@ func (s *stream) append() error {
 	// After a crash between the two steps, an epoch without records is harmless. Records without
 	// their epoch would pass for those of the previous master.
 	if s.protocol() {
-		if err := s.Epochs.replace(upTo(s.epochs, s.next)); err != nil {
+		if err := s.Epochs.Replace(upTo(s.epochs, s.next)); err != nil {
 			return err
 		}
 	}

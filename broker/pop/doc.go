@@ -69,7 +69,7 @@
 //	retain.go                            what retention must keep
 //	kinds.go                             light queues, batch records, compaction and the tier
 //	lite.go                              the seam for lite topics
-//	takeover.go, mirror.go, modes.go     Apache RocketMQ's state; the choice between pull and POP
+//	takeover.go, modes.go                Apache RocketMQ's state; the choice between pull and POP
 //
 // # Concurrency
 //

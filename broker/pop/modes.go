@@ -205,3 +205,20 @@ func encodeModes(list []Mode) []byte {
 	}
 	return statefile.Merge(l, nil)
 }
+
+// Mirror replaces the modes by those in a master's response body for GET_ALL_MESSAGE_REQUEST_MODE.
+func (m *Modes) Mirror(body []byte) error {
+	modes, err := parseModes(body)
+	if err != nil {
+		return errors.Join(errors.New("invalid request modes"), err)
+	}
+
+	// The master is polled, and the file should be written only after a change.
+	m.mu.Lock()
+	if !maps.Equal(modes, m.modes) {
+		m.modes = modes
+		m.file.Touch()
+	}
+	m.mu.Unlock()
+	return nil
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"peregrine/broker/migrate/apachepop"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 )
@@ -18,7 +19,7 @@ func (s *Service) Recover() error {
 
 	// Bring back the deliveries. These steps change only memory: nothing is logged, no offset is
 	// committed and no alarm is set.
-	s.file.apacheTimers = s.hasApacheTimers()
+	s.file.apacheTimers = s.apacheDir().WasUsed()
 	if err := s.follower.Lead(); err != nil {
 		return err
 	}
@@ -53,7 +54,7 @@ func (s *Service) RecoverAsSlave() (wasAhead bool, err error) {
 	if err := errors.Join(s.o.FS.Remove(s.file.path), s.o.FS.SyncDir(s.o.Dir)); err != nil {
 		return true, err
 	}
-	s.file.imported = importMarks{}
+	s.file.imported = apachepop.Marks{}
 	s.replay.load(&snapshot{})
 	s.follower.Restamp(0)
 	return true, nil
@@ -88,7 +89,7 @@ func (s *Service) startAfterTakeOver() error {
 	}
 
 	s.each((*subscription).settle)
-	if err := s.finishTakeOver(); err != nil {
+	if err := s.apache().Finish(); err != nil {
 		return err
 	}
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/migrate/apachepop"
 	"peregrine/broker/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
@@ -198,7 +199,7 @@ func (f *fixture) apachePop(revive bool, start message.QueueOffset, count int, a
 		}
 		f.must(f.produce.Send(&store.Message{Record: r}, false))
 	}
-	f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/"+timercheckName, make([]byte, 56), false))
+	f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/timercheck", make([]byte, 56), false))
 	add("ck", fmt.Sprintf(`{%s,"it":10000,"n":%d}`, key, count))
 	if len(acked) == 1 {
 		add("ack", fmt.Sprintf(`{%s,"ao":%d}`, key, acked[0]))
@@ -241,7 +242,7 @@ func TestInterruptedTakeOver(t *testing.T) {
 		f.must(f.Close())
 		f.Offsets.Set("O", "T", 1, 1)
 		f.apachePop(false, 0, 3, 0, 2)
-		f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/"+orderInfoName,
+		f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/consumerOrderInfo.json",
 			fmt.Appendf(nil, `{"table":{"T@O":{1:{"cm":1,"i":10000,"o":[0,1],"oc":{1:2},"popTime":%d}}}}`, now()), false))
 		disk := f.Disk.Kill()
 		var images []*faultfs.FS
@@ -274,7 +275,8 @@ func TestInterruptedTakeOver(t *testing.T) {
 func sampleEntries() []entry {
 	entries := []entry{{op: opSeek, id: 3, offset: 1 << 40}, {op: opAttempt, attempt: "id"}, {op: opAck, retry: 2}}
 	for i := range message.QueueOffset(CountMax) {
-		entries = append(entries, entry{op: opDeliver, id: 3, offset: 1<<40 + i, lease: apacheLease(1798184347607, 30_000)})
+		entries = append(entries, entry{op: opDeliver, id: 3, offset: 1<<40 + i,
+			lease: leaseOf(apachepop.Message{PopTime: 1798184347607, Invisible: 30_000})})
 	}
 	return entries
 }
@@ -314,7 +316,7 @@ func FuzzRecord(f *testing.F) {
 }
 
 func FuzzSnapshot(f *testing.F) {
-	sample := (&snapshot{trustAll, 7, 900, importMarks{"a 0": 1},
+	sample := (&snapshot{trustAll, 7, 900, apachepop.Marks{"a 0": 1},
 		[]snapshotPart{{8, appendRecord(nil, subKey{}, sampleEntries())}}}).encode()
 	f.Add(sample[:len(sample)-crc32.Size])
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -324,33 +326,6 @@ func FuzzSnapshot(f *testing.F) {
 		}
 		if again, err := parseSnapshot(parsed.encode()); err != nil || !reflect.DeepEqual(again, parsed) {
 			t.Fatalf("%v became %v, %v", parsed, again, err)
-		}
-	})
-}
-
-// FuzzApacheState checks that whatever is taken over can be stored.
-func FuzzApacheState(f *testing.F) {
-	f.Add([]byte(`{"table":{"T@G":{0:{"cm":1,"i":5,"o":[0,1,3],"ot":{1:9},"oc":{1:2},"popTime":1,"a":"x"}}}}`))
-	f.Add([]byte(`{"bm":0,"c":"G","d":[0,2],"it":10000,"n":2,"pt":1798183758153,"q":1,"so":0,"t":"T","ao":2,"aol":[7]}`))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		var entries []entry
-		all := checkpoints{}
-		for _, tag := range []string{"ck", "ack", "bAck"} {
-			all.add(tag, data)
-		}
-		for _, c := range all {
-			entries = append(entries, entry{op: opDeliver, lease: c.lease})
-		}
-		table, _ := parseOrderInfo(data)
-		for _, queues := range table {
-			for _, info := range queues {
-				entries = append(entries, info.entries(0, 1, 100)...)
-			}
-		}
-		for part := range slices.Chunk(entries, entriesPerRecord) {
-			if _, _, err := parseRecord(appendRecord(nil, subKey{}, part), nil); err != nil {
-				t.Fatalf("%v: %v", part, err)
-			}
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 
+	"peregrine/broker/migrate/apachepop"
 	"peregrine/broker/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -30,16 +31,16 @@ type snapshotFile struct {
 	// an older one never replaces a newer one. It comes before the subscriptions' locks.
 	mu           sync.Mutex
 	exists       bool
-	imported     importMarks // those in the file
-	apacheTimers bool        // see hasApacheTimers
-	trust        trust       // for the next one of a master
-	recovered    bool        // the state in memory is complete, and may replace the file
+	imported     apachepop.Marks // those in the file
+	apacheTimers bool            // see apachepop.Source.HasTimers
+	trust        trust           // for the next one of a master
+	recovered    bool            // the state in memory is complete, and may replace the file
 }
 
 // read returns the snapshot. A missing or corrupt one is empty: the committed offsets are always a
 // safe place to resume, so neither is a reason not to start. It requires mu.
 func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
-	file.imported = importMarks{}
+	file.imported = apachepop.Marks{}
 	data, err := sysio.ReadFile(file.fs, file.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return &snapshot{}, nil
@@ -89,7 +90,7 @@ type snapshot struct {
 	trust    trust
 	position message.QueueOffset // at or before all others
 	wrote    message.PhyOffset   // the end of the CommitLog when it was begun
-	imported importMarks
+	imported apachepop.Marks
 	parts    []snapshotPart
 }
 
@@ -98,9 +99,6 @@ type snapshotPart struct {
 	position message.QueueOffset
 	record   []byte
 }
-
-// importMarks hold, by "topic queue", how far the queues of Apache RocketMQ's POP were taken over.
-type importMarks map[string]message.QueueOffset
 
 // encode returns version, trust, position, wrote, the counted marks, the parts and a CRC-32.
 func (f *snapshot) encode() []byte {
@@ -126,7 +124,7 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 	r := reader{rest: data[:end]}
 	version := r.byte()
 	r.require(version == 1 || version == snapshotVersion)
-	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: importMarks{}}
+	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: apachepop.Marks{}}
 	if version == snapshotVersion {
 		f.wrote = message.PhyOffset(r.number())
 	}
@@ -236,7 +234,7 @@ func partOf(entries []entry) (index, count int) {
 
 // snapshot returns the current state.
 func (s *Service) snapshot(wrote message.PhyOffset) *snapshot {
-	f := &snapshot{trust: s.file.trust, wrote: wrote, position: s.logEnd(), imported: s.importedNow()}
+	f := &snapshot{trust: s.file.trust, wrote: wrote, position: s.logEnd(), imported: s.apache().Marks()}
 	s.each(func(sub *subscription) {
 		if sub.provisional {
 			return // its positions must not decide where the group starts
@@ -358,7 +356,7 @@ func (s *Service) Close() error {
 
 	// Without Recover there is no state to save, and a broker that has never served a pop gets no
 	// file.
-	isUnused := !s.file.exists && !s.follower.HasChanged() && maps.Equal(s.file.imported, s.importedNow())
+	isUnused := !s.file.exists && !s.follower.HasChanged() && maps.Equal(s.file.imported, s.apache().Marks())
 	if !s.file.recovered || isUnused {
 		return nil
 	}

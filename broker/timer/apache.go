@@ -1,90 +1,60 @@
 package timer
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 	"time"
 
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/store"
 )
 
-// revivePrefix starts the topics to which Apache RocketMQ addresses its POP checkpoints.
-const revivePrefix = "rmq_sys_REVIVE_LOG_"
+// This file applies what package apachetimer reads, and prepares what it writes.
 
-// apacheProgress describes the timers that Apache RocketMQ has delivered. ReadTime and QueueOffset
-// are from its checkpoint: it has read the queue up to QueueOffset and delivered the slots before
-// ReadTime. From and To are the part of the log that it has certainly seen.
-type apacheProgress struct {
-	ReadTime    message.Millis      `json:"readTime"`
-	QueueOffset message.QueueOffset `json:"queueOffset"`
-	From        message.PhyOffset   `json:"from"`
-	To          message.PhyOffset   `json:"to"`
+func (s *Service) apacheDir() apachetimer.Dir {
+	return apachetimer.Dir{FS: s.opts.FS, Root: s.opts.Root}
 }
 
-// delivered reports whether Apache RocketMQ has delivered an entry. With slots shorter than a
-// second, this misses the deliveries of its last second.
-func (a *apacheProgress) delivered(k key) bool {
-	return k.phy() >= a.From && k.phy() < a.To && k.lastDue() <= a.ReadTime
-}
+func (k key) isIn(p *apachetimer.Progress) bool { return p.Covers(k.phy(), k.lastDue()) }
 
-func (s *Service) timercheckPath() string { return filepath.Join(s.opts.Root, "config", "timercheck") }
-
-const (
-	timercheckBytes     = 56
-	timercheckFileBytes = 4096
-)
-
-// appendTimercheck appends a TimerCheckpoint with an empty timer log.
-func appendTimercheck(dst []byte, now message.Millis, next message.QueueOffset) []byte {
-	// Read time, log position, queue offset, the master's queue offset, and the data version.
-	for _, n := range []int64{int64(now - now%apacheSlotMax), 0, int64(next), int64(next), 0, int64(now), 0} {
-		dst = binary.BigEndian.AppendUint64(dst, uint64(n))
-	}
-	return dst
-}
+// deliveredElsewhere reports whether Apache RocketMQ has delivered an entry.
+func (s *Service) deliveredElsewhere(k key) bool { return k.isIn(&s.apache) || k.isIn(&s.master) }
 
 // takeOver reads the checkpoint of Apache RocketMQ and reports whether that has run since we last
 // did. The file is left alone: it still describes Apache's own files.
 func (s *Service) takeOver() (ran bool, err error) {
-	data, err := sysio.ReadFile(s.opts.FS, s.timercheckPath())
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	c, found, err := s.apacheDir().Checkpoint()
+	q := s.queue()
+
+	// The same file is found at every start. Taking it again would extend the progress over timers
+	// that Apache has never seen.
+	if !found || q == nil || c == s.apache.Checkpoint {
 		return false, err
 	}
+	s.apache, err = c.InDirectory(s.opts.Store, q)
+	return true, err
+}
+
+// Mirror takes the response body for GET_TIMER_CHECK_POINT of a master that is Apache RocketMQ,
+// whose deliveries do not name their timers. The log must be dispatched up to where the master's
+// ended after that response.
+func (s *Service) Mirror(body []byte) error {
+	c, ok := apachetimer.ParseCheckpoint(body)
+	if !ok {
+		return fmt.Errorf("a timer checkpoint of %d bytes", len(body))
+	}
 	q := s.queue()
-	if len(data) < timercheckBytes || q == nil {
-		return false, nil
+	if q == nil {
+		return nil
 	}
-	be := binary.BigEndian
-	a := apacheProgress{
-		ReadTime:    message.Millis(be.Uint64(data)),
-		QueueOffset: message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:]))),
-		From:        s.opts.Store.MinPhy(), // older timers are only in the runs, which Apache does not read
-		To:          s.opts.Store.Wrote(),
+	progress, err := c.OfMaster(s.opts.Store, q)
+	if err != nil {
+		return err
 	}
-
-	// The same file is found at every start. Taking it again would extend To over timers that
-	// Apache has never seen.
-	if a.ReadTime == s.apache.ReadTime && a.QueueOffset == s.apache.QueueOffset {
-		return false, nil
-	}
-
-	// Apache cannot have delivered the records that it had not read yet.
-	if a.QueueOffset <= q.Min() {
-		a.To = a.From
-	} else if a.QueueOffset < q.Max() {
-		u, err := q.UnitAt(a.QueueOffset)
-		if err != nil {
-			return false, err
-		}
-		a.To = u.Phy
-	}
-	s.apache = a
-	return true, nil
+	s.mirrored.Store(&progress) // a promotion waits for the caller, so that must not wait for the disk under mu
+	s.Arrived()
+	return nil
 }
 
 // HandOver prepares the directory for Apache RocketMQ. It appends every pending timer to the timer
@@ -124,11 +94,7 @@ func (s *Service) HandOver() error {
 	}
 
 	// An old wheel would make Apache deliver its timers again, beside the rolled copies.
-	if err := s.removeApacheFiles(); err != nil {
-		return err
-	}
-	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), s.copier.position())
-	if err := sysio.AtomicWriteFile(s.opts.FS, s.timercheckPath(), check[:timercheckFileBytes], false); err != nil {
+	if err := s.apacheDir().Reset(s.opts.Now(), s.copier.position()); err != nil {
 		return err
 	}
 	s.logger.Info("timers handed over", "entries", rolled)
@@ -153,24 +119,4 @@ func (s *Service) roll(k key, v *message.View) error {
 		return nil
 	}
 	return s.target.Append(s.buf.batch[:])
-}
-
-// removeApacheFiles deletes the timer wheel, its snapshots, the timer log and their statistics.
-func (s *Service) removeApacheFiles() error {
-	for dir, pattern := range map[string]string{".": "timerwheel*", "timerlog": "*", "config": "timermetrics*"} {
-		dir = filepath.Join(s.opts.Root, dir)
-		files, err := s.opts.FS.ReadDir(dir)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		for _, f := range files {
-			if match, _ := filepath.Match(pattern, f.Name); match && !f.Dir {
-				err = errors.Join(err, s.opts.FS.Remove(filepath.Join(dir, f.Name)))
-			}
-		}
-		if err = errors.Join(err, s.opts.FS.SyncDir(dir)); err != nil {
-			return fmt.Errorf("deleting the timer files of Apache RocketMQ: %w", err)
-		}
-	}
-	return nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/broker/statelog"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -147,7 +148,7 @@ func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *stor
 	switch {
 	case !ok:
 		s.skipped(u.Phy, errors.New("the record has no valid TIMER_OUT_MS and REAL_TOPIC"))
-	case bytes.HasPrefix(k.topic(), []byte(revivePrefix)):
+	case bytes.HasPrefix(k.topic(), []byte(topics.RevivePrefix)):
 		// This is a POP checkpoint or ack of Apache RocketMQ, which package pop takes over.
 	case s.deliveredElsewhere(k):
 		// Apache RocketMQ or the master is done with it.

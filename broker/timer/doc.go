@@ -59,7 +59,7 @@
 //	list.go                         the pending timers, for administrators
 //	run.go, merge.go                their files
 //	state.go, replay.go             checkpoints, and the deliveries since
-//	mirror.go, apache.go, stats.go  following, replacing and going back to Apache RocketMQ; statistics
+//	apache.go, stats.go             following, replacing and going back to Apache RocketMQ; statistics
 //
 // # Concurrency
 //

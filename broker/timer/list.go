@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -16,7 +17,7 @@ import (
 // another goroutine can take it apart while delivery goes on.
 type listing struct {
 	pendingSet
-	apache, master apacheProgress
+	apache, master apachetimer.Progress
 }
 
 func (s *Service) newListing() *listing {
@@ -73,7 +74,7 @@ func (s *Service) list(l *listing, count int, match func(topic []byte) bool) (li
 			continue
 		}
 		l.last = append(l.last[:0], k...)
-		isPending := k.kind() == kindTimer && !l.apache.delivered(k) && !l.master.delivered(k)
+		isPending := k.kind() == kindTimer && !k.isIn(&l.apache) && !k.isIn(&l.master)
 		if !isPending || !match(k.topic()) || s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/internal/message"
 )
 
@@ -25,7 +26,7 @@ const GrowthBytes = len(message.PropertyTimerEnqueueMs+message.PropertyTimerDequ
 // value itself tells which broker chose it.
 const (
 	apacheSlotMin = 100
-	apacheSlotMax = 1000
+	apacheSlotMax = apachetimer.SlotMax
 )
 
 // slotOf returns TIMER_OUT_MS for a delivery time. dueOf(slotOf(due)) is due or due+1, never less;

@@ -68,7 +68,8 @@ func (s *Service) addDelivery(v *message.View) (hadRoom bool) {
 	// A master that skips a timer, as one whose entry is corrupt, leaves no record. But it delivers
 	// in order, so it is done with those that were both sent and due before this one.
 	if s.isSlave && namesATimer(v) && !s.follower.HasHole(k.phy(), v.PhyOffset) {
-		s.overtaken = apacheProgress{To: k.phy(), ReadTime: k.due() - overtakenBy}
+		s.overtaken.To = k.phy()
+		s.overtaken.ReadTime = k.due() - overtakenBy
 	}
 	return true
 }
@@ -124,5 +125,5 @@ func (s *Service) hasEnded(k key, horizon message.Millis, isAllCopied bool) bool
 	}
 	// A master that starts would rather skip such a timer itself, with a warning.
 	isSkipped := s.isSlave && s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy())
-	return isSkipped || s.pending.recalls.cancels(k) || s.overtaken.delivered(k)
+	return isSkipped || s.pending.recalls.cancels(k) || k.isIn(&s.overtaken)
 }

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )
@@ -30,10 +31,10 @@ type state struct {
 	Next   message.QueueOffset `json:"nextQueueOffset"`
 	Copied message.PhyOffset   `json:"copied"`
 	// LogPosition is the offset from which the log may hold copies of timers that are not done.
-	LogPosition message.PhyOffset `json:"logPosition"`
-	Apache      apacheProgress    `json:"apache"`
-	Master      apacheProgress    `json:"master,omitzero"` // the same for a master that is polled
-	Pending     map[string]int64  `json:"pending"`         // by topic
+	LogPosition message.PhyOffset    `json:"logPosition"`
+	Apache      apachetimer.Progress `json:"apache"`
+	Master      apachetimer.Progress `json:"master,omitzero"` // the same for a master that is polled
+	Pending     map[string]int64     `json:"pending"`         // by topic
 	// Uncounted means that the runs may have timers that Pending lacks.
 	Uncounted bool `json:"uncounted,omitempty"`
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -115,7 +116,7 @@ func (p *published) timercheck(now func() message.Millis) []byte {
 
 	// The read time counts as delivered, so it is before the first pending timer.
 	readTime := max(min(now(), p.doneDue-1), 0)
-	return appendTimercheck(nil, readTime, p.doneNext)
+	return apachetimer.AppendCheckpoint(nil, readTime, p.doneNext)
 }
 
 // Stats is a snapshot for metrics. Totals count from the start.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/delay"
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/broker/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/loop"
@@ -53,9 +54,9 @@ type Service struct {
 	copier    copier
 	saves     saves
 	merges    mergeSchedule
-	apache    apacheProgress // see state
-	master    apacheProgress // see state
-	overtaken apacheProgress // see addDelivery
+	apache    apachetimer.Progress // see state
+	master    apachetimer.Progress // see state
+	overtaken apachetimer.Progress // see addDelivery
 	tasks     tasks
 	buf       buffers
 	recovered bool // Recover has succeeded, so the state may be saved
@@ -65,7 +66,7 @@ type Service struct {
 	// These are for all goroutines.
 	published published
 	intact    atomic.Bool
-	mirrored  atomic.Pointer[apacheProgress] // from Mirror to the delivery goroutine
+	mirrored  atomic.Pointer[apachetimer.Progress] // from Mirror to the delivery goroutine
 	counters  counters
 	arrived   loop.Signal
 	room      loop.Signal          // the memtable is not full, for the replay

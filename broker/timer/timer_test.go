@@ -15,6 +15,8 @@ import (
 
 	"go.uber.org/goleak"
 
+	"peregrine/broker/migrate/apachetimer"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -369,7 +371,8 @@ func TestTakeOverTwice(t *testing.T) {
 		start := b.now()
 		apacheStopped := func(readTime message.Millis, next message.QueueOffset) func() {
 			return func() {
-				must(t, sysio.AtomicWriteFile(b.disk, b.timercheckPath(), appendTimercheck(nil, readTime, next), false))
+				must(t, sysio.AtomicWriteFile(b.disk, b.apacheDir().CheckpointPath(), apachetimer.AppendCheckpoint(nil, readTime, next),
+					false))
 			}
 		}
 		b.Stop()
@@ -377,7 +380,7 @@ func TestTakeOverTwice(t *testing.T) {
 		b.putApache("T", "overdue", start-1000, "")
 		b.putApache("T", "rolled", start+5000, "")
 		b.putApache("T", "rolled", start+5000, "TIMER_ROLL_TIMES\x011\x02")
-		b.putApache(revivePrefix+"C", "pop", start, "")
+		b.putApache(topics.RevivePrefix+"C", "pop", start, "")
 		b.putApache("T", "recalled", start+3000, "")
 		b.putApache("T", "prefixed", start+3000, "")
 		b.putApache("T", "x", start+3000, "TIMER_DEL_UNIQKEY\x01T+prefixed\x02")
@@ -413,11 +416,11 @@ func TestHandOver(t *testing.T) {
 		must(t, sysio.AtomicWriteFile(b.disk, root+"/timerwheel", []byte("stale"), false))
 		b.Stop()
 		must(t, b.HandOver())
-		check, err := sysio.ReadFile(b.disk, b.timercheckPath())
+		check, err := sysio.ReadFile(b.disk, b.apacheDir().CheckpointPath())
 		must(t, err)
 		_, stale := b.disk.Stat(root + "/timerwheel")
 		if paths, _ := b.runFiles(); len(paths) > 0 || stale == nil || binary.BigEndian.Uint64(check[16:]) != 5 || b.queue().Next() != 8 {
-			t.Errorf("runs %v, wheel: %v, checkpoint %x, queue end %d", paths, stale, check[:timercheckBytes], b.queue().Next())
+			t.Errorf("runs %v, wheel: %v, checkpoint %x, queue end %d", paths, stale, check[:56], b.queue().Next())
 		}
 		b.restart(func() {})
 		b.put(recalledLater.Recall(b.now()))

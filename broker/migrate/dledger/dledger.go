@@ -1,13 +1,4 @@
-package ha
-
-import (
-	"fmt"
-
-	"peregrine/internal/message"
-	"peregrine/store"
-)
-
-// How the members of a DLedger group come to agree
+// Package dledger lets the members of a DLedger group go on under a controller.
 //
 // DLedger is Raft. Each entry names the term of the leader that wrote it, and has the same log
 // offset on all members. A term is therefore what an epoch is here, and once the terms are saved as
@@ -16,14 +7,23 @@ import (
 //   - The first election waits for all members, and takes the highest epoch and then the longest
 //     log. That is Raft's own rule, so the winner has every committed entry.
 //   - The others find in the handshake where their logs part from the winner's, and truncate them.
+package dledger
+
+import (
+	"fmt"
+
+	"peregrine/broker/ha"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
 
 // termMax leaves room for the epochs of later elections.
 const termMax = 1 << 29
 
-// AdoptDLedger saves the terms of DLedger's entries as epochs, unless there are epochs already. It
+// Adopt saves the terms of DLedger's entries as epochs, unless there are epochs already. It
 // returns where the log must end. If that is before its present end, it has called
 // store.Store.Reset and the store must be reopened.
-func (e *Epochs) AdoptDLedger(st *store.Store) (end message.PhyOffset, err error) {
+func Adopt(e *ha.Epochs, st *store.Store) (end message.PhyOffset, err error) {
 	if len(e.List()) > 0 {
 		return st.Wrote(), nil
 	}
@@ -37,13 +37,13 @@ func (e *Epochs) AdoptDLedger(st *store.Store) (end message.PhyOffset, err error
 			return 0, err
 		}
 	}
-	return scan.end, e.replace(scan.epochs)
+	return scan.end, e.Replace(scan.epochs)
 }
 
 type termScan struct {
 	st     *store.Store
 	end    message.PhyOffset // of the valid log
-	epochs []Epoch
+	epochs []ha.Epoch
 	last   message.PhyOffset // the end of the last entry that was read
 	buf    []byte
 }
@@ -95,19 +95,19 @@ func (s *termScan) readFile(at, end message.PhyOffset) error {
 }
 
 func (s *termScan) note(entry message.DLedgerEntry, at message.PhyOffset) error {
-	if entry.Term < 0 || entry.Term > termMax || len(s.epochs) >= epochsMax {
+	if entry.Term < 0 || entry.Term > termMax || len(s.epochs) >= ha.EpochsMax {
 		return fmt.Errorf("the entry at offset %d has the term %d, after %d others", at, entry.Term, len(s.epochs))
 	}
 	switch number := int32(entry.Term) + 1; { // epochs begin at 1
-	case number < lastOf(s.epochs).Number:
+	case number < s.lastNumber():
 		// DLedger does not erase what it truncates. An old entry that happens to begin where the
 		// new ones end would make this log seem longer than that of the leader.
 		s.end = s.last
 		return nil
-	case number > lastOf(s.epochs).Number:
+	case number > s.lastNumber():
 		// An end-of-file mark belongs to the term of the entry that did not fit. Retention may have
-		// deleted the start of the first term, which therefore gets 0; see sameEpoch.
-		s.epochs = append(s.epochs, Epoch{Number: number, Start: s.last})
+		// deleted the start of the first term, which therefore gets 0; see sameEpoch in package ha.
+		s.epochs = append(s.epochs, ha.Epoch{Number: number, Start: s.last})
 	}
 	s.last = at + message.PhyOffset(entry.Size)
 	return nil
@@ -124,7 +124,14 @@ func (s *termScan) noteLaterRecords() (err error) {
 		}
 	}
 	if err == nil && (v.Magic == message.MagicV1 || v.Magic == message.MagicV2) {
-		s.epochs = append(s.epochs, Epoch{Number: lastOf(s.epochs).Number + 1, Start: s.last})
+		s.epochs = append(s.epochs, ha.Epoch{Number: s.lastNumber() + 1, Start: s.last})
 	}
 	return err
+}
+
+func (s *termScan) lastNumber() int32 {
+	if len(s.epochs) == 0 {
+		return -1
+	}
+	return s.epochs[len(s.epochs)-1].Number
 }

@@ -1,6 +1,5 @@
-// Package slavesync polls the state of a master that does not keep it in the log: Apache RocketMQ,
-// or an older peregrine. It uses the requests of SlaveSynchronize in Apache RocketMQ 5.5.0. For any
-// master, it passes on the offsets that consumers have committed on the slave.
+// Package slavesync polls the state of a master that is Apache RocketMQ, which does not keep it in
+// the log. It uses the requests of SlaveSynchronize in 5.5.0, and the Mirror method of each table.
 //
 // Topics, groups and users are applied at once. Everything that says "done with these records" (the
 // offsets of consumers and delay levels, timers, deletions) is applied only when the slave has all
@@ -29,12 +28,12 @@ import (
 	"peregrine/broker/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
+	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"
 	"peregrine/wire"
-	"peregrine/wire/client"
 )
 
 const (
@@ -43,7 +42,6 @@ const (
 	slowdown = 20
 	// logPoll is how often a round that waits for the log checks whether it must end.
 	logPoll = 20 * time.Millisecond
-	timeout = 10 * time.Second
 	// pageSize is the number of topics or groups in one response.
 	pageSize = 2000
 )
@@ -61,7 +59,7 @@ type Options struct {
 	Timers    *timer.Service
 	Pops      *pop.Service
 	Compactor *compaction.Service
-	Connect   func(addr string) *Master
+	Connect   func(addr string) *upstream.Master
 	Logger    *slog.Logger
 }
 
@@ -122,7 +120,7 @@ func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
 // session is the state of one Run.
 type session struct {
 	*Syncer
-	master *Master
+	master *upstream.Master
 	topics wire.TopicConfigSerializeWrapper // as last fetched
 	groups wire.SubscriptionGroupWrapper
 	held   *progress     // waits for the log
@@ -132,8 +130,8 @@ type session struct {
 // progress is the master's state at about one time.
 type progress struct {
 	fetched time.Time
-	before  Info // before the topics were fetched
-	after   Info // after everything was
+	before  upstream.Info // before the topics were fetched
+	after   upstream.Info // after everything was
 	topics  map[string]wire.TopicConfig
 	offsets offsets.Snapshot
 	// Response bodies; nil if the master does not support the request.
@@ -143,7 +141,7 @@ type progress struct {
 func (r *session) round(ctx context.Context) error {
 	r.waited = 0
 	p := &progress{fetched: time.Now()}
-	err := r.PassOn(ctx, r.master)
+	err := r.master.PassOn(ctx, r.Offsets)
 	if err != nil {
 		return err
 	}
@@ -198,7 +196,7 @@ func (r *session) fetchTopics(ctx context.Context) error {
 	changed, err := fetchPages(r.topics.TopicConfigTable != nil, r.topics.DataVersion, func(p paging) (page, error) {
 		var h wire.GetAllTopicConfigResponseHeader
 		var body wire.TopicConfigSerializeWrapper
-		err := r.master.decode(ctx, wire.RequestGetAllTopicConfig,
+		err := r.master.Decode(ctx, wire.RequestGetAllTopicConfig,
 			wire.GetAllTopicConfigRequestHeader{TopicSeq: &p.seq, MaxTopicNum: &p.count, DataVersion: &p.version}, &h, &body)
 		for name := range body.TopicConfigTable {
 			all.TopicConfigTable[name] = body.Topic(name)
@@ -224,7 +222,7 @@ func (r *session) syncGroups(ctx context.Context) error {
 	changed, err := fetchPages(r.groups.SubscriptionGroupTable != nil, r.groups.DataVersion, func(p paging) (page, error) {
 		var h wire.GetAllSubscriptionGroupResponseHeader
 		var body wire.SubscriptionGroupWrapper
-		err := r.master.decode(ctx, wire.RequestGetAllSubscriptionGroupConfig,
+		err := r.master.Decode(ctx, wire.RequestGetAllSubscriptionGroupConfig,
 			wire.GetAllSubscriptionGroupRequestHeader{GroupSeq: &p.seq, MaxGroupNum: &p.count, DataVersion: &p.version}, &h, &body)
 		maps.Copy(all.SubscriptionGroupTable, body.SubscriptionGroupTable)
 		maps.Copy(all.ForbiddenTable, body.ForbiddenTable)
@@ -272,7 +270,7 @@ func fetchPages(cached bool, known wire.DataVersion, fetch func(paging) (page, e
 }
 
 func (r *session) syncModes(ctx context.Context) error {
-	body, err := r.master.optional(ctx, wire.RequestGetAllMessageRequestMode)
+	body, err := r.master.Optional(ctx, wire.RequestGetAllMessageRequestMode)
 	if body == nil {
 		return err
 	}
@@ -325,41 +323,13 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
 	// A slave can be promoted without these, so the rest goes on if one fails.
 	bodies := map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays, wire.RequestGetTimerCheckPoint: &p.timers}
 	for code, body := range bodies {
-		*body, err = r.master.optional(ctx, code)
+		*body, err = r.master.Optional(ctx, code)
 		if err != nil {
 			*body = []byte{}
 			r.Logger.Debug("the master did not provide its state", "code", code, "err", err)
 		}
 	}
 	p.after, err = r.master.Info(ctx)
-	return err
-}
-
-// PassOn gives m the offsets that consumers have committed on this slave. It makes no request if
-// there are none.
-func (s *Syncer) PassOn(ctx context.Context, m *Master) error {
-	r := &session{Syncer: s, master: m}
-	return s.Offsets.PassOn(func(key offsets.Key, offset message.QueueOffset) error { return r.passOn(ctx, key, offset) })
-}
-
-// passOn tells a master that has come back how far a consumer got on this slave meanwhile, unless
-// the consumer has got further on the master since.
-func (r *session) passOn(ctx context.Context, key offsets.Key, offset message.QueueOffset) error {
-	var known wire.OffsetResponseHeader
-	err := r.master.decode(ctx, wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{
-		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), SetZeroIfNotFound: new(false)}, &known, nil)
-	if err == nil && known.Offset >= int64(offset) {
-		r.Offsets.Set(key.Group, key.Topic, key.QueueID, message.QueueOffset(known.Offset))
-		return nil
-	}
-	if _, none := errors.AsType[*client.ResponseError](err); err != nil && !none {
-		return err
-	}
-	_, err = r.master.Call(ctx, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{
-		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), CommitOffset: int64(offset)})
-	if _, refused := errors.AsType[*client.ResponseError](err); refused {
-		return nil // the group or the topic has been deleted
-	}
 	return err
 }
 
@@ -420,7 +390,7 @@ func (r *session) deleteTopics(ctx context.Context, p *progress) error {
 		var h wire.OffsetResponseHeader
 		if q != nil {
 			request := wire.GetMaxOffsetRequestHeader{Topic: name, QueueID: int32(q.ID())}
-			if err := r.master.decode(ctx, wire.RequestGetMaxOffset, request, &h, nil); err != nil {
+			if err := r.master.Decode(ctx, wire.RequestGetMaxOffset, request, &h, nil); err != nil {
 				return err
 			}
 		}

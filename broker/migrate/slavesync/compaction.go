@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/topics"
+	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -96,9 +97,9 @@ func (s *Syncer) compactionQueues() (queues []*store.Queue) {
 }
 
 // source adds to the pulls of m the wait that compaction.Source requires for an empty queue.
-func (s *Syncer) source(ctx context.Context, m *Master, q *store.Queue) compaction.Source {
+func (s *Syncer) source(ctx context.Context, m *upstream.Master, q *store.Queue) compaction.Source {
 	const catchUpMax = 10 * time.Second
-	pull := m.source(ctx, q)
+	pull := source(ctx, m, q)
 	return func(from message.QueueOffset) ([]byte, message.QueueOffset, error) {
 		records, next, err := pull(from)
 		if len(records) == 0 || q.Next() > 0 {
@@ -116,7 +117,7 @@ func (s *Syncer) source(ctx context.Context, m *Master, q *store.Queue) compacti
 }
 
 // source pulls the master's counterpart of q as the admin tools would.
-func (m *Master) source(ctx context.Context, q *store.Queue) compaction.Source {
+func source(ctx context.Context, m *upstream.Master, q *store.Queue) compaction.Source {
 	return func(from message.QueueOffset) ([]byte, message.QueueOffset, error) {
 		response, err := m.Call(ctx, wire.RequestPullMessage, &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"),
 			Topic: []byte(q.Topic()), QueueID: int32(q.ID()), QueueOffset: int64(from), MaxMsgNums: pageSize,
@@ -127,7 +128,7 @@ func (m *Master) source(ctx context.Context, q *store.Queue) compaction.Source {
 		} else if isDenied(err) {
 			var end wire.OffsetResponseHeader
 			request := wire.GetMaxOffsetRequestHeader{Topic: q.Topic(), QueueID: int32(q.ID())}
-			if m.decode(ctx, wire.RequestGetMaxOffset, request, &end, nil) == nil && end.Offset == 0 {
+			if m.Decode(ctx, wire.RequestGetMaxOffset, request, &end, nil) == nil && end.Offset == 0 {
 				return nil, from, nil
 			}
 		}

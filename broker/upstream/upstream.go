@@ -1,15 +1,21 @@
-package slavesync
+// Package upstream is what a slave asks of its master outside the log, whether that is peregrine or
+// Apache RocketMQ.
+package upstream
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"strconv"
+	"time"
 
+	"peregrine/broker/offsets"
 	"peregrine/internal/message"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
+
+const timeout = 10 * time.Second
 
 // Master is a connection to a master's Remoting port, made on demand. It is not safe for concurrent
 // use.
@@ -68,8 +74,8 @@ func (m *Master) send(ctx context.Context, code wire.RequestCode, header any) (*
 	return conn.Call(ctx, code, header, nil)
 }
 
-// optional returns the body of a response, or nil if the master does not support the request.
-func (m *Master) optional(ctx context.Context, code wire.RequestCode) ([]byte, error) {
+// Optional returns the body of a response, or nil if the master does not support the request.
+func (m *Master) Optional(ctx context.Context, code wire.RequestCode) ([]byte, error) {
 	response, err := m.Call(ctx, code, nil)
 	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseRequestCodeNotSupported {
 		return nil, nil
@@ -79,7 +85,8 @@ func (m *Master) optional(ctx context.Context, code wire.RequestCode) ([]byte, e
 	return response.Body, nil
 }
 
-func (m *Master) decode(ctx context.Context, code wire.RequestCode, header, responseHeader, body any) error {
+// Decode is Call, and fills responseHeader and body, each of which may be nil.
+func (m *Master) Decode(ctx context.Context, code wire.RequestCode, header, responseHeader, body any) error {
 	response, err := m.Call(ctx, code, header)
 	if err == nil && responseHeader != nil {
 		err = wire.DecodeHeader(response, responseHeader)
@@ -106,7 +113,7 @@ type Info struct {
 // Info returns the master's state.
 func (m *Master) Info(ctx context.Context) (Info, error) {
 	var info wire.KVTable
-	if err := m.decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
+	if err := m.Decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
 		return Info{}, err
 	}
 	first, firstErr := strconv.ParseInt(info.Table["commitLogMinOffset"], 10, 64)
@@ -125,10 +132,36 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 // HAAddr returns the address of the master's HA port. It fails while the broker is no master.
 func (m *Master) HAAddr(ctx context.Context) (string, error) {
 	var h wire.ExchangeHAInfoResponseHeader
-	if err := m.decode(ctx, wire.RequestExchangeBrokerHAInfo, nil, &h, nil); err != nil {
+	if err := m.Decode(ctx, wire.RequestExchangeBrokerHAInfo, nil, &h, nil); err != nil {
 		return "", err
 	} else if h.MasterHAAddress == nil {
 		return "", fmt.Errorf("%s is not the master yet", m.Addr)
 	}
 	return *h.MasterHAAddress, nil
+}
+
+// PassOn sends the offsets that consumers have committed on this slave.
+func (m *Master) PassOn(ctx context.Context, table *offsets.Table) error {
+	return table.PassOn(func(key offsets.Key, offset message.QueueOffset) error { return m.passOn(ctx, table, key, offset) })
+}
+
+// passOn tells a master that has come back how far a consumer got on this slave meanwhile, unless
+// the consumer has got further on the master since.
+func (m *Master) passOn(ctx context.Context, table *offsets.Table, key offsets.Key, offset message.QueueOffset) error {
+	var known wire.OffsetResponseHeader
+	err := m.Decode(ctx, wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{
+		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), SetZeroIfNotFound: new(false)}, &known, nil)
+	if err == nil && known.Offset >= int64(offset) {
+		table.Set(key.Group, key.Topic, key.QueueID, message.QueueOffset(known.Offset))
+		return nil
+	}
+	if _, none := errors.AsType[*client.ResponseError](err); err != nil && !none {
+		return err
+	}
+	_, err = m.Call(ctx, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{
+		ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), CommitOffset: int64(offset)})
+	if _, refused := errors.AsType[*client.ResponseError](err); refused {
+		return nil // the group or the topic has been deleted
+	}
+	return err
 }
