@@ -95,8 +95,8 @@ func (r *changeRun) send(ctx context.Context) error {
 	if sent.CreatedTopic {
 		r.session.AddNote("created topic " + r.Topic)
 	}
-	r.out.Table("BROKER", "QUEUE", "OFFSET", "ID")
-	r.out.Row(nil, sent.Broker, sent.Queue, output.Optional(sent.Offset, "delayed"), sent.ID)
+	r.out.SentTable()
+	r.out.SentRow(sent)
 	return nil
 }
 
@@ -154,10 +154,7 @@ func (r *changeRun) seek(ctx context.Context) error {
 		r.out.Line("moved group %s on %s", r.Group, strings.Join(admin.BrokerNamesOf(plan.Brokers), ", "))
 		return nil
 	}
-	r.out.Table("TOPIC", "BROKER", "QUEUE", "FROM", "TO", "LAG")
-	for _, m := range plan.Moves {
-		r.out.Row(nil, m.Topic, m.Broker, m.Queue, output.Optional(m.From, ""), m.To, m.Lag)
-	}
+	r.out.Moves(plan.Moves)
 	r.out.Line("group %s will %s", r.Group, plan.Effect)
 	return nil
 }
@@ -189,9 +186,9 @@ func (r *changeRun) redrive(ctx context.Context) error {
 	defer interrupt()
 	timer := time.AfterFunc(redriveTimeMax, interrupt)
 	defer timer.Stop()
-	r.out.Table("BROKER", "OFFSET", "ID", "OUTCOME", "TO")
+	r.out.OutcomeTable()
 	return plan.Apply(ctx, reading, func(o admin.LetterOutcome) error {
-		r.out.Row(nil, o.Broker, o.Offset, o.ID, o.Outcome, o.To)
+		r.out.OutcomeRow(o)
 		return nil
 	})
 }

@@ -123,15 +123,9 @@ func (a *app) skipCommand() *cobra.Command {
 		if err := a.confirm("skip %s of group %s", plural.Count(n, "dead letter"), args[0]); err != nil {
 			return err
 		}
-		a.out.Table(outcomeColumns...)
-		return a.SkipLetters(ctx, cursors, n, a.printOutcome)
+		a.out.OutcomeTable()
+		return a.SkipLetters(ctx, cursors, n, a.out.OutcomeRow)
 	})
 	cmd.Flags().Int64VarP(&count, "count", "c", 0, "skip only the oldest `N` letters")
 	return a.destructive(cmd)
-}
-
-var outcomeColumns = []string{"BROKER", "OFFSET", "ID", "OUTCOME", "TO"}
-
-func (a *app) printOutcome(o admin.LetterOutcome) {
-	a.out.Row(o, o.Broker, o.Offset, o.ID, o.Outcome, o.To)
 }

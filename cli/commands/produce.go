@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"peregrine/admin"
-	"peregrine/cli/output"
 	"peregrine/internal/plural"
 	"peregrine/wire"
 )
@@ -93,7 +92,7 @@ func (a *app) produce(ctx context.Context, topic string, bodies []string, o *pro
 	if err := p.Connect(ctx); err != nil {
 		return err
 	}
-	a.out.Table("BROKER", "QUEUE", "OFFSET", "ID")
+	a.out.SentTable()
 	numbered := o.hasCount && o.file == "" && len(bodies) > 0
 	err = a.eachBody(bodies, func(body []byte) error { return a.sendCopies(ctx, p, body, o.count, numbered) })
 	if err != nil && p.Count() > 0 {
@@ -116,7 +115,7 @@ func (a *app) sendCopies(ctx context.Context, p *admin.Producer, body []byte, co
 		if result.CreatedTopic && !a.json {
 			a.note("created topic %s", result.Topic)
 		}
-		a.out.Row(result, result.Broker, result.Queue, output.Optional(result.Offset, "delayed"), result.ID)
+		a.out.SentRow(result)
 	}
 	return nil
 }

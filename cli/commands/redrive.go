@@ -44,11 +44,11 @@ func (a *app) redriveLetters(ctx context.Context, group string, o admin.RedriveO
 			return err
 		}
 	}
-	a.out.Table(outcomeColumns...)
+	a.out.OutcomeTable()
 	reading, stop := interruptible(ctx)
 	defer stop()
 	return plan.Apply(ctx, reading, func(o admin.LetterOutcome) error {
-		a.printOutcome(o)
+		a.out.OutcomeRow(o)
 		return a.out.Flush()
 	})
 }

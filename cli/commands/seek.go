@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
-	"peregrine/cli/output"
 )
 
 func (a *app) seekCommand() *cobra.Command {
@@ -31,7 +30,7 @@ func (a *app) seek(ctx context.Context, group string, topics []string, o *admin.
 		return err
 	}
 	if o.DryRun {
-		a.printMoves(plan.Moves)
+		a.out.Moves(plan.Moves)
 		a.out.Line("dry run: group %s would %s", group, plan.Effect)
 		return nil
 	}
@@ -40,21 +39,14 @@ func (a *app) seek(ctx context.Context, group string, topics []string, o *admin.
 	}
 
 	if err := plan.Apply(ctx); err != nil {
-		a.printMoves(slices.DeleteFunc(plan.Moves, func(m admin.Move) bool { return !m.Applied }))
+		a.out.Moves(slices.DeleteFunc(plan.Moves, func(m admin.Move) bool { return !m.Applied }))
 		return err
 	}
 	if plan.IsLite() {
 		a.done("moved", "group", group, plan.Brokers)
 		return nil
 	}
-	a.printMoves(plan.Moves)
+	a.out.Moves(plan.Moves)
 	a.out.Line("group %s will %s", group, plan.Effect)
 	return nil
-}
-
-func (a *app) printMoves(moves []admin.Move) {
-	a.out.Table("TOPIC", "BROKER", "QUEUE", "FROM", "TO", "LAG")
-	for _, m := range moves {
-		a.out.Row(m, m.Topic, m.Broker, m.Queue, output.Optional(m.From, ""), m.To, m.Lag)
-	}
 }
