@@ -78,7 +78,7 @@ type testProxy struct {
 
 func (c *testCluster) startProxy(settings ...string) testProxy {
 	port := testutil.FreePort(c.t)
-	args := append([]string{"-n", "unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
+	args := append([]string{"namesrvAddr=unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
 		"remotingListenPort=" + port}, settings...)
 	cfg, _, err := config.LoadProxy(args, func(string) string { return "" }, os.ReadFile)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/broker/acl"
+	"peregrine/cli/cmdline"
 	"peregrine/cli/commands"
 	"peregrine/controller"
 	"peregrine/internal/budget"
@@ -115,7 +116,7 @@ func controllerCommand(version string) *cobra.Command {
 	cmd.AddCommand(commands.ControllerCommands()...)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.SetNormalizeFunc(config.Flags().GetNormalizeFunc())
+	flags.SetNormalizeFunc(cmdline.Flags().GetNormalizeFunc())
 	file := flags.StringP("config", "c", "", "read this Apache RocketMQ controller properties `FILE`")
 	flags.String("bind", "0.0.0.0", "listen on this `IP`")
 	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/netio"
@@ -46,7 +47,7 @@ func Start(args []string, log io.Writer) (*Server, error) {
 }
 
 func loadArguments(args []string) (*config.Config, config.Report, error) {
-	cfg, report, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
+	cfg, report, err := cmdline.Load(args, func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		return nil, report, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/cli/cmdline"
 	"peregrine/cli/commands"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -62,7 +63,7 @@ func runLauncher(cmd *cobra.Command, args []string, stdout, stderr io.Writer) in
 
 // launcherFlags returns the flags of serve and those that only ProxyStartup has.
 func launcherFlags() *pflag.FlagSet {
-	flags := config.Flags()
+	flags := cmdline.Flags()
 	flags.Lookup("store").Usage = "keep the data in `DIR` (default ~/store)"
 	flags.Lookup("enable-proxy").Usage = "also open the proxy's ports, 8081 and 8080"
 	flags.String("proxyMode", "", "`MODE` of mqproxy: cluster, or local to run a broker too; also -pm")
@@ -93,7 +94,7 @@ func parseLaunchOptions(args []string) (launchOptions, error) {
 	if err := o.flags.Parse(args); err != nil {
 		return o, err
 	}
-	shared := config.Flags()
+	shared := cmdline.Flags()
 	o.flags.Visit(func(f *pflag.Flag) {
 		if shared.Lookup(f.Name) != nil {
 			o.args = append(o.args, "--"+f.Name+"="+f.Value.String())
@@ -106,7 +107,7 @@ func parseLaunchOptions(args []string) (launchOptions, error) {
 // proxyStartup is the part of rmq-proxy.json that decides what ProxyStartup starts.
 type proxyStartup struct{ ProxyMode, BrokerConfigPath, NamesrvAddr string }
 
-// readProxyStartup ignores errors, because config.Load reads the file again and reports them.
+// readProxyStartup ignores errors, because cmdline.Load reads the file again and reports them.
 func readProxyStartup(path string) (file proxyStartup) {
 	conf := filepath.Join(cmp.Or(config.Getenv("RMQ_PROXY_HOME"), config.Getenv("ROCKETMQ_HOME")), "conf")
 	if _, err := os.Stat(filepath.Join(conf, "broker.conf")); err == nil {
@@ -131,13 +132,13 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 		if mode != "" || o.flags.Changed("brokerConfigPath") {
 			return errors.New("-pm and -bc need --enable-proxy")
 		}
-		return serve(cmd, o.args, version, withDefaults(config.Load, withoutNamesrv, withoutGRPC))
+		return serve(cmd, o.args, version, withDefaults(cmdline.Load, withoutNamesrv, withoutGRPC))
 	}
 	file := readProxyStartup(o.get("proxy-config"))
 	mode = cmp.Or(mode, file.ProxyMode, "cluster")
 	switch strings.ToLower(mode) {
 	case "cluster":
-		return serveProxy(cmd, o.args, version, withDefaults(config.LoadProxy, withProxyPort))
+		return serveProxy(cmd, o.args, version, withDefaults(cmdline.LoadProxy, withProxyPort))
 	case "local":
 		// These come first, so that the user's own flags override them.
 		conf := cmp.Or(o.get("brokerConfigPath"), config.Getenv("PEREGRINE_CONFIG"), file.BrokerConfigPath)
@@ -150,9 +151,9 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 	return fmt.Errorf("invalid proxy mode %q: expected cluster or local", mode)
 }
 
-// loadLocalMode is config.Load without the remarks that the keys of proxyStartup have no effect.
+// loadLocalMode is cmdline.Load without the remarks that the keys of proxyStartup have no effect.
 func loadLocalMode(args []string, getenv func(string) string, read func(string) ([]byte, error)) (*config.Config, config.Report, error) {
-	cfg, report, err := config.Load(args, getenv, read)
+	cfg, report, err := cmdline.Load(args, getenv, read)
 	applied := func(r config.Remark) bool {
 		inJSON := r.Origin.Rank == config.FromFile && r.Origin.Name != report.File
 		return inJSON && slices.Contains([]string{"proxyMode", "brokerConfigPath", "namesrvAddr"}, r.Key)

@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/gateway"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/loop"
@@ -34,7 +35,7 @@ func namesrvCommand(version string) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.SetNormalizeFunc(config.Flags().GetNormalizeFunc())
+	flags.SetNormalizeFunc(cmdline.Flags().GetNormalizeFunc())
 	file := flags.StringP("config", "c", "", "read this Apache RocketMQ name server properties `FILE`")
 	flags.String("port", "9876", "serve clients and brokers on `PORT`")
 	flags.String("bind", "0.0.0.0", "listen on this `IP`")

@@ -13,7 +13,7 @@ import (
 	"peregrine/broker/cluster"
 	"peregrine/broker/frontend"
 	"peregrine/broker/gateway"
-	"peregrine/internal/config"
+	"peregrine/cli/cmdline"
 	"peregrine/internal/exit"
 	"peregrine/netio"
 	"peregrine/perf"
@@ -30,9 +30,9 @@ func proxyCommand(version string) *cobra.Command {
 		DisableFlagParsing: true, // as for serve
 	}
 	cmd.Flags().SortFlags = false
-	cmd.Flags().AddFlagSet(config.ProxyFlags())
+	cmd.Flags().AddFlagSet(cmdline.ProxyFlags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return serveProxy(cmd, args, version, withDefaults(config.LoadProxy, withImageHTTP))
+		return serveProxy(cmd, args, version, withDefaults(cmdline.LoadProxy, withImageHTTP))
 	}
 	return cmd
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/cli/cmdline"
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -29,7 +30,7 @@ func restoreCommand() *cobra.Command {
 		DisableFlagParsing: true, // as for serve
 		RunE:               restore,
 	}
-	config.Flags().VisitAll(func(f *pflag.Flag) {
+	cmdline.Flags().VisitAll(func(f *pflag.Flag) {
 		if f.Name == "config" || f.Name == "store" {
 			cmd.Flags().AddFlag(f)
 		}
@@ -38,8 +39,8 @@ func restoreCommand() *cobra.Command {
 }
 
 func restore(cmd *cobra.Command, args []string) error {
-	cfg, _, err := config.Load(args, config.Getenv, os.ReadFile)
-	if errors.Is(err, config.ErrHelp) {
+	cfg, _, err := cmdline.Load(args, config.Getenv, os.ReadFile)
+	if errors.Is(err, cmdline.ErrHelp) {
 		return cmd.Help()
 	}
 	if err == nil && cfg.Tier == "" {

@@ -19,6 +19,7 @@ import (
 
 	"peregrine/broker"
 	"peregrine/broker/gateway"
+	"peregrine/cli/cmdline"
 	"peregrine/console"
 	"peregrine/flush"
 	"peregrine/internal/config"
@@ -46,24 +47,24 @@ func serveCommand(version string) *cobra.Command {
 		Long: "Run the broker and name server.\n\n" +
 			"A key=value argument overrides that key of broker.conf. Every flag can also be set in the\n" +
 			"environment: --store as PEREGRINE_STORE, for example.",
-		DisableFlagParsing: true, // config.Load parses them, to merge them with environment and file
+		DisableFlagParsing: true, // cmdline.Load parses them, to merge them with environment and file
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return serve(cmd, args, version, withDefaults(config.Load, withImageHTTP))
+			return serve(cmd, args, version, withDefaults(cmdline.Load, withImageHTTP))
 		},
 	}
 	cmd.Flags().SortFlags = false
-	cmd.Flags().AddFlagSet(config.Flags())
+	cmd.Flags().AddFlagSet(cmdline.Flags())
 	return cmd
 }
 
-// loader is config.Load or config.LoadProxy.
+// loader is cmdline.Load or cmdline.LoadProxy.
 type loader func(args []string, getenv func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error)
 
 // loadConfig returns a resolved configuration. That is nil if the command is done, because it has
 // failed or was only to print something.
 func loadConfig(cmd *cobra.Command, args []string, load loader) (*config.Config, config.Report, error) {
 	cfg, report, err := load(args, config.Getenv, os.ReadFile)
-	if errors.Is(err, config.ErrHelp) {
+	if errors.Is(err, cmdline.ErrHelp) {
 		return nil, report, cmd.Help()
 	}
 	if err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/cli/cmdline"
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -64,7 +65,7 @@ func Command() *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	settings := config.Flags()
+	settings := cmdline.Flags()
 	settings.VisitAll(func(f *pflag.Flag) {
 		if !strings.HasPrefix(f.Name, "print-") {
 			flags.AddFlag(f)
@@ -127,7 +128,7 @@ func (d *doctor) print(out *output.Printer) error {
 func (d *doctor) checkConfig(args []string) {
 	const check = "configuration"
 	var err error
-	d.cfg, d.report, err = config.Load(args, config.Getenv, os.ReadFile)
+	d.cfg, d.report, err = cmdline.Load(args, config.Getenv, os.ReadFile)
 	problems := []error{err}
 	if joined, several := err.(interface{ Unwrap() []error }); several {
 		problems = joined.Unwrap()
@@ -163,7 +164,7 @@ func (d *doctor) checkConfig(args []string) {
 		return
 	}
 	// One run should show all obstacles, so go on with defaults for the rejected settings.
-	d.cfg, _, err = config.Load(args, config.Getenv, os.ReadFile)
+	d.cfg, _, err = cmdline.Load(args, config.Getenv, os.ReadFile)
 	if err != nil {
 		d.add("other checks", skipped, "they need a valid configuration", "correct it and run the command again")
 	}

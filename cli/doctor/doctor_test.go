@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/config"
+	"peregrine/cli/cmdline"
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
@@ -184,7 +184,7 @@ func TestNetwork(t *testing.T) {
 }
 
 func newDoctor(t *testing.T, fsys sysio.FS, settings ...string) *doctor {
-	cfg, _, err := config.Load(append(settings, "--store", t.TempDir()), func(string) string { return "" }, os.ReadFile)
+	cfg, _, err := cmdline.Load(append(settings, "--store", t.TempDir()), func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	return &doctor{fs: fsys, cfg: cfg}
 }

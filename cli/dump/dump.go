@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
@@ -215,7 +216,7 @@ func (o *options) configArgs() []string {
 
 // where returns the directory and the configured file sizes. Sizes that were not set are 0.
 func (o *options) where() (inspect.Options, error) {
-	cfg, report, err := config.Load(o.configArgs(), config.Getenv, os.ReadFile)
+	cfg, report, err := cmdline.Load(o.configArgs(), config.Getenv, os.ReadFile)
 	if err != nil {
 		return inspect.Options{}, err
 	}

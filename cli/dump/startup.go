@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/store"
 	"peregrine/store/inspect"
@@ -22,7 +23,7 @@ func (o *options) startConfig(d *inspect.Directory) (*config.Config, error) {
 	if d != nil {
 		args = append(args, sizesOf(d)...)
 	}
-	cfg, _, err := config.Load(args, config.Getenv, os.ReadFile)
+	cfg, _, err := cmdline.Load(args, config.Getenv, os.ReadFile)
 	if err != nil {
 		return nil, err
 	}

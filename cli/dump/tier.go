@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"peregrine/cli/cmdline"
 	"peregrine/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -23,7 +24,7 @@ func (o *options) runTier(stdout, stderr io.Writer) error {
 	if o.store != "" {
 		args = append(args, "--store="+o.store)
 	}
-	cfg, _, err := config.Load(args, config.Getenv, os.ReadFile)
+	cfg, _, err := cmdline.Load(args, config.Getenv, os.ReadFile)
 	if err == nil && cfg.Tier == "" {
 		err = errors.New("dump: peregrine.tier is not set; pass the broker's configuration with -c")
 	}

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 )
 
@@ -97,7 +98,7 @@ func (p *plan) brokerConf(n node, password string) (string, error) {
 		p.writeCluster(&c, n)
 	}
 	writeProtection(&c, filepath.Join(p.dir, n.id), password)
-	_, _, err := config.Load([]string{"-c", "broker.conf"}, func(string) string { return "" },
+	_, _, err := cmdline.Load([]string{"-c", "broker.conf"}, func(string) string { return "" },
 		func(string) ([]byte, error) { return []byte(c.String()), nil })
 	return c.String(), err
 }

@@ -33,7 +33,7 @@ func TestConfFilesMatchApache(t *testing.T) {
 	for _, path := range confFiles(t) {
 		name := strings.TrimSuffix(filepath.Base(path), ".conf")
 		t.Run(name, func(t *testing.T) {
-			c, report, err := Load([]string{"-c", path}, noEnv, os.ReadFile)
+			c, report, err := Cmdline.Load([]string{"-c", path}, noEnv, os.ReadFile)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -87,7 +87,7 @@ func readReference(t *testing.T, path string) map[string]string {
 
 func TestPrintedConfigurationsReadBack(t *testing.T) {
 	for _, path := range confFiles(t) {
-		c, _, err := Load([]string{"-c", path}, noEnv, os.ReadFile)
+		c, _, err := Cmdline.Load([]string{"-c", path}, noEnv, os.ReadFile)
 		if err != nil {
 			t.Fatal(err)
 		}

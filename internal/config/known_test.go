@@ -42,7 +42,8 @@ func TestTheStartSaysWhatDiffers(t *testing.T) {
 		"json": `{"useDelayLevel":true,"enableMessageBodyEmptyCheck":true,"grpcThreadPoolNums":4,"nonsense":1,"maxMessageSize":2048,` +
 			`"grpcClientConsumerMinLongPollingTimeoutMillis":1000,"metricCollectorMode":"proxy"}`,
 	}
-	c, report, err := Load(strings.Fields("-c conf -pc json"), noEnv, func(path string) ([]byte, error) { return []byte(files[path]), nil })
+	c, report, err := Cmdline.Load(strings.Fields("-c conf -pc json"), noEnv,
+		func(path string) ([]byte, error) { return []byte(files[path]), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +68,7 @@ func TestTheProxyFileCannotNameAnAccessClassThatIsIgnored(t *testing.T) {
 	const keys = "authenticationMetadataProvider authenticationStrategy authorizationMetadataProvider authorizationStrategy"
 	for key := range strings.FieldsSeq(keys) {
 		file := `{"authenticationEnabled":true,"` + key + `":"com.example.Own"}`
-		_, _, err := Load([]string{"-pc", "json"}, noEnv, func(string) ([]byte, error) { return []byte(file), nil })
+		_, _, err := Cmdline.Load([]string{"-pc", "json"}, noEnv, func(string) ([]byte, error) { return []byte(file), nil })
 		if err == nil || !strings.Contains(err.Error(), key) {
 			t.Errorf("%s: %v", key, err)
 		}

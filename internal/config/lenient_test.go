@@ -60,7 +60,7 @@ func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
 func TestConfigFileSelectsApachesStore(t *testing.T) {
 	env := func(name string) string { return map[string]string{"HOME": "/home/mq"}[name] }
 	for args, want := range map[string]string{"": "peregrine-data", "-c f": "/home/mq/store", "-c f --store /data": "/data"} {
-		c, _, err := Load(strings.Fields(args), env, func(string) ([]byte, error) { return []byte("brokerName=a"), nil })
+		c, _, err := Cmdline.Load(strings.Fields(args), env, func(string) ([]byte, error) { return []byte("brokerName=a"), nil })
 		if err != nil {
 			t.Fatal(err)
 		}

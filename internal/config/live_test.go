@@ -8,7 +8,7 @@ import (
 
 func liveOf(t *testing.T, arguments ...string) *Live {
 	t.Helper()
-	c, report, err := Load(arguments, func(string) string { return "" }, nil)
+	c, report, err := Cmdline.Load(arguments, func(string) string { return "" }, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

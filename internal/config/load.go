@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"os/user"
 	"slices"
 	"strings"
-
-	"github.com/spf13/pflag"
 )
 
 // Environment variables.
@@ -21,15 +18,16 @@ const (
 	namesrvEnv = "NAMESRV_ADDR"
 )
 
-// flagSpec is a flag of serve, which also reads PEREGRINE_<NAME> with dashes as underscores.
-type flagSpec struct {
-	name, short string
-	apacheName  string // Apache's long option
+// FlagSpec is a flag of serve, which also reads PEREGRINE_<NAME> with dashes as underscores.
+type FlagSpec struct {
+	Name, Short string
+	ApacheName  string // Apache's long option
 	key         string // the key it sets, if any
-	usage       string // a `quoted` word is the placeholder; flags without one are boolean
+	Usage       string // a `quoted` word is the placeholder; flags without one are boolean
 }
 
-var flagSpecs = [...]flagSpec{
+// FlagSpecs lists the flags in the order of the help. Package cmdline parses them.
+var FlagSpecs = [...]FlagSpec{
 	{"config", "c", "configFile", "", "read this Apache RocketMQ broker.conf `FILE`"},
 	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "register with the name servers in `LIST`, separated by ;"},
 	{"print-config", "p", "printConfigItem", "", "print the configuration and exit"},
@@ -44,49 +42,33 @@ var flagSpecs = [...]flagSpec{
 	{"proxy-config", "", "proxyConfigPath", "", "read the gRPC settings from this rmq-proxy.json `FILE`; also -pc"},
 }
 
-// ErrHelp is returned by Load for -h and --help.
-var ErrHelp = pflag.ErrHelp
-
-// Flags returns a new set of the flags that Load accepts.
-func Flags() *pflag.FlagSet {
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	flags.SetOutput(io.Discard)
-	flags.Usage = func() {}
-	flags.SortFlags = false
-	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		for _, spec := range flagSpecs {
-			if name == spec.apacheName && name != "" {
-				name = spec.name
-			}
-		}
-		return pflag.NormalizedName(name)
-	})
-	for _, spec := range flagSpecs {
-		if !strings.Contains(spec.usage, "`") {
-			flags.BoolP(spec.name, spec.short, false, spec.usage)
-		} else {
-			flags.StringP(spec.name, spec.short, "", spec.usage)
-		}
-	}
-	return flags
-}
-
-func (s flagSpec) variable() string {
-	return envPrefix + strings.ToUpper(strings.ReplaceAll(s.name, "-", "_"))
+func (s FlagSpec) variable() string {
+	return envPrefix + strings.ToUpper(strings.ReplaceAll(s.Name, "-", "_"))
 }
 
 // isServiceLink recognizes the PEREGRINE_PORT that Kubernetes gives to every container in a
 // namespace that has a Service named peregrine.
 func isServiceLink(value string) bool { return strings.HasPrefix(value, "tcp://") }
 
+// Arguments is a parsed command line.
+type Arguments struct {
+	Flags    map[string]string // the flags that were given, by FlagSpec.Name; a switch is "true" or "false"
+	Settings []string          // each is key=value
+}
+
+// Load is Arguments.Load for key=value settings without flags.
+func Load(settings []string, env func(string) string, readFile func(path string) ([]byte, error)) (*Config, Report, error) {
+	return Arguments{Settings: settings}.Load(env, readFile)
+}
+
 // Load builds a Config from the arguments after "serve", the environment and the configuration
 // file. On failure the Config is nil, the Report is still valid, and the error joins all problems,
 // with an *Error for each invalid setting. Call Resolve to fill in the host-dependent values.
-func Load(args []string, env func(string) string, readFile func(path string) ([]byte, error)) (*Config, Report, error) {
+func (args Arguments) Load(env func(string) string, readFile func(path string) ([]byte, error)) (*Config, Report, error) {
 	return newLoader().load(args, env, readFile)
 }
 
-func (l *loader) load(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
+func (l *loader) load(args Arguments, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
 	flags, err := l.readArguments(args, env)
 	if err != nil {
 		return nil, l.report, err
@@ -160,19 +142,12 @@ func newLoader() *loader {
 
 // readArguments processes flags, their environment variables and key=value arguments. It returns
 // the flags that do not map to a key.
-func (l *loader) readArguments(args []string, env func(string) string) (map[string]string, error) {
-	flags := Flags()
-	if err := flags.Parse(proxyArguments(args)); err != nil {
-		if errors.Is(err, pflag.ErrHelp) {
-			return nil, ErrHelp
-		}
-		return nil, fmt.Errorf("%w; see peregrine serve --help", err)
-	}
+func (l *loader) readArguments(args Arguments, env func(string) string) (map[string]string, error) {
 	own := map[string]string{}
-	for _, spec := range flagSpecs {
-		value, origin := "", Origin{FromFlag, "--" + spec.name, 0}
-		if flags.Changed(spec.name) {
-			value = flags.Lookup(spec.name).Value.String()
+	for _, spec := range FlagSpecs {
+		value, origin := "", Origin{FromFlag, "--" + spec.Name, 0}
+		if given, ok := args.Flags[spec.Name]; ok {
+			value = given
 		} else if value = env(spec.variable()); value != "" && !isServiceLink(value) {
 			origin = Origin{FromEnv, spec.variable(), 0}
 		} else {
@@ -181,7 +156,7 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 		if spec.key != "" {
 			l.add(Setting{Key: spec.key, Value: trim(value), Origin: origin})
 		} else {
-			own[spec.name] = trim(value)
+			own[spec.Name] = trim(value)
 		}
 	}
 	switch {
@@ -193,7 +168,7 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 	if value := trim(env(namesrvEnv)); value != "" {
 		l.add(Setting{Key: "namesrvAddr", Value: value, Origin: Origin{FromNamesrvEnv, namesrvEnv, 0}})
 	}
-	return own, l.readSettings(flags.Args())
+	return own, l.readSettings(args.Settings)
 }
 
 // readSettings processes key=value arguments.

@@ -70,7 +70,7 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 	}
 	for _, args := range [][]string{{"-c", "my.conf"}, {"--config", "my.conf"}, {"--configFile", "my.conf"}, {"--configFile=my.conf"},
 		{"-cmy.conf"}} {
-		c, report, err := Load(args, noEnv, read)
+		c, report, err := Cmdline.Load(args, noEnv, read)
 		if err != nil || c.ListenPort != 1234 || report.File != "my.conf" {
 			t.Errorf("%q: %v %v", args, report, err)
 		}
@@ -89,12 +89,12 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 	equal(t, "http", c.HTTP, Off)
 	equal(t, "advertise", c.Advertise, "mq.example.org:20911")
 	equal(t, "argument", c.AutoCreateTopicEnable, false)
-	if _, _, err := load("", "--help"); !errors.Is(err, ErrHelp) {
+	if _, _, err := load("", "--help"); !errors.Is(err, Cmdline.ErrHelp) {
 		t.Error(err)
 	}
-	for _, spec := range flagSpecs {
-		if !strings.Contains(Flags().FlagUsages(), "--"+spec.name) {
-			t.Errorf("help lacks --%s:\n%s", spec.name, Flags().FlagUsages())
+	for _, spec := range FlagSpecs {
+		if !strings.Contains(Cmdline.Flags().FlagUsages(), "--"+spec.Name) {
+			t.Errorf("help lacks --%s:\n%s", spec.Name, Cmdline.Flags().FlagUsages())
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestPrecedence(t *testing.T) {
 	env := map[string]string{}
 	args := []string{"-c", "broker.conf"}
 	get := func() string {
-		c, report, err := Load(args, func(name string) string { return env[name] }, func(string) ([]byte, error) {
+		c, report, err := Cmdline.Load(args, func(name string) string { return env[name] }, func(string) ([]byte, error) {
 			return []byte("storePathRootDir=/file\n"), nil
 		})
 		if err != nil {
@@ -139,7 +139,7 @@ func TestEveryFlagHasAVariable(t *testing.T) {
 	equal(t, "http", c.HTTP, Off)
 	equal(t, "advertise", c.Advertise, "10.0.0.1")
 	equal(t, "namesrv", c.NamesrvAddr, "localhost:9876")
-	equal(t, "variable", flagSpecs[3].variable(), "PEREGRINE_PRINT_IMPORTANT")
+	equal(t, "variable", FlagSpecs[3].variable(), "PEREGRINE_PRINT_IMPORTANT")
 }
 
 func TestFileOverridesNamesrvEnv(t *testing.T) {
@@ -150,7 +150,7 @@ func TestFileOverridesNamesrvEnv(t *testing.T) {
 		return ""
 	}
 	read := func(string) ([]byte, error) { return []byte("namesrvAddr=127.0.0.1:9876"), nil }
-	c, _, err := Load([]string{"-c", "f"}, env, read)
+	c, _, err := Cmdline.Load([]string{"-c", "f"}, env, read)
 	if err != nil || c.NamesrvAddr != "127.0.0.1:9876" {
 		t.Error(err)
 	}
@@ -281,7 +281,7 @@ func TestInvalidArguments(t *testing.T) {
 			t.Errorf("%s: %v", c.arg, err)
 		}
 	}
-	_, _, err := Load([]string{"-c", "d", "tls.config.file="}, noEnv, func(string) ([]byte, error) {
+	_, _, err := Cmdline.Load([]string{"-c", "d", "tls.config.file="}, noEnv, func(string) ([]byte, error) {
 		return nil, errors.New("is a directory")
 	})
 	if err == nil || err.Error() != "configuration file d: is a directory" {
@@ -358,7 +358,7 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 		{"\x00", "-", "", "broker.conf: corrupt: zero byte at position 0"},
 	} {
 		files := map[string]string{"broker.conf": c.main, "broker.conf.bak": c.backup}
-		cfg, report, err := Load([]string{"-c", "broker.conf"}, noEnv, func(path string) ([]byte, error) {
+		cfg, report, err := Cmdline.Load([]string{"-c", "broker.conf"}, noEnv, func(path string) ([]byte, error) {
 			if files[path] == "-" {
 				return nil, &fs.PathError{Op: "open", Path: path, Err: fs.ErrNotExist}
 			}
@@ -424,7 +424,7 @@ func FuzzLoad(f *testing.F) {
 	}
 	f.Add([]byte("a=\\u12"), "-m")
 	f.Fuzz(func(t *testing.T, file []byte, arg string) {
-		c, report, err := Load([]string{"-c", "f", arg}, noEnv, func(string) ([]byte, error) { return file, nil })
+		c, report, err := Cmdline.Load([]string{"-c", "f", arg}, noEnv, func(string) ([]byte, error) { return file, nil })
 		if (c == nil) == (err == nil) {
 			t.Fatalf("config %v, error %v; want exactly one", c, err)
 		}

@@ -5,10 +5,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/pflag"
 	"go.uber.org/goleak"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// Cmdline is package cmdline, which these tests cannot import, since it imports this package.
+// cmdline_test.go fills it in.
+var Cmdline struct {
+	Load, LoadProxy func([]string, func(string) string, func(string) ([]byte, error)) (*Config, Report, error)
+	Flags           func() *pflag.FlagSet
+	ErrHelp         error
+}
 
 func noEnv(string) string { return "" }
 
@@ -17,7 +26,7 @@ func load(conf string, args ...string) (*Config, Report, error) {
 	if conf != "" {
 		args = append([]string{"-c", "broker.conf"}, args...)
 	}
-	return Load(args, noEnv, func(path string) ([]byte, error) {
+	return Cmdline.Load(args, noEnv, func(path string) ([]byte, error) {
 		if path != "broker.conf" {
 			return nil, &fs.PathError{Op: "open", Path: path, Err: fs.ErrNotExist}
 		}

@@ -13,8 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/spf13/pflag"
 )
 
 // proxyKeys maps the settings of Apache RocketMQ's proxy (ProxyConfig, AuthConfig) to ours,
@@ -40,15 +38,6 @@ func proxyKey(name string) (key string, ok bool) {
 }
 
 var proxyAccessKeys = []string{"enableACL", "authenticationEnabled", "authorizationEnabled"}
-
-// proxyArguments rewrites the proxy's option -pc, which would otherwise be read as -p -c.
-func proxyArguments(args []string) []string {
-	args = slices.Clone(args)
-	if i := slices.Index(args, "-pc"); i >= 0 {
-		args[i] = "--proxy-config"
-	}
-	return args
-}
 
 // proxyFile returns the path of rmq-proxy.json, or "". Without -pc, Apache's proxy reads the one in
 // its home directory (org.apache.rocketmq.proxy.config.Configuration), which may be all that
@@ -196,19 +185,13 @@ var standaloneProxyKeys = slices.Concat([]string{
 	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
 }, accessKeys, nodeKeys)
 
-// ProxyFlags returns the flags of LoadProxy, for its help.
-func ProxyFlags() *pflag.FlagSet {
-	flags := Flags()
-	for _, name := range []string{"store", "port", "enable-proxy", "print-important"} {
-		flags.Lookup(name).Hidden = true
-	}
-	flags.Lookup("namesrv").Usage = "find the brokers through the name servers in `LIST`, separated by ;"
-	flags.Lookup("http").Usage = "serve metrics and health on `ADDR`: HOST:PORT, PORT or off (default " + ProxyHTTP + ")"
-	return flags
+// LoadProxy is Arguments.LoadProxy for key=value settings without flags.
+func LoadProxy(settings []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
+	return Arguments{Settings: settings}.LoadProxy(env, readFile)
 }
 
 // LoadProxy is Load for the standalone proxy. It warns of the keys that only a broker has.
-func LoadProxy(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
+func (args Arguments) LoadProxy(env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
 	l := newLoader()
 	l.isProxy = true
 	for i, k := range l.keys {

@@ -11,7 +11,7 @@ import (
 func TestProxyCommandLineOfApache(t *testing.T) {
 	load := func(conf, proxy string) (*Config, Report, error) {
 		files := map[string]string{"broker.conf": conf, "rmq-proxy.json": proxy}
-		return Load(strings.Fields("-n localhost:9876 --enable-proxy -c broker.conf -pc rmq-proxy.json"), noEnv,
+		return Cmdline.Load(strings.Fields("-n localhost:9876 --enable-proxy -c broker.conf -pc rmq-proxy.json"), noEnv,
 			func(path string) ([]byte, error) { return []byte(files[path]), nil })
 	}
 	c, report, err := load("", `{"namesrvAddr":"secret","grpcServerPort":18081,"tlsKeyPath":"/k","enableTopicMessageTypeCheck":false}`)
@@ -48,25 +48,25 @@ func TestProxyFileInTheHomeDirectoryApplies(t *testing.T) {
 	}
 	locked := files(`{"grpcServerPort":18081,"authenticationEnabled":true,"authorizationEnabled":true}`)
 	withProxy := []string{"--enable-proxy"}
-	if c, _, err := Load(withProxy, env, locked); err != nil || !c.AuthorizationEnabled || c.GRPCListen != "18081" {
+	if c, _, err := Cmdline.Load(withProxy, env, locked); err != nil || !c.AuthorizationEnabled || c.GRPCListen != "18081" {
 		t.Errorf("a broker with its proxy ignores the file: %v", err)
 	}
-	if c, _, err := LoadProxy([]string{"-n", "localhost:9876"}, env, locked); err != nil || !c.AuthorizationEnabled {
+	if c, _, err := Cmdline.LoadProxy([]string{"-n", "localhost:9876"}, env, locked); err != nil || !c.AuthorizationEnabled {
 		t.Errorf("a proxy ignores the file: %v", err)
 	}
 	if c, _, err := Load(nil, env, locked); err != nil || c.AuthorizationEnabled {
 		t.Errorf("a broker without a proxy reads the file: %v", err)
 	}
-	if _, _, err := Load(withProxy, env, files("")); err != nil {
+	if _, _, err := Cmdline.Load(withProxy, env, files("")); err != nil {
 		t.Errorf("without the file: %v", err)
 	}
 	for _, key := range []string{"enableAcl", "aclEnable", "AuthenticationEnabled", "authorizationEnable", "tls.server.mode"} {
-		if _, _, err := Load(withProxy, env, files(`{"`+key+`":true}`)); err == nil || !strings.Contains(err.Error(), key) {
+		if _, _, err := Cmdline.Load(withProxy, env, files(`{"`+key+`":true}`)); err == nil || !strings.Contains(err.Error(), key) {
 			t.Errorf("%s: %v", key, err)
 		}
 	}
 	for _, setting := range []string{"enableACL=true", "authenticationEnable=true"} {
-		if _, _, err := LoadProxy([]string{"-n", "localhost:9876", setting}, env, files("")); err == nil {
+		if _, _, err := Cmdline.LoadProxy([]string{"-n", "localhost:9876", setting}, env, files("")); err == nil {
 			t.Errorf("a proxy starts with %s", setting)
 		}
 	}
@@ -94,10 +94,10 @@ tlsKeyPath=/broker.key
 			}
 			return fs.ReadFile(os.DirFS("testdata/proxy"), strings.TrimPrefix(path, "/"))
 		}
-		if _, _, err := LoadProxy([]string{"-n", "ns:9876", "-pc", file}, noEnv, read); err != nil {
+		if _, _, err := Cmdline.LoadProxy([]string{"-n", "ns:9876", "-pc", file}, noEnv, read); err != nil {
 			t.Errorf("%s in a standalone proxy: %v", file, err)
 		}
-		c, _, err := Load([]string{"--enable-proxy", "-c", "broker.conf", "-pc", file}, noEnv, read)
+		c, _, err := Cmdline.Load([]string{"--enable-proxy", "-c", "broker.conf", "-pc", file}, noEnv, read)
 		if err != nil {
 			t.Errorf("%s: %v", file, err)
 			continue

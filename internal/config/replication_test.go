@@ -23,7 +23,7 @@ func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
 		embedded + "enableControllerMode=true controllerDLegerPeers=n0-h:1": "1 false 1",
 		"enableControllerMode=true controllerAddr=h:1 totalReplicas=3":      "3 false 1",
 	} {
-		c, _, err := Load(strings.Fields(settings), func(string) string { return "" }, nil)
+		c, _, err := Cmdline.Load(strings.Fields(settings), func(string) string { return "" }, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,7 +11,8 @@ func TestTierErrorsHidePasswords(t *testing.T) {
 		{"peregrine.tier=s3://key:s3cr3t/s3cr3t@bucket/p"},
 		{"peregrine.tier=s3://bucket/p", "peregrine.tierEndpoint=http://key:s3cr3t@host:1"},
 	} {
-		if _, _, err := Load(args, func(string) string { return "" }, os.ReadFile); err == nil || strings.Contains(err.Error(), "s3cr3t") {
+		if _, _, err := Cmdline.Load(args, func(string) string { return "" }, os.ReadFile); err == nil ||
+			strings.Contains(err.Error(), "s3cr3t") {
 			t.Errorf("%v: %v", args, err)
 		}
 	}

@@ -26,10 +26,10 @@ func TestTLSFile(t *testing.T) {
 		return fmt.Sprintln(c.TLSServerCertPath, c.TLSServerKeyPath, c.TLSCiphers, c.TLSServerMode, c.UseTLS, len(report.Warnings))
 	}
 	const want = "/file /conf argument permissive true 2\n"
-	equal(t, "broker", describe(Load([]string{"-c", "broker.conf", "tls.ciphers=argument"}, noEnv, read)), want)
+	equal(t, "broker", describe(Cmdline.Load([]string{"-c", "broker.conf", "tls.ciphers=argument"}, noEnv, read)), want)
 	c, _, report, err := LoadNamesrv("broker.conf", []string{"tls.ciphers=argument"}, read)
 	equal(t, "name server", describe(c, report, err), want)
-	equal(t, "missing", describe(Load([]string{"tls.config.file=/x"}, noEnv, read)), "tls.config.file /x: file does not exist")
+	equal(t, "missing", describe(Cmdline.Load([]string{"tls.config.file=/x"}, noEnv, read)), "tls.config.file /x: file does not exist")
 }
 
 func TestTLSSettingsThatProtectLessThanTheySuggest(t *testing.T) {

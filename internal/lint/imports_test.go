@@ -104,7 +104,7 @@ var trees = map[string]tree{
 			"admin bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
 			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
-		layers: []string{"output", "commands doctor dump security", "."},
+		layers: []string{"cmdline output", "commands doctor dump security", "."},
 	},
 	"embedded": {imports: "broker/topics cli wire"},
 	"interop":  {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},

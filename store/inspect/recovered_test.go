@@ -22,7 +22,7 @@ import (
 // recoverStore starts the store on a directory, lets it dispatch and index, and stops it.
 func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) error {
 	t.Helper()
-	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
 		"maxHashSlotNum=200", "maxIndexNum=1000",
 		"fileReservedTime=876000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)

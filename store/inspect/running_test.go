@@ -34,7 +34,7 @@ func (reader) ReadDir(path string) ([]sysio.Info, error) { return sysio.OS{}.Rea
 // A store verifies at any time during writes, and completely once it is closed.
 func TestRunningStoreVerifies(t *testing.T) {
 	root := t.TempDir()
-	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
 		"maxHashSlotNum=100", "maxIndexNum=3000"},
 		func(string) string { return "" }, os.ReadFile)
 	if err != nil {
@@ -121,7 +121,7 @@ func TestRunningStoreVerifies(t *testing.T) {
 // Units after the checkpoint may be only in the broker's memory, for a minute or until a crash.
 func TestPendingUnitsAreNoFault(t *testing.T) {
 	root := t.TempDir()
-	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "messageIndexEnable=false"},
+	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "mappedFileSizeCommitLog=65536", "messageIndexEnable=false"},
 		func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		t.Fatal(err)
