@@ -163,7 +163,7 @@ fmt:
 
 # Rewrites golden files, the generated pages of docs/reference, and the dependencies of the example.
 generate:
-	UPDATE_GOLDEN=1 $(GO) test -count=1 ./cli/... ./internal/config
+	UPDATE_GOLDEN=1 $(GO) test -count=1 ./cli/... ./internal/config ./node
 	cd examples/go && $(GO) mod tidy
 
 # Runs the client scenarios against both brokers and rewrites the matrix in docs/compatibility.md.

@@ -84,7 +84,7 @@ var sharedLimits = []sharedLimit{
 	{name: "reads of the tier", settings: tierSettings("/tier"), options: stallingTier, exhaust: exhaustTier, served: readsTheTier},
 
 	// Discarded transactions, delayed responses, and POP's results and copiers are tested in their
-	// packages. For label sets, see TestOneUsersLabelSetsLeaveRoomForAnothers in cli.
+	// packages. For label sets, see TestOneUsersLabelSetsLeaveRoomForAnothers in node.
 	// The disk needs a file system of its own; see TestNoUserCanFillTheDisk.
 }
 

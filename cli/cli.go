@@ -1,5 +1,5 @@
-// Package cli implements the command line. Its serve command assembles the process: store, broker,
-// name server, HTTP endpoints and signal handling.
+// Package cli implements the command line: flags, commands and Apache's launchers. The commands
+// that run a server load its configuration and leave the rest to package node.
 package cli
 
 import (

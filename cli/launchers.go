@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -200,61 +199,5 @@ func withDefaults(load loader, defaults ...otherDefault) loader {
 			}
 		}
 		return cfg, report, nil
-	}
-}
-
-// printBootLine prints a line of Apache's startup classes, for which scripts and Testcontainers
-// wait, if the process stands in for Apache's. Health checks look for it in the named log file.
-func (p *process) printBootLine(stdout io.Writer, logName, line string) {
-	if os.Getenv(config.LayoutEnv) == "" {
-		return
-	}
-	// A read-only container is common, and no reason for a warning.
-	if err := appendToApacheLog(logName, line); err != nil {
-		p.logger.Info("startup line not written to its file", "err", err)
-	}
-	fmt.Fprintln(stdout, line)
-}
-
-func appendToApacheLog(name, line string) error {
-	dir := filepath.Join(apacheHome(), "logs", "rocketmqlogs")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	file, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = fmt.Fprintln(file, time.Now().Format(time.DateTime), "INFO main -", line)
-	return errors.Join(err, file.Close())
-}
-
-// apacheHome returns the user.home that Apache's JVM would have.
-func apacheHome() string {
-	if config.MovesHome(os.Getenv) {
-		return config.Getenv("HOME")
-	}
-	return cmp.Or(os.Getenv("HOME"), config.Getenv("HOME"))
-}
-
-func bootLine(server string) string { return "The " + server + " boot success. serializeType=JSON" }
-
-func proxyBootLine() string {
-	return time.Now().Format("Mon Jan 02 15:04:05 MST 2006") + " rocketmq-proxy startup successfully"
-}
-
-// printBootLines prints a line for each of Apache's servers that the process replaces.
-func (s *service) printBootLines(stdout io.Writer) {
-	if addr := s.broker.NamesrvAddr(); addr != "" {
-		s.printBootLine(stdout, "namesrv.log", bootLine("Name Server")+", address "+addr)
-	}
-	line := bootLine("broker[" + s.cfg.BrokerName + ", " + s.addr + "]")
-	if s.cfg.NamesrvAddr != "" {
-		line += " and name server is " + s.cfg.NamesrvAddr
-	}
-	s.printBootLine(stdout, "broker.log", line)
-	if bound, _ := s.broker.GRPCAddr(); bound.IsValid() {
-		s.printBootLine(io.Discard, "proxy.log", line) // where Apache's quick start looks for it
-		s.printBootLine(stdout, "proxy.log", proxyBootLine())
 	}
 }

@@ -39,10 +39,3 @@ func TestSecurityInit(t *testing.T) {
 		}
 	}
 }
-
-func TestLeftoverHAPortStaysClosed(t *testing.T) {
-	taken, port := listenAnywhere(t) // so that an attempt to open it would end the broker
-	defer taken.Close()
-	s := startServer(t, "authenticationEnabled=true", "haListenPort="+port)
-	s.printed(&s.log, "(the HA port stays closed)")
-}

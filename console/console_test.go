@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-// The API and the page are tested against a whole process, in cli.
+// The API and the page are tested against a whole process, in node.
 
 // stalledWriter is a client that does not read.
 type stalledWriter struct {

@@ -23,7 +23,8 @@ import (
 	"sync"
 
 	"peregrine/broker/topics"
-	"peregrine/cli"
+	"peregrine/internal/config"
+	"peregrine/node"
 	"peregrine/wire"
 )
 
@@ -70,7 +71,7 @@ var ErrClosed = errors.New("the embedded broker is closed")
 
 // Broker is a running broker with its name server. Its methods are safe for concurrent use.
 type Broker struct {
-	server      *cli.Server
+	node        *node.Node
 	dir         string
 	isTemporary bool
 
@@ -95,7 +96,8 @@ func Start(o Options) (*Broker, error) {
 	if o.Log == nil {
 		o.Log = io.Discard
 	}
-	b.server, err = cli.Start(append(args, "--store", b.dir), o.Log)
+	flags := map[string]string{"dev": "true", "store": b.dir}
+	b.node, err = node.Start(config.Arguments{Flags: flags, Settings: args}, o.Log)
 	if err != nil {
 		return nil, errors.Join(err, b.removeDir())
 	}
@@ -113,7 +115,7 @@ func Start(o Options) (*Broker, error) {
 }
 
 func (o Options) arguments() ([]string, error) {
-	args := []string{"--dev", "listenPort=0", "peregrine.namesrvListen=0", "peregrine.grpcListen=0", "peregrine.http=0"}
+	args := []string{"listenPort=0", "peregrine.namesrvListen=0", "peregrine.grpcListen=0", "peregrine.http=0"}
 	for _, key := range slices.Sorted(maps.Keys(o.Settings)) {
 		switch {
 		case key == "storePathRootDir":
@@ -127,16 +129,16 @@ func (o Options) arguments() ([]string, error) {
 }
 
 // NameServer returns the host:port for Remoting clients, mqadmin and the peregrine command.
-func (b *Broker) NameServer() string { return b.server.NameServer }
+func (b *Broker) NameServer() string { return b.node.Addrs().NameServer }
 
 // Endpoint returns the host:port for the gRPC SDKs.
-func (b *Broker) Endpoint() string { return b.server.GRPC }
+func (b *Broker) Endpoint() string { return b.node.Addrs().GRPC }
 
 // Addr returns the broker's own host:port, as routes name it.
-func (b *Broker) Addr() string { return b.server.Broker }
+func (b *Broker) Addr() string { return b.node.Addrs().Broker }
 
 // ConsoleURL returns the address of the web console. It ends in a slash.
-func (b *Broker) ConsoleURL() string { return b.server.ConsoleURL }
+func (b *Broker) ConsoleURL() string { return b.node.Addrs().ConsoleURL }
 
 // Dir returns the directory of the store.
 func (b *Broker) Dir() string { return b.dir }
@@ -144,12 +146,12 @@ func (b *Broker) Dir() string { return b.dir }
 // CreateTopic creates or updates a topic. Clients find it as soon as this returns.
 func (b *Broker) CreateTopic(t Topic) error {
 	queues := cmp.Or(t.Queues, 4)
-	config := wire.TopicConfig{TopicName: t.Name, ReadQueueNums: queues, WriteQueueNums: queues,
+	topic := wire.TopicConfig{TopicName: t.Name, ReadQueueNums: queues, WriteQueueNums: queues,
 		Perm: topics.PermRead | topics.PermWrite, Attributes: additions(t.Attributes)}
 	if t.Type != "" {
-		config.Attributes["+message.type"] = t.Type
+		topic.Attributes["+message.type"] = t.Type
 	}
-	if err := b.whileOpen(func() error { return b.server.CreateTopic(config) }); err != nil {
+	if err := b.whileOpen(func() error { return b.node.CreateTopic(topic) }); err != nil {
 		return fmt.Errorf("creating topic %q: %w", t.Name, err)
 	}
 	return nil
@@ -160,13 +162,13 @@ func (b *Broker) CreateGroup(g Group) error {
 	if g.MaxAttempts < 0 {
 		return fmt.Errorf("creating group %q: MaxAttempts must not be negative", g.Name)
 	}
-	config := wire.NewSubscriptionGroupConfig(g.Name)
-	config.ConsumeMessageOrderly = g.Orderly
-	config.Attributes = additions(g.Attributes)
+	group := wire.NewSubscriptionGroupConfig(g.Name)
+	group.ConsumeMessageOrderly = g.Orderly
+	group.Attributes = additions(g.Attributes)
 	if g.MaxAttempts > 0 {
-		config.RetryMaxTimes = g.MaxAttempts - 1
+		group.RetryMaxTimes = g.MaxAttempts - 1
 	}
-	if err := b.whileOpen(func() error { return b.server.CreateGroup(config) }); err != nil {
+	if err := b.whileOpen(func() error { return b.node.CreateGroup(group) }); err != nil {
 		return fmt.Errorf("creating group %q: %w", g.Name, err)
 	}
 	return nil
@@ -199,7 +201,7 @@ func (b *Broker) Close() error {
 		return nil
 	}
 	b.closed = true
-	err := b.server.Stop()
+	err := b.node.Stop()
 	return errors.Join(err, b.removeDir())
 }
 

@@ -16,6 +16,8 @@ import (
 	"go.uber.org/goleak"
 
 	"peregrine/cli"
+	"peregrine/internal/config"
+	"peregrine/node"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -133,7 +135,8 @@ func TestOwnDirectoryKeepsTheMessages(t *testing.T) {
 	if err := b.CreateTopic(Topic{Name: "late"}); !errors.Is(err, ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
-	if _, err := cli.Start([]string{"--store", o.Dir}, t.Output()); err == nil || !strings.Contains(err.Error(), "add --dev") {
+	ordinary := config.Arguments{Flags: map[string]string{"store": o.Dir}}
+	if _, err := node.Start(ordinary, t.Output()); err == nil || !strings.Contains(err.Error(), "add --dev") {
 		t.Errorf("an ordinary broker: %v", err)
 	}
 	expect(t, ForTest(t, o), "consume orders --raw", "kept")

@@ -199,3 +199,13 @@ func withWarning(a Address, list []Interface) Address {
 	}
 	return a
 }
+
+// ResolveBindAddress replaces a host name in bindAddress by its IP address.
+func (c *Config) ResolveBindAddress() error {
+	ip, err := net.ResolveIPAddr("ip", c.BindAddress)
+	if err != nil {
+		return fmt.Errorf("bindAddress: %w; set it to an IP address of this machine", err)
+	}
+	c.BindAddress = ip.String()
+	return nil
+}

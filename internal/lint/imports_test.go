@@ -99,14 +99,16 @@ var trees = map[string]tree{
 		"remoting",
 		".",
 	}},
+	"node": {imports: foundation + "broker broker/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
+		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
-			"admin bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
+			"admin bench broker/* dispatch netio node perf " +
 			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"cmdline output", "commands doctor dump security", "."},
 	},
-	"embedded": {imports: "broker/topics cli wire"},
+	"embedded": {imports: "broker/topics internal/config node wire"},
 	"interop":  {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
 }
 
@@ -116,8 +118,8 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "netio/h2 broker/frontend broker/gateway broker/grpc broker/remoting broker/remoting/* cli cli/doctor",
-	"store/kv/pebbledb": "cli cli/doctor cli/dump", // Pebble slows every link
+	"netio":             "netio/h2 broker/frontend broker/gateway broker/grpc broker/remoting broker/remoting/* node cli/doctor",
+	"store/kv/pebbledb": "node cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }
 
@@ -232,6 +234,17 @@ func TestBinaryStartsNoProcess(t *testing.T) {
 	for _, file := range goList(t, "-f", "{{range .GoFiles}}{{$.Dir}}/{{.}}\n{{end}}", "./...") {
 		if text, _ := os.ReadFile(file); bytes.Contains(text, []byte("FileAWSCredentials")) {
 			t.Errorf("%s uses the provider of credentials that runs credential_process", file)
+		}
+	}
+}
+
+// A program that embeds the broker should not link the command line. The console prints its tables
+// with cli/output.
+func TestEmbeddedLinksNoCommandLine(t *testing.T) {
+	const commandLine = "github.com/spf13/* peregrine/bench peregrine/cli peregrine/cli/*"
+	for _, pkg := range goList(t, "-deps", "./embedded") {
+		if listed(commandLine, pkg) && pkg != "peregrine/cli/output" {
+			t.Errorf("package embedded links %s", pkg)
 		}
 	}
 }

@@ -19,11 +19,11 @@ import (
 
 	"peregrine/broker"
 	"peregrine/broker/gateway"
-	"peregrine/cli"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
+	servernode "peregrine/node"
 	"peregrine/store"
 	"peregrine/store/kv/pebbledb"
 	"peregrine/store/tiered/objstore"
@@ -153,7 +153,7 @@ type process struct {
 	broker *broker.Broker
 
 	// In a cluster, these take the place of store and broker.
-	instance      *cli.Instance
+	instance      *servernode.Node
 	exited        chan struct{}
 	metFaultyDisk bool // so it may exit
 

@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/broker"
-	"peregrine/cli"
 	"peregrine/controller"
+	servernode "peregrine/node"
 )
 
 const (
@@ -53,15 +53,15 @@ func (n *node) serve() {
 	p := n.newProcess()
 	n.watchDisk(p)
 	storage := &controller.Storage{Log: raftLogOf{n.raftLog, p}, Snapshots: raftSnapshotsOf{n.raftSnapshots, p}}
-	machine := cli.Machine{FS: p.disk, Network: p.host, Now: n.millis, IntN: n.random.IntN, Objects: n.objectsFor(p),
+	machine := servernode.Machine{FS: p.disk, Network: p.host, Now: n.millis, IntN: n.random.IntN, Objects: n.objectsFor(p),
 		Controller: storage}
 	cfg := *n.cfg
-	p.instance = cli.NewInstance(machine, &cfg, slog.New(untilDeath{n.logger.Handler(), p}))
+	p.instance = servernode.New(servernode.Options{Machine: &machine, Config: &cfg, Logger: slog.New(untilDeath{n.logger.Handler(), p})})
 	p.exited = make(chan struct{})
 	go func() {
 		defer close(p.exited)
 		defer p.instance.Release()
-		if err := p.instance.Run(); err != nil {
+		if _, err := p.instance.Run(); err != nil {
 			n.exit(p, err)
 		}
 		n.crash(p, stopped)

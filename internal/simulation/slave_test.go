@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/cli"
 	"peregrine/internal/sysio/memnet"
+	servernode "peregrine/node"
 	"peregrine/wire"
 )
 
@@ -116,14 +116,14 @@ func (r reading) withoutGaps() reading {
 func (c *storeCopy) serveAlone(hidesSnapshots bool) (stop func()) {
 	p := c.newProcess()
 	c.watchDisk(p)
-	machine := cli.Machine{FS: p.disk, Network: p.host, Now: c.millis, IntN: c.random.IntN}
+	machine := servernode.Machine{FS: p.disk, Network: p.host, Now: c.millis, IntN: c.random.IntN}
 	if hidesSnapshots {
 		machine.Network = oldMasters{p.host}
 	}
-	p.instance = cli.NewInstance(machine, new(*c.cfg), c.logger)
+	p.instance = servernode.New(servernode.Options{Machine: &machine, Config: new(*c.cfg), Logger: c.logger})
 	exited := make(chan error, 1)
 	go func() {
-		err := p.instance.Run()
+		_, err := p.instance.Run()
 		p.instance.Release()
 		exited <- err
 	}()

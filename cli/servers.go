@@ -1,0 +1,211 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/cli/cmdline"
+	"peregrine/cli/commands"
+	"peregrine/internal/config"
+	"peregrine/internal/exit"
+	"peregrine/node"
+	"peregrine/perf"
+)
+
+// exitCodes has the exit code for each way in which a node can end.
+var exitCodes = [...]int{
+	node.NoFailure:       exit.OK,
+	node.ConfigFailure:   exit.Usage,
+	node.StoreFailure:    exit.Store,
+	node.PortFailure:     exit.Port,
+	node.SyncFailure:     exit.Sync,
+	node.NetworkFailure:  exit.Network,
+	node.ShutdownFailure: exit.NotClean,
+}
+
+// runNode gives the process to a node until a signal or a fatal error.
+func runNode(cmd *cobra.Command, o node.Options) error {
+	o.OwnsProcess = true
+	o.Stdout = cmd.OutOrStdout()
+	o.Log = cmd.ErrOrStderr()
+	failure, err := node.New(o).Run()
+	return exit.With(exitCodes[failure], err)
+}
+
+func serveCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "serve [flags] [key=value ...]",
+		Short: "Run the broker and name server",
+		Long: "Run the broker and name server.\n\n" +
+			"A key=value argument overrides that key of broker.conf. Every flag can also be set in the\n" +
+			"environment: --store as PEREGRINE_STORE, for example.",
+		DisableFlagParsing: true, // cmdline.Load parses them, to merge them with environment and file
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return serve(cmd, args, version, withDefaults(cmdline.Load, withImageHTTP))
+		},
+	}
+	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(cmdline.Flags())
+	return cmd
+}
+
+// loader is cmdline.Load or cmdline.LoadProxy.
+type loader func(args []string, getenv func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error)
+
+// loadConfig returns a resolved configuration. That is nil if the command is done, because it has
+// failed or was only to print something.
+func loadConfig(cmd *cobra.Command, args []string, load loader) (*config.Config, config.Report, error) {
+	cfg, report, err := load(args, config.Getenv, os.ReadFile)
+	if errors.Is(err, cmdline.ErrHelp) {
+		return nil, report, cmd.Help()
+	}
+	if err == nil {
+		err = cfg.ResolveBindAddress()
+	}
+	if err != nil {
+		return nil, report, exit.With(exit.Usage, err)
+	}
+	cfg.Resolve(config.ThisMachine())
+	if report.Print == config.PrintNothing {
+		return cfg, report, nil
+	}
+	for _, line := range report.Lines() {
+		fmt.Fprintln(cmd.ErrOrStderr(), "peregrine: warning:", line)
+	}
+	if err := cfg.Write(cmd.OutOrStdout(), report.Print == config.PrintImportant); err != nil {
+		return nil, report, exit.With(exit.Failed, err)
+	}
+	return nil, report, nil
+}
+
+// serve runs the broker until a signal or a fatal error.
+func serve(cmd *cobra.Command, args []string, version string, load loader) error {
+	cfg, report, err := loadConfig(cmd, args, load)
+	if cfg == nil {
+		return err
+	}
+	return runNode(cmd, node.Options{Kind: node.Broker, Version: version, Config: cfg, Report: report})
+}
+
+func proxyCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "proxy -n NAMESRV [flags] [key=value ...]",
+		Short: "Give a cluster one address, without a store",
+		Long: "Give a cluster one address, without a store.\n\n" +
+			"It passes each gRPC request to the master of the broker that is meant, and with remotingListenPort\n" +
+			"each Remoting request too. The brokers must be peregrine; they check users and permissions.\n" +
+			"It reads the keys of serve that concern ports, connections, TLS and credentials.",
+		DisableFlagParsing: true, // as for serve
+	}
+	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(cmdline.ProxyFlags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return serveProxy(cmd, args, version, withDefaults(cmdline.LoadProxy, withImageHTTP))
+	}
+	return cmd
+}
+
+// serveProxy runs the proxy until a signal or a fatal error.
+func serveProxy(cmd *cobra.Command, args []string, version string, load loader) error {
+	cfg, report, err := loadConfig(cmd, args, load)
+	if cfg == nil {
+		return err
+	}
+	return runNode(cmd, node.Options{Kind: node.Proxy, Version: version, Config: cfg, Report: report})
+}
+
+func namesrvCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "namesrv [flags] [key=value ...]",
+		Short: "Run only the name server",
+		Long: "Run only the name server, for peregrine and Apache RocketMQ brokers.\n\n" +
+			"The keys are those of Apache's name server. The KV table is kept in kvConfigPath, by default\n~/namesrv/kvConfig.json.",
+	}
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.SetNormalizeFunc(cmdline.Flags().GetNormalizeFunc())
+	file := flags.StringP("config", "c", "", "read this Apache RocketMQ name server properties `FILE`")
+	flags.String("port", "9876", "serve clients and brokers on `PORT`")
+	flags.String("bind", "0.0.0.0", "listen on this `IP`")
+	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
+	flags.StringP("namesrv", "n", "", "accepted for scripts written for mqnamesrv, which does not use the `LIST` either")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
+			if flags.Changed(flag) {
+				args = append(args, key+"="+flags.Lookup(flag).Value.String())
+			}
+		}
+		cfg, settings, report, err := config.LoadNamesrv(*file, args, os.ReadFile)
+		if err == nil {
+			err = cfg.ResolveBindAddress()
+		}
+		if err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		if *printOnly {
+			return exit.With(printNamesrv(cmd, cfg, report, settings))
+		}
+		return runNode(cmd, node.Options{Kind: node.NameServer, Version: version, Config: cfg, Report: report, NamesrvSettings: settings})
+	}
+	return cmd
+}
+
+// printNamesrv prints the configuration that a name server would use, including the settings that
+// mqadmin has saved, and returns the exit code. It writes no file.
+func printNamesrv(cmd *cobra.Command, cfg *config.Config, report config.Report, settings map[string]string) (int, error) {
+	log := perf.NewLog(cmd.ErrOrStderr(), slog.LevelWarn)
+	defer log.Close()
+	for _, line := range report.Lines() {
+		log.Warn(line)
+	}
+	effective, err := node.NamesrvConfig(cfg, settings, log.Logger)
+	if err != nil {
+		return exit.Store, err
+	}
+	if err := cfg.WriteNamesrv(cmd.OutOrStdout(), effective); err != nil {
+		return exit.Failed, err
+	}
+	return exit.OK, nil
+}
+
+func controllerCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "controller [flags] [key=value ...]",
+		Short: "Run only a controller, or manage running ones",
+		Long: "Run only a controller, which elects the masters of peregrine and Apache RocketMQ brokers.\n\n" +
+			"The keys are those of Apache's controller. The state is kept in controllerStorePath, by default\n~/DledgerController.",
+	}
+	cmd.AddCommand(commands.ControllerCommands()...)
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.SetNormalizeFunc(cmdline.Flags().GetNormalizeFunc())
+	file := flags.StringP("config", "c", "", "read this Apache RocketMQ controller properties `FILE`")
+	flags.String("bind", "0.0.0.0", "listen on this `IP`")
+	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		for flag, key := range map[string]string{"bind": "bindAddress", "http": "peregrine.http"} {
+			if flags.Changed(flag) {
+				args = append(args, key+"="+flags.Lookup(flag).Value.String())
+			}
+		}
+		// The port is that of controllerDLegerPeers.
+		cfg, unused, report, err := config.LoadNamesrv(*file, append(args, "enableControllerInNamesrv=true", "listenPort=0"), os.ReadFile)
+		if err == nil {
+			err = cfg.ResolveBindAddress()
+		}
+		if err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		if *printOnly {
+			return cfg.WriteNamesrv(cmd.OutOrStdout(), nil)
+		}
+		return runNode(cmd, node.Options{Kind: node.Controller, Version: version, Config: cfg, Report: report, NamesrvSettings: unused})
+	}
+	return cmd
+}

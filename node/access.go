@@ -1,0 +1,105 @@
+package node
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/internal/account"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/perf"
+)
+
+// route is an HTTP route with the permission that it needs if access control is on, as in
+// wire.SupportedCode.Need.
+type route struct {
+	path    string
+	need    string
+	access  perf.Access // applies in any case
+	handler http.HandlerFunc
+}
+
+func (r route) method() string {
+	if r.path == changesPath {
+		return http.MethodPost
+	}
+	return http.MethodGet
+}
+
+// guard returns the route with HTTP Basic authentication against the users of the access control.
+func (e endpoints) guard(r route) perf.Route {
+	guarded := perf.Route{Method: r.method(), Path: r.path, Access: r.access, Handler: r.handler, Probe: r.need == "open"}
+	if e.users == nil || r.need == "open" {
+		return guarded
+	}
+	guarded.Access = func(request *http.Request) error {
+		if err := r.access(request); err != nil {
+			return err
+		}
+		users := e.users()
+		if users == nil {
+			return perf.StatusError{Status: http.StatusServiceUnavailable, Err: errors.New("the users are not loaded yet")}
+		}
+		name, password, _ := request.BasicAuth()
+		source, _ := netip.ParseAddrPort(request.RemoteAddr)
+		rule := users.Rule(r.method()+" "+r.path, r.path, r.need)
+		check := rule.Password
+		if r.path == changesPath {
+			check = rule.Login
+		}
+		known, err := check(name, password, source, perf.Account(request))
+		if known {
+			perf.SetAccount(request, account.User(name))
+		} else {
+			perf.SetAccount(request, account.Address(source.Addr()))
+		}
+		switch {
+		case err == acl.ErrGuessing:
+			return perf.StatusError{Status: http.StatusTooManyRequests, Err: err}
+		case err == nil && (known || r.path != changesPath): // no whitelist waives the login for a change
+			return nil
+		case known:
+			return err
+		}
+		return perf.StatusError{Status: http.StatusUnauthorized, Err: errors.New("a valid username and password are required")}
+	}
+	return guarded
+}
+
+// users returns the function for endpoints.users.
+func (n *Node) users() func() *acl.Table {
+	if !n.cfg.Authenticates() {
+		return nil
+	}
+	return func() *acl.Table {
+		n.handlers.RLock()
+		defer n.handlers.RUnlock()
+		if !n.running.Load() {
+			return nil
+		}
+		return n.broker.Access()
+	}
+}
+
+// startAccess returns the access control of a process without a broker, or nil if it is off. Its
+// users are those of the configuration and of plain_acl.yml.
+func (n *Node) startAccess() (*acl.Table, error) {
+	users, err := acl.Open(acl.Options{Config: n.cfg, FS: sysio.OS{}, Logger: n.logger, Peers: n.security.Peers,
+		Now: func() message.Millis { return message.Millis(time.Now().UnixMilli()) }})
+	if err != nil {
+		return nil, err
+	}
+	users.Start()
+	return users, nil
+}
+
+// fixedUsers returns the function for endpoints.users, given the result of startAccess.
+func fixedUsers(users *acl.Table) func() *acl.Table {
+	if users == nil {
+		return nil
+	}
+	return func() *acl.Table { return users }
+}

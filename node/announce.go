@@ -1,0 +1,126 @@
+package node
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"peregrine/internal/config"
+	"peregrine/perf"
+)
+
+// started runs when the first broker listens. web is the address of the HTTP port, or "".
+func (n *Node) started(web string, took time.Duration) {
+	n.announceGRPC()
+	if n.options.Stdout != nil {
+		n.announce(n.options.Stdout, web, took)
+	}
+	n.addresses.Broker = n.addr
+	n.addresses.NameServer = n.broker.NamesrvAddr()
+	_, n.addresses.GRPC = n.broker.GRPCAddr()
+	if web != "" {
+		n.addresses.ConsoleURL = n.consoleURL(web)
+	}
+	close(n.listening)
+}
+
+// announce logs the startup summary and prints the ready line.
+func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
+	advertised := n.cfg.Advertised
+	console := ""
+	if web == "" {
+		web = perf.Off
+	} else {
+		console = "; console at " + n.consoleURL(web)
+	}
+	nameserver := "off"
+	if addr := n.broker.NamesrvAddr(); addr != "" {
+		nameserver = addr
+	}
+	n.logger.Info("started", "version", n.options.Version, "machine", perf.Fingerprint(), "flush", n.cfg.FlushDiskType,
+		"store", n.cfg.StorePathRootDir,
+		"advertised", n.addr, "why", advertised.Reason)
+	if advertised.Warning != "" && !n.cfg.Dev {
+		n.logger.Warn("check the advertised address", "hint", advertised.Warning)
+	}
+	if ip, _ := netip.ParseAddr(n.cfg.BindAddress); !ip.IsLoopback() && !n.cfg.Authenticates() {
+		n.logger.Warn("listening without authentication", "bind", n.cfg.BindAddress,
+			"hint", "set authenticationEnabled, use a trusted network, or --bind 127.0.0.1")
+	}
+	n.logger.Info("loss window", "what", n.lossWindow())
+	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s%s\n",
+		n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver, web, took.Round(time.Millisecond), console)
+	n.printBootLines(stdout)
+}
+
+// lossWindow describes what a power cut can lose. See docs/storage.md.
+func (n *Node) lossWindow() string {
+	if n.cfg.SyncFlushed() {
+		return "SYNC_FLUSH: acknowledged messages survive kill -9 and power cuts"
+	}
+	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " +
+		strconv.FormatInt(n.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(n.cfg.FlushCommitLogThoroughInterval, 10) +
+		" ms at low message rates"
+}
+
+// printBootLine prints a line of Apache's startup classes, for which scripts and Testcontainers
+// wait, if the process stands in for Apache's. Health checks look for it in the named log file.
+func (n *Node) printBootLine(stdout io.Writer, logName, line string) {
+	if os.Getenv(config.LayoutEnv) == "" {
+		return
+	}
+	// A read-only container is common, and no reason for a warning.
+	if err := appendToApacheLog(logName, line); err != nil {
+		n.logger.Info("startup line not written to its file", "err", err)
+	}
+	fmt.Fprintln(stdout, line)
+}
+
+func appendToApacheLog(name, line string) error {
+	dir := filepath.Join(apacheHome(), "logs", "rocketmqlogs")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(file, time.Now().Format(time.DateTime), "INFO main -", line)
+	return errors.Join(err, file.Close())
+}
+
+// apacheHome returns the user.home that Apache's JVM would have.
+func apacheHome() string {
+	if config.MovesHome(os.Getenv) {
+		return config.Getenv("HOME")
+	}
+	return cmp.Or(os.Getenv("HOME"), config.Getenv("HOME"))
+}
+
+func bootLine(server string) string { return "The " + server + " boot success. serializeType=JSON" }
+
+func proxyBootLine() string {
+	return time.Now().Format("Mon Jan 02 15:04:05 MST 2006") + " rocketmq-proxy startup successfully"
+}
+
+// printBootLines prints a line for each of Apache's servers that the process replaces.
+func (n *Node) printBootLines(stdout io.Writer) {
+	if addr := n.broker.NamesrvAddr(); addr != "" {
+		n.printBootLine(stdout, "namesrv.log", bootLine("Name Server")+", address "+addr)
+	}
+	line := bootLine("broker[" + n.cfg.BrokerName + ", " + n.addr + "]")
+	if n.cfg.NamesrvAddr != "" {
+		line += " and name server is " + n.cfg.NamesrvAddr
+	}
+	n.printBootLine(stdout, "broker.log", line)
+	if bound, _ := n.broker.GRPCAddr(); bound.IsValid() {
+		n.printBootLine(io.Discard, "proxy.log", line) // where Apache's quick start looks for it
+		n.printBootLine(stdout, "proxy.log", proxyBootLine())
+	}
+}

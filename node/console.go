@@ -1,0 +1,77 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+
+	"peregrine/broker"
+	"peregrine/console"
+	"peregrine/perf"
+	"peregrine/wire"
+)
+
+func (n *Node) newConsole() *console.Console {
+	return console.New(console.Options{Version: n.options.Version, Logger: n.logger, Ready: n.readiness, NameServers: n.nameServers,
+		MayChange: n.mayChange, HoldBroker: func() (*broker.Broker, func()) {
+			n.handlers.RLock()
+			if !n.running.Load() || !n.state.Load().Ready {
+				return nil, n.handlers.RUnlock
+			}
+			return n.broker, n.handlers.RUnlock
+		}})
+}
+
+// consoleView runs on a control worker, so the broker is not replaced meanwhile.
+func (n *Node) consoleView(h wire.ConsoleViewRequestHeader) ([]byte, error) {
+	if n.console == nil || !n.running.Load() {
+		return nil, errors.New("the broker is starting")
+	}
+	return n.console.View(n.broker, h)
+}
+
+// recordHistory feeds the console's charts, unless the HTTP port is off.
+func (n *Node) recordHistory() (stop func()) {
+	if _, on := n.cfg.HTTPAddr(); !on || n.console == nil {
+		return func() {}
+	}
+	return n.console.Record(n.broker)
+}
+
+// mayChange admits a change from the console's own page, before the password is checked. A browser
+// adds that to the requests of any page.
+func (n *Node) mayChange(r *http.Request) error {
+	if !n.cfg.Dev && !n.cfg.Authenticates() {
+		return errors.New("changes need a login or development mode; set authenticationEnabled=true, or use serve --dev")
+	}
+	if err := n.checkOwnPage(r); err != nil {
+		return fmt.Errorf("changes are %w", err)
+	}
+	if name, _, _ := r.BasicAuth(); name == "" && n.cfg.Authenticates() {
+		return perf.StatusError{Status: http.StatusUnauthorized, Err: errors.New("changes need a username and password")}
+	}
+	return nil
+}
+
+// checkOwnPage refuses what a browser sends for another site, which may not reach the port itself.
+func (n *Node) checkOwnPage(r *http.Request) error {
+	asPost := &http.Request{Method: http.MethodPost, Host: r.Host, URL: r.URL, Header: r.Header} // Check admits any GET
+	if new(http.CrossOriginProtection).Check(asPost) != nil {
+		return errors.New("not available to the pages of other sites")
+	}
+	// A page that points its own name at this node has the same origin as its requests.
+	host := (&url.URL{Host: r.Host}).Hostname()
+	listening, _, _ := net.SplitHostPort(n.cfg.HTTP)
+	advertised, _, _ := net.SplitHostPort(n.addr)
+	names := append(strings.Split(n.cfg.HTTPHosts, ","), "localhost", listening, advertised)
+	isHost := func(name string) bool { return host != "" && strings.EqualFold(strings.TrimSpace(name), host) }
+	if _, err := netip.ParseAddr(host); err != nil && !slices.ContainsFunc(names, isHost) {
+		return fmt.Errorf("not available under the name %.255q; list it in peregrine.httpHosts", host)
+	}
+	return nil
+}

@@ -1,0 +1,244 @@
+package node
+
+import (
+	"bytes"
+	"compress/zlib"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/perf"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// api returns the given fields of each item of a resource, as "a b, a b". If there are no items,
+// the fields are those of the response.
+func (s *testServer) api(resource string, fields ...string) string {
+	s.t.Helper()
+	response, body := s.get("/api/" + resource)
+	var doc map[string]any
+	decoder := json.NewDecoder(strings.NewReader(body))
+	decoder.UseNumber()
+	if s.check(decoder.Decode(&doc)); response.StatusCode != http.StatusOK {
+		return fmt.Sprint(response.StatusCode, " ", doc["error"])
+	}
+	items, _ := doc["items"].([]any)
+	if _, top := doc[fields[0]]; top {
+		items = []any{doc}
+	}
+	var lines []string
+	for _, item := range items {
+		var values []string
+		for _, field := range fields {
+			values = append(values, fmt.Sprint(item.(map[string]any)[field]))
+		}
+		lines = append(lines, strings.Join(values, " "))
+	}
+	return strings.Join(lines, ", ")
+}
+
+// awaitAPI waits until api returns want. fields are separated by spaces. If fields[0] is one of the
+// response, they are all taken from there.
+func (s *testServer) awaitAPI(resource, fields, want string) {
+	s.t.Helper()
+	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+		if got := s.api(resource, strings.Fields(fields)...); got == want {
+			return
+		} else if time.Now().After(deadline) {
+			s.t.Fatalf("%s: %s: %.300s, want %.300s", resource, fields, got, want)
+		}
+	}
+}
+
+func TestConsoleLists(t *testing.T) {
+	s := startServer(t)
+	s.createTopics("A", "B", "Other")
+	for range 3 {
+		s.send("B", 1, "x")
+	}
+	s.join("one", "busy", "B", "red || blue")
+	s.commit("busy", "B", 1, 0)
+	s.awaitAPI("subscriptions?group=busy", "topic lag", "B 3")
+	s.do(s.conn, pullRequest("busy", "B", 1, 0, 2))
+	s.commit("busy", "B", 1, 1)
+	s.createGroup("away")
+	s.commit("away", "B", 1, 3)
+	s.grpcRoundTrip("two", "grpcers", "A")
+
+	for _, c := range [][3]string{
+		{"overview", "broker messagesIn messagesOut", "broker-a 4 3"},
+		{"topics", "name queues retained messagesIn messagesOut", "A 4 1 1 1, B 4 3 3 2, Other 4 0 0 0"},
+		{"topics?sort=retained&limit=2", "name", "B, A"},
+		{"topics?offset=2&limit=2", "name", "Other"},
+		{"topics?offset=9", "total offset items", "3 3 []"},
+		{"topics?q=oTH", "name", "Other"},
+		{"topics?q=TBW", "name", ""},
+		{"topics?q=TBW&system=true", "name", "TBW102"},
+		{"queues?topic=B&offset=1&limit=2", "id first end", "1 0 3, 2 0 0"},
+		{"groups?sort=lag", "name mode members topics inFlight", "busy push 1 1 1, grpcers pull 1 1 1, away  0 1 0"},
+		{"groups?limit=1", "lag total", "3 3"},
+		{"groups?q=away", "lagAge", "0"},
+		{"subscriptions?topic=B", "group filter lag messagesOut", "away  0 0, busy red || blue 2 2"},
+		{"offsets?group=busy", "topic queue committed delivered end lag", "B 1 1 2 3 2"},
+		{"connections", "clientId protocol language version consumers", "one remoting GO 5.5.0 [busy], two grpc JAVA 5.0.7 [grpcers]"},
+		{"connections?group=grpcers", "clientId", "two"},
+		{"topics?limit=501", "name", "400 limit must be a number from 0 to 500"},
+		{"groups?offset=-1", "name", "400 offset must be a number from 0 to 2147483647"},
+		{"groups?sort=x", "name", "400 sort must be one of [deadLetters lag]"},
+		{"queues?topic=Nope", "id", `404 there is no topic "Nope"`},
+		{"offsets", "id", "400 group is required"},
+	} {
+		s.awaitAPI(c[0], c[1], c[2])
+	}
+
+	var overview struct {
+		Log struct{ Appended, Dispatched, Flushed int64 }
+	}
+	_, body := s.get("/api/overview")
+	if s.check(json.Unmarshal([]byte(body), &overview)); overview.Log.Dispatched == 0 || overview.Log.Dispatched > overview.Log.Appended {
+		t.Errorf("%+v", overview)
+	}
+	s.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "B"}, "")
+	s.awaitAPI("subscriptions", "group", "grpcers")
+}
+
+func (s *testServer) sendCompressed(topic string, queue int32, body []byte) string {
+	h := sendHeaderOf(topic, queue)
+	h.SysFlag = message.SysFlagCompressed | message.SysFlagCompressionZLIB
+	var packed bytes.Buffer
+	w := zlib.NewWriter(&packed)
+	_, _ = w.Write(body)
+	s.check(w.Close())
+	id, _ := s.do(s.conn, client.Send(h, packed.Bytes())).GetExt("msgId")
+	return string(id)
+}
+
+func TestConsoleFindsMessages(t *testing.T) {
+	s := startServer(t)
+	var ids []string
+	for i := range 25 {
+		ids = append(ids, s.send("T", 0, fmt.Sprint("m", i), "KEYS", fmt.Sprint("all k", i), "UNIQ_KEY", fmt.Sprintf("%032X", i)))
+	}
+	long := s.send("T", 1, "x"+strings.Repeat("é", 40_000))
+	binary := s.send("T", 1, "\x00\xff")
+	packed := s.sendCompressed("T", 1, []byte("unpacked"))
+	var bomb string
+	for range 3 {
+		bomb = s.sendCompressed("T", 2, make([]byte, 9<<20))
+	}
+	inside := fmt.Sprintf("%s%016X", ids[1][:16], s.position(ids[1])+4)
+	const noID = "404 no message has this offset id; for an id that a client generated, also give the topic"
+	for _, c := range [][3]string{
+		{"id=" + ids[3], "text offset topic offsetId", "m3 3 T " + ids[3]},
+		{"topic=T&key=k7", "text", "m7"},
+		{"topic=T&id=" + fmt.Sprintf("%032X", 0), "text", "m0"},
+		{"id=" + fmt.Sprintf("%032X", 0), "text", noID}, // its last half is the position of a message
+		{"id=" + inside, "text", noID},
+		{"id=" + ids[0][:16] + "FFFFFFFFFFFFFFFF", "text", noID},
+		{"topic=T&key=all", "incomplete", "true"},
+		{"topic=T&key=missing", "items", "[]"},
+		{"topic=T&queue=0", "older hasOlder hasNewer", "broker-a=0-5. true false"},
+		{"topic=T&queue=0&from=0", "newer hasOlder hasNewer", "broker-a=0-20. false true"},
+		{"topic=T&queue=0&from=23", "text", "m23, m24"},
+		{"topic=T&queue=0&from=9223372036854775807", "items", "[]"},
+		{"topic=T&queue=3", "items", "[]"},
+		{"topic=T&queue=4", "text", `422 topic T has no such queue to read; see "peregrine topic describe T"`},
+		{"topic=T&before=x", "text", "400 before and after must come from an earlier result"},
+		{"id=" + long, "truncated bodyBytes text", "true 80001 x" + strings.Repeat("é", 32767)},
+		{"id=" + binary, "binary", "AP8="},
+		{"id=" + packed, "text", "unpacked"},
+		{"id=" + bomb, "compressed", "true"},
+		{"topic=T&queue=2", "older", "broker-a=2-1."}, // two bombs use up the work of a request
+		{"key=k1", "text", "400 topic is required"},
+		{"", "text", "400 topic is required"},
+	} {
+		s.awaitAPI("messages?"+c[0], c[1], c[2])
+	}
+	if got := s.scrape(); got["peregrine_index_query_seconds_count"] < 4 || got["peregrine_index_items_walked_total"] < 22 {
+		t.Errorf("%v queries walked %v items", got["peregrine_index_query_seconds_count"], got["peregrine_index_items_walked_total"])
+	}
+}
+
+func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
+	for setting, want := range map[string][2]bool{"local": {true, false}, "all": {true, true}, "off": {false, false}} {
+		s := &Node{cfg: &config.Config{}}
+		s.cfg.ConsoleMessages = setting
+		for i, peer := range []string{"127.0.0.1:1", "192.0.2.1:1"} {
+			r := httptest.NewRequest(http.MethodGet, "http://localhost/api/messages", nil)
+			if r.RemoteAddr = peer; (s.mayReadMessages(r) == nil) != want[i] {
+				t.Errorf("%s, from %s: %v", setting, peer, s.mayReadMessages(r))
+			}
+		}
+	}
+
+	s := startServer(t, "peregrine.httpHosts=rebound.example")
+	if response, _ := s.get("/api/topics", "Host", "unlisted.example"); response.StatusCode != http.StatusForbidden {
+		t.Errorf("an unlisted name: %s", response.Status)
+	}
+	path := "/api/messages?id=" + s.send("T", 0, "<script>secret</script>", "KEYS", "secret")
+	if response, body := s.get(path); response.StatusCode != http.StatusOK || !strings.Contains(body, `\u003cscript\u003esecret`) ||
+		response.Header.Get("X-Content-Type-Options") != "nosniff" {
+		t.Errorf("%s %v %s", response.Status, response.Header, body)
+	}
+	for _, header := range [][]string{{"Host", "rebound.example:10920"}, {"X-Forwarded-For", "192.0.2.1"}} {
+		response, body := s.get(path, header...)
+		if response.StatusCode != http.StatusForbidden || !strings.Contains(body, "consoleMessages") {
+			t.Errorf("%v: %s %s", header, response.Status, body)
+		}
+		if response, _ := s.get("/debug/pprof/symbol", header...); response.StatusCode != http.StatusForbidden {
+			t.Errorf("%v: profiles have status %s", header, response.Status)
+		}
+		for _, route := range (&Node{cfg: &config.Config{}}).endpoints().routes() {
+			_, body := s.get(strings.NewReplacer("{$}", "", "{file}", "x").Replace(route.Path)+"?topic=T&queue=0&key=secret", header...)
+			if strings.Contains(body, "secret") {
+				t.Errorf("%s shows the message: %s", route.Path, body)
+			}
+		}
+	}
+}
+
+func TestConsolePageIsSelfContained(t *testing.T) {
+	s := startServer(t)
+	files, err := os.ReadDir("../console/assets")
+	s.check(err)
+	paths := []string{"/", "/console/uplot.js", "/console/uplot.css"}
+	for _, file := range files {
+		paths = append(paths, "/console/"+file.Name())
+	}
+	for _, path := range paths {
+		response, body := s.get(path)
+		policy := response.Header.Get("Content-Security-Policy")
+		if response.StatusCode != http.StatusOK || !strings.HasPrefix(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") {
+			t.Errorf("%s: %s, policy %q", path, response.Status, policy)
+		}
+		for _, forbidden := range []string{"innerHTML", "outerHTML", "insertAdjacentHTML", "eval(", `"http`, "url(http"} {
+			if strings.Contains(body, forbidden) && !strings.HasSuffix(path, ".svg") {
+				t.Errorf("%s contains %s", path, forbidden)
+			}
+		}
+	}
+	for _, path := range []string{"/console/missing", "/console/" + url.PathEscape("../console.go")} {
+		if response, _ := s.get(path); response.StatusCode/100 != 4 {
+			t.Errorf("%s: %s", path, response.Status)
+		}
+	}
+}
+
+func TestConsoleExplainsThatTheBrokerIsStarting(t *testing.T) {
+	s := &Node{cfg: &config.Config{}}
+	s.state.Store(&perf.Readiness{Reason: "recovering the CommitLog"})
+	w := httptest.NewRecorder()
+	s.endpoints().console.Topics(w, httptest.NewRequest(http.MethodGet, "/api/topics", nil))
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "the broker is recovering the CommitLog") {
+		t.Errorf("%d %s", w.Code, w.Body)
+	}
+}

@@ -1,0 +1,131 @@
+package node
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+
+	"peregrine/broker/acl"
+	"peregrine/controller"
+	"peregrine/internal/budget"
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
+	"peregrine/perf"
+	"peregrine/wire"
+)
+
+// standaloneControllerConnections bounds the connections of a controller without a broker.
+const standaloneControllerConnections = 4096
+
+// embeddedController is the controller of a process, which has none unless
+// enableControllerInNamesrv is set.
+type embeddedController struct {
+	running atomic.Pointer[controller.Controller]
+	users   atomic.Pointer[acl.Table] // of the latest broker, which may have stopped
+	storage *controller.Storage       // Machine.Controller
+}
+
+// start starts the controller if it is enabled. The caller must call stop.
+func (e *embeddedController) start(cfg *config.Config, s secured, connections int, logger *slog.Logger,
+	fatal func(error)) (Failure, error) {
+	addr, on := cfg.ControllerAddrToListen()
+	if !on {
+		return NoFailure, nil
+	}
+	listener, err := sysio.Listen(s.security.Network, addr)
+	if err != nil {
+		return PortFailure, fmt.Errorf("cannot open the controller's port: %w; change controllerDLegerPeers", err)
+	}
+	options := controller.Options{Config: cfg, Listener: listener, TLS: s.tls.WithPeers(s.security.Peers, logger), Security: s.security,
+		MaxConnections: connections, Logger: logger, Fatal: fatal, Storage: e.storage}
+	if cfg.Authenticates() {
+		options.Authorize = e.authorize
+	}
+	c, err := controller.Start(options)
+	if err != nil {
+		return StoreFailure, err
+	}
+	e.running.Store(c)
+	logger.Info("controller started", "id", cfg.ControllerDLegerSelfId, "addr", c.Addr(), "dir", cfg.ControllerDir())
+	return NoFailure, nil
+}
+
+func (e *embeddedController) stop() {
+	if c := e.running.Swap(nil); c != nil {
+		c.Stop()
+	}
+}
+
+// authorize is a controller.Authorizer.
+func (e *embeddedController) authorize(request *wire.Command, from netip.AddrPort, isChange bool) (func(wire.ResponseCode), *wire.Error) {
+	users := e.users.Load()
+	if users == nil {
+		return nil, wire.NewError(wire.ResponseServiceNotAvailable, "the users are not loaded yet")
+	}
+	call, denial := users.Controller(request, from, isChange)
+	return func(code wire.ResponseCode) { call.Audit(request, code) }, denial
+}
+
+// vouches is namesrv.Options.Vouches.
+func (e *embeddedController) vouches(broker, addr string, epoch int64) (isMaster, known bool) {
+	if c := e.running.Load(); c != nil {
+		return c.Vouches(broker, addr, epoch)
+	}
+	return false, false
+}
+
+// register registers the controller's metrics, which have no series unless it runs.
+func (e *embeddedController) register(r *perf.Registry) {
+	status := perf.RegisterFields(r, func(add func(string, *controller.Status)) {
+		if c := e.running.Load(); c != nil {
+			add("", new(c.Status()))
+		}
+	})
+	status.Computed("controller_has_leader", "1 if this controller knows a leader; without one there is no failover",
+		func(s *controller.Status) float64 { return oneIf(s.LeaderID != "") })
+}
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// startController runs the broker's controller, which does not depend on broker or store.
+func (n *Node) startController() (Failure, error) {
+	return n.controller.start(n.cfg, n.secured, max(budget.Files().Other/2, 32), n.logger,
+		func(err error) { n.fatalOnce.Do(func() { n.fatal <- err }) })
+}
+
+// runController serves until a signal or a fatal error.
+func (n *Node) runController() (Failure, error) {
+	unused := slices.Sorted(maps.Keys(n.options.NamesrvSettings))
+	if len(unused) > 0 {
+		n.logger.Warn("controller settings have no effect", "keys", unused)
+	}
+	if err := n.loadSecurity(); err != nil {
+		return ConfigFailure, err
+	}
+	s, failure, err := n.startStandalone()
+	if err != nil {
+		return failure, err
+	}
+	defer s.stop()
+
+	c := n.controller.running.Load()
+	return s.serve(standaloneServer{
+		name:     "controller",
+		addr:     fmt.Sprint(c.Addr()),
+		bootLog:  "controller.log",
+		bootLine: bootLine("Controller Server"),
+		metrics:  perf.NewRegistry(),
+		live:     s.ctx.Err,
+		ready:    c.Err,
+		notReady: "no_leader",
+		failure:  StoreFailure,
+	})
+}

@@ -1,0 +1,343 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"peregrine/broker"
+	"peregrine/broker/ha"
+	"peregrine/internal/loop"
+	"peregrine/perf"
+	"peregrine/wire"
+)
+
+// How a node leaves its cluster
+//
+// SIGTERM and "peregrine cluster drain" start the same steps in controller mode:
+//
+//  1. The node fails /readyz, sends its clients away, and tells the controllers that it is leaving.
+//  2. If it is the master, it has a successor elected. It waits until it follows that one, and
+//     until the name servers list it.
+//  3. It passes requests on until its clients have moved and the SyncStateSet can do without it,
+//     for at most peregrine.graceMs.
+//  4. After a signal, its controller gives up the lead, and the process stops.
+//
+// Each turn derives the step from the present state, since the node can be elected again.
+
+const (
+	// roleWait is how long step 2 may take, whatever the grace period.
+	roleWait = 5 * time.Second
+	// controllerWait allows for an election among the controllers.
+	controllerWait = 1500 * time.Millisecond
+	// handOverGap is the pause after a handover has failed, since each attempt holds the sends.
+	handOverGap = 2 * time.Second
+	// successorLagMax is the lag from which a slave may be frozen, although it counts as alive.
+	successorLagMax = 250 * time.Millisecond
+)
+
+type drainStatus = wire.DrainBrokerResponseHeader
+
+// leaving is what signals and administrators have asked of a node.
+type leaving struct {
+	changed loop.Signal
+
+	mu     sync.Mutex // guards the fields below; leaf
+	level  int32      // wire.LeavingNot or one of the constants beside it
+	since  time.Time  // when the level rose from wire.LeavingNot
+	status drainStatus
+}
+
+// set changes the level. It reports false if the process is already stopping.
+func (l *leaving) set(level int32) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.level == wire.LeavingToStop {
+		return false
+	}
+	if l.level == wire.LeavingNot {
+		l.since = time.Now()
+	}
+	l.level = level
+	l.status = drainStatus{State: wire.DrainRunning}
+	l.changed.Notify()
+	return true
+}
+
+func (l *leaving) get() (level int32, since time.Time, status drainStatus) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.level == wire.LeavingNot {
+		return l.level, time.Time{}, drainStatus{State: wire.DrainOff}
+	}
+	return l.level, l.since, l.status
+}
+
+// report records the status of the departure that began at since, and reports whether it is news.
+func (l *leaving) report(since time.Time, status drainStatus) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.since.Equal(since) || l.status == status {
+		return false
+	}
+	l.status = status
+	return true
+}
+
+// readiness returns what /readyz reports, if the node is leaving.
+func (l *leaving) readiness() (_ perf.Readiness, isLeaving bool) {
+	level, _, status := l.get()
+	return perf.Readiness{Code: "leaving", Reason: cmp.Or(status.Reason, status.State), Percent: -1}, level != wire.LeavingNot
+}
+
+// drain is broker.Replication.OnDrain.
+func (l *leaving) drain(on *bool) (drainStatus, *wire.Error) {
+	switch {
+	case on == nil:
+	case *on:
+		l.set(wire.LeavingDrained)
+	case !l.set(wire.LeavingNot):
+		return drainStatus{}, wire.NewError(wire.ResponseSystemError, "the broker is stopping, which cannot be undone")
+	}
+	_, _, status := l.get()
+	return status, nil
+}
+
+// afterLeaving returns signals in which the first one arrives only when the node has left. The
+// second one ends the wait.
+func (n *Node) afterLeaving(tasks *loop.Group, signals func() <-chan os.Signal) func() <-chan os.Signal {
+	if n.manager == nil {
+		return signals
+	}
+	n.leaving.changed = loop.NewSignal()
+	return sync.OnceValue(func() <-chan os.Signal {
+		received := signals()
+		delayed := make(chan os.Signal, 1)
+		tasks.Go(func(ctx context.Context) { delayed <- n.awaitDeparture(ctx, received) })
+		return delayed
+	})
+}
+
+// awaitDeparture serves drains until the process is to stop. It returns the signal for that, or nil
+// if ctx ends before there is one.
+func (n *Node) awaitDeparture(ctx context.Context, signals <-chan os.Signal) (first os.Signal) {
+	steps := loop.NewGroup(ctx)
+	defer steps.Stop()
+	steps.Go(func(ctx context.Context) {
+		defer steps.Cancel()
+		n.leave(ctx)
+		// The master's sends wait until a leader has taken this replica out of the SyncStateSet.
+		if c := n.controller.running.Load(); c != nil && ctx.Err() == nil {
+			c.Resign(ctx)
+		}
+	})
+	select {
+	case first = <-signals:
+	case <-ctx.Done():
+		return nil
+	}
+	n.logger.Info("leaving the cluster", "signal", first.String(), "grace", n.grace(), "hint", "a second signal stops at once")
+	n.leaving.set(wire.LeavingToStop)
+	select {
+	case <-signals:
+	case <-steps.Context().Done():
+	case <-time.After(max(n.grace(), roleWait) + controllerWait):
+	}
+	return first
+}
+
+func (n *Node) grace() time.Duration {
+	return time.Duration(n.live.Get().GraceMs) * time.Millisecond
+}
+
+// withBroker calls f and reports true, unless the broker is being replaced.
+func (n *Node) withBroker(f func(*broker.Broker)) bool {
+	n.handlers.RLock()
+	defer n.handlers.RUnlock()
+	if !n.running.Load() {
+		return false
+	}
+	f(n.broker)
+	return true
+}
+
+// leave follows n.leaving until the node has left after a signal.
+func (n *Node) leave(ctx context.Context) {
+	var d departure
+	var next <-chan time.Time
+	poll := loop.Backoff{Min: pollMin, Max: pollMax}
+	for ctx.Err() == nil {
+		select {
+		case <-n.leaving.changed:
+			poll.Reset()
+		case <-next:
+		case <-ctx.Done():
+			return
+		}
+		level, since, _ := n.leaving.get()
+		n.manager.SetLeaving(level)
+		told := n.withBroker(func(b *broker.Broker) { b.SendClientsAway(level != wire.LeavingNot) })
+		next = time.After(poll.Next())
+		if level == wire.LeavingNot {
+			if told {
+				next = nil
+			}
+			continue
+		}
+		if !d.since.Equal(since) {
+			d = departure{Node: n, since: since, graceFrom: since}
+		}
+		if d.level != level {
+			d.level = level
+			d.levelFrom = time.Now()
+			d.roleFrom = time.Now()
+			continue // nodes that are stopped together have told the controller by the next turn
+		}
+		status := d.turn(ctx)
+		if n.leaving.report(since, status) {
+			n.logger.Info("leaving", "state", status.State, "reason", status.Reason)
+		}
+		if level == wire.LeavingToStop && status.State != wire.DrainRunning {
+			return
+		}
+	}
+}
+
+// departure is the progress of one drain or stop. It belongs to the goroutine of leave.
+type departure struct {
+	*Node
+	level     int32
+	since     time.Time
+	levelFrom time.Time // when level was reached
+	graceFrom time.Time // since, or the last handover
+	roleFrom  time.Time // when roleWait began
+	retryAt   time.Time // of a handover that has failed
+	// tried has the successors so far under a controller that does not tell who is leaving. Two
+	// nodes that both are would otherwise elect each other without end.
+	tried []int64
+}
+
+// waitUntil returns the status of a node that waits for something, and is in the state then once
+// the deadline has passed.
+func waitUntil(deadline time.Time, then, reason string) drainStatus {
+	if time.Now().Before(deadline) {
+		return drainStatus{State: wire.DrainRunning, Reason: reason}
+	}
+	return drainStatus{State: then, Reason: reason}
+}
+
+// turn takes the next step, if one is due.
+func (d *departure) turn(ctx context.Context) drainStatus {
+	if d.manager.ID() == 0 {
+		return drainStatus{State: wire.DrainDone} // it has never had a role
+	}
+	var replication ha.Status
+	var following, moved bool
+	d.withBroker(func(b *broker.Broker) {
+		replication = b.Replication()
+		following = replication.Master == nil && replication.Slave.Err == nil
+		moved = b.ClientsHaveMoved()
+	})
+	replaced := following && !d.registrar.ListedAsMaster()
+	if replaced {
+		d.roleFrom = time.Now()
+	}
+	if _, _, status := d.leaving.get(); replaced && status.State == wire.DrainDone && d.level == wire.LeavingDrained {
+		return status // this may last for days, and each question costs the controllers a sync
+	}
+	asking, cancel := context.WithTimeout(ctx, controllerWait)
+	defer cancel()
+	group, err := d.manager.Group(asking)
+	alone := len(d.remaining(slices.Concat(group.InSyncReplicas, group.NotInSyncReplicas))) == 0
+	switch {
+	case err != nil && following && !moved:
+		return waitUntil(d.graceFrom.Add(d.grace()), wire.DrainBlocked, "no controller responds") // forwarding needs none
+	case err != nil:
+		return drainStatus{State: wire.DrainBlocked, Reason: "no controller responds"}
+	case alone && following:
+		// All are stopping. The master needs its slaves to confirm the last consumer offsets.
+		return waitUntil(d.levelFrom.Add(roleWait), wire.DrainBlocked, "the master is stopping")
+	case alone:
+		return drainStatus{State: wire.DrainBlocked, Reason: "no other replica stays"}
+	case group.MasterBrokerID == d.manager.ID():
+		return d.handOver(ctx, group, replication.Master)
+	case !replaced && time.Since(d.roleFrom) < roleWait:
+		return drainStatus{State: wire.DrainRunning, Reason: "waiting for the new master"}
+	}
+	return d.slaveStatus(group, following, moved)
+}
+
+// slaveStatus is step 3.
+func (d *departure) slaveStatus(group wire.ReplicasInfo, following, moved bool) drainStatus {
+	members := d.remaining(group.InSyncReplicas)
+	others := d.remaining(group.NotInSyncReplicas)
+	graceEnd := d.graceFrom.Add(d.grace())
+	switch {
+	case len(members) == 0 && !following:
+		return drainStatus{State: wire.DrainBlocked, Reason: "there is no master"}
+	case len(members) < d.cfg.SyncStateSetMin() && len(others) > 0:
+		return waitUntil(graceEnd, wire.DrainBlocked, "another replica has yet to join the SyncStateSet")
+	case len(members) < d.cfg.SyncStateSetMin() && d.level == wire.LeavingDrained:
+		return drainStatus{State: wire.DrainBlocked, Reason: "fewer than minInSyncReplicas would remain"}
+	case !moved:
+		return waitUntil(graceEnd, wire.DrainDone, "clients still use this node")
+	}
+	return drainStatus{State: wire.DrainDone}
+}
+
+// remaining returns the other replicas that are alive and not about to stop.
+func (d *departure) remaining(replicas []wire.ReplicaIdentity) []wire.ReplicaIdentity {
+	return slices.DeleteFunc(slices.Clone(replicas), func(r wire.ReplicaIdentity) bool {
+		return r.BrokerID == d.manager.ID() || !r.Alive || r.Leaving == wire.LeavingToStop
+	})
+}
+
+// handOver tries to have a successor elected. master is nil if the broker has yet to take office.
+func (d *departure) handOver(ctx context.Context, group wire.ReplicasInfo, master *ha.MasterStatus) drainStatus {
+	deadline := d.roleFrom.Add(roleWait)
+	successor := d.successor(d.remaining(group.InSyncReplicas), master)
+	if successor == 0 {
+		return waitUntil(deadline, wire.DrainBlocked, "no other member of the SyncStateSet can take over")
+	}
+	const failed = "the handover has failed"
+	if time.Now().Before(d.retryAt) {
+		return waitUntil(deadline, wire.DrainBlocked, failed)
+	}
+	if err := d.manager.HandOver(ctx, group.MasterEpoch, successor); err != nil {
+		d.logger.Warn("handing over failed", "successor", successor, "err", err)
+		d.retryAt = time.Now().Add(handOverGap)
+		return waitUntil(deadline, wire.DrainBlocked, failed)
+	}
+	if !slices.ContainsFunc(group.InSyncReplicas, func(r wire.ReplicaIdentity) bool { return r.Leaving != wire.LeavingNot }) {
+		d.tried = append(d.tried, successor)
+	}
+	d.graceFrom = time.Now()
+	d.roleFrom = time.Now()
+	return drainStatus{State: wire.DrainRunning, Reason: "waiting for the new master"}
+}
+
+// successor returns the id of the best of members, or 0. The length of their logs does not count,
+// because a handover brings them level.
+func (d *departure) successor(members []wire.ReplicaIdentity, master *ha.MasterStatus) (id int64) {
+	if master == nil {
+		return 0
+	}
+	var best []int64
+	for _, r := range members {
+		i := slices.IndexFunc(master.Slaves, func(s ha.SlaveStatus) bool { return s.ID == r.BrokerID })
+		if i < 0 || r.DiskFault || r.Leaving >= d.level || slices.Contains(d.tried, r.BrokerID) {
+			continue
+		}
+		priority := *cmp.Or(r.ElectionPriority, new(int32(math.MaxInt32)))
+		rank := []int64{int64(r.Leaving), int64(master.Slaves[i].Lag / successorLagMax), int64(priority), r.BrokerID}
+		if id == 0 || slices.Compare(rank, best) < 0 {
+			id = r.BrokerID
+			best = rank
+		}
+	}
+	return id
+}

@@ -1,0 +1,38 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"peregrine/controller/replicas"
+	"peregrine/internal/config"
+	"peregrine/wire"
+)
+
+func TestASlaveWaitsForItsClientsUntilTheGracePeriodEnds(t *testing.T) {
+	cfg := new(config.Config)
+	cfg.GraceMs = time.Hour.Milliseconds()
+	s := New(Options{Config: cfg, Machine: &Machine{}})
+	s.manager = new(replicas.Manager)
+	group := wire.ReplicasInfo{MasterBrokerID: 1, InSyncReplicas: []wire.ReplicaIdentity{{BrokerID: 1, Alive: true}}}
+	for _, c := range []struct {
+		waited time.Duration
+		moved  bool
+		want   string
+	}{{0, false, wire.DrainRunning}, {0, true, wire.DrainDone}, {time.Hour, false, wire.DrainDone}} {
+		d := departure{Node: s, level: wire.LeavingToStop, graceFrom: time.Now().Add(-c.waited)}
+		if got := d.slaveStatus(group, true, c.moved); got.State != c.want {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+}
+
+func TestADrainDoesNotUndoASignal(t *testing.T) {
+	var l leaving
+	l.set(wire.LeavingToStop)
+	_, _ = l.drain(new(true))
+	_, rejection := l.drain(new(false))
+	if level, _, _ := l.get(); level != wire.LeavingToStop || rejection == nil {
+		t.Errorf("level %d, rejection %v", level, rejection)
+	}
+}

@@ -1,0 +1,196 @@
+package node
+
+import (
+	"net"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/loop"
+	"peregrine/namesrv"
+	"peregrine/namesrv/registrar"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// successorWait is how long a former master stays in the routes for a successor that does not
+// register.
+const successorWait = 5 * time.Second
+
+// chooseNamesrv decides whether to run the embedded name server, unless peregrine.namesrvListen
+// does. With namesrvAddr set, it runs only in place of a listed local one that is not running.
+func (n *Node) chooseNamesrv() {
+	servers := n.cfg.NameServers()
+	if n.explicit("peregrine.namesrvListen") || len(servers) == 0 {
+		return
+	}
+	if n.cfg.Dev && n.origins["namesrvAddr"].Rank <= config.FromFile {
+		return // if the port is taken, it may be by the name server of a production cluster
+	}
+	addr, _ := n.cfg.NamesrvAddrToListen()
+	if !slices.ContainsFunc(servers, n.cfg.IsEmbeddedNamesrv) || netio.ProbeAddrs([]string{addr}) != nil {
+		n.cfg.NamesrvListen = config.Off
+		return
+	}
+	n.logger.Info("serving the local address in namesrvAddr with the embedded name server", "addr", addr,
+		"hint", "set peregrine.namesrvListen=off if a separate name server will use this port")
+}
+
+// registration lists the process with the embedded and the external name servers. It outlives a
+// broker, because a name server drops the routes of a connection that ends.
+type registration struct {
+	*registrar.Registrar
+	live     *config.Live
+	started  *config.Config                // as of the start, which has opened the ports
+	embedded *namesrv.Server               // nil without one
+	broker   atomic.Pointer[broker.Broker] // the latest; set before the first call of register
+
+	mu        loop.Mutex // guards the fields below; held while name servers respond
+	identity  namesrv.Embedded
+	listed    int  // calls of list; 0 until the broker has a role and accepts clients
+	withdrawn bool // since the last of them
+}
+
+func (n *Node) newRegistration() *registration {
+	r := &registration{live: n.live, started: n.cfg, embedded: n.namesrv, identity: namesrv.Embedded{
+		Cluster: n.cfg.BrokerClusterName, Broker: n.cfg.BrokerName, ID: n.cfg.BrokerId, Addr: n.addr,
+		HAAddr: net.JoinHostPort(n.cfg.BrokerIP2, strconv.Itoa(n.cfg.HAPort())), Elected: n.cfg.EnableControllerMode,
+	}}
+	id := &r.identity
+	r.Registrar = registrar.New(registrar.Options{
+		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: n.logger, Security: n.security.ForNodes(),
+		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
+	})
+	return r
+}
+
+// register lists the broker under an id with all name servers.
+func (r *registration) register(id int64) {
+	r.registerEmbedded(id)
+	r.list()
+}
+
+func (r *registration) registerEmbedded(id int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.identity.ID = id
+	r.renewEmbedded()
+}
+
+// renewEmbedded requires mu.
+func (r *registration) renewEmbedded() {
+	if r.embedded != nil {
+		r.broker.Load().WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
+			r.embedded.RegisterEmbedded(r.identity, configs, version)
+		})
+	}
+}
+
+// list registers the whole topic table with the external name servers.
+func (r *registration) list() {
+	r.mu.Lock()
+	r.listed++
+	r.withdrawn = false
+	r.mu.Unlock()
+	r.configure()
+}
+
+// stepDown gives a former master its id as a slave. It passes requests on to its successor, so each
+// name server keeps it as the master until that one has registered there. A producer that got a
+// route without a master would fail all sends until its next refresh, 30 s later.
+func (r *registration) stepDown(id int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.listed == 0 || r.identity.ID != 0 {
+		return
+	}
+	r.identity.ID = id
+	if r.embedded != nil {
+		r.embedded.StepDownEmbedded(id, successorWait)
+	}
+	r.StepDown(id, successorWait)
+}
+
+// unregister ends the registration with the external name servers, if a store was ever opened.
+func (n *Node) unregister() {
+	if n.registrar != nil {
+		n.registrar.Stop()
+	}
+}
+
+// withdraw removes the broker from all name servers until the next call of register.
+func (r *registration) withdraw() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.withdrawn = true
+	if r.embedded != nil {
+		r.embedded.UnregisterEmbedded()
+	}
+	r.Withdraw()
+}
+
+// move lists the broker at the address that an administrator has set. The caller holds mu.
+func (r *registration) move(c *config.Config, addr string) {
+	r.identity.Addr = addr
+	r.broker.Load().Gateway().Advertise(c)
+	r.Move(addr)
+	if !r.withdrawn {
+		r.renewEmbedded()
+	}
+}
+
+// configure applies the present configuration. It reads that under the lock, so that a call from
+// list cannot undo a change.
+func (r *registration) configure() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := r.live.Get()
+	if addr := c.Advertised.HostPort(c.ListenPort); addr != r.identity.Addr {
+		r.move(c, addr)
+	}
+	if r.listed == 0 || r.withdrawn {
+		return
+	}
+	r.Configure(registrar.Settings{
+		Addrs:      slices.DeleteFunc(c.NameServers(), r.started.IsEmbeddedNamesrv),
+		ID:         r.identity.ID,
+		Generation: r.listed,
+		LookupAll:  c.FetchNameSrvAddrByDnsLookup,
+		AlwaysFull: c.EnableSingleTopicRegister,
+		Period:     time.Duration(c.RegisterNameServerPeriod) * time.Millisecond,
+		Timeout:    time.Duration(c.RegisterBrokerTimeoutMills) * time.Millisecond,
+	})
+}
+
+// findMaster is broker.Replication.FindMaster.
+func (r *registration) findMaster() (addr, haAddr string) {
+	if addr, haAddr = r.Master(); addr == "" && r.embedded != nil {
+		return r.embedded.MasterOf(r.identity.Broker)
+	}
+	return addr, haAddr
+}
+
+// registrars passes topic changes to each of its elements.
+type registrars []topics.Registrar
+
+func (all registrars) TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion) {
+	for _, r := range all {
+		r.TopicsChanged(changed, version)
+	}
+}
+
+func (all registrars) TopicDeleted(name string, version wire.DataVersion) {
+	for _, r := range all {
+		r.TopicDeleted(name, version)
+	}
+}
+
+func (all registrars) AwaitRoutes() {
+	for _, r := range all {
+		r.AwaitRoutes()
+	}
+}

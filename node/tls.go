@@ -1,0 +1,40 @@
+package node
+
+import (
+	"peregrine/internal/tlsconfig"
+	"peregrine/perf"
+	"peregrine/wire/client"
+)
+
+// secured is what a process needs to secure its ports and its outgoing connections.
+type secured struct {
+	tls      *tlsconfig.Server // for every port but the replication port; nil if TLS is disabled
+	security client.Security   // for every connection to a name server, broker or controller
+}
+
+// loadSecurity reads the certificates that the configuration names.
+func (n *Node) loadSecurity() (err error) {
+	if err := n.cfg.CheckPeers(); err != nil {
+		return err
+	}
+	// A proxy leaves access control to the brokers, so its credentials are the only sign of it.
+	required := n.cfg.VerifiesPeers() || n.options.Kind == Proxy && (n.cfg.HasIdentity() || n.cfg.SignsWithoutIdentity())
+	n.security.Peers, err = tlsconfig.NewPeers(n.cfg, required, n.logger)
+	if err != nil {
+		return err
+	}
+	n.security.Credentials.AccessKey, n.security.Credentials.SecretKey = n.cfg.InnerCredentials()
+	n.tls, err = tlsconfig.NewServer(&n.cfg.TLSConfig, n.logger)
+	if err == nil {
+		n.tls = n.tls.WithPeers(n.security.Peers, n.logger)
+		n.security.TLS, err = tlsconfig.Outgoing(&n.cfg.TLSConfig, n.logger)
+	}
+	return err
+}
+
+func (s *secured) registerTLS(r *perf.Registry) {
+	r.Gauge("peregrine_tls_certificate_expiry_timestamp_seconds", "when tls.server.certPath expires; 0 without one",
+		func() float64 { return float64(max(s.tls.NotAfter().Unix(), 0)) })
+	r.Gauge("peregrine_node_certificate_expiry_timestamp_seconds", "when peregrine.nodeCertPath expires; 0 without one",
+		func() float64 { return float64(max(s.security.Peers.NotAfter().Unix(), 0)) })
+}
