@@ -23,10 +23,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
+	"peregrine/broker/front/remoting"
 	"peregrine/broker/monitor"
-	"peregrine/broker/remoting"
 	"peregrine/broker/topics"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"

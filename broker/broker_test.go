@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/frontend"
-	"peregrine/broker/remoting/processor"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/remoting/processor"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

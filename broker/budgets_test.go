@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/frontend"
+	"peregrine/broker/front/frontend"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

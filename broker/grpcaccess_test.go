@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"peregrine/broker/frontend"
+	"peregrine/broker/front/frontend"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )

@@ -33,7 +33,7 @@ func frontEndAllocations() map[string]int64 {
 		}
 		stack := strings.Join(names, " ")
 		has := func(name string) bool { return strings.Contains(stack, name) }
-		if (has("peregrine/broker/grpc.") || has("peregrine/broker/frontend.") || has("peregrine/netio/h2.")) &&
+		if (has("peregrine/broker/front/grpc.") || has("peregrine/broker/front/frontend.") || has("peregrine/netio/h2.")) &&
 			!has("peregrine/broker/pop.") && !has("/hpack.") && !has("/faultfs.") {
 			counts[stack] += record.AllocObjects
 		}

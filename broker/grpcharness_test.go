@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

@@ -10,7 +10,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/grpc/metadata"
 
-	"peregrine/broker/frontend"
+	"peregrine/broker/front/frontend"
 	"peregrine/broker/produce"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -16,8 +16,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"

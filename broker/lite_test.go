@@ -367,7 +367,7 @@ func TestBadLiteRequestsChangeNothing(t *testing.T) {
 
 func TestLitePopsGetApachesCodes(t *testing.T) {
 	t.Parallel()
-	exchanges, err := wiretest.Load("remoting/processor/testdata/lite.jsonl")
+	exchanges, err := wiretest.Load("front/remoting/processor/testdata/lite.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}

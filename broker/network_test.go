@@ -11,7 +11,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	rpc "google.golang.org/grpc"
 
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
 	"peregrine/wire"

@@ -3,7 +3,7 @@ package broker
 import (
 	"slices"
 
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/wire"
 )
 

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"peregrine/broker/frontend"
+	"peregrine/broker/front/frontend"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"

@@ -23,8 +23,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"peregrine/broker/cluster"
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio/faultfs"

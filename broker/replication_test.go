@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/broker/ha"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/controller/replicas"

@@ -14,7 +14,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/frontend"
+	"peregrine/broker/front/frontend"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"

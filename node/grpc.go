@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/netio"
 )
 

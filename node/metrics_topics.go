@@ -9,7 +9,7 @@ import (
 	"unicode"
 
 	"peregrine/broker"
-	"peregrine/broker/grpc"
+	"peregrine/broker/front/grpc"
 	"peregrine/broker/monitor"
 	"peregrine/broker/owners"
 	"peregrine/broker/stats"

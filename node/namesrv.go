@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"peregrine/broker/cluster"
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
-	"peregrine/broker/remoting"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
+	"peregrine/broker/front/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"

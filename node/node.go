@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"peregrine/broker"
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
 	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"peregrine/broker/cluster"
-	"peregrine/broker/frontend"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/gateway"
 	"peregrine/netio"
 	"peregrine/perf"
 )

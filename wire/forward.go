@@ -6,7 +6,7 @@ import (
 )
 
 // RequestForwardConnection is peregrine's own request, from a node to a master. After its success,
-// the connection carries the requests of one client of that node; see package broker/gateway.
+// the connection carries the requests of one client of that node; see package broker/front/gateway.
 const RequestForwardConnection RequestCode = 29020
 
 // ForwardConnectionBody is the body of FORWARD_CONNECTION. The request has no header fields,

@@ -66,7 +66,7 @@ var trees = map[string]tree{
 		layers:  []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
-	"console": {imports: "admin broker broker/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
+	"console": {imports: "admin broker broker/* broker/front/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
 		"internal/uplot perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
@@ -93,17 +93,17 @@ var trees = map[string]tree{
 		"delay locks transaction",
 		"idempotence timer",
 		"fetch pop produce internal/brokertest",
-		"frontend lite",
-		"deletion grpc monitor remoting/relay migrate/slavesync snapshots",
-		"gateway remoting/processor",
-		"remoting",
+		"front/frontend lite",
+		"deletion front/grpc monitor front/remoting/relay migrate/slavesync snapshots",
+		"front/gateway front/remoting/processor",
+		"front/remoting",
 		".",
 	}},
-	"node": {imports: foundation + "broker broker/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
+	"node": {imports: foundation + "broker broker/* broker/front/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
 		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
-			"admin bench broker/* dispatch netio node perf " +
+			"admin bench broker/* broker/front/* dispatch netio node perf " +
 			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"cmdline output", "commands doctor dump security", "."},
@@ -118,7 +118,7 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "netio/h2 broker/frontend broker/gateway broker/grpc broker/remoting broker/remoting/* node cli/doctor",
+	"netio":             "netio/h2 broker/front/frontend broker/front/gateway broker/front/grpc broker/front/remoting broker/front/remoting/* node cli/doctor",
 	"store/kv/pebbledb": "node cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }

@@ -22,8 +22,8 @@ const (
 // with its reason. Only a table or a measured hot loop belongs here, and an entry that is no longer
 // needed fails the test.
 var longFunctions = map[string]string{
-	"broker/remoting/processor.service.functions": "a table with one row per request code",
-	"internal/message.ParseView":                  "hot decoder; splitting off its variable part adds 2 to 5 % to BenchmarkParseView",
+	"broker/front/remoting/processor.service.functions": "a table with one row per request code",
+	"internal/message.ParseView":                        "hot decoder; splitting off its variable part adds 2 to 5 % to BenchmarkParseView",
 }
 
 // goFile is a parsed source file.

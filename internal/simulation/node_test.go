@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/broker"
-	"peregrine/broker/gateway"
+	"peregrine/broker/front/gateway"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

@@ -1,0 +1,67 @@
+package gateway
+
+import (
+	"peregrine/broker/front/frontend"
+	"peregrine/internal/account"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// Trust implements frontend.Streams. A link passes the news on, since its other end may be a proxy,
+// which knows no passwords.
+//
+// hot: 0 allocs after the first call.
+func (c *conn) Trust() {
+	in, id := c.inbound, c.net.Account()
+	if c.transport != nil {
+		c.transport.Trust()
+	} else if in != nil && (!in.isTrusted || in.trusted != id) {
+		in.isTrusted = true
+		in.trusted = id
+		writeFrame(c.net, frameTrust, 0, []byte(id.Username()))
+	}
+}
+
+// trusted takes frameTrust. user is account.None if the request has needed none.
+func (k *link) trusted(user account.ID) {
+	k.client.Trust()
+	if user != account.None {
+		chargeTo(k.client.net, user)
+		chargeTo(k.net, user)
+	}
+}
+
+// chargeTo gives a connection its first user.
+func chargeTo(nc *netio.Conn, id account.ID) {
+	if nc.Account().IsAddress() && !id.IsAddress() {
+		nc.SetAccount(id)
+	}
+}
+
+// recognizeFrame looks for the user of a request that must wait. Every first request at a replica
+// waits for a link, and must not be refused because strangers have used their share.
+func (c *conn) recognizeFrame(frame []byte) {
+	if l := c.loop; c.mayRecognize() {
+		chargeTo(c.net, l.state.broker.Access.Recognize(&l.verifier, l.stored.again(frame), c.net.Source))
+	}
+}
+
+// recognizeCall is recognizeFrame for gRPC.
+//
+// hot: 0 allocs once there is a user.
+func (c *conn) recognizeCall(h *head) {
+	if l := c.loop; c.mayRecognize() {
+		authorization, dateTime := h.header(frontend.HeaderAuthorization), h.header(frontend.HeaderDateTime)
+		chargeTo(c.net, l.state.broker.Access.RecognizeGRPC(&l.verifier, authorization, dateTime, c.net.Source))
+	}
+}
+
+func (c *conn) mayRecognize() bool {
+	b := c.loop.state.broker
+	return c.net.Account().IsAddress() && b != nil && b.Access != nil
+}
+
+// busy returns failBusy with the account of c.
+func (c *conn) busy() *failure {
+	return &failure{failBusy.code, failBusy.status, frontend.ForAccount(wire.Busy(0, failBusy.text), c.net.Account()).Remark}
+}

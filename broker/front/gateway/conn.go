@@ -1,0 +1,265 @@
+package gateway
+
+import (
+	"errors"
+	"time"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/internal/budget"
+	"peregrine/internal/linked"
+	"peregrine/netio"
+	"peregrine/netio/h2"
+	"peregrine/wire"
+)
+
+// conn is a client's connection, or a link that another node has opened for one. It belongs to its
+// loop.
+type conn struct {
+	loop    *eventLoop
+	net     *netio.Conn
+	client  frontend.Client
+	element linked.Element[*conn] // in loop.due or loop.waiting
+	opened  time.Duration         // on netio's clock
+
+	local    *frontend.Conn          // with the broker of this process, from its first request on
+	commands frontend.CommandHandler // the handler of local, unless the port is gRPC
+	calls    frontend.CallHandler    // or else this
+	inbound  *inbound                // nil unless this is a link
+
+	started  bool // a request other than FORWARD_CONNECTION has arrived
+	isClient bool // it produces or consumes, unlike a tool or another node
+	outlived bool // it has been served by an earlier broker
+	closed   bool
+
+	// For requests that are not simply served here.
+	upstreams []*upstream
+	unrouted  queue     // waiting for the broker of this process, or for a name server
+	routing   time.Time // the arrival of the request that is just leaving unrouted, or zero
+	held      budget.Holding
+
+	// Remoting.
+	challenge    wire.Challenge
+	registration registration
+	asked        map[int32]question // by the opaque that the client was given
+	lastAsked    int32
+
+	// gRPC.
+	transport *h2.Conn
+	streams   map[uint32]*stream // the calls that local has, except those of transport
+	telemetry linked.List[*call]
+	lastLeg   uint32
+	receives  uint32 // those for grpc.AnyBroker
+	goingAway bool
+}
+
+func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
+	g := l.gateway
+	c := &conn{loop: l, net: nc, opened: l.net.Clock(), held: budget.Holding{Pool: g.held}}
+	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || on.port == frontend.PortGRPC && g.o.BrokerName == ""}
+	c.registration.memory.Pool = g.kept
+	c.element.Value = c
+	if on.port == frontend.PortGRPC {
+		c.startGRPC()
+	}
+	return c
+}
+
+// receive takes a frame or, with HTTP/2, any piece of the input.
+//
+// hot: 0 allocs.
+func (c *conn) receive(data []byte) {
+	switch {
+	case c.inbound != nil:
+		c.inbound.receive(data)
+	case c.net.IsFramed():
+		c.receiveCommand(data)
+	default:
+		if c.transport == nil { // the proxy's port serves both protocols
+			c.startGRPC()
+		}
+		c.transport.Receive(data)
+	}
+}
+
+// openLocal introduces the connection to the broker of this process, which must be attached.
+//
+// hot: 0 allocs after the first call.
+func (c *conn) openLocal() {
+	if c.local != nil {
+		return
+	}
+	c.local = c.loop.front.Open(c.net, c.client)
+	c.commands, _ = c.local.Handler().(frontend.CommandHandler)
+	c.calls, _ = c.local.Handler().(frontend.CallHandler)
+	for _, frame := range c.registration.current() {
+		c.serveStored(frame)
+	}
+}
+
+// closeLocal ends what openLocal began. moved means that the client goes on elsewhere.
+func (c *conn) closeLocal(moved bool) {
+	if local := c.local; local != nil {
+		c.local = nil
+		local.Close(moved)
+	}
+}
+
+var errReplaced = errors.New("the broker was replaced before it had answered")
+
+// detach parts the connection from a broker that is being replaced.
+func (c *conn) detach() {
+	// A Remoting client can learn of a request that will get no response only by the close.
+	if c.inbound != nil || c.net.InFlight > 0 {
+		c.net.CloseAfterIteration(errReplaced)
+	}
+	if c.local == nil {
+		return
+	}
+	c.outlived = true
+	c.endPolls()
+	c.detachCalls()
+	c.closeLocal(true)
+}
+
+func (c *conn) endPolls() {
+	if c.local != nil {
+		c.local.EndPolls()
+	}
+}
+
+func (c *conn) drained() {
+	if c.transport != nil {
+		c.transport.Drained()
+	} else {
+		for _, s := range c.streams {
+			s.drained()
+		}
+	}
+	if c.local != nil {
+		c.local.Drained()
+	}
+}
+
+func (c *conn) onClose() {
+	g := c.loop.gateway
+	c.closed = true
+	c.registration.clear()
+	c.reviewSoon() // its one-way requests are still passed on, and then its links end
+	c.closeLocal(c.inbound != nil && !c.inbound.clientLeft)
+	switch {
+	case c.inbound != nil:
+		c.inbound.closed()
+	case c.transport != nil:
+		g.counters.grpcConns.Add(-1)
+		c.transport.Closed()
+	case c.client.Proxied && c.started:
+		g.counters.proxyConns.Add(-1)
+	case c.client.Port == frontend.PortNamesrv && c.outlived && g.o.NamesrvConnClosed != nil:
+		go g.o.NamesrvConnClosed(c.net.Ref)
+	}
+	for _, s := range c.streams {
+		s.close(ending{undelivered: true})
+	}
+}
+
+// reviewSoon has c reviewed at the end of this iteration.
+func (c *conn) reviewSoon() {
+	c.element.Remove()
+	c.loop.due.PushBack(&c.element)
+}
+
+// reviewLater has c reviewed within reviewInterval.
+func (c *conn) reviewLater() {
+	if !c.element.InList() {
+		c.loop.waiting.PushBack(&c.element)
+	}
+}
+
+// review does whatever the present state calls for.
+func (c *conn) review() {
+	c.element.Remove()
+	if c.inbound != nil {
+		c.inbound.review()
+		return
+	}
+	if c.loop.state.closing && c.transport != nil {
+		c.goAway()
+	}
+	c.reviewUnrouted()
+	c.register()
+	c.reviewUpstreams()
+	if c.closed {
+		c.closeLocal(false) // a request that was held has opened it again
+	}
+}
+
+// register makes every broker that serves the client know it, even if it sends nothing more. A
+// master checks transactions and assigns queues by what is registered.
+func (c *conn) register() {
+	if !c.isRegistered() {
+		return
+	}
+	if c.loop.state.hasBroker() {
+		c.openLocal()
+		c.openTelemetry(nil)
+	}
+	for _, name := range c.brokers() {
+		if !c.servesHere(name) {
+			c.upstream(name)
+		}
+	}
+}
+
+func (c *conn) isRegistered() bool { return c.telemetry.Len() > 0 || len(c.registration.current()) > 0 }
+
+// brokers returns the names that the client reaches through this connection, that of this process
+// first. The result is read-only.
+//
+// hot: 0 allocs.
+func (c *conn) brokers() []string {
+	v := c.loop.gateway.topology.view()
+	switch {
+	case c.client.Proxied:
+		return v.all
+	case c.transport != nil:
+		return v.shared
+	}
+	return v.shared[:1]
+}
+
+// servesHere reports whether a request for the master of a broker name can go to the broker of this
+// process now, without overtaking another one.
+//
+// hot: 0 allocs.
+func (c *conn) servesHere(name string) bool {
+	return c.loop.isMaster && name == c.loop.gateway.o.BrokerName && !c.findUpstream(name).isHolding()
+}
+
+// noteMessages records that the client produces or consumes through this node.
+//
+// hot: 0 allocs.
+func (c *conn) noteMessages() {
+	c.isClient = true
+	c.loop.lastMessage = c.loop.net.Clock()
+}
+
+// mayShareAddress reports whether the address that the client has used may lead to other nodes too.
+func (c *conn) mayShareAddress() bool {
+	return c.client.Proxied || c.loop.gateway.endpoint.Advertise != ""
+}
+
+// mustGoAway reports whether the client should connect again, which a load balancer will turn into
+// a connection to another node.
+//
+// hot: 0 allocs.
+func (c *conn) mustGoAway() bool {
+	l := c.loop
+	if l.state.leaving.IsZero() || !c.mayShareAddress() {
+		return false
+	}
+	if time.Since(l.state.leaving) < balancerDelay || l.net.Clock()-c.opened < balancerDelay {
+		return false
+	}
+	l.gateway.sentAway.Store(true)
+	return true
+}

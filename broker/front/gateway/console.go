@@ -1,0 +1,62 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// DialBrokerFor returns a Remoting connection to the broker at addr, which may be this one, for a
+// user of the web console at source. The broker takes it for that user's own connection: it has
+// neither the identity nor the address of this node, so each request needs the user's signature.
+func (g *Gateway) DialBrokerFor(ctx context.Context, addr string, source netip.AddrPort) (net.Conn, error) {
+	if addr == g.Addr() {
+		return g.dialLocal(frontend.PortBroker, source)
+	}
+	dial := g.o.Security.DialSocket
+	if g.linksNeedNodes() {
+		if !g.o.Security.Peers.HasIdentity() {
+			return nil, errors.New("this node has no identity; give all nodes a peregrine.clusterSecretFile")
+		}
+		dial = g.o.Security.DialNode
+	}
+	socket, err := dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { _ = socket.Close() })()
+	greeting := wire.ForwardConnectionBody{Port: wire.PortConsole, Source: source, Remote: source, Authenticate: g.o.Config.Authenticates()}
+	request := client.Request{Code: wire.RequestForwardConnection, Body: greeting.Encode()}
+	response, err := client.NewConn(socket, wire.EncodingJSON).Do(request, 0)
+	switch {
+	case ctx.Err() != nil:
+		err = ctx.Err()
+	case err == nil && wire.ResponseCode(response.Code) != wire.ResponseSuccess:
+		err = fmt.Errorf("it does not serve the console of this node: %.200s", response.Remark)
+	}
+	if err != nil {
+		_ = socket.Close()
+		return nil, err
+	}
+	return socket, nil
+}
+
+// DialNamesrvFor is DialBrokerFor for a name server. An external one takes the connection for this
+// node's, so the caller must send only requests that are open to everyone.
+func (g *Gateway) DialNamesrvFor(ctx context.Context, addr string, source netip.AddrPort) (net.Conn, error) {
+	if addr == g.NamesrvAddr() {
+		return g.dialLocal(frontend.PortNamesrv, source)
+	}
+	return g.o.Security.DialSocket(ctx, addr)
+}
+
+func (g *Gateway) dialLocal(port frontend.Port, source netip.AddrPort) (net.Conn, error) {
+	return g.net.DialLocal(slices.Index(g.listeners, listener{port: port}), source)
+}

@@ -1,0 +1,251 @@
+package gateway
+
+import (
+	"encoding/json"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/internal/account"
+	"peregrine/internal/budget"
+	"peregrine/netio/h2"
+	"peregrine/wire"
+)
+
+// inbound is the master's end of a link.
+type inbound struct {
+	conn      *conn
+	keepalive keepalive
+	memory    budget.Holding // of its calls
+	lastHead  head
+	lastCall  uint32
+	probed    func() // awaits frameProbed, or nil
+
+	dismissed  time.Time  // when frameDismiss was sent, or zero
+	ended      time.Time  // when frameEnd arrived, or zero
+	clientLeft bool       // the flag of that
+	isRead     bool       // frameRead has been sent
+	trusted    account.ID // as of the last frameTrust
+	isTrusted  bool       // one has been sent
+}
+
+var (
+	errNotServing = wire.NewError(wire.ResponseServiceNotAvailable, "this node does not serve as the master of that broker name")
+	errGreeting   = wire.NewError(wire.ResponseSystemError, "FORWARD_CONNECTION is malformed, or not the first request of its connection")
+	errForwarder  = wire.NewError(wire.ResponseNoPermission, "its address is not in peregrine.forwardAllow")
+	errUnchecked  = wire.NewError(wire.ResponseNoPermission, "it has access control on, but this broker, which would apply it, has not")
+	errLinkFrame  = errors.New("a forwarding node has sent an invalid frame")
+	errLinkLate   = errors.New("a forwarding node has not ended its link in time")
+)
+
+// acceptLink serves FORWARD_CONNECTION.
+func (c *conn) acceptLink(cmd *wire.Command) {
+	body, err := c.checkGreeting(cmd)
+	if err != nil {
+		c.reject(cmd, err.Code, err.Remark)
+		return
+	}
+	c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{})
+	if body.Port == "" {
+		return
+	}
+
+	g := c.loop.gateway
+	isNode := c.net.Node
+	c.net.Node = false // from here on, the requests are those of a client
+	c.net.Remote = body.Remote
+	switch {
+	case c.loop.state.broker.Access != nil:
+		// The forwarder may have no access control, and then accepts a PROXY header from anyone.
+		c.net.Source = body.Source
+		c.net.Remote = body.Source
+	case isNode || len(g.forwarders) > 0:
+		c.net.Source = body.Source
+	}
+	c.net.SetAccount(account.Address(c.net.Source.Addr()))
+	if body.Port == wire.PortConsole { // an ordinary connection from here on, in any role
+		c.started = true
+		return
+	}
+	c.client.Port = frontend.Port(slices.Index(portNames[:], body.Port))
+	c.client.Forwarded = true
+	c.client.Proxied = body.Proxied
+	c.inbound = &inbound{conn: c, memory: budget.Holding{Pool: g.forwarded}}
+	c.inbound.keepalive.start(c.net)
+	g.counters.inbound.Add(1)
+	g.counters.unended.Add(1)
+}
+
+func (c *conn) checkGreeting(cmd *wire.Command) (body wire.ForwardConnectionBody, err *wire.Error) {
+	l := c.loop
+	g := l.gateway
+	if l.state.broker == nil {
+		return body, errNotServing
+	}
+	access := l.state.broker.Access
+	if access != nil && !c.net.Node {
+		if _, err := access.Remoting(&l.verifier, cmd, c.net.Source); err != nil {
+			return body, err
+		}
+	}
+	isForwarder := func(p netip.Prefix) bool { return p.Contains(c.net.Source.Addr()) }
+	const signatureFields = 2
+	switch {
+	case len(g.forwarders) > 0 && !slices.ContainsFunc(g.forwarders, isForwarder):
+		return body, errForwarder
+	case c.started || cmd.ExtLen() > signatureFields || !parseGreeting(cmd.Body, &body):
+		return body, errGreeting
+	case body.Authenticate && access == nil:
+		return body, errUnchecked
+	case body.Port == wire.PortConsole:
+	case !l.isMaster || l.state.stopping || body.BrokerName != g.o.BrokerName:
+		return body, errNotServing
+	}
+	return body, nil
+}
+
+func parseGreeting(encoded []byte, body *wire.ForwardConnectionBody) bool {
+	if len(encoded) > greetingBytesMax || json.Unmarshal(encoded, body) != nil {
+		return false
+	}
+	// Policies match addresses only in the form that netio gives them.
+	isPlain := func(a netip.Addr) bool { return a.IsValid() && a == a.Unmap().WithZone("") }
+	isKnown := body.Port == wire.PortConsole || slices.Contains(portNames[:], body.Port)
+	return body.Port == "" || isKnown && isPlain(body.Source.Addr()) && isPlain(body.Remote.Addr())
+}
+
+// receive passes a request to the broker of this process, whatever its role is by now. A link does
+// not outlive that broker.
+//
+// hot: 0 allocs for Remoting.
+func (in *inbound) receive(frame []byte) {
+	c := in.conn
+	in.keepalive.hear()
+	f, isOwn := parseFrame(frame)
+	switch isGRPC := c.client.Port == frontend.PortGRPC; {
+	case !isOwn && isGRPC, f.kind == frameOpen && !isGRPC:
+		c.net.CloseAfterIteration(errLinkFrame)
+	case !isOwn:
+		if cmd := c.decode(frame); cmd != nil {
+			c.serve(cmd, frame)
+		}
+	case f.kind == frameOpen:
+		in.open(f)
+	case f.kind == frameThrottle:
+		c.net.Throttle(f.flag())
+	case f.kind == frameProbed && in.probed != nil:
+		answered := in.probed
+		in.probed = nil
+		answered()
+	case f.kind == frameCancel && isGRPC && c.local != nil:
+		c.calls.Cancelled(f.id)
+	case f.kind == frameEnd:
+		in.clientLeft = f.flag()
+		if c.local != nil {
+			c.local.Left = in.clientLeft
+		}
+		in.end()
+		c.reviewSoon()
+	default:
+		in.continueCall(f)
+	}
+}
+
+func (in *inbound) open(f linkFrame) {
+	c := in.conn
+	// With an id that was used before, a call would get the late results of another one.
+	if f.id <= in.lastCall || !in.lastHead.parse(f.payload) {
+		c.net.CloseAfterIteration(errLinkFrame)
+		return
+	}
+	in.lastCall = f.id
+	c.recognizeCall(&in.lastHead)
+	bytes := callBytes + in.lastHead.bytes()
+	if len(c.streams) >= linkCallsMax || !in.memory.Take(c.net.Account(), int64(bytes)) {
+		in.finish(f.id, failBusy.status, c.busy().text)
+		return
+	}
+	s := &stream{conn: c, id: f.id, head: in.lastHead, charged: bytes}
+	s.open()
+}
+
+func (in *inbound) continueCall(f linkFrame) {
+	switch s := in.conn.streams[f.id]; {
+	case s == nil:
+	case f.kind == frameMessage && !in.memory.Take(in.conn.net.Account(), 0):
+		s.Finish(failBusy.status, in.conn.busy().text)
+	case f.kind == frameMessage && in.conn.isLate(s.Path(), s.head.timeout):
+		s.Finish(failLate.status, failLate.text)
+	case f.kind == frameMessage:
+		s.deliver(f.payload)
+	case f.kind == frameHalfClose:
+		s.halfClose()
+	case f.kind == frameClose:
+		s.close(f.ending())
+	}
+}
+
+// send writes a response of a call.
+//
+// hot: 0 allocs.
+func (in *inbound) send(id uint32, response []byte) {
+	nc := in.conn.net
+	nc.Exempt(nc.Unsent() + len(response)) // as with HTTP/2, only the outbound budget limits these
+	for len(response) > payloadMax {
+		writeFrame(nc, framePart, id, response[:payloadMax])
+		response = response[payloadMax:]
+	}
+	writeFrame(nc, frameMessage, id, response)
+}
+
+// hot: 0 allocs.
+func (in *inbound) finish(id uint32, code h2.Code, text string) {
+	l := in.conn.loop
+	l.scratch = append(l.scratch[:0], byte(code))
+	l.scratch = append(l.scratch, text[:min(len(text), headBytesMax)]...)
+	writeFrame(in.conn.net, frameFinish, id, l.scratch)
+}
+
+// review dismisses the link when the broker stops serving, and answers what is left after its end.
+func (in *inbound) review() {
+	c := in.conn
+	if c.closed {
+		return
+	}
+	if in.dismissed.IsZero() && (!c.loop.isMaster || c.loop.state.stopping) {
+		in.dismissed = time.Now()
+		c.net.KeepReading()
+		writeFrame(c.net, frameDismiss, 0, nil)
+	}
+	since := in.dismissed
+	if !in.ended.IsZero() {
+		since = in.ended
+		c.endPolls()
+		// The forwarder may close the link after this, which would cancel a one-way request.
+		if !in.isRead && c.net.InFlight == 0 {
+			in.isRead = true
+			writeFrame(c.net, frameRead, 0, nil)
+		}
+	}
+	switch {
+	case since.IsZero():
+	case time.Since(since) > peerTimeout:
+		c.net.Abandon(errLinkLate)
+	default:
+		c.reviewLater()
+	}
+}
+
+func (in *inbound) end() {
+	if in.ended.IsZero() {
+		in.ended = time.Now()
+		in.conn.loop.gateway.counters.unended.Add(-1)
+	}
+}
+
+func (in *inbound) closed() {
+	in.end()
+	in.conn.loop.gateway.counters.inbound.Add(-1)
+}

@@ -1,0 +1,340 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/grpc"
+	"peregrine/internal/account"
+	"peregrine/netio"
+	"peregrine/netio/h2"
+	"peregrine/wire"
+)
+
+// link is a connection to a master, for one client. It is on that client's loop.
+type link struct {
+	upstream  *upstream
+	client    *conn
+	addr      string
+	restarts  int         // that of state at the dial
+	toNode    bool        // it uses the node handshake
+	net       *netio.Conn // nil until it has connected
+	keepalive keepalive
+	phase     phase
+	since     time.Time // of the dial, or of the wait for the last responses
+
+	wasOpen   bool
+	isRead    bool // frameRead has arrived
+	throttled bool
+	probing   bool // the client has yet to answer the ping for a frameProbe
+
+	pending  map[int32]pendingRequest // the Remoting requests without a response, by opaque
+	legs     map[uint32]*leg
+	lastCall uint32 // the id of the latest leg
+	parts    []byte // see framePart
+}
+
+// pendingRequest is what a link keeps of a Remoting request until its response.
+type pendingRequest struct {
+	enc              wire.Encoding
+	ignoresRejection bool // see wire.Command.IgnoresRejection
+}
+
+type phase uint8
+
+const (
+	phaseOpening phase = iota
+	phaseOpen
+	phaseDismissed // the next review ends it
+	phaseEnding    // frameEnd has been sent
+	phaseLost
+)
+
+// portNames are the values of wire.ForwardConnectionBody.Port.
+var portNames = [...]string{frontend.PortBroker: "broker", frontend.PortFast: "fast", frontend.PortGRPC: "grpc"}
+
+var errLinkEnded = errors.New("the link to a master has ended")
+
+// dial returns a link that connects in the background.
+func dial(u *upstream, addr string) *link {
+	c := u.conn
+	g := c.loop.gateway
+	k := &link{upstream: u, client: c, addr: addr, restarts: c.loop.state.restarts, since: time.Now()}
+	k.toNode = g.linksNeedNodes() || u.master.isNode.Load()
+	body := u.master.greeting()
+	body.Port = portNames[c.client.Port]
+	body.Source = c.net.Source
+	body.Remote = c.net.Remote
+	body.Proxied = c.client.Proxied
+	g.counters.links.Add(1)
+	g.tasks.Go(func(ctx context.Context) {
+		if err := k.connect(ctx, body); err != nil {
+			g.o.Logger.Debug("cannot connect to a master", "addr", addr, "err", err)
+			c.loop.post(k.lost)
+		}
+	})
+	c.reviewLater()
+	return k
+}
+
+// connect runs on a goroutine.
+func (k *link) connect(ctx context.Context, body wire.ForwardConnectionBody) (err error) {
+	l := k.client.loop
+	security := l.gateway.o.Security.ForNodes()
+	d := netio.Destination{Addr: k.addr, State: k, Account: k.client.net.Account()}
+	if k.toNode {
+		d.TLS, err = security.Peers.ClientConfig()
+		if err != nil {
+			return err
+		}
+	} else if security.TLS != nil {
+		d.TLS = security.TLS()
+	}
+	d.Greeting = wire.AppendRequest(nil, wire.EncodingBinary, wire.RequestForwardConnection, 0, 0, wire.LanguageGo, wire.Version, nil,
+		body.Encode())
+	if signer := wire.NewSigner(security.Credentials); signer != nil {
+		d.Greeting, err = signer.AppendSigned(nil, d.Greeting)
+		if err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	return l.net.Connect(ctx, d)
+}
+
+func (k *link) connected(nc *netio.Conn) {
+	k.net = nc
+	nc.Exempt(math.MaxInt32) // isCongested is the limit
+	if k.phase == phaseLost {
+		nc.Abandon(errLinkEnded)
+	}
+}
+
+// isOpen reports whether k, which may be nil, takes requests.
+func (k *link) isOpen() bool { return k != nil && k.phase == phaseOpen }
+
+// isCongested reports whether the master is too far behind with reading.
+func (k *link) isCongested() bool {
+	return int64(k.net.Unsent()) > min(linkUnsentMax, k.client.loop.net.Limits().OutboundBytes/4)
+}
+
+func (k *link) writeCommand(frame []byte) { writeCommand(k.net, frame) }
+
+func (k *link) write(kind frameKind, id uint32, payload []byte) { writeFrame(k.net, kind, id, payload) }
+
+// forward writes a client's Remoting request.
+//
+// hot: 0 allocs once the map has grown.
+func (k *link) forward(cmd *wire.Command, frame []byte) {
+	k.client.loop.forwarded.Add(1)
+	k.writeCommand(frame)
+	if cmd.IsOneway() {
+		return
+	}
+	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, ignoresRejection: cmd.IgnoresRejection()}
+	// Some requests never get a response, such as an END_TRANSACTION without a decision.
+	if len(k.pending) >= pendingMax {
+		k.dismissed()
+	}
+}
+
+// receive takes a frame from the master.
+//
+// hot: 0 allocs.
+func (k *link) receive(frame []byte) {
+	if k.phase == phaseOpening {
+		k.receiveWelcome(frame)
+		return
+	}
+	k.keepalive.hear()
+	if f, ok := parseFrame(frame); ok {
+		k.receiveOwn(f)
+	} else {
+		k.receiveCommand(frame)
+	}
+
+	// A loop cannot stop reading, so the master must be told to wait for a slow client.
+	c := k.client
+	if !k.throttled && c.net.Unsent() > c.loop.net.Limits().OutboundSoftBytes {
+		k.throttled = true
+		k.write(frameThrottle, 0, flag(true))
+		c.reviewLater()
+	}
+	if k.phase == phaseEnding {
+		c.reviewSoon()
+	}
+}
+
+// receiveWelcome takes the response to FORWARD_CONNECTION. The probe explains a rejection.
+func (k *link) receiveWelcome(frame []byte) {
+	c := k.client
+	cmd, err := c.loop.input.decode(frame)
+	if err != nil || !cmd.IsResponse() || wire.ResponseCode(cmd.Code) != wire.ResponseSuccess {
+		k.lost()
+		return
+	}
+	k.phase = phaseOpen
+	k.wasOpen = true
+	k.pending = map[int32]pendingRequest{}
+	k.legs = map[uint32]*leg{}
+	k.keepalive.start(k.net)
+	for _, registration := range c.registration.current() {
+		k.writeCommand(registration)
+	}
+	c.openTelemetry(k.upstream)
+	c.reviewSoon()
+}
+
+// hot: 0 allocs.
+func (k *link) receiveCommand(frame []byte) {
+	c := k.client
+	cmd, err := c.loop.input.decode(frame)
+	if err != nil || c.transport != nil {
+		k.lost()
+		return
+	}
+	withheld := false
+	if cmd.IsResponse() {
+		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].ignoresRejection
+		delete(k.pending, cmd.Opaque)
+	}
+	if c.net.Closed() || withheld {
+		return
+	}
+	// What was on its way before frameThrottle is not the client's fault.
+	c.net.Exempt(c.net.Unsent() + len(frame))
+	if cmd.IsResponse() || cmd.IsOneway() {
+		writeCommand(c.net, frame)
+	} else {
+		c.net.Touch()
+		c.ask(k, cmd)
+	}
+}
+
+// hot: 0 allocs.
+func (k *link) receiveOwn(f linkFrame) {
+	switch f.kind {
+	case frameDismiss:
+		k.upstream.master.suspect.Notify()
+		k.dismissed()
+	case frameRead:
+		k.isRead = true
+	case frameTrust:
+		k.trusted(account.User(string(f.payload)))
+	case frameProbe:
+		k.probe()
+	case framePart:
+		k.parts = append(k.parts, f.payload...)
+		if len(k.parts) > responseBytesMax {
+			k.lost()
+		}
+	case frameMessage:
+		if k.parts != nil {
+			f.payload = append(k.parts, f.payload...)
+			k.parts = nil
+		}
+		if g := k.legs[f.id]; g != nil {
+			g.responded(f.payload)
+		}
+	case frameFinish:
+		if g := k.legs[f.id]; g != nil && len(f.payload) > 0 {
+			g.finished(h2.Code(f.payload[0]), string(f.payload[1:]))
+		}
+	}
+}
+
+// probe tells the master when the client has read the responses so far.
+func (k *link) probe() {
+	if k.probing || k.client.transport == nil {
+		return
+	}
+	k.probing = true
+	k.client.transport.Ping(func() {
+		k.probing = false
+		k.write(frameProbed, 0, nil)
+		k.client.reviewSoon()
+	})
+}
+
+func (k *link) dismissed() {
+	if k.phase == phaseOpen {
+		k.phase = phaseDismissed
+		k.client.reviewSoon()
+	}
+}
+
+// end tells the master that no more requests follow.
+func (k *link) end() {
+	if k.phase == phaseOpening || k.phase == phaseLost {
+		k.lost()
+		return
+	}
+	k.phase = phaseEnding
+	k.since = time.Now()
+	for _, g := range k.legs {
+		if g.call.kind == grpc.KindTelemetry {
+			g.lost(failNoMaster)
+		}
+	}
+	k.write(frameEnd, 0, flag(k.client.closed))
+}
+
+// review reports whether k can stay in its phase.
+func (k *link) review() bool {
+	c := k.client
+	if k.throttled && c.net.Unsent() <= c.loop.net.Limits().OutboundSoftBytes/2 {
+		k.throttled = false
+		k.write(frameThrottle, 0, flag(false))
+	}
+	isTimed := k.phase == phaseOpening || k.phase == phaseEnding
+	isIdle := len(k.pending)+len(k.legs) == 0 && !k.probing
+	if k.isRead && (c.closed || isIdle) || isTimed && time.Since(k.since) > peerTimeout {
+		k.lost()
+	}
+	if isTimed || k.throttled {
+		c.reviewLater()
+	}
+	if k.phase == phaseLost {
+		k.failRequests()
+	}
+	return k.phase != phaseLost && k.phase != phaseDismissed
+}
+
+// lost closes k, unless that has been done. The next review fails its requests.
+func (k *link) lost() {
+	if k.phase == phaseLost {
+		return
+	}
+	switch {
+	case k.isRead:
+		k.net.CloseAfterIteration(errLinkEnded) // the last frameClose must arrive
+	case k.net != nil:
+		k.net.Abandon(errLinkEnded)
+	}
+	if k.phase != phaseEnding {
+		k.upstream.master.suspect.Notify()
+	}
+	k.phase = phaseLost
+	k.client.loop.gateway.counters.links.Add(-1)
+	k.client.reviewSoon()
+}
+
+func (k *link) failRequests() {
+	c := k.client
+	if !c.closed {
+		c.loop.gateway.counters.broken.Add(uint64(len(k.pending) + len(k.legs)))
+	}
+	for opaque, request := range k.pending {
+		if !request.ignoresRejection {
+			c.respond(request.enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
+		}
+	}
+	k.pending = nil
+	for _, g := range k.legs {
+		g.lost(failBroken)
+	}
+}

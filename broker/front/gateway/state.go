@@ -1,0 +1,207 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/front/frontend"
+	"peregrine/internal/loop"
+	"peregrine/netio"
+)
+
+// Broker is the broker of this process, or its name server if it has only that.
+type Broker struct {
+	Front  *frontend.Server // started
+	Access *acl.Table       // nil without access control
+	// ReadsAsSlave reports whether a slave serves pulls. Loops call it.
+	ReadsAsSlave func() bool
+	// FindMaster returns the Remoting address of the master of this broker name, or "". It is nil
+	// if that can only be this broker, and is used until the next Attach.
+	FindMaster func() string
+}
+
+func (b *Broker) isIdle() bool { return b == nil || b.Front.IsIdle() }
+
+func (b *Broker) delaysResponses() bool { return b != nil && b.Front.DelaysResponses() }
+
+// Role is what the broker of this process serves.
+type Role uint8
+
+// The roles.
+const (
+	Slave  Role = iota
+	Paused      // a master without a lease, or one that hands over
+	Master
+)
+
+// state is what decides where requests go. It is replaced as a whole, and each loop adopts it
+// between two requests.
+type state struct {
+	broker     *Broker // nil in a proxy, and while the broker is replaced
+	findMaster func() string
+	role       Role
+	lastMaster time.Time // when the role last ceased to be Master
+	restarts   int       // see MasterRestarted
+	yields     int       // running calls of Yield
+	detaching  bool      // the broker gets no more requests from the clients of this node
+	leaving    time.Time // since when, or zero
+	closing    bool      // gRPC clients get GOAWAY
+	stopping   bool      // nothing more is forwarded
+}
+
+// isMaster reports whether the requests that need a master are served here.
+func (st *state) isMaster() bool { return st.hasBroker() && st.role == Master && st.yields == 0 }
+
+func (st *state) hasBroker() bool { return st.broker != nil && !st.detaching }
+
+// change publishes a modified state and returns it. The loops follow a moment later.
+func (g *Gateway) change(modify func(*state)) *state {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	next := *g.state.Load()
+	modify(&next)
+	g.state.Store(&next)
+	for _, l := range g.loops {
+		l.post(l.adopt)
+	}
+	return &next
+}
+
+// reviewAll makes the loops review all connections, after news about other nodes.
+func (g *Gateway) reviewAll() { g.change(func(*state) {}) }
+
+// onLoops runs f on each loop that has had a connection, with the present state. It reports
+// whether all have done so within netio.StopGrace.
+func (g *Gateway) onLoops(f func(*eventLoop)) bool {
+	done := make(chan struct{}, len(g.loops))
+	for _, l := range g.loops {
+		task := func() {
+			f(l)
+			done <- struct{}{}
+		}
+		// The second post runs in a later iteration, after the reviews that the state has caused.
+		if !l.post(func() { l.post(task) }) {
+			done <- struct{}{}
+		}
+	}
+	timeout := time.After(netio.StopGrace)
+	for range g.loops {
+		select {
+		case <-done:
+		case <-timeout:
+			return false
+		}
+	}
+	return true
+}
+
+// await returns when the loops have the present state and done is true, or after limit.
+func (g *Gateway) await(ctx context.Context, limit time.Duration, done func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for g.onLoops(func(*eventLoop) {}) && !done() && loop.Sleep(ctx, time.Millisecond) {
+	}
+}
+
+// finishRequests waits until b, which gets no new requests, has answered the others.
+func (g *Gateway) finishRequests(ctx context.Context, b *Broker, limit time.Duration) {
+	// A poll that was with a worker is held only afterwards, and one that ends may need a worker.
+	g.await(ctx, limit, func() bool {
+		return g.isQuiet(b) && g.onLoops((*eventLoop).endPolls) && g.onLoops(func(*eventLoop) {}) && g.isQuiet(b)
+	})
+}
+
+func (g *Gateway) isQuiet(b *Broker) bool { return g.counters.unended.Load() == 0 && b.isIdle() }
+
+// Attach passes requests to b, in the role that was last set. No other broker may be attached.
+func (g *Gateway) Attach(b *Broker) {
+	g.change(func(st *state) {
+		st.broker = b
+		st.findMaster = b.FindMaster
+	})
+}
+
+// SetRole follows the role of the broker. It does not block, and may precede Prepare.
+func (g *Gateway) SetRole(role Role) {
+	if role == g.state.Load().role {
+		return
+	}
+	g.change(func(st *state) {
+		if st.role == Master {
+			st.lastMaster = time.Now()
+		}
+		st.role = role
+	})
+}
+
+// MasterRestarted replaces the links to the master of this broker name, which has been elected
+// again at the same address. After a power cut they are dead, and would show that only by failing
+// their next request.
+func (g *Gateway) MasterRestarted() { g.change(func(st *state) { st.restarts++ }) }
+
+// Yield makes all nodes hold the new requests for this master, and waits a moment for it to answer
+// the others. It then calls pause, after which the role decides again.
+func (g *Gateway) Yield(ctx context.Context, pause func()) {
+	st := g.change(func(st *state) { st.yields++ })
+	defer g.change(func(st *state) { st.yields-- })
+	g.finishRequests(ctx, st.broker, yieldMax)
+	pause()
+}
+
+// Detach waits up to drain for the requests that the broker has, and takes it off the loops. Its
+// clients stay connected. After an error, which wraps frontend.ErrStuck, a loop may still use it.
+func (g *Gateway) Detach(drain time.Duration) error {
+	st := g.change(func(st *state) { st.detaching = true })
+	deadline := time.Now().Add(drain)
+	for {
+		g.finishRequests(context.Background(), st.broker, min(time.Until(deadline), slowReaderMax))
+		if g.isQuiet(st.broker) || !time.Now().Before(deadline) {
+			break
+		}
+		g.onLoops((*eventLoop).closeSlowReaders)
+	}
+	g.change(func(st *state) {
+		st.broker = nil
+		st.detaching = false
+	})
+	if !g.onLoops(func(*eventLoop) {}) {
+		return fmt.Errorf("an event loop is %w", frontend.ErrStuck)
+	}
+	return nil
+}
+
+// SendClientsAway asks the clients that have come through a load balancer to connect again, from
+// balancerDelay on. The others follow the routes. It is idempotent.
+func (g *Gateway) SendClientsAway(on bool) {
+	if on != g.state.Load().leaving.IsZero() {
+		return
+	}
+	g.sentAway.Store(false)
+	g.change(func(st *state) {
+		st.leaving = time.Time{}
+		if on {
+			st.leaving = time.Now()
+		}
+	})
+}
+
+// ClientsHaveMoved reports, after SendClientsAway, whether closing the ports would fail no request.
+// That is so without producers and consumers, or if their routes have expired and they are quiet.
+func (g *Gateway) ClientsHaveMoved() bool {
+	var hasClients, isBusy atomic.Bool
+	g.onLoops(func(l *eventLoop) {
+		for c := range l.conns {
+			hasClients.CompareAndSwap(false, c.isClient)
+			isBusy.CompareAndSwap(false, c.holdsOnlyRegistration())
+		}
+		isBusy.CompareAndSwap(false, l.lastMessage != 0 && l.net.Clock()-l.lastMessage <= quietMin)
+	})
+	if !hasClients.Load() && !g.sentAway.Load() {
+		return true
+	}
+	st := g.state.Load()
+	return !isBusy.Load() && st.role != Master && time.Since(st.leaving) > balancerDelay && time.Since(st.lastMaster) > routeAgeMax
+}

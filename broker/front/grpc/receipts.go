@@ -1,0 +1,299 @@
+package grpc
+
+import (
+	"slices"
+	"time"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/pop"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// A response that has been written can still be lost: the connection breaks or falls silent, or the
+// client cancels the call first. A renewed message would then stay invisible for hours, because its
+// session lives on. So each response with messages has a receipt, which ends in one of these ways:
+//
+//	its messages are acknowledged soon        nothing to do, which is the usual case
+//	the client answers a ping that followed   pop.Service.Confirm
+//	the client resets the call before that    pop.Declined
+//	the connection ends, or no answer comes   pop.Unconfirmed
+//
+// The last applies only to renewed messages. The others return at the time that their client chose.
+//
+// An HTTP/2 proxy answers pings itself. What it has lost shows only in the session's Telemetry
+// stream and heartbeats, and so session.doubt gives back the deliveries of a whole period.
+
+// receipt stands for a response that the client may not have read yet.
+type receipt struct {
+	group, topic string
+	count        int           // of its handles
+	number       uint32        // see frontend.Stream.Receipt
+	recipient    pop.Recipient // 0 unless its messages are renewed
+	written      message.Millis
+	deadline     time.Time // of the call, or zero
+}
+
+// receipts are those of one connection, oldest first. They belong to its loop.
+type receipts struct {
+	server *Server
+	loop   *frontend.Loop
+	conn   *conn // nil for loopState.unprovable
+
+	list    []receipt
+	handles []pop.Handle // of all, in the same order
+	next    frontend.Deadline
+
+	pinging bool // a ping is unanswered
+	pinged  int  // how many of the list precede it
+	closed  bool
+
+	dropsAcks *session // the last recipient on this connection for which mayDropAcks holds, or nil
+}
+
+// awaitReceipt follows a response that has been written completely. handles is borrowed.
+//
+// hot: 0 allocs once the lists have grown.
+func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
+	c := r.call
+	added := receipt{group: r.pop.Group, topic: r.pop.Topic, count: len(handles), number: number,
+		written: message.SteadyNow(), deadline: c.deadline}
+	if r.autoRenew {
+		added.recipient = c.session.recipient
+	}
+	switch {
+	case number != 0:
+		c.conn.receipts.add(added, handles)
+		if r.autoRenew && c.session.mayDropAcks() {
+			c.conn.receipts.dropsAcks = c.session
+		}
+	case r.autoRenew: // such a connection may close after each call, so the loop keeps the receipt
+		c.session.proxied.Store(true)
+		c.conn.loop.unprovable.add(added, handles)
+	}
+}
+
+// hot: 0 allocs once the lists have grown.
+func (rs *receipts) add(r receipt, handles []pop.Handle) {
+	if rs.closed {
+		rs.giveBack(&r, handles, pop.Unconfirmed)
+		return
+	}
+	rs.list = append(rs.list, r)
+	rs.handles = append(rs.handles, handles...)
+	if !rs.next.Scheduled() {
+		rs.schedule(r.written + receiptDelay)
+	}
+}
+
+func (rs *receipts) schedule(earliest message.Millis) {
+	rs.loop.Schedule(&rs.next, earliest+receiptDelay-earliest%receiptDelay, rs)
+}
+
+// RunOnLoop implements frontend.Task.
+func (rs *receipts) RunOnLoop() {
+	rs.review(receiptDelay)
+	if rs.conn != nil {
+		rs.conn.passTurns()
+	}
+}
+
+// review ends the receipts that are settled or overdue, and pings if another has the given age.
+//
+// hot: 0 allocs if all are settled.
+func (rs *receipts) review(age message.Millis) {
+	now := message.SteadyNow()
+	rs.remove(func(_ int, r *receipt, handles []pop.Handle) bool {
+		if now-r.written < receiptTimeout {
+			return rs.server.Pop.IsSettled(r.group, r.topic, handles)
+		}
+		rs.giveBack(r, handles, pop.Unconfirmed)
+		return true
+	})
+	if len(rs.list) > 0 && !rs.pinging && now-rs.list[0].written >= age {
+		rs.ping()
+	}
+	rs.scheduleNext()
+}
+
+func (rs *receipts) scheduleNext() {
+	switch {
+	case len(rs.list) == 0:
+		rs.loop.Unschedule(&rs.next)
+	case rs.pinging:
+		rs.schedule(message.SteadyNow() + receiptPoll)
+	default:
+		rs.schedule(rs.list[0].written + receiptDelay)
+	}
+}
+
+func (rs *receipts) ping() {
+	rs.pinging = true
+	rs.pinged = len(rs.list)
+	if rs.conn == nil {
+		rs.confirm()
+	} else {
+		rs.conn.front.Streams.Ping(rs.answered)
+	}
+}
+
+func (rs *receipts) answered() {
+	if rs.closed { // the connection has outlived its broker
+		return
+	}
+	rs.confirm()
+	rs.scheduleNext()
+	rs.conn.passTurns()
+}
+
+// confirmation holds the arguments of pop.Service.Confirm.
+type confirmation struct {
+	group, topic string
+	recipient    pop.Recipient
+}
+
+// confirm ends the receipts that have preceded the ping.
+func (rs *receipts) confirm() {
+	confirmed := map[confirmation][]pop.Handle{}
+	pinged := rs.pinged
+	rs.pinging = false
+	rs.remove(func(index int, r *receipt, handles []pop.Handle) bool {
+		switch {
+		case index >= pinged:
+			return false
+		case rs.conn != nil && !r.deadline.IsZero() && time.Since(r.deadline) > deadlineSlack:
+			// A client that was frozen can read the response after it has failed the call.
+			rs.giveBack(r, handles, pop.Unconfirmed)
+		case r.recipient != 0:
+			key := confirmation{r.group, r.topic, r.recipient}
+			confirmed[key] = append(confirmed[key], handles...)
+		}
+		return true
+	})
+	if len(confirmed) == 0 {
+		return
+	}
+	// The quota of deliveries bounds these goroutines, since a pop needs the same lock.
+	pops := rs.server.Pop
+	rs.server.Front.Go(func() {
+		for key, handles := range confirmed {
+			pops.Confirm(key.group, key.topic, handles, key.recipient)
+		}
+	})
+}
+
+// cancel gives back the messages of a call that the client has reset.
+func (rs *receipts) cancel(number uint32) {
+	if !slices.ContainsFunc(rs.list, func(r receipt) bool { return r.number == number }) {
+		return
+	}
+	rs.remove(func(_ int, r *receipt, handles []pop.Handle) bool {
+		if r.number == number {
+			rs.giveBack(r, handles, pop.Declined)
+		}
+		return r.number == number
+	})
+}
+
+// close follows the end of the connection.
+func (rs *receipts) close() {
+	rs.closed = true
+	rs.loop.Unschedule(&rs.next)
+	rs.remove(func(_ int, r *receipt, handles []pop.Handle) bool {
+		if !rs.server.Pop.IsSettled(r.group, r.topic, handles) {
+			rs.giveBack(r, handles, pop.Unconfirmed)
+		}
+		return true
+	})
+	if rs.dropsAcks != nil {
+		rs.dropsAcks.doubt(duration(rs.server.Config.Get().RenewMaxTimeMillis))
+	}
+}
+
+// mayDropAcks reports whether the client may never repeat an ack that has failed. Its confirmed
+// deliveries then end with their connection too, as in Apache RocketMQ. The Rust SDK repeats only
+// its oldest failed request, and does so for ever if that has a stale handle (AckEntryProcessor).
+// With its FIFO accelerator it repeats none.
+//
+// hot: 0 allocs.
+func (c *session) mayDropAcks() bool { return c.client.Language == wire.LanguageRust }
+
+func (rs *receipts) giveBack(r *receipt, handles []pop.Handle, why pop.Cause) {
+	// A client that has chosen the invisible time may close its connection and acknowledge later.
+	if r.recipient != 0 || why != pop.Unconfirmed {
+		rs.loop.GiveBackHandles(r.group, r.topic, slices.Clone(handles), why)
+	}
+}
+
+// remove drops the receipts for which ends returns true. That borrows its arguments.
+//
+// hot: 0 allocs.
+func (rs *receipts) remove(ends func(index int, r *receipt, handles []pop.Handle) bool) {
+	list, handles := rs.list[:0], rs.handles[:0]
+	rest, pinged := rs.handles, 0
+	for i := range rs.list {
+		r := &rs.list[i]
+		own := rest[:r.count]
+		rest = rest[r.count:]
+		if ends(i, r, own) {
+			continue
+		}
+		list = append(list, *r)
+		handles = append(handles, own...)
+		if i < rs.pinged {
+			pinged++
+		}
+	}
+
+	// An idle connection must not keep the memory of a burst, which no budget counts.
+	if len(list) == 0 && cap(handles) > listKeepMax {
+		list, handles = nil, nil
+	}
+	rs.list = list
+	rs.handles = handles
+	rs.pinged = pinged
+}
+
+// telemetryEnded follows a Telemetry stream. A proxy that has lost the client aborts it, and has
+// then lost the responses that it had yet to pass on. If the stream has come through another node,
+// the end of the link hides what has happened.
+func (c *session) telemetryEnded(aborted, withConnection bool) {
+	if aborted || withConnection && c.proxied.Load() {
+		c.doubt(proxyDelayMax)
+	}
+}
+
+// doubt gives back the messages that were delivered within the given time and are still renewed,
+// and ends the polls, which would deliver more in the same way. It does not block, and uses one
+// goroutine at a time.
+func (c *session) doubt(within time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.doubtWithin = max(c.doubtWithin, within)
+	if c.doubting {
+		return
+	}
+	c.doubting = true
+	began := time.Now()
+	c.server.Front.Go(func() {
+		for within := c.takeDoubt(); within > 0; within = c.takeDoubt() {
+			c.eachCall((*call).endRenewedPoll)
+			c.server.Pop.Doubt(c.client.Conn, within+time.Since(began))
+		}
+	})
+}
+
+func (c *session) takeDoubt() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	within := c.doubtWithin
+	c.doubtWithin = 0
+	c.doubting = within > 0
+	return within
+}
+
+func (c *call) endRenewedPoll() {
+	if c.receiver != nil && c.receiver.autoRenew {
+		c.receiver.pop.Cancel()
+	}
+}

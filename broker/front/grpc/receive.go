@@ -1,0 +1,299 @@
+package grpc
+
+import (
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/pop"
+	"peregrine/internal/linked"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// receiver is the state of a ReceiveMessage call. It implements frontend.Consumer; deliver.go
+// continues where that has messages.
+type receiver struct {
+	pop       frontend.Pop
+	call      *call
+	topic     []byte    // the encoded Resource of the request, which each message repeats
+	polling   timeValue // as requested
+	queueID   int32     // as requested
+	autoRenew bool
+	isLite    bool // its group consumes lite topics
+
+	hasTurn bool
+	element linked.Element[*receiver] // in conn.awaitsTurn
+
+	// handles are those of the messages in pop.Result, of which the first sent have been encoded.
+	handles     []pop.Handle
+	sent        int
+	recordBytes int  // of a result that is encoded by workers
+	encoding    bool // a worker has the result
+}
+
+// receive pops from a topic; queueOf says from which of its queues. The stream holds a status,
+// the messages and the delivery time (ReceiveMessageActivity).
+//
+// hot: 0 allocs for a known session and filter, except for an attempt id.
+func (c *call) receive(encoded []byte) {
+	var decoded receiveRequest
+	decoded.merge(encoded)
+	request, err := c.checkReceive(&decoded)
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	r := c.conn.loop.spareReceivers.take()
+	r.reset(c)
+	r.pop.Request = request
+	r.pop.Principal = c.credentials.Principal
+	r.topic = appendResource(r.topic, decoded.topic)
+	r.polling = decoded.polling
+	r.queueID = decoded.queueID
+	r.autoRenew = decoded.autoRenew
+	c.receiver = r
+	c.stream.Charge(receiveBytes + len(request.AttemptID))
+	if request.Filter.Parsed() {
+		r.join()
+		return
+	}
+	parse := func() error {
+		defer c.conn.beginCostly()()
+		_ = r.pop.Filter.Parse() // join gets the same result
+		return nil
+	}
+	c.onWorker(receiveBytes+len(encoded), parse, func(err error) {
+		if err == nil && !c.isDone() {
+			r.join()
+		}
+		c.failIf(err)
+	})
+}
+
+// reset prepares a receiver, which may have been used before, and keeps its buffers.
+func (r *receiver) reset(c *call) {
+	messages := r.pop.Result.Messages
+	*r = receiver{call: c, topic: r.topic[:0], handles: r.handles[:0]}
+	r.pop.Result.Messages = messages
+	r.element.Value = r
+}
+
+// checkReceive makes the checks that need neither a parsed filter nor a session.
+//
+// hot: 0 allocs on success, except for an attempt id or a new filter.
+func (c *call) checkReceive(r *receiveRequest) (request pop.Request, err error) {
+	topic, group, err := c.checkConsumerCall(r.topic, r.group)
+	if err != nil {
+		return request, err
+	}
+	request = pop.Request{Group: group, Topic: topic, QueueID: pop.AnyQueue, Count: int(min(r.batchSize, pop.CountMax)),
+		Invisible: r.invisible.asDuration(), AttemptID: string(r.attemptID)}
+	cfg := c.conn.server.Config.Get()
+	r.autoRenew = r.autoRenew && cfg.EnableProxyAutoRenew
+	if r.autoRenew {
+		request.Invisible = duration(cfg.DefaultInvisibleTimeMills)
+	} else if err := checkInvisible(cfg, request.Invisible, duration(cfg.MinInvisibleTimeMillsForRecv)); err != nil {
+		return request, err
+	}
+	if request.Count <= 0 {
+		return request, errorf(pb.Code_BAD_REQUEST, "batch_size must be positive")
+	}
+	matcher, rejection := c.conn.server.filters.Lookup(expressionType(r.filterType, r.expression), r.expression)
+	request.Filter = matcher
+	return request, filterError(rejection)
+}
+
+func filterError(rejection *wire.Error) error {
+	if rejection == nil {
+		return nil
+	}
+	return errorf(pb.Code_ILLEGAL_FILTER_EXPRESSION, "filter_expression: %s", rejection.Remark)
+}
+
+// join continues a receive whose filter has been parsed, by entering its session.
+//
+// hot: 0 allocs if the session exists.
+func (r *receiver) join() {
+	c := r.call
+	if err := r.applyGroup(); err != nil {
+		c.fail(err)
+		return
+	}
+	c.stream.Charge(r.pop.Filter.Bytes())
+	if c.rejoinSession() {
+		r.poll()
+	} else {
+		c.enterSession(receiveBytes+r.pop.Filter.Bytes()+len(r.pop.AttemptID), r.poll)
+	}
+}
+
+// applyGroup makes the remaining checks, and completes the request with the group's settings.
+//
+// hot: 0 allocs if the group exists.
+func (r *receiver) applyGroup() error {
+	s, request := r.call.conn.server, &r.pop.Request
+	if err := filterError(request.Filter.Parse()); err != nil {
+		return err
+	}
+	topic := s.Topics.Find(request.Topic)
+	if topic == nil {
+		return s.noTopic(pb.Code_TOPIC_NOT_FOUND, request.Topic)
+	}
+	config, err := s.groupConfig(request.Group)
+	if err != nil {
+		return err
+	}
+	request.Ordered = config.ConsumeMessageOrderly
+	request.QueueID = r.queueOf(topic.Config())
+	request.AttemptsMax = attemptsMax(config)
+	if bound := wire.LiteParentOf(config); bound != "" {
+		r.isLite = true
+		return checkBinding(request.Group, bound, request.Topic)
+	}
+	return nil
+}
+
+// queueOf returns the queue to pop. An ordered push consumer polls each queue separately and works
+// through a response in order, so with several queues in one, a slow message would hold up the
+// others. A simple consumer has one poll for all queues, and priorities exist only across them.
+//
+// hot: 0 allocs.
+func (r *receiver) queueOf(topic *wire.TopicConfig) message.QueueID {
+	kind := topicType(topic)
+	if !r.pop.Ordered || !r.autoRenew || r.queueID < 0 || r.queueID >= topic.ReadQueueNums || kind == "PRIORITY" || kind == "LITE" {
+		return pop.AnyQueue
+	}
+	return message.QueueID(r.queueID)
+}
+
+// poll starts the pop. Respond follows.
+//
+// hot: see frontend.Conn.Pop.
+func (r *receiver) poll() {
+	c := r.call
+	wait, err := r.pollingTime()
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	if c.session.isOver() {
+		c.respondWithoutMessages(statusNoMessage)
+		return
+	}
+	r.pop.Wait = wait
+	r.pop.Client = c.session.client.Conn
+	if r.isLite {
+		r.pop.Lite = c.session.liteClient()
+	}
+	if r.autoRenew {
+		r.pop.Owner = c.session.client.Conn
+	}
+	c.pinned = true
+	c.conn.front.Pop(&r.pop, r)
+}
+
+// pollingTime returns how long a receive may wait.
+func (r *receiver) pollingTime() (time.Duration, error) {
+	c := r.call
+	cfg := c.conn.server.Config.Get()
+	pollingMin := duration(cfg.GrpcClientConsumerMinLongPollingTimeoutMillis)
+	pollingMax := duration(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis)
+	pollingMin = min(pollingMin, pollingMax)
+	wait, left := r.polling.asDuration(), 2*pop.WaitMax
+	if !c.deadline.IsZero() {
+		left = time.Until(c.deadline)
+	}
+	if left+pollingMargin < pollingMin {
+		if c.version != "" && c.version < "5.0.3" { // it lacks the code below
+			return 0, errorf(pb.Code_BAD_REQUEST, "the deadline must leave %v for polling", pollingMin)
+		}
+		return 0, errorf(pb.Code_ILLEGAL_POLLING_TIME, "long_polling_timeout: the deadline must leave %v for polling", pollingMin)
+	}
+	if !r.polling.present {
+		c.session.mu.Lock()
+		wait = left - c.session.requestTimeout/2
+		c.session.mu.Unlock()
+	}
+	return min(max(wait, pollingMin), pollingMax, left-pollingMargin), nil
+}
+
+// Ready implements frontend.Consumer. A receive needs one of its connection's turns to search, and
+// keeps it until its messages are written; see deliveriesMax.
+//
+// hot: 0 allocs.
+func (r *receiver) Ready() bool {
+	c, conn := r.call, r.call.conn
+	r.element.Remove()
+	switch {
+	case c.isDone() || c.stream.IsBackedUp(): // call.Closed or call.Drained follows
+		return false
+	case !conn.hasTurnLeft():
+		conn.awaitsTurn.PushBack(&r.element)
+		return false
+	}
+	conn.turns++
+	r.hasTurn = true
+	return true
+}
+
+// Parked implements frontend.Consumer.
+func (r *receiver) Parked() { r.returnTurn() }
+
+// returnTurn lets the receives that have waited longest search.
+//
+// hot: 0 allocs.
+func (r *receiver) returnTurn() {
+	conn := r.call.conn
+	r.element.Remove()
+	if r.hasTurn {
+		r.hasTurn = false
+		conn.turns--
+	}
+	conn.passTurns()
+}
+
+func (c *conn) hasTurnLeft() bool {
+	return c.turns < c.server.limits.deliveries && len(c.receipts.handles) < unconfirmedMax
+}
+
+// hot: 0 allocs.
+func (c *conn) passTurns() {
+	// Most of those return their turn at once, and there may be thousands.
+	if c.passingTurn {
+		return
+	}
+	c.passingTurn = true
+	for c.awaitsTurn.Len() > 0 && c.hasTurnLeft() {
+		next := c.awaitsTurn.Front().Value
+		next.element.Remove()
+		next.pop.Resume()
+	}
+	c.passingTurn = false
+}
+
+// Respond implements frontend.Consumer.
+//
+// hot: 0 allocs.
+func (r *receiver) Respond(err *wire.Error) {
+	c, result := r.call, &r.pop.Result
+	c.pinned = false
+
+	// The release at the end of a session may have missed these messages.
+	if len(result.Messages) > 0 && err == nil && !c.isDone() && !c.session.isOver() {
+		r.deliver()
+		return
+	}
+	c.conn.front.Loop.GiveBack(r.pop.Group, r.pop.Topic, result.Messages)
+	result.Release()
+	r.returnTurn()
+	switch {
+	case err != nil:
+		c.fail(err)
+	case c.session.revoked.Load():
+		c.fail(errRevoked)
+	default:
+		c.respondWithoutMessages(statusNoMessage)
+	}
+}

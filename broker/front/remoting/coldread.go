@@ -1,0 +1,79 @@
+package remoting
+
+import (
+	"slices"
+
+	"peregrine/broker/fetch"
+	"peregrine/broker/front/frontend"
+	"peregrine/netio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Run serves a pull whose units or records are not in memory, on a cold reader. A page fault on an
+// event loop would stall all its connections. It also parses and evaluates SQL92 filters.
+func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
+	s := r.conn.server
+	if r.MaxBytes == 0 && !r.IsSQL() {
+		s.coldPulls.Add(1)
+	}
+	if forbidden, err := s.fetch.Prepare(&r.Request); err != nil {
+		r.forbidden = forbidden
+		return frontend.Outcome{Err: err}
+	}
+
+	// The pulls before it in the queue had not been charged when it passed the quota.
+	if meters := r.meters(); meters.Delay() > 0 && r.MayFind() {
+		return frontend.Outcome{Next: frontend.Again}
+	}
+	if worker.State == nil {
+		worker.State = new(fetch.Result)
+	}
+	res := worker.State.(*fetch.Result)
+	buf, err := r.copyRecords(res)
+	if err != nil || r.waitsAgain(res) {
+		netio.PutBuffer(buf)
+		return r.notRead(res, err)
+	}
+
+	r.delivered(res)
+	buf.B = slices.Replace(buf.B, 0, coldHeaderBytes, r.appendHeader(make([]byte, 0, coldHeaderBytes), res)...)
+	s.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: r.conn.Net.Ref, Buf: buf})
+	return frontend.Outcome{Next: frontend.Done}
+}
+
+// coldBytes returns the size of the largest response that a cold reader may build.
+func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.fetch.BatchBytes()) }
+
+// copyRecords scans the queue. The header depends on the records, so the buffer begins with
+// coldHeaderBytes for it.
+func (r *pullRequest) copyRecords(res *fetch.Result) (*netio.Buffer, error) {
+	s := r.conn.server
+	r.MaxBytes = r.coldBytes()
+	size := coldBufferBytes
+	if r.MaxBytes > s.fetch.BatchBytes() || r.BeforeLog() {
+		size = min(coldHeaderBytes+r.MaxBytes, wire.MaxFrameSize)
+	}
+	buf := netio.GetBuffer(size)
+	res.Copied = buf.B[:coldHeaderBytes]
+	err := s.fetch.Scan(&r.Request, store.Blocking, res)
+	buf.B = res.Copied
+	res.Copied = nil
+	return buf, err
+}
+
+// notRead returns what follows a scan that has no response.
+func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {
+	if err == nil || err == fetch.ErrTooLarge {
+		r.MaxBytes = res.Bytes // which the loop reserves for the next attempt
+		return frontend.Outcome{Next: frontend.Again}
+	}
+	store.ChargeFetch(err, r.Account)
+	if fetched := store.Pending(err); fetched != nil && r.front.MayAwaitTier() {
+		return frontend.Outcome{Next: frontend.AwaitsTier, Fetched: fetched}
+	}
+	s := r.conn.server
+	s.coldErrors.Add(1)
+	s.logger.Warn("reading messages for a pull failed", "topic", r.Queue().Topic(), "queue", r.Queue().ID(), "offset", r.Offset, "err", err)
+	return frontend.Outcome{Err: wire.NewError(wire.ResponseSystemError, "the store cannot be read: "+err.Error())}
+}

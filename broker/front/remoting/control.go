@@ -1,0 +1,326 @@
+package remoting
+
+import (
+	"bytes"
+	"strings"
+	"sync"
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/remoting/processor"
+	"peregrine/broker/produce"
+	"peregrine/broker/stats"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// controlJob is a request for a control worker. It implements frontend.Job.
+type controlJob struct {
+	frontend.Request
+	conn  *conn
+	frame []byte
+	to    sender
+	quiet bool // see withholdsRejection
+}
+
+// withholdsRejection reports whether cmd gets no response if it is refused for now, so that its
+// client keeps the message. A node that has forwarded it waits for the response, and drops it.
+func (c *conn) withholdsRejection(cmd *wire.Command) bool {
+	return cmd.IgnoresRejection() && !c.Forwarded
+}
+
+// workerState is the scratch space of one control worker.
+type workerState struct {
+	decoder  wire.Decoder
+	command  wire.Command
+	batch    *produce.Batch // nil without a broker
+	codec    sendCodec
+	verifier acl.Verifier
+}
+
+// submit queues a copy of the frame, or rejects it if there is no room.
+func (c *conn) submit(cmd *wire.Command, frame []byte) {
+	row := cmd.Row()
+	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
+	job.quiet = c.withholdsRejection(cmd)
+	job.Bytes = decodedPerByte * len(frame)
+	job.Settles = row.Has(wire.Settles)
+	switch row.RunsOn {
+	case wire.OnRouteWorker:
+		if c.Port == frontend.PortNamesrv && job.Bytes <= frontend.SmallJobBytes {
+			job.Lane = frontend.LaneRoutes
+		}
+	case wire.OnSendPath, wire.OnReplyWorker:
+		job.Bytes = len(frame) // the body is not decoded
+	}
+	job.Admitted = func() { job.frame = bytes.Clone(frame) }
+	c.Submit(&job.Request, job)
+}
+
+// End implements frontend.Job. It always has an error, since Run responds by itself.
+func (j *controlJob) End(err *wire.Error) {
+	withheld := j.quiet && err.Code.IsTemporary()
+	if out := &j.conn.Net.Out; !j.to.oneway && !withheld {
+		*out = wire.AppendResponse(*out, j.to.enc, j.to.opaque, err.Code, err.Remark, nil, nil)
+	}
+}
+
+// Run implements frontend.Job.
+func (j *controlJob) Run(worker *frontend.Worker) frontend.Outcome {
+	w := j.conn.server.stateOf(worker)
+	outcome := j.serve(worker, w)
+	if len(j.frame) > frontend.RetainedFrameMax {
+		w.decoder = wire.Decoder{}
+		w.command = wire.Command{}
+		w.codec = sendCodec{}
+	}
+	return outcome
+}
+
+func (s *Server) stateOf(worker *frontend.Worker) *workerState {
+	if worker.State == nil {
+		w := new(workerState)
+		if s.produce != nil {
+			w.batch = s.produce.NewBatch()
+		}
+		worker.State = w
+	}
+	return worker.State.(*workerState)
+}
+
+// forget removes a closed connection from the tables.
+func (s *Server) forget(c *frontend.Conn) {
+	if c.Port == frontend.PortNamesrv {
+		if !c.Moved { // a broker keeps its routes
+			s.namesrv.ConnClosed(c.Net.Ref)
+		}
+		return
+	}
+	if !c.Moved { // an orderly consumer keeps its queues
+		s.locks.ConnClosed(c.ID)
+	}
+	s.relay.ConnClosed(c.Net.Ref)
+	s.clients.ConnClosed(c.ID)
+}
+
+// clipRemark bounds a remark, which may quote the request.
+func clipRemark(remark string) string {
+	if len(remark) > remarkBytesMax {
+		return strings.ToValidUTF8(remark[:remarkBytesMax], "") + "…"
+	}
+	return remark
+}
+
+func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
+	if reply.None || oneway {
+		return nil
+	}
+	reply.Remark = clipRemark(reply.Remark)
+	buf := netio.GetBuffer(512 + len(reply.Body))
+	buf.B = wire.AppendReply(buf.B, enc, opaque, reply)
+	return buf
+}
+
+// controlCall is a request that a worker is serving. A processor that responds later may keep it
+// alive, so it does not refer to the job, which holds the frame.
+type controlCall struct {
+	conn   *conn
+	worker *frontend.Worker
+	state  *workerState
+	cmd    *wire.Command
+	access *acl.Call
+
+	queued       time.Time
+	mayAwaitTier bool
+
+	reply    wire.Reply
+	response *netio.Buffer       // set in place of reply by sends, which encode their own responses
+	end      func(*netio.Buffer) // set if the request is completed asynchronously
+	fetched  <-chan struct{}     // set if it waits for the tier, and is then served again
+}
+
+// serve runs the request. After a panic it responds too, since a processor may have begun to.
+func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (outcome frontend.Outcome) {
+	s := j.conn.server
+	cmd := &w.command
+	if err := w.decoder.Decode(j.frame, cmd); err != nil {
+		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
+	}
+	if cmd.IsResponse() { // a client responds to a request of the broker
+		s.relay.Complete(j.conn.Net.Ref, cmd)
+		j.conn.Respond(nil)
+		return frontend.Outcome{Next: frontend.Responded}
+	}
+
+	c := &controlCall{conn: j.conn, worker: worker, state: w, cmd: cmd, reply: wire.Reply{None: true}}
+	c.queued = j.Queued()
+	c.mayAwaitTier = j.MayAwaitTier()
+	defer func() {
+		if v := recover(); v != nil {
+			s.front.Panicked(v, "code", cmd.Code)
+			c.reply = frontend.ErrPanic.Reply()
+		}
+		outcome = c.finish()
+	}()
+	c.run(j.to)
+	return outcome // the deferred function sets it, with or without a panic
+}
+
+// run authorizes the request and passes it to whatever serves its code.
+func (c *controlCall) run(from sender) {
+	s := c.conn.server
+	access, denial := c.conn.authorize(c.state, c.cmd)
+	if denial != nil {
+		c.reply = denial.Reply()
+		return
+	}
+	if rejection := c.refuseLate(); rejection != nil {
+		c.reply = *rejection
+		return
+	}
+	c.access = access
+	defer func() {
+		if c.fetched == nil { // otherwise it is served again, and audited then
+			access.Audit(c.cmd, c.reply.Code)
+		}
+	}()
+	if c.conn.Port == frontend.PortNamesrv {
+		c.reply = s.namesrv.Process(c.cmd, c.conn.Net.Ref, c.conn.Net.Source)
+		return
+	}
+
+	c.state.codec.access = access
+	switch c.cmd.Row().RunsOn {
+	case wire.OnSendPath:
+		c.response = sendFrame(s.blockingSend(c.state, c.cmd, &from, c.conn), from.oneway)
+	case wire.OnReplyWorker:
+		c.response = sendFrame(s.sendReply(c.state, c.cmd, &from, c.conn, c.respondLater), from.oneway)
+	default:
+		c.process(from)
+	}
+}
+
+// refuseLate returns the response to a change whose sender may have given up, and otherwise nil.
+// Package gateway judges the time before the queue.
+func (c *controlCall) refuseLate() *wire.Reply {
+	if c.cmd.Row().Has(wire.AdminChange) {
+		isStarved := !c.cmd.HasDeadline() && c.worker.IsStarved()
+		if isStarved || !c.cmd.IsOneway() && !c.worker.ClientWaits() {
+			return new(wire.ErrLate.Reply())
+		}
+	}
+	return c.conn.server.clock.Rejection(c.cmd)
+}
+
+// process runs the processor of the request's code.
+func (c *controlCall) process(from sender) {
+	s := c.conn.server
+	code := wire.RequestCode(c.cmd.Code)
+	process := s.processors[code]
+	if process == nil || !c.conn.portServes(code.Row()) {
+		c.reply = wire.NotSupported(code)
+		return
+	}
+
+	since := c.queued
+	request := c.newRequest(code, from, since)
+	c.reply = process(request)
+	if c.reply.Cause == wire.CauseQuota {
+		request.Delay = frontend.RejectionPause
+	}
+	c.conn.Slow(request.Delay)
+	if request.Fetched != nil && c.mayAwaitTier {
+		c.fetched = request.Fetched
+		return
+	}
+
+	if pending := c.end != nil && c.reply.None; !pending { // a pending call is counted when it responds
+		s.countCall(code, stats.Call{Response: int32(c.reply.Code), Oneway: from.oneway}, time.Since(since))
+	}
+	if code.Row().Has(wire.DeletesQueues) {
+		s.polls.WakeDeleted()
+	}
+}
+
+// newRequest returns the request as a processor sees it. since is when it was queued.
+func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.Time) *processor.Request {
+	s := c.conn.server
+	nc := c.conn.Net
+	return &processor.Request{
+		Cmd:       c.cmd,
+		Conn:      c.conn.ID,
+		Peer:      s.relay.Peer(nc.Ref),
+		Remote:    nc.Source,
+		Claimed:   nc.Remote,
+		Context:   c.worker.Context(),
+		Access:    c.access,
+		Forwarded: c.conn.Forwarded,
+		Later: func() func(wire.Reply) {
+			end := c.respondLater()
+			// By the time this runs, the worker has reused c.cmd for another request.
+			return func(reply wire.Reply) {
+				s.countCall(code, stats.Call{Response: int32(reply.Code), Held: true, Oneway: from.oneway}, time.Since(since))
+				end(replyFrame(from.enc, from.opaque, from.oneway, &reply))
+			}
+		},
+	}
+}
+
+// respondLater makes the request asynchronous, and returns the function that completes it. Only the
+// first call counts, since after a panic both the worker and the processor may respond.
+func (c *controlCall) respondLater() func(*netio.Buffer) {
+	conn := c.conn
+	var once sync.Once
+	c.end = func(response *netio.Buffer) { once.Do(func() { conn.Respond(response) }) }
+	return c.end
+}
+
+// finish responds, unless the request waits for the tier or has become asynchronous.
+func (c *controlCall) finish() frontend.Outcome {
+	c.conn.server.front.Throttled(c.reply.Cause, c.reply.Remark)
+	if c.fetched != nil {
+		return frontend.Outcome{Next: frontend.AwaitsTier, Fetched: c.fetched}
+	}
+	outcome := frontend.Outcome{Next: frontend.Responded}
+	if c.end != nil {
+		if !c.reply.None { // it failed after it had become asynchronous
+			c.end(c.encodeReply())
+		}
+		return outcome
+	}
+	if c.response == nil {
+		c.response = c.encodeReply()
+	}
+	if c.response != nil {
+		outcome.Bytes = len(c.response.B)
+	}
+	c.conn.Respond(c.response)
+	return outcome
+}
+
+func (c *controlCall) encodeReply() *netio.Buffer {
+	if c.reply.Code.IsTemporary() && c.conn.withholdsRejection(c.cmd) {
+		return nil
+	}
+	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), &c.reply)
+}
+
+// countCall records the duration of a request other than a send or a pull.
+func (s *Server) countCall(code wire.RequestCode, call stats.Call, took time.Duration) {
+	call.Request = code.Row().Name
+	if call.Response != 0 && wire.ResponseCode(call.Response).Name() == "" { // relayed from a client
+		call.Response = int32(wire.ResponseSystemError)
+	}
+	s.calls.Took(call, took)
+}
+
+// sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.
+func sendFrame(frame []byte, oneway bool) *netio.Buffer {
+	if frame == nil || oneway {
+		return nil
+	}
+	buf := netio.GetBuffer(len(frame))
+	buf.B = append(buf.B, frame...)
+	return buf
+}

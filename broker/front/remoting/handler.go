@@ -1,0 +1,95 @@
+package remoting
+
+import (
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/produce"
+	"peregrine/wire"
+)
+
+// conn is one connection, and implements frontend.Handler. Its own fields never change.
+type conn struct {
+	*frontend.Conn
+	server *Server
+	loop   *loopState
+}
+
+func (s *Server) serve(port frontend.Port, lane frontend.Lane) {
+	open := func(c *frontend.Conn) frontend.Handler { return &conn{Conn: c, server: s, loop: s.loops[c.Loop.Index]} }
+	s.front.Serve(port, frontend.Protocol{Lane: lane, Open: open, Forget: s.forget})
+}
+
+// Receive serves one request: those that carry or acknowledge messages here, and everything else
+// on a control worker.
+//
+// hot: 0 allocs for sends, hot pulls and acks.
+func (c *conn) Receive(cmd *wire.Command, frame []byte) {
+	s, ls := c.server, c.loop
+	if len(frame) > frontend.RetainedFrameMax {
+		ls.large = true
+	}
+	if cmd.IsResponse() {
+		if s.relay.HasPending() {
+			c.submit(cmd, frame)
+		}
+		return
+	}
+
+	if s.access != nil && c.Net.Account().IsAddress() && !c.identify(cmd) {
+		return
+	}
+	row := cmd.Row()
+	if !row.RunsOn.IsLoop() || !c.portServes(row) { // a worker rejects the latter
+		c.submit(cmd, frame)
+		return
+	}
+	if s.access != nil && !c.admit(cmd) {
+		return
+	}
+	switch row.RunsOn {
+	case wire.OnSendPath:
+		c.send(cmd, frame)
+	case wire.OnPullPath:
+		c.pull(cmd)
+	case wire.OnPopPath:
+		c.pop(cmd)
+	case wire.OnAckPath:
+		c.ack(cmd)
+	case wire.OnInvisibleTimePath:
+		c.changeInvisibleTime(cmd)
+	}
+}
+
+// portServes reports whether the port of the connection serves a request for the broker.
+//
+// hot: 0 allocs.
+func (c *conn) portServes(row *wire.SupportedCode) bool {
+	if c.Port == frontend.PortFast {
+		return !row.Has(wire.NotOnVIPPort)
+	}
+	return c.Port == frontend.PortBroker
+}
+
+// EndPolls implements frontend.Handler. All that waits is a frontend.Request.
+func (c *conn) EndPolls() {}
+
+// Closed implements frontend.Handler.
+func (c *conn) Closed() {}
+
+// endIteration publishes the loop's counters, and lets go of a large request.
+//
+// hot: 0 allocs.
+func (ls *loopState) endIteration() {
+	if ls.answered > 0 {
+		ls.sendTime.Took(ls.AppendTook, ls.answered)
+		ls.answered = 0
+	}
+	if ls.large {
+		ls.large = false
+		ls.pullHeader = wire.PullMessageHeader{}
+		ls.pops.headers = popHeaders{}
+		ls.codec.request = produce.Request{}
+		ls.codec.header = wire.SendMessageHeader{}
+		ls.codec.response.TransactionID = nil
+	}
+	ls.publish()
+}

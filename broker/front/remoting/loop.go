@@ -1,0 +1,101 @@
+package remoting
+
+import (
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/fetch"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/stats"
+	"peregrine/wire"
+)
+
+// loopState is what Remoting keeps for one event loop. Other goroutines read only published.
+type loopState struct {
+	*frontend.Loop
+	large bool // the iteration has seen a frame above frontend.RetainedFrameMax
+
+	verifier acl.Verifier
+	call     acl.Call // of the last request that was served on the loop
+
+	codec    sendCodec
+	response []byte // of a send that waits for the gate
+	recode   wire.Decoder
+	answered int              // sends of this iteration that did not wait
+	sendTime *stats.Histogram // per successful send: its batch's append, or its wait for the gate
+
+	pullHeader wire.PullMessageHeader
+	pullResult fetch.Result
+	freePulls  []*pullRequest
+	pops       popState
+
+	count     [countKinds]uint64        // totals since the start
+	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
+}
+
+// Kinds of events that loops count.
+const (
+	countSendsRejected = iota
+	countPulls
+	countPullsFound
+	countPullsMissed
+	countPulled
+	countPulledBytes
+	countDeferred
+	countHoldsRejected
+	countKinds
+)
+
+// publish makes the counters visible to other goroutines.
+//
+// hot: one comparison per counter, one store per change.
+func (ls *loopState) publish() {
+	for i, n := range ls.count {
+		if n != ls.published[i].Load() {
+			ls.published[i].Store(n)
+		}
+	}
+}
+
+// reject writes an error response, unless the request is one-way.
+func (c *conn) reject(cmd *wire.Command, r *wire.Error) {
+	if !cmd.IsOneway() {
+		c.Net.Out = wire.AppendResponse(c.Net.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
+	}
+}
+
+// sender holds what is needed to respond to a request.
+type sender struct {
+	opaque int32
+	enc    wire.Encoding
+	oneway bool
+}
+
+// flagOneway is in frontend.ReplyTo.Flags, whose other bits are the encoding.
+const flagOneway = 0x80
+
+// replyTo returns what package frontend keeps of a request, and senderOf reads it.
+//
+// hot: 0 allocs.
+func replyTo(cmd *wire.Command) frontend.ReplyTo {
+	r := frontend.ReplyTo{ID: uint32(cmd.Opaque), Flags: uint8(cmd.Encoding)}
+	if cmd.IsOneway() {
+		r.Flags |= flagOneway
+	}
+	return r
+}
+
+func senderOf(r frontend.ReplyTo) sender {
+	return sender{opaque: int32(r.ID), enc: wire.Encoding(r.Flags &^ flagOneway), oneway: r.Flags&flagOneway != 0}
+}
+
+var processStart = time.Now()
+
+// timedReplyTo is replyTo for a request whose duration is measured by itself. Sends share the
+// clock reads of their batch.
+func timedReplyTo(cmd *wire.Command) frontend.ReplyTo {
+	r := replyTo(cmd)
+	r.Began = int64(time.Since(processStart))
+	return r
+}

@@ -1,0 +1,268 @@
+package processor
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/cluster"
+	"peregrine/broker/delay"
+	"peregrine/broker/deletion"
+	"peregrine/broker/front/remoting/relay"
+	"peregrine/broker/groups"
+	"peregrine/broker/ha"
+	"peregrine/broker/lite"
+	"peregrine/broker/locks"
+	"peregrine/broker/monitor"
+	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
+	"peregrine/broker/quota"
+	"peregrine/broker/snapshots"
+	"peregrine/broker/statefile"
+	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/stats"
+	"peregrine/broker/timer"
+	"peregrine/broker/topics"
+	"peregrine/internal/account"
+	"peregrine/internal/budget"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/netio"
+	"peregrine/store"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// fixture is the processors with their dependencies, without a network.
+type fixture struct {
+	t          *testing.T
+	deps       Deps
+	processors map[wire.RequestCode]Processor
+	clock      atomic.Int64
+	counters   Counters
+
+	memoryWindow    int64
+	indexLag        int64
+	indexRebuilding bool
+	version         int32 // of the client
+	sent            []store.Message
+	sendErr         error
+
+	woken []message.QueueID // queues whose held pulls were run again
+
+	mu       sync.Mutex
+	notified []netio.ConnRef
+	client   func(ref netio.ConnRef, request *wire.Command) *wire.Command // returns a client's response, or nil
+}
+
+func (b *fixture) Push(ref netio.ConnRef, frame []byte) bool {
+	b.mu.Lock()
+	b.notified = append(b.notified, ref)
+	client := b.client
+	b.mu.Unlock()
+	if client == nil {
+		return true
+	}
+	var d wire.Decoder
+	var request wire.Command
+	must(b.t, d.Decode(frame[4:], &request))
+	if response := client(ref, &request); response != nil {
+		response.Opaque = request.Opaque
+		go b.deps.Relay.Complete(ref, response)
+	}
+	return true
+}
+
+func (b *fixture) Close(netio.ConnRef, string) {}
+
+func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }
+
+// The fixture is also the Engine, the Producer and the Fetcher.
+
+func (b *fixture) Dispatched() message.PhyOffset                     { return b.deps.Store.Wrote() }
+func (b *fixture) WaitDispatched(message.PhyOffset, time.Time) error { return nil }
+func (b *fixture) IndexLag() (int64, bool)                           { return b.indexLag, b.indexRebuilding }
+func (b *fixture) AdmitSendBack(account.ID, *store.Message) (time.Duration, *wire.Error) {
+	return 0, nil
+}
+func (b *fixture) Delay(account.ID) time.Duration                              { return 0 }
+func (b *fixture) Recall(_ account.ID, _, handle string) (string, *wire.Error) { return handle, nil }
+func (b *fixture) DeleteLightQueue(string) error                               { panic("the fixture has no light queues") }
+func (b *fixture) WakeQueue(_ string, id message.QueueID)                      { b.woken = append(b.woken, id) }
+func (b *fixture) MemoryWindow() int64                                         { return b.memoryWindow }
+
+func newFixture(t *testing.T, settings ...string) *fixture {
+	t.Helper()
+	b := &fixture{t: t, version: 513, memoryWindow: 1 << 30}
+	b.clock.Store(1_700_000_000_000)
+	args := append([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
+		"maxHashSlotNum=100", "maxIndexNum=1000"}, settings...)
+	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
+	must(t, err)
+	cfg.Resolve(config.ThisMachine())
+	x := faultfs.New()
+	st, err := store.Open(store.Options{FS: x, Config: cfg, Now: b.now})
+	must(t, err)
+	t.Cleanup(func() { must(t, st.Close(true)) })
+	must(t, x.MkdirAll("data/config", 0o755))
+	quiet := slog.New(slog.DiscardHandler)
+	state := statelogtest.New(t)
+	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Log: state, Queues: st, Logger: quiet,
+		Now: b.now, Settings: topics.Settings{
+			Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
+			TraceTopic: wire.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
+	must(t, err)
+	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Log: state, Logger: quiet,
+		Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})
+	must(t, err)
+	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Log: state, Logger: quiet, Now: b.now})
+	must(t, err)
+	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
+	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
+		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
+		Offsets: offsetTable,
+		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, budget.Limited(64<<20)), Stats: stats.New(b.now(), nil),
+		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)),
+
+		Rates: NewRates(func() Counters { return b.counters }), Addr: func() string { return "127.0.0.1:10911" },
+		Engine: b, Produce: b, Fetch: b,
+		AppendTimes: func() (none stagetime.Times) { return none },
+		Boot:        b.now(), Logger: quiet, Now: b.now, SteadyNow: b.now}
+	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
+	must(t, err)
+	b.deps.Retries = &Retries{}
+	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b,
+		Journal: new(statelogtest.Journal),
+		Levels:  levels, Logger: quiet, Now: b.now})
+	must(t, err)
+	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Journal: new(statelogtest.Journal),
+		Logger: quiet, Now: b.now})
+	must(t, err)
+	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
+		Journal: new(statelogtest.Journal),
+		Log:     state,
+		Groups:  groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
+		Logger: quiet})
+	must(t, err)
+	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
+	b.deps.Quotas, err = quota.Open(state, statefile.New(x, "data/config/quotas.json", quiet), st.IntN)
+	must(t, err)
+	b.deps.State = state
+	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
+		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
+	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats})
+	b.deps.Replication = loneMaster{}
+	b.deps.Snapshots = snapshots.NewServer(snapshots.Options{})
+	b.deps.Snapshots.Stop() // package broker tests it, with an engine
+	b.processors = Processors(b.deps)
+	return b
+}
+
+type loneMaster struct{}
+
+func (loneMaster) Status() ha.Status { return ha.Status{Master: &ha.MasterStatus{InSync: 1}} }
+func (loneMaster) IsMaster() bool    { return true }
+func (loneMaster) RoleChanged()      {}
+
+func (loneMaster) Drain(*bool) (wire.DrainBrokerResponseHeader, *wire.Error) {
+	return wire.DrainBrokerResponseHeader{State: wire.DrainOff}, nil
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// call sends a request from connection 1. ext alternates field names and values.
+func (b *fixture) call(code wire.RequestCode, body string, ext ...string) wire.Reply {
+	b.t.Helper()
+	return b.callFrom(1, code, body, ext...)
+}
+
+// command builds a request. ext alternates field names and values.
+func (b *fixture) command(code wire.RequestCode, body string, ext ...string) *wire.Command {
+	b.t.Helper()
+	fields := make([]string, 0, len(ext)/2)
+	for i := 0; i < len(ext); i += 2 {
+		value, err := json.Marshal(ext[i+1])
+		must(b.t, err)
+		fields = append(fields, fmt.Sprintf("%q:%s", ext[i], value))
+	}
+	header := fmt.Sprintf(`{"code":%d,"extFields":{%s},"flag":0,"language":"JAVA","opaque":1,"version":%d}`, code,
+		strings.Join(fields, ","), b.version)
+	frame := append([]byte{0, byte(len(header) >> 16), byte(len(header) >> 8), byte(len(header))}, header...)
+	var d wire.Decoder
+	c := new(wire.Command)
+	must(b.t, d.Decode(append(frame, body...), c))
+	return c
+}
+
+func (b *fixture) callFrom(slot uint32, code wire.RequestCode, body string, ext ...string) wire.Reply {
+	b.t.Helper()
+	process := b.processors[code]
+	if process == nil {
+		b.t.Fatalf("code %d is not served", code)
+	}
+	reply := b.run(process, b.request(b.command(code, body, ext...), slot, "10.0.0.9:40000"))
+	wire.AppendReply(nil, wire.EncodingJSON, 1, &reply) // must be encodable
+	return reply
+}
+
+// run calls a processor and waits for its reply, even an asynchronous one.
+func (b *fixture) run(process Processor, r *Request) wire.Reply {
+	later := make(chan wire.Reply, 1)
+	called := false
+	r.Later = func() func(wire.Reply) {
+		called = true
+		return func(reply wire.Reply) { later <- reply }
+	}
+	reply := process(r)
+	if !called {
+		return reply
+	}
+	return <-later
+}
+
+func (b *fixture) expect(what string, r wire.Reply, code wire.ResponseCode, remark, body string) {
+	b.t.Helper()
+	if r.Code != code || !strings.Contains(r.Remark, remark) || remark == "" && r.Remark != "" || !strings.Contains(string(r.Body), body) {
+		b.t.Errorf("%s: %d %q %s", what, r.Code, r.Remark, r.Body)
+	}
+}
+
+// send stores a message at the fixture's time and adds it to its queue.
+func (b *fixture) send(topic string, id message.QueueID, body string) {
+	b.t.Helper()
+	q := b.deps.Store.Queue(topic, id)
+	batch := []store.Message{{Queue: q.Sequence(),
+		Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
+	b.deps.Store.Append(batch)
+	must(b.t, batch[0].Err)
+	must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
+}
+
+// request wraps cmd as a request from the connection in slot.
+func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Request {
+	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
+	return &Request{Context: b.t.Context(),
+		Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
+}
+
+// AppendFromLoop implements pop.Appender. Processors do not run on a loop.
+func (*fixture) AppendFromLoop([]store.Message) (message.PhyOffset, error) {
+	panic("a processor has appended as a loop")
+}

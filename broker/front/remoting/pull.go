@@ -1,0 +1,320 @@
+package remoting
+
+import (
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/fetch"
+	"peregrine/broker/front/frontend"
+	"peregrine/broker/longpoll"
+	"peregrine/broker/quota"
+	"peregrine/internal/message"
+	"peregrine/netio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// pullRequest is an accepted pull and the destination of its response. It implements
+// frontend.Reader; coldread.go has the part that may block.
+type pullRequest struct {
+	fetch.Request
+	front frontend.Request
+	held  longpoll.Held
+
+	conn        *conn
+	opaque      int32
+	forbidden   int32 // the forbiddenType of an error
+	enc         wire.Encoding
+	wasTried    bool
+	wasDeferred bool
+	holdUntil   message.Millis // steady time; 0 until the pull first waits
+
+	// The result, for the counters of the loop.
+	isServed        bool
+	messages, bytes int
+}
+
+// pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
+//
+// hot: 0 allocs, no locks besides the read locks of the tables and the queue.
+func (c *conn) pull(cmd *wire.Command) {
+	ls := c.loop
+	if err := ls.pullHeader.Decode(cmd); err != nil {
+		c.reject(cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
+		return
+	}
+	r := ls.takePull()
+	r.conn = c
+	r.opaque = cmd.Opaque
+	r.enc = cmd.Encoding
+	r.Account = ls.call.UserAccount()
+	r.Restricted = c.server.access != nil && ls.call.IsRestricted()
+	forbidden, err := c.server.fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	r.forbidden = forbidden
+	if err == nil {
+		ls.count[countPulls]++
+	}
+	switch {
+	case cmd.IsOneway():
+		r.End(nil)
+	case err != nil:
+		r.End(err)
+	default:
+		group, topic := r.Names()
+		r.front.Permit = acl.Permit{Principal: ls.call.Principal, Group: wire.Borrow(group), Topic: wire.Borrow(topic)}
+		r.front.Bytes = heldPullBytes + r.FilterBytes()
+		c.Read(&r.front, r)
+	}
+}
+
+// hot: 0 allocs once the free list has grown.
+func (ls *loopState) takePull() *pullRequest {
+	n := len(ls.freePulls)
+	if n == 0 {
+		return new(pullRequest)
+	}
+	r := ls.freePulls[n-1]
+	ls.freePulls = ls.freePulls[:n-1]
+	return r
+}
+
+// Try scans the queue, and responds if that is in memory and has messages.
+//
+// hot: 0 allocs.
+func (r *pullRequest) Try() frontend.Outcome {
+	c := r.conn
+	if r.wasTried {
+		if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
+			r.forbidden = forbidden
+			return frontend.Outcome{Err: err}
+		}
+	}
+	r.wasTried = true
+	if c.Net.IsBackedUp() {
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
+	}
+	if c.server.quotas.Version() != 0 {
+		if outcome, passes := r.awaitQuota(); !passes {
+			return outcome
+		}
+	}
+
+	res := &c.loop.pullResult
+	switch err := c.server.fetch.Scan(&r.Request, store.NonBlocking, res); {
+	case err != nil:
+		return frontend.Outcome{Next: frontend.NeedsReader, Bytes: r.coldBytes()}
+	case res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes):
+		clear(res.Mapped)
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
+	case res.Code == wire.ResponsePullNotFound && r.Suspend > 0:
+		until := r.deadline()
+		r.Suspend = 0 // a pull is held only once, unless waitsAgain
+		return frontend.Outcome{Next: frontend.AwaitsMessage, Until: until}
+	}
+	c.writePull(r, res)
+	return frontend.Outcome{Next: frontend.Done}
+}
+
+func (r *pullRequest) meters() quota.Meters {
+	return r.conn.server.quotas.Find(quota.Consume, r.Account, r.Topic())
+}
+
+// awaitQuota holds a pull until it may read. An empty response would make a client that does not
+// poll think that it is at the end.
+//
+// hot: 0 allocs.
+func (r *pullRequest) awaitQuota() (outcome frontend.Outcome, passes bool) {
+	meters := r.meters()
+	if !meters.IsLimited() || !r.MayFind() {
+		return outcome, true
+	}
+	left := time.Duration(r.deadline()-message.SteadyNow()) * time.Millisecond
+	outcome, passes = r.front.AwaitQuota(&meters, left)
+	if passes {
+		r.Count, r.QuotaBytes = meters.Clamp(r.Count)
+	}
+	return outcome, passes
+}
+
+// Hold implements frontend.Reader.
+//
+// hot: 0 allocs.
+func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
+	c := r.conn
+	switch {
+	case c.Readers() > heldPullsPerConnMax:
+		if awaits == frontend.AwaitsRoom && c.Net.IsBackedUp() {
+			c.Net.CloseAfterIteration(netio.ErrOutboundHard)
+		}
+		return frontend.ErrHoldsFull
+	case awaits == frontend.AwaitsRoom && !r.wasDeferred:
+		r.wasDeferred = true
+		c.loop.count[countDeferred]++
+	case awaits == frontend.AwaitsMessage:
+		r.held.Wake = wakePull
+		r.held.Owner = r
+		if isParked := c.server.fetch.Park(&r.Request, &r.held); !isParked {
+			r.front.Wake() // the queue has grown since the scan
+		}
+	}
+	return nil
+}
+
+func wakePull(h *longpoll.Held) { h.Owner.(*pullRequest).front.Wake() }
+
+// Unpark implements frontend.Reader.
+func (r *pullRequest) Unpark() bool { return r.conn.server.polls.Remove(&r.held) }
+
+// Cancelling implements frontend.Reader. A pull takes nothing from other consumers, so it may
+// finish.
+func (r *pullRequest) Cancelling() {}
+
+var errNoRoom = wire.Busy(wire.CauseOutbound, "[OVERLOAD]too many responses are pending, start flow control for a while")
+
+// Interrupted implements frontend.Reader.
+func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) frontend.Outcome {
+	c := r.conn
+	var err *wire.Error
+	switch {
+	case !c.Attach():
+		return frontend.Outcome{Next: frontend.Done}
+	case rejection != nil:
+		err = frontend.ForAccount(rejection, c.Net.Account())
+	case awaits == frontend.AwaitsQuota:
+		err = frontend.ErrHoldsFull
+	case awaits == frontend.AwaitsRoom:
+		err = errNoRoom
+		if !r.front.Cancelled() && c.Net.IsBackedUp() { // otherwise it has waited for the disk or for other clients
+			c.Net.CloseAfterIteration(netio.ErrNotReading)
+		}
+	}
+	if err != nil {
+		c.server.front.Throttled(err.Cause, err.Remark)
+	}
+	if awaits != frontend.AwaitsMessage {
+		return frontend.Outcome{Err: err}
+	}
+
+	// Another scan gives the response the present offsets of the queue.
+	if rejection != nil {
+		c.loop.count[countHoldsRejected]++
+	}
+	r.holdUntil = message.SteadyNow() // see waitsAgain
+	return frontend.Outcome{Next: frontend.Again}
+}
+
+// End implements frontend.Job.
+//
+// hot: 0 allocs.
+func (r *pullRequest) End(err *wire.Error) {
+	c := r.conn
+	ls := c.loop
+	if r.isServed {
+		ls.countPull(r.messages, r.bytes)
+	} else if err != nil && c.Attach() {
+		c.Net.Out = r.appendError(c.Net.Out, err)
+	}
+	*r = pullRequest{}
+	if len(ls.freePulls) < freePullsMax {
+		ls.freePulls = append(ls.freePulls, r)
+	}
+}
+
+// delivered counts the result of a pull.
+//
+// hot: 0 allocs.
+func (r *pullRequest) delivered(res *fetch.Result) {
+	s := r.conn.server
+	r.isServed = true
+	r.messages = res.Messages
+	r.bytes = res.Bytes
+	s.fetch.Delivered(&r.Request, res)
+	if res.Messages > 0 && s.quotas.Version() != 0 {
+		meters := r.meters()
+		meters.Charge(res.Messages, res.Bytes)
+	}
+}
+
+// deadline returns when the pull's hold ends. The first call starts the time.
+func (r *pullRequest) deadline() message.Millis {
+	if r.holdUntil == 0 {
+		r.holdUntil = message.SteadyAfter(r.Suspend)
+	}
+	return r.holdUntil
+}
+
+// waitsAgain reports whether a pull whose SQL92 filter has rejected the rest of the queue is to be
+// held. Every message wakes such a pull, and responding each time would cost a round trip per
+// message.
+func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
+	if !r.IsSQL() {
+		return false
+	}
+	if res.Code == wire.ResponsePullNotFound { // it came to a cold reader only to be parsed
+		return r.Suspend > 0
+	}
+	deadline, now := r.deadline(), message.SteadyNow()
+	r.holdUntil = min(deadline, now+skippingHoldMax)
+	return r.holdUntil > now && r.Skip(res, time.Duration(r.holdUntil-now)*time.Millisecond)
+}
+
+// writePull copies a small response into the output buffer and writes a large one from the mapping.
+//
+// hot: 0 allocs.
+func (c *conn) writePull(r *pullRequest, res *fetch.Result) {
+	r.delivered(res)
+	c.Net.Out = r.appendHeader(c.Net.Out, res)
+	if res.Bytes > copiedBodyMax {
+		c.Net.Writev(res.Mapped)
+	} else {
+		prefetch(res.Mapped)
+		for _, data := range res.Mapped {
+			c.Net.Out = append(c.Net.Out, data...)
+		}
+	}
+	clear(res.Mapped)
+}
+
+func (ls *loopState) countPull(messages, bytes int) {
+	if messages == 0 {
+		ls.count[countPullsMissed]++
+		return
+	}
+	ls.count[countPullsFound]++
+	ls.count[countPulled] += uint64(messages)
+	ls.count[countPulledBytes] += uint64(bytes)
+}
+
+// appendHeader encodes the response frame up to its body.
+//
+// hot: 0 allocs.
+func (r *pullRequest) appendHeader(dst []byte, res *fetch.Result) []byte {
+	h := wire.PullMessageResponse{
+		NextBeginOffset: int64(res.Next), MinOffset: int64(res.Min), MaxOffset: int64(res.Max),
+		TopicSysFlag: r.TopicSysFlag, GroupSysFlag: r.GroupSysFlag, SuggestWhichBrokerID: res.Suggested,
+	}
+	return wire.AppendPullResponse(dst, r.enc, r.opaque, res.Code, res.Status.String(), &h, res.Bytes)
+}
+
+func (r *pullRequest) appendError(dst []byte, err *wire.Error) []byte {
+	h := &wire.PullMessageResponse{ForbiddenType: r.forbidden}
+	if err.Cause != 0 {
+		h = nil // as in Apache RocketMQ, whose flow control precedes the processor
+	}
+	return wire.AppendPullResponse(dst, r.enc, r.opaque, err.Code, err.Remark, h, 0)
+}
+
+// prefetch reads one byte of each cache line. A queue's records are scattered over the log, and
+// this overlaps the cache misses that copying would take one by one. Inlining would let the
+// compiler drop the reads.
+//
+//go:noinline
+func prefetch(records [][]byte) (sum byte) {
+	const cacheLineBytes = 64
+	for _, data := range records {
+		for at := 0; at < len(data); at += cacheLineBytes {
+			sum += data[at]
+		}
+	}
+	return sum
+}
