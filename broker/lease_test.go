@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/controller/replicas"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"

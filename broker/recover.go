@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/broker/topics"
 	"peregrine/internal/sysio"
 	"peregrine/store"

@@ -8,7 +8,7 @@ import (
 
 	"peregrine/broker/ha"
 	"peregrine/broker/migrate/slavesync"
-	"peregrine/broker/snapshots"
+	"peregrine/broker/state/snapshots"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/wire"

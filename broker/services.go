@@ -10,7 +10,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"

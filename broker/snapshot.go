@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"peregrine/broker/ha"
-	"peregrine/broker/snapshots"
+	"peregrine/broker/state/snapshots"
 	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

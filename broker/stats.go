@@ -14,7 +14,7 @@ import (
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
 	"peregrine/broker/quota"
-	"peregrine/broker/snapshots"
+	"peregrine/broker/state/snapshots"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"

@@ -3,7 +3,7 @@ package broker
 import (
 	"peregrine/broker/engine"
 	"peregrine/broker/owners"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

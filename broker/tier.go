@@ -1,7 +1,7 @@
 package broker
 
 import (
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/broker/topics"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"

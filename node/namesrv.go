@@ -12,7 +12,7 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/remoting"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

@@ -35,8 +35,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"

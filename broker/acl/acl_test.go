@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
 	"peregrine/internal/message"

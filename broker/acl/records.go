@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

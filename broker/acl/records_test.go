@@ -7,8 +7,8 @@ import (
 	"reflect"
 	"testing"
 
-	"peregrine/broker/statelog"
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

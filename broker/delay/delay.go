@@ -31,8 +31,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/dispatch"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"peregrine/broker/engine"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

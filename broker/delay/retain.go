@@ -1,7 +1,7 @@
 package delay
 
 import (
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"

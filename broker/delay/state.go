@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/wire"

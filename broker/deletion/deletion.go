@@ -12,7 +12,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/loop"

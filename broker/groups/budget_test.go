@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"testing"
 
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

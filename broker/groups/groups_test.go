@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

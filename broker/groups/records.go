@@ -5,7 +5,7 @@ import (
 	"maps"
 
 	"peregrine/broker/owners"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

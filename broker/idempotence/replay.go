@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sort"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/message"

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"peregrine/broker/offsets"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

@@ -29,7 +29,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/groups"
 	"peregrine/broker/offsets"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"peregrine/broker/pop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 )

@@ -2,7 +2,7 @@ package lite
 
 import (
 	"peregrine/broker/groups"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

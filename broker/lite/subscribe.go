@@ -9,7 +9,7 @@ import (
 
 	"peregrine/broker/groups"
 	"peregrine/broker/names"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

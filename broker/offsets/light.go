@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/message"
 )
 

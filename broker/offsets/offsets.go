@@ -19,8 +19,8 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/quota"
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

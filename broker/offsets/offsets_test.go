@@ -15,8 +15,8 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/broker/quota"
-	"peregrine/broker/statelog"
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"peregrine/broker/owners"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"peregrine/broker/owners"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -13,7 +13,7 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/wire"

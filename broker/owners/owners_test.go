@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 )

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sync"
 
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

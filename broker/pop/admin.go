@@ -1,7 +1,7 @@
 package pop
 
 import (
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

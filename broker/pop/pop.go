@@ -11,7 +11,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/offsets"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"

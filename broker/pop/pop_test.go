@@ -12,7 +12,7 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/broker/offsets"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"

@@ -15,7 +15,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/migrate/apachepop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"

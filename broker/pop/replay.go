@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

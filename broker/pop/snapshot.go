@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"peregrine/broker/migrate/apachepop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )

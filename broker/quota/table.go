@@ -13,8 +13,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/delay"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"

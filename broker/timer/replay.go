@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 )
 

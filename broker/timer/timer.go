@@ -9,7 +9,7 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/broker/migrate/apachetimer"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/budget"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

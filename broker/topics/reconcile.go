@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"

@@ -8,7 +8,7 @@ import (
 
 	"peregrine/broker/names"
 	"peregrine/broker/owners"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"peregrine/broker/names"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/wire"
 )
 

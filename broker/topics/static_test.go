@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"

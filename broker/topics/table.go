@@ -25,8 +25,8 @@ import (
 
 	"peregrine/broker/attribute"
 	"peregrine/broker/owners"
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

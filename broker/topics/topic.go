@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/owners"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/broker/stats"
 	"peregrine/internal/account"
 	"peregrine/internal/message"

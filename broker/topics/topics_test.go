@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"testing"
 
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

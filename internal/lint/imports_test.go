@@ -66,7 +66,7 @@ var trees = map[string]tree{
 		layers:  []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
-	"console": {imports: "admin broker broker/* broker/front/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
+	"console": {imports: "admin broker broker/* broker/*/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
 		"internal/uplot perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
@@ -84,26 +84,26 @@ var trees = map[string]tree{
 		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"names",
 		"filter/sql92",
-		"attribute cluster engine filter longpoll migrate/apachetimer statefile stats",
-		"statelog",
+		"attribute cluster engine filter longpoll migrate/apachetimer state/statefile stats",
+		"state/statelog",
 		"owners quota",
-		"groups ha offsets statelog/statelogtest topics",
+		"groups ha offsets state/statelog/statelogtest topics",
 		"acl migrate/apachepop migrate/dledger upstream",
 		"clients",
 		"delay locks transaction",
 		"idempotence timer",
 		"fetch pop produce internal/brokertest",
 		"front/frontend lite",
-		"deletion front/grpc monitor front/remoting/relay migrate/slavesync snapshots",
+		"deletion front/grpc monitor front/remoting/relay migrate/slavesync state/snapshots",
 		"front/gateway front/remoting/processor",
 		"front/remoting",
 		".",
 	}},
-	"node": {imports: foundation + "broker broker/* broker/front/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
+	"node": {imports: foundation + "broker broker/* broker/*/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
 		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
-			"admin bench broker/* broker/front/* dispatch netio node perf " +
+			"admin bench broker/* broker/*/* dispatch netio node perf " +
 			"internal/exit internal/plural store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"cmdline output", "commands doctor dump security", "."},
@@ -114,7 +114,7 @@ var trees = map[string]tree{
 
 // testOnly packages may be imported by tests and by each other.
 const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
-	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/statelog/statelogtest"
+	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/state/statelog/statelogtest"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{

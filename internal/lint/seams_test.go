@@ -14,18 +14,18 @@ var directCall = regexp.MustCompile(`time\.Now\(\)\.Unix|time\.(Since|Until)\(ti
 
 // directCallers are the files of the broker that may make such calls, each with its reason.
 var directCallers = map[string]string{
-	"store/options.go":              "the defaults of Store.Now and Store.IntN",
-	"netio/listen.go":               "the default of Options.Network",
-	"broker/front/grpc/commands.go": "a nonce must not be predictable",
-	"broker/produce/batch.go":       "message ids must differ between runs",
-	"broker/statelog/history.go":    "histories must differ between brokers",
-	"broker/acl/seal.go":            "keys and salts must not be predictable",
-	"store/datadir/lockfile.go":     "the run id must differ between runs",
-	"store/tiered/bucket.go":        "writer ids and epochs must differ between brokers",
-	"store/tiered/state.go":         "only paces saves, and tolerates a step",
-	"broker/ha/stream.go":           "a time that is only displayed",
-	"store/commitlog/recover.go":    "names a backup file",
-	"store/recovery/damaged.go":     "names a backup file",
+	"store/options.go":                 "the defaults of Store.Now and Store.IntN",
+	"netio/listen.go":                  "the default of Options.Network",
+	"broker/front/grpc/commands.go":    "a nonce must not be predictable",
+	"broker/produce/batch.go":          "message ids must differ between runs",
+	"broker/state/statelog/history.go": "histories must differ between brokers",
+	"broker/acl/seal.go":               "keys and salts must not be predictable",
+	"store/datadir/lockfile.go":        "the run id must differ between runs",
+	"store/tiered/bucket.go":           "writer ids and epochs must differ between brokers",
+	"store/tiered/state.go":            "only paces saves, and tolerates a step",
+	"broker/ha/stream.go":              "a time that is only displayed",
+	"store/commitlog/recover.go":       "names a backup file",
+	"store/recovery/damaged.go":        "names a backup file",
 
 	"broker/idempotence/fingerprint.go": "a client that knew the keys could make two messages collide",
 }

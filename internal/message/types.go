@@ -24,7 +24,7 @@ const ScheduleTopic = "SCHEDULE_TOPIC_XXXX"
 // TimerTopic holds timer messages (TimerMessageStore.TIMER_TOPIC).
 const TimerTopic = "rmq_sys_wheel_timer"
 
-// StateLogTopic holds the changes of the broker's tables; see package broker/statelog.
+// StateLogTopic holds the changes of the broker's tables; see package broker/state/statelog.
 const StateLogTopic = "rmq_sys_STATE_LOG"
 
 // FlagSynced in the Flag of a record of StateLogTopic asks a slave to sync the record before it

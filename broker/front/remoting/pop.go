@@ -11,7 +11,7 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/pop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -20,7 +20,7 @@ import (
 
 	"peregrine/broker/migrate/apachetimer"
 	"peregrine/broker/offsets"
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"

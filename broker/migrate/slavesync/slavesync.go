@@ -25,7 +25,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/upstream"

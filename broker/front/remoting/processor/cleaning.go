@@ -9,7 +9,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
 	"peregrine/broker/owners"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"

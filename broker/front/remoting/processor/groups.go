@@ -5,7 +5,7 @@ import (
 
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
-	"peregrine/broker/statelog"
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/topics"
 	"peregrine/internal/account"
 	"peregrine/wire"

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/statefile"
-	"peregrine/broker/statelog"
-	"peregrine/broker/statelog/statelogtest"
+	"peregrine/broker/state/statefile"
+	"peregrine/broker/state/statelog"
+	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"peregrine/broker/statefile"
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/sysio"
 )
 
