@@ -11,8 +11,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"peregrine/broker/offsets"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"

@@ -27,7 +27,7 @@ import (
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/remoting"
 	"peregrine/broker/monitor"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"

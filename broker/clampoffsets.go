@@ -3,7 +3,7 @@ package broker
 import (
 	"math"
 
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

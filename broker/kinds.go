@@ -3,7 +3,7 @@ package broker
 import (
 	"time"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 )
 
 // kinds implements topics.Kinds.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

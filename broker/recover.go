@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"peregrine/broker/state/statefile"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/migrate/apachetier"

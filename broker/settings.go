@@ -3,7 +3,7 @@ package broker
 import (
 	"time"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"

@@ -3,7 +3,6 @@ package broker
 import (
 	"errors"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/delay"
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/grpc"
@@ -13,9 +12,10 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
-	"peregrine/broker/quota"
 	"peregrine/broker/state/snapshots"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/quota"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/dispatch"

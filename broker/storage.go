@@ -2,8 +2,8 @@ package broker
 
 import (
 	"peregrine/broker/engine"
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

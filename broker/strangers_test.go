@@ -9,7 +9,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/testutil"

@@ -12,9 +12,9 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/owners"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"

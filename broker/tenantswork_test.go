@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/owners"
 	"peregrine/broker/timer"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -2,7 +2,7 @@ package broker
 
 import (
 	"peregrine/broker/state/statefile"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
 )

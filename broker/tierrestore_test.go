@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

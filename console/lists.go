@@ -10,7 +10,7 @@ import (
 	"peregrine/admin"
 	"peregrine/broker/monitor"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -22,7 +22,7 @@ import (
 	"strings"
 	"sync"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/config"
 	"peregrine/node"
 	"peregrine/wire"

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"time"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

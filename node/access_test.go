@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/console"
 	"peregrine/internal/testutil"
 	"peregrine/perf"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/controller"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"

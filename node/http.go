@@ -10,7 +10,7 @@ import (
 	"strings"
 	"syscall"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"

@@ -1,6 +1,6 @@
 package node
 
-import "peregrine/broker/quota"
+import "peregrine/broker/tables/quota"
 
 func (c *scrape) writeQuotas() {
 	rates := collect(c, func(add func(quota.Usage, string, ...string)) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"peregrine/broker"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/namesrv"

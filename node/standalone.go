@@ -5,7 +5,7 @@ import (
 	"context"
 	"fmt"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/perf"

@@ -1,7 +1,7 @@
 package delay
 
 import (
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/dispatch"
 	"peregrine/internal/message"
 )

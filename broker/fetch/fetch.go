@@ -13,13 +13,13 @@ package fetch
 import (
 	"sync/atomic"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/filter"
-	"peregrine/broker/groups"
 	"peregrine/broker/longpoll"
-	"peregrine/broker/offsets"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"

@@ -9,7 +9,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/longpoll"
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

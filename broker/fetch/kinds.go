@@ -1,8 +1,8 @@
 package fetch
 
 import (
-	"peregrine/broker/groups"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
 	"peregrine/store"
 )
 

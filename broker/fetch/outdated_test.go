@@ -3,8 +3,8 @@ package fetch
 import (
 	"testing"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )

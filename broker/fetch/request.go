@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/groups"
-	"peregrine/broker/names"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

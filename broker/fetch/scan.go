@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"errors"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"

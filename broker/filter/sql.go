@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/filter/sql92"
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/wire"
 )
 

@@ -3,7 +3,7 @@ package idempotence
 import (
 	"slices"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

@@ -1,7 +1,7 @@
 package idempotence
 
 import (
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 )
 

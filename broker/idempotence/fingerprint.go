@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strconv"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"

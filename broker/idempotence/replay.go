@@ -7,7 +7,7 @@ import (
 	"sort"
 
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/message"
 	"peregrine/store"

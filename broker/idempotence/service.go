@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/loop"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"unsafe"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 )

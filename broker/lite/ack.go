@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/clients"
-	"peregrine/broker/groups"
-	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/offsets"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/groups"
+	"peregrine/broker/tables/groups"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/light"

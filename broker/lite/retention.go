@@ -3,7 +3,7 @@ package lite
 import (
 	"slices"
 
-	"peregrine/broker/groups"
+	"peregrine/broker/tables/groups"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/light"

@@ -1,8 +1,8 @@
 package lite
 
 import (
-	"peregrine/broker/groups"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/groups"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

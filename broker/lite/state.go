@@ -3,11 +3,11 @@ package lite
 import (
 	"strings"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/names"
-	"peregrine/broker/owners"
 	"peregrine/broker/pop"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/owners"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"

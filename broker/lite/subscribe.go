@@ -7,9 +7,9 @@ import (
 	"math"
 	"strconv"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/names"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

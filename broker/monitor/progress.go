@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/lite"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"sync"
 
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )

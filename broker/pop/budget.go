@@ -4,7 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -3,10 +3,10 @@ package pop
 import (
 	"fmt"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/names"
-	"peregrine/broker/offsets"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

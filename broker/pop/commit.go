@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"math"
 
-	"peregrine/broker/clients"
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 )
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/clients"
-	"peregrine/broker/groups"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"sync"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

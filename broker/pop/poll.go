@@ -6,8 +6,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

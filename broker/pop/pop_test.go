@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/offsets"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"

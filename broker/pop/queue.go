@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

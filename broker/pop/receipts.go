@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

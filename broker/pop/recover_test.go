@@ -16,7 +16,7 @@ import (
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/migrate/apachepop"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/store"
 )
 

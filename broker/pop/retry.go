@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/clients"
-	"peregrine/broker/groups"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

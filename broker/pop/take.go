@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

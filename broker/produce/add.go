@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/owners"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/owners"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/idempotence"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

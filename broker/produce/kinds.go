@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strconv"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"

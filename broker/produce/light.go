@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

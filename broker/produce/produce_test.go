@@ -13,7 +13,7 @@ import (
 
 	"peregrine/broker/idempotence"
 	"peregrine/broker/internal/brokertest"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"

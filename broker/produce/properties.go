@@ -4,8 +4,8 @@ import (
 	"bytes"
 
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/timer"
-	"peregrine/broker/topics"
 	"peregrine/internal/message"
 )
 

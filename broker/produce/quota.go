@@ -3,8 +3,8 @@ package produce
 import (
 	"time"
 
-	"peregrine/broker/quota"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/quota"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

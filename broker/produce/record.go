@@ -3,7 +3,7 @@ package produce
 import (
 	"bytes"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -2,7 +2,7 @@ package produce
 
 import (
 	"peregrine/broker/delay"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"peregrine/broker/engine"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/flush"
 	"peregrine/internal/message"
 	"peregrine/wire"

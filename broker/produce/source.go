@@ -5,9 +5,9 @@ import (
 	"cmp"
 	"slices"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/clients"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

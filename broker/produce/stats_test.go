@@ -6,7 +6,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/sysio/faultfs"
 )
 

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"math"
 
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/owners"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/timer"
-	"peregrine/broker/topics"
 	"peregrine/flush"
 	"peregrine/internal/account"
 	"peregrine/internal/message"

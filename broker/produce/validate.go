@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -7,7 +7,7 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"peregrine/broker/migrate/apachetimer"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

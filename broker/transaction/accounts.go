@@ -3,7 +3,7 @@ package transaction
 import (
 	"sync"
 
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -3,7 +3,7 @@ package transaction
 import (
 	"slices"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

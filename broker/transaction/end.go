@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"strconv"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 )
 

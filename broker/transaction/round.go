@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

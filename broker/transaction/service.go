@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/clients"
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/wire"
 	"peregrine/wire/client"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/locks"
+	"peregrine/broker/tables/locks"
 	"peregrine/wire"
 )
 
@@ -101,7 +101,7 @@ func (a *app) commitSome(c *liveCommit, t *liveTopic, st step) (acknowledged boo
 			continue
 		}
 		left--
-		a.awaitStall(st.duration("gap"), "", "broker/offsets", "broker/state")
+		a.awaitStall(st.duration("gap"), "", "broker/tables/offsets", "broker/state")
 		if !a.commitPast(c, m) {
 			return false
 		}

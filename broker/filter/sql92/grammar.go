@@ -7,7 +7,7 @@ import (
 	"github.com/alecthomas/participle/v2"
 	"github.com/alecthomas/participle/v2/lexer"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 )
 
 // The grammar, from the lowest precedence to the highest. NOT binds tighter than any comparison.

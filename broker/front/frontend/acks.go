@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/acl"
 	"peregrine/wire"
 )
 

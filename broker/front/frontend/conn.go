@@ -3,8 +3,8 @@ package frontend
 import (
 	"time"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"

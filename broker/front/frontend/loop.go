@@ -3,8 +3,8 @@ package frontend
 import (
 	"time"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/produce"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"

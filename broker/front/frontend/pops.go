@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/pop"
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

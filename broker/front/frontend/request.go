@@ -3,8 +3,8 @@ package frontend
 import (
 	"time"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/netio"

@@ -3,7 +3,7 @@ package frontend
 import (
 	"time"
 
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"

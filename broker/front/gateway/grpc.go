@@ -7,8 +7,8 @@ import (
 
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/grpc"
-	"peregrine/broker/names"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/netio/h2"
 	"peregrine/wire"
 )

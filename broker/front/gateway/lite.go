@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"peregrine/broker/front/grpc"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 )
 
 // For lite topics the SDKs rely on a proxy that reaches every broker. A producer sends to any

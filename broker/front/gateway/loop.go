@@ -4,8 +4,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 	"peregrine/netio/h2"

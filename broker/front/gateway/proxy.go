@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/loop"
 	"peregrine/netio"
 )

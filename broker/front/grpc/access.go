@@ -6,8 +6,8 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
+	"peregrine/broker/tables/acl"
 	"peregrine/netio/h2"
 	"peregrine/wire"
 )

@@ -9,7 +9,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -7,10 +7,10 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 )

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/netio/h2"
 )
 

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"peregrine/broker/cluster"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/produce"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -12,9 +12,9 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/clients"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"

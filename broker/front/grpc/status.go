@@ -7,10 +7,10 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/netio/h2"
 	"peregrine/wire"
 )

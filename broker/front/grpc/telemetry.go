@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/filter"
 	"peregrine/broker/lite"
-	"peregrine/broker/names"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/config"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"

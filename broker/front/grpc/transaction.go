@@ -8,7 +8,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"

@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 )

@@ -1,8 +1,8 @@
 package remoting
 
 import (
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
+	"peregrine/broker/tables/acl"
 	"peregrine/wire"
 )
 

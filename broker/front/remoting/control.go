@@ -6,11 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/produce"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/acl"
 	"peregrine/netio"
 	"peregrine/wire"
 )

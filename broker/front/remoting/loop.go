@@ -4,10 +4,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/acl"
 	"peregrine/wire"
 )
 

@@ -6,13 +6,13 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/filter"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/pop"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -6,13 +6,13 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -3,11 +3,11 @@ package remoting
 import (
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/longpoll"
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/store"

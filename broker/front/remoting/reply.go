@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/clients"
 	"peregrine/broker/front/remoting/relay"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/store"

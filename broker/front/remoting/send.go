@@ -4,9 +4,9 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/produce"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -19,9 +19,9 @@ import (
 	"strings"
 
 	"peregrine/broker/migrate/apachetimer"
-	"peregrine/broker/offsets"
 	"peregrine/broker/state/statefile"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

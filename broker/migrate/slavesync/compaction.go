@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

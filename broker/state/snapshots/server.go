@@ -16,8 +16,8 @@ import (
 	"sync"
 	"time"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/engine"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

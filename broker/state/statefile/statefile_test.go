@@ -241,7 +241,7 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 
 func TestPrettyFormatMatchesApache(t *testing.T) {
 	for _, file := range []string{"topics/testdata/topics-5.5.0.json", "groups/testdata/subscriptionGroup-5.5.0.json"} {
-		want, err := os.ReadFile(filepath.Join("..", "..", filepath.FromSlash(file)))
+		want, err := os.ReadFile(filepath.Join("..", "..", "tables", filepath.FromSlash(file)))
 		must(t, err)
 		var compact bytes.Buffer
 		must(t, json.Compact(&compact, want))

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/wire"
 )
 

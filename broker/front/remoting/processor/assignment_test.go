@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/filter"
-	"peregrine/broker/names"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"sync"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/config"
 	"peregrine/wire"
 )

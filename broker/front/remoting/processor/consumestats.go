@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"peregrine/broker/monitor"
-	"peregrine/broker/names"
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/names"
-	"peregrine/broker/offsets"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
 	"peregrine/wire"
 )
 

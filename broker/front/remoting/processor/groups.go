@@ -3,10 +3,10 @@ package processor
 import (
 	"cmp"
 
-	"peregrine/broker/names"
-	"peregrine/broker/offsets"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )

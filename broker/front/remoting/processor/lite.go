@@ -7,11 +7,11 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/groups"
 	"peregrine/broker/lite"
-	"peregrine/broker/names"
 	"peregrine/broker/pop"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/store"
 	"peregrine/wire"
 )

@@ -1,8 +1,8 @@
 package processor
 
 import (
-	"peregrine/broker/locks"
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/locks"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/budget"
 	"peregrine/wire"
 )

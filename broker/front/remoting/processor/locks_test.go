@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/locks"
+	"peregrine/broker/tables/locks"
 	"peregrine/wire"
 )
 

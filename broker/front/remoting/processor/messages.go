@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strconv"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/names"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

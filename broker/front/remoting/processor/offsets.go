@@ -5,10 +5,10 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/names"
-	"peregrine/broker/offsets"
 	"peregrine/broker/state/statelog"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

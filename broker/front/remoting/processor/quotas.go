@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

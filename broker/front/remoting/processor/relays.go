@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
-	"peregrine/broker/acl"
-	"peregrine/broker/clients"
 	"peregrine/broker/front/remoting/relay"
-	"peregrine/broker/names"
-	"peregrine/broker/quota"
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/wire"

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"peregrine/broker/stats"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"

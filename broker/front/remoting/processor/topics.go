@@ -1,8 +1,8 @@
 package processor
 
 import (
-	"peregrine/broker/names"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

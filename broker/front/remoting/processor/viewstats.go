@@ -3,8 +3,8 @@ package processor
 import (
 	"fmt"
 
-	"peregrine/broker/names"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"

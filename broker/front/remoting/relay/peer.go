@@ -1,7 +1,7 @@
 package relay
 
 import (
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/netio"
 	"peregrine/wire"
 )

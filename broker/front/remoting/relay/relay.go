@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/clients"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"

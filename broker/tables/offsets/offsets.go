@@ -18,9 +18,9 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"peregrine/broker/quota"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

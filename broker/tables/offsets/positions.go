@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statefile"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -3,7 +3,7 @@ package clients
 import (
 	"slices"
 
-	"peregrine/broker/acl"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/message"
 )
 

@@ -14,9 +14,9 @@ import (
 
 	"pgregory.net/rapid"
 
-	"peregrine/broker/quota"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/state/statelog/statelogtest"
+	"peregrine/broker/tables/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statefile"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

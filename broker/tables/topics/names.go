@@ -3,7 +3,7 @@ package topics
 import (
 	"strings"
 
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -4,9 +4,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"

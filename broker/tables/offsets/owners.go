@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/wire"

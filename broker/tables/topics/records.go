@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/names"
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

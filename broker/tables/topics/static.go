@@ -7,8 +7,8 @@ import (
 	"reflect"
 	"slices"
 
-	"peregrine/broker/names"
 	"peregrine/broker/state/statefile"
+	"peregrine/broker/tables/names"
 	"peregrine/wire"
 )
 

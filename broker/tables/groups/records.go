@@ -4,8 +4,8 @@ import (
 	"encoding/json"
 	"maps"
 
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"

@@ -13,9 +13,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

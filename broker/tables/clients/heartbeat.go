@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/names"
+	"peregrine/broker/tables/names"
 	"peregrine/wire"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/broker/attribute"
-	"peregrine/broker/names"
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/attribute"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

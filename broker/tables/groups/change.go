@@ -9,9 +9,9 @@ import (
 	"reflect"
 	"strings"
 
-	"peregrine/broker/names"
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/wire"

@@ -5,8 +5,8 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/broker/filter/sql92"
-	"peregrine/broker/names"
-	"peregrine/broker/owners"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/wire"

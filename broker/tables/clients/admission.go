@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"peregrine/broker/groups"
-	"peregrine/broker/topics"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/wire"
 )

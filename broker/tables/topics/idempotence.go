@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/broker/attribute"
+	"peregrine/broker/tables/attribute"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

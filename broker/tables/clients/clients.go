@@ -19,8 +19,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/filter"
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"

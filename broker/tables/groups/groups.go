@@ -18,10 +18,10 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/attribute"
-	"peregrine/broker/owners"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
+	"peregrine/broker/tables/attribute"
+	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
