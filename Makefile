@@ -32,7 +32,7 @@ WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
 # The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker
-RACE = $(addprefix ./broker/,tables/acl tables/clients engine ha pop state/statelog timer) ./controller/... ./dispatch ./flush \
+RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./controller/... ./dispatch ./flush \
   ./namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
 # test-full includes them.

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/controller/replicas"
 	"peregrine/internal/loop"
 )

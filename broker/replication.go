@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"peregrine/broker/ha"
 	"peregrine/broker/migrate/dledger"
+	"peregrine/broker/replica/ha"
 	"peregrine/controller/replicas"
 	"peregrine/dispatch"
 	"peregrine/internal/allowlist"

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"peregrine/broker/front/gateway"
-	"peregrine/broker/ha"
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/replica/ha"
 	"peregrine/controller/replicas"
 	"peregrine/internal/account"
 	"peregrine/internal/message"

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/broker/ha"
 	"peregrine/broker/migrate/slavesync"
+	"peregrine/broker/replica/ha"
 	"peregrine/broker/state/snapshots"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"

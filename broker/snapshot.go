@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
+	"peregrine/broker/replica/upstream"
 	"peregrine/broker/state/snapshots"
-	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"

@@ -14,7 +14,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
 	"peregrine/internal/message"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"peregrine/admin"
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/internal/message"
 	"peregrine/perf"
 )

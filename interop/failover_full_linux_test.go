@@ -32,7 +32,7 @@ func TestFailoversNeedFencing(t *testing.T) {
 	const fence = "for _, id := range m.set.Members {"
 	const noFence = fence + " if m.set.proposed != nil { break };"
 	root, dir := filepath.Dir(bed.tools.Root), t.TempDir()
-	original, mutant := filepath.Join(root, "broker", "ha", "syncset.go"), filepath.Join(dir, "syncset.go")
+	original, mutant := filepath.Join(root, "broker", "replica", "ha", "syncset.go"), filepath.Join(dir, "syncset.go")
 	source, err := os.ReadFile(original)
 	if err != nil || strings.Count(string(source), fence) != 1 {
 		t.Fatalf("%s must have %q once: %v", original, fence, err)

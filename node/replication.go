@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"peregrine/broker"
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/controller/replicas"
 	"peregrine/internal/allowlist"
 	"peregrine/internal/config"

@@ -23,7 +23,7 @@ var directCallers = map[string]string{
 	"store/datadir/lockfile.go":        "the run id must differ between runs",
 	"store/tiered/bucket.go":           "writer ids and epochs must differ between brokers",
 	"store/tiered/state.go":            "only paces saves, and tolerates a step",
-	"broker/ha/stream.go":              "a time that is only displayed",
+	"broker/replica/ha/stream.go":      "a time that is only displayed",
 	"store/commitlog/recover.go":       "names a backup file",
 	"store/recovery/damaged.go":        "names a backup file",
 

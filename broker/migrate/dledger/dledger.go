@@ -12,7 +12,7 @@ package dledger
 import (
 	"fmt"
 
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/internal/message"
 	"peregrine/store"
 )

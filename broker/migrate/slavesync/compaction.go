@@ -6,8 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"peregrine/broker/replica/upstream"
 	"peregrine/broker/tables/topics"
-	"peregrine/broker/upstream"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"

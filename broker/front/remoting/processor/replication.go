@@ -3,7 +3,7 @@ package processor
 import (
 	"math"
 
-	"peregrine/broker/ha"
+	"peregrine/broker/replica/ha"
 	"peregrine/wire"
 )
 

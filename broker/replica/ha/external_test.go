@@ -1,8 +1,8 @@
 package ha_test
 
 import (
-	"peregrine/broker/ha"
 	"peregrine/broker/migrate/dledger"
+	"peregrine/broker/replica/ha"
 )
 
 func init() { ha.AdoptDLedger = dledger.Adopt }
