@@ -32,8 +32,8 @@ WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
 # The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker
-RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./controller/... ./dispatch ./flush \
-  ./namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
+RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
+  ./node/namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
 # test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
@@ -99,7 +99,7 @@ race:
 
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation
-SIMULATED = ./broker/...,./store/...,./dispatch,./flush,./controller/...
+SIMULATED = ./broker/...,./store/...,./dispatch,./flush,./node/controller/...
 RUN_SIMULATION = cd internal/simulation && $(SIMULATION)/test -test.timeout 0 -test.parallel 2
 simulation-binary:
 	$(GO) run ./internal/testutil/overlay $(SIMULATION)

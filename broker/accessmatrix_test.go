@@ -12,7 +12,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/wire"
 )
 

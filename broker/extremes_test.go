@@ -29,7 +29,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/wire"
 )
 

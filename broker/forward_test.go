@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc/resolver/manual"
 
 	"peregrine/broker/front/frontend"
-	"peregrine/controller/replicas"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"peregrine/broker/replica/ha"
-	"peregrine/controller/replicas"
 	"peregrine/internal/loop"
+	"peregrine/node/controller/replicas"
 )
 
 // How an elected master stops serving
@@ -26,7 +26,7 @@ import (
 // asks the controllers, in vain. By 2.25 s it refuses what needs a master, is not ready and leaves
 // the routes. The controller elects a successor at about 3 s.
 //
-// A master also stops when the controller asks it to hand over; see controller/handover.go.
+// A master also stops when the controller asks it to hand over; see node/controller/handover.go.
 
 // ErrNoLease is why a master that may have been replaced does not serve.
 var ErrNoLease = errors.New("this master has lost its lease: it reaches neither the leading controller nor its whole SyncStateSet")

@@ -9,10 +9,10 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/state/statelog"
-	"peregrine/controller/replicas"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/node/controller/replicas"
 	"peregrine/store"
 	"peregrine/wire"
 )

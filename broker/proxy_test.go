@@ -30,7 +30,7 @@ import (
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )

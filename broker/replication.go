@@ -11,11 +11,11 @@ import (
 
 	"peregrine/broker/migrate/dledger"
 	"peregrine/broker/replica/ha"
-	"peregrine/controller/replicas"
 	"peregrine/dispatch"
 	"peregrine/internal/allowlist"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/node/controller/replicas"
 	"peregrine/store"
 	"peregrine/wire"
 )

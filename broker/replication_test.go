@@ -17,12 +17,12 @@ import (
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/replica/ha"
-	"peregrine/controller/replicas"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 )
 

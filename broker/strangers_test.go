@@ -13,8 +13,8 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/testutil"
-	"peregrine/namesrv"
 	"peregrine/netio"
+	"peregrine/node/namesrv"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )

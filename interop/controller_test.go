@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/controller/replicas"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
 )

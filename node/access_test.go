@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"peregrine/broker/tables/acl"
-	"peregrine/console"
 	"peregrine/internal/testutil"
+	"peregrine/node/console"
 	"peregrine/perf"
 	"peregrine/wire"
 	"peregrine/wire/client"

@@ -16,7 +16,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/perf"
 	"peregrine/store"
 	"peregrine/store/kv/pebbledb"

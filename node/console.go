@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"peregrine/broker"
-	"peregrine/console"
+	"peregrine/node/console"
 	"peregrine/perf"
 	"peregrine/wire"
 )

@@ -208,7 +208,7 @@ func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
 
 func TestConsolePageIsSelfContained(t *testing.T) {
 	s := startServer(t)
-	files, err := os.ReadDir("../console/assets")
+	files, err := os.ReadDir("console/assets")
 	s.check(err)
 	paths := []string{"/", "/console/uplot.js", "/console/uplot.css"}
 	for _, file := range files {

@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/tables/acl"
-	"peregrine/controller"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
+	"peregrine/node/controller"
 	"peregrine/perf"
 	"peregrine/wire"
 )

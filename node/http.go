@@ -11,10 +11,10 @@ import (
 	"syscall"
 
 	"peregrine/broker/tables/acl"
-	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/tlsconfig"
+	"peregrine/node/console"
 	"peregrine/perf"
 )
 

@@ -3,9 +3,9 @@ package node
 import (
 	"cmp"
 
-	"peregrine/controller"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/node/controller"
 	"peregrine/store/tiered/objstore"
 )
 

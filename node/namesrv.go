@@ -17,7 +17,7 @@ import (
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/perf"
 )
 

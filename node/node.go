@@ -14,11 +14,11 @@ import (
 	"peregrine/broker"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/gateway"
-	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
-	"peregrine/namesrv"
+	"peregrine/node/console"
+	"peregrine/node/namesrv"
 	"peregrine/perf"
 	"peregrine/store"
 )

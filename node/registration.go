@@ -11,9 +11,9 @@ import (
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
-	"peregrine/namesrv"
-	"peregrine/namesrv/registrar"
 	"peregrine/netio"
+	"peregrine/node/namesrv"
+	"peregrine/node/namesrv/registrar"
 	"peregrine/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"peregrine/internal/loop"
-	"peregrine/namesrv"
+	"peregrine/node/namesrv"
 	"peregrine/perf"
 	"peregrine/wire"
 	"peregrine/wire/client"

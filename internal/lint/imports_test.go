@@ -50,14 +50,14 @@ var trees = map[string]tree{
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
-	"namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
+	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
 		layers: []string{". registrar"}},
 	"netio": {
 		imports: "internal/account internal/budget internal/linked internal/loop internal/proxyproto internal/sysio " +
 			"internal/shrink internal/tlsconfig wire",
 		layers: []string{".", "h2"},
 	},
-	"controller": {
+	"node/controller": {
 		imports: "internal/allowlist internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
 		layers:  []string{". replicas"},
 	},
@@ -66,8 +66,8 @@ var trees = map[string]tree{
 		layers:  []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
-	"console": {imports: "admin broker broker/* broker/*/* cli/output flush internal/account internal/loop internal/message internal/stagetime " +
-		"internal/uplot perf wire"},
+	"node/console": {imports: "admin broker broker/* broker/*/* cli/output flush internal/account internal/loop " +
+		"internal/message internal/stagetime internal/uplot perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format migrate/rocksdb",
@@ -80,7 +80,7 @@ var trees = map[string]tree{
 		"tiered/objstore",
 		"compaction light migrate/apachetier tiered tiered/tiertest",
 	}},
-	"broker": {imports: foundation + "controller/replicas dispatch flush netio netio/h2 store store/compaction " +
+	"broker": {imports: foundation + "node/controller/replicas dispatch flush netio netio/h2 store store/compaction " +
 		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"tables/names",
 		"filter/sql92",
@@ -99,7 +99,7 @@ var trees = map[string]tree{
 		"front/remoting",
 		".",
 	}},
-	"node": {imports: foundation + "broker broker/* broker/*/* console controller controller/replicas flush namesrv namesrv/registrar netio perf " +
+	"node": {imports: foundation + "broker broker/* broker/*/* node/* node/*/* flush netio perf " +
 		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
@@ -118,7 +118,7 @@ const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":             "netio/h2 broker/front/frontend broker/front/gateway broker/front/grpc broker/front/remoting broker/front/remoting/* node cli/doctor",
+	"netio":             "netio/h2 broker/front/* broker/front/remoting/* node cli/doctor",
 	"store/kv/pebbledb": "node cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump cli/output",
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"peregrine/broker"
-	"peregrine/controller"
 	servernode "peregrine/node"
+	"peregrine/node/controller"
 )
 
 const (

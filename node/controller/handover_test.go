@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/controller/replicas"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
