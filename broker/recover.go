@@ -82,7 +82,7 @@ func (b *Broker) topicsAreCurrent() bool {
 // an entry in topics.json. Apache RocketMQ leaves no other trace of a deletion.
 func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 	// A checkpoint of the state log may lack a new topic, and a restored store has no queues yet.
-	if !b.topicsAreCurrent() || b.topics.Origin() == statefile.Logged || b.tier.Restored() != nil {
+	if !b.topicsAreCurrent() || b.topics.Origin() == statefile.Logged || b.tier.Restored() {
 		return nil
 	}
 	for _, topic := range withoutDir {
@@ -101,8 +101,7 @@ func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 // files.
 func (b *Broker) reconcile() (err error) {
 	b.warnAboutLostFiles()
-	restored := b.tier.Restored()
-	b.topics.Reconcile(restored != nil && b.topics.Origin() != statefile.Logged)
+	b.topics.Reconcile()
 	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
 
 	// Both of these ask which topics exist, so the table must be complete by now.
@@ -112,10 +111,10 @@ func (b *Broker) reconcile() (err error) {
 	b.apacheTier, err = apachetier.Open(apachetier.Options{
 		FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: b.store.Now, Exists: b.hasTopic,
 	})
-	if err != nil || restored == nil {
+	if err != nil || !b.tier.Restored() {
 		return err
 	}
-	return b.endRestore(restored)
+	return b.endRestore()
 }
 
 func (b *Broker) warnAboutLostFiles() {

@@ -84,7 +84,7 @@ func (b *Broker) watchState() {
 // restore. The other replicas would take a snapshot from it, and with that the loss.
 func (r *role) markIfStateIsLost() error {
 	b := r.b
-	if b.store.InstalledSnapshot() != "" || b.tier.Restored() != nil {
+	if b.store.InstalledSnapshot() != "" || b.tier.Restored() {
 		return nil // the list of saved state is that of another store, until the next checkpoint
 	}
 	if b.cfg.EnableControllerMode && b.tier.HoldsLogOfOthers() {

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"peregrine/broker/state/statefile"
 	"peregrine/broker/tables/topics"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
@@ -32,17 +31,8 @@ func (b *Broker) isCompacted(topic string) bool {
 	return b.cfg.EnableCompaction && t != nil && t.Kind() == topics.Compacted
 }
 
-// endRestore fits the consumer offsets of a restored store to its queues, unless the state log has
-// done so. The tier of an older version has no such log.
-func (b *Broker) endRestore(r *tiered.Restoration) error {
-	if b.topics.Origin() != statefile.Logged {
-		deleted := map[string]bool{}
-		for _, topic := range r.Deleted {
-			deleted[topic] = true
-		}
-		b.offsets.RemoveTopics(deleted)
-		b.offsets.SetAsOf(min(b.offsets.AsOf(), r.AsOf))
-	}
+// endRestore saves the tables, which the state log has brought level with the restored queues.
+func (b *Broker) endRestore() error {
 	if err := b.state.Checkpoint(); err != nil {
 		return err
 	}

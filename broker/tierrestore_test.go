@@ -95,7 +95,7 @@ func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 			}
 		}
 		dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
-		if b.tier.Restored() != nil || b.offsets.AsOf() != offsets.Current {
+		if b.tier.Restored() || b.offsets.AsOf() != offsets.Current {
 			t.Error("the next start would rewind the groups again")
 		}
 	}

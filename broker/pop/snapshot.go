@@ -19,7 +19,7 @@ import (
 // snapshotName is the file in Options.Dir.
 const snapshotName = "popState.bin"
 
-// snapshotVersion is the first byte of the file. Version 1 has no log offset.
+// snapshotVersion is the first byte of the file.
 const snapshotVersion = 2
 
 // snapshotFile is popState.bin, and what is known about its content.
@@ -123,11 +123,9 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 
 	r := reader{rest: data[:end]}
 	version := r.byte()
-	r.require(version == 1 || version == snapshotVersion)
+	r.require(version == snapshotVersion)
 	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: apachepop.Marks{}}
-	if version == snapshotVersion {
-		f.wrote = message.PhyOffset(r.number())
-	}
+	f.wrote = message.PhyOffset(r.number())
 	r.require(f.trust <= trustNone && f.position >= 0)
 	for n := r.number(); n > 0 && r.err == nil; n-- {
 		name := string(r.bytes())

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -28,7 +27,7 @@ import (
 //	log start, log end, tail checksum, newest store time
 //	log file size, queue file size, checkpoint (48 bytes)
 //	corrupt ranges found, ranges listed; for each:
-//	    log offset, length, header CRC << 32 | kind (since version 2), reason (string)
+//	    log offset, length, header CRC << 32 | kind, reason (string)
 //	queues; for each:
 //	    topic (string), id, start of the oldest file or -1, min, max, next, last unit (20 bytes)
 //	clock steps, up to the checksum; for each: log offset, store time before it
@@ -48,10 +47,6 @@ type State struct {
 	Corrupt                      []format.CorruptRange
 	Queues                       []QueueState
 	ClockSteps                   format.ClockSteps
-
-	// SuspectDeliveryTimes is set when reading a version 1 file that lists delayed messages. Builds
-	// that wrote version 1 could store tag hashes in place of delivery times during a repair.
-	SuspectDeliveryTimes bool
 }
 
 // QueueState is a queue's entry in the state file. For a running store, Max is the durable end and
@@ -65,9 +60,8 @@ type QueueState struct {
 }
 
 const (
-	StateName    = "peregrine.state"
-	stateMagic   = 0x50455245_47520002 // "PEREGR", version 2
-	stateMagicV1 = 0x50455245_47520001
+	StateName  = "peregrine.state"
+	stateMagic = 0x50455245_47520002 // "PEREGR", version 2
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -159,7 +153,7 @@ func decodeState(b []byte) (*State, error) {
 		return nil, errStateFile
 	}
 	magic := binary.BigEndian.Uint64(b)
-	if magic != stateMagic && magic != stateMagicV1 {
+	if magic != stateMagic {
 		return nil, errStateFile
 	}
 	body := b[:len(b)-8]
@@ -181,15 +175,10 @@ func decodeState(b []byte) (*State, error) {
 	st.CorruptCount = r.num()
 	for n := r.num(); n > 0 && !r.short; n-- {
 		d := format.CorruptRange{Phy: message.PhyOffset(r.num()), Bytes: r.num()}
-		if magic == stateMagicV1 {
-			d.Reason = r.text()
-			d.Kind = kindOfV1Reason(d.Reason)
-		} else {
-			crcAndKind := r.num()
-			d.HeaderCRC = uint32(crcAndKind >> 32)
-			d.Kind = format.CorruptKind(crcAndKind)
-			d.Reason = r.text()
-		}
+		crcAndKind := r.num()
+		d.HeaderCRC = uint32(crcAndKind >> 32)
+		d.Kind = format.CorruptKind(crcAndKind)
+		d.Reason = r.text()
 		st.Corrupt = append(st.Corrupt, d)
 	}
 	for n := r.num(); n > 0 && !r.short; n-- {
@@ -201,9 +190,6 @@ func decodeState(b []byte) (*State, error) {
 			q.Last = format.DecodeUnit(unit)
 		}
 		st.Queues = append(st.Queues, q)
-		if magic == stateMagicV1 && q.Topic == message.ScheduleTopic && q.Max > q.Min {
-			st.SuspectDeliveryTimes = true
-		}
 	}
 	for len(r.b) > 0 {
 		st.ClockSteps = append(st.ClockSteps, format.ClockStep{Phy: message.PhyOffset(r.num()), Before: message.Millis(r.num())})
@@ -212,18 +198,6 @@ func decodeState(b []byte) (*State, error) {
 		return nil, errStateFile
 	}
 	return st, nil
-}
-
-// kindOfV1Reason derives the kind from the reason text, which is all that version 1 stored. The
-// strings are part of that format.
-func kindOfV1Reason(reason string) format.CorruptKind {
-	switch {
-	case !strings.HasPrefix(reason, "the head is damaged"):
-		return format.CorruptData
-	case strings.Contains(reason, "it stands where"):
-		return format.CorruptQueueOffset
-	}
-	return format.CorruptRouting
 }
 
 // ReadState returns nil without an error when there is no state file.

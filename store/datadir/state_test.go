@@ -1,10 +1,7 @@
 package datadir
 
 import (
-	"encoding/binary"
-	"hash/crc32"
 	"reflect"
-	"slices"
 	"testing"
 
 	"peregrine/store/format"
@@ -38,31 +35,10 @@ func TestStateFileRoundTrip(t *testing.T) {
 	}
 }
 
-func TestStateFileVersion1IsRead(t *testing.T) {
-	want := []format.CorruptRange{
-		{Phy: 100, Bytes: 10, Kind: format.CorruptData, Reason: "the body does not match its CRC"},
-		{Phy: 200, Bytes: 20, Kind: format.CorruptRouting, Reason: "the head is damaged: it says T queue 1 offset 2"},
-		{Phy: 300, Bytes: 30, Kind: format.CorruptQueueOffset,
-			Reason: "the head is damaged: it says queue offset 9, it stands where 7 belongs"},
-	}
-	be := binary.BigEndian
-	b := append([]byte("PEREGR\x00\x01"), make([]byte, 8+4+7*8+48)...) // zeros up to the end of the checkpoint
-	b = be.AppendUint64(be.AppendUint64(b, 3), 3)
-	for _, d := range want {
-		b = be.AppendUint64(be.AppendUint64(b, uint64(d.Phy)), uint64(d.Bytes))
-		b = append(be.AppendUint32(b, uint32(len(d.Reason))), d.Reason...)
-	}
-	b = be.AppendUint64(b, 0) // no queues
-	st, err := decodeState(be.AppendUint64(b, uint64(crc32.Checksum(b, castagnoli))))
-	if err != nil || !slices.Equal(st.Corrupt, want) {
-		t.Fatalf("got %+v, %v", st, err)
-	}
-}
-
 func FuzzStateFile(f *testing.F) {
 	f.Add((&State{Queues: []QueueState{{Topic: "T"}}, Corrupt: []format.CorruptRange{{Reason: "x"}}}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if st, err := decodeState(b); err == nil && binary.BigEndian.Uint64(b) == stateMagic && !reflect.DeepEqual(st.Encode(), b) {
+		if st, err := decodeState(b); err == nil && !reflect.DeepEqual(st.Encode(), b) {
 			t.Error("the encoding is not canonical")
 		}
 	})

@@ -49,8 +49,6 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		reason = "no state file"
 	case st.Running && st.Run == 0:
 		reason = "the last run has met corruption or a full disk, or was interrupted in its recovery"
-	case st.SuspectDeliveryTimes:
-		reason = "an older version may have stored wrong delivery times"
 	case !st.Running:
 		if reason = r.stateMismatch(st); reason == "" {
 			r.mode = cleanShutdown

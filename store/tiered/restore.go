@@ -456,17 +456,10 @@ func (r *restorer) finish(st *state) error {
 		lines = fmt.Appendf(lines, "%d,0 %s\n", min(int64(deleted[topic]), r.last.To), topic)
 	}
 
-	// The first start reads the catalog from the tier, and removes from the state files the topics
-	// that were deleted after the snapshot.
+	// The first start reads the catalog from the tier.
 	st.Restored = true
-	st.Taken = r.last.Snap.Taken
 	st.Steps = r.snap.Steps
 	st.Rebuilding = true
-	for topic, at := range deleted {
-		if at != r.snap.Deleted[topic] {
-			st.Outdated = append(st.Outdated, topic)
-		}
-	}
 
 	// A queue without a record in the restored log has its next offset only from the snapshot.
 	st.Unpadded = slices.DeleteFunc(r.snap.Queues, func(row queueRow) bool { return deleted[row.Topic] != r.snap.Deleted[row.Topic] })

@@ -38,11 +38,8 @@ type state struct {
 	// record in that copy have their next offsets. If the master has no snapshots, only the
 	// tier knows those. It is also set for a broker that may have lost its queues with its catalog.
 	Joined bool `json:",omitempty"`
-	// Restored is set until EndRestore. The restored snapshot was begun at the log offset Taken,
-	// and Outdated are the topics that were deleted after it.
+	// Restored is set until EndRestore.
 	Restored bool
-	Taken    int64    `json:",omitempty"`
-	Outdated []string `json:",omitempty"`
 	// Steps are the clock steps of the last snapshot. Without them, reserve.time would take the
 	// messages after a step for as old as they look, and hide the younger ones before them.
 	Steps format.ClockSteps `json:",omitempty"`

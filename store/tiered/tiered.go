@@ -179,27 +179,18 @@ func (s *Service) contradicts(r *round) (bool, error) {
 	return shorter || differs, err
 }
 
-// Restoration describes the state files that Restore has written. They are older than the log.
-type Restoration struct {
-	AsOf    message.PhyOffset // they reflect what happened before it
-	Deleted []string          // topics that they may still have
-}
-
 // HoldsLogOfOthers reports whether Open has met the tier for the first time, with an empty log,
 // and found uploads in it. s may be nil.
 func (s *Service) HoldsLogOfOthers() bool { return s != nil && s.behind }
 
-// Restored returns nil unless the store was restored and EndRestore has not been called since.
-func (s *Service) Restored() *Restoration {
+// Restored reports whether the store was restored and EndRestore has not been called since.
+func (s *Service) Restored() bool {
 	if s == nil {
-		return nil
+		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.st.Restored {
-		return nil
-	}
-	return &Restoration{message.PhyOffset(s.st.Taken), s.st.Outdated}
+	return s.st.Restored
 }
 
 // EndRestore notes that the state files agree with the log. Call it after Recover, before any
@@ -207,8 +198,6 @@ func (s *Service) Restored() *Restoration {
 func (s *Service) EndRestore() error {
 	s.change(func() {
 		s.st.Restored = false
-		s.st.Taken = 0
-		s.st.Outdated = nil
 	})
 	return s.save()
 }

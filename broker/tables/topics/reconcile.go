@@ -13,13 +13,13 @@ import (
 )
 
 // Reconcile makes the table consistent with the store, and logs any change. It replaces
-// out-of-range values. If topics.json is outdated, or it or its latest version was lost, it
+// out-of-range values. If topics.json or its latest version was lost, it
 // restores every topic that has messages, readable and writable and with enough queues to cover
 // them. Call it once, after dispatch has caught up and before the table is shared.
-func (t *Table) Reconcile(outdated bool) {
+func (t *Table) Reconcile() {
 	stored := t.storedQueues()
 	changed := t.replaceNumbers(stored)
-	if outdated || t.source != sysio.SourceMain {
+	if t.source != sysio.SourceMain {
 		changed = append(changed, t.addStored(stored)...)
 	}
 	t.loadedMappings = nil
