@@ -24,6 +24,7 @@ type sendState struct {
 	deadLetter bool            // and has used up its retries
 
 	props sendProperties // validate sets it
+	plain bool           // validate sets it; see isPlain
 	first int            // build sets it: the send's records are Batch.messages[first:]
 
 	// admit sets these.
@@ -38,6 +39,21 @@ func (s *sendState) storedQueueID() message.QueueID {
 		return 0 // a dead letter topic has one queue
 	}
 	return s.queueID
+}
+
+// isPlain reports whether a send is one message that goes straight to the queue that it names.
+// Besides access control and quotas, it meets no feature: validate, addSingle and admit each skip
+// all of theirs. A new feature that applies to sends must therefore show here.
+//
+// hot: 0 allocs.
+func (s *sendState) isPlain(h *wire.SendMessageHeader) bool {
+	const specialFlags = message.SysFlagTransactionMask | message.SysFlagInnerBatch
+	specialMessage := s.props.special || h.Batch || h.SysFlag&specialFlags != 0
+	specialTopic := s.retry || s.kind != topics.Simple || s.config.Mapping != nil
+	if specialMessage || specialTopic || s.topic == nil {
+		return false
+	}
+	return s.topic.IdempotenceWindow() <= 0
 }
 
 func (s *sendState) useLogicalQueue(id int32) *wire.Error {
@@ -149,8 +165,20 @@ func (b *Batch) validate(req *Request) *wire.Error {
 	if err := b.checkSource(req); err != nil {
 		return err
 	}
+	send.props.scan(h.Properties)
+	send.plain = send.isPlain(h)
+	if send.plain {
+		return b.s.checkBody(h, send, req.Body)
+	}
+	return b.validateFeatures(req)
+}
+
+// validateFeatures is the rest of validate for a send that is not plain.
+//
+// hot: 0 allocs on success.
+func (b *Batch) validateFeatures(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
 	props := &send.props
-	props.scan(h.Properties)
 	if props.neededType() != "" && b.s.topics.AdoptsType(send.topic) {
 		return ErrTopicNotReady
 	}
@@ -223,13 +251,18 @@ func (b *Batch) build(req *Request) *wire.Error {
 // hot: 0 allocs, unless the send is a retry.
 func (b *Batch) admit(req *Request) *wire.Error {
 	h, send := req.Header, &b.send
+	send.idempotent = false
+	send.halfOwner = account.None
+	if send.plain {
+		return b.admitQuotas(req)
+	}
+
 	if send.topic == nil {
 		return ErrTopicNotReady
 	}
 	if err := b.admitIdempotent(); err != nil {
 		return err
 	}
-	send.halfOwner = account.None
 	if send.props.half && bytes.Equal(b.messages[send.first].Topic, halfTopic) {
 		send.halfOwner = req.Access.Account()
 		if err := b.s.halves.Admit(send.halfOwner, b.messages[send.first].Size()); err != nil {

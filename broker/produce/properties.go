@@ -11,6 +11,7 @@ import (
 
 // sendProperties holds the properties that affect a send. The slices alias the encoded properties.
 type sendProperties struct {
+	special      bool   // note has met a property that means something to the broker
 	uniqKey      []byte // value of UNIQ_KEY, nil if the client sent none
 	wait         bool   // WAIT is absent or "true"
 	half         bool   // TRAN_MSG=true
@@ -49,6 +50,7 @@ func (p *sendProperties) neededType() string { return topics.NeededType(p.lite, 
 // hot: 0 allocs.
 func (p *sendProperties) messageType() stats.MessageType {
 	switch {
+	case !p.special:
 	case p.half:
 		return stats.Transaction
 	case p.level > 0 || p.isTimer():
@@ -177,7 +179,10 @@ func (p *sendProperties) note(name, value []byte) {
 		p.rewrite = true
 	case message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyOriginGroup:
 		p.rewrite = true // see droppedProperties
+	default:
+		return // the application's own
 	}
+	p.special = true
 }
 
 // applyPriority returns the queue whose id is the message's priority, capped at the last queue.

@@ -21,6 +21,9 @@ func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	m.ReconsumeTimes = h.ReconsumeTimes
 	m.Properties = b.storedProperties(h.Properties, req.PropertiesBorrowed)
 	m.PropertiesSuffix = b.s.settings.Load().propertiesSuffix
+	if b.send.plain {
+		return checkGrowth(m.Properties, len(m.PropertiesSuffix))
+	}
 	if err := b.route(m); err != nil {
 		return err
 	}

@@ -80,9 +80,17 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, send *sendState, b
 	if r := s.checkProperties(p); r != nil {
 		return r
 	}
-	switch {
-	case h.SysFlag&message.SysFlagInnerBatch != 0: // consumers would fail to unpack the body
+	if h.SysFlag&message.SysFlagInnerBatch != 0 { // consumers would fail to unpack the body
 		return errInnerBatch
+	}
+	return s.checkBody(h, send, body)
+}
+
+// checkBody rejects a body that is empty or too large.
+//
+// hot: 0 allocs on success.
+func (s *Service) checkBody(h *wire.SendMessageHeader, send *sendState, body []byte) *wire.Error {
+	switch {
 	case len(body) == 0 && !send.mayBeEmpty(h):
 		return errEmptyBody
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):

@@ -23,7 +23,8 @@ func (c *conn) decode(frame []byte) *wire.Command {
 		c.net.CloseAfterIteration(err)
 		return nil
 	}
-	if c.refuseStranger(cmd) || c.refuseLate(cmd) {
+	isGuarded := cmd.Row().Traits&(wire.ForNodesOnly|wire.AdminChange) != 0
+	if isGuarded && (c.refuseStranger(cmd) || c.refuseLate(cmd)) {
 		return nil
 	}
 	return cmd
@@ -44,10 +45,24 @@ func (c *conn) receiveCommand(frame []byte) {
 		c.receiveProxied(cmd, frame)
 	case wire.RequestCode(cmd.Code) == wire.RequestForwardConnection:
 		c.acceptLink(cmd)
+	case c.isDirect(cmd):
+		c.noteMessages()
+		c.net.Touch()
+		c.commands.Receive(cmd, frame)
 	default:
 		c.started = true
 		c.route(cmd, frame)
 	}
+}
+
+// isDirect reports whether a request for messages needs no routing: this process is the master and
+// knows the client, and no earlier request can be held or on its way to another node.
+//
+// hot: 0 allocs.
+func (c *conn) isDirect(cmd *wire.Command) bool {
+	isServed := c.loop.isMaster && c.started && c.local != nil
+	mayOvertake := len(c.upstreams) > 0 || len(c.unrouted.requests) > 0
+	return isServed && !mayOvertake && cmd.Row().Has(wire.MovesMessages)
 }
 
 // hot: 0 allocs.
