@@ -80,6 +80,7 @@ type consumption struct {
 	failures  int
 	processed time.Time // when the last attempt that succeeded was received
 	dead      bool      // it was seen in the dead letter queue, or was sent there
+	forwarded bool      // a member has sent it there, even if a fault may have undone that
 }
 
 // attempt is one delivery of a message to a member.
@@ -305,6 +306,9 @@ func (g *liveGroup) foundDead(m *liveMessage) {
 	c.dead = true
 	g.printf("%s is a dead letter of %s", m.id, g.name)
 	g.counts["dead letters"]++
+	if c.forwarded {
+		return // an ordered push consumer uses up the retries within one delivery
+	}
 	failed := 0
 	for _, d := range c.attempts {
 		if d.ack.ended.IsZero() && !d.returned {

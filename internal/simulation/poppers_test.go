@@ -231,6 +231,9 @@ func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 		if r.ok() && g.isHidden(d) && !d.released {
 			d.ack = r.interval
 		}
+		if r.ok() && what == "dead letter" {
+			g.of(d.message).forwarded = true
+		}
 		isFinal := r.ok() || !a.inDoubt(r) && what == "ack"
 		if isFinal || !g.renews || !a.sleep(time.Second) {
 			break
