@@ -1,18 +1,3 @@
-// Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
-// serves no requests itself.
-//
-//	storage.go    compaction, light queues and the tier; announcing new messages
-//	tables.go     topics, groups, offsets and the other tables
-//	services.go   sending, pulling, POP and the background services
-//	frontends.go  the event loops and the two protocols
-//	role.go       what a master and a slave do; replication.go follows the controller
-//	lease.go      for how long an elected master may serve
-//	snapshot.go   how a new replica gets the state beside the log
-//
-// ARCHITECTURE.md lists the sub-packages, and follows a send, a pull and a pop through them.
-//
-// Lock order: the tables, then the store's append lock, then a longpoll stripe, then a mailbox. No
-// lock is held during a callback into another package, unless its package documents it.
 package broker
 
 import (

@@ -152,6 +152,41 @@
 // goes to a second client within its period, and a planned handover keeps all committed offsets. A
 // node that has heard no other for the heartbeat timeout accepts no change, whatever its role.
 //
+// # Adding a feature
+//
+// A feature that works alone can still lose data where it meets retention, deletion, a restore or
+// another feature. So it gets no harness of its own, but joins this one. For example, timer
+// messages took these five steps:
+//
+//  1. Name it in features_test.go, with a bit and an entry in featureNames. Seeds now include it at
+//     random, and make test fails until it has met every other feature on some message. If a key
+//     switches it, add that to switches, and if it has derived files, add those to derived.
+//  2. Use it over the wire: send timer=9s, and a new step, recall. A step is a method in the table
+//     steps. It must do nothing where it does not apply, since shrinking removes the steps before
+//     it.
+//  3. Generate it: a row in workload or faults in generate_test.go. Keep rows short and general;
+//     the seeds combine them.
+//  4. Say what must happen: model.wait releases a timer at its time, isDue insists on it from then
+//     on, and a recall sets never. Set the feature's bit on a message only when a reader has really
+//     got it.
+//  5. Say what may happen, as little as you can. Each loss or repeat needs an entry in
+//     allowances_test.go, which quotes a sentence of docs/. If the broker could avoid it, fix the
+//     broker instead.
+//
+// A row in workload also runs in the seeds with three nodes, so the feature meets failovers. For a
+// new table that administrators change, add a row to settingKinds in settings_test.go.
+//
+// If its requests can overlap with others, let an application use it too: appSteps has their steps,
+// and history_test.go their rules.
+//
+// Then break the feature on purpose, and check that make simulate notices. Two rules keep the
+// broker fit for virtual time:
+//
+//   - Take files, sockets, the time of day and random choices from the seams in broker/doc.go.
+//   - Do not wait for time or for a peer while holding a mutex that another goroutine may need.
+//     With Go's own runtime, which make test uses, that stops the virtual clock. A lock that must
+//     be held while waiting for a replica is a loop.Mutex.
+//
 // # Files
 //
 //	script_test.go, generate_test.go   scripts, shrinking, and what a seed chooses

@@ -2,6 +2,24 @@
 // valid record it can locate, hides corrupt ones, and preserves queue offsets. docs/storage.md
 // describes the outcome case by case.
 //
+// # Power cuts
+//
+// A power cut can lose or tear any page that was not synced, in any order. Three rules make that
+// recoverable:
+//
+//   - In SYNC_FLUSH a message is acknowledged and becomes visible only after it is synced. In
+//     ASYNC_FLUSH the unsynced tail can be lost.
+//   - The checkpoint moves past a record only when the log and all queue units up to it are written
+//     and synced.
+//   - A failed sync is never retried. The process exits, since the kernel may have discarded the
+//     pages.
+//
+// An abort file means a crash, and a different boot id in peregrine.state means that the page cache
+// was lost too. The scan validates the length, magic, offset and body CRC of each record. An
+// invalid one ends the log, unless a queue unit, index item or file start points to a valid later
+// record. Then the corrupt range is skipped, and its queue offsets stay reserved. The engine
+// dispatches the log after the checkpoint again before the ports open.
+//
 // # Modes
 //
 // The state file, the abort file and the boot id show how the previous run ended (mode.go):

@@ -16,6 +16,20 @@
 //	console.go    connections on behalf of a user of the web console
 //	masters.go    where each master is, and whether it serves; topology.go has brokers and routes
 //
+// # Forwarding
+//
+// The gateway outlives a Broker, so a change of role closes no client's connection.
+//
+//  1. remoting.go or grpc.go finds the broker name that a request is for. If this process is not
+//     its master, the request goes to the client's upstream for that name.
+//  2. upstream.go writes it to a link: a connection to the master for this one client, on the same
+//     loop. Without a link it holds the request, while masters.go looks for the master.
+//  3. On the master, inbound.go passes it to the same front end as any other request, with the
+//     client's address.
+//
+// wire/deadline.go and late.go keep a change from taking effect after its sender has given up, if
+// its row has the trait AdminChange.
+//
 // # Links
 //
 // A link is a connection to a master's Remoting port that carries the requests of one client, of

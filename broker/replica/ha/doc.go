@@ -4,7 +4,6 @@
 //
 //	frames.go   the frames of both protocols
 //	epochs.go   epochFileCheckpoint, and where two logs part
-//	dledger.go  the epochs of a log that a DLedger group has written
 //	master.go   accepts slaves and turns their reports into acknowledgements
 //	sender.go   one connection of a master
 //	syncset.go  the SyncStateSet
@@ -15,6 +14,21 @@
 // A master has two goroutines per slave and none per send: a report moves the engine's gate, which
 // releases every response that it covers. It reads what a slave needs from the log, so a slow slave
 // costs one buffer. A slave copies the log on one goroutine.
+//
+// # Replicating a record
+//
+// A record reaches a slave in these steps:
+//
+//  1. An append wakes one sender per slave, in sender.go, which writes the new bytes of the log to
+//     its socket.
+//  2. The slave's stream.go validates whole records, appends them with CommitLog.AppendRaw and
+//     reports its new end. Its own engine syncs and dispatches them.
+//  3. The master passes the report to the gate, which releases the send responses that were waiting
+//     for the slave, as it does after a sync. With allAckInSyncStateSet the report also raises the
+//     confirm limit, the log offset up to which dispatch may make messages visible.
+//  4. The tables are in the log too. broker/state/statelog applies their records when they are
+//     dispatched, with the function that the master used. Only a master without state records, such
+//     as Apache RocketMQ, is polled, by broker/migrate/slavesync.
 //
 // # Safety with allAckInSyncStateSet
 //
