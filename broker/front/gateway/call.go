@@ -75,6 +75,7 @@ func (a *call) Opened() {
 	if !c.unrouted.isEmpty() || a.route(time.Time{}) != nil {
 		c.hold(&c.unrouted, request{call: a})
 	}
+	// The request aliases the input, which is reused after this iteration.
 	if !a.isKept {
 		a.request = nil
 	}
@@ -90,6 +91,7 @@ func (a *call) keepRequest() {
 // route starts the legs, or returns what the call must wait for. See topology.find for arrived.
 func (a *call) route(arrived time.Time) *failure {
 	c := a.conn
+	// The client may have cancelled the call while it was held.
 	if a.isDone() {
 		return nil
 	}
@@ -107,6 +109,8 @@ func (a *call) route(arrived time.Time) *failure {
 		c.isClient = true
 		a.element.Value = a
 		c.telemetry.PushBack(&a.element)
+		// The broker of this process gets the stream even as a slave, so that it knows the client
+		// when it is elected.
 		if c.loop.state.hasBroker() {
 			a.join(nil)
 		}
@@ -123,6 +127,8 @@ func (a *call) startLeg(name string) {
 	c := a.conn
 	switch {
 	case a.isDone() && !a.fansOut:
+		// A call that fans out is exempt: the first broker may have answered it already, and the
+		// others need it too.
 	case !c.servesHere(name):
 		u := c.upstream(name)
 		if g := a.newLeg(u); u.canForward() {
@@ -182,6 +188,7 @@ func (a *call) Message(encoded []byte) {
 		a.owesSettings = true
 	}
 	for _, g := range a.legs.Values() {
+		// The requests of a conversation are not held, so they would pile up in the link's output.
 		if g.link != nil && g.link.isCongested() {
 			a.finish(failBusy.status, failBusy.text)
 		}
@@ -204,6 +211,7 @@ func (a *call) HalfClosed() {
 	for _, g := range a.legs.Values() {
 		g.halfClose()
 	}
+	// During an outage an established stream may have no leg, and so no broker that would end it.
 	if a.legs.Len() == 0 && a.answered {
 		a.finish(h2.OK, "")
 	}
@@ -248,6 +256,7 @@ func (a *call) finish(code h2.Code, text string) {
 func (a *call) conclude() {
 	switch {
 	case a.starting || a.legs.Len() > 0:
+		// A leg can fail at once, before route has started the others.
 	case a.failure != nil: // the broker that did not respond may be the one that is meant
 		a.finish(a.failure.status, a.failure.text)
 	case a.response != nil:
@@ -356,6 +365,8 @@ func (g *leg) responded(response []byte) {
 	case a.kind != grpc.KindTelemetry || !grpc.HasSettings(response):
 		a.respond(response)
 	case a.owesSettings:
+		// Every broker answers the settings, also when they are repeated for a new leg. The client
+		// has sent them once, and gets only the first answer.
 		a.owesSettings = false
 		a.answered = true
 		a.failure = nil
@@ -396,6 +407,7 @@ func (g *leg) leave() {
 	a := g.call
 	g.close(ending{})
 	a.conclude()
+	// The broker has paused the client's stream and will never resume it, but other legs need it.
 	if g.local != nil && g.local.paused && a.stream != nil {
 		a.stream.Resume()
 	}
@@ -412,6 +424,7 @@ func (g *leg) close(e ending) {
 		g.local.close(e)
 	case g.link != nil:
 		delete(g.link.legs, g.id)
+		// The master has already closed any other call that it has finished; see stream.Finish.
 		if !g.isOver || awaitsDelivery(g.call.kind) {
 			var payload [endingBytes]byte
 			g.link.write(frameClose, g.id, e.append(payload[:0]))

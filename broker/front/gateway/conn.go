@@ -91,6 +91,7 @@ func (c *conn) openLocal() {
 	c.local = c.loop.front.Open(c.net, c.client)
 	c.commands, _ = c.local.Handler().(frontend.CommandHandler)
 	c.calls, _ = c.local.Handler().(frontend.CallHandler)
+	// A new broker would otherwise not know the client until its next heartbeat.
 	for _, frame := range c.registration.current() {
 		c.serveStored(frame)
 	}

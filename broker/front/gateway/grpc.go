@@ -19,6 +19,7 @@ func (c *conn) startGRPC() {
 	c.transport = h2.NewConn(c.net, streamHandler{c}, c.loop.transport)
 	c.transport.Cancelled = c.cancelled
 	g.counters.grpcConns.Add(1)
+	// The view is dropped while no client needs it. Asking now shortens the wait of the first call.
 	if !g.topology.view().isKnown() {
 		g.topology.wanted.Notify()
 	}
@@ -101,6 +102,7 @@ func takeBack(s *h2.Stream) {
 // detachCalls takes the calls from a broker that is being replaced. Telemetry goes on without it.
 func (c *conn) detachCalls() {
 	for _, s := range c.streams {
+		// The leg must leave its call, or a Telemetry stream would not join the next broker.
 		if s.leg != nil {
 			s.leg.lost(failReopening)
 		}
@@ -114,6 +116,8 @@ func (c *conn) detachCalls() {
 			continue
 		}
 		takeBack(s)
+		// A unary call whose request has yet to arrive has had no effect, and Message can still
+		// route it. The other calls have lost their state with the broker.
 		if s.Requests() > 0 || grpc.KindOf(s.Path()).IsConversation() {
 			s.Finish(failReopening.status, failReopening.text)
 		}
@@ -140,8 +144,11 @@ func (h streamHandler) Opened(s *h2.Stream) {
 	}
 	switch {
 	case kind == grpc.KindTelemetry && c.goingAway:
+		// The stream would never end by itself, and so would keep the connection open.
 		s.Finish(failLeaving.status, failLeaving.text)
 	case kind == grpc.KindTelemetry, kind == grpc.KindReflection && !c.loop.isMaster:
+		// Even on a master the gateway keeps Telemetry, because that stream goes to several brokers
+		// and outlives each of them.
 		newCall(c, s, kind).Opened()
 	case c.loop.isMaster && !c.closed:
 		c.openLocal()
@@ -163,9 +170,12 @@ func (h streamHandler) Message(s *h2.Stream, encoded []byte) {
 		return
 	}
 	kind := grpc.KindOf(s.Path())
+	// The turn of liteDestination advances here, because destinations can run several times for one
+	// call.
 	if kind == grpc.KindReceive && c.loop.gateway.topology.view().hasOthers() && string(kind.BrokerOf(encoded)) == grpc.AnyBroker {
 		c.receives++
 	}
+	// Only the first request of a unary call decides where it goes. The handler rejects a second.
 	if s.Requests() > 1 || kind.IsConversation() || handler != nil && c.isOnlyForHere(kind, encoded) {
 		handler.Message(encoded)
 		return
@@ -196,6 +206,7 @@ const oneRequest = "the method takes exactly one request"
 
 // hot: 0 allocs.
 func (c *conn) isOnlyForHere(kind grpc.Kind, request []byte) bool {
+	// The call must not overtake those that wait for a route.
 	if !c.unrouted.isEmpty() {
 		return false
 	}
@@ -218,18 +229,27 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 	reached := c.brokers()
 	switch {
 	case len(reached) == 0, !isSure && (len(named) > 0 || needsAllBrokers(kind, request)):
+		// A proxy knows no broker until a name server has responded. And a client may have a later
+		// route than this node, so a name counts as unknown only in a view that was requested after
+		// the call arrived.
 		return nil, false
 	case !isSure && kind == grpc.KindSend && c.mayShareAddress() && (arrived.IsZero() || time.Since(arrived) < viewWaitMax):
 		return nil, false // only another broker may have the topic, or the first copy of a retry
 	case kind == grpc.KindSend && c.mayMisplaceGroup(request, arrived):
+		// Hashing over too few brokers could move the message group to another one.
 		g.topology.wanted.Notify()
 		return nil, false
 	case name != "":
+		// Only the named broker has the queue or the message, even if it is not among reached.
 	case kind == grpc.KindReceive && len(named) > 0:
+		// A broker ignores the name in a receive, so any other would deliver from its own queues.
 		return nil, true
 	case len(reached) == 1 || kind == grpc.KindSession || kind == grpc.KindTelemetry:
+		// A single broker leaves no choice, so the call need not wait for a route. Heartbeats and
+		// settings go to all brokers, so that each can check the client's transactions.
 		return reached, true
 	case kind == grpc.KindSend || kind.IsForWholeTopic() || kind == grpc.KindRoute && c.client.Proxied:
+		// These calls name only a topic, which some of the brokers may lack.
 		route := g.topology.route(c.net.Account(), kind.TopicOf(request), arrived)
 		if route == nil {
 			return nil, false
@@ -281,6 +301,8 @@ func (c *conn) brokersOfTopic(kind grpc.Kind, request []byte, route *topicRoute,
 	l := c.loop
 	l.names = l.names[:0]
 	queues := route.QueueDatas
+	// A broker drops out of the route during its failover, but its message groups must not move,
+	// and it still has its transactions and lite topics.
 	if len(route.left) > 0 && needsAllBrokers(kind, request) {
 		queues = route.recent
 	}

@@ -48,6 +48,7 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 		return
 	}
 	c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{})
+	// A greeting without a port comes from master.probe, which repeats it on the same connection.
 	if body.Port == "" {
 		return
 	}
@@ -62,6 +63,8 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 		c.net.Source = body.Source
 		c.net.Remote = body.Source
 	case isNode || len(g.forwarders) > 0:
+		// Without an identity or peregrine.forwardAllow any peer can open a link, and the address
+		// that it names is then only displayed.
 		c.net.Source = body.Source
 	}
 	c.net.SetAccount(account.Address(c.net.Source.Addr()))
@@ -98,6 +101,8 @@ func (c *conn) checkGreeting(cmd *wire.Command) (body wire.ForwardConnectionBody
 	case c.started || cmd.ExtLen() > signatureFields || !parseGreeting(cmd.Body, &body):
 		return body, errGreeting
 	case body.Authenticate && access == nil:
+		// The forwarder leaves the checks to the master, so its clients would not be checked at
+		// all.
 		return body, errUnchecked
 	case body.Port == wire.PortConsole:
 	case !l.isMaster || l.state.stopping || body.BrokerName != g.o.BrokerName:
@@ -126,6 +131,7 @@ func (in *inbound) receive(frame []byte) {
 	f, isOwn := parseFrame(frame)
 	switch isGRPC := c.client.Port == frontend.PortGRPC; {
 	case !isOwn && isGRPC, f.kind == frameOpen && !isGRPC:
+		// The broker has a handler only for the protocol that the greeting has named.
 		c.net.CloseAfterIteration(errLinkFrame)
 	case !isOwn:
 		if cmd := c.decode(frame); cmd != nil {
@@ -174,6 +180,7 @@ func (in *inbound) open(f linkFrame) {
 func (in *inbound) continueCall(f linkFrame) {
 	switch s := in.conn.streams[f.id]; {
 	case s == nil:
+		// The frame has crossed the frameFinish of its call, or belongs to no call, like framePing.
 	case f.kind == frameMessage && !in.memory.Take(in.conn.net.Account(), 0):
 		s.Finish(failBusy.status, in.conn.busy().text)
 	case f.kind == frameMessage && in.conn.isLate(s.Path(), s.head.timeout):

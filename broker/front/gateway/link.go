@@ -109,6 +109,7 @@ func (k *link) connect(ctx context.Context, body wire.ForwardConnectionBody) (er
 func (k *link) connected(nc *netio.Conn) {
 	k.net = nc
 	nc.Exempt(math.MaxInt32) // isCongested is the limit
+	// A review may have given the link up while the dial was running.
 	if k.phase == phaseLost {
 		nc.Abandon(errLinkEnded)
 	}
@@ -182,6 +183,7 @@ func (k *link) receiveWelcome(frame []byte) {
 	k.pending = map[int32]pendingRequest{}
 	k.legs = map[uint32]*leg{}
 	k.keepalive.start(k.net)
+	// The registration precedes the held requests, so that the master knows the client by then.
 	for _, registration := range c.registration.current() {
 		k.writeCommand(registration)
 	}
@@ -275,6 +277,8 @@ func (k *link) end() {
 	}
 	k.phase = phaseEnding
 	k.since = time.Now()
+	// A Telemetry leg never ends by itself, so the link would not become idle. The client's stream
+	// gets a new leg on the next link.
 	for _, g := range k.legs {
 		if g.call.kind == grpc.KindTelemetry {
 			g.lost(failNoMaster)
@@ -315,6 +319,7 @@ func (k *link) lost() {
 	case k.net != nil:
 		k.net.Abandon(errLinkEnded)
 	}
+	// An unexpected end may mean a failover, which should not go unnoticed until the next probe.
 	if k.phase != phaseEnding {
 		k.upstream.master.suspect.Notify()
 	}
@@ -329,6 +334,8 @@ func (k *link) failRequests() {
 		c.loop.gateway.counters.broken.Add(uint64(len(k.pending) + len(k.legs)))
 	}
 	for opaque, request := range k.pending {
+		// A client that takes any response for a success would commit past its message. After a
+		// timeout it tries again.
 		if !request.ignoresRejection {
 			c.respond(request.enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
 		}

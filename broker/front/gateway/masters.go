@@ -88,6 +88,8 @@ func (m *master) locate() string {
 		return g.topology.view().Brokers[m.name].Master
 	}
 	if find := g.state.Load().findMaster; find != nil {
+		// The controller or a name server may name this node while it does not serve, and a link to
+		// itself would lead nowhere.
 		if addr := find(); addr != g.Addr() {
 			return addr
 		}
@@ -160,6 +162,7 @@ func (m *master) publish(next status) {
 	old := m.status.Swap(&next)
 	switch {
 	case old.addr == next.addr && old.hopeUntil.IsZero() == next.hopeUntil.IsZero():
+		// Every probe publishes, and a review of all connections is too costly without news.
 		return
 	case next.failure == nil:
 		g.o.Logger.Debug("forwarding to a master", "broker", m.name, "addr", next.addr)

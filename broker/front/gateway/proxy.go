@@ -58,6 +58,8 @@ func (c *conn) routeProxied(cmd *wire.Command, frame []byte, arrived time.Time) 
 	}
 	t := &c.loop.gateway.topology
 	named := brokerOfCommand(cmd)
+	// The name of a logical broker is in no view. The topic's mapping says which broker has the
+	// queue.
 	if bytes.HasPrefix(named, []byte(wire.LogicalBrokerPrefix)) {
 		topic, id := queueOfCommand(cmd)
 		route := t.route(c.net.Account(), topic, arrived)
@@ -75,6 +77,8 @@ func (c *conn) routeProxied(cmd *wire.Command, frame []byte, arrived time.Time) 
 		c.reject(cmd, wire.ResponseServiceNotAvailable, unknownBroker(named))
 		return nil
 	case len(c.brokers()) > 1 && !row.Has(wire.AnyBroker):
+		// The Java client names its broker only from 4.9.5 on, and a guess could use another's
+		// queue.
 		c.reject(cmd, wire.ResponseVersionNotSupported, "Request doesn't have field bname")
 		return nil
 	default:

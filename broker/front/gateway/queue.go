@@ -75,6 +75,8 @@ func (c *conn) hold(q *queue, r request) {
 	if q.isEmpty() {
 		q.until = r.arrived.Add(holdMax)
 	}
+	// The time spent waiting for a route counts, or the two waits would exceed the client's
+	// timeout.
 	if last := c.routing.Add(waitMax); !c.routing.IsZero() && last.Before(q.until) {
 		q.until = last
 	}

@@ -81,6 +81,8 @@ func (c *conn) route(cmd *wire.Command, frame []byte) {
 		here = st.role == Slave && st.hasBroker() && st.broker.ReadsAsSlave()
 	case wire.ByAllBrokers:
 		c.isClient = true
+		// A replica keeps a copy, so that it knows the client after an election. A lone broker has
+		// no election, and saves the memory.
 		if st.findMaster != nil {
 			c.toAll(own, cmd, frame)
 			return
@@ -140,6 +142,7 @@ func (c *conn) toAll(name string, cmd *wire.Command, frame []byte) {
 		}
 	}
 	c.toMaster(name, cmd, frame)
+	// onClose has returned the memory of the registration, and would not do so again.
 	if !c.closed {
 		c.registration.add(c.net.Account(), cmd, copied)
 	}
@@ -222,6 +225,7 @@ var withoutSubscriptions = []byte(`"withoutSub":true`)
 func (r *registration) add(owner account.ID, cmd *wire.Command, frame []byte) {
 	if wire.RequestCode(cmd.Code) == wire.RequestHeartBeat {
 		r.renewed = time.Now()
+		// A new master needs the subscriptions, so the last complete heartbeat stays.
 		if len(r.frames) > 0 && bytes.Contains(cmd.Body, withoutSubscriptions) {
 			return
 		}
@@ -229,6 +233,7 @@ func (r *registration) add(owner account.ID, cmd *wire.Command, frame []byte) {
 	} else if len(r.frames) == 0 {
 		return
 	}
+	// A heartbeat without its later unregistration would bring back a client that has left.
 	if !r.memory.Take(owner, int64(requestBytes+cap(frame))) {
 		r.clear()
 		return

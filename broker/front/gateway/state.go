@@ -199,6 +199,7 @@ func (g *Gateway) ClientsHaveMoved() bool {
 		}
 		isBusy.CompareAndSwap(false, l.lastMessage != 0 && l.net.Clock()-l.lastMessage <= quietMin)
 	})
+	// A client that was sent away may be between two connections, and come back to this node.
 	if !hasClients.Load() && !g.sentAway.Load() {
 		return true
 	}

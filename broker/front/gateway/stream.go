@@ -123,6 +123,7 @@ func (s *stream) Pause() {
 func (s *stream) Resume() {
 	s.paused = false
 	s.catchUp()
+	// The handler may have paused again while it took the backlog.
 	if source := s.source(); source != nil && !s.paused {
 		source.Resume()
 	}

@@ -85,6 +85,7 @@ func (t *topology) publish(known cluster.View, grpcAddr string) {
 	endpoints := known.Endpoints(grpcAddr)
 	for _, name := range slices.Sorted(maps.Keys(known.Brokers)) {
 		v.all = append(v.all, name)
+		// A silent broker stays in the list, or its lite topics would move and lose their order.
 		if _, ok := endpoints[name]; ok || known.Brokers[name].Silent {
 			v.routed = append(v.routed, name)
 		}
@@ -94,6 +95,8 @@ func (t *topology) publish(known cluster.View, grpcAddr string) {
 			v.silent = append(v.silent, name)
 		}
 	}
+	// Idle clients must be registered with a new broker too, and wakeLoops reaches only the
+	// connections that wait.
 	if old := t.latest.Swap(v); old != nil && (!slices.Equal(old.all, v.all) || !slices.Equal(old.shared, v.shared)) {
 		g.reviewAll()
 	}

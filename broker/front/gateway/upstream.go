@@ -95,6 +95,7 @@ func (u *upstream) canForward() bool {
 func (u *upstream) review() {
 	c, st := u.conn, u.master.status.Load()
 	isHere := c.loop.isMaster && u.master.isOwn()
+	// A status without an address makes the steps below end the link and open no other.
 	if isHere || c.loop.state.stopping {
 		st = &status{failure: failLeaving}
 	}
@@ -113,6 +114,8 @@ func (u *upstream) review() {
 	if u.isHopeless(st) || u.held.isOverdue() {
 		u.giveUp(st.failure)
 	}
+	// The link outlasts its client until the held requests are out: a producer may close right
+	// after a one-way send.
 	if c.closed && u.link != nil && !u.isHolding() {
 		u.endLink()
 	}
@@ -144,6 +147,8 @@ func (u *upstream) connect(addr string) {
 func (u *upstream) endLink() {
 	k := u.link
 	u.link = nil
+	// Only a link that has lasted resets the backoff, or a master that accepts links and drops them
+	// would be dialled at the highest rate.
 	if time.Since(k.since) > redialMax && k.wasOpen {
 		u.redial.Reset()
 	}
@@ -171,6 +176,7 @@ func (u *upstream) giveUp(cause *failure) {
 	// A slave serves consumers whose master is down. It rejects the rest with a code that makes
 	// clients retry.
 	fallsBack := u.master.isOwn() && c.loop.state.hasBroker() && !u.link.isOpen()
+	// With an open link the requests have waited only because the master reads too slowly.
 	if u.link.isOpen() {
 		cause = failBusy
 	} else if cause == nil {
