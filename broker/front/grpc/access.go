@@ -157,6 +157,7 @@ func authorize(call *acl.Call, request proto.Message) error {
 	case interface{ GetMessageQueue() *pb.MessageQueue }:
 		topics = append(topics, r.GetMessageQueue().GetTopic())
 	case *pb.HeartbeatRequest:
+		// heartbeat ignores the group of a producer, which therefore needs no permission for it.
 		if r.ClientType == pb.ClientType_PRODUCER {
 			group = nil
 		}

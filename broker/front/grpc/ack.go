@@ -46,6 +46,7 @@ func (c *call) ack(encoded []byte) {
 	handles := l.handles
 	for _, entry := range r.entries {
 		own := statusBadHandle
+		// A malformed handle, or one of another broker, fails only its own entry.
 		if h, _, err := l.server.parseHandle(entry.handle); err == nil {
 			own = statusOK
 			handles = append(handles, h)

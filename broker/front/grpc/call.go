@@ -190,6 +190,7 @@ func (c *call) finish(code h2.Code, text string) {
 func (c *call) HalfClosed() {
 	switch {
 	case c.method.isConversation:
+		// Commands that push has accepted would be lost once the stream is finished.
 		if c.telemetry != nil {
 			c.flushCommands()
 		}
@@ -291,6 +292,8 @@ func (c *call) enterSession(cost int, then func()) {
 		case err != nil:
 			c.fail(err)
 		case c.isDone():
+			// Closed may have run before there was a session to leave, and a session with a running
+			// call never expires.
 			entered.leave(c.ref())
 		default:
 			c.session = entered

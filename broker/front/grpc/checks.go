@@ -52,6 +52,8 @@ func (q *checkQueue) add(c compressedCheck) bool {
 
 func (q *checkQueue) run() {
 	for c, ok := q.next(); ok; c, ok = q.next() {
+		// The stream may have closed or filled up meanwhile, and the body would be inflated in
+		// vain.
 		if c.to.takesCommands() {
 			c.to.pushCheck(c.id, &c.record)
 		}

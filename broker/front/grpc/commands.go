@@ -45,6 +45,7 @@ func (c *session) Call(code wire.RequestCode, header any, body []byte, timeout t
 	var record message.View
 	switch h, _ := header.(wire.GetConsumerRunningInfoRequestHeader); {
 	case code == wire.RequestGetConsumerRunningInfo:
+		// The client can add only its stack traces, so without those it need not be asked.
 		if reply = c.runningInfo; !h.JstackEnable {
 			done(wire.Reply{Body: wire.EncodeBody(reply(nil))})
 			return
@@ -92,6 +93,7 @@ func (c *session) finishCall(nonce string, result *pb.TelemetryCommand) {
 	call := c.pending[nonce]
 	delete(c.pending, nonce)
 	c.mu.Unlock()
+	// The result races with the timeout, and a client can send any nonce.
 	if call != nil {
 		call.timer.Stop()
 		call.done(result)

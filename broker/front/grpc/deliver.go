@@ -65,6 +65,7 @@ func (r *receiver) deliver() {
 		return
 	}
 	c.stream.Send(receivedOK)
+	// A failed write closes the call within Send, and that releases the result.
 	for !c.isDone() && r.sent < len(r.handles) {
 		response := r.encode(l.out[:0], &result.Messages[r.sent])
 		l.keepOut(response)
@@ -101,6 +102,7 @@ func (r *receiver) encodeOnWorker() {
 		r.encoding = false
 		switch {
 		case c.stream == nil:
+			// closed has left the result alone, because the worker was reading it.
 			r.pop.Result.Release()
 		case err != nil && r.sent > 0: // the status has been sent, so the batch is just shorter
 			c.endReceive()
@@ -120,6 +122,7 @@ func (r *receiver) sendPiece(responses [][]byte) {
 	for _, response := range responses {
 		stream.Send(response)
 	}
+	// A failed write has closed the call, and closed gives the messages back.
 	if c.isDone() {
 		return
 	}
@@ -135,6 +138,7 @@ func (r *receiver) sendPiece(responses [][]byte) {
 
 // drained continues a receive that has waited for its client to read.
 func (r *receiver) drained() {
+	// Both are 0 until there are messages, so it is Ready that has found the stream backed up.
 	if r.sent == len(r.handles) {
 		r.pop.Resume()
 	} else if !r.encoding {
@@ -163,6 +167,7 @@ func (r *receiver) closed(undelivered bool, receipt uint32) {
 		r.sent = 0
 		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost, pop.Unsent)
 	}
+	// A worker that is encoding still reads the records; encodeOnWorker releases them afterwards.
 	if !r.encoding {
 		r.pop.Result.Release()
 	}

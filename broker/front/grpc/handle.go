@@ -59,6 +59,7 @@ func (s *Server) parseHandle(text []byte) (h pop.Handle, phy message.PhyOffset, 
 	}
 	var n [8]int64
 	for i := range n {
+		// The broker name may contain spaces, so it cannot be cut off like the numbers.
 		if i == 5 {
 			end := len(s.brokerName)
 			if len(text) <= end || string(text[:end]) != s.brokerName || text[end] != ' ' {

@@ -53,6 +53,8 @@ func (s *Server) appendMessage(dst []byte, field uint64, topic []byte, v *messag
 	dst = appendDigest(dst, body)
 	dst = appendNumber(dst, 5, encoding)
 	offset := v.QueueOffset
+	// The record has its offset in the parent's queue, but a lite consumer counts in its lite
+	// topic.
 	if popped != nil && popped.Handle.LiteTopic != "" {
 		offset = popped.Handle.Offset
 	}

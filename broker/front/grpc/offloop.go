@@ -82,6 +82,7 @@ func (c *conn) beginCostly() (end func()) { return c.server.costly.Acquire(c.fro
 func (c *call) serveOffLoop(encoded []byte, fields int) {
 	m, cost := c.method, 2*len(encoded)+fields*fieldBytes
 	encoded = bytes.Clone(encoded)
+	// The worker uses the call's credentials, which the next request would replace on the loop.
 	if m.isConversation {
 		c.stream.Pause()
 	}
@@ -100,6 +101,8 @@ func (c *call) serveOffLoop(encoded []byte, fields int) {
 		if err := authorize(c.access, request); err != nil {
 			return nil, err
 		}
+		// Telemetry must work on a slave too and checks the client id itself. Reflection needs
+		// neither a master nor an id.
 		if err := c.admit(); err != nil && !m.failsAsStream {
 			return nil, err
 		}
@@ -152,6 +155,7 @@ func (c *call) runStep(run func(int, func() error, func(error)), cost int, compu
 // openConversation starts a call whose requests are served one at a time. No goroutine waits for
 // the next.
 func (c *call) openConversation() {
+	// The transport does not enforce deadlines, and an idle conversation has no job that would.
 	if !c.deadline.IsZero() {
 		ref := c.ref()
 		c.timer = time.AfterFunc(time.Until(c.deadline), func() { ref.post(func(c *call) { c.fail(errDeadline) }) })

@@ -75,6 +75,7 @@ func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
 
 // hot: 0 allocs once the lists have grown.
 func (rs *receipts) add(r receipt, handles []pop.Handle) {
+	// The connection can be closed before its last calls are, and then no ping can follow.
 	if rs.closed {
 		rs.giveBack(&r, handles, pop.Unconfirmed)
 		return
@@ -130,6 +131,7 @@ func (rs *receipts) scheduleNext() {
 func (rs *receipts) ping() {
 	rs.pinging = true
 	rs.pinged = len(rs.list)
+	// A proxy would answer the ping itself, which proves nothing. session.doubt covers its losses.
 	if rs.conn == nil {
 		rs.confirm()
 	} else {
@@ -160,6 +162,7 @@ func (rs *receipts) confirm() {
 	rs.remove(func(index int, r *receipt, handles []pop.Handle) bool {
 		switch {
 		case index >= pinged:
+			// The answer says nothing about a response that was written after the ping.
 			return false
 		case rs.conn != nil && !r.deadline.IsZero() && time.Since(r.deadline) > deadlineSlack:
 			// A client that was frozen can read the response after it has failed the call.

@@ -55,6 +55,7 @@ func (c *call) receive(encoded []byte) {
 	r.autoRenew = decoded.autoRenew
 	c.receiver = r
 	c.stream.Charge(receiveBytes + len(request.AttemptID))
+	// Parsing a new expression can take too much time and memory for an event loop.
 	if request.Filter.Parsed() {
 		r.join()
 		return
@@ -178,6 +179,7 @@ func (r *receiver) poll() {
 		c.fail(err)
 		return
 	}
+	// The session may have ended while a worker entered it, when interrupt had no pop to cancel.
 	if c.session.isOver() {
 		c.respondWithoutMessages(statusNoMessage)
 		return

@@ -174,7 +174,7 @@ func (d *sendRequest) mergeSystemProperties(m *sentMessage, encoded []byte) {
 	}
 }
 
-// receiveRequest is a ReceiveMessageRequest. Of its queue, only the topic counts.
+// receiveRequest is a ReceiveMessageRequest. Of its queue, only the topic and the id count.
 type receiveRequest struct {
 	group, topic       resource
 	filterType         pb.FilterType

@@ -62,10 +62,13 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 				continue
 			}
 			endpoints := own
+			// The client of a proxy may be unable to reach a broker's own address.
 			if !c.conn.front.Proxied && addr != s.Addr() {
 				endpoints = endpointsOf(addr)
 			}
 			r.brokers = append(r.brokers, routeEntry{q, &pb.Broker{Name: validText(q.BrokerName), Endpoints: endpoints}})
+			// A name server's route lacks the topic's message type, so a broker that has it is
+			// asked.
 			if config == nil {
 				config, err = s.Cluster.TopicConfig(view.Brokers[q.BrokerName], name)
 			}
@@ -193,6 +196,7 @@ func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, er
 // listQueues puts the queues that are only readable or only writable first, as RouteActivity does.
 func (s *Server) listQueues(r *pb.QueryRouteRequest, found route) (proto.Message, error) {
 	list := s.newQueueList(r.Topic, &found)
+	// A lite simple consumer reads only the first queue, and would miss the other brokers.
 	if len(found.brokers) > 1 && slices.Contains(found.types, pb.MessageType_LITE) {
 		list.add(&pb.Broker{Name: AnyBroker, Endpoints: found.brokers[0].broker.Endpoints}, 0, 1, pb.Permission_READ)
 	}

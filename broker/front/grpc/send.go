@@ -44,6 +44,7 @@ func (c *call) send(encoded []byte) {
 		return
 	}
 	if !c.needsPreparing(r.messages) {
+		// A topic that the send must create first takes a worker, since creating it blocks.
 		if err := c.addToBatch(r.messages); err != error(produce.ErrTopicNotReady) {
 			c.failIf(err)
 			return

@@ -123,9 +123,12 @@ func (s *Server) enter(c *call) *session {
 	found.calls[c.ref()] = struct{}{}
 	found.lastHeard = c.began
 	t.mu.Unlock()
+	// end takes the table's lock itself.
 	if dropped != nil {
 		dropped.end(pop.Declined)
 	}
+	// A client that never repeats an ack which failed in the restart would have that message
+	// renewed for hours.
 	if isNew && !found.mayDropAcks() {
 		found.adopt()
 	}
@@ -244,6 +247,7 @@ func languageOf(name string) wire.Language {
 func (c *session) end(why pop.Cause) {
 	t := &c.server.sessions
 	t.mu.Lock()
+	// The session may have been removed already, and its client may have a new one under the key.
 	if t.byID[c.key] == c {
 		t.remove(c)
 	}
@@ -270,6 +274,7 @@ func (c *session) ConsumersChanged(string) {}
 func (c *session) register(change func()) {
 	c.registering.Lock()
 	defer c.registering.Unlock()
+	// end has left the registry, or is about to. A late call must not enter the client again.
 	if c.isOver() {
 		return
 	}
@@ -420,6 +425,7 @@ func (s *Server) heartbeat(from *call, r *pb.HeartbeatRequest) (proto.Message, e
 	c.mu.Unlock()
 	if isNew {
 		c.register(func() {
+			// Settings may have arrived since the check, and they take precedence.
 			if c.consumer == nil {
 				c.consumer = consumer
 			}

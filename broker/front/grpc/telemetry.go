@@ -47,6 +47,7 @@ func (t *telemetry) push(command []byte) bool {
 	t.unwrittenBytes += len(command)
 	isFirst := len(t.queue) == 1
 	t.mu.Unlock()
+	// One flush takes the whole queue, so the later commands need no mail of their own.
 	if isFirst {
 		t.call.post((*call).flushCommands)
 	}
@@ -71,6 +72,7 @@ func (c *call) flushCommands() {
 	for _, command := range queue {
 		stream.Send(command)
 	}
+	// The commands count until the client has taken them, since Send queues without a limit.
 	if stream.IsBackedUp() {
 		return
 	}
@@ -110,6 +112,7 @@ func (c *call) openTelemetry() {
 }
 
 func (c *call) attachTelemetry() {
+	// The session may have ended before c.session was set, when interrupt could do nothing.
 	if c.session.isOver() {
 		c.interrupt()
 		return
