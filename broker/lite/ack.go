@@ -106,6 +106,7 @@ func (ch *channel) beginBatch(holder *member, attempt string, list deliveries) {
 	b.alarm = time.AfterFunc(alarmMax, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		// Stop does not cancel an alarm that is already waiting for the lock.
 		if ch.batch == b {
 			ch.expire()
 		}
@@ -244,6 +245,8 @@ func (s *Service) Ack(group, parent string, h pop.Handle) *wire.Error {
 	ch, d, isCurrent := s.lookup(group, parent, h)
 	if !isCurrent {
 		next, _ := s.o.Offsets.Query([]byte(group), []byte(message.LiteQueue(parent, h.LiteTopic)), 0)
+		// A client repeats an ack whose response it has lost. The delivery is forgotten by then,
+		// but the offset shows that the message is settled.
 		if h.Offset >= 0 && h.Offset < next {
 			return nil
 		}
@@ -253,11 +256,13 @@ func (s *Service) Ack(group, parent string, h pop.Handle) *wire.Error {
 	b := ch.batch
 	d.acked = true
 	n := 0
+	// Acks can come in any order, but the offset must not pass an unacknowledged message.
 	for n < len(b.deliveries) && b.deliveries[n].acked {
 		n++
 	}
 	if n > 0 {
 		if err := s.commit(b.holder.Account, ch.group.ref, ch.queue, b.deliveries[n-1].offset+1); err != nil {
+			// The ack has failed, so the message must stay pending for the client's next attempt.
 			d.acked = false
 			return err
 		}

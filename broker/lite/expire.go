@@ -28,6 +28,8 @@ func (s *Service) Prune() {
 			return
 		}
 		for _, m := range g.members {
+			// A silent client may still be working, and leaving would make its renewed messages
+			// visible.
 			if m.seen < lapsed && m.unacked() == 0 {
 				m.leave()
 			}
@@ -103,6 +105,7 @@ func (s *Service) Expire(now message.Millis) error {
 				return r.First == r.End
 			}
 			stored := s.storeTime(r, r.End-1)
+			// A record that cannot be read is no proof of age, so its lite topic stays.
 			if stored < 0 {
 				return false
 			}
@@ -232,6 +235,7 @@ func (s *Service) fence(list []queueRange) set[string] {
 // the moment of its record; see light.Service.RangeOf.
 func (s *Service) unfence(fenced, deleted set[string], removed []offsets.Pair) {
 	for _, p := range removed {
+		// The group may have been deleted meanwhile, and its offsets must not come back.
 		if deleted[p.Topic] || s.o.Groups.Find(p.Group) == nil {
 			continue
 		}
@@ -242,6 +246,7 @@ func (s *Service) unfence(fenced, deleted set[string], removed []offsets.Pair) {
 	s.deleting = nil
 	s.stats.Deleted += uint64(len(deleted))
 	s.mu.Unlock()
+	// A message that arrived during the deletion has woken no consumer; see hasWork.
 	for queue := range fenced {
 		s.Arrived(queue)
 	}

@@ -112,6 +112,7 @@ func (m *member) resumeBatch(b *openBatch) {
 	}
 	var list deliveries
 	for _, o := range b.Deliveries {
+		// Since the batch was passed on, a message may have been acknowledged or have left the log.
 		if o.Offset >= next && o.Offset < r.End {
 			list = append(list, o.resume(g.s.o.Store.Now()))
 		}
@@ -119,6 +120,8 @@ func (m *member) resumeBatch(b *openBatch) {
 	if len(list) == 0 {
 		return
 	}
+	// No member of a wildcard group subscribes, so without this the channel would enter no ready
+	// list when its batch ends.
 	if g.wildcard != nil && g.channels[queue] == nil {
 		g.attach(queue, new(subscription))
 	}
@@ -157,6 +160,7 @@ func (s *Service) takeSavedBatches() (list []logEntry) {
 	if err == nil {
 		err = json.Unmarshal(data, &list)
 	}
+	// A file that may survive is not used, since a later start would resume the same batches again.
 	if err := errors.Join(err, s.o.FS.Remove(path), s.o.FS.SyncDir(filepath.Dir(path))); err != nil {
 		s.o.Logger.Warn("reading the deliveries of lite topics failed; their messages are delivered again", "err", err)
 		return nil

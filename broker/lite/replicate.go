@@ -48,6 +48,7 @@ type replication struct {
 // note records that a member has got or lost the lite topic of a queue.
 func (m *member) note(queue string, removes bool) {
 	s := m.group.s
+	// Stop removes all members, but the successor must keep their subscriptions.
 	if !s.logs || s.lacksAll || s.stopped.Load() {
 		return
 	}
@@ -95,6 +96,7 @@ func (s *Service) takeUnlogged() (list []logEntry, isAll bool) {
 	for _, members := range s.sessions {
 		for m := range members {
 			for queue, sub := range m.subscriptions {
+				// A displaced client must not get its lite topic back through a failover.
 				if sub.ofChannel.InList() {
 					list = m.appendChange(list, queue, false)
 				}
@@ -176,6 +178,7 @@ func (s *Service) Lead() {
 	defer s.mu.Unlock()
 	for key, names := range s.followed {
 		m := s.restore(key)
+		// The group may have become a wildcard group since, and then has no subscriptions.
 		if m == nil || m.group.wildcard != nil {
 			continue
 		}

@@ -38,6 +38,7 @@ func (s *Service) Search(r *pop.Request, t *pop.Taker) (*pop.Waiters, *wire.Erro
 
 	w := m.group.wildcard
 	p := search{Service: s, member: m, r: r, taker: t, popTime: max(s.o.Store.Now(), m.group.stampMin)}
+	// Each step may release the lock, so the member can leave during the search.
 	for step := 0; step < stepsMax && err == nil && !t.Done() && !m.isGone(); step++ {
 		// A pass goes on although channels are ready, or busy ones could starve those that it has
 		// yet to find. Every other step is left to reading.
@@ -70,6 +71,8 @@ func (w *wildcard) wantsPage() bool {
 func (p *search) listPage(w *wildcard) *wire.Error {
 	g := p.member.group
 	after := w.after
+	// The flag is cleared when a pass begins, not when it ends: an arrival during the pass may be
+	// in a queue that has been listed already.
 	if after == "" {
 		w.missed = false
 	}
@@ -129,9 +132,12 @@ func (p *search) readNext() *wire.Error {
 
 func (p *search) read(ch *channel, r queueRange, from message.QueueOffset) *wire.Error {
 	var earlier deliveries
+	// Take reads the history without the lock, while other requests may change the batch.
 	if ch.batch != nil {
 		earlier = slices.Clone(ch.batch.deliveries)
 	}
+	// Where attempts are limited, one failing message would otherwise turn the rest of its batch
+	// into dead letters.
 	if p.r.AttemptsMax > 0 {
 		earlier.excuseFollowers()
 	}
@@ -144,12 +150,14 @@ func (p *search) read(ch *channel, r queueRange, from message.QueueOffset) *wire
 	p.unlocked(func() { taken, first, lost = p.taker.Take(p.o.Light.View(r), from, earlier.historyOf) })
 
 	var err *wire.Error
+	// After a seek or a deletion during the read, this commit would overwrite the new position.
 	if first > from && !ch.outdated {
 		err = p.commit(p.r.Account, ch.group.ref, ch.queue, first)
 	}
 	if lost > 0 && !ch.outdated { // Trimmed does not see the effect of reserve.time
 		p.o.Lost(map[string]uint64{ch.group.ref.Name(): lost})
 	}
+	// While the lock was released, the client may also have left or been displaced.
 	if err != nil || ch.outdated || !p.member.wants(ch) {
 		p.taker.Undo(len(taken))
 	} else if len(taken) > 0 {

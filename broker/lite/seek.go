@@ -87,6 +87,8 @@ var errDeleting = wire.NewError(wire.ResponseSystemBusy, "the lite topic is bein
 // move commits an offset, within the queue, and forgets the deliveries. It requires mu.
 func (s *Service) move(by account.ID, ref *groups.Group, queue string, offset message.QueueOffset) *wire.Error {
 	r := s.o.Light.RangeOf(queue)
+	// An offset committed now could outlive the queue, and skip the first messages of its
+	// successor.
 	if s.deleting[queue] {
 		return errDeleting
 	}

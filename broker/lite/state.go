@@ -168,6 +168,7 @@ func (c Client) bytes() int64 { return memberBytes + int64(len(c.ID)) }
 func (s *Service) addGroup(ref *groups.Group, parent *topics.Topic, by account.ID) *group {
 	g := &group{s: s, ref: ref, parent: parent, members: map[Client]*member{}, channels: map[string]*channel{}}
 	if isWildcard(ref) {
+		// Messages that are older than the group cause no arrival, so it begins with a pass.
 		g.wildcard = &wildcard{payer: by, missed: true}
 		s.memory.Add(by, wildcardBytes)
 	}
@@ -229,6 +230,7 @@ func (m *member) leave() {
 	m.subscriptions = nil // a batch may still refer to m
 	m.working = nil
 	m.displaced = nil
+	// The members of a wildcard group share their waiters, which drop closes.
 	if g.wildcard == nil {
 		m.ready.waiters.Close()
 	}
@@ -300,6 +302,8 @@ func (g *group) arrived(queue string) {
 	case w.ready.channels.Len() < pageQueues:
 		g.attach(queue, new(subscription))
 	default:
+		// A parent can have more ready lite topics than fit into memory. A later pass finds this
+		// one.
 		w.missed = true
 	}
 }

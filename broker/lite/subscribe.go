@@ -78,6 +78,8 @@ func (s *Service) Check(c *Change) *wire.Error {
 			return ErrName
 		}
 	}
+	// A client must be able to unsubscribe even after its group was deleted or forbidden to
+	// consume.
 	if !c.Action.adds() {
 		return nil
 	}
@@ -88,6 +90,8 @@ func (s *Service) Check(c *Change) *wire.Error {
 	case !ref.Config().ConsumeEnable || s.o.Groups.ReadForbidden(ref.NameBytes(), c.Parent):
 		return wire.NewError(wire.ResponseIllegalOperation, "group "+c.Group+" is not allowed to consume")
 	case isWildcard(ref) && c.Action == Add:
+		// Replace is accepted and ignored, because an SDK sends it without the application's
+		// asking.
 		return errWildcard
 	}
 	return cmp.Or(checkQuota(ref, len(c.Names)), c.Start.check())
@@ -139,6 +143,7 @@ func (s *Service) update(u *update) *wire.Error {
 	if err := m.checkRoom(u); err != nil {
 		return err
 	}
+	// The offsets move first, because that can fail and must then leave the set as it was.
 	for queue, offset := range u.starts {
 		if err := s.move(u.Account, m.group.ref, queue, offset); err != nil {
 			return err
@@ -229,6 +234,7 @@ func (sub *subscription) displaceOthers(u *update) {
 		other.detach()
 		other.member.tellDisplaced(ch.queue)
 		g.s.stats.Displaced++
+		// A rewind would undo the start that the new subscriber has just asked for.
 		if _, hasStart := u.starts[ch.queue]; !hasStart && g.has("lite.sub.reset.offset.exclusive", "true") {
 			g.rewind(ch.queue, u)
 		}
@@ -269,6 +275,8 @@ func (m *member) remove(u *update) {
 		}
 		m.unsubscribe(queue)
 	}
+	// A map does not shrink, although the budget has got the memory back. The copy costs less than
+	// the request that causes it.
 	if len(m.subscriptions) < len(u.queues) {
 		m.subscriptions = maps.Collect(maps.All(m.subscriptions))
 	}
