@@ -157,6 +157,8 @@ func (c *Conn) Trust() {
 		return
 	}
 	c.trusted = true
+	// The client must learn of the higher limit of streams. Before its preface nothing may be
+	// written, and readPreface then sends that limit.
 	if c.phase != phasePreface {
 		c.writeSettings()
 	}
@@ -176,6 +178,7 @@ func (c *Conn) Ping(answered func()) {
 
 // receivePingAck ends the ping with this number and those before it.
 func (c *Conn) receivePingAck(number uint32) {
+	// The subtraction wraps around, so a repeated or invented number ends no ping.
 	for number-c.pingsEnded < uint32(len(c.pings)) {
 		answered := c.pings[0]
 		c.pings = slices.Delete(c.pings, 0, 1)
@@ -206,6 +209,7 @@ func (c *Conn) ExpectsCalls() bool {
 func (c *Conn) goAway(reason *netio.Reason) {
 	switch {
 	case c.phase < phaseOpen:
+		// No call can have begun before the client's settings, so there is none to wait for.
 		c.net.CloseAfterIteration(reason)
 	case c.phase == phaseOpen:
 		c.phase = phaseWarned
@@ -293,8 +297,11 @@ func (c *Conn) Sweep() {
 	case c.awaitsPing && passed(c.pinged, opts.PingTimeout):
 		c.close(netio.ErrKeepalive)
 	case c.phase > phaseOpen && !c.trusted && passed(c.warned, goAwayTimeout):
+		// A client that has not authenticated must not keep its connection by leaving a stream
+		// open.
 		c.close(c.reason)
 	case c.phase == phaseWarned && passed(c.warned, goAwayTimeout):
+		// A client that never answers the ping could otherwise go on starting calls.
 		c.refuseNewStreams()
 	case c.phase == phaseOpen && !c.trusted && passed(c.created, opts.TrustTimeout):
 		c.goAway(netio.ErrUnauthenticated)
@@ -334,6 +341,8 @@ func (a *account) trim() bool {
 // hot: 0 allocs.
 func (c *Conn) chargeInput(bytes int) {
 	delay := 0
+	// Most calls end within the read that has brought them, and then need not take the ledger's
+	// lock. Receive reports what is left.
 	if c.receiving {
 		delay = chargeDelayBytes
 	}
@@ -371,6 +380,7 @@ func (c *Conn) gather(b **netio.Buffer, part []byte, limit int) bool {
 	}
 	if need := len(have) + len(part); *b == nil || need > cap(have) {
 		size := netio.BufferCapacity(max(need, min(gatherGrowth*need, limit)))
+		// The charge precedes the allocation, because it may evict this very connection.
 		if c.chargeInput(size - cap(have)); c.net.Closed() {
 			c.chargeInput(cap(have) - size)
 			return false

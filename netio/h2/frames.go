@@ -96,6 +96,7 @@ func (c *Conn) readFrame(data []byte) []byte {
 	case f.kind == frameData:
 		c.receiveData(part)
 	case f.left == 0 && f.start == nil:
+		// A frame that has arrived in one read needs no copy.
 		c.receiveFrame(part)
 	case n > 0 && c.gather(&f.start, part, n+f.left) && f.left == 0:
 		payload := f.start.B
@@ -103,6 +104,7 @@ func (c *Conn) readFrame(data []byte) []byte {
 		c.receiveFrame(payload)
 	}
 	if f.left == 0 {
+		// The frame may have opened a window or freed a queue, and no socket event reports that.
 		f.headerLen = 0
 		c.Drained()
 	}
@@ -174,6 +176,7 @@ func allowsLength(kind frameType, flags uint8, length int) bool {
 // GOAWAY, which concerns only streams that a server opens.
 func (c *Conn) receiveFrame(payload []byte) {
 	f := &c.frame
+	// HEADERS start calls, which is work. decode charges for those that can be abused.
 	if f.kind != frameHeaders && !c.spend(1) {
 		return
 	}
@@ -229,6 +232,7 @@ func (c *Conn) receiveSettings(payload []byte) {
 			hasNoTable = value == 0
 		}
 	}
+	// These first settings identify a proxy like nginx; see Stream.Receipt.
 	if c.phase == phaseSettings {
 		c.isOneByOne = hasNoTable && window == windowMax
 	}
@@ -282,6 +286,7 @@ func (c *Conn) reset(id uint32, code errorCode) {
 		c.fail(code, "invalid frame on an idle stream") // RST_STREAM is forbidden there
 		return
 	}
+	// Frames that have crossed our RST_STREAM must be ignored (RFC 9113, section 5.1).
 	if !c.spend(1) || c.wasReset(id) {
 		return
 	}

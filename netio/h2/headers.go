@@ -63,6 +63,7 @@ func (c *Conn) receiveFragment(fragment []byte) {
 	}
 	id := b.id
 	b.id = 0
+	// Even the block of a stream that will be refused is decoded, since it changes the HPACK table.
 	if c.decode(fragment) {
 		c.receiveBlock(id, &c.loop.request)
 	}
@@ -95,8 +96,11 @@ func (c *Conn) receiveBlock(id uint32, r *request) {
 	c.highestID = id
 	switch {
 	case c.block.selfDependent, r.size <= headerListBytes && !r.isWellFormed(), c.block.endsStream && r.length > 0:
+		// Oversized headers were not all examined and may only seem malformed. accept answers them
+		// with status 431.
 		c.reset(id, errProtocol)
 	case c.phase == phaseDraining, len(c.streams) >= c.streamsMax():
+		// This code tells the client that the call has had no effect, so it can safely repeat it.
 		c.reset(id, errRefusedStream)
 	default:
 		c.open(id, r)
@@ -107,6 +111,7 @@ func (c *Conn) receiveTrailers(id uint32, r *request) {
 	s := c.Stream(id)
 	switch {
 	case s == nil && c.wasReset(id):
+		// The client has sent these trailers before it saw our reset.
 		c.spend(1)
 	case s == nil && id == c.highestID:
 		c.fail(errStreamClosed, "HEADERS on a closed stream")

@@ -18,6 +18,8 @@ func (c *Conn) beginData() {
 	f.padding = 0
 	f.awaitsPadding = f.flags&flagPadded != 0
 	c.received += f.left
+	// Discarded frames count too, because the client has deducted them from the connection's
+	// window.
 	if c.received >= connWindow/2 {
 		c.writeNumber(frameWindowUpdate, 0, uint32(c.received))
 		c.received = 0
@@ -74,6 +76,7 @@ func (c *Conn) receiveData(part []byte) {
 	if f.stream != nil && content > 0 {
 		f.stream.receive(part[:content])
 	}
+	// The handler may have closed the stream just now, which clears f.stream.
 	if s := f.stream; s != nil && f.left == 0 {
 		f.stream = nil
 		if s.ended {
@@ -180,6 +183,7 @@ func (s *Stream) receivePart(part []byte) {
 func (s *Stream) endInput() {
 	s.starving.Remove()
 	s.endPending = true
+	// A request that is not gRPC has been answered, and stayed open only for its body; see refuse.
 	if s.complete {
 		s.conn.drop(s)
 	}
@@ -208,6 +212,7 @@ func (s *Stream) Resume() {
 		return
 	}
 	s.paused = false
+	// consume is further up the stack and goes on by itself. A second one would repeat input.
 	if s.delivering {
 		return
 	}
@@ -217,6 +222,7 @@ func (s *Stream) Resume() {
 	if s.backlog != nil {
 		s.backlogRead += s.consume(s.backlog.B[s.backlogRead:])
 	}
+	// The handler may have finished the call within consume, which frees the backlog.
 	if s.backlog != nil && s.backlogRead == len(s.backlog.B) {
 		s.releaseBacklog()
 	}
@@ -229,7 +235,9 @@ func (s *Stream) refill() {
 	missing := s.missing()
 	switch {
 	case s.closed, s.ended, s.paused && !s.finished:
+		// Withholding the window is what bounds the backlog of a paused stream.
 	case missing <= s.window && (missing > 0 || s.window >= initialWindow/2):
+		// The client can go on, and an update for each small message would only add frames.
 	case s.size <= initialWindow:
 		s.extendWindow(initialWindow)
 	case s.grant > 0:

@@ -38,6 +38,7 @@ func (s *Stream) Send(msg []byte) {
 func (s *Stream) write(part []byte, parts [][]byte, size int) {
 	c := s.conn
 	s.undelivered = true // in case a write fails
+	// Nothing may overtake the output that is queued already.
 	for size > 0 && len(s.queue) == 0 {
 		n := min(size, s.room())
 		if n == 0 {
@@ -173,6 +174,7 @@ func (s *Stream) endOutput() {
 		return
 	}
 	start := c.beginHeaders(s.id, flagEndStream)
+	// A call without messages has one block for headers and status, gRPC's Trailers-Only.
 	if !s.started {
 		c.net.Out = append(c.net.Out, fieldsResponse...)
 	}
@@ -235,6 +237,7 @@ func (c *Conn) Drained() {
 	for c.parked.Len() > 0 && !c.net.Closed() && !c.isBackedUp() {
 		s := c.parked.Front().Value
 		s.parked.Remove()
+		// A stream that has queued more since it was parked comes back through writeQueued.
 		if len(s.queue) == 0 && !s.finished {
 			s.owesDrained = false
 			c.handler.Drained(s)
@@ -246,6 +249,7 @@ func (c *Conn) Drained() {
 func (s *Stream) writeQueued() {
 	c, data := s.conn, s.queue[0].B[s.queueRead:]
 	n := min(len(data), s.room())
+	// The client may have reduced its window setting since the stream was scheduled.
 	if n > 0 {
 		s.beginData(n)
 		c.net.Out = append(c.net.Out, data[:n]...)
@@ -275,6 +279,7 @@ func (c *Conn) receiveWindowUpdate(id uint32, increment int64) {
 	case id == 0:
 		c.sendWindow += increment
 	case s == nil:
+		// An update can cross the end of its stream, and is no error (RFC 9113, section 6.9).
 	case increment == 0:
 		c.reset(id, errProtocol)
 	case s.sendWindow()+increment > windowMax:

@@ -41,7 +41,7 @@ type Stream struct {
 	ready, parked, starving linked.Element[*Stream] // in the lists of Conn
 
 	opened   bool // the handler knows it
-	foreign  bool // not a gRPC call; see Conn.refuse
+	foreign  bool // not a gRPC call; see Stream.refuse
 	closed   bool
 	wasReset bool // by the client
 
@@ -178,6 +178,8 @@ func (c *Conn) drop(s *Stream) {
 	s.closedIn = c.net.Loop().Iteration()
 	i := c.position(s.id)
 	c.streams = slices.Delete(c.streams, i, i+1)
+	// A DATA frame can span several reads, and its rest must not reach a stream that has been
+	// reused.
 	if c.frame.stream == s {
 		c.frame.stream = nil
 	}
