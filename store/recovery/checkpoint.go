@@ -32,6 +32,7 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 	newest := r.log.Now()
 	known := message.PhyOffset(0)
 	if st != nil {
+		// Damage to one file cannot explain that it equals its copy in another.
 		if st.Checkpoint == *cp {
 			return "", nil
 		}

@@ -90,6 +90,7 @@ func (r *recovery) hideUnit(q *consumequeue.Queue, offset message.QueueOffset, p
 		return nil
 	}
 	var one [1]format.Unit
+	// No CRC covers the queue offset in a header, so the unit there may be that of a sound record.
 	if n, err := q.ReadRaw(one[:], offset, q.Max()); err != nil || n == 0 || one[0].Phy != phy || one[0].IsPreBlank() {
 		return err
 	}

@@ -58,6 +58,7 @@ func (r *recovery) resizeDamagedFiles() error {
 			want = r.set.ExtFileBytes
 		}
 		r.setAside(f, func(to string) error { return base.CopyFile(r.fsys, f.Path, to, min(f.Size, 2*want)) })
+		// A partial unit is cut off first, because padding it with zeros could make it look valid.
 		for _, size := range []int64{min(f.Size-f.Size%format.UnitBytes, want), want} {
 			if err := base.SetLength(r.fsys, f.Path, size); err != nil {
 				return err

@@ -56,10 +56,12 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 			return st
 		}
 	case !r.lay.Crashed:
+		// Our last run did not stop cleanly, so it cannot have removed the abort file itself.
 		reason = "another broker closed the directory"
 	case st.Run != r.lay.Run:
 		reason = "another broker used the directory"
 	case st.Boot != "" && st.Boot == datadir.BootID(r.fsys):
+		// The machine has not restarted, so the page cache still has all that the process wrote.
 		r.mode = processCrash
 		r.saved = st
 		return st
@@ -123,6 +125,7 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 	} else if sum != st.TailCRC {
 		return "the end of the log changed"
 	}
+	// The checksum covers only what precedes the saved end, and another broker may have appended.
 	if f := r.segments.At(st.End); f != nil {
 		file, err := r.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
 		if err != nil {

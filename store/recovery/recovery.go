@@ -198,6 +198,7 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 		return err
 	}
 	r.holesFrom = r.limit
+	// Skipping a hole would leave a slave without records that its master has; see endsAtHole.
 	if r.set.StartsAsSlave && r.lay.Crashed && st != nil && st.Running {
 		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
@@ -273,11 +274,13 @@ func (r *recovery) reconcileQueues(end message.PhyOffset) error {
 	if err := r.truncateQueuesToLog(end); err != nil {
 		return err
 	}
+	// The scan goes from records to units, and so has not seen the units that have no record.
 	if r.mode == fullScan {
 		if err := r.eachQueue(r.truncateDangling); err != nil {
 			return err
 		}
 	}
+	// The units after the checkpoint have been verified, but may exist only in the page cache.
 	if r.mode == processCrash {
 		return r.eachQueue(func(q *consumequeue.Queue) error { return q.RewriteUnits(r.durableTo) })
 	}

@@ -29,6 +29,7 @@ func (r *recovery) resetLog(end message.PhyOffset) error {
 			return err
 		}
 	}
+	// The checkpoint must not vouch for positions that the master's records are about to reuse.
 	if r.lay.Checkpoint.LogicsPhysicalOffset >= end {
 		last := max(end-1, 0)
 		if err := r.dir.Checkpoint.LowerTo(last - last%message.PhyOffset(r.set.SegmentBytes)); err != nil {
@@ -61,6 +62,7 @@ func (r *recovery) moveEmptyLog(start message.PhyOffset) error {
 	if len(r.segments) > 0 && r.hasRecords() || int64(start)%r.set.SegmentBytes != 0 {
 		return fmt.Errorf("%s names offset %d, which is outside the log; remove the file", datadir.ResetName, start)
 	}
+	// The newest file goes first, so that a crash in between leaves no gap among the files.
 	for _, f := range slices.Backward(r.segments) {
 		if err := errors.Join(r.fsys.Remove(f.Path), r.fsys.SyncDir(filepath.Dir(f.Path))); err != nil {
 			return err

@@ -189,6 +189,7 @@ func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, erro
 	if err != nil {
 		return -1, err
 	}
+	// The other sources may still know a nearer record, whose unit was lost.
 	if next >= 0 {
 		limit = next
 	}

@@ -158,7 +158,7 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 			continue
 		case format.RecordBlank:
 			pos = r.segments.At(pos).End
-			if len(suspects) == 0 {
+			if len(suspects) == 0 { // only a valid record proves that they are no torn tail
 				end = pos
 			}
 			continue
@@ -178,6 +178,7 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 		if err != nil {
 			return 0, err
 		}
+		// No valid record can be found after pos, so this and the suspects are the torn tail.
 		if next < 0 && !followed {
 			return end, nil
 		}
@@ -225,6 +226,7 @@ func (r *recovery) trackTime(v *message.View) {
 	}
 	r.walkTime = v.StoreTimestamp
 	r.highestTime = max(r.highestTime, v.StoreTimestamp)
+	// walkBackForHoles visits older records after the newest.
 	if v.PhyOffset >= r.lastPhy {
 		r.lastPhy = v.PhyOffset
 		r.lastStoreTime = v.StoreTimestamp

@@ -187,6 +187,7 @@ func (r *recovery) truncateDangling(q *consumequeue.Queue) error {
 		if _, err := q.ReadRaw(one[:], offset, q.Max()); err != nil {
 			return err
 		}
+		// A pre-blank unit has no record by design: it keeps the offset of a lost one occupied.
 		if one[0].IsPreBlank() {
 			continue
 		}
