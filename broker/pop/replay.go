@@ -51,7 +51,7 @@ func (p *replay) load(f *snapshot) {
 }
 
 // Resume goes by the queue offset, which also shows whether a record is missing.
-func (p *replay) Resume(context.Context, message.PhyOffset, message.PhyOffset) message.PhyOffset {
+func (p *replay) Resume(_ context.Context, position, _ message.PhyOffset) message.PhyOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.hasGap.Load() || p.next >= p.s.dispatchedEnd() {
@@ -62,7 +62,10 @@ func (p *replay) Resume(context.Context, message.PhyOffset, message.PhyOffset) m
 		p.stopAtGap(cmp.Or(err, store.ErrNoRecord))
 		return statelog.Nothing
 	}
-	return u.Phy // or 0 after an I/O error, which the follower then meets and reports
+	if err != nil {
+		return position // the follower meets the I/O error too, and reports it
+	}
+	return u.Phy
 }
 
 // Apply implements statelog.Machine.
