@@ -129,7 +129,7 @@ func (r *Reader) pull(ctx context.Context, c *Cursor, offset int64, hold time.Du
 		return batch{err: Malformed(c.Broker, errors.New("it returned messages but did not advance the offset"))}
 	}
 	b.records = slices.DeleteFunc(b.records, func(m *Record) bool { // the broker compares only the hashes of tags
-		return m.IsFiller() || len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags))
+		return m.IsFiller() || (len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags)))
 	})
 	if b.next == offset && len(b.records) == 0 && (!b.moved || hold > 0) {
 		time.Sleep(stallPause)

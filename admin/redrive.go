@@ -141,7 +141,7 @@ func (r *RedrivePlan) findIDs(ctx context.Context, cursors []*Cursor) error {
 // checkRetryTopic fails unless the group is known to read its retry topic. Only push consumers of
 // the Remoting protocol do; copies for others would never be delivered.
 func (r *RedrivePlan) checkRetryTopic(ctx context.Context, c *Cursor) error {
-	if r.ToTopic || c.Next >= c.MaxOffset && !r.Again {
+	if r.ToTopic || (c.Next >= c.MaxOffset && !r.Again) {
 		return nil
 	}
 	retries := Queue{Broker: c.Broker, Topic: wire.RetryPrefix + r.group}
@@ -150,7 +150,7 @@ func (r *RedrivePlan) checkRetryTopic(ctx context.Context, c *Cursor) error {
 		return err
 	}
 	members, err := r.client.Members(ctx, []Server{c.Broker}, r.group)
-	if err != nil || len(members) > 0 && members[0].Subscriptions[retries.Topic] != "" {
+	if err != nil || (len(members) > 0 && members[0].Subscriptions[retries.Topic] != "") {
 		return err
 	}
 	return fmt.Errorf("group %s does not read its retry topic on %s, as with gRPC and pull consumers; pass --to-topic",

@@ -213,7 +213,7 @@ const AllQueues = -1
 // least one.
 func (c *Client) ReadQueues(ctx context.Context, topic string, id int32) ([]Queue, error) {
 	list, err := c.Queues(ctx, topic)
-	list = slices.DeleteFunc(list, func(q Queue) bool { return !q.Readable || id != AllQueues && q.ID != id })
+	list = slices.DeleteFunc(list, func(q Queue) bool { return !q.Readable || (id != AllQueues && q.ID != id) })
 	if err == nil && len(list) == 0 {
 		err = fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %s"`, topic, topic)
 	}

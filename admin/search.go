@@ -79,7 +79,7 @@ type searcher struct {
 // Search visits messages by their store time. It pulls one batch at a time, and commits nothing.
 func (s *Session) Search(ctx context.Context, query Search, visit Visitor) (SearchResult, error) {
 	r := &searcher{Search: query, reader: &Reader{Client: s.Client, Group: ToolsGroup}}
-	r.backwards = query.Tail || query.From == "" && query.After == ""
+	r.backwards = query.Tail || (query.From == "" && query.After == "")
 	queues, err := r.open(ctx)
 	if err != nil {
 		return r.result, err

@@ -153,7 +153,7 @@ func (s *ceiling) OnTraffic(c gnet.Conn) gnet.Action {
 	}
 	ready := len(state.out)
 	if s.commit != nil {
-		if state.sent || len(state.held) > 0 && used > 0 { // keep responses in order
+		if state.sent || (len(state.held) > 0 && used > 0) { // keep responses in order
 			s.commit.append(c, state, buf[:used])
 			state.sent = false
 		}
@@ -231,7 +231,7 @@ func quickOpaque(header []byte) (digits []byte, ok bool) {
 		return nil, false
 	}
 	at := bytes.Index(header, []byte(key)) + len(key)
-	if at < len(key) || len(header) < at+opaqueWidth+1 || header[at+opaqueWidth] != ',' || header[at] != '1' && header[at] != '2' {
+	if at < len(key) || len(header) < at+opaqueWidth+1 || header[at+opaqueWidth] != ',' || (header[at] != '1' && header[at] != '2') {
 		return nil, false
 	}
 	return header[at : at+opaqueWidth], true

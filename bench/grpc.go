@@ -277,7 +277,7 @@ func (r *grpcRun) findQueue() error {
 			r.queue = route.MessageQueues[0]
 			r.queue.Id = -1
 			return r.checkOneBroker(route.MessageQueues)
-		case route.GetStatus().GetCode() != pb.Code_TOPIC_NOT_FOUND || !deadline.IsZero() && time.Now().After(deadline):
+		case route.GetStatus().GetCode() != pb.Code_TOPIC_NOT_FOUND || (!deadline.IsZero() && time.Now().After(deadline)):
 			return cmp.Or(statusError("QueryRoute", route.GetStatus(), err), errors.New("the topic has no queues"))
 		case deadline.IsZero():
 			if err := r.createTopic(); err != nil {

@@ -164,10 +164,10 @@ func (o *Options) checkWorkload() error {
 		return fmt.Errorf("--pull-connections, --pull-batch: nothing would be consumed")
 	case o.consumes == consumeArriving && least < stampBytes:
 		return fmt.Errorf("--size %d: at least %d bytes are needed to identify messages", least, stampBytes)
-	case !(o.Compression >= 0 && o.Compression <= 1) || o.Compression > 0 && (o.Batch > 1 || most < compressBytesMin):
+	case !(o.Compression >= 0 && o.Compression <= 1) || (o.Compression > 0 && (o.Batch > 1 || most < compressBytesMin)):
 		return fmt.Errorf("--compression %g: must be 0 to 1, needs bodies of at least %d bytes and excludes --batch",
 			o.Compression, compressBytesMin)
-	case !(o.Delayed >= 0 && o.Delayed <= 1) || o.Delayed > 0 && (o.DelayLevel == 0 || o.Batch > 1):
+	case !(o.Delayed >= 0 && o.Delayed <= 1) || (o.Delayed > 0 && (o.DelayLevel == 0 || o.Batch > 1)):
 		return fmt.Errorf("--delayed %g: must be 0 to 1, needs --delay-level and excludes --batch", o.Delayed)
 	}
 	return nil

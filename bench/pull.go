@@ -251,7 +251,7 @@ func (w *worker) arrived(p *puller, q *pullQueue, body []byte, now int64) {
 		content, err := p.content()
 		s, stamped, good := stampOf(content)
 		switch {
-		case err != nil || stamped && !good:
+		case err != nil || (stamped && !good):
 			p.counts.corrupt++
 			continue
 		case r.opts.consumes != consumeArriving:

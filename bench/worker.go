@@ -684,7 +684,7 @@ func (w *worker) reconnect(now int64) {
 }
 
 // needed reports whether to reconnect c. After the last send, only consumers reconnect.
-func (w *worker) needed(c *conn) bool { return w.sending || c.puller != nil && w.pulling }
+func (w *worker) needed(c *conn) bool { return w.sending || (c.puller != nil && w.pulling) }
 
 // processCPU returns the user and system CPU time of this process.
 func processCPU() time.Duration {

@@ -381,7 +381,7 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 	u.HasRange = err == nil
 	u.Snapshots = info.Logs
 	u.Unrelated = info.Logs && r.b.state.IsUnrelated(info.History)
-	u.Learn = r.replica.Incomplete() || info.Logs && r.replica.Needs(info.History)
+	u.Learn = r.replica.Incomplete() || (info.Logs && r.replica.Needs(info.History))
 	return u, err
 }
 

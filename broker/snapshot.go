@@ -252,7 +252,7 @@ func (r *role) stateErr(u ha.Upstream) error {
 	if r.phase() == phaseInstalling {
 		return errInstalling
 	}
-	lacks := r.replica.Incomplete() || u.Snapshots && u.Learn
+	lacks := r.replica.Incomplete() || (u.Snapshots && u.Learn)
 	if cause := r.snapshotErr.Load(); lacks && cause != nil {
 		return fmt.Errorf("%w: %w", errNeedsSnapshot, *cause)
 	} else if lacks {

@@ -163,7 +163,7 @@ func (b *Broker) countTransaction(topic []byte, commit bool, age message.Millis)
 func (b *Broker) Err() error {
 	// A former master is fenced for as long as it waits for its disk, which is then the cause.
 	fault, health := b.engine.Gate().Err(), b.store.Health()
-	if fault == nil || errors.Is(fault, store.ErrRole) && health != nil {
+	if fault == nil || (errors.Is(fault, store.ErrRole) && health != nil) {
 		return health
 	}
 	return fault

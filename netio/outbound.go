@@ -139,7 +139,7 @@ func (c *Conn) Writev(parts [][]byte) {
 			continue
 		}
 		small := len(p) < writevMergeBytes
-		full := n == writevChunk && !(small && merging) || small && len(scratch)+len(p) > cap(scratch)
+		full := (n == writevChunk && !(small && merging)) || (small && len(scratch)+len(p) > cap(scratch))
 		if full {
 			if !c.writeChunk(n) {
 				n = 0

@@ -103,7 +103,7 @@ func (l *Loop) checkWatched() {
 		case c.pending+c.queued > progressBytes && c.congested() && l.hasStalled(c):
 			c.Abandon(ErrOutboundBudget)
 		case c.parked && !c.Closed() && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
-			(c.pending == 0 && !c.needsRoom || !c.congested()):
+			((c.pending == 0 && !c.needsRoom) || !c.congested()):
 			l.unpark(c)
 		}
 		if c.pending > 0 || c.queued > progressBytes || c.parked || c.lingers() {

@@ -214,7 +214,7 @@ func (c *Conn) writeEncrypted(parts ...[]byte) bool {
 		for len(p) > 0 {
 			n := min(len(p), recordBytes-len(l.partial))
 			record, last := p[:n], i == len(parts)-1 && n == len(p)
-			if p = p[n:]; len(l.partial) > 0 || n < recordBytes && !last {
+			if p = p[n:]; len(l.partial) > 0 || (n < recordBytes && !last) {
 				l.partial = append(l.partial, record...)
 				if record = l.partial; len(record) < recordBytes && !last {
 					continue

@@ -138,7 +138,7 @@ func checkStatePath(key, path string, volumes []string, usual ...string) error {
 	}
 	for _, volume := range volumes {
 		inHome := slices.Contains([]string{ownHome, "/home/rocketmq", "/root"}, filepath.Dir(volume))
-		meant := volume == ownHome || inHome && slices.Contains(usual, filepath.Base(volume))
+		meant := volume == ownHome || (inHome && slices.Contains(usual, filepath.Base(volume)))
 		if !meant {
 			continue
 		}
@@ -163,7 +163,7 @@ func holdsStore(dir string) bool {
 	if errors.Is(err, os.ErrPermission) && filepath.Base(dir) == "store" {
 		_, err = os.Stat(dir)
 	}
-	return err == nil || errors.Is(err, os.ErrPermission) && filepath.Dir(dir) == ownHome
+	return err == nil || (errors.Is(err, os.ErrPermission) && filepath.Dir(dir) == ownHome)
 }
 
 // sameFile also recognizes one directory that is mounted twice.

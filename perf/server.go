@@ -69,7 +69,7 @@ func ThisMachine(r *http.Request) error {
 	named, _ := netip.ParseAddr(host)
 	forwarded := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
 		func(name string) bool { return r.Header[name] != nil })
-	if err != nil || !peer.Addr().IsLoopback() || forwarded || !named.IsLoopback() && !strings.EqualFold(host, "localhost") {
+	if err != nil || !peer.Addr().IsLoopback() || forwarded || (!named.IsLoopback() && !strings.EqualFold(host, "localhost")) {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
 	}
 	site := r.Header.Get("Sec-Fetch-Site")
@@ -78,7 +78,7 @@ func ThisMachine(r *http.Request) error {
 	if r.TLS != nil {
 		scheme = "https://"
 	}
-	if site == "cross-site" || site == "same-site" || origin != "" && origin != scheme+r.Host {
+	if site == "cross-site" || site == "same-site" || (origin != "" && origin != scheme+r.Host) {
 		return errors.New("not served to the pages of other sites")
 	}
 	return nil

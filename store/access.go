@@ -82,7 +82,7 @@ func (s *Store) NoteGzip(q *Queue, v *message.View) {
 //
 // hot: 0 allocs, no locks
 func (s *Store) MayBeGzip(q *Queue, phy message.PhyOffset) bool {
-	return phy < s.report.End || phy < q.GzipEnd() || int64(phy) < s.lightGzipEnd.Load() && q.IsView()
+	return phy < s.report.End || phy < q.GzipEnd() || (int64(phy) < s.lightGzipEnd.Load() && q.IsView())
 }
 
 // LookupQueue returns a queue, or nil if it does not exist. A light message queue always does; see

@@ -96,7 +96,7 @@ func hasData(fsys sysio.FS, c *config.Config) bool {
 	for _, dir := range append(append(c.LogDirs(), dledger...), filepath.Join(root, format.QueueDirName),
 		filepath.Join(root, format.IndexDirName)) {
 		entries, err := base.ReadDirIfExists(fsys, dir)
-		if err != nil || len(entries) > 1 || len(entries) == 1 && entries[0].Name != "lost+found" {
+		if err != nil || len(entries) > 1 || (len(entries) == 1 && entries[0].Name != "lost+found") {
 			return true
 		}
 	}

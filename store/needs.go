@@ -138,7 +138,7 @@ func (s *Store) awaitsUpload(end message.PhyOffset, force bool) bool {
 		return false
 	}
 	tier := s.tier.Load()
-	return !force || tier != nil && (*tier).UploadNow()
+	return !force || (tier != nil && (*tier).UploadNow())
 }
 
 // noteKept explains, once for each file, why it stays although it has expired. A consumer can hold

@@ -175,7 +175,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		overdue := c.age(info.ModTime, now) - c.set().Keep
 		young := !gone && overdue < 0
 		force := c.set().Forced && c.disk().forceRoom < 0
-		if young && !force || c.s.awaitsUpload(f.End, force) {
+		if (young && !force) || c.s.awaitsUpload(f.End, force) {
 			break
 		}
 		if durableEnd < 0 {

@@ -175,7 +175,7 @@ func (s *standardizer) key(depth int) error {
 		s.out = append(s.out[:at], '"')
 		s.out = append(appendEscaped(s.out, object), '"')
 		return nil
-	case c == '-' || c >= '0' && c <= '9':
+	case c == '-' || (c >= '0' && c <= '9'):
 		start := s.pos
 		for s.pos++; s.pos < len(s.src) && s.src[s.pos] >= '0' && s.src[s.pos] <= '9'; s.pos++ {
 		}
@@ -204,7 +204,7 @@ func (s *standardizer) text() error {
 			return nil
 		case c == '\\':
 			i++
-			if i >= len(src) || src[i] != 'u' && unescape[src[i]] == 0 || src[i] == 'u' && hex4(src, i+1) < 0 {
+			if i >= len(src) || (src[i] != 'u' && unescape[src[i]] == 0) || (src[i] == 'u' && hex4(src, i+1) < 0) {
 				return s.fail("invalid escape sequence")
 			}
 		case c < 0x20:
@@ -338,7 +338,7 @@ func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
 			if !scan.open(':') {
 				return false
 			}
-			if key[0] == '"' && unquote(key) == name || string(key) == name {
+			if (key[0] == '"' && unquote(key) == name) || string(key) == name {
 				return true
 			}
 		} else if i == index {

@@ -136,7 +136,7 @@ func (w *frameWriter) header(header any) {
 	v := reflect.Indirect(reflect.ValueOf(header))
 	for _, f := range headerFields(v.Type()) {
 		value := v.Field(f.index)
-		if f.omitEmpty && value.IsZero() || f.pointer && value.IsNil() {
+		if (f.omitEmpty && value.IsZero()) || (f.pointer && value.IsNil()) {
 			continue
 		}
 		if f.pointer {

@@ -31,7 +31,7 @@ func (s *jsonScanner) start(src, out []byte) {
 func (s *jsonScanner) peek() byte {
 	for s.pos < len(s.src) {
 		c := s.src[s.pos]
-		if c > ' ' || c != ' ' && c != '\t' && c != '\n' && c != '\r' {
+		if c > ' ' || (c != ' ' && c != '\t' && c != '\n' && c != '\r') {
 			return c
 		}
 		s.pos++
@@ -342,7 +342,7 @@ func (s *jsonScanner) skipLiteral() bool {
 	start := s.pos
 	for s.pos < len(s.src) {
 		switch c := s.src[s.pos]; {
-		case c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c == '-' || c == '+' || c == '.' || c == 'E':
+		case (c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') || c == '-' || c == '+' || c == '.' || c == 'E':
 			s.pos++
 			continue
 		}

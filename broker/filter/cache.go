@@ -93,7 +93,7 @@ func (c *Cache) lookupSQL(expression []byte) *Matcher {
 //
 // hot: 0 allocs for an expression that is cached, one read lock.
 func (c *Cache) Tags(expression []byte) (*Matcher, error) {
-	if len(expression) == 0 || len(expression) == 1 && expression[0] == '*' {
+	if len(expression) == 0 || (len(expression) == 1 && expression[0] == '*') {
 		return &everything, nil
 	}
 	if len(expression) > wire.SubscriptionBytesMax {

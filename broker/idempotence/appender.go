@@ -61,7 +61,7 @@ func (a *Appender) Reset() {
 // hot: 0 allocs once the list has grown, no locks.
 func (a *Appender) Add(topic *topics.Topic, index int, r *message.Record, exempt bool) {
 	id := a.hasher.identify(r)
-	if id.kind == kindRecall || id.kind != kindNone && !exempt {
+	if id.kind == kindRecall || (id.kind != kindNone && !exempt) {
 		a.candidates = append(a.candidates, candidate{identity: id, index: index, topic: topic})
 	}
 }
@@ -121,7 +121,7 @@ func (a *Appender) lookUp(batch []store.Message) {
 		c := &a.candidates[i]
 		t := c.table
 		e, position := t.find(&c.fingerprint)
-		if e == nil || !a.isOriginal(t, e, now) || e.kind() == kindTimer && a.recallOf(t, &batch[c.index]) > position {
+		if e == nil || !a.isOriginal(t, e, now) || (e.kind() == kindTimer && a.recallOf(t, &batch[c.index]) > position) {
 			c.entry = t.add(&c.identity, now)
 			c.entry.phy = message.PhyOffset(i) // until the append; see ownerOf
 			continue

@@ -138,7 +138,7 @@ func (p *replay) topicOf(name, properties []byte) *topics.Topic {
 		p.topic = p.o.Topics.Lookup(name)
 	}
 	// A table must learn of cancellations also while its topic has no window, which may come back.
-	if p.topic == nil || p.topic.IdempotenceWindow() == 0 && p.byTopic[p.topic] == nil {
+	if p.topic == nil || (p.topic.IdempotenceWindow() == 0 && p.byTopic[p.topic] == nil) {
 		return nil
 	}
 	return p.topic
@@ -208,7 +208,7 @@ func (p *replay) applyOp(halves *store.Queue, offset message.QueueOffset) error 
 	// on, and its end will name the last copy. But that may be of an equal message in another one.
 	if e.lastCopy() > offset {
 		copied, err := p.readHalf(halves, e.lastCopy())
-		if err != nil || copied.BornTimestamp == closed.BornTimestamp && p.hasher.identify(&copied).queueID == id.queueID {
+		if err != nil || (copied.BornTimestamp == closed.BornTimestamp && p.hasher.identify(&copied).queueID == id.queueID) {
 			return err
 		}
 	}

@@ -218,7 +218,7 @@ func (s *Service) sweepSome(t *table, deleted bool) (more bool) {
 	defer s.unlock()
 	now := currentMoment()
 	for range sweepChunksMax {
-		if s.byTopic[t.topic] != t || !deleted && !t.oldestHasExpired(now) {
+		if s.byTopic[t.topic] != t || (!deleted && !t.oldestHasExpired(now)) {
 			return false
 		}
 		s.shorten(t)

@@ -122,7 +122,7 @@ func (s *shard) next(i int) int {
 func (t *table) probe(s *shard, hash uint32, f *fingerprint) *slot {
 	for i := s.home(hash); ; i = s.next(i) {
 		at := &s.slots[i]
-		if at.hash == 0 || at.hash == hash && t.has(at.number) && t.at(at.number).fingerprint == *f {
+		if at.hash == 0 || (at.hash == hash && t.has(at.number) && t.at(at.number).fingerprint == *f) {
 			return at
 		}
 	}

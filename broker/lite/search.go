@@ -168,7 +168,7 @@ func (p *search) read(ch *channel, r queueRange, from message.QueueOffset) *wire
 
 func (m *member) wants(ch *channel) bool {
 	sub := m.subscriptions[ch.queue]
-	return !m.isGone() && (m.group.wildcard != nil || sub != nil && sub.ofChannel.InList())
+	return !m.isGone() && (m.group.wildcard != nil || (sub != nil && sub.ofChannel.InList()))
 }
 
 // deliver makes taken the channel's batch, and completes the handles.

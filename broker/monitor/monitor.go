@@ -67,7 +67,7 @@ func (m *Monitor) Topic(name string) *topics.Topic { return m.o.Topics.Find(name
 // (BrokerMetricsManager.isSystem). Either may be empty.
 func (m *Monitor) IsSystem(topic, group string) bool {
 	const prefix = "CID_RMQ_SYS_"
-	return m.o.Topics.IsSystem(topic) || len(group) >= len(prefix) && strings.EqualFold(group[:len(prefix)], prefix)
+	return m.o.Topics.IsSystem(topic) || (len(group) >= len(prefix) && strings.EqualFold(group[:len(prefix)], prefix))
 }
 
 // Subscription names what a group consumes. The retry topics of POP appear under the name of their

@@ -112,7 +112,7 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 	visited := account.Shares{Limit: queuesMax}
 	for _, g := range all {
 		sub, exists := m.subscription(g.Name(), g.LiteParent())
-		if !exists || match != nil && !match(sub) {
+		if !exists || (match != nil && !match(sub)) {
 			continue
 		}
 		if !visited.Fits(g.Owner(), 1) {

@@ -23,7 +23,7 @@ func isPlain(topic *topics.Topic) bool { return !topic.IsLight() && topic.Kind()
 // hasIllegalLightName reports whether a light queue or a light group has characters that the name
 // of a retry topic cannot have. Ordinary names were checked when they were created.
 func hasIllegalLightName(group string, topic *topics.Topic, topicName string) bool {
-	return topic.IsLight() && !wire.IsLegalName(topicName) || message.IsLightName(group) && !wire.IsLegalName(group)
+	return (topic.IsLight() && !wire.IsLegalName(topicName)) || (message.IsLightName(group) && !wire.IsLegalName(group))
 }
 
 // statsKey returns the key under which the traffic of the topic or of a retry topic is counted.
@@ -58,7 +58,7 @@ func (sub *subscription) unitFilter(f *filter.Matcher) unitFilter {
 
 // admits reports whether u has a message that may match. An inner unit has no tag to go by.
 func (f unitFilter) admits(u *store.Unit) bool {
-	return u.IsInner() || !u.Hidden() && (f.tags == nil || f.tags.Match(u.Tags))
+	return u.IsInner() || (!u.Hidden() && (f.tags == nil || f.tags.Match(u.Tags)))
 }
 
 // A compacted queue keeps only the latest message of each key.

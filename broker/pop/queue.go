@@ -158,7 +158,7 @@ func (h timeouts) Len() int { return len(h) }
 
 func (h timeouts) Less(i, j int) bool {
 	// The messages of one pop expire together, and reach the retry topic in their order.
-	return h[i].due < h[j].due || h[i].due == h[j].due && h[i].offset < h[j].offset
+	return h[i].due < h[j].due || (h[i].due == h[j].due && h[i].offset < h[j].offset)
 }
 
 func (h timeouts) Swap(i, j int) {

@@ -58,7 +58,7 @@ func (p *replay) Resume(_ context.Context, position, _ message.PhyOffset) messag
 		return statelog.Nothing
 	}
 	u, err := p.s.o.Store.LookupQueue(logTopic, 0).LogUnitAt(p.next)
-	if isMissing(err) || err == nil && u.Hidden() {
+	if isMissing(err) || (err == nil && u.Hidden()) {
 		p.stopAtGap(cmp.Or(err, store.ErrNoRecord))
 		return statelog.Nothing
 	}

@@ -208,7 +208,7 @@ func (sub *subscription) retryTopic(v *message.View, queues int32) (*topics.Topi
 	// A copy that has no room for the name of its group must not share a topic with other tenants.
 	isUnmarked := !sub.hasRoomForMarks(v)
 	name := sub.names[1]
-	if c := sub.s.config.Load(); c.EnableRetryTopicV2 || isUnmarked && c.HasPolicies() {
+	if c := sub.s.config.Load(); c.EnableRetryTopicV2 || (isUnmarked && c.HasPolicies()) {
 		name = sub.names[2]
 	}
 
@@ -239,7 +239,7 @@ func (sub *subscription) retryOf(d *delivery, v *message.View, target *topics.To
 
 	// The count travels in the copy, since the delivery that knows it is about to end.
 	times := addCounts(v.ReconsumeTimes, d.repeats)
-	if d.countsAsAttempt() || d.IsSet() && !sub.excuseCopy(d, v, &p) {
+	if d.countsAsAttempt() || (d.IsSet() && !sub.excuseCopy(d, v, &p)) {
 		times = addCounts(times, 1)
 	}
 	return copyOf(v, &p, target, times)

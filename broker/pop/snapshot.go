@@ -331,7 +331,7 @@ func (sub *subscription) unused(now message.Millis) bool {
 	}
 	for q := range sub.eachQueue {
 		// A full offset table rejects a commit, and the position is then known only here.
-		if q.live > 0 || q.committed != q.next && !sub.provisional {
+		if q.live > 0 || (q.committed != q.next && !sub.provisional) {
 			return false
 		}
 	}

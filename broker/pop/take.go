@@ -90,7 +90,7 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 func (p *search) countDeadLetter(size int) {
 	p.dead++
 	p.deadBytes += size
-	if p.dead > p.r.Count || p.r.QuotaBytes > 0 && p.deadBytes > p.r.QuotaBytes {
+	if p.dead > p.r.Count || (p.r.QuotaBytes > 0 && p.deadBytes > p.r.QuotaBytes) {
 		p.work = 0
 	}
 }

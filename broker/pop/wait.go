@@ -70,7 +70,7 @@ func (l *waitList) take(retry uint8, id message.QueueID, start int) message.Queu
 	set := &l.ready[retry]
 	i := int(id)
 	switch {
-	case set.count == 0 || id != AnyQueue && !set.has(i):
+	case set.count == 0 || (id != AnyQueue && !set.has(i)):
 		return -1
 	case id != AnyQueue: // i is the given queue
 	case start < 0:

@@ -195,7 +195,7 @@ func (b *Batch) validateFeatures(req *Request) *wire.Error {
 	}
 	// A consumer that sends a committed message back may leave TRAN_MSG in it. As a half message
 	// it would wait for a decision that its producer has made long ago.
-	if send.deadLetter || h.ReconsumeTimes > 0 && props.level > 0 {
+	if send.deadLetter || (h.ReconsumeTimes > 0 && props.level > 0) {
 		props.half = false
 	}
 	if err := b.s.checkSendContent(h, send, req.Body); err != nil {

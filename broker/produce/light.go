@@ -204,7 +204,7 @@ func (s *Service) addressInternalLight(records []store.Message) internalLight {
 	for i := range records {
 		m := &records[i]
 		mayBeLite := s.light.Active() && bytes.Contains(m.Properties, []byte(message.PropertyLiteTopic))
-		if !mayBeLite && !message.MentionsLightQueues(m.Properties) || !message.FeedsLightQueues(m.Topic) {
+		if (!mayBeLite && !message.MentionsLightQueues(m.Properties)) || !message.FeedsLightQueues(m.Topic) {
 			continue
 		}
 		// The caller may be repeating an append that failed, and that has left its offsets in m.

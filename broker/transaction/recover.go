@@ -19,7 +19,7 @@ func (s *Service) Recover() {
 	if halves == nil {
 		return
 	}
-	if s.progressOf(halfTopic, halves) < s.firstInLog(halves) && halves.Tier() != nil || s.rebuild(halves) != nil {
+	if (s.progressOf(halfTopic, halves) < s.firstInLog(halves) && halves.Tier() != nil) || s.rebuild(halves) != nil {
 		s.ledger.incomplete = true
 		s.recovering.Store(true)
 	}

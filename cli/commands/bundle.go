@@ -82,7 +82,7 @@ func (b *bundle) run(ctx context.Context, args []string) error {
 // parseURL checks a value of --http. Unlike Remoting, HTTP carries the password itself.
 func (b *bundle) parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
 		return nil, admin.Usagef("invalid --http: expected http://HOST:PORT or https://HOST:PORT")
 	}
 	isLocal := u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()

@@ -271,7 +271,7 @@ func (r *exportReader) parse(text []byte) (*importedMessage, error) {
 	switch {
 	case line.Export == nil && line.End == nil:
 		return line.validate()
-	case line.Body != nil || line.BodyBase64 != nil || line.Export != nil && line.End != nil:
+	case line.Body != nil || line.BodyBase64 != nil || (line.Export != nil && line.End != nil):
 		return nil, errors.New("export and end need lines of their own")
 	case line.End != nil && line.End.Messages != r.messages:
 		return nil, fmt.Errorf("the export had %d messages, but the file has %d", line.End.Messages, r.messages)

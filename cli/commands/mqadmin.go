@@ -238,7 +238,7 @@ func parseAttributes(text string) (map[string]string, error) {
 	for _, item := range commaList(text) {
 		key, value, sets := strings.Cut(item, "=")
 		_, repeated := changes[key]
-		if repeated || sets && item[0] != '+' || !sets && item[0] != '-' {
+		if repeated || (sets && item[0] != '+') || (!sets && item[0] != '-') {
 			return nil, admin.Usagef("invalid attribute %q: expected +KEY=VALUE or -KEY, once for each key", item)
 		}
 		changes[key] = value

@@ -182,7 +182,7 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 		return errors.New("--fill and --yes require --repair")
 	case o.repair && (o.verify || o.part != "" || filtered):
 		return errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
-	case o.verify && (o.part != "" && o.part != "tier" || filtered):
+	case o.verify && ((o.part != "" && o.part != "tier") || filtered):
 		return errors.New("--verify checks the whole directory; remove the other selectors")
 	case filtered && (o.part == "" || o.part == "checkpoint" || o.part == "tier"):
 		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")

@@ -99,7 +99,7 @@ type lightUnitLine struct {
 
 // dumpLightUnits continues dumpUnits with the light message queues.
 func dumpLightUnits(where inspect.Options, o *options, p *printer) error {
-	if o.queue != 0 || o.topic != "" && !message.IsLightName(o.topic) {
+	if o.queue != 0 || (o.topic != "" && !message.IsLightName(o.topic)) {
 		return nil
 	}
 	return withLight(where, func(s *light.Snapshot) (unitErr error) {

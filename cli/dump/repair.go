@@ -86,7 +86,7 @@ func runRepair(o *options, where inspect.Options, p *printer, stderr io.Writer) 
 // sizesKnown returns an error if a file size is neither configured nor evident from the files.
 func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 	// With another size, a development store has its own settings or a truncated file.
-	if r.o.config != "" || r.o.isDev && d.SegmentBytes == config.DevLogFileBytes {
+	if r.o.config != "" || (r.o.isDev && d.SegmentBytes == config.DevLogFileBytes) {
 		return nil
 	}
 	index, queues := false, false
@@ -120,7 +120,7 @@ func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) b
 		rewrites = rewrites || q.Topic == message.ScheduleTopic
 	}
 	for _, q := range d.Queues { // crash recovery may rebuild the tail of any queue
-		rewrites = rewrites || d.Abort && q.Topic == message.ScheduleTopic
+		rewrites = rewrites || (d.Abort && q.Topic == message.ScheduleTopic)
 	}
 	configured := r.o.config != "" ||
 		slices.ContainsFunc(r.o.settings, func(s string) bool { return strings.HasPrefix(s, "messageDelayLevel=") })

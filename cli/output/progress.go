@@ -33,7 +33,7 @@ func (p *Progress) Show(done, total int64) {
 	if p.terminal {
 		pause = 100 * time.Millisecond
 	}
-	if total <= 0 || done < total && now.Sub(p.shown) < pause {
+	if total <= 0 || (done < total && now.Sub(p.shown) < pause) {
 		return
 	}
 	p.shown = now

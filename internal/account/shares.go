@@ -122,7 +122,7 @@ func (s *Shares) Largest() ID {
 
 // larger breaks ties by name, so that a simulated run does not depend on the order of a map.
 func (s *Shares) larger(a, b ID) ID {
-	if s.held[a] > s.held[b] || s.held[a] == s.held[b] && a.identity().name < b.identity().name {
+	if s.held[a] > s.held[b] || (s.held[a] == s.held[b] && a.identity().name < b.identity().name) {
 		return a
 	}
 	return b

@@ -116,7 +116,7 @@ func (l *loader) checkAccess(c *Config, home string) {
 		"authentication.strategy.StatelessAuthenticationStrategy", "authentication.strategy.StatefulAuthenticationStrategy")
 	l.checkClass(c, "authorizationStrategy", c.AuthorizationStrategy,
 		"authorization.strategy.StatelessAuthorizationStrategy", "authorization.strategy.StatefulAuthorizationStrategy")
-	if c.AclFile != "" || !c.AclEnable && !c.MigrateAuthFromV1Enabled {
+	if c.AclFile != "" || (!c.AclEnable && !c.MigrateAuthFromV1Enabled) {
 		return
 	}
 	c.AclFile = filepath.Join(filepath.Dir(l.report.File), "plain_acl.yml")

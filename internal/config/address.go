@@ -140,7 +140,7 @@ func (c *Config) chooseAddress(m Machine) Address {
 			continue
 		}
 		owner := ownerOf(addr, list)
-		if owner == nil || owner.Up && !owner.Loopback && !virtual(owner.Name) {
+		if owner == nil || (owner.Up && !owner.Loopback && !virtual(owner.Name)) {
 			return Address{Host: addr.String(), Reason: "address of the default route" + onInterface(owner)}
 		}
 	}
@@ -190,7 +190,7 @@ func withWarning(a Address, list []Interface) Address {
 	addr, err := netip.ParseAddr(a.Host)
 	owner := ownerOf(addr, list)
 	switch {
-	case a.Host == "localhost" || err == nil && addr.IsLoopback():
+	case a.Host == "localhost" || (err == nil && addr.IsLoopback()):
 		a.Warning = "remote clients cannot reach a loopback address; set --advertise HOST to serve them"
 	case err == nil && (addr.IsUnspecified() || addr.IsMulticast()):
 		a.Warning = "no client can connect to this address; set --advertise HOST"

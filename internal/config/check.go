@@ -105,7 +105,7 @@ func (l *loader) checkAddresses(c *Config) {
 			l.reject(ip[0], c, "expected an IP address or a host name")
 		}
 	}
-	if host, _, ok := splitAdvertise(c.Advertise); !ok || c.Advertise != "" && !validHost(host) {
+	if host, _, ok := splitAdvertise(c.Advertise); !ok || (c.Advertise != "" && !validHost(host)) {
 		l.failKey("peregrine.advertise", c, "expected HOST or HOST:PORT")
 	}
 	l.chooseAdvertised(c)
@@ -184,7 +184,7 @@ func splitListen(value string) (host string, port int, ok bool) {
 	text := value
 	if strings.Contains(value, ":") {
 		var err error
-		if host, text, err = net.SplitHostPort(value); err != nil || host != "" && !validHost(host) {
+		if host, text, err = net.SplitHostPort(value); err != nil || (host != "" && !validHost(host)) {
 			return "", 0, false
 		}
 	}
@@ -223,7 +223,7 @@ func validHost(host string) bool {
 		return true
 	}
 	return strings.Trim(host, "0123456789.") != "" && len(host) <= 253 && !strings.ContainsFunc(host, func(r rune) bool {
-		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("._-", r))
+		return !(('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("._-", r))
 	})
 }
 
@@ -307,5 +307,5 @@ func (c *Config) IsEmbeddedNamesrv(addr string) bool {
 	ip, _ := netip.ParseAddr(host)
 	bound, _ := netip.ParseAddr(ownHost)
 	return on && port == ownPort &&
-		(host == ownHost || bound.IsUnspecified() && (ip.IsLoopback() || host == c.Advertised.Host && c.Advertised.Local))
+		(host == ownHost || (bound.IsUnspecified() && (ip.IsLoopback() || (host == c.Advertised.Host && c.Advertised.Local))))
 }

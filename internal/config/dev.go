@@ -95,7 +95,7 @@ func (l *loader) checkDevStorage(c *Config) {
 func (l *loader) checkDevPeers(c *Config) {
 	const remedy = "--dev joins no servers of other machines, and local ones only from the command line; remove this setting or --dev"
 	isForeign := func(addr string) bool {
-		return !isLoopback(addr) || !l.isFromCommand("namesrvAddr") && !c.IsEmbeddedNamesrv(addr)
+		return !isLoopback(addr) || (!l.isFromCommand("namesrvAddr") && !c.IsEmbeddedNamesrv(addr))
 	}
 	if slices.ContainsFunc(c.NameServers(), isForeign) {
 		l.failKey("namesrvAddr", c, remedy)

@@ -12,7 +12,7 @@ func (l *loader) warnOfDifference(table []difference, s Setting) (warned bool) {
 	for _, d := range table {
 		for key := range strings.FieldsSeq(d.keys) {
 			name, same, hasSame := strings.Cut(key, "=")
-			if name != s.Key || hasSame && strings.EqualFold(s.Value, same) {
+			if name != s.Key || (hasSame && strings.EqualFold(s.Value, same)) {
 				continue
 			}
 			s.Value = "…" // it may be a secret

@@ -44,7 +44,7 @@ func (k Key) interpret(s Setting) (text, warning string) {
 			return useDefault("not an integer")
 		case layout && (s.padded || n != int64(int32(n))):
 			return useDefault("trailing whitespace or too large")
-		case layout || k.Name == "listenPort" || k.Min <= n && n <= k.Max:
+		case layout || k.Name == "listenPort" || (k.Min <= n && n <= k.Max):
 			return s.Value, ""
 		case k.Name == "serverChannelMaxIdleTimeSeconds":
 			n = k.Max // Apache reads 0 and below as no timeout

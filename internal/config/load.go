@@ -86,7 +86,7 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	if c.Dev {
 		l.applyDevDefaults(c)
 	}
-	likeApache := l.report.File != "" && !c.Dev || env(LayoutEnv) != ""
+	likeApache := (l.report.File != "" && !c.Dev) || env(LayoutEnv) != ""
 	if _, set := l.settings["storePathRootDir"]; !set && likeApache && env("HOME") != "" {
 		c.StorePathRootDir = defaultStore(env) // where Apache keeps the data
 	}

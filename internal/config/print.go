@@ -37,7 +37,7 @@ func EscapeValue(value string) string {
 			b.WriteString(`\f`)
 		case r == ' ' && i == 0:
 			b.WriteString(`\ `)
-		case r < ' ' || r > '~' && r <= 0xffff:
+		case r < ' ' || (r > '~' && r <= 0xffff):
 			fmt.Fprintf(&b, `\u%04X`, r)
 		case r > 0xffff:
 			r -= 0x10000

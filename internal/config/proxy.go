@@ -47,7 +47,7 @@ func (l *loader) proxyFile(flags map[string]string, env func(string) string, rea
 		return path
 	}
 	home := cmp.Or(env("RMQ_PROXY_HOME"), env("ROCKETMQ_HOME"))
-	if home == "" || !l.isProxy && !strings.EqualFold(flags["enable-proxy"], "true") {
+	if home == "" || (!l.isProxy && !strings.EqualFold(flags["enable-proxy"], "true")) {
 		return ""
 	}
 	path := filepath.Join(home, "conf", "rmq-proxy.json")

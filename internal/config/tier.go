@@ -34,7 +34,7 @@ func (l *loader) checkTier(c *Config) {
 		}
 	}
 	if u, err := url.Parse(c.TierEndpoint); c.TierEndpoint != "" &&
-		(err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "") {
+		(err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "") {
 		l.failKey("peregrine.tierEndpoint", c, "expected http://HOST:PORT or https://HOST:PORT")
 	}
 }

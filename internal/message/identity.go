@@ -50,5 +50,5 @@ func isKnownAs(stored []byte, topic string) bool {
 		return true
 	}
 	separator := prefix[len(prefix)-1]
-	return separator == '%' || bytes.HasPrefix(prefix, []byte("%RETRY%")) && (separator == '_' || separator == '+')
+	return separator == '%' || (bytes.HasPrefix(prefix, []byte("%RETRY%")) && (separator == '_' || separator == '+'))
 }

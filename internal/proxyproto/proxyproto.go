@@ -43,7 +43,7 @@ func parseV1(b []byte) (client netip.AddrPort, size int, ok bool) {
 		return client, 0, false
 	case f[1] == "UNKNOWN":
 		return client, len(line) + 2, true
-	case len(f) != 6 || f[1] != "TCP4" && f[1] != "TCP6":
+	case len(f) != 6 || (f[1] != "TCP4" && f[1] != "TCP6"):
 		return client, 0, false
 	}
 	var ends [2]netip.AddrPort

@@ -164,7 +164,7 @@ func ReadFileWithBackup(fsys FS, path string, valid func([]byte) error) Loaded {
 // content.
 func IsUnreadable(err error) bool {
 	var number syscall.Errno
-	return errors.As(err, &number) && number != syscall.ENOENT || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrTooLarge)
+	return (errors.As(err, &number) && number != syscall.ENOENT) || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrTooLarge)
 }
 
 func readValid(fsys FS, path string, valid func([]byte) error) ([]byte, error) {

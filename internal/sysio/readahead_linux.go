@@ -44,7 +44,7 @@ func kernelAtLeast(major, minor int) bool {
 	if n, _ := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &a, &b); n != 2 {
 		return false
 	}
-	return a > major || a == major && b >= minor
+	return a > major || (a == major && b >= minor)
 }
 
 // readAheadOf returns the readahead limit, in bytes, of the device that holds path.

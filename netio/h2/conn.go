@@ -353,7 +353,7 @@ func (c *Conn) chargeInput(bytes int) {
 
 func (c *Conn) chargeOutput(bytes int) {
 	// Slack must not outlast the queues, or the ledger would take the next ones for long stalled.
-	if c.output.add(bytes, 0) || c.output.used == 0 && c.output.trim() {
+	if c.output.add(bytes, 0) || (c.output.used == 0 && c.output.trim()) {
 		c.net.HoldOutput(c.output.reported)
 	}
 }

@@ -296,7 +296,7 @@ func (r *request) addLength(value string) {
 		return
 	}
 	length, err := strconv.ParseUint(value, 10, 63)
-	r.malformed = r.malformed || err != nil || r.length >= 0 && r.length != int64(length)
+	r.malformed = r.malformed || err != nil || (r.length >= 0 && r.length != int64(length))
 	r.length = int64(length)
 }
 
@@ -318,7 +318,7 @@ func (r *request) isWellFormed() bool {
 
 func isValidName(name string) bool {
 	for i := range len(name) {
-		if c := name[i]; c <= ' ' || c >= 0x7f || c == ':' || c >= 'A' && c <= 'Z' {
+		if c := name[i]; c <= ' ' || c >= 0x7f || c == ':' || (c >= 'A' && c <= 'Z') {
 			return false
 		}
 	}

@@ -26,7 +26,7 @@ func (c *Conn) beginData() {
 	}
 	s := c.Stream(f.id)
 	switch {
-	case s == nil && (f.left == 0 && f.flags&flagEndStream != 0 || f.left > 0 && c.wasReset(f.id)):
+	case s == nil && ((f.left == 0 && f.flags&flagEndStream != 0) || (f.left > 0 && c.wasReset(f.id))):
 		// The call was answered before its request had ended. Clients can do that at any rate.
 	case s == nil && f.left >= bytesPerEarned:
 		c.writeReset(f.id, errStreamClosed) // the same, but the frame is too large for a flood
@@ -51,7 +51,7 @@ func (c *Conn) checkLength(content int) {
 		return
 	}
 	s.declared -= int64(content)
-	if s.declared < 0 || s.ended && s.declared > 0 {
+	if s.declared < 0 || (s.ended && s.declared > 0) {
 		c.reset(s.id, errProtocol)
 	}
 }

@@ -81,7 +81,7 @@ func percentEncode(message string) string {
 			break
 		}
 		// HTTP/2 forbids a space at either end of a value.
-		if r > ' ' && r <= '~' && r != '%' || r == ' ' && i > 0 && i < len(message)-1 {
+		if (r > ' ' && r <= '~' && r != '%') || (r == ' ' && i > 0 && i < len(message)-1) {
 			b = append(b, byte(r))
 			continue
 		}

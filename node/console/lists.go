@@ -47,7 +47,7 @@ var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 	}
 	for _, t := range l.view.Topics() {
 		name, config := t.Name(), t.Config()
-		if !l.matches(name) || l.query.Get("system") != "true" && (t.IsSystem() || strings.HasPrefix(name, wire.RetryPrefix)) {
+		if !l.matches(name) || (l.query.Get("system") != "true" && (t.IsSystem() || strings.HasPrefix(name, wire.RetryPrefix))) {
 			continue
 		}
 		in := received(t)
@@ -161,7 +161,7 @@ func (c *consumption) add(other consumption) {
 	c.InFlight += other.InFlight
 	c.MessagesOut += other.MessagesOut
 	c.DeadLetters += other.DeadLetters
-	if other.LagAge == nil || c.LagAge != nil && *other.LagAge > *c.LagAge {
+	if other.LagAge == nil || (c.LagAge != nil && *other.LagAge > *c.LagAge) {
 		c.LagAge = other.LagAge
 	}
 }

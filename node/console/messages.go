@@ -128,7 +128,7 @@ func (m *messages) add(broker string, v *message.View) (more bool) {
 		}
 		body = body[:end]
 	}
-	if utf8.Valid(body) && !bytes.ContainsFunc(body, func(r rune) bool { return r < '\t' || r > '\r' && r < ' ' }) {
+	if utf8.Valid(body) && !bytes.ContainsFunc(body, func(r rune) bool { return r < '\t' || (r > '\r' && r < ' ') }) {
 		item.Text = string(body)
 	} else {
 		item.Binary = bytes.Clone(body)

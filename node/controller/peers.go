@@ -204,7 +204,10 @@ func (c *Controller) mayUseRaft(id string, from *conn) bool {
 	// The name is resolved each time, because a container gets a new address with every start.
 	addrs, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	// A connection to any loopback address comes from 127.0.0.1, whichever the peer listens on.
-	return slices.ContainsFunc(addrs, func(a netip.Addr) bool { return a.Unmap().WithZone("") == ip || a.IsLoopback() && ip.IsLoopback() })
+	return slices.ContainsFunc(addrs, func(a netip.Addr) bool {
+		return a.Unmap().WithZone("") == ip ||
+			(a.IsLoopback() && ip.IsLoopback())
+	})
 }
 
 // suspect starts an election at once if the peer was the leader and is gone. Raft by itself would

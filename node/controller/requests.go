@@ -431,7 +431,7 @@ func (c *Controller) updateConfig(body []byte) wire.Reply {
 	switches := c.switches()
 	// All keys are checked first, so that a rejected request changes nothing.
 	for key, value := range values {
-		if switches[key] == nil || value != "true" && value != "false" {
+		if switches[key] == nil || (value != "true" && value != "false") {
 			return reject(wire.ResponseNoPermission, "%.100q cannot be set to %.100q: only %s can be changed, to true or false",
 				key, value, strings.Join(slices.Sorted(maps.Keys(switches)), " and ")).Reply()
 		}

@@ -254,7 +254,7 @@ func (g *group) setAfterElection(c *command) []int64 {
 func (g *group) winner(c *command) (int64, *wire.Error) {
 	candidates := slices.DeleteFunc(slices.Clone(c.Alive), func(id int64) bool {
 		_, known := g.Replicas[id]
-		return !known || c.ID != 0 && id != c.ID
+		return !known || (c.ID != 0 && id != c.ID)
 	})
 	if slices.Contains(candidates, g.Master) {
 		return 0, reject(wire.ResponseControllerMasterStillExist, "replica %d is the master of %s and alive", g.Master, c.Name)

@@ -50,7 +50,7 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 			keepZone(&route, string(zone))
 		}
 	}
-	standard := c.cmd.Version >= wire.VersionStandardJSON || h.AcceptStandardJSONOnly != nil && *h.AcceptStandardJSONOnly
+	standard := c.cmd.Version >= wire.VersionStandardJSON || (h.AcceptStandardJSONOnly != nil && *h.AcceptStandardJSONOnly)
 	return success(nil, route.Append(nil, standard))
 }
 

@@ -215,7 +215,7 @@ func (s *Server) isEmbedded(name string) bool {
 // embedded broker's. Its replicas share the name.
 func (s *Server) claims(name string, id int64, addr string) bool {
 	e := s.embedded
-	return e != nil && (addr == e.Addr || name == e.Broker && id == e.ID && !(e.Elected && id == 0))
+	return e != nil && (addr == e.Addr || (name == e.Broker && id == e.ID && !(e.Elected && id == 0)))
 }
 
 func (s *Server) rejectClaim(c *call) wire.Reply {

@@ -69,7 +69,7 @@ func (e *export) load(trusted bool) error {
 	if !trusted {
 		e.unsynced = len(e.files)
 	}
-	if entries == nil || trusted && len(surplus) == 0 {
+	if entries == nil || (trusted && len(surplus) == 0) {
 		return nil
 	}
 	return fsys.SyncDir(e.dir) // for these removals, or those of a killed process

@@ -103,7 +103,7 @@ func (p *prefaulter) claim(bytesMax int64) pageRange {
 	p.claimed = max(p.claimed, wrote)
 	missing := int64(wrote + prefaultWindowBytes - p.claimed)
 	f := p.l.files.Load().at(p.claimed)
-	if missing < prefaultEveryBytes || f == nil || p.l.set.Pwrite && p.l.prewrite == nil {
+	if missing < prefaultEveryBytes || f == nil || (p.l.set.Pwrite && p.l.prewrite == nil) {
 		return pageRange{}
 	}
 	needsHelp := p.workers > 1 && missing > prefaultWindowBytes/2

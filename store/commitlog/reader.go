@@ -142,7 +142,7 @@ func (r *Reader) ReadBlock(end message.PhyOffset) error {
 	}
 
 	err = message.ParseView(block, &r.View)
-	if err == message.ErrGap || err == nil && r.View.PhyOffset == r.at {
+	if err == message.ErrGap || (err == nil && r.View.PhyOffset == r.at) {
 		r.rest = block
 		return nil
 	}

@@ -156,7 +156,7 @@ func (p *pass) obsolete(e *entry) bool {
 	if !e.keyed || e.First >= min(p.next.clean, p.end-1) {
 		return false
 	}
-	return p.last[e.key] > e.First || e.deletion && p.now >= e.Stored+deletionKept
+	return p.last[e.key] > e.First || (e.deletion && p.now >= e.Stored+deletionKept)
 }
 
 // count is the visitor that finds out what a rewrite would gain.

@@ -128,7 +128,7 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 		err = t.log.Validate(b[len(dst):], v, u.Phy)
 	}
 	switch {
-	case q.source != nil && (t.corrupt[u.Phy] || err == nil && v.IsFiller()): // recovery hides only ordinary units
+	case q.source != nil && (t.corrupt[u.Phy] || (err == nil && v.IsFiller())): // recovery hides only ordinary units
 		return dst, base.ErrNoRecord
 	case errors.Is(err, message.ErrTornTail) && format.HasPhyOffset(b[len(dst):], u.Phy), err == nil && v.Size != u.Size:
 		return dst, q.reportCorrupt(offset, u, errors.New("the record's size differs from the unit's"))

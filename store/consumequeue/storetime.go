@@ -92,7 +92,7 @@ func (q *Queue) searchTime(low, high message.QueueOffset, t message.Millis, uppe
 			high = middle
 			continue
 		}
-		if stored < t || upper && stored == t {
+		if stored < t || (upper && stored == t) {
 			low, before = at+1, stored
 		} else {
 			high = middle

@@ -52,7 +52,7 @@ func (q *Queue) Tier() Tier {
 // FindTime is OffsetAtTime for a queue that may have a Tier, whose errors it returns.
 func (q *Queue) FindTime(t message.Millis, upper bool) (message.QueueOffset, error) {
 	tier := q.Tier()
-	if tier == nil || q.HasArchive() && q.archiveOf(q.First()) != Archive(tier) && q.archiveAfter(t) {
+	if tier == nil || (q.HasArchive() && q.archiveOf(q.First()) != Archive(tier) && q.archiveAfter(t)) {
 		return q.OffsetAtTime(t, upper), nil
 	}
 	for {
@@ -67,7 +67,7 @@ func (q *Queue) FindTime(t message.Millis, upper bool) (message.QueueOffset, err
 func (q *Queue) findInTier(tier Tier, t message.Millis, upper bool) (message.QueueOffset, error) {
 	first := q.First()
 	stored, local := q.logStoreTimeAt(0) // Min follows the log with a delay
-	if local = q.BatchStart(local); first >= local || stored >= 0 && (stored < t || upper && stored == t) {
+	if local = q.BatchStart(local); first >= local || (stored >= 0 && (stored < t || (upper && stored == t))) {
 		return q.offsetAtTime(max(first, local), t, upper), nil
 	}
 	if !upper {

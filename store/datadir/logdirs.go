@@ -62,7 +62,7 @@ func mountAdvice(set base.Settings) string {
 func (lay *Layout) checkLogEnds(fsys sysio.FS, set base.Settings) error {
 	st, _ := ReadState(fsys, set.Root)
 	current := st != nil && st.Run == lay.Run
-	split := set.SplitLog() || current && st.SplitLog || lay.Run == 0 && mayBeSplit(set)
+	split := set.SplitLog() || (current && st.SplitLog) || (lay.Run == 0 && mayBeSplit(set))
 	if !split || len(lay.Log) == 0 || lay.Reset != nil {
 		return nil
 	}

@@ -20,7 +20,7 @@ func (d *Directory) apacheScanStarts(peek *logReader, queuesEnd message.PhyOffse
 			if err != nil {
 				return 0, err
 			}
-			if (v == format.RecordValid || v == format.RecordCorrupt && peek.ApacheIgnores) && fits() {
+			if (v == format.RecordValid || (v == format.RecordCorrupt && peek.ApacheIgnores)) && fits() {
 				return start, nil
 			}
 		}

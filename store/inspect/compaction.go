@@ -66,7 +66,7 @@ func (v *verifier) compactionFile(finding *Finding, logPath string, start int64,
 	if records > 0 && records >= f.Units {
 		finding.Kind = KindCompactionUnits
 	}
-	if missing || !last && records > f.Units {
+	if missing || (!last && records > f.Units) {
 		v.found(finding.format("the file is missing or lacks units; it has %d of %d", f.Units, records))
 		return nil
 	}

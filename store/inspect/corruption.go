@@ -146,7 +146,7 @@ func (d *Directory) Neighbours(
 		return u, false, err
 	}
 	next, at, err := r.nextNonBlank(q, low, end)
-	if err != nil || at < end && (off > at || (off == at) != (next.Phy == phy)) {
+	if err != nil || (at < end && (off > at || (off == at) != (next.Phy == phy))) {
 		return u, false, err
 	}
 	first, _ := q.bounds(d)
@@ -167,7 +167,7 @@ func (d *Directory) AssignedEnd(q *Queue, end message.PhyOffset) (message.QueueO
 	first, _ := q.bounds(d)
 	for ; off > first && err == nil; off-- {
 		var u Unit
-		if u, err = r.at(q, off-1); err != nil || !u.Valid() || !u.IsPreBlank() && u.Phy >= end {
+		if u, err = r.at(q, off-1); err != nil || !u.Valid() || (!u.IsPreBlank() && u.Phy >= end) {
 			continue
 		}
 		if u.IsPreBlank() || u.Phy < d.MinPhy() {
@@ -178,7 +178,7 @@ func (d *Directory) AssignedEnd(q *Queue, end message.PhyOffset) (message.QueueO
 			break
 		}
 		other := log.View.QueueOffset != off-1 || log.View.QueueID != q.ID || string(log.View.Topic) != q.Topic
-		if status != format.RecordBlank && (status != format.RecordValid && status != format.RecordCorrupt || !other) {
+		if status != format.RecordBlank && ((status != format.RecordValid && status != format.RecordCorrupt) || !other) {
 			return off, nil
 		}
 	}

@@ -65,11 +65,11 @@ func (v *verifier) isExplained(f *Finding) bool {
 	case KindLogCorrupt, KindRecord, KindApache:
 		return v.lostByPowerCut(f.Position)
 	case KindLogTail:
-		return v.crashed() && v.unsynced(f.Position) || v.endsInHole()
+		return (v.crashed() && v.unsynced(f.Position)) || v.endsInHole()
 	case KindCheckpoint:
 		// The file is first synced with the first checkpoint.
 		if f.incomplete {
-			return v.powerCut() || v.crashed() && len(v.d.Log) == 0
+			return v.powerCut() || (v.crashed() && len(v.d.Log) == 0)
 		}
 		return f.Position > int64(v.end) && v.endsInHole()
 	case KindLogFile, KindQueueFile, KindExtFile:
@@ -87,7 +87,7 @@ func (v *verifier) isExplained(f *Finding) bool {
 		return f.incomplete || v.indexIsUnsynced(f.File)
 	case KindIndexItem:
 		// A full file can be synced before the log that it points to.
-		return v.indexIsUnsynced(f.File) || v.powerCut() && v.unsynced(f.Position)
+		return v.indexIsUnsynced(f.File) || (v.powerCut() && v.unsynced(f.Position))
 	}
 	return false
 }
@@ -95,9 +95,9 @@ func (v *verifier) isExplained(f *Finding) bool {
 // mayLackRecords reports whether records after the checkpoint may be lost, without the placeholders
 // for their units being written yet.
 func (v *verifier) mayLackRecords() bool {
-	return v.powerCut() || v.crashed() && slices.ContainsFunc(v.o.Known, func(c format.CorruptRange) bool {
+	return v.powerCut() || (v.crashed() && slices.ContainsFunc(v.o.Known, func(c format.CorruptRange) bool {
 		return isHole(c) && v.unsynced(int64(c.Phy)+c.Bytes)
-	})
+	}))
 }
 
 // unitIsUnsynced reports whether the first unit of f comes after those that the checkpoint covers.

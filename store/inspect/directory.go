@@ -381,7 +381,7 @@ func (d *Directory) listQueues() error {
 	}
 	sort.Slice(d.Queues, func(i, k int) bool {
 		a, b := d.Queues[i], d.Queues[k]
-		return a.Topic < b.Topic || a.Topic == b.Topic && a.ID < b.ID
+		return a.Topic < b.Topic || (a.Topic == b.Topic && a.ID < b.ID)
 	})
 	return nil
 }

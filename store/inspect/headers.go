@@ -21,12 +21,12 @@ func (v *verifier) provesCorruptHeader(q *queueState, off message.QueueOffset, u
 		return false, nil
 	}
 	own := view.QueueID == q.id && string(view.Topic) == q.topic
-	if !format.EntersQueue(view.SysFlag) || own && view.QueueOffset == off {
+	if !format.EntersQueue(view.SysFlag) || (own && view.QueueOffset == off) {
 		return !format.EntersQueue(view.SysFlag), nil
 	}
 	if claimed := v.queues[string(view.Topic)][view.QueueID]; claimed != nil {
 		there, err := v.unit(claimed, view.QueueOffset)
-		if err != nil || there.Phy == u.Phy && there.Size == u.Size {
+		if err != nil || (there.Phy == u.Phy && there.Size == u.Size) {
 			return false, err
 		}
 	}

@@ -88,7 +88,7 @@ func (d *Directory) listIndex() error {
 			continue
 		}
 		err := d.readIndexHeader(f)
-		if errors.Is(err, fs.ErrNotExist) || err == io.EOF && d.Held { // deleted or being created
+		if errors.Is(err, fs.ErrNotExist) || (err == io.EOF && d.Held) { // deleted or being created
 			continue
 		}
 		if err == io.EOF {

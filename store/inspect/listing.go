@@ -287,7 +287,7 @@ func (d *Directory) IndexItems(filter Filter, from int32, yield func(IndexLine) 
 		} else {
 			line.Problem = "no record there"
 		}
-		if (status != format.RecordValid && status != format.RecordCorrupt || filter.matches(line.Topic, view.QueueID)) && !yield(line) {
+		if ((status != format.RecordValid && status != format.RecordCorrupt) || filter.matches(line.Topic, view.QueueID)) && !yield(line) {
 			return nil
 		}
 	}

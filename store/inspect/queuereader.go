@@ -184,7 +184,7 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 func (r *unitReader) nextNonBlank(q *Queue, off, end message.QueueOffset) (Unit, message.QueueOffset, error) {
 	for off = q.nextFile(r.d, off, end); off < end; off = q.nextFile(r.d, off+1, end) {
 		u, err := r.at(q, off)
-		if err != nil || u.Valid() && !u.IsPreBlank() {
+		if err != nil || (u.Valid() && !u.IsPreBlank()) {
 			return u, off, err
 		}
 	}

@@ -56,7 +56,7 @@ func (v *verifier) addToSpans(s *Spans, view *message.View) {
 		// One of the two has a corrupt header. It is the earlier one if that stands alone and this
 		// one is in order without it.
 		alone := s.all[n-1].firstPhy == s.all[n-1].lastPhy
-		if !alone || n > 1 && record.first < s.all[n-2].next {
+		if !alone || (n > 1 && record.first < s.all[n-2].next) {
 			return
 		}
 		n--

@@ -142,7 +142,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 		v.At = 36
 		w.v.found(v.format("its header has item %d next, but its capacity is %d", f.Header.Count, f.Items))
 	}
-	if w.file == nil || w.v.d.Held && w.at == len(w.v.d.Index)-1 {
+	if w.file == nil || (w.v.d.Held && w.at == len(w.v.d.Index)-1) {
 		w.close() // the newest file of a running broker changes
 		return nil
 	}
@@ -214,12 +214,12 @@ func (w *indexWalk) record(view *message.View) error {
 		w.match(item, phy)
 		w.advance(item)
 	}
-	if !w.expect || w.v.d.Held && (phy >= w.end || phy < w.v.d.MinPhy()) {
+	if !w.expect || (w.v.d.Held && (phy >= w.end || phy < w.v.d.MinPhy())) {
 		return nil
 	}
 	lacks, has := false, false
 	for _, e := range w.expected {
-		lacks = lacks || !e.seen && !e.tag
+		lacks = lacks || (!e.seen && !e.tag)
 		has = has || e.seen
 	}
 	switch {
@@ -351,7 +351,7 @@ func (w *indexWalk) flushStray() {
 // miss adds an unindexed record to the current run.
 func (w *indexWalk) miss(phy message.PhyOffset, class, what string) {
 	level := Fault
-	if w.v.d.Abort && w.end >= 0 && phy >= max(w.end, w.v.crash.from) || w.v.o.LastRun != nil && phy >= w.resume {
+	if (w.v.d.Abort && w.end >= 0 && phy >= max(w.end, w.v.crash.from)) || (w.v.o.LastRun != nil && phy >= w.resume) {
 		level = Note
 		class += "lag"
 	}

@@ -232,8 +232,8 @@ func (w wantTags) match(got message.TagsCode, topic string, stored message.Milli
 	case w.delayed:
 		return got != w.hash && message.Millis(got) >= stored
 	}
-	return got == w.hash || (w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny) && got == 0 ||
-		topic == message.ScheduleTopic && message.Millis(got) > stored
+	return got == w.hash || ((w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny) && got == 0) ||
+		(topic == message.ScheduleTopic && message.Millis(got) > stored)
 }
 
 func (w wantTags) String() string {
@@ -276,7 +276,7 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, view *message.
 	case v.d.Abort && phy < v.crash.from:
 		v.extend(q, KindNoUnit, Fault, off, phy, "early", "%s is missing: consumers do not get the record",
 			fmt.Sprintf("Apache RocketMQ recovers from %d and never rebuilds it", v.crash.from))
-	case v.d.Abort && (v.unitsEnd > 0 && phy >= v.unitsEnd || v.afterCheckpoint(view)):
+	case v.d.Abort && ((v.unitsEnd > 0 && phy >= v.unitsEnd) || v.afterCheckpoint(view)):
 		v.notYetWritten(q, off, phy)
 	case v.d.Abort:
 		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "crash recovery rebuilds it")
@@ -408,7 +408,7 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		}
 	}
 	switch {
-	case status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || status == format.NoFile && v.d.Held:
+	case (status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0) || (status == format.NoFile && v.d.Held):
 		v.report.Expired++
 		v.flush(q)
 	case (status == format.RecordValid || status == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id &&

@@ -95,7 +95,7 @@ func (f *FS) load(db kv.DB) error {
 		n := &node{name: string(key[1:])}
 		parent, leaf := f.parentOf(n.name)
 		switch {
-		case parent == nil || leaf == "" || len(value) != 0 && len(value) != 16:
+		case parent == nil || leaf == "" || (len(value) != 0 && len(value) != 16):
 			invalid = fmt.Errorf("%w: invalid entry %q", kv.ErrCorrupt, n.name)
 			return false
 		case len(value) == 0:

@@ -284,7 +284,7 @@ func (s *Service) ended(v *message.View, changes map[string]*change) (names []st
 	for name, offset := range v.LightOffsets() {
 		h := s.current(name, changes)
 		// After a rebuild, an empty queue may have Apache's offsets from before a deletion.
-		restarts := offset == 0 || h.empty() && offset < h.max
+		restarts := offset == 0 || (h.empty() && offset < h.max)
 		if h.max > 0 && (deletion || restarts) {
 			names = append(names, string(name))
 		}
@@ -302,7 +302,7 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 		h := s.current(name, changes)
 		// Apache RocketMQ stores a name as often as the producer has repeated it. One unit is
 		// enough.
-		repeated := offset < h.max || !h.empty() && h.last == u.Phy
+		repeated := offset < h.max || (!h.empty() && h.last == u.Phy)
 		// No CRC covers the offset, and a corrupt high one would make all later records look
 		// repeated.
 		implausible := !h.empty() && offset-h.max > consumequeue.PreBlankUnitsMax

@@ -145,7 +145,7 @@ func (s *Service) DeleteUnchanged(queues []Range, all bool, add func(*store.Mess
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range queues {
-		if q := s.queues.find(idOf(r.Name)); q != nil && (all || q.isIdle() && q.max == r.End) && !s.deleted[idOf(r.Name)] {
+		if q := s.queues.find(idOf(r.Name)); q != nil && (all || (q.isIdle() && q.max == r.End)) && !s.deleted[idOf(r.Name)] {
 			names = append(names, []byte(r.Name))
 		}
 	}

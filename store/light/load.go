@@ -69,7 +69,7 @@ func (s *Service) load(db kv.DB) error {
 		}
 	}
 
-	if !found || s.wasComplete && s.position == saved {
+	if !found || (s.wasComplete && s.position == saved) {
 		if err := s.skip(); err != nil {
 			return err
 		}

@@ -148,7 +148,7 @@ func (c *checker) check(v *message.View) (err error) {
 	seen := map[string]bool{}
 	for name, offset := range v.LightOffsets() {
 		// The rules are those of Service.collect: one unit for a repeated name.
-		if seen[string(name)] || !deletion && !enters(v) {
+		if seen[string(name)] || (!deletion && !enters(v)) {
 			continue
 		}
 		seen[string(name)] = true

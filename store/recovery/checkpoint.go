@@ -67,7 +67,7 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 	if r.segments.At(at) == nil {
 		return "position is outside the log", nil
 	}
-	if v, err := r.probe.Read(at); v != format.RecordValid && v != format.RecordCorrupt || err != nil {
+	if v, err := r.probe.Read(at); (v != format.RecordValid && v != format.RecordCorrupt) || err != nil {
 		return "no record starts at its position", err
 	}
 	// Only check our own checkpoints. Apache updates time and offset separately, so they may belong

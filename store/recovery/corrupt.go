@@ -197,7 +197,7 @@ func (r *recovery) withNextOffsets(saved []datadir.QueueState) []datadir.QueueSt
 // only if a header is corrupt.
 func (r *recovery) restoreNextOffsets() {
 	inHeader := func(d format.CorruptRange) bool { return d.Kind.InHeader() }
-	if r.saved == nil || !(r.mode == processCrash && len(r.knownCorrupt) > 0) && !slices.ContainsFunc(r.knownCorrupt, inHeader) {
+	if r.saved == nil || (!(r.mode == processCrash && len(r.knownCorrupt) > 0) && !slices.ContainsFunc(r.knownCorrupt, inHeader)) {
 		return
 	}
 	for i := range r.saved.Queues {

@@ -177,7 +177,7 @@ func (r *recovery) revertTombstone(phy message.PhyOffset) {
 // they were deleted. That is only meaningful after a full scan, and only if other topics have
 // directories or the tombstones were lost.
 func (r *recovery) topicsWithoutDir() []string {
-	if r.mode != fullScan || len(r.lay.Queues) == 0 && !r.lay.TombstonesLost {
+	if r.mode != fullScan || (len(r.lay.Queues) == 0 && !r.lay.TombstonesLost) {
 		return nil
 	}
 	found := map[string]bool{}

@@ -68,7 +68,7 @@ func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, 
 	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
 	v, err := sc.Read(u.Phy)
-	if err != nil || v != format.RecordValid && v != format.RecordCorrupt {
+	if err != nil || (v != format.RecordValid && v != format.RecordCorrupt) {
 		return false, err
 	}
 	return sc.View.QueueOffset == offset && sc.View.QueueID == q.ID() && string(sc.View.Topic) == q.Topic() && sc.View.Size == u.Size &&

@@ -181,7 +181,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	expected := seq.next + v.Count() - 1 // the offset of its unit
 	var misrouted, misnumbered bool
 	switch {
-	case v.IsFiller() || successor >= 0 && successor == v.QueueOffset+1: // a filler's offset comes from a unit
+	case v.IsFiller() || (successor >= 0 && successor == v.QueueOffset+1): // a filler's offset comes from a unit
 	case successor >= 0 && successor == expected+1:
 		misnumbered = true
 	case successor >= 0 && successor == seq.next:
@@ -193,7 +193,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 			return err
 		}
 		before, known := format.CorruptHeaderOf(r.knownCorrupt, v)
-		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && successor < 0 && before.Kind == format.CorruptQueueOffset
+		misnumbered = (u.Phy == v.PhyOffset && u.Size == v.Size) || (known && successor < 0 && before.Kind == format.CorruptQueueOffset)
 		misrouted = known && !misnumbered
 	}
 	d := suspect{apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: expected, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
@@ -394,7 +394,7 @@ func (r *recovery) neighbourMatches(q *consumequeue.Queue, off message.QueueOffs
 				continue
 			}
 			owned, err := pointsToOwnRecord(r.probe, q, u)
-			if err != nil || owned && r.probe.View.QueueOffset == at {
+			if err != nil || (owned && r.probe.View.QueueOffset == at) {
 				return err == nil, err
 			}
 			break

@@ -76,7 +76,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: v.TagsCode()})
 	}
 	if u.Phy == v.PhyOffset && u.Size == v.Size &&
-		(whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
+		((whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic) || tagsMatch(q, u, v)) {
 		return nil
 	}
 	if kept, err := r.keepsUnit(q, v, u); kept || err != nil {
@@ -215,7 +215,7 @@ func tagsMatch(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 	if format.IsDelayed(v) {
 		return u.Tags != v.TagsCode() && message.Millis(u.Tags) >= v.StoreTimestamp
 	}
-	return u.Tags == v.TagsCode() || q.Topic() == message.ScheduleTopic && !u.Tags.IsExtAddress()
+	return u.Tags == v.TagsCode() || (q.Topic() == message.ScheduleTopic && !u.Tags.IsExtAddress())
 }
 
 // pointsToOwnRecord reports whether u points to a valid record of q, at any queue offset. The

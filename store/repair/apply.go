@@ -323,7 +323,7 @@ func (a *applier) setLength(path string, n int64) error {
 // first hole and reuse the later offsets.
 func (a *applier) closeHoles(q *QueueRepair) error {
 	for i, f := range q.dir.Files {
-		if i > 0 && f.Start != q.dir.Files[i-1].Start+a.p.dir.QueueFileBytes || f.Start >= int64(q.kept)*format.UnitBytes {
+		if (i > 0 && f.Start != q.dir.Files[i-1].Start+a.p.dir.QueueFileBytes) || f.Start >= int64(q.kept)*format.UnitBytes {
 			return nil
 		}
 		file, err := a.fs.OpenFile(f.Path, os.O_RDWR, 0)

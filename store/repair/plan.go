@@ -200,7 +200,7 @@ func (p *planner) planRanges() error {
 			if !known {
 				unknown = append(unknown, len(p.plan.Ranges)-1)
 			}
-			p.plan.NeedsFill = p.plan.NeedsFill || !x.Record && !x.Header && !p.o.Fill
+			p.plan.NeedsFill = p.plan.NeedsFill || (!x.Record && !x.Header && !p.o.Fill)
 		}
 	}
 	for _, i := range unknown {
@@ -388,7 +388,7 @@ func (p *planner) tail() error {
 func (p *planner) reindex() {
 	// While the index is switched off, its files are only moved away. It is rebuilt when it is on.
 	affected := !p.o.Inspect.WithoutIndex || len(p.d.Index) > 0
-	p.plan.Reindex = affected && (p.index || p.o.Fill && p.fills > 0)
+	p.plan.Reindex = affected && (p.index || (p.o.Fill && p.fills > 0))
 	if p.plan.Reindex {
 		p.plan.Index = p.d.Index
 	}

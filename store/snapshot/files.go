@@ -62,7 +62,7 @@ func (p Purpose) Accepts(name string) bool {
 	}
 	parts := strings.Split(name, "/")
 	if p == ForTier { // that of an older version has the users too
-		return len(parts) > 1 && slices.Contains(StateDirs, parts[0]) || name == datadir.SizesName
+		return (len(parts) > 1 && slices.Contains(StateDirs, parts[0])) || name == datadir.SizesName
 	}
 
 	// Each kind has one depth, so no file can take the place of another one's directory.
@@ -186,7 +186,7 @@ func (s Source) open(ctx context.Context, p Purpose, d Dirs) (files []*File, _ e
 	err = cmp.Or(listErr, err)
 
 	// A file that has vanished is one more change.
-	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Equal(before, after) {
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && !slices.Equal(before, after)) {
 		err = errChanged
 	}
 	if err != nil {

@@ -78,7 +78,7 @@ func (d Dir) installIfCommitted(env base.Env) (history string, _ error) {
 func (d Dir) checkStaged(m *Manifest) error {
 	for i, e := range m.Files {
 		info, err := d.FS.Stat(d.stagedPath(i))
-		if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size != e.Size {
+		if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size != e.Size) {
 			return corrupt("the file for %s is missing or has the wrong size", e.Path)
 		} else if err != nil {
 			return err

@@ -346,7 +346,7 @@ func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 	// for a restore, but not served.
 	u, err := src.q.LogUnitAt(v.QueueOffset + v.Count() - 1)
 	switch {
-	case src.q.Gone() || errors.Is(err, store.ErrOutOfRange) && v.PhyOffset >= b.s.Store.MinPhy():
+	case src.q.Gone() || (errors.Is(err, store.ErrOutOfRange) && v.PhyOffset >= b.s.Store.MinPhy()):
 		// The queue is deleted or lacks this offset. If the record has expired instead, the next
 		// case fails the round.
 		return other, nil

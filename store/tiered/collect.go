@@ -138,8 +138,8 @@ func (s *Service) collect(epoch int64, u *usage) error {
 		err = s.each(s.ctx, kind, stamp{}, func(o objstore.Object, n name, temporary bool) error {
 			// What does not count may belong to a writer that began after h was read, or to a Put
 			// in progress, so only its age can tell. State objects are shared across epochs.
-			orphan := temporary || kind != kindState && !h.counts(n.stamp)
-			if orphan && time.Since(o.Modified) < orphanKept || !orphan && u.needs(kind, n) {
+			orphan := temporary || (kind != kindState && !h.counts(n.stamp))
+			if (orphan && time.Since(o.Modified) < orphanKept) || (!orphan && u.needs(kind, n)) {
 				return nil
 			}
 

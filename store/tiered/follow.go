@@ -211,7 +211,7 @@ func (s *Service) restoreEnds(rows []queueRow, ref *snapshotRef) {
 
 		// The queue's files may be lost later. One that ends earlier has been cleaned since.
 		q := s.Store.LookupQueue([]byte(row.Topic), row.Queue)
-		continues := s.st.Joined || q != nil && q.Next() >= row.First
+		continues := s.st.Joined || (q != nil && q.Next() >= row.First)
 		if row.Born >= 0 && continues && s.st.Queues[row.Topic][row.Queue] == nil {
 			s.setQueue(queueKey{row.Topic, row.Queue}, &queueState{Born: row.Born, Newest: row.Born, First: row.First, End: row.First})
 		}

@@ -120,7 +120,9 @@ const (
 // stamp orders what the writers do. Each attempt has a new one, so no object is ever rewritten.
 type stamp struct{ Epoch, Seq int64 }
 
-func (a stamp) before(b stamp) bool { return a.Epoch < b.Epoch || a.Epoch == b.Epoch && a.Seq < b.Seq }
+func (a stamp) before(b stamp) bool {
+	return a.Epoch < b.Epoch || (a.Epoch == b.Epoch && a.Seq < b.Seq)
+}
 
 // name is the name of an object: its kind, and these numbers in order.
 type name struct {
@@ -161,7 +163,7 @@ type epoch struct {
 
 func (e *epoch) valid() bool {
 	// Another version passes, so that history can report it as that and not as corruption.
-	return e.Version != formatVersion || e.Writer != "" && e.SegmentBytes > 0
+	return e.Version != formatVersion || (e.Writer != "" && e.SegmentBytes > 0)
 }
 
 // round is a commit. It adds the log from From to To to the tier.
@@ -219,11 +221,11 @@ func (r *round) valid() bool {
 		r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= message.RecordBytesMax
 	for _, run := range r.Runs {
 		ok = ok && run.Kind <= runIndex && run.Hours >= 0 && len(run.Blocks) > 0 &&
-			(run.Kind != runQueue || format.TopicCanBeStored(run.Topic) && run.Queue >= 0)
+			(run.Kind != runQueue || (format.TopicCanBeStored(run.Topic) && run.Queue >= 0))
 		for _, b := range run.Blocks {
 			ok = ok && b.First >= 0 && b.End >= b.First && min(b.Part, b.Offset, b.Size-1) >= 0 &&
 				max(b.Offset, b.Size) <= 2*message.RecordBytesMax &&
-				(run.Kind != runIndex || b.End > 0 && int64(b.End) <= b.Size/pageRefBytes)
+				(run.Kind != runIndex || (b.End > 0 && int64(b.End) <= b.Size/pageRefBytes))
 		}
 	}
 	return ok

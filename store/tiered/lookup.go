@@ -219,7 +219,7 @@ func (s *Service) Query(q store.IndexQuery, before message.PhyOffset) (*store.In
 	s.mu.Lock()
 	needed := false
 	for _, qs := range s.st.Queues[q.Topic] {
-		needed = needed || len(qs.Spans) > 0 && qs.Spans[0].From < int64(before) && qs.Latest >= q.Begin
+		needed = needed || (len(qs.Spans) > 0 && qs.Spans[0].From < int64(before) && qs.Latest >= q.Begin)
 	}
 	s.mu.Unlock()
 	if !needed {
@@ -260,7 +260,7 @@ type foundRecord struct {
 func (r *queryRun) search() error {
 	forward := r.q.Kind == store.IndexUnique && r.q.Begin > 0
 	index, err := r.r.find(r.head, func(e *entry) bool {
-		return forward && e.latest >= r.q.Begin || !forward && e.object.From >= int64(r.before)
+		return (forward && e.latest >= r.q.Begin) || (!forward && e.object.From >= int64(r.before))
 	})
 	if !forward && err == nil {
 		// That index is the first that the local log covers, so the search begins before it.
@@ -304,7 +304,7 @@ func (r *queryRun) complete(next *entry, forward bool) bool {
 	// The indexes of one round cover the same part of the log, so the next one can have newer
 	// records than the oldest of a full result.
 	full := n >= r.q.Max || r.truncated
-	return forward || full && int64(r.found[n-1].phy) >= next.object.To
+	return forward || (full && int64(r.found[n-1].phy) >= next.object.To)
 }
 
 // late reports whether a limit ends the search, and if so marks the result as truncated.

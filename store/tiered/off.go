@@ -60,7 +60,7 @@ var errSwitchedOff = errors.New("it may have messages in the tier, which is swit
 // CheckSwitchedOff returns a *store.RefusedError for a store whose queue offsets or tables are not
 // complete without the tier. It changes nothing.
 func CheckSwitchedOff(fsys sysio.FS, root string) error {
-	if st, _ := readState(fsys, root); st == nil || !st.Restored && !st.Joined && !st.Rebuilding {
+	if st, _ := readState(fsys, root); st == nil || (!st.Restored && !st.Joined && !st.Rebuilding) {
 		return nil
 	}
 	return base.Refuse(filepath.Join(root, dirName), "the store was restored, has joined a group or has lost its catalog, and has yet "+

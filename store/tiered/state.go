@@ -333,7 +333,7 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 	r := s.reader(old.Keep)
 	defer r.Close()
 	e, err := r.find(old.head(), wanted)
-	if err != nil || e != nil && e.number == old.Keep {
+	if err != nil || (e != nil && e.number == old.Keep) {
 		return err
 	}
 
@@ -506,7 +506,7 @@ func (s *Service) forget() error {
 func (s *Service) refresh() {
 	s.mu.Lock()
 	// A slave's log can begin after the last round that it has seen.
-	unsure := s.st.Rebuilding || s.st.Follower && s.st.Round.To < int64(s.Store.MinPhy())
+	unsure := s.st.Rebuilding || (s.st.Follower && s.st.Round.To < int64(s.Store.MinPhy()))
 	s.unsure.Store(unsure)
 	s.mu.Unlock()
 	if !unsure {
@@ -521,7 +521,7 @@ func (s *Service) refresh() {
 		if q.Tier() != nil {
 			continue
 		}
-		if s.servedQueue(q.Topic(), q.ID()) == q || s.Compacted != nil && s.Compacted(q.Topic()) {
+		if s.servedQueue(q.Topic(), q.ID()) == q || (s.Compacted != nil && s.Compacted(q.Topic())) {
 			queues = append(queues, q)
 		}
 	}

@@ -127,7 +127,7 @@ func (v *verifier) checkRound(n name) error {
 		}
 
 		// Any other block may be deleted already, unless a restore or a query needs it.
-		return r.To > v.begin || p.Kind == runIndex && live[p.Hours]
+		return r.To > v.begin || (p.Kind == runIndex && live[p.Hours])
 	}
 
 	return v.eachBlock(v.ctx, r, wanted, func(p placed, frame []byte, err error) error {

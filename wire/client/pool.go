@@ -69,7 +69,7 @@ func (p *Pool) Get(ctx context.Context, addr string) (*Client, error) {
 	conn, err := server.conn, server.err
 	p.mu.Unlock()
 	dialed := conn != nil || err != nil
-	if dialed && p.options.NoRedial || isOpen(conn) {
+	if (dialed && p.options.NoRedial) || isOpen(conn) {
 		return conn, err
 	}
 	return p.dial(ctx, addr, server)

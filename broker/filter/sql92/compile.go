@@ -199,7 +199,7 @@ func (c *compiler) comparison(e *comparison) *node {
 
 // ordered returns n for use as an operand of <, <=, >, >= or BETWEEN.
 func (c *compiler) ordered(n *node, at int) *node {
-	if n.op >= opCast || n.op == opConstant && !n.isNumber() {
+	if n.op >= opCast || (n.op == opConstant && !n.isNumber()) {
 		c.fail(at, "<, <=, >, >= and BETWEEN need a number or property")
 	}
 	return n

@@ -199,7 +199,7 @@ func (s *evaluation) number(v value, to kind) value {
 		c.bits, c.ok = parseLong(v.text)
 	}
 	c.done = true
-	if !c.ok || to == kindInt && c.bits != int64(int32(c.bits)) {
+	if !c.ok || (to == kindInt && c.bits != int64(int32(c.bits))) {
 		return failed()
 	}
 	return value{kind: to, bits: c.bits}

@@ -162,8 +162,8 @@ func token(s string) (lexer.TokenType, string) {
 
 func lower(c byte) byte    { return c | 0x20 }
 func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
-func isHex(c byte) bool    { return isDigit(c) || 'a' <= lower(c) && lower(c) <= 'f' }
-func isLetter(c byte) bool { return 'a' <= lower(c) && lower(c) <= 'z' || c == '_' || c == '$' }
+func isHex(c byte) bool    { return isDigit(c) || ('a' <= lower(c) && lower(c) <= 'f') }
+func isLetter(c byte) bool { return ('a' <= lower(c) && lower(c) <= 'z') || c == '_' || c == '$' }
 
 // span returns the number of leading bytes that satisfy is.
 func span(s string, is func(byte) bool) (n int) {

@@ -85,7 +85,7 @@ func (q *gateQueue) settle() {
 //
 // hot: 0 allocs.
 func (l *Loop) MustAwaitGate(r *produce.Result) bool {
-	return r.Wait && !l.server.gate.Immediate() || r.Delay > 0
+	return (r.Wait && !l.server.gate.Immediate()) || r.Delay > 0
 }
 
 // AwaitGate keeps a copy of a response until the records before end are synced and replicated as
@@ -160,7 +160,7 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 	q.head++
 	q.charge(w.owner, -gatedBytes-w.size)
 	waited := time.Duration(now - w.since)
-	if !w.conn.Attach() || err == nil && waited < w.delay && w.conn.delayResponse(w, response) {
+	if !w.conn.Attach() || (err == nil && waited < w.delay && w.conn.delayResponse(w, response)) {
 		return
 	}
 	w.conn.handler.Released(w.ReplyTo, response, waited, err)

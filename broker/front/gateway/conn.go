@@ -55,7 +55,7 @@ type conn struct {
 func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
 	g := l.gateway
 	c := &conn{loop: l, net: nc, opened: l.net.Clock(), held: budget.Holding{Pool: g.held}}
-	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || on.port == frontend.PortGRPC && g.o.BrokerName == ""}
+	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || (on.port == frontend.PortGRPC && g.o.BrokerName == "")}
 	c.registration.memory.Pool = g.kept
 	c.element.Value = c
 	if on.port == frontend.PortGRPC {

@@ -194,7 +194,7 @@ func (h *head) parse(payload []byte) bool {
 	payload = payload[n:]
 	for i := range h.texts {
 		size, n := binary.Uvarint(payload)
-		if n <= 0 && len(payload) > 0 || size > uint64(len(payload)-n) {
+		if (n <= 0 && len(payload) > 0) || size > uint64(len(payload)-n) {
 			return false
 		}
 		if text := payload[n : n+int(size)]; h.texts[i] != string(text) {

@@ -176,7 +176,7 @@ func (h streamHandler) Message(s *h2.Stream, encoded []byte) {
 		c.receives++
 	}
 	// Only the first request of a unary call decides where it goes. The handler rejects a second.
-	if s.Requests() > 1 || kind.IsConversation() || handler != nil && c.isOnlyForHere(kind, encoded) {
+	if s.Requests() > 1 || kind.IsConversation() || (handler != nil && c.isOnlyForHere(kind, encoded)) {
 		handler.Message(encoded)
 		return
 	}
@@ -248,7 +248,7 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 		// A single broker leaves no choice, so the call need not wait for a route. Heartbeats and
 		// settings go to all brokers, so that each can check the client's transactions.
 		return reached, true
-	case kind == grpc.KindSend || kind.IsForWholeTopic() || kind == grpc.KindRoute && c.client.Proxied:
+	case kind == grpc.KindSend || kind.IsForWholeTopic() || (kind == grpc.KindRoute && c.client.Proxied):
 		// These calls name only a topic, which some of the brokers may lack.
 		route := g.topology.route(c.net.Account(), kind.TopicOf(request), arrived)
 		if route == nil {

@@ -118,7 +118,7 @@ func parseGreeting(encoded []byte, body *wire.ForwardConnectionBody) bool {
 	// Policies match addresses only in the form that netio gives them.
 	isPlain := func(a netip.Addr) bool { return a.IsValid() && a == a.Unmap().WithZone("") }
 	isKnown := body.Port == wire.PortConsole || slices.Contains(portNames[:], body.Port)
-	return body.Port == "" || isKnown && isPlain(body.Source.Addr()) && isPlain(body.Remote.Addr())
+	return body.Port == "" || (isKnown && isPlain(body.Source.Addr()) && isPlain(body.Remote.Addr()))
 }
 
 // receive passes a request to the broker of this process, whatever its role is by now. A link does

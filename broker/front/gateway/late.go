@@ -59,5 +59,5 @@ func (g *leg) refuseLate() {
 // expires reports whether a call must have no effect after its deadline. A late acknowledgement is
 // still true, and saves a delivery.
 func expires(kind grpc.Kind) bool {
-	return kind == grpc.KindSubscription || kind.MovesMessages() && kind != grpc.KindAck
+	return kind == grpc.KindSubscription || (kind.MovesMessages() && kind != grpc.KindAck)
 }

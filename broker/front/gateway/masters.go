@@ -118,7 +118,7 @@ func (m *master) watch(ctx context.Context) {
 			m.publish(status{failure: f})
 		default:
 			// This node may have been the master meanwhile, and then a new outage has begun.
-			if st := g.state.Load(); lost.IsZero() || m.isOwn() && (st.role == Master || st.lastMaster.After(lost)) {
+			if st := g.state.Load(); lost.IsZero() || (m.isOwn() && (st.role == Master || st.lastMaster.After(lost))) {
 				lost = time.Now()
 			}
 			pause = m.reportOutage(f, lost, probed)

@@ -121,7 +121,7 @@ func (t *topology) find(named []byte, arrived time.Time) (name string, isSure bo
 			return name, true
 		}
 	}
-	isSure = v.isKnown() && len(v.all) > 0 && (len(named) == 0 || !arrived.IsZero() && !v.Asked.Before(arrived))
+	isSure = v.isKnown() && len(v.all) > 0 && (len(named) == 0 || (!arrived.IsZero() && !v.Asked.Before(arrived)))
 	if !isSure {
 		t.wanted.Notify()
 	}
@@ -177,8 +177,8 @@ func (t *topology) route(by account.ID, topic []byte, arrived time.Time) *topicR
 
 	// A topic that was missing may have been created just before this request.
 	age := time.Since(r.asked)
-	usable := r.data != nil && (len(r.data.QueueDatas) > 0 && age < routeStale || !arrived.IsZero() && !r.asked.Before(arrived))
-	if !r.fetching && (age > routeFresh || !usable && age >= reviewInterval) {
+	usable := r.data != nil && ((len(r.data.QueueDatas) > 0 && age < routeStale) || (!arrived.IsZero() && !r.asked.Before(arrived)))
+	if !r.fetching && (age > routeFresh || (!usable && age >= reviewInterval)) {
 		t.fetch(by, string(topic))
 	}
 	if !usable {
@@ -192,7 +192,7 @@ func (t *topology) fetch(by account.ID, topic string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.routes[topic]
-	if !t.fetches.Allows(by, 1) || r != nil && r.fetching || t.gateway.state.Load().stopping {
+	if !t.fetches.Allows(by, 1) || (r != nil && r.fetching) || t.gateway.state.Load().stopping {
 		return
 	}
 	if r == nil {

@@ -60,7 +60,7 @@ func (c *conn) reviewUpstreams() {
 		c.upstreams[i].review()
 	}
 	c.upstreams = slices.DeleteFunc(c.upstreams, func(u *upstream) bool {
-		if u.link != nil || len(u.ending) > 0 || u.isHolding() || !c.closed && !c.servesHere(u.name) && u.isListed() {
+		if u.link != nil || len(u.ending) > 0 || u.isHolding() || (!c.closed && !c.servesHere(u.name) && u.isListed()) {
 			return false
 		}
 		c.loop.gateway.masters.release(u.master)

@@ -261,7 +261,7 @@ func (rs *receipts) remove(ends func(index int, r *receipt, handles []pop.Handle
 // then lost the responses that it had yet to pass on. If the stream has come through another node,
 // the end of the link hides what has happened.
 func (c *session) telemetryEnded(aborted, withConnection bool) {
-	if aborted || withConnection && c.proxied.Load() {
+	if aborted || (withConnection && c.proxied.Load()) {
 		c.doubt(proxyDelayMax)
 	}
 }

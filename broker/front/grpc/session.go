@@ -291,7 +291,7 @@ func (c *session) register(change func()) {
 
 	registry := c.server.Clients
 	if !slices.Equal(producers, beat.Producers[:min(len(producers), len(beat.Producers))]) ||
-		consumer != nil && (len(beat.Consumers) == 0 || beat.Consumers[0].GroupName != consumer.GroupName) {
+		(consumer != nil && (len(beat.Consumers) == 0 || beat.Consumers[0].GroupName != consumer.GroupName)) {
 		registry.ConnClosed(c.client.Conn) // leaves the groups that no longer apply
 	}
 	registry.Heartbeat(beat)
@@ -386,7 +386,7 @@ func (c *session) endIfRevoked() {
 		return
 	}
 	user := access.CurrentUser()
-	if user == nil || consumer != nil && !access.MayConsume(acl.Group([]byte(consumer.GroupName))) {
+	if user == nil || (consumer != nil && !access.MayConsume(acl.Group([]byte(consumer.GroupName)))) {
 		c.revoked.Store(true)
 		c.end(pop.Declined)
 		return

@@ -203,7 +203,7 @@ func (m *sentMessage) appendProperties(dst, topic, remote []byte) []byte {
 //
 // hot: 0 allocs once dst has grown.
 func (m *sentMessage) appendKeys(dst []byte) []byte {
-	if len(m.keys) == 0 || len(m.keys) == 1 && len(m.keys[0]) == 0 {
+	if len(m.keys) == 0 || (len(m.keys) == 1 && len(m.keys[0]) == 0) {
 		return dst
 	}
 	dst = append(dst, message.PropertyKeys...)

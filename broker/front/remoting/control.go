@@ -206,7 +206,7 @@ func (c *controlCall) run(from sender) {
 func (c *controlCall) refuseLate() *wire.Reply {
 	if c.cmd.Row().Has(wire.AdminChange) {
 		isStarved := !c.cmd.HasDeadline() && c.worker.IsStarved()
-		if isStarved || !c.cmd.IsOneway() && !c.worker.ClientWaits() {
+		if isStarved || (!c.cmd.IsOneway() && !c.worker.ClientWaits()) {
 			return new(wire.ErrLate.Reply())
 		}
 	}

@@ -194,7 +194,7 @@ func (s *Source) scan(q *store.Queue, from message.QueueOffset, tags []message.T
 
 		// The tag in the unit saves reading other records, unless an ext address has taken its
 		// place.
-		if u.Hidden() || !slices.Contains(tags, u.Tags) && !u.Tags.IsExtAddress() {
+		if u.Hidden() || (!slices.Contains(tags, u.Tags) && !u.Tags.IsExtAddress()) {
 			continue
 		}
 		var err error

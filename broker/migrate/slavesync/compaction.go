@@ -19,7 +19,7 @@ import (
 // MayLackMessages reports whether the master at addr may have compacted messages that this slave
 // lacks and its log will not bring. Electing the slave would lose them.
 func (s *Syncer) MayLackMessages(ctx context.Context, addr string) bool {
-	if s.complete.Load() || s.Store.MinPhy() == 0 && s.Compactor.Stats().Incomplete == 0 {
+	if s.complete.Load() || (s.Store.MinPhy() == 0 && s.Compactor.Stats().Incomplete == 0) {
 		return false
 	}
 	r := &session{Syncer: s, master: s.Connect(addr)}

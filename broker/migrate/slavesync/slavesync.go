@@ -254,7 +254,7 @@ type page struct {
 // entry, so that finding no change is cheap.
 func fetchPages(cached bool, known wire.DataVersion, fetch func(paging) (page, error)) (changed bool, err error) {
 	first, err := fetch(paging{count: 1})
-	if err != nil || cached && first.version == known {
+	if err != nil || (cached && first.version == known) {
 		return false, err
 	}
 	for p, seq := first, first.count; p.total != nil && seq < int(*p.total); seq += p.count {
@@ -395,7 +395,7 @@ func (r *session) deleteTopics(ctx context.Context, p *progress) error {
 			}
 		}
 		_, again := r.topics.TopicConfigTable[name]
-		if h.Offset > 0 || again && q == nil {
+		if h.Offset > 0 || (again && q == nil) {
 			continue
 		}
 		if err := r.Store.DeleteTopicBefore(name, p.before.End); err != nil {

@@ -86,7 +86,7 @@ func (p protocol) parseHeader(b []byte) (h header, err error) {
 		h = header{offset: offsetAt(b), length: int(int32(be.Uint32(b[8:])))}
 	}
 	// A negative offset is valid in a heartbeat: Apache RocketMQ sends one for an empty log.
-	if h.length < 0 || h.length > 0 && h.offset < 0 || bool(p) && be.Uint32(b) != stateTransfer {
+	if h.length < 0 || (h.length > 0 && h.offset < 0) || (bool(p) && be.Uint32(b) != stateTransfer) {
 		return h, errProtocol
 	}
 	return h, nil

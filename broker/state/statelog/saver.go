@@ -133,7 +133,7 @@ func (f *Follower) saveLoop(ctx context.Context) {
 func (f *Follower) isBehind() bool {
 	f.saving.Lock()
 	defer f.saving.Unlock()
-	return f.pending != nil || f.o.Topic == "" && f.Position()-f.saved >= ReadBytesMax
+	return f.pending != nil || (f.o.Topic == "" && f.Position()-f.saved >= ReadBytesMax)
 }
 
 func (f *Follower) report(err error) {

@@ -46,7 +46,7 @@ func (t *Table) PutUser(by *Call, info wire.UserInfo, create bool) *wire.Error {
 	}
 	return t.change(func(users userSet) *wire.Error {
 		switch old := users[info.Username]; {
-		case create && (old != nil || !by.user.super && t.find([]byte(info.Username)) != nil):
+		case create && (old != nil || (!by.user.super && t.find([]byte(info.Username)) != nil)):
 			return refuse("The user is existed")
 		case create:
 			return t.put(users, info, nil)
@@ -149,7 +149,7 @@ func (t *Table) DeleteACL(h wire.DeleteACLRequestHeader) *wire.Error {
 			return refuse("The acl is not exist.")
 		default:
 			return t.put(users, old.info, without(old.policies, func(kind, resource string) bool {
-				return h.Resource == "" || kind == policyType && resource == h.Resource
+				return h.Resource == "" || (kind == policyType && resource == h.Resource)
 			}))
 		}
 	})

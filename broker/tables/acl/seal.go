@@ -101,7 +101,7 @@ func (t *Table) warnOfRevokedSeal() {
 	}
 	present, exists := t.Password(name)
 	t.mu.Lock()
-	isRevoked := exists && present != sealing || slices.Contains(t.revoked, name)
+	isRevoked := (exists && present != sealing) || slices.Contains(t.revoked, name)
 	t.mu.Unlock()
 	if t.cfg.Tier != "" && isRevoked && !t.backup.warned.Swap(true) {
 		t.logger.Warn("a revoked password still opens the copy of all users in the tier", "user", name,

@@ -62,6 +62,6 @@ func (a Admission) Admit(by account.ID, b *Heartbeat) (overShare, rejection *wir
 func (a Admission) retryTopic(c *wire.ConsumerData, queues int32, withoutSub bool) topics.Required {
 	name := wire.RetryPrefix + c.GroupName
 	isOrdered := func(d wire.SubscriptionData) bool { return d.Topic != name && a.Topics.IsOrder(d.Topic) }
-	order := slices.ContainsFunc(c.SubscriptionDataSet, isOrdered) || withoutSub && a.Topics.IsOrder(name)
+	order := slices.ContainsFunc(c.SubscriptionDataSet, isOrdered) || (withoutSub && a.Topics.IsOrder(name))
 	return topics.Required{Name: name, QueueNums: queues, Order: order, UnitMode: c.UnitMode}
 }

@@ -53,7 +53,7 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 			r.chargeGroup(g, b.Client.Conn)
 		}
 		if v2 {
-			subscriptionChanged = subscriptionChanged || g.fingerprint != 0 && g.fingerprint != b.Fingerprint
+			subscriptionChanged = subscriptionChanged || (g.fingerprint != 0 && g.fingerprint != b.Fingerprint)
 			g.fingerprint = b.Fingerprint
 		}
 		if isNew {

@@ -29,7 +29,7 @@ func (r *Registry) FindProducer(replyTo string) (Client, bool) {
 	byUser := r.producerIDs[id]
 	for _, c := range byUser {
 		// A broker without access control knows no users, although another of its cluster may.
-		if len(byUser) == 1 && (!namesUser || c.Access == nil) || namesUser && c.Access.Username() == user {
+		if (len(byUser) == 1 && (!namesUser || c.Access == nil)) || (namesUser && c.Access.Username() == user) {
 			return *c, true
 		}
 	}

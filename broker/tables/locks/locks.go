@@ -110,7 +110,7 @@ func (t *Table) Lock(
 			added -= had.size()
 		}
 		renewal := had != nil && had.client == client
-		available := renewal || (had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax
+		available := renewal || ((had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax)
 		fits := t.memory.Fits(by, added) && (by.IsTenant() || t.leavesRoom(conn, added))
 		if available && fits {
 			t.put(e)

@@ -177,11 +177,11 @@ func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte,
 	// Beyond its share of the disk a user still moves forward; see appendPair. A step back would
 	// need a record each time.
 	if t.disk.AdmitChange(by) != nil {
-		if current, ok := t.Query(group, topic, id); offset < 0 || ok && offset < current {
+		if current, ok := t.Query(group, topic, id); offset < 0 || (ok && offset < current) {
 			return false
 		}
 	}
-	if !t.log.Leads() && (t.onSlave == nil || !t.ResetPending(group, topic, id) && !t.onSlave.Commit(by, group, topic, id, offset)) {
+	if !t.log.Leads() && (t.onSlave == nil || (!t.ResetPending(group, topic, id) && !t.onSlave.Commit(by, group, topic, id, offset))) {
 		return false
 	}
 	if !t.commitUnless(outdated, by, group, topic, id, offset) {

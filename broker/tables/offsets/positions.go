@@ -29,7 +29,7 @@ type Positions struct {
 // isLight reports whether a pair belongs to lightMemory. There can be so many of these that they
 // would leave no room for the others.
 func (t *Positions) isLight(group, topic string) bool {
-	return message.IsLiteQueue(topic) || t.light && (message.IsLightName(group) || message.IsLightName(topic))
+	return message.IsLiteQueue(topic) || (t.light && (message.IsLightName(group) || message.IsLightName(topic)))
 }
 
 func (t *Positions) memoryOf(group, topic string) *budget.Pool {

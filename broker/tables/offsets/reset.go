@@ -101,7 +101,7 @@ func (t *Table) setReset(key Key, offset message.QueueOffset, pending bool) {
 	if had && !pending {
 		t.endReset(key.Group, key.Topic, key.QueueID)
 	}
-	if !pending || !had && t.waiting.Load() >= ResetsMax {
+	if !pending || (!had && t.waiting.Load() >= ResetsMax) {
 		return
 	}
 	if t.resets == nil {

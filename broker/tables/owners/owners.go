@@ -121,7 +121,7 @@ func Page[T any](items []T, from, count int, measure func(T) (account.ID, int64)
 	for i, item := range items {
 		_, size := measure(item)
 		total += size
-		if i == count || i > 0 && total > ListBytesMax {
+		if i == count || (i > 0 && total > ListBytesMax) {
 			return items[:i]
 		}
 	}

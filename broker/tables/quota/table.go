@@ -87,9 +87,9 @@ func check(q wire.Quota) error {
 		return fmt.Errorf("a subject must be text of at most %d bytes", subjectBytesMax)
 	case min(q.ProduceMessages, q.ProduceBytes, q.ConsumeMessages, q.ConsumeBytes) < wire.QuotaUnlimited:
 		return errors.New("a rate must be positive, 0 to remove it, or -1 for no limit")
-	case isUser && (user == "*" || user != "" && !strings.HasSuffix(user, "*")):
+	case isUser && (user == "*" || (user != "" && !strings.HasSuffix(user, "*"))):
 		return nil
-	case isTopic && (topic == "*" || topic != "" && wire.IsLegalName(topic) && !isLightQueue(topic)):
+	case isTopic && (topic == "*" || (topic != "" && wire.IsLegalName(topic) && !isLightQueue(topic))):
 		return nil
 	}
 	return fmt.Errorf("subject %q: expected User:NAME, Topic:NAME, User:* or Topic:*, and no pattern or light queue", q.Subject)

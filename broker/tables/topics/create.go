@@ -216,7 +216,7 @@ func (t *Table) ensure(by account.ID, list []Required) *wire.Error {
 			config, change := t.plan(r)
 			if _, growth := t.resize(by, &config); change && growth > 0 {
 				added += growth
-				full = full || !(r.forCopy && t.fitsWithMargin(by, added)) && !t.fits(by, added)
+				full = full || (!(r.forCopy && t.fitsWithMargin(by, added)) && !t.fits(by, added))
 				change = !full
 			}
 			if change {
@@ -247,7 +247,7 @@ func (t *Table) plan(r Required) (config wire.TopicConfig, change bool) {
 	if r.UnitMode {
 		config.TopicSysFlag = wire.TopicSysFlagUnitSub
 	}
-	return config, CheckName(r.Name) == nil || r.popRetry && isPopRetryV2(r.Name)
+	return config, CheckName(r.Name) == nil || (r.popRetry && isPopRetryV2(r.Name))
 }
 
 // UpdateOrCreate sets a topic's configuration, unless it is unchanged. config.Attributes holds
@@ -275,7 +275,7 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 		return rejection
 	}
 	// In the table, an unlisted topic could be pulled.
-	if IsUnlisted(config.TopicName) || t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName) {
+	if IsUnlisted(config.TopicName) || (t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName)) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
 	}
 	if t.light != nil && message.IsLightName(config.TopicName) {

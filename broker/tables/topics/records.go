@@ -77,7 +77,7 @@ func (t *Table) beginDeletions(list []string, existing bool) *wire.Error {
 		}
 		for _, name := range list {
 			topic := t.Find(name)
-			if topic != nil && (topic.light || !existing) || topic == nil && !t.mayHaveRemains(name) {
+			if (topic != nil && (topic.light || !existing)) || (topic == nil && !t.mayHaveRemains(name)) {
 				continue
 			}
 			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: []byte(deletingValue)})

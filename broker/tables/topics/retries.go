@@ -43,7 +43,7 @@ func PopRetryOf(v *message.View) (group, topic []byte, ok bool) {
 // hot: 0 allocs.
 func IsForeignRetry(v *message.View) bool {
 	_, _, isPopped := PopRetryOf(v)
-	return isPopped && MayBeShared(v.Topic) || IsUnnamedPopRetry(v)
+	return (isPopped && MayBeShared(v.Topic)) || IsUnnamedPopRetry(v)
 }
 
 // IsUnnamedPopRetry reports whether v is a POP retry in a shared topic that does not name its

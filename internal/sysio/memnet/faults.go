@@ -109,7 +109,7 @@ func (n *Network) drops(from, to netip.Addr) bool {
 
 // holds reports whether data does not reach its reader. The caller holds mu.
 func (n *Network) holds(from, to netip.Addr) bool {
-	return n.drops(from, to) || from != to && (n.frozen[from] || n.frozen[to])
+	return n.drops(from, to) || (from != to && (n.frozen[from] || n.frozen[to]))
 }
 
 // awaitRoute returns when a handshake with a machine can complete.
@@ -117,7 +117,7 @@ func (h *Host) awaitRoute(ctx context.Context, to netip.Addr) error {
 	n := h.network
 	for {
 		n.mu.Lock()
-		if h.down || !n.drops(h.ip, to) && !n.drops(to, h.ip) {
+		if h.down || (!n.drops(h.ip, to) && !n.drops(to, h.ip)) {
 			n.mu.Unlock()
 			return nil
 		}

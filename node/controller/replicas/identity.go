@@ -30,7 +30,7 @@ func (i *identity) load() error {
 		fields int
 	}{{i.path, 3}, {i.path + tempSuffix, 4}} {
 		data, err := sysio.ReadFile(i.fs, file.path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && len(data) == 0 { // Apache writes in place
+		if errors.Is(err, fs.ErrNotExist) || (err == nil && len(data) == 0) { // Apache writes in place
 			continue
 		}
 		if err != nil {

@@ -54,7 +54,7 @@ type Entry struct {
 func IsFileName(name string) bool {
 	kind, _, _ := strings.Cut(name, "-")
 	return slices.Contains([]string{currentName, "IDENTITY", "LOCK", "LOG"}, name) || strings.HasPrefix(name, "LOG.old.") ||
-		kind != name && (kind == "MANIFEST" || kind == "OPTIONS") || HoldsData(name) || strings.HasSuffix(name, ".dbtmp")
+		(kind != name && (kind == "MANIFEST" || kind == "OPTIONS")) || HoldsData(name) || strings.HasSuffix(name, ".dbtmp")
 }
 
 // HoldsData reports whether name is that of a table or a write-ahead log.
@@ -76,7 +76,7 @@ func Open(fsys sysio.FS, dir string) (*DB, error) {
 		if e.Dir {
 			continue
 		}
-		hasData = hasData || HoldsData(e.Name) && e.Size > 0
+		hasData = hasData || (HoldsData(e.Name) && e.Size > 0)
 		if text, ok := strings.CutSuffix(e.Name, ".log"); ok {
 			if number, err := strconv.ParseUint(text, 10, 64); err == nil {
 				db.logs = append(db.logs, number)
@@ -191,7 +191,7 @@ func (m *merger) add(key []byte, c change) error {
 		m.ranges = append(m.ranges, deletedRange{string(key), string(c.value), c.sequence})
 	case typePut, typeDelete, typeSingleDelete:
 		old, known := m.newest[string(key)]
-		if len(key) < len(m.prefix) || string(key[:len(m.prefix)]) != m.prefix || known && old.sequence > c.sequence {
+		if len(key) < len(m.prefix) || string(key[:len(m.prefix)]) != m.prefix || (known && old.sequence > c.sequence) {
 			return nil
 		}
 		if known {

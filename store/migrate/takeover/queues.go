@@ -95,7 +95,7 @@ func (p *plan) planQueues() error {
 	var best *queueEnds
 	var names []string
 	for _, name := range []string{queuesInPlace, queuesApart} {
-		if name == queuesInPlace && len(p.lay.RocksFiles) == 0 || !p.exists(name) {
+		if (name == queuesInPlace && len(p.lay.RocksFiles) == 0) || !p.exists(name) {
 			continue
 		}
 		db, err := p.open(name)

@@ -57,7 +57,7 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	if err := r.Access.AuthorizeNames(q.ConsumerGroup, *q.Topic); err != nil {
 		return err.Reply()
 	}
-	if q.MessageModel == "LITE_SELECTIVE" || topics.CheckName(*q.Topic) != nil && s.Topics.Find(*q.Topic) == nil {
+	if q.MessageModel == "LITE_SELECTIVE" || (topics.CheckName(*q.Topic) != nil && s.Topics.Find(*q.Topic) == nil) {
 		return assigned(nil)
 	}
 	if s.Cluster.Alone() {
@@ -211,7 +211,7 @@ func (s *service) allRequestModes(*Request) wire.Reply { return success(nil, s.P
 // nothing to assign or the strategy is unknown (AllocateMessageQueueAveragely,
 // AllocateMessageQueueAveragelyByCircle). It sorts members.
 func shareOf(strategy, client string, members []string, queues int) (first, end, step int, ok bool) {
-	if client == "" || len(members) == 0 || queues <= 0 || strategy != "AVG" && strategy != "AVG_BY_CIRCLE" {
+	if client == "" || len(members) == 0 || queues <= 0 || (strategy != "AVG" && strategy != "AVG_BY_CIRCLE") {
 		return 0, 0, 1, false
 	}
 	slices.Sort(members)

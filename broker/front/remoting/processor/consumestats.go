@@ -116,7 +116,7 @@ func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsReq
 		list := []wire.ConsumeStats{}
 		for _, name := range s.Offsets.TopicsOf(group.Name()) {
 			topic := s.shownTo(group.Name(), name)
-			if topic == nil || h.IsOrder && !topic.Config().Order {
+			if topic == nil || (h.IsOrder && !topic.Config().Order) {
 				continue
 			}
 			if isTooWide(topic.Config()) {

@@ -193,7 +193,7 @@ func (s *service) cloneOffset(r *Request, h wire.CloneGroupOffsetRequestHeader) 
 		cloned = s.Offsets.TopicsOf(h.SrcGroup)
 	}
 	cloned = slices.DeleteFunc(cloned, func(name string) bool {
-		return s.Topics.Find(name) == nil || !h.Offline && s.shownTo(h.SrcGroup, name) == nil
+		return s.Topics.Find(name) == nil || (!h.Offline && s.shownTo(h.SrcGroup, name) == nil)
 	})
 	before := pop.NewMark()
 	if rejection := s.Offsets.Clone(r.adminAccount(), h.SrcGroup, h.DestGroup, cloned...); rejection != nil {
