@@ -109,3 +109,17 @@ func withExtUnits(t *testing.T, n int) (*recovery, *consumequeue.Queue, []format
 	}
 	return &recovery{fsys: env.FS, set: env.Settings, log: log, segments: log.Segments(), durableTo: log.Wrote()}, q, units
 }
+
+// A power cut can leave more index items past the end of the log than one window holds.
+func TestSearchGoesOnAfterAWindowWithoutAMatch(t *testing.T) {
+	r := &recovery{lay: &datadir.Layout{}}
+	r.limit = 1000
+	r.unordered.to = 100
+	next, err := r.nextByUnorderedRef(0, r.limit)
+	if next != -1 || err != nil {
+		t.Fatalf("found %d, %v", next, err)
+	}
+	if w := r.unordered; w.from != 99 || w.to != r.limit {
+		t.Errorf("the last window is (%d, %d), want (99, %d)", w.from, w.to, r.limit)
+	}
+}

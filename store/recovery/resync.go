@@ -47,7 +47,8 @@ type unorderedRefs struct {
 func (r *recovery) nextByUnorderedRef(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	w := &r.unordered
 	for pos < limit {
-		if pos < w.from || pos >= w.to {
+		// The window excludes both its ends, and the search begins at pos+1.
+		if pos < w.from || pos+1 >= w.to {
 			if err := r.collectUnordered(pos, r.limit); err != nil {
 				return -1, err
 			}
