@@ -8,6 +8,7 @@ import (
 	"maps"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"peregrine/broker/state/statefile"
 	"peregrine/internal/message"
@@ -74,19 +75,25 @@ func (t *Table) load(o Options) (loaded content, err error) {
 	t.source, err = former.Load(read)
 	if t.source != sysio.SourceNone {
 		t.file.TakeStamp(former)
-		t.former.Store(&formerFile{from: other, to: path})
+		t.former.from = other
+		t.former.to = path
 	}
 	return loaded, err
 }
 
 // formerFile says that the offsets were loaded from the file of the other value of enableLmq.
-type formerFile struct{ from, to string }
+type formerFile struct {
+	mu       sync.Mutex // keeps a second save from writing before the rename
+	from, to string     // from is empty if there is nothing to rename
+}
 
 // adoptFormer renames that file before the first save. Writing one file and then deleting the other
 // would let a crash leave both, and the next change of enableLmq would go back to the old offsets.
 func (t *Table) adoptFormer() error {
-	f := t.former.Load()
-	if f == nil {
+	f := &t.former
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.from == "" {
 		return nil
 	}
 	loaded, unused := f.from, f.from+".bak"
@@ -99,7 +106,7 @@ func (t *Table) adoptFormer() error {
 	if err := t.fsys.Rename(loaded, f.to); err != nil {
 		return err
 	}
-	t.former.Store(nil) // the save syncs the directory
+	f.from = "" // the save syncs the directory
 	return nil
 }
 

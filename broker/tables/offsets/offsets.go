@@ -64,7 +64,7 @@ type Table struct {
 	commits atomic.Uint64 // since the start; every versionStep-th raises the data version
 
 	fsys   sysio.FS
-	former atomic.Pointer[formerFile] // see adoptFormer
+	former formerFile // see adoptFormer
 
 	fileBytes   atomic.Int64 // room for the next version of the file, so that its buffer need not grow
 	versionStep uint64

@@ -110,6 +110,9 @@ func (c *content) each(visit func(key string, queues map[message.QueueID]message
 // Persist writes consumerOffset.json if anything was committed or removed since the last write. It
 // does file I/O.
 func (t *Table) Persist() error {
+	if err := t.adoptFormer(); err != nil {
+		return err
+	}
 	return t.file.Save(t.encode)
 }
 
