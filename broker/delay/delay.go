@@ -75,9 +75,10 @@ type Service struct {
 	target Target
 	levels []*level // by queue id
 
-	follower *statelog.Follower
-	replay   replay
-	isSlave  atomic.Bool
+	follower  *statelog.Follower
+	replay    replay
+	isSlave   atomic.Bool
+	hadMaster atomic.Bool // it stays set for the last round, after the promotion
 
 	file      *statefile.File
 	source    sysio.Source  // which copy of it was read; immutable after Open
@@ -130,6 +131,7 @@ func (s *Service) Recover() (wasAhead bool) { return s.follower.Recover() }
 // Follow keeps the offsets of a slave level with its log, until Start.
 func (s *Service) Follow() {
 	s.isSlave.Store(true)
+	s.hadMaster.Store(true)
 	s.follower.Follow()
 }
 

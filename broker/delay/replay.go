@@ -22,7 +22,7 @@ type replay struct {
 	rewind message.PhyOffset // see Mirror; statelog.Nothing if there is no need
 }
 
-// Resume skips to the oldest due message, since a copy comes after its source. So a broker with
+// Resume skips to the oldest due message, since a copy comes after its source. So a master with
 // only distant messages reads nothing.
 func (p *replay) Resume(_ context.Context, position, end message.PhyOffset) message.PhyOffset {
 	p.mu.Lock()
@@ -43,7 +43,8 @@ func (p *replay) Resume(_ context.Context, position, end message.PhyOffset) mess
 			continue
 		}
 		unit, err := q.LogUnitAt(l.next)
-		if err != nil || l.mayBeDelivered(unit) {
+		// The levels of a master may be shorter, so its copies can come at any time.
+		if err != nil || p.hadMaster.Load() || l.mayBeDelivered(unit) {
 			from = min(from, unit.Phy)
 			p.passSkipped(l)
 		}

@@ -83,3 +83,17 @@ func TestCopyAfterAHolePassesNoOtherMessage(t *testing.T) {
 		b.expect(time.Second, 1, "[b a b]")
 	})
 }
+
+// This happens in a rolling change of messageDelayLevel.
+func TestSlaveFollowsAMasterWithAShorterLevel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := start(t, faultfs.New(), options{slave: true, levels: "1m"})
+		defer b.stop()
+		sent := b.send(1, "a")
+		time.Sleep(2 * time.Second)
+		b.copyOf(sent, sent.PhyOffset)
+		time.Sleep(2 * time.Second)
+		b.service.Start()
+		b.expect(2*time.Minute, 1, "[a]")
+	})
+}
