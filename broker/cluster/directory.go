@@ -182,7 +182,8 @@ func (v View) HasOtherPorts() bool {
 func (v View) Endpoints(own string) map[string]string {
 	lowest := own
 	for _, b := range v.Brokers {
-		if b.GRPCAddr != "" && !b.isAbsent && (lowest == "" || b.GRPCAddr < lowest) {
+		servesGRPC := b.GRPCAddr != "" && !b.isAbsent
+		if servesGRPC && (lowest == "" || b.GRPCAddr < lowest) {
 			lowest = b.GRPCAddr
 		}
 	}

@@ -235,7 +235,8 @@ func (s *Service) lookup(group, parent string, h pop.Handle) (ch *channel, d *de
 	if ch != nil && ch.batch != nil {
 		d = ch.batch.deliveries.find(h.Offset)
 	}
-	return ch, d, d != nil && d.popTime == h.PopTime && d.invisible == h.Invisible && d.due > s.o.Store.Now()
+	matchesHandle := d != nil && d.popTime == h.PopTime && d.invisible == h.Invisible
+	return ch, d, matchesHandle && d.due > s.o.Store.Now()
 }
 
 // Ack implements pop.Lite. Acknowledging a message again succeeds.

@@ -64,7 +64,8 @@ func (m *member) appendChange(list []logEntry, queue string, removes bool) []log
 	_, name := message.SplitLiteQueue(queue)
 	key := m.key()
 	last := len(list) - 1
-	if last < 0 || list[last].memberKey != key || list[last].Removes != removes || len(list[last].Names) == entryNamesMax {
+	continuesLast := last >= 0 && list[last].memberKey == key && list[last].Removes == removes
+	if !continuesLast || len(list[last].Names) == entryNamesMax {
 		return append(list, logEntry{memberKey: key, Removes: removes, Names: []string{name}})
 	}
 	list[last].Names = append(list[last].Names, name)

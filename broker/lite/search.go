@@ -64,7 +64,8 @@ func (s *Service) unlocked(f func()) {
 
 // wantsPage reports whether a search should list more queues. w may be nil.
 func (w *wildcard) wantsPage() bool {
-	return w != nil && (w.missed || w.after != "") && !w.listing && w.ready.channels.Len() < 2*pageQueues
+	hasUnlisted := w != nil && (w.missed || w.after != "")
+	return hasUnlisted && !w.listing && w.ready.channels.Len() < 2*pageQueues
 }
 
 // listPage adds those of the parent's next queues to the ready list that have work.

@@ -33,7 +33,8 @@ func (st *Start) check() *wire.Error {
 	if st == nil {
 		return nil
 	}
-	isKnown := st.Type == ByOffset || st.Type == ByTail || st.Type == ByTime || (st.Type == ByPolicy && st.Value <= policyMax)
+	isKnownPolicy := st.Type == ByPolicy && st.Value <= policyMax
+	isKnown := st.Type == ByOffset || st.Type == ByTail || st.Type == ByTime || isKnownPolicy
 	if !isKnown || st.Value < 0 {
 		return invalid("the offset option has an unknown type or policy, or a negative value")
 	}

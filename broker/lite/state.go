@@ -355,7 +355,8 @@ func (ch *channel) forgetIfUnused() {
 	g := ch.group
 	first := ch.subscriptions.Front()
 	isWanted := first != nil && (g.wildcard == nil || first.Value.ready.InList())
-	if !isWanted && !ch.reading && ch.batch == nil && g.channels[ch.queue] == ch {
+	isUnused := !isWanted && !ch.reading && ch.batch == nil
+	if isUnused && g.channels[ch.queue] == ch {
 		delete(g.channels, ch.queue)
 	}
 }

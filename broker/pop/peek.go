@@ -31,7 +31,8 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 		}
 		for queueID := range message.QueueID(min(t.Config().ReadQueueNums, topics.QueueNumsMax)) {
 			source := s.o.Store.LookupQueue(t.NameBytes(), queueID)
-			if source == nil || (retry == 0 && id != AnyQueue && id != queueID) {
+			isOtherQueue := retry == 0 && id != AnyQueue && id != queueID
+			if source == nil || isOtherQueue {
 				continue
 			}
 

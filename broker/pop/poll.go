@@ -81,7 +81,8 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 	} else {
 		err = s.attempt(p)
 	}
-	return err == nil && !p.Result.Found && p.Wait > 0 && !s.ended(p), err
+	foundNothing := err == nil && !p.Result.Found
+	return foundNothing && p.Wait > 0 && !s.ended(p), err
 }
 
 // validate checks the fields of r that are not names, and overrides those that a probe ignores.

@@ -289,7 +289,8 @@ func (p *search) collect() *wire.Error {
 func (p *search) repeatAttempt() *wire.Error {
 	r := p.r
 	for q := range p.sub.eachQueue {
-		if q.attempt == r.AttemptID && (r.QueueID == AnyQueue || r.QueueID == q.id) && !p.done() {
+		isRequested := r.QueueID == AnyQueue || r.QueueID == q.id
+		if q.attempt == r.AttemptID && isRequested && !p.done() {
 			if err := p.repeat(q, false); err != nil {
 				return err
 			}

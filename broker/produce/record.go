@@ -168,7 +168,8 @@ func unreadableBatch(err error) *wire.Error {
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 	p := &b.send.props
-	if !p.rewrite && !p.unterminated && p.uniqKey != nil && !borrowed {
+	isComplete := !p.rewrite && !p.unterminated && p.uniqKey != nil
+	if isComplete && !borrowed {
 		return text // they are copied only once, into the log
 	}
 	start := len(b.arena)

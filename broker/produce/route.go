@@ -21,7 +21,8 @@ var (
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) route(m *store.Message) *wire.Error {
 	props := &b.send.props
-	if !props.half && !b.send.deadLetter && props.level <= 0 && props.due == 0 {
+	isImmediate := props.level <= 0 && props.due == 0
+	if !props.half && !b.send.deadLetter && isImmediate {
 		return nil
 	}
 	// Each case below edits the properties as a whole, so the suffix joins them.

@@ -159,8 +159,8 @@ func (e entry) key() key          { return key(e[headerBytes:e.headBytes()]) }
 
 // plausible reports whether e starts with the header of an entry of at most room bytes.
 func (e entry) plausible(room int64) bool {
-	return len(e) >= headerBytes && binary.BigEndian.Uint16(e[4:]) == entryMagic &&
-		e.headBytes() >= headerBytes+keyBytesMin && e.size() <= room
+	hasHeader := len(e) >= headerBytes && binary.BigEndian.Uint16(e[4:]) == entryMagic
+	return hasHeader && e.headBytes() >= headerBytes+keyBytesMin && e.size() <= room
 }
 
 func (e entry) intact() bool { return binary.BigEndian.Uint32(e) == checksum(e[4:e.headBytes()]) }

@@ -43,7 +43,8 @@ type half struct {
 func (h *half) destination() (topic []byte, id message.QueueID, ok bool) {
 	topic = h.props.Get(message.PropertyRealTopic)
 	n, isNumber := parseNumber(h.props.Get(message.PropertyRealQueueID))
-	return topic, message.QueueID(n), len(topic) > 0 && isNumber && n >= 0 && n <= queueIDMax
+	isValidQueue := isNumber && n >= 0 && n <= queueIDMax
+	return topic, message.QueueID(n), len(topic) > 0 && isValidQueue
 }
 
 const queueIDMax = 1<<31 - 1

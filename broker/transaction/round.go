@@ -422,7 +422,8 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	readable := r.log.Await(end) == nil
 	for i := range r.batch {
 		m := &r.batch[i]
-		if m.copied && m.kind == moveCheck && (!readable || !r.sendCheck(&m.half, &m.record)) {
+		isCopiedCheck := m.copied && m.kind == moveCheck
+		if isCopiedCheck && (!readable || !r.sendCheck(&m.half, &m.record)) {
 			r.noteChecks(m.record.QueueOffset, 0) // the copy counts a check that no producer has got
 		}
 	}

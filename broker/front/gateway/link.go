@@ -296,7 +296,8 @@ func (k *link) review() bool {
 	}
 	isTimed := k.phase == phaseOpening || k.phase == phaseEnding
 	isIdle := len(k.pending)+len(k.legs) == 0 && !k.probing
-	if (k.isRead && (c.closed || isIdle)) || (isTimed && time.Since(k.since) > peerTimeout) {
+	isFinished := k.isRead && (c.closed || isIdle)
+	if isFinished || (isTimed && time.Since(k.since) > peerTimeout) {
 		k.lost()
 	}
 	if isTimed || k.throttled {

@@ -177,8 +177,11 @@ func (t *topology) route(by account.ID, topic []byte, arrived time.Time) *topicR
 
 	// A topic that was missing may have been created just before this request.
 	age := time.Since(r.asked)
-	usable := r.data != nil && ((len(r.data.QueueDatas) > 0 && age < routeStale) || (!arrived.IsZero() && !r.asked.Before(arrived)))
-	if !r.fetching && (age > routeFresh || (!usable && age >= reviewInterval)) {
+	hasRecentQueues := r.data != nil && len(r.data.QueueDatas) > 0 && age < routeStale
+	askedSinceArrival := !arrived.IsZero() && !r.asked.Before(arrived)
+	usable := hasRecentQueues || (r.data != nil && askedSinceArrival)
+	needsFetch := age > routeFresh || (!usable && age >= reviewInterval)
+	if !r.fetching && needsFetch {
 		t.fetch(by, string(topic))
 	}
 	if !usable {

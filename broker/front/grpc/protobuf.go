@@ -200,7 +200,9 @@ func (t timeValue) asDuration() time.Duration {
 const timestampMin, timestampMax = -62135596800, 253402300799
 
 func (t timeValue) isValidTime() bool {
-	return t.seconds >= timestampMin && t.seconds <= timestampMax && t.nanos >= 0 && t.nanos < 1e9
+	secondsInRange := t.seconds >= timestampMin && t.seconds <= timestampMax
+	nanosInRange := t.nanos >= 0 && t.nanos < 1e9
+	return secondsInRange && nanosInRange
 }
 
 // appendNumber appends a varint field. A negative int32 takes ten bytes, as protobuf requires.

@@ -163,7 +163,8 @@ func (r *receiver) applyGroup() error {
 // hot: 0 allocs.
 func (r *receiver) queueOf(topic *wire.TopicConfig) message.QueueID {
 	kind := topicType(topic)
-	if !r.pop.Ordered || !r.autoRenew || r.queueID < 0 || r.queueID >= topic.ReadQueueNums || kind == "PRIORITY" || kind == "LITE" {
+	ignoresQueueID := kind == "PRIORITY" || kind == "LITE"
+	if !r.pop.Ordered || !r.autoRenew || r.queueID < 0 || r.queueID >= topic.ReadQueueNums || ignoresQueueID {
 		return pop.AnyQueue
 	}
 	return message.QueueID(r.queueID)

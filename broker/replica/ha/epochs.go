@@ -156,7 +156,8 @@ func (h history) endOf(i int) message.PhyOffset {
 // sameEpoch compares the epochs of two logs. A start of 0 matches any, because it also stands for
 // the unknown start of the oldest term in a DLedger log.
 func sameEpoch(a, b Epoch) bool {
-	return a.Number == b.Number && (a.Start == b.Start || a.Start == 0 || b.Start == 0)
+	startsMatch := a.Start == b.Start || a.Start == 0 || b.Start == 0
+	return a.Number == b.Number && startsMatch
 }
 
 // commonEnd returns the offset up to which two logs are the same, or false if they share no epoch

@@ -86,7 +86,8 @@ func (p protocol) parseHeader(b []byte) (h header, err error) {
 		h = header{offset: offsetAt(b), length: int(int32(be.Uint32(b[8:])))}
 	}
 	// A negative offset is valid in a heartbeat: Apache RocketMQ sends one for an empty log.
-	if h.length < 0 || (h.length > 0 && h.offset < 0) || (bool(p) && be.Uint32(b) != stateTransfer) {
+	isInvalidRange := h.length < 0 || (h.length > 0 && h.offset < 0)
+	if isInvalidRange || (bool(p) && be.Uint32(b) != stateTransfer) {
 		return h, errProtocol
 	}
 	return h, nil
@@ -205,7 +206,8 @@ func readMasterHello(r io.Reader) (h history, err error) {
 	}
 	length := be.Uint32(b[4:])
 	h.end = offsetAt(b[8:])
-	if be.Uint32(b[:]) != stateHandshake || length%epochBytes != 0 || length/epochBytes > EpochsMax || h.end < 0 {
+	isInvalidLength := length%epochBytes != 0 || length/epochBytes > EpochsMax
+	if be.Uint32(b[:]) != stateHandshake || isInvalidLength || h.end < 0 {
 		return h, errProtocol
 	}
 	for range length / epochBytes {

@@ -78,7 +78,8 @@ func (f *failures) check(source netip.Addr, name []byte, u *User, established ac
 func (t *Table) warnIfWeak(name, password string) {
 	distinct := len(slices.Compact(slices.Sorted(slices.Values([]rune(password)))))
 	isNumber := strings.Trim(password, "0123456789") == ""
-	if len(password) < passwordBytesMin || distinct < passwordBytesMin/2 || isNumber || strings.EqualFold(password, name) {
+	hasFewCharacters := len(password) < passwordBytesMin || distinct < passwordBytesMin/2
+	if hasFewCharacters || isNumber || strings.EqualFold(password, name) {
 		t.logger.Warn("weak password", "user", name, "hint", "generate at least 12 random letters and digits")
 	}
 }

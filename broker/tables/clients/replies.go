@@ -29,7 +29,8 @@ func (r *Registry) FindProducer(replyTo string) (Client, bool) {
 	byUser := r.producerIDs[id]
 	for _, c := range byUser {
 		// A broker without access control knows no users, although another of its cluster may.
-		if (len(byUser) == 1 && (!namesUser || c.Access == nil)) || (namesUser && c.Access.Username() == user) {
+		needsNoUser := len(byUser) == 1 && (!namesUser || c.Access == nil)
+		if needsNoUser || (namesUser && c.Access.Username() == user) {
 			return *c, true
 		}
 	}

@@ -281,7 +281,8 @@ func (t *Table) Find(name string) *Group {
 
 // AutoCreates reports whether the settings and the name allow LookupOrCreate to create a group.
 func (t *Table) AutoCreates(name string) bool {
-	return (t.autoCreate.Load() || (t.autoSystem && strings.HasPrefix(name, systemPrefix))) && CheckName(name) == nil
+	isEnabled := t.autoCreate.Load() || (t.autoSystem && strings.HasPrefix(name, systemPrefix))
+	return isEnabled && CheckName(name) == nil
 }
 
 // LookupOrCreate returns a group, creating it with default settings if auto-creation is on and the

@@ -120,7 +120,8 @@ func (t *Table) encode() []byte {
 	// The offsets are written straight into the text of the rest, for the reason given at text.
 	// Those that the file has in other places are few, or have a budget of their own.
 	isSpecial := func(p Pair) bool {
-		return (t.light && message.IsLightName(p.Group)) || (len(t.unused) > 0 && t.unused[p.Topic+"@"+p.Group] != nil)
+		isLightGroup := t.light && message.IsLightName(p.Group)
+		return isLightGroup || (len(t.unused) > 0 && t.unused[p.Topic+"@"+p.Group] != nil)
 	}
 	l, rest := t.snapshot(t.filter(isSpecial))
 	l.Resets = t.pendingResets()

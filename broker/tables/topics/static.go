@@ -91,7 +91,8 @@ func checkMapping(m *wire.QueueMapping) error {
 			return fmt.Errorf("logical queue %d must be below totalQueues and have a physical queue", id)
 		}
 		item := items[0]
-		if len(items) > 1 || item.BrokerName != m.BrokerName || item.LogicOffset != 0 || item.StartOffset != 0 || item.EndOffset >= 0 {
+		isPartial := item.LogicOffset != 0 || item.StartOffset != 0 || item.EndOffset >= 0
+		if len(items) > 1 || item.BrokerName != m.BrokerName || isPartial {
 			return errMovedQueue
 		}
 		if item.QueueID < 0 || taken[item.QueueID] {

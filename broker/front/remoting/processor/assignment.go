@@ -211,7 +211,9 @@ func (s *service) allRequestModes(*Request) wire.Reply { return success(nil, s.P
 // nothing to assign or the strategy is unknown (AllocateMessageQueueAveragely,
 // AllocateMessageQueueAveragelyByCircle). It sorts members.
 func shareOf(strategy, client string, members []string, queues int) (first, end, step int, ok bool) {
-	if client == "" || len(members) == 0 || queues <= 0 || (strategy != "AVG" && strategy != "AVG_BY_CIRCLE") {
+	nothingToAssign := client == "" || len(members) == 0 || queues <= 0
+	isUnknownStrategy := strategy != "AVG" && strategy != "AVG_BY_CIRCLE"
+	if nothingToAssign || isUnknownStrategy {
 		return 0, 0, 1, false
 	}
 	slices.Sort(members)

@@ -170,7 +170,8 @@ func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 
 func (s *service) hasReplicas() bool {
 	status := s.Replication.Status()
-	return s.Config.Get().EnableControllerMode || status.Expected > 1 || (status.Master != nil && len(status.Master.Slaves) > 0)
+	hasSlaves := status.Master != nil && len(status.Master.Slaves) > 0
+	return s.Config.Get().EnableControllerMode || status.Expected > 1 || hasSlaves
 }
 
 // rewind moves the groups of deleted queues to offset 0.

@@ -87,7 +87,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	var h wire.UpdateConsumerOffsetRequestHeader
 	err := wire.DecodeHeader(r.Cmd, &h)
 	field, absent := missing(err)
-	if err != nil && !(absent && (field == "queueId" || field == "commitOffset")) {
+	lacksPosition := absent && (field == "queueId" || field == "commitOffset")
+	if err != nil && !lacksPosition {
 		return wire.ReplyOf(err)
 	}
 	reply := func(code wire.ResponseCode, remark string) wire.Reply {
