@@ -179,7 +179,8 @@ func (m *mode) command() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if rounds < 1 || rounds > roundsMax || (rounds > 1 && (o.HistogramFile != "" || o.ProfileDir != "")) {
+		writesFiles := o.HistogramFile != "" || o.ProfileDir != ""
+		if rounds < 1 || rounds > roundsMax || (rounds > 1 && writesFiles) {
 			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
 		}
 		if o.ProfileDir != "" { // keep the report with its profiles

@@ -40,7 +40,9 @@ func (m *SizeMix) Set(text string) error {
 		size, weight, _ := strings.Cut(part, ":")
 		n, err := strconv.Atoi(size)
 		w, failed := strconv.Atoi(weight)
-		if err != nil || failed != nil || n < 1 || n > bodyBytesMax || w < 1 || w > mixWeightMax {
+		badSize := err != nil || n < 1 || n > bodyBytesMax
+		badWeight := failed != nil || w < 1 || w > mixWeightMax
+		if badSize || badWeight {
 			return fmt.Errorf("%q: expected BYTES:WEIGHT with 1 to %d bytes and a weight from 1 to %d", part, bodyBytesMax, mixWeightMax)
 		}
 		*m = append(*m, SizeShare{n, w})

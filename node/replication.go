@@ -48,7 +48,8 @@ func (n *Node) followHAAllow() (stop func()) {
 // haNeeded reports whether the configuration expects slaves. Any other master merely accepts them.
 func (n *Node) haNeeded() bool {
 	c := n.cfg
-	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || (!c.StartsAsSlave() && (c.HaListenPort != 0 || c.HaAllow != ""))
+	configuresHA := c.HaListenPort != 0 || c.HaAllow != ""
+	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || (!c.StartsAsSlave() && configuresHA)
 }
 
 // listenHA opens the HA port, if the configuration suggests that there are slaves.

@@ -185,7 +185,9 @@ func (c *Controller) checkHello(h hello, from *conn) error {
 	group := c.options.Config.ControllerDLegerGroup
 	// Raft knows peers only by their ids. With a wrong address in one file, a controller could be
 	// counted twice, or vote in another group.
-	if h.Group != group || !slices.Equal(h.IDs, c.ids) || h.To != c.self || h.From == c.self {
+	otherGroup := h.Group != group || !slices.Equal(h.IDs, c.ids)
+	misaddressed := h.To != c.self || h.From == c.self
+	if otherGroup || misaddressed {
 		return fmt.Errorf("the configurations differ: this is %s of group %s with the peers %v", c.self, group, c.ids)
 	}
 	return nil

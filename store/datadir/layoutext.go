@@ -71,7 +71,8 @@ func (lay *Layout) inspectExtFiles(files []DataFile, set base.Settings) error {
 	for i, f := range files {
 		// A power loss can leave an empty file, and an interrupted copy a short last one.
 		torn := f.Size == 0 || (i == len(files)-1 && f.Size < set.ExtFileBytes)
-		if f.Start%set.ExtFileBytes == 0 && (torn || set.ExtWrite || f.Size == set.ExtFileBytes) {
+		sizeAccepted := torn || set.ExtWrite || f.Size == set.ExtFileBytes
+		if f.Start%set.ExtFileBytes == 0 && sizeAccepted {
 			continue
 		}
 		if set.ExtWrite {

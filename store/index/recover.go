@@ -345,8 +345,8 @@ func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 		for b := buf[:got]; len(b) >= format.IndexItemBytes; b = b[format.IndexItemBytes:] {
 			it := format.DecodeIndexItem(b)
 			slot := &w.slots[uint32(it.Hash)%uint32(w.geo.Slots)]
-			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < w.last || it.Phy < 0 || it.Phy >= end || it.Seconds < 0 ||
-				it.Prev != *slot {
+			misplaced := it.Phy < w.last || it.Phy < 0 || it.Phy >= end
+			if it == (format.IndexItem{}) || it.Hash < 0 || misplaced || it.Seconds < 0 || it.Prev != *slot {
 				return nil
 			}
 			// An item that straddles two sectors can lose its leading hash in a power cut and still

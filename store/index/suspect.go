@@ -31,8 +31,9 @@ func (x *Index) endsMatch(file sysio.File, h *format.IndexHeader) bool {
 	walk := indexWalk{geo: x.geo, file: file}
 	first, err := walk.item(1)
 	last, lerr := walk.item(n)
-	return err == nil && first.Hash >= 0 && first.Prev == 0 && first.Phy == h.BeginPhy &&
-		lerr == nil && last.Hash >= 0 && int64(last.Prev) < n && last.Phy == h.EndPhy
+	firstMatches := err == nil && first.Hash >= 0 && first.Prev == 0 && first.Phy == h.BeginPhy
+	lastMatches := lerr == nil && last.Hash >= 0 && int64(last.Prev) < n && last.Phy == h.EndPhy
+	return firstMatches && lastMatches
 }
 
 // markSuspect logs corruption that a query found, once per file, and durably marks the file for

@@ -176,8 +176,9 @@ func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
 			continue
 		}
 		first, end := format.DecodeIndexItem(b[base+format.IndexItemBytes:]), format.DecodeIndexItem(b[base+last*format.IndexItemBytes:])
-		if first.Phy != h.BeginPhy || end.Phy != h.EndPhy || first.Prev != 0 || end.Hash < 0 || int64(end.Prev) >= last ||
-			slotOf(b, end.Hash, n) != last {
+		contradictsHeader := first.Phy != h.BeginPhy || end.Phy != h.EndPhy
+		badItems := first.Prev != 0 || end.Hash < 0 || int64(end.Prev) >= last
+		if contradictsHeader || badItems || slotOf(b, end.Hash, n) != last {
 			continue
 		}
 		if fit := consistentSlots(b, n, last); fit > most {

@@ -232,8 +232,9 @@ func (w wantTags) match(got message.TagsCode, topic string, stored message.Milli
 	case w.delayed:
 		return got != w.hash && message.Millis(got) >= stored
 	}
-	return got == w.hash || ((w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny) && got == 0) ||
-		(topic == message.ScheduleTopic && message.Millis(got) > stored)
+	mayBeZero := w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny
+	isDeliveryTime := topic == message.ScheduleTopic && message.Millis(got) > stored
+	return got == w.hash || (mayBeZero && got == 0) || isDeliveryTime
 }
 
 func (w wantTags) String() string {

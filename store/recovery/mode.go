@@ -180,7 +180,9 @@ func (r *recovery) queueFilesMatch(d *datadir.QueueDir, q *datadir.QueueState) b
 		}
 	}
 	end, last := int64(q.Max)*format.UnitBytes, files[len(files)-1].Start
-	return files[0].Start == q.FirstFile && end >= q.FirstFile && end <= last+fileBytes && (end > last || last == q.FirstFile)
+	endsWithinFiles := end >= q.FirstFile && end <= last+fileBytes
+	reachesLastFile := end > last || last == q.FirstFile
+	return files[0].Start == q.FirstFile && endsWithinFiles && reachesLastFile
 }
 
 // checkQueueEnd verifies that the queue ends with the saved unit.

@@ -193,7 +193,9 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 			return err
 		}
 		before, known := format.CorruptHeaderOf(r.knownCorrupt, v)
-		misnumbered = (u.Phy == v.PhyOffset && u.Size == v.Size) || (known && successor < 0 && before.Kind == format.CorruptQueueOffset)
+		pointsAtRecord := u.Phy == v.PhyOffset && u.Size == v.Size
+		knownMisnumbered := known && successor < 0 && before.Kind == format.CorruptQueueOffset
+		misnumbered = pointsAtRecord || knownMisnumbered
 		misrouted = known && !misnumbered
 	}
 	d := suspect{apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: expected, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}

@@ -94,7 +94,9 @@ func partition(s *logRange) (known []Fill, open []slot) {
 	for _, i := range order {
 		u := &s.lost[i]
 		before, met := last[u.Queue]
-		if u.Phy < pos || u.Phy+message.PhyOffset(u.Size) > limit || (met && before >= u.Offset) {
+		outOfRange := u.Phy < pos || u.Phy+message.PhyOffset(u.Size) > limit
+		outOfOrder := met && before >= u.Offset
+		if outOfRange || outOfOrder {
 			continue
 		}
 		known = append(known, Fill{Phy: u.Phy, Bytes: int64(u.Size), Topic: u.Queue.Topic, Queue: u.Queue.ID, Offset: u.Offset})

@@ -388,7 +388,8 @@ func (p *planner) tail() error {
 func (p *planner) reindex() {
 	// While the index is switched off, its files are only moved away. It is rebuilt when it is on.
 	affected := !p.o.Inspect.WithoutIndex || len(p.d.Index) > 0
-	p.plan.Reindex = affected && (p.index || (p.o.Fill && p.fills > 0))
+	writesFillers := p.o.Fill && p.fills > 0
+	p.plan.Reindex = affected && (p.index || writesFillers)
 	if p.plan.Reindex {
 		p.plan.Index = p.d.Index
 	}

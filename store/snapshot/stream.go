@@ -210,7 +210,8 @@ func (d *decoder) readFrame() error {
 	d.id = int32(be.Uint32(d.buf[5:]))
 	d.value = int64(be.Uint64(d.buf[9:]))
 	length := be.Uint32(d.buf[1:])
-	if length > dataBytesMax || (length > nameBytesMax && d.kind != kindData) || d.id < 0 || d.value < 0 {
+	tooLong := length > dataBytesMax || (length > nameBytesMax && d.kind != kindData)
+	if tooLong || d.id < 0 || d.value < 0 {
 		return corrupt("a frame of kind %q has %d bytes, id %d and value %d", d.kind, length, d.id, d.value)
 	}
 	if err := d.read(int(length) + sumBytes); err != nil {

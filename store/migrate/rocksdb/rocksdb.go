@@ -53,8 +53,9 @@ type Entry struct {
 // IsFileName reports whether RocksDB gives a file this name.
 func IsFileName(name string) bool {
 	kind, _, _ := strings.Cut(name, "-")
-	return slices.Contains([]string{currentName, "IDENTITY", "LOCK", "LOG"}, name) || strings.HasPrefix(name, "LOG.old.") ||
-		(kind != name && (kind == "MANIFEST" || kind == "OPTIONS")) || HoldsData(name) || strings.HasSuffix(name, ".dbtmp")
+	hasFixedName := slices.Contains([]string{currentName, "IDENTITY", "LOCK", "LOG"}, name)
+	isMetadata := kind != name && (kind == "MANIFEST" || kind == "OPTIONS")
+	return hasFixedName || strings.HasPrefix(name, "LOG.old.") || isMetadata || HoldsData(name) || strings.HasSuffix(name, ".dbtmp")
 }
 
 // HoldsData reports whether name is that of a table or a write-ahead log.
