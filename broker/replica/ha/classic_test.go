@@ -7,11 +7,13 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"peregrine/internal/allowlist"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
 
@@ -121,6 +123,17 @@ func TestRecreatedTopicReplacesTheOldOneOnTheSlave(t *testing.T) {
 	slave.disk = slave.disk.Kill()
 	slave.reopen()
 	slave.follow(0, u)
+	slave.expectCopy(master)
+}
+
+func TestRecreatedTopicWaitsForRoomOnTheSlave(t *testing.T) {
+	master, slave := newNode(t, syncMaster), newNode(t, classicSlave)
+	slave.follow(0, Upstream{HAAddr: master.lead()})
+	master.expectAck(master.put(10, "old"))
+	slave.expectCopy(master)
+	slave.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "peregrine.deleted*", Err: syscall.ENOSPC, Times: 1})
+	must(t, master.Store.DeleteTopic("T"))
+	master.put(2, "new")
 	slave.expectCopy(master)
 }
 
