@@ -145,6 +145,9 @@ func (s *Service) Start() {
 	}
 	s.warnUnknown()
 	s.follower.LeadSoon(func(bool) {
+		if n := s.found.Load(); n > 0 {
+			s.logger.Info("skipping delayed messages that were delivered before the crash", "messages", n)
+		}
 		if s.needsFile {
 			s.follower.Changed()
 			s.follower.SaveSoon()
