@@ -307,7 +307,9 @@ func (s *Service) Topics() []string {
 }
 
 // queues returns the queues of all compaction topics that have had a message.
-func (s *Service) queues() []*store.Queue { return s.queuesOf(s.Topics()) }
+func (s *Service) queues() []*store.Queue {
+	return slices.DeleteFunc(s.queuesOf(s.Topics()), func(q *store.Queue) bool { return q.Max() == 0 })
+}
 
 func (s *Service) queuesOf(topics []string) (queues []*store.Queue) {
 	s.mu.Lock()
@@ -319,7 +321,7 @@ func (s *Service) queuesOf(topics []string) (queues []*store.Queue) {
 	for _, topic := range topics {
 		queues = append(queues, s.Store.QueuesOf(topic)...)
 	}
-	return slices.DeleteFunc(queues, func(q *store.Queue) bool { return q.Max() == 0 })
+	return queues
 }
 
 // each calls do for every copy and returns the first error.

@@ -14,6 +14,9 @@ func (s *Service) Copies(yield func(snapshot.Dirs) bool) {
 	s.mu.Lock()
 	topics := slices.Sorted(maps.Keys(s.stored))
 	s.mu.Unlock()
+
+	// An empty queue can have a copy too. After a crash, a new master dispatches its log again only
+	// when a slave has confirmed it, and that slave may first need a snapshot.
 	for _, q := range s.queuesOf(topics) {
 		l := s.logOf(q)
 		// Units are written last, so a reader that follows this order gets the record of each.
