@@ -66,9 +66,14 @@ func (p *replay) passSkipped(l *level) {
 
 // Apply waits for the tier, because going on without a message would have it delivered again.
 func (p *replay) Apply(ctx context.Context, r *statelog.Record) error {
+	v := r.View
+	if string(v.Topic) == statelog.Topic {
+		p.applyProgress(r)
+		return nil
+	}
+
 	// A copy keeps REAL_TOPIC and DELAY, which tell it from other records and name its level. Its
 	// source has them too, but is in the schedule topic.
-	v := r.View
 	if !bytes.Contains(v.Properties, nameRealTopic) || string(v.Topic) == message.ScheduleTopic {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package delay
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,13 @@ func (b *fixture) copyOf(m store.Message, named message.PhyOffset) store.Message
 	return batch[0]
 }
 
+// logProgress appends a state record with one short entry, as release 0.1.0 encodes it.
+func (b *fixture) logProgress(value string) {
+	body := append([]byte{1, byte(statelog.Delays), 0, byte(len(value))}, value...)
+	b.append([]store.Message{{Record: message.Record{Topic: []byte(statelog.Topic), Body: body, BodyCRC: message.BodyCRC(body),
+		BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
+}
+
 func TestSlaveCountsTheCopiesInItsLog(t *testing.T) {
 	for name, c := range map[string]struct {
 		master  func(b *fixture, sent []store.Message)
@@ -36,6 +44,10 @@ func TestSlaveCountsTheCopiesInItsLog(t *testing.T) {
 			copied := b.copyOf(sent[1], 0)
 			time.Sleep(2 * time.Second)
 			must(b.t, b.service.Mirror([]byte(`{"offsetTable":{1:1}}`), copied.PhyOffset))
+		}, 1, "[b c]"},
+		"an earlier release skips a message": {func(b *fixture, sent []store.Message) {
+			copied := b.copyOf(sent[1], 0)
+			b.logProgress(fmt.Sprintf(`{"offsetTable":{1:1},"peregrineLogPosition":%d}`, copied.PhyOffset))
 		}, 1, "[b c]"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

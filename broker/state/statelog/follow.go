@@ -182,6 +182,15 @@ func (r *Record) entries() ([]Entry, error) {
 	return decode(r.Body)
 }
 
+// Value returns the value of a table's first entry in a record of Topic, or nil. It aliases r.
+func (r *Record) Value(id TableID) []byte {
+	entries, _ := r.entries() // an invalid record has none
+	if i := slices.IndexFunc(entries, func(e Entry) bool { return e.Table == id }); i >= 0 {
+		return entries[i].Value
+	}
+	return nil
+}
+
 // FirstValue returns the value of a table's oldest entry in the log, or
 // nil. It is for a table without a File whose own checkpoint is lost.
 func (l *Log) FirstValue(id TableID) ([]byte, error) {
@@ -189,9 +198,8 @@ func (l *Log) FirstValue(id TableID) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		entries, _ := r.entries() // an invalid record has none
-		if i := slices.IndexFunc(entries, func(e Entry) bool { return e.Table == id }); i >= 0 {
-			return slices.Clone(entries[i].Value), nil
+		if value := r.Value(id); value != nil {
+			return slices.Clone(value), nil
 		}
 	}
 	return nil, nil

@@ -22,7 +22,8 @@ import (
 type Machine interface {
 	// Resume returns where to go on reading. That is normally position, before which all records
 	// are applied. It may be later, or Nothing, if the records up to there cannot change the state.
-	// So a feature that is not in use reads no log. This round will read up to end.
+	// So a feature that is not in use reads no log. This round will read up to end, or with
+	// a Topic, up to the end of its queue.
 	Resume(ctx context.Context, position, end message.PhyOffset) message.PhyOffset
 	// Apply takes one confirmed record, in log order. r is borrowed. A checkpoint may already show
 	// the record, so a repetition must change nothing. After an error it comes again.

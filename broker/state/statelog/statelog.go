@@ -39,7 +39,7 @@ type Table struct {
 	Collect func(write func([]Entry) error) error
 }
 
-// Ignore is the Apply of a table whose records no replica needs.
+// Ignore is the Apply of a table whose records are obsolete, or read by another Machine.
 func Ignore([]Entry, message.PhyOffset) error { return nil }
 
 // table is a Table with what the log knows about it. The added fields are guarded by Log.mu.
