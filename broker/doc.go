@@ -96,7 +96,7 @@
 //  3. A queue's write lock.
 //  4. The append lock.
 //  5. A subscription's list of held pops.
-//  6. Leaves: long-poll stripes, mailboxes, unit rings, the dirty list.
+//  6. Leaves: long-poll stripes, mailboxes, unit rings, the dirty list, the two memory ledgers.
 //
 // Only locks 1 and 3 are held during file I/O, except that the append lock is held during the
 // pwrite of an append. A file's lock is held while its save waits for a sync and for replicas; the
@@ -104,6 +104,10 @@
 // comes before all of these and is held while its messages are read, so a loop only tries it. The
 // ledger is also held during the appends of a decision, and while its rebuild reads the log and
 // waits for the tier.
+//
+// A statelog.Follower holds one lock while it applies records, and another from a capture until the
+// checkpoint is written. Both come before the locks of its Machine, which must therefore not call
+// CatchUp or Save under those.
 //
 // The lock of broker/idempotence comes after the ledger and before lock 2. It is held from the
 // lookups of a batch to the end of its append.

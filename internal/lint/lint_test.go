@@ -190,7 +190,7 @@ func TestEveryConfigurationKeyHasAnEffect(t *testing.T) {
 
 // A step of the system clock must not close connections, prolong waits or end leases.
 func TestTimeoutsIgnoreTheSystemClock(t *testing.T) {
-	timeouts := regexp.MustCompile(`^netio/|^broker/front/remoting/(acks|holds|pull|health)\.go`)
+	timeouts := regexp.MustCompile(`^netio/|^broker/front/frontend/|^broker/front/remoting/pull\.go`)
 	leases := regexp.MustCompile(`(?i)(locks|clients)\.(Lock|Held|Scan)\(|LastSeen:`)
 	systemClock := regexp.MustCompile(`\.Unix(Milli|Nano)?\(\)|\bnow\(\)|\bs\.Now\(\)`)
 	for _, l := range sources(t, ".go") {

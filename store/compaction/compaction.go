@@ -275,11 +275,7 @@ func (s *Service) run(ctx context.Context) {
 
 // copyAll copies the new records of all queues. It waits for a tier without holding a lock.
 func (s *Service) copyAll(ctx context.Context) error {
-	err := store.Await(ctx, func() error { return s.each((*queueLog).catchUp) })
-	if store.Pending(err) != nil {
-		return ctx.Err()
-	}
-	return err
+	return store.Await(ctx, func() error { return s.each((*queueLog).catchUp) })
 }
 
 // Close abandons a running pass and copies the remaining records, because Apache RocketMQ serves
