@@ -96,7 +96,7 @@ func (s session) change(code wire.RequestCode, header, body any) error {
 func (s session) offset(code wire.RequestCode, header any) (int64, error) {
 	var h wire.OffsetResponseHeader
 	cmd, err := s.do(code, header, nil, nil)
-	if hasCode(err, wire.ResponseQueryNotFound) {
+	if HasCode(err, wire.ResponseQueryNotFound) {
 		return -1, nil
 	} else if err == nil {
 		err = wire.DecodeHeader(cmd, &h)
@@ -110,8 +110,7 @@ func (s session) committed(group string) (int64, error) {
 }
 
 func (s session) putTopic(name string, queues int32) error {
-	return s.change(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: templateTopic,
-		ReadQueueNums: queues, WriteQueueNums: queues, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
+	return s.change(wire.RequestUpdateAndCreateTopic, TopicHeader(name, queues), nil)
 }
 
 func (s session) putGroup(name string, retries int32) error {
@@ -150,11 +149,6 @@ func (s session) masterEpoch() (int32, error) {
 	return cache.EpochList[len(cache.EpochList)-1].Epoch, nil
 }
 
-func hasCode(err error, code wire.ResponseCode) bool {
-	e, ok := errors.AsType[*wireclient.ResponseError](err)
-	return ok && e.Code == code
-}
-
 // setting is one value that an administrator changes. 0 means that the thing does not exist.
 type setting struct {
 	name  string
@@ -177,7 +171,7 @@ func newSettings() []*setting {
 		read: func(s session) (int32, error) {
 			var config wire.TopicConfig
 			_, err := s.do(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: "Changing"}, nil, &config)
-			if hasCode(err, wire.ResponseTopicNotExist) {
+			if HasCode(err, wire.ResponseTopicNotExist) {
 				err = nil
 			}
 			return config.ReadQueueNums, err
@@ -430,16 +424,13 @@ func (w *mixed) lock(s session) error {
 }
 
 // sendMixed returns the message's id, which is also its body.
-func (w *mixed) sendMixed(s session, topic, properties string, sysFlag int32) (id string, h wire.SendMessageResponseHeader, err error) {
+func (w *mixed) sendMixed(s session, topic, properties string, sysFlag int32) (id string, sent SendResult, err error) {
 	id = fmt.Sprintf("%032X", w.lastID.Add(1))
 	header := SendHeader(topic, 0, "UNIQ_KEY\x01"+id+"\x02"+properties)
 	header.DefaultTopic = []byte("none")
 	header.SysFlag = sysFlag
-	cmd, err := s.Do(w.ctx, wireclient.Send(header, []byte(id)))
-	if err == nil {
-		err = cmp.Or(wireclient.Check(wire.RequestSendMessageV2, cmd), wire.DecodeHeader(cmd, &h))
-	}
-	return id, h, err
+	sent, err = SendMessage(w.ctx, s.Client, header, []byte(id))
+	return id, sent, err
 }
 
 func (w *mixed) note(set map[string]bool, id string) {
@@ -477,11 +468,7 @@ func (w *mixed) transact(s session, commit bool) error {
 	if err != nil {
 		return err
 	}
-	end := wire.EndTransactionRequestHeader{ProducerGroup: "RawProducer", MsgID: id, TranStateTableOffset: h.QueueOffset,
-		CommitOrRollback: message.SysFlagTransactionRollback}
-	if _, err := fmt.Sscanf(h.MsgID[16:], "%X", &end.CommitLogOffset); err != nil {
-		return err
-	}
+	end := h.EndHeader("RawProducer", id, message.SysFlagTransactionRollback)
 	w.messages.Lock()
 	if commit {
 		end.CommitOrRollback = message.SysFlagTransactionCommit
@@ -535,27 +522,17 @@ func (w *mixed) pull(s session) error {
 
 // pop drops one message in four, which must then be delivered again.
 func (w *mixed) pop(s session) error {
-	cmd, err := s.do(wire.RequestPopMessage, wire.PopMessageRequestHeader{ConsumerGroup: "pops", Topic: mixedTopic, QueueID: -1,
-		MaxMsgNums: 8, InvisibleTime: 2000, PollTime: 500, BornTime: time.Now().UnixMilli()}, nil, nil)
-	var h wire.PopMessageResponseHeader
-	if hasCode(err, wire.ResponsePollingTimeout) {
-		return nil
-	} else if err != nil || wire.DecodeHeader(cmd, &h) != nil {
-		return cmp.Or(err, errors.New("no header"))
+	popped, err := PopMessages(w.ctx, s.Client, wire.PopMessageRequestHeader{ConsumerGroup: "pops", Topic: mixedTopic, QueueID: -1,
+		MaxMsgNums: 8, InvisibleTime: 2000, PollTime: 500, BornTime: time.Now().UnixMilli()})
+	if err != nil {
+		return err
 	}
-	var v message.View
-	for body := cmd.Body; len(body) > 0 && message.ParseView(body, &v) == nil; body = body[v.Size:] {
+	for _, v := range popped.Messages {
 		if rand.IntN(4) == 0 {
 			continue
 		}
 		w.note(w.byPop, string(v.Body))
-		ack := wire.AckMessageRequestHeader{ConsumerGroup: "pops", Topic: mixedTopic, Offset: int64(v.QueueOffset),
-			ExtraInfo: fmt.Sprintf("%d %d %d %d 0 broker-a 0 %[1]d", v.QueueOffset, h.PopTime, h.InvisibleTime, h.ReviveQID)}
-		if handle, retried := message.GetProperty(v.Properties, "POP_CK"); retried {
-			ack.Topic = "%RETRY%pops_" + mixedTopic
-			ack.ExtraInfo = string(handle)
-		}
-		err = cmp.Or(err, s.change(wire.RequestAckMessage, ack, nil))
+		err = cmp.Or(err, s.change(wire.RequestAckMessage, popped.AckHeader("broker-a", &v), nil))
 	}
 	return err
 }

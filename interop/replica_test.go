@@ -205,8 +205,7 @@ func (r *replica) logEnd() (int64, error) {
 func (r *replica) createTopic(topic string, queues int32) {
 	r.t.Helper()
 	await(r.t, "the creation of "+topic, func() error {
-		_, err := r.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: templateTopic,
-			ReadQueueNums: queues, WriteQueueNums: queues, Perm: 6, TopicFilterType: "SINGLE_TAG"}, "")
+		_, err := r.call(wire.RequestUpdateAndCreateTopic, TopicHeader(topic, queues), "")
 		return err
 	})
 }

@@ -212,7 +212,7 @@ func soak(ctx context.Context, o options) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := w.createTopic(); err != nil {
+	if err := w.createTopic(topic, queueCount); err != nil {
 		return err
 	}
 	if err := w.load(ctx, o, broker); err != nil {
@@ -228,15 +228,13 @@ func soak(ctx context.Context, o options) (err error) {
 	return w.report()
 }
 
-func (w *harness) createTopic() error {
+func (w *harness) createTopic(name string, queues int32) error {
 	conn, err := w.dial(0, nil)
 	if err != nil {
 		return err
 	}
 	defer conn.client.Close()
-	_, err = conn.client.Call(context.Background(), wire.RequestUpdateAndCreateTopic,
-		wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: queueCount,
-			WriteQueueNums: queueCount, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
+	_, err = conn.client.Call(context.Background(), wire.RequestUpdateAndCreateTopic, interop.TopicHeader(name, queues), nil)
 	return err
 }
 

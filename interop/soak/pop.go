@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -50,14 +51,7 @@ type pops struct {
 // startPops creates the topic and starts a producer and two consumers per group.
 func (w *harness) startPops(ctx, sending context.Context, clients *sync.WaitGroup) (*pops, error) {
 	p := &pops{w: w, states: [2]map[int]popState{{}, {}}, copied: map[int]bool{}}
-	conn, err := w.dial(0, nil)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.client.Close()
-	if _, err := conn.client.Call(ctx, wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: popTopic,
-		DefaultTopic: "TBW102", ReadQueueNums: popQueues, WriteQueueNums: popQueues, Perm: 6,
-		TopicFilterType: "SINGLE_TAG"}, nil); err != nil {
+	if err := w.createTopic(popTopic, popQueues); err != nil {
 		return nil, err
 	}
 	number := 0
@@ -111,31 +105,17 @@ func (p *pops) update(group, number int, change func(*popState)) {
 
 // consume pops once and answers the messages.
 func (p *pops) consume(c *client.Client, group int, rng *rand.Rand) error {
-	f, err := c.Do(context.Background(), client.Request{Code: wire.RequestPopMessage, Header: wire.PopMessageRequestHeader{
+	popped, err := interop.PopMessages(context.Background(), c, wire.PopMessageRequestHeader{
 		ConsumerGroup: popGroups[group], Topic: popTopic, QueueID: -1, MaxMsgNums: 32, InvisibleTime: popInvisible, PollTime: popPollTime,
-		Order: group == 1}})
-	if err != nil {
-		return err
-	}
-	if code := wire.ResponseCode(f.Code); code == wire.ResponsePollingTimeout || code == wire.ResponseSystemBusy {
+		Order: group == 1})
+	if interop.HasCode(err, wire.ResponseSystemBusy) {
 		return nil
-	}
-	var h wire.PopMessageResponseHeader
-	if err := client.Check(wire.RequestPopMessage, f); err != nil {
-		return err
-	} else if err := wire.DecodeHeader(f, &h); err != nil {
+	} else if err != nil {
 		return err
 	}
-	var views []message.View
-	for body := f.Body; len(body) > 0; body = body[views[len(views)-1].Size:] {
-		views = append(views, message.View{})
-		if err := message.ParseView(body, &views[len(views)-1]); err != nil {
-			return err
-		}
-	}
-	p.check(group, h.PopTime, views)
-	for i := range views {
-		if err := p.answer(c, group, &h, &views[i], rng.IntN(500)); err != nil {
+	p.check(group, popped.PopTime, popped.Messages)
+	for i := range popped.Messages {
+		if err := p.answer(c, group, popped, &popped.Messages[i], rng.IntN(500)); err != nil {
 			return err
 		}
 	}
@@ -184,14 +164,10 @@ func (p *pops) check(group int, popTime int64, views []message.View) {
 }
 
 // answer drops, gives back or, most often, acknowledges a message.
-func (p *pops) answer(c *client.Client, group int, h *wire.PopMessageResponseHeader, v *message.View, choice int) error {
+func (p *pops) answer(c *client.Client, group int, popped *interop.PopResult, v *message.View, choice int) error {
 	number := numberOf(v)
-	a := wire.AckMessageRequestHeader{ConsumerGroup: popGroups[group], Topic: popTopic, QueueID: int32(v.QueueID),
-		Offset: int64(v.QueueOffset), ExtraInfo: fmt.Sprintf("0 %d %d %d 0 %s 0 0", h.PopTime, h.InvisibleTime, h.ReviveQID, brokerName)}
-	if _, retried := message.GetProperty(v.Properties, message.PropertyPopCK); retried {
-		a.Topic = "%RETRY%" + a.ConsumerGroup + "_" + popTopic
-	}
-	mine := h.PopTime + popInvisible // another consumer may have the message by now
+	a := popped.AckHeader(brokerName, v)
+	mine := popped.PopTime + popInvisible // another consumer may have the message by now
 	switch {
 	case choice == 0:
 		return nil

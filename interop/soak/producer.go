@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -134,33 +135,19 @@ func (p *producer) send(c *client.Client) error {
 	h := wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
 		DefaultTopicQueueNums: queueCount,
 		QueueID:               int32(queue), SysFlag: sysFlag, BornTimestamp: m.born, Properties: p.props}
-	f, err := c.Do(context.Background(), client.Send(&h, p.body))
-	if err != nil {
-		return err
-	}
-	switch code := wire.ResponseCode(f.Code); code {
-	case wire.ResponseSuccess:
-	case wire.ResponseSystemBusy, wire.ResponseFlowControl: // not stored
+	sent, err := interop.SendMessage(context.Background(), c, &h, p.body)
+	if interop.HasCode(err, wire.ResponseSystemBusy) || interop.HasCode(err, wire.ResponseFlowControl) { // not stored
 		p.w.refused.Add(1)
 		time.Sleep(busyPause) // back off
 		return nil
-	default:
-		return client.Check(wire.RequestSendMessageV2, f)
+	} else if err != nil {
+		return err
 	}
 	p.w.checker.ack(m.identity)
 	if !k.half() {
 		return nil
 	}
-	var resp wire.SendMessageResponseHeader
-	if err := wire.DecodeHeader(f, &resp); err != nil {
-		return err
-	}
-	_, phy, err := message.ParseOffsetMsgID([]byte(resp.MsgID))
-	if err != nil {
-		return err
-	}
-	return p.end(c, m, wire.EndTransactionRequestHeader{TranStateTableOffset: resp.QueueOffset, CommitLogOffset: int64(phy),
-		MsgID: key}, false)
+	return p.end(c, m, sent.EndHeader(producerGroup, key, message.SysFlagTransactionNotType), false)
 }
 
 // end sends a one-way END_TRANSACTION, as real clients do.

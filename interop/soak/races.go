@@ -125,8 +125,7 @@ func (r *racer) call(code wire.RequestCode, header any) error {
 }
 
 func (r *racer) createQueues(topic string, queues int32) error {
-	return r.call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102",
-		ReadQueueNums: queues, WriteQueueNums: queues, Perm: 6, TopicFilterType: "SINGLE_TAG"})
+	return r.call(wire.RequestUpdateAndCreateTopic, interop.TopicHeader(topic, queues))
 }
 
 func (r *racer) createGroup(group string) error {
@@ -135,32 +134,16 @@ func (r *racer) createGroup(group string) error {
 	return err
 }
 
-// receipt is the response to a send.
-type receipt struct {
-	wire.SendMessageResponseHeader
-	position int64
-}
-
-func (r *racer) send(c *client.Client, topic string, queue int, properties, body string) (sent receipt, _ error) {
-	f, err := c.Do(r.ctx, client.Send(&wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic),
-		DefaultTopic: []byte("TBW102"), QueueID: int32(queue), Properties: []byte(properties)}, []byte(body)))
-	if err != nil {
-		return sent, err
-	}
-	if err := cmp.Or(client.Check(wire.RequestSendMessageV2, f), wire.DecodeHeader(f, &sent.SendMessageResponseHeader)); err != nil {
-		return sent, err
-	}
-	_, phy, err := message.ParseOffsetMsgID([]byte(sent.MsgID))
-	sent.position = int64(phy)
-	return sent, err
+func (r *racer) send(c *client.Client, topic string, queue int, properties, body string) (interop.SendResult, error) {
+	return interop.SendMessage(r.ctx, c, &wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic),
+		DefaultTopic: []byte("TBW102"), QueueID: int32(queue), Properties: []byte(properties)}, []byte(body))
 }
 
 const halfProperties = "TRAN_MSG\x01true\x02PGROUP\x01" + producerGroup + "\x02"
 
 // decide ends a transaction, and reports whether the broker has agreed.
-func (r *racer) decide(c *client.Client, half receipt, decision int32) bool {
-	_, err := c.Call(r.ctx, wire.RequestEndTransaction, wire.EndTransactionRequestHeader{ProducerGroup: producerGroup,
-		TranStateTableOffset: half.QueueOffset, CommitLogOffset: half.position, CommitOrRollback: decision}, nil)
+func (r *racer) decide(c *client.Client, half interop.SendResult, decision int32) bool {
+	_, err := c.Call(r.ctx, wire.RequestEndTransaction, half.EndHeader(producerGroup, "", decision), nil)
 	return err == nil
 }
 
@@ -184,18 +167,14 @@ func (r *racer) commit(c *client.Client, group, topic string, queue int, withPul
 
 // pop takes messages and acknowledges them. It returns their offsets, and none after an error.
 func (r *racer) pop(c *client.Client, group, topic string) (offsets []int64) {
-	f, err := c.Call(r.ctx, wire.RequestPopMessage, wire.PopMessageRequestHeader{ConsumerGroup: group, Topic: topic, QueueID: -1,
-		MaxMsgNums: 32, InvisibleTime: time.Hour.Milliseconds()}, nil)
-	var h wire.PopMessageResponseHeader
-	if err != nil || wire.DecodeHeader(f, &h) != nil {
+	popped, err := interop.PopMessages(r.ctx, c, wire.PopMessageRequestHeader{ConsumerGroup: group, Topic: topic, QueueID: -1,
+		MaxMsgNums: 32, InvisibleTime: time.Hour.Milliseconds()})
+	if err != nil {
 		return nil
 	}
-	var v message.View
-	for body := f.Body; message.ParseView(body, &v) == nil; body = body[v.Size:] {
+	for _, v := range popped.Messages {
 		offsets = append(offsets, int64(v.QueueOffset))
-		_ = c.Oneway(r.ctx, client.Request{Code: wire.RequestAckMessage, Header: wire.AckMessageRequestHeader{ConsumerGroup: group,
-			Topic: topic, QueueID: int32(v.QueueID), Offset: int64(v.QueueOffset),
-			ExtraInfo: fmt.Sprintf("0 %d %d %d 0 %s 0 0", h.PopTime, h.InvisibleTime, h.ReviveQID, brokerName)}})
+		_ = c.Oneway(r.ctx, client.Request{Code: wire.RequestAckMessage, Header: popped.AckHeader(brokerName, &v)})
 	}
 	return offsets
 }
@@ -319,7 +298,7 @@ func (r *racer) topicDeletionAgainstSends() error {
 		if err := r.createQueues(topic, raceQueues); err != nil {
 			return err
 		}
-		var last [pipelineDepth * raceLoops]receipt
+		var last [pipelineDepth * raceLoops]interop.SendResult
 		work := func(c *client.Client, lane int) {
 			queue := lane / raceLoops % raceQueues
 			if lane < raceLoops {
@@ -371,7 +350,7 @@ func (r *racer) groupDeletionAgainstConsumers() error {
 				r.pop(c, group, topic)
 			default:
 				_, _ = c.Call(r.ctx, wire.RequestConsumerSendMsgBack,
-					wire.ConsumerSendMsgBackRequestHeader{Offset: failed.position, Group: group, DelayLevel: 1}, nil)
+					wire.ConsumerSendMsgBackRequestHeader{Offset: failed.CommitLogOffset, Group: group, DelayLevel: 1}, nil)
 			}
 		}
 		deletion := func() error {
