@@ -154,7 +154,8 @@ func rootCause(err error) error {
 func (c *Client) do(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {
 	for deadline := time.Now().Add(c.options.Timeout); ; {
 		response, err := c.doOnce(ctx, b, r, hold)
-		if err != nil || !isOverQuota(response) || time.Now().After(deadline) || !loop.Sleep(ctx, quotaRetryPause) {
+		isThrottled := err == nil && isOverQuota(response)
+		if !isThrottled || time.Now().After(deadline) || !loop.Sleep(ctx, quotaRetryPause) {
 			return response, err
 		}
 	}

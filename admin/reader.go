@@ -131,7 +131,8 @@ func (r *Reader) pull(ctx context.Context, c *Cursor, offset int64, hold time.Du
 	b.records = slices.DeleteFunc(b.records, func(m *Record) bool { // the broker compares only the hashes of tags
 		return m.IsFiller() || (len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags)))
 	})
-	if b.next == offset && len(b.records) == 0 && (!b.moved || hold > 0) {
+	madeNoProgress := b.next == offset && len(b.records) == 0
+	if madeNoProgress && (!b.moved || hold > 0) {
 		time.Sleep(stallPause)
 	}
 	return b

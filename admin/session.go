@@ -95,7 +95,8 @@ func (c *Client) connectInSession(b Server) (*client.Client, error) {
 
 // wouldActAsNode reports whether a request would use the rights of SessionOptions.DialNamesrv.
 func (c *Client) wouldActAsNode(b Server, code wire.RequestCode) bool {
-	return c.inSession() && b.Name == "" && code != wire.RequestGetRouteInfoByTopic && code != wire.RequestGetBrokerClusterInfo
+	isRouteQuery := code == wire.RequestGetRouteInfoByTopic || code == wire.RequestGetBrokerClusterInfo
+	return c.inSession() && b.Name == "" && !isRouteQuery
 }
 
 // Node is a replica of a broker.

@@ -31,8 +31,8 @@ func (c *Client) TopicsOn(ctx context.Context, b Server, all bool) (map[string]w
 	var system wire.TopicList
 	err := c.Get(ctx, b, wire.RequestGetSystemTopicListFromBroker, nil, &system)
 	maps.DeleteFunc(table.TopicConfigTable, func(name string, _ wire.TopicConfig) bool {
-		return slices.Contains(system.TopicList, name) || strings.HasPrefix(name, "rmq_sys_") ||
-			strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
+		isSystem := slices.Contains(system.TopicList, name) || strings.HasPrefix(name, "rmq_sys_")
+		return isSystem || strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
 	})
 	return table.TopicConfigTable, err
 }

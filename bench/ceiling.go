@@ -231,7 +231,8 @@ func quickOpaque(header []byte) (digits []byte, ok bool) {
 		return nil, false
 	}
 	at := bytes.Index(header, []byte(key)) + len(key)
-	if at < len(key) || len(header) < at+opaqueWidth+1 || header[at+opaqueWidth] != ',' || (header[at] != '1' && header[at] != '2') {
+	hasFixedWidth := at >= len(key) && len(header) >= at+opaqueWidth+1 && header[at+opaqueWidth] == ','
+	if !hasFixedWidth || (header[at] != '1' && header[at] != '2') {
 		return nil, false
 	}
 	return header[at : at+opaqueWidth], true

@@ -156,7 +156,8 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 		if err == nil {
 			err = cmp.Or(setSecurity(), o.check())
 		}
-		if err == nil && o.Poisson && o.Rate == 0 && fs.Lookup("rate") != nil { // sweep sets the rate itself
+		lacksRate := o.Poisson && o.Rate == 0
+		if err == nil && lacksRate && fs.Lookup("rate") != nil { // sweep sets the rate itself
 			err = errors.New("--poisson requires --rate")
 		}
 		if err != nil {
@@ -180,7 +181,8 @@ func (m *mode) command() *cobra.Command {
 			return err
 		}
 		writesFiles := o.HistogramFile != "" || o.ProfileDir != ""
-		if rounds < 1 || rounds > roundsMax || (rounds > 1 && writesFiles) {
+		isOutOfRange := rounds < 1 || rounds > roundsMax
+		if isOutOfRange || (rounds > 1 && writesFiles) {
 			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
 		}
 		if o.ProfileDir != "" { // keep the report with its profiles

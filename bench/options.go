@@ -157,6 +157,8 @@ func (o *Options) checkAddresses() error {
 func (o *Options) checkWorkload() error {
 	consuming := o.consumes != consumeNothing
 	least, most := o.sizes().bounds()
+	cannotCompress := o.Batch > 1 || most < compressBytesMin
+	cannotDelay := o.DelayLevel == 0 || o.Batch > 1
 	switch {
 	case o.Connections == 0 && (!consuming || o.consumes == consumeArriving):
 		return fmt.Errorf("--connections 0: nothing would be sent")
@@ -164,14 +166,17 @@ func (o *Options) checkWorkload() error {
 		return fmt.Errorf("--pull-connections, --pull-batch: nothing would be consumed")
 	case o.consumes == consumeArriving && least < stampBytes:
 		return fmt.Errorf("--size %d: at least %d bytes are needed to identify messages", least, stampBytes)
-	case !(o.Compression >= 0 && o.Compression <= 1) || (o.Compression > 0 && (o.Batch > 1 || most < compressBytesMin)):
+	case !isFraction(o.Compression) || (o.Compression > 0 && cannotCompress):
 		return fmt.Errorf("--compression %g: must be 0 to 1, needs bodies of at least %d bytes and excludes --batch",
 			o.Compression, compressBytesMin)
-	case !(o.Delayed >= 0 && o.Delayed <= 1) || (o.Delayed > 0 && (o.DelayLevel == 0 || o.Batch > 1)):
+	case !isFraction(o.Delayed) || (o.Delayed > 0 && cannotDelay):
 		return fmt.Errorf("--delayed %g: must be 0 to 1, needs --delay-level and excludes --batch", o.Delayed)
 	}
 	return nil
 }
+
+// isFraction is false for NaN.
+func isFraction(f float64) bool { return f >= 0 && f <= 1 }
 
 func (o *Options) checkTiming() error {
 	switch {

@@ -117,7 +117,8 @@ func stackFrameOf(name string) stackFrame {
 	}
 	parts := strings.Split(name, "/")
 	top := parts[0]
-	std := len(parts) == 1 || top == "golang.org" || (top != "peregrine" && !strings.Contains(top, "."))
+	isModule := top == "peregrine" || strings.Contains(top, ".")
+	std := len(parts) == 1 || top == "golang.org" || !isModule
 	name = parts[len(parts)-1]
 	if rest, versioned := strings.CutPrefix(name, "v2."); versioned && len(parts) > 1 {
 		name = parts[len(parts)-2] + "." + rest

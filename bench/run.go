@@ -342,7 +342,9 @@ func (l *histogramLog) write(r *run, iv *interval) error {
 		tag string
 		h   *hdr.Histogram
 	}{{"", primary}, {"response", iv.response}, {"service", iv.service}} {
-		if part.h == nil || part.h.TotalCount() == 0 || (part.h == primary && part.tag != "") {
+		isEmpty := part.h == nil || part.h.TotalCount() == 0
+		repeatsPrimary := part.h == primary && part.tag != ""
+		if isEmpty || repeatsPrimary {
 			continue
 		}
 		part.h.SetStartTimeMs(r.epochMs(iv.startNs))

@@ -45,7 +45,8 @@ func (b *Broker) clampOffsets(master bool) {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			end := message.QueueOffset(0)
 			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
-				if master && offset > 0 && p.Group != offsets.TransactionGroup && b.beginsAfter(q, asOf) {
+				mayRewind := master && offset > 0 && p.Group != offsets.TransactionGroup
+				if mayRewind && b.beginsAfter(q, asOf) {
 					b.offsets.Rewind(p.Group, p.Topic, id, 0)
 					return
 				}

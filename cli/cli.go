@@ -63,8 +63,9 @@ func impliesServe(args []string) bool {
 		return true
 	}
 	first := args[0]
-	return !slices.Contains([]string{"-h", "--help", "-v", "--version"}, first) &&
-		(first == "" || first[0] == '-' || strings.Contains(first, "="))
+	asksForInformation := slices.Contains([]string{"-h", "--help", "-v", "--version"}, first)
+	isFlagOrSetting := first == "" || first[0] == '-' || strings.Contains(first, "=")
+	return !asksForInformation && isFlagOrSetting
 }
 
 func versionCommand(version string) *cobra.Command {

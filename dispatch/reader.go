@@ -239,7 +239,8 @@ func (r *reader) take(pos message.PhyOffset) bool {
 		return true
 	}
 	rt, topic := r.routes.find(v.Topic, v.QueueID)
-	if v.QueueOffset == 0 && r.d.opts.Store.StartsAsSlave() && pos != r.checked && (rt.serial != 0 || rt.queue.Max() > 0) {
+	mayRestartQueue := v.QueueOffset == 0 && r.d.opts.Store.StartsAsSlave() && pos != r.checked
+	if mayRestartQueue && (rt.serial != 0 || rt.queue.Max() > 0) {
 		r.restarted = rt.queue
 		return false
 	}

@@ -118,7 +118,8 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 	raised := false
 	for {
 		full := diskFull(err)
-		if isPermanent(err) || (time.Since(since) >= retryTimeMax && !(full && raised)) {
+		waitsForSpace := full && raised
+		if isPermanent(err) || (time.Since(since) >= retryTimeMax && !waitsForSpace) {
 			failure := &QueueError{Topic: topic, QueueID: id, First: g.first, Cause: err}
 			if !full {
 				d.fail(failure)

@@ -26,7 +26,9 @@ func ProbeAddrs(addrs []string) error {
 			return listenError(addr, err)
 		}
 		for i, b := range seen {
-			if a.Port != 0 && a.Port == b.Port && (a.IP.Equal(b.IP) || isWildcard(a) || isWildcard(b)) {
+			sharesPort := a.Port != 0 && a.Port == b.Port
+			sharesHost := a.IP.Equal(b.IP) || isWildcard(a) || isWildcard(b)
+			if sharesPort && sharesHost {
 				return fmt.Errorf("cannot listen on %s: %w by our own listener %s: use different ports", addr, ErrPortInUse, addrs[i])
 			}
 		}

@@ -139,7 +139,8 @@ func (c *Conn) Writev(parts [][]byte) {
 			continue
 		}
 		small := len(p) < writevMergeBytes
-		full := (n == writevChunk && !(small && merging)) || (small && len(scratch)+len(p) > cap(scratch))
+		lacksSlot := n == writevChunk && !(small && merging)
+		full := lacksSlot || (small && len(scratch)+len(p) > cap(scratch))
 		if full {
 			if !c.writeChunk(n) {
 				n = 0

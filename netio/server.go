@@ -292,7 +292,8 @@ func (s *Server) Shutdown(drain time.Duration, drained func() bool) bool {
 	s.stopOnce.Do(func() {
 		s.stopping.Store(true)
 		// Poll, because neither drained nor gnet's outbound buffers offer a notification.
-		for deadline := time.Now().Add(drain); time.Now().Before(deadline) && !((drained == nil || drained()) && s.idle()); {
+		isDrained := func() bool { return (drained == nil || drained()) && s.idle() }
+		for deadline := time.Now().Add(drain); time.Now().Before(deadline) && !isDrained(); {
 			time.Sleep(2 * time.Millisecond)
 		}
 		go s.stop(nil)

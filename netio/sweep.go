@@ -23,10 +23,15 @@ func (l *Loop) sweep() {
 			l.callSweeper(c)
 		case now-c.lastActive > idle:
 			c.Abandon(ErrIdle)
-		case (c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil) && now-c.gatherSince > stalled:
+		case c.hasPartialInput() && now-c.gatherSince > stalled:
 			c.Abandon(ErrFrameStalled)
 		}
 	}
+}
+
+// hasPartialInput reports whether a frame or a PROXY header has begun to arrive.
+func (c *Conn) hasPartialInput() bool {
+	return c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil
 }
 
 // coarse converts d to the unit of the server's coarse clock.
@@ -102,11 +107,11 @@ func (l *Loop) checkWatched() {
 			c.Abandon(c.reason)
 		case c.pending+c.queued > progressBytes && c.congested() && l.hasStalled(c):
 			c.Abandon(ErrOutboundBudget)
-		case c.parked && !c.Closed() && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
-			((c.pending == 0 && !c.needsRoom) || !c.congested()):
+		case c.parked && !c.Closed() && l.hasRoomFor(c):
 			l.unpark(c)
 		}
-		if c.pending > 0 || c.queued > progressBytes || c.parked || c.lingers() {
+		hasOutput := c.pending > 0 || c.queued > progressBytes
+		if hasOutput || c.parked || c.lingers() {
 			keep = append(keep, c)
 			continue
 		}
@@ -118,6 +123,14 @@ func (l *Loop) checkWatched() {
 	if len(l.watched) > 0 {
 		l.armWatch()
 	}
+}
+
+// hasRoomFor reports whether enough output has left for a parked connection to continue.
+func (l *Loop) hasRoomFor(c *Conn) bool {
+	if c.pending > l.srv.limits.OutboundSoftBytes/2 {
+		return false
+	}
+	return (c.pending == 0 && !c.needsRoom) || !c.congested()
 }
 
 func (l *Loop) unpark(c *Conn) {
@@ -140,7 +153,8 @@ func (l *Loop) grantOverdraft() {
 	}
 	l.overdrawn = nil
 	for _, c := range slices.Backward(l.watched) {
-		if c.parked && c.needsRoom && c.pending+c.reservedLarge == 0 && !c.slow && !c.Closed() {
+		waitsOnlyForRoom := c.parked && c.needsRoom && c.pending+c.reservedLarge == 0
+		if waitsOnlyForRoom && !c.slow && !c.Closed() {
 			l.overdrawn = c
 			l.overdrawnAt = sinceStart()
 			c.mayOverdraw = true

@@ -329,7 +329,8 @@ func (d *departure) successor(members []wire.ReplicaIdentity, master *ha.MasterS
 	var best []int64
 	for _, r := range members {
 		i := slices.IndexFunc(master.Slaves, func(s ha.SlaveStatus) bool { return s.ID == r.BrokerID })
-		if i < 0 || r.DiskFault || r.Leaving >= d.level || slices.Contains(d.tried, r.BrokerID) {
+		isUnfit := i < 0 || r.DiskFault || r.Leaving >= d.level
+		if isUnfit || slices.Contains(d.tried, r.BrokerID) {
 			continue
 		}
 		priority := *cmp.Or(r.ElectionPriority, new(int32(math.MaxInt32)))

@@ -49,7 +49,8 @@ func (n *Node) followHAAllow() (stop func()) {
 func (n *Node) haNeeded() bool {
 	c := n.cfg
 	configuresHA := c.HaListenPort != 0 || c.HaAllow != ""
-	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || (!c.StartsAsSlave() && configuresHA)
+	needsSlaves := c.EnableControllerMode || c.BrokerRole == config.SyncMaster
+	return needsSlaves || (!c.StartsAsSlave() && configuresHA)
 }
 
 // listenHA opens the HA port, if the configuration suggests that there are slaves.

@@ -64,7 +64,8 @@ func onVolume(path string, volumes []string) bool {
 
 func (c storeChoice) check() error {
 	// After a move from Apache's image to an earlier one of ours, root has Apache's old data.
-	if c.earlier != "" && c.rank <= config.FromFile && holdsStore(c.earlier) && !sameFile(c.root, c.earlier) {
+	mayOverlookEarlier := c.earlier != "" && c.rank <= config.FromFile
+	if mayOverlookEarlier && holdsStore(c.earlier) && !sameFile(c.root, c.earlier) {
 		return fmt.Errorf("refusing to start in %s, because %s holds the store of an earlier image; %s; "+
 			"to ignore it, set PEREGRINE_STORE=%s", c.root, c.earlier, howToUse(c.earlier), c.root)
 	}

@@ -18,7 +18,8 @@ func (n *Node) loadSecurity() (err error) {
 		return err
 	}
 	// A proxy leaves access control to the brokers, so its credentials are the only sign of it.
-	required := n.cfg.VerifiesPeers() || (n.options.Kind == Proxy && (n.cfg.HasIdentity() || n.cfg.SignsWithoutIdentity()))
+	isProtectedProxy := n.options.Kind == Proxy && (n.cfg.HasIdentity() || n.cfg.SignsWithoutIdentity())
+	required := n.cfg.VerifiesPeers() || isProtectedProxy
 	n.security.Peers, err = tlsconfig.NewPeers(n.cfg, required, n.logger)
 	if err != nil {
 		return err

@@ -69,7 +69,9 @@ func ThisMachine(r *http.Request) error {
 	named, _ := netip.ParseAddr(host)
 	forwarded := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
 		func(name string) bool { return r.Header[name] != nil })
-	if err != nil || !peer.Addr().IsLoopback() || forwarded || (!named.IsLoopback() && !strings.EqualFold(host, "localhost")) {
+	isRemote := err != nil || !peer.Addr().IsLoopback() || forwarded
+	namesOtherHost := !named.IsLoopback() && !strings.EqualFold(host, "localhost")
+	if isRemote || namesOtherHost {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
 	}
 	site := r.Header.Get("Sec-Fetch-Site")
@@ -78,7 +80,9 @@ func ThisMachine(r *http.Request) error {
 	if r.TLS != nil {
 		scheme = "https://"
 	}
-	if site == "cross-site" || site == "same-site" || (origin != "" && origin != scheme+r.Host) {
+	isOtherSite := site == "cross-site" || site == "same-site"
+	isOtherOrigin := origin != "" && origin != scheme+r.Host
+	if isOtherSite || isOtherOrigin {
 		return errors.New("not served to the pages of other sites")
 	}
 	return nil

@@ -63,7 +63,8 @@ func fitSizes(fsys sysio.FS, c *config.Config) (fitted *config.Config, save stri
 		return z.apply(*c), "", nil
 	}
 	disk := diskBytes(fsys, c.CommitLogDir())
-	if c.MappedFileSizeCommitLog != defaultSizes.log || disk <= 0 || disk >= smallDiskBytes || hasData(fsys, c) {
+	isSmallDisk := disk > 0 && disk < smallDiskBytes
+	if c.MappedFileSizeCommitLog != defaultSizes.log || !isSmallDisk || hasData(fsys, c) {
 		return c, "", nil
 	}
 	z := defaultSizes

@@ -122,7 +122,11 @@ func (s *Store) Query(q IndexQuery) (*IndexResult, error) {
 	}
 	found, err := s.index.QueryExcept(q, s.isHidden)
 	tier := s.tier.Load()
-	if tier == nil || found == nil || found.Truncated || found.Records >= q.Max || (found.Records > 0 && q.Kind == IndexUnique) {
+	if tier == nil || found == nil {
+		return found, err
+	}
+	hasUniqueMatch := found.Records > 0 && q.Kind == IndexUnique
+	if found.Truncated || found.Records >= q.Max || hasUniqueMatch {
 		return found, err
 	}
 	before := s.MinPhy()

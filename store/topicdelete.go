@@ -166,7 +166,8 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted []*Que
 	defer s.deleteMu.Unlock()
 	var expired []*Queue
 	s.queues.Each(func(q *Queue) bool {
-		if q.Max() > 0 && q.First() == q.Max() && q.Next() == q.Max() && !keep(q.Topic()) {
+		isExpired := q.Max() > 0 && q.First() == q.Max() && q.Next() == q.Max()
+		if isExpired && !keep(q.Topic()) {
 			expired = append(expired, q)
 		}
 		return true

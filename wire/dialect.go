@@ -204,7 +204,7 @@ func (s *standardizer) text() error {
 			return nil
 		case c == '\\':
 			i++
-			if i >= len(src) || (src[i] != 'u' && unescape[src[i]] == 0) || (src[i] == 'u' && hex4(src, i+1) < 0) {
+			if i >= len(src) || !isEscape(src, i) {
 				return s.fail("invalid escape sequence")
 			}
 		case c < 0x20:
@@ -214,6 +214,14 @@ func (s *standardizer) text() error {
 		}
 	}
 	return s.fail("unterminated string")
+}
+
+// isEscape reports whether what begins at src[i] may follow a backslash.
+func isEscape(src []byte, i int) bool {
+	if src[i] == 'u' {
+		return hex4(src, i+1) >= 0
+	}
+	return unescape[src[i]] != 0
 }
 
 // literal copies a number, true, false or null.
@@ -309,7 +317,9 @@ func pathStep(path string) (name string, index int, rest string, ok bool) {
 		return "", 0, "", false
 	}
 	inside := path[1:end]
-	if c := inside[0]; (c == '"' || c == '\'') && len(inside) > 2 && inside[len(inside)-1] == c {
+	c := inside[0]
+	startsWithQuote := c == '"' || c == '\''
+	if startsWithQuote && len(inside) > 2 && inside[len(inside)-1] == c {
 		return inside[1 : len(inside)-1], -1, path[end+1:], true
 	}
 	index, err := strconv.Atoi(inside)
@@ -369,7 +379,9 @@ func AppendBareIntKeys(dst, src []byte) []byte {
 		}
 		i = scan.pos
 		inside := src[start+1 : i-1]
-		if _, isInt := parseInt64(inside); isInt && inside[0] != '+' && i < len(src) && src[i] == ':' {
+		_, isInt := parseInt64(inside)
+		isKey := i < len(src) && src[i] == ':'
+		if isInt && inside[0] != '+' && isKey {
 			dst = append(dst, inside...)
 		} else {
 			dst = append(dst, src[start:i]...)

@@ -136,7 +136,8 @@ func (w *frameWriter) header(header any) {
 	v := reflect.Indirect(reflect.ValueOf(header))
 	for _, f := range headerFields(v.Type()) {
 		value := v.Field(f.index)
-		if (f.omitEmpty && value.IsZero()) || (f.pointer && value.IsNil()) {
+		isOmitted := f.omitEmpty && value.IsZero()
+		if isOmitted || (f.pointer && value.IsNil()) {
 			continue
 		}
 		if f.pointer {

@@ -121,7 +121,8 @@ func (a *Appender) lookUp(batch []store.Message) {
 		c := &a.candidates[i]
 		t := c.table
 		e, position := t.find(&c.fingerprint)
-		if e == nil || !a.isOriginal(t, e, now) || (e.kind() == kindTimer && a.recallOf(t, &batch[c.index]) > position) {
+		isNew := e == nil || !a.isOriginal(t, e, now)
+		if isNew || (e.kind() == kindTimer && a.recallOf(t, &batch[c.index]) > position) {
 			c.entry = t.add(&c.identity, now)
 			c.entry.phy = message.PhyOffset(i) // until the append; see ownerOf
 			continue

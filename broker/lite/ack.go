@@ -296,7 +296,8 @@ func (s *Service) ChangeInvisible(group, parent string, h pop.Handle, invisible 
 	// A client that suspends a message does not go on with those after it.
 	for i := range ch.batch.deliveries {
 		other := &ch.batch.deliveries[i]
-		if other == d || (suspend && other.offset > d.offset && other.isPending()) {
+		isSuspendedToo := suspend && other.offset > d.offset && other.isPending()
+		if other == d || isSuspendedToo {
 			other.due = now + h.Invisible
 			other.suspended = suspend
 			other.changed = true

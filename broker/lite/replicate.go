@@ -87,7 +87,8 @@ func (s *Service) takeUnlogged() (list []logEntry, isAll bool) {
 	}
 	list = s.unlogged
 	// After Stop the members are gone, but their clients go on at the successor.
-	isAll = (s.wantsAll.Swap(false) || s.lacksAll) && !s.stopped.Load() && s.InUse()
+	needsAll := s.wantsAll.Swap(false) || s.lacksAll
+	isAll = needsAll && !s.stopped.Load() && s.InUse()
 	s.unlogged = nil
 	s.lacksAll = false
 	if !isAll {

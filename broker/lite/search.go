@@ -169,7 +169,10 @@ func (p *search) read(ch *channel, r queueRange, from message.QueueOffset) *wire
 
 func (m *member) wants(ch *channel) bool {
 	sub := m.subscriptions[ch.queue]
-	return !m.isGone() && (m.group.wildcard != nil || (sub != nil && sub.ofChannel.InList()))
+	if m.isGone() {
+		return false
+	}
+	return m.group.wildcard != nil || (sub != nil && sub.ofChannel.InList())
 }
 
 // deliver makes taken the channel's batch, and completes the handles.

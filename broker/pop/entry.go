@@ -120,9 +120,11 @@ func parseRecord(data []byte, entries []entry) (subKey, []entry, error) {
 
 		// apply uses these as indexes and in sums, so a corrupt record must not get past here.
 		const far = math.MaxInt64 / 4 // so that sums do not overflow
-		r.require(kind >= opSeek && kind <= opDrop && len(entries) < entriesPerRecord && within(f[0], 0, 2) &&
-			within(f[1], 0, offsets.QueueIDMax) && within(f[2], 0, far) && within(f[3], 0, far) && within(f[4], 0, far) &&
-			within(f[5], -far, far) && within(f[6], 0, math.MaxInt32) && within(f[7], 0, flagsAll))
+		isKnownKind := kind >= opSeek && kind <= opDrop
+		hasValidPosition := within(f[0], 0, 2) && within(f[1], 0, offsets.QueueIDMax) && within(f[2], 0, far)
+		hasValidLease := within(f[3], 0, far) && within(f[4], 0, far) && within(f[5], -far, far) &&
+			within(f[6], 0, math.MaxInt32) && within(f[7], 0, flagsAll)
+		r.require(isKnownKind && len(entries) < entriesPerRecord && hasValidPosition && hasValidLease)
 
 		e := entry{op: kind, retry: uint8(f[0]), id: message.QueueID(f[1]), offset: message.QueueOffset(f[2]), lease: lease{
 			popTime: message.Millis(f[3]), invisible: message.Millis(f[4]), due: message.Millis(f[3] + f[4] + f[5]),

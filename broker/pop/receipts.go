@@ -327,7 +327,8 @@ func (sub *subscription) adopt(list []*delivery, by Recipient, owner clients.Con
 	now := sub.s.o.Store.Now()
 	var entries, confirmations []entry
 	for _, d := range list {
-		if d.queue == nil || d.recipient != by || d.index < 0 || d.due <= now {
+		isHeld := d.queue != nil && d.recipient == by && d.index >= 0
+		if !isHeld || d.due <= now {
 			continue // it has ended, changed or expired meanwhile
 		}
 		e := d.entry(d.lease)

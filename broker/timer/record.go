@@ -134,7 +134,8 @@ func ParseHandle(text string) (h Handle, ok bool) {
 	}
 	plain, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
 	parts := strings.SplitN(string(plain), " ", 5)
-	if err != nil || len(parts) != 5 || parts[0] != "v1" || parts[4] == "" {
+	hasAllParts := err == nil && len(parts) == 5
+	if !hasAllParts || parts[0] != "v1" || parts[4] == "" {
 		return h, false
 	}
 	h = Handle{Topic: parts[1], Broker: parts[2], UniqKey: parts[4]}

@@ -150,7 +150,9 @@ func (s *Service) save(topic []byte, now message.QueueOffset) {
 	// start of the queue is no substitute for an offset: it moves back when a tier is switched on
 	// again, to half messages whose op messages the progress has passed.
 	stored, ok := s.progress.Query(groupBytes, topic, 0)
-	if (ok && stored == now) || (!ok && now == 0) {
+	isUnchanged := ok && stored == now
+	isUnused := !ok && now == 0
+	if isUnchanged || isUnused {
 		return
 	}
 	s.progress.Set(string(groupBytes), string(topic), 0, now)

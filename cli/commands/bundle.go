@@ -82,7 +82,8 @@ func (b *bundle) run(ctx context.Context, args []string) error {
 // parseURL checks a value of --http. Unlike Remoting, HTTP carries the password itself.
 func (b *bundle) parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
-	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || !namesOnlyHost(u) {
 		return nil, admin.Usagef("invalid --http: expected http://HOST:PORT or https://HOST:PORT")
 	}
 	isLocal := u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
@@ -95,6 +96,11 @@ func (b *bundle) parseURL(text string) (*url.URL, error) {
 			u.Host)
 	}
 	return &url.URL{Scheme: u.Scheme, Host: u.Host}, nil
+}
+
+// namesOnlyHost reports whether u has a host, but neither a user nor a path.
+func namesOnlyHost(u *url.URL) bool {
+	return u.Host != "" && u.User == nil && strings.Trim(u.Path, "/") == ""
 }
 
 // write goes on after a failed request, since a bundle is most needed when something is down.

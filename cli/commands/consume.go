@@ -102,7 +102,9 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 	if err = r.Read(reading); err == nil && o.follow && !r.Full() {
 		err = r.Follow(reading, func() error { return cmp.Or(a.out.Flush(), offsets.saveIfDue(ctx)) })
 	}
-	if err = cmp.Or(ignoreInterrupt(err), offsets.save(ctx)); err == nil && r.Handled == 0 && !o.follow && !a.json {
+	err = cmp.Or(ignoreInterrupt(err), offsets.save(ctx))
+	foundNothing := err == nil && r.Handled == 0
+	if foundNothing && !o.follow && !a.json {
 		a.note("no messages; --follow waits for new ones")
 	}
 	return err

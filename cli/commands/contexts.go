@@ -196,7 +196,8 @@ func (a *app) applyContext(flags *pflag.FlagSet) (notes []string, _ error) {
 // context, which the user may have chosen in another shell.
 func overriddenContext(flags *pflag.FlagSet) []string {
 	addr := os.Getenv("NAMESRV_ADDR")
-	if addr == "" || flags.Lookup("context") == nil || flags.Changed("namesrv") || flags.Changed("controller") {
+	namesServer := flags.Changed("namesrv") || flags.Changed("controller")
+	if addr == "" || flags.Lookup("context") == nil || namesServer {
 		return nil
 	}
 	f, err := loadContexts()

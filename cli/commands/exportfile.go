@@ -268,10 +268,11 @@ func (r *exportReader) parse(text []byte) (*importedMessage, error) {
 	if err := decodeStrictly(text, &line); err != nil {
 		return nil, err
 	}
+	hasBody := line.Body != nil || line.BodyBase64 != nil
 	switch {
 	case line.Export == nil && line.End == nil:
 		return line.validate()
-	case line.Body != nil || line.BodyBase64 != nil || (line.Export != nil && line.End != nil):
+	case hasBody || (line.Export != nil && line.End != nil):
 		return nil, errors.New("export and end need lines of their own")
 	case line.End != nil && line.End.Messages != r.messages:
 		return nil, fmt.Errorf("the export had %d messages, but the file has %d", line.End.Messages, r.messages)

@@ -238,7 +238,11 @@ func parseAttributes(text string) (map[string]string, error) {
 	for _, item := range commaList(text) {
 		key, value, sets := strings.Cut(item, "=")
 		_, repeated := changes[key]
-		if repeated || (sets && item[0] != '+') || (!sets && item[0] != '-') {
+		sign := byte('-')
+		if sets {
+			sign = '+'
+		}
+		if repeated || item[0] != sign {
 			return nil, admin.Usagef("invalid attribute %q: expected +KEY=VALUE or -KEY, once for each key", item)
 		}
 		changes[key] = value

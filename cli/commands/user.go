@@ -161,10 +161,14 @@ func (a *app) readPassword(path string) (password string, err error) {
 		typed, err = io.ReadAll(io.LimitReader(a.stdin, passwordBytesMax))
 	}
 	password += strings.TrimRight(string(typed), "\r\n")
-	if err == nil && (password == "" || len(password) >= passwordBytesMax || strings.ContainsAny(password, "\r\n")) {
+	if err == nil && !isValidPassword(password) {
 		err = errors.New("expected one line that is not empty")
 	}
 	return password, err
+}
+
+func isValidPassword(text string) bool {
+	return text != "" && len(text) < passwordBytesMax && !strings.ContainsAny(text, "\r\n")
 }
 
 func (a *app) deleteUser(ctx context.Context, args []string) error {

@@ -123,9 +123,9 @@ func (d *doctor) checkDisks(fileBytes int64) {
 		seen = append(seen, u)
 		reject, force := store.DiskRoom(d.cfg, u)
 		state := fmt.Sprintf("%s: %d %% used, %s free", dir, u.UsedPercent(), bytesText(u.Usable))
+		isFullLogDir := min(reject, force) < 0 && i < len(logs)
 		switch low := min(roomBytesMin, u.Total/10); {
-		case min(reject, force) < 0 && i < len(logs) && hasRoom(d.cfg.StorePathRootDir) &&
-			slices.ContainsFunc(slices.Delete(slices.Clone(logs), i, i+1), hasRoom):
+		case isFullLogDir && hasRoom(d.cfg.StorePathRootDir) && slices.ContainsFunc(slices.Delete(slices.Clone(logs), i, i+1), hasRoom):
 			d.add(check, warn, state+"; new log files go to the other directories", "free some space")
 		case reject < 0:
 			d.add(check, fail, state+"; sends would be rejected", "free "+bytesText(-reject)+", or raise diskSpaceWarningLevelRatio")

@@ -104,8 +104,9 @@ func (d *doctor) checkAddress(serving bool) {
 	local := slices.ContainsFunc(ips, isLocal)
 	bind, _ := netip.ParseAddr(d.cfg.BindAddress)
 	bound := !bind.IsValid() || bind.IsUnspecified() || slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip.Unmap() == bind })
+	isUnreachable := local && !bound && a.Port == 0
 	switch {
-	case !serving && local && !bound && a.Port == 0:
+	case !serving && isUnreachable:
 		d.add(check, fail, told+", but the broker listens only on "+bind.String(), "change --bind, or "+fix)
 	case a.Warning != "" && !d.cfg.Dev:
 		problem, remedy, _ := strings.Cut(a.Warning, "; ")

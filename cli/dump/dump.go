@@ -166,7 +166,7 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 		switch {
 		case strings.Contains(arg, "="):
 			o.settings = append(o.settings, arg)
-		case o.store == "" && !slices.Contains(parts, arg) && (strings.ContainsRune(arg, '/') || isDir(arg)):
+		case o.store == "" && !slices.Contains(parts, arg) && looksLikePath(arg):
 			o.store = arg
 		case o.part != "":
 			return fmt.Errorf("%q and %q: one at a time", o.part, arg)
@@ -177,14 +177,17 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 		}
 	}
 	filtered := o.topic != "" || o.queueSet || f.Changed("from") || f.Changed("count") || o.only
+	hasSelector := o.verify || o.part != "" || filtered
+	selectsLocalPart := o.part != "" && o.part != "tier"
+	takesNoFilter := o.part == "" || o.part == "checkpoint" || o.part == "tier"
 	switch {
 	case (o.fill || o.yes) && !o.repair:
 		return errors.New("--fill and --yes require --repair")
-	case o.repair && (o.verify || o.part != "" || filtered):
+	case o.repair && hasSelector:
 		return errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
-	case o.verify && ((o.part != "" && o.part != "tier") || filtered):
+	case o.verify && (selectsLocalPart || filtered):
 		return errors.New("--verify checks the whole directory; remove the other selectors")
-	case filtered && (o.part == "" || o.part == "checkpoint" || o.part == "tier"):
+	case filtered && takesNoFilter:
 		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
 	case o.only && f.Changed("from"):
 		return errors.New("--from and --offset exclude each other")
@@ -196,6 +199,8 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 	}
 	return nil
 }
+
+func looksLikePath(arg string) bool { return strings.ContainsRune(arg, '/') || isDir(arg) }
 
 func isDir(path string) bool {
 	info, err := os.Stat(path)

@@ -87,7 +87,8 @@ func fieldsOf(v reflect.Value) map[string]any {
 	for _, field := range reflect.VisibleFields(v.Type()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		value, err := v.FieldByIndexErr(field.Index)
-		if err == nil && field.IsExported() && !field.Anonymous && name != "-" {
+		isInJSON := field.IsExported() && !field.Anonymous && name != "-"
+		if err == nil && isInJSON {
 			fields[cmp.Or(name, field.Name)] = templateData(value)
 		}
 	}

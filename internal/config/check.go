@@ -97,7 +97,7 @@ func (l *loader) checkAddresses(c *Config) {
 			l.failKey(key, c, "expected HOST:PORT, PORT or off")
 		}
 	}
-	if host, port, ok := splitListen(c.GRPCAdvertise); c.GRPCAdvertise != "" && (!ok || host == "" || port == 0) {
+	if c.GRPCAdvertise != "" && !isHostAndPort(c.GRPCAdvertise) {
 		l.failKey("peregrine.grpcAdvertise", c, "expected HOST:PORT")
 	}
 	for _, ip := range [][2]string{{"brokerIP1", c.BrokerIP1}, {"brokerIP2", c.BrokerIP2}} {
@@ -110,6 +110,12 @@ func (l *loader) checkAddresses(c *Config) {
 	}
 	l.chooseAdvertised(c)
 	l.checkPorts(c)
+}
+
+// isHostAndPort reports whether addr names both a host and a port other than 0.
+func isHostAndPort(addr string) bool {
+	host, port, ok := splitListen(addr)
+	return ok && host != "" && port != 0
 }
 
 // chooseAdvertised resolves a conflict between peregrine.advertise and brokerIP1 by precedence.
@@ -306,6 +312,7 @@ func (c *Config) IsEmbeddedNamesrv(addr string) bool {
 	host, port, _ := net.SplitHostPort(strings.Replace(addr, "localhost:", "127.0.0.1:", 1))
 	ip, _ := netip.ParseAddr(host)
 	bound, _ := netip.ParseAddr(ownHost)
-	return on && port == ownPort &&
-		(host == ownHost || (bound.IsUnspecified() && (ip.IsLoopback() || (host == c.Advertised.Host && c.Advertised.Local))))
+	isThisMachine := ip.IsLoopback() || (host == c.Advertised.Host && c.Advertised.Local)
+	reachesListener := host == ownHost || (bound.IsUnspecified() && isThisMachine)
+	return on && port == ownPort && reachesListener
 }

@@ -49,7 +49,7 @@ func (c *Config) MetricCollector() string {
 }
 
 func (l *loader) checkGRPC(c *Config) {
-	if host, port, ok := splitListen(c.MetricCollectorAddress); c.MetricCollectorAddress != "" && (!ok || host == "" || port == 0) {
+	if c.MetricCollectorAddress != "" && !isHostAndPort(c.MetricCollectorAddress) {
 		l.reject("metricCollectorAddress", c, "expected HOST:PORT")
 	}
 	if !strings.EqualFold(c.MetricCollectorMode, Off) && c.MetricCollector() == "" {

@@ -39,12 +39,13 @@ func (k Key) interpret(s Setting) (text, warning string) {
 	case k.Type == "number" && s.Value != k.Default:
 		n, err := strconv.ParseInt(s.Value, 10, 64)
 		layout := slices.Contains(layoutKeys, k.Name)
+		isInRange := k.Min <= n && n <= k.Max
 		switch {
 		case err != nil && !errors.Is(err, strconv.ErrRange):
 			return useDefault("not an integer")
 		case layout && (s.padded || n != int64(int32(n))):
 			return useDefault("trailing whitespace or too large")
-		case layout || k.Name == "listenPort" || (k.Min <= n && n <= k.Max):
+		case layout || k.Name == "listenPort" || isInRange:
 			return s.Value, ""
 		case k.Name == "serverChannelMaxIdleTimeSeconds":
 			n = k.Max // Apache reads 0 and below as no timeout

@@ -162,6 +162,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 // a start with c would have.
 func (c *Config) readvertise(old *Config, problems []error) error {
 	newHost, newPort := c.BrokerIP1 != old.BrokerIP1, c.ListenPort != old.ListenPort
+	usesRemotingPort := c.RemotingListenPort != 0 && (c.ListenPort == c.RemotingListenPort || c.ListenPort-2 == c.RemotingListenPort)
 	switch {
 	case !newHost && !newPort:
 		return nil
@@ -169,7 +170,7 @@ func (c *Config) readvertise(old *Config, problems []error) error {
 		return errors.New("brokerIP1, listenPort: the controller knows this broker by its address; change broker.conf and restart")
 	case newHost && c.BrokerIP1 == "":
 		return errors.New("brokerIP1: expected an IP address or a host name")
-	case newPort && c.RemotingListenPort != 0 && (c.ListenPort == c.RemotingListenPort || c.ListenPort-2 == c.RemotingListenPort):
+	case newPort && usesRemotingPort:
 		return errors.New("listenPort: the next start would fail, because it conflicts with remotingListenPort")
 	case newPort && c.ListenPort == 0:
 		return errors.New("listenPort: expected the port at which clients reach this broker")

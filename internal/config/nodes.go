@@ -57,7 +57,8 @@ func (c *Config) VerifiesPeers() bool {
 func (c *Config) ReservesInnerUser() bool {
 	inner, _ := c.InnerCredentials()
 	admin, _ := c.InitUser()
-	return inner != "" && admin != "" && inner != admin && !c.InnerUserForClients
+	hasOtherAdmin := admin != "" && inner != admin
+	return inner != "" && hasOtherAdmin && !c.InnerUserForClients
 }
 
 // ApachePeerList parses peregrine.apachePeers. servers are its entries of the form host:port.
@@ -129,7 +130,8 @@ func (l *loader) checkNodes(c *Config) {
 			ClusterSecretMin))
 	}
 	verifiesServers := c.VerifiesPeers() || l.isProxy
-	if c.SignsWithoutIdentity() && verifiesServers && c.ApachePeers == "" && c.hasExternalNameServer() {
+	trustsNoPeer := c.SignsWithoutIdentity() && verifiesServers && c.ApachePeers == ""
+	if trustsNoPeer && c.hasExternalNameServer() {
 		l.warn(l.setting("namesrvAddr", c), "no other process will be trusted; set the same peregrine.clusterSecret on all nodes, "+
 			"or list those of Apache RocketMQ in peregrine.apachePeers")
 	}

@@ -33,10 +33,18 @@ func (l *loader) checkTier(c *Config) {
 			l.failKey(key, c, "expected only with peregrine.tier=s3://BUCKET/PREFIX")
 		}
 	}
-	if u, err := url.Parse(c.TierEndpoint); c.TierEndpoint != "" &&
-		(err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "") {
+	if c.TierEndpoint != "" && !isHTTPEndpoint(c.TierEndpoint) {
 		l.failKey("peregrine.tierEndpoint", c, "expected http://HOST:PORT or https://HOST:PORT")
 	}
+}
+
+// isHTTPEndpoint reports whether text is an HTTP or HTTPS URL with neither a user nor a path.
+func isHTTPEndpoint(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") {
+		return false
+	}
+	return u.Host != "" && u.User == nil && strings.Trim(u.Path, "/") == ""
 }
 
 const (

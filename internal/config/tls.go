@@ -66,7 +66,9 @@ func (l *loader) readTLSFile(readFile func(string) ([]byte, error)) {
 	}
 	for _, e := range entries {
 		s := Setting{Key: e.key, Value: trim(e.value), Origin: Origin{FromFile, file.Value, e.line}}
-		if name, _ := canonicalName(e.key); isTLSKey(name) && name != "tls.server.mode" && name != "useTLS" && name != key {
+		name, _ := canonicalName(e.key)
+		enablesTLS := name == "tls.server.mode" || name == "useTLS"
+		if isTLSKey(name) && !enablesTLS && name != key {
 			l.add(s)
 		} else {
 			l.warn(s, "ignored in this file, as in Apache; set it in broker.conf")

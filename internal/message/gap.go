@@ -38,7 +38,8 @@ const DLedgerHeaderBytes = dledgerHeaderBytes
 // ParseDLedgerEntry reports whether b, which is at log offset phy, begins with such a header.
 func ParseDLedgerEntry(b []byte, phy PhyOffset) (DLedgerEntry, bool) {
 	var v View
-	if len(b) < dledgerHeaderBytes || binary.BigEndian.Uint32(b) != dledgerMagic || ParseView(b, &v) != ErrGap || v.PhyOffset != phy {
+	hasMagic := len(b) >= dledgerHeaderBytes && binary.BigEndian.Uint32(b) == dledgerMagic
+	if !hasMagic || ParseView(b, &v) != ErrGap || v.PhyOffset != phy {
 		return DLedgerEntry{}, false
 	}
 	return DLedgerEntry{Size: v.Magic, Term: int64(binary.BigEndian.Uint64(b[16:]))}, true

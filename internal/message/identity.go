@@ -50,5 +50,11 @@ func isKnownAs(stored []byte, topic string) bool {
 		return true
 	}
 	separator := prefix[len(prefix)-1]
-	return separator == '%' || (bytes.HasPrefix(prefix, []byte("%RETRY%")) && (separator == '_' || separator == '+'))
+	isPopSeparator := separator == '_' || separator == '+'
+	return separator == '%' || (bytes.HasPrefix(prefix, []byte("%RETRY%")) && isPopSeparator)
+}
+
+// IsAt reports whether the record's header names this queue and queue offset.
+func (v *View) IsAt(topic string, id QueueID, offset QueueOffset) bool {
+	return v.QueueOffset == offset && v.QueueID == id && string(v.Topic) == topic
 }

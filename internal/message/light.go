@@ -55,7 +55,11 @@ var lightMention, comma = []byte("INNER_MULTI_"), []byte(",")
 // Apache RocketMQ also accepts a send to a light queue itself. The names alias the record.
 func (v *View) LightOffsets() iter.Seq2[[]byte, QueueOffset] {
 	return func(yield func([]byte, QueueOffset) bool) {
-		if v.IsBatch() || (v.QueueID == 0 && v.QueueOffset >= 0 && IsLightName(v.Topic) && !yield(v.Topic, v.QueueOffset)) {
+		if v.IsBatch() {
+			return
+		}
+		isSentToLightQueue := v.QueueID == 0 && v.QueueOffset >= 0 && IsLightName(v.Topic)
+		if isSentToLightQueue && !yield(v.Topic, v.QueueOffset) {
 			return
 		}
 		if !MentionsLightQueues(v.Properties) {

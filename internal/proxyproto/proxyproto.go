@@ -50,7 +50,8 @@ func parseV1(b []byte) (client netip.AddrPort, size int, ok bool) {
 	for i := range ends {
 		addr, addrErr := netip.ParseAddr(f[2+i])
 		port, portErr := strconv.ParseUint(f[4+i], 10, 16)
-		if addrErr != nil || portErr != nil || addr.Zone() != "" || addr.Is4() != (f[1] == "TCP4") {
+		isMalformed := addrErr != nil || portErr != nil || addr.Zone() != ""
+		if isMalformed || addr.Is4() != (f[1] == "TCP4") {
 			return client, 0, false
 		}
 		ends[i] = netip.AddrPortFrom(addr, uint16(port))

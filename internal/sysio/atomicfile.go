@@ -164,7 +164,8 @@ func ReadFileWithBackup(fsys FS, path string, valid func([]byte) error) Loaded {
 // content.
 func IsUnreadable(err error) bool {
 	var number syscall.Errno
-	return (errors.As(err, &number) && number != syscall.ENOENT) || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrTooLarge)
+	isSystemError := errors.As(err, &number) && number != syscall.ENOENT
+	return isSystemError || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrTooLarge)
 }
 
 func readValid(fsys FS, path string, valid func([]byte) error) ([]byte, error) {

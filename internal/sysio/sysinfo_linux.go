@@ -146,7 +146,8 @@ func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
 		for group := path.Join("/", parts[2]); ; group = path.Dir(group) {
 			dir := path.Join(fsRoot, root, group)
 			n, err := readNumber(path.Join(dir, maxName))
-			if err == nil && n > 0 && n < 1<<60 && (!ok || n < limit) { // no limit is "max", or a huge number in v1
+			isLimited := err == nil && n > 0 && n < 1<<60 // no limit is "max", or a huge number in v1
+			if isLimited && (!ok || n < limit) {
 				now, _ := readNumber(path.Join(dir, nowName)) // the limit holds even if its use is unknown
 				limit = n
 				used = max(now-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0)

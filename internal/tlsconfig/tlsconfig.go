@@ -202,11 +202,15 @@ func baseConfig(c *config.TLSConfig, logger *slog.Logger) (*tls.Config, error) {
 			base.CipherSuites = append(base.CipherSuites, suites[i].ID)
 		}
 	}
-	if (len(protocols) > 0 && !slices.Contains(protocols, "TLSv1.2")) || (len(ciphers) > 0 && base.CipherSuites == nil) {
+	omitsTLS12 := len(protocols) > 0 && !slices.Contains(protocols, "TLSv1.2")
+	omitsSuites12 := len(ciphers) > 0 && base.CipherSuites == nil
+	if omitsTLS12 || omitsSuites12 {
 		base.MinVersion = tls.VersionTLS13
 	}
 	const suites13 = 3
-	if (len(protocols) > 0 && !slices.Contains(protocols, "TLSv1.3")) || (len(ciphers) > 0 && listed13 == 0) {
+	omitsTLS13 := len(protocols) > 0 && !slices.Contains(protocols, "TLSv1.3")
+	omitsSuites13 := len(ciphers) > 0 && listed13 == 0
+	if omitsTLS13 || omitsSuites13 {
 		base.MaxVersion = tls.VersionTLS12
 	} else if 0 < listed13 && listed13 < suites13 {
 		logger.Warn("tls.ciphers cannot choose among the suites of TLS 1.3; all three are enabled")

@@ -296,7 +296,8 @@ func (r *request) addLength(value string) {
 		return
 	}
 	length, err := strconv.ParseUint(value, 10, 63)
-	r.malformed = r.malformed || err != nil || (r.length >= 0 && r.length != int64(length))
+	contradictsEarlier := r.length >= 0 && r.length != int64(length)
+	r.malformed = r.malformed || err != nil || contradictsEarlier
 	r.length = int64(length)
 }
 

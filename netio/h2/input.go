@@ -26,7 +26,7 @@ func (c *Conn) beginData() {
 	}
 	s := c.Stream(f.id)
 	switch {
-	case s == nil && ((f.left == 0 && f.flags&flagEndStream != 0) || (f.left > 0 && c.wasReset(f.id))):
+	case s == nil && c.isLateData():
 		// The call was answered before its request had ended. Clients can do that at any rate.
 	case s == nil && f.left >= bytesPerEarned:
 		c.writeReset(f.id, errStreamClosed) // the same, but the frame is too large for a flood
@@ -42,6 +42,14 @@ func (c *Conn) beginData() {
 			c.checkLength(f.left)
 		}
 	}
+}
+
+// isLateData reports whether the current frame, whose stream is gone, only ends a request or has
+// crossed our reset.
+func (c *Conn) isLateData() bool {
+	f := &c.frame
+	onlyEndsStream := f.left == 0 && f.flags&flagEndStream != 0
+	return onlyEndsStream || (f.left > 0 && c.wasReset(f.id))
 }
 
 // checkLength compares the content of the current DATA frame with the request's content-length.

@@ -81,7 +81,9 @@ func percentEncode(message string) string {
 			break
 		}
 		// HTTP/2 forbids a space at either end of a value.
-		if (r > ' ' && r <= '~' && r != '%') || (r == ' ' && i > 0 && i < len(message)-1) {
+		isPrintable := r > ' ' && r <= '~' && r != '%'
+		isInnerSpace := r == ' ' && i > 0 && i < len(message)-1
+		if isPrintable || isInnerSpace {
 			b = append(b, byte(r))
 			continue
 		}

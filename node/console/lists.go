@@ -47,7 +47,11 @@ var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 	}
 	for _, t := range l.view.Topics() {
 		name, config := t.Name(), t.Config()
-		if !l.matches(name) || (l.query.Get("system") != "true" && (t.IsSystem() || strings.HasPrefix(name, wire.RetryPrefix))) {
+		if !l.matches(name) {
+			continue
+		}
+		hidesSystem := l.query.Get("system") != "true"
+		if hidesSystem && (t.IsSystem() || strings.HasPrefix(name, wire.RetryPrefix)) {
 			continue
 		}
 		in := received(t)

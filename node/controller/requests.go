@@ -72,8 +72,9 @@ func invalid(err error) wire.Reply {
 
 // checkText accepts text that is bounded, safe to log and unchanged by JSON encoding.
 func checkText(what, text string, bytesMax int) error {
-	if text == "" || len(text) > bytesMax || !utf8.ValidString(text) ||
-		strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+	hasWrongLength := text == "" || len(text) > bytesMax
+	isControl := func(r rune) bool { return r < ' ' || r == 0x7f }
+	if hasWrongLength || !utf8.ValidString(text) || strings.ContainsFunc(text, isControl) {
 		return fmt.Errorf("the %s must have 1 to %d bytes of UTF-8 without control characters", what, bytesMax)
 	}
 	return nil
@@ -91,8 +92,10 @@ func checkAddress(text string) error {
 	port := addr[strings.LastIndexByte(addr, ':')+1:]
 	// The characters that JSON escapes are excluded, so that the limit also bounds the size of a
 	// snapshot.
-	if _, err := strconv.ParseUint(port, 10, 16); err != nil || port == addr || len(text) > addressBytesMax ||
-		strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) }) {
+	isExcluded := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) }
+	_, err := strconv.ParseUint(port, 10, 16)
+	lacksPort := err != nil || port == addr
+	if lacksPort || len(text) > addressBytesMax || strings.ContainsFunc(text, isExcluded) {
 		return fmt.Errorf("%.100q does not start with an address of the form host:port", text)
 	}
 	return nil

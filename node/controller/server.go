@@ -177,7 +177,9 @@ func (c *Controller) serveRemoting(from *conn, socket net.Conn, in io.Reader) {
 // otherwise nil. ended is closed when the connection has been read to its end. mqadmin sends no
 // deadline, but if this process was frozen, that end follows the request at once.
 func (c *Controller) refuseLate(request *wire.Command, ended <-chan struct{}) *wire.Reply {
-	if may := sendersOf(request); may.isChange && !may.brokers && !request.IsOneway() && !request.HasDeadline() {
+	may := sendersOf(request)
+	isAdminChange := may.isChange && !may.brokers
+	if isAdminChange && !request.IsOneway() && !request.HasDeadline() {
 		select {
 		case <-ended:
 			return new(wire.ErrLate.Reply())

@@ -60,7 +60,8 @@ func (c *Controller) validateEntries(r *raft.AppendEntriesRequest) error {
 	term := max(r.PrevLogTerm, 1)
 	for i, entry := range r.Entries {
 		index := r.PrevLogEntry + 1 + uint64(i)
-		if entry == nil || entry.Index != index || entry.Term < term || entry.Term > r.Term {
+		hasNextIndex := entry != nil && entry.Index == index
+		if !hasNextIndex || entry.Term < term || entry.Term > r.Term {
 			return fmt.Errorf("entry %d does not continue the log", index)
 		}
 		term = entry.Term

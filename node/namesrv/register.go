@@ -215,7 +215,12 @@ func (s *Server) isEmbedded(name string) bool {
 // embedded broker's. Its replicas share the name.
 func (s *Server) claims(name string, id int64, addr string) bool {
 	e := s.embedded
-	return e != nil && (addr == e.Addr || (name == e.Broker && id == e.ID && !(e.Elected && id == 0)))
+	if e == nil {
+		return false
+	}
+	hasSameID := name == e.Broker && id == e.ID
+	mayBeSuccessor := e.Elected && id == 0
+	return addr == e.Addr || (hasSameID && !mayBeSuccessor)
 }
 
 func (s *Server) rejectClaim(c *call) wire.Reply {

@@ -81,8 +81,9 @@ type outcome struct {
 func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	key, group := liveKey{r.cluster, r.addr}, t.brokers[r.broker]
 	holder, held := group.member(r.id)
+	isHeldByOther := held && holder != key
 	switch {
-	case held && holder != key && !r.elected && t.live[holder].version.StateVersion > r.version.StateVersion:
+	case isHeldByOther && !r.elected && t.live[holder].version.StateVersion > r.version.StateVersion:
 		// Another address has this id, and the higher controller state version wins.
 		return outcome{accepted: true}
 	case !held && len(r.topics) == 1 && r.conn != nil:

@@ -74,7 +74,8 @@ func (x *Exporter) Start(unchanged bool) {
 
 // launch starts the goroutine if it is needed. The caller holds mu.
 func (x *Exporter) launch() {
-	if !x.started || x.loops != nil || len(x.topics) == 0 || x.env.Settings.TickEvery == 0 {
+	mayLaunch := x.started && x.loops == nil
+	if !mayLaunch || len(x.topics) == 0 || x.env.Settings.TickEvery == 0 {
 		return
 	}
 	x.loops = loop.NewGroup(context.Background())

@@ -46,7 +46,9 @@ func (e *export) load(trusted bool) error {
 			continue
 		}
 		f := format.BatchFile{Path: format.DataPath(e.dir, start)}
-		if !ended && entry.Size == fileBytes && start%fileBytes == 0 && (start == e.start || len(e.files) == 0) {
+		isWellFormed := entry.Size == fileBytes && start%fileBytes == 0
+		isContiguous := start == e.start || len(e.files) == 0
+		if !ended && isWellFormed && isContiguous {
 			if f, err = format.LoadBatchFile(fsys, f.Path); err == nil && !trusted {
 				err = e.truncateToQueue(&f)
 			}

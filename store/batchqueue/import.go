@@ -37,7 +37,8 @@ func (x *Exporter) open(lay *datadir.Layout) error {
 	ours := false
 	if len(lay.Suspended) > 0 {
 		st, _ := datadir.ReadState(fsys, x.env.Settings.Root)
-		ours = st != nil && !st.Running && st.Run == lay.Run && st.QueueFileBytes == x.env.Settings.QueueFileBytes
+		isClosedCleanly := st != nil && !st.Running && st.Run == lay.Run
+		ours = isClosedCleanly && st.QueueFileBytes == x.env.Settings.QueueFileBytes
 	}
 	for _, topic := range topics {
 		if !topic.Dir {

@@ -317,7 +317,8 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	for f := table.at(from); f != nil; f = table.at(f.end()) {
 		tooMany := newest != nil && int64(newest.start-f.start)/table.size >= mappedMax
 		soonGone := int64(f.start-table.files[0].start)/table.size < int64(expiring) && f.end() < wrote
-		if (f.end() > message.PhyOffset(hot) && !tooMany && !soonGone) || f.end() > l.Flushed() {
+		staysHot := f.end() > message.PhyOffset(hot) && !tooMany && !soonGone
+		if staysHot || f.end() > l.Flushed() {
 			break
 		}
 		from = f.end()

@@ -150,7 +150,9 @@ func (s *Service) Set(topic string, compacted bool) {
 
 	// A topic can get the policy while it has files from an earlier time. They are loaded at once,
 	// because until then its consumers do not see the messages that are only there.
-	load := compacted && s.recovered && s.stored[topic] && !s.topics[topic] && !s.unserved[topic]
+	isKnown := s.topics[topic] || s.unserved[topic]
+	hasFiles := s.recovered && s.stored[topic]
+	load := compacted && hasFiles && !isKnown
 	delete(s.topics, topic)
 	delete(s.unserved, topic)
 	if compacted && !s.Config.EnableCompaction {
@@ -239,7 +241,8 @@ func (s *Service) loadQueue(q *store.Queue) error {
 
 // launch starts the goroutine if it is needed. The caller holds mu.
 func (s *Service) launch() {
-	if !s.recovered || s.launched || len(s.topics) == 0 || s.loops.Stopping() {
+	mayLaunch := s.recovered && !s.launched
+	if !mayLaunch || len(s.topics) == 0 || s.loops.Stopping() {
 		return
 	}
 	s.launched = true

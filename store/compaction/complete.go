@@ -172,7 +172,8 @@ func (l *queueLog) isInTier(offset message.QueueOffset) (found bool, err error) 
 	err = store.AwaitFor(account.None, func() error {
 		var units [1]format.Unit
 		first, n, err := tier.Units(units[:], offset)
-		found = err == nil && n == 1 && first == offset && !units[0].Hidden()
+		hasUnit := err == nil && n == 1 && first == offset
+		found = hasUnit && !units[0].Hidden()
 		return err
 	})
 	return found, err

@@ -54,7 +54,9 @@ func (l *queueLog) recoverFiles() (segments []segment, err error) {
 	}
 
 	// New messages must not reuse the offsets that the copy has.
-	if n := len(segments); err == nil && n > 0 && l.q.Next() <= segments[n-1].Last.First && l.isQueueMissing() {
+	n := len(segments)
+	isQueueBehind := err == nil && n > 0 && l.q.Next() <= segments[n-1].Last.First
+	if isQueueBehind && l.isQueueMissing() {
 		err = l.restoreQueue(segments[n-1].Last.First)
 	}
 	return segments, err

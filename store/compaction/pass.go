@@ -45,7 +45,8 @@ func (l *queueLog) compactIfDue() error {
 
 	// Waiting until a large copy has doubled keeps the rewritten bytes proportional to the new
 	// ones.
-	worthwhile := l.clean < end && (l.unfinished || total <= l.s.logBytes || total >= 2*l.cleanBytes)
+	isSmallOrDoubled := total <= l.s.logBytes || total >= 2*l.cleanBytes
+	worthwhile := l.clean < end && (l.unfinished || isSmallOrDoubled)
 	deletionExpired := l.expiry != 0 && now >= l.expiry
 
 	// This is set first, so that a pass that fails or is postponed waits for a whole interval too.
@@ -168,7 +169,9 @@ func (p *pass) count(e *entry) bool {
 		p.next.cleanBytes += int64(e.Size)
 
 		// An expired deletion that stays as the last record must not make every later pass due.
-		if expiry := e.Stored + deletionKept; e.keyed && e.deletion && (expiry > p.now || e.First < p.end-1) {
+		expiry := e.Stored + deletionKept
+		isExpiredAndLast := expiry <= p.now && e.First >= p.end-1
+		if e.keyed && e.deletion && !isExpiredAndLast {
 			p.next.expiry = min(cmp.Or(p.next.expiry, expiry), expiry)
 		}
 	}

@@ -131,7 +131,8 @@ func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err
 		err = g.Each(l.s.FS, from, func(_ int64, u format.BatchUnit) bool {
 			// Units have no checksum. One that is out of order would make a consumer skip or repeat
 			// messages.
-			if u.Valid() && g.holds(u.Unit) && u.First >= next && u.First <= g.Last.First {
+			isInOrder := u.First >= next && u.First <= g.Last.First
+			if u.Valid() && g.holds(u.Unit) && isInOrder {
 				units = append(units, u)
 				next = u.First + 1
 			} else {

@@ -217,7 +217,9 @@ func (l *queueLog) catchUp() (err error) {
 	l.examined.Store(int64(c.Offset()))
 
 	// A replica does not warn, because it fetches such messages from its master.
-	if first, _ := l.Bounds(); from < low && !l.s.Replica && len(l.segments) > 0 && (from > 0 || first > 0) {
+	first, _ := l.Bounds()
+	hasMissedMessages := from < low && (from > 0 || first > 0)
+	if hasMissedMessages && !l.s.Replica && len(l.segments) > 0 {
 		l.s.Logger.Warn("messages of a compaction topic left the log before they were copied", "topic", q.Topic(), "queue", q.ID(),
 			"from", from, "to", low)
 	}

@@ -93,7 +93,8 @@ func (q *Queue) ReadHotRecord(
 	dst []byte, offset message.QueueOffset, u format.Unit, v *message.View, resident *commitlog.Residency,
 ) ([]byte, error) {
 	log := q.table.log
-	if !u.Valid() || q.archiveOf(offset) != nil || !log.IsHot(u.Phy) || !resident.Covers(log, u.Phy, u.Phy+message.PhyOffset(u.Size)) {
+	isInHotLog := u.Valid() && q.archiveOf(offset) == nil && log.IsHot(u.Phy)
+	if !isInHotLog || !resident.Covers(log, u.Phy, u.Phy+message.PhyOffset(u.Size)) {
 		return dst, ErrWouldBlock
 	}
 	b := append(dst, log.Slice(u.Phy, int(u.Size))...)
@@ -117,8 +118,8 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 	}
 	n := min(int(u.Size), commitlog.RecordFirstBytes)
 	b, err := t.log.ReadAtMost(dst, u.Phy, n)
-	if err == nil && n < int(u.Size) && format.HasPhyOffset(b[len(dst):], u.Phy) &&
-		binary.BigEndian.Uint32(b[len(dst):]) == uint32(u.Size) {
+	isPartial := err == nil && n < int(u.Size)
+	if isPartial && format.HasPhyOffset(b[len(dst):], u.Phy) && binary.BigEndian.Uint32(b[len(dst):]) == uint32(u.Size) {
 		b, err = t.log.ReadAtMost(dst, u.Phy, int(u.Size)) // the record confirms the size
 	}
 	if err != nil {

@@ -67,7 +67,9 @@ func (q *Queue) FindTime(t message.Millis, upper bool) (message.QueueOffset, err
 func (q *Queue) findInTier(tier Tier, t message.Millis, upper bool) (message.QueueOffset, error) {
 	first := q.First()
 	stored, local := q.logStoreTimeAt(0) // Min follows the log with a delay
-	if local = q.BatchStart(local); first >= local || (stored >= 0 && (stored < t || (upper && stored == t))) {
+	local = q.BatchStart(local)
+	isPastTier := stored < t || (upper && stored == t)
+	if first >= local || (stored >= 0 && isPastTier) {
 		return q.offsetAtTime(max(first, local), t, upper), nil
 	}
 	if !upper {

@@ -121,8 +121,12 @@ func (q *Queue) deleteOldest() (bool, error) {
 	defer q.writeMu.Unlock()
 	fileBytes := q.table.set.QueueFileBytes
 	start := q.firstFile
-	if start < 0 || q.gone.Load() || start+fileBytes > int64(q.Min())*format.UnitBytes ||
-		start+fileBytes > (int64(q.written())-1)*format.UnitBytes {
+	if start < 0 || q.gone.Load() {
+		return false, nil
+	}
+	end := start + fileBytes
+	hasLiveUnits := end > int64(q.Min())*format.UnitBytes
+	if hasLiveUnits || end > (int64(q.written())-1)*format.UnitBytes {
 		return false, nil
 	}
 	if err := q.removeFile(start); err != nil {

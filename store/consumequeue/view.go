@@ -57,5 +57,6 @@ func (q *Queue) owns(offset message.QueueOffset, v *message.View) bool {
 	if q.source != nil {
 		return v.InLightQueue(q.topic, offset)
 	}
-	return offset >= v.QueueOffset && offset-v.QueueOffset < v.Count() && v.QueueID == q.id && string(v.Topic) == q.topic
+	coversOffset := offset >= v.QueueOffset && offset-v.QueueOffset < v.Count()
+	return coversOffset && v.QueueID == q.id && string(v.Topic) == q.topic
 }

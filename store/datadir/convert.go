@@ -45,7 +45,11 @@ func prepare(env base.Env, planners []Planner) (*Layout, error) {
 	lay, next, err := Survey(env, planners...)
 	arrange := func() { // once, as soon as nothing is left to take over
 		do := env.Settings.Arrange
-		if do == nil || next != nil || (err != nil && (env.Settings.Prepare == nil || !base.Repairable(err))) {
+		if do == nil || next != nil {
+			return
+		}
+		isFatal := err != nil && (env.Settings.Prepare == nil || !base.Repairable(err))
+		if isFatal {
 			return
 		}
 		env.Settings.Arrange = nil

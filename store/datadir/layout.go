@@ -170,11 +170,11 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 		}
 		if f.Size < set.SegmentBytes {
 			last, err := allEmpty(fsys, files[i+1:])
+			mayBeUnsynced := f.Size == 0 && lay.Crashed && f.Start >= int64(lay.Checkpoint.LogicsPhysicalOffset)
 			switch {
 			case err != nil:
 				return fmt.Errorf("store: %w", err)
-			case !last && f.Size == 0 && lay.Crashed && f.Start >= int64(lay.Checkpoint.LogicsPhysicalOffset) &&
-				!openedThisBoot(fsys, set.Root):
+			case !last && mayBeUnsynced && !openedThisBoot(fsys, set.Root):
 			case !last:
 				err = lay.deferRepairable(wrongLengthError(set, files, f))
 			case len(files) == 1 && f.Size > 0:
@@ -323,7 +323,8 @@ func (lay *Layout) inspectQueue(set base.Settings, q queueListing) error {
 			lay.Warn("%s: the preceding file is missing; older units of the queue cannot be read", f.Path)
 		}
 	}
-	if strings.HasPrefix(q.topic, message.LightPrefix) && len(files) > 0 && lay.Run == 0 && !set.LightQueues {
+	isApacheLightQueue := strings.HasPrefix(q.topic, message.LightPrefix) && len(files) > 0 && lay.Run == 0
+	if isApacheLightQueue && !set.LightQueues {
 		return base.Refuse(filepath.Dir(q.dir), "this is a light message queue, which recovery would empty; "+
 			"set enableLmq=true and enableMultiDispatch=true, or move the %%LMQ%% directories away")
 	}

@@ -37,8 +37,12 @@ func actualStart(fsys sysio.FS, f DataFile, segmentBytes int64) (int64, error) {
 	}
 	defer file.Close()
 	size, first, err := readRecordHeader(file, 0)
-	if err != nil || first < 0 || first == f.Start || first%segmentBytes != 0 || size > segmentBytes {
+	if err != nil {
 		return -1, err
+	}
+	startsOtherFile := first >= 0 && first != f.Start && first%segmentBytes == 0
+	if !startsOtherFile || size > segmentBytes {
+		return -1, nil
 	}
 	_, second, err := readRecordHeader(file, size)
 	if err != nil || second != first+size {

@@ -24,8 +24,9 @@ func (lay *Layout) logFiles(fsys sysio.FS, set base.Settings) (all []DataFile, e
 		all = append(all, files...)
 	}
 	slices.SortStableFunc(all, func(a, b DataFile) int { return cmp.Compare(a.Start, b.Start) })
-	if n := len(all); n > 1 && all[n-1].Start == all[n-2].Start && filepath.Dir(all[n-2].Path) == set.LogDir &&
-		slices.Contains(set.DLedgerDirs, filepath.Dir(all[n-1].Path)) {
+	n := len(all)
+	hasLastFileTwice := n > 1 && all[n-1].Start == all[n-2].Start
+	if hasLastFileTwice && filepath.Dir(all[n-2].Path) == set.LogDir && slices.Contains(set.DLedgerDirs, filepath.Dir(all[n-1].Path)) {
 		var copied, source [sysio.PageSize]byte
 		err := errors.Join(base.ReadPrefix(fsys, all[n-2].Path, copied[:]), base.ReadPrefix(fsys, all[n-1].Path, source[:]))
 		if err != nil {
@@ -62,7 +63,9 @@ func mountAdvice(set base.Settings) string {
 func (lay *Layout) checkLogEnds(fsys sysio.FS, set base.Settings) error {
 	st, _ := ReadState(fsys, set.Root)
 	current := st != nil && st.Run == lay.Run
-	split := set.SplitLog() || (current && st.SplitLog) || (lay.Run == 0 && mayBeSplit(set))
+	wasSplit := current && st.SplitLog
+	isKnownAsSplit := set.SplitLog() || wasSplit
+	split := isKnownAsSplit || (lay.Run == 0 && mayBeSplit(set))
 	if !split || len(lay.Log) == 0 || lay.Reset != nil {
 		return nil
 	}

@@ -31,7 +31,8 @@ func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 	// If the recovery from such a power loss was killed, the queues are already truncated but the
 	// index is not. In normal operation the index never leads the queues.
 	onlyIndex := filepath.Dir(where) == filepath.Clean(set.IndexDir)
-	if lay.Crashed && neverSynced && (onlyIndex || !openedThisBoot(fsys, set.Root)) {
+	crashedBeforeSync := lay.Crashed && neverSynced
+	if crashedBeforeSync && (onlyIndex || !openedThisBoot(fsys, set.Root)) {
 		return nil
 	}
 	what := "the log has no files"
@@ -46,7 +47,8 @@ func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 // so, a power loss cannot explain missing data.
 func openedThisBoot(fsys sysio.FS, root string) bool {
 	st, err := ReadState(fsys, root)
-	return err == nil && st != nil && st.Boot != "" && st.Boot == BootID(fsys)
+	knowsBoot := err == nil && st != nil && st.Boot != ""
+	return knowsBoot && st.Boot == BootID(fsys)
 }
 
 // allEmpty reports whether files contain only zeros.

@@ -41,7 +41,8 @@ const ConvertingSuffix = ".converting"
 func IsTemporary(name string) bool {
 	suffix := filepath.Ext(name)
 	_, isData := ParseFileName(strings.TrimSuffix(name, suffix))
-	return name == ProbeName || (isData && (suffix == ConvertingSuffix || suffix == sysio.TempSuffix))
+	hasTemporarySuffix := suffix == ConvertingSuffix || suffix == sysio.TempSuffix
+	return name == ProbeName || (isData && hasTemporarySuffix)
 }
 
 // FileName is the name of a data file that begins at off: decimal, padded to 20 digits

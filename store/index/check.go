@@ -51,7 +51,10 @@ func (c *itemCheck) valid(it format.IndexItem) (bool, error) {
 			c.hashes = append(c.hashes[:0], c.x.keys.Hashes(&Record{Phy: it.Phy, Topic: v.Topic, Properties: v.Properties})...)
 		}
 	}
-	return (c.good && slices.Contains(c.hashes, it.Hash)) || (!c.good && it.Phy < c.x.log.MinPhy()), nil // it may just have expired
+	if c.good {
+		return slices.Contains(c.hashes, it.Hash), nil
+	}
+	return it.Phy < c.x.log.MinPhy(), nil // it may just have expired
 }
 
 // record parses the record at phy into v, which aliases buf, and reports whether there is one.
@@ -66,7 +69,8 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 			return v.PhyOffset == phy, nil
 		}
 		size := sizeOfTorn(b, err)
-		if (len(b) > 0 && len(b) >= int(need)) || (size > need && !format.HasPhyOffset(b, phy)) {
+		hasReadEnough := len(b) > 0 && len(b) >= int(need)
+		if hasReadEnough || (size > need && !format.HasPhyOffset(b, phy)) {
 			return false, nil
 		}
 		if len(b) >= message.BlankBytes && size == 0 {
@@ -116,8 +120,12 @@ func (x *Index) repairHeaderAndSlots(f *indexFile, walk *indexWalk) error {
 		return err
 	}
 	size, err := walk.file.Size()
-	if err != nil || (same && header == f.header && size == x.geo.FileBytes()) {
+	if err != nil {
 		return err
+	}
+	isIntact := same && header == f.header && size == x.geo.FileBytes()
+	if isIntact {
+		return nil
 	}
 	x.logger.Warn("index file header or slots do not match the items; rewriting them", "file", f.path, "items", header.Count-1)
 	f.header = header

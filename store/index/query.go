@@ -92,7 +92,8 @@ func (x *Index) QueryExcept(q Query, hidden func(*message.View) bool) (*Result, 
 		f := &files[i]
 		h := &f.header
 		run.sorted = h.BeginTime <= h.EndTime && len(x.log.ClockSteps().Within(h.BeginPhy, h.EndPhy)) == 0
-		if h.Count <= 1 || (run.sorted && (h.BeginTime > q.End || h.EndTime < q.Begin)) {
+		isOutOfRange := run.sorted && (h.BeginTime > q.End || h.EndTime < q.Begin)
+		if h.Count <= 1 || isOutOfRange {
 			continue
 		}
 		broken, err := run.file(f)

@@ -220,8 +220,9 @@ func (x *Index) repair(
 	}
 	complete := walk.count == int64(was.Count)
 	if newest { // its last record may be incomplete after a crash, or if the file is full
-		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items &&
-			(walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
+		closedWithRoom := x.recovered.Clean && walk.count < x.geo.Items
+		mayBeComplete := complete && walk.check != nil && closedWithRoom
+		complete = mayBeComplete && (walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
 	}
 	if complete {
 		return true, -1, x.repairHeaderAndSlots(f, &walk)
@@ -346,7 +347,8 @@ func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 			it := format.DecodeIndexItem(b)
 			slot := &w.slots[uint32(it.Hash)%uint32(w.geo.Slots)]
 			misplaced := it.Phy < w.last || it.Phy < 0 || it.Phy >= end
-			if it == (format.IndexItem{}) || it.Hash < 0 || misplaced || it.Seconds < 0 || it.Prev != *slot {
+			malformed := it == (format.IndexItem{}) || it.Hash < 0 || it.Seconds < 0
+			if malformed || misplaced || it.Prev != *slot {
 				return nil
 			}
 			// An item that straddles two sectors can lose its leading hash in a power cut and still

@@ -20,7 +20,8 @@ func (d *Directory) apacheScanStarts(peek *logReader, queuesEnd message.PhyOffse
 			if err != nil {
 				return 0, err
 			}
-			if (v == format.RecordValid || (v == format.RecordCorrupt && peek.ApacheIgnores)) && fits() {
+			isValidForApache := v == format.RecordValid || (v == format.RecordCorrupt && peek.ApacheIgnores)
+			if isValidForApache && fits() {
 				return start, nil
 			}
 		}

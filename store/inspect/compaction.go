@@ -95,7 +95,8 @@ func checkCopyUnits(fsys sysio.FS, finding *Finding, f format.BatchFile, logPath
 	next := message.QueueOffset(0)
 	return f.Each(fsys, 0, func(i int64, u format.BatchUnit) bool {
 		problem, at := "", int64(u.Phy)-start
-		if !u.Valid() || u.First < next || at < 0 || at > info.Size-int64(u.Size) || u.Size > message.RecordBytesMax {
+		isOutOfBounds := at < 0 || at > info.Size-int64(u.Size) || u.Size > message.RecordBytesMax
+		if !u.Valid() || u.First < next || isOutOfBounds {
 			problem = "the unit is invalid or out of order"
 		} else if known := derived[min(int(i)*format.BatchUnitBytes, len(derived)):]; len(known) > 0 && format.DecodeBatchUnit(known) == u {
 			next = u.End()

@@ -146,8 +146,12 @@ func (d *Directory) Neighbours(
 		return u, false, err
 	}
 	next, at, err := r.nextNonBlank(q, low, end)
-	if err != nil || (at < end && (off > at || (off == at) != (next.Phy == phy))) {
+	if err != nil {
 		return u, false, err
+	}
+	contradictsNext := at < end && (off > at || (off == at) != (next.Phy == phy))
+	if contradictsNext {
+		return u, false, nil
 	}
 	first, _ := q.bounds(d)
 	for k := low - 1; k >= max(off, first); k-- {
@@ -167,7 +171,9 @@ func (d *Directory) AssignedEnd(q *Queue, end message.PhyOffset) (message.QueueO
 	first, _ := q.bounds(d)
 	for ; off > first && err == nil; off-- {
 		var u Unit
-		if u, err = r.at(q, off-1); err != nil || !u.Valid() || (!u.IsPreBlank() && u.Phy >= end) {
+		u, err = r.at(q, off-1)
+		hasUnit := err == nil && u.Valid()
+		if !hasUnit || (!u.IsPreBlank() && u.Phy >= end) {
 			continue
 		}
 		if u.IsPreBlank() || u.Phy < d.MinPhy() {
@@ -178,7 +184,8 @@ func (d *Directory) AssignedEnd(q *Queue, end message.PhyOffset) (message.QueueO
 			break
 		}
 		other := log.View.QueueOffset != off-1 || log.View.QueueID != q.ID || string(log.View.Topic) != q.Topic
-		if status != format.RecordBlank && ((status != format.RecordValid && status != format.RecordCorrupt) || !other) {
+		isRecord := status == format.RecordValid || status == format.RecordCorrupt
+		if status != format.RecordBlank && (!isRecord || !other) {
 			return off, nil
 		}
 	}

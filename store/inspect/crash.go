@@ -118,7 +118,8 @@ func (v *verifier) syncedIndex() []*IndexFile {
 		return files
 	}
 	for i, f := range files {
-		if i == len(files)-1 || f.Slots == 0 || f.Header.Count <= 1 || f.Header.EndTime > v.d.Checkpoint.IndexMsgTimestamp {
+		isEmpty := f.Slots == 0 || f.Header.Count <= 1
+		if i == len(files)-1 || isEmpty || f.Header.EndTime > v.d.Checkpoint.IndexMsgTimestamp {
 			return files[:i]
 		}
 	}

@@ -223,7 +223,8 @@ func fileBytes(sets ...[]File) int64 {
 	for _, files := range sets {
 		for i, f := range files {
 			if f.Size > 0 {
-				alike = alike && (length == 0 || f.Size == length) && f.Start%f.Size == 0
+				hasSameLength := length == 0 || f.Size == length
+				alike = alike && hasSameLength && f.Start%f.Size == 0
 				equal++
 			}
 			length = max(length, f.Size)

@@ -43,12 +43,15 @@ func (v *verifier) neighbourMatches(q *queueState, off message.QueueOffset) (boo
 		at = off - 1
 		u, err = v.unit(q, at)
 	}
-	if err != nil || !u.Valid() || u.IsPreBlank() || u.Phy == phy {
+	if err != nil {
 		return false, err
+	}
+	if !u.Valid() || u.IsPreBlank() || u.Phy == phy {
+		return false, nil
 	}
 	status, err := v.peek.read(u.Phy)
 	view := &v.peek.View
-	agrees := status == format.RecordValid && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
+	agrees := status == format.RecordValid && view.IsAt(q.topic, q.id, at)
 	if err == nil {
 		_, err = v.peek.read(phy)
 	}

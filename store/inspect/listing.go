@@ -17,7 +17,9 @@ type Filter struct {
 }
 
 func (p Filter) matches(topic string, id message.QueueID) bool {
-	return (p.Topic == "" || p.Topic == topic) && (p.Queue == nil || message.QueueID(*p.Queue) == id)
+	matchesTopic := p.Topic == "" || p.Topic == topic
+	matchesQueue := p.Queue == nil || message.QueueID(*p.Queue) == id
+	return matchesTopic && matchesQueue
 }
 
 // Record describes a record or an invalid range of the log.
@@ -287,7 +289,9 @@ func (d *Directory) IndexItems(filter Filter, from int32, yield func(IndexLine) 
 		} else {
 			line.Problem = "no record there"
 		}
-		if ((status != format.RecordValid && status != format.RecordCorrupt) || filter.matches(line.Topic, view.QueueID)) && !yield(line) {
+		isRecord := status == format.RecordValid || status == format.RecordCorrupt
+		isListed := !isRecord || filter.matches(line.Topic, view.QueueID)
+		if isListed && !yield(line) {
 			return nil
 		}
 	}

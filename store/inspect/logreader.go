@@ -42,7 +42,8 @@ func (d *Directory) segment(phy message.PhyOffset) *format.Segment {
 // bytes only count if the file still exists.
 func (r *logReader) read(phy message.PhyOffset) (format.Status, error) {
 	status, err := r.Read(phy)
-	if err == nil && r.d.Held && (status == format.RecordUnparsable || status == format.RecordCorrupt) {
+	looksDamaged := err == nil && (status == format.RecordUnparsable || status == format.RecordCorrupt)
+	if looksDamaged && r.d.Held {
 		var file sysio.File
 		if file, err = r.FS.OpenFile(r.Segment().Path, os.O_RDONLY, 0); err == nil {
 			err = file.Close()

@@ -456,7 +456,8 @@ func (v *verifier) firstByte(pos message.PhyOffset) (message.PhyOffset, error) {
 
 // lostLog reports queues that point into an empty log.
 func (v *verifier) lostLog() {
-	if v.d.Held || v.report.Records > 0 || v.report.Corrupt > 0 || len(v.suspects) > 0 || v.unitsEnd <= v.report.Begin {
+	hasRecords := v.report.Records > 0 || v.report.Corrupt > 0 || len(v.suspects) > 0
+	if v.d.Held || hasRecords || v.unitsEnd <= v.report.Begin {
 		return
 	}
 	f := &Finding{Level: Fault, Kind: KindLogFile, File: v.d.relative(v.d.opts.LogDir), Position: int64(v.report.Begin)}

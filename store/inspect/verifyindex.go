@@ -214,7 +214,11 @@ func (w *indexWalk) record(view *message.View) error {
 		w.match(item, phy)
 		w.advance(item)
 	}
-	if !w.expect || (w.v.d.Held && (phy >= w.end || phy < w.v.d.MinPhy())) {
+	if !w.expect {
+		return nil
+	}
+	mayHaveChanged := w.v.d.Held && (phy >= w.end || phy < w.v.d.MinPhy())
+	if mayHaveChanged {
 		return nil
 	}
 	lacks, has := false, false
@@ -351,7 +355,9 @@ func (w *indexWalk) flushStray() {
 // miss adds an unindexed record to the current run.
 func (w *indexWalk) miss(phy message.PhyOffset, class, what string) {
 	level := Fault
-	if (w.v.d.Abort && w.end >= 0 && phy >= max(w.end, w.v.crash.from)) || (w.v.o.LastRun != nil && phy >= w.resume) {
+	isInRecoveredTail := w.v.d.Abort && w.end >= 0 && phy >= max(w.end, w.v.crash.from)
+	isPastResume := w.v.o.LastRun != nil && phy >= w.resume
+	if isInRecoveredTail || isPastResume {
 		level = Note
 		class += "lag"
 	}

@@ -57,7 +57,8 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 		return q
 	}
 	q := &queueState{topic: string(topic), id: id, next: -1}
-	if len(topic) > 0 && len(topic) <= 255 && filepath.Base(q.topic) == q.topic && id >= 0 {
+	isDirName := len(topic) > 0 && len(topic) <= 255 && filepath.Base(q.topic) == q.topic
+	if isDirName && id >= 0 {
 		q.dir = &Queue{Topic: q.topic, ID: id, Name: "consumequeue/" + q.topic + "/" + strconv.Itoa(int(id))}
 	}
 	return v.addQueue(q)
@@ -125,11 +126,16 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 	for ; off < view.QueueOffset; off++ { // compare reports missing units
 		if u, err := v.unit(q, off); err != nil {
 			return err
-		} else if u.Valid() && (!u.IsInner() || u.Phy != view.PhyOffset || off+u.After() != view.QueueOffset) {
+		} else if u.Valid() && !leadsToBatch(u, off, view) {
 			v.extend(q, KindUnit, Fault, off, view.PhyOffset, "inner", "%s: it does not lead to its batch record", "")
 		}
 	}
 	return v.compare(q, view.QueueOffset, view, corrupt)
+}
+
+// leadsToBatch reports whether u, the unit at off, is an inner unit of a batch record.
+func leadsToBatch(u Unit, off message.QueueOffset, batch *message.View) bool {
+	return u.IsInner() && u.Phy == batch.PhyOffset && off+u.After() == batch.QueueOffset
 }
 
 // checkUnqueued checks a record whose sysFlag keeps it out of the queues. It must have queue offset
@@ -234,7 +240,8 @@ func (w wantTags) match(got message.TagsCode, topic string, stored message.Milli
 	}
 	mayBeZero := w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny
 	isDeliveryTime := topic == message.ScheduleTopic && message.Millis(got) > stored
-	return got == w.hash || (mayBeZero && got == 0) || isDeliveryTime
+	matchesHash := got == w.hash || (mayBeZero && got == 0)
+	return matchesHash || isDeliveryTime
 }
 
 func (w wantTags) String() string {
@@ -268,6 +275,7 @@ func (v *verifier) afterCheckpoint(view *message.View) bool {
 // noUnit reports a record without a unit.
 func (v *verifier) noUnit(q *queueState, off message.QueueOffset, view *message.View) {
 	phy := view.PhyOffset
+	isPastAllUnits := v.unitsEnd > 0 && phy >= v.unitsEnd
 	switch {
 	case phy < v.d.MinPhy(): // both were deleted since
 		v.report.Expired++
@@ -277,7 +285,7 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, view *message.
 	case v.d.Abort && phy < v.crash.from:
 		v.extend(q, KindNoUnit, Fault, off, phy, "early", "%s is missing: consumers do not get the record",
 			fmt.Sprintf("Apache RocketMQ recovers from %d and never rebuilds it", v.crash.from))
-	case v.d.Abort && ((v.unitsEnd > 0 && phy >= v.unitsEnd) || v.afterCheckpoint(view)):
+	case v.d.Abort && (isPastAllUnits || v.afterCheckpoint(view)):
 		v.notYetWritten(q, off, phy)
 	case v.d.Abort:
 		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "crash recovery rebuilds it")
@@ -394,7 +402,8 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		return err
 	}
 	view := &v.peek.View
-	if status == format.RecordValid && view.Size == u.Size && string(view.Topic) != q.topic && view.InLightQueue(q.topic, off) {
+	isOfOtherTopic := status == format.RecordValid && view.Size == u.Size && string(view.Topic) != q.topic
+	if isOfOtherTopic && view.InLightQueue(q.topic, off) {
 		v.report.Units++ // in one of Apache RocketMQ's light message queues
 		v.flush(q)
 		return nil
@@ -408,12 +417,13 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 			return err
 		}
 	}
+	isExpired := status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0
+	isRecord := status == format.RecordValid || status == format.RecordCorrupt
 	switch {
-	case (status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0) || (status == format.NoFile && v.d.Held):
+	case isExpired || (status == format.NoFile && v.d.Held):
 		v.report.Expired++
 		v.flush(q)
-	case (status == format.RecordValid || status == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id &&
-		string(view.Topic) == q.topic:
+	case isRecord && view.IsAt(q.topic, q.id, off):
 		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record are out of order", "")
 	case status == format.RecordValid:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d",

@@ -94,8 +94,9 @@ func (f *FS) load(db kv.DB) error {
 	err := db.Scan([]byte{namePrefix}, []byte{namePrefix + 1}, func(key, value []byte) bool {
 		n := &node{name: string(key[1:])}
 		parent, leaf := f.parentOf(n.name)
+		hasWrongLength := len(value) != 0 && len(value) != 16
 		switch {
-		case parent == nil || leaf == "" || (len(value) != 0 && len(value) != 16):
+		case parent == nil || leaf == "" || hasWrongLength:
 			invalid = fmt.Errorf("%w: invalid entry %q", kv.ErrCorrupt, n.name)
 			return false
 		case len(value) == 0:

@@ -145,7 +145,9 @@ func (s *Service) DeleteUnchanged(queues []Range, all bool, add func(*store.Mess
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range queues {
-		if q := s.queues.find(idOf(r.Name)); q != nil && (all || (q.isIdle() && q.max == r.End)) && !s.deleted[idOf(r.Name)] {
+		q := s.queues.find(idOf(r.Name))
+		isDeletable := q != nil && (all || (q.isIdle() && q.max == r.End))
+		if isDeletable && !s.deleted[idOf(r.Name)] {
 			names = append(names, []byte(r.Name))
 		}
 	}

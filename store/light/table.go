@@ -114,7 +114,9 @@ func (t *table) setHead(key id, h head) {
 
 // dropIfUnused frees the slot of a queue that has no offset to remember and no append in progress.
 func (t *table) dropIfUnused(key id, q *queue) {
-	if q.pins == 0 && q.max == 0 && q.next == 0 && !q.awaited && t.find(key) == q {
+	hasNoOffset := q.max == 0 && q.next == 0
+	isUnused := q.pins == 0 && hasNoOffset && !q.awaited
+	if isUnused && t.find(key) == q {
 		if q.owner != 0 && t.accounts != nil {
 			t.accounts.Release(t.owners[q.owner])
 		}

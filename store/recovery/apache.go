@@ -78,7 +78,8 @@ func (r *recovery) apacheStartSegment(fits func() bool) (message.PhyOffset, erro
 		if err != nil {
 			return 0, err
 		}
-		if (v == format.RecordValid || (v == format.RecordCorrupt && r.probe.ApacheIgnores)) && fits() {
+		isValidForApache := v == format.RecordValid || (v == format.RecordCorrupt && r.probe.ApacheIgnores)
+		if isValidForApache && fits() {
 			return files[i].Start, nil
 		}
 	}

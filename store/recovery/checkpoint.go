@@ -72,7 +72,8 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 	}
 	// Only check our own checkpoints. Apache updates time and offset separately, so they may belong
 	// to different records.
-	if st != nil && st.Running && st.Run == r.lay.Run && r.probe.View.StoreTimestamp != cp.LogicsMsgTimestamp {
+	isOurs := st != nil && st.Running && st.Run == r.lay.Run
+	if isOurs && r.probe.View.StoreTimestamp != cp.LogicsMsgTimestamp {
 		return "timestamp does not match the record at its position", nil
 	}
 	return "", nil

@@ -91,8 +91,12 @@ func (r *recovery) hideUnit(q *consumequeue.Queue, offset message.QueueOffset, p
 	}
 	var one [1]format.Unit
 	// No CRC covers the queue offset in a header, so the unit there may be that of a sound record.
-	if n, err := q.ReadRaw(one[:], offset, q.Max()); err != nil || n == 0 || one[0].Phy != phy || one[0].IsPreBlank() {
+	n, err := q.ReadRaw(one[:], offset, q.Max())
+	if err != nil || n == 0 {
 		return err
+	}
+	if one[0].Phy != phy || one[0].IsPreBlank() {
+		return nil
 	}
 	return r.replaceUnit(q, offset, format.Unit{Size: format.PreBlankSize})
 }
@@ -197,7 +201,8 @@ func (r *recovery) withNextOffsets(saved []datadir.QueueState) []datadir.QueueSt
 // only if a header is corrupt.
 func (r *recovery) restoreNextOffsets() {
 	inHeader := func(d format.CorruptRange) bool { return d.Kind.InHeader() }
-	if r.saved == nil || (!(r.mode == processCrash && len(r.knownCorrupt) > 0) && !slices.ContainsFunc(r.knownCorrupt, inHeader)) {
+	crashedWithCorruption := r.mode == processCrash && len(r.knownCorrupt) > 0
+	if r.saved == nil || (!crashedWithCorruption && !slices.ContainsFunc(r.knownCorrupt, inHeader)) {
 		return
 	}
 	for i := range r.saved.Queues {

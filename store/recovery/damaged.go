@@ -94,7 +94,8 @@ func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]messag
 	if st != nil {
 		for _, saved := range st.Queues {
 			q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
-			if q != nil && q.HasFiles() && q.StartOffset() < st.End && q.Max() < saved.Max {
+			existedThen := q != nil && q.HasFiles() && q.StartOffset() < st.End
+			if existedThen && q.Max() < saved.Max {
 				ends[q] = saved.Max
 			}
 		}

@@ -71,8 +71,7 @@ func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, 
 	if err != nil || (v != format.RecordValid && v != format.RecordCorrupt) {
 		return false, err
 	}
-	return sc.View.QueueOffset == offset && sc.View.QueueID == q.ID() && string(sc.View.Topic) == q.Topic() && sc.View.Size == u.Size &&
-		storedTagsMatch(q, u, &sc.View), nil
+	return sc.View.IsAt(q.Topic(), q.ID(), offset) && sc.View.Size == u.Size && storedTagsMatch(q, u, &sc.View), nil
 }
 
 // storedTagsMatch is tagsMatch for a unit as stored, which may hold an ext address. An unreadable

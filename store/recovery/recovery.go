@@ -199,7 +199,8 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 	}
 	r.holesFrom = r.limit
 	// Skipping a hole would leave a slave without records that its master has; see endsAtHole.
-	if r.set.StartsAsSlave && r.lay.Crashed && st != nil && st.Running {
+	isOurCrash := r.lay.Crashed && st != nil && st.Running
+	if r.set.StartsAsSlave && isOurCrash {
 		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
 	if err := r.loadAndScan(st); err != nil {

@@ -76,7 +76,7 @@ func (r *recovery) refMatches(n *unorderedRef) (bool, error) {
 		return false, err
 	}
 	if n.q != nil {
-		return view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.size && string(view.Topic) == n.q.Topic(), nil
+		return view.IsAt(n.q.Topic(), n.q.ID(), n.offset) && view.Size == n.size, nil
 	}
 	hashes := r.keys.Hashes(&index.Record{Phy: n.phy, Topic: view.Topic, Properties: view.Properties})
 	return slices.Contains(hashes, n.hash), nil
@@ -144,7 +144,8 @@ func (r *recovery) eachIndexItem(from, to message.PhyOffset, visit func(format.I
 			return err
 		}
 		durable := i < len(r.lay.Index)-1 && (!r.lay.Crashed || header.EndTime <= r.dir.Checkpoint.IndexTime())
-		if durable && header.BeginPhy <= header.EndPhy && (header.EndPhy <= from || header.BeginPhy >= to) {
+		isOutOfRange := header.BeginPhy <= header.EndPhy && (header.EndPhy <= from || header.BeginPhy >= to)
+		if durable && isOutOfRange {
 			continue
 		}
 		err = base.EachWritten(r.fsys, path, set.Index.ItemAt(1), set.Index.FileBytes(), format.IndexItemBytes, func(_ int64, b []byte) {
@@ -270,8 +271,7 @@ func (r *recovery) nextByUnit(pos, limit message.PhyOffset) (message.PhyOffset, 
 			return 0, err
 		}
 		view := &r.probe.View
-		if v == format.RecordValid && view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.unit.Size &&
-			string(view.Topic) == n.q.Topic() {
+		if v == format.RecordValid && view.IsAt(n.q.Topic(), n.q.ID(), n.offset) && view.Size == n.unit.Size {
 			return n.unit.Phy, nil
 		}
 		failed = r.pushNextUnit(&h, n.q, n.offset+1, limit)

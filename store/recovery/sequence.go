@@ -320,7 +320,8 @@ func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOf
 		if err != nil {
 			return err
 		}
-		if !u.Valid() || u.IsPreBlank() || u.Phy < q.StartOffset() || r.queues.IsCorrupt(u.Phy) {
+		hasNoRecord := !u.Valid() || u.IsPreBlank()
+		if hasNoRecord || u.Phy < q.StartOffset() || r.queues.IsCorrupt(u.Phy) {
 			continue
 		}
 		v, err := r.probe.Read(u.Phy)

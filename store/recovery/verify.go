@@ -68,16 +68,19 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	}
 	// Tearing can affect the tags code alone only if the unit spans two sectors or is the last one.
 	whole := !spansSectors(v.QueueOffset, r.set.QueueFileBytes) && v.QueueOffset+1 < q.Max()
-	if u.Phy == v.PhyOffset && u.Size == v.Size && (v.IsFiller() || v.IsBatch()) {
+	pointsToRecord := u.Phy == v.PhyOffset && u.Size == v.Size
+	if pointsToRecord && (v.IsFiller() || v.IsBatch()) {
 		if u.Tags == v.TagsCode() {
 			return nil
 		}
 		// The unit predates the filler or was written by Apache, which lacks these tags codes.
 		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: v.TagsCode()})
 	}
-	if u.Phy == v.PhyOffset && u.Size == v.Size &&
-		((whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic) || tagsMatch(q, u, v)) {
-		return nil
+	if pointsToRecord {
+		trustsTags := whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic
+		if trustsTags || tagsMatch(q, u, v) {
+			return nil
+		}
 	}
 	if kept, err := r.keepsUnit(q, v, u); kept || err != nil {
 		return err

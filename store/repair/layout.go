@@ -142,7 +142,8 @@ func fillGap(s *logRange, from, end message.PhyOffset, open []slot) (fills []Fil
 	for i := range open {
 		o := &open[i]
 		n := int64(message.FillerBytesMin(o.Queue.Topic))
-		if o.placed || o.low > from || o.high < end || n > space {
+		spansGap := o.low <= from && o.high >= end
+		if o.placed || !spansGap || n > space {
 			continue
 		}
 		o.placed = true

@@ -200,7 +200,8 @@ func (p *planner) planRanges() error {
 			if !known {
 				unknown = append(unknown, len(p.plan.Ranges)-1)
 			}
-			p.plan.NeedsFill = p.plan.NeedsFill || (!x.Record && !x.Header && !p.o.Fill)
+			needsFill := !x.Record && !x.Header && !p.o.Fill
+			p.plan.NeedsFill = p.plan.NeedsFill || needsFill
 		}
 	}
 	for _, i := range unknown {
@@ -248,7 +249,10 @@ func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
 	fill := Fill{Phy: rng.Phy, Bytes: rng.Bytes}
 	if format.EntersQueue(x.SysFlag) {
 		_, fits, err := p.d.Neighbours(x.Topic, x.Queue, x.Offset, x.Phy)
-		if err != nil || !fits || x.Offset < 0 || x.Queue < 0 || x.Topic == "" || strings.ContainsAny(x.Topic, "/\x00") {
+		hasInvalidPosition := x.Offset < 0 || x.Queue < 0
+		hasInvalidTopic := x.Topic == "" || strings.ContainsAny(x.Topic, "/\x00")
+		isInvalid := hasInvalidPosition || hasInvalidTopic
+		if err != nil || !fits || isInvalid {
 			return false, err
 		}
 		spans := p.spansOf(x.Topic, x.Queue)

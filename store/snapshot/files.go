@@ -222,7 +222,8 @@ func (s Source) list(p Purpose, dirs []string) (files []sysio.Info, _ error) {
 		}
 		for _, e := range entries {
 			e.Name = path.Join(filepath.ToSlash(relative), e.Name)
-			if !e.Dir && p.includes(e.Name) && !(s.WithoutUsers && e.Name == usersPath) {
+			isWithheld := s.WithoutUsers && e.Name == usersPath
+			if !e.Dir && p.includes(e.Name) && !isWithheld {
 				files = append(files, e)
 			}
 		}

@@ -283,7 +283,8 @@ func (d *decoder) takeFile() error {
 
 func (d *decoder) takeData() error {
 	files, n := d.manifest.Files, int64(len(d.text))
-	if len(files) == 0 || n == 0 || d.value < d.dataEnd || d.value > files[len(files)-1].Size-n {
+	fitsLastFile := len(files) > 0 && d.value >= d.dataEnd && d.value <= files[len(files)-1].Size-n
+	if n == 0 || !fitsLastFile {
 		return corrupt("%d bytes at offset %d belong to no file", n, d.value)
 	}
 	d.dataEnd = d.value + n
@@ -317,7 +318,8 @@ func (d *decoder) takeTombstone() error {
 	topic, all := string(d.text), d.manifest.Tombstones
 	_, twice := all[topic]
 	// The file of tombstones has one per line.
-	if twice || len(all) == datadir.TombstonesMax || !format.TopicCanBeStored(topic) || strings.Contains(topic, "\n") {
+	hasInvalidName := !format.TopicCanBeStored(topic) || strings.Contains(topic, "\n")
+	if twice || len(all) == datadir.TombstonesMax || hasInvalidName {
 		return corrupt("tombstone %d is for %q", len(all)+1, topic)
 	}
 	all[topic] = message.PhyOffset(d.value)

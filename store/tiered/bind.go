@@ -164,7 +164,9 @@ func (b *bucket) verifyOwner(
 	case st != nil && st.Round.Epoch > 0:
 		// The location has changed, and the catalog will be kept.
 		// A slave may know rounds that a later master has dropped.
-		if _, known := h.ends[st.Round.Epoch]; !known || (!st.Follower && (last == nil || last.To < st.Round.To)) {
+		_, known := h.ends[st.Round.Epoch]
+		lacksRounds := last == nil || last.To < st.Round.To
+		if !known || (!st.Follower && lacksRounds) {
 			err = fmt.Errorf("it is not a complete copy of the store's tier, %s; change the key back, copy all objects, "+
 				"or remove the directory %s from the store to abandon that tier", st.Location, dirName)
 		}

@@ -212,7 +212,8 @@ func (b *builder) scan(end int64) error {
 		// Most records continue a run of the previous record's topic, which takes one lookup by
 		// number.
 		src := b.recent[v.QueueID]
-		if src == nil || src.next != v.QueueOffset || src.Topic != string(v.Topic) || !format.EntersQueue(v.SysFlag) {
+		continuesRun := src != nil && src.next == v.QueueOffset && src.Topic == string(v.Topic)
+		if !continuesRun || !format.EntersQueue(v.SysFlag) {
 			if src, err = b.sourceOf(&v, other); err == nil { // it may wait for the disk
 				err = b.reopen()
 			}

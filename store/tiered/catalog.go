@@ -196,7 +196,8 @@ func (r *catalogReader) find(head int64, wanted func(*entry) bool) (*entry, erro
 	for {
 		// Take the long link unless it goes too far, and otherwise the short one.
 		older, err := r.at(e.jump)
-		if err == nil && (older == nil || !wanted(older)) && e.prev != e.jump {
+		isTooFar := err == nil && (older == nil || !wanted(older))
+		if isTooFar && e.prev != e.jump {
 			older, err = r.at(e.prev)
 		}
 		if err != nil {

@@ -139,7 +139,9 @@ func (s *Service) collect(epoch int64, u *usage) error {
 			// What does not count may belong to a writer that began after h was read, or to a Put
 			// in progress, so only its age can tell. State objects are shared across epochs.
 			orphan := temporary || (kind != kindState && !h.counts(n.stamp))
-			if (orphan && time.Since(o.Modified) < orphanKept) || (!orphan && u.needs(kind, n)) {
+			isRecentOrphan := orphan && time.Since(o.Modified) < orphanKept
+			isNeeded := !orphan && u.needs(kind, n)
+			if isRecentOrphan || isNeeded {
 				return nil
 			}
 

@@ -84,7 +84,8 @@ func openFrame(frame []byte, bytesMax int) ([]byte, error) {
 	if frame[4] == codecZstd && size <= int64(bytesMax) {
 		content, err = decoder().DecodeAll(content, make([]byte, 0, size))
 	}
-	if err != nil || frame[4] > codecZstd || size > int64(bytesMax) || int64(len(content)) != size {
+	isUndecodable := err != nil || frame[4] > codecZstd
+	if isUndecodable || size > int64(bytesMax) || int64(len(content)) != size {
 		return nil, fmt.Errorf("%w: invalid frame", ErrCorrupt)
 	}
 	return content, nil
@@ -217,15 +218,18 @@ type block struct {
 
 func (r *round) valid() bool {
 	// These values become sizes of allocations, indexes of slices and names of directories.
-	ok := 0 <= r.Since && r.Since <= r.From && r.From <= r.To &&
-		r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= message.RecordBytesMax
+	isOrdered := 0 <= r.Since && r.Since <= r.From && r.From <= r.To
+	hasValidLast := r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= message.RecordBytesMax
+	ok := isOrdered && hasValidLast
 	for _, run := range r.Runs {
-		ok = ok && run.Kind <= runIndex && run.Hours >= 0 && len(run.Blocks) > 0 &&
-			(run.Kind != runQueue || (format.TopicCanBeStored(run.Topic) && run.Queue >= 0))
+		isWellFormed := run.Kind <= runIndex && run.Hours >= 0 && len(run.Blocks) > 0
+		hasValidQueue := run.Kind != runQueue || (format.TopicCanBeStored(run.Topic) && run.Queue >= 0)
+		ok = ok && isWellFormed && hasValidQueue
 		for _, b := range run.Blocks {
-			ok = ok && b.First >= 0 && b.End >= b.First && min(b.Part, b.Offset, b.Size-1) >= 0 &&
-				max(b.Offset, b.Size) <= 2*message.RecordBytesMax &&
-				(run.Kind != runIndex || (b.End > 0 && int64(b.End) <= b.Size/pageRefBytes))
+			hasValidOffsets := b.First >= 0 && b.End >= b.First
+			hasValidExtent := min(b.Part, b.Offset, b.Size-1) >= 0 && max(b.Offset, b.Size) <= 2*message.RecordBytesMax
+			hasValidPages := run.Kind != runIndex || (b.End > 0 && int64(b.End) <= b.Size/pageRefBytes)
+			ok = ok && hasValidOffsets && hasValidExtent && hasValidPages
 		}
 	}
 	return ok

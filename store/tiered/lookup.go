@@ -219,7 +219,8 @@ func (s *Service) Query(q store.IndexQuery, before message.PhyOffset) (*store.In
 	s.mu.Lock()
 	needed := false
 	for _, qs := range s.st.Queues[q.Topic] {
-		needed = needed || (len(qs.Spans) > 0 && qs.Spans[0].From < int64(before) && qs.Latest >= q.Begin)
+		mayMatch := len(qs.Spans) > 0 && qs.Spans[0].From < int64(before) && qs.Latest >= q.Begin
+		needed = needed || mayMatch
 	}
 	s.mu.Unlock()
 	if !needed {
@@ -260,7 +261,10 @@ type foundRecord struct {
 func (r *queryRun) search() error {
 	forward := r.q.Kind == store.IndexUnique && r.q.Begin > 0
 	index, err := r.r.find(r.head, func(e *entry) bool {
-		return (forward && e.latest >= r.q.Begin) || (!forward && e.object.From >= int64(r.before))
+		if forward {
+			return e.latest >= r.q.Begin
+		}
+		return e.object.From >= int64(r.before)
 	})
 	if !forward && err == nil {
 		// That index is the first that the local log covers, so the search begins before it.

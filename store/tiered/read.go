@@ -201,7 +201,8 @@ func (t *queueTier) locate(offset message.QueueOffset, read bool) (*entry, error
 // queue of the same name.
 func (t *queueTier) recentIn(qs *queueState) *located {
 	recent := t.recent.Load()
-	if qs == nil || recent == nil || recent.born != qs.Born || qs.Keep == 0 || recent.number < qs.Keep {
+	isSameQueue := qs != nil && recent != nil && recent.born == qs.Born
+	if !isSameQueue || qs.Keep == 0 || recent.number < qs.Keep {
 		return nil
 	}
 	return recent

@@ -205,8 +205,9 @@ func (r *restorer) checkEmpty() (marked bool, _ error) {
 			// A new file system has lost+found, and a log directory may be a mount point in the
 			// store. The lock and the temporary mark are left by an attempt that crashed before it
 			// was marked.
-			if e.Name != "lost+found" && e.Name != datadir.LockName && !slices.Contains(r.Config.LogDirs(), path) &&
-				path != r.markPath()+".tmp" {
+			isOfMount := e.Name == "lost+found" || slices.Contains(r.Config.LogDirs(), path)
+			isLeftover := e.Name == datadir.LockName || path == r.markPath()+".tmp"
+			if !isOfMount && !isLeftover {
 				return false, fmt.Errorf("%s is not empty: it has %s; restore into an empty directory", dir, e.Name)
 			}
 		}
@@ -406,10 +407,11 @@ func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf 
 		at = record[1]
 	}
 
+	isAfterLastRecord := len(records) == 0 || at == records[len(records)-1][1]
 	switch rest := r.To - r.From - at; {
 	case rest == 0:
 		return buf, nil
-	case endsFile && rest >= message.BlankBytes && (len(records) == 0 || at == records[len(records)-1][1]):
+	case endsFile && rest >= message.BlankBytes && isAfterLastRecord:
 		return message.AppendBlank(buf[:at], rest), nil
 	}
 	return buf, fmt.Errorf("%s: %w: its records do not cover it", r.in(kindRound), ErrCorrupt)

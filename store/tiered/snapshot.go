@@ -57,7 +57,8 @@ func (s *Service) takeSnapshot() error {
 	// Once its epoch has a snapshot, an idle broker uploads nothing. No commit then starts the
 	// garbage collection, so this does.
 	old := last.Snap
-	sameLog := old != nil && old.Name.Epoch == s.writer.epoch && old.Begin == ref.Begin && old.Needs == ref.Needs
+	sameEpoch := old != nil && old.Name.Epoch == s.writer.epoch
+	sameLog := sameEpoch && old.Begin == ref.Begin && old.Needs == ref.Needs
 	if sameLog && s.writer.taken == nil && reflect.DeepEqual(&t.snap, s.writer.committed) {
 		s.collectIfDue()
 		return nil

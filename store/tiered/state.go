@@ -367,7 +367,8 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 func (s *Service) expireUpTo(k queueKey, born int64, end message.QueueOffset) {
 	s.change(func() {
 		old := s.st.Queues[k.topic][k.id]
-		if old == nil || old.Born != born || old.Keep > 0 || old.End >= end {
+		isSameQueue := old != nil && old.Born == born
+		if !isSameQueue || old.Keep > 0 || old.End >= end {
 			return
 		}
 		qs := *old

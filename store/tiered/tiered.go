@@ -227,7 +227,9 @@ func (s *Service) Recover() error {
 
 	// An empty log that begins past 0 is that of a replica which copies only the end of its
 	// master's.
-	if begin := s.Store.MinPhy(); s.Config.StartsAsSlave() && begin > 0 && begin == s.Store.Wrote() && !s.st.Restored {
+	begin := s.Store.MinPhy()
+	copiesOnlyEnd := s.Config.StartsAsSlave() && begin > 0 && begin == s.Store.Wrote()
+	if copiesOnlyEnd && !s.st.Restored {
 		s.st.Joined = true
 		s.dirty = true
 	}
@@ -537,7 +539,9 @@ func (s *Service) Stats() (stats Stats) {
 
 	// A gap arises while the tier is down, and no round can record it until that ends. The alert
 	// must not wait so long.
-	if lost := int64(from) - last.To; lost > 0 && last.Epoch > 0 && s.role.leading.Load() && !s.unsure.Load() {
+	lost := int64(from) - last.To
+	hasGap := lost > 0 && last.Epoch > 0
+	if hasGap && s.role.leading.Load() && !s.unsure.Load() {
 		stats.Gaps++
 		stats.GapBytes += lost
 	}

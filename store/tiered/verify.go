@@ -114,7 +114,9 @@ func (v *verifier) checkRound(n name) error {
 		k := queueKey{p.Topic, p.Queue}
 
 		// Consumers can read a block of the current queue of that name that has not expired.
-		if row, ok := v.rows[k]; p.Kind == runQueue && ok && row.Born == p.Born && p.End > row.First {
+		row, ok := v.rows[k]
+		isOfCurrentQueue := p.Kind == runQueue && ok && row.Born == p.Born
+		if isOfCurrentQueue && p.End > row.First {
 			if p.First > row.First && v.holeEnd > max(v.seen[k], p.Born) {
 				_ = v.note(fmt.Errorf("%w: no round has the offsets %d to %d of queue %d of %s", ErrCorrupt,
 					row.First, p.First, k.id, k.topic))
@@ -172,10 +174,11 @@ func Describe(ctx context.Context, o Offline) (string, error) {
 	}
 
 	// A start would succeed in the first two cases, but its uploads would fail.
+	hasOtherWriter := st != nil && h.last > 0 && st.Writer != h.owner.Writer
 	switch {
 	case st != nil && st.Round.Epoch > 0 && h.last == 0:
 		return "", b.describe(errEmptied)
-	case st != nil && h.last > 0 && st.Writer != h.owner.Writer && !st.Follower && !o.Config.StartsAsSlave():
+	case hasOtherWriter && !st.Follower && !o.Config.StartsAsSlave():
 		return "", b.describe(errSuperseded)
 	case last == nil:
 		return o.Config.Tier + " is reachable and has no messages", nil

@@ -215,7 +215,8 @@ func (c *compiler) predicate(left *node, at int, p *predicate, negated bool) *no
 		n.left = c.ordered(left, at)
 		n.right = c.bound(p.Low)
 		n.high = c.bound(p.High)
-		if !negated && n.right.isNumber() && n.high.isNumber() && compareNumbers(n.right.value, n.high.value) == greater {
+		checksBounds := !negated && n.right.isNumber() && n.high.isNumber()
+		if checksBounds && compareNumbers(n.right.value, n.high.value) == greater {
 			c.fail(p.Low.Pos.Offset, "the lower bound of BETWEEN exceeds the upper one")
 		}
 	case p.List != nil:

@@ -57,8 +57,7 @@ func scan(text string) (list tokens, err *Error) {
 		}
 		t := lexer.Token{Pos: lexer.Position{Offset: at}}
 		t.Type, t.Value = token(rest)
-		if n := len(list); t.Type == tokenString && n >= 4 && list[n-4].Value == "IN" && list[n-3].Value == "(" &&
-			list[n-2].Type == tokenString && list[n-1].Value == "," {
+		if n := len(list); t.Type == tokenString && endsInsideList(list) {
 			// A list is one token, because the parser allocates kilobytes for each.
 			at += len(t.Value)
 			list[n-2].Value = text[list[n-2].Pos.Offset:at]
@@ -86,6 +85,13 @@ func scan(text string) (list tokens, err *Error) {
 		}
 	}
 	return append(list, lexer.EOFToken(lexer.Position{Offset: at})), nil
+}
+
+// endsInsideList reports whether the last tokens are IN, a parenthesis, a string and a comma.
+func endsInsideList(list tokens) bool {
+	n := len(list)
+	opensList := n >= 4 && list[n-4].Value == "IN" && list[n-3].Value == "("
+	return opensList && list[n-2].Type == tokenString && list[n-1].Value == ","
 }
 
 // appendStrings appends the contents of the strings in a token.

@@ -109,7 +109,8 @@ func parseDouble(s string) (bits int64, ok bool) {
 		f = math.Inf(1)
 	default:
 		n := floatLength(s)
-		if n == 0 || len(s) > n+1 || (len(s) > n && lower(s[n]) != 'd' && lower(s[n]) != 'f') {
+		hasInvalidSuffix := len(s) > n && lower(s[n]) != 'd' && lower(s[n]) != 'f'
+		if n == 0 || len(s) > n+1 || hasInvalidSuffix {
 			return 0, false
 		}
 		f, _ = strconv.ParseFloat(s[:n], 64) // an overflow is infinite in Java too

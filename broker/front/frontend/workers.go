@@ -374,7 +374,11 @@ func (p *workerPool) update(q *jobQueue, change func()) {
 
 // schedule puts q at the end of a lane if it has work that may run.
 func (p *workerPool) schedule(q *jobQueue) {
-	if q.running || q.ready.InList() || (!q.closed && (len(q.jobs) == 0 || q.posted > jobsPostedMax)) {
+	if q.running || q.ready.InList() {
+		return
+	}
+	hasRunnableJob := len(q.jobs) > 0 && q.posted <= jobsPostedMax
+	if !q.closed && !hasRunnableJob {
 		return
 	}
 	q.readyIn = q.protocol.Lane

@@ -28,7 +28,8 @@ func (c *call) adoptType(messages []sentMessage) error {
 func (s *Server) bindOnFirstUse(settings *pb.Settings) error {
 	cfg := s.Config.Get()
 	sub := settings.GetSubscription()
-	if !cfg.Dev || cfg.Authenticates() || !isLiteClient(settings) || len(sub.Subscriptions) == 0 {
+	createsOnFirstUse := cfg.Dev && !cfg.Authenticates()
+	if !createsOnFirstUse || !isLiteClient(settings) || len(sub.Subscriptions) == 0 {
 		return nil
 	}
 	parent, name, err := s.checkConsumer(resourceOf(sub.Subscriptions[0].Topic), resourceOf(sub.Group))

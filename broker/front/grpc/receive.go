@@ -284,7 +284,8 @@ func (r *receiver) Respond(err *wire.Error) {
 	c.pinned = false
 
 	// The release at the end of a session may have missed these messages.
-	if len(result.Messages) > 0 && err == nil && !c.isDone() && !c.session.isOver() {
+	hasMessages := len(result.Messages) > 0 && err == nil
+	if hasMessages && !c.isDone() && !c.session.isOver() {
 		r.deliver()
 		return
 	}

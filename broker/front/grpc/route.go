@@ -94,7 +94,8 @@ func (s *Server) ownEndpoints(c *call, used *pb.Endpoints, hasOthers bool) (*pb.
 	client := c.conn.front.Client
 	addrs := used.GetAddresses()
 	isAlone := !hasOthers && !client.Forwarded && !s.Config.Get().EnableControllerMode
-	if !client.Proxied && s.Addr() != "" && (!isAlone || len(addrs) == 0) {
+	mayAdvertise := !client.Proxied && s.Addr() != ""
+	if mayAdvertise && (!isAlone || len(addrs) == 0) {
 		return endpointsOf(s.Addr()), nil
 	}
 	isLong := func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }

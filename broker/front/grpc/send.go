@@ -227,7 +227,8 @@ func (w *sender) add(c *call, messages []sentMessage, bornHost []byte, accept fu
 	for i := range messages {
 		m := &messages[i]
 		kind := m.messageType()
-		if (cfg.EnableTopicMessageTypeCheck && !accepts(topicConfig, kind)) || (len(m.liteTopic) > 0 && !topic.IsLiteParent()) {
+		hasWrongType := cfg.EnableTopicMessageTypeCheck && !accepts(topicConfig, kind)
+		if hasWrongType || (len(m.liteTopic) > 0 && !topic.IsLiteParent()) {
 			return errorf(pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, "message_type: topic %s has message.type=%s, the message is %s",
 				topic.Name(), topicType(topicConfig), kind)
 		}

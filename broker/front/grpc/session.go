@@ -290,8 +290,9 @@ func (c *session) register(change func()) {
 	c.mu.Unlock()
 
 	registry := c.server.Clients
-	if !slices.Equal(producers, beat.Producers[:min(len(producers), len(beat.Producers))]) ||
-		(consumer != nil && (len(beat.Consumers) == 0 || beat.Consumers[0].GroupName != consumer.GroupName)) {
+	leavesProducerGroup := !slices.Equal(producers, beat.Producers[:min(len(producers), len(beat.Producers))])
+	leavesConsumerGroup := consumer != nil && (len(beat.Consumers) == 0 || beat.Consumers[0].GroupName != consumer.GroupName)
+	if leavesProducerGroup || leavesConsumerGroup {
 		registry.ConnClosed(c.client.Conn) // leaves the groups that no longer apply
 	}
 	registry.Heartbeat(beat)

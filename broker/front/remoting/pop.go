@@ -292,8 +292,8 @@ var (
 func (r *popRequest) recordOf(m *pop.Message, start message.QueueOffset) []byte {
 	v, h := &m.View, m.Handle
 	light := message.IsLightName(r.Topic)
-	if !bytes.HasPrefix(v.Topic, retryPrefix) && !bytes.Contains(v.Properties, popCKName) && !light &&
-		(h.Ordered || m.ReconsumeTimes == v.ReconsumeTimes) {
+	isOrdinary := !bytes.HasPrefix(v.Topic, retryPrefix) && !bytes.Contains(v.Properties, popCKName) && !light
+	if isOrdinary && (h.Ordered || m.ReconsumeTimes == v.ReconsumeTimes) {
 		return m.Record
 	}
 	record := v.Record()

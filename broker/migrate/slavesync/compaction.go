@@ -122,8 +122,7 @@ func source(ctx context.Context, m *upstream.Master, q *store.Queue) compaction.
 		response, err := m.Call(ctx, wire.RequestPullMessage, &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"),
 			Topic: []byte(q.Topic()), QueueID: int32(q.ID()), QueueOffset: int64(from), MaxMsgNums: pageSize,
 			SysFlag: wire.PullSysFlagSubscription, Subscription: []byte("*")})
-		if e, ok := errors.AsType[*client.ResponseError](err); ok && (e.Code == wire.ResponsePullNotFound ||
-			e.Code == wire.ResponsePullRetryImmediately || e.Code == wire.ResponsePullOffsetMoved) {
+		if e, ok := errors.AsType[*client.ResponseError](err); ok && isEmptyPull(e.Code) {
 			err = nil
 		} else if isDenied(err) {
 			var end wire.OffsetResponseHeader
@@ -141,4 +140,9 @@ func source(ctx context.Context, m *upstream.Master, q *store.Queue) compaction.
 		}
 		return response.Body, message.QueueOffset(h.NextBeginOffset), nil
 	}
+}
+
+// isEmptyPull reports whether code answers a valid pull that has found no messages.
+func isEmptyPull(code wire.ResponseCode) bool {
+	return code == wire.ResponsePullNotFound || code == wire.ResponsePullRetryImmediately || code == wire.ResponsePullOffsetMoved
 }

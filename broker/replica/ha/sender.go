@@ -132,7 +132,8 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 		m.reported(c, end)
 		// A member that waits for a snapshot connects as a learner, and so cannot offer echoes. It
 		// can be elected sooner than the long lease for an Apache slave would end.
-		if bool(p) && !c.echoes && !c.learner && r.Buffered() == 0 {
+		isApacheMember := bool(p) && !c.echoes && !c.learner
+		if isApacheMember && r.Buffered() == 0 {
 			c.heard()
 		}
 	}

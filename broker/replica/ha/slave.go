@@ -219,10 +219,11 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 // acknowledgement, and gives no reason when it has nothing to send.
 func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 	first, end := s.Store.MinPhy(), s.Store.Wrote()
+	isEmptyAndMoved := first >= end && 0 < end
 	switch {
 	case !u.HasRange:
 		return nil
-	case first >= end && 0 < end && end < u.First && u.Snapshots:
+	case isEmptyAndMoved && end < u.First && u.Snapshots:
 		// The log was moved before, and idle queues may have got their next offsets as of then.
 		return s.startAfresh(ctx, u, "the master has deleted the records that follow this empty log")
 	case first >= end: // an empty log can begin anywhere

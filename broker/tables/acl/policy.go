@@ -223,8 +223,13 @@ func (p *policy) match(actions Action, r Resource, source netip.Addr) *entry {
 	}
 	for i := range p.patterns {
 		e := &p.patterns[i]
-		if (e.kind == r.kind || e.kind == kindAny) && len(r.name) >= len(e.name) && string(r.name[:len(e.name)]) == e.name &&
-			e.applies(actions, source) && (e.deny || actions != Sub || r.kind != kindTopic || !topics.HoldsOthers(r.name)) {
+		matchesKind := e.kind == r.kind || e.kind == kindAny
+		matchesResource := matchesKind && len(r.name) >= len(e.name) && string(r.name[:len(e.name)]) == e.name
+		if !matchesResource || !e.applies(actions, source) {
+			continue
+		}
+		allowsConsuming := !e.deny && actions == Sub && r.kind == kindTopic
+		if !allowsConsuming || !topics.HoldsOthers(r.name) {
 			return e
 		}
 	}

@@ -261,7 +261,8 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionDa
 // queues, and others get no consumer.
 func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
 	for conn, other := range g.members {
-		if conn == c.Conn || other.ID != c.ID || c.Forwarded || other.Forwarded {
+		isDuplicate := conn != c.Conn && other.ID == c.ID
+		if !isDuplicate || c.Forwarded || other.Forwarded {
 			continue
 		}
 		if suppressed, write := g.duplicateID.due(c.LastSeen); write {

@@ -181,7 +181,7 @@ func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte,
 			return false
 		}
 	}
-	if !t.log.Leads() && (t.onSlave == nil || (!t.ResetPending(group, topic, id) && !t.onSlave.Commit(by, group, topic, id, offset))) {
+	if !t.log.Leads() && !t.acceptOnSlave(by, group, topic, id, offset) {
 		return false
 	}
 	if !t.commitUnless(outdated, by, group, topic, id, offset) {
@@ -195,6 +195,15 @@ func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte,
 		t.nextVersion()
 	}
 	return true
+}
+
+// acceptOnSlave passes a commit to onSlave, unless a reset is pending. It reports whether the
+// commit may proceed.
+func (t *Table) acceptOnSlave(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
+	if t.onSlave == nil {
+		return false
+	}
+	return t.ResetPending(group, topic, id) || t.onSlave.Commit(by, group, topic, id, offset)
 }
 
 // Set stores an offset on the broker's own behalf, even if the table is full.

@@ -82,17 +82,22 @@ func (t *Table) parse(data []byte) error {
 func check(q wire.Quota) error {
 	user, isUser := strings.CutPrefix(q.Subject, wire.SubjectUser)
 	topic, isTopic := strings.CutPrefix(q.Subject, wire.SubjectTopic)
+	namesOneUser := user != "" && !strings.HasSuffix(user, "*")
 	switch {
 	case len(q.Subject) > subjectBytesMax || !utf8.ValidString(q.Subject) || strings.ContainsFunc(q.Subject, unicode.IsControl):
 		return fmt.Errorf("a subject must be text of at most %d bytes", subjectBytesMax)
 	case min(q.ProduceMessages, q.ProduceBytes, q.ConsumeMessages, q.ConsumeBytes) < wire.QuotaUnlimited:
 		return errors.New("a rate must be positive, 0 to remove it, or -1 for no limit")
-	case isUser && (user == "*" || (user != "" && !strings.HasSuffix(user, "*"))):
+	case isUser && (user == "*" || namesOneUser):
 		return nil
-	case isTopic && (topic == "*" || (topic != "" && wire.IsLegalName(topic) && !isLightQueue(topic))):
+	case isTopic && (topic == "*" || namesOneTopic(topic)):
 		return nil
 	}
 	return fmt.Errorf("subject %q: expected User:NAME, Topic:NAME, User:* or Topic:*, and no pattern or light queue", q.Subject)
+}
+
+func namesOneTopic(topic string) bool {
+	return topic != "" && wire.IsLegalName(topic) && !isLightQueue(topic)
 }
 
 // isLightQueue keeps the millions of light queues from getting a meter each.

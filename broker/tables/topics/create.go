@@ -216,7 +216,10 @@ func (t *Table) ensure(by account.ID, list []Required) *wire.Error {
 			config, change := t.plan(r)
 			if _, growth := t.resize(by, &config); change && growth > 0 {
 				added += growth
-				full = full || (!(r.forCopy && t.fitsWithMargin(by, added)) && !t.fits(by, added))
+				if !full {
+					fitsAsCopy := r.forCopy && t.fitsWithMargin(by, added)
+					full = !fitsAsCopy && !t.fits(by, added)
+				}
 				change = !full
 			}
 			if change {

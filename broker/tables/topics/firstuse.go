@@ -44,7 +44,11 @@ func NeededType(hasLiteTopic, hasPriority bool) string {
 //
 // hot: 0 allocs.
 func (t *Table) AdoptsType(topic *Topic) bool {
-	return t.settings.Load().OnFirstUse && topic != nil && topic.Config().Attributes["message.type"] == "" && t.isOrdinary(topic.Name())
+	if !t.settings.Load().OnFirstUse || topic == nil {
+		return false
+	}
+	isUntyped := topic.Config().Attributes["message.type"] == ""
+	return isUntyped && t.isOrdinary(topic.Name())
 }
 
 // AdoptType gives a topic that has no message.type the one that a client needs: LITE or PRIORITY.

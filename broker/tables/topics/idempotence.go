@@ -35,7 +35,8 @@ func (t *Table) countIdempotent(before, after message.Millis) {
 // checkWindow rejects a window for the topics that get the same message repeatedly on purpose.
 func (t *Table) checkWindow(config *wire.TopicConfig) error {
 	name := config.TopicName
-	if windowOf(config) > 0 && (t.IsSystem(name) || strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)) {
+	belongsToGroup := strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
+	if windowOf(config) > 0 && (t.IsSystem(name) || belongsToGroup) {
 		return fmt.Errorf("a system, retry or dead letter topic cannot have the attribute %s", attribute.IdempotenceWindow)
 	}
 	return nil

@@ -110,7 +110,8 @@ func (t *Table) replaceNumbers(stored map[string]int32) (changed []wire.TopicCon
 
 func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
-		if t.Find(name) != nil || t.isDeleting(name) || IsUnlisted(name) || strings.HasPrefix(name, LightQueuePrefix) {
+		isKnown := t.Find(name) != nil || t.isDeleting(name)
+		if isKnown || IsUnlisted(name) || strings.HasPrefix(name, LightQueuePrefix) {
 			continue
 		}
 		config := defaultConfig(name)

@@ -77,7 +77,9 @@ func (t *Table) beginDeletions(list []string, existing bool) *wire.Error {
 		}
 		for _, name := range list {
 			topic := t.Find(name)
-			if (topic != nil && (topic.light || !existing)) || (topic == nil && !t.mayHaveRemains(name)) {
+			isKept := topic != nil && (topic.light || !existing)
+			isGone := topic == nil && !t.mayHaveRemains(name)
+			if isKept || isGone {
 				continue
 			}
 			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: []byte(deletingValue)})

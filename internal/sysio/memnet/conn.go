@@ -93,6 +93,7 @@ func (p *pipe) tryRead(b []byte) (n int, again time.Time, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.receive()
+	isIntact := !p.cut && !p.silent && !p.broken
 	switch {
 	case p.readerClosed:
 		err = net.ErrClosed
@@ -106,7 +107,7 @@ func (p *pipe) tryRead(b []byte) (n int, again time.Time, err error) {
 		if arrival := p.inFlight[0].arrival; p.deadline.IsZero() || arrival.Before(p.deadline) {
 			return 0, arrival, nil
 		}
-	case p.writerClosed && !p.cut && !p.silent && !p.broken:
+	case p.writerClosed && isIntact:
 		err = io.EOF
 	}
 	return n, p.deadline, err

@@ -109,7 +109,8 @@ func (n *Network) drops(from, to netip.Addr) bool {
 
 // holds reports whether data does not reach its reader. The caller holds mu.
 func (n *Network) holds(from, to netip.Addr) bool {
-	return n.drops(from, to) || (from != to && (n.frozen[from] || n.frozen[to]))
+	hasFrozenEnd := n.frozen[from] || n.frozen[to]
+	return n.drops(from, to) || (from != to && hasFrozenEnd)
 }
 
 // awaitRoute returns when a handshake with a machine can complete.

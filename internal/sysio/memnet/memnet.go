@@ -116,7 +116,8 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
 	l := h.network.listeners[to]
-	if h.down || l == nil || l.host.down || len(l.waiting) == backlog {
+	isUnreachable := h.down || l == nil || l.host.down
+	if isUnreachable || len(l.waiting) == backlog {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: syscall.ECONNREFUSED}
 	}
 	from := h.localAddr()

@@ -45,7 +45,9 @@ func (i *identity) load() error {
 		}
 		number, code, _ := strings.Cut(rest, "#")
 		id, err := strconv.ParseInt(number, 10, 64)
-		if !ours || err != nil || id < 1 || (code != "") != (file.fields == 4) {
+		hasInvalidID := err != nil || id < 1
+		hasWrongFields := (code != "") != (file.fields == 4)
+		if !ours || hasInvalidID || hasWrongFields {
 			return fmt.Errorf("%s is corrupt: it holds %.300q; delete it to get a new broker id", file.path, text)
 		}
 		i.id = id

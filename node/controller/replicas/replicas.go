@@ -363,7 +363,8 @@ func (m *Manager) obtainID(leader *client.Client) error {
 // must then register first, or this one would take its id and be elected with an empty log.
 func (m *Manager) yieldToSurvivors(nextID int64) bool {
 	_, end, _ := m.Position()
-	if m.yielded || nextID > 1 || end > 0 || len(m.Config.Controllers()) < 2 {
+	hasHistory := nextID > 1 || end > 0
+	if m.yielded || hasHistory || len(m.Config.Controllers()) < 2 {
 		return false
 	}
 	m.yielded = true

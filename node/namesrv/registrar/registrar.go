@@ -243,7 +243,9 @@ func (r *Registrar) Master() (addr, haAddr string) {
 	defer r.mu.Unlock()
 	var newest time.Time
 	for _, s := range r.sessions {
-		if m := s.master; s.registered && m.MasterAddr != nil && m.HAServerAddr != nil && s.masterTime.After(newest) {
+		m := s.master
+		knowsMaster := s.registered && m.MasterAddr != nil && m.HAServerAddr != nil
+		if knowsMaster && s.masterTime.After(newest) {
 			addr = *m.MasterAddr
 			haAddr = *m.HAServerAddr
 			newest = s.masterTime

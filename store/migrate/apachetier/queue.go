@@ -154,7 +154,8 @@ func (a *queue) Units(dst []format.Unit, from message.QueueOffset) (message.Queu
 
 func (a *queue) holds(u format.Unit) bool {
 	f := a.log.at(int64(u.Phy))
-	return u.Valid() && u.Size <= message.TrustedBytesMax && f != nil && int64(u.Size) <= f.end-int64(u.Phy)
+	isPlausible := u.Valid() && u.Size <= message.TrustedBytesMax
+	return isPlausible && f != nil && int64(u.Size) <= f.end-int64(u.Phy)
 }
 
 // ReadRecord implements consumequeue.Archive.

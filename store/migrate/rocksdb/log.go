@@ -54,7 +54,9 @@ func readLog(fsys sysio.FS, path string, mayBeTorn bool, visit func([]byte) erro
 				}
 				break
 			}
-			if kind < fragmentWhole || kind > fragmentLast || open != (kind >= fragmentMiddle) || len(record) > blockBytesMax {
+			isUnknown := kind < fragmentWhole || kind > fragmentLast
+			isOutOfSequence := open != (kind >= fragmentMiddle)
+			if isUnknown || isOutOfSequence || len(record) > blockBytesMax {
 				return fmt.Errorf("at %d: unexpected fragment of type %d", where, kind)
 			}
 			record, b = append(record, b[fragmentHeaderBytes:end]...), b[end:]

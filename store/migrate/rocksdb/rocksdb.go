@@ -192,7 +192,9 @@ func (m *merger) add(key []byte, c change) error {
 		m.ranges = append(m.ranges, deletedRange{string(key), string(c.value), c.sequence})
 	case typePut, typeDelete, typeSingleDelete:
 		old, known := m.newest[string(key)]
-		if len(key) < len(m.prefix) || string(key[:len(m.prefix)]) != m.prefix || (known && old.sequence > c.sequence) {
+		lacksPrefix := len(key) < len(m.prefix) || string(key[:len(m.prefix)]) != m.prefix
+		isSuperseded := known && old.sequence > c.sequence
+		if lacksPrefix || isSuperseded {
 			return nil
 		}
 		if known {

@@ -194,7 +194,8 @@ func (p *plan) readV2(t *tables, db *database) error {
 	named := func(table map[string]json.RawMessage) func(string, []byte) error {
 		return func(key string, value []byte) error {
 			name, rest, ok := cutName(key)
-			if !ok || rest != "" || len(value) == 0 || value[0] != 1 { // 1 means JSON
+			isJSON := len(value) > 0 && value[0] == 1
+			if !ok || rest != "" || !isJSON {
 				return errEntry
 			}
 			return putObject(table)(name, value[1:])

@@ -119,7 +119,8 @@ func (s *service) hasRemains(group, topic string) bool {
 // retry topic of group a_b_c, and the POP retry topic of both a for b_c and a_b for c.
 func (s *service) usedByOtherGroup(name, group string) bool {
 	for i := range len(name) {
-		if name[i] == '_' && i != len(group) && s.Groups.Find(name[:i]) != nil && s.Topics.Find(name[i+1:]) != nil {
+		endsOtherName := name[i] == '_' && i != len(group)
+		if endsOtherName && s.Groups.Find(name[:i]) != nil && s.Topics.Find(name[i+1:]) != nil {
 			return true
 		}
 	}

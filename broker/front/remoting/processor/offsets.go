@@ -55,7 +55,8 @@ func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeade
 // noteHistory records which queues of a topic are old when a group asks for its first offset there.
 func (s *service) noteHistory(by account.ID, group, topic string) {
 	t := s.Topics.Find(topic)
-	if t == nil || s.Groups.Find(group) == nil || group == offsets.TransactionGroup || len(s.Offsets.Of(group, topic)) > 0 {
+	isUnknown := t == nil || s.Groups.Find(group) == nil
+	if isUnknown || group == offsets.TransactionGroup || len(s.Offsets.Of(group, topic)) > 0 {
 		return
 	}
 
@@ -160,7 +161,10 @@ func (s *service) correctionOffsets(_ *Request, h wire.QueryCorrectionOffsetHead
 	for _, p := range pairs {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			q := s.Store.LookupQueue(topic, id)
-			if low, found := lowest[int32(id)]; (q == nil || offset >= q.First()) && (!found || int64(offset) < low) {
+			low, found := lowest[int32(id)]
+			isRetained := q == nil || offset >= q.First()
+			isLowest := !found || int64(offset) < low
+			if isRetained && isLowest {
 				lowest[int32(id)] = int64(offset)
 			}
 		})
@@ -233,7 +237,9 @@ func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wir
 		if offset, err = q.FindTime(message.Millis(h.Timestamp), upper); err != nil {
 			return r.unreadable(err)
 		}
-		if t := s.Topics.Find(h.Topic); t != nil && t.Kind() == topics.Batched && offset == q.Max() && offset > q.First() {
+		t := s.Topics.Find(h.Topic)
+		isBatched := t != nil && t.Kind() == topics.Batched
+		if isBatched && offset == q.Max() && offset > q.First() {
 			offset = q.BatchStart(offset - 1) // BatchConsumeQueue.getOffsetInQueueByTime never returns the end
 		}
 	}

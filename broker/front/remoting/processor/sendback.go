@@ -200,7 +200,8 @@ func (s *service) isNamedBy(v *message.View, h *wire.ConsumerSendMsgBackRequestH
 	if slices.ContainsFunc(s.Store.QueuesOf(h.OriginTopic), (*store.Queue).HasArchive) {
 		return false
 	}
-	return (h.OriginMsgID == "" || v.HasOffsetMsgID(h.OriginMsgID)) && (h.OriginTopic == "" || v.IsOfTopic(h.OriginTopic))
+	matchesID := h.OriginMsgID == "" || v.HasOffsetMsgID(h.OriginMsgID)
+	return matchesID && (h.OriginTopic == "" || v.IsOfTopic(h.OriginTopic))
 }
 
 // sendBackFailed maps a store failure to SYSTEM_ERROR, on which clients resend the message

@@ -98,7 +98,8 @@ func (t *Table) charge(c *call, sign int) {
 func (t *Table) fits(c *call) bool {
 	l := t.load[c.route]
 	isFirst := c.by.IsTenant() && l.calls == 0 // half of a share may be less than the largest message
-	return l.calls < CallsMax && t.memory.Fits(c.by, c.cost) && (isFirst || l.bytes+c.cost <= t.memory.Room(c.by)-c.cost)
+	isWithinLimits := l.calls < CallsMax && t.memory.Fits(c.by, c.cost)
+	return isWithinLimits && (isFirst || l.bytes+c.cost <= t.memory.Room(c.by)-c.cost)
 }
 
 // Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.
