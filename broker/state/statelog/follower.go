@@ -57,8 +57,9 @@ type FollowerOptions struct {
 }
 
 // Follower keeps one Machine level with the log, saves it, and makes retention keep what its
-// checkpoint lacks. Call Recover, then Follow on a slave, Lead or LeadSoon on a master or at a
-// promotion, and Stop. It is safe for concurrent use.
+// checkpoint lacks. Call Follow on a slave, Lead or LeadSoon on a master or at a promotion, and
+// Stop. If the checkpoint can be ahead of the log, Recover comes first. It is safe for concurrent
+// use.
 //
 // Each Machine has a Follower of its own, and so its own place in the log. With one reader for all,
 // a delayed message that waits for the tier would hold up the timers, and a start would wait for

@@ -24,8 +24,7 @@ const (
 	recordCost = 4 << 10
 
 	// A slave reads its log every followInterval, which bounds what is left for its promotion.
-	// For
-	// a Machine that is not in use it pauses for idleInterval.
+	// For a Machine that is not in use it pauses for idleInterval.
 	followInterval = 100 * time.Millisecond
 	idleInterval   = time.Second
 
