@@ -6,7 +6,7 @@
 //   - Requests has what a connection holds and can lose: buffers, jobs and requests that wait.
 //   - State has what stays: table entries, subscriptions, deliveries and queues.
 //
-// Every charge has a Kind and an account. One rule divides a ledger at every level: each may hold
+// A charge has a Kind, and most have an account. One rule divides every level: each may hold
 // as much as remains free. It applies to an account within the ledger and within a kind, to a kind
 // within what its account may have, and to a connection within that. So the first gets half, the
 // next a quarter, and a newcomer always finds room. In particular no kind has more than half of a

@@ -147,8 +147,20 @@ func (p *Pool) room(id account.ID) int64 { return min(p.held.Room(id), p.roomInL
 // roomInLedger lets an account have as much of this kind as it could still take of all kinds.
 func (p *Pool) roomInLedger(id account.ID) int64 {
 	id, held := p.inLedger(id)
-	return (p.ledger.shares.Room(id)/p.copies - held) / 2
+	room := (p.ledger.shares.Room(id)/p.copies - held) / 2
+	if p.kind < firstOfState || id.IsAddress() {
+		return room
+	}
+
+	// State does not drain, so a user with large tables stays above its share once others have
+	// grown. Its consumers must still be able to pop messages and to lock queues.
+	minimum := p.ledger.free.Load() / p.copies / minimumShareDivisor
+	return max(room, minimum-held)
 }
+
+// minimumShareDivisor gives the part of the free state that a user may have in each kind, whatever
+// it has in the others.
+const minimumShareDivisor = 32
 
 // inLedger returns the account to which the ledger charges what id holds, and how much of this kind
 // that account has.
@@ -175,6 +187,15 @@ func (p *Pool) fits(id account.ID, n int64) bool {
 	// no such exception, since one request can have entries enough for a whole table.
 	isOnlyRequest := p.kind < firstOfState && !id.IsAddress() && p.held.Of(id) == 0
 	return isOnlyRequest && p.Used()+n <= p.Max() && n*p.copies <= p.ledger.free.Load()
+}
+
+// FitsWithMargin is Fits for an entry that other state waits for, as expired deliveries do for
+// their retry topic. That state may be what has filled the ledger, so only the kind's own limits
+// apply, and they may be exceeded by margin bytes.
+func (p *Pool) FitsWithMargin(id account.ID, n, margin int64) bool {
+	p.ledger.mu.Lock()
+	defer p.ledger.mu.Unlock()
+	return n <= p.held.Room(id)+margin && p.Used()+n <= p.Max()+margin
 }
 
 // Take adds n to id if it Fits, and reports whether it did.

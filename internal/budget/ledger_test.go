@@ -78,6 +78,21 @@ func TestOversizedTablesStopOnlyThemselves(t *testing.T) {
 	}
 }
 
+func TestUserWithLargeTablesCanConsumeBesideANewcomer(t *testing.T) {
+	pools := openAll(NewLedgers(Divide(1 << 30)))
+	for _, k := range []Kind{Topics, Offsets} {
+		fill(pools[k], modest)
+	}
+	for _, k := range []Kind{Deliveries, LiteConsumers, Groups} {
+		fill(pools[k], greedy)
+	}
+	for _, k := range []Kind{Deliveries, Locks, LiteConsumers} {
+		if room := pools[k].Room(modest); room < 1<<20 {
+			t.Errorf("%v have room for %d bytes", k, room)
+		}
+	}
+}
+
 func TestLedgersMatchAModel(t *testing.T) {
 	type charge struct {
 		pool *Pool

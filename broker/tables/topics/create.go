@@ -137,8 +137,7 @@ func (t *Table) fits(by account.ID, n int64) bool {
 // fitsWithMargin is fits for the retry or dead letter topic of a failed message, for which a full
 // table still has some room. The caller holds change.
 func (t *Table) fitsWithMargin(by account.ID, n int64) bool {
-	margin := t.memory.Max() / copyMarginDivisor
-	return n <= t.memory.Room(by)+margin && t.memory.Used()+n <= t.memory.Max()+margin
+	return t.memory.FitsWithMargin(by, n, t.memory.Max()/copyMarginDivisor)
 }
 
 // CreateRetryTopic returns %RETRY%group, creating it if needed

@@ -63,3 +63,17 @@ func TestFullTableStillTakesSomeDeadLetterTopics(t *testing.T) {
 		}
 	}
 }
+
+// Expired deliveries end only when they are copied to that topic.
+func TestDeliveriesLeaveRoomForTheirRetryTopic(t *testing.T) {
+	o := options(faultfs.New(), nil)
+	o.Ledgers = budget.NewLedgers(budget.Memory{State: 800_000})
+	table := open(t, o)
+	for i := 0; table.UpdateOrCreate(account.None, defaultConfig(fmt.Sprint("T", i))) == nil; i++ {
+	}
+	deliveries := o.Ledgers.Open(budget.Deliveries)
+	deliveries.Add(account.None, deliveries.Limit())
+	if _, err := table.CreatePopRetryTopic(account.None, "%RETRY%G_T0", 1); err != nil {
+		t.Error(err)
+	}
+}
