@@ -98,7 +98,7 @@ func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 	for seed := range testutil.Scale(6, 200) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			disk := faultfs.New()
-			b := startBroker(t, disk, "store", settings...)
+			b := Start(t, OnDiskAt(disk, "store"), With(settings...))
 			c := dial(t, b.addr, wire.EncodingBinary)
 			acknowledged := map[message.PhyOffset]string{}
 			for _, r := range hostileRequests.Example(seed) {
@@ -140,7 +140,7 @@ func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 				t.Fatalf("unclean stop or nothing accepted; %d records", len(records))
 			}
 			for name, disk := range map[string]*faultfs.FS{"stop": disk, "kill": killed} {
-				b := startBroker(t, disk, "store", settings...)
+				b := Start(t, OnDiskAt(disk, "store"), With(settings...))
 				after := b.storedRecords()
 				for at, want := range records {
 					if !reflect.DeepEqual(after[at], want) {
@@ -156,7 +156,7 @@ func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 }
 
 func TestRecordInsideABodyIsRejected(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.begin("T", 0, "real", "")
 	for _, topic := range []string{topics.HalfTopic, topics.CheckMaxTimeTopic} {
@@ -191,7 +191,7 @@ func TestRecordInsideABodyIsRejected(t *testing.T) {
 }
 
 func TestSendToAnInvalidQueueCreatesNoTopic(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c, before := dial(t, b.addr, wire.EncodingBinary), b.storedTables()
 	for _, send := range []struct {
 		topic, template string
@@ -208,7 +208,7 @@ func TestSendToAnInvalidQueueCreatesNoTopic(t *testing.T) {
 
 func TestPeersCannotMoveTheTransactionProgress(t *testing.T) {
 	const group, topic = offsets.TransactionGroup, topics.HalfTopic
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	b.offsets.Set(group, topic, 0, 1)
 	b.offsets.Set("g", topic, 0, 2)

@@ -25,8 +25,6 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -38,25 +36,7 @@ var aclSettings = []string{"authenticationEnabled=true", "authorizationEnabled=t
 
 const denied = wire.ResponseNoPermission
 
-// aclBroker is a broker with ACL 2.0, the topics T and Other, and a Super user as its admin.
-type aclBroker struct{ *grpcBroker }
-
-func startACL(t *testing.T, o Options, settings ...string) aclBroker {
-	t.Helper()
-	return startACLOn(t, faultfs.New(), o, settings...)
-}
-
-func startACLOn(t *testing.T, disk sysio.FS, o Options, settings ...string) aclBroker {
-	t.Helper()
-	started := startBrokerOn(t, disk, "/data", o, anyGRPCPort, append(settings, aclSettings...)...)
-	b := aclBroker{&grpcBroker{testBroker: started, grpcAddr: started.grpc.Addr()}}
-	b.admin = b.as("root")
-	b.admin.createTopic("T", 1)
-	b.admin.createTopic("Other", 1)
-	return b
-}
-
-func (b aclBroker) as(user string) *testClient { return dialAs(b.t, b.addr, user, user+"-secret") }
+func (b *testBroker) as(user string) *testClient { return dialAs(b.t, b.addr, user, user+"-secret") }
 
 func dialAs(t testing.TB, addr, user, password string) *testClient {
 	t.Helper()
@@ -70,7 +50,7 @@ func dialAs(t testing.TB, addr, user, password string) *testClient {
 }
 
 // addUser creates or replaces a user, with entries like "Allow Topic:T Pub,Sub 10.0.0.0/8".
-func (b aclBroker) addUser(name string, entries ...string) *testClient {
+func (b *testBroker) addUser(name string, entries ...string) *testClient {
 	b.t.Helper()
 	h := wire.UserRequestHeader{Username: name}
 	b.admin.expectReply(0, wire.RequestAuthDeleteUser, h, "")
@@ -81,7 +61,7 @@ func (b aclBroker) addUser(name string, entries ...string) *testClient {
 	return b.as(name)
 }
 
-func (b aclBroker) grant(name string, entries ...string) {
+func (b *testBroker) grant(name string, entries ...string) {
 	b.t.Helper()
 	var policy wire.PolicyInfo
 	for _, text := range entries {
@@ -94,17 +74,17 @@ func (b aclBroker) grant(name string, entries ...string) {
 }
 
 // fingerprint changes with the log, the topics, the groups, the configuration and the users.
-func (b aclBroker) fingerprint() string {
+func (b *testBroker) fingerprint() string {
 	b.state.FlushAll() // or the record of an earlier group or commit could come between two calls
-	return fmt.Sprint(b.store.Wrote(), b.topics.Count(), b.groups.Count(), b.live.Changes(), b.access.Export())
+	return fmt.Sprint(b.store.Wrote(), b.topics.Count(), b.groups.Count(), b.live.Changes(), b.Access().Export())
 }
 
-func (b aclBroker) grpcAs(id, user, password string, options ...rpc.DialOption) *grpcClient {
+func (b *testBroker) grpcAs(id, user, password string, options ...rpc.DialOption) *grpcClient {
 	return b.grpcAt(time.Now().UTC().Format("20060102T150405Z"), id, user, password, options...)
 }
 
-func (b aclBroker) grpcAt(dateTime, id, user, password string, options ...rpc.DialOption) *grpcClient {
-	c, mac := b.dial(id, options...), hmac.New(sha1.New, []byte(password))
+func (b *testBroker) grpcAt(dateTime, id, user, password string, options ...rpc.DialOption) *grpcClient {
+	c, mac := b.dialGRPC(id, options...), hmac.New(sha1.New, []byte(password))
 	mac.Write([]byte(dateTime))
 	if user != "" {
 		c.ctx = metadata.AppendToOutgoingContext(c.ctx, "x-mq-date-time", dateTime, "authorization", "MQv2-HMAC-SHA1 Credential="+user+
@@ -137,7 +117,7 @@ func offsetOf(t testing.TB, cmd *wire.Command) int64 {
 }
 
 func TestSecretsAreInNoResponse(t *testing.T) {
-	b := startACL(t, Options{}, `innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"inner-secret"}`)
+	b := Start(t, With(`innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"inner-secret"}`), WithACL())
 	reader := b.addUser("reader", "Allow Cluster:DefaultCluster Get")
 	for _, cmd := range []string{
 		string(b.admin.expectReply(0, wire.RequestGetBrokerConfig, nil, "").Body),
@@ -155,7 +135,7 @@ func TestSecretsAreInNoResponse(t *testing.T) {
 }
 
 func TestSuperUsersCannotChangeSecurityOrPaths(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	before := b.fingerprint()
 	for _, key := range strings.Fields(`authenticationEnabled authorizationEnabled aclEnable authenticationWhitelist authorizationWhitelist
 		initAuthenticationUser innerClientAuthenticationCredentials migrateAuthFromV1Enabled peregrine.aclFile peregrine.trustedProxies
@@ -173,7 +153,7 @@ func TestSuperUsersCannotChangeSecurityOrPaths(t *testing.T) {
 }
 
 func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow Topic:* Pub,Sub", "Deny Topic:Other All", "Allow Group:G Sub")
 	b.admin.mustSend(sendHeader("%RETRY%G_X", 0, ""), []byte("of the group G_X"))
 	none := b.addUser("none")
@@ -188,7 +168,7 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 	expectDenied(t, c.send(batch, message.AppendBatchElement(nil, 0, []byte("x"), nil)),
 		"Topic:Other from 127.0.0.1, the decision is deny.")
 	expectDenied(t, c.call(wire.RequestAckMessage, wire.AckMessageRequestHeader{ConsumerGroup: "G", Topic: "%RETRY%G_Other"}, nil), "Other")
-	fast := dialAs(t, b.gateway.Bound(frontend.PortFast).String(), "u", "u-secret")
+	fast := dialAs(t, b.Gateway().Bound(frontend.PortFast).String(), "u", "u-secret")
 	expectDenied(t, fast.send(sendHeader("Other", 0, ""), []byte("x")), "Topic:Other")
 	c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), wire.FlagOneway, sendHeader("Other", 0, ""), []byte("x")))
 	expectDenied(t, none.send(sendHeader("New", 0, ""), []byte("x")), "Topic:New")
@@ -206,7 +186,7 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 
 // %RETRY%G_T is the retry topic of the group G_T, and the older name for POP's retries of G on T.
 func TestGroupsWithOneRetryTopicNameAreSeparate(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	popper, puller := b.addUser("popper", "Allow Topic:T Sub", "Allow Group:G Sub"), b.addUser("puller", "Allow Group:G_T Sub")
 	puller.mustSend(sendHeader("%RETRY%G_T", 0, ""), []byte("private"))
 	puller.mustSend(sendHeader("%RETRY%G_T", 0, "ORIGIN_GROUP\x01G\x02"), []byte("forged"))
@@ -230,7 +210,7 @@ func TestGroupsWithOneRetryTopicNameAreSeparate(t *testing.T) {
 }
 
 func TestPatternsDoNotOpenTheTopicsOfWaitingMessages(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow * All", "Allow Topic:* All", "Allow Topic:RMQ* All")
 	for _, topic := range []string{topics.ScheduleTopic, topics.TimerTopic, topics.HalfTopic, topics.CheckMaxTimeTopic} {
 		query := wire.QueryMessageRequestHeader{Topic: topic, Key: "k", MaxNum: 1}
@@ -244,7 +224,7 @@ func TestPatternsDoNotOpenTheTopicsOfWaitingMessages(t *testing.T) {
 }
 
 func TestAClientIDOfTwoUsersGetsNoReplies(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	const beat = `{"clientID":"id","producerDataSet":[{"groupName":"P"},{"groupName":"Q"}]}`
 	owner, spy := b.addUser("owner"), b.addUser("spy")
 	found := func() bool { _, ok := b.clients.FindProducer("id"); return ok }
@@ -258,7 +238,7 @@ func TestAClientIDOfTwoUsersGetsNoReplies(t *testing.T) {
 }
 
 func TestGRPCProducersGetChecks(t *testing.T) {
-	b := startACL(t, Options{}, "enableTopicMessageTypeCheck=false")
+	b := Start(t, With("enableTopicMessageTypeCheck=false"), WithACL())
 	b.addUser("u", "Allow Topic:* Pub")
 	mayCheck := func(topic string) bool {
 		producers, _ := b.clients.Producers(topic)
@@ -280,7 +260,7 @@ func TestGRPCProducersGetChecks(t *testing.T) {
 }
 
 func TestLookupsAreJudgedByTheRecordsTopic(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow * All", "Deny Topic:Other All")
 	own := "T"
 	for topic, want := range map[string]wire.ResponseCode{"T": 0, "Other": denied} {
@@ -300,7 +280,7 @@ func TestLookupsAreJudgedByTheRecordsTopic(t *testing.T) {
 }
 
 func TestChecksGoOnlyToProducersOfTheTopic(t *testing.T) {
-	b := startACL(t, Options{}, quickChecks...)
+	b := Start(t, With(quickChecks...), WithACL())
 	spy, owner := transactional{b.addUser("spy", "Allow Topic:Other Pub")}, transactional{b.addUser("owner", "Allow Topic:T Pub")}
 	spy.join()
 	owner.begin("T", 0, "private", "")
@@ -313,15 +293,15 @@ func TestChecksGoOnlyToProducersOfTheTopic(t *testing.T) {
 
 func TestRevocationAppliesToOpenConnectionsAndHeldRequests(t *testing.T) {
 	h := wire.UserRequestHeader{Username: "u"}
-	for name, revoke := range map[string]func(aclBroker){
-		"topic":    func(b aclBroker) { b.grant("u", "Deny Topic:T Sub") },
-		"group":    func(b aclBroker) { b.grant("u", "Deny Group:G* Sub") },
-		"deleted":  func(b aclBroker) { b.admin.expectReply(0, wire.RequestAuthDeleteUser, h, "") },
-		"disabled": func(b aclBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"userStatus":"disable"}`) },
-		"password": func(b aclBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"password":"new"}`) },
+	for name, revoke := range map[string]func(*testBroker){
+		"topic":    func(b *testBroker) { b.grant("u", "Deny Topic:T Sub") },
+		"group":    func(b *testBroker) { b.grant("u", "Deny Group:G* Sub") },
+		"deleted":  func(b *testBroker) { b.admin.expectReply(0, wire.RequestAuthDeleteUser, h, "") },
+		"disabled": func(b *testBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"userStatus":"disable"}`) },
+		"password": func(b *testBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"password":"new"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := startACL(t, Options{})
+			b := Start(t, WithACL())
 			puller, popper, sdk := b.addUser("u", "Allow * Sub"), b.as("u"), b.grpcAs("id", "u", "u-secret")
 			pull := pullAs("G", "T")
 			pull.SysFlag, pull.SuspendTimeoutMillis = pull.SysFlag|wire.PullSysFlagSuspend, 60_000
@@ -352,7 +332,7 @@ func TestRevocationAppliesToOpenConnectionsAndHeldRequests(t *testing.T) {
 }
 
 func TestHeldPullsSurviveOtherChanges(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c, h := b.addUser("u", "Allow * Sub"), pullAs("G", "T")
 	h.SysFlag, h.SuspendTimeoutMillis = h.SysFlag|wire.PullSysFlagSuspend, 60_000
 	c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, h))
@@ -367,7 +347,7 @@ func TestHeldPullsSurviveOtherChanges(t *testing.T) {
 func TestProxyHeaderCountsOnlyFromTrustedPeers(t *testing.T) {
 	const line = "PROXY TCP4 192.0.2.7 192.0.2.1 4711 10911\r\n"
 	for _, trusted := range []string{"127.0.0.1", "198.51.100.1"} {
-		b := startACL(t, Options{}, "peregrine.trustedProxies="+trusted)
+		b := Start(t, With("peregrine.trustedProxies="+trusted), WithACL())
 		expectDenied(t, b.addUser("u", "Allow Topic:T Pub 192.0.2.0/24").send(sendHeader("T", 0, ""), []byte("x")), "from 127.0.0.1")
 		c := b.as("u")
 		_ = c.WriteRaw([]byte(line), 0)
@@ -392,7 +372,7 @@ func TestProxyHeaderCountsOnlyFromTrustedPeers(t *testing.T) {
 // Every method of the service is called with a request that names the topic T and the group G
 // wherever its type can.
 func TestGRPCAccessMatrix(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.addUser("none")
 	b.addUser("allowed", "Allow Topic:T Pub,Sub", "Allow Group:G Sub")
 	b.addUser("notT", "Allow * All", "Deny Topic:T All")
@@ -456,7 +436,7 @@ func sampleMessage(d protoreflect.MessageDescriptor) proto.Message {
 }
 
 func TestAUserCannotEndAnothersSession(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.addUser("none")
 	b.grpcAs("id", "root", "root-secret").settings(subscribing("G", "T", "*"))
 	c := b.grpcAs("id", "none", "none-secret")
@@ -468,7 +448,7 @@ func TestAUserCannotEndAnothersSession(t *testing.T) {
 
 func TestChangesAndDenialsAreAudited(t *testing.T) {
 	var log testutil.Log
-	b := startACL(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	b := Start(t, WithOptions(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}), WithACL())
 	c := b.addUser("u", "Allow Topic:T Pub")
 	b.admin.expectReply(0, wire.RequestUpdateBrokerConfig, nil, "traceOn=false")
 	b.admin.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"G"}`)
@@ -495,7 +475,7 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 }
 
 func TestSignedSendsAndPullsAllocateNothing(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow Topic:T* Pub,Sub 127.0.0.0/8", "Allow Topic:Other Pub", "Allow Group:G* Sub")
 	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
 	b.admin.drain("T", 0, 0, 1)
@@ -512,7 +492,7 @@ func TestSignedSendsAndPullsAllocateNothing(t *testing.T) {
 				frame = wire.AppendSendRequestV2(nil, enc, 1, 0, sendHeader("Other", 0, "TAGS\x01a\x02"), []byte("x"))
 			}
 			signed, _ := c.signer.AppendSigned(nil, frame)
-			if n := measure(t, b.testBroker, requests, 64, func(int) []byte { return signed }); n > requests/2 {
+			if n := measure(t, b, requests, 64, func(int) []byte { return signed }); n > requests/2 {
 				t.Errorf("%v, send %v: %d allocations in %d requests", enc, send, n, requests)
 			}
 		}

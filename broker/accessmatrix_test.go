@@ -24,7 +24,7 @@ func TestRemotingAccessMatrix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := startACL(t, Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)})
+	b := Start(t, WithOptions(Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)}), WithACL())
 	b.addUser("none")
 	b.addUser("notT", "Allow * All", "Deny Topic:T All")
 	b.addUser("notG", "Allow * All", "Deny Group:G All")
@@ -64,10 +64,10 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			if row.ServedBy == wire.ByNamesrv {
 				addr = b.NamesrvAddr()
 			}
-			before, stats := b.fingerprint(), b.access.Stats()
+			before, stats := b.fingerprint(), b.Access().Stats()
 			c := dialAs(t, addr, user.name, cmp.Or(user.password, user.name+"-secret"))
 			c.write(frame)
-			cmd, after := c.response(), b.access.Stats()
+			cmd, after := c.response(), b.Access().Stats()
 			got := after.Denied+after.Unauthenticated > stats.Denied+stats.Unauthenticated
 			want := user.denied && !open || super && user.name != "root"
 			if got != want || got && (wire.ResponseCode(cmd.Code) != denied || b.fingerprint() != before) {
@@ -81,7 +81,7 @@ func TestRemotingAccessMatrix(t *testing.T) {
 }
 
 // sampleRequest returns a plausible request, and whether it names the topic T and the group G.
-func (b aclBroker) sampleRequest(row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
+func (b *testBroker) sampleRequest(row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
 	fields, _ := sampleHeader(row)
 	body := expand(cmp.Or(bodySamples[row.Code], "x"), "")
 	if strings.Contains(row.Need, "record") {

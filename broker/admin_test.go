@@ -5,15 +5,13 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 // An offset reset wakes a held pull and is returned exactly once.
 func TestResetWakesHeldPull(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir())
+	b := Start(t, InDir(t.TempDir()))
 	admin, consumer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 	admin.createTopic("Reset", 1)
 	for range 3 {
@@ -47,7 +45,7 @@ func TestResetWakesHeldPull(t *testing.T) {
 // A relayed request returns the client's response, across the loops of both connections.
 func TestRelayedCallRoundTrip(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), settings...)
+		b := Start(t, InDir(t.TempDir()), With(settings...))
 		admin, consumer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		beat := []byte(
 			`{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}]}`)
@@ -100,7 +98,7 @@ func replyHeader(properties string) any {
 // if the push fails.
 func TestReplies(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
-		b := startBroker(t, faultfs.New(), "store", mode)
+		b := Start(t, With(mode))
 		requester, replier := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
 		if cmd := requester.call(wire.RequestHeartBeat, nil,
 			[]byte(`{"clientID":"asks","producerDataSet":[{"groupName":"p"}]}`)); cmd.Code != 0 {

@@ -13,7 +13,6 @@ import (
 
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -125,7 +124,7 @@ func TestSendAllocatesNothingEndToEnd(t *testing.T) {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
 				shapes(t, func(t *testing.T, settings ...string) {
-					b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, mode, oneFile())...)
+					b := Start(t, InDir(t.TempDir()), With(settings...), With(mode, oneFile()))
 					dial(t, b.addr, enc).createTopic("Alloc", 4)
 					sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
 						return sendHeader("Alloc", queueID, properties)
@@ -166,7 +165,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 	} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", name, enc), func(t *testing.T) {
-				b := startBroker(t, sysio.OS{}, t.TempDir(), oneFile())
+				b := Start(t, InDir(t.TempDir()), With(oneFile()))
 				dial(t, b.addr, enc).createTopic("Alloc", 4)
 				sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
 					h := sendHeader("Alloc", queueID,
@@ -174,7 +173,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 					h.SysFlag = c.sysFlag
 					return h
 				})
-				testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
+				testutil.Eventually(t, "dispatch", func() bool { return b.dispatchLag() == 0 })
 				if q := b.store.LookupQueue(c.stored, c.queueID); q == nil || int(q.Max()) < messages {
 					t.Errorf("the messages are not in %s", c.stored)
 				}
@@ -188,7 +187,7 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 	for _, size := range []int{128, 4096} { // copied responses, and responses written from the mapping
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {
-				b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=67108864")
+				b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864"))
 				c := dial(t, b.addr, enc)
 				c.createTopic("Hot", 4)
 				body := make([]byte, size)

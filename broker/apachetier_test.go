@@ -36,7 +36,7 @@ func TestBothTiers(t *testing.T) {
 	settings = append(settings, "fileReservedTime=0", "deleteCommitLogFilesInterval=0")
 	edit(t, sysio.OS{}, filepath.Join(topicDir, "0/COMMIT_LOG/cfcd208400000000000000000000"), 536+100, 1, func(b []byte) { b[0]++ })
 	edit(t, sysio.OS{}, filepath.Join(topicDir, "0/CONSUME_QUEUE/cfcd208400000000000000000000"), 3*20, 1, func(b []byte) { b[0] = 9 })
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for i := range 10 {
 		c.mustSend(sendHeader("KTier", 0, ""), fmt.Appendf(make([]byte, 30_000), "%d", i))
@@ -73,7 +73,7 @@ func TestBothTiers(t *testing.T) {
 func TestApacheTierHonorsTheReserveTime(t *testing.T) {
 	t.Parallel()
 	dir, _, settings := apacheTierFixture(t)
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	q := b.store.Queue("KTier", 0)
 	if _, first := q.Expire(now() + 1); first != 150 {
 		t.Fatalf("the first offset is %d", first)
@@ -90,12 +90,12 @@ func TestApacheTierOutlivesItsQueue(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	dial(t, b.addr, wire.EncodingJSON).createWith("KIdle", "")
 	b.offsets.Commit(account.None, []byte("g"), []byte("KIdle"), 0, 30)
 	b.stop()
 	for range 2 {
-		b = startBroker(t, sysio.OS{}, dir, settings...)
+		b = Start(t, InDir(dir), With(settings...))
 		offset, _ := b.offsets.Query([]byte("g"), []byte("KIdle"), 0)
 		if q := b.store.Queue("KIdle", 0); q.Next() != 150 || !q.HasArchive() || offset != 30 || b.store.Queue("KGone", 0).Next() != 0 {
 			t.Errorf("the queue continues at %d, and its group at %d", q.Next(), offset)
@@ -112,7 +112,7 @@ func TestApacheTierOfADeletedTopic(t *testing.T) {
 	if err := os.CopyFS(saved, os.DirFS(topicDir)); err != nil {
 		t.Fatal(err)
 	}
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "KTier"}, "")
 	c.createWith("KTier", "")
@@ -120,7 +120,7 @@ func TestApacheTierOfADeletedTopic(t *testing.T) {
 	if err := os.CopyFS(topicDir, os.DirFS(saved)); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b = Start(t, InDir(dir), With(settings...))
 	if left, _ := filepath.Glob(filepath.Join(topicDir, "*")); len(left) > 0 || b.store.Queue("KTier", 0).Next() > 0 {
 		t.Errorf("the new topic inherits %v", left)
 	}

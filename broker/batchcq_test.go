@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -17,17 +16,6 @@ import (
 )
 
 const batchCQ = "+queue.type=BatchCQ"
-
-// settle waits until everything sent is visible.
-func (b *testBroker) settle() {
-	b.t.Helper()
-	if err := b.engine.WaitDispatched(b.store.Wrote(), time.Now().Add(20*time.Second)); err != nil {
-		b.t.Fatal(err)
-	}
-	if err := b.light.CatchUp(); err != nil {
-		b.t.Fatal(err)
-	}
-}
 
 func (c *testClient) createWith(topic, attributes string) {
 	c.t.Helper()
@@ -66,7 +54,7 @@ func TestBatchTopic(t *testing.T) {
 	writeModes(t, func(t *testing.T, settings ...string) {
 		dir := t.TempDir()
 		settings = append(settings, "mappedFileSizeCommitLog=4194304", "mapperFileSizeBatchConsumeQueue=92", "enablePropertyFilter=true")
-		b := startBroker(t, sysio.OS{}, dir, settings...)
+		b := Start(t, InDir(dir), With(settings...))
 		c := dial(t, b.addr, wire.EncodingBinary)
 		c.createWith("T", batchCQ)
 		c.sendBatch("T", batchID, "a b c")
@@ -101,7 +89,7 @@ func TestBatchTopic(t *testing.T) {
 				_ = os.Remove(filepath.Join(dir, "config/topics.json"))
 				_ = os.Remove(filepath.Join(dir, "config/topics.json.bak"))
 			}
-			b = startBroker(t, sysio.OS{}, dir, settings...)
+			b = Start(t, InDir(dir), With(settings...))
 			c = dial(t, b.addr, wire.EncodingBinary)
 		}
 		if got := b.topics.Find("T").Config().Attributes["queue.type"]; got != "BatchCQ" {
@@ -124,7 +112,7 @@ func TestBatchTopic(t *testing.T) {
 
 // Each message of a batch is popped, filtered, acknowledged and retried by itself.
 func TestBatchTopicPop(t *testing.T) {
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	c := b.admin
 	c.createWith("T", batchCQ)
 	c.sendBatch("T", batchID+"TAGS\x01x\x02", "a b c d")
@@ -140,7 +128,7 @@ func TestBatchTopicPop(t *testing.T) {
 	h.ExpType, h.Exp = "TAG", "b||d"
 	c.expectPop(h, "b d")
 	b.offsets.Commit(account.None, []byte("other"), []byte("T"), 0, 1)
-	if got := b.dial("c").receive(receiveOf("T", "other"), 3); string(got[0].Body) != "b" || got[2].SystemProperties.MessageId != "d" {
+	if got := b.dialGRPC("c").receive(receiveOf("T", "other"), 3); string(got[0].Body) != "b" || got[2].SystemProperties.MessageId != "d" {
 		t.Errorf("over gRPC: %v", got)
 	}
 }
@@ -148,7 +136,7 @@ func TestBatchTopicPop(t *testing.T) {
 // Reading the record exhausts the work of one pop, so the later ones must not read it again.
 func TestLargeBatchIsReadOnce(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=8388608")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=8388608"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	h := sendHeader("T", 0, batchID)
 	h.Batch = true
@@ -190,8 +178,8 @@ func TestBatchQueueFilesAreRebuilt(t *testing.T) {
 	if len(verifyStore(t, dir, 200, 1000)) == 0 {
 		t.Error("the missing queues are no fault")
 	}
-	startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
-		"maxIndexNum=1000", "mapperFileSizeBatchConsumeQueue=920").stop()
+	Start(t, InDir(dir), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
+		"maxIndexNum=1000", "mapperFileSizeBatchConsumeQueue=920")).stop()
 	for file, content := range want {
 		if got, err := os.ReadFile(file); !bytes.Equal(got, content) {
 			t.Errorf("%s differs (%v)", file, err)
@@ -203,7 +191,7 @@ func TestBatchQueueFilesAreRebuilt(t *testing.T) {
 func TestBatchTopicImportAfterLostRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=262144")
+	b := Start(t, InDir(dir), With("mappedFileSizeCommitLog=262144"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createWith("T", batchCQ)
 	for _, bodies := range []string{"a b", "c d", "e f", "g"} {
@@ -216,7 +204,7 @@ func TestBatchTopicImportAfterLostRecord(t *testing.T) {
 	_ = os.RemoveAll(filepath.Join(dir, "batchconsumequeue"))
 	for range 3 { // rebuilt, then imported
 		_ = os.Remove(filepath.Join(dir, "peregrine.state"))
-		b = startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=262144")
+		b = Start(t, InDir(dir), With("mappedFileSizeCommitLog=262144"))
 		c = dial(t, b.addr, wire.EncodingBinary)
 		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 7: 0+2 4+2 6+1")
 		b.stop()

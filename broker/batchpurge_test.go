@@ -15,7 +15,7 @@ import (
 func TestBatchQueueIsExportedAgainAfterRecoveryHasPurgedIt(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/s", smallFiles)
+	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustCall(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: "T", DefaultTopic: wire.AutoCreateTopic,
 		ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag,
@@ -27,7 +27,7 @@ func TestBatchQueueIsExportedAgainAfterRecoveryHasPurgedIt(t *testing.T) {
 	line := fmt.Appendf(nil, "%d,0 T\n", deletedAt)
 	sum := crc32.Checksum(line, crc32.MakeTable(crc32.Castagnoli))
 	overwrite(t, disk, "/s/peregrine.deleted", fmt.Appendf(nil, "crc32c %08x\n%s", sum, line))
-	b = startBroker(t, disk, "/s", smallFiles)
+	b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	dial(t, b.addr, wire.EncodingBinary).fillQueues(1, 1)
 	b.stop()
 

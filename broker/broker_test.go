@@ -10,8 +10,6 @@ import (
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -20,7 +18,7 @@ const smallFiles = "mappedFileSizeCommitLog=1048576"
 
 // A message is pulled unchanged, for every header encoding and send code.
 func TestSentIsPulledUnchanged(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		c := dial(t, b.addr, enc)
 		topic := "Plain" + enc.String()
@@ -52,7 +50,7 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 // Broker-owned properties cannot be forged, malformed entries are dropped, and a missing UNIQ_KEY
 // is generated.
 func TestStoredPropertiesMatchApache(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	cmd := c.mustSend(sendHeader("Edit", 0, "CLUSTER\x01evil\x02A\x011\x02junk\x02A\x012\x02POP_CK\x01x\x02E\x01\x02LAST\x01end"),
 		[]byte("x"))
@@ -81,7 +79,7 @@ func TestStoredPropertiesMatchApache(t *testing.T) {
 // A priority selects the queue with that id, or the last one. Half, delayed and ordered messages
 // ignore it.
 func TestPriorityChoosesTheQueue(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("Ranks", 4)
 	for properties, want := range map[string]string{
@@ -113,7 +111,7 @@ func TestPriorityChoosesTheQueue(t *testing.T) {
 }
 
 func TestBatchBecomesSingleRecords(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	var body []byte
 	for i := range 5 {
@@ -145,7 +143,7 @@ func TestBatchBecomesSingleRecords(t *testing.T) {
 // The configured limit is exact, the remark states it, and the connection stays open.
 func TestBodyLimitIsExactAndNamed(t *testing.T) {
 	for _, limit := range []int{4194304, 65536} {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216", fmt.Sprintf("maxMessageSize=%d", limit))
+		b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216", fmt.Sprintf("maxMessageSize=%d", limit)))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		body := []byte(strings.Repeat("x", limit+1))
 		c.mustSend(sendHeader("Large", 0, ""), body[:limit])
@@ -165,7 +163,7 @@ func TestBodyLimitIsExactAndNamed(t *testing.T) {
 // The bytes and flags of a compressed body are preserved. Only the host flags are set by the
 // broker.
 func TestCompressedBodiesAreUntouched(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216"))
 	random := newRand(7)
 	n := int64(0)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
@@ -197,7 +195,7 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 
 // Unsupported message types are rejected instead of being stored as ordinary messages.
 func TestUnsupportedFeaturesAreRejected(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Later", 0, ""), []byte("first"))
 	half := sendHeader("Later", 0, "")
@@ -222,7 +220,7 @@ func TestUnsupportedFeaturesAreRejected(t *testing.T) {
 
 // Every request code gets a response, and none closes the connection.
 func TestEveryCodeGetsAResponse(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
@@ -262,7 +260,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 			t.Errorf("code %d: response %d", code, cmd.Code)
 		}
 	}
-	fast := dial(t, b.gateway.Bound(frontend.PortFast).String(), wire.EncodingJSON)
+	fast := dial(t, b.Gateway().Bound(frontend.PortFast).String(), wire.EncodingJSON)
 	for code := range served {
 		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage ||
 			code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||
@@ -276,7 +274,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 
 // Pulls outside the bounds of a queue.
 func TestPullOutsideQueueBounds(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for range 3 {
 		c.mustSend(sendHeader("Bounds", 0, ""), []byte("x"))
@@ -309,7 +307,7 @@ func TestPullOutsideQueueBounds(t *testing.T) {
 // Tags are compared by hash, so collisions are returned too. The offset advances past the other
 // messages.
 func TestTagFilterSkipsAndMovesOn(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for i := range 1000 {
 		tag := "Other"
@@ -344,7 +342,7 @@ func TestTagFilterSkipsAndMovesOn(t *testing.T) {
 // A held pull returns when a message arrives or its deadline passes.
 func TestHeldPullWakesAndExpires(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles))
 		c, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		producer.mustSend(sendHeader("Held", 0, ""), []byte("first"))
 		c.drain("Held", 0, 0, 1)
@@ -384,7 +382,7 @@ func pullHeaderAt(h *wire.PullMessageHeader, offset int64) *wire.PullMessageHead
 // A clean restart keeps messages, topics, groups and offsets, and needs no recovery.
 func TestRestartKeepsEverything(t *testing.T) {
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, smallFiles)
+	b := Start(t, InDir(dir), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("Kept", 4)
 	for i := range 400 {
@@ -398,7 +396,7 @@ func TestRestartKeepsEverything(t *testing.T) {
 	if !b.stop() {
 		t.Fatal("the stop was not clean")
 	}
-	b = startBroker(t, sysio.OS{}, dir, smallFiles)
+	b = Start(t, InDir(dir), With(smallFiles))
 	if !b.store.Recovery().Clean {
 		t.Error("recovery did not see a clean shutdown")
 	}

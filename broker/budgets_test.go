@@ -7,7 +7,6 @@ import (
 
 	"peregrine/broker/front/frontend"
 	"peregrine/internal/budget"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -40,7 +39,7 @@ func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
 	const queues, size = 8, 4 << 20
 	dir := t.TempDir()
 	for _, cold := range []bool{false, true} {
-		b := startBrokerWith(t, sysio.OS{}, dir, smallContainer, "mappedFileSizeCommitLog=67108864")
+		b := Start(t, InDir(dir), WithOptions(smallContainer), With("mappedFileSizeCommitLog=67108864"))
 		c := dial(t, b.addr, wire.EncodingBinary)
 		var pulls, views []byte
 		for q := range int32(queues) {
@@ -51,7 +50,7 @@ func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
 			view := &wire.ViewMessageRequestHeader{Offset: b.offsetOf("Large", 0, 0)}
 			views = append(views, requestFrame(wire.RequestViewMessageByID, view, nil)...)
 		}
-		testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
+		testutil.Eventually(t, "dispatch", func() bool { return b.dispatchLag() == 0 })
 		c.write(append(pulls, views...))
 		time.Sleep(200 * time.Millisecond) // responses pile up if nothing holds them back
 		for range 2 * queues {
@@ -67,7 +66,7 @@ func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
 }
 
 func TestClientsThatDoNotReadYieldToOneThatDoes(t *testing.T) {
-	b := startBrokerWith(t, faultfs.New(), "store", smallContainer, "peregrine.eventLoops=1")
+	b := Start(t, WithOptions(smallContainer), With("peregrine.eventLoops=1"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("Large", 0, ""), make([]byte, 4<<20))
 	c.drain("Large", 0, 0, 1)
@@ -87,7 +86,7 @@ func TestHeldPullsAreLimited(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := smallContainer
 			o.Limits.Memory.Ceilings[budget.HeldPulls] = c.bytes
-			b := startBrokerWith(t, faultfs.New(), "store", o, smallFiles, "peregrine.eventLoops=1")
+			b := Start(t, WithOptions(o), With(smallFiles, "peregrine.eventLoops=1"))
 			greedy, modest := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 			greedy.createTopic("Greedy", 1)
 			greedy.createTopic("Modest", 1)
@@ -104,7 +103,7 @@ func TestHeldPullsAreLimited(t *testing.T) {
 }
 
 func TestDeletingATopicEndsItsHeldPulls(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	admin, c := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
 	admin.createTopic("Gone", 1)
 	c.write(longPollFrame("Gone"))
@@ -115,7 +114,7 @@ func TestDeletingATopicEndsItsHeldPulls(t *testing.T) {
 
 func TestFlowControlNamesItsCause(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", "peregrine.unflushedMaxBytes=1048576")
+	b := Start(t, OnDiskAt(fsys, "store"), With("peregrine.unflushedMaxBytes=1048576"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
 	fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(t)})
@@ -124,13 +123,13 @@ func TestFlowControlNamesItsCause(t *testing.T) {
 		c.send(sendHeader("T", 0, ""), []byte("x"))
 	}
 	if got := b.Stats().FlowControl; got[wire.CauseUnflushed] != 5 || b.lines.Count("peregrine.unflushedMaxBytes") != 1 {
-		t.Errorf("rejections %v, log:\n%s", got, &b.lines)
+		t.Errorf("rejections %v, log:\n%s", got, b.lines)
 	}
 }
 
 func TestDispatchLagIsBoundedInTime(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", smallFiles, "peregrine.dispatchLagMaxMs=100")
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles, "peregrine.dispatchLagMaxMs=100"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
 	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
@@ -143,7 +142,7 @@ func TestDispatchLagIsBoundedInTime(t *testing.T) {
 	send := func() wire.ResponseCode { return wire.ResponseCode(c.send(sendHeader("T", 0, ""), []byte("x")).Code) }
 	testutil.Eventually(t, "a rejection", func() bool { return send() == wire.ResponseSystemBusy })
 	if b.Stats().FlowControl[wire.CauseDispatchLag] != 1 || b.lines.Count("peregrine.dispatchLagMaxMs") != 1 {
-		t.Errorf("rejections %v, log:\n%s", b.Stats().FlowControl, &b.lines)
+		t.Errorf("rejections %v, log:\n%s", b.Stats().FlowControl, b.lines)
 	}
 	gate.Open()
 	testutil.Eventually(t, "an accepted send", func() bool { return send() == wire.ResponseSuccess })
@@ -151,7 +150,7 @@ func TestDispatchLagIsBoundedInTime(t *testing.T) {
 
 func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
 	for trusted, logged := range map[string]string{"10.0.0.0/8": "remote=127.0.0.1:", "::1,127.0.0.0/8": "remote=192.0.2.9:7"} {
-		b := startBroker(t, faultfs.New(), "store", smallFiles, "peregrine.trustedProxies="+trusted)
+		b := Start(t, With(smallFiles, "peregrine.trustedProxies="+trusted))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.write([]byte("PROXY TCP4 192.0.2.9 192.0.2.1 7 10911\r\n"))
 		c.mustSend(sendHeader("T", 0, ""), []byte("on a worker"))
@@ -168,7 +167,7 @@ func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
 		}
 		c.call(wire.RequestUpdateBrokerConfig, nil, []byte("brokerConfigPath=/x"))
 		if b.lines.Count(logged) != 1 {
-			t.Errorf("want %s in the log:\n%s", logged, &b.lines)
+			t.Errorf("want %s in the log:\n%s", logged, b.lines)
 		}
 	}
 }

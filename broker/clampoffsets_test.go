@@ -16,7 +16,7 @@ import (
 // offsets are moved back so that it gets the next message.
 func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
+	b := Start(t, OnDiskAt(fsys, "/s"), With(smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("Cut", 2)
 	b.state.Stop() // saving a file would sync the messages too
@@ -41,7 +41,7 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 
 	lost := 0
 	for seed, disk := range powerCutsThatKeepOffsets(t, b, fsys) {
-		dead := startBroker(t, disk, "/s", smallFiles)
+		dead := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 		c := dial(t, dead.addr, wire.EncodingBinary)
 		for id, end := range ends {
 			// Not Next: if the last record is corrupt, the next message follows a gap that pulls
@@ -96,7 +96,7 @@ func powerCutsThatKeepOffsets(t *testing.T, b *testBroker, fsys *faultfs.FS) []*
 // A cleaned queue begins at 0 again, which a group that is offline cannot notice.
 func TestCleaningAQueueRewindsItsGroups(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/s", expiring...)
+	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(expiring...))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.put("Idle", "k=a")
 	b.expire(t, c)

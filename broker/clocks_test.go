@@ -32,22 +32,22 @@ func TestHandoversDoNotDependOnTheClocks(t *testing.T) {
 			t.Parallel()
 			const small = "mappedFileSizeCommitLog=16777216"
 			settings := []string{small, "mappedFileSizeConsumeQueue=60000", "transactionTimeOut=600000", "transactionCheckInterval=100"}
-			a := startReplicaOn(t, faultfs.New(), settings...)
-			b := startReplicaOn(t, skewedMachine{faultfs.New(), skew}, settings...)
+			a := Start(t, AsReplica(), With(settings...))
+			b := Start(t, AsReplica(), OnDisk(skewedMachine{faultfs.New(), skew}), With(settings...))
 			a.promote(1, 1)
 			b.catchUp(2, a, 1, 1)
 			a.awaitMember()
-			a.setWindow("T", "600")
-			a.createParent()
-			a.sendLite("a1")
-			send := func(via *replica) { via.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01once\x02"), []byte("m")) }
+			a.admin.setWindow("T", "600")
+			a.admin.createParent()
+			a.admin.sendLite("a1")
+			send := func(via *testBroker) { via.admin.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01once\x02"), []byte("m")) }
 			send(a)
-			transactional{a.testClient}.begin("T", 0, "open", "")
+			transactional{a.admin}.begin("T", 0, "open", "")
 			pop := popHeader("G", "T", 0)
 			pop.InvisibleTime = 600_000
-			a.expectPop(pop, "m")
+			a.admin.expectPop(pop, "m")
 
-			expectUnchanged := func(master *replica) {
+			expectUnchanged := func(master *testBroker) {
 				t.Helper()
 				testutil.Eventually(t, "the rebuild", master.idempotence.Ready)
 				producer := transactional{dial(t, master.addr, wire.EncodingJSON)}
@@ -62,7 +62,7 @@ func TestHandoversDoNotDependOnTheClocks(t *testing.T) {
 				if cmd, err := producer.ReadCommand(300 * time.Millisecond); err == nil {
 					t.Errorf("the producer got request %d for a young transaction", cmd.Code)
 				}
-				if cmd := master.call(wire.RequestPopMessage, pop, nil); cmd.Code == 0 {
+				if cmd := master.admin.call(wire.RequestPopMessage, pop, nil); cmd.Code == 0 {
 					t.Error("the invisible message is delivered again")
 				}
 			}

@@ -17,7 +17,7 @@ import (
 func TestBacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	const count = 12_000
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir)
+	b := Start(t, InDir(dir))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("Behind", 1)
 	p := newPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, sendHeader("Behind", 0, "UNIQ_KEY\x01k\x02"),
@@ -25,7 +25,7 @@ func TestBacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	if err := p.run(count); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
+	testutil.Eventually(t, "dispatch", func() bool { return b.dispatchLag() == 0 })
 	for offset := int64(0); offset < count; {
 		for _, v := range records(t, c.pull(pullHeader("Behind", 0, offset, "*")).Body) {
 			if int64(v.QueueOffset) != offset {
@@ -76,7 +76,7 @@ func (m evictingMapping) Resident(off, n int64) bool {
 
 func TestEvictedRecordsUseAColdReader(t *testing.T) {
 	fsys := &evictingFS{FS: sysio.OS{}}
-	b := startBroker(t, fsys, t.TempDir())
+	b := Start(t, OnDiskAt(fsys, t.TempDir()))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
 	bodies, at := []string{"first", "middle", "third", "new"}, []int64{}
@@ -109,7 +109,7 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
 	t.Parallel()
 	fsys := &evictingFS{FS: sysio.OS{}}
-	b := startBroker(t, fsys, t.TempDir())
+	b := Start(t, OnDiskAt(fsys, t.TempDir()))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)
 	c.mustSend(sendHeader("T", 0, ""), []byte("old"))

@@ -53,7 +53,7 @@ func (b *testBroker) awaitCompaction(n int64) {
 func TestCompactionTopic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, expiringCompaction...)
+	b := Start(t, InDir(dir), With(expiringCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", compacted)
 	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")
@@ -81,7 +81,7 @@ func TestCompactionTopic(t *testing.T) {
 		if run == 1 {
 			_ = os.RemoveAll(filepath.Join(dir, "consumequeue/T"))
 		}
-		b = startBroker(t, sysio.OS{}, dir, expiringCompaction...)
+		b = Start(t, InDir(dir), With(expiringCompaction...))
 		c = dial(t, b.addr, wire.EncodingJSON)
 	}
 	c.put("T", "b=b2")
@@ -107,7 +107,7 @@ func TestCompactionTopic(t *testing.T) {
 func TestDeleteMarkersExpire(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, quickCompaction...)
+	b := Start(t, InDir(dir), With(quickCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", compacted)
 	c.put("T", "gone=1 a=1 gone= last=1 last=")
@@ -115,11 +115,11 @@ func TestDeleteMarkersExpire(t *testing.T) {
 	b.stop()
 
 	logger := slog.New(slog.DiscardHandler)
-	st, err := store.Open(store.Options{FS: sysio.OS{}, Config: b.cfg, Logger: logger})
+	st, err := store.Open(store.Options{FS: sysio.OS{}, Config: b.Config, Logger: logger})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: b.cfg, Store: st, Logger: logger,
+	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: b.Config, Store: st, Logger: logger,
 		Now: func() message.Millis { return now() + 25*3600_000 }})
 	if err != nil {
 		t.Fatal(err)
@@ -134,7 +134,7 @@ func TestDeleteMarkersExpire(t *testing.T) {
 	}
 
 	// The last message of a queue always stays.
-	b = startBroker(t, sysio.OS{}, dir, quickCompaction...)
+	b = Start(t, InDir(dir), With(quickCompaction...))
 	dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("T", 0, 0, "*"), "0 to 5: 1+1 4+1")
 }
 
@@ -162,8 +162,8 @@ func TestCompactionFilesOfApache(t *testing.T) {
 			if faults := verifyStore(t, dir, 200, 1000); len(faults) != c.faults {
 				t.Errorf("faults: %q", faults)
 			}
-			b := startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
-				"maxIndexNum=1000", "compactionScheduleInternal=20") // other file sizes than Apache had
+			b := Start(t, InDir(dir), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
+				"maxIndexNum=1000", "compactionScheduleInternal=20")) // other file sizes than Apache had
 			client := dial(t, b.addr, wire.EncodingJSON)
 			client.expectRecords(pullHeader("KCompact", 0, 195, "*"), c.want)
 			testutil.Eventually(t, "a pass", func() bool { return b.compactor.Stats().Passes > 0 })
@@ -202,13 +202,13 @@ func TestRepairDerivesCompactionUnits(t *testing.T) {
 // A slave may dispatch the records of both kinds before it has applied those of their topics.
 func TestKindsOnASlave(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, quickCompaction...)
+	old, next := Start(t, AsReplica(), With(quickCompaction...)).Pair()
 	next.awaitSync() // also orders the calls below after those of the role's goroutine
 	next.state.Stop()
-	old.createWith("B", batchCQ)
-	old.createWith("C", compacted)
-	old.sendBatch("B", batchID, "a b c")
-	old.put("C", "a=1 b=1 a=2")
+	old.admin.createWith("B", batchCQ)
+	old.admin.createWith("C", compacted)
+	old.admin.sendBatch("B", batchID, "a b c")
+	old.admin.put("C", "a=1 b=1 a=2")
 	testutil.Eventually(t, "the records", func() bool { return next.store.Queue("C", 0).Max() == 3 })
 	if next.topics.Find("C") != nil {
 		t.Fatal("the slave knows the topic")
@@ -218,13 +218,13 @@ func TestKindsOnASlave(t *testing.T) {
 	}
 	next.awaitCompaction(2)
 	next.promote(2, 2)
-	next.sendBatch("B", batchID, "d e")
-	next.put("C", "b=2")
+	next.admin.sendBatch("B", batchID, "d e")
+	next.admin.put("C", "b=2")
 	next.awaitCompaction(2)
-	next.expectRecords(pullHeader("B", 0, 1, "*"), "0 to 5: 0+3 3+2")
-	next.expectRecords(pullHeader("C", 0, 0, "*"), "0 to 4: 2+1 3+1")
+	next.admin.expectRecords(pullHeader("B", 0, 1, "*"), "0 to 5: 0+3 3+2")
+	next.admin.expectRecords(pullHeader("C", 0, 0, "*"), "0 to 4: 2+1 3+1")
 	next.stop()
-	if files, _ := next.fs.ReadDir("/data/batchconsumequeue/B/0"); len(files) != 1 {
+	if files, _ := next.Disk.ReadDir("/data/batchconsumequeue/B/0"); len(files) != 1 {
 		t.Errorf("batchconsumequeue has %v", files)
 	}
 }
@@ -241,25 +241,25 @@ func TestNewSlaveFetchesCompactedMessages(t *testing.T) {
 
 func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 	t.Parallel()
-	master, slave := startReplica(t, expiringCompaction...), startReplica(t, expiringCompaction...)
+	master, slave := Start(t, AsReplica(), With(expiringCompaction...)), Start(t, AsReplica(), With(expiringCompaction...))
 	master.promote(1, 1)
-	master.createWith("Busy", compacted)
-	master.createWith("Idle", compacted)
-	master.put("Busy", "a=1 b=1 a=2")
-	master.put("Idle", "c=1 c=2")
-	master.createWith("Closed", compacted)
-	master.put("Closed", "c=1")
-	master.expectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
+	master.admin.createWith("Busy", compacted)
+	master.admin.createWith("Idle", compacted)
+	master.admin.put("Busy", "a=1 b=1 a=2")
+	master.admin.put("Idle", "c=1 c=2")
+	master.admin.createWith("Closed", compacted)
+	master.admin.put("Closed", "c=1")
+	master.admin.expectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
 		ReadQueueNums: 1, WriteQueueNums: 2, Perm: 2, TopicFilterType: "SINGLE_TAG"}, "") // it must not keep the slave out
 	master.awaitCompaction(4)
 	for range 12 {
-		master.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+		master.admin.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
 	}
 	testutil.Eventually(t, "retention", func() bool { master.store.DeleteExpiredLog(); return master.store.Queue("Idle", 0).Min() == 2 })
-	master.put("Busy", "b=2")
+	master.admin.put("Busy", "b=2")
 	slave.assign(2, master, 1, 1)
-	<-slave.reopen // its log moves to the master's first file
-	slave.restart(slave.fs)
+	<-slave.Controller.reopen // its log moves to the master's first file
+	slave.restart(slave.Disk)
 	if padded {
 		if err := slave.store.Queue("Idle", 0).ContinueAt(2, slave.store.MinPhy()); err != nil {
 			t.Fatal(err)
@@ -267,7 +267,7 @@ func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 	}
 	source, unreadable := master, int64(0)
 	if polled { // the slave has been marked as incomplete, and polling must end that too
-		source = &replica{testBroker: &testBroker{addr: withoutStateLog(t, master.addr)}}
+		source = &testBroker{addr: withoutStateLog(t, master.addr)}
 		unreadable = 1
 	}
 	slave.catchUp(2, source, 1, 1)
@@ -278,16 +278,16 @@ func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 			slave.compactor.Stats())
 	}
 	slave.promote(2, 2)
-	slave.put("Idle", "d=1")
+	slave.admin.put("Idle", "d=1")
 	slave.awaitCompaction(5 - unreadable)
-	slave.expectRecords(pullHeader("Busy", 0, 0, "*"), "0 to 4: 2+1 3+1")
-	slave.expectRecords(pullHeader("Idle", 0, 0, "b || 2"), "0 to 3: 1+1")
+	slave.admin.expectRecords(pullHeader("Busy", 0, 0, "*"), "0 to 4: 2+1 3+1")
+	slave.admin.expectRecords(pullHeader("Idle", 0, 0, "b || 2"), "0 to 3: 1+1")
 }
 
 // The master's records fill the gaps of a copy, and are not added a second time.
 func TestCompleteMergesWithoutDuplicates(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, sysio.OS{}, t.TempDir(), quickCompaction...)
+	b := Start(t, InDir(t.TempDir()), With(quickCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", compacted)
 	c.put("T", "a=1 b=1 a=2 c=1")
@@ -312,7 +312,7 @@ func TestCompleteMergesWithoutDuplicates(t *testing.T) {
 // A consumer must not take the messages that a slave has yet to fetch for superseded ones.
 func TestSlaveDoesNotServeAnIncompleteCopy(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, sysio.OS{}, t.TempDir(), append([]string{"slaveReadEnable=true"}, quickCompaction...)...)
+	b := Start(t, InDir(t.TempDir()), With("slaveReadEnable=true"), With(quickCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", compacted)
 	c.put("T", "a=1 a=2")
@@ -328,7 +328,7 @@ func TestSlaveDoesNotServeAnIncompleteCopy(t *testing.T) {
 // Operators wait for the metric, so it must include a queue that is still empty.
 func TestEmptyQueueCountsAsIncomplete(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, sysio.OS{}, t.TempDir(), quickCompaction...)
+	b := Start(t, InDir(t.TempDir()), With(quickCompaction...))
 	dial(t, b.addr, wire.EncodingJSON).createWith("T", compacted)
 	q := b.store.Queue("T", 0)
 	b.compactor.SetIncomplete(q)
@@ -351,7 +351,7 @@ func TestCompactionDisabled(t *testing.T) {
 	dir := t.TempDir()
 	for i, want := range []string{"0 to 2: 1+1", "0 to 4: 0+1 1+1 2+1 3+1", "0 to 6: 5+1"} {
 		enabled := i != 1
-		b := startBroker(t, sysio.OS{}, dir, append([]string{fmt.Sprint("enableCompaction=", enabled)}, quickCompaction...)...)
+		b := Start(t, InDir(dir), With(fmt.Sprint("enableCompaction=", enabled)), With(quickCompaction...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		if i == 0 {
 			c.createWith("T", compacted)
@@ -369,7 +369,7 @@ func TestCompactionDisabled(t *testing.T) {
 func TestCompactionPassesCorruptRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, expiringCompaction...)
+	b := Start(t, InDir(dir), With(expiringCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1) // not copied yet
 	c.put("T", "a=a1 b=b1")

@@ -56,7 +56,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
 			settings := []string{smallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
-			b := startBroker(t, fsys, "/s", settings...)
+			b := Start(t, OnDiskAt(fsys, "/s"), With(settings...))
 			c := dial(t, b.addr, wire.EncodingBinary)
 			var want []string
 			for i := range count {
@@ -79,7 +79,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 				})
 			})
 			less := slices.Delete(slices.Clone(want), hit, hit+1)
-			b = startBroker(t, fsys, "/s", settings...)
+			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))
 			if from := b.store.Recovery().From; from != b.store.Recovery().End {
 				t.Fatalf("recovery scanned from %d", from)
 			}
@@ -102,7 +102,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 			}
 			b.stop()
 
-			b = startBroker(t, fsys, "/s", settings...)
+			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))
 			c = dial(t, b.addr, wire.EncodingBinary)
 			if from := b.store.Recovery().From; from != 0 {
 				t.Errorf("the next recovery scanned only from %d", from)

@@ -9,7 +9,6 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -26,7 +25,7 @@ func TestDelayedSend(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprint(mode, enc), func(t *testing.T) {
-				b := startBroker(t, faultfs.New(), "store", mode, "messageDelayLevel=1s 1h")
+				b := Start(t, With(mode, "messageDelayLevel=1s 1h"))
 				c := dial(t, b.addr, enc)
 				c.createTopic("Later", 4)
 				cmd := c.mustSend(sendHeader("Later", 3, "TAGS\x01a\x02DELAY\x011\x02UNIQ_KEY\x01U\x02TIMER_DELAY_SEC\x019\x02"),
@@ -78,7 +77,7 @@ func (c *testClient) at(topic string, queueID int32, offset int64) message.View 
 
 // An invalid level and a delay in a batch are rejected, and nothing is stored.
 func TestIllegalDelays(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("Later", 1)
 	if cmd := c.send(sendHeader("Later", 0, "DELAY\x01soon\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError {
@@ -104,7 +103,7 @@ func TestIllegalDelays(t *testing.T) {
 // A message that the client resends is delayed up to its last retry. After that it goes straight to
 // the dead letter queue, with its first topic and ids.
 func TestResentMessagesBecomeDeadLetters(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t, OnDiskAt(faultfs.New(), "store"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	resend := func(group string, times, most int32) {
 		h := sendHeader("%RETRY%"+group, 0, "DELAY\x0118\x02RETRY_TOPIC\x01T\x02ORIGIN_MESSAGE_ID\x01M\x02UNIQ_KEY\x01U\x02")
@@ -145,7 +144,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 // A poison message is sent back until it becomes a dead letter, without blocking later messages.
 func TestSendBackUntilDeadLetter(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "store", "messageDelayLevel=1s")
+	b := Start(t, With("messageDelayLevel=1s"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)
 	c.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01U\x02"), []byte("poison"))
@@ -183,9 +182,9 @@ func TestDelayedMessagesInApacheDirectories(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			root := testutil.Unpack(t, "../store/testdata/"+name+".tar.gz", t.TempDir())
 			for start := range 2 {
-				b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+				b := Start(t, InDir(root), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
 					"maxHashSlotNum=200", "maxIndexNum=1000",
-					"fileReservedTime=876000", "cleanFileForciblyEnable=false")
+					"fileReservedTime=876000", "cleanFileForciblyEnable=false"))
 				testutil.Eventually(t, "delivery", func() bool {
 					return b.delays.Stats().Levels[17].Pending()+b.delays.Stats().Levels[16].Pending() == 0
 				})

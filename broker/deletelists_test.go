@@ -10,9 +10,9 @@ import (
 
 func TestBatchDeletion(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	for _, name := range []string{"Kept", "A", "B"} {
-		b.createTopic(name, "", 1)
+		b.addTopic(name, "", 1)
 		b.updateGroup(`{"groupName":"` + name + `"}`)
 		b.admin.expectReply(0, wire.RequestUpdateConsumerOffset,
 			wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: name, Topic: "Kept"}, "")
@@ -35,8 +35,8 @@ func TestBatchDeletion(t *testing.T) {
 
 func TestBatchDeletionEndsHeldPulls(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("Gone", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("Gone", "", 1)
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.write(longPollFrame("Gone"))
 	testutil.Eventually(t, "the hold", func() bool { return b.polls.Held() == 1 })
@@ -46,7 +46,7 @@ func TestBatchDeletionEndsHeldPulls(t *testing.T) {
 
 func TestBatchDeletionNeedsPermissionForEachName(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.updateGroup(`{"groupName":"G"}`)
 	c := b.addUser("tenant", "Allow Topic:T Delete", "Allow Group:G Delete")
 	before := b.fingerprint()

@@ -31,7 +31,9 @@ func TestCommitIsFinalWhereverItsMessageIs(t *testing.T) {
 			t.Parallel()
 			disk := faultfs.New()
 			settings := tierSettings("/tier", "transactionOpBatchInterval=600000")
-			objects, b, c := startLimitedTier(t, disk, settings)
+			objects := newLimitedTier()
+			b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
+			c := b.Connect()
 			c.createWith("T", s.attributes)
 			half := transactional{c}.begin("T", 0, "old", "KEYS\x01k\x02")
 			if cmd := (transactional{c}).commit(half); cmd.Code != 0 {
@@ -44,7 +46,7 @@ func TestCommitIsFinalWhereverItsMessageIs(t *testing.T) {
 			disk = disk.Kill()
 			objects.limit.Store(0) // the shutdown must not upload what the killed broker never wrote
 			b.stop()
-			b = startBrokerWith(t, disk, "/data", Options{Objects: objects.Store}, settings...)
+			b = Start(t, OnDisk(disk), WithObjects(objects.Store), With(settings...))
 			cmd := transactional{dial(t, b.addr, wire.EncodingJSON)}.commit(half)
 			if got := b.store.Queue("T", 0).Next(); got != end {
 				t.Errorf("the queue has grown from %d to %d; response %d %s", end, got, cmd.Code, cmd.Remark)

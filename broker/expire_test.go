@@ -114,7 +114,7 @@ func TestReserveTimeHoldsForEveryReader(t *testing.T) {
 	s.put(0, "T", "new", light+"1\x02")
 	s.close()
 
-	b := startBroker(t, disk, "/data", lightSettings...)
+	b := Start(t, OnDisk(disk), WithLightQueues())
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	b.settle()
@@ -148,7 +148,7 @@ func TestReserveTimeHoldsForEveryReader(t *testing.T) {
 	c.expectPop(popHeader("holds", "T", 10_000), "new'")
 
 	b.stop()
-	b = startBroker(t, disk, "/data", lightSettings...)
+	b = Start(t, OnDisk(disk), WithLightQueues())
 	c = dial(t, b.addr, wire.EncodingJSON)
 	expectOnlyNew("second")
 

@@ -27,7 +27,6 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/node/namesrv"
 	"peregrine/wire"
@@ -321,7 +320,7 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 		t.Fatal(err)
 	}
 	o := Options{Nameserver: routes}
-	b := startBrokerWith(t, sysio.OS{}, dir, o, files, propertyFilter)
+	b := Start(t, InDir(dir), WithOptions(o), With(files, propertyFilter))
 	other, router := dial(t, b.addr, wire.EncodingBinary), dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 64)
@@ -405,5 +404,5 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	if st := b.Stats(); st.Panics+st.Network.Panics > 0 || !b.stop() {
 		t.Errorf("%d panics, or an unclean shutdown", st.Panics+st.Network.Panics)
 	}
-	dial(t, startBrokerWith(t, sysio.OS{}, dir, o, files).addr, wire.EncodingBinary).drain("Other", 0, 0, sent)
+	dial(t, Start(t, InDir(dir), WithOptions(o), With(files)).addr, wire.EncodingBinary).drain("Other", 0, 0, sent)
 }

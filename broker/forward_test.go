@@ -17,57 +17,39 @@ import (
 
 	"peregrine/broker/front/frontend"
 	"peregrine/internal/budget"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
-// startGRPCPair returns a master and its slave, with the topic T of any type.
-func startGRPCPair(t *testing.T, settings ...string) (master, slave *replica) {
-	settings = append(settings, "enableMixedMessageType=true", "peregrine.eventLoops=2")
-	master = startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort, settings...)
-	slave = startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort, settings...)
-	master.promote(1, 1)
-	slave.catchUp(2, master, 1, 1)
-	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.overGRPC().createTopic("T", "MIXED", 1)
-	return master, slave
-}
-
-func (r *replica) overGRPC() *grpcBroker {
-	return &grpcBroker{r.testBroker, r.grpc.Addr(), r.testClient}
-}
-
 // yield does the master's part of a planned handover.
-func (r *replica) yield() {
-	epoch := r.epoch.Load()
-	r.mandate.Store(&replicas.Mandate{Epoch: epoch, Asked: time.Now(), HandOver: true})
-	r.role.lease.wake.Notify()
-	testutil.Eventually(r.testBroker.t, "the handover", func() bool {
-		c := r.condition.Load()
+func (b *testBroker) yield() {
+	epoch := b.Controller.epoch.Load()
+	b.Controller.mandate.Store(&replicas.Mandate{Epoch: epoch, Asked: time.Now(), HandOver: true})
+	testutil.Eventually(b.t, "the handover", func() bool {
+		c := b.Controller.condition.Load()
 		return c != nil && c.HandedOverEpoch == epoch
 	})
 }
 
-// handOver makes next the master, and replaces the broker of r as the process does.
-func (r *replica) handOver(id int64, next *replica, nextID int64) {
-	t := r.testBroker.t
-	epoch := r.epoch.Load() + 1
-	r.yield()
+// handOver makes next the master, and replaces the broker of b as the process does.
+func (b *testBroker) handOver(id int64, next *testBroker, nextID int64) {
+	t := b.t
+	epoch := b.Controller.epoch.Load() + 1
+	b.yield()
 	next.promote(nextID, epoch)
-	r.assign(id, next, nextID, epoch)
-	<-r.reopen
-	r.ended = true
-	if err := r.store.Close(r.StopForReplacement(5 * time.Second)); err != nil {
+	b.assign(id, next, nextID, epoch)
+	<-b.Controller.reopen
+	b.ended = true
+	if err := b.store.Close(b.StopForReplacement(5 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
-	r.mandate.Store(nil)
-	r.options.Gateway = r.gateway
-	r.open(t, r.fs)
-	r.assign(id, next, nextID, epoch)
-	testutil.Eventually(t, "the SyncStateSet", func() bool { return r.RoleErr() == nil && next.Replication().Master.InSync == 2 })
+	b.Controller.mandate.Store(nil)
+	b.Options.Gateway = b.Gateway()
+	b.restart(b.Disk)
+	b.assign(id, next, nextID, epoch)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return b.RoleErr() == nil && next.Replication().Master.InSync == 2 })
 }
 
 func onewaySend(topic, body string) []byte {
@@ -94,21 +76,21 @@ func sendNumbers(ctx context.Context, t *testing.T, c *client.Conn, topic string
 }
 
 func TestHandoverFailsRepeatsAndReordersNoSend(t *testing.T) {
-	a, b := startGRPCPair(t)
+	a, b := Start(t, AsGRPCReplica()).Pair()
 	ctx, stop := context.WithCancel(t.Context())
 	var producers sync.WaitGroup
 	defer producers.Wait()
 	defer stop()
 	var sent [4]int
-	for i, node := range []*replica{a, b, a, b} {
+	for i, node := range []*testBroker{a, b, a, b} {
 		topic := fmt.Sprint("T", i)
-		a.createTopic(topic, 1)
+		a.admin.createTopic(topic, 1)
 		if i < 2 {
 			c := dial(t, node.addr, wire.EncodingJSON)
 			producers.Go(func() { sent[i] = sendNumbers(ctx, t, c.Conn, topic) })
 			continue
 		}
-		c := node.overGRPC().dial(topic)
+		c := node.dialGRPC(topic)
 		producers.Go(func() {
 			for ; ctx.Err() == nil; sent[i]++ {
 				c.send(newMessage(topic, strconv.Itoa(sent[i])))
@@ -123,7 +105,7 @@ func TestHandoverFailsRepeatsAndReordersNoSend(t *testing.T) {
 	producers.Wait()
 	for i, n := range sent {
 		topic := fmt.Sprint("T", i)
-		for at, body := range a.drain(topic, 0, 0, n) {
+		for at, body := range a.admin.drain(topic, 0, 0, n) {
 			if body != strconv.Itoa(at) {
 				t.Fatalf("%s has message %s at offset %d", topic, body, at)
 			}
@@ -157,10 +139,10 @@ func (b *testBroker) awaitMembers(want ...string) {
 // The clients say nothing after the handover.
 func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 	t.Parallel()
-	a, b := startGRPCPair(t)
+	a, b := Start(t, AsGRPCReplica()).Pair()
 	var consumers []*testClient
 	var polls sync.WaitGroup
-	for i, node := range []*replica{a, b} {
+	for i, node := range []*testBroker{a, b} {
 		c := dial(t, node.addr, wire.EncodingJSON)
 		c.join("g", fmt.Sprint("remoting", i), "T", "*", 1)
 		c.locksQueue("owner", i)
@@ -171,7 +153,7 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 		gone.join("g", "gone", "T", "*", 1)
 		gone.mustCall(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "gone", ConsumerGroup: "g"}, "")
 
-		sdk := node.overGRPC().dial(fmt.Sprint("grpc", i))
+		sdk := node.dialGRPC(fmt.Sprint("grpc", i))
 		sdk.settings(subscribing("g", "T", "*"))
 		polls.Go(func() {
 			if status, _, err := sdk.poll(sdk.ctx, receiveOf("T", "g")); status.GetCode() != pb.Code_MESSAGE_NOT_FOUND {
@@ -188,7 +170,7 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 		if cmd, err := c.ReadResponse(777, waitMax); err != nil || wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
 			t.Errorf("a pull through node %d: %+v, %v", i, cmd, err)
 		}
-		if b.locksQueue("other", i) {
+		if b.admin.locksQueue("other", i) {
 			t.Errorf("the lock that was taken through node %d is lost", i)
 		}
 	}
@@ -197,14 +179,14 @@ func TestHandoverKeepsRegistrationsAndLocksAndEndsPolls(t *testing.T) {
 	consumers[0].locksQueue("owner", 0)
 	consumers[0].Close()
 	b.awaitMembers("grpc0", "grpc1", "remoting1")
-	if b.locksQueue("other", 0) {
+	if b.admin.locksQueue("other", 0) {
 		t.Error("the end of a link has freed a lock")
 	}
 }
 
 func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	b.admin.createTopic("T", 1)
 	b.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 400_000))
 	b.admin.drain("T", 0, 0, 1)
@@ -219,16 +201,16 @@ func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {
 		return before > 0 && b.Stats().Network.InFlight == before
 	})
 	began := time.Now()
-	if err := b.gateway.Detach(waitMax); err != nil || time.Since(began) >= waitMax {
+	if err := b.Gateway().Detach(waitMax); err != nil || time.Since(began) >= waitMax {
 		t.Errorf("the broker was detached after %v: %v", time.Since(began), err)
 	}
 }
 
 func TestSlaveThatStopsForwardsTheCallsThatCrossItsGoAway(t *testing.T) {
-	master, slave := startGRPCPair(t)
+	master, slave := Start(t, AsGRPCReplica()).Pair()
 	endpoints := manual.NewBuilderWithScheme("passthrough")
-	endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: slave.grpc.Addr()}, {Addr: master.grpc.Addr()}}})
-	c := slave.overGRPC().dial("producer", rpc.WithResolvers(endpoints))
+	endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: slave.grpcAddr}, {Addr: master.grpcAddr}}})
+	c := slave.dialGRPC("producer", rpc.WithResolvers(endpoints))
 	c.send(newMessage("T", "first"))
 	ctx, stop := context.WithCancel(t.Context())
 	var producers sync.WaitGroup
@@ -242,24 +224,24 @@ func TestSlaveThatStopsForwardsTheCallsThatCrossItsGoAway(t *testing.T) {
 		})
 	}
 	c.send(newMessage("T", "second"))
-	if err := slave.gateway.Stop(waitMax); err != nil {
+	if err := slave.Gateway().Stop(waitMax); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	t.Parallel()
-	master, slave := startGRPCPair(t, "notifyConsumerIdsChangedEnable=false")
+	master, slave := Start(t, AsGRPCReplica(), With("notifyConsumerIdsChangedEnable=false")).Pair()
 	forwarded := dial(t, slave.addr, wire.EncodingJSON)
 	forwarded.join("g", "c", "T", "*", 1)
 	ask := client.Request{Code: wire.RequestGetConsumerRunningInfo,
 		Header: wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: "g", ClientID: "c"}}
-	if _, err := master.WriteRequest(ask, waitMax); err != nil {
+	if _, err := master.admin.WriteRequest(ask, waitMax); err != nil {
 		t.Fatal(err)
 	}
 	question := forwarded.receive()
 	forwarded.write(wire.AppendResponse(nil, question.Encoding, question.Opaque, 0, "", nil, []byte("running")))
-	if cmd := master.receive(); string(cmd.Body) != "running" {
+	if cmd := master.admin.receive(); string(cmd.Body) != "running" {
 		t.Errorf("code %d %s, body %q", cmd.Code, cmd.Remark, cmd.Body)
 	}
 
@@ -274,12 +256,12 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 // A new code that needs a master must say so in its row.
 func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
 	t.Parallel()
-	_, slave := startPair(t)
+	_, slave := Start(t, AsReplica()).Pair()
 	for _, row := range wire.SupportedCodes() {
 		if !row.ServedBy.IsBroker() || row.Code == wire.RequestGetSnapshot {
 			continue
 		}
-		if cmd := slave.call(row.Code, nil, nil); wire.ResponseCode(cmd.Code) == wire.ResponseSlaveNotAvailable {
+		if cmd := slave.admin.call(row.Code, nil, nil); wire.ResponseCode(cmd.Code) == wire.ResponseSlaveNotAvailable {
 			t.Errorf("%s: %s", row.Name, cmd.Remark)
 		}
 	}
@@ -288,12 +270,12 @@ func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
 func TestSlaveReadsStayLocal(t *testing.T) {
 	t.Parallel()
 	for _, local := range []bool{true, false} {
-		master, slave := startPair(t, fmt.Sprint("slaveReadEnable=", local))
-		slave.mustSend(sendHeader("T", 0, ""), []byte("m"))
+		master, slave := Start(t, AsReplica(), With(fmt.Sprint("slaveReadEnable=", local))).Pair()
+		slave.admin.mustSend(sendHeader("T", 0, ""), []byte("m"))
 		slave.awaitSync()
-		got := records(t, slave.pull(pullHeader("T", 0, 0, "*")).Body)
-		if len(got) != 1 || got[0].BornHost.String() != slave.NetConn().LocalAddr().String() {
-			t.Errorf("the client is %v, the records are %+v", slave.NetConn().LocalAddr(), got)
+		got := records(t, slave.admin.pull(pullHeader("T", 0, 0, "*")).Body)
+		if len(got) != 1 || got[0].BornHost.String() != slave.admin.NetConn().LocalAddr().String() {
+			t.Errorf("the client is %v, the records are %+v", slave.admin.NetConn().LocalAddr(), got)
 		}
 		if served := master.Stats().Pulls; (served == 0) != local {
 			t.Errorf("slaveReadEnable=%v: the master has served %d pulls", local, served)
@@ -306,9 +288,9 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 	const limit = 4 << 20
 	memory := budget.Divide(64 << 20)
 	memory.Ceilings[budget.AwaitingMaster] = limit
-	r := startReplicaWith(t, faultfs.New(), Options{Limits: frontend.Limits{Memory: memory}}, "maxMessageSize=200000")
+	r := Start(t, AsReplica(), WithOptions(Options{Limits: frontend.Limits{Memory: memory}}), With("maxMessageSize=200000"))
 	r.promote(1, 1)
-	r.createTopic("T", 1)
+	r.admin.createTopic("T", 1)
 	r.yield()
 
 	greedy := dial(t, r.addr, wire.EncodingBinary)
@@ -328,9 +310,9 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 	brief.write(onewaySend("T", "last words"))
 	brief.Close()
 	testutil.Eventually(t, "the close", func() bool { return r.Stats().Network.Closed["peer_closed"] > 0 })
-	r.mandate.Store(nil)
+	r.Controller.mandate.Store(nil)
 	r.role.lease.wake.Notify()
-	if got := r.drain("T", 0, 0, 1); got[0] != "last words" {
+	if got := r.admin.drain("T", 0, 0, 1); got[0] != "last words" {
 		t.Errorf("stored: %q", got)
 	}
 	testutil.Eventually(t, "the memory", func() bool { return r.Stats().Gateway.HeldBytes == 0 && r.front.IsIdle() })
@@ -342,12 +324,12 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 // The responses are several times what a connection may have pending.
 func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t)
-	master.mustSend(sendHeader("T", 0, ""), make([]byte, 400_000))
-	master.drain("T", 0, 0, 1)
+	master, slave := Start(t, AsReplica()).Pair()
+	master.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 400_000))
+	master.admin.drain("T", 0, 0, 1)
 	const pulls = 200
 	for i := range int32(pulls) {
-		slave.write(wire.AppendPullRequest(nil, slave.Encoding, wire.RequestPullMessage, i, pullHeader("T", 0, 0, "*")))
+		slave.admin.write(wire.AppendPullRequest(nil, slave.admin.Encoding, wire.RequestPullMessage, i, pullHeader("T", 0, 0, "*")))
 	}
 	testutil.Eventually(t, "a pause", func() bool {
 		before := master.Stats().Pulled
@@ -358,7 +340,7 @@ func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
 		t.Errorf("the master has answered %d pulls of a client that does not read", served)
 	}
 	for i := range pulls {
-		if cmd := slave.receive(); len(cmd.Body) < 400_000 {
+		if cmd := slave.admin.receive(); len(cmd.Body) < 400_000 {
 			t.Fatalf("pull %d: code %d %s", i, cmd.Code, cmd.Remark)
 		}
 	}
@@ -366,15 +348,15 @@ func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
 
 func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
 	t.Parallel()
-	a, b := startGRPCPair(t, "minInSyncReplicas=2", "slaveTimeout=2000", "haMaxTimeSlaveNotCatchup=2000")
-	a.mustSend(sendHeader("T", 0, ""), []byte("before"))
+	a, b := Start(t, AsGRPCReplica(), With("minInSyncReplicas=2", "slaveTimeout=2000", "haMaxTimeSlaveNotCatchup=2000")).Pair()
+	a.admin.mustSend(sendHeader("T", 0, ""), []byte("before"))
 	a.yield()
 	elected := replicas.Assignment{ID: 2, MasterID: 2, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20}
-	b.epoch.Store(2)
-	b.mandate.Store(&replicas.Mandate{Epoch: 2, Asked: time.Now().Add(time.Hour), Rejoining: 1})
+	b.Controller.epoch.Store(2)
+	b.Controller.mandate.Store(&replicas.Mandate{Epoch: 2, Asked: time.Now().Add(time.Hour), Rejoining: 1})
 	b.publish(b, elected)
 	a.assign(1, b, 2, 2)
-	<-a.reopen
+	<-a.Controller.reopen
 	a.stop()
 	testutil.Eventually(t, "the promotion", b.role.IsMaster)
 
@@ -384,8 +366,8 @@ func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
 		_, _ = producer.WriteRequest(client.Send(sendHeader("T", 0, ""), []byte(strconv.Itoa(i))), waitMax)
 		time.Sleep(500 * time.Millisecond)
 	}
-	a.mandate.Store(nil)
-	a.open(t, a.fs)
+	a.Controller.mandate.Store(nil)
+	a.restart(a.Disk)
 	a.assign(1, b, 2, 2)
 	for i := range sends {
 		if cmd := producer.receive(); cmd.Code != 0 {
@@ -397,7 +379,7 @@ func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
 // If the master has lost power, nothing tells the slave that its links are dead.
 func TestSlaveReplacesItsLinksToAMasterThatIsElectedAgain(t *testing.T) {
 	t.Parallel()
-	master, slave := startGRPCPair(t)
+	master, slave := Start(t, AsGRPCReplica()).Pair()
 	c := dial(t, slave.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("T", 0, ""), []byte("before"))
 	master.promote(1, 2)

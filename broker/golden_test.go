@@ -34,7 +34,7 @@ func TestSendAndPullResponsesMatchApache(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := startBroker(t, faultfs.New(), fmt.Sprint("store", i), "mappedFileSizeCommitLog=65536", "maxMessageSize=16384")
+		b := Start(t, OnDiskAt(faultfs.New(), fmt.Sprint("store", i)), With("mappedFileSizeCommitLog=65536", "maxMessageSize=16384"))
 		c := dial(t, b.addr, request.Encoding)
 		switch wire.RequestCode(e.Code) {
 		case wire.RequestPullMessage:

@@ -30,7 +30,7 @@ func (blockingJob) End(*wire.Error) {}
 
 // pauseJobs keeps the workers from the calls of the broker's gRPC connections, as a client can do
 // by not reading its responses.
-func (b *grpcBroker) pauseJobs() (resume func()) {
+func (b *testBroker) pauseJobs() (resume func()) {
 	release := make(chan struct{})
 	for _, l := range b.front.Loops() {
 		done := make(chan struct{})
@@ -63,12 +63,12 @@ func gzipped(m *pb.Message) *pb.Message {
 func TestGRPCJudgesACallAgainOnItsWorker(t *testing.T) {
 	t.Parallel()
 	h := wire.UserRequestHeader{Username: "u"}
-	for name, revoke := range map[string]func(aclBroker){
-		"policy":   func(b aclBroker) { b.grant("u", "Deny Topic:T All", "Deny Group:New Sub") },
-		"password": func(b aclBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"password":"new"}`) },
+	for name, revoke := range map[string]func(*testBroker){
+		"policy":   func(b *testBroker) { b.grant("u", "Deny Topic:T All", "Deny Group:New Sub") },
+		"password": func(b *testBroker) { b.admin.expectReply(0, wire.RequestAuthUpdateUser, h, `{"password":"new"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := startACL(t, Options{}, "peregrine.eventLoops=1")
+			b := Start(t, With("peregrine.eventLoops=1"), WithACL())
 			b.addUser("u", "Allow * All")
 			b.admin.mustSend(sendHeader("T", 0, ""), []byte("first"))
 			b.admin.drain("T", 0, 0, 1)
@@ -122,7 +122,7 @@ func TestGRPCJudgesACallAgainOnItsWorker(t *testing.T) {
 // keep its messages, and with them a FIFO queue, from the others for hours.
 func TestGRPCRevocationEndsRenewal(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	header := func(user string) wire.UserRequestHeader { return wire.UserRequestHeader{Username: user} }
 	revocations := map[string]func(user string){
 		"group":   func(user string) { b.grant(user, "Deny Group:"+user+" Sub") },
@@ -155,7 +155,7 @@ func TestGRPCRevocationEndsRenewal(t *testing.T) {
 // A call is authenticated at its headers, and a client can send the request much later.
 func TestGRPCJudgesACallAgainAtItsRequest(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.addUser("u", "Allow Topic:T Pub")
 	c := b.grpcAs("id", "u", "u-secret")
 	late, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{}, "/apache.rocketmq.v2.MessagingService/SendMessage")

@@ -46,7 +46,7 @@ func TestGRPCHotCallsDoNotAllocate(t *testing.T) {
 	const rounds = 200
 	defer func(rate int) { runtime.MemProfileRate = rate }(runtime.MemProfileRate)
 	for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
-		b := startACL(t, Options{}, "flushDiskType="+flush)
+		b := Start(t, With("flushDiskType="+flush), WithACL())
 		b.addUser("u", "Allow Topic:T Pub,Sub", "Allow Group:G Sub")
 		c := b.grpcAs("client", "u", "u-secret")
 		m := newMessage("T", "id", func(p *pb.SystemProperties) { p.Tag, p.Keys = new("A"), []string{"k"} })

@@ -19,9 +19,9 @@ import (
 
 func TestRemotingReadsWhatGRPCCompressed(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "NORMAL", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "NORMAL", 1)
+	c := b.dialGRPC("c")
 	pack := func(text []byte, asGzip bool) []byte {
 		var packed bytes.Buffer
 		var w io.WriteCloser = zlib.NewWriter(&packed)
@@ -69,7 +69,7 @@ func TestRemotingReadsWhatGRPCCompressed(t *testing.T) {
 func TestPullConvertsStoredGzip(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data")
+	b := Start(t, OnDisk(disk))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	var packed bytes.Buffer
@@ -93,7 +93,7 @@ func TestPullConvertsStoredGzip(t *testing.T) {
 	if err := errors.Join(disk.Remove("/data/peregrine.state"), disk.Rename("/data/consumequeue", "/data/aside")); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, disk, "/data")
+	b = Start(t, OnDisk(disk))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	response := c.pull(pullHeader("T", 0, 0, "*"))
 	got := records(t, response.Body)
@@ -118,7 +118,7 @@ func TestPullConvertsStoredGzip(t *testing.T) {
 // Any producer can send such a body, and must not slow the consumers of other topics down with it.
 func TestGzipBodyNeedsAColdReaderOnlyInItsQueues(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data", "enableLmq=true", "enableMultiDispatch=true")
+	b := Start(t, With("enableLmq=true", "enableMultiDispatch=true"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Other", 0, ""), []byte("plain"))
 	var packed bytes.Buffer

@@ -18,7 +18,6 @@ import (
 	rpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/protobuf/proto"
 
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
 
@@ -30,7 +29,7 @@ type frameClient struct {
 	output *bufio.Writer
 }
 
-func (b *grpcBroker) dialFrames(t *testing.T, window uint32, settings ...http2.Setting) *frameClient {
+func (b *testBroker) dialFrames(t *testing.T, window uint32, settings ...http2.Setting) *frameClient {
 	conn, err := net.Dial("tcp", b.grpcAddr)
 	if err != nil {
 		t.Fatal(err)
@@ -95,8 +94,8 @@ func (c *frameClient) outcome(id uint32) (data []byte, status string) {
 // A send stays in the loop's batch after its reset. The next call must not get its response.
 func TestGRPCCancelledSendDoesNotAnswerTheNextCall(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
 	c := b.dialFrames(t, math.MaxUint16)
 	c.open(1, pb.MessagingService_SendMessage_FullMethodName)
 	c.request(1, true, sendOf(newMessage("T", "cancelled")))
@@ -110,8 +109,8 @@ func TestGRPCCancelledSendDoesNotAnswerTheNextCall(t *testing.T) {
 
 func TestGRPCReceiveTakesOneRequest(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
 	c := b.dialFrames(t, math.MaxUint16)
 	c.open(1, pb.MessagingService_ReceiveMessage_FullMethodName)
 	c.request(1, false, receiveOf("T", "G"))
@@ -124,7 +123,7 @@ func TestGRPCReceiveTakesOneRequest(t *testing.T) {
 // The SDKs cancel a late call themselves, so only raw frames show what the broker does.
 func TestGRPCEnforcesDeadlines(t *testing.T) {
 	t.Parallel()
-	c := startGRPC(t).dialFrames(t, math.MaxUint16)
+	c := Start(t, WithGRPC()).dialFrames(t, math.MaxUint16)
 	c.open(1, pb.MessagingService_Heartbeat_FullMethodName, "grpc-timeout", "1n")
 	c.request(1, true, &pb.HeartbeatRequest{})
 	if _, status := c.outcome(1); status != "4" {
@@ -139,7 +138,7 @@ func TestGRPCEnforcesDeadlines(t *testing.T) {
 // A request that has left the loop must not point into the read buffer, which the next read reuses.
 func TestGRPCWorkerGetsACopyOfItsRequest(t *testing.T) {
 	t.Parallel()
-	c := startGRPC(t).dialFrames(t, math.MaxUint16)
+	c := Start(t, WithGRPC()).dialFrames(t, math.MaxUint16)
 	const calls = 50
 	for i := range uint32(calls) {
 		c.open(2*i+1, rpb.ServerReflection_ServerReflectionInfo_FullMethodName)
@@ -161,7 +160,7 @@ func TestGRPCWorkerGetsACopyOfItsRequest(t *testing.T) {
 
 func TestGRPCConversationWaitsForItsClientToRead(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), Options{}, "peregrine.controlWorkers=1")
+	b := Start(t, WithGRPC(), With("peregrine.controlWorkers=1"))
 	c := b.dialFrames(t, 0)
 	c.open(1, pb.MessagingService_Telemetry_FullMethodName)
 	for _, group := range []string{"First", "Second"} {
@@ -183,7 +182,7 @@ func TestGRPCConversationWaitsForItsClientToRead(t *testing.T) {
 // Without GOAWAY, a client cannot know which of its calls it may repeat on another broker.
 func TestGRPCShutdownSendsGoAway(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	c := b.dialFrames(t, math.MaxUint16)
 	c.await(func(f http2.Frame) bool { return f.Header().Flags.Has(http2.FlagSettingsAck) })
 	var stopping sync.WaitGroup

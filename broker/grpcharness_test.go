@@ -16,58 +16,30 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"peregrine/broker/front/gateway"
-	"peregrine/internal/account"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
-// grpcBroker is a test broker with a gRPC port and a Remoting client.
-type grpcBroker struct {
-	*testBroker
-	grpcAddr string
-	admin    *testClient
-}
-
-func startGRPC(t *testing.T, settings ...string) *grpcBroker {
-	t.Helper()
-	return startGRPCOn(t, faultfs.New(), Options{}, settings...)
-}
-
 // anyGRPCPort makes a broker serve gRPC on a free port.
 var anyGRPCPort = gateway.Endpoint{Listen: "127.0.0.1:0", Host: "127.0.0.1"}
 
-func startGRPCOn(t *testing.T, fsys sysio.FS, o Options, settings ...string) *grpcBroker {
-	t.Helper()
-	b := startBrokerOn(t, fsys, "/data", o, anyGRPCPort, append([]string{"enableMixedMessageType=true"}, settings...)...)
-	return &grpcBroker{b, b.grpc.Addr(), dial(t, b.addr, wire.EncodingJSON)}
-}
-
-// startGRPCReplica returns two views of one broker, which has no role yet.
-func startGRPCReplica(t *testing.T) (*replica, *grpcBroker) {
-	t.Helper()
-	r := startReplicaWithGRPC(t, faultfs.New(), Options{}, anyGRPCPort)
-	return r, &grpcBroker{r.testBroker, r.grpc.Addr(), r.testClient}
-}
-
-// createTopic creates a topic with a message.type, unless that is empty.
-func (b *grpcBroker) createTopic(name, kind string, queues int32) {
+// addTopic creates a topic with a message.type, unless that is empty.
+func (b *testBroker) addTopic(name, kind string, queues int32) {
 	b.t.Helper()
 	b.updateTopic(wire.TopicConfig{TopicName: name, ReadQueueNums: queues, WriteQueueNums: queues, Perm: 6}, kind)
 }
 
-func (b *grpcBroker) updateTopic(config wire.TopicConfig, kind string) {
+func (b *testBroker) updateTopic(config wire.TopicConfig, kind string) {
 	b.t.Helper()
 	if config.TopicFilterType = wire.TopicFilterSingleTag; kind != "" {
 		config.Attributes = map[string]string{"+message.type": kind}
 	}
-	if err := b.topics.UpdateOrCreate(account.None, config); err != nil {
+	if err := b.CreateTopic(config); err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-func (b *grpcBroker) updateGroup(body string) {
+func (b *testBroker) updateGroup(body string) {
 	b.t.Helper()
 	if cmd := b.admin.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(body)); cmd.Code != 0 {
 		b.t.Fatalf("%s: %s", body, cmd.Remark)
@@ -82,7 +54,7 @@ type grpcClient struct {
 	ctx  context.Context
 }
 
-func (b *grpcBroker) dial(id string, options ...rpc.DialOption) *grpcClient {
+func (b *testBroker) dialGRPC(id string, options ...rpc.DialOption) *grpcClient {
 	b.t.Helper()
 	conn, err := rpc.NewClient("passthrough:///"+b.grpcAddr,
 		append([]rpc.DialOption{rpc.WithTransportCredentials(insecure.NewCredentials()),

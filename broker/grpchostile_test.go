@@ -21,7 +21,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"peregrine/internal/budget"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/netio"
 )
@@ -87,7 +86,7 @@ func withNetworkBudget(bytes int64) (o Options) {
 }
 
 // evicted returns the number of connections that were closed for the memory that they held.
-func (b *grpcBroker) evicted() uint64 {
+func (b *testBroker) evicted() uint64 {
 	closed := b.Stats().Network.Closed
 	return closed[netio.ErrGatherBudget.Label()] + closed[netio.ErrOutboundBudget.Label()]
 }
@@ -108,10 +107,10 @@ func TestGRPCEvictsTheConnectionThatHoldsTheMost(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := startGRPCOn(t, faultfs.New(), withNetworkBudget(1<<20), "maxMessageSize=100000")
-			b.createTopic("T", "", 1)
-			b.createTopic("Wide", "", 256)
-			honest := b.dial("honest")
+			b := Start(t, WithGRPC(), WithOptions(withNetworkBudget(1<<20)), With("maxMessageSize=100000"))
+			b.addTopic("T", "", 1)
+			b.addTopic("Wide", "", 256)
+			honest := b.dialGRPC("honest")
 			stream, _ := honest.settings(publishing("T"))
 			idle := b.Stats().Network.GatheredBytes + 8<<10 // a connection's figure may lag by this much
 			var attackers []*rawHTTP2
@@ -154,7 +153,7 @@ func TestGRPCCallsThatCannotBeAnsweredStayWithinTheBudget(t *testing.T) {
 		Entries: []*pb.AckMessageEntry{{MessageId: strings.Repeat("x", 64_000)}}})
 	for name, user := range map[string]string{"stranger": "", "user": "root"} {
 		t.Run(name, func(t *testing.T) {
-			b := startACL(t, withNetworkBudget(budgetBytes), "maxMessageSize=100000")
+			b := Start(t, WithOptions(withNetworkBudget(budgetBytes)), With("maxMessageSize=100000"), WithACL())
 			honest := b.grpcAs("honest", "root", "root-secret")
 			stream, _ := honest.settings(publishing("T"))
 			honest.send(newMessage("T", "before"))
@@ -194,9 +193,9 @@ func TestGRPCGivesBackWhatItCouldNotWrite(t *testing.T) {
 	} {
 		for _, size := range []int{1, 200 << 10, 1 << 20} { // encoded by the loop or a worker; popped by a worker
 			t.Run(fmt.Sprint(name, size), func(t *testing.T) {
-				b := startGRPC(t)
-				b.createTopic("T", "", 1)
-				c, m := b.dial("c"), newMessage("T", "m")
+				b := Start(t, WithGRPC())
+				b.addTopic("T", "", 1)
+				c, m := b.dialGRPC("c"), newMessage("T", "m")
 				m.Body = make([]byte, size)
 				c.send(m)
 				raw := dialHTTP2(t, b.grpcAddr)
@@ -212,7 +211,7 @@ func TestGRPCGivesBackWhatItCouldNotWrite(t *testing.T) {
 // A client cannot keep a permission by sending its headers early.
 func TestGRPCJudgesARequestWhenItArrives(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.addUser("u", "Allow * Pub")
 	c := b.grpcAs("id", "u", "u-secret")
 	stream, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{ClientStreams: true}, pb.MessagingService_SendMessage_FullMethodName)
@@ -231,9 +230,9 @@ func TestGRPCJudgesARequestWhenItArrives(t *testing.T) {
 // Large sends wait for each other instead of exceeding the budget.
 func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), withNetworkBudget(6<<20), "maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH")
-	b.createTopic("T", "", 1)
-	c, m := b.dial("c"), newMessage("T", "x")
+	b := Start(t, WithGRPC(), WithOptions(withNetworkBudget(6<<20)), With("maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH"))
+	b.addTopic("T", "", 1)
+	c, m := b.dialGRPC("c"), newMessage("T", "x")
 	m.Body = make([]byte, 1<<20)
 	var sends sync.WaitGroup
 	for range 24 {
@@ -250,8 +249,8 @@ func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 // than the budget can hold, or an asynchronous producer loses its connection and all its sends.
 func TestGRPCOffersNoMoreCallsThanTheBudgetHolds(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), withNetworkBudget(16<<20), "maxMessageSize=100000")
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC(), WithOptions(withNetworkBudget(16<<20)), With("maxMessageSize=100000"))
+	b.addTopic("T", "", 1)
 	raw := dialHTTP2(t, b.grpcAddr)
 	for range 400 {
 		raw.call(pb.MessagingService_SendMessage_FullMethodName, make([]byte, 65_000), 10_000)
@@ -268,9 +267,9 @@ func TestGRPCOffersNoMoreCallsThanTheBudgetHolds(t *testing.T) {
 func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
 	t.Parallel()
 	const count = 16
-	b := startGRPCOn(t, faultfs.New(), withNetworkBudget(6<<20), "maxMessageSize=1048576")
-	b.createTopic("T", "", 1)
-	c, m := b.dial("c"), newMessage("T", "x")
+	b := Start(t, WithGRPC(), WithOptions(withNetworkBudget(6<<20)), With("maxMessageSize=1048576"))
+	b.addTopic("T", "", 1)
+	c, m := b.dialGRPC("c"), newMessage("T", "x")
 	m.Body = make([]byte, 1<<20)
 	c.send(m)
 	raw := dialHTTP2(t, b.grpcAddr)
@@ -297,9 +296,9 @@ func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	t.Parallel()
 	o := withNetworkBudget(4 << 20)
 	o.Limits.Memory.Ceilings[budget.Sessions] = 256 << 10
-	b := startGRPCOn(t, faultfs.New(), o, "maxMessageSize=100000", "peregrine.maxConnections=3") // one is the admin's
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), WithOptions(o), With("maxMessageSize=100000", "peregrine.maxConnections=3")) // one is the admin's
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	c.settings(subscribing("G", "T", "*"))
 
 	empty := make([]*pb.Message, 40_000)

@@ -32,12 +32,12 @@ func (c lossyConn) Write(b []byte) (int, error) {
 // minutes. Frequent pings are allowed, with or without a stream.
 func TestGRPCRenewsForLiveClientsOnly(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "serverChannelMaxIdleTimeSeconds=600")
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC(), With("serverChannelMaxIdleTimeSeconds=600"))
+	b.addTopic("T", "", 1)
 	pings := rpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, PermitWithoutStream: true})
 	var lost atomic.Bool
-	slow, idle, other := b.dial("slow", pings), b.dial("idle", pings), b.dial("other")
-	vanished := b.dial("vanished", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	slow, idle, other := b.dialGRPC("slow", pings), b.dialGRPC("idle", pings), b.dialGRPC("other")
+	vanished := b.dialGRPC("vanished", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 		return lossyConn{conn, &lost}, err
 	}))

@@ -32,18 +32,18 @@ func TestGRPCOnSeveralLoops(t *testing.T) {
 	w.Write([]byte("content"))
 	w.Close()
 	for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
-		b := startGRPC(t, "peregrine.eventLoops=4", "flushDiskType="+flush)
-		b.createTopic("T", "", 4)
+		b := Start(t, WithGRPC(), With("peregrine.eventLoops=4", "flushDiskType="+flush))
+		b.addTopic("T", "", 4)
 		var received sync.Map
 		var clients sync.WaitGroup
 		polling, stop := context.WithCancel(t.Context())
 		for i := range 4 {
-			c := b.dial(fmt.Sprint("consumer", i%3)) // two connections share a session
+			c := b.dialGRPC(fmt.Sprint("consumer", i%3)) // two connections share a session
 			c.settings(subscribing("G", "T", "*"))
 			clients.Go(func() { c.consumeAll(polling, i, &received) })
 		}
 		for i := range producers {
-			c := b.dial(fmt.Sprint("producer", i))
+			c := b.dialGRPC(fmt.Sprint("producer", i))
 			clients.Go(func() {
 				for n := range each {
 					m := newMessage("T", fmt.Sprint(i, "-", n))
@@ -103,10 +103,10 @@ func (c *grpcClient) consumeAll(ctx context.Context, kind int, received *sync.Ma
 
 func TestGRPCAlternatingTopicsUseAllTheirQueues(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	c, names := b.dial("c"), []string{"A", "B"}
+	b := Start(t, WithGRPC())
+	c, names := b.dialGRPC("c"), []string{"A", "B"}
 	for _, name := range names {
-		b.createTopic(name, "", 8)
+		b.addTopic(name, "", 8)
 	}
 	for i := range 160 {
 		c.send(newMessage(names[i%2], "x"))
@@ -125,9 +125,9 @@ func TestGRPCAlternatingTopicsUseAllTheirQueues(t *testing.T) {
 func TestGRPCSlowSyncTimesOut(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, Options{}, syncFlush, "syncFlushTimeout=200")
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), OnDisk(disk), With(syncFlush, "syncFlushTimeout=200"))
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	disk.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(t), Times: 1})
 	const late = pb.Code_MASTER_PERSISTENCE_TIMEOUT
 	entries := expect(c, late, c.SendMessage, sendOf(newMessage("T", "a"), newMessage("T", "b")), "syncFlushTimeout").Entries
@@ -139,19 +139,19 @@ func TestGRPCSlowSyncTimesOut(t *testing.T) {
 // Such a send becomes a dead letter, whose topic the loop cannot create.
 func TestGRPCSendToARetryTopicWithoutRetries(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("%RETRY%G", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("%RETRY%G", "", 1)
 	b.updateGroup(`{"groupName":"G","retryMaxTimes":-1}`)
-	b.dial("c").send(newMessage("%RETRY%G", "dead"))
+	b.dialGRPC("c").send(newMessage("%RETRY%G", "dead"))
 	b.admin.expectAll("%DLQ%G", "dead")
 }
 
 func TestGRPCPanicFailsOnlyItsCall(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), Options{Logger: slog.New(slog.DiscardHandler)})
+	b := Start(t, WithGRPC(), WithOptions(Options{Logger: slog.New(slog.DiscardHandler)}))
 	b.grpc.Addr = func() string { panic("on purpose") }
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	stream, _ := c.settings(publishing("T"))
 	_, err := c.QueryRoute(c.ctx, &pb.QueryRouteRequest{Topic: named("T")})
 	c.send(newMessage("T", "x"))
@@ -162,7 +162,7 @@ func TestGRPCPanicFailsOnlyItsCall(t *testing.T) {
 
 func TestGRPCReflection(t *testing.T) {
 	t.Parallel()
-	c := startGRPC(t).dial("")
+	c := Start(t, WithGRPC()).dialGRPC("")
 	for _, version := range []string{"v1", "v1alpha"} {
 		stream, err := c.conn.NewStream(c.ctx, &rpc.StreamDesc{ClientStreams: true, ServerStreams: true},
 			"/grpc.reflection."+version+".ServerReflection/ServerReflectionInfo")
@@ -205,9 +205,9 @@ func TestGRPCWaitingCallsDelayNoOthers(t *testing.T) {
 	answer := sync.OnceFunc(func() { close(release) })
 	defer answer()
 	o := Options{NameServers: func() []string { <-release; return nil }}
-	b := startGRPCOn(t, faultfs.New(), o, "peregrine.controlWorkers=1")
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), WithOptions(o), With("peregrine.controlWorkers=1"))
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	var queries sync.WaitGroup
 	for range 20 {
 		queries.Go(func() {

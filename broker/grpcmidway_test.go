@@ -14,16 +14,15 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
 
 // The first message has entered the loop's batch when the second is rejected.
 func TestGRPCRejectedSendLeavesNothingInTheBatch(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "peregrine.eventLoops=1")
-	b.createTopic("T", "NORMAL", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With("peregrine.eventLoops=1"))
+	b.addTopic("T", "NORMAL", 1)
+	c := b.dialGRPC("c")
 	mixed := sendOf(newMessage("T", "valid"), newMessage("T", "ordered", inGroup("g")))
 	expect(c, pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, c.SendMessage, mixed)
 	c.send(newMessage("T", "next"))
@@ -32,7 +31,7 @@ func TestGRPCRejectedSendLeavesNothingInTheBatch(t *testing.T) {
 
 // sendInflating stores small records that a worker delivers one at a time, and lets the next pop of
 // group G take them on the loop.
-func (b *grpcBroker) sendInflating(c *grpcClient, count int) {
+func (b *testBroker) sendInflating(c *grpcClient, count int) {
 	c.send(newMessage("T", "first"))
 	expect(c, pb.Code_OK, c.AckMessage, ackOf("G", c.expectIDs(receiveOf("T", "G"), "first#1")...))
 	for i := range count {
@@ -44,7 +43,7 @@ func (b *grpcBroker) sendInflating(c *grpcClient, count int) {
 }
 
 // receiveFirstPiece begins a receive of two messages. The second waits for a worker until resume.
-func (b *grpcBroker) receiveFirstPiece(ctx context.Context, c *grpcClient) (_ pb.MessagingService_ReceiveMessageClient, resume func()) {
+func (b *testBroker) receiveFirstPiece(ctx context.Context, c *grpcClient) (_ pb.MessagingService_ReceiveMessageClient, resume func()) {
 	b.sendInflating(c, 2)
 	resumeFirst := b.pauseJobs()
 	stream, err := c.ReceiveMessage(ctx, receiveOf("T", "G"))
@@ -65,14 +64,14 @@ func (b *grpcBroker) receiveFirstPiece(ctx context.Context, c *grpcClient) (_ pb
 // SDKs drop the messages of a stream that fails, also those that have arrived.
 func TestGRPCCancelledReceiveGivesBackTheWrittenMessagesToo(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "peregrine.eventLoops=1")
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With("peregrine.eventLoops=1"))
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	b.receiveFirstPiece(ctx, c)
 	cancel()
-	if got := ids(b.dial("other").receive(receiveOf("T", "G"), 2)); got != "0#1 1#1" && got != "1#1 0#1" {
+	if got := ids(b.dialGRPC("other").receive(receiveOf("T", "G"), 2)); got != "0#1 1#1" && got != "1#1 0#1" {
 		t.Errorf("received %s", got)
 	}
 }
@@ -80,7 +79,7 @@ func TestGRPCCancelledReceiveGivesBackTheWrittenMessagesToo(t *testing.T) {
 // A second status would make an SDK drop the message that stays invisible for it.
 func TestGRPCRevocationShortensADelivery(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, "peregrine.eventLoops=1")
+	b := Start(t, With("peregrine.eventLoops=1"), WithACL())
 	b.addUser("u", "Allow * Pub,Sub")
 	c := b.grpcAs("id", "u", "u-secret")
 	stream, resume := b.receiveFirstPiece(c.ctx, c)
@@ -95,10 +94,10 @@ func TestGRPCRevocationShortensADelivery(t *testing.T) {
 func TestGRPCInflatesNoFurtherThanTheClientReads(t *testing.T) {
 	t.Parallel()
 	const count = 16
-	b := startGRPC(t, "peregrine.eventLoops=1")
-	b.createTopic("T", "", 1)
-	b.createTopic("Other", "", 1)
-	c := b.dial("raw")
+	b := Start(t, WithGRPC(), With("peregrine.eventLoops=1"))
+	b.addTopic("T", "", 1)
+	b.addTopic("Other", "", 1)
+	c := b.dialGRPC("raw")
 	b.sendInflating(c, count)
 	before := b.Stats().Control
 	dialHTTP2(t, b.grpcAddr).call(pb.MessagingService_ReceiveMessage_FullMethodName, encode(receiveOf("T", "G")), 0)
@@ -116,9 +115,9 @@ func TestGRPCInflatesNoFurtherThanTheClientReads(t *testing.T) {
 // A client that reconnects opens its new stream before the broker notices the end of the old one.
 func TestGRPCChecksUseTheNewerTelemetryStream(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, quickChecks...)
-	b.createTopic("T", "TRANSACTION", 1)
-	before, after := b.dial("c"), b.dial("c")
+	b := Start(t, WithGRPC(), With(quickChecks...))
+	b.addTopic("T", "TRANSACTION", 1)
+	before, after := b.dialGRPC("c"), b.dialGRPC("c")
 	before.settings(publishing("T"))
 	ctx, cancel := context.WithTimeout(after.ctx, 30*time.Second)
 	defer cancel()
@@ -138,9 +137,9 @@ func TestGRPCCallThatEndsBeforeItsSessionExistsLeavesIt(t *testing.T) {
 	t.Parallel()
 	o := withNetworkBudget(4 << 20)
 	o.Limits.Memory.Ceilings[budget.Sessions] = budget.SessionBytes
-	b := startGRPCOn(t, faultfs.New(), o, "maxMessageSize=100000", "peregrine.eventLoops=1")
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), WithOptions(o), With("maxMessageSize=100000", "peregrine.eventLoops=1"))
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	c.send(newMessage("T", "connected"))
 	resume := b.pauseJobs()
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(c.ctx, metadata.Pairs("x-mq-client-id", "gone")))
@@ -166,9 +165,9 @@ func TestGRPCCallThatEndsBeforeItsSessionExistsLeavesIt(t *testing.T) {
 // messages. Nothing would end the renewal of what it takes.
 func TestGRPCReceiveOfAnEndedSessionKeepsNothing(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "peregrine.eventLoops=1")
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, WithGRPC(), With("peregrine.eventLoops=1"))
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	r.AutoRenew = true
 	c.settings(subscribing("G", "T", "*"))
 	b.sendInflating(c, 0)
@@ -196,7 +195,7 @@ func TestGRPCReceiveOfAnEndedSessionKeepsNothing(t *testing.T) {
 	if got := <-held; len(got) > 0 {
 		t.Fatalf("the ended session received %s", ids(got))
 	}
-	if got := b.dial("other").receive(r, 1); got[0].SystemProperties.MessageId != "m" {
+	if got := b.dialGRPC("other").receive(r, 1); got[0].SystemProperties.MessageId != "m" {
 		t.Errorf("the other consumer received %s", ids(got))
 	}
 }
@@ -205,9 +204,9 @@ func TestGRPCReceiveOfAnEndedSessionKeepsNothing(t *testing.T) {
 func TestGRPCTelemetryCarriesAnyNumberOfChecks(t *testing.T) {
 	t.Parallel()
 	const count = 1100
-	b := startGRPC(t, quickChecks...)
-	b.createTopic("T", "TRANSACTION", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With(quickChecks...))
+	b.addTopic("T", "TRANSACTION", 1)
+	c := b.dialGRPC("c")
 	ctx, cancel := context.WithTimeout(c.ctx, 30*time.Second)
 	defer cancel()
 	c.ctx = ctx
@@ -227,17 +226,17 @@ func TestGRPCTelemetryCarriesAnyNumberOfChecks(t *testing.T) {
 // The status tells an SDK to look for the successor, and nothing is stored, taken or settled.
 func TestGRPCMasterWithoutALeaseServesNothing(t *testing.T) {
 	t.Parallel()
-	master, b := startGRPCReplica(t)
-	master.promote(1, 1)
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, AsReplica(), WithEndpoint(anyGRPCPort))
+	b.promote(1, 1)
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	c.send(newMessage("T", "taken"))
 	m := c.expectIDs(r, "taken#1")[0]
 	c.send(newMessage("T", "waiting"))
 
 	// As after a freeze, the lease has ended and only the clock shows it.
-	master.role.lease.loops.Stop()
-	master.role.lease.end.Store(new(time.Now()))
+	b.role.lease.loops.Stop()
+	b.role.lease.end.Store(new(time.Now()))
 	const moved = pb.Code_HA_NOT_AVAILABLE
 	expect(c, moved, c.SendMessage, sendOf(newMessage("T", "late")))
 	expect(c, moved, c.AckMessage, ackOf("G", m))

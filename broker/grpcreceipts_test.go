@@ -50,27 +50,27 @@ func (c *frameClient) openTelemetry(id uint32) {
 	})
 }
 
-func (b *grpcBroker) dialAsNginx(t *testing.T) *frameClient {
+func (b *testBroker) dialAsNginx(t *testing.T) *frameClient {
 	return b.dialFrames(t, math.MaxInt32, http2.Setting{ID: http2.SettingHeaderTableSize})
 }
 
 // onEachNode runs a test whose clients use the master, and one whose clients use a slave.
-func onEachNode(t *testing.T, test func(t *testing.T, master, node *grpcBroker)) {
+func onEachNode(t *testing.T, test func(t *testing.T, master, node *testBroker)) {
 	t.Parallel()
 	for i, name := range []string{"direct", "forwarded"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			master, slave := startGRPCPair(t)
-			test(t, master.overGRPC(), []*replica{master, slave}[i].overGRPC())
+			master, slave := Start(t, AsGRPCReplica()).Pair()
+			test(t, master, []*testBroker{master, slave}[i])
 		})
 	}
 }
 
 // The session lives on, so nothing else would bring these messages back within three hours.
 func TestGRPCLostResponseReturnsUncounted(t *testing.T) {
-	onEachNode(t, func(t *testing.T, master, node *grpcBroker) {
+	onEachNode(t, func(t *testing.T, master, node *testBroker) {
 		master.updateGroup(`{"groupName":"G","consumeMessageOrderly":true}`)
-		same, r := node.dial("frames"), renewedReceive("T")
+		same, r := node.dialGRPC("frames"), renewedReceive("T")
 		same.settings(subscribing("G", "T", "*"))
 		same.send(newMessage("T", "a"))
 
@@ -90,8 +90,8 @@ func TestGRPCLostResponseReturnsUncounted(t *testing.T) {
 
 // The lost message shows when the other one would have returned.
 func TestGRPCConfirmedMessageOutlastsItsConnection(t *testing.T) {
-	onEachNode(t, func(t *testing.T, _, node *grpcBroker) {
-		same, r := node.dial("frames"), renewedReceive("T")
+	onEachNode(t, func(t *testing.T, _, node *testBroker) {
+		same, r := node.dialGRPC("frames"), renewedReceive("T")
 		c := node.dialFrames(t, framesWindow)
 		c.openTelemetry(1)
 		same.send(newMessage("T", "read"))
@@ -106,8 +106,8 @@ func TestGRPCConfirmedMessageOutlastsItsConnection(t *testing.T) {
 
 // That SDK may never repeat an ack that was lost with the connection.
 func TestGRPCConfirmedMessageOfTheRustSDKEndsWithItsConnection(t *testing.T) {
-	onEachNode(t, func(t *testing.T, _, node *grpcBroker) {
-		other, r := node.dial("other"), renewedReceive("T")
+	onEachNode(t, func(t *testing.T, _, node *testBroker) {
+		other, r := node.dialGRPC("other"), renewedReceive("T")
 		other.send(newMessage("T", "a"))
 		c := node.dialFrames(t, framesWindow)
 		c.receive(1, r, "x-mq-language", "RUST")
@@ -119,8 +119,8 @@ func TestGRPCConfirmedMessageOfTheRustSDKEndsWithItsConnection(t *testing.T) {
 
 // nginx closes its connection after each call, and shows the loss of its client only in Telemetry.
 func TestGRPCBehindAProxyTelemetryDecides(t *testing.T) {
-	onEachNode(t, func(t *testing.T, _, node *grpcBroker) {
-		other, r := node.dial("other"), renewedReceive("T")
+	onEachNode(t, func(t *testing.T, _, node *testBroker) {
+		other, r := node.dialGRPC("other"), renewedReceive("T")
 		telemetry := node.dialAsNginx(t)
 		telemetry.openTelemetry(1)
 		take := func(body string, c *frameClient) {
@@ -150,10 +150,10 @@ func oneAtATime(r *pb.ReceiveMessageRequest) *pb.ReceiveMessageRequest {
 
 func TestGRPCLostLiteResponseReturns(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	b.admin.createParent()
 	b.admin.bindGroup("G")
-	same, r := b.dial("frames"), renewedReceive("P")
+	same, r := b.dialGRPC("frames"), renewedReceive("P")
 	expect(same, pb.Code_OK, same.SyncLiteSubscription, syncOf(pb.LiteSubscriptionAction_PARTIAL_ADD, "x"))
 	same.send(newMessage("P", "a", inLite("x")))
 	cut := b.dialFrames(t, framesWindow)
@@ -165,21 +165,21 @@ func TestGRPCLostLiteResponseReturns(t *testing.T) {
 func TestGRPCClientKeepsItsMessageAcrossARestart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, Options{}, "defaultInvisibleTimeMills=100")
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), renewedReceive("T")
+	b := Start(t, WithGRPC(), OnDisk(disk), With("defaultInvisibleTimeMills=100"))
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), renewedReceive("T")
 	c.send(newMessage("T", "a"))
 	got := c.expectIDs(r, "a#1")
 	b.stop()
 
 	// The end of the new session makes the handle stale only if that has adopted the message.
-	b = startGRPCOn(t, disk, Options{})
-	c = b.dial("c")
+	b = Start(t, WithGRPC(), OnDisk(disk))
+	c = b.dialGRPC("c")
 	c.settings(subscribing("G", "T", "*"))
 	if retried := b.pops.Stats().Retried; retried != 0 {
 		t.Fatalf("%d retries", retried)
 	}
 	expect(c, pb.Code_OK, c.NotifyClientTermination, &pb.NotifyClientTerminationRequest{})
 	expect(c, pb.Code_INVALID_RECEIPT_HANDLE, c.ChangeInvisibleDuration, changeOf("G", got[0], 0))
-	b.dial("next").expectIDs(r, "a#1")
+	b.dialGRPC("next").expectIDs(r, "a#1")
 }

@@ -46,7 +46,7 @@ func (c *grpcClient) expectIDs(r *pb.ReceiveMessageRequest, want string) []*pb.M
 }
 
 // hold starts a poll and waits until the broker holds it. The channel yields its messages.
-func (b *grpcBroker) hold(c *grpcClient, r *pb.ReceiveMessageRequest) <-chan []*pb.Message {
+func (b *testBroker) hold(c *grpcClient, r *pb.ReceiveMessageRequest) <-chan []*pb.Message {
 	b.t.Helper()
 	before, result := b.pops.Stats().Held, make(chan []*pb.Message, 1)
 	go func() {
@@ -59,9 +59,9 @@ func (b *grpcBroker) hold(c *grpcClient, r *pb.ReceiveMessageRequest) <-chan []*
 
 func TestGRPCReceivesRemotingMessages(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	h := sendHeader("T", 0, "UNIQ_KEY\x01id\x02TAGS\x01A\x02KEYS\x01k1  k2\x02WAIT\x01true\x02__SHARDINGKEY\x01g\x02bad\xff\x01\xfe\x02")
 	h.BornTimestamp = -1 << 62
 	b.admin.mustSend(h, []byte("body"))
@@ -114,11 +114,11 @@ func TestGRPCReceivesRemotingMessages(t *testing.T) {
 
 func TestGRPCRejectsInvalidReceives(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "autoCreateSubscriptionGroup=false")
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC(), With("autoCreateSubscriptionGroup=false"))
+	b.addTopic("T", "", 1)
 	b.updateGroup(`{"groupName":"G"}`)
 	b.updateGroup(`{"groupName":"Disabled","consumeEnable":false}`)
-	c := b.dial("c")
+	c := b.dialGRPC("c")
 	type r = pb.ReceiveMessageRequest
 	for _, row := range []struct {
 		code    pb.Code
@@ -154,9 +154,9 @@ func TestGRPCRejectsInvalidReceives(t *testing.T) {
 
 func TestGRPCEmptyPollEndsBeforeItsDeadline(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	settings := subscribing("G", "T", "*")
 	settings.RequestTimeout = durationpb.New(2 * time.Minute)
 	c.settings(settings)
@@ -173,10 +173,10 @@ func TestGRPCEmptyPollEndsBeforeItsDeadline(t *testing.T) {
 
 func TestGRPCRetriesAndDeadLetters(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 4)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 4)
 	b.updateGroup(`{"groupName":"G","retryMaxTimes":1}`)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	r.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_TAG, Expression: "Aa"}
 	tag := func(tag string) func(*pb.SystemProperties) { return func(p *pb.SystemProperties) { p.Tag = &tag } }
 	c.send(newMessage("T", "same hash", tag("BB")), newMessage("T", "m", tag("Aa")))
@@ -212,9 +212,9 @@ func TestGRPCRetriesAndDeadLetters(t *testing.T) {
 
 func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	c.send(newMessage("T", "a"), newMessage("T", "b"))
 	got := c.expectIDs(receiveOf("T", "G"), "a#1 b#1")
 	with := func(handle string) *pb.Message {
@@ -258,10 +258,10 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 
 func TestGRPCRepeatedAttemptGetsTheSameFIFOMessages(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "FIFO", 8)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "FIFO", 8)
 	b.updateGroup(`{"groupName":"G","consumeMessageOrderly":true}`)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	r.AutoRenew, r.AttemptId = true, new("lost")
 	c.send(newMessage("T", "1", inGroup("g")))
 	c.expectIDs(r, "1#1")
@@ -288,11 +288,11 @@ func TestGRPCRepeatedAttemptGetsTheSameFIFOMessages(t *testing.T) {
 
 func TestGRPCDepartedConsumersTakeNoMessages(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
 	r := receiveOf("T", "G")
 	r.AutoRenew = true
-	closed, killed, other := b.dial("closed"), b.dial("killed"), b.dial("other")
+	closed, killed, other := b.dialGRPC("closed"), b.dialGRPC("killed"), b.dialGRPC("other")
 	other.send(newMessage("T", "held"))
 	closed.expectIDs(r, "held#1")
 	polls := []<-chan []*pb.Message{b.hold(closed, r), b.hold(killed, r)}
@@ -309,9 +309,9 @@ func TestGRPCDepartedConsumersTakeNoMessages(t *testing.T) {
 func TestGRPCConsumersContinueAfterARestart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, Options{})
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, WithGRPC(), OnDisk(disk))
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	stream, _ := c.settings(subscribing("G", "T", "*"))
 	c.send(newMessage("T", "a"), newMessage("T", "b"))
 	got := c.expectIDs(r, "a#1 b#1")
@@ -322,8 +322,8 @@ func TestGRPCConsumersContinueAfterARestart(t *testing.T) {
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable {
 		t.Errorf("Telemetry ended with %v", err)
 	}
-	b = startGRPCOn(t, disk, Options{})
-	c = b.dial("c") // sends no settings
+	b = Start(t, WithGRPC(), OnDisk(disk))
+	c = b.dialGRPC("c") // sends no settings
 	expect(c, pb.Code_OK, c.AckMessage, ackOf("G", got[0]))
 	expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", got[1], 0))
 	c.expectIDs(r, "b#2")
@@ -335,11 +335,11 @@ func TestGRPCConsumersContinueAfterARestart(t *testing.T) {
 
 func TestGRPCConsumersShowInAdminTools(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
 	b.updateGroup(`{"groupName":"Own","retryMaxTimes":2,"consumeMessageOrderly":true,` +
 		`"groupRetryPolicy":{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":100,"max":900,"multiplier":3}}}`)
-	c := b.dial("c")
+	c := b.dialGRPC("c")
 	_, own := c.settings(subscribing("Own", "T", "*"))
 	if e := own.BackoffPolicy.GetExponentialBackoff(); own.BackoffPolicy.MaxAttempts != 3 || !own.GetSubscription().GetFifo() ||
 		e.GetMultiplier() != 3 || e.Max.AsDuration() != 900*time.Millisecond {
@@ -399,15 +399,15 @@ func TestGRPCConsumersShowInAdminTools(t *testing.T) {
 
 func TestGRPCOrderedPushConsumerGetsOneQueuePerPoll(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "FIFO", 2)
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "FIFO", 2)
 	for queue, id := range []string{"a", "b"} {
 		b.admin.mustSend(sendHeader("T", int32(queue), "UNIQ_KEY\x01"+id+"\x02"), []byte(id))
 		b.admin.drain("T", int32(queue), 0, 1)
 	}
 	b.updateGroup(`{"groupName":"Push","consumeMessageOrderly":true}`)
 	b.updateGroup(`{"groupName":"Simple","consumeMessageOrderly":true}`)
-	c, r := b.dial("c"), receiveOf("T", "Simple")
+	c, r := b.dialGRPC("c"), receiveOf("T", "Simple")
 	r.MessageQueue.Id = 1
 	c.receive(r, 2)
 	r.Group, r.AutoRenew = named("Push"), true
@@ -419,10 +419,10 @@ func TestGRPCOrderedPushConsumerGetsOneQueuePerPoll(t *testing.T) {
 func TestGRPCWarnsOnceOfAnUnorderedGroupOnAFIFOTopic(t *testing.T) {
 	t.Parallel()
 	var log testutil.Log
-	b := startGRPCOn(t, faultfs.New(), Options{Logger: log.Logger()})
-	b.createTopic("T", "FIFO", 1)
+	b := Start(t, WithGRPC(), WithOptions(Options{Logger: log.Logger()}))
+	b.addTopic("T", "FIFO", 1)
 	b.updateGroup(`{"groupName":"Orderly","consumeMessageOrderly":true}`)
-	c := b.dial("c")
+	c := b.dialGRPC("c")
 	for _, group := range []string{"Orderly", "G", "G"} {
 		c.send(newMessage("T", "m", inGroup("g")))
 		r := receiveOf("T", group)

@@ -11,9 +11,9 @@ import (
 // mqadmin finds a group's brokers by the route of its retry topic.
 func TestGRPCConsumersGetARetryTopic(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "rejectPullConsumerEnable=true")
+	b := Start(t, WithGRPC(), With("rejectPullConsumerEnable=true"))
 	b.updateTopic(wire.TopicConfig{TopicName: "T", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6, Order: true}, "")
-	push, simple := b.dial("push"), b.dial("simple")
+	push, simple := b.dialGRPC("push"), b.dialGRPC("simple")
 	push.settings(subscribing("P", "T", "*"))
 	expect(simple, pb.Code_OK, simple.Heartbeat, &pb.HeartbeatRequest{Group: named("S"), ClientType: pb.ClientType_SIMPLE_CONSUMER})
 	for _, group := range []string{"P", "S"} {

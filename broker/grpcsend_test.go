@@ -31,14 +31,14 @@ import (
 func TestGRPCDotNetDemo(t *testing.T) {
 	t.Parallel()
 	const topic, id = "eventhorizon-test-topic", "0123456789abcdef0123456789abcdef"
-	b := startGRPC(t, "enableLmq=true", "enableMultiDispatch=true", "enablePropertyFilter=true", "recallMessageEnable=true")
-	c := b.dial("demo")
+	b := Start(t, WithGRPC(), With("enableLmq=true", "enableMultiDispatch=true", "enablePropertyFilter=true", "recallMessageEnable=true"))
+	c := b.dialGRPC("demo")
 	used := &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: "mapped.example", Port: 18081}}}
 	query := &pb.QueryRouteRequest{Topic: named(topic), Endpoints: used}
 	expect(c, pb.Code_TOPIC_NOT_FOUND, c.QueryRoute, query, "updateTopic -c DefaultCluster -t "+topic)
 
 	b.admin.createTopic(topic, 8)
-	b.createTopic("parent", "LITE", 8)
+	b.addTopic("parent", "LITE", 8)
 	b.updateGroup(`{"groupName":"lite","attributes":{"+lite.bind.topic":"parent"}}`)
 	queues := expect(c, pb.Code_OK, c.QueryRoute, query).MessageQueues
 	want := &pb.MessageQueue{Topic: named(topic), Id: 7, Permission: pb.Permission_READ_WRITE,
@@ -73,7 +73,7 @@ func TestGRPCDotNetDemo(t *testing.T) {
 	}
 
 	// Its simple consumer names a new group and no polling time.
-	c = b.dial("consumer")
+	c = b.dialGRPC("consumer")
 	assigned := expect(c, pb.Code_OK, c.QueryAssignment,
 		&pb.QueryAssignmentRequest{Topic: named(topic), Group: named("G"), Endpoints: used})
 	r := receiveOf(topic, "G")
@@ -90,8 +90,8 @@ func TestGRPCDotNetDemo(t *testing.T) {
 
 func TestGRPCPortServesTLSAndProxies(t *testing.T) {
 	t.Parallel()
-	b := startGRPCOn(t, faultfs.New(), Options{TLS: tlstest.Server(t)})
-	b.createTopic("T", "", 1)
+	b := Start(t, WithGRPC(), WithOptions(Options{TLS: tlstest.Server(t)}))
+	b.addTopic("T", "", 1)
 	secure := rpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
 	proxied := rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
@@ -101,7 +101,7 @@ func TestGRPCPortServesTLSAndProxies(t *testing.T) {
 		return conn, err
 	})
 	for i, options := range [][]rpc.DialOption{{}, {secure}, {proxied}, {secure, proxied}} {
-		c := b.dial("c", options...)
+		c := b.dialGRPC("c", options...)
 		c.send(newMessage("T", fmt.Sprint(i)))
 		if host := c.receive(receiveOf("T", "G"), 1)[0].SystemProperties.BornHost; (host == "192.0.2.9:7") != (i >= 2) {
 			t.Errorf("client %d: born host %s", i, host)
@@ -111,8 +111,8 @@ func TestGRPCPortServesTLSAndProxies(t *testing.T) {
 
 func TestGRPCRoutesFollowPermissionsAndTypes(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	c := b.dialGRPC("c")
 	b.updateGroup(`{"groupName":"Ordered","consumeMessageOrderly":true}`)
 	for _, row := range []struct {
 		read, write, perm int32
@@ -146,9 +146,9 @@ func TestGRPCRoutesFollowPermissionsAndTypes(t *testing.T) {
 
 func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
+	c := b.dialGRPC("c")
 	many := map[string]string{}
 	for i := range 129 {
 		many[fmt.Sprint(i)] = "v"
@@ -194,7 +194,7 @@ func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 		expect(c, pb.Code_ILLEGAL_TOPIC, c.SendMessage, sendOf(newMessage(topic, "x")))
 	}
 	expect(c, pb.Code_MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, c.SendMessage, sendOf(newMessage("Missing", "x")), "updateTopic")
-	anonymous := b.dial("")
+	anonymous := b.dialGRPC("")
 	expect(anonymous, pb.Code_CLIENT_ID_REQUIRED, anonymous.SendMessage, sendOf(newMessage("T", "x")))
 	if b.messageBytes() != 0 || b.topics.Find("Missing") != nil {
 		t.Errorf("rejected sends wrote %d bytes", b.messageBytes())
@@ -209,9 +209,9 @@ func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 
 func TestGRPCMessagesReachRemotingConsumers(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "flushDiskType=SYNC_FLUSH")
-	b.createTopic("T", "MIXED", 8)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With("flushDiskType=SYNC_FLUSH"))
+	b.addTopic("T", "MIXED", 8)
+	c := b.dialGRPC("c")
 	m := newMessage("T", "first", inGroup("b"), func(p *pb.SystemProperties) {
 		p.Tag, p.Keys, p.TraceContext, p.BornHost, p.QueueId = new("A"), []string{"k1", "k2"}, new("trace"), "host", 1
 		p.BornTimestamp = timestamppb.New(time.UnixMilli(1234))
@@ -248,10 +248,10 @@ func TestGRPCMessagesReachRemotingConsumers(t *testing.T) {
 
 func TestGRPCDelayedMessagesAndRecall(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "maxDelayTimeMills=0", "recallMessageEnable=true")
-	b.createTopic("T", "DELAY", 1)
-	b.createTopic("Normal", "", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With("maxDelayTimeMills=0", "recallMessageEnable=true"))
+	b.addTopic("T", "DELAY", 1)
+	b.addTopic("Normal", "", 1)
+	c := b.dialGRPC("c")
 	at := func(due time.Time) func(*pb.SystemProperties) {
 		return func(p *pb.SystemProperties) { p.DeliveryTimestamp = timestamppb.New(due) }
 	}
@@ -274,9 +274,9 @@ func TestGRPCDelayedMessagesAndRecall(t *testing.T) {
 func TestGRPCTransactions(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startGRPCOn(t, disk, Options{})
-	b.createTopic("T", "TRANSACTION", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), OnDisk(disk))
+	b.addTopic("T", "TRANSACTION", 1)
+	c := b.dialGRPC("c")
 	end := func(id string, resolution pb.TransactionResolution) *pb.EndTransactionRequest {
 		return &pb.EndTransactionRequest{Topic: named("T"), MessageId: id, TransactionId: id, Resolution: resolution}
 	}
@@ -290,16 +290,16 @@ func TestGRPCTransactions(t *testing.T) {
 	expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end(" ", commit))
 
 	b.stop()
-	b = startGRPCOn(t, disk, Options{})
-	c = b.dial("c")
+	b = Start(t, WithGRPC(), OnDisk(disk))
+	c = b.dialGRPC("c")
 	expect(c, pb.Code_OK, c.EndTransaction, end("after the restart", commit))
 	for _, id := range []string{"committed", "rolled back", "after the restart", "forged"} {
 		expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end(id, commit), "no open transaction")
 	}
 
 	b.stop()
-	b = startGRPCOn(t, disk, Options{}, append([]string{"transactionCheckMax=100000"}, quickChecks...)...)
-	c = b.dial("another producer")
+	b = Start(t, WithGRPC(), OnDisk(disk), With("transactionCheckMax=100000"), With(quickChecks...))
+	c = b.dialGRPC("another producer")
 	stream, _ := c.settings(publishing("T"))
 	command, err := stream.Recv()
 	check := command.GetRecoverOrphanedTransactionCommand()
@@ -319,30 +319,29 @@ func TestGRPCTransactions(t *testing.T) {
 // from the log. Otherwise the producer's commit fails, and the message waits for a check.
 func TestGRPCTransactionEndsOnAPromotedSlave(t *testing.T) {
 	t.Parallel()
-	old, oldGRPC := startGRPCReplica(t)
+	old := Start(t, AsReplica(), WithEndpoint(anyGRPCPort))
 	old.promote(1, 1)
-	oldGRPC.createTopic("T", "TRANSACTION", 1)
-	next, _ := startGRPCReplica(t)
+	old.addTopic("T", "TRANSACTION", 1)
+	next := Start(t, AsReplica(), WithEndpoint(anyGRPCPort))
 	next.catchUp(2, old, 1, 1) // which may reopen it on other ports
-	nextGRPC := &grpcBroker{next.testBroker, next.grpc.Addr(), next.testClient}
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return old.Replication().Master.InSync == 2 })
 	next.awaitSync()
-	oldGRPC.dial("c").send(newMessage("T", "open", asHalf))
+	old.dialGRPC("c").send(newMessage("T", "open", asHalf))
 
 	next.promote(2, 2)
-	c := nextGRPC.dial("c")
+	c := next.dialGRPC("c")
 	expect(c, pb.Code_OK, c.EndTransaction, &pb.EndTransactionRequest{
 		Topic: named("T"), MessageId: "open", TransactionId: "open", Resolution: pb.TransactionResolution_COMMIT,
 	})
-	if got := next.drain("T", 0, 0, 1); !slices.Equal(got, []string{"open"}) {
+	if got := next.admin.drain("T", 0, 0, 1); !slices.Equal(got, []string{"open"}) {
 		t.Errorf("delivered %q", got)
 	}
 }
 
 func TestGRPCDelayedHalfMessageIsABadRequest(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "TRANSACTION", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "TRANSACTION", 1)
+	c := b.dialGRPC("c")
 	expect(c, pb.Code_BAD_REQUEST, c.SendMessage, sendOf(newMessage("T", "m", asHalf, delayedBy(time.Hour))))
 }

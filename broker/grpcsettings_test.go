@@ -22,9 +22,9 @@ func delayedBy(d time.Duration) func(*pb.SystemProperties) {
 // Apache RocketMQ's end-to-end tests look for these words.
 func TestGRPCDefaultLimitsHaveApachesWords(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	b.createTopic("T", "MIXED", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "MIXED", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	expect(c, pb.Code_ILLEGAL_DELIVERY_TIME, c.SendMessage, sendOf(newMessage("T", "m", delayedBy(25*time.Hour))), "maxDelayTimeMills")
 	c.send(newMessage("T", "m"))
 	first := c.receive(r, 1)[0]
@@ -39,12 +39,13 @@ func TestGRPCDefaultLimitsHaveApachesWords(t *testing.T) {
 
 func TestGRPCProducersFollowTheProxySettings(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "peregrine.grpcMaxMessageSize=10", "userPropertyMaxNum=200", "maxUserPropertySize=1000", "maxMessageGroupSize=0",
+	b := Start(t, WithGRPC(), With("peregrine.grpcMaxMessageSize=10", "userPropertyMaxNum=200", "maxUserPropertySize=1000",
+		"maxMessageGroupSize=0",
 		"maxDelayTimeMills=0", "maxTransactionRecoverySecond=1", "grpcClientProducerMaxAttempts=7", "grpcClientProducerBackoffMultiplier=3",
 		"grpcClientProducerBackoffInitialMillis=2000", "grpcClientProducerBackoffMaxMillis=9000", "metricCollectorMode=on",
-		"metricCollectorAddress=collector:4317")
-	b.createTopic("T", "MIXED", 1)
-	c := b.dial("c")
+		"metricCollectorAddress=collector:4317"))
+	b.addTopic("T", "MIXED", 1)
+	c := b.dialGRPC("c")
 	_, s := c.settings(publishing("T"))
 	backoff := s.BackoffPolicy.GetExponentialBackoff()
 	if got := fmt.Sprint(s.GetPublishing().MaxBodySize, s.BackoffPolicy.MaxAttempts, backoff.Initial.Seconds, backoff.Max.Seconds,
@@ -72,11 +73,11 @@ func TestGRPCProducersFollowTheProxySettings(t *testing.T) {
 
 func TestGRPCConsumersFollowTheProxySettings(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "grpcClientConsumerMinLongPollingTimeoutMillis=1", "grpcClientConsumerMaxLongPollingTimeoutMillis=30000",
+	b := Start(t, WithGRPC(), With("grpcClientConsumerMinLongPollingTimeoutMillis=1", "grpcClientConsumerMaxLongPollingTimeoutMillis=30000",
 		"grpcClientConsumerLongPollingBatchSize=5", "minInvisibleTimeMillsForRecv=1", "maxInvisibleTimeMills=0",
-		"defaultInvisibleTimeMills=1", "renewMaxTimeMillis=10")
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+		"defaultInvisibleTimeMills=1", "renewMaxTimeMillis=10"))
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	_, s := c.settings(subscribing("G", "T", "*"))
 	if sub := s.GetSubscription(); sub.LongPollingTimeout.Seconds != 30 || sub.GetReceiveBatchSize() != 5 {
 		t.Error(s)
@@ -103,9 +104,9 @@ func TestGRPCConsumersFollowTheProxySettings(t *testing.T) {
 
 func TestGRPCRetriesKeepTheirPriority(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "useSeparateRetryQueue=true")
-	b.createTopic("T", "PRIORITY", 4)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, WithGRPC(), With("useSeparateRetryQueue=true"))
+	b.addTopic("T", "PRIORITY", 4)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	r.BatchSize = 1
 	var held []*pb.Message
 	for priority := range int32(4) {
@@ -115,14 +116,14 @@ func TestGRPCRetriesKeepTheirPriority(t *testing.T) {
 	for _, m := range held {
 		expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", m, 0))
 	}
-	testutil.Eventually(t, "the retries", func() bool { return b.pops.Stats().Retried == 4 && b.engine.DispatchLag() == 0 })
+	testutil.Eventually(t, "the retries", func() bool { return b.pops.Stats().Retried == 4 && b.dispatchLag() == 0 })
 	expect(c, pb.Code_OK, c.AckMessage, ackOf("G", c.expectIDs(r, "3#2 2#2 1#2 0#2")...))
 }
 
 func TestAssignmentWithoutServerLoadBalancer(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "serverLoadBalancerEnable=false")
-	b.createTopic("T", "", 3)
+	b := Start(t, WithGRPC(), With("serverLoadBalancerEnable=false"))
+	b.addTopic("T", "", 3)
 	query := `{"topic":"T","consumerGroup":"G","clientId":"stranger","strategyName":"AVG","messageModel":"CLUSTERING"}`
 	if body := string(b.admin.call(wire.RequestQueryAssignment, nil, []byte(query)).Body); strings.Count(body, "queueId") != 3 {
 		t.Error(body)

@@ -1,31 +1,17 @@
 package broker
 
 import (
-	"cmp"
-	"context"
 	"fmt"
-	"io"
-	"log/slog"
 	"math/rand/v2"
-	"net/netip"
-	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
-	"peregrine/broker/front/frontend"
-	"peregrine/broker/front/gateway"
 	"peregrine/broker/internal/brokertest"
-	"peregrine/internal/config"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
-	"peregrine/store"
-	"peregrine/store/kv/pebbledb"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -37,102 +23,6 @@ func TestMain(m *testing.M) {
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*goWorker).run.func1"),
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*poolCommon).purgeStaleWorkers"),
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*poolCommon).ticktock"))
-}
-
-// testBroker is a whole broker in this process, over real sockets and a real or a simulated file
-// system.
-type testBroker struct {
-	*Broker
-	t     testing.TB
-	store *store.Store
-	addr  string
-	fatal atomic.Pointer[error]
-	ended bool
-	lines testutil.Log
-	began time.Time
-}
-
-// startBroker starts a broker in dir on fsys with the given broker.conf settings.
-func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
-	t.Helper()
-	return startBrokerWith(t, fsys, dir, Options{}, settings...)
-}
-
-// startBrokerWith is startBroker with the Limits, Nameserver and Logger of o.
-func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
-	t.Helper()
-	return startBrokerOn(t, fsys, dir, o, gateway.Endpoint{}, settings...)
-}
-
-// startBrokerOn is startBrokerWith with a gRPC endpoint.
-func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e gateway.Endpoint, settings ...string) *testBroker {
-	t.Helper()
-	b := newTestBroker(t, fsys, dir, o, settings...)
-	b.EnableGRPC(e)
-	b.start(o)
-	return b
-}
-
-// newTestBroker returns a recovered broker.
-func newTestBroker(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
-	t.Helper()
-	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
-		settings = append([]string{"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000"}, settings...)
-	}
-	args := append([]string{"storePathRootDir=" + dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",
-		"maxHashSlotNum=1000", "maxIndexNum=20000"}, settings...)
-	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg.Resolve(config.ThisMachine())
-	b := &testBroker{t: t, began: time.Now()}
-	logger := slog.New(slog.NewTextHandler(io.MultiWriter(testLog{t}, &b.lines), &slog.HandlerOptions{Level: slog.LevelWarn}))
-	logger = cmp.Or(o.Logger, logger)
-	st, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: logger, KV: pebbledb.Open, Now: clockOf(fsys)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	b.store = st
-	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911",
-		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"), Limits: o.Limits, Nameserver: o.Nameserver, NameServers: o.NameServers,
-		Network: o.Network, Security: o.Security, TLS: o.TLS, Gateway: o.Gateway,
-		Objects: o.Objects, Logger: logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := b.Recover(st.Recovery()); err != nil {
-		t.Fatal(err)
-	}
-	return b
-}
-
-func (b *testBroker) start(o Options) {
-	t := b.t
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	namesrvAddr := ""
-	if o.Nameserver != nil {
-		namesrvAddr = "127.0.0.1:0"
-	}
-	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
-		t.Fatal(err)
-	}
-	b.addr = b.gateway.Bound(frontend.PortBroker).String()
-	t.Cleanup(func() { b.stop() })
-}
-
-// stop ends the broker as SIGTERM does. It may be called twice.
-func (b *testBroker) stop() (clean bool) {
-	if b.ended {
-		return false
-	}
-	b.ended = true
-	clean = b.Stop(5 * time.Second)
-	if err := b.store.Close(clean); err != nil && b.fatal.Load() == nil {
-		b.t.Errorf("close the store: %v", err)
-	}
-	return clean
 }
 
 // testLog writes a broker's warnings into the test's log.

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"peregrine/broker/longpoll"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -29,7 +27,7 @@ func heldPullHeader(topic string, queueID int32, offset int64, expression string
 func TestMessageWakesOnlyItsQueue(t *testing.T) {
 	const queues, rounds = 20, 400
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles))
 		consumer, producer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 		producer.createTopic("Held", queues)
 		var next [queues]int64
@@ -73,7 +71,7 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 	const queues = 8
 	each := 40_000 / testutil.Scale(10, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=268435456")...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=268435456"))
 		dial(t, b.addr, wire.EncodingBinary).createTopic("Burst", queues)
 		var consumed atomic.Int64
 		var producers, consumers sync.WaitGroup
@@ -114,7 +112,7 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 		producers.Wait()
 		ended := time.Now()
 		during := consumed.Load()
-		testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
+		testutil.Eventually(t, "dispatch", func() bool { return b.dispatchLag() == 0 })
 		dispatched := time.Since(ended)
 		consumers.Wait()
 		lag := time.Since(ended)
@@ -134,7 +132,7 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 func TestRareTagsArrivePromptly(t *testing.T) {
 	const messages, every = 20_000, 1_000
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=67108864")...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=67108864"))
 		consumer, producer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 		producer.createTopic("Rare", 1)
 		sent := make(chan time.Time, messages/every)
@@ -194,7 +192,7 @@ func TestRareTagsArrivePromptly(t *testing.T) {
 // skip the newly subscribed message.
 func TestHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles))
 		consumer, other, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON),
 			dial(t, b.addr, wire.EncodingJSON)
 		producer.createTopic("T", 2)
@@ -224,7 +222,7 @@ func TestHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 
 // A permission that is revoked while a pull is held applies to that pull.
 func TestHeldPullIsForbiddenLater(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	admin := dial(t, b.addr, wire.EncodingJSON)
 	topic := func(name string, perm, queues int32) {
 		admin.call(wire.RequestUpdateAndCreateTopic,

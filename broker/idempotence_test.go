@@ -25,7 +25,7 @@ func (c transactional) expectEnd(h *wire.EndTransactionRequestHeader, state int3
 }
 
 func TestIdempotenceWindowIsValidated(t *testing.T) {
-	c := dial(t, startBroker(t, faultfs.New(), "store", smallFiles).addr, wire.EncodingJSON)
+	c := dial(t, Start(t, With(smallFiles)).addr, wire.EncodingJSON)
 	if !c.setWindow("T", "3600") || !c.setWindow("T", "0") {
 		t.Error("a valid window was rejected")
 	}
@@ -42,7 +42,7 @@ func TestRepeatedHalfMessages(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			disk := faultfs.New()
-			b := startBroker(t, disk, "store", smallFiles, "transactionTimeOut=600000")
+			b := Start(t, OnDiskAt(disk, "store"), With(smallFiles, "transactionTimeOut=600000"))
 			c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 			c.setWindow("Tx", "600")
 			c.expectEnd(c.begin("Tx", 0, "committed", ""), commit, wire.ResponseSuccess)
@@ -51,7 +51,7 @@ func TestRepeatedHalfMessages(t *testing.T) {
 			overtaken := c.begin("Tx", 0, "overtaken", "")
 			if restart {
 				b.stop()
-				b = startBroker(t, disk, "store", smallFiles, "transactionTimeOut=600000")
+				b = Start(t, OnDiskAt(disk, "store"), With(smallFiles, "transactionTimeOut=600000"))
 				testutil.Eventually(t, "the end of the rebuild", b.idempotence.Ready)
 				c = transactional{dial(t, b.addr, wire.EncodingBinary)}
 			}
@@ -76,7 +76,8 @@ func TestHalfMessagesThatACheckHasEndedAreStoredAgain(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			disk := faultfs.New()
-			b := startBroker(t, disk, "store", smallFiles, "transactionTimeOut=10", "transactionCheckInterval=100", "transactionCheckMax=1")
+			b := Start(t, OnDiskAt(disk, "store"), With(smallFiles, "transactionTimeOut=10", "transactionCheckInterval=100",
+				"transactionCheckMax=1"))
 			c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 			c.setWindow("Tx", "600")
 			verdicts := map[string]int32{"rolled-back": message.SysFlagTransactionRollback, "discarded": 0}
@@ -91,7 +92,7 @@ func TestHalfMessagesThatACheckHasEndedAreStoredAgain(t *testing.T) {
 			})
 			if restart {
 				b.stop()
-				b = startBroker(t, disk, "store", smallFiles)
+				b = Start(t, OnDiskAt(disk, "store"), With(smallFiles))
 				testutil.Eventually(t, "the end of the rebuild", b.idempotence.Ready)
 				c = transactional{dial(t, b.addr, wire.EncodingBinary)}
 			}

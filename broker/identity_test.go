@@ -6,14 +6,13 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // After a power cut or a failover, other messages have the offsets that clients still hold.
 func TestAnOffsetMustHoldTheNamedMessage(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("ns%T", 1)
 	at := offsetOf(t, c.mustSend(sendHeader("ns%T", 0, "UNIQ_KEY\x01KEY\x02"), []byte("x")))

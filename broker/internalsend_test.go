@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -21,7 +20,7 @@ func internalMessage(topic string, queueID message.QueueID, body string) store.M
 func TestInternalSendsBecomeVisible(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		t.Run(mode, func(t *testing.T) {
-			b := startBroker(t, faultfs.New(), "store", mode)
+			b := Start(t, With(mode))
 			s := b.produce
 			one := internalMessage("Inner", 3, "one")
 			if err := s.Send(&one, true); err != nil {
@@ -52,7 +51,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 
 // A record whose topic has just been deleted goes into a new queue.
 func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t)
 	s := b.produce
 	for i := range 3 {
 		m := internalMessage("Gone", 0, "m")

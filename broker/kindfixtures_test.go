@@ -182,7 +182,7 @@ func (b *testBroker) answer(c *testClient, op string, s kindStep) any {
 func (f *kindFixture) checkQueues(t *testing.T, b *testBroker, c *testClient) {
 	for topic, queues := range f.Queues {
 		for id, want := range queues {
-			state, got := b.monitor.Queues(topic, int32(id)+1)[id], [][]any{}
+			state, got := b.Monitor().Queues(topic, int32(id)+1)[id], [][]any{}
 			firstDiffers := int64(state.First) != want.MinOffset && !slices.Contains(want.NotCompared, "minOffset")
 			if firstDiffers || int64(state.End) != want.MaxOffset {
 				t.Errorf("%s-%d has offsets %+v, want %d to %d", topic, id, state, want.MinOffset, want.MaxOffset)
@@ -256,7 +256,7 @@ func TestKindFixtures(t *testing.T) {
 				if run == 2 {
 					break
 				}
-				b := startBroker(t, sysio.OS{}, dir, settings...)
+				b := Start(t, InDir(dir), With(settings...))
 				c := dial(t, b.addr, wire.EncodingJSON)
 				f.checkQueues(t, b, c)
 				if report := b.store.Recovery(); report.FullScan != (run == 0) || report.TruncatedUnits > 0 || report.CorruptCount > 0 {

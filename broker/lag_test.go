@@ -14,7 +14,7 @@ import (
 func (b *testBroker) expectLag(c *testClient, want, wantInMqadmin int64) {
 	b.t.Helper()
 	b.settle()
-	list, _ := b.monitor.Progress(func(s monitor.Subscription) bool { return s.Group == "g" })
+	list, _ := b.Monitor().Progress(func(s monitor.Subscription) bool { return s.Group == "g" })
 	if len(list) != 1 || list[0].Lag() != want {
 		b.t.Errorf("the monitor has %+v, want a lag of %d", list, want)
 	}
@@ -46,7 +46,7 @@ func (c *testClient) fillQueues(queues int32, each int) {
 
 func TestLagFollowsTheNumberOfQueues(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/s", smallFiles)
+	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
 	b.groups.LookupOrCreate(account.None, "g")
@@ -63,7 +63,7 @@ func TestLagFollowsTheNumberOfQueues(t *testing.T) {
 
 func TestLagOmitsDeletedMessages(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/s", expiring...)
+	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(expiring...))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)
 	b.groups.LookupOrCreate(account.None, "g")
@@ -78,7 +78,7 @@ func TestLagOmitsDeletedMessages(t *testing.T) {
 
 func TestLagOmitsTheHistoryThatANewGroupMaySkip(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/s", smallFiles)
+	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
 	c.fillQueues(2, 10)

@@ -10,7 +10,6 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/front/frontend"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -34,12 +33,12 @@ var deletionOfT = client.Request{Code: wire.RequestDeleteTopicInBroker, Header: 
 
 // viaFrozenNode runs a test with a client of a frozen master, of a frozen slave, and of a slave
 // whose master is frozen.
-func viaFrozenNode(t *testing.T, run func(t *testing.T, entry, frozen, master *replica)) {
+func viaFrozenNode(t *testing.T, run func(t *testing.T, entry, frozen, master *testBroker)) {
 	t.Parallel()
 	for _, name := range []string{"master", "slave", "master behind a slave"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			master, slave := startGRPCPair(t)
+			master, slave := Start(t, AsGRPCReplica()).Pair()
 			entry, frozen := master, master
 			if strings.Contains(name, "slave") {
 				entry = slave
@@ -53,7 +52,7 @@ func viaFrozenNode(t *testing.T, run func(t *testing.T, entry, frozen, master *r
 }
 
 func TestAChangeOfAToolThatHasExitedIsRefused(t *testing.T) {
-	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *replica) {
+	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *testBroker) {
 		tool := dial(t, entry.addr, wire.EncodingJSON)
 		tool.createTopic("Other", 1)
 		links := master.Stats().Gateway.Inbound
@@ -74,7 +73,7 @@ func TestAChangeOfAToolThatHasExitedIsRefused(t *testing.T) {
 }
 
 func TestAChangeIsRefusedAfterALongStall(t *testing.T) {
-	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *replica) {
+	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *testBroker) {
 		tool := dial(t, entry.addr, wire.EncodingJSON)
 		tool.createTopic("Other", 1)
 		thaw := frozen.freeze()
@@ -96,7 +95,7 @@ func TestAChangeIsRefusedAfterALongStall(t *testing.T) {
 // The deadline is exact, whatever has delayed the request, and its connection stays open.
 func TestAChangeIsRefusedAfterItsDeadline(t *testing.T) {
 	t.Parallel()
-	master, slave := startGRPCPair(t)
+	master, slave := Start(t, AsGRPCReplica()).Pair()
 	tool := dial(t, slave.addr, wire.EncodingJSON)
 	deleteBy := func(deadline string) (now wire.ClockTime) {
 		cmd := tool.call(deletionOfT.Code, struct {
@@ -125,7 +124,7 @@ func TestAChangeIsRefusedAfterItsDeadline(t *testing.T) {
 func TestAChangeThatHasWaitedForAWorkerIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, leaves := range []bool{true, false} {
-		b := startBroker(t, faultfs.New(), "/data", "peregrine.eventLoops=1")
+		b := Start(t, With("peregrine.eventLoops=1"))
 		tool := dial(t, b.addr, wire.EncodingJSON)
 		tool.createTopic("T", 1)
 		release := make(chan struct{})
@@ -152,8 +151,8 @@ func TestAChangeThatHasWaitedForAWorkerIsRefused(t *testing.T) {
 }
 
 func TestAGRPCSendIsRefusedAfterItsDeadline(t *testing.T) {
-	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *replica) {
-		producer := entry.overGRPC().dial("producer")
+	viaFrozenNode(t, func(t *testing.T, entry, frozen, master *testBroker) {
+		producer := entry.dialGRPC("producer")
 		producer.send(newMessage("T", "first"))
 		thaw := frozen.freeze()
 		ctx, cancel := context.WithTimeout(producer.ctx, 300*time.Millisecond)
@@ -165,7 +164,7 @@ func TestAGRPCSendIsRefusedAfterItsDeadline(t *testing.T) {
 			response, _ := producer.SendMessage(producer.ctx, sendOf(newMessage("T", "next")))
 			return response.GetStatus().GetCode() == pb.Code_OK
 		})
-		if got := master.drain("T", 0, 0, 2); got[1] != "next" {
+		if got := master.admin.drain("T", 0, 0, 2); got[1] != "next" {
 			t.Errorf("stored: %q", got)
 		}
 	})

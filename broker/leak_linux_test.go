@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
 
@@ -49,7 +48,7 @@ func TestStopReleasesResources(t *testing.T) {
 	dir := t.TempDir()
 	round := func(n int) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) { // a subtest, so that its cleanups drop their references
-			b := startBroker(t, sysio.OS{}, dir, smallFiles, "enableConsumeQueueExt=true")
+			b := Start(t, InDir(dir), With(smallFiles, "enableConsumeQueueExt=true"))
 			c := dial(t, b.addr, wire.EncodingBinary)
 			topic := fmt.Sprint("Topic", n%3)
 			for i := range 30 {

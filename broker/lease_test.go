@@ -20,15 +20,17 @@ import (
 // shortLease makes a lease last for 750 ms.
 var shortLease = []string{"brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=1000"}
 
-func (r *replica) loseControllers() { r.mandate.Store(&replicas.Mandate{Epoch: r.epoch.Load()}) }
+func (b *testBroker) loseControllers() {
+	b.Controller.mandate.Store(&replicas.Mandate{Epoch: b.Controller.epoch.Load()})
+}
 
-func (r *replica) awaitSend() {
-	testutil.Eventually(r.testBroker.t, "a send", func() bool { return r.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code == 0 })
+func (b *testBroker) awaitSend() {
+	testutil.Eventually(b.t, "a send", func() bool { return b.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code == 0 })
 }
 
 func TestMasterWithoutALeaseServesNothingAndResumes(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, append(shortLease, "slaveReadEnable=true")...)
+	master, slave := Start(t, AsReplica(), With(shortLease...), With("slaveReadEnable=true")).Pair()
 	held := make(chan *wire.Command)
 	consumer := dial(t, master.addr, wire.EncodingJSON)
 	go func() { held <- consumer.call(wire.RequestPopMessage, popHeader("g", "T", 600_000), nil) }()
@@ -39,13 +41,13 @@ func TestMasterWithoutALeaseServesNothingAndResumes(t *testing.T) {
 	if cmd := <-held; wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
 		t.Errorf("the held pop got code %d %s", cmd.Code, cmd.Remark)
 	}
-	testutil.Eventually(t, "the withdrawal", func() bool { return !master.listed.Load() })
+	testutil.Eventually(t, "the withdrawal", func() bool { return !master.Controller.listed.Load() })
 	if err := master.RoleErr(); !errors.Is(err, ErrNoLease) || master.role.IsMaster() {
 		t.Errorf("the broker is still the master: %v", err)
 	}
 	for name, cmd := range map[string]*wire.Command{
-		"send": master.send(brokertest.SendHeader("T", 0, ""), []byte("m")),
-		"pull": master.pull(brokertest.PullHeader("T", 0, 0, "*")),
+		"send": master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")),
+		"pull": master.admin.pull(brokertest.PullHeader("T", 0, 0, "*")),
 	} {
 		if wire.ResponseCode(cmd.Code) != wire.ResponseSystemBusy {
 			t.Errorf("a %s got code %d %s", name, cmd.Code, cmd.Remark)
@@ -60,28 +62,28 @@ func TestMasterWithoutALeaseServesNothingAndResumes(t *testing.T) {
 
 	// The slave alone gives the lease back. The new number only makes it connect again.
 	slave.assign(2, master, 1, 2)
-	testutil.Eventually(t, "the registration", master.listed.Load)
-	if len(master.reopen) > 0 {
+	testutil.Eventually(t, "the registration", master.Controller.listed.Load)
+	if len(master.Controller.reopen) > 0 {
 		t.Error("the master has not resumed in place")
 	}
 }
 
 func TestControllerAloneGivesALease(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, shortLease...)
+	master, slave := Start(t, AsReplica(), With(shortLease...)).Pair()
 	master.loseControllers()
 	slave.stop()
-	testutil.Eventually(t, "the end of the lease", func() bool { return !master.listed.Load() })
-	master.mandate.Store(nil)
-	testutil.Eventually(t, "the lease", func() bool { return master.role.IsMaster() && master.listed.Load() })
+	testutil.Eventually(t, "the end of the lease", func() bool { return !master.Controller.listed.Load() })
+	master.Controller.mandate.Store(nil)
+	testutil.Eventually(t, "the lease", func() bool { return master.role.IsMaster() && master.Controller.listed.Load() })
 }
 
 // The broker may have been replaced and elected again, and does not yet follow the rules of the new
 // epoch's SyncStateSet.
 func TestMandateOfALaterEpochGivesNoLease(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, shortLease...)
-	master.mandate.Store(&replicas.Mandate{Epoch: 3, Asked: time.Now().Add(time.Hour)})
+	master, slave := Start(t, AsReplica(), With(shortLease...)).Pair()
+	master.Controller.mandate.Store(&replicas.Mandate{Epoch: 3, Asked: time.Now().Add(time.Hour)})
 	slave.stop()
 	testutil.Eventually(t, "the end of the lease", func() bool { return !master.role.IsMaster() })
 }
@@ -89,22 +91,26 @@ func TestMandateOfALaterEpochGivesNoLease(t *testing.T) {
 // After a freeze, requests can be served before any timer has fired.
 func TestLeaseEndsWithoutItsTimer(t *testing.T) {
 	t.Parallel()
-	master, _ := startPair(t, shortLease...)
+	master, _ := Start(t, AsReplica(), With(shortLease...)).Pair()
 	master.role.lease.loops.Stop()
 	testutil.Eventually(t, "the end of the lease", func() bool { return !master.role.IsMaster() })
 }
 
 func TestHandoverLetsTheSlaveCatchUpAndCanBeCalledOff(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t)
+	master, slave := Start(t, AsReplica()).Pair()
 	master.awaitSend()
 	master.awaitSend()
 	master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
 	slave.awaitSync()
 	master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2) // which waits for its batch
-	master.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
-	testutil.Eventually(t, "the handover", func() bool { c := master.condition.Load(); return c != nil && c.HandedOverEpoch == 1 })
-	if cmd := master.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code == 0 || master.role.IsMaster() {
+	master.Controller.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
+	testutil.Eventually(t, "the handover", func() bool {
+		c := master.Controller.condition.Load()
+		return c != nil &&
+			c.HandedOverEpoch == 1
+	})
+	if cmd := master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code == 0 || master.role.IsMaster() {
 		t.Error("the master still serves")
 	}
 	if slave.store.Wrote() != master.store.Wrote() {
@@ -114,18 +120,22 @@ func TestHandoverLetsTheSlaveCatchUpAndCanBeCalledOff(t *testing.T) {
 	if master.state.FlushAll(); master.store.Wrote() != handedOver {
 		t.Error("the last offset was not in the log")
 	}
-	master.mandate.Store(nil)
+	master.Controller.mandate.Store(nil)
 	master.awaitSend()
-	testutil.Eventually(t, "the heartbeat", func() bool { return master.condition.Load().HandedOverEpoch == 0 })
+	testutil.Eventually(t, "the heartbeat", func() bool { return master.Controller.condition.Load().HandedOverEpoch == 0 })
 }
 
 // A record that only some slaves get makes them truncate, and the successor's sends wait for that.
 func TestMasterAppendsNoBatchAfterItHasHandedOver(t *testing.T) {
 	t.Parallel()
-	master, _ := startPair(t)
+	master, _ := Start(t, AsReplica()).Pair()
 	master.awaitSend()
-	master.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
-	testutil.Eventually(t, "the handover", func() bool { c := master.condition.Load(); return c != nil && c.HandedOverEpoch == 1 })
+	master.Controller.mandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
+	testutil.Eventually(t, "the handover", func() bool {
+		c := master.Controller.condition.Load()
+		return c != nil &&
+			c.HandedOverEpoch == 1
+	})
 	handedOver := master.store.Wrote()
 	master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
 	master.state.FlushSoon()
@@ -133,19 +143,19 @@ func TestMasterAppendsNoBatchAfterItHasHandedOver(t *testing.T) {
 	if master.store.Wrote() != handedOver {
 		t.Error("the log has grown")
 	}
-	master.mandate.Store(nil)
+	master.Controller.mandate.Store(nil)
 	testutil.Eventually(t, "the batch", func() bool { return master.store.Wrote() > handedOver })
 }
 
 func TestFaultyDiskIsReported(t *testing.T) {
 	t.Parallel()
-	awaitReport := func(t *testing.T, r *replica, fault bool) {
+	awaitReport := func(t *testing.T, r *testBroker, fault bool) {
 		t.Helper()
-		testutil.Eventually(t, "the report", func() bool { c := r.condition.Load(); return c != nil && c.DiskFault == fault })
+		testutil.Eventually(t, "the report", func() bool { c := r.Controller.condition.Load(); return c != nil && c.DiskFault == fault })
 	}
 	t.Run("full", func(t *testing.T) {
 		t.Parallel()
-		r := startReplica(t)
+		r := Start(t, AsReplica())
 		awaitReport(t, r, false)
 		r.store.SetDispatchError(syscall.ENOSPC)
 		awaitReport(t, r, true)
@@ -156,9 +166,9 @@ func TestFaultyDiskIsReported(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			disk := faultfs.New()
-			r := startReplicaOn(t, disk, "flushDiskType=SYNC_FLUSH", "syncFlushTimeout=200")
+			r := Start(t, AsReplica(), OnDisk(disk), With("flushDiskType=SYNC_FLUSH", "syncFlushTimeout=200"))
 			r.promote(1, 1)
-			r.createTopic("T", 1)
+			r.admin.createTopic("T", 1)
 			r.awaitSend()
 			gate := make(chan struct{})
 			release := sync.OnceFunc(func() { close(gate) })
@@ -167,7 +177,7 @@ func TestFaultyDiskIsReported(t *testing.T) {
 			sent := make(chan struct{})
 			go func() {
 				defer close(sent)
-				_, _ = r.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+				_, _ = r.admin.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 			}()
 			awaitReport(t, r, true)
 			release()

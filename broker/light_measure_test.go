@@ -40,7 +40,7 @@ func TestMeasureLightQueues(t *testing.T) {
 				peak = max(peak, rss)
 			}
 			began := time.Now()
-			b := startBroker(t, sysio.OS{}, dir, settings...)
+			b := Start(t, InDir(dir), With(settings...))
 			start := time.Since(began)
 			sample()
 			work(t, b, sample)

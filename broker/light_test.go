@@ -38,17 +38,10 @@ func (b *testBroker) expectLight(t *testing.T, c *testClient, name string, from 
 	expectPull(t, c.pull(pullHeader(name, 0, from, "*")), want)
 }
 
-func startLight(t *testing.T, disk sysio.FS, settings ...string) (*testBroker, *testClient) {
-	b := startBroker(t, disk, "/data", append(settings, lightSettings...)...)
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 1)
-	return b, c
-}
-
 func TestLightQueues(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := startLight(t, disk)
+	b, c := Start(t, OnDisk(disk), WithLightQueues()).ConnectWithTopic()
 	waiting := dial(t, b.addr, wire.EncodingBinary)
 	woken := make(chan *wire.Command, 1)
 	go func() { woken <- waiting.pull(heldPullHeader("%LMQ%b", 0, 0, "*")) }()
@@ -87,7 +80,7 @@ func TestLightQueues(t *testing.T) {
 		if disk = disk.PowerCut(nil); lose {
 			overwrite(t, disk, light.Dir("/data")+"/"+manifestOf(t, disk, light.Dir("/data")), []byte("garbage"))
 		}
-		b, c = startLight(t, disk)
+		b, c = Start(t, OnDisk(disk), WithLightQueues()).ConnectWithTopic()
 		b.expectLight(t, c, "%LMQ%a", 0, "code 0 next 2 one two")
 		b.expectLight(t, c, "%LMQ%b", 0, "code 0 next 1 three")
 		ask(wire.RequestQueryConsumerOffset, &wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "%LMQ%g", Topic: "%LMQ%a"}, "1")
@@ -113,7 +106,7 @@ func manifestOf(t *testing.T, disk sysio.FS, dir string) (name string) {
 
 func TestLightQueuesRejectBadSends(t *testing.T) {
 	t.Parallel()
-	b, c := startLight(t, faultfs.New(), "enableLmqQuota=true", "maxLmqConsumeQueueNum=2")
+	b, c := Start(t, With("enableLmqQuota=true", "maxLmqConsumeQueueNum=2"), WithLightQueues()).ConnectWithTopic()
 	c.createWith("Batched", "+queue.type=BatchCQ")
 	var many []string
 	for i := range light.QueuesPerMessageMax + 1 {
@@ -148,7 +141,7 @@ func TestLightQueuesRejectBadSends(t *testing.T) {
 // A message enters its light queues once, when it enters its topic.
 func TestLightQueuesWithOtherKindsOfMessage(t *testing.T) {
 	t.Parallel()
-	b, c := startLight(t, faultfs.New())
+	b, c := Start(t, WithLightQueues()).ConnectWithTopic()
 	const queue = "%LMQ%a"
 	properties := toLight(queue) + forgedOffsets
 	c.mustSend(sendHeader("T", 0, properties+"DELAY\x011\x02"), []byte("delayed"))
@@ -191,7 +184,7 @@ func TestLightQueuesGetDelayedMessagesOnce(t *testing.T) {
 	t.Parallel()
 	for _, crc := range []string{"enabledAppendPropCRC=false", "enabledAppendPropCRC=true"} {
 		disk := faultfs.New()
-		b, c := startLight(t, disk, crc)
+		b, c := Start(t, OnDisk(disk), With(crc), WithLightQueues()).ConnectWithTopic()
 		c.mustSend(sendHeader("Plain", 0, "DELAY\x011\x02"), []byte("plain"))
 		c.mustSend(sendHeader("T", 0, toLight("%LMQ%a,%LMQ%a")+"DELAY\x011\x02"), []byte("delayed"))
 		c.drain("T", 0, 0, 1)
@@ -200,7 +193,7 @@ func TestLightQueuesGetDelayedMessagesOnce(t *testing.T) {
 		killed := disk.Kill()
 		b.stop()
 
-		b, c = startLight(t, killed, crc)
+		b, c = Start(t, OnDisk(killed), With(crc), WithLightQueues()).ConnectWithTopic()
 		c.mustSend(sendHeader("T", 0, toLight("%LMQ%a")+"DELAY\x011\x02"), []byte("last"))
 		c.drain("T", 0, 2, 1)
 		b.expectLight(t, c, "%LMQ%a", 0, "code 0 next 3 delayed timer last")
@@ -214,7 +207,7 @@ func TestLightQueuesSwitchedOnAndOff(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	for run, enabled := range []bool{false, true, false, true} {
-		b := startBroker(t, disk, "/data", fmt.Sprint("enableLmq=", enabled), fmt.Sprint("enableMultiDispatch=", enabled))
+		b := Start(t, OnDisk(disk), With(fmt.Sprint("enableLmq=", enabled), fmt.Sprint("enableMultiDispatch=", enabled)))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("T", 0, toLight("%LMQ%a")+"INNER_MULTI_QUEUE_OFFSET\x010\x02"), fmt.Append(nil, run))
 		if offset, _ := b.offsets.Query([]byte("g"), []byte("T"), 0); int(offset) != run {
@@ -230,7 +223,7 @@ func TestLightQueuesSwitchedOnAndOff(t *testing.T) {
 
 func TestLightQueuesNeedPermission(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, lightSettings...)
+	b := Start(t, WithLightQueues(), WithACL())
 	c := b.addUser("u", "Allow Topic:T Pub", "Allow Topic:New Pub", "Allow Topic:%LMQ%own* Pub")
 	c.sendLight("x", "%LMQ%own1")
 	before := b.fingerprint()
@@ -255,22 +248,22 @@ func TestLightQueuesNeedPermission(t *testing.T) {
 
 func TestLightQueuesOnAPromotedSlave(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, append([]string{"slaveReadEnable=true"}, lightSettings...)...)
-	old.sendLight("one", "%LMQ%a,%LMQ%b")
-	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%b"}, "")
-	old.expectReply(0, wire.RequestUpdateConsumerOffset,
+	old, next := Start(t, AsReplica(), With("slaveReadEnable=true"), WithLightQueues()).Pair()
+	old.admin.sendLight("one", "%LMQ%a,%LMQ%b")
+	old.admin.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%b"}, "")
+	old.admin.expectReply(0, wire.RequestUpdateConsumerOffset,
 		&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "%LMQ%g", Topic: "%LMQ%a", CommitOffset: 1}, "")
 	next.settle() // or the slave would answer that offset 1 is out of range
-	old.sendLight("two", "%LMQ%a")
-	expectPull(t, next.pull(heldPullHeader("%LMQ%a", 0, 1, "*")), "code 0 next 2 two")
+	old.admin.sendLight("two", "%LMQ%a")
+	expectPull(t, next.admin.pull(heldPullHeader("%LMQ%a", 0, 1, "*")), "code 0 next 2 two")
 	next.awaitSync()
 	if next.produce.DeleteLightQueue("%LMQ%a") == nil {
 		t.Error("a slave has deleted a queue")
 	}
 	next.promote(2, 2)
-	next.sendLight("three", "%LMQ%a,%LMQ%b")
-	next.expectLight(t, next.testClient, "%LMQ%a", 0, "code 0 next 3 one two three")
-	next.expectLight(t, next.testClient, "%LMQ%b", 0, "code 0 next 1 three")
+	next.admin.sendLight("three", "%LMQ%a,%LMQ%b")
+	next.expectLight(t, next.admin, "%LMQ%a", 0, "code 0 next 3 one two three")
+	next.expectLight(t, next.admin, "%LMQ%b", 0, "code 0 next 1 three")
 	if offset, _ := next.offsets.Query([]byte("%LMQ%g"), []byte("%LMQ%a"), 0); offset != 1 {
 		t.Errorf("the group is at %d", offset)
 	}
@@ -279,7 +272,7 @@ func TestLightQueuesOnAPromotedSlave(t *testing.T) {
 // Light offsets that exceed a frame do not keep a slave from copying them or the others.
 func TestSlaveCopiesManyLightOffsets(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, lightSettings...)
+	old, next := Start(t, AsReplica(), WithLightQueues()).Pair()
 	prefix := "%LMQ%" + strings.Repeat("x", 240)
 	for i := range wire.MaxFrameSize / len(prefix) / testutil.Scale(16, 4) {
 		old.offsets.Set(fmt.Sprint(prefix, i), fmt.Sprint(prefix, i), 0, 1)
@@ -308,7 +301,7 @@ var expiring = []string{"mappedFileSizeCommitLog=65536", "fileReservedTime=0", "
 
 func TestLightQueuesExpire(t *testing.T) {
 	t.Parallel()
-	b, c := startLight(t, faultfs.New(), expiring...)
+	b, c := Start(t, With(expiring...), WithLightQueues()).ConnectWithTopic()
 	for range 100 {
 		c.sendLight("old", "%LMQ%a,%LMQ%b,%LMQ%pinned")
 	}
@@ -336,7 +329,7 @@ func TestLightQueuesOfApacheKeepTheirOffsets(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	settings := append(append([]string{"mappedFileSizeConsumeQueue=4000"}, expiring...), lightSettings...)
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	b.expire(t, c)
 	c.sendLight("x", "%LMQ%other")
@@ -351,7 +344,7 @@ func TestLightQueuesOfApacheKeepTheirOffsets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b = Start(t, InDir(dir), With(settings...))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.sendLight("new", "%LMQ%a")
 	b.expectLight(t, c, "%LMQ%a", 20, "code 0 next 21 new")
@@ -368,7 +361,7 @@ func TestLightQueuesOfApacheKeepTheirOffsets(t *testing.T) {
 	if err := os.RemoveAll(light.Dir(dir)); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b = Start(t, InDir(dir), With(settings...))
 	b.expectLight(t, dial(t, b.addr, wire.EncodingJSON), "%LMQ%a", 1, "code 0 next 2 live")
 }
 
@@ -376,7 +369,7 @@ func TestLightQueuesOfApacheKeepTheirOffsets(t *testing.T) {
 func TestKVStoresOutlastAFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := startLight(t, disk, append([]string{"storeType=defaultRocksDB"}, expiring...)...)
+	b, c := Start(t, OnDisk(disk), With("storeType=defaultRocksDB"), With(expiring...), WithLightQueues()).ConnectWithTopic()
 	c.sendLight("one", "%LMQ%a")
 	b.settle()
 	free := disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/data/consumequeue_kv/*/*", Err: syscall.ENOSPC})
@@ -410,7 +403,7 @@ func TestStoreTypeChanges(t *testing.T) {
 		if run == 5 {
 			overwrite(t, disk, "/data/consumequeue_kv/queues/"+manifestOf(t, disk, "/data/consumequeue_kv/queues"), []byte("garbage"))
 		}
-		b := startBroker(t, disk, "/data", append([]string{"storeType=" + kind}, expiring...)...)
+		b := Start(t, OnDisk(disk), With("storeType="+kind), With(expiring...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		if run == 0 {
 			c.createWith("Batched", "+queue.type=BatchCQ")
@@ -439,14 +432,14 @@ func TestStoreTypeChanges(t *testing.T) {
 func TestLogExpiresWhileLightQueuesCannotFlush(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := startLight(t, disk, expiring[0])
+	b, c := Start(t, OnDisk(disk), With(expiring[0]), WithLightQueues()).ConnectWithTopic()
 	for range 4 {
 		c.sendLight(strings.Repeat("x", 40_000), "%LMQ%a")
 	}
 	b.stop()
 	disk = disk.PowerCut(nil)
 	disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/data/consumequeue_kv/light/*.sst", Err: syscall.ENOSPC})
-	b, c = startLight(t, disk, expiring...)
+	b, c = Start(t, OnDisk(disk), With(expiring...), WithLightQueues()).ConnectWithTopic()
 	c.sendLight("new", "%LMQ%a")
 	b.expectLight(t, c, "%LMQ%a", 4, "code 0 next 5 new")
 	testutil.Eventually(t, "the deletion", func() bool {
@@ -460,14 +453,14 @@ func TestDeletionSavesTheOffsets(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"%LMQ%a", "T"} {
 		disk := faultfs.New()
-		b, c := startLight(t, disk, "flushConsumerOffsetInterval=3600000")
+		b, c := Start(t, OnDisk(disk), With("flushConsumerOffsetInterval=3600000"), WithLightQueues()).ConnectWithTopic()
 		c.sendLight("old", "%LMQ%a")
 		b.settle()
 		b.offsets.Commit(account.None, []byte("g"), []byte(name), 0, 1)
 		b.persist()
 		c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
 		c.sendLight("new", "%LMQ%a")
-		b, _ = startLight(t, disk.Kill())
+		b, _ = Start(t, OnDisk(disk.Kill()), WithLightQueues()).ConnectWithTopic()
 		if offset, ok := b.offsets.Query([]byte("g"), []byte(name), 0); ok {
 			t.Errorf("%s: the group is at %d", name, offset)
 		}

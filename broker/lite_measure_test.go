@@ -13,15 +13,11 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"peregrine/internal/sysio"
-	"peregrine/wire"
 )
 
-func startLiteOnDisk(t *testing.T) *grpcBroker {
-	started := startBrokerOn(t, sysio.OS{}, t.TempDir(), Options{}, anyGRPCPort)
-	b := &grpcBroker{started, started.grpc.Addr(), dial(t, started.addr, wire.EncodingJSON)}
+func createLiteGroup(b *testBroker) {
 	b.admin.createParent()
 	b.admin.bindGroup("G")
-	return b
 }
 
 // subscriber returns another client on the connection of c. It has subscribed to n lite topics, and
@@ -45,8 +41,8 @@ func (c *grpcClient) subscriber(id string, n int) *grpcClient {
 // The memory is that of the whole test process, which also has the clients.
 func TestMeasureLiteTopicsMemory(t *testing.T) {
 	const clients, each, rssMax = 1000, 100, 300 << 20
-	b := startLiteOnDisk(t)
-	conn := b.dial("shared")
+	b := Start(t, InDir(t.TempDir()), WithEndpoint(anyGRPCPort), AfterStart(createLiteGroup))
+	conn := b.dialGRPC("shared")
 	var peak int64
 	sample := func() {
 		rss, _ := sysio.RssAnon()
@@ -73,8 +69,8 @@ func TestMeasureLiteTopicsMemory(t *testing.T) {
 
 func TestMeasureLiteTopicsReceive(t *testing.T) {
 	const rounds = 3000
-	b := startLiteOnDisk(t)
-	conn := b.dial("shared")
+	b := Start(t, InDir(t.TempDir()), WithEndpoint(anyGRPCPort), AfterStart(createLiteGroup))
+	conn := b.dialGRPC("shared")
 	sizes := []int{10, 2000}
 	clients := []*grpcClient{conn.subscriber("0", sizes[0]), conn.subscriber("1", sizes[1])}
 	var times [2][]time.Duration

@@ -59,13 +59,8 @@ type liteConsumer struct {
 	group, id string
 }
 
-func startLite(t *testing.T, settings ...string) liteConsumer {
-	b := startBroker(t, faultfs.New(), "/data", settings...)
-	c := liteConsumer{dial(t, b.addr, wire.EncodingJSON), b, "G", "c"}
-	c.createParent()
-	c.bindGroup("G")
-	return c
-}
+// newLiteConsumer creates the parent topic P and its group G over a new connection.
+func newLiteConsumer(b *testBroker) liteConsumer { return liteConsumerOf(b, b.Connect()) }
 
 func (c liteConsumer) as(group, id string) liteConsumer {
 	return liteConsumer{dial(c.t, c.b.addr, wire.EncodingJSON), c.b, group, id}
@@ -90,9 +85,7 @@ func (c liteConsumer) header() *wire.PopLiteMessageRequestHeader {
 // take returns the bodies, with a + for each earlier delivery, and the acks for them.
 func (c liteConsumer) take(request *wire.PopLiteMessageRequestHeader) (bodies []string, acks []*wire.AckMessageRequestHeader) {
 	c.t.Helper()
-	if err := c.b.light.CatchUp(); err != nil {
-		c.t.Fatal(err)
-	}
+	c.b.awaitLightQueues()
 	cmd := c.call(wire.RequestPopLiteMessage, request, nil)
 	var h wire.PopLiteMessageResponseHeader
 	if err := wire.DecodeHeader(cmd, &h); err != nil || h.OrderCountInfo == nil {
@@ -164,7 +157,7 @@ func manyNames(prefix string, n int) string {
 
 func TestLiteTopicsAreOrderedAndShared(t *testing.T) {
 	t.Parallel()
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	other := c.as("G", "other")
 	c.sendLite("a0 a1 b0")
 	c.gets("")
@@ -203,7 +196,7 @@ func TestLiteTopicsAreOrderedAndShared(t *testing.T) {
 		wire.GetLiteClientInfoRequestHeader{ParentTopic: "P", Group: new("G"), ClientID: new("c"), MaxCount: 9}, `"liteTopicSet":["b"]`)
 	c.expectInfo(wire.RequestGetLiteGroupInfo, wire.GetLiteGroupInfoRequestHeader{Group: "G", TopK: 1},
 		`"totalLagCount":2`, `"liteTopic":"b"}],"parentTopic"`)
-	if list, _ := c.b.monitor.Progress(nil); len(list) != 1 || list[0].Topic != "P" || list[0].Ready != 1 || list[0].InFlight != 1 {
+	if list, _ := c.b.Monitor().Progress(nil); len(list) != 1 || list[0].Topic != "P" || list[0].Ready != 1 || list[0].InFlight != 1 {
 		t.Errorf("progress %+v", list)
 	}
 	for id, want := range map[string]bool{"c": false, "other": true} {
@@ -217,7 +210,7 @@ func TestLiteTopicsAreOrderedAndShared(t *testing.T) {
 
 func TestLiteOffsetOptions(t *testing.T) {
 	t.Parallel()
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	c.sendLite("a0 a1")
 	between := now() + 1
 	testutil.Eventually(t, "the clock", func() bool { return now() > between })
@@ -252,7 +245,7 @@ func TestLiteOffsetOptions(t *testing.T) {
 
 func TestLiteResetSurvivesAPowerCut(t *testing.T) {
 	t.Parallel()
-	c := startLite(t, "flushIntervalCommitLog=60000")
+	c := newLiteConsumer(Start(t, With("flushIntervalCommitLog=60000")))
 	c.subscribe("a")
 	c.sendLite("a0 a1")
 	c.consumes("a0 a1")
@@ -261,7 +254,7 @@ func TestLiteResetSurvivesAPowerCut(t *testing.T) {
 	}
 	c.expectReply(0, wire.RequestInvokeBrokerToResetOffset, wire.ResetOffsetRequestHeader{Topic: "P", Group: "G", Timestamp: 1}, "")
 
-	c.b = startBroker(t, c.b.fs.(*faultfs.FS).PowerCut(nil), "/data")
+	c.b = Start(t, OnDisk(c.b.Disk.(*faultfs.FS).PowerCut(nil)))
 	c = c.as("G", "c")
 	c.subscribe("a")
 	c.gets("a0 a1")
@@ -270,7 +263,7 @@ func TestLiteResetSurvivesAPowerCut(t *testing.T) {
 // There are more ready lite topics than the group keeps in memory, before it starts and afterwards.
 func TestLiteWildcard(t *testing.T) {
 	t.Parallel()
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	c.bindGroup("G", "wildcard=yes")
 	c.change(wire.ResponseIllegalOperation, lite.Add, "a", nil)
 	members := []liteConsumer{c, c.as("G", "other")}
@@ -307,7 +300,7 @@ func TestLiteWildcard(t *testing.T) {
 
 func TestLiteTopicsExpireAndAreDeleted(t *testing.T) {
 	t.Parallel()
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	c.subscribe("a b")
 	c.sendLite("a0 a1 b0")
 	c.consumes("a0 a1 b0")
@@ -346,7 +339,7 @@ func TestLiteTopicsExpireAndAreDeleted(t *testing.T) {
 
 func TestBadLiteRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
-	c := startLite(t, "maxLiteSubscriptionCount=400", "enableLmqQuota=true", "maxLmqConsumeQueueNum=1")
+	c := newLiteConsumer(Start(t, With("maxLiteSubscriptionCount=400", "enableLmqQuota=true", "maxLmqConsumeQueueNum=1")))
 	c.bindGroup("G", "client.quota=1")
 	c.sendLite("a0")
 	for name, code := range map[string]wire.ResponseCode{"a$b": 13, "a,%LMQ%b": 13, strings.Repeat("a", 65): 13, "b": 2017} {
@@ -371,7 +364,7 @@ func TestLitePopsGetApachesCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	for _, e := range exchanges {
 		request, _ := wiretest.Decode(e.Request)
 		want, _ := wiretest.Decode(e.Response)
@@ -400,15 +393,15 @@ func TestLitePopsGetApachesCodes(t *testing.T) {
 
 func TestLiteTopicsBelongToTheirParent(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, append([]string{"maxLiteSubscriptionCount=100"}, lightSettings...)...)
+	b := Start(t, With("maxLiteSubscriptionCount=100"), WithLightQueues(), WithACL())
 	b.admin.createParent()
 	b.admin.bindGroup("G")
-	owner := liteConsumer{b.addUser("owner", "Allow Topic:P All", "Allow Group:G All"), b.testBroker, "G", "c"}
+	owner := liteConsumer{b.addUser("owner", "Allow Topic:P All", "Allow Group:G All"), b, "G", "c"}
 	owner.sendLite("a0")
 	owner.subscribe("a")
 
 	const queue = "%LMQ%$P$a"
-	stranger := liteConsumer{b.addUser("stranger", "Allow * All", "Deny Topic:P All"), b.testBroker, "G", "c"}
+	stranger := liteConsumer{b.addUser("stranger", "Allow * All", "Deny Topic:P All"), b, "G", "c"}
 	stranger.change(wire.ResponseNoPermission, lite.Add, "a", nil)
 	stranger.expectReply(wire.ResponseNoPermission, wire.RequestPopLiteMessage, stranger.header(), "")
 	stranger.expectReply(wire.ResponseNoPermission, wire.RequestGetLiteGroupInfo,
@@ -434,7 +427,7 @@ func TestLiteTopicsBelongToTheirParent(t *testing.T) {
 	}
 
 	// Another user can neither replace the owner's set nor take all subscriptions.
-	peer := liteConsumer{b.addUser("peer", "Allow * All"), b.testBroker, "G", "c"}
+	peer := liteConsumer{b.addUser("peer", "Allow * All"), b, "G", "c"}
 	peer.change(2018, lite.Replace, manyNames("n", 60), nil)
 	peer.change(0, lite.Replace, manyNames("n", 40), nil)
 	owner.subscribe("b")
@@ -443,10 +436,10 @@ func TestLiteTopicsBelongToTheirParent(t *testing.T) {
 
 func TestLiteTopicsKeepQuotasAndShares(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, "enableLmqQuota=true", "maxLmqConsumeQueueNum=20")
+	b := Start(t, With("enableLmqQuota=true", "maxLmqConsumeQueueNum=20"), WithACL())
 	b.admin.createParent()
 	b.admin.bindGroup("G")
-	c := liteConsumer{b.addUser("u", "Allow * Pub,Sub"), b.testBroker, "G", "c"}
+	c := liteConsumer{b.addUser("u", "Allow * Pub,Sub"), b, "G", "c"}
 	b.admin.setQuota(rates{Subject: "Topic:P", ProduceMessages: perSecond(1e6), ConsumeBytes: perSecond(1)})
 	c.sendLite("a0 a1 b0 c0 d0 e0 f0 g0 h0 i0 j0")
 	if n := b.used("produce_messages"); n != 11 {
@@ -468,13 +461,13 @@ func TestLiteTopicsKeepQuotasAndShares(t *testing.T) {
 
 func TestLiteTopicsOnAPromotedSlave(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t)
+	old, next := Start(t, AsReplica()).Pair()
 	if old.light.Active() || next.light.Active() {
 		t.Error("light queues are open before any parent exists")
 	}
-	old.createParent()
-	old.bindGroup("G")
-	c := liteConsumer{old.testClient, old.testBroker, "G", "c"}
+	old.admin.createParent()
+	old.admin.bindGroup("G")
+	c := liteConsumer{old.admin, old, "G", "c"}
 	c.sendLite("a0 a1")
 	next.awaitSync()
 	testutil.Eventually(t, "the confirmation", func() bool { return old.light.RangeOf("%LMQ%$P$a").End == 2 })
@@ -482,7 +475,7 @@ func TestLiteTopicsOnAPromotedSlave(t *testing.T) {
 	c.acks(c.gets("a0 a1")[0])
 	next.awaitSync()
 	next.promote(2, 2)
-	c = liteConsumer{next.testClient, next.testBroker, "G", "c"}
+	c = liteConsumer{next.admin, next, "G", "c"}
 	c.sendLite("a2")
 	c.gets("a1 a2") // without subscribing again
 }
@@ -491,18 +484,18 @@ func TestLiteTopicsOnAPromotedSlave(t *testing.T) {
 func TestLiteSubscriptionsSurviveHandovers(t *testing.T) {
 	t.Parallel()
 	const add, remove = pb.LiteSubscriptionAction_PARTIAL_ADD, pb.LiteSubscriptionAction_PARTIAL_REMOVE
-	a, b := startGRPCPair(t)
-	a.createParent()
-	a.bindGroup("G", "model=Exclusive")
-	first, second := a.overGRPC().dial("first"), a.overGRPC().dial("second")
+	a, b := Start(t, AsGRPCReplica()).Pair()
+	a.admin.createParent()
+	a.admin.bindGroup("G", "model=Exclusive")
+	first, second := a.dialGRPC("first"), a.dialGRPC("second")
 	expect(first, pb.Code_OK, first.SyncLiteSubscription, syncOf(add, "a", "b", "c"))
 	expect(first, pb.Code_OK, first.SyncLiteSubscription, syncOf(remove, "c"))
 	expect(second, pb.Code_OK, second.SyncLiteSubscription, syncOf(add, "b"))
-	expectDeliveries := func(master *replica, round string) {
+	expectDeliveries := func(master *testBroker, round string) {
 		t.Helper()
-		master.sendLite("c" + round + " b" + round + " a" + round)
+		master.admin.sendLite("c" + round + " b" + round + " a" + round)
 		for _, want := range [][2]string{{"first", "a" + round}, {"second", "b" + round}} {
-			c := master.overGRPC().dial(want[0])
+			c := master.dialGRPC(want[0])
 			got := c.receive(receiveOf("P", "G"), 1)
 			if len(got) != 1 || string(got[0].Body) != want[1] {
 				t.Fatalf("%s got %v, want %s", want[0], got, want[1])
@@ -530,23 +523,23 @@ func TestLiteSubscriptionsSurviveHandovers(t *testing.T) {
 // Only the snapshot can tell the replica where the lite topic continues.
 func TestLiteTopicsOnANewReplica(t *testing.T) {
 	t.Parallel()
-	master := startReplica(t, expiring...)
+	master := Start(t, AsReplica(), With(expiring...))
 	master.promote(1, 1)
-	master.createParent()
-	master.bindGroup("G")
-	master.sendLite("a0 a1")
+	master.admin.createParent()
+	master.admin.bindGroup("G")
+	master.admin.sendLite("a0 a1")
 	master.offsets.Set("G", "%LMQ%$P$a", 0, 2)
-	master.restart(master.fs) // which saves the tables
+	master.restart(master.Disk) // which saves the tables
 	master.promote(1, 2)
-	master.expire(t, master.testClient)
+	master.expire(t, master.admin)
 
-	slave := startReplica(t, expiring...)
+	slave := Start(t, AsReplica(), With(expiring...))
 	slave.catchUp(2, master, 1, 2)
 	master.awaitMember()
 	master.stop()
-	slave.restart(slave.fs.(*faultfs.FS).PowerCut(nil))
+	slave.restart(slave.Disk.(*faultfs.FS).PowerCut(nil))
 	slave.promote(2, 3)
-	c := liteConsumer{slave.testClient, slave.testBroker, "G", "c"}
+	c := liteConsumer{slave.admin, slave, "G", "c"}
 	c.sendLite("a2")
 	c.subscribe("a")
 	if offset := c.gets("a2")[0].Offset; offset != 2 {
@@ -565,10 +558,10 @@ func syncOf(action pb.LiteSubscriptionAction, names ...string) *pb.SyncLiteSubsc
 func TestGRPCLiteConsumers(t *testing.T) {
 	t.Parallel()
 	const add, replace = pb.LiteSubscriptionAction_PARTIAL_ADD, pb.LiteSubscriptionAction_COMPLETE_ADD
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	b.admin.createParent()
 	b.admin.bindGroup("G", "model=Exclusive", "client.quota=7")
-	old, next := b.dial("old"), b.dial("next")
+	old, next := b.dialGRPC("old"), b.dialGRPC("next")
 	settings := subscribing("G", "P", "*")
 	if _, _, err := old.trySettings(settings); err == nil {
 		t.Error("an ordinary consumer has joined a lite group")

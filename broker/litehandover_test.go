@@ -11,7 +11,7 @@ import (
 func TestLiteBatchStaysWithItsClientAcrossARestart(t *testing.T) {
 	t.Parallel()
 	for _, attribute := range []string{"model=Shared", "wildcard=true"} {
-		c := startLite(t)
+		c := newLiteConsumer(Start(t))
 		c.bindGroup("G", attribute)
 		c.change(0, lite.Replace, "a", nil)
 		c.sendLite("a0 a1 a2")
@@ -20,9 +20,9 @@ func TestLiteBatchStaysWithItsClientAcrossARestart(t *testing.T) {
 		c.sendLite("a3")
 		for range 2 {
 			c.b.stop()
-			c.b = startBroker(t, c.b.fs, "/data")
+			c.b = Start(t, OnDisk(c.b.Disk))
 		}
-		if _, err := c.b.fs.Stat("/data/config/liteBatches.json"); err == nil {
+		if _, err := c.b.Disk.Stat("/data/config/liteBatches.json"); err == nil {
 			t.Error("a start after a crash would find the batches of an earlier stop")
 		}
 
@@ -36,17 +36,17 @@ func TestLiteBatchStaysWithItsClientAcrossARestart(t *testing.T) {
 
 func TestLiteBatchStaysWithItsClientAcrossAHandover(t *testing.T) {
 	t.Parallel()
-	a, b := startGRPCPair(t)
-	other := liteConsumerOf(a.testBroker, a.testClient)
+	a, b := Start(t, AsGRPCReplica()).Pair()
+	other := liteConsumerOf(a, a.admin)
 	other.subscribe("a")
-	c := a.overGRPC().dial("worker")
+	c := a.dialGRPC("worker")
 	expect(c, pb.Code_OK, c.SyncLiteSubscription, syncOf(pb.LiteSubscriptionAction_PARTIAL_ADD, "a"))
-	a.sendLite("a0")
+	a.admin.sendLite("a0")
 	held := c.receive(receiveOf("P", "G"), 1)
-	a.sendLite("a1")
+	a.admin.sendLite("a1")
 
 	a.handOver(1, b, 2)
-	other = liteConsumer{b.testClient, b.testBroker, other.group, other.id}
+	other = liteConsumer{b.admin, b, other.group, other.id}
 	other.gets("")
 	expect(c, pb.Code_OK, c.AckMessage, ackOf("G", held...))
 	other.gets("a1")

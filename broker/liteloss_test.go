@@ -24,7 +24,7 @@ func liteConsumerOf(b *testBroker, c *testClient) liteConsumer {
 // A slave polls the offsets of Apache RocketMQ, which can expire a lite topic after the last poll.
 func TestPolledLiteOffsetsSkipNoSuccessor(t *testing.T) {
 	t.Parallel()
-	c := startLite(t)
+	c := newLiteConsumer(Start(t))
 	c.subscribe("b")
 	c.sendLite("b0")
 	c.consumes("b0")
@@ -34,7 +34,7 @@ func TestPolledLiteOffsetsSkipNoSuccessor(t *testing.T) {
 	c.b.offsets.SetAsOf(polled)
 	c.b.stop()
 
-	c.b = startBroker(t, c.b.fs, "/data")
+	c.b = Start(t, OnDisk(c.b.Disk))
 	c = c.as("G", "c")
 	c.subscribe("a b")
 	c.gets("a0 a1 b1")
@@ -42,11 +42,11 @@ func TestPolledLiteOffsetsSkipNoSuccessor(t *testing.T) {
 
 func TestAcknowledgedLiteMessageIsNoDeadLetter(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	admin := liteConsumerOf(b.testBroker, b.admin)
+	b := Start(t, WithGRPC())
+	admin := liteConsumerOf(b, b.admin)
 	admin.sendLite("a0 a1")
 	admin.gets("") // both have now arrived
-	c := b.dial("id")
+	c := b.dialGRPC("id")
 	expect(c, pb.Code_OK, c.SyncLiteSubscription, syncOf(pb.LiteSubscriptionAction_PARTIAL_ADD, "a"))
 	for range 2 {
 		list := c.receive(receiveOf("P", "G"), 2)
@@ -62,8 +62,8 @@ func TestAcknowledgedLiteMessageIsNoDeadLetter(t *testing.T) {
 // An ordered consumer that fails a message never gets to the rest of its batch.
 func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
-	admin := liteConsumerOf(b.testBroker, b.admin)
+	b := Start(t, WithGRPC())
+	admin := liteConsumerOf(b, b.admin)
 	b.updateGroup(`{"groupName":"Fifo","retryMaxTimes":1,"consumeMessageOrderly":true}`)
 	admin.subscribe("a")
 	admin.sendLite("a0 a1 a2")
@@ -92,7 +92,7 @@ func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
 
 func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 	t.Parallel()
-	c := startLite(t, expiringCompaction...)
+	c := newLiteConsumer(Start(t, With(expiringCompaction...)))
 	c.subscribe("a")
 	c.sendLite("a0")
 	held := c.gets("a0")
@@ -111,7 +111,9 @@ func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 func TestLiteLossesAreCountedAndARestoreSkipsNothing(t *testing.T) {
 	t.Parallel()
 	settings := tierSettings("/tier")
-	tier, b, admin := startLimitedTier(t, faultfs.New(), settings)
+	tier := newLimitedTier()
+	b := Start(t, WithObjects(tier), With(settings...))
+	admin := b.Connect()
 	c := liteConsumerOf(b, admin)
 	c.bindGroup("W", "wildcard=yes")
 	c.subscribe("a b")
@@ -127,15 +129,15 @@ func TestLiteLossesAreCountedAndARestoreSkipsNothing(t *testing.T) {
 	b.syncTier()
 
 	// The restored log does not tell where a has ended.
-	c.b = startBrokerWith(t, tier.restore(t, b), "/data", Options{Objects: tier.Store}, settings...)
+	c.b = Start(t, OnDisk(tier.restore(t, b)), WithObjects(tier.Store), With(settings...))
 	c = c.as("G", "c")
 	c.sendLite("a3 a4")
 	c.subscribe("a b")
 	c.gets("a3 a4 b1")
 }
 
-// startWithOldLiteTopics has the messages a0 and b0, which are three hours old, and b1.
-func startWithOldLiteTopics(t *testing.T, settings ...string) liteConsumer {
+// diskWithOldLiteTopics has the messages a0 and b0, which are three hours old, and b1.
+func diskWithOldLiteTopics(t *testing.T) *faultfs.FS {
 	disk := faultfs.New()
 	s := openPastStore(t, disk)
 	for _, name := range []string{"a", "b"} {
@@ -143,13 +145,12 @@ func startWithOldLiteTopics(t *testing.T, settings ...string) liteConsumer {
 	}
 	s.put(0, "P", "b1", toLite("b")+toLight("%LMQ%$P$b")+"INNER_MULTI_QUEUE_OFFSET\x011\x02")
 	s.close()
-	b := startBroker(t, disk, "/data", settings...)
-	return liteConsumerOf(b, dial(t, b.addr, wire.EncodingJSON))
+	return disk
 }
 
 func TestLiteTopicsExpireByThemselves(t *testing.T) {
 	t.Parallel()
-	c := startWithOldLiteTopics(t, "liteTtlCheckInterval=1")
+	c := newLiteConsumer(Start(t, OnDisk(diskWithOldLiteTopics(t)), With("liteTtlCheckInterval=1")))
 	c.subscribe("a")
 	c.consumes("a0") // the broker has only just started
 	c.expectReply(0, wire.RequestUpdateBrokerConfig, nil, "minLiteTTl=0")
@@ -161,7 +162,7 @@ func TestLiteTopicsExpireByThemselves(t *testing.T) {
 
 func TestReserveTimeHoldsForLiteTopics(t *testing.T) {
 	t.Parallel()
-	c := startWithOldLiteTopics(t)
+	c := newLiteConsumer(Start(t, OnDisk(diskWithOldLiteTopics(t))))
 	c.createWith("P", "+reserve.time=1")
 	c.b.store.ExpireTopics()
 	c.subscribe("a b")

@@ -28,7 +28,7 @@ func stateFiles() []string {
 func populatedStore(t *testing.T) *faultfs.FS {
 	t.Helper()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/s", smallFiles)
+	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("Kept", 8)
 	c.createTopic("One", 1)
@@ -93,7 +93,8 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 					disk := kept.Kill()
 					overwrite(t, disk, configPath+name, corruption(good))
 					overwrite(t, disk, configPath+name+".bak", rest(good))
-					b := startBroker(t, disk, "/s", smallFiles, "autoCreateTopicEnable=false", "autoCreateSubscriptionGroup=false")
+					b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles, "autoCreateTopicEnable=false",
+						"autoCreateSubscriptionGroup=false"))
 					if text := b.lines.String(); !strings.Contains(text, configPath+name) {
 						t.Errorf("the log does not name the file: %s", text)
 					}
@@ -119,7 +120,7 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 						t.Errorf("%+v", config)
 					}
 					b.stop()
-					b = startBroker(t, disk, "/s", smallFiles)
+					b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 					if text := b.lines.String(); strings.Contains(text, configPath) {
 						t.Errorf("the next start logged %s", text)
 					}
@@ -134,13 +135,13 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 func TestNormalStartLogsNoLostStateFiles(t *testing.T) {
 	t.Parallel()
 	disk := populatedStore(t)
-	b := startBroker(t, disk, "/s", smallFiles)
+	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	if text := b.lines.String(); text != "" {
 		t.Errorf("after a clean stop: %s", text)
 	}
 	b.stop()
 	disk = faultfs.New()
-	b = startBroker(t, disk, "/s", smallFiles)
+	b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Kept", 0, ""), []byte("first"))
 	if text := b.lines.String(); text != "" {
@@ -181,7 +182,7 @@ func TestTopicsFileIdentifiesDeletedTopics(t *testing.T) {
 		} else {
 			overwrite(t, disk, configPath+"topics.json", []byte(strings.ReplaceAll(string(good), `"One"`, `"Other"`)))
 		}
-		b := startBroker(t, disk, "/s", smallFiles)
+		b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 		if there := b.topics.Find("One") != nil; there != lost {
 			t.Errorf("topics.json lost: %v; the topic is there: %v", lost, there)
 		}
@@ -207,7 +208,7 @@ func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
 		text = text[:at] + strings.Replace(text[at:], topic.from, topic.to, 1)
 	}
 	overwrite(t, disk, configPath+"topics.json", []byte(text))
-	b := startBroker(t, disk, "/s", smallFiles)
+	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	lines := b.lines.String()
 	for _, want := range []string{"topic=Kept field=readQueueNums stored=-4 taken=16",
 		"topic=Kept field=writeQueueNums stored=2000000000 taken=65536",
@@ -235,7 +236,7 @@ func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
 		}
 	}
 	b.stop()
-	b = startBroker(t, disk, "/s", smallFiles)
+	b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 	if lines := b.lines.String(); lines != "" {
 		t.Errorf("the next start logged %s", lines)
 	}
@@ -251,7 +252,7 @@ func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
 	}
 	overwrite(t, disk, configPath+"consumerOffset.json", []byte(`{"offsetTable":{"T@g":{-1:3,0:7,70000:5},"nogroup":{0:9}}}`))
 	for range 2 {
-		b := startBroker(t, disk, "/s", smallFiles)
+		b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
 		for _, want := range []string{"queue=-1", "queue=70000", "entry=nogroup"} {
 			if lines := b.lines.String(); !strings.Contains(lines, want) {
 				t.Errorf("the log lacks %s: %s", want, lines)

@@ -30,9 +30,9 @@ func BenchmarkDispatchCost(b *testing.B) {
 		for i := range forms {
 			f := &forms[(round+i)%len(forms)]
 			b.Run(f.name, func(b *testing.B) {
-				broker := startBroker(b, sysio.OS{}, b.TempDir(), "maxHashSlotNum=5000000", "maxIndexNum=20000000",
+				broker := Start(b, InDir(b.TempDir()), With("maxHashSlotNum=5000000", "maxIndexNum=20000000",
 					fmt.Sprint("messageIndexEnable=", f.index), fmt.Sprint("peregrine.dispatchLagMaxBytes=", int64(1)<<40),
-					fmt.Sprint("peregrine.unflushedMaxBytes=", int64(1)<<40))
+					fmt.Sprint("peregrine.unflushedMaxBytes=", int64(1)<<40)))
 				if !f.queues {
 					defer flushOnly(broker)()
 				}

@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -18,7 +16,7 @@ import (
 func TestExpiredClientReceivesNothing(t *testing.T) {
 	t.Parallel()
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, "channelExpiredTimeout=1000")...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles, "channelExpiredTimeout=1000"))
 		gone, there, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		producer.createTopic("T", 1)
 		gone.join("g", "gone", "T", "*", 1)
@@ -69,7 +67,7 @@ func TestExpiredClientReceivesNothing(t *testing.T) {
 // A lock is released at once by an unlock or a closed connection, but not by silence.
 func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, "peregrine.releaseLocksOnClose=true")...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles, "peregrine.releaseLocksOnClose=true"))
 		one, two := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		one.createTopic("T", 8)
 		var queues []string
@@ -115,7 +113,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 
 // A client with an unknown language is served normally, in both encodings.
 func TestEveryLanguageIsServed(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	dial(t, b.addr, wire.EncodingJSON).createTopic("T", 1)
 	sent := int64(0)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {

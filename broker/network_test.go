@@ -32,20 +32,20 @@ func TestPairOnANetworkInMemory(t *testing.T) {
 		}
 
 		first := network.Host("10.0.0.1")
-		master := newTestBroker(t, faultfs.New(), "/data", Options{Network: first}, smallFiles)
+		master := Start(t, WithClosedPorts(), WithOptions(Options{Network: first}), With(smallFiles))
 		master.Join(Replication{Listener: listen(first, "10.0.0.1:10912"), Addr: "10.0.0.1:10912"})
 		master.EnableGRPC(gateway.Endpoint{Listen: "10.0.0.1:8081", Host: "10.0.0.1"})
-		master.start(Options{})
+		master.OpenPorts()
 		master.addr = strings.Replace(master.addr, "127.0.0.1", "10.0.0.1", 1)
 
 		disk, reopen := faultfs.New(), make(chan struct{}, 1)
 		startSlave := func() *testBroker {
-			b := newTestBroker(t, disk, "/data", Options{Network: network.Host("10.0.0.2")},
-				smallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true")
+			b := Start(t, WithClosedPorts(), OnDisk(disk), WithOptions(Options{Network: network.Host("10.0.0.2")}),
+				With(smallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true"))
 			b.Join(Replication{
 				FindMaster: func() (addr, haAddr string) { return master.addr, "10.0.0.1:10912" }, Reopen: func() { reopen <- struct{}{} },
 			})
-			b.start(Options{})
+			b.OpenPorts()
 			return b
 		}
 		slave := startSlave()
@@ -62,9 +62,10 @@ func TestPairOnANetworkInMemory(t *testing.T) {
 			}
 			return &testClient{Conn: conn, t: t}
 		}
-		front := &grpcBroker{master, "10.0.0.1:8081", connect(master.addr)}
-		front.createTopic("T", "NORMAL", 1)
-		producer := front.dial("producer", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		master.grpcAddr = "10.0.0.1:8081"
+		master.admin = connect(master.addr)
+		master.addTopic("T", "NORMAL", 1)
+		producer := master.dialGRPC("producer", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return clients.Dial(ctx, addr)
 		}))
 		expect(producer, pb.Code_OK, producer.SendMessage, &pb.SendMessageRequest{Messages: []*pb.Message{{

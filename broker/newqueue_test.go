@@ -27,7 +27,7 @@ func TestOldGroupReadsANewQueueFromItsStart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	settings := []string{"mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0", "deleteCommitLogFilesInterval=1"}
-	b := startBroker(t, disk, "/data", settings...)
+	b := Start(t, OnDisk(disk), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	commit := func(group string) {
 		b.groups.LookupOrCreate(account.None, group)
@@ -57,7 +57,7 @@ func TestOldGroupReadsANewQueueFromItsStart(t *testing.T) {
 	commit("late")
 
 	b.stop()
-	b = startBroker(t, disk, "/data", settings...)
+	b = Start(t, OnDisk(disk), With(settings...))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.expectStart("pulls", 1, 1)
 	c.expectPop(popHeader("pops", "T", 0), "a b c")

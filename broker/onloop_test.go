@@ -8,7 +8,6 @@ import (
 
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -29,7 +28,7 @@ func (c *testClient) beginPop(b *testBroker, h *wire.PopMessageRequestHeader, wa
 // A few go the long way, when the checkpointer or a snapshot happens to hold a lock.
 func TestLoneMessagesStayOnTheirLoop(t *testing.T) {
 	const rounds, exceptions = 100, 20
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "peregrine.eventLoops=1")
+	b := Start(t, InDir(t.TempDir()), With("peregrine.eventLoops=1"))
 	producer := dial(t, b.addr, wire.EncodingBinary)
 	popper := dial(t, b.addr, wire.EncodingJSON)
 	puller := dial(t, b.addr, wire.EncodingBinary)
@@ -69,7 +68,7 @@ func TestLoneMessagesStayOnTheirLoop(t *testing.T) {
 
 func TestHeldPopHasNoGoroutine(t *testing.T) {
 	const count = 500
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	h := popHeader("G", "T", 60_000)
@@ -86,7 +85,7 @@ func TestHeldPopHasNoGoroutine(t *testing.T) {
 
 // Each ack of a batch gets its own result, and a pop sees the acks before it.
 func TestPipelinedAcksShareARecord(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	for _, body := range []string{"a", "b", "c", "d"} {
@@ -125,19 +124,22 @@ func TestPipelinedAcksShareARecord(t *testing.T) {
 // coldBroker is a broker whose groups G and G2 have popped "a" from topic T and have yet to pop
 // "b", which must be read from the disk.
 type coldBroker struct {
-	aclBroker
+	*testBroker
 	disk *faultfs.FS
 	ack  wire.AckMessageRequestHeader // of "a" for G
 	cold message.PhyOffset            // of "b"
 }
 
-func startWithColdMessage(t *testing.T, settings ...string) coldBroker {
+func onEvictingDisk() Option {
 	fsys := &evictingFS{FS: faultfs.New()}
 	fsys.evicted.Store(-1)
-	settings = append(settings, "mappedFileSizeCommitLog=8388608", "peregrine.eventLoops=1")
-	started := startBrokerOn(t, fsys, "store", Options{}, anyGRPCPort, settings...)
-	b := aclBroker{&grpcBroker{testBroker: started, grpcAddr: started.grpc.Addr()}}
-	b.admin = b.as("root")
+	settings := With("mappedFileSizeCommitLog=8388608", "peregrine.eventLoops=1")
+	return Combine(OnDiskAt(fsys, "store"), settings, WithEndpoint(anyGRPCPort), WithRootAdmin())
+}
+
+// storeColdMessage needs a broker that was started onEvictingDisk.
+func storeColdMessage(b *testBroker) coldBroker {
+	fsys := b.Disk.(*evictingFS)
 	b.admin.createTopic("T", 1)
 	b.admin.mustSend(sendHeader("T", 0, ""), []byte("a"))
 	first := b.admin.expectPop(popHeader("G", "T", 60_000), "a")
@@ -175,7 +177,7 @@ func (b coldBroker) awaitJobs(n int) {
 // record nor waits for that lock.
 func TestColdPopDoesNotStallItsLoop(t *testing.T) {
 	t.Parallel()
-	b := startWithColdMessage(t)
+	b := storeColdMessage(Start(t, onEvictingDisk()))
 	popper, acker := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	h := popHeader("G", "T", 60_000)
 	gate := b.hangPop(popper, h)
@@ -199,7 +201,7 @@ func TestColdPopDoesNotStallItsLoop(t *testing.T) {
 // What a worker has taken for a client that left meanwhile returns at once, and is not counted.
 func TestPopOfAClosedConnectionIsGivenBack(t *testing.T) {
 	t.Parallel()
-	b := startWithColdMessage(t)
+	b := storeColdMessage(Start(t, onEvictingDisk()))
 	gone := dial(t, b.addr, wire.EncodingJSON)
 	h := popHeader("G", "T", 20_000)
 	gate := b.hangPop(gone, h)
@@ -213,7 +215,7 @@ func TestPopOfAClosedConnectionIsGivenBack(t *testing.T) {
 // The held pops of a client that does not read take no messages, and keep none from other clients.
 func TestStalledConsumerLeavesMessagesToOthers(t *testing.T) {
 	const count = 64
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=134217728")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=134217728"))
 	stalled, other := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	other.createTopic("T", 1)
 	h := popHeader("G", "T", 60_000)
@@ -234,7 +236,7 @@ func TestStalledConsumerLeavesMessagesToOthers(t *testing.T) {
 // loops and workers. A lost wake-up leaves a pop held beyond the test's timeout.
 func TestPopsOnSeveralLoopsGetEachMessageOnce(t *testing.T) {
 	count := testutil.Scale(2_000, 40_000)
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=67108864", "peregrine.eventLoops=4")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864", "peregrine.eventLoops=4"))
 	dial(t, b.addr, wire.EncodingJSON).createTopic("T", 4)
 	var seen sync.Map
 	var clients sync.WaitGroup

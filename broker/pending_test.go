@@ -74,7 +74,7 @@ func TestAgeTakesNoPendingMessage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := startBroker(t, faultfs.New(), "/data", append(slices.Clone(pendingSettings), "fileReservedTime=0")...)
+			b := Start(t, With(pendingSettings...), With("fileReservedTime=0"))
 			c := dial(t, b.addr, wire.EncodingJSON)
 			finish := send(c)
 			c.fillLog(b)
@@ -98,7 +98,7 @@ func TestAgeTakesNoPendingMessage(t *testing.T) {
 func TestForcedLossOfPendingMessagesIsCounted(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data", pendingSettings...)
+	b := Start(t, OnDisk(disk), With(pendingSettings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.sendPending()
 	c.fillLog(b)
@@ -122,7 +122,7 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 			disk := faultfs.New()
 			objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
 			settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "peregrine.tierIntervalMs=3600000")
-			b := startBrokerWith(t, disk, "/data", Options{Objects: objects}, settings...)
+			b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
 			c := dial(t, b.addr, wire.EncodingJSON)
 			b.syncTier()
 			p := c.sendPending()
@@ -140,9 +140,9 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 
 			switch event {
 			case "nothing":
-				cfg := *b.cfg
+				cfg := *b.Config
 				cfg.Tier = ""
-				off, err := tiered.OpenSwitchedOff(tiered.Options{FS: disk, Config: &cfg, Store: b.store, Logger: b.logger})
+				off, err := tiered.OpenSwitchedOff(tiered.Options{FS: disk, Config: &cfg, Store: b.store, Logger: b.Logger})
 				if err == nil {
 					err = off.CheckPending(message.ScheduleTopic)
 				}
@@ -157,7 +157,7 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 			case "restore":
 				b.stop()
 				disk = faultfs.New()
-				if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.cfg, Objects: objects}); err != nil {
+				if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.Config, Objects: objects}); err != nil {
 					t.Fatal(err)
 				}
 			case "kill", "kill while the tier is down":
@@ -169,7 +169,7 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 				}
 			}
 			if event != "nothing" {
-				b = startBrokerWith(t, disk, "/data", Options{Objects: objects}, append(settings, "messageDelayLevel=0s")...)
+				b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...), With("messageDelayLevel=0s"))
 				c = dial(t, b.addr, wire.EncodingJSON)
 				time.Sleep(10 * time.Millisecond)
 				objects.Set(tiertest.None)
@@ -191,9 +191,9 @@ func TestTierExpiresNoPendingMessage(t *testing.T) {
 	t.Parallel()
 	settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "fileReservedTime=0")
 	o := Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
-	b := newTestBroker(t, faultfs.New(), "/data", o, settings...)
+	b := Start(t, WithClosedPorts(), WithOptions(o), With(settings...))
 	b.tier.Now = func() message.Millis { return now() + 100*3600_000 } // every block is too old
-	b.start(o)
+	b.OpenPorts()
 	c := dial(t, b.addr, wire.EncodingJSON)
 	p := c.sendPending()
 	b.persist()
@@ -214,7 +214,9 @@ func TestDelayedMessageIsNotRepeatedAfterItsCopyHasLeftTheLog(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	settings := tierSettings("/tier", "messageDelayLevel=0s", "flushDelayOffsetInterval=3600000")
-	objects, b, c := startLimitedTier(t, disk, settings)
+	objects := newLimitedTier()
+	b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
+	c := b.Connect()
 	for _, body := range []string{"a", "b"} { // the first save follows the start, and may count a
 		c.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte(body))
 		c.offload(b)
@@ -223,7 +225,7 @@ func TestDelayedMessageIsNotRepeatedAfterItsCopyHasLeftTheLog(t *testing.T) {
 	objects.limit.Store(0)
 	b.stop()
 
-	b = startBrokerWith(t, disk, "/data", Options{Objects: objects.Store}, settings...)
+	b = Start(t, OnDisk(disk), WithObjects(objects.Store), With(settings...))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("c"))
 	c.expectAll("T", "a b c")
@@ -234,7 +236,8 @@ func TestDiskLimitDeletesAsSoonAsItsUploadIsDone(t *testing.T) {
 	disk := faultfs.New()
 	settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "peregrine.tierIntervalMs=3600000",
 		"cleanResourceInterval=3600000")
-	_, b, c := startLimitedTier(t, disk, settings)
+	b := Start(t, OnDisk(disk), WithObjects(newLimitedTier()), With(settings...))
+	c := b.Connect()
 	b.syncTier()
 	end := c.fillLog(b)
 	if err := b.produce.Durable(end); err != nil {
@@ -251,7 +254,7 @@ func TestCommitThatDeliversNothingIsRejected(t *testing.T) {
 	for _, outcome := range []string{"discarded", "rolled back"} {
 		t.Run(outcome, func(t *testing.T) {
 			t.Parallel()
-			r := newTierRun(t, tiertest.NewMemory(), append([]string{"transactionCheckMax=1"}, quickChecks...)...)
+			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), append([]string{"transactionCheckMax=1"}, quickChecks...)...)))
 			c := transactional{r.testClient}
 			half := c.begin("Tx", 0, "x", "")
 			if outcome == "discarded" {
@@ -273,7 +276,7 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 	t.Parallel()
 	codes := map[string]wire.ResponseCode{"TIMER_DELAY_SEC\x013600\x02": 0, "DELAY\x011\x02": wire.ResponseSystemError}
 	for properties, want := range codes {
-		r := newTierRun(t, tiertest.NewMemory(), pendingSettings...)
+		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), pendingSettings...)))
 		r.mustSend(sendHeader("T", 0, properties), []byte("x"))
 		r.deleteTopic("T")
 		tombstones := map[string]datadir.Tombstone{"T": {At: r.b.store.DeletedTopics()["T"]}}
@@ -299,10 +302,10 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 func TestTimersKeepOnlyTheTombstonesOfTheirTopics(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data", expiringCompaction...)
+	b := Start(t, OnDisk(disk), With(expiringCompaction...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	restart := func() {
-		b = startBroker(t, disk, "/data", expiringCompaction...)
+		b = Start(t, OnDisk(disk), With(expiringCompaction...))
 		c = dial(t, b.addr, wire.EncodingJSON)
 	}
 	deleteTopic := func(name string) {
@@ -340,14 +343,14 @@ func TestRepeatedCommitWaitsForTheTier(t *testing.T) {
 	disk := faultfs.New()
 	settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "fileReservedTime=0")
 	o := Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
-	b := startBrokerWith(t, disk, "/data", o, settings...)
+	b := Start(t, OnDisk(disk), WithOptions(o), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	half := transactional{c}.begin("Tx", 0, "x", "")
 	transactional{c}.commit(half)
 	c.offload(b)
 	b.stop()
 
-	b = startBrokerWith(t, disk, "/data", o, settings...)
+	b = Start(t, OnDisk(disk), WithOptions(o), With(settings...))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	if cmd := (transactional{c}).commit(half); cmd.Code != 0 {
 		t.Errorf("code %d: %s", cmd.Code, cmd.Remark)

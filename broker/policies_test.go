@@ -25,7 +25,7 @@ func sendBackOf(group string, at int64, level int32) wire.ConsumerSendMsgBackReq
 }
 
 // stored waits for n messages in queue 0 of a topic, and returns them.
-func (b aclBroker) stored(topic string, n int) []message.View {
+func (b *testBroker) stored(topic string, n int) []message.View {
 	b.admin.drain(topic, 0, 0, n)
 	return records(b.t, bytes.Clone(b.admin.pull(pullAs("admin", topic)).Body))
 }
@@ -38,7 +38,7 @@ func propertyOf(v *message.View, name string) string {
 func TestOldRetryTopicNamesKeepTenantsApart(t *testing.T) {
 	t.Parallel()
 	const shared = "%RETRY%G_T"
-	b := startACL(t, Options{}, "enableRetryTopicV2=false")
+	b := Start(t, With("enableRetryTopicV2=false"), WithACL())
 	popper := b.addUser("popper", "Allow Topic:T Sub", "Allow Group:G Sub")
 	other := b.addUser("other", "Allow Group:G_T Sub,Get")
 	other.mustSend(sendHeader(shared, 0, "KEYS\x01k\x02"), []byte("private"))
@@ -72,7 +72,7 @@ func TestOldRetryTopicNamesKeepTenantsApart(t *testing.T) {
 func TestRetriesFromAnOlderApacheGoToTheirOwnGroup(t *testing.T) {
 	t.Parallel()
 	const shared = "%RETRY%G_T"
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	at := offsetOf(t, b.admin.mustSend(sendHeader(shared, 0, "1ST_POP_TIME\x011\x02"), []byte("popped")))
 	b.admin.mustSend(sendHeader(shared, 0, "1ST_POP_TIME\x011\x02REAL_TOPIC\x01"+shared+"\x02"), []byte("sent back"))
 	b.admin.drain(shared, 0, 0, 2)
@@ -87,7 +87,7 @@ func TestRetriesFromAnOlderApacheGoToTheirOwnGroup(t *testing.T) {
 
 func TestAPopRetryWithFullPropertiesKeepsItsGroup(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, "enableRetryTopicV2=false")
+	b := Start(t, With("enableRetryTopicV2=false"), WithACL())
 	var filled string
 	for _, name := range strings.Fields(`RETRY_TOPIC REAL_TOPIC REAL_QID ORIGIN_MESSAGE_ID MIN_OFFSET MAX_OFFSET CONSUME_START_TIME
 		RECONSUME_TIME MAX_RECONSUME_TIMES TRANSACTION_CHECK_TIMES TRAN_PREPARED_QUEUE_OFFSET`) {
@@ -104,7 +104,7 @@ func TestAPopRetryWithFullPropertiesKeepsItsGroup(t *testing.T) {
 
 func TestRetriesOfADeletedGroupStayPrivate(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.addUser("other", "Allow Group:G_T Sub").mustSend(sendHeader("%RETRY%G_T", 0, ""), []byte("private"))
 	b.admin.expectReply(0, wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G_T"}, "")
 	b.admin.drain("%RETRY%G_T", 0, 0, 1)
@@ -114,7 +114,7 @@ func TestRetriesOfADeletedGroupStayPrivate(t *testing.T) {
 
 func TestAPopRetryTopicNeedsItsTopicToo(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.admin.mustSend(sendHeader("Other", 0, ""), []byte("secret"))
 	delivery := b.admin.expectPop(popHeader("G", "Other", 10_000), "secret")[0]
 	b.admin.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(delivery.ack, 0), "")
@@ -130,7 +130,7 @@ func TestAPopRetryTopicNeedsItsTopicToo(t *testing.T) {
 func TestDeadLettersCannotNameAnotherSource(t *testing.T) {
 	t.Parallel()
 	const forged = "RETRY_TOPIC\x01Other\x02"
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow Topic:T Pub,Sub", "Allow Group:G Sub", "Allow Topic:%DLQ%G Pub", "Allow Topic:Read Sub")
 	exhausted := func(properties string) *wire.SendMessageHeader {
 		h := sendHeader("%RETRY%G", 0, properties)
@@ -164,7 +164,7 @@ func TestDeadLettersCannotNameAnotherSource(t *testing.T) {
 
 func TestConsumersCannotReachMessagesThatWereNeverVisible(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow Topic:T Sub,Get", "Allow Group:G Sub")
 	c.join("G", "id", "T", "*", 1)
 	for _, properties := range []string{"DELAY\x0118\x02", "TIMER_DELAY_SEC\x0186400\x02", "TRAN_MSG\x01true\x02PGROUP\x01P\x02"} {
@@ -185,7 +185,7 @@ func TestConsumersCannotReachMessagesThatWereNeverVisible(t *testing.T) {
 
 func TestSilentMembersLeaveWithTheirRights(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	b.as("root").join("G", "stays", "T", "*", 1)
 	for _, revoke := range []func(){
 		func() { b.admin.expectReply(0, wire.RequestAuthDeleteUser, wire.UserRequestHeader{Username: "u"}, "") },
@@ -206,7 +206,7 @@ func TestSilentMembersLeaveWithTheirRights(t *testing.T) {
 
 func TestCapturedSignaturesDoNotOpenGRPC(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	for _, signed := range []string{"20010102T030405Z", "root"} { // the second is a Remoting request without fields
 		c := b.grpcAt(signed, "id", "root", "root-secret")
 		expect(c, pb.Code_UNAUTHORIZED, c.SendMessage, sendOf(newMessage("T", "x")), "peregrine.grpcDateWindowSeconds")
@@ -218,7 +218,7 @@ func TestCapturedSignaturesDoNotOpenGRPC(t *testing.T) {
 
 func TestRepliesReachOnlyClientsThatMayHaveThem(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	victim := b.addUser("victim", "Allow Topic:Other Pub")
 	victim.expectReply(0, wire.RequestHeartBeat, nil, `{"clientID":"id","producerDataSet":[{"groupName":"P"}]}`)
 	sender := b.addUser("sender", "Allow Topic:T Pub", "Allow Topic:DefaultCluster_REPLY_TOPIC Pub")
@@ -235,14 +235,14 @@ func TestRepliesReachOnlyClientsThatMayHaveThem(t *testing.T) {
 func TestAReplyReachesOnlyTheUserOfItsRequest(t *testing.T) {
 	t.Parallel()
 	const beat, replies = `{"clientID":"id","producerDataSet":[{"groupName":"P"}]}`, "DefaultCluster_REPLY_TOPIC"
-	first := startACL(t, Options{})
+	first := Start(t, WithACL())
 	first.addUser("owner", "Allow Topic:T Pub").mustSend(sendHeader("T", 0, "REPLY_TO_CLIENT\x01id\x02"), []byte("request"))
 	to := propertyOf(&first.stored("T", 1)[0], message.PropertyReplyToClient)
 	first.admin.mustSend(sendHeader("T", 0, "REPLY_TO_CLIENT\x01"+to+"\x02"), []byte("passed on"))
 	to = propertyOf(&first.stored("T", 2)[1], message.PropertyReplyToClient)
 
 	// The reply goes to a broker that has seen neither the request nor its client.
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	owner, spy, responder := b.addUser("owner"), b.addUser("spy"), b.addUser("responder", "Allow Topic:"+replies+" Pub")
 	spy.expectReply(0, wire.RequestHeartBeat, nil, beat)
 	responder.writeReply(replies, to, []byte("secret"))
@@ -259,7 +259,8 @@ func TestAReplyReachesOnlyTheUserOfItsRequest(t *testing.T) {
 
 func TestRepliesWaitAtTheExpenseOfTheirSender(t *testing.T) {
 	const count = 8
-	b := startACL(t, Options{Limits: frontend.Limits{Memory: budget.Divide(8 << 30)}}, "storeReplyMessageEnable=false")
+	b := Start(t, WithOptions(Options{Limits: frontend.Limits{Memory: budget.Divide(8 << 30)}}), With("storeReplyMessageEnable=false"),
+		WithACL())
 	victim := b.addUser("victim")
 	victim.expectReply(0, wire.RequestHeartBeat, nil, `{"clientID":"id","producerDataSet":[{"groupName":"P"}]}`)
 	sender := b.addUser("sender", "Allow Topic:DefaultCluster_REPLY_TOPIC Pub")

@@ -8,7 +8,6 @@ import (
 
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -23,7 +22,7 @@ func BenchmarkPopAndAck(b *testing.B) {
 	}
 	for _, c := range []struct{ queues, count int }{{8, 1}, {8, 32}, {1024, 32}} {
 		b.Run(fmt.Sprintf("queues=%d/batch=%d", c.queues, c.count), func(b *testing.B) {
-			broker := startBroker(b, sysio.OS{}, b.TempDir(), "mappedFileSizeCommitLog=67108864", "mappedFileSizeConsumeQueue=400000")
+			broker := Start(b, InDir(b.TempDir()), With("mappedFileSizeCommitLog=67108864", "mappedFileSizeConsumeQueue=400000"))
 			dial(b, broker.addr, wire.EncodingBinary).createTopic("T", int32(c.queues))
 			body := make([]byte, 1024)
 			for i := range b.N {

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -95,7 +94,7 @@ func changeHeader(a wire.AckMessageRequestHeader, invisible int64) *wire.ChangeI
 
 func TestPopOverRemoting(t *testing.T) {
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, smallFiles)
+	b := Start(t, InDir(dir), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 2)
 	for i, body := range strings.Fields("a b c d e") {
@@ -121,7 +120,7 @@ func TestPopOverRemoting(t *testing.T) {
 	}
 
 	b.stop()
-	b = startBroker(t, sysio.OS{}, dir, smallFiles)
+	b = Start(t, InDir(dir), With(smallFiles))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.expectReply(0, wire.RequestAckMessage, &list[0].ack, "")
 	c.expectReply(wire.ResponseMessageIllegal, wire.RequestChangeMessageInvisibleTime, changeHeader(list[0].ack, 0), "")
@@ -154,7 +153,7 @@ func TestPopOverRemoting(t *testing.T) {
 
 // Held pops take no worker, do not delay their connection, and end with it.
 func TestHeldPops(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c, gone := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 2)
 	h := popHeader("G", "T", 60_000)
@@ -201,7 +200,7 @@ func TestHeldPops(t *testing.T) {
 
 // Many large responses at once would exceed peregrine.outboundHardBytes.
 func TestHeldPopsWaitForASlowReader(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216"))
 	c, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 1)
 	const count = 32
@@ -222,7 +221,7 @@ func TestHeldPopsWaitForASlowReader(t *testing.T) {
 
 func TestAssignmentInPopMode(t *testing.T) {
 	dir := t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, smallFiles)
+	b := Start(t, InDir(dir), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 4)
 	for _, id := range []string{"a", "b", "c", "d"} {
@@ -254,7 +253,7 @@ func TestAssignmentInPopMode(t *testing.T) {
 		`{"topic":"%RETRY%G","consumerGroup":"G","mode":"POP"}`)
 	c.expectReply(wire.ResponseTopicNotExist, wire.RequestSetMessageRequestMode, nil, `{"topic":"none","consumerGroup":"G","mode":"POP"}`)
 	b.stop()
-	c = dial(t, startBroker(t, sysio.OS{}, dir, smallFiles).addr, wire.EncodingJSON)
+	c = dial(t, Start(t, InDir(dir), With(smallFiles)).addr, wire.EncodingJSON)
 	const want = `{"messageRequestModeMap":{"T":{"G":{"consumerGroup":"G","mode":"POP","popShareQueueNum":1,"topic":"T"}}}}`
 	if got := c.expectReply(0, wire.RequestGetAllMessageRequestMode, nil, "").Body; string(got) != want {
 		t.Errorf("modes after a restart: %s", got)
@@ -271,8 +270,8 @@ func TestTakeOverPops(t *testing.T) {
 		if b != nil {
 			b.stop()
 		}
-		b = startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
-			"maxIndexNum=1000")
+		b = Start(t, InDir(root), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
+			"maxIndexNum=1000"))
 		return dial(t, b.addr, wire.EncodingJSON)
 	}
 	c, h := restart(), popHeader("GPop", "KPop", 20_000)

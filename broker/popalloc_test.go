@@ -7,7 +7,6 @@ package broker
 import (
 	"testing"
 
-	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
 
@@ -15,7 +14,7 @@ import (
 func TestHotPopAndAckAllocateOnlyDeliveries(t *testing.T) {
 	const requests = 4_000
 	const enc = wire.EncodingJSON // the codes of POP do not fit into a binary header
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=67108864")
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864"))
 	c := dial(t, b.addr, enc)
 	c.createTopic("Hot", 1)
 	sends := newPipeline(t, b, 32, wire.AppendSendRequestV2(nil, enc, 1, 0, sendHeader("Hot", 0, "TAGS\x01TagA\x02"), []byte("x")))

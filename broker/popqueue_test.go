@@ -32,7 +32,7 @@ func sqlPopHeader(group, topic string, pollTime int64) *wire.PopMessageRequestHe
 // A client that does not read keeps its pops in the queue of the workers for as long as it likes.
 func TestRevocationAppliesToPopsThatWaitForAWorker(t *testing.T) {
 	const large, pops = 40, 60
-	b := startACL(t, Options{}, "mappedFileSizeCommitLog=134217728")
+	b := Start(t, With("mappedFileSizeCommitLog=134217728"), WithACL())
 	popper := b.addUser("u", "Allow * Sub")
 	for range large {
 		b.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 600<<10))
@@ -55,7 +55,7 @@ func TestRevocationAppliesToPopsThatWaitForAWorker(t *testing.T) {
 
 func TestRevocationAppliesToAcksAndChangesThatWaitForAWorker(t *testing.T) {
 	t.Parallel()
-	b := startWithColdMessage(t, aclSettings...)
+	b := storeColdMessage(Start(t, With(aclSettings...), onEvictingDisk()))
 	c := b.addUser("u", "Allow * Sub")
 	gate := b.hangPop(c, popHeader("G", "T", 60_000))
 	c.write(c.frameOf(wire.RequestChangeMessageInvisibleTime, changeHeader(b.ack, 0)))
@@ -73,7 +73,7 @@ func TestRevocationAppliesToAcksAndChangesThatWaitForAWorker(t *testing.T) {
 // connection.
 func TestRevocationAppliesToGRPCCallsThatWaitForAWorker(t *testing.T) {
 	t.Parallel()
-	b := startWithColdMessage(t, aclSettings...)
+	b := storeColdMessage(Start(t, With(aclSettings...), onEvictingDisk()))
 	b.addUser("u", "Allow * Pub,Sub")
 	sdk := b.grpcAs("id", "u", "u-secret")
 	sdk.settings(subscribing("G", "T", "*"))
@@ -104,7 +104,7 @@ func TestAcksAndChangesOfAConnectionKeepTheirOrder(t *testing.T) {
 	for _, order := range [][2]wire.RequestCode{{ack, change}, {change, ack}, {change, change}} {
 		t.Run(fmt.Sprint(order), func(t *testing.T) {
 			t.Parallel()
-			b := startWithColdMessage(t)
+			b := storeColdMessage(Start(t, onEvictingDisk()))
 			c, other := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 			headers := map[wire.RequestCode]any{ack: &b.ack, change: changeHeader(b.ack, 3600_000)}
 			lock := b.hangPop(other, popHeader("G", "T", 60_000))
@@ -133,7 +133,7 @@ func TestAcksAndChangesOfAConnectionKeepTheirOrder(t *testing.T) {
 // Acks are collected until the end of the iteration, but a change in the same read follows them.
 func TestChangeFollowsAnAckOfTheSameIteration(t *testing.T) {
 	t.Parallel()
-	b := startWithColdMessage(t)
+	b := storeColdMessage(Start(t, onEvictingDisk()))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	frames := c.frameOf(wire.RequestAckMessage, &b.ack)
 	ack := c.opaque
@@ -149,7 +149,7 @@ func TestChangeFollowsAnAckOfTheSameIteration(t *testing.T) {
 // The client chooses the size of these strings, and they are validated only on the worker.
 func TestPopsThatWaitForAWorkerAreCharged(t *testing.T) {
 	const size = 1 << 20
-	b := startWithColdMessage(t)
+	b := storeColdMessage(Start(t, onEvictingDisk()))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	defer b.hangPop(c, popHeader("G", "T", 0)).Open()
 	h := sqlPopHeader("G", "T", 0)
@@ -173,7 +173,7 @@ func TestPopsThatWaitForAWorkerAreCharged(t *testing.T) {
 func TestPausedPopPassesItsWakeUpOn(t *testing.T) {
 	t.Parallel()
 	const large = 24
-	b := startWithColdMessage(t)
+	b := storeColdMessage(Start(t, onEvictingDisk()))
 	stalled, other := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	other.createTopic("Large", 1)
 	other.createTopic("Empty", 1)
@@ -206,8 +206,8 @@ func TestPopThatOutwaitsItsClientTakesNothing(t *testing.T) {
 		disk := faultfs.New()
 		fsys := &evictingFS{FS: disk}
 		var network memnet.Network
-		b := newTestBroker(t, fsys, "store", Options{Network: network.Host("10.0.0.1")}, smallFiles)
-		b.start(Options{})
+		b := Start(t, WithClosedPorts(), OnDiskAt(fsys, "store"), WithOptions(Options{Network: network.Host("10.0.0.1")}), With(smallFiles))
+		b.OpenPorts()
 		addr := strings.Replace(b.addr, "127.0.0.1", "10.0.0.1", 1)
 		conn, err := client.Security{Network: network.Host("10.0.0.9")}.Dial(t.Context(), addr, wire.EncodingJSON)
 		if err != nil {

@@ -25,9 +25,9 @@ import (
 	"peregrine/broker/cluster"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/gateway"
+	"peregrine/broker/front/remoting"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/node/namesrv"
@@ -42,13 +42,19 @@ type testCluster struct {
 	options Options // for its brokers and proxies
 }
 
-func startCluster(t *testing.T, o Options) *testCluster {
+// newNamesrv returns a name server for Options.Nameserver, which saves nothing.
+func newNamesrv(t testing.TB) remoting.Nameserver {
 	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
 		Logger: slog.New(slog.DiscardHandler), Now: now})
 	if err != nil {
 		t.Fatal(err)
 	}
-	addr := startBrokerWith(t, faultfs.New(), "/data", Options{Nameserver: routes, TLS: o.TLS}).NamesrvAddr()
+	return routes
+}
+
+// newCluster returns a cluster without members. They will get o, and the name server has o.TLS.
+func newCluster(t *testing.T, o Options) *testCluster {
+	addr := Start(t, WithOptions(Options{Nameserver: newNamesrv(t), TLS: o.TLS})).NamesrvAddr()
 	o.NameServers = func() []string { return []string{addr} }
 	return &testCluster{t, dial(t, addr, wire.EncodingJSON), o}
 }
@@ -60,20 +66,19 @@ func (c *testCluster) register(name, addr string) {
 		`"topicConfigTable":{"T":{"topicName":"T","perm":6,"readQueueNums":1,"writeQueueNums":1},"U":{"topicName":"U"}}}}`)
 }
 
-func (c *testCluster) startBroker(name string, e gateway.Endpoint, settings ...string) *grpcBroker {
-	settings = append(settings, "brokerName="+name, "enableMixedMessageType=true", "recallMessageEnable=true")
-	started := startBrokerOn(c.t, faultfs.New(), "/data", c.options, e, settings...)
-	bound, _ := started.GRPCAddr()
-	b := &grpcBroker{started, bound.String(), dial(c.t, started.addr, wire.EncodingJSON)}
-	b.createTopic("T", "MIXED", 1)
-	c.register(name, b.addr)
-	return b
+// InCluster registers the broker under a name, with the topic T for messages of any type.
+func InCluster(c *testCluster, name string, e gateway.Endpoint) Option {
+	settings := With("brokerName="+name, "enableMixedMessageType=true", "recallMessageEnable=true")
+	return Combine(WithOptions(c.options), WithEndpoint(e), settings, AfterStart(func(b *testBroker) {
+		b.addTopic("T", "MIXED", 1)
+		c.register(name, b.addr)
+	}))
 }
 
 // testProxy has one address for both protocols.
 type testProxy struct {
 	*gateway.Gateway
-	*grpcBroker // only for dial
+	*testBroker // only to connect to it
 }
 
 func (c *testCluster) startProxy(settings ...string) testProxy {
@@ -90,7 +95,7 @@ func (c *testCluster) startProxy(settings ...string) testProxy {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { _ = g.Stop(time.Second) })
-	return testProxy{g, &grpcBroker{testBroker: &testBroker{t: c.t}, grpcAddr: net.JoinHostPort("127.0.0.1", port)}}
+	return testProxy{g, &testBroker{t: c.t, grpcAddr: net.JoinHostPort("127.0.0.1", port)}}
 }
 
 func routeOf(topic string) *pb.QueryRouteRequest {
@@ -105,21 +110,22 @@ func receiveFrom(broker string) *pb.ReceiveMessageRequest {
 
 // oneAddress runs a test for each way to put the brokers a and b behind one gRPC address. A client
 // may reach either of the entries.
-func oneAddress(t *testing.T, run func(t *testing.T, brokers, entries [2]*grpcBroker), settings ...string) {
+func oneAddress(t *testing.T, run func(t *testing.T, brokers, entries [2]*testBroker), settings ...string) {
 	shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
 	for name, endpoints := range map[string][2]gateway.Endpoint{
 		"a load balancer": {shared, shared}, "b without gRPC": {shared, {}}, "a proxy": {anyGRPCPort, {}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, Options{})
-			brokers := [2]*grpcBroker{c.startBroker("a", endpoints[0], settings...), c.startBroker("b", endpoints[1], settings...)}
+			c := newCluster(t, Options{})
+			brokers := [2]*testBroker{Start(t, With(settings...), InCluster(c, "a", endpoints[0])),
+				Start(t, With(settings...), InCluster(c, "b", endpoints[1]))}
 			entries := brokers
 			switch name {
 			case "b without gRPC":
 				entries[1] = brokers[0]
 			case "a proxy":
-				entries = [2]*grpcBroker{c.startProxy().grpcBroker, c.startProxy().grpcBroker}
+				entries = [2]*testBroker{c.startProxy().testBroker, c.startProxy().testBroker}
 			}
 			run(t, brokers, entries)
 		})
@@ -128,8 +134,8 @@ func oneAddress(t *testing.T, run func(t *testing.T, brokers, entries [2]*grpcBr
 
 func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 	t.Parallel()
-	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {
-		c, other := entries[0].dial("c"), entries[1].dial("c")
+	oneAddress(t, func(t *testing.T, brokers, entries [2]*testBroker) {
+		c, other := entries[0].dialGRPC("c"), entries[1].dialGRPC("c")
 		var route []string
 		for _, q := range expect(c, pb.Code_OK, c.QueryRoute, routeOf("T")).MessageQueues {
 			route = append(route, q.Broker.Name+"@"+q.Broker.Endpoints.Addresses[0].Host)
@@ -143,7 +149,7 @@ func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 		}
 		var got []string
 		for _, b := range brokers {
-			messages := c.receive(receiveFrom(b.cfg.BrokerName), int(b.Stats().Sent))
+			messages := c.receive(receiveFrom(b.Config.BrokerName), int(b.Stats().Sent))
 			for _, m := range messages {
 				got = append(got, string(m.Body))
 			}
@@ -166,17 +172,17 @@ func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 // Its own broker may lack the topic, or the first copy of a message that is repeated.
 func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, Options{})
+	c := newCluster(t, Options{})
 	nameServers := c.options.NameServers
 	c.options.NameServers = func() []string {
 		time.Sleep(20 * time.Millisecond) // the send arrives before the list of brokers
 		return nameServers()
 	}
 	shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
-	a, b := c.startBroker("a", shared), c.startBroker("b", shared)
+	a, b := Start(t, InCluster(c, "a", shared)), Start(t, InCluster(c, "b", shared))
 	m := newMessage("T", "m")
-	a.dial("c").send(m)
-	b.dial("c").send(m)
+	a.dialGRPC("c").send(m)
+	b.dialGRPC("c").send(m)
 	if a.Stats().Sent == 1 {
 		t.Error("each node has kept the message for its own broker")
 	}
@@ -185,9 +191,9 @@ func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {
 // A name server that has restarted lacks each broker until that registers again.
 func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
 	t.Parallel()
-	brokers := startCluster(t, Options{})
-	a, b := brokers.startBroker("a", anyGRPCPort), brokers.startBroker("b", anyGRPCPort)
-	c := brokers.startProxy().dial("c")
+	brokers := newCluster(t, Options{})
+	a, b := Start(t, InCluster(brokers, "a", anyGRPCPort)), Start(t, InCluster(brokers, "b", anyGRPCPort))
+	c := brokers.startProxy().dialGRPC("c")
 	c.send(newMessage("T", "m", inGroup("b")))
 	gone := wire.UnregisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.addr, ClusterName: "DefaultCluster"}
 	brokers.namesrv.mustCall(wire.RequestUnregisterBroker, gone, "")
@@ -203,13 +209,13 @@ func TestMessageGroupFailsWhileItsBrokerIsUnknown(t *testing.T) {
 	t.Parallel()
 	const nowhere = "127.0.0.1:1"
 	for _, down := range []string{"the name server", "the other broker"} {
-		brokers := startCluster(t, Options{})
+		brokers := newCluster(t, Options{})
 		brokers.register("b", nowhere)
 		if down == "the name server" {
 			brokers.options.NameServers = func() []string { return []string{nowhere} }
 		}
-		a := brokers.startBroker("a", gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"})
-		c := a.dial("c")
+		a := Start(t, InCluster(brokers, "a", gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}))
+		c := a.dialGRPC("c")
 		c.send(newMessage("T", "needs no order"))
 		ctx, cancel := context.WithTimeout(c.ctx, 300*time.Millisecond)
 		_, err := c.SendMessage(ctx, sendOf(newMessage("T", "m", inGroup("b"))))
@@ -222,10 +228,10 @@ func TestMessageGroupFailsWhileItsBrokerIsUnknown(t *testing.T) {
 
 func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 	t.Parallel()
-	oneAddress(t, func(t *testing.T, brokers, entries [2]*grpcBroker) {
-		sender := entries[0].dial("sender")
+	oneAddress(t, func(t *testing.T, brokers, entries [2]*testBroker) {
+		sender := entries[0].dialGRPC("sender")
 		sender.send(newMessage("T", "waits for the list of brokers", inGroup("g")))
-		successor := entries[1].dial("successor")
+		successor := entries[1].dialGRPC("successor")
 		open := map[string]bool{}
 		for i := range 12 {
 			open[sender.send(newMessage("T", fmt.Sprint("half", i), asHalf))[0].TransactionId] = true
@@ -243,7 +249,7 @@ func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 					Resolution: pb.TransactionResolution_COMMIT, Source: pb.TransactionSource_SOURCE_SERVER_CHECK})
 			}
 		}
-		stored := func(b *grpcBroker) int { return int(b.store.Queue("T", 0).Max()) }
+		stored := func(b *testBroker) int { return int(b.store.Queue("T", 0).Max()) }
 		testutil.Eventually(t, "the commits", func() bool { return stored(brokers[0])+stored(brokers[1]) == 13 })
 		if err != nil || min(stored(brokers[0]), stored(brokers[1])) < 2 {
 			t.Errorf("%v; a has %d messages", err, stored(brokers[0]))
@@ -253,23 +259,23 @@ func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 
 func TestForwardedMessagesReturnIfTheyDoNotReachTheConsumer(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{})
-	b := cluster.startBroker("a", anyGRPCPort)
+	cluster := newCluster(t, Options{})
+	b := Start(t, InCluster(cluster, "a", anyGRPCPort))
 	proxy := cluster.startProxy()
 	b.admin.mustSend(sendHeader("T", 0, ""), make([]byte, 1<<20))
-	stalled := proxy.dial("stalled", rpc.WithInitialWindowSize(1<<16))
+	stalled := proxy.dialGRPC("stalled", rpc.WithInitialWindowSize(1<<16))
 	if _, err := stalled.ReceiveMessage(stalled.ctx, receiveFrom("a")); err != nil {
 		t.Fatal(err)
 	}
 	testutil.Eventually(t, "the response", func() bool { return proxy.Net().Stats().BytesIn > 1<<20 })
 	stalled.conn.Close()
-	proxy.dial("next").receive(receiveFrom("a"), 1)
+	proxy.dialGRPC("next").receive(receiveFrom("a"), 1)
 }
 
 func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{})
-	a, b := cluster.startBroker("a", anyGRPCPort), cluster.startBroker("test", anyGRPCPort)
+	cluster := newCluster(t, Options{})
+	a, b := Start(t, InCluster(cluster, "a", anyGRPCPort)), Start(t, InCluster(cluster, "test", anyGRPCPort))
 	c := dial(t, cluster.startProxy().grpcAddr, wire.EncodingJSON)
 	route := string(c.mustCall(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "").Body)
 	if strings.Count(route, `{"0":"proxy.example:80"}`) != 2 {
@@ -332,15 +338,15 @@ func fakeBroker(t *testing.T, reply func(wire.RequestCode) *wire.Reply) string {
 
 func TestProxyExplainsThatItCannotReachApache(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{})
-	cluster.startBroker("a", anyGRPCPort)
+	cluster := newCluster(t, Options{})
+	Start(t, InCluster(cluster, "a", anyGRPCPort))
 	cluster.register("b", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
 		if code == wire.RequestGetBrokerRuntimeInfo {
 			return &wire.Reply{Body: []byte(`{"table":{}}`)}
 		}
 		return new(wire.NotSupported(code))
 	}))
-	c := cluster.startProxy().dial("c")
+	c := cluster.startProxy().dialGRPC("c")
 	if _, err := c.QueryRoute(c.ctx, routeOf("T")); !strings.Contains(fmt.Sprint(err), "use Apache's proxy") {
 		t.Errorf("the route of a topic with queues on Apache RocketMQ: %v", err)
 	}
@@ -348,7 +354,7 @@ func TestProxyExplainsThatItCannotReachApache(t *testing.T) {
 
 func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{})
+	cluster := newCluster(t, Options{})
 	var sends atomic.Int32
 	cluster.register("a", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
 		if code == wire.RequestSendMessageV2 {
@@ -365,7 +371,7 @@ func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
 			t.Errorf("code %d %s, after %d sends", cmd.Code, cmd.Remark, sends.Load())
 		}
 	}
-	sdk := proxy.dial("c")
+	sdk := proxy.dialGRPC("c")
 	if _, err := sdk.SendMessage(sdk.ctx, sendOf(newMessage("T", "m"))); status.Code(err) != codes.Unavailable {
 		t.Errorf("over gRPC: %v", err)
 	}
@@ -373,7 +379,7 @@ func TestBrokenLinkFailsItsRequestsAndRepeatsNone(t *testing.T) {
 
 func TestRequestsWaitForAMasterThatDoesNotRead(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{})
+	cluster := newCluster(t, Options{})
 	cluster.register("a", fakeBroker(t, func(code wire.RequestCode) *wire.Reply {
 		if code == wire.RequestSendMessageV2 {
 			<-t.Context().Done()
@@ -398,9 +404,9 @@ func TestForwardedCallsReturnTheirMemory(t *testing.T) {
 	t.Parallel()
 	memory := budget.Divide(64 << 20)
 	memory.Ceilings[budget.ForwardedCalls] = 9 << 20
-	cluster := startCluster(t, Options{Limits: frontend.Limits{Memory: memory}})
-	cluster.startBroker("a", anyGRPCPort, "maxMessageSize=200000")
-	c := cluster.startProxy().dial("c")
+	cluster := newCluster(t, Options{Limits: frontend.Limits{Memory: memory}})
+	Start(t, With("maxMessageSize=200000"), InCluster(cluster, "a", anyGRPCPort))
+	c := cluster.startProxy().dialGRPC("c")
 	for range 1000 {
 		c.send(newMessage("T", "m"))
 	}
@@ -410,14 +416,14 @@ func TestForwardedCallsReturnTheirMemory(t *testing.T) {
 func TestForwarderTrustsAClientThatTheMasterHasAuthenticated(t *testing.T) {
 	t.Parallel()
 	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-	cluster := startCluster(t, Options{Security: client.Security{Credentials: root}})
-	cluster.register("test", startACL(t, cluster.options).addr)
+	cluster := newCluster(t, Options{Security: client.Security{Credentials: root}})
+	cluster.register("test", Start(t, WithOptions(cluster.options), WithACL()).addr)
 	var dials atomic.Int32
 	counting := rpc.WithContextDialer(func(_ context.Context, addr string) (net.Conn, error) {
 		dials.Add(1)
 		return net.Dial("tcp", addr)
 	})
-	c := aclBroker{cluster.startProxy(aclSettings...).grpcBroker}.grpcAs("c", root.AccessKey, root.SecretKey, counting)
+	c := cluster.startProxy(aclSettings...).grpcAs("c", root.AccessKey, root.SecretKey, counting)
 	for range 101 {
 		c.settings(publishing("T"))
 	}
@@ -429,9 +435,10 @@ func TestForwarderTrustsAClientThatTheMasterHasAuthenticated(t *testing.T) {
 func TestARecallForAnotherBrokerIsJudgedThere(t *testing.T) {
 	t.Parallel()
 	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-	cluster := startCluster(t, Options{Security: client.Security{Credentials: root}})
-	start := func(name string) aclBroker {
-		b := startACL(t, cluster.options, "brokerName="+name, "recallMessageEnable=true", "enableTopicMessageTypeCheck=false")
+	cluster := newCluster(t, Options{Security: client.Security{Credentials: root}})
+	start := func(name string) *testBroker {
+		b := Start(t, WithOptions(cluster.options),
+			With("brokerName="+name, "recallMessageEnable=true", "enableTopicMessageTypeCheck=false"), WithACL())
 		cluster.register(name, b.addr)
 		return b
 	}
@@ -457,11 +464,11 @@ func dialFrom(t *testing.T, addr, source, user string) *testClient {
 // The proxy is a Super user, and its links use TLS.
 func TestMasterJudgesTheClientAndNotTheForwarder(t *testing.T) {
 	t.Parallel()
-	cluster := startCluster(t, Options{TLS: tlstest.Server(t), Security: client.Security{
+	cluster := newCluster(t, Options{TLS: tlstest.Server(t), Security: client.Security{
 		Credentials: wire.Credentials{AccessKey: "root", SecretKey: "root-secret"},
 		TLS:         func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} },
 	}})
-	b := startACL(t, cluster.options)
+	b := Start(t, WithOptions(cluster.options), WithACL())
 	cluster.register("test", b.addr)
 	b.addUser("near", "Allow Topic:T Pub 127.0.0.1")
 	b.addUser("far", "Allow Topic:T Pub 10.1.1.1")
@@ -476,10 +483,10 @@ func TestMasterJudgesTheClientAndNotTheForwarder(t *testing.T) {
 		return dialFrom(t, addr, "10.1.1.1", "").NetConn(), nil
 	})
 	for proxy, want := range map[testProxy]pb.Code{trusting: pb.Code_OK, wary: pb.Code_UNAUTHORIZED} {
-		c := aclBroker{proxy.grpcBroker}.grpcAs("c", "far", "far-secret", claiming)
+		c := proxy.grpcAs("c", "far", "far-secret", claiming)
 		expect(c, want, c.SendMessage, sendOf(newMessage("T", "m")))
 	}
-	if _, _, err := wary.dial("stranger").trySettings(publishing("T")); status.Code(err) != codes.Unauthenticated {
+	if _, _, err := wary.dialGRPC("stranger").trySettings(publishing("T")); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("Telemetry without credentials: %v", err)
 	}
 }
@@ -492,7 +499,7 @@ func TestForgedForwardingIsRejected(t *testing.T) {
 		t.Helper()
 		c.expectReply(want, wire.RequestForwardConnection, nil, string(greeting.Encode()))
 	}
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	user := b.addUser("far", "Allow * All 10.1.1.1", "Allow Cluster:DefaultCluster All")
 	forward(user, denied)
 	expectDenied(t, user.send(sendHeader("T", 0, ""), []byte("m")), "")
@@ -505,11 +512,11 @@ func TestForgedForwardingIsRejected(t *testing.T) {
 	}
 	link.expectCode(denied)
 
-	forward(startGRPC(t, "peregrine.forwardAllow=10.0.0.0/8").admin, denied)
-	_, slave := startPair(t)
-	forward(slave.testClient, wire.ResponseServiceNotAvailable) // or a request could go in a circle
+	forward(Start(t, WithGRPC(), With("peregrine.forwardAllow=10.0.0.0/8")).admin, denied)
+	_, slave := Start(t, AsReplica()).Pair()
+	forward(slave.admin, wire.ResponseServiceNotAvailable) // or a request could go in a circle
 	greeting.Authenticate = true
-	forward(startGRPC(t).admin, denied)
+	forward(Start(t, WithGRPC()).admin, denied)
 }
 
 func TestLinkLimitsItsCallsAndRejectsAnIdThatWasUsed(t *testing.T) {
@@ -517,7 +524,7 @@ func TestLinkLimitsItsCallsAndRejectsAnIdThatWasUsed(t *testing.T) {
 	const open, finish, closeCall, callsMax = 0x86, 0x8a, 0x8b, 8192
 	addr := netip.MustParseAddrPort("10.1.1.1:4000")
 	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
-	c := startGRPC(t).admin
+	c := Start(t, WithGRPC()).admin
 	c.mustCall(wire.RequestForwardConnection, nil, string(greeting.Encode()))
 	var frames []byte
 	add := func(kind byte, id uint32) {
@@ -548,7 +555,7 @@ func FuzzLinkFrames(f *testing.F) {
 	f.Add(open + "|\x88\x00\x00\x00\x02\x12\x02\x2a\x00|\x89\x00\x00\x00\x02|\x84\x00\x00\x00\x00\x01|\x8b\x00\x00\x00\x02\x01")
 	f.Add(open + "|" + open)
 	f.Add("\x86\x00\x00\x00\x01\xff\xff|\x82\x00\x00\x00\x00")
-	b := startBrokerWith(f, faultfs.New(), "/data", Options{Logger: slog.New(slog.DiscardHandler)})
+	b := Start(f, WithOptions(Options{Logger: slog.New(slog.DiscardHandler)}))
 	addr := netip.MustParseAddrPort("10.1.1.1:4000")
 	greeting := wire.ForwardConnectionBody{BrokerName: "test", Port: "grpc", Source: addr, Remote: addr}
 	f.Fuzz(func(t *testing.T, frames string) {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
@@ -50,7 +49,7 @@ func TestSentMessagesAreFound(t *testing.T) {
 		const n = 100
 		ids := make([]string, n)
 		for round := range 2 {
-			b := startBroker(t, sysio.OS{}, dir, settings...)
+			b := Start(t, InDir(dir), With(settings...))
 			c := dial(t, b.addr, wire.EncodingJSON)
 			for i := 0; round == 0 && i < n; i++ {
 				cmd := c.mustSend(sendHeader("T", int32(i%4), keyProperties(fmt.Sprintf("k%d common", i))), fmt.Appendf(nil, "body %d", i))
@@ -97,7 +96,7 @@ func TestSentMessagesAreFound(t *testing.T) {
 func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 	fsys := faultfs.New()
 	lift := fsys.Inject(faultfs.Fault{Op: faultfs.OpMkdir | faultfs.OpOpen, Path: "index", Err: syscall.EROFS})
-	b := startBroker(t, fsys, "store", "mappedFileSizeCommitLog=1048576")
+	b := Start(t, OnDiskAt(fsys, "store"), With("mappedFileSizeCommitLog=1048576"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	for i := range 100 {
 		c.mustSend(sendHeader("T", 0, keyProperties(fmt.Sprint("k", i))), []byte("x"))
@@ -118,7 +117,7 @@ func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 		t.Errorf("the log does not say why the stop is not clean: %s", lines)
 	}
 	lift()
-	b = startBroker(t, fsys, "store", "mappedFileSizeCommitLog=1048576")
+	b = Start(t, OnDiskAt(fsys, "store"), With("mappedFileSizeCommitLog=1048576"))
 	b.awaitIndex()
 	c = dial(t, b.addr, wire.EncodingBinary)
 	if code, got := c.query("T", "k42", false); code != wire.ResponseSuccess || len(got) != 1 {

@@ -11,7 +11,6 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/state/statelog"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -32,7 +31,7 @@ func TestQuotasSlowRequestsOnWorkers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := startACL(t, Options{}, "recallMessageEnable=true", "enableTopicMessageTypeCheck=false")
+			b := Start(t, With("recallMessageEnable=true", "enableTopicMessageTypeCheck=false"), WithACL())
 			c := b.addUser("u", "Allow * Pub")
 			sdk := b.grpcAs("id", "u", "u-secret")
 			handle, _ := c.mustSend(sendHeader("T", 0, inAnHour), []byte("x")).GetExt("recallHandle")
@@ -53,7 +52,7 @@ func TestQuotasSlowRequestsOnWorkers(t *testing.T) {
 func TestBurstOfSendBacksIsHeldAndNotRefused(t *testing.T) {
 	t.Parallel()
 	const count = 12_000
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
 	request := requestFrame(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 18), nil)

@@ -61,7 +61,7 @@ func TestQuotasSlowEveryKindOfClient(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := startACL(t, Options{})
+			b := Start(t, WithACL())
 			c := b.addUser("u", "Allow * Pub,Sub")
 			sdk := b.grpcAs("id", "u", "u-secret")
 			for range count {
@@ -83,7 +83,7 @@ func TestQuotasSlowEveryKindOfClient(t *testing.T) {
 
 func TestAClientFarOverItsQuotaIsRejected(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, "flushDiskType=SYNC_FLUSH")
+	b := Start(t, With("flushDiskType=SYNC_FLUSH"), WithACL())
 	c := b.addUser("u", "Allow * Pub,Sub,Get")
 	other := b.addUser("other", "Allow * Pub,Sub")
 	sdk := b.grpcAs("id", "u", "u-secret")
@@ -115,7 +115,7 @@ func TestAClientFarOverItsQuotaIsRejected(t *testing.T) {
 
 func TestInvalidQuotasChangeNothing(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	for _, subject := range []string{"", "T", "Group:G", "Topic:", "Topic:a*", "Topic:%LMQ%a", "User:without-access-control"} {
 		b.admin.expectReply(wire.ResponseInvalidParameter, wire.RequestUpdateQuota, rates{Subject: subject, ProduceBytes: perSecond(1)}, "")
 	}
@@ -127,10 +127,10 @@ func TestInvalidQuotasChangeNothing(t *testing.T) {
 
 func TestQuotasAndDelayedResponsesSurviveAHandoverAndAStop(t *testing.T) {
 	t.Parallel()
-	a, b := startGRPCPair(t)
-	a.createTopic("U", 1)
-	b.setQuota(rates{Subject: "Topic:*", ProduceBytes: perSecond(1)})
-	begin := func(through, master *replica, topic string) *testClient {
+	a, b := Start(t, AsGRPCReplica()).Pair()
+	a.admin.createTopic("U", 1)
+	b.admin.setQuota(rates{Subject: "Topic:*", ProduceBytes: perSecond(1)})
+	begin := func(through, master *testBroker, topic string) *testClient {
 		c := dial(t, through.addr, wire.EncodingJSON)
 		before := master.Stats().Sent
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, 1, 0, sendHeader(topic, 0, ""), []byte("x")))
@@ -140,7 +140,7 @@ func TestQuotasAndDelayedResponsesSurviveAHandoverAndAStop(t *testing.T) {
 	waiting := []*testClient{begin(a, a, "T"), begin(b, a, "U")}
 	a.handOver(1, b, 2)
 	waiting = append(waiting, begin(b, b, "T"))
-	expectBusy(t, a.send(sendHeader("T", 0, ""), []byte("x")), "Topic:T exceeds")
+	expectBusy(t, a.admin.send(sendHeader("T", 0, ""), []byte("x")), "Topic:T exceeds")
 	b.stop()
 	for i, c := range waiting {
 		if cmd := c.receive(); cmd.Code != 0 {
@@ -152,14 +152,14 @@ func TestQuotasAndDelayedResponsesSurviveAHandoverAndAStop(t *testing.T) {
 func TestAStoreFromBeforeQuotasKeepsItsHistory(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data")
+	b := Start(t, OnDisk(disk))
 	history := b.state.History()
 	b.stop()
 	_ = disk.Remove("/data/config/quotas.json")
 	_ = disk.Remove("/data/config/quotas.json.bak")
 	text, _ := sysio.ReadFile(disk, "/data/config/stateLog.json")
 	overwrite(t, disk, "/data/config/stateLog.json", bytes.Replace(text, []byte(`"quotas",`), nil, 1))
-	if got := startBroker(t, disk, "/data").state.History(); got != history {
+	if got := Start(t, OnDisk(disk)).state.History(); got != history {
 		t.Errorf("the history %s has become %s, so a slave would need a snapshot", history, got)
 	}
 }
@@ -167,25 +167,25 @@ func TestAStoreFromBeforeQuotasKeepsItsHistory(t *testing.T) {
 func TestNoUserCanFillTheDisk(t *testing.T) {
 	t.Parallel()
 	large := bytes.Repeat([]byte("x"), 256<<10)
-	sendWith := func(properties string) func(aclBroker, *testClient, int64) string {
-		return func(_ aclBroker, c *testClient, _ int64) string {
+	sendWith := func(properties string) func(*testBroker, *testClient, int64) string {
+		return func(_ *testBroker, c *testClient, _ int64) string {
 			return string(c.send(sendHeader("T", 0, properties), large).Remark)
 		}
 	}
 	// Each of these makes the broker write about one large message, and returns any complaint.
-	for name, write := range map[string]func(b aclBroker, c *testClient, at int64) string{
+	for name, write := range map[string]func(b *testBroker, c *testClient, at int64) string{
 		"send":  sendWith(""),
 		"delay": sendWith("DELAY\x011\x02"),
-		"lite topic": func(b aclBroker, c *testClient, at int64) string {
+		"lite topic": func(b *testBroker, c *testClient, at int64) string {
 			if !b.topics.Find("T").IsLiteParent() {
 				b.admin.createWith("T", "+message.type=LITE")
 			}
 			return sendWith(toLite("a"))(b, c, at)
 		},
-		"send back": func(_ aclBroker, c *testClient, at int64) string {
+		"send back": func(_ *testBroker, c *testClient, at int64) string {
 			return string(c.call(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 1), nil).Remark)
 		},
-		"pop": func(b aclBroker, c *testClient, _ int64) string {
+		"pop": func(b *testBroker, c *testClient, _ int64) string {
 			h := popHeader("G", "T", 100)
 			h.InvisibleTime = 1
 			c.call(wire.RequestPopMessage, h, nil)
@@ -196,8 +196,8 @@ func TestNoUserCanFillTheDisk(t *testing.T) {
 			t.Parallel()
 			disk := faultfs.New()
 			disk.SetCapacity(48<<20, 0)
-			b := startACLOn(t, disk, Options{},
-				"mappedFileSizeCommitLog=1048576", "cleanFileForciblyEnable=true", "cleanResourceInterval=100")
+			b := Start(t, OnDisk(disk),
+				With("mappedFileSizeCommitLog=1048576", "cleanFileForciblyEnable=true", "cleanResourceInterval=100"), WithACL())
 			victim := b.addUser("victim", "Allow Topic:Other Pub,Sub", "Allow Group:* Sub")
 			victim.mustSend(sendHeader("Other", 0, ""), []byte("unread"))
 			at := offsetOf(t, b.admin.mustSend(sendHeader("T", 0, ""), large))
@@ -233,14 +233,14 @@ func TestWaitingMessagesCannotFillTheDiskAfterARestart(t *testing.T) {
 			const waiting = 50
 			disk := faultfs.New()
 			disk.SetCapacity(32<<20, 0)
-			b := startACLOn(t, disk, Options{}, "mappedFileSizeCommitLog=1048576")
+			b := Start(t, OnDisk(disk), With("mappedFileSizeCommitLog=1048576"), WithACL())
 			c := b.addUser("u", "Allow Topic:T Pub")
 			for range waiting {
 				c.mustSend(sendHeader("T", 0, properties), large)
 			}
 			b.stop()
 
-			b = startACLOn(t, disk, Options{}, "mappedFileSizeCommitLog=1048576")
+			b = Start(t, OnDisk(disk), With("mappedFileSizeCommitLog=1048576"), WithACL())
 			c = b.as("u")
 			for c.send(sendHeader("T", 0, ""), large).Code == 0 {
 			}
@@ -255,7 +255,7 @@ func TestRejectedSendsTakeNoDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	disk.SetCapacity(24<<20, 0)
-	b := startACLOn(t, disk, Options{}, "mappedFileSizeCommitLog=1048576")
+	b := Start(t, OnDisk(disk), With("mappedFileSizeCommitLog=1048576"), WithACL())
 	b.admin.mustCall(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: "Keyed", DefaultTopic: "TBW102", Perm: 6,
 		ReadQueueNums: 1, WriteQueueNums: 1, TopicFilterType: "SINGLE_TAG", Attributes: new("+cleanup.policy=COMPACTION")}, "")
 	c := b.addUser("u", "Allow Topic:Keyed Pub")

@@ -30,14 +30,15 @@ func (b *testBroker) used(rate string) int64 {
 func TestEveryWayToProduceOrConsumeCountsThroughAProxy(t *testing.T) {
 	t.Parallel()
 	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-	cluster := startCluster(t, Options{Security: client.Security{Credentials: root}})
-	b := startACL(t, cluster.options, "enableLmq=true", "enableMultiDispatch=true", "enableMixedMessageType=true")
-	b.createTopic("T", "MIXED", 1)
+	cluster := newCluster(t, Options{Security: client.Security{Credentials: root}})
+	b := Start(t, WithOptions(cluster.options), With("enableLmq=true", "enableMultiDispatch=true", "enableMixedMessageType=true"),
+		WithACL())
+	b.addTopic("T", "MIXED", 1)
 	direct := b.addUser("u", "Allow * Pub,Sub,Get") // a proxy serves no lookups
 	cluster.register("test", b.addr)
 	proxy := cluster.startProxy(aclSettings...)
 	c := dialAs(t, proxy.grpcAddr, "u", "u-secret")
-	sdk := aclBroker{proxy.grpcBroker}.grpcAs("id", "u", "u-secret")
+	sdk := proxy.grpcAs("id", "u", "u-secret")
 	b.admin.setQuota(rates{Subject: "User:*", ProduceMessages: perSecond(1e6)})
 	var total int64
 	rate := "produce_messages"
@@ -97,7 +98,8 @@ func TestReadsThatQueueForAWorkerKeepTheQuota(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := startGRPC(t, "enablePropertyFilter=true", "maxTransferBytesOnMessageInMemory=4096", "maxTransferBytesOnMessageInDisk=4096")
+			b := Start(t, WithGRPC(), With("enablePropertyFilter=true", "maxTransferBytesOnMessageInMemory=4096",
+				"maxTransferBytesOnMessageInDisk=4096"))
 			c := b.admin
 			var requests []byte
 			for range count {
@@ -126,7 +128,7 @@ func TestReadsThatQueueForAWorkerKeepTheQuota(t *testing.T) {
 func TestReceivesThatAWorkerThrottlesReturnTheirTurn(t *testing.T) {
 	t.Parallel()
 	const rounds, atOnce = 3, 4
-	b := startACL(t, Options{}, "enablePropertyFilter=true", "peregrine.eventLoops=1")
+	b := Start(t, With("enablePropertyFilter=true", "peregrine.eventLoops=1"), WithACL())
 	b.addUser("u", "Allow * Pub,Sub")
 	sdk := b.grpcAs("c", "u", "u-secret")
 	for range rounds*atOnce + 1 {
@@ -138,7 +140,7 @@ func TestReceivesThatAWorkerThrottlesReturnTheirTurn(t *testing.T) {
 	sdk.receive(request, 1)
 	for range rounds {
 		b.admin.setQuota(rates{Subject: "Topic:T", ConsumeBytes: perSecond(1000)})
-		release := tenants{aclBroker: b, t: t}.blockWorkers(account.User("u"))
+		release := tenants{testBroker: b, t: t}.blockWorkers(account.User("u"))
 		before := b.Stats().Control
 		var receives sync.WaitGroup
 		for range atOnce {
@@ -157,7 +159,7 @@ func TestReceivesThatAWorkerThrottlesReturnTheirTurn(t *testing.T) {
 func TestDeadLettersOfAReceiveCountAsConsumed(t *testing.T) {
 	t.Parallel()
 	const count = 50
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow * Pub,Sub")
 	exhausted := sendHeader("T", 0, "")
 	exhausted.ReconsumeTimes = 100
@@ -178,7 +180,7 @@ func TestDeadLettersOfAReceiveCountAsConsumed(t *testing.T) {
 
 func TestAReadThatWaitsForItsQuotaIsJudgedAgain(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow * Pub,Sub")
 	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
 	b.admin.setQuota(rates{Subject: "User:u", ConsumeBytes: perSecond(1)})

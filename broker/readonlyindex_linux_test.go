@@ -45,7 +45,7 @@ func TestReadOnlyIndexDirectory(t *testing.T) {
 
 func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	const messages = 5000
-	b := startBroker(t, fsys, dir, smallFiles)
+	b := Start(t, OnDiskAt(fsys, dir), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	for i := range messages {
 		c.mustSend(sendHeader("T", 0, keyProperties(fmt.Sprint("k", i))), []byte("x"))
@@ -89,7 +89,7 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	if err := lift(); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, fsys, dir, smallFiles)
+	b = Start(t, OnDiskAt(fsys, dir), With(smallFiles))
 	b.awaitIndex()
 	c = dial(t, b.addr, wire.EncodingBinary)
 	for _, key := range []string{"k0", fmt.Sprint("k", messages-1)} {

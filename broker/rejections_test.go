@@ -90,7 +90,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := faultfs.New()
-			b := startBroker(t, fsys, "store", append(c.settings, smallFiles)...)
+			b := Start(t, OnDiskAt(fsys, "store"), With(c.settings...), With(smallFiles))
 			client := dial(t, b.addr, wire.EncodingBinary)
 			if c.settings == nil {
 				client.mustSend(sendHeader("Refused", 0, ""), []byte("x"))
@@ -144,7 +144,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 // A send to a broker-only topic is rejected and does not create it. That matters for
 // TRANS_CHECK_MAX_TIME_TOPIC, which is created on first use.
 func TestForbiddenSendsCreateNoTopic(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	before := b.topics.Count()
 	for _, topic := range []string{"TRANS_CHECK_MAX_TIME_TOPIC", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC",

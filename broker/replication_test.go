@@ -14,28 +14,22 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/broker/front/gateway"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/replica/ha"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 )
 
-// replica is a broker whose controller is the test. Every change of its SyncStateSet succeeds.
-type replica struct {
-	*testBroker
-	*testClient
+// testController stands in for the controller of one replica. Every change of its SyncStateSet
+// succeeds.
+type testController struct {
 	assignments chan replicas.Assignment
 	reopen      chan struct{}
-	master      *replica // of the last assignment
-	options     Options
-	settings    []string
-	endpoint    gateway.Endpoint
+	master      *testBroker // of the last assignment
 
 	mandate   atomic.Pointer[replicas.Mandate] // if set, it replaces the one that never grows old
 	epoch     atomic.Int32
@@ -44,131 +38,102 @@ type replica struct {
 	listed    atomic.Bool // with the name servers
 }
 
-func (r *replica) Report(c replicas.Condition) { r.condition.Store(&c) }
+func (c *testController) Report(condition replicas.Condition) { c.condition.Store(&condition) }
 
-func (r *replica) Master() string {
-	addr, _ := r.masterAt.Load().(string)
+func (c *testController) Master() string {
+	addr, _ := c.masterAt.Load().(string)
 	return addr
 }
 
-func (r *replica) Mandate() replicas.Mandate {
-	if m := r.mandate.Load(); m != nil {
+func (c *testController) Mandate() replicas.Mandate {
+	if m := c.mandate.Load(); m != nil {
 		return *m
 	}
-	return replicas.Mandate{Epoch: r.epoch.Load(), Asked: time.Now()}
+	return replicas.Mandate{Epoch: c.epoch.Load(), Asked: time.Now()}
 }
 
-func (r *replica) Assignments() <-chan replicas.Assignment { return r.assignments }
-func (r *replica) Refresh()                                {}
-func (r *replica) Err() error                              { return nil }
+func (c *testController) Assignments() <-chan replicas.Assignment { return c.assignments }
+func (c *testController) Refresh()                                {}
+func (c *testController) Err() error                              { return nil }
 
-func (r *replica) AlterSyncStateSet(ctx context.Context, _, setEpoch int32, members []int64) (int32, error) {
+func (c *testController) AlterSyncStateSet(ctx context.Context, _, setEpoch int32, members []int64) (int32, error) {
 	if len(members) == 1 { // the master may have been replaced
 		<-ctx.Done()
 	}
 	return setEpoch + 1, ctx.Err()
 }
 
-func startReplica(t *testing.T, settings ...string) *replica {
-	return startReplicaOn(t, faultfs.New(), settings...)
-}
-
-func startReplicaOn(t *testing.T, disk sysio.FS, settings ...string) *replica {
-	return startReplicaWith(t, disk, Options{}, settings...)
-}
-
-func startReplicaWith(t *testing.T, disk sysio.FS, o Options, settings ...string) *replica {
-	return startReplicaWithGRPC(t, disk, o, gateway.Endpoint{}, settings...)
-}
-
-func startReplicaWithGRPC(t *testing.T, disk sysio.FS, o Options, e gateway.Endpoint, settings ...string) *replica {
-	r := &replica{options: o, settings: settings, endpoint: e}
-	r.open(t, disk)
-	return r
-}
-
-// restart replaces the broker by a new one on disk, as the process does after Reopen.
-func (r *replica) restart(disk sysio.FS) {
-	r.stop()
-	r.open(r.testBroker.t, disk)
-}
-
-// catchUp makes r a ready slave, and reopens it as often as it asks.
-func (r *replica) catchUp(id int64, master *replica, masterID int64, epoch int32) {
-	r.testBroker.t.Helper()
-	r.assign(id, master, masterID, epoch)
-	testutil.Eventually(r.testBroker.t, "the slave's readiness", func() bool {
+// catchUp makes b a ready slave, and reopens it as often as it asks.
+func (b *testBroker) catchUp(id int64, master *testBroker, masterID int64, epoch int32) {
+	b.t.Helper()
+	b.assign(id, master, masterID, epoch)
+	testutil.Eventually(b.t, "the slave's readiness", func() bool {
 		select {
-		case <-r.reopen:
-			r.restart(r.fs)
-			r.assign(id, master, masterID, epoch)
+		case <-b.Controller.reopen:
+			b.restart(b.Disk)
+			b.assign(id, master, masterID, epoch)
 		default:
 		}
-		return r.RoleErr() == nil
+		return b.RoleErr() == nil
 	})
 }
 
-func (r *replica) open(t testing.TB, disk sysio.FS) {
+// replication opens the HA port for the next broker of the replica.
+func (c *testController) replication(t testing.TB) Replication {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.assignments = make(chan replicas.Assignment, 1)
-	r.reopen = make(chan struct{}, 1)
-	joined := Replication{Listener: listener, Addr: listener.Addr().String(), Controller: r,
-		Register: func(int64) { r.listed.Store(true) }, Withdraw: func() { r.listed.Store(false) },
-		FindMaster: func() (_, _ string) { return }, Reopen: func() { r.reopen <- struct{}{} }}
-	r.testBroker = newTestBroker(t, disk, "/data", r.options,
-		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, r.settings...)...)
-	r.Join(joined)
-	r.EnableGRPC(r.endpoint)
-	r.start(Options{})
-	r.testClient = dial(t, r.addr, wire.EncodingJSON)
+	c.assignments = make(chan replicas.Assignment, 1)
+	c.reopen = make(chan struct{}, 1)
+	return Replication{Listener: listener, Addr: listener.Addr().String(), Controller: c,
+		Register: func(int64) { c.listed.Store(true) }, Withdraw: func() { c.listed.Store(false) },
+		FindMaster: func() (_, _ string) { return }, Reopen: func() { c.reopen <- struct{}{} }}
 }
 
-func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
-	r.master = master
-	r.epoch.Store(epoch)
-	r.publish(master, replicas.Assignment{ID: id, MasterID: masterID, MasterEpoch: epoch,
+func (b *testBroker) assign(id int64, master *testBroker, masterID int64, epoch int32) {
+	b.Controller.master = master
+	b.Controller.epoch.Store(epoch)
+	b.publish(master, replicas.Assignment{ID: id, MasterID: masterID, MasterEpoch: epoch,
 		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch})
 }
 
 // publish sends a with the address of master. As in replicas.Manager, Master then returns the same.
-func (r *replica) publish(master *replica, a replicas.Assignment) {
+func (b *testBroker) publish(master *testBroker, a replicas.Assignment) {
 	a.MasterAddr = master.addr
-	r.masterAt.Store(a.MasterAddr)
-	r.assignments <- a
+	b.Controller.masterAt.Store(a.MasterAddr)
+	b.Controller.assignments <- a
 }
 
-func (r *replica) promote(id int64, epoch int32) {
-	r.assign(id, r, id, epoch)
-	testutil.Eventually(r.testBroker.t, "the promotion", func() bool { return r.role.IsMaster() && r.RoleErr() == nil })
+func (b *testBroker) promote(id int64, epoch int32) {
+	b.assign(id, b, id, epoch)
+	testutil.Eventually(b.t, "the promotion", func() bool { return b.Replication().Master != nil && b.RoleErr() == nil })
 }
 
 // awaitSync waits until the slave has applied the master's present state.
-func (r *replica) awaitSync() {
-	t := r.testBroker.t
+func (b *testBroker) awaitSync() {
+	t := b.t
 	t.Helper()
-	testutil.Eventually(t, "the connection", func() bool { return r.RoleErr() == nil })
-	if rejection := r.master.state.FlushAll(); rejection != nil {
+	testutil.Eventually(t, "the connection", func() bool { return b.RoleErr() == nil })
+	if rejection := b.Controller.master.state.FlushAll(); rejection != nil {
 		t.Fatal(rejection)
 	}
-	end := r.master.store.Wrote()
-	position := r.master.state.Position()
-	testutil.Eventually(t, "the state records", func() bool { return r.Dispatched() >= end && r.state.Position() >= position })
+	end := b.Controller.master.store.Wrote()
+	position := b.Controller.master.state.Position()
+	testutil.Eventually(t, "the state records", func() bool { return b.Dispatched() >= end && b.state.Position() >= position })
 }
 
 // poll makes a slave take its master for Apache RocketMQ, and waits for a round.
-func (r *replica) poll(master *replica) {
-	t := r.testBroker.t
-	u := ha.Upstream{Addr: withoutStateLog(t, master.addr), HAAddr: master.role.Addr}
-	r.role.stopSlave()
-	r.role.follow(2, func(context.Context) (ha.Upstream, error) { return u, nil })
+func (b *testBroker) poll(master *testBroker) {
+	t := b.t
+	u := ha.Upstream{Addr: withoutStateLog(t, master.addr), HAAddr: master.Replication().HAAddr}
+	b.role.stopSlave()
+	b.role.follow(2, func(context.Context) (ha.Upstream, error) { return u, nil })
 	testutil.Eventually(t, "the first request", func() bool {
-		return r.state.History() == ""
+		return b.state.History() == ""
 	})
 	since := time.Now()
-	testutil.Eventually(t, "a round", func() bool { return r.Replication().Synced.After(since) })
+	testutil.Eventually(t, "a round", func() bool { return b.Replication().Synced.After(since) })
 }
 
 // withoutStateLog returns the address of a proxy that hides that a master keeps its state in the
@@ -206,17 +171,25 @@ func withoutStateLog(t testing.TB, addr string) string {
 	return listener.Addr().String()
 }
 
-func startPair(t *testing.T, settings ...string) (master, slave *replica) {
-	master, slave = startReplica(t, settings...), startReplica(t, settings...)
-	master.promote(1, 1)
-	slave.catchUp(2, master, 1, 1)
-	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
+// Pair promotes a replica, gives it a slave with the same options on a new disk, and creates the
+// topic T. If they serve gRPC, T takes messages of any type.
+func (b *testBroker) Pair() (master, slave *testBroker) {
+	b.t.Helper()
+	sameOptions := func(s *setup) { *s = b.setup }
+	slave = Start(b.t, sameOptions, OnDisk(faultfs.New()))
+	b.promote(1, 1)
+	slave.catchUp(2, b, 1, 1)
+	testutil.Eventually(b.t, "the SyncStateSet", func() bool { return b.Replication().Master.InSync == 2 })
+	if b.setup.endpoint.Listen != "" {
+		b.addTopic("T", "MIXED", 1)
+		return b, slave
+	}
 
 	// Some tests have a slaveTimeout that a loaded machine can exceed.
 	create := &wire.CreateTopicRequestHeader{Topic: "T", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
 		TopicFilterType: "SINGLE_TAG"}
-	testutil.Eventually(t, "the topic", func() bool { return master.call(wire.RequestUpdateAndCreateTopic, create, nil).Code == 0 })
-	return master, slave
+	testutil.Eventually(b.t, "the topic", func() bool { return b.admin.call(wire.RequestUpdateAndCreateTopic, create, nil).Code == 0 })
+	return b, slave
 }
 
 func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
@@ -227,45 +200,45 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 			t.Errorf("code %d %s, want %d", cmd.Code, cmd.Remark, want)
 		}
 	}
-	fenced := startReplica(t)
-	expect(fenced.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
-	expect(fenced.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSystemBusy)
+	fenced := Start(t, AsReplica())
+	expect(fenced.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(fenced.admin.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSystemBusy)
 	if fenced.RoleErr() == nil || fenced.store.Wrote() > 0 {
 		t.Error("a broker without a role is ready, or has appended")
 	}
 
-	master, slave := startPair(t, "slaveReadEnable=true", "slaveTimeout=100")
-	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
+	master, slave := Start(t, AsReplica(), With("slaveReadEnable=true", "slaveTimeout=100")).Pair()
+	for master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
 	}
 	slave.awaitSync()
-	slave.masterAt.Store("") // so that it cannot forward
-	expect(slave.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
-	expect(slave.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
-	expect(slave.pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)
-	expect(slave.call(wire.RequestPopMessage, popHeader("g", "T", 0), nil), wire.ResponseSlaveNotAvailable)
+	slave.Controller.masterAt.Store("") // so that it cannot forward
+	expect(slave.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(slave.admin.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
+	expect(slave.admin.pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)
+	expect(slave.admin.call(wire.RequestPopMessage, popHeader("g", "T", 0), nil), wire.ResponseSlaveNotAvailable)
 	for _, code := range []wire.RequestCode{
 		wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestResumeCheckHalfMessage, wire.RequestRecallMessage,
 		wire.RequestAckMessage, wire.RequestBatchAckMessage, wire.RequestChangeMessageInvisibleTime,
 		wire.RequestNotification, wire.RequestPeekMessage,
 	} {
-		if cmd := slave.call(code, nil, nil); wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
+		if cmd := slave.admin.call(code, nil, nil); wire.ResponseCode(cmd.Code) != wire.ResponseSlaveNotAvailable {
 			t.Errorf("request %d: code %d %s, want SLAVE_NOT_AVAILABLE", code, cmd.Code, cmd.Remark)
 		}
 	}
 
 	slave.stop()
 	visible := master.store.Queue("T", 0).Max()
-	expect(master.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseFlushSlaveTimeout)
-	expect(master.pull(brokertest.PullHeader("T", 0, int64(visible), "*")), wire.ResponsePullNotFound)
+	expect(master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseFlushSlaveTimeout)
+	expect(master.admin.pull(brokertest.PullHeader("T", 0, int64(visible), "*")), wire.ResponsePullNotFound)
 }
 
 func TestDemotionFailsWaitingSends(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, "slaveTimeout=60000")
+	old, next := Start(t, AsReplica(), With("slaveTimeout=60000")).Pair()
 	next.promote(2, 2)
 	responded := make(chan *wire.Command)
 	go func() {
-		cmd, _ := old.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+		cmd, _ := old.admin.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 		responded <- cmd
 	}()
 	testutil.Eventually(t, "the send", func() bool { return old.Stats().WaitingForSync == 1 })
@@ -273,7 +246,7 @@ func TestDemotionFailsWaitingSends(t *testing.T) {
 	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseServiceNotAvailable {
 		t.Errorf("the response is %+v", cmd)
 	}
-	<-old.reopen
+	<-old.Controller.reopen
 	if !old.stop() {
 		t.Error("the stop is not clean")
 	}
@@ -282,11 +255,11 @@ func TestDemotionFailsWaitingSends(t *testing.T) {
 // A former master forwards changes to its successor, while its own tables stand still.
 func TestReplacedMasterDoesNotClaimTheRole(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t)
+	old, next := Start(t, AsReplica()).Pair()
 	expectID := func(when string, want int64) {
 		t.Helper()
 		var cache wire.EpochEntryCache
-		if err := wire.DecodeBody(old.mustCall(wire.RequestGetBrokerEpochCache, nil, "").Body, &cache); err != nil {
+		if err := wire.DecodeBody(old.admin.mustCall(wire.RequestGetBrokerEpochCache, nil, "").Body, &cache); err != nil {
 			t.Fatal(err)
 		}
 		isMaster := old.Replication().Master != nil
@@ -301,44 +274,44 @@ func TestReplacedMasterDoesNotClaimTheRole(t *testing.T) {
 	expectID("during the handover", masterID)
 
 	next.promote(2, 2)
-	old.masterAt.Store(next.addr)
-	old.createTopic("Forwarded", 1)
+	old.Controller.masterAt.Store(next.addr)
+	old.admin.createTopic("Forwarded", 1)
 	expectID("before the demotion", -1)
 
 	old.assign(1, next, 2, 2)
-	<-old.reopen
-	old.masterAt.Store("")
+	<-old.Controller.reopen
+	old.Controller.masterAt.Store("")
 	expectID("after the demotion, with no master elected", -1)
 }
 
 func TestTooFewReplicasStoreNothing(t *testing.T) {
 	t.Parallel()
-	master := startReplica(t, "minInSyncReplicas=2")
+	master := Start(t, AsReplica(), With("minInSyncReplicas=2"))
 	master.promote(1, 1)
-	if cmd := master.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code != 1 || master.store.Wrote() > 0 {
+	if cmd := master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code != 1 || master.store.Wrote() > 0 {
 		t.Errorf("code %d %s, log end %d", cmd.Code, cmd.Remark, master.store.Wrote())
 	}
 }
 
 func TestPromotedSlaveCarriesOn(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, "messageDelayLevel=1s 4s")
+	old, next := Start(t, AsReplica(), With("messageDelayLevel=1s 4s")).Pair()
 	send := func(topic, body, properties string) {
-		old.mustSend(brokertest.SendHeader(topic, 0, properties), []byte(body))
+		old.admin.mustSend(brokertest.SendHeader(topic, 0, properties), []byte(body))
 	}
 	timer := func(body string, after time.Duration) {
 		send("T", body, fmt.Sprintf("UNIQ_KEY\x01%s\x02TIMER_DELAY_MS\x01%d\x02", body, after.Milliseconds()))
 	}
-	old.createTopic("Gone", 1)
+	old.admin.createTopic("Gone", 1)
 	send("Gone", "deleted", "")
 	send("Again", "deleted", "")
 	send("T", "early delay", "DELAY\x011\x02")
 	timer("early timer", time.Second)
-	old.drain("T", 0, 0, 2)
+	old.admin.drain("T", 0, 0, 2)
 	old.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
-	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Gone"}, "")
-	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Again"}, "")
-	old.createTopic("Again", 1)
+	old.admin.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Gone"}, "")
+	old.admin.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Again"}, "")
+	old.admin.createTopic("Again", 1)
 	testutil.Eventually(t, "the slave's timers", func() bool {
 		s := next.timers.Stats()
 		return next.store.Wrote() == old.store.Wrote() && s.Pending+s.Uncopied == 0
@@ -348,14 +321,14 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 	send("T", "late delay", "DELAY\x012\x02")
 	timer("late timer", 4*time.Second)
 	next.role.stopSlave() // the state below arrives only through the log
-	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.Replication().HAAddr}, nil })
 	send("T", "unsynced delay", "DELAY\x011\x02")
 	timer("unsynced timer", time.Second)
 	send("New", "unsynced topic", "")
-	old.drain("T", 0, 2, 2)
+	old.admin.drain("T", 0, 2, 2)
 	next.promote(2, 2)
 
-	got := next.drain("T", 0, 0, 6)
+	got := next.admin.drain("T", 0, 0, 6)
 	want := []string{"early delay", "early timer", "late delay", "late timer", "unsynced delay", "unsynced timer"}
 	if slices.Sort(got); !slices.Equal(got, want) || next.store.Queue("T", 0).Next() != 6 {
 		t.Errorf("delivered %q", got)
@@ -363,7 +336,7 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 	if offset, _ := next.offsets.Query([]byte("g"), []byte("T"), 0); offset != message.QueueOffset(1) {
 		t.Errorf("the consumer offset is %d", offset)
 	}
-	if next.drain("New", 0, 0, 1); next.topics.Find("Gone") != nil || next.store.LookupQueue([]byte("Gone"), 0) != nil {
+	if next.admin.drain("New", 0, 0, 1); next.topics.Find("Gone") != nil || next.store.LookupQueue([]byte("Gone"), 0) != nil {
 		t.Error("the deleted topic is back")
 	}
 	if next.topics.Find("Again") == nil || next.store.Queue("Again", 0).Next() != 0 {
@@ -375,29 +348,29 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 // after the creation or has lost topics.json.
 func TestSlaveKeepsMessagesThatItsMasterStillHas(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t)
-	master.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+	master, slave := Start(t, AsReplica()).Pair()
+	master.admin.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 	slave.awaitSync()
 	master.topics.Forget("T")
 	slave.poll(master)
 	slave.promote(2, 2)
-	slave.drain("T", 0, 0, 1)
+	slave.admin.drain("T", 0, 0, 1)
 }
 
 func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, "minInSyncReplicas=2", "slaveTimeout=1000", "haMaxTimeSlaveNotCatchup=600000")
-	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
+	master, slave := Start(t, AsReplica(), With("minInSyncReplicas=2", "slaveTimeout=1000", "haMaxTimeSlaveNotCatchup=600000")).Pair()
+	for master.admin.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
 	}
 	slave.stop()
 	// In a new epoch, sends wait for a member that has yet to connect.
-	master.epoch.Store(2)
+	master.Controller.epoch.Store(2)
 	master.publish(master, replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 2, SyncStateSet: []int64{1, 3}, SyncStateSetEpoch: 98})
 	testutil.Eventually(t, "the epoch", func() bool { s := master.Replication(); return len(s.Epochs) == 2 && s.Master.InSync == 2 })
 	before := master.messageBytes()
 	responded := make(chan *wire.Command)
 	go func() {
-		cmd, _ := master.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+		cmd, _ := master.admin.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
 		responded <- cmd
 	}()
 	testutil.Eventually(t, "the send", func() bool { return master.messageBytes() > before })
@@ -409,16 +382,16 @@ func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
 
 func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t)
-	old.mustSend(brokertest.SendHeader("T", 0, ""), []byte("old"))
+	old, next := Start(t, AsReplica()).Pair()
+	old.admin.mustSend(brokertest.SendHeader("T", 0, ""), []byte("old"))
 	old.offsets.Set("g", "T", 0, 1)
 	old.offsets.Set("g", "T", 1, 0)
 	old.offsets.Set("g", "Other", 0, 0)
 	next.awaitSync()
-	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
-	old.createTopic("T", 2)
+	old.admin.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
+	old.admin.createTopic("T", 2)
 	old.offsets.Set("g", "T", 1, 0)
-	old.mustSend(brokertest.SendHeader("T", 0, ""), []byte("new"))
+	old.admin.mustSend(brokertest.SendHeader("T", 0, ""), []byte("new"))
 	next.awaitSync()
 	next.promote(2, 2)
 	if got, want := next.offsets.Snapshot(), old.offsets.Snapshot(); !maps.Equal(got, want) {
@@ -428,14 +401,14 @@ func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
 
 func TestProgressOnASlaveReachesAMasterThatReturns(t *testing.T) {
 	t.Parallel()
-	master := startBroker(t, faultfs.New(), "/data")
+	master := Start(t)
 	c := dial(t, master.addr, wire.EncodingJSON)
 	c.createTopic("T", 2)
 	c.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g"}`)
 	master.offsets.Set("g", "T", 1, 7)
-	slave := newTestBroker(t, faultfs.New(), "/data", Options{}, "brokerRole=SLAVE", "brokerId=1")
+	slave := Start(t, WithClosedPorts(), With("brokerRole=SLAVE", "brokerId=1"))
 	slave.Join(Replication{FindMaster: func() (_, _ string) { return }})
-	slave.start(Options{})
+	slave.OpenPorts()
 	slave.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
 	slave.offsets.Commit(account.None, []byte("g"), []byte("T"), 1, 5)
 
@@ -458,27 +431,27 @@ func TestPromotedSlaveRewindsRecreatedQueues(t *testing.T) {
 
 func testPromotedSlaveRewinds(t *testing.T, elected bool) {
 	t.Parallel()
-	old, next := startPair(t, lightSettings...)
-	old.sendLight("old", "%LMQ%a,%LMQ%kept")
-	old.mustSend(sendHeader("Kept", 0, ""), []byte("old"))
+	old, next := Start(t, AsReplica(), WithLightQueues()).Pair()
+	old.admin.sendLight("old", "%LMQ%a,%LMQ%kept")
+	old.admin.mustSend(sendHeader("Kept", 0, ""), []byte("old"))
 	wants := map[string]message.QueueOffset{"T": 0, "%LMQ%a": 0, "Kept": 1, "%LMQ%kept": 1}
 	for name := range wants {
 		old.offsets.Set("g", name, 0, 1)
 	}
 	next.awaitSync()
 	next.role.stopSlave()
-	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.Replication().HAAddr}, nil })
 	for _, name := range []string{"T", "%LMQ%a"} {
-		old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
+		old.admin.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
 	}
-	old.sendLight("new", "%LMQ%a,%LMQ%kept")
-	b := next.testBroker
+	old.admin.sendLight("new", "%LMQ%a,%LMQ%kept")
+	b := next
 	if elected {
 		next.promote(2, 2)
 	} else {
 		b.settle()
 		b.stop()
-		b = startBroker(t, b.fs, "/data", lightSettings...)
+		b = Start(t, OnDisk(b.Disk), WithLightQueues())
 	}
 	for name, want := range wants {
 		if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
@@ -490,19 +463,19 @@ func testPromotedSlaveRewinds(t *testing.T, elected bool) {
 // The master has cleaned one expired queue. Its sibling's messages may be in the tier.
 func TestSlaveKeepsTheSiblingsOfAPaddedQueue(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, expiring...)
-	master.createTopic("T", 2)
-	master.mustSend(sendHeader("Other", 0, ""), []byte("m"))
-	master.expire(t, master.testClient)
+	master, slave := Start(t, AsReplica(), With(expiring...)).Pair()
+	master.admin.createTopic("T", 2)
+	master.admin.mustSend(sendHeader("Other", 0, ""), []byte("m"))
+	master.expire(t, master.admin)
 	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
 	for id := range message.QueueID(2) {
 		if err := slave.store.Queue("T", id).ContinueAt(5, slave.store.MinPhy()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	master.mustSend(sendHeader("T", 0, ""), []byte("new"))
+	master.admin.mustSend(sendHeader("T", 0, ""), []byte("new"))
 	slave.promote(2, 2)
-	if slave.expectAll("T", "new"); slave.store.Queue("T", 1).Next() != 5 || len(slave.store.DeletedTopics()) > 0 {
+	if slave.admin.expectAll("T", "new"); slave.store.Queue("T", 1).Next() != 5 || len(slave.store.DeletedTopics()) > 0 {
 		t.Errorf("the sibling ends at %d; deleted: %v", slave.store.Queue("T", 1).Next(), slave.store.DeletedTopics())
 	}
 }
@@ -510,10 +483,10 @@ func TestSlaveKeepsTheSiblingsOfAPaddedQueue(t *testing.T) {
 // After a power cut of all machines the slave may be elected, so the master's sync is not enough.
 func TestSyncFlushWaitsForTheSlavesDisk(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, "flushDiskType=SYNC_FLUSH")
-	disk := slave.fs.(*faultfs.FS)
+	master, slave := Start(t, AsReplica(), With("flushDiskType=SYNC_FLUSH")).Pair()
+	disk := slave.Disk.(*faultfs.FS)
 	disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: func() { time.Sleep(200 * time.Millisecond) }})
-	master.mustSend(sendHeader("T", 0, ""), []byte("acknowledged"))
+	master.admin.mustSend(sendHeader("T", 0, ""), []byte("acknowledged"))
 	afterCut := disk.PowerCut(nil)
 	master.stop()
 	slave.restart(afterCut)

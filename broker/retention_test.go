@@ -18,7 +18,7 @@ import (
 // at the new minimum, and the loss is logged and counted.
 func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", smallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0")
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0"))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	const count = 60
 	for i := range count {
@@ -75,7 +75,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 // A cold pull skips records whose segment was deleted.
 func TestColdPullOfDeletedFiles(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	for range 40 {
 		c.mustSend(sendHeader("Cold", 0, ""), make([]byte, 100<<10))
@@ -87,7 +87,7 @@ func TestColdPullOfDeletedFiles(t *testing.T) {
 	if err := fsys.Remove(fmt.Sprintf("store/commitlog/%020d", 0)); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, fsys, "store", smallFiles)
+	b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	c = dial(t, b.addr, wire.EncodingBinary)
 	q := b.store.Queue("Cold", 0)
 	if q.Min() == 0 {
@@ -149,7 +149,7 @@ func (f writerFunc) Write(b []byte) (int, error) {
 
 // Above the limit, Pairs returns only the total.
 func TestPairsAreBounded(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	for i := range 5 {
 		b.offsets.Commit(account.None, fmt.Appendf(nil, "g%d", i), []byte("T"), message.QueueID(i), 1)
 	}
@@ -167,7 +167,7 @@ func TestRecreatedTopicIsEmpty(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			fsys := faultfs.New()
-			b := startBroker(t, fsys, "store", smallFiles)
+			b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 			c := dial(t, b.addr, wire.EncodingBinary)
 			for i := range 100 {
 				c.mustSend(sendHeader("Again", 0, ""), fmt.Append(nil, "old", i))
@@ -186,7 +186,7 @@ func TestRecreatedTopicIsEmpty(t *testing.T) {
 			}
 			if restart {
 				b.stop()
-				b = startBroker(t, fsys, "store", smallFiles)
+				b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 				c = dial(t, b.addr, wire.EncodingBinary)
 			}
 			if _, err := fsys.Stat("store/consumequeue/Again"); err == nil {
@@ -218,7 +218,7 @@ func TestRecreatedTopicIsEmpty(t *testing.T) {
 			}
 			// Another start finds nothing of the deleted topic either.
 			b.stop()
-			b = startBroker(t, fsys, "store", smallFiles)
+			b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 			if q := b.store.LookupQueue([]byte("Again"), 0); q == nil || q.Min() != 0 || q.Max() != 5 {
 				t.Errorf("after another start: %+v", q)
 			}

@@ -16,7 +16,7 @@ import (
 func TestSendBacksOverAQuotaAreStored(t *testing.T) {
 	t.Parallel()
 	const count = 3
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	c := b.addUser("u", "Allow * Pub,Sub")
 	b.admin.setQuota(rates{Subject: "User:u", ProduceBytes: perSecond(1)})
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x"))) // uses the quota of minutes
@@ -31,7 +31,7 @@ func TestSendBacksOverAQuotaAreStored(t *testing.T) {
 func TestOverloadRefusesNoRequestThatEndsWork(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "store", "peregrine.unflushedMaxBytes=1048576")
+	b := Start(t, OnDiskAt(disk, "store"), With("peregrine.unflushedMaxBytes=1048576"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("a")))
 	c.mustSend(sendHeader("T", 0, ""), []byte("b"))
@@ -79,9 +79,9 @@ func (c *testClient) sendBackAsGo(group string, at int64) (answered bool) {
 
 func TestGoClientGetsNoResponseToASendBackThatIsNotStored(t *testing.T) {
 	t.Parallel()
-	master, slave := startGRPCPair(t)
-	at := offsetOf(t, master.mustSend(sendHeader("T", 0, ""), []byte("x")))
-	for name, node := range map[string]*replica{"master": master, "slave": slave} {
+	master, slave := Start(t, AsGRPCReplica()).Pair()
+	at := offsetOf(t, master.admin.mustSend(sendHeader("T", 0, ""), []byte("x")))
+	for name, node := range map[string]*testBroker{"master": master, "slave": slave} {
 		c := dial(t, node.addr, wire.EncodingJSON)
 		master.produce.RejectInternal(errYielding)
 		if c.sendBackAsGo("G", at) {
@@ -99,7 +99,7 @@ func TestGoClientGetsNoResponseToASendBackThatIsNotStored(t *testing.T) {
 
 func TestReadOnlyBrokerStoresTheSendBacksOfTheGoClient(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "store", "brokerPermission=4")
+	b := Start(t, With("brokerPermission=4"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
 	if !c.sendBackAsGo("G", at) || b.store.Queue(message.ScheduleTopic, 0).Next() != 1 {
@@ -110,7 +110,7 @@ func TestReadOnlyBrokerStoresTheSendBacksOfTheGoClient(t *testing.T) {
 // Apache RocketMQ accepts such a message.
 func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "store")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	properties := "k\x01" + strings.Repeat("v", message.PropertiesBytesMax-10) + "\x02"
@@ -127,14 +127,14 @@ func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "store", "flushDiskType=SYNC_FLUSH")
+	b := Start(t, OnDiskAt(disk, "store"), With("flushDiskType=SYNC_FLUSH"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
 	disk.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Wait: func() { time.Sleep(200 * time.Millisecond) }})
 	c.mustCall(wire.RequestConsumerSendMsgBack, sendBackOf("G", at, 10), "")
 	afterCut := disk.PowerCut(nil)
 	b.stop()
-	b = startBroker(t, afterCut, "store")
+	b = Start(t, OnDiskAt(afterCut, "store"))
 	if retries := b.store.Queue(message.ScheduleTopic, 9).Next(); retries != 1 {
 		t.Errorf("%d retries after the power cut", retries)
 	}
@@ -144,7 +144,7 @@ func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 func TestSavedOffsetsPassNoUnsyncedSendBack(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "store", "flushIntervalCommitLog=60000")
+	b := Start(t, OnDiskAt(disk, "store"), With("flushIntervalCommitLog=60000"))
 	b.state.PauseBatches(true)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	at := offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte("x")))
@@ -160,7 +160,7 @@ func TestSavedOffsetsPassNoUnsyncedSendBack(t *testing.T) {
 	}
 	afterCut := disk.PowerCut(nil)
 	b.stop()
-	b = startBroker(t, afterCut, "store")
+	b = Start(t, OnDiskAt(afterCut, "store"))
 	if retries := b.store.Queue(message.ScheduleTopic, 9).Next(); retries != rounds {
 		t.Errorf("%d retries after the power cut, want %d", retries, rounds)
 	}

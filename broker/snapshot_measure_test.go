@@ -29,10 +29,9 @@ const (
 	snapshotMasterEnv = "PEREGRINE_TEST_MASTER"
 )
 
-func startSnapshotReplica(t *testing.T, dir string) *replica {
+func asLearnerIn(dir string) Option {
 	// As a learner, the slave does not hold up sends when it exits.
-	settings := []string{"storePathRootDir=" + dir, "mappedFileSizeCommitLog=4194304", "asyncLearner=true"}
-	return startReplicaOn(t, sysio.OS{}, slices.Concat(expiring, settings)...)
+	return Combine(AsReplica(), InDir(dir), With(expiring...), With("mappedFileSizeCommitLog=4194304", "asyncLearner=true"))
 }
 
 // A new replica gets 10,000 topics, 1 million offsets and 1 million timers, all of whose records
@@ -43,15 +42,15 @@ func TestMeasureSnapshot(t *testing.T) {
 		return
 	}
 	began := time.Now()
-	master := startSnapshotReplica(t, t.TempDir())
+	master := Start(t, asLearnerIn(t.TempDir()))
 	master.promote(1, 1)
 	fillForSnapshot(t, master)
 	t.Logf("filled after %v", time.Since(began))
-	master.restart(master.fs) // which saves the timers
+	master.restart(master.Disk) // which saves the timers
 	master.promote(1, 2)
 	end := master.store.Wrote()
 	for master.store.Wrote() < end+2*message.PhyOffset(master.store.SegmentBytes()) {
-		master.mustSend(sendHeader("Filler", 0, ""), make([]byte, 1<<20))
+		master.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, 1<<20))
 	}
 	testutil.EventuallyWithin(t, 5*time.Minute, "retention", func() bool {
 		master.store.DeleteExpiredLog()
@@ -70,7 +69,7 @@ func TestMeasureSnapshot(t *testing.T) {
 	var sends []time.Duration
 	for ; len(done) == 0; time.Sleep(time.Millisecond) {
 		began := time.Now()
-		master.mustSend(sendHeader("Filler", 0, ""), make([]byte, 128))
+		master.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, 128))
 		sends = append(sends, time.Since(began))
 	}
 	slices.Sort(sends)
@@ -80,7 +79,7 @@ func TestMeasureSnapshot(t *testing.T) {
 	}
 }
 
-func fillForSnapshot(t *testing.T, master *replica) {
+func fillForSnapshot(t *testing.T, master *testBroker) {
 	configs := make([]wire.TopicConfig, snapshotTopics)
 	for i := range configs {
 		configs[i] = wire.TopicConfig{TopicName: fmt.Sprint("T", i), ReadQueueNums: snapshotQueues, WriteQueueNums: snapshotQueues, Perm: 6,
@@ -122,13 +121,13 @@ func measureNewReplica(t *testing.T, addr string) {
 		}
 	})
 	began := time.Now()
-	slave, master := startSnapshotReplica(t, t.TempDir()), &replica{testBroker: &testBroker{addr: addr}}
+	slave, master := Start(t, asLearnerIn(t.TempDir())), &testBroker{addr: addr}
 	slave.assign(2, master, 1, 2)
 	testutil.EventuallyWithin(t, 5*time.Minute, "the slave's readiness", func() bool {
-		if len(slave.reopen) > 0 {
+		if len(slave.Controller.reopen) > 0 {
 			rss, _ := sysio.RssAnon()
 			t.Logf("reopening after %v and %d MiB received, with %d MiB", time.Since(began), slave.Stats().Snapshots.Received>>20, rss>>20)
-			slave.restart(slave.fs)
+			slave.restart(slave.Disk)
 			slave.assign(2, master, 1, 2)
 		}
 		return slave.RoleErr() == nil

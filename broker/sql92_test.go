@@ -8,7 +8,6 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -71,7 +70,7 @@ func expectRemark(t *testing.T, cmd *wire.Command, code wire.ResponseCode, part 
 }
 
 func TestSQLPulls(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c, member := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	c.sendNumbered("T", "", 1, 2, 3, 4)
@@ -112,7 +111,7 @@ func TestSQLPulls(t *testing.T) {
 // Messages that do not match neither end a held pull nor keep its offset from advancing.
 func TestHeldSQLPull(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, propertyFilter)...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(smallFiles, propertyFilter))
 		producer := dial(t, b.addr, wire.EncodingJSON)
 		consumer, member := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		producer.createTopic("T", 1)
@@ -157,7 +156,7 @@ func TestHeldSQLPull(t *testing.T) {
 
 // A pull reads a few messages at a time if they are large or the filter is expensive.
 func TestSQLPullWorkIsBounded(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216", propertyFilter)
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216", propertyFilter))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 2)
 	c.sendNumbered("T", "text\x01"+strings.Repeat("x", 30_000)+"\x02", append(make([]int, 19), 1)...)
@@ -180,9 +179,9 @@ func TestSQLPullWorkIsBounded(t *testing.T) {
 
 // As in Apache RocketMQ, gRPC does not need enablePropertyFilter.
 func TestSQLOverGRPC(t *testing.T) {
-	b := startGRPC(t)
-	b.createTopic("T", "", 1)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b := Start(t, WithGRPC())
+	b.addTopic("T", "", 1)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	r.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: "n > 1"}
 	b.admin.sendNumbered("T", "UNIQ_KEY\x01low\x02", 1)
 	b.admin.sendNumbered("T", "UNIQ_KEY\x01high\x02", 2)
@@ -191,7 +190,7 @@ func TestSQLOverGRPC(t *testing.T) {
 
 // Neither does POP.
 func TestSQLPop(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	c.sendNumbered("T", "", 1, 2)
@@ -211,7 +210,7 @@ func TestSQLPop(t *testing.T) {
 
 func TestSQLPullOfRetryTopic(t *testing.T) {
 	for setting, want := range map[string]string{"false": "code 0 next 3 1", "true": "code 0 next 3 2 3"} {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles, propertyFilter, "filterSupportRetry="+setting)
+		b := Start(t, InDir(t.TempDir()), With(smallFiles, propertyFilter, "filterSupportRetry="+setting))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		dial(t, b.addr, wire.EncodingJSON).joinSQL("n = 2", 1)
 		c.sendNumbered("%RETRY%g", "RETRY_TOPIC\x01T\x02", 1, 2)

@@ -77,11 +77,11 @@ func (c *testClient) sendTwo() {
 func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 	t.Parallel()
 	for n := range everyChange {
-		old, next := startPair(t)
-		old.sendTwo()
+		old, next := Start(t, AsReplica()).Pair()
+		old.admin.sendTwo()
 		for _, c := range everyChange[:n+1] {
 			before := old.tableState()
-			if old.expectReply(0, c.code, c.header, c.body); old.tableState() == before {
+			if old.admin.expectReply(0, c.code, c.header, c.body); old.tableState() == before {
 				t.Fatalf("request %d has no effect", c.code)
 			}
 		}
@@ -97,7 +97,7 @@ func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data", smallFiles)
+	b := Start(t, OnDisk(disk), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	c.sendTwo()
@@ -106,18 +106,18 @@ func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 	for _, change := range everyChange[:len(everyChange)-2] { // a commit waits for no sync
 		c.expectReply(0, change.code, change.header, change.body)
 	}
-	if got, want := startBroker(t, disk.Kill().PowerCut(nil), "/data", smallFiles).tableState(), b.tableState(); got != want {
+	if got, want := Start(t, OnDisk(disk.Kill().PowerCut(nil)), With(smallFiles)).tableState(), b.tableState(); got != want {
 		t.Errorf("after the start:\n%s\nwant\n%s", got, want)
 	}
 }
 
 func TestSlaveRefusesEveryChange(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, "slaveReadEnable=true")
-	slave.masterAt.Store("") // so that it cannot forward
-	master.sendTwo()
+	master, slave := Start(t, AsReplica(), With("slaveReadEnable=true")).Pair()
+	slave.Controller.masterAt.Store("") // so that it cannot forward
+	master.admin.sendTwo()
 	for _, c := range everyChange[:7] {
-		master.expectReply(0, c.code, c.header, c.body)
+		master.admin.expectReply(0, c.code, c.header, c.body)
 	}
 	slave.awaitSync()
 	before := slave.tableState()
@@ -126,34 +126,34 @@ func TestSlaveRefusesEveryChange(t *testing.T) {
 		{code: wire.RequestCleanExpiredConsumeQueue}, {code: wire.RequestCleanUnusedTopic},
 		{code: wire.RequestLockBatchMQ, body: lock}, {code: wire.RequestUnlockBatchMQ, body: lock},
 	}, everyChange...) {
-		slave.expectReply(wire.ResponseSlaveNotAvailable, c.code, c.header, c.body)
+		slave.admin.expectReply(wire.ResponseSlaveNotAvailable, c.code, c.header, c.body)
 	}
 
 	// Consumers are served, and leave no trace.
-	slave.join("unknown", "c", "T", "*", 1)
+	slave.admin.join("unknown", "c", "T", "*", 1)
 	pull := pullHeader("T", 0, 0, "*")
 	pull.ConsumerGroup = []byte("unknown")
 	pull.SysFlag |= wire.PullSysFlagCommitOffset
 	pull.CommitOffset = 1
-	if cmd := slave.pull(pull); cmd.Code != 0 || slave.tableState() != before {
+	if cmd := slave.admin.pull(pull); cmd.Code != 0 || slave.tableState() != before {
 		t.Errorf("code %d; the slave has\n%s\nwant\n%s", cmd.Code, slave.tableState(), before)
 	}
 }
 
 func TestChangeThatNoSlaveHasFails(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, "slaveTimeout=200")
-	testutil.Eventually(t, "a send", func() bool { return old.send(sendHeader("T", 0, ""), []byte("m")).Code == 0 })
+	old, next := Start(t, AsReplica(), With("slaveTimeout=200")).Pair()
+	testutil.Eventually(t, "a send", func() bool { return old.admin.send(sendHeader("T", 0, ""), []byte("m")).Code == 0 })
 	next.awaitSync()
 	next.role.stopSlave()
 	for _, c := range []change{topicChange("New", 1, 6), topicChange("New", 1, 6), everyChange[14]} {
-		if cmd := old.call(c.code, c.header, nil); cmd.Code == 0 {
+		if cmd := old.admin.call(c.code, c.header, nil); cmd.Code == 0 {
 			t.Errorf("request %d has succeeded", c.code)
 		}
 	}
 
 	// The successor keeps the topic, so its former master must keep the messages.
-	if cmd := old.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, nil); cmd.Code == 0 {
+	if cmd := old.admin.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, nil); cmd.Code == 0 {
 		t.Error("the deletion has succeeded")
 	}
 	if q := old.store.LookupQueue([]byte("T"), 0); q == nil || q.Gone() {
@@ -163,8 +163,8 @@ func TestChangeThatNoSlaveHasFails(t *testing.T) {
 
 func TestSuccessorFinishesADeletion(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, "flushConsumerOffsetInterval=3600000")
-	old.sendTwo()
+	old, next := Start(t, AsReplica(), With("flushConsumerOffsetInterval=3600000")).Pair()
+	old.admin.sendTwo()
 	old.offsets.Set("g", "T", 0, 2)
 	next.awaitSync()
 	if err := old.topics.Delete("T"); err != nil {
@@ -172,19 +172,19 @@ func TestSuccessorFinishesADeletion(t *testing.T) {
 	}
 	next.promote(2, 2)
 	testutil.Eventually(t, "the deletion", func() bool { return len(next.topics.Deleting()) == 0 })
-	next.createTopic("T", 1)
-	next.mustSend(sendHeader("T", 0, ""), []byte("new"))
-	if got := next.drain("T", 0, 0, 1); got[0] != "new" || len(next.offsets.Of("g", "T")) > 0 {
+	next.admin.createTopic("T", 1)
+	next.admin.mustSend(sendHeader("T", 0, ""), []byte("new"))
+	if got := next.admin.drain("T", 0, 0, 1); got[0] != "new" || len(next.offsets.Of("g", "T")) > 0 {
 		t.Errorf("the new topic has %q, and the group %v", got, next.offsets.Of("g", "T"))
 	}
 }
 
 func TestLocksSurviveAFailover(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t)
-	lock := func(r *replica, code wire.RequestCode, client string, queue int) (granted bool) {
+	old, next := Start(t, AsReplica()).Pair()
+	lock := func(r *testBroker, code wire.RequestCode, client string, queue int) (granted bool) {
 		body := fmt.Sprintf(`{"clientId":%q,"consumerGroup":"g","mqSet":[{"topic":"T","queueId":%d}]}`, client, queue)
-		return strings.Contains(string(r.expectReply(0, code, nil, body).Body), "queueId")
+		return strings.Contains(string(r.admin.expectReply(0, code, nil, body).Body), "queueId")
 	}
 	lock(old, wire.RequestLockBatchMQ, "a", 0)
 	lock(old, wire.RequestLockBatchMQ, "a", 1)
@@ -201,7 +201,7 @@ func TestLocksSurviveAFailover(t *testing.T) {
 func TestLocksSurviveAResetAndARestart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data")
+	b := Start(t, OnDisk(disk))
 	owner := dial(t, b.addr, wire.EncodingJSON)
 	owner.createTopic("T", 2)
 	owner.join("g", "owner", "T", "*", 1)
@@ -217,19 +217,19 @@ func TestLocksSurviveAResetAndARestart(t *testing.T) {
 	}
 	check("reset", b)
 	b.stop()
-	check("restart", startBroker(t, disk, "/data"))
-	check("power cut", startBroker(t, afterPowerCut, "/data"))
+	check("restart", Start(t, OnDisk(disk)))
+	check("power cut", Start(t, OnDisk(afterPowerCut)))
 }
 
 // The slave's snapshot lets retention delete the POP log, but it keeps the popped messages.
 func TestSlaveFollowsThePopLog(t *testing.T) {
 	t.Parallel()
-	old, next := startPair(t, smallFiles, "fileReservedTime=0")
-	old.sendTwo()
-	old.expectPop(popHeader("g", "T", 0), "a b")
-	old.createTopic("Filler", 1)
+	old, next := Start(t, AsReplica(), With(smallFiles, "fileReservedTime=0")).Pair()
+	old.admin.sendTwo()
+	old.admin.expectPop(popHeader("g", "T", 0), "a b")
+	old.admin.createTopic("Filler", 1)
 	for range 3 {
-		old.mustSend(sendHeader("Filler", 0, ""), make([]byte, old.store.SegmentBytes()/2))
+		old.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, old.store.SegmentBytes()/2))
 	}
 	next.awaitSync()
 	last, _ := next.store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0).LastUnit()
@@ -249,10 +249,10 @@ func TestSlaveFollowsThePopLog(t *testing.T) {
 
 func TestIdleBrokersAppendNothing(t *testing.T) {
 	t.Parallel()
-	master, slave := startPair(t, "messageDelayLevel=1s")
-	master.sendTimer("T", "A", "TIMER_DELIVER_MS", time.Now().UnixMilli()+100)
-	master.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("delayed"))
-	master.drain("T", 0, 0, 2)
+	master, slave := Start(t, AsReplica(), With("messageDelayLevel=1s")).Pair()
+	master.admin.sendTimer("T", "A", "TIMER_DELIVER_MS", time.Now().UnixMilli()+100)
+	master.admin.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("delayed"))
+	master.admin.drain("T", 0, 0, 2)
 	commit := func() { master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2) }
 	commit()
 	testutil.Eventually(t, "the slave to drop the timer", func() bool { return slave.timers.Stats().Pending == 0 })
@@ -269,7 +269,7 @@ func TestIdleBrokersAppendNothing(t *testing.T) {
 func TestFullDiskStillTakesChanges(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := startBroker(t, disk, "/data", smallFiles, "cleanFileForciblyEnable=false")
+	b := Start(t, OnDisk(disk), With(smallFiles, "cleanFileForciblyEnable=false"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	c.sendTwo()
@@ -295,7 +295,7 @@ func TestFullDiskStillTakesChanges(t *testing.T) {
 
 func TestStateRecordsAreNoMessages(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data", smallFiles, "validateSystemTopicWhenUpdateTopic=false")
+	b := Start(t, With(smallFiles, "validateSystemTopicWhenUpdateTopic=false"))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1)
 	at := b.offsetOf(message.StateLogTopic, 0, 0)

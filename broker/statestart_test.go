@@ -15,7 +15,7 @@ import (
 // files.
 func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	fsys := faultfs.New()
-	startBroker(t, fsys, "/s").stop()
+	Start(t, OnDiskAt(fsys, "/s")).stop()
 	files := map[string]string{
 		"consumerOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{"Elsewhere@G":{0:7}}}`,
 		"subscriptionGroup.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},` +
@@ -50,7 +50,7 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 			checking.Store(false)
 		}
 	})
-	b := startBroker(t, fsys, "/s", "flushConsumerOffsetInterval=10", "flushDelayOffsetInterval=10")
+	b := Start(t, OnDiskAt(fsys, "/s"), With("flushConsumerOffsetInterval=10", "flushDelayOffsetInterval=10"))
 	testutil.Eventually(t, "disk operations", func() bool { return steps.Load() >= 20 })
 	b.stop()
 	fsys.Observe(nil)

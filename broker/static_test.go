@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -26,7 +25,7 @@ func staticHeader(queues int32) wire.CreateTopicRequestHeader {
 
 func TestStaticTopicsTranslateQueueIDs(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.expectReply(0, wire.RequestUpdateAndCreateStaticTopic, staticHeader(2), staticMapping(1, staticQueues))
 	c.expectReply(0, wire.RequestUpdateAndCreateTopic, staticHeader(8), "") // as RocketMQ Streams does
@@ -77,7 +76,7 @@ func TestStaticTopicsTranslateQueueIDs(t *testing.T) {
 
 func TestBadMappingsChangeNothing(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.expectReply(0, wire.RequestUpdateAndCreateStaticTopic, staticHeader(2), staticMapping(1, staticQueues))
 	before := b.topics.DataVersion()
@@ -105,7 +104,7 @@ func TestBadMappingsChangeNothing(t *testing.T) {
 
 func TestAMappingCannotHideTheQueuesOfAnOrdinaryTopic(t *testing.T) {
 	t.Parallel()
-	c := startGRPC(t).admin
+	c := Start(t, WithGRPC()).admin
 	c.createTopic("S", 3)
 	c.mustSend(sendHeader("S", 2, ""), []byte("x"))
 	c.expectReply(wire.ResponseSystemError, wire.RequestUpdateAndCreateStaticTopic, staticHeader(3), staticMapping(1, staticQueues))
@@ -116,7 +115,7 @@ func TestAMappingCannotHideTheQueuesOfAnOrdinaryTopic(t *testing.T) {
 
 func TestABrokerWithoutLogicalQueuesOffersNoneToProducers(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := Start(t, WithGRPC())
 	b.admin.expectReply(0, wire.RequestUpdateAndCreateStaticTopic, staticHeader(0), staticMapping(1, ""))
 	b.admin.expectReply(0, wire.RequestUpdateAndCreateTopic, staticHeader(8), "")
 	if n := b.topics.Find("S").Config().WriteQueueNums; n != 0 {
@@ -126,7 +125,7 @@ func TestABrokerWithoutLogicalQueuesOffersNoneToProducers(t *testing.T) {
 
 func TestStaticTopicsAreResetOnTheBroker(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, "useServerSideResetOffset=false")
+	b := Start(t, WithGRPC(), With("useServerSideResetOffset=false"))
 	c := b.admin
 	c.expectReply(0, wire.RequestUpdateAndCreateStaticTopic, staticHeader(2), staticMapping(1, staticQueues))
 	b.updateGroup(`{"groupName":"G"}`)
@@ -143,7 +142,7 @@ func TestStaticTopicsAreResetOnTheBroker(t *testing.T) {
 
 func TestStaticTopicsServeGRPCAndOnlyTheirTenant(t *testing.T) {
 	t.Parallel()
-	b := startACL(t, Options{}, "enableTopicMessageTypeCheck=false")
+	b := Start(t, With("enableTopicMessageTypeCheck=false"), WithACL())
 	b.updateGroup(`{"groupName":"G"}`)
 	other, own := b.addUser("other", "Allow Topic:Other Create"), staticHeader(2)
 	own.Topic = "Other"

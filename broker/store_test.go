@@ -14,25 +14,25 @@ import (
 func TestCleanStopWithoutSpaceForTheIndex(t *testing.T) {
 	fsys := faultfs.New()
 	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "2*", Err: syscall.ENOSPC})
-	b := startBroker(t, fsys, "store", smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	dial(t, b.addr, wire.EncodingBinary).mustSend(sendHeader("T", 0, "KEYS\x01k\x02"), []byte("m"))
 	if !b.stop() || b.lines.Count("no disk space to complete the index") != 1 {
 		t.Error("want a clean stop with a warning")
 	}
 	heal()
-	b = startBroker(t, fsys, "store", smallFiles)
+	b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	testutil.Eventually(t, "the key to be indexed", func() bool { return b.store.Index().Stats().Items > 0 })
 }
 
 func TestBrokerRunsOnFullDisk(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("T", 0, ""), []byte("m"))
 	c.drain("T", 0, 0, 1)
 	b.stop()
 	fsys.SetCapacity(1<<30, 1<<30)
-	b = startBroker(t, fsys, "store", smallFiles)
+	b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	c = dial(t, b.addr, wire.EncodingBinary)
 	c.drain("T", 0, 0, 1)
 	if r := c.send(sendHeader("T", 0, ""), []byte("m")); wire.ResponseCode(r.Code) != wire.ResponseServiceNotAvailable {
@@ -44,7 +44,7 @@ func TestBrokerRunsOnFullDisk(t *testing.T) {
 }
 
 func TestPullOfUnusedQueueLeavesNothing(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.createTopic("T", 8)
 	r := c.pull(pullHeader("T", 7, 0, "*"))

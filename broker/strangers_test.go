@@ -11,21 +11,14 @@ import (
 
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
-	"peregrine/internal/budget"
 	"peregrine/internal/testutil"
 	"peregrine/netio"
-	"peregrine/node/namesrv"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
-func startWithNamesrv(t *testing.T, settings ...string) tenants {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
-		Logger: slog.New(slog.DiscardHandler), Now: now})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return startTenants(t, sharedLimit{settings: settings, options: func(o *Options) { o.Nameserver = routes }})
+func withNamesrv(t *testing.T, settings ...string) Option {
+	return withLimit(t, sharedLimit{settings: settings, options: func(o *Options) { o.Nameserver = newNamesrv(t) }})
 }
 
 func TestStrangersCannotTakeTheConnections(t *testing.T) {
@@ -35,7 +28,7 @@ func TestStrangersCannotTakeTheConnections(t *testing.T) {
 		input     []byte
 	}{"silent": {1, nil}, "asking": {1, query}, "silent, from many addresses": {200, nil}, "asking, from many addresses": {200, query}} {
 		t.Run(name, func(t *testing.T) {
-			b := startWithNamesrv(t, fewConnections...)
+			b := addTenants(t, Start(t, withNamesrv(t, fewConnections...)))
 			user, anonymous := b.login("modest", "Other"), dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 			anonymous.expectReply(0, wire.RequestGetBrokerClusterInfo, nil, "")
 			accepted := b.Stats().Network.Accepted
@@ -64,7 +57,7 @@ func TestStrangersCannotTakeTheConnections(t *testing.T) {
 
 // The consumer's connection holds more than any one of the stranger's.
 func TestStrangersCannotEvictAConsumer(t *testing.T) {
-	b := startTenants(t, sharedLimit{settings: smallMessages, shrink: smallNetwork})
+	b := addTenants(t, Start(t, withLimit(t, sharedLimit{settings: smallMessages, shrink: smallNetwork})))
 	c := b.sdk("modest", "m")
 	for range 32 {
 		go c.poll(c.ctx, receiveOf("Other", "modest-g"))
@@ -86,7 +79,7 @@ func TestStrangersCannotEvictAConsumer(t *testing.T) {
 }
 
 func TestListingsOfStrangersDoNotDelayBrokers(t *testing.T) {
-	b := startWithNamesrv(t)
+	b := addTenants(t, Start(t, withNamesrv(t)))
 	var strangers []*testClient
 	for range 50 {
 		c := dial(t, b.NamesrvAddr(), wire.EncodingJSON)
@@ -107,7 +100,7 @@ func TestListingsOfStrangersDoNotDelayBrokers(t *testing.T) {
 }
 
 func TestListingsCanNeedAUser(t *testing.T) {
-	b := startWithNamesrv(t, "peregrine.listingsNeedUser=true")
+	b := addTenants(t, Start(t, withNamesrv(t, "peregrine.listingsNeedUser=true")))
 	stranger, user := dial(t, b.NamesrvAddr(), wire.EncodingJSON), dialAs(t, b.NamesrvAddr(), "modest", "modest-secret")
 	for _, code := range []wire.RequestCode{206, 224, 304, 311, 312, 313} {
 		header := wire.GetTopicsByClusterRequestHeader{Cluster: "c"}
@@ -117,17 +110,15 @@ func TestListingsCanNeedAUser(t *testing.T) {
 	stranger.expectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "missing"}, "")
 }
 
-func startQuietTenants(t *testing.T) tenants {
-	return startTenants(t, sharedLimit{options: func(o *Options) { o.Logger = slog.New(slog.DiscardHandler) }})
-}
+var quiet = sharedLimit{options: func(o *Options) { o.Logger = slog.New(slog.DiscardHandler) }}
 
 func TestAConnectionThatGuessesIsClosed(t *testing.T) {
-	b := startQuietTenants(t)
+	b := addTenants(t, Start(t, withLimit(t, quiet)))
 	c := dialAs(t, b.addr, "modest", "wrong")
 	guess, _ := c.signer.AppendSigned(nil, maxOffsetOf("Other", 0))
 	_ = c.WriteRaw(bytes.Repeat(guess, 20_000), 0)
 	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
-	if guesses := b.access.Stats().Unauthenticated; guesses > 200 {
+	if guesses := b.Access().Stats().Unauthenticated; guesses > 200 {
 		t.Errorf("%d guesses", guesses)
 	}
 	b.login("modest", "Other")
@@ -148,7 +139,7 @@ func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := startQuietTenants(t)
+			b := addTenants(t, Start(t, withLimit(t, quiet)))
 			established, sdk := b.login("modest", "Other"), b.sdk("modest", "m")
 			sdk.send(newMessage("Other", "x"))
 			if known, unknown := guess(b, "modest"), guess(b, "unknown"); known != unknown {
@@ -167,7 +158,7 @@ func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 }
 
 func TestWeakPasswordsGetAWarning(t *testing.T) {
-	b := startACL(t, Options{})
+	b := Start(t, WithACL())
 	for password, want := range map[string]int{"1": 1, "aaaaaaaaaaaaaaaa": 1, "1234567890123": 1, "u7Hq0xLm3RtZ9wKd": 0} {
 		before := b.lines.Count("weak password")
 		b.admin.expectReply(0, wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u" + password}, `{"password":"`+password+`"}`)
@@ -180,13 +171,13 @@ func TestWeakPasswordsGetAWarning(t *testing.T) {
 // A proxy knows no passwords, so only the master can tell it who its client is.
 func TestALinkCountsForItsClient(t *testing.T) {
 	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-	cluster := startCluster(t, Options{Security: client.Security{Credentials: root}})
-	b := tenants{aclBroker: startACL(t, cluster.options), t: t}
+	cluster := newCluster(t, Options{Security: client.Security{Credentials: root}})
+	b := tenants{testBroker: Start(t, WithOptions(cluster.options), WithACL()), t: t}
 	b.addUser("modest", "Allow Topic:T Pub").Close()
 	cluster.register("test", b.addr)
 	proxy := cluster.startProxy(aclSettings...)
 	dialAs(t, proxy.grpcAddr, "modest", "modest-secret").mustSend(sendHeader("T", 0, ""), []byte("x"))
-	aclBroker{proxy.grpcBroker}.grpcAs("c", "modest", "modest-secret").send(newMessage("T", "x"))
+	proxy.grpcAs("c", "modest", "modest-secret").send(newMessage("T", "x"))
 	usage := account.Usage{}
 	proxy.Report(usage)
 	if usage["connections"][account.User("modest")] != 4 || b.heldBy("modest", "connections") != 2 {

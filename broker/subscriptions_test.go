@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -39,7 +38,7 @@ func (c *testClient) request(code wire.RequestCode, body []byte) {
 // If members subscribe differently, the last heartbeat wins, as in Apache RocketMQ, and one of them
 // loses messages. The conflict is logged and reported until it is resolved.
 func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	one, two, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	producer.createTopic("T", 1)
 	for _, tag := range []string{"tag1", "tag2"} {

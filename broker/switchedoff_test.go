@@ -72,7 +72,7 @@ func TestTierLearnsOfEveryDeletion(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newTierRun(t, tiertest.NewMemory())
+			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 			r.createWith("Kept", "")
 			r.put("Kept", "k=a")
 			r.put("T", "k=a k=b")
@@ -109,7 +109,7 @@ func TestTierLearnsOfEveryDeletion(t *testing.T) {
 func TestTombstoneWaitsForAFailingTier(t *testing.T) {
 	t.Parallel()
 	objects := &tiertest.Store{Store: tiertest.NewMemory()}
-	r := newTierRun(t, objects)
+	r := tierRunOf(t, Start(t, withTier(objects)))
 	r.put("T", "k=a")
 	r.offload(r.b)
 	objects.Set(tiertest.Down)
@@ -125,9 +125,8 @@ func TestTombstoneWaitsForAFailingTier(t *testing.T) {
 	}
 }
 
-// newOffloadedRun returns a broker whose topic T has the messages a and b, but not in the log.
-func newOffloadedRun(t *testing.T, attributes string, settings ...string) *tierRun {
-	r := newTierRun(t, tiertest.NewMemory(), settings...)
+// offloadTopic creates the topic T with the messages a and b, and removes them from the log.
+func (r *tierRun) offloadTopic(attributes string) {
 	r.createWith("T", attributes)
 	r.put("T", "j=a k=b")
 	if r.b.tier != nil {
@@ -135,7 +134,6 @@ func newOffloadedRun(t *testing.T, attributes string, settings ...string) *tierR
 	} else {
 		r.expireLog()
 	}
-	return r
 }
 
 // featuresWithMessages have the settings with which each is on and off.
@@ -172,7 +170,8 @@ func TestSwitchedOffFeatureKeepsItsMessages(t *testing.T) {
 		} {
 			t.Run(f.key+" "+name, func(t *testing.T) {
 				t.Parallel()
-				r := newOffloadedRun(t, f.attributes, f.on...)
+				r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), f.on...)))
+				r.offloadTopic(f.attributes)
 				r.restart(f.off...)
 				whileOff(r)
 				r.put("T", "l=c")
@@ -187,7 +186,8 @@ func TestSwitchedOffFeatureKeepsItsMessages(t *testing.T) {
 func TestInterruptedDeletionEndsWithoutCompaction(t *testing.T) {
 	t.Parallel()
 	for _, recreated := range []bool{false, true} {
-		r := newOffloadedRun(t, compacted, tierOff)
+		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), tierOff)))
+		r.offloadTopic(compacted)
 		r.b.stop()
 		move := func(from, to string) {
 			if err := r.disk.Rename(from, to); err != nil {
@@ -219,7 +219,8 @@ func TestInterruptedDeletionEndsWithoutCompaction(t *testing.T) {
 func TestCompactionTopicIsTieredWithoutCompaction(t *testing.T) {
 	t.Parallel()
 	for _, restored := range []bool{false, true} {
-		r := newOffloadedRun(t, compacted)
+		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
+		r.offloadTopic(compacted)
 		r.restart(compactionOff)
 		r.put("T", "l=c m=d")
 		r.offload(r.b)
@@ -272,7 +273,8 @@ func TestStartThatNeedsTheTierIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newOffloadedRun(t, compacted)
+			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
+			r.offloadTopic(compacted)
 			prepare(r)
 			err := r.startError(tierOff)
 			if _, refused := errors.AsType[*store.RefusedError](err); !refused || !strings.Contains(err.Error(), "peregrine.tier") {
@@ -291,7 +293,7 @@ func TestStartThatNeedsTheTierIsRefused(t *testing.T) {
 func TestLightQueuesKeepTheirOffsetsWhileOff(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := startLight(t, disk, expiring...)
+	b, c := Start(t, OnDisk(disk), With(expiring...), WithLightQueues()).ConnectWithTopic()
 	c.sendLight("a", "%LMQ%a")
 	c.sendLight("b", "%LMQ%a")
 	b.offsets.Set("%LMQ%g", "%LMQ%a", 0, 2)
@@ -299,14 +301,14 @@ func TestLightQueuesKeepTheirOffsetsWhileOff(t *testing.T) {
 	disk = disk.Kill()
 	b.stop()
 
-	b = startBroker(t, disk, "/data", expiring...)
+	b = Start(t, OnDisk(disk), With(expiring...))
 	r := &tierRun{t: t, testClient: dial(t, b.addr, wire.EncodingJSON)}
 	r.expectRejection(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "enableLmq")
 	b.expire(t, r.testClient)
 	r.expectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
 	b.stop()
 
-	b, c = startLight(t, disk, expiring...)
+	b, c = Start(t, OnDisk(disk), With(expiring...), WithLightQueues()).ConnectWithTopic()
 	c.sendLight("c", "%LMQ%a")
 	b.expectLight(t, c, "%LMQ%a", 2, "code 0 next 3 c")
 	if offset, _ := b.offsets.Query([]byte("%LMQ%g"), []byte("%LMQ%a"), 0); offset != 2 {
@@ -318,7 +320,8 @@ func TestLightQueuesKeepTheirOffsetsWhileOff(t *testing.T) {
 // value of m any more, nor the expired message that deleted it.
 func TestCompleteDropsWhatTheMasterHasRemovedFromTheTier(t *testing.T) {
 	t.Parallel()
-	r := newOffloadedRun(t, compacted)
+	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
+	r.offloadTopic(compacted)
 	r.restart(compactionOff)
 	r.put("T", "m=c l=d")
 	r.offload(r.b)
@@ -340,7 +343,7 @@ func TestCompleteDropsWhatTheMasterHasRemovedFromTheTier(t *testing.T) {
 func TestFullDiskWaitsForACopyFromAFailingTier(t *testing.T) {
 	t.Parallel()
 	objects := &tiertest.Store{Store: tiertest.NewMemory()}
-	r := newTierRun(t, objects, compactionOff)
+	r := tierRunOf(t, Start(t, withTier(objects, compactionOff)))
 	r.createWith("T", compacted)
 	r.put("T", "k=a")
 	r.offload(r.b)

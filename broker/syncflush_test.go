@@ -31,7 +31,7 @@ const logSyncs = faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync
 // firstFile is the first segment. Faults are limited to it because prewriting syncs the later ones.
 const firstFile = "00000000000000000000"
 
-// newGate returns a gate that opens when the test ends. Call it after startBroker, so that a failed
+// newGate returns a gate that opens when the test ends. Call it after Start, so that a failed
 // test does not hang in the broker's shutdown.
 func newGate(t testing.TB) *faultfs.Gate {
 	gate := faultfs.NewGate()
@@ -42,7 +42,7 @@ func newGate(t testing.TB) *faultfs.Gate {
 // The send that creates its topic is served by a control worker.
 func TestFirstSendToATopicWaitsForTheSync(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", syncFlush, smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(syncFlush, smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Old", 0, ""), []byte("x"))
 	gate := newGate(t)
@@ -61,7 +61,7 @@ func TestFirstSendToATopicWaitsForTheSync(t *testing.T) {
 func TestFlushModeChangesAtRunTime(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", smallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000")
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	c, admin := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("T", 0, ""), []byte("first"))
 	admin.expectReply(0, wire.RequestUpdateBrokerConfig, nil, syncFlush)
@@ -102,7 +102,7 @@ func TestFlushModeChangesAtRunTime(t *testing.T) {
 
 func TestFlushModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "store", smallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000")
+	b := Start(t, With(smallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	load, c := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 2)
 	const rounds, burst = 50, 20
@@ -128,7 +128,7 @@ func TestFlushModeChangesUnderLoad(t *testing.T) {
 func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 	writeModes(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
-		b := startBroker(t, fsys, "store", settings...)
+		b := Start(t, OnDiskAt(fsys, "store"), With(settings...))
 		c, reader := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("Sync", 0, ""), []byte("before"))
 		c.drain("Sync", 0, 0, 1)
@@ -172,7 +172,7 @@ func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 // other traffic.
 func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 	writeModes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, faultfs.New(), "store", settings...)
+		b := Start(t, With(settings...))
 		c, reader := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 		c.createTopic("Unwaited", 1)
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, 1, wire.FlagOneway, sendHeader("Unwaited", 0, ""), []byte("one-way")))
@@ -191,7 +191,7 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 func TestFailedSyncIsFinal(t *testing.T) {
 	writeModes(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
-		b := startBroker(t, fsys, "store", settings...)
+		b := Start(t, OnDiskAt(fsys, "store"), With(settings...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("Fail", 0, ""), []byte("stored"))
 		c.drain("Fail", 0, 0, 1)
@@ -218,7 +218,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 // is stored.
 func TestSlowSyncTimesOut(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", syncFlush, smallFiles, "syncFlushTimeout=200")
+	b := Start(t, OnDiskAt(fsys, "store"), With(syncFlush, smallFiles, "syncFlushTimeout=200"))
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		c := dial(t, b.addr, enc)
 		first := c.mustSend(sendHeader("Slow", 0, "UNIQ_KEY\x01uk\x02"), []byte("x"))
@@ -246,7 +246,7 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 		shapes(t, func(t *testing.T, shape ...string) {
 			fsys := faultfs.New()
 			settings := append(append([]string{}, settings...), shape...)
-			b := startBroker(t, fsys, "store", settings...)
+			b := Start(t, OnDiskAt(fsys, "store"), With(settings...))
 			dial(t, b.addr, wire.EncodingBinary).createTopic("Cut", 4)
 			const producers = 4
 			each := testutil.Scale(40, 200)
@@ -288,7 +288,7 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 			all.Wait()
 			b.stop()
 
-			b = startBroker(t, dead, "store", settings...)
+			b = Start(t, OnDiskAt(dead, "store"), With(settings...))
 			c := dial(t, b.addr, wire.EncodingBinary)
 			for q := range int32(4) {
 				for _, body := range c.drain("Cut", q, 0, int(b.store.Queue("Cut", message.QueueID(q)).Max())) {
@@ -312,7 +312,7 @@ func anyOf(set map[string]bool) string {
 // A disk that ignores syncs must lose messages, which shows that the power cut tests can fail.
 func TestPowerCutFindsALyingDisk(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", syncFlush, smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(syncFlush, smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("Lie", 0, ""), []byte("true"))
 	fsys.Inject(faultfs.Fault{Op: logSyncs, Path: "0*", Lie: true})
@@ -322,7 +322,7 @@ func TestPowerCutFindsALyingDisk(t *testing.T) {
 	lost := false
 	for seed := range uint64(8) {
 		dead := fsys.PowerCut(newRand(seed))
-		b := startBroker(t, dead, "store", syncFlush, smallFiles)
+		b := Start(t, OnDiskAt(dead, "store"), With(syncFlush, smallFiles))
 		if n := b.store.Queue("Lie", 0).Max(); n < 51 {
 			lost = true
 		}
@@ -339,7 +339,7 @@ func TestFullDiskRejectsAndRecovers(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
 	fsys.SetCapacity(64<<20, 0)
-	b := startBroker(t, fsys, "store", smallFiles)
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("Full", 0, ""), []byte("before"))
 	c.drain("Full", 0, 0, 1) // wait for dispatch, which also needs space

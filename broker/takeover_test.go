@@ -92,7 +92,7 @@ func TestOnlyCurrentTablesAreTakenOver(t *testing.T) {
 		dir, settings := unpackKind(t, "rocksdb", "storeType="+c.storeType)
 		text := fmt.Appendf(nil, `{"dataVersion":{"timestamp":%d},"topicConfigTable":{"InFile":{"perm":6}}}`, c.timestamp)
 		editFile(t, dir+"/config/topics.json", func([]byte) []byte { return text })
-		b := startBroker(t, sysio.OS{}, dir, settings...)
+		b := Start(t, InDir(dir), With(settings...))
 		kept, _ := os.ReadFile(dir + "/taken-over/0001/config/topics.json")
 		if (b.topics.Find("InFile") != nil) != c.fromFile || (b.topics.Find("KEmpty") == nil) != c.fromFile ||
 			bytes.Equal(kept, text) == c.fromFile {
@@ -105,7 +105,7 @@ func TestOnlyCurrentTablesAreTakenOver(t *testing.T) {
 // Databases that reappear beside newer files change neither queues nor tables.
 func TestStaleDatabasesAreMovedAway(t *testing.T) {
 	dir, settings := unpackKind(t, "rocksdb")
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("KGone", 1)
 	c.mustSend(sendHeader("KGone", 0, ""), []byte("new"))
@@ -113,7 +113,7 @@ func TestStaleDatabasesAreMovedAway(t *testing.T) {
 	if err := os.CopyFS(dir, os.DirFS(dir+"/taken-over/0001")); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b = Start(t, InDir(dir), With(settings...))
 	if got := dial(t, b.addr, wire.EncodingJSON).drain("KGone", 0, 0, 1); got[0] != "new" || b.store.Recovery().FullScan {
 		t.Errorf("got %q after %+v", got, b.store.Recovery())
 	}
@@ -139,21 +139,21 @@ func TestTakeoverDoesNotContinueAfterAnotherBroker(t *testing.T) {
 
 func TestUsersAreTakenOverOnce(t *testing.T) {
 	dir, settings := unpackKind(t, "rocksdb-tables", "authenticationEnabled=true", "authorizationEnabled=true")
-	b := startBroker(t, sysio.OS{}, dir, settings...)
-	state := b.access.Export()
+	b := Start(t, InDir(dir), With(settings...))
+	state := b.Access().Export()
 	expectJSON(t, "users", state.Users, []wire.UserInfo{
 		{Username: "first", Password: "example-first", UserType: wire.UserNormal, UserStatus: wire.UserEnabled},
 		{Username: "second", Password: "example-second", UserType: wire.UserNormal, UserStatus: wire.UserEnabled}})
 	expectJSON(t, "policies", state.ACLs, []wire.ACLInfo{{Subject: "User:first", Policies: []wire.PolicyInfo{{PolicyType: "Custom",
 		Entries: []wire.PolicyEntryInfo{{Actions: []string{"Pub", "Sub"}, Decision: "Allow", Resource: "Topic:KRocks"}}}}}})
 	state.Users = state.Users[:1]
-	err := b.access.Replace(state)
+	err := b.Access().Replace(state)
 	b.stop()
 	if err := errors.Join(err, os.Rename(dir+"/taken-over/0001/config/users", dir+"/config/users")); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
-	if users := b.access.Export().Users; len(users) != 1 || b.lines.Count("config/users is ignored") != 1 {
+	b = Start(t, InDir(dir), With(settings...))
+	if users := b.Access().Export().Users; len(users) != 1 || b.lines.Count("config/users is ignored") != 1 {
 		t.Errorf("a revoked user is back, or there is no warning: %v", users)
 	}
 }
@@ -161,7 +161,7 @@ func TestUsersAreTakenOverOnce(t *testing.T) {
 func TestPropertyCRCsOnEveryPath(t *testing.T) {
 	dir, settings := unpackKind(t, "propcrc", "enabledAppendPropCRC=true", "forceVerifyPropCRC=true", "messageDelayLevel=1s 1s 1s",
 		"enableLmq=true", "enableMultiDispatch=true")
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for _, properties := range []string{"DELAY\x011\x02", "TIMER_DELAY_MS\x0110\x02", "TRAN_MSG\x01true\x02PGROUP\x01p\x02",
 		"__CRC32#\x011234567890\x02a\x01b", "INNER_MULTI_DISPATCH\x01%LMQ%a\x02"} {
@@ -186,7 +186,7 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 	// A changed flag is found by a reader, and by the scan that this causes.
 	editFile(t, dir+"/commitlog/00000000000000000000", func(b []byte) []byte { b[19]++; return b })
 	for run := range 2 {
-		b = startBroker(t, sysio.OS{}, dir, settings...)
+		b = Start(t, InDir(dir), With(settings...))
 		got := records(t, dial(t, b.addr, wire.EncodingJSON).pull(pullHeader("KCrc", 0, 0, "*")).Body)
 		if report := b.store.Recovery(); len(got) > 0 && got[0].QueueOffset == 0 || report.CorruptCount != int64(run) {
 			t.Errorf("run %d serves the record, or has not found it: %+v", run, report)
@@ -194,7 +194,7 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 		b.stop()
 	}
 
-	b = startBroker(t, sysio.OS{}, dir, settings[:5]...)
+	b = Start(t, InDir(dir), With(settings[:5]...))
 	dial(t, b.addr, wire.EncodingJSON).mustSend(sendHeader("KCrc", 0, ""), []byte("x"))
 	b.stop()
 	expectRejection(t, dir, settings, "has no property CRC", "forceVerifyPropCRC=false")
@@ -213,7 +213,7 @@ func TestMissingLogDirectoriesAreRefused(t *testing.T) {
 	expectRejection(t, dir, with("first log-a log-b last"), "00000000000000131072 is missing", "not mounted")
 	expectRejection(t, dir, with("first log-a log-b log-c"), "00000000000000262144 is missing", "not mounted")
 	expectRejection(t, dir, with("log-c"), "00000000000000196608 is missing", "not among")
-	b := startBroker(t, sysio.OS{}, dir, with("first log-a log-b log-c last spare")...)
+	b := Start(t, InDir(dir), With(with("first log-a log-b log-c last spare")...))
 	otherRoot := t.TempDir()
 	editFile(t, otherRoot+"/lock", bytes.Clone)
 	other, _, _ := config.Load([]string{"storePathRootDir=" + otherRoot, "storePathCommitLog=" + dir + "/spare", settings[1]},
@@ -232,20 +232,20 @@ func TestSlaveOfADLedgerLog(t *testing.T) {
 	_, settings := unpackKind(t, "dledger", "haTransferBatchSize=100")
 	disk := storetest.InMemory(t, "testdata/kinds/dledger.tar.gz", "/data")
 	disk.AllowMoves()
-	master, slave := startReplicaOn(t, disk, settings...), startReplica(t, settings...)
+	master, slave := Start(t, AsReplica(), OnDisk(disk), With(settings...)), Start(t, AsReplica(), With(settings...))
 	master.promote(1, 1)
 	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.mustSend(sendHeader("KRaft", 0, ""), []byte("next"))
+	master.admin.mustSend(sendHeader("KRaft", 0, ""), []byte("next"))
 	slave.awaitSync()
-	want := master.drain("KRaft", 0, 0, 121)
+	want := master.admin.drain("KRaft", 0, 0, 121)
 	master.stop()
 	slave.promote(2, 2)
 	slave.awaitIndex()
-	if got := slave.drain("KRaft", 0, 0, 121); !slices.Equal(got, want) || slave.store.OldestStoreTime() <= 0 {
+	if got := slave.admin.drain("KRaft", 0, 0, 121); !slices.Equal(got, want) || slave.store.OldestStoreTime() <= 0 {
 		t.Errorf("the slave has other messages, or none at %d", slave.store.OldestStoreTime())
 	}
-	if _, bodies := slave.query("KRaft", "k150", false); len(bodies) != 1 {
+	if _, bodies := slave.admin.query("KRaft", "k150", false); len(bodies) != 1 {
 		t.Errorf("%d messages have the key", len(bodies))
 	}
 }
@@ -259,7 +259,7 @@ func TestDLedgerFilesExpire(t *testing.T) {
 		os.WriteFile(data+"/00000000000000196608", make([]byte, 65536), 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	b := startBroker(t, sysio.OS{}, dir, append(settings[1:], "fileReservedTime=0", "storePathDLedgerCommitLog="+data)...)
+	b := Start(t, InDir(dir), With(settings[1:]...), With("fileReservedTime=0", "storePathDLedgerCommitLog="+data))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.drain("KRaft", 1, 0, 123)
 	for range 3 {
@@ -277,19 +277,19 @@ func TestDLedgerFilesExpire(t *testing.T) {
 func TestDLedgerLogIsRestoredFromTheTier(t *testing.T) {
 	dir, settings := unpackKind(t, "dledger", "peregrine.tier="+t.TempDir(), "enableLmq=true", "enableMultiDispatch=true",
 		"flushIntervalCommitLog=5", "flushCommitLogLeastPages=0")
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("KRaft", 0, "INNER_MULTI_DISPATCH\x01%LMQ%a\x02"), []byte("next"))
 	want := c.drain("KRaft", 0, 0, 121)
 	b.syncTier()
 	b.stop()
-	cfg := *b.cfg
+	cfg := *b.Config
 	cfg.StorePathRootDir = t.TempDir()
 	cfg.StorePathCommitLog = cfg.StorePathRootDir + "/log-a," + cfg.StorePathRootDir + "/log-b"
 	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: &cfg}); err != nil {
 		t.Fatal(err)
 	}
-	b = startBroker(t, sysio.OS{}, cfg.StorePathRootDir, append(settings, "storePathCommitLog="+cfg.StorePathCommitLog)...)
+	b = Start(t, InDir(cfg.StorePathRootDir), With(settings...), With("storePathCommitLog="+cfg.StorePathCommitLog))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	testutil.Eventually(t, "the light queue", func() bool { return len(records(t, c.pull(pullHeader("%LMQ%a", 0, 0, "*")).Body)) == 1 })
 	got := c.drain("KRaft", 0, 0, 121)

@@ -10,12 +10,8 @@ import (
 // address. "greedy" may use the topics T and greedy-*, and the groups greedy-*. "modest" has the
 // topics Other and modest-*, and the groups modest-*.
 type tenants struct {
-	aclBroker
+	*testBroker
 	t *testing.T
-
-	// For a restart.
-	startOptions  Options
-	startSettings []string
 }
 
 // greedy and modest return a new connection of that user.
@@ -91,14 +87,15 @@ var sharedLimits = []sharedLimit{
 func TestNoTenantCanExhaustALimitForAnother(t *testing.T) {
 	for _, limit := range sharedLimits {
 		t.Run(limit.name, func(t *testing.T) {
-			b := startTenants(t, limit)
+			b := addTenants(t, Start(t, withLimit(t, limit)))
 			limit.exhaust(b)
 			limit.served(b)
 		})
 	}
 }
 
-func startTenants(t *testing.T, limit sharedLimit) tenants {
+// withLimit enables access control, and makes a limit easy to reach.
+func withLimit(t *testing.T, limit sharedLimit) Option {
 	o := smallContainer
 	if limit.shrink != nil {
 		limit.shrink(&o.Limits.Memory)
@@ -109,8 +106,11 @@ func startTenants(t *testing.T, limit sharedLimit) tenants {
 	if limit.hangs {
 		o.NameServers = silentServer(t)
 	}
-	settings := append([]string{"peregrine.eventLoops=1"}, limit.settings...)
-	b := tenants{startACL(t, o, settings...), t, o, settings}
+	return Combine(WithOptions(o), With("peregrine.eventLoops=1"), With(limit.settings...), WithACL())
+}
+
+func addTenants(t *testing.T, started *testBroker) tenants {
+	b := tenants{started, t}
 	for user, topic := range map[string]string{"greedy": "T", "modest": "Other"} {
 		b.addUser(user, "Allow Topic:"+topic+" Pub,Sub", "Allow Topic:"+user+"-* Pub,Sub", "Allow Group:"+user+"-* Sub").Close()
 	}

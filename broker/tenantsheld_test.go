@@ -191,7 +191,7 @@ func exhaustColdReaders(b tenants) {
 	send, _ := b.admin.signer.AppendSigned(nil, onewaySend("T", "x"))
 	_ = b.admin.WriteRaw(bytes.Repeat(send, count), 0)
 	b.offsetOf("T", 0, count-1)
-	b.fs.(*faultfs.FS).Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: newGate(b.t)})
+	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: newGate(b.t)})
 	for i := range 300 {
 		c := b.greedy()
 		for range 4 {
@@ -249,8 +249,8 @@ func exhaustSessions(b tenants) {
 }
 
 func exhaustHalves(b tenants) {
-	b.createTopic("modest-tx", "TRANSACTION", 1)
-	b.createTopic("greedy-tx", "TRANSACTION", 1)
+	b.addTopic("modest-tx", "TRANSACTION", 1)
+	b.addTopic("greedy-tx", "TRANSACTION", 1)
 	b.sdk("modest", "m").send(newMessage("modest-tx", "x", asHalf))
 	c := b.sdk("greedy", "g")
 	for i := range 300 {
@@ -292,7 +292,7 @@ func (b tenants) repeatUntilRefused(request []byte) {
 }
 
 func exhaustGate(b tenants) {
-	b.fs.(*faultfs.FS).Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(b.t)})
+	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(b.t)})
 	b.repeatUntilRefused(sendFrameTo("T"))
 	b.awaitRejection(wire.CausePendingAcks)
 }

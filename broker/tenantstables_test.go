@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/node/namesrv"
@@ -71,19 +69,11 @@ func (f filling) served(b tenants) { expectRemark(b.t, f.add(b.modest(), "modest
 
 func (f filling) servedAcrossRestarts(b tenants) {
 	f.served(b)
-	b = b.restarted()
+	b.restart(b.Disk)
 	if n := f.fill(b, 20_000); n > 0 {
 		b.t.Errorf("the restart has given greedy %d more", n)
 	}
 	expectRemark(b.t, f.add(b.modest(), "modest", 2), 0, "")
-}
-
-func (b tenants) restarted() tenants {
-	b.stop()
-	started := startBrokerOn(b.t, b.fs, "/data", b.startOptions, anyGRPCPort, slices.Concat(b.startSettings, aclSettings)...)
-	b.aclBroker = aclBroker{&grpcBroker{testBroker: started, grpcAddr: started.grpc.Addr()}}
-	b.admin = b.as("root")
-	return b
 }
 
 func entryName(user string, i int) string { return fmt.Sprint(user, "-", i) }
@@ -154,7 +144,7 @@ func (b tenants) startNear(user string, limit owners.Limit, n int64) {
 }
 
 var fillsTimers = filling{func(b tenants, user string) {
-	disk, _ := b.fs.DiskUsage("/data")
+	disk, _ := b.Disk.DiskUsage("/data")
 	b.startNear(user, owners.Timers, disk.Total/4-50_000)
 }, func(c *testClient, user string, _ int) *wire.Command {
 	return c.send(sendHeader(topicOfTenant[user], 0, "TIMER_DELAY_SEC\x013600\x02"), make([]byte, 1000))
@@ -176,15 +166,15 @@ func TestSharesSurviveAFailover(t *testing.T) {
 		"deliveries": fillsDeliveries, "tombstones": fillsTombstones} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			start := func() *replica {
+			start := func() *testBroker {
 				ports, peers := tlstest.Node(t, tlstest.ClusterSecret)
-				return startReplicaWith(t, faultfs.New(), Options{Limits: o.Limits, TLS: ports,
-					Security: client.Security{Peers: peers}}, aclSettings...)
+				return Start(t, AsReplica(), WithOptions(Options{Limits: o.Limits, TLS: ports,
+					Security: client.Security{Peers: peers}}), With(aclSettings...))
 			}
 			master, slave := start(), start()
 			master.promote(1, 1)
 			slave.catchUp(2, master, 1, 1)
-			b := tenants{aclBroker: aclBroker{&grpcBroker{testBroker: master.testBroker}}, t: t}
+			b := tenants{testBroker: master, t: t}
 			b.admin = b.as("root")
 			for user, topic := range topicOfTenant {
 				b.admin.createTopic(topic, 1)
@@ -196,7 +186,7 @@ func TestSharesSurviveAFailover(t *testing.T) {
 			testutil.Eventually(t, "the slave", func() bool { return slave.store.Wrote() == master.store.Wrote() })
 			master.stop()
 			slave.promote(2, 2)
-			b.testBroker = slave.testBroker
+			b.testBroker = slave
 			if n := f.fill(b, 20_000); n > 0 {
 				t.Errorf("the failover has given greedy %d more", n)
 			}
@@ -333,7 +323,7 @@ func getsLocks(b tenants) {
 }
 
 func TestDeletingAnEntryGivesItsShareBack(t *testing.T) {
-	b := startTenants(t, sharedLimit{shrink: smallTables, settings: fewLightQueues})
+	b := addTenants(t, Start(t, withLimit(t, sharedLimit{shrink: smallTables, settings: fewLightQueues})))
 	fillsGroups.exhaust(b)
 	fillsTopics.exhaust(b)
 	b.admin.deleteTopic("greedy-10000")
@@ -350,7 +340,7 @@ func TestDeletingAnEntryGivesItsShareBack(t *testing.T) {
 
 // Apache RocketMQ's slaves and mqadmin ask for all offsets in one frame.
 func TestOneTenantsOffsetsDoNotStopTheCopyOfOthers(t *testing.T) {
-	b := startTenants(t, sharedLimit{shrink: func(m *budget.Memory) { m.State = 4 << 30 }})
+	b := addTenants(t, Start(t, withLimit(t, sharedLimit{shrink: func(m *budget.Memory) { m.State = 4 << 30 }})))
 	const side = 260
 	for i := range side * side {
 		b.offsets.Commit(account.User("greedy"), fmt.Appendf(nil, "%0120d", i/side), fmt.Appendf(nil, "%0120d", i%side), 0, 1)
@@ -385,14 +375,14 @@ func serveNamesrv(t *testing.T, bytesMax int64) string {
 
 // The name server has room for 1,700 routes. The last page has the retry topic of "early".
 func TestOneTenantsTopicsTakeNoRouteFromAnother(t *testing.T) {
-	b := startTenants(t, sharedLimit{shrink: func(m *budget.Memory) { *m = budget.Divide(2 << 30) }})
+	b := addTenants(t, Start(t, withLimit(t, sharedLimit{shrink: func(m *budget.Memory) { *m = budget.Divide(2 << 30) }})))
 	b.greedy().request(wire.RequestHeartBeat, heartbeatWith("consumer", "greedy", 4000))
 	b.addUser("early", "Allow Group:early-* Sub").request(wire.RequestHeartBeat, heartbeatWith("consumer", "early", 1))
 	if b.topics.Count() < 4000 {
 		t.Fatalf("only %d topics", b.topics.Count())
 	}
 	addr := serveNamesrv(t, 1<<20)
-	r := registrar.New(registrar.Options{Cluster: "C", Broker: "test", Addr: b.addr, Logger: b.logger, Topics: b.Topics})
+	r := registrar.New(registrar.Options{Cluster: "C", Broker: "test", Addr: b.addr, Logger: b.Logger, Topics: b.Topics})
 	defer r.Stop()
 	r.Configure(registrar.Settings{Addrs: []string{addr}, Period: time.Hour, Timeout: time.Hour})
 	testutil.Eventually(t, "the registration", func() bool { return r.Status()[addr] })
@@ -403,7 +393,7 @@ func TestOneTenantsTopicsTakeNoRouteFromAnother(t *testing.T) {
 }
 
 func TestWaitingTransactionsCostNoCopyPerRound(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", "transactionTimeOut=1", "transactionCheckInterval=100", "transactionCheckMax=100000")
+	b := Start(t, With("transactionTimeOut=1", "transactionCheckInterval=100", "transactionCheckMax=100000"))
 	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
 	c.createTopic("T", 1)
 	c.join()
@@ -418,9 +408,9 @@ func TestWaitingTransactionsCostNoCopyPerRound(t *testing.T) {
 
 func TestChecksArriveBehindHalfMessagesThatInflate(t *testing.T) {
 	const bombs, size = 60, 3 << 20
-	b := startGRPC(t, "transactionTimeOut=1", "transactionCheckInterval=3600000")
-	b.createTopic("T", "TRANSACTION", 1)
-	c := b.dial("c")
+	b := Start(t, WithGRPC(), With("transactionTimeOut=1", "transactionCheckInterval=3600000"))
+	b.addTopic("T", "TRANSACTION", 1)
+	c := b.dialGRPC("c")
 	bomb := newMessage("T", "bomb", asHalf)
 	bomb.Body = make([]byte, size)
 	gzipped(bomb)
@@ -428,8 +418,8 @@ func TestChecksArriveBehindHalfMessagesThatInflate(t *testing.T) {
 		bomb.SystemProperties.MessageId = fmt.Sprint("bomb", i)
 		c.send(bomb)
 	}
-	b.createTopic("Other", "TRANSACTION", 1)
-	other := b.dial("other")
+	b.addTopic("Other", "TRANSACTION", 1)
+	other := b.dialGRPC("other")
 	other.send(newMessage("Other", "plain", asHalf))
 	otherStream, _ := other.settings(publishing("Other"))
 	stream, _ := c.settings(publishing("T"))

@@ -27,7 +27,7 @@ var fillsTransactions = filling{nil, func(c *testClient, user string, i int) *wi
 
 // A recall need not name a timer that exists.
 var fillsRecalls = filling{func(b tenants, user string) {
-	disk, _ := b.fs.DiskUsage("/data")
+	disk, _ := b.Disk.DiskUsage("/data")
 	b.startNear(user, owners.Recalls, disk.Total/16-20_000)
 }, func(c *testClient, user string, i int) *wire.Command {
 	topic := topicOfTenant[user]
@@ -132,7 +132,7 @@ func exhaustTier(b tenants) {
 	b.admin.createWith("Other", "+reserve.time=1000")
 	storeOne(b, "modest")
 	b.admin.offload(b.testBroker)
-	b.startOptions.Objects.(*stallingObjects).until.Store(b.t.Context())
+	b.Options.Objects.(*stallingObjects).until.Store(b.t.Context())
 	for _, frames := range [][]byte{pulls, searches} {
 		c := b.greedy()
 		c.signer = nil

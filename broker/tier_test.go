@@ -96,7 +96,7 @@ func TestFailedStartLeavesTheTierAlone(t *testing.T) {
 	}
 	defer taken.Close()
 	tier := t.TempDir()
-	b := newTestBroker(t, faultfs.New(), "/data", Options{Objects: objstore.NewDir(sysio.OS{}, tier)}, tierSettings(tier)...)
+	b := Start(t, WithClosedPorts(), WithObjects(objstore.NewDir(sysio.OS{}, tier)), With(tierSettings(tier)...))
 	if err := b.Start(t.Context(), taken.Addr().String(), "", ""); err == nil {
 		t.Error("started on a port that is in use")
 	}
@@ -113,7 +113,7 @@ func TestTierReadThrough(t *testing.T) {
 	disk := faultfs.New()
 	objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
 	settings := tierSettings("/tier", "enablePropertyFilter=true")
-	b := startBrokerWith(t, disk, "/data", Options{Objects: objects}, settings...)
+	b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", "+reserve.time=1000")
 	c.createWith("B", batchCQ)
@@ -140,7 +140,7 @@ func TestTierReadThrough(t *testing.T) {
 		objects.Set(tiertest.None)
 		b.stop()
 		objects.Set(fault)
-		b = startBrokerWith(t, disk, "/data", Options{Objects: objects}, settings...)
+		b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
 		c = dial(t, b.addr, wire.EncodingJSON)
 		b.awaitIndex()
 	}
@@ -224,7 +224,7 @@ func TestTierReadThrough(t *testing.T) {
 func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 	t.Parallel()
 	upload := func(tier, dir string, more ...string) *testBroker {
-		b := startBroker(t, sysio.OS{}, dir, tierSettings(tier, more...)...)
+		b := Start(t, InDir(dir), With(tierSettings(tier, more...)...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("T", 0, ""), []byte("1"))
 		c.offload(b)
@@ -238,7 +238,7 @@ func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 	if err := os.CopyFS(stale, os.DirFS(own)); err != nil {
 		t.Fatal(err)
 	}
-	cfg := *upload(own, dir).cfg
+	cfg := *upload(own, dir).Config
 	if err := os.CopyFS(copied, os.DirFS(own)); err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 	expect(map[string]string{own: "", copied: "", foreign: "belongs to broker other", namesake: notACopy, stale: notACopy,
 		t.TempDir(): notACopy})
 
-	b := startBroker(t, sysio.OS{}, dir, tierSettings(copied)...)
+	b := Start(t, InDir(dir), With(tierSettings(copied)...))
 	dial(t, b.addr, wire.EncodingJSON).expectAll("T", "1 1")
 	b.stop()
 	if err := os.RemoveAll(copied); err != nil {
@@ -273,7 +273,7 @@ func TestTierRestore(t *testing.T) {
 	t.Parallel()
 	tier, dir := t.TempDir(), t.TempDir()
 	settings := slices.Concat(tierSettings(tier, "messageDelayLevel=1s", "peregrine.tierCompression=zstd"), quickChecks)
-	old := startBroker(t, sysio.OS{}, t.TempDir(), settings...)
+	old := Start(t, InDir(t.TempDir()), With(settings...))
 	c := dial(t, old.addr, wire.EncodingJSON)
 	c.createWith("C", compacted)
 	c.createWith("T", "")
@@ -294,7 +294,7 @@ func TestTierRestore(t *testing.T) {
 	old.syncTier()
 	c.put("T", "k=lost")
 
-	cfg := *old.cfg
+	cfg := *old.Config
 	cfg.StorePathRootDir = dir
 	offline := func(change func(*config.Config)) tiered.Offline {
 		changed := cfg
@@ -305,7 +305,7 @@ func TestTierRestore(t *testing.T) {
 		"belongs to broker test":  offline(func(c *config.Config) { c.BrokerName = "other" }),
 		"nothing to restore":      offline(func(c *config.Config) { c.Tier += "/empty" }),
 		"mappedFileSizeCommitLog": offline(func(c *config.Config) { c.MappedFileSizeCommitLog *= 2 }),
-		"is not empty":            offline(func(c *config.Config) { c.StorePathRootDir = old.cfg.StorePathRootDir }),
+		"is not empty":            offline(func(c *config.Config) { c.StorePathRootDir = old.Config.StorePathRootDir }),
 	} {
 		if _, err := tiered.Restore(t.Context(), o); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
@@ -334,7 +334,7 @@ func TestTierRestore(t *testing.T) {
 		}
 	}
 
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	b.syncTier()
 	c.put("T", "k=4")
@@ -363,8 +363,8 @@ func TestTierOnAFullDisk(t *testing.T) {
 	for _, forced := range []bool{false, true} {
 		disk := faultfs.New()
 		objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
-		b := startBrokerWith(t, disk, "/data", Options{Objects: objects},
-			tierSettings("/tier", fmt.Sprint("cleanFileForciblyEnable=", forced))...)
+		b := Start(t, OnDisk(disk), WithObjects(objects),
+			With(tierSettings("/tier", fmt.Sprint("cleanFileForciblyEnable=", forced))...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.put("T", "k=a")
 		c.offload(b)
@@ -402,7 +402,7 @@ func TestTierOnAFullDisk(t *testing.T) {
 // After a power cut, a tier that is ahead of the log would need a restore.
 func TestTierUploadsOnlySyncedRecords(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data", tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...)
+	b := Start(t, With(tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
 	b.syncTier()
 	dial(t, b.addr, wire.EncodingJSON).put("T", "k=a")
 	time.Sleep(200 * time.Millisecond)
@@ -415,28 +415,28 @@ func TestTierFailover(t *testing.T) {
 	t.Parallel()
 	tier := t.TempDir()
 	settings := tierSettings(tier, "slaveReadEnable=true", "peregrine.tierIntervalMs=50")
-	start := func() *replica {
-		return startReplicaWith(t, faultfs.New(), Options{Objects: objstore.NewDir(sysio.OS{}, tier)}, settings...)
+	start := func() *testBroker {
+		return Start(t, AsReplica(), WithObjects(objstore.NewDir(sysio.OS{}, tier)), With(settings...))
 	}
 	master, slave := start(), start()
 	master.promote(1, 1)
 	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.createTopic("T", 1)
-	master.put("T", "k=a k=b")
+	master.admin.createTopic("T", 1)
+	master.admin.put("T", "k=a k=b")
 	end := master.store.Wrote()
-	master.offload(master.testBroker)
+	master.admin.offload(master)
 	slave.awaitSync()
 	slave.awaitRetention(end)
-	slave.expectAll("T", "a b")
+	slave.admin.expectAll("T", "a b")
 	if puts := slave.Stats().Tier.Requests[0]; puts != 0 {
 		t.Errorf("the slave has made %d uploads", puts)
 	}
-	master.put("T", "k=c")
+	master.admin.put("T", "k=c")
 	slave.promote(2, 2)
-	slave.put("T", "k=d")
-	slave.offload(slave.testBroker)
-	slave.expectAll("T", "a b c d")
+	slave.admin.put("T", "k=d")
+	slave.admin.offload(slave)
+	slave.admin.expectAll("T", "a b c d")
 	master.topics.Promote(1) // something to upload
 	if err := master.SyncTier(t.Context()); err == nil || !strings.Contains(err.Error(), "taken it over") {
 		t.Errorf("the former master: %v", err)
@@ -449,21 +449,21 @@ func TestSnapshotSparesAPromotionTheTier(t *testing.T) {
 	tier := t.TempDir()
 	settings := tierSettings(tier, "peregrine.tierIntervalMs=50")
 	objects := &tiertest.Store{Store: objstore.NewDir(sysio.OS{}, tier)}
-	master := startReplicaWith(t, faultfs.New(), Options{Objects: objects.Store}, settings...)
+	master := Start(t, AsReplica(), WithObjects(objects.Store), With(settings...))
 	master.promote(1, 1)
-	master.put("T", "k=a k=b")
+	master.admin.put("T", "k=a k=b")
 	master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
-	master.offload(master.testBroker)
+	master.admin.offload(master)
 
-	slave := startReplicaWith(t, faultfs.New(), Options{Objects: objects}, settings...)
+	slave := Start(t, AsReplica(), WithObjects(objects), With(settings...))
 	objects.Set(tiertest.Down)
 	slave.catchUp(2, master, 1, 1)
 	master.stop()
 	slave.promote(2, 2)
-	slave.put("T", "k=c")
+	slave.admin.put("T", "k=c")
 	objects.Set(tiertest.None)
-	slave.offload(slave.testBroker)
-	slave.expectAll("T", "a b c")
+	slave.admin.offload(slave)
+	slave.admin.expectAll("T", "a b c")
 	if offset, _ := slave.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
 		t.Errorf("the group is at %d", offset)
 	}
@@ -477,17 +477,19 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		tier, disk := t.TempDir(), faultfs.New()
 		settings := tierSettings(tier, "peregrine.tierIntervalMs=50")
 		objects := &tiertest.Store{Store: objstore.NewDir(sysio.OS{}, tier)}
-		master := startReplicaWith(t, faultfs.New(), Options{Objects: objects.Store}, settings...)
+		master := Start(t, AsReplica(), WithObjects(objects.Store), With(settings...))
 		master.promote(1, 1)
-		master.createTopic("T", 1)
-		master.put("T", "k=a k=b")
-		master.offload(master.testBroker)
+		master.admin.createTopic("T", 1)
+		master.admin.put("T", "k=a k=b")
+		master.admin.offload(master)
 
-		slave := startReplicaWith(t, disk, Options{Objects: objects}, settings...)
+		slave := Start(t, AsReplica(), OnDisk(disk), WithObjects(objects), With(settings...))
 		objects.Set(tiertest.Down)
-		logOnly := func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: master.role.Addr}, nil }
+		logOnly := func(context.Context) (ha.Upstream, error) {
+			return ha.Upstream{HAAddr: master.Replication().HAAddr}, nil
+		}
 		slave.role.follow(2, logOnly)
-		<-slave.reopen // its log begins where the master's does
+		<-slave.Controller.reopen // its log begins where the master's does
 		slave.restart(disk)
 		slave.role.follow(2, logOnly)
 		testutil.Eventually(t, "the copy", func() bool { return slave.store.Wrote() == master.store.Wrote() })
@@ -496,7 +498,7 @@ func TestTierPromotesANewSlave(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		b, c := slave.testBroker, slave.testClient
+		b, c := slave, slave.admin
 		if elected {
 			slave.assign(2, slave, 2, 2)
 			testutil.Eventually(t, "the election", func() bool { return b.role.IsMaster() || b.lines.Count("before serving") > 0 })
@@ -508,7 +510,7 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		} else {
 			slave.stop()
 			objects.Set(tiertest.None)
-			b = startBrokerWith(t, disk, "/data", Options{Objects: objects}, settings...)
+			b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
 			if c = dial(t, b.addr, wire.EncodingJSON); b.store.Queue("T", 0).Next() != 2 {
 				t.Error("the start has not waited for the queue's offset")
 			}
@@ -522,7 +524,7 @@ func TestTierPromotesANewSlave(t *testing.T) {
 
 func TestReserveTimeWithoutATier(t *testing.T) {
 	t.Parallel()
-	b := startBroker(t, faultfs.New(), "/data")
+	b := Start(t)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("Short", "+reserve.time=1")
 	c.createWith("Long", "+reserve.time=100")
@@ -557,7 +559,7 @@ func tierObjects(t *testing.T, tier, pattern string) []string {
 func TestTierExpiry(t *testing.T) {
 	t.Parallel()
 	tier := t.TempDir()
-	b := startBroker(t, sysio.OS{}, t.TempDir(), tierSettings(tier, "peregrine.tierIntervalMs=10")...)
+	b := Start(t, InDir(t.TempDir()), With(tierSettings(tier, "peregrine.tierIntervalMs=10")...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for topic, hours := range map[string]int{"Short": 1, "Long": 5, "Extended": 2} {
 		c.createWith(topic, fmt.Sprint("+reserve.time=", hours))
@@ -576,7 +578,7 @@ func TestTierExpiry(t *testing.T) {
 	}
 	b.stop()
 	verify := func() []string {
-		v, err := tiered.Verify(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: b.cfg})
+		v, err := tiered.Verify(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: b.Config})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -596,7 +598,7 @@ func TestTierExpiry(t *testing.T) {
 func TestTierKeepsTheReserveTimeOfALostTopic(t *testing.T) {
 	t.Parallel()
 	dir, settings := t.TempDir(), tierSettings(t.TempDir())
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := Start(t, InDir(dir), With(settings...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", "+reserve.time=8760")
 	c.put("T", "k=a")
@@ -606,7 +608,7 @@ func TestTierKeepsTheReserveTimeOfALostTopic(t *testing.T) {
 	for _, path := range tierObjects(t, dir, "config/topics.json*") {
 		_ = os.Remove(path)
 	}
-	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b = Start(t, InDir(dir), With(settings...))
 	if long, other := b.store.ReserveTime("T", 0), b.store.ReserveTime("Default", 0); long != 8760*time.Hour || other != 0 {
 		t.Errorf("the topics are kept for %v and %v", long, other)
 	}
@@ -616,7 +618,7 @@ func TestTierKeepsTheReserveTimeOfALostTopic(t *testing.T) {
 func TestTierSkipsCorruptRecords(t *testing.T) {
 	t.Parallel()
 	tier, dir := t.TempDir(), t.TempDir()
-	b := startBroker(t, sysio.OS{}, dir, tierSettings("", "storeType=defaultRocksDB")...)
+	b := Start(t, InDir(dir), With(tierSettings("", "storeType=defaultRocksDB")...))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.put("T", "k=a k=b k=c k=d k=e")
 	b.settle()
@@ -626,7 +628,7 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 	b.stop()
 	settings := tierSettings(tier, "storeType=defaultRocksDB")
 	for restored := range 3 { // the second restore has the messages only in the tier
-		b = startBroker(t, sysio.OS{}, dir, settings...)
+		b = Start(t, InDir(dir), With(settings...))
 		c = dial(t, b.addr, wire.EncodingJSON)
 		if b.syncTier(); restored == 1 {
 			c.offload(b)
@@ -643,7 +645,7 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 			t.Errorf("after %d restores: %q", restored, got)
 		}
 		b.stop()
-		cfg := *b.cfg
+		cfg := *b.Config
 		dir = t.TempDir()
 		cfg.StorePathRootDir = dir
 		if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: &cfg}); err != nil {
@@ -655,12 +657,12 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 // A message from the tier is received, and retried when its delivery expires.
 func TestTierOverGRPC(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t, tierSettings("/tier")...)
+	b := Start(t, WithGRPC(), With(tierSettings("/tier")...))
 	b.admin.createWith("T", "")
 	b.admin.put("T", "k=a")
 	b.offsets.Commit(account.None, []byte("G"), []byte("T"), 0, 0)
-	b.admin.offload(b.testBroker)
-	c, r := b.dial("c"), receiveOf("T", "G")
+	b.admin.offload(b)
+	c, r := b.dialGRPC("c"), receiveOf("T", "G")
 	expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", c.expectIDs(r, "a#1")[0], time.Millisecond))
 	c.expectIDs(r, "a#2")
 }
@@ -670,18 +672,18 @@ func TestEmptyReplicaOnAUsedTierIsNotEligible(t *testing.T) {
 	t.Parallel()
 	tier := "peregrine.tier=/tier"
 	disk := faultfs.New()
-	lost := startReplicaOn(t, disk, tier)
+	lost := Start(t, AsReplica(), OnDisk(disk), With(tier))
 	if !lost.Electable() {
 		t.Error("the first replica is not electable")
 	}
 	lost.promote(1, 1)
-	lost.put("T", "k=a")
+	lost.admin.put("T", "k=a")
 	if err := lost.SyncTier(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	lost.stop()
 	removeMatching(t, disk, "/data", "/data/")
-	if startReplicaOn(t, disk, tier).Electable() {
+	if Start(t, AsReplica(), OnDisk(disk), With(tier)).Electable() {
 		t.Error("the empty replica is electable")
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
 	"peregrine/store/tiered/tiertest"
-	"peregrine/wire"
 )
 
 // lateTier holds back the puts of one kind of object, and lets all other requests pass.
@@ -48,20 +47,21 @@ type tierRun struct {
 	objects objstore.Store
 }
 
-func newTierRun(t *testing.T, objects objstore.Store, settings ...string) *tierRun {
-	r := &tierRun{t: t, disk: faultfs.New(), objects: objects}
-	r.restart(settings...)
-	return r
+// withTier uses tierSettings, unless settings override them.
+func withTier(objects objstore.Store, settings ...string) Option {
+	return Combine(WithObjects(objects), With(tierSettings("/tier", settings...)...))
 }
 
-// restart uses tierSettings, unless settings override them.
+func tierRunOf(t *testing.T, b *testBroker) *tierRun {
+	return &tierRun{testClient: b.Connect(), t: t, b: b, disk: b.Disk.(*faultfs.FS), objects: b.Options.Objects}
+}
+
+// restart replaces the settings of the last start; see withTier.
 func (r *tierRun) restart(settings ...string) {
 	r.t.Helper()
-	if r.b != nil {
-		r.b.stop()
-	}
-	r.b = startBrokerWith(r.t, r.disk, "/data", Options{Objects: r.objects}, tierSettings("/tier", settings...)...)
-	r.testClient = dial(r.t, r.b.addr, wire.EncodingJSON)
+	r.b.stop()
+	r.b = Start(r.t, OnDisk(r.disk), withTier(r.objects, settings...))
+	r.testClient = r.b.Connect()
 }
 
 // restore replaces the disk by one that is restored from the tier, and starts no broker.
@@ -69,7 +69,7 @@ func (r *tierRun) restore() {
 	r.t.Helper()
 	r.b.stop()
 	r.disk = faultfs.New()
-	if _, err := tiered.Restore(r.t.Context(), tiered.Offline{FS: r.disk, Config: r.b.cfg, Objects: r.objects}); err != nil {
+	if _, err := tiered.Restore(r.t.Context(), tiered.Offline{FS: r.disk, Config: r.b.Config, Objects: r.objects}); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -94,7 +94,7 @@ func TestLatePutsDoNoHarm(t *testing.T) {
 			t.Run(fmt.Sprint(c, restored), func(t *testing.T) {
 				t.Parallel()
 				tier := newLateTier(tiertest.NewMemory(), c.kind)
-				r := newTierRun(t, tier)
+				r := tierRunOf(t, Start(t, withTier(tier)))
 				r.put("T", "k=a")
 				r.b.syncTier()
 				r.b.stop()
@@ -129,12 +129,12 @@ func TestLatePutsDoNoHarm(t *testing.T) {
 // The restore may end the uploads, but must not take back those that were made before it arrived.
 func TestLateClaimOfAFailedRestore(t *testing.T) {
 	t.Parallel()
-	r := newTierRun(t, tiertest.NewMemory())
+	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 	r.put("T", "k=a")
 	r.b.syncTier()
 	tier := newLateTier(r.objects, "epoch")
 	tier.passing.Store(0)
-	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: faultfs.New(), Config: r.b.cfg, Objects: tier}); err == nil {
+	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: faultfs.New(), Config: r.b.Config, Objects: tier}); err == nil {
 		t.Fatal("the restore has succeeded")
 	}
 	r.put("T", "k=b")
@@ -150,13 +150,13 @@ func TestLateClaimOfAnEmptyTier(t *testing.T) {
 	t.Parallel()
 	tier := newLateTier(tiertest.NewMemory(), "epoch")
 	tier.passing.Store(0)
-	lost := newTierRun(t, tier)
+	lost := tierRunOf(t, Start(t, withTier(tier)))
 	lost.failSyncs()
 	lost.b.stop()
 	tier.passing.Store(-1)
-	b := newTestBroker(t, faultfs.New(), "/data", Options{Objects: tier}, tierSettings("/tier")...)
+	b := Start(t, WithClosedPorts(), WithObjects(tier), With(tierSettings("/tier")...))
 	tier.late.Complete()
-	b.start(Options{})
+	b.OpenPorts()
 	b.syncTier()
 }
 
@@ -164,7 +164,7 @@ func TestLateClaimOfAnEmptyTier(t *testing.T) {
 func TestOwnClaimTakesNoRoundsBack(t *testing.T) {
 	t.Parallel()
 	for _, restarted := range []bool{false, true} {
-		r := newTierRun(t, tiertest.NewMemory())
+		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 		r.put("T", "k=a")
 		r.offload(r.b)
 		if restarted {

@@ -15,7 +15,6 @@ import (
 
 	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store"
@@ -39,11 +38,10 @@ func (l *limitedTier) Put(ctx context.Context, name string, data []byte) error {
 	return l.Store.Put(ctx, name, data)
 }
 
-func startLimitedTier(t *testing.T, disk *faultfs.FS, settings []string) (*limitedTier, *testBroker, *testClient) {
+func newLimitedTier() *limitedTier {
 	l := &limitedTier{Store: objstore.NewDir(faultfs.New(), "/tier")}
 	l.limit.Store(math.MaxInt64)
-	b := startBrokerWith(t, disk, "/data", Options{Objects: l}, settings...)
-	return l, b, dial(t, b.addr, wire.EncodingJSON)
+	return l
 }
 
 // uploadUpTo uploads the log file that contains an offset, but not the next one.
@@ -61,7 +59,7 @@ func (l *limitedTier) uploadUpTo(b *testBroker, at message.PhyOffset) {
 func (l *limitedTier) restore(t *testing.T, b *testBroker) *faultfs.FS {
 	b.stop()
 	disk := faultfs.New()
-	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.cfg, Objects: l.Store}); err != nil {
+	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.Config, Objects: l.Store}); err != nil {
 		t.Fatal(err)
 	}
 	return disk
@@ -70,7 +68,9 @@ func (l *limitedTier) restore(t *testing.T, b *testBroker) *faultfs.FS {
 func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 	t.Parallel()
 	settings := tierSettings("/tier", lightSettings...)
-	tier, b, c := startLimitedTier(t, faultfs.New(), settings)
+	tier := newLimitedTier()
+	b := Start(t, WithObjects(tier), With(settings...))
+	c := b.Connect()
 	c.sendLight("old", "%LMQ%a,%LMQ%kept")
 	wants := map[string]message.QueueOffset{"%LMQ%a": 0, "%LMQ%kept": 1, "T": 1}
 	for name := range wants {
@@ -84,11 +84,11 @@ func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 	tier.uploadUpTo(b, 0)
 
 	restored := tier.restore(t, b)
-	elected := startReplicaWith(t, tier.restore(t, b), Options{Objects: tier.Store}, settings...)
+	elected := Start(t, AsReplica(), OnDisk(tier.restore(t, b)), WithObjects(tier.Store), With(settings...))
 	elected.stop() // what it knows about the restore must outlast that
-	elected = startReplicaWith(t, elected.fs, Options{Objects: tier.Store}, settings...)
+	elected = Start(t, AsReplica(), OnDisk(elected.Disk), WithObjects(tier.Store), With(settings...))
 	elected.promote(1, 1)
-	for _, b := range []*testBroker{elected.testBroker, startBrokerWith(t, restored, "/data", Options{Objects: tier.Store}, settings...)} {
+	for _, b := range []*testBroker{elected, Start(t, OnDisk(restored), WithObjects(tier.Store), With(settings...))} {
 		for name, want := range wants {
 			if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
 				t.Errorf("%s: the group is at %d, want %d", name, got, want)
@@ -104,7 +104,9 @@ func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
 	t.Parallel()
 	settings, disk := tierSettings("/tier"), faultfs.New()
-	tier, b, c := startLimitedTier(t, disk, settings)
+	tier := newLimitedTier()
+	b := Start(t, OnDisk(disk), WithObjects(tier), With(settings...))
+	c := b.Connect()
 	c.put("T", "k=a")
 	b.syncTier()
 	c.put("T", "k=b k=c")
@@ -117,7 +119,7 @@ func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
 	c.fillLog(b)
 	tier.uploadUpTo(b, b.store.MinPhy())
 
-	b = startBrokerWith(t, tier.restore(t, b), "/data", Options{Objects: tier.Store}, settings...)
+	b = Start(t, OnDisk(tier.restore(t, b)), WithObjects(tier.Store), With(settings...))
 	b.syncTier()
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.put("T", "k=d")
@@ -131,27 +133,29 @@ func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
 func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 	t.Parallel()
 	own := objstore.NewDir(faultfs.New(), "/tier")
-	master := startReplicaWith(t, faultfs.New(), Options{Objects: own}, tierSettings("/tier")...)
-	slave := startReplica(t, tierSettings("")...)
+	master := Start(t, AsReplica(), WithObjects(own), With(tierSettings("/tier")...))
+	slave := Start(t, AsReplica(), With(tierSettings("")...))
 	master.promote(1, 1)
 	slave.catchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	short, b, c := startLimitedTier(t, faultfs.New(), tierSettings("/tier"))
+	short := newLimitedTier()
+	b := Start(t, WithObjects(short), With(tierSettings("/tier")...))
+	c := b.Connect()
 	c.put("T", "k=foreign")
 	b.syncTier()
-	master.fillLog(master.testBroker)
+	master.admin.fillLog(master)
 	master.syncTier()
 	expect := func(objects objstore.Store, want string) {
 		t.Helper()
-		cfg := *slave.cfg
+		cfg := *slave.Config
 		cfg.Tier = "/tier"
-		_, err := tiered.Open(tiered.Options{FS: slave.fs, Config: &cfg, Store: slave.store, Logger: slog.Default(), Objects: objects})
+		_, err := tiered.Open(tiered.Options{FS: slave.Disk, Config: &cfg, Store: slave.store, Logger: slog.Default(), Objects: objects})
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	expect(short, "another log")
-	master.fillLog(master.testBroker)
+	master.admin.fillLog(master)
 	master.syncTier()
 	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
 	expect(short, "before this replica's log")
@@ -161,14 +165,14 @@ func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 // No broker starts on half a restore, and the restore can be run again wherever it was cut short.
 func TestInterruptedRestore(t *testing.T) {
 	t.Parallel()
-	r := newTierRun(t, tiertest.NewMemory())
+	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 	r.put("T", "k=a")
 	r.offload(r.b)
 	r.put("T", "k=b")
 	r.b.syncTier()
 	r.b.stop()
 	restore := func() error {
-		_, err := tiered.Restore(t.Context(), tiered.Offline{FS: r.disk, Config: r.b.cfg, Objects: r.objects})
+		_, err := tiered.Restore(t.Context(), tiered.Offline{FS: r.disk, Config: r.b.Config, Objects: r.objects})
 		return err
 	}
 	for after := 0; ; after++ {
@@ -179,7 +183,7 @@ func TestInterruptedRestore(t *testing.T) {
 		}
 		r.disk = r.disk.PowerCut(newRand(uint64(after)))
 		_, unmarked := r.disk.Stat("/data/peregrine.restoring")
-		if unmarked == nil && !errors.Is(store.Check(r.disk, r.b.cfg), store.ErrRefused) {
+		if unmarked == nil && !errors.Is(store.Check(r.disk, r.b.Config), store.ErrRefused) {
 			t.Fatalf("after %d syncs: a broker would start", after)
 		}
 		_, noState := r.disk.Stat("/data/peregrine.tier/state")
@@ -201,7 +205,7 @@ func TestRebuiltCatalogKeepsTheOffsetsOfExpiredQueues(t *testing.T) {
 	for _, losses := range [][]string{{"peregrine.tier consumequeue"}, {"peregrine.tier", "consumequeue"}} {
 		tier, dir := t.TempDir(), t.TempDir()
 		settings := tierSettings(tier, "peregrine.tierIntervalMs=10")
-		b := startBroker(t, sysio.OS{}, dir, settings...)
+		b := Start(t, InDir(dir), With(settings...))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		for _, topic := range []string{"Old", "Quiet", "None"} {
 			c.createWith(topic, "+reserve.time=1")
@@ -223,7 +227,7 @@ func TestRebuiltCatalogKeepsTheOffsetsOfExpiredQueues(t *testing.T) {
 			for name := range strings.FieldsSeq(lost) {
 				_ = os.RemoveAll(filepath.Join(dir, name))
 			}
-			b = startBroker(t, sysio.OS{}, dir, settings...)
+			b = Start(t, InDir(dir), With(settings...))
 		}
 		for _, topic := range []string{"Quiet", "None"} {
 			if next := b.store.Queue(topic, 0).Next(); next != 5 {

@@ -21,7 +21,7 @@ import (
 func TestMeasureTimersLateness(t *testing.T) {
 	const count, p99Max = 500, 20 * time.Millisecond
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), mode)
+		b := Start(t, InDir(t.TempDir()), With(mode))
 		c := dial(t, b.addr, wire.EncodingBinary)
 		c.createTopic("T", 1)
 		var late []time.Duration
@@ -52,7 +52,7 @@ func TestMeasureTimersPending(t *testing.T) {
 				peak = max(peak, rss)
 			}
 			settings := []string{"messageIndexEnable=false", "mappedFileSizeCommitLog=268435456"}
-			b := startBroker(t, sysio.OS{}, dir, settings...)
+			b := Start(t, InDir(dir), With(settings...))
 			dial(t, b.addr, wire.EncodingBinary).createTopic("T", 1)
 			began, r, batch, body := time.Now(), newRand(1), b.produce.NewBatch(), make([]byte, 128)
 			first := began.Add(time.Hour)
@@ -80,7 +80,7 @@ func TestMeasureTimersPending(t *testing.T) {
 			stopping := time.Now()
 			b.stop()
 			starting := time.Now()
-			b = startBroker(t, sysio.OS{}, dir, settings...)
+			b = Start(t, InDir(dir), With(settings...))
 			restart := time.Since(starting)
 			files, _ := sysio.OS{}.ReadDir(dir + "/peregrine.timers")
 			t.Logf("stored in %v, %d files; stop %v, start %v", stopping.Sub(began), len(files), starting.Sub(stopping), restart)

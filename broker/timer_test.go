@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -38,7 +36,7 @@ func TestTimerSend(t *testing.T) {
 	t.Parallel()
 	for mode, enc := range map[string]wire.Encoding{"flushDiskType=ASYNC_FLUSH": wire.EncodingJSON, syncFlush: wire.EncodingBinary} {
 		t.Run(mode, func(t *testing.T) {
-			b := startBroker(t, faultfs.New(), "store", mode, "recallMessageEnable=true")
+			b := Start(t, With(mode, "recallMessageEnable=true"))
 			c := dial(t, b.addr, enc)
 			far := c.sendTimer("Later", "far", message.PropertyTimerDelaySec, 3600)
 			if handle := c.sendTimer("Later", "past", message.PropertyTimerDeliverMs, 1); handle != "" {
@@ -84,8 +82,8 @@ func TestApacheTimersAreTakenOver(t *testing.T) {
 	}
 	root := testutil.Unpack(t, "testdata/timer-pop-5.5.0.tar.gz", t.TempDir())
 	start := func(more ...string) (*testBroker, *testClient) {
-		b := startBroker(t, sysio.OS{}, root, append(more, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
-			"maxHashSlotNum=200", "maxIndexNum=1000", "brokerName=broker-a", "recallMessageEnable=true")...)
+		b := Start(t, InDir(root), With(append(more, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+			"maxHashSlotNum=200", "maxIndexNum=1000", "brokerName=broker-a", "recallMessageEnable=true")...))
 		return b, dial(t, b.addr, wire.EncodingBinary)
 	}
 	b, _ := start()

@@ -7,7 +7,6 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -15,7 +14,7 @@ import (
 // Delayed, transactional and retried messages are counted as in Apache RocketMQ 5.5.0: each record
 // for the topic it is stored in, and the totals without system topics.
 func TestTrafficIsCountedByStoredTopic(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", append([]string{"messageDelayLevel=1s 2h"}, quickChecks...)...)
+	b := Start(t, With("messageDelayLevel=1s 2h"), With(quickChecks...))
 	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
 	for _, topic := range []string{"Plain", "Soon", "Later", "Open", "Done", "Undone"} {
 		c.createTopic(topic, 1)

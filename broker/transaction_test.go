@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -80,7 +79,7 @@ func TestTransactionsEndToEnd(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
-				b := startBroker(t, faultfs.New(), "store", append([]string{mode, smallFiles}, quickChecks...)...)
+				b := Start(t, With(mode, smallFiles), With(quickChecks...))
 				c := transactional{dial(t, b.addr, enc)}
 				c.createTopic("Tx", 4)
 				c.join()
@@ -137,7 +136,7 @@ func TestTransactionsEndToEnd(t *testing.T) {
 // Half messages that Apache would lose or store as ordinary ones are rejected. As in Apache, a
 // delayed retry is not a half message.
 func TestInvalidHalfMessagesAreRejected(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	b := Start(t, With(smallFiles))
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("Tx", 1)
 	for _, more := range []string{"DELAY\x011\x02", "TIMER_DELAY_SEC\x0110\x02"} {
@@ -147,7 +146,7 @@ func TestInvalidHalfMessagesAreRejected(t *testing.T) {
 		}
 	}
 	b.stop()
-	b = startBroker(t, faultfs.New(), "store2", smallFiles, "rejectTransactionMessage=true")
+	b = Start(t, OnDiskAt(faultfs.New(), "store2"), With(smallFiles, "rejectTransactionMessage=true"))
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("Tx", 1)
 	if cmd := c.send(sendHeader("Tx", 0, "TRAN_MSG\x01true\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission {
@@ -158,7 +157,7 @@ func TestInvalidHalfMessagesAreRejected(t *testing.T) {
 // An acknowledged half message is checked after a restart, clean or not.
 func TestTransactionsSurviveRestarts(t *testing.T) {
 	fsys := faultfs.New()
-	b := startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
+	b := Start(t, OnDiskAt(fsys, "store"), With(smallFiles), With(quickChecks...))
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.createTopic("Tx", 1)
 	var last *wire.EndTransactionRequestHeader
@@ -170,7 +169,7 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 	if !b.stop() {
 		t.Fatal("the stop was not clean")
 	}
-	b = startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
+	b = Start(t, OnDiskAt(fsys, "store"), With(smallFiles), With(quickChecks...))
 	c = transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.join()
 	c.respondToChecks(99, func(body string) int32 {
@@ -193,7 +192,7 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 // checked again and can commit.
 func TestDiscardedTransactionsCanBeResumed(t *testing.T) {
 	const halves, checks = 3, 3
-	b := startBroker(t, sysio.OS{}, t.TempDir(), append([]string{smallFiles, "transactionCheckMax=3"}, quickChecks...)...)
+	b := Start(t, InDir(t.TempDir()), With(smallFiles, "transactionCheckMax=3"), With(quickChecks...))
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.createTopic("Tx", 2)
 	c.join()

@@ -15,7 +15,7 @@ func TestTruncationAppliesToEveryKindOfQueue(t *testing.T) {
 	for _, storeType := range []string{"storeType=default", "storeType=defaultRocksDB"} {
 		settings := append([]string{storeType, "mappedFileSizeCommitLog=262144"}, quickCompaction...)
 		disk := faultfs.New()
-		b, c := startLight(t, disk, settings...)
+		b, c := Start(t, OnDisk(disk), With(settings...), WithLightQueues()).ConnectWithTopic()
 		c.createWith("B", batchCQ)
 		c.createWith("C", compacted)
 		c.sendBatch("B", batchID, "a b c")
@@ -29,7 +29,7 @@ func TestTruncationAppliesToEveryKindOfQueue(t *testing.T) {
 		c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%deleted"}, "")
 		b.awaitCompaction(3)
 		b.stop() // this writes the batch queue files of Apache RocketMQ
-		b, _ = startLight(t, disk, settings...)
+		b, _ = Start(t, OnDisk(disk), With(settings...), WithLightQueues()).ConnectWithTopic()
 		if err := b.store.Reset(end); err != nil {
 			t.Fatal(err)
 		}
@@ -37,7 +37,7 @@ func TestTruncationAppliesToEveryKindOfQueue(t *testing.T) {
 
 		// The copy has dropped a=1 in favor of a=2. The mark that says so must outlast a crash.
 		for range 2 {
-			slave := startReplicaOn(t, disk, slices.Concat(settings, lightSettings)...)
+			slave := Start(t, AsReplica(), OnDisk(disk), With(slices.Concat(settings, lightSettings)...))
 			if !slave.compactor.Incomplete(slave.store.Queue("C", 0)) {
 				t.Error("the copy counts as complete")
 			}
@@ -45,7 +45,7 @@ func TestTruncationAppliesToEveryKindOfQueue(t *testing.T) {
 			slave.stop()
 		}
 
-		b, c = startLight(t, disk, settings...)
+		b, c = Start(t, OnDisk(disk), With(settings...), WithLightQueues()).ConnectWithTopic()
 		c.sendBatch("B", batchID, "x y")
 		c.put("C", "d=1")
 		c.sendLight("next", "%LMQ%a,%LMQ%deleted,%LMQ%new")

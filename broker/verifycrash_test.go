@@ -47,7 +47,7 @@ func TestVerifyFindsFaultsAfterACrash(t *testing.T) {
 		if b != nil {
 			b.stop() // this moves the checkpoint to c
 		}
-		b = startBroker(t, disk, "/data", append(settings, syncFlush)...)
+		b = Start(t, OnDisk(disk), With(settings...), With(syncFlush))
 		c := dial(t, b.addr, wire.EncodingJSON)
 		for body := range strings.FieldsSeq(bodies) {
 			at = append(at, offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte(body))))

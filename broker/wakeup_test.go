@@ -4,7 +4,6 @@ import (
 	"sync"
 	"testing"
 
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -18,7 +17,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 	const queues = 8
 	rounds := wakeRounds / 2 / queues / testutil.Scale(20, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=67108864")...)
+		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=67108864"))
 		dial(t, b.addr, wire.EncodingBinary).createTopic("Wake", queues)
 		var all sync.WaitGroup
 		for q := range int32(queues) {
