@@ -31,7 +31,9 @@ GOTEST := $(GO) run ./internal/testutil/gotest -vet=off
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-# The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker
+# The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker/... RACE_TAGS=
+# In the packages of RACE, the tag leaves out the test files that start one.
+RACE_TAGS = nobroker
 RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
   ./node/namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
@@ -83,7 +85,7 @@ ci:
 test-full: build cross
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 60m ./interop
-	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=
+	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP= RACE_TAGS=
 	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
@@ -95,7 +97,7 @@ integration:
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
 race:
-	CGO_ENABLED=1 $(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
+	CGO_ENABLED=1 $(GOTEST) -race -tags '$(RACE_TAGS)' -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation

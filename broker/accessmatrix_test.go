@@ -1,6 +1,6 @@
 //go:build integration
 
-package broker
+package broker_test
 
 import (
 	"cmp"
@@ -10,6 +10,9 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/broker"
+	"peregrine/broker/internal/brokertest"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/node/namesrv"
@@ -19,21 +22,21 @@ import (
 // Every request is sent with the topic T and the group G wherever it can name them. A user who is
 // denied one of these must be rejected, so a row that omits a field fails.
 func TestRemotingAccessMatrix(t *testing.T) {
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.Limited(1 << 20),
-		Logger: slog.New(slog.DiscardHandler), Now: now})
+	routes, err := namesrv.New(namesrv.Options{KV: DiscardedFile{}, Settings: DiscardedFile{}, Ledgers: budget.Limited(1 << 20),
+		Logger: slog.New(slog.DiscardHandler), Now: Now})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := Start(t, WithOptions(Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)}), WithACL())
-	b.addUser("none")
-	b.addUser("notT", "Allow * All", "Deny Topic:T All")
-	b.addUser("notG", "Allow * All", "Deny Group:G All")
-	b.addUser("notCluster", "Allow * All", "Deny Cluster:DefaultCluster All")
+	b := Start(t, WithOptions(broker.Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)}), WithACL())
+	b.AddUser("none")
+	b.AddUser("notT", "Allow * All", "Deny Topic:T All")
+	b.AddUser("notG", "Allow * All", "Deny Group:G All")
+	b.AddUser("notCluster", "Allow * All", "Deny Cluster:DefaultCluster All")
 	for _, row := range wire.SupportedCodes() {
 		if !row.ServedBy.IsBrokerOrNamesrv() {
 			continue
 		}
-		frame, namesT, namesG := b.sampleRequest(row)
+		frame, namesT, namesG := sampleRequest(b, row)
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
 		mayBeOpen := row.ServedBy == wire.ByNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
@@ -46,8 +49,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			needed := strings.Split(actions, "/")
 			others := slices.DeleteFunc(strings.Fields("Pub Sub Create Update Delete Get List"),
 				func(action string) bool { return slices.Contains(needed, action) })
-			b.addUser("allowed", "Allow Topic:T "+needed[0], "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
-			b.addUser("others", "Allow * "+strings.Join(others, ",")).Close()
+			b.AddUser("allowed", "Allow Topic:T "+needed[0], "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
+			b.AddUser("others", "Allow * "+strings.Join(others, ",")).Close()
 		}
 		if row.Code == wire.RequestUpdateAndGetGroupForbidden || row.Code == wire.RequestSetMessageRequestMode {
 			namesT = false // they change only a setting of the group
@@ -60,35 +63,35 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			{"notT", "", namesT && !cluster}, {"notG", "", namesG && !cluster}, {"notCluster", "", cluster},
 			{"allowed", "", false}, {"root", "", false},
 		} {
-			addr := b.addr
+			addr := b.Addr
 			if row.ServedBy == wire.ByNamesrv {
 				addr = b.NamesrvAddr()
 			}
-			before, stats := b.fingerprint(), b.Access().Stats()
-			c := dialAs(t, addr, user.name, cmp.Or(user.password, user.name+"-secret"))
-			c.write(frame)
-			cmd, after := c.response(), b.Access().Stats()
+			before, stats := fingerprint(b), b.Access().Stats()
+			c := DialAs(t, addr, user.name, cmp.Or(user.password, user.name+"-secret"))
+			c.Write(frame)
+			cmd, after := nextResponse(c), b.Access().Stats()
 			got := after.Denied+after.Unauthenticated > stats.Denied+stats.Unauthenticated
 			want := user.denied && !open || super && user.name != "root"
-			if got != want || got && (wire.ResponseCode(cmd.Code) != denied || b.fingerprint() != before) {
+			if got != want || got && (wire.ResponseCode(cmd.Code) != Denied || fingerprint(b) != before) {
 				t.Errorf("%s as %q %s: denied %v, code %d %s", row.Name, user.name, user.password, got, cmd.Code, cmd.Remark)
 			}
 			if c.Close(); !got {
-				frame, _, _ = b.sampleRequest(row) // it may have deleted the topic
+				frame, _, _ = sampleRequest(b, row) // it may have deleted the topic
 			}
 		}
 	}
 }
 
 // sampleRequest returns a plausible request, and whether it names the topic T and the group G.
-func (b *testBroker) sampleRequest(row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
+func sampleRequest(b *Broker, row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
 	fields, _ := sampleHeader(row)
 	body := expand(cmp.Or(bodySamples[row.Code], "x"), "")
 	if strings.Contains(row.Need, "record") {
-		b.admin.createTopic("T", 1)
-		at := offsetOf(b.t, b.admin.mustSend(sendHeader("T", 0, ""), []byte("x")))
+		b.Admin.CreateTopic("T", 1)
+		at := OffsetOf(b.T, b.Admin.MustSend(SendHeader("T", 0, ""), []byte("x")))
 		fields["offset"], fields["commitLogOffset"] = fmt.Sprint(at), fmt.Sprint(at)
-		fields["msgId"] = string(message.AppendOffsetMsgID(nil, b.storeHost, message.PhyOffset(at)))
+		fields["msgId"] = string(message.AppendOffsetMsgID(nil, brokertest.Host, message.PhyOffset(at)))
 		delete(fields, "topic")
 		namesT = true
 	}

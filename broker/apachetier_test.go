@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -37,23 +38,23 @@ func TestBothTiers(t *testing.T) {
 	edit(t, sysio.OS{}, filepath.Join(topicDir, "0/COMMIT_LOG/cfcd208400000000000000000000"), 536+100, 1, func(b []byte) { b[0]++ })
 	edit(t, sysio.OS{}, filepath.Join(topicDir, "0/CONSUME_QUEUE/cfcd208400000000000000000000"), 3*20, 1, func(b []byte) { b[0] = 9 })
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
 	for i := range 10 {
-		c.mustSend(sendHeader("KTier", 0, ""), fmt.Appendf(make([]byte, 30_000), "%d", i))
+		c.MustSend(SendHeader("KTier", 0, ""), fmt.Appendf(make([]byte, 30_000), "%d", i))
 	}
-	b.settle()
+	b.Settle()
 	testutil.Eventually(t, "retention", func() bool {
 		err := b.SyncTier(t.Context())
-		b.store.DeleteExpiredLog()
-		return err == nil && b.store.Queue("KTier", 0).Min() > 152
+		b.Store.DeleteExpiredLog()
+		return err == nil && b.Store.Queue("KTier", 0).Min() > 152
 	})
 	var offsets []int64
 	for next := int64(0); next < 160; {
-		cmd := c.pull(pullHeader("KTier", 0, next, "*"))
-		for _, v := range records(t, cmd.Body) {
+		cmd := c.Pull(PullHeader("KTier", 0, next, "*"))
+		for _, v := range Records(t, cmd.Body) {
 			offsets = append(offsets, int64(v.QueueOffset))
 		}
-		if _, after, _ := pullResult(t, cmd); after > next {
+		if _, after, _ := PullResult(t, cmd); after > next {
 			next = after
 		} else {
 			t.Fatalf("at %d: code %d %s", next, cmd.Code, cmd.Remark)
@@ -63,7 +64,7 @@ func TestBothTiers(t *testing.T) {
 		t.Errorf("offsets: %v", offsets)
 	}
 
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "KTier"}, "")
+	c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "KTier"}, "")
 	if left, _ := filepath.Glob(filepath.Join(topicDir, "*")); len(left) > 0 {
 		t.Errorf("left after the deletion: %v", left)
 	}
@@ -74,11 +75,11 @@ func TestApacheTierHonorsTheReserveTime(t *testing.T) {
 	t.Parallel()
 	dir, _, settings := apacheTierFixture(t)
 	b := Start(t, InDir(dir), With(settings...))
-	q := b.store.Queue("KTier", 0)
-	if _, first := q.Expire(now() + 1); first != 150 {
+	q := b.Store.Queue("KTier", 0)
+	if _, first := q.Expire(Now() + 1); first != 150 {
 		t.Fatalf("the first offset is %d", first)
 	}
-	dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("KTier", 0, int64(q.Min()), "*"), "21 to 150:")
+	expectRecords(Dial(t, b.Addr, wire.EncodingJSON), PullHeader("KTier", 0, int64(q.Min()), "*"), "21 to 150:")
 }
 
 // A queue that is only in Apache's tier continues there, unless its topic no longer exists.
@@ -91,16 +92,16 @@ func TestApacheTierOutlivesItsQueue(t *testing.T) {
 		}
 	}
 	b := Start(t, InDir(dir), With(settings...))
-	dial(t, b.addr, wire.EncodingJSON).createWith("KIdle", "")
-	b.offsets.Commit(account.None, []byte("g"), []byte("KIdle"), 0, 30)
-	b.stop()
+	Dial(t, b.Addr, wire.EncodingJSON).CreateWith("KIdle", "")
+	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("KIdle"), 0, 30)
+	b.Shutdown()
 	for range 2 {
 		b = Start(t, InDir(dir), With(settings...))
-		offset, _ := b.offsets.Query([]byte("g"), []byte("KIdle"), 0)
-		if q := b.store.Queue("KIdle", 0); q.Next() != 150 || !q.HasArchive() || offset != 30 || b.store.Queue("KGone", 0).Next() != 0 {
+		offset, _ := b.Parts().Offsets.Query([]byte("g"), []byte("KIdle"), 0)
+		if q := b.Store.Queue("KIdle", 0); q.Next() != 150 || !q.HasArchive() || offset != 30 || b.Store.Queue("KGone", 0).Next() != 0 {
 			t.Errorf("the queue continues at %d, and its group at %d", q.Next(), offset)
 		}
-		b.stop()
+		b.Shutdown()
 	}
 }
 
@@ -113,15 +114,15 @@ func TestApacheTierOfADeletedTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "KTier"}, "")
-	c.createWith("KTier", "")
-	b.stop()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "KTier"}, "")
+	c.CreateWith("KTier", "")
+	b.Shutdown()
 	if err := os.CopyFS(topicDir, os.DirFS(saved)); err != nil {
 		t.Fatal(err)
 	}
 	b = Start(t, InDir(dir), With(settings...))
-	if left, _ := filepath.Glob(filepath.Join(topicDir, "*")); len(left) > 0 || b.store.Queue("KTier", 0).Next() > 0 {
+	if left, _ := filepath.Glob(filepath.Join(topicDir, "*")); len(left) > 0 || b.Store.Queue("KTier", 0).Next() > 0 {
 		t.Errorf("the new topic inherits %v", left)
 	}
 }

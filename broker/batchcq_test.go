@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -17,67 +18,61 @@ import (
 
 const batchCQ = "+queue.type=BatchCQ"
 
-func (c *testClient) createWith(topic, attributes string) {
-	c.t.Helper()
-	c.expectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102",
-		ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6, TopicFilterType: "SINGLE_TAG", Attributes: &attributes}, "")
-}
-
 // sendBatch sends the words of bodies as one batch. Each is its own id, tag and key.
-func (c *testClient) sendBatch(topic, properties, bodies string) *wire.Command {
-	c.t.Helper()
+func sendBatch(c *Client, topic, properties, bodies string) *wire.Command {
+	c.T.Helper()
 	var body []byte
 	for word := range strings.FieldsSeq(bodies) {
-		body = message.AppendBatchElement(body, 0, []byte(word), encodeProperties(object{"UNIQ_KEY": word, "TAGS": word, "KEYS": word}))
+		body = message.AppendBatchElement(body, 0, []byte(word), EncodeProperties(Object{"UNIQ_KEY": word, "TAGS": word, "KEYS": word}))
 	}
-	h := sendHeader(topic, 0, properties)
+	h := SendHeader(topic, 0, properties)
 	h.Batch = true
-	return c.send(h, body)
+	return c.Send(h, body)
 }
 
 // expectRecords pulls and compares the next offset and each record's offset and message count.
-func (c *testClient) expectRecords(h *wire.PullMessageHeader, want string) {
-	c.t.Helper()
-	cmd := c.pull(h)
+func expectRecords(c *Client, h *wire.PullMessageHeader, want string) {
+	c.T.Helper()
+	cmd := c.Pull(h)
 	got := fmt.Sprint(cmd.Code, " to ", field(cmd, "nextBeginOffset"), ":")
-	for _, v := range records(c.t, cmd.Body) {
+	for _, v := range Records(c.T, cmd.Body) {
 		got += fmt.Sprintf(" %d+%d", v.QueueOffset, v.Count())
 	}
 	if got != want {
-		c.t.Errorf("pull of %s at %d: got %q, want %q", h.Subscription, h.QueueOffset, got, want)
+		c.T.Errorf("pull of %s at %d: got %q, want %q", h.Subscription, h.QueueOffset, got, want)
 	}
 }
 
 const batchID = "UNIQ_KEY\x01B\x02"
 
 func TestBatchTopic(t *testing.T) {
-	writeModes(t, func(t *testing.T, settings ...string) {
+	WriteModes(t, func(t *testing.T, settings ...string) {
 		dir := t.TempDir()
 		settings = append(settings, "mappedFileSizeCommitLog=4194304", "mapperFileSizeBatchConsumeQueue=92", "enablePropertyFilter=true")
 		b := Start(t, InDir(dir), With(settings...))
-		c := dial(t, b.addr, wire.EncodingBinary)
-		c.createWith("T", batchCQ)
-		c.sendBatch("T", batchID, "a b c")
-		c.sendBatch("T", "", "d e") // without an id, they are ordinary records
-		c.sendBatch("T", batchID+"TAGS\x01x\x02", "f g")
-		c.sendBatch("T", batchID, strings.Repeat("z ", message.BatchCountMax))
-		expectRemark(t, c.sendBatch("T", batchID, strings.Repeat("z ", message.BatchCountMax+1)), wire.ResponseMessageIllegal, "32767")
-		torn := sendHeader("T", 0, batchID)
+		c := Dial(t, b.Addr, wire.EncodingBinary)
+		c.CreateWith("T", batchCQ)
+		sendBatch(c, "T", batchID, "a b c")
+		sendBatch(c, "T", "", "d e") // without an id, they are ordinary records
+		sendBatch(c, "T", batchID+"TAGS\x01x\x02", "f g")
+		sendBatch(c, "T", batchID, strings.Repeat("z ", message.BatchCountMax))
+		ExpectRemark(t, sendBatch(c, "T", batchID, strings.Repeat("z ", message.BatchCountMax+1)), wire.ResponseMessageIllegal, "32767")
+		torn := SendHeader("T", 0, batchID)
 		torn.Batch = true
-		expectRemark(t, c.send(torn, []byte("no batch")), wire.ResponseMessageIllegal, "cannot be read")
-		c.sendBatch("T", batchID, "h")
+		ExpectRemark(t, c.Send(torn, []byte("no batch")), wire.ResponseMessageIllegal, "cannot be read")
+		sendBatch(c, "T", batchID, "h")
 		for run := range 3 { // from memory, resumed and imported
-			b.settle()
-			c.expectRecords(pullHeader("T", 0, 1, "*"), "0 to 7: 0+3 3+1 4+1 5+2")
-			c.expectRecords(pullHeader("T", 0, 0, "e"), "0 to 7: 0+3 4+1")
-			c.expectRecords(pullHeader("T", 0, 8, "*"), "0 to 32774: 7+32767")
-			c.expectRecords(pullHeader("T", 0, 32774, "h"), "0 to 32775: 32774+1")
-			h := sqlPull(pullHeader("T", 0, 0, "TAGS IN ('b', 'c', 'g', 'z')"))
+			b.Settle()
+			expectRecords(c, PullHeader("T", 0, 1, "*"), "0 to 7: 0+3 3+1 4+1 5+2")
+			expectRecords(c, PullHeader("T", 0, 0, "e"), "0 to 7: 0+3 4+1")
+			expectRecords(c, PullHeader("T", 0, 8, "*"), "0 to 32774: 7+32767")
+			expectRecords(c, PullHeader("T", 0, 32774, "h"), "0 to 32775: 32774+1")
+			h := SQLPull(PullHeader("T", 0, 0, "TAGS IN ('b', 'c', 'g', 'z')"))
 			h.MaxMsgNums = 4
-			c.expectRecords(h, "0 to 7: 1+1 2+1 6+1")
+			expectRecords(c, h, "0 to 7: 1+1 2+1 6+1")
 			h.QueueOffset = 100
-			c.expectRecords(h, "0 to 104: 100+1 101+1 102+1 103+1")
-			b.stop()
+			expectRecords(c, h, "0 to 104: 100+1 101+1 102+1 103+1")
+			b.Shutdown()
 			if _, err := os.Stat(filepath.Join(dir, "consumequeue/T/0")); err == nil {
 				t.Error("Apache RocketMQ would refuse the directory")
 			}
@@ -90,20 +85,20 @@ func TestBatchTopic(t *testing.T) {
 				_ = os.Remove(filepath.Join(dir, "config/topics.json.bak"))
 			}
 			b = Start(t, InDir(dir), With(settings...))
-			c = dial(t, b.addr, wire.EncodingBinary)
+			c = Dial(t, b.Addr, wire.EncodingBinary)
 		}
-		if got := b.topics.Find("T").Config().Attributes["queue.type"]; got != "BatchCQ" {
+		if got := b.Parts().Topics.Find("T").Config().Attributes["queue.type"]; got != "BatchCQ" {
 			t.Errorf("the restored topic has queue.type %q", got)
 		}
-		back := &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: b.offsetOf("T", 0, 0)}
-		expectRemark(t, c.call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "batch record")
+		back := &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: b.OffsetOf("T", 0, 0)}
+		ExpectRemark(t, c.Call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "batch record")
 
-		c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
-		c.createTopic("T", 1)
-		c.sendBatch("T", batchID, "a b")
-		b.settle()
-		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 0+1 1+1")
-		b.stop()
+		c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+		c.CreateTopic("T", 1)
+		sendBatch(c, "T", batchID, "a b")
+		b.Settle()
+		expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 2: 0+1 1+1")
+		b.Shutdown()
 		if left, _ := filepath.Glob(filepath.Join(dir, "batchconsumequeue/*")); len(left) > 0 {
 			t.Errorf("left after the deletion: %v", left)
 		}
@@ -113,22 +108,22 @@ func TestBatchTopic(t *testing.T) {
 // Each message of a batch is popped, filtered, acknowledged and retried by itself.
 func TestBatchTopicPop(t *testing.T) {
 	b := Start(t, WithGRPC())
-	c := b.admin
-	c.createWith("T", batchCQ)
-	c.sendBatch("T", batchID+"TAGS\x01x\x02", "a b c d")
-	b.settle()
-	h := popHeader("g", "T", 20_000)
+	c := b.Admin
+	c.CreateWith("T", batchCQ)
+	sendBatch(c, "T", batchID+"TAGS\x01x\x02", "a b c d")
+	b.Settle()
+	h := PopHeader("g", "T", 20_000)
 	h.MaxMsgNums = 2
-	list := c.expectPop(h, "a b c d")
-	c.expectReply(0, wire.RequestAckMessage, &list[0].ack, "")
-	c.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(list[2].ack, 1), "")
-	c.expectPop(h, "c'")
+	list := c.ExpectPop(h, "a b c d")
+	c.ExpectReply(0, wire.RequestAckMessage, &list[0].Ack, "")
+	c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(list[2].Ack, 1), "")
+	c.ExpectPop(h, "c'")
 
-	h = popHeader("tagged", "T", 20_000)
+	h = PopHeader("tagged", "T", 20_000)
 	h.ExpType, h.Exp = "TAG", "b||d"
-	c.expectPop(h, "b d")
-	b.offsets.Commit(account.None, []byte("other"), []byte("T"), 0, 1)
-	if got := b.dialGRPC("c").receive(receiveOf("T", "other"), 3); string(got[0].Body) != "b" || got[2].SystemProperties.MessageId != "d" {
+	c.ExpectPop(h, "b d")
+	b.Parts().Offsets.Commit(account.None, []byte("other"), []byte("T"), 0, 1)
+	if got := b.DialGRPC("c").Receive(ReceiveOf("T", "other"), 3); string(got[0].Body) != "b" || got[2].SystemProperties.MessageId != "d" {
 		t.Errorf("over gRPC: %v", got)
 	}
 }
@@ -137,22 +132,22 @@ func TestBatchTopicPop(t *testing.T) {
 func TestLargeBatchIsReadOnce(t *testing.T) {
 	t.Parallel()
 	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=8388608"))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	h := sendHeader("T", 0, batchID)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	h := SendHeader("T", 0, batchID)
 	h.Batch = true
 	for _, letter := range []string{"a", "b"} { // a new topic does not inherit the record
-		c.createWith("T", batchCQ)
+		c.CreateWith("T", batchCQ)
 		var body []byte
 		for i := range message.BatchCountMax {
 			body = message.AppendBatchElement(body, 0, fmt.Appendf(nil, "%s%0105d", letter, i), nil)
 		}
-		c.mustSend(h, body)
-		b.settle()
-		pop, n := popHeader("g", "T", 0), 0
+		c.MustSend(h, body)
+		b.Settle()
+		pop, n := PopHeader("g", "T", 0), 0
 		for range 4 {
-			for _, p := range c.parsePop(pop, c.call(wire.RequestPopMessage, pop, nil)) {
-				if want := fmt.Sprintf("%s%0105d", letter, n); p.text != want {
-					t.Fatalf("got %s, want %s", p.text, want)
+			for _, p := range c.ParsePop(pop, c.Call(wire.RequestPopMessage, pop, nil)) {
+				if want := fmt.Sprintf("%s%0105d", letter, n); p.Text != want {
+					t.Fatalf("got %s, want %s", p.Text, want)
 				}
 				n++
 			}
@@ -160,7 +155,7 @@ func TestLargeBatchIsReadOnce(t *testing.T) {
 		if n <= 3*int(pop.MaxMsgNums) {
 			t.Errorf("four pops have got %d messages", n)
 		}
-		c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+		c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
 	}
 }
 
@@ -179,7 +174,7 @@ func TestBatchQueueFilesAreRebuilt(t *testing.T) {
 		t.Error("the missing queues are no fault")
 	}
 	Start(t, InDir(dir), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
-		"maxIndexNum=1000", "mapperFileSizeBatchConsumeQueue=920")).stop()
+		"maxIndexNum=1000", "mapperFileSizeBatchConsumeQueue=920")).Shutdown()
 	for file, content := range want {
 		if got, err := os.ReadFile(file); !bytes.Equal(got, content) {
 			t.Errorf("%s differs (%v)", file, err)
@@ -192,21 +187,21 @@ func TestBatchTopicImportAfterLostRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	b := Start(t, InDir(dir), With("mappedFileSizeCommitLog=262144"))
-	c := dial(t, b.addr, wire.EncodingBinary)
-	c.createWith("T", batchCQ)
+	c := Dial(t, b.Addr, wire.EncodingBinary)
+	c.CreateWith("T", batchCQ)
 	for _, bodies := range []string{"a b", "c d", "e f", "g"} {
-		c.sendBatch("T", batchID, bodies)
+		sendBatch(c, "T", batchID, bodies)
 	}
-	b.settle()
-	lost, _ := b.store.Queue("T", 0).UnitAt(3)
-	b.stop()
+	b.Settle()
+	lost, _ := b.Store.Queue("T", 0).UnitAt(3)
+	b.Shutdown()
 	edit(t, sysio.OS{}, filepath.Join(dir, "commitlog/00000000000000000000"), int64(lost.Phy)+100, 1, func(b []byte) { b[0]++ })
 	_ = os.RemoveAll(filepath.Join(dir, "batchconsumequeue"))
 	for range 3 { // rebuilt, then imported
 		_ = os.Remove(filepath.Join(dir, "peregrine.state"))
 		b = Start(t, InDir(dir), With("mappedFileSizeCommitLog=262144"))
-		c = dial(t, b.addr, wire.EncodingBinary)
-		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 7: 0+2 4+2 6+1")
-		b.stop()
+		c = Dial(t, b.Addr, wire.EncodingBinary)
+		expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 7: 0+2 4+2 6+1")
+		b.Shutdown()
 	}
 }

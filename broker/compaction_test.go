@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -7,10 +7,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -24,28 +24,12 @@ import (
 
 const compacted = "+cleanup.policy=COMPACTION"
 
-var quickCompaction = []string{"compactionScheduleInternal=20", "compactionMappedFileSize=100000", "compactionCqMappedFileSize=4600",
-	"flushIntervalCommitLog=5", "flushCommitLogLeastPages=0"}
-
-// expiringCompaction also lets every full log file expire at once.
-var expiringCompaction = slices.Concat(quickCompaction,
-	[]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"})
-
-// put sends pairs like key=value. The value is also the id and the tag.
-func (c *testClient) put(topic, pairs string) {
-	c.t.Helper()
-	for pair := range strings.FieldsSeq(pairs) {
-		key, value, _ := strings.Cut(pair, "=")
-		c.mustSend(sendHeader(topic, 0, string(encodeProperties(object{"KEYS": key, "TAGS": value, "UNIQ_KEY": value}))), []byte(value))
-	}
-}
-
 // awaitCompaction waits until everything is copied and n messages are left.
-func (b *testBroker) awaitCompaction(n int64) {
-	b.t.Helper()
-	b.settle()
-	testutil.Eventually(b.t, fmt.Sprint(n, " compacted messages"), func() bool {
-		stats := b.compactor.Stats()
+func awaitCompaction(b *Broker, n int64) {
+	b.T.Helper()
+	b.Settle()
+	testutil.Eventually(b.T, fmt.Sprint(n, " compacted messages"), func() bool {
+		stats := b.Parts().Compactor.Stats()
 		return stats.Behind == 0 && stats.Messages == n
 	})
 }
@@ -53,66 +37,66 @@ func (b *testBroker) awaitCompaction(n int64) {
 func TestCompactionTopic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := Start(t, InDir(dir), With(expiringCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", compacted)
-	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")
-	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01k\x02"), make([]byte, 110_000)), wire.ResponseMessageIllegal,
+	b := Start(t, InDir(dir), With(ExpiringCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", compacted)
+	ExpectRemark(t, c.Send(SendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")
+	ExpectRemark(t, c.Send(SendHeader("T", 0, "KEYS\x01k\x02"), make([]byte, 110_000)), wire.ResponseMessageIllegal,
 		"compactionMappedFileSize")
-	keyless := sendHeader("T", 0, "KEYS\x01k\x02")
+	keyless := SendHeader("T", 0, "KEYS\x01k\x02")
 	keyless.Batch = true
-	expectRemark(t, c.send(keyless, message.AppendBatchElement(nil, 0, []byte("x"), nil)), wire.ResponseMessageIllegal, "key is missing")
-	c.put("T", "a=old b=b1 gone=g1 "+strings.Repeat("a=old ", 1000)+"a=a1 gone=") // the gap is longer than a scan
-	b.awaitCompaction(3)
-	b.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 0)
+	ExpectRemark(t, c.Send(keyless, message.AppendBatchElement(nil, 0, []byte("x"), nil)), wire.ResponseMessageIllegal, "key is missing")
+	c.Put("T", "a=old b=b1 gone=g1 "+strings.Repeat("a=old ", 1000)+"a=a1 gone=") // the gap is longer than a scan
+	awaitCompaction(b, 3)
+	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 0)
 	for range 12 {
-		c.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+		c.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))
 	}
-	testutil.Eventually(t, "retention", func() bool { b.store.DeleteExpiredLog(); return b.store.Queue("T", 0).Min() == 1005 })
-	c.expectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
+	testutil.Eventually(t, "retention", func() bool { b.Store.DeleteExpiredLog(); return b.Store.Queue("T", 0).Min() == 1005 })
+	c.ExpectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
 	if lost := b.Stats().Lost; lost != 0 {
 		t.Errorf("%d messages count as lost", lost)
 	}
 	for run := range 3 { // running, restarted, and without the ordinary queue
-		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1005: 1+1 1003+1 1004+1")
-		c.expectRecords(pullHeader("T", 0, 2, "a1"), "0 to 1005: 1003+1")
-		c.expectPop(popHeader(fmt.Sprint("p", run), "T", 1), " a1 b1")
-		b.stop()
+		expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 1005: 1+1 1003+1 1004+1")
+		expectRecords(c, PullHeader("T", 0, 2, "a1"), "0 to 1005: 1003+1")
+		c.ExpectPop(PopHeader(fmt.Sprint("p", run), "T", 1), " a1 b1")
+		b.Shutdown()
 		if run == 1 {
 			_ = os.RemoveAll(filepath.Join(dir, "consumequeue/T"))
 		}
-		b = Start(t, InDir(dir), With(expiringCompaction...))
-		c = dial(t, b.addr, wire.EncodingJSON)
+		b = Start(t, InDir(dir), With(ExpiringCompaction...))
+		c = Dial(t, b.Addr, wire.EncodingJSON)
 	}
-	c.put("T", "b=b2")
-	b.awaitCompaction(3)
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1006: 1003+1 1004+1 1005+1")
+	c.Put("T", "b=b2")
+	awaitCompaction(b, 3)
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 1006: 1003+1 1004+1 1005+1")
 	back := &wire.ConsumerSendMsgBackRequestHeader{Group: "g", OriginTopic: "T", OriginMsgID: "a1",
-		Offset: int64(records(t, c.pull(pullHeader("T", 0, 1005, "*")).Body)[0].PhyOffset)}
-	expectRemark(t, c.call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "another message")
+		Offset: int64(Records(t, c.Pull(PullHeader("T", 0, 1005, "*")).Body)[0].PhyOffset)}
+	ExpectRemark(t, c.Call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "another message")
 	back.OriginMsgID = "b2"
-	c.expectReply(0, wire.RequestConsumerSendMsgBack, back, "")
+	c.ExpectReply(0, wire.RequestConsumerSendMsgBack, back, "")
 
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+	c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
 	if left, _ := filepath.Glob(filepath.Join(dir, "compaction/*/*")); len(left) > 0 {
 		t.Errorf("left after the deletion: %v", left)
 	}
-	c.createWith("T", compacted)
-	c.put("T", "n=n1")
-	b.awaitCompaction(1)
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1: 0+1")
+	c.CreateWith("T", compacted)
+	c.Put("T", "n=n1")
+	awaitCompaction(b, 1)
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 1: 0+1")
 }
 
 // A message with an empty body deletes its key. It stays for a day, so that consumers see it.
 func TestDeleteMarkersExpire(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := Start(t, InDir(dir), With(quickCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", compacted)
-	c.put("T", "gone=1 a=1 gone= last=1 last=")
-	b.awaitCompaction(3)
-	b.stop()
+	b := Start(t, InDir(dir), With(QuickCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", compacted)
+	c.Put("T", "gone=1 a=1 gone= last=1 last=")
+	awaitCompaction(b, 3)
+	b.Shutdown()
 
 	logger := slog.New(slog.DiscardHandler)
 	st, err := store.Open(store.Options{FS: sysio.OS{}, Config: b.Config, Logger: logger})
@@ -120,7 +104,7 @@ func TestDeleteMarkersExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: b.Config, Store: st, Logger: logger,
-		Now: func() message.Millis { return now() + 25*3600_000 }})
+		Now: func() message.Millis { return Now() + 25*3600_000 }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,8 +118,8 @@ func TestDeleteMarkersExpire(t *testing.T) {
 	}
 
 	// The last message of a queue always stays.
-	b = Start(t, InDir(dir), With(quickCompaction...))
-	dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("T", 0, 0, "*"), "0 to 5: 1+1 4+1")
+	b = Start(t, InDir(dir), With(QuickCompaction...))
+	expectRecords(Dial(t, b.Addr, wire.EncodingJSON), PullHeader("T", 0, 0, "*"), "0 to 5: 1+1 4+1")
 }
 
 // Apache's copy may be corrupt, repeat records, or belong to a topic that it has deleted.
@@ -164,10 +148,10 @@ func TestCompactionFilesOfApache(t *testing.T) {
 			}
 			b := Start(t, InDir(dir), With("mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
 				"maxIndexNum=1000", "compactionScheduleInternal=20")) // other file sizes than Apache had
-			client := dial(t, b.addr, wire.EncodingJSON)
-			client.expectRecords(pullHeader("KCompact", 0, 195, "*"), c.want)
-			testutil.Eventually(t, "a pass", func() bool { return b.compactor.Stats().Passes > 0 })
-			client.expectRecords(pullHeader("KCompact", 0, 195, "*"), c.want)
+			client := Dial(t, b.Addr, wire.EncodingJSON)
+			expectRecords(client, PullHeader("KCompact", 0, 195, "*"), c.want)
+			testutil.Eventually(t, "a pass", func() bool { return b.Parts().Compactor.Stats().Passes > 0 })
+			expectRecords(client, PullHeader("KCompact", 0, 195, "*"), c.want)
 		})
 	}
 }
@@ -202,28 +186,28 @@ func TestRepairDerivesCompactionUnits(t *testing.T) {
 // A slave may dispatch the records of both kinds before it has applied those of their topics.
 func TestKindsOnASlave(t *testing.T) {
 	t.Parallel()
-	old, next := Start(t, AsReplica(), With(quickCompaction...)).Pair()
-	next.awaitSync() // also orders the calls below after those of the role's goroutine
-	next.state.Stop()
-	old.admin.createWith("B", batchCQ)
-	old.admin.createWith("C", compacted)
-	old.admin.sendBatch("B", batchID, "a b c")
-	old.admin.put("C", "a=1 b=1 a=2")
-	testutil.Eventually(t, "the records", func() bool { return next.store.Queue("C", 0).Max() == 3 })
-	if next.topics.Find("C") != nil {
+	old, next := Start(t, AsReplica(), With(QuickCompaction...)).Pair()
+	awaitSync(next) // also orders the calls below after those of the role's goroutine
+	next.Parts().State.Stop()
+	old.Admin.CreateWith("B", batchCQ)
+	old.Admin.CreateWith("C", compacted)
+	sendBatch(old.Admin, "B", batchID, "a b c")
+	old.Admin.Put("C", "a=1 b=1 a=2")
+	testutil.Eventually(t, "the records", func() bool { return next.Store.Queue("C", 0).Max() == 3 })
+	if next.Parts().Topics.Find("C") != nil {
 		t.Fatal("the slave knows the topic")
 	}
-	if err := next.state.Recover(); err != nil {
+	if err := next.Parts().State.Recover(); err != nil {
 		t.Fatal(err)
 	}
-	next.awaitCompaction(2)
-	next.promote(2, 2)
-	next.admin.sendBatch("B", batchID, "d e")
-	next.admin.put("C", "b=2")
-	next.awaitCompaction(2)
-	next.admin.expectRecords(pullHeader("B", 0, 1, "*"), "0 to 5: 0+3 3+2")
-	next.admin.expectRecords(pullHeader("C", 0, 0, "*"), "0 to 4: 2+1 3+1")
-	next.stop()
+	awaitCompaction(next, 2)
+	next.Promote(2, 2)
+	sendBatch(next.Admin, "B", batchID, "d e")
+	next.Admin.Put("C", "b=2")
+	awaitCompaction(next, 2)
+	expectRecords(next.Admin, PullHeader("B", 0, 1, "*"), "0 to 5: 0+3 3+2")
+	expectRecords(next.Admin, PullHeader("C", 0, 0, "*"), "0 to 4: 2+1 3+1")
+	next.Shutdown()
 	if files, _ := next.Disk.ReadDir("/data/batchconsumequeue/B/0"); len(files) != 1 {
 		t.Errorf("batchconsumequeue has %v", files)
 	}
@@ -241,70 +225,70 @@ func TestNewSlaveFetchesCompactedMessages(t *testing.T) {
 
 func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 	t.Parallel()
-	master, slave := Start(t, AsReplica(), With(expiringCompaction...)), Start(t, AsReplica(), With(expiringCompaction...))
-	master.promote(1, 1)
-	master.admin.createWith("Busy", compacted)
-	master.admin.createWith("Idle", compacted)
-	master.admin.put("Busy", "a=1 b=1 a=2")
-	master.admin.put("Idle", "c=1 c=2")
-	master.admin.createWith("Closed", compacted)
-	master.admin.put("Closed", "c=1")
-	master.admin.expectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
+	master, slave := Start(t, AsReplica(), With(ExpiringCompaction...)), Start(t, AsReplica(), With(ExpiringCompaction...))
+	master.Promote(1, 1)
+	master.Admin.CreateWith("Busy", compacted)
+	master.Admin.CreateWith("Idle", compacted)
+	master.Admin.Put("Busy", "a=1 b=1 a=2")
+	master.Admin.Put("Idle", "c=1 c=2")
+	master.Admin.CreateWith("Closed", compacted)
+	master.Admin.Put("Closed", "c=1")
+	master.Admin.ExpectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
 		ReadQueueNums: 1, WriteQueueNums: 2, Perm: 2, TopicFilterType: "SINGLE_TAG"}, "") // it must not keep the slave out
-	master.awaitCompaction(4)
+	awaitCompaction(master, 4)
 	for range 12 {
-		master.admin.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+		master.Admin.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))
 	}
-	testutil.Eventually(t, "retention", func() bool { master.store.DeleteExpiredLog(); return master.store.Queue("Idle", 0).Min() == 2 })
-	master.admin.put("Busy", "b=2")
-	slave.assign(2, master, 1, 1)
-	<-slave.Controller.reopen // its log moves to the master's first file
-	slave.restart(slave.Disk)
+	testutil.Eventually(t, "retention", func() bool { master.Store.DeleteExpiredLog(); return master.Store.Queue("Idle", 0).Min() == 2 })
+	master.Admin.Put("Busy", "b=2")
+	slave.Assign(2, master, 1, 1)
+	<-slave.Controller.Reopen // its log moves to the master's first file
+	slave.Restart(slave.Disk)
 	if padded {
-		if err := slave.store.Queue("Idle", 0).ContinueAt(2, slave.store.MinPhy()); err != nil {
+		if err := slave.Store.Queue("Idle", 0).ContinueAt(2, slave.Store.MinPhy()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	source, unreadable := master, int64(0)
 	if polled { // the slave has been marked as incomplete, and polling must end that too
-		source = &testBroker{addr: withoutStateLog(t, master.addr)}
+		source = &Broker{Addr: withoutStateLog(t, master.Addr)}
 		unreadable = 1
 	}
-	slave.catchUp(2, source, 1, 1)
+	slave.CatchUp(2, source, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	if idle, busy := slave.store.Queue("Idle", 0), slave.store.Queue("Busy", 0); idle.First() != 1 || idle.Max() != 2 ||
-		busy.First() > 2 || slave.compactor.Stats().Incomplete != unreadable {
+	if idle, busy := slave.Store.Queue("Idle", 0), slave.Store.Queue("Busy", 0); idle.First() != 1 || idle.Max() != 2 ||
+		busy.First() > 2 || slave.Parts().Compactor.Stats().Incomplete != unreadable {
 		t.Fatalf("the slave can be elected with %d to %d, and from %d; %+v", idle.First(), idle.Max(), busy.First(),
-			slave.compactor.Stats())
+			slave.Parts().Compactor.Stats())
 	}
-	slave.promote(2, 2)
-	slave.admin.put("Idle", "d=1")
-	slave.awaitCompaction(5 - unreadable)
-	slave.admin.expectRecords(pullHeader("Busy", 0, 0, "*"), "0 to 4: 2+1 3+1")
-	slave.admin.expectRecords(pullHeader("Idle", 0, 0, "b || 2"), "0 to 3: 1+1")
+	slave.Promote(2, 2)
+	slave.Admin.Put("Idle", "d=1")
+	awaitCompaction(slave, 5-unreadable)
+	expectRecords(slave.Admin, PullHeader("Busy", 0, 0, "*"), "0 to 4: 2+1 3+1")
+	expectRecords(slave.Admin, PullHeader("Idle", 0, 0, "b || 2"), "0 to 3: 1+1")
 }
 
 // The master's records fill the gaps of a copy, and are not added a second time.
 func TestCompleteMergesWithoutDuplicates(t *testing.T) {
 	t.Parallel()
-	b := Start(t, InDir(t.TempDir()), With(quickCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", compacted)
-	c.put("T", "a=1 b=1 a=2 c=1")
-	b.awaitCompaction(3)
+	b := Start(t, InDir(t.TempDir()), With(QuickCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", compacted)
+	c.Put("T", "a=1 b=1 a=2 c=1")
+	awaitCompaction(b, 3)
 	var theirs []byte
 	for offset := range message.QueueOffset(3) {
 		r := message.Record{Topic: []byte("T"), QueueOffset: offset, Body: []byte("x"), BodyCRC: message.BodyCRC([]byte("x"))}
 		record := make([]byte, r.Size())
 		theirs = append(theirs, record[:r.EncodeTo(record)]...)
 	}
-	if err := b.compactor.Complete(b.store.Queue("T", 0), func(message.QueueOffset) ([]byte, message.QueueOffset, error) {
+	if err := b.Parts().Compactor.Complete(b.Store.Queue("T", 0), func(message.QueueOffset) ([]byte, message.QueueOffset, error) {
 		return theirs, 3, nil
 	}); err != nil {
 		t.Fatal(err)
 	}
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 4: 0+1 1+1 2+1 3+1")
-	if n := b.compactor.Stats().Messages; n != 4 {
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 4: 0+1 1+1 2+1 3+1")
+	if n := b.Parts().Compactor.Stats().Messages; n != 4 {
 		t.Errorf("the copy has %d messages", n)
 	}
 }
@@ -312,36 +296,36 @@ func TestCompleteMergesWithoutDuplicates(t *testing.T) {
 // A consumer must not take the messages that a slave has yet to fetch for superseded ones.
 func TestSlaveDoesNotServeAnIncompleteCopy(t *testing.T) {
 	t.Parallel()
-	b := Start(t, InDir(t.TempDir()), With("slaveReadEnable=true"), With(quickCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", compacted)
-	c.put("T", "a=1 a=2")
-	b.awaitCompaction(1)
-	b.fetch.SetSlave(true)
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
-	b.compactor.SetIncomplete(b.store.Queue("T", 0))
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "20 to 0:")
-	b.fetch.SetSlave(false)
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
+	b := Start(t, InDir(t.TempDir()), With("slaveReadEnable=true"), With(QuickCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", compacted)
+	c.Put("T", "a=1 a=2")
+	awaitCompaction(b, 1)
+	b.Parts().Fetch.SetSlave(true)
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
+	b.Parts().Compactor.SetIncomplete(b.Store.Queue("T", 0))
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "20 to 0:")
+	b.Parts().Fetch.SetSlave(false)
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
 }
 
 // Operators wait for the metric, so it must include a queue that is still empty.
 func TestEmptyQueueCountsAsIncomplete(t *testing.T) {
 	t.Parallel()
-	b := Start(t, InDir(t.TempDir()), With(quickCompaction...))
-	dial(t, b.addr, wire.EncodingJSON).createWith("T", compacted)
-	q := b.store.Queue("T", 0)
-	b.compactor.SetIncomplete(q)
+	b := Start(t, InDir(t.TempDir()), With(QuickCompaction...))
+	Dial(t, b.Addr, wire.EncodingJSON).CreateWith("T", compacted)
+	q := b.Store.Queue("T", 0)
+	b.Parts().Compactor.SetIncomplete(q)
 	for _, failure := range []error{errors.New("unreachable"), nil} {
-		if n := b.compactor.Stats().Incomplete; n != 1 {
+		if n := b.Parts().Compactor.Stats().Incomplete; n != 1 {
 			t.Errorf("%d queues are incomplete", n)
 		}
-		err := b.compactor.Complete(q, func(message.QueueOffset) ([]byte, message.QueueOffset, error) { return nil, 0, failure })
+		err := b.Parts().Compactor.Complete(q, func(message.QueueOffset) ([]byte, message.QueueOffset, error) { return nil, 0, failure })
 		if !errors.Is(err, failure) {
 			t.Errorf("got %v, want %v", err, failure)
 		}
 	}
-	if n := b.compactor.Stats().Incomplete; n != 0 {
+	if n := b.Parts().Compactor.Stats().Incomplete; n != 0 {
 		t.Errorf("%d queues are still incomplete", n)
 	}
 }
@@ -351,17 +335,17 @@ func TestCompactionDisabled(t *testing.T) {
 	dir := t.TempDir()
 	for i, want := range []string{"0 to 2: 1+1", "0 to 4: 0+1 1+1 2+1 3+1", "0 to 6: 5+1"} {
 		enabled := i != 1
-		b := Start(t, InDir(dir), With(fmt.Sprint("enableCompaction=", enabled)), With(quickCompaction...))
-		c := dial(t, b.addr, wire.EncodingJSON)
+		b := Start(t, InDir(dir), With(fmt.Sprint("enableCompaction=", enabled)), With(QuickCompaction...))
+		c := Dial(t, b.Addr, wire.EncodingJSON)
 		if i == 0 {
-			c.createWith("T", compacted)
+			c.CreateWith("T", compacted)
 		}
-		c.put("T", "a=1 a=2")
-		if b.settle(); enabled {
-			b.awaitCompaction(1)
+		c.Put("T", "a=1 a=2")
+		if b.Settle(); enabled {
+			awaitCompaction(b, 1)
 		}
-		c.expectRecords(pullHeader("T", 0, 0, "*"), want)
-		b.stop()
+		expectRecords(c, PullHeader("T", 0, 0, "*"), want)
+		b.Shutdown()
 	}
 }
 
@@ -369,21 +353,21 @@ func TestCompactionDisabled(t *testing.T) {
 func TestCompactionPassesCorruptRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := Start(t, InDir(dir), With(expiringCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 1) // not copied yet
-	c.put("T", "a=a1 b=b1")
-	b.settle()
-	last, _ := b.store.Queue("T", 0).LastUnit()
+	b := Start(t, InDir(dir), With(ExpiringCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 1) // not copied yet
+	c.Put("T", "a=a1 b=b1")
+	b.Settle()
+	last, _ := b.Store.Queue("T", 0).LastUnit()
 	edit(t, sysio.OS{}, filepath.Join(dir, "commitlog/00000000000000000000"), int64(last.Phy)+88, 1, func(b []byte) { b[0]++ })
-	b.compactor.Set("T", true)
+	b.Parts().Compactor.Set("T", true)
 	for range 12 {
-		c.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+		c.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))
 	}
-	testutil.Eventually(t, "retention", func() bool { b.store.DeleteExpiredLog(); return b.store.Queue("T", 0).Min() == 2 })
-	b.awaitCompaction(1)
-	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 0+1")
-	c.expectPop(popHeader("p", "T", 1), "a1")
+	testutil.Eventually(t, "retention", func() bool { b.Store.DeleteExpiredLog(); return b.Store.Queue("T", 0).Min() == 2 })
+	awaitCompaction(b, 1)
+	expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 2: 0+1")
+	c.ExpectPop(PopHeader("p", "T", 1), "a1")
 }
 
 // Only a mistake, such as an incomplete restore, leaves a copy without any log.
@@ -403,7 +387,7 @@ func TestCompactionCopyOutlivesMissingLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer st.Close(true)
-	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: cfg, Store: st, Logger: logger, Now: now})
+	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: cfg, Store: st, Logger: logger, Now: Now})
 	if err != nil {
 		t.Fatal(err)
 	}

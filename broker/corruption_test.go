@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"encoding/binary"
@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
@@ -55,23 +56,23 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
-			settings := []string{smallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
+			settings := []string{SmallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
 			b := Start(t, OnDiskAt(fsys, "/s"), With(settings...))
-			c := dial(t, b.addr, wire.EncodingBinary)
+			c := Dial(t, b.Addr, wire.EncodingBinary)
 			var want []string
 			for i := range count {
 				body := "message " + strconv.Itoa(i) + strings.Repeat("x", 1000+i)
-				c.mustSend(sendHeader("Hit", 0, ""), []byte(body))
-				c.mustSend(sendHeader("Other", 0, ""), []byte(body))
+				c.MustSend(SendHeader("Hit", 0, ""), []byte(body))
+				c.MustSend(SendHeader("Other", 0, ""), []byte(body))
 				want = append(want, body)
 			}
-			c.drain("Hit", 0, 0, count)
+			c.Drain("Hit", 0, 0, count)
 			var one [1]store.Unit
-			q := b.store.Queue("Hit", 0)
+			q := b.Store.Queue("Hit", 0)
 			if n, err := q.ReadUnits(one[:], hit); n != 1 || err != nil {
 				t.Fatal(n, err)
 			}
-			b.stop()
+			b.Shutdown()
 
 			edit(t, fsys, "/s/commitlog/00000000000000000000", int64(one[0].Phy), int(one[0].Size), func(record []byte) {
 				edit(t, fsys, "/s/consumequeue/Hit/0/00000000000000000000", hit*unitBytes, unitBytes, func(unit []byte) {
@@ -80,40 +81,40 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 			})
 			less := slices.Delete(slices.Clone(want), hit, hit+1)
 			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))
-			if from := b.store.Recovery().From; from != b.store.Recovery().End {
+			if from := b.Store.Recovery().From; from != b.Store.Recovery().End {
 				t.Fatalf("recovery scanned from %d", from)
 			}
-			c = dial(t, b.addr, wire.EncodingBinary)
+			c = Dial(t, b.Addr, wire.EncodingBinary)
 			for range 2 {
-				c.expect("Hit", less)
+				expectBodies(c, "Hit", less)
 			}
-			c.expect("Other", want)
+			expectBodies(c, "Other", want)
 			if b.Stats().SkippedUnits == 0 {
 				t.Error("no skipped unit is counted")
 			}
 			if got := b.Stats().Corrupt; got != 1 {
 				t.Errorf("%d corrupt ranges, want 1", got)
 			}
-			if lines := b.lines.String(); strings.Count(lines, "skipping corrupt queue unit") != 1 ||
+			if lines := b.Log.String(); strings.Count(lines, "skipping corrupt queue unit") != 1 ||
 				!strings.Contains(lines, "topic=Hit") ||
 				!strings.Contains(lines, "offset=50") ||
 				!corruption.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
 				t.Errorf("log:\n%s", lines)
 			}
-			b.stop()
+			b.Shutdown()
 
 			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))
-			c = dial(t, b.addr, wire.EncodingBinary)
-			if from := b.store.Recovery().From; from != 0 {
+			c = Dial(t, b.Addr, wire.EncodingBinary)
+			if from := b.Store.Recovery().From; from != 0 {
 				t.Errorf("the next recovery scanned only from %d", from)
 			}
 			if corruption.entry {
-				c.expect("Hit", want)
+				expectBodies(c, "Hit", want)
 			} else {
-				c.expect("Hit", less)
+				expectBodies(c, "Hit", less)
 			}
-			c.expect("Other", want)
-			b.stop()
+			expectBodies(c, "Other", want)
+			b.Shutdown()
 		})
 	}
 }
@@ -136,33 +137,33 @@ func edit(t *testing.T, fsys sysio.FS, path string, at int64, n int, change func
 	}
 }
 
-// expect pulls all of queue 0 and compares the bodies.
-func (c *testClient) expect(topic string, bodies []string) {
-	c.t.Helper()
+// expectBodies pulls all of queue 0 and compares the bodies.
+func expectBodies(c *Client, topic string, bodies []string) {
+	c.T.Helper()
 	var got []string
 	for from := int64(0); ; {
-		cmd := c.pull(pullHeader(topic, 0, from, "*"))
+		cmd := c.Pull(PullHeader(topic, 0, from, "*"))
 		switch wire.ResponseCode(cmd.Code) {
 		case wire.ResponseSuccess:
-			for _, v := range records(c.t, cmd.Body) {
+			for _, v := range Records(c.T, cmd.Body) {
 				got = append(got, string(v.Body))
 				if int64(v.QueueOffset) < from {
-					c.t.Fatalf("%s: offset %d after %d", topic, v.QueueOffset, from)
+					c.T.Fatalf("%s: offset %d after %d", topic, v.QueueOffset, from)
 				}
 			}
 		case wire.ResponsePullRetryImmediately:
 		case wire.ResponsePullNotFound:
 			if !slices.Equal(got, bodies) {
-				c.t.Errorf("%s: %d messages, want %d", topic, len(got), len(bodies))
+				c.T.Errorf("%s: %d messages, want %d", topic, len(got), len(bodies))
 			}
 			return
 		default:
-			c.t.Fatalf("pull: code %d %s", cmd.Code, cmd.Remark)
+			c.T.Fatalf("pull: code %d %s", cmd.Code, cmd.Remark)
 		}
 		next, _ := cmd.GetExt("nextBeginOffset")
 		at, err := strconv.ParseInt(string(next), 10, 64)
 		if err != nil || at <= from {
-			c.t.Fatalf("%s: pull at %d has next offset %q", topic, from, next)
+			c.T.Fatalf("%s: pull at %d has next offset %q", topic, from, next)
 		}
 		from = at
 	}

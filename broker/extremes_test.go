@@ -1,6 +1,6 @@
 //go:build integration
 
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -23,6 +23,8 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
@@ -288,11 +290,11 @@ func processWork() (time.Duration, int64) {
 	return time.Duration(usage.Utime.Nano()), int64(m.TotalAlloc)
 }
 
-// response skips the requests that the broker sends to its clients.
-func (c *testClient) response() *wire.Command {
-	c.t.Helper()
+// nextResponse skips the requests that the broker sends to its clients.
+func nextResponse(c *Client) *wire.Command {
+	c.T.Helper()
 	for {
-		if cmd := c.receive(); cmd.IsResponse() {
+		if cmd := c.Receive(); cmd.IsResponse() {
 			return cmd
 		}
 	}
@@ -314,31 +316,31 @@ func TestEveryCodeWithstandsExtremeInput(t *testing.T) {
 
 func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	memory, dir, files := budget.Divide(extremeMemory), t.TempDir(), "mappedFileSizeCommitLog=16777216"
-	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, Ledgers: budget.NewLedgers(memory),
-		Logger: slog.New(slog.DiscardHandler), Now: now})
+	routes, err := namesrv.New(namesrv.Options{KV: DiscardedFile{}, Settings: DiscardedFile{}, Ledgers: budget.NewLedgers(memory),
+		Logger: slog.New(slog.DiscardHandler), Now: Now})
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := Options{Nameserver: routes}
-	b := Start(t, InDir(dir), WithOptions(o), With(files, propertyFilter))
-	other, router := dial(t, b.addr, wire.EncodingBinary), dial(t, b.NamesrvAddr(), wire.EncodingJSON)
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 64)
-	c.mustSend(sendHeader("T", 0, "KEYS\x01k\x02"), []byte("x"))
+	o := broker.Options{Nameserver: routes}
+	b := Start(t, InDir(dir), WithOptions(o), With(files, PropertyFilter))
+	other, router := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.NamesrvAddr(), wire.EncodingJSON)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 64)
+	c.MustSend(SendHeader("T", 0, "KEYS\x01k\x02"), []byte("x"))
 	if _, pull := row.Header.(wire.PullMessageHeader); pull {
 		for range 50 { // for SQL92 filters to search
-			c.mustSend(sendHeader("T", 0, "KEYS\x01"+fill("0", "", 30<<10)), []byte("x"))
+			c.MustSend(SendHeader("T", 0, "KEYS\x01"+fill("0", "", 30<<10)), []byte("x"))
 		}
 	}
-	c.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(`{"groupName":"G"}`))
-	c.write(rawRequest(wire.RequestUpdateConsumerOffset, map[string]string{"consumerGroup": "G", "topic": "T", "queueId": "0",
+	c.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(`{"groupName":"G"}`))
+	c.Write(rawRequest(wire.RequestUpdateConsumerOffset, map[string]string{"consumerGroup": "G", "topic": "T", "queueId": "0",
 		"commitOffset": "0"}, ""))
-	c.expectCode(wire.ResponseSuccess)
-	other.createTopic("Other", 1)
+	c.ExpectCode(wire.ResponseSuccess)
+	other.CreateTopic("Other", 1)
 	configs, version := b.Topics()
-	routes.RegisterEmbedded(namesrv.Embedded{Cluster: "c", Broker: "embedded", Addr: b.addr}, configs, version)
+	routes.RegisterEmbedded(namesrv.Embedded{Cluster: "c", Broker: "embedded", Addr: b.Addr}, configs, version)
 	if row.ServedBy == wire.ByNamesrv {
-		c = dial(t, b.NamesrvAddr(), wire.EncodingJSON)
+		c = Dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 	}
 	echo := bytes.Repeat([]byte("x"), 128<<10)
 	before, sent := currentResources(t, dir).memoryBytes, 0
@@ -348,24 +350,24 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 		}
 		cpuBefore, allocatedBefore := processWork()
 		for _, frame := range frames {
-			c.write(frame)
+			c.Write(frame)
 		}
-		other.mustSend(sendHeader("Other", 0, ""), []byte("x"))
+		other.MustSend(SendHeader("Other", 0, ""), []byte("x"))
 		sent++
 		if strings.HasPrefix(what, "pollTime=") {
-			other.mustSend(sendHeader("T", 0, ""), []byte("x")) // ends the wait
+			other.MustSend(SendHeader("T", 0, ""), []byte("x")) // ends the wait
 		}
-		if other.call(wire.RequestGetTopicConfig, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 ||
-			router.call(wire.RequestGetRouteInfoByTopic, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 {
+		if other.Call(wire.RequestGetTopicConfig, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 ||
+			router.Call(wire.RequestGetRouteInfoByTopic, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 {
 			t.Errorf("%s: another client was rejected", what)
 		}
 		due := len(frames)
 		if row.Code == wire.RequestEndTransaction { // an unknown outcome gets no response, so wait for a later request
-			c.write(rawRequest(-1, nil, ""))
+			c.Write(rawRequest(-1, nil, ""))
 			due++
 		}
 		for range due {
-			cmd := c.response()
+			cmd := nextResponse(c)
 			if wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported {
 				break
 			}
@@ -389,20 +391,21 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	extremeRequests(row, try, func() {
 		for _, topic := range []string{"T", "Wide1", "Wide2", "Wide3"} {
 			for n := int32(topics.QueueNumsMax); n > 0; n /= 2 {
-				if b.topics.UpdateOrCreate(account.None, wire.TopicConfig{TopicName: topic, ReadQueueNums: n, WriteQueueNums: n, Perm: 6,
-					TopicFilterType: wire.TopicFilterSingleTag}) == nil {
+				if b.Parts().Topics.UpdateOrCreate(account.None,
+					wire.TopicConfig{TopicName: topic, ReadQueueNums: n, WriteQueueNums: n, Perm: 6,
+						TopicFilterType: wire.TopicFilterSingleTag}) == nil {
 					break
 				}
 			}
-			b.offsets.Commit(account.None, []byte("G"), []byte(topic), 0, 0)
+			b.Parts().Offsets.Commit(account.None, []byte("G"), []byte(topic), 0, 0)
 		}
 	})
 	c.Close()
 	testutil.Eventually(t, "the release of the closed connection's memory", func() bool {
 		return currentResources(t, dir).memoryBytes-before <= extremeMemory/32
 	})
-	if st := b.Stats(); st.Panics+st.Network.Panics > 0 || !b.stop() {
+	if st := b.Stats(); st.Panics+st.Network.Panics > 0 || !b.Shutdown() {
 		t.Errorf("%d panics, or an unclean shutdown", st.Panics+st.Network.Panics)
 	}
-	dial(t, Start(t, InDir(dir), WithOptions(o), With(files)).addr, wire.EncodingBinary).drain("Other", 0, 0, sent)
+	Dial(t, Start(t, InDir(dir), WithOptions(o), With(files)).Addr, wire.EncodingBinary).Drain("Other", 0, 0, sent)
 }

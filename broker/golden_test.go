@@ -1,10 +1,11 @@
-package broker
+package broker_test
 
 import (
 	"fmt"
 	"testing"
 
 	"peregrine/broker/fetch"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -35,23 +36,23 @@ func TestSendAndPullResponsesMatchApache(t *testing.T) {
 			t.Fatal(err)
 		}
 		b := Start(t, OnDiskAt(faultfs.New(), fmt.Sprint("store", i)), With("mappedFileSizeCommitLog=65536", "maxMessageSize=16384"))
-		c := dial(t, b.addr, request.Encoding)
+		c := Dial(t, b.Addr, request.Encoding)
 		switch wire.RequestCode(e.Code) {
 		case wire.RequestPullMessage:
-			c.preparePull(b, request, want)
+			preparePull(c, b, request, want)
 		case wire.RequestSendBatchMessage:
 			var h wire.SendMessageHeader
 			if err := h.DecodeV2(request); err != nil {
 				t.Fatal(err)
 			}
-			c.createTopic(string(h.Topic), 8)
+			c.CreateTopic(string(h.Topic), 8)
 		case wire.RequestSendReplyMessageV2:
 			takeReply(t, b, request)
 		}
-		c.write(e.Request)
-		response := c.receive()
+		c.Write(e.Request)
+		response := c.Receive()
 		for !response.IsResponse() {
-			response = c.receive()
+			response = c.Receive()
 		}
 		got, expected := wiretest.Shape(response, "table"), wiretest.Shape(want, "table")
 		if wire.RequestCode(e.Code) == wire.RequestPullMessage && response.Code != int32(wire.ResponseSubscriptionNotLatest) {
@@ -61,12 +62,12 @@ func TestSendAndPullResponsesMatchApache(t *testing.T) {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, expected)
 		}
 		c.Close()
-		b.stop()
+		b.Shutdown()
 	}
 }
 
 // takeReply connects as the requester of a reply and acknowledges the push.
-func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
+func takeReply(t *testing.T, b *Broker, reply *wire.Command) {
 	t.Helper()
 	var h wire.SendMessageHeader
 	if err := h.DecodeV2(reply); err != nil {
@@ -74,26 +75,26 @@ func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 	}
 	var properties message.PropertyMap
 	properties.Parse(h.Properties)
-	requester := dial(t, b.addr, wire.EncodingJSON)
-	requester.request(wire.RequestHeartBeat,
+	requester := Dial(t, b.Addr, wire.EncodingJSON)
+	requester.Request(wire.RequestHeartBeat,
 		fmt.Appendf(nil, `{"clientID":%q,"producerDataSet":[{"groupName":"p"}]}`, properties.Get(message.PropertyReplyToClient)))
 	go func() {
-		if pushed, err := requester.ReadCommand(waitMax); err == nil {
+		if pushed, err := requester.ReadCommand(WaitMax); err == nil {
 			_ = requester.WriteRaw(wire.AppendCommand(nil, &wire.Command{Encoding: wire.EncodingJSON, Opaque: pushed.Opaque, Flag: 1}), 0)
 		}
 	}()
 }
 
 // preparePull creates the topic, group and messages that a captured response implies.
-func (c *testClient) preparePull(b *testBroker, request, response *wire.Command) {
-	c.t.Helper()
+func preparePull(c *Client, b *Broker, request, response *wire.Command) {
+	c.T.Helper()
 	var h wire.PullMessageHeader
 	if err := h.Decode(request); err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	topic := string(h.Topic)
-	c.createTopic(topic, 8)
-	b.groups.LookupOrCreate(account.None, string(h.ConsumerGroup))
+	c.CreateTopic(topic, 8)
+	b.Parts().Groups.LookupOrCreate(account.None, string(h.ConsumerGroup))
 	tag, version := "TagA", int(h.SubVersion)
 	count := int64(1)
 	switch status := string(response.Remark); {
@@ -109,14 +110,14 @@ func (c *testClient) preparePull(b *testBroker, request, response *wire.Command)
 		count = 0
 	}
 	if h.SysFlag&wire.PullSysFlagSubscription == 0 {
-		c.join(string(h.ConsumerGroup), "member", topic, "TagA", version)
+		c.Join(string(h.ConsumerGroup), "member", topic, "TagA", version)
 	}
 	for range count {
-		c.mustSend(sendHeader(topic, h.QueueID, "TAGS\x01"+tag+"\x02"), []byte("m"))
+		c.MustSend(SendHeader(topic, h.QueueID, "TAGS\x01"+tag+"\x02"), []byte("m"))
 	}
 	if count > 0 {
-		testutil.Eventually(c.t, "the messages", func() bool {
-			q := b.store.LookupQueue(h.Topic, message.QueueID(h.QueueID))
+		testutil.Eventually(c.T, "the messages", func() bool {
+			q := b.Store.LookupQueue(h.Topic, message.QueueID(h.QueueID))
 			return q != nil && int64(q.Max()) == count
 		})
 	}

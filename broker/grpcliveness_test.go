@@ -1,6 +1,6 @@
 //go:build full
 
-package broker
+package broker_test
 
 import (
 	"context"
@@ -13,6 +13,8 @@ import (
 	rpc "google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/keepalive"
+
+	. "peregrine/broker/internal/harness"
 )
 
 // lossyConn drops what the client writes once lost is set.
@@ -33,38 +35,39 @@ func (c lossyConn) Write(b []byte) (int, error) {
 func TestGRPCRenewsForLiveClientsOnly(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC(), With("serverChannelMaxIdleTimeSeconds=600"))
-	b.addTopic("T", "", 1)
+	b.AddTopic("T", "", 1)
 	pings := rpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, PermitWithoutStream: true})
 	var lost atomic.Bool
-	slow, idle, other := b.dialGRPC("slow", pings), b.dialGRPC("idle", pings), b.dialGRPC("other")
-	vanished := b.dialGRPC("vanished", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	slow, idle, other := b.DialGRPC("slow", pings), b.DialGRPC("idle", pings), b.DialGRPC("other")
+	vanished := b.DialGRPC("vanished", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 		return lossyConn{conn, &lost}, err
 	}))
-	r := receiveOf("T", "G")
+	r := ReceiveOf("T", "G")
 	r.AutoRenew = true
-	stream, _ := slow.settings(subscribing("G", "T", "*"))
-	vanished.settings(subscribing("G", "T", "*"))
-	idle.send(newMessage("T", "slow"))
-	kept := slow.expectIDs(r, "slow#1")
-	idle.send(newMessage("T", "lost"))
-	vanished.expectIDs(r, "lost#1")
+	stream, _ := slow.Settings(Subscribing("G", "T", "*"))
+	vanished.Settings(Subscribing("G", "T", "*"))
+	idle.Send(NewMessage("T", "slow"))
+	kept := slow.ExpectIDs(r, "slow#1")
+	idle.Send(NewMessage("T", "lost"))
+	vanished.ExpectIDs(r, "lost#1")
 	lost.Store(true)
 
 	began := time.Now()
 	var got []*pb.Message
 	for time.Since(began) < 130*time.Second {
-		_, messages, err := other.poll(other.ctx, r)
+		_, messages, err := other.Poll(other.Ctx, r)
 		if got = append(got, messages...); err != nil || len(messages) > 0 && time.Since(began) > 2*time.Minute {
 			t.Fatalf("after %v: %v, %v", time.Since(began), messages, err)
 		}
 	}
 	if len(got) != 1 || got[0].SystemProperties.MessageId != "lost" {
-		t.Fatalf("the other consumer got %s", ids(got))
+		t.Fatalf("the other consumer got %s", IDs(got))
 	}
-	expect(slow, pb.Code_OK, slow.AckMessage, ackOf("G", kept[0], got[0]))
-	if members := b.clients.ConsumerIDs("G"); len(members) != 1 || members[0] != "slow" || b.pops.Stats().InFlight != 0 ||
-		stream.Context().Err() != nil || idle.conn.GetState() != connectivity.Ready {
-		t.Errorf("members %v, %+v, stream %v, idle connection %v", members, b.pops.Stats(), stream.Context().Err(), idle.conn.GetState())
+	Expect(slow, pb.Code_OK, slow.AckMessage, AckOf("G", kept[0], got[0]))
+	if members := b.Parts().Clients.ConsumerIDs("G"); len(members) != 1 || members[0] != "slow" || b.Parts().Pops.Stats().InFlight != 0 ||
+		stream.Context().Err() != nil || idle.Conn.GetState() != connectivity.Ready {
+		t.Errorf("members %v, %+v, stream %v, idle connection %v", members, b.Parts().Pops.Stats(), stream.Context().Err(),
+			idle.Conn.GetState())
 	}
 }

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"cmp"
@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -15,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
@@ -61,8 +61,6 @@ type kindStep struct {
 	Properties       map[string]any
 }
 
-type object = map[string]any
-
 func bodyHash(body []byte) string { return fmt.Sprintf("%x", sha256.Sum256(body))[:16] }
 
 func unquote(text json.RawMessage) string {
@@ -70,14 +68,6 @@ func unquote(text json.RawMessage) string {
 		return s
 	}
 	return string(text)
-}
-
-// encodeProperties keeps the order of the fixtures, on which the hash of a batch depends.
-func encodeProperties(properties map[string]any) (text []byte) {
-	for _, name := range slices.Backward(slices.Sorted(maps.Keys(properties))) {
-		text = message.AppendProperty(text, name, properties[name].(string))
-	}
-	return text
 }
 
 // expectJSON compares got with a decoded JSON value.
@@ -98,61 +88,61 @@ func field(cmd *wire.Command, name string) any {
 	return nil
 }
 
-// answer performs a step and returns the result in the shape of the fixture.
-func (b *testBroker) answer(c *testClient, op string, s kindStep) any {
-	b.settle()
-	h := pullHeader(s.Topic, s.Queue, s.Offset, "*")
+// answerStep performs a step and returns the result in the shape of the fixture.
+func answerStep(b *Broker, c *Client, op string, s kindStep) any {
+	b.Settle()
+	h := PullHeader(s.Topic, s.Queue, s.Offset, "*")
 	if s.Tags != "" {
 		h.Subscription = []byte(s.Tags)
 	}
 	if s.Count > 0 {
 		h.MaxMsgNums = s.Count
 	}
-	result := object{}
+	result := Object{}
 	switch op {
 	case "pull":
-		cmd, list := c.pull(h), [][]any{}
-		for _, v := range records(c.t, cmd.Body) {
+		cmd, list := c.Pull(h), [][]any{}
+		for _, v := range Records(c.T, cmd.Body) {
 			list = append(list, []any{v.QueueOffset, v.SysFlag, bodyHash(v.Body)})
 		}
 		next, _ := field(cmd, "nextBeginOffset").(string)
-		return object{"code": cmd.Code, "next": json.Number(cmp.Or(next, "-1")), "records": list}
+		return Object{"code": cmd.Code, "next": json.Number(cmp.Or(next, "-1")), "records": list}
 	case "properties":
 		for _, name := range s.Keep {
-			value, _ := message.GetProperty(records(c.t, c.pull(h).Body)[0].Properties, name)
+			value, _ := message.GetProperty(Records(c.T, c.Pull(h).Body)[0].Properties, name)
 			result[name] = string(value)
 		}
 		return []any{result}
 	case "recordcrc":
-		body, list := c.pull(h).Body, []bool{}
-		for _, v := range records(c.t, body) {
+		body, list := c.Pull(h).Body, []bool{}
+		for _, v := range Records(c.T, body) {
 			list, body = append(list, v.HasPropertyCRC() && v.CheckPropertyCRC(body)), body[v.Size:]
 		}
 		return list
 	case "view":
-		cmd, hashes := c.call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: s.Position}, nil), []string{}
-		for _, v := range records(c.t, cmd.Body) {
+		cmd, hashes := c.Call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: s.Position}, nil), []string{}
+		for _, v := range Records(c.T, cmd.Body) {
 			hashes = append(hashes, bodyHash(v.Body))
 		}
-		return object{"code": cmd.Code, "bodies": hashes}
+		return Object{"code": cmd.Code, "bodies": hashes}
 	case "query":
-		b.awaitIndex()
-		code, bodies := c.query(s.Topic, s.Key, false)
+		awaitIndex(b)
+		code, bodies := queryKey(c, s.Topic, s.Key, false)
 		hashes := []string{}
 		for _, body := range bodies {
 			hashes = append(hashes, bodyHash([]byte(body)))
 		}
-		return object{"code": code, "bodies": hashes}
+		return Object{"code": code, "bodies": hashes}
 	case "send":
-		header := sendHeader(s.Topic, s.Queue, string(encodeProperties(s.Properties)))
+		header := SendHeader(s.Topic, s.Queue, string(EncodeProperties(s.Properties)))
 		text, single := s.Body.(string)
 		body := []byte(text)
 		if header.Batch = !single; header.Batch {
 			for _, e := range s.Body.([]any) {
-				body = message.AppendBatchElement(body, 0, []byte(e.([]any)[0].(string)), encodeProperties(e.([]any)[1].(object)))
+				body = message.AppendBatchElement(body, 0, []byte(e.([]any)[0].(string)), EncodeProperties(e.([]any)[1].(Object)))
 			}
 		}
-		cmd := c.send(header, body)
+		cmd := c.Send(header, body)
 		for _, name := range []string{"queueOffset", "batchUniqId"} {
 			if value := field(cmd, name); value != nil {
 				result[name] = value
@@ -165,10 +155,10 @@ func (b *testBroker) answer(c *testClient, op string, s kindStep) any {
 	for name, value := range s.Fields {
 		fields[name] = unquote(value)
 	}
-	header, _ := json.Marshal(object{"code": s.Code, "opaque": c.next(), "extFields": fields})
+	header, _ := json.Marshal(Object{"code": s.Code, "opaque": c.Next(), "extFields": fields})
 	size := uint32(len(header))
-	c.write(append(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, size+4), size), header...))
-	cmd, body := c.receive(), object{}
+	c.Write(append(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, size+4), size), header...))
+	cmd, body := c.Receive(), Object{}
 	_ = json.Unmarshal(cmd.Body, &body)
 	for _, name := range s.Keep {
 		if result[name] = body[name]; op == "request" {
@@ -179,7 +169,7 @@ func (b *testBroker) answer(c *testClient, op string, s kindStep) any {
 	return result
 }
 
-func (f *kindFixture) checkQueues(t *testing.T, b *testBroker, c *testClient) {
+func (f *kindFixture) checkQueues(t *testing.T, b *Broker, c *Client) {
 	for topic, queues := range f.Queues {
 		for id, want := range queues {
 			state, got := b.Monitor().Queues(topic, int32(id)+1)[id], [][]any{}
@@ -188,14 +178,14 @@ func (f *kindFixture) checkQueues(t *testing.T, b *testBroker, c *testClient) {
 				t.Errorf("%s-%d has offsets %+v, want %d to %d", topic, id, state, want.MinOffset, want.MaxOffset)
 			}
 			for next, tries := int64(0), 0; next < want.MaxOffset && tries < 1000; tries++ {
-				cmd := c.pull(pullHeader(topic, id, next, "*"))
-				for _, v := range records(t, cmd.Body) {
+				cmd := c.Pull(PullHeader(topic, id, next, "*"))
+				for _, v := range Records(t, cmd.Body) {
 					got = append(got, []any{v.QueueOffset, v.PhyOffset, v.Size, bodyHash(v.Body)})
 					if i := len(got) - 1; slices.Contains(want.NotCompared, "commitLogOffset") && i < len(want.Messages) {
 						got[i][1] = want.Messages[i][1]
 					}
 				}
-				_, next, _ = pullResult(t, cmd)
+				_, next, _ = PullResult(t, cmd)
 			}
 			expectJSON(t, fmt.Sprint(topic, "-", id), got, want.Messages)
 		}
@@ -203,7 +193,7 @@ func (f *kindFixture) checkQueues(t *testing.T, b *testBroker, c *testClient) {
 	for group, topics := range f.ConsumerOffsets {
 		for topic, queues := range topics {
 			for id, want := range queues {
-				if got, _ := b.offsets.Query([]byte(group), []byte(topic), message.QueueID(id)); int64(got) != want {
+				if got, _ := b.Parts().Offsets.Query([]byte(group), []byte(topic), message.QueueID(id)); int64(got) != want {
 					t.Errorf("%s is at %d of %s-%d, want %d", group, got, topic, id, want)
 				}
 			}
@@ -257,18 +247,18 @@ func TestKindFixtures(t *testing.T) {
 					break
 				}
 				b := Start(t, InDir(dir), With(settings...))
-				c := dial(t, b.addr, wire.EncodingJSON)
+				c := Dial(t, b.Addr, wire.EncodingJSON)
 				f.checkQueues(t, b, c)
-				if report := b.store.Recovery(); report.FullScan != (run == 0) || report.TruncatedUnits > 0 || report.CorruptCount > 0 {
+				if report := b.Store.Recovery(); report.FullScan != (run == 0) || report.TruncatedUnits > 0 || report.CorruptCount > 0 {
 					t.Errorf("run %d: %+v", run, report)
 				}
 				for _, step := range f.Steps[:run*len(f.Steps)] {
 					if step.Wanted != nil {
 						step.Answer = step.Wanted
 					}
-					expectJSON(t, step.Why, b.answer(c, step.Op, step.With), step.Answer)
+					expectJSON(t, step.Why, answerStep(b, c, step.Op, step.With), step.Answer)
 				}
-				b.stop()
+				b.Shutdown()
 			}
 		})
 	}

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/wire"
 )
 
@@ -48,24 +49,24 @@ func TestStopReleasesResources(t *testing.T) {
 	dir := t.TempDir()
 	round := func(n int) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) { // a subtest, so that its cleanups drop their references
-			b := Start(t, InDir(dir), With(smallFiles, "enableConsumeQueueExt=true"))
-			c := dial(t, b.addr, wire.EncodingBinary)
+			b := Start(t, InDir(dir), With(SmallFiles, "enableConsumeQueueExt=true"))
+			c := Dial(t, b.Addr, wire.EncodingBinary)
 			topic := fmt.Sprint("Topic", n%3)
 			for i := range 30 {
-				c.mustSend(sendHeader(topic, 0, fmt.Sprintf("TAGS\x01A\x02KEYS\x01k%d\x02", i)), make([]byte, 20<<10))
-				c.mustSend(sendHeader(topic, 0, "DELAY\x011\x02"), []byte("later"))
+				c.MustSend(SendHeader(topic, 0, fmt.Sprintf("TAGS\x01A\x02KEYS\x01k%d\x02", i)), make([]byte, 20<<10))
+				c.MustSend(SendHeader(topic, 0, "DELAY\x011\x02"), []byte("later"))
 			}
-			c.drain(topic, 0, 0, 30)
+			c.Drain(topic, 0, 0, 30)
 			if currentResources(t, dir).mappings == 0 {
 				t.Fatal("found no mapping of a running broker, so the test cannot detect leaks")
 			}
 			if n%3 == 2 {
-				if cmd := c.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, nil); cmd.Code != 0 {
+				if cmd := c.Call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, nil); cmd.Code != 0 {
 					t.Fatalf("delete: %d %s", cmd.Code, cmd.Remark)
 				}
 			}
 			c.Close()
-			if !b.stop() {
+			if !b.Shutdown() {
 				t.Fatal("the stop was not clean")
 			}
 		})

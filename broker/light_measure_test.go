@@ -1,6 +1,6 @@
 //go:build measure
 
-package broker
+package broker_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/produce"
 	"peregrine/internal/sysio"
 	"peregrine/store/kv"
@@ -21,14 +22,14 @@ import (
 // the whole test process, which also produces the messages.
 func TestMeasureLightQueues(t *testing.T) {
 	const queues, rounds, rssMax, restartMax = 1_000_000, 2, 500 << 20, 5 * time.Second
-	dir, settings := t.TempDir(), append([]string{"messageIndexEnable=false"}, lightSettings...)
+	dir, settings := t.TempDir(), append([]string{"messageIndexEnable=false"}, LightSettings...)
 	name := func(i int) string { return fmt.Sprintf("%%LMQ%%device-%08d", i) }
 	used := func() time.Duration {
 		var u syscall.Rusage
 		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}
-	run := func(what string, work func(t *testing.T, b *testBroker, sample func())) {
+	run := func(what string, work func(t *testing.T, b *Broker, sample func())) {
 		t.Run(what, func(t *testing.T) { // its end releases the broker
 			for range 3 { // pools and cleanups delay that
 				time.Sleep(100 * time.Millisecond)
@@ -44,8 +45,8 @@ func TestMeasureLightQueues(t *testing.T) {
 			start := time.Since(began)
 			sample()
 			work(t, b, sample)
-			stats, stopping := b.light.Stats(), time.Now()
-			b.stop()
+			stats, stopping := b.Parts().Light.Stats(), time.Now()
+			b.Shutdown()
 			t.Logf("start %v, stop %v, peak RssAnon %d MiB, %d queues in %d MiB of disk", start, time.Since(stopping), peak>>20,
 				stats.Queues, stats.Store.DiskBytes>>20)
 			if stats.Queues != queues || peak > rssMax || start > restartMax && what != "rebuild" {
@@ -53,31 +54,31 @@ func TestMeasureLightQueues(t *testing.T) {
 			}
 		})
 	}
-	run("send", func(t *testing.T, b *testBroker, sample func()) {
-		dial(t, b.addr, wire.EncodingBinary).createTopic("T", 1)
-		batch, body := b.produce.NewBatch(), make([]byte, 128)
+	run("send", func(t *testing.T, b *Broker, sample func()) {
+		Dial(t, b.Addr, wire.EncodingBinary).CreateTopic("T", 1)
+		batch, body := b.Parts().Produce.NewBatch(), make([]byte, 128)
 		cpu := used()
 		for sent := 0; sent < rounds*queues; {
-			h := sendHeader("T", 0, toLight(name(sent*387_799%queues)))
+			h := SendHeader("T", 0, ToLight(name(sent*387_799%queues)))
 			if err := batch.Add(&produce.Request{Header: h, Body: body, BornHost: &brokertest.Host}); err != nil {
 				time.Sleep(10 * time.Millisecond) // flow control
 			} else if sent++; batch.Len() == 1000 {
 				batch.Commit()
 				batch.Reset()
-				b.engine.WakeDispatcher()
+				b.Parts().Engine.WakeDispatcher()
 				sample()
 			}
 		}
-		for ; b.light.Behind() > 0; time.Sleep(10 * time.Millisecond) {
+		for ; b.Parts().Light.Behind() > 0; time.Sleep(10 * time.Millisecond) {
 			sample()
 		}
 		t.Logf("%v of CPU per message", (used()-cpu)/(rounds*queues))
 	})
-	read := func(t *testing.T, b *testBroker, sample func()) {
-		c, began := dial(t, b.addr, wire.EncodingBinary), time.Now()
+	read := func(t *testing.T, b *Broker, sample func()) {
+		c, began := Dial(t, b.Addr, wire.EncodingBinary), time.Now()
 		const pulls = 20_000
 		for i := range pulls {
-			if got := records(t, c.pull(pullHeader(name(i*387_799%queues), 0, 0, "*")).Body); len(got) != rounds {
+			if got := Records(t, c.Pull(PullHeader(name(i*387_799%queues), 0, 0, "*")).Body); len(got) != rounds {
 				t.Fatalf("a queue has %d messages", len(got))
 			}
 			if i%100 == 0 {

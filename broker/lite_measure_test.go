@@ -1,6 +1,6 @@
 //go:build measure
 
-package broker
+package broker_test
 
 import (
 	"fmt"
@@ -12,28 +12,29 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/grpc/metadata"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 )
 
-func createLiteGroup(b *testBroker) {
-	b.admin.createParent()
-	b.admin.bindGroup("G")
+func createLiteGroup(b *Broker) {
+	b.Admin.CreateParent()
+	b.Admin.BindGroup("G")
 }
 
-// subscriber returns another client on the connection of c. It has subscribed to n lite topics, and
-// consumed a message from each.
-func (c *grpcClient) subscriber(id string, n int) *grpcClient {
+// newSubscriber returns another client on the connection of c. It has subscribed to n lite topics,
+// and consumed a message from each.
+func newSubscriber(c *GRPCClient, id string, n int) *GRPCClient {
 	s := *c
-	s.ctx = metadata.AppendToOutgoingContext(c.t.Context(), "x-mq-client-id", id)
-	names := strings.Fields(manyNames("conversation-"+id+"-", n))
-	expect(&s, pb.Code_OK, s.SyncLiteSubscription, syncOf(pb.LiteSubscriptionAction_COMPLETE_ADD, names...))
+	s.Ctx = metadata.AppendToOutgoingContext(c.T.Context(), "x-mq-client-id", id)
+	names := strings.Fields(ManyNames("conversation-"+id+"-", n))
+	Expect(&s, pb.Code_OK, s.SyncLiteSubscription, SyncOf(pb.LiteSubscriptionAction_COMPLETE_ADD, names...))
 	for part := range slices.Chunk(names, 100) {
 		var messages []*pb.Message
 		for _, name := range part {
-			messages = append(messages, newMessage("P", name, inLite(name)))
+			messages = append(messages, NewMessage("P", name, InLite(name)))
 		}
-		s.send(messages...)
-		expect(&s, pb.Code_OK, s.AckMessage, ackOf("G", s.receive(receiveOf("P", "G"), len(part))...))
+		s.Send(messages...)
+		Expect(&s, pb.Code_OK, s.AckMessage, AckOf("G", s.Receive(ReceiveOf("P", "G"), len(part))...))
 	}
 	return &s
 }
@@ -41,8 +42,8 @@ func (c *grpcClient) subscriber(id string, n int) *grpcClient {
 // The memory is that of the whole test process, which also has the clients.
 func TestMeasureLiteTopicsMemory(t *testing.T) {
 	const clients, each, rssMax = 1000, 100, 300 << 20
-	b := Start(t, InDir(t.TempDir()), WithEndpoint(anyGRPCPort), AfterStart(createLiteGroup))
-	conn := b.dialGRPC("shared")
+	b := Start(t, InDir(t.TempDir()), WithEndpoint(AnyGRPCPort), AfterStart(createLiteGroup))
+	conn := b.DialGRPC("shared")
 	var peak int64
 	sample := func() {
 		rss, _ := sysio.RssAnon()
@@ -50,18 +51,18 @@ func TestMeasureLiteTopicsMemory(t *testing.T) {
 	}
 	began := time.Now()
 	for i := range clients {
-		c := conn.subscriber(fmt.Sprint(i), each)
+		c := newSubscriber(conn, fmt.Sprint(i), each)
 		go func() {
 			for err := error(nil); err == nil; {
-				_, _, err = c.poll(c.ctx, receiveOf("P", "G"))
+				_, _, err = c.Poll(c.Ctx, ReceiveOf("P", "G"))
 			}
 		}()
 		sample()
 	}
-	b.persist()
+	b.Persist()
 	sample()
-	stats := b.lite.Stats()
-	t.Logf("%d lite topics, %+v, in %v: peak RssAnon %d MiB", b.light.Stats().Queues, stats, time.Since(began), peak>>20)
+	stats := b.Parts().Lite.Stats()
+	t.Logf("%d lite topics, %+v, in %v: peak RssAnon %d MiB", b.Parts().Light.Stats().Queues, stats, time.Since(began), peak>>20)
 	if stats.Subscriptions != clients*each || peak > rssMax {
 		t.Errorf("want %d subscriptions in %d MiB", clients*each, rssMax>>20)
 	}
@@ -69,21 +70,21 @@ func TestMeasureLiteTopicsMemory(t *testing.T) {
 
 func TestMeasureLiteTopicsReceive(t *testing.T) {
 	const rounds = 3000
-	b := Start(t, InDir(t.TempDir()), WithEndpoint(anyGRPCPort), AfterStart(createLiteGroup))
-	conn := b.dialGRPC("shared")
+	b := Start(t, InDir(t.TempDir()), WithEndpoint(AnyGRPCPort), AfterStart(createLiteGroup))
+	conn := b.DialGRPC("shared")
 	sizes := []int{10, 2000}
-	clients := []*grpcClient{conn.subscriber("0", sizes[0]), conn.subscriber("1", sizes[1])}
+	clients := []*GRPCClient{newSubscriber(conn, "0", sizes[0]), newSubscriber(conn, "1", sizes[1])}
 	var times [2][]time.Duration
 	for round := range rounds {
 		for i, c := range clients {
-			c.send(newMessage("P", "m", inLite(fmt.Sprintf("conversation-%d-%d", i, round%sizes[i]))))
-			if err := b.light.CatchUp(); err != nil {
+			c.Send(NewMessage("P", "m", InLite(fmt.Sprintf("conversation-%d-%d", i, round%sizes[i]))))
+			if err := b.Parts().Light.CatchUp(); err != nil {
 				t.Fatal(err)
 			}
 			began := time.Now()
-			got := c.receive(receiveOf("P", "G"), 1)
+			got := c.Receive(ReceiveOf("P", "G"), 1)
 			times[i] = append(times[i], time.Since(began))
-			expect(c, pb.Code_OK, c.AckMessage, ackOf("G", got...))
+			Expect(c, pb.Code_OK, c.AckMessage, AckOf("G", got...))
 		}
 	}
 	slices.Sort(times[0])

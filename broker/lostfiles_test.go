@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -28,21 +29,21 @@ func stateFiles() []string {
 func populatedStore(t *testing.T) *faultfs.FS {
 	t.Helper()
 	disk := faultfs.New()
-	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("Kept", 8)
-	c.createTopic("One", 1)
-	c.createTopic("Empty", 4)
-	c.mustSend(sendHeader("Kept", 0, ""), []byte("first"))
-	c.mustSend(sendHeader("Kept", 5, ""), []byte("sixth"))
-	c.mustSend(sendHeader("One", 0, "DELAY\x011\x02"), []byte("delayed"))
-	c.drain("One", 0, 0, 1)
-	b.groups.LookupOrCreate(account.None, "g")
-	if cmd := c.call(wire.RequestUpdateConsumerOffset,
+	b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("Kept", 8)
+	c.CreateTopic("One", 1)
+	c.CreateTopic("Empty", 4)
+	c.MustSend(SendHeader("Kept", 0, ""), []byte("first"))
+	c.MustSend(SendHeader("Kept", 5, ""), []byte("sixth"))
+	c.MustSend(SendHeader("One", 0, "DELAY\x011\x02"), []byte("delayed"))
+	c.Drain("One", 0, 0, 1)
+	b.Parts().Groups.LookupOrCreate(account.None, "g")
+	if cmd := c.Call(wire.RequestUpdateConsumerOffset,
 		&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "Kept", QueueID: 5, CommitOffset: 1}, nil); cmd.Code != 0 {
 		t.Fatalf("commit: %d %s", cmd.Code, cmd.Remark)
 	}
-	if !b.stop() {
+	if !b.Shutdown() {
 		t.Fatal("the stop was not clean")
 	}
 	return disk
@@ -93,38 +94,39 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 					disk := kept.Kill()
 					overwrite(t, disk, configPath+name, corruption(good))
 					overwrite(t, disk, configPath+name+".bak", rest(good))
-					b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles, "autoCreateTopicEnable=false",
+					b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles, "autoCreateTopicEnable=false",
 						"autoCreateSubscriptionGroup=false"))
-					if text := b.lines.String(); !strings.Contains(text, configPath+name) {
+					if text := b.Log.String(); !strings.Contains(text, configPath+name) {
 						t.Errorf("the log does not name the file: %s", text)
 					}
-					c := dial(t, b.addr, wire.EncodingJSON)
-					if got := c.drain("Kept", 5, 0, 1); got[0] != "sixth" {
+					c := Dial(t, b.Addr, wire.EncodingJSON)
+					if got := c.Drain("Kept", 5, 0, 1); got[0] != "sixth" {
 						t.Errorf("queue 5 holds %q", got)
 					}
-					c.mustSend(sendHeader("Kept", 5, ""), []byte("next"))
-					c.mustSend(sendHeader("One", 0, ""), []byte("after the delayed one"))
-					if got := c.drain("One", 0, 0, 2); got[1] != "after the delayed one" {
+					c.MustSend(SendHeader("Kept", 5, ""), []byte("next"))
+					c.MustSend(SendHeader("One", 0, ""), []byte("after the delayed one"))
+					if got := c.Drain("One", 0, 0, 2); got[1] != "after the delayed one" {
 						t.Errorf("the delayed message was redelivered: %q", got)
 					}
-					if b.groups.Find("g") == nil {
+					if b.Parts().Groups.Find("g") == nil {
 						t.Error("the group is not known any more")
 					}
-					if _, known := b.offsets.Query([]byte("g"), []byte("Kept"), 5); !known {
+					if _, known := b.Parts().Offsets.Query([]byte("g"), []byte("Kept"), 5); !known {
 						t.Error("the offset was not read from the log")
 					}
-					if config := b.topics.Find("Kept").Config(); config.Perm != 6 || config.ReadQueueNums < 6 || config.WriteQueueNums < 6 {
+					if config := b.Parts().Topics.Find("Kept").Config(); config.Perm != 6 || config.ReadQueueNums < 6 ||
+						config.WriteQueueNums < 6 {
 						t.Errorf("%+v", config)
 					}
-					if config := b.topics.Find("SCHEDULE_TOPIC_XXXX").Config(); config.WriteQueueNums != 18 {
+					if config := b.Parts().Topics.Find("SCHEDULE_TOPIC_XXXX").Config(); config.WriteQueueNums != 18 {
 						t.Errorf("%+v", config)
 					}
-					b.stop()
-					b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-					if text := b.lines.String(); strings.Contains(text, configPath) {
+					b.Shutdown()
+					b = Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+					if text := b.Log.String(); strings.Contains(text, configPath) {
 						t.Errorf("the next start logged %s", text)
 					}
-					b.stop()
+					b.Shutdown()
 				})
 			}
 		}
@@ -135,16 +137,16 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 func TestNormalStartLogsNoLostStateFiles(t *testing.T) {
 	t.Parallel()
 	disk := populatedStore(t)
-	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-	if text := b.lines.String(); text != "" {
+	b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+	if text := b.Log.String(); text != "" {
 		t.Errorf("after a clean stop: %s", text)
 	}
-	b.stop()
+	b.Shutdown()
 	disk = faultfs.New()
-	b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.mustSend(sendHeader("Kept", 0, ""), []byte("first"))
-	if text := b.lines.String(); text != "" {
+	b = Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.MustSend(SendHeader("Kept", 0, ""), []byte("first"))
+	if text := b.Log.String(); text != "" {
 		t.Errorf("the first start: %s", text)
 	}
 	for _, name := range stateFiles() { // they must exist before a possible kill -9
@@ -182,11 +184,11 @@ func TestTopicsFileIdentifiesDeletedTopics(t *testing.T) {
 		} else {
 			overwrite(t, disk, configPath+"topics.json", []byte(strings.ReplaceAll(string(good), `"One"`, `"Other"`)))
 		}
-		b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-		if there := b.topics.Find("One") != nil; there != lost {
+		b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+		if there := b.Parts().Topics.Find("One") != nil; there != lost {
 			t.Errorf("topics.json lost: %v; the topic is there: %v", lost, there)
 		}
-		b.stop()
+		b.Shutdown()
 	}
 }
 
@@ -208,8 +210,8 @@ func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
 		text = text[:at] + strings.Replace(text[at:], topic.from, topic.to, 1)
 	}
 	overwrite(t, disk, configPath+"topics.json", []byte(text))
-	b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-	lines := b.lines.String()
+	b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+	lines := b.Log.String()
 	for _, want := range []string{"topic=Kept field=readQueueNums stored=-4 taken=16",
 		"topic=Kept field=writeQueueNums stored=2000000000 taken=65536",
 		"topic=Empty field=perm stored=-1 taken=6", "file=" + configPath + "topics.json"} {
@@ -220,8 +222,8 @@ func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
 	if strings.Count(lines, "out-of-range topic setting") != 3 {
 		t.Error(lines)
 	}
-	c := dial(t, b.addr, wire.EncodingJSON)
-	if got := c.drain("Kept", 5, 0, 1); got[0] != "sixth" {
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	if got := c.Drain("Kept", 5, 0, 1); got[0] != "sixth" {
 		t.Errorf("queue 5 holds %q", got)
 	}
 	for field, h := range map[string]wire.CreateTopicRequestHeader{
@@ -230,14 +232,14 @@ func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
 		"perm":           {ReadQueueNums: 1, WriteQueueNums: 1, Perm: 64},
 	} {
 		h.Topic, h.DefaultTopic, h.TopicFilterType = "Made", "TBW102", "SINGLE_TAG"
-		if cmd := c.call(wire.RequestUpdateAndCreateTopic, &h, nil); wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter ||
+		if cmd := c.Call(wire.RequestUpdateAndCreateTopic, &h, nil); wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter ||
 			!strings.Contains(string(cmd.Remark), field) {
 			t.Errorf("%s: code %d %s", field, cmd.Code, cmd.Remark)
 		}
 	}
-	b.stop()
-	b = Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
-	if lines := b.lines.String(); lines != "" {
+	b.Shutdown()
+	b = Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
+	if lines := b.Log.String(); lines != "" {
 		t.Errorf("the next start logged %s", lines)
 	}
 }
@@ -252,16 +254,16 @@ func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
 	}
 	overwrite(t, disk, configPath+"consumerOffset.json", []byte(`{"offsetTable":{"T@g":{-1:3,0:7,70000:5},"nogroup":{0:9}}}`))
 	for range 2 {
-		b := Start(t, OnDiskAt(disk, "/s"), With(smallFiles))
+		b := Start(t, OnDiskAt(disk, "/s"), With(SmallFiles))
 		for _, want := range []string{"queue=-1", "queue=70000", "entry=nogroup"} {
-			if lines := b.lines.String(); !strings.Contains(lines, want) {
+			if lines := b.Log.String(); !strings.Contains(lines, want) {
 				t.Errorf("the log lacks %s: %s", want, lines)
 			}
 		}
-		if offset, ok := b.offsets.Query([]byte("g"), []byte("T"), 0); !ok || offset != 7 {
+		if offset, ok := b.Parts().Offsets.Query([]byte("g"), []byte("T"), 0); !ok || offset != 7 {
 			t.Errorf("offset %d %v", offset, ok)
 		}
-		b.stop()
+		b.Shutdown()
 		data, err := sysio.ReadFile(disk, configPath+"consumerOffset.json")
 		if err != nil {
 			t.Fatal(err)

@@ -1,6 +1,6 @@
 //go:build measure
 
-package broker
+package broker_test
 
 import (
 	"encoding/json"
@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 )
 
@@ -36,7 +37,7 @@ func BenchmarkDispatchCost(b *testing.B) {
 				if !f.queues {
 					defer flushOnly(broker)()
 				}
-				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.addr,
+				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.Addr,
 					"--encoding", "binary", "--warmup", "1s", "--duration", "3s",
 					fmt.Sprint("--check-dispatch=", f.queues), "--json", "--keep").Output()
 				var report struct{ Rate float64 }
@@ -64,8 +65,8 @@ func BenchmarkDispatchCost(b *testing.B) {
 }
 
 // flushOnly replaces the engine by a sync of the log at the default interval.
-func flushOnly(b *testBroker) (stop func()) {
-	_ = b.engine.Stop(time.Now().Add(time.Second))
+func flushOnly(b *Broker) (stop func()) {
+	_ = b.Parts().Engine.Stop(time.Now().Add(time.Second))
 	quit := make(chan struct{})
 	go func() {
 		for tick := time.Tick(500 * time.Millisecond); ; {
@@ -73,7 +74,7 @@ func flushOnly(b *testBroker) (stop func()) {
 			case <-quit:
 				return
 			case <-tick:
-				_, _ = b.store.CommitLog().Sync(b.store.Wrote())
+				_, _ = b.Store.CommitLog().Sync(b.Store.Wrote())
 			}
 		}
 	}()

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"context"
@@ -11,7 +11,9 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	rpc "google.golang.org/grpc"
 
+	"peregrine/broker"
 	"peregrine/broker/front/gateway"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
 	"peregrine/wire"
@@ -32,48 +34,48 @@ func TestPairOnANetworkInMemory(t *testing.T) {
 		}
 
 		first := network.Host("10.0.0.1")
-		master := Start(t, WithClosedPorts(), WithOptions(Options{Network: first}), With(smallFiles))
-		master.Join(Replication{Listener: listen(first, "10.0.0.1:10912"), Addr: "10.0.0.1:10912"})
+		master := Start(t, WithClosedPorts(), WithOptions(broker.Options{Network: first}), With(SmallFiles))
+		master.Join(broker.Replication{Listener: listen(first, "10.0.0.1:10912"), Addr: "10.0.0.1:10912"})
 		master.EnableGRPC(gateway.Endpoint{Listen: "10.0.0.1:8081", Host: "10.0.0.1"})
 		master.OpenPorts()
-		master.addr = strings.Replace(master.addr, "127.0.0.1", "10.0.0.1", 1)
+		master.Addr = strings.Replace(master.Addr, "127.0.0.1", "10.0.0.1", 1)
 
 		disk, reopen := faultfs.New(), make(chan struct{}, 1)
-		startSlave := func() *testBroker {
-			b := Start(t, WithClosedPorts(), OnDisk(disk), WithOptions(Options{Network: network.Host("10.0.0.2")}),
-				With(smallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true"))
-			b.Join(Replication{
-				FindMaster: func() (addr, haAddr string) { return master.addr, "10.0.0.1:10912" }, Reopen: func() { reopen <- struct{}{} },
+		startSlave := func() *Broker {
+			b := Start(t, WithClosedPorts(), OnDisk(disk), WithOptions(broker.Options{Network: network.Host("10.0.0.2")}),
+				With(SmallFiles, "brokerRole=SLAVE", "brokerId=1", "slaveReadEnable=true"))
+			b.Join(broker.Replication{
+				FindMaster: func() (addr, haAddr string) { return master.Addr, "10.0.0.1:10912" }, Reopen: func() { reopen <- struct{}{} },
 			})
 			b.OpenPorts()
 			return b
 		}
 		slave := startSlave()
 		<-reopen // for its snapshot
-		slave.stop()
+		slave.Shutdown()
 		slave = startSlave()
-		slave.addr = strings.Replace(slave.addr, "127.0.0.1", "10.0.0.2", 1)
+		slave.Addr = strings.Replace(slave.Addr, "127.0.0.1", "10.0.0.2", 1)
 
 		clients := network.Host("10.0.0.9")
-		connect := func(addr string) *testClient {
+		connect := func(addr string) *Client {
 			conn, err := client.Security{Network: clients}.Dial(t.Context(), addr, wire.EncodingJSON)
 			if err != nil {
 				t.Fatal(err)
 			}
-			return &testClient{Conn: conn, t: t}
+			return &Client{Conn: conn, T: t}
 		}
-		master.grpcAddr = "10.0.0.1:8081"
-		master.admin = connect(master.addr)
-		master.addTopic("T", "NORMAL", 1)
-		producer := master.dialGRPC("producer", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		master.GRPCTarget = "10.0.0.1:8081"
+		master.Admin = connect(master.Addr)
+		master.AddTopic("T", "NORMAL", 1)
+		producer := master.DialGRPC("producer", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return clients.Dial(ctx, addr)
 		}))
-		expect(producer, pb.Code_OK, producer.SendMessage, &pb.SendMessageRequest{Messages: []*pb.Message{{
+		Expect(producer, pb.Code_OK, producer.SendMessage, &pb.SendMessageRequest{Messages: []*pb.Message{{
 			Topic: &pb.Resource{Name: "T"}, Body: []byte("a"), SystemProperties: &pb.SystemProperties{MessageId: "a"},
 		}}})
 
 		time.Sleep(time.Minute)
-		if got := connect(slave.addr).drain("T", 0, 0, 1); got[0] != "a" {
+		if got := connect(slave.Addr).Drain("T", 0, 0, 1); got[0] != "a" {
 			t.Errorf("the slave has %q", got)
 		}
 	})

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"slices"
@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -27,69 +29,69 @@ type pendingMessages struct {
 	open, ended *wire.EndTransactionRequestHeader
 }
 
-func (c *testClient) sendPending() (p pendingMessages) {
-	c.t.Helper()
-	c.put("T", "k=retried")
-	c.expectReply(0, wire.RequestConsumerSendMsgBack,
-		&wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: int64(c.at("T", 0, 0).PhyOffset), DelayLevel: 1}, "")
-	c.mustSend(sendHeader("Delayed", 0, "DELAY\x011\x02"), []byte("delayed"))
-	c.expectPop(popHeader("p", "T", 3_600_000), "retried")
-	p.open = transactional{c}.begin("Tx", 0, "open", "")
-	p.ended = transactional{c}.begin("Tx", 0, "ended", "")
-	if cmd := (transactional{c}).commit(p.ended); cmd.Code != 0 {
-		c.t.Fatal(cmd.Remark)
+func sendPending(c *Client) (p pendingMessages) {
+	c.T.Helper()
+	c.Put("T", "k=retried")
+	c.ExpectReply(0, wire.RequestConsumerSendMsgBack,
+		&wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: int64(c.At("T", 0, 0).PhyOffset), DelayLevel: 1}, "")
+	c.MustSend(SendHeader("Delayed", 0, "DELAY\x011\x02"), []byte("delayed"))
+	c.ExpectPop(PopHeader("p", "T", 3_600_000), "retried")
+	p.open = Transactional{Client: c}.Begin("Tx", 0, "open", "")
+	p.ended = Transactional{Client: c}.Begin("Tx", 0, "ended", "")
+	if cmd := commitHalf((Transactional{Client: c}), p.ended); cmd.Code != 0 {
+		c.T.Fatal(cmd.Remark)
 	}
 	return p
 }
 
 // forceDeletion shrinks the disk until the log before end is gone.
-func (b *testBroker) forceDeletion(disk *faultfs.FS, end message.PhyOffset) {
-	b.t.Helper()
-	b.persist()
+func forceDeletion(b *Broker, disk *faultfs.FS, end message.PhyOffset) {
+	b.T.Helper()
+	b.Persist()
 	use, err := disk.DiskUsage("/data")
 	if err != nil {
-		b.t.Fatal(err)
+		b.T.Fatal(err)
 	}
 	disk.SetCapacity(100*use.Used, 87*use.Used)
-	b.awaitRetention(end)
+	b.AwaitRetention(end)
 	disk.SetCapacity(0, 0)
 }
 
 func TestAgeTakesNoPendingMessage(t *testing.T) {
 	t.Parallel()
-	for name, send := range map[string]func(c *testClient) (finish func()){
-		"delayed": func(c *testClient) func() {
-			c.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("x"))
+	for name, send := range map[string]func(c *Client) (finish func()){
+		"delayed": func(c *Client) func() {
+			c.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte("x"))
 			return nil
 		},
-		"half": func(c *testClient) func() {
-			half := transactional{c}.begin("T", 0, "x", "")
-			return func() { transactional{c}.commit(half) }
+		"half": func(c *Client) func() {
+			half := Transactional{Client: c}.Begin("T", 0, "x", "")
+			return func() { commitHalf(Transactional{Client: c}, half) }
 		},
-		"popped": func(c *testClient) func() {
-			c.put("T", "k=x")
-			popped := c.expectPop(popHeader("p", "T", 3_600_000), "x")
-			return func() { c.expectReply(0, wire.RequestAckMessage, &popped[0].ack, "") }
+		"popped": func(c *Client) func() {
+			c.Put("T", "k=x")
+			popped := c.ExpectPop(PopHeader("p", "T", 3_600_000), "x")
+			return func() { c.ExpectReply(0, wire.RequestAckMessage, &popped[0].Ack, "") }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := Start(t, With(pendingSettings...), With("fileReservedTime=0"))
-			c := dial(t, b.addr, wire.EncodingJSON)
+			c := Dial(t, b.Addr, wire.EncodingJSON)
 			finish := send(c)
-			c.fillLog(b)
-			c.fillLog(b)
-			b.persist()
+			c.FillLog(b)
+			c.FillLog(b)
+			b.Persist()
 			for range 3 {
-				b.awaitRetention(0)
+				b.AwaitRetention(0)
 			}
-			if b.store.MinPhy() != 0 {
+			if b.Store.MinPhy() != 0 {
 				t.Fatal("the file has expired")
 			}
 			if finish != nil {
 				finish()
-				b.persist()
-				b.awaitRetention(1)
+				b.Persist()
+				b.AwaitRetention(1)
 			}
 		})
 	}
@@ -99,15 +101,15 @@ func TestForcedLossOfPendingMessagesIsCounted(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := Start(t, OnDisk(disk), With(pendingSettings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.sendPending()
-	c.fillLog(b)
-	b.forceDeletion(disk, 1)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	sendPending(c)
+	c.FillLog(b)
+	forceDeletion(b, disk, 1)
 	if r := b.Stats().Retention; r.LostDelayed != 2 || r.LostHalf != 1 || r.LostPopped != 1 {
 		t.Errorf("%+v", r)
 	}
 	for _, kind := range []string{"delayed messages=2", "half messages=1", "popped messages=1"} {
-		if !strings.Contains(b.lines.String(), "kind="+kind) {
+		if !strings.Contains(b.Log.String(), "kind="+kind) {
 			t.Errorf("no line says %s", kind)
 		}
 	}
@@ -123,16 +125,16 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 			objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
 			settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "peregrine.tierIntervalMs=3600000")
 			b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
-			c := dial(t, b.addr, wire.EncodingJSON)
-			b.syncTier()
-			p := c.sendPending()
+			c := Dial(t, b.Addr, wire.EncodingJSON)
+			syncTier(b)
+			p := sendPending(c)
 			if event == "deleted topic" {
-				c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Tx"}, "")
+				c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Tx"}, "")
 			}
 			for range 2 { // the second time, the op message leaves the log too
-				end := b.store.Wrote()
-				c.fillLog(b)
-				b.forceDeletion(disk, end)
+				end := b.Store.Wrote()
+				c.FillLog(b)
+				forceDeletion(b, disk, end)
 			}
 			if r := b.Stats().Retention; r.LostDelayed+r.LostHalf+r.LostPopped != 0 || b.Stats().Tier.Gaps != 0 {
 				t.Errorf("%+v, %+v", r, b.Stats().Tier)
@@ -142,7 +144,7 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 			case "nothing":
 				cfg := *b.Config
 				cfg.Tier = ""
-				off, err := tiered.OpenSwitchedOff(tiered.Options{FS: disk, Config: &cfg, Store: b.store, Logger: b.Logger})
+				off, err := tiered.OpenSwitchedOff(tiered.Options{FS: disk, Config: &cfg, Store: b.Store, Logger: b.Logger})
 				if err == nil {
 					err = off.CheckPending(message.ScheduleTopic)
 				}
@@ -150,12 +152,12 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 					t.Errorf("a start without the tier: %v", err)
 				}
 			case "deleted topic":
-				b.syncTier()
-				c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Filler"}, "")
-				expectRemark(t, transactional{c}.commit(p.open), wire.ResponseTopicNotExist, "deleted")
+				syncTier(b)
+				c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Filler"}, "")
+				ExpectRemark(t, commitHalf(Transactional{Client: c}, p.open), wire.ResponseTopicNotExist, "deleted")
 				return
 			case "restore":
-				b.stop()
+				b.Shutdown()
 				disk = faultfs.New()
 				if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.Config, Objects: objects}); err != nil {
 					t.Fatal(err)
@@ -163,24 +165,24 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 			case "kill", "kill while the tier is down":
 				disk = disk.Kill()
 				objects.Set(tiertest.Down)
-				b.stop()
+				b.Shutdown()
 				if event == "kill" {
 					objects.Set(tiertest.None)
 				}
 			}
 			if event != "nothing" {
 				b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...), With("messageDelayLevel=0s"))
-				c = dial(t, b.addr, wire.EncodingJSON)
+				c = Dial(t, b.Addr, wire.EncodingJSON)
 				time.Sleep(10 * time.Millisecond)
 				objects.Set(tiertest.None)
-				c.expectAll("Delayed", "delayed")
-				c.expectAll("%RETRY%g", "retried")
+				c.ExpectAll("Delayed", "delayed")
+				c.ExpectAll("%RETRY%g", "retried")
 			}
 			for _, half := range []*wire.EndTransactionRequestHeader{p.ended, p.open} {
-				testutil.Eventually(t, "the commit", func() bool { return transactional{c}.commit(half).Code == 0 })
+				testutil.Eventually(t, "the commit", func() bool { return commitHalf(Transactional{Client: c}, half).Code == 0 })
 			}
-			c.expectAll("Tx", "ended open")
-			if got := b.store.Queue("Tx", 0).Next(); got != 2 {
+			c.ExpectAll("Tx", "ended open")
+			if got := b.Store.Queue("Tx", 0).Next(); got != 2 {
 				t.Errorf("%d messages are committed", got)
 			}
 		})
@@ -190,21 +192,21 @@ func TestPendingMessagesWaitInTheTier(t *testing.T) {
 func TestTierExpiresNoPendingMessage(t *testing.T) {
 	t.Parallel()
 	settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "fileReservedTime=0")
-	o := Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
+	o := broker.Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
 	b := Start(t, WithClosedPorts(), WithOptions(o), With(settings...))
-	b.tier.Now = func() message.Millis { return now() + 100*3600_000 } // every block is too old
+	b.Parts().Tier.Now = func() message.Millis { return Now() + 100*3600_000 } // every block is too old
 	b.OpenPorts()
-	c := dial(t, b.addr, wire.EncodingJSON)
-	p := c.sendPending()
-	b.persist()
-	c.offload(b)
-	b.syncTier()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	p := sendPending(c)
+	b.Persist()
+	offload(c, b)
+	syncTier(b)
 	for topic, kept := range map[string]bool{message.ScheduleTopic: true, topics.HalfTopic: true, "T": true, "Tx": false} {
-		if q := b.store.Queue(topic, 0); q.Min() == 0 || kept != (q.First() == 0) {
+		if q := b.Store.Queue(topic, 0); q.Min() == 0 || kept != (q.First() == 0) {
 			t.Errorf("%s begins at %d, and in the log at %d", topic, q.First(), q.Min())
 		}
 	}
-	if cmd := (transactional{c}).commit(p.open); cmd.Code != 0 {
+	if cmd := commitHalf((Transactional{Client: c}), p.open); cmd.Code != 0 {
 		t.Error(cmd.Remark)
 	}
 }
@@ -218,17 +220,17 @@ func TestDelayedMessageIsNotRepeatedAfterItsCopyHasLeftTheLog(t *testing.T) {
 	b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
 	c := b.Connect()
 	for _, body := range []string{"a", "b"} { // the first save follows the start, and may count a
-		c.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte(body))
-		c.offload(b)
+		c.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte(body))
+		offload(c, b)
 	}
 	disk = disk.Kill()
 	objects.limit.Store(0)
-	b.stop()
+	b.Shutdown()
 
 	b = Start(t, OnDisk(disk), WithObjects(objects.Store), With(settings...))
-	c = dial(t, b.addr, wire.EncodingJSON)
-	c.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("c"))
-	c.expectAll("T", "a b c")
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	c.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte("c"))
+	c.ExpectAll("T", "a b c")
 }
 
 func TestDiskLimitDeletesAsSoonAsItsUploadIsDone(t *testing.T) {
@@ -238,14 +240,14 @@ func TestDiskLimitDeletesAsSoonAsItsUploadIsDone(t *testing.T) {
 		"cleanResourceInterval=3600000")
 	b := Start(t, OnDisk(disk), WithObjects(newLimitedTier()), With(settings...))
 	c := b.Connect()
-	b.syncTier()
-	end := c.fillLog(b)
-	if err := b.produce.Durable(end); err != nil {
+	syncTier(b)
+	end := c.FillLog(b)
+	if err := b.Parts().Produce.Durable(end); err != nil {
 		t.Fatal(err)
 	}
 	disk.SetCapacity(1<<30, 880<<20)
-	b.store.DeleteExpiredLog()
-	testutil.Eventually(t, "the deletion", func() bool { return b.store.MinPhy() > 0 })
+	b.Store.DeleteExpiredLog()
+	testutil.Eventually(t, "the deletion", func() bool { return b.Store.MinPhy() > 0 })
 }
 
 // After a restart, nothing in the log tells how these transactions have ended.
@@ -254,20 +256,20 @@ func TestCommitThatDeliversNothingIsRejected(t *testing.T) {
 	for _, outcome := range []string{"discarded", "rolled back"} {
 		t.Run(outcome, func(t *testing.T) {
 			t.Parallel()
-			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), append([]string{"transactionCheckMax=1"}, quickChecks...)...)))
-			c := transactional{r.testClient}
-			half := c.begin("Tx", 0, "x", "")
+			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), append([]string{"transactionCheckMax=1"}, QuickChecks...)...)))
+			c := Transactional{Client: r.Client}
+			half := c.Begin("Tx", 0, "x", "")
 			if outcome == "discarded" {
-				c.join()
-				c.respondToChecks(1, func(string) int32 { return 0 })
-				testutil.Eventually(t, "the discard", func() bool { return r.b.transactions.Stats().Discarded == 1 })
+				c.Join()
+				c.RespondToChecks(1, func(string) int32 { return 0 })
+				testutil.Eventually(t, "the discard", func() bool { return r.b.Parts().Transactions.Stats().Discarded == 1 })
 			} else {
 				half.CommitOrRollback = message.SysFlagTransactionRollback
-				r.expectReply(0, wire.RequestEndTransaction, half, "")
+				r.ExpectReply(0, wire.RequestEndTransaction, half, "")
 			}
-			r.offload(r.b)
+			offload(r.Client, r.b)
 			r.restart()
-			expectRemark(t, transactional{r.testClient}.commit(half), wire.ResponseIllegalOperation, "no committed message")
+			ExpectRemark(t, commitHalf(Transactional{Client: r.Client}, half), wire.ResponseIllegalOperation, "no committed message")
 		})
 	}
 }
@@ -277,13 +279,13 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 	codes := map[string]wire.ResponseCode{"TIMER_DELAY_SEC\x013600\x02": 0, "DELAY\x011\x02": wire.ResponseSystemError}
 	for properties, want := range codes {
 		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), pendingSettings...)))
-		r.mustSend(sendHeader("T", 0, properties), []byte("x"))
-		r.deleteTopic("T")
-		tombstones := map[string]datadir.Tombstone{"T": {At: r.b.store.DeletedTopics()["T"]}}
-		testutil.Eventually(t, "the timer", func() bool { r.b.settle(); return r.b.timers.Stats().Uncopied == 0 })
+		r.MustSend(SendHeader("T", 0, properties), []byte("x"))
+		r.DeleteTopic("T")
+		tombstones := map[string]datadir.Tombstone{"T": {At: r.b.Store.DeletedTopics()["T"]}}
+		testutil.Eventually(t, "the timer", func() bool { r.b.Settle(); return r.b.Parts().Timers.Stats().Uncopied == 0 })
 		r.restart(pendingSettings...) // saves it, for which retention would wait
-		r.offload(r.b)
-		r.b.stop()
+		offload(r.Client, r.b)
+		r.b.Shutdown()
 		for i := 1; i < datadir.TombstonesMax; i++ {
 			tombstones[strconv.Itoa(i)] = datadir.Tombstone{At: 1}
 		}
@@ -292,8 +294,8 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 		}
 
 		r.restart(pendingSettings...)
-		r.expectReply(want, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Filler"}, "")
-		if !r.b.store.TopicDeletedAfter("T", 0) {
+		r.ExpectReply(want, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Filler"}, "")
+		if !r.b.Store.TopicDeletedAfter("T", 0) {
 			t.Errorf("%q: the tombstone is gone", properties)
 		}
 	}
@@ -302,37 +304,37 @@ func TestFullTombstoneListKeepsWhatPendingMessagesNeed(t *testing.T) {
 func TestTimersKeepOnlyTheTombstonesOfTheirTopics(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), With(expiringCompaction...))
-	c := dial(t, b.addr, wire.EncodingJSON)
+	b := Start(t, OnDisk(disk), With(ExpiringCompaction...))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
 	restart := func() {
-		b = Start(t, OnDisk(disk), With(expiringCompaction...))
-		c = dial(t, b.addr, wire.EncodingJSON)
+		b = Start(t, OnDisk(disk), With(ExpiringCompaction...))
+		c = Dial(t, b.Addr, wire.EncodingJSON)
 	}
 	deleteTopic := func(name string) {
-		c.mustCall(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
+		c.MustCall(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
 	}
-	c.mustSend(sendHeader("Timed", 0, inAnHour), []byte("x"))
-	c.mustSend(sendHeader("Plain", 0, ""), []byte("x"))
+	c.MustSend(SendHeader("Timed", 0, InAnHour), []byte("x"))
+	c.MustSend(SendHeader("Plain", 0, ""), []byte("x"))
 	deleteTopic("Timed")
 	deleteTopic("Plain")
-	testutil.Eventually(t, "the timer", func() bool { b.settle(); return b.timers.Stats().Uncopied == 0 })
-	b.stop() // saves it, for which retention would wait
+	testutil.Eventually(t, "the timer", func() bool { b.Settle(); return b.Parts().Timers.Stats().Uncopied == 0 })
+	b.Shutdown() // saves it, for which retention would wait
 	restart()
-	end := b.store.Wrote()
-	c.fillLog(b)
-	b.awaitRetention(end)
+	end := b.Store.Wrote()
+	c.FillLog(b)
+	b.AwaitRetention(end)
 	deleteTopic("Filler")
-	if kept := b.store.DeletedTopics(); kept["Timed"] == 0 || kept["Plain"] != 0 {
+	if kept := b.Store.DeletedTopics(); kept["Timed"] == 0 || kept["Plain"] != 0 {
 		t.Errorf("tombstones: %v", kept)
 	}
 
 	// Without its state file, the broker does not know the topics of its timers.
-	b.stop()
+	b.Shutdown()
 	overwrite(t, disk, "/data/peregrine.timers/state.json", nil)
 	restart()
-	b.stop()
+	b.Shutdown()
 	restart()
-	if deleteTopic("Other"); b.store.DeletedTopics()["Timed"] == 0 {
+	if deleteTopic("Other"); b.Store.DeletedTopics()["Timed"] == 0 {
 		t.Error("the tombstone is gone after the loss of the state file")
 	}
 }
@@ -342,17 +344,17 @@ func TestRepeatedCommitWaitsForTheTier(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	settings := append(slices.Clone(pendingSettings), "peregrine.tier=/tier", "fileReservedTime=0")
-	o := Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
+	o := broker.Options{Objects: objstore.NewDir(faultfs.New(), "/tier")}
 	b := Start(t, OnDisk(disk), WithOptions(o), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	half := transactional{c}.begin("Tx", 0, "x", "")
-	transactional{c}.commit(half)
-	c.offload(b)
-	b.stop()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	half := Transactional{Client: c}.Begin("Tx", 0, "x", "")
+	commitHalf(Transactional{Client: c}, half)
+	offload(c, b)
+	b.Shutdown()
 
 	b = Start(t, OnDisk(disk), WithOptions(o), With(settings...))
-	c = dial(t, b.addr, wire.EncodingJSON)
-	if cmd := (transactional{c}).commit(half); cmd.Code != 0 {
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	if cmd := commitHalf((Transactional{Client: c}), half); cmd.Code != 0 {
 		t.Errorf("code %d: %s", cmd.Code, cmd.Remark)
 	}
 }

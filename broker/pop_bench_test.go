@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"fmt"
@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/internal/brokertest"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -23,36 +25,36 @@ func BenchmarkPopAndAck(b *testing.B) {
 	for _, c := range []struct{ queues, count int }{{8, 1}, {8, 32}, {1024, 32}} {
 		b.Run(fmt.Sprintf("queues=%d/batch=%d", c.queues, c.count), func(b *testing.B) {
 			broker := Start(b, InDir(b.TempDir()), With("mappedFileSizeCommitLog=67108864", "mappedFileSizeConsumeQueue=400000"))
-			dial(b, broker.addr, wire.EncodingBinary).createTopic("T", int32(c.queues))
+			Dial(b, broker.Addr, wire.EncodingBinary).CreateTopic("T", int32(c.queues))
 			body := make([]byte, 1024)
 			for i := range b.N {
-				if err := broker.produce.Send(&store.Message{Record: message.Record{Topic: []byte("T"), Body: body,
+				if err := broker.Parts().Produce.Send(&store.Message{Record: message.Record{Topic: []byte("T"), Body: body,
 					QueueID: message.QueueID(i % c.queues), BodyCRC: message.BodyCRC(body),
-					BornHost: broker.storeHost}}, false); err != nil {
+					BornHost: brokertest.Host}}, false); err != nil {
 					b.Fatal(err)
 				}
 			}
-			if err := broker.engine.WaitDispatched(broker.store.Wrote(), time.Time{}); err != nil {
+			if err := broker.Parts().Engine.WaitDispatched(broker.Store.Wrote(), time.Time{}); err != nil {
 				b.Fatal(err)
 			}
 			var p pop.Poll
 			p.Request = pop.Request{Group: "G", Topic: "T", QueueID: pop.AnyQueue, Count: c.count, Invisible: time.Minute, FromMin: true}
 			res := &p.Result
-			cpuBefore, logBefore := cpu(), broker.store.Wrote()
+			cpuBefore, logBefore := cpu(), broker.Store.Wrote()
 			b.ReportAllocs()
 			b.ResetTimer()
 			for n := 0; n < b.N; n += len(res.Messages) {
-				if _, err := broker.pops.Search(&p, store.Blocking); err != nil {
+				if _, err := broker.Parts().Pops.Search(&p, store.Blocking); err != nil {
 					b.Fatal(err)
 				}
 				for i := range res.Messages {
-					if errs := broker.pops.Ack("G", "T", []pop.Handle{res.Messages[i].Handle}); errs != nil {
+					if errs := broker.Parts().Pops.Ack("G", "T", []pop.Handle{res.Messages[i].Handle}); errs != nil {
 						b.Fatal(errs)
 					}
 				}
 			}
 			b.ReportMetric((cpu()-cpuBefore)/float64(b.N), "cpu-ns/op")
-			b.ReportMetric(float64(broker.store.Wrote()-logBefore)/float64(b.N), "log-B/op")
+			b.ReportMetric(float64(broker.Store.Wrote()-logBefore)/float64(b.N), "log-B/op")
 		})
 	}
 }

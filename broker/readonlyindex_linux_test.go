@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
@@ -45,13 +46,13 @@ func TestReadOnlyIndexDirectory(t *testing.T) {
 
 func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	const messages = 5000
-	b := Start(t, OnDiskAt(fsys, dir), With(smallFiles))
-	c := dial(t, b.addr, wire.EncodingBinary)
+	b := Start(t, OnDiskAt(fsys, dir), With(SmallFiles))
+	c := Dial(t, b.Addr, wire.EncodingBinary)
 	for i := range messages {
-		c.mustSend(sendHeader("T", 0, keyProperties(fmt.Sprint("k", i))), []byte("x"))
+		c.MustSend(SendHeader("T", 0, keyProperties(fmt.Sprint("k", i))), []byte("x"))
 	}
-	c.drain("T", 0, 0, messages)
-	for deadline := time.Now().Add(waitMax); !b.Stats().Indexer.Paused; runtime.Gosched() {
+	c.Drain("T", 0, 0, messages)
+	for deadline := time.Now().Add(WaitMax); !b.Stats().Indexer.Paused; runtime.Gosched() {
 		if time.Now().After(deadline) {
 			t.Fatal("no alarm")
 		}
@@ -60,11 +61,11 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	if s.Indexer.LagBytes == 0 || s.Indexer.NewFiles != 0 || s.Index.Files != 0 {
 		t.Errorf("%+v %+v", s.Indexer, s.Index)
 	}
-	if took := time.Since(b.began); s.Indexer.Pauses > 1+int64(took/store.IndexRetryInterval) {
+	if took := time.Since(b.Began); s.Indexer.Pauses > 1+int64(took/store.IndexRetryInterval) {
 		t.Errorf("%d attempts in %v", s.Indexer.Pauses, took)
 	}
-	if n := strings.Count(b.lines.String(), "indexing paused"); n != 1 {
-		t.Errorf("%d alarms:\n%s", n, b.lines.String())
+	if n := strings.Count(b.Log.String(), "indexing paused"); n != 1 {
+		t.Errorf("%d alarms:\n%s", n, b.Log.String())
 	}
 	if _, onDisk := fsys.(sysio.OS); onDisk {
 		used := int64(0)
@@ -85,15 +86,15 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 			t.Errorf("%d bytes on the disk, %v", used, err)
 		}
 	}
-	b.stop()
+	b.Shutdown()
 	if err := lift(); err != nil {
 		t.Fatal(err)
 	}
-	b = Start(t, OnDiskAt(fsys, dir), With(smallFiles))
-	b.awaitIndex()
-	c = dial(t, b.addr, wire.EncodingBinary)
+	b = Start(t, OnDiskAt(fsys, dir), With(SmallFiles))
+	awaitIndex(b)
+	c = Dial(t, b.Addr, wire.EncodingBinary)
 	for _, key := range []string{"k0", fmt.Sprint("k", messages-1)} {
-		if code, got := c.query("T", key, false); code != wire.ResponseSuccess || len(got) != 1 {
+		if code, got := queryKey(c, "T", key, false); code != wire.ResponseSuccess || len(got) != 1 {
 			t.Errorf("%s: %d %v", key, code, got)
 		}
 	}

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"regexp"
@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
@@ -20,7 +21,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		settings  []string
-		provoke   func(b *testBroker, fsys *faultfs.FS)
+		provoke   func(b *Broker, fsys *faultfs.FS)
 		code      wire.ResponseCode
 		contains  []string
 		omits     []string // must not appear in the remark
@@ -29,13 +30,13 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 	}{
 		{
 			name:    "disk over the ratio",
-			provoke: func(b *testBroker, fsys *faultfs.FS) { fsys.SetCapacity(total, total*93/100) },
+			provoke: func(b *Broker, fsys *faultfs.FS) { fsys.SetCapacity(total, total*93/100) },
 			code:    wire.ResponseServiceNotAvailable, unhealthy: true,
 			contains: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full; rejecting sends",
 		},
 		{
 			name: "no space although the ratio allows it",
-			provoke: func(b *testBroker, fsys *faultfs.FS) {
+			provoke: func(b *Broker, fsys *faultfs.FS) {
 				fsys.SetCapacity(total, total/5)
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
@@ -45,16 +46,16 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 		},
 		{
 			name:     "the store is shutting down",
-			provoke:  func(b *testBroker, fsys *faultfs.FS) { b.produce.Shutdown() },
+			provoke:  func(b *Broker, fsys *faultfs.FS) { b.Parts().Produce.Shutdown() },
 			code:     wire.ResponseServiceNotAvailable,
 			contains: []string{"the broker is shutting down"}, omits: []string{"disk", "%"},
 		},
 		{
 			name:     "read-only broker",
 			settings: []string{"brokerPermission=4"},
-			provoke: func(b *testBroker, fsys *faultfs.FS) {
-				c := dial(b.t, b.addr, wire.EncodingJSON)
-				c.call(wire.RequestUpdateAndCreateTopic,
+			provoke: func(b *Broker, fsys *faultfs.FS) {
+				c := Dial(b.T, b.Addr, wire.EncodingJSON)
+				c.Call(wire.RequestUpdateAndCreateTopic,
 					&wire.CreateTopicRequestHeader{Topic: "Refused", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
 						TopicFilterType: "SINGLE_TAG", Order: true}, nil)
 			},
@@ -63,7 +64,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 		},
 		{
 			name: "a directory that cannot be written",
-			provoke: func(b *testBroker, fsys *faultfs.FS) {
+			provoke: func(b *Broker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen | faultfs.OpAllocate, Path: "0*", Err: syscall.EROFS})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
@@ -72,7 +73,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 		},
 		{
 			name: "no space and statfs fails",
-			provoke: func(b *testBroker, fsys *faultfs.FS) {
+			provoke: func(b *Broker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
@@ -82,7 +83,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 		},
 		{
 			name: "only statfs fails",
-			provoke: func(b *testBroker, fsys *faultfs.FS) {
+			provoke: func(b *Broker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 			},
 			code: wire.ResponseSuccess, omits: []string{"disk"}, log: "disk usage unavailable",
@@ -90,26 +91,26 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := faultfs.New()
-			b := Start(t, OnDiskAt(fsys, "store"), With(c.settings...), With(smallFiles))
-			client := dial(t, b.addr, wire.EncodingBinary)
+			b := Start(t, OnDiskAt(fsys, "store"), With(c.settings...), With(SmallFiles))
+			client := Dial(t, b.Addr, wire.EncodingBinary)
 			if c.settings == nil {
-				client.mustSend(sendHeader("Refused", 0, ""), []byte("x"))
+				client.MustSend(SendHeader("Refused", 0, ""), []byte("x"))
 			}
 			c.provoke(b, fsys)
 			body := make([]byte, 100<<10)
 			var remark string
 			health := ""
 			done := func() bool {
-				r := client.send(sendHeader("Refused", 0, ""), body)
+				r := client.Send(SendHeader("Refused", 0, ""), body)
 				remark = string(r.Remark)
-				if err := b.store.Health(); err != nil {
+				if err := b.Store.Health(); err != nil {
 					health = err.Error()
 				}
-				return wire.ResponseCode(r.Code) == c.code && (health != "") == c.unhealthy && strings.Contains(b.lines.String(), c.log)
+				return wire.ResponseCode(r.Code) == c.code && (health != "") == c.unhealthy && strings.Contains(b.Log.String(), c.log)
 			}
-			for deadline := time.Now().Add(waitMax); !done(); time.Sleep(10 * time.Millisecond) {
+			for deadline := time.Now().Add(WaitMax); !done(); time.Sleep(10 * time.Millisecond) {
 				if time.Now().After(deadline) {
-					t.Fatalf("last remark %q, health %q, log:\n%s", remark, health, b.lines.String())
+					t.Fatalf("last remark %q, health %q, log:\n%s", remark, health, b.Log.String())
 				}
 			}
 			for _, part := range c.contains {
@@ -125,8 +126,8 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 					t.Errorf("remark %q contains %q", remark, part)
 				}
 			}
-			for _, text := range []string{remark, health, b.lines.String(),
-				string(client.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)} {
+			for _, text := range []string{remark, health, b.Log.String(),
+				string(client.Call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)} {
 				if found := negative.FindString(text); found != "" {
 					t.Errorf("%q in %s", found, text)
 				}
@@ -145,17 +146,17 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 // TRANS_CHECK_MAX_TIME_TOPIC, which is created on first use.
 func TestForbiddenSendsCreateNoTopic(t *testing.T) {
 	b := Start(t)
-	c := dial(t, b.addr, wire.EncodingJSON)
-	before := b.topics.Count()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	before := b.Parts().Topics.Count()
 	for _, topic := range []string{"TRANS_CHECK_MAX_TIME_TOPIC", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC",
 		"RMQ_SYS_TRANS_OP_HALF_TOPIC", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"} {
-		cmd := c.send(sendHeader(topic, 0, ""), []byte("body"))
+		cmd := c.Send(SendHeader(topic, 0, ""), []byte("body"))
 		if want := "Sending message to topic[" + topic + "] is forbidden."; wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission ||
 			string(cmd.Remark) != want {
 			t.Errorf("%s: code %d %q, want 16 %q", topic, cmd.Code, cmd.Remark, want)
 		}
 	}
-	if after := b.topics.Count(); after != before {
+	if after := b.Parts().Topics.Count(); after != before {
 		t.Errorf("%d topics before, %d after rejected sends", before, after)
 	}
 }

@@ -1,6 +1,6 @@
 //go:build measure
 
-package broker
+package broker_test
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/produce"
 	"peregrine/internal/account"
 	"peregrine/internal/loop"
@@ -31,7 +32,7 @@ const (
 
 func asLearnerIn(dir string) Option {
 	// As a learner, the slave does not hold up sends when it exits.
-	return Combine(AsReplica(), InDir(dir), With(expiring...), With("mappedFileSizeCommitLog=4194304", "asyncLearner=true"))
+	return Combine(AsReplica(), InDir(dir), With(Expiring...), With("mappedFileSizeCommitLog=4194304", "asyncLearner=true"))
 }
 
 // A new replica gets 10,000 topics, 1 million offsets and 1 million timers, all of whose records
@@ -43,23 +44,23 @@ func TestMeasureSnapshot(t *testing.T) {
 	}
 	began := time.Now()
 	master := Start(t, asLearnerIn(t.TempDir()))
-	master.promote(1, 1)
+	master.Promote(1, 1)
 	fillForSnapshot(t, master)
 	t.Logf("filled after %v", time.Since(began))
-	master.restart(master.Disk) // which saves the timers
-	master.promote(1, 2)
-	end := master.store.Wrote()
-	for master.store.Wrote() < end+2*message.PhyOffset(master.store.SegmentBytes()) {
-		master.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, 1<<20))
+	master.Restart(master.Disk) // which saves the timers
+	master.Promote(1, 2)
+	end := master.Store.Wrote()
+	for master.Store.Wrote() < end+2*message.PhyOffset(master.Store.SegmentBytes()) {
+		master.Admin.MustSend(SendHeader("Filler", 0, ""), make([]byte, 1<<20))
 	}
 	testutil.EventuallyWithin(t, 5*time.Minute, "retention", func() bool {
-		master.store.DeleteExpiredLog()
-		return master.store.MinPhy() >= end
+		master.Store.DeleteExpiredLog()
+		return master.Store.MinPhy() >= end
 	})
 	t.Logf("the master is prepared after %v", time.Since(began))
 
 	slave := exec.Command(os.Args[0], "-test.run=^TestMeasureSnapshot$", "-test.v")
-	slave.Env = append(os.Environ(), snapshotMasterEnv+"="+master.addr)
+	slave.Env = append(os.Environ(), snapshotMasterEnv+"="+master.Addr)
 	done := make(chan error, 1)
 	go func() {
 		output, err := slave.CombinedOutput()
@@ -69,7 +70,7 @@ func TestMeasureSnapshot(t *testing.T) {
 	var sends []time.Duration
 	for ; len(done) == 0; time.Sleep(time.Millisecond) {
 		began := time.Now()
-		master.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, 128))
+		master.Admin.MustSend(SendHeader("Filler", 0, ""), make([]byte, 128))
 		sends = append(sends, time.Since(began))
 	}
 	slices.Sort(sends)
@@ -79,33 +80,34 @@ func TestMeasureSnapshot(t *testing.T) {
 	}
 }
 
-func fillForSnapshot(t *testing.T, master *testBroker) {
+func fillForSnapshot(t *testing.T, master *Broker) {
 	configs := make([]wire.TopicConfig, snapshotTopics)
 	for i := range configs {
 		configs[i] = wire.TopicConfig{TopicName: fmt.Sprint("T", i), ReadQueueNums: snapshotQueues, WriteQueueNums: snapshotQueues, Perm: 6,
 			TopicFilterType: "SINGLE_TAG"}
 	}
-	if err := master.topics.UpdateOrCreateAll(account.None, configs); err != nil {
+	if err := master.Parts().Topics.UpdateOrCreateAll(account.None, configs); err != nil {
 		t.Fatal(err)
 	}
-	batch, body, r := master.produce.NewBatch(), make([]byte, 128), newRand(1)
+	batch, body, r := master.Parts().Produce.NewBatch(), make([]byte, 128), NewRand(1)
 	for sent := 0; sent < snapshotTopics+snapshotTimers; {
-		h := sendHeader(configs[sent%snapshotTopics].TopicName, 0, "")
+		h := SendHeader(configs[sent%snapshotTopics].TopicName, 0, "")
 		if sent >= snapshotTopics {
-			h = sendHeader(string(h.Topic), 0, fmt.Sprintf("TIMER_DELAY_SEC\x01%d\x02", 3600+r.IntN(86400)))
+			h = SendHeader(string(h.Topic), 0, fmt.Sprintf("TIMER_DELAY_SEC\x01%d\x02", 3600+r.IntN(86400)))
 		}
 		if err := batch.Add(&produce.Request{Header: h, Body: body, BornHost: &brokertest.Host}); err != nil {
 			time.Sleep(10 * time.Millisecond) // flow control
 		} else if sent++; batch.Len() == 1000 {
 			batch.Commit()
 			batch.Reset()
-			master.engine.WakeDispatcher()
+			master.Parts().Engine.WakeDispatcher()
 		}
 	}
-	testutil.EventuallyWithin(t, 5*time.Minute, "the timers", func() bool { return master.timers.Stats().Pending == snapshotTimers })
+	testutil.EventuallyWithin(t, 5*time.Minute, "the timers",
+		func() bool { return master.Parts().Timers.Stats().Pending == snapshotTimers })
 	for _, c := range configs {
 		for i := range snapshotGroups * snapshotQueues {
-			master.offsets.Set(fmt.Sprint("g", i/snapshotQueues), c.TopicName, message.QueueID(i%snapshotQueues), 0)
+			master.Parts().Offsets.Set(fmt.Sprint("g", i/snapshotQueues), c.TopicName, message.QueueID(i%snapshotQueues), 0)
 		}
 	}
 }
@@ -121,14 +123,14 @@ func measureNewReplica(t *testing.T, addr string) {
 		}
 	})
 	began := time.Now()
-	slave, master := Start(t, asLearnerIn(t.TempDir())), &testBroker{addr: addr}
-	slave.assign(2, master, 1, 2)
+	slave, master := Start(t, asLearnerIn(t.TempDir())), &Broker{Addr: addr}
+	slave.Assign(2, master, 1, 2)
 	testutil.EventuallyWithin(t, 5*time.Minute, "the slave's readiness", func() bool {
-		if len(slave.Controller.reopen) > 0 {
+		if len(slave.Controller.Reopen) > 0 {
 			rss, _ := sysio.RssAnon()
 			t.Logf("reopening after %v and %d MiB received, with %d MiB", time.Since(began), slave.Stats().Snapshots.Received>>20, rss>>20)
-			slave.restart(slave.Disk)
-			slave.assign(2, master, 1, 2)
+			slave.Restart(slave.Disk)
+			slave.Assign(2, master, 1, 2)
 		}
 		return slave.RoleErr() == nil
 	})
@@ -138,7 +140,7 @@ func measureNewReplica(t *testing.T, addr string) {
 	if took > timeMax || peak > rssMax {
 		t.Errorf("want at most %v and %d MiB", timeMax, rssMax>>20)
 	}
-	slave.expectNext("T9999", 1)
+	slave.ExpectNext("T9999", 1)
 	s := slave.Stats()
 	if s.Topics < snapshotTopics || s.OffsetPairs < snapshotTopics*snapshotGroups || s.Timers.Pending != snapshotTimers {
 		t.Errorf("%d topics, %d pairs of group and topic, %d timers", s.Topics, s.OffsetPairs, s.Timers.Pending)

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/pop"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -59,18 +60,10 @@ var everyChange = []change{
 	commitChange("first", 1),
 }
 
-// tableState describes what the state log keeps, except for users and locks.
-func (b *Broker) tableState() string {
-	topics, _, _ := b.topics.Page(0, 0)
-	groups, forbidden, _, _ := b.groups.Page(0, 0)
-	return fmt.Sprintln(string(wire.EncodeBody(topics)), string(wire.EncodeBody(groups)), forbidden, string(b.pops.Modes().Body()),
-		b.offsets.Snapshot(), b.offsets.ResetPending([]byte("g"), []byte("T"), 0), b.topics.Deleting())
-}
-
-func (c *testClient) sendTwo() {
-	c.mustSend(sendHeader("T", 0, ""), []byte("a"))
-	c.mustSend(sendHeader("T", 0, ""), []byte("b"))
-	c.drain("T", 0, 0, 2)
+func sendTwo(c *Client) {
+	c.MustSend(SendHeader("T", 0, ""), []byte("a"))
+	c.MustSend(SendHeader("T", 0, ""), []byte("b"))
+	c.Drain("T", 0, 0, 2)
 }
 
 // The slave is cut off right after each response, so nothing but the log can bring it the change.
@@ -78,35 +71,35 @@ func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 	t.Parallel()
 	for n := range everyChange {
 		old, next := Start(t, AsReplica()).Pair()
-		old.admin.sendTwo()
+		sendTwo(old.Admin)
 		for _, c := range everyChange[:n+1] {
-			before := old.tableState()
-			if old.admin.expectReply(0, c.code, c.header, c.body); old.tableState() == before {
+			before := old.TableState()
+			if old.Admin.ExpectReply(0, c.code, c.header, c.body); old.TableState() == before {
 				t.Fatalf("request %d has no effect", c.code)
 			}
 		}
-		next.promote(2, 2)
-		if got, want := next.tableState(), old.tableState(); got != want {
+		next.Promote(2, 2)
+		if got, want := next.TableState(), old.TableState(); got != want {
 			t.Fatalf("after request %d, the successor has\n%s\nwant\n%s", everyChange[n].code, got, want)
 		}
-		next.stop()
-		old.stop()
+		next.Shutdown()
+		old.Shutdown()
 	}
 }
 
 func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), With(smallFiles))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 1)
-	c.sendTwo()
+	b := Start(t, OnDisk(disk), With(SmallFiles))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 1)
+	sendTwo(c)
 	heal := disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "*.json.tmp"})
 	defer heal()
 	for _, change := range everyChange[:len(everyChange)-2] { // a commit waits for no sync
-		c.expectReply(0, change.code, change.header, change.body)
+		c.ExpectReply(0, change.code, change.header, change.body)
 	}
-	if got, want := Start(t, OnDisk(disk.Kill().PowerCut(nil)), With(smallFiles)).tableState(), b.tableState(); got != want {
+	if got, want := Start(t, OnDisk(disk.Kill().PowerCut(nil)), With(SmallFiles)).TableState(), b.TableState(); got != want {
 		t.Errorf("after the start:\n%s\nwant\n%s", got, want)
 	}
 }
@@ -114,49 +107,49 @@ func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 func TestSlaveRefusesEveryChange(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With("slaveReadEnable=true")).Pair()
-	slave.Controller.masterAt.Store("") // so that it cannot forward
-	master.admin.sendTwo()
+	slave.Controller.MasterAt.Store("") // so that it cannot forward
+	sendTwo(master.Admin)
 	for _, c := range everyChange[:7] {
-		master.admin.expectReply(0, c.code, c.header, c.body)
+		master.Admin.ExpectReply(0, c.code, c.header, c.body)
 	}
-	slave.awaitSync()
-	before := slave.tableState()
+	awaitSync(slave)
+	before := slave.TableState()
 	lock := `{"clientId":"c","consumerGroup":"g","mqSet":[{"topic":"T"}]}`
 	for _, c := range append([]change{
 		{code: wire.RequestCleanExpiredConsumeQueue}, {code: wire.RequestCleanUnusedTopic},
 		{code: wire.RequestLockBatchMQ, body: lock}, {code: wire.RequestUnlockBatchMQ, body: lock},
 	}, everyChange...) {
-		slave.admin.expectReply(wire.ResponseSlaveNotAvailable, c.code, c.header, c.body)
+		slave.Admin.ExpectReply(wire.ResponseSlaveNotAvailable, c.code, c.header, c.body)
 	}
 
 	// Consumers are served, and leave no trace.
-	slave.admin.join("unknown", "c", "T", "*", 1)
-	pull := pullHeader("T", 0, 0, "*")
+	slave.Admin.Join("unknown", "c", "T", "*", 1)
+	pull := PullHeader("T", 0, 0, "*")
 	pull.ConsumerGroup = []byte("unknown")
 	pull.SysFlag |= wire.PullSysFlagCommitOffset
 	pull.CommitOffset = 1
-	if cmd := slave.admin.pull(pull); cmd.Code != 0 || slave.tableState() != before {
-		t.Errorf("code %d; the slave has\n%s\nwant\n%s", cmd.Code, slave.tableState(), before)
+	if cmd := slave.Admin.Pull(pull); cmd.Code != 0 || slave.TableState() != before {
+		t.Errorf("code %d; the slave has\n%s\nwant\n%s", cmd.Code, slave.TableState(), before)
 	}
 }
 
 func TestChangeThatNoSlaveHasFails(t *testing.T) {
 	t.Parallel()
 	old, next := Start(t, AsReplica(), With("slaveTimeout=200")).Pair()
-	testutil.Eventually(t, "a send", func() bool { return old.admin.send(sendHeader("T", 0, ""), []byte("m")).Code == 0 })
-	next.awaitSync()
-	next.role.stopSlave()
+	testutil.Eventually(t, "a send", func() bool { return old.Admin.Send(SendHeader("T", 0, ""), []byte("m")).Code == 0 })
+	awaitSync(next)
+	next.StopSlave()
 	for _, c := range []change{topicChange("New", 1, 6), topicChange("New", 1, 6), everyChange[14]} {
-		if cmd := old.admin.call(c.code, c.header, nil); cmd.Code == 0 {
+		if cmd := old.Admin.Call(c.code, c.header, nil); cmd.Code == 0 {
 			t.Errorf("request %d has succeeded", c.code)
 		}
 	}
 
 	// The successor keeps the topic, so its former master must keep the messages.
-	if cmd := old.admin.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, nil); cmd.Code == 0 {
+	if cmd := old.Admin.Call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, nil); cmd.Code == 0 {
 		t.Error("the deletion has succeeded")
 	}
-	if q := old.store.LookupQueue([]byte("T"), 0); q == nil || q.Gone() {
+	if q := old.Store.LookupQueue([]byte("T"), 0); q == nil || q.Gone() {
 		t.Error("the queue was deleted before a slave had the record")
 	}
 }
@@ -164,33 +157,33 @@ func TestChangeThatNoSlaveHasFails(t *testing.T) {
 func TestSuccessorFinishesADeletion(t *testing.T) {
 	t.Parallel()
 	old, next := Start(t, AsReplica(), With("flushConsumerOffsetInterval=3600000")).Pair()
-	old.admin.sendTwo()
-	old.offsets.Set("g", "T", 0, 2)
-	next.awaitSync()
-	if err := old.topics.Delete("T"); err != nil {
+	sendTwo(old.Admin)
+	old.Parts().Offsets.Set("g", "T", 0, 2)
+	awaitSync(next)
+	if err := old.Parts().Topics.Delete("T"); err != nil {
 		t.Fatal(err)
 	}
-	next.promote(2, 2)
-	testutil.Eventually(t, "the deletion", func() bool { return len(next.topics.Deleting()) == 0 })
-	next.admin.createTopic("T", 1)
-	next.admin.mustSend(sendHeader("T", 0, ""), []byte("new"))
-	if got := next.admin.drain("T", 0, 0, 1); got[0] != "new" || len(next.offsets.Of("g", "T")) > 0 {
-		t.Errorf("the new topic has %q, and the group %v", got, next.offsets.Of("g", "T"))
+	next.Promote(2, 2)
+	testutil.Eventually(t, "the deletion", func() bool { return len(next.Parts().Topics.Deleting()) == 0 })
+	next.Admin.CreateTopic("T", 1)
+	next.Admin.MustSend(SendHeader("T", 0, ""), []byte("new"))
+	if got := next.Admin.Drain("T", 0, 0, 1); got[0] != "new" || len(next.Parts().Offsets.Of("g", "T")) > 0 {
+		t.Errorf("the new topic has %q, and the group %v", got, next.Parts().Offsets.Of("g", "T"))
 	}
 }
 
 func TestLocksSurviveAFailover(t *testing.T) {
 	t.Parallel()
 	old, next := Start(t, AsReplica()).Pair()
-	lock := func(r *testBroker, code wire.RequestCode, client string, queue int) (granted bool) {
+	lock := func(r *Broker, code wire.RequestCode, client string, queue int) (granted bool) {
 		body := fmt.Sprintf(`{"clientId":%q,"consumerGroup":"g","mqSet":[{"topic":"T","queueId":%d}]}`, client, queue)
-		return strings.Contains(string(r.admin.expectReply(0, code, nil, body).Body), "queueId")
+		return strings.Contains(string(r.Admin.ExpectReply(0, code, nil, body).Body), "queueId")
 	}
 	lock(old, wire.RequestLockBatchMQ, "a", 0)
 	lock(old, wire.RequestLockBatchMQ, "a", 1)
 	lock(old, wire.RequestUnlockBatchMQ, "a", 1)
-	old.stop() // which closes the connection of the lock's owner
-	next.promote(2, 2)
+	old.Shutdown() // which closes the connection of the lock's owner
+	next.Promote(2, 2)
 	got := []bool{lock(next, wire.RequestLockBatchMQ, "b", 0), lock(next, wire.RequestLockBatchMQ, "b", 1),
 		lock(next, wire.RequestLockBatchMQ, "a", 0)}
 	if fmt.Sprint(got) != "[false true true]" {
@@ -202,21 +195,21 @@ func TestLocksSurviveAResetAndARestart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := Start(t, OnDisk(disk))
-	owner := dial(t, b.addr, wire.EncodingJSON)
-	owner.createTopic("T", 2)
-	owner.join("g", "owner", "T", "*", 1)
-	owner.locksQueue("owner", 0)
+	owner := Dial(t, b.Addr, wire.EncodingJSON)
+	owner.CreateTopic("T", 2)
+	owner.Join("g", "owner", "T", "*", 1)
+	locksQueue(owner, "owner", 0)
 	afterPowerCut := disk.PowerCut(rand.New(rand.NewPCG(1, 1)))
 	owner.Close()
-	b.awaitMembers()
-	check := func(event string, b *testBroker) {
-		c := dial(t, b.addr, wire.EncodingJSON)
-		if c.locksQueue("other", 0) || !c.locksQueue("other", 1) || !c.locksQueue("owner", 0) {
+	awaitMembers(b)
+	check := func(event string, b *Broker) {
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		if locksQueue(c, "other", 0) || !locksQueue(c, "other", 1) || !locksQueue(c, "owner", 0) {
 			t.Errorf("the locks have changed after a %s", event)
 		}
 	}
 	check("reset", b)
-	b.stop()
+	b.Shutdown()
 	check("restart", Start(t, OnDisk(disk)))
 	check("power cut", Start(t, OnDisk(afterPowerCut)))
 }
@@ -224,25 +217,25 @@ func TestLocksSurviveAResetAndARestart(t *testing.T) {
 // The slave's snapshot lets retention delete the POP log, but it keeps the popped messages.
 func TestSlaveFollowsThePopLog(t *testing.T) {
 	t.Parallel()
-	old, next := Start(t, AsReplica(), With(smallFiles, "fileReservedTime=0")).Pair()
-	old.admin.sendTwo()
-	old.admin.expectPop(popHeader("g", "T", 0), "a b")
-	old.admin.createTopic("Filler", 1)
+	old, next := Start(t, AsReplica(), With(SmallFiles, "fileReservedTime=0")).Pair()
+	sendTwo(old.Admin)
+	old.Admin.ExpectPop(PopHeader("g", "T", 0), "a b")
+	old.Admin.CreateTopic("Filler", 1)
 	for range 3 {
-		old.admin.mustSend(sendHeader("Filler", 0, ""), make([]byte, old.store.SegmentBytes()/2))
+		old.Admin.MustSend(SendHeader("Filler", 0, ""), make([]byte, old.Store.SegmentBytes()/2))
 	}
-	next.awaitSync()
-	last, _ := next.store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0).LastUnit()
+	awaitSync(next)
+	last, _ := next.Store.LookupQueue([]byte("rmq_sys_POP_LOG"), 0).LastUnit()
 	testutil.Eventually(t, "the snapshot", func() bool {
-		next.persist()
-		return next.store.RetainedFrom() > last.Phy
+		next.Persist()
+		return next.Store.RetainedFrom() > last.Phy
 	})
-	starts, _ := next.store.BacklogStarts()
-	if from, isKept := starts[next.store.Queue("T", 0)]; !isKept || from != 0 {
+	starts, _ := next.Store.BacklogStarts()
+	if from, isKept := starts[next.Store.Queue("T", 0)]; !isKept || from != 0 {
 		t.Errorf("the slave keeps %v", starts)
 	}
-	next.promote(2, 2)
-	if got := next.pops.Stats(); got != (pop.Stats{InFlight: 2}) {
+	next.Promote(2, 2)
+	if got := next.Parts().Pops.Stats(); got != (pop.Stats{InFlight: 2}) {
 		t.Errorf("the successor has %+v", got)
 	}
 }
@@ -250,18 +243,19 @@ func TestSlaveFollowsThePopLog(t *testing.T) {
 func TestIdleBrokersAppendNothing(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With("messageDelayLevel=1s")).Pair()
-	master.admin.sendTimer("T", "A", "TIMER_DELIVER_MS", time.Now().UnixMilli()+100)
-	master.admin.mustSend(sendHeader("T", 0, "DELAY\x011\x02"), []byte("delayed"))
-	master.admin.drain("T", 0, 0, 2)
-	commit := func() { master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2) }
+	master.Admin.SendTimer("T", "A", "TIMER_DELIVER_MS", time.Now().UnixMilli()+100)
+	master.Admin.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte("delayed"))
+	master.Admin.Drain("T", 0, 0, 2)
+	commit := func() { master.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2) }
 	commit()
-	testutil.Eventually(t, "the slave to drop the timer", func() bool { return slave.timers.Stats().Pending == 0 })
-	testutil.Eventually(t, "the slave to count the delivery", func() bool { return strings.Contains(string(slave.delays.Body()), `1":1`) })
-	slave.awaitSync()
-	end := master.store.Wrote()
+	testutil.Eventually(t, "the slave to drop the timer", func() bool { return slave.Parts().Timers.Stats().Pending == 0 })
+	testutil.Eventually(t, "the slave to count the delivery",
+		func() bool { return strings.Contains(string(slave.Parts().Delays.Body()), `1":1`) })
+	awaitSync(slave)
+	end := master.Store.Wrote()
 	commit()
-	slave.awaitSync()
-	if n := master.store.Wrote() - end; n != 0 {
+	awaitSync(slave)
+	if n := master.Store.Wrote() - end; n != 0 {
 		t.Errorf("%d bytes were appended", n)
 	}
 }
@@ -269,25 +263,25 @@ func TestIdleBrokersAppendNothing(t *testing.T) {
 func TestFullDiskStillTakesChanges(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), With(smallFiles, "cleanFileForciblyEnable=false"))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 1)
-	c.sendTwo()
+	b := Start(t, OnDisk(disk), With(SmallFiles, "cleanFileForciblyEnable=false"))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 1)
+	sendTwo(c)
 	disk.SetCapacity(1<<30, 1000<<20)
-	testutil.Eventually(t, "the disk limit", func() bool { return c.send(sendHeader("T", 0, ""), make([]byte, 1000)).Code != 0 })
+	testutil.Eventually(t, "the disk limit", func() bool { return c.Send(SendHeader("T", 0, ""), make([]byte, 1000)).Code != 0 })
 	for _, change := range everyChange {
-		c.expectReply(0, change.code, change.header, change.body)
+		c.ExpectReply(0, change.code, change.header, change.body)
 	}
 
 	// That has a limit too.
 	large := groupChange("")
 	for n := 0; ; n++ {
 		large.body = fmt.Sprintf(`{"groupName":"large","subscriptionDataSet":[{"topic":"T","expression":"%060000d"}]}`, n)
-		if cmd := c.call(large.code, nil, []byte(large.body)); cmd.Code != 0 {
-			expectRemark(t, cmd, wire.ResponseSystemError, "cannot be saved")
+		if cmd := c.Call(large.code, nil, []byte(large.body)); cmd.Code != 0 {
+			ExpectRemark(t, cmd, wire.ResponseSystemError, "cannot be saved")
 			break
 		}
-		if b.store.Wrote() > 200<<20 {
+		if b.Store.Wrote() > 200<<20 {
 			t.Fatal("the changes fill the disk")
 		}
 	}
@@ -295,27 +289,27 @@ func TestFullDiskStillTakesChanges(t *testing.T) {
 
 func TestStateRecordsAreNoMessages(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With(smallFiles, "validateSystemTopicWhenUpdateTopic=false"))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("T", 1)
-	at := b.offsetOf(message.StateLogTopic, 0, 0)
+	b := Start(t, With(SmallFiles, "validateSystemTopicWhenUpdateTopic=false"))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 1)
+	at := b.OffsetOf(message.StateLogTopic, 0, 0)
 	for name, cmd := range map[string]func() *wire.Command{
-		"send": func() *wire.Command { return c.send(sendHeader(message.StateLogTopic, 0, ""), []byte("x")) },
-		"pull": func() *wire.Command { return c.pull(pullHeader(message.StateLogTopic, 0, 0, "*")) },
+		"send": func() *wire.Command { return c.Send(SendHeader(message.StateLogTopic, 0, ""), []byte("x")) },
+		"pull": func() *wire.Command { return c.Pull(PullHeader(message.StateLogTopic, 0, 0, "*")) },
 		"pop": func() *wire.Command {
-			return c.call(wire.RequestPopMessage, popHeader("g", message.StateLogTopic, 0), nil)
+			return c.Call(wire.RequestPopMessage, PopHeader("g", message.StateLogTopic, 0), nil)
 		},
 		"view": func() *wire.Command {
-			return c.call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: at}, nil)
+			return c.Call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: at}, nil)
 		},
 		"send back": func() *wire.Command {
-			return c.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: at}, nil)
+			return c.Call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Group: "g", Offset: at}, nil)
 		},
 		"create": func() *wire.Command {
-			return c.call(wire.RequestUpdateAndCreateTopic, topicChange(message.StateLogTopic, 1, 6).header, nil)
+			return c.Call(wire.RequestUpdateAndCreateTopic, topicChange(message.StateLogTopic, 1, 6).header, nil)
 		},
 		"delete": func() *wire.Command {
-			return c.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: message.StateLogTopic}, nil)
+			return c.Call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: message.StateLogTopic}, nil)
 		},
 	} {
 		if cmd().Code == 0 {

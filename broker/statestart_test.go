@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"path/filepath"
@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -15,7 +16,7 @@ import (
 // files.
 func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	fsys := faultfs.New()
-	Start(t, OnDiskAt(fsys, "/s")).stop()
+	Start(t, OnDiskAt(fsys, "/s")).Shutdown()
 	files := map[string]string{
 		"consumerOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{"Elsewhere@G":{0:7}}}`,
 		"subscriptionGroup.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},` +
@@ -52,7 +53,7 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	})
 	b := Start(t, OnDiskAt(fsys, "/s"), With("flushConsumerOffsetInterval=10", "flushDelayOffsetInterval=10"))
 	testutil.Eventually(t, "disk operations", func() bool { return steps.Load() >= 20 })
-	b.stop()
+	b.Shutdown()
 	fsys.Observe(nil)
 	check("the end")
 }

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -9,6 +9,8 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/testutil"
@@ -18,19 +20,19 @@ import (
 )
 
 func withNamesrv(t *testing.T, settings ...string) Option {
-	return withLimit(t, sharedLimit{settings: settings, options: func(o *Options) { o.Nameserver = newNamesrv(t) }})
+	return withLimit(t, sharedLimit{settings: settings, options: func(o *broker.Options) { o.Nameserver = NewNamesrv(t) }})
 }
 
 func TestStrangersCannotTakeTheConnections(t *testing.T) {
-	query := requestFrame(wire.RequestGetBrokerClusterInfo, nil, nil)
+	query := RequestFrame(wire.RequestGetBrokerClusterInfo, nil, nil)
 	for name, c := range map[string]struct {
 		addresses int
 		input     []byte
 	}{"silent": {1, nil}, "asking": {1, query}, "silent, from many addresses": {200, nil}, "asking, from many addresses": {200, query}} {
 		t.Run(name, func(t *testing.T) {
 			b := addTenants(t, Start(t, withNamesrv(t, fewConnections...)))
-			user, anonymous := b.login("modest", "Other"), dial(t, b.NamesrvAddr(), wire.EncodingJSON)
-			anonymous.expectReply(0, wire.RequestGetBrokerClusterInfo, nil, "")
+			user, anonymous := b.login("modest", "Other"), Dial(t, b.NamesrvAddr(), wire.EncodingJSON)
+			anonymous.ExpectReply(0, wire.RequestGetBrokerClusterInfo, nil, "")
 			accepted := b.Stats().Network.Accepted
 			for i := range 600 {
 				from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(1+i%c.addresses))}}
@@ -45,12 +47,12 @@ func TestStrangersCannotTakeTheConnections(t *testing.T) {
 			if open := b.Stats().Network.Connections; open > 64 {
 				t.Errorf("%d connections", open)
 			}
-			user.mustSend(sendHeader("Other", 0, ""), []byte("x"))
+			user.MustSend(SendHeader("Other", 0, ""), []byte("x"))
 			connectsOften(b)
 			if c.input != nil { // nothing tells it from the strangers, so it has to connect again
-				anonymous = dial(t, b.NamesrvAddr(), wire.EncodingJSON)
+				anonymous = Dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 			}
-			anonymous.expectReply(0, wire.RequestGetBrokerClusterInfo, nil, "")
+			anonymous.ExpectReply(0, wire.RequestGetBrokerClusterInfo, nil, "")
 		})
 	}
 }
@@ -60,19 +62,19 @@ func TestStrangersCannotEvictAConsumer(t *testing.T) {
 	b := addTenants(t, Start(t, withLimit(t, sharedLimit{settings: smallMessages, shrink: smallNetwork})))
 	c := b.sdk("modest", "m")
 	for range 32 {
-		go c.poll(c.ctx, receiveOf("Other", "modest-g"))
+		go c.Poll(c.Ctx, ReceiveOf("Other", "modest-g"))
 	}
 	testutil.Eventually(t, "held receives", func() bool { return b.Stats().Pops.Held >= 16 })
-	stream, _ := c.settings(publishing("Other"))
+	stream, _ := c.Settings(Publishing("Other"))
 	for range 150 {
-		raw := dialHTTP2(t, b.grpcAddr)
+		raw := DialHTTP2(t, b.GRPCTarget)
 		for range 30 {
-			raw.call(pb.MessagingService_SendMessage_FullMethodName, nil, 4<<20)
-			raw.WriteData(raw.stream-1, false, []byte{0})
+			raw.Call(pb.MessagingService_SendMessage_FullMethodName, nil, 4<<20)
+			raw.WriteData(raw.Stream-1, false, []byte{0})
 		}
 	}
-	testutil.Eventually(t, "evictions", func() bool { return b.evicted() > 10 })
-	c.send(newMessage("Other", "x"))
+	testutil.Eventually(t, "evictions", func() bool { return b.Evicted() > 10 })
+	c.Send(NewMessage("Other", "x"))
 	if stream.Context().Err() != nil {
 		t.Error("the consumer was closed")
 	}
@@ -80,42 +82,42 @@ func TestStrangersCannotEvictAConsumer(t *testing.T) {
 
 func TestListingsOfStrangersDoNotDelayBrokers(t *testing.T) {
 	b := addTenants(t, Start(t, withNamesrv(t)))
-	var strangers []*testClient
+	var strangers []*Client
 	for range 50 {
-		c := dial(t, b.NamesrvAddr(), wire.EncodingJSON)
-		c.expectReply(0, wire.RequestGetAllTopicListFromNameServer, nil, "")
+		c := Dial(t, b.NamesrvAddr(), wire.EncodingJSON)
+		c.ExpectReply(0, wire.RequestGetAllTopicListFromNameServer, nil, "")
 		strangers = append(strangers, c)
 	}
 	b.blockWorkers(account.Address(netip.MustParseAddr("127.0.0.1")))
 	for _, c := range strangers {
-		c.write(bytes.Repeat(requestFrame(wire.RequestGetAllTopicListFromNameServer, nil, make([]byte, 1000)), 60))
+		c.Write(bytes.Repeat(RequestFrame(wire.RequestGetAllTopicListFromNameServer, nil, make([]byte, 1000)), 60))
 	}
 	b.awaitRejection(wire.CauseControlQueue)
-	broker := dialAs(t, b.NamesrvAddr(), "root", "root-secret")
-	broker.write(frameWith(wire.RequestRegisterBroker, map[string]string{"brokerName": "b", "brokerAddr": "127.0.0.1:1",
+	broker := DialAs(t, b.NamesrvAddr(), "root", "root-secret")
+	broker.Write(FrameWith(wire.RequestRegisterBroker, map[string]string{"brokerName": "b", "brokerAddr": "127.0.0.1:1",
 		"clusterName": "c", "haServerAddr": "127.0.0.1:2", "brokerId": "0", "compressed": "false"}, ""))
-	broker.expectCode(wire.ResponseSuccess)
+	broker.ExpectCode(wire.ResponseSuccess)
 	route := wire.GetRouteInfoRequestHeader{Topic: "missing"}
-	dial(t, b.NamesrvAddr(), wire.EncodingJSON).expectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, route, "")
+	Dial(t, b.NamesrvAddr(), wire.EncodingJSON).ExpectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, route, "")
 }
 
 func TestListingsCanNeedAUser(t *testing.T) {
 	b := addTenants(t, Start(t, withNamesrv(t, "peregrine.listingsNeedUser=true")))
-	stranger, user := dial(t, b.NamesrvAddr(), wire.EncodingJSON), dialAs(t, b.NamesrvAddr(), "modest", "modest-secret")
+	stranger, user := Dial(t, b.NamesrvAddr(), wire.EncodingJSON), DialAs(t, b.NamesrvAddr(), "modest", "modest-secret")
 	for _, code := range []wire.RequestCode{206, 224, 304, 311, 312, 313} {
 		header := wire.GetTopicsByClusterRequestHeader{Cluster: "c"}
-		stranger.expectReply(denied, code, header, "")
-		user.expectReply(0, code, header, "")
+		stranger.ExpectReply(Denied, code, header, "")
+		user.ExpectReply(0, code, header, "")
 	}
-	stranger.expectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "missing"}, "")
+	stranger.ExpectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "missing"}, "")
 }
 
-var quiet = sharedLimit{options: func(o *Options) { o.Logger = slog.New(slog.DiscardHandler) }}
+var quiet = sharedLimit{options: func(o *broker.Options) { o.Logger = slog.New(slog.DiscardHandler) }}
 
 func TestAConnectionThatGuessesIsClosed(t *testing.T) {
 	b := addTenants(t, Start(t, withLimit(t, quiet)))
-	c := dialAs(t, b.addr, "modest", "wrong")
-	guess, _ := c.signer.AppendSigned(nil, maxOffsetOf("Other", 0))
+	c := DialAs(t, b.Addr, "modest", "wrong")
+	guess, _ := c.Signer.AppendSigned(nil, maxOffsetOf("Other", 0))
 	_ = c.WriteRaw(bytes.Repeat(guess, 20_000), 0)
 	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
 	if guesses := b.Access().Stats().Unauthenticated; guesses > 200 {
@@ -127,21 +129,21 @@ func TestAConnectionThatGuessesIsClosed(t *testing.T) {
 func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 	for name, guess := range map[string]func(b tenants, user string) string{
 		"Remoting": func(b tenants, user string) string {
-			c := dialAs(b.t, b.addr, user, "wrong")
+			c := DialAs(b.t, b.Addr, user, "wrong")
 			defer c.Close()
-			c.write(maxOffsetOf("Other", 0))
-			return string(c.expectCode(denied).Remark)
+			c.Write(maxOffsetOf("Other", 0))
+			return string(c.ExpectCode(Denied).Remark)
 		},
 		"gRPC": func(b tenants, user string) string {
-			c := b.grpcAs("c", user, "wrong")
-			r, _ := c.Heartbeat(c.ctx, &pb.HeartbeatRequest{})
+			c := b.GRPCAs("c", user, "wrong")
+			r, _ := c.Heartbeat(c.Ctx, &pb.HeartbeatRequest{})
 			return r.GetStatus().GetMessage()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := addTenants(t, Start(t, withLimit(t, quiet)))
 			established, sdk := b.login("modest", "Other"), b.sdk("modest", "m")
-			sdk.send(newMessage("Other", "x"))
+			sdk.Send(NewMessage("Other", "x"))
 			if known, unknown := guess(b, "modest"), guess(b, "unknown"); known != unknown {
 				t.Errorf("%q tells a user from %q", known, unknown)
 			}
@@ -150,8 +152,8 @@ func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 					t.Fatal("all guesses were checked")
 				}
 			}
-			established.mustSend(sendHeader("Other", 0, ""), []byte("x"))
-			sdk.send(newMessage("Other", "x"))
+			established.MustSend(SendHeader("Other", 0, ""), []byte("x"))
+			sdk.Send(NewMessage("Other", "x"))
 			b.login("greedy", "T")
 		})
 	}
@@ -160,9 +162,9 @@ func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 func TestWeakPasswordsGetAWarning(t *testing.T) {
 	b := Start(t, WithACL())
 	for password, want := range map[string]int{"1": 1, "aaaaaaaaaaaaaaaa": 1, "1234567890123": 1, "u7Hq0xLm3RtZ9wKd": 0} {
-		before := b.lines.Count("weak password")
-		b.admin.expectReply(0, wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u" + password}, `{"password":"`+password+`"}`)
-		if got := b.lines.Count("weak password") - before; got != want {
+		before := b.Log.Count("weak password")
+		b.Admin.ExpectReply(0, wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u" + password}, `{"password":"`+password+`"}`)
+		if got := b.Log.Count("weak password") - before; got != want {
 			t.Errorf("%s: %d warnings", password, got)
 		}
 	}
@@ -171,13 +173,13 @@ func TestWeakPasswordsGetAWarning(t *testing.T) {
 // A proxy knows no passwords, so only the master can tell it who its client is.
 func TestALinkCountsForItsClient(t *testing.T) {
 	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-	cluster := newCluster(t, Options{Security: client.Security{Credentials: root}})
-	b := tenants{testBroker: Start(t, WithOptions(cluster.options), WithACL()), t: t}
-	b.addUser("modest", "Allow Topic:T Pub").Close()
-	cluster.register("test", b.addr)
-	proxy := cluster.startProxy(aclSettings...)
-	dialAs(t, proxy.grpcAddr, "modest", "modest-secret").mustSend(sendHeader("T", 0, ""), []byte("x"))
-	proxy.grpcAs("c", "modest", "modest-secret").send(newMessage("T", "x"))
+	cluster := NewCluster(t, broker.Options{Security: client.Security{Credentials: root}})
+	b := tenants{Broker: Start(t, WithOptions(cluster.Options), WithACL()), t: t}
+	b.AddUser("modest", "Allow Topic:T Pub").Close()
+	cluster.Register("test", b.Addr)
+	proxy := cluster.StartProxy(ACLSettings...)
+	DialAs(t, proxy.GRPCTarget, "modest", "modest-secret").MustSend(SendHeader("T", 0, ""), []byte("x"))
+	proxy.GRPCAs("c", "modest", "modest-secret").Send(NewMessage("T", "x"))
 	usage := account.Usage{}
 	proxy.Report(usage)
 	if usage["connections"][account.User("modest")] != 4 || b.heldBy("modest", "connections") != 2 {

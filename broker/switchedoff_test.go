@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"errors"
@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -21,17 +23,12 @@ const (
 	compactionOff = "enableCompaction=false"
 )
 
-func (c *testClient) deleteTopic(topic string) {
-	c.t.Helper()
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: topic}, "")
-}
-
 // expireLog removes all earlier messages from the log, without waiting for an upload.
 func (r *tierRun) expireLog() {
 	r.t.Helper()
-	end := r.b.store.Wrote()
-	r.fillLog(r.b)
-	r.b.awaitRetention(end)
+	end := r.b.Store.Wrote()
+	r.FillLog(r.b)
+	r.b.AwaitRetention(end)
 }
 
 // removeAll deletes a directory of the store.
@@ -53,51 +50,51 @@ func TestTierLearnsOfEveryDeletion(t *testing.T) {
 	for name, deletion := range map[string]func(*tierRun){
 		"off": func(r *tierRun) {
 			r.restart(tierOff)
-			r.deleteTopic("T")
+			r.DeleteTopic("T")
 			r.expireLog()
 		},
 		"off and without the queue": func(r *tierRun) {
-			r.b.stop()
+			r.b.Shutdown()
 			r.removeAll("consumequeue/T")
 			r.restart(tierOff)
-			r.deleteTopic("T")
+			r.DeleteTopic("T")
 			r.expireLog()
 		},
 		"off and used again": func(r *tierRun) {
 			r.restart(tierOff)
-			r.deleteTopic("T")
-			r.put("T", "k=c k=d k=e")
+			r.DeleteTopic("T")
+			r.Put("T", "k=c k=d k=e")
 			r.expireLog()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
-			r.createWith("Kept", "")
-			r.put("Kept", "k=a")
-			r.put("T", "k=a k=b")
-			r.offload(r.b)
+			r.CreateWith("Kept", "")
+			r.Put("Kept", "k=a")
+			r.Put("T", "k=a k=b")
+			offload(r.Client, r.b)
 			deletion(r)
-			r.deleteTopic("Filler")
-			r.createWith("T", "")
+			r.DeleteTopic("Filler")
+			r.CreateWith("T", "")
 			expectEmpty := func() {
 				t.Helper()
-				r.b.syncTier()
-				if q := r.b.store.Queue("T", 0); q.First() != q.Max() {
+				syncTier(r.b)
+				if q := r.b.Store.Queue("T", 0); q.First() != q.Max() {
 					t.Fatalf("the new topic has the offsets from %d to %d", q.First(), q.Max())
 				}
-				r.expectAll("Kept", "a")
+				r.ExpectAll("Kept", "a")
 			}
 			r.restart()
 			expectEmpty()
 
 			// The tier has the tombstone now, so it goes, and later snapshots must do without it.
-			r.offload(r.b)
-			r.deleteTopic("Filler")
-			if _, kept := r.b.store.DeletedTopics()["T"]; kept {
+			offload(r.Client, r.b)
+			r.DeleteTopic("Filler")
+			if _, kept := r.b.Store.DeletedTopics()["T"]; kept {
 				t.Error("the tombstone is kept for ever")
 			}
-			r.b.syncTier()
+			syncTier(r.b)
 			r.restore()
 			r.restart()
 			expectEmpty()
@@ -110,27 +107,27 @@ func TestTombstoneWaitsForAFailingTier(t *testing.T) {
 	t.Parallel()
 	objects := &tiertest.Store{Store: tiertest.NewMemory()}
 	r := tierRunOf(t, Start(t, withTier(objects)))
-	r.put("T", "k=a")
-	r.offload(r.b)
+	r.Put("T", "k=a")
+	offload(r.Client, r.b)
 	objects.Set(tiertest.Down)
-	r.deleteTopic("T")
-	end := r.b.store.Wrote()
-	r.fillLog(r.b)
+	r.DeleteTopic("T")
+	end := r.b.Store.Wrote()
+	r.FillLog(r.b)
 	r.disk.SetCapacity(1<<30, 1<<30/100*88)
-	r.b.awaitRetention(end)
+	r.b.AwaitRetention(end)
 	r.disk.SetCapacity(0, 0)
-	r.deleteTopic("Filler")
-	if !r.b.store.TopicDeletedAfter("T", 0) {
+	r.DeleteTopic("Filler")
+	if !r.b.Store.TopicDeletedAfter("T", 0) {
 		t.Error("the tombstone is gone, but the tier still has the topic")
 	}
 }
 
 // offloadTopic creates the topic T with the messages a and b, and removes them from the log.
 func (r *tierRun) offloadTopic(attributes string) {
-	r.createWith("T", attributes)
-	r.put("T", "j=a k=b")
-	if r.b.tier != nil {
-		r.offload(r.b)
+	r.CreateWith("T", attributes)
+	r.Put("T", "j=a k=b")
+	if r.b.Parts().Tier != nil {
+		offload(r.Client, r.b)
 	} else {
 		r.expireLog()
 	}
@@ -147,7 +144,7 @@ var featuresWithMessages = []struct {
 
 func (r *tierRun) expectRejection(code wire.RequestCode, header any, key string) {
 	r.t.Helper()
-	if cmd := r.expectReply(wire.ResponseSystemError, code, header, ""); !strings.Contains(string(cmd.Remark), key) {
+	if cmd := r.ExpectReply(wire.ResponseSystemError, code, header, ""); !strings.Contains(string(cmd.Remark), key) {
 		r.t.Errorf("the remark %q does not name %s", cmd.Remark, key)
 	}
 }
@@ -158,12 +155,12 @@ func TestSwitchedOffFeatureKeepsItsMessages(t *testing.T) {
 		for name, whileOff := range map[string]func(*tierRun){
 			"cleanExpiredCQ": func(r *tierRun) { r.expectRejection(wire.RequestCleanExpiredConsumeQueue, nil, f.key) },
 			"cleanUnusedTopic": func(r *tierRun) {
-				r.b.topics.Forget("T")
+				r.b.Parts().Topics.Forget("T")
 				r.expectRejection(wire.RequestCleanUnusedTopic, nil, f.key)
-				r.createWith("T", f.attributes)
+				r.CreateWith("T", f.attributes)
 			},
 			"lost queue": func(r *tierRun) {
-				r.b.stop()
+				r.b.Shutdown()
 				r.removeAll("consumequeue/T")
 				r.restart(f.off...)
 			},
@@ -174,9 +171,9 @@ func TestSwitchedOffFeatureKeepsItsMessages(t *testing.T) {
 				r.offloadTopic(f.attributes)
 				r.restart(f.off...)
 				whileOff(r)
-				r.put("T", "l=c")
+				r.Put("T", "l=c")
 				r.restart(f.on...)
-				r.expectAll("T", "a b c")
+				r.ExpectAll("T", "a b c")
 			})
 		}
 	}
@@ -188,7 +185,7 @@ func TestInterruptedDeletionEndsWithoutCompaction(t *testing.T) {
 	for _, recreated := range []bool{false, true} {
 		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory(), tierOff)))
 		r.offloadTopic(compacted)
-		r.b.stop()
+		r.b.Shutdown()
 		move := func(from, to string) {
 			if err := r.disk.Rename(from, to); err != nil {
 				t.Fatal(err)
@@ -196,21 +193,21 @@ func TestInterruptedDeletionEndsWithoutCompaction(t *testing.T) {
 		}
 		move("/data/compaction", "/data/saved")
 		r.restart(tierOff, compactionOff)
-		r.deleteTopic("T")
+		r.DeleteTopic("T")
 		if recreated {
-			r.createWith("T", compacted)
+			r.CreateWith("T", compacted)
 		}
-		r.b.stop()
+		r.b.Shutdown()
 		move("/data/saved", "/data/compaction")
 
 		r.restart(tierOff, compactionOff)
 		if !recreated {
-			r.createWith("T", compacted)
+			r.CreateWith("T", compacted)
 		}
-		r.put("T", "j=c k=d")
+		r.Put("T", "j=c k=d")
 		r.expireLog()
 		r.restart(tierOff)
-		if served := records(t, r.pull(pullHeader("T", 0, 0, "*")).Body); len(served) > 0 {
+		if served := Records(t, r.Pull(PullHeader("T", 0, 0, "*")).Body); len(served) > 0 {
 			t.Errorf("the new topic serves %q", served[0].Body)
 		}
 	}
@@ -222,38 +219,38 @@ func TestCompactionTopicIsTieredWithoutCompaction(t *testing.T) {
 		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 		r.offloadTopic(compacted)
 		r.restart(compactionOff)
-		r.put("T", "l=c m=d")
-		r.offload(r.b)
+		r.Put("T", "l=c m=d")
+		offload(r.Client, r.b)
 
 		// An upload between the sends puts them in two blocks, which can take two pulls.
-		if got := strings.Join(r.drain("T", 0, 2, 2), " "); got != "c d" {
+		if got := strings.Join(r.Drain("T", 0, 2, 2), " "); got != "c d" {
 			t.Errorf("the tier has %q from offset 2, want c and d", got)
 		}
-		r.expectRecords(pullHeader("T", 0, 3, "*"), "0 to 4: 3+1")
-		r.put("T", "n=e")
-		r.b.syncTier()
+		expectRecords(r.Client, PullHeader("T", 0, 3, "*"), "0 to 4: 3+1")
+		r.Put("T", "n=e")
+		syncTier(r.b)
 		if restored {
 			r.restore()
 		}
 
 		// The copy has the first two, and must take the next two from the tier.
 		r.restart()
-		r.b.awaitCompaction(5)
-		r.expectAll("T", "a b c d e")
+		awaitCompaction(r.b, 5)
+		r.ExpectAll("T", "a b c d e")
 	}
 }
 
 // startError returns why a broker does not start on the disk.
 func (r *tierRun) startError(settings ...string) error {
 	r.t.Helper()
-	r.b.stop()
+	r.b.Shutdown()
 	cfg := loadConfig(r.t, "/data", tierSettings("/tier", append(settings, "maxHashSlotNum=1000", "maxIndexNum=20000")...))
 	st, err := store.Open(store.Options{FS: r.disk, Config: cfg})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer st.Close(false)
-	b, err := New(Options{Config: config.NewLive(cfg, nil), FS: r.disk, Store: st, Logger: slog.New(slog.DiscardHandler)})
+	b, err := broker.New(broker.Options{Config: config.NewLive(cfg, nil), FS: r.disk, Store: st, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}
@@ -267,8 +264,8 @@ func TestStartThatNeedsTheTierIsRefused(t *testing.T) {
 		"restored": (*tierRun).restore,
 		"not copied": func(r *tierRun) {
 			r.restart(compactionOff)
-			r.put("T", "l=c")
-			r.offload(r.b)
+			r.Put("T", "l=c")
+			offload(r.Client, r.b)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -281,10 +278,10 @@ func TestStartThatNeedsTheTierIsRefused(t *testing.T) {
 				t.Fatalf("the start has returned %v", err)
 			}
 			r.restart()
-			r.b.syncTier()
-			r.b.awaitCompaction(int64(r.b.store.Queue("T", 0).Max()))
+			syncTier(r.b)
+			awaitCompaction(r.b, int64(r.b.Store.Queue("T", 0).Max()))
 			r.restart(tierOff)
-			r.expectAll("T", "a b")
+			r.ExpectAll("T", "a b")
 		})
 	}
 }
@@ -293,25 +290,25 @@ func TestStartThatNeedsTheTierIsRefused(t *testing.T) {
 func TestLightQueuesKeepTheirOffsetsWhileOff(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := Start(t, OnDisk(disk), With(expiring...), WithLightQueues()).ConnectWithTopic()
-	c.sendLight("a", "%LMQ%a")
-	c.sendLight("b", "%LMQ%a")
-	b.offsets.Set("%LMQ%g", "%LMQ%a", 0, 2)
-	b.persist()
+	b, c := Start(t, OnDisk(disk), With(Expiring...), WithLightQueues()).ConnectWithTopic()
+	c.SendLight("a", "%LMQ%a")
+	c.SendLight("b", "%LMQ%a")
+	b.Parts().Offsets.Set("%LMQ%g", "%LMQ%a", 0, 2)
+	b.Persist()
 	disk = disk.Kill()
-	b.stop()
+	b.Shutdown()
 
-	b = Start(t, OnDisk(disk), With(expiring...))
-	r := &tierRun{t: t, testClient: dial(t, b.addr, wire.EncodingJSON)}
+	b = Start(t, OnDisk(disk), With(Expiring...))
+	r := &tierRun{t: t, Client: Dial(t, b.Addr, wire.EncodingJSON)}
 	r.expectRejection(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "enableLmq")
-	b.expire(t, r.testClient)
-	r.expectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
-	b.stop()
+	b.Expire(t, r.Client)
+	r.ExpectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
+	b.Shutdown()
 
-	b, c = Start(t, OnDisk(disk), With(expiring...), WithLightQueues()).ConnectWithTopic()
-	c.sendLight("c", "%LMQ%a")
-	b.expectLight(t, c, "%LMQ%a", 2, "code 0 next 3 c")
-	if offset, _ := b.offsets.Query([]byte("%LMQ%g"), []byte("%LMQ%a"), 0); offset != 2 {
+	b, c = Start(t, OnDisk(disk), With(Expiring...), WithLightQueues()).ConnectWithTopic()
+	c.SendLight("c", "%LMQ%a")
+	b.ExpectLight(t, c, "%LMQ%a", 2, "code 0 next 3 c")
+	if offset, _ := b.Parts().Offsets.Query([]byte("%LMQ%g"), []byte("%LMQ%a"), 0); offset != 2 {
 		t.Errorf("the group is at %d", offset)
 	}
 }
@@ -323,12 +320,12 @@ func TestCompleteDropsWhatTheMasterHasRemovedFromTheTier(t *testing.T) {
 	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
 	r.offloadTopic(compacted)
 	r.restart(compactionOff)
-	r.put("T", "m=c l=d")
-	r.offload(r.b)
+	r.Put("T", "m=c l=d")
+	offload(r.Client, r.b)
 	r.restart()
-	r.b.awaitCompaction(4)
-	master := r.pull(pullHeader("T", 0, 3, "*")).Body
-	err := r.b.compactor.Complete(r.b.store.Queue("T", 0), func(message.QueueOffset) ([]byte, message.QueueOffset, error) {
+	awaitCompaction(r.b, 4)
+	master := r.Pull(PullHeader("T", 0, 3, "*")).Body
+	err := r.b.Parts().Compactor.Complete(r.b.Store.Queue("T", 0), func(message.QueueOffset) ([]byte, message.QueueOffset, error) {
 		return master, 4, nil
 	})
 	if err != nil {
@@ -336,7 +333,7 @@ func TestCompleteDropsWhatTheMasterHasRemovedFromTheTier(t *testing.T) {
 	}
 
 	// The first two are nowhere else, and the master may only have lost them.
-	r.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 4: 0+1 1+1 3+1")
+	expectRecords(r.Client, PullHeader("T", 0, 0, "*"), "0 to 4: 0+1 1+1 3+1")
 }
 
 // Compaction copies in order, so the message in the log waits for the one in the tier.
@@ -344,25 +341,25 @@ func TestFullDiskWaitsForACopyFromAFailingTier(t *testing.T) {
 	t.Parallel()
 	objects := &tiertest.Store{Store: tiertest.NewMemory()}
 	r := tierRunOf(t, Start(t, withTier(objects, compactionOff)))
-	r.createWith("T", compacted)
-	r.put("T", "k=a")
-	r.offload(r.b)
-	r.b.stop()
+	r.CreateWith("T", compacted)
+	r.Put("T", "k=a")
+	offload(r.Client, r.b)
+	r.b.Shutdown()
 	objects.Set(tiertest.Down)
 	r.restart()
-	r.put("T", "l=b")
-	end := r.b.store.Wrote()
-	r.fillLog(r.b)
+	r.Put("T", "l=b")
+	end := r.b.Store.Wrote()
+	r.FillLog(r.b)
 
 	r.disk.SetCapacity(1<<30, 1<<30/100*95)
-	testutil.Eventually(t, "the rejection", func() bool { return r.b.store.AppendError() != nil })
-	r.b.awaitRetention(0)
-	expectRemark(t, r.send(sendHeader("Filler", 0, ""), []byte("x")), wire.ResponseServiceNotAvailable, "disk full")
-	if r.b.store.MinPhy() >= end || !strings.Contains(r.b.lines.String(), "the disk limit waits") {
-		t.Fatalf("the log begins at %d; messages: %s", r.b.store.MinPhy(), r.b.lines.String())
+	testutil.Eventually(t, "the rejection", func() bool { return r.b.Store.AppendError() != nil })
+	r.b.AwaitRetention(0)
+	ExpectRemark(t, r.Send(SendHeader("Filler", 0, ""), []byte("x")), wire.ResponseServiceNotAvailable, "disk full")
+	if r.b.Store.MinPhy() >= end || !strings.Contains(r.b.Log.String(), "the disk limit waits") {
+		t.Fatalf("the log begins at %d; messages: %s", r.b.Store.MinPhy(), r.b.Log.String())
 	}
 
 	objects.Set(tiertest.None)
-	r.b.awaitRetention(end)
-	r.expectAll("T", "a b")
+	r.b.AwaitRetention(end)
+	r.ExpectAll("T", "a b")
 }

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
@@ -94,11 +95,11 @@ func TestOnlyCurrentTablesAreTakenOver(t *testing.T) {
 		editFile(t, dir+"/config/topics.json", func([]byte) []byte { return text })
 		b := Start(t, InDir(dir), With(settings...))
 		kept, _ := os.ReadFile(dir + "/taken-over/0001/config/topics.json")
-		if (b.topics.Find("InFile") != nil) != c.fromFile || (b.topics.Find("KEmpty") == nil) != c.fromFile ||
+		if (b.Parts().Topics.Find("InFile") != nil) != c.fromFile || (b.Parts().Topics.Find("KEmpty") == nil) != c.fromFile ||
 			bytes.Equal(kept, text) == c.fromFile {
 			t.Errorf("%s: the wrong tables are served or kept", c.name)
 		}
-		b.stop()
+		b.Shutdown()
 	}
 }
 
@@ -106,16 +107,16 @@ func TestOnlyCurrentTablesAreTakenOver(t *testing.T) {
 func TestStaleDatabasesAreMovedAway(t *testing.T) {
 	dir, settings := unpackKind(t, "rocksdb")
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createTopic("KGone", 1)
-	c.mustSend(sendHeader("KGone", 0, ""), []byte("new"))
-	b.stop()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("KGone", 1)
+	c.MustSend(SendHeader("KGone", 0, ""), []byte("new"))
+	b.Shutdown()
 	if err := os.CopyFS(dir, os.DirFS(dir+"/taken-over/0001")); err != nil {
 		t.Fatal(err)
 	}
 	b = Start(t, InDir(dir), With(settings...))
-	if got := dial(t, b.addr, wire.EncodingJSON).drain("KGone", 0, 0, 1); got[0] != "new" || b.store.Recovery().FullScan {
-		t.Errorf("got %q after %+v", got, b.store.Recovery())
+	if got := Dial(t, b.Addr, wire.EncodingJSON).Drain("KGone", 0, 0, 1); got[0] != "new" || b.Store.Recovery().FullScan {
+		t.Errorf("got %q after %+v", got, b.Store.Recovery())
 	}
 	if _, err := os.Stat(dir + "/taken-over/0002/consumequeue/CURRENT"); err != nil {
 		t.Error(err)
@@ -148,12 +149,12 @@ func TestUsersAreTakenOverOnce(t *testing.T) {
 		Entries: []wire.PolicyEntryInfo{{Actions: []string{"Pub", "Sub"}, Decision: "Allow", Resource: "Topic:KRocks"}}}}}})
 	state.Users = state.Users[:1]
 	err := b.Access().Replace(state)
-	b.stop()
+	b.Shutdown()
 	if err := errors.Join(err, os.Rename(dir+"/taken-over/0001/config/users", dir+"/config/users")); err != nil {
 		t.Fatal(err)
 	}
 	b = Start(t, InDir(dir), With(settings...))
-	if users := b.Access().Export().Users; len(users) != 1 || b.lines.Count("config/users is ignored") != 1 {
+	if users := b.Access().Export().Users; len(users) != 1 || b.Log.Count("config/users is ignored") != 1 {
 		t.Errorf("a revoked user is back, or there is no warning: %v", users)
 	}
 }
@@ -162,20 +163,20 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 	dir, settings := unpackKind(t, "propcrc", "enabledAppendPropCRC=true", "forceVerifyPropCRC=true", "messageDelayLevel=1s 1s 1s",
 		"enableLmq=true", "enableMultiDispatch=true")
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
 	for _, properties := range []string{"DELAY\x011\x02", "TIMER_DELAY_MS\x0110\x02", "TRAN_MSG\x01true\x02PGROUP\x01p\x02",
 		"__CRC32#\x011234567890\x02a\x01b", "INNER_MULTI_DISPATCH\x01%LMQ%a\x02"} {
-		c.mustSend(sendHeader("KCrc", 0, properties), []byte("x"))
+		c.MustSend(SendHeader("KCrc", 0, properties), []byte("x"))
 	}
 	back := &wire.ConsumerSendMsgBackRequestHeader{Group: "G", DelayLevel: 1}
-	if cmd := c.call(wire.RequestConsumerSendMsgBack, back, nil); cmd.Code != 0 {
+	if cmd := c.Call(wire.RequestConsumerSendMsgBack, back, nil); cmd.Code != 0 {
 		t.Fatal(cmd.Remark)
 	}
-	c.drain("KCrc", 0, 9, 4)
-	c.drain("%RETRY%G", 0, 0, 1)
-	b.stop()
+	c.Drain("KCrc", 0, 9, 4)
+	c.Drain("%RETRY%G", 0, 0, 1)
+	b.Shutdown()
 	log, _ := os.ReadFile(dir + "/commitlog/00000000000000000000")
-	all, rest := records(t, log[:b.store.Wrote()]), log
+	all, rest := Records(t, log[:b.Store.Wrote()]), log
 	for _, v := range all {
 		if !v.HasPropertyCRC() || !v.CheckPropertyCRC(rest) || bytes.Count(v.Properties, []byte("__CRC32#")) != 1 {
 			t.Errorf("%s at %d: %q", v.Topic, v.PhyOffset, v.Properties)
@@ -187,16 +188,16 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 	editFile(t, dir+"/commitlog/00000000000000000000", func(b []byte) []byte { b[19]++; return b })
 	for run := range 2 {
 		b = Start(t, InDir(dir), With(settings...))
-		got := records(t, dial(t, b.addr, wire.EncodingJSON).pull(pullHeader("KCrc", 0, 0, "*")).Body)
-		if report := b.store.Recovery(); len(got) > 0 && got[0].QueueOffset == 0 || report.CorruptCount != int64(run) {
+		got := Records(t, Dial(t, b.Addr, wire.EncodingJSON).Pull(PullHeader("KCrc", 0, 0, "*")).Body)
+		if report := b.Store.Recovery(); len(got) > 0 && got[0].QueueOffset == 0 || report.CorruptCount != int64(run) {
 			t.Errorf("run %d serves the record, or has not found it: %+v", run, report)
 		}
-		b.stop()
+		b.Shutdown()
 	}
 
 	b = Start(t, InDir(dir), With(settings[:5]...))
-	dial(t, b.addr, wire.EncodingJSON).mustSend(sendHeader("KCrc", 0, ""), []byte("x"))
-	b.stop()
+	Dial(t, b.Addr, wire.EncodingJSON).MustSend(SendHeader("KCrc", 0, ""), []byte("x"))
+	b.Shutdown()
 	expectRejection(t, dir, settings, "has no property CRC", "forceVerifyPropCRC=false")
 }
 
@@ -221,7 +222,7 @@ func TestMissingLogDirectoriesAreRefused(t *testing.T) {
 	if _, err := store.Open(store.Options{Config: other}); !errors.Is(err, store.ErrLocked) {
 		t.Errorf("another broker on one of the directories: %v", err)
 	}
-	b.stop()
+	b.Shutdown()
 	expectRejection(t, dir, with("log-a log-b log-c last"), "00000000000000000000 is missing", "not mounted")
 	expectRejection(t, dir, with("log-c"), "00000000000000196608 is missing")
 }
@@ -233,19 +234,19 @@ func TestSlaveOfADLedgerLog(t *testing.T) {
 	disk := storetest.InMemory(t, "testdata/kinds/dledger.tar.gz", "/data")
 	disk.AllowMoves()
 	master, slave := Start(t, AsReplica(), OnDisk(disk), With(settings...)), Start(t, AsReplica(), With(settings...))
-	master.promote(1, 1)
-	slave.catchUp(2, master, 1, 1)
+	master.Promote(1, 1)
+	slave.CatchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.admin.mustSend(sendHeader("KRaft", 0, ""), []byte("next"))
-	slave.awaitSync()
-	want := master.admin.drain("KRaft", 0, 0, 121)
-	master.stop()
-	slave.promote(2, 2)
-	slave.awaitIndex()
-	if got := slave.admin.drain("KRaft", 0, 0, 121); !slices.Equal(got, want) || slave.store.OldestStoreTime() <= 0 {
-		t.Errorf("the slave has other messages, or none at %d", slave.store.OldestStoreTime())
+	master.Admin.MustSend(SendHeader("KRaft", 0, ""), []byte("next"))
+	awaitSync(slave)
+	want := master.Admin.Drain("KRaft", 0, 0, 121)
+	master.Shutdown()
+	slave.Promote(2, 2)
+	awaitIndex(slave)
+	if got := slave.Admin.Drain("KRaft", 0, 0, 121); !slices.Equal(got, want) || slave.Store.OldestStoreTime() <= 0 {
+		t.Errorf("the slave has other messages, or none at %d", slave.Store.OldestStoreTime())
 	}
-	if _, bodies := slave.admin.query("KRaft", "k150", false); len(bodies) != 1 {
+	if _, bodies := queryKey(slave.Admin, "KRaft", "k150", false); len(bodies) != 1 {
 		t.Errorf("%d messages have the key", len(bodies))
 	}
 }
@@ -260,13 +261,13 @@ func TestDLedgerFilesExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := Start(t, InDir(dir), With(settings[1:]...), With("fileReservedTime=0", "storePathDLedgerCommitLog="+data))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.drain("KRaft", 1, 0, 123)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.Drain("KRaft", 1, 0, 123)
 	for range 3 {
-		c.mustSend(sendHeader("KRaft", 0, ""), make([]byte, 40000))
+		c.MustSend(SendHeader("KRaft", 0, ""), make([]byte, 40000))
 	}
-	testutil.Eventually(t, "the expiry", func() bool { b.store.DeleteExpiredLog(); return b.store.MinPhy() >= 196608 })
-	if left, _ := filepath.Glob(data + "/*"); len(left) != 1 || !b.stop() {
+	testutil.Eventually(t, "the expiry", func() bool { b.Store.DeleteExpiredLog(); return b.Store.MinPhy() >= 196608 })
+	if left, _ := filepath.Glob(data + "/*"); len(left) != 1 || !b.Shutdown() {
 		t.Errorf("left: %v", left)
 	}
 	if kept, _ := filepath.Glob(data + "/taken-over/*"); len(kept) != 2 || len(verifyStore(t, dir, 200, 1000)) > 0 {
@@ -278,11 +279,11 @@ func TestDLedgerLogIsRestoredFromTheTier(t *testing.T) {
 	dir, settings := unpackKind(t, "dledger", "peregrine.tier="+t.TempDir(), "enableLmq=true", "enableMultiDispatch=true",
 		"flushIntervalCommitLog=5", "flushCommitLogLeastPages=0")
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.mustSend(sendHeader("KRaft", 0, "INNER_MULTI_DISPATCH\x01%LMQ%a\x02"), []byte("next"))
-	want := c.drain("KRaft", 0, 0, 121)
-	b.syncTier()
-	b.stop()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.MustSend(SendHeader("KRaft", 0, "INNER_MULTI_DISPATCH\x01%LMQ%a\x02"), []byte("next"))
+	want := c.Drain("KRaft", 0, 0, 121)
+	syncTier(b)
+	b.Shutdown()
 	cfg := *b.Config
 	cfg.StorePathRootDir = t.TempDir()
 	cfg.StorePathCommitLog = cfg.StorePathRootDir + "/log-a," + cfg.StorePathRootDir + "/log-b"
@@ -290,10 +291,10 @@ func TestDLedgerLogIsRestoredFromTheTier(t *testing.T) {
 		t.Fatal(err)
 	}
 	b = Start(t, InDir(cfg.StorePathRootDir), With(settings...), With("storePathCommitLog="+cfg.StorePathCommitLog))
-	c = dial(t, b.addr, wire.EncodingJSON)
-	testutil.Eventually(t, "the light queue", func() bool { return len(records(t, c.pull(pullHeader("%LMQ%a", 0, 0, "*")).Body)) == 1 })
-	got := c.drain("KRaft", 0, 0, 121)
-	if report := b.store.Recovery(); !slices.Equal(got, want) || report.CorruptCount > 0 || report.Checked != 244 {
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	testutil.Eventually(t, "the light queue", func() bool { return len(Records(t, c.Pull(PullHeader("%LMQ%a", 0, 0, "*")).Body)) == 1 })
+	got := c.Drain("KRaft", 0, 0, 121)
+	if report := b.Store.Recovery(); !slices.Equal(got, want) || report.CorruptCount > 0 || report.Checked != 244 {
 		t.Errorf("%d messages after %+v", len(got), report)
 	}
 }

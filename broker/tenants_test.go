@@ -1,8 +1,10 @@
-package broker
+package broker_test
 
 import (
 	"testing"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/budget"
 )
 
@@ -10,21 +12,21 @@ import (
 // address. "greedy" may use the topics T and greedy-*, and the groups greedy-*. "modest" has the
 // topics Other and modest-*, and the groups modest-*.
 type tenants struct {
-	*testBroker
+	*Broker
 	t *testing.T
 }
 
 // greedy and modest return a new connection of that user.
-func (b tenants) greedy() *testClient { return b.as("greedy") }
-func (b tenants) modest() *testClient { return b.as("modest") }
+func (b tenants) greedy() *Client { return b.As("greedy") }
+func (b tenants) modest() *Client { return b.As("modest") }
 
 // sharedLimit is a row of docs/reference/limits.md that accounts share.
 type sharedLimit struct {
 	name     string
 	settings []string
-	shrink   func(*budget.Memory) // optional; it gets the budgets of smallContainer
-	options  func(*Options)       // optional
-	hangs    bool                 // the broker has a name server that never responds
+	shrink   func(*budget.Memory)  // optional; it gets the budgets of SmallContainer
+	options  func(*broker.Options) // optional
+	hangs    bool                  // the broker has a name server that never responds
 
 	// exhaust takes all that greedy can get, over many connections and groups. It must fail the
 	// test unless it has reached the limit.
@@ -96,7 +98,7 @@ func TestNoTenantCanExhaustALimitForAnother(t *testing.T) {
 
 // withLimit enables access control, and makes a limit easy to reach.
 func withLimit(t *testing.T, limit sharedLimit) Option {
-	o := smallContainer
+	o := SmallContainer
 	if limit.shrink != nil {
 		limit.shrink(&o.Limits.Memory)
 	}
@@ -109,10 +111,10 @@ func withLimit(t *testing.T, limit sharedLimit) Option {
 	return Combine(WithOptions(o), With("peregrine.eventLoops=1"), With(limit.settings...), WithACL())
 }
 
-func addTenants(t *testing.T, started *testBroker) tenants {
+func addTenants(t *testing.T, started *Broker) tenants {
 	b := tenants{started, t}
 	for user, topic := range map[string]string{"greedy": "T", "modest": "Other"} {
-		b.addUser(user, "Allow Topic:"+topic+" Pub,Sub", "Allow Topic:"+user+"-* Pub,Sub", "Allow Group:"+user+"-* Sub").Close()
+		b.AddUser(user, "Allow Topic:"+topic+" Pub,Sub", "Allow Topic:"+user+"-* Pub,Sub", "Allow Group:"+user+"-* Sub").Close()
 	}
 	return b
 }

@@ -1,10 +1,8 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"net"
 	"strings"
@@ -15,6 +13,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/front/frontend"
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
@@ -25,7 +24,7 @@ import (
 // This file has the rows of sharedLimits for what connections and requests hold.
 
 func longPollOf(group, topic string) []byte {
-	h := pullAs(group, topic)
+	h := PullAs(group, topic)
 	h.SysFlag |= wire.PullSysFlagSuspend
 	h.SuspendTimeoutMillis = 100_000
 	return wire.AppendPullRequest(nil, wire.EncodingJSON, wire.RequestPullMessage, 1, h)
@@ -47,30 +46,23 @@ var fewSessions = ceiling(16<<10, budget.Sessions, budget.HalfOffsets)
 
 func (b tenants) heldBy(user, limit string) int64 { return b.Usage()[limit][account.User(user)] }
 
-func frameWith(code wire.RequestCode, fields map[string]string, body string) []byte {
-	header, _ := json.Marshal(map[string]any{"code": code, "opaque": 1, "version": wire.Version, "extFields": fields})
-	frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(header)+len(body)))
-	frame = binary.BigEndian.AppendUint32(frame, uint32(len(header)))
-	return append(append(frame, header...), body...)
-}
-
 func maxOffsetOf(topic string, padding int) []byte {
-	return frameWith(wire.RequestGetMaxOffset, map[string]string{"topic": topic, "queueId": "0"}, strings.Repeat("x", padding))
+	return FrameWith(wire.RequestGetMaxOffset, map[string]string{"topic": topic, "queueId": "0"}, strings.Repeat("x", padding))
 }
 
 // login returns a connection that has authenticated.
-func (b tenants) login(user, topic string) *testClient {
-	c := b.as(user)
-	c.write(maxOffsetOf(topic, 0))
-	c.expectCode(wire.ResponseSuccess)
+func (b tenants) login(user, topic string) *Client {
+	c := b.As(user)
+	c.Write(maxOffsetOf(topic, 0))
+	c.ExpectCode(wire.ResponseSuccess)
 	return c
 }
 
-func sends(b tenants) { b.modest().mustSend(sendHeader("Other", 0, ""), make([]byte, 300_000)) }
+func sends(b tenants) { b.modest().MustSend(SendHeader("Other", 0, ""), make([]byte, 300_000)) }
 
 func exhaustHeldPulls(b tenants) {
 	for i := range 120 {
-		b.greedy().write(longPollOf(fmt.Sprint("greedy-", i), "T"))
+		b.greedy().Write(longPollOf(fmt.Sprint("greedy-", i), "T"))
 	}
 	b.awaitRejection(wire.CauseHeldPulls)
 }
@@ -78,11 +70,11 @@ func exhaustHeldPulls(b tenants) {
 func holdsPulls(b tenants) {
 	c := b.modest()
 	for range 10 {
-		c.write(longPollOf("modest-g", "Other"))
+		c.Write(longPollOf("modest-g", "Other"))
 	}
-	c.write(wire.AppendSendRequestV2(nil, c.Encoding, 2, wire.FlagOneway, sendHeader("Other", 0, ""), []byte("x")))
+	c.Write(wire.AppendSendRequestV2(nil, c.Encoding, 2, wire.FlagOneway, SendHeader("Other", 0, ""), []byte("x")))
 	for range 10 {
-		c.expectCode(wire.ResponseSuccess)
+		c.ExpectCode(wire.ResponseSuccess)
 	}
 }
 
@@ -91,56 +83,56 @@ func exhaustConnections(b tenants) {
 		b.login("greedy", "T")
 	}
 	c := b.greedy()
-	c.write(maxOffsetOf("T", 0))
-	expectRemark(b.t, c.receive(), wire.ResponseSystemBusy, "peregrine.maxConnections); user greedy")
+	c.Write(maxOffsetOf("T", 0))
+	ExpectRemark(b.t, c.Receive(), wire.ResponseSystemBusy, "peregrine.maxConnections); user greedy")
 }
 
 func connectsOften(b tenants) {
-	var conns []*testClient
+	var conns []*Client
 	for range 20 {
 		conns = append(conns, b.login("modest", "Other"))
 	}
 	for _, c := range conns {
-		c.mustSend(sendHeader("Other", 0, ""), []byte("x"))
+		c.MustSend(SendHeader("Other", 0, ""), []byte("x"))
 	}
 }
 
 // The frame of modest is the largest and has stalled longest.
 func exhaustInbound(b tenants) {
 	c := b.login("modest", "Other")
-	frame, _ := c.signer.AppendSigned(nil, maxOffsetOf("Other", 200_000))
-	c.signer = nil
-	c.write(frame[:100_000])
+	frame, _ := c.Signer.AppendSigned(nil, maxOffsetOf("Other", 200_000))
+	c.Signer = nil
+	c.Write(frame[:100_000])
 	for range 80 {
 		_ = b.login("greedy", "T").WriteRaw(maxOffsetOf("T", 60_000)[:50_000], 0)
 	}
-	testutil.Eventually(b.t, "an eviction", func() bool { return b.evicted() > 0 })
-	c.write(frame[100_000:])
-	c.expectCode(wire.ResponseSuccess)
+	testutil.Eventually(b.t, "an eviction", func() bool { return b.Evicted() > 0 })
+	c.Write(frame[100_000:])
+	c.ExpectCode(wire.ResponseSuccess)
 }
 
 func exhaustOutbound(b tenants) {
-	b.greedy().mustSend(sendHeader("T", 0, ""), make([]byte, 4<<20))
+	b.greedy().MustSend(SendHeader("T", 0, ""), make([]byte, 4<<20))
 	for i := range 30 {
 		c := b.greedy()
 		for range 4 {
-			c.write(longPollOf(fmt.Sprint("greedy-", i), "T"))
+			c.Write(longPollOf(fmt.Sprint("greedy-", i), "T"))
 		}
 	}
-	testutil.Eventually(b.t, "an eviction", func() bool { return b.evicted() > 0 })
+	testutil.Eventually(b.t, "an eviction", func() bool { return b.Evicted() > 0 })
 }
 
 func pullsALargeMessage(b tenants) {
 	c := b.modest()
-	c.mustSend(sendHeader("Other", 0, ""), make([]byte, 1<<20))
-	c.write(longPollOf("modest-g", "Other"))
-	c.expectCode(wire.ResponseSuccess)
+	c.MustSend(SendHeader("Other", 0, ""), make([]byte, 1<<20))
+	c.Write(longPollOf("modest-g", "Other"))
+	c.ExpectCode(wire.ResponseSuccess)
 }
 
 // blockWorkers gives each connection of an account a job that takes until release.
 func (b tenants) blockWorkers(id account.ID) (release func()) {
 	released, done := make(chan struct{}), make(chan struct{})
-	l := b.front.Loops()[0]
+	l := b.Parts().Front.Loops()[0]
 	l.Post(frontend.TaskFunc(func() {
 		defer close(done)
 		for c := range l.Conns {
@@ -158,29 +150,29 @@ func (b tenants) blockWorkers(id account.ID) (release func()) {
 // The jobs in front stand for any amount of CPU, so that the test does not depend on how long the
 // filters take.
 func exhaustWorkers(b tenants) {
-	var conns []*testClient
+	var conns []*Client
 	for range 300 {
 		conns = append(conns, b.login("greedy", "T"))
 	}
 	b.blockWorkers(account.User("greedy"))
 	for i, c := range conns {
-		h := popHeader(fmt.Sprint("greedy-", i), "T", 0)
+		h := PopHeader(fmt.Sprint("greedy-", i), "T", 0)
 		h.ExpType = "SQL92"
 		h.Exp = strings.Repeat("a=1 OR ", 999) + fmt.Sprint("a=", i)
-		c.write(requestFrame(wire.RequestPopMessage, h, nil))
-		c.write(maxOffsetOf("T", 2000))
+		c.Write(RequestFrame(wire.RequestPopMessage, h, nil))
+		c.Write(maxOffsetOf("T", 2000))
 	}
 	b.awaitRejection(wire.CauseControlQueue)
 }
 
 func usesAWorker(b tenants) {
 	c := b.modest()
-	c.write(maxOffsetOf("Other", 50_000))
-	c.expectCode(wire.ResponseSuccess)
+	c.Write(maxOffsetOf("Other", 50_000))
+	c.ExpectCode(wire.ResponseSuccess)
 }
 
 func filteredPull(group, topic, expression string) []byte {
-	h := sqlPull(pullHeader(topic, 0, 0, expression))
+	h := SQLPull(PullHeader(topic, 0, 0, expression))
 	h.ConsumerGroup = []byte(group)
 	return wire.AppendPullRequest(nil, wire.EncodingJSON, wire.RequestPullMessage, 1, h)
 }
@@ -188,14 +180,14 @@ func filteredPull(group, topic, expression string) []byte {
 // The first units have left the queue's ring, and their file hangs.
 func exhaustColdReaders(b tenants) {
 	const count = 9000
-	send, _ := b.admin.signer.AppendSigned(nil, onewaySend("T", "x"))
-	_ = b.admin.WriteRaw(bytes.Repeat(send, count), 0)
-	b.offsetOf("T", 0, count-1)
-	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: newGate(b.t)})
+	send, _ := b.Admin.Signer.AppendSigned(nil, OnewaySend("T", "x"))
+	_ = b.Admin.WriteRaw(bytes.Repeat(send, count), 0)
+	b.OffsetOf("T", 0, count-1)
+	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: NewGate(b.t)})
 	for i := range 300 {
 		c := b.greedy()
 		for range 4 {
-			c.write(filteredPull(fmt.Sprint("greedy-", i%10), "T", "a=1"))
+			c.Write(filteredPull(fmt.Sprint("greedy-", i%10), "T", "a=1"))
 		}
 	}
 	b.awaitRejection(wire.CauseColdReads)
@@ -203,26 +195,26 @@ func exhaustColdReaders(b tenants) {
 
 func pullsWithAFilter(b tenants) {
 	c := b.modest()
-	c.mustSend(sendHeader("Other", 0, "a\x011\x02"), []byte("x"))
-	b.offsetOf("Other", 0, 0)
-	c.write(filteredPull("modest-g", "Other", "a=1"))
-	c.expectCode(wire.ResponseSuccess)
+	c.MustSend(SendHeader("Other", 0, "a\x011\x02"), []byte("x"))
+	b.OffsetOf("Other", 0, 0)
+	c.Write(filteredPull("modest-g", "Other", "a=1"))
+	c.ExpectCode(wire.ResponseSuccess)
 }
 
 // replyToSelf registers a producer, and sends it a reply. It returns the next frame.
 func (b tenants) replyToSelf(user, topic, id string) *wire.Command {
-	c := b.as(user)
-	c.expectReply(0, wire.RequestHeartBeat, nil, `{"clientID":"`+id+`","producerDataSet":[{"groupName":"`+id+`"}]}`)
+	c := b.As(user)
+	c.ExpectReply(0, wire.RequestHeartBeat, nil, `{"clientID":"`+id+`","producerDataSet":[{"groupName":"`+id+`"}]}`)
 	fields := map[string]string{"a": id, "b": topic, "c": "TBW102", "d": "1", "e": "0", "f": "0", "g": "1", "h": "0",
 		"i": "REPLY_TO_CLIENT\x01" + id + "\x02"}
-	c.write(frameWith(wire.RequestSendReplyMessageV2, fields, strings.Repeat("x", 50_000)))
-	return c.receive()
+	c.Write(FrameWith(wire.RequestSendReplyMessageV2, fields, strings.Repeat("x", 50_000)))
+	return c.Receive()
 }
 
 func exhaustRelay(b tenants) {
 	for i := range 100 {
 		if cmd := b.replyToSelf("greedy", "T", fmt.Sprint("greedy-", i)); cmd.IsResponse() {
-			expectRemark(b.t, cmd, wire.ResponseSystemBusy, "share of the pending calls to clients")
+			ExpectRemark(b.t, cmd, wire.ResponseSystemBusy, "share of the pending calls to clients")
 			return
 		}
 	}
@@ -235,10 +227,10 @@ func getsAReply(b tenants) {
 	}
 }
 
-func (b tenants) sdk(user, id string) *grpcClient { return b.grpcAs(id, user, user+"-secret") }
+func (b tenants) sdk(user, id string) *GRPCClient { return b.GRPCAs(id, user, user+"-secret") }
 
 func exhaustSessions(b tenants) {
-	beat := func(c *grpcClient) { expect(c, pb.Code_OK, c.Heartbeat, &pb.HeartbeatRequest{}) }
+	beat := func(c *GRPCClient) { Expect(c, pb.Code_OK, c.Heartbeat, &pb.HeartbeatRequest{}) }
 	beat(b.sdk("modest", "only"))
 	for i := range 40 {
 		beat(b.sdk("greedy", fmt.Sprint(i)))
@@ -249,12 +241,12 @@ func exhaustSessions(b tenants) {
 }
 
 func exhaustHalves(b tenants) {
-	b.addTopic("modest-tx", "TRANSACTION", 1)
-	b.addTopic("greedy-tx", "TRANSACTION", 1)
-	b.sdk("modest", "m").send(newMessage("modest-tx", "x", asHalf))
+	b.AddTopic("modest-tx", "TRANSACTION", 1)
+	b.AddTopic("greedy-tx", "TRANSACTION", 1)
+	b.sdk("modest", "m").Send(NewMessage("modest-tx", "x", AsHalf))
 	c := b.sdk("greedy", "g")
 	for i := range 300 {
-		c.send(newMessage("greedy-tx", fmt.Sprint(i), asHalf))
+		c.Send(NewMessage("greedy-tx", fmt.Sprint(i), AsHalf))
 	}
 	if held := b.heldBy("greedy", "grpc_transactions"); held != 255 {
 		b.t.Fatalf("%d transactions", held)
@@ -271,20 +263,20 @@ func keepsOne(limit string) func(tenants) {
 }
 
 // isAccepted reports whether a request is still without a response when a later one has got its.
-func (c *testClient) isAccepted(request []byte, topic string) bool {
-	c.write(request)
-	c.write(maxOffsetOf(topic, 0))
-	return wire.ResponseCode(c.receive().Code) == wire.ResponseSuccess
+func isAccepted(c *Client, request []byte, topic string) bool {
+	c.Write(request)
+	c.Write(maxOffsetOf(topic, 0))
+	return wire.ResponseCode(c.Receive().Code) == wire.ResponseSuccess
 }
 
 func sendFrameTo(topic string) []byte {
-	return wire.AppendSendRequestV2(nil, wire.EncodingJSON, 2, 0, sendHeader(topic, 0, ""), []byte("x"))
+	return wire.AppendSendRequestV2(nil, wire.EncodingJSON, 2, 0, SendHeader(topic, 0, ""), []byte("x"))
 }
 
 // repeatUntilRefused sends a request on one new connection of greedy after another.
 func (b tenants) repeatUntilRefused(request []byte) {
 	for i := range 300 {
-		if !b.greedy().isAccepted(request, "T") && i > 0 {
+		if !isAccepted(b.greedy(), request, "T") && i > 0 {
 			return
 		}
 	}
@@ -292,13 +284,13 @@ func (b tenants) repeatUntilRefused(request []byte) {
 }
 
 func exhaustGate(b tenants) {
-	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(b.t)})
+	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Gate: NewGate(b.t)})
 	b.repeatUntilRefused(sendFrameTo("T"))
 	b.awaitRejection(wire.CausePendingAcks)
 }
 
 func waitsForTheGate(b tenants) {
-	if !b.modest().isAccepted(sendFrameTo("Other"), "Other") {
+	if !isAccepted(b.modest(), sendFrameTo("Other"), "Other") {
 		b.t.Error("the send was refused")
 	}
 }
@@ -314,14 +306,14 @@ func silentServer(t *testing.T) func() []string {
 }
 
 func assignmentOf(group, topic string) []byte {
-	return requestFrame(wire.RequestQueryAssignment, nil,
+	return RequestFrame(wire.RequestQueryAssignment, nil,
 		[]byte(`{"topic":"`+topic+`","consumerGroup":"`+group+`","clientId":"c","strategyName":"AVG","messageModel":"CLUSTERING"}`))
 }
 
 func exhaustAssignments(b tenants) { b.repeatUntilRefused(assignmentOf("greedy-g", "T")) }
 
 func waitsForAnAssignment(b tenants) {
-	if !b.modest().isAccepted(assignmentOf("modest-g", "Other"), "Other") {
+	if !isAccepted(b.modest(), assignmentOf("modest-g", "Other"), "Other") {
 		b.t.Error("the query was refused")
 	}
 }
@@ -332,7 +324,7 @@ func exhaustWaitingCalls(b tenants) {
 		c := b.sdk("greedy", fmt.Sprint(i))
 		for range 10 {
 			go func() {
-				r, _ := c.QueryRoute(c.ctx, &pb.QueryRouteRequest{Topic: named("T")})
+				r, _ := c.QueryRoute(c.Ctx, &pb.QueryRouteRequest{Topic: Named("T")})
 				if r.GetStatus().GetCode() == pb.Code_TOO_MANY_REQUESTS && strings.Contains(r.Status.Message, "user greedy") {
 					refused.Add(1)
 				}
@@ -346,7 +338,7 @@ func waitsForARoute(b tenants) {
 	c := b.sdk("modest", "m")
 	var served atomic.Bool
 	go func() {
-		r, err := c.QueryRoute(c.ctx, &pb.QueryRouteRequest{Topic: named("Other")})
+		r, err := c.QueryRoute(c.Ctx, &pb.QueryRouteRequest{Topic: Named("Other")})
 		served.Store(err == nil && r.Status.Code != pb.Code_TOO_MANY_REQUESTS)
 	}()
 	testutil.Eventually(b.t, "room for the call", func() bool { return served.Load() || b.heldBy("modest", "grpc_waiting_bytes") > 0 })

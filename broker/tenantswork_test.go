@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"bytes"
@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"peregrine/broker"
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/tables/owners"
 	"peregrine/broker/timer"
 	"peregrine/internal/budget"
@@ -20,31 +22,31 @@ import (
 
 // This file has the rows of sharedLimits for what the broker's services do or remember for a user.
 
-var fillsTransactions = filling{nil, func(c *testClient, user string, i int) *wire.Command {
+var fillsTransactions = filling{nil, func(c *Client, user string, i int) *wire.Command {
 	properties := fmt.Sprintf("UNIQ_KEY\x01%d\x02TRAN_MSG\x01true\x02PGROUP\x01PG\x02", i)
-	return c.send(sendHeader(topicOfTenant[user], 0, properties), []byte("x"))
+	return c.Send(SendHeader(topicOfTenant[user], 0, properties), []byte("x"))
 }, wire.ResponseSystemBusy}
 
 // A recall need not name a timer that exists.
 var fillsRecalls = filling{func(b tenants, user string) {
 	disk, _ := b.Disk.DiskUsage("/data")
 	b.startNear(user, owners.Recalls, disk.Total/16-20_000)
-}, func(c *testClient, user string, i int) *wire.Command {
+}, func(c *Client, user string, i int) *wire.Command {
 	topic := topicOfTenant[user]
-	_, handle := timer.AppendHandle(nil, []byte(topic), "test", now()+3600_000, fmt.Append(nil, i))
-	return c.call(wire.RequestRecallMessage, wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: string(handle)}, nil)
+	_, handle := timer.AppendHandle(nil, []byte(topic), "test", Now()+3600_000, fmt.Append(nil, i))
+	return c.Call(wire.RequestRecallMessage, wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: string(handle)}, nil)
 }, wire.ResponseSystemBusy}
 
 var smallIdempotence = ceiling(256<<10, budget.Idempotence)
 
 // sendKeys sends the same n messages each time, and returns how many of them were stored.
 func (b tenants) sendKeys(user, topic string, n int) message.QueueOffset {
-	c, q := b.as(user), b.store.Queue(topic, 0)
+	c, q := b.As(user), b.Store.Queue(topic, 0)
 	before := q.Next()
 	for i := range n {
-		h := sendHeader(topic, 0, fmt.Sprintf("UNIQ_KEY\x01%d\x02", i))
+		h := SendHeader(topic, 0, fmt.Sprintf("UNIQ_KEY\x01%d\x02", i))
 		h.BornTimestamp = 1
-		c.mustSend(h, []byte("x"))
+		c.MustSend(h, []byte("x"))
 	}
 	return q.Next() - before
 }
@@ -52,11 +54,11 @@ func (b tenants) sendKeys(user, topic string, n int) message.QueueOffset {
 // Each of greedy's topics is smaller than the one of modest.
 func exhaustIdempotence(b tenants) {
 	allowAll(b, "greedy")
-	b.admin.setWindow("Other", "3600")
-	testutil.Eventually(b.t, "the end of the rebuild", b.idempotence.Ready)
+	b.Admin.SetWindow("Other", "3600")
+	testutil.Eventually(b.t, "the end of the rebuild", b.Parts().Idempotence.Ready)
 	b.sendKeys("modest", "Other", 200)
 	for i := range 60 {
-		if !b.greedy().setWindow(entryName("greedy", i), "3600") {
+		if !b.greedy().SetWindow(entryName("greedy", i), "3600") {
 			b.t.Fatal("greedy cannot create a topic")
 		}
 		b.sendKeys("greedy", entryName("greedy", i), 1)
@@ -75,12 +77,12 @@ func storesNoDuplicate(b tenants) {
 // pullCreatesQueue reports whether a held pull gets a queue on which a message would wake it.
 func (b tenants) pullCreatesQueue(user string, i int) bool {
 	topic := entryName(user, i)
-	b.admin.createTopic(topic, 1)
-	h := pullAs(user+"-g", topic)
+	b.Admin.CreateTopic(topic, 1)
+	h := PullAs(user+"-g", topic)
 	h.SysFlag |= wire.PullSysFlagSuspend
 	h.SuspendTimeoutMillis = 1
-	b.as(user).pull(h)
-	return b.store.LookupQueue([]byte(topic), 0) != nil
+	b.As(user).Pull(h)
+	return b.Store.LookupQueue([]byte(topic), 0) != nil
 }
 
 func exhaustUnusedQueues(b tenants) {
@@ -106,7 +108,7 @@ type stallingObjects struct {
 
 const stallingBytes = 2000
 
-func stallingTier(o *Options) { o.Objects = &stallingObjects{Store: tiertest.NewMemory()} }
+func stallingTier(o *broker.Options) { o.Objects = &stallingObjects{Store: tiertest.NewMemory()} }
 
 func (s *stallingObjects) Get(ctx context.Context, name string, offset, n int64) ([]byte, error) {
 	if until, ok := s.until.Load().(context.Context); ok && n >= stallingBytes {
@@ -121,30 +123,30 @@ func exhaustTier(b tenants) {
 	body := make([]byte, stallingBytes)
 	_, _ = rand.Read(body)
 	var pulls, searches []byte
-	signer := b.greedy().signer
+	signer := b.greedy().Signer
 	for i := range blocks {
 		topic := entryName("greedy", i)
-		b.admin.createWith(topic, "+reserve.time=1000")
-		at := offsetOf(b.t, b.admin.mustSend(sendHeader(topic, 0, ""), body))
+		b.Admin.CreateWith(topic, "+reserve.time=1000")
+		at := OffsetOf(b.t, b.Admin.MustSend(SendHeader(topic, 0, ""), body))
 		pulls, _ = signer.AppendSigned(pulls, longPollOf("greedy-g", topic))
-		searches, _ = signer.AppendSigned(searches, requestFrame(wire.RequestConsumerSendMsgBack, sendBackOf("greedy-g", at, 1), nil))
+		searches, _ = signer.AppendSigned(searches, RequestFrame(wire.RequestConsumerSendMsgBack, SendBackOf("greedy-g", at, 1), nil))
 	}
-	b.admin.createWith("Other", "+reserve.time=1000")
+	b.Admin.CreateWith("Other", "+reserve.time=1000")
 	storeOne(b, "modest")
-	b.admin.offload(b.testBroker)
+	offload(b.Admin, b.Broker)
 	b.Options.Objects.(*stallingObjects).until.Store(b.t.Context())
 	for _, frames := range [][]byte{pulls, searches} {
 		c := b.greedy()
-		c.signer = nil
-		c.write(bytes.Repeat(frames, 110))
-		cmd := c.receive()
+		c.Signer = nil
+		c.Write(bytes.Repeat(frames, 110))
+		cmd := c.Receive()
 		for !strings.Contains(string(cmd.Remark), "waiting for the tier") || cmd.Code == int32(wire.ResponseSystemError) {
-			cmd = c.receive() // another limit, or a timeout on a slow machine
+			cmd = c.Receive() // another limit, or a timeout on a slow machine
 		}
-		expectBusy(b.t, cmd, "user greedy has used its share")
+		ExpectBusy(b.t, cmd, "user greedy has used its share")
 	}
 }
 
 func readsTheTier(b tenants) {
-	expectRemark(b.t, b.modest().pull(pullAs("modest-g", "Other")), wire.ResponseSuccess, "")
+	ExpectRemark(b.t, b.modest().Pull(PullAs("modest-g", "Other")), wire.ResponseSuccess, "")
 }

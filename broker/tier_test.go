@@ -1,8 +1,7 @@
-package broker
+package broker_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -14,6 +13,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/replica/ha"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
@@ -29,57 +29,31 @@ import (
 
 func tierSettings(tier string, more ...string) []string {
 	return slices.Concat([]string{"peregrine.tier=" + tier, "mappedFileSizeConsumeQueue=6000", "deleteConsumeQueueFilesInterval=0"},
-		expiringCompaction, more)
+		ExpiringCompaction, more)
 }
 
-func (b *testBroker) syncTier() {
-	b.t.Helper()
+func syncTier(b *Broker) {
+	b.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
 	if err := b.SyncTier(ctx); err != nil {
-		b.t.Fatal(err)
+		b.T.Fatal(err)
 	}
-}
-
-// fillLog ends the current log file and returns an offset in the next.
-func (c *testClient) fillLog(b *testBroker) message.PhyOffset {
-	c.t.Helper()
-	for range 6 {
-		c.mustSend(sendHeader("Filler", 0, ""), make([]byte, 50_000))
-	}
-	b.settle()
-	return b.store.Wrote()
 }
 
 // offload removes all earlier messages from the log.
-func (c *testClient) offload(b *testBroker) {
-	c.t.Helper()
-	end := b.store.Wrote()
-	c.fillLog(b)
-	b.syncTier()
-	b.awaitRetention(end)
-}
-
-func (b *testBroker) awaitRetention(end message.PhyOffset) {
-	b.t.Helper()
-	testutil.EventuallyWithin(b.t, 30*time.Second, "retention", func() bool { b.store.DeleteExpiredLog(); return b.store.MinPhy() >= end })
-	passes := b.store.Retention().Passes // the next one begins after the queues are trimmed
-	testutil.Eventually(b.t, "the next pass", func() bool { b.store.DeleteExpiredLog(); return b.store.Retention().Passes > passes })
+func offload(c *Client, b *Broker) {
+	c.T.Helper()
+	end := b.Store.Wrote()
+	c.FillLog(b)
+	syncTier(b)
+	b.AwaitRetention(end)
 }
 
 func offsetIn(cmd *wire.Command) int64 {
 	h := wire.OffsetResponseHeader{Offset: -1}
 	_ = wire.DecodeHeader(cmd, &h)
 	return h.Offset
-}
-
-// expectAll pulls a queue from its start.
-func (c *testClient) expectAll(topic, bodies string) {
-	c.t.Helper()
-	n := len(strings.Fields(bodies))
-	if got := strings.Join(c.drain(topic, 0, 0, n)[:n], " "); got != bodies {
-		c.t.Errorf("%s has %q, want %q", topic, got, bodies)
-	}
 }
 
 func searchHeader(topic string, at message.Millis, boundary string) *wire.SearchOffsetRequestHeader {
@@ -100,7 +74,7 @@ func TestFailedStartLeavesTheTierAlone(t *testing.T) {
 	if err := b.Start(t.Context(), taken.Addr().String(), "", ""); err == nil {
 		t.Error("started on a port that is in use")
 	}
-	if !b.stop() {
+	if !b.Shutdown() {
 		t.Error("the shutdown is not clean")
 	}
 	if written, err := os.ReadDir(tier); err != nil || len(written) > 0 {
@@ -114,53 +88,53 @@ func TestTierReadThrough(t *testing.T) {
 	objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
 	settings := tierSettings("/tier", "enablePropertyFilter=true")
 	b := Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", "+reserve.time=1000")
-	c.createWith("B", batchCQ)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", "+reserve.time=1000")
+	c.CreateWith("B", batchCQ)
 
 	// The upload that follows a start must not split these messages. A search for the time at which
 	// a block begins reads nothing, and so would not fail below.
-	b.syncTier()
+	syncTier(b)
 	for _, pair := range []string{"k=a", "j=b", "k=c"} {
-		c.put("T", pair)
+		c.Put("T", pair)
 		time.Sleep(2 * time.Millisecond)
 	}
-	c.sendBatch("B", batchID, "a b c")
-	c.sendBatch("B", batchID, strings.Repeat("z ", 100))
-	second := c.at("T", 0, 1)
-	b.offsets.Commit(account.None, []byte("late"), []byte("T"), 0, 0)
-	c.offload(b)
-	c.put("T", "k=d")
-	b.awaitIndex()
-	if lost := b.Stats().Lost; lost != 0 || b.store.Queue("T", 0).Min() != 3 {
-		t.Fatalf("%d messages count as lost, and the log begins at %d", lost, b.store.Queue("T", 0).Min())
+	sendBatch(c, "B", batchID, "a b c")
+	sendBatch(c, "B", batchID, strings.Repeat("z ", 100))
+	second := c.At("T", 0, 1)
+	b.Parts().Offsets.Commit(account.None, []byte("late"), []byte("T"), 0, 0)
+	offload(c, b)
+	c.Put("T", "k=d")
+	awaitIndex(b)
+	if lost := b.Stats().Lost; lost != 0 || b.Store.Queue("T", 0).Min() != 3 {
+		t.Fatalf("%d messages count as lost, and the log begins at %d", lost, b.Store.Queue("T", 0).Min())
 	}
 	view := &wire.ViewMessageRequestHeader{Offset: int64(second.PhyOffset)}
 	restart := func(fault tiertest.Fault) { // empties the cache
 		objects.Set(tiertest.None)
-		b.stop()
+		b.Shutdown()
 		objects.Set(fault)
 		b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
-		c = dial(t, b.addr, wire.EncodingJSON)
-		b.awaitIndex()
+		c = Dial(t, b.Addr, wire.EncodingJSON)
+		awaitIndex(b)
 	}
 	for _, fault := range []tiertest.Fault{tiertest.Down, tiertest.Corrupt} {
 		restart(fault)
 		for _, cmd := range []func() *wire.Command{
-			func() *wire.Command { return c.pull(pullHeader("T", 0, 0, "*")) },
-			func() *wire.Command { return c.call(wire.RequestPopMessage, popHeader("p", "T", 10_000), nil) },
-			func() *wire.Command { return c.call(wire.RequestViewMessageByID, view, nil) },
+			func() *wire.Command { return c.Pull(PullHeader("T", 0, 0, "*")) },
+			func() *wire.Command { return c.Call(wire.RequestPopMessage, PopHeader("p", "T", 10_000), nil) },
+			func() *wire.Command { return c.Call(wire.RequestViewMessageByID, view, nil) },
 			func() *wire.Command {
-				return c.call(wire.RequestSearchOffsetByTimestamp, searchHeader("T", second.StoreTimestamp, "LOWER"), nil)
+				return c.Call(wire.RequestSearchOffsetByTimestamp, searchHeader("T", second.StoreTimestamp, "LOWER"), nil)
 			},
 			func() *wire.Command {
-				return c.call(wire.RequestInvokeBrokerToResetOffset,
+				return c.Call(wire.RequestInvokeBrokerToResetOffset,
 					&wire.ResetOffsetRequestHeader{Topic: "T", Group: "p", Timestamp: int64(second.StoreTimestamp)}, nil)
 			},
 		} {
-			expectRemark(t, cmd(), wire.ResponseSystemError, "reading the tier failed")
+			ExpectRemark(t, cmd(), wire.ResponseSystemError, "reading the tier failed")
 		}
-		if min := offsetIn(c.call(wire.RequestGetMinOffset, &wire.TopicQueueRequestHeader{Topic: "T"}, nil)); min != 0 {
+		if min := offsetIn(c.Call(wire.RequestGetMinOffset, &wire.TopicQueueRequestHeader{Topic: "T"}, nil)); min != 0 {
 			t.Errorf("the minimum has risen to %d", min)
 		}
 	}
@@ -169,28 +143,28 @@ func TestTierReadThrough(t *testing.T) {
 	restart(tiertest.Hanging)
 	const waiting = 20
 	for range waiting {
-		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), pullHeader("T", 0, 0, "*")))
-		c.write(wire.AppendRequest(nil, c.Encoding, wire.RequestViewMessageByID, c.next(), 0, wire.LanguageGo, wire.Version, view, nil))
+		c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.Next(), PullHeader("T", 0, 0, "*")))
+		c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestViewMessageByID, c.Next(), 0, wire.LanguageGo, wire.Version, view, nil))
 	}
-	c.expectRecords(pullHeader("T", 0, 3, "*"), "0 to 4: 3+1")
-	c.expectReply(0, wire.RequestGetMaxOffset, &wire.TopicQueueRequestHeader{Topic: "T"}, "")
+	expectRecords(c, PullHeader("T", 0, 3, "*"), "0 to 4: 3+1")
+	c.ExpectReply(0, wire.RequestGetMaxOffset, &wire.TopicQueueRequestHeader{Topic: "T"}, "")
 	objects.Set(tiertest.None)
 	for range 2 * waiting {
-		if cmd := c.receive(); cmd.Code != 0 || len(records(t, cmd.Body)) == 0 {
+		if cmd := c.Receive(); cmd.Code != 0 || len(Records(t, cmd.Body)) == 0 {
 			t.Fatalf("after the wait: code %d %s", cmd.Code, cmd.Remark)
 		}
 	}
 
 	restart(tiertest.None)
-	c.expectAll("T", "a b c d")
-	c.expectRecords(pullHeader("T", 0, 0, "b"), "0 to 4: 1+1")
-	c.expectRecords(pullHeader("B", 0, 1, "*"), "0 to 3: 0+3")
-	c.expectRecords(pullHeader("B", 0, 4, "*"), "0 to 103: 3+100")
-	c.expectPop(popHeader("p", "T", 10_000), "a b c d")
-	if _, got := c.query("T", "k", false); strings.Join(got, " ") != "a c d" {
+	c.ExpectAll("T", "a b c d")
+	expectRecords(c, PullHeader("T", 0, 0, "b"), "0 to 4: 1+1")
+	expectRecords(c, PullHeader("B", 0, 1, "*"), "0 to 3: 0+3")
+	expectRecords(c, PullHeader("B", 0, 4, "*"), "0 to 103: 3+100")
+	c.ExpectPop(PopHeader("p", "T", 10_000), "a b c d")
+	if _, got := queryKey(c, "T", "k", false); strings.Join(got, " ") != "a c d" {
 		t.Errorf("found %q by key", got)
 	}
-	if _, got := c.query("T", "b", true); strings.Join(got, " ") != "b" {
+	if _, got := queryKey(c, "T", "b", true); strings.Join(got, " ") != "b" {
 		t.Errorf("found %q by id", got)
 	}
 	for _, s := range []struct {
@@ -198,22 +172,22 @@ func TestTierReadThrough(t *testing.T) {
 		boundary string
 		want     int64
 	}{{0, "LOWER", 0}, {second.StoreTimestamp, "LOWER", 1}, {second.StoreTimestamp + 1, "LOWER", 2}, {second.StoreTimestamp, "UPPER", 1},
-		{now() + 1, "LOWER", 4}, {now(), "UPPER", 3}} {
-		if got := offsetIn(c.call(wire.RequestSearchOffsetByTimestamp, searchHeader("T", s.at, s.boundary), nil)); got != s.want {
+		{Now() + 1, "LOWER", 4}, {Now(), "UPPER", 3}} {
+		if got := offsetIn(c.Call(wire.RequestSearchOffsetByTimestamp, searchHeader("T", s.at, s.boundary), nil)); got != s.want {
 			t.Errorf("search %+v: got %d", s, got)
 		}
 	}
-	c.expectReply(0, wire.RequestConsumerSendMsgBack,
+	c.ExpectReply(0, wire.RequestConsumerSendMsgBack,
 		&wire.ConsumerSendMsgBackRequestHeader{Group: "p", Offset: view.Offset, DelayLevel: -1}, "")
-	c.expectAll("%DLQ%p", "b")
+	c.ExpectAll("%DLQ%p", "b")
 
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
-	c.put("T", "k=new")
-	c.offload(b)
+	c.ExpectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+	c.Put("T", "k=new")
+	offload(c, b)
 	for range 2 {
-		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1: 0+1")
-		c.expectReply(wire.ResponseSystemError, wire.RequestViewMessageByID, view, "")
-		if _, got := c.query("T", "k", false); strings.Join(got, " ") != "new" {
+		expectRecords(c, PullHeader("T", 0, 0, "*"), "0 to 1: 0+1")
+		c.ExpectReply(wire.ResponseSystemError, wire.RequestViewMessageByID, view, "")
+		if _, got := queryKey(c, "T", "k", false); strings.Join(got, " ") != "new" {
 			t.Errorf("found %q in the new topic", got)
 		}
 		restart(tiertest.None)
@@ -223,12 +197,12 @@ func TestTierReadThrough(t *testing.T) {
 // Check precedes recovery, so it must reject every tier that is not the store's.
 func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 	t.Parallel()
-	upload := func(tier, dir string, more ...string) *testBroker {
+	upload := func(tier, dir string, more ...string) *Broker {
 		b := Start(t, InDir(dir), With(tierSettings(tier, more...)...))
-		c := dial(t, b.addr, wire.EncodingJSON)
-		c.mustSend(sendHeader("T", 0, ""), []byte("1"))
-		c.offload(b)
-		b.stop()
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		c.MustSend(SendHeader("T", 0, ""), []byte("1"))
+		offload(c, b)
+		b.Shutdown()
 		return b
 	}
 	own, dir, namesake, foreign, copied, stale := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
@@ -256,8 +230,8 @@ func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 		t.TempDir(): notACopy})
 
 	b := Start(t, InDir(dir), With(tierSettings(copied)...))
-	dial(t, b.addr, wire.EncodingJSON).expectAll("T", "1 1")
-	b.stop()
+	Dial(t, b.Addr, wire.EncodingJSON).ExpectAll("T", "1 1")
+	b.Shutdown()
 	if err := os.RemoveAll(copied); err != nil {
 		t.Fatal(err)
 	}
@@ -272,27 +246,27 @@ func TestTierOfAnotherStoreIsRefused(t *testing.T) {
 func TestTierRestore(t *testing.T) {
 	t.Parallel()
 	tier, dir := t.TempDir(), t.TempDir()
-	settings := slices.Concat(tierSettings(tier, "messageDelayLevel=1s", "peregrine.tierCompression=zstd"), quickChecks)
+	settings := slices.Concat(tierSettings(tier, "messageDelayLevel=1s", "peregrine.tierCompression=zstd"), QuickChecks)
 	old := Start(t, InDir(t.TempDir()), With(settings...))
-	c := dial(t, old.addr, wire.EncodingJSON)
-	c.createWith("C", compacted)
-	c.createWith("T", "")
-	c.put("C", "a=a1 b=b1 a=a2")
-	c.put("T", "k=1 k=2 k=3")
-	old.awaitCompaction(2)
-	old.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2)
-	popped := c.expectPop(popHeader("p", "T", 1), "1 2 3")
-	c.expectReply(0, wire.RequestAckMessage, &popped[0].ack, "")
-	c.offload(old)
-	c.sendTimer("Later", "far", message.PropertyTimerDelaySec, 3600)
-	c.mustSend(sendHeader("Delayed", 0, "DELAY\x011\x02"), []byte("late"))
-	half := transactional{c}.begin("Tx", 0, "half", "")
+	c := Dial(t, old.Addr, wire.EncodingJSON)
+	c.CreateWith("C", compacted)
+	c.CreateWith("T", "")
+	c.Put("C", "a=a1 b=b1 a=a2")
+	c.Put("T", "k=1 k=2 k=3")
+	awaitCompaction(old, 2)
+	old.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 2)
+	popped := c.ExpectPop(PopHeader("p", "T", 1), "1 2 3")
+	c.ExpectReply(0, wire.RequestAckMessage, &popped[0].Ack, "")
+	offload(c, old)
+	c.SendTimer("Later", "far", message.PropertyTimerDelaySec, 3600)
+	c.MustSend(SendHeader("Delayed", 0, "DELAY\x011\x02"), []byte("late"))
+	half := Transactional{Client: c}.Begin("Tx", 0, "half", "")
 	const secrets = `{"users":[]}`
-	if err := os.WriteFile(filepath.Join(old.configDir(), "acl.json"), []byte(secrets), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(old.ConfigDir(), "acl.json"), []byte(secrets), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	old.syncTier()
-	c.put("T", "k=lost")
+	syncTier(old)
+	c.Put("T", "k=lost")
 
 	cfg := *old.Config
 	cfg.StorePathRootDir = dir
@@ -324,7 +298,7 @@ func TestTierRestore(t *testing.T) {
 	if err := old.SyncTier(t.Context()); err == nil || !strings.Contains(err.Error(), "taken it over") {
 		t.Errorf("the former writer: %v", err)
 	}
-	old.stop()
+	old.Shutdown()
 	if _, err := os.Stat(filepath.Join(dir, "config", "acl.json")); !os.IsNotExist(err) {
 		t.Errorf("acl.json has reached the tier: %v", err)
 	}
@@ -335,21 +309,21 @@ func TestTierRestore(t *testing.T) {
 	}
 
 	b := Start(t, InDir(dir), With(settings...))
-	c = dial(t, b.addr, wire.EncodingJSON)
-	b.syncTier()
-	c.put("T", "k=4")
-	c.expectAll("T", "1 2 3 4")
-	c.expectRecords(pullHeader("C", 0, 0, "*"), "0 to 3: 1+1 2+1")
-	if offset, _ := b.offsets.Query([]byte("g"), []byte("T"), 0); offset != 2 {
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	syncTier(b)
+	c.Put("T", "k=4")
+	c.ExpectAll("T", "1 2 3 4")
+	expectRecords(c, PullHeader("C", 0, 0, "*"), "0 to 3: 1+1 2+1")
+	if offset, _ := b.Parts().Offsets.Query([]byte("g"), []byte("T"), 0); offset != 2 {
 		t.Errorf("the group is at %d", offset)
 	}
-	c.expectPop(popHeader("p", "T", 10_000), "4") // the others are in flight
-	c.expectReply(0, wire.RequestAckMessage, &popped[1].ack, "")
-	transactional{c}.end(half, message.SysFlagTransactionCommit)
-	c.expectAll("Tx", "half")
-	c.expectAll("Delayed", "late")
-	testutil.Eventually(t, "the timer", func() bool { return b.timers.Stats().Pending == 1 })
-	b.stop()
+	c.ExpectPop(PopHeader("p", "T", 10_000), "4") // the others are in flight
+	c.ExpectReply(0, wire.RequestAckMessage, &popped[1].Ack, "")
+	Transactional{Client: c}.End(half, message.SysFlagTransactionCommit)
+	c.ExpectAll("Tx", "half")
+	c.ExpectAll("Delayed", "late")
+	testutil.Eventually(t, "the timer", func() bool { return b.Parts().Timers.Stats().Pending == 1 })
+	b.Shutdown()
 	if v, err := tiered.Verify(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: &cfg}); err != nil || len(v.Findings) > 0 {
 		t.Errorf("verify: %+v, %v", v, err)
 	}
@@ -365,18 +339,18 @@ func TestTierOnAFullDisk(t *testing.T) {
 		objects := &tiertest.Store{Store: objstore.NewDir(faultfs.New(), "/tier")}
 		b := Start(t, OnDisk(disk), WithObjects(objects),
 			With(tierSettings("/tier", fmt.Sprint("cleanFileForciblyEnable=", forced))...))
-		c := dial(t, b.addr, wire.EncodingJSON)
-		c.put("T", "k=a")
-		c.offload(b)
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		c.Put("T", "k=a")
+		offload(c, b)
 		objects.Set(tiertest.Down)
-		c.fillLog(b)
-		c.put("T", "k=gap")
-		end := b.store.Wrote()
-		c.fillLog(b)
-		c.put("T", "k=c")
-		b.awaitRetention(0)
-		if stats := b.Stats().Tier; b.store.MinPhy() > b.tier.Uploaded() || stats.BehindBytes == 0 || stats.BehindSince == 0 {
-			t.Fatalf("the log begins at %d, after its upload; %+v", b.store.MinPhy(), stats)
+		c.FillLog(b)
+		c.Put("T", "k=gap")
+		end := b.Store.Wrote()
+		c.FillLog(b)
+		c.Put("T", "k=c")
+		b.AwaitRetention(0)
+		if stats := b.Stats().Tier; b.Store.MinPhy() > b.Parts().Tier.Uploaded() || stats.BehindBytes == 0 || stats.BehindSince == 0 {
+			t.Fatalf("the log begins at %d, after its upload; %+v", b.Store.MinPhy(), stats)
 		}
 		disk.SetCapacity(1<<30, 1<<30/100*88)
 		want, gaps := "0 to 2: 1+1", int64(0)
@@ -385,17 +359,17 @@ func TestTierOnAFullDisk(t *testing.T) {
 		} else {
 			want, gaps = "0 to 3: 2+1", 1
 		}
-		b.awaitRetention(end)
+		b.AwaitRetention(end)
 		disk.SetCapacity(0, 0)
 		objects.Set(tiertest.None)
-		b.syncTier()
-		h := pullHeader("T", 0, 1, "*")
+		syncTier(b)
+		h := PullHeader("T", 0, 1, "*")
 		h.MaxMsgNums = 1
-		c.expectRecords(h, want)
+		expectRecords(c, h, want)
 		if stats := b.Stats().Tier; stats.Gaps != gaps || stats.BehindBytes != 0 {
 			t.Errorf("forced %v: %+v", forced, stats)
 		}
-		b.stop()
+		b.Shutdown()
 	}
 }
 
@@ -403,10 +377,10 @@ func TestTierOnAFullDisk(t *testing.T) {
 func TestTierUploadsOnlySyncedRecords(t *testing.T) {
 	t.Parallel()
 	b := Start(t, With(tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
-	b.syncTier()
-	dial(t, b.addr, wire.EncodingJSON).put("T", "k=a")
+	syncTier(b)
+	Dial(t, b.Addr, wire.EncodingJSON).Put("T", "k=a")
 	time.Sleep(200 * time.Millisecond)
-	if uploaded, synced := b.tier.Uploaded(), b.store.Flushed(); uploaded > synced {
+	if uploaded, synced := b.Parts().Tier.Uploaded(), b.Store.Flushed(); uploaded > synced {
 		t.Errorf("the tier ends at %d, and the synced log at %d", uploaded, synced)
 	}
 }
@@ -415,29 +389,29 @@ func TestTierFailover(t *testing.T) {
 	t.Parallel()
 	tier := t.TempDir()
 	settings := tierSettings(tier, "slaveReadEnable=true", "peregrine.tierIntervalMs=50")
-	start := func() *testBroker {
+	start := func() *Broker {
 		return Start(t, AsReplica(), WithObjects(objstore.NewDir(sysio.OS{}, tier)), With(settings...))
 	}
 	master, slave := start(), start()
-	master.promote(1, 1)
-	slave.catchUp(2, master, 1, 1)
+	master.Promote(1, 1)
+	slave.CatchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
-	master.admin.createTopic("T", 1)
-	master.admin.put("T", "k=a k=b")
-	end := master.store.Wrote()
-	master.admin.offload(master)
-	slave.awaitSync()
-	slave.awaitRetention(end)
-	slave.admin.expectAll("T", "a b")
+	master.Admin.CreateTopic("T", 1)
+	master.Admin.Put("T", "k=a k=b")
+	end := master.Store.Wrote()
+	offload(master.Admin, master)
+	awaitSync(slave)
+	slave.AwaitRetention(end)
+	slave.Admin.ExpectAll("T", "a b")
 	if puts := slave.Stats().Tier.Requests[0]; puts != 0 {
 		t.Errorf("the slave has made %d uploads", puts)
 	}
-	master.admin.put("T", "k=c")
-	slave.promote(2, 2)
-	slave.admin.put("T", "k=d")
-	slave.admin.offload(slave)
-	slave.admin.expectAll("T", "a b c d")
-	master.topics.Promote(1) // something to upload
+	master.Admin.Put("T", "k=c")
+	slave.Promote(2, 2)
+	slave.Admin.Put("T", "k=d")
+	offload(slave.Admin, slave)
+	slave.Admin.ExpectAll("T", "a b c d")
+	master.Parts().Topics.Promote(1) // something to upload
 	if err := master.SyncTier(t.Context()); err == nil || !strings.Contains(err.Error(), "taken it over") {
 		t.Errorf("the former master: %v", err)
 	}
@@ -450,21 +424,21 @@ func TestSnapshotSparesAPromotionTheTier(t *testing.T) {
 	settings := tierSettings(tier, "peregrine.tierIntervalMs=50")
 	objects := &tiertest.Store{Store: objstore.NewDir(sysio.OS{}, tier)}
 	master := Start(t, AsReplica(), WithObjects(objects.Store), With(settings...))
-	master.promote(1, 1)
-	master.admin.put("T", "k=a k=b")
-	master.offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
-	master.admin.offload(master)
+	master.Promote(1, 1)
+	master.Admin.Put("T", "k=a k=b")
+	master.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
+	offload(master.Admin, master)
 
 	slave := Start(t, AsReplica(), WithObjects(objects), With(settings...))
 	objects.Set(tiertest.Down)
-	slave.catchUp(2, master, 1, 1)
-	master.stop()
-	slave.promote(2, 2)
-	slave.admin.put("T", "k=c")
+	slave.CatchUp(2, master, 1, 1)
+	master.Shutdown()
+	slave.Promote(2, 2)
+	slave.Admin.Put("T", "k=c")
 	objects.Set(tiertest.None)
-	slave.admin.offload(slave)
-	slave.admin.expectAll("T", "a b c")
-	if offset, _ := slave.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
+	offload(slave.Admin, slave)
+	slave.Admin.ExpectAll("T", "a b c")
+	if offset, _ := slave.Parts().Offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
 		t.Errorf("the group is at %d", offset)
 	}
 }
@@ -478,72 +452,72 @@ func TestTierPromotesANewSlave(t *testing.T) {
 		settings := tierSettings(tier, "peregrine.tierIntervalMs=50")
 		objects := &tiertest.Store{Store: objstore.NewDir(sysio.OS{}, tier)}
 		master := Start(t, AsReplica(), WithObjects(objects.Store), With(settings...))
-		master.promote(1, 1)
-		master.admin.createTopic("T", 1)
-		master.admin.put("T", "k=a k=b")
-		master.admin.offload(master)
+		master.Promote(1, 1)
+		master.Admin.CreateTopic("T", 1)
+		master.Admin.Put("T", "k=a k=b")
+		offload(master.Admin, master)
 
 		slave := Start(t, AsReplica(), OnDisk(disk), WithObjects(objects), With(settings...))
 		objects.Set(tiertest.Down)
 		logOnly := func(context.Context) (ha.Upstream, error) {
 			return ha.Upstream{HAAddr: master.Replication().HAAddr}, nil
 		}
-		slave.role.follow(2, logOnly)
-		<-slave.Controller.reopen // its log begins where the master's does
-		slave.restart(disk)
-		slave.role.follow(2, logOnly)
-		testutil.Eventually(t, "the copy", func() bool { return slave.store.Wrote() == master.store.Wrote() })
-		master.stop()
-		if err := slave.role.replica.MarkComplete(); err != nil { // as after polling a master without snapshots
+		slave.Follow(2, logOnly)
+		<-slave.Controller.Reopen // its log begins where the master's does
+		slave.Restart(disk)
+		slave.Follow(2, logOnly)
+		testutil.Eventually(t, "the copy", func() bool { return slave.Store.Wrote() == master.Store.Wrote() })
+		master.Shutdown()
+		if err := slave.Parts().Replica.MarkComplete(); err != nil { // as after polling a master without snapshots
 			t.Fatal(err)
 		}
 
-		b, c := slave, slave.admin
+		b, c := slave, slave.Admin
 		if elected {
-			slave.assign(2, slave, 2, 2)
-			testutil.Eventually(t, "the election", func() bool { return b.role.IsMaster() || b.lines.Count("before serving") > 0 })
-			if cmd := c.send(sendHeader("T", 0, ""), []byte("early")); cmd.Code == 0 {
+			slave.Assign(2, slave, 2, 2)
+			testutil.Eventually(t, "the election", func() bool { return b.IsMaster() || b.Log.Count("before serving") > 0 })
+			if cmd := c.Send(SendHeader("T", 0, ""), []byte("early")); cmd.Code == 0 {
 				t.Error("a send was accepted before the queue had its offset")
 			}
 			objects.Set(tiertest.None)
-			testutil.Eventually(t, "the promotion", b.role.IsMaster)
+			testutil.Eventually(t, "the promotion", b.IsMaster)
 		} else {
-			slave.stop()
+			slave.Shutdown()
 			objects.Set(tiertest.None)
 			b = Start(t, OnDisk(disk), WithObjects(objects), With(settings...))
-			if c = dial(t, b.addr, wire.EncodingJSON); b.store.Queue("T", 0).Next() != 2 {
+			if c = Dial(t, b.Addr, wire.EncodingJSON); b.Store.Queue("T", 0).Next() != 2 {
 				t.Error("the start has not waited for the queue's offset")
 			}
 		}
-		c.put("T", "k=c")
-		c.offload(b)
-		c.expectAll("T", "a b c")
-		b.stop()
+		c.Put("T", "k=c")
+		offload(c, b)
+		c.ExpectAll("T", "a b c")
+		b.Shutdown()
 	}
 }
 
 func TestReserveTimeWithoutATier(t *testing.T) {
 	t.Parallel()
 	b := Start(t)
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("Short", "+reserve.time=1")
-	c.createWith("Long", "+reserve.time=100")
-	if n := b.lines.Count("cannot be kept without a tier"); n != 1 || b.store.ReserveTime("Short", 0) != time.Hour {
-		t.Errorf("%d warnings, and Short is kept for %v", n, b.store.ReserveTime("Short", 0))
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("Short", "+reserve.time=1")
+	c.CreateWith("Long", "+reserve.time=100")
+	if n := b.Log.Count("cannot be kept without a tier"); n != 1 || b.Store.ReserveTime("Short", 0) != time.Hour {
+		t.Errorf("%d warnings, and Short is kept for %v", n, b.Store.ReserveTime("Short", 0))
 	}
-	c.put("Short", "k=a k=b")
-	b.settle()
-	b.offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
-	b.store.SetReserveTime("Short", time.Millisecond)
+	c.Put("Short", "k=a k=b")
+	b.Settle()
+	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
+	b.Store.SetReserveTime("Short", time.Millisecond)
 	time.Sleep(3 * time.Millisecond)
-	b.store.ExpireTopics()
-	c.expectRecords(pullHeader("Short", 0, 0, "*"), "21 to 2:")
+	b.Store.ExpireTopics()
+	expectRecords(c, PullHeader("Short", 0, 0, "*"), "21 to 2:")
 	if lost := b.Stats().Lost; lost != 1 {
 		t.Errorf("%d messages count as lost", lost)
 	}
-	c.createWith("Short", "-reserve.time")
-	b.store.ExpireTopics()
-	c.expectRecords(pullHeader("Short", 0, 0, "*"), "0 to 2: 0+1 1+1")
+	c.CreateWith("Short", "-reserve.time")
+	b.Store.ExpireTopics()
+	expectRecords(c, PullHeader("Short", 0, 0, "*"), "0 to 2: 0+1 1+1")
 }
 
 func tierObjects(t *testing.T, tier, pattern string) []string {
@@ -560,23 +534,23 @@ func TestTierExpiry(t *testing.T) {
 	t.Parallel()
 	tier := t.TempDir()
 	b := Start(t, InDir(t.TempDir()), With(tierSettings(tier, "peregrine.tierIntervalMs=10")...))
-	c := dial(t, b.addr, wire.EncodingJSON)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
 	for topic, hours := range map[string]int{"Short": 1, "Long": 5, "Extended": 2} {
-		c.createWith(topic, fmt.Sprint("+reserve.time=", hours))
-		c.put(topic, "k=a k=b")
+		c.CreateWith(topic, fmt.Sprint("+reserve.time=", hours))
+		c.Put(topic, "k=a k=b")
 	}
-	b.offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
-	c.offload(b)
-	c.createWith("Extended", "+reserve.time=9")
-	b.store.SetReserveTime("Short", time.Millisecond)
+	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
+	offload(c, b)
+	c.CreateWith("Extended", "+reserve.time=9")
+	b.Store.SetReserveTime("Short", time.Millisecond)
 	testutil.Eventually(t, "the garbage collection", func() bool { return len(tierObjects(t, tier, "data/*-*-*-*-1-*")) == 0 })
-	c.expectRecords(pullHeader("Short", 0, 0, "*"), "21 to 2:")
-	c.expectAll("Long", "a b")
-	c.expectAll("Extended", "a b")
+	expectRecords(c, PullHeader("Short", 0, 0, "*"), "21 to 2:")
+	c.ExpectAll("Long", "a b")
+	c.ExpectAll("Extended", "a b")
 	if sizes, lost := b.TierBytes(), b.Stats().Lost; sizes["Short"] != 0 || sizes["Long"] == 0 || lost != 1 {
 		t.Errorf("sizes %v, %d messages lost", sizes, lost)
 	}
-	b.stop()
+	b.Shutdown()
 	verify := func() []string {
 		v, err := tiered.Verify(t.Context(), tiered.Offline{FS: sysio.OS{}, Config: b.Config})
 		if err != nil {
@@ -599,17 +573,17 @@ func TestTierKeepsTheReserveTimeOfALostTopic(t *testing.T) {
 	t.Parallel()
 	dir, settings := t.TempDir(), tierSettings(t.TempDir())
 	b := Start(t, InDir(dir), With(settings...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", "+reserve.time=8760")
-	c.put("T", "k=a")
-	c.put("Default", "k=a")
-	b.syncTier()
-	b.stop()
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateWith("T", "+reserve.time=8760")
+	c.Put("T", "k=a")
+	c.Put("Default", "k=a")
+	syncTier(b)
+	b.Shutdown()
 	for _, path := range tierObjects(t, dir, "config/topics.json*") {
 		_ = os.Remove(path)
 	}
 	b = Start(t, InDir(dir), With(settings...))
-	if long, other := b.store.ReserveTime("T", 0), b.store.ReserveTime("Default", 0); long != 8760*time.Hour || other != 0 {
+	if long, other := b.Store.ReserveTime("T", 0), b.Store.ReserveTime("Default", 0); long != 8760*time.Hour || other != 0 {
 		t.Errorf("the topics are kept for %v and %v", long, other)
 	}
 }
@@ -619,23 +593,23 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 	t.Parallel()
 	tier, dir := t.TempDir(), t.TempDir()
 	b := Start(t, InDir(dir), With(tierSettings("", "storeType=defaultRocksDB")...))
-	c := dial(t, b.addr, wire.EncodingJSON)
-	c.put("T", "k=a k=b k=c k=d k=e")
-	b.settle()
-	for _, at := range []message.PhyOffset{c.at("T", 0, 1).PhyOffset + 88, c.at("T", 0, 3).PhyOffset + 4} { // a body and a magic code
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.Put("T", "k=a k=b k=c k=d k=e")
+	b.Settle()
+	for _, at := range []message.PhyOffset{c.At("T", 0, 1).PhyOffset + 88, c.At("T", 0, 3).PhyOffset + 4} { // a body and a magic code
 		edit(t, sysio.OS{}, filepath.Join(dir, "commitlog", strings.Repeat("0", 20)), int64(at), 1, func(b []byte) { b[0] ^= 1 })
 	}
-	b.stop()
+	b.Shutdown()
 	settings := tierSettings(tier, "storeType=defaultRocksDB")
 	for restored := range 3 { // the second restore has the messages only in the tier
 		b = Start(t, InDir(dir), With(settings...))
-		c = dial(t, b.addr, wire.EncodingJSON)
-		if b.syncTier(); restored == 1 {
-			c.offload(b)
+		c = Dial(t, b.Addr, wire.EncodingJSON)
+		if syncTier(b); restored == 1 {
+			offload(c, b)
 		}
 		got := ""
 		for next := int64(0); next < 5; {
-			code, after, bodies := pullResult(t, c.pull(pullHeader("T", 0, next, "*")))
+			code, after, bodies := PullResult(t, c.Pull(PullHeader("T", 0, next, "*")))
 			if after <= next {
 				t.Fatalf("pull at %d: code %d", next, code)
 			}
@@ -644,7 +618,7 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 		if !slices.Equal(strings.Fields(got), []string{"a", "c", "e"}) {
 			t.Errorf("after %d restores: %q", restored, got)
 		}
-		b.stop()
+		b.Shutdown()
 		cfg := *b.Config
 		dir = t.TempDir()
 		cfg.StorePathRootDir = dir
@@ -658,13 +632,13 @@ func TestTierSkipsCorruptRecords(t *testing.T) {
 func TestTierOverGRPC(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC(), With(tierSettings("/tier")...))
-	b.admin.createWith("T", "")
-	b.admin.put("T", "k=a")
-	b.offsets.Commit(account.None, []byte("G"), []byte("T"), 0, 0)
-	b.admin.offload(b)
-	c, r := b.dialGRPC("c"), receiveOf("T", "G")
-	expect(c, pb.Code_OK, c.ChangeInvisibleDuration, changeOf("G", c.expectIDs(r, "a#1")[0], time.Millisecond))
-	c.expectIDs(r, "a#2")
+	b.Admin.CreateWith("T", "")
+	b.Admin.Put("T", "k=a")
+	b.Parts().Offsets.Commit(account.None, []byte("G"), []byte("T"), 0, 0)
+	offload(b.Admin, b)
+	c, r := b.DialGRPC("c"), ReceiveOf("T", "G")
+	Expect(c, pb.Code_OK, c.ChangeInvisibleDuration, ChangeOf("G", c.ExpectIDs(r, "a#1")[0], time.Millisecond))
+	c.ExpectIDs(r, "a#2")
 }
 
 // If the whole group is lost with its controllers, only the restored replica may be elected.
@@ -676,24 +650,14 @@ func TestEmptyReplicaOnAUsedTierIsNotEligible(t *testing.T) {
 	if !lost.Electable() {
 		t.Error("the first replica is not electable")
 	}
-	lost.promote(1, 1)
-	lost.admin.put("T", "k=a")
+	lost.Promote(1, 1)
+	lost.Admin.Put("T", "k=a")
 	if err := lost.SyncTier(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	lost.stop()
+	lost.Shutdown()
 	removeMatching(t, disk, "/data", "/data/")
 	if Start(t, AsReplica(), OnDisk(disk), With(tier)).Electable() {
 		t.Error("the empty replica is electable")
 	}
-}
-
-// SyncTier returns when the tier has all messages and tables as of the call. On a slave it only
-// reads the master's latest uploads.
-func (b *Broker) SyncTier(ctx context.Context) error {
-	if b.tier == nil {
-		return errors.New("peregrine.tier is not set")
-	}
-	b.persist()
-	return b.tier.Sync(ctx)
 }

@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
@@ -40,9 +41,9 @@ func (l *lateTier) Put(ctx context.Context, name string, data []byte) error {
 
 // tierRun starts one broker after another on the same disk and tier.
 type tierRun struct {
-	*testClient
+	*Client
 	t       *testing.T
-	b       *testBroker
+	b       *Broker
 	disk    *faultfs.FS
 	objects objstore.Store
 }
@@ -52,22 +53,22 @@ func withTier(objects objstore.Store, settings ...string) Option {
 	return Combine(WithObjects(objects), With(tierSettings("/tier", settings...)...))
 }
 
-func tierRunOf(t *testing.T, b *testBroker) *tierRun {
-	return &tierRun{testClient: b.Connect(), t: t, b: b, disk: b.Disk.(*faultfs.FS), objects: b.Options.Objects}
+func tierRunOf(t *testing.T, b *Broker) *tierRun {
+	return &tierRun{Client: b.Connect(), t: t, b: b, disk: b.Disk.(*faultfs.FS), objects: b.Options.Objects}
 }
 
 // restart replaces the settings of the last start; see withTier.
 func (r *tierRun) restart(settings ...string) {
 	r.t.Helper()
-	r.b.stop()
+	r.b.Shutdown()
 	r.b = Start(r.t, OnDisk(r.disk), withTier(r.objects, settings...))
-	r.testClient = r.b.Connect()
+	r.Client = r.b.Connect()
 }
 
 // restore replaces the disk by one that is restored from the tier, and starts no broker.
 func (r *tierRun) restore() {
 	r.t.Helper()
-	r.b.stop()
+	r.b.Shutdown()
 	r.disk = faultfs.New()
 	if _, err := tiered.Restore(r.t.Context(), tiered.Offline{FS: r.disk, Config: r.b.Config, Objects: r.objects}); err != nil {
 		r.t.Fatal(err)
@@ -95,32 +96,32 @@ func TestLatePutsDoNoHarm(t *testing.T) {
 				t.Parallel()
 				tier := newLateTier(tiertest.NewMemory(), c.kind)
 				r := tierRunOf(t, Start(t, withTier(tier)))
-				r.put("T", "k=a")
-				r.b.syncTier()
-				r.b.stop()
+				r.Put("T", "k=a")
+				syncTier(r.b)
+				r.b.Shutdown()
 
 				tier.passing.Store(c.passing)
 				r.restart()
-				r.put("Other", "k=x")
+				r.Put("Other", "k=x")
 				r.failSyncs()
-				r.b.stop()
+				r.b.Shutdown()
 				tier.passing.Store(-1)
 				if restored {
 					r.restore()
 				}
 				r.restart()
-				r.put("T", "k=b")
-				r.offload(r.b)
+				r.Put("T", "k=b")
+				offload(r.Client, r.b)
 
 				if tier.late.Complete() == 0 {
 					t.Fatal("no put was late")
 				}
-				r.put("T", "k=c")
-				r.b.syncTier()
+				r.Put("T", "k=c")
+				syncTier(r.b)
 				r.restore()
 				r.restart()
-				r.b.syncTier()
-				r.expectAll("T", "a b c")
+				syncTier(r.b)
+				r.ExpectAll("T", "a b c")
 			})
 		}
 	}
@@ -130,19 +131,19 @@ func TestLatePutsDoNoHarm(t *testing.T) {
 func TestLateClaimOfAFailedRestore(t *testing.T) {
 	t.Parallel()
 	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
-	r.put("T", "k=a")
-	r.b.syncTier()
+	r.Put("T", "k=a")
+	syncTier(r.b)
 	tier := newLateTier(r.objects, "epoch")
 	tier.passing.Store(0)
 	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: faultfs.New(), Config: r.b.Config, Objects: tier}); err == nil {
 		t.Fatal("the restore has succeeded")
 	}
-	r.put("T", "k=b")
-	r.b.syncTier()
+	r.Put("T", "k=b")
+	syncTier(r.b)
 	tier.late.Complete()
 	r.restore()
 	r.restart()
-	r.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 0+1 1+1")
+	expectRecords(r.Client, PullHeader("T", 0, 0, "*"), "0 to 2: 0+1 1+1")
 }
 
 // A broker is lost before its first upload, and an empty one replaces it.
@@ -152,12 +153,12 @@ func TestLateClaimOfAnEmptyTier(t *testing.T) {
 	tier.passing.Store(0)
 	lost := tierRunOf(t, Start(t, withTier(tier)))
 	lost.failSyncs()
-	lost.b.stop()
+	lost.b.Shutdown()
 	tier.passing.Store(-1)
 	b := Start(t, WithClosedPorts(), WithObjects(tier), With(tierSettings("/tier")...))
 	tier.late.Complete()
 	b.OpenPorts()
-	b.syncTier()
+	syncTier(b)
 }
 
 // The claim names an earlier round than the catalog has, and the log of the later ones is gone.
@@ -165,10 +166,10 @@ func TestOwnClaimTakesNoRoundsBack(t *testing.T) {
 	t.Parallel()
 	for _, restarted := range []bool{false, true} {
 		r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
-		r.put("T", "k=a")
-		r.offload(r.b)
+		r.Put("T", "k=a")
+		offload(r.Client, r.b)
 		if restarted {
-			r.b.stop()
+			r.b.Shutdown()
 		}
 		claims, _, _ := r.objects.List(t.Context(), "epoch", "")
 		name := claims[len(claims)-1].Name
@@ -180,11 +181,11 @@ func TestOwnClaimTakesNoRoundsBack(t *testing.T) {
 		if restarted {
 			r.restart()
 		}
-		r.put("T", "k=b")
-		r.b.syncTier()
+		r.Put("T", "k=b")
+		syncTier(r.b)
 		r.restore()
 		r.restart()
-		r.b.syncTier()
-		r.expectAll("T", "a b")
+		syncTier(r.b)
+		r.ExpectAll("T", "a b")
 	}
 }

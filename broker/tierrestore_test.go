@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -45,19 +46,19 @@ func newLimitedTier() *limitedTier {
 }
 
 // uploadUpTo uploads the log file that contains an offset, but not the next one.
-func (l *limitedTier) uploadUpTo(b *testBroker, at message.PhyOffset) {
-	b.t.Helper()
-	size := b.store.SegmentBytes()
+func (l *limitedTier) uploadUpTo(b *Broker, at message.PhyOffset) {
+	b.T.Helper()
+	size := b.Store.SegmentBytes()
 	for _, limit := range []int64{0, (int64(at)/size + 1) * size} { // first a snapshot that needs the whole log
 		if l.limit.Store(limit); b.SyncTier(context.Background()) == nil {
-			b.t.Fatal("the whole log was uploaded")
+			b.T.Fatal("the whole log was uploaded")
 		}
 	}
 }
 
 // restore stops b and returns a disk with its restored store.
-func (l *limitedTier) restore(t *testing.T, b *testBroker) *faultfs.FS {
-	b.stop()
+func (l *limitedTier) restore(t *testing.T, b *Broker) *faultfs.FS {
+	b.Shutdown()
 	disk := faultfs.New()
 	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.Config, Objects: l.Store}); err != nil {
 		t.Fatal(err)
@@ -67,35 +68,35 @@ func (l *limitedTier) restore(t *testing.T, b *testBroker) *faultfs.FS {
 
 func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 	t.Parallel()
-	settings := tierSettings("/tier", lightSettings...)
+	settings := tierSettings("/tier", LightSettings...)
 	tier := newLimitedTier()
 	b := Start(t, WithObjects(tier), With(settings...))
 	c := b.Connect()
-	c.sendLight("old", "%LMQ%a,%LMQ%kept")
+	c.SendLight("old", "%LMQ%a,%LMQ%kept")
 	wants := map[string]message.QueueOffset{"%LMQ%a": 0, "%LMQ%kept": 1, "T": 1}
 	for name := range wants {
-		b.offsets.Set("g", name, 0, 1)
+		b.Parts().Offsets.Set("g", name, 0, 1)
 	}
-	b.syncTier()
-	c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "")
-	c.sendLight("new", "%LMQ%a,%LMQ%kept")
-	c.put("New", "k=a")
-	c.fillLog(b)
+	syncTier(b)
+	c.ExpectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "")
+	c.SendLight("new", "%LMQ%a,%LMQ%kept")
+	c.Put("New", "k=a")
+	c.FillLog(b)
 	tier.uploadUpTo(b, 0)
 
 	restored := tier.restore(t, b)
 	elected := Start(t, AsReplica(), OnDisk(tier.restore(t, b)), WithObjects(tier.Store), With(settings...))
-	elected.stop() // what it knows about the restore must outlast that
+	elected.Shutdown() // what it knows about the restore must outlast that
 	elected = Start(t, AsReplica(), OnDisk(elected.Disk), WithObjects(tier.Store), With(settings...))
-	elected.promote(1, 1)
-	for _, b := range []*testBroker{elected, Start(t, OnDisk(restored), WithObjects(tier.Store), With(settings...))} {
+	elected.Promote(1, 1)
+	for _, b := range []*Broker{elected, Start(t, OnDisk(restored), WithObjects(tier.Store), With(settings...))} {
 		for name, want := range wants {
-			if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
+			if got, _ := b.Parts().Offsets.Query([]byte("g"), []byte(name), 0); got != want {
 				t.Errorf("%s: the group is at %d, want %d", name, got, want)
 			}
 		}
-		dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
-		if b.tier.Restored() || b.offsets.AsOf() != offsets.Current {
+		expectRecords(Dial(t, b.Addr, wire.EncodingJSON), PullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
+		if b.Parts().Tier.Restored() || b.Parts().Offsets.AsOf() != offsets.Current {
 			t.Error("the next start would rewind the groups again")
 		}
 	}
@@ -107,24 +108,24 @@ func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
 	tier := newLimitedTier()
 	b := Start(t, OnDisk(disk), WithObjects(tier), With(settings...))
 	c := b.Connect()
-	c.put("T", "k=a")
-	b.syncTier()
-	c.put("T", "k=b k=c")
-	c.fillLog(b)
+	c.Put("T", "k=a")
+	syncTier(b)
+	c.Put("T", "k=b k=c")
+	c.FillLog(b)
 	tier.uploadUpTo(b, 0)
-	c.fillLog(b)
+	c.FillLog(b)
 	disk.SetCapacity(1<<30, 1<<30/100*88)
-	b.awaitRetention(2 * message.PhyOffset(b.store.SegmentBytes()))
+	b.AwaitRetention(2 * message.PhyOffset(b.Store.SegmentBytes()))
 	disk.SetCapacity(0, 0)
-	c.fillLog(b)
-	tier.uploadUpTo(b, b.store.MinPhy())
+	c.FillLog(b)
+	tier.uploadUpTo(b, b.Store.MinPhy())
 
 	b = Start(t, OnDisk(tier.restore(t, b)), WithObjects(tier.Store), With(settings...))
-	b.syncTier()
-	c = dial(t, b.addr, wire.EncodingJSON)
-	c.put("T", "k=d")
-	c.offload(b)
-	if c.expectAll("T", "a b c d"); b.Stats().Tier.Gaps != 1 {
+	syncTier(b)
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	c.Put("T", "k=d")
+	offload(c, b)
+	if c.ExpectAll("T", "a b c d"); b.Stats().Tier.Gaps != 1 {
 		t.Errorf("%+v", b.Stats().Tier)
 	}
 }
@@ -135,29 +136,29 @@ func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 	own := objstore.NewDir(faultfs.New(), "/tier")
 	master := Start(t, AsReplica(), WithObjects(own), With(tierSettings("/tier")...))
 	slave := Start(t, AsReplica(), With(tierSettings("")...))
-	master.promote(1, 1)
-	slave.catchUp(2, master, 1, 1)
+	master.Promote(1, 1)
+	slave.CatchUp(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	short := newLimitedTier()
 	b := Start(t, WithObjects(short), With(tierSettings("/tier")...))
 	c := b.Connect()
-	c.put("T", "k=foreign")
-	b.syncTier()
-	master.admin.fillLog(master)
-	master.syncTier()
+	c.Put("T", "k=foreign")
+	syncTier(b)
+	master.Admin.FillLog(master)
+	syncTier(master)
 	expect := func(objects objstore.Store, want string) {
 		t.Helper()
 		cfg := *slave.Config
 		cfg.Tier = "/tier"
-		_, err := tiered.Open(tiered.Options{FS: slave.Disk, Config: &cfg, Store: slave.store, Logger: slog.Default(), Objects: objects})
+		_, err := tiered.Open(tiered.Options{FS: slave.Disk, Config: &cfg, Store: slave.Store, Logger: slog.Default(), Objects: objects})
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	expect(short, "another log")
-	master.admin.fillLog(master)
-	master.syncTier()
-	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
+	master.Admin.FillLog(master)
+	syncTier(master)
+	testutil.Eventually(t, "retention", func() bool { slave.Store.DeleteExpiredLog(); return slave.Store.MinPhy() > 0 })
 	expect(short, "before this replica's log")
 	expect(own, "")
 }
@@ -166,11 +167,11 @@ func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 func TestInterruptedRestore(t *testing.T) {
 	t.Parallel()
 	r := tierRunOf(t, Start(t, withTier(tiertest.NewMemory())))
-	r.put("T", "k=a")
-	r.offload(r.b)
-	r.put("T", "k=b")
-	r.b.syncTier()
-	r.b.stop()
+	r.Put("T", "k=a")
+	offload(r.Client, r.b)
+	r.Put("T", "k=b")
+	syncTier(r.b)
+	r.b.Shutdown()
 	restore := func() error {
 		_, err := tiered.Restore(t.Context(), tiered.Offline{FS: r.disk, Config: r.b.Config, Objects: r.objects})
 		return err
@@ -181,7 +182,7 @@ func TestInterruptedRestore(t *testing.T) {
 		if restore() == nil {
 			return
 		}
-		r.disk = r.disk.PowerCut(newRand(uint64(after)))
+		r.disk = r.disk.PowerCut(NewRand(uint64(after)))
 		_, unmarked := r.disk.Stat("/data/peregrine.restoring")
 		if unmarked == nil && !errors.Is(store.Check(r.disk, r.b.Config), store.ErrRefused) {
 			t.Fatalf("after %d syncs: a broker would start", after)
@@ -193,9 +194,9 @@ func TestInterruptedRestore(t *testing.T) {
 			}
 		}
 		r.restart()
-		r.b.syncTier()
-		r.expectAll("T", "a b")
-		r.b.stop()
+		syncTier(r.b)
+		r.ExpectAll("T", "a b")
+		r.b.Shutdown()
 	}
 }
 
@@ -206,31 +207,31 @@ func TestRebuiltCatalogKeepsTheOffsetsOfExpiredQueues(t *testing.T) {
 		tier, dir := t.TempDir(), t.TempDir()
 		settings := tierSettings(tier, "peregrine.tierIntervalMs=10")
 		b := Start(t, InDir(dir), With(settings...))
-		c := dial(t, b.addr, wire.EncodingJSON)
+		c := Dial(t, b.Addr, wire.EncodingJSON)
 		for _, topic := range []string{"Old", "Quiet", "None"} {
-			c.createWith(topic, "+reserve.time=1")
+			c.CreateWith(topic, "+reserve.time=1")
 		}
-		c.createWith("Old", "+reserve.time=5")
-		c.put("Quiet", "k=a k=b")
-		c.put("Old", "k=a")
-		b.syncTier()
-		c.put("Quiet", "k=c k=d k=e")
-		c.put("None", "k=a k=b k=c k=d k=e")
-		b.syncTier()
-		c.offload(b)
-		b.store.SetReserveTime("Quiet", time.Millisecond)
-		b.store.SetReserveTime("None", time.Millisecond)
+		c.CreateWith("Old", "+reserve.time=5")
+		c.Put("Quiet", "k=a k=b")
+		c.Put("Old", "k=a")
+		syncTier(b)
+		c.Put("Quiet", "k=c k=d k=e")
+		c.Put("None", "k=a k=b k=c k=d k=e")
+		syncTier(b)
+		offload(c, b)
+		b.Store.SetReserveTime("Quiet", time.Millisecond)
+		b.Store.SetReserveTime("None", time.Millisecond)
 		testutil.Eventually(t, "the garbage collection", func() bool { return len(tierObjects(t, tier, "data/*-*-*-*-1-*")) == 0 })
 		for _, lost := range losses {
-			b.syncTier()
-			b.stop()
+			syncTier(b)
+			b.Shutdown()
 			for name := range strings.FieldsSeq(lost) {
 				_ = os.RemoveAll(filepath.Join(dir, name))
 			}
 			b = Start(t, InDir(dir), With(settings...))
 		}
 		for _, topic := range []string{"Quiet", "None"} {
-			if next := b.store.Queue(topic, 0).Next(); next != 5 {
+			if next := b.Store.Queue(topic, 0).Next(); next != 5 {
 				t.Errorf("without %q, %s continues at %d", losses, topic, next)
 			}
 		}

@@ -1,10 +1,10 @@
-package broker
+package broker_test
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
@@ -14,39 +14,39 @@ import (
 // Delayed, transactional and retried messages are counted as in Apache RocketMQ 5.5.0: each record
 // for the topic it is stored in, and the totals without system topics.
 func TestTrafficIsCountedByStoredTopic(t *testing.T) {
-	b := Start(t, With("messageDelayLevel=1s 2h"), With(quickChecks...))
-	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
+	b := Start(t, With("messageDelayLevel=1s 2h"), With(QuickChecks...))
+	c := Transactional{Client: Dial(t, b.Addr, wire.EncodingJSON)}
 	for _, topic := range []string{"Plain", "Soon", "Later", "Open", "Done", "Undone"} {
-		c.createTopic(topic, 1)
+		c.CreateTopic(topic, 1)
 	}
 	value := func(kind stats.Kind, key string) int64 {
-		if item := b.stats.Find(kind, key); item != nil {
+		if item := b.Parts().Stats.Find(kind, key); item != nil {
 			return item.Value()
 		}
 		return 0
 	}
-	c.mustSend(sendHeader("Plain", 0, ""), []byte("0"))
-	c.mustSend(sendHeader("Plain", 0, ""), []byte("1"))
-	c.mustSend(sendHeader("Soon", 0, "DELAY\x011\x02"), []byte("soon"))
-	c.mustSend(sendHeader("Later", 0, "DELAY\x012\x02"), []byte("later"))
-	c.begin("Open", 0, "open", "CHECK_IMMUNITY_TIME_IN_SECONDS\x013600\x02")
-	c.end(c.begin("Done", 0, "done", ""), message.SysFlagTransactionCommit)
-	c.end(c.begin("Undone", 0, "undone", ""), message.SysFlagTransactionRollback)
+	c.MustSend(SendHeader("Plain", 0, ""), []byte("0"))
+	c.MustSend(SendHeader("Plain", 0, ""), []byte("1"))
+	c.MustSend(SendHeader("Soon", 0, "DELAY\x011\x02"), []byte("soon"))
+	c.MustSend(SendHeader("Later", 0, "DELAY\x012\x02"), []byte("later"))
+	c.Begin("Open", 0, "open", "CHECK_IMMUNITY_TIME_IN_SECONDS\x013600\x02")
+	c.End(c.Begin("Done", 0, "done", ""), message.SysFlagTransactionCommit)
+	c.End(c.Begin("Undone", 0, "undone", ""), message.SysFlagTransactionRollback)
 	back := func(v message.View, level int32) {
 		t.Helper()
 		h := wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: "G", OriginTopic: "Plain", DelayLevel: level}
-		if cmd := c.call(wire.RequestConsumerSendMsgBack, &h, nil); cmd.Code != 0 {
+		if cmd := c.Call(wire.RequestConsumerSendMsgBack, &h, nil); cmd.Code != 0 {
 			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
 		}
 	}
-	back(c.at("Plain", 0, 0), 1)
-	back(c.at("Plain", 0, 1), -1)
-	back(c.first("%RETRY%G", 0), 1)
-	c.first("Soon", 0)
-	c.first("Done", 0)
-	c.at("%RETRY%G", 0, 1)
+	back(c.At("Plain", 0, 0), 1)
+	back(c.At("Plain", 0, 1), -1)
+	back(c.First("%RETRY%G", 0), 1)
+	c.First("Soon", 0)
+	c.First("Done", 0)
+	c.At("%RETRY%G", 0, 1)
 	testutil.Eventually(t, "an op message", func() bool { return value(stats.TopicPutNums, "RMQ_SYS_TRANS_OP_HALF_TOPIC") > 0 })
-	if cmd := c.call(wire.RequestSendReplyMessage, replyHeader("REPLY_TO_CLIENT\x01absent\x02"), []byte("r")); cmd.Code != 1 {
+	if cmd := c.Call(wire.RequestSendReplyMessage, ReplyHeader("REPLY_TO_CLIENT\x01absent\x02"), []byte("r")); cmd.Code != 1 {
 		t.Fatalf("reply to absent: %d %s", cmd.Code, cmd.Remark)
 	}
 	for topic, want := range map[string]int64{"Plain": 2, "Soon": 1, "Later": 0, "Open": 0, "Done": 1, "Undone": 0,
@@ -66,25 +66,15 @@ func TestTrafficIsCountedByStoredTopic(t *testing.T) {
 		t.Errorf("sent back: %d, want 3", got)
 	}
 	// Plain, Soon, Done and two retries. The reply topic is a system topic.
-	if got := b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); got != 6 {
+	if got := b.Parts().Stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); got != 6 {
 		t.Errorf("messages of users: %d, want 6", got)
 	}
-	if all, users := b.stats.Item(stats.BrokerPutNums, []byte("DefaultCluster")).Value(),
-		b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); all < users+2+3+1 {
+	if all, users := b.Parts().Stats.Item(stats.BrokerPutNums, []byte("DefaultCluster")).Value(),
+		b.Parts().Stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); all < users+2+3+1 {
 		t.Errorf("all messages: %d, those of users %d", all, users)
 	}
-	info := string(c.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)
+	info := string(c.Call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)
 	if !strings.Contains(info, `"msgPutTotalTodayNow":"6"`) {
 		t.Errorf("brokerStatus says: %s", info)
 	}
-}
-
-// progress lists "group topic ready+inFlight" for every subscription.
-func (b *testBroker) progress() string {
-	var lines []string
-	list, _ := b.Monitor().Progress(nil)
-	for _, p := range list {
-		lines = append(lines, fmt.Sprintf("%s %s %d+%d", p.Group, p.Topic, p.Ready, p.InFlight))
-	}
-	return strings.Join(lines, ", ")
 }

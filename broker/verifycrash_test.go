@@ -1,4 +1,4 @@
-package broker
+package broker_test
 
 import (
 	"encoding/json"
@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	. "peregrine/broker/internal/harness"
 	"peregrine/cli/dump"
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio/faultfs"
@@ -42,18 +43,18 @@ func TestVerifyFindsFaultsAfterACrash(t *testing.T) {
 	disk := faultfs.New()
 	settings := []string{"mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "flushIntervalConsumeQueue=3600000"}
 	var at []int64
-	var b *testBroker
+	var b *Broker
 	for _, bodies := range []string{"a b c", "d e f"} {
 		if b != nil {
-			b.stop() // this moves the checkpoint to c
+			b.Shutdown() // this moves the checkpoint to c
 		}
-		b = Start(t, OnDisk(disk), With(settings...), With(syncFlush))
-		c := dial(t, b.addr, wire.EncodingJSON)
+		b = Start(t, OnDisk(disk), With(settings...), With(SyncFlush))
+		c := Dial(t, b.Addr, wire.EncodingJSON)
 		for body := range strings.FieldsSeq(bodies) {
-			at = append(at, offsetOf(t, c.mustSend(sendHeader("T", 0, ""), []byte(body))))
+			at = append(at, OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte(body))))
 		}
 	}
-	b.settle()
+	b.Settle()
 
 	const log, queue = "/data/commitlog/00000000000000000000", "/data/consumequeue/T/0/00000000000000000000"
 	const body = 88 // its place in a record

@@ -1,9 +1,9 @@
-package filter
+package filter_test
 
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"peregrine/broker/internal/brokertest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { brokertest.Main(m) }

@@ -13,8 +13,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"peregrine/broker/migrate/apachetimer"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
@@ -22,8 +20,6 @@ import (
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // Random sends, recalls, kills and restarts. In virtual time, every timer arrives at its time.
 func TestModel(t *testing.T) {

@@ -1,10 +1,9 @@
-package transaction
+package transaction_test
 
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"peregrine/broker/internal/brokertest"
 )
 
-// gnet starts the goroutines of a default pool when it is linked in; they are no leak of ours.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m, goleak.IgnoreCurrent()) }
+func TestMain(m *testing.M) { brokertest.Main(m) }

@@ -98,6 +98,7 @@ var trees = map[string]tree{
 		"front/gateway front/remoting/processor",
 		"front/remoting",
 		".",
+		"internal/harness",
 	}},
 	"node": {imports: foundation + "broker broker/* broker/*/* node/* node/*/* flush netio perf " +
 		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
@@ -114,7 +115,8 @@ var trees = map[string]tree{
 
 // testOnly packages may be imported by tests and by each other.
 const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
-	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/state/statelog/statelogtest"
+	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/state/statelog/statelogtest " +
+	"broker/internal/harness"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
@@ -151,6 +153,8 @@ func checkImport(from, to string) error {
 		if !listed(testOnly, from) {
 			return errors.New("it is for tests only")
 		}
+	case from == "broker/internal/harness" && listed("netio node/namesrv store/kv/pebbledb", to):
+		// The harness takes the place of package node, which may import these.
 	case importers[to] != "" && !listed(importers[to], from):
 		return fmt.Errorf("only %s may", importers[to])
 	case fromTree == toTree && toLayer >= fromLayer:

@@ -158,7 +158,8 @@ func TestAllOutputIsRateLimited(t *testing.T) {
 		`\blog\.(Print|Fatal|Panic|SetOutput)`)
 	for _, l := range sources(t, ".go") {
 		tree, _ := locate(path.Dir(l.file))
-		if !strings.HasSuffix(l.file, "_test.go") && !listed(". perf bench interop internal/testutil", tree) && writes.MatchString(l.text) {
+		isTest := strings.HasSuffix(l.file, "_test.go") || path.Dir(l.file) == "broker/internal/harness"
+		if !isTest && !listed(". perf bench interop internal/testutil", tree) && writes.MatchString(l.text) {
 			t.Errorf("%s bypasses the logger: %s", l, strings.TrimSpace(l.text))
 		}
 	}

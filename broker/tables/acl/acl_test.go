@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"peregrine/broker/state/statelog/statelogtest"
 	"peregrine/internal/account"
 	"peregrine/internal/config"
@@ -23,8 +21,6 @@ import (
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
 	enabled = []string{"authenticationEnabled=true", "authorizationEnabled=true",
