@@ -258,3 +258,17 @@ func TestGRPCLiteConsumers(t *testing.T) {
 		t.Errorf("%d dead letters", n)
 	}
 }
+
+func TestLiteConsumerGoesOnWhenTablesFillTheLedger(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithOptions(SmallContainer))
+	c := NewLiteConsumer(b)
+	for i := range 3 {
+		c.As("G", fmt.Sprint("other", i)).Subscribe(ManyNames("idle", 1500))
+	}
+	c.Subscribe("a b")
+	c.SendLite("a0 b0")
+	b.FillLedger()
+	c.Consumes("a0")
+	c.Consumes("b0")
+}

@@ -117,7 +117,7 @@ func (p *search) readNext() *wire.Error {
 		return nil
 	}
 	// A repeated batch is exempt, so that a full memory can be drained.
-	if err := p.checkMemory(p.r.Account, sizeOfBatch(p.r.Count)); err != nil && ch.batch == nil {
+	if err := p.checkRoomForBatch(); err != nil && ch.batch == nil {
 		return err
 	}
 	// The offset table must have room before anything is delivered, or no ack could succeed.
@@ -207,4 +207,15 @@ func (p *search) deliver(ch *channel, taken []pop.Message, earlier deliveries) {
 	}
 	ch.beginBatch(p.member, p.r.AttemptID, list)
 	p.member.consumed = now
+}
+
+// checkRoomForBatch lets a client have one batch whatever else fills the ledger. Lite topics and
+// their offsets can grow until the subscriptions alone are above their share, and no ack would
+// change that.
+func (p *search) checkRoomForBatch() *wire.Error {
+	n := sizeOfBatch(p.r.Count)
+	if len(p.member.working) == 0 && p.memory.FitsWithMargin(p.r.Account, n, 0) {
+		return nil
+	}
+	return p.checkMemory(p.r.Account, n)
 }

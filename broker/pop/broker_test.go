@@ -180,3 +180,20 @@ func TestAssignmentInPopMode(t *testing.T) {
 		t.Errorf("modes after a restart: %s", got)
 	}
 }
+
+func TestGroupGoesOnWhenTablesFillTheLedger(t *testing.T) {
+	t.Parallel()
+	b, c := Start(t, WithOptions(SmallContainer)).ConnectWithTopic()
+	c.ExpectPop(PopHeader("G", "T", 0), "")
+	c.CreateTopic("Wide", 512)
+	for i := range 16 {
+		c.ExpectPop(PopHeader(fmt.Sprint("Idle", i), "Wide", 0), "")
+	}
+	b.FillLedger()
+
+	c.MustSend(SendHeader("T", 0, ""), []byte("a"))
+	h := PopHeader("G", "T", 20_000)
+	first := c.ExpectPop(h, "a")
+	c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(first[0].Ack, 1), "")
+	c.ExpectPop(h, "a'")
+}

@@ -68,6 +68,17 @@ func (q *quota) addLocked(h holder, n int64) {
 	}
 }
 
+func (sub *subscription) hasRoom(n int64) bool { return sub.s.state.allows(sub.holder(), n) }
+
+// hasRoomToContinue is hasRoom for a group that is already consuming. Once the tables have grown,
+// the subscriptions alone can be above their share of the ledger, and no ack would change that.
+func (sub *subscription) hasRoomToContinue(n int64) bool {
+	if sub.hasRoom(n) {
+		return true
+	}
+	return len(sub.timeouts) < deliveriesMin && sub.s.state.memory.FitsWithMargin(sub.account(), n, 0)
+}
+
 // count adds n to a counter and returns its value. The map holds no zeros.
 func count[K comparable](m *map[K]int64, key K, n int64) int64 {
 	if *m == nil {

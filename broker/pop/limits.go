@@ -17,6 +17,8 @@ const (
 	InvisibleMax = 366 * 24 * time.Hour
 	// WaitMax caps the time for which a pop is held.
 	WaitMax = 2 * time.Minute
+	// deliveriesMin is how many a subscription may have, whatever else fills the ledger.
+	deliveriesMin = 32
 	// attemptIDBytesMax bounds Request.AttemptID. Clients send a UUID.
 	attemptIDBytesMax = 128
 

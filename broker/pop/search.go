@@ -201,7 +201,11 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 			entries = append(entries, entry{op: opSeek, retry: retry, id: id, offset: offset})
 		}
 	}
-	if len(entries) > 0 && !sub.s.state.allows(sub.holder(), queueBytes*int64(len(entries))) {
+	hasRoom := sub.hasRoomToContinue
+	if isNew := retry == 0 && known == 0; isNew {
+		hasRoom = sub.hasRoom
+	}
+	if len(entries) > 0 && !hasRoom(queueBytes*int64(len(entries))) {
 		return fullFor(sub.account(), errStateFull)
 	}
 
@@ -261,7 +265,7 @@ func (p *search) collect() *wire.Error {
 
 	// Deliveries stay in memory until they end, so a group that does not acknowledge must be
 	// stopped before it takes more.
-	if !p.r.Probe && (!sub.s.state.allows(sub.holder(), deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
+	if !p.r.Probe && (!sub.hasRoomToContinue(deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
 		return fullFor(sub.account(), errStateFull)
 	}
 

@@ -189,9 +189,9 @@ func (p *Pool) fits(id account.ID, n int64) bool {
 	return isOnlyRequest && p.Used()+n <= p.Max() && n*p.copies <= p.ledger.free.Load()
 }
 
-// FitsWithMargin is Fits for an entry that other state waits for, as expired deliveries do for
-// their retry topic. That state may be what has filled the ledger, so only the kind's own limits
-// apply, and they may be exceeded by margin bytes.
+// FitsWithMargin is Fits for an entry without which a consumer would stop, such as its next batch
+// or the retry topic for its expired deliveries. What has filled the ledger may never go by itself,
+// so only the kind's own limits apply. They may be exceeded by margin bytes.
 func (p *Pool) FitsWithMargin(id account.ID, n, margin int64) bool {
 	p.ledger.mu.Lock()
 	defer p.ledger.mu.Unlock()

@@ -21,6 +21,7 @@ import (
 
 	"peregrine/broker"
 	"peregrine/broker/front/frontend"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -203,6 +204,14 @@ func (b *Broker) awaitLightQueues() {
 
 // DispatchLag returns the number of bytes that are confirmed but not yet dispatched.
 func (b *Broker) DispatchLag() int64 { return max(0, int64(b.Store.Confirmed()-b.Dispatched())) }
+
+// FillLedger leaves 1/32 of the free state, as several large tables would.
+func (b *Broker) FillLedger() {
+	for _, k := range []budget.Kind{budget.Caches, budget.Modes, budget.Locks, budget.SlaveOffsets, budget.PullPositions} {
+		pool := b.Gateway().Ledgers().Open(k)
+		pool.SetUsed(pool.Limit())
+	}
+}
 
 // testLog writes a broker's warnings into the test's log.
 type testLog struct{ t testing.TB }
