@@ -19,6 +19,8 @@ const (
 	WaitMax = 2 * time.Minute
 	// deliveriesMin is how many a subscription may have, whatever else fills the ledger.
 	deliveriesMin = 32
+	// addedQueuesMin is how many queues it may likewise gain at once, when its topic grows.
+	addedQueuesMin = 1024
 	// attemptIDBytesMax bounds Request.AttemptID. Clients send a UUID.
 	attemptIDBytesMax = 128
 

@@ -202,7 +202,7 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 		}
 	}
 	hasRoom := sub.hasRoomToContinue
-	if isNew := retry == 0 && known == 0; isNew {
+	if isNew := retry == 0 && known == 0; isNew || len(entries) > addedQueuesMin {
 		hasRoom = sub.hasRoom
 	}
 	if len(entries) > 0 && !hasRoom(queueBytes*int64(len(entries))) {
