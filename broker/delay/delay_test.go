@@ -415,6 +415,8 @@ func TestDataVersionGrowsWithDeliveries(t *testing.T) {
 			b.send(1, "m")
 		}
 		time.Sleep(2 * time.Second)
+		b.service.mu.Lock()
+		defer b.service.mu.Unlock()
 		if v := b.service.version; v.Counter != 2 {
 			t.Errorf("version %+v after 5 deliveries", v)
 		}

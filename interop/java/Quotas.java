@@ -125,6 +125,7 @@ public final class Quotas {
     private Sender remotingSender() throws Exception {
         DefaultMQProducer producer = new DefaultMQProducer(kind, hook);
         producer.setNamesrvAddr(nameServer);
+        producer.setMqClientApiTimeout(TIMEOUT_MS);
         producer.setSendMsgTimeout(TIMEOUT_MS);
         producer.start();
         return body -> {
@@ -166,6 +167,7 @@ public final class Quotas {
     private void push(String group, Set<String> got) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, hook);
         consumer.setNamesrvAddr(nameServer);
+        consumer.setMqClientApiTimeout(TIMEOUT_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setClientRebalance(kind.equals("pull"));
         consumer.setHeartbeatBrokerInterval(2000); // the client can drop the one after its first rebalance
@@ -180,6 +182,7 @@ public final class Quotas {
     private void lite(String group, Set<String> got) throws Exception {
         DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group, hook);
         consumer.setNamesrvAddr(nameServer);
+        consumer.setMqClientApiTimeout(TIMEOUT_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(kind, "*");
         consumer.start();
