@@ -87,6 +87,11 @@ func (s *simulation) resend(st step) {
 		if !s.isUsable(r.batch[0].topic) || slices.ContainsFunc(r.batch, (*sent).mayBeStoredAgain) {
 			continue
 		}
+		// An op message that closes a torn half message may be the rollback of any earlier one, so
+		// the broker forgets them all. Taking a resend for a duplicate could lose it.
+		if r.step.has("half") && s.trace.sawCorruption() {
+			continue
+		}
 		left--
 		r.attempts++
 		r.resending = true
