@@ -133,6 +133,7 @@ func (s *Service) SkippedUnits() uint64 { return s.skipped.Load() }
 func (s *Service) Park(r *Request, h *longpoll.Held) bool {
 	h.Queue = r.queue
 	h.Offset = r.Offset
+	h.Account = r.Account
 	h.Filter = nil
 	if !r.filter.All() { // a message with another tag then causes no wake-up
 		h.Filter = r.filter

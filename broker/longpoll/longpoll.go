@@ -12,8 +12,11 @@ package longpoll
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 	"unsafe"
 
+	"peregrine/internal/account"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -26,6 +29,19 @@ const (
 	// SkippedUnitsMax is the number of non-matching units after which a held pull is woken anyway,
 	// so that its offset advances. One scan with the default maxFilterMessageSize covers 800 units.
 	SkippedUnitsMax = 800
+
+	// Dispatch serves all tenants, so it does only so much for one account's pulls of a queue. It
+	// applies filters to matchesPerCall units, and matchesPerUnit more for each that has arrived.
+	// The other pulls are woken, and look for themselves in the time of their own account.
+	matchesPerCall = 2048
+	matchesPerUnit = 16
+	// More than wakesMax are left to a goroutine, which wakes that many in each wakeInterval. All
+	// at once would fill the mailboxes of the loops ahead of other clients' mail.
+	wakesMax     = 1024
+	wakeInterval = time.Millisecond
+
+	// spareListsMax bounds the empty lists that a stripe keeps.
+	spareListsMax = 256
 )
 
 // Filter selects, by tags code, the messages that wake a held pull. A nil Filter matches all.
@@ -36,21 +52,71 @@ type Filter interface {
 // Held is a waiting pull. The owner sets the fields before Park and must not change them until Park
 // returns false, Remove returns true, or Wake is called.
 type Held struct {
-	Queue  *store.Queue
-	Offset message.QueueOffset // the queue offset that the pull waits for
-	Filter Filter
+	Queue   *store.Queue
+	Offset  message.QueueOffset // the queue offset that the pull waits for
+	Filter  Filter
+	Account account.ID
 	// Wake is called once, with no lock held, when the table releases the Held. It must not block.
 	Wake  func(*Held)
 	Owner any // for use by Wake
+	// Unfiltered is set before Wake if Filter was not asked, so that no new message may match.
+	Unfiltered bool
 
-	parked     bool // guarded by the stripe's mutex: still in the table
-	next, prev *Held
+	// Guarded by the stripe's mutex.
+	list    *waitList // nil unless it is parked
+	element linked.Element[*Held]
+
+	nextTaken *Held // see takenPulls
+}
+
+// waitList has the pulls of one account for one queue, oldest first.
+type waitList struct {
+	account    account.ID
+	pulls      linked.List[*Held]
+	next       *waitList // of the same queue
+	isDetached bool      // it belongs to wakeGradually, and no longer to its queue
 }
 
 type stripe struct {
 	mu     sync.Mutex
-	queues map[*store.Queue]*Held // head of the queue's list
-	_      [40]byte               // keeps neighbouring mutexes off one cache line
+	queues map[*store.Queue]*waitList
+	spare  []*waitList
+	_      [24]byte // keeps neighbouring mutexes off one cache line
+}
+
+// hot: 0 allocs once there are spare lists.
+func (s *stripe) listFor(h *Held) *waitList {
+	first := s.queues[h.Queue]
+	for l := first; l != nil; l = l.next {
+		if l.account == h.Account {
+			return l
+		}
+	}
+	if len(s.spare) == 0 {
+		s.spare = append(s.spare, new(waitList))
+	}
+	l := s.spare[len(s.spare)-1]
+	s.spare = s.spare[:len(s.spare)-1]
+	l.account = h.Account
+	l.next = first
+	s.queues[h.Queue] = l
+	return l
+}
+
+// detach takes l away from q.
+func (s *stripe) detach(q *store.Queue, l *waitList) {
+	switch before := s.queues[q]; {
+	case before != l:
+		for before.next != l {
+			before = before.next
+		}
+		before.next = l.next
+	case l.next != nil:
+		s.queues[q] = l.next
+	default:
+		delete(s.queues, q)
+	}
+	l.next = nil
 }
 
 // Table holds every parked pull of the broker. All methods may be called from any goroutine.
@@ -64,7 +130,7 @@ type Table struct {
 func New() *Table {
 	t := &Table{}
 	for i := range t.stripes {
-		t.stripes[i].queues = make(map[*store.Queue]*Held)
+		t.stripes[i].queues = make(map[*store.Queue]*waitList)
 	}
 	return t
 }
@@ -79,14 +145,10 @@ func (t *Table) stripeOf(q *store.Queue) *stripe {
 func (t *Table) Park(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
-	head := s.queues[h.Queue]
-	h.prev = nil
-	h.next = head
-	h.parked = true
-	if head != nil {
-		head.prev = h
-	}
-	s.queues[h.Queue] = h
+	h.Unfiltered = false
+	h.element.Value = h
+	h.list = s.listFor(h)
+	h.list.pulls.PushBack(&h.element)
 	t.held.Add(1) // publishes the insertion to Arrived before the maximum is read below
 	s.mu.Unlock()
 	if h.Queue.Max() <= h.Offset && !h.Queue.Gone() {
@@ -101,7 +163,7 @@ func (t *Table) Remove(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !h.parked {
+	if h.list == nil {
 		return false
 	}
 	t.unlink(s, h)
@@ -110,20 +172,42 @@ func (t *Table) Remove(h *Held) bool {
 
 // unlink requires s.mu to be held.
 func (t *Table) unlink(s *stripe, h *Held) {
-	if h.prev != nil {
-		h.prev.next = h.next
-	} else if h.next != nil {
-		s.queues[h.Queue] = h.next
-	} else {
-		delete(s.queues, h.Queue)
-	}
-	if h.next != nil {
-		h.next.prev = h.prev
-	}
-	h.prev = nil
-	h.next = nil
-	h.parked = false
+	l := h.list
+	h.list = nil
+	h.element.Remove()
 	t.held.Add(-1)
+	if l.pulls.Len() > 0 || l.isDetached {
+		return
+	}
+	s.detach(h.Queue, l)
+	if len(s.spare) < spareListsMax {
+		s.spare = append(s.spare, l)
+	}
+}
+
+// takenPulls have left the table, and are woken once the stripe is unlocked. A linked.List would
+// escape to the heap.
+type takenPulls struct{ first, last *Held }
+
+func (t *Table) take(s *stripe, h *Held, into *takenPulls) {
+	t.unlink(s, h)
+	if into.last == nil {
+		into.first = h
+	} else {
+		into.last.nextTaken = h
+	}
+	into.last = h
+}
+
+// wake counts each pull before its client can learn of it.
+func (p takenPulls) wake(count *atomic.Uint64) {
+	for h := p.first; h != nil; {
+		following := h.nextTaken
+		h.nextTaken = nil
+		count.Add(1)
+		h.Wake(h)
+		h = following
+	}
 }
 
 // Arrived wakes the pulls that match one of the units [first, first+len(units)) of q, or that lag
@@ -135,44 +219,71 @@ func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store
 		return
 	}
 	s := t.stripeOf(q)
-	var taken *Held // linked through next, and woken after the unlock
+	var taken takenPulls
 	s.mu.Lock()
-	for h := s.queues[q]; h != nil; {
-		following := h.next
-		if interested(h, first, units) {
-			t.unlink(s, h)
-			h.next = taken
-			taken = h
+	for l := s.queues[q]; l != nil; {
+		following := l.next
+		if l.pulls.Len() > wakesMax {
+			s.detach(q, l)
+			l.isDetached = true
+			go t.wakeGradually(s, l)
+		} else {
+			t.takeInterested(s, l, first, units, &taken)
 		}
-		h = following
+		l = following
 	}
 	s.mu.Unlock()
-	for taken != nil {
-		h := taken
-		taken = h.next
-		h.next = nil
-		t.woken.Add(1)
-		h.Wake(h)
+	taken.wake(&t.woken)
+}
+
+// hot: 0 allocs.
+func (t *Table) takeInterested(s *stripe, l *waitList, first message.QueueOffset, units []store.Unit, into *takenPulls) {
+	end := first + message.QueueOffset(len(units))
+	matchesLeft := matchesPerCall + matchesPerUnit*len(units)
+	for e := l.pulls.Front(); e != nil; {
+		h := e.Value
+		e = e.Next()
+		if h.Filter != nil && h.Offset < end {
+			matchesLeft -= len(units)
+			h.Unfiltered = matchesLeft < 0
+		}
+		if h.Unfiltered || interested(h, first, units) {
+			t.take(s, h, into)
+		}
 	}
 }
 
-// Wake wakes every pull that waits for q.
+// wakeGradually empties a detached list. Its pulls can still be removed meanwhile.
+func (t *Table) wakeGradually(s *stripe, l *waitList) {
+	for {
+		var taken takenPulls
+		s.mu.Lock()
+		for range min(l.pulls.Len(), wakesMax) {
+			h := l.pulls.Front().Value
+			h.Unfiltered = true
+			t.take(s, h, &taken)
+		}
+		isEmpty := l.pulls.Len() == 0
+		s.mu.Unlock()
+		taken.wake(&t.woken)
+		if isEmpty {
+			return
+		}
+		time.Sleep(wakeInterval)
+	}
+}
+
+// Wake wakes every pull that waits for q, unless that is under way.
 func (t *Table) Wake(q *store.Queue) {
 	s := t.stripeOf(q)
-	var woken *Held
+	var taken takenPulls
 	s.mu.Lock()
-	for h := s.queues[q]; h != nil; h = s.queues[q] {
-		t.unlink(s, h)
-		h.next = woken
-		woken = h
+	for l := s.queues[q]; l != nil; l = s.queues[q] {
+		t.take(s, l.pulls.Front().Value, &taken)
 	}
 	s.mu.Unlock()
-	for h := woken; h != nil; {
-		following := h.next
-		h.next = nil
-		h.Wake(h)
-		h = following
-	}
+	var uncounted atomic.Uint64
+	taken.wake(&uncounted)
 }
 
 // WakeDeleted wakes every pull that waits for a deleted queue.

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/longpoll"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -44,5 +45,34 @@ func TestParkSeesAMessageThatArrivesJustBeforeItsInsertion(t *testing.T) {
 	unlock()
 	if <-parked {
 		t.Errorf("the pull waits for offset 0, although the queue ends at %d", q.Max())
+	}
+}
+
+type neverMatches struct{ asked int }
+
+func (f *neverMatches) Match(message.TagsCode) bool {
+	f.asked++
+	return false
+}
+
+func TestOneAccountGetsLittleOfDispatch(t *testing.T) {
+	for _, pulls := range []int{1000, 20_000} {
+		q := brokertest.Open(t, faultfs.New()).Store.Queue("T", 0)
+		table := longpoll.New()
+		filter := new(neverMatches)
+		for range pulls {
+			table.Park(&longpoll.Held{Queue: q, Account: account.User("greedy"), Filter: filter, Wake: func(*longpoll.Held) {}})
+		}
+		isWoken := false
+		modest := account.User("modest")
+		selective := &longpoll.Held{Queue: q, Account: modest, Filter: new(neverMatches)}
+		table.Park(selective)
+		table.Park(&longpoll.Held{Queue: q, Account: modest, Wake: func(*longpoll.Held) { isWoken = true }})
+
+		table.Arrived(q, 0, make([]store.Unit, 500))
+		if !isWoken || !table.Remove(selective) || filter.asked > 11_000 {
+			t.Errorf("%d pulls: woken %v after %d matches", pulls, isWoken, filter.asked)
+		}
+		testutil.Eventually(t, "the pulls whose filter was not applied", func() bool { return table.Held() == int64(filter.asked/500) })
 	}
 }

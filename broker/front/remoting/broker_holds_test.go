@@ -1,6 +1,7 @@
 package remoting_test
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"sync"
@@ -244,6 +245,31 @@ func TestHeldPullIsForbiddenLater(t *testing.T) {
 		admin.MustSend(SendHeader(name, 0, ""), []byte("m"))
 		if cmd := consumer.Receive(); wire.ResponseCode(cmd.Code) != c.code || string(cmd.Remark) != c.remark || len(cmd.Body) != 0 {
 			t.Errorf("%s: code %d %q with %d bytes, want %d %q", name, cmd.Code, cmd.Remark, len(cmd.Body), c.code, c.remark)
+		}
+	}
+}
+
+// Dispatch applies only so many filters. The other pulls look for themselves, and no client can
+// tell.
+func TestThousandsOfHeldPullsWithTags(t *testing.T) {
+	const pulls = 5000
+	b, producer := Start(t).ConnectWithTopic()
+	c := Dial(t, b.Addr, wire.EncodingBinary)
+	producer.MustSend(SendHeader("T", 0, ""), []byte("first"))
+	producer.Drain("T", 0, 0, 1)
+	pull := wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, HeldPullHeader("T", 0, 1, "wanted"))
+	c.Write(bytes.Repeat(pull, pulls))
+	testutil.Eventually(t, "the holds", func() bool { return b.Stats().Held == pulls })
+
+	began := time.Now()
+	producer.MustSend(SendHeader("T", 0, "TAGS\x01other\x02"), []byte("other"))
+	testutil.Eventually(t, "the wake-ups", func() bool { return b.Stats().Woken > pulls/2 })
+	producer.MustSend(SendHeader("T", 0, "TAGS\x01wanted\x02"), []byte("wanted"))
+	for range pulls {
+		code, next, bodies := PullResult(t, c.Receive())
+		hasTimedOut := code == wire.ResponsePullRetryImmediately && next == 2 && time.Since(began) > 900*time.Millisecond
+		if bodies != " wanted" && !hasTimedOut {
+			t.Fatalf("code %d, next offset %d, messages %q", code, next, bodies)
 		}
 	}
 }

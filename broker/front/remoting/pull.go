@@ -110,6 +110,10 @@ func (r *pullRequest) Try() frontend.Outcome {
 		until := r.deadline()
 		r.Suspend = 0 // a pull is held only once, unless waitsAgain
 		return frontend.Outcome{Next: frontend.AwaitsMessage, Until: until}
+	case r.held.Unfiltered && res.Code == wire.ResponsePullNotFound && r.holdUntil > message.SteadyNow():
+		return frontend.Outcome{Next: frontend.AwaitsMessage, Until: r.holdUntil} // it had seen that message already
+	case r.held.Unfiltered && r.waitsAgain(res):
+		return frontend.Outcome{Next: frontend.Again}
 	}
 	c.writePull(r, res)
 	return frontend.Outcome{Next: frontend.Done}
@@ -243,11 +247,11 @@ func (r *pullRequest) deadline() message.Millis {
 	return r.holdUntil
 }
 
-// waitsAgain reports whether a pull whose SQL92 filter has rejected the rest of the queue is to be
-// held. Every message wakes such a pull, and responding each time would cost a round trip per
-// message.
+// waitsAgain reports whether a pull whose filter has rejected the rest of the queue is to be held.
+// Every message wakes a pull with SQL92, or one among thousands with tags, and responding each time
+// would cost a round trip per message.
 func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
-	if !r.IsSQL() {
+	if !r.IsSQL() && !r.held.Unfiltered {
 		return false
 	}
 	if res.Code == wire.ResponsePullNotFound { // it came to a cold reader only to be parsed
