@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"math"
@@ -53,6 +55,20 @@ func (c *Client) Status(ctx context.Context, b Server) (BrokerStatus, error) {
 		InRate:  FirstNumber(info["putTps"]), OutRate: FirstNumber(info["getTransferredTps"]),
 		DiskPercent: int(math.Round(100 * FirstNumber(info["commitLogDiskRatio"]))), BootTime: int64(FirstNumber(info["bootTimestamp"])),
 		In: int64(FirstNumber(info["msgPutTotalTodayNow"])), Out: int64(FirstNumber(info["msgGetTotalTodayNow"]))}, err
+}
+
+// Slowed returns the clients that a broker has lately left unread. Apache RocketMQ reports none.
+func (c *Client) Slowed(ctx context.Context, b Server) ([]wire.SlowedClient, error) {
+	request := struct {
+		Slowed bool `wire:"peregrineSlowed"`
+	}{true}
+	var info wire.KVTable
+	if err := c.Get(ctx, b, wire.RequestGetBrokerRuntimeInfo, &request, &info); err != nil {
+		return nil, err
+	}
+	var slowed []wire.SlowedClient
+	err := json.Unmarshal([]byte(cmp.Or(info.Table[wire.RuntimeSlowed], "[]")), &slowed)
+	return slowed, err
 }
 
 // Settings returns a broker's configuration.

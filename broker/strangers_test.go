@@ -186,3 +186,9 @@ func TestALinkCountsForItsClient(t *testing.T) {
 		t.Errorf("the proxy has %v, and the master %v", usage, b.Usage())
 	}
 }
+
+func TestAConnectionWithoutCredentialsIsClosed(t *testing.T) {
+	b := addTenants(t, Start(t, withLimit(t, quiet)))
+	_ = Dial(t, b.Addr, wire.EncodingBinary).WriteRaw(bytes.Repeat(maxOffsetOf("Other", 0), 2200), 0)
+	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
+}

@@ -8,7 +8,7 @@ import (
 
 // apacheDefaults returns ASYNC_FLUSH with Apache RocketMQ's default schedule.
 func apacheDefaults() Options {
-	return Options{Pace: Pace{Interval: 500 * time.Millisecond, ThoroughInterval: 10 * time.Second, LeastPages: 4}, EarlyBytes: 1 << 20}
+	return Options{Pace: Pace{Interval: 500 * time.Millisecond, ThoroughInterval: 10 * time.Second, LeastPages: 4}, TailBytesMax: 2 << 20}
 }
 
 func TestAsyncSyncsOncePerInterval(t *testing.T) {

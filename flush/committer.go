@@ -25,16 +25,15 @@ type Log interface {
 
 // Options controls when a Committer syncs. A zero duration or size disables that trigger.
 type Options struct {
-	// Sync selects SYNC_FLUSH: every request is synced immediately. Pace and EarlyBytes apply only
-	// to ASYNC_FLUSH.
+	// Sync selects SYNC_FLUSH: every request is synced immediately. Pace applies only to
+	// ASYNC_FLUSH.
 	Sync bool
 
 	// Pace is the initial schedule; see Configure.
 	Pace Pace
 
-	// EarlyBytes is the amount of unflushed data that triggers a sync ahead of schedule. It is half
-	// of peregrine.unflushedMaxBytes, so that a steady load does not hit that limit.
-	EarlyBytes int64
+	// TailBytesMax bounds Committer.TailBytes, half of which triggers a sync ahead of schedule.
+	TailBytesMax int64
 
 	// Logger reports a failed sync. It may be nil.
 	Logger *slog.Logger
@@ -62,7 +61,8 @@ type Committer struct {
 	log         Log
 	opts        Options
 	pace        atomic.Pointer[Pace]
-	syncFlush   atomic.Bool // see SetSync
+	syncFlush   atomic.Bool  // see SetSync
+	tailBytes   atomic.Int64 // see TailBytes
 	logger      *slog.Logger
 	subscribers []func(upTo message.PhyOffset, err error) // immutable after Start
 	started     bool
@@ -105,6 +105,7 @@ func New(log Log, opts Options) *Committer {
 	c := &Committer{log: log, opts: opts, logger: logger, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	c.pace.Store(&opts.Pace)
 	c.syncFlush.Store(opts.Sync)
+	c.setTailBytes(tailBytesFirst)
 	c.counters.epoch = time.Now()
 	c.wakeAt.Store(awake)
 	return c

@@ -27,10 +27,14 @@ func (c *Committer) run() {
 			c.park(&f, wakeAt, sleep)
 			continue
 		}
+
+		// What is appended during a sync has been at risk since its start. If there is nothing,
+		// decide forgets these times.
+		f.dirtySince = time.Now()
+		f.nextCheck = f.dirtySince.Add(c.pace.Load().Interval)
 		if !c.sync() {
 			return
 		}
-		f.dirtySince = time.Time{}
 	}
 	for end := c.log.Wrote(); c.Flushed() < end; {
 		if !c.sync() {
@@ -53,8 +57,8 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 		return c.requested.Load() > flushed, flushed + 1, 0
 	}
 	early := int64(awake - 1)
-	if c.opts.EarlyBytes > 0 {
-		early = flushed + c.opts.EarlyBytes
+	if tail := c.TailBytes(); tail > 0 {
+		early = flushed + max(tail/2, 1)
 	}
 	if c.urgent.Load() > flushed || wrote >= early {
 		return true, 0, 0
@@ -128,7 +132,8 @@ func (c *Committer) sync() bool {
 	start := time.Now()
 	c.counters.begin(start)
 	upTo, err := c.log.Sync(to)
-	c.counters.end(time.Since(start))
+	took := time.Since(start)
+	c.counters.end(took)
 	upTo = min(upTo, to)
 	if err == nil && upTo <= from {
 		err = errNoProgress
@@ -138,6 +143,7 @@ func (c *Committer) sync() bool {
 		return false
 	}
 	c.counters.bytes.Add(int64(upTo - from))
+	c.learnSpeed(int64(upTo-from), took)
 	c.flushed.Store(int64(upTo))
 	for _, notify := range c.subscribers {
 		notify(upTo, nil)

@@ -1,5 +1,7 @@
 package flush
 
+import "time"
+
 const (
 	// MaxWaiters limits the goroutines blocked in Wait. Normally there are a few dozen: control
 	// workers and the delay and transaction services.
@@ -7,6 +9,12 @@ const (
 
 	// BucketCount is the size of the sync duration histogram; see BucketUpperNs.
 	BucketCount = 21
+
+	// TailBytes starts at tailBytesFirst, and is at least tailBytesMin and the bytes of
+	// tailTimeMin. With less, the latency of each sync would cost much of a disk's speed.
+	tailBytesFirst = 32 << 20
+	tailBytesMin   = 4 << 20
+	tailTimeMin    = 500 * time.Millisecond
 
 	// pageSize is the unit of flushCommitLogLeastPages. Apache RocketMQ ignores the system's page
 	// size.

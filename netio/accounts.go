@@ -24,10 +24,10 @@ type connTable struct {
 
 // membership is a connection's entry in the connTable.
 type membership struct {
-	account  atomic.Pointer[account.ID]
-	silent   bool  // used only on the loop
-	failures int   // likewise; see Penalize
-	paidAt   int64 // sinceStart at the end of its pauses
+	account     atomic.Pointer[account.ID]
+	silent      bool       // used only on the loop
+	address     account.ID // likewise; see countSlowed
+	failuresEnd int64      // likewise; sinceStart when its failures are forgotten
 
 	// Guarded by connTable.mu.
 	item    account.Item[*Conn]
@@ -188,21 +188,14 @@ func (s *Server) addConnection() bool {
 	return true
 }
 
-// Penalize follows a request with wrong credentials. After the first few, each leaves c unread for
-// a moment. A client that does not wait for the responses runs up a debt, and is closed.
+// Penalize follows a request with wrong or missing credentials, and closes a connection that keeps
+// sending those. A client that is merely misconfigured waits between its attempts, and stays.
 func (c *Conn) Penalize() {
 	m, now := &c.member, sinceStart()
-	m.failures++
-	if m.failures <= failuresFree {
-		return
+	m.failuresEnd = max(m.failuresEnd, now) + int64(failureInterval)
+	if time.Duration(m.failuresEnd-now) > failuresMax*failureInterval {
+		c.CloseAfterIteration(ErrWrongCredentials)
 	}
-	m.paidAt = max(m.paidAt, now) + int64(failurePause)
-	if debt := time.Duration(m.paidAt - now); debt <= failureDebtMax {
-		c.PauseReading(debt)
-		return
-	}
-	c.KeepReading()
-	c.CloseAfterIteration(ErrWrongCredentials)
 }
 
 // Report adds the connections of each tenant to u.

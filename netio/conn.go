@@ -96,6 +96,7 @@ type Conn struct {
 	inbound, outbound holding
 	preparing         budget.Holding // reservedLarge
 	pause             pause
+	turn              turn
 
 	gatherSince int64 // ms of the server's coarse clock
 	lastActive  int64 // ms of the server's coarse clock
@@ -180,6 +181,11 @@ func (l *Loop) register(c *Conn) {
 	c.inbound.init(c, l.srv.inbound, ErrGatherBudget)
 	c.outbound.init(c, l.srv.outbound, ErrOutboundBudget)
 	c.preparing.Pool = l.srv.preparing
+	c.turn.element.Value = c
+	c.turn.readBytes = lightBytes
+	if l.poller.epoll != 0 {
+		l.poller.conns[c.gc.Fd()] = c
+	}
 	var i uint32
 	if n := len(l.free); n > 0 {
 		i = l.free[n-1]
@@ -195,6 +201,8 @@ func (l *Loop) register(c *Conn) {
 
 // unregister frees the slot of c and invalidates its ConnRef.
 func (l *Loop) unregister(c *Conn) {
+	l.scheduler.remove(c)
+	delete(l.poller.conns, c.gc.Fd())
 	s := &l.slots[c.Ref.Slot]
 	s.conn = nil
 	s.gen++

@@ -10,9 +10,9 @@
 //
 // # Iterations
 //
-// An iteration is one gnet callback: a read from one connection, a mailbox drain, an open or a
-// close. Reads are limited to 64 KiB and epoll is level-triggered, so a busy connection cannot
-// starve the others. Each iteration ends with these steps:
+// An iteration is a read from one connection, its deferred work, a mailbox drain, an open or a
+// close. The first two wait for the connection's turn (scheduler.go), so that a busy connection
+// cannot delay the others. Each iteration ends with these steps:
 //
 //  1. Handler.IterationEnd runs. Frame slices are invalid after it returns.
 //  2. Each connection with output is written once.
@@ -32,9 +32,9 @@
 //	offset 0: length L, 4 bytes, big endian, 4 <= L <= 16,777,212 (NettyDecoder)
 //	offset 4: L bytes, passed to Handler.Frame
 //
-// Complete frames alias gnet's read buffer. A trailing partial frame is copied to a gather buffer,
-// so gnet's inbound ring stays empty and Peek never allocates. The gather buffer is sized by the
-// bytes received, not by the declared length.
+// Complete frames alias the loop's read buffer. A trailing partial frame is copied to a gather
+// buffer, so gnet's inbound ring stays empty and Peek never allocates. The gather buffer is sized
+// by the bytes received, not by the declared length.
 //
 // A listener with an entry in Options.Protocols is not framed. Its handler parses the input and
 // reports the memory that it holds (unframed.go); package h2 does so for HTTP/2.
@@ -85,7 +85,8 @@
 //	- A panic ends the process. Every Handler call is wrapped in a recover.
 //	- Addresses and setters are invalid after close. Server.admit copies the addresses.
 //	- The logger is process-wide (logging.go). We do not use the poll_opt or gc_opt tags.
-//	- A loop yields its thread before it blocks. See idle.go, which reads an unexported field.
+//	- A loop reads all that is ready, and yields its thread before it blocks. See poll.go,
+//	  which reads two unexported fields.
 //	- Execute, Wake and AsyncWrite allocate on every call. See waker.go.
 //	- Enroll accepts only TCP, UDP and Unix connections, hides epoll errors and never
 //	  responds if the loop exits first. We rely on OnOpen and bound the wait.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime"
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
@@ -67,11 +66,7 @@ func (s *Server) claim(el gnet.EventLoop) (l *Loop, enrolled chan struct{}) {
 		}
 		if l.el == nil {
 			l.el = el
-			l.epoll = epollOf(el)
-			// With one processor, gnet's Gosched wakes no thread, and lets other goroutines run.
-			if runtime.GOMAXPROCS(0) > 1 {
-				l.idler.epoll = l.epoll
-			}
+			l.poller.open(el)
 			l.mail.mu.Lock()
 			l.mail.notifier = l
 			l.mail.mu.Unlock()
@@ -85,7 +80,7 @@ func (s *Server) claim(el gnet.EventLoop) (l *Loop, enrolled chan struct{}) {
 	panic("BUG: gnet started more event loops than configured")
 }
 
-// OnTraffic runs one iteration: a read from a connection or a mailbox drain.
+// OnTraffic serves a read from a connection or a wake-up, and then all that follows; see poll.go.
 //
 // hot: 0 allocs.
 func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
@@ -99,12 +94,14 @@ func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 	}
 	l := c.loop
 	data, _ := gc.Peek(-1)
-	l.read(c, data)
+	l.readOutOfTurn(c, data, gnetReadBytes)
 	if c.phase != phaseClosed {
 		_, _ = gc.Discard(-1) // keeps the inbound ring empty
 	}
-	c.applyPause()
-	l.awaitEvent()
+	if c.isPaused() {
+		c.setEvents() // see noteEvent
+	}
+	l.serve()
 	return gnet.None
 }
 
@@ -135,22 +132,24 @@ func (c *Conn) readAfterReset() {
 	n, _ := unix.Read(c.gc.Fd(), b.B[:readBufferBytes])
 	if n > 0 {
 		c.wasReset = true
-		c.loop.read(c, b.B[:n])
+		c.loop.read(c, b.B[:n], readBufferBytes)
 	}
 }
 
 // socketClosed runs on the loop of c. err is that of a read or write, or nil if we closed it.
 func (s *Server) socketClosed(c *Conn, err error) {
 	s.connections.Add(-1)
-	reason := c.reason
+	c.loop.onClose(c, c.closeReason(err))
+}
+
+func (c *Conn) closeReason(err error) error {
 	switch {
-	case reason != nil:
+	case c.reason != nil:
+		return c.reason
 	case err == nil:
-		reason = ErrShutdown // gnet closes all connections at shutdown
+		return ErrShutdown // gnet closes all connections at shutdown
 	case errors.Is(err, io.EOF) && !c.wasReset:
-		reason = ErrPeerClosed
-	default:
-		reason = ErrPeerReset
+		return ErrPeerClosed
 	}
-	c.loop.onClose(c, reason)
+	return ErrPeerReset
 }

@@ -6,7 +6,7 @@ import (
 	"peregrine/wire"
 )
 
-// receive processes input. data aliases gnet's read buffer.
+// receive processes input. data aliases the loop's read buffer.
 //
 // hot: 0 allocs without TLS.
 func (l *Loop) receive(c *Conn, data []byte) {

@@ -73,10 +73,38 @@ const (
 	silentTimeout = 10 * time.Second
 	// evictionTimeout is how long a new connection waits for a loop to close another one.
 	evictionTimeout = time.Second
-	// See Conn.Penalize.
-	failuresFree   = 16
-	failurePause   = 100 * time.Millisecond
-	failureDebtMax = 3 * time.Second
+	// A connection may have failuresMax requests without valid credentials at once, and one more in
+	// each failureInterval.
+	failuresMax     = 128
+	failureInterval = 10 * time.Millisecond
+)
+
+// The scheduler.
+const (
+	// turnTime is what a light connection may have to wait for a busy one. Shorter turns mean
+	// smaller reads, which cost throughput; see readBufferBytes.
+	turnTime = 400 * time.Microsecond
+	// roundTime is what the turns of all queued connections should take together.
+	roundTime = 500 * time.Millisecond
+	// pollInterval is how long a loop serves its queue before it looks for new input.
+	pollInterval = 100 * time.Microsecond
+	// lightTurnsMax leaves an account's busy connections a third of its time at least.
+	lightTurnsMax = 2
+	// chargeMax bounds the charge for a turn, since a longer one is a stall of the machine.
+	chargeMax = 10 * time.Millisecond
+
+	// lightBytes is the input from which a connection is busy, and the size of its first read.
+	lightBytes   = 16 << 10
+	readBytesMin = 512
+	// A light turn earns a credit of 1.
+	heavyTurnCost = 8
+	creditMax     = 32 * heavyTurnCost
+
+	// slowedMin is the shortest wait that counts in Stats.Slowed, which names up to slowedMax
+	// clients until slowedKeepTime after their last.
+	slowedMin      = time.Millisecond
+	slowedMax      = 100
+	slowedKeepTime = 10 * time.Minute
 )
 
 // Sizes for TLS.
@@ -88,6 +116,8 @@ const (
 	// earlyBytesMax limits the input that waits for the end of a handshake: two of the largest
 	// frames.
 	earlyBytesMax = 32 << 20
+	// earlyPause is the time between reads while a record or more waits for it.
+	earlyPause = 20 * time.Millisecond
 	// undecodedBytesMax limits input that yields no plaintext. crypto/tls would buffer a handshake
 	// message of 256 KiB.
 	undecodedBytesMax = 2 * recordBytes

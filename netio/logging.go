@@ -36,7 +36,13 @@ func (g *gnetLogger) Debugf(format string, args ...any) { g.write(slog.LevelDebu
 
 // Infof logs at debug level, because gnet uses it for routine startup messages.
 func (g *gnetLogger) Infof(format string, args ...any) { g.write(slog.LevelDebug, format, args) }
-func (g *gnetLogger) Warnf(format string, args ...any) { g.write(slog.LevelWarn, format, args) }
+
+func (g *gnetLogger) Warnf(format string, args ...any) {
+	// The loop often closes a connection whose event gnet has fetched earlier; see poll.go.
+	if !strings.Contains(format, "of a stale connection") {
+		g.write(slog.LevelWarn, format, args)
+	}
+}
 
 func (g *gnetLogger) Errorf(format string, args ...any) {
 	g.write(slog.LevelError, format, args)

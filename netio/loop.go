@@ -62,12 +62,12 @@ type Loop struct {
 	overdrawn   *Conn // see grantOverdraft
 	overdrawnAt int64 // sinceStart
 
-	epoll   int // gnet's descriptor, or 0
-	idler   idler
-	spare   []Mail
-	control atomic.Uint32 // control bits, see signal
-	mail    mailbox
-	stats   loopStats
+	poller    poller
+	scheduler scheduler
+	spare     []Mail
+	control   atomic.Uint32 // control bits, see signal
+	mail      mailbox
+	stats     loopStats
 
 	attentive atomic.Int64 // sinceStart when it was last seen to keep up; see Conn.Waited
 }
@@ -125,6 +125,10 @@ func (l *Loop) closeNow(c *Conn) {
 	if c.Listener == Outgoing && c.phase < phaseAbandoned {
 		c.resetOnClose(false)
 	}
+	l.closeSocket(c)
+}
+
+func (l *Loop) closeSocket(c *Conn) {
 	if s, ok := c.gc.(*stream); ok {
 		s.close(nil)
 		return
@@ -214,11 +218,11 @@ func (l *Loop) opened(c *Conn, gc socket) {
 	l.endIteration(c)
 }
 
-// read runs the iteration for data, which was read from c and is invalid afterwards.
+// read runs the iteration for data, which was read from c into a buffer of limit bytes and is
+// invalid afterwards.
 //
 // hot: 0 allocs.
-func (l *Loop) read(c *Conn, data []byte) {
-	l.mail.attended.Store(true)
+func (l *Loop) read(c *Conn, data []byte, limit int) {
 	l.beginIteration()
 	c.lastActive = l.srv.clock.Load()
 	if !c.Closed() {
@@ -227,11 +231,10 @@ func (l *Loop) read(c *Conn, data []byte) {
 	}
 	l.endIteration(c)
 	if c.hasWaited {
-		c.noteRead(len(data))
+		c.noteRead(len(data) < limit)
 	}
 	poison(data)
 	poison(l.decrypted)
-	l.drainAttended()
 }
 
 // onClose releases c. The descriptor is still open but must not be written. gnet may call this in

@@ -17,10 +17,10 @@ func TestAPausedConnectionIsReadLaterAndStopsNoOther(t *testing.T) {
 		c.Out = appendFrame(c.Out, frame)
 		switch len(frame) {
 		case 10:
-			c.PauseReading(short)
+			c.PauseReading(short, SlowedByQuota)
 		case 20:
 			paused = c
-			c.PauseReading(time.Hour)
+			c.PauseReading(time.Hour, SlowedByQuota)
 		case 40:
 			paused.KeepReading()
 		case 50:

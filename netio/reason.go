@@ -80,7 +80,7 @@ var (
 	ErrConnectionShare = &Reason{index: 26, label: "connection_share",
 		text: "too many connections, and this user or address has the most (peregrine.maxConnections)"}
 	ErrWrongCredentials = &Reason{index: 27, label: "wrong_credentials",
-		text: "too many requests with wrong credentials"}
+		text: "too many requests with wrong or missing credentials"}
 	// errHandler counts closes whose error is not a *Reason.
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )

@@ -83,7 +83,7 @@ func TestRequestsBeforeAResetAreServedOnAStalledConnection(t *testing.T) {
 				c.Writev([][]byte{make([]byte, 1<<20)})
 			}
 		},
-		"paused": func(c *Conn) { c.PauseReading(time.Hour) },
+		"paused": func(c *Conn) { c.PauseReading(time.Hour, SlowedByQuota) },
 	} {
 		busy := make(chan struct{})
 		gone := make(chan struct{})

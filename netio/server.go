@@ -93,7 +93,7 @@ type Server struct {
 	bound     []netip.AddrPort
 	acceptors sync.WaitGroup // accept loops and enrollments
 	enrolling chan struct{}  // semaphore of size enrollingMax
-	gnetTasks atomic.Int64   // enrollments and other tasks that gnet may not have run yet; see idle.go
+	gnetTasks atomic.Int64   // enrollments and other tasks that gnet may not have run yet; see poll.go
 	turn      atomic.Uint64  // selects the engine of the next connection
 
 	dialingLocal sync.RWMutex // shared by DialLocal; guards localClosed
@@ -110,6 +110,7 @@ type Server struct {
 
 	connections atomic.Int64 // open and admitted
 	conns       connTable
+	slowed      slowedTable
 	rejected    atomic.Uint64
 	closed      [reasonCount]atomic.Uint64
 	closeLogs   [reasonCount]limitedLog
@@ -149,6 +150,7 @@ func New(opts Options) (*Server, error) {
 	s.gnetLog.failed = func(cause string) { s.end(fmt.Errorf("%w: %s", ErrEngineEnded, cause)) }
 	s.enrolling = make(chan struct{}, enrollingMax)
 	s.conns.byRef = map[ConnRef]*Conn{}
+	s.slowed.totals = map[slowedKey]slowedTotal{}
 	s.openPools()
 	connections := connectionsFor(budget.Files().Network, len(opts.Addrs), opts.EventLoops)
 	if s.limits.Connections > connections {
@@ -161,7 +163,7 @@ func New(opts Options) (*Server, error) {
 	s.limits.Connections = min(s.limits.Connections, connections)
 	s.clock.Store(coarseNow())
 	for i := range opts.EventLoops {
-		s.loops = append(s.loops, &Loop{Index: i, srv: s, handler: opts.Handler})
+		s.loops = append(s.loops, &Loop{Index: i, srv: s, handler: opts.Handler, scheduler: scheduler{shares: map[account.ID]*share{}}})
 	}
 	return s, nil
 }
@@ -212,7 +214,7 @@ func (s *Server) startEngines() error {
 			s.engines = append(s.engines, startStreamDriver(l))
 			continue
 		}
-		e, err := gnet.NewClient((*engine)(s), gnet.WithReadBufferCap(readBufferBytes), gnet.WithWriteBufferCap(writeBufferBytes),
+		e, err := gnet.NewClient((*engine)(s), gnet.WithReadBufferCap(gnetReadBytes), gnet.WithWriteBufferCap(writeBufferBytes),
 			gnet.WithLogger(s.gnetLog))
 		if err == nil {
 			err = e.Start()

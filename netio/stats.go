@@ -1,6 +1,10 @@
 package netio
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"peregrine/wire"
+)
 
 // loopStats holds a loop's counters. Post writes the mail fields and the loop writes the others.
 type loopStats struct {
@@ -65,6 +69,7 @@ type Stats struct {
 	MailUndeliverable uint64 // posted before the loop's first connection or after shutdown
 	MailPeak          int64  // longest queue of one loop
 	Panics            uint64
+	Slowed            []wire.SlowedClient
 }
 
 // Stats returns the counters. It is safe for concurrent use.
@@ -72,6 +77,7 @@ func (s *Server) Stats() Stats {
 	st := Stats{
 		Rejected:      s.rejected.Load(),
 		GatheredBytes: s.inbound.Used(),
+		Slowed:        s.slowed.snapshot(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
 	for i, r := range reasons {

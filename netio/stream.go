@@ -48,6 +48,7 @@ func (d *streamDriver) run(ctx context.Context) {
 			}
 			return
 		}
+		d.loop.yield()
 	}
 }
 
@@ -64,7 +65,7 @@ func (d *streamDriver) do(task func()) bool {
 }
 
 func (d *streamDriver) enroll(conn net.Conn, c *Conn) bool {
-	s := &stream{driver: d, socket: conn, conn: c}
+	s := &stream{driver: d, socket: conn, conn: c, changed: loop.NewSignal()}
 	return d.do(func() {
 		d.open = append(d.open, s)
 		d.loop.opened(c, s)
@@ -80,26 +81,44 @@ func (d *streamDriver) Stop() error {
 
 // stream implements socket. Its network accepts every write at once, so no output is ever pending.
 type stream struct {
-	driver *streamDriver
-	socket net.Conn
-	conn   *Conn
+	driver  *streamDriver
+	socket  net.Conn
+	conn    *Conn
+	changed loop.Signal // its pause may have ended
 }
 
 func (s *stream) read() {
 	buf := make([]byte, readBufferBytes)
 	for {
 		n, err := s.socket.Read(buf)
+		if served := s.deliver(buf[:n], err); !served || err != nil {
+			return
+		}
+	}
+}
+
+// deliver passes the result of a read to the loop, once the connection is not paused. It returns
+// false if the loop has exited instead.
+func (s *stream) deliver(data []byte, err error) bool {
+	for {
+		isPaused := false
 		served := s.driver.do(func() {
-			if n > 0 && s.conn.phase != phaseClosed {
-				s.driver.loop.read(s.conn, buf[:n])
+			hasInput := len(data) > 0 && s.conn.phase != phaseClosed
+			isPaused = hasInput && s.conn.isPaused()
+			if isPaused {
+				return
+			}
+			if hasInput {
+				s.driver.loop.readOutOfTurn(s.conn, data, readBufferBytes)
 			}
 			if err != nil {
 				s.close(err)
 			}
 		})
-		if !served || err != nil {
-			return
+		if !isPaused {
+			return served
 		}
+		<-s.changed
 	}
 }
 
@@ -111,6 +130,7 @@ func (s *stream) close(err error) {
 	}
 	s.driver.open = slices.Delete(s.driver.open, i, i+1)
 	_ = s.socket.Close()
+	s.changed.Notify()
 	s.driver.loop.srv.socketClosed(s.conn, err)
 }
 

@@ -8,6 +8,8 @@ import (
 // sweep closes connections that are idle or stalled in a frame. It takes about 100 us for 20,000
 // slots.
 func (l *Loop) sweep() {
+	l.scheduler.sweep()
+	l.srv.slowed.sweep()
 	now := l.srv.clock.Load()
 	idle := coarse(l.srv.limits.IdleTimeout)
 	stalled := coarse(l.srv.limits.FrameTimeout)

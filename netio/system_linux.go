@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,16 +19,50 @@ const pollPeerClosed = unix.POLLRDHUP
 // socketQueued returns the bytes in a socket's send queue.
 func socketQueued(fd int) (int, error) { return unix.IoctlGetInt(fd, unix.SIOCOUTQ) }
 
+// socketUnread returns the bytes in a socket's receive queue, or 0 after an error.
+func socketUnread(fd int) int {
+	n, _ := unix.IoctlGetUint32(fd, unix.SIOCINQ)
+	return int(n)
+}
+
+const (
+	hasEpoll = true
+	// gnetReadBytes is small, because gnet reads only now and then, and out of turn.
+	gnetReadBytes = lightBytes
+)
+
 // watchSocket sets the events of a socket that gnet has registered, in gnet's form.
-func watchSocket(epoll, fd int, reads, writes bool) error {
+func watchSocket(epoll, fd int, wanted interest, writes bool) error {
 	event := unix.EpollEvent{Fd: int32(fd)}
-	if reads {
-		event.Events |= unix.EPOLLIN | unix.EPOLLPRI
-	}
 	if writes {
-		event.Events |= unix.EPOLLOUT
+		event.Events = unix.EPOLLOUT
+	}
+	switch {
+	case wanted == reportsInput:
+		event.Events |= unix.EPOLLIN | unix.EPOLLPRI
+	case wanted == reportsOnce && !writes:
+		event.Events = unix.EPOLLIN | unix.EPOLLONESHOT
+		event.Pad = 1 // gnet ignores it, and clears it with its next change
 	}
 	return unix.EpollCtl(epoll, unix.EPOLL_CTL_MOD, fd, &event)
+}
+
+type eventList [eventsMax]unix.EpollEvent
+
+func (l *eventList) wait(epoll int, timeout time.Duration) int {
+	n, _ := unix.EpollWait(epoll, l[:], int(timeout.Milliseconds()))
+	return max(n, 0)
+}
+
+func (l *eventList) at(i int) event {
+	e := &l[i]
+	return event{
+		fd:       int(e.Fd),
+		readable: e.Events&(unix.EPOLLIN|unix.EPOLLPRI) != 0,
+		writable: e.Events&unix.EPOLLOUT != 0,
+		hasError: e.Events&(unix.EPOLLERR|unix.EPOLLHUP) != 0,
+		isLast:   e.Pad != 0,
+	}
 }
 
 // newWaker returns a waker and a connection for EventLoop.Enroll, which duplicates and closes it.

@@ -5,6 +5,7 @@ package netio
 import (
 	"errors"
 	"net"
+	"time"
 )
 
 // pollPeerClosed is no event, so only a reset is noticed ahead of the loop.
@@ -16,5 +17,15 @@ func socketQueued(int) (int, error) { return 0, errors.ErrUnsupported }
 // newWaker is unsupported, so loops are woken through gnet.
 func newWaker(*Loop) (*waker, net.Conn, error) { return nil, nil, errors.ErrUnsupported }
 
-// watchSocket does nothing, so a paused connection is still read.
-func watchSocket(int, int, bool, bool) error { return nil }
+// Without epoll, gnet reads every connection that is ready, even a paused one.
+const (
+	hasEpoll      = false
+	gnetReadBytes = readBufferBytes
+)
+
+type eventList struct{}
+
+func (*eventList) wait(int, time.Duration) int   { return 0 }
+func (*eventList) at(int) event                  { return event{} }
+func watchSocket(int, int, interest, bool) error { return nil }
+func socketUnread(int) int                       { return 0 }

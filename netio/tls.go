@@ -106,13 +106,16 @@ func (l *Loop) receiveRecords(c *Conn, data []byte) {
 		l.decrypt(c, data)
 		return
 	}
-	// A client of TLS 1.3 may send requests before our side of the handshake has ended, and gnet
-	// cannot stop reading.
+	// A client of TLS 1.3 may send requests before our side of the handshake has ended. Those are
+	// served out of turn, so most of them should stay in the socket.
 	s.mu.Lock()
 	s.received = append(s.received, data...)
 	size, capacity := len(s.received), cap(s.received)
 	s.arrived.Signal()
 	s.mu.Unlock()
+	if size >= recordBytes {
+		c.PauseReading(earlyPause, SlowedByLoop)
+	}
 	if s.charge(handshakeMemory + capacity); size > earlyBytesMax {
 		c.Abandon(ErrGatherBudget)
 	}

@@ -40,11 +40,11 @@ func (c *Conn) Waited() time.Duration {
 	return time.Duration(now - since)
 }
 
-// noteRead follows a read of n bytes that Waited has found old. If it has emptied the socket, the
+// noteRead follows a read that Waited has found old. If it has emptied the socket, the
 // client's next attempt is known to be new.
-func (c *Conn) noteRead(n int) {
+func (c *Conn) noteRead(hasEmptied bool) {
 	c.hasWaited = false
-	if n < readBufferBytes {
+	if hasEmptied {
 		c.emptiedAt = sinceStart()
 	}
 }

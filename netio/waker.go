@@ -31,6 +31,7 @@ func (l *Loop) notify() {
 	_ = l.el.Execute(context.Background(), gnet.RunnableFunc(func(context.Context) error {
 		l.srv.gnetTasks.Add(-1)
 		l.run()
+		l.yield()
 		return nil
 	}))
 }
@@ -133,6 +134,7 @@ func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 	}
 	b.waker = w
 	b.notifier = w
+	w.loop.poller.waker = w
 	return gnet.None
 }
 
@@ -143,7 +145,7 @@ func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 func (w *waker) onTraffic() gnet.Action {
 	_, _ = w.gc.Discard(-1)
 	w.loop.run()
-	w.loop.awaitEvent()
+	w.loop.serve()
 	return gnet.None
 }
 
@@ -151,6 +153,7 @@ func (w *waker) onTraffic() gnet.Action {
 // wake-up, which may have been lost with the eventfd.
 func (w *waker) onClose(err error) {
 	l := w.loop
+	l.poller.waker = nil
 	b := &l.mail
 	b.mu.Lock()
 	if b.ended || b.notifier != w {

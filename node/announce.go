@@ -66,7 +66,7 @@ func (n *Node) lossWindow() string {
 	}
 	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " +
 		strconv.FormatInt(n.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(n.cfg.FlushCommitLogThoroughInterval, 10) +
-		" ms at low message rates"
+		" ms at low message rates, plus the time of one sync"
 }
 
 // printBootLine prints a line of Apache's startup classes, for which scripts and Testcontainers

@@ -87,6 +87,13 @@ func registerRequests(r *perf.Registry, snap *snapshot, m brokerMetrics) {
 		r.Counter(fmt.Sprintf("peregrine_flow_control_total{cause=%q}", cause), "requests rejected by flow control",
 			func() uint64 { return snap.get().FlowControl[cause] })
 	}
+	r.Series("peregrine_slowed_seconds_total",
+		"time for which the connections of a user or an address were left unread, by account and cause",
+		true, func(add func(string, float64)) {
+			for _, c := range snap.get().Network.Slowed {
+				add(perf.Labels("", "account", c.Account, "cause", c.Cause), c.Seconds)
+			}
+		})
 	for _, reason := range netio.Labels() {
 		r.Counter(fmt.Sprintf("peregrine_connections_closed_total{reason=%q}", reason), "connections closed",
 			func() uint64 { return snap.get().Network.Closed[reason] })

@@ -252,3 +252,14 @@ type ConsumeQueueData struct {
 	PhysicSize   int32  `json:"physicSize"`
 	TagsCode     int64  `json:"tagsCode"`
 }
+
+// RuntimeSlowed is a key in the response to GET_BROKER_RUNTIME_INFO, if the request has a field of
+// that name. Its value is a JSON list of SlowedClient. Apache RocketMQ has no such key.
+const RuntimeSlowed = "peregrineSlowed"
+
+// SlowedClient is a user, or else an address, whose connections have been left unread.
+type SlowedClient struct {
+	Account string  `json:"account"`
+	Cause   string  `json:"cause"`
+	Seconds float64 `json:"seconds"` // summed over its connections
+}

@@ -96,7 +96,7 @@ func (e *Engine) newStages(previous *stages) *stages {
 	logger := e.opts.Logger
 	s := &stages{}
 	s.flusher = flush.New(st.CommitLog(), flush.Options{
-		Sync: e.SyncFlush(), Pace: flushPace(cfg), EarlyBytes: e.unflushedMax / 2, Logger: logger,
+		Sync: e.SyncFlush(), Pace: flushPace(cfg), TailBytesMax: e.unflushedMax / 2, Logger: logger,
 	})
 	s.flusher.Subscribe(e.flushed)
 	s.dispatcher = dispatch.New(dispatch.Options{
@@ -320,6 +320,9 @@ func (e *Engine) DispatchBacklog() int64 { return e.stages.Load().dispatcher.Bac
 func (e *Engine) Unflushed() (bytes, limit int64) {
 	return int64(e.store.Wrote() - e.stages.Load().flusher.Flushed()), e.unflushedMax
 }
+
+// TailBytes returns how much may be unflushed before senders are slowed; see flush.Committer.
+func (e *Engine) TailBytes() int64 { return e.stages.Load().flusher.TailBytes() }
 
 // Indexed returns the offset before which every record is indexed, or -1 during index recovery.
 // Without an index it equals Dispatched.

@@ -11,8 +11,6 @@ const (
 	// the broker allows quotaSlack more, as Apache RocketMQ's proxy does.
 	quotaDefault = 2000
 	quotaSlack   = 300
-	// additionsMax bounds the requests per second with which an account adds subscriptions.
-	additionsMax = 5000
 	// unackedMax is the number of unacknowledged messages above which a client gets no more.
 	unackedMax = 100
 	// clientIDBytesMax is the limit of a name in a heartbeat.

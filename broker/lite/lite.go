@@ -80,9 +80,7 @@ type Service struct {
 	deleting set[string] // queues that are neither read nor committed; see deleteQueues
 
 	memory        *budget.Pool
-	subscriptions account.Shares     // of maxLiteSubscriptionCount
-	additions     map[account.ID]int // requests in the current second
-	second        message.Millis
+	subscriptions account.Shares // of maxLiteSubscriptionCount
 	stats         Stats
 	replication
 }
@@ -93,7 +91,7 @@ type set[T comparable] map[T]bool
 func New(o Options) *Service {
 	s := &Service{
 		o: o, memory: o.Ledgers.Open(budget.LiteConsumers),
-		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{}, additions: map[account.ID]int{},
+		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{},
 	}
 	s.followed = map[memberKey]set[string]{}
 	o.Log.Register(statelog.LiteSubscriptions, statelog.Table{Apply: s.apply, Collect: s.collect})

@@ -48,7 +48,6 @@ var ErrName = invalid("a lite topic must have 1 to 64 of the characters A-Z a-z 
 
 var (
 	errWildcard = wire.NewError(wire.ResponseIllegalOperation, "a group with lite.sub.wildcard gets all lite topics; do not subscribe")
-	errRate     = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]too many requests add lite subscriptions; try again in a second")
 )
 
 // Quota returns to how many lite topics each client of a group may subscribe.
@@ -133,9 +132,6 @@ func (s *Service) update(u *update) *wire.Error {
 		}
 		return nil
 	}
-	if !s.admitAddition(u.Account) {
-		return errRate
-	}
 	m, err := s.join(u.Group, u.Parent, u.Client)
 	if err != nil || m.group.wildcard != nil {
 		return err
@@ -158,15 +154,6 @@ func (s *Service) update(u *update) *wire.Error {
 		m.subscribe(queue, u)
 	}
 	return nil
-}
-
-func (s *Service) admitAddition(by account.ID) bool {
-	if second := message.SteadyNow() / 1000; second != s.second {
-		s.second = second
-		clear(s.additions)
-	}
-	s.additions[by]++
-	return s.additions[by] <= additionsMax
 }
 
 // checkRoom applies the limits to the set that would result.

@@ -146,6 +146,21 @@ func (b *Batch) Result(i int) *Result {
 	return r
 }
 
+// Topic returns the topic to which the i-th accepted send was addressed.
+func (b *Batch) Topic(i int) *topics.Topic { return b.results[i].topic }
+
+// StoredBytes returns the size of the records of the committed sends from first up to end.
+//
+// hot: 0 allocs.
+func (b *Batch) StoredBytes(first, end int) (n int64) {
+	for i := b.results[first].first; i < b.results[end-1].end; i++ {
+		if m := &b.messages[i]; m.Err == nil {
+			n += int64(m.Size())
+		}
+	}
+	return n
+}
+
 // Commit appends the accepted records and notifies the gate. It returns when the append ended and
 // how long it took. The caller then reads the results, and calls Reset and Engine.WakeDispatcher.
 //

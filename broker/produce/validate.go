@@ -165,9 +165,9 @@ func (s *Service) checkAvailable() *wire.Error {
 	return s.checkLag()
 }
 
-// checkLag rejects appends while the dispatcher or the flusher lags too far. An event loop cannot
-// wait for them, so this is what bounds the delay until a message is visible, and the data that a
-// power cut can lose. A 5.x producer retries SYSTEM_BUSY, but a 4.9 one reports it at once.
+// checkLag rejects appends while the dispatcher or the flusher lags too far. The front end slows
+// the heaviest senders long before, so this is for a stage that stands still. A 5.x producer
+// retries SYSTEM_BUSY, but a 4.9 one reports it at once.
 //
 // hot: 0 allocs on success, a few atomic loads.
 func (s *Service) checkLag() *wire.Error {

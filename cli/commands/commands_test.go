@@ -285,3 +285,19 @@ func TestHealthFailsForABrokerThatCannotStore(t *testing.T) {
 		}
 	}
 }
+
+func TestTopShowsWhoIsSlowedNow(t *testing.T) {
+	slowed := func(name string, seconds float64) slowedRate {
+		return slowedRate{Broker: "b", SlowedClient: wire.SlowedClient{Account: name, Cause: "flush", Seconds: seconds}}
+	}
+	earlier := &sample{taken: time.Unix(0, 0), Slowed: []slowedRate{slowed("past", 90), slowed("still", 10)}}
+	now := &sample{taken: time.Unix(2, 0), Slowed: []slowedRate{slowed("past", 90), slowed("still", 12), slowed("new", 8)}}
+	now.since(earlier)
+	var got []any
+	for _, c := range now.Slowed {
+		got = append(got, c.Account, c.Waiting)
+	}
+	if fmt.Sprint(got) != "[new 4 still 1 past 0]" {
+		t.Error(got)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"peregrine/admin"
 	"peregrine/cli/output"
 	"peregrine/internal/loop"
+	"peregrine/wire"
 )
 
 type topOptions struct {
@@ -50,12 +52,19 @@ type groupRate struct {
 	OutRate float64 `json:"outRate"`
 }
 
+type slowedRate struct {
+	Broker string `json:"broker"`
+	wire.SlowedClient
+	Waiting float64 `json:"waiting"` // connections, on average
+}
+
 // sample is the state of the cluster at one time. Its rates are set by since.
 type sample struct {
 	Time    int64                `json:"time"`
 	Brokers []admin.BrokerStatus `json:"brokers"`
 	Topics  []topicRate          `json:"topics"`
 	Groups  []groupRate          `json:"groups"`
+	Slowed  []slowedRate         `json:"slowed,omitempty"`
 
 	taken time.Time
 }
@@ -72,6 +81,14 @@ func (a *app) sample(ctx context.Context) (*sample, error) {
 	}
 	byName := map[string]topicRate{}
 	for _, b := range brokers {
+		slowed, err := a.Slowed(ctx, b)
+		if err != nil {
+			return nil, err
+		}
+		for _, client := range slowed {
+			s.Slowed = append(s.Slowed, slowedRate{Broker: b.Name, SlowedClient: client})
+		}
+
 		table, err := a.TopicsOn(ctx, b, false)
 		if err != nil {
 			return nil, err
@@ -131,9 +148,27 @@ func (s *sample) since(earlier *sample) {
 	slices.SortStableFunc(s.Groups, func(a, b groupRate) int {
 		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(b.OutRate, a.OutRate))
 	})
+	s.slowedSince(earlier)
 }
 
+func (s *sample) slowedSince(earlier *sample) {
+	before := map[[3]string]float64{}
+	for _, c := range earlier.Slowed {
+		before[[3]string{c.Broker, c.Account, c.Cause}] = c.Seconds
+	}
+	for i, c := range s.Slowed {
+		waited := c.Seconds - before[[3]string{c.Broker, c.Account, c.Cause}]
+		s.Slowed[i].Waiting = max(waited, 0) / s.taken.Sub(earlier.taken).Seconds()
+	}
+	slices.SortStableFunc(s.Slowed, func(a, b slowedRate) int { return cmp.Compare(b.Waiting, a.Waiting) })
+}
+
+// waitingMin hides the clients that have hardly waited since the last update.
+const waitingMin = 0.05
+
 func (s sample) print(out *output.Printer, rows int) {
+	s.Slowed = slices.DeleteFunc(slices.Clone(s.Slowed), func(c slowedRate) bool { return c.Waiting < waitingMin })
+	s.Slowed = s.Slowed[:min(rows, len(s.Slowed))]
 	s.Topics = s.Topics[:min(rows, len(s.Topics))]
 	s.Groups = s.Groups[:min(rows, len(s.Groups))]
 	out.Object(s)
@@ -149,6 +184,12 @@ func (s sample) print(out *output.Printer, rows int) {
 	out.Table("GROUP", "OUT/S", "LAG", "MEMBERS", "TOPICS")
 	for _, g := range s.Groups {
 		out.Row(nil, g.Group, rate(g.OutRate), g.Lag, g.Members, strings.Join(g.Topics, ","))
+	}
+	if len(s.Slowed) > 0 {
+		out.Table("SLOWED", "BROKER", "CAUSE", "WAITING")
+	}
+	for _, c := range s.Slowed {
+		out.Row(nil, c.Account, c.Broker, c.Cause, fmt.Sprintf("%.1f", c.Waiting))
 	}
 }
 

@@ -207,6 +207,7 @@
 //	contention_test.go                 clients that change one table at once
 //	history_, groups_, timing_, leftovers_test.go   the promises that they check
 //	exercise*_test.go                  requests with one right answer, between the faults
+//	overload_test.go                   a light client beside a job that outruns the disk
 //	copies_, corruption_, slave_test.go   copies of the store
 //	seeds_test.go, features_test.go    running seeds and scripts; counting where features met
 package simulation

@@ -25,7 +25,7 @@ var exercises = map[string]func(*exercise){
 	"lite": (*exercise).liteSubscriptions, "sql": (*exercise).filters, "sends": (*exercise).unusualSends,
 	"retries": (*exercise).retrySends, "reply": (*exercise).requestAndReply, "timers": (*exercise).listTimers,
 	"grpc": (*exercise).grpcClients, "proxy": (*exercise).proxyPort, "controller": (*exercise).controllers,
-	"queries": (*exercise).queries,
+	"queries": (*exercise).queries, "overload": (*exercise).overload,
 }
 
 func (g *generator) exercise(names string) {

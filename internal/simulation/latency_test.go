@@ -153,6 +153,7 @@ func (n *node) delayDisk(p *process, e faultfs.Event) {
 	if e.Op&syncsDisk != 0 {
 		time.Sleep(n.latency.next("disk"))
 	}
+	n.limitDisk(p, e)
 	n.latency.mayStall(e.Path)
 	if e.Done && e.Op&faultfs.OpContentSync != 0 {
 		n.announceSave(e.Path)

@@ -103,8 +103,9 @@ type node struct {
 	// dropsAll lets a power cut keep nothing that was not synced. A torn log excuses some repeats.
 	dropsAll bool
 
-	hang    atomic.Pointer[hang] // the last one
-	endHang context.CancelFunc
+	hang      atomic.Pointer[hang] // the last one
+	diskSpeed atomic.Int64         // bytes per second, or 0; see limitDisk
+	endHang   context.CancelFunc
 
 	// Only a node of a cluster has these.
 	diskUsed      int // percent

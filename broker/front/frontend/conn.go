@@ -64,11 +64,13 @@ type Conn struct {
 	// Its pulls and pops, oldest first.
 	readers  linked.List[*Request]
 	deferred linked.List[*Request] // those in AwaitsRoom
+	woken    linked.List[*Request] // those in awaitsTurn
 	held     budget.Holding        // of those that have waited
 
 	waiting budget.Holding // of the requests that have a goroutine
 
 	delayed linked.List[*delayedResponse]
+	slowed  slowedSender
 
 	jobs       *jobQueue // nil until the first job
 	jobsPaused bool      // the workers wait until the client reads
@@ -133,6 +135,7 @@ func (c *Conn) Close(moved bool) {
 	c.closed = true
 	c.element.Remove()
 	c.Loop.server.pool.connClosed(c.jobs)
+	c.resumeSends() // the connection may go on with another broker
 	c.endDelays()
 	c.cancelReaders()
 	c.handler.Closed()

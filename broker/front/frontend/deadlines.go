@@ -78,7 +78,8 @@ func (h *deadlines) RunOnLoop() {
 		h.armedFor = 0
 		h.arm()
 	}()
-	for now := message.SteadyNow(); len(h.entries) > 0 && h.entries[0].at <= now; {
+	now := message.SteadyNow()
+	for n := 0; n < deadlinesAtOnceMax && len(h.entries) > 0 && h.entries[0].at <= now; n++ {
 		task := h.entries[0].deadline.task
 		heap.Pop(h)
 		task.RunOnLoop()

@@ -16,8 +16,27 @@ const RetainedFrameMax = 4 << 10
 // budget.
 const SmallJobBytes = 4<<10 - jobBytes
 
-// RejectionPause is how long a connection is left unread for each request that a quota rejects.
-const RejectionPause = 20 * time.Millisecond
+// Overload.
+const (
+	// The acceptable backlogs. Every delivery waits for that of dispatch, which takes a few
+	// milliseconds.
+	dispatchBacklogBytes = 4 << 20
+	// gateBacklogBytes applies once a send has waited gateWaitMax for a sync or for replicas.
+	gateBacklogBytes = 1 << 20
+	gateWaitMax      = 50 * time.Millisecond
+
+	// weighedLoadMin is the load from which senders are weighed, and rejectedLoad that from which
+	// the heaviest may be rejected.
+	weighedLoadMin = 0.25
+	rejectedLoad   = 1.5
+	// senderBytesMin is the weight of a sender that gets by with one read in each slowedMax.
+	senderBytesMin = 64 << 10
+
+	// slowedMax is how long, in ms, a sender is left unread at most. Clients wait 3 s.
+	slowedMax           = 1000
+	slowedCheckInterval = time.Millisecond
+	resumedAtOnceMax    = 16
+)
 
 const (
 	// delayedBytes estimates the memory of a delayedResponse besides its text. A loop keeps up to
@@ -27,6 +46,9 @@ const (
 
 	// gatedBytes estimates the memory of a gatedSend besides its response.
 	gatedBytes = 96
+
+	// deadlinesAtOnceMax lets a loop serve others while thousands of one client's pulls time out.
+	deadlinesAtOnceMax = 512
 
 	// ackBytes estimates the memory of a POP ack, and of a request.
 	ackBytes = 64

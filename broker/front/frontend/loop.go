@@ -39,6 +39,7 @@ type Loop struct {
 
 	gate        gateQueue
 	freeDelayed []*delayedResponse
+	slowed      slowedSenders
 	acks        ackBatch
 	deadlines   deadlines
 
@@ -56,6 +57,7 @@ func newLoop(s *Server, index int) *Loop {
 	l := &Loop{Index: index, server: s, Net: s.net.Loop(index)}
 	l.deadlines.loop = l
 	l.gate.loop = l
+	l.slowed.loop = l
 	if s.o.Produce != nil {
 		l.Batch = s.o.Produce.NewBatch()
 	}
@@ -99,6 +101,9 @@ func (c *Conn) BeginSend() (first int, err *wire.Error) {
 	if id := c.Net.Account(); l.gate.full(id) {
 		return 0, ForAccount(errGateFull, id)
 	}
+	if c.outrunsDisk() {
+		return 0, errDiskBehind
+	}
 	return l.Batch.Len(), nil
 }
 
@@ -134,6 +139,7 @@ func (l *Loop) commitSends() {
 	if l.gate.len() > queued {
 		l.gate.release()
 	}
+	l.weighSends()
 }
 
 func (l *Loop) resetSends() {

@@ -3,11 +3,10 @@ package frontend
 import (
 	"time"
 
-	"peregrine/broker/tables/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
-	"peregrine/wire"
+	"peregrine/netio"
 )
 
 // delayedResponse is that of a send which has passed the gate, and whose client is over its quota.
@@ -30,7 +29,7 @@ func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 	l := c.Loop
 	cost := int64(delayedBytes + len(response))
 	if !l.server.delayed.Take(w.owner, cost) {
-		c.Net.PauseReading(w.delay)
+		c.Net.PauseReading(w.delay, netio.SlowedByQuota)
 		return false
 	}
 	var d *delayedResponse
@@ -78,18 +77,10 @@ func (c *Conn) endDelays() {
 // quota.DelayMax. Conn.EndPolls ends that wait.
 func (s *Server) DelaysResponses() bool { return s.delayed.Used() > 0 }
 
-// PaceRejection follows the rejection of a request. One for a quota costs nearly as much as a
-// send, so a client that ignores them must not get them as fast as it can ask.
-func (c *Conn) PaceRejection(cause wire.Cause) {
-	if cause == wire.CauseQuota {
-		c.Net.PauseReading(min(c.Net.PauseLeft()+RejectionPause, quota.DelayMax))
-	}
-}
-
 // Slow leaves the connection unread for a while, after a request on a worker that was over its
 // quota. Any goroutine may call it.
 func (c *Conn) Slow(d time.Duration) {
 	if d > 0 {
-		c.Loop.Post(TaskFunc(func() { c.Net.PauseReading(d) }))
+		c.Loop.Post(TaskFunc(func() { c.Net.PauseReading(d, netio.SlowedByQuota) }))
 	}
 }

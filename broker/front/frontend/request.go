@@ -59,6 +59,8 @@ const (
 	AwaitsQuota   // only that time
 	AwaitsRoom    // the client reads; Until defaults to SlowReaderTimeout
 	AwaitsResume  // Request.Resume
+
+	awaitsTurn // it has been woken, and waits for its connection's turn on the loop
 )
 
 // Outcome is the result of an attempt. Each Step names the other fields that it uses.

@@ -9,6 +9,7 @@
 //	request.go    the one way in which a request leaves its loop; wait.go has its waits there
 //	pops.go       pops, as such a request; acks.go has their acks and changes
 //	quota.go      responses to sends that wait for a quota
+//	overload.go   slowing the heaviest senders while flush, dispatch or a replica is behind
 //	deadlines.go  one timer per loop, for everything that waits
 //	workers.go    the control workers and cold readers, for all that may block
 //	health.go     stuck goroutines and flow-control counters
@@ -86,8 +87,9 @@ type Server struct {
 	goroutines sync.WaitGroup // see Go
 	stopping   chan struct{}
 
-	panics atomic.Uint64
-	flow   [wire.CauseCount]flowControl
+	senders senders
+	panics  atomic.Uint64
+	flow    [wire.CauseCount]flowControl
 }
 
 var lastID atomic.Int64

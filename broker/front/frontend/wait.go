@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"slices"
 	"time"
 
 	"peregrine/broker/tables/quota"
@@ -78,10 +79,37 @@ func (r *Request) Wake() { r.conn.Loop.Post((*woken)(r)) }
 
 type woken Request
 
+// RunOnLoop does as little as it can, since one message can wake thousands of requests.
 func (w *woken) RunOnLoop() {
 	r := (*Request)(w)
+	c := r.conn
+	if r.cancelled || c.closed {
+		r.resumeWoken()
+		return
+	}
+	r.step = awaitsTurn
+	r.element.Remove()
+	c.woken.PushBack(&r.element)
+	c.Net.AwaitTurn()
+}
+
+func (r *Request) resumeWoken() {
 	r.reader.Unpark()
 	r.resume()
+}
+
+// TakeTurn continues the woken requests for as long as the scheduler allows; see netio.MailTurn.
+//
+// hot: 0 allocs.
+func (c *Conn) TakeTurn() {
+	for c.woken.Len() > 0 {
+		c.woken.Front().Value.resumeWoken()
+		c.Net.FlushIfFull()
+		if c.woken.Len() > 0 && c.Loop.Net.TurnIsOver() {
+			c.Net.AwaitTurn()
+			return
+		}
+	}
 }
 
 type timedOut Request
@@ -110,7 +138,9 @@ func (r *Request) Cancel() {
 	}
 	r.cancelled = true
 	r.reader.Cancelling()
-	if r.withdraw() {
+	if r.step == awaitsTurn { // a close or a handover may come before the turn
+		r.resumeWoken()
+	} else if r.withdraw() {
 		r.interrupt(r.step, nil)
 	}
 }
@@ -138,7 +168,7 @@ func (r *Request) AwaitQuota(meters *quota.Meters, left time.Duration) (o Outcom
 }
 
 // Readers returns the number of the connection's pulls and pops that wait for anything.
-func (c *Conn) Readers() int { return c.readers.Len() + c.deferred.Len() }
+func (c *Conn) Readers() int { return c.readers.Len() + c.deferred.Len() + c.woken.Len() }
 
 // resumeDeferred continues the requests that wait for room, oldest first, until one still has none.
 func (c *Conn) resumeDeferred() {
@@ -161,7 +191,7 @@ func (c *Conn) resumeDeferred() {
 
 func (c *Conn) cancelReaders() {
 	// The end of one may cancel others, so the lists cannot be walked meanwhile.
-	for _, r := range append(c.readers.Values(), c.deferred.Values()...) {
+	for _, r := range slices.Concat(c.readers.Values(), c.deferred.Values(), c.woken.Values()) {
 		if r.conn == c {
 			r.Cancel()
 		}

@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -235,7 +236,7 @@ func (h *inputHold) RunOnLoop() {
 
 	// Each pause that ends before the next check lets a whole read in, so a queue that stands still
 	// gets longer ones.
-	c.Net.PauseReading(min(2*inputCheckInterval+waited, quota.DelayMax))
+	c.Net.PauseReading(min(2*inputCheckInterval+waited, quota.DelayMax), netio.SlowedByWorkers)
 	c.Loop.Schedule(&c.inputCheck, message.SteadyAfter(inputCheckInterval), h)
 }
 

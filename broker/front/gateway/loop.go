@@ -220,6 +220,10 @@ func (handler) Mail(nl *netio.Loop, m netio.Mail) {
 		if nc := nl.Conn(m.Ref); nc != nil {
 			nc.State.(*conn).drained() // an outgoing link never waits for this
 		}
+	case m.Kind == netio.MailTurn:
+		if local := nl.Conn(m.Ref).State.(*conn).local; local != nil {
+			local.TakeTurn()
+		}
 	case l.front != nil:
 		l.front.Mail(m)
 	}

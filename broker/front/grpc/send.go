@@ -198,7 +198,6 @@ func (c *call) addToBatch(messages []sentMessage) error {
 	if err := c.conn.loop.sender.add(c, messages, c.conn.bornHost(), batch.Add); err != nil {
 		if rejection, ok := err.(*wire.Error); ok {
 			c.conn.server.Front.Throttled(rejection.Cause, rejection.Remark)
-			front.PaceRejection(rejection.Cause)
 		}
 		return err
 	}

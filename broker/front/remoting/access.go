@@ -21,7 +21,7 @@ func (c *conn) identify(cmd *wire.Command) bool {
 
 func (c *conn) deny(cmd *wire.Command, err *wire.Error) {
 	c.reject(cmd, err)
-	if acl.IsGuess(err) {
+	if acl.IsUnauthenticated(err) {
 		c.Net.Penalize()
 	}
 }
@@ -47,7 +47,7 @@ func (c *conn) authorize(w *workerState, cmd *wire.Command) (*acl.Call, *wire.Er
 		return nil, nil
 	}
 	call, err := c.authenticate(&w.verifier, cmd)
-	if acl.IsGuess(err) {
+	if acl.IsUnauthenticated(err) {
 		c.loop.Post(frontend.TaskFunc(c.Net.Penalize))
 	}
 	return &call, err

@@ -2,6 +2,7 @@ package remoting_test
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 	"time"
 
@@ -154,4 +155,21 @@ func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
 			t.Errorf("want %s in the log:\n%s", logged, b.Log)
 		}
 	}
+}
+
+func TestAHangingDiskSlowsAndThenRejectsOnlyTheHeavySender(t *testing.T) {
+	fsys := faultfs.New()
+	b := Start(t, OnDiskAt(fsys, "store"), With("peregrine.unflushedMaxBytes=8388608"))
+	heavy, light := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingBinary)
+	heavy.MustSend(SendHeader("Bulk", 0, ""), []byte("x"))
+	light.MustSend(SendHeader("T", 0, ""), []byte("x"))
+	fsys.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Gate: NewGate(t)})
+	heavy.MustSend(SendHeader("Bulk", 0, ""), make([]byte, 3<<20))
+	heavy.MustSend(SendHeader("Bulk", 0, ""), make([]byte, 4<<20))
+	testutil.Eventually(t, "the end of the pause", func() bool {
+		light.MustSend(SendHeader("T", 0, ""), []byte("x"))
+		return slices.ContainsFunc(b.Stats().Network.Slowed, func(c wire.SlowedClient) bool { return c.Seconds > 0.9 && c.Cause != "loop" })
+	})
+	ExpectBusy(t, heavy.Send(SendHeader("Bulk", 0, ""), []byte("x")), "the disk is too far behind")
+	light.MustSend(SendHeader("T", 0, ""), []byte("x"))
 }

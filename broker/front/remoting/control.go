@@ -226,9 +226,6 @@ func (c *controlCall) process(from sender) {
 	since := c.queued
 	request := c.newRequest(code, from, since)
 	c.reply = process(request)
-	if c.reply.Cause == wire.CauseQuota {
-		request.Delay = frontend.RejectionPause
-	}
 	c.conn.Slow(request.Delay)
 	if request.Fetched != nil && c.mayAwaitTier {
 		c.fetched = request.Fetched

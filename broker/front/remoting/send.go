@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/message"
+	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -69,9 +70,7 @@ func (c *conn) send(cmd *wire.Command, frame []byte) {
 		c.submit(cmd, frame)
 	case cmd.IsOneway():
 		s.front.Throttled(err.Cause, err.Remark)
-		c.PaceRejection(err.Cause)
 	default:
-		c.PaceRejection(err.Cause)
 		c.Net.Out = s.appendSendError(c.Net.Out, cmd.Encoding, cmd.Opaque, err)
 	}
 }
@@ -83,7 +82,7 @@ func (c *conn) Committed(request frontend.ReplyTo, first int) {
 	s, ls := c.server, c.loop
 	switch to, r := senderOf(request), ls.Batch.Result(first); {
 	case to.oneway:
-		c.Net.PauseReading(r.Delay) // there is no response to delay
+		c.Net.PauseReading(r.Delay, netio.SlowedByQuota) // there is no response to delay
 	case r.Err != nil:
 		c.Net.Out = s.appendSendError(c.Net.Out, to.enc, to.opaque, r.Err)
 	case ls.MustAwaitGate(r):

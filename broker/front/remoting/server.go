@@ -159,6 +159,7 @@ func (s *Server) completeDeps(o Options) processor.Deps {
 	d.Now = s.now
 	d.SteadyNow = message.SteadyNow
 	d.AppendTimes = func() stagetime.Times { return s.front.Stats().AppendTimes }
+	d.Slowed = func() []wire.SlowedClient { return s.front.Stats().Network.Slowed }
 	return d
 }
 

@@ -20,8 +20,10 @@ var (
 	ErrGuessing = wire.NewError(wire.ResponseNoPermission, "too many wrong passwords for this user from this address; try again later.")
 )
 
-// IsGuess reports whether err refuses a password, so that its connection should be slowed.
-func IsGuess(err *wire.Error) bool { return err == errCredentials || err == ErrGuessing }
+// IsUnauthenticated reports whether err refuses a request for wrong or missing credentials.
+func IsUnauthenticated(err *wire.Error) bool {
+	return err == errCredentials || err == ErrGuessing || err == errUnsigned
+}
 
 // unknownUser is checked in place of a missing user, so that refusing one takes as long as a wrong
 // password.

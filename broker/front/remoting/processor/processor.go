@@ -94,10 +94,12 @@ type Deps struct {
 	ConsoleView func(wire.ConsoleViewRequestHeader) ([]byte, error)
 	// AppendTimes returns the durations of appends since the start.
 	AppendTimes func() stagetime.Times
-	Boot        message.Millis
-	Logger      *slog.Logger
-	Now         func() message.Millis
-	SteadyNow   func() message.Millis // for leases; see message.SteadyNow
+	// Slowed returns the clients that have lately been slowed. It may be nil.
+	Slowed    func() []wire.SlowedClient
+	Boot      message.Millis
+	Logger    *slog.Logger
+	Now       func() message.Millis
+	SteadyNow func() message.Millis // for leases; see message.SteadyNow
 }
 
 // Engine is the part of engine.Engine that processors use.

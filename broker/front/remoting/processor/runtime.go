@@ -2,6 +2,7 @@ package processor
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"math"
 	"slices"
@@ -72,19 +73,24 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		info[key] = "0"
 	}
 	info["putMessageDistributeTime"], info["putMessageEntireTimeMax"] = putTimes(s.AppendTimes())
-	for _, l := range s.Delays.Stats().Levels {
-		if l.Next > 0 || l.Max > 0 {
-			info["scheduleMessageOffset_"+number(int64(l.Level))] = number(int64(l.Next)) + "," + number(int64(l.Max))
-		}
-	}
+	s.addDelayInfo(info)
 	s.addTimerInfo(info, now, &c)
 	if s.GRPCAddr != nil {
 		info[wire.RuntimeGRPCAddr] = cmp.Or(s.GRPCAddr(), wire.RuntimeGRPCOff)
 	}
 	s.addDiskInfo(info)
 	addCPUTime(r, info)
+	s.addSlowed(r, info)
 	s.addFault(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
+}
+
+func (s *service) addDelayInfo(info map[string]string) {
+	for _, l := range s.Delays.Stats().Levels {
+		if l.Next > 0 || l.Max > 0 {
+			info["scheduleMessageOffset_"+number(int64(l.Level))] = number(int64(l.Next)) + "," + number(int64(l.Max))
+		}
+	}
 }
 
 // addCPUTime adds the user and system time of the process, for `peregrine bench`. The request must
@@ -95,6 +101,14 @@ func addCPUTime(r *Request, info map[string]string) {
 	var used syscall.Rusage
 	if _, asked := r.Cmd.GetExt(key); asked && syscall.Getrusage(syscall.RUSAGE_SELF, &used) == nil {
 		info[key] = number(used.Utime.Nano() + used.Stime.Nano())
+	}
+}
+
+// addSlowed adds wire.RuntimeSlowed, likewise only on request.
+func (s *service) addSlowed(r *Request, info map[string]string) {
+	if _, asked := r.Cmd.GetExt(wire.RuntimeSlowed); asked && s.Slowed != nil {
+		text, _ := json.Marshal(s.Slowed()) // strings and numbers cannot fail
+		info[wire.RuntimeSlowed] = string(text)
 	}
 }
 

@@ -17,7 +17,7 @@ func init() { idleWaitMax = time.Hour }
 func TestLoopFindsTheDescriptorOfGnet(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	found := make(chan int, 1)
-	s := startServer(t, &scripted{opened: func(c *Conn) { found <- c.Loop().idler.epoll }}, loops(1))
+	s := startServer(t, &scripted{opened: func(c *Conn) { found <- c.Loop().poller.epoll }}, loops(1))
 	dial(t, s.addr)
 	if target, err := os.Readlink("/proc/self/fd/" + strconv.Itoa(<-found)); target != "anon_inode:[eventpoll]" {
 		t.Errorf("the descriptor is %q, %v", target, err)
@@ -51,15 +51,15 @@ func TestLoopDoesNotWaitAheadOfAnEnrollment(t *testing.T) {
 }
 
 func TestLoopIsBusyOnlyWhileEventsWait(t *testing.T) {
-	var w idler
+	var w poller
 	for i := range busyWaitsMin {
 		if w.isBusy() {
 			t.Fatalf("busy after %d short waits", i)
 		}
 		w.waited(0)
 	}
-	if !w.isBusy() || w.skips == 0 {
-		t.Errorf("%+v", w)
+	if !w.isBusy() {
+		t.Error("not busy after many short waits")
 	}
 	w.waited(2 * busyWaitMax)
 	if w.isBusy() {

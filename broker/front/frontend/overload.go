@@ -1,0 +1,227 @@
+package frontend
+
+import (
+	"sync"
+	"time"
+
+	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
+	"peregrine/internal/linked"
+	"peregrine/internal/message"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// Slowing the cause of an overload
+//
+// Flush, dispatch and replication each have a backlog that is acceptable. The load is the largest
+// ratio of a backlog to that. The heaviest sender is left unread while the load is above 1, one
+// that has sent half as much while it is above 2, and so on. So the heaviest keep the backlog near
+// its target, and a light one notices nothing. As they are slowed they lose weight, until all who
+// want more get the same.
+
+// load is the state of the stage that is furthest behind.
+type load struct {
+	ratio float64
+	stage netio.SlowedBy
+}
+
+func (o *load) include(stage netio.SlowedBy, backlog, acceptable int64) {
+	if ratio := float64(backlog) / float64(acceptable); ratio > o.ratio {
+		*o = load{ratio, stage}
+	}
+}
+
+// hot: 0 allocs, atomic loads only unless a stage is behind.
+func (l *Loop) load() (o load) {
+	e := l.server.o.Engine
+	cfg := l.server.o.Config.Get()
+	unflushed, _ := e.Unflushed()
+	o.include(netio.SlowedByFlush, unflushed, max(e.TailBytes(), 1))
+	o.include(netio.SlowedByDispatch, e.DispatchLag(), min(dispatchBacklogBytes, cfg.DispatchLagMaxBytes/4))
+	o.include(netio.SlowedByDispatch, e.DispatchBacklog(), cfg.DispatchLagMaxMs/4)
+	stage, backlog := l.gate.backlog()
+	o.include(stage, backlog, gateBacklogBytes)
+	return o
+}
+
+// backlog returns the log between the oldest and the newest send that wait. It is 0 while the gate
+// moves quickly, since a fast disk or a distant slave needs much in flight.
+func (q *gateQueue) backlog() (stage netio.SlowedBy, bytes int64) {
+	if q.len() == 0 {
+		return "", 0
+	}
+	oldest := &q.sends[q.head]
+	bytes = int64(q.sends[len(q.sends)-1].end - oldest.end)
+	switch {
+	case bytes == 0 || time.Duration(message.SteadyNanos(time.Now())-oldest.since) < gateWaitMax:
+		return "", 0
+	case q.loop.server.gate.Replicated() < oldest.end:
+		return netio.SlowedByReplica, bytes
+	}
+	return netio.SlowedByFlush, bytes
+}
+
+// senders has the bytes that were lately appended under load, on all loops. They halve every
+// second.
+type senders struct {
+	mu       sync.Mutex // a leaf lock
+	byUser   recentBytes[account.ID]
+	byTopic  recentBytes[*topics.Topic]
+	byConn   recentBytes[netio.ConnRef]
+	heaviest int64
+	second   message.Millis
+}
+
+type recentBytes[K comparable] map[K]int64
+
+func (r *recentBytes[K]) add(key K, n int64) int64 {
+	if *r == nil {
+		*r = recentBytes[K]{}
+	}
+	(*r)[key] += n
+	return (*r)[key]
+}
+
+func (r recentBytes[K]) halve(times message.Millis) {
+	for key := range r {
+		r[key] >>= times
+		if r[key] < 1<<10 {
+			delete(r, key)
+		}
+	}
+}
+
+// add counts n bytes that c has sent to a topic. It returns the sender's weight as a fraction of
+// the heaviest's, or 0 if it sends too little for a pause to change anything.
+//
+// A bulk job can spread over many connections or many topics, and is still heavy by the other. With
+// access control, its user is heavy in any case.
+//
+// hot: allocates only while the tables grow.
+func (s *senders) add(c *netio.Conn, topic *topics.Topic, n int64) float64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if second := message.SteadyNow() / 1000; second > s.second {
+		passed := second - s.second
+		s.second = second
+		s.heaviest >>= passed
+		s.byUser.halve(passed)
+		s.byTopic.halve(passed)
+		s.byConn.halve(passed)
+	}
+
+	weight := max(s.byConn.add(c.Ref, n), s.byTopic.add(topic, n))
+	if id := c.Account(); id != account.None {
+		byUser := s.byUser.add(id.Class(), n)
+		weight = byUser + min(weight, byUser) // another user may have filled the topic
+	}
+	s.heaviest = max(s.heaviest, weight)
+	if weight < senderBytesMin {
+		return 0
+	}
+	return float64(weight) / float64(s.heaviest)
+}
+
+// slowedSender is the state of a connection that is left unread for overload.
+type slowedSender struct {
+	element linked.Element[*Conn] // in slowedSenders.conns
+	weight  float64               // see senders.add
+	since   message.Millis
+	// isOverdue means that its last wait has ended after slowedMax, and not because the load fell.
+	isOverdue bool
+}
+
+// slowedSenders are those of one loop, in the order in which they were stopped.
+type slowedSenders struct {
+	loop  *Loop
+	conns linked.List[*Conn]
+	check Deadline
+}
+
+// weighSends follows the commit of the batch, and stops reading from its heavy senders.
+//
+// hot: 0 allocs and no lock while all stages keep up.
+func (l *Loop) weighSends() {
+	o := l.load()
+	if o.ratio < weighedLoadMin {
+		return
+	}
+	var bytes int64
+	for i := range l.sends {
+		send := &l.sends[i]
+		topic := l.Batch.Topic(send.first)
+		next := batchedSend{first: l.Batch.Len()}
+		if i+1 < len(l.sends) {
+			next = l.sends[i+1]
+		}
+		bytes += l.Batch.StoredBytes(send.first, next.first)
+		if next.conn == send.conn && l.Batch.Topic(next.first) == topic {
+			continue
+		}
+		if weight := l.server.senders.add(send.conn.Net, topic, bytes); o.ratio*weight >= 1 {
+			l.slowed.stop(send.conn, weight, o.stage)
+		}
+		bytes = 0
+	}
+}
+
+func (s *slowedSenders) stop(c *Conn, weight float64, stage netio.SlowedBy) {
+	if c.closed || c.slowed.element.InList() {
+		return
+	}
+	c.slowed.element.Value = c
+	c.slowed.weight = weight
+	c.slowed.since = message.SteadyNow()
+	s.conns.PushBack(&c.slowed.element)
+	c.Net.StopReading(stage)
+	if !s.check.Scheduled() {
+		s.loop.Schedule(&s.check, message.SteadyAfter(slowedCheckInterval), s)
+	}
+}
+
+// RunOnLoop resumes a few senders. Each then gets a whole read before it can be stopped again, so
+// hundreds at once would overshoot by more than the acceptable backlog.
+func (s *slowedSenders) RunOnLoop() {
+	o := s.loop.load()
+	now := message.SteadyNow()
+	for e, resumed := s.conns.Front(), 0; e != nil && resumed < resumedAtOnceMax; {
+		c := e.Value
+		e = e.Next()
+		isOverloaded := o.ratio*c.slowed.weight >= 1
+		if !isOverloaded || now-c.slowed.since >= slowedMax {
+			c.slowed.isOverdue = isOverloaded
+			c.resumeSends()
+			resumed++
+		}
+	}
+	if s.conns.Len() > 0 {
+		s.loop.Schedule(&s.check, message.SteadyAfter(slowedCheckInterval), s)
+	}
+}
+
+func (c *Conn) resumeSends() {
+	if c.slowed.element.Remove() {
+		c.Net.ResumeReading()
+	}
+}
+
+var errDiskBehind = wire.Busy(wire.CauseUnflushed,
+	"[OVERLOAD]the disk is too far behind, and this client is among those that send most; start flow control for a while")
+
+// outrunsDisk reports whether slowing c has not been enough. No connection is left unread for
+// longer than slowedMax, so thousands of them could still let the unsynced tail grow.
+//
+// hot: one comparison unless c is overdue.
+func (c *Conn) outrunsDisk() bool {
+	if !c.slowed.isOverdue {
+		return false
+	}
+	e := c.Loop.server.o.Engine
+	unflushed, limit := e.Unflushed()
+	if unflushed > limit {
+		return false // all sends are rejected, with the name of that setting
+	}
+	c.slowed.isOverdue = float64(unflushed)*c.slowed.weight > rejectedLoad*float64(e.TailBytes())
+	return c.slowed.isOverdue
+}

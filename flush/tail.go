@@ -1,0 +1,30 @@
+package flush
+
+import "time"
+
+// TailBytes returns how much may be unsynced before writers should be slowed: what the disk has
+// lately written in one Pace.Interval, or in tailTimeMin if that is longer. A sync begins at half
+// of that, so the disk stays busy while the other half is written, and no byte waits longer than
+// the interval. It is 0 without Options.TailBytesMax.
+//
+// hot: one atomic load.
+func (c *Committer) TailBytes() int64 { return c.tailBytes.Load() }
+
+func (c *Committer) setTailBytes(n int64) {
+	c.tailBytes.Store(min(max(n, tailBytesMin), c.opts.TailBytesMax))
+}
+
+// learnSpeed follows a sync of that many bytes.
+func (c *Committer) learnSpeed(bytes int64, took time.Duration) {
+	interval := max(c.pace.Load().Interval, tailTimeMin)
+	tail := c.TailBytes()
+	possible := float64(bytes) * float64(interval) / float64(max(took, time.Microsecond))
+	switch {
+	case possible > float64(tail):
+		// A disk's cache or a cloud volume's burst credit makes a small sync look fast.
+		c.setTailBytes(max(tail, int64(min(possible, float64(4*bytes)))))
+	case took > interval/2:
+		// A shorter sync shows the disk's latency rather than its speed. One stall only halves it.
+		c.setTailBytes(max(int64(possible), tail/2))
+	}
+}

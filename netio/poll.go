@@ -1,0 +1,209 @@
+package netio
+
+import (
+	"errors"
+	"io"
+	"reflect"
+	"runtime"
+	"time"
+
+	"github.com/panjf2000/gnet/v2"
+	"golang.org/x/sys/unix"
+)
+
+// Waiting for input
+//
+// gnet reads a full buffer from every ready connection, in the order of epoll, and calls
+// runtime.Gosched before it blocks, which wakes another thread. So on Linux a loop stays in its
+// callback, waits on gnet's epoll descriptor itself, and reads as the scheduler says. It returns
+// when gnet has work: buffered output, a new connection or a shutdown.
+//
+// Sockets are level-triggered, so no event is lost if one of us has fetched it and the other reads.
+// gnet's own tasks are not, so no loop waits while one of those is outstanding.
+
+const (
+	// eventsMax is how many events one wait returns.
+	eventsMax = 1024
+	// busyWaitMax is the longest wait, per event, that counts as having found them ready.
+	busyWaitMax = 5 * time.Microsecond
+	// After busyWaitsMin such waits in a row, the loop is busy.
+	busyWaitsMin = 8
+)
+
+// idleWaitMax bounds the damage if a new version of gnet has tasks that we do not count. Tests
+// raise it.
+var idleWaitMax = time.Second
+
+// interest is what a socket reports of its input.
+type interest uint8
+
+const (
+	reportsInput interest = iota
+	// reportsOnce then reports nothing, not even a reset, at which gnet would drop the input.
+	reportsOnce
+	reportsErrors
+)
+
+// event is the state of a ready descriptor.
+type event struct {
+	fd                           int
+	readable, writable, hasError bool
+	isLast                       bool // of reportsOnce
+}
+
+// poller is a loop's state for waiting. Only the loop uses it.
+type poller struct {
+	epoll  int    // gnet's descriptor; 0 if the loop leaves waiting to gnet
+	tasks  int    // the eventfd that announces gnet's tasks
+	waker  *waker // nil unless it is open
+	conns  map[int]*Conn
+	events eventList
+	input  []byte
+
+	hasOneProcessor bool
+	busyWaits       int
+}
+
+func (p *poller) open(el gnet.EventLoop) {
+	p.tasks = descriptorOf(el, "efd")
+	if !hasEpoll || p.tasks == 0 {
+		return
+	}
+	p.epoll = descriptorOf(el, "fd")
+	p.conns = map[int]*Conn{}
+	p.input = make([]byte, readBufferBytes)
+	p.hasOneProcessor = runtime.GOMAXPROCS(0) == 1
+}
+
+// descriptorOf returns a field of the poller of el, which gnet does not export, or 0.
+func descriptorOf(el gnet.EventLoop, field string) int {
+	v := reflect.ValueOf(el)
+	for _, name := range []string{"poller", field} {
+		v = reflect.Indirect(v)
+		if v.Kind() != reflect.Struct {
+			return 0
+		}
+		v = v.FieldByName(name)
+	}
+	if v.Kind() != reflect.Int {
+		return 0
+	}
+	return int(v.Int())
+}
+
+// isOn reports whether the loop reads by itself. It needs the waker to get control back from gnet.
+func (p *poller) isOn() bool { return p.epoll != 0 && p.waker != nil }
+
+// serve runs the loop until gnet has something to do. It must be the last step of a callback.
+//
+// hot: 0 allocs, one wait for any number of requests.
+func (l *Loop) serve() {
+	for l.poller.isOn() {
+		if needsGnet := l.poll(); needsGnet {
+			break
+		}
+		l.takeTurns()
+	}
+	l.yield()
+}
+
+// poll passes the connections that have input to the scheduler. It waits only if that has no work.
+//
+// hot: 0 allocs.
+func (l *Loop) poll() (needsGnet bool) {
+	p := &l.poller
+	// A task that is counted after this ends the wait.
+	needsGnet = l.srv.gnetTasks.Load() > 0
+	n := p.wait(l.scheduler.isIdle() && !needsGnet)
+	isAlone := n == 1 && l.scheduler.isIdle()
+	hasMail := false
+	for i := range n {
+		e := p.events.at(i)
+		switch c := p.conns[e.fd]; {
+		case c != nil:
+			l.noteEvent(c, e, isAlone)
+			needsGnet = needsGnet || e.writable || (e.hasError && !e.readable)
+		case e.fd == p.waker.gc.Fd():
+			hasMail = true
+		case e.fd == p.tasks:
+			_, _ = unix.Write(p.tasks, p.waker.one[:]) // we have taken the edge that gnet waits for
+			needsGnet = true
+		default:
+			needsGnet = true
+		}
+	}
+
+	// Mail can close connections, so it comes after their events.
+	if hasMail {
+		_, _ = unix.Read(p.waker.fd, p.input[:len(p.waker.one)])
+		l.run()
+	}
+	return needsGnet || (n == 0 && l.scheduler.isIdle())
+}
+
+// hot: 0 allocs.
+func (l *Loop) noteEvent(c *Conn, e event, isAlone bool) {
+	switch {
+	case !e.readable || e.isLast:
+	case c.isPaused():
+		c.setEvents() // gnet asks for input again whenever its outbound buffer fills or empties
+	default:
+		l.inputArrived(c, isAlone)
+	}
+}
+
+// wait returns the number of events, which is 0 after a signal or an error.
+//
+// hot: 0 allocs.
+func (p *poller) wait(mayBlock bool) int {
+	if !mayBlock {
+		return p.events.wait(p.epoll, 0)
+	}
+	if p.hasOneProcessor {
+		// A blocked system call keeps its processor until the runtime notices.
+		if n := p.events.wait(p.epoll, 0); n > 0 {
+			return n
+		}
+		runtime.Gosched()
+		return p.events.wait(p.epoll, idleWaitMax)
+	}
+	began := sinceStart()
+	n := p.events.wait(p.epoll, idleWaitMax)
+	p.waited(time.Duration(sinceStart()-began) / time.Duration(max(n, 1)))
+	return n
+}
+
+func (p *poller) waited(d time.Duration) {
+	p.busyWaits++
+	if d > busyWaitMax {
+		p.busyWaits = 0
+	}
+}
+
+func (p *poller) isBusy() bool { return p.busyWaits >= busyWaitsMin }
+
+// IsBusy reports whether the loop has lately had no time to wait. Work that another core could do
+// then delays its connections.
+func (l *Loop) IsBusy() bool {
+	return !l.poller.hasOneProcessor && (l.poller.isBusy() || l.scheduler.queued >= busyWaitsMin)
+}
+
+// readSocket runs an iteration for up to limit bytes of c, and returns how many there were.
+//
+// hot: 0 allocs.
+func (l *Loop) readSocket(c *Conn, limit int) int {
+	input := l.poller.input[:limit]
+	n, err := unix.Read(c.gc.Fd(), input)
+	switch {
+	case n > 0:
+		l.read(c, input[:n], limit)
+		return n
+	case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR): // gnet has read it meanwhile
+		return 0
+	case err == nil:
+		err = io.EOF
+	}
+	c.reason = c.closeReason(err)
+	l.closeSocket(c)
+	return 0
+}
