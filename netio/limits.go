@@ -84,11 +84,15 @@ const (
 	// turnTime is what a light connection may have to wait for a busy one. Shorter turns mean
 	// smaller reads, which cost throughput; see readBufferBytes.
 	turnTime = 400 * time.Microsecond
+	// shortTurnTime applies for recentTime after a light connection has sent a message.
+	shortTurnTime = 150 * time.Microsecond
+	recentTime    = time.Second
 	// roundTime is what the turns of all queued connections should take together.
 	roundTime = 500 * time.Millisecond
 	// pollInterval is how long a loop serves its queue before it looks for new input.
-	pollInterval = 100 * time.Microsecond
-	// lightTurnsMax leaves an account's busy connections a third of its time at least.
+	pollInterval = 50 * time.Microsecond
+	// lightTurnsMax is for how many turnTime an account's light connections may overtake its busy
+	// ones.
 	lightTurnsMax = 2
 	// chargeMax bounds the charge for a turn, since a longer one is a stall of the machine.
 	chargeMax = 10 * time.Millisecond

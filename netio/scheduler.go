@@ -26,6 +26,9 @@ type scheduler struct {
 	queued  int                   // connections
 	clock   time.Duration         // the highest use at which a share has got a turn
 	turnEnd int64                 // sinceStart
+
+	hasLightSender bool  // see NoteSmallSend
+	busyUntil      int64 // by the server's clock, until when a busy turn counts as recent
 }
 
 // share is an account's part of a scheduler.
@@ -122,7 +125,7 @@ func (s *scheduler) pop() *Conn {
 	s.clock = max(s.clock, a.used)
 
 	next := a.light.Front()
-	isOverdue := a.busy.Len() > 0 && a.overtaken >= lightTurnsMax*s.turnTime()
+	isOverdue := a.busy.Len() > 0 && a.overtaken >= lightTurnsMax*turnTime
 	if next == nil || isOverdue {
 		next = a.busy.Front()
 		a.overtaken = 0
@@ -131,9 +134,31 @@ func (s *scheduler) pop() *Conn {
 	return next.Value
 }
 
-// turnTime is shorter while thousands of connections wait, so that none waits for seconds.
+// turnTime is shorter for the sake of a light sender, and while thousands of connections wait, so
+// that none waits for seconds.
 func (s *scheduler) turnTime() time.Duration {
+	if s.hasLightSender {
+		return min(shortTurnTime, roundTime/time.Duration(s.queued+1))
+	}
 	return min(turnTime, roundTime/time.Duration(s.queued+1))
+}
+
+// NoteSmallSend tells the scheduler that c has sent a message or a few. If c usually asks for
+// little, all loops favour latency over throughput for a moment, since any may have its consumers.
+//
+// hot: 0 allocs; one store for each tick of the server's clock.
+func (c *Conn) NoteSmallSend() {
+	s := c.loop.srv
+	until := s.clock.Load() + coarse(recentTime)
+	if c.turn.credit >= creditMax/2 && s.lightSenderUntil.Load() != until {
+		s.lightSenderUntil.Store(until)
+	}
+}
+
+// FavoursLatency reports whether the loop has busy connections while the server has a light sender.
+// Its turns are then short, and work that is collected over several would delay that sender.
+func (l *Loop) FavoursLatency() bool {
+	return l.scheduler.hasLightSender && l.srv.clock.Load() < l.scheduler.busyUntil
 }
 
 // charge counts the time that a connection has used.
@@ -185,6 +210,7 @@ func (l *Loop) TurnIsOver() bool { return sinceStart() >= l.scheduler.turnEnd }
 // hot: 0 allocs.
 func (l *Loop) takeTurns() {
 	s := &l.scheduler
+	s.hasLightSender = l.srv.clock.Load() < l.srv.lightSenderUntil.Load()
 	began := sinceStart()
 	for n := 0; n < eventsMax && !s.isIdle(); n++ {
 		ended := l.takeTurn(s.pop())
@@ -219,6 +245,7 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 	wasLight := t.busySince == 0
 	began := sinceStart()
 	if !wasLight {
+		s.busyUntil = l.srv.clock.Load() + coarse(recentTime)
 		c.countSlowed(SlowedByLoop, time.Duration(began-t.busySince))
 	}
 	s.turnEnd = began + int64(s.turnTime())
@@ -236,7 +263,7 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 
 	took := time.Duration(ended - began)
 	payer.charge(took, wasLight)
-	if read < lightBytes && took < turnTime/2 {
+	if isDone := !t.hasInput && !t.hasWork; isDone && read < lightBytes && took < turnTime {
 		t.credit = min(t.credit+1, creditMax)
 	} else {
 		t.credit = max(t.credit-heavyTurnCost, 0)
@@ -269,6 +296,9 @@ func (l *Loop) readForTurn(c *Conn, now int64) (read int, ended int64) {
 // of a byte differs a thousandfold between a large message and compressed HTTP/2 headers. The steps
 // are small, because the time also includes any stall of the machine.
 func (t *turn) resize(n int, took, target time.Duration) {
+	if t.readBytes < lightBytes && took > target {
+		target = turnTime // the system calls alone may take a short turn, and a smaller read saves none
+	}
 	switch {
 	case took > 8*target:
 		t.readBytes = max(t.readBytes/4, readBytesMin)

@@ -50,6 +50,10 @@ const (
 	// deadlinesAtOnceMax lets a loop serve others while thousands of one client's pulls time out.
 	deadlinesAtOnceMax = 512
 
+	// smallSendRecords is the most in an iteration of a client that cares more for latency than for
+	// throughput.
+	smallSendRecords = 4
+
 	// ackBytes estimates the memory of a POP ack, and of a request.
 	ackBytes = 64
 

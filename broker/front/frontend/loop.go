@@ -122,6 +122,9 @@ func (l *Loop) commitSends() {
 	// After a panic in a handler, the next iteration must not append the same records again.
 	defer l.resetSends()
 
+	if len(l.sends) > 0 && l.Batch.Records() <= smallSendRecords {
+		l.sends[0].conn.Net.NoteSmallSend()
+	}
 	l.appended += l.Batch.Records()
 	appended, took := l.Batch.Commit()
 	l.AppendTook = took
@@ -155,7 +158,8 @@ func (l *Loop) resetSends() {
 func (l *Loop) dispatch() {
 	records := l.appended
 	l.appended = 0
-	if records > inlineRecordsMax || l.Net.IsBusy() {
+	isLoaded := records > inlineRecordsMax || l.Net.IsBusy()
+	if isLoaded && !l.Net.FavoursLatency() {
 		l.server.o.Engine.DispatchStream() // under load, a second core is faster
 		return
 	}
