@@ -21,8 +21,9 @@ func (c *Committer) learnSpeed(bytes int64, took time.Duration) {
 	possible := float64(bytes) * float64(interval) / float64(max(took, time.Microsecond))
 	switch {
 	case possible > float64(tail):
-		// A disk's cache or a cloud volume's burst credit makes a small sync look fast.
-		c.setTailBytes(max(tail, int64(min(possible, float64(4*bytes)))))
+		// A disk's cache or a cloud volume's burst credit makes a sync look fast, and so does the
+		// kernel's own writeback.
+		c.setTailBytes(max(tail, int64(min(possible, float64(4*bytes), 1.25*float64(tail)))))
 	case took > interval/2:
 		// A shorter sync shows the disk's latency rather than its speed. One stall only halves it.
 		c.setTailBytes(max(int64(possible), tail/2))

@@ -28,7 +28,7 @@ const (
 	// weighedLoadMin is the load from which senders are weighed, and rejectedLoad that from which
 	// the heaviest may be rejected.
 	weighedLoadMin = 0.25
-	rejectedLoad   = 1.5
+	rejectedLoad   = 4
 	// senderBytesMin is the weight of a sender that gets by with one read in each slowedMax.
 	senderBytesMin = 64 << 10
 

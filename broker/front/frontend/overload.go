@@ -222,6 +222,6 @@ func (c *Conn) outrunsDisk() bool {
 	if unflushed > limit {
 		return false // all sends are rejected, with the name of that setting
 	}
-	c.slowed.isOverdue = float64(unflushed)*c.slowed.weight > rejectedLoad*float64(e.TailBytes())
+	c.slowed.isOverdue = float64(unflushed)*c.slowed.weight > float64(min(rejectedLoad*e.TailBytes(), limit/4*3))
 	return c.slowed.isOverdue
 }
