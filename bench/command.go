@@ -43,7 +43,7 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Generate load and measure a broker",
-		Long: `A load generator for RocketMQ-compatible brokers. It speaks Remoting, except in "bench grpc".
+		Long: `A load generator for RocketMQ-compatible brokers. It speaks Remoting, except in "bench grpc" and with --grpc.
 At its end, a command deletes the topic and groups that it has created, unless --keep is set.
 
 Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid usage.`,
@@ -72,7 +72,7 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(sweep, compare, planCommand(), grpcCommand(), ceilingCommand())
+	cmd.AddCommand(sweep, compare, planCommand(), grpcCommand(), neighboursCommand(), ceilingCommand())
 	return cmd
 }
 

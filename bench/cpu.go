@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -134,4 +136,13 @@ func (rep *Report) describeCPU() string {
 		what = "sent, with all pulls"
 	}
 	return fmt.Sprintf("%s per message %s; %.2f cores at this rate", short(int64(rep.BrokerCPU.PerMessageNs)), what, rep.BrokerCPU.Cores)
+}
+
+// processCPU returns the user and system CPU time of this process.
+func processCPU() time.Duration {
+	var u unix.Rusage
+	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
+		return 0
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

@@ -1,6 +1,6 @@
 // Package bench implements `peregrine bench`, a load generator. It uses only RocketMQ's
-// protocols, so it measures any compatible broker in the same way. grpc.go is the whole gRPC
-// workload; the rest of this comment is about Remoting.
+// protocols, so it measures any compatible broker in the same way. grpc.go has the gRPC
+// client; the rest of this comment is about Remoting.
 //
 // # Method
 //
@@ -22,6 +22,9 @@
 // html.go render. sweep.go, compare.go and plan.go combine several runs. cpu.go and profile.go
 // measure the broker's CPU time and where it goes. [Run] leaves its topic and groups for the next
 // run; a command deletes them at its end, in cleanup.go.
+//
+// neighbours.go runs a small application (application.go) against a broker and a control
+// (relay.go) at once, while other threads put a load on the broker (neighbour.go).
 //
 // A worker is a goroutine locked to a thread, with its own epoll set, sockets and histograms. It
 // avoids the runtime's timers, which round short waits up to a millisecond in an idle process.

@@ -39,6 +39,7 @@ type GRPCOptions struct {
 	Security              client.Security
 	PID                   int // of a local server, to measure its CPU time; 0 asks the broker at Admin
 
+	queues  int // of a new topic; 0 means grpcQueues
 	cleanup *cleanup
 }
 
@@ -172,6 +173,16 @@ type grpcWorker struct {
 // RunGRPC sends for o.Duration, then receives and acknowledges what it sent. The first failed call
 // ends it with an error.
 func RunGRPC(ctx context.Context, o GRPCOptions) (*GRPCReport, error) {
+	return runGRPC(ctx, o, func(r *grpcRun) error {
+		if err := r.sendAll(); err != nil {
+			return err
+		}
+		return r.receiveAll()
+	})
+}
+
+// runGRPC connects the workers, prepares topic and group, and calls load.
+func runGRPC(ctx context.Context, o GRPCOptions, load func(*grpcRun) error) (*GRPCReport, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r := &grpcRun{GRPCOptions: o, id: rand.Uint32()}
@@ -199,10 +210,7 @@ func RunGRPC(ctx context.Context, o GRPCOptions) (*GRPCReport, error) {
 	}
 	err := r.prepare()
 	if err == nil {
-		err = r.sendAll()
-	}
-	if err == nil {
-		err = r.receiveAll()
+		err = load(r)
 	}
 	for _, w := range r.workers {
 		o.cleanup.noteSent(uint64(len(w.pending)))
@@ -246,7 +254,7 @@ func (r *grpcRun) prepare() error {
 		}
 	}
 	first := r.workers[0]
-	if err := first.send(r); err != nil {
+	if err := first.send(r, 0); err != nil {
 		return err
 	}
 	for deadline := time.Now().Add(grpcSilence); first.pending[0]; {
@@ -312,7 +320,7 @@ func (r *grpcRun) dialAdmin() (err error) {
 		}
 		addr = net.JoinHostPort(host, "10911")
 	}
-	r.broker, err = directTarget(addr, grpcQueues)
+	r.broker, err = directTarget(addr, cmp.Or(r.queues, grpcQueues))
 	if err != nil {
 		return err
 	}
@@ -433,7 +441,7 @@ func (r *grpcRun) sendAll() error {
 	end := time.Now().Add(r.Duration)
 	return r.phase(&r.report.Send, func(w *grpcWorker, record func(time.Duration), _ func()) (int, bool, error) {
 		began := time.Now()
-		err := w.send(r)
+		err := w.send(r, 0)
 		record(time.Since(began))
 		return 1, time.Now().After(end), err
 	})
@@ -454,18 +462,20 @@ func (r *grpcRun) receiveAll() error {
 	})
 }
 
-func (w *grpcWorker) send(r *grpcRun) error {
+func (w *grpcWorker) send(r *grpcRun, intendedNs int64) error {
+	// A consumer may get the message before the producer has its response.
+	r.mu.Lock()
 	sequence := uint64(len(w.pending))
-	stamp{run: r.id, stream: w.stream, sequence: sequence}.put(w.body)
+	w.pending = append(w.pending, true)
+	r.report.Lost++ // until it arrives
+	r.mu.Unlock()
+
+	stamp{run: r.id, stream: w.stream, sequence: sequence, intendedNs: intendedNs}.put(w.body)
 	ctx, cancel := context.WithTimeout(w.ctx, controlTimeout)
 	defer cancel()
 	response, err := w.SendMessage(ctx, &pb.SendMessageRequest{Messages: []*pb.Message{{Topic: r.queue.Topic, Body: w.body,
 		SystemProperties: &pb.SystemProperties{MessageId: fmt.Sprintf("01%08X%08X%016X", r.id, w.stream, sequence), Tag: new("TagA"),
 			BornTimestamp: timestamppb.Now(), BornHost: "bench", BodyEncoding: pb.Encoding_IDENTITY, MessageType: pb.MessageType_NORMAL}}}})
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	w.pending = append(w.pending, true)
-	r.report.Lost++ // until it arrives
 	return statusError("SendMessage", response.GetStatus(), err)
 }
 
@@ -473,6 +483,22 @@ func (w *grpcWorker) send(r *grpcRun) error {
 func (w *grpcWorker) receive(r *grpcRun, record func(time.Duration)) (int, error) {
 	ctx, cancel := context.WithTimeout(w.ctx, grpcPolling+time.Minute)
 	defer cancel()
+	messages, err := w.poll(ctx, r)
+	if err != nil {
+		return 0, err
+	}
+	for _, m := range messages {
+		began := time.Now()
+		if err := w.acknowledge(ctx, r, m); err != nil {
+			return 0, err
+		}
+		record(time.Since(began))
+		r.arrived(m.Body)
+	}
+	return len(messages), nil
+}
+
+func (w *grpcWorker) poll(ctx context.Context, r *grpcRun) ([]*pb.Message, error) {
 	group := &pb.Resource{Name: r.Group}
 	stream, err := w.ReceiveMessage(ctx, &pb.ReceiveMessageRequest{Group: group, MessageQueue: r.queue, FilterExpression: everything,
 		BatchSize: int32(r.Batch), InvisibleDuration: durationpb.New(2 * time.Minute), LongPollingTimeout: durationpb.New(grpcPolling)})
@@ -486,23 +512,20 @@ func (w *grpcWorker) receive(r *grpcRun, record func(time.Duration)) (int, error
 		}
 	}
 	if err != io.EOF {
-		return 0, err
+		return nil, err
 	}
-	for _, m := range messages {
-		began := time.Now()
-		response, err := w.AckMessage(ctx, &pb.AckMessageRequest{Group: group, Topic: r.queue.Topic, Entries: []*pb.AckMessageEntry{
-			{MessageId: m.SystemProperties.GetMessageId(), ReceiptHandle: m.SystemProperties.GetReceiptHandle()}}})
-		if err = statusError("AckMessage", response.GetStatus(), err); err != nil {
-			return 0, err
-		}
-		record(time.Since(began))
-		r.arrived(m.Body)
-	}
-	return len(messages), nil
+	return messages, nil
 }
 
-// arrived checks off a message. Those of other runs are ignored.
-func (r *grpcRun) arrived(body []byte) {
+func (w *grpcWorker) acknowledge(ctx context.Context, r *grpcRun, m *pb.Message) error {
+	entry := &pb.AckMessageEntry{MessageId: m.SystemProperties.GetMessageId(), ReceiptHandle: m.SystemProperties.GetReceiptHandle()}
+	response, err := w.AckMessage(ctx,
+		&pb.AckMessageRequest{Group: &pb.Resource{Name: r.Group}, Topic: r.queue.Topic, Entries: []*pb.AckMessageEntry{entry}})
+	return statusError("AckMessage", response.GetStatus(), err)
+}
+
+// arrived checks off a message, and reports whether the run was waiting for it.
+func (r *grpcRun) arrived(body []byte) (s stamp, wasPending bool) {
 	s, stamped, good := stampOf(body)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -516,5 +539,7 @@ func (r *grpcRun) arrived(body []byte) {
 	default:
 		r.workers[s.stream].pending[s.sequence] = false
 		r.report.Lost--
+		wasPending = true
 	}
+	return s, wasPending
 }

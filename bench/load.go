@@ -55,7 +55,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 		return nil, err
 	}
 	if opts.CheckDispatch {
-		over := r.base.Add(time.Duration(out.lastResponseNs))
+		over := r.timeOf(out.lastResponseNs)
 		rep.Dispatch, err = watchDispatch(ctx, r.controls, r.targets, opts.Topic, offsetsBefore, out.ackedTotal, over)
 		if err != nil {
 			return nil, fmt.Errorf("--check-dispatch: %w", err)

@@ -77,6 +77,9 @@ type Options struct {
 	HistogramFile string // if set, receives an HdrHistogram log
 
 	Started func() // if set, called after all preparations, just before the first request
+
+	deliveries     *deliveryLog // if set, also receives each delivery
+	hasLowPriority bool         // the workers give way to all other threads
 }
 
 // DefaultOptions returns a short closed-loop workload of small messages for a local broker.
@@ -108,13 +111,14 @@ func (o *Options) check() error {
 	return nil
 }
 
-func (o *Options) checkRanges() error {
-	within := func(flag string, v, low, high int) error {
-		if v < low || v > high {
-			return fmt.Errorf("--%s %d: expected %d to %d", flag, v, low, high)
-		}
-		return nil
+func within(flag string, v, low, high int) error {
+	if v < low || v > high {
+		return fmt.Errorf("--%s %d: expected %d to %d", flag, v, low, high)
 	}
+	return nil
+}
+
+func (o *Options) checkRanges() error {
 	for _, err := range []error{
 		within("connections", o.Connections, 0, connectionsMax),
 		within("pull-connections", o.PullConnections, 0, connectionsMax),

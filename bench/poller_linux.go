@@ -18,6 +18,10 @@ func (e *event) readable() bool { return e.Events&(unix.EPOLLIN|unix.EPOLLERR|un
 // minimizeTimerSlack saves the calling thread about 50 us per wait. It is best effort.
 func minimizeTimerSlack() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) }
 
+// lowerThreadPriority gives the calling thread the highest nice value, which needs no privilege.
+// The thread must be locked, and exit with its goroutine.
+func lowerThreadPriority() { _ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), 19) }
+
 // poller is an epoll set with waits of nanosecond resolution. It belongs to one worker.
 type poller struct {
 	fd     int

@@ -65,3 +65,6 @@ func (p *poller) wait(waitNs int64) ([]event, error) {
 	}
 	return p.events, nil
 }
+
+// lowerThreadPriority does nothing, because only Linux has a nice value per thread.
+func lowerThreadPriority() {}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -275,6 +276,9 @@ func (w *worker) arrived(p *puller, q *pullQueue, body []byte, now int64) {
 		w.lastArrivalNs = now
 		if s.intendedNs >= r.warmNs && !r.lags(p.group) && !r.isDelayed(s.stream) {
 			iv.record(iv.delivery, now-s.intendedNs)
+			if log := r.opts.deliveries; log != nil {
+				log.add(r.timeOf(s.intendedNs), time.Duration(now-s.intendedNs))
+			}
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"runtime"
@@ -48,6 +49,9 @@ type Report struct {
 	Failures       []string        `json:"failures,omitempty"` // any entry makes the exit code 1
 
 	late bool // one of the failures is generator lag
+
+	// The load was at its full strength from began until fullUntil.
+	began, fullUntil, lastResponse time.Time
 }
 
 // Conditions describes the workload and environment of a run.
@@ -238,6 +242,9 @@ func (rep *Report) fill(r *run, out *outcome) {
 	rep.Clamped = w.clampedCount
 	rep.GeneratorCores = out.cores
 	rep.Series = out.measured
+	rep.began = r.timeOf(r.boundaries[0])
+	rep.fullUntil = r.timeOf(cmp.Or(r.limitNs.Load(), r.doneNs.Load(), r.endNs()))
+	rep.lastResponse = r.timeOf(out.lastResponseNs)
 	rep.fillConsume(r, out)
 	rep.fillCPU(out)
 	rep.validate(r)

@@ -33,6 +33,7 @@ type run struct {
 	received        []atomic.Uint64 // by group
 	queuesLeft      atomic.Int64    // queues with unread backlog
 	doneNs          atomic.Int64    // when queuesLeft reached 0
+	limitNs         atomic.Int64    // when the first connection had sent its share of messageLimit
 
 	// endBoundary is the index in boundaries at which sending stops. It starts as the last index;
 	// interrupt lowers it to one that no worker has reached.
@@ -41,6 +42,7 @@ type run struct {
 
 func (r *run) nowNs() int64              { return int64(time.Since(r.base)) }
 func (r *run) epochMs(nowNs int64) int64 { return r.baseMs + nowNs/1e6 }
+func (r *run) timeOf(ns int64) time.Time { return r.base.Add(time.Duration(ns)) }
 func (r *run) endNs() int64              { return r.boundaries[r.endBoundary.Load()] }
 
 func (r *run) pullConnections() int         { return r.opts.Groups * r.opts.PullConnections }

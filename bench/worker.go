@@ -172,6 +172,9 @@ func (w *worker) work() {
 	// exits with the goroutine.
 	runtime.LockOSThread()
 	minimizeTimerSlack()
+	if w.run.opts.hasLowPriority {
+		lowerThreadPriority()
+	}
 	defer close(w.full)
 	defer w.disconnectAll()
 	w.begin()
@@ -416,6 +419,9 @@ func (w *worker) drive(c *conn, now int64) {
 	for c.state == connUp {
 		for w.sending && c.left > 0 && c.canSend() {
 			c.left--
+			if c.left == 0 {
+				w.run.limitNs.CompareAndSwap(0, now)
+			}
 			w.compose(c, now, now)
 		}
 		if c.unsent() == 0 {
@@ -685,12 +691,3 @@ func (w *worker) reconnect(now int64) {
 
 // needed reports whether to reconnect c. After the last send, only consumers reconnect.
 func (w *worker) needed(c *conn) bool { return w.sending || (c.puller != nil && w.pulling) }
-
-// processCPU returns the user and system CPU time of this process.
-func processCPU() time.Duration {
-	var u unix.Rusage
-	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
-		return 0
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}

@@ -53,3 +53,38 @@ func TestBenchDeletesOnlyWhatItCreated(t *testing.T) {
 		}
 	}
 }
+
+func TestBenchNeighboursMeasuresWithAControlAndCleansUp(t *testing.T) {
+	s, second := startServer(t), startServer(t)
+	grpcOf := func(s *testServer) string { return s.printed(&s.log, `"serving gRPC" addr=(\S+)`) }
+	bodyBytes := map[string]uint64{"large": 3_000_000, "pipelines": 1024}
+	want := slices.Concat(s.topicsAndGroups(), second.topicsAndGroups())
+	for only, flags := range map[string]string{
+		"memory,large,pipelines": "--tls-insecure",
+		"handshakes":             "--grpc " + grpcOf(s) + " --control " + second.addr + " --control-grpc " + grpcOf(second),
+	} {
+		line := "bench neighbours --json --warmup 0s --duration 500ms --rate 1000 --max-mib 32 --addr " + s.addr
+		var out, notes strings.Builder
+		if code := Main("", strings.Fields(line+" --only "+only+" "+flags), &out, &notes); code != exit.OK {
+			t.Fatalf("%s: exit code %d\n%s%s", only, code, &notes, &out)
+		}
+		var report bench.NeighboursReport
+		s.check(json.Unmarshal([]byte(out.String()), &report))
+		var names []string
+		for _, r := range report.Runs {
+			names = append(names, r.Name)
+			if r.Application.Delivery.P50Ns <= 0 || r.Control.Delivery.P50Ns <= 0 {
+				t.Errorf("%s lacks a latency: %s", r.Name, &out)
+			}
+			if written := r.Neighbour.Sent * bodyBytes[r.Name]; written > 32<<20 {
+				t.Errorf("%s wrote %d bytes", r.Name, written)
+			}
+		}
+		if strings.Join(names, ",") != only {
+			t.Errorf("ran %q, want %s", names, only)
+		}
+		if got := slices.Concat(s.topicsAndGroups(), second.topicsAndGroups()); !slices.Equal(got, want) {
+			t.Errorf("after %s:\n got %q\nwant %q\n%s", only, got, want, &notes)
+		}
+	}
+}

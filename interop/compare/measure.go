@@ -196,7 +196,7 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 		o.ProfileDir, o.ProfileHTTP = profiles, s.http
 	}
 	if r.cold {
-		if err := evictLog(s.pid, filepath.Join(s.StoreDir(), "commitlog")); err != nil {
+		if err := bench.EvictLog(s.pid, filepath.Join(s.StoreDir(), "commitlog")); err != nil {
 			return m, fmt.Errorf("evicting the log from the page cache: %w", err)
 		}
 	}

@@ -2,7 +2,4 @@
 
 package main
 
-import "errors"
-
-func evictLog(int, string) error { return errors.ErrUnsupported }
-func touchMemory(int) error      { return nil }
+func touchMemory(int) error { return nil }

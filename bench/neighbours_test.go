@@ -1,0 +1,48 @@
+package bench
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/internal/exit"
+)
+
+func TestOnlyMessagesThatWereDueBesideTheNeighbourCount(t *testing.T) {
+	var log deliveryLog
+	from, until := time.Unix(10, 0), time.Unix(12, 0)
+	log.add(from.Add(-1), time.Second)
+	log.add(until.Add(-1), time.Minute)
+	log.add(until, time.Second)
+	if got := log.between(from, until); got.Count != 1 || got.MaxNs < int64(time.Minute) {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {
+	result := func(ns int64, errors uint64) ApplicationResult {
+		return ApplicationResult{Delivery: &Latency{Count: 1, P50Ns: ns, P99Ns: 100, MaxNs: 10 * ns}, Errors: errors}
+	}
+	var rep NeighboursReport
+	for own, control := range map[int64]int64{20: 10, 30: 5, 80: 40} {
+		load := NeighbourLoad{Rate: 30}
+		rep.add(&NeighbourRun{Name: "large", Application: result(own, 1), Control: result(control, 0), Neighbour: load}, 0)
+	}
+	var out strings.Builder
+	rep.write(&out, true)
+	const want = "| 30 ns | 10 ns | 2.00 | 100 ns | 100 ns | 1.00 | 800 ns | 3 | 30/s |"
+	if !strings.Contains(out.String(), want) || len(rep.Failures) != 3 {
+		t.Error(&out)
+	}
+}
+
+func TestNeighboursRejectsWhatItCannotMeasure(t *testing.T) {
+	for _, flags := range []string{"--only unknown", "--only disk", "--grpc :2", "--control :1", "--max-mib 0", "--topic Orders"} {
+		var stderr strings.Builder
+		code := runBench(strings.Fields("neighbours --addr :1 "+flags), io.Discard, &stderr)
+		if code != exit.Usage || !strings.Contains(stderr.String(), strings.Fields(flags)[0]) {
+			t.Errorf("%s: exit code %d: %s", flags, code, &stderr)
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package bench
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+)
+
+// NeighboursReport is the result of `bench neighbours`, as written by --json.
+type NeighboursReport struct {
+	Addr     string          `json:"addr"`
+	Control  string          `json:"control"`
+	Rate     int             `json:"rate"` // of the application, in messages per second
+	Runs     []*NeighbourRun `json:"runs"`
+	Warnings []string        `json:"warnings,omitempty"`
+	Failures []string        `json:"failures,omitempty"` // any entry makes the exit code 1
+}
+
+// NeighbourRun is one round beside one neighbour.
+type NeighbourRun struct {
+	Name        string            `json:"name"`    // of the Neighbour
+	Seconds     float64           `json:"seconds"` // that the latencies cover
+	Application ApplicationResult `json:"application"`
+	Control     ApplicationResult `json:"control"`
+	Neighbour   NeighbourLoad     `json:"neighbour"`
+}
+
+func (r *NeighbourRun) line() string {
+	got, control := r.Application.Delivery, r.Control.Delivery
+	return fmt.Sprintf("%s: p50 %s (control %s), p99 %s (%s), neighbour %s/s", r.Name,
+		short(got.P50Ns), short(control.P50Ns), short(got.P99Ns), short(control.P99Ns), grouped(int64(r.Neighbour.Rate)))
+}
+
+// add records a run that should have lasted for planned.
+func (rep *NeighboursReport) add(r *NeighbourRun, planned time.Duration) {
+	rep.Runs = append(rep.Runs, r)
+	failures, warnings := (*statements)(&rep.Failures), (*statements)(&rep.Warnings)
+	check := func(who string, result ApplicationResult) {
+		if result.Errors > 0 {
+			failures.add("%s: the %s had %d errors, such as: %s", r.Name, who, result.Errors, result.Remark)
+		} else if result.Delivery.Count == 0 {
+			failures.add("%s: no message of the %s was due in %.3f s", r.Name, who, r.Seconds)
+		}
+	}
+	check("application", r.Application)
+	check("control", r.Control)
+
+	// A broker may reject some of a neighbour's requests to protect the application. If it serves
+	// none, the run has not measured that neighbour.
+	if load := r.Neighbour; load.Errors > 0 && load.Rate == 0 {
+		failures.add("%s: the neighbour had only errors, such as: %s", r.Name, load.Remark)
+	} else if load.Errors > 0 {
+		warnings.add("%s: the neighbour had %d errors, such as: %s", r.Name, load.Errors, load.Remark)
+	}
+	if p50 := r.Control.Delivery.P50Ns; p50 > int64(lateGeneratorBad) {
+		warnings.add("%s: the control's p50 of %s hides the broker's delays; lower --rate, or use an idle machine", r.Name, short(p50))
+	}
+	if r.Seconds < 0.9*planned.Seconds() {
+		warnings.add("%s: only %.1f s count, because the neighbour reached --max-mib or the end of its backlog", r.Name, r.Seconds)
+	}
+}
+
+func (rep *NeighboursReport) write(w io.Writer, markdown bool) {
+	t := newTable("neighbour", "p50", "control", "ratio", "p99", "control", "ratio", "max", "errors", "neighbour's rate")
+	for _, n := range Neighbours {
+		rounds := slices.DeleteFunc(slices.Clone(rep.Runs), func(r *NeighbourRun) bool { return r.Name != n.Name })
+		if len(rounds) > 0 {
+			t.AppendRow(neighbourRow(n, rounds))
+		}
+	}
+	rightAlign(t, 2, 10)
+	fmt.Fprintf(w, "delivery latency of %s messages/s of 1 KiB through %s; the control is %s\n\n%s\n\n",
+		grouped(int64(rep.Rate)), rep.Addr, rep.Control, render(t, markdown))
+	problems("max and errors cover all rounds; the other figures are medians of the rounds", rep.Warnings, rep.Failures).write(w)
+}
+
+func neighbourRow(n *Neighbour, rounds []*NeighbourRun) table.Row {
+	var longest, failed int64
+	var rates []float64
+	for _, r := range rounds {
+		longest = max(longest, r.Application.Delivery.MaxNs)
+		failed += int64(r.Application.Errors)
+		rates = append(rates, r.Neighbour.Rate)
+	}
+	return slices.Concat(table.Row{n.Title},
+		percentileCells(rounds, func(l *Latency) int64 { return l.P50Ns }),
+		percentileCells(rounds, func(l *Latency) int64 { return l.P99Ns }),
+		table.Row{short(longest), grouped(failed), grouped(int64(Median(rates))) + "/s"})
+}
+
+// percentileCells returns the application's latency, the control's, and their ratio. That is taken
+// within each round, because the machine's delays differ between rounds.
+func percentileCells(rounds []*NeighbourRun, percentile func(*Latency) int64) table.Row {
+	var own, control, ratios []float64
+	for i, r := range rounds {
+		own = append(own, float64(percentile(r.Application.Delivery)))
+		control = append(control, float64(percentile(r.Control.Delivery)))
+		ratios = append(ratios, own[i]/control[i])
+	}
+	return table.Row{short(int64(Median(own))), short(int64(Median(control))), digits3(Median(ratios))}
+}
