@@ -41,10 +41,10 @@ func main() {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
 	pflag.BoolVar(&o.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
-	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure: "+rowNames()+" (default: all)")
+	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure, by name or by a pattern such as 'beside-*': "+rowNames()+" (default: all)")
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	pflag.DurationVar(&o.duration, "duration", 2*time.Second, "length of one run")
-	pflag.DurationVar(&o.applicationDuration, "app-duration", 4*time.Second, "length of one run of an application row")
+	pflag.DurationVar(&o.applicationDuration, "app-duration", 4*time.Second, "length of one run of an application or neighbour row")
 	pflag.DurationVar(&o.warm, "warm", time.Minute, "Apache's warm-up for each kind of load; without Apache, the Java client gets a third")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
@@ -111,7 +111,9 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
-	if o.write {
+	if o.write && len(rep.results) == 0 {
+		err = errors.Join(err, errors.New("--write would remove the table of CPU times; measure one of its rows too"))
+	} else if o.write {
 		err = errors.Join(err, replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.markdown()))
 	}
 	if o.chart != "" && len(rep.results) > 0 {

@@ -46,12 +46,25 @@ type sample struct {
 	switches float64 // the server's thread switches per message; 0 except in application rows
 	jit      float64 // share of the process's CPU time, not included in cpu
 	problems []string
+
+	// Neighbour rows have these instead of cpu, and their rate is the neighbour's.
+	controlP50, controlP99 float64 // ms
+	p50Ratio, p99Ratio     float64 // to the control of the same run
+}
+
+func (m sample) describe(r *row) string {
+	if r.hasNeighbour() {
+		return fmt.Sprintf("p50 %5.2f ms (control %.2f)  p99 %6.1f ms (%.1f)  %8.0f/s", m.p50, m.controlP50, m.p99, m.controlP99, m.rate)
+	}
+	return fmt.Sprintf("%7.2f µs %8.0f/s %5.0f MiB  p50 %5.2f ms  p99 %6.1f ms  %4.1f switches",
+		m.cpu, m.rate, m.anon, m.p50, m.p99, m.switches)
 }
 
 type comparison struct {
 	options
 	sides       []*side
 	application *application // of the current row, if it has one
+	control     *side        // of the current row, if it has a neighbour and gRPC, which the relay lacks
 }
 
 // measureRow returns the samples by side and round. It returns them with an error if peregrine's
@@ -63,6 +76,13 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 			return nil, err
 		}
 		defer func() { _ = c.application.Stop(syscall.SIGKILL, drainMax) }()
+	}
+	if r.hasNeighbour() && r.setup == withGRPC {
+		c.control = &side{name: "control", binary: c.binary}
+		defer c.control.stop()
+		if err := c.control.start(ctx, &c.options, withGRPC); err != nil {
+			return nil, fmt.Errorf("starting the control: %w", err)
+		}
 	}
 	for _, s := range c.sides {
 		if err := c.prepare(ctx, s, r); err != nil {
@@ -88,7 +108,7 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 
 func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, error) {
 	duration := c.duration
-	if r.isApplication() {
+	if r.isApplication() || r.hasNeighbour() {
 		duration = c.applicationDuration
 	}
 	samples := make([][]sample, len(c.sides))
@@ -106,8 +126,7 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 				defer s.stop()
 				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.Logs())
 			}
-			fmt.Fprintf(os.Stderr, "%-13s %-9s %7.2f µs %8.0f/s %5.0f MiB  p50 %5.2f ms  p99 %6.1f ms  %4.1f switches  %s\n",
-				r.name, s.name, m.cpu, m.rate, m.anon, m.p50, m.p99, m.switches, strings.Join(m.problems, "; "))
+			fmt.Fprintf(os.Stderr, "%-13s %-9s %s  %s\n", r.name, s.name, m.describe(r), strings.Join(m.problems, "; "))
 			samples[i] = append(samples[i], m)
 		}
 	}
@@ -130,7 +149,7 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 	switch {
 	case r.isApplication():
 		err = prepareApplication(ctx, s, r)
-	case r.setup != withGRPC:
+	case r.setup != withGRPC && !r.hasNeighbour():
 		// Every queue gets its files now, however slow the broker is at creating them.
 		o := r.options(s.Addr(), 0)
 		err = bench.Fill(ctx, o, max(o.Backlog, o.Queues))
@@ -176,6 +195,8 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 	switch {
 	case r.isApplication():
 		m, err = c.measureApplication(ctx, s, r, duration)
+	case r.hasNeighbour():
+		m, err = c.measureNeighbour(ctx, s, r, duration)
 	case r.setup == withGRPC:
 		m, err = measureGRPC(ctx, s, r, duration)
 	default:

@@ -17,6 +17,7 @@ type report struct {
 	conditions string
 	sides      []string
 	results    []result
+	neighbours []result // the rows that measure latency against a control, and not CPU
 }
 
 type result struct {
@@ -30,8 +31,12 @@ func (rep *report) add(r *row, samples [][]sample) {
 	for _, rounds := range samples {
 		res.medians = append(res.medians, medianOf(rounds))
 	}
-	rep.results = append(rep.results, res)
-	slices.SortFunc(rep.results, func(a, b result) int { return slices.Index(rows, a.row) - slices.Index(rows, b.row) })
+	table := &rep.results
+	if r.hasNeighbour() {
+		table = &rep.neighbours
+	}
+	*table = append(*table, res)
+	slices.SortFunc(*table, func(a, b result) int { return slices.Index(rows, a.row) - slices.Index(rows, b.row) })
 }
 
 func medianOf(rounds []sample) (m sample) {
@@ -47,6 +52,10 @@ func medianOf(rounds []sample) (m sample) {
 	m.anon = median(func(s sample) float64 { return s.anon })
 	m.p50 = median(func(s sample) float64 { return s.p50 })
 	m.p99 = median(func(s sample) float64 { return s.p99 })
+	m.controlP50 = median(func(s sample) float64 { return s.controlP50 })
+	m.controlP99 = median(func(s sample) float64 { return s.controlP99 })
+	m.p50Ratio = median(func(s sample) float64 { return s.p50Ratio })
+	m.p99Ratio = median(func(s sample) float64 { return s.p99Ratio })
 	m.switches = median(func(s sample) float64 { return s.switches })
 	for _, round := range rounds {
 		m.problems = append(m.problems, round.problems...)

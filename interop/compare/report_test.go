@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/bench"
 )
 
 func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
@@ -44,6 +46,29 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	}
 	if _, err := selectRows([]string{"group"}); err == nil {
 		t.Error("an unknown row was accepted")
+	}
+}
+
+func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
+	selected, err := selectRows([]string{"groups", "*beside-large"})
+	if err != nil || len(selected) != 3 {
+		t.Fatal(selected, err)
+	}
+	round := func(ms, controlMs int64) sample {
+		return neighbourSample(&bench.NeighbourRun{Neighbour: bench.NeighbourLoad{Rate: 30},
+			Application: bench.ApplicationResult{Delivery: &bench.Latency{P50Ns: ms * 1e6, P99Ns: 60e6}},
+			Control:     bench.ApplicationResult{Delivery: &bench.Latency{P50Ns: controlMs * 1e6, P99Ns: 40e6}}})
+	}
+	rep := &report{sides: []string{apacheName, "peregrine"}, conditions: "Medians."}
+	rep.add(selected[0], [][]sample{{{cpu: 20}}, {{cpu: 10}}})
+	rep.add(selected[1], [][]sample{{round(9, 1)}, {round(4, 2), round(6, 1), round(16, 8)}})
+	const want = "of 3 MB | 9.0 / 6.0 | 1.0 / 2.0 | 9.0 / 2.0 | 60 / 60 | 40 / 40 | 1.5 / 1.5 | 0.03 / 0.03 |\n"
+	text := rep.markdown()
+	if !strings.Contains(text, want) || strings.Contains(rep.summary(), "beside") {
+		t.Error(text, rep.summary())
+	}
+	if replaced := comparisonTable.FindString(text); replaced != text {
+		t.Errorf("the next --write would replace only\n%s", replaced)
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -31,15 +32,20 @@ type row struct {
 	cold        bool // the log is evicted from the page cache before each run
 	// applicationRate is in messages per second. If it is set, the load is Application.java.
 	applicationRate int
+	// neighbour is the name of a bench.Neighbour. If it is set, the load is `bench neighbours`.
+	neighbour string
 }
 
 func (r *row) isApplication() bool { return r.applicationRate > 0 }
+func (r *row) hasNeighbour() bool  { return r.neighbour != "" }
 
 // kind is equal for rows that run mostly the same code in a broker.
 func (r *row) kind() string {
 	switch {
 	case r.isApplication():
 		return r.name
+	case r.hasNeighbour():
+		return "neighbours"
 	case r.setup == withGRPC:
 		return "grpc"
 	}
@@ -47,8 +53,9 @@ func (r *row) kind() string {
 }
 
 // Rows with producers and consumers run at a fixed rate, so that every broker does the same work.
-// Thousands of queues come last, because they slow Apache down for as long as they exist.
-var rows = []*row{
+var rows = slices.Concat(fewQueueRows, neighbourRows(), manyQueueRows)
+
+var fewQueueRows = []*row{
 	{name: "app-pull", title: "application, Remoting pull, 3,000/s", setup: withGRPC, mode: "pull", applicationRate: 3000},
 	{name: "app-pop", title: "application, Remoting POP, 2,000/s", setup: withGRPC, mode: "pop", applicationRate: 2000},
 	{name: "app-grpc", title: "application, gRPC over TLS, 1,000/s", setup: withGRPC, mode: "grpc", applicationRate: 1000},
@@ -73,6 +80,10 @@ var rows = []*row{
 	{name: "catchup", title: "catch-up from disk, 2,000 sends/s", mode: "e2e", cold: true, change: func(o *bench.Options) {
 		o.Groups, o.Queues, o.Backlog, o.Size, o.Rate = 2, 64, 200_000, 1024, 2000
 	}},
+}
+
+// Thousands of queues come last, because they slow Apache down for as long as they exist.
+var manyQueueRows = []*row{
 	{name: "1k-queues", title: "pipelined send, 1,024 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 1024 }},
 	{name: "10k-queues", title: "pipelined send, 10,000 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 10_000 }},
 	{name: "10k-consumers", title: "10,000 queues consumed, 10,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
@@ -106,14 +117,19 @@ func rowNames() string {
 	return strings.Join(names, ", ")
 }
 
-// selectRows returns the named rows or, without names, all.
+func (r *row) matches(pattern string) bool {
+	matches, _ := path.Match(pattern, r.name) // a malformed pattern matches nothing
+	return matches
+}
+
+// selectRows returns the named rows or, without names, all. A name may contain wildcards.
 func selectRows(names []string) ([]*row, error) {
 	for _, name := range names {
-		if !slices.ContainsFunc(rows, func(r *row) bool { return r.name == name }) {
+		if !slices.ContainsFunc(rows, func(r *row) bool { return r.matches(name) }) {
 			return nil, fmt.Errorf("--only %s: expected any of %s", name, rowNames())
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(rows), func(r *row) bool {
-		return len(names) > 0 && !slices.Contains(names, r.name)
+		return len(names) > 0 && !slices.ContainsFunc(names, r.matches)
 	}), nil
 }

@@ -19,18 +19,32 @@ type column struct {
 	cell  func(result) string
 }
 
-// markdown returns the full table with its explanation and the problems of the runs.
+// markdown returns the full tables with their explanations and the problems of the runs.
 func (rep *report) markdown() string {
+	var parts []string
+	if len(rep.results) > 0 {
+		const legend = "\nBroker CPU per message sent or, with consumers, delivered. The last five columns list "
+		parts = append(parts, rep.table()+legend+rep.notes(rep.results))
+	}
+	if len(rep.neighbours) > 0 {
+		const legend = "\nDelivery latency, and its ratio to the control of the same run. Each column lists "
+		parts = append(parts, rep.neighbourTable()+legend+rep.notes(rep.neighbours))
+	}
+	return strings.Join(parts, "\n")
+}
+
+// notes names the sides, the conditions and the problems of results.
+func (rep *report) notes(results []result) string {
 	var notes strings.Builder
-	for _, res := range rep.results {
+	fmt.Fprintf(&notes, "%s.\n%s\n", strings.Join(rep.sides, " / "), rep.conditions)
+	for _, res := range results {
 		for i, m := range res.medians {
 			if len(m.problems) > 0 {
 				fmt.Fprintf(&notes, "%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
 			}
 		}
 	}
-	return fmt.Sprintf("%s\nBroker CPU per message sent or, with consumers, delivered. The last five columns list %s.\n%s\n%s",
-		rep.table(), strings.Join(rep.sides, " / "), rep.conditions, &notes)
+	return notes.String()
 }
 
 // table returns all figures of all sides.
@@ -40,7 +54,7 @@ func (rep *report) table() string {
 		columns = append(columns, rep.cpuColumn(i))
 	}
 	columns = slices.Concat(columns, rep.apacheRatio(), rep.earlierRatio())
-	return rep.render(append(columns,
+	return render("workload", rep.results, append(columns,
 		allSides("delivery p50, ms", func(m sample) float64 { return m.p50 }),
 		allSides("p99, ms", func(m sample) float64 { return m.p99 }),
 		allSides("thread switches", func(m sample) float64 { return m.switches }),
@@ -57,7 +71,7 @@ func (rep *report) summary() string {
 			return figures(res.medians[i].p50, res.medians[i].p99)
 		}})
 	}
-	return rep.render(columns)
+	return render("workload", rep.results, columns)
 }
 
 func (rep *report) cpuColumn(side int) column {
@@ -105,7 +119,7 @@ func figures(values ...float64) string {
 	return strings.Join(texts, " / ")
 }
 
-func (rep *report) render(columns []column) string {
+func render(heading string, results []result, columns []column) string {
 	var table strings.Builder
 	line := func(first string, cell func(column) string) {
 		table.WriteString("| " + first + " |")
@@ -114,16 +128,17 @@ func (rep *report) render(columns []column) string {
 		}
 		table.WriteString("\n")
 	}
-	line("workload", func(c column) string { return c.title })
+	line(heading, func(c column) string { return c.title })
 	line("---", func(column) string { return "---:" })
-	for _, res := range rep.results {
+	for _, res := range results {
 		line(res.title, func(c column) string { return c.cell(res) })
 	}
 	return table.String()
 }
 
-// comparisonTable matches a table and, if it has one, the paragraph that markdown puts below it.
-var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+(\nBroker CPU per message (.+\n)+)?`)
+// comparisonTable matches a table and, if it has them, the parts that markdown puts below it.
+var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+(\nBroker CPU per message (.+\n)+)?` +
+	`(\n\| small application .*\n(\|.*\n)+\nDelivery latency(.+\n)+)?`)
 
 // replaceTable replaces the first comparison with Apache in a Markdown file.
 func replaceTable(file, table string) error {
