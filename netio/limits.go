@@ -88,7 +88,9 @@ const (
 	shortTurnTime = 150 * time.Microsecond
 	recentTime    = time.Second
 	// roundTime is what the turns of all queued connections should take together.
-	roundTime = 500 * time.Millisecond
+	roundTime = 700 * time.Millisecond
+	// gatedTimeMax is the most that one busy connection gets before the next.
+	gatedTimeMax = 5 * time.Millisecond
 	// pollInterval is how long a loop serves its queue before it looks for new input.
 	pollInterval = 50 * time.Microsecond
 	// lightTurnsMax is for how many turnTime an account's light connections may overtake its busy
@@ -101,8 +103,9 @@ const (
 	lightBytes   = 16 << 10
 	readBytesMin = 512
 	// A light turn earns a credit of 1.
-	heavyTurnCost = 8
-	creditMax     = 32 * heavyTurnCost
+	heavyTurnCost     = 4
+	creditMax         = 128 * heavyTurnCost
+	lightSenderCredit = 64 // see Conn.NoteSmallSend
 
 	// slowedMin is the shortest wait that counts in Stats.Slowed, which names up to slowedMax
 	// clients until slowedKeepTime after their last.

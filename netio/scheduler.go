@@ -18,6 +18,10 @@ import (
 // turns in rotation. Light means that a connection asks for little at a time, and not that it uses
 // little: a small application may well need more of the loop than each of a batch job's 200
 // connections.
+//
+// For the same reason, equal turns would never let that application catch up once it has a backlog.
+// So a busy connection stays the first of its account until the input that it had is read (gated
+// service), or until it has used its part of roundTime.
 
 // scheduler is a loop's queue of connections. Only the loop uses it.
 type scheduler struct {
@@ -54,6 +58,10 @@ type turn struct {
 	// credit is earned by light turns and pays for others. After a stall of the machine, a small
 	// application has much input at once, and would fall further behind among the busy connections.
 	credit int
+
+	// What is left of the input and the time for which it stays the first busy connection.
+	gatedBytes int
+	gatedTime  time.Duration
 }
 
 func (s *scheduler) isIdle() bool { return s.queued == 0 }
@@ -87,9 +95,13 @@ func (s *scheduler) push(c *Conn, isLight bool) {
 	t := &c.turn
 	t.share = s.shareOf(c)
 	t.busySince = 0
-	if isLight {
+	switch {
+	case isLight:
 		t.share.light.PushBack(&t.element)
-	} else {
+	case t.staysFirst():
+		t.share.busy.PushFront(&t.element)
+		t.busySince = sinceStart()
+	default:
 		t.share.busy.PushBack(&t.element)
 		t.busySince = sinceStart()
 	}
@@ -150,7 +162,7 @@ func (s *scheduler) turnTime() time.Duration {
 func (c *Conn) NoteSmallSend() {
 	s := c.loop.srv
 	until := s.clock.Load() + coarse(recentTime)
-	if c.turn.credit >= creditMax/2 && s.lightSenderUntil.Load() != until {
+	if c.turn.credit >= lightSenderCredit && s.lightSenderUntil.Load() != until {
 		s.lightSenderUntil.Store(until)
 	}
 }
@@ -178,7 +190,7 @@ func (l *Loop) inputArrived(c *Conn, isAlone bool) {
 	t := &c.turn
 	t.hasInput = true
 	if !t.element.InList() {
-		isLight := isAlone || t.hasCredit() || socketUnread(c.gc.Fd()) < min(t.readBytes, lightBytes)
+		isLight := isAlone || t.hasCredit() || c.hasLittleInput()
 		l.scheduler.push(c, isLight)
 		if isLight {
 			return
@@ -187,6 +199,12 @@ func (l *Loop) inputArrived(c *Conn, isAlone bool) {
 	t.isMuted = true
 	c.setEvents()
 }
+
+func (c *Conn) hasLittleInput() bool {
+	return socketUnread(c.gc.Fd()) < min(c.turn.readBytes, lightBytes)
+}
+
+func (t *turn) staysFirst() bool { return t.gatedBytes > 0 && t.gatedTime > 0 }
 
 func (t *turn) hasCredit() bool { return t.credit >= heavyTurnCost }
 
@@ -245,8 +263,7 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 	wasLight := t.busySince == 0
 	began := sinceStart()
 	if !wasLight {
-		s.busyUntil = l.srv.clock.Load() + coarse(recentTime)
-		c.countSlowed(SlowedByLoop, time.Duration(began-t.busySince))
+		l.beginBusyTurn(c, began)
 	}
 	s.turnEnd = began + int64(s.turnTime())
 	l.mail.attended.Store(true)
@@ -263,6 +280,8 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 
 	took := time.Duration(ended - began)
 	payer.charge(took, wasLight)
+	t.gatedBytes -= read
+	t.gatedTime -= took
 	if isDone := !t.hasInput && !t.hasWork; isDone && read < lightBytes && took < turnTime {
 		t.credit = min(t.credit+1, creditMax)
 	} else {
@@ -270,6 +289,17 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 	}
 	l.requeue(c)
 	return ended
+}
+
+// hot: 0 allocs.
+func (l *Loop) beginBusyTurn(c *Conn, now int64) {
+	s, t := &l.scheduler, &c.turn
+	s.busyUntil = l.srv.clock.Load() + coarse(recentTime)
+	c.countSlowed(SlowedByLoop, time.Duration(now-t.busySince))
+	if t.hasInput && !t.staysFirst() {
+		t.gatedBytes = socketUnread(c.gc.Fd()) + lightBytes // with what arrives meanwhile
+		t.gatedTime = min(roundTime/time.Duration(s.queued+1), gatedTimeMax)
+	}
 }
 
 // readForTurn reads at least once if c has input, even if other work has used up the turn. It
@@ -319,6 +349,9 @@ func (l *Loop) requeue(c *Conn) {
 		return
 	}
 	t.hasInput = t.hasInput && !c.isPaused() && l.poller.isOn()
+	if !t.hasInput {
+		t.gatedBytes = 0
+	}
 	if t.hasInput || t.hasWork {
 		l.scheduler.push(c, t.hasCredit())
 	}

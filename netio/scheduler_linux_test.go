@@ -24,6 +24,9 @@ type flooded struct {
 	probe    func()
 	probeAt  int64
 	overtook chan int64
+
+	last     *Conn
+	switches atomic.Int64 // from one connection of the flood to another
 }
 
 const (
@@ -47,6 +50,10 @@ func (f *flooded) frame(c *Conn, frame []byte) {
 			f.t.Errorf("request %d came in place of %d", got, next)
 		}
 		c.State = next + 1
+		if c != f.last {
+			f.last = c
+			f.switches.Add(1)
+		}
 		for began := time.Now(); time.Since(began) < 50*time.Microsecond; {
 		}
 		if f.served.Add(1) == f.probeAt {
@@ -120,6 +127,16 @@ func TestWhoIsServedAheadOfAFlood(t *testing.T) {
 				t.Errorf("it has waited for %d requests", n)
 			}
 		})
+	}
+}
+
+// With one turn in each round, an application that needs more than each of the others would never
+// catch up after a stall.
+func TestABacklogIsReadInOneRound(t *testing.T) {
+	f := startFlooded(t, false)
+	f.flood(f.connections("b"), 40, func() {})
+	if n := f.switches.Load(); n > 350 {
+		t.Errorf("100 connections were visited %d times", n)
 	}
 }
 
