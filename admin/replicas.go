@@ -22,7 +22,8 @@ type ReplicaStatus struct {
 	InSync int32  `json:"inSync,omitempty"` // replicas, the master included
 	Error  string `json:"error,omitempty"`
 
-	OutOfSync bool `json:"outOfSync,omitempty"` // it is not in the controller's SyncStateSet
+	OutOfSync  bool    `json:"outOfSync,omitempty"`  // it is not in the controller's SyncStateSet
+	SlowSlaves []int64 `json:"slowSlaves,omitempty"` // the ids that a master keeps out of that set
 }
 
 // Server returns the replica as a receiver of requests.
@@ -143,6 +144,7 @@ func (c *Client) withHAStatus(ctx context.Context, s ReplicaStatus) ReplicaStatu
 	if s.Master {
 		s.End = info.MasterCommitLogMaxOffset
 		s.InSync = info.InSyncSlaveNums + 1
+		s.SlowSlaves = info.SlowSlaves
 	}
 	return s
 }

@@ -30,6 +30,10 @@ type HARuntimeInfo struct {
 	InSyncSlaveNums          int32                     `json:"inSyncSlaveNums"`
 	Master                   bool                      `json:"master"`
 	MasterCommitLogMaxOffset int64                     `json:"masterCommitLogMaxOffset"`
+
+	// SlowSlaves is peregrine's addition: the broker ids that a master keeps out of the
+	// SyncStateSet because they are much slower than its members.
+	SlowSlaves []int64 `json:"slowSlaves,omitempty"`
 }
 
 // HAConnectionRuntimeInfo is a master's view of one slave. Diff is its lag in bytes.

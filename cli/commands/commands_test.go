@@ -301,3 +301,11 @@ func TestTopShowsWhoIsSlowedNow(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestHealthFailsForASlowSlave(t *testing.T) {
+	s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{
+		wire.RequestGetBrokerHAStatus: {Body: []byte(`{"master":true,"slowSlaves":[3]}`)}})
+	if stderr, code := execute("health"+flagsFor(s), "", io.Discard); code != exit.Failed || !strings.Contains(stderr, "3 is too slow") {
+		t.Errorf("exit code %d: %s", code, stderr)
+	}
+}

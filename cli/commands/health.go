@@ -176,6 +176,10 @@ func (h *health) checkMaster(ctx context.Context, set *admin.ReplicaSet) finding
 		f.Detail += fmt.Sprintf(", so it rejects sends; minInSyncReplicas is %d, so start more replicas, "+
 			"or set totalReplicas in a group of one or two", needed)
 	}
+	for _, id := range master.SlowSlaves {
+		f.OK = false
+		f.Detail += fmt.Sprintf("; replica %d is too slow for the SyncStateSet, so check its disk, its network and its load", id)
+	}
 	return f
 }
 

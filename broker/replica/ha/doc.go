@@ -7,6 +7,7 @@
 //	master.go   accepts slaves and turns their reports into acknowledgements
 //	sender.go   one connection of a master
 //	syncset.go  the SyncStateSet
+//	slow.go     finds a slave that is much slower than the others
 //	lease.go    for how long the set vouches for its master
 //	slave.go    finds the master, and agrees with it on where to continue
 //	stream.go   checks and appends what the master sends

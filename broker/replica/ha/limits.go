@@ -41,6 +41,24 @@ const (
 	proposalPause   = 250 * time.Millisecond
 )
 
+// Slow slaves; see slow.go.
+const (
+	sampleInterval = 20 * time.Millisecond
+	// A slave is much slower than another if it lags by slowFactor times as much, plus slowMargin.
+	slowFactor = 3
+	slowMargin = 2 * sampleInterval
+	// delayMax is for how long it may be so. One slow sync or a garbage collection takes less.
+	delayMax = 160 * time.Millisecond
+	// These are subtracted at each sample. So short delays add up if they take a tenth of the time.
+	delayDecay = sampleInterval / 10
+	peakDecay  = sampleInterval / 4
+	// A probation doubles from probationMin to probationMax, and is forgotten after
+	// probationMemory.
+	probationMin    = 3 * time.Second
+	probationMax    = time.Minute
+	probationMemory = 10 * time.Minute
+)
+
 // connectionsMax includes those before their first report. In a flood, it decides how much time a
 // slave has for its ClientHello.
 func connectionsMax() int { return max(budget.Files().Other/4, slavesMax) }

@@ -52,9 +52,10 @@ type MasterOptions struct {
 // Master serves slaves. It is safe for concurrent use.
 type Master struct {
 	MasterOptions
-	gate    *engine.Gate
-	loops   *loop.Group
-	changed loop.Signal // asks for a check of the SyncStateSet
+	gate       *engine.Gate
+	loops      *loop.Group
+	changed    loop.Signal // asks for a check of the SyncStateSet
+	progressed loop.Signal // wakes watchPace
 
 	began    time.Time    // the origin of clock
 	leaseEnd atomic.Int64 // on clock, or unopposed; written under mu
@@ -66,6 +67,9 @@ type Master struct {
 	set     syncSet
 	copies  config.Copies       // as last applied
 	scratch []message.PhyOffset // for advance
+
+	probations map[int64]probation // by broker id
+	checkDue   time.Time           // when nextSet should run again; zero during a proposal
 }
 
 // StartMaster makes the store's log that of a master and accepts slaves. In controller mode it
@@ -73,6 +77,8 @@ type Master struct {
 func StartMaster(o MasterOptions) (*Master, error) {
 	m := &Master{MasterOptions: o, gate: o.Engine.Gate(), loops: loop.NewGroup(context.Background()), changed: loop.NewSignal()}
 	m.began = time.Now()
+	m.progressed = loop.NewSignal()
+	m.probations = map[int64]probation{}
 	if m.protocol() {
 		// A record that was appended before its epoch is on disk would, after a crash, pass for one
 		// of the previous master, and no replica would truncate it.
@@ -80,6 +86,7 @@ func StartMaster(o MasterOptions) (*Master, error) {
 			return nil, err
 		}
 		m.loops.Go(m.maintainSet)
+		m.loops.Go(m.watchPace)
 	}
 	o.Store.CommitLog().SetReplica(false)
 	m.loops.Go(m.accept)
@@ -237,6 +244,9 @@ func (m *Master) connectionsChanged() {
 func (m *Master) reported(c *sender, end message.PhyOffset) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if end > c.acked && m.canSpareSlave() {
+		m.progressed.Notify()
+	}
 	c.acked = max(c.acked, end)
 	// Under load a healthy slave is never at the very end of the log. It counts as caught up as of
 	// the time when the log ended at an offset that it has now reached.
@@ -283,6 +293,7 @@ type SlaveStatus struct {
 	LagBytes       int64         `metric:"replica_lag_bytes" help:"on a master: bytes of the log that a connected slave has not reported"`
 	Lag            time.Duration `metric:"replica_lag_seconds" help:"on a master: time since a lagging slave had the whole log"`
 	InSync         bool
+	Slow           bool `metric:"replica_slow" help:"on a master: 1 while a slave is kept out of the SyncStateSet for being slow"`
 	BytesPerSecond int64
 }
 
@@ -312,6 +323,7 @@ func (m *Master) Status() MasterStatus {
 			Sent:           message.PhyOffset(c.sent.Load()),
 			BytesPerSecond: c.rate.perSecond(now),
 			InSync:         slices.Contains(m.set.Members, c.id),
+			Slow:           m.isSlow(c.id, now),
 		}
 		s.LagBytes = int64(m.Store.Wrote() - s.Acked)
 		if s.LagBytes > 0 {

@@ -39,6 +39,7 @@ type sender struct {
 	caughtUp   time.Time         // the slave has all that the log had then
 	target     message.PhyOffset // the end of the log at targetTime
 	targetTime time.Time
+	pace       pace
 	leaseEnd   time.Duration // on Master.clock; until then the slave is taken to follow
 	reportedAt time.Time     // of a slave that answers no probes
 

@@ -54,6 +54,12 @@ type syncSet struct {
 	inSync int
 }
 
+// awaits reports whether a slave is a member or on its way to become one.
+func (s *syncSet) awaits(id int64) bool {
+	_, isJoining := s.joining[id]
+	return isJoining || slices.Contains(s.Members, id) || slices.Contains(s.proposed, id)
+}
+
 // candidate is a slave that is proposed once it has everything that was confirmed without it.
 type candidate struct {
 	needs message.PhyOffset
@@ -196,6 +202,7 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	}
 	defer m.advance() // sends stop waiting for a candidate that is dropped below
 
+	m.excuseStall(now)
 	pause = min(millis(m.Config.CheckSyncStateSetPeriod), m.Config.SlaveLagMax()/8, joinLag)
 	for _, c := range m.conns {
 		if !c.started {
@@ -214,6 +221,10 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	m.excuseRejoining(now)
 	remaining := m.remainingMembers(now)
 	m.countInSync(len(remaining))
+	if len(remaining) < m.membersMin() {
+		m.endProbations(now)
+	}
+	remaining = m.withoutSlow(remaining, now)
 	ready := m.takeCandidates(now)
 	if len(remaining)+len(ready) < m.Config.SyncStateSetMin() {
 		remaining = s.Members
@@ -221,11 +232,30 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	members = slices.Concat(remaining, ready)
 	slices.Sort(members)
 	if slices.Equal(members, s.Members) {
+		m.checkDue = now.Add(pause)
 		return g, nil, pause
 	}
 	s.proposed = members // under the same lock as takeCandidates, so sends never stop waiting for one
 	m.renewLease()
 	return s.Group, members, 0
+}
+
+// excuseStall takes the time by which this check is late off the lag of the slaves. Their reports
+// wait in the sockets while the master is frozen, and the one that is read last would leave the
+// set. The caller holds mu.
+func (m *Master) excuseStall(now time.Time) {
+	due := m.checkDue
+	m.checkDue = time.Time{}
+	if due.IsZero() || !now.After(due) {
+		return
+	}
+	for _, c := range m.conns {
+		for _, moment := range []*time.Time{&c.caughtUp, &c.targetTime} {
+			if moment.Before(due) {
+				*moment = moment.Add(now.Sub(due))
+			}
+		}
+	}
 }
 
 // AwaitRejoining names a former master that is reopening its store after a planned handover, or is
@@ -260,6 +290,7 @@ func (m *Master) takeCandidates(now time.Time) (ready []int64) {
 	for id, candidate := range m.set.joining {
 		c := m.slave(id)
 		switch {
+		case m.isSlow(id, now): // its probation delays the next attempt
 		case c != nil && c.acked >= candidate.needs:
 			ready = append(ready, id)
 		case c != nil && now.Sub(candidate.since) <= joinLag:
@@ -275,7 +306,8 @@ func (m *Master) takeCandidates(now time.Time) (ready []int64) {
 
 // considerJoining makes sends wait for a slave that has caught up. The caller holds mu.
 func (m *Master) considerJoining(c *sender, now time.Time) {
-	if _, joining := m.set.joining[c.id]; joining || now.Sub(c.caughtUp) > joinLag || now.Before(m.set.retryAt) {
+	keepsUp := now.Sub(c.caughtUp) <= joinLag && !m.isSlow(c.id, now)
+	if m.set.awaits(c.id) || !keepsUp || now.Before(m.set.retryAt) {
 		return
 	}
 	// Whatever the settings, it must have all that earlier masters have written.

@@ -52,6 +52,9 @@ func (s *service) haStatus(*Request) wire.Reply {
 			info.HAConnectionInfo = append(info.HAConnectionInfo, wire.HAConnectionRuntimeInfo{Addr: slave.Addr, Diff: slave.LagBytes,
 				InSync: slave.InSync, SlaveAckOffset: int64(slave.Acked), TransferFromWhere: int64(slave.Sent),
 				TransferredByteInSecond: slave.BytesPerSecond})
+			if slave.Slow {
+				info.SlowSlaves = append(info.SlowSlaves, slave.ID)
+			}
 		}
 	} else {
 		f := status.Slave
