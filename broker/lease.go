@@ -89,7 +89,7 @@ func (r *role) keepLease(ctx context.Context) {
 				r.Controller.Refresh()
 			}
 		}
-		condition := replicas.Condition{DiskFault: disk.faulty(time.Now())}
+		condition := replicas.Condition{DiskFault: disk.faulty(time.Now()), CutOff: r.isCutOff()}
 		r.lease.diskFault.Store(condition.DiskFault)
 		if handover != nil {
 			condition.HandedOverEpoch = r.lease.handedOver.Load()
@@ -97,6 +97,18 @@ func (r *role) keepLease(ctx context.Context) {
 		r.Controller.Report(condition)
 		timer.Reset(pause)
 	}
+}
+
+// isCutOff returns wire.BrokerHeartbeatRequestHeader.CutOff.
+func (r *role) isCutOff() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.master != nil {
+		// The controller judges a successor by this master's confirm offset, which may lack
+		// acknowledged records until the promotion.
+		return r.phase().isPromoted() && r.obstacles&fewReplicas != 0
+	}
+	return r.slave != nil && r.slave.IsCutOff() && !r.b.cfg.AsyncLearner
 }
 
 func (r *role) elected() *ha.Master {

@@ -75,6 +75,9 @@ type BrokerHeartbeatRequestHeader struct {
 	DLedgerMembers int32 `wire:"dledgerMembers,omitempty"`
 	// DiskFault is set while the broker's disk is full or hangs.
 	DiskFault bool `wire:"diskFault,omitempty"`
+	// CutOff is set by a slave that cannot reach its master's HA port, and by a master with fewer
+	// than minInSyncReplicas in sync.
+	CutOff bool `wire:"cutOff,omitempty"`
 	// HandedOverEpoch is the master epoch in which the broker has stopped serving for a successor,
 	// or 0. It is absent if the broker does not know MasterHeader.HandOver.
 	HandedOverEpoch *int32 `wire:"handedOverEpoch"`

@@ -14,7 +14,7 @@ import (
 )
 
 // A handover replaces a master that is alive: at an operator's request, at its own because it is
-// leaving, or because its disk is full or hangs.
+// leaving, because its disk is full or hangs, or because its slaves cannot reach it.
 //
 //  1. The leader notifies the master, and sets handOver in its responses to 1004.
 //  2. The master stops serving, appends the consumer offsets that it has only in memory, and waits
@@ -115,17 +115,20 @@ func (c *Controller) handOver(name string, successor int64) result {
 }
 
 // relieveFaultyMaster begins a handover if the master's disk fails and that of a member does not.
-// So the role stays where it is if all disks are full. It does not block.
+// So the role stays where it is if all disks are full. It also does so if the slaves are cut off
+// from the master. It does not block.
 func (c *Controller) relieveFaultyMaster(name string, g *group, v view) {
-	if !v.beats[g.Master].diskFault {
-		return
+	healthy := v.cutOffSuccessors(g)
+	reason := "its slaves cannot reach its HA port"
+	if v.beats[g.Master].diskFault {
+		healthy = v.healthySlaves(g)
+		reason = "its disk is full or hangs"
 	}
-	healthy := v.healthySlaves(g)
 	if len(healthy) == 0 || !c.handovers.begin(name, g, reliefGap) {
 		return
 	}
 	slices.SortStableFunc(healthy, func(a, b int64) int { return cmp.Compare(v.beats[a].leaving, v.beats[b].leaving) })
-	c.logger.Warn("replacing a master whose disk is full or hangs", "broker", name, "id", g.Master, "successor", healthy[0])
+	c.logger.Warn("replacing a faulty master", "broker", name, "id", g.Master, "reason", reason, "successor", healthy[0])
 	c.tasks.Go(func(context.Context) { c.finishHandover(name, g, healthy[0]) })
 }
 

@@ -172,3 +172,28 @@ func TestSuccessorIsToldOfAFormerMasterThatItNeeds(t *testing.T) {
 		}
 	}
 }
+
+func TestMasterIsReplacedOnlyIfItsCutOffSlavesCanGoOn(t *testing.T) {
+	g := &group{Master: 1, Set: []int64{1, 2}}
+	for name, c := range map[string]struct {
+		id     int64
+		change func(*heartbeat)
+		want   []int64
+	}{
+		"both are cut off":              {1, func(*heartbeat) {}, []int64{2}},
+		"the master has its minimum":    {1, func(h *heartbeat) { h.cutOff = false }, nil},
+		"sends wait for no member":      {1, func(h *heartbeat) { h.setMin = 1 }, nil},
+		"the member has lost records":   {2, func(h *heartbeat) { h.maxOffset-- }, nil},
+		"the member has never followed": {2, func(h *heartbeat) { h.epoch-- }, nil},
+		"the other one is only slow":    {3, func(h *heartbeat) { h.cutOff = false }, nil},
+		"the other one cannot write":    {3, func(h *heartbeat) { h.diskFault = true }, nil},
+	} {
+		beat := heartbeat{epoch: 4, maxOffset: 100, confirmOffset: 100, setMin: 2, cutOff: true}
+		v := view{alive: []int64{1, 2, 3}, beats: map[int64]heartbeat{1: beat, 2: beat, 3: beat}}
+		c.change(&beat)
+		v.beats[c.id] = beat
+		if got := v.cutOffSuccessors(g); !slices.Equal(got, c.want) {
+			t.Errorf("%s: the successors are %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -67,7 +67,7 @@ const (
 	// handOverWait is how long an election waits for a living master to make way. With the
 	// election, it must fit into those 3 s.
 	handOverWait = 1500 * time.Millisecond
-	// reliefGap is the least time between a handover of a group and one for a faulty disk. Disks
+	// reliefGap is the least time between a handover of a group and one for a faulty master. Disks
 	// that are all overloaded hang in turns.
 	reliefGap = 10 * time.Second
 	// rejoinMax is how long after a handover sends wait for the former master.

@@ -24,6 +24,8 @@ type heartbeat struct {
 	setMin         int
 	dledgerMembers int
 	diskFault      bool
+	cutOff         bool
+	confirmOffset  int64
 	leaving        int32
 	handedOver     *int32 // a master epoch or 0; nil if the broker knows no handover
 
@@ -200,6 +202,25 @@ func (v view) dledgerMembers() (members int) {
 func (v view) healthySlaves(g *group) []int64 {
 	return slices.DeleteFunc(slices.Clone(v.alive), func(id int64) bool {
 		return id == g.Master || !g.member(id) || v.beats[id].diskFault
+	})
+}
+
+// cutOffSuccessors returns the members that can replace a master which is below its minimum, if
+// enough slaves for a set are alive and cannot reach it. The best candidate is first.
+func (v view) cutOffSuccessors(g *group) []int64 {
+	master := v.beats[g.Master]
+	slaves := slices.DeleteFunc(slices.Clone(v.alive), func(id int64) bool {
+		return id == g.Master || !v.beats[id].cutOff || v.beats[id].diskFault
+	})
+	// With a setMin of 1, sends may not have waited for the members.
+	if !master.cutOff || master.setMin < 2 || len(slaves) < master.setMin {
+		return nil
+	}
+	return slices.DeleteFunc(slaves, func(id int64) bool {
+		// A power cut may have shortened a member's log, and this master cannot pass on the rest.
+		// The epoch also keeps the role from going round if no replica reaches any other.
+		hasAll := v.beats[id].epoch == master.epoch && v.beats[id].maxOffset >= master.confirmOffset
+		return !g.member(id) || !hasAll
 	})
 }
 

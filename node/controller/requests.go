@@ -129,6 +129,8 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		setMin:         int(h.SyncStateSetMin),
 		dledgerMembers: int(h.DLedgerMembers),
 		diskFault:      h.DiskFault,
+		cutOff:         h.CutOff,
+		confirmOffset:  or(h.ConfirmOffset, math.MaxInt64),
 		leaving:        h.Leaving,
 		handedOver:     h.HandedOverEpoch,
 	}

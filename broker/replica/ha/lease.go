@@ -23,8 +23,8 @@ const unopposed = math.MaxInt64
 // clock is monotonic.
 func (m *Master) clock() time.Duration { return time.Since(m.began) }
 
-func (m *Master) probeInterval() time.Duration {
-	return min(m.Config.MasterLease()/probesPerLease, probeIntervalMax)
+func (o *Options) probeInterval() time.Duration {
+	return min(o.Config.MasterLease()/probesPerLease, probeIntervalMax)
 }
 
 // LeaseEnd returns the time until which the SyncStateSet vouches for this master. It takes no lock,
@@ -72,6 +72,7 @@ func (c *sender) appendProbeIfDue(buf []byte, now time.Time) []byte {
 
 // echo answers a probe.
 func (s *stream) echo(token int64) error {
+	s.probed = true
 	s.scratch = appendEcho(s.scratch[:0], token)
 	_ = s.conn.SetWriteDeadline(time.Now().Add(s.silenceMax()))
 	_, err := s.conn.Write(s.scratch)

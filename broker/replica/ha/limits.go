@@ -27,6 +27,10 @@ const (
 	// but it asks at least every probeIntervalMax.
 	probesPerLease   = 8
 	probeIntervalMax = time.Second
+	// A slave dials again when it has waited in vain for missedProbesMax probes, each for at least
+	// probeWaitMin. That exceeds probeIntervalMax, in case its master has other settings.
+	missedProbesMax = 5
+	probeWaitMin    = probeIntervalMax / 4
 	// reportSlack is how much later than haSendHeartbeatInterval an idle slave of Apache RocketMQ
 	// may report. It looks at its clock once a second.
 	reportSlack = 2 * time.Second

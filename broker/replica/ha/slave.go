@@ -65,6 +65,12 @@ type Slave struct {
 	rate  rate
 
 	lastRead, lastWrite atomic.Int64 // Unix milliseconds
+	cutOff              atomic.Bool  // see IsCutOff
+
+	// silent is a connection whose probes have stopped, or nil. It stays open until another one has
+	// replaced it: the master may only be stalled, and would drop a member that has disconnected.
+	// It belongs to run.
+	silent net.Conn
 
 	mu       sync.Mutex // guards the fields below; leaf
 	upstream Upstream
@@ -73,6 +79,7 @@ type Slave struct {
 
 var (
 	errConnecting = errors.New("connecting to the master")
+	errNoProbes   = errors.New("the master's probes have stopped")
 	errLearned    = errors.New("connecting again to join the SyncStateSet")
 	// It is retried, since a master that is still taking over has no history to compare.
 	errUnrelated = errors.New("keeping this log, because the master is still taking over or was started afresh")
@@ -89,6 +96,17 @@ func StartSlave(o SlaveOptions) *Slave {
 
 // Stop closes the connection. Nothing is appended or reported once it has returned.
 func (s *Slave) Stop() { s.loops.Stop() }
+
+// IsCutOff reports whether the master's HA port has fallen silent or takes no connection.
+func (s *Slave) IsCutOff() bool { return s.cutOff.Load() }
+
+// keepSilent closes the silent connection, and keeps next, which may be nil, in its place.
+func (s *Slave) keepSilent(next net.Conn) {
+	if s.silent != nil {
+		_ = s.silent.Close()
+	}
+	s.silent = next
+}
 
 // FollowerStatus is a snapshot of a Slave.
 type FollowerStatus struct {
@@ -117,6 +135,7 @@ func (s *Slave) setState(u Upstream, err error) bool {
 }
 
 func (s *Slave) run(ctx context.Context) {
+	defer s.keepSilent(nil)
 	retry := loop.Backoff{Min: retryMin, Max: retryMax}
 	for {
 		began := time.Now()
@@ -177,10 +196,11 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	}
 	socket, conn, err := s.dial(ctx, u)
 	if err != nil {
+		s.cutOff.Store(true)
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	context.AfterFunc(ctx, func() { _ = socket.Close() }) // nothing else interrupts a read
+	keepOpen := context.AfterFunc(ctx, func() { _ = socket.Close() }) // nothing else interrupts a read
 	// Following applies this master's state, so it must end before another master is followed, or
 	// this broker is promoted.
 	var following sync.WaitGroup
@@ -188,6 +208,7 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	defer cancel(nil)
 
 	st := &stream{Slave: s, conn: conn, master: u, verified: func() {
+		s.keepSilent(nil)
 		s.setState(u, nil)
 		s.Logger.Info("following the master", "master", u.HAAddr, "from", int64(s.Store.Wrote()))
 		if s.Following == nil {
@@ -207,7 +228,12 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 			return err
 		}
 	}
+	s.cutOff.Store(false)
 	err = st.run(s.firstReport(u, st.epochs))
+	if err == errNoProbes && keepOpen() {
+		s.keepSilent(socket)
+		s.cutOff.Store(true)
+	}
 	if err != errReopen && context.Cause(ctx) == errLearned {
 		return errLearned // the stream has seen only that its connection was closed
 	}

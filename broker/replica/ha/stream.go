@@ -29,6 +29,8 @@ type stream struct {
 	reported  message.PhyOffset // in the last report
 	heard     time.Time         // of the last bytes from the master
 	told      time.Time         // of the last report
+	probed    bool              // the master sends probes, unlike Apache RocketMQ
+	silence   time.Duration     // the sum of the timeouts of the reads since heard
 	scratch   []byte
 }
 
@@ -48,7 +50,7 @@ func (s *stream) run(from message.PhyOffset) error {
 	used := 0 // by an incomplete header from the last read
 	for now := s.heard; ; {
 		// The deadline ends the read when a report is due, so a slave needs no second goroutine.
-		_ = s.conn.SetDeadline(now.Add(min(millis(s.Config.HaSendHeartbeatInterval), s.silenceMax())))
+		_ = s.conn.SetDeadline(now.Add(s.readTimeout()))
 		n, err := s.conn.Read(buf[used:])
 		now = time.Now()
 		if err := s.noteRead(now, n, err); err != nil {
@@ -72,11 +74,22 @@ func (s *stream) run(from message.PhyOffset) error {
 
 func (s *stream) silenceMax() time.Duration { return millis(s.Config.HaHousekeepingInterval) }
 
+func (s *stream) probeWait() time.Duration { return max(s.probeInterval(), probeWaitMin) }
+
+func (s *stream) readTimeout() time.Duration {
+	timeout := min(millis(s.Config.HaSendHeartbeatInterval), s.silenceMax())
+	if s.probed {
+		return min(timeout, s.probeWait())
+	}
+	return timeout
+}
+
 // noteRead returns an error if the result of a read ends the connection.
 func (s *stream) noteRead(now time.Time, n int, err error) error {
 	switch {
 	case n > 0:
 		s.heard = now
+		s.silence = 0
 		s.lastRead.Store(now.UnixMilli())
 		s.rate.add(now, n)
 	case !errors.Is(err, os.ErrDeadlineExceeded):
@@ -84,6 +97,13 @@ func (s *stream) noteRead(now time.Time, n int, err error) error {
 	case now.Sub(s.heard) >= s.silenceMax():
 		// A frozen or unreachable master closes no connection.
 		return fmt.Errorf("the master has sent nothing for %v", s.silenceMax())
+	case s.probed:
+		// After an outage, TCP's back-off would keep this connection silent for as long again.
+		// The clock is not used, since the probes may have arrived while this process was frozen.
+		s.silence += s.readTimeout()
+		if s.silence >= missedProbesMax*s.probeWait() {
+			return errNoProbes
+		}
 	}
 	return nil
 }

@@ -266,7 +266,15 @@ func (m *Master) AwaitRejoining(id int64) { m.rejoining.Store(id) }
 // for it. The caller holds mu.
 func (m *Master) excuseRejoining(now time.Time) {
 	id := m.rejoining.Load()
-	if _, expected := m.set.absent[id]; expected && m.slave(id) == nil {
+	connected := 1 // the master
+	for _, member := range m.set.Members {
+		if m.slave(member) != nil {
+			connected++
+		}
+	}
+	// A master that was replaced because no slave could reach it may never connect.
+	isNeeded := connected < m.membersMin()
+	if _, expected := m.set.absent[id]; expected && isNeeded && m.slave(id) == nil {
 		m.set.absent[id] = now
 		m.gate.Postpone(now.Add(m.Config.SlaveLagMax()))
 	}

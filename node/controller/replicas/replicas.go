@@ -46,6 +46,7 @@ type Mandate struct {
 // Condition is what heartbeats tell the embedded controller beside the position of the log.
 type Condition struct {
 	DiskFault       bool  // the disk is full or hangs
+	CutOff          bool  // see wire.BrokerHeartbeatRequestHeader
 	HandedOverEpoch int32 // the epoch in which this master has made way, or 0
 }
 
