@@ -169,8 +169,8 @@ func (s *simulation) isEpochFinal() bool {
 	request := &wire.GetReplicaInfoRequestHeader{BrokerName: brokerName}
 	for _, at := range s.cluster.nodes {
 		if r := s.ask(at.ip+controllerPort, wire.RequestControllerGetReplicaInfo, request, nil); r.ok() {
-			epoch := header[wire.MasterHeader](s, r.Command).MasterEpoch
-			return epoch != nil && *epoch == s.cluster.epoch
+			h := header[wire.MasterHeader](s, r.Command)
+			return h.MasterEpoch != nil && *h.MasterEpoch == s.cluster.epoch && !h.HandOver
 		}
 	}
 	return false

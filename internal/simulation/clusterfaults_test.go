@@ -16,6 +16,8 @@ const (
 type damage struct {
 	cuts   map[[2]*node]time.Time // since when, by sender and receiver
 	frozen []*node
+	// impaired has the nodes that are slow, or whose HA port is blocked.
+	impaired []*node
 	// fenced has the nodes that have passed checkFenced in the present partition.
 	fenced []*node
 
@@ -32,7 +34,7 @@ type damage struct {
 
 // hasFault reports whether one still lasts.
 func (c *cluster) hasFault() bool {
-	return len(c.cuts)+len(c.frozen) > 0 || slices.ContainsFunc(c.nodes, func(n *node) bool {
+	return len(c.cuts)+len(c.frozen)+len(c.impaired) > 0 || slices.ContainsFunc(c.nodes, func(n *node) bool {
 		return !n.runs() || n.isLeaving() || n.diskUsed > 0 || n.countdown.Load() > 0 || n.hangs()
 	})
 }
@@ -206,12 +208,13 @@ func (s *simulation) blackout(step) {
 	s.ended(powerCut, s.conditions())
 }
 
-// heal ends all cuts, freezes and hangs. With reset, the connections that have stalled are lost.
+// heal ends all hangs and faults of the network. With reset, stalled connections are lost.
 func (s *simulation) heal(st step) {
 	c := s.cluster
 	s.tick()
 	c.cuts = nil
 	c.frozen = nil
+	c.impaired = nil
 	c.fenced = nil
 	c.sole = nil
 	for _, n := range c.nodes {

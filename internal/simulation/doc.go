@@ -97,6 +97,9 @@
 // that fails may or may not take effect. At the end each replica is elected and audited, and the
 // logs are compared.
 //
+// A node can also be slow, with pauses or a narrow link, or have its HA port blocked. Saved scripts
+// use the step steady to say what a producer gets meanwhile, and how the SyncStateSet changes.
+//
 // # Forwarding
 //
 // With the step stay, the client keeps to one node whatever its role, and misdirect does so for one
@@ -198,6 +201,7 @@
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
+//	slow_test.go                       slow nodes, and the rate of sends beside them
 //	forward_test.go, handover_test.go  clients of a slave; sends during a handover
 //	audit_test.go, lookups_test.go     reading everything, and judging it
 //	latency_, stalls_, runtime_test.go   delays, hangs and stalls; the hooks of the changed runtime

@@ -72,6 +72,8 @@ var appClusterFaults = []choice{
 	{2, 0, func(g *generator) { g.outage("freeze node=%s", "heal reset="+g.maybe(2)) }},
 	{2, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
 	{2, 0, (*generator).partition},
+	{4, 0, (*generator).slowSlaves},
+	{2, 0, func(g *generator) { g.outage("block node=%s", "heal reset="+g.maybe(2)) }},
 	{6, 0, (*generator).handOver},
 	{2, 0, func(g *generator) { g.outage("drainnode node=%s", "drainnode undo=yes") }},
 	{2, 0, (*generator).blackout},

@@ -32,6 +32,8 @@ var clusterFaults = []choice{
 	{1, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
 	{1, 0, (*generator).blackout},
 	{4, 0, (*generator).partition},
+	{5, 0, (*generator).slowSlaves},
+	{2, 0, func(g *generator) { g.outage("block node=%s", "heal reset="+g.maybe(2)) }},
 	{4, 0, func(g *generator) { g.add("elect node=%s %s", g.oneOf("slave other"), g.traffic()); g.afterStart() }},
 	{3, 0, func(g *generator) { g.outage("drainnode node=%s "+g.traffic(), "drainnode undo=yes") }},
 	{1, 0, (*generator).rollingRestart},
@@ -127,6 +129,23 @@ func (g *generator) partition() {
 		g.add("cut from=%s to=%s oneway=%s", g.oneOf("master slave other"), g.oneOf("master slave other"), g.maybe(2))
 	}
 	g.during("heal reset=" + g.maybe(2))
+}
+
+// slowSlaves often loses another node just when a slow one leaves the SyncStateSet.
+func (g *generator) slowSlaves() {
+	how := fmt.Sprintf("pause=%s run=%s", g.oneOf("100ms 250ms 1s"), g.oneOf("20ms 200ms 4s"))
+	if g.IntN(3) == 0 {
+		how = "rate=" + g.oneOf("5000 50000")
+	}
+	g.add("slow node=%s %s", g.oneOf("slave other slave other slave,other"), how)
+	g.meanwhile()
+	if g.IntN(2) == 0 {
+		g.during("heal")
+		return
+	}
+	g.add("wait for=%s", g.oneOf("1ms 180ms 200ms 1s"))
+	g.add("kill node=%s", g.node())
+	g.during("rejoin")
 }
 
 func (g *generator) rollingRestart() {

@@ -127,6 +127,7 @@ var clusterSteps = map[string]func(*simulation, step){
 	"elect": (*simulation).elect, "drainnode": (*simulation).drainNode, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
 	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock, "stay": (*simulation).stay,
 	"hang": (*simulation).hangNode, "blackout": (*simulation).blackout,
+	"slow": (*simulation).slowDown, "block": (*simulation).blockHAPort, "steady": (*simulation).sendSteadily,
 }
 
 // simulate runs a script and fills in o. It must be called within a bubble. After a failure it

@@ -32,6 +32,7 @@ type pipe struct {
 	held []byte
 	// silent hides that the writer has closed, because its machine has lost power.
 	silent bool
+	slow   Slowness
 }
 
 // segment is the data of one write.
@@ -42,6 +43,7 @@ type segment struct {
 
 // send lets a copy of b arrive after latency, but not before earlier data. The caller holds mu.
 func (p *pipe) send(b []byte, latency time.Duration) {
+	latency = max(latency, p.slowDelay(len(b)))
 	if latency == 0 && len(p.inFlight) == 0 {
 		p.data.Write(b)
 		return
@@ -70,10 +72,11 @@ func (p *pipe) change(f func()) {
 	}
 }
 
-// setCut holds back or delivers what is written. With reset, a pipe that has held data back ends
+// setFaults holds back or delivers what is written. With reset, a pipe that has held data back ends
 // instead, as a connection does whose retransmissions have timed out.
-func (p *pipe) setCut(cut, reset bool) (ended bool) {
+func (p *pipe) setFaults(slow Slowness, cut, reset bool) (ended bool) {
 	p.change(func() {
+		p.setSlowness(slow)
 		p.cut = cut
 		if cut {
 			return

@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"time"
@@ -24,12 +25,74 @@ func (n *Network) Freeze(ip string) {
 	n.change(false, func() { n.frozen[netip.MustParseAddr(ip)] = true })
 }
 
-// Heal ends all cuts and freezes. The data that has waited arrives, or with reset is lost together
-// with its connection.
+// Block is like a Cut in both directions between one port and all other machines.
+func (n *Network) Block(addr string) {
+	n.change(false, func() { n.blocked[netip.MustParseAddrPort(addr)] = true })
+}
+
+// Slowness describes a machine that works, but late. The zero value delays nothing.
+type Slowness struct {
+	// Its traffic stops for Pause and flows for Run, again and again.
+	Pause, Run time.Duration
+	// BytesPerSecond limits each direction of each connection, unless it is 0.
+	BytesPerSecond int
+
+	since time.Time
+}
+
+// Slow delays the traffic between a machine and the others, until Heal.
+func (n *Network) Slow(ip string, s Slowness) {
+	s.since = time.Now()
+	n.change(false, func() { n.slow[netip.MustParseAddr(ip)] = s })
+}
+
+// slownessOf is the same for both ends of a connection. The caller holds mu.
+func (n *Network) slownessOf(c *conn) Slowness {
+	first, second := c.local.Addr(), c.remote.Addr()
+	if first == second {
+		return Slowness{}
+	}
+	if second.Less(first) {
+		first, second = second, first
+	}
+	return cmp.Or(n.slow[first], n.slow[second])
+}
+
+// slowDelay returns how long a write of some bytes takes to arrive. The caller holds mu.
+func (p *pipe) slowDelay(bytes int) (delay time.Duration) {
+	s := p.slow
+	if s.BytesPerSecond > 0 {
+		if len(p.inFlight) > 0 {
+			delay = max(time.Until(p.inFlight[len(p.inFlight)-1].arrival), 0)
+		}
+		delay += time.Duration(bytes) * time.Second / time.Duration(s.BytesPerSecond)
+	}
+	if s.Pause > 0 {
+		phase := (time.Since(s.since) + delay) % (s.Pause + s.Run)
+		delay += max(s.Pause-phase, 0)
+	}
+	return delay
+}
+
+// setSlowness delivers what an earlier one has delayed. The caller holds mu.
+func (p *pipe) setSlowness(s Slowness) {
+	if s == p.slow {
+		return
+	}
+	p.slow = s
+	for i := range p.inFlight {
+		p.inFlight[i].arrival = time.Now()
+	}
+}
+
+// Heal ends all these faults. The data that has waited arrives, or with reset is lost together with
+// its connection.
 func (n *Network) Heal(reset bool) {
 	n.change(reset, func() {
 		clear(n.cuts)
 		clear(n.frozen)
+		clear(n.slow)
+		clear(n.blocked)
 	})
 }
 
@@ -84,13 +147,15 @@ func (n *Network) change(reset bool, f func()) {
 	if n.cuts == nil {
 		n.cuts = map[link]bool{}
 		n.frozen = map[netip.Addr]bool{}
+		n.slow = map[netip.Addr]Slowness{}
+		n.blocked = map[netip.AddrPort]bool{}
 		n.powerless = map[netip.Addr]bool{}
 	}
 	f()
 	// Both directions are set from each end, since the other end may be closed.
 	for _, c := range n.conns {
-		lostIn := c.in.setCut(n.holds(c.remote.Addr(), c.local.Addr()), reset)
-		lostOut := c.out.setCut(n.holds(c.local.Addr(), c.remote.Addr()), reset)
+		lostIn := c.in.setFaults(n.slownessOf(c), n.holds(c.remote, c.local), reset)
+		lostOut := c.out.setFaults(n.slownessOf(c), n.holds(c.local, c.remote), reset)
 		if lostIn || lostOut {
 			c.in.change(func() { c.in.writerClosed = true })
 			c.out.change(func() { c.out.writerClosed = true })
@@ -108,17 +173,21 @@ func (n *Network) drops(from, to netip.Addr) bool {
 }
 
 // holds reports whether data does not reach its reader. The caller holds mu.
-func (n *Network) holds(from, to netip.Addr) bool {
+func (n *Network) holds(writer, reader netip.AddrPort) bool {
+	from, to := writer.Addr(), reader.Addr()
+	hasBlockedEnd := n.blocked[writer] || n.blocked[reader]
 	hasFrozenEnd := n.frozen[from] || n.frozen[to]
-	return n.drops(from, to) || (from != to && hasFrozenEnd)
+	return n.drops(from, to) || (from != to && (hasFrozenEnd || hasBlockedEnd))
 }
 
 // awaitRoute returns when a handshake with a machine can complete.
-func (h *Host) awaitRoute(ctx context.Context, to netip.Addr) error {
+func (h *Host) awaitRoute(ctx context.Context, addr netip.AddrPort) error {
+	to := addr.Addr()
 	n := h.network
 	for {
 		n.mu.Lock()
-		if h.down || (!n.drops(h.ip, to) && !n.drops(to, h.ip)) {
+		isLost := n.drops(h.ip, to) || n.drops(to, h.ip) || (n.blocked[addr] && to != h.ip)
+		if h.down || !isLost {
 			n.mu.Unlock()
 			return nil
 		}

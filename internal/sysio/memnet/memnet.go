@@ -33,8 +33,10 @@ type Network struct {
 
 	cuts      map[link]bool
 	frozen    map[netip.Addr]bool
+	slow      map[netip.Addr]Slowness
+	blocked   map[netip.AddrPort]bool
 	powerless map[netip.Addr]bool
-	changed   chan struct{} // closed when those three change; nil if no Dial waits
+	changed   chan struct{} // closed when those change; nil if no Dial waits
 }
 
 // Host is one process's access to a Network. It implements sysio.Network.
@@ -110,7 +112,7 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.awaitRoute(ctx, to.Addr()); err != nil {
+	if err := h.awaitRoute(ctx, to); err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: err}
 	}
 	h.network.mu.Lock()
@@ -128,7 +130,8 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	l.host.open = append(l.host.open, theirs)
 	for _, c := range []*conn{ours, theirs} {
 		h.network.conns = append(h.network.conns, c)
-		c.in.cut = h.network.holds(c.remote.Addr(), c.local.Addr())
+		c.in.cut = h.network.holds(c.remote, c.local)
+		c.in.slow = h.network.slownessOf(c)
 	}
 	l.waiting <- theirs
 	return ours, nil
