@@ -97,7 +97,7 @@ var kinds = [kindCount]row{
 	WaitingCalls:     {metric: "grpc_waiting_bytes", name: "the requests that wait for the tier or another server"},
 	CompressedChecks: {metric: "grpc_check_bytes", name: "the checks of compressed half messages"},
 	AwaitingMaster:   {metric: "forward_held_bytes", name: "the requests that wait for a master or a route"},
-	ForwardedCalls:   {metric: "forwarded_call_bytes", name: "the gRPC calls that other nodes have forwarded"},
+	ForwardedCalls:   {metric: "forwarded_call_bytes", name: "the forwarded requests"},
 	KeptHeartbeats:   {metric: "kept_heartbeat_bytes", name: "the heartbeats that are kept for the next master"},
 
 	Caches:        {name: "the store's caches", ceiling: noCeiling},

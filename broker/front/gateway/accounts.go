@@ -4,6 +4,7 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/internal/account"
 	"peregrine/netio"
+	"peregrine/netio/h2"
 	"peregrine/wire"
 )
 
@@ -54,6 +55,29 @@ func (c *conn) recognizeCall(h *head) {
 		authorization, dateTime := h.header(frontend.HeaderAuthorization), h.header(frontend.HeaderDateTime)
 		chargeTo(c.net, l.state.broker.Access.RecognizeGRPC(&l.verifier, authorization, dateTime, c.net.Source))
 	}
+}
+
+// refuseUnsigned rejects a request that lacks the credentials which it needs, so that it costs the
+// master no link. Wrong ones are left to the master, which may have a newer user or password.
+//
+// hot: 0 allocs once there is a user.
+func (c *conn) refuseUnsigned(cmd *wire.Command) (refused bool) {
+	if !c.mayRecognize() {
+		return false
+	}
+	err := c.loop.state.broker.Access.RefuseUnsigned(&c.loop.verifier, cmd, c.net.Source)
+	if err != nil {
+		c.reject(cmd, err.Code, err.Remark)
+	}
+	return err != nil
+}
+
+// isUnsigned reports whether the broker of this process must judge a call before it is forwarded,
+// for the reason of refuseUnsigned.
+//
+// hot: 0 allocs.
+func (c *conn) isUnsigned(s *h2.Stream) bool {
+	return c.mayRecognize() && c.loop.state.hasBroker() && s.Header(frontend.HeaderAuthorization) == ""
 }
 
 func (c *conn) mayRecognize() bool {

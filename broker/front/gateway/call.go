@@ -114,6 +114,10 @@ func (a *call) route(arrived time.Time) *failure {
 		if c.loop.state.hasBroker() {
 			a.join(nil)
 		}
+		isRefused := a.failure != nil && a.failure.status == h2.Unauthenticated
+		if isRefused && !a.isDone() && c.isUnsigned(a.stream) {
+			brokers = nil
+		}
 	}
 	for _, name := range brokers {
 		a.startLeg(name)

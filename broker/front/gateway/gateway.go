@@ -86,7 +86,7 @@ type Gateway struct {
 
 	held      *budget.Pool // requests that wait for a master or a route
 	kept      *budget.Pool // heartbeats
-	forwarded *budget.Pool // the calls that other nodes have forwarded
+	forwarded *budget.Pool // the calls that other nodes have forwarded, and link.pending
 
 	mu    sync.Mutex // serializes the changes of state; guards loops until Start
 	loops []*eventLoop

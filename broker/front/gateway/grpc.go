@@ -142,15 +142,16 @@ func (h streamHandler) Opened(s *h2.Stream) {
 	if !c.goingAway && c.mustGoAway() {
 		c.goAway()
 	}
+	isJudgedHere := c.loop.isMaster || c.isUnsigned(s)
 	switch {
 	case kind == grpc.KindTelemetry && c.goingAway:
 		// The stream would never end by itself, and so would keep the connection open.
 		s.Finish(failLeaving.status, failLeaving.text)
-	case kind == grpc.KindTelemetry, kind == grpc.KindReflection && !c.loop.isMaster:
+	case kind == grpc.KindTelemetry, kind == grpc.KindReflection && !isJudgedHere:
 		// Even on a master the gateway keeps Telemetry, because that stream goes to several brokers
 		// and outlives each of them.
 		newCall(c, s, kind).Opened()
-	case c.loop.isMaster && !c.closed:
+	case isJudgedHere && !c.closed:
 		c.openLocal()
 		handler := c.calls.Accept(s)
 		if handler == nil {

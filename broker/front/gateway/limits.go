@@ -62,6 +62,8 @@ const (
 	heartbeatAgeMax = 65 * time.Second
 	// pendingMax is the number of unanswered Remoting requests at which a link is replaced.
 	pendingMax = 1 << 17
+	// They are charged pendingStep at a time, at pendingBytes each.
+	pendingStep, pendingBytes = 128, 24
 	// linkCallsMax is twice what HTTP/2 admits, since a call can outlast its client's stream.
 	linkCallsMax = 1 << 13
 	// askedMax bounds the requests of masters that a client has yet to answer.

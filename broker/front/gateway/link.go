@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/grpc"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/netio"
 	"peregrine/netio/h2"
 	"peregrine/wire"
@@ -35,6 +36,10 @@ type link struct {
 	legs     map[uint32]*leg
 	lastCall uint32 // the id of the latest leg
 	parts    []byte // see framePart
+
+	// memory pays for pendingRoom entries of pending. A map does not shrink, so neither do they.
+	memory      budget.Holding
+	pendingRoom int
 }
 
 // pendingRequest is what a link keeps of a Remoting request until its response.
@@ -63,6 +68,8 @@ func dial(u *upstream, addr string) *link {
 	c := u.conn
 	g := c.loop.gateway
 	k := &link{upstream: u, client: c, addr: addr, restarts: c.loop.state.restarts, since: time.Now()}
+	k.memory.Pool = g.forwarded
+	k.pendingRoom = pendingStep // these are a part of the cost of a connection
 	k.toNode = g.linksNeedNodes() || u.master.isNode.Load()
 	body := u.master.greeting()
 	body.Port = portNames[c.client.Port]
@@ -138,7 +145,12 @@ func (k *link) forward(cmd *wire.Command, frame []byte) {
 	}
 	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, ignoresRejection: cmd.IgnoresRejection()}
 	// Some requests never get a response, such as an END_TRANSACTION without a decision.
-	if len(k.pending) >= pendingMax {
+	if len(k.pending) < k.pendingRoom {
+		return
+	}
+	if k.pendingRoom < pendingMax && k.memory.Take(k.client.net.Account(), pendingStep*pendingBytes) {
+		k.pendingRoom += pendingStep
+	} else {
 		k.dismissed()
 	}
 }
@@ -203,6 +215,9 @@ func (k *link) receiveCommand(frame []byte) {
 	if cmd.IsResponse() {
 		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].ignoresRejection
 		delete(k.pending, cmd.Opaque)
+		if wire.ResponseCode(cmd.Code) == wire.ResponseNoPermission {
+			c.noteDenial(cmd.Opaque)
+		}
 	}
 	if c.net.Closed() || withheld {
 		return
@@ -342,6 +357,7 @@ func (k *link) failRequests() {
 		}
 	}
 	k.pending = nil
+	k.memory.Add(-k.memory.Used())
 	for _, g := range k.legs {
 		g.lost(failBroken)
 	}

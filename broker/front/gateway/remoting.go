@@ -116,6 +116,9 @@ func (c *conn) toMaster(name string, cmd *wire.Command, frame []byte) {
 		c.serve(cmd, frame)
 		return
 	}
+	if c.refuseUnsigned(cmd) {
+		return
+	}
 	if u := c.upstream(name); u.canForward() {
 		u.link.forward(cmd, frame)
 	} else {
@@ -126,6 +129,9 @@ func (c *conn) toMaster(name string, cmd *wire.Command, frame []byte) {
 // toAll passes a heartbeat or an unregistration to the master of a broker name, which responds, and
 // a one-way copy to all others that serve the client, now or later.
 func (c *conn) toAll(name string, cmd *wire.Command, frame []byte) {
+	if c.refuseUnsigned(cmd) {
+		return
+	}
 	oneway := *cmd
 	oneway.Flag |= wire.FlagOneway
 	copied := wire.AppendCommand(nil, &oneway)[lengthBytes:]
@@ -215,6 +221,7 @@ func (c *conn) receiveAnswer(cmd *wire.Command, frame []byte) {
 type registration struct {
 	frames  [][]byte
 	renewed time.Time
+	opaque  int32 // of the latest heartbeat
 	memory  budget.Holding
 }
 
@@ -225,6 +232,7 @@ var withoutSubscriptions = []byte(`"withoutSub":true`)
 func (r *registration) add(owner account.ID, cmd *wire.Command, frame []byte) {
 	if wire.RequestCode(cmd.Code) == wire.RequestHeartBeat {
 		r.renewed = time.Now()
+		r.opaque = cmd.Opaque
 		// A new master needs the subscriptions, so the last complete heartbeat stays.
 		if len(r.frames) > 0 && bytes.Contains(cmd.Body, withoutSubscriptions) {
 			return
@@ -239,6 +247,15 @@ func (r *registration) add(owner account.ID, cmd *wire.Command, frame []byte) {
 		return
 	}
 	r.frames = append(r.frames, frame)
+}
+
+// noteDenial forgets a heartbeat that a master has refused. It would open a link to every later
+// master.
+func (c *conn) noteDenial(opaque int32) {
+	othersMayAccept := len(c.brokers()) > 1 && !c.net.Account().IsAddress()
+	if opaque == c.registration.opaque && !othersMayAccept {
+		c.registration.clear()
+	}
 }
 
 // current returns the frames to repeat, in order.

@@ -81,6 +81,7 @@ func (c *Cluster) StartProxy(settings ...string) Proxy {
 		c.t.Fatal(err)
 	}
 	g := gateway.New(gateway.Options{Config: cfg, Cluster: cluster.New(c.Options.NameServers, c.Options.Security),
+		Ledgers:  c.Options.Limits.NewLedgers(cfg),
 		Security: c.Options.Security, Logger: slog.New(slog.NewTextHandler(testLog{c.t}, nil))})
 	if err := errors.Join(g.Prepare(gateway.Ports{}), g.Start(c.t.Context())); err != nil {
 		c.t.Fatal(err)

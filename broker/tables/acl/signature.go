@@ -327,6 +327,15 @@ func (t *Table) Recognize(v *Verifier, cmd *wire.Command, source netip.AddrPort)
 	return c.Account()
 }
 
+// RefuseUnsigned returns the error of Identify if a request names no user, and otherwise nil.
+func (t *Table) RefuseUnsigned(v *Verifier, cmd *wire.Command, source netip.AddrPort) *wire.Error {
+	if name, _, _ := v.collect(cmd); len(name) > 0 {
+		return nil
+	}
+	_, err := t.Identify(v, cmd, source)
+	return err
+}
+
 // RecognizeGRPC is Recognize for the metadata of a gRPC call.
 func (t *Table) RecognizeGRPC(v *Verifier, authorization, dateTime string, source netip.AddrPort) account.ID {
 	v.Established = account.None
