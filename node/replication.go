@@ -101,6 +101,11 @@ func (n *Node) newManager() (err error) {
 	n.setJoining("not all masters have registered with this name server yet")
 	n.manager, err = replicas.New(replicas.Options{Config: n.cfg, Addr: n.addr, FS: n.machine.FS, Logger: n.logger, Security: n.security,
 		Electable: func() bool { return n.elected.Load().Electable() },
+		SuspectLeader: func() {
+			if c := n.controller.running.Load(); c != nil {
+				c.SuspectLeader()
+			}
+		},
 		Position: func() (int32, int64, int64) {
 			epoch, end, confirmed := n.elected.Load().Position()
 			return epoch, int64(end), int64(confirmed)

@@ -104,7 +104,7 @@ type Controller struct {
 
 	unclean    atomic.Bool // enableElectUncleanMaster, which a request can change
 	notifies   atomic.Bool // notifyBrokerRoleChanged, likewise
-	suspecting atomic.Bool // a call of suspect is at work
+	suspecting atomic.Bool // a call of suspect or SuspectLeader is at work
 	elections  atomic.Uint64
 
 	woken                   loop.Signal   // for supervise

@@ -57,6 +57,9 @@ const (
 	retryGap = 100 * time.Millisecond
 	// campaignGap is the head start of each survivor over the next one when the leader has died.
 	campaignGap = 250 * time.Millisecond
+	// leaderProbeMax is how long a leader may be silent while sends wait for it. It must end well
+	// before raftTimeout, because Raft postpones the campaign of one that is already a candidate.
+	leaderProbeMax = 150 * time.Millisecond
 	// tick is the resolution of heartbeat timeouts. At most tickMax of a late tick is counted.
 	tick    = 100 * time.Millisecond
 	tickMax = 2 * tick

@@ -212,6 +212,19 @@ func (c *Controller) mayUseRaft(id string, from *conn) bool {
 	})
 }
 
+// SuspectLeader starts an election unless the leader responds soon. It blocks for that time.
+func (c *Controller) SuspectLeader() {
+	leader := c.Status().LeaderID
+	if leader == "" || leader == c.self || !c.suspecting.CompareAndSwap(false, true) {
+		return
+	}
+	defer c.suspecting.Store(false)
+	// Unlike suspect it waits for no turn, since the other controllers have noticed nothing.
+	if _, w, _ := c.greet(leader, true, leaderProbeMax); !w.Leader && c.Status().LeaderID == leader {
+		c.campaign()
+	}
+}
+
 // suspect starts an election at once if the peer was the leader and is gone. Raft by itself would
 // wait for its timeout. The survivors take turns, so as not to split the vote.
 func (c *Controller) suspect(id string) {

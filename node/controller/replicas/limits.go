@@ -9,6 +9,8 @@ const (
 	// Retries start after retryMin and double up to retryMax.
 	retryMin = 10 * time.Millisecond
 	retryMax = 250 * time.Millisecond
+	// leaderWait is how long the search for the leader may take before Options.SuspectLeader.
+	leaderWait = 20 * time.Millisecond
 	// refreshGap is the least time between two rounds that Refresh causes.
 	refreshGap = 50 * time.Millisecond
 	// survivorWait lets a running broker find a new leader and make the three attempts that

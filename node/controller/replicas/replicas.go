@@ -64,6 +64,9 @@ type Options struct {
 	Position func() (epoch int32, maxOffset, confirmOffset int64)
 	// Electable, if not nil, reports whether the broker has the state that a master needs.
 	Electable func() bool
+	// SuspectLeader, if not nil, is called on its own goroutine when a change of the SyncStateSet
+	// finds no leading controller.
+	SuspectLeader func()
 }
 
 // Manager is safe for concurrent use. Use one for the life of the process: the embedded controller
@@ -196,7 +199,15 @@ func (m *Manager) Err() error {
 // For an unchanged set, the embedded controller raises the epoch, which fences such a request.
 // Apache's responds with CONTROLLER_ALTER_SYNC_STATE_SET_FAILED.
 func (m *Manager) AlterSyncStateSet(ctx context.Context, masterEpoch, setEpoch int32, members []int64) (newSetEpoch int32, err error) {
+	// Sends wait for this change, and the leader may be on the very node that is to leave. A master
+	// that would remain alone is more likely to be cut off itself.
+	suspicion := time.AfterFunc(leaderWait, func() {
+		if m.SuspectLeader != nil && len(members) > 1 {
+			m.SuspectLeader()
+		}
+	})
 	leader, err := m.leader(ctx)
+	suspicion.Stop()
 	if err != nil {
 		// Nothing was sent, so this request is known to have changed nothing.
 		return 0, wire.NewError(wire.ResponseControllerNotLeader, err.Error())
