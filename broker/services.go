@@ -42,17 +42,16 @@ func (b *Broker) openServices() (err error) {
 	halves := transaction.NewAccounts(b.usage, b.ledgers)
 	b.produce = produce.New(produce.Options{
 		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
-		StoreHost: b.storeHost, Light: b.light, Idempotence: b.idempotence, Quotas: b.quotas, Disk: b.disk, Usage: b.usage,
+		StoreHost: b.storeHost, Light: b.light, Idempotence: b.idempotence, Writes: b.writes, Usage: b.usage,
 		Halves: halves,
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
 		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
 	})
-	deliverer := produce.Deliverer{Service: b.produce}
 	b.transactions = b.newTransactions(halves)
 	b.delays, err = delay.Open(delay.Options{
-		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: deliverer, Logger: b.logger, Now: b.store.Now,
+		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: b.produce, Logger: b.logger, Now: b.store.Now,
 		Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues, VersionStep: cfg.DelayOffsetUpdateVersionStep,
 		PersistInterval: time.Duration(cfg.FlushDelayOffsetInterval) * time.Millisecond, Journal: journal,
 		// A slave's offsets are a copy that lags behind its log, as they would after a crash.
@@ -62,7 +61,7 @@ func (b *Broker) openServices() (err error) {
 		return err
 	}
 	b.timers, err = timer.Open(timer.Options{
-		FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: deliverer, Logger: b.logger, Now: b.store.Now,
+		FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce, Logger: b.logger, Now: b.store.Now,
 		ReadQueues: b.readQueues, SetSpace: b.produce.SetTimerSpace, Journal: journal,
 	})
 	if err != nil {
@@ -71,8 +70,8 @@ func (b *Broker) openServices() (err error) {
 	b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
-		Ledgers: b.ledgers, AdmitWrite: b.disk.Admit, Logger: b.logger,
-		AdmitCopy: b.disk.AdmitCopy, IsMaster: func() bool { return b.role.IsMaster() }, Journal: journal,
+		Ledgers: b.ledgers, AdmitRenewal: b.writes.AdmitRenewal, Logger: b.logger,
+		IsMaster: func() bool { return b.role.IsMaster() }, Journal: journal,
 	})
 	if err != nil {
 		return err
@@ -80,7 +79,7 @@ func (b *Broker) openServices() (err error) {
 	b.lite = lite.New(lite.Options{
 		Config: b.live, Store: b.store, Light: b.light, Appender: b.produce, Log: b.state, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Host: b.storeHost, Logger: b.logger, Ledgers: b.ledgers,
-		FS: b.fs, Lost: b.losses.count,
+		FS: b.fs, Lost: b.losses.count, Writes: b.writes,
 	})
 	b.pops.ServeLite(b.lite)
 	b.deletions = deletion.New(deletion.Options{
@@ -102,10 +101,10 @@ func (b *Broker) journal(tables *statelog.Log) statelog.Journal {
 
 // reviewDisk brings the users' shares of the disk up to date.
 func (b *Broker) reviewDisk() {
-	if b.disk == nil {
+	if b.writes.Disk == nil {
 		return
 	}
-	b.disk.Review(func() int64 {
+	b.writes.Disk.Review(func() int64 {
 		// Any record that is not in its queue yet could be a waiting message.
 		const dispatchWait = 100 * time.Millisecond
 		wrote := b.store.Wrote()
@@ -124,7 +123,7 @@ func (b *Broker) leadIdempotence() error {
 func (b *Broker) newTransactions(accounts *transaction.Accounts) *transaction.Service {
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues, Duplicates: b.idempotence,
-		Store: b.store, Log: produce.Deliverer{Service: b.produce}, HasRoom: b.disk.HasRoom,
+		Store: b.store, Log: b.produce, HasRoom: b.writes.Disk.HasRoom,
 		Progress: b.offsets, Producers: b.clients, Accounts: accounts, CaughtUp: b.engine.WaitDispatched,
 		SyncLog: func() error { return b.engine.WaitDurable(b.store.Wrote(), time.Time{}) },
 		DiscardTopic: func() *wire.Error {

@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/internal/brokertest"
 	. "peregrine/broker/internal/harness"
 	"peregrine/broker/pop"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -43,7 +44,7 @@ func TestOverloadRefusesNoRequestThatEndsWork(t *testing.T) {
 	c.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("G", at, 1), "")
 	c.MustCall(wire.RequestEndTransaction, wire.EndTransactionRequestHeader{ProducerGroup: "p", CommitLogOffset: half,
 		CommitOrRollback: message.SysFlagTransactionCommit}, "")
-	_, changed := b.Parts().Pops.ChangeInvisible("G", "T", handles[0], 0, false)
+	_, changed := b.Parts().Pops.ChangeInvisible(account.None, "G", "T", handles[0], 0, false)
 	acked := b.Parts().Pops.Ack("G", "T", handles[1:2])
 	if forwarded := b.Parts().Pops.DeadLetter("G", "T", handles[2]); changed != nil || acked != nil || forwarded != nil {
 		t.Errorf("change: %v, ack: %v, dead letter: %v", changed, acked, forwarded)

@@ -195,7 +195,7 @@ func (b *Broker) CloseConn(conn any, reason string) { b.server.CloseConn(conn, r
 func (b *Broker) QuotaUsages() []quota.Usage { return b.quotas.Usages() }
 
 // DiskShares returns what each account has written into the last part of the disk, in bytes.
-func (b *Broker) DiskShares() map[account.ID]int64 { return b.disk.Holders() }
+func (b *Broker) DiskShares() map[account.ID]int64 { return b.writes.Disk.Holders() }
 
 // CreateOnFirstUse is topics.Table.CreateOnFirstUse, for the embedded name server.
 func (b *Broker) CreateOnFirstUse(topic string) { b.topics.CreateOnFirstUse(topic) }

@@ -38,7 +38,7 @@ type tables struct {
 	locks   *locks.Table
 
 	accessChanged loop.Signal
-	disk          *quota.Disk // nil without policies
+	writes        *quota.Writes
 
 	clients *clients.Registry
 	pulled  *offsets.Positions
@@ -48,7 +48,8 @@ type tables struct {
 
 func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	cfg := b.cfg
-	b.state, err = statelog.Open(statelog.Options{FS: b.fs, Dir: b.configDir(), Logger: b.logger})
+	b.writes = &quota.Writes{Store: b.store}
+	b.state, err = statelog.Open(statelog.Options{FS: b.fs, Dir: b.configDir(), Logger: b.logger, Charge: b.writes.ChargeChange})
 	if err != nil {
 		return err
 	}
@@ -68,12 +69,12 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 		return err
 	}
 	if cfg.HasPolicies() {
-		b.disk = quota.NewDisk(b.store, func(id account.ID) bool { return b.access.IsSuper(id) })
+		b.writes.Disk = quota.NewDisk(b.store, func(id account.ID) bool { return b.access.IsSuper(id) })
 	}
 	b.offsets, err = offsets.Open(offsets.Options{
 		FS: b.fs, Path: b.statePath("consumerOffset.json"), Log: b.state, Logger: b.logger, Now: b.store.Now,
 		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq, Ledgers: b.ledgers,
-		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode, Disk: b.disk,
+		SlaveCommits: cfg.StartsAsSlave() && !cfg.EnableControllerMode, Writes: b.writes,
 	})
 	if err != nil {
 		return err
@@ -90,6 +91,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
+	b.writes.Quotas = b.quotas
 	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, Ledgers: b.ledgers})
 	err = b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger), cfg.EnableControllerMode)
 	if err != nil {

@@ -2,14 +2,16 @@ package store
 
 import "peregrine/internal/message"
 
+// UsualDerivedBytes is what Footprint allows for the results of Derived.
+const UsualDerivedBytes = 128
+
 // Footprint returns the disk space for a record, with its unit, its index entries and its part of
 // the unused end of a log file. Those add up over half a disk of pending messages.
 //
 // hot: 0 allocs.
 func (s *Store) Footprint(recordBytes int) int64 {
-	const derivedBytes = 128
 	n := int64(recordBytes)
-	return n + n*n/max(s.SegmentBytes()-n, n) + derivedBytes
+	return n + n*n/max(s.SegmentBytes()-n, n) + UsualDerivedBytes
 }
 
 // CopyMeter measures the space that the delivery of the delayed and half messages will take. It

@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"peregrine/internal/config"
-	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
@@ -97,7 +96,8 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 // checkDisk rejects appends once usage exceeds diskSpaceWarningLevelRatio and accepts them again
 // when it falls by resumePercent or to diskSpaceCleanForciblyRatio (CleanCommitLogService, 5.5.0).
 func (s *Store) checkDisk() {
-	allocated := s.log.AllocatedEnd() // first, so that a concurrent allocation does not count as room twice
+	// This is read first, so that a concurrent allocation does not count as room twice.
+	allocated := int64(s.log.AllocatedEnd()) + s.writtenIndex()
 	worst, err := s.measureDisk(0)
 	if err != nil {
 		// Keep the current state. If the disk is full, writes will report it.
@@ -132,8 +132,9 @@ func (s *Store) checkDisk() {
 	}
 }
 
-// noteRoom turns a measurement into a log offset, so that Room follows the appends between ticks.
-func (s *Store) noteRoom(allocated message.PhyOffset, disk *diskUse) {
+// noteRoom turns a measurement into a limit for the log and the expected index together, so that
+// Room follows the appends between ticks.
+func (s *Store) noteRoom(allocated int64, disk *diskUse) {
 	room := disk.rejectRoom
 	if s.set.Current().Retention.Forced {
 		room = disk.forceRoom
@@ -141,7 +142,7 @@ func (s *Store) noteRoom(allocated message.PhyOffset, disk *diskUse) {
 			room += max(int64(s.uploaded()-s.MinPhy()), 0) / s.set.SegmentBytes * s.set.SegmentBytes
 		}
 	}
-	s.roomEnd.Store(int64(allocated) + room)
+	s.roomEnd.Store(allocated + room)
 	s.diskBytes.Store(disk.totalBytes)
 }
 
@@ -151,7 +152,7 @@ func (s *Store) noteRoom(allocated message.PhyOffset, disk *diskUse) {
 // hot: atomic loads only.
 func (s *Store) Room() (room, total int64) {
 	total = s.diskBytes.Load()
-	return s.roomEnd.Load() - int64(s.Wrote()), total
+	return s.roomEnd.Load() - int64(s.Wrote()) - s.indexSpace.expected.Load(), total
 }
 
 // SetShortOfSpace makes retention delete expired files at any hour, for a caller that refuses

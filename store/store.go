@@ -70,6 +70,7 @@ type Store struct {
 	usedPct                           atomic.Int64   // -1 if unknown
 	roomEnd                           atomic.Int64   // see Room
 	diskBytes                         atomic.Int64   // likewise
+	indexSpace                        indexSpace     // likewise
 	shortOfSpace                      atomic.Bool
 
 	// Owned by tickLoop; see expiringFiles.

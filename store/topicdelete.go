@@ -142,7 +142,7 @@ func (s *Store) hasDeferredRecords() bool {
 	return s.hasHadTimers() || slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Next() > q.First() })
 }
 
-const halfTopic = "RMQ_SYS_TRANS_HALF_TOPIC"
+const halfTopic = message.HalfTopic
 
 // TopicDeletedAfter reports whether topic was deleted after the record at phy was stored. Such a
 // delayed or half message must not be delivered to a new topic of the same name.

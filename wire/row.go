@@ -94,7 +94,7 @@ func (r RunsOn) IsLoop() bool { return r >= OnSendPath }
 type Charges uint8
 
 const (
-	// StateRecords counts the state records that the request causes to the user's disk share.
+	// StateRecords refuses the request while its user has written too many state records.
 	StateRecords Charges = 1 + iota
 	// ReturnedMessages counts the records in the response to the user's quota for consuming.
 	ReturnedMessages

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"peregrine/internal/account"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -31,6 +32,7 @@ type Target struct {
 func (t *Target) Deliver(batch []store.Message, source message.PhyOffset) error {
 	m := &batch[0]
 	m.PreparedTransactionOffset = source
+	m.Purpose = account.Prepaid
 	if t.Store.TopicDeletedAfter(string(m.Topic), source) {
 		return fmt.Errorf("%w: topic %s was deleted after the message was sent", ErrUndeliverable, m.Topic)
 	}

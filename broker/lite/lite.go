@@ -30,6 +30,7 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
@@ -49,6 +50,7 @@ type Appender interface {
 
 // Options are the dependencies of a Service.
 type Options struct {
+	Writes   *quota.Writes // may be nil
 	Config   *config.Live
 	FS       sysio.FS
 	Store    *store.Store

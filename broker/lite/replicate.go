@@ -119,7 +119,11 @@ func (s *Service) collect(write func([]statelog.Entry) error) error {
 	}
 	for _, e := range list {
 		value, _ := json.Marshal(e) // it has only strings, numbers and flags
-		entries = append(entries, statelog.Entry{Table: statelog.LiteSubscriptions, Value: value})
+		entry := statelog.Entry{Table: statelog.LiteSubscriptions, Value: value}
+		if !isAll { // which a new slave has caused, and no user
+			entry.Account = account.User(e.User)
+		}
+		entries = append(entries, entry)
 	}
 	err := write(entries)
 	if err != nil {

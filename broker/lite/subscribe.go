@@ -159,14 +159,22 @@ func (s *Service) update(u *update) *wire.Error {
 // checkRoom applies the limits to the set that would result.
 func (m *member) checkRoom(u *update) *wire.Error {
 	s := m.group.s
-	added := len(u.queues) - len(m.subscriptions)
-	if u.Action == Add {
-		added = 0
-		for queue := range u.queues {
-			if m.subscriptions[queue] == nil {
-				added++
-			}
+	added, attached := 0, 0
+	for queue := range u.queues {
+		if sub := m.subscriptions[queue]; sub == nil {
+			added++
+		} else if sub.ofChannel.InList() {
+			attached++
 		}
+	}
+	// An SDK repeats its set periodically, which writes nothing.
+	if attached < len(u.queues) {
+		if err := s.o.Writes.AdmitChange(m.Account); err != nil {
+			return err
+		}
+	}
+	if u.Action != Add {
+		added = len(u.queues) - len(m.subscriptions)
 	}
 	s.subscriptions.Limit = s.o.Config.Get().MaxLiteSubscriptionCount
 	if !s.subscriptions.Fits(m.Account, int64(added)) {

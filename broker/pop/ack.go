@@ -3,6 +3,7 @@ package pop
 import (
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -168,20 +169,22 @@ func (s *Service) withDelivery(
 }
 
 // ChangeInvisible makes a message invisible for d from now, which may be 0, and returns its new
-// handle. With suspend, the delivery is not counted.
-func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
-	return s.changeInvisible(subKey{group, topic}, h, d, suspend, store.Blocking)
+// handle. With suspend, the delivery is not counted. by pays for all changes but the first.
+func (s *Service) ChangeInvisible(by account.ID, group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
+	return s.changeInvisible(by, subKey{group, topic}, h, d, suspend, store.Blocking)
 }
 
 // TryChangeInvisible is ChangeInvisible for an event loop, which must then wake the dispatcher. It
 // may return ErrWouldBlock.
 //
 // hot: 0 allocs on success.
-func (s *Service) TryChangeInvisible(group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
-	return s.changeInvisible(subKey{group, topic}, h, d, suspend, store.NonBlocking)
+func (s *Service) TryChangeInvisible(by account.ID, group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
+	return s.changeInvisible(by, subKey{group, topic}, h, d, suspend, store.NonBlocking)
 }
 
-func (s *Service) changeInvisible(key subKey, h Handle, d time.Duration, suspend bool, mode store.ReadMode) (Handle, *wire.Error) {
+func (s *Service) changeInvisible(
+	by account.ID, key subKey, h Handle, d time.Duration, suspend bool, mode store.ReadMode,
+) (Handle, *wire.Error) {
 	if d < 0 || d > InvisibleMax {
 		return h, errInvisible
 	}
@@ -205,7 +208,15 @@ func (s *Service) changeInvisible(key subKey, h Handle, d time.Duration, suspend
 			l.flags |= flagSuspended
 		}
 
-		err := sub.commit(old.entry(l))
+		// The first change is how a consumer fails a message, and is included in the delivery.
+		e := old.entry(l)
+		if old.is(flagChanged) && s.o.AdmitRenewal != nil {
+			if err := s.o.AdmitRenewal(by); err != nil {
+				return err
+			}
+			e.renewer = by
+		}
+		err := sub.commit(e)
 		if err == nil {
 			h.PopTime = l.popTime
 			h.Invisible = l.invisible

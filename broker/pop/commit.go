@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -90,6 +91,9 @@ func (sub *subscription) log(entries []entry) error {
 	// A slave has only the log. Without a drop, it would bring a deleted group back. See
 	// noteUnlogged for the other entry.
 	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0] == acksMissing)
+	if !w.record[0].Urgent {
+		w.record[0].Account, w.record[0].Purpose = sub.payerOf(entries)
+	}
 
 	// These records are small, and let consumers drain an overloaded broker.
 	w.record[0].Settles = true
@@ -101,15 +105,20 @@ func (sub *subscription) append(batch []store.Message) error {
 	s := sub.s
 
 	s.follower.Changed()
-	err := sub.admitWrite(batch)
+	var err error
 	switch {
 	case s.closed.Load(): // the snapshot that Close writes is final, and the engine stops after it
 		err = store.ErrShutdown
-	case err != nil:
 	case sub.onLoop:
 		_, err = s.o.Appender.AppendFromLoop(batch)
 	default:
 		_, err = s.o.Appender.Append(batch)
+	}
+
+	// Once a user has used its share, the disk counts as full for it: retries wait, and pops and
+	// acks go on without records.
+	if rejection, ok := errors.AsType[*wire.Error](err); ok && rejection.Cause == wire.CauseDiskShare {
+		err = errors.Join(rejection, store.ErrDiskFull)
 	}
 
 	// retryDue goes by the error in each record, so a failure of the whole call is copied there.
@@ -125,26 +134,18 @@ func (sub *subscription) append(batch []store.Message) error {
 	return first
 }
 
-// admitWrite charges records to the subscription's user. Once that has used its share, the disk
-// counts as full for it: retries wait, and pops and acks go on without records.
+// payerOf returns who pays for a record of entries, and for what.
 //
-// hot: 0 allocs on success.
-func (sub *subscription) admitWrite(batch []store.Message) error {
-	admit := sub.s.o.AdmitWrite
-	if batch[0].Settles && topics.HoldsCopies(batch[0].Topic) { // a dead letter
-		admit = sub.s.o.AdmitCopy
+// hot: 0 allocs.
+func (sub *subscription) payerOf(entries []entry) (account.ID, account.Purpose) {
+	switch {
+	case len(entries) != 1:
+	case entries[0].renewer != account.None:
+		return entries[0].renewer, account.Renewed
+	case entries[0].op == opSeek, entries[0].op == opAdvance: // any commit of an offset can cause one
+		return sub.account(), account.Renewed
 	}
-	if admit == nil || !sub.account().IsTenant() || batch[0].Urgent {
-		return nil
-	}
-	var bytes int64
-	for i := range batch {
-		bytes += int64(batch[i].Size())
-	}
-	if rejection := admit(sub.account(), bytes); rejection != nil {
-		return errors.Join(rejection, store.ErrDiskFull)
-	}
-	return nil
+	return sub.account(), account.Popped
 }
 
 // rejectionOf converts an error of append.

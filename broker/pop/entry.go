@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/offsets"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 )
 
@@ -55,6 +56,7 @@ type entry struct {
 	lease                  // of opDeliver
 	owner   clients.ConnID // of opDeliver; not stored
 	excused bool           // of opDeliver; not stored
+	renewer account.ID     // of an opDeliver that changes an invisible time again; not stored
 	// attempt belongs to opAttempt.
 	attempt string
 }

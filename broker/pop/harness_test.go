@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/produce"
+	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
@@ -230,7 +231,7 @@ func (f *fixture) ack(handles ...Handle) {
 
 func (f *fixture) change(h Handle, d time.Duration, suspend bool) Handle {
 	f.t.Helper()
-	changed, err := f.ChangeInvisible("G", "T", h, d, suspend)
+	changed, err := f.ChangeInvisible(account.None, "G", "T", h, d, suspend)
 	if f.ok(err); changed == h {
 		f.t.Fatal("the handle is unchanged")
 	}
@@ -242,7 +243,7 @@ func (f *fixture) stale(h Handle) {
 	f.t.Helper()
 	before := f.Store.Wrote()
 	errs := f.Ack("G", "T", []Handle{h})
-	_, err := f.ChangeInvisible("G", "T", h, time.Second, false)
+	_, err := f.ChangeInvisible(account.None, "G", "T", h, time.Second, false)
 	if errs == nil || errs[0] != ErrStaleHandle || err != ErrStaleHandle || f.DeadLetter("G", "T", h) != ErrStaleHandle {
 		f.t.Fatalf("%+v is accepted", h)
 	}

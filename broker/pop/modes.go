@@ -94,7 +94,7 @@ func (m *Modes) Get(group, topic string) (mode Mode, ok bool) {
 
 // Set stores a mode, which the caller has validated.
 func (m *Modes) Set(by account.ID, mode Mode) *wire.Error {
-	return m.log.Change(func() (entries []statelog.Entry, _ *wire.Error) {
+	return m.log.ChangeFor(by, func() (entries []statelog.Entry, _ *wire.Error) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		old, known := m.modes[subKey{mode.ConsumerGroup, mode.Topic}]

@@ -111,8 +111,8 @@ type Options struct {
 	MemoryWindow func() int64
 	Ledgers      *budget.Ledgers // optional
 	Logger       *slog.Logger
-	// AdmitWrite and AdmitCopy, if set, are quota.Disk.Admit and quota.Disk.AdmitCopy.
-	AdmitWrite, AdmitCopy func(by account.ID, bytes int64) *wire.Error
+	// AdmitRenewal, if set, is quota.Writes.AdmitRenewal.
+	AdmitRenewal func(by account.ID) *wire.Error
 }
 
 // Service is safe for concurrent use. Its methods may block, except Arrived, those that take a Poll

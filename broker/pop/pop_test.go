@@ -66,7 +66,7 @@ func TestHandles(t *testing.T) {
 		f.stale(h[0])
 		f.stale(second)
 		f.ack(third)
-		if _, err := f.ChangeInvisible("G", "T", third, 0, false); err != ErrStaleHandle {
+		if _, err := f.ChangeInvisible(account.None, "G", "T", third, 0, false); err != ErrStaleHandle {
 			t.Errorf("a change after the ack returned %v", err)
 		}
 		f.change(h[1], 0, true)
@@ -435,7 +435,7 @@ func TestConcurrentConsumers(t *testing.T) {
 				}
 				for _, m := range res.Messages {
 					if rand.IntN(20) == 0 {
-						_, _ = f.ChangeInvisible(r.Group, "T", m.Handle, 0, false)
+						_, _ = f.ChangeInvisible(account.None, r.Group, "T", m.Handle, 0, false)
 					} else if f.Ack(r.Group, "T", []Handle{m.Handle}) == nil {
 						if _, again := acked[i%2].LoadOrStore(string(m.View.Body), true); again && !r.Ordered {
 							t.Errorf("%s came after its ack", m.View.Body)

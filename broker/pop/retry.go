@@ -10,6 +10,7 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -136,6 +137,8 @@ func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
 	}
 	r.copied = append(r.copied, d)
 	retry := r.sub.retryOf(d, &v, target)
+	retry.Account = r.sub.account()
+	retry.Purpose = account.Popped
 
 	// The topic may have shrunk, or the retry topic failed to grow. No pop reads a later queue.
 	last := max(min(queues, target.Config().ReadQueueNums)-1, 0)
@@ -312,6 +315,8 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	}
 
 	m := copyOf(v, &p, target, addCounts(reconsumeTimes, 1))
+	m.Account = sub.account()
+	m.Purpose = account.Kept
 	m.Settles = true
 	if err := sub.append([]store.Message{m}); err != nil {
 		return rejectionOf(err)

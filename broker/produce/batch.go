@@ -189,10 +189,7 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 			b.s.count.failed.Add(uint64(len(r.Records)))
 			continue
 		}
-		// Not at admission, or rejected sends would take the disk from other users at no cost.
-		if later := b.s.laterBytes(&r.Records[0]); later > 0 {
-			b.s.disk.Promise(later)
-		}
+		b.s.writes.Appended(r.Records)
 		if r.halfOwner != account.None {
 			b.s.halves.Opened(r.halfOwner, r.Records[0].QueueOffset, r.Records[0].Size())
 		}

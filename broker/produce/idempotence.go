@@ -75,6 +75,7 @@ func (b *Batch) completeRepeated(r *Result, sum *tally) {
 			rest = rest[1:]
 		case m.Err == nil:
 			r.repeatedEnd = max(r.repeatedEnd, m.PhyOffset+message.PhyOffset(m.Size()))
+			b.s.writes.Appended(r.Records[i : i+1])
 			sum.add(b.s, &Result{Records: r.Records[i : i+1], topic: r.topic, received: r.received})
 		}
 	}

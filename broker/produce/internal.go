@@ -13,8 +13,8 @@ import (
 // reports whether it was stored. A record whose topic has just been deleted goes into a new queue
 // of the same name, unless it has a Lifetime. batch is borrowed for the call.
 //
-// An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
-// That does not happen if the first record has Settles.
+// An error is a *wire.Error for overload, or for an Account that cannot pay: nothing was appended,
+// and the caller should retry later. Overload does not count if the first record has Settles.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
 	end, err = s.AppendFromLoop(batch)
 	s.engine.WakeDispatcher()
@@ -31,6 +31,9 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 	// checkAvailable would be too strict: the services finish their work during a shutdown.
 	settles := len(batch) > 0 && batch[0].Settles
 	if rejection := s.checkLag(); rejection != nil && !settles {
+		return 0, rejection
+	}
+	if rejection := s.writes.Admit(batch); rejection != nil {
 		return 0, rejection
 	}
 	for i := range batch {
@@ -51,6 +54,7 @@ func (s *Service) AppendFromLoop(batch []store.Message) (end message.PhyOffset, 
 		}
 	}
 	s.gate.Appended(end)
+	s.writes.Appended(batch)
 	return end, nil
 }
 

@@ -36,7 +36,7 @@ import (
 	"peregrine/wire"
 )
 
-// Options are the dependencies of a Service. Light, Quotas and Disk may be nil, and so may
+// Options are the dependencies of a Service. Light and Writes may be nil, and so may
 // Idempotence if no topic has a window.
 type Options struct {
 	Config      *config.Config
@@ -50,8 +50,7 @@ type Options struct {
 	Idempotence *idempotence.Service
 	Usage       *owners.Usage         // may be nil
 	Halves      *transaction.Accounts // may be nil
-	Quotas      *quota.Table
-	Disk        *quota.Disk
+	Writes      *quota.Writes
 	StoreHost   message.Host // this broker's address, as written into records
 }
 
@@ -70,8 +69,7 @@ type Service struct {
 	idempotence *idempotence.Service
 	usage       *owners.Usage
 	halves      *transaction.Accounts
-	quotas      *quota.Table
-	disk        *quota.Disk
+	writes      *quota.Writes
 	storeHost   message.Host
 	settings    atomic.Pointer[settings]   // replaced as a whole by Configure
 	rejection   atomic.Pointer[wire.Error] // of all client sends; nil while they are admitted
@@ -97,7 +95,7 @@ func New(o Options) *Service {
 	s := &Service{
 		store: o.Store, engine: o.Engine, gate: o.Engine.Gate(), topics: o.Topics, groups: o.Groups, locks: o.Locks, usage: o.Usage,
 		halves: o.Halves,
-		stats:  o.Stats, light: o.Light, idempotence: o.Idempotence, quotas: o.Quotas, disk: o.Disk, storeHost: o.StoreHost,
+		stats:  o.Stats, light: o.Light, idempotence: o.Idempotence, writes: o.Writes, storeHost: o.StoreHost,
 		brokerPuts: o.Stats.Item(stats.BrokerPutNums, cluster), userPuts: o.Stats.Item(stats.UserPutNums, cluster),
 	}
 	s.Configure(o.Config)

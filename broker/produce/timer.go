@@ -120,12 +120,13 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, e
 	case h.Time <= began, int64(h.Time-began) > set.TimerMaxDelaySec*1000+1: // a handle's time may be 1 ms late
 		return "", errRecallTime
 	}
-	m := store.Message{Record: h.Recall(began)}
+	m := store.Message{Record: h.Recall(began), Account: by, Purpose: account.Sent}
 	m.BornHost = s.storeHost
 	if len(m.Properties) > message.PropertiesBytesMax { // a client can make up any id in a handle
 		return "", illegalRecall("recall handle is invalid")
 	}
-	if _, err := s.Admit(by, &m); err != nil {
+	// Asking first keeps a recall that its quota refuses from using up the user's share of timers.
+	if err := s.writes.CheckProduce(by); err != nil {
 		return "", err
 	}
 	if err := s.chargeTimer(owners.Recalls, by, &m, h.Time); err != nil {

@@ -83,6 +83,16 @@ func (a *Accounts) put(offset message.QueueOffset, c charge) {
 	a.open[offset] = c
 }
 
+// ownerOf returns who has sent an open half message, or account.None if that is not known.
+func (a *Accounts) ownerOf(offset message.QueueOffset) account.ID {
+	if a == nil {
+		return account.None
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.open[offset].owner
+}
+
 // copied moves the charge of a half message to its copy.
 func (a *Accounts) copied(from, to message.QueueOffset) {
 	if a == nil {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"peregrine/broker/tables/names"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -311,7 +312,7 @@ func (s *Service) commit(m *half) *wire.Error {
 		s.logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
 			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
 	}
-	return s.append(&store.Message{Record: record})
+	return s.append(&store.Message{Record: record, Purpose: account.Prepaid})
 }
 
 // append stores one record without waiting for the flush.
@@ -377,7 +378,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error) {
 	// The checks start over. The property stays, since Recover knows a copy by it.
 	m.props.Set(nameCheckTimes, []byte("0"))
-	copied := store.Message{Record: m.renewed()}
+	copied := store.Message{Record: m.renewed(), Account: s.ledger.discarded.ownerOf(id), Purpose: account.Checked}
 	copied.Topic = halfTopic
 	copied.QueueID = 0
 	if rejection := s.append(&copied); rejection != nil {
@@ -385,7 +386,7 @@ func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error
 	}
 	s.ledger.copied(id, copied.QueueOffset)
 	s.ledger.discarded.put(id, false)
-	s.ledger.accounts.Opened(s.ledger.discarded.ownerOf(id), copied.QueueOffset, copied.Size())
+	s.ledger.accounts.Opened(copied.Account, copied.QueueOffset, copied.Size())
 	return copied.QueueOffset, nil
 }
 

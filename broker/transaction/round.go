@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/tables/clients"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -463,6 +464,8 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 	messages := make([]store.Message, len(r.batch))
 	for i := range r.batch {
 		messages[i].Record = r.batch[i].record
+		messages[i].Account = r.ledger.accounts.ownerOf(r.batch[i].offset)
+		messages[i].Purpose = account.Checked
 	}
 	end, err := r.log.Append(messages)
 	if err != nil {

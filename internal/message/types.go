@@ -21,6 +21,9 @@ func (c TagsCode) IsExtAddress() bool { return c < -1<<31 }
 // ScheduleTopic holds delayed messages (TopicValidator.RMQ_SYS_SCHEDULE_TOPIC).
 const ScheduleTopic = "SCHEDULE_TOPIC_XXXX"
 
+// HalfTopic holds the messages of transactions until their producers decide.
+const HalfTopic = "RMQ_SYS_TRANS_HALF_TOPIC"
+
 // TimerTopic holds timer messages (TimerMessageStore.TIMER_TOPIC).
 const TimerTopic = "rmq_sys_wheel_timer"
 

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -35,6 +36,9 @@ type Message struct {
 	// Count is the number of messages in a batch record, and otherwise 0. Its PropertiesSuffix must
 	// end in InnerBase, and is modified.
 	Count int16
+	// Purpose and Account say who pays for the record, and how. Append ignores them.
+	Purpose account.Purpose
+	Account account.ID
 	// Light is nil unless the record is for light message queues; see SetLight.
 	Light *LightOffsets
 	// Err is the result. Append always sets it.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
@@ -55,6 +56,8 @@ type Index struct {
 	ready bool         // Recover has finished
 
 	queries queryCounters
+
+	added, reached atomic.Int64 // see Progress
 
 	// Owned by the indexer goroutine.
 	w           *indexWriter // of the newest file; nil until it is needed
@@ -140,8 +143,12 @@ func (x *Index) Add(records []Record) (int, error) {
 	}
 	x.mu.Lock() // queries must not read a slot during an update
 	done, err := x.add(records)
+	if done > 0 {
+		x.reached.Store(int64(records[done-1].Phy))
+	}
 	if x.w != nil {
 		newest := x.files[len(x.files)-1]
+		x.added.Add(int64(x.w.header.Count - newest.header.Count))
 		if newest.suspect {
 			x.w.header.SlotsUsed = slotsSuspect
 		}
@@ -150,6 +157,12 @@ func (x *Index) Add(records []Record) (int, error) {
 	}
 	x.mu.Unlock()
 	return done, err
+}
+
+// Progress returns the number of items that Add has written since the start, and the position of
+// the last record that it has processed.
+func (x *Index) Progress() (items int64, reached message.PhyOffset) {
+	return x.added.Load(), message.PhyOffset(x.reached.Load())
 }
 
 func (x *Index) add(records []Record) (int, error) {

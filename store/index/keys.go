@@ -62,3 +62,16 @@ func cutKey(keys []byte) (key, rest []byte) {
 	}
 	return keys, nil
 }
+
+// CountKeys returns the number of hashes that KeyHasher.Hashes makes of some properties.
+//
+// hot: 0 allocs
+func CountKeys(usual *message.UsualProperties) int {
+	n := min(len(usual.UniqKey), 1) + min(len(usual.Tags), 1)
+	for keys := usual.Keys; len(keys) > 0; {
+		var key []byte
+		key, keys = cutKey(keys)
+		n += min(len(key), 1)
+	}
+	return n
+}

@@ -139,7 +139,8 @@ func (c *Conn) ChangeInvisible(r ReplyTo, change Change) {
 		c.submitChange(r, change)
 		return
 	}
-	h, err := l.server.o.Pops.TryChangeInvisible(change.Group, change.Topic, change.Handle, change.Invisible, change.Suspend)
+	by := change.UserAccount()
+	h, err := l.server.o.Pops.TryChangeInvisible(by, change.Group, change.Topic, change.Handle, change.Invisible, change.Suspend)
 	if err == pop.ErrWouldBlock {
 		c.submitChange(r, change)
 		return
@@ -164,7 +165,7 @@ type changeJob struct {
 }
 
 func (j *changeJob) Run(*Worker) (o Outcome) {
-	j.Handle, o.Err = j.conn.Loop.server.o.Pops.ChangeInvisible(j.Group, j.Topic, j.Handle, j.Invisible, j.Suspend)
+	j.Handle, o.Err = j.conn.Loop.server.o.Pops.ChangeInvisible(j.UserAccount(), j.Group, j.Topic, j.Handle, j.Invisible, j.Suspend)
 	return o
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 )
 
@@ -49,6 +50,9 @@ type Entry struct {
 	Table TableID
 	Key   string
 	Value []byte
+	// Account pays for the entry, and is not stored. A removal needs none, since it follows an
+	// entry that was paid for.
+	Account account.ID
 }
 
 // ErrInvalid is matched by the error for a record or an entry that no attempt can apply.
@@ -92,7 +96,7 @@ func decode(body []byte) (entries []Entry, err error) {
 		if !keyOK || !valueOK || len(entries) == entriesMax {
 			return nil, fmt.Errorf("%w: malformed entry %d", ErrInvalid, len(entries))
 		}
-		entries = append(entries, Entry{TableID(rest[0]), string(key), value})
+		entries = append(entries, Entry{Table: TableID(rest[0]), Key: string(key), Value: value})
 		rest = afterValue
 	}
 	return entries, nil

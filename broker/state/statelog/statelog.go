@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"peregrine/broker/state/statefile"
+	"peregrine/internal/account"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -65,12 +66,15 @@ type Options struct {
 	FS     sysio.FS
 	Dir    string // of the state files; it exists
 	Logger *slog.Logger
+	// Charge, if set, gets the bytes of each appended entry that a tenant pays for.
+	Charge func(by account.ID, bytes int)
 }
 
 // Log is the state log of one broker. Call Open, Register for each table, Attach and Recover. Then
 // call Lead on a master; or Follow on a slave, and Lead if it is promoted. Call Stop at the end.
 type Log struct {
 	logger   *slog.Logger
+	charge   func(account.ID, int) // may be nil
 	journal  Journal
 	follower *Follower
 	history  history
@@ -83,7 +87,6 @@ type Log struct {
 	rejection atomic.Pointer[wire.Error] // see Reject
 	position  atomic.Int64               // records that end at or before it have been applied
 	appended  atomic.Int64               // end of the last record that this broker has appended
-	written   atomic.Int64               // see Written
 	// unstamped is set until every file has a stamp that is true of this log. After a crash, any
 	// other file would hide the records that were appended in the meantime.
 	unstamped atomic.Bool
@@ -100,7 +103,7 @@ type Log struct {
 
 // Open reads the history. It changes nothing on disk.
 func Open(o Options) (*Log, error) {
-	l := &Log{logger: o.Logger, wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
+	l := &Log{logger: o.Logger, charge: o.Charge, wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
 	return l, l.history.load(o)
 }
 
@@ -117,9 +120,6 @@ func (l *Log) Register(id TableID, t Table) {
 //
 // hot: one atomic load.
 func (l *Log) Leads() bool { return l.leading.Load() }
-
-// Written returns the bytes of the records that this broker has appended since its start.
-func (l *Log) Written() int64 { return l.written.Load() }
 
 // Reject makes Change and Append fail with err before anything is changed, until it is called with
 // nil.
@@ -164,6 +164,17 @@ func (l *Log) Change(plan Plan) *wire.Error {
 		}
 	}
 	return nil
+}
+
+// ChangeFor is Change for entries that by pays for.
+func (l *Log) ChangeFor(by account.ID, plan Plan) *wire.Error {
+	return l.Change(func() ([]Entry, *wire.Error) {
+		entries, rejection := plan()
+		for i := range entries {
+			entries[i].Account = by
+		}
+		return entries, rejection
+	})
 }
 
 // Append is Change without the wait. It is for a change that matters only together with a later
@@ -319,6 +330,7 @@ func (l *Log) write(entries []Entry, urgency Urgency, apply func(Record, []Entry
 		if err != nil {
 			return err
 		}
+		l.chargeEntries(r, entries[:n])
 		if err := apply(r, entries[:n]); err != nil {
 			return err
 		}
@@ -327,13 +339,28 @@ func (l *Log) write(entries []Entry, urgency Urgency, apply func(Record, []Entry
 	return nil
 }
 
+// chargeEntries charges the entries of a record, each with an equal part of the rest of it.
+func (l *Log) chargeEntries(r Record, entries []Entry) {
+	if l.charge == nil {
+		return
+	}
+	rest := int(r.End - r.Start)
+	for _, e := range entries {
+		rest -= len(e.Key) + len(e.Value)
+	}
+	for _, e := range entries {
+		if e.Account.IsTenant() {
+			l.charge(e.Account, len(e.Key)+len(e.Value)+rest/len(entries))
+		}
+	}
+}
+
 // appendRecord requires mu.
 func (l *Log) appendRecord(body []byte, urgency Urgency) (Record, error) {
 	r, err := l.journal.Append(body, urgency)
 	if err != nil {
 		return r, err
 	}
-	l.written.Add(int64(r.End - r.Start))
 	l.appended.Store(int64(r.End)) // before the tables show it, so that Durable covers it
 	if urgency == Synced {
 		l.syncRequested = r.End

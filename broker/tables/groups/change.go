@@ -44,7 +44,7 @@ func (t *Table) UpdateAll(by account.ID, configs []wire.SubscriptionGroupConfig)
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
 	}
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) { return t.plan(by, configs) })
+	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) { return t.plan(by, configs) })
 }
 
 // plan returns the entries for the configurations that change something.
@@ -150,7 +150,7 @@ func (t *Table) CheckReference(name string) *wire.Error {
 
 // SetReadForbidden forbids or allows a group's pulls from a topic. The caller validates the names.
 func (t *Table) SetReadForbidden(by account.ID, group, topic string, forbid bool) *wire.Error {
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
 		all := *t.forbidden.Load()
 		bits := all[group][topic] &^ readForbiddenBit
 		if forbid {

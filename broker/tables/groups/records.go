@@ -101,7 +101,9 @@ func (t *Table) collect(write func([]statelog.Entry) error) error {
 	var entries []statelog.Entry
 	for _, name := range list {
 		if g := t.Find(name); g != nil { // it may have been deleted or changed since
-			entries = append(entries, entryOf(g.Config(), g.Owner()))
+			e := entryOf(g.Config(), g.Owner())
+			e.Account = g.Owner()
+			entries = append(entries, e)
 		}
 	}
 	if err := write(entries); err != nil {

@@ -123,7 +123,7 @@ func (t *Table) collect(write func([]statelog.Entry) error) error {
 	var entries []statelog.Entry
 	for _, o := range owners {
 		value, _ := json.Marshal(o) // it has only strings and numbers
-		entries = append(entries, statelog.Entry{Table: statelog.Locks, Value: value})
+		entries = append(entries, statelog.Entry{Table: statelog.Locks, Value: value, Account: account.User(o.User)})
 	}
 	err := write(entries)
 	if err != nil {

@@ -36,11 +36,11 @@ const TransactionGroup = "CID_RMQ_SYS_TRANS"
 
 // Options are the dependencies of a Table.
 type Options struct {
-	FS    sysio.FS
-	Path  string // of consumerOffset.json; its directory exists
-	Light bool   // enableLmq: lmqConsumerOffset.json takes the place of that file
-	Log   *statelog.Log
-	Disk  *quota.Disk // is charged for the records of commits; may be nil
+	FS     sysio.FS
+	Path   string // of consumerOffset.json; its directory exists
+	Light  bool   // enableLmq: lmqConsumerOffset.json takes the place of that file
+	Log    *statelog.Log
+	Writes *quota.Writes // limits the records of commits; may be nil
 	// SlaveCommits lets consumers commit on a slave, for a setup in which no controller replaces a
 	// master that is down.
 	SlaveCommits bool
@@ -55,7 +55,7 @@ type Options struct {
 type Table struct {
 	Positions
 	log     *statelog.Log
-	disk    *quota.Disk
+	writes  *quota.Writes
 	onSlave *Positions                                         // the commits that a slave has for its master; nil without SlaveCommits
 	source  sysio.Source                                       // which copy of it was read; immutable after Open
 	unused  map[string]map[message.QueueID]message.QueueOffset // invalid entries, preserved in the file; immutable after Open
@@ -81,7 +81,8 @@ type Table struct {
 // Open reads consumerOffset.json or its backup; without either the table is empty. It changes
 // nothing on disk.
 func Open(o Options) (*Table, error) {
-	t := &Table{log: o.Log, disk: o.Disk, logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
+	t := &Table{log: o.Log, writes: o.Writes, logger: o.Logger, now: o.Now,
+		unused: make(map[string]map[message.QueueID]message.QueueOffset)}
 	loaded, err := t.load(o)
 	if err != nil {
 		return nil, err
@@ -174,10 +175,12 @@ func (t *Table) commit(outdated func() bool, by account.ID, group, topic []byte,
 		return false
 	}
 
-	// Beyond its share of the disk a user still moves forward; see appendPair. A step back would
+	// A user who has written too much still moves forward; see appendPair. A step back would
 	// need a record each time.
-	if t.disk.AdmitChange(by) != nil {
-		if current, ok := t.Query(group, topic, id); offset < 0 || (ok && offset < current) {
+	if !t.writes.LogsProgress(by) {
+		current, ok := t.Query(group, topic, id)
+		stepsBack := offset < 0 || (ok && offset < current)
+		if stepsBack && t.writes.AdmitChange(by) != nil {
 			return false
 		}
 	}

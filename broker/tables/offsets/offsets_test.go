@@ -62,10 +62,16 @@ func (nearlyFull) SetShortOfSpace(bool)      {}
 
 func TestRecordsOfCommitsCountForTheirUser(t *testing.T) {
 	table := open(t, faultfs.New())
-	table.disk = quota.NewDisk(nearlyFull{}, func(account.ID) bool { return false })
+	table.writes = &quota.Writes{Disk: quota.NewDisk(nearlyFull{}, func(account.ID) bool { return false })}
 	commit := func(user string, offset message.QueueOffset) (kept, logged bool) {
 		kept = table.Commit(account.User(user), []byte("g"), []byte("t"), 0, offset)
-		must(t, table.collect(func(entries []statelog.Entry) error { logged = len(entries) > 0; return nil }))
+		must(t, table.collect(func(entries []statelog.Entry) error {
+			for _, e := range entries {
+				logged = true
+				table.writes.ChargeChange(e.Account, len(e.Key)+len(e.Value))
+			}
+			return nil
+		}))
 		return kept && query(table, "g", "t", 0) == offset, logged
 	}
 	commit("owner", 0)

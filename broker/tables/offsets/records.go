@@ -246,9 +246,9 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 		return entries
 	}
 
-	// The progress of a user beyond its share of the disk reaches only the file. A failover then
+	// The progress of a user who has written too much reaches only the file. A failover then
 	// repeats more messages, and skips none.
-	if !p.pressing && t.disk.AdmitChange(p.committer) != nil {
+	if !p.pressing && !t.writes.LogsProgress(p.committer) {
 		return entries
 	}
 	p.pressing = false
@@ -263,8 +263,8 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 	}
 	first := len(entries)
 	entries = appendEntries(entries, p.owner, p.group, p.topic, values)
-	for _, e := range entries[first:] {
-		t.disk.ChargeChange(p.committer, int64(len(e.Key)+len(e.Value)))
+	for i := first; i < len(entries); i++ {
+		entries[i].Account = p.committer
 	}
 	return entries
 }

@@ -26,7 +26,7 @@ func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.Qu
 		}
 		values = append(values, queueValue{id, offset, true})
 	}
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
 		if slices.ContainsFunc(needs, func(n Named) bool { return n.Lifetime().Ended() }) {
 			return nil, errDeleted
 		}
@@ -37,7 +37,7 @@ func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.Qu
 // Clone copies the offsets of topics from one group to another (ConsumerOffsetManager.cloneOffset).
 // It copies all of them or none.
 func (t *Table) Clone(by account.ID, from, to string, topics ...string) *wire.Error {
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
 		byTopic := map[string][]queueValue{}
 		for _, topic := range topics {
 			own := t.Of(to, topic)

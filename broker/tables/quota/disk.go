@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/internal/account"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -28,16 +29,31 @@ type Disk struct {
 	space    Space
 	isExempt func(account.ID) bool
 	promised atomic.Int64 // bytes that the delivery of the waiting messages will take
+	keys     waitingKeys
 
 	mu      sync.Mutex // guards the fields below; leaf
 	holders map[account.ID]holding
 }
 
-// holding is what an account has written into the reserve.
-type holding struct {
-	bytes  int64
-	state  int64 // the part of bytes that is in the state log
-	copies int64 // the part that AdmitCopy has charged
+// share is one of the three parts of a holding. A user whose sends are refused must still be able
+// to fail the messages that it has, and to commit offsets.
+type share uint8
+
+const (
+	forMessages share = iota // includes the others
+	forCopies                // the retries and dead letters that consumers ask for
+	forState                 // the state log
+)
+
+// holding is the bytes that an account has written into the reserve, by share.
+type holding [3]int64
+
+func (h holding) plus(s share, n int64) holding {
+	h[forMessages] += n
+	if s != forMessages {
+		h[s] += n
+	}
+	return h
 }
 
 // NewDisk returns a Disk. isExempt reports the administrators, and must not block.
@@ -53,7 +69,7 @@ func (d *Disk) measure() (room, reserve int64) {
 	if total == 0 {
 		return math.MaxInt64, 0
 	}
-	return room - max(d.promised.Load(), 0), min(total/reserveDivisor, reserveBytesMax)
+	return room - max(d.promised.Load(), 0) - max(d.keys.bytes.Load(), 0), min(total/reserveDivisor, reserveBytesMax)
 }
 
 // counts reports whether a write of n bytes is charged to id, and returns the room after it.
@@ -65,11 +81,11 @@ func (d *Disk) counts(id account.ID, n int64) (room int64, ok bool) {
 	return room - n, room-n < reserve && id.IsTenant() && !d.isExempt(id)
 }
 
-// Admit charges n bytes that a request of id is about to make the broker write, now or later. It
-// returns SYSTEM_BUSY if that would exceed the account's share.
+// admit charges n bytes that a request of id is about to make the broker write, now or later. It
+// returns SYSTEM_BUSY if that would exceed the share.
 //
 // hot: 0 allocs on success; atomic loads only until the reserve is reached.
-func (d *Disk) Admit(id account.ID, n int64) *wire.Error {
+func (d *Disk) admit(id account.ID, s share, n int64) *wire.Error {
 	room, ok := d.counts(id, n)
 	if !ok {
 		return nil
@@ -77,31 +93,21 @@ func (d *Disk) Admit(id account.ID, n int64) *wire.Error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h := d.holders[id]
-	if h.bytes+n > room {
-		return shareExceeded(id, h.bytes, room+n)
+	if h[s]+n > room {
+		return shareExceeded(id, h[forMessages], room+n)
 	}
-	h.bytes += n
-	d.holders[id] = h
+	d.holders[id] = h.plus(s, n)
 	return nil
 }
 
-// AdmitCopy is Admit for a retry or a dead letter that a consumer asks for. Only such copies count
-// against it, so that a user whose sends are refused can still fail the messages that it has.
-func (d *Disk) AdmitCopy(id account.ID, n int64) *wire.Error {
-	room, ok := d.counts(id, n)
-	if !ok {
-		return nil
+// charge is admit for what cannot be refused.
+func (d *Disk) charge(id account.ID, s share, n int64) {
+	if _, ok := d.counts(id, 0); !ok {
+		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	h := d.holders[id]
-	if h.copies+n > room {
-		return shareExceeded(id, h.bytes, room+n)
-	}
-	h.bytes += n
-	h.copies += n
-	d.holders[id] = h
-	return nil
+	d.holders[id] = d.holders[id].plus(s, n)
 }
 
 func shareExceeded(id account.ID, held, room int64) *wire.Error {
@@ -109,15 +115,40 @@ func shareExceeded(id account.ID, held, room int64) *wire.Error {
 		"it has written %d bytes, and %d remain; add space or lower fileReservedTime", id, held, max(room, 0)))
 }
 
-// Promise sets n bytes aside for the delivery of a stored message that waits. Otherwise a user
+// promise sets n bytes aside for the delivery of a stored message that waits. Otherwise a user
 // could store half a disk of timers, whose delivery would then fill the rest. A negative n reports
 // a delivery. Either counts only until Review has measured the waiting messages themselves.
+// keyBytes goes to waitingKeys.
 //
 // hot: 0 allocs.
-func (d *Disk) Promise(n int64) {
-	if d != nil {
-		d.promised.Add(n)
+func (d *Disk) promise(n, keyBytes int64) {
+	d.promised.Add(n)
+	d.keys.add(keyBytes)
+}
+
+// waitingKeys is the index space that waiting messages with many keys will need beyond their
+// Footprint. Measuring it would take reading them all, so it is counted as they come and go.
+type waitingKeys struct {
+	bytes  atomic.Int64
+	recent atomic.Int64 // what was added in the current keysPeriod
+	since  int64        // the start of that; owned by review
+}
+
+func (k *waitingKeys) add(n int64) {
+	k.bytes.Add(n)
+	k.recent.Add(max(n, 0))
+}
+
+// review forgets the keys of messages that were rolled back or recalled, which no append shows.
+// pending is the Footprint of all waiting messages.
+func (k *waitingKeys) review(pending int64) {
+	counted := k.bytes.Load()
+	most := pending * store.IndexGrowthMax
+	if now := steadyNow(); now-k.since > int64(keysPeriod) {
+		k.since = now
+		most = min(most, k.recent.Swap(0))
 	}
+	k.bytes.Add(max(min(counted, most), 0) - counted)
 }
 
 // HasRoom reports whether n bytes fit before the reserve, for a write that can be done without.
@@ -129,10 +160,9 @@ func (d *Disk) HasRoom(n int64) bool {
 	return room-n >= reserve
 }
 
-// AdmitChange is Admit for a request that may change a table, by a size that ChargeChange reports
-// afterwards. Only such changes count against it, so that a user whose sends are refused can still
-// commit offsets and lock queues. So can all users on a full disk.
-func (d *Disk) AdmitChange(id account.ID) *wire.Error {
+// checkState returns SYSTEM_BUSY if id has used its share forState. Some of that is left on a full
+// disk, so that consumers can drain it.
+func (d *Disk) checkState(id account.ID) *wire.Error {
 	room, ok := d.counts(id, 0)
 	if !ok {
 		return nil
@@ -140,21 +170,10 @@ func (d *Disk) AdmitChange(id account.ID) *wire.Error {
 	_, reserve := d.measure()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if h := d.holders[id]; h.state > max(room, reserve/16) {
-		return shareExceeded(id, h.bytes, room)
+	if h := d.holders[id]; h[forState] > max(room, reserve/16) {
+		return shareExceeded(id, h[forMessages], room)
 	}
 	return nil
-}
-
-// ChargeChange charges n bytes of the state log.
-func (d *Disk) ChargeChange(id account.ID, n int64) {
-	if _, ok := d.counts(id, 0); !ok || n == 0 {
-		return
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	h := d.holders[id]
-	d.holders[id] = holding{bytes: h.bytes + n, state: h.state + n, copies: h.copies}
 }
 
 // Review gives back what retention has freed, and replaces the promises by the result of pending:
@@ -162,7 +181,8 @@ func (d *Disk) ChargeChange(id account.ID, n int64) {
 // rollback leaves them wrong. Call it about once a second, from one goroutine.
 func (d *Disk) Review(pending func() int64) {
 	before := d.promised.Load() // later promises are kept, since pending may miss their messages
-	d.promised.Add(pending() - before)
+	promised := d.promised.Add(pending() - before)
+	d.keys.review(promised)
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -174,13 +194,13 @@ func (d *Disk) Review(pending func() int64) {
 	}
 	var charged int64
 	for _, h := range d.holders {
-		charged += h.bytes
+		charged += h[forMessages]
 	}
 	// A record does not name its user, so freed space is credited to all in proportion.
 	kept := min(float64(reserve-room)/float64(max(charged, 1)), 1)
 	scale := func(n int64) int64 { return int64(float64(n) * kept) }
 	for id, h := range d.holders {
-		d.holders[id] = holding{bytes: scale(h.bytes), state: scale(h.state), copies: scale(h.copies)}
+		d.holders[id] = holding{scale(h[forMessages]), scale(h[forCopies]), scale(h[forState])}
 	}
 }
 
@@ -193,7 +213,7 @@ func (d *Disk) Holders() map[account.ID]int64 {
 	defer d.mu.Unlock()
 	held := make(map[account.ID]int64, len(d.holders))
 	for id, h := range d.holders {
-		held[id] = h.bytes
+		held[id] = h[forMessages]
 	}
 	return held
 }

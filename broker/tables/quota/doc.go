@@ -4,6 +4,7 @@
 //	table.go  the quotas that administrators set, as a table of the state log
 //	meter.go  what a user or a topic has used, and how long its next request must wait
 //	disk.go   the users' shares of the disk
+//	writes.go what each record of the log costs, and which rate and which share pay for it
 //
 // # A producer over its quota
 //

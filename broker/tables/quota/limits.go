@@ -17,6 +17,21 @@ const (
 	sendBackBytesMax = 256 << 20
 	sendBackBytesMin = 4 << 10
 
+	// A user may write as many bytes of state as it may consume, but at least stateRateMin per
+	// second. Without a rate of bytes, each message that it may consume counts as
+	// stateMessageBytes.
+	stateRateMin      = 16 << 10
+	stateMessageBytes = 1 << 10
+	// These say how far it may be ahead of that. What a consumer needs least stops first, so that
+	// it keeps its locks and its membership.
+	progressDebtMax = 5 * time.Second
+	renewalDebtMax  = 10 * time.Second
+	changeDebtMax   = 20 * time.Second
+
+	// keysPeriod is how long the keys of a waiting message count at least: the default of
+	// timerMaxDelaySec.
+	keysPeriod = 3 * 24 * time.Hour
+
 	// quotasMax bounds the table, and subjectBytesMax a subject, so that the list fits one frame.
 	quotasMax       = 10_000
 	subjectBytesMax = 520

@@ -18,6 +18,7 @@ type Direction uint8
 const (
 	Produce Direction = iota
 	Consume
+	state // records that are no messages; see Writes
 )
 
 var processStart = time.Now()
@@ -29,7 +30,7 @@ func steadyNow() int64 { return int64(time.Since(processStart)) }
 type meter struct {
 	subject   string
 	isDefault bool       // it has no quota of its own
-	rates     [2][]*rate // by Direction
+	rates     [3][]*rate // by Direction
 	sentBack  *sendBacks // nil unless it has a rate for Produce
 }
 
@@ -67,10 +68,28 @@ func newMeter(subject string, own, fallback wire.Quota) *meter {
 	m.addRate(Produce, "produce_bytes", cmp.Or(own.ProduceBytes, fallback.ProduceBytes))
 	m.addRate(Consume, "consume_messages", cmp.Or(own.ConsumeMessages, fallback.ConsumeMessages))
 	m.addRate(Consume, "consume_bytes", cmp.Or(own.ConsumeBytes, fallback.ConsumeBytes))
-	if len(m.rates[Produce]) > 0 && strings.HasPrefix(subject, wire.SubjectUser) {
+	if !strings.HasPrefix(subject, wire.SubjectUser) {
+		return m
+	}
+	if len(m.rates[Produce]) > 0 {
 		m.sentBack = newSendBacks(subject)
 	}
+	m.addRate(state, stateRateName, stateRate(m.rates[Consume]))
 	return m
+}
+
+const stateRateName = "state_bytes"
+
+// stateRate returns the bytes of state per second that go with some rates for consuming. It is 0
+// without any, since no limit would then be enough for every consumer.
+func stateRate(consumed []*rate) (perSecond int64) {
+	for _, r := range consumed {
+		if r.isBytes {
+			return max(r.perSecond, stateRateMin)
+		}
+		perSecond = max(min(r.perSecond, math.MaxInt32)*stateMessageBytes, stateRateMin)
+	}
+	return perSecond
 }
 
 func (m *meter) addRate(d Direction, name string, perSecond int64) {
@@ -125,7 +144,7 @@ func (ms *Meters) add(m *meter, d Direction) {
 	}
 	ms.count += copy(ms.rates[ms.count:], m.rates[d])
 	switch {
-	case m.sentBack == nil:
+	case m.sentBack == nil, d == state:
 	case d == Produce:
 		ms.sentBack = m.sentBack
 	case m.sentBack.bytes.Load() > 0 && m.sentBack.usedUntil.Load() > steadyNow():
@@ -160,7 +179,7 @@ func (ms *Meters) Admit(messages, bytes int) (delay time.Duration, err *wire.Err
 		return 0, nil
 	}
 	now := steadyNow()
-	if err := ms.check(now); err != nil {
+	if err := ms.check(now, DelayMax); err != nil {
 		return 0, err
 	}
 	return ms.charge(now, messages, bytes), nil
@@ -179,7 +198,7 @@ func (ms *Meters) AdmitSendBack(bytes int) (delay time.Duration, err *wire.Error
 		debt.bytes.Store(0)
 	}
 	if debt.bytes.Load() >= sendBackBytesMax {
-		if err := ms.check(now); err != nil {
+		if err := ms.check(now, DelayMax); err != nil {
 			return 0, err
 		}
 	}
@@ -192,11 +211,11 @@ func (ms *Meters) AdmitSendBack(bytes int) (delay time.Duration, err *wire.Error
 }
 
 // Check returns the error of Admit, for a request whose size only Charge will know.
-func (ms *Meters) Check() *wire.Error { return ms.check(steadyNow()) }
+func (ms *Meters) Check() *wire.Error { return ms.check(steadyNow(), DelayMax) }
 
-func (ms *Meters) check(now int64) *wire.Error {
+func (ms *Meters) check(now int64, allowed time.Duration) *wire.Error {
 	r, debt := ms.tightest(now)
-	if debt <= DelayMax {
+	if debt <= allowed {
 		return nil
 	}
 	r.rejected.Add(1)

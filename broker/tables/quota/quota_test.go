@@ -172,7 +172,7 @@ func TestDiskShares(t *testing.T) {
 	expectWrites := func(id account.ID, want int64) {
 		t.Helper()
 		before := space.room
-		for space.room > 0 && d.Admit(id, 1) == nil {
+		for space.room > 0 && d.admit(id, forMessages, 1) == nil {
 			space.room--
 		}
 		if got := before - space.room; got != want {
@@ -180,19 +180,19 @@ func TestDiskShares(t *testing.T) {
 		}
 		d.Review(func() int64 { return pending })
 	}
-	d.Promise(pending)
+	d.promise(pending, 0)
 	expectWrites(alice, 2500)
 	expectWrites(bob, 250)
 	expectWrites(alice, 0)
-	if !space.short || d.AdmitChange(alice) != nil {
+	if !space.short || d.checkState(alice) != nil {
 		t.Error("expired files are kept, or a producer cannot commit offsets")
 	}
-	d.ChargeChange(bob, 251)
-	if d.AdmitChange(bob) == nil {
+	d.charge(bob, forState, 251)
+	if d.checkState(bob) == nil {
 		t.Error("changes of tables are not limited")
 	}
 
-	d.Promise(-500)
+	d.promise(-500, 0)
 	if left := d.promised.Load(); left != 1500 {
 		t.Errorf("%d bytes are still promised", left)
 	}
@@ -249,8 +249,8 @@ func (lastKilobyte) SetShortOfSpace(bool)      {}
 
 func TestCopiesHaveAShareOfTheirOwn(t *testing.T) {
 	d := NewDisk(lastKilobyte{}, func(account.ID) bool { return false })
-	for _, admit := range []func(account.ID, int64) *wire.Error{d.Admit, d.AdmitCopy} {
-		if first, second := admit(alice, 400), admit(alice, 400); first != nil || second == nil {
+	for _, s := range []share{forMessages, forCopies} {
+		if first, second := d.admit(alice, s, 400), d.admit(alice, s, 400); first != nil || second == nil {
 			t.Errorf("%v, and then %v", first, second)
 		}
 	}

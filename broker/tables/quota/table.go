@@ -281,13 +281,17 @@ type Usage struct {
 	Rejected  int64 // requests
 }
 
-// Usages returns the rates that are in force, in no particular order.
+// Usages returns the rates that are in force, in no particular order. No quota names a rate for
+// state, so that is listed only once it has been exceeded.
 func (t *Table) Usages() (list []Usage) {
 	t.mu.RLock()
 	meters := slices.AppendSeq(slices.Collect(maps.Values(t.users.byName)), maps.Values(t.topics.byName))
 	t.mu.RUnlock()
 	for _, m := range meters {
 		for _, r := range slices.Concat(m.rates[:]...) {
+			if r.name == stateRateName && r.delayed.Load() == 0 {
+				continue
+			}
 			list = append(list, Usage{m.subject, r.name, r.perSecond, r.used.Load(), r.delayed.Load(), r.rejected.Load()})
 		}
 	}

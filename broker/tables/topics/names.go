@@ -14,7 +14,7 @@ const (
 	BenchmarkTopic    = "BenchmarkTest"
 	OffsetMovedTopic  = "OFFSET_MOVED_EVENT"
 	ScheduleTopic     = message.ScheduleTopic
-	HalfTopic         = "RMQ_SYS_TRANS_HALF_TOPIC"
+	HalfTopic         = message.HalfTopic
 	OpHalfTopic       = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
 	rocksHalfTopic    = "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"
 	rocksOpHalfTopic  = "RMQ_SYS_ROCKSDB_TRANS_OP_HALF_TOPIC"

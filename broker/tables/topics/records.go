@@ -35,7 +35,8 @@ func (t *Table) planned(by account.ID, f func() ([]wire.TopicConfig, *wire.Error
 				return nil, wire.NewError(wire.ResponseSystemBusy, "topic "+names.Quote(name)+" is being deleted; try again")
 			}
 			owner, _ := t.resize(by, &configs[i])
-			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: owners.Encode(&configs[i], nil, owner)})
+			value := owners.Encode(&configs[i], nil, owner)
+			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: value, Account: by})
 		}
 		return entries, nil
 	}

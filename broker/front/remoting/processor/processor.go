@@ -69,7 +69,7 @@ type Deps struct {
 	Monitor    *monitor.Monitor
 	Access     *acl.Table // nil without access control
 	Quotas     *quota.Table
-	Disk       *quota.Disk // nil without policies
+	Writes     *quota.Writes
 	// Pulled is where the next pull of each group begins.
 	Pulled *offsets.Positions
 	Rates  *Rates
@@ -112,7 +112,6 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
-	AdmitSendBack(user account.ID, m *store.Message) (time.Duration, *wire.Error)
 	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
 	DeleteLightQueue(name string) error
@@ -215,7 +214,9 @@ func (s *service) serve(row *wire.SupportedCode, process Processor, r *Request) 
 
 	switch row.Charges {
 	case wire.StateRecords:
-		return s.chargeStateRecords(process, r)
+		if err := s.Writes.AdmitChange(r.Access.Account()); err != nil {
+			return err.Reply()
+		}
 	case wire.ReturnedMessages:
 		return s.chargeReturnedMessages(process, r)
 	}

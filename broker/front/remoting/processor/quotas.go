@@ -42,23 +42,3 @@ func (s *service) chargeReturnedMessages(process Processor, r *Request) wire.Rep
 	r.Delay = meters.Charge(count, len(reply.Body))
 	return reply
 }
-
-// chargeStateRecords runs a processor, and charges the state records that it causes to its user's
-// share of the disk.
-func (s *service) chargeStateRecords(process Processor, r *Request) wire.Reply {
-	if s.Disk == nil {
-		return process(r)
-	}
-	user := r.Access.Account()
-	if err := s.Disk.AdmitChange(user); err != nil {
-		return err.Reply()
-	}
-	before := s.State.Written()
-	reply := process(r)
-
-	// The records of other requests may have come in between, and this one cannot have caused
-	// much more than it has said.
-	const headerBytes, growth = 1 << 10, 8
-	s.Disk.ChargeChange(user, min(s.State.Written()-before, int64(headerBytes+growth*len(r.Cmd.Body))))
-	return reply
-}

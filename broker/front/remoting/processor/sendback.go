@@ -13,6 +13,7 @@ import (
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -73,16 +74,16 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	if s.Groups.Peek(h.Group) == nil {
 		return noSendBackGroup(h.Group)
 	}
-	r.Delay, rejection = s.Produce.AdmitSendBack(r.Access.Account(), &m)
-	if rejection != nil {
-		return rejection.Reply()
-	}
+	m.Account = r.Access.Account()
+	m.Purpose = account.SentBack
+	m.Settles = true
 
 	// After the response the consumer moves on, so a failover or a power cut that lost the retry
 	// would lose the message. Apache RocketMQ never waits here.
 	cfg := s.Config.Get()
 	replicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0
 	err := s.Produce.Send(&m, replicated || cfg.SyncFlushed())
+	r.Delay = s.Produce.Delay(m.Account)
 	if errors.Is(m.Err, store.ErrQueueGone) {
 		return success(nil, nil) // as if it had come just before the deletion of its topic
 	} else if err != nil {
