@@ -358,3 +358,49 @@ func TestRepeatedCommitWaitsForTheTier(t *testing.T) {
 		t.Errorf("code %d: %s", cmd.Code, cmd.Remark)
 	}
 }
+
+func TestAPoppedMessageKeepsNoExpiredFileOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	for _, filler := range []string{"other", "u", "root"} { // root has no share, and fills it completely
+		t.Run(filler, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			disk.SetCapacity(24<<20, 0)
+			b := Start(t, OnDisk(disk), With(pendingSettings...), WithACL())
+			b.AddUser("other", "Allow * Pub")
+			c := b.AddUser("u", "Allow * Pub,Sub")
+			c.Put("T", "k=x")
+			popped := c.ExpectPop(PopHeader("p", "T", 60_000), "x")
+			producer := b.As(filler)
+			sends := func() bool { return producer.Send(SendHeader("Other", 0, ""), make([]byte, 50_000)).Code == 0 }
+			for sends() {
+			}
+			b.Persist()
+			b.Admin.MustCall(wire.RequestUpdateBrokerConfig, nil, "fileReservedTime=0")
+			b.AwaitRetention(b.Store.Wrote() / 2)
+			if n := b.Stats().Retention.LostPopped; n > 0 {
+				t.Errorf("%d popped messages are lost", n)
+			}
+			b.Admin.MustCall(wire.RequestUpdateBrokerConfig, nil, "fileReservedTime=72")
+			disk.SetCapacity(1<<30, 0) // a deleted file is freed only a minute later
+			c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+			c.ExpectPop(PopHeader("p", "T", 60_000), "x'")
+		})
+	}
+}
+
+func TestASlaveKnowsTheCopyOfAPoppedMessage(t *testing.T) {
+	t.Parallel()
+	a, b := Start(t, AsGRPCReplica(), With(pendingSettings...), With("fileReservedTime=0")).Pair()
+	a.Admin.Put("T", "k=x")
+	popped := a.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x")
+	a.Admin.FillLog(a)
+	a.Store.SetShortOfSpace(true)
+	for _, replica := range []*Broker{a, b} {
+		replica.Persist()
+		replica.AwaitRetention(1)
+	}
+	a.HandOver(1, b, 2)
+	b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+	b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x'")
+}

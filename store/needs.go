@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"iter"
 	"sync/atomic"
 
@@ -57,6 +58,11 @@ type Backlog struct {
 	From  message.QueueOffset
 	// Count returns how many of the offsets [from, to) are pending messages. If it is nil, all are.
 	Count func(from, to message.QueueOffset) int64
+	// CopyForward, if set, copies those messages to the end of the log, so that they leave the
+	// backlog. Only the cleaner calls it.
+	CopyForward func(from, to message.QueueOffset) error
+	// Origin is the queue that the messages came from, if they are such copies.
+	Origin *Queue
 }
 
 func (b Backlog) count(from, to message.QueueOffset) int64 {
@@ -108,6 +114,27 @@ type backlogCounts [backlogKinds]int64
 
 // onlyInLog counts the pending messages in the log range [start, end) that the tier lacks.
 func (s *Store) onlyInLog(start, end message.PhyOffset) (counts backlogCounts, _ error) {
+	err := s.eachOnlyInLog(start, end, func(b Backlog, from, to message.QueueOffset) { counts[b.Kind] += b.count(from, to) })
+	return counts, err
+}
+
+// copyForward asks the services to do without f. It returns what is then left, as onlyInLog does.
+func (c *cleaner) copyForward(f *format.Segment) (backlogCounts, error) {
+	var failed error
+	err := c.s.eachOnlyInLog(f.Start, f.End, func(b Backlog, from, to message.QueueOffset) {
+		if b.CopyForward != nil {
+			failed = cmp.Or(failed, b.CopyForward(from, to))
+		}
+	})
+	if err := cmp.Or(err, failed); err != nil {
+		c.s.logger.Warn("copying popped messages out of an expired commitlog file failed", "file", f.Path, "err", err,
+			"hint", "add space, or delete the group or reset its offsets")
+	}
+	return c.s.onlyInLog(f.Start, f.End)
+}
+
+// eachOnlyInLog visits the parts of the backlogs that onlyInLog counts.
+func (s *Store) eachOnlyInLog(start, end message.PhyOffset, visit func(b Backlog, from, to message.QueueOffset)) error {
 	tier := s.tier.Load()
 	uploaded := tier != nil && end <= s.uploaded()
 	for _, b := range s.listBacklogs() {
@@ -120,13 +147,13 @@ func (s *Store) onlyInLog(start, end message.PhyOffset) (counts backlogCounts, _
 		}
 		switch {
 		case err != nil && !q.Gone():
-			return counts, err
+			return err
 		case err != nil, from == to, uploaded && (*tier).Holds(q, from):
 		default:
-			counts[b.Kind] += b.count(from, to)
+			visit(b, from, to)
 		}
 	}
-	return counts, nil
+	return nil
 }
 
 // awaitsUpload reports whether the log before end must stay because it is not in the tier. Only a

@@ -222,9 +222,13 @@ func (c *cleaner) warnIfStuck(f *format.Segment) {
 
 // deleteUnlessPending deletes f, the oldest log file, and reports whether it did. overdue is the
 // time since it has expired. Only with force does it take a pending message that the tier lacks,
-// except for one that has been popped for too long.
+// except for one that has been popped for too long and cannot be copied.
 func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, gone, force bool) bool {
 	lost, err := c.s.onlyInLog(f.Start, f.End)
+	needsOnlyCopies := lost[BacklogPopped] > 0 && (force || lost[BacklogDelayed]+lost[BacklogHalf] == 0)
+	if needsOnlyCopies && c.cannotWait(overdue) {
+		lost, err = c.copyForward(f)
+	}
 	if err != nil {
 		c.s.logger.Warn("cannot tell whether a commitlog file has pending messages", "file", f.Path, "err", err)
 	}
@@ -245,6 +249,12 @@ func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, 
 	}
 	c.noteLost(f.Path, lost, force)
 	return true
+}
+
+// cannotWait reports whether a file has expired and must go without waiting for acks.
+func (c *cleaner) cannotWait(overdue time.Duration) bool {
+	isShort := c.s.shortOfSpace.Load() || c.disk().forceRoom < 0
+	return overdue >= poppedHoldMax || (overdue >= 0 && isShort)
 }
 
 // age returns the age of the oldest log file, given its modification time. If the clock was ahead

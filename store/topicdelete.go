@@ -162,12 +162,17 @@ func (s *Store) HoldDeletions() (release func()) {
 // never had a message or have undispatched ones, and topics for which keep returns true. If one of
 // the others is protected, it deletes nothing and returns an error that matches ErrProtected.
 func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted []*Queue, err error) {
+	// The deletion of a queue ends its deliveries, even those whose messages were copied forward.
+	copied := map[*Queue]bool{}
+	for _, b := range s.listBacklogs() {
+		copied[b.Origin] = true
+	}
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	var expired []*Queue
 	s.queues.Each(func(q *Queue) bool {
 		isExpired := q.Max() > 0 && q.First() == q.Max() && q.Next() == q.Max()
-		if isExpired && !keep(q.Topic()) {
+		if isExpired && !copied[q] && !keep(q.Topic()) {
 			expired = append(expired, q)
 		}
 		return true

@@ -235,7 +235,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	defer s.awaitCopier(s.o.Offsets.OwnerOf(group, topic))()
 	return s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
 		var v message.View
-		if err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
+		if _, err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
 			sub.noteLost(d)
 		} else if err != nil {
 			store.ChargeFetch(err, sub.account())

@@ -28,6 +28,10 @@ func (sub *subscription) apply(e *entry) {
 		sub.applyConfirm(e)
 		return
 	}
+	if e.op == opCopy {
+		sub.applyCopy(e)
+		return
+	}
 	q := sub.queue(e.retry, e.id)
 	if q == nil {
 		q = sub.addQueue(e.retry, e.id)

@@ -89,8 +89,8 @@ func (sub *subscription) log(entries []entry) error {
 		BornHost: sub.s.o.Host}}
 
 	// A slave has only the log. Without a drop, it would bring a deleted group back. See
-	// noteUnlogged for the other entry.
-	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0] == acksMissing)
+	// noteUnlogged and copyRound for the other entries.
+	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0].op == opCopy || entries[0] == acksMissing)
 	if !w.record[0].Urgent {
 		w.record[0].Account, w.record[0].Purpose = sub.payerOf(entries)
 	}

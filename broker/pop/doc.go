@@ -66,7 +66,7 @@
 //	entry.go, commit.go, apply.go        logging and applying a change
 //	snapshot.go, replay.go, recover.go   restarts and slaves
 //	follow.go, admin.go                  offsets that others commit, resets and deletions
-//	retain.go                            what retention must keep
+//	retain.go, copies.go                 what retention must keep, and moving that out of its way
 //	kinds.go                             light queues, batch records, compaction and the tier
 //	lite.go                              the seam for lite topics
 //	takeover.go, modes.go                Apache RocketMQ's state; the choice between pull and POP

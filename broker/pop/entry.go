@@ -25,6 +25,9 @@ const (
 	// opConfirm says that a client has the delivery of offset; see receipts.go. It is stored as an
 	// opSkip with the Recipient in place of the pop time, which has no effect in release 0.1.0.
 	opConfirm
+	// opCopy says where the message of a delivery is now; see copies.go. It is stored as an opSkip
+	// with delivery.copyEnd in place of the due time, which has no effect in release 0.1.0.
+	opCopy
 )
 
 // flags describe a delivery. The values are stored.
@@ -84,7 +87,7 @@ func appendRecord(dst []byte, key subKey, entries []entry) []byte {
 	for i := range entries {
 		e := &entries[i]
 		kind := e.op
-		if kind == opConfirm {
+		if kind == opConfirm || kind == opCopy {
 			kind = opSkip
 		}
 		dst = append(dst, byte(kind), 0)
@@ -136,6 +139,8 @@ func parseRecord(data []byte, entries []entry) (subKey, []entry, error) {
 		}
 		if kind == opSkip && e.popTime != 0 {
 			e.op = opConfirm
+		} else if kind == opSkip && e.due > 0 {
+			e.op = opCopy
 		}
 		entries = append(entries, e)
 		f[2]++ // the offset, as in appendRecord

@@ -45,6 +45,11 @@ const (
 	// copiersMax is how many subscriptions copy expired messages or dead letters at a time.
 	copiersMax = 4
 
+	// urgentCopyBytesMax is how much of one expired file is copied even on a full disk. It fits a
+	// message of the default maxMessageSize, and leaves most of the store's room for urgent
+	// records.
+	urgentCopyBytesMax = 5 << 20
+
 	// Toward scanUnitsMax, reading a record counts as recordUnits, plus one per recordUnitBytes of
 	// its size and of the filter's cost.
 	recordUnits     = 32

@@ -152,7 +152,7 @@ func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store
 	if u.Hidden() || p.sub.s.o.Store.TopicDeletedAfter(p.r.Topic, u.Phy) {
 		return missing
 	}
-	m, got := p.read(source, offset, u)
+	m, got := p.read(source, offset, u, nil)
 	if got != taken {
 		return got
 	}

@@ -58,7 +58,7 @@ func (p *search) peekQueue(key subKey, source *store.Queue, from Handle, units [
 			continue
 		}
 
-		m, got := p.read(source, next, *c.Unit())
+		m, got := p.read(source, next, *c.Unit(), nil)
 		if got == left && !p.full {
 			break // the queue cannot be read now, and the peek will fail
 		}

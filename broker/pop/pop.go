@@ -134,6 +134,7 @@ type Service struct {
 	results    resultBudget
 	superseded recentSet
 	orphans    orphans
+	urgent     urgentCopies
 	boot       string // see RecipientOf
 	scratches  *sync.Pool
 	copiers    *account.Semaphore // bounds the memory for copying messages outside pops

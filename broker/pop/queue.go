@@ -18,7 +18,8 @@ type delivery struct {
 	owner  clients.ConnID
 	// recipient is the client that is known to have this renewed delivery, or 0.
 	recipient Recipient
-	index     int32 // in subscription.timeouts, or -1
+	copyEnd   message.QueueOffset // the offset after its copy in copyQueueID, or 0
+	index     int32               // in subscription.timeouts, or -1
 	Excuse
 }
 

@@ -101,7 +101,8 @@ func TestCorruptSnapshot(t *testing.T) {
 }
 
 func TestRetention(t *testing.T) {
-	for _, forced := range []bool{true, false} {
+	// The disk limit loses a popped message only with a file that has not expired.
+	for forced, hours := range map[bool]string{true: "72", false: "0"} {
 		run(t, func(f *fixture) {
 			f.put(0, "a")
 			f.pop("a")
@@ -137,7 +138,7 @@ func TestRetention(t *testing.T) {
 			}
 			f.pop("b'")
 			f.equal("lost", f.Service.Stats().Lost, 1)
-		}, "mappedFileSizeCommitLog=65536", "fileReservedTime=0")
+		}, "mappedFileSizeCommitLog=65536", "fileReservedTime="+hours)
 	}
 }
 

@@ -2,6 +2,8 @@ package pop
 
 import (
 	"cmp"
+	"iter"
+	"math"
 
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -23,8 +25,7 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 
 func (sub *subscription) appendBacklogs(list []store.Backlog) []store.Backlog {
 	for q := range sub.eachQueue {
-		first, ok := q.firstWatched(sub.s.o.Store.Now())
-		if !ok {
+		if q.live == 0 {
 			continue
 		}
 
@@ -33,35 +34,68 @@ func (sub *subscription) appendBacklogs(list []store.Backlog) []store.Backlog {
 		source := cmp.Or(q.source, sub.s.o.Store.LookupQueue(sub.names[q.retry], q.id))
 
 		// Compaction keeps its own copy of every message that is not superseded.
-		if source != nil && source.Compacted() == nil {
-			count := func(from, to message.QueueOffset) int64 { return sub.countDeliveries(q, from, to) }
-			from := max(first, source.First()) // reserve.time also ends a delivery
-			list = append(list, store.Backlog{Kind: store.BacklogPopped, Queue: source, From: from, Count: count})
+		if source == nil || source.Gone() || source.Compacted() != nil {
+			continue
+		}
+		list = backlog{sub, q, false}.appendTo(list, store.Backlog{Queue: source})
+		if copies := sub.s.copyQueue(); copies != nil {
+			list = backlog{sub, q, true}.appendTo(list, store.Backlog{Queue: copies, Origin: source})
 		}
 	}
 	return list
 }
 
-// firstWatched returns the offset of the first delivery that has yet to expire or to be retried. An
-// ordered one that has expired waits in place, like any unconsumed message. If it counted, a group
-// that has stopped would keep the log for ever.
-func (q *queue) firstWatched(now message.Millis) (offset message.QueueOffset, ok bool) {
-	for d := range q.each {
-		waitsInPlace := d.is(flagOrdered) && d.due <= now // a slave has no alarm to take it from the timeouts
-		if d.index >= 0 && !waitsInPlace {
-			return d.offset, true
-		}
-	}
-	return 0, false
+// backlog is those deliveries of a queue that are copied, or those that are not.
+type backlog struct {
+	sub    *subscription
+	queue  *queue
+	copied bool
 }
 
-// countDeliveries returns the number of such deliveries of q in [from, to). It takes mu.
-func (sub *subscription) countDeliveries(q *queue, from, to message.QueueOffset) (n int64) {
-	sub.visit(func(*subscription) {
-		for d := range q.each {
-			if d.index >= 0 && from <= d.offset && d.offset < to {
-				n++
+// each iterates over the deliveries that are stored in [from, to), and have yet to expire or to be
+// retried. An ordered one that has expired waits in place, like any unconsumed message. If it
+// counted, a group that has stopped would keep the log for ever. It requires mu.
+func (b backlog) each(from, to message.QueueOffset) iter.Seq[*delivery] {
+	now := b.sub.s.o.Store.Now()
+	return func(yield func(*delivery) bool) {
+		for d := range b.queue.each {
+			waitsInPlace := d.is(flagOrdered) && d.due <= now // a slave has no alarm to take it from the timeouts
+			isWatched := d.index >= 0 && !waitsInPlace
+			isInRange := d.isCopied() == b.copied && from <= d.storedAt() && d.storedAt() < to
+			if isWatched && isInRange && !yield(d) {
+				return
 			}
+		}
+	}
+}
+
+// appendTo completes listed and appends it, unless b is empty. It requires mu.
+func (b backlog) appendTo(list []store.Backlog, listed store.Backlog) []store.Backlog {
+	const none = math.MaxInt64
+	first := message.QueueOffset(none)
+	for d := range b.each(0, none) {
+		first = min(first, d.storedAt())
+		if !b.copied {
+			break // these are sorted
+		}
+	}
+	if first == none {
+		return list
+	}
+	listed.Kind = store.BacklogPopped
+	listed.From = max(first, listed.Queue.First()) // reserve.time also ends a delivery
+	listed.Count = b.count
+	if b.sub.registry == b.sub.s.registry { // a slave gets the copies of its master
+		listed.CopyForward = b.copyForward
+	}
+	return append(list, listed)
+}
+
+// count takes mu.
+func (b backlog) count(from, to message.QueueOffset) (n int64) {
+	b.sub.visit(func(*subscription) {
+		for range b.each(from, to) {
+			n++
 		}
 	})
 	return n

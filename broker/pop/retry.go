@@ -113,7 +113,7 @@ func (r *retryRound) readDue() *wire.Error {
 
 func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
 	var v message.View
-	err := r.sub.readAgain(&r.reader, d, &v)
+	_, err := r.sub.readAgain(&r.reader, d, &v)
 
 	// The minimum charge also bounds a round of small messages, so that its acks fit one record.
 	r.bytes += max(int(v.Size), resultBytesMax/entriesPerRecord)
@@ -333,13 +333,16 @@ func addCounts(a, b int32) int32 { return int32(min(int64(max(a, 0))+int64(b), m
 
 // unit returns the queue unit of a delivery.
 func (sub *subscription) unit(d *delivery) (store.Unit, error) {
-	source := sub.source(d.queue)
+	source, offset := sub.placeOf(d)
 
 	// A deleted queue counts as a missing message, like one that retention has removed.
 	if source == nil || source.Gone() {
 		return store.Unit{}, store.ErrOutOfRange
 	}
-	u, err := source.UnitAt(d.offset)
+	if d.isCopied() && offset >= source.Max() && offset < source.Next() {
+		return store.Unit{}, errCopyUndispatched
+	}
+	u, err := source.UnitAt(offset)
 	if err == nil && !hasMessage(&u) {
 		err = store.ErrNoRecord
 	}
@@ -347,12 +350,17 @@ func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 }
 
 // readAgain reads the record of a delivery into new memory.
-func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *message.View) error {
+func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *message.View) ([]byte, error) {
 	u, err := sub.unit(d)
-	if err == nil {
-		_, err = reader.Read(d.queue.source, nil, d.offset, u, v)
+	if err != nil {
+		return nil, err
 	}
-	return err
+	source, offset := sub.placeOf(d)
+	record, err := reader.Read(source, nil, offset, u, v)
+	if err != nil || !d.isCopied() {
+		return record, err
+	}
+	return sub.unwrap(record[:0], d, v)
 }
 
 // noteLost reports a delivery whose message can no longer be read.

@@ -408,7 +408,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 		next = c.Offset() // offsets can have gaps
 		if u := c.Unit(); units.admits(u) {
 			var got outcome
-			if got, err = p.take(q, next, *u, 0, true); got == left {
+			if got, err = p.take(q, next, *u, 0, nil); got == left {
 				break
 			}
 		}
@@ -478,7 +478,7 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 
 		got := missing
 		if u, cause := p.sub.unit(d); cause == nil {
-			got, err = p.take(q, d.offset, u, repeats, false)
+			got, err = p.take(q, d.offset, u, repeats, d)
 		} else if !isMissing(cause) {
 			got = p.leave(cause)
 		}

@@ -172,6 +172,9 @@ func (sub *subscription) image(yield func(entry) bool) {
 			if d.recipient != 0 && !yield(d.confirmation(d.recipient)) {
 				return
 			}
+			if d.isCopied() && !yield(d.copyEntry(d.copyEnd)) {
+				return
+			}
 		}
 
 		// Only now is it safe to pass the acknowledged messages after the last delivery.

@@ -22,10 +22,11 @@ const (
 	missing         // deleted or corrupt
 )
 
-// take reads a message and adds it to the result. fresh is set unless it has a delivery.
-func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeats int32, fresh bool) (outcome, *wire.Error) {
+// take reads a message and adds it to the result. earlier is its delivery, or nil.
+func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeats int32, earlier *delivery) (outcome, *wire.Error) {
 	r := p.r
-	m, got := p.read(q.source, offset, u)
+	fresh := earlier == nil
+	m, got := p.read(q.source, offset, u, earlier)
 	if got != taken {
 		return got, nil
 	}
@@ -123,9 +124,12 @@ func (s *Service) belongsTo(key subKey, retry uint8, v *message.View) bool {
 		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), wire.RetryPrefix)) == nil
 }
 
-// read appends a record to the result, within the limits on its size.
-func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome) {
+// read appends a record to the result, within the limits on its size. earlier is as for take.
+func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit, earlier *delivery) (*Message, outcome) {
 	res := p.res
+	if earlier.isCopied() {
+		source, offset = p.sub.placeOf(earlier)
+	}
 
 	// Resolving the unit of a batch may read the queue's file, and a large record takes long to
 	// copy.
@@ -165,6 +169,9 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	m := &res.Messages[len(res.Messages)-1]
 	start := len(*res.buf)
 	buf, err := p.readRecord(source, *res.buf, offset, u, &m.View)
+	if err == nil && earlier.isCopied() {
+		buf, err = p.sub.unwrap(buf[:start], earlier, &m.View)
+	}
 	if err != nil {
 		res.Messages = res.Messages[:len(res.Messages)-1]
 		res.budget.release(res.account, copies*size)

@@ -93,7 +93,8 @@ func (w *Writes) Admit(batch []store.Message) *wire.Error {
 		}
 		if first.Account.IsTenant() {
 			_, bytes := w.price(batch[:n])
-			if err := w.charge(first.Account, first.Purpose, bytes); err != nil {
+			err := w.charge(first.Account, first.Purpose, bytes)
+			if err != nil && !first.Urgent { // such a record frees space, and the store limits it
 				return err
 			}
 		}
@@ -135,6 +136,11 @@ func (w *Writes) charge(by account.ID, purpose account.Purpose, bytes int) *wire
 		return w.Disk.admit(by, forMessages, n)
 	case account.Kept:
 		return w.Disk.admit(by, forCopies, n)
+	case account.KeptAgain: // without a rate, a user could gather messages that never expire
+		if err := w.Disk.admit(by, forCopies, n); err != nil {
+			return err
+		}
+		w.chargeRate(Consume, by, bytes)
 	case account.Changed: // the table has changed already; see AdmitChange
 		w.chargeRate(state, by, bytes)
 		w.Disk.charge(by, forState, n)

@@ -1,0 +1,161 @@
+package pop
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"peregrine/internal/account"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// A message can stay invisible for a year, and its log file would keep all later ones from
+// expiring. When retention cannot wait, the message is therefore copied to a second queue of the
+// POP log, and an opCopy tells the delivery. Its handle, its due time and its place in the order
+// stay as they are. The body of the copy is a label, followed by the whole record.
+//
+// Retention syncs the log before it deletes the file, so no crash can take both.
+
+// copyQueueID is that queue.
+const copyQueueID = 1
+
+var errCopyUndispatched = errors.New("it has just been copied out of an expired file; try again")
+
+// copyQueue is nil before the first copy.
+func (s *Service) copyQueue() *store.Queue { return s.o.Store.LookupQueue(logTopic, copyQueueID) }
+
+// isCopied accepts nil.
+func (d *delivery) isCopied() bool { return d != nil && d.copyEnd > 0 }
+
+// storedAt returns the offset of the copy, or else of the message itself.
+func (d *delivery) storedAt() message.QueueOffset {
+	if d.isCopied() {
+		return d.copyEnd - 1
+	}
+	return d.offset
+}
+
+// placeOf returns where the message of d is read. The queue may be nil.
+func (sub *subscription) placeOf(d *delivery) (*store.Queue, message.QueueOffset) {
+	if d.isCopied() {
+		return sub.s.copyQueue(), d.storedAt()
+	}
+	return sub.source(d.queue), d.offset
+}
+
+func (d *delivery) copyEntry(copyEnd message.QueueOffset) entry {
+	e := d.queue.entry(opCopy, d.offset)
+	e.due = message.Millis(copyEnd)
+	return e
+}
+
+func (sub *subscription) applyCopy(e *entry) {
+	if q := sub.queue(e.retry, e.id); q != nil {
+		if d := q.find(e.offset); d != nil {
+			d.copyEnd = message.QueueOffset(e.due)
+		}
+	}
+}
+
+// labelOf returns the start of the body of a copy. If corruption shortens the log, the copy of
+// another tenant's message can get the same offset.
+func (sub *subscription) labelOf(d *delivery) []byte {
+	return appendRecord(nil, sub.subKey, []entry{d.copyEntry(0)})
+}
+
+// unwrap appends the record inside v, the copy for d, to dst, and decodes it into v.
+func (sub *subscription) unwrap(dst []byte, d *delivery, v *message.View) ([]byte, error) {
+	record, isOwn := bytes.CutPrefix(v.Body, sub.labelOf(d))
+	b := append(dst, record...)
+	if !isOwn || message.ParseView(b[len(dst):], v) != nil {
+		return dst, store.ErrNoRecord
+	}
+	return b, nil
+}
+
+// copyForward is store.Backlog.CopyForward. Pops and acks go on between its rounds.
+func (b backlog) copyForward(from, to message.QueueOffset) (err error) {
+	// The list is made once, or a consumer could keep retention here by popping more.
+	var list []*delivery
+	b.sub.visit(func(*subscription) { list = slices.Collect(b.each(from, to)) })
+	for len(list) > 0 && err == nil && b.sub.s.isMaster() {
+		done := len(list)
+		b.sub.visit(func(sub *subscription) { done, err = sub.copyRound(list) })
+		list = list[done:]
+	}
+	if err != nil {
+		return fmt.Errorf("group %s, topic %s: %w", b.sub.group, b.sub.topic, err)
+	}
+	return nil
+}
+
+// copyRound copies the messages of the first deliveries, and returns their number.
+func (sub *subscription) copyRound(list []*delivery) (done int, err error) {
+	var reader store.MessageReader
+	var entries []entry
+	list = list[:min(len(list), entriesPerRecord)]
+	for size := 0; done < len(list) && size < resultBytesMax && err == nil; done++ {
+		d := list[done]
+		if d.queue == nil {
+			continue // it has ended meanwhile
+		}
+		var m *store.Message
+		if m, err = sub.appendCopy(&reader, d); err == nil {
+			entries = append(entries, d.copyEntry(m.QueueOffset+1))
+			size += m.Size()
+		}
+	}
+	if len(entries) == 0 {
+		return done, err
+	}
+
+	// commit would apply them even without a record, and a crash would then lose the messages.
+	if err := sub.log(entries); err != nil {
+		return done, err
+	}
+	sub.applyAll(entries)
+	return done, err
+}
+
+func (sub *subscription) appendCopy(reader *store.MessageReader, d *delivery) (*store.Message, error) {
+	// A corrupt message gets an empty copy. It then holds no file, and its retry reports it.
+	record, err := sub.readAgain(reader, d, new(message.View))
+	if err != nil && !isMissing(err) {
+		return nil, err
+	}
+	body := append(sub.labelOf(d), record...)
+	batch := []store.Message{{
+		Record:  message.Record{Topic: logTopic, QueueID: copyQueueID, Body: body, BodyCRC: message.BodyCRC(body), BornHost: sub.s.o.Host},
+		Account: sub.account(), Purpose: account.Kept, Settles: true,
+	}}
+	m := &batch[0]
+	if d.isCopied() {
+		m.Purpose = account.KeptAgain
+	}
+	err = sub.append(batch)
+	if errors.Is(err, store.ErrDiskFull) && sub.s.urgent.take(sub.s.o.Store.MinPhy(), m.Size()) {
+		m.Urgent = true // only the deletion of the file can make room
+		err = sub.append(batch)
+	}
+	return m, err
+}
+
+// urgentCopies counts what was copied out of the oldest file on a full disk. Only the store's
+// cleaner uses it.
+type urgentCopies struct {
+	file  message.PhyOffset
+	bytes int
+}
+
+func (u *urgentCopies) take(file message.PhyOffset, n int) bool {
+	if file != u.file {
+		*u = urgentCopies{file: file}
+	}
+	if u.bytes+n > urgentCopyBytesMax {
+		return false
+	}
+	u.bytes += n
+	return true
+}
