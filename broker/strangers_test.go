@@ -126,6 +126,19 @@ func TestAConnectionThatGuessesIsClosed(t *testing.T) {
 	b.login("modest", "Other")
 }
 
+func TestGuessesInRouteQueriesAreCountedAndSlowed(t *testing.T) {
+	b := addTenants(t, Start(t, withNamesrv(t)))
+	c := DialAs(t, b.NamesrvAddr(), "modest", "wrong")
+	header := wire.GetRouteInfoRequestHeader{Topic: "missing"}
+	c.ExpectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, header, "")
+	if b.Access().Stats().Unauthenticated == 0 {
+		t.Error("the guess is not counted")
+	}
+	guess, _ := c.Signer.AppendSigned(nil, c.FrameOf(wire.RequestGetRouteInfoByTopic, header))
+	_ = c.WriteRaw(bytes.Repeat(guess, 200), 0)
+	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
+}
+
 func TestReconnectingGivesNoMoreGuesses(t *testing.T) {
 	for name, guess := range map[string]func(b tenants, user string) string{
 		"Remoting": func(b tenants, user string) string {

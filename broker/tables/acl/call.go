@@ -13,8 +13,9 @@ import (
 // everything.
 type Call struct {
 	Principal
-	source  netip.AddrPort
-	isBound bool // the signature has a wire.Binding
+	source     netip.AddrPort
+	isBound    bool // the signature has a wire.Binding
+	hasGuessed bool
 
 	// For the audit log, which is not rate limited and so records only permitted requests.
 	permitted bool

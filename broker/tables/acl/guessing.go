@@ -25,6 +25,20 @@ func IsUnauthenticated(err *wire.Error) bool {
 	return err == errCredentials || err == ErrGuessing || err == errUnsigned
 }
 
+// HasGuessed reports whether a request that needs no password is served despite a wrong one.
+func (c *Call) HasGuessed() bool { return c.hasGuessed }
+
+// noteGuess follows such a password for a name, whose user u may be nil. A right one would have
+// given the connection its account, so the client can tell the difference.
+func (c *Call) noteGuess(name []byte, u *User, err *wire.Error) {
+	// Clients sign their route queries, and a name server without a broker does not know them.
+	// Slowing only the names that it knows would reveal those.
+	c.hasGuessed = c.rule.table.hasClients
+	if u != nil {
+		_ = c.reject(clip(name), err.Remark)
+	}
+}
+
 // unknownUser is checked in place of a missing user, so that refusing one takes as long as a wrong
 // password.
 var unknownUser = &User{key: newMACKey("")}
@@ -34,19 +48,48 @@ var unknownUser = &User{key: newMACKey("")}
 //
 // Each pair has a token bucket, which is stored as the time at which it is full again. Pairs are
 // hashed into a fixed table, so inventing names neither takes memory nor resets a bucket.
+//
+// With enough names, one address can empty the buckets of other pairs. So an empty bucket counts
+// only for an address that has itself failed that often. Each address has two buckets for that, and
+// the chance that another one has the same two is one in four billion.
 type failures struct {
-	fullAt [failureBuckets]atomic.Int64 // see message.SteadyNow
+	ofPair    [failureBuckets]bucket
+	ofAddress [2][failureBuckets]bucket
+}
+
+type bucket struct {
+	fullAt atomic.Int64 // see message.SteadyNow
+}
+
+// lacks reports whether more than n tokens are used.
+func (b *bucket) lacks(n, now int64) bool {
+	fullAt := b.fullAt.Load()
+	return fullAt != 0 && fullAt-now > n*failureRefillMillis
+}
+
+func (b *bucket) take(now int64) {
+	if before := b.fullAt.Load(); before == 0 || before < now {
+		b.fullAt.CompareAndSwap(before, now)
+	}
+	if !b.lacks(2*failureBurst, now) { // or a flood would leave its address a debt of days
+		b.fullAt.Add(failureRefillMillis)
+	}
 }
 
 var failureSeed = maphash.MakeSeed()
 
 // hot: 0 allocs.
-func (f *failures) bucket(source netip.Addr, name []byte) *atomic.Int64 {
+func (f *failures) buckets(source netip.Addr, name []byte) [3]*bucket {
 	address := source.As16()
 	if source.Unmap().Is6() {
 		clear(address[8:]) // as in account.Address
 	}
-	return &f.fullAt[(31*maphash.Bytes(failureSeed, address[:])+maphash.Bytes(failureSeed, name))%failureBuckets]
+	hash := maphash.Bytes(failureSeed, address[:])
+	return [...]*bucket{
+		&f.ofPair[(31*hash+maphash.Bytes(failureSeed, name))%failureBuckets],
+		&f.ofAddress[0][hash%failureBuckets],
+		&f.ofAddress[1][hash>>32%failureBuckets],
+	}
 }
 
 // check verifies credentials for a name, whose user u may be nil. established is the account of
@@ -60,18 +103,18 @@ func (f *failures) check(source netip.Addr, name []byte, u *User, established ac
 		}
 		return nil
 	}
-	fullAt, now := f.bucket(source, name), int64(message.SteadyNow())
-	before := fullAt.Load()
-	if before != 0 && before-now > failureBurst*failureRefillMillis {
+	buckets := f.buckets(source, name)
+	now := int64(message.SteadyNow())
+	hasTokens := func(b *bucket) bool { return !b.lacks(failureBurst, now) }
+	if !slices.ContainsFunc(buckets[:], hasTokens) {
 		return ErrGuessing
 	}
 	if verify(cmp.Or(u, unknownUser)) && u != nil {
 		return nil
 	}
-	if before == 0 || before < now {
-		fullAt.CompareAndSwap(before, now)
+	for _, b := range buckets {
+		b.take(now)
 	}
-	fullAt.Add(failureRefillMillis)
 	return errCredentials
 }
 

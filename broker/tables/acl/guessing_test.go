@@ -36,3 +36,22 @@ func TestGuessesAreLimitedByAddressAndName(t *testing.T) {
 		}
 	})
 }
+
+func TestOneAddressLocksNoOtherOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, u := new(failures), &User{account: account.User("u")}
+		stranger := netip.MustParseAddr("10.0.0.1")
+		for i := range 3000 {
+			name := fmt.Append(nil, i)
+			for f.check(stranger, name, nil, account.None, func(*User) bool { return false }) != ErrGuessing {
+			}
+		}
+		host := stranger
+		for range 1000 {
+			host = host.Next()
+			if err := f.check(host, []byte("u"), u, account.None, func(*User) bool { return true }); err != nil {
+				t.Fatalf("%v: %v", host, err)
+			}
+		}
+	})
+}

@@ -303,6 +303,8 @@ func (r *Rule) begin(source netip.AddrPort, name []byte, established account.ID,
 		}
 		_ = c.reject(clip(name), reason)
 		return c, err
+	} else if len(name) > 0 && IsUnauthenticated(err) {
+		c.noteGuess(name, u, err)
 	}
 	return c, c.admit()
 }
