@@ -179,3 +179,16 @@ func TestSilentMembersLeaveWithTheirRights(t *testing.T) {
 		testutil.Eventually(t, "the members to leave", func() bool { return fmt.Sprint(b.Parts().Clients.ConsumerIDs("G")) == "[stays]" })
 	}
 }
+
+func TestWaitingMessagesOfADeletedTopicCannotBeViewed(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithACL())
+	c := b.AddUser("u", "Allow Topic:T Pub,Get")
+	for _, properties := range []string{"DELAY\x0118\x02", InAnHour, "TRAN_MSG\x01true\x02PGROUP\x01p\x02"} {
+		view := wire.ViewMessageRequestHeader{Offset: OffsetOf(t, b.Admin.MustSend(SendHeader("T", 0, properties), []byte("x")))}
+		c.ExpectReply(0, wire.RequestViewMessageByID, view, "")
+		b.Admin.DeleteTopic("T")
+		b.Admin.CreateTopic("T", 1)
+		c.ExpectReply(wire.ResponseSystemError, wire.RequestViewMessageByID, view, "")
+	}
+}

@@ -225,7 +225,7 @@ func (l *loader) add(s Setting) {
 	name, _ := canonicalName(s.Key)
 	if _, known := l.reasons[s.Key]; !known && !l.fields[name] {
 		if meant := l.resemblesProtection(s); meant != "" {
-			l.fail(s, "no such key; did you mean "+meant+"?")
+			l.fail(s.withoutValue(), "no such key; did you mean "+meant+"?")
 			return
 		}
 	}
@@ -286,6 +286,7 @@ func (l *loader) reportIgnored(s Setting) {
 		l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, reason})
 		return
 	}
+	s = s.withoutValue()
 	suggestion := ""
 	if len(l.report.Unknown) < suggestMax {
 		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.fields)))

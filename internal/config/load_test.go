@@ -467,3 +467,16 @@ func TestOldKeyForLocksKeepsItsMeaning(t *testing.T) {
 		}
 	}
 }
+
+func TestTheValueOfAnUnknownKeyIsNotShown(t *testing.T) {
+	for _, setting := range []string{"peregrine.clusterSecrt=hunter2", "tlsKeyPasswrd=hunter2"} {
+		_, report, err := Load([]string{setting}, func(string) string { return "" }, os.ReadFile)
+		shown := fmt.Sprint(err)
+		if err == nil {
+			shown = fmt.Sprint(report.Unknown)
+		}
+		if key, value, _ := strings.Cut(setting, "="); !strings.Contains(shown, key) || strings.Contains(shown, value) {
+			t.Error(shown)
+		}
+	}
+}

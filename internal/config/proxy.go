@@ -138,7 +138,7 @@ func (l *loader) reportIgnoredOfProxy(s Setting) {
 	if l.warnOfDifference(proxyDifferences, s) {
 		return
 	}
-	s.Value = "…" // it may be a secret
+	s = s.withoutValue()
 	for _, k := range ignoredKeys(proxyGroups, proxyDifferences) {
 		if k.name == s.Key {
 			l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, k.reason})

@@ -55,6 +55,12 @@ func (s Setting) String() string {
 	return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, Redact(s.Key, s.Value))
 }
 
+// withoutValue is for an unknown key, which may be a misspelled one for a secret.
+func (s Setting) withoutValue() Setting {
+	s.Value = "…"
+	return s
+}
+
 // Redact returns value for display, or a placeholder if key may hold a secret. It also hides
 // credentials in JSON, whose key may be misspelled, and a password in a URL.
 func Redact(key, value string) string {

@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -31,6 +32,19 @@ func authorizeReading(r *Request, v *message.View) *wire.Error {
 		return nil
 	}
 	return r.Access.For(acl.Pub).Authorize(resourceOf(v))
+}
+
+// readMessage is store.Store.ReadMessage for a request that reveals the message. One that waits for
+// a deleted topic is hidden like that topic's others, since the name may now be another tenant's.
+func (s *service) readMessage(at message.PhyOffset, v *message.View) ([]byte, error) {
+	record, err := s.Store.ReadMessage(at, v, s.Engine.WaitDispatched)
+	if err != nil || !topics.HoldsOthers(v.Topic) {
+		return record, err
+	}
+	if real, _ := message.GetProperty(v.Properties, message.PropertyRealTopic); s.Store.TopicDeletedAfter(string(real), at) {
+		return nil, store.ErrNoRecord
+	}
+	return record, nil
 }
 
 // withoutForeignRetries removes, in place, the records that topics.IsForeignRetry is true of. It

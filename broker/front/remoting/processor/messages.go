@@ -106,7 +106,7 @@ func queryNotFound(why string) wire.Reply {
 // record at a log offset, unless it is corrupt, not yet visible, or not of the request's topic.
 func (s *service) viewMessage(r *Request, h wire.ViewMessageRequestHeader) wire.Reply {
 	var v message.View
-	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.Engine.WaitDispatched)
+	record, err := s.readMessage(message.PhyOffset(h.Offset), &v)
 	if err == nil {
 		if err := authorizeReading(r, &v); err != nil {
 			return err.Reply()

@@ -49,7 +49,7 @@ func (s *service) consumeDirectly(r *Request, h wire.ConsumeMessageDirectlyReque
 			return failure(wire.ResponseSystemError, "msgId: "+err.Error())
 		}
 		var v message.View
-		if body, err = s.Store.ReadMessage(at, &v, s.Engine.WaitDispatched); err != nil {
+		if body, err = s.readMessage(at, &v); err != nil {
 			r.awaits(err)
 			return failure(wire.ResponseSystemError, "no message for msgId "+names.Quote(h.MsgID)+": "+err.Error())
 		}

@@ -148,7 +148,7 @@ func noSendBackGroup(group string) wire.Reply {
 // readSentBack reads the message that h names into v. It returns the response if the request must
 // be rejected, and otherwise nil.
 func (s *service) readSentBack(r *Request, h *wire.ConsumerSendMsgBackRequestHeader, v *message.View) *wire.Reply {
-	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), v, s.Engine.WaitDispatched); err != nil {
+	if _, err := s.readMessage(message.PhyOffset(h.Offset), v); err != nil {
 		if r.awaits(err) {
 			return new(forNow(r, r.unreadable(err)))
 		}
