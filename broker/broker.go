@@ -271,6 +271,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 			b.server.SampleRates()
 			b.stats.Sample(b.store.Now())
 		case <-b.accessChanged:
+			b.gateway.UsersChanged()
 			b.grpc.EndRevoked()
 			b.clients.RemoveRevoked()
 		case <-scan.C:

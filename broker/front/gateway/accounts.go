@@ -27,6 +27,9 @@ func (c *conn) Trust() {
 func (k *link) trusted(user account.ID) {
 	k.client.Trust()
 	if user != account.None {
+		if k.client.net.Account().IsAddress() {
+			k.client.hasForeignUser = true
+		}
 		chargeTo(k.client.net, user)
 		chargeTo(k.net, user)
 	}

@@ -31,6 +31,9 @@ type conn struct {
 	outlived bool // it has been served by an earlier broker
 	closed   bool
 
+	revoked        time.Time // since when its user is gone, or zero
+	hasForeignUser bool      // only a master has recognized its user, and reports the end of that
+
 	// For requests that are not simply served here.
 	upstreams []*upstream
 	unrouted  queue     // waiting for the broker of this process, or for a name server
@@ -179,6 +182,7 @@ func (c *conn) reviewLater() {
 // review does whatever the present state calls for.
 func (c *conn) review() {
 	c.element.Remove()
+	c.reviewUser()
 	if c.inbound != nil {
 		c.inbound.review()
 		return

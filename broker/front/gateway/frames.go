@@ -42,6 +42,7 @@ const (
 	frameProbe                             // the master asks for a ping of the client
 	frameProbed                            // the client has answered that
 	frameCancel                            // the client has reset a closed stream, whose receipt is the id
+	frameRevoked                           // the master has deleted or disabled the client's user
 )
 
 // linkFrame is a frame of a link's own.

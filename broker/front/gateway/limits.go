@@ -93,3 +93,7 @@ const (
 	fetchesMax             = 64
 	topicBytesMax          = 255
 )
+
+// revokedGrace is how long a connection outlasts its user. It is the clients' timeout, so that the
+// requests under way get a response that says why, and so does an administrator who deletes itself.
+const revokedGrace = 3 * time.Second

@@ -242,6 +242,8 @@ func (k *link) receiveOwn(f linkFrame) {
 		k.isRead = true
 	case frameTrust:
 		k.trusted(account.User(string(f.payload)))
+	case frameRevoked:
+		k.client.closeRevoked()
 	case frameProbe:
 		k.probe()
 	case framePart:

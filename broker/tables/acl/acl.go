@@ -280,6 +280,12 @@ func (t *Table) IsSuper(id account.ID) bool {
 	return u != nil && u.super
 }
 
+// IsEnabled reports whether a user exists and is not disabled.
+func (t *Table) IsEnabled(name string) bool {
+	u := t.find([]byte(name))
+	return u != nil && !u.disabled
+}
+
 // Export returns the users of ACL 2.0, with their passwords. The policies must not be modified.
 func (t *Table) Export() State { return t.users.Load().state() }
 

@@ -1,0 +1,45 @@
+package gateway
+
+import (
+	"errors"
+	"time"
+)
+
+// A connection keeps the account of its first user, and the trust that comes with it. So it must
+// end with that user, or an operator could not get rid of a tenant.
+
+var errUserGone = errors.New("its user has been deleted or disabled")
+
+// UsersChanged has all connections reviewed. It does not block.
+func (g *Gateway) UsersChanged() { g.reviewAll() }
+
+// reviewUser closes c once its user has been gone for revokedGrace.
+func (c *conn) reviewUser() {
+	switch {
+	case c.closed || !c.hasLostUser():
+		c.revoked = time.Time{}
+	case c.revoked.IsZero():
+		c.revoked = time.Now()
+		c.reviewLater()
+	case time.Since(c.revoked) < revokedGrace:
+		c.reviewLater()
+	default:
+		c.closeRevoked()
+	}
+}
+
+func (c *conn) hasLostUser() bool {
+	b := c.loop.state.broker
+	name := c.net.Account().Username()
+	knowsUsers := b != nil && b.Access != nil && !c.hasForeignUser
+	return knowsUsers && name != "" && !b.Access.IsEnabled(name)
+}
+
+func (c *conn) closeRevoked() {
+	if c.inbound != nil { // its other end may be a proxy, which knows no users
+		c.inbound.clientLeft = true
+		writeFrame(c.net, frameRevoked, 0, nil)
+	}
+	c.net.KeepReading()
+	c.net.CloseAfterIteration(errUserGone)
+}
