@@ -79,7 +79,7 @@ func (b *Broker) openServices() (err error) {
 	b.lite = lite.New(lite.Options{
 		Config: b.live, Store: b.store, Light: b.light, Appender: b.produce, Log: b.state, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Host: b.storeHost, Logger: b.logger, Ledgers: b.ledgers,
-		FS: b.fs, Lost: b.losses.count, Writes: b.writes,
+		FS: b.fs, Lost: b.losses.count, Pops: b.pops, Writes: b.writes,
 	})
 	b.pops.ServeLite(b.lite)
 	b.deletions = deletion.New(deletion.Options{

@@ -29,6 +29,8 @@ type delivery struct {
 	due                message.Millis // 0 once it has expired, whatever the clock does afterwards
 	repeats            int32          // earlier counted deliveries
 
+	copyEnd message.QueueOffset // see pop.History
+
 	acked     bool // before an earlier one
 	wasAcked  bool // in this delivery or an earlier one
 	suspended bool // it does not count as an attempt
@@ -66,9 +68,9 @@ func (list deliveries) historyOf(offset message.QueueOffset) pop.History {
 	case d == nil:
 		return pop.History{}
 	case d.suspended && !d.excuse.IsUsedUp():
-		return pop.History{Count: d.repeats, Acked: d.wasAcked}
+		return pop.History{Count: d.repeats, Acked: d.wasAcked, CopyEnd: d.copyEnd}
 	}
-	return pop.History{Count: d.repeats + 1, Acked: d.wasAcked}
+	return pop.History{Count: d.repeats + 1, Acked: d.wasAcked, CopyEnd: d.copyEnd}
 }
 
 // excuseFollowers keeps the deliveries after the first from counting as attempts, unless their
@@ -310,14 +312,14 @@ func (s *Service) ChangeInvisible(group, parent string, h pop.Handle, invisible 
 }
 
 // Locate implements pop.Lite.
-func (s *Service) Locate(group, parent string, h pop.Handle) (*store.Queue, int32, account.ID, *wire.Error) {
+func (s *Service) Locate(group, parent string, h pop.Handle) (*store.Queue, pop.History, account.ID, *wire.Error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ch, d, isCurrent := s.lookup(group, parent, h)
 	if !isCurrent || d.acked {
-		return nil, 0, account.None, pop.ErrStaleHandle
+		return nil, pop.History{}, account.None, pop.ErrStaleHandle
 	}
-	return s.o.Light.View(s.o.Light.RangeOf(ch.queue)), d.repeats, ch.batch.holder.Account, nil
+	return s.o.Light.View(s.o.Light.RangeOf(ch.queue)), pop.History{Count: d.repeats, CopyEnd: d.copyEnd}, ch.batch.holder.Account, nil
 }
 
 // Confirm implements pop.Lite.

@@ -52,6 +52,36 @@ func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 	c.Broker.AwaitRetention(1)
 }
 
+func TestInvisibleLiteMessagesOutliveTheirFile(t *testing.T) {
+	t.Parallel()
+	b := Start(t, OnDisk(faultfs.New()), With(ExpiringCompaction...))
+	c := NewLiteConsumer(b)
+	c.Subscribe("a")
+	c.SendLite("a0 a1 a2")
+	held := c.Gets("a0 a1 a2")
+	b.Store.SetShortOfSpace(true)
+	for range 2 { // the second time, the copies expire
+		end := b.Store.Wrote()
+		c.FillLog(b)
+		b.AwaitRetention(end)
+	}
+	c.MustCall(wire.RequestCleanExpiredConsumeQueue, nil, "")
+	b.Restart(b.Disk)
+
+	c = c.As("G", "c")
+	c.Subscribe("a")
+	c.SendLite("a3")
+	c.Gets("")
+	c.Acks(held[0])
+	for _, ack := range held[1:] {
+		change := ChangeHeader(*ack, 0)
+		change.LiteTopic = ack.LiteTopic
+		c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, change, "")
+	}
+	c.Consumes("a1+ a2+")
+	c.Consumes("a3")
+}
+
 // diskWithOldLiteTopics has the messages a0 and b0, which are three hours old, and b1.
 func diskWithOldLiteTopics(t *testing.T) *faultfs.FS {
 	disk := faultfs.New()

@@ -144,8 +144,8 @@ func (s *Service) awaitLog() error {
 	return s.o.Light.CatchUp()
 }
 
-// deleteWhere deletes the selected lite topics of a parent. With force, neither a full disk nor a
-// new message prevents that.
+// deleteWhere deletes the selected lite topics of a parent. With force, neither a full disk, a new
+// message nor a copied one prevents that.
 func (s *Service) deleteWhere(parent string, force bool, selected func(queueRange) bool) error {
 	s.deletions.Lock()
 	defer s.deletions.Unlock()
@@ -154,7 +154,7 @@ func (s *Service) deleteWhere(parent string, force bool, selected func(queueRang
 		if err != nil || s.stopped.Load() {
 			return cmp.Or(err, store.ErrShutdown)
 		}
-		if selected(r) {
+		if selected(r) && (force || !s.hasCopies(parent, r.Name)) {
 			list = append(list, r)
 		}
 		if len(list) == deletionQueues {

@@ -16,8 +16,8 @@ import (
 // in an orderly way passes its open batches on: under a controller in the state log, and otherwise
 // in a file that the next start removes.
 //
-// They only hide messages for a while, so nothing is lost without them. After a crash there are
-// none: the last acks may be missing then, and a batch would wait for an ack that never comes.
+// They only hide messages for a while, so no unexpired one is lost without them. After a crash
+// there are none: the last acks may be missing then, and a batch would wait for one for ever.
 
 const batchesFile = "liteBatches.json"
 
@@ -39,6 +39,8 @@ type openDelivery struct {
 	Due     message.Millis `json:"due,omitempty"`
 	Repeats int32          `json:"repeats,omitempty"`
 
+	CopyEnd message.QueueOffset `json:"copyEnd,omitempty"`
+
 	Acked     bool `json:"acked,omitempty"`
 	WasAcked  bool `json:"wasAcked,omitempty"`
 	Suspended bool `json:"suspended,omitempty"`
@@ -48,7 +50,7 @@ type openDelivery struct {
 
 func (d delivery) passOn(now message.Millis) openDelivery {
 	o := openDelivery{Offset: d.offset, PopTime: d.popTime, Invisible: d.invisible, Wait: d.due - now, Due: d.due, Repeats: d.repeats,
-		Acked: d.acked, WasAcked: d.wasAcked, Suspended: d.suspended, Changed: d.changed, Excused: d.excuse.IsSet()}
+		Acked: d.acked, WasAcked: d.wasAcked, Suspended: d.suspended, Changed: d.changed, Excused: d.excuse.IsSet(), CopyEnd: d.copyEnd}
 	if d.renewed {
 		// The session ends with this broker, so nothing would ever end the renewal.
 		o.Wait = min(o.Wait, pop.RestartWait(d.confirmed))
@@ -61,7 +63,7 @@ func (d delivery) passOn(now message.Millis) openDelivery {
 
 func (o openDelivery) resume(now message.Millis) delivery {
 	d := delivery{offset: o.Offset, popTime: o.PopTime, invisible: o.Invisible, due: now + o.Wait, repeats: o.Repeats,
-		acked: o.Acked, wasAcked: o.WasAcked, suspended: o.Suspended, changed: o.Changed}
+		acked: o.Acked, wasAcked: o.WasAcked, suspended: o.Suspended, changed: o.Changed, copyEnd: o.CopyEnd}
 	if o.Due != 0 {
 		d.due = min(d.due, o.Due)
 	}
@@ -110,10 +112,12 @@ func (m *member) resumeBatch(b *openBatch) {
 	if next < b.Committed {
 		return // the group has been moved back, and an ack would skip messages
 	}
+	committed, _ := g.s.o.Offsets.Query(g.ref.NameBytes(), []byte(queue), 0)
 	var list deliveries
 	for _, o := range b.Deliveries {
 		// Since the batch was passed on, a message may have been acknowledged or have left the log.
-		if o.Offset >= next && o.Offset < r.End {
+		isOpen := o.Offset >= next || (o.CopyEnd > 0 && o.Offset >= committed)
+		if isOpen && o.Offset < r.End {
 			list = append(list, o.resume(g.s.o.Store.Now()))
 		}
 	}

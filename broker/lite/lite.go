@@ -26,6 +26,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/pop"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
@@ -50,7 +51,6 @@ type Appender interface {
 
 // Options are the dependencies of a Service.
 type Options struct {
-	Writes   *quota.Writes // may be nil
 	Config   *config.Live
 	FS       sysio.FS
 	Store    *store.Store
@@ -63,6 +63,8 @@ type Options struct {
 	Host     message.Host
 	Logger   *slog.Logger
 	Ledgers  *budget.Ledgers // optional
+	Writes   *quota.Writes   // optional
+	Pops     *pop.Service
 	// Lost is told how many unconsumed messages retention has taken from each group. It must not
 	// call the Service.
 	Lost func(byGroup map[string]uint64)

@@ -1,9 +1,13 @@
 package lite
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 
+	"peregrine/broker/pop"
 	"peregrine/broker/tables/groups"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/light"
@@ -17,23 +21,116 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	var list []store.Backlog
 	s.eachGroup(func(g *group) {
 		for _, ch := range g.channels {
-			if ch.batch.blocks() && s.o.Light.Oldest(ch.queue) < end {
-				held := slices.Clone(ch.batch.deliveries)
-				queue := s.o.Light.View(s.o.Light.RangeOf(ch.queue))
-				list = append(list, store.Backlog{Kind: store.BacklogPopped, Queue: queue, From: held[0].offset, Count: held.countPending})
+			if !ch.batch.blocks() {
+				continue
+			}
+			if s.o.Light.Oldest(ch.queue) < end {
+				list = ch.appendBacklog(list, s.o.Light.View(s.o.Light.RangeOf(ch.queue)), false)
+			}
+			if _, ok := ch.firstCopied(); ok {
+				list = ch.appendBacklog(list, s.o.Pops.CopyQueue(), true)
 			}
 		}
 	})
 	slices.Values(list)(yield)
 }
 
-func (list deliveries) countPending(from, to message.QueueOffset) (n int64) {
-	for _, d := range list {
-		if d.isPending() && from <= d.offset && d.offset < to {
+// backlog is those deliveries of a batch that are copied, or those that are not, as they were when
+// it was listed.
+type backlog struct {
+	channel *channel
+	batch   *batch
+	by      account.ID
+	source  *store.Queue
+	held    deliveries
+}
+
+func (ch *channel) appendBacklog(list []store.Backlog, source *store.Queue, copied bool) []store.Backlog {
+	held := slices.DeleteFunc(slices.Clone(ch.batch.deliveries), func(d delivery) bool { return (d.copyEnd > 0) != copied })
+	if len(held) == 0 {
+		return list
+	}
+	first := slices.MinFunc(held, func(a, b delivery) int { return cmp.Compare(a.storedAt(), b.storedAt()) })
+	b := &backlog{channel: ch, batch: ch.batch, by: ch.batch.holder.Account, source: source, held: held}
+	return append(list,
+		store.Backlog{Kind: store.BacklogPopped, Queue: source, From: first.storedAt(), Count: b.count, CopyForward: b.copyForward})
+}
+
+// storedAt returns the offset of the copy, or else of the message itself.
+func (d delivery) storedAt() message.QueueOffset {
+	if d.copyEnd > 0 {
+		return d.copyEnd - 1
+	}
+	return d.offset
+}
+
+func (b *backlog) count(from, to message.QueueOffset) (n int64) {
+	for _, d := range b.held {
+		if d.isPending() && from <= d.storedAt() && d.storedAt() < to {
 			n++
 		}
 	}
 	return n
+}
+
+// copyForward also copies what is not pending, since a batch is repeated as a whole.
+func (b *backlog) copyForward(from, to message.QueueOffset) error {
+	g := b.channel.group
+	for _, d := range b.held {
+		if d.storedAt() < from || d.storedAt() >= to {
+			continue
+		}
+		copyEnd, err := g.s.o.Pops.CopyLite(b.by, g.ref, g.parent, b.source, d.offset, pop.History{CopyEnd: d.copyEnd})
+		if err != nil {
+			return fmt.Errorf("group %s, topic %s: %w", g.ref.Name(), g.parent.Name(), err)
+		}
+		b.noteCopy(d.offset, copyEnd)
+	}
+	return nil
+}
+
+// noteCopy has no effect if another batch has begun meanwhile. That then keeps the file.
+func (b *backlog) noteCopy(offset, copyEnd message.QueueOffset) {
+	s := b.channel.group.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if d := b.batch.deliveries.find(offset); d != nil {
+		d.copyEnd = copyEnd
+	}
+}
+
+// firstCopied returns the first message that the group has yet to get past and that has a copy. The
+// lite topic itself may begin later.
+func (ch *channel) firstCopied() (offset message.QueueOffset, ok bool) {
+	if ch.batch == nil {
+		return 0, false
+	}
+	o := &ch.group.s.o
+	for _, d := range ch.batch.deliveries {
+		if d.copyEnd == 0 {
+			continue
+		}
+		committed, _ := o.Offsets.Query(ch.group.ref.NameBytes(), []byte(ch.queue), 0)
+		copies := o.Pops.CopyQueue()
+		if d.offset >= committed && copies != nil && d.storedAt() >= copies.First() {
+			return d.offset, true
+		}
+	}
+	return 0, false
+}
+
+// hasCopies reports whether a lite topic, which may look empty, has a copied message for any group.
+func (s *Service) hasCopies(parent, queue string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, g := range s.parents[parent] {
+		if ch := g.channels[queue]; ch != nil {
+			if _, ok := ch.firstCopied(); ok {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // Trimmed reports the unconsumed messages among those that have left the log. A group loses those

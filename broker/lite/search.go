@@ -128,6 +128,9 @@ func (p *search) readNext() *wire.Error {
 			return err
 		}
 	}
+	if copied, ok := ch.firstCopied(); ok {
+		from = min(from, copied)
+	}
 	return p.read(ch, r, from)
 }
 
@@ -187,7 +190,7 @@ func (p *search) deliver(ch *channel, taken []pop.Message, earlier deliveries) {
 		h.Invisible = message.Millis(p.r.Invisible.Milliseconds())
 		history := earlier.historyOf(h.Offset)
 		d := delivery{offset: h.Offset, popTime: h.PopTime, invisible: h.Invisible, due: now + h.Invisible,
-			repeats: history.Count, wasAcked: history.Acked, renewed: p.r.Owner != 0}
+			repeats: history.Count, wasAcked: history.Acked, copyEnd: history.CopyEnd, renewed: p.r.Owner != 0}
 		if last := earlier.find(h.Offset); last != nil {
 			d.excuse = last.excuse
 			d.excuse.Set(false)

@@ -322,7 +322,8 @@ func (ch *channel) hasWork() bool {
 	}
 	r := s.o.Light.RangeOf(ch.queue)
 	offset, _ := s.position(ch.group.ref, r)
-	return offset < r.End
+	_, hasCopies := ch.firstCopied()
+	return offset < r.End || hasCopies
 }
 
 // settle follows each change of a channel. It offers the channel to its subscribers, or frees it.

@@ -23,8 +23,8 @@ const copyQueueID = 1
 
 var errCopyUndispatched = errors.New("it has just been copied out of an expired file; try again")
 
-// copyQueue is nil before the first copy.
-func (s *Service) copyQueue() *store.Queue { return s.o.Store.LookupQueue(logTopic, copyQueueID) }
+// CopyQueue returns the queue of the copies. It is nil before the first copy.
+func (s *Service) CopyQueue() *store.Queue { return s.o.Store.LookupQueue(logTopic, copyQueueID) }
 
 // isCopied accepts nil.
 func (d *delivery) isCopied() bool { return d != nil && d.copyEnd > 0 }
@@ -40,7 +40,7 @@ func (d *delivery) storedAt() message.QueueOffset {
 // placeOf returns where the message of d is read. The queue may be nil.
 func (sub *subscription) placeOf(d *delivery) (*store.Queue, message.QueueOffset) {
 	if d.isCopied() {
-		return sub.s.copyQueue(), d.storedAt()
+		return sub.s.CopyQueue(), d.storedAt()
 	}
 	return sub.source(d.queue), d.offset
 }

@@ -3,6 +3,7 @@ package pop
 import (
 	"cmp"
 	"errors"
+	"iter"
 	"slices"
 	"time"
 
@@ -24,7 +25,7 @@ type Lite interface {
 	Ack(group, parent string, h Handle) *wire.Error
 	ChangeInvisible(group, parent string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error)
 	// Locate returns the queue of a valid handle, its earlier deliveries and who has received it.
-	Locate(group, parent string, h Handle) (source *store.Queue, repeats int32, by account.ID, err *wire.Error)
+	Locate(group, parent string, h Handle) (source *store.Queue, history History, by account.ID, err *wire.Error)
 	Confirm(group, parent string, h Handle)
 	GiveBack(group, parent string, h Handle, why Cause)
 	Release(owner clients.ConnID, why Cause, match func(parent string) bool)
@@ -113,6 +114,25 @@ func (t *Taker) Found() { t.found = true }
 type History struct {
 	Count int32 // those that count as attempts
 	Acked bool  // it is repeated only to follow an earlier message
+	// CopyEnd is the last result of CopyLite for it, or 0.
+	CopyEnd message.QueueOffset
+}
+
+// deliveryAt returns a delivery through which the message or its copy can be read.
+func (h History) deliveryAt(source *store.Queue, offset message.QueueOffset) *delivery {
+	return &delivery{queue: &queue{source: source}, offset: offset, copyEnd: h.CopyEnd}
+}
+
+// CopyLite copies a delivered message to CopyQueue, and returns the offset after the copy. It is
+// for store.Backlog.CopyForward.
+func (s *Service) CopyLite(
+	by account.ID, group *groups.Group, parent *topics.Topic, source *store.Queue, offset message.QueueOffset, history History,
+) (copyEnd message.QueueOffset, _ error) {
+	m, err := s.unregistered(by, group, parent).appendCopy(new(store.MessageReader), history.deliveryAt(source, offset))
+	if err != nil {
+		return 0, err
+	}
+	return m.QueueOffset + 1, nil
 }
 
 // Take reads source from an offset on, until Done. The caller completes the handles of list, which
@@ -123,27 +143,58 @@ func (t *Taker) Take(
 ) (list []Message, first message.QueueOffset, lost uint64) {
 	p := (*search)(t)
 	before := len(p.res.Messages)
-	c := source.Cursor(from, source.Max(), p.w.units[:], store.Blocking)
-	c.Expect(p.r.Count - before)
 	first = from
-	for !t.Done() && c.Next() {
+	for offset, u := range t.units(source, from, historyOf) {
 		p.work--
-		got := t.takeOne(source, c.Offset(), *c.Unit(), historyOf(c.Offset()), len(p.res.Messages) == before)
+		got := t.takeOne(source, offset, u, historyOf(offset), len(p.res.Messages) == before)
 		if got == left {
 			break
 		}
 		if len(p.res.Messages) > before {
 			continue
 		}
-		first = c.Offset() + 1
-		if got == missing && !c.Unit().Hidden() {
+		first = offset + 1
+		if got == missing && !u.Hidden() {
 			lost++
 		}
 	}
-	if err := c.Err(); err != nil && !errors.Is(err, store.ErrOutOfRange) {
-		p.leave(err)
-	}
 	return p.res.Messages[before:], first, lost
+}
+
+// units yields the units for Take, until Done. If the first message is copied, it yields only those
+// of copies, since source may begin much later.
+func (t *Taker) units(
+	source *store.Queue, from message.QueueOffset, historyOf func(message.QueueOffset) History,
+) iter.Seq2[message.QueueOffset, store.Unit] {
+	p := (*search)(t)
+	return func(yield func(message.QueueOffset, store.Unit) bool) {
+		for offset := from; historyOf(offset).CopyEnd > 0 && !t.Done(); offset++ {
+			u, err := p.sub.unit(historyOf(offset).deliveryAt(source, offset))
+			if isMissing(err) {
+				u = store.Unit{Tags: message.TagsCodeFiller} // hidden
+			} else if err != nil {
+				p.leave(err)
+				return
+			}
+			if !yield(offset, u) {
+				return
+			}
+		}
+		if historyOf(from).CopyEnd > 0 {
+			return
+		}
+
+		c := source.Cursor(from, source.Max(), p.w.units[:], store.Blocking)
+		c.Expect(p.r.Count - len(p.res.Messages))
+		for !t.Done() && c.Next() {
+			if !yield(c.Offset(), *c.Unit()) {
+				break
+			}
+		}
+		if err := c.Err(); err != nil && !errors.Is(err, store.ErrOutOfRange) {
+			p.leave(err)
+		}
+	}
 }
 
 func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store.Unit, history History, isFirst bool) outcome {
@@ -152,7 +203,11 @@ func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store
 	if u.Hidden() || p.sub.s.o.Store.TopicDeletedAfter(p.r.Topic, u.Phy) {
 		return missing
 	}
-	m, got := p.read(source, offset, u, nil)
+	var earlier *delivery
+	if history.CopyEnd > 0 {
+		earlier = history.deliveryAt(source, offset)
+	}
+	m, got := p.read(source, offset, u, earlier)
 	if got != taken {
 		return got
 	}
@@ -214,7 +269,7 @@ func anyLite(handles []Handle) bool { return slices.ContainsFunc(handles, Handle
 
 // deadLetterLite is DeadLetter for a lite topic.
 func (s *Service) deadLetterLite(groupName, parent string, h Handle) *wire.Error {
-	source, repeats, by, rejection := s.lite.Locate(groupName, parent, h)
+	source, history, by, rejection := s.lite.Locate(groupName, parent, h)
 	group := s.o.Groups.Find(groupName)
 	topic := s.o.Topics.Find(parent)
 	if rejection != nil || group == nil || topic == nil {
@@ -222,18 +277,13 @@ func (s *Service) deadLetterLite(groupName, parent string, h Handle) *wire.Error
 	}
 	defer s.awaitCopier(by)()
 	var v message.View
-	u, err := source.UnitAt(h.Offset)
-	if err == nil && u.Hidden() {
-		err = store.ErrNoRecord
-	}
-	if err == nil {
-		_, err = source.ReadRecord(nil, h.Offset, u, &v)
-	}
+	sub := s.unregistered(by, group, topic)
+	_, err := sub.readAgain(new(store.MessageReader), history.deliveryAt(source, h.Offset), &v)
 	if isMissing(err) {
 		s.counters.lost.Add(1)
 	} else if err != nil {
 		return readFailed(err)
-	} else if rejection := s.unregistered(by, group, topic).deadLetter(&v, addCounts(v.ReconsumeTimes, repeats)); rejection != nil {
+	} else if rejection := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, history.Count)); rejection != nil {
 		return rejection
 	}
 	return s.lite.Ack(groupName, parent, h)

@@ -38,7 +38,7 @@ func (sub *subscription) appendBacklogs(list []store.Backlog) []store.Backlog {
 			continue
 		}
 		list = backlog{sub, q, false}.appendTo(list, store.Backlog{Queue: source})
-		if copies := sub.s.copyQueue(); copies != nil {
+		if copies := sub.s.CopyQueue(); copies != nil {
 			list = backlog{sub, q, true}.appendTo(list, store.Backlog{Queue: copies, Origin: source})
 		}
 	}
