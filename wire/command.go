@@ -129,7 +129,10 @@ func (t ExtTable) Value(i int) []byte { return t[i].value }
 // hot: 0 allocs.
 func (c *Command) GetExt(name string) (value []byte, ok bool) {
 	for table, i := c.ext.table, len(c.ext.table)-1; i >= 0; i-- {
-		if e := &table[i]; string(e.key) == name {
+		// The keys of a send all have one letter, so comparing that first saves a call for each.
+		e := &table[i]
+		startsOtherwise := len(e.key) > 0 && name != "" && e.key[0] != name[0]
+		if !startsOtherwise && string(e.key) == name {
 			return e.value, true
 		}
 	}

@@ -138,11 +138,20 @@ func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, consisten
 	slices.Sort(order)
 	keyOf := func(rank uint64) []byte { return fields.Key(indexOf(rank)) }
 	consistent = signatures <= 1
+	mayRepeat := false
 	for i := 1; i < len(order); i++ {
-		if order[i]>>indexBits == order[i-1]>>indexBits && !bytes.Equal(keyOf(order[i]), keyOf(order[i-1])) {
+		if order[i]>>indexBits != order[i-1]>>indexBits {
+			continue
+		}
+		mayRepeat = true
+		if !bytes.Equal(keyOf(order[i]), keyOf(order[i-1])) {
 			slices.SortFunc(order, func(a, b uint64) int { return bytes.Compare(keyOf(a), keyOf(b)) })
 			break
 		}
+	}
+	if !mayRepeat {
+		v.order = order
+		return name, signature, consistent
 	}
 	v.order = slices.CompactFunc(order, func(a, b uint64) bool {
 		repeated := a>>indexBits == b>>indexBits && bytes.Equal(keyOf(a), keyOf(b))

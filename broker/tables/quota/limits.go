@@ -28,6 +28,10 @@ const (
 	renewalDebtMax  = 10 * time.Second
 	changeDebtMax   = 20 * time.Second
 
+	// priceFactorMax is more than a byte of a send can cost, with its copies and their index
+	// entries.
+	priceFactorMax = 64
+
 	// keysPeriod is how long the keys of a waiting message count at least: the default of
 	// timerMaxDelaySec.
 	keysPeriod = 3 * 24 * time.Hour

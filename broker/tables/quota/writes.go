@@ -65,8 +65,13 @@ func beyondUsual(derivedBytes int64) int64 { return max(derivedBytes-store.Usual
 //
 // hot: 0 allocs on success.
 func (w *Writes) AdmitSend(by account.ID, meters *Meters, records []store.Message, continues bool) (delay time.Duration, err *wire.Error) {
+	var size int64
 	for i := range records {
+		size += int64(records[i].Size())
 		records[i].Purpose = account.Sent // without an Account, so that Admit does not charge it again
+	}
+	if !meters.IsLimited() && w.Disk.HasRoom(size*priceFactorMax) {
+		return 0, nil // the usual case with policies, which saves reading the properties
 	}
 	messages, bytes := w.price(records)
 	if continues {
