@@ -62,12 +62,16 @@ func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 
 // IgnoresRejection reports whether c is a send-back whose client takes any response for a success,
 // and commits past the message. rocketmq-client-go v2 does (pushConsumer.sendMessageBack), but
-// after a timeout it keeps the message and tries again. Our own Go client has our Version.
+// after a timeout it keeps the message and tries again.
 //
 // hot: 0 allocs.
 func (c *Command) IgnoresRejection() bool {
-	return RequestCode(c.Code) == RequestConsumerSendMsgBack && c.Language == LanguageGo && c.Version != Version
+	return RequestCode(c.Code) == RequestConsumerSendMsgBack && c.IsFromGoClient()
 }
+
+// IsFromGoClient reports whether c comes from rocketmq-client-go. Our own Go client has our
+// Version.
+func (c *Command) IsFromGoClient() bool { return c.Language == LanguageGo && c.Version != Version }
 
 // IsTemporary reports whether a code refuses a request that may succeed later. Such a response is
 // withheld from a client that ignores rejections.

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Append stores records that the broker creates itself, notifies the gate and returns the end of
@@ -84,6 +85,14 @@ func (s *Service) Durable(end message.PhyOffset) error {
 	}
 	// A synced record that no slave has yet is still lost if a slave is elected.
 	return s.gate.WaitFinal(end, deadline)
+}
+
+// AwaitFinal blocks until no failover can undo what has been appended so far, or for slaveTimeout.
+func (s *Service) AwaitFinal() *wire.Error {
+	if err := s.gate.WaitFinal(s.store.Wrote(), time.Now().Add(millis(s.settings.Load().SlaveTimeout))); err != nil {
+		return StoreError(err)
+	}
+	return nil
 }
 
 // Send appends one record and, if wait is set, awaits it. The error is a *wire.Error or that of

@@ -152,6 +152,14 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 	case reply.Code != wire.ResponseSuccess:
 		return nil, wire.NewError(reply.Code, reply.Remark)
 	}
+
+	// The producer may leave now, and no check would then repeat a commit that a failover has
+	// undone.
+	if r.Resolution == pb.TransactionResolution_COMMIT {
+		if err := s.Produce.AwaitFinal(); err != nil {
+			return nil, err
+		}
+	}
 	s.halves.remove(key)
 	return &pb.EndTransactionResponse{Status: statusOK}, nil
 }

@@ -92,6 +92,7 @@ func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }
 func (b *fixture) Dispatched() message.PhyOffset                               { return b.deps.Store.Wrote() }
 func (b *fixture) WaitDispatched(message.PhyOffset, time.Time) error           { return nil }
 func (b *fixture) IndexLag() (int64, bool)                                     { return b.indexLag, b.indexRebuilding }
+func (b *fixture) AwaitFinal() *wire.Error                                     { return nil }
 func (b *fixture) Delay(account.ID) time.Duration                              { return 0 }
 func (b *fixture) Recall(_ account.ID, _, handle string) (string, *wire.Error) { return handle, nil }
 func (b *fixture) DeleteLightQueue(string) error                               { panic("the fixture has no light queues") }

@@ -112,6 +112,7 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
+	AwaitFinal() *wire.Error
 	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
 	DeleteLightQueue(name string) error

@@ -17,6 +17,15 @@ func (s *service) endTransaction(r *Request, h wire.EndTransactionRequestHeader)
 	}
 	reply, err := s.Transactions.End(&h)
 	r.awaits(err)
+
+	// A producer that is told of a success may leave, and no check would then repeat a commit that
+	// a failover has undone. The Go client reads no response, although it does not say so.
+	isCommitted := reply.Code == wire.ResponseSuccess && h.CommitOrRollback == message.SysFlagTransactionCommit
+	if isCommitted && !r.Cmd.IsOneway() && !r.Cmd.IsFromGoClient() {
+		if err := s.Produce.AwaitFinal(); err != nil {
+			return err.Reply()
+		}
+	}
 	return reply
 }
 
