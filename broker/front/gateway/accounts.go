@@ -71,6 +71,7 @@ func (c *conn) refuseUnsigned(cmd *wire.Command) (refused bool) {
 	err := c.loop.state.broker.Access.RefuseUnsigned(&c.loop.verifier, cmd, c.net.Source)
 	if err != nil {
 		c.reject(cmd, err.Code, err.Remark)
+		c.net.Penalize()
 	}
 	return err != nil
 }
