@@ -118,9 +118,8 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	})
 	echoed := c.echoed
 	for {
-		if r.Buffered() == 0 { // only a read that can block needs a deadline
-			_ = c.conn.SetReadDeadline(time.Now().Add(silence))
-		}
+		// Even with buffered input the read can block, since that may be only an echo.
+		_ = c.conn.SetReadDeadline(time.Now().Add(silence))
 		end, err := p.readReport(r, &scratch, echoed)
 		if err != nil {
 			return err
