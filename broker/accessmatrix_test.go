@@ -72,6 +72,12 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			c.Write(frame)
 			cmd, after := nextResponse(c), b.Access().Stats()
 			got := after.Denied+after.Unauthenticated > stats.Denied+stats.Unauthenticated
+			if open && user.password != "" { // the guess is counted, and the request is served
+				if after.Unauthenticated == stats.Unauthenticated {
+					t.Errorf("%s: a wrong password is not counted", row.Name)
+				}
+				got = wire.ResponseCode(cmd.Code) == Denied
+			}
 			want := user.denied && !open || super && user.name != "root"
 			if got != want || got && (wire.ResponseCode(cmd.Code) != Denied || fingerprint(b) != before) {
 				t.Errorf("%s as %q %s: denied %v, code %d %s", row.Name, user.name, user.password, got, cmd.Code, cmd.Remark)
