@@ -34,7 +34,8 @@ func (c *Conn) PauseReading(d time.Duration, cause SlowedBy) {
 	}
 }
 
-// StopReading is PauseReading until ResumeReading.
+// StopReading is PauseReading until ResumeReading, except that a reset drops no input. It is
+// noticed only afterwards.
 //
 // hot: 0 allocs.
 func (c *Conn) StopReading(cause SlowedBy) {
@@ -94,12 +95,20 @@ func (c *Conn) setEvents() {
 		return
 	}
 	wanted := reportsInput
-	if c.isPaused() {
+	if c.isPaused() && c.pause.until != 0 {
 		wanted = reportsErrors
-	} else if c.turn.isMuted {
+	} else if c.isPaused() || c.turn.isMuted {
 		wanted = reportsOnce
 	}
 	if err := watchSocket(l.poller.epoll, c.gc.Fd(), wanted, c.gc.OutboundBuffered() > 0); err != nil {
 		l.srv.log.Warn("cannot pause or resume a connection", "remote", c.Source, "err", err)
 	}
+}
+
+// Unread returns the bytes that wait in the socket of c, or 0 if that is not known.
+func (c *Conn) Unread() int {
+	if c.phase == phaseClosed {
+		return 0
+	}
+	return socketUnread(c.gc.Fd())
 }

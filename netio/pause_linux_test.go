@@ -3,8 +3,11 @@
 package netio
 
 import (
+	"bytes"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 func TestAPausedConnectionIsReadLaterAndStopsNoOther(t *testing.T) {
@@ -44,5 +47,42 @@ func TestAPausedConnectionIsReadLaterAndStopsNoOther(t *testing.T) {
 	first.recv()
 	if got := <-seen; len(got) != 5 {
 		t.Errorf("the sizes of the frames, in the order of reading: %v", got)
+	}
+}
+
+func TestAResetDropsNoInputOfAStoppedConnection(t *testing.T) {
+	const requests = 70
+	var stopped *Conn
+	frames := 0
+	served := make(chan int, 2)
+	s := startServer(t, &scripted{
+		frame: func(c *Conn, frame []byte) {
+			c.Out = appendFrame(c.Out, frame)
+			if stopped == nil {
+				stopped = c
+				c.StopReading(SlowedByFlush)
+			} else if c == stopped {
+				frames++
+			}
+		},
+		mail:   func(*Loop, Mail) { stopped.ResumeReading() },
+		closed: func(*Conn, error) { served <- frames },
+	}, nil)
+	c, other := dial(t, s.addr), dial(t, s.addr)
+	awaitWakers(t, s)
+	c.ping(1)
+	c.send(bytes.Repeat(appendFrame(nil, frameOf(1, 1000)), requests))
+	raw, _ := c.SyscallConn()
+	testutil.Eventually(t, "the arrival of the requests", func() bool {
+		queued := 0
+		raw.Control(func(fd uintptr) { queued, _ = socketQueued(int(fd)) })
+		return queued == 0
+	})
+	c.reset()
+	other.ping(2)
+	other.ping(3)
+	s.Post(0, Mail{Kind: MailRerun})
+	if n := <-served; n != requests {
+		t.Errorf("%d of %d requests were served", n, requests)
 	}
 }

@@ -130,6 +130,9 @@ type slowedSender struct {
 	since   message.Millis
 	// isOverdue means that its last wait has ended after slowedMax, and not because the load fell.
 	isOverdue bool
+	// owedBytes is what is left of the input that had waited by then. With one read in each
+	// slowedMax, the requests behind it would time out, and be stored again when they are retried.
+	owedBytes int64
 }
 
 // slowedSenders are those of one loop, in the order in which they were stopped.
@@ -159,7 +162,9 @@ func (l *Loop) weighSends() {
 		if next.conn == send.conn && l.Batch.Topic(next.first) == topic {
 			continue
 		}
-		if weight := l.server.senders.add(send.conn.Net, topic, bytes); o.ratio*weight >= 1 {
+		weight := l.server.senders.add(send.conn.Net, topic, bytes)
+		send.conn.slowed.owedBytes -= bytes
+		if o.ratio*weight >= 1 && send.conn.slowed.owedBytes <= 0 {
 			l.slowed.stop(send.conn, weight, o.stage)
 		}
 		bytes = 0
@@ -191,6 +196,9 @@ func (s *slowedSenders) RunOnLoop() {
 		isOverloaded := o.ratio*c.slowed.weight >= 1
 		if !isOverloaded || now-c.slowed.since >= slowedMax {
 			c.slowed.isOverdue = isOverloaded
+			if isOverloaded {
+				c.slowed.owedBytes = int64(c.Net.Unread())
+			}
 			c.resumeSends()
 			resumed++
 		}
