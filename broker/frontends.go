@@ -104,7 +104,7 @@ func (b *Broker) attach() {
 	b.grpc = grpc.New(grpc.Deps{
 		Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce, Cluster: directory, Pop: b.pops,
 		Transactions: b.transactions, Calls: &b.stats.Calls, Access: b.access, IsMaster: b.role.IsMaster, Logger: b.logger,
-		Now: b.store.Now, Lite: b.lite, Front: b.front, Addr: b.gateway.GRPCAddr,
+		Now: b.store.Now, Lite: b.lite, Front: b.front, Addr: b.gateway.GRPCAddr, Writes: b.writes,
 	})
 	b.front.Start()
 	attached := &gateway.Broker{Front: b.front, Access: b.access, ReadsAsSlave: func() bool { return b.live.Get().SlaveReadEnable }}

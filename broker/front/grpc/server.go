@@ -42,6 +42,7 @@ import (
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
@@ -60,6 +61,7 @@ type Deps struct {
 	Topics       *topics.Table
 	Groups       *groups.Table
 	Clients      *clients.Registry
+	Writes       *quota.Writes
 	Cluster      *cluster.Directory
 	Produce      *produce.Service
 	Pop          *pop.Service

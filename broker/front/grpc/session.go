@@ -439,7 +439,7 @@ func (s *Server) heartbeat(from *call, r *pb.HeartbeatRequest) (proto.Message, e
 // block.
 func (s *Server) admitClient(from *call, beat *clients.Heartbeat) error {
 	asked := beat.Consumers
-	admission := clients.Admission{Registry: s.Clients, Groups: s.Groups, Topics: s.Topics, IsMaster: s.IsMaster}
+	admission := clients.Admission{Registry: s.Clients, Groups: s.Groups, Topics: s.Topics, Writes: s.Writes, IsMaster: s.IsMaster}
 	overShare, rejection := admission.Admit(from.copyAccess().Account(), beat)
 	switch {
 	case rejection != nil:

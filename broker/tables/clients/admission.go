@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/wire"
@@ -16,6 +17,7 @@ type Admission struct {
 	Registry *Registry
 	Groups   *groups.Table
 	Topics   *topics.Table
+	Writes   *quota.Writes
 	IsMaster func() bool
 }
 
@@ -25,13 +27,16 @@ type Admission struct {
 //
 // After a rejection nothing was created, and b must not be registered. Otherwise b keeps the
 // consumers whose group exists; one can work without its retry topic. overShare is set if the share
-// of by has kept a group or a topic from being created.
+// or the quota of by has kept a group or a topic from being created.
 func (a Admission) Admit(by account.ID, b *Heartbeat) (overShare, rejection *wire.Error) {
 	if err := a.Registry.Check(b); err != nil {
 		return nil, wire.NewError(wire.ResponseSystemError, "the heartbeat is too large: "+err.Error())
 	}
 	if rejection := a.Registry.CheckShare(by, b); rejection != nil {
 		return nil, rejection
+	}
+	if overQuota := a.Writes.AdmitChange(by); overQuota != nil {
+		return a.admitExisting(b, overQuota), nil
 	}
 	var admitted []wire.ConsumerData
 	var retryTopics []topics.Required
@@ -56,6 +61,17 @@ func (a Admission) Admit(by account.ID, b *Heartbeat) (overShare, rejection *wir
 		}
 	}
 	return overShare, nil
+}
+
+// admitExisting is Admit for a user who may write no state record now. Its consumers must not drop
+// out of their groups for that. It returns overQuota if a group is missing.
+func (a Admission) admitExisting(b *Heartbeat, overQuota *wire.Error) *wire.Error {
+	isMissing := func(c wire.ConsumerData) bool { return a.Groups.Find(c.GroupName) == nil }
+	if !slices.ContainsFunc(b.Consumers, isMissing) {
+		return nil
+	}
+	b.Consumers = slices.DeleteFunc(slices.Clone(b.Consumers), isMissing)
+	return overQuota
 }
 
 // retryTopic describes the retry topic of c, which is ordered if a subscribed topic is.

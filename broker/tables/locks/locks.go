@@ -130,6 +130,14 @@ func (t *Table) Lock(
 	return granted, overShare
 }
 
+// IsOwner reports whether a Lock of that client would be a renewal, which writes no record.
+func (t *Table) IsOwner(group, client string, queue wire.MessageQueue) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.locks[lockKey{group, queue}]
+	return e != nil && e.client == client
+}
+
 // leavesRoom reports whether conn, with added further bytes, holds no more than remains free. One
 // client that locks without end can then not keep the others from their queues. The caller holds
 // mu.

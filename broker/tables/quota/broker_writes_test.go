@@ -125,3 +125,27 @@ func TestStateRecordsCountTowardARate(t *testing.T) {
 		})
 	}
 }
+
+func TestAUserOverItsStateRateKeepsItsLocksAndGroups(t *testing.T) {
+	t.Parallel()
+	b := Start(t, OnDisk(faultfs.New()), WithACL())
+	c := b.AddUser("u", "Allow * Sub")
+	lock := func(from, to int) *wire.Command {
+		body := wire.LockBatchBody{ConsumerGroup: strings.Repeat("G", 200), ClientID: strings.Repeat("c", 200)}
+		for id := from; id < to; id++ {
+			body.MQSet = append(body.MQSet, wire.MessageQueue{Topic: "T", BrokerName: "test", QueueID: int32(id)})
+		}
+		return c.Call(wire.RequestLockBatchMQ, nil, wire.EncodeBody(body))
+	}
+	const heartbeat = `{"clientID":"c","consumerDataSet":[{"groupName":%q}]}`
+	c.MustCall(wire.RequestHeartBeat, nil, fmt.Sprintf(heartbeat, "Old"))
+	b.Admin.SetQuota(Rates{Subject: "User:u", ConsumeMessages: PerSecond(10)})
+	lock(0, 3000)
+
+	ExpectBusy(t, lock(3000, 3001), "state_bytes")
+	if cmd := lock(2998, 3001); strings.Count(string(cmd.Body), "queueId") != 2 {
+		t.Errorf("two renewals and a new lock: %s %s", cmd.Remark, cmd.Body)
+	}
+	c.MustCall(wire.RequestHeartBeat, nil, fmt.Sprintf(heartbeat, "Old"))
+	ExpectBusy(t, c.Call(wire.RequestHeartBeat, nil, fmt.Appendf(nil, heartbeat, "New")), "state_bytes")
+}

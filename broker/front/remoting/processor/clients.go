@@ -43,7 +43,8 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if s.Config.Get().RejectPullConsumerEnable {
 		beat.Consumers = slices.DeleteFunc(beat.Consumers, func(c wire.ConsumerData) bool { return c.ConsumeType == wire.ConsumeActively })
 	}
-	admission := clients.Admission{Registry: s.Clients, Groups: s.Groups, Topics: s.Topics, IsMaster: s.Replication.IsMaster}
+	admission := clients.Admission{Registry: s.Clients, Groups: s.Groups, Topics: s.Topics, Writes: s.Writes,
+		IsMaster: s.Replication.IsMaster}
 	overShare, rejection := admission.Admit(r.Access.Account(), &beat)
 	if rejection != nil {
 		return rejection.Reply()

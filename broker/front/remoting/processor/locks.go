@@ -1,6 +1,8 @@
 package processor
 
 import (
+	"slices"
+
 	"peregrine/broker/tables/locks"
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/budget"
@@ -13,6 +15,15 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 	body, rejection := lockBody(r)
 	if rejection != nil {
 		return rejection.Reply()
+	}
+
+	// A user who has written too many state records still keeps the queues that it has.
+	if overQuota := s.Writes.AdmitChange(r.Access.Account()); overQuota != nil {
+		isNew := func(queue wire.MessageQueue) bool { return !s.Locks.IsOwner(body.ConsumerGroup, body.ClientID, queue) }
+		body.MQSet = slices.DeleteFunc(body.MQSet, isNew)
+		if len(body.MQSet) == 0 {
+			return overQuota.Reply()
+		}
 	}
 	granted, overShare := s.Locks.Lock(r.Access.Account(), body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.SteadyNow())
 	if rejection := s.Locks.Settle(); rejection != nil {
