@@ -126,7 +126,7 @@ func TestAConnectionThatGuessesIsClosed(t *testing.T) {
 	b.login("modest", "Other")
 }
 
-func TestGuessesInRouteQueriesAreCountedAndSlowed(t *testing.T) {
+func TestGuessesInRouteQueriesAreCountedAndLimited(t *testing.T) {
 	b := addTenants(t, Start(t, withNamesrv(t)))
 	c := DialAs(t, b.NamesrvAddr(), "modest", "wrong")
 	header := wire.GetRouteInfoRequestHeader{Topic: "missing"}
@@ -134,9 +134,14 @@ func TestGuessesInRouteQueriesAreCountedAndSlowed(t *testing.T) {
 	if b.Access().Stats().Unauthenticated == 0 {
 		t.Error("the guess is not counted")
 	}
-	guess, _ := c.Signer.AppendSigned(nil, c.FrameOf(wire.RequestGetRouteInfoByTopic, header))
-	_ = c.WriteRaw(bytes.Repeat(guess, 200), 0)
-	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
+
+	// The user may have that password on another broker, so its routes are still served.
+	testutil.Eventually(t, "the limit", func() bool {
+		for range 300 {
+			c.ExpectReply(wire.ResponseTopicNotExist, wire.RequestGetRouteInfoByTopic, header, "")
+		}
+		return string(b.As("modest").Call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Remark) == acl.ErrGuessing.Remark
+	})
 }
 
 func TestReconnectingGivesNoMoreGuesses(t *testing.T) {

@@ -59,7 +59,7 @@ func (c *call) authenticate() error {
 	authorization, dateTime := c.stream.Header(frontend.HeaderAuthorization), c.stream.Header(frontend.HeaderDateTime)
 	c.conn.loop.verifier.Established = c.conn.front.Net.Account()
 	c.credentials, err = rule.GRPC(&c.conn.loop.verifier, authorization, dateTime, c.conn.server.Now(), c.conn.remote())
-	if acl.IsUnauthenticated(err) || c.credentials.HasGuessed() {
+	if acl.IsUnauthenticated(err) {
 		c.conn.front.Net.Penalize()
 	}
 	if err == acl.ErrDate && c.method.isConversation {

@@ -35,8 +35,6 @@ func (c *conn) admit(cmd *wire.Command) bool {
 	call, err := c.authenticate(&ls.verifier, cmd)
 	if err != nil {
 		c.deny(cmd, err)
-	} else if call.HasGuessed() {
-		c.Net.Penalize()
 	}
 	ls.call = call
 	ls.codec.access = &ls.call
@@ -49,7 +47,7 @@ func (c *conn) authorize(w *workerState, cmd *wire.Command) (*acl.Call, *wire.Er
 		return nil, nil
 	}
 	call, err := c.authenticate(&w.verifier, cmd)
-	if acl.IsUnauthenticated(err) || call.HasGuessed() {
+	if acl.IsUnauthenticated(err) {
 		c.loop.Post(frontend.TaskFunc(c.Net.Penalize))
 	}
 	return &call, err

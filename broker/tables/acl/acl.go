@@ -74,8 +74,6 @@ type Table struct {
 	rules   map[wire.RequestCode]*Rule
 	other   *Rule // for codes without a row
 
-	hasClients bool // it is that of a broker, so producers and consumers are among its users
-
 	// Callers without a signature: on a whitelisted request, and from a whitelisted address.
 	anonymous, trusted *User
 
@@ -132,7 +130,6 @@ func Open(o Options) (*Table, error) {
 		anonymous: &User{unrestricted: !cfg.AuthorizationEnabled && !cfg.AclEnable}, trusted: &User{unrestricted: true}}
 	t.buildRules()
 	t.now = o.Now
-	t.hasClients = o.Dir != ""
 	t.admitNodes(o.Peers)
 	t.users.Store(&userSet{})
 	if cfg.AuthenticationEnabled && o.Dir != "" {

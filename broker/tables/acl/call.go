@@ -13,9 +13,8 @@ import (
 // everything.
 type Call struct {
 	Principal
-	source     netip.AddrPort
-	isBound    bool // the signature has a wire.Binding
-	hasGuessed bool
+	source  netip.AddrPort
+	isBound bool // the signature has a wire.Binding
 
 	// For the audit log, which is not rate limited and so records only permitted requests.
 	permitted bool

@@ -25,20 +25,6 @@ func IsUnauthenticated(err *wire.Error) bool {
 	return err == errCredentials || err == ErrGuessing || err == errUnsigned
 }
 
-// HasGuessed reports whether a request that needs no password is served despite a wrong one.
-func (c *Call) HasGuessed() bool { return c.hasGuessed }
-
-// noteGuess follows such a password for a name, whose user u may be nil. A right one would have
-// given the connection its account, so the client can tell the difference.
-func (c *Call) noteGuess(name []byte, u *User, err *wire.Error) {
-	// Clients sign their route queries, and a name server without a broker does not know them.
-	// Slowing only the names that it knows would reveal those.
-	c.hasGuessed = c.rule.table.hasClients
-	if u != nil {
-		_ = c.reject(clip(name), err.Remark)
-	}
-}
-
 // unknownUser is checked in place of a missing user, so that refusing one takes as long as a wrong
 // password.
 var unknownUser = &User{key: newMACKey("")}

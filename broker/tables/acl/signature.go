@@ -312,8 +312,11 @@ func (r *Rule) begin(source netip.AddrPort, name []byte, established account.ID,
 		}
 		_ = c.reject(clip(name), reason)
 		return c, err
-	} else if len(name) > 0 && IsUnauthenticated(err) {
-		c.noteGuess(name, u, err)
+	} else if u != nil && IsUnauthenticated(err) {
+		// The request is served, but the right password would have given the connection its
+		// account, so this is a guess. An unknown name is not audited: clients sign their route
+		// queries, and their users may belong to another broker.
+		_ = c.reject(clip(name), err.Remark)
 	}
 	return c, c.admit()
 }
