@@ -86,8 +86,8 @@ func (n *Node) users() func() *acl.Table {
 
 // startAccess returns the access control of a process without a broker, or nil if it is off. Its
 // users are those of the configuration and of plain_acl.yml.
-func (n *Node) startAccess() (*acl.Table, error) {
-	users, err := acl.Open(acl.Options{Config: n.cfg, FS: sysio.OS{}, Logger: n.logger, Peers: n.security.Peers,
+func (n *Node) startAccess(changed func()) (*acl.Table, error) {
+	users, err := acl.Open(acl.Options{Config: n.cfg, FS: sysio.OS{}, Logger: n.logger, Peers: n.security.Peers, Changed: changed,
 		Now: func() message.Millis { return message.Millis(time.Now().UnixMilli()) }})
 	if err != nil {
 		return nil, err

@@ -78,6 +78,7 @@ func (n *Node) runNamesrv() (Failure, error) {
 	}
 	defer ports.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
 	defer names.Stopping()
+	s.namesrvPorts.Store(ports)
 	scanner := loop.NewGroup(s.ctx)
 	scanner.Go(names.Run)
 	defer scanner.Stop()

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync/atomic"
 
+	"peregrine/broker/front/gateway"
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
@@ -18,6 +20,14 @@ type standalone struct {
 	ctx     context.Context // ends with a fatal error, which is its cause
 	fail    context.CancelCauseFunc
 	stopDNS func()
+
+	namesrvPorts atomic.Pointer[gateway.Gateway] // nil unless a name server has started
+}
+
+func (s *standalone) usersChanged() {
+	if ports := s.namesrvPorts.Load(); ports != nil {
+		ports.UsersChanged()
+	}
 }
 
 // startStandalone starts the access control and, if it is enabled, the controller. Unless it
@@ -30,7 +40,7 @@ func (n *Node) startStandalone() (_ *standalone, failure Failure, err error) {
 		}
 	}
 	s := &standalone{Node: n}
-	s.access, err = n.startAccess()
+	s.access, err = n.startAccess(s.usersChanged)
 	if err != nil {
 		return nil, ConfigFailure, err
 	}

@@ -24,6 +24,9 @@ type ForwardConnectionBody struct {
 	Proxied bool `json:"proxied,omitempty"`
 	// Authenticate means that the node has access control on, which it leaves to the master.
 	Authenticate bool `json:"authenticate,omitempty"`
+	// User is the name that this broker name has accepted on an earlier link of the client. It
+	// grants nothing. The master ends the link when that user is gone.
+	User string `json:"user,omitempty"`
 }
 
 // Encode returns the body as standard JSON, with the addresses as text.

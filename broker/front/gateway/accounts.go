@@ -29,6 +29,7 @@ func (k *link) trusted(user account.ID) {
 	if user != account.None {
 		if k.client.net.Account().IsAddress() {
 			k.client.hasForeignUser = true
+			k.upstream.user = user.Username()
 		}
 		chargeTo(k.client.net, user)
 		chargeTo(k.net, user)

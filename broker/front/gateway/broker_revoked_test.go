@@ -44,3 +44,23 @@ func TestConnectionsEndWithTheirUser(t *testing.T) {
 		t.Errorf("the other user has %d connections", n)
 	}
 }
+
+func TestASilentConnectionToAProxyEndsWithItsUserAfterAHandover(t *testing.T) {
+	t.Parallel()
+	root := wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
+	cluster := NewCluster(t, broker.Options{Security: client.Security{Credentials: root}})
+	first, next := Start(t, WithOptions(cluster.Options), AsGRPCReplica(), With(ACLSettings...), WithRootAdmin()).Pair()
+	cluster.Register("test", first.Addr)
+	proxy := cluster.StartProxy(ACLSettings...)
+	first.AddUser("u", "Allow * Pub")
+	DialAs(t, proxy.GRPCTarget, "u", "u-secret").MustSend(SendHeader("T", 0, ""), []byte("x"))
+
+	first.HandOver(1, next, 2)
+	cluster.Register("test", next.Addr)
+	next.Admin.MustCall(wire.RequestAuthDeleteUser, wire.UserRequestHeader{Username: "u"}, "")
+	testutil.EventuallyWithin(t, 30*time.Second, "the close", func() bool {
+		usage := account.Usage{}
+		proxy.Report(usage)
+		return usage["connections"][account.User("u")] == 0
+	})
+}

@@ -21,6 +21,7 @@ type inbound struct {
 	memory    budget.Holding // of its calls
 	lastHead  head
 	lastCall  uint32
+	user      string // see wire.ForwardConnectionBody.User
 	probed    func() // awaits frameProbed, or nil
 
 	dismissed  time.Time  // when frameDismiss was sent, or zero
@@ -75,10 +76,11 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 	c.client.Port = frontend.Port(slices.Index(portNames[:], body.Port))
 	c.client.Forwarded = true
 	c.client.Proxied = body.Proxied
-	c.inbound = &inbound{conn: c, memory: budget.Holding{Pool: g.forwarded}}
+	c.inbound = &inbound{conn: c, user: body.User, memory: budget.Holding{Pool: g.forwarded}}
 	c.inbound.keepalive.start(c.net)
 	g.counters.inbound.Add(1)
 	g.counters.unended.Add(1)
+	c.reviewUser()
 }
 
 func (c *conn) checkGreeting(cmd *wire.Command) (body wire.ForwardConnectionBody, err *wire.Error) {

@@ -74,8 +74,8 @@ const (
 	// payloadMax fits into a frame of a link, and responseBytesMax into several.
 	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
 	responseBytesMax = 4 * payloadMax
-	// greetingBytesMax bounds the body of FORWARD_CONNECTION.
-	greetingBytesMax = 1 << 10
+	// greetingBytesMax bounds the body of FORWARD_CONNECTION. The longest username fits, escaped.
+	greetingBytesMax = 4 << 10
 	// These estimate the memory of a held request and of a forwarded call, besides their content.
 	requestBytes, callBytes = 96, 512
 )

@@ -76,6 +76,7 @@ func dial(u *upstream, addr string) *link {
 	body.Source = c.net.Source
 	body.Remote = c.net.Remote
 	body.Proxied = c.client.Proxied
+	body.User = u.user
 	g.counters.links.Add(1)
 	g.tasks.Go(func(ctx context.Context) {
 		if err := k.connect(ctx, body); err != nil {

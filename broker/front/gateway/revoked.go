@@ -31,6 +31,9 @@ func (c *conn) reviewUser() {
 func (c *conn) hasLostUser() bool {
 	b := c.loop.state.broker
 	name := c.net.Account().Username()
+	if c.inbound != nil && c.inbound.user != "" {
+		name = c.inbound.user
+	}
 	knowsUsers := b != nil && b.Access != nil && !c.hasForeignUser
 	return knowsUsers && name != "" && !b.Access.IsEnabled(name)
 }

@@ -14,6 +14,7 @@ type upstream struct {
 	name   string
 	master *master
 	held   queue
+	user   string // whose account the client has on the word of this master alone
 
 	link     *link   // opening or open, or nil
 	ending   []*link // earlier ones, which still owe responses
@@ -125,7 +126,8 @@ func (u *upstream) review() {
 		}
 	}
 	u.ending = slices.DeleteFunc(u.ending, func(k *link) bool { return !k.review() })
-	if u.link == nil && st.addr != "" && (u.isHolding() || c.isRegistered()) {
+	watchesUser := u.user != "" && !c.closed // only a link can report its end
+	if u.link == nil && st.addr != "" && (u.isHolding() || c.isRegistered() || watchesUser) {
 		u.connect(st.addr)
 	}
 	if u.isHolding() {
