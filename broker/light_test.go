@@ -436,3 +436,19 @@ func TestDeletionSavesTheOffsets(t *testing.T) {
 		}
 	}
 }
+
+func TestCleaningKeepsALightQueueWhosePoppedMessageWasCopied(t *testing.T) {
+	t.Parallel()
+	b, c := Start(t, OnDisk(faultfs.New()), With(Expiring...), WithLightQueues()).ConnectWithTopic()
+	c.SendLight("one", "%LMQ%a")
+	h := PopHeader("%LMQ%g", "%LMQ%a", 3_600_000)
+	popped := c.ExpectPop(h, "one")[0]
+	b.Store.SetShortOfSpace(true)
+	b.Expire(t, c)
+	c.MustCall(wire.RequestCleanExpiredConsumeQueue, nil, "")
+	b.Restart(b.Disk)
+
+	c = Dial(t, b.Addr, wire.EncodingJSON)
+	c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped.Ack, 0), "")
+	c.ExpectPop(h, "one'")
+}

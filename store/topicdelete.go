@@ -157,16 +157,24 @@ func (s *Store) HoldDeletions() (release func()) {
 	return s.deleteMu.RUnlock
 }
 
+// CopiedQueues returns the queues that have a pending message which was copied out of an expired
+// file. They can look empty, but their deletion would end that delivery.
+func (s *Store) CopiedQueues() map[*Queue]bool {
+	copied := map[*Queue]bool{}
+	for _, b := range s.listBacklogs() {
+		if b.Origin != nil {
+			copied[b.Origin] = true
+		}
+	}
+	return copied
+}
+
 // CleanExpiredQueues deletes the queues whose messages have all expired; they restart at offset 0
 // (request code 306, DefaultMessageStore.cleanExpiredConsumerQueue, 5.5.0). It skips queues that
 // never had a message or have undispatched ones, and topics for which keep returns true. If one of
 // the others is protected, it deletes nothing and returns an error that matches ErrProtected.
 func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted []*Queue, err error) {
-	// The deletion of a queue ends its deliveries, even those whose messages were copied forward.
-	copied := map[*Queue]bool{}
-	for _, b := range s.listBacklogs() {
-		copied[b.Origin] = true
-	}
+	copied := s.CopiedQueues()
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	var expired []*Queue

@@ -34,6 +34,8 @@ type delivery struct {
 	unsaved bool
 	// waived means that its copy in the retry topic may have been deleted.
 	waived bool
+	// isKept means that it is owed even if its record has expired; see reveal.
+	isKept bool
 }
 
 func (d *delivery) isAcked() bool { return !d.acked.IsZero() }
@@ -162,6 +164,8 @@ func (s *simulation) checkOrder(m *sent, group string) {
 func (s *simulation) isOwed(m *sent, group string) bool {
 	if d := m.deliveries[group]; d != nil && (d.isAcked() || d.waived) {
 		return false
+	} else if d != nil && d.isKept {
+		return true
 	}
 	return m.isPlaced() && m.never == "" && !m.waived && !s.mayBeSuperseded(m)
 }
@@ -333,6 +337,21 @@ func (s *simulation) acknowledge(h *handle) {
 	case r.ok() || r.inDoubt():
 		// An ack that is late still counts if the broker has not retried the message yet.
 		d.waived = true
+	}
+}
+
+// reveal ends all invisible times after their log files have been deleted. The messages must come
+// again from their copies. Seeds do not use it, because a full disk may prevent a copy.
+func (s *simulation) reveal(step) {
+	s.up()
+	for _, h := range s.handles {
+		if h.message.position >= s.logBegin {
+			s.fail("kept file", "the log still has %v, as of the last audit", h.message)
+		}
+		if r := s.hideOverRemoting(h, time.Millisecond); !r.ok() {
+			s.fail("lost message", "the handle of %v gets code %d", h.message, r.code)
+		}
+		*h.delivery = delivery{group: h.delivery.group, received: true, first: s.clock(), changed: time.Now(), isKept: true}
 	}
 }
 

@@ -101,6 +101,7 @@ var steps = map[string]func(*simulation, step){
 	"exercise": (*simulation).exercise,
 
 	"consume": (*simulation).consume, "pop": (*simulation).pop, "ack": (*simulation).ack, "hide": (*simulation).hide,
+	"reveal":       (*simulation).reveal,
 	"consumelight": (*simulation).consumeLight, "consumelite": (*simulation).consumeLite, "audit": (*simulation).audit,
 
 	"create": (*simulation).create, "alter": (*simulation).alter, "delete": (*simulation).delete,

@@ -101,17 +101,21 @@ func (s *Service) DeleteExpired() (deleted map[string]bool, err error) {
 		return nil, nil
 	}
 	deleted = map[string]bool{}
+	kept := map[string]bool{}
+	for q := range s.o.Store.CopiedQueues() {
+		kept[q.Topic()] = true
+	}
 
 	// Each call takes follow again, so that new messages are applied in between.
 	for from, first := "", true; err == nil && (first || from != ""); first = false {
-		from, err = s.deleteExpiredFrom(from, deleted)
+		from, err = s.deleteExpiredFrom(from, kept, deleted)
 	}
 
 	// These deletions are not in the log, so only the flush makes them survive a crash.
 	return deleted, cmp.Or(err, s.db.Flush())
 }
 
-func (s *Service) deleteExpiredFrom(from string, deleted map[string]bool) (next string, err error) {
+func (s *Service) deleteExpiredFrom(from string, kept, deleted map[string]bool) (next string, err error) {
 	s.follow.Lock()
 	defer s.follow.Unlock()
 	minPhy := s.o.Store.MinPhy()
@@ -122,7 +126,8 @@ func (s *Service) deleteExpiredFrom(from string, deleted map[string]bool) (next 
 	// The batch is filled only if the database accepts it, so memory cannot get ahead of that.
 	err = s.write(s.position, func(b kv.Batch) error {
 		for name, h := range heads {
-			if !message.IsLiteQueue(name) && len(s.forget([]string{name}, (*queue).restart)) > 0 {
+			mayGo := !message.IsLiteQueue(name) && !kept[name]
+			if mayGo && len(s.forget([]string{name}, (*queue).restart)) > 0 {
 				deleteUnits(b, name, h.min, h.max)
 				head{}.put(b, name)
 				deleted[name] = true
