@@ -24,8 +24,9 @@ func (c *Committer) learnSpeed(bytes int64, took time.Duration) {
 		// A disk's cache or a cloud volume's burst credit makes a sync look fast, and so does the
 		// kernel's own writeback.
 		c.setTailBytes(max(tail, int64(min(possible, float64(4*bytes), 1.25*float64(tail)))))
-	case took > interval/2:
-		// A shorter sync shows the disk's latency rather than its speed. One stall only halves it.
+	case took > interval/2 && bytes >= min(tail/4, tailBytesMin):
+		// A shorter or smaller sync shows the disk's latency rather than its speed. One stall only
+		// halves the tail.
 		c.setTailBytes(max(int64(possible), tail/2))
 	}
 }

@@ -39,3 +39,36 @@ func TestTailFollowsTheSpeedOfTheDisk(t *testing.T) {
 		}
 	})
 }
+
+// A modest application never writes enough to raise the tail again, and would be slowed by each
+// later stall.
+func TestStallsDoNotWearTheTailDown(t *testing.T) {
+	options := apacheDefaults()
+	options.TailBytesMax = 1 << 30
+	c := New(&fakeLog{}, options)
+	for range 10 {
+		c.learnSpeed(1<<20, 2*time.Second)
+	}
+	if tail := c.TailBytes(); tail != tailBytesFirst {
+		t.Errorf("after slow syncs of little data: %d", tail)
+	}
+	c.learnSpeed(tailBytesFirst/2, time.Minute)
+	if tail := c.TailBytes(); tail != tailBytesFirst/2 {
+		t.Errorf("after one stall of a large sync: %d", tail)
+	}
+}
+
+func TestASlowSyncDoesNotPostponeTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &fakeLog{}
+		log.plan = func(int64) syncResult { return syncResult{takes: 400 * time.Millisecond} }
+		c := started(t, log, apacheDefaults())
+		c.Request(log.append(100_000))
+		time.Sleep(510 * time.Millisecond)
+		c.Request(log.append(100_000)) // during the first sync
+		time.Sleep(900 * time.Millisecond)
+		if c.Flushed() != log.Wrote() {
+			t.Error("an append is still at risk after one interval and one sync")
+		}
+	})
+}
