@@ -113,7 +113,7 @@ func (rep *Report) countErrors() (count uint64, example string) {
 	}
 	for _, e := range rep.Errors {
 		count += e.Count
-		example = e.Name + " " + e.Remark
+		example = fmt.Sprintf("%s (%s)", e.Name, e.Remark)
 	}
 	for _, g := range cmp.Or(rep.Consume, &ConsumeResult{}).Groups {
 		if wrong := g.Lost + g.Duplicates + g.Corrupt; wrong > 0 {
