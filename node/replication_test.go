@@ -95,7 +95,7 @@ func TestHealthReportsAReplicaThatWouldKeepOneCopy(t *testing.T) {
 
 func TestHealthReportsAMasterWithTooFewReplicasToStore(t *testing.T) {
 	s, _, startReplica := startController(t)
-	startReplica("totalReplicas=3")
+	startReplica("allAckInSyncStateSet=true", "minInSyncReplicas=2")
 	testutil.Eventually(t, "the finding", func() bool {
 		_, err := s.command("health --max-disk 100")
 		return strings.Contains(fmt.Sprint(err), "1 replica in sync, so it rejects sends")

@@ -73,6 +73,9 @@ type BrokerHeartbeatRequestHeader struct {
 	// DLedgerMembers is the size of the DLedger group that the broker is configured as, or 0. The
 	// first election waits for as many replicas, and then needs no operator.
 	DLedgerMembers int32 `wire:"dledgerMembers,omitempty"`
+	// Replicas is the size that the broker expects of its group. The first election waits for as
+	// many.
+	Replicas int32 `wire:"replicas,omitempty"`
 	// DiskFault is set while the broker's disk is full or hangs.
 	DiskFault bool `wire:"diskFault,omitempty"`
 	// CutOff is set by a slave that cannot reach its master's HA port, and by a master with fewer

@@ -101,6 +101,7 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 		err = admin.Malformed(leader, wire.DecodeBody(response.Body, &groups))
 	}
 	a.out.Table("BROKER", "ID", "ADDRESS", "ROLE", "IN SYNC", "ALIVE", "EPOCH")
+	var unelected []string
 	for _, name := range slices.Sorted(maps.Keys(groups.ReplicasInfoTable)) {
 		g := groups.ReplicasInfoTable[name]
 		for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
@@ -111,6 +112,12 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 			}
 			a.out.Row(info, name, info.ID, info.Addr, info.Role, info.InSync, info.Alive, info.MasterEpoch)
 		}
+		if g.MasterEpoch == 0 {
+			unelected = append(unelected, name)
+		}
+	}
+	for _, name := range unelected {
+		a.note("%s has had no master yet; a first election waits for all replicas, and /readyz of each says what is missing", name)
 	}
 	return err
 }

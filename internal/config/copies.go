@@ -55,6 +55,16 @@ func (c *ReplicationConfig) ExpectReplicas(n int) {
 	d.inForce.Store(&next)
 }
 
+// FirstElectionReplicas returns how many replicas the first election of the group must wait for.
+func (c *Config) FirstElectionReplicas() int {
+	total := c.Copies().Total
+	if c.copies == nil || c.copies.setsTotal || c.EnableControllerInNamesrv {
+		return total
+	}
+	// Five controllers on machines of their own do not imply five replicas.
+	return min(total, replicasForTwoCopies)
+}
+
 // InForce returns a copy of c whose keys show the values of Copies.
 func (c *Config) InForce() *Config {
 	shown := *c

@@ -71,15 +71,17 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	}
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
 		Unclean: c.unclean.Load()}
-	if members := v.dledgerMembers(); members > 0 && g.MasterEpoch == 0 && designated == 0 {
-		if len(v.alive) < members {
-			return nil, reject(wire.ResponseControllerElectMasterFailed, "waiting for all %d members of the DLedger group %s, "+
-				"since any of them may have the most messages; %d are running", members, name, len(v.alive))
-		}
+	isFirst := g.MasterEpoch == 0 && designated == 0
+	if isFirst && v.dledgerMembers() > 0 {
 		cmd.Unclean = true // there is no set yet, but the best of all logs has every committed message
 	}
 	// A trial run keeps hopeless elections, one for each tick, out of the Raft log.
 	winner, err := g.winner(cmd)
+	// When a lone broker becomes a group, the only replica with data is the last to open its store.
+	if expected := v.expectedReplicas(); err == nil && isFirst && len(v.alive) < expected {
+		return nil, reject(wire.ResponseControllerElectMasterFailed, "waiting for all %d replicas of %s, since any of them may have "+
+			"the most messages; %d are running. Start the rest, or correct totalReplicas", expected, name, len(v.alive))
+	}
 	// A master that is replaced must reopen its store first, and sends should not wait for that.
 	cmd.IDs = v.healthySlaves(g)
 	cmd.SetMin = v.beats[winner].setMin

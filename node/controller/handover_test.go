@@ -12,7 +12,7 @@ import (
 	"peregrine/wire/client"
 )
 
-var twoCopies = []string{"enableControllerMode=true", "totalReplicas=3"}
+var twoCopies = []string{"enableControllerMode=true", "allAckInSyncStateSet=true", "minInSyncReplicas=2"}
 
 // startThree returns three brokers with equal logs, all in the set of the first.
 func (k *cluster) startThree() (first, second, third *broker) {
@@ -129,6 +129,24 @@ func TestControllerVouchesForALivingMaster(t *testing.T) {
 	expect("b", b.Addr, false, false)
 	b.Stop()
 	expect("a", "other:1", false, false)
+}
+
+func TestFirstElectionWaitsForTheReplicaThatOpensItsStoreLast(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	start := func(offset int64) *broker {
+		b := &broker{k: k, fs: faultfs.New(), port: newPort(t), args: []string{"totalReplicas=3"}}
+		b.offset.Store(offset)
+		b.start()
+		return b
+	}
+	start(0)
+	start(0)
+	k.awaitHeard(2)
+	if r := k.nodes[0].tryElection("a", 0); r.err == nil || r.group.Master != 0 {
+		t.Fatalf("elected an empty replica: %+v", r.group)
+	}
+	start(600).awaitMaster(3)
 }
 
 func TestFirstElectionOfADLedgerGroupWaitsForAllMembers(t *testing.T) {

@@ -23,6 +23,7 @@ type heartbeat struct {
 
 	setMin         int
 	dledgerMembers int
+	replicas       int
 	diskFault      bool
 	cutOff         bool
 	confirmOffset  int64
@@ -195,6 +196,15 @@ func (v view) dledgerMembers() (members int) {
 		members = max(members, beat.dledgerMembers)
 	}
 	return members
+}
+
+// expectedReplicas returns the largest size that a living replica expects of the group. Apache
+// RocketMQ's brokers name none.
+func (v view) expectedReplicas() (n int) {
+	for _, beat := range v.beats {
+		n = max(n, beat.replicas, beat.dledgerMembers)
+	}
+	return n
 }
 
 // healthySlaves returns the living members of the set, other than the master, whose disks work. The

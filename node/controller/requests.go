@@ -128,6 +128,7 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 
 		setMin:         int(h.SyncStateSetMin),
 		dledgerMembers: int(h.DLedgerMembers),
+		replicas:       int(h.Replicas),
 		diskFault:      h.DiskFault,
 		cutOff:         h.CutOff,
 		confirmOffset:  or(h.ConfirmOffset, math.MaxInt64),
