@@ -313,7 +313,7 @@ func (n *Node) openNamesrv() (err error) {
 		return nil
 	}
 	kvPath := filepath.Join(n.cfg.StorePathRootDir, "namesrv", "kvConfig.json")
-	n.namesrv, err = newNamesrv(n.machine.FS, kvPath, n.cfg.NamesrvListen, namesrv.Options{Ledgers: n.ledgers(),
+	n.namesrv, err = newNamesrv(n.machine.FS, kvPath, n.cfg.NamesrvListen, namesrv.Options{Ledgers: n.ledgers(), CutOff: n.isCutOff,
 		Logger: n.logger, Vouches: n.controller.vouches, BeforeRoute: n.beforeRoute(), Close: func(conn any, reason string) {
 			n.handlers.RLock()
 			defer n.handlers.RUnlock()

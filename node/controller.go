@@ -95,6 +95,16 @@ func oneIf(b bool) float64 {
 	return 0
 }
 
+// isCutOff is namesrv.Options.CutOff.
+func (n *Node) isCutOff() bool {
+	if n.Broker() != nil {
+		// A set that still works has only lost its controllers, and no other node knows better.
+		return n.manager.LacksLeader() && !n.Readiness().Ready
+	}
+	c := n.controller.running.Load()
+	return c != nil && c.Status().LeaderID == ""
+}
+
 // startController runs the broker's controller, which does not depend on broker or store.
 func (n *Node) startController() (Failure, error) {
 	return n.controller.start(n.cfg, n.secured, max(budget.Files().Other/2, 32), n.logger,

@@ -51,7 +51,7 @@ func (n *Node) runNamesrv() (Failure, error) {
 	}
 	var server *remoting.Server // set before any broker can register, and so before Close is called
 	names, err := newNamesrv(sysio.OS{}, kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
-		Initial: settings, Logger: n.logger, Vouches: n.controller.vouches, Ledgers: n.ledgers(),
+		Initial: settings, Logger: n.logger, Vouches: n.controller.vouches, CutOff: n.isCutOff, Ledgers: n.ledgers(),
 		Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
 	})
 	if err != nil {

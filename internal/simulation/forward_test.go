@@ -56,6 +56,23 @@ func (s *simulation) misdirect(st step) {
 	c.refreshRoute()
 }
 
+// lookUp asks the name server of a node for two routes on one connection. With away, it must close
+// that in between, and otherwise it must not.
+func (s *simulation) lookUp(st step) {
+	conn, err := s.dial(s.cluster.nodeNamed(st.text("node")).ip + namesrvPort)
+	if err != nil {
+		s.fail("no name server", "%v", err)
+	}
+	defer conn.Close()
+	call := callOn(conn, errorMax)
+	h := &wire.GetRouteInfoRequestHeader{Topic: brokerName}
+	call(wire.RequestGetRouteInfoByTopic, h, nil)
+	s.pause(time.Second)
+	if kept := call(wire.RequestGetRouteInfoByTopic, h, nil).ok(); kept == st.has("away") {
+		s.fail("wrong name server", "it has kept its client: %v", kept)
+	}
+}
+
 // hasMasterInReach reports whether n is the master, or can exchange packets with it.
 func (c *cluster) hasMasterInReach(n *node) bool {
 	master := c.master()

@@ -127,7 +127,7 @@ var clusterSteps = map[string]func(*simulation, step){
 	"cut": (*simulation).cut, "isolate": (*simulation).isolate, "freeze": (*simulation).freeze, "heal": (*simulation).heal,
 	"elect": (*simulation).elect, "drainnode": (*simulation).drainNode, "rejoin": (*simulation).rejoin, "wait": (*simulation).waitInCluster,
 	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock, "stay": (*simulation).stay,
-	"hang": (*simulation).hangNode, "blackout": (*simulation).blackout,
+	"hang": (*simulation).hangNode, "blackout": (*simulation).blackout, "lookup": (*simulation).lookUp,
 	"slow": (*simulation).slowDown, "block": (*simulation).blockHAPort, "steady": (*simulation).sendSteadily,
 }
 

@@ -29,7 +29,12 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 	}
 	_, hasMaster := s.routes.brokers[s.withdrawn].member(0)
 	cutOff := s.withdrawn != "" && !hasMaster
+	isBroker := len(s.routes.byConn[c.conn]) > 0 // it would lose its routes with the connection
 	s.mu.RUnlock()
+	// Our commands do not connect again, and an operator needs them most at such a time.
+	if isClient := !isBroker && !h.NoCreate; isClient && s.cutOff != nil {
+		cutOff = cutOff || s.cutOff()
+	}
 	// This machine has lost touch with the others, so it will not learn of the successor. A Java
 	// client stays with one name server for as long as the connection lasts.
 	if conn := c.conn; cutOff && s.close != nil {

@@ -46,6 +46,9 @@ type Options struct {
 	// Vouches, if not nil, asks the controller of this process whether the broker at addr, which
 	// claims an epoch, is the master of its name. It may block for a moment.
 	Vouches func(broker, addr string, epoch int64) (isMaster, known bool)
+	// CutOff, if not nil, reports whether this process has lost touch with the controllers, so that
+	// its routes may be out of date. It may block for a moment.
+	CutOff func() bool
 	// BeforeRoute, if not nil, may create a topic whose route a client asks for. It may block.
 	BeforeRoute func(topic string)
 	Logger      *slog.Logger
@@ -58,6 +61,7 @@ type Server struct {
 	now          func() message.Millis
 	close        func(conn any, reason string)
 	vouches      func(broker, addr string, epoch int64) (isMaster, known bool)
+	cutOff       func() bool
 	beforeRoute  func(topic string)
 	memory       *budget.Pool // of the routes of remote brokers
 	reconfigured loop.Signal  // restarts the timer of Run
@@ -106,6 +110,7 @@ func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
 		routes: newRouteTable(), settings: defaultSettings(), memory: o.Ledgers.Open(budget.Routes), reconfigured: loop.NewSignal()}
 	s.vouches = o.Vouches
+	s.cutOff = o.CutOff
 	s.beforeRoute = o.BeforeRoute
 	if err := s.loadKV(); err != nil {
 		return nil, err

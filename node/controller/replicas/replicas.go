@@ -82,6 +82,8 @@ type Manager struct {
 	leaving     atomic.Int32    // see SetLeaving
 	handingOver atomic.Int32    // the epoch that HandOver is ending, or 0
 
+	lacksLeader atomic.Bool // see LacksLeader
+
 	// Owned by run.
 	identity   identity
 	registered bool
@@ -192,6 +194,10 @@ func (m *Manager) Err() error {
 	return m.err
 }
 
+// LacksLeader reports whether the last search for the leading controller has failed. A search lasts
+// longer than the controllers' own election.
+func (m *Manager) LacksLeader() bool { return m.lacksLeader.Load() }
+
 // AlterSyncStateSet sends one request to replace the set of epoch setEpoch by members. A
 // *wire.Error means that this request changed nothing. After any other error the request may have
 // been applied, or may still be until the set epoch moves on.
@@ -289,6 +295,7 @@ func (m *Manager) run(ctx context.Context) {
 // none.
 func (m *Manager) round() error {
 	leader, err := m.leader(m.tasks.Context())
+	m.lacksLeader.Store(err != nil)
 	if err != nil {
 		return err
 	}
