@@ -105,6 +105,35 @@ func (c *Client) SettingsOf(ctx context.Context, brokers []Server, keys []string
 	})
 }
 
+// isNodeSetting reports whether a key differs between the replicas of a broker name.
+func isNodeSetting(key string) bool {
+	switch key {
+	case "brokerIP1", "brokerIP2", "listenPort", "haListenPort", "haMasterAddress", "brokerId", "brokerRole", "brokerElectionPriority":
+		return true
+	}
+	return strings.HasPrefix(key, "storePath")
+}
+
+// SettingBrokers returns the brokers of one cluster that a change of the keys must reach. Settings
+// are not replicated, so those include the slaves, unless the keys describe a single node. A
+// slave's name has its id appended.
+func (c *Client) SettingBrokers(ctx context.Context, keys []string) ([]Server, error) {
+	replicas, err := c.Replicas(ctx)
+	if err := cmp.Or(err, ExpectOneCluster(replicas)); err != nil {
+		return nil, err
+	}
+	shared := slices.DeleteFunc(slices.Clone(keys), isNodeSetting)
+	if len(shared) == len(keys) {
+		return withSlaveIDs(replicas), nil
+	}
+	masters := MastersOf(slices.Clone(replicas))
+	if len(shared) > 0 && len(masters) < len(replicas) {
+		return nil, Usagef("%s applies to all replicas, and %s only to the master; set them with two commands",
+			shared[0], keys[slices.IndexFunc(keys, isNodeSetting)])
+	}
+	return masters, nil
+}
+
 // SettingNames returns the sorted keys of the first broker.
 func (c *Client) SettingNames(ctx context.Context) ([]string, error) {
 	brokers, err := c.Brokers(ctx)

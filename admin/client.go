@@ -263,14 +263,16 @@ func Each[T, R any](items []T, f func(T) (R, error)) ([]R, error) {
 }
 
 // Change calls f for each broker in turn, once all are known to be reachable. An error names the
-// brokers that have been changed.
+// brokers that have been changed, and the rest.
 func (c *Client) Change(brokers []Server, f func(Server) error) error {
 	if err := c.ConnectAll(brokers); err != nil {
 		return err
 	}
 	for i, b := range brokers {
 		if err := f(b); err != nil && i > 0 {
-			return fmt.Errorf("%w; already done on %s", err, strings.Join(BrokerNamesOf(brokers[:i]), ", "))
+			names := BrokerNamesOf(brokers)
+			return fmt.Errorf("%w; already done on %s; still to do on %s",
+				err, strings.Join(names[:i], ", "), strings.Join(names[i:], ", "))
 		} else if err != nil {
 			return err
 		}

@@ -19,13 +19,18 @@ func (c *Client) UserBrokers(ctx context.Context, changing bool) ([]Server, erro
 	if err == nil && changing {
 		replicas, err = c.WithOwnUsers(ctx, replicas)
 	}
+	return withSlaveIDs(replicas), err
+}
+
+// withSlaveIDs appends the id to the name of each slave, in place.
+func withSlaveIDs(replicas []Server) []Server {
 	for i, b := range replicas {
 		if b.ID != 0 {
 			replicas[i].registered = b.Name
 			replicas[i].Name = fmt.Sprint(b.Name, "/", b.ID)
 		}
 	}
-	return replicas, err
+	return replicas
 }
 
 // WithOwnUsers leaves out peregrine's slaves, which get their master's users and refuse changes.

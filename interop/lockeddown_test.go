@@ -144,6 +144,9 @@ func TestLockedDownCluster(t *testing.T) {
 	}
 
 	k.run("health --max-disk 100 --min-in-sync 3", "leader")
+	k.run("config set fileReservedTime=720 --yes --template '{{.to}}'", "720\n720\n720\n")
+	k.run("config set fileReservedTime=1 listenPort=1 --yes; test $? = 2", "two commands")
+	k.run("config get listenPort", fmt.Sprint(slave.addr(), " has listenPort=", slave.ports.broker))
 	k.run("support-bundle bundle.zip", "")
 	if all := unzipped(t, k.dir+"/bundle.zip"); !strings.Contains(all, "orders") || strings.Contains(all, k.admin.Credentials.SecretKey) {
 		t.Error("the bundle lacks the topic, or has the password")

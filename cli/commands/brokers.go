@@ -100,7 +100,31 @@ func (a *app) getSettings(ctx context.Context, keys []string) error {
 	if err == nil {
 		a.printValues(brokers, tables, keys)
 	}
+	if err == nil && len(keys) > 0 {
+		a.noteDifferingSlaves(ctx, brokers, tables, keys)
+	}
 	return err
+}
+
+// noteDifferingSlaves shows the replicas that have missed a change, since each can become master.
+func (a *app) noteDifferingSlaves(ctx context.Context, masters []admin.Server, tables []map[string]string, keys []string) {
+	replicas, _ := a.Replicas(ctx) // the name server has just responded
+	for _, slave := range replicas {
+		i := slices.IndexFunc(masters, func(master admin.Server) bool { return master.Name == slave.Name && master != slave })
+		if i < 0 {
+			continue
+		}
+		values, err := a.Settings(ctx, slave)
+		if err != nil {
+			a.note("a slave is not compared: %v", err)
+			continue
+		}
+		for _, key := range keys {
+			if values[key] != tables[i][key] {
+				a.note("the slave of %s at %s has %s=%s", slave.Name, slave.Addr, key, config.Redact(key, values[key]))
+			}
+		}
+	}
 }
 
 // escapeValue encodes a value for java.util.Properties.
@@ -122,7 +146,7 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 		return err
 	}
 	keys := slices.Sorted(maps.Keys(values))
-	brokers, err := a.BrokersOfOneCluster(ctx)
+	brokers, err := a.SettingBrokers(ctx, keys)
 	if err != nil {
 		return err
 	}
