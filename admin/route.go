@@ -20,9 +20,14 @@ const (
 )
 
 // ReplicasOf returns the selected brokers among list, by name and id.
-func (c *Client) ReplicasOf(list []wire.BrokerData) (replicas []Server) {
+func (c *Client) ReplicasOf(list []wire.BrokerData) []Server {
+	return selectReplicas(list, c.options.Cluster, c.options.Broker)
+}
+
+// selectReplicas takes an empty name for all.
+func selectReplicas(list []wire.BrokerData, cluster, broker string) (replicas []Server) {
 	for _, d := range list {
-		if cmp.Or(c.options.Cluster, d.Cluster) == d.Cluster && cmp.Or(c.options.Broker, d.BrokerName) == d.BrokerName {
+		if cmp.Or(cluster, d.Cluster) == d.Cluster && cmp.Or(broker, d.BrokerName) == d.BrokerName {
 			for id, addr := range d.BrokerAddrs {
 				replicas = append(replicas, Server{Cluster: d.Cluster, Name: d.BrokerName, Addr: addr, ID: id})
 			}

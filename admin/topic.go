@@ -75,11 +75,8 @@ func (c *Client) FindTopic(ctx context.Context, topic string) ([]Server, map[Ser
 	return slices.DeleteFunc(BrokersOf(route), func(b Server) bool { return configs[b] == nil }), configs, err
 }
 
-// A new topic has these settings, unless others are given.
-const (
-	DefaultQueues = 8
-	DefaultPerm   = "rw"
-)
+// DefaultQueues is the number of queues of a new topic on each broker.
+const DefaultQueues = 8
 
 // TopicOptions are changes to the settings of a topic. A zero field changes nothing.
 type TopicOptions struct {
@@ -141,11 +138,9 @@ func AttributeChanges(list []string) (map[string]string, error) {
 }
 
 // CreateTopic creates a topic on each broker that lacks it, and returns those. It fails if there is
-// none.
+// none. If the cluster has the topic already, what o leaves open is copied from there.
 func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
-	o.Queues = cmp.Or(o.Queues, DefaultQueues)
-	o.Perm = cmp.Or(o.Perm, DefaultPerm)
-	h, err := o.Request(wire.TopicConfig{TopicName: topic})
+	h, err := o.Request(wire.TopicConfig{TopicName: topic, ReadQueueNums: DefaultQueues, WriteQueueNums: DefaultQueues, Perm: PermBits})
 	if err != nil {
 		return nil, err
 	}
@@ -160,7 +155,40 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) 
 	if brokers = slices.DeleteFunc(brokers, func(b Server) bool { return configs[b] != nil }); len(brokers) == 0 {
 		return nil, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
 	}
+	existing, err := c.CheckSpreading(ctx, brokers[0].Cluster, topic)
+	if existing != nil {
+		h, err = o.copyRequest(*existing)
+	}
+	if err != nil {
+		return nil, err
+	}
 	return brokers, c.CallAll(ctx, brokers, wire.RequestUpdateAndCreateTopic, h, nil)
+}
+
+// copyRequest is Request for a broker that lacks the topic, and so needs all its attributes.
+func (o TopicOptions) copyRequest(existing wire.TopicConfig) (*wire.CreateTopicRequestHeader, error) {
+	given, _ := Pairs("attribute", o.Attributes) // Request has checked them
+	merged := map[string]string{}
+	maps.Copy(merged, existing.Attributes)
+	maps.Copy(merged, given)
+	o.Attributes = AttributeDifference(nil, merged)
+	return o.Request(existing)
+}
+
+// AttributeDifference returns the arguments of AttributeChanges that turn one set of attributes
+// into another. An empty value counts as none.
+func AttributeDifference(from, to map[string]string) (list []string) {
+	for key, value := range to {
+		if value != "" && value != from[key] {
+			list = append(list, key+"="+value)
+		}
+	}
+	for key := range from {
+		if to[key] == "" {
+			list = append(list, key+"=")
+		}
+	}
+	return list
 }
 
 // RemoveTopic deletes a topic from the brokers, and its routes to their clusters from all name

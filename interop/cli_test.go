@@ -397,13 +397,7 @@ func cliBrokers(c commandLine) {
 
 func TestCommandLineWithSeveralBrokers(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
-	port := freePort(t)
-	c := commandLine{T: t, namesrv: address(port)}
-	launchNamesrv(t, t.TempDir(), port)
-	launchBroker(t, "p1", c.namesrv)
-	launchBroker(t, "p2", c.namesrv)
-	c.becomes("cluster", "broker", "p1 p2")
+	c := twoBrokers(t)
 	c.is("topic create T -q 1 -b p2", "brokers", "[p2]")
 	c.is("topic create T -q 1", "brokers", "[p1]")
 	awaitRoute(t, c.namesrv, "T", map[string]int32{"p1": 6, "p2": 6})
@@ -431,4 +425,50 @@ func TestCommandLineWithSeveralBrokers(t *testing.T) {
 	c.is("group list", "group,lag", "G,1")
 	c.is("topic delete T --yes", "brokers", "[p1 p2]")
 	c.is("topic list", "topic", "")
+}
+
+// twoBrokers starts p1 and p2 with a name server of their own.
+func twoBrokers(t *testing.T) commandLine {
+	peregrineOnly(t)
+	port := freePort(t)
+	c := commandLine{T: t, namesrv: address(port)}
+	launchNamesrv(t, t.TempDir(), port)
+	launchBroker(t, "p1", c.namesrv)
+	launchBroker(t, "p2", c.namesrv)
+	c.becomes("cluster", "broker", "p1 p2")
+	return c
+}
+
+func TestAnOrderedTopicSpreadsOnlyOnceItIsDrained(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	c.ok("topic create T -q 1 -b p1 --type fifo --attribute reserve.time=99")
+	awaitRoute(t, c.namesrv, "T", map[string]int32{"p1": 6})
+	c.ok("produce T a b")
+	c.becomes("topic describe T", "messages", "2")
+	c.fails("topic create T -b p2", "it is writable on p1")
+	c.ok("topic update T --perm r")
+	c.fails("topic create T -b p2", "no group has consumed")
+	c.is("consume T -g G --count 1", "body", "a")
+	c.fails("topic create T", "group G has yet to consume 1 message on p1")
+	c.is("consume T -g G", "body", "b")
+	c.is("topic create T -q 2", "brokers", "[p2]")
+	c.is("topic list -b p2", "readQueues,perm,attributes", "2,r,map[message.type:FIFO reserve.time:99]")
+}
+
+func TestALiteTopicSpreadsOnlyOnceBothKindsOfGroupsHaveDrainedIt(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	c.ok("topic create T -q 1 -b p1 --type lite")
+	awaitRoute(t, c.namesrv, "T", map[string]int32{"p1": 6})
+	c.ok("produce T a b --lite-topic chat")
+	c.becomes("topic describe T", "messages", "2")
+	c.ok("topic update T --perm r")
+	c.is("consume T -g Ordinary --count 1", "body", "a")
+	c.fails("topic create T", "group Ordinary has yet to consume 1 message")
+	c.is("consume T -g Ordinary", "body", "b")
+	c.ok("group create Lite --attribute lite.bind.topic=T --attribute lite.sub.wildcard=true")
+	c.fails("topic create T", "group Lite has yet to consume 2 messages")
+	c.ok("group delete Lite --yes")
+	c.is("topic create T", "brokers", "[p2]")
 }

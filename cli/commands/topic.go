@@ -25,11 +25,13 @@ func (a *app) topicCommand() *cobra.Command {
 	create := a.command("create TOPIC", "Create a topic on each broker that lacks it", func(ctx context.Context, args []string) error {
 		return a.createTopic(ctx, args[0], &created)
 	})
-	created.addFlags(create.Flags(), admin.DefaultQueues, admin.DefaultPerm)
+	create.Long = "Create a topic on each broker that lacks it. A new topic has 8 queues and the permission rw.\n" +
+		"If another broker has the topic, the settings that you do not give are copied from there."
+	created.addFlags(create.Flags())
 	update := a.command("update TOPIC", "Change the given settings of a topic", func(ctx context.Context, args []string) error {
 		return a.updateTopic(ctx, args[0], &updated)
 	})
-	updated.addFlags(update.Flags(), 0, "")
+	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("queues", "write-queues", "perm", "type", "attribute")
 	return parent("topic", "List, inspect, create, delete, export and import topics", list, create, a.destructive(update),
 		a.exportCommand(), a.importCommand(),
@@ -163,11 +165,11 @@ func (o *topicFlags) check() error {
 	return nil
 }
 
-func (o *topicFlags) addFlags(flags *pflag.FlagSet, queues int32, perm string) {
+func (o *topicFlags) addFlags(flags *pflag.FlagSet) {
 	o.flags = flags
-	flags.Int32VarP(&o.Queues, "queues", "q", queues, "the `NUMBER` of queues on each broker")
+	flags.Int32VarP(&o.Queues, "queues", "q", 0, "the `NUMBER` of queues on each broker")
 	flags.Int32Var(&o.WriteQueues, "write-queues", 0, "write only to this `NUMBER` of queues, to drain the others")
-	flags.StringVar(&o.Perm, "perm", perm, "the `PERMISSION`: rw, r, w or none")
+	flags.StringVar(&o.Perm, "perm", "", "the `PERMISSION`: rw, r, w or none")
 	flags.StringVar(&o.Kind, "type", "", "the message `TYPE`: NORMAL, FIFO, DELAY, TRANSACTION, PRIORITY, LITE or MIXED")
 	flags.StringArrayVar(&o.Attributes, "attribute", nil, "set an attribute, `KEY=VALUE`, or remove it with KEY=; repeatable")
 }
