@@ -12,7 +12,10 @@ import (
 	"time"
 )
 
-const authorityDays = 3650
+const (
+	authorityDays = 3650
+	serverDays    = 825
+)
 
 // certificate has a P-256 key, which unlike Ed25519 works with Java 8 and with browsers.
 type certificate struct {
@@ -49,9 +52,7 @@ func sign(issuer *certificate, days int, template *x509.Certificate) (*certifica
 	if issuer == nil {
 		issuer = &certificate{parsed: template, key: key}
 	}
-	template.NotBefore = time.Now().Add(-time.Hour) // a client's clock may be behind
-	template.NotAfter = template.NotBefore.AddDate(0, 0, days)
-	certDER, err := x509.CreateCertificate(rand.Reader, template, issuer.parsed, &key.PublicKey, issuer.key)
+	certDER, err := certify(template, days, &key.PublicKey, issuer.parsed, issuer.key)
 	if err != nil {
 		return nil, err
 	}
@@ -61,6 +62,21 @@ func sign(issuer *certificate, days int, template *x509.Certificate) (*certifica
 	}
 	parsed, err := x509.ParseCertificate(certDER)
 	return &certificate{parsed, key, encodePEM("CERTIFICATE", certDER), encodePEM("PRIVATE KEY", keyDER)}, err
+}
+
+// certify sets the validity of template, and returns it signed, as DER.
+func certify(template *x509.Certificate, days int, publicKey any, issuer *x509.Certificate, issuerKey any) ([]byte, error) {
+	template.NotBefore = time.Now().Add(-time.Hour) // a client's clock may be behind
+	template.NotAfter = template.NotBefore.AddDate(0, 0, days)
+	return x509.CreateCertificate(rand.Reader, template, issuer, publicKey, issuerKey)
+}
+
+// decodePEM returns the first block, or nil.
+func decodePEM(text []byte) []byte {
+	if block, _ := pem.Decode(text); block != nil {
+		return block.Bytes
+	}
+	return nil
 }
 
 func encodePEM(kind string, der []byte) string {

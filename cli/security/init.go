@@ -1,5 +1,5 @@
-// Package security implements "peregrine security init", which writes the files of a locked-down
-// node or cluster.
+// Package security implements "peregrine security", which writes the files of a locked-down node or
+// cluster, and renews its certificates.
 package security
 
 import (
@@ -45,7 +45,7 @@ func Command() *cobra.Command {
 	flags.StringSliceVar(&p.names, "names", nil, "a `LIST` of further hosts for the certificates, such as a load balancer")
 	flags.StringVar(&p.store, "store", "", "keep each node's data below this `DIR` (default: beside its broker.conf)")
 	flags.StringVar(&p.brokerName, "broker-name", "broker-a", "the `NAME` of the broker")
-	flags.IntVar(&p.days, "days", 825, "the server certificates are valid for `N` days")
+	flags.IntVar(&p.days, "days", serverDays, "the server certificates are valid for `N` days")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			p.dir = args[0]
@@ -65,7 +65,7 @@ func Command() *cobra.Command {
 	}
 	group := &cobra.Command{Use: "security", Short: "Set up a locked-down node or cluster", Args: cobra.NoArgs}
 	group.RunE = func(*cobra.Command, []string) error { return group.Help() }
-	group.AddCommand(cmd)
+	group.AddCommand(cmd, renewCommand())
 	return group
 }
 
@@ -164,7 +164,7 @@ func (p *plan) printSteps(w io.Writer) {
      peregrine user create billing
      peregrine acl grant billing topic:orders group:billing --actions sub,get
 3. Give each application its password and ca.pem, and turn on TLS in it.
-4. Keep ca.key away from the nodes. It signs the next certificates, which are due in %d days.
+4. Keep ca.key away from the nodes. "peregrine security renew" needs it within %d days.
 5. See what is still open:
      peregrine doctor -c %s
 `, p.shellPath("admin.env"), p.days, p.shellPath("n0/broker.conf"))
