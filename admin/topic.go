@@ -28,13 +28,23 @@ func (c *Client) TopicsOn(ctx context.Context, b Server, all bool) (map[string]w
 	if err := c.Get(ctx, b, wire.RequestGetAllTopicConfig, nil, &table); err != nil || all {
 		return table.TopicConfigTable, err
 	}
-	var system wire.TopicList
-	err := c.Get(ctx, b, wire.RequestGetSystemTopicListFromBroker, nil, &system)
+	system, err := c.SystemTopics(ctx, b)
 	maps.DeleteFunc(table.TopicConfigTable, func(name string, _ wire.TopicConfig) bool {
-		isSystem := slices.Contains(system.TopicList, name) || strings.HasPrefix(name, "rmq_sys_")
-		return isSystem || strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
+		return slices.Contains(system, name) || IsInternalTopic(name)
 	})
 	return table.TopicConfigTable, err
+}
+
+// SystemTopics returns the topics that a broker has created for itself.
+func (c *Client) SystemTopics(ctx context.Context, b Server) ([]string, error) {
+	var system wire.TopicList
+	err := c.Get(ctx, b, wire.RequestGetSystemTopicListFromBroker, nil, &system)
+	return system.TopicList, err
+}
+
+// IsInternalTopic reports whether a name has the prefix of a system, retry or dead letter topic.
+func IsInternalTopic(name string) bool {
+	return strings.HasPrefix(name, "rmq_sys_") || strings.HasPrefix(name, wire.RetryPrefix) || strings.HasPrefix(name, wire.DLQPrefix)
 }
 
 // PermNames is indexed by the read and write bits, shifted right by one.

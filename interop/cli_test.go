@@ -146,7 +146,7 @@ func TestCommandLine(t *testing.T) {
 
 func testCommandLine(t *testing.T, broker Broker) {
 	for name, scenario := range map[string]func(commandLine){"messages": cliMessages, "bodies": cliBodies, "follow": cliFollow,
-		"topics": cliTopics, "groups": cliGroups, "dead letters": cliDeadLetters, "brokers": cliBrokers} {
+		"topics": cliTopics, "groups": cliGroups, "dead letters": cliDeadLetters, "brokers": cliBrokers, "apply": cliApply} {
 		t.Run(name, func(t *testing.T) { scenario(commandLine{T: t, namesrv: broker.NameServer(), addr: broker.Addr()}) })
 	}
 }

@@ -50,7 +50,7 @@ func Commands() []*cobra.Command {
 	a := new(app)
 	commands := []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.topicCommand(), a.groupCommand(), a.messageCommand(),
 		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.userCommand(), a.aclCommand(), a.quotaCommand(),
-		a.liteCommand(), a.topCommand()}
+		a.liteCommand(), a.topCommand(), a.applyCommand()}
 	commands = append(commands, a.requestCommand(), a.replyCommand(), a.healthCommand(), a.bundleCommand())
 	for _, cmd := range commands {
 		a.addFlags(cmd.PersistentFlags())

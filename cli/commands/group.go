@@ -202,32 +202,37 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	owned, err := a.PopRetryTopics(ctx, brokers, table, group)
-	if err != nil {
-		return err
+	letters, remove, err := a.prepareGroupDeletion(ctx, brokers, table, group)
+	if err == nil {
+		err = a.confirm("delete group %s with its offsets, its retries and %s", group, plural.Count(letters, "dead letter"))
 	}
-	letters, err := admin.Each(brokers, func(b admin.Server) ([]admin.Queue, error) { return a.QueuesOn(ctx, b, wire.DLQPrefix+group, 0) })
-	if err = cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectAll(a.NameServers())); err != nil {
-		return err
+	if err == nil {
+		err = remove()
 	}
-	err = a.confirm("delete group %s with its offsets, its retries and %s", group,
-		plural.Count(messagesIn(slices.Concat(letters...)), "dead letter"))
-	// The group goes last, so that the command can be repeated after a failure.
-	for _, topic := range append(owned, wire.RetryPrefix+group, wire.DLQPrefix+group) {
-		if err == nil {
-			err = a.RemoveTopic(ctx, brokers, topic)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	err = a.Change(brokers, func(b admin.Server) error {
-		h := wire.DeleteSubscriptionGroupRequestHeader{GroupName: group, CleanOffset: true}
-		_, err := a.Call(ctx, b, wire.RequestDeleteSubscriptionGroup, h, nil)
-		return err
-	})
 	if err == nil {
 		a.done("deleted", "group", group, brokers)
 	}
 	return err
+}
+
+// prepareGroupDeletion makes the checks. It returns the number of dead letters, and the deletion.
+func (a *app) prepareGroupDeletion(
+	ctx context.Context, brokers []admin.Server, table admin.GroupTable, group string,
+) (letters int64, remove func() error, _ error) {
+	owned, err := a.PopRetryTopics(ctx, brokers, table, group)
+	if err != nil {
+		return 0, nil, err
+	}
+	queues, err := admin.Each(brokers, func(b admin.Server) ([]admin.Queue, error) { return a.QueuesOn(ctx, b, wire.DLQPrefix+group, 0) })
+	remove = func() error {
+		// The group goes last, so that the command can be repeated after a failure.
+		for _, topic := range append(owned, wire.RetryPrefix+group, wire.DLQPrefix+group) {
+			if err := a.RemoveTopic(ctx, brokers, topic); err != nil {
+				return err
+			}
+		}
+		h := wire.DeleteSubscriptionGroupRequestHeader{GroupName: group, CleanOffset: true}
+		return a.CallAll(ctx, brokers, wire.RequestDeleteSubscriptionGroup, h, nil)
+	}
+	return messagesIn(slices.Concat(queues...)), remove, cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectAll(a.NameServers()))
 }

@@ -1,0 +1,129 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/admin"
+	"peregrine/broker/tables/attribute"
+	"peregrine/broker/tables/groups"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+type groupDefinition struct {
+	Orderly     bool              `yaml:"orderly,omitempty"`
+	Paused      bool              `yaml:"paused,omitempty"`
+	Broadcast   *bool             `yaml:"broadcast,omitempty"`
+	Retries     *int32            `yaml:"retries,omitempty"`
+	RetryQueues *int32            `yaml:"retryQueues,omitempty"`
+	RetryPolicy string            `yaml:"retryPolicy,omitempty"` // JSON, as for mqadmin
+	Attributes  map[string]string `yaml:"attributes,omitempty"`
+}
+
+func (d *groupDefinition) normalize(name string) error {
+	if admin.IsSystemGroup(name) {
+		return errors.New("the brokers manage this group themselves; leave it out")
+	}
+	config, err := d.appliedTo(wire.NewSubscriptionGroupConfig(name))
+	if err != nil {
+		return err
+	}
+	if config.RetryMaxTimes < 0 || config.RetryQueueNums < 0 {
+		return errors.New("retries and retryQueues must not be negative")
+	}
+	*d = defineGroup(config)
+	_, err = attributeChanges(attribute.GroupSet(), false, nil, d.Attributes)
+	return cmp.Or(checkDefinedName(name, groups.NameBytesMax), err)
+}
+
+func defineGroup(c wire.SubscriptionGroupConfig) groupDefinition {
+	standard := wire.NewSubscriptionGroupConfig("")
+	return groupDefinition{
+		Orderly:     c.ConsumeMessageOrderly,
+		Paused:      !c.ConsumeEnable,
+		Broadcast:   nilIfDefault(c.ConsumeBroadcastEnable, standard.ConsumeBroadcastEnable),
+		Retries:     nilIfDefault(c.RetryMaxTimes, standard.RetryMaxTimes),
+		RetryQueues: nilIfDefault(c.RetryQueueNums, standard.RetryQueueNums),
+		RetryPolicy: unlessDefault(policyText(c.GroupRetryPolicy), policyText(standard.GroupRetryPolicy)),
+		Attributes:  c.Attributes,
+	}
+}
+
+// policyText sorts the keys, which Apache RocketMQ does not keep in their order.
+func policyText(policy wire.GroupRetryPolicy) string {
+	var tree any
+	text, _ := json.Marshal(policy)
+	_ = json.Unmarshal(text, &tree)
+	text, _ = json.Marshal(tree)
+	return string(text)
+}
+
+// appliedTo returns a broker's settings with those of d.
+func (d *groupDefinition) appliedTo(c wire.SubscriptionGroupConfig) (wire.SubscriptionGroupConfig, error) {
+	standard := wire.NewSubscriptionGroupConfig("")
+	c.ConsumeMessageOrderly = d.Orderly
+	c.ConsumeEnable = !d.Paused
+	c.ConsumeBroadcastEnable = *cmp.Or(d.Broadcast, &standard.ConsumeBroadcastEnable)
+	c.RetryMaxTimes = *cmp.Or(d.Retries, &standard.RetryMaxTimes)
+	c.RetryQueueNums = *cmp.Or(d.RetryQueues, &standard.RetryQueueNums)
+	c.Attributes = d.Attributes
+	c.GroupRetryPolicy = standard.GroupRetryPolicy
+	decoder := json.NewDecoder(strings.NewReader(cmp.Or(d.RetryPolicy, "{}")))
+	decoder.DisallowUnknownFields()
+	err := decoder.Decode(&c.GroupRetryPolicy)
+	if err == nil {
+		c.GroupRetryPolicy.Type, err = oneOf("type", c.GroupRetryPolicy.Type, "CUSTOMIZED", "EXPONENTIAL")
+	}
+	if err != nil {
+		return c, fmt.Errorf("retryPolicy: %w", err)
+	}
+	return c, nil
+}
+
+func (a *app) readGroups(ctx context.Context, brokers []admin.Server) (inventory[wire.SubscriptionGroupConfig], error) {
+	table, err := a.Groups(ctx, brokers)
+	for name := range table {
+		if admin.IsSystemGroup(name) {
+			delete(table, name)
+		}
+	}
+	return inventory[wire.SubscriptionGroupConfig](table), err
+}
+
+func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted map[string]groupDefinition) error {
+	present, err := p.readGroups(ctx, brokers)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		d := wanted[name]
+		for _, b := range brokers {
+			old, exists := present[name][b]
+			if !exists {
+				old = wire.NewSubscriptionGroupConfig(name)
+			}
+			next, _ := d.appliedTo(old) // normalize has checked it
+			next.Attributes, err = attributeChanges(attribute.GroupSet(), exists, old.Attributes, d.Attributes)
+			if err != nil {
+				return fmt.Errorf("group %s: %w", name, err)
+			}
+			p.put("group", name, b, exists, difference(defineGroup(old), d), func() error { return p.PutGroup(ctx, b, next) })
+		}
+	}
+	for _, name := range pruned(p, present, wanted) {
+		holders := present.holders(name)
+		letters, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), name)
+		if err != nil {
+			return err
+		}
+		p.delete("group", name, holders, remove, "with its offsets, its retries and "+plural.Count(letters, "dead letter"))
+	}
+	return nil
+}

@@ -1,0 +1,249 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/admin"
+	"peregrine/broker/tables/attribute"
+	"peregrine/broker/tables/topics"
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/wire"
+)
+
+type topicDefinition struct {
+	Type       string            `yaml:"type,omitempty"`
+	Order      bool              `yaml:"order,omitempty"`
+	Everywhere topicQueues       `yaml:",inline"`
+	Attributes map[string]string `yaml:"attributes,omitempty"`
+	// Brokers, if it is set, replaces Everywhere.
+	Brokers map[string]topicQueues `yaml:"brokers,omitempty"`
+}
+
+// topicQueues is the part of a topic that may differ between brokers.
+type topicQueues struct {
+	Queues      *int32 `yaml:"queues,omitempty"` // nil keeps what a broker has
+	WriteQueues *int32 `yaml:"writeQueues,omitempty"`
+	Perm        string `yaml:"perm,omitempty"`
+}
+
+func (q topicQueues) check() error {
+	for _, n := range []*int32{q.Queues, q.WriteQueues} {
+		if n != nil && (*n < 0 || *n > admin.QueuesMax) {
+			return fmt.Errorf("a number of queues must be between 0 and %d", admin.QueuesMax)
+		}
+	}
+	if q.Perm != "" && !slices.Contains(admin.PermNames, q.Perm) {
+		return fmt.Errorf("invalid perm %q: expected rw, r, w or none", q.Perm)
+	}
+	return nil
+}
+
+func (d *topicDefinition) normalize(name string) error {
+	_, hasType := d.Attributes[admin.TypeAttribute]
+	switch {
+	case admin.IsInternalTopic(name) || message.IsLightName(name):
+		return errors.New("the brokers manage this topic themselves; leave it out")
+	case hasType:
+		return errors.New("use type in place of the attribute " + admin.TypeAttribute)
+	case d.Brokers != nil && len(d.Brokers) == 0:
+		return errors.New("brokers is empty; name one, or leave it out for all")
+	case d.Brokers != nil && d.Everywhere != topicQueues{}:
+		return errors.New("with brokers, give queues, writeQueues and perm for each of them")
+	}
+	d.Type = strings.ToUpper(d.Type)
+	_, err := attributeChanges(attribute.TopicSet(), false, nil, d.allAttributes())
+	for _, q := range d.Brokers {
+		err = cmp.Or(err, q.check())
+	}
+	return cmp.Or(checkDefinedName(name, topics.NameBytesMax), d.Everywhere.check(), err)
+}
+
+func checkDefinedName(name string, bytesMax int) error {
+	if name == "" || len(name) > bytesMax || !wire.IsLegalName(name) {
+		return fmt.Errorf("invalid name: use up to %d letters, digits and _ - %% |", bytesMax)
+	}
+	return nil
+}
+
+// attributeChanges returns the result of admin.AttributeChanges, if a broker will accept it.
+func attributeChanges(set attribute.Set, exists bool, from, to map[string]string) (map[string]string, error) {
+	for key, value := range to {
+		if value == "" {
+			return nil, fmt.Errorf("the attribute %s has no value; leave it out", key)
+		}
+	}
+	changes, err := admin.AttributeChanges(admin.AttributeDifference(from, to))
+	if err == nil {
+		_, err = set.Alter(!exists, from, changes)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("invalid type or attribute: %w", err)
+	}
+	return changes, nil
+}
+
+func (d *topicDefinition) allAttributes() map[string]string {
+	all := map[string]string{}
+	maps.Copy(all, d.Attributes)
+	if d.Type != "" {
+		all[admin.TypeAttribute] = d.Type
+	}
+	return all
+}
+
+// defineTopic returns what must be equal on all brokers.
+func defineTopic(c wire.TopicConfig) topicDefinition {
+	d := topicDefinition{Type: c.Attributes[admin.TypeAttribute], Order: c.Order, Attributes: maps.Clone(c.Attributes)}
+	delete(d.Attributes, admin.TypeAttribute)
+	return d
+}
+
+// defineWholeTopic adds the queues of one broker.
+func defineWholeTopic(c wire.TopicConfig) topicDefinition {
+	d := defineTopic(c)
+	d.Everywhere = topicQueues{Queues: &c.ReadQueueNums, WriteQueues: nilIfDefault(c.WriteQueueNums, c.ReadQueueNums),
+		Perm: unlessDefault(admin.PermNames[c.Perm&admin.PermBits>>1], "rw")}
+	return d
+}
+
+// placedAs returns d with the queues of configs. It names the brokers only if they differ.
+func (d topicDefinition) placedAs(configs map[admin.Server]wire.TopicConfig, brokers int) topicDefinition {
+	byName := map[string]topicQueues{}
+	var last topicQueues
+	isUniform := len(configs) == brokers
+	for b, config := range configs {
+		queues := defineWholeTopic(config).Everywhere
+		if len(byName) > 0 && difference(last, queues) != nil {
+			isUniform = false
+		}
+		byName[b.Name] = queues
+		last = queues
+	}
+	if isUniform {
+		d.Everywhere = last
+	} else {
+		d.Brokers = byName
+	}
+	return d
+}
+
+// appliedTo returns a broker's settings with those of d and q.
+func (d *topicDefinition) appliedTo(c wire.TopicConfig, q topicQueues) wire.TopicConfig {
+	c.ReadQueueNums = *cmp.Or(q.Queues, &c.ReadQueueNums)
+	c.WriteQueueNums = *cmp.Or(q.WriteQueues, &c.ReadQueueNums)
+	c.Perm = c.Perm&^admin.PermBits | int32(slices.Index(admin.PermNames, cmp.Or(q.Perm, "rw")))<<1
+	c.Order = d.Order
+	c.Attributes = d.allAttributes()
+	return c
+}
+
+func (a *app) readTopics(ctx context.Context, brokers []admin.Server) (inventory[wire.TopicConfig], error) {
+	return readInventory(brokers, func(b admin.Server) (map[string]wire.TopicConfig, error) { return a.TopicsOn(ctx, b, false) })
+}
+
+func (p *apply) planTopics(ctx context.Context, brokers []admin.Server, wanted map[string]topicDefinition) error {
+	present, err := p.readTopics(ctx, brokers)
+	if err != nil {
+		return err
+	}
+	lists, err := admin.Each(brokers, func(b admin.Server) ([]string, error) { return p.SystemTopics(ctx, b) })
+	if err != nil {
+		return err
+	}
+	system := slices.Concat(lists...)
+	for _, name := range slices.Sorted(maps.Keys(wanted)) {
+		if slices.Contains(system, name) {
+			return fmt.Errorf("the brokers manage topic %s themselves; leave it out", name)
+		}
+		if err := p.planTopic(ctx, brokers, name, wanted[name], present[name]); err != nil {
+			return fmt.Errorf("topic %s: %w", name, err)
+		}
+	}
+	for _, name := range pruned(p, present, wanted) {
+		holders := present.holders(name)
+		queues, err := admin.Each(holders, func(b admin.Server) ([]admin.Queue, error) { return p.QueuesOn(ctx, b, name, 0) })
+		if err != nil {
+			return err
+		}
+		lost := "with " + plural.Count(messagesIn(slices.Concat(queues...)), "message")
+		p.delete("topic", name, holders, func() error { return p.RemoveTopic(ctx, holders, name) }, lost)
+	}
+	return nil
+}
+
+func (p *apply) planTopic(
+	ctx context.Context, brokers []admin.Server, name string, d topicDefinition, present map[admin.Server]wire.TopicConfig,
+) error {
+	for listed := range d.Brokers {
+		if p.onlyBroker == "" && !slices.Contains(admin.BrokerNamesOf(brokers), listed) {
+			return fmt.Errorf("broker %s is not registered; start it, or correct the file", listed)
+		}
+	}
+	var holders, added []admin.Server
+	for _, b := range brokers {
+		_, exists := present[b]
+		_, isListed := d.Brokers[b.Name]
+		switch isWanted := isListed || d.Brokers == nil; {
+		case exists && !isWanted:
+			return fmt.Errorf("it has queues on %s too; list that broker, with perm r if it is to take no more messages", b.Name)
+		case exists:
+			holders = append(holders, b)
+		case isWanted:
+			added = append(added, b)
+		}
+	}
+	fresh := wire.TopicConfig{TopicName: name, ReadQueueNums: admin.DefaultQueues}
+	if mayExist := holders != nil || p.onlyBroker != ""; added != nil && mayExist {
+		existing, err := p.CheckSpreading(ctx, brokers[0].Cluster, name)
+		if err != nil {
+			return err
+		}
+		fresh.ReadQueueNums = cmp.Or(existing, &fresh).ReadQueueNums
+	}
+
+	// The holders of a drained topic must not become writable before it has spread.
+	for _, b := range slices.Concat(added, holders) {
+		old, exists := present[b]
+		if !exists {
+			old = fresh
+		}
+		if err := p.putTopic(ctx, b, exists, old, d.appliedTo(old, cmp.Or(d.Brokers[b.Name], d.Everywhere))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *apply) putTopic(ctx context.Context, b admin.Server, exists bool, old, next wire.TopicConfig) error {
+	var before topicDefinition
+	if exists {
+		before = defineWholeTopic(old)
+	}
+	changes := difference(before, defineWholeTopic(next))
+	switch {
+	case changes == nil:
+		return nil
+	case exists && next.ReadQueueNums < old.ReadQueueNums:
+		return fmt.Errorf(`it has %d queues on %s, and fewer would hide messages; use "peregrine topic update" for that`,
+			old.ReadQueueNums, b.Name)
+	case next.WriteQueueNums > next.ReadQueueNums:
+		return errors.New("writeQueues exceeds queues, so no consumer would get some of its messages")
+	}
+	if _, err := attributeChanges(attribute.TopicSet(), exists, old.Attributes, next.Attributes); err != nil {
+		return err
+	}
+	options := admin.TopicOptions{Attributes: admin.AttributeDifference(old.Attributes, next.Attributes)}
+	h, err := options.Request(next)
+	p.put("topic", next.TopicName, b, exists, changes, func() error {
+		_, err := p.Call(ctx, b, wire.RequestUpdateAndCreateTopic, h, nil)
+		return err
+	})
+	return err
+}
