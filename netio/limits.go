@@ -30,8 +30,8 @@ const (
 	stallTimeoutMin = 100 * time.Millisecond
 	// gatherGrowth is the ratio of a gather buffer's requested capacity to the bytes received.
 	gatherGrowth = 8
-	// writevChunk is the number of slices per writev. x/sys allocates for more than 8.
-	writevChunk = 8
+	// writevChunk is the number of slices per writev. A response with 32 messages fits.
+	writevChunk = 40
 	// writevMergeBytes is the size below which copying a part is cheaper than a separate iovec.
 	writevMergeBytes = 1 << 10
 	// writevScratchBytes holds the merged parts of one chunk.

@@ -237,7 +237,7 @@ func (c *Conn) writeDirectly(parts [][]byte) (rest [][]byte) {
 	if len(parts) == 1 {
 		n, err = unix.Write(fd, parts[0])
 	} else {
-		n, err = unix.Writev(fd, parts)
+		n, err = writev(fd, parts)
 	}
 	if err == unix.EPIPE || err == unix.ECONNRESET {
 		c.wasReset = true

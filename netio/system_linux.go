@@ -9,6 +9,7 @@ import (
 	"os"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -111,4 +112,20 @@ func replaceDescriptor(conn syscall.Conn, fd int) error {
 	var dup error
 	err = raw.Control(func(old uintptr) { dup = unix.Dup3(fd, int(old), unix.O_CLOEXEC) })
 	return errors.Join(err, os.NewSyscallError("dup3", dup))
+}
+
+// writev is unix.Writev for up to writevChunk parts. That one allocates for more than 8.
+//
+// hot: 0 allocs.
+func writev(fd int, parts [][]byte) (int, error) {
+	var vector [writevChunk]unix.Iovec
+	for i, part := range parts {
+		vector[i].Base = unsafe.SliceData(part)
+		vector[i].SetLen(len(part))
+	}
+	n, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(&vector)), uintptr(len(parts)))
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), nil
 }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"net"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // pollPeerClosed is no event, so only a reset is noticed ahead of the loop.
@@ -29,3 +31,5 @@ func (*eventList) wait(int, time.Duration) int   { return 0 }
 func (*eventList) at(int) event                  { return event{} }
 func watchSocket(int, int, interest, bool) error { return nil }
 func socketUnread(int) int                       { return 0 }
+
+func writev(fd int, parts [][]byte) (int, error) { return unix.Writev(fd, parts) }
