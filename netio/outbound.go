@@ -272,6 +272,7 @@ func (c *Conn) afterWrite(n int) bool {
 		return false
 	}
 	c.loop.bytesOut += uint64(n)
+	c.turn.output += uint64(n)
 	c.lastActive = c.loop.srv.clock.Load()
 	c.updatePending(n)
 	return true

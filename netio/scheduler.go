@@ -54,6 +54,10 @@ type turn struct {
 	hasWork  bool // MailTurn is owed
 	isMuted  bool // its socket has reportsOnce, so that polls do not grow with the queue
 
+	// written is the output of the last read. A pull of 200 bytes can ask for 256 KiB.
+	written int
+	output  uint64 // of the connection so far
+
 	readBytes int // how much of its input takes about a turn
 	// credit is earned by light turns and pays for others. After a stall of the machine, a small
 	// application has much input at once, and would fall further behind among the busy connections.
@@ -190,7 +194,7 @@ func (l *Loop) inputArrived(c *Conn, isAlone bool) {
 	t := &c.turn
 	t.hasInput = true
 	if !t.element.InList() {
-		isLight := isAlone || t.hasCredit() || c.hasLittleInput()
+		isLight := isAlone || t.hasCredit() || c.asksForLittle()
 		l.scheduler.push(c, isLight)
 		if isLight {
 			return
@@ -200,9 +204,11 @@ func (l *Loop) inputArrived(c *Conn, isAlone bool) {
 	c.setEvents()
 }
 
-func (c *Conn) hasLittleInput() bool {
-	return socketUnread(c.gc.Fd()) < min(c.turn.readBytes, lightBytes)
+func (c *Conn) asksForLittle() bool {
+	return !c.turn.hasGotMuch() && socketUnread(c.gc.Fd()) < min(c.turn.readBytes, lightBytes)
 }
+
+func (t *turn) hasGotMuch() bool { return t.written >= lightBytes }
 
 func (t *turn) staysFirst() bool { return t.gatedBytes > 0 && t.gatedTime > 0 }
 
@@ -282,7 +288,8 @@ func (l *Loop) takeTurn(c *Conn) (ended int64) {
 	payer.charge(took, wasLight)
 	t.gatedBytes -= read
 	t.gatedTime -= took
-	if isDone := !t.hasInput && !t.hasWork; isDone && read < lightBytes && took < turnTime {
+	wasSmall := read < lightBytes && !t.hasGotMuch() && took < turnTime
+	if isDone := !t.hasInput && !t.hasWork; isDone && wasSmall {
 		t.credit = min(t.credit+1, creditMax)
 	} else {
 		t.credit = max(t.credit-heavyTurnCost, 0)
@@ -310,7 +317,11 @@ func (l *Loop) readForTurn(c *Conn, now int64) (read int, ended int64) {
 	s, t := &l.scheduler, &c.turn
 	for t.hasInput && c.phase != phaseClosed && !c.isPaused() {
 		began := now
+		before := t.output
 		n := l.readSocket(c, t.readBytes)
+		if n > 0 {
+			t.written = int(t.output - before)
+		}
 		now = sinceStart()
 		read += n
 		t.hasInput = n == t.readBytes
@@ -326,15 +337,18 @@ func (l *Loop) readForTurn(c *Conn, now int64) (read int, ended int64) {
 // of a byte differs a thousandfold between a large message and compressed HTTP/2 headers. The steps
 // are small, because the time also includes any stall of the machine.
 func (t *turn) resize(n int, took, target time.Duration) {
-	if t.readBytes < lightBytes && took > target {
+	if t.hasGotMuch() && took > target {
+		t.readBytes = min(t.readBytes, n) // its input may never have filled a read
+	} else if t.readBytes < lightBytes && took > target {
 		target = turnTime // the system calls alone may take a short turn, and a smaller read saves none
 	}
+	regainsFirstSize := t.readBytes < lightBytes && !t.hasGotMuch()
 	switch {
 	case took > 8*target:
 		t.readBytes = max(t.readBytes/4, readBytesMin)
 	case took > target:
 		t.readBytes = max(t.readBytes/2, readBytesMin)
-	case took < target/2 && (n == t.readBytes || t.readBytes < lightBytes):
+	case took < target/2 && (n == t.readBytes || regainsFirstSize):
 		t.readBytes = min(t.readBytes*2, readBufferBytes)
 	}
 }

@@ -33,6 +33,7 @@ const (
 	floodBytes = 1000
 	loginBytes = 5 // the last is the user
 	probeBytes = 6
+	pullBytes  = 7 // gets a large response
 )
 
 func startFlooded(t *testing.T, accounts bool) *flooded {
@@ -59,6 +60,8 @@ func (f *flooded) frame(c *Conn, frame []byte) {
 		if f.served.Add(1) == f.probeAt {
 			f.probe()
 		}
+	case pullBytes:
+		c.Out = appendFrame(c.Out, make([]byte, lightBytes))
 	case probeBytes:
 		f.overtook <- f.served.Load() - f.probeAt
 	case loginBytes:
@@ -127,6 +130,23 @@ func TestWhoIsServedAheadOfAFlood(t *testing.T) {
 				t.Errorf("it has waited for %d requests", n)
 			}
 		})
+	}
+}
+
+func TestConsumersOfABacklogAreBusyDespiteTheirSmallRequests(t *testing.T) {
+	f := startFlooded(t, false)
+	other := f.login("a")
+	consumers := f.connections("b")
+	awaitWakers(t, f.testServer)
+	for _, c := range consumers {
+		for range 20 {
+			c.send(appendFrame(nil, make([]byte, pullBytes)))
+			c.recv()
+		}
+	}
+	f.flood(consumers, 15, func() { other.send(appendFrame(nil, make([]byte, probeBytes))) })
+	if n := <-f.overtook; n > 700 {
+		t.Errorf("it has waited for %d requests", n)
 	}
 }
 
