@@ -39,8 +39,9 @@ var (
 const (
 	// childVariable is set in a process that runs the script on its standard input.
 	childVariable = "PEREGRINE_SIMULATION_CHILD"
-	// runTimeMax is real time. A run takes a second or two, unless a goroutine never ends its work.
-	runTimeMax = 2 * time.Minute
+	// runTimeMax is real time. Most runs take a second or two. A cluster with access control and a
+	// tier derives a key at each of its starts, and can need a minute of CPU.
+	runTimeMax = 6 * time.Minute
 )
 
 // unlessRacing returns fewer under the race detector, which makes a run about twenty times slower.
