@@ -76,7 +76,9 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 	r.network.cut(func(l link) bool { return l.ha })
 	await(t, "a rejection", func() error {
 		_, err := old.send("Probe", "", "")
-		return unless(strings.Contains(fmt.Sprint(err), "in-sync replicas not enough"), "%v", err)
+		// Within seconds the controller replaces this master, with one that cannot serve either.
+		isReplaced := strings.Contains(fmt.Sprint(err), "this broker is not the master")
+		return unless(isReplaced || strings.Contains(fmt.Sprint(err), "in-sync replicas not enough"), "%v", err)
 	})
 	if _, set, err := r.state(); len(set) < 2 {
 		t.Errorf("the set is %v: %v", set, err)
