@@ -48,7 +48,7 @@ func TestKeysCannotFillTheDisk(t *testing.T) {
 			disk.SetCapacity(96<<20, 0)
 			b := Start(t, OnDisk(disk), WithACL(),
 				With("mappedFileSizeCommitLog=1048576", "maxHashSlotNum=1000", "maxIndexNum=48100", "messageDelayLevel=2s"))
-			victim := b.AddUser("victim", "Allow Topic:Other Pub,Get")
+			b.AddUser("victim", "Allow Topic:Other Pub,Get")
 			c := b.AddUser("u", "Allow Topic:T Pub")
 			testutil.EventuallyWithin(t, time.Minute, "the first deliveries", func() bool {
 				for c.Send(SendHeader("T", 0, manyKeys+properties), []byte("x")).Code == 0 {
@@ -57,6 +57,7 @@ func TestKeysCannotFillTheDisk(t *testing.T) {
 			})
 			testutil.Eventually(t, "the delayed copies", func() bool { return b.Stats().Delays.Levels[0].Pending() == 0 })
 
+			victim := b.As("victim") // only now, since a silent connection is closed after 10 s
 			at := OffsetOf(t, victim.MustSend(SendHeader("Other", 0, "KEYS\x01mine\x02"), make([]byte, 500_000)))
 			testutil.Eventually(t, "the victim's key", func() bool { return int64(b.Store.Index().Stats().End) >= at })
 			if use, _ := disk.DiskUsage("/data"); use.UsedPercent() < 60 {
@@ -101,7 +102,7 @@ func TestStateRecordsCountTowardARate(t *testing.T) {
 			b.Admin.CreateTopic("Wide", 64)
 			c := b.AddUser("u", "Allow * Sub,Create,Update")
 			pop := func() *wire.AckMessageRequestHeader {
-				b.Admin.MustSend(SendHeader("T", 0, ""), []byte("x"))
+				b.As("root").MustSend(SendHeader("T", 0, ""), []byte("x"))
 				return &c.ExpectPop(PopHeader(group, "T", 60_000), "x")[0].Ack
 			}
 			first := pop()
