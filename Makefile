@@ -37,7 +37,7 @@ RACE_TAGS = nobroker
 RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
   ./node/namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
-# test-full includes them.
+# test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: build run cluster release cross test ci test-full integration race simulation-binary simulate simulate-fixed simulate-repeats \
@@ -85,7 +85,7 @@ ci:
 test-full: build cross
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 60m ./interop
-	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP= RACE_TAGS=
+	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat RACE_TAGS=
 	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not

@@ -1,7 +1,6 @@
 package simulation
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -324,10 +323,8 @@ func readPolicy(call caller, name string) (int, response) {
 // checkPasswords fails if the log or the tier has one in clear.
 func (s *simulation) checkPasswords() {
 	for _, n := range s.nodes() {
-		for name, data := range n.logFiles() {
-			if bytes.Contains(data, []byte(passwordPrefix)) {
-				s.fail("password in clear", "the log file %s of %s has a password", name, n.name)
-			}
+		if n.hasInLog(passwordPrefix, false) {
+			s.fail("password in clear", "the log of %s has a password", n.name)
 		}
 	}
 	if name := s.node.tier.exposing.Load(); name != nil {
