@@ -182,7 +182,7 @@ ifeq ($(NAME),micro)
 else ifeq ($(NAME),dispatch-cost)
 	$(GO) test -tags measure ./broker -pgo=$(CURDIR)/default.pgo -run '^$$' -bench DispatchCost -benchtime 1x $(ARGS)
 else ifneq ($(filter Measure%,$(NAME)),)
-	$(WITH_BINARY) $(GO) test -tags measure -p 1 ./store/... ./broker/... ./dispatch ./netio ./interop -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
+	$(WITH_BINARY) $(GO) test -tags integration,measure -p 1 ./store/... ./broker/... ./dispatch ./netio ./interop -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
 else ifeq ($(NAME),compare)
 	$(GO) run ./interop/compare $(ARGS)
 else

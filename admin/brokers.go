@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/internal/config"
 	"peregrine/wire"
 )
 
@@ -105,17 +106,13 @@ func (c *Client) SettingsOf(ctx context.Context, brokers []Server, keys []string
 	})
 }
 
-// isNodeSetting reports whether a key differs between the replicas of a broker name.
+// isNodeSetting reports whether a key must differ between the replicas of a broker name.
 func isNodeSetting(key string) bool {
-	switch key {
-	case "brokerIP1", "brokerIP2", "listenPort", "haListenPort", "haMasterAddress", "brokerId", "brokerRole", "brokerElectionPriority":
-		return true
-	}
-	return strings.HasPrefix(key, "storePath")
+	return config.ScopeOf(key) == config.NodeScope && key != "namesrvAddr" && key != "peregrine.timerHandOver"
 }
 
-// SettingBrokers returns the brokers of one cluster that a change of the keys must reach. Settings
-// are not replicated, so those include the slaves, unless the keys describe a single node. A
+// SettingBrokers returns the brokers of one cluster that a change of the keys must reach. Only a
+// catalog passes it on, so those include the slaves, unless the keys describe a single node. A
 // slave's name has its id appended.
 func (c *Client) SettingBrokers(ctx context.Context, keys []string) ([]Server, error) {
 	replicas, err := c.Replicas(ctx)

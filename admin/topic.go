@@ -201,13 +201,13 @@ func AttributeDifference(from, to map[string]string) (list []string) {
 	return list
 }
 
-// RemoveTopic deletes a topic from the brokers, and its routes to their clusters from all name
-// servers.
+// RemoveTopic deletes a topic from the brokers and from all that follow their catalog, and its
+// routes to their clusters from all name servers.
 func (c *Client) RemoveTopic(ctx context.Context, brokers []Server, topic string) error {
 	clusters := map[string]bool{}
-	err := c.Change(brokers, func(b Server) error {
+	err := c.deleteEverywhere(ctx, brokers, func(b Server, forCluster bool) error {
 		clusters[b.Cluster] = true
-		_, err := c.Call(ctx, b, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: topic}, nil)
+		_, err := c.Call(ctx, b, wire.RequestDeleteTopicInBroker, wire.DeleteTopicRequestHeader{Topic: topic, Cluster: forCluster}, nil)
 		return err
 	})
 	if err != nil {

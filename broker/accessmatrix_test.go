@@ -42,10 +42,11 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		mayBeOpen := row.ServedBy == wire.ByNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
 		// One has the passwords, and the other names the address of a client.
 		super := row.Code == wire.RequestGetSnapshot || row.Code == wire.RequestForwardConnection
-		if open && !mayBeOpen || row.Need == "user" || super != (row.Need == "super") {
+		anyUser := row.Code == wire.RequestGetCatalogStatus // it has only the broker names, as the routes do
+		if open && !mayBeOpen || anyUser != (row.Need == "user") || super != (row.Need == "super") {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
 		}
-		if !open && !super {
+		if !open && !super && !anyUser {
 			needed := strings.Split(actions, "/")
 			others := slices.DeleteFunc(strings.Fields("Pub Sub Create Update Delete Get List"),
 				func(action string) bool { return slices.Contains(needed, action) })
@@ -59,7 +60,7 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			name, password string
 			denied         bool
 		}{
-			{"", "", true}, {"root", "wrong", true}, {"unknown", "", true}, {"none", "", true}, {"others", "", true},
+			{"", "", true}, {"root", "wrong", true}, {"unknown", "", true}, {"none", "", !anyUser}, {"others", "", !anyUser},
 			{"notT", "", namesT && !cluster}, {"notG", "", namesG && !cluster}, {"notCluster", "", cluster},
 			{"allowed", "", false}, {"root", "", false},
 		} {

@@ -73,6 +73,7 @@
 //     copy metadata.
 //   - role, lease (1 each in controller mode): follow the controller's assignments; watch the lease
 //     and the disk.
+//   - catalog (2 in controller mode): read the catalog; on a master, apply it.
 //   - controller (1 per connection, and a few for Raft and liveness): elections and SyncStateSets.
 //   - registrar (1 per external name server): keeps the broker registered.
 //   - snapshot (1 per snapshot that a master sends, up to 4): reads the state files.
@@ -145,6 +146,8 @@
 //   - statelog.Table, Log.Change: a plan validates a change and returns entries; Apply makes them
 //     take effect on master, slave and at a start. Users: topics, groups, modes, users, quotas,
 //     usage, offsets, locks, lite subscriptions; the progress of delays.
+//   - statelog.Definitions, Log.ChangeShared: the catalog commits a change before the table makes
+//     it, and passes it to the other broker names. Users: topics, groups, users, quotas.
 //   - statelog.Machine, statelog.Follower: a service applies records; its follower reads them at a
 //     start and on a slave. Users: the tables, POP, delays, timers, idempotence.
 //   - fetch scan, store.Cursor: one queue scan, non-blocking or blocking. Users: pulls, cold

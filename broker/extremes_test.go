@@ -58,6 +58,7 @@ var bodySamples = map[wire.RequestCode]string{
 	wire.RequestUpdateAndCreateTopicList:             `{"topicConfigList":[<` + topicSample + `>]}`,
 	wire.RequestUpdateAndCreateSubscriptionGroup:     groupSample,
 	wire.RequestUpdateAndCreateSubscriptionGroupList: `{"groupConfigList":[<` + groupSample + `>]}`,
+	wire.RequestAdoptIntoCatalog:                     `[<"topic/T#">]`,
 	wire.RequestDeleteTopicInBrokerList:              `{"topicList":[<"T#">]}`,
 	wire.RequestDeleteSubscriptionGroupList:          `{"groupNameList":[<"G#">],"cleanOffset":true}`,
 	wire.RequestLockBatchMQ:                          lockSample,

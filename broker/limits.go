@@ -46,3 +46,7 @@ const (
 	clockPoll         = 5 * time.Second
 	clockRoundTripMax = 1000
 )
+
+// catalogPoll is the pause of a promotion that waits for the catalog. Each attempt costs the
+// controllers a sync.
+const catalogPoll = 200 * time.Millisecond

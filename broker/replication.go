@@ -11,6 +11,7 @@ import (
 
 	"peregrine/broker/migrate/dledger"
 	"peregrine/broker/replica/ha"
+	"peregrine/broker/tables/shared"
 	"peregrine/dispatch"
 	"peregrine/internal/allowlist"
 	"peregrine/internal/loop"
@@ -45,6 +46,7 @@ type Replication struct {
 // Controller is the part of replicas.Manager that a Broker needs.
 type Controller interface {
 	ha.Controller
+	shared.Controller
 	Assignments() <-chan replicas.Assignment
 	Err() error
 	Master() string
@@ -53,7 +55,10 @@ type Controller interface {
 }
 
 // Join makes Start take part in replication.
-func (b *Broker) Join(r Replication) { b.role.Replication = r }
+func (b *Broker) Join(r Replication) {
+	b.role.Replication = r
+	b.catalog.Connect(r.Controller)
+}
 
 func (r *role) options() ha.Options {
 	return ha.Options{Config: r.b.cfg, Store: r.b.store, Engine: r.b.engine, Epochs: r.epochs, Logger: r.b.logger, Peers: r.security.Peers}
@@ -259,6 +264,11 @@ func (r *role) tryPromotion(epoch int32) error {
 		time.Sleep(promotionPoll)
 		return nil
 	}
+	if !r.prepareCatalog() {
+		time.Sleep(catalogPoll)
+		return nil
+	}
+
 	// A slave that began in the middle of the log has never seen the queues that were idle since.
 	if !b.tier.Promote() {
 		time.Sleep(promotionPoll)
@@ -462,11 +472,14 @@ func (b *Broker) Replication() ha.Status { return b.role.Status() }
 
 // RoleErr returns nil if the broker serves as a master or follows one, and otherwise the reason.
 func (b *Broker) RoleErr() error {
+	catalogErr := b.role.catalogErr.Load()
 	switch status := b.role.Status(); {
 	case status.Master == nil:
 		return status.Slave.Err
 	case b.role.lease.expired():
 		return ErrNoLease
+	case catalogErr != nil:
+		return *catalogErr
 	case !b.role.IsMaster() && b.role.inOffice():
 		return errors.New("handing over to a successor")
 	case !b.role.IsMaster() && b.store.Confirmed() >= b.store.Wrote() && b.tier != nil:

@@ -66,6 +66,8 @@ type role struct {
 	assignments *loop.Group       // runs obey
 	lease       lease
 
+	catalogErr atomic.Pointer[error] // why a promotion waits for the catalog, or nil
+
 	// See snapshot.go.
 	snapshots   *snapshots.Server
 	replica     *snapshots.Replica    // nil on a configured master
@@ -171,6 +173,12 @@ func (b *Broker) roleServices() []roleService {
 		name:    "idempotent sends",
 		follow:  b.idempotence.Follow,
 		recover: b.leadIdempotence,
+	}, {
+		// It may delete topics and groups, so the others must have their state by then.
+		name:    "the catalog",
+		follow:  b.catalog.Follow,
+		recover: b.leadCatalog,
+		stop:    b.catalog.Stop,
 	}, {
 		// It appends nothing, and runs until the end because it uploads the final state files.
 		name:   "the tier",

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/deletion"
+	"peregrine/broker/tables/shared"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
@@ -30,6 +31,7 @@ type services struct {
 	timers       *timer.Service
 	transactions *transaction.Service
 	deletions    *deletion.Service
+	catalog      *shared.Service // nil without a controller
 
 	copies *store.CopyMeter // for reviewDisk
 }
@@ -84,8 +86,11 @@ func (b *Broker) openServices() (err error) {
 	b.pops.ServeLite(b.lite)
 	b.deletions = deletion.New(deletion.Options{
 		Log: b.state, Store: b.store, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops,
-		Stats: b.stats, Lite: b.lite,
+		Stats: b.stats, Lite: b.lite, ClearsRetryTopics: cfg.ClearRetryTopicWhenDeleteTopic,
 	})
+	if err := b.openCatalog(); err != nil {
+		return err
+	}
 	b.copies = b.store.NewCopyMeter()
 	b.state.Register(statelog.Timers, statelog.Table{Apply: statelog.Ignore})
 	b.delays.RecordIn(b.state)

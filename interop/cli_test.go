@@ -30,11 +30,12 @@ type commandLine struct {
 	*testing.T
 	namesrv, addr string
 	stdin         string
+	flags         string // added to each line
 }
 
 func (c commandLine) run(line string) (stdout, stderr string, code int) {
 	c.Helper()
-	args := strings.Fields(line)
+	args := strings.Fields(line + " " + c.flags)
 	for i := range args {
 		args[i] = strings.ReplaceAll(args[i], "~", " ")
 	}

@@ -163,6 +163,7 @@ type GetAllSubscriptionGroupResponseHeader struct {
 type DeleteSubscriptionGroupRequestHeader struct {
 	GroupName   string `wire:"groupName,required"`
 	CleanOffset bool   `wire:"cleanOffset"`
+	Cluster     bool   `wire:"peregrineCluster,omitempty"` // see ScopeHeader
 }
 
 // TopicRequestHeader is the header of the requests about one topic: DELETE_TOPIC_IN_BROKER (215),

@@ -81,6 +81,8 @@ type BrokerHeartbeatRequestHeader struct {
 	// CutOff is set by a slave that cannot reach its master's HA port, and by a master with fewer
 	// than minInSyncReplicas in sync.
 	CutOff bool `wire:"cutOff,omitempty"`
+	// FollowsCatalog is set by a broker that would follow the catalog as the master.
+	FollowsCatalog bool `wire:"followsCatalog,omitempty"`
 	// HandedOverEpoch is the master epoch in which the broker has stopped serving for a successor,
 	// or 0. It is absent if the broker does not know MasterHeader.HandOver.
 	HandedOverEpoch *int32 `wire:"handedOverEpoch"`

@@ -74,6 +74,7 @@ func (p *apply) run(ctx context.Context, _ []string) error {
 	p.out.Table("ACTION", "KIND", "NAME", "BROKERS", "DIFFERENCE")
 	for _, s := range steps {
 		counts[s.Action]++
+		p.changesEachName = p.changesEachName || (s.Kind == "topic" && s.Action != "delete")
 		p.out.Row(s, s.Action, s.Kind, s.Name, strings.Join(s.Brokers, ","), strings.Join(s.Difference, " "))
 	}
 	if p.dryRun {

@@ -34,6 +34,7 @@ func (a *app) clusterCommand() *cobra.Command {
 		return err
 	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas), a.drainCommand())
 	cmd.AddCommand(a.command("export", "Print the topics, groups, users and quotas as a file for apply", a.exportDefinitions))
+	cmd.AddCommand(a.catalogCommands()...)
 	return cmd
 }
 
@@ -158,6 +159,7 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 	var body []byte
 	var changes []string
 	for _, key := range keys {
+		a.changesEachName = a.changesEachName || config.ScopeOf(key) != config.ClusterScope
 		body = fmt.Appendf(body, "%s=%s\n", key, escapeValue(values[key]))
 		changes = append(changes, fmt.Sprintf("%s to %q", key, config.Redact(key, values[key])))
 	}
@@ -166,7 +168,7 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 	}
 	a.out.Table("BROKER", "KEY", "FROM", "TO", "NOTE")
 	return a.Change(brokers, func(b admin.Server) error {
-		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, nil, body)
+		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, wire.ScopeHeader{Cluster: a.onlyBroker == ""}, body)
 		if err != nil {
 			return err
 		}

@@ -36,6 +36,8 @@ type app struct {
 	options
 	json, yes bool // json is also set by a template
 	template  string
+	// changesEachName is set by a command whose change no catalog passes on; see runChecked.
+	changesEachName bool
 
 	contextName    string
 	contextImplied bool // a context is in use that the command line does not name
@@ -165,7 +167,7 @@ func (a *app) command(use, short string, run func(ctx context.Context, args []st
 				return err
 			}
 			defer a.Close()
-			return run(cmd.Context(), args)
+			return a.runChecked(cmd, func() error { return run(cmd.Context(), args) })
 		})
 	}
 	return cmd

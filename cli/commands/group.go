@@ -231,8 +231,7 @@ func (a *app) prepareGroupDeletion(
 				return err
 			}
 		}
-		h := wire.DeleteSubscriptionGroupRequestHeader{GroupName: group, CleanOffset: true}
-		return a.CallAll(ctx, brokers, wire.RequestDeleteSubscriptionGroup, h, nil)
+		return a.RemoveGroup(ctx, brokers, group)
 	}
 	return messagesIn(slices.Concat(queues...)), remove, cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectAll(a.NameServers()))
 }

@@ -52,7 +52,7 @@ func (a *app) healthCommand() *cobra.Command {
 	cmd := a.command("health", "Check a running cluster; the exit code is 1 if it has a problem", h.run)
 	cmd.Long = "Check that all name servers, controllers and replicas respond, that each broker has a master that\n" +
 		"can store messages, and that its slaves follow it. The exit code is 0 if so, and otherwise 1.\n\n" +
-		"A name server forgets a broker that is down, so say how many you expect."
+		"Without peregrine's controller, a broker that is down is forgotten, so say how many you expect."
 	cmd.Example = "  peregrine health --wait 30s\n  peregrine health --min-brokers 2 --min-in-sync 2 --group billing --max-lag 1000"
 	flags := cmd.Flags()
 	flags.DurationVar(&h.wait, "wait", 0, "repeat the checks for this long until all pass")
@@ -115,7 +115,9 @@ func (h *health) check(ctx context.Context) []finding {
 		findings = append(findings, h.checkMaster(ctx, set))
 		findings = append(findings, h.checkCopies(ctx, set)...)
 		findings = append(findings, replicas...)
+		findings = append(findings, h.checkCatalog(ctx, set)...)
 	}
+	findings = append(findings, h.checkAbsent(ctx)...)
 	findings = append(findings, h.checkClocks(ctx, sets)...)
 	for _, topic := range h.topicList {
 		queues, err := h.WriteQueues(ctx, topic)

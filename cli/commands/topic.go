@@ -193,6 +193,7 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	if err != nil {
 		return err
 	}
+	a.changesEachName = o.Queues != 0 || o.WriteQueues != 0 || o.Perm != ""
 	requests, shrinks := map[admin.Server]*wire.CreateTopicRequestHeader{}, false
 	for b, config := range configs {
 		requests[b], err = o.Request(*config)

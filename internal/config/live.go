@@ -104,6 +104,38 @@ func (l *Live) Change(settings map[string]string, persist func([]Change)) ([]Cha
 	return changes, nil
 }
 
+// Check returns the results of Change, and changes nothing.
+func (l *Live) Check(settings map[string]string) ([]Change, error) {
+	_, changes, err := l.changed(l.Get(), settings)
+	return changes, err
+}
+
+// Scope says which brokers should have the same value of a key.
+type Scope int
+
+// The scopes.
+const (
+	ClusterScope Scope = iota
+	BrokerScope        // the replicas of one broker name
+	NodeScope
+)
+
+// ScopeOf takes the canonical name of a key. It also knows those that only Apache RocketMQ can
+// change at run time.
+func ScopeOf(key string) Scope {
+	switch key {
+	case "brokerIP1", "brokerIP2", "listenPort", "haListenPort", "haMasterAddress", "brokerId", "brokerRole", "brokerElectionPriority",
+		"namesrvAddr", "peregrine.timerHandOver":
+		return NodeScope
+	case "brokerPermission", "startAcceptSendRequestTimeStamp":
+		return BrokerScope
+	}
+	if strings.HasPrefix(key, "storePath") {
+		return NodeScope
+	}
+	return ClusterScope
+}
+
 // changed validates settings and returns a copy of old with them applied.
 func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Change, error) {
 	load := newLoader()

@@ -22,7 +22,7 @@ type tree struct {
 }
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
-	"internal/allowlist internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
+	"internal/allowlist internal/catalog internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -30,6 +30,7 @@ var trees = map[string]tree{
 	"internal/account":    {imports: "internal/linked"},
 	"internal/allowlist":  {imports: "internal/loop"},
 	"internal/budget":     {imports: "internal/account internal/linked internal/sysio"},
+	"internal/catalog":    {},
 	"internal/config":     {},
 	"internal/exit":       {},
 	"internal/linked":     {},
@@ -58,11 +59,11 @@ var trees = map[string]tree{
 		layers: []string{".", "h2"},
 	},
 	"node/controller": {
-		imports: "internal/allowlist internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
+		imports: "internal/allowlist internal/catalog internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
 		layers:  []string{". replicas"},
 	},
 	"admin": {
-		imports: "internal/config internal/loop internal/message internal/plural internal/tlsconfig wire wire/client",
+		imports: "internal/catalog internal/config internal/loop internal/message internal/plural internal/tlsconfig wire wire/client",
 		layers:  []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
@@ -95,6 +96,7 @@ var trees = map[string]tree{
 		"fetch pop produce internal/brokertest",
 		"front/frontend lite",
 		"tables/deletion front/grpc monitor front/remoting/relay migrate/slavesync state/snapshots",
+		"tables/shared",
 		"front/gateway front/remoting/processor",
 		"front/remoting",
 		".",

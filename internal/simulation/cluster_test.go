@@ -34,6 +34,7 @@ const (
 // operator sees too: roles, epochs, log ends and readiness.
 type cluster struct {
 	nodes  []*node
+	second *secondBroker // nil until a step needs it
 	reaped []*process
 
 	epoch   int32          // the highest so far

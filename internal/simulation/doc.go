@@ -100,6 +100,10 @@
 // A node can also be slow, with pauses or a narrow link, or have its HA port blocked. Saved scripts
 // use the step steady to say what a producer gets meanwhile, and how the SyncStateSet changes.
 //
+// The step second adds a broker name with one replica, and takes it away for a while. By the time
+// that it serves, it must have each acknowledged change of a group, a user, a quota or a setting,
+// and no topic that the cluster has deleted. At the end no replica may differ from the catalog.
+//
 // # Forwarding
 //
 // With the step stay, the client keeps to one node whatever its role, and misdirect does so for one
@@ -201,6 +205,7 @@
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks
 //	cluster_, replica_, clusterfaults_, generatecluster_test.go   three nodes, and their faults
+//	catalog_test.go                    the second broker name
 //	slow_test.go                       slow nodes, and the rate of sends beside them
 //	forward_test.go, handover_test.go  clients of a slave; sends during a handover
 //	audit_test.go, lookups_test.go     reading everything, and judging it

@@ -14,6 +14,8 @@ const stepsPerClusterSeed = 150
 var clusterWorkload = []choice{
 	{5, 0, func(g *generator) { g.add("lock client=%s queue=%d release=%s", g.oneOf("a b"), g.IntN(2), g.maybe(5)) }},
 	{3, 0, (*generator).misdirect},
+	{3, 0, func(g *generator) { g.add("set %s", g.sharedChange()) }},
+	{1, 0, func(g *generator) { g.add("unplace name=%s", g.oneOf("a b")) }},
 	{3, 0, func(g *generator) { g.add("stay node=%s", g.oneOf("master slave other")) }},
 	{2, 0, func(g *generator) { g.add("stay") }},
 	{3, 0, func(g *generator) { g.exercise("proxy proxy controller") }},
@@ -32,6 +34,8 @@ var clusterFaults = []choice{
 	{1, 0, func(g *generator) { g.outage("hang node=%s for=30s", "heal") }},
 	{1, 0, (*generator).blackout},
 	{4, 0, (*generator).partition},
+	{6, 0, (*generator).loseSecond},
+	{4, 0, func(g *generator) { g.add("setsecond %s", g.sharedChange()) }},
 	{5, 0, (*generator).slowSlaves},
 	{2, 0, func(g *generator) { g.outage("block node=%s", "heal reset="+g.maybe(2)) }},
 	{4, 0, func(g *generator) { g.add("elect node=%s %s", g.oneOf("slave other"), g.traffic()); g.afterStart() }},

@@ -59,6 +59,7 @@ var settingKinds = map[string]struct {
 }{
 	"topic": {writeTopic, readTopic}, "group": {writeGroup, readGroup}, "forbidden": {writeForbidden, readForbidden},
 	"mode": {writeMode, readMode}, "user": {writeUser, readUser}, "policy": {writePolicy, readPolicy}, "quota": {writeQuota, readQuota},
+	"setting": {writeSetting, readSetting},
 }
 
 func (s *simulation) hasKind(kind string) bool {
@@ -75,17 +76,20 @@ func (s *simulation) credentials() wire.Credentials {
 // set takes what, which is one of settingKinds, name and value. Without a value it deletes.
 func (s *simulation) set(st step) {
 	s.up()
-	kind := st.text("what")
-	if !s.hasKind(kind) || s.conn == nil {
-		return
+	if s.hasKind(st.text("what")) && s.conn != nil {
+		s.setThrough(s.call, st)
 	}
+}
+
+func (s *simulation) setThrough(call caller, st step) *setting {
+	kind := st.text("what")
 	name := kind + "-" + st.text("name")
 	if s.settings[name] == nil {
 		s.settings[name] = &setting{kind: kind, name: name}
 	}
 	e := s.settings[name]
 	value := st.number("value")
-	r := settingKinds[kind].write(s.call, name, value)
+	r := settingKinds[kind].write(call, name, value)
 	// It is an error to delete a policy that does not exist.
 	absent := value == 0 && slices.Contains(e.possible(), 0)
 	if !r.ok() && !absent {
@@ -95,16 +99,22 @@ func (s *simulation) set(st step) {
 	if r.ok() {
 		s.outcome.Changes++
 	}
+	return e
 }
 
 // auditSettings fails if an acknowledged change is undone.
 func (s *simulation) auditSettings() (complaint string) {
 	for _, name := range slices.Sorted(maps.Keys(s.settings)) {
 		e := s.settings[name]
-		value, r := settingKinds[e.kind].read(s.call, name)
+		call := s.call
+		if e.kind == "setting" { // a slave responds for itself, and may be cut off from the controllers
+			call = s.callAt(s.cluster.elected)
+		}
+		value, r := settingKinds[e.kind].read(call, name)
 		switch {
 		case !r.ok() || !s.onMaster():
 			complaint = fmt.Sprintf("%s cannot be read: code %d", name, r.code)
+		case value == -1 && e.kind == "topic" && s.cluster != nil && isHalfWritten(e, r):
 		case !slices.Contains(e.possible(), value):
 			s.fail("lost change", "%s has the value %d instead of one of %v, where 0 stands for none", name, value, e.possible())
 		case len(e.possible()) > 1 && e.writes[len(e.writes)-1].at.Before(s.started):
@@ -204,14 +214,18 @@ func readTopic(call caller, name string) (int, response) {
 		return 0, r
 	}
 	value := numberAfter("", config.Attributes["reserve.time"])
-	if m := config.Mapping; name == staticTopic && (m == nil || int(m.TotalQueues) != value+1 || len(m.HostedQueues[1]) != 1) {
-		return -1, r
-	}
-	perm, read, write := topicShape(max(value, 0))
-	if config.Perm != perm || config.ReadQueueNums != read || config.WriteQueueNums != write {
+	if !hasShape(config, value) {
 		return -1, r
 	}
 	return value, r
+}
+
+func hasShape(config wire.TopicConfig, value int) bool {
+	if m := config.Mapping; config.TopicName == staticTopic && (m == nil || int(m.TotalQueues) != value+1 || len(m.HostedQueues[1]) != 1) {
+		return false
+	}
+	perm, read, write := topicShape(max(value, 0))
+	return config.Perm == perm && config.ReadQueueNums == read && config.WriteQueueNums == write
 }
 
 func writeGroup(call caller, name string, value int) response {

@@ -129,6 +129,8 @@ var clusterSteps = map[string]func(*simulation, step){
 	"misdirect": (*simulation).misdirect, "lock": (*simulation).lock, "stay": (*simulation).stay,
 	"hang": (*simulation).hangNode, "blackout": (*simulation).blackout, "lookup": (*simulation).lookUp,
 	"slow": (*simulation).slowDown, "block": (*simulation).blockHAPort, "steady": (*simulation).sendSteadily,
+	"second": (*simulation).second, "setsecond": (*simulation).setAtSecond, "place": (*simulation).placeTopic,
+	"unplace": (*simulation).unplaceTopic,
 }
 
 // simulate runs a script and fills in o. It must be called within a bubble. After a failure it
@@ -294,6 +296,7 @@ func (s *simulation) finish() {
 	s.run(step{"clock", "by=3h"})
 	s.run(step{"audit"})
 	if s.cluster != nil {
+		s.compareWithCatalog()
 		s.compareReplicas()
 	} else {
 		s.checkLeftovers()

@@ -35,9 +35,10 @@ type Peers struct {
 	required bool
 	files    *source // nil without a node certificate
 	// secrets is nil without any identity. It derives keys on first use, so a start does not wait.
-	secrets       func() ([]identity, error)
-	apache        *allowlist.List
-	apacheServers []string
+	secrets        func() ([]identity, error)
+	clusterSecrets []string
+	apache         *allowlist.List
+	apacheServers  []string
 	// A handshake's server name says whom the client means: NodeName is any node, and replicaName
 	// one with our broker name. We send dialedName, and accept both of these.
 	replicaName, dialedName string
@@ -59,6 +60,7 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 	if err != nil {
 		return nil, err
 	}
+	p.clusterSecrets = slices.DeleteFunc([]string{secret, c.PreviousClusterSecret}, func(s string) bool { return s == "" })
 	if c.NodeCertPath != "" {
 		if err := p.openFiles(c, logger); err != nil {
 			return nil, fmt.Errorf("%w; check peregrine.nodeCertPath, peregrine.nodeKeyPath and peregrine.nodeTrustCertPath", err)
@@ -68,6 +70,15 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 		p.secrets = sync.OnceValues(func() ([]identity, error) { return derive(secret, c.PreviousClusterSecret) })
 	}
 	return p, nil
+}
+
+// ClusterSecrets returns the present secret and the previous one, as far as they are set. The
+// caller must not change the slice.
+func (p *Peers) ClusterSecrets() []string {
+	if p == nil {
+		return nil
+	}
+	return p.clusterSecrets
 }
 
 func (p *Peers) openFiles(c *config.Config, logger *slog.Logger) (err error) {

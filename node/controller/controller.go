@@ -13,6 +13,9 @@
 // master of the next epoch (state.go). The leader then notifies the brokers. A master that is
 // alive gets the time to hand over first (handover.go).
 //
+// The state also has the catalog of each cluster, which masters write and all replicas read
+// (catalog.go).
+//
 // One port serves Remoting and Raft, with a goroutine per connection.
 package controller
 

@@ -556,6 +556,8 @@ func FuzzRequests(f *testing.F) {
 	add(1001, wire.AlterSyncStateSetRequestHeader{BrokerName: "a", MasterBrokerID: 1}, `{"syncStateSet":[1]}`)
 	add(1004, wire.GetReplicaInfoRequestHeader{BrokerName: "a"}, "")
 	add(1006, nil, `["a"]`)
+	add(wire.RequestControllerChangeCatalog, nil, `{"broker":"a","id":"i","base":1,"writes":[{"op":"release","key":"topic/T"}]}`)
+	add(wire.RequestControllerReadCatalog, nil, `{"broker":"a","id":"i","after":1}`)
 	add(1009, nil, "enableElectUncleanMaster=true")
 	add(1011, wire.CleanControllerBrokerDataRequestHeader{BrokerName: "a", BrokerIDs: "2;3"}, "")
 	f.Add([]byte("R\x00\x0d{\"from\":\"n0\"}"))
@@ -567,7 +569,7 @@ func FuzzRequests(f *testing.F) {
 		if readGreeting(bytes.NewReader(input), &h) == nil {
 			_ = c.checkHello(h, &conn{remote: netip.MustParseAddrPort("[::1]:1")})
 		}
-		if request, err := readRequest(bytes.NewReader(input)); err == nil {
+		if request, err := readRequest(bytes.NewReader(input), frameBytesMax); err == nil {
 			from := new(conn)
 			wire.AppendReply(nil, request.Encoding, 1, new(c.process(from, request)))
 			c.liveness.closed(from)

@@ -85,6 +85,7 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	// A master that is replaced must reopen its store first, and sends should not wait for that.
 	cmd.IDs = v.healthySlaves(g)
 	cmd.SetMin = v.beats[winner].setMin
+	cmd.LeavesCatalog = !v.beats[winner].followsCatalog
 	return cmd, err
 }
 

@@ -217,11 +217,11 @@ func (c *Controller) raftConfig() *raft.Config {
 	conf.ElectionTimeout = raftTimeout
 	conf.LeaderLeaseTimeout = raftTimeout
 	conf.CommitTimeout = raftTimeout // followers serve no reads, so they may apply late
-	// Every read adds an entry, so the log grows even in an idle cluster. The state itself is
-	// small.
+	// Every read adds an entry, so the log grows even in an idle cluster.
 	conf.SnapshotInterval = 10 * time.Second
 	conf.SnapshotThreshold = 1024
 	conf.TrailingLogs = 256
+	conf.MaxAppendEntries = appendEntriesMax
 	return conf
 }
 

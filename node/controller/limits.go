@@ -1,6 +1,10 @@
 package controller
 
-import "time"
+import (
+	"time"
+
+	"peregrine/internal/catalog"
+)
 
 // Limits of the replicated state. All controllers of a group must agree on them.
 const (
@@ -20,7 +24,11 @@ const (
 	frameBytesMax   = 64 << 10
 	helloBytesMax   = 4 << 10
 	// raftBytesMax bounds one Raft request. The largest is a snapshot.
-	raftBytesMax = 16 << 20
+	raftBytesMax = 16<<20 + catalog.BytesMax
+	// brokerFrameBytesMax replaces frameBytesMax for a registered broker. appendEntriesMax keeps
+	// a Raft request with such entries below raftBytesMax.
+	brokerFrameBytesMax = frameBytesMax + catalog.BatchBytesMax
+	appendEntriesMax    = 32
 	// raftCounterMax keeps terms and indexes far from an overflow.
 	raftCounterMax = 1 << 62
 	// peerConnectionsMax bounds the Raft connections from one peer, which needs about three.
@@ -76,6 +84,8 @@ const (
 	// rejoinMax is how long after a handover sends wait for the former master.
 	// It must be at least reliefGap.
 	rejoinMax = 30 * time.Second
+	// catalogHold is how long a reader of the catalog waits for news. It gives up after 3 s.
+	catalogHold = 2 * time.Second
 	// applyWait is how long a follower may take to apply what the leader has committed.
 	applyWait = 300 * time.Millisecond
 	// outcomeWait is how long a deposed leader watches an election of its own. After that, the

@@ -26,6 +26,7 @@ type heartbeat struct {
 	replicas       int
 	diskFault      bool
 	cutOff         bool
+	followsCatalog bool
 	confirmOffset  int64
 	leaving        int32
 	handedOver     *int32 // a master epoch or 0; nil if the broker knows no handover

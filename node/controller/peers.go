@@ -41,6 +41,7 @@ type welcome struct {
 	Joined   bool     `json:"joined"` // it has a Raft log
 	Leader   bool     `json:"leader"`
 	Position position `json:"position"`
+	Catalog  bool     `json:"catalog,omitempty"` // it knows opCatalog
 }
 
 func writeGreeting(w io.Writer, v any) error {
@@ -132,6 +133,7 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 		// get the floor, or the knowledge in it would be lost.
 		w = welcome{Joined: true, Leader: r.State() == raft.Leader, Position: c.floor.max(positionOf(r))}
 	}
+	w.Catalog = true
 	if writeGreeting(socket, w) != nil || h.Probe || !w.Joined {
 		return
 	}

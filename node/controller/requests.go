@@ -42,6 +42,10 @@ func (c *Controller) process(from *conn, request *wire.Command) wire.Reply {
 		return c.syncStateData(request.Body)
 	case wire.RequestCleanBrokerData:
 		return with(request, c.clean)
+	case wire.RequestControllerReadCatalog:
+		return c.readCatalog(request.Body)
+	case wire.RequestControllerChangeCatalog:
+		return c.changeCatalog(request.Body)
 	case wire.RequestGetControllerConfig:
 		return c.getConfig()
 	case wire.RequestUpdateControllerConfig:
@@ -131,6 +135,7 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 		replicas:       int(h.Replicas),
 		diskFault:      h.DiskFault,
 		cutOff:         h.CutOff,
+		followsCatalog: h.FollowsCatalog,
 		confirmOffset:  or(h.ConfirmOffset, math.MaxInt64),
 		leaving:        h.Leaving,
 		handedOver:     h.HandedOverEpoch,

@@ -201,7 +201,11 @@ func (c *conn) extendDeadline() {
 // readFreshRequest returns the next request that passes the connection's wire.Challenge.
 func (c *Controller) readFreshRequest(from *conn, in io.Reader, respond func(*wire.Command, wire.Reply)) (*wire.Command, error) {
 	for {
-		request, err := readRequest(in)
+		limit := uint32(frameBytesMax)
+		if from.essential.Load() {
+			limit = brokerFrameBytesMax
+		}
+		request, err := readRequest(in, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -218,13 +222,13 @@ func (c *Controller) readFreshRequest(from *conn, in io.Reader, respond func(*wi
 }
 
 // readRequest returns the next request, which the caller owns.
-func readRequest(in io.Reader) (*wire.Command, error) {
+func readRequest(in io.Reader, bytesMax uint32) (*wire.Command, error) {
 	var prefix [4]byte
 	if _, err := io.ReadFull(in, prefix[:]); err != nil {
 		return nil, err
 	}
 	size := binary.BigEndian.Uint32(prefix[:])
-	if size < wire.FrameLengthMin || size > frameBytesMax {
+	if size < wire.FrameLengthMin || size > bytesMax {
 		return nil, wire.ErrFrameLength
 	}
 	frame, request := make([]byte, size), new(wire.Command)

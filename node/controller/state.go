@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"peregrine/internal/catalog"
 	"peregrine/wire"
 )
 
@@ -40,6 +41,7 @@ const (
 	opElect    = "elect"
 	opAlter    = "alter"
 	opClean    = "clean"
+	opCatalog  = "catalog"
 )
 
 // command is an entry of the Raft log. The leader adds what it knows about liveness. Every other
@@ -57,6 +59,11 @@ type command struct {
 	Unclean     bool    `json:"unclean,omitempty"`
 	LogEpoch    int32   `json:"logEpoch,omitempty"` // the highest epoch in the logs of Alive
 	SetMin      int     `json:"setMin,omitempty"`   // for opElect, the size below which the set must not shrink
+
+	Catalog *catalog.Change `json:"catalog,omitempty"` // all of an opCatalog
+	// LeavesCatalog marks an opElect whose winner knows no catalog. Its name will make changes of
+	// its own, which a later master must not overwrite with what it has missed.
+	LeavesCatalog bool `json:"leavesCatalog,omitempty"`
 }
 
 // result is the outcome of a command: the group afterwards, if it exists, and why the command was
@@ -78,8 +85,10 @@ func notRegistered(name string) *wire.Error {
 type state struct {
 	changed func() // called after each change; must not block
 
-	mu     sync.Mutex        // guards groups; leaf
-	groups map[string]*group // by brokerName
+	mu             sync.Mutex                  // guards the rest; leaf
+	groups         map[string]*group           // by brokerName
+	catalogs       map[string]*catalog.Catalog // by cluster
+	catalogChanged chan struct{}               // nil unless a reader waits
 }
 
 func (s *state) get(name string) *group {
@@ -107,6 +116,9 @@ func (s *state) Apply(entry *raft.Log) any {
 func (s *state) apply(c *command) result {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if c.Op == opCatalog {
+		return result{err: s.applyToCatalog(c.Catalog)}
+	}
 	old := s.groups[c.Name]
 	// The command changes a copy. Readers keep the old group without a lock, and a rejection
 	// halfway leaves no trace.
@@ -142,6 +154,9 @@ func (s *state) apply(c *command) result {
 	s.groups[c.Name] = g
 	if len(g.Replicas) == 0 {
 		delete(s.groups, c.Name)
+	}
+	if len(g.Replicas) == 0 || c.LeavesCatalog {
+		s.leaveCatalog(g.Cluster, c.Name)
 	}
 	s.changed()
 	return result{group: s.groups[c.Name]}
@@ -351,11 +366,20 @@ func (g *group) setBody() []byte {
 
 // snapshot is the state at one index of the log.
 type snapshot struct {
-	Groups map[string]*group `json:"groups"`
+	Groups   map[string]*group           `json:"groups"`
+	Catalogs map[string]catalog.Snapshot `json:"catalogs,omitempty"`
 }
 
 // Snapshot implements raft.FSM.
-func (s *state) Snapshot() (raft.FSMSnapshot, error) { return snapshot{s.all()}, nil }
+func (s *state) Snapshot() (raft.FSMSnapshot, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	taken := snapshot{Groups: maps.Clone(s.groups), Catalogs: map[string]catalog.Snapshot{}}
+	for cluster, c := range s.catalogs {
+		taken.Catalogs[cluster] = c.Snapshot()
+	}
+	return taken, nil
+}
 
 func (s snapshot) Release() {}
 
@@ -366,7 +390,7 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-func decodeSnapshot(r io.Reader) (map[string]*group, error) {
+func decodeSnapshot(r io.Reader) (*state, error) {
 	restored := snapshot{Groups: map[string]*group{}}
 	if err := json.NewDecoder(io.LimitReader(r, raftBytesMax)).Decode(&restored); err != nil {
 		return nil, fmt.Errorf("corrupt snapshot: %w", err)
@@ -379,18 +403,28 @@ func decodeSnapshot(r io.Reader) (map[string]*group, error) {
 		}
 		groups[name] = g
 	}
-	return groups, nil
+	catalogs := map[string]*catalog.Catalog{}
+	for cluster, saved := range restored.Catalogs {
+		c, err := saved.Restore()
+		if err != nil {
+			return nil, fmt.Errorf("corrupt snapshot: %w", err)
+		}
+		catalogs[cluster] = c
+	}
+	return &state{groups: groups, catalogs: catalogs}, nil
 }
 
 // Restore implements raft.FSM.
 func (s *state) Restore(r io.ReadCloser) error {
-	groups, err := decodeSnapshot(r)
+	restored, err := decodeSnapshot(r)
 	if err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.groups = groups
+	s.groups = restored.groups
+	s.catalogs = restored.catalogs
+	s.wakeReaders()
 	s.changed()
 	return nil
 }

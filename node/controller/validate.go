@@ -86,7 +86,7 @@ func (c *Controller) validateEntry(entry *raft.Log) error {
 		if err := json.Unmarshal(entry.Data, &cmd); err != nil {
 			return err
 		}
-		if !slices.Contains([]string{opApplyID, opRegister, opElect, opAlter, opClean}, cmd.Op) {
+		if !slices.Contains([]string{opApplyID, opRegister, opElect, opAlter, opClean, opCatalog}, cmd.Op) {
 			return fmt.Errorf("unknown operation %.50q", cmd.Op)
 		}
 		return nil

@@ -38,3 +38,7 @@ const (
 	// (registerNameServerPeriod).
 	embeddedEvery message.Millis = 30_000
 )
+
+// departedMax bounds the broker names that are remembered after they have left. They must fit into
+// a header.
+const departedMax = 64

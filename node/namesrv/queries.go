@@ -74,7 +74,7 @@ func keepZone(route *wire.TopicRouteData, zone string) {
 	})
 }
 
-func (s *Server) clusterInfo(*call) wire.Reply {
+func (s *Server) clusterInfo(c *call) wire.Reply {
 	s.mu.RLock()
 	info := wire.ClusterInfo{BrokerAddrTable: make(map[string]wire.BrokerData, len(s.routes.brokers)),
 		ClusterAddrTable: make(map[string][]string)}
@@ -83,8 +83,17 @@ func (s *Server) clusterInfo(*call) wire.Reply {
 		info.BrokerAddrTable[name] = cloneBroker(group)
 		info.ClusterAddrTable[group.Cluster] = append(info.ClusterAddrTable[group.Cluster], name)
 	}
+	departed := map[string][]string{}
+	for name, cluster := range s.routes.departed {
+		departed[cluster] = append(departed[cluster], name)
+	}
 	s.mu.RUnlock()
-	return success(nil, wire.EncodeBody(info))
+	var h wire.DepartedHeader
+	if wire.DecodeHeader(c.cmd, &h) != nil || h.Departed == "" {
+		return success(nil, wire.EncodeBody(info))
+	}
+	h.Departed = string(wire.EncodeBody(departed))
+	return success(h, wire.EncodeBody(info))
 }
 
 func (s *Server) brokerMemberGroup(_ *call, h wire.GetBrokerMemberGroupRequestHeader) wire.Reply {
@@ -101,6 +110,9 @@ func (s *Server) brokerMemberGroup(_ *call, h wire.GetBrokerMemberGroupRequestHe
 }
 
 func (s *Server) wipeWritePerm(c *call, h wire.BrokerNameRequestHeader) wire.Reply {
+	s.mu.Lock()
+	delete(s.routes.departed, h.BrokerName) // for one that is down, it means gone for good
+	s.mu.Unlock()
 	count := s.changePerm(c, h.BrokerName, func(perm int32) int32 { return perm &^ wire.PermWrite })
 	return success(wire.WipeWritePermOfBrokerResponseHeader{WipeTopicCount: count}, nil)
 }

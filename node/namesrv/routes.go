@@ -19,6 +19,9 @@ type routeTable struct {
 	pairs   int    // entries in topics
 	bytes   int64  // sum over brokers
 	serial  uint64 // of the newest route
+	// departed has the cluster of each broker name that has left, so that our commands can say
+	// which they have missed.
+	departed map[string]string
 }
 
 // brokerGroup is a master and its slaves. It exists as long as it has an address, and each of its
@@ -55,7 +58,7 @@ type liveBroker struct {
 
 func newRouteTable() routeTable {
 	return routeTable{topics: make(map[string]map[string]wire.QueueData), brokers: make(map[string]*brokerGroup),
-		byConn: make(map[any]map[liveKey]bool), live: make(map[liveKey]*liveBroker)}
+		byConn: make(map[any]map[liveKey]bool), live: make(map[liveKey]*liveBroker), departed: map[string]string{}}
 }
 
 // registration is a decoded REGISTER_BROKER request.
@@ -106,6 +109,7 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 		group.BrokerName = r.broker
 		group.BrokerAddrs = map[int64]string{}
 		t.brokers[r.broker] = group
+		delete(t.departed, r.broker)
 	}
 	group.Cluster = r.cluster
 	group.ZoneName = r.zone
@@ -277,6 +281,9 @@ func (t *routeTable) unregister(key liveKey) {
 		t.dropRoute(topic, group.BrokerName)
 	}
 	delete(t.brokers, group.BrokerName)
+	if len(t.departed) < departedMax {
+		t.departed[group.BrokerName] = group.Cluster
+	}
 }
 
 // route returns a deep copy of a topic's route. ok is false if no broker serves the topic.

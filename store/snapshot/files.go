@@ -41,7 +41,7 @@ var tables = []string{
 	"config/usage.json",
 	"config/topics.json", "config/subscriptionGroup.json", "config/consumerOffset.json", "config/lmqConsumerOffset.json",
 	"config/messageRequestMode.json", "config/queueLocks.json", "config/delayOffset.json", "config/popState.bin",
-	"config/quotas.json", usersPath, historyPath,
+	"config/quotas.json", "config/catalog.json", usersPath, historyPath,
 }
 
 // Purpose selects the files of a snapshot.

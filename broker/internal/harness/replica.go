@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/broker"
+	"peregrine/internal/catalog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -171,4 +173,14 @@ func (b *Broker) ExpectNext(topic string, want message.QueueOffset) {
 	if q := b.Store.LookupQueue([]byte(topic), 0); q == nil || q.Max() != want {
 		b.T.Errorf("%s does not end at %d: %v", topic, want, q != nil && q.Max() > want)
 	}
+}
+
+// ReadCatalog responds as a controller without a catalog does.
+func (c *Controller) ReadCatalog(context.Context, catalog.Query) (catalog.Page, error) {
+	return catalog.Page{}, errors.ErrUnsupported
+}
+
+// ChangeCatalog is like ReadCatalog.
+func (c *Controller) ChangeCatalog(context.Context, catalog.Change) error {
+	return errors.ErrUnsupported
 }

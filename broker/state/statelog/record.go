@@ -29,11 +29,12 @@ const (
 	Quotas
 	Usage // what users hold of the limits whose entries name no owner
 	LiteSubscriptions
+	Catalog // how much of the catalog the other tables reflect
 	tablesEnd
 )
 
 var tableNames = [tablesEnd]string{"", "topics", "groups", "forbidden", "modes", "users", "offsets", "locks", "delays", "timers",
-	"quotas", "usage", "lite subscriptions"}
+	"quotas", "usage", "lite subscriptions", "catalog"}
 
 func (id TableID) String() string {
 	if id > 0 && id < tablesEnd {

@@ -75,6 +75,7 @@ type Options struct {
 type Log struct {
 	logger   *slog.Logger
 	charge   func(account.ID, int) // may be nil
+	catalog  Sharer                // may be nil
 	journal  Journal
 	follower *Follower
 	history  history

@@ -44,8 +44,10 @@ func (t *Table) PutUser(by *Call, info wire.UserInfo, create bool) *wire.Error {
 	if strings.EqualFold(info.UserType, wire.UserSuper) && !by.user.super {
 		return wire.NewError(wire.ResponseSystemError, "The super user can only be create by super user")
 	}
-	return t.change(func(users userSet) *wire.Error {
+	return t.change(info.Username, func(users userSet) *wire.Error {
 		switch old := users[info.Username]; {
+		case create && t.log.ExpectsRepeats() && t.isCreatedAs(old, info):
+			return nil
 		case create && (old != nil || (!by.user.super && t.find([]byte(info.Username)) != nil)):
 			return refuse("The user is existed")
 		case create:
@@ -65,9 +67,15 @@ func (t *Table) PutUser(by *Call, info wire.UserInfo, create bool) *wire.Error {
 	})
 }
 
+// isCreatedAs reports whether u, which may be nil, is just what creating info would give.
+func (t *Table) isCreatedAs(u *User, info wire.UserInfo) bool {
+	created, err := t.newUser(info, nil)
+	return err == nil && u != nil && u.info == created.info
+}
+
 // DeleteUser deletes a user with its policies. It succeeds if there is no such user.
 func (t *Table) DeleteUser(by *Call, name string) *wire.Error {
-	return t.change(func(users userSet) *wire.Error {
+	return t.change(name, func(users userSet) *wire.Error {
 		if old := users[name]; old != nil && old.super && !by.user.super {
 			return errSuperOnly
 		}
@@ -106,7 +114,7 @@ func (t *Table) PutACL(by *Call, acl wire.ACLInfo) *wire.Error {
 			by.Note(fmt.Sprint(p.PolicyType, " ", e.Decision, " ", e.Resource, " ", e.Actions, " ", e.SourceIPs))
 		}
 	}
-	return t.change(func(users userSet) *wire.Error {
+	return t.change(name, func(users userSet) *wire.Error {
 		old := users[name]
 		if old == nil {
 			return refuse("The subject of User:%s is not exist.", clip(name))
@@ -141,11 +149,11 @@ func (t *Table) DeleteACL(h wire.DeleteACLRequestHeader) *wire.Error {
 	if err != nil {
 		return refuse("%v", err)
 	}
-	return t.change(func(users userSet) *wire.Error {
+	return t.change(name, func(users userSet) *wire.Error {
 		switch old := users[name]; {
 		case old == nil:
 			return refuse("The subject is not exist.")
-		case len(old.policies) == 0:
+		case len(old.policies) == 0 && !t.log.ExpectsRepeats():
 			return refuse("The acl is not exist.")
 		default:
 			return t.put(users, old.info, without(old.policies, func(kind, resource string) bool {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"peregrine/broker/state/statelog"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -20,9 +21,15 @@ type userValue struct {
 	Policies []wire.PolicyInfo `json:"policies,omitempty"`
 }
 
-// change lets edit modify a copy of the users, and logs the difference.
-func (t *Table) change(edit func(userSet) *wire.Error) *wire.Error {
-	return t.log.Change(t.planned(edit))
+// change lets edit modify the named user in a copy of the users, and logs the difference.
+func (t *Table) change(name string, edit func(userSet) *wire.Error) *wire.Error {
+	return t.log.ChangeShared(account.None, statelog.Users, []string{name}, t.planned(edit))
+}
+
+func (t *Table) entryOf(u *User) statelog.Entry {
+	name := u.info.Username
+	value, _ := json.Marshal(userValue{u.info.UserType, u.info.UserStatus, sealPassword(t.key, name, u.info.Password), u.policies})
+	return statelog.Entry{Table: statelog.Users, Key: name, Value: value}
 }
 
 func (t *Table) planned(edit func(userSet) *wire.Error) statelog.Plan {
@@ -41,11 +48,9 @@ func (t *Table) planned(edit func(userSet) *wire.Error) statelog.Plan {
 			}
 		}
 		for name, u := range users {
-			if u == old[name] {
-				continue
+			if u != old[name] {
+				entries = append(entries, t.entryOf(u))
 			}
-			value, _ := json.Marshal(userValue{u.info.UserType, u.info.UserStatus, sealPassword(t.key, name, u.info.Password), u.policies})
-			entries = append(entries, statelog.Entry{Table: statelog.Users, Key: name, Value: value})
 		}
 		return entries, nil
 	}

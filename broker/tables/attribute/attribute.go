@@ -185,3 +185,14 @@ func (s Set) Alter(create bool, current, changes map[string]string) (map[string]
 	}
 	return result, nil
 }
+
+// WithoutRemoved returns a copy of changes that does not remove the attributes that current lacks.
+func (s Set) WithoutRemoved(current, changes map[string]string) map[string]string {
+	kept := maps.Clone(changes)
+	for key := range s {
+		if _, there := current[key]; !there {
+			delete(kept, "-"+key)
+		}
+	}
+	return kept
+}

@@ -31,6 +31,8 @@ type Options struct {
 	Pops    *pop.Service
 	Lite    *lite.Service
 	Stats   *stats.Table
+
+	ClearsRetryTopics bool // clearRetryTopicWhenDeleteTopic
 }
 
 // Service is safe for concurrent use. Its methods block.
@@ -124,26 +126,68 @@ func (s *Service) RemoveOffsets(names iter.Seq[string]) error {
 
 // DeleteGroup deletes a group and, with cleanOffset, its offsets. The group need not exist.
 func (s *Service) DeleteGroup(name string, cleanOffset bool) *wire.Error {
-	cleanOffset = cleanOffset || s.o.Groups.Find(name).LiteParent() != "" // as in Apache RocketMQ
-	var removal []statelog.Entry
-	if cleanOffset && len(s.o.Offsets.TopicsOf(name)) > 0 {
-		removal = append(removal, offsets.GroupRemoval(name))
-	}
-	if rejection := s.o.Groups.Delete(name, removal...); rejection != nil {
+	cleanOffset = s.cleansOffsets(name, cleanOffset)
+	if rejection := s.o.Groups.Delete(name, s.offsetRemoval(name, cleanOffset)...); rejection != nil {
 		return rejection
 	}
+	s.forgetGroup(name, cleanOffset)
+	if err := s.o.Pops.Persist(); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its POP state: "+err.Error()+"; delete it again")
+	}
+
+	// POP may have committed between the deletion and Prune.
+	late := s.offsetRemoval(name, cleanOffset)
+	if late == nil {
+		return nil
+	}
+	return s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return late, nil })
+}
+
+// BeginGroup is DeleteGroup without the waits, and with a further entry. Call Complete later.
+func (s *Service) BeginGroup(name string, cleanOffset bool, with statelog.Entry) *wire.Error {
+	cleanOffset = s.cleansOffsets(name, cleanOffset) && name != offsets.TransactionGroup
+	rejection := s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) {
+		entries := append(s.o.Groups.Removal(name), s.offsetRemoval(name, cleanOffset)...)
+		return append(entries, with), nil
+	})
+	if rejection != nil {
+		return rejection
+	}
+	s.forgetGroup(name, cleanOffset)
+	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return s.offsetRemoval(name, cleanOffset), nil })
+}
+
+// Complete returns when what BeginTopic and BeginGroup have done is finished and durable.
+func (s *Service) Complete(topics []string) error {
+	for _, name := range topics {
+		if err := s.FinishTopic(name); err != nil {
+			return err
+		}
+	}
+	if rejection := s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return nil, nil }); rejection != nil {
+		return rejection
+	}
+	return s.o.Pops.Persist()
+}
+
+func (s *Service) cleansOffsets(group string, isAsked bool) bool {
+	return isAsked || s.o.Groups.Find(group).LiteParent() != "" // as in Apache RocketMQ
+}
+
+func (s *Service) offsetRemoval(group string, cleanOffset bool) []statelog.Entry {
+	if !cleanOffset || len(s.o.Offsets.TopicsOf(group)) == 0 {
+		return nil
+	}
+	return []statelog.Entry{offsets.GroupRemoval(group)}
+}
+
+// forgetGroup removes what the memory has of a deleted group.
+func (s *Service) forgetGroup(name string, cleanOffset bool) {
 	suffix := "@" + name
 	s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
 	if cleanOffset {
 		s.o.Pulled.RemoveGroup(name)
 	}
-	if err := s.prunePops(); err != nil {
-		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its POP state: "+err.Error()+"; delete it again")
-	}
-
-	// POP may have committed between the deletion and Prune.
-	if !cleanOffset || len(s.o.Offsets.TopicsOf(name)) == 0 {
-		return nil
-	}
-	return s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return []statelog.Entry{offsets.GroupRemoval(name)}, nil })
+	s.o.Lite.Prune()
+	s.o.Pops.Prune()
 }

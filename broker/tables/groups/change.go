@@ -44,7 +44,11 @@ func (t *Table) UpdateAll(by account.ID, configs []wire.SubscriptionGroupConfig)
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
 	}
-	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) { return t.plan(by, configs) })
+	var list []string
+	for i := range configs {
+		list = append(list, configs[i].GroupName)
+	}
+	return t.log.ChangeShared(by, statelog.Groups, list, func() ([]statelog.Entry, *wire.Error) { return t.plan(by, configs) })
 }
 
 // plan returns the entries for the configurations that change something.
@@ -66,6 +70,9 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 		if current != nil {
 			attributes = current.Config().Attributes
 			before = sizeOf(current.Config())
+		}
+		if t.log.ExpectsRepeats() {
+			config.Attributes = t.attributes.WithoutRemoved(attributes, config.Attributes)
 		}
 		var err error
 		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
@@ -131,12 +138,15 @@ func isObjectOf[T any](text json.RawMessage) bool {
 
 // Delete removes a group, if it exists. The entries of with are part of the same change.
 func (t *Table) Delete(name string, with ...statelog.Entry) *wire.Error {
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
-		if t.Find(name) == nil {
-			return with, nil
-		}
-		return append([]statelog.Entry{{Table: statelog.Groups, Key: name}}, with...), nil
-	})
+	return t.log.Change(func() ([]statelog.Entry, *wire.Error) { return append(t.Removal(name), with...), nil })
+}
+
+// Removal is a part of a statelog.Plan. It returns the entry that removes a group, if that exists.
+func (t *Table) Removal(name string) []statelog.Entry {
+	if t.Find(name) == nil {
+		return nil
+	}
+	return []statelog.Entry{{Table: statelog.Groups, Key: name}}
 }
 
 // CheckReference validates a group name that is about to be stored. The group need not exist, but

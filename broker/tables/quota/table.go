@@ -106,7 +106,7 @@ func isLightQueue(topic string) bool { return strings.HasPrefix(topic, message.L
 // Update changes the rates that h has, and returns when that is durable. A quota without any rate
 // is deleted. The error is INVALID_PARAMETER, or that of statelog.Log.Change.
 func (t *Table) Update(h wire.UpdateQuotaRequestHeader) *wire.Error {
-	return t.log.Change(func() ([]statelog.Entry, *wire.Error) {
+	return t.log.ChangeShared(account.None, statelog.Quotas, []string{h.Subject}, func() ([]statelog.Entry, *wire.Error) {
 		t.mu.RLock()
 		defer t.mu.RUnlock()
 		old, known := t.quotas[h.Subject]
@@ -124,8 +124,7 @@ func (t *Table) Update(h wire.UpdateQuotaRequestHeader) *wire.Error {
 		if err != nil {
 			return nil, wire.NewError(wire.ResponseInvalidParameter, err.Error())
 		}
-		value, _ := json.Marshal(q) // it has only a string and numbers
-		return []statelog.Entry{{Table: statelog.Quotas, Value: value}}, nil
+		return []statelog.Entry{entryOf(q)}, nil
 	})
 }
 

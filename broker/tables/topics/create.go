@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/attribute"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/owners"
@@ -100,6 +101,9 @@ func (t *Table) fromTemplate(c SendCreation) ([]wire.TopicConfig, *wire.Error) {
 	config.TopicFilterType = model.TopicFilterType
 	if c.UnitMode {
 		config.TopicSysFlag = wire.TopicSysFlagUnit
+	}
+	if err := t.inherit(&config); err != nil {
+		return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 	}
 	if !t.fits(c.By, sizeOf(&config, c.By)) {
 		return nil, owners.Rejection(c.By, budget.Topics, nil)
@@ -263,13 +267,18 @@ func (t *Table) UpdateOrCreateAll(by account.ID, configs []wire.TopicConfig) *wi
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many topics in one request")
 	}
+	var shared []string
 	for i := range configs {
 		if rejection := t.checkUpdate(&configs[i]); rejection != nil {
 			return rejection
 		}
+		if t.IsShared(configs[i].TopicName) {
+			shared = append(shared, configs[i].TopicName)
+		}
 	}
 	defer t.awaitRoutes()
-	return t.log.Change(t.planned(by, func() ([]wire.TopicConfig, *wire.Error) { return t.merged(by, configs) }))
+	plan := t.planned(by, func() ([]wire.TopicConfig, *wire.Error) { return t.merged(by, configs) })
+	return t.log.ChangeShared(by, statelog.Topics, shared, plan)
 }
 
 func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
@@ -303,14 +312,10 @@ func (t *Table) merged(by account.ID, configs []wire.TopicConfig) ([]wire.TopicC
 	var added int64
 	for _, config := range names.LastOfEach(configs, func(c wire.TopicConfig) string { return c.TopicName }) {
 		var current *wire.TopicConfig
-		var attributes map[string]string
 		if topic := t.Find(config.TopicName); topic != nil {
 			current = topic.Config()
-			attributes = current.Attributes
 		}
-		var err error
-		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
-		if err != nil {
+		if err := t.alterAttributes(&config, current); err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
 		if err := t.mergeMapping(&config, current); err != nil {

@@ -83,7 +83,7 @@ func (t *Table) beginDeletions(list []string, existing bool) *wire.Error {
 			if isKept || isGone {
 				continue
 			}
-			entries = append(entries, statelog.Entry{Table: statelog.Topics, Key: name, Value: []byte(deletingValue)})
+			entries = append(entries, Removal(name))
 		}
 		return entries, nil
 	})
@@ -111,6 +111,11 @@ func (t *Table) isDeleting(name string) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.deleting[name]
+}
+
+// Removal returns the entry that begins a deletion.
+func Removal(name string) statelog.Entry {
+	return statelog.Entry{Table: statelog.Topics, Key: name, Value: []byte(deletingValue)}
 }
 
 // Deleted returns the entry that finishes a deletion. The master has deleted the topic's queues,

@@ -157,7 +157,7 @@ func (m *Manager) sendHeartbeat(c *client.Client) {
 		HeartbeatTimeoutMillis: new(m.timeout.Milliseconds()), ElectionPriority: new(int32(m.Config.BrokerElectionPriority)),
 		SyncStateSetMin: int32(m.Config.SyncStateSetMin()), DiskFault: condition.DiskFault, HandedOverEpoch: &condition.HandedOverEpoch,
 		DLedgerMembers: int32(m.Config.DLedgerMembers()), Leaving: m.leaving.Load(), CutOff: condition.CutOff,
-		Replicas: int32(m.Config.FirstElectionReplicas()),
+		Replicas: int32(m.Config.FirstElectionReplicas()), FollowsCatalog: true,
 	}
 	if m.Electable != nil && !m.Electable() {
 		h.Incomplete = true

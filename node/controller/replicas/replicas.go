@@ -83,6 +83,7 @@ type Manager struct {
 	handingOver atomic.Int32    // the epoch that HandOver is ending, or 0
 
 	lacksLeader atomic.Bool // see LacksLeader
+	isApache    atomic.Bool // the last response lacked the additions of our controller
 
 	// Owned by run.
 	identity   identity
@@ -418,6 +419,7 @@ func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) 
 	var h wire.MasterHeader
 	_ = wire.DecodeHeader(response, &h)      // decodeAssignment checks it
 	m.Config.ExpectReplicas(int(h.Replicas)) // before the first heartbeat and the first assignment
+	m.isApache.Store(h.Replicas == 0)
 	a, known, err := decodeAssignment(response)
 	if err != nil || !known {
 		return false, err

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/owners"
 	"peregrine/broker/tables/topics"
+	"peregrine/internal/catalog"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -36,44 +37,41 @@ func (s *service) deleteNamedTopic(r *Request, h wire.TopicRequestHeader) wire.R
 			return cleaned(err)
 		}
 	}
-	retryTopics := s.popRetryTopics(h.Topic)
+	retryTopics := s.Deletions.PopRetryTopics(h.Topic)
 	if !message.IsLightName(h.Topic) || !s.Config.Get().EnableLmq {
 		expiry := s.Store.Now() + message.Millis(s.Config.Get().FileReservedTime)*3600_000
 		if err := s.Usage.Take(owners.Tombstones, r.adminAccount(), int64(1+len(retryTopics)), expiry, 0, store.TombstonesMax); err != nil {
 			return err.Reply()
 		}
 	}
-	if rejection := s.Topics.Delete(h.Topic, retryTopics...); rejection != nil {
+	if rejection := s.Topics.CheckDeletable(h.Topic); rejection != nil {
 		return rejection.Reply()
 	}
-	failed := s.Deletions.Finish()
-	if failed == nil {
-		failed = s.deleteLateRetryTopics(h.Topic)
+	local := func() *wire.Error { return s.deleteTopicHere(r, h.Topic, retryTopics) }
+	switch key := catalog.Topic.Key(h.Topic); {
+	case r.Cmd.IsForCluster() && !message.IsLightName(h.Topic):
+		return replyOf(s.Catalog.Delete(r.adminAccount(), catalog.Delete, key, local))
+	case s.Topics.IsShared(h.Topic):
+		return replyOf(s.Catalog.Delete(r.adminAccount(), catalog.Release, key, local))
 	}
-	if t := s.Topics.Find(h.Topic); t != nil && t.IsLight() {
-		failed = errors.Join(failed, s.deleteLightQueue(h.Topic))
-	}
-	if failed != nil {
-		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "err", failed)
-		return failure(wire.ResponseSystemError,
-			"the topic was deleted, but not its queues or offsets: "+failed.Error()+"; delete it again")
-	}
-	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
-	return success(nil, nil)
+	return replyOf(local())
 }
 
-// deleteLateRetryTopics follows the deletion of a topic. POP may have created a retry topic after
-// the list of those was made, and its retries would reach the consumers of a successor.
-func (s *service) deleteLateRetryTopics(topic string) error {
-	late := s.popRetryTopics(topic)
-	late = slices.DeleteFunc(late, func(name string) bool { return s.Topics.Find(name) == nil })
-	if len(late) == 0 || s.Topics.Find(topic) != nil {
-		return nil
-	}
-	if rejection := s.Topics.Delete(late[0], late[1:]...); rejection != nil {
+func (s *service) deleteTopicHere(r *Request, topic string, retryTopics []string) *wire.Error {
+	if rejection := s.Topics.Delete(topic, retryTopics...); rejection != nil {
 		return rejection
 	}
-	return s.Deletions.Finish()
+	failed := s.Deletions.FinishTopic(topic)
+	if t := s.Topics.Find(topic); t != nil && t.IsLight() {
+		failed = errors.Join(failed, s.deleteLightQueue(topic))
+	}
+	if failed != nil {
+		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(topic), "err", failed)
+		return wire.NewError(wire.ResponseSystemError,
+			"the topic was deleted, but not its queues or offsets: "+failed.Error()+"; delete it again")
+	}
+	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(topic), "remote", r.Remote)
+	return nil
 }
 
 func (s *service) deleteLightQueue(name string) error {
@@ -81,50 +79,6 @@ func (s *service) deleteLightQueue(name string) error {
 		return err
 	}
 	return s.Deletions.RemoveOffsets(slices.Values([]string{name}))
-}
-
-// popRetryTopics returns the retry topics that are deleted with a topic.
-func (s *service) popRetryTopics(topic string) (list []string) {
-	// The length is checked first, because the name is copied for each group.
-	if !s.Config.Get().ClearRetryTopicWhenDeleteTopic || len(topic) > topics.RetryNameBytesMax {
-		return nil
-	}
-
-	// A crash may have interrupted an earlier deletion. The topic's offsets, or a retry topic's
-	// entry in the table, are then gone while the rest is not.
-	candidates := s.Offsets.GroupsOf(topic)
-	known, _, _ := s.Groups.Snapshot()
-	for _, g := range known {
-		candidates = append(candidates, g.Config().GroupName)
-	}
-	slices.Sort(candidates)
-	for _, group := range slices.Compact(candidates) {
-		for _, separator := range []string{"_", "+"} { // retry topic names V1 and V2 (KeyBuilder)
-			name := group + separator + topic
-			if s.hasRemains(group, wire.RetryPrefix+name) && !s.usedByOtherGroup(name, group) {
-				list = append(list, wire.RetryPrefix+name)
-			}
-		}
-	}
-	return list
-}
-
-// hasRemains reports whether anything exists of a POP retry topic, which always has a queue 0.
-func (s *service) hasRemains(group, topic string) bool {
-	_, hasOffset := s.Offsets.Query([]byte(group), []byte(topic), 0)
-	return hasOffset || s.Topics.Find(topic) != nil || s.Store.LookupQueue([]byte(topic), 0) != nil
-}
-
-// usedByOtherGroup reports whether %RETRY%name may belong to another group. %RETRY%a_b_c is the
-// retry topic of group a_b_c, and the POP retry topic of both a for b_c and a_b for c.
-func (s *service) usedByOtherGroup(name, group string) bool {
-	for i := range len(name) {
-		endsOtherName := name[i] == '_' && i != len(group)
-		if endsOtherName && s.Groups.Find(name[:i]) != nil && s.Topics.Find(name[i+1:]) != nil {
-			return true
-		}
-	}
-	return s.Groups.Find(name) != nil || len(s.Offsets.TopicsOf(name)) > 0
 }
 
 // cleanUnusedTopics serves CLEAN_UNUSED_TOPIC (316). It deletes the queues of topics that are not

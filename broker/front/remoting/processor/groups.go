@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
+	"peregrine/internal/catalog"
 	"peregrine/wire"
 )
 
@@ -68,7 +69,12 @@ func (s *service) deleteGroup(r *Request, h wire.DeleteSubscriptionGroupRequestH
 	if h.CleanOffset && h.GroupName == offsets.TransactionGroup {
 		return reservedOffsets
 	}
-	if rejection := s.Deletions.DeleteGroup(h.GroupName, h.CleanOffset); rejection != nil {
+	op := catalog.Delete
+	if h.CleanOffset && r.Cmd.IsForCluster() {
+		op = catalog.Purge
+	}
+	local := func() *wire.Error { return s.Deletions.DeleteGroup(h.GroupName, h.CleanOffset) }
+	if rejection := s.Catalog.Delete(r.adminAccount(), op, catalog.Group.Key(h.GroupName), local); rejection != nil {
 		return rejection.Reply()
 	}
 	s.Logger.Info("subscription group deleted by an administrator",

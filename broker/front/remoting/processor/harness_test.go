@@ -160,7 +160,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
 		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
-		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats})
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
+		ClearsRetryTopics: b.deps.Config.Get().ClearRetryTopicWhenDeleteTopic})
 	b.deps.Replication = loneMaster{}
 	b.deps.Snapshots = snapshots.NewServer(snapshots.Options{})
 	b.deps.Snapshots.Stop() // package broker tests it, with an engine

@@ -33,6 +33,7 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/owners"
 	"peregrine/broker/tables/quota"
+	"peregrine/broker/tables/shared"
 	"peregrine/broker/tables/topics"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
@@ -58,7 +59,8 @@ type Deps struct {
 	Fetch      Fetcher
 	State      *statelog.Log
 	Deletions  *deletion.Service
-	Usage      *owners.Usage // may be nil
+	Catalog    *shared.Service // nil without a controller
+	Usage      *owners.Usage   // may be nil
 	Topics     *topics.Table
 	Groups     *groups.Table
 	Clients    *clients.Registry
@@ -330,6 +332,9 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestGetConsoleView:                       typed(s.consoleView),
 		wire.RequestListTimers:                           typed(s.listTimers),
 		wire.RequestListTransactions:                     typed(s.listTransactions),
+		wire.RequestGetCatalogStatus:                     s.catalogStatus,
+		wire.RequestCompareWithCatalog:                   s.compareWithCatalog,
+		wire.RequestAdoptIntoCatalog:                     s.adoptIntoCatalog,
 		wire.RequestDrainBroker:                          typed(s.drain),
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}

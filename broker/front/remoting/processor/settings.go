@@ -35,10 +35,17 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	if len(settings) == 0 {
 		return success(nil, nil)
 	}
-	var saveErr error
-	changes, err := s.Config.Change(settings, func(changes []config.Change) { saveErr = s.persistSettings(changes) })
+	changes, err := s.Config.Check(settings)
 	if err != nil {
-		return failure(wire.ResponseInvalidParameter, "nothing was changed: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+		return invalidSettings(err).Reply()
+	}
+	var saveErr error
+	isKept, rejection := s.Catalog.Configure(changes, r.Cmd.IsForCluster(), func() *wire.Error {
+		changes, err = s.Config.Change(settings, func(changes []config.Change) { saveErr = SaveSettings(s.FS, s.ConfigFile, changes) })
+		return invalidSettings(err)
+	})
+	if rejection != nil {
+		return rejection.Reply()
 	}
 	s.settingsChanged.Store(int64(s.Now()))
 	var notes []string
@@ -49,26 +56,33 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 			notes = append(notes, c.Key+": "+c.Note)
 		}
 	}
-	if saveErr != nil { // usual in containers, where the file is read-only or a mount point
+	if saveErr != nil && !isKept { // usual in containers, where the file is read-only or a mount point
 		s.Logger.Warn("changed settings were not saved", "err", saveErr, "hint", "edit broker.conf to keep them after a restart")
 		notes = append(notes, "kept in memory only until the next start: "+saveErr.Error())
 	}
 	return wire.Reply{Code: wire.ResponseSuccess, Remark: strings.Join(notes, "; ")}
 }
 
-// persistSettings updates broker.conf atomically and durably before the changes take effect. It
+func invalidSettings(err error) *wire.Error {
+	if err == nil {
+		return nil
+	}
+	return wire.NewError(wire.ResponseInvalidParameter, "nothing was changed: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+}
+
+// SaveSettings updates broker.conf atomically and durably before the changes take effect. It
 // preserves comments, unknown keys and manual edits.
-func (s *service) persistSettings(changes []config.Change) error {
-	if s.ConfigFile == "" {
+func SaveSettings(fsys sysio.FS, file string, changes []config.Change) error {
+	if file == "" {
 		return errors.New("there is no broker.conf (-c)")
 	}
-	data, _, err := config.ReadConfFile(s.ConfigFile, func(path string) ([]byte, error) { return sysio.ReadFile(s.FS, path) })
+	data, _, err := config.ReadConfFile(file, func(path string) ([]byte, error) { return sysio.ReadFile(fsys, path) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	text, err := config.EditFile(data, changes)
 	if err == nil {
-		err = sysio.AtomicWriteFile(s.FS, s.ConfigFile, text, true)
+		err = sysio.AtomicWriteFile(fsys, file, text, true)
 	}
 	return err
 }

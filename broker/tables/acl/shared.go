@@ -1,0 +1,114 @@
+package acl
+
+import (
+	"bytes"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"encoding/json"
+	"iter"
+	"maps"
+	"slices"
+
+	"peregrine/broker/state/statelog"
+	"peregrine/wire"
+)
+
+// The methods in this file require Table.Manages. The definition of a user has its password in
+// clear, so it must be sealed before it leaves the process.
+type definition struct {
+	User     wire.UserInfo     `json:"user"`
+	Policies []wire.PolicyInfo `json:"policies,omitempty"`
+}
+
+func valueOf(u *User) []byte {
+	if u == nil {
+		return nil
+	}
+	value, _ := json.Marshal(definition{u.info, u.policies}) // it has only strings
+	return value
+}
+
+// SharedNames implements statelog.Definitions.
+func (t *Table) SharedNames() []string { return slices.Sorted(maps.Keys(*t.users.Load())) }
+
+// Definition implements statelog.Definitions.
+func (t *Table) Definition(name string) statelog.Definition {
+	value := valueOf((*t.users.Load())[name])
+	return statelog.Definition{Value: value, Implicit: value != nil && bytes.Equal(value, valueOf(t.seed[name]))}
+}
+
+// DefinitionIn implements statelog.Definitions.
+func (t *Table) DefinitionIn(e statelog.Entry) statelog.Definition {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	u, _ := t.userOfEntry(e) // nil for a deletion
+	return statelog.Definition{Value: valueOf(u)}
+}
+
+// Define implements statelog.Definitions.
+func (t *Table) Define(name string, d statelog.Definition) ([]statelog.Entry, error) {
+	if d.Value == nil {
+		return []statelog.Entry{{Table: statelog.Users, Key: name}}, nil
+	}
+	var shared definition
+	if err := json.Unmarshal(d.Value, &shared); err != nil {
+		return nil, err
+	}
+	shared.User.Username = name
+	u, err := t.newUser(shared.User, shared.Policies)
+	if err != nil {
+		return nil, err
+	}
+	return []statelog.Entry{t.entryOf(u)}, nil
+}
+
+// Key seals with AES-256-GCM.
+type Key []byte
+
+// NewKey returns a random key.
+func NewKey() Key { return newKey() }
+
+// Seal binds its result to a name, without which it cannot be opened.
+func (k Key) Seal(name string, plain []byte) []byte { return sealPassword(k, name, string(plain)) }
+
+// Open undoes Seal. It returns nil if the key, which may be nil, or the name is another.
+func (k Key) Open(name string, sealed []byte) []byte {
+	if len(k) != keyBytes {
+		return nil
+	}
+	plain, err := openPassword(k, name, sealed)
+	if err != nil {
+		return nil
+	}
+	return []byte(plain)
+}
+
+// OpenKey is Open for a sealed key.
+func (k Key) OpenKey(name string, sealed []byte) Key {
+	if opened := k.Open(name, sealed); len(opened) == keyBytes {
+		return opened
+	}
+	return nil
+}
+
+// ReplicaKey returns the key in acl.json, which the replicas of this broker name share.
+func (t *Table) ReplicaKey() Key { return t.key }
+
+// ConfiguredKeys yields the keys that a broker of another name can derive from its broker.conf, the
+// preferred one first. One from a password takes about 0.1 s.
+func (t *Table) ConfiguredKeys(salt string) iter.Seq[Key] {
+	return func(yield func(Key) bool) {
+		for _, secret := range t.peers.ClusterSecrets() {
+			key, _ := hkdf.Key(sha256.New, []byte(secret), []byte(salt), "peregrine catalog", keyBytes) // the length is valid
+			if !yield(key) {
+				return
+			}
+		}
+		// Nodes with certificates of their own have nothing else in common.
+		for _, password := range t.backup.secrets() {
+			if !yield(deriveKey(password, []byte(salt))) {
+				return
+			}
+		}
+	}
+}

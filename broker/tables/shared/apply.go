@@ -1,0 +1,184 @@
+package shared
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+
+	"peregrine/broker/state/statelog"
+	"peregrine/internal/account"
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// The functions in this file require turn.
+
+// apply appends what the tables lack. It does not wait for the records.
+func (s *Service) apply() error {
+	if first := s.joined; first != nil {
+		// It goes first, or a successor would not know why the tables are no longer empty.
+		if err := s.append(func() []statelog.Entry { return []statelog.Entry{first.entry()} }); err != nil {
+			return err
+		}
+		s.joined = nil
+		s.applySettings()
+	}
+	p, follows := s.current()
+	if !follows {
+		return nil
+	}
+	for _, d := range s.deletionsAfter(p.Deleted) {
+		p.Deleted = d.version
+		if err := s.delete(d, p.entry()); err != nil {
+			return err
+		}
+	}
+	return s.applyDefinitions(p)
+}
+
+func (s *Service) append(entries func() []statelog.Entry) error {
+	return asError(s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return entries(), nil }))
+}
+
+func asError(rejection *wire.Error) error {
+	if rejection == nil {
+		return nil
+	}
+	return rejection
+}
+
+// pendingDeletion is a write with catalog.Delete or catalog.Purge.
+type pendingDeletion struct {
+	key     catalog.Key
+	version int64
+	purges  bool
+}
+
+func (s *Service) deletionsAfter(version int64) (list []pendingDeletion) {
+	if s.lastRemoval <= version {
+		return nil
+	}
+	for item := range s.items.After(version) {
+		if item.Deleted > version {
+			list = append(list, pendingDeletion{item.Key, item.Deleted, false})
+		}
+		if item.Purged > version {
+			list = append(list, pendingDeletion{item.Key, item.Purged, true})
+		}
+	}
+	slices.SortFunc(list, func(a, b pendingDeletion) int { return cmp.Compare(a.version, b.version) })
+	return list
+}
+
+// delete appends a deletion together with the position after it.
+func (s *Service) delete(d pendingDeletion, after statelog.Entry) error {
+	name := d.key.Name()
+	if d.key.Kind() == catalog.Group {
+		return asError(s.o.Deletions.BeginGroup(name, d.purges, after))
+	}
+	existed, rejection := s.o.Deletions.BeginTopic(name, after)
+	if existed {
+		s.deletedTopics = append(s.deletedTopics, name)
+	}
+	return asError(rejection)
+}
+
+// applyDefinitions follows the deletions, so all that is left is to store the newest values.
+func (s *Service) applyDefinitions(p position) error {
+	key := s.sealingKey()
+	from := p.Version
+	if key != nil {
+		from = p.Users
+	}
+	items := slices.Collect(s.items.After(from))
+	storesKey := key != nil && s.o.Access.ReplicaKey().OpenKey(p.ID, p.Key) == nil
+	if len(items) == 0 && !storesKey {
+		return nil
+	}
+	next := p
+	if storesKey {
+		next.Key = s.o.Access.ReplicaKey().Seal(p.ID, key)
+	}
+	if len(items) > 0 {
+		next.Version = max(p.Version, items[len(items)-1].Version)
+	}
+	next.Deleted = max(p.Deleted, next.Version)
+	if key != nil {
+		next.Users = next.Version
+	}
+	items = slices.DeleteFunc(items, func(item catalog.Item) bool { return !p.takes(item) })
+	// A table applies consecutive entries at once, and that of the users copies itself each time.
+	slices.SortStableFunc(items, func(a, b catalog.Item) int { return cmp.Compare(a.Key.Kind(), b.Key.Kind()) })
+	return s.append(func() (entries []statelog.Entry) {
+		for _, item := range items {
+			entries = append(entries, s.entriesOf(item)...)
+		}
+		return append(entries, next.entry())
+	})
+}
+
+// takes reports whether the tables at p are to get an item.
+func (p position) takes(item catalog.Item) bool {
+	kind := item.Key.Kind()
+	if item.Imported && (!p.WasEmpty || kind == catalog.Topic) {
+		return false // it would merge two names without an administrator's word
+	}
+	return item.Version > p.Version || kind == catalog.User
+}
+
+// entriesOf runs in a plan. An item that cannot be applied must not hold up the others; it is
+// listed as a difference.
+func (s *Service) entriesOf(item catalog.Item) []statelog.Entry {
+	table := s.tables[item.Key.Kind()]
+	if table == nil {
+		return nil
+	}
+	// A user who cannot be opened is removed, and so keeps no revoked password or permission.
+	d := statelog.Definition{Value: s.valueOf(item)}
+	if item.Owner != "" {
+		d.Owner = account.User(item.Owner)
+	}
+	if bytes.Equal(d.Value, s.local(item.Key).Value) && item.Key.Kind() != catalog.Group {
+		return nil // a group that a pull has created may not be in the log yet
+	}
+	entries, err := table.Define(item.Key.Name(), d)
+	if err != nil {
+		s.o.Logger.Error("cannot apply a definition of the catalog", "key", item.Key, "err", err)
+	}
+	return entries
+}
+
+func (s *Service) local(key catalog.Key) statelog.Definition {
+	return s.tables[key.Kind()].Definition(key.Name())
+}
+
+// valueOf returns the value of an item in clear, or nil.
+func (s *Service) valueOf(item catalog.Item) []byte {
+	if item.Key.Kind() == catalog.User {
+		return s.sealingKey().Open(string(item.Key), item.Value)
+	}
+	return item.Value
+}
+
+// confirmRemovals finishes the deletions that apply has begun, and tells the controllers. They can
+// then let a topic be created again.
+func (s *Service) confirmRemovals(ctx context.Context) error {
+	p, _ := s.current()
+	if min(s.lastRemoval, p.Deleted) <= s.head.Self.Applied && len(s.deletedTopics) == 0 {
+		return nil
+	}
+	if err := s.o.Deletions.Complete(s.deletedTopics); err != nil {
+		return err
+	}
+	s.deletedTopics = nil
+	s.o.Deleted()
+	change := catalog.Change{Broker: s.broker, ID: s.head.ID, Base: s.head.Version, Applied: p.Deleted}
+	if err := s.controller.ChangeCatalog(ctx, change); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.head.Self.Applied = p.Deleted
+	return nil
+}

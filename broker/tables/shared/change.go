@@ -1,0 +1,247 @@
+package shared
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"peregrine/broker/state/statelog"
+	"peregrine/internal/account"
+	"peregrine/internal/catalog"
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+var kindOfTable = map[statelog.TableID]catalog.Kind{
+	statelog.Topics: catalog.Topic, statelog.Groups: catalog.Group, statelog.Users: catalog.User, statelog.Quotas: catalog.Quota,
+}
+
+// request is an administrator's change.
+type request struct {
+	by account.ID
+	// plan checks it against the tables, and returns its writes.
+	plan func(context.Context) ([]catalog.Write, error)
+	// local makes it on this broker, after the commit or in place of that.
+	local func() *wire.Error
+	// awaitsApply is for a deletion, which must not come back from the catalog after the response.
+	awaitsApply bool
+}
+
+// run takes the steps in the package comment.
+func (s *Service) run(r request) *wire.Error {
+	// The time includes the wait for the turn, so that nothing is sent for a tool that has gone.
+	ctx, cancel := context.WithTimeout(s.tasks.Context(), changeTimeout)
+	defer cancel()
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	defer s.woken.Notify() // for what has been read here, and not applied
+
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
+	deadline, _ := ctx.Deadline()
+	err := s.try(ctx, r)
+	for isRejected(err, wire.ResponseSystemBusy) && time.Until(deadline) > changeTimeout/2 && retry.Sleep(ctx) {
+		err = s.try(ctx, r)
+	}
+	if err != nil {
+		return rejectionOf(err)
+	}
+	rejection := r.local()
+	if !s.isMember() {
+		return rejection
+	}
+	if rejection == nil && r.awaitsApply {
+		rejection = rejectionOf(s.awaitApply())
+	}
+	if rejection != nil {
+		return wire.NewError(wire.ResponseSystemError, "the catalog has the change, but this broker may not yet: "+rejection.Remark)
+	}
+	return nil
+}
+
+// try commits a request, unless the broker name is no member. The caller holds turn.
+func (s *Service) try(ctx context.Context, r request) error {
+	if err := s.refresh(ctx); err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	if err := s.catchUp(ctx); err != nil && !errors.Is(err, errCannotJoin) {
+		return err
+	}
+	// catchUp may have read further than it has applied.
+	if s.leads {
+		if err := s.apply(); err != nil {
+			return err
+		}
+	}
+	if !s.isMember() {
+		return nil
+	}
+	writes, err := r.plan(ctx)
+	if err != nil {
+		return err
+	}
+	return s.commit(ctx, r.by.IsTenant(), writes)
+}
+
+func (s *Service) awaitApply() error {
+	ctx, cancel := context.WithTimeout(s.tasks.Context(), changeTimeout)
+	defer cancel()
+	if err := s.refresh(ctx); err != nil {
+		return err
+	}
+	return s.catchUp(ctx)
+}
+
+// commit sends writes that are based on the copy in memory, in as few changes as possible. After an
+// error, a prefix of them may be in effect. The caller holds turn.
+func (s *Service) commit(ctx context.Context, isTenant bool, writes []catalog.Write) error {
+	for len(writes) > 0 {
+		n := batchLength(writes)
+		change := catalog.Change{Broker: s.broker, ID: s.head.ID, Base: s.head.Version, Tenant: isTenant, Writes: writes[:n]}
+		// Too long a request would end the connection, and this broker would count as dead.
+		if err := change.Check(); err != nil {
+			return wire.NewError(wire.ResponseInvalidParameter, err.Error())
+		}
+		err := s.controller.ChangeCatalog(ctx, change)
+		if _, isRejection := errors.AsType[*wire.Error](err); isRejection {
+			return err
+		} else if err != nil {
+			return fmt.Errorf("the change is not confirmed by the controllers: %w; repeat it", err)
+		}
+		writes = writes[n:]
+	}
+	return nil
+}
+
+// batchLength returns how many of the writes fit into a change, but at least one.
+func batchLength(writes []catalog.Write) int {
+	size := 0
+	for i, w := range writes {
+		size += w.Bytes()
+		if size > catalog.BatchBytesMax {
+			return max(i, 1)
+		}
+	}
+	return len(writes)
+}
+
+func isRejected(err error, code wire.ResponseCode) bool {
+	rejection, ok := errors.AsType[*wire.Error](err)
+	return ok && rejection.Code == code
+}
+
+func rejectionOf(err error) *wire.Error {
+	if rejection, ok := errors.AsType[*wire.Error](err); ok || err == nil {
+		return rejection
+	}
+	return wire.NewError(wire.ResponseSystemError, err.Error())
+}
+
+// writeOf requires turn.
+func (s *Service) writeOf(op catalog.Op, key catalog.Key, d statelog.Definition) (catalog.Write, error) {
+	w := catalog.Write{Op: op, Key: key, Value: d.Value, Owner: d.Owner.Username()}
+	if key.Kind() != catalog.User || d.Value == nil {
+		return w, nil
+	}
+	if s.sealingKey() == nil {
+		return catalog.Write{}, errNoKey
+	}
+	// Sealing is random, and the controllers would take a repetition for a change.
+	if item := s.items.Get(key); bytes.Equal(s.valueOf(item), d.Value) {
+		w.Value = item.Value
+	} else {
+		w.Value = s.sealingKey().Seal(string(key), d.Value)
+	}
+	return w, nil
+}
+
+// Change implements statelog.Sharer.
+func (s *Service) Change(by account.ID, id statelog.TableID, names []string, plan statelog.Plan) *wire.Error {
+	kind := kindOfTable[id]
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	writes := func(ctx context.Context) ([]catalog.Write, error) {
+		if err := s.releaseUncreated(ctx, kind, names); err != nil {
+			return nil, err
+		}
+		return s.planWrites(kind, names, plan)
+	}
+	return s.run(request{by: by, plan: writes, local: func() *wire.Error { return s.o.Log.ChangeFor(by, plan) }})
+}
+
+// releaseUncreated removes the definitions of topics whose creation has failed after its commit. No
+// tool shows such a topic, but the next creation would inherit its attributes.
+func (s *Service) releaseUncreated(ctx context.Context, kind catalog.Kind, names []string) error {
+	var writes []catalog.Write
+	for _, name := range names {
+		if key := kind.Key(name); len(s.items.Get(key).Holders) > 0 && s.local(key).Value == nil {
+			writes = append(writes, catalog.Write{Op: catalog.Release, Key: key})
+		}
+	}
+	if len(writes) == 0 {
+		return nil
+	}
+	// It is refused for a topic that has got another holder which is down, and so is to stay.
+	if err := s.commit(ctx, false, writes); err != nil && !isRejected(err, wire.ResponseSystemError) {
+		return err
+	}
+	if err := s.refresh(ctx); err != nil {
+		return err
+	}
+	return s.apply()
+}
+
+func (s *Service) planWrites(kind catalog.Kind, names []string, plan statelog.Plan) (writes []catalog.Write, _ error) {
+	entries, rejection := s.o.Log.Try(plan)
+	if rejection != nil {
+		return nil, rejection
+	}
+	planned := map[string]statelog.Definition{}
+	for _, e := range entries {
+		planned[e.Key] = s.tables[kind].DefinitionIn(e)
+	}
+	for _, name := range names {
+		key := kind.Key(name)
+		before := s.local(key)
+		after, isChanged := planned[name]
+		if !isChanged {
+			after = before
+		}
+		// The plan has not checked whether the sender may delete a user that only other names have.
+		if before.Value == nil && after.Value == nil {
+			continue
+		}
+		op := catalog.Put
+		if kind == catalog.Topic && bytes.Equal(before.Value, after.Value) {
+			op = catalog.Hold // more queues here must not spread attributes that differ
+		}
+		w, err := s.writeOf(op, key, after)
+		if err != nil {
+			return nil, err
+		}
+		writes = append(writes, w)
+	}
+	return writes, nil
+}
+
+// Delete commits the deletion of a topic or a group, and then calls local to make it here. op is
+// catalog.Release, Delete or Purge. s may be nil.
+func (s *Service) Delete(by account.ID, op catalog.Op, key catalog.Key, local func() *wire.Error) *wire.Error {
+	if s == nil {
+		return local()
+	}
+	plan := func(context.Context) ([]catalog.Write, error) {
+		// A master that cannot append may have been replaced.
+		err := s.append(func() []statelog.Entry { return nil })
+		w := catalog.Write{Op: op, Key: key}
+		// A tool repeats the deletion of a group at every master, and each would reach all of them.
+		item := s.items.Get(key)
+		isGone := item.Version != 0 && !item.Exists() && s.local(key).Value == nil
+		if isGone && op == catalog.Delete && key.Kind() == catalog.Group {
+			w.Op = catalog.Put
+		}
+		return []catalog.Write{w}, err
+	}
+	return s.run(request{by: by, plan: plan, local: local, awaitsApply: op != catalog.Release})
+}

@@ -1,0 +1,137 @@
+package shared
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// Compare returns what this replica has otherwise than the catalog. It fails if a master cannot
+// apply that. s may be nil.
+func (s *Service) Compare() (catalog.Comparison, *wire.Error) {
+	if s == nil {
+		return catalog.Comparison{}, nil
+	}
+	ctx, cancel := context.WithTimeout(s.tasks.Context(), changeTimeout)
+	defer cancel()
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	if err := s.refresh(ctx); err != nil {
+		return catalog.Comparison{}, rejectionOf(err)
+	}
+	// A name that waits for an upgrade is as healthy as it was before.
+	if err := s.catchUp(ctx); err != nil && !errors.Is(err, errCannotJoin) {
+		return catalog.Comparison{}, rejectionOf(fmt.Errorf("cannot apply the catalog: %v", err))
+	}
+	p, follows := s.current()
+	if s.lacksKey() && (s.leads || follows) {
+		return catalog.Comparison{}, rejectionOf(errNoKey)
+	}
+	if !follows {
+		return catalog.Comparison{Follows: s.isMember()}, nil
+	}
+	list := s.differences()
+	if len(list) > 0 {
+		// A slave gets a change from its master and from the controllers, in either order.
+		if err := s.refresh(ctx); err != nil {
+			return catalog.Comparison{}, rejectionOf(err)
+		}
+		list = slices.DeleteFunc(list, func(d catalog.Difference) bool { return s.items.Get(d.Key).Version > p.Version })
+	}
+	slices.SortFunc(list, func(a, b catalog.Difference) int { return cmp.Compare(a.Key, b.Key) })
+	return catalog.Comparison{Follows: true, Differences: list[:min(len(list), differencesMax)], Count: len(list)}, nil
+}
+
+// differences requires turn.
+func (s *Service) differences() (list []catalog.Difference) {
+	keys := s.localKeys()
+	for item := range s.items.After(0) {
+		if item.Exists() && s.tables[item.Key.Kind()] != nil {
+			keys = append(keys, item.Key)
+		}
+	}
+	slices.Sort(keys)
+	for _, key := range slices.Compact(keys) {
+		if problem := s.problemOf(key); problem != "" {
+			list = append(list, catalog.Difference{Key: key, Problem: problem})
+		}
+	}
+	for key, item := range s.settings {
+		if value := s.setting(key); value != settingIn(item) {
+			problem := fmt.Sprintf("is %s here, and %s in the catalog", value, settingIn(item))
+			list = append(list, catalog.Difference{Key: catalog.Setting.Key(key), Problem: problem})
+		}
+	}
+	return list
+}
+
+// problemOf returns "" for an object that agrees with the catalog.
+func (s *Service) problemOf(key catalog.Key) string {
+	item := s.items.Get(key)
+	local := s.local(key)
+	isTopic := key.Kind() == catalog.Topic
+	isDeletedUser := key.Kind() == catalog.User && item.Version != 0 && !item.Exists()
+	switch {
+	case bytes.Equal(local.Value, s.valueOf(item)):
+		return ""
+	case isTopic && (local.Value == nil || !item.Exists()):
+		return "" // a topic need not be on every broker, and a send can create one
+	case isTopic:
+		return fmt.Sprintf("is %.300s here, and %.300s in the catalog", local.Value, item.Value)
+	case local.Value == nil:
+		return "is missing here"
+	case item.Exists():
+		return "has another definition here"
+	case local.Implicit && !isDeletedUser:
+		return ""
+	}
+	return "is not in the catalog"
+}
+
+var errNoCatalog = wire.NewError(wire.ResponseInvalidParameter, "this broker follows no catalog; it needs peregrine's controller")
+
+// Adopt gives all broker names the objects as this master has them. A user, a group or a quota that
+// it lacks is deleted everywhere; offsets and messages stay. s may be nil.
+func (s *Service) Adopt(keys []catalog.Key) *wire.Error {
+	if s == nil {
+		return errNoCatalog
+	}
+	plan := func(context.Context) (writes []catalog.Write, _ error) {
+		for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+			w, err := s.adoption(key)
+			if err != nil {
+				return nil, err
+			}
+			writes = append(writes, w)
+		}
+		return writes, nil
+	}
+	local := func() *wire.Error {
+		if !s.isMember() {
+			return errNoCatalog
+		}
+		return nil
+	}
+	return s.run(request{plan: plan, local: local, awaitsApply: true})
+}
+
+func (s *Service) adoption(key catalog.Key) (catalog.Write, error) {
+	kind := key.Kind()
+	if kind == catalog.Setting && s.settings[key.Name()].Exists() {
+		return s.settingWrite(key.Name(), s.setting(key.Name()), true), nil
+	}
+	if s.tables[kind] == nil || (kind == catalog.Topic && s.local(key).Value == nil) {
+		return catalog.Write{}, wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%s has no %.200s", s.broker, key))
+	}
+	d := s.local(key)
+	if kind == catalog.Group && d.Value == nil {
+		return catalog.Write{Op: catalog.Delete, Key: key}, nil
+	}
+	return s.writeOf(catalog.Force, key, d)
+}

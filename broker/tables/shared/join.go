@@ -1,0 +1,123 @@
+package shared
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// errCannotJoin is matched by a reason for which a broker name goes on without the catalog.
+var errCannotJoin = errors.New("this broker name cannot join yet")
+
+// kinds are those of the tables, in a fixed order.
+var kinds = []catalog.Kind{catalog.User, catalog.Quota, catalog.Group, catalog.Topic}
+
+// The functions in this file require turn.
+
+func (s *Service) isMember() bool { return s.head.Self.Since != 0 }
+
+// localKeys returns the keys of all objects in the tables.
+func (s *Service) localKeys() (keys []catalog.Key) {
+	for _, kind := range kinds {
+		if s.tables[kind] == nil {
+			continue
+		}
+		for _, name := range s.tables[kind].SharedNames() {
+			keys = append(keys, kind.Key(name))
+		}
+	}
+	return keys
+}
+
+// isEmpty reports whether the tables have nothing that the catalog could overwrite.
+func (s *Service) isEmpty() bool {
+	for _, key := range s.localKeys() {
+		if !s.local(key).Implicit {
+			return false
+		}
+	}
+	return true
+}
+
+// join makes the broker name a member, and leaves its first position for apply. Until that is in
+// the log, a successor repeats all of this.
+func (s *Service) join(ctx context.Context) error {
+	if s.joined != nil && s.joined.ID == s.head.ID && s.joined.Since == s.head.Self.Since {
+		return nil
+	}
+	s.joined = nil
+	isEmpty := s.isEmpty()
+	if s.lacksKey() && isEmpty {
+		return errNoKey // it would be in the routes without any user
+	} else if s.lacksKey() && !s.isMember() {
+		return fmt.Errorf("%w: %w", errCannotJoin, errNoKey)
+	}
+	// A member that has only lost its position must still get what it has missed. One that has
+	// followed other controllers in between is ahead of this catalog, which would undo its changes.
+	former, _ := s.current()
+	if isEmpty || !s.isMember() || former.ID != "" {
+		if err := s.register(ctx); err != nil || !s.isMember() {
+			return err
+		}
+	}
+	if err := s.publishKey(ctx); err != nil {
+		return err
+	}
+	if err := s.commit(ctx, false, s.imports()); err != nil {
+		return err
+	}
+	self := s.head.Self
+	s.joined = &position{ID: s.head.ID, Since: self.Since, WasEmpty: isEmpty, Deleted: self.Applied}
+	if !isEmpty {
+		s.joined.Version = self.Since
+		s.joined.Users = self.Since
+	}
+	s.o.Logger.Info("joined the catalog", "source", s.head.Source, "wasEmpty", isEmpty)
+	return s.refresh(ctx)
+}
+
+// register does nothing under controllers that keep no catalog.
+func (s *Service) register(ctx context.Context) error {
+	change := catalog.Change{Broker: s.broker, ID: s.head.ID, Base: s.head.Version, Join: true}
+	if change.ID == "" {
+		change.ID = strconv.Itoa(s.o.IntN(math.MaxInt))
+	}
+	switch err := s.controller.ChangeCatalog(ctx, change); {
+	case errors.Is(err, errors.ErrUnsupported):
+		return nil
+	case isRejected(err, wire.ResponseServiceNotAvailable):
+		return fmt.Errorf("%w: %w", errCannotJoin, err)
+	case err != nil:
+		return err
+	}
+	return s.refresh(ctx)
+}
+
+// imports returns the writes for this broker's topics and, on the first name, all other objects.
+func (s *Service) imports() (writes []catalog.Write) {
+	for _, key := range s.localKeys() {
+		d := s.local(key)
+		item := s.items.Get(key)
+		isDeleted := d.Value == nil || item.Deleted > s.head.Self.Applied
+		isWanted := s.head.Source == s.broker && item.Version == 0
+		switch key.Kind() {
+		case catalog.Topic:
+			isWanted = true
+		case catalog.Group:
+			isWanted = isWanted && !d.Implicit
+		}
+		if isDeleted || !isWanted {
+			continue
+		}
+		// What cannot be imported is listed as a difference.
+		if w, err := s.writeOf(catalog.Import, key, d); err == nil && w.Bytes() <= catalog.BatchBytesMax {
+			writes = append(writes, w)
+		}
+	}
+	return writes
+}

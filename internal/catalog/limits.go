@@ -1,0 +1,18 @@
+package catalog
+
+// All controllers of a group must agree on these limits.
+const (
+	// BytesMax bounds the catalogs of all clusters together, as they are in a snapshot.
+	BytesMax = 32 << 20
+	// tenantBytesMax keeps the rest for administrators, who must always be able to change a user.
+	tenantBytesMax = BytesMax * 3 / 4
+	// BatchBytesMax bounds the writes of a Change, and so an item.
+	BatchBytesMax = 1 << 20
+	// pageBytes is the size after which a Page ends. Responses about elections wait behind it.
+	pageBytes   = 256 << 10
+	keyBytesMax = 1024
+	// itemBytes covers the member names and the numbers of an item.
+	itemBytes = 160
+	// forgetAfter is the number of removals after which those that all names have are dropped.
+	forgetAfter = 4096
+)

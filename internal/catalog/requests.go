@@ -1,0 +1,135 @@
+package catalog
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+)
+
+// Op is what a Write does. Those that leave a topic with a value also add the sender to its
+// holders.
+type Op string
+
+// The operations.
+const (
+	Put     Op = "put"     // sets the value, or removes the item
+	Force   Op = "force"   // is Put, and all brokers apply the value even if it is the old one
+	Hold    Op = "hold"    // is Put for a topic, unless that exists
+	Import  Op = "import"  // adds what a broker has when it joins, unless the catalog knows better
+	Release Op = "release" // removes the sender from a topic's holders, and with the last one the topic
+	Delete  Op = "delete"  // removes a topic or a group, and makes all brokers delete theirs
+	Purge   Op = "purge"   // is Delete for a group with its offsets
+)
+
+// Write is a change of one item.
+type Write struct {
+	Op    Op     `json:"op"`
+	Key   Key    `json:"key"`
+	Value []byte `json:"value,omitempty"`
+	Owner string `json:"owner,omitempty"`
+}
+
+// Bytes returns what the write counts toward BatchBytesMax.
+func (w Write) Bytes() int { return Item{Key: w.Key, Value: w.Value, Owner: w.Owner}.bytes() }
+
+// bytes returns about the length of the item's JSON form, or 0 for the zero value.
+func (i Item) bytes() int {
+	if i.Key == "" {
+		return 0
+	}
+	texts, _ := json.Marshal([]any{i.Key, i.Owner, i.Holders}) // escapes can make them much longer
+	return itemBytes + len(texts) + base64.StdEncoding.EncodedLen(len(i.Value))
+}
+
+// Change is the body of CONTROLLER_CHANGE_CATALOG. All of it takes effect, or nothing.
+type Change struct {
+	Broker string `json:"broker"` // the sender's name
+	// ID and Base are the catalog and the version that the sender has checked the change against.
+	// A Join with a new ID creates the catalog, if the cluster has none.
+	ID   string `json:"id"`
+	Base int64  `json:"base"`
+	// Join makes the sender a member from now on, and a holder of no topic.
+	Join    bool    `json:"join,omitempty"`
+	Applied int64   `json:"applied,omitempty"` // raises Member.Applied
+	Tenant  bool    `json:"tenant,omitempty"`  // a user other than a Super user has asked for it
+	Writes  []Write `json:"writes,omitempty"`
+}
+
+// Check returns why no catalog could take the change, or nil.
+func (c *Change) Check() error {
+	if c.ID == "" || len(c.ID) > keyBytesMax {
+		return errors.New("the change has no valid catalog id")
+	}
+	if c.Join && len(c.Writes) > 0 {
+		return errors.New("a broker must join before it writes")
+	}
+	size := 0
+	seen := map[Key]bool{}
+	for _, w := range c.Writes {
+		if w.Key.Name() == "" || len(w.Key) > keyBytesMax || seen[w.Key] {
+			return fmt.Errorf("the key %.100q is invalid or occurs twice", w.Key)
+		}
+		seen[w.Key] = true
+		switch w.Op {
+		case Put, Force, Hold, Import, Release, Delete, Purge:
+		default:
+			return fmt.Errorf("unknown operation %.50q; upgrade the controllers", w.Op)
+		}
+		size += w.Bytes()
+		if size > BatchBytesMax {
+			return fmt.Errorf("%.200s takes more than %d bytes in the catalog; shorten it", w.Key, BatchBytesMax)
+		}
+	}
+	return nil
+}
+
+// Query is the body of CONTROLLER_READ_CATALOG.
+type Query struct {
+	Broker string `json:"broker"`
+	// ID and After are the catalog and the version up to which the sender has read it.
+	ID    string `json:"id,omitempty"`
+	After int64  `json:"after,omitempty"`
+	// Wait holds the request for a moment if there is no news. It costs the controllers no sync,
+	// but a deposed leader may respond. Without it, the page has all that was committed before.
+	Wait bool `json:"wait,omitempty"`
+}
+
+// Member is what a catalog knows of a broker name that follows it.
+type Member struct {
+	Since   int64 `json:"since"`   // the version of its Join
+	Applied int64 `json:"applied"` // it has durably made the removals up to this version
+}
+
+// Status says which broker names a change reaches. It is the response to GET_CATALOG_STATUS.
+type Status struct {
+	Members []string `json:"members,omitempty"` // sorted
+	// Others have had a master under the same controllers, but do not follow the catalog.
+	Others []string `json:"others,omitempty"`
+}
+
+// Page is the response to a Query. Its items follow Query.After, if its ID is that of the query.
+type Page struct {
+	Status
+	ID      string `json:"id,omitempty"` // empty if the cluster has no catalog
+	Version int64  `json:"version"`      // the After of the next query
+	More    bool   `json:"more,omitempty"`
+	// Forgotten changes when removals have been dropped. The reader must then start again.
+	Forgotten int64  `json:"forgotten,omitempty"`
+	Source    string `json:"source,omitempty"` // the name whose tables have become the catalog
+	Self      Member `json:"self,omitzero"`    // zero unless the sender is a member
+	Items     []Item `json:"items,omitempty"`
+}
+
+// Difference is an object that a replica has otherwise than the catalog.
+type Difference struct {
+	Key     Key    `json:"key"`
+	Problem string `json:"problem"`
+}
+
+// Comparison is the response to COMPARE_WITH_CATALOG.
+type Comparison struct {
+	Follows     bool         `json:"follows"`               // false if the broker name is no member
+	Differences []Difference `json:"differences,omitempty"` // the first ones, by key
+	Count       int          `json:"count"`                 // of all differences
+}

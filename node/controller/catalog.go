@@ -1,0 +1,209 @@
+package controller
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// applyToCatalog applies an opCatalog command. The caller holds mu.
+func (s *state) applyToCatalog(change *catalog.Change) *wire.Error {
+	if change == nil || change.Check() != nil {
+		return reject(wire.ResponseSystemError, "invalid change of the catalog in the Raft log")
+	}
+	g := s.groups[change.Broker]
+	if g == nil {
+		return notRegistered(change.Broker)
+	}
+	used := 0
+	for _, other := range s.catalogs {
+		used += other.Bytes()
+	}
+	c := cmp.Or(s.catalogs[g.Cluster], catalog.New(change.ID, change.Broker))
+	switch err := c.Apply(change, used); {
+	case errors.Is(err, catalog.ErrConflict):
+		return reject(wire.ResponseSystemBusy, "%v", err)
+	case err != nil:
+		return reject(wire.ResponseSystemError, "%v", err)
+	}
+	if s.catalogs == nil {
+		s.catalogs = map[string]*catalog.Catalog{}
+	}
+	s.catalogs[g.Cluster] = c
+	s.wakeReaders()
+	return nil
+}
+
+// leaveCatalog follows the removal of a broker name. The caller holds mu.
+func (s *state) leaveCatalog(cluster, name string) {
+	c := s.catalogs[cluster]
+	if c == nil {
+		return
+	}
+	c.Leave(name)
+	if len(c.Members) == 0 {
+		delete(s.catalogs, cluster)
+	}
+	s.wakeReaders()
+}
+
+// wakeReaders requires mu.
+func (s *state) wakeReaders() {
+	if s.catalogChanged != nil {
+		close(s.catalogChanged)
+		s.catalogChanged = nil
+	}
+}
+
+// catalogOf returns that of a broker name's cluster, or an empty one. The caller holds mu.
+func (s *state) catalogOf(name string) *catalog.Catalog {
+	if g := s.groups[name]; g != nil && s.catalogs[g.Cluster] != nil {
+		return s.catalogs[g.Cluster]
+	}
+	return new(catalog.Catalog)
+}
+
+// awaitNews returns nil if a query can be answered, and otherwise a channel that is closed when
+// that may have changed.
+func (s *state) awaitNews(q catalog.Query) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c := s.catalogOf(q.Broker); c.ID != q.ID || c.Changed > q.After {
+		return nil
+	}
+	if s.catalogChanged == nil {
+		s.catalogChanged = make(chan struct{})
+	}
+	return s.catalogChanged
+}
+
+func (s *state) readCatalog(q catalog.Query) catalog.Page {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := s.catalogOf(q.Broker)
+	page := c.Read(q)
+	own := or(s.groups[q.Broker], group{})
+	for name, g := range s.groups {
+		_, isMember := c.Members[name]
+		if !isMember && g.Cluster == own.Cluster && g.MasterEpoch > 0 {
+			page.Others = append(page.Others, name)
+		}
+	}
+	slices.Sort(page.Others)
+	return page
+}
+
+func (s *state) holdersOf(broker string, topic catalog.Key) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.catalogOf(broker).Get(topic).Holders
+}
+
+// readCatalog serves CONTROLLER_READ_CATALOG.
+func (c *Controller) readCatalog(body []byte) wire.Reply {
+	var q catalog.Query
+	if err := json.Unmarshal(body, &q); err != nil {
+		return invalid(err)
+	}
+	if err := checkName(q.Broker); err != nil {
+		return invalid(err)
+	}
+	var page catalog.Page
+	if q.Wait {
+		c.holdQuery(q)
+		page = c.state.readCatalog(q)
+	}
+	// A new leader may not have applied its log yet, and must not make the reader start again.
+	if !q.Wait || page.ID != q.ID || page.Version < q.After {
+		if err := c.barrier(); err != nil {
+			return err.Reply()
+		}
+		page = c.state.readCatalog(q)
+	}
+	if c.state.get(q.Broker) == nil {
+		return notRegistered(q.Broker).Reply()
+	}
+	encoded, _ := json.Marshal(page)
+	return wire.Reply{Body: encoded}
+}
+
+func (c *Controller) holdQuery(q catalog.Query) {
+	timeout := time.After(catalogHold)
+	for changed := c.state.awaitNews(q); changed != nil; changed = c.state.awaitNews(q) {
+		select {
+		case <-changed:
+		case <-timeout:
+			return
+		case <-c.tasks.Context().Done():
+			return
+		}
+	}
+}
+
+// changeCatalog serves CONTROLLER_CHANGE_CATALOG.
+func (c *Controller) changeCatalog(body []byte) wire.Reply {
+	var change catalog.Change
+	if err := json.Unmarshal(body, &change); err != nil {
+		return invalid(err)
+	}
+	if err := cmp.Or(checkName(change.Broker), change.Check()); err != nil {
+		return invalid(err)
+	}
+	if err := cmp.Or(c.checkJoin(&change), c.checkReleases(&change)); err != nil {
+		return err.Reply()
+	}
+	if r := c.submit(&command{Op: opCatalog, Catalog: &change}); r.err != nil {
+		return r.err.Reply()
+	}
+	if change.Join {
+		c.logger.Info("broker joined the catalog", "broker", change.Broker)
+	}
+	return wire.Reply{}
+}
+
+// checkJoin keeps the catalog from a cluster that is halfway through an upgrade or a migration.
+func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
+	const notYet = wire.ResponseServiceNotAvailable
+	// Such a replica would ignore the catalog once it is elected.
+	for id, beat := range c.liveness.view(change.Broker, c.state.get(change.Broker)).beats {
+		if change.Join && !beat.followsCatalog {
+			return reject(notYet, "replica %d of %s knows no catalog; upgrade it", id, change.Broker)
+		}
+	}
+	if c.state.readCatalog(catalog.Query{Broker: change.Broker}).ID != "" {
+		return nil
+	}
+	// An older controller refuses the entry and all after it, which could cost the majority.
+	for _, id := range c.ids {
+		if id == c.self {
+			continue
+		}
+		if _, w, _ := c.greet(id, true, raftTimeout); !w.Catalog {
+			return reject(notYet, "controller %s is down or knows no catalog; start or upgrade it", id)
+		}
+	}
+	return nil
+}
+
+// checkReleases is for mqadmin, which deletes a topic from the masters that it finds. It would
+// report success, and the topic would return with a broker that was down.
+func (c *Controller) checkReleases(change *catalog.Change) *wire.Error {
+	for _, w := range change.Writes {
+		if w.Op != catalog.Release {
+			continue
+		}
+		for _, name := range c.state.holdersOf(change.Broker, w.Key) {
+			g := c.state.get(name)
+			if name != change.Broker && g != nil && c.liveness.view(name, g).dead(g.Master) {
+				return reject(wire.ResponseSystemError, `topic %s is also on %s, which has no master; start that, or use `+
+					`"peregrine topic delete"`, w.Key.Name(), name)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package controller
+
+import (
+	"encoding/json"
+	"io"
+	"reflect"
+	"testing"
+
+	"peregrine/internal/catalog"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
+	s := newState()
+	write := catalog.Write{Op: catalog.Put, Key: "user/u", Value: []byte("sealed")}
+	for _, c := range []command{
+		applyID("a", 1, "h:1"), applyID("b", 1, "h:2"),
+		{Op: opCatalog, Catalog: &catalog.Change{Broker: "a", ID: "id", Join: true}},
+		{Op: opCatalog, Catalog: &catalog.Change{Broker: "b", ID: "id", Join: true}},
+		{Op: opCatalog, Catalog: &catalog.Change{Broker: "a", ID: "id", Writes: []catalog.Write{write}}},
+		{Op: opElect, Name: "b", Alive: []int64{1}, LeavesCatalog: true},
+	} {
+		if r := s.run(c); r.err != nil {
+			t.Fatal(r.err)
+		}
+	}
+	var sink memorySink
+	taken, _ := s.Snapshot()
+	must(t, taken.Persist(&sink))
+	s = newState()
+	must(t, s.Restore(io.NopCloser(&sink.data)))
+
+	q := catalog.Query{Broker: "b", ID: "id"}
+	want := catalog.Status{Members: []string{"a"}, Others: []string{"b"}}
+	if page := s.readCatalog(q); len(page.Items) != 1 || !reflect.DeepEqual(page.Status, want) {
+		t.Errorf("after a restore: %+v", page)
+	}
+	s.run(command{Op: opClean, Name: "a"})
+	if page := s.readCatalog(q); page.ID != "" {
+		t.Errorf("without a member: %+v", page)
+	}
+}
+
+func TestTheCatalogBeginsOnlyWhenAllControllersAreKnownToHaveIt(t *testing.T) {
+	k := startCluster(t, 3)
+	k.commit(applyID("a", 1, "h:1"))
+	follower := (k.leader() + 1) % 3
+	k.stop(follower)
+	body, _ := json.Marshal(catalog.Change{Broker: "a", ID: "id", Join: true})
+	join := func() wire.ResponseCode { return k.nodes[k.leader()].changeCatalog(body).Code }
+	if code := join(); code != wire.ResponseServiceNotAvailable {
+		t.Fatalf("with a controller down: code %d", code)
+	}
+	k.start(follower)
+	testutil.Eventually(t, "the catalog", func() bool {
+		join()
+		return k.nodes[k.leader()].state.readCatalog(catalog.Query{Broker: "a"}).ID != ""
+	})
+}

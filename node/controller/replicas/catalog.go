@@ -1,0 +1,43 @@
+package replicas
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// ReadCatalog asks the leading controller for a page. The error is errors.ErrUnsupported if that is
+// one of Apache RocketMQ, or of an older version.
+func (m *Manager) ReadCatalog(ctx context.Context, q catalog.Query) (page catalog.Page, err error) {
+	response, err := m.callCatalog(ctx, wire.RequestControllerReadCatalog, q)
+	if err == nil {
+		err = json.Unmarshal(response.Body, &page)
+	}
+	return page, err
+}
+
+// ChangeCatalog sends a change once. A *wire.Error means that it has changed nothing. After any
+// other error, it may have been committed or may still be.
+func (m *Manager) ChangeCatalog(ctx context.Context, change catalog.Change) error {
+	response, err := m.callCatalog(ctx, wire.RequestControllerChangeCatalog, change)
+	if code := codeOf(err); code != wire.ResponseSuccess && code != wire.ResponseControllerNotLeader {
+		return wire.NewError(code, string(response.Remark))
+	}
+	return err
+}
+
+func (m *Manager) callCatalog(ctx context.Context, code wire.RequestCode, request any) (*wire.Command, error) {
+	// Under such controllers, changes go on while they are down. They would also log each request.
+	if m.isApache.Load() {
+		return nil, errors.ErrUnsupported
+	}
+	body, _ := json.Marshal(request)
+	response, err := m.callLeader(ctx, code, nil, body)
+	if codeOf(err) == wire.ResponseRequestCodeNotSupported {
+		return nil, errors.ErrUnsupported
+	}
+	return response, err
+}
