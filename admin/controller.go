@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync/atomic"
 
 	"peregrine/internal/config"
 	"peregrine/wire"
@@ -22,20 +23,12 @@ type ControllerInfo struct {
 // Controllers learns the group from the first of list that responds, and asks all its members. It
 // fails, with the members if they are known, unless one is the leader.
 func (c *Client) Controllers(ctx context.Context, list string) (members []ControllerInfo, leader Server, err error) {
-	metadata := func(addr string) (h wire.GetMetaDataResponseHeader, err error) {
-		b := Server{Addr: addr, controller: true}
-		response, err := c.Call(ctx, b, wire.RequestControllerGetMetadataInfo, nil, nil)
-		if err != nil {
-			return h, err
-		}
-		return h, Malformed(b, wire.DecodeHeader(response, &h))
-	}
 	var first wire.GetMetaDataResponseHeader
 	for addr := range strings.SplitSeq(strings.Trim(list, "; "), ";") {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
 			return nil, leader, Usagef("invalid controller address %q: expected HOST:PORT", addr)
 		}
-		if first, err = metadata(addr); err == nil {
+		if first, err = c.controllerMetadata(ctx, addr); err == nil {
 			if first.IsLeader { // perhaps only this address reaches it from here
 				leader = Server{Addr: addr, controller: true}
 			}
@@ -45,18 +38,11 @@ func (c *Client) Controllers(ctx context.Context, list string) (members []Contro
 	if err != nil {
 		return nil, leader, err
 	}
-	peers := strings.FieldsFunc(first.Peers, func(r rune) bool { return r == ';' })
-	members, _ = Each(peers[:min(len(peers), config.ControllersMax)], func(peer string) (ControllerInfo, error) {
-		info := ControllerInfo{State: "follower"}
-		info.ID, info.Addr, _ = strings.Cut(peer, ":")
-		if h, err := metadata(info.Addr); err != nil {
-			info.State = "down"
-			info.Error = err.Error()
-		} else if h.IsLeader {
-			info.State = "leader"
-		}
-		return info, nil
-	})
+	members, current := c.askControllers(ctx, first.Peers)
+	// A controller that has been removed, or is yet to be added, does not know the members.
+	if first.ControllerLeaderID == "" && current != first.Peers {
+		members, _ = c.askControllers(ctx, current)
+	}
 	for _, m := range members {
 		if m.State == "leader" {
 			leader = cmp.Or(leader, Server{Addr: m.Addr, controller: true})
@@ -66,4 +52,41 @@ func (c *Client) Controllers(ctx context.Context, list string) (members []Contro
 		err = errors.New("the controllers have no leader; a majority of them must be running, and at their first start all")
 	}
 	return members, leader, err
+}
+
+func (c *Client) controllerMetadata(ctx context.Context, addr string) (h wire.GetMetaDataResponseHeader, err error) {
+	b := Server{Addr: addr, controller: true}
+	response, err := c.Call(ctx, b, wire.RequestControllerGetMetadataInfo, nil, nil)
+	if err != nil {
+		return h, err
+	}
+	err = wire.DecodeHeader(response, &h)
+	return h, Malformed(b, err)
+}
+
+// askControllers asks each controller in list, a wire.GetMetaDataResponseHeader.Peers. current is
+// the list of one that knows a leader, or else list.
+func (c *Client) askControllers(ctx context.Context, list string) (members []ControllerInfo, current string) {
+	var latest atomic.Pointer[string]
+	latest.Store(&list)
+	peers := strings.FieldsFunc(list, func(r rune) bool { return r == ';' })
+	members, _ = Each(peers[:min(len(peers), config.ControllersMax)], func(peer string) (ControllerInfo, error) {
+		info := ControllerInfo{State: "follower"}
+		info.ID, info.Addr, _ = strings.Cut(peer, ":")
+		h, err := c.controllerMetadata(ctx, info.Addr)
+		switch {
+		case err != nil:
+			info.State = "down"
+			info.Error = err.Error()
+		case h.IsLeader:
+			info.State = "leader"
+		case h.Nonvoter:
+			info.State = "nonvoter"
+		}
+		if err == nil && h.ControllerLeaderID != "" {
+			latest.Store(&h.Peers)
+		}
+		return info, nil
+	})
+	return members, *latest.Load()
 }

@@ -190,6 +190,7 @@ func (k *lockedDown) attack(master *replica) {
 		for _, as := range []wireclient.Security{stranger, normal} {
 			expectDenied(t, as, addr, wireclient.Request{Code: 1006}, wireclient.Request{Code: 1011},
 				wireclient.Request{Code: 1009, Body: []byte("enableElectUncleanMaster=true")},
+				wireclient.Request{Code: wire.RequestAddController}, wireclient.Request{Code: wire.RequestRemoveController},
 				wireclient.Request{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "broker-a", DesignateElect: true,
 					BrokerID: k.others(master)[0].id()}})
 		}

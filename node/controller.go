@@ -102,7 +102,7 @@ func (n *Node) isCutOff() bool {
 		return n.manager.LacksLeader() && !n.Readiness().Ready
 	}
 	c := n.controller.running.Load()
-	return c != nil && c.Status().LeaderID == ""
+	return c != nil && c.Status().LeaderID == "" && !c.IsNonvoter()
 }
 
 // startController runs the broker's controller, which does not depend on broker or store.

@@ -166,7 +166,7 @@ func (n *Node) awaitJoined(ctx context.Context) {
 	}
 	for poll := (loop.Backoff{Min: pollMin, Max: pollMax}); ctx.Err() == nil; poll.Sleep(ctx) {
 		switch c := n.controller.running.Load(); {
-		case c != nil && c.Status().LeaderID == "":
+		case c != nil && c.Status().LeaderID == "" && !c.IsNonvoter():
 			n.setJoining("this node's controller knows no leader")
 		case !n.cfg.AsyncLearner && !n.manager.InSyncStateSet():
 			n.setJoining("this replica is not in the SyncStateSet yet")

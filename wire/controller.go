@@ -81,8 +81,8 @@ type MasterHeader struct {
 	// Rejoining is another addition to that response: the id of a former master that has handed
 	// over and is reopening its store, if the SyncStateSet is too small without it.
 	Rejoining int64 `wire:"rejoining,omitempty"`
-	// Replicas is peregrine's addition to the responses: the number of controllers or, if they are
-	// more, of the group's registered replicas. The broker's defaults depend on it.
+	// Replicas is peregrine's addition to the responses: how many replicas the group should expect,
+	// by the controllers and the registered replicas. The broker's defaults depend on it.
 	Replicas int32 `wire:"replicas,omitempty"`
 }
 
@@ -112,6 +112,10 @@ type GetMetaDataResponseHeader struct {
 	ControllerLeaderAddress string `wire:"controllerLeaderAddress,omitempty"`
 	IsLeader                bool   `wire:"isLeader"`
 	Peers                   string `wire:"peers"` // "id:host:port;" for each
+	// Added is peregrine's addition: "host:port;" for each member that was added at run time.
+	Added string `wire:"added,omitempty"`
+	// Nonvoter is another: the controller that responds is being added or removed.
+	Nonvoter bool `wire:"nonvoter,omitempty"`
 }
 
 // CleanControllerBrokerDataRequestHeader is the header of CLEAN_BROKER_DATA (1011).

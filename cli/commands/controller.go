@@ -44,6 +44,7 @@ func ControllerCommands() []*cobra.Command {
 		onReplica("elect", "Make a member of the SyncStateSet the master", a.elect),
 		onReplica("remove", "Forget a replica that is gone for good", a.removeReplica),
 	}
+	commands = append(commands, a.memberCommands(&list)...)
 	for _, cmd := range commands {
 		cmd.Flags().StringVarP(&list, "controller", "a", defaultController, "one or more controllers, a `LIST` separated by ;")
 		cmd.Flags().StringVar(&a.options.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")

@@ -88,7 +88,7 @@ func (l *loader) defaultToTwoCopies(c *Config) {
 		setsMin:    l.isSet("minInSyncReplicas"),
 	}
 	peers, _ := c.ControllerPeers()
-	c.ExpectReplicas(len(peers))
+	c.ExpectReplicas(min(len(peers), replicasForTwoCopies)) // further ones may have been added without a broker
 	*c = *c.InForce()
 }
 

@@ -38,7 +38,7 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 		return conn
 	}
 	for r, denied := range map[*client.Request]bool{
-		{Code: 1012}: false, {Code: 1009}: true, {Code: 1011}: true,
+		{Code: 1012}: false, {Code: 1009}: true, {Code: 1011}: true, {Code: addMember}: true, {Code: removeMember}: true,
 		{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "a"}}:                       false,
 		{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "a", DesignateElect: true}}: true,
 	} {
@@ -48,7 +48,7 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 		}
 	}
 	socket := dial().NetConn()
-	must(t, writeGreeting(socket, hello{"g", k.nodes[0].ids, "n1", "n0", false}))
+	must(t, writeGreeting(socket, hello{Group: "g", IDs: k.nodes[0].ids, From: "n1", To: "n0"}))
 	if readGreeting(socket, new(welcome)) == nil {
 		t.Error("it may speak Raft")
 	}
@@ -137,7 +137,7 @@ func TestRaftStoresNothingThatItCannotApply(t *testing.T) {
 	}
 	refused(peer.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{RPCHeader: header, Term: math.MaxUint64},
 		new(raft.AppendEntriesResponse)))
-	members := raft.EncodeConfiguration(k.nodes[0].members())
+	members := raft.EncodeConfiguration(k.nodes[0].origin.firstEntry())
 	for data, configuration := range map[string][]byte{"{}": []byte("junk"), "junk": members, `{"groups":{"a":null}}`: members} {
 		refused(peer.InstallSnapshot("n0", "n0", &raft.InstallSnapshotRequest{RPCHeader: header, SnapshotVersion: 1, Term: term,
 			LastLogIndex: 500, LastLogTerm: term, Configuration: configuration, Size: int64(len(data))},

@@ -179,7 +179,7 @@ func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
 		return nil
 	}
 	// An older controller refuses the entry and all after it, which could cost the majority.
-	for _, id := range c.ids {
+	for _, id := range c.members().ids() {
 		if id == c.self {
 			continue
 		}

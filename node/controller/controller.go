@@ -15,6 +15,7 @@
 //
 // The state also has the catalog of each cluster, which masters write and all replicas read
 // (catalog.go).
+// Controllers are added and removed while the group runs (reconfigure.go).
 //
 // One port serves Remoting and Raft, with a goroutine per connection.
 package controller
@@ -85,7 +86,7 @@ type Controller struct {
 	listener   net.Listener
 	self       string
 	clock      wire.Clock
-	peers      []config.ControllerPeer // including this one
+	peers      []config.ControllerPeer // of controllerDLegerPeers, including this one; see members
 	ids        []string                // of peers, sorted
 	allowed    allowlist.List
 	dir        string
@@ -93,12 +94,13 @@ type Controller struct {
 
 	tasks *loop.Group
 
-	// raft is nil until the controller has joined its group. The three fields below are set before
+	// raft is nil until the controller has joined its group. The four fields below are set before
 	// it.
 	raft      atomic.Pointer[raft.Raft]
 	store     *logStore
 	transport *transport
 	floor     position
+	origin    origin
 	waiting   atomic.Pointer[error] // why it has not joined
 
 	state     state
@@ -109,6 +111,8 @@ type Controller struct {
 	notifies   atomic.Bool // notifyBrokerRoleChanged, likewise
 	suspecting atomic.Bool // a call of suspect or SuspectLeader is at work
 	elections  atomic.Uint64
+
+	reconfiguring atomic.Bool // a call of changeMembers is at work
 
 	woken                   loop.Signal   // for supervise
 	accepted                chan net.Conn // for Raft
@@ -200,7 +204,7 @@ func (c *Controller) Stop() {
 // Resign passes the lead to another controller if this one has it, so that a Stop does not leave
 // the group without a leader. It gives up after half a second.
 func (c *Controller) Resign(ctx context.Context) {
-	if len(c.peers) < 2 || !c.Status().Leader {
+	if len(c.members().voters()) < 2 || !c.Status().Leader {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, raftTimeout)
@@ -250,6 +254,9 @@ func (c *Controller) Err() error {
 		}
 	} else if err := c.waiting.Load(); err != nil {
 		return *err
+	}
+	if _, isMember := c.members().find(c.self); !isMember {
+		return notMember(c.self)
 	}
 	if c.Status().LeaderID == "" {
 		return errors.New("the controllers have no leader; a majority of them must be running")

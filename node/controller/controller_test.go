@@ -413,7 +413,7 @@ func TestWipedControllerElectsNoStaleLeader(t *testing.T) {
 	k.stop(0)
 	wiped := k.nodes[1]
 	k.stop(1)
-	must(t, wiped.create(floor))
+	must(t, wiped.create(floor, newOrigin(wiped.ids)))
 	k.start(1)
 	k.start(2)
 	for range 5 {
@@ -480,7 +480,6 @@ func TestStartRejectsForeignDirectories(t *testing.T) {
 		}
 	}
 	k.stop(0)
-	expect("cannot be added", "controllerDLegerPeers="+k.peers+"n1-h:1")
 	must(t, os.WriteFile(filepath.Join(k.dir, "raft-n0", "raft.db"), bytes.Repeat([]byte("junk"), 1<<14), 0o600))
 	expect("corrupt")
 	must(t, os.Mkdir(filepath.Join(k.dir, "dledger-n0"), 0o700))
@@ -560,6 +559,8 @@ func FuzzRequests(f *testing.F) {
 	add(wire.RequestControllerReadCatalog, nil, `{"broker":"a","id":"i","after":1}`)
 	add(1009, nil, "enableElectUncleanMaster=true")
 	add(1011, wire.CleanControllerBrokerDataRequestHeader{BrokerName: "a", BrokerIDs: "2;3"}, "")
+	add(wire.RequestAddController, wire.ControllerMemberRequestHeader{ID: "n1", Addr: "h:1"}, "")
+	add(wire.RequestRemoveController, wire.ControllerMemberRequestHeader{ID: "n0"}, "")
 	f.Add([]byte("R\x00\x0d{\"from\":\"n0\"}"))
 	k := newCluster(f, 1)
 	k.start(0, "notifyBrokerRoleChanged=false")

@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"time"
 
@@ -108,9 +107,9 @@ func exists(path string) bool {
 func (c *Controller) join(ctx context.Context) {
 	quietUntil := time.Now().Add(ioTimeout) // the peers of a new group are still starting
 	for {
-		floor, err := c.survey()
+		floor, o, err := c.survey()
 		if err == nil {
-			if err = c.create(floor); err == nil {
+			if err = c.create(floor, o); err == nil {
 				err = c.open()
 			}
 			if err != nil {
@@ -129,37 +128,6 @@ func (c *Controller) join(ctx context.Context) {
 	}
 }
 
-// survey returns the highest position among the peers, or zero if the group is new.
-func (c *Controller) survey() (floor position, err error) {
-	empty := []string{c.self}
-	for _, p := range c.peers {
-		if p.ID == c.self {
-			continue
-		}
-		_, w, err := c.greet(p.ID, true, ioTimeout)
-		if err != nil {
-			// A majority is not enough. The one that is missing may be the only one that knows of a
-			// vote or an entry which this controller has forgotten.
-			return floor, fmt.Errorf("a controller with an empty directory needs all its peers; %s at %s: %w", p.ID, p.Addr, err)
-		}
-		floor = floor.max(w.Position)
-		if !w.Joined {
-			empty = append(empty, p.ID)
-		}
-	}
-	switch {
-	case floor.LastIndex <= 1:
-		// Entry 1 is the configuration, so nothing was ever committed and nothing can be lost.
-		return position{}, nil
-	case len(empty) > len(c.peers)/2:
-		// A change is committed by a majority, which may have been just those that are now empty.
-		return floor, fmt.Errorf("the controllers %v have no state, so the others may lack committed changes; "+
-			"see docs/replication.md for how to recover", empty)
-	}
-	c.logger.Info("the controller joins an existing group with an empty directory", "term", floor.Term, "index", floor.LastIndex)
-	return floor, nil
-}
-
 func openLog(path string) (store *raftboltdb.BoltStore, err error) {
 	defer func() {
 		if r := recover(); r != nil { // how bbolt reports some corrupt pages
@@ -171,9 +139,9 @@ func openLog(path string) (store *raftboltdb.BoltStore, err error) {
 }
 
 // create writes the initial Raft log under a temporary name, so that it is complete or absent.
-func (c *Controller) create(floor position) error {
+func (c *Controller) create(floor position, o origin) error {
 	if s := c.options.Storage; s != nil {
-		return c.bootstrap(s.Log, floor)
+		return c.bootstrap(s.Log, floor, o)
 	}
 	temp := c.logPath() + ".tmp"
 	// An operator may have deleted only raft.db. Raft would take the old snapshots for the state of
@@ -185,7 +153,7 @@ func (c *Controller) create(floor position) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(c.bootstrap(store, floor), store.Close()); err != nil {
+	if err := errors.Join(c.bootstrap(store, floor, o), store.Close()); err != nil {
 		return err
 	}
 	if err := os.Rename(temp, c.logPath()); err != nil {
@@ -194,19 +162,18 @@ func (c *Controller) create(floor position) error {
 	return sysio.OS{}.SyncDir(c.dir)
 }
 
-// bootstrap writes the floor and the first entry to an empty log.
-func (c *Controller) bootstrap(log Log, floor position) error {
-	// Every controller writes the same first entry, so none has to be told to start the group.
-	encoded, _ := json.Marshal(floor)
-	return errors.Join(log.Set([]byte(floorKey), encoded),
-		raft.BootstrapCluster(c.raftConfig(), log, log, raft.NewDiscardSnapshotStore(), nil, c.members()))
-}
-
-func (c *Controller) members() (members raft.Configuration) {
-	for _, id := range c.ids {
-		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+// bootstrap writes the floor, the origin and the first entry to an empty log.
+func (c *Controller) bootstrap(log Log, floor position, o origin) error {
+	encodedFloor, _ := json.Marshal(floor)
+	encodedOrigin, _ := json.Marshal(o)
+	if err := errors.Join(log.Set([]byte(floorKey), encodedFloor), log.Set([]byte(originKey), encodedOrigin)); err != nil {
+		return err
 	}
-	return members
+	if !o.hasInitialMembers() {
+		return nil // with that entry alone, Raft would refuse its vote to every later member
+	}
+	// Every controller writes the same first entry, so none has to be told to start the group.
+	return raft.BootstrapCluster(c.raftConfig(), log, log, raft.NewDiscardSnapshotStore(), nil, o.firstEntry())
 }
 
 func (c *Controller) raftConfig() *raft.Config {
@@ -246,7 +213,7 @@ func (c *Controller) open() error {
 	if err != nil {
 		return err
 	}
-	c.store = &logStore{Log: storage.Log, logger: c.logger}
+	c.store = &logStore{Log: storage.Log, logger: c.logger, checkVote: c.checkVote}
 	encoded, err := c.store.Get([]byte(floorKey))
 	if err == nil {
 		err = json.Unmarshal(encoded, &c.floor)
@@ -259,8 +226,11 @@ func (c *Controller) open() error {
 	if err != nil {
 		return errors.Join(err, c.transport.Close())
 	}
+	if err := c.loadOrigin(r); err != nil {
+		return errors.Join(err, r.Shutdown().Error())
+	}
 	c.raft.Store(r) // before the check below, so that Stop shuts it down if that fails
-	if err := c.checkMembers(r); err != nil {
+	if err := c.checkMembers(); err != nil {
 		return err
 	}
 
@@ -271,24 +241,25 @@ func (c *Controller) open() error {
 	}))
 	c.tasks.Go(func(ctx context.Context) { c.followLeader(ctx, changes) })
 	c.tasks.Go(c.transport.filter)
-	if len(c.peers) == 1 {
+	if len(c.members().voters()) == 1 {
 		c.campaign() // no other leader can exist, so the election timeout would only delay the start
 	}
 	return nil
 }
 
-// checkMembers fails if controllerDLegerPeers has changed. Raft would go on with the members in its
-// log, and the operator would count on a majority that does not exist.
-func (c *Controller) checkMembers(r *raft.Raft) error {
-	var stored []string
-	for _, server := range r.GetConfiguration().Configuration().Servers {
-		stored = append(stored, string(server.ID))
+// loadOrigin runs before any peer can reach r.
+func (c *Controller) loadOrigin(r *raft.Raft) error {
+	encoded, err := c.store.Get([]byte(originKey))
+	if len(encoded) > 0 {
+		return json.Unmarshal(encoded, &c.origin)
 	}
-	if !slices.Equal(stored, c.ids) {
-		return fmt.Errorf("it belongs to the controllers %v, but controllerDLegerPeers lists %v; members cannot be added or removed, "+
-			"see docs/replication.md", stored, c.ids)
+	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return err
 	}
-	return nil
+	// The log is from a release that could not change the members, so they are the initial ones.
+	c.origin = newOrigin(membersOf(r.GetConfiguration().Configuration()).ids())
+	encoded, _ = json.Marshal(c.origin)
+	return c.store.Set([]byte(originKey), encoded)
 }
 
 func (c *Controller) followLeader(ctx context.Context, changes <-chan raft.Observation) {

@@ -22,7 +22,8 @@ const (
 	nameBytesMax    = 127
 	addressBytesMax = 300 // also of a check code
 	frameBytesMax   = 64 << 10
-	helloBytesMax   = 4 << 10
+	helloBytesMax   = 32 << 10 // also of a list of members
+	surveyedMax     = 64       // past and present members that an empty controller follows up
 	// raftBytesMax bounds one Raft request. The largest is a snapshot.
 	raftBytesMax = 16<<20 + catalog.BytesMax
 	// brokerFrameBytesMax replaces frameBytesMax for a registered broker. appendEntriesMax keeps
@@ -92,6 +93,9 @@ const (
 	// polls of the brokers have told them.
 	outcomeWait = 20 * time.Second
 )
+
+// usualReplicas is the most that added controllers make a new broker name expect.
+const usualReplicas = 3
 
 // closeWait is how long a change without a deadline waits to see whether its sender has gone.
 const closeWait = 50 * time.Millisecond

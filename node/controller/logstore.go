@@ -13,15 +13,19 @@ import (
 // termKey is the key of the current term in Raft's stable store.
 const termKey = "CurrentTerm"
 
+// voteKey is the key of the candidate that has got the last vote.
+const voteKey = "LastVoteCand"
+
 // logStore keeps a failing disk from ending the process, which may also be a broker. Raft handles
 // every failed write except that of its term, where it panics. So a term that cannot be saved is
 // kept in memory, and no vote or entry is stored, and hence granted or acknowledged, before it.
 type logStore struct {
 	Log
 	logger       *slog.Logger
-	failure      atomic.Pointer[error]     // of the last write
-	writing      atomic.Pointer[time.Time] // the start of the write in progress
-	appendFailed atomic.Pointer[time.Time] // when entries could last not be stored
+	checkVote    func(candidate string) error // Raft counts no vote that it cannot store
+	failure      atomic.Pointer[error]        // of the last write
+	writing      atomic.Pointer[time.Time]    // the start of the write in progress
+	appendFailed atomic.Pointer[time.Time]    // when entries could last not be stored
 
 	mu      sync.Mutex // serializes writes
 	unsaved uint64     // a term, or 0
@@ -69,6 +73,11 @@ func (s *logStore) SetUint64(key []byte, value uint64) error {
 }
 
 func (s *logStore) Set(key, value []byte) error {
+	if string(key) == voteKey {
+		if err := s.checkVote(string(value)); err != nil {
+			return err
+		}
+	}
 	return s.write(0, func() error { return s.Log.Set(key, value) })
 }
 

@@ -17,7 +17,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/internal/tlsconfig"
 )
@@ -30,10 +29,15 @@ const mixedGroup = "peregrine's controllers cannot form a group with Apache Rock
 
 type hello struct {
 	Group string   `json:"group"`
-	IDs   []string `json:"ids"` // sorted
+	IDs   []string `json:"ids"` // origin.InitialIDs
 	From  string   `json:"from"`
 	To    string   `json:"to"`
 	Probe bool     `json:"probe"`
+	// Empty marks the probe of a survey. Its IDs are only those of a file, so the sender gets
+	// welcome.Origin and compares them itself.
+	Empty bool `json:"empty,omitempty"`
+	// Inspect marks the probe of a leader that needs welcome.Fitness.
+	Inspect bool `json:"inspect,omitempty"`
 }
 
 type welcome struct {
@@ -42,6 +46,8 @@ type welcome struct {
 	Leader   bool     `json:"leader"`
 	Position position `json:"position"`
 	Catalog  bool     `json:"catalog,omitempty"` // it knows opCatalog
+	Origin   origin   `json:"origin,omitzero"`   // with the members at Position
+	Fitness  *fitness `json:"fitness,omitempty"`
 }
 
 func writeGreeting(w io.Writer, v any) error {
@@ -67,19 +73,23 @@ func readGreeting(r io.Reader, v any) error {
 	return json.Unmarshal(data, v)
 }
 
-// peerAddr returns the address of the controller with the id, or "".
-func (c *Controller) peerAddr(id string) string {
-	if i := slices.IndexFunc(c.peers, func(p config.ControllerPeer) bool { return p.ID == id }); i >= 0 {
-		return c.peers[i].Addr
-	}
-	return ""
+// greet connects to a peer. The connection is closed when the controller stops.
+func (c *Controller) greet(id string, probe bool, timeout time.Duration) (net.Conn, welcome, error) {
+	return c.greetAt(c.peerAddr(id), hello{To: id, Probe: probe}, timeout)
 }
 
-// greet connects to a peer. The connection is closed when the controller stops.
-func (c *Controller) greet(id string, probe bool, timeout time.Duration) (_ net.Conn, w welcome, err error) {
+// greetAt is greet for any address. It fills in what h says about the sender.
+func (c *Controller) greetAt(addr string, h hello, timeout time.Duration) (_ net.Conn, w welcome, err error) {
+	if addr == "" {
+		return nil, w, errors.New("it is missing in controllerDLegerPeers")
+	}
+	h.Group = c.options.Config.ControllerDLegerGroup
+	h.From = c.self
+	h.Empty = c.raft.Load() == nil
+	h.IDs = c.initialIDs()
 	ctx, cancel := context.WithTimeout(c.tasks.Context(), timeout)
 	defer cancel()
-	socket, err := c.options.Security.DialNode(ctx, c.peerAddr(id))
+	socket, err := c.options.Security.DialNode(ctx, addr)
 	if err != nil {
 		return nil, w, err
 	}
@@ -94,7 +104,7 @@ func (c *Controller) greet(id string, probe bool, timeout time.Duration) (_ net.
 		_ = raw.Close()
 	}}
 	_ = conn.SetDeadline(time.Now().Add(timeout))
-	if err = writeGreeting(conn, hello{c.options.Config.ControllerDLegerGroup, c.ids, c.self, id, probe}); err == nil {
+	if err = writeGreeting(conn, h); err == nil {
 		err = readGreeting(conn, &w)
 	}
 	switch {
@@ -104,10 +114,14 @@ func (c *Controller) greet(id string, probe bool, timeout time.Duration) (_ net.
 		err = fmt.Errorf("it closed the connection; check its log, and note that %s", mixedGroup)
 	case err == nil && w.Error != "":
 		err = fmt.Errorf("%.500s", w.Error)
-	case err == nil && !probe && !w.Joined:
+	case err == nil && !h.Probe && !w.Joined:
 		err = errors.New("it has not joined the group yet")
+	case err == nil && w.Origin.InitialIDs == nil:
+		w.Origin = newOrigin(h.IDs) // an earlier release accepts a hello only if these are its members
+	case err == nil:
+		err = errors.Join(w.Origin.Members.check(), newOrigin(w.Origin.InitialIDs).Members.check())
 	}
-	if err != nil || probe {
+	if err != nil || h.Probe {
 		_ = conn.Close()
 		return nil, w, err
 	}
@@ -125,13 +139,12 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 		return
 	}
 	var w welcome
+	r := c.raft.Load() // first, so that a hello which was judged by the file never reaches Raft
 	if err := c.checkHello(h, from); err != nil {
 		c.logger.Warn("rejected a controller", "remote", from.remote, "err", err)
 		w.Error = err.Error()
-	} else if r := c.raft.Load(); r != nil {
-		// A controller that is still copying the log is below its own floor. A peer that joins must
-		// get the floor, or the knowledge in it would be lost.
-		w = welcome{Joined: true, Leader: r.State() == raft.Leader, Position: c.floor.max(positionOf(r))}
+	} else {
+		w = c.welcome(h, r)
 	}
 	w.Catalog = true
 	if writeGreeting(socket, w) != nil || h.Probe || !w.Joined {
@@ -144,6 +157,22 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 	_ = from.socket.Close()
 	c.removePeerConn(h.From, from)
 	c.suspect(h.From) // the end of a connection is the first sign that the peer's process has ended
+}
+
+// welcome answers an accepted hello. r is nil if this controller has not joined.
+func (c *Controller) welcome(h hello, r *raft.Raft) (w welcome) {
+	if r != nil {
+		// A controller that is still copying the log is below its own floor. A peer that joins must
+		// get the floor, or the knowledge in it would be lost.
+		w = welcome{Joined: true, Leader: r.State() == raft.Leader, Position: c.floor.max(positionOf(r))}
+	}
+	if h.Empty {
+		w.Origin = origin{c.initialIDs(), c.members()}
+	}
+	if h.Inspect {
+		w.Fitness = c.fitness()
+	}
+	return w
 }
 
 // addPeerConn bounds the connections of one peer. They are essential, so admit never closes them.
@@ -180,17 +209,26 @@ func (c *Controller) lendToRaft(socket net.Conn, in io.Reader) {
 }
 
 func (c *Controller) checkHello(h hello, from *conn) error {
-	if !c.mayUseRaft(h.From, from) {
+	isKnown := c.peerAddr(h.From) != ""
+	// Two empty members may be missing in each other's files, and each needs the other's answer.
+	bothAreEmpty := h.Probe && h.Empty && c.raft.Load() == nil
+	if !isKnown && !bothAreEmpty {
+		return fmt.Errorf("%s does not know this peer: %w", c.self, notMember(h.From))
+	}
+	if isKnown && !c.mayUseRaft(h.From, from) {
 		return fmt.Errorf("%s is not the address of controller %.130q; correct controllerDLegerPeers, or list it in "+
 			"peregrine.controllerAllow", from.ip(), h.From)
 	}
 	group := c.options.Config.ControllerDLegerGroup
+	// An empty controller cannot know with which members its group began.
+	eitherIsEmpty := h.Empty || (h.Inspect && c.raft.Load() == nil)
+	idsAgree := slices.Equal(h.IDs, c.initialIDs()) || (h.Probe && eitherIsEmpty)
 	// Raft knows peers only by their ids. With a wrong address in one file, a controller could be
 	// counted twice, or vote in another group.
-	otherGroup := h.Group != group || !slices.Equal(h.IDs, c.ids)
+	otherGroup := h.Group != group || !idsAgree
 	misaddressed := h.To != c.self || h.From == c.self
 	if otherGroup || misaddressed {
-		return fmt.Errorf("the configurations differ: this is %s of group %s with the peers %v", c.self, group, c.ids)
+		return fmt.Errorf("the configurations differ: this is %s of group %s, which began with the peers %v", c.self, group, c.initialIDs())
 	}
 	return nil
 }
@@ -238,7 +276,7 @@ func (c *Controller) suspect(id string) {
 	if _, w, _ := c.greet(id, true, campaignGap); w.Leader {
 		return // only the connection has ended
 	}
-	turn := slices.Index(c.ids, c.self)
+	turn := slices.Index(c.members().voters(), c.self)
 	if id < c.self {
 		turn-- // the leader that is gone takes no turn
 	}
@@ -253,6 +291,9 @@ func (c *Controller) suspect(id string) {
 // campaign makes Raft start an election as if the leader had handed over to this controller. The
 // others then vote even if they still believe in that leader.
 func (c *Controller) campaign() {
+	if c.IsNonvoter() {
+		return // it cannot win, but its new term would depose the leader
+	}
 	select {
 	case c.transport.requests <- raft.RPC{RespChan: make(chan raft.RPCResponse, 1),
 		Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}}:
@@ -315,6 +356,11 @@ func (s stream) Close() error {
 
 func (s stream) Addr() net.Addr { return &net.UnixAddr{Name: s.c.self} }
 
+// ServerAddr implements raft.ServerAddressProvider, so that Dial gets the id of every member.
+func (stream) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+	return raft.ServerAddress(id), nil
+}
+
 func (s stream) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	conn, _, err := s.c.greet(string(id), false, timeout)
 	return conn, err
@@ -331,6 +377,7 @@ func (c *Controller) newTransport() *transport {
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout, MaxPool: idleConnectionsMax,
 		MaxRPCsInFlight:         1, // pipelined requests would bypass our AppendEntries
+		ServerAddressProvider:   stream{},
 		MsgpackUseNewTimeFormat: true,
 	})
 	return &transport{NetworkTransport: network, c: c, requests: make(chan raft.RPC)}
@@ -440,6 +487,9 @@ func (t *transport) AppendEntries(
 		// Raft cannot interrupt this call, so the loop itself must notice that the leadership has
 		// ended.
 		if s := t.c.Status(); !s.Leader || s.Term != r.Term {
+			return err
+		}
+		if _, isMember := t.c.members().find(string(id)); !isMember {
 			return err
 		}
 	}

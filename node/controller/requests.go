@@ -46,6 +46,8 @@ func (c *Controller) process(from *conn, request *wire.Command) wire.Reply {
 		return c.readCatalog(request.Body)
 	case wire.RequestControllerChangeCatalog:
 		return c.changeCatalog(request.Body)
+	case wire.RequestAddController, wire.RequestRemoveController:
+		return with(request, func(h wire.ControllerMemberRequestHeader) wire.Reply { return c.changeMembers(code, h) })
 	case wire.RequestGetControllerConfig:
 		return c.getConfig()
 	case wire.RequestUpdateControllerConfig:
@@ -161,9 +163,12 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 func (c *Controller) metadata() wire.Reply {
 	status := c.Status()
 	h := wire.GetMetaDataResponseHeader{Group: c.options.Config.ControllerDLegerGroup, ControllerLeaderID: status.LeaderID,
-		ControllerLeaderAddress: c.peerAddr(status.LeaderID), IsLeader: status.Leader}
-	for _, p := range c.peers {
-		h.Peers += p.ID + ":" + p.Addr + ";"
+		ControllerLeaderAddress: c.peerAddr(status.LeaderID), IsLeader: status.Leader, Nonvoter: c.IsNonvoter()}
+	for _, m := range c.members() {
+		h.Peers += m.ID + ":" + c.addrOf(m) + ";"
+		if m.Addr != "" {
+			h.Added += c.addrOf(m) + ";"
+		}
 	}
 	return wire.Reply{Header: h}
 }
@@ -241,7 +246,13 @@ func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wi
 // expectedReplicas returns wire.MasterHeader.Replicas. The controllers count too, because the first
 // replica of a new group must not acknowledge alone while the others are still starting.
 func (c *Controller) expectedReplicas(g *group) int32 {
-	return int32(max(len(c.peers), len(g.Replicas)))
+	// An added controller brings no replica. A lone master that expected one would refuse sends.
+	limit := len(c.initialIDs())
+	if g.MasterEpoch == 0 {
+		limit = max(limit, usualReplicas)
+	}
+	controllers := min(len(c.members().voters()), limit)
+	return int32(max(controllers, len(g.Replicas)))
 }
 
 func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {

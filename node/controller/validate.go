@@ -73,14 +73,14 @@ func (c *Controller) validateEntries(r *raft.AppendEntriesRequest) error {
 }
 
 func (c *Controller) validateEntry(entry *raft.Log) error {
-	if entry.Index == 1 && (entry.Type != raft.LogConfiguration || entry.Term != 1) {
+	if entry.Index == 1 && !c.isFirstEntry(entry) {
 		return errors.New("it would replace the list of members")
 	}
 	switch entry.Type {
 	case raft.LogNoop, raft.LogBarrier:
 		return nil
 	case raft.LogConfiguration:
-		return c.validateMembers(entry.Data)
+		return validateMembers(entry.Data)
 	case raft.LogCommand:
 		var cmd command
 		if err := json.Unmarshal(entry.Data, &cmd); err != nil {
@@ -94,12 +94,9 @@ func (c *Controller) validateEntry(entry *raft.Log) error {
 	return fmt.Errorf("unknown type %d", entry.Type)
 }
 
-// validateMembers needs no decoder, because the members of a group never change.
-func (c *Controller) validateMembers(encoded []byte) error {
-	if !bytes.Equal(encoded, raft.EncodeConfiguration(c.members())) {
-		return errors.New("the members are not those of controllerDLegerPeers")
-	}
-	return nil
+func (c *Controller) isFirstEntry(entry *raft.Log) bool {
+	first := raft.EncodeConfiguration(c.origin.firstEntry())
+	return entry.Type == raft.LogConfiguration && entry.Term == 1 && bytes.Equal(entry.Data, first)
 }
 
 func (c *Controller) validateSnapshot(r *raft.InstallSnapshotRequest, data []byte) error {
@@ -109,7 +106,7 @@ func (c *Controller) validateSnapshot(r *raft.InstallSnapshotRequest, data []byt
 	if r.SnapshotVersion != raft.SnapshotVersionMax || r.Size != int64(len(data)) {
 		return errors.New("the snapshot is incomplete or has an unknown version")
 	}
-	if err := c.validateMembers(r.Configuration); err != nil {
+	if err := validateMembers(r.Configuration); err != nil {
 		return err
 	}
 	_, err := decodeSnapshot(bytes.NewReader(data))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,11 +25,12 @@ type link struct {
 	beat    loop.Signal                   // asks for a heartbeat now
 	client  atomic.Pointer[client.Client] // nil while disconnected
 	failure atomic.Pointer[error]         // of the last dial
-	retired atomic.Bool                   // DNS no longer lists it, so it is not dialed again
+	retired atomic.Bool                   // its source no longer lists it, so it is not dialed again
+	added   bool                          // that source is the controllers' list of added members
 }
 
 // connect starts a link to addr unless there is one.
-func (m *Manager) connect(addr string) {
+func (m *Manager) connect(addr string, added bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if i := slices.IndexFunc(m.links, func(l *link) bool { return l.addr == addr }); i >= 0 {
@@ -40,9 +42,24 @@ func (m *Manager) connect(addr string) {
 	if len(m.links) >= 2*config.ControllersMax || m.tasks.Stopping() {
 		return
 	}
-	l := &link{addr: addr, beat: loop.NewSignal()}
+	l := &link{addr: addr, beat: loop.NewSignal(), added: added}
 	m.links = append(m.links, l)
 	m.tasks.Go(func(ctx context.Context) { m.maintain(ctx, l) })
+}
+
+// followMembers connects to the controllers added at run time, which the broker's file may
+// lack. Only the leader is believed that one has left.
+func (m *Manager) followMembers(h wire.GetMetaDataResponseHeader) {
+	addrs := strings.SplitN(h.Added, ";", config.ControllersMax+1)
+	addrs = addrs[:len(addrs)-1] // each ends with a semicolon
+	for _, addr := range addrs {
+		m.connect(addr, true)
+	}
+	for _, l := range m.currentLinks() {
+		if h.IsLeader && l.added && !slices.Contains(addrs, l.addr) {
+			l.retired.Store(true)
+		}
+	}
 }
 
 func (m *Manager) currentLinks() []*link {
@@ -69,10 +86,12 @@ func (m *Manager) resolve(ctx context.Context) {
 		}
 		for _, l := range m.currentLinks() {
 			// An outage of DNS must not cost the broker its controllers.
-			l.retired.Store(len(addrs) > 0 && !slices.Contains(addrs, l.addr))
+			if !l.added {
+				l.retired.Store(len(addrs) > 0 && !slices.Contains(addrs, l.addr))
+			}
 		}
 		for _, addr := range addrs {
-			m.connect(addr)
+			m.connect(addr, false)
 		}
 	}
 }
@@ -228,6 +247,7 @@ func (m *Manager) askUntilLeader(ctx context.Context, l *link, found chan<- *cli
 		case err != nil:
 			problem = err
 		case h.IsLeader:
+			m.followMembers(h)
 			select {
 			case found <- c:
 			default: // a deposed leader may claim it too; a request to that one fails and is repeated
@@ -236,8 +256,12 @@ func (m *Manager) askUntilLeader(ctx context.Context, l *link, found chan<- *cli
 		default:
 			problem = errors.New("not the leader")
 			// A leader that is listed, if under another name, would have answered by now.
-			if h.ControllerLeaderAddress != "" && pause == retry.Max {
-				m.connect(h.ControllerLeaderAddress)
+			if pause < retry.Max {
+				continue
+			}
+			m.followMembers(h)
+			if h.ControllerLeaderAddress != "" {
+				m.connect(h.ControllerLeaderAddress, false)
 			}
 		}
 	}

@@ -125,7 +125,7 @@ func (m *Manager) Start() {
 		m.tasks.Go(m.resolve)
 	} else {
 		for _, addr := range m.Config.Controllers() {
-			m.connect(addr)
+			m.connect(addr, false)
 		}
 	}
 	m.tasks.Go(m.run)

@@ -1,0 +1,218 @@
+package controller
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hashicorp/raft"
+
+	"peregrine/internal/config"
+)
+
+// The members of a group are those of Raft's configuration. controllerDLegerPeers names them only
+// for a new group. Afterwards it supplies addresses, which take precedence over those in the log.
+
+// member is a controller in Raft's configuration.
+type member struct {
+	ID       string `json:"id"`
+	Addr     string `json:"addr,omitempty"` // with which it was added; empty for an initial member
+	Nonvoter bool   `json:"nonvoter,omitempty"`
+}
+
+// members is sorted by id, and read-only.
+type members []member
+
+// origin is what a controller has learned of its group when it joined. It never changes.
+type origin struct {
+	// InitialIDs are the sorted members of the first entry. With its name, they identify the group.
+	InitialIDs []string `json:"initialIds"`
+	// Members are those at the floor.
+	Members members `json:"members"`
+}
+
+// originKey is the origin's key in Raft's stable store.
+const originKey = "peregrine.origin"
+
+// newOrigin returns the origin of a group whose members have never changed.
+func newOrigin(ids []string) origin {
+	o := origin{InitialIDs: ids}
+	for _, id := range ids {
+		o.Members = append(o.Members, member{ID: id})
+	}
+	return o
+}
+
+func (o origin) hasInitialMembers() bool {
+	return slices.Equal(o.Members, newOrigin(o.InitialIDs).Members)
+}
+
+// firstEntry returns the configuration with which the group began.
+func (o origin) firstEntry() (first raft.Configuration) {
+	for _, id := range o.InitialIDs {
+		first.Servers = append(first.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+	}
+	return first
+}
+
+func membersOf(configuration raft.Configuration) (all members) {
+	for _, server := range configuration.Servers {
+		m := member{ID: string(server.ID), Nonvoter: server.Suffrage != raft.Voter}
+		if string(server.Address) != m.ID {
+			m.Addr = string(server.Address)
+		}
+		all = append(all, m)
+	}
+	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.ID, b.ID) })
+	return all
+}
+
+func (all members) find(id string) (m member, found bool) {
+	if i := slices.IndexFunc(all, func(m member) bool { return m.ID == id }); i >= 0 {
+		return all[i], true
+	}
+	return m, false
+}
+
+func (all members) ids() (ids []string) {
+	for _, m := range all {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
+func (all members) voters() []string {
+	return slices.DeleteFunc(slices.Clone(all), func(m member) bool { return m.Nonvoter }).ids()
+}
+
+// check judges a list that has come from a peer or a request.
+func (all members) check() error {
+	if len(all) > config.ControllersMax || len(all.voters()) == 0 {
+		return fmt.Errorf("a group has 1 to %d controllers", config.ControllersMax)
+	}
+	taken := map[string]bool{} // an address has a colon, and an id has none
+	for _, m := range all {
+		if err := m.check(); err != nil {
+			return err
+		}
+		if taken[m.ID] || taken[m.Addr] {
+			return fmt.Errorf("another controller has the id or the address of %s", m.ID)
+		}
+		taken[m.ID] = true
+		taken[m.Addr] = m.Addr != ""
+	}
+	return nil
+}
+
+// check accepts what controllerDLegerPeers can express.
+func (m member) check() error {
+	peer := config.ControllerPeer{ID: m.ID, Addr: m.Addr}
+	if m.Addr == "" {
+		peer.Addr = "localhost:1" // only the id is to be checked
+	}
+	parsed, _ := (&config.ControllerConfig{ControllerDLegerPeers: peer.ID + "-" + peer.Addr}).ControllerPeers()
+	if len(parsed) != 1 || parsed[0] != peer || checkAddress(peer.Addr) != nil {
+		return fmt.Errorf("invalid controller %.130q at %.130q: expected an id like n3, and HOST:PORT", m.ID, m.Addr)
+	}
+	return nil
+}
+
+// validateMembers checks an encoded configuration of Raft.
+func validateMembers(encoded []byte) (err error) {
+	corrupt := errors.New("the list of members is corrupt")
+	if len(encoded) > helloBytesMax {
+		return corrupt
+	}
+	defer func() {
+		if recover() != nil { // how Raft's decoder reports an error
+			err = corrupt
+		}
+	}()
+	configuration := raft.DecodeConfiguration(encoded)
+	lacksAddress := slices.ContainsFunc(configuration.Servers, func(s raft.Server) bool { return s.Address == "" })
+	if lacksAddress || !bytes.Equal(encoded, raft.EncodeConfiguration(configuration)) {
+		return corrupt
+	}
+	return membersOf(configuration).check()
+}
+
+// members returns the latest members that this controller knows of. They may be uncommitted.
+func (c *Controller) members() members {
+	r := c.raft.Load()
+	switch {
+	case r == nil:
+		return newOrigin(c.ids).Members
+	case c.isBelowFloor(r):
+		return c.origin.Members // the part of the log that it has may not even name the leader
+	}
+	return membersOf(r.GetConfiguration().Configuration())
+}
+
+func (c *Controller) isBelowFloor(r *raft.Raft) bool {
+	return c.floor.LastIndex > 0 && positionOf(r).compareLogs(c.floor) < 0
+}
+
+// initialIDs returns those of the group, or of the one that this controller would begin.
+func (c *Controller) initialIDs() []string {
+	if c.raft.Load() == nil {
+		return c.ids
+	}
+	return c.origin.InitialIDs
+}
+
+// IsNonvoter reports whether the controller is being added, or knows of its removal. Its group does
+// not depend on it then, and it may never hear of a leader.
+func (c *Controller) IsNonvoter() bool { return !slices.Contains(c.members().voters(), c.self) }
+
+// listedAddr returns the address that peers has for the id, or "".
+func listedAddr(peers []config.ControllerPeer, id string) string {
+	if i := slices.IndexFunc(peers, func(p config.ControllerPeer) bool { return p.ID == id }); i >= 0 {
+		return peers[i].Addr
+	}
+	return ""
+}
+
+func (c *Controller) addrOf(m member) string {
+	if addr := listedAddr(c.peers, m.ID); addr != "" {
+		return addr
+	}
+	return m.Addr
+}
+
+// peerAddr returns the address of the controller with the id, or "".
+func (c *Controller) peerAddr(id string) string {
+	m, _ := c.members().find(id)
+	m.ID = id
+	return c.addrOf(m)
+}
+
+// checkMembers compares controllerDLegerPeers with the members. Raft goes on with those in its log,
+// and an operator who has only edited the file would count on a majority that does not exist.
+func (c *Controller) checkMembers() error {
+	all := c.members()
+	for _, m := range all {
+		if c.addrOf(m) == "" {
+			return fmt.Errorf("it belongs to the controllers %v, but controllerDLegerPeers lacks %s; "+
+				"list it until \"peregrine controller remove-member\" has removed it", all.ids(), m.ID)
+		}
+	}
+	if !slices.Equal(all.ids(), c.ids) {
+		c.logger.Warn("controllerDLegerPeers differs from the members of the group", "listed", c.ids, "members", all.ids(),
+			"hint", "correct it, or use peregrine controller add-member")
+	}
+	return nil
+}
+
+// checkVote keeps a controller from electing itself while it copies a log in whose early part it
+// was the only voter. It would ask no peer, so the transport could not apply the floor.
+func (c *Controller) checkVote(candidate string) error {
+	if candidate != c.self || c.floor.LastIndex == 0 {
+		return nil
+	}
+	if r := c.raft.Load(); r == nil || c.isBelowFloor(r) {
+		return errors.New("this controller has not copied the whole log yet")
+	}
+	return nil
+}

@@ -1,0 +1,279 @@
+package controller
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"peregrine/internal/config"
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+// How the members change
+//
+// A controller is a nonvoter on its way in and on its way out. Each request takes the next step
+// from Raft's configuration alone, so any leader can continue a change after any crash.
+//
+// A new controller gets its vote when it has the log, and hears the brokers: as a leader it would
+// otherwise take them for dead. All other members must have stored its address by then, because
+// they accept no connection from a controller that they do not know.
+//
+// One that leaves loses its vote first. A survey may see a configuration that is never committed,
+// and can still rely on it to list every controller that may be voting.
+
+// fitness is what the leader must know of a controller before it changes the members.
+type fitness struct {
+	Stored    position                `json:"stored"` // without regard to the floor
+	DiskFault bool                    `json:"diskFault"`
+	Listed    []config.ControllerPeer `json:"listed"` // its controllerDLegerPeers
+	Heard     brokerSet               `json:"heard"`
+}
+
+// brokerSet stands for a set of replicas, whose names would not fit into a welcome.
+type brokerSet struct {
+	Count  int    `json:"count"`
+	Digest string `json:"digest"`
+}
+
+func (c *Controller) fitness() *fitness {
+	f := &fitness{Listed: c.peers, Heard: c.brokers(func(v view) []int64 { return v.alive })}
+	if r := c.raft.Load(); r != nil {
+		f.Stored = positionOf(r)
+		f.DiskFault = c.store.hangs() || c.store.failure.Load() != nil
+	}
+	return f
+}
+
+// brokers returns the replicas that choose selects from each group.
+func (c *Controller) brokers(choose func(view) []int64) brokerSet {
+	var names []string
+	for name, g := range c.state.all() {
+		for _, id := range choose(c.liveness.view(name, g)) {
+			names = append(names, fmt.Sprint(id, " ", name))
+		}
+	}
+	slices.Sort(names)
+	return brokerSet{len(names), fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(names, "\n"))))}
+}
+
+// reconfiguration is one step of a change. Its methods return what the change still waits for, or
+// "" if it is complete.
+type reconfiguration struct {
+	c       *Controller
+	end     position // of the leader's log, at the start of the step
+	members members
+	answers []answer // of members, in their order
+}
+
+var errOldRelease = errors.New("its release cannot change members; upgrade it first")
+
+// changeMembers serves ADD_CONTROLLER and REMOVE_CONTROLLER.
+func (c *Controller) changeMembers(code wire.RequestCode, h wire.ControllerMemberRequestHeader) wire.Reply {
+	m := member{ID: h.ID, Addr: h.Addr}
+	if err := m.check(); err != nil {
+		return invalid(err)
+	}
+	// Two removals could each leave a living majority, and together none.
+	if !c.reconfiguring.CompareAndSwap(false, true) {
+		return wire.Reply{Code: wire.ResponseSystemBusy, Remark: "another change of the members is in progress"}
+	}
+	defer c.reconfiguring.Store(false)
+	if err := c.barrier(); err != nil { // which also commits the step of a former leader
+		return err.Reply()
+	}
+	r := c.newReconfiguration()
+	step := r.add
+	if code == wire.RequestRemoveController {
+		step = r.remove
+	}
+	pending, err := step(m)
+	if rejection, ok := errors.AsType[*wire.Error](err); ok {
+		return rejection.Reply()
+	}
+	if err != nil {
+		return invalid(err)
+	}
+	var peers []string
+	for _, m := range c.members() {
+		peers = append(peers, m.ID+"-"+c.addrOf(m))
+	}
+	return wire.Reply{Header: wire.ControllerMemberResponseHeader{Pending: pending, Peers: strings.Join(peers, ";")}}
+}
+
+func (c *Controller) newReconfiguration() *reconfiguration {
+	r := &reconfiguration{c: c, end: positionOf(c.raft.Load()), members: c.members()}
+	r.answers = make([]answer, len(r.members))
+	var probes sync.WaitGroup
+	for i, m := range r.members {
+		probes.Go(func() { r.answers[i] = r.inspect(m) })
+	}
+	probes.Wait()
+	return r
+}
+
+// inspect asks a controller for its fitness. It allows a moment for the last entries, because the
+// slowest member never has them when they are committed.
+func (r *reconfiguration) inspect(m member) answer {
+	c := r.c
+	if m.ID == c.self {
+		return answer{member: m, welcome: welcome{Joined: true, Fitness: c.fitness()}}
+	}
+	a := answer{member: m}
+	for deadline := time.Now().Add(raftTimeout); ; {
+		_, a.welcome, a.err = c.greetAt(c.addrOf(m), hello{To: m.ID, Probe: true, Inspect: true}, ioTimeout/2)
+		switch {
+		case a.err != nil:
+		case a.Fitness == nil:
+			a.err = errOldRelease
+		case a.Fitness.DiskFault:
+			a.err = errors.New("its disk is full or faulty")
+		}
+		if a.err != nil {
+			a.err = fmt.Errorf("controller %s at %s: %w", m.ID, c.addrOf(m), a.err)
+			return a
+		}
+		isCopying := a.Joined && !r.hasLog(a)
+		if !isCopying || time.Now().After(deadline) || !loop.Sleep(c.tasks.Context(), retryGap) {
+			return a
+		}
+	}
+}
+
+func (r *reconfiguration) hasLog(a answer) bool { return a.Fitness.Stored.compareLogs(r.end) >= 0 }
+
+func (r *reconfiguration) add(m member) (pending string, err error) {
+	present, isMember := r.members.find(m.ID)
+	switch {
+	case m.Addr == "":
+		return "", fmt.Errorf("the address of controller %s is missing", m.ID)
+	case isMember && m.Addr != r.c.addrOf(present):
+		return "", fmt.Errorf("controller %s is a member at %s; choose another id", m.ID, r.c.addrOf(present))
+	case isMember && !present.Nonvoter:
+		return "", nil
+	}
+	for _, a := range r.answers {
+		if a.err != nil {
+			return "", fmt.Errorf("adding a controller needs all members, so repair or remove this one: %w", a.err)
+		}
+	}
+	if isMember {
+		return r.promote(m)
+	}
+	if err := r.checkNew(m); err != nil {
+		return "", err
+	}
+	return m.ID + " is copying the log", r.commit(func(leader *raft.Raft) raft.Future {
+		return leader.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.Addr), 0, ioTimeout)
+	})
+}
+
+// checkNew fails unless m can become a member.
+func (r *reconfiguration) checkNew(m member) error {
+	if err := append(slices.Clone(r.members), m).check(); err != nil {
+		return err
+	}
+	if len(r.members) == 1 && listedAddr(r.c.peers, m.ID) == "" {
+		return fmt.Errorf("list %s in controllerDLegerPeers of %s first, and restart that; "+
+			"a controller that lists only itself would begin a second group if it lost its directory", m.ID, r.c.self)
+	}
+	for _, a := range r.answers {
+		if addr := listedAddr(a.Fitness.Listed, m.ID); addr != "" && addr != m.Addr {
+			return fmt.Errorf("controllerDLegerPeers of %s has %s at %.300s; correct that, or choose another id", a.ID, m.ID, addr)
+		}
+	}
+	added := r.inspect(m)
+	if added.err != nil {
+		return fmt.Errorf("the new controller must be running, and list all members in controllerDLegerPeers: %w", added.err)
+	}
+	// Raft would take the entries of another group for its own, if their terms and indexes match.
+	if added.Joined {
+		return fmt.Errorf("controller %s already has a log; start it with an empty directory", m.ID)
+	}
+	for _, id := range r.members.ids() {
+		if listedAddr(added.Fitness.Listed, id) == "" {
+			return fmt.Errorf("controllerDLegerPeers of %s lacks %s; list all members there", m.ID, id)
+		}
+	}
+	return nil
+}
+
+func (r *reconfiguration) promote(m member) (pending string, err error) {
+	running := r.c.brokers(func(v view) []int64 { return append(v.alive, v.unknown...) })
+	for _, a := range r.answers {
+		if !r.hasLog(a) {
+			return a.ID + " is copying the log", nil
+		}
+		if heard := a.Fitness.Heard; a.ID == m.ID && heard != running {
+			return fmt.Sprintf("%s has heartbeats from %d of %d brokers", m.ID, heard.Count, running.Count), nil
+		}
+	}
+	return "", r.commit(func(leader *raft.Raft) raft.Future {
+		return leader.AddVoter(raft.ServerID(m.ID), raft.ServerAddress(m.Addr), 0, ioTimeout)
+	})
+}
+
+func (r *reconfiguration) remove(m member) (pending string, err error) {
+	m, isMember := r.members.find(m.ID)
+	if !isMember {
+		return "", nil
+	}
+	if m.Nonvoter {
+		return "", r.commit(func(leader *raft.Raft) raft.Future { return leader.RemoveServer(raft.ServerID(m.ID), 0, ioTimeout) })
+	}
+	if err := r.checkMajorityWithout(m.ID); err != nil {
+		return "", err
+	}
+	if m.ID == r.c.self {
+		// If it removed itself, the others would have no leader until their timeout.
+		r.c.Resign(r.c.tasks.Context())
+		return m.ID + " is passing on the lead", nil
+	}
+	return m.ID + " no longer votes", r.commit(func(leader *raft.Raft) raft.Future {
+		return leader.DemoteVoter(raft.ServerID(m.ID), 0, ioTimeout)
+	})
+}
+
+// checkMajorityWithout fails unless the other voters can commit. Raft uses a configuration as soon
+// as it is in the log, so without them the change could be neither completed nor undone.
+func (r *reconfiguration) checkMajorityWithout(id string) error {
+	var working, unfit []string
+	for _, a := range r.answers {
+		switch {
+		case errors.Is(a.err, errOldRelease):
+			return a.err
+		case a.ID == id || a.Nonvoter:
+		case a.err == nil && r.hasLog(a):
+			working = append(working, a.ID)
+		default:
+			unfit = append(unfit, a.ID)
+		}
+	}
+	if len(working)+len(unfit) == 0 {
+		return fmt.Errorf("%s is the last controller; add another one first", id)
+	}
+	if len(working) <= len(unfit) {
+		return fmt.Errorf("removing %s would leave no majority: %v are down or behind; repair or remove those first", id, unfit)
+	}
+	return nil
+}
+
+func (r *reconfiguration) commit(change func(*raft.Raft) raft.Future) error {
+	c := r.c
+	// Another leader may have changed the members during the checks.
+	if c.Status().Term != r.end.Term {
+		return reject(wire.ResponseControllerNotLeader, "the controllers have held an election meanwhile")
+	}
+	if err := c.commit(change); err != nil {
+		return err
+	}
+	all := c.members()
+	c.logger.Info("changed the members of the controllers", "members", all.ids(), "voters", all.voters())
+	return nil
+}
