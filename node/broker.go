@@ -99,6 +99,9 @@ func (n *Node) runBrokers(started func()) (failure Failure, err error) {
 			n.manager.Start()
 			tasks.Go(n.awaitJoined)
 		}
+		if n.manager != nil && n.options.OwnsProcess {
+			tasks.Go(n.watchLoops)
+		}
 		started()
 	})
 	for {

@@ -1,0 +1,45 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/internal/sysio"
+)
+
+const (
+	// hangMin is the least time for which a replica may hang. By then it has been replaced.
+	hangMin = 10 * time.Second
+	// hangExitCode is exit.Network.
+	hangExitCode = 6
+
+	hangMessage = "peregrine: an event loop or the whole process hangs; closed all connections, so that clients use another replica. " +
+		"Check whether the file system is frozen, and start the node again"
+)
+
+// watchLoops ends a replica whose event loop hangs, as one does on a frozen file system. Its
+// clients would get no route and no response, and would have no reason to turn to another node.
+func (n *Node) watchLoops(ctx context.Context) {
+	watchdog, err := sysio.StartWatchdog(hangMessage, hangExitCode)
+	if err != nil {
+		if !errors.Is(err, errors.ErrUnsupported) {
+			n.logger.Warn("cannot watch the event loops; a frozen disk will hold this node's clients", "err", err)
+		}
+		return
+	}
+	defer watchdog.Stop()
+	loops := n.gateway.Net()
+	for loop.Sleep(ctx, time.Second) {
+		select {
+		case <-loops.Done():
+			return
+		default:
+		}
+		// The clients of a lone broker have nowhere to go.
+		if n.cfg.Copies().Total > 1 && loops.Stalled() == 0 {
+			watchdog.Reset(max(hangMin, 2*time.Duration(n.live.Get().SyncFlushTimeout)*time.Millisecond))
+		}
+	}
+}
