@@ -150,8 +150,8 @@ func AttributeChanges(list []string) (map[string]string, error) {
 // CreateTopic creates a topic on each broker that lacks it, and returns those. It fails if there is
 // none. If the cluster has the topic already, what o leaves open is copied from there.
 func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
-	h, err := o.Request(wire.TopicConfig{TopicName: topic, ReadQueueNums: DefaultQueues, WriteQueueNums: DefaultQueues, Perm: PermBits})
-	if err != nil {
+	// A mistake is reported before any request. The number of queues may yet be copied.
+	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
 		return nil, err
 	}
 	brokers, err := c.BrokersOfOneCluster(ctx)
@@ -166,9 +166,11 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) 
 		return nil, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
 	}
 	existing, err := c.CheckSpreading(ctx, brokers[0].Cluster, topic)
-	if existing != nil {
-		h, err = o.copyRequest(*existing)
+	if err != nil {
+		return nil, err
 	}
+	fresh := wire.TopicConfig{TopicName: topic, ReadQueueNums: DefaultQueues, WriteQueueNums: DefaultQueues, Perm: PermBits}
+	h, err := o.copyRequest(*cmp.Or(existing, &fresh))
 	if err != nil {
 		return nil, err
 	}

@@ -440,6 +440,17 @@ func twoBrokers(t *testing.T) commandLine {
 	return c
 }
 
+func TestWriteQueuesAreCheckedAgainstTheCopiedTopic(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	c.fails("topic create T --write-queues 12", "exceeds the 8 queues")
+	c.ok("topic create T -q 16 -b p1")
+	awaitRoute(t, c.namesrv, "T", map[string]int32{"p1": 6})
+	c.fails("topic create T --write-queues 17", "exceeds the 16 queues")
+	c.ok("topic create T --write-queues 12")
+	c.is("topic list -b p2", "readQueues,writeQueues", "16,12")
+}
+
 func TestAnOrderedTopicSpreadsOnlyOnceItIsDrained(t *testing.T) {
 	t.Parallel()
 	c := twoBrokers(t)
