@@ -35,6 +35,9 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 	if from := message.Millis(s.settings.Load().StartAcceptSendRequestTimeStamp); from > 0 && s.store.Now() < from {
 		return wire.NewError(wire.ResponseSystemError, "broker unable to service, until "+time.UnixMilli(int64(from)).Format(time.DateTime))
 	}
+	if s.topics.Retirement() == wire.Retired {
+		return topics.ErrRetired
+	}
 	if topic == nil {
 		// A topic that exists has passed the check of its name, and knows whether it is forbidden.
 		name := string(h.Topic)

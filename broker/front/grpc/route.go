@@ -45,7 +45,7 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 		config = topic.Config()
 		r.brokers = append(r.brokers, routeEntry{
 			wire.QueueData{ReadQueueNums: config.ReadQueueNums, WriteQueueNums: config.WriteQueueNums,
-				Perm: config.Perm & int32(s.Config.Get().BrokerPermission)},
+				Perm: s.Topics.Retirement().Restrict(config.Perm & int32(s.Config.Get().BrokerPermission))},
 			&pb.Broker{Name: s.brokerName, Endpoints: own},
 		})
 	}

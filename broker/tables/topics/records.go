@@ -150,8 +150,12 @@ func (t *Table) apply(entries []statelog.Entry, end message.PhyOffset) error {
 		if err := servable(&config); err != nil {
 			return statelog.Invalid(e, err)
 		}
+		stage := t.Retirement()
 		t.insertFor(owners.Decode(e.Value), config, nil)
 		changed = append(changed, config)
+		if t.Retirement() != stage { // it is a part of every route
+			changed, _ = t.Configs()
+		}
 	}
 	return nil
 }

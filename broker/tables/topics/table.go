@@ -100,6 +100,8 @@ type Table struct {
 	system     map[string]bool     // immutable after Open
 	light      *weakmap.Map[Topic] // nil without enableLmq
 
+	retirement atomic.Pointer[wire.Retirement] // see retire.go
+
 	// See static.go.
 	mappingFile    *statefile.File
 	savesMappings  atomic.Bool
@@ -236,6 +238,7 @@ func (t *Table) insertFor(owner account.ID, config wire.TopicConfig, extra state
 		t.savesMappings.Store(true)
 	}
 	t.announce(&config)
+	t.noteRetirement(&config)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.deleting, config.TopicName)
@@ -435,6 +438,7 @@ func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 	if allowed := t.settings.Load().Permission; allowed&(PermRead|PermWrite) != PermRead|PermWrite {
 		config.Perm &= allowed
 	}
+	config.Perm = t.Retirement().Restrict(config.Perm)
 	// A name server that is full must know which topics belong together, but not the user's name.
 	if name := t.Find(config.TopicName).Owner().Username(); name != "" {
 		sum := sha256.Sum256([]byte(name))

@@ -107,7 +107,7 @@ func (s *service) assign(q *assignmentQuery, route []wire.QueueData) wire.Reply 
 		route = []wire.QueueData{topic.Config().Mapping.LogicalQueues()}
 	} else if topic != nil {
 		route = append(route, wire.QueueData{BrokerName: c.BrokerName, ReadQueueNums: topic.Config().ReadQueueNums,
-			Perm: topic.Config().Perm & int32(c.BrokerPermission)})
+			Perm: s.Topics.Retirement().Restrict(topic.Config().Perm & int32(c.BrokerPermission))})
 	} else if len(route) == 0 {
 		return assigned(nil)
 	}

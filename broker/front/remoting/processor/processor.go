@@ -332,6 +332,8 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestGetConsoleView:                       typed(s.consoleView),
 		wire.RequestListTimers:                           typed(s.listTimers),
 		wire.RequestListTransactions:                     typed(s.listTransactions),
+		wire.RequestSetRetirement:                        typed(s.setRetirement),
+		wire.RequestGetBacklog:                           s.getBacklog,
 		wire.RequestGetCatalogStatus:                     s.catalogStatus,
 		wire.RequestCompareWithCatalog:                   s.compareWithCatalog,
 		wire.RequestAdoptIntoCatalog:                     s.adoptIntoCatalog,

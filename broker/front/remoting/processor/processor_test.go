@@ -40,6 +40,8 @@ func TestEveryCodeSurvivesNonsense(t *testing.T) {
 	b := newFixture(t)
 	bodies := []string{"", "{", "[]", "null", "{}", `{"a":`, "\x00\xff", `{"consumerDataSet":[null,{}],"producerDataSet":[null]}`,
 		`{"topicConfigList":[{}]}`, `{"groupConfigList":[null]}`}
+	// It reads neither header nor body, and would wait for timers that the fixture does not run.
+	delete(b.processors, wire.RequestGetBacklog)
 	for code := range b.processors {
 		for _, body := range bodies {
 			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"},

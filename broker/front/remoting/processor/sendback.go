@@ -48,6 +48,8 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	switch {
 	case group == nil:
 		return noSendBackGroup(h.Group)
+	case s.Topics.Retirement() == wire.Retired:
+		return topics.ErrRetired.Reply()
 	case isReadOnly && !r.Cmd.IgnoresRejection():
 		return failure(wire.ResponseNoPermission, "the broker["+s.Config.Get().BrokerIP1+"] sending message is forbidden")
 	}
