@@ -71,3 +71,47 @@ func TestSecurityRenew(t *testing.T) {
 	}
 	expectOutput(t, "a planted authority", run("security renew "+dir), "failed: is not a certificate from this ca.pem")
 }
+
+func TestSecurityAdd(t *testing.T) {
+	dir := t.TempDir()
+	expectOutput(t, "an empty directory", run("security add --hosts a "+dir), "failed: reading the authority")
+	run("security init --hosts a " + dir)
+	read := func(name string) string {
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	lone := read("n0/broker.conf") + "fileReservedTime=720\nstorePathCommitLog=/log\n"
+	if err := os.WriteFile(dir+"/n0/broker.conf", []byte(lone), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range [][2]string{
+		{"--hosts a,b,c --days 0", "failed: --days"},
+		{"--hosts b,c,d", "failed: has a replica at a:10911"},
+		{"--hosts b,c,d --broker-name second", "failed: grow broker-a first"},
+		{"--hosts a:10912 --broker-name second", "failed: another node uses ports"},
+		{"--hosts a,b,c", "peregrine cluster grow"},
+		{"--hosts a,b,c", "n2/broker.conf"},
+		{"--hosts a,d,d --broker-name second", "peregrine cluster add 'second'"},
+		{"--hosts a,d,d --broker-name second", "n5"},
+	} {
+		expectOutput(t, c[0], run("security add "+dir+" "+c[0]), c[1])
+	}
+	for name, parts := range map[string][]string{
+		"admin.env":         {"a:9876;b:9876;c:9876"},
+		"n0/replica.conf":   {"storePathCommitLog=/log", "n0-a:9878;n1-b:9878;n2-c:9878"},
+		"n2/broker.conf":    {"fileReservedTime=720", "controllerDLegerSelfId=n2", strings.TrimSpace(read("admin-password"))},
+		"n3/broker.conf":    {"brokerName=second", "listenPort=10921", "controllerAddr=a:9878;b:9878;c:9878", "n3/server.key"},
+		"n5/cluster-secret": {read("n0/cluster-secret")},
+	} {
+		for _, part := range parts {
+			expectOutput(t, name, read(name), part)
+		}
+	}
+	if read("n0/broker.conf") != lone || strings.Contains(read("n3/broker.conf"), "storePathCommitLog") {
+		t.Error("the lone broker's file has changed, or another node shares its log")
+	}
+	expectOutput(t, "a renewal", run("security renew "+dir), "n5/server.pem is valid until")
+}

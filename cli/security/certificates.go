@@ -1,12 +1,14 @@
 package security
 
 import (
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -17,10 +19,17 @@ const (
 	serverDays    = 825
 )
 
+func checkDays(days int) error {
+	if days < 1 || days > authorityDays {
+		return fmt.Errorf("--days: expected 1 to %d", authorityDays)
+	}
+	return nil
+}
+
 // certificate has a P-256 key, which unlike Ed25519 works with Java 8 and with browsers.
 type certificate struct {
 	parsed          *x509.Certificate
-	key             *ecdsa.PrivateKey
+	key             crypto.PrivateKey
 	certPEM, keyPEM string
 }
 

@@ -6,6 +6,7 @@ import (
 	"net"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -20,6 +21,14 @@ type node struct {
 }
 
 func (n node) addr(port int) string { return net.JoinHostPort(n.host, strconv.Itoa(port)) }
+
+func (n node) ports() []int {
+	return []int{n.broker - 2, n.broker, n.broker + 1, n.namesrv, n.controller, n.grpc, n.http}
+}
+
+func (n node) collidesWith(other node) bool {
+	return n.host == other.host && slices.ContainsFunc(n.ports(), func(port int) bool { return slices.Contains(other.ports(), port) })
+}
 
 // listensOn returns the node's bindAddress, and the loopback address at which it finds itself.
 func (n node) listensOn() (bind, local string) {
@@ -54,7 +63,7 @@ func parseNodes(hosts []string) (nodes []node, err error) {
 			return nil, err
 		}
 		repeats[item]++
-		for _, port := range []int{n.broker - 2, n.broker, n.broker + 1, n.namesrv, n.controller, n.grpc, n.http} {
+		for _, port := range n.ports() {
 			if taken[n.addr(port)] {
 				return nil, fmt.Errorf("two nodes would use %s; choose ports that are at least 8 apart", n.addr(port))
 			}
@@ -92,15 +101,17 @@ func (c *conf) set(key string, value any) {
 // brokerConf fails if the broker would refuse the result.
 func (p *plan) brokerConf(n node, password string) (string, error) {
 	var c conf
-	fmt.Fprintf(&c, "# Node %s, written by peregrine security init. This file holds a password.\n", n.id)
+	fmt.Fprintf(&c, "# Node %s, written by peregrine security. This file holds a password.\n", n.id)
 	p.writeNode(&c, n)
-	if len(p.nodes) > 1 {
-		p.writeCluster(&c, n)
-	}
+	p.writeRole(&c, n)
 	writeProtection(&c, filepath.Join(p.dir, n.id), password)
+	return c.String(), checkConf(c.String())
+}
+
+func checkConf(text string) error {
 	_, _, err := cmdline.Load([]string{"-c", "broker.conf"}, func(string) string { return "" },
-		func(string) ([]byte, error) { return []byte(c.String()), nil })
-	return c.String(), err
+		func(string) ([]byte, error) { return []byte(text), nil })
+	return err
 }
 
 func (p *plan) writeNode(c *conf, n node) {
@@ -115,9 +126,34 @@ func (p *plan) writeNode(c *conf, n node) {
 	c.set("brokerIP1", n.host)
 	c.set("brokerIP2", n.host)
 	c.set("listenPort", n.broker)
-	c.set("peregrine.namesrvListen", n.namesrv)
+	if p.nameServers == nil {
+		c.set("peregrine.namesrvListen", n.namesrv)
+	}
 	c.set("peregrine.grpcListen", n.grpc)
 	c.set("peregrine.http", net.JoinHostPort(local, strconv.Itoa(n.http)))
+}
+
+func (p *plan) writeRole(c *conf, n node) {
+	if p.nameServers != nil {
+		p.writeFurtherName(c)
+	} else if len(p.nodes) > 1 {
+		p.writeCluster(c, n)
+	}
+}
+
+func (p *plan) writeFurtherName(c *conf) {
+	c.section("The name servers and any controllers run on other nodes.")
+	c.set("peregrine.namesrvListen", config.Off)
+	c.set("namesrvAddr", strings.Join(p.nameServers, ";"))
+	if len(p.controllers) == 0 {
+		return
+	}
+	c.set("enableControllerMode", true)
+	c.set("controllerAddr", strings.Join(p.controllers, ";"))
+	c.set("totalReplicas", len(p.nodes))
+	c.section("These are the defaults of a node that runs a controller.")
+	c.set("brokerHeartbeatInterval", 500)
+	c.set("controllerHeartBeatTimeoutMills", 3000)
 }
 
 func (p *plan) writeCluster(c *conf, self node) {

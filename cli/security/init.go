@@ -1,5 +1,5 @@
 // Package security implements "peregrine security", which writes the files of a locked-down node or
-// cluster, and renews its certificates.
+// cluster, adds nodes to it, and renews its certificates.
 package security
 
 import (
@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"peregrine/internal/exit"
 )
@@ -24,6 +25,9 @@ type plan struct {
 	names      []string // further names of the server certificates
 	days       int
 	nodes      []node
+
+	// These are set for a further broker name, whose nodes run neither.
+	nameServers, controllers []string
 }
 
 // Command returns the security command.
@@ -42,10 +46,8 @@ func Command() *cobra.Command {
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	hosts := flags.StringSlice("hosts", []string{"127.0.0.1"}, "a `LIST` of one or three hosts, as clients reach them")
-	flags.StringSliceVar(&p.names, "names", nil, "a `LIST` of further hosts for the certificates, such as a load balancer")
-	flags.StringVar(&p.store, "store", "", "keep each node's data below this `DIR` (default: beside its broker.conf)")
 	flags.StringVar(&p.brokerName, "broker-name", "broker-a", "the `NAME` of the broker")
-	flags.IntVar(&p.days, "days", serverDays, "the server certificates are valid for `N` days")
+	p.addFlags(flags)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			p.dir = args[0]
@@ -57,7 +59,7 @@ func Command() *cobra.Command {
 		if err != nil {
 			return exit.With(exit.Usage, err)
 		}
-		if err := p.write(files); err != nil {
+		if err := writeFiles(p.dir, files); err != nil {
 			return exit.With(exit.Failed, err)
 		}
 		p.printSteps(cmd.OutOrStdout())
@@ -65,13 +67,20 @@ func Command() *cobra.Command {
 	}
 	group := &cobra.Command{Use: "security", Short: "Set up a locked-down node or cluster", Args: cobra.NoArgs}
 	group.RunE = func(*cobra.Command, []string) error { return group.Help() }
-	group.AddCommand(cmd, renewCommand())
+	group.AddCommand(cmd, addCommand(), renewCommand())
 	return group
 }
 
+// addFlags adds those that init and add share.
+func (p *plan) addFlags(flags *pflag.FlagSet) {
+	flags.StringSliceVar(&p.names, "names", nil, "a `LIST` of further hosts for the certificates, such as a load balancer")
+	flags.StringVar(&p.store, "store", "", "keep each node's data below this `DIR` (default: beside its broker.conf)")
+	flags.IntVar(&p.days, "days", serverDays, "the server certificates are valid for `N` days")
+}
+
 func (p *plan) complete(hosts []string) (err error) {
-	if p.days < 1 || p.days > authorityDays {
-		return fmt.Errorf("--days: expected 1 to %d", authorityDays)
+	if err := checkDays(p.days); err != nil {
+		return err
 	}
 	for _, name := range p.names {
 		if !isHost(strings.TrimPrefix(name, "*.")) {
@@ -99,27 +108,37 @@ func (p *plan) files() (map[string]string, error) {
 	secret := rand.Text() + rand.Text()
 	files := map[string]string{"ca.pem": ca.certPEM, "ca.key": ca.keyPEM, "admin-password": password + "\n", "admin.env": p.environment()}
 	for _, n := range p.nodes {
-		server, err := ca.issue(append([]string{n.host, "localhost", "127.0.0.1"}, p.names...), p.days)
+		own, err := p.nodeFiles(ca, n, secret+"\n", password)
 		if err != nil {
 			return nil, err
 		}
-		files[n.id+"/server.pem"] = server.certPEM
-		files[n.id+"/server.key"] = server.keyPEM
-		files[n.id+"/cluster-secret"] = secret + "\n"
-		files[n.id+"/broker.conf"], err = p.brokerConf(n, password)
-		if err != nil {
-			return nil, err
+		for name, content := range own {
+			files[n.id+"/"+name] = content
 		}
 	}
 	return files, nil
 }
 
-func (p *plan) environment() string {
+// nodeFiles returns the contents of a node's directory by their names.
+func (p *plan) nodeFiles(ca *certificate, n node, secret, password string) (map[string]string, error) {
+	server, err := ca.issue(append([]string{n.host, "localhost", "127.0.0.1"}, p.names...), p.days)
+	if err != nil {
+		return nil, err
+	}
+	text, err := p.brokerConf(n, password)
+	return map[string]string{"server.pem": server.certPEM, "server.key": server.keyPEM, "cluster-secret": secret, "broker.conf": text}, err
+}
+
+func exportNameServers(nodes []node) string {
 	var nameServers []string
-	for _, n := range p.nodes {
+	for _, n := range nodes {
 		nameServers = append(nameServers, n.addr(n.namesrv))
 	}
-	return "export NAMESRV_ADDR=" + shellQuote(strings.Join(nameServers, ";")) + "\n" +
+	return "export NAMESRV_ADDR=" + shellQuote(strings.Join(nameServers, ";")) + "\n"
+}
+
+func (p *plan) environment() string {
+	return exportNameServers(p.nodes) +
 		"export PEREGRINE_TLS_CA=" + p.shellPath("ca.pem") + "\n" +
 		"export PEREGRINE_ACCESS_KEY=admin\n" +
 		"export PEREGRINE_SECRET_KEY_FILE=" + p.shellPath("admin-password") + "\n"
@@ -129,13 +148,13 @@ func (p *plan) shellPath(name string) string { return shellQuote(filepath.Join(p
 
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// write never replaces a file, because a cluster may be running with the secrets in it.
-func (p *plan) write(files map[string]string) error {
-	if entries, _ := os.ReadDir(p.dir); len(entries) > 0 {
-		return fmt.Errorf("%s is not empty; name a new directory", p.dir)
+// writeFiles never replaces a file, because a cluster may be running with the secrets in it.
+func writeFiles(dir string, files map[string]string) error {
+	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
+		return fmt.Errorf("%s is not empty; name a new directory", dir)
 	}
 	for name, content := range files {
-		path := filepath.Join(p.dir, name)
+		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return err
 		}

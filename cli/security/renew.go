@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/internal/exit"
-	"peregrine/internal/sysio"
 )
 
 func renewCommand() *cobra.Command {
@@ -25,8 +24,8 @@ func renewCommand() *cobra.Command {
 	}
 	days := cmd.Flags().Int("days", serverDays, "the certificates are valid for `N` days")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *days < 1 || *days > authorityDays {
-			return exit.With(exit.Usage, fmt.Errorf("--days: expected 1 to %d", authorityDays))
+		if err := checkDays(*days); err != nil {
+			return exit.With(exit.Usage, err)
 		}
 		if err := renew(cmd.OutOrStdout(), args[0], *days); err != nil {
 			return exit.With(exit.Failed, err)
@@ -36,31 +35,38 @@ func renewCommand() *cobra.Command {
 	return cmd
 }
 
-func renew(w io.Writer, dir string, days int) error {
+// readAuthority returns the authority of init, if it lasts for so many days.
+func readAuthority(dir string, days int) (*certificate, error) {
 	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key"))
 	if err != nil {
-		return fmt.Errorf(`reading the authority: %w; name the directory of "peregrine security init"`, err)
+		return nil, fmt.Errorf(`reading the authority: %w; name the directory of "peregrine security init"`, err)
 	}
 	// Clients would refuse the certificates from that day on, while the metric showed a later one.
 	if time.Now().AddDate(0, 0, days).After(ca.Leaf.NotAfter) {
-		return fmt.Errorf("the authority expires on %s; pass fewer --days, and replace it by then", ca.Leaf.NotAfter.Format(time.DateOnly))
+		return nil, fmt.Errorf("the authority expires on %s; pass fewer --days, and replace it by then",
+			ca.Leaf.NotAfter.Format(time.DateOnly))
 	}
-	servers, err := readServers(dir, ca.Leaf)
+	return &certificate{parsed: ca.Leaf, key: ca.PrivateKey}, nil
+}
+
+func renew(w io.Writer, dir string, days int) error {
+	ca, err := readAuthority(dir, days)
+	if err != nil {
+		return err
+	}
+	servers, err := readServers(dir, ca.parsed)
 	if err != nil {
 		return err
 	}
 	for _, s := range servers {
 		s.SerialNumber = nil // gets a new one
-		der, err := certify(s.Certificate, days, s.PublicKey, ca.Leaf, ca.PrivateKey)
+		der, err := certify(s.Certificate, days, s.PublicKey, ca.parsed, ca.key)
 		if err != nil {
 			return err
 		}
 
 		// It holds no secret, and the broker's account must be able to read what root has renewed.
-		err = sysio.Replace(sysio.OS{}, s.path, 0o644, func(f sysio.File) error {
-			_, err := f.WriteAt([]byte(encodePEM("CERTIFICATE", der)), 0)
-			return err
-		})
+		err = replaceFile(s.path, 0o644, encodePEM("CERTIFICATE", der))
 		if err == nil {
 			err = os.Chmod(s.path, 0o644) // whatever the umask is
 		}

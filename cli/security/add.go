@@ -1,0 +1,322 @@
+package security
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/internal/config"
+	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
+)
+
+// grownConf is the file with which a lone broker becomes a replica. Its broker.conf stays, since
+// with the new keys an unplanned restart would wait for nodes that are not running yet.
+const grownConf = "replica.conf"
+
+// addition is one run of "security add". plan.nodes are all replicas of the name, the old first.
+type addition struct {
+	plan
+	known  []knownNode // all in the directory, by number
+	old    []knownNode // those of the name
+	nextID int
+}
+
+// knownNode is a node that init or add has written. The operator may have edited its file since.
+type knownNode struct {
+	node
+	text     []byte
+	settings map[string]string
+}
+
+func addCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "add DIR",
+		Short: "Write the files of a further broker name, or of further replicas",
+		Long: "Write a directory for each new node into DIR, which is that of init. --hosts lists all replicas of the\n" +
+			"broker name, the existing ones first. The new nodes get the settings of the first node.",
+		Example: "  peregrine security add /etc/peregrine --hosts mq0,mq1,mq2\n" +
+			"  peregrine security add /etc/peregrine --hosts mq3,mq4,mq5 --broker-name broker-b",
+		Args: cobra.ExactArgs(1),
+	}
+	a := new(addition)
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	hosts := flags.StringSlice("hosts", nil, "a `LIST` of one or three hosts, as clients reach them")
+	flags.StringVar(&a.brokerName, "broker-name", "", "the `NAME` of the broker (default: that of the first node)")
+	a.addFlags(flags)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		a.dir = args[0]
+		if err := a.complete(*hosts); err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		if err := a.run(*hosts); err != nil {
+			return exit.With(exit.Failed, err)
+		}
+		a.printSteps(cmd.OutOrStdout())
+		return nil
+	}
+	return cmd
+}
+
+func (a *addition) run(hosts []string) error {
+	ca, err := readAuthority(a.dir, a.days)
+	if err != nil {
+		return err
+	}
+	if err := a.readNodes(); err != nil {
+		return err
+	}
+	if err := a.place(hosts); err != nil {
+		return err
+	}
+	if err := a.findCluster(); err != nil {
+		return err
+	}
+	for _, n := range a.nodes[len(a.old):] {
+		if err := a.addNode(ca, n); err != nil {
+			return err
+		}
+	}
+	if a.grows() {
+		return a.prepareLoneBroker()
+	}
+	return nil
+}
+
+func (a *addition) readNodes() error {
+	entries, err := os.ReadDir(a.dir)
+	if err != nil {
+		return err
+	}
+	var numbers []int
+	for _, entry := range entries {
+		if number, _ := strconv.Atoi(entry.Name()[1:]); entry.Name() == fmt.Sprint("n", number) {
+			numbers = append(numbers, number)
+		}
+	}
+	if numbers == nil {
+		return fmt.Errorf("%s has no node's directory such as n0; copy them back from the nodes", a.dir)
+	}
+	slices.Sort(numbers)
+	for _, number := range numbers {
+		n, err := readNode(a.dir, fmt.Sprint("n", number))
+		if err != nil {
+			return err
+		}
+		a.known = append(a.known, n)
+		a.nextID = number + 1
+		a.brokerName = cmp.Or(a.brokerName, n.settings["brokerName"])
+		if n.settings["brokerName"] == a.brokerName {
+			a.old = append(a.old, n)
+		}
+	}
+	return nil
+}
+
+func readNode(dir, id string) (n knownNode, err error) {
+	path := filepath.Join(dir, id, "broker.conf")
+	n.text, err = os.ReadFile(path)
+	if err == nil {
+		n.settings, err = config.ParseChange(n.text)
+	}
+	if err != nil {
+		return n, fmt.Errorf("reading %s: %w; copy it back from its node", path, err)
+	}
+	port := func(key string) int {
+		value := n.settings[key]
+		number, _ := strconv.Atoi(value[strings.LastIndexByte(value, ':')+1:])
+		return number
+	}
+	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort"), namesrv: port("peregrine.namesrvListen"),
+		grpc: port("peregrine.grpcListen"), http: port("peregrine.http")}
+	if !isHost(n.host) || n.broker == 0 {
+		return n, fmt.Errorf("%s lacks brokerIP1 or listenPort; add them", path)
+	}
+	// These are the two layouts of parseNode.
+	n.controller = n.namesrv + 2
+	if n.namesrv == n.broker+2 {
+		n.controller = n.namesrv + 1
+	}
+	return n, nil
+}
+
+// place sets the nodes of the name. A new one gets ports that no other uses.
+func (a *addition) place(hosts []string) error {
+	var placed []node
+	for _, n := range a.known {
+		placed = append(placed, n.node)
+	}
+	for i, n := range a.old {
+		if i >= len(hosts) || (hosts[i] != n.host && hosts[i] != n.addr(n.broker)) {
+			return fmt.Errorf("%s has a replica at %s; make that entry %d of --hosts, or pass a new --broker-name",
+				a.brokerName, n.addr(n.broker), i+1)
+		}
+		a.nodes[i] = n.node
+	}
+	for i := len(a.old); i < len(hosts); i++ {
+		n := a.nodes[i]
+		for shift := 0; slices.ContainsFunc(placed, n.collidesWith); shift += 10 {
+			if !isHost(hosts[i]) {
+				return fmt.Errorf("another node uses ports beside %s; choose ports that are at least 8 apart", hosts[i])
+			}
+			n, _ = parseNode(hosts[i], shift) // complete has checked it
+		}
+		n.id = fmt.Sprint("n", a.nextID)
+		a.nextID++
+		a.nodes[i] = n
+		placed = append(placed, n)
+	}
+	return nil
+}
+
+// findCluster sets the name servers and controllers that the name joins, unless its own nodes are
+// to run them.
+func (a *addition) findCluster() error {
+	first := a.known[0]
+	if first.settings["brokerName"] == a.brokerName {
+		return nil
+	}
+	var c config.Config
+	for _, n := range a.known {
+		if n.namesrv != 0 {
+			a.nameServers = append(a.nameServers, n.addr(n.namesrv))
+		}
+		c.ControllerAddr = cmp.Or(c.ControllerAddr, n.settings["controllerAddr"])
+		c.ControllerDLegerPeers = cmp.Or(c.ControllerDLegerPeers, n.settings["controllerDLegerPeers"])
+		if a.controllers == nil {
+			a.controllers = c.Controllers()
+		}
+	}
+	if a.nameServers == nil {
+		a.nameServers = []string{first.settings["namesrvAddr"]}
+	}
+	if len(a.controllers) == 0 && len(a.nodes) > 1 {
+		return fmt.Errorf("three replicas need controllers; grow %s first; see docs/growing.md", first.settings["brokerName"])
+	}
+	return nil
+}
+
+// isNodeKey reports whether a key says where a node is or what role it has, and so is not copied.
+func isNodeKey(key string) bool {
+	const pattern = `^(broker(Name|Id|Role|IP.|ElectionPriority|Permission)|bindAddress|(l|haL)istenPort|haMasterAddress|namesrvAddr|` +
+		`storePath.*|readOnlyCommitLogStorePaths|enableController.*|controller(Addr|DLeger.*|StorePath)|.*Replicas|asyncLearner|` +
+		`tls\.server\.(cert|key)Path|peregrine\.(.*Listen|http|advertise|haAllow|clusterSecretFile))$`
+	matches, _ := regexp.MatchString(pattern, key)
+	return matches
+}
+
+// withSettings returns the text of a broker.conf with other values, if a broker would accept it.
+func withSettings(text []byte, settings map[string]string) (string, error) {
+	var changes []config.Change
+	for _, key := range slices.Sorted(maps.Keys(settings)) {
+		changes = append(changes, config.Change{Key: key, To: settings[key]})
+	}
+	edited, err := config.EditFile(text, changes)
+	if err != nil {
+		return "", err
+	}
+	return string(edited), checkConf(string(edited))
+}
+
+// addNode writes a node's directory as a whole, so that an interrupted run can be repeated.
+func (a *addition) addNode(ca *certificate, n node) error {
+	model := slices.Concat(a.old, a.known)[0]
+	secret, err := os.ReadFile(filepath.Join(a.dir, model.id, "cluster-secret"))
+	if err != nil {
+		return err
+	}
+	files, err := a.nodeFiles(ca, n, string(secret), rand.Text())
+	if err != nil {
+		return err
+	}
+	shared := maps.Clone(model.settings)
+	maps.DeleteFunc(shared, func(key, _ string) bool { return isNodeKey(key) })
+	shared["initAuthenticationUser"] = model.settings["initAuthenticationUser"] // also if it has been removed
+	files["broker.conf"], err = withSettings([]byte(files["broker.conf"]), shared)
+	if err != nil {
+		return err
+	}
+	unfinished := filepath.Join(a.dir, n.id+".tmp")
+	if err := os.RemoveAll(unfinished); err != nil {
+		return err
+	}
+	if err := writeFiles(unfinished, files); err != nil {
+		return err
+	}
+	return os.Rename(unfinished, filepath.Join(a.dir, n.id))
+}
+
+// grows reports whether a lone broker gets replicas.
+func (a *addition) grows() bool {
+	if len(a.old) == 0 || len(a.nodes) == 1 {
+		return false
+	}
+	settings := a.old[0].settings
+	return settings["enableControllerMode"] != "true" || settings["totalReplicas"] == "1"
+}
+
+// prepareLoneBroker writes grownConf, and gives admin.env any new name servers.
+func (a *addition) prepareLoneBroker() error {
+	lone := a.old[0]
+	var c conf
+	a.writeRole(&c, lone.node)
+	settings, err := config.ParseChange([]byte(c.String()))
+	if err != nil {
+		return err
+	}
+	text, err := withSettings(lone.text, settings)
+	if err == nil {
+		err = replaceFile(filepath.Join(a.dir, lone.id, grownConf), 0o600, text)
+	}
+	if err != nil || a.nameServers != nil {
+		return err
+	}
+	path := filepath.Join(a.dir, "admin.env")
+	before, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return replaceFile(path, 0o600, strings.Replace(string(before), exportNameServers(a.nodes[:1]), exportNameServers(a.nodes), 1))
+}
+
+func replaceFile(path string, mode os.FileMode, text string) error {
+	return sysio.Replace(sysio.OS{}, path, mode, func(f sysio.File) error {
+		_, err := f.WriteAt([]byte(text), 0)
+		return err
+	})
+}
+
+func (a *addition) printSteps(w io.Writer) {
+	fmt.Fprintf(w, "1. Copy the new files of %s to the same paths on its hosts, and give them to the broker's account:\n", a.brokerName)
+	var files []string
+	for i, n := range a.nodes {
+		copied, file := n.id, n.id+"/broker.conf"
+		if i == 0 && a.grows() {
+			file = n.id + "/" + grownConf
+			copied = file
+		}
+		fmt.Fprintf(w, "     %s   # to %s\n", a.shellPath(copied), n.host)
+		files = append(files, a.shellPath(file))
+	}
+	if !a.grows() {
+		fmt.Fprintf(w, "2. Start each node with its broker.conf, and run:\n     peregrine cluster add %s\n", shellQuote(a.brokerName))
+		return
+	}
+	fmt.Fprintf(w, "2. Run this, which says what to start and when:\n     . %s\n     peregrine cluster grow %s\n",
+		a.shellPath("admin.env"), strings.Join(files, " "))
+	fmt.Fprintf(w, "3. Rename %s to broker.conf, here and on its host.\n", files[0])
+}
