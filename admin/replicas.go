@@ -79,16 +79,20 @@ func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
 		if err != nil {
 			continue // its own row will have the error
 		}
-		if settings["enableControllerMode"] != "true" {
-			return ""
-		}
-		var cfg config.Config
-		cfg.ControllerAddr = settings["controllerAddr"]
-		cfg.ControllerDLegerPeers = settings["controllerDLegerPeers"]
-		addrs := cfg.Controllers()
-		return strings.Join(addrs[:min(len(addrs), config.ControllersMax)], ";")
+		return controllersIn(settings)
 	}
 	return ""
+}
+
+func controllersIn(settings map[string]string) string {
+	if settings["enableControllerMode"] != "true" {
+		return ""
+	}
+	var cfg config.Config
+	cfg.ControllerAddr = settings["controllerAddr"]
+	cfg.ControllerDLegerPeers = settings["controllerDLegerPeers"]
+	addrs := cfg.Controllers()
+	return strings.Join(addrs[:min(len(addrs), config.ControllersMax)], ";")
 }
 
 // addControllerMembers gives the members their ids in the controller, and adds the dead ones, which

@@ -27,7 +27,7 @@ func (c *Client) CheckSpreading(ctx context.Context, cluster, topic string) (fir
 		if configs[b] == nil {
 			continue // the route is outdated
 		}
-		if err := c.checkDrained(ctx, b, configs[b]); err != nil {
+		if err := c.checkDrained(ctx, b, configs[b], "a further broker"); err != nil {
 			return nil, err
 		}
 		first = configs[b]
@@ -35,10 +35,16 @@ func (c *Client) CheckSpreading(ctx context.Context, cluster, topic string) (fir
 	return first, nil
 }
 
-// checkDrained fails if an ordered topic has messages on b that a later one could overtake.
-func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicConfig) error {
+func isOrdered(config *wire.TopicConfig) bool {
+	kind := config.Attributes[TypeAttribute]
+	return kind == "FIFO" || kind == "LITE" || config.Order
+}
+
+// checkDrained fails if an ordered topic has messages on b that a later one could overtake. cause
+// names the change for the error.
+func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicConfig, cause string) error {
 	topic, kind := config.TopicName, config.Attributes[TypeAttribute]
-	if kind != "FIFO" && kind != "LITE" && !config.Order {
+	if !isOrdered(config) {
 		return nil
 	}
 	queues, err := c.QueuesOn(ctx, b, topic, 0)
@@ -46,7 +52,7 @@ func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicC
 	if err != nil || !wasUsed { // as after a creation that was interrupted
 		return err
 	}
-	const problem = "a further broker would break the order of topic %s: "
+	problem := cause + " would break the order of topic %s: "
 	if config.Perm&wire.PermWrite != 0 {
 		return fmt.Errorf(problem+`it is writable on %s; stop its producers, run "peregrine topic update %[1]s --perm r", `+
 			"and let its consumers finish; see docs/growing.md", topic, b.Name)

@@ -1,0 +1,176 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"peregrine/wire"
+)
+
+// CheckMayJoin fails unless a new broker name protects messages as an old one does, and has its
+// users. Only the latter can be cured by waiting.
+func (c *Client) CheckMayJoin(ctx context.Context, added, old Server) error {
+	stage, err := c.Retirement(ctx, added)
+	if err != nil {
+		return err
+	}
+	if stage != wire.InService {
+		return Refusef(`%s is %s; put it back with "peregrine cluster retire %[1]s --undo"`, added.Name, stage)
+	}
+	settings, err := c.SettingsOf(ctx, []Server{added, old}, nil)
+	if err != nil {
+		return err
+	}
+	for _, key := range []string{"authenticationEnabled", "authorizationEnabled", "enableLmq"} {
+		if settings[1][key] == "true" && settings[0][key] != "true" {
+			return Refusef("%s has %s=true, but %s does not; set it, and restart its nodes", old.Name, key, added.Name)
+		}
+	}
+	if settings[1]["authenticationEnabled"] != "true" {
+		return nil
+	}
+	users, err := Each([]Server{added, old}, func(b Server) ([]wire.UserInfo, error) { return c.Users(ctx, b, nil) })
+	if err != nil {
+		return err
+	}
+	for _, user := range users[1] {
+		if !slices.ContainsFunc(users[0], func(u wire.UserInfo) bool { return u.Username == user.Username }) {
+			return fmt.Errorf("%s lacks user %s of %s; see docs/apply.md", added.Name, user.Username, old.Name)
+		}
+	}
+	return nil
+}
+
+// SpreadPlan gives a broker name queues of topics that others have. It can be made and applied
+// again after any failure.
+type SpreadPlan struct {
+	Topics []string // sorted
+
+	client  *Client
+	to      Server
+	holders map[string][]Server // by topic, without to
+	present map[string]wire.TopicConfig
+	groups  GroupTable
+}
+
+// PlanSpread checks that the topics can spread from the others, or all of them if topics is nil.
+func (c *Client) PlanSpread(ctx context.Context, to Server, others []Server, topics []string) (_ *SpreadPlan, err error) {
+	p := &SpreadPlan{client: c, to: to, holders: map[string][]Server{}}
+	for _, b := range others {
+		table, err := c.TopicsOn(ctx, b, false)
+		if err != nil {
+			return nil, err
+		}
+		for name := range table {
+			p.holders[name] = append(p.holders[name], b)
+		}
+	}
+	if topics == nil {
+		topics = slices.Collect(maps.Keys(p.holders))
+	}
+	p.Topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	p.present, err = c.TopicsOn(ctx, to, false)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := Each(p.Topics, func(topic string) (any, error) { return nil, p.check(ctx, topic) }); err != nil {
+		return nil, err
+	}
+	p.groups, err = c.Groups(ctx, append([]Server{to}, others...))
+	return p, err
+}
+
+func (p *SpreadPlan) check(ctx context.Context, topic string) error {
+	if _, has := p.present[topic]; has {
+		return nil
+	}
+	existing, err := p.client.CheckSpreading(ctx, p.to.Cluster, topic)
+	switch {
+	case err != nil:
+		return err
+	case existing == nil || p.holders[topic] == nil:
+		return fmt.Errorf(`topic %s %w; see "peregrine topic list"`, topic, ErrNoTopic)
+	case existing.Mapping != nil:
+		return fmt.Errorf("topic %s is static, and cannot be spread; name the others with --topic", topic)
+	}
+	return nil
+}
+
+// Apply spreads one of p.Topics.
+func (p *SpreadPlan) Apply(ctx context.Context, topic string) error {
+	readers, err := p.prepareGroups(ctx, topic)
+	if err != nil {
+		return err
+	}
+	if _, has := p.present[topic]; !has {
+		if _, err := p.client.Only(p.to.Name).CreateTopic(ctx, topic, TopicOptions{}); err != nil {
+			return err
+		}
+	}
+	// A group without any offset there would count as new, and could skip what is sent before its
+	// first request. With an offset in one queue, it reads all of them from the start.
+	for _, group := range readers {
+		hasBegun, err := p.client.hasOffset(ctx, p.to, group, topic)
+		if err == nil && !hasBegun {
+			err = p.client.Commit(ctx, group, Queue{Broker: p.to, Topic: topic}, 0)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepareGroups copies those groups of a topic that p.to lacks, such as the ones that a broker has
+// created by itself. It returns the groups that have offsets.
+func (p *SpreadPlan) prepareGroups(ctx context.Context, topic string) (readers []string, _ error) {
+	for _, b := range p.holders[topic] {
+		groups, err := p.client.GroupsOf(ctx, b, topic)
+		if err != nil {
+			return nil, err
+		}
+		for name, configs := range p.groups {
+			config, exists := configs[b]
+			isReader := slices.Contains(groups, name) || config.Attributes["lite.bind.topic"] == topic
+			if !exists || !isReader || IsSystemGroup(name) || slices.Contains(readers, name) {
+				continue
+			}
+			if err := p.copyGroup(ctx, name, config); err != nil {
+				return nil, err
+			}
+			hasBegun, err := p.client.hasOffset(ctx, b, name, topic)
+			if err != nil {
+				return nil, err
+			}
+			if hasBegun {
+				readers = append(readers, name)
+			}
+		}
+	}
+	return readers, nil
+}
+
+func (p *SpreadPlan) copyGroup(ctx context.Context, name string, config wire.SubscriptionGroupConfig) (err error) {
+	if _, has := p.groups[name][p.to]; has {
+		return nil
+	}
+	p.groups[name][p.to] = config
+	config.Attributes, err = AttributeChanges(AttributeDifference(nil, config.Attributes))
+	if err != nil {
+		return err
+	}
+	return p.client.PutGroup(ctx, p.to, config)
+}
+
+// hasOffset reports whether a group has committed in any queue of a topic on b.
+func (c *Client) hasOffset(ctx context.Context, b Server, group, topic string) (bool, error) {
+	queues, err := c.QueuesOn(ctx, b, topic, 0)
+	for _, q := range queues {
+		if offset, err := c.Committed(ctx, group, q); err != nil || offset != NoOffset {
+			return err == nil, err
+		}
+	}
+	return false, err
+}

@@ -1,0 +1,119 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/plural"
+)
+
+// groupReplicas is the usual size of a group under a controller.
+const groupReplicas = 3
+
+// addition is one run of "cluster add".
+type addition struct {
+	procedure
+	topics    []string
+	allTopics bool
+
+	master admin.Server
+	others []admin.Server
+}
+
+func (a *app) addCommand() *cobra.Command {
+	d := &addition{procedure: procedure{app: a}}
+	cmd := d.newCommand("add NAME", "Wait until a new broker name is ready, and spread topics to it", d.run)
+	cmd.Long = "Wait until all replicas of a new broker name are in sync and it has the cluster's users. Then give it\n" +
+		"queues of the topics that you name. Repeat the command after an interruption."
+	cmd.Flags().StringArrayVar(&d.topics, "topic", nil, "spread this `TOPIC` to it; repeatable")
+	cmd.Flags().BoolVar(&d.allTopics, "all-topics", false, "spread all topics to it")
+	cmd.MarkFlagsMutuallyExclusive("topic", "all-topics")
+	return cmd
+}
+
+func (d *addition) run(ctx context.Context, args []string) error {
+	d.name = args[0]
+	if _, err := d.Brokers(ctx); err != nil { // a wrong address must not look like a wait
+		return err
+	}
+	if err := d.await(ctx, d.checkReady); err != nil {
+		return err
+	}
+	d.report("ready", "is ready for topics")
+	if d.topics == nil && !d.allTopics {
+		return nil
+	}
+	plan, err := d.PlanSpread(ctx, d.master, d.others, d.topics)
+	if err != nil {
+		return fmt.Errorf("%w; nothing was changed", err)
+	}
+	for _, topic := range plan.Topics {
+		if err := plan.Apply(ctx, topic); err != nil {
+			return fmt.Errorf("spreading topic %s: %w; run the command again to continue", topic, err)
+		}
+		d.done("spread", "topic", topic, []admin.Server{d.master})
+		_ = d.out.Flush() // the last Flush repeats the error
+	}
+	return nil
+}
+
+func (d *addition) checkReady(ctx context.Context) (err error) {
+	d.master, d.others, err = d.MasterAndOthers(ctx, d.name)
+	if err != nil {
+		return err
+	}
+	if len(d.others) == 0 {
+		return admin.Refusef("%s is the only broker name of cluster %s; check its brokerClusterName", d.name, d.master.Cluster)
+	}
+	settings, err := d.Settings(ctx, d.master)
+	if err != nil {
+		return err
+	}
+	// Unless it is set, totalReplicas is the number of controllers, which may be five.
+	if _, err := d.checkInSync(ctx, min(int(admin.FirstNumber(settings["totalReplicas"])), groupReplicas)); err != nil {
+		return err
+	}
+	if err := d.checkHealth(ctx); err != nil {
+		return err
+	}
+	return d.CheckMayJoin(ctx, d.master, d.others[0])
+}
+
+// checkInSync returns the replicas of the name, once enough of them are in sync. Until then, its
+// error says how far the others lag.
+func (p *procedure) checkInSync(ctx context.Context, wanted int) (*admin.ReplicaSet, error) {
+	sets, err := p.Only(p.name).ReplicaSets(ctx, true)
+	if err != nil {
+		return nil, fmt.Errorf("%s has no master yet (%w)", p.name, err)
+	}
+	set := sets[0]
+	if set.Master() == nil {
+		return nil, fmt.Errorf("no master of %s responds", p.name)
+	}
+	if int(set.Master().InSync) >= wanted {
+		return set, set.ControllerErr
+	}
+	text := fmt.Sprintf("%s has %d of %s in sync", p.name, set.Master().InSync, plural.Count(wanted, "replica"))
+	for _, member := range set.Members {
+		if member.Lag != nil {
+			text += fmt.Sprintf("; %s lags by %d MiB", member.Addr, *member.Lag>>20)
+		}
+		if member.Error != "" {
+			text += fmt.Sprintf("; %s: %s", member.Addr, member.Error)
+		}
+	}
+	return nil, errors.New(text)
+}
+
+// checkHealth is "peregrine health" for the name. A disk counts only if its broker reports a fault.
+func (p *procedure) checkHealth(ctx context.Context) error {
+	scoped := *p.app
+	scoped.Client = p.Only(p.name)
+	h := health{app: &scoped, brokersMin: 1, copiesMin: 2, diskPercentMax: 100, skewMax: 2 * time.Second}
+	return verdict(h.check(ctx))
+}

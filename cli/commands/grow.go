@@ -1,0 +1,238 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/config"
+)
+
+// replicaKeys must be the same on all replicas. Otherwise one cannot follow, or as the master it
+// deletes, refuses or exposes messages that the lone broker did not. It is read-only.
+var replicaKeys = []string{"brokerClusterName", "brokerName", "mappedFileSizeCommitLog", "maxMessageSize", "messageDelayLevel",
+	"fileReservedTime", "cleanFileForciblyEnable", "flushDiskType", "enableLmq", "timerWheelEnable", "authenticationEnabled",
+	"authorizationEnabled", "tls.server.mode", "peregrine.tier"}
+
+// growth is one run of "cluster grow".
+type growth struct {
+	procedure
+	nodes   []plannedNode // the lone broker first
+	loneEnd int64         // of its log, when this run last saw it alone
+}
+
+// plannedNode is a replica as its broker.conf describes it.
+type plannedNode struct {
+	admin.Server
+	path     string
+	config   *config.Config
+	settings map[string]string
+}
+
+func (a *app) growCommand() *cobra.Command {
+	g := &growth{procedure: procedure{app: a}}
+	cmd := g.newCommand("grow FILE FILE FILE", "Turn a lone broker into three replicas", g.run)
+	cmd.Long = "Check the broker.conf files of three replicas against a lone broker, whose own new file is the first.\n" +
+		"Then say what to start and to restart, and wait until all three have its messages. The command\n" +
+		"changes nothing itself. Repeat it after an interruption."
+	cmd.Flags().StringVar(&a.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")
+	return cmd
+}
+
+func (g *growth) run(ctx context.Context, paths []string) error {
+	for _, path := range paths {
+		node, err := readPlannedNode(path)
+		if err == nil {
+			err = node.checkBeside(g.nodes)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+		g.nodes = append(g.nodes, node)
+	}
+	g.name = g.nodes[0].Name
+	if err := g.checkInContext(ctx, g.nodes[0].Addr); err != nil {
+		return err
+	}
+	if err := g.await(ctx, g.nextStep); err != nil {
+		return err
+	}
+	g.report("grown", "has three replicas in sync, and keeps two copies of what it acknowledges")
+	return nil
+}
+
+func readPlannedNode(path string) (plannedNode, error) {
+	// The environment of this command is not that of the node.
+	arguments := config.Arguments{Flags: map[string]string{"config": path}}
+	c, _, err := arguments.Load(func(string) string { return "" }, os.ReadFile)
+	if err != nil {
+		return plannedNode{}, err
+	}
+	node := plannedNode{path: path, config: c, settings: map[string]string{}}
+	node.Server = admin.Server{Name: c.BrokerName, Addr: c.Advertise}
+	if _, _, err := net.SplitHostPort(c.Advertise); err != nil {
+		node.Addr = net.JoinHostPort(cmp.Or(c.Advertise, c.BrokerIP1), strconv.Itoa(c.ListenPort))
+	}
+	for _, key := range config.Keys() {
+		node.settings[key.Name] = key.Get(c)
+	}
+	return node, nil
+}
+
+// checkBeside fails unless n can form a group with the earlier nodes.
+func (n plannedNode) checkBeside(earlier []plannedNode) error {
+	switch c := n.config; {
+	case !c.EnableControllerMode:
+		return admin.Refusef("it lacks enableControllerMode=true; see docs/growing.md")
+	case c.BrokerIP1 == "" && c.Advertise == "":
+		return admin.Refusef("it does not say where the node is; set brokerIP1")
+	case c.AsyncLearner || c.SyncFromLastFile:
+		return admin.Refusef("with asyncLearner or syncFromLastFile, a replica cannot stand in for the master; remove that key")
+	case c.Copies().Total != groupReplicas:
+		return admin.Refusef("the first election must wait for all three replicas, or an empty one could win; set totalReplicas=3")
+	}
+	for _, other := range earlier {
+		sameControllers := slices.Equal(slices.Sorted(slices.Values(n.config.Controllers())),
+			slices.Sorted(slices.Values(other.config.Controllers())))
+		bothRunOne := n.config.EnableControllerInNamesrv && other.config.EnableControllerInNamesrv
+		switch {
+		case n.Addr == other.Addr:
+			return admin.Refusef("%s has the address %s too; give each node its own", other.path, n.Addr)
+		case !sameControllers:
+			return admin.Refusef("%s names other controllers; give all files the same ones", other.path)
+		case bothRunOne && n.config.ControllerDLegerSelfId == other.config.ControllerDLegerSelfId:
+			return admin.Refusef("%s has the same controllerDLegerSelfId; give each node its own", other.path)
+		}
+	}
+	return nil
+}
+
+// checkAgrees fails unless the file has the values with which a broker runs.
+func (n plannedNode) checkAgrees(b admin.Server, running map[string]string, keys ...string) error {
+	for _, key := range keys {
+		if n.settings[key] != running[key] {
+			return admin.Refusef("%s has %s=%s, but %s runs with %s; make them agree", n.path, key,
+				config.Redact(key, n.settings[key]), b, config.Redact(key, running[key]))
+		}
+	}
+	return nil
+}
+
+// nextStep returns what the operator or the replicas have yet to do.
+func (g *growth) nextStep(ctx context.Context) error {
+	lone := g.nodes[0]
+	running, err := g.Settings(ctx, lone.Server)
+	if err != nil {
+		return err
+	}
+	for _, node := range g.nodes {
+		if err := node.checkAgrees(lone.Server, running, replicaKeys...); err != nil {
+			return err
+		}
+	}
+	// With another directory, it would come back empty.
+	if err := lone.checkAgrees(lone.Server, running, "storePathRootDir", "storePathCommitLog"); err != nil {
+		return err
+	}
+	if running["enableControllerMode"] != "true" {
+		return g.prepareRestart(ctx)
+	}
+	if err := g.checkCopied(ctx); err != nil {
+		return err
+	}
+	if admin.FirstNumber(running["minInSyncReplicas"]) < 2 {
+		return fmt.Errorf("all replicas have the log; restart %s with %s and without minInSyncReplicas=1, which fails no send",
+			lone.Addr, lone.path)
+	}
+	return g.checkHealth(ctx)
+}
+
+// prepareRestart always returns an error, which asks for the restart once that is safe.
+func (g *growth) prepareRestart(ctx context.Context) (err error) {
+	lone := g.nodes[0]
+	replicas, err := g.Only(g.name).Replicas(ctx)
+	if err != nil {
+		return err
+	}
+	for _, b := range replicas {
+		if b.Addr != lone.Addr {
+			return admin.Refusef("%s is not alone: %s is registered too; stop that one", lone.Addr, b)
+		}
+	}
+	for _, node := range g.nodes[1:] {
+		if err := g.checkEmpty(ctx, node); err != nil {
+			return err
+		}
+	}
+	end, err := g.logEnd(ctx, lone.Server)
+	if err != nil {
+		return err
+	}
+	g.loneEnd = end
+	// Without that argument, sends would fail until a slave had copied the whole log.
+	return fmt.Errorf("restart %s now, with %s and the further argument minInSyncReplicas=1; sends fail until it is back",
+		lone.Addr, lone.path)
+}
+
+func (g *growth) checkStarted(node plannedNode) error {
+	if err := g.ConnectAll([]admin.Server{node.Server}); err != nil {
+		return fmt.Errorf("start %s with %s and an empty store (%w)", node.Addr, node.path, err)
+	}
+	return nil
+}
+
+func (g *growth) checkEmpty(ctx context.Context, node plannedNode) error {
+	if err := g.checkStarted(node); err != nil {
+		return err
+	}
+	running, err := g.Settings(ctx, node.Server)
+	if admin.IsDenied(err) {
+		return fmt.Errorf("%w; a new node knows only its initAuthenticationUser, so use that one or --as-node", err)
+	} else if err != nil {
+		return err
+	}
+	if err := node.checkAgrees(node.Server, running, append([]string{"enableControllerMode"}, replicaKeys...)...); err != nil {
+		return err
+	}
+	end, err := g.logEnd(ctx, node.Server)
+	if end > 0 {
+		return admin.Refusef("%s has a log of its own, with which it could win the election; start it with an empty store", node.Addr)
+	}
+	return err
+}
+
+func (g *growth) logEnd(ctx context.Context, b admin.Server) (int64, error) {
+	info, err := g.RuntimeInfo(ctx, b)
+	return int64(admin.FirstNumber(info["commitLogMaxOffset"])), err
+}
+
+// checkCopied succeeds once all three are in the SyncStateSet. The lone broker joins only a master
+// whose log continues its own, so they then have its messages.
+func (g *growth) checkCopied(ctx context.Context) error {
+	for _, node := range g.nodes[1:] {
+		if err := g.checkStarted(node); err != nil {
+			return err
+		}
+	}
+	set, err := g.checkInSync(ctx, groupReplicas)
+	if err != nil {
+		return err
+	}
+	for _, node := range g.nodes {
+		if !slices.ContainsFunc(set.Members, func(s admin.ReplicaStatus) bool { return s.Addr == node.Addr && !s.OutOfSync }) {
+			return fmt.Errorf("%s is not in the SyncStateSet yet", node.Addr)
+		}
+	}
+	if end := set.Master().End; end < g.loneEnd {
+		return admin.Refusef("the group's log ends at %d, but that of the lone broker ended at %d; stop all three, and check its store",
+			end, g.loneEnd)
+	}
+	return nil
+}

@@ -1,0 +1,36 @@
+//go:build integration
+
+package interop
+
+import "testing"
+
+func TestAddChecksAllTopicsFirst(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	for _, line := range []string{"topic create A -q 2 -b p1", "topic create F -b p1 --type fifo", "group create G --retries 3 -b p1",
+		"produce A a", "produce F a"} {
+		c.ok(line)
+	}
+	c.becomes("topic describe F", "messages", "1")
+	c.becomes("consume A -g G", "body", "a")
+	c.fails("cluster add p3 --wait 0s", "p3 is not registered")
+	c.fails("cluster add p2 --topic A --topic Missing", "does not exist")
+	c.fails("cluster add p2 --all-topics", "would break the order of topic F")
+	c.is("topic list -b p2", "topic", "")
+
+	// A group that is offline must not skip what the new queues get meanwhile.
+	c.is("cluster add p2 --topic A", "action", "ready spread")
+	c.ok("produce A b c -b p2 -q 1")
+	c.becomes("group list -b p2", "group,lag", "G,2")
+	c.is("group describe G -b p2", "retries", "3")
+	c.ok("produce A d -b p2 -q 0")
+	c.becomes("group list -b p2", "lag", "3")
+	c.ok("consume A -g G")
+	c.ok("cluster add p2 --topic A")
+	c.is("group list -b p2", "lag", "0")
+
+	c.stopsAt("cluster retire p2 --yes --wait 0s", "not finished")
+	c.fails("cluster add p2", "p2 is retiring")
+	newReplica(t, false, conf{"namesrvAddr": c.namesrv}).start()
+	c.stopsAt("cluster add broker-a", "p1 has enableLmq=true")
+}

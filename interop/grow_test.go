@@ -1,0 +1,56 @@
+//go:build integration
+
+package interop
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+const growCommand = "cluster grow n0/replica.conf n1/broker.conf n2/broker.conf"
+
+// addNodes runs "security add" for three replicas of a name, and returns them. The new ones get the
+// numbers from next on, and are not started.
+func (k *lockedDown) addNodes(name string, next int, all ...*replica) []*replica {
+	for ; len(all) < 3; next++ {
+		port, err := freePorts(-2, 1, 2, 3, 4, 5)
+		must(k.t, err)
+		all = append(all, &replica{t: k.t, dir: fmt.Sprint(k.dir, "/n", next), host: loopback, ports: brokerPorts{broker: port},
+			security: k.admin})
+	}
+	k.run(fmt.Sprintf("security add . --broker-name %s --hosts %s,%s,%s", name, all[0].addr(), all[1].addr(), all[2].addr()), "")
+	return all
+}
+
+func TestGrowChecksFirst(t *testing.T) {
+	t.Parallel()
+	k := startLockedDown(t, 1)
+	nodes := k.addNodes("broker-a", 1, k.replicas[0])
+	const once = growCommand + " --wait 0s; test $? = 1"
+	k.run(strings.Replace(once, "replica.conf", "broker.conf", 1), "lacks enableControllerMode")
+	k.run(strings.Replace(once, "n2", "n1", 1), "has the address")
+	for _, c := range [][3]string{
+		{"n0/replica.conf", "storePathRootDir=/elsewhere", "runs with " + nodes[0].store()},
+		{"n1/broker.conf", "fileReservedTime=1", "has fileReservedTime=1"},
+		{"n1/broker.conf", "totalReplicas=2", "an empty one could win"},
+		{"n2/broker.conf", "syncFromLastFile=true", "cannot stand in"},
+		{"n2/broker.conf", "controllerDLegerSelfId=n1", "the same controllerDLegerSelfId"},
+	} {
+		text, err := os.ReadFile(k.dir + "/" + c[0])
+		must(t, err)
+		must(t, os.WriteFile(k.dir+"/wrong.conf", append(text, c[1]...), 0o600))
+		k.run(strings.Replace(once, c[0], "wrong.conf", 1), c[2])
+	}
+	k.run(once, "start "+nodes[1].addr())
+
+	// The node has been tried out alone.
+	trial, _ := launch(t, nodes[1].dir, nil, "-c", "broker.conf", "enableControllerMode=false", "enableControllerInNamesrv=false",
+		"namesrvAddr=")
+	nodes[1].createTopic("Trial", 1)
+	stopCleanly(t, trial)
+	k.launch(nodes[1])
+	k.run(once, "has a log of its own")
+	k.run("cluster grow --as-node n0/broker.conf"+strings.TrimPrefix(once, "cluster grow"), "has a log of its own")
+}
