@@ -5,10 +5,12 @@ package interop
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -31,6 +33,10 @@ type manifest struct {
 		PublishUnready bool   `yaml:"publishNotReadyAddresses"`
 		Selector       struct {
 			Match conf `yaml:"matchLabels"`
+			Rules []struct {
+				Key, Operator string
+				Values        []string
+			} `yaml:"matchExpressions"`
 			Plain conf `yaml:",inline"`
 		}
 		Ports []struct {
@@ -38,7 +44,7 @@ type manifest struct {
 			Target string `yaml:"targetPort"`
 		}
 		Template struct {
-			Metadata struct{ Labels conf }
+			Metadata struct{ Labels, Annotations conf }
 			Spec     podSpec
 		}
 	}
@@ -165,5 +171,41 @@ spreadBy: ""`)
 	}
 	if grace := objects["StatefulSet/peregrine"].Spec.Template.Spec.GraceSeconds; grace != 130 {
 		t.Errorf("a pod is killed after %d s", grace)
+	}
+}
+
+func TestChartTakesANumberOfBrokerNames(t *testing.T) {
+	one, three := renderChart(t, ""), renderChart(t, "brokerNames: 3")
+	for name, object := range one {
+		if !reflect.DeepEqual(object, three[name]) {
+			t.Errorf("further names change %s, which may restart pods", name)
+		}
+	}
+	if len(three) != len(one)+2*3 {
+		t.Errorf("want three objects for each further name: %v", slices.Collect(maps.Keys(three)))
+	}
+	set := three["StatefulSet/peregrine-c"].Spec
+	labels := merged(three["Service/peregrine"].Spec.Selector.Plain, conf{"peregrine/broker": "broker-c"})
+	if !maps.Equal(set.Template.Metadata.Labels, labels) || !maps.Equal(set.Selector.Match, labels) {
+		t.Errorf("the labels are %v, and the selector is %v", set.Template.Metadata.Labels, set.Selector.Match)
+	}
+	// Kubernetes evicts no pod that two budgets select.
+	rules := conf{"peregrine": "[{peregrine/broker DoesNotExist []}]", "peregrine-c": "[{peregrine/broker In [broker-c]}]"}
+	for name, want := range rules {
+		if got := fmt.Sprint(three["PodDisruptionBudget/"+name].Spec.Selector.Rules); got != want {
+			t.Errorf("the budget %s selects %s", name, got)
+		}
+	}
+
+	file := filepath.Join(t.TempDir(), "broker.conf")
+	text := three["ConfigMap/"+set.Template.Spec.Volumes[0].ConfigMap.Name].Data["peregrine-c-1.conf"]
+	must(t, os.WriteFile(file, []byte(text), 0o644))
+	printed := adminOf(t, "")("serve", "-p", "-c", file)
+	domain := "." + set.ServiceName + chartDomain
+	for _, want := range []string{"brokerName=broker-c", "enableControllerInNamesrv=false", "controllerAddr=peregrine-0" + domain,
+		"namesrvAddr=peregrine-0" + domain, "peregrine.haAllow=peregrine-c-0" + domain} {
+		if !strings.Contains(printed, want) || strings.Contains(printed, "warning") {
+			t.Errorf("the configuration lacks %s, or has a warning: %.500s", want, printed)
+		}
 	}
 }

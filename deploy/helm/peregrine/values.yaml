@@ -5,7 +5,12 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
+# The first broker name. Its three pods also run the name servers and the controllers.
 brokerName: broker-a
+
+# The number of broker names, up to 26. The further ones are broker-b, broker-c and so on, with three pods each.
+# Run "peregrine cluster retire" for the last one before you lower it.
+brokerNames: 1
 
 # Further keys of broker.conf, such as flushDiskType: SYNC_FLUSH. A change restarts the pods in turn.
 config: {}
@@ -42,12 +47,12 @@ persistence:
   storageClass: ""
 
 networkPolicy:
-  # Closes all ports but 8080 and 8081 to everyone except the three pods.
+  # Closes all ports but 8080 and 8081 to everyone except the pods.
   enabled: true
   # NetworkPolicy peers that may also reach the name server, broker and HTTP ports: admin tools and Prometheus.
   adminFrom: []
 
-# Each pod needs a value of this node label to itself. Empty lets them share a node, for trials.
+# Each pod of a broker name needs a value of this node label to itself. Empty lets them share a node, for trials.
 spreadBy: kubernetes.io/hostname
 
 resources:

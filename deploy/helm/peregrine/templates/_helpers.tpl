@@ -9,6 +9,34 @@ app.kubernetes.io/name: peregrine
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{/* The broker names as a YAML list, each with the name of its StatefulSet. */}}
+{{- define "peregrine.brokers" -}}
+{{- $count := hasKey .Values "brokerNames" | ternary .Values.brokerNames 1 | int }}{{/* --reuse-values may lack it */}}
+{{- if or (lt $count 1) (gt $count 26) }}
+  {{- fail "brokerNames must be a number from 1 to 26" }}
+{{- end }}
+- {name: {{ .Values.brokerName | quote }}, set: {{ include "peregrine.name" . }}, further: false}
+{{- range $letter := slice (splitList "" "abcdefghijklmnopqrstuvwxyz") 1 $count }}
+  {{- if eq (print "broker-" $letter) (toString $.Values.brokerName) }}
+    {{- fail (printf "brokerName must not be broker-%s, which is one of the further names" $letter) }}
+  {{- end }}
+- {name: broker-{{ $letter }}, set: {{ include "peregrine.name" $ | trunc 50 }}-{{ $letter }}, further: true}
+{{- end }}
+{{- end }}
+
+{{/*
+Narrows a selector to the pods of one of peregrine.brokers. Those of the first have no label of their own, because the selector of
+an existing StatefulSet cannot change.
+*/}}
+{{- define "peregrine.ofBroker" -}}
+matchExpressions:
+  {{- if .further }}
+  - {key: peregrine/broker, operator: In, values: [{{ .name }}]}
+  {{- else }}
+  - {key: peregrine/broker, operator: DoesNotExist}
+  {{- end }}
+{{- end }}
+
 {{- define "peregrine.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
 labels:

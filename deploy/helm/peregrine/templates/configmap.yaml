@@ -1,27 +1,41 @@
+{{- /* It takes the chart's context with one of peregrine.brokers as .broker. */}}
+{{- define "peregrine.configMap" }}
 {{- $name := include "peregrine.name" . }}
+{{- $broker := .broker }}
+{{- $domain := printf "%s-pods.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $hosts := list }}
+{{- $first := list }}
 {{- $controllers := list }}
 {{- range $i := until 3 }}
-  {{- $host := printf "%s-%d.%s-pods.%s.svc.%s" $name $i $name $.Release.Namespace $.Values.clusterDomain }}
-  {{- $hosts = append $hosts $host }}
-  {{- $controllers = append $controllers (printf "n%d-%s:9878" $i $host) }}
+  {{- $hosts = append $hosts (printf "%s-%d.%s" $broker.set $i $domain) }}
+  {{- $first = append $first (printf "%s-%d.%s" $name $i $domain) }}
+  {{- $controllers = append $controllers (printf "n%d-%s:9878" $i (last $first)) }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}
-  {{- include "peregrine.metadata" . | nindent 2 }}
+  name: {{ $broker.set }}
+  {{- include "peregrine.metadata" $ | nindent 2 }}
 data:
   {{- range $i, $host := $hosts }}
-  {{ $name }}-{{ $i }}.conf: |
-    brokerName={{ $.Values.brokerName }}
+  {{ $broker.set }}-{{ $i }}.conf: |
+    brokerName={{ $broker.name }}
     enableControllerMode=true
+    {{- if $broker.further }}
+    controllerAddr={{ join ":9878;" $first }}:9878
+    totalReplicas=3
+    brokerHeartbeatInterval=500
+    controllerHeartBeatTimeoutMills=3000
+    peregrine.namesrvListen=off
+    namesrvAddr={{ join ":9876;" $first }}:9876
+    {{- else }}
     enableControllerInNamesrv=true
     controllerDLegerGroup={{ $name }}
     controllerDLegerPeers={{ join ";" $controllers }}
     controllerDLegerSelfId=n{{ $i }}
     peregrine.namesrvListen=9876
     namesrvAddr=127.0.0.1:9876{{ range without $hosts $host }};{{ . }}:9876{{ end }}
+    {{- end }}
     peregrine.haAllow={{ join "," $hosts }}
     peregrine.grpcListen=8081
     peregrine.grpcAdvertise={{ include "peregrine.clientHost" $ }}:8081
@@ -42,3 +56,9 @@ data:
     {{ $key }}={{ kindIs "string" $value | ternary $value (toJson $value) }}
     {{- end }}
   {{- end }}
+{{- end }}
+
+{{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
+---
+{{- include "peregrine.configMap" (set (omit $ "broker") "broker" $broker) }}
+{{- end }}

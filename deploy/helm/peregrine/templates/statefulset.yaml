@@ -1,11 +1,14 @@
 {{- $name := include "peregrine.name" . }}
+{{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
+{{- with $ }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ $broker.set }}
   {{- include "peregrine.metadata" . | nindent 2 }}
 spec:
-  # The members of a controller group are fixed.
+  # The configuration names three pods. To grow, raise brokerNames.
   replicas: 3
   serviceName: {{ $name }}-pods
   # No pod becomes ready alone, so they must start together. Updates still take one at a time.
@@ -14,11 +17,17 @@ spec:
     type: RollingUpdate
   selector:
     matchLabels: {{- include "peregrine.selector" . | nindent 6 }}
+      {{- if $broker.further }}
+      peregrine/broker: {{ $broker.name }}
+      {{- end }}
   template:
     metadata:
       labels: {{- include "peregrine.selector" . | nindent 8 }}
+        {{- if $broker.further }}
+        peregrine/broker: {{ $broker.name }}
+        {{- end }}
       annotations:
-        checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum | quote }}
+        checksum/config: {{ include "peregrine.configMap" (set (omit $ "broker") "broker" $broker) | sha256sum | quote }}
         kubectl.kubernetes.io/default-container: peregrine
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -37,6 +46,7 @@ spec:
             - topologyKey: {{ . }}
               labelSelector:
                 matchLabels: {{- include "peregrine.selector" $ | nindent 18 }}
+                {{- include "peregrine.ofBroker" $broker | nindent 16 }}
       {{- end }}
       securityContext:
         runAsNonRoot: true
@@ -111,7 +121,7 @@ spec:
       volumes:
         - name: pods
           configMap:
-            name: {{ $name }}
+            name: {{ $broker.set }}
         - name: merged
           emptyDir:
             medium: Memory
@@ -141,3 +151,5 @@ spec:
         resources:
           requests:
             storage: {{ .Values.persistence.size }}
+{{- end }}
+{{- end }}
