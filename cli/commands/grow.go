@@ -148,8 +148,8 @@ func (g *growth) nextStep(ctx context.Context) error {
 		return err
 	}
 	if admin.FirstNumber(running["minInSyncReplicas"]) < 2 {
-		return fmt.Errorf("all replicas have the log; restart %s with %s and without minInSyncReplicas=1, which fails no send",
-			lone.Addr, lone.path)
+		return fmt.Errorf("all replicas have the log; give the clients the addresses of all three, "+
+			"and then restart %s with %s and without minInSyncReplicas=1", lone.Addr, lone.path)
 	}
 	return g.checkHealth(ctx)
 }

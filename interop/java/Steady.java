@@ -4,6 +4,8 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Scanner;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
@@ -32,7 +34,8 @@ import org.apache.rocketmq.remoting.RPCHook;
 
 /**
  * Steady traffic of the Remoting client and the gRPC SDK, both at their default settings. Each has a producer for every topic, and
- * consumes what both send. A line on stdin stops the producers. check_steady.go judges the events.
+ * consumes what both send. The lines "pause" and "resume" on stdin are for the FIFO producers, and any other stops all producers.
+ * check_steady.go judges the events.
  *
  * <p>Usage: Steady.java namesrv=LIST endpoint=LIST [user=NAME password=TEXT]
  */
@@ -43,6 +46,8 @@ public final class Steady {
     /** The tags that the messages of each topic get in turn. They say what is done with the message. */
     private static final Map<String, List<String>> TAGS = Map.of("plain", List.of("send"), "fifo", List.of("send"),
         "transaction", List.of("commit", "rollback", "check"), "timer", List.of("send", "send", "recall"));
+    private static final int FIFO_PRODUCERS = 2;
+    private static final Semaphore FIFO_SENDS = new Semaphore(FIFO_PRODUCERS, true);
     private static volatile boolean stopping;
 
     interface Sender {
@@ -81,7 +86,7 @@ public final class Steady {
         }
         producers.forEach(Thread::start);
         emit("ready", "", "", "");
-        System.in.read();
+        awaitStop();
         stopping = true;
         for (Thread producer : producers) {
             producer.join();
@@ -90,9 +95,25 @@ public final class Steady {
         Thread.sleep(Long.MAX_VALUE);
     }
 
+    private static void awaitStop() {
+        for (Scanner lines = new Scanner(System.in); lines.hasNextLine();) {
+            String line = lines.nextLine();
+            if (line.equals("pause")) {
+                FIFO_SENDS.acquireUninterruptibly(FIFO_PRODUCERS);
+                emit("paused", "", "", "");
+            } else if (line.equals("resume")) {
+                FIFO_SENDS.release(FIFO_PRODUCERS);
+            } else {
+                return;
+            }
+        }
+    }
+
     private static void produce(String producer, String topic, Sender sender) {
         List<String> tags = TAGS.get(topic);
+        Semaphore sends = topic.equals("fifo") ? FIFO_SENDS : new Semaphore(1);
         for (int n = 0; !stopping; n++) {
+            sends.acquireUninterruptibly();
             String id = producer + "/" + n;
             String tag = tags.get(n % tags.size());
             String group = topic.equals("fifo") ? producer + "/g" + n % MESSAGE_GROUPS : "";
@@ -105,6 +126,7 @@ public final class Steady {
             }
             long ms = (System.nanoTime() - began) / 1_000_000;
             emit("sent", producer, id, String.format(",\"tags\":\"%s\",\"group\":\"%s\",\"ms\":%d,\"error\":\"%s\"", tag, group, ms, error));
+            sends.release();
             LockSupport.parkNanos(100_000_000);
         }
     }
