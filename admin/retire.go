@@ -31,7 +31,7 @@ func (c *Client) Only(name string) *Client {
 }
 
 // MasterAndOthers returns the master of a broker name, and those of the other names in its cluster.
-// It fails if one of them has only slaves, whose tables may be behind.
+// It fails if one of them is down or has only slaves, whose tables may be behind.
 func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Server, others []Server, _ error) {
 	all, err := c.Brokers(ctx)
 	if err != nil {
@@ -50,7 +50,11 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 			others = append(others, b)
 		}
 	}
-	return all[i], others, nil
+	census, err := c.TakeCensus(ctx)
+	if len(census.Absent) > 0 {
+		err = fmt.Errorf("broker %s is down, so its topics and groups cannot be checked; start it", census.Absent[0])
+	}
+	return all[i], others, err
 }
 
 // Retirement returns the stage of a broker name, as one of its replicas knows it.

@@ -35,7 +35,7 @@ func TestGrowAddAndRetireUnderLoad(t *testing.T) {
 		"user create app --password-file admin-password", "acl grant app 'topic:*' 'group:*' --actions pub,sub"} {
 		b.run(line, "")
 	}
-	// The clients cannot be given further endpoints while they run, so they have all from the start.
+	// The clients cannot get further endpoints while they run, so they have all from the start.
 	b.replicas = b.addNodes("broker-a", 1, b.replicas[0])
 	var endpoints []string
 	for _, r := range b.replicas {
@@ -129,15 +129,6 @@ func (b *runbook) grow() {
 	})
 }
 
-// copyDefinitions gives broker-b the users and groups of broker-a.
-func (b *runbook) copyDefinitions() {
-	b.run("cluster export -b broker-a | sed '/^topics:/,/^groups:/c groups:' > definitions.yaml", "")
-	for _, user := range []string{"app", "billing"} {
-		b.run("user create "+user+" -b broker-b --password-file admin-password", "")
-	}
-	b.run("apply -f definitions.yaml -b broker-b --yes", "")
-}
-
 func (b *runbook) add() {
 	const add = "cluster add broker-b --topic plain --topic transaction --topic timer"
 	b.second = b.addNodes("broker-b", 3)
@@ -146,7 +137,6 @@ func (b *runbook) add() {
 		b.launch(r)
 	}
 	b.run("health -b broker-b --max-disk 100 --min-in-sync 3", "")
-	b.copyDefinitions()
 	master := b.secondMaster()
 	master.kill()
 	b.begin(add).says("2 of 3 replicas in sync").kill()

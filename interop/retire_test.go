@@ -112,5 +112,7 @@ func TestRetirementSurvivesACrash(t *testing.T) {
 	b.stop()
 	c.becomes("cluster", "broker", "broker-a")
 	c.fails(retire+"0s", "pass --stopped")
+	c.fails("cluster retire broker-a", "broker b is down")
 	c.is(retire+"0s --stopped", "action", "removed")
+	c.ok("topic create U")
 }

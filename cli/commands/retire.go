@@ -263,6 +263,11 @@ func (r *retirement) remove(ctx context.Context) error {
 		if addrs := info.BrokerAddrTable[r.name].BrokerAddrs; len(addrs) > 0 {
 			return fmt.Errorf("stop the nodes of %s now: %s", r.name, strings.Join(slices.Sorted(maps.Values(addrs)), ", "))
 		}
+		// Otherwise peregrine's name server would report it as down to every later command.
+		h := wire.BrokerNameRequestHeader{BrokerName: r.name}
+		if _, err := r.Call(ctx, server, wire.RequestWipeWritePermOfBroker, h, nil); err != nil {
+			return err
+		}
 	}
 	if r.controllers != "" {
 		if err := r.ForgetBroker(ctx, r.controllers, r.cluster, r.name); err != nil {
