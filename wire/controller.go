@@ -97,6 +97,8 @@ type RegisterBrokerToControllerRequestHeader struct {
 	// HeartbeatTimeoutMillis is peregrine's addition. It tells a controller that has just started
 	// how long to wait for the broker's first heartbeat.
 	HeartbeatTimeoutMillis int64 `wire:"heartbeatTimeoutMills,omitempty"`
+	// Learner is peregrine's addition too. It is the broker's asyncLearner.
+	Learner bool `wire:"learner,omitempty"`
 }
 
 // GetReplicaInfoRequestHeader is the header of CONTROLLER_GET_REPLICA_INFO (1004). The response has
@@ -140,7 +142,15 @@ type ApplyBrokerIDRequestHeader struct {
 	BrokerName        string `wire:"brokerName,required"`
 	AppliedBrokerID   int64  `wire:"appliedBrokerId,required"`
 	RegisterCheckCode string `wire:"registerCheckCode,required"` // "host:port;ms"
+	// Learner is as in RegisterBrokerToControllerRequestHeader.
+	Learner bool `wire:"learner,omitempty"`
 }
+
+// PromotionEpochs is how many master epochs new controllers skip when an operator gives them a log
+// of earlier ones. Those may still be electing masters in another region. The gap keeps the two
+// from using the same epoch, and tells a replica from there that its last records may have been
+// acknowledged.
+const PromotionEpochs = 1_000_000
 
 // SyncStateSet lists the replicas that may become master (body.SyncStateSet).
 type SyncStateSet struct {
@@ -190,6 +200,9 @@ type EpochEntryCache struct {
 	ClusterName string       `json:"clusterName"`
 	EpochList   []EpochEntry `json:"epochList"`
 	MaxOffset   int64        `json:"maxOffset"`
+
+	// LastStoreTime is that of the last record, in Unix milliseconds. peregrine adds it on a slave.
+	LastStoreTime int64 `json:"peregrineLastStoreTime,omitempty"`
 }
 
 // EpochEntry is the range of the log that one master wrote (protocol.EpochEntry). The EndOffset of

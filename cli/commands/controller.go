@@ -127,9 +127,7 @@ func (a *app) elect(ctx context.Context, leader admin.Server, name string, id in
 	if err := a.confirm("make replica %d the master of %s", id, name); err != nil {
 		return err
 	}
-	request := wire.ElectMasterRequestHeader{ClusterName: a.onlyCluster, BrokerName: name, BrokerID: id, DesignateElect: true}
-	if _, err := a.Call(ctx, leader, wire.RequestControllerElectMaster, request, nil); err != nil &&
-		!admin.RejectedWith(err, wire.ResponseControllerMasterStillExist) {
+	if err := a.Elect(ctx, leader, a.onlyCluster, name, id); err != nil {
 		return err
 	}
 	a.out.Object(map[string]any{"action": "elected", "broker": name, "id": id})

@@ -37,6 +37,7 @@ type ReplicationConfig struct {
 	CheckSyncStateSetPeriod   int64 `key:"checkSyncStateSetPeriod" default:"5000" unit:"ms" range:"1.." doc:"longest interval between checks of the SyncStateSet"`
 	SyncFromLastFile          bool  `key:"syncFromLastFile" default:"false" doc:"an empty slave copies only from the master's last log file on"`
 	AsyncLearner              bool  `key:"asyncLearner" default:"false" doc:"controller mode: replicate without ever joining the SyncStateSet"`
+	TruncateFrom              int64 `key:"peregrine.truncateFrom" default:"-1" range:"-1.." doc:"after a promotion: give up the records from this offset on, which the log names; -1 = none"`
 
 	StorePathEpochFile string `key:"storePathEpochFile" default:"" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
 

@@ -69,8 +69,16 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 			return nil, reject(wire.ResponseControllerElectMasterFailed, "waiting for heartbeats from the SyncStateSet of %s", name)
 		}
 	}
+	if g.Replicas[designated].Learner {
+		return nil, reject(wire.ResponseControllerElectMasterFailed, "replica %d of %s is an asyncLearner; restart it without that key",
+			designated, name)
+	}
+	v.alive = g.withoutLearners(v.alive)
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
 		Unclean: c.unclean.Load()}
+	if g.MasterEpoch == 0 && designated != 0 && v.logEpoch > 0 {
+		cmd.LogEpoch = min(v.logEpoch, firstEpochMax) + wire.PromotionEpochs
+	}
 	isFirst := g.MasterEpoch == 0 && designated == 0
 	if isFirst && v.dledgerMembers() > 0 {
 		cmd.Unclean = true // there is no set yet, but the best of all logs has every committed message
@@ -87,6 +95,12 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	cmd.SetMin = v.beats[winner].setMin
 	cmd.LeavesCatalog = !v.beats[winner].followsCatalog
 	return cmd, err
+}
+
+// withoutLearners returns a new slice. Staying out of the set is not enough to keep a learner from
+// being elected, since a first and an unclean election also choose among the others.
+func (g *group) withoutLearners(ids []int64) []int64 {
+	return slices.DeleteFunc(slices.Clone(ids), func(id int64) bool { return g.Replicas[id].Learner })
 }
 
 func (c *Controller) elect(cmd *command) result {

@@ -190,7 +190,7 @@ func (c *Controller) applyID(h wire.ApplyBrokerIDRequestHeader) wire.Reply {
 		return invalid(err)
 	}
 	r := c.submit(&command{Op: opApplyID, Cluster: h.ClusterName, Name: h.BrokerName, ID: h.AppliedBrokerID,
-		Replica: replica{CheckCode: h.RegisterCheckCode}})
+		Replica: replica{CheckCode: h.RegisterCheckCode, Learner: h.Learner}})
 	if r.err != nil {
 		return r.err.Reply()
 	}
@@ -227,7 +227,7 @@ func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wi
 		c.liveness.restarted(brokerKey{h.ClusterName, h.BrokerName, h.BrokerID})
 	}
 	r := c.submit(&command{Op: opRegister, Cluster: h.ClusterName, Name: h.BrokerName, ID: h.BrokerID,
-		Replica: replica{Addr: h.BrokerAddress, Timeout: brokerTimeout(h.HeartbeatTimeoutMillis)}})
+		Replica: replica{Addr: h.BrokerAddress, Timeout: brokerTimeout(h.HeartbeatTimeoutMillis), Learner: h.Learner}})
 	if r.err != nil {
 		return r.err.Reply()
 	}
@@ -252,7 +252,7 @@ func (c *Controller) expectedReplicas(g *group) int32 {
 		limit = max(limit, usualReplicas)
 	}
 	controllers := min(len(c.members().voters()), limit)
-	return int32(max(controllers, len(g.Replicas)))
+	return int32(max(controllers, len(g.withoutLearners(g.ids()))))
 }
 
 func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {

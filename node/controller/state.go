@@ -32,6 +32,7 @@ type replica struct {
 	Addr      string        `json:"addr"`
 	CheckCode string        `json:"checkCode"`
 	Timeout   time.Duration `json:"timeout,omitempty"` // of heartbeats; 0 if the broker did not say
+	Learner   bool          `json:"learner,omitempty"` // it is never elected
 }
 
 // Operations of a command.
@@ -189,7 +190,7 @@ func (g *group) applyID(c *command) *wire.Error {
 	if taken || c.ID < 1 || c.ID > g.NextID+idGapMax {
 		return reject(wire.ResponseControllerBrokerIDInvalid, "the id %d of broker %s is taken or out of range", c.ID, c.Name)
 	}
-	r = replica{CheckCode: c.Replica.CheckCode}
+	r = replica{CheckCode: c.Replica.CheckCode, Learner: c.Replica.Learner}
 	r.Addr, _, _ = strings.Cut(r.CheckCode, ";")
 	// A broker gets a new id whenever its disk is replaced. When room is needed, forget an old one.
 	for _, id := range g.ids() {
@@ -212,6 +213,7 @@ func (g *group) register(c *command) *wire.Error {
 	}
 	r.Addr = c.Replica.Addr
 	r.Timeout = c.Replica.Timeout
+	r.Learner = c.Replica.Learner
 	g.Replicas[c.ID] = r
 	if g.Master == c.ID {
 		g.depose()

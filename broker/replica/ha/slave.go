@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Upstream is what a slave knows about its master before it connects.
@@ -85,6 +86,8 @@ var (
 	errUnrelated = errors.New("keeping this log, because the master is still taking over or was started afresh")
 	errReopen    = errors.New("the store is being reopened to agree with the master")
 )
+
+const passedByRetention = "the master has deleted the records that follow this log"
 
 // StartSlave starts following, and retries until Stop. If the logs have diverged it gives up and
 // keeps its data.
@@ -259,8 +262,10 @@ func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 		return diverged("it ends at %d, and this one at %d", u.End, end)
 	case end < u.First && u.Unrelated:
 		return errUnrelated
+	case end < u.First && u.Snapshots && bool(s.protocol()):
+		return nil // handshake gives the log up, once the master's epochs allow that
 	case end < u.First && u.Snapshots:
-		return s.startAfresh(ctx, u, "the master has deleted the records that follow this log")
+		return s.startAfresh(ctx, u, passedByRetention)
 	case end < u.First:
 		return checkRange(end, u.First, u.End)
 	}
@@ -302,9 +307,15 @@ func (s *Slave) handshake(ctx context.Context, conn net.Conn, u Upstream) ([]Epo
 	}
 	// Epochs without records say nothing about the log.
 	own := history{end: s.Store.Wrote(), epochs: upTo(s.Epochs.List(), s.Store.Wrote()-1)}
+	if err := s.checkPromotion(own, master); err != nil {
+		return nil, err
+	}
 	switch common, shared := own.commonEnd(master); {
 	case own.end == s.Store.MinPhy():
 		// An empty log agrees with any other.
+	case own.end < u.First && u.Snapshots:
+		_ = conn.Close()
+		return nil, s.startAfresh(ctx, u, passedByRetention)
 	case len(own.epochs) == 0 && own.end > master.end:
 		return nil, diverged("it ends at %d, and this one, which has no epochs, at %d", master.end, own.end)
 	case len(own.epochs) == 0:
@@ -330,6 +341,28 @@ func (s *Slave) handshake(ctx context.Context, conn net.Conn, u Upstream) ([]Epo
 		return nil, s.reset(u, common)
 	}
 	return master.epochs, nil
+}
+
+// checkPromotion fails if new controllers have elected a master that lacks the end of this log.
+// Unlike the records that a failover leaves behind, those may have been acknowledged.
+func (s *Slave) checkPromotion(own, master history) error {
+	first := s.Store.MinPhy()
+	if own.end == first || len(own.epochs) == 0 {
+		return nil
+	}
+	// The former controllers may have used some of the skipped epochs.
+	if int64(lastOf(master.epochs).Number)-int64(lastOf(own.epochs).Number) < wire.PromotionEpochs/2 {
+		return nil
+	}
+	common, shared := own.commonEnd(master)
+	if !shared || common < first {
+		return diverged("it was promoted, and no epoch shows which of these records it has")
+	}
+	if common == own.end || int64(common) == s.Config.TruncateFrom {
+		return nil
+	}
+	return fmt.Errorf("keeping %d bytes that the promoted master lacks, and that may have been acknowledged; copy this store to "+
+		"save them, then restart with peregrine.truncateFrom=%d", own.end-common, common)
 }
 
 // reset makes the log end at an offset when the store is next opened. Recovery then cuts the queues

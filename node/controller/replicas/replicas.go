@@ -331,7 +331,7 @@ func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
 	id := m.identity.id
 	hasMaster, err = m.ask(leader, wire.RequestControllerRegisterBroker, wire.RegisterBrokerToControllerRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: id, BrokerAddress: m.Addr,
-		InvokeTime: time.Now().UnixMilli(), HeartbeatTimeoutMillis: m.timeout.Milliseconds(),
+		InvokeTime: time.Now().UnixMilli(), HeartbeatTimeoutMillis: m.timeout.Milliseconds(), Learner: m.Config.AsyncLearner,
 	})
 	// The broker keeps its id, and applies for it again. The error stays, so the next round
 	// registers.
@@ -397,6 +397,7 @@ func (m *Manager) newCheckCode() string { return fmt.Sprintf("%s;%d", m.Addr, ti
 func (m *Manager) applyID(leader *client.Client, id int64, checkCode string) error {
 	_, err := call(m.tasks.Context(), leader, wire.RequestControllerApplyBrokerID, wire.ApplyBrokerIDRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, AppliedBrokerID: id, RegisterCheckCode: checkCode,
+		Learner: m.Config.AsyncLearner,
 	}, nil)
 	return err
 }

@@ -75,6 +75,9 @@ func (s *service) epochCache(*Request) wire.Reply {
 	}
 	body := wire.EpochEntryCache{ClusterName: cfg.BrokerClusterName, BrokerName: cfg.BrokerName, BrokerID: status.BrokerID,
 		EpochList: []wire.EpochEntry{}, MaxOffset: int64(s.Store.Wrote())}
+	if status.Master == nil {
+		body.LastStoreTime = int64(s.Store.LastStoreTime())
+	}
 	for i, e := range status.Epochs {
 		if i > 0 {
 			body.EpochList[i-1].EndOffset = int64(e.Start)
