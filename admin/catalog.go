@@ -128,6 +128,6 @@ func (c Census) CheckReached(isShared bool) error {
 	if len(missed) == 0 {
 		return nil
 	}
-	return fmt.Errorf("the change has not reached what is down: %s; repeat the command when that is back, or see docs/catalog.md "+
-		"if it is gone for good", strings.Join(missed, ", "))
+	return fmt.Errorf("the change has not reached what is down: %s; repeat the command when that is back, "+
+		`or run "peregrine cluster retire NAME --stopped" if it is gone for good`, strings.Join(missed, ", "))
 }

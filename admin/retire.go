@@ -54,7 +54,7 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 	if len(census.Absent) > 0 {
 		err = fmt.Errorf("broker %s is down, so its topics and groups cannot be checked; start it", census.Absent[0])
 	}
-	return all[i], others, err
+	return all[i], others, cmp.Or(err, census.failure)
 }
 
 // Retirement returns the stage of a broker name, as one of its replicas knows it.

@@ -424,6 +424,7 @@ func TestCommandLineWithSeveralBrokers(t *testing.T) {
 	c.becomes("cluster", "broker", "p1 p2")
 	c.is("topic list", "topic,broker", "T,p1 T,p2")
 	c.is("group list", "group,lag", "G,1")
+	c.ok("cluster retire p3 --stopped --yes")
 	c.is("topic delete T --yes", "brokers", "[p1 p2]")
 	c.is("topic list", "topic", "")
 }
