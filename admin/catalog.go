@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"syscall"
 
 	"peregrine/internal/catalog"
 	"peregrine/wire"
@@ -62,9 +62,22 @@ func (c *Client) RemoveGroup(ctx context.Context, brokers []Server, group string
 
 // Census has the broker names of the selected clusters that a command cannot reach.
 type Census struct {
-	Absent  []string // sorted; a controller or peregrine's name server knows them, but they are down
+	// Absent is sorted. A controller or peregrine's name server knows them, but they are down.
+	Absent  []string
 	Members []string // those that follow a catalog, whether absent or not
-	failure error    // no broker of some cluster has responded
+
+	registered *wire.ClusterInfo
+	// silent has the addresses of the members' replicas that are registered but do not respond. A
+	// name server lists a machine that has failed for two more minutes.
+	silent  []string
+	failure error // of another broker, if none of its cluster has responded
+}
+
+// reportedStatus is a replica's response to GET_CATALOG_STATUS.
+type reportedStatus struct {
+	Server
+	catalog.Status
+	err error
 }
 
 // TakeCensus must precede a change, because a broker that returns during that may have missed it.
@@ -74,30 +87,79 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 	if err != nil {
 		return census, err
 	}
-	asked := map[string]error{} // the last result for each cluster
-	for _, b := range c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable))) {
-		if err, wasAsked := asked[b.Cluster]; wasAsked && err == nil {
-			continue
-		}
+	census.registered = &info
+	reports, _ := Each(c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable))), func(b Server) (reportedStatus, error) {
 		status, err := c.CatalogStatus(ctx, b)
-		asked[b.Cluster] = err
-		if err != nil {
-			continue
-		}
-		census.Members = append(census.Members, status.Members...)
-		census.Absent = slices.Concat(census.Absent, status.Members, status.Others)
-		// Unlike a name server, the controllers know when a name has been retired.
-		if len(status.Members) == 0 {
-			census.Absent = append(census.Absent, departed[b.Cluster]...)
+		return reportedStatus{b, status, err}, nil
+	})
+	byCluster := map[string][]reportedStatus{}
+	for _, r := range reports {
+		byCluster[r.Cluster] = append(byCluster[r.Cluster], r)
+	}
+	for cluster, list := range byCluster {
+		census.addCluster(list, departed[cluster])
+	}
+	if c.options.Broker != "" {
+		census.Absent = nil
+	}
+	slices.Sort(census.Absent)
+	return census, nil
+}
+
+func (c *Census) addCluster(reports []reportedStatus, departed []string) {
+	if !slices.ContainsFunc(reports, func(r reportedStatus) bool { return r.err == nil }) {
+		c.failure = reports[0].err
+		return
+	}
+	// Unlike a name server, the controllers know when a name has been retired.
+	known := departed
+	if i := slices.IndexFunc(reports, func(r reportedStatus) bool { return len(r.Members) > 0 }); i >= 0 {
+		c.Members = append(c.Members, reports[i].Members...)
+		known = slices.Concat(reports[i].Members, reports[i].Others)
+	}
+	for _, r := range reports {
+		if r.err != nil && slices.Contains(c.Members, r.Name) {
+			c.silent = append(c.silent, r.Addr)
+		} else {
+			known = slices.DeleteFunc(known, func(name string) bool { return name == r.Name })
 		}
 	}
-	census.Absent = slices.DeleteFunc(census.Absent, func(name string) bool {
-		_, isRegistered := info.BrokerAddrTable[name]
-		return isRegistered || c.options.Broker != ""
+	c.Absent = append(c.Absent, known...)
+}
+
+// RelyOnCatalog makes the client do without the nodes that are down, as far as a catalog brings
+// them up to date. With isShared, the first member that makes a change makes it for all. It must
+// not be called concurrently with other methods.
+func (c *Client) RelyOnCatalog(census Census, isShared bool) {
+	c.registered = census.registered // a broker that leaves now must fail the command, not miss it
+	if len(census.Members) == 0 {
+		return
+	}
+	c.silent = census.silent
+	if isShared {
+		c.sharing = census.Members
+	}
+	// A name server that is not running has no routes to delete.
+	running, _ := Each(c.NameServers(), func(s Server) ([]Server, error) {
+		if _, err := c.connect(s); errors.Is(err, syscall.ECONNREFUSED) {
+			return nil, nil
+		}
+		return []Server{s}, nil
 	})
-	slices.Sort(census.Absent)
-	census.failure = cmp.Or(slices.Collect(maps.Values(asked))...)
-	return census, nil
+	c.options.NameServers = slices.Concat(running...)
+}
+
+// Shares reports whether a change that one of the brokers makes reaches all members of its catalog.
+func (c *Client) Shares(brokers ...Server) bool {
+	return slices.ContainsFunc(brokers, func(b Server) bool { return slices.Contains(c.sharing, b.Name) })
+}
+
+// CheckComplete fails if a broker name is down.
+func (c Census) CheckComplete() error {
+	if len(c.Absent) > 0 {
+		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it", c.Absent[0])
+	}
+	return c.failure
 }
 
 // registeredAndDeparted asks the first name server that responds. departed is by cluster.

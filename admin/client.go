@@ -71,6 +71,10 @@ type Client struct {
 	pool      *client.Pool
 	lookups   *client.Pool    // for the name servers, only in a Session
 	budget    *responseBudget // nil unless a Session reads
+
+	// See RelyOnCatalog.
+	registered      *wire.ClusterInfo
+	silent, sharing []string // addresses and broker names
 }
 
 // New connects to nothing yet. The caller must call Close.
@@ -269,7 +273,12 @@ func (c *Client) Change(brokers []Server, f func(Server) error) error {
 		return err
 	}
 	for i, b := range brokers {
-		if err := f(b); err != nil && i > 0 {
+		err := f(b)
+		// The change may be that of the user's own password, which the catalog has passed on.
+		if IsDenied(err) && c.Shares(b) && c.Shares(brokers[:i]...) {
+			continue
+		}
+		if err != nil && i > 0 {
 			names := BrokerNamesOf(brokers)
 			return fmt.Errorf("%w; already done on %s; still to do on %s",
 				err, strings.Join(names[:i], ", "), strings.Join(names[i:], ", "))

@@ -51,10 +51,7 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 		}
 	}
 	census, err := c.TakeCensus(ctx)
-	if len(census.Absent) > 0 {
-		err = fmt.Errorf("broker %s is down, so its topics and groups cannot be checked; start it", census.Absent[0])
-	}
-	return all[i], others, cmp.Or(err, census.failure)
+	return all[i], others, cmp.Or(err, census.CheckComplete())
 }
 
 // Retirement returns the stage of a broker name, as one of its replicas knows it.

@@ -21,7 +21,8 @@ const (
 
 // ReplicasOf returns the selected brokers among list, by name and id.
 func (c *Client) ReplicasOf(list []wire.BrokerData) []Server {
-	return selectReplicas(list, c.options.Cluster, c.options.Broker)
+	selected := selectReplicas(list, c.options.Cluster, c.options.Broker)
+	return slices.DeleteFunc(selected, func(b Server) bool { return slices.Contains(c.silent, b.Addr) })
 }
 
 // selectReplicas takes an empty name for all.
@@ -45,7 +46,9 @@ func MastersOf(replicas []Server) []Server {
 // Replicas returns the selected masters and slaves. There is at least one.
 func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
 	var info wire.ClusterInfo
-	if err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info); err != nil {
+	if c.registered != nil {
+		info = *c.registered
+	} else if err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info); err != nil {
 		return nil, err
 	}
 	replicas := c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))

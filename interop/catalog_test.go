@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"peregrine/wire"
@@ -96,8 +97,12 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k.ok("topic create Old -q 1")
 	k.ok("produce Old -b b m")
 	k.fails("user delete fired -b a --yes", "--broker does not apply")
+	k.ok("topic create OnlyB -b b")
 
 	k.kill(b)
+	k.fails("cluster export", "broker b is down")
+	k.fails("topic create OnlyB -b a --type fifo", "is also on b")
+	k.ok("topic delete OnlyB --yes")
 	k.ok("user delete fired --yes")
 	k.ok("group delete G --yes")
 	k.ok("topic update T --attribute reserve.time=100")
@@ -115,6 +120,7 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k.serve(b)
 	k.is("user list -b b", "user", "admin")
 	k.is("group list", "group", "")
+	k.is("topic list -b b", "topic", "T")
 	k.is("config get fileReservedTime", "value", "721 721")
 	expectTopic(t, b, "T", "2 map[reserve.time:100]")
 	k.ok("topic create Old -q 1")
@@ -162,6 +168,14 @@ func TestToolsMayRepeatAChangeAtEachMaster(t *testing.T) {
 	k.is("cluster diff", "key", "")
 	k.is("config get fileReservedTime", "value", "1 72")
 	expectTopic(t, b, "T", "1 map[]")
+
+	freeze(t, b.process.Pid())
+	k.ok("user delete u --yes --timeout 5s")
+	b.signal(syscall.SIGCONT)
+	k.becomes("user list -b b", "user", "admin")
+	k.awaitOK("health --max-disk 100")
+	k.stdin = "the-next-password-of-admin"
+	k.ok("user update admin --password-file -")
 }
 
 func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
@@ -173,6 +187,8 @@ func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	k.createUser("hired -b a")
 	k.ok("group create G")
 	k.ok("group create Same")
+	k.ok("acl grant admin topic:A topic:B --actions pub -b a")
+	k.ok("acl grant admin topic:B topic:A --actions pub -b b")
 	k.ok("group update G --retries 3 -b b")
 	k.ok("topic create T -q 1 --attribute reserve.time=1")
 	k.ok("topic update T --attribute reserve.time=99 -b b")
@@ -186,6 +202,10 @@ func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	k.serve(b, conf{"enableControllerMode": "true"})
 	k.awaitOK("cluster diff")
 	k.ok("topic update T -q 2")
+	k.fails("user create fired --password-file "+k.password, "exists already")
+	if _, errs, _ := k.run("acl grant fired topic:T --actions pub"); !strings.Contains(errs, "settle that first") {
+		t.Errorf("a change of a user that only b has: %s", errs)
+	}
 	k.is("cluster diff", "broker,key", "b,group/G b,setting/deleteWhen b,topic/T b,user/fired b,user/hired")
 	if out, _, code := k.run("health --max-disk 100"); code != 1 || !strings.Contains(out, "has 5 differences") {
 		t.Errorf("health with differences: exit code %d\n%s", code, out)

@@ -203,6 +203,9 @@ func (a *app) exportDefinitions(ctx context.Context, _ []string) error {
 		return admin.Usagef("the export is YAML; leave out --json and --template")
 	}
 	masters, err := a.allMasters(ctx)
+	if err == nil {
+		err = a.checkComplete(ctx) // --prune would delete the topics that the file lacks
+	}
 	if err != nil {
 		return err
 	}

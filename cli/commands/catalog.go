@@ -38,12 +38,40 @@ func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
 	if censusErr != nil && !errors.Is(censusErr, syscall.ECONNREFUSED) {
 		return censusErr
 	}
-	if isAlwaysShared && len(census.Members) > 1 && slices.Contains(census.Members, a.onlyBroker) {
+	a.census = census
+	if isAlwaysShared && a.selectsOneOfSeveralMembers() {
 		return admin.Usagef("--broker does not apply: all brokers of this cluster have the same groups, users and quotas")
 	}
+	a.RelyOnCatalog(census, isAlwaysShared)
 	a.changesEachName = path == "topic create" || path == "group seek"
 	err := run()
-	return cmp.Or(err, censusErr, census.CheckReached(!a.changesEachName))
+	err = cmp.Or(err, censusErr, census.CheckReached(!a.changesEachName))
+	if err == nil && len(census.Absent) > 0 {
+		a.note("the catalog keeps the change for what is down: %s", strings.Join(census.Absent, ", "))
+	}
+	return err
+}
+
+func (a *app) selectsOneOfSeveralMembers() bool {
+	return len(a.census.Members) > 1 && slices.Contains(a.census.Members, a.onlyBroker)
+}
+
+// checkComplete is for a listing that would mislead without the names that are down.
+func (a *app) checkComplete(ctx context.Context) error {
+	census, err := a.TakeCensus(ctx)
+	return cmp.Or(err, census.CheckComplete())
+}
+
+// deleteUnseenTopic is for a topic without a route, which may be on a member that is down.
+func (a *app) deleteUnseenTopic(ctx context.Context, topic string) error {
+	brokers, err := a.BrokersOfOneCluster(ctx)
+	if err == nil {
+		err = a.confirm("delete topic %s, which no running broker has, from %s", topic, strings.Join(a.census.Absent, ", "))
+	}
+	if err != nil {
+		return err
+	}
+	return a.RemoveTopic(ctx, brokers, topic)
 }
 
 func (a *app) catalogCommands() []*cobra.Command {
@@ -88,8 +116,8 @@ func (a *app) listDifferences(ctx context.Context, _ []string) error {
 	}
 	list, err := a.differencesOn(ctx, replicas)
 	if err == nil && len(list) == 0 {
-		a.out.Line("no differences")
-		return nil
+		a.out.Line("no differences on the running brokers")
+		return a.checkComplete(ctx)
 	}
 	a.out.Table("BROKER", "ADDRESS", "OBJECT", "DIFFERENCE")
 	for _, d := range list {

@@ -38,6 +38,7 @@ type app struct {
 	template  string
 	// changesEachName is set by a command whose change no catalog passes on; see runChecked.
 	changesEachName bool
+	census          admin.Census // from before a change
 
 	contextName    string
 	contextImplied bool // a context is in use that the command line does not name

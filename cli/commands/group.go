@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -163,7 +164,11 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 	} else if brokers, err = a.BrokersOfOneCluster(ctx); err == nil {
 		action = "created"
 		table, err = a.Groups(ctx, brokers)
-		brokers = slices.DeleteFunc(brokers, func(b admin.Server) bool { return table[group][b].GroupName != "" })
+		// The catalog would replace the settings on the members that have it.
+		isShared := a.Shares(slices.Collect(maps.Keys(table[group]))...)
+		brokers = slices.DeleteFunc(brokers, func(b admin.Server) bool {
+			return table[group][b].GroupName != "" || (isShared && a.Shares(b))
+		})
 	}
 	if err != nil {
 		return err

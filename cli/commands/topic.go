@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -193,6 +194,9 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	if err != nil {
 		return err
 	}
+	if a.selectsOneOfSeveralMembers() && (o.Kind != "" || len(o.Attributes) > 0) {
+		return admin.Usagef("--broker does not apply: a topic has the same type and attributes on all brokers of this cluster")
+	}
 	a.changesEachName = o.Queues != 0 || o.WriteQueues != 0 || o.Perm != ""
 	requests, shrinks := map[admin.Server]*wire.CreateTopicRequestHeader{}, false
 	for b, config := range configs {
@@ -226,6 +230,9 @@ func (a *app) deleteTopic(ctx context.Context, args []string) error {
 		return errOneBroker
 	}
 	route, err := a.Route(ctx, topic)
+	if errors.Is(err, admin.ErrNoTopic) && len(a.census.Absent) > 0 && len(a.census.Members) > 0 {
+		return a.deleteUnseenTopic(ctx, topic)
+	}
 	if err != nil {
 		return err
 	}

@@ -75,7 +75,7 @@ func (a *app) brokersWithoutUser(ctx context.Context, name string) ([]admin.Serv
 	switch {
 	case err != nil:
 		return nil, err
-	case without == nil:
+	case without == nil, a.Shares(with...) && a.Shares(without...): // the catalog would replace theirs
 		return nil, fmt.Errorf(`user %q exists already; see "peregrine user update"`, name)
 	case with != nil:
 		a.note("user %s exists on %s and is not changed there", name, strings.Join(admin.BrokerNamesOf(with), ", "))

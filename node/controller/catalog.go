@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -98,10 +99,10 @@ func (s *state) readCatalog(q catalog.Query) catalog.Page {
 	return page
 }
 
-func (s *state) holdersOf(broker string, topic catalog.Key) []string {
+func (s *state) itemOf(broker string, key catalog.Key) catalog.Item {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.catalogOf(broker).Get(topic).Holders
+	return s.catalogOf(broker).Get(key)
 }
 
 // readCatalog serves CONTROLLER_READ_CATALOG.
@@ -154,7 +155,7 @@ func (c *Controller) changeCatalog(body []byte) wire.Reply {
 	if err := cmp.Or(checkName(change.Broker), change.Check()); err != nil {
 		return invalid(err)
 	}
-	if err := cmp.Or(c.checkJoin(&change), c.checkReleases(&change)); err != nil {
+	if err := cmp.Or(c.checkJoin(&change), c.checkHolders(&change)); err != nil {
 		return err.Reply()
 	}
 	if r := c.submit(&command{Op: opCatalog, Catalog: &change}); r.err != nil {
@@ -190,18 +191,25 @@ func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
 	return nil
 }
 
-// checkReleases is for mqadmin, which deletes a topic from the masters that it finds. It would
-// report success, and the topic would return with a broker that was down.
-func (c *Controller) checkReleases(change *catalog.Change) *wire.Error {
+// checkHolders refuses two writes while a topic has a holder that is down, which a tool cannot see.
+// mqadmin would report the topic as deleted, and it would return. And what seems to be a new topic
+// would change the attributes of that one.
+func (c *Controller) checkHolders(change *catalog.Change) *wire.Error {
 	for _, w := range change.Writes {
-		if w.Op != catalog.Release {
+		item := c.state.itemOf(change.Broker, w.Key)
+		createsAnother := w.Op == catalog.Put && !slices.Contains(item.Holders, change.Broker) && !bytes.Equal(item.Value, w.Value)
+		if w.Op != catalog.Release && !createsAnother {
 			continue
 		}
-		for _, name := range c.state.holdersOf(change.Broker, w.Key) {
+		remedy := `use "peregrine topic delete"`
+		if createsAnother {
+			remedy = "leave out the attributes"
+		}
+		for _, name := range item.Holders {
 			g := c.state.get(name)
 			if name != change.Broker && g != nil && c.liveness.view(name, g).dead(g.Master) {
-				return reject(wire.ResponseSystemError, `topic %s is also on %s, which has no master; start that, or use `+
-					`"peregrine topic delete"`, w.Key.Name(), name)
+				return reject(wire.ResponseSystemError, "topic %s is also on %s, which has no master; start that, or %s",
+					w.Key.Name(), name, remedy)
 			}
 		}
 	}

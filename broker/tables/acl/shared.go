@@ -8,6 +8,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 
 	"peregrine/broker/state/statelog"
 	"peregrine/wire"
@@ -24,7 +25,15 @@ func valueOf(u *User) []byte {
 	if u == nil {
 		return nil
 	}
-	value, _ := json.Marshal(definition{u.info, u.policies}) // it has only strings
+	// The order in which the entries were granted means nothing.
+	policies := slices.Clone(u.policies)
+	slices.SortFunc(policies, func(a, b wire.PolicyInfo) int { return strings.Compare(a.PolicyType, b.PolicyType) })
+	for i, p := range policies {
+		policies[i].Entries = slices.SortedStableFunc(slices.Values(p.Entries), func(a, b wire.PolicyEntryInfo) int {
+			return strings.Compare(a.Resource, b.Resource)
+		})
+	}
+	value, _ := json.Marshal(definition{u.info, policies}) // it has only strings
 	return value
 }
 

@@ -216,6 +216,10 @@ func (s *Service) planWrites(kind catalog.Kind, names []string, plan statelog.Pl
 		if kind == catalog.Topic && bytes.Equal(before.Value, after.Value) {
 			op = catalog.Hold // more queues here must not spread attributes that differ
 		}
+		if op == catalog.Put && s.wouldMerge(key, after) {
+			return nil, wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf(
+				`%s differs between the brokers; settle that first with "peregrine cluster adopt"`, key))
+		}
 		w, err := s.writeOf(op, key, after)
 		if err != nil {
 			return nil, err
@@ -223,6 +227,13 @@ func (s *Service) planWrites(kind catalog.Kind, names []string, plan statelog.Pl
 		writes = append(writes, w)
 	}
 	return writes, nil
+}
+
+// wouldMerge reports whether a change would give the other names what this one has otherwise than
+// the catalog. Creating a user that is missing here would cost it its policies there.
+func (s *Service) wouldMerge(key catalog.Key, after statelog.Definition) bool {
+	settles := after.Value == nil || bytes.Equal(after.Value, s.valueOf(s.items.Get(key)))
+	return !settles && s.HasOtherNames() && s.problemOf(key) != ""
 }
 
 // Delete commits the deletion of a topic or a group, and then calls local to make it here. op is

@@ -44,7 +44,7 @@ func (s *Service) applySettings() {
 		if item.Version <= s.settingsAt || !isTaken || s.setting(key) == settingIn(item) {
 			continue
 		}
-		s.o.Logger.Info("taking a setting from the catalog", "key", key, "from", s.setting(key), "to", settingIn(item))
+		s.o.Logger.Warn("taking a setting from the catalog", "key", key, "from", s.setting(key), "to", settingIn(item))
 		// If broker.conf is read-only, the next start takes it from the catalog again.
 		save := func(changes []config.Change) { _ = s.o.SaveSettings(changes) }
 		if _, err := s.o.Config.Change(map[string]string{key: settingIn(item)}, save); err != nil {
