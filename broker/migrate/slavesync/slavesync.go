@@ -125,6 +125,8 @@ type session struct {
 	groups wire.SubscriptionGroupWrapper
 	held   *progress     // waits for the log
 	waited time.Duration // for the log, in the last round
+
+	continued bool // continueIdleQueues has succeeded
 }
 
 // progress is the master's state at about one time.
@@ -169,7 +171,7 @@ func (r *session) round(ctx context.Context) error {
 	}
 	held := r.held
 	r.held = nil
-	return errors.Join(err, r.apply(ctx, held))
+	return errors.Join(err, r.apply(ctx, held), r.continueIdleQueues(ctx))
 }
 
 // awaitLog reports whether this slave has dispatched the log before end within the timeout.
