@@ -26,6 +26,9 @@ type ReplicaStatus struct {
 	SlowSlaves []int64 `json:"slowSlaves,omitempty"` // the ids that a master keeps out of that set
 }
 
+// replicaDown is the Error of a replica that was not asked.
+const replicaDown = "down: the controller gets no heartbeats from it"
+
 // Server returns the replica as a receiver of requests.
 func (s *ReplicaStatus) Server() Server { return Server{Name: s.Broker, Addr: s.Addr} }
 
@@ -121,7 +124,7 @@ func (c *Client) addControllerMembers(ctx context.Context, set *ReplicaSet) erro
 	for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
 		s := ReplicaStatus{Broker: set.Name, ID: r.BrokerID, Addr: r.BrokerAddress, OutOfSync: i >= len(g.InSyncReplicas)}
 		if !r.Alive {
-			s.Error = "down: the controller gets no heartbeats from it"
+			s.Error = replicaDown
 		}
 		members = append(members, s)
 		known[s.Addr] = true

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"strings"
 	"time"
 )
 
@@ -20,8 +21,8 @@ type ApacheController struct {
 
 // StartApacheController starts it on free loopback ports and returns once it leads. classPath is
 // the result of Toolchain.ServerClassPath, and dir must exist. The caller must call Kill.
-func StartApacheController(classPath, dir string) (c *ApacheController, err error) {
-	c = &ApacheController{apache: Apache{options: ApacheOptions{ClassPath: classPath, Dir: dir}}}
+func StartApacheController(classPath, dir string, jvm ...string) (c *ApacheController, err error) {
+	c = &ApacheController{apache: Apache{options: ApacheOptions{ClassPath: classPath, Dir: dir, JVM: jvm}}}
 	if c.apache.ports.nameServer, err = FreePort(); err != nil {
 		return nil, err
 	}
@@ -47,8 +48,9 @@ func (c *ApacheController) Start() error {
 	if err != nil {
 		return err
 	}
+	jvm := append(shortLivedJVM("256m"), c.apache.options.JVM...)
 	c.process, err = StartProcess("Apache controller", filepath.Join(dir, "controller.log"),
-		c.apache.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", conf), nil)
+		c.apache.java(jvm, "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", conf), nil)
 	if err != nil {
 		return err
 	}
@@ -92,6 +94,17 @@ func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err err
 		jvm = append([]string{"-Xms" + options.Heap, "-Xmx" + options.Heap}, options.JVM...)
 	}
 	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"),
-		a.java(jvm, "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
+		a.java(append(jvm, tlsProperties(settings)...), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
 	return p, a.Addr(), err
+}
+
+// tlsProperties returns the tls.* keys as options of a JVM, since Apache RocketMQ does not read
+// them from broker.conf.
+func tlsProperties(settings map[string]string) (options []string) {
+	for key, value := range settings {
+		if strings.HasPrefix(key, "tls.") {
+			options = append(options, "-D"+key+"="+value)
+		}
+	}
+	return options
 }

@@ -30,14 +30,14 @@ func newSecuredCLI(t *testing.T) *securedCLI {
 	files := o.ca.Issue("broker")
 	o.settings = merged(aclSettings, conf{"peregrine.clusterSecret": clusterSecret, "tls.server.mode": "enforcing",
 		"tls.test.mode.enable": "false", "tls.server.certPath": files.Cert, "tls.server.keyPath": files.Key,
-		"transactionCheckInterval": "5000"})
+		"transactionCheckInterval": "5000", "recallMessageEnable": "true"})
 	o.security.TLS = tlstest.Client(t, tlsconfig.Files{CA: o.ca.File}).Clone
 	o.security.Credentials = wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
 	return o
 }
 
 func (o *securedCLI) command(line string) *exec.Cmd {
-	args := append(strings.Fields(line), "-n", o.nameServers, "--access-key", "root", "--tls-ca", o.ca.File)
+	args := append(strings.Fields(line), "-n", o.nameServers, "--access-key", "root", "--tls-ca", o.ca.File, "--timeout", "30s")
 	cmd := command(o.t.TempDir(), peregrineBinary(o.t), args...)
 	cmd.Env = append(cmd.Env, "PEREGRINE_SECRET_KEY=root-secret")
 	return cmd
@@ -79,7 +79,14 @@ func (o *securedCLI) start(line string) (*Process, func(want string)) {
 	o.t.Cleanup(p.kill)
 	return p, func(want string) {
 		o.t.Helper()
-		await(o.t, want, func() error { return unless(out.Count(want) > 0, "not printed; %s", LogTail(p.LogFile)) })
+		await(o.t, want, func() error {
+			select {
+			case <-p.Exited():
+				must(o.t, unless(out.Count(want) > 0, "%s has ended without %q: %s", line, want, LogTail(p.LogFile)))
+			default:
+			}
+			return unless(out.Count(want) > 0, "not printed")
+		})
 	}
 }
 

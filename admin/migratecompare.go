@@ -1,0 +1,236 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/internal/loop"
+	"peregrine/wire"
+)
+
+// replicaState is what a successor must have of its master, besides the consumer offsets.
+type replicaState struct {
+	tables map[string]string // the settings of each topic and group, by a name for messages
+	users  map[string]string // likewise for users and policies
+	queues map[string]int64  // the next offsets
+	end    int64             // of the log; it is read last
+}
+
+// hasClients tells the topics of applications, with their retries and dead letters, from those that
+// the two kinds of broker keep differently.
+func hasClients(topic string, system []string) bool {
+	return !slices.Contains(system, topic) && !strings.HasPrefix(strings.ToLower(topic), "rmq_sys_")
+}
+
+func (m *Migration) clientTopics(ctx context.Context, r *migrant) (map[string]wire.TopicConfig, error) {
+	lists, err := Each(m.replicas, func(r *migrant) ([]string, error) { return m.c.SystemTopics(ctx, r.Server()) })
+	if err != nil {
+		return nil, err
+	}
+	system := slices.Concat(lists...)
+	topics, err := m.c.TopicsOn(ctx, r.Server(), true)
+	maps.DeleteFunc(topics, func(name string, _ wire.TopicConfig) bool { return !hasClients(name, system) })
+	return topics, err
+}
+
+func (m *Migration) readState(ctx context.Context, r *migrant) (*replicaState, error) {
+	b := r.Server()
+	s := &replicaState{tables: map[string]string{}, queues: map[string]int64{}}
+	topics, err := m.clientTopics(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	for name, t := range topics {
+		s.tables["topic "+name] = fmt.Sprint(t.ReadQueueNums, t.WriteQueueNums, t.Perm, t.Order, t.Attributes)
+	}
+	groups, err := m.c.Groups(ctx, []Server{b})
+	if err != nil {
+		return nil, err
+	}
+	for name, byBroker := range groups {
+		if g := byBroker[b]; !IsSystemGroup(name) {
+			s.tables["group "+name] = fmt.Sprint(g.ConsumeEnable, g.ConsumeMessageOrderly, g.RetryMaxTimes, g.RetryQueueNums, g.Attributes)
+		}
+	}
+	lists, err := Each(slices.Collect(maps.Keys(topics)), func(topic string) ([]Queue, error) { return m.c.QueuesOn(ctx, b, topic, 0) })
+	if err != nil {
+		return nil, err
+	}
+	for _, q := range slices.Concat(lists...) {
+		s.queues[q.String()] = q.MaxOffset
+	}
+	s.users, err = m.readUsers(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	now, err := m.readReplica(ctx, m.c.withHAStatus(ctx, r.ReplicaStatus))
+	if err != nil {
+		return nil, err
+	}
+	if now.info["bootTimestamp"] != r.info["bootTimestamp"] || now.isPaused() != r.isPaused() || now.Master != r.Master {
+		return nil, fmt.Errorf("%s has restarted, resumed or changed its role meanwhile", r.Addr)
+	}
+	s.end = now.logEnd()
+	return s, nil
+}
+
+// readUsers has no passwords, because peregrine shows none to a command.
+func (m *Migration) readUsers(ctx context.Context, r *migrant) (map[string]string, error) {
+	if !r.isOn("authenticationEnabled") {
+		return nil, nil
+	}
+	all := map[string]string{}
+	users, err := m.c.Users(ctx, r.Server(), nil)
+	for _, u := range users {
+		all["user "+u.Username] = fmt.Sprint(strings.EqualFold(u.UserType, "Super"), strings.EqualFold(u.UserStatus, "disable"))
+	}
+	if err != nil || !r.isOn("authorizationEnabled") {
+		return all, err
+	}
+	permissions, err := m.c.Permissions(ctx, r.Server(), nil)
+	for _, p := range permissions {
+		slices.Sort(p.Actions)
+		slices.Sort(p.SourceIPs)
+		all[fmt.Sprintf("the %s policy of %s for %s", p.Policy, p.User, p.Resource)] = fmt.Sprint(p.Decision, p.Actions, p.SourceIPs)
+	}
+	return all, err
+}
+
+// firstDifference returns the least key whose values differ, or "". No value may be empty.
+func firstDifference(a, b map[string]string) string {
+	keys := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
+	keys = slices.DeleteFunc(keys, func(key string) bool { return a[key] == b[key] })
+	if len(keys) == 0 {
+		return ""
+	}
+	return slices.Min(keys)
+}
+
+// compare fails unless the successor gets the master's present state within followLagMax. It
+// returns the end of the log in that state.
+func (m *Migration) compare(ctx context.Context) (end int64, _ error) {
+	next := m.successor
+	if next.Error != "" {
+		return 0, fmt.Errorf("%s does not follow: %s", next.Addr, next.Error)
+	}
+	if next.OutOfSync {
+		return 0, fmt.Errorf("%s is %d bytes behind, and not in the SyncStateSet", next.Addr, max(m.master.logEnd()-next.logEnd(), 0))
+	}
+	want, err := m.readState(ctx, m.master)
+	if err != nil {
+		return 0, err
+	}
+	loop.Sleep(ctx, followLagMax)
+	got, err := m.readState(ctx, next)
+	if err != nil {
+		return 0, err
+	}
+	if lack := got.lacks(want, m.toApache); lack != "" {
+		return 0, fmt.Errorf("%s %s", next.Addr, lack)
+	}
+	return want.end, nil
+}
+
+// lacks returns the rest of a sentence about the first thing that s lacks, or "".
+func (s *replicaState) lacks(want *replicaState, isApache bool) string {
+	userRemedy := "innerClientAuthenticationCredentials must name a Super user of the master"
+	queueRemedy := ""
+	if isApache {
+		userRemedy = "Apache RocketMQ copies no users, so make the same change there with mqadmin"
+		queueRemedy = "; if all its messages have expired, send one to it, or " + inPlace
+	}
+	if s.end < want.end {
+		return fmt.Sprintf("is %d bytes behind", want.end-s.end)
+	}
+	if name := firstDifference(s.users, want.users); name != "" {
+		return fmt.Sprintf("differs in %s; %s", name, userRemedy)
+	}
+	if name := firstDifference(s.tables, want.tables); name != "" {
+		return "has yet to copy the last change of " + name
+	}
+	for _, name := range slices.Sorted(maps.Keys(want.queues)) {
+		if s.queues[name] < want.queues[name] {
+			return fmt.Sprintf("has %s up to offset %d of %d%s", name, s.queues[name], want.queues[name], queueRemedy)
+		}
+	}
+	return ""
+}
+
+type offsetKey struct {
+	group, topic string
+	queue        int32
+}
+
+// readOffsets leaves out what a deleted topic or group has left behind.
+func (m *Migration) readOffsets(ctx context.Context, r *migrant) (map[offsetKey]int64, error) {
+	topics, err := m.clientTopics(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	groups, err := m.c.Groups(ctx, []Server{r.Server()})
+	if err != nil {
+		return nil, err
+	}
+	var table wire.ConsumerOffsetWrapper
+	err = m.c.Get(ctx, r.Server(), wire.RequestGetAllConsumerOffset, nil, &table)
+	offsets := map[offsetKey]int64{}
+	for pair, queues := range table.OffsetTable {
+		topic, group, _ := strings.Cut(pair, "@")
+		if _, exists := topics[topic]; !exists || groups[group] == nil {
+			continue
+		}
+		for id, offset := range queues {
+			if offset >= 0 {
+				offsets[offsetKey{group, topic, id}] = offset
+			}
+		}
+	}
+	return offsets, err
+}
+
+// verify is compare for a paused master, and includes the consumer offsets.
+func (m *Migration) verify(ctx context.Context) (end int64, _ error) {
+	if m.successor.verifiedEnd() == notVerified {
+		loop.Sleep(ctx, commitWait) // it also lets the sends end that were accepted before the pause
+	}
+	// An offset may have passed a message whose retry is at the log's end, so it is read first.
+	want, err := m.readOffsets(ctx, m.master)
+	if err != nil {
+		return 0, err
+	}
+	end, err = m.compare(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if err := m.matchOffsets(ctx, want); err != nil {
+		return 0, err
+	}
+	now, err := m.readOffsets(ctx, m.master)
+	if err == nil && !maps.Equal(now, want) {
+		err = errors.New("consumers are still committing offsets")
+	}
+	return end, err
+}
+
+// matchOffsets fails unless the successor has the offsets. Apache's slave is given them, because it
+// would fetch them only once a minute.
+func (m *Migration) matchOffsets(ctx context.Context, want map[offsetKey]int64) error {
+	got, err := m.readOffsets(ctx, m.successor)
+	if err != nil {
+		return err
+	}
+	_, err = Each(slices.Collect(maps.Keys(want)), func(key offsetKey) (none struct{}, _ error) {
+		if offset, has := got[key]; has && offset == want[key] {
+			return none, nil
+		}
+		if !m.toApache {
+			return none, fmt.Errorf("%s has yet to copy the offsets of %s in %s", m.successor.Addr, key.group, key.topic)
+		}
+		return none, m.c.Commit(ctx, key.group, Queue{Broker: m.successor.Server(), Topic: key.topic, ID: key.queue}, want[key])
+	})
+	return err
+}
