@@ -33,10 +33,8 @@ func (a *app) clusterCommand() *cobra.Command {
 		}
 		return err
 	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas), a.drainCommand())
-	cmd.AddCommand(a.promoteCommand())
-	cmd.AddCommand(a.migrateCommand())
 	cmd.AddCommand(a.command("export", "Print the topics, groups, users and quotas as a file for apply", a.exportDefinitions))
-	cmd.AddCommand(a.growCommand(), a.addCommand(), a.retireCommand())
+	cmd.AddCommand(a.growCommand(), a.addCommand(), a.retireCommand(), a.promoteCommand(), a.migrateCommand())
 	cmd.AddCommand(a.catalogCommands()...)
 	return cmd
 }

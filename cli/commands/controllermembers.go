@@ -3,14 +3,12 @@ package commands
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
-	"peregrine/internal/loop"
 	"peregrine/wire"
 )
 
@@ -66,44 +64,34 @@ func (a *app) awaitMemberChange(ctx context.Context, change *memberChange) (peer
 	for _, m := range members { // the one that the user has named may fail meanwhile
 		change.list = strings.Trim(change.list, "; ") + ";" + m.Addr
 	}
-	deadline := time.Now().Add(change.wait)
-	poll := loop.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
-	for shown := ""; poll.Sleep(ctx); {
-		progress, err := a.stepMemberChange(ctx, change)
-		if err != nil || progress.Pending == "" {
-			return progress.Peers, err
-		}
-		if time.Now().After(deadline) {
-			return "", fmt.Errorf("the change is incomplete after %v: %s; see the controllers' logs, and repeat the command",
-				change.wait, progress.Pending)
-		}
-		if progress.Pending != shown {
-			a.note("waiting: %s", progress.Pending)
-			shown = progress.Pending
-		}
-	}
-	return "", ctx.Err()
+	err = a.within(change.wait).await(ctx, func(ctx context.Context) (err error) {
+		peers, err = a.stepMemberChange(ctx, change)
+		return err
+	})
+	return peers, err
 }
 
-// stepMemberChange sends one request. A failure that an election ends is reported as pending.
-func (a *app) stepMemberChange(ctx context.Context, change *memberChange) (progress wire.ControllerMemberResponseHeader, _ error) {
-	defer a.Close() // so that the next step connects to a controller that has returned
+// stepMemberChange sends one request, and fails unless the change is then complete.
+func (a *app) stepMemberChange(ctx context.Context, change *memberChange) (peers string, _ error) {
 	_, leader, err := a.Controllers(ctx, change.list)
 	if err != nil {
-		progress.Pending = err.Error()
-		return progress, nil
+		return "", err
 	}
 	response, err := a.Call(ctx, leader, change.code, change.member, nil)
 	switch {
-	case errors.Is(err, admin.ErrNoResponse), admin.RejectedWith(err, wire.ResponseControllerNotLeader),
-		admin.RejectedWith(err, wire.ResponseSystemBusy):
-		progress.Pending = err.Error()
-		return progress, nil
+	case admin.RejectedWith(err, wire.ResponseControllerInvalidRequest):
+		return "", admin.Refusef("%v", err)
 	case admin.RejectedWith(err, wire.ResponseRequestCodeNotSupported):
-		return progress, fmt.Errorf("%s cannot change its members: it is Apache RocketMQ's, or needs an upgrade", leader)
+		return "", admin.Refusef("%s cannot change its members: it is Apache RocketMQ's, or needs an upgrade", leader)
 	case err != nil:
-		return progress, err
+		return "", err
 	}
-	err = wire.DecodeHeader(response, &progress)
-	return progress, admin.Malformed(leader, err)
+	var progress wire.ControllerMemberResponseHeader
+	if err := wire.DecodeHeader(response, &progress); err != nil {
+		return "", admin.Malformed(leader, err)
+	}
+	if progress.Pending != "" {
+		return "", errors.New(progress.Pending)
+	}
+	return progress.Peers, nil
 }

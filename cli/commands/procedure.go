@@ -38,6 +38,11 @@ func (p *procedure) newCommand(use, short string, run func(context.Context, []st
 	return cmd
 }
 
+// within returns a procedure that only waits, for at most so long.
+func (a *app) within(wait time.Duration) *procedure {
+	return &procedure{app: a, deadline: time.Now().Add(wait)}
+}
+
 // await repeats step until it succeeds, and prints each new reason why it has not. A node may fail
 // or restart at any time, so it ends early only if waiting cannot help.
 func (p *procedure) await(ctx context.Context, step func(context.Context) error) error {

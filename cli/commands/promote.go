@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
-	"peregrine/internal/loop"
 )
 
 // promotionWait is how long the elected replicas may take to serve.
@@ -62,7 +61,7 @@ func (p *promotion) run(ctx context.Context, _ []string) error {
 	if p.dryRun {
 		return nil
 	}
-	if err := p.awaitMasters(ctx); err != nil {
+	if err := p.within(promotionWait).await(ctx, p.checkMasters); err != nil {
 		return err
 	}
 	p.out.Line("This region serves. Restart all clients with its addresses: a running consumer may be past the end of a queue here.")
@@ -108,17 +107,6 @@ func (p *promotion) promote(ctx context.Context, leader admin.Server, plans []ad
 	return nil
 }
 
-func (p *promotion) awaitMasters(ctx context.Context) error {
-	deadline := time.Now().Add(promotionWait)
-	for {
-		err := p.checkMasters(ctx)
-		if err == nil || time.Now().After(deadline) || !loop.Sleep(ctx, 200*time.Millisecond) {
-			return err
-		}
-		p.Close() // so that the next request connects again
-	}
-}
-
 // checkMasters asks the controllers each time, since a failover may follow the promotion.
 func (p *promotion) checkMasters(ctx context.Context) error {
 	_, leader, err := p.Controllers(ctx, p.controllers)
@@ -135,7 +123,7 @@ func (p *promotion) checkMasters(ctx context.Context) error {
 			return err
 		}
 		if info["brokerActive"] != "true" {
-			return fmt.Errorf("%s does not serve %s yet; see its /readyz, and repeat the command", master.Addr, master.Broker)
+			return fmt.Errorf("%s does not serve %s yet; see its /readyz", master.Addr, master.Broker)
 		}
 	}
 	return nil
