@@ -23,29 +23,15 @@ func IsSystemGroup(name string) bool {
 }
 
 // GroupTable holds the settings of each group on each broker that has it.
-type GroupTable map[string]map[Server]wire.SubscriptionGroupConfig
+type GroupTable = Inventory[wire.SubscriptionGroupConfig]
 
 // Groups reads all groups. Asking a broker for a single one would create it.
 func (c *Client) Groups(ctx context.Context, brokers []Server) (GroupTable, error) {
-	lists, err := Each(brokers, func(b Server) (w wire.SubscriptionGroupWrapper, err error) {
-		err = c.Get(ctx, b, wire.RequestGetAllSubscriptionGroupConfig, nil, &w)
-		return w, err
+	return ReadInventory(brokers, func(b Server) (map[string]wire.SubscriptionGroupConfig, error) {
+		var all wire.SubscriptionGroupWrapper
+		err := c.Get(ctx, b, wire.RequestGetAllSubscriptionGroupConfig, nil, &all)
+		return all.SubscriptionGroupTable, err
 	})
-	table := GroupTable{}
-	for i, list := range lists {
-		for name, config := range list.SubscriptionGroupTable {
-			if table[name] == nil {
-				table[name] = map[Server]wire.SubscriptionGroupConfig{}
-			}
-			table[name][brokers[i]] = config
-		}
-	}
-	return table, err
-}
-
-// brokersWith returns the brokers that have a group, by name.
-func (t GroupTable) brokersWith(group string) []Server {
-	return slices.SortedFunc(maps.Keys(t[group]), func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 func (c *Client) allGroups(ctx context.Context) (GroupTable, error) {
@@ -62,7 +48,7 @@ func (c *Client) FindGroup(ctx context.Context, group string) ([]Server, GroupTa
 	if err == nil && table[group] == nil {
 		err = fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)
 	}
-	return table.brokersWith(group), table, err
+	return table.Holders(group), table, err
 }
 
 // GroupNames returns the sorted names of the groups, without the system groups.
@@ -156,7 +142,7 @@ func (c *Client) SummarizeGroups(ctx context.Context, all bool) ([]GroupSummary,
 	}
 	list := slices.DeleteFunc(slices.Sorted(maps.Keys(table)), func(name string) bool { return !all && IsSystemGroup(name) })
 	return Each(list, func(group string) (s GroupSummary, err error) {
-		brokers := table.brokersWith(group)
+		brokers := table.Holders(group)
 		rows, err := c.Lag(ctx, brokers, group)
 		if err != nil {
 			return s, err
@@ -250,7 +236,7 @@ func (c *Client) PopRetryTopics(ctx context.Context, brokers []Server, table Gro
 			return nil, err
 		}
 		for name := range all {
-			if _, retry := wire.PopBaseTopic(group, name); retry > 0 && !table.claims(name, group) {
+			if _, retry := wire.PopBaseTopic(group, name); retry > 0 && !isClaimed(table, name, group) {
 				list = append(list, name)
 			}
 		}
@@ -259,8 +245,8 @@ func (c *Client) PopRetryTopics(ctx context.Context, brokers []Server, table Gro
 	return slices.Compact(list), nil
 }
 
-// claims reports whether a retry topic can belong to a group other than except.
-func (t GroupTable) claims(topic, except string) bool {
+// isClaimed reports whether a retry topic can belong to a group other than except.
+func isClaimed(t GroupTable, topic, except string) bool {
 	for group := range t {
 		if _, retry := wire.PopBaseTopic(group, topic); group != except && (retry > 0 || topic == wire.RetryPrefix+group) {
 			return true

@@ -167,30 +167,8 @@ func (p *apply) delete(kind, name string, brokers []admin.Server, run func() err
 	p.deletions = append(p.deletions, applyStep{"delete", kind, name, admin.BrokerNamesOf(brokers), lost, run})
 }
 
-// inventory has the objects of one kind by name, on each broker that has them.
-type inventory[T any] map[string]map[admin.Server]T
-
-func readInventory[T any](brokers []admin.Server, read func(admin.Server) (map[string]T, error)) (inventory[T], error) {
-	tables, err := admin.Each(brokers, read)
-	all := inventory[T]{}
-	for i, table := range tables {
-		for name, object := range table {
-			if all[name] == nil {
-				all[name] = map[admin.Server]T{}
-			}
-			all[name][brokers[i]] = object
-		}
-	}
-	return all, err
-}
-
-// holders returns the brokers that have an object, by name.
-func (all inventory[T]) holders(name string) []admin.Server {
-	return slices.SortedFunc(maps.Keys(all[name]), func(a, b admin.Server) int { return cmp.Compare(a.Name, b.Name) })
-}
-
 // pruned returns the sorted names of the objects to delete.
-func pruned[T, D any](p *apply, present inventory[T], wanted map[string]D) []string {
+func pruned[T, D any](p *apply, present admin.Inventory[T], wanted map[string]D) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(present)), func(name string) bool {
 		_, isWanted := wanted[name]
 		return isWanted || !p.prune
@@ -211,8 +189,10 @@ func (a *app) exportDefinitions(ctx context.Context, _ []string) error {
 	}
 	topics, topicsErr := a.readTopics(ctx, masters)
 	groups, groupsErr := a.readGroups(ctx, masters)
-	users, usersErr := readInventory(masters, func(b admin.Server) (map[string]userDefinition, error) { return a.usersIfAny(ctx, b) })
-	quotas, quotasErr := readInventory(masters, func(b admin.Server) (map[string]quotaDefinition, error) { return a.quotasIfAny(ctx, b) })
+	users, usersErr := admin.ReadInventory(masters, func(b admin.Server) (map[string]userDefinition, error) { return a.usersIfAny(ctx, b) })
+	quotas, quotasErr := admin.ReadInventory(masters, func(b admin.Server) (map[string]quotaDefinition, error) {
+		return a.quotasIfAny(ctx, b)
+	})
 	if err := cmp.Or(topicsErr, groupsErr, usersErr, quotasErr); err != nil {
 		return err
 	}
@@ -241,10 +221,10 @@ func (a *app) exportDefinitions(ctx context.Context, _ []string) error {
 
 // merge returns the definitions of the first holders. It adds a conflict for each broker that has
 // another one, and for each of required that has none.
-func merge[T, D any](kind string, all inventory[T], define func(T) D, required []admin.Server, conflicts *[]string) map[string]D {
+func merge[T, D any](kind string, all admin.Inventory[T], define func(T) D, required []admin.Server, conflicts *[]string) map[string]D {
 	merged := map[string]D{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		holders := all.holders(name)
+		holders := all.Holders(name)
 		merged[name] = define(all[name][holders[0]])
 		for _, b := range holders[1:] {
 			if list := difference(merged[name], define(all[name][b])); list != nil {

@@ -87,14 +87,14 @@ func (d *groupDefinition) appliedTo(c wire.SubscriptionGroupConfig) (wire.Subscr
 	return c, nil
 }
 
-func (a *app) readGroups(ctx context.Context, brokers []admin.Server) (inventory[wire.SubscriptionGroupConfig], error) {
+func (a *app) readGroups(ctx context.Context, brokers []admin.Server) (admin.Inventory[wire.SubscriptionGroupConfig], error) {
 	table, err := a.Groups(ctx, brokers)
 	for name := range table {
 		if admin.IsSystemGroup(name) {
 			delete(table, name)
 		}
 	}
-	return inventory[wire.SubscriptionGroupConfig](table), err
+	return table, err
 }
 
 func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted map[string]groupDefinition) error {
@@ -118,7 +118,7 @@ func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted m
 		}
 	}
 	for _, name := range pruned(p, present, wanted) {
-		holders := present.holders(name)
+		holders := present.Holders(name)
 		letters, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), name)
 		if err != nil {
 			return err

@@ -83,7 +83,7 @@ func (a *app) quotasIfAny(ctx context.Context, b admin.Server) (map[string]quota
 }
 
 func (p *apply) planQuotas(ctx context.Context, brokers []admin.Server, wanted map[string]quotaDefinition) error {
-	present, err := readInventory(brokers, func(b admin.Server) (map[string]quotaDefinition, error) { return p.quotasOn(ctx, b) })
+	present, err := admin.ReadInventory(brokers, func(b admin.Server) (map[string]quotaDefinition, error) { return p.quotasOn(ctx, b) })
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (p *apply) planQuotas(ctx context.Context, brokers []admin.Server, wanted m
 		}
 	}
 	for _, name := range pruned(p, present, wanted) {
-		holders := present.holders(name)
+		holders := present.Holders(name)
 		p.delete("quota", name, holders, update(name, holders...))
 	}
 	return nil

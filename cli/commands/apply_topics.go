@@ -144,8 +144,8 @@ func (d *topicDefinition) appliedTo(c wire.TopicConfig, q topicQueues) wire.Topi
 	return c
 }
 
-func (a *app) readTopics(ctx context.Context, brokers []admin.Server) (inventory[wire.TopicConfig], error) {
-	return readInventory(brokers, func(b admin.Server) (map[string]wire.TopicConfig, error) { return a.TopicsOn(ctx, b, false) })
+func (a *app) readTopics(ctx context.Context, brokers []admin.Server) (admin.Inventory[wire.TopicConfig], error) {
+	return admin.ReadInventory(brokers, func(b admin.Server) (map[string]wire.TopicConfig, error) { return a.TopicsOn(ctx, b, false) })
 }
 
 func (p *apply) planTopics(ctx context.Context, brokers []admin.Server, wanted map[string]topicDefinition) error {
@@ -167,7 +167,7 @@ func (p *apply) planTopics(ctx context.Context, brokers []admin.Server, wanted m
 		}
 	}
 	for _, name := range pruned(p, present, wanted) {
-		holders := present.holders(name)
+		holders := present.Holders(name)
 		queues, err := admin.Each(holders, func(b admin.Server) ([]admin.Queue, error) { return p.QueuesOn(ctx, b, name, 0) })
 		if err != nil {
 			return err

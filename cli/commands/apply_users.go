@@ -101,7 +101,7 @@ func (p *apply) planUsers(ctx context.Context, wanted map[string]userDefinition)
 	if err != nil {
 		return err
 	}
-	present, err := readInventory(brokers, func(b admin.Server) (map[string]userDefinition, error) { return p.usersOn(ctx, b) })
+	present, err := admin.ReadInventory(brokers, func(b admin.Server) (map[string]userDefinition, error) { return p.usersOn(ctx, b) })
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (p *apply) planUsers(ctx context.Context, wanted map[string]userDefinition)
 		if name == p.Security().Credentials.AccessKey {
 			return fmt.Errorf("--prune would delete %s, the user of this command; list it in the file", name)
 		}
-		holders := present.holders(name)
+		holders := present.Holders(name)
 		p.delete("user", name, holders, func() error {
 			return p.CallAll(ctx, holders, wire.RequestAuthDeleteUser, wire.UserRequestHeader{Username: name}, nil)
 		})
