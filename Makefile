@@ -84,7 +84,7 @@ ci:
 
 test-full: build cross
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
-	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 60m ./interop
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat RACE_TAGS=
 	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 

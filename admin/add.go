@@ -105,7 +105,7 @@ func (p *SpreadPlan) Apply(ctx context.Context, topic string) error {
 		return err
 	}
 	if _, has := p.present[topic]; !has {
-		if _, err := p.client.Only(p.to.Name).CreateTopic(ctx, topic, TopicOptions{}); err != nil {
+		if _, _, err := p.client.Only(p.to.Name).createTopic(ctx, topic, TopicOptions{}); err != nil {
 			return err
 		}
 	}
@@ -119,6 +119,25 @@ func (p *SpreadPlan) Apply(ctx context.Context, topic string) error {
 		if err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// BringGroups follows the creation of an existing topic on a further broker. It does for the groups
+// of that topic what a SpreadPlan does.
+func (c *Client) BringGroups(ctx context.Context, to Server, topic string) error {
+	route, err := c.Only("").Route(ctx, topic)
+	holders := slices.DeleteFunc(BrokersOf(route), func(b Server) bool { return b.Name == to.Name || b.Cluster != to.Cluster })
+	p := &SpreadPlan{client: c, to: to, holders: map[string][]Server{topic: holders}, present: map[string]wire.TopicConfig{topic: {}}}
+	if err == nil {
+		p.groups, err = c.Groups(ctx, append([]Server{to}, holders...))
+	}
+	if err == nil {
+		err = p.Apply(ctx, topic)
+	}
+	if err != nil {
+		return fmt.Errorf(`topic %s is on %s, but its groups may skip messages there: %w; run "peregrine cluster add %[2]s --topic %[1]s"`,
+			topic, to.Name, err)
 	}
 	return nil
 }

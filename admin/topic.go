@@ -150,31 +150,39 @@ func AttributeChanges(list []string) (map[string]string, error) {
 // CreateTopic creates a topic on each broker that lacks it, and returns those. It fails if there is
 // none. If the cluster has the topic already, what o leaves open is copied from there.
 func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
+	brokers, isCopy, err := c.createTopic(ctx, topic, o)
+	if err != nil || !isCopy {
+		return brokers, err
+	}
+	return brokers, c.Change(brokers, func(b Server) error { return c.BringGroups(ctx, b, topic) })
+}
+
+func (c *Client) createTopic(ctx context.Context, topic string, o TopicOptions) (_ []Server, isCopy bool, _ error) {
 	// A mistake is reported before any request. The number of queues may yet be copied.
 	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	brokers, err := c.BrokersOfOneCluster(ctx)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	configs, err := c.TopicConfigs(ctx, brokers, topic)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if brokers = slices.DeleteFunc(brokers, func(b Server) bool { return configs[b] != nil }); len(brokers) == 0 {
-		return nil, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
+		return nil, false, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
 	}
 	existing, err := c.CheckSpreading(ctx, brokers[0].Cluster, topic)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	fresh := wire.TopicConfig{TopicName: topic, ReadQueueNums: DefaultQueues, WriteQueueNums: DefaultQueues, Perm: PermBits}
 	h, err := o.copyRequest(*cmp.Or(existing, &fresh))
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	return brokers, c.CallAll(ctx, brokers, wire.RequestUpdateAndCreateTopic, h, nil)
+	return brokers, existing != nil, c.CallAll(ctx, brokers, wire.RequestUpdateAndCreateTopic, h, nil)
 }
 
 // copyRequest is Request for a broker that lacks the topic, and so needs all its attributes.

@@ -34,3 +34,17 @@ func TestAddChecksAllTopicsFirst(t *testing.T) {
 	newReplica(t, false, conf{"namesrvAddr": c.namesrv}).start()
 	c.stopsAt("cluster add broker-a", "p1 has enableLmq=true")
 }
+
+func TestAnOfflineGroupSkipsNothingHoweverItsTopicSpreads(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	for topic, spread := range map[string]string{"A": "topic create A", "B": "apply -f -"} {
+		c.ok("topic create -q 1 -b p1 " + topic)
+		c.ok("produce " + topic + " a")
+		c.becomes("consume "+topic+" -g G"+topic, "body", "a")
+		c.stdin = "topics: {B: {queues: 1}}"
+		c.ok(spread)
+		c.ok("produce " + topic + " b -b p2")
+		c.becomes("group lag -b p2 G"+topic, "offset,lag", "0,1")
+	}
+}

@@ -163,6 +163,17 @@ func (p *apply) put(kind, name string, b admin.Server, exists bool, difference [
 	}
 }
 
+func (p *apply) extendLastStep(then func() error) {
+	last := &p.steps[len(p.steps)-1]
+	first := last.run
+	last.run = func() error {
+		if err := first(); err != nil {
+			return err
+		}
+		return then()
+	}
+}
+
 func (p *apply) delete(kind, name string, brokers []admin.Server, run func() error, lost ...string) {
 	p.deletions = append(p.deletions, applyStep{"delete", kind, name, admin.BrokerNamesOf(brokers), lost, run})
 }

@@ -200,12 +200,14 @@ func (p *apply) planTopic(
 		}
 	}
 	fresh := wire.TopicConfig{TopicName: name, ReadQueueNums: admin.DefaultQueues}
+	spreads := false
 	if mayExist := holders != nil || p.onlyBroker != ""; added != nil && mayExist {
 		existing, err := p.CheckSpreading(ctx, brokers[0].Cluster, name)
 		if err != nil {
 			return err
 		}
 		fresh.ReadQueueNums = cmp.Or(existing, &fresh).ReadQueueNums
+		spreads = existing != nil
 	}
 
 	// The holders of a drained topic must not become writable before it has spread.
@@ -216,6 +218,9 @@ func (p *apply) planTopic(
 		}
 		if err := p.putTopic(ctx, b, exists, old, d.appliedTo(old, cmp.Or(d.Brokers[b.Name], d.Everywhere))); err != nil {
 			return err
+		}
+		if spreads && !exists {
+			p.extendLastStep(func() error { return p.BringGroups(ctx, b, name) })
 		}
 	}
 	return nil
