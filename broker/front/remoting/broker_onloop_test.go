@@ -89,6 +89,7 @@ func TestPipelinedAcksShareARecord(t *testing.T) {
 	log := b.Store.LookupQueue([]byte(topics.PopLogTopic), 0)
 	before := log.Next()
 
+	c = Dial(t, b.Addr, wire.EncodingJSON) // after a slow request, the loop would read the batch in parts
 	var frames []byte
 	for _, a := range []wire.AckMessageRequestHeader{got[0].Ack, stale, got[1].Ack, got[2].Ack} {
 		frames = append(frames, c.FrameOf(wire.RequestAckMessage, &a)...)
