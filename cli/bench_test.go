@@ -63,7 +63,7 @@ func TestBenchNeighboursMeasuresWithAControlAndCleansUp(t *testing.T) {
 		"memory,large,pipelines": "--tls-insecure",
 		"handshakes":             "--grpc " + grpcOf(s) + " --control " + second.addr + " --control-grpc " + grpcOf(second),
 	} {
-		line := "bench neighbours --json --warmup 0s --duration 500ms --rate 1000 --max-mib 32 --addr " + s.addr
+		line := "bench neighbours --json --warmup 0s --duration 500ms --rate 100 --max-mib 32 --addr " + s.addr
 		var out, notes strings.Builder
 		if code := Main("", strings.Fields(line+" --only "+only+" "+flags), &out, &notes); code != exit.OK {
 			t.Fatalf("%s: exit code %d\n%s%s", only, code, &notes, &out)
