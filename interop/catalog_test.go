@@ -258,3 +258,21 @@ func TestFormerControllersUndoNoChange(t *testing.T) {
 	k.serve(a)
 	k.is("cluster diff", "key,problem", "user/fired,is missing here")
 }
+
+// The brokers have no broker.conf in which to save a setting.
+func TestNewControllersGetTheSettings(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	a := k.serve(k.prepare("a"))
+	k.ok("config set fileReservedTime=720 --yes")
+	k.createUser("u")
+	a.stop()
+	k.services.stop()
+	k.services.start(conf{"storePathRootDir": t.TempDir()})
+	a.start()
+	k.awaitOK("controller elect a 1 --yes -a " + k.common["controllerAddr"])
+	k.awaitOK("cluster diff")
+	k.serve(k.prepare("b"))
+	k.is("config get fileReservedTime", "value", "720 720")
+	k.is("user list -b b", "user", "admin u")
+}

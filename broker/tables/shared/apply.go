@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 
 	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
 	"peregrine/internal/catalog"
+	"peregrine/internal/config"
 	"peregrine/wire"
 )
 
@@ -97,6 +99,9 @@ func (s *Service) applyDefinitions(p position) error {
 		return nil
 	}
 	next := p
+	next.Settings = s.wantedSettings(p)
+	// These pause a broker, and must not come back after it was resumed without a catalog.
+	maps.DeleteFunc(next.Settings, func(key string, _ setting) bool { return config.ScopeOf(key) == config.BrokerScope })
 	if storesKey {
 		next.Key = s.o.Access.ReplicaKey().Seal(p.ID, key)
 	}

@@ -26,7 +26,8 @@ type request struct {
 	plan func(context.Context) ([]catalog.Write, error)
 	// local makes it on this broker, after the commit or in place of that.
 	local func() *wire.Error
-	// awaitsApply is for a deletion, which must not come back from the catalog after the response.
+	// awaitsApply is for a deletion, which must not come back from the catalog after the response,
+	// and for a setting, which is in the state log only then.
 	awaitsApply bool
 }
 

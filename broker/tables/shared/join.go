@@ -68,11 +68,12 @@ func (s *Service) join(ctx context.Context) error {
 	if err := s.publishKey(ctx); err != nil {
 		return err
 	}
-	if err := s.commit(ctx, false, s.imports()); err != nil {
+	settings, settingImports := s.carrySettings(former)
+	if err := s.commit(ctx, false, append(settingImports, s.imports()...)); err != nil {
 		return err
 	}
 	self := s.head.Self
-	s.joined = &position{ID: s.head.ID, Since: self.Since, WasEmpty: isEmpty, Deleted: self.Applied}
+	s.joined = &position{ID: s.head.ID, Since: self.Since, WasEmpty: isEmpty, Deleted: self.Applied, Settings: settings}
 	if !isEmpty {
 		s.joined.Version = self.Since
 		s.joined.Users = self.Since

@@ -11,9 +11,10 @@ import (
 
 // update is what the catalog has beyond the copy in memory.
 type update struct {
-	head    catalog.Page // the last page, without its items
-	items   []catalog.Item
-	isWhole bool // it replaces the copy
+	head          catalog.Page // the last page, without its items
+	items         []catalog.Item
+	isWhole       bool // it replaces the copy
+	isUnsupported bool // the controllers keep no catalog
 }
 
 // follow keeps the copy up to date. It logs no failure, since replicas.Manager reports controllers
@@ -25,7 +26,7 @@ func (s *Service) follow(ctx context.Context) {
 		from := s.head
 		s.mu.Unlock()
 		u, err := s.read(ctx, from, s.hasRead.Load())
-		if err == nil || errors.Is(err, errors.ErrUnsupported) {
+		if err == nil || u.isUnsupported {
 			s.turn.Lock()
 			// A change may have read further in the meantime.
 			if s.head.ID == from.ID && s.head.Version == from.Version {
@@ -50,7 +51,7 @@ func (s *Service) refresh(ctx context.Context) error {
 	var first error // the last one only says that the time is up
 	for {
 		u, err := s.read(ctx, s.head, false)
-		if err == nil || errors.Is(err, errors.ErrUnsupported) {
+		if err == nil || u.isUnsupported {
 			s.merge(u)
 			return nil
 		}
@@ -71,7 +72,7 @@ func (s *Service) read(ctx context.Context, from catalog.Page, wait bool) (updat
 		q := catalog.Query{Broker: s.broker, ID: u.head.ID, After: u.head.Version, Wait: wait}
 		page, err := s.controller.ReadCatalog(ctx, q)
 		if err != nil {
-			return update{isWhole: true}, err
+			return update{isWhole: true, isUnsupported: errors.Is(err, errors.ErrUnsupported)}, err
 		}
 		wait = false
 		if page.ID != q.ID || page.Forgotten != u.head.Forgotten || page.Version < q.After {
@@ -93,7 +94,6 @@ func (s *Service) merge(u update) {
 	if u.isWhole || s.settings == nil {
 		s.items = catalog.Items{}
 		s.settings = map[string]catalog.Item{}
-		s.settingsAt = 0
 		s.lastRemoval = 0
 		s.key = sealingKey{}
 	}
@@ -107,6 +107,8 @@ func (s *Service) merge(u update) {
 		}
 	}
 	s.mu.Unlock()
-	s.applySettings()
+	if !u.isUnsupported {
+		s.applySettings()
+	}
 	s.hasRead.Store(true)
 }

@@ -56,7 +56,7 @@ type Service struct {
 	joined        *position // from a join, until it is in the log
 	key           sealingKey
 	settings      map[string]catalog.Item // by key, the newest for this broker name
-	settingsAt    int64                   // the version up to which those have been applied
+	applied       map[string]setting      // by key, what applySettings has last been given
 	lastRemoval   int64                   // the version of the newest removal in items
 	deletedTopics []string                // whose queues have yet to be deleted
 
@@ -80,6 +80,9 @@ type position struct {
 	// must not be applied twice: a send may have created the topic again.
 	Deleted int64  `json:"deleted"`
 	Key     []byte `json:"key,omitempty"` // the sealing key, sealed with that in acl.json
+	// Settings has those that the name has taken, by key. broker.conf may be read-only, and new
+	// controllers have none. The map is not changed once it is stored.
+	Settings map[string]setting `json:"settings,omitempty"`
 }
 
 func (p position) entry() statelog.Entry {
@@ -90,6 +93,7 @@ func (p position) entry() statelog.Entry {
 // Open reads the position, and registers with the state log.
 func Open(o Options) (*Service, error) {
 	s := &Service{o: o, broker: o.Config.Get().BrokerName, tasks: loop.NewGroup(context.Background()), woken: loop.NewSignal()}
+	s.applied = map[string]setting{}
 	s.tables = map[catalog.Kind]statelog.Definitions{catalog.Topic: o.Topics, catalog.Group: o.Groups, catalog.Quota: o.Quotas}
 	if o.Access.Manages() {
 		s.tables[catalog.User] = o.Access

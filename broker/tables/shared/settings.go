@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"peregrine/internal/catalog"
@@ -30,28 +31,69 @@ func (s *Service) noteSetting(item catalog.Item) {
 	}
 }
 
+// setting is a value that a broker name has taken from a catalog.
+type setting struct {
+	Value      string `json:"value"`
+	ForCluster bool   `json:"forCluster,omitempty"`
+	Version    int64  `json:"version,omitempty"` // of its item; 0 if it is from an earlier catalog
+}
+
+// wantedSettings returns a new map with those in p and the newer ones. The caller holds turn.
+func (s *Service) wantedSettings(p position) map[string]setting {
+	wanted := map[string]setting{}
+	maps.Copy(wanted, p.Settings)
+	// A slave's position can be ahead of what it has read, which does not matter here.
+	if !s.isMember() || p.ID != s.head.ID || p.Since != s.head.Self.Since {
+		// The retention may have been raised while the name followed no catalog.
+		if hours, _ := strconv.Atoi(wanted["fileReservedTime"].Value); hours < int(s.o.Config.Get().FileReservedTime) {
+			delete(wanted, "fileReservedTime")
+		}
+		return wanted
+	}
+	for key, item := range s.settings {
+		// A shorter retention from before a name has joined would delete its messages.
+		isTaken := p.WasEmpty || (item.Version > p.Since && !item.Imported)
+		if isTaken && item.Version > wanted[key].Version {
+			wanted[key] = setting{settingIn(item), item.Key.Name() == key, item.Version}
+		}
+	}
+	return wanted
+}
+
 // applySettings requires turn.
 func (s *Service) applySettings() {
-	// A slave's position can be ahead of what it has read, which does not matter here.
 	p, _ := s.current()
-	if !s.isMember() || p.ID != s.head.ID || p.Since != s.head.Self.Since {
-		return
-	}
-	for _, key := range slices.Sorted(maps.Keys(s.settings)) {
-		item := s.settings[key]
-		// A shorter retention from before a name has joined would delete its messages.
-		isTaken := p.WasEmpty || item.Version > p.Since
-		if item.Version <= s.settingsAt || !isTaken || s.setting(key) == settingIn(item) {
+	wanted := s.wantedSettings(p)
+	for _, key := range slices.Sorted(maps.Keys(wanted)) {
+		isNews := s.applied[key] != wanted[key]
+		s.applied[key] = wanted[key]
+		value := wanted[key].Value
+		if !isNews || s.setting(key) == value {
 			continue
 		}
-		s.o.Logger.Warn("taking a setting from the catalog", "key", key, "from", s.setting(key), "to", settingIn(item))
+		s.o.Logger.Warn("taking a setting from the catalog", "key", key, "from", s.setting(key), "to", value)
 		// If broker.conf is read-only, the next start takes it from the catalog again.
 		save := func(changes []config.Change) { _ = s.o.SaveSettings(changes) }
-		if _, err := s.o.Config.Change(map[string]string{key: settingIn(item)}, save); err != nil {
-			s.o.Logger.Error("cannot apply a definition of the catalog", "key", item.Key, "err", err)
+		if _, err := s.o.Config.Change(map[string]string{key: value}, save); err != nil {
+			s.o.Logger.Error("cannot apply a setting of the catalog", "key", key, "err", err)
 		}
 	}
-	s.settingsAt = s.head.Version
+}
+
+// carrySettings returns the settings of an earlier catalog as they are in force, and on the first
+// name their imports. The caller holds turn.
+func (s *Service) carrySettings(former position) (carried map[string]setting, imports []catalog.Write) {
+	carried = map[string]setting{}
+	for _, key := range slices.Sorted(maps.Keys(former.Settings)) {
+		kept := setting{Value: s.setting(key), ForCluster: former.Settings[key].ForCluster}
+		carried[key] = kept
+		if kept.ForCluster && s.head.Source == s.broker {
+			w := s.settingWrite(key, kept.Value, true)
+			w.Op = catalog.Import
+			imports = append(imports, w)
+		}
+	}
+	return carried, imports
 }
 
 // setting returns the value in force, or "" for an unknown key.
@@ -84,7 +126,7 @@ func (s *Service) Configure(changes []config.Change, forCluster bool, local func
 		isKept = len(writes) == len(changes)
 		return writes, nil
 	}
-	rejection := s.run(request{plan: plan, local: local})
+	rejection := s.run(request{plan: plan, local: local, awaitsApply: true})
 	return isKept, rejection
 }
 
