@@ -78,24 +78,27 @@ func (c *Client) ReplicaSets(ctx context.Context, askController bool) ([]*Replic
 // controllersOf returns the controllers of the first member that responds, or "" if it has none.
 func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
 	for _, s := range set.Members {
-		settings, err := c.Settings(ctx, s.Server())
-		if err != nil {
-			continue // its own row will have the error
+		// The row of one that fails will have the error.
+		if list, err := c.ControllersOf(ctx, s.Server()); err == nil {
+			return list
 		}
-		return controllersIn(settings)
 	}
 	return ""
 }
 
-func controllersIn(settings map[string]string) string {
-	if settings["enableControllerMode"] != "true" {
-		return ""
+// ControllersOf returns the addresses of a broker's controllers, separated by semicolons, or "".
+func (c *Client) ControllersOf(ctx context.Context, b Server) (string, error) {
+	settings, err := c.Settings(ctx, b)
+	if err != nil || settings["enableControllerMode"] != "true" {
+		return "", err
 	}
 	var cfg config.Config
 	cfg.ControllerAddr = settings["controllerAddr"]
 	cfg.ControllerDLegerPeers = settings["controllerDLegerPeers"]
-	addrs := cfg.Controllers()
-	return strings.Join(addrs[:min(len(addrs), config.ControllersMax)], ";")
+	// All those with which it has started may have been removed since.
+	status, _ := c.CatalogStatus(ctx, b)
+	addrs := append(status.Controllers, cfg.Controllers()...)
+	return strings.Join(addrs[:min(len(addrs), config.ControllersMax)], ";"), nil
 }
 
 // addControllerMembers gives the members their ids in the controller, and adds the dead ones, which

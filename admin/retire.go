@@ -262,12 +262,6 @@ func (c *Client) CheckRoutesAreReadOnly(ctx context.Context, master Server) erro
 	return nil
 }
 
-// ControllersOf returns the addresses of a broker's controllers, separated by semicolons, or "".
-func (c *Client) ControllersOf(ctx context.Context, b Server) (string, error) {
-	settings, err := c.Settings(ctx, b)
-	return controllersIn(settings), err
-}
-
 // ForgetBroker removes a broker name from the controllers in list, if they know it. They refuse
 // that while a replica is alive.
 func (c *Client) ForgetBroker(ctx context.Context, list, cluster, name string) error {

@@ -106,6 +106,8 @@ type Status struct {
 	Members []string `json:"members,omitempty"` // sorted
 	// Others have had a master under the same controllers, but do not follow the catalog.
 	Others []string `json:"others,omitempty"`
+	// Controllers has the addresses of those that were added at run time, which a file may lack.
+	Controllers []string `json:"controllers,omitempty"`
 }
 
 // Page is the response to a Query. Its items follow Query.After, if its ID is that of the query.

@@ -129,6 +129,11 @@ func (c *Controller) readCatalog(body []byte) wire.Reply {
 	if c.state.get(q.Broker) == nil {
 		return notRegistered(q.Broker).Reply()
 	}
+	for _, m := range c.members() {
+		if m.Addr != "" {
+			page.Controllers = append(page.Controllers, c.addrOf(m))
+		}
+	}
 	encoded, _ := json.Marshal(page)
 	return wire.Reply{Body: encoded}
 }
