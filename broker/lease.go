@@ -89,6 +89,7 @@ func (r *role) keepLease(ctx context.Context) {
 				r.Controller.Refresh()
 			}
 		}
+		r.checkUsersAreCurrent()
 		condition := replicas.Condition{DiskFault: disk.faulty(time.Now()), CutOff: r.isCutOff()}
 		r.lease.diskFault.Store(condition.DiskFault)
 		if handover != nil {
@@ -96,6 +97,18 @@ func (r *role) keepLease(ctx context.Context) {
 		}
 		r.Controller.Report(condition)
 		timer.Reset(pause)
+	}
+}
+
+// checkUsersAreCurrent is for a replica that may go without the log for days, as after the
+// promotion of another region. It would show its messages to users who have been deleted since.
+func (r *role) checkUsersAreCurrent() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.master != nil || r.slave == nil {
+		r.b.access.SetOutdated(false)
+	} else if status := r.slave.Status(); status.Err == nil || status.AwaitsOperator() {
+		r.b.access.SetOutdated(status.Err != nil)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/wire"
 )
 
 // regions executes docs/regions.md. East serves first.
@@ -65,6 +67,8 @@ func (k *regions) replicate(body string, to ...*replica) {
 func (k *regions) loseEast() {
 	k.run("topic create orders --queues 1")
 	k.run("group create billing")
+	_, err := k.east.awaitInSync().call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"u"}`)
+	must(k.t, err)
 	k.replicate("consumed", k.west.replicas...)
 	k.expect(0, "consume orders -g billing", "consumed")
 	k.expect(1, fmt.Sprint("controller elect broker-a ", k.west.replicas[0].id(), " --yes -a ", k.east.controllers[0]), "asyncLearner")
@@ -132,12 +136,23 @@ func (k *regions) rejoinEast() {
 		r.awaitLogged("that the promoted master lacks")
 		from := regexp.MustCompile(`truncateFrom=(\d+)`).FindStringSubmatch(LogTail(r.process.LogFile))[1]
 		k.expect(1, "cluster replicas", "peregrine.truncateFrom="+from)
+		k.awaitUserAdmitted(r, false) // west may have deleted it
 		r.kill()
 		k.expectTailInCopyOf(r)
 		r.start(conf{"peregrine.truncateFrom": from})
 	}
 	k.replicate("rejoined", k.east.replicas...)
+	k.awaitUserAdmitted(k.east.replicas[0], true)
 	k.expect(0, k.promoteLine(k.west, k.east), "promoted earlier")
+}
+
+func (k *regions) awaitUserAdmitted(r *replica, want bool) {
+	asUser := *r
+	asUser.security.Credentials = wire.Credentials{AccessKey: "u", SecretKey: "u"}
+	await(k.t, "the answer to an ordinary user", func() error {
+		_, err := asUser.call(wire.RequestGetCatalogStatus, nil, "")
+		return unless((err == nil) == want, "got %v", err)
+	})
 }
 
 // moveRoleToEast restarts one node at a time, and the master last.

@@ -65,6 +65,7 @@ func (p *promotion) run(ctx context.Context, _ []string) error {
 		return err
 	}
 	p.out.Line("This region serves. Restart all clients with its addresses: a running consumer may be past the end of a queue here.")
+	p.out.Line(`With several broker names, also run "peregrine cluster diff".`)
 	return nil
 }
 

@@ -87,6 +87,13 @@ var (
 	errReopen    = errors.New("the store is being reopened to agree with the master")
 )
 
+var errUncopiedTail = errors.New("bytes that the promoted master lacks")
+
+// AwaitsOperator reports whether the slave cannot follow until it gives up records.
+func (s FollowerStatus) AwaitsOperator() bool {
+	return errors.Is(s.Err, errUncopiedTail) || errors.Is(s.Err, store.ErrDiverged)
+}
+
 const passedByRetention = "the master has deleted the records that follow this log"
 
 // StartSlave starts following, and retries until Stop. If the logs have diverged it gives up and
@@ -361,8 +368,8 @@ func (s *Slave) checkPromotion(own, master history) error {
 	if common == own.end || int64(common) == s.Config.TruncateFrom {
 		return nil
 	}
-	return fmt.Errorf("keeping %d bytes that the promoted master lacks, and that may have been acknowledged; copy this store to "+
-		"save them, then restart with peregrine.truncateFrom=%d", own.end-common, common)
+	return fmt.Errorf("keeping %d %w, and that may have been acknowledged; copy this store to "+
+		"save them, then restart with peregrine.truncateFrom=%d", own.end-common, errUncopiedTail, common)
 }
 
 // reset makes the log end at an offset when the store is next opened. Recovery then cuts the queues

@@ -85,6 +85,8 @@ type Table struct {
 	users atomic.Pointer[userSet]   // those of ACL 2.0
 	plain atomic.Pointer[plainACLs] // never nil; empty without aclEnable
 
+	outdated atomic.Bool // see SetOutdated
+
 	seed   userSet // the users that the configuration and the migration name; immutable after Open
 	key    []byte  // seals the passwords in the state log; immutable after Open
 	backup tierCopy
@@ -271,6 +273,14 @@ func (t *Table) Password(name string) (password string, ok bool) {
 	return "", false
 }
 
+// SetOutdated makes the table admit, of the users of ACL 2.0, only the Super users, who must be
+// able to repair the node. t may be nil.
+func (t *Table) SetOutdated(isOutdated bool) {
+	if t != nil && t.outdated.Swap(isOutdated) != isOutdated {
+		t.announceChange()
+	}
+}
+
 // IsSuper reports whether an account is that of a Super user.
 func (t *Table) IsSuper(id account.ID) bool {
 	u := t.find([]byte(id.Username()))
@@ -350,6 +360,9 @@ func (users userSet) state() State {
 // hot: 0 allocs.
 func (t *Table) find(name []byte) *User {
 	if u := (*t.users.Load())[string(name)]; u != nil {
+		if !u.super && t.outdated.Load() {
+			return nil
+		}
 		return u
 	}
 	return t.plain.Load().users[string(name)]
