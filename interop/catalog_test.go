@@ -276,3 +276,12 @@ func TestNewControllersGetTheSettings(t *testing.T) {
 	k.is("config get fileReservedTime", "value", "720 720")
 	k.is("user list -b b", "user", "admin u")
 }
+
+func TestSettingsChangeOnAMasterThatCannotAppend(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a", conf{"minInSyncReplicas": "2"}))
+	k.fails("group create G", "in-sync replicas not enough")
+	k.is("config set fileReservedTime=1 --yes", "to", "1")
+	k.is("config set fileReservedTime=2 --yes", "to", "2")
+}

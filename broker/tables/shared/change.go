@@ -26,9 +26,10 @@ type request struct {
 	plan func(context.Context) ([]catalog.Write, error)
 	// local makes it on this broker, after the commit or in place of that.
 	local func() *wire.Error
-	// awaitsApply is for a deletion, which must not come back from the catalog after the response,
-	// and for a setting, which is in the state log only then.
+	// awaitsApply is for a deletion, which must not come back from the catalog after the response.
 	awaitsApply bool
+	// isSetting lets it succeed on a master that cannot append, for which it may be the remedy.
+	isSetting bool
 }
 
 // run takes the steps in the package comment.
@@ -53,6 +54,9 @@ func (s *Service) run(r request) *wire.Error {
 	if !s.isMember() {
 		return rejection
 	}
+	if r.isSetting {
+		_ = s.awaitApply() // for the state log; lead tries again
+	}
 	if rejection == nil && r.awaitsApply {
 		rejection = rejectionOf(s.awaitApply())
 	}
@@ -67,14 +71,13 @@ func (s *Service) try(ctx context.Context, r request) error {
 	if err := s.refresh(ctx); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
-	if err := s.catchUp(ctx); err != nil && !errors.Is(err, errCannotJoin) {
-		return err
+	err := s.catchUp(ctx)
+	if err == nil && s.leads {
+		err = s.apply() // catchUp may have read further than it has applied
 	}
-	// catchUp may have read further than it has applied.
-	if s.leads {
-		if err := s.apply(); err != nil {
-			return err
-		}
+	mayGoOn := errors.Is(err, errCannotJoin) || (r.isSetting && s.isMember())
+	if err != nil && !mayGoOn {
+		return err
 	}
 	if !s.isMember() {
 		return nil

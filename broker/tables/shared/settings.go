@@ -126,7 +126,7 @@ func (s *Service) Configure(changes []config.Change, forCluster bool, local func
 		isKept = len(writes) == len(changes)
 		return writes, nil
 	}
-	rejection := s.run(request{plan: plan, local: local, awaitsApply: true})
+	rejection := s.run(request{plan: plan, local: local, isSetting: true})
 	return isKept, rejection
 }
 
