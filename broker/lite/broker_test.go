@@ -2,6 +2,7 @@ package lite_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -269,6 +270,16 @@ func TestLiteConsumerGoesOnWhenTablesFillTheLedger(t *testing.T) {
 	c.Subscribe("a b")
 	c.SendLite("a0 b0")
 	b.FillLedger()
-	c.Consumes("a0")
-	c.Consumes("b0")
+
+	// Each pop gets one batch, and lite topics have no order among each other.
+	var batches []string
+	for range 2 {
+		bodies, acks := c.Take(c.Header())
+		batches = append(batches, strings.Join(bodies, " "))
+		c.Acks(acks...)
+	}
+	slices.Sort(batches)
+	if !slices.Equal(batches, []string{"a0", "b0"}) {
+		t.Errorf("got the batches %q", batches)
+	}
 }
