@@ -103,6 +103,7 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 		census.Absent = nil
 	}
 	slices.Sort(census.Absent)
+	census.Absent = slices.Compact(census.Absent)
 	return census, nil
 }
 
@@ -111,11 +112,12 @@ func (c *Census) addCluster(reports []reportedStatus, departed []string) {
 		c.failure = reports[0].err
 		return
 	}
-	// Unlike a name server, the controllers know when a name has been retired.
+	// The controllers do not know a name that runs without them, and a name server forgets those
+	// that left before its start.
 	known := departed
 	if i := slices.IndexFunc(reports, func(r reportedStatus) bool { return len(r.Members) > 0 }); i >= 0 {
 		c.Members = append(c.Members, reports[i].Members...)
-		known = slices.Concat(reports[i].Members, reports[i].Others)
+		known = slices.Concat(departed, reports[i].Members, reports[i].Others)
 	}
 	for _, r := range reports {
 		if r.err != nil && slices.Contains(c.Members, r.Name) {

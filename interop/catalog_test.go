@@ -134,6 +134,16 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	b.createTopic(wire.RetryPrefix+"H", 1)
 }
 
+func TestAChangeFailsForADownNameWithoutAController(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	b := k.serve(k.prepare("b", conf{"enableControllerMode": "false"}))
+	k.createUser("fired")
+	k.kill(b)
+	k.stopsAt("user delete fired --yes", "has not reached what is down: b")
+}
+
 func expectTopic(t *testing.T, r *replica, topic, want string) {
 	t.Helper()
 	response, err := r.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, "")
@@ -198,7 +208,7 @@ func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	k.kill(a)
 	k.serve(a, conf{"enableControllerMode": "true"})
 	k.ok("config set fileReservedTime=1 --yes -b a")
-	k.ok("config set deleteWhen=05 --yes")
+	k.stopsAt("config set deleteWhen=05 --yes", "has not reached what is down: b")
 	k.serve(b, conf{"enableControllerMode": "true"})
 	k.awaitOK("cluster diff")
 	k.ok("topic update T -q 2")
