@@ -159,7 +159,8 @@ func (c *Client) Shares(brokers ...Server) bool {
 // CheckComplete fails if a broker name is down.
 func (c Census) CheckComplete() error {
 	if len(c.Absent) > 0 {
-		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it", c.Absent[0])
+		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, "+
+			`or run "peregrine cluster retire %[1]s --stopped" if it is gone for good`, c.Absent[0])
 	}
 	return c.failure
 }

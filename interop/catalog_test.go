@@ -134,6 +134,32 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	b.createTopic(wire.RetryPrefix+"H", 1)
 }
 
+func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	b := k.serve(k.prepare("b"))
+	k.ok("topic create T -q 1")
+	k.ok("group create G")
+	k.kill(b)
+
+	k.fails("cluster export", "broker b is down")
+	k.fails("topic export T", "broker b is down")
+	k.ok("topic export T -b a")
+	k.stdin = "topics: {T: {queues: 1}}"
+	k.fails("apply -f - --prune --yes", "broker b is down")
+	k.stopsAt("apply -f -", "has not reached what is down: b")
+	for line, want := range map[string]string{
+		"apply -f - --dry-run":                "leaves out what is down: b",
+		"group lag G":                         "leaves out what is down: b",
+		"cluster retire typo --stopped --yes": "misspelled",
+	} {
+		if _, errs, code := k.run(line); code != 0 || !strings.Contains(errs, want) {
+			t.Errorf("%s: exit code %d, %s", line, code, errs)
+		}
+	}
+}
+
 func TestAChangeFailsForADownNameWithoutAController(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)

@@ -65,6 +65,11 @@ func (p *apply) run(ctx context.Context, _ []string) error {
 	if err := p.plan(ctx, wanted); err != nil {
 		return fmt.Errorf("%w; nothing was changed", err)
 	}
+	// A name that is down may lack a topic or its queues, even if the others need no change.
+	p.changesEachName = len(wanted.Topics) > 0
+	if p.dryRun {
+		p.warnOfAbsent(ctx)
+	}
 	steps := slices.Concat(p.steps, p.deletions)
 	if len(steps) == 0 {
 		p.out.Line("no changes")
@@ -74,7 +79,6 @@ func (p *apply) run(ctx context.Context, _ []string) error {
 	p.out.Table("ACTION", "KIND", "NAME", "BROKERS", "DIFFERENCE")
 	for _, s := range steps {
 		counts[s.Action]++
-		p.changesEachName = p.changesEachName || (s.Kind == "topic" && s.Action != "delete")
 		p.out.Row(s, s.Action, s.Kind, s.Name, strings.Join(s.Brokers, ","), strings.Join(s.Difference, " "))
 	}
 	if p.dryRun {
@@ -126,7 +130,8 @@ func (p *apply) besideFile(path string) (string, error) {
 func (p *apply) plan(ctx context.Context, wanted definitions) error {
 	masters, err := p.allMasters(ctx)
 	if err == nil && p.prune {
-		err = p.ConnectAll(p.NameServers())
+		// What only a name that is down has would stay, although the file lacks it.
+		err = cmp.Or(p.checkComplete(ctx), p.ConnectAll(p.NameServers()))
 	}
 	if err == nil && wanted.Quotas != nil {
 		err = p.planQuotas(ctx, masters, wanted.Quotas)

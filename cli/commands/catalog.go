@@ -62,6 +62,13 @@ func (a *app) checkComplete(ctx context.Context) error {
 	return cmp.Or(err, census.CheckComplete())
 }
 
+// warnOfAbsent is for a listing that is still of use without the names that are down.
+func (a *app) warnOfAbsent(ctx context.Context) {
+	if census, _ := a.TakeCensus(ctx); len(census.Absent) > 0 {
+		a.note("warning: this leaves out what is down: %s", strings.Join(census.Absent, ", "))
+	}
+}
+
 // deleteUnseenTopic is for a topic without a route, which may be on a member that is down.
 func (a *app) deleteUnseenTopic(ctx context.Context, topic string) error {
 	brokers, err := a.BrokersOfOneCluster(ctx)

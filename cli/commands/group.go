@@ -62,6 +62,7 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	a.warnOfAbsent(ctx)
 	a.out.Table("TOPIC", "BROKER", "QUEUE", "OFFSET", "MAX-OFFSET", "LAG", "IN-FLIGHT", "CONSUMED-UP-TO")
 	var total int64
 	for _, r := range rows {

@@ -247,6 +247,10 @@ func (r *retirement) removeStopped(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// This is no error, since an interrupted run may have removed it.
+	if census, _ := r.TakeCensus(ctx); !slices.Contains(census.Absent, r.name) {
+		r.note("warning: %s is not among the brokers that are down; it is removed already, or misspelled", r.name)
+	}
 	if err := r.confirm("remove %s without a check, and give up any messages that it still has", r.name); err != nil {
 		return err
 	}
