@@ -170,6 +170,33 @@ func TestAChangeFailsForADownNameWithoutAController(t *testing.T) {
 	k.stopsAt("user delete fired --yes", "has not reached what is down: b")
 }
 
+func TestARemovedNameBringsNothingDeletedBack(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	b := k.serve(k.prepare("b"))
+	k.createUser("fired")
+	k.ok("group create G")
+	k.ok("topic create Old -q 1")
+	k.ok("topic create Kept -q 1 -b b")
+	k.ok("produce Kept m")
+	k.kill(b)
+	k.ok("cluster retire b --stopped --yes")
+	k.ok("user delete fired --yes")
+	k.createUser("hired")
+	k.ok("group delete G --yes")
+	k.ok("topic delete Old --yes")
+
+	b.start()
+	k.awaitOK("controller elect b 1 --yes -a " + k.common["controllerAddr"])
+	k.awaitListed(b, true)
+	k.is("user list -b b", "user", "admin hired")
+	k.is("group list", "group", "")
+	k.is("topic list -b b", "topic", "Kept")
+	k.is("topic describe Kept", "messages", "1")
+	k.is("cluster diff", "key", "")
+}
+
 func expectTopic(t *testing.T, r *replica, topic, want string) {
 	t.Helper()
 	response, err := r.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, "")

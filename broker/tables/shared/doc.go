@@ -25,7 +25,8 @@
 // The tables of the first broker name become the catalog, and a name with empty tables takes all of
 // it. Any other name keeps what it has, and gets only the changes from then on: either side may
 // have the user who should have been deleted. compare.go lists what differs. Until a name has
-// joined, as during an upgrade, its changes stay its own.
+// joined, as during an upgrade, its changes stay its own. One that returns after its removal gets
+// the changes since it last followed.
 //
 // # Concurrency
 //

@@ -44,6 +44,13 @@ func (s *Service) isEmpty() bool {
 	return true
 }
 
+// wasRemoved reports whether the controllers have forgotten this name since its tables were at p.
+// It goes on from there like a name that was down, or the users deleted meanwhile would be valid.
+func (s *Service) wasRemoved(p position) bool {
+	isInThisCatalog := p.ID != "" && p.ID == s.head.ID && p.Version <= s.head.Version
+	return isInThisCatalog && p.Since != s.head.Self.Since
+}
+
 // join makes the broker name a member, and leaves its first position for apply. Until that is in
 // the log, a successor repeats all of this.
 func (s *Service) join(ctx context.Context) error {
@@ -60,6 +67,7 @@ func (s *Service) join(ctx context.Context) error {
 	// A member that has only lost its position must still get what it has missed. One that has
 	// followed other controllers in between is ahead of this catalog, which would undo its changes.
 	former, _ := s.current()
+	isReturning := s.wasRemoved(former)
 	if isEmpty || !s.isMember() || former.ID != "" {
 		if err := s.register(ctx); err != nil || !s.isMember() {
 			return err
@@ -69,15 +77,22 @@ func (s *Service) join(ctx context.Context) error {
 		return err
 	}
 	settings, settingImports := s.carrySettings(former)
-	if err := s.commit(ctx, false, append(settingImports, s.imports()...)); err != nil {
+	self := s.head.Self
+	first := position{ID: s.head.ID, Since: self.Since, WasEmpty: isEmpty, Deleted: self.Applied, Settings: settings}
+	switch {
+	case isEmpty:
+	case isReturning:
+		first.Version = former.Version
+		first.Users = former.Users
+		first.Deleted = former.Deleted
+	default:
+		first.Version = self.Since
+		first.Users = self.Since
+	}
+	if err := s.commit(ctx, false, append(settingImports, s.imports(first.Deleted)...)); err != nil {
 		return err
 	}
-	self := s.head.Self
-	s.joined = &position{ID: s.head.ID, Since: self.Since, WasEmpty: isEmpty, Deleted: self.Applied, Settings: settings}
-	if !isEmpty {
-		s.joined.Version = self.Since
-		s.joined.Users = self.Since
-	}
+	s.joined = &first
 	s.o.Logger.Info("joined the catalog", "source", s.head.Source, "wasEmpty", isEmpty)
 	return s.refresh(ctx)
 }
@@ -100,11 +115,12 @@ func (s *Service) register(ctx context.Context) error {
 }
 
 // imports returns the writes for this broker's topics and, on the first name, all other objects.
-func (s *Service) imports() (writes []catalog.Write) {
+// It leaves out what a deletion after the version applied is about to remove.
+func (s *Service) imports(applied int64) (writes []catalog.Write) {
 	for _, key := range s.localKeys() {
 		d := s.local(key)
 		item := s.items.Get(key)
-		isDeleted := d.Value == nil || item.Deleted > s.head.Self.Applied
+		isDeleted := d.Value == nil || item.Deleted > applied
 		isWanted := s.head.Source == s.broker && item.Version == 0
 		switch key.Kind() {
 		case catalog.Topic:

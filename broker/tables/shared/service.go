@@ -182,8 +182,9 @@ func (s *Service) Prepare() error {
 		return err
 	}
 	// A name that has something of its own loses nothing by joining later, while it serves.
-	_, follows := s.current()
-	if follows || s.head.ID == "" || (!s.isMember() && !s.isEmpty()) {
+	p, follows := s.current()
+	mayJoinLater := !s.isMember() && !s.isEmpty() && !s.wasRemoved(p)
+	if follows || s.head.ID == "" || mayJoinLater {
 		return nil
 	}
 	ctx, cancel = context.WithTimeout(s.tasks.Context(), joinTimeout)
