@@ -197,6 +197,20 @@ func TestARemovedNameBringsNothingDeletedBack(t *testing.T) {
 	k.is("cluster diff", "key", "")
 }
 
+func TestGroupsThatCreatedThemselvesAreNoDifference(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.common["autoCreateSubscriptionGroup"] = "true"
+	k.serve(k.prepare("a"))
+	k.serve(k.prepare("b"))
+	k.ok("topic create T -q 1 -b b")
+	k.ok("produce T m")
+	k.becomes("consume T -g G", "body", "m")
+	k.ok("config set autoCreateSubscriptionGroup=false --yes")
+	k.is("group describe G", "broker", "b")
+	k.is("cluster diff", "key", "")
+}
+
 func expectTopic(t *testing.T, r *replica, topic, want string) {
 	t.Helper()
 	response, err := r.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, "")

@@ -12,6 +12,8 @@ type Definition struct {
 	Owner account.ID
 	// Implicit means that the broker's configuration alone accounts for the object.
 	Implicit bool
+	// IsDefaultGroup is set for a group that has the settings of an automatically created one.
+	IsDefaultGroup bool
 }
 
 // Definitions is a table whose objects the broker names of a cluster can share.

@@ -27,7 +27,7 @@ func (t *Table) Definition(name string) statelog.Definition {
 	value := valueOf(*g.Config())
 	isDefault := bytes.Equal(value, valueOf(wire.NewSubscriptionGroupConfig(name)))
 	isAutomatic := t.AutoCreates(name) || wire.IsPredefinedGroup(name) || strings.HasPrefix(name, systemPrefix)
-	return statelog.Definition{Value: value, Owner: g.Owner(), Implicit: isDefault && isAutomatic}
+	return statelog.Definition{Value: value, Owner: g.Owner(), Implicit: isDefault && isAutomatic, IsDefaultGroup: isDefault}
 }
 
 func valueOf(config wire.SubscriptionGroupConfig) []byte {

@@ -99,6 +99,7 @@ func (s *Service) applyDefinitions(p position) error {
 		return nil
 	}
 	next := p
+	next.AutoCreatedGroups = p.AutoCreatedGroups || s.o.Config.Get().AutoCreateSubscriptionGroup
 	next.Settings = s.wantedSettings(p)
 	// These pause a broker, and must not come back after it was resumed without a catalog.
 	maps.DeleteFunc(next.Settings, func(key string, _ setting) bool { return config.ScopeOf(key) == config.BrokerScope })

@@ -77,6 +77,9 @@ func (s *Service) problemOf(key catalog.Key) string {
 	local := s.local(key)
 	isTopic := key.Kind() == catalog.Topic
 	isDeletedUser := key.Kind() == catalog.User && item.Version != 0 && !item.Exists()
+	// Such groups must not all become differences when an operator switches their creation off.
+	p, _ := s.current()
+	mayBeAutomatic := local.Implicit || (local.IsDefaultGroup && p.AutoCreatedGroups)
 	switch {
 	case bytes.Equal(local.Value, s.valueOf(item)):
 		return ""
@@ -88,7 +91,7 @@ func (s *Service) problemOf(key catalog.Key) string {
 		return "is missing here"
 	case item.Exists():
 		return "has another definition here"
-	case local.Implicit && !isDeletedUser:
+	case mayBeAutomatic && !isDeletedUser:
 		return ""
 	}
 	return "is not in the catalog"

@@ -92,6 +92,7 @@ func (s *Service) join(ctx context.Context) error {
 	if err := s.commit(ctx, false, append(settingImports, s.imports(first.Deleted)...)); err != nil {
 		return err
 	}
+	first.AutoCreatedGroups = former.AutoCreatedGroups || s.o.Config.Get().AutoCreateSubscriptionGroup
 	s.joined = &first
 	s.o.Logger.Info("joined the catalog", "source", s.head.Source, "wasEmpty", isEmpty)
 	return s.refresh(ctx)

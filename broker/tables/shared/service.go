@@ -80,6 +80,8 @@ type position struct {
 	// must not be applied twice: a send may have created the topic again.
 	Deleted int64  `json:"deleted"`
 	Key     []byte `json:"key,omitempty"` // the sealing key, sealed with that in acl.json
+	// AutoCreatedGroups means that the name has, at some time, created groups on their first use.
+	AutoCreatedGroups bool `json:"autoCreatedGroups,omitempty"`
 	// Settings has those that the name has taken, by key. broker.conf may be read-only, and new
 	// controllers have none. The map is not changed once it is stored.
 	Settings map[string]setting `json:"settings,omitempty"`
