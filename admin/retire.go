@@ -147,7 +147,7 @@ func (c *Client) CheckKeysMayMove(ctx context.Context, changing Server, others [
 	}
 	all := append([]Server{changing}, others...)
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
-		if !isOrdered(new(topics[name])) {
+		if !topics[name].IsOrdered() {
 			continue
 		}
 		configs, err := c.TopicConfigs(ctx, all, name)

@@ -13,6 +13,20 @@ import (
 // Producers map each key to a queue of the present route, so a key would move while its earlier
 // messages still wait. It returns the settings of the topic's first broker, or nil if it has none.
 func (c *Client) CheckSpreading(ctx context.Context, cluster, topic string) (first *wire.TopicConfig, _ error) {
+	return c.checkTopicDrained(ctx, cluster, topic, "a further broker")
+}
+
+// CheckResizing is CheckSpreading for a change of a topic's writable queues on one broker, which
+// moves the keys on all of them.
+func (c *Client) CheckResizing(ctx context.Context, b Server, old wire.TopicConfig, writeQueues int32) error {
+	if !old.IsOrdered() || writeQueues == old.WriteQueueNums {
+		return nil
+	}
+	_, err := c.checkTopicDrained(ctx, b.Cluster, old.TopicName, "another number of queues")
+	return err
+}
+
+func (c *Client) checkTopicDrained(ctx context.Context, cluster, topic, cause string) (first *wire.TopicConfig, _ error) {
 	var route wire.TopicRouteData
 	err := c.Lookup(ctx, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}, &route)
 	if err != nil && !RejectedWith(err, wire.ResponseTopicNotExist) {
@@ -27,7 +41,7 @@ func (c *Client) CheckSpreading(ctx context.Context, cluster, topic string) (fir
 		if configs[b] == nil {
 			continue // the route is outdated
 		}
-		if err := c.checkDrained(ctx, b, configs[b], "a further broker"); err != nil {
+		if err := c.checkDrained(ctx, b, configs[b], cause); err != nil {
 			return nil, err
 		}
 		first = configs[b]
@@ -35,16 +49,11 @@ func (c *Client) CheckSpreading(ctx context.Context, cluster, topic string) (fir
 	return first, nil
 }
 
-func isOrdered(config *wire.TopicConfig) bool {
-	kind := config.Attributes[TypeAttribute]
-	return kind == "FIFO" || kind == "LITE" || config.Order
-}
-
 // checkDrained fails if an ordered topic has messages on b that a later one could overtake. cause
 // names the change for the error.
 func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicConfig, cause string) error {
 	topic, kind := config.TopicName, config.Attributes[TypeAttribute]
-	if !isOrdered(config) {
+	if !config.IsOrdered() {
 		return nil
 	}
 	queues, err := c.QueuesOn(ctx, b, topic, 0)

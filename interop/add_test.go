@@ -48,3 +48,20 @@ func TestAnOfflineGroupSkipsNothingHoweverItsTopicSpreads(t *testing.T) {
 		c.becomes("group lag -b p2 G"+topic, "offset,lag", "0,1")
 	}
 }
+
+func TestAnOrderedTopicKeepsItsQueuesUntilItIsDrained(t *testing.T) {
+	t.Parallel()
+	c := twoBrokers(t)
+	c.ok("topic create F -q 1 --type fifo")
+	c.ok("produce F a -b p2")
+	c.becomes("topic describe F", "messages", "1")
+
+	// The keys of p2 would move too.
+	c.fails("topic update F -q 2 -b p1", "another number of queues would break the order")
+	c.ok("topic update F --perm r")
+	c.stdin = "topics: {F: {type: FIFO, queues: 2}}"
+	c.fails("apply -f - --yes", "no group has consumed its messages on p2")
+	c.ok("consume F -g G")
+	c.ok("apply -f - --yes")
+	c.is("topic list", "writeQueues,perm", "2,rw 2,rw")
+}

@@ -98,9 +98,11 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k.ok("produce Old -b b m")
 	k.fails("user delete fired -b a --yes", "--broker does not apply")
 	k.ok("topic create OnlyB -b b")
+	k.ok("topic create Fifo -b b --type fifo")
 
 	k.kill(b)
-	k.fails("cluster export", "broker b is down")
+	k.fails("topic create Fifo -b a", "would break the topic's order")
+	k.ok("topic delete Fifo --yes")
 	k.fails("topic create OnlyB -b a --type fifo", "is also on b")
 	k.ok("topic delete OnlyB --yes")
 	k.ok("user delete fired --yes")

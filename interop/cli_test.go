@@ -248,8 +248,11 @@ func cliTopics(c commandLine) {
 	c.fails("topic create fifo", "already exists")
 	c.becomes("topic describe fifo", "messages", "0")
 	c.is("produce fifo a b --sharding-key k", "queue", "2 2")
+	c.ok("topic update fifo --perm r")
+	c.becomes("topic describe fifo", "messages", "2")
+	c.is("consume fifo -g drainer", "body", "a b")
 	c.fails("topic update fifo -q 2", "--yes")
-	c.ok("topic update fifo -q 4 --write-queues 1 --perm r")
+	c.ok("topic update fifo -q 4 --write-queues 1")
 	if list := c.fields(c.ok("topic list --json"), "topic,type,readQueues,writeQueues,perm"); !strings.Contains(list, "fifo,FIFO,4,1,r") ||
 		strings.ContainsAny(list, "%_") || strings.Contains(list, "TBW102") {
 		c.Errorf("topics: %s", list)
@@ -258,7 +261,6 @@ func cliTopics(c commandLine) {
 	if err != nil || string(completion) != "fifo\n:4\n" {
 		c.Errorf("completion: %q, %v", completion, err)
 	}
-	c.becomes("topic describe fifo", "messages", "2")
 	c.fails("topic delete fifo", "delete topic fifo with 2 messages")
 	c.is("topic describe fifo", "messages", "2")
 	c.is("topic delete fifo --yes", "action", "deleted")

@@ -35,6 +35,12 @@ func (t *TopicConfig) setDefaults() {
 	*t = TopicConfig{Perm: PermRead | PermWrite, ReadQueueNums: 16, WriteQueueNums: 16, TopicFilterType: TopicFilterSingleTag}
 }
 
+// IsOrdered reports whether producers rely on each key staying in its queue.
+func (t TopicConfig) IsOrdered() bool {
+	kind := t.Attributes["message.type"]
+	return kind == "FIFO" || kind == "LITE" || t.Order
+}
+
 // DataVersion is the version of a table (protocol.DataVersion). Versions are equal only if all
 // three fields are.
 type DataVersion struct {

@@ -244,6 +244,9 @@ func (p *apply) putTopic(ctx context.Context, b admin.Server, exists bool, old, 
 	if _, err := attributeChanges(attribute.TopicSet(), exists, old.Attributes, next.Attributes); err != nil {
 		return err
 	}
+	if err := p.CheckResizing(ctx, b, old, next.WriteQueueNums); err != nil {
+		return err
+	}
 	options := admin.TopicOptions{Attributes: admin.AttributeDifference(old.Attributes, next.Attributes)}
 	h, err := options.Request(next)
 	p.put("topic", next.TopicName, b, exists, changes, func() error {

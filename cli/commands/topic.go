@@ -201,6 +201,9 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	requests, shrinks := map[admin.Server]*wire.CreateTopicRequestHeader{}, false
 	for b, config := range configs {
 		requests[b], err = o.Request(*config)
+		if err == nil {
+			err = a.CheckResizing(ctx, b, *config, requests[b].WriteQueueNums)
+		}
 		if err != nil {
 			return err
 		}

@@ -196,19 +196,23 @@ func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
 	return nil
 }
 
-// checkHolders refuses two writes while a topic has a holder that is down, which a tool cannot see.
+// checkHolders refuses some writes while a topic has a holder that is down, which a tool cannot see.
 // mqadmin would report the topic as deleted, and it would return. And what seems to be a new topic
-// would change the attributes of that one.
+// would change the attributes of that one, or overtake its ordered messages.
 func (c *Controller) checkHolders(change *catalog.Change) *wire.Error {
 	for _, w := range change.Writes {
 		item := c.state.itemOf(change.Broker, w.Key)
-		createsAnother := w.Op == catalog.Put && !slices.Contains(item.Holders, change.Broker) && !bytes.Equal(item.Value, w.Value)
-		if w.Op != catalog.Release && !createsAnother {
-			continue
-		}
-		remedy := `use "peregrine topic delete"`
-		if createsAnother {
+		creates := w.Op == catalog.Put && !slices.Contains(item.Holders, change.Broker)
+		var remedy string
+		switch {
+		case w.Op == catalog.Release:
+			remedy = `use "peregrine topic delete"`
+		case creates && !bytes.Equal(item.Value, w.Value):
 			remedy = "leave out the attributes"
+		case creates && w.Ordered:
+			remedy = "retire it; a further broker would break the topic's order"
+		default:
+			continue
 		}
 		for _, name := range item.Holders {
 			g := c.state.get(name)

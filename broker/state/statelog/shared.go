@@ -14,6 +14,8 @@ type Definition struct {
 	Implicit bool
 	// IsDefaultGroup is set for a group that has the settings of an automatically created one.
 	IsDefaultGroup bool
+	// IsOrderedTopic is set for a topic whose keys must not move to other queues.
+	IsOrderedTopic bool
 }
 
 // Definitions is a table whose objects the broker names of a cluster can share.

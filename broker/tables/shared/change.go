@@ -145,7 +145,7 @@ func rejectionOf(err error) *wire.Error {
 
 // writeOf requires turn.
 func (s *Service) writeOf(op catalog.Op, key catalog.Key, d statelog.Definition) (catalog.Write, error) {
-	w := catalog.Write{Op: op, Key: key, Value: d.Value, Owner: d.Owner.Username()}
+	w := catalog.Write{Op: op, Key: key, Value: d.Value, Owner: d.Owner.Username(), Ordered: d.IsOrderedTopic}
 	if key.Kind() != catalog.User || d.Value == nil {
 		return w, nil
 	}

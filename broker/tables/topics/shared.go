@@ -21,7 +21,7 @@ type definition struct {
 
 func definitionOf(config *wire.TopicConfig) statelog.Definition {
 	value, _ := json.Marshal(definition{config.Attributes, config.Order})
-	return statelog.Definition{Value: value}
+	return statelog.Definition{Value: value, IsOrderedTopic: config.IsOrdered()}
 }
 
 // IsShared reports whether a catalog would define a topic. Brokers create the others by themselves.
