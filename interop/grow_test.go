@@ -30,6 +30,8 @@ func TestGrowChecksFirst(t *testing.T) {
 	nodes := k.addNodes("broker-a", 1, k.replicas[0])
 	const once = growCommand + " --wait 0s; test $? = 1"
 	k.run(strings.Replace(once, "replica.conf", "broker.conf", 1), "lacks enableControllerMode")
+	must(t, os.Link(k.dir+"/n0/replica.conf", k.dir+"/n0/renamed.conf.bak"))
+	k.run(strings.Replace(once, "replica.conf", "renamed.conf", 1), "pass the new name")
 	k.run(strings.Replace(once, "n2", "n1", 1), "has the address")
 	for _, c := range [][3]string{
 		{"n0/replica.conf", "storePathRootDir=/elsewhere", "runs with " + nodes[0].store()},
@@ -53,4 +55,29 @@ func TestGrowChecksFirst(t *testing.T) {
 	k.launch(nodes[1])
 	k.run(once, "has a log of its own")
 	k.run("cluster grow --as-node n0/broker.conf"+strings.TrimPrefix(once, "cluster grow"), "has a log of its own")
+}
+
+func TestGrowWaitsUntilEachNameServerKnowsTheOtherNames(t *testing.T) {
+	t.Parallel()
+	k := startLockedDown(t, 1)
+	port, err := freePorts(-2, 1, 2, 3, 4, 5)
+	must(t, err)
+	k.run("security add . --broker-name broker-b --hosts "+address(port), "")
+	other, _ := launch(t, k.dir+"/n1", nil, "-c", "broker.conf")
+	nodes := k.addNodes("broker-a", 2, k.replicas[0])
+	for _, r := range nodes[1:] {
+		k.launch(r)
+	}
+	stopCleanly(t, nodes[0].process)
+	launch(t, nodes[0].dir, nil, "-c", "replica.conf")
+	const grow = "cluster grow n0/replica.conf n2/broker.conf n3/broker.conf --wait 0s"
+	k.run(grow+"; test $? = 1", "does not know broker-b")
+
+	stopCleanly(t, other)
+	var nameServers []string
+	for _, r := range nodes {
+		nameServers = append(nameServers, address(r.ports.broker+2))
+	}
+	launch(t, k.dir+"/n1", nil, "-c", "broker.conf", "namesrvAddr="+strings.Join(nameServers, ";"))
+	k.run(grow, "has three replicas in sync")
 }

@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -69,6 +70,10 @@ func (g *growth) run(ctx context.Context, paths []string) error {
 }
 
 func readPlannedNode(path string) (plannedNode, error) {
+	// Load would fall back on a .bak, which the renaming of replica.conf leaves behind.
+	if _, err := os.Stat(path); err != nil {
+		return plannedNode{}, fmt.Errorf("%w; if you have renamed it, pass the new name", errors.Unwrap(err))
+	}
 	// The environment of this command is not that of the node.
 	arguments := config.Arguments{Flags: map[string]string{"config": path}}
 	c, _, err := arguments.Load(func(string) string { return "" }, os.ReadFile)
@@ -147,11 +152,42 @@ func (g *growth) nextStep(ctx context.Context) error {
 	if err := g.checkCopied(ctx); err != nil {
 		return err
 	}
+	if err := g.checkNameServers(ctx); err != nil {
+		return err
+	}
 	if admin.FirstNumber(running["minInSyncReplicas"]) < 2 {
 		return fmt.Errorf("all replicas have the log; give the clients the addresses of all three, "+
 			"and then restart %s with %s and without minInSyncReplicas=1", lone.Addr, lone.path)
 	}
 	return g.checkHealth(ctx)
+}
+
+// checkNameServers fails while one of the three lacks another broker name of the cluster. A client
+// asks only one name server, and would miss the queues of that name without any error.
+func (g *growth) checkNameServers(ctx context.Context) error {
+	brokers, err := g.Brokers(ctx)
+	if err != nil {
+		return err
+	}
+	for _, node := range g.nodes {
+		listen, runsOne := node.config.NamesrvAddrToListen()
+		if !runsOne {
+			continue
+		}
+		host, _, _ := net.SplitHostPort(node.Addr)
+		_, port, _ := net.SplitHostPort(listen)
+		server := admin.Server{Addr: net.JoinHostPort(host, port)}
+		info, err := g.ClusterInfo(ctx, server)
+		if err != nil {
+			return err
+		}
+		for _, b := range brokers {
+			if _, isKnown := info.BrokerAddrTable[b.Name]; !isKnown && b.Cluster == node.config.BrokerClusterName {
+				return fmt.Errorf("%s does not know %s; add all three name servers to namesrvAddr on the nodes of %[2]s", server, b.Name)
+			}
+		}
+	}
+	return nil
 }
 
 // prepareRestart always returns an error, which asks for the restart once that is safe.
