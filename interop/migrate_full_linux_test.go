@@ -133,6 +133,17 @@ func (k *liveMigration) switchByRestart(line string, from, to *replica) {
 	k.expectResumed(to)
 }
 
+// withoutFIFOConsumer is the rule for a cluster of one name without a controller. Apache's proxy
+// sends unordered pops for as long as it remembers that it has found no broker.
+func (s *steady) withoutFIFOConsumer(change func()) {
+	before := len(named(s.history(), "left"))
+	must(s.t, s.process.WriteLine("leave"))
+	await(s.t, "the FIFO consumer", func() error { return unless(len(named(s.history(), "left")) > before, "still running") })
+	change()
+	time.Sleep(time.Minute)
+	must(s.t, s.process.WriteLine("join"))
+}
+
 func (k *liveMigration) expectResumed(all ...*replica) {
 	for _, r := range all {
 		if got := r.pauseSettings(); got["brokerPermission"] != "6" || got["startAcceptSendRequestTimeStamp"] != "0" {
@@ -167,16 +178,20 @@ func TestLiveMigrationWithoutAController(t *testing.T) {
 	k.ours.kill()
 	k.ours.start(k.settings)
 	k.expect(1, "cluster migrate", "pass --yes")
-	k.interruptPause(migrateLine, k.theirs, 2)
-	k.switchByRestart(migrateLine, k.theirs, k.ours)
+	s.withoutFIFOConsumer(func() {
+		k.interruptPause(migrateLine, k.theirs, 2)
+		k.switchByRestart(migrateLine, k.theirs, k.ours)
+	})
 	k.expectMaster(s, k.ours, 2)
 
 	must(t, os.RemoveAll(k.theirs.store()))
 	k.theirs.start(classicSlave)
 	k.killAfter(backLine, "copies no users, so make the same change")
 	k.theirs.createAppUser()
-	k.interruptPause(backLine, k.ours, 4)
-	k.switchByRestart(backLine, k.ours, k.theirs)
+	s.withoutFIFOConsumer(func() {
+		k.interruptPause(backLine, k.ours, 4)
+		k.switchByRestart(backLine, k.ours, k.theirs)
+	})
 	k.expectMaster(s, k.theirs, 4)
 	s.finish()
 }

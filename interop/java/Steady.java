@@ -34,8 +34,8 @@ import org.apache.rocketmq.remoting.RPCHook;
 
 /**
  * Steady traffic of the Remoting client and the gRPC SDK, both at their default settings. Each has a producer for every topic, and
- * consumes what both send. The lines "pause" and "resume" on stdin are for the FIFO producers, and any other stops all producers.
- * check_steady.go judges the events.
+ * consumes what both send. The lines "pause" and "resume" on stdin are for the FIFO producers, and "leave" and "join" for the SDK's
+ * FIFO consumer. Any other stops all producers. check_steady.go judges the events.
  *
  * <p>Usage: Steady.java namesrv=LIST endpoint=LIST [user=NAME password=TEXT]
  */
@@ -48,6 +48,7 @@ public final class Steady {
         "transaction", List.of("commit", "rollback", "check"), "timer", List.of("send", "send", "recall"));
     private static final int FIFO_PRODUCERS = 2;
     private static final Semaphore FIFO_SENDS = new Semaphore(FIFO_PRODUCERS, true);
+    private static final Map<String, AutoCloseable> CONSUMERS = new HashMap<>();
     private static volatile boolean stopping;
 
     interface Sender {
@@ -95,7 +96,7 @@ public final class Steady {
         Thread.sleep(Long.MAX_VALUE);
     }
 
-    private static void awaitStop() {
+    private static void awaitStop() throws Exception {
         for (Scanner lines = new Scanner(System.in); lines.hasNextLine();) {
             String line = lines.nextLine();
             if (line.equals("pause")) {
@@ -103,6 +104,11 @@ public final class Steady {
                 emit("paused", "", "", "");
             } else if (line.equals("resume")) {
                 FIFO_SENDS.release(FIFO_PRODUCERS);
+            } else if (line.equals("leave")) {
+                CONSUMERS.remove("grpc-fifo").close();
+                emit("left", "", "", "");
+            } else if (line.equals("join")) {
+                new Grpc().consume("grpc-fifo", List.of("fifo"));
             } else {
                 return;
             }
@@ -266,11 +272,12 @@ public final class Steady {
         public void consume(String group, List<String> topics) throws Exception {
             Map<String, FilterExpression> subscriptions = new HashMap<>();
             topics.forEach(topic -> subscriptions.put(topic, FilterExpression.SUB_ALL));
-            provider.newPushConsumerBuilder().setClientConfiguration(configuration).setConsumerGroup(group)
+            var consumer = provider.newPushConsumerBuilder().setClientConfiguration(configuration).setConsumerGroup(group)
                 .setSubscriptionExpressions(subscriptions).setMessageListener(m -> {
                     emit("got", "grpc", UTF_8.decode(m.getBody()).toString(), "");
                     return ConsumeResult.SUCCESS;
                 }).build();
+            CONSUMERS.put(group, consumer);
         }
     }
 }
