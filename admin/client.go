@@ -275,8 +275,12 @@ func (c *Client) Change(brokers []Server, f func(Server) error) error {
 	for i, b := range brokers {
 		err := f(b)
 		// The change may be that of the user's own password, which the catalog has passed on.
-		if IsDenied(err) && c.Shares(b) && c.Shares(brokers[:i]...) {
+		isInCatalog := c.Shares(b) && c.Shares(brokers[:i]...)
+		if isInCatalog && IsDenied(err) {
 			continue
+		}
+		if isInCatalog && err != nil {
+			err = fmt.Errorf("the catalog has the change, and %s gets it once it reaches the controllers (%w)", b.Name, err)
 		}
 		if err != nil && i > 0 {
 			names := BrokerNamesOf(brokers)

@@ -16,6 +16,9 @@ import (
 // ErrRefused marks the failure of a check that waiting will not cure.
 var ErrRefused = errors.New("refused")
 
+// ErrNotRegistered is matched by the error of MasterAndOthers if the name itself is not running.
+var ErrNotRegistered = errors.New("is not registered")
+
 // Refusef is fmt.Errorf for an error that matches ErrRefused.
 func Refusef(format string, args ...any) error { return failedCheck{fmt.Errorf(format, args...)} }
 
@@ -39,7 +42,7 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 	}
 	i := slices.Index(BrokerNamesOf(all), name)
 	if i < 0 {
-		return master, nil, fmt.Errorf(`broker %s is not registered; start it, and see "peregrine cluster"`, name)
+		return master, nil, fmt.Errorf(`broker %s %w; start it, and see "peregrine cluster"`, name, ErrNotRegistered)
 	}
 	for _, b := range all {
 		switch {
@@ -183,7 +186,7 @@ func (c *Client) CheckNodesMayStop(ctx context.Context, name string) error {
 		id := settings["controllerDLegerSelfId"]
 		isMember := slices.ContainsFunc(set.Controllers, func(info ControllerInfo) bool { return info.ID == id })
 		if settings["enableControllerInNamesrv"] == "true" && (isMember || set.Controllers == nil) {
-			return Refusef("the node at %s also runs controller %s; move the controllers to other nodes first; see docs/growing.md",
+			return Refusef("the node at %s also runs controller %s; move the controllers to other nodes first; see docs/controllers.md",
 				member.Addr, id)
 		}
 		nameServers = slices.DeleteFunc(nameServers, func(s Server) bool {

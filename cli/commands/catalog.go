@@ -180,15 +180,19 @@ func (a *app) differingKeys(ctx context.Context) (keys []string, _ error) {
 // checkCatalog has no finding for a broker name that follows none.
 func (h *health) checkCatalog(ctx context.Context, set *admin.ReplicaSet) []finding {
 	running := slices.DeleteFunc(slices.Clone(set.Members), func(s admin.ReplicaStatus) bool { return s.Error != "" })
-	follows, err := admin.Each(running, func(s admin.ReplicaStatus) (bool, error) {
-		c, err := h.CompareWithCatalog(ctx, s.Server())
-		if len(c.Differences) > 0 {
-			err = fmt.Errorf(`%s has %s: %s %s; see "peregrine cluster diff"`, s.Addr, plural.Count(c.Count, "difference"),
+	comparisons, err := admin.Each(running, func(s admin.ReplicaStatus) (catalog.Comparison, error) {
+		return h.CompareWithCatalog(ctx, s.Server())
+	})
+	follows := false
+	// It always names the same replica, because a command that waits prints each new reason.
+	for i, c := range comparisons {
+		follows = follows || c.Follows
+		if err == nil && len(c.Differences) > 0 {
+			err = fmt.Errorf(`%s has %s: %s %s; see "peregrine cluster diff"`, running[i].Addr, plural.Count(c.Count, "difference"),
 				c.Differences[0].Key, c.Differences[0].Problem)
 		}
-		return c.Follows, err
-	})
-	if err == nil && !slices.Contains(follows, true) {
+	}
+	if err == nil && !follows {
 		return nil
 	}
 	return []finding{findingOf("catalog", set.Name, "no differences", err)}

@@ -71,8 +71,10 @@ func (r *retirement) run(ctx context.Context, args []string) error {
 		return r.removeStopped(ctx)
 	}
 	master, others, err := r.MasterAndOthers(ctx, r.name)
-	if err != nil {
+	if errors.Is(err, admin.ErrNotRegistered) {
 		return fmt.Errorf("%w; if an earlier run has told you to stop %s, pass --stopped", err, r.name)
+	} else if err != nil {
+		return err
 	}
 	stage, err := r.Retirement(ctx, master)
 	if err != nil {
