@@ -31,9 +31,11 @@ type secondBroker struct {
 	// placed has the topics that were created on it. The value says whether their deletion from
 	// the cluster has since been acknowledged.
 	placed map[string]bool
+	// isRemoved means that the controllers have forgotten it, and elect it only on request.
+	isRemoved bool
 }
 
-// second takes do: start, kill, powercut or isolate. The first start adds the broker name.
+// second takes do: start, kill, powercut, isolate or remove. The first start adds the broker name.
 func (s *simulation) second(st step) {
 	c := s.cluster
 	if st.text("do") == "start" {
@@ -51,8 +53,26 @@ func (s *simulation) second(st step) {
 		}
 		return
 	}
+	if st.text("do") == "remove" {
+		s.removeSecond()
+		return
+	}
 	n.crash(n.process, ending(st.text("do")))
 	c.reaped = append(c.reaped, n.reap())
+}
+
+// removeSecond is "cluster retire --stopped" for a name that is only down.
+func (s *simulation) removeSecond() {
+	second := s.cluster.second
+	s.rejoin(nil)
+	s.second(step{"second", "do=kill"})
+	second.isRemoved = true // also if no response says so
+	request := &wire.CleanControllerBrokerDataRequestHeader{ClusterName: second.cfg.BrokerClusterName, BrokerName: secondName}
+	for began := time.Now(); time.Since(began) < rejoinMax; s.pause(time.Second) {
+		if s.askControllers(wire.RequestCleanBrokerData, request) {
+			return
+		}
+	}
 }
 
 // startSecond returns when the second broker serves. If it was down, it must have every change by
@@ -80,7 +100,12 @@ func (s *simulation) startSecond() {
 		if time.Since(began) > rejoinMax || !n.runs() {
 			s.fail("no master", "the second broker name does not serve: %+v", n.process.instance.Readiness())
 		}
+		if c.second.isRemoved {
+			s.askControllers(wire.RequestControllerElectMaster,
+				&wire.ElectMasterRequestHeader{ClusterName: n.cfg.BrokerClusterName, BrokerName: secondName, BrokerID: 1, DesignateElect: true})
+		}
 	}
+	c.second.isRemoved = false
 	for began := time.Now(); ; s.pause(100 * time.Millisecond) {
 		complaint := s.auditSecond()
 		if complaint == "" {
@@ -248,7 +273,7 @@ func (g *generator) loseSecond() {
 	g.add("place name=%s", g.oneOf("a b"))
 	g.add("setsecond %s", g.sharedChange())
 	g.add("set %s", g.sharedChange())
-	g.add("second do=%s", g.oneOf("kill powercut isolate"))
+	g.add("second do=%s", g.oneOf("kill powercut isolate remove"))
 	g.add("set %s", g.sharedChange())
 	g.add("unplace name=%s", g.oneOf("a b"))
 }

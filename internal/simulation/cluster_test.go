@@ -495,7 +495,6 @@ func (s *simulation) elect(st step) {
 	}
 }
 
-// requestElection asks one controller after another, until it has found the leader.
 func (s *simulation) requestElection(n *node) {
 	b := n.broker()
 	if b == nil || b.Replication().BrokerID < 1 {
@@ -503,9 +502,10 @@ func (s *simulation) requestElection(n *node) {
 	}
 	request := &wire.ElectMasterRequestHeader{ClusterName: n.cfg.BrokerClusterName, BrokerName: brokerName,
 		BrokerID: b.Replication().BrokerID, DesignateElect: true}
-	for _, at := range s.cluster.nodes {
-		if s.ask(at.ip+controllerPort, wire.RequestControllerElectMaster, request, nil).ok() {
-			return
-		}
-	}
+	s.askControllers(wire.RequestControllerElectMaster, request)
+}
+
+// askControllers asks one controller after another, and reports whether the leader has agreed.
+func (s *simulation) askControllers(code wire.RequestCode, header any) bool {
+	return slices.ContainsFunc(s.cluster.nodes, func(at *node) bool { return s.ask(at.ip+controllerPort, code, header, nil).ok() })
 }

@@ -100,9 +100,10 @@
 // A node can also be slow, with pauses or a narrow link, or have its HA port blocked. Saved scripts
 // use the step steady to say what a producer gets meanwhile, and how the SyncStateSet changes.
 //
-// The step second adds a broker name with one replica, and takes it away for a while. By the time
-// that it serves, it must have each acknowledged change of a group, a user, a quota or a setting,
-// and no topic that the cluster has deleted. At the end no replica may differ from the catalog.
+// The step second adds a broker name with one replica, and takes it away for a while, also from the
+// controllers. By the time that it serves, it must have each acknowledged change of a group, a
+// user, a quota or a setting, and no topic that the cluster has deleted. At the end no replica may
+// differ from the catalog.
 //
 // # Forwarding
 //

@@ -85,6 +85,7 @@ func (s *Service) join(ctx context.Context) error {
 		first.Version = former.Version
 		first.Users = former.Users
 		first.Deleted = former.Deleted
+		first.Left = max(former.Version, 1)
 	default:
 		first.Version = self.Since
 		first.Users = self.Since

@@ -72,8 +72,10 @@ type position struct {
 	ID    string `json:"id"`
 	Since int64  `json:"since"` // catalog.Member.Since
 	// WasEmpty means that the name also takes what the catalog had before it joined.
-	WasEmpty bool  `json:"wasEmpty,omitempty"`
-	Version  int64 `json:"version"`
+	WasEmpty bool `json:"wasEmpty,omitempty"`
+	// Left is the Version at which the name was removed, if it has joined again.
+	Left    int64 `json:"left,omitempty"`
+	Version int64 `json:"version"`
 	// Users stays behind Version while the broker cannot apply users, as without access control.
 	Users int64 `json:"users"`
 	// Deleted is the version of the last deletion that was made. Unlike a definition, a deletion

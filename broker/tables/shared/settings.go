@@ -1,6 +1,7 @@
 package shared
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -52,7 +53,7 @@ func (s *Service) wantedSettings(p position) map[string]setting {
 	}
 	for key, item := range s.settings {
 		// A shorter retention from before a name has joined would delete its messages.
-		isTaken := p.WasEmpty || (item.Version > p.Since && !item.Imported)
+		isTaken := p.WasEmpty || (item.Version > cmp.Or(p.Left, p.Since) && !item.Imported)
 		if isTaken && item.Version > wanted[key].Version {
 			wanted[key] = setting{settingIn(item), item.Key.Name() == key, item.Version}
 		}
