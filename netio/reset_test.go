@@ -12,14 +12,17 @@ import (
 
 func TestOutgoingConnectionIsResetUnlessClosedInOrder(t *testing.T) {
 	for want, end := range map[error]func(*Conn, error){io.EOF: (*Conn).CloseAfterIteration, syscall.ECONNRESET: (*Conn).Abandon} {
+		served := make(chan struct{})
 		s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 			if c.Listener == Outgoing {
 				end(c, ErrShutdown)
 			} else {
 				c.Out = appendFrame(c.Out, f)
+				close(served)
 			}
 		}}, loops(1))
 		dial(t, s.addr).ping(1) // Connect needs a loop that has had a connection
+		<-served                // the race detector cannot tell that from the response
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
