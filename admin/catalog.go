@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -105,6 +106,12 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 	slices.Sort(census.Absent)
 	census.Absent = slices.Compact(census.Absent)
 	return census, nil
+}
+
+// AbsentNames returns Census.Absent. It fails if it cannot tell.
+func (c *Client) AbsentNames(ctx context.Context) ([]string, error) {
+	census, err := c.TakeCensus(ctx)
+	return census.Absent, cmp.Or(err, census.failure)
 }
 
 func (c *Census) addCluster(reports []reportedStatus, departed []string) {

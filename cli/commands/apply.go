@@ -68,7 +68,9 @@ func (p *apply) run(ctx context.Context, _ []string) error {
 	// A name that is down may lack a topic or its queues, even if the others need no change.
 	p.changesEachName = len(wanted.Topics) > 0
 	if p.dryRun {
-		p.warnOfAbsent(ctx)
+		if err := p.warnOfAbsent(ctx); err != nil {
+			return err
+		}
 	}
 	steps := slices.Concat(p.steps, p.deletions)
 	if len(steps) == 0 {

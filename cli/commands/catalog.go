@@ -63,10 +63,12 @@ func (a *app) checkComplete(ctx context.Context) error {
 }
 
 // warnOfAbsent is for a listing that is still of use without the names that are down.
-func (a *app) warnOfAbsent(ctx context.Context) {
-	if census, _ := a.TakeCensus(ctx); len(census.Absent) > 0 {
-		a.note("warning: this leaves out what is down: %s", strings.Join(census.Absent, ", "))
+func (a *app) warnOfAbsent(ctx context.Context) error {
+	absent, err := a.AbsentNames(ctx)
+	if len(absent) > 0 {
+		a.note("warning: this leaves out what is down: %s", strings.Join(absent, ", "))
 	}
+	return err
 }
 
 // deleteUnseenTopic is for a topic without a route, which may be on a member that is down.

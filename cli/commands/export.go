@@ -55,9 +55,11 @@ func (e *export) run(ctx context.Context, topic, path string) error {
 		return err
 	}
 	// The route lacks the queues of a name that is down, and the file would look complete.
-	if census, _ := e.TakeCensus(ctx); len(census.Absent) > 0 {
+	if absent, err := e.AbsentNames(ctx); err != nil {
+		return err
+	} else if len(absent) > 0 {
 		return fmt.Errorf("broker %s is down, and may have messages of %s; start it, or export each of the others with --broker",
-			census.Absent[0], topic)
+			absent[0], topic)
 	}
 	header := exportHeader{Version: exportVersion, Topic: topic, Type: showTopic(brokers[0], topic, *configs[brokers[0]]).Type}
 	for _, b := range brokers {

@@ -62,7 +62,9 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	a.warnOfAbsent(ctx)
+	if err := a.warnOfAbsent(ctx); err != nil {
+		return err
+	}
 	a.out.Table("TOPIC", "BROKER", "QUEUE", "OFFSET", "MAX-OFFSET", "LAG", "IN-FLIGHT", "CONSUMED-UP-TO")
 	var total int64
 	for _, r := range rows {
