@@ -41,10 +41,15 @@ func (e *exercise) proxyPort() {
 	}
 	e.hasCode("a send to a named broker", send("named", brokerName), wire.ResponseSuccess)
 	e.hasCode("a send to an unknown broker", send("astray", "unknown"), wire.ResponseServiceNotAvailable)
-	e.hasCode("a send to the only broker", send("unnamed", ""), wire.ResponseSuccess)
+	stored := "named"
+	// With two names it is refused, and a gateway may remember the second one after its end.
+	if e.cluster.second == nil {
+		e.hasCode("a send to the only broker", send("unnamed", ""), wire.ResponseSuccess)
+		stored += " unnamed"
+	}
 	e.hasCode("a deletion at the proxy's port", call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: e.id}, nil),
 		wire.ResponseRequestCodeNotSupported)
-	e.holds(e.id, "named unnamed")
+	e.holds(e.id, stored)
 	e.lockThrough(call)
 
 	// An undecodable frame ends only its own connection.
