@@ -120,6 +120,8 @@ func (h containerHost) sh(text string) string {
 // removeContainers keeps only named volumes. It takes the newest container first, because podman
 // does not remove one whose network another shares.
 func (h containerHost) removeContainers() {
+	// podman fails to kill a container that ends by itself just then, as an init job does.
+	h.sh("podman stop --all --time 0 || true")
 	h.sh(`podman ps -aq --sort created | tac | xargs -rn1 podman rm --force --depend --ignore --volumes --time 0`)
 	h.sh(`test -z "$(podman ps -aq)"`)
 }
