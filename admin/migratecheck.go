@@ -160,7 +160,7 @@ func (l *checklist) checkTopics(topics map[string]wire.TopicConfig) {
 		}
 		if kind == "FIFO" && !l.master.hasController() {
 			l.add("features", CheckWarning, "if %s spans several broker names, its keys move during the restart; stop its producers", name)
-			l.add("features", CheckWarning, "if this is the only broker name, Apache's proxy can forget the order of %s during the restart; "+
+			l.add("features", CheckWarning, "with only one broker name, Apache's proxy can forget the order of %s during the restart; "+
 				"stop its gRPC consumers until a minute after the switch", name)
 		}
 		if attributes["idempotence.window"] != "" && l.toApache {

@@ -119,7 +119,7 @@ func TestNodeWithAFrozenFileSystemForwardsOrRefuses(t *testing.T) {
 			g, freezeDisk := startOnOwnFileSystem(t, "ASYNC_FLUSH", master)
 			thaw := freezeDisk()
 			defer thaw()
-			// Another change would go to the catalog first, and fail there if the frozen node leads it.
+			// Other changes go to the catalog first, and fail if the frozen node leads it.
 			go g.replicas[master].call(wire.RequestUpdateAndCreateTopic, TopicHeader(wire.RetryPrefix+"G", 1), "")
 			await(t, "a set without it", func() error {
 				_, set, err := g.state()

@@ -28,7 +28,7 @@ type Write struct {
 	Key   Key    `json:"key"`
 	Value []byte `json:"value,omitempty"`
 	Owner string `json:"owner,omitempty"`
-	// Ordered marks a topic that must not spread while one of its holders is down. It is not stored.
+	// Ordered marks a topic that must not spread while a holder is down. It is not stored.
 	Ordered bool `json:"ordered,omitempty"`
 }
 

@@ -101,8 +101,8 @@ func (s *simulation) startSecond() {
 			s.fail("no master", "the second broker name does not serve: %+v", n.process.instance.Readiness())
 		}
 		if c.second.isRemoved {
-			s.askControllers(wire.RequestControllerElectMaster,
-				&wire.ElectMasterRequestHeader{ClusterName: n.cfg.BrokerClusterName, BrokerName: secondName, BrokerID: 1, DesignateElect: true})
+			s.askControllers(wire.RequestControllerElectMaster, &wire.ElectMasterRequestHeader{ClusterName: n.cfg.BrokerClusterName,
+				BrokerName: secondName, BrokerID: 1, DesignateElect: true})
 		}
 	}
 	c.second.isRemoved = false

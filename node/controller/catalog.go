@@ -196,7 +196,7 @@ func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
 	return nil
 }
 
-// checkHolders refuses some writes while a topic has a holder that is down, which a tool cannot see.
+// checkHolders refuses some writes while a holder of the topic is down, which a tool cannot see.
 // mqadmin would report the topic as deleted, and it would return. And what seems to be a new topic
 // would change the attributes of that one, or overtake its ordered messages.
 func (c *Controller) checkHolders(change *catalog.Change) *wire.Error {
