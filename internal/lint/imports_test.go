@@ -47,7 +47,7 @@ var trees = map[string]tree{
 	"internal/crashtest":  {},
 	"internal/simulation": {},
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
-	"internal/testutil":   {imports: "internal/sysio", layers: []string{". gotest overlay"}},
+	"internal/testutil":   {imports: "internal/sysio", layers: []string{". browser gotest overlay"}},
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
@@ -116,7 +116,7 @@ var trees = map[string]tree{
 }
 
 // testOnly packages may be imported by tests and by each other.
-const testOnly = "internal/testutil internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
+const testOnly = "internal/testutil internal/testutil/browser internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
 	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/state/statelog/statelogtest " +
 	"broker/internal/harness"
 
