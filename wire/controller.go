@@ -178,6 +178,57 @@ type ReplicasInfo struct {
 	MasterEpoch       int32             `json:"masterEpoch"`
 	NotInSyncReplicas []ReplicaIdentity `json:"notInSyncReplicas"`
 	SyncStateSetEpoch int32             `json:"syncStateSetEpoch"`
+
+	Elections []Election `json:"elections,omitempty"` // the oldest first; see SyncStateDataRequestHeader
+}
+
+// SyncStateDataRequestHeader is peregrine's addition to CONTROLLER_GET_SYNC_STATE_DATA.
+type SyncStateDataRequestHeader struct {
+	// Cluster asks for all groups of a cluster, with Elections and LastHeard. Any controller
+	// responds, so the state may be outdated, and must only be shown.
+	Cluster string `wire:"peregrineCluster,omitempty"`
+}
+
+// Election is a past election. Its JSON form is also part of the controller's snapshots.
+type Election struct {
+	Time    int64         `json:"time,omitempty"` // Unix milliseconds, by the leader's clock
+	Epoch   int32         `json:"epoch"`
+	Master  int64         `json:"master"`
+	Former  int64         `json:"former,omitempty"`
+	Cause   ElectionCause `json:"cause,omitempty"`
+	Unclean bool          `json:"unclean,omitempty"` // the winner was not in the SyncStateSet
+}
+
+// ElectionCause says why an election was held. It is 0 if an older controller has held it.
+type ElectionCause int32
+
+// The values are stored, so a new one goes last.
+const (
+	ElectionFirst ElectionCause = iota + 1
+	ElectionAfterRestart
+	ElectionAfterSilence
+	ElectionForLeaving
+	ElectionForDisk
+	ElectionForCutOff
+	ElectionOnRequest
+)
+
+var electionCauses = map[ElectionCause]string{
+	ElectionFirst:        "the broker name had no master yet",
+	ElectionAfterRestart: "the master restarted or was removed",
+	ElectionAfterSilence: "the master's heartbeats ended",
+	ElectionForLeaving:   "the master was stopped or drained",
+	ElectionForDisk:      "the master's disk was full or hung",
+	ElectionForCutOff:    "the slaves could not reach the master",
+	ElectionOnRequest:    "an operator asked for it",
+}
+
+// String returns the cause as a clause.
+func (c ElectionCause) String() string {
+	if text, known := electionCauses[c]; known {
+		return text
+	}
+	return "unknown"
 }
 
 // ReplicaIdentity is one broker of a group (BrokerReplicasInfo.ReplicaIdentity).
@@ -191,6 +242,10 @@ type ReplicaIdentity struct {
 	DiskFault        bool   `json:"diskFault,omitempty"`
 	ElectionPriority *int32 `json:"electionPriority,omitempty"` // nil for the default
 	Leaving          int32  `json:"leaving,omitempty"`
+
+	// LastHeard is the time of the last heartbeat in Unix milliseconds, or 0 if there was none
+	// since the controller's start. See SyncStateDataRequestHeader.
+	LastHeard int64 `json:"lastHeard,omitempty"`
 }
 
 // EpochEntryCache is the response body of GET_BROKER_EPOCH_CACHE (1007).

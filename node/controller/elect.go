@@ -75,7 +75,7 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 	}
 	v.alive = g.withoutLearners(v.alive)
 	cmd := &command{Op: opElect, Name: name, ID: designated, MasterEpoch: g.MasterEpoch, Alive: v.alive, LogEpoch: v.logEpoch,
-		Unclean: c.unclean.Load()}
+		Unclean: c.unclean.Load(), Time: time.Now().UnixMilli(), Cause: causeOf(g, v, designated)}
 	if g.MasterEpoch == 0 && designated != 0 && v.logEpoch > 0 {
 		cmd.LogEpoch = min(v.logEpoch, firstEpochMax) + wire.PromotionEpochs
 	}

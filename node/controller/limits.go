@@ -11,6 +11,7 @@ const (
 	groupsMax        = 1024
 	groupReplicasMax = 32
 	replicasMax      = 4096 // in all groups
+	electionsMax     = 10   // that a group remembers
 	// idGapMax bounds how far above the next free id a broker may apply.
 	idGapMax = 1 << 16
 	// firstEpochMax bounds the epoch that a new group takes over from a broker's log.

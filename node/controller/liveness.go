@@ -53,13 +53,14 @@ type liveness struct {
 	// beats is by connection, so that the end of an old one does not erase what a new one has said.
 	beats    map[brokerKey]map[*conn]heartbeat
 	conns    map[*conn][]brokerKey
-	departed map[brokerKey]bool // registered brokers whose connection has ended
-	restarts map[string]restart // by brokerName
+	departed map[brokerKey]bool  // registered brokers whose connection has ended
+	restarts map[string]restart  // by brokerName
+	heardAt  map[brokerKey]int64 // see noteHeard
 }
 
 func newLiveness() *liveness {
 	return &liveness{beats: map[brokerKey]map[*conn]heartbeat{}, conns: map[*conn][]brokerKey{}, departed: map[brokerKey]bool{},
-		restarts: map[string]restart{}}
+		restarts: map[string]restart{}, heardAt: map[brokerKey]int64{}}
 }
 
 // advance moves the clock by the time since the last tick.

@@ -39,7 +39,7 @@ func (c *Controller) process(from *conn, request *wire.Command) wire.Reply {
 	case wire.RequestControllerAlterSyncStateSet:
 		return with(request, func(h wire.AlterSyncStateSetRequestHeader) wire.Reply { return c.alter(h, request.Body) })
 	case wire.RequestControllerGetSyncStateData:
-		return c.syncStateData(request.Body)
+		return with(request, func(h wire.SyncStateDataRequestHeader) wire.Reply { return c.syncStateData(h, request.Body) })
 	case wire.RequestCleanBrokerData:
 		return with(request, c.clean)
 	case wire.RequestControllerReadCatalog:
@@ -153,6 +153,7 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 	// made-up heartbeats.
 	if g := c.state.get(h.BrokerName); g != nil && g.Replicas[*h.BrokerID] != (replica{}) {
 		from.essential.Store(true)
+		c.liveness.noteHeard(brokerKey{g.Cluster, h.BrokerName, *h.BrokerID})
 		if g.Master == 0 {
 			c.woken.Notify() // the election may have been waiting for this heartbeat
 		}
@@ -359,7 +360,10 @@ func (c *Controller) alter(h wire.AlterSyncStateSetRequestHeader, body []byte) w
 
 // syncStateData describes the named groups. Without names it describes all, where Apache describes
 // none.
-func (c *Controller) syncStateData(body []byte) wire.Reply {
+func (c *Controller) syncStateData(h wire.SyncStateDataRequestHeader, body []byte) wire.Reply {
+	if h.Cluster != "" {
+		return c.describeCluster(h.Cluster)
+	}
 	var names []string
 	if len(body) > 0 {
 		if err := wire.DecodeBody(body, &names); err != nil {
@@ -375,25 +379,28 @@ func (c *Controller) syncStateData(body []byte) wire.Reply {
 		if _, named := slices.BinarySearch(names, name); !named && len(names) > 0 {
 			continue
 		}
-		info := wire.ReplicasInfo{MasterBrokerID: g.Master, MasterAddress: g.Replicas[g.Master].Addr, MasterEpoch: g.MasterEpoch,
-			SyncStateSetEpoch: g.SetEpoch}
-		v := c.liveness.view(name, g)
-		for _, id := range g.ids() {
-			list := &info.NotInSyncReplicas
-			if g.member(id) {
-				list = &info.InSyncReplicas
-			}
-			beat, alive := v.beats[id]
-			identity := wire.ReplicaIdentity{Alive: alive, BrokerAddress: g.Replicas[id].Addr, BrokerID: id, BrokerName: name,
-				DiskFault: beat.diskFault, Leaving: beat.leaving}
-			if alive && beat.priority != math.MaxInt32 {
-				identity.ElectionPriority = &beat.priority
-			}
-			*list = append(*list, identity)
-		}
-		table[name] = info
+		table[name] = describe(name, g, c.liveness.view(name, g))
 	}
 	return wire.Reply{Body: wire.EncodeBody(wire.BrokerReplicasInfo{ReplicasInfoTable: table})}
+}
+
+func describe(name string, g *group, v view) wire.ReplicasInfo {
+	info := wire.ReplicasInfo{MasterBrokerID: g.Master, MasterAddress: g.Replicas[g.Master].Addr, MasterEpoch: g.MasterEpoch,
+		SyncStateSetEpoch: g.SetEpoch}
+	for _, id := range g.ids() {
+		list := &info.NotInSyncReplicas
+		if g.member(id) {
+			list = &info.InSyncReplicas
+		}
+		beat, alive := v.beats[id]
+		identity := wire.ReplicaIdentity{Alive: alive, BrokerAddress: g.Replicas[id].Addr, BrokerID: id, BrokerName: name,
+			DiskFault: beat.diskFault, Leaving: beat.leaving}
+		if alive && beat.priority != math.MaxInt32 {
+			identity.ElectionPriority = &beat.priority
+		}
+		*list = append(*list, identity)
+	}
+	return info
 }
 
 func (c *Controller) clean(h wire.CleanControllerBrokerDataRequestHeader) wire.Reply {

@@ -26,6 +26,10 @@ type group struct {
 	MasterEpoch int32             `json:"masterEpoch"`
 	Set         []int64           `json:"set"` // the SyncStateSet, sorted
 	SetEpoch    int32             `json:"setEpoch"`
+
+	// Elections are the last electionsMax, for operators. No decision depends on them, so it does
+	// no harm that an older controller drops them.
+	Elections []wire.Election `json:"elections,omitempty"`
 }
 
 type replica struct {
@@ -60,6 +64,10 @@ type command struct {
 	Unclean     bool    `json:"unclean,omitempty"`
 	LogEpoch    int32   `json:"logEpoch,omitempty"` // the highest epoch in the logs of Alive
 	SetMin      int     `json:"setMin,omitempty"`   // for opElect, the size below which the set must not shrink
+
+	// For the record of an opElect. The leader gives the time, so that all store the same.
+	Time  int64              `json:"time,omitempty"`
+	Cause wire.ElectionCause `json:"cause,omitempty"`
 
 	Catalog *catalog.Change `json:"catalog,omitempty"` // all of an opCatalog
 	// LeavesCatalog marks an opElect whose winner knows no catalog. Its name will make changes of
@@ -244,6 +252,7 @@ func (g *group) elect(c *command) *wire.Error {
 	if g.MasterEpoch == 0 {
 		g.MasterEpoch = min(c.LogEpoch, firstEpochMax) // continue after another controller's epochs
 	}
+	g.recordElection(c, winner)
 	g.Master = winner
 	g.MasterEpoch++
 	g.Set = g.setAfterElection(c)

@@ -25,3 +25,6 @@ const (
 	// setMax bounds the members of a SyncStateSet in a response.
 	setMax = 1024
 )
+
+// describeTimeout is how long DescribeCluster waits for a controller before it counts as down.
+const describeTimeout = time.Second
