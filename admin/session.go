@@ -126,3 +126,25 @@ func (s *Session) View(ctx context.Context, n Node, h wire.ConsoleViewRequestHea
 	}
 	return Malformed(b, json.Unmarshal(response.Body, result))
 }
+
+// NameServerState says whether a name server responds.
+type NameServerState struct {
+	Addr string
+	Err  error
+}
+
+// NameServerStates asks each name server, in the order of the options.
+func (s *Session) NameServerStates(ctx context.Context) []NameServerState {
+	states, _ := Each(s.NameServers(), func(server Server) (NameServerState, error) {
+		_, err := s.Call(ctx, server, wire.RequestGetBrokerClusterInfo, nil, nil)
+		return NameServerState{server.Addr, err}, nil
+	})
+	return states
+}
+
+// Departed returns the broker names that a name server has seen leave and that were not retired. It
+// returns none if that is Apache RocketMQ's, or if none responds.
+func (s *Session) Departed(ctx context.Context) []string {
+	_, departed, _ := s.registeredAndDeparted(ctx)
+	return departed[s.options.Cluster]
+}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -12,19 +13,28 @@ import (
 
 	"peregrine/broker"
 	"peregrine/node/console"
+	"peregrine/node/controller/replicas"
 	"peregrine/perf"
 	"peregrine/wire"
 )
 
 func (n *Node) newConsole() *console.Console {
 	return console.New(console.Options{Version: n.options.Version, Logger: n.logger, Ready: n.readiness, NameServers: n.nameServers,
-		MayChange: n.mayChange, HoldBroker: func() (*broker.Broker, func()) {
+		DescribeCluster: n.describeCluster, MayChange: n.mayChange, HoldBroker: func() (*broker.Broker, func()) {
 			n.handlers.RLock()
 			if !n.running.Load() || !n.state.Load().Ready {
 				return nil, n.handlers.RUnlock
 			}
 			return n.broker, n.handlers.RUnlock
 		}})
+}
+
+// describeCluster is called only after a broker has been held, so the manager has been set.
+func (n *Node) describeCluster(ctx context.Context) (replicas.Cluster, error) {
+	if n.manager == nil {
+		return replicas.Cluster{}, nil
+	}
+	return n.manager.DescribeCluster(ctx)
 }
 
 // consoleView runs on a control worker, so the broker is not replaced meanwhile.

@@ -177,6 +177,23 @@ func TestConsoleShowsAllBrokers(t *testing.T) {
 	a.awaitAPI("topics", "total notes", "1 [broker-c is missing: cannot connect to broker broker-c at 127.0.0.1:1: connection refused]")
 }
 
+func TestConsoleKeepsANodeWithoutAControllerAsDown(t *testing.T) {
+	t.Parallel()
+	a := startServer(t)
+	t.Run("while it runs", func(t *testing.T) {
+		b := startServer(t, "peregrine.namesrvListen=off", "namesrvAddr="+a.nameServer, "brokerName=broker-b", "peregrine.graceMs=0")
+		b.awaitAPI("brokers", "broker down", "broker-a false, broker-b false")
+		a.awaitAPI("brokers", "broker down", "broker-a false, broker-b false")
+	})
+	a.awaitAPI("brokers", "broker down", "broker-a false, broker-b true")
+	a.awaitAs("", "cluster", `"down":true,"lastSeen":1`)
+	a.awaitAPI("cluster", "controllers nameServers elections", "[] [map[addr:"+a.nameServer+" state:up]] []")
+
+	// A console that has never seen it learns its name from the name server.
+	late := a.startBeside("brokerName=broker-c")
+	late.awaitAPI("brokers?broker=broker-b", "broker addr down", "broker-b  true")
+}
+
 func TestConsoleSearchGoesOnAfterItsLimit(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, "peregrine.dev=true")

@@ -70,6 +70,7 @@ func (e endpoints) table() []route {
 		{"/api/offsets", "Get cluster", perf.Anyone, e.console.Offsets},
 		{"/api/connections", "Get cluster", perf.Anyone, e.console.Connections},
 		{"/api/brokers", "Get cluster", perf.Anyone, e.console.Brokers},
+		{"/api/cluster", "Get cluster", perf.Anyone, e.console.Cluster},
 		{"/api/settings", "Get cluster", perf.Anyone, e.console.Settings},
 		// These only send Remoting requests, which the brokers judge as the user's own.
 		{"/api/messages", "Get cluster", e.messages, e.console.Messages},

@@ -68,7 +68,7 @@ var trees = map[string]tree{
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
 	"node/console": {imports: "admin broker broker/* broker/*/* cli/output flush internal/account internal/loop " +
-		"internal/message internal/stagetime internal/uplot perf wire"},
+		"internal/budget internal/message internal/plural internal/stagetime internal/uplot node/controller/replicas perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format migrate/rocksdb",

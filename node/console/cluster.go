@@ -5,8 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"net/http"
 	"net/url"
 	"reflect"
 	"slices"
@@ -105,7 +103,7 @@ func (v view[T]) gather(r *request) (all []T) {
 	parts := make([][]T, len(masters))
 	var mu sync.Mutex // guards r and room
 	room := gatheredMax
-	eachNode(masters, func(i int, node admin.Node) {
+	eachOf(masters, func(i int, node admin.Node) {
 		p, err := v.of(r, node)
 		problem := "%s is missing: %v"
 		if err != nil && node.Broker == r.self.Broker && node.Addr != r.self.Addr {
@@ -128,7 +126,8 @@ func (v view[T]) gather(r *request) (all []T) {
 	return slices.Concat(parts...)
 }
 
-func eachNode(nodes []admin.Node, f func(int, admin.Node)) {
+// eachOf calls f for some nodes at a time.
+func eachOf[T any](nodes []T, f func(int, T)) {
 	var group errgroup.Group
 	group.SetLimit(nodesAtOnce)
 	for i, node := range nodes {
@@ -151,13 +150,15 @@ func (r *request) nodes() []admin.Node {
 		r.note("only %d of %d nodes are shown", nodesMax, len(nodes))
 		nodes = nodes[:nodesMax]
 	}
-	isSelected := cmp.Or(r.query.Get("broker"), r.self.Broker) == r.self.Broker
-	if isSelected && !slices.ContainsFunc(nodes, func(n admin.Node) bool { return n.Addr == r.self.Addr }) {
+	if r.selects(r.self.Broker) && !slices.ContainsFunc(nodes, func(n admin.Node) bool { return n.Addr == r.self.Addr }) {
 		nodes = append(nodes, r.self)
 		slices.SortStableFunc(nodes, func(a, b admin.Node) int { return cmp.Compare(a.Broker, b.Broker) })
 	}
 	return nodes
 }
+
+// selects applies the parameter broker.
+func (r *request) selects(broker string) bool { return cmp.Or(r.query.Get("broker"), broker) == broker }
 
 // combine sorts items, and adds up those that are equal. It overwrites items.
 func combine[T any](items []T, compare func(a, b T) int, add func(sum *T, item T)) []T {
@@ -171,38 +172,4 @@ func combine[T any](items []T, compare func(a, b T) int, add func(sum *T, item T
 		}
 	}
 	return sums
-}
-
-type replica struct {
-	admin.Node
-	Self     bool      `json:"self"`
-	Overview *overview `json:"overview,omitempty"`
-	Error    string    `json:"error,omitempty"`
-}
-
-func (r *request) overviewOf(node admin.Node) (*overview, error) {
-	p, err := overviewView.of(r, node)
-	if err != nil {
-		return nil, err
-	}
-	if len(p.Items) != 1 {
-		return nil, fmt.Errorf("%s has sent no overview", node.Addr)
-	}
-	return &p.Items[0], nil
-}
-
-// Brokers lists all masters and slaves.
-func (c *Console) Brokers(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		nodes := r.nodes()
-		all := make([]replica, len(nodes))
-		eachNode(nodes, func(i int, node admin.Node) {
-			state, err := r.overviewOf(node)
-			all[i] = replica{Node: node, Self: node.Addr == r.self.Addr, Overview: state}
-			if err != nil {
-				all[i].Error = err.Error()
-			}
-		})
-		return pageOf(r, all, nil), nil
-	})
 }

@@ -30,6 +30,7 @@ import (
 	"peregrine/broker"
 	"peregrine/internal/account"
 	"peregrine/internal/uplot"
+	"peregrine/node/controller/replicas"
 	"peregrine/perf"
 )
 
@@ -44,6 +45,8 @@ type Options struct {
 	// Ready and NameServers are called only while the broker is held or serves a request.
 	Ready       func() perf.Readiness
 	NameServers func() []string
+	// DescribeCluster asks the controllers. It returns the zero value if there are none.
+	DescribeCluster func(context.Context) (replicas.Cluster, error)
 	// MayChange is the rule of the route of Change. The page shows its error.
 	MayChange perf.Access
 	Logger    *slog.Logger
@@ -55,9 +58,10 @@ type Console struct {
 	o       Options
 	started time.Time
 	history history
+	seen    seenNodes
 
-	listing, searching, changing workers
-	sending                      *account.Semaphore
+	listing, surveying, searching, changing workers
+	sending                                 *account.Semaphore
 }
 
 // workers serve one kind of request, so that a long search or change does not stop the lists.
@@ -70,6 +74,7 @@ type workers struct {
 func New(o Options) *Console {
 	return &Console{o: o, started: time.Now(), sending: account.NewSemaphore(largeMax),
 		listing:   workers{account.NewSemaphore(requestsMax), listTimeout},
+		surveying: workers{account.NewSemaphore(requestsMax), listTimeout},
 		searching: workers{account.NewSemaphore(requestsMax), commandTimeout},
 		changing:  workers{account.NewSemaphore(requestsMax), commandTimeout}}
 }

@@ -3,7 +3,7 @@ package console
 import "time"
 
 const (
-	// requestsMax lists, searches and changes each are at work; the others wait.
+	// requestsMax lists, censuses, searches and changes each are at work; the others wait.
 	requestsMax    = 2
 	requestTimeMax = 40 * time.Second // for the wait and the work together; a change gets as much again
 	writeTimeMax   = 10 * time.Second
@@ -17,6 +17,9 @@ const (
 	partBytesMax          = 4 << 20 // of another node's part of a list
 	memoryPerByteMax      = 4       // of an array in it; names of one letter take that much
 	gatheredMax           = 500_000 // items of all parts together
+
+	electionsShownMax = 20
+	missingTimeMax    = time.Hour // for which a node without a controller is shown as down
 
 	itemsDefault, itemsMax = 50, 500 // per page of a list
 	namesMax               = 20      // groups that are listed for one connection

@@ -15,14 +15,24 @@ export const compact = orDash(n => scaled(n, [["", 1000], ["k", 1000], ["M", 100
 export const rate = orDash(n => count(n >= 10 ? Math.round(n) : Number(n.toFixed(1))));
 export const bytes = orDash(n => scaled(n, [[" B", 1024], [" KiB", 1024], [" MiB", 1024], [" GiB", 1024], [" TiB"]]));
 export const seconds = orDash(s => scaled(s * 1e6, [[" µs", 1000], [" ms", 1000], [" s"]]));
-export const age = orDash(ms => scaled(Math.max(0, ms), [[" ms", 1000], [" s", 60], [" min", 60], [" h", 24], [" days"]]));
 export const clock = ms => new Date(ms).toLocaleTimeString("en-GB");
+
+// age has the two largest units, as in "3 min 5 s".
+export const age = orDash(ms => {
+  if (ms < 1000) return `${Math.max(0, Math.floor(ms))} ms`;
+  const s = Math.floor(ms / 1000), days = Math.floor(s / 86400);
+  const parts = [[days, days === 1 ? "day" : "days"], [Math.floor(s / 3600) % 24, "h"], [Math.floor(s / 60) % 60, "min"], [s % 60, "s"]];
+  const first = parts.findIndex(([n]) => n > 0);
+  return parts.slice(first, first + 2).filter(([n]) => n > 0).map(part => part.join(" ")).join(" ");
+});
 
 // time returns the local date and time. A producer may store any number as its time.
 export function time(ms) {
   const date = new Date(ms);
   return Number.isNaN(date.getTime()) ? String(ms) : `${date.toLocaleString("sv")}.${String(date.getMilliseconds()).padStart(3, "0")}`;
 }
+
+export const moment = ms => time(ms).slice(0, 19);
 
 // position adds the browser's time zone to a date, since the server may be in another. It leaves
 // offsets and durations alone.

@@ -1,12 +1,13 @@
 // Routing and polling.
 
 import {access} from "./changes.js";
+import {brokers, cluster, trouble} from "./cluster.js";
 import * as format from "./format.js";
 import {messages} from "./messages.js";
 import {api, el, set} from "./parts.js";
 import * as liveViews from "./views.js";
 
-const views = new Map(Object.entries({...liveViews, messages}));
+const views = new Map(Object.entries({...liveViews, brokers, messages}));
 const samplesMax = 300;
 const $ = selector => document.querySelector(selector);
 
@@ -23,9 +24,19 @@ function record(now) {
   samples.splice(0, samples.length - samplesMax);
 }
 
-function showState(state, problem) {
-  set($("#state"), {textContent: state, className: problem ? "badge bad" : "badge good"});
-  set($("#problem"), {textContent: problem, hidden: !problem});
+function showState(state, tone, problem = "") {
+  set($("#state"), {textContent: state, className: `badge ${tone}`});
+  set($("#problem"), {textContent: problem, className: tone, hidden: !problem});
+}
+
+// showHealth says "ready" only if this node is, and no other is known to be down or behind.
+function showHealth({state, replication: r}) {
+  const isShort = r.master && r.inSync < r.expected;
+  const problem = trouble() || (isShort ? `Only ${r.inSync} of ${r.expected} replicas are in sync.` : "");
+  if (!state.ready) showState("not ready", "bad", `Sends are rejected: ${state.reason}. ${trouble()}`);
+  else if (problem) showState("degraded", "warn", problem);
+  else if (cluster.latest) showState("ready", "good");
+  else showState("checking", "");
 }
 
 const updateParts = () => Promise.all(parts.map(part => part.update?.()));
@@ -40,22 +51,27 @@ async function refresh() {
     document.title = `${now.broker} · peregrine`;
     $("#identity").textContent = `${now.cluster} / ${now.broker}${now.user && ` · ${now.user}`}`;
     $("#version").textContent = `${now.version} · up ${format.age(now.time - now.started)}`;
-    showState(now.state.ready ? "ready" : "not ready", now.state.ready ? "" : `Sends are rejected: ${now.state.reason}`);
+    showHealth(now);
   } catch (error) {
-    showState("unavailable", `Not updating: ${error.message}.`);
+    showState("unavailable", "bad", `Not updating: ${error.message}.`);
     return;
   }
   await updateParts();
 }
 
-// poll refreshes once a second, and less often if that would keep a large broker busy.
-async function poll() {
+// refreshCluster runs beside refresh, which a node that does not respond must not hold up.
+async function refreshCluster() {
+  cluster.latest = await api("cluster").catch(() => null);
+}
+
+// poll calls work once a second, and less often if that would keep a large broker busy.
+async function poll(work) {
   const began = performance.now();
   try {
-    if (!document.hidden) await refresh();
+    if (!document.hidden) await work();
   } finally {
     const took = performance.now() - began;
-    setTimeout(poll, Math.min(Math.max(1000 - took, 4 * took), 10000));
+    setTimeout(() => poll(work), Math.min(Math.max(1000 - took, 4 * took), 10000));
   }
 }
 
@@ -76,4 +92,5 @@ function route() {
 
 addEventListener("hashchange", route);
 route();
-poll();
+poll(refreshCluster);
+poll(refresh);

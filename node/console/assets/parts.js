@@ -20,6 +20,7 @@ export const address = (view, params = {}) => `#${view}?${search(params)}`;
 export const link = (text, view, params) => set(el("a", text), {href: address(view, params)});
 export const badge = (text, tone) => el(tone ? `span.badge.${tone}` : "span.badge", text);
 export const muted = text => el("span.muted", text);
+export const quiet = text => (text === "0" || text === "–" ? muted(text) : text);
 export const card = (title, extras, ...content) => el("section.card", el("div.head", el("h2", title), extras), ...content);
 
 export const field = (label, name, properties, selector = "label") =>
@@ -66,7 +67,24 @@ export function lagCell(item, {page}) {
   return [item.lag > 0 ? format.count(item.lag) : muted("0"), el("span.bar", fill)];
 }
 
-// list is a card with one page of an API resource. A column is {title, cell, number, sort}.
+// cellOf returns a th or a td of a column. On a narrow screen, a minor column is left out.
+function cellOf(tag, {number, minor, wraps, isLag}, content) {
+  return el([tag, number && "number", minor && "minor", wraps && "wraps", isLag && "lag"].filter(Boolean).join("."), content);
+}
+
+// table is a card with the items that rows returns. It is hidden while there are none.
+export function table({title, columns, rows}) {
+  const body = el("tbody"), head = el("tr", columns.map(column => cellOf("th", column, column.title)));
+  const node = card(title, null, el("div.scroll", el("table", el("thead", head), body)));
+  function update() {
+    const items = rows() ?? [];
+    patch(body, items.map(item => el("tr", columns.map(column => cellOf("td", column, column.cell(item))))));
+    node.hidden = items.length === 0;
+  }
+  return {node, update};
+}
+
+// list is a card with one page of an API resource. A column is {title, cell, sort} and the flags of cellOf.
 // cell(item, {page, rate}) returns its content, where rate(field) is the item's increase per second.
 // With more, the list has no pager but a link to that view.
 export function list({title, resource, params = {}, key, columns, empty, filter, system, more, actions, onPage}) {
@@ -81,9 +99,10 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
   const pager = set(el("div.pager", range, back, forward), {hidden: true});
 
   function drawHead() {
-    head.replaceChildren(...columns.map(({title, number, sort}) => {
-      if (sort === undefined || more) return el(number ? "th.number" : "th", title);
-      const th = el(number ? "th.number" : "th", set(el("button", title), {onclick: () => change({sort})}));
+    head.replaceChildren(...columns.map(column => {
+      const {title, sort} = column;
+      if (sort === undefined || more) return cellOf("th", column, title);
+      const th = cellOf("th", column, set(el("button", title), {onclick: () => change({sort})}));
       if (sort === (query.sort ?? "")) th.ariaSort = sort ? "descending" : "ascending";
       return th;
     }));
@@ -94,9 +113,9 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
     patch(body, page.items.map(item => {
       const old = before.get(key(item));
       const rate = field => (old && item[field] >= old[field] ? (item[field] - old[field]) * 1000 / (page.time - previous.time) : null);
-      return el("tr", columns.map(({cell, number}) => {
-        const td = el(number ? "td.number" : "td", cell(item, {page, rate}));
-        return td.textContent.length > 30 ? set(td, {title: td.textContent}) : td;
+      return el("tr", columns.map(column => {
+        const td = cellOf("td", column, column.cell(item, {page, rate}));
+        return td.textContent.length > 30 && !column.wraps ? set(td, {title: td.textContent}) : td;
       }));
     }));
     const remark = page.leftOut ? `The lag of ${format.count(page.leftOut)} subscriptions is missing: there are too many.`

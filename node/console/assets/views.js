@@ -3,14 +3,13 @@
 
 import {createTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
 import * as format from "./format.js";
-import {badge, card, chart, el, lagCell, link, list, muted, patch} from "./parts.js";
+import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet} from "./parts.js";
 
 const topicLink = name => link(name, "topics", {name});
 const groupLink = name => link(name, "groups", {name});
 const topicOf = item => [topicLink(item.topic), item.retry && badge("retries", "warn")];
 const heading = (text, view, name, ...actions) => el("div.title", el("h1", link(`${text} / `, view), name), actions);
 const access = t => (t.readable ? !t.writable && "read-only" : t.writable ? "write-only" : "closed");
-const quiet = text => (text === "0" || text === "–" ? muted(text) : text);
 
 const number = (title, field, sort) => ({title, number: true, sort, cell: item => quiet(format.count(item[field]))});
 const perSecond = (title, field, text = format.rate) => ({title, number: true, cell: (_, {rate}) => quiet(text(rate(field)))});
@@ -154,25 +153,6 @@ const connectionList = options => list({resource: "connections", key: c => c.cli
 
 export const connections = () => [connectionList({title: "Connected clients", filter: "Filter by client, address or group",
   empty: "No clients. A client appears with its first heartbeat."})];
-
-export function brokers() {
-  const known = (title, cell, number = true) => ({title, number, cell: ({overview: o}) => (o ? cell(o) : muted("–"))});
-  const state = ({overview: o, error}) => (o?.state.ready ? badge("ready", "good")
-    : [badge(o ? "not ready" : "unavailable", "bad"), muted(` ${error ?? o.state.reason}`)]);
-  function replication({broker, overview: o}, {page}) {
-    const master = page.items.find(n => n.broker === broker && n.overview?.replication.master)?.overview, r = o?.replication;
-    if (r?.master) return badge(`${r.inSync} of ${Math.max(r.expected, r.slaves + 1)} in sync`, r.inSync < r.expected && "bad");
-    return o && master ? `${format.bytes(Math.max(0, master.log.appended - o.log.appended))} behind` : muted("–");
-  }
-  return [list({title: "Brokers and replicas", resource: "brokers", params: {limit: 500}, key: n => n.addr, columns: [
-    brokerName, {title: "Node", cell: n => [link(n.addr, "overview", {node: n.addr}), n.self && badge("this node")]},
-    known("Role", o => (o.replication.master ? badge("master", "blue") : badge("slave")), false),
-    {title: "State", cell: state}, {title: "Replication", cell: replication},
-    known("In/s", o => quiet(format.rate(o.samples.at(-1)?.in))), known("Out/s", o => quiet(format.rate(o.samples.at(-1)?.out))),
-    known("Disk", o => (o.diskUsedPercent < 0 ? muted("–") : `${o.diskUsedPercent} %`)),
-    known("Up", o => format.age(o.time - o.started)), known("Version", o => o.version.replace(/^peregrine | \(.*/g, "")),
-  ]})];
-}
 
 export function pending({topic}) {
   const shared = {params: {topic, limit: 10}, key: m => m.id};
