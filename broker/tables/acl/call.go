@@ -51,7 +51,8 @@ func (c *Call) AuthorizeNames(group *string, topics ...string) *wire.Error {
 	if c == nil {
 		return nil
 	}
-	if group != nil {
+	isBrowsing := group != nil && len(topics) == 1 && *group == toolsGroup && c.isBrowsing([]byte(toolsGroup), []byte(topics[0]))
+	if group != nil && !isBrowsing {
 		if err := c.Authorize(Group([]byte(*group))); err != nil {
 			return err
 		}
@@ -98,6 +99,9 @@ func (c *Call) authorizeFields(cmd *wire.Command) *wire.Error {
 			if more = false; f.list {
 				name, rest, _ = bytes.Cut(rest, []byte(";"))
 				more = len(rest) > 0
+			}
+			if f.group && c.isBrowsingPull(cmd, name) {
+				continue
 			}
 			r := Group(name)
 			if !f.group {

@@ -337,8 +337,10 @@ func (u *User) decide(actions Action, r Resource, source netip.Addr) (rejection 
 			return ""
 		}
 	}
-	return "no matched policies."
+	return noMatch
 }
+
+const noMatch = "no matched policies."
 
 func validText(text string) bool {
 	return strings.TrimSpace(text) != "" && len(text) <= textBytesMax && utf8.ValidString(text) &&

@@ -17,6 +17,7 @@ type Rule struct {
 	cluster bool
 	super   bool
 	audited bool
+	browses bool // see Call.isBrowsing
 	// unsigned admits anonymous callers, and unchecked waives the policies.
 	unsigned, unchecked bool
 }
@@ -91,4 +92,6 @@ func (t *Table) buildRules() {
 			t.rules[row.Code] = t.Rule(row.Name, strconv.Itoa(int(row.Code)), row.Need)
 		}
 	}
+	t.rules[wire.RequestPullMessage].browses = true
+	t.rules[wire.RequestCheckClientConfig].browses = true // it precedes a pull with an SQL92 filter
 }
