@@ -72,6 +72,8 @@ type Client struct {
 	lookups   *client.Pool    // for the name servers, only in a Session
 	budget    *responseBudget // nil unless a Session reads
 
+	maySeeGroup func(string) bool // see SessionOptions
+
 	// See RelyOnCatalog.
 	registered      *wire.ClusterInfo
 	silent, sharing []string // addresses and broker names

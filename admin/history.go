@@ -55,6 +55,9 @@ func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
 		return nil, err
 	}
 	groups = slices.DeleteFunc(groups, IsSystemGroup)
+	if c.maySeeGroup != nil {
+		groups = slices.DeleteFunc(groups, func(name string) bool { return !c.maySeeGroup(name) })
+	}
 	slices.Sort(groups)
 	if len(groups) > historyGroupsMax {
 		c.note("only the first %d of %d groups are shown", historyGroupsMax, len(groups))
@@ -150,13 +153,9 @@ func (h *historian) addCopy(group, kind string, c *Record) {
 // addScheduled finds what push consumers have sent back. It reaches a retry topic only when due.
 func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 	// Hardly any other user may read that topic, and operators alert on denied requests.
-	if name := h.options.Security.Credentials.AccessKey; name != "" {
-		var user wire.UserInfo
-		err := h.Get(ctx, h.home, wire.RequestAuthGetUser, wire.UserRequestHeader{Username: name}, &user)
-		if err == nil && user.UserType == wire.UserNormal {
-			h.note("a retry that is not yet due is shown only to Super users")
-			return nil
-		}
+	if h.isNormalUser(ctx) {
+		h.note("a retry that is not yet due is shown only to Super users")
+		return nil
 	}
 	copies, err := h.query(ctx, h.home, message.ScheduleTopic, h.message.ID, true)
 	for _, c := range copies {
@@ -166,6 +165,16 @@ func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 		}
 	}
 	return err
+}
+
+func (h *historian) isNormalUser(ctx context.Context) bool {
+	name := h.options.Security.Credentials.AccessKey
+	if name == "" || h.maySeeGroup != nil { // the latter may not look itself up
+		return name != ""
+	}
+	var user wire.UserInfo
+	err := h.Get(ctx, h.home, wire.RequestAuthGetUser, wire.UserRequestHeader{Username: name}, &user)
+	return err == nil && user.UserType == wire.UserNormal
 }
 
 func (h *historian) addTraces(ctx context.Context) error {

@@ -33,6 +33,9 @@ type SessionOptions struct {
 	NameServers []string
 	Credentials wire.Credentials // the user's; they sign every request to a broker
 	Timeout     time.Duration    // of each dial and request
+	// MaySeeGroup, unless it is nil, selects the groups that a history names. It is for a user
+	// without Get on the cluster.
+	MaySeeGroup func(name string) bool
 	// DialBroker must return a connection that has no rights but the user's. One from DialNamesrv
 	// may have more, and gets only the route queries that are open to everyone.
 	DialBroker, DialNamesrv func(ctx context.Context, addr string) (net.Conn, error)
@@ -50,6 +53,7 @@ type Session struct {
 func NewSession(o SessionOptions) *Session {
 	c := &Client{options: Options{Cluster: o.Cluster, Broker: o.Broker, Timeout: o.Timeout}}
 	c.budget = new(responseBudget)
+	c.maySeeGroup = o.MaySeeGroup
 	c.options.Security.Credentials = o.Credentials
 	c.pool = client.NewPool(client.PoolOptions{Security: c.options.Security, Dial: o.DialBroker,
 		Timeout: o.Timeout, NoRedial: true, PhysicalQueues: true})

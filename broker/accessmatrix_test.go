@@ -53,6 +53,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			b.AddUser("allowed", "Allow Topic:T "+needed[0], "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
 			b.AddUser("others", "Allow * "+strings.Join(others, ",")).Close()
 		}
+		// A view is not refused, but has only what its user may see. Package node tests that.
+		anyUser = anyUser || row.Code == wire.RequestGetConsoleView
 		if row.Code == wire.RequestUpdateAndGetGroupForbidden || row.Code == wire.RequestSetMessageRequestMode {
 			namesT = false // they change only a setting of the group
 		}

@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/remoting"
 	"peregrine/broker/monitor"
+	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
@@ -39,7 +40,7 @@ type Options struct {
 	// before Start, and may be nil.
 	NameServers func() []string
 	// ConsoleView returns the response body of GET_CONSOLE_VIEW. It may be nil.
-	ConsoleView func(wire.ConsoleViewRequestHeader) ([]byte, error)
+	ConsoleView func(wire.ConsoleViewRequestHeader, *acl.Call) ([]byte, error)
 	TLS         *tlsconfig.Server // of the Remoting ports; nil disables TLS
 	Security    client.Security   // of connections to name servers and other brokers
 	Addr        string            // host:port advertised to clients
@@ -79,7 +80,7 @@ type environment struct {
 	cfg       *config.Config // as of the start, for keys that cannot change
 	live      *config.Live
 	file      string // Options.ConfigFile
-	console   func(wire.ConsoleViewRequestHeader) ([]byte, error)
+	console   func(wire.ConsoleViewRequestHeader, *acl.Call) ([]byte, error)
 	fs        sysio.FS
 	store     *store.Store
 	storeHost message.Host

@@ -42,6 +42,9 @@ func TestHTTPAccessMatrix(t *testing.T) {
 			if strings.HasPrefix(path, "/debug/") {
 				callers["viewer:hunter2"] = http.StatusForbidden
 			}
+			if r.need == console.Need || path == "/" { // see TestConsoleShowsATeamItsOwnWithoutTheCluster
+				callers["none:hunter2"] = 0
+			}
 			for caller, want := range callers {
 				response, body := s.get(path, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(caller)))
 				got := response.StatusCode

@@ -34,6 +34,7 @@ func TestConsoleInBrowser(t *testing.T) {
 	b.Click("Groups", "Rebalances", "fraud-check")
 	b.Look("groups")
 	b.Click("analytics", "10.0.5.21@analytics", "Next message")
+	b.Await(`/Lag\s+messages\s*[1-9][^]*in\s*[1-9].*\s+consumed\s*[1-9]/.test(document.body.innerText)`)
 	b.Look("group")
 	b.Click("Next message", `{"order":`, "Offset id")
 	b.Look("messages")
@@ -148,6 +149,42 @@ func TestChangesInBrowser(t *testing.T) {
 	s.beginTransaction("orders", "7F0000010A2D")
 	b.Click("Pending", "7F0000010A2C", "7F0000010A2D")
 	b.Look("pending")
+}
+
+// Each of two brokers has a lag of 2 for the group of red, and one of 4 for that of blue.
+func TestATeamsChartsInBrowser(t *testing.T) {
+	a, _ := startTeams(t)
+	b := browser.Start(t, a.url)
+	b.LogIn("red", "hunter2")
+	awaitLag := func(want string) {
+		t.Helper()
+		b.Await(`document.querySelector(".key.amber b").textContent === "` + want + `"`)
+	}
+	look := func(name string) {
+		t.Helper()
+		b.Look(name)
+		for _, unwanted := range []string{"blue", "permission", "Pending"} {
+			if text := b.Text(); strings.Contains(text, unwanted) {
+				t.Errorf("%s shows %q:\n%s", name, unwanted, text)
+			}
+		}
+	}
+	b.Open("overview", "Your topics and groups", "red-topic", "red-group", "ready")
+	awaitLag("4")
+	look("team-overview")
+	b.Click("red-group", "red-client", "Next message")
+	awaitLag("4")
+	look("team-group")
+	b.Click("red-topic", "Lag of its groups", "First offset")
+	awaitLag("4")
+	look("team-topic")
+	b.Click("Newest messages", "4 messages", "red-body")
+
+	b.LogIn("root", "hunter2")
+	b.Open("topics?name=red-topic", "blue-group", "Pending")
+	awaitLag("8")
+	b.Click("blue-group", "blue-client")
+	awaitLag("8")
 }
 
 func TestConsoleShowsHostileStringsAsText(t *testing.T) {

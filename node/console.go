@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"peregrine/broker"
+	"peregrine/broker/tables/acl"
 	"peregrine/node/console"
 	"peregrine/node/controller/replicas"
 	"peregrine/perf"
@@ -20,7 +21,7 @@ import (
 
 func (n *Node) newConsole() *console.Console {
 	return console.New(console.Options{Version: n.options.Version, Logger: n.logger, Ready: n.readiness, NameServers: n.nameServers,
-		DescribeCluster: n.describeCluster, MayChange: n.mayChange, HoldBroker: func() (*broker.Broker, func()) {
+		Ledgers: n.ledgers(), DescribeCluster: n.describeCluster, MayChange: n.mayChange, HoldBroker: func() (*broker.Broker, func()) {
 			n.handlers.RLock()
 			if !n.running.Load() || !n.state.Load().Ready {
 				return nil, n.handlers.RUnlock
@@ -38,11 +39,11 @@ func (n *Node) describeCluster(ctx context.Context) (replicas.Cluster, error) {
 }
 
 // consoleView runs on a control worker, so the broker is not replaced meanwhile.
-func (n *Node) consoleView(h wire.ConsoleViewRequestHeader) ([]byte, error) {
+func (n *Node) consoleView(h wire.ConsoleViewRequestHeader, caller *acl.Call) ([]byte, error) {
 	if n.console == nil || !n.running.Load() {
 		return nil, errors.New("the broker is starting")
 	}
-	return n.console.View(n.broker, h)
+	return n.console.View(n.broker, h, caller)
 }
 
 // recordHistory feeds the console's charts, unless the HTTP port is off.

@@ -301,11 +301,7 @@ func loggedIn(user string) []string {
 
 // addViewer creates a user with Get on the cluster and further entries. s.conn becomes root's.
 func (s *testServer) addViewer(name, entries string) {
-	root, err := client.Security{Credentials: wire.Credentials{AccessKey: "root", SecretKey: "hunter2"}}.
-		Dial(s.t.Context(), s.addr, wire.EncodingJSON)
-	s.check(err)
-	s.t.Cleanup(func() { root.Close() })
-	s.conn = root
+	s.conn = s.dialAs("root")
 	s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: name}, `{"password":"hunter2"}`)
 	s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:" + name},
 		`{"policies":[{"entries":[{"resource":"Cluster:DefaultCluster","actions":["Get"],"decision":"Allow"}`+entries+`]}]}`)

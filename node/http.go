@@ -60,24 +60,25 @@ func (e endpoints) table() []route {
 		return append(routes, route{"/{$}", "Get cluster", perf.Anyone, listPaths})
 	}
 	return append(routes, []route{
-		{"/{$}", "Get cluster", perf.Anyone, e.console.Page},
-		{"/console/{file}", "Get cluster", perf.Anyone, e.console.Page},
-		{"/api/overview", "Get cluster", perf.Anyone, e.console.Overview},
-		{"/api/topics", "Get cluster", perf.Anyone, e.console.Topics},
-		{"/api/queues", "Get cluster", perf.Anyone, e.console.Queues},
-		{"/api/groups", "Get cluster", perf.Anyone, e.console.Groups},
-		{"/api/subscriptions", "Get cluster", perf.Anyone, e.console.Subscriptions},
-		{"/api/offsets", "Get cluster", perf.Anyone, e.console.Offsets},
-		{"/api/connections", "Get cluster", perf.Anyone, e.console.Connections},
+		{"/{$}", console.Need, perf.Anyone, e.console.Page},
+		{"/console/{file}", console.Need, perf.Anyone, e.console.Page},
+		{"/api/overview", console.Need, perf.Anyone, e.console.Overview},
+		{"/api/topics", console.Need, perf.Anyone, e.console.Topics},
+		{"/api/queues", console.Need, perf.Anyone, e.console.Queues},
+		{"/api/groups", console.Need, perf.Anyone, e.console.Groups},
+		{"/api/subscriptions", console.Need, perf.Anyone, e.console.Subscriptions},
+		{"/api/offsets", console.Need, perf.Anyone, e.console.Offsets},
+		{"/api/connections", console.Need, perf.Anyone, e.console.Connections},
 		{"/api/brokers", "Get cluster", perf.Anyone, e.console.Brokers},
 		{"/api/cluster", "Get cluster", perf.Anyone, e.console.Cluster},
-		{"/api/settings", "Get cluster", perf.Anyone, e.console.Settings},
+		{"/api/settings", console.Need, perf.Anyone, e.console.Settings},
+		{"/api/trend", console.Need, perf.Anyone, e.console.Trend},
 		// These only send Remoting requests, which the brokers judge as the user's own.
-		{"/api/messages", "Get cluster", e.messages, e.console.Messages},
-		{"/api/history", "Get cluster", e.messages, e.console.History},
+		{"/api/messages", console.Need, e.messages, e.console.Messages},
+		{"/api/history", console.Need, e.messages, e.console.History},
 		{"/api/timers", "Get cluster", e.messages, e.console.Timers},
 		{"/api/transactions", "Get cluster", e.messages, e.console.Transactions},
-		{changesPath, "Get cluster", e.changes, e.console.Change},
+		{changesPath, console.Need, e.changes, e.console.Change},
 	}...)
 }
 

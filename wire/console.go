@@ -2,7 +2,8 @@ package wire
 
 // These are peregrine's own requests, for the web console and the command line.
 const (
-	// RequestGetConsoleView returns one node's part of a view of the console, as JSON.
+	// RequestGetConsoleView returns one node's part of a view of the console, as JSON. It has
+	// only what the user may see.
 	RequestGetConsoleView RequestCode = 29050
 	// RequestListTimers returns a PendingList of timer messages, by due time.
 	RequestListTimers RequestCode = 29051

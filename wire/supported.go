@@ -362,7 +362,7 @@ var supportedCodes = []SupportedCode{
 		Header: UpdateQuotaRequestHeader{}},
 	{Code: RequestListQuotas, Name: "LIST_QUOTAS", Need: "Get/List cluster",
 		ServedBy: ByThisNode},
-	{Code: RequestGetConsoleView, Name: "GET_CONSOLE_VIEW", Need: "Get cluster",
+	{Code: RequestGetConsoleView, Name: "GET_CONSOLE_VIEW", Need: "Get body",
 		ServedBy: ByThisNode,
 		Header:   ConsoleViewRequestHeader{}},
 	{Code: RequestListTimers, Name: "LIST_TIMERS", Need: "Get/List cluster",

@@ -73,6 +73,17 @@ func (s *Service) Count(parent string) (n int, _ error) {
 	return n, nil
 }
 
+// List returns, by name, up to limit lite topics of a parent whose names begin with prefix. The
+// names are without that of the parent.
+func (s *Service) List(parent, prefix string, limit int) ([]light.Range, error) {
+	common := message.LiteQueue(parent, "")
+	list, err := s.o.Light.List(common+prefix, "", limit)
+	for i := range list {
+		list[i].Name = strings.TrimPrefix(list[i].Name, common)
+	}
+	return list, err
+}
+
 // Queue returns the present messages of a lite topic, or nil if it does not exist.
 func (s *Service) Queue(parent, name string) *store.Queue {
 	if r := s.o.Light.RangeOf(message.LiteQueue(parent, name)); r.End > 0 {

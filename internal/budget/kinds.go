@@ -47,6 +47,7 @@ const (
 	Sessions
 	HalfOffsets
 	Idempotence
+	Charts
 	kindCount
 )
 
@@ -120,6 +121,7 @@ var kinds = [kindCount]row{
 	Sessions:      {metric: "grpc_sessions", name: "the gRPC sessions", itemBytes: SessionBytes, divisor: 32, evicts: true},
 	HalfOffsets:   {metric: "grpc_transactions", name: "the gRPC transactions", itemBytes: HalfOffsetBytes, divisor: 32, evicts: true},
 	Idempotence:   {name: "the messages that idempotent topics remember", divisor: 8, evicts: true},
+	Charts:        {metric: "chart_bytes", name: "the history of the console's charts", divisor: 16, ceiling: 64 << 20},
 }
 
 // String returns the name of the kind in a sentence, as in "the queue locks".

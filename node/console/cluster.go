@@ -14,6 +14,7 @@ import (
 
 	"peregrine/admin"
 	"peregrine/broker"
+	"peregrine/broker/tables/acl"
 	"peregrine/wire"
 )
 
@@ -75,22 +76,22 @@ func (v view[T]) encode(l *local) ([]byte, error) {
 var encoders = map[string]func(*local) ([]byte, error){
 	overviewView.name: overviewView.encode, topicsView.name: topicsView.encode, settingsView.name: settingsView.encode,
 	queuesView.name: queuesView.encode, groupsView.name: groupsView.encode, subscriptionsView.name: subscriptionsView.encode,
-	offsetsView.name: offsetsView.encode, connectionsView.name: connectionsView.encode,
+	offsetsView.name: offsetsView.encode, connectionsView.name: connectionsView.encode, trendView.name: trendView.encode,
 }
 
-// View serves GET_CONSOLE_VIEW for b, which has checked the permission.
-func (c *Console) View(b *broker.Broker, h wire.ConsoleViewRequestHeader) ([]byte, error) {
+// View serves GET_CONSOLE_VIEW for b, which has authenticated the caller.
+func (c *Console) View(b *broker.Broker, h wire.ConsoleViewRequestHeader, caller *acl.Call) ([]byte, error) {
 	query, err := url.ParseQuery(h.Query)
 	if err != nil || encoders[h.View] == nil {
 		return nil, invalid("there is no view %.40q with this query", h.View)
 	}
-	return encoders[h.View](c.local(b, query))
+	return encoders[h.View](c.local(b, query, rightsOf(caller)))
 }
 
 // of returns the part of one node. It is safe for concurrent use.
 func (v view[T]) of(r *request, node admin.Node) (p part[T], err error) {
 	if node.Addr == r.self.Addr {
-		err = r.console.withBroker(func(b *broker.Broker) { p = v.compute(r.console.local(b, r.query)) })
+		err = r.console.withBroker(func(b *broker.Broker) { p = v.compute(r.console.local(b, r.query, r.rights)) })
 		return p, err
 	}
 	err = r.session.View(r.Context(), node, wire.ConsoleViewRequestHeader{View: v.name, Query: r.query.Encode()}, &p)
@@ -99,6 +100,10 @@ func (v view[T]) of(r *request, node admin.Node) (p part[T], err error) {
 
 // gather returns the items of all masters, by broker name. One that fails leaves a note.
 func (v view[T]) gather(r *request) (all []T) {
+	if err := r.requireOwn(); err != nil {
+		r.err = cmp.Or(r.err, err)
+		return nil
+	}
 	masters := slices.CompactFunc(r.nodes(), func(a, b admin.Node) bool { return a.Broker == b.Broker })
 	parts := make([][]T, len(masters))
 	var mu sync.Mutex // guards r and room

@@ -10,8 +10,8 @@
 // and its content security policy makes the browser reject any attempt to turn a string into
 // markup. docs/reference/console-api.md describes the API.
 //
-// The handlers do not check who is asking. Their paths and access rules are in the process's route
-// table.
+// The paths and access rules of the handlers are in the process's route table. Where that admits
+// every user, the views leave out what the user may not see; see rights.go.
 package console
 
 import (
@@ -28,7 +28,9 @@ import (
 
 	"peregrine/admin"
 	"peregrine/broker"
+	"peregrine/broker/monitor"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/uplot"
 	"peregrine/node/controller/replicas"
 	"peregrine/perf"
@@ -49,6 +51,7 @@ type Options struct {
 	DescribeCluster func(context.Context) (replicas.Cluster, error)
 	// MayChange is the rule of the route of Change. The page shows its error.
 	MayChange perf.Access
+	Ledgers   *budget.Ledgers // for the charts
 	Logger    *slog.Logger
 	Version   string
 }
@@ -58,6 +61,7 @@ type Console struct {
 	o       Options
 	started time.Time
 	history history
+	trends  trends
 	seen    seenNodes
 
 	listing, surveying, searching, changing workers
@@ -73,6 +77,7 @@ type workers struct {
 // New returns a Console.
 func New(o Options) *Console {
 	return &Console{o: o, started: time.Now(), sending: account.NewSemaphore(largeMax),
+		trends:    trends{memory: o.Ledgers.Open(budget.Charts), bySource: map[monitor.Subscription]*trend{}},
 		listing:   workers{account.NewSemaphore(requestsMax), listTimeout},
 		surveying: workers{account.NewSemaphore(requestsMax), listTimeout},
 		searching: workers{account.NewSemaphore(requestsMax), commandTimeout},
@@ -127,6 +132,10 @@ func (f failure) Error() string { return f.text }
 
 func invalid(format string, args ...any) error {
 	return failure{http.StatusBadRequest, fmt.Sprintf(format, args...)}
+}
+
+func forbidden(format string, args ...any) error {
+	return failure{http.StatusForbidden, fmt.Sprintf(format, args...)}
 }
 
 func notFound(format string, args ...any) error {
@@ -185,7 +194,9 @@ func (c *Console) encode(r *http.Request, by workers, compute func(*request) (an
 	}
 	defer release()
 	req := &request{Request: r, console: c, query: r.URL.Query()}
-	if err := c.withBroker(func(b *broker.Broker) { req.open(b, by.timeout) }); err != nil {
+	var denial error
+	err := c.withBroker(func(b *broker.Broker) { denial = req.open(b, by.timeout) })
+	if err = cmp.Or(err, denial); err != nil {
 		return nil, err
 	}
 	defer req.session.Close()

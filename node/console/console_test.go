@@ -44,18 +44,13 @@ func TestSlowReadersHoldUpOnlyLargeResponses(t *testing.T) {
 	})
 }
 
-func TestHistoryIsBoundedAndForgetsIdleTopics(t *testing.T) {
+func TestHistoryIsBounded(t *testing.T) {
 	var h history
 	for i := range int64(2 * samplesMax) {
 		h.add(sample{Time: i})
 	}
 	if all, latest := h.since(0), h.since(1<<40); len(all) != samplesMax || len(latest) != 1 || latest[0] != all[samplesMax-1] {
 		t.Errorf("%d samples, the latest is %v", len(all), latest)
-	}
-	h.mark(map[string]int64{"idle": 1000, "active": 1})
-	h.mark(map[string]int64{"idle": 1000, "active": 3})
-	if idle, active := h.recent("idle", 1000), h.recent("active", 4); idle != 0 || active != 3 {
-		t.Error(idle, active)
 	}
 	if got := p99([]float64{10, 20}, []int64{0, 0, 7}, []int64{98, 2, 7}); got != 15 {
 		t.Error("p99:", got)

@@ -25,47 +25,35 @@ type sample struct {
 	ControlWait float64 `json:"controlWait,omitempty"`
 }
 
-// history is what the console remembers of this node.
+// history is what the console remembers of this node as a whole. See also trends.
 type history struct {
 	mu      sync.Mutex
 	samples []sample
-	// The messages of each topic at the last two marks. The maps are never changed.
-	older, newer map[string]int64
 }
 
 // Record samples b for the charts until stop has returned. stop may be called again.
 func (c *Console) Record(b *broker.Broker) (stop func()) {
-	c.history.mark(nil) // the counters of a new broker begin at 0
-	c.history.mark(nil)
+	c.trends.interrupt()
 	group := loop.NewGroup(context.Background())
 	group.Go(func(ctx context.Context) {
 		before, began := b.Stats(), time.Now()
-		var totals map[string]int64
-		var totalsSent uint64
-		for n := 1; loop.Sleep(ctx, sampleInterval); n++ {
+		for loop.Sleep(ctx, sampleInterval) {
 			now, ended := b.Stats(), time.Now()
 			c.history.add(sampleOf(&before, &now, began, ended))
 			before, began = now, ended
-			if n%samplesPerMark != 0 {
-				continue
-			}
-			if now.Sent != totalsSent { // an idle broker does not walk its topics
-				totals, totalsSent = topicTotals(b), now.Sent
-			}
-			c.history.mark(totals)
+		}
+	})
+	group.Go(func(ctx context.Context) {
+		for pause := time.Duration(0); loop.Sleep(ctx, pause); {
+			began := time.Now()
+			c.trends.add(began, read(b.Monitor()))
+			rest := min(readingShare*time.Since(began), slotsSkippedMax*slotLength)
+			// Without the margin, a clock that is being slowed could wake this in the same slot.
+			next := began.Add(rest).Truncate(slotLength).Add(slotLength + slotLength/100)
+			pause = min(time.Until(next), rest+2*slotLength)
 		}
 	})
 	return sync.OnceFunc(group.Stop)
-}
-
-func topicTotals(b *broker.Broker) map[string]int64 {
-	totals := map[string]int64{}
-	for _, t := range b.Monitor().Topics() {
-		if in := received(t); in.Count > 0 {
-			totals[t.Name()] = int64(in.Count)
-		}
-	}
-	return totals
 }
 
 func sampleOf(before, now *broker.Stats, began, ended time.Time) sample {
@@ -122,21 +110,4 @@ func (h *history) since(millis int64) []sample {
 		from--
 	}
 	return append([]sample{}, h.samples[from:]...)
-}
-
-func (h *history) mark(totals map[string]int64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.older = h.newer
-	h.newer = totals
-}
-
-// recent returns how many of a topic's messages have arrived since the last mark but one.
-func (h *history) recent(topic string, total int64) int64 {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.older[topic] > total { // it was deleted and created again
-		return total
-	}
-	return total - h.older[topic]
 }

@@ -35,5 +35,12 @@ const (
 	redriveTimeMax = 20 * time.Second // the next change continues
 
 	sampleInterval, samplesMax = 2 * time.Second, 300
-	samplesPerMark             = 5 // see history.recent
+
+	// The charts of topics and groups show an hour.
+	slotLength, slotsKept = 10 * time.Second, 360
+	// Reading the offsets takes at most one part in readingShare of the time, unless that would
+	// skip more than slotsSkippedMax slots.
+	readingShare, slotsSkippedMax = 100, 6
+	// These include the rounding of the allocator, and the entry in the map.
+	trendBaseBytes, ringBytes = 256, 1536
 )

@@ -41,13 +41,16 @@ func received(t *topics.Topic) (in stats.Counts) {
 }
 
 var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
-	retained, delivered := l.view.Retained(), map[string]int64{}
+	retained, ends := l.view.Retained(), l.view.Ends()
+	delivered := map[string]int64{}
 	for _, t := range l.view.Traffic() {
-		delivered[t.Topic] += t.Messages
+		if l.rights.group(t.Group) {
+			delivered[t.Topic] += t.Messages
+		}
 	}
 	for _, t := range l.view.Topics() {
 		name, config := t.Name(), t.Config()
-		if !l.matches(name) {
+		if !l.matches(name) || !l.rights.topic(name) {
 			continue
 		}
 		hidesSystem := l.query.Get("system") != "true"
@@ -58,7 +61,7 @@ var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 		p.Items = append(p.Items, topic{Name: name, Type: config.Attributes["message.type"], Brokers: 1, Queues: queueCount(t),
 			Readable: config.Perm&topics.PermRead != 0, Writable: config.Perm&topics.PermWrite != 0,
 			Retained: retained[name], MessagesIn: int64(in.Count), BytesIn: in.Sum, MessagesOut: delivered[name],
-			RecentIn: l.console.history.recent(name, int64(in.Count))})
+			RecentIn: l.console.trends.recent(name, ends[name])})
 	}
 	return p
 }}
@@ -96,8 +99,16 @@ type settings struct {
 	Attributes  map[string]string `json:"attributes"`
 }
 
+// topic returns the one that the parameter names, or nil if there is none that the user may see.
+func (l *local) topic() *topics.Topic {
+	if name := l.query.Get("topic"); l.rights.topic(name) {
+		return l.view.Topic(name)
+	}
+	return nil
+}
+
 var settingsView = view[settings]{"settings", func(l *local) (p part[settings]) {
-	if t := l.view.Topic(l.query.Get("topic")); t != nil {
+	if t := l.topic(); t != nil {
 		c := t.Config()
 		p.Items = []settings{{l.name, c.ReadQueueNums, c.WriteQueueNums, c.Perm&topics.PermRead != 0, c.Perm&topics.PermWrite != 0,
 			c.Attributes}}
@@ -130,7 +141,7 @@ type queue struct {
 }
 
 var queuesView = view[queue]{"queues", func(l *local) (p part[queue]) {
-	if t := l.view.Topic(l.query.Get("topic")); t != nil {
+	if t := l.topic(); t != nil {
 		for id, q := range l.view.Queues(t.Name(), queueCount(t)) {
 			p.Items = append(p.Items, queue{l.name, message.QueueID(id), q.First, q.End, q.LastStored})
 		}
@@ -184,7 +195,7 @@ type group struct {
 var groupsView = view[group]{"groups", func(l *local) (p part[group]) {
 	at := map[string]int{}
 	for _, g := range l.view.Groups() {
-		if !l.matches(g.Name) {
+		if !l.matches(g.Name) || !l.rights.group(g.Name) {
 			continue
 		}
 		item := group{Name: g.Name, Mode: g.Mode(), Members: g.Members, consumption: consumption{LagAge: new(message.Millis)}}
@@ -259,9 +270,10 @@ type subscription struct {
 	consumption
 }
 
-// selects applies the parameters group and topic.
+// selects applies the parameters group and topic, and the rights of the user.
 func (l *local) selects(s monitor.Subscription) bool {
-	return cmp.Or(l.query.Get("group"), s.Group) == s.Group && cmp.Or(l.query.Get("topic"), s.Topic) == s.Topic
+	isNamed := cmp.Or(l.query.Get("group"), s.Group) == s.Group && cmp.Or(l.query.Get("topic"), s.Topic) == s.Topic
+	return isNamed && l.rights.group(s.Group)
 }
 
 var subscriptionsView = view[subscription]{"subscriptions", func(l *local) part[subscription] {
@@ -353,6 +365,13 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 		return append([]string{}, names[:min(len(names), namesMax)]...)
 	}
 	for _, client := range l.view.Clients() {
+		if !l.rights.cluster { // it sees the members of its groups, and not what else they do
+			client.Producers = nil
+			client.Consumers = slices.DeleteFunc(client.Consumers, func(name string) bool { return !l.rights.group(name) })
+			if len(client.Consumers) == 0 {
+				continue
+			}
+		}
 		address, group := client.Remote.String(), l.query.Get("group")
 		member := group == "" || slices.Contains(client.Consumers, group)
 		if member && (l.matches(client.ID, address) || l.matches(client.Consumers...)) {

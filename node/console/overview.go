@@ -68,25 +68,38 @@ type logOffsets struct {
 }
 
 var overviewView = view[overview]{"overview", func(l *local) part[overview] {
+	if !l.rights.cluster { // the figures of a node are those of all its users
+		return part[overview]{Items: []overview{l.identity()}}
+	}
 	dispatched := l.broker.Dispatched() // first, so that it is not ahead of the appended offset
 	s, cfg := l.broker.Stats(), l.view.Config()
 	since, err := strconv.ParseInt(l.query.Get("since"), 10, 64)
 	if err != nil {
 		since = math.MaxInt64
 	}
-	c := l.console
-	return part[overview]{Items: []overview{{
-		Time: time.Now().UnixMilli(), Started: c.started.UnixMilli(), Version: c.o.Version, State: c.o.Ready(),
-		Cluster: cfg.BrokerClusterName, Broker: cfg.BrokerName, Addr: l.broker.Gateway().Addr(), FlushMode: cfg.FlushDiskType,
-		MessagesIn: s.Sent, MessagesOut: delivered(&s), BytesIn: s.SentBytes, Rejected: s.SendFailed,
-		DeadLetters:         s.DeadLetters + s.Pops.DeadLettered,
-		RemotingConnections: max(s.Network.Connections-int64(s.Gateway.GRPCConnections), 0), GRPCConnections: s.Gateway.GRPCConnections,
-		DiskUsedPercent: s.Retention.UsedPercent, Replication: replicationOf(&s.Replication),
-		Log: logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed,
-			OldestStored: max(s.OldestStored, 0)},
-		Samples: c.history.since(since),
-	}}}
+	o := l.identity()
+	o.Version = l.console.o.Version
+	o.Started = l.console.started.UnixMilli()
+	o.FlushMode = cfg.FlushDiskType
+	o.MessagesIn = s.Sent
+	o.MessagesOut = delivered(&s)
+	o.BytesIn = s.SentBytes
+	o.Rejected = s.SendFailed
+	o.DeadLetters = s.DeadLetters + s.Pops.DeadLettered
+	o.RemotingConnections = max(s.Network.Connections-int64(s.Gateway.GRPCConnections), 0)
+	o.GRPCConnections = s.Gateway.GRPCConnections
+	o.DiskUsedPercent = s.Retention.UsedPercent
+	o.Replication = replicationOf(&s.Replication)
+	o.Log = logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed, OldestStored: max(s.OldestStored, 0)}
+	o.Samples = l.console.history.since(since)
+	return part[overview]{Items: []overview{o}}
 }}
+
+// identity returns what a route or /readyz tells everyone about this node.
+func (l *local) identity() overview {
+	return overview{Time: time.Now().UnixMilli(), State: l.console.o.Ready(), Cluster: l.view.Config().BrokerClusterName, Broker: l.name,
+		Addr: l.broker.Gateway().Addr(), DiskUsedPercent: -1, Samples: []sample{}}
+}
 
 // Overview serves the identity, totals, log offsets and samples of this node or of another.
 func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
@@ -109,6 +122,7 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 			*overview
 			User     string `json:"user"`
 			ReadOnly string `json:"readOnly"` // why changes are refused, or ""
-		}{state, r.user, readOnly}, err
+			Tenant   bool   `json:"tenant"`   // the user sees only its own topics and groups
+		}{state, r.user, readOnly, !r.rights.cluster}, err
 	})
 }

@@ -28,16 +28,21 @@ type request struct {
 	console *Console
 	query   url.Values
 	user    string // "" without access control
+	rights  rights
 	self    admin.Node
 	session *admin.Session
 
 	notes   []string
 	leftOut int
-	err     error // of the first invalid parameter; it replaces the result
+	err     error // of the first invalid or forbidden parameter; it replaces the result
 }
 
 // open prepares the session. Its connections and the password last only as long as the request.
-func (r *request) open(b *broker.Broker, timeout time.Duration) {
+func (r *request) open(b *broker.Broker, timeout time.Duration) (err error) {
+	r.rights, err = authenticate(b.Access(), r.Request)
+	if err != nil {
+		return err
+	}
 	cfg, gateway := b.Monitor().Config(), b.Gateway()
 	var credentials wire.Credentials
 	if cfg.Authenticates() { // or else they are for a reverse proxy
@@ -47,9 +52,13 @@ func (r *request) open(b *broker.Broker, timeout time.Duration) {
 	source := netip.AddrPortFrom(peer.Addr().Unmap().WithZone(""), peer.Port())
 	r.user = credentials.AccessKey
 	r.self = admin.Node{Broker: cfg.BrokerName, ID: -1, Addr: gateway.Addr()}
+	var maySeeGroup func(string) bool
+	if !r.rights.cluster {
+		maySeeGroup = r.rights.group
+	}
 	r.session = admin.NewSession(admin.SessionOptions{
 		Cluster: cfg.BrokerClusterName, Broker: r.query.Get("broker"), NameServers: r.console.o.NameServers(),
-		Credentials: credentials, Timeout: timeout,
+		Credentials: credentials, Timeout: timeout, MaySeeGroup: maySeeGroup,
 		DialBroker: func(ctx context.Context, addr string) (net.Conn, error) {
 			if err := r.Context().Err(); err != nil && r.Method != http.MethodPost {
 				return nil, err // the browser has left, or the time is up
@@ -60,6 +69,7 @@ func (r *request) open(b *broker.Broker, timeout time.Duration) {
 			return gateway.DialNamesrvFor(ctx, addr, source)
 		},
 	})
+	return nil
 }
 
 // note says what a list lacks.
@@ -90,13 +100,14 @@ func (r *request) require(names ...string) error {
 type local struct {
 	console *Console
 	query   url.Values
+	rights  rights
 	broker  *broker.Broker
 	view    *monitor.Monitor
 	name    string // of the broker
 }
 
-func (c *Console) local(b *broker.Broker, query url.Values) *local {
-	return &local{console: c, query: query, broker: b, view: b.Monitor(), name: b.Monitor().Config().BrokerName}
+func (c *Console) local(b *broker.Broker, query url.Values, user rights) *local {
+	return &local{console: c, query: query, rights: user, broker: b, view: b.Monitor(), name: b.Monitor().Config().BrokerName}
 }
 
 // number returns a parameter from 0 to most, or otherwise if it is absent or invalid.

@@ -4,8 +4,9 @@
 import * as format from "./format.js";
 import {choice, el, field, post, set} from "./parts.js";
 
-// access.readOnly says why the server refuses changes, or is empty.
-export const access = {readOnly: ""};
+// access.readOnly says why the server refuses changes, or is empty. access.tenant is set if the user
+// sees only its own topics and groups, and is undefined until that is known.
+export const access = {readOnly: "", tenant: undefined};
 
 function openDialog(title, action, labels, fixed) {
   const inputs = el("div.fields", labels), message = set(el("div"), {role: "status"});

@@ -35,11 +35,18 @@ function showHealth({state, replication: r}) {
   const problem = trouble() || (isShort ? `Only ${r.inSync} of ${r.expected} replicas are in sync.` : "");
   if (!state.ready) showState("not ready", "bad", `Sends are rejected: ${state.reason}. ${trouble()}`);
   else if (problem) showState("degraded", "warn", problem);
-  else if (cluster.latest) showState("ready", "good");
+  else if (cluster.latest || access.tenant) showState("ready", "good");
   else showState("checking", "");
 }
 
 const updateParts = () => Promise.all(parts.map(part => part.update?.()));
+
+// adapt builds the page for a user with or without the right to see the whole cluster.
+function adapt(tenant) {
+  access.tenant = tenant;
+  for (const a of document.querySelectorAll(".of-cluster")) a.hidden = tenant;
+  route();
+}
 
 async function refresh() {
   const asked = broker;
@@ -48,9 +55,10 @@ async function refresh() {
     if (asked !== broker) return;
     record(now);
     access.readOnly = now.readOnly;
+    if (access.tenant !== now.tenant) adapt(now.tenant);
     document.title = `${now.broker} · peregrine`;
     $("#identity").textContent = `${now.cluster} / ${now.broker}${now.user && ` · ${now.user}`}`;
-    $("#version").textContent = `${now.version} · up ${format.age(now.time - now.started)}`;
+    $("#version").textContent = now.tenant ? "" : `${now.version} · up ${format.age(now.time - now.started)}`;
     showHealth(now);
   } catch (error) {
     showState("unavailable", "bad", `Not updating: ${error.message}.`);
@@ -61,7 +69,7 @@ async function refresh() {
 
 // refreshCluster runs beside refresh, which a node that does not respond must not hold up.
 async function refreshCluster() {
-  cluster.latest = await api("cluster").catch(() => null);
+  cluster.latest = access.tenant === false ? await api("cluster").catch(() => null) : null;
 }
 
 // poll calls work once a second, and less often if that would keep a large broker busy.
@@ -83,6 +91,7 @@ function route() {
   $("dialog")?.close();
   const params = Object.fromEntries(new URLSearchParams(query));
   if (params.node !== broker.node) broker = {node: params.node, latest: null, samples: []};
+  if (access.tenant === undefined) return; // refresh calls again
   const content = views.get(name)(params, broker).filter(Boolean);
   const nodeOf = part => (Array.isArray(part) ? el("div.row", part.map(nodeOf)) : part.node ?? part);
   $("main").replaceChildren(...content.map(nodeOf));

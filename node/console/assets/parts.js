@@ -156,11 +156,13 @@ const darkMode = matchMedia("(prefers-color-scheme: dark)");
 
 // chart plots fields of samples over time. A series is {field, label, color}, where color is the
 // name of a CSS variable. The legend shows the values under the cursor, or else the latest.
-export function chart({title, samples, series, text, logarithmic}) {
+// Values more than gap milliseconds apart are not joined.
+export function chart({title, samples, series, text, logarithmic, gap = Infinity}) {
   const color = name => () => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
   const values = series.map(() => el("b")), area = el("div.chart"), height = 172;
+  let shown = [];
   const showValues = at => series.forEach(({field}, i) => {
-    values[i].textContent = text(at == null ? samples.slice(-15).findLast(s => s[field] != null)?.[field] : samples[at]?.[field]);
+    values[i].textContent = text(at == null ? samples.slice(-15).findLast(s => s[field] != null)?.[field] : shown[at]?.[field]);
   });
   const axis = {stroke: color("muted"), font: "11px Inter, system-ui, sans-serif", ticks: {show: false}};
   const plot = new uPlot({
@@ -179,12 +181,13 @@ export function chart({title, samples, series, text, logarithmic}) {
       },
     ],
     series: [{}, ...series.map(s => ({
-      stroke: color(s.color), width: 1.75, spanGaps: true, points: {show: Boolean(logarithmic), size: 3, fill: color(s.color)},
+      stroke: color(s.color), width: 1.75, spanGaps: gap === Infinity, points: {show: () => Boolean(logarithmic) || samples.length < 4, size: 3, fill: color(s.color)},
       fill: logarithmic ? undefined : () => `${color(s.color)()}18`,
     }))],
   }, [[], ...series.map(() => [])], area);
   const update = () => {
-    plot.setData([samples.map(s => s.time), ...series.map(({field}) => samples.map(s => s[field]))]);
+    shown = samples.flatMap((s, i) => (s.time - samples[i - 1]?.time > gap ? [{time: s.time - gap}, s] : [s]));
+    plot.setData([shown.map(s => s.time), ...series.map(({field}) => shown.map(s => s[field] ?? null))]);
     showValues(plot.cursor.idx);
   };
   const resized = new ResizeObserver(([entry]) => plot.setSize({width: entry.contentRect.width, height}));
@@ -194,5 +197,31 @@ export function chart({title, samples, series, text, logarithmic}) {
     node: card(title, series.map((s, i) => el(`span.key.${s.color}`, s.label, values[i])), area),
     update,
     close() { darkMode.removeEventListener("change", update); resized.disconnect(); plot.destroy(); },
+  };
+}
+
+// trend is the charts of the last hour, for the group or the topic in params, or else for all.
+export function trend(params, lagTitle = "Lag") {
+  const samples = [], warnings = el("div.card"), shared = {samples, text: format.compact, gap: 15000};
+  const charts = [
+    chart({...shared, title: lagTitle, series: [{field: "lag", label: "messages", color: "amber"}]}),
+    chart({...shared, title: "Messages per second", series: [{field: "in", label: "in", color: "blue"}, {field: "consumed", label: "consumed", color: "teal"}]}),
+  ];
+  let due = 0, isClosed = false;
+  async function update() {
+    if (Date.now() < due) return;
+    due = Date.now() + 3000; // a point is added only every ten seconds
+    const {points, notes} = await api("trend", params).catch(error => ({points: [...samples], notes: [error.message]}));
+    if (isClosed) return;
+    samples.splice(0, samples.length, ...points);
+    patch(warnings, (notes ?? []).map(text => el("p.warning", text)));
+    warnings.hidden = !notes;
+    charts.forEach(part => part.update());
+  }
+  warnings.hidden = true;
+  return {
+    node: el("div.stack", warnings, el("div.row", charts.map(part => part.node))),
+    update,
+    close() { isClosed = true; charts.forEach(part => part.close()); },
   };
 }

@@ -1,9 +1,9 @@
 // The live views. Each takes the parameters of its address and the broker's state, and returns
 // nodes and parts. An array among them is a row.
 
-import {createTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
+import {access as rights, createTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
 import * as format from "./format.js";
-import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet} from "./parts.js";
+import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, trend} from "./parts.js";
 
 const topicLink = name => link(name, "topics", {name});
 const groupLink = name => link(name, "groups", {name});
@@ -13,10 +13,11 @@ const access = t => (t.readable ? !t.writable && "read-only" : t.writable ? "wri
 
 const number = (title, field, sort) => ({title, number: true, sort, cell: item => quiet(format.count(item[field]))});
 const perSecond = (title, field, text = format.rate) => ({title, number: true, cell: (_, {rate}) => quiet(text(rate(field)))});
-const lag = {title: "Lag", number: true, sort: "lag", cell: lagCell};
+const lag = {title: "Lag", number: true, isLag: true, sort: "lag", cell: lagCell};
 const oldest = {title: "Oldest", number: true, cell: item => (item.lag > 0 ? format.age(item.lagAge) : muted("–"))};
+const minor = column => ({...column, minor: true});
 const consumption = deadLetterSort => [
-  perSecond("Out/s", "messagesOut"), number("In flight", "inFlight"), number("Dead letters", "deadLetters", deadLetterSort), oldest, lag,
+  ...[perSecond("Out/s", "messagesOut"), number("In flight", "inFlight"), number("Dead letters", "deadLetters", deadLetterSort), oldest].map(minor), lag,
 ];
 
 const brokerName = {title: "Broker", cell: item => item.broker};
@@ -26,7 +27,13 @@ const groupState = {title: "Members", cell: g => (g.members > 0 ? badge(`${g.mem
 const topicList = {resource: "topics", key: t => t.name, empty: "No topics yet. Send a message: peregrine produce orders hello"};
 const groupList = {resource: "groups", key: g => g.name, empty: "No consumer groups yet."};
 
+const busiestTopics = () => list({...topicList, title: "Busiest topics", params: {sort: "recentIn", limit: 5}, more: "topics",
+  columns: [topicName, perSecond("In/s", "messagesIn"), perSecond("Out/s", "messagesOut"), minor(number("Retained", "retained"))]});
+const largestLags = onPage => list({...groupList, title: "Groups with the most lag", params: {sort: "lag", limit: 5}, more: "groups",
+  columns: [groupName, groupState, minor(oldest), lag], onPage});
+
 export function overview({node}, broker) {
+  if (rights.tenant) return [el("div.title", el("h1", "Your topics and groups")), trend({}, "Lag of your groups"), [busiestTopics(), largestLags()]];
   const tiles = el("div.tiles"), stages = el("div.stages"), span = muted("");
   const tile = (label, value, remark, alarm) => el(alarm ? "div.card.tile.alarm" : "div.card.tile", label, el("b", value), remark);
   const flow = (value, text = format.compact) => (value == null ? "–" : `${text(value)}/s`);
@@ -78,12 +85,7 @@ export function overview({node}, broker) {
         {field: "controlWait", label: "control queue", color: "amber"}]}),
     ],
     card("Commit log offsets", span, stages),
-    [
-      list({...topicList, title: "Busiest topics", params: {sort: "recentIn", limit: 5}, more: "topics",
-        columns: [topicName, perSecond("In/s", "messagesIn"), perSecond("Out/s", "messagesOut"), number("Retained", "retained")]}),
-      list({...groupList, title: "Groups with the most lag", params: {sort: "lag", limit: 5}, more: "groups",
-        columns: [groupName, groupState, oldest, lag], onPage: page => { groups = page; draw(); }}),
-    ],
+    [busiestTopics(), largestLags(page => { groups = page; draw(); })],
   ];
 }
 
@@ -91,7 +93,8 @@ export function topics({name}) {
   if (name) {
     return [
       heading("Topics", "topics", name, link("Newest messages", "messages", {topic: name}), link("Live tail", "messages", {topic: name, tail: true}),
-        link("Timers and transactions", "pending", {topic: name}), sendButton(name)),
+        !rights.tenant && link("Timers and transactions", "pending", {topic: name}), sendButton(name)),
+      trend({topic: name}, "Lag of its groups"),
       list({title: "Settings", resource: "settings", params: {topic: name}, key: t => t.broker, columns: [
         brokerName, {title: "Type", cell: t => badge((t.attributes?.["message.type"] ?? "normal").toLowerCase())},
         {title: "Access", cell: t => (access(t) ? badge(access(t), "warn") : "read and write")},
@@ -121,22 +124,23 @@ export function groups({name}) {
   if (name) {
     return [
       heading("Groups", "groups", name, link("Dead letters", "messages", {topic: `%DLQ%${name}`}), redriveButton(name), seekButton(name)),
+      trend({group: name}),
       list({title: "Subscriptions", resource: "subscriptions", params: {group: name, sort: "lag"}, key: s => s.topic + s.retry,
         empty: "The group has committed no offsets.",
         columns: [{title: "Topic", sort: "", cell: topicOf}, {title: "Filter", cell: s => el("span.mono", s.filter)}, ...consumption()]}),
       connectionList({title: "Members", params: {group: name}, empty: "The group has no members."}),
       list({title: "Offsets", resource: "offsets", params: {group: name}, key: q => `${q.broker} ${q.topic} ${q.retry} ${q.queue}`,
         empty: "The group has committed no offsets.", columns: [
-          {title: "Topic", sort: "", cell: topicOf}, brokerName, {title: "Queue", number: true, cell: q => String(q.queue)},
-          number("Committed", "committed"), number("Delivered", "delivered"), number("End", "end"), lag,
+          {title: "Topic", sort: "", cell: topicOf}, minor(brokerName), {title: "Queue", number: true, cell: q => String(q.queue)},
+          ...[number("Committed", "committed"), number("Delivered", "delivered"), number("End", "end")].map(minor), lag,
           {title: "", number: true,
             cell: q => q.lag > 0 && !q.retry && link("Next message", "messages", {topic: q.topic, broker: q.broker, queue: q.queue, from: q.committed})},
         ]}),
     ];
   }
   return [list({...groupList, title: "Consumer groups", params: {sort: "lag"}, filter: "Filter by name", system: "System groups", columns: [
-    groupName, groupState, {title: "Mode", cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
-    number("Topics", "topics"), number("Rebalances", "rebalances"), ...consumption("deadLetters"),
+    groupName, groupState, {title: "Mode", minor: true, cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
+    minor(number("Topics", "topics")), minor(number("Rebalances", "rebalances")), ...consumption("deadLetters"),
   ]})];
 }
 
@@ -148,7 +152,7 @@ const connectionList = options => list({resource: "connections", key: c => c.cli
   {title: "Library", cell: c => [c.language.toLowerCase(), muted(` ${c.version}`)]},
   {title: "Producer for", cell: c => c.producers.join(", ") || muted("–")},
   {title: "Consumer in", cell: c => (c.consumers.length > 0 ? c.consumers.flatMap((name, i) => [i > 0 && ", ", groupLink(name)]) : muted("–"))},
-  {title: "Heartbeat", number: true, cell: c => `${Math.round(c.idle / 1000)} s ago`},
+  {title: "Heartbeat", number: true, cell: c => `${format.age(c.idle)} ago`},
 ]});
 
 export const connections = () => [connectionList({title: "Connected clients", filter: "Filter by client, address or group",

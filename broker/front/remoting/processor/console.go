@@ -11,14 +11,14 @@ import (
 const viewQueryBytesMax = 4 << 10
 
 // consoleView serves GET_CONSOLE_VIEW.
-func (s *service) consoleView(_ *Request, h wire.ConsoleViewRequestHeader) wire.Reply {
+func (s *service) consoleView(r *Request, h wire.ConsoleViewRequestHeader) wire.Reply {
 	if len(h.Query) > viewQueryBytesMax {
 		return failure(wire.ResponseInvalidParameter, fmt.Sprintf("the query has more than %d bytes", viewQueryBytesMax))
 	}
 	if s.ConsoleView == nil {
 		return failure(wire.ResponseSystemError, "this broker has no console")
 	}
-	body, err := s.ConsoleView(h)
+	body, err := s.ConsoleView(h, r.Access)
 	if err != nil {
 		return failure(wire.ResponseInvalidParameter, err.Error())
 	}

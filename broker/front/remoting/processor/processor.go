@@ -93,7 +93,7 @@ type Deps struct {
 	// Fault returns why the broker cannot store messages or fill its role, if so. It may be nil.
 	Fault func() error
 	// ConsoleView returns the response body of GET_CONSOLE_VIEW. It may be nil.
-	ConsoleView func(wire.ConsoleViewRequestHeader) ([]byte, error)
+	ConsoleView func(wire.ConsoleViewRequestHeader, *acl.Call) ([]byte, error)
 	// AppendTimes returns the durations of appends since the start.
 	AppendTimes func() stagetime.Times
 	// Slowed returns the clients that have lately been slowed. It may be nil.

@@ -1,0 +1,24 @@
+package monitor
+
+import (
+	"peregrine/broker/tables/groups"
+	"peregrine/store/light"
+)
+
+// FindGroup returns a subscription group, or nil.
+func (m *Monitor) FindGroup(name string) *groups.Group { return m.o.Groups.Find(name) }
+
+// Ends returns the sum of the end offsets of each topic that has a queue. Unlike the counters of
+// traffic, it is the same on all replicas, and outlasts a restart.
+func (m *Monitor) Ends() map[string]int64 {
+	ends := map[string]int64{}
+	for q := range m.o.Store.Queues {
+		ends[q.Topic()] += int64(q.Max())
+	}
+	return ends
+}
+
+// LiteTopics returns, by name, up to limit lite topics of a parent whose names begin with prefix.
+func (m *Monitor) LiteTopics(parent, prefix string, limit int) ([]light.Range, error) {
+	return m.o.Lite.List(parent, prefix, limit)
+}

@@ -1,0 +1,131 @@
+package node
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// addTeam creates the user NAME, with Sub and Get on the topic NAME-topic and the group NAME-group
+// and no other right. That group has a member and lags by two messages. s.conn must be root's.
+func (s *testServer) addTeam(name string) {
+	topic, group := name+"-topic", name+"-group"
+	s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: name}, `{"password":"hunter2"}`)
+	s.allow(name, "Topic:"+topic, `"Sub","Get"`)
+	s.allow(name, "Group:"+group, `"Sub","Get"`)
+	s.createTopics(topic)
+	s.createGroup(group)
+	for i := range 2 {
+		s.send(topic, 0, name+"-body", "UNIQ_KEY", fmt.Sprint("ID", i), "n", fmt.Sprint(i))
+	}
+	s.commit(group, topic, 0, 0)
+	s.do(s.dialAs(name), client.Request{Code: wire.RequestHeartBeat, Body: wire.EncodeBody(wire.HeartbeatData{ClientID: name + "-client",
+		ConsumerDataSet: []wire.ConsumerData{{GroupName: group, ConsumeType: wire.ConsumePassively, MessageModel: wire.ModelClustering,
+			SubscriptionDataSet: []wire.SubscriptionData{{Topic: topic, SubString: "*", ExpressionType: "TAG"}}}}})})
+}
+
+func (s *testServer) allow(user, resource, actions string) {
+	s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:" + user},
+		`{"policies":[{"entries":[{"resource":"`+resource+`","actions":[`+actions+`],"decision":"Allow"}]}]}`)
+}
+
+func (s *testServer) dialAs(user string) *client.Conn {
+	conn, err := client.Security{Credentials: wire.Credentials{AccessKey: user, SecretKey: "hunter2"}}.
+		Dial(s.t.Context(), s.addr, wire.EncodingJSON)
+	s.check(err)
+	s.t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// startTeams starts two brokers that the teams red and blue share. Blue also consumes red's topic.
+func startTeams(t *testing.T) (a, b *testServer) {
+	settings := slices.Concat(withUsers,
+		[]string{"peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz", "enablePropertyFilter=true"})
+	a = startServer(t, settings...)
+	b = a.startBeside(append(settings, "brokerName=broker-b")...)
+	for _, s := range []*testServer{a, b} {
+		s.conn = s.dialAs("root")
+		s.addTeam("red")
+		s.addTeam("blue")
+		s.commit("blue-group", "red-topic", 0, 0)
+		s.do(s.conn, pullRequest("blue-group", "red-topic", 0, 0, 1))
+	}
+	return a, b
+}
+
+func TestConsoleShowsATeamItsOwnWithoutTheCluster(t *testing.T) {
+	t.Parallel()
+	a, b := startTeams(t)
+	for resource, want := range map[string]string{
+		"overview":                         `"messagesIn":0,`,
+		"overview?node=" + b.addr:          `"messagesIn":0,`,
+		"topics?system=true&q=-topic":      `"retained":4,"messagesIn":4,`,
+		"topics":                           `"messagesOut":0}]`,
+		"groups?system=true":               `"lag":4}`,
+		"subscriptions?topic=red-topic":    `"total":1,`,
+		"subscriptions":                    `"total":1,`,
+		"offsets?group=red-group":          `"total":2,`,
+		"queues?topic=red-topic":           `"total":8,`,
+		"connections":                      `"total":2,`,
+		"trend":                            `"points":`,
+		"messages?topic=red-topic":         "red-body",
+		"messages?topic=red-topic&sql=n=1": "red-body",
+
+		"history?topic=red-topic&storedOn=broker-b&queue=0&queueOffset=0&id=ID0": "red-group",
+	} {
+		a.awaitAs("red", resource, want)
+		if _, body := a.get("/api/"+resource, loggedIn("red")...); strings.Contains(body, "blue") {
+			t.Errorf("%s shows another team: %s", resource, body)
+		}
+	}
+	for _, resource := range []string{"queues?topic=blue-topic", "settings?topic=blue-topic", "settings?topic=absent",
+		"offsets?group=blue-group", "subscriptions?group=blue-group", "connections?group=blue-group", "trend?group=blue-group",
+		"trend?topic=blue-topic", "messages?topic=blue-topic", "brokers", "cluster", "timers"} {
+		if response, body := a.get("/api/"+resource, loggedIn("red")...); response.StatusCode != http.StatusForbidden {
+			t.Errorf("%s: %s %s", resource, response.Status, body)
+		}
+	}
+
+	// A client can ask a node for its part directly, past the checks of the page's node.
+	red := b.dialAs("red")
+	for _, view := range []string{"topics", "settings", "queues", "groups", "subscriptions", "offsets", "connections"} {
+		header := wire.ConsoleViewRequestHeader{View: view, Query: "topic=blue-topic&group=blue-group&q=blue"}
+		if body := b.do(red, client.Request{Code: wire.RequestGetConsoleView, Header: header}).Body; string(body) != `{"items":null}` {
+			t.Errorf("%s: %s", view, body)
+		}
+	}
+}
+
+func TestToolsGroupNeedsNoPolicyToReadATopicWithGet(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, withUsers...)
+	s.conn = s.dialAs("root")
+	s.addTeam("red")
+	s.addTeam("blue")
+	s.allow("red", "Topic:blue-topic", `"Sub"`)
+	red := s.dialAs("red")
+	expect := func(what string, r client.Request, want wire.ResponseCode) {
+		t.Helper()
+		response, err := red.Do(r, time.Minute)
+		if s.check(err); wire.ResponseCode(response.Code) != want {
+			t.Errorf("%s: %d %s", what, response.Code, response.Remark)
+		}
+	}
+	browsing := pullRequest("TOOLS_CONSUMER", "red-topic", 0, 0, 1)
+	expect("with Sub and Get", browsing, wire.ResponseSuccess)
+	expect("without Get", pullRequest("TOOLS_CONSUMER", "blue-topic", 0, 0, 1), wire.ResponseNoPermission)
+	expect("as another group", pullRequest("blue-group", "red-topic", 0, 0, 1), wire.ResponseNoPermission)
+	committing := pullRequest("TOOLS_CONSUMER", "red-topic", 0, 0, 1)
+	committing.Header.(*wire.PullMessageHeader).SysFlag |= wire.PullSysFlagCommitOffset
+	expect("with a commit", committing, wire.ResponseNoPermission)
+
+	s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:red"},
+		`{"policies":[{"entries":[{"resource":"Group:TOOLS_CONSUMER","actions":["Sub"],"decision":"Deny"}]}]}`)
+	expect("against a policy", browsing, wire.ResponseNoPermission)
+}
