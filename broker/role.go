@@ -180,6 +180,9 @@ func (b *Broker) roleServices() []roleService {
 		recover: b.leadCatalog,
 		stop:    b.catalog.Stop,
 	}, {
+		name:  "the diagnosis of groups",
+		start: func(int32) { b.scheduler.Go(b.monitor.Run) },
+	}, {
 		// It appends nothing, and runs until the end because it uploads the final state files.
 		name:   "the tier",
 		follow: b.tier.Follow,

@@ -144,7 +144,16 @@ func (b *Broker) Monitor() *monitor.Monitor { return b.monitor }
 
 func (b *Broker) newMonitor() *monitor.Monitor {
 	return monitor.New(monitor.Options{Config: b.live, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups,
-		Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Timers: b.timers, Stats: b.stats})
+		Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Timers: b.timers, Stats: b.stats,
+		Locks: b.locks, Quotas: b.quotas, Ledgers: b.ledgers, IsMaster: b.role.IsMaster, Route: b.routeOf})
+}
+
+func (b *Broker) routeOf(topic string) ([]wire.QueueData, error) {
+	others := b.gateway.Directory().Client
+	if others.Alone() {
+		return nil, nil
+	}
+	return others.Route(topic)
 }
 
 // countTransaction counts a decision for its topic. Apache RocketMQ records whole seconds.

@@ -14,6 +14,7 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
+	"peregrine/internal/diagnosis"
 	"peregrine/perf"
 	"peregrine/wire"
 )
@@ -27,6 +28,8 @@ type scrape struct {
 	node    string // the labels of every rocketmq_ series
 	limit   int    // label sets per metric
 	leftOut int
+	// isMaster admits the series about state that every replica has, so that a sum counts it once.
+	isMaster bool
 }
 
 // row is one label set and the source of its values.
@@ -43,6 +46,7 @@ func (n *Node) writeByTopicAndGroup(page *perf.Page) {
 		extra, _ := cfg.MetricsLabels() // checked when the configuration was loaded
 		c.broker = n.broker
 		c.view = n.broker.Monitor()
+		c.isMaster = c.view.IsMaster()
 		c.limit = cfg.MetricsOtelCardinalityLimit
 		c.node = perf.Labels(perf.Labels("", "cluster", cfg.BrokerClusterName, "node_id", cfg.BrokerName, "node_type", "broker"), extra...)
 	}
@@ -53,6 +57,7 @@ func (n *Node) writeByTopicAndGroup(page *perf.Page) {
 	c.writeClients()
 	c.writeCalls()
 	c.writeGroups()
+	c.writeDiagnoses()
 	c.writeTier()
 	c.writeQuotas()
 	page.Family("peregrine_series_left_out", "label sets that this scrape omits (metricsOtelCardinalityLimit, or no time for ages)",
@@ -375,4 +380,27 @@ func (c *scrape) writeGroups() {
 			}
 		}
 	}), "peregrine_group_rebalances_total", "changes of a group's members or topics since it came online", itself)
+}
+
+func (c *scrape) writeDiagnoses() {
+	var reports []diagnosis.Report
+	if c.isMaster {
+		reports = c.view.DiagnoseAll(nil)
+	}
+	write(c, collect(c, func(add func(int64, string, ...string)) {
+		for _, r := range reports {
+			for i, f := range r.Findings {
+				if i == 0 || f.Cause != r.Findings[i-1].Cause { // they are sorted by cause
+					add(1, "", "cause", string(f.Cause), "group", r.Group)
+				}
+			}
+		}
+	}), "peregrine_group_problem", "1 for each cause that peregrine group why names; only on a master", itself)
+	write(c, collect(c, func(add func(int64, string, ...string)) {
+		for _, r := range reports {
+			if c.view.Topic(wire.DLQPrefix+r.Group) != nil {
+				add(r.DeadLetters, "", "group", r.Group)
+			}
+		}
+	}), "peregrine_group_dead_letters", "dead letters that are neither redriven nor skipped; only on a master", itself)
 }

@@ -104,7 +104,7 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		return // pulls of queues that never had a message must not fill the table of positions
 	}
 	if !r.footprint.noPosition {
-		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset, res.Next)
+		s.pulled.Advance(r.Account, uint32(r.Conn), r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset, res.Next)
 	}
 	if res.Messages == 0 {
 		return

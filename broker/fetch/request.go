@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"peregrine/broker/filter"
+	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
@@ -31,6 +32,8 @@ type Request struct {
 	Restricted bool
 	// Account is whom the entries count for that the pull adds to tables. Set it before Accept.
 	Account account.ID
+	// Conn lets a diagnosis name the member that has a queue. The caller sets it.
+	Conn clients.ConnID
 
 	TopicSysFlag, GroupSysFlag int32 // for the response
 

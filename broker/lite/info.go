@@ -105,6 +105,7 @@ func (s *Service) storeTime(r queueRange, offset message.QueueOffset) message.Mi
 type Progress struct {
 	Name                      string
 	Committed, Delivered, End message.QueueOffset
+	Unattended                bool // the lite topic has a lag, and no member that subscribes to it
 }
 
 // Lag returns the number of unacknowledged messages.
@@ -124,10 +125,54 @@ func (s *Service) progress(ref *groups.Group, r queueRange) Progress {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g := s.parents[parent][ref.Name()]; g != nil && g.channels[r.Name] != nil && g.channels[r.Name].batch.blocks() {
-		p.Delivered = min(offset+message.QueueOffset(len(g.channels[r.Name].batch.deliveries)), r.End)
+	g := s.parents[parent][ref.Name()]
+	if g == nil {
+		p.Unattended = true
+		return p
+	}
+	ch := g.channels[r.Name]
+	p.Unattended = g.wildcard == nil && (ch == nil || ch.subscriptions.Front() == nil)
+	if ch != nil && ch.batch.blocks() {
+		p.Delivered = min(offset+message.QueueOffset(len(ch.batch.deliveries)), r.End)
 	}
 	return p
+}
+
+// OpenBatch describes the first unacknowledged message of a lite topic.
+type OpenBatch struct {
+	LiteTopic string
+	Offset    message.QueueOffset
+	Messages  int64 // in the batch
+	Attempts  int32
+	ClientID  string // of its last receiver, or ""
+
+	popTime message.Millis
+}
+
+// OpenBatches returns up to limit batches of a group: the most often repeated, then the oldest.
+func (s *Service) OpenBatches(ref *groups.Group, limit int) (list []OpenBatch) {
+	s.mu.Lock()
+	var channels map[string]*channel
+	if g := s.findGroup(ref.Name(), ref.LiteParent()); g != nil {
+		channels = g.channels
+	}
+	for queue, ch := range channels {
+		if ch.batch == nil || len(ch.batch.deliveries) == 0 {
+			continue
+		}
+		first := ch.batch.deliveries[0]
+		b := OpenBatch{Offset: first.offset, Messages: int64(len(ch.batch.deliveries)), Attempts: first.repeats + 1, popTime: first.popTime}
+		_, b.LiteTopic = message.SplitLiteQueue(queue)
+		if ch.batch.holder != nil {
+			b.ClientID = ch.batch.holder.ID
+		}
+		list = append(list, b)
+	}
+	s.mu.Unlock()
+	slices.SortFunc(list, func(a, b OpenBatch) int {
+		return cmp.Or(cmp.Compare(b.Attempts, a.Attempts), cmp.Compare(a.popTime, b.popTime), strings.Compare(a.LiteTopic, b.LiteTopic))
+	})
+	return list[:min(len(list), limit)]
 }
 
 // Total returns the sum over the lite topics that a group has consumed or subscribes to. It passes

@@ -2,8 +2,11 @@
 // admin requests: topics with their traffic, the progress of consumer groups, and clients.
 //
 // A view is computed from the broker's tables when it is requested, so deleted topics and groups
-// are gone from the next one, and nothing is spent while no view is requested. Views are not atomic
-// snapshots. The methods are safe for concurrent use and may block on the disk.
+// are gone from the next one. Views are not atomic snapshots. The methods are safe for concurrent
+// use and may block on the disk.
+//
+// One view is the diagnosis of a group, in diagnose.go, stalls.go and expiry.go. It also needs to
+// know how long a condition has lasted, so a master keeps a short history; see history.go.
 package monitor
 
 import (
@@ -11,15 +14,20 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/locks"
 	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
 	"peregrine/broker/timer"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -40,16 +48,27 @@ type Options struct {
 	Lite    *lite.Service
 	Timers  *timer.Service
 	Stats   *stats.Table
+	Locks   *locks.Table
+	Quotas  *quota.Table
+	Ledgers *budget.Ledgers
+
+	IsMaster func() bool
+	// Route returns the queues of a topic in the cluster, or none for a broker that is alone.
+	Route func(topic string) ([]wire.QueueData, error)
 }
 
 // Monitor computes the views.
 type Monitor struct {
 	o     Options
 	times storeTimes
+
+	sampling sync.Mutex              // admits one Sample; before times.mu
+	history  atomic.Pointer[history] // nil until the first sample
+	memory   *budget.Pool
 }
 
 // New returns a Monitor.
-func New(o Options) *Monitor { return &Monitor{o: o} }
+func New(o Options) *Monitor { return &Monitor{o: o, memory: o.Ledgers.Open(budget.Diagnoses)} }
 
 // Config returns the current configuration.
 func (m *Monitor) Config() *config.Config { return m.o.Config.Get() }

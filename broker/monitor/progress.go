@@ -25,6 +25,9 @@ type Progress struct {
 	// or 0 without one. They are valid if HasAges is set; see AddAges.
 	LagAge, ReadyAge message.Millis
 	HasAges          bool
+
+	isLite     bool
+	unattended int64 // the lag in lite topics to which no member subscribes
 }
 
 // Lag returns the number of unconsumed messages.
@@ -120,14 +123,20 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 			continue
 		}
 		n := 0
-		sum, err := m.o.Lite.Total(g, func(lite.Progress) { n++ })
+		var unattended int64
+		sum, err := m.o.Lite.Total(g, func(p lite.Progress) {
+			n++
+			if p.Unattended {
+				unattended += p.Lag()
+			}
+		})
 		visited.Add(g.Owner(), int64(n))
 		if err != nil {
 			leftOut++
 			continue
 		}
 		list = append(list, Progress{Subscription: sub, Ready: int64(sum.End - sum.Delivered),
-			InFlight: int64(sum.Delivered - sum.Committed)})
+			InFlight: int64(sum.Delivered - sum.Committed), isLite: true, unattended: unattended})
 	}
 	return list, leftOut
 }

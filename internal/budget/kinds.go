@@ -48,6 +48,7 @@ const (
 	HalfOffsets
 	Idempotence
 	Charts
+	Diagnoses
 	kindCount
 )
 
@@ -122,6 +123,7 @@ var kinds = [kindCount]row{
 	HalfOffsets:   {metric: "grpc_transactions", name: "the gRPC transactions", itemBytes: HalfOffsetBytes, divisor: 32, evicts: true},
 	Idempotence:   {name: "the messages that idempotent topics remember", divisor: 8, evicts: true},
 	Charts:        {metric: "chart_bytes", name: "the history of the console's charts", divisor: 16, ceiling: 64 << 20},
+	Diagnoses:     {name: "the samples for the diagnosis of groups", divisor: 32},
 }
 
 // String returns the name of the kind in a sentence, as in "the queue locks".

@@ -46,6 +46,8 @@ type PeregrineConfig struct {
 	DrainMs             int64 `key:"peregrine.drainMs" default:"5000" unit:"ms" range:"0..600000" doc:"time allowed for in-flight requests at shutdown"`
 	GraceMs             int64 `key:"peregrine.graceMs" default:"45000" unit:"ms" range:"0..3600000" doc:"in controller mode, how long a stopping or drained node waits for its clients to move"`
 
+	DiagnosisWindowMs int64 `key:"peregrine.diagnosisWindowMs" default:"60000" unit:"ms" range:"100..86400000" reload:"yes" doc:"how long a group must be stuck before group why names a cause"`
+
 	Tier             string `key:"peregrine.tier" default:"" important:"yes" doc:"directory or s3://BUCKET/PREFIX that keeps a copy of the log and older messages"`
 	TierEndpoint     string `key:"peregrine.tierEndpoint" default:"" doc:"URL of the S3 service, such as http://HOST:PORT; default: Amazon S3"`
 	TierRegion       string `key:"peregrine.tierRegion" default:"" doc:"region of the bucket; default: ask the service"`

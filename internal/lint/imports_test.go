@@ -22,7 +22,7 @@ type tree struct {
 }
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
-	"internal/allowlist internal/catalog internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
+	"internal/allowlist internal/catalog internal/diagnosis internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -32,6 +32,7 @@ var trees = map[string]tree{
 	"internal/budget":     {imports: "internal/account internal/linked internal/sysio"},
 	"internal/catalog":    {},
 	"internal/config":     {},
+	"internal/diagnosis":  {imports: "internal/plural"},
 	"internal/exit":       {},
 	"internal/linked":     {},
 	"internal/loop":       {},
@@ -63,12 +64,14 @@ var trees = map[string]tree{
 		layers:  []string{". replicas"},
 	},
 	"admin": {
-		imports: "internal/catalog internal/config internal/loop internal/message internal/plural internal/tlsconfig wire wire/client",
-		layers:  []string{". admintest"},
+		imports: "internal/catalog internal/config internal/diagnosis internal/loop internal/message internal/plural " +
+			"internal/tlsconfig wire wire/client",
+		layers: []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
 	"node/console": {imports: "admin broker broker/* broker/*/* cli/output flush internal/account internal/loop " +
-		"internal/budget internal/message internal/plural internal/stagetime internal/uplot node/controller/replicas perf wire"},
+		"internal/budget internal/diagnosis internal/message internal/plural internal/stagetime " +
+		"internal/uplot node/controller/replicas perf wire"},
 	"bench": {imports: "internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format migrate/rocksdb",
@@ -81,7 +84,7 @@ var trees = map[string]tree{
 		"tiered/objstore",
 		"compaction light migrate/apachetier tiered tiered/tiertest",
 	}},
-	"broker": {imports: foundation + "node/controller/replicas dispatch flush netio netio/h2 store store/compaction " +
+	"broker": {imports: foundation + "node/controller/replicas dispatch flush internal/plural netio netio/h2 store store/compaction " +
 		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"tables/names",
 		"filter/sql92",

@@ -48,6 +48,7 @@ func (c *conn) pull(cmd *wire.Command) {
 	r.opaque = cmd.Opaque
 	r.enc = cmd.Encoding
 	r.Account = ls.call.UserAccount()
+	r.Conn = c.ID
 	r.Restricted = c.server.access != nil && ls.call.IsRestricted()
 	forbidden, err := c.server.fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	r.forbidden = forbidden

@@ -12,10 +12,12 @@
 package clients
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -217,6 +219,35 @@ func (r *Registry) Consumers(group string) []Client {
 		list = append(list, m.Client)
 	}
 	return distinct(list)
+}
+
+// Member is a consumer with its own subscriptions.
+type Member struct {
+	Client
+	// Declared is a short text that is equal for equal subscriptions, as in "T:a||b; U:*". It is
+	// empty until the member has sent some.
+	Declared string
+}
+
+// Members returns one member for each client id of a group, sorted by that, and the client id of
+// each connection. Of a client's connections it takes the latest, since the others may be dead.
+func (r *Registry) Members(group string) (list []Member, ids map[ConnID]string) {
+	ids = map[ConnID]string{}
+	r.change.Lock()
+	if g := r.find(group); g != nil {
+		for conn, m := range g.members {
+			ids[conn] = m.ID
+			list = append(list, Member{m.Client, m.declared})
+		}
+	}
+	r.change.Unlock()
+	for i, m := range list {
+		if m.Declared != "" {
+			list[i].Declared = cmp.Or(strings.TrimSuffix(m.Declared, "."), "no topic")
+		}
+	}
+	slices.SortFunc(list, func(a, b Member) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.LastSeen, a.LastSeen)) })
+	return slices.CompactFunc(list, func(a, b Member) bool { return a.ID == b.ID }), ids
 }
 
 // Producers returns the members of a producer group and whether the group is known.

@@ -138,6 +138,19 @@ func (t *Table) IsOwner(group, client string, queue wire.MessageQueue) bool {
 	return e != nil && e.client == client
 }
 
+// Owner returns the client that has an unexpired lock on a queue, or "".
+func (t *Table) Owner(group string, queue wire.MessageQueue, now message.Millis) string {
+	if !t.Held(group, now) {
+		return ""
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.locks[lockKey{group, queue}]; e != nil && !e.expired(now) {
+		return e.client
+	}
+	return ""
+}
+
 // leavesRoom reports whether conn, with added further bytes, holds no more than remains free. One
 // client that locks without end can then not keep the others from their queues. The caller holds
 // mu.

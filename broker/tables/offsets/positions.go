@@ -56,6 +56,7 @@ type pair struct {
 // for the usual four queues.
 type queueOffset struct {
 	id     message.QueueID
+	reader uint32 // see Advance; it takes the padding after id
 	offset message.QueueOffset
 	start  message.QueueOffset // the first value of offset in this process
 }
@@ -86,31 +87,60 @@ func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueI
 	return t.commitUnless(never, by, group, topic, id, offset)
 }
 
-// Advance is Commit for a pull that began at from. Start returns that of the first pull.
+// Advance is Commit for a pull that began at from. Start returns that of the first pull, and Reader
+// the reader of the last, which is the lower half of its connection's id. It is not for a Table.
 //
 // hot: 0 allocs once the queue is known; one read lock and the pair's lock.
-func (t *Positions) Advance(by account.ID, group, topic []byte, id message.QueueID, from, next message.QueueOffset) {
-	if known := t.update(t.find(group, topic), by, id, next); known {
+func (t *Positions) Advance(by account.ID, reader uint32, group, topic []byte, id message.QueueID, from, next message.QueueOffset) {
+	if known := t.find(group, topic).advance(reader, id, next); known {
 		return
 	}
 	if ok := t.Commit(by, group, topic, id, min(from, next)); ok {
-		t.Commit(by, group, topic, id, next)
+		t.find(group, topic).advance(reader, id, next)
 	}
+}
+
+// advance reports whether p, which may be nil, has the queue.
+//
+// hot: 0 allocs.
+func (p *pair) advance(reader uint32, id message.QueueID, next message.QueueOffset) (known bool) {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i, known := p.search(id)
+	if known {
+		p.offsets[i].offset = next
+		p.offsets[i].reader = reader
+	}
+	return known
+}
+
+// Reader returns who has last pulled a queue for a group; see Advance.
+func (t *Positions) Reader(group, topic []byte, id message.QueueID) (reader uint32, ok bool) {
+	q, ok := t.entry(group, topic, id)
+	return q.reader, ok
 }
 
 // Start returns the first position that a group has had in a queue since the broker started.
 func (t *Positions) Start(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
+	q, ok := t.entry(group, topic, id)
+	return q.start, ok
+}
+
+func (t *Positions) entry(group, topic []byte, id message.QueueID) (_ queueOffset, known bool) {
 	p := t.find(group, topic)
 	if p == nil {
-		return 0, false
+		return queueOffset{}, false
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	i, known := p.search(id)
 	if !known {
-		return 0, false
+		return queueOffset{}, false
 	}
-	return p.offsets[i].start, true
+	return p.offsets[i], true
 }
 
 func never() bool { return false }

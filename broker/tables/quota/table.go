@@ -291,8 +291,30 @@ func (t *Table) Usages() (list []Usage) {
 			if r.name == stateRateName && r.delayed.Load() == 0 {
 				continue
 			}
-			list = append(list, Usage{m.subject, r.name, r.perSecond, r.used.Load(), r.delayed.Load(), r.rejected.Load()})
+			list = append(list, m.usageOf(r))
 		}
 	}
 	return list
+}
+
+// ConsumeLimit returns the rate that has most often delayed a user's reads or those of a topic. It
+// is zero if none has. Unlike Find, it creates no meter.
+func (t *Table) ConsumeLimit(user account.ID, topic string) (limit Usage) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, m := range []*meter{t.users.byName[user.Username()], t.topics.byName[topic]} {
+		if m == nil {
+			continue
+		}
+		for _, r := range m.rates[Consume] {
+			if u := m.usageOf(r); u.Delayed > limit.Delayed {
+				limit = u
+			}
+		}
+	}
+	return limit
+}
+
+func (m *meter) usageOf(r *rate) Usage {
+	return Usage{m.subject, r.name, r.perSecond, r.used.Load(), r.delayed.Load(), r.rejected.Load()}
 }

@@ -152,13 +152,14 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Groups:  groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
 		Logger: quiet})
 	must(t, err)
-	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
-		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
 	b.deps.Quotas, err = quota.Open(state, statefile.New(x, "data/config/quotas.json", quiet), st.IntN)
 	must(t, err)
 	b.deps.State = state
 	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
 		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
+	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
+		Config: b.deps.Config, Topics: b.deps.Topics, Groups: b.deps.Groups, Lite: b.deps.Lite, Locks: b.deps.Locks,
+		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
 		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
 		ClearsRetryTopics: b.deps.Config.Get().ClearRetryTopicWhenDeleteTopic})

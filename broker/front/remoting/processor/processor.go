@@ -337,6 +337,7 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestGetCatalogStatus:                     s.catalogStatus,
 		wire.RequestCompareWithCatalog:                   s.compareWithCatalog,
 		wire.RequestAdoptIntoCatalog:                     s.adoptIntoCatalog,
+		wire.RequestDiagnoseGroup:                        typed(s.diagnoseGroup),
 		wire.RequestDrainBroker:                          typed(s.drain),
 		wire.RequestNotifyBrokerRoleChanged:              s.roleChanged,
 	}

@@ -1,0 +1,63 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"peregrine/internal/diagnosis"
+	"peregrine/wire"
+)
+
+// Diagnose returns why a group does not keep up, merged over the broker names that have it. It
+// needs only Get on the group. It notes the brokers that cannot tell, such as Apache RocketMQ's,
+// and fails if there are no others.
+func (c *Client) Diagnose(ctx context.Context, group string) (diagnosis.Report, error) {
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return diagnosis.Report{}, err
+	}
+	type answer struct {
+		report diagnosis.Report
+		err    error
+	}
+	answers, _ := Each(brokers, func(b Server) (a answer, _ error) {
+		a.report, a.err = c.diagnoseOn(ctx, b, group)
+		return a, nil
+	})
+	var parts []diagnosis.Report
+	var unable []Server
+	for i, a := range answers {
+		switch {
+		case a.err == nil:
+			parts = append(parts, a.report)
+		case RejectedWith(a.err, wire.ResponseRequestCodeNotSupported):
+			unable = append(unable, brokers[i])
+		case !RejectedWith(a.err, wire.ResponseSubscriptionGroupNotExist):
+			return diagnosis.Report{}, a.err
+		}
+	}
+	if len(parts) == 0 && len(unable) > 0 {
+		return diagnosis.Report{}, fmt.Errorf(`%s %w; see "peregrine group lag %s"`, unable[0], ErrNoDiagnosis, group)
+	}
+	if len(parts) == 0 {
+		return diagnosis.Report{}, fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)
+	}
+	for _, b := range unable {
+		c.note("%s is left out, because it %v", b, ErrNoDiagnosis)
+	}
+	return diagnosis.Merge(parts), nil
+}
+
+// ErrNoDiagnosis marks the error of Diagnose for Apache RocketMQ or an earlier release.
+var ErrNoDiagnosis = errors.New("cannot diagnose groups")
+
+func (c *Client) diagnoseOn(ctx context.Context, b Server, group string) (report diagnosis.Report, _ error) {
+	response, err := c.Call(ctx, b, wire.RequestDiagnoseGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: group}, nil)
+	if err != nil {
+		return report, err
+	}
+	err = json.Unmarshal(response.Body, &report)
+	return report, Malformed(b, err)
+}

@@ -1,0 +1,445 @@
+package monitor
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
+	"peregrine/internal/diagnosis"
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// IsMaster reports whether the broker serves as the master. A slave has the same offsets, so its
+// lag would count twice, and it lacks the deliveries that a diagnosis needs.
+func (m *Monitor) IsMaster() bool { return m.o.IsMaster() }
+
+// Diagnose returns why a group does not keep up on this broker, which must be the master.
+func (m *Monitor) Diagnose(group string) (_ diagnosis.Report, exists bool) {
+	list := m.observe(func(name string) bool { return name == group })
+	if len(list) == 0 {
+		return diagnosis.Report{}, false
+	}
+	return m.examine(list[0], true), true
+}
+
+// DiagnoseAll is Diagnose for the groups that match, sorted by name. It reads no message, so the
+// findings lack their ids. match may be nil.
+func (m *Monitor) DiagnoseAll(match func(group string) bool) []diagnosis.Report {
+	list := m.observe(match)
+	reports := make([]diagnosis.Report, len(list))
+	for i, g := range list {
+		reports[i] = m.examine(g, false)
+	}
+	return reports
+}
+
+// PendingDeadLetters returns the number of a group's dead letters that are neither redriven nor
+// skipped.
+func (m *Monitor) PendingDeadLetters(group string) (n int64) {
+	topic := m.o.Topics.Find(wire.DLQPrefix + group)
+	if topic == nil {
+		return 0
+	}
+	for _, q := range m.o.Store.QueuesOf(topic.Name()) {
+		handled, _ := m.o.Offsets.Query([]byte(wire.RedriveGroup), topic.NameBytes(), q.ID())
+		n += max(int64(q.Max()-max(handled, q.First())), 0)
+	}
+	return n
+}
+
+// observed is the present state of a group.
+type observed struct {
+	*groups.Group
+	online   *clients.ConsumerGroup // nil only without members
+	members  []clients.Member       // one for each client id
+	ids      map[clients.ConnID]string
+	progress []Progress
+}
+
+// observe returns the groups that match, sorted by name. match may be nil.
+func (m *Monitor) observe(match func(group string) bool) (list []*observed) {
+	all, _, _ := m.o.Groups.Snapshot()
+	byName := map[string]*observed{}
+	for _, ref := range all {
+		if match != nil && !match(ref.Name()) {
+			continue
+		}
+		g := &observed{Group: ref, online: m.o.Clients.LookupGroup(ref.NameBytes())}
+		if g.online != nil {
+			g.members, g.ids = m.o.Clients.Members(ref.Name())
+		}
+		list = append(list, g)
+
+		// The members of a broadcasting group keep their offsets themselves. The other groups hold
+		// the broker's own progress, and that of redrives.
+		isBroadcasting := g.online != nil && g.online.Broadcasting()
+		if !isBroadcasting && !m.IsSystem("", ref.Name()) && ref.Name() != wire.RedriveGroup {
+			byName[ref.Name()] = g
+		}
+	}
+	if len(byName) == 0 {
+		return list
+	}
+	progress, _ := m.Progress(func(s Subscription) bool { return byName[s.Group] != nil })
+	for _, p := range progress {
+		g := byName[p.Group]
+		g.progress = append(g.progress, p)
+	}
+	return list
+}
+
+// memberOn returns the client id of the member whose connection matches, or else of the only one.
+func (g *observed) memberOn(matches func(clients.ConnID) bool) string {
+	if len(g.members) == 1 {
+		return g.members[0].ID
+	}
+	for conn, id := range g.ids {
+		if matches(conn) {
+			return id
+		}
+	}
+	return ""
+}
+
+// examination is the diagnosis of one group. A finding needs both the history and the present
+// state, so it appears only after a window, but goes as soon as its cause is repaired.
+type examination struct {
+	*Monitor
+	*observed
+	history  *history
+	past     *groupHistory
+	broker   string
+	readsIDs bool
+	report   diagnosis.Report
+}
+
+func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
+	d := &examination{Monitor: m, observed: g, history: m.history.Load(), broker: m.Config().BrokerName, readsIDs: readsIDs}
+	if d.history == nil {
+		d.history = &history{window: m.window()}
+	}
+	d.past = cmp.Or(d.history.groups[g.Name()], &groupHistory{changedAt: longAgo, consumedAt: longAgo})
+	d.report = diagnosis.Report{Group: g.Name(), Members: len(g.members), DeadLetters: m.PendingDeadLetters(g.Name()),
+		Findings: []diagnosis.Finding{}, WindowSeconds: int64(d.history.window+999) / 1000, Settling: !d.history.lasted(d.history.began)}
+	for i := range g.progress {
+		d.report.Lag += g.progress[i].Lag()
+	}
+
+	// Each of these three explains any lag, so the checks for a lag would only add wrong advice.
+	isPaused := d.checkPaused()
+	isEmpty := d.checkMembers()
+	isDivided := d.checkSubscriptions()
+	isAtWork := !isPaused && !isEmpty && !isDivided && len(g.members) > 0 && d.past.attended && d.history.lasted(d.past.changedAt)
+	for i := range g.progress {
+		d.checkTopic(&g.progress[i], isAtWork)
+	}
+	if isAtWork {
+		d.checkRetries()
+		d.checkSurplus()
+	}
+	d.report.Sort()
+	return d.report
+}
+
+func (d *examination) checkTopic(p *Progress, isAtWork bool) {
+	if p.Lag() == 0 {
+		return
+	}
+	isClosed := d.checkReadable(p)
+	t := d.past.topics[p.Subscription]
+	if t == nil {
+		return
+	}
+	d.checkExpiry(p, t)
+	if !isAtWork || isClosed || d.checkSubscribed(p, t) || d.checkStalls(p, t) {
+		return
+	}
+	if !p.Retry {
+		d.checkRates(p, t)
+	}
+}
+
+// add keeps a few findings of each cause, since a group can have thousands of topics.
+func (d *examination) add(f diagnosis.Finding) {
+	same := 0
+	for _, other := range d.report.Findings {
+		if other.Cause == f.Cause {
+			same++
+		}
+	}
+	if same < findingsPerCauseMax {
+		f.Broker = d.broker
+		d.report.Findings = append(d.report.Findings, f)
+	}
+}
+
+func (d *examination) checkPaused() bool {
+	config := d.Group.Config()
+	var text string
+	switch {
+	case !config.ConsumeEnable:
+		text = fmt.Sprintf(`The group is disabled: it is paused (consumeEnable=false), so it gets no messages; `+
+			`resume it with "peregrine group update %s --paused=false".`, d.Name())
+	case !config.ConsumeBroadcastEnable && d.online != nil && d.online.Broadcasting():
+		text = "The group is disabled for broadcasting: its members broadcast, but it has consumeBroadcastEnable=false; " +
+			"change that setting, or let them consume in clustering mode."
+	case d.report.Lag > 0 && int32(d.Monitor.Config().BrokerPermission)&wire.PermRead == 0:
+		text = fmt.Sprintf(`Reading is disabled on %s: its brokerPermission lacks the read bit; `+
+			`allow it with "peregrine config set brokerPermission=6 --broker %s".`, d.broker, shellWord(d.broker))
+	default:
+		return false
+	}
+	d.add(diagnosis.Finding{Cause: diagnosis.Disabled, Text: text})
+	return true
+}
+
+// checkReadable reports whether the group may not read a topic.
+func (d *examination) checkReadable(p *Progress) bool {
+	var text string
+	switch topic := d.o.Topics.Find(p.Topic); {
+	case topic != nil && topic.Config().Perm&wire.PermRead == 0:
+		text = fmt.Sprintf(`Reading is disabled for topic %s: its permission lacks r; allow it with "peregrine topic update %s --perm rw".`,
+			p.Topic, shellWord(p.Topic))
+	case d.o.Groups.ReadForbidden(d.NameBytes(), p.Topic):
+		text = fmt.Sprintf("The group is disabled for topic %s: an administrator has forbidden it to read that topic; "+
+			"undo this with updateAndGetGroupReadForbidden of Apache RocketMQ's admin API.", p.Topic)
+	default:
+		return false
+	}
+	// The retries of POP have the name of their topic.
+	if !slices.ContainsFunc(d.report.Findings, func(f diagnosis.Finding) bool { return f.Text == text }) {
+		d.add(diagnosis.Finding{Cause: diagnosis.Disabled, Topic: p.Topic, Text: text})
+	}
+	return true
+}
+
+// isUntouched reports whether nothing of a topic was delivered or consumed for a window. Some
+// consumers send no heartbeats, and are known only by that.
+func (d *examination) isUntouched(p *Progress) bool {
+	t := d.past.topics[p.Subscription]
+	return t == nil || (d.history.lasted(t.movedAt) && d.consumed(p) == t.trend.last().consumed)
+}
+
+// checkMembers reports whether messages wait for a group that has no members.
+func (d *examination) checkMembers() bool {
+	// Clients take up to a heartbeat's interval to register with a new master.
+	hasBeenEmpty := !d.report.Settling && !d.past.attended && d.history.lasted(d.past.changedAt)
+	if len(d.members) > 0 || d.report.Lag == 0 || !hasBeenEmpty {
+		return false
+	}
+	for i := range d.progress {
+		if !d.isUntouched(&d.progress[i]) {
+			return false
+		}
+	}
+	f := diagnosis.Finding{Cause: diagnosis.NoMembers}
+	var since string
+	if d.past.changedAt != longAgo {
+		f.Seconds = d.secondsSince(d.past.changedAt)
+		since = " since the last one left " + seconds(f.Seconds) + " ago"
+	}
+	f.Text = fmt.Sprintf(`The group has no members: no consumer is connected to %s%s, and its lag there is %d; `+
+		`start a consumer that can reach that broker, or remove an unused group with "peregrine group delete %s".`,
+		d.broker, since, d.report.Lag, d.Name())
+	d.add(f)
+	return true
+}
+
+// checkSubscribed reports whether the group has offsets in a topic that its members have dropped.
+func (d *examination) checkSubscribed(p *Progress, t *topicHistory) bool {
+	// After a restart, gRPC clients are members for minutes before they repeat their subscriptions.
+	subscribes, hasDeclared := d.o.Clients.Subscribes(p.Group, p.Topic)
+	isDropped := (hasDeclared && !subscribes) || (p.isLite && p.unattended == p.Lag())
+	if p.Retry || !isDropped || !d.isUntouched(p) {
+		return false
+	}
+	if _, _, span := t.trend.counts(); span < d.history.window {
+		return true
+	}
+	what := "topic " + p.Topic
+	if p.isLite {
+		what = "the lite topics with unread messages in " + p.Topic
+	}
+	d.add(diagnosis.Finding{Cause: diagnosis.NoMembers, Topic: p.Topic, Text: fmt.Sprintf(
+		`No member subscribes to %s: the group's lag there is %d on %s; subscribe again, or give those messages up with `+
+			`"peregrine group seek %s %s --to end".`, what, p.Lag(), d.broker, d.Name(), shellWord(p.Topic))})
+	return true
+}
+
+// checkSubscriptions reports whether the members subscribe differently. It needs no history: they
+// miss messages from the first moment, during a rolling update too.
+func (d *examination) checkSubscriptions() bool {
+	var examples, all []diagnosis.Subscription
+	seen := map[string]bool{"": true} // a member that has not declared any yet
+	for _, member := range d.members {
+		s := diagnosis.Subscription{Member: member.ID, Subscription: member.Declared}
+		if !seen[member.Declared] {
+			seen[member.Declared] = true
+			examples = append(examples, s)
+		} else if member.Declared != "" {
+			all = append(all, s)
+		}
+	}
+	if len(examples) < 2 {
+		return false
+	}
+	all = slices.Concat(examples, all)
+	all = all[:min(len(all), subscriptionsMax)]
+	slices.SortFunc(all, func(a, b diagnosis.Subscription) int { return strings.Compare(a.Member, b.Member) })
+	var others string
+	if len(examples) > 2 {
+		others = " (of " + plural.Count(len(examples), "different subscription") + ")"
+	}
+	d.add(diagnosis.Finding{Cause: diagnosis.DifferentSubscriptions, Subscriptions: all, Text: fmt.Sprintf(
+		"The members subscribe differently: %s to [%s] and %s to [%s]%s, so messages are skipped or left unread; "+
+			"give all members the same topics and filters, or give each subscription a group of its own.",
+		examples[0].Member, examples[0].Subscription, examples[1].Member, examples[1].Subscription, others)})
+	return true
+}
+
+// checkRates looks for a backlog that is older than a window and does not shrink soon.
+func (d *examination) checkRates(p *Progress, t *topicHistory) {
+	added, consumed, span := t.trend.counts()
+	backlog := min(t.trend.last().backlog, p.Lag())
+	isOld := span >= d.history.window && backlog > added
+	// A pull consumer need not commit what its filter has skipped.
+	isIdle := p.Ready == 0 && consumed == 0
+	if !isOld || isIdle {
+		return
+	}
+
+	// The start of the window may have the end of a burst, which says nothing about the future.
+	added, consumed, span = t.trend[(len(t.trend)-1)/2:].counts()
+	f := diagnosis.Finding{Cause: diagnosis.SlowConsumers, Topic: p.Topic, CatchUpSeconds: diagnosis.Never}
+	outlook := "will never be caught up at these rates"
+	catchUp := math.Inf(1)
+	if consumed > added {
+		catchUp = float64(backlog) * float64(span) / float64(consumed-added)
+		f.CatchUpSeconds = int64(min(math.Ceil(catchUp/1000), catchUpSecondsMax))
+		outlook = "will take " + seconds(f.CatchUpSeconds) + " to catch up"
+	}
+	evidence := fmt.Sprintf("the group consumes %s messages a second of topic %s on %s while %s arrive, so its lag of %d %s",
+		rate(consumed, span), p.Topic, d.broker, rate(added, span), p.Lag(), outlook)
+
+	isThrottled := p.Ready > 0 && d.history.at-t.limitedAt <= d.history.window/2
+	switch {
+	case isThrottled && t.limit.Subject != "":
+		f.Cause = diagnosis.Throttled
+		flag := strings.ReplaceAll(t.limit.Rate, "_", "-")
+		f.Text = fmt.Sprintf(`A quota throttles the group: %s has %s=%d, and %s; raise it with "peregrine quota set %s --%s RATE".`,
+			t.limit.Subject, t.limit.Rate, t.limit.PerSecond, evidence, shellWord(t.limit.Subject), flag)
+	case catchUp <= float64(catchUpWindows*d.history.window):
+		return
+	default:
+		f.Text = "The consumers are too slow: " + evidence + "; " + d.speedAdvice(p) + "."
+	}
+	d.add(f)
+}
+
+func (d *examination) speedAdvice(p *Progress) string {
+	if d.past.surplus.topic != "" {
+		return fmt.Sprintf(`make the listener faster, or add queues for the idle members with "peregrine topic update %s --queues N"`,
+			shellWord(p.Topic))
+	}
+	return "add members or threads, or make the listener faster"
+}
+
+// checkRetries looks for failures that last, and that are more than a busy group always has.
+func (d *examination) checkRetries() {
+	retries := d.past.retries
+	_, consumed, span := retries.counts()
+	first, pending := retries[0].backlog, retries.last().backlog
+	wasLow := slices.ContainsFunc(retries, func(p point) bool { return p.backlog < retriesMin })
+	isShrinking := pending < first-first/4
+	if span < d.history.window || wasLow || isShrinking || pending < consumed/retriesDivisor {
+		return
+	}
+	d.add(diagnosis.Finding{Cause: diagnosis.PilingRetries, Seconds: int64(span / 1000), Text: fmt.Sprintf(
+		`Retries pile up: %d failed messages wait for another attempt on %s, and %d did %s ago; `+
+			`fix what makes the listener fail, then bring back any that became dead letters with "peregrine dlq redrive %s".`,
+		pending, d.broker, first, diagnosis.Duration(duration(span)), d.Name())})
+}
+
+func (d *examination) checkSurplus() {
+	s := d.past.surplus
+	if s.topic == "" || !d.history.lasted(s.since) || len(d.members) <= s.queues {
+		return
+	}
+	d.add(diagnosis.Finding{Cause: diagnosis.IdleMembers, Topic: s.topic, Seconds: d.secondsSince(s.since), Text: fmt.Sprintf(
+		`The group has more members than queues: %d members share the %s of topic %s, which leaves %d idle; `+
+			`run fewer members, or add queues with "peregrine topic update %s --queues N".`,
+		len(d.members), plural.Count(s.queues, "queue"), s.topic, len(d.members)-s.queues, shellWord(s.topic))})
+}
+
+// describe reads the ids of a message, if they are wanted.
+func (d *examination) describe(at place, offset message.QueueOffset) *diagnosis.Message {
+	m := &diagnosis.Message{Topic: at.topic, LiteTopic: at.lite, Queue: int32(at.id), Offset: int64(offset)}
+	if !d.readsIDs {
+		return m
+	}
+	q := d.o.Store.LookupQueue([]byte(at.topic), at.id)
+	if at.lite != "" {
+		q = d.o.Lite.Queue(at.topic, at.lite)
+	}
+	if q == nil {
+		return m
+	}
+	var v message.View
+	u, err := q.UnitAt(offset)
+	if err == nil {
+		_, err = new(store.MessageReader).Read(q, nil, offset, u, &v)
+	}
+	if err != nil {
+		return m // it has expired or is in the tier, and its place still names it
+	}
+	id, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
+	m.OffsetID = string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
+	m.ID = cmp.Or(string(id[:min(len(id), idBytesMax)]), m.OffsetID)
+	return m
+}
+
+func (d *examination) nameOf(m *diagnosis.Message) string {
+	queue := fmt.Sprint("queue ", m.Queue)
+	if m.LiteTopic != "" {
+		queue = "lite topic " + m.LiteTopic
+	}
+	name := "the message"
+	if m.ID != "" {
+		name = "message " + m.ID
+	}
+	return fmt.Sprintf("%s (topic %s on %s, %s, offset %d)", name, m.Topic, d.broker, queue, m.Offset)
+}
+
+func (d *examination) secondsSince(at message.Millis) int64 { return int64(d.history.at-at+999) / 1000 }
+
+func seconds(n int64) string { return diagnosis.Duration(time.Duration(n) * time.Second) }
+
+// rate formats messages per second, with decimals only where they matter.
+func rate(n int64, span message.Millis) string {
+	perSecond := float64(n) * 1000 / float64(max(span, 1))
+	if perSecond >= 10 {
+		return strconv.FormatFloat(perSecond, 'f', 0, 64)
+	}
+	return strconv.FormatFloat(perSecond, 'g', 2, 64)
+}
+
+// shellWord quotes a name for a command that an operator will paste. A client chooses its own id.
+func shellWord(name string) string {
+	isSpecial := func(r rune) bool {
+		isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')
+		return !isAlphanumeric && !strings.ContainsRune("%@_-.:", r)
+	}
+	if !strings.ContainsFunc(name, isSpecial) {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+}

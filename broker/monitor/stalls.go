@@ -1,0 +1,274 @@
+package monitor
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"peregrine/broker/filter"
+	"peregrine/broker/tables/clients"
+	"peregrine/internal/diagnosis"
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// place names a queue, or a lite topic of its parent.
+type place struct {
+	topic, lite string
+	id          message.QueueID
+}
+
+// head is the first message of a queue that a member has and does not finish.
+type head struct {
+	place
+	queue    *store.Queue // nil for a lite topic
+	offset   message.QueueOffset
+	end      message.QueueOffset // of what has been delivered
+	behind   int64               // the later messages in the queue
+	own      int64               // the messages in flight that cannot count as consumed before it
+	member   string              // "" if it is not known
+	attempts int32               // 0 if the client repeats it by itself
+	ordered  bool
+	pulled   bool
+	unheard  bool // no pull of the queue has reached this master
+}
+
+// holdings is what the members of a group have of one topic.
+type holdings struct {
+	heads     []head
+	postponed int64 // see pop.Holding
+}
+
+func (m *Monitor) holdingsOf(g *observed, p *Progress) (h holdings) {
+	if p.isLite {
+		for _, b := range m.o.Lite.OpenBatches(g.Group, liteHeadsMax) {
+			h.heads = append(h.heads, head{place: place{topic: p.Topic, lite: b.LiteTopic}, offset: b.Offset, own: b.Messages,
+				member: b.ClientID, attempts: b.Attempts, ordered: true})
+		}
+		return h
+	}
+	for _, q := range p.Queues {
+		if q.Lag() == 0 || q.queue == nil {
+			continue
+		}
+		first := head{place: place{topic: q.queue.Topic(), id: q.ID}, queue: q.queue, offset: q.Committed, end: q.Delivered,
+			behind: q.Lag() - 1, own: q.InFlight}
+		popped, isPopped := m.o.Pops.Holding(p.Group, first.topic, q.ID)
+		if !isPopped {
+			if m.describePulled(g, &first) {
+				h.heads = append(h.heads, first)
+			}
+			continue
+		}
+		h.postponed += popped.Postponed
+		if popped.Offset < 0 {
+			continue
+		}
+		first.offset = popped.Offset
+		first.member = g.memberOn(func(conn clients.ConnID) bool { return conn == popped.Owner })
+		first.attempts = popped.Attempts
+		first.ordered = popped.Ordered
+		if !popped.Ordered {
+			first.own = 1
+		}
+		h.heads = append(h.heads, first)
+	}
+	return h
+}
+
+// describePulled completes the head of a queue without POP deliveries, and reports whether a pull
+// consumer has that message.
+func (m *Monitor) describePulled(g *observed, h *head) bool {
+	if len(g.members) == 0 || g.members[0].SDK != "" {
+		return false
+	}
+	reader, hasPulled := m.o.Pulled.Reader(g.NameBytes(), []byte(h.topic), h.id)
+	h.pulled = true
+	h.member = g.memberOn(func(conn clients.ConnID) bool { return hasPulled && uint32(conn) == reader })
+
+	queue := wire.MessageQueue{Topic: h.topic, BrokerName: m.Config().BrokerName, QueueID: int32(h.id)}
+	if owner := m.o.Locks.Owner(g.Name(), queue, message.SteadyNow()); owner != "" {
+		h.ordered = true
+		h.member = owner
+		// After a crash, the next member waits for the lock to expire. No message is at fault.
+		if !slices.ContainsFunc(g.members, func(c clients.Member) bool { return c.ID == owner }) {
+			return false
+		}
+	}
+	if hasPulled {
+		return h.end > h.offset
+	}
+
+	// A client stops pulling a queue whose buffer is full, so a new master never hears of it.
+	h.unheard = true
+	h.end = h.offset + 1
+	return g.online.Subscription([]byte(h.topic)) != nil && !m.o.Pops.Active(g.Name(), h.topic)
+}
+
+// stall is a head that the samples have found unchanged.
+type stall struct {
+	offset message.QueueOffset // that of the head
+	member string
+	since  message.Millis
+	// overtaken is the groupHistory.consumed at which the members have finished as many messages as
+	// they had besides this one. Until then it may only be waiting in a buffer.
+	overtaken int64
+
+	// A pull consumer need not commit the messages that its filter skips. suspect is the first one
+	// that is not known to be such, and isWanted is set if it is known not to be.
+	suspect  message.QueueOffset
+	isWanted bool
+}
+
+// sampleStalls continues the stalls of last, which may be nil. allDone is the groupHistory.consumed
+// at which nothing that is now in flight would be left.
+func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, allDone int64) map[place]stall {
+	if len(heads) == 0 || len(g.members) == 0 {
+		return nil
+	}
+	if last == nil {
+		last = new(topicHistory)
+	}
+	stalls := make(map[place]stall, len(heads))
+	for _, h := range heads {
+		fresh := stall{offset: h.offset, member: h.member, since: s.next.at, overtaken: allDone - h.own, suspect: h.offset}
+		matcher := g.filterOf(h)
+		fresh.isWanted = matcher == nil
+		st, known := last.stalls[h.place]
+		switch {
+		case !known || !st.continues(h):
+			st = fresh
+		case !st.isWanted:
+			// The first message that the consumer wants may have arrived only now.
+			fresh.suspect, fresh.isWanted = firstMatch(h.queue, st.suspect, h.end, matcher)
+			st = fresh
+		}
+		stalls[h.place] = st
+	}
+	return stalls
+}
+
+// continues reports whether h is still the same message in the same hands. A member that takes a
+// queue over gets the full time again, but an ordered pop may fail on one member after the other.
+func (st stall) continues(h head) bool {
+	return st.offset == h.offset && (!h.pulled || st.member == h.member)
+}
+
+// filterOf returns the filter that may have skipped the message of a head, or nil.
+func (g *observed) filterOf(h head) *filter.Matcher {
+	if !h.pulled {
+		return nil
+	}
+	if s := g.online.Subscription([]byte(h.topic)); s != nil && !s.Matcher.All() {
+		return &s.Matcher
+	}
+	return nil
+}
+
+// firstMatch looks for a message that passes a filter, which may be nil. Without one, it returns
+// where to continue.
+func firstMatch(q *store.Queue, from, end message.QueueOffset, matcher *filter.Matcher) (_ message.QueueOffset, found bool) {
+	if matcher == nil {
+		return from, true
+	}
+	count := message.QueueOffset(tagScanMax)
+	if matcher.IsSQL() {
+		count = recordScanMax
+	}
+	var reader store.MessageReader
+	var v message.View
+	for end = min(end, from+count); from < end; from++ {
+		u, err := q.UnitAt(from)
+		if err != nil || u.Hidden() || !matcher.Match(u.Tags) {
+			continue
+		}
+		if _, err := reader.Read(q, nil, from, u, &v); err == nil && matcher.MatchProperties(v.Properties) {
+			return from, true
+		}
+	}
+	return from, false
+}
+
+// stuck is a head whose stall has lasted.
+type stuck struct {
+	head
+	since message.Millis
+}
+
+// stuckHeads returns the messages that hold up the queues of a topic, the oldest stall first.
+func (d *examination) stuckHeads(p *Progress, t *topicHistory) (list []stuck) {
+	if len(t.stalls) == 0 {
+		return nil
+	}
+	standsStill := d.history.lasted(d.past.consumedAt)
+	for _, h := range d.holdingsOf(d.observed, p).heads {
+		st, known := t.stalls[h.place]
+		if !known || !st.continues(h) || !st.isWanted || !d.history.lasted(st.since) {
+			continue
+		}
+		// Clients take up to a window to find a new master.
+		if h.unheard && !d.history.lasted(st.since+d.history.window) {
+			continue
+		}
+		if standsStill || d.past.consumed >= st.overtaken || h.attempts > 1 {
+			h.behind -= int64(st.suspect - h.offset)
+			h.offset = st.suspect
+			list = append(list, stuck{h, st.since})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b stuck) int { return cmp.Compare(a.since, b.since) })
+	return list
+}
+
+// checkStalls reports whether a message holds up a queue of the topic.
+func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
+	list := d.stuckHeads(p, t)
+	if len(list) == 0 {
+		return false
+	}
+	h := list[0]
+	f := diagnosis.Finding{Cause: diagnosis.HangingMessage, Topic: p.Topic, Member: h.member, Seconds: d.secondsSince(h.since)}
+	f.Message = d.describe(h.place, h.offset)
+	holder := "a member"
+	stack := fmt.Sprintf(`find it with "peregrine group members %s" and look at its threads`, d.Name())
+	if h.member != "" {
+		holder = "member " + h.member
+		stack = fmt.Sprintf(`see what the member does with "peregrine group stack %s %s"`, d.Name(), shellWord(h.member))
+	}
+	what := d.nameOf(f.Message)
+	lasted := seconds(f.Seconds)
+	var others string
+	if h.behind > 0 && (h.ordered || h.pulled) {
+		others = ", with " + plural.Count(h.behind, "message") + " behind it"
+	}
+	if len(list) > 1 {
+		others += ", and the same holds in " + plural.Count(len(list)-1, "other queue")
+	}
+
+	switch {
+	case h.ordered && h.attempts > 1:
+		f.Cause = diagnosis.BlockedFIFO
+		f.Text = fmt.Sprintf("A failing message blocks a FIFO queue: %s has been delivered %d times in %s or more%s; "+
+			"fix the consumer, or %s.", what, h.attempts, lasted, others, d.skipAdvice(h.head))
+	case h.ordered:
+		// Push consumers repeat a FIFO message by themselves, and tell the broker nothing.
+		f.Cause = diagnosis.BlockedFIFO
+		f.Text = fmt.Sprintf("A message blocks a FIFO queue: %s has kept failing, or has not finished, %s for %s%s; "+
+			"%s and fix it, or %s.", holder, what, lasted, others, stack, d.skipAdvice(h.head))
+	default:
+		f.Text = fmt.Sprintf("One message hangs: %s has not finished %s for %s%s; %s, then fix or restart it.",
+			holder, what, lasted, others, stack)
+	}
+	d.add(f)
+	return true
+}
+
+func (d *examination) skipAdvice(h head) string {
+	if h.lite != "" {
+		return fmt.Sprintf(`let it become a dead letter sooner with "peregrine group update %s --retries 1"`, d.Name())
+	}
+	return fmt.Sprintf(`skip the message with "peregrine group seek %s %s --broker %s --queue %d --to %d"`,
+		d.Name(), shellWord(h.topic), shellWord(d.broker), h.id, h.offset+1)
+}

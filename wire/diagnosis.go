@@ -1,0 +1,9 @@
+package wire
+
+// RequestDiagnoseGroup is peregrine's own request for the reasons why a group does not keep up on
+// one broker name. The response is a diagnosis.Report, or SUBSCRIPTION_GROUP_NOT_EXIST.
+const RequestDiagnoseGroup RequestCode = 29106
+
+// RedriveGroup's offset in a dead letter queue separates the letters that have been redriven or
+// skipped from the pending ones.
+const RedriveGroup = "PEREGRINE_REDRIVE"
