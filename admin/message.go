@@ -31,21 +31,9 @@ func (c *Client) query(ctx context.Context, b Server, topic, key string, unique 
 	if unique {
 		h.IndexType = new("U")
 	}
-	var response *wire.Command
-	var incomplete error
-	for deadline := time.Now().Add(c.options.Timeout); ; time.Sleep(stallPause) {
-		var err error
-		if response, err = c.do(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: h}, 0); err != nil {
-			return nil, err
-		}
-		if !bytes.Contains(response.Remark, []byte(wire.RemarkIndexIncomplete)) {
-			break
-		}
-		if c.indexLags.Load() || time.Now().After(deadline) {
-			c.indexLags.Store(true)
-			incomplete = fmt.Errorf("%s: %w", b, errIndexIncomplete)
-			break
-		}
+	response, incomplete, err := c.awaitIndex(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: h})
+	if err != nil {
+		return nil, err
 	}
 	if code := wire.ResponseCode(response.Code); code == wire.ResponseQueryNotFound {
 		return nil, incomplete
@@ -59,6 +47,21 @@ func (c *Client) query(ctx context.Context, b Server, topic, key string, unique 
 		}
 		return string(r.Topic) != topic || !slices.Contains(strings.Split(r.Property(message.PropertyKeys), " "), key)
 	}), cmp.Or(err, incomplete)
+}
+
+// awaitIndex repeats a request while its response says that the index is catching up. If that takes
+// longer than the timeout, incomplete matches errIndexIncomplete.
+func (c *Client) awaitIndex(ctx context.Context, b Server, request client.Request) (response *wire.Command, incomplete, err error) {
+	for deadline := time.Now().Add(c.options.Timeout); ; time.Sleep(stallPause) {
+		response, err = c.do(ctx, b, request, 0)
+		if err != nil || !bytes.Contains(response.Remark, []byte(wire.RemarkIndexIncomplete)) {
+			return response, nil, err
+		}
+		if c.indexLags.Load() || time.Now().After(deadline) {
+			c.indexLags.Store(true)
+			return response, fmt.Errorf("%s: %w", b, errIndexIncomplete), nil
+		}
+	}
 }
 
 // QueryAll returns the newest messages on each broker of a route that have the key or, if unique is

@@ -74,19 +74,6 @@ func (r *Record) Property(name string) string {
 	return string(value)
 }
 
-// OffsetID returns the id that the broker gave the message, from its address and the log offset.
-func (r *Record) OffsetID() string {
-	return string(message.AppendOffsetMsgID(nil, r.StoreHost, r.PhyOffset))
-}
-
-// ID returns the id that the producer gave the message, or else the broker's.
-func (r *Record) ID() string {
-	if id := r.Property(message.PropertyUniqKey); id != "" {
-		return id
-	}
-	return r.OffsetID()
-}
-
 // PlainBody returns the body as the application sent it. With an error, it returns the stored
 // bytes.
 func (r *Record) PlainBody(bytesMax int) ([]byte, error) {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"peregrine/internal/message"
@@ -19,7 +18,7 @@ type RedriveOptions struct {
 	IDs     []string // only the letters with these message ids
 	Count   int64    // only so many, unless it is 0
 	Again   bool     // also the letters that have been redriven or skipped
-	ToTopic bool     // to the source topic, and not to the group's retry topic
+	ToTopic bool     // to the source topic, and so to all its groups
 	Trusted []string // source topics that a letter may name without proof
 	DryRun  bool
 }
@@ -63,11 +62,6 @@ func (c *Client) PlanRedrive(ctx context.Context, group string, o RedriveOptions
 	}
 
 	r := &RedrivePlan{client: c, RedriveOptions: o, group: group, cursors: cursors, routes: map[string][]Queue{}}
-	for _, cursor := range cursors {
-		if err := r.checkRetryTopic(ctx, cursor); err != nil {
-			return nil, err
-		}
-	}
 	if err := r.findIDs(ctx, cursors); err != nil {
 		return nil, err
 	}
@@ -138,30 +132,8 @@ func (r *RedrivePlan) findIDs(ctx context.Context, cursors []*Cursor) error {
 	return fmt.Errorf(`group %s has no pending dead letter %q; see "peregrine dlq list %s --all" and --again`, r.group, missing[0], r.group)
 }
 
-// checkRetryTopic fails unless the group is known to read its retry topic. Only push consumers of
-// the Remoting protocol do; copies for others would never be delivered.
-func (r *RedrivePlan) checkRetryTopic(ctx context.Context, c *Cursor) error {
-	if r.ToTopic || (c.Next >= c.MaxOffset && !r.Again) {
-		return nil
-	}
-	retries := Queue{Broker: c.Broker, Topic: wire.RetryPrefix + r.group}
-	offset, err := r.client.Committed(ctx, r.group, retries)
-	if err != nil || offset != NoOffset {
-		return err
-	}
-	members, err := r.client.Members(ctx, []Server{c.Broker}, r.group)
-	if err != nil || (len(members) > 0 && members[0].Subscriptions[retries.Topic] != "") {
-		return err
-	}
-	return fmt.Errorf("group %s does not read its retry topic on %s, as with gRPC and pull consumers; pass --to-topic",
-		r.group, c.Broker.Name)
-}
-
-// destination returns the queue for the copy of a letter, and all brokers that may have a copy.
+// destination returns a queue of the letter's source topic, and all brokers that may have a copy.
 func (r *RedrivePlan) destination(ctx context.Context, letter *Record) (to Queue, brokers []Server, err error) {
-	if !r.ToTopic {
-		return Queue{Broker: letter.Broker, Topic: wire.RetryPrefix + r.group}, []Server{letter.Broker}, nil
-	}
 	topic := OriginOf(letter)
 	if topic == "" {
 		return to, nil, errors.New("it does not name its source topic")
@@ -189,10 +161,7 @@ func (r *RedrivePlan) hasCopy(ctx context.Context, brokers []Server, topic strin
 		copies, err := r.client.query(ctx, b, topic, letter.ID(), true)
 		// SYSTEM_ERROR means that the index is off or corrupt.
 		if RejectedWith(err, wire.ResponseSystemError) || errors.Is(err, errIndexIncomplete) {
-			if !r.unsure {
-				r.client.note("warning: letters that an interrupted run has sent may be sent twice: %v", err)
-			}
-			r.unsure = true
+			r.warnUnsure(err)
 		} else if err != nil {
 			return false, err
 		}
@@ -203,12 +172,23 @@ func (r *RedrivePlan) hasCopy(ctx context.Context, brokers []Server, topic strin
 	return false, nil
 }
 
+func (r *RedrivePlan) warnUnsure(cause error) {
+	if !r.unsure {
+		r.client.note("warning: letters that an interrupted run has sent may be sent twice: %v", cause)
+	}
+	r.unsure = true
+}
+
 func (r *RedrivePlan) handle(ctx context.Context, c *Cursor, letter *Record) error {
 	if !r.selects(letter) {
 		r.pending[c] = NoOffset // nothing after a letter that stays pending may be committed
 		return nil
 	}
-	outcome, to, err := r.deliver(ctx, letter)
+	deliver := r.sendToGroup
+	if r.ToTopic {
+		deliver = r.sendToTopic
+	}
+	outcome, to, err := deliver(ctx, letter)
 	if err != nil {
 		return fmt.Errorf(`dead letter %s stays pending until it is redriven or skipped: %w`, letter.ID(), err)
 	}
@@ -218,16 +198,38 @@ func (r *RedrivePlan) handle(ctx context.Context, c *Cursor, letter *Record) err
 			return err
 		}
 	}
-	if outcome == outcomeReturned {
-		return fmt.Errorf("the broker returned the copy to the dead letter queue, since group %s consumes in order; pass --to-topic",
-			r.group)
-	}
 	return reportErr
 }
 
-const outcomeReturned = "returned"
+// sendToGroup leaves the copy, and the search for an earlier one, to the letter's broker.
+func (r *RedrivePlan) sendToGroup(ctx context.Context, letter *Record) (outcome, topic string, err error) {
+	if !r.DryRun {
+		if err := r.lock.renew(ctx); err != nil {
+			return "", "", err
+		}
+	}
+	h := redeliveryOf(r.group, letter)
+	h.Once = !r.Again
+	h.DryRun = r.DryRun
+	result, err := r.client.redeliver(ctx, letter.Broker, h)
+	if RejectedWith(err, wire.ResponseQueryNotFound) {
+		r.warnUnsure(err)
+		h.Once = false
+		result, err = r.client.redeliver(ctx, letter.Broker, h)
+	}
+	switch {
+	case err != nil:
+		return "", "", err
+	case result.Existed:
+		return "already-sent", result.Topic, nil
+	case r.DryRun:
+		return "would-send", result.Topic, nil
+	}
+	r.sent++
+	return "sent", result.Topic, nil
+}
 
-func (r *RedrivePlan) deliver(ctx context.Context, letter *Record) (outcome, topic string, err error) {
+func (r *RedrivePlan) sendToTopic(ctx context.Context, letter *Record) (outcome, topic string, err error) {
 	to, brokers, err := r.destination(ctx, letter)
 	if err != nil {
 		return "", "", err
@@ -246,35 +248,12 @@ func (r *RedrivePlan) deliver(ctx context.Context, letter *Record) (outcome, top
 	if err := r.lock.renew(ctx); err != nil {
 		return "", "", err
 	}
-	response, err := r.client.Send(ctx, to, copyHeader(letter), letter.Body)
-	if err != nil {
+	if _, err := r.client.Send(ctx, to, copyHeader(letter), letter.Body); err != nil {
 		return "", "", err
-	}
-	if !r.ToTopic {
-		// While a group holds queue locks, a broker diverts its retries to the dead letter queue
-		// and reports success (SendMessageProcessor.handleRetryAndDLQ).
-		// peregrine shows a record only under its own topic, so this finds just a diverted one.
-		// Apache RocketMQ shows either.
-		stored, err := r.client.view(ctx, to.Broker, wire.DLQPrefix+r.group, response.MsgID)
-		if err != nil {
-			return "", "", err
-		}
-		if stored != nil && string(stored.Topic) != to.Topic {
-			return outcomeReturned, string(stored.Topic), nil
-		}
 	}
 	r.sent++
 	return "sent", to.Topic, nil
 }
-
-// StaleProperties describe a letter's earlier deliveries. On a copy they would delay it, make it a
-// half message or spoil its checksum. So would those that start with TIMER_.
-var StaleProperties = []string{message.PropertyDelay, message.PropertyWait, message.PropertyRealTopic, message.PropertyRealQueueID,
-	message.PropertyTransactionPrepared, message.PropertyTransactionCheckTimes, message.PropertyTranPreparedQueueOffset,
-	message.PropertyReconsumeTime, message.PropertyMaxReconsumeTimes, message.PropertyConsumeStartTime, message.PropertyPopCK,
-	message.PropertyFirstPopTime, message.PropertyStartDeliverTime, message.PropertyTimerEngine, message.PropertyCRC32,
-	message.PropertyInnerMultiDispatch, message.PropertyInnerMultiQueueOffset, message.PropertyMinOffset, message.PropertyMaxOffset,
-	message.PropertyUniqKey, message.PropertyRedrivenFrom}
 
 // copyHeader describes the copy of a letter, whose body stays compressed.
 func copyHeader(letter *Record) wire.SendMessageHeader {
@@ -285,7 +264,8 @@ func copyHeader(letter *Record) wire.SendMessageHeader {
 		if !ok {
 			break
 		}
-		if !slices.Contains(StaleProperties, string(name)) && !strings.HasPrefix(string(name), "TIMER_") {
+		isReplaced := string(name) == message.PropertyUniqKey || string(name) == message.PropertyRedrivenFrom
+		if !isReplaced && !message.IsStaleProperty(name) {
 			text = message.AppendProperty(text, name, value)
 		}
 	}

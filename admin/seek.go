@@ -14,6 +14,8 @@ type SeekOptions struct {
 	To     Position
 	Queue  int32 // an id, or AllQueues
 	DryRun bool  // the plan will not be applied, so the group may be online on any broker
+	// OnlyRetries leaves the offsets in the topics as they are. To must be the end.
+	OnlyRetries bool
 }
 
 // Move is a change of one offset.
@@ -30,16 +32,7 @@ type Move struct {
 }
 
 func (c *Client) planMoves(ctx context.Context, brokers []Server, group string, list []string, o *SeekOptions) (moves []Move, err error) {
-	if len(list) == 0 {
-		rows, err := c.Lag(ctx, brokers, group)
-		if err != nil {
-			return nil, err
-		}
-		if list = topicsIn(rows); len(list) == 0 {
-			return nil, fmt.Errorf("group %s has no offsets yet; name a topic", group)
-		}
-	}
-	for _, topic := range slices.Compact(slices.Sorted(slices.Values(list))) {
+	for _, topic := range list {
 		queues, err := c.ReadQueues(ctx, topic, o.Queue)
 		if err != nil {
 			return nil, err
@@ -73,10 +66,13 @@ type SeekPlan struct {
 	// Moves and Effect, such as "skip 2 messages and repeat 0", are empty for a lite group.
 	Moves  []Move
 	Effect string
+	// Remaining says how many retries the group will still get, and how to skip them. It may be "".
+	Remaining string
 
 	client *Client
 	group  string
 	resets map[Server]bool // it has useServerSideResetOffset
+	skips  []string        // the topics of its SKIP_RETRIES requests
 	lite   *wire.ResetOffsetRequestHeader
 }
 
@@ -92,13 +88,113 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 		return p, p.planLite(parent, o)
 	}
 
-	p.Moves, err = c.planMoves(ctx, brokers, group, topics, o)
+	if o.OnlyRetries && !o.skipsAll() {
+		return nil, Usagef("retries can only be skipped all at once; pass --to end, without --queue")
+	}
+	rows, err := c.Lag(ctx, brokers, group)
 	if err != nil {
 		return nil, err
 	}
-	p.Effect = effectOf(p.Moves)
+	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	if len(topics) == 0 {
+		topics = topicsIn(rows)
+	}
+	if len(topics) == 0 && !o.OnlyRetries {
+		return nil, fmt.Errorf("group %s has no offsets yet; name a topic", group)
+	}
+	if !o.OnlyRetries {
+		p.Moves, err = c.planMoves(ctx, brokers, group, topics, o)
+		if err != nil {
+			return nil, err
+		}
+		p.Effect = effectOf(p.Moves)
+	}
+	if err := p.planRetries(ctx, rows, topics, o); err != nil {
+		return nil, err
+	}
 	p.Action = fmt.Sprintf("make group %s %s", group, p.Effect)
 	return p, p.chooseRequests(ctx, o)
+}
+
+// skipsAll reports whether the group is to pass over all that its topics have.
+func (o *SeekOptions) skipsAll() bool {
+	return o.To.fromEnd && o.To.offset == 0 && o.To.time.IsZero() && o.Queue == AllQueues
+}
+
+// planRetries skips the retries together with a backlog, which is most often skipped because its
+// messages fail. No other position says which retries are meant, so those stay.
+func (p *SeekPlan) planRetries(ctx context.Context, rows []QueueLag, topics []string, o *SeekOptions) error {
+	scheduled, canSkip, err := p.client.ScheduledRetries(ctx, p.Brokers, p.group)
+	if err != nil {
+		return err
+	}
+	pullTopic := wire.RetryPrefix + p.group
+	popped, pulled := int64(0), scheduled.Count
+	for _, row := range rows {
+		topic, retry := wire.PopBaseTopic(p.group, row.Topic)
+		if retry > 0 && slices.Contains(topics, topic) {
+			popped += row.Lag
+		} else if row.Topic == pullTopic {
+			pulled += row.Lag
+		}
+	}
+
+	skipped, remaining := int64(0), popped+pulled
+	if o.skipsAll() && canSkip {
+		p.skips = slices.Clone(topics)
+		skipped = popped
+		// Push consumers have one retry topic for all their topics.
+		hasOtherTopics := slices.ContainsFunc(topicsIn(rows), func(topic string) bool { return !slices.Contains(topics, topic) })
+		if !hasOtherTopics || slices.Contains(topics, pullTopic) {
+			p.skips = append(p.skips, pullTopic)
+			skipped += pulled
+		}
+		remaining -= skipped
+	}
+	switch {
+	case o.OnlyRetries && !canSkip:
+		return fmt.Errorf("a broker of group %s cannot skip retries, as Apache RocketMQ cannot; name its retry topics instead", p.group)
+	case o.OnlyRetries:
+		p.Effect = "skip " + countRetries(skipped, scheduled.More)
+	case skipped > 0:
+		p.Effect += ", and skip " + countRetries(skipped, scheduled.More)
+	}
+	if remaining > 0 {
+		p.Remaining = fmt.Sprintf(`group %s keeps %s; skip them with "peregrine group seek %[1]s --to end --only-retries"`,
+			p.group, countRetries(remaining, scheduled.More))
+	}
+	return nil
+}
+
+func countRetries(n int64, mayBeMore bool) string {
+	text := fmt.Sprintf("%d retries", n)
+	if n == 1 {
+		text = "1 retry"
+	}
+	if mayBeMore {
+		return "at least " + text
+	}
+	return text
+}
+
+// ScheduledRetries counts what push consumers have sent back and is not due yet, which is no part
+// of the lag. known is false if a broker does not say, as Apache RocketMQ does not.
+func (c *Client) ScheduledRetries(ctx context.Context, brokers []Server, group string) (sum wire.ScheduledRetries, known bool, _ error) {
+	h := wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Topic: wire.RetryPrefix + group, Scheduled: true}
+	known = true
+	for _, b := range brokers {
+		var stats wire.ConsumeStats
+		if err := c.Get(ctx, b, wire.RequestGetConsumeStats, h, &stats); err != nil {
+			return sum, false, err
+		}
+		if stats.Scheduled == nil {
+			known = false
+			continue
+		}
+		sum.Count += stats.Scheduled.Count
+		sum.More = sum.More || stats.Scheduled.More
+	}
+	return sum, known, nil
 }
 
 // planLite is for a lite group, which has an offset in each lite topic and none in a queue.
@@ -106,6 +202,8 @@ func (p *SeekPlan) planLite(parent string, o *SeekOptions) error {
 	p.lite = &wire.ResetOffsetRequestHeader{Topic: parent, Group: p.group, IsForce: true}
 	namesOffset := o.To.time.IsZero() && o.To.offset != 0
 	switch {
+	case o.OnlyRetries:
+		return Usagef("group %s consumes lite topics, in which a failed message is repeated in its place; it has no retries to skip", p.group)
 	case o.DryRun || o.Queue != AllQueues || namesOffset:
 		return Usagef("group %s consumes lite topics; move it to beginning, end or a time, without --queue and --dry-run", p.group)
 	case !o.To.time.IsZero():
@@ -168,6 +266,14 @@ func (p *SeekPlan) Apply(ctx context.Context) error {
 			return fmt.Errorf("after %d of %s: %w", i, plural.Count(len(p.Moves), "queue"), err)
 		}
 		p.Moves[i].Applied = true
+	}
+
+	// The retries come last, since a message of the backlog could fail until it was skipped.
+	for _, topic := range p.skips {
+		h := wire.TopicGroupRequestHeader{Topic: topic, Group: p.group}
+		if err := p.client.CallAll(ctx, p.Brokers, wire.RequestSkipRetries, h, nil); err != nil {
+			return fmt.Errorf("skipping the retries of topic %s: %w", topic, err)
+		}
 	}
 	return nil
 }

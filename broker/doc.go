@@ -83,6 +83,7 @@
 //   - idempotence (1 on a master): releases expired entries.
 //   - lite expiry, deletions (1 each on a master): delete expired lite topics; finish the deletions
 //     of topics and groups.
+//   - stranded retries (1 on a master): moves them to the retry topic that their group reads.
 //   - POP retry (up to 4 at work): copy expired messages to their retry topics.
 //   - transaction checker, op writer (1 each): check open half messages, after reading those in the
 //     tier; record ended ones.

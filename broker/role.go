@@ -148,6 +148,9 @@ func (b *Broker) roleServices() []roleService {
 		name:  "deletions",
 		start: func(int32) { b.scheduler.Go(b.finishDeletions) },
 	}, {
+		name:  "stranded retries",
+		start: func(int32) { b.scheduler.Go(b.redelivery.Run) },
+	}, {
 		name:    "lite topics",
 		recover: b.leadLite,
 		start:   func(int32) { b.scheduler.Go(b.lite.RunExpiry) },

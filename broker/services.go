@@ -9,12 +9,14 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
+	"peregrine/broker/redelivery"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/deletion"
 	"peregrine/broker/tables/shared"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/budget"
+	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -30,6 +32,7 @@ type services struct {
 	delays       *delay.Service
 	timers       *timer.Service
 	transactions *transaction.Service
+	redelivery   *redelivery.Service
 	deletions    *deletion.Service
 	catalog      *shared.Service // nil without a controller
 
@@ -56,6 +59,7 @@ func (b *Broker) openServices() (err error) {
 		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: b.produce, Logger: b.logger, Now: b.store.Now,
 		Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues, VersionStep: cfg.DelayOffsetUpdateVersionStep,
 		PersistInterval: time.Duration(cfg.FlushDelayOffsetInterval) * time.Millisecond, Journal: journal,
+		IsSkipped: b.isSkipped,
 		// A slave's offsets are a copy that lags behind its log, as they would after a crash.
 		Crashed: !b.store.Recovery().Clean || cfg.StartsAsSlave(),
 	})
@@ -84,6 +88,11 @@ func (b *Broker) openServices() (err error) {
 		FS: b.fs, Lost: b.losses.count, Pops: b.pops, Writes: b.writes,
 	})
 	b.pops.ServeLite(b.lite)
+	b.redelivery = redelivery.New(redelivery.Options{
+		Config: b.live, Store: b.store, Produce: b.produce, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
+		Pops: b.pops, Delays: b.delays, Light: b.light, Logger: b.logger, IndexLag: b.engine.IndexLag,
+		IsMaster: func() bool { return b.role.IsMaster() },
+	})
 	b.deletions = deletion.New(deletion.Options{
 		Log: b.state, Store: b.store, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops,
 		Stats: b.stats, Lite: b.lite, ClearsRetryTopics: cfg.ClearRetryTopicWhenDeleteTopic,
@@ -97,6 +106,11 @@ func (b *Broker) openServices() (err error) {
 	b.watchState()
 	b.state.Attach(b.journal(nil))
 	return nil
+}
+
+// isSkipped lets the delay service ask a service that is opened after it.
+func (b *Broker) isSkipped(topic []byte, level message.QueueID, offset message.QueueOffset) bool {
+	return b.redelivery.IsSkipped(topic, level, offset)
 }
 
 // journal returns the log, for a reader that must not get ahead of some tables.

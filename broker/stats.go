@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
+	"peregrine/broker/redelivery"
 	"peregrine/broker/replica/ha"
 	"peregrine/broker/state/snapshots"
 	"peregrine/broker/stats"
@@ -73,6 +74,7 @@ type Stats struct {
 	Delays       delay.Stats
 	Timers       timer.Stats
 	Pops         pop.Stats
+	Redelivery   redelivery.Stats
 	Lite         lite.Stats
 	Transactions transaction.Stats
 	DeadLetters  uint64 `metric:"dead_letters_total" help:"messages moved to a dead-letter queue"`
@@ -119,6 +121,7 @@ func (b *Broker) Stats() Stats {
 	s.Delays = b.delays.Stats()
 	s.Timers = b.timers.Stats()
 	s.Pops = b.pops.Stats()
+	s.Redelivery = b.redelivery.Stats()
 	s.Lite = b.lite.Stats()
 	s.SkippedUnits = b.fetch.SkippedUnits()
 	produced := b.produce.Stats()

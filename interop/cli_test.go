@@ -310,7 +310,8 @@ func cliGroups(c commandLine) {
 	c.is("group lag workers", "lag", "")
 }
 
-func cliDeadLetters(c commandLine) {
+// cliMakeLetters gives the group post the dead letters a to e, and returns their ids.
+func cliMakeLetters(c commandLine) []string {
 	c.createTopic("mail", 1)
 	c.ok("group create post")
 	out, peer := c.ok("produce mail a b c d e -t tag --json"), c.connect()
@@ -323,33 +324,20 @@ func cliDeadLetters(c commandLine) {
 			DelayLevel: -1, MaxReconsumeTimes: new(int32(16))}, nil)
 	}
 	c.becomes("dlq list", "group,pending,total", "post,5,5")
-	c.fails("dlq redrive post --yes", "--to-topic") // no consumer would receive the copies
+	return ids
+}
 
-	member := c.join("post", "mail", "%RETRY%post")
-	c.becomes("consume %RETRY%post", "body", "")
-	c.fails("dlq redrive post", "deliver 5 dead letters")
-	c.is("dlq redrive post -c 1 --dry-run", "outcome", "would-send")
-	c.fails("dlq redrive post --yes --id "+ids[0]+" --id other", `no pending dead letter "other"`)
+// cliDeadLetters covers what Apache RocketMQ can do too.
+func cliDeadLetters(c commandLine) {
+	ids, peer := cliMakeLetters(c), c.connect()
+	c.fails("dlq redrive post --to-topic", "deliver 5 dead letters")
+	c.fails("dlq redrive post --to-topic --yes --id "+ids[0]+" --id other", `no pending dead letter "other"`)
 	lock := wire.LockBatchBody{ClientID: "other", ConsumerGroup: "PEREGRINE_REDRIVE",
 		MQSet: []wire.MessageQueue{{BrokerName: c.fields(c.ok("cluster --json"), "broker"), Topic: "%DLQ%post"}}}
 	c.request(peer, wire.RequestLockBatchMQ, nil, wire.EncodeBody(lock))
-	c.fails("dlq redrive post --yes", "another redrive")
+	c.fails("dlq redrive post --to-topic --yes", "another redrive")
 	c.request(peer, wire.RequestUnlockBatchMQ, nil, wire.EncodeBody(lock))
-
-	c.is("dlq redrive post --yes --id "+ids[1], "outcome", "sent")
-	c.is("dlq list post", "body", "a b c d e")
-	c.becomes("message id %RETRY%post "+ids[1], "body", "b")
-	c.is("dlq redrive post --yes -c 2", "outcome", "sent already-sent")
-	c.is("dlq list post", "body", "c d e")
-
-	// The commits are lost, as if the command or the broker had been killed.
-	c.becomes("message id %RETRY%post "+ids[0], "body", "a")
-	c.ok("group seek PEREGRINE_REDRIVE %DLQ%post --to beginning --yes")
-	c.is("dlq redrive post --yes -c 3", "outcome", "already-sent already-sent sent")
-	c.becomes("consume %RETRY%post", "body,tag,reconsumeTimes", "b,tag,0 a,tag,0 c,tag,0")
-	if copies := c.ok("consume %RETRY%post --json"); strings.Count(copies, `"RETRY_TOPIC":"mail"`) != 3 {
-		c.Errorf("consumers would not recognize the topic: %s", copies)
-	}
+	c.is("dlq skip post -c 3 --yes", "id", strings.Join(ids[:3], " "))
 
 	// A failed send leaves the letter pending.
 	c.ok("topic update mail --perm r")
@@ -364,15 +352,10 @@ func cliDeadLetters(c commandLine) {
 	c.ok("topic update mail --perm rw")
 	c.becomes("dlq redrive post --to-topic --dry-run", "to", "mail mail")
 
-	// An orderly consumer holds a lock, so the broker turns the copy into a new dead letter.
-	lock.ConsumerGroup = "post"
-	c.request(member, wire.RequestLockBatchMQ, nil, wire.EncodeBody(lock))
-	c.fails("dlq redrive post --yes", "consumes in order")
-	c.becomes("dlq list post", "body", "e d")
+	c.is("dlq redrive post --to-topic --yes -c 1", "outcome", "sent")
 	c.is("dlq skip post -c 1 --yes", "id", ids[4])
-	c.is("dlq redrive post --to-topic --yes", "outcome", "sent")
 	c.becomes("consume mail", "body", "a b c d e d")
-	c.is("dlq list", "pending,total", "0,6")
+	c.is("dlq list", "pending,total", "0,5")
 	c.is("dlq redrive post --to-topic --yes --again -c 1", "id,outcome", ids[0]+",sent")
 	c.is("dlq list post", "body", "")
 }

@@ -72,7 +72,7 @@ func TestAnotherModuleEmbedsTheBroker(t *testing.T) {
 func TestLiteTopicsOnFirstUse(t *testing.T) {
 	t.Parallel()
 	for _, first := range []string{"producer", "consumer"} {
-		r := &liteRun{t: t, answers: make(chan string, 1), sent: map[string][]string{}, got: map[string][]string{}}
+		r := &consumerRun{t: t, answers: make(chan string, 1), sent: map[string][]string{}, got: map[string][]string{}}
 		r.connect(launchDev(t))
 		if first == "producer" {
 			r.send("a", "early")

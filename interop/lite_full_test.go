@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// liteRun drives the lite consumers of the Java SDK; see Lite.java.
-type liteRun struct {
+// consumerRun drives Java consumers through their standard input; see Lite.java and Retries.java.
+type consumerRun struct {
 	t       *testing.T
 	admin   func(line string) string
 	process *Process
@@ -29,9 +29,15 @@ type liteRun struct {
 
 var liteGroups = map[string]string{"shared": "model=Shared", "exclusive": "model=Exclusive", "wildcard": "wildcard=true"}
 
-func newLiteRun(t *testing.T, nameServers string, kinds ...string) *liteRun {
-	r := &liteRun{t: t, kinds: kinds, answers: make(chan string, 1), sent: map[string][]string{}, got: map[string][]string{}}
+func newConsumerRun(t *testing.T, nameServers string) *consumerRun {
+	r := &consumerRun{t: t, answers: make(chan string, 1), sent: map[string][]string{}, got: map[string][]string{}}
 	r.admin = func(line string) string { return adminOf(t, nameServers)(strings.Fields(line)...) }
+	return r
+}
+
+func newLiteRun(t *testing.T, nameServers string, kinds ...string) *consumerRun {
+	r := newConsumerRun(t, nameServers)
+	r.kinds = kinds
 	r.admin("topic create parent --type LITE --queues 2")
 	for name, attribute := range liteGroups {
 		r.admin("group create " + name + " --orderly --retries 1 --attribute lite.bind.topic=parent --attribute lite.sub." + attribute)
@@ -39,7 +45,7 @@ func newLiteRun(t *testing.T, nameServers string, kinds ...string) *liteRun {
 	return r
 }
 
-func (r *liteRun) note(line []byte) {
+func (r *consumerRun) note(line []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch w := strings.Split(string(line), " "); w[0] {
@@ -53,7 +59,7 @@ func (r *liteRun) note(line []byte) {
 }
 
 // do repeats a command until it succeeds, and returns its result.
-func (r *liteRun) do(format string, args ...any) (result string) {
+func (r *consumerRun) do(format string, args ...any) (result string) {
 	r.t.Helper()
 	line := fmt.Sprintf(format, args...)
 	await(r.t, line, func() error {
@@ -68,10 +74,13 @@ func (r *liteRun) do(format string, args ...any) (result string) {
 	return result[len("ok "):]
 }
 
-func (r *liteRun) connect(endpoint string) {
+func (r *consumerRun) connect(endpoint string) {
+	r.launch(need(r.t, "sdk", bed.tools.SDKClassPath), "peregrine.interop.Lite", endpoint)
+}
+
+func (r *consumerRun) launch(classPath string, arguments ...string) {
 	dir := r.t.TempDir()
-	line := append(shortLivedJVM("512m"), "-Duser.home="+dir, "-cp", need(r.t, "sdk", bed.tools.SDKClassPath),
-		"peregrine.interop.Lite", endpoint)
+	line := slices.Concat(shortLivedJVM("512m"), []string{"-Duser.home=" + dir, "-cp", classPath}, arguments)
 	var err error
 	r.process, err = StartProcess("lite", filepath.Join(dir, "client.log"), command(dir, "java", line...), r.note)
 	must(r.t, err)
@@ -80,7 +89,7 @@ func (r *liteRun) connect(endpoint string) {
 
 // start gives each group two members. In "shared" both subscribe to b. In "exclusive" each takes a
 // lite topic from the other.
-func (r *liteRun) start(endpoint string) {
+func (r *consumerRun) start(endpoint string) {
 	r.connect(endpoint)
 	for group := range liteGroups {
 		for i, kind := range r.kinds {
@@ -97,7 +106,7 @@ func (r *liteRun) start(endpoint string) {
 	})
 }
 
-func (r *liteRun) send(name string, bodies ...string) {
+func (r *consumerRun) send(name string, bodies ...string) {
 	for _, body := range bodies {
 		r.do("send %s %s", name, body)
 		r.sent[name] = append(r.sent[name], body)
@@ -106,7 +115,7 @@ func (r *liteRun) send(name string, bodies ...string) {
 
 // round sends to all lite topics, and waits until everyone has exactly its own, in order. After a
 // fault, messages may be repeated.
-func (r *liteRun) round(prefix string, afterFault bool) {
+func (r *consumerRun) round(prefix string, afterFault bool) {
 	r.t.Helper()
 	const all = "abcdefgh"
 	for _, name := range all {
@@ -125,7 +134,7 @@ func (r *liteRun) round(prefix string, afterFault bool) {
 	r.expect("shared1 a", false)
 }
 
-func (r *liteRun) expect(key string, mayRepeat bool, want ...string) {
+func (r *consumerRun) expect(key string, mayRepeat bool, want ...string) {
 	r.t.Helper()
 	await(r.t, key, func() error {
 		r.mu.Lock()
@@ -141,7 +150,7 @@ func (r *liteRun) expect(key string, mayRepeat bool, want ...string) {
 }
 
 // failures covers a dead letter, a suspension and an offset option.
-func (r *liteRun) failures() {
+func (r *consumerRun) failures() {
 	r.do("subscribe shared0 retry")
 	r.send("retry", "bad", "later", "last")
 	r.expect("shared retry", false, "bad", "bad", "later", "later", "last")
@@ -150,7 +159,21 @@ func (r *liteRun) failures() {
 	r.expect("shared tail", false, "new")
 }
 
-func (r *liteRun) expectOutput(line, want string) {
+// redrive follows failures. The wildcard group shares the lite topic, and passes over the copy.
+func (r *consumerRun) redrive() {
+	r.expectOutput("dlq list", "shared 1 1")
+	r.admin("dlq redrive shared --yes")
+	r.expect("shared retry", false, "bad", "bad", "later", "later", "last", "bad", "bad")
+	r.send("retry", "end")
+	r.expect("wildcard retry", true, "bad", "later", "last", "end")
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if got := r.got["wildcard retry"]; slices.Contains(got[slices.Index(got, "last"):], "bad") {
+		r.t.Errorf("another group gets the redriven letter: %v", got)
+	}
+}
+
+func (r *consumerRun) expectOutput(line, want string) {
 	r.t.Helper()
 	await(r.t, line, func() error {
 		out := r.admin(line)
@@ -182,6 +205,7 @@ func TestLiteTopicsAcrossARestart(t *testing.T) {
 	mqadmin("consumerConnection -g shared", "parent")
 	r.admin("group seek idle --to end --yes")
 	r.expectOutput("group lag idle", "total lag: 0")
+	r.redrive()
 
 	must(t, broker.Stop(syscall.SIGKILL))
 	must(t, broker.Start())
@@ -260,4 +284,5 @@ func TestLiteTopicsBehindApachesProxy(t *testing.T) {
 	r.start(apache.GRPCAddr())
 	r.round("m", false)
 	r.failures()
+	r.redrive()
 }

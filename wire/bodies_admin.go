@@ -178,6 +178,8 @@ type TopicOffset struct {
 type ConsumeStats struct {
 	ConsumeTPS  float64                        `json:"consumeTps"`
 	OffsetTable map[MessageQueue]OffsetWrapper `json:"offsetTable"`
+	// Scheduled is peregrine's own field, and is set only on request.
+	Scheduled *ScheduledRetries `json:"scheduledRetries,omitempty"`
 }
 
 // OffsetWrapper is a group's progress in a queue (admin.OffsetWrapper). LastTimestamp is the store

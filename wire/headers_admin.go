@@ -30,6 +30,8 @@ type GetConsumeStatsRequestHeader struct {
 	// Deliverable is peregrine's own field. It asks for the offsets at which the group will
 	// continue, so that the lag counts no message that has expired.
 	Deliverable bool `wire:"deliverable,omitempty"`
+	// Scheduled is peregrine's own too. It asks for ConsumeStats.Scheduled, which is slow to count.
+	Scheduled bool `wire:"scheduled,omitempty"`
 }
 
 // GetBrokerConsumeStatsRequestHeader is the header of GET_BROKER_CONSUME_STATS (317).

@@ -237,6 +237,11 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 		return l.drop(u, ErrNoDestination)
 	}
 
+	if l.s.isSkipped(record.Topic, l.id, l.next) {
+		l.advance(l.next + 1)
+		return nil
+	}
+
 	// The topic must not be deleted between Deliver's check and its append.
 	defer l.s.opts.Store.HoldDeletions()()
 	m := &l.batch[0]

@@ -30,6 +30,7 @@
 //
 // An ordered pop is the exception, since a copy would lose its place. Its deliveries, the queue's
 // batch, block the queue until they are due, and search.repeat then delivers them again in place.
+// It still reads the retry topic, in the same way, for what others have put there.
 //
 // # How a pop is retried after a crash
 //
@@ -66,6 +67,7 @@
 //	entry.go, commit.go, apply.go        logging and applying a change
 //	snapshot.go, replay.go, recover.go   restarts and slaves
 //	follow.go, admin.go                  offsets that others commit, resets and deletions
+//	unread.go                            retries of a group that no longer pops
 //	retain.go, copies.go                 what retention must keep, and moving that out of its way
 //	kinds.go                             light queues, batch records, compaction and the tier
 //	lite.go                              the seam for lite topics

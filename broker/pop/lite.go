@@ -211,6 +211,10 @@ func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store
 	if got != taken {
 		return got
 	}
+	if isForOtherGroup(&m.View, p.r.Group) {
+		p.res.dropLast()
+		return skipped
+	}
 	m.Handle = Handle{Ordered: true, Offset: offset}
 	m.ReconsumeTimes = addCounts(m.View.ReconsumeTimes, history.Count)
 	if p.r.AttemptsMax == 0 || m.ReconsumeTimes < p.r.AttemptsMax {
@@ -229,6 +233,16 @@ func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store
 	}
 	p.countDeadLetter(len(m.Record))
 	return skipped
+}
+
+// isForOtherGroup reports whether v is delivered again to one of the groups that share its lite
+// topic, and that is not this one.
+func isForOtherGroup(v *message.View, group string) bool {
+	if string(v.Topic) != message.LiteRedeliveryTopic {
+		return false
+	}
+	owner, _ := message.GetProperty(v.Properties, message.PropertyOriginGroup)
+	return string(owner) != group
 }
 
 // Undo takes the last n messages out of the result.

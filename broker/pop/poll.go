@@ -244,7 +244,7 @@ func (s *Service) Park(p *Poll) *wire.Error {
 		p.sideWait = startSideWait(p.Waker, last.unread.fetched)
 		s.PassOn(p)
 	default:
-		p.waiter = waiter{id: p.QueueID, ordered: p.Ordered, waker: p.Waker}
+		p.waiter = waiter{id: p.QueueID, waker: p.Waker}
 		last.waits.park(&p.waiter)
 		if !s.isMaster() || s.stopping.Load() { // WakeAll has come too early for this pop
 			last.waits.wakeAll()

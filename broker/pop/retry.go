@@ -144,6 +144,10 @@ func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
 	last := max(min(queues, target.Config().ReadQueueNums)-1, 0)
 	retry.QueueID = min(d.queue.id, message.QueueID(last))
 	r.retries = append(r.retries, retry)
+
+	// The group may have stopped, and then no pop gives it the offset by which the copy counts as
+	// lag.
+	r.sub.s.o.Offsets.CommitIfNone(retry.Account, r.sub.groupName, target.NameBytes(), retry.QueueID)
 	return nil
 }
 

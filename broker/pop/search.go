@@ -272,7 +272,10 @@ func (p *search) collect() *wire.Error {
 	start, retriesFirst := p.readOrder()
 	order := topicFirst
 	if r.Ordered {
-		order = order[:1] // ordered messages are repeated in place, not through a retry topic
+		// Its own failures are repeated in place. The retry topics have dead letters that were
+		// given back, and what failed before the group became ordered. Both are older than the
+		// rest.
+		order = topicLast
 	} else if p.sub.s.o.Store.IntN(100) < retriesFirst {
 		order = topicLast // or a backlog in the topic would starve the retries
 	}
@@ -293,7 +296,7 @@ func (p *search) collect() *wire.Error {
 func (p *search) repeatAttempt() *wire.Error {
 	r := p.r
 	for q := range p.sub.eachQueue {
-		isRequested := r.QueueID == AnyQueue || r.QueueID == q.id
+		isRequested := r.QueueID == AnyQueue || r.QueueID == q.id || q.retry != 0
 		if q.attempt == r.AttemptID && isRequested && !p.done() {
 			if err := p.repeat(q, false); err != nil {
 				return err

@@ -36,19 +36,15 @@ type waitList struct {
 // waiter is a held pop.
 type waiter struct {
 	id      message.QueueID
-	ordered bool
 	waker   Waker
 	counted bool // in waitList.held
 	element linked.Element[*waiter]
 }
 
 // reads reports whether the pop would read a queue. Its queue id applies only to the topic itself.
-// Retries are for any pop that is not ordered.
+// Retries are for any pop.
 func (w *waiter) reads(retry uint8, id message.QueueID) bool {
-	if retry != 0 {
-		return !w.ordered
-	}
-	return w.id == AnyQueue || w.id == id
+	return retry != 0 || w.id == AnyQueue || w.id == id
 }
 
 // mark notes that a queue is ready, and wakes one pop that reads it.
@@ -84,7 +80,7 @@ func (l *waitList) take(retry uint8, id message.QueueID, start int) message.Queu
 
 // offers reports whether a queue is ready that w reads.
 func (l *waitList) offers(w *waiter) bool {
-	if !w.ordered && l.ready[1].count+l.ready[2].count > 0 {
+	if l.ready[1].count+l.ready[2].count > 0 {
 		return true
 	}
 	if w.id == AnyQueue {

@@ -230,8 +230,12 @@ func (s *Service) lightQueuesOf(m *store.Message) (names [][]byte) {
 	set := s.settings.Load()
 	// Beside a lite topic, INNER_MULTI_DISPATCH has not been authorized.
 	if name, ok := message.GetProperty(m.Properties, message.PropertyLiteTopic); ok {
-		if parent := s.topics.Lookup(m.Topic); parent != nil && parent.IsLiteParent() {
-			names = liteQueues(m.Topic, name)
+		parentName := m.Topic
+		if string(m.Topic) == message.LiteRedeliveryTopic {
+			parentName, _ = message.GetProperty(m.Properties, message.PropertyRealTopic)
+		}
+		if parent := s.topics.Lookup(parentName); parent != nil && parent.IsLiteParent() {
+			names = liteQueues(parentName, name)
 		}
 	} else if set.EnableLmq && set.EnableMultiDispatch {
 		names, _ = light.Names(m.Properties)

@@ -100,15 +100,7 @@ var errLongProperties = fmt.Errorf("the properties have more than %d bytes", mes
 // isDeliveryProperty reports whether a property is about the message's way through the broker. On
 // an imported message it would cause a delay, and so change the order, or a half message.
 func isDeliveryProperty(name string) bool {
-	switch name {
-	case message.PropertyUniqKey, message.PropertyRedrivenFrom:
-		return false
-	case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs, message.PropertyTimerOutMs,
-		message.PropertyTimerEnqueueMs, message.PropertyTimerDequeueMs, message.PropertyTimerRollTimes, message.PropertyTimerRollLabel,
-		message.PropertyTimerDelayLevel, message.PropertyTimerDelUniqKey, message.PropertyInnerNum, message.PropertyInnerBase:
-		return true
-	}
-	return slices.Contains(admin.StaleProperties, name)
+	return name == message.PropertyInnerNum || name == message.PropertyInnerBase || message.IsStaleProperty([]byte(name))
 }
 
 // isText reports whether body is readable as a JSON string, where no byte then takes more than two.

@@ -62,6 +62,10 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	scheduled, _, err := a.ScheduledRetries(ctx, brokers, args[0])
+	if err != nil {
+		return err
+	}
 	if err := a.warnOfAbsent(ctx); err != nil {
 		return err
 	}
@@ -75,6 +79,11 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 		a.out.Line("total lag: %d", total)
 	} else if !a.json {
 		a.note("group %s has no offsets: it has not consumed yet, or it broadcasts", args[0])
+	}
+	if scheduled.More {
+		a.out.Line("retries that are not due yet: at least %d", scheduled.Count)
+	} else if scheduled.Count > 0 {
+		a.out.Line("retries that are not due yet: %d", scheduled.Count)
 	}
 	return nil
 }

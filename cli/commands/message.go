@@ -11,11 +11,12 @@ import (
 )
 
 func (a *app) messageCommand() *cobra.Command {
-	return parent("message", "Look up messages, their history, timers and transactions",
+	return parent("message", "Look up messages, their history, timers and transactions; deliver one again",
 		a.command("key TOPIC KEY", "Show the newest messages with a key", a.messagesByKey),
 		a.command("id TOPIC ID", "Show the message with an id or offset id", a.messagesByID),
 		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset),
 		a.command("history TOPIC ID", "Show which groups have passed a message, and its retries and traces", a.messageHistory),
+		a.destructive(a.command("redeliver TOPIC ID GROUP", "Deliver a message again, to one group", a.redeliverMessage)),
 		a.timersCommand(), a.transactionsCommand())
 }
 
@@ -37,6 +38,29 @@ func (a *app) messagesByID(ctx context.Context, args []string) error {
 		return err
 	}
 	return a.printFound(records, fmt.Sprintf("topic %s has no message with the id %q", args[0], args[1]))
+}
+
+func (a *app) redeliverMessage(ctx context.Context, args []string) error {
+	topic, id := args[0], args[1]
+	group := args[2]
+	records, err := a.FindByID(ctx, topic, id)
+	if err != nil {
+		return err
+	}
+	if len(records) == 0 {
+		return a.printFound(nil, fmt.Sprintf("topic %s has no message with the id %q", topic, id))
+	}
+	if err := a.confirm("deliver message %s to group %s again", id, group); err != nil {
+		return err
+	}
+
+	// A producer that has retried its send has stored the same message several times.
+	m := records[len(records)-1]
+	if err := a.Redeliver(ctx, group, m); err != nil {
+		return err
+	}
+	a.done("redelivered", "message", id, []admin.Server{m.Broker})
+	return nil
 }
 
 func (a *app) printFound(records []*admin.Record, missing string) error {

@@ -13,12 +13,12 @@ func (a *app) redriveCommand() *cobra.Command {
 	cmd := a.command("redrive GROUP", "Deliver the pending dead letters of a group again", func(ctx context.Context, args []string) error {
 		return a.redriveLetters(ctx, args[0], o)
 	})
-	cmd.Long = "Copy the pending dead letters of a group to its retry topic, oldest first, so that only this group\n" +
-		"receives them. A copy keeps the message id and has a fresh retry count.\n\n" +
+	cmd.Long = "Deliver the pending dead letters of a group again, oldest first. Only this group receives them, whichever\n" +
+		"way it consumes. A copy keeps the message id and has a fresh retry count.\n\n" +
 		"A letter stays pending until the broker has acknowledged its copy, and is not sent if the broker's\n" +
 		"index already has a copy. So the command can be run again after any failure."
 	flags := cmd.Flags()
-	flags.BoolVar(&o.ToTopic, "to-topic", false, "send to the source topic, and so to all its groups; for gRPC, pull and orderly consumers")
+	flags.BoolVar(&o.ToTopic, "to-topic", false, "send to the source topic, and so to all its groups")
 	flags.StringArrayVar(&o.Trusted, "trust", nil, "with --to-topic, also send what a consumer only claims to be from `TOPIC`; repeatable")
 	flags.StringArrayVar(&o.IDs, "id", nil, "redrive only the letter with this `ID`; repeatable")
 	flags.Int64VarP(&o.Count, "count", "c", 0, "redrive only the oldest `N` letters")

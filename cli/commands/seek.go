@@ -15,11 +15,12 @@ func (a *app) seekCommand() *cobra.Command {
 		return a.seek(ctx, args[0], args[1:], &o)
 	})
 	cmd.Long = "Move the offsets of a group in the given topics, or in all that it has consumed. Members that are\n" +
-		"online continue at the new offsets.\n\n" + positionHelp
+		"online continue at the new offsets. With --to end, the retries of those topics are skipped too.\n\n" + positionHelp
 	cmd.Example = "  peregrine group seek billing orders --to 2h --dry-run"
 	cmd.Flags().Var(&o.To, "to", "the new position (required)")
 	cmd.Flags().Int32VarP(&o.Queue, "queue", "q", admin.AllQueues, "move only the queue with this `ID`")
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show the new offsets and change nothing")
+	cmd.Flags().BoolVar(&o.OnlyRetries, "only-retries", false, "with --to end, skip the retries and leave the backlog")
 	_ = cmd.MarkFlagRequired("to")
 	return a.destructive(cmd)
 }
@@ -29,8 +30,11 @@ func (a *app) seek(ctx context.Context, group string, topics []string, o *admin.
 	if err != nil {
 		return err
 	}
+	if plan.Remaining != "" {
+		a.note("%s", plan.Remaining)
+	}
 	if o.DryRun {
-		a.out.Moves(plan.Moves)
+		a.printMoves(plan.Moves)
 		a.out.Line("dry run: group %s would %s", group, plan.Effect)
 		return nil
 	}
@@ -46,7 +50,13 @@ func (a *app) seek(ctx context.Context, group string, topics []string, o *admin.
 		a.done("moved", "group", group, plan.Brokers)
 		return nil
 	}
-	a.out.Moves(plan.Moves)
+	a.printMoves(plan.Moves)
 	a.out.Line("group %s will %s", group, plan.Effect)
 	return nil
+}
+
+func (a *app) printMoves(moves []admin.Move) {
+	if len(moves) > 0 {
+		a.out.Moves(moves)
+	}
 }

@@ -97,7 +97,7 @@ var trees = map[string]tree{
 		"delay tables/locks transaction",
 		"idempotence timer",
 		"fetch pop produce internal/brokertest",
-		"front/frontend lite",
+		"front/frontend lite redelivery",
 		"tables/deletion front/grpc monitor front/remoting/relay migrate/slavesync state/snapshots",
 		"tables/shared",
 		"front/gateway front/remoting/processor",

@@ -36,6 +36,9 @@ func IsLightName[Text string | []byte](name Text) bool {
 // record that is waiting for delivery does not, nor does a copy of one that was delivered. Unlike
 // in MixAll.topicAllowsLMQ, that includes half messages and dead letters.
 func FeedsLightQueues(topic []byte) bool {
+	if string(topic) == LiteRedeliveryTopic {
+		return true
+	}
 	for _, prefix := range [...]string{"%RETRY%", "%DLQ%", "rmq_sys_", "RMQ_SYS_TRANS_", "RMQ_SYS_ROCKSDB_TRANS_"} {
 		if len(topic) >= len(prefix) && string(topic[:len(prefix)]) == prefix {
 			return false

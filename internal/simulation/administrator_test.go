@@ -19,7 +19,8 @@ var appSteps = map[string]func(*history, step){
 	"topic": (*history).openTopic, "group": (*history).openGroup, "produce": (*history).produce, "join": (*history).join,
 	"leave": (*history).leave, "break": (*history).breakStep, "rewind": (*history).rewind, "recreate": (*history).recreate,
 	"resize": (*history).resize, "configure": (*history).configure, "commit": (*history).commit, "contend": (*history).contend,
-	"lockmany": (*history).lockMany,
+	"lockmany": (*history).lockMany, "convert": (*history).convert, "redeliver": (*history).redeliver,
+	"skipretries": (*history).skipRetries,
 }
 
 func (h *history) administrator() *app { return h.client("admin") }
@@ -102,7 +103,7 @@ func (h *history) changeTopic(st step, work func(*app, *liveTopic)) {
 // offset, or start at the end.
 func (h *history) recreate(st step) {
 	for _, g := range h.groups {
-		if g.topic.name == livePrefix+st.text("topic") && (!g.pops || g.grpc) {
+		if g.topic.name == livePrefix+st.text("topic") && (!g.pops || g.grpc || !g.converted.IsZero()) {
 			return
 		}
 	}
@@ -155,6 +156,13 @@ func (h *history) openGroup(st step) {
 }
 
 func (a *app) createGroup(g *liveGroup) {
+	a.configureGroup(g)
+	if g.grpc && !g.lite { // it would start at the end
+		a.insist("the reset of "+g.name, func() reply { return a.resetGroup(g) })
+	}
+}
+
+func (a *app) configureGroup(g *liveGroup) {
 	config := wire.NewSubscriptionGroupConfig(g.name)
 	config.ConsumeMessageOrderly = g.ordered
 	config.RetryMaxTimes = int32(g.retries)
@@ -164,9 +172,6 @@ func (a *app) createGroup(g *liveGroup) {
 	a.insist("the creation of "+g.name, func() reply {
 		return a.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(&config))
 	})
-	if g.grpc && !g.lite { // it would start at the end
-		a.insist("the reset of "+g.name, func() reply { return a.resetGroup(g) })
-	}
 }
 
 func (a *app) resetGroup(g *liveGroup) reply {
@@ -188,7 +193,7 @@ func (h *history) rewind(st step) {
 	}
 	a := h.administrator()
 	request := a.resetGroup
-	deletes := st.has("delete") && g.pops && !g.grpc
+	deletes := st.has("delete") && g.pops && !g.grpc && g.converted.IsZero() && g.skips == 0
 	if deletes {
 		request = a.deleteGroup
 		g.wasDeleted = true
@@ -273,7 +278,7 @@ func (a *app) findOwed() (kind, complaint string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(a.groups)) {
 		g := a.groups[name]
-		if g.retries < poison {
+		if g.retries < poison || g.hadDeadLetters {
 			a.readQueue("%DLQ%"+g.name, 0, func(r record, request interval) {
 				g.foundDead(a.read(g.topic, r, interval{}, "the dead letter queue"))
 			})
@@ -304,10 +309,7 @@ func (a *app) closeAll() {
 	for _, name := range slices.Sorted(maps.Keys(a.groups)) {
 		g := a.groups[name]
 		a.insist("the deletion of "+name, func() reply { return a.deleteGroup(g) })
-		for _, topic := range []string{g.retryTopic(), g.retryTopic() + "_" + g.topic.name, g.retryTopic() + "+" + g.topic.name} {
-			a.deleteTopic(topic)
-		}
-		a.deleteTopic("%DLQ%" + name)
+		a.deleteTopic("%DLQ%" + name) // its retry topics have gone with it
 	}
 	for _, name := range slices.Sorted(maps.Keys(a.topics)) {
 		a.deleteTopic(name)

@@ -65,7 +65,9 @@
 //   - An acknowledged message is in its queue once, behind those that were acknowledged before it
 //     was sent. One that was rejected, recalled, rolled back or sent to a deleted topic is nowhere.
 //   - Each group processes it, in order if the group is ordered. It becomes a dead letter only
-//     after as many failures as the group allows.
+//     after as many failures as the group allows. If the group changes its protocol or its
+//     ordering, it still gets what it has failed.
+//   - A group processes it again after an acknowledged redelivery, and no other group does.
 //   - It is not popped while it is invisible or after its ack, except once for each reset.
 //   - When a client learns of a message or of a change, every replica has it, and has synced it if
 //     that is promised. Changes and commits that overlap are all there at the end.
@@ -214,6 +216,7 @@
 //	objects_test.go                    the tier as a map, a directory or a bucket
 //	app_test.go, generateapps_test.go  the connections of an application; seeds with applications
 //	producers_, pullers_, poppers_, administrator_test.go   what applications do
+//	retries_test.go                    groups that change their kind; redeliveries and skips
 //	contention_test.go                 clients that change one table at once
 //	history_, groups_, timing_, leftovers_test.go   the promises that they check
 //	exercise*_test.go                  requests with one right answer, between the faults

@@ -33,6 +33,11 @@ var appWorkload = []choice{
 		g.produce()
 		g.add("rewind group=%s gap=20ms delete=%s", g.among(g.groups), g.maybe(5))
 	}},
+	{2, 0, (*generator).convert},
+	{1, 0, func(g *generator) { g.add("skipretries group=%s", g.oneOf("g0 g1")) }},
+	{3, 0, func(g *generator) {
+		g.add("redeliver group=%s count=%d gap=%s", g.among(g.groups), 1+g.IntN(6), g.oneOf("1ms 200ms"))
+	}},
 	{4, 0, func(g *generator) { g.changeTopic("recreate") }},
 	{1, 0, func(g *generator) { g.changeTopic("resize") }},
 	{2, 0, func(g *generator) { g.add("wait for=%s", g.oneOf("4s 12s 12s 35s")) }},
@@ -175,11 +180,21 @@ func (g *generator) openAll() {
 	g.add("wait for=4s")
 }
 
-func (g *generator) openGroup(name, topic string, hasLiteTopic bool) {
-	kinds := slices.DeleteFunc(slices.Sorted(maps.Keys(groupKinds)), func(kind string) bool {
+// groupKind returns any kind but lite.
+func (g *generator) groupKind() string {
+	return g.among(slices.DeleteFunc(slices.Sorted(maps.Keys(groupKinds)), func(kind string) bool {
 		return groupKinds[kind].lite || groupKinds[kind].grpc && !g.features.has(grpcCalls)
-	})
-	kind := g.among(kinds)
+	}))
+}
+
+// convert changes the kind of a group, other than gz, that has just had messages to fail.
+func (g *generator) convert() {
+	g.overlap((*generator).produce)
+	g.add("convert group=%s kind=%s", g.oneOf("g0 g1"), g.groupKind())
+}
+
+func (g *generator) openGroup(name, topic string, hasLiteTopic bool) {
+	kind := g.groupKind()
 	if hasLiteTopic && topic == "Y" && g.IntN(3) > 0 {
 		kind = "lite"
 	}

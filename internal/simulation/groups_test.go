@@ -54,6 +54,10 @@ type liveGroup struct {
 	resets     []*reset
 	failures   int // of all its messages
 	wasDeleted bool
+	// These are for retries_test.go. converted is the end of the last change of its kind.
+	converted, skipped                          time.Time
+	conversions, skips                          int
+	converting, hadDeadLetters, hasRedeliveries bool
 	// firstReads has the first delivery from each queue, and the first after each reset.
 	firstReads []*attempt
 	locks      map[int]trustedLock // by queue
@@ -81,6 +85,9 @@ type consumption struct {
 	processed time.Time // when the last attempt that succeeded was received
 	dead      bool      // it was seen in the dead letter queue, or was sent there
 	forwarded bool      // a member has sent it there, even if a fault may have undone that
+
+	mayComeAgain bool     // an administrator has asked for a redelivery
+	redelivery   interval // the last such request that has succeeded
 }
 
 // attempt is one delivery of a message to a member.
@@ -139,7 +146,11 @@ func (g *liveGroup) isOwed(m *liveMessage) bool {
 		return false
 	}
 	c := g.of(m)
-	return !c.dead && (c.processed.IsZero() || c.processed.Before(g.lastReset()))
+	mayHaveFailed := m.failures > 0 || len(c.attempts) > 0 || g.hadDoubtSince(m.send.began)
+	if mayHaveFailed && g.mayBeSkipped(m.send.began) {
+		return false
+	}
+	return !c.dead && (c.processed.IsZero() || c.processed.Before(g.lastReset()) || g.owesRedelivery(m))
 }
 
 // lastReset returns the moment since which every message must have come again, or the zero time.
@@ -177,7 +188,8 @@ func (a *app) deliver(next *attempt) *attempt {
 	if !next.isRetry && !g.lite {
 		a.place(m, r.queue, r.offset)
 	}
-	if g.pops && m.isTracked() && !a.mayMove(m) {
+	mayRepeat := g.spansConversion(m) || g.of(m).mayComeAgain
+	if g.pops && m.isTracked() && !a.mayMove(m) && !mayRepeat {
 		g.checkInvisible(next)
 	}
 	g.noteFirstRead(next)
@@ -221,7 +233,7 @@ func (g *liveGroup) checkInvisible(next *attempt) {
 	case len(binding) <= g.resetsSince(m.send.began):
 	case len(binding) == g.resetsSince(m.send.began)+1 && g.mayResetAgain(m):
 		g.allowed[resetAgain.name]++
-	case wasRetried && g.wasDeleted: // its retry topic has outlived its offsets
+	case wasRetried && g.wasDeleted: // its members have gone on failing messages during the deletion
 	case wasRetried && g.faultSince(m.send.began, interruptsMaster):
 		g.allowed[retriedTwice.name]++
 	default:
@@ -273,10 +285,13 @@ func (g *liveGroup) isHidden(d *attempt) bool {
 
 // checkOrder fails if an ordered group is about to process m before an earlier message.
 func (g *liveGroup) checkOrder(m *liveMessage) {
-	if !g.ordered || !m.isTracked() || m.offset < 0 || g.mayMove(m) {
+	if !g.ordered || !m.isTracked() || m.offset < 0 || g.mayMove(m) || g.spansConversion(m) {
 		return
 	}
 	for _, earlier := range g.topic.messages {
+		if g.spansConversion(earlier) {
+			continue
+		}
 		precedes := g.sharesOrder(earlier, m) && earlier.offset >= 0 && earlier.offset < m.offset && !g.mayMove(earlier)
 		if precedes && g.isOwed(earlier) && g.of(earlier).processed.IsZero() && g.of(earlier).failures == 0 && !g.mayBeDead(earlier) {
 			g.failf("skipped message", "%s gets %v, but has not processed %v", g.name, m, earlier)
@@ -308,6 +323,9 @@ func (g *liveGroup) foundDead(m *liveMessage) {
 	g.counts["dead letters"]++
 	if c.forwarded {
 		return // an ordered push consumer uses up the retries within one delivery
+	}
+	if g.hadDeadLetters {
+		return // the group had other settings then
 	}
 	failed := 0
 	for _, d := range c.attempts {
@@ -375,7 +393,7 @@ func (a *app) distrust(queue int) {
 // join starts a consumer in a group. It takes up to work for a message, and once as long as slow.
 func (h *history) join(st step) {
 	g := h.groups[livePrefix+st.text("group")]
-	if g == nil || h.app(st) != nil {
+	if g == nil || g.converting || h.app(st) != nil {
 		return
 	}
 	// Two processes with one id are one client to a broker, and can release each other's locks.

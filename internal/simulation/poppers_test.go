@@ -224,6 +224,7 @@ func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 		r := request(d)
 		isValid := g.isHidden(d) && !d.released && g.resetsSince(d.request.began) == 0 && d.message.isTracked()
 		isValid = isValid && !a.mayBeUndone(d.request) && !d.mayRepeat && !g.wasRepeated(d) && !(g.lite && g.forgets(d))
+		isValid = isValid && !(d.isRetry && g.mayBeSkipped(d.request.began))
 		a.printf("%s: %s of %s: code %d, valid %v %s", a.id, what, d.message.id, r.code, isValid, failure(r))
 		if isValid {
 			a.expect("the "+what+" of "+d.message.id, r)

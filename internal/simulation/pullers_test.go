@@ -83,7 +83,7 @@ func (a *app) rebalance() (complete bool) {
 	for queue := range g.topic.queues {
 		queues = append(queues, topicQueue{g.topic.name, queue})
 	}
-	if !g.ordered {
+	if !g.ordered || g.hasRedeliveries || !g.converted.IsZero() { // or else an orderly group has no retries
 		queues = append(queues, topicQueue{g.retryTopic(), 0})
 	}
 	complete = slices.Contains(ids, a.id)
@@ -130,16 +130,16 @@ func (a *app) lock(q topicQueue) (granted bool) {
 		return false
 	}
 	if len(body.LockOKMQSet) == 0 {
-		a.distrust(q.queue)
+		a.distrust(a.lockID(q))
 		return false
 	}
 	a.printf("%s locks queue %d", a.id, q.queue)
-	a.grant(q.queue)
+	a.grant(a.lockID(q))
 	return true
 }
 
 func (a *app) unlock(q topicQueue) (acknowledged bool) {
-	a.distrust(q.queue)
+	a.distrust(a.lockID(q))
 	a.printf("%s unlocks queue %d", a.id, q.queue)
 	return a.call(wire.RequestUnlockBatchMQ, nil, a.lockBody(q)).ok()
 }
@@ -166,7 +166,7 @@ func (p *puller) hasOffset() bool { return p.offset >= 0 && !p.faultSince(p.sinc
 
 // step makes one pull and processes its messages. It reports whether the next may follow at once.
 func (p *puller) step() bool {
-	if p.group.ordered && !p.trusts(p.queue) || !p.hasOffset() && !p.queryOffset() {
+	if p.group.ordered && !p.trusts(p.lockID(p.topicQueue)) || !p.hasOffset() && !p.queryOffset() {
 		return false
 	}
 	r := p.pull()
@@ -231,7 +231,7 @@ func (p *puller) pull() reply {
 
 // consume reports whether the offset may pass a message.
 func (p *puller) consume(d *attempt) bool {
-	for p.assigned.Err() == nil && p.hasOffset() && (!p.group.ordered || p.trusts(p.queue)) {
+	for p.assigned.Err() == nil && p.hasOffset() && (!p.group.ordered || p.trusts(p.lockID(p.topicQueue))) {
 		if p.process(d) {
 			return true
 		}

@@ -25,6 +25,9 @@ func (a *app) checkPoll(poll reply, readyAt func(*liveMessage) time.Time) {
 	if poll.code == noResponse || !connected || !g.topic.lastLife().creation.endedBefore(poll.began) {
 		return
 	}
+	if !g.converted.IsZero() {
+		return // the deliveries of its earlier members can block a queue, unknown to the model
+	}
 	for _, m := range g.topic.messages {
 		if m.release.IsZero() || !g.selects(m) || m.release.After(poll.ended) {
 			continue

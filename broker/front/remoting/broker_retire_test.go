@@ -46,7 +46,7 @@ func TestBacklogFollowsAMessage(t *testing.T) {
 	popped := c.ExpectPop(PopHeader("G", "T", 0), "a")
 	awaitBacklog(t, c, "in flight T@G 1")
 	c.MustCall(wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 1), "")
-	awaitBacklog(t, c, "retries %RETRY%G_T@ 1")
+	awaitBacklog(t, c, "retries %RETRY%G_T@G 1")
 }
 
 func TestBacklogHasDeadLettersAndLightQueues(t *testing.T) {

@@ -55,8 +55,12 @@ func (r *popRequest) respondLite(err *wire.Error) {
 		m := &r.Result.Messages[i]
 		h.PopTime = int64(m.Handle.PopTime)
 		counts = append(counts, strconv.Itoa(int(m.ReconsumeTimes)))
-		st.records = append(st.records, m.Record)
-		size += len(m.Record)
+		record := m.Record
+		if string(m.View.Topic) == message.LiteRedeliveryTopic {
+			record = encode(recordIn(r.Topic, &m.View))
+		}
+		st.records = append(st.records, record)
+		size += len(record)
 	}
 	*h.OrderCountInfo = strings.Join(counts, ";")
 	r.respondFound(wire.RequestPopLiteMessage, h, size)

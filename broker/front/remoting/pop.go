@@ -296,24 +296,34 @@ func (r *popRequest) recordOf(m *pop.Message, start message.QueueOffset) []byte 
 	if isOrdinary && (h.Ordered || m.ReconsumeTimes == v.ReconsumeTimes) {
 		return m.Record
 	}
-	record := v.Record()
-	record.Topic = []byte(r.Topic)
+	record := recordIn(r.Topic, v)
 	record.ReconsumeTimes = m.ReconsumeTimes
-	record.PreparedTransactionOffset = v.PreparedTransactionOffset
-	record.QueueOffset = v.QueueOffset
-	record.PhyOffset = v.PhyOffset
 	if light { // the record has the position in its own topic
 		record.QueueID = h.QueueID
 		record.QueueOffset = h.Offset
 	}
-	record.StoreTimestamp = v.StoreTimestamp
-	record.StoreHost = v.StoreHost
 	record.Properties = message.AppendProperty(message.AppendPropertiesWithout(nil, v.Properties, message.PropertyPopCK),
 		message.PropertyPopCK, fmt.Sprintf("%d %d %d %d %d %s %d %d", start, h.PopTime, h.Invisible, reviveQueue(h.Ordered), h.Retry,
 			r.conn.server.config.Get().BrokerName, h.QueueID, h.Offset))
 	if len(record.Properties) > message.PropertiesBytesMax {
 		return m.Record // the client can also tell a retry by its topic
 	}
+	return encode(record)
+}
+
+// recordIn returns v with its stored position and times, under the name of another topic.
+func recordIn(topic string, v *message.View) message.Record {
+	record := v.Record()
+	record.Topic = []byte(topic)
+	record.PreparedTransactionOffset = v.PreparedTransactionOffset
+	record.QueueOffset = v.QueueOffset
+	record.PhyOffset = v.PhyOffset
+	record.StoreTimestamp = v.StoreTimestamp
+	record.StoreHost = v.StoreHost
+	return record
+}
+
+func encode(record message.Record) []byte {
 	encoded := make([]byte, record.Size())
 	record.EncodeTo(encoded)
 	return encoded

@@ -73,10 +73,12 @@ func Start(t testing.TB, options ...Option) *Broker {
 	return b
 }
 
-// Restart replaces the broker by a new one on disk, as the process does after Reopen.
-func (b *Broker) Restart(disk sysio.FS) {
+// Restart replaces the broker by a new one on disk, as the process does after Reopen. It adds
+// the settings, which have the form key=value.
+func (b *Broker) Restart(disk sysio.FS, settings ...string) {
 	b.T.Helper()
 	b.Shutdown()
+	With(settings...)(&b.setup)
 	b.open(disk)
 }
 

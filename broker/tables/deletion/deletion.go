@@ -124,10 +124,11 @@ func (s *Service) RemoveOffsets(names iter.Seq[string]) error {
 	return nil
 }
 
-// DeleteGroup deletes a group and, with cleanOffset, its offsets. The group need not exist.
+// DeleteGroup deletes a group and, with cleanOffset, its offsets and its retries. The group need
+// not exist.
 func (s *Service) DeleteGroup(name string, cleanOffset bool) *wire.Error {
 	cleanOffset = s.cleansOffsets(name, cleanOffset)
-	if rejection := s.o.Groups.Delete(name, s.offsetRemoval(name, cleanOffset)...); rejection != nil {
+	if rejection := s.o.Groups.Delete(name, s.progressRemoval(name, cleanOffset)...); rejection != nil {
 		return rejection
 	}
 	s.forgetGroup(name, cleanOffset)
@@ -136,29 +137,36 @@ func (s *Service) DeleteGroup(name string, cleanOffset bool) *wire.Error {
 	}
 
 	// POP may have committed between the deletion and Prune.
-	late := s.offsetRemoval(name, cleanOffset)
-	if late == nil {
-		return nil
+	if late := s.lateRemoval(name, cleanOffset); late != nil {
+		if rejection := s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return late, nil }); rejection != nil {
+			return rejection
+		}
 	}
-	return s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return late, nil })
+	if err := s.Finish(); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its retries: "+err.Error()+"; delete it again")
+	}
+	return nil
 }
 
 // BeginGroup is DeleteGroup without the waits, and with a further entry. Call Complete later.
 func (s *Service) BeginGroup(name string, cleanOffset bool, with statelog.Entry) *wire.Error {
 	cleanOffset = s.cleansOffsets(name, cleanOffset) && name != offsets.TransactionGroup
 	rejection := s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) {
-		entries := append(s.o.Groups.Removal(name), s.offsetRemoval(name, cleanOffset)...)
+		entries := append(s.o.Groups.Removal(name), s.progressRemoval(name, cleanOffset)...)
 		return append(entries, with), nil
 	})
 	if rejection != nil {
 		return rejection
 	}
 	s.forgetGroup(name, cleanOffset)
-	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return s.offsetRemoval(name, cleanOffset), nil })
+	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return s.lateRemoval(name, cleanOffset), nil })
 }
 
 // Complete returns when what BeginTopic and BeginGroup have done is finished and durable.
 func (s *Service) Complete(topics []string) error {
+	if err := s.Finish(); err != nil { // the retry topics of groups
+		return err
+	}
 	for _, name := range topics {
 		if err := s.FinishTopic(name); err != nil {
 			return err
@@ -174,11 +182,34 @@ func (s *Service) cleansOffsets(group string, isAsked bool) bool {
 	return isAsked || s.o.Groups.Find(group).LiteParent() != "" // as in Apache RocketMQ
 }
 
-func (s *Service) offsetRemoval(group string, cleanOffset bool) []statelog.Entry {
-	if !cleanOffset || len(s.o.Offsets.TopicsOf(group)) == 0 {
+// progressRemoval returns the entries that remove a group's offsets and its retry topics. A new
+// group of that name would read those from their start, and get what the old one has long consumed.
+func (s *Service) progressRemoval(group string, cleanOffset bool) (entries []statelog.Entry) {
+	if !cleanOffset {
 		return nil
 	}
-	return []statelog.Entry{offsets.GroupRemoval(group)}
+	for _, name := range s.retryTopicsOf(group) {
+		entries = append(entries, topics.Removal(name))
+	}
+	return append(entries, s.offsetRemoval(group)...)
+}
+
+// lateRemoval is progressRemoval for what POP has added during the deletion. If a consumer has
+// created the group again, the retry topics are already its own.
+func (s *Service) lateRemoval(group string, cleanOffset bool) []statelog.Entry {
+	if cleanOffset && s.o.Groups.Find(group) != nil {
+		return s.offsetRemoval(group)
+	}
+	return s.progressRemoval(group, cleanOffset)
+}
+
+func (s *Service) offsetRemoval(group string) (entries []statelog.Entry) {
+	for _, name := range []string{group, wire.RetryPrefix + group} { // see redelivery.Service.SkipScheduled
+		if len(s.o.Offsets.TopicsOf(name)) > 0 {
+			entries = append(entries, offsets.GroupRemoval(name))
+		}
+	}
+	return entries
 }
 
 // forgetGroup removes what the memory has of a deleted group.

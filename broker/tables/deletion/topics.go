@@ -79,6 +79,22 @@ func (s *Service) hasRemains(group, topic string) bool {
 	return hasOffset || s.o.Topics.Find(topic) != nil || s.o.Store.LookupQueue([]byte(topic), 0) != nil
 }
 
+// retryTopicsOf returns the retry topics of both kinds that exist for a group and for no other.
+func (s *Service) retryTopicsOf(group string) (list []string) {
+	names := []string{group}
+	for _, topic := range s.o.Offsets.TopicsOf(group) {
+		topic, _ = wire.PopBaseTopic(group, topic)
+		names = append(names, group+"_"+topic, group+"+"+topic)
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if s.o.Topics.Find(wire.RetryPrefix+name) != nil && !s.usedByOtherGroup(name, group) {
+			list = append(list, wire.RetryPrefix+name)
+		}
+	}
+	return list
+}
+
 // usedByOtherGroup reports whether %RETRY%name may belong to another group. %RETRY%a_b_c is the
 // retry topic of group a_b_c, and the POP retry topic of both a for b_c and a_b for c.
 func (s *Service) usedByOtherGroup(name, group string) bool {
@@ -88,5 +104,5 @@ func (s *Service) usedByOtherGroup(name, group string) bool {
 			return true
 		}
 	}
-	return s.o.Groups.Find(name) != nil || len(s.o.Offsets.TopicsOf(name)) > 0
+	return name != group && (s.o.Groups.Find(name) != nil || len(s.o.Offsets.TopicsOf(name)) > 0)
 }

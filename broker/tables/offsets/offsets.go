@@ -149,6 +149,14 @@ func (t *Table) Commit(by account.ID, group, topic []byte, id message.QueueID, o
 	return t.commit(never, by, group, topic, id, offset)
 }
 
+// CommitIfNone gives a group the offset 0 in a queue in which it has none. That is where it starts
+// in a retry queue anyway, and only a queue with an offset counts for its lag.
+func (t *Table) CommitIfNone(by account.ID, group, topic []byte, id message.QueueID) {
+	if _, ok := t.Query(group, topic, id); !ok {
+		t.Commit(by, group, topic, id, 0) // a full table only hides the lag
+	}
+}
+
 // Named is a group or a topic as a request has found it.
 type Named interface {
 	NameBytes() []byte

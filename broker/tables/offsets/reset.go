@@ -34,6 +34,17 @@ func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.Qu
 	})
 }
 
+// Assign is Reset for offsets that no client reads, so that nothing stays pending.
+func (t *Table) Assign(by account.ID, group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+	var values []queueValue
+	for _, id := range slices.Sorted(maps.Keys(offsets)) {
+		values = append(values, queueValue{id: id, offset: offsets[id]})
+	}
+	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
+		return t.plan(by, group, map[string][]queueValue{topic: values})
+	})
+}
+
 // Clone copies the offsets of topics from one group to another (ConsumerOffsetManager.cloneOffset).
 // It copies all of them or none.
 func (t *Table) Clone(by account.ID, from, to string, topics ...string) *wire.Error {

@@ -44,7 +44,7 @@ func alwaysSystem() map[string]bool {
 func SendForbidden[Text string | []byte](name Text) bool {
 	switch string(name) {
 	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic,
-		TimerTopic, PopLogTopic, StateLogTopic, message.LightDeletionTopic:
+		TimerTopic, PopLogTopic, StateLogTopic, message.LightDeletionTopic, message.LiteRedeliveryTopic:
 		return true
 	}
 	return len(name) >= len(RevivePrefix) && string(name[:len(RevivePrefix)]) == RevivePrefix
@@ -52,7 +52,11 @@ func SendForbidden[Text string | []byte](name Text) bool {
 
 // IsUnlisted reports whether a topic is peregrine's own. It is in the store but not in the table.
 func IsUnlisted[Text string | []byte](name Text) bool {
-	return string(name) == PopLogTopic || string(name) == StateLogTopic || string(name) == message.LightDeletionTopic
+	switch string(name) {
+	case PopLogTopic, StateLogTopic, message.LightDeletionTopic, message.LiteRedeliveryTopic:
+		return true
+	}
+	return false
 }
 
 // HoldsOthers reports whether a topic holds the messages or receipts of other topics, as those of

@@ -77,7 +77,8 @@ func SourceOf(v *message.View) []byte {
 	if _, popped, ok := PopRetryOf(v); ok {
 		topic = popped
 	}
-	if named, ok := message.GetProperty(v.Properties, message.PropertyRetryTopic); ok && HoldsCopies(topic) {
+	isCopy := HoldsCopies(topic) || string(topic) == message.LiteRedeliveryTopic
+	if named, ok := message.GetProperty(v.Properties, message.PropertyRetryTopic); ok && isCopy {
 		return named
 	}
 	return topic

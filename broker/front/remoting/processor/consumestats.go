@@ -37,13 +37,20 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 	if h.Deliverable {
 		progress = s.Monitor.QueueProgress
 	}
+	if h.Scheduled {
+		body.Scheduled = new(s.Redelivery.CountScheduled(h.ConsumerGroup))
+	}
 	seen := make(map[string]bool)
 	for name := range list {
 		if seen[name] || s.Topics.Find(name) == nil {
 			continue
 		}
 		seen[name] = true
-		if topic := s.shownTo(h.ConsumerGroup, name); topic != nil {
+		topic := s.shownTo(h.ConsumerGroup, name)
+		if h.Deliverable && name == wire.RetryPrefix+h.ConsumerGroup {
+			topic = s.Topics.Find(name) // these retries are the group's, whatever its members read
+		}
+		if topic != nil {
 			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > responseQueuesMax() {
 				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
 			}

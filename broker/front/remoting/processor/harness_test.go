@@ -18,6 +18,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
+	"peregrine/broker/redelivery"
 	"peregrine/broker/replica/ha"
 	"peregrine/broker/state/snapshots"
 	"peregrine/broker/state/statefile"
@@ -163,6 +164,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
 		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
 		ClearsRetryTopics: b.deps.Config.Get().ClearRetryTopicWhenDeleteTopic})
+	b.deps.Redelivery = redelivery.New(redelivery.Options{Config: b.deps.Config, Store: st, Produce: b, Topics: topicTable,
+		Groups: groupTable, Clients: registry, Offsets: offsetTable, Pops: b.deps.Pops, Delays: b.deps.Delays, IndexLag: b.IndexLag})
 	b.deps.Replication = loneMaster{}
 	b.deps.Snapshots = snapshots.NewServer(snapshots.Options{})
 	b.deps.Snapshots.Stop() // package broker tests it, with an engine

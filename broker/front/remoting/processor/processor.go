@@ -22,6 +22,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
+	"peregrine/broker/redelivery"
 	"peregrine/broker/state/snapshots"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
@@ -83,6 +84,7 @@ type Deps struct {
 	Retries      *Retries
 	Transactions *transaction.Service
 	Pops         *pop.Service
+	Redelivery   *redelivery.Service
 	Cluster      *cluster.Client
 	Replication  Replication
 	Snapshots    *snapshots.Server
@@ -275,6 +277,8 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestGetBrokerConsumeStats:                typed(s.brokerConsumeStats),
 		wire.RequestQueryConsumeTimeSpan:                 typed(s.consumeTimeSpan),
 		wire.RequestInvokeBrokerToResetOffset:            typed(s.resetOffset),
+		wire.RequestRedeliver:                            typed(s.redeliver),
+		wire.RequestSkipRetries:                          typed(s.skipRetries),
 		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),
 		wire.RequestInvokeBrokerToGetConsumerStatus:      typed(s.consumerStatus),

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/broker/pop"
 	"peregrine/broker/tables/clients"
+	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
@@ -35,6 +36,13 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 	if isTooWide(topic.Config()) {
 		return tooWide
 	}
+	isWholeTopic := h.QueueID == nil || *h.QueueID < 0
+	isForwardAllowed := h.IsForce || s.Config.Get().UseServerSideResetOffset
+	if group != nil && isWholeTopic && h.Timestamp < 0 && isForwardAllowed {
+		if rejection := s.skipBacklogsRetries(r, group, h.Topic); rejection != nil {
+			return rejection.Reply()
+		}
+	}
 	// POP consumers keep no offsets, and those of a static topic would ignore its physical queues.
 	if !s.Config.Get().UseServerSideResetOffset && !s.Pops.Active(h.Group, h.Topic) && !topic.IsStatic() {
 		return s.resetByClients(r, &h, topic.Config().WriteQueueNums)
@@ -43,7 +51,7 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 		return failure(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.Group)+" does not exist")
 	}
 	targets, search := map[int32]int64{}, timeSearch{by: r.Access.Account(), at: h.Timestamp}
-	if h.QueueID != nil && *h.QueueID >= 0 {
+	if !isWholeTopic {
 		target, rejection := s.resetTarget(&h, *h.QueueID, &search)
 		if rejection != nil {
 			return rejection.Reply()
@@ -66,19 +74,24 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 		moved[message.QueueID(id)] = message.QueueOffset(target)
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
 	}
-	before := pop.NewMark()
-	if rejection := s.Offsets.Reset(r.adminAccount(), h.Group, h.Topic, moved, group, topic); rejection != nil {
-		return rejection.Reply()
-	}
-	for id := range moved {
-		s.Fetch.WakeQueue(h.Topic, id)
-	}
-	if rejection := s.Pops.Seek(h.Group, h.Topic, moved, before); rejection != nil {
+	if rejection := s.moveGroup(r, group, topic, moved); rejection != nil {
 		return rejection.Reply()
 	}
 	s.Logger.Info("offsets reset by an administrator", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp,
 		"queues", len(targets), "remote", r.Remote)
 	return success(nil, wire.EncodeBody(body))
+}
+
+// moveGroup makes a group continue at some offsets, whether it pulls or pops.
+func (s *service) moveGroup(r *Request, group *groups.Group, topic *topics.Topic, to map[message.QueueID]message.QueueOffset) *wire.Error {
+	before := pop.NewMark()
+	if rejection := s.Offsets.Reset(r.adminAccount(), group.Name(), topic.Name(), to, group, topic); rejection != nil {
+		return rejection
+	}
+	for id := range to {
+		s.Fetch.WakeQueue(topic.Name(), id)
+	}
+	return s.Pops.Seek(group.Name(), topic.Name(), to, before)
 }
 
 // resetTarget returns the new offset of one queue: the explicit one if given, otherwise the one at

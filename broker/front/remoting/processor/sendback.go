@@ -124,6 +124,9 @@ func (s *service) copyOfSentBack(
 		queueID := message.QueueID(s.Store.IntN(int(max(1, min(config.RetryQueueNums, topic.Config().ReadQueueNums)))))
 		m = s.retryOf(v, topic, queueID, cmp.Or(h.DelayLevel, retryLevelFirst+v.ReconsumeTimes))
 		if len(m.Properties) <= message.PropertiesBytesMax {
+			// The consumer may leave before it has read that queue, and the retry must count as
+			// lag.
+			s.Offsets.CommitIfNone(by, []byte(h.Group), topic.NameBytes(), queueID)
 			return m, nil
 		}
 		// Apache RocketMQ leaves no room in a message, and a retry needs its additions.

@@ -1,0 +1,110 @@
+package processor
+
+import (
+	"errors"
+	"fmt"
+
+	"peregrine/broker/tables/acl"
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/topics"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// redeliver serves REDELIVER. Its user must be allowed to change the group and to read the message.
+func (s *service) redeliver(r *Request, h wire.RedeliverRequestHeader) wire.Reply {
+	// The topic comes first, or the errors would tell what is in it. A record can name a group that
+	// the name of its topic does not, so it is checked too.
+	reading := r.Access.For(acl.Sub | acl.Get)
+	if err := reading.AuthorizeNames(nil, h.Topic); err != nil {
+		return err.Reply()
+	}
+	if s.Topics.Retirement() == wire.Retired {
+		return topics.ErrRetired.Reply()
+	}
+	var v message.View
+	if err := s.Redelivery.Read(&h, &v); err != nil {
+		return r.rejectedOrUnreadable(err)
+	}
+	if err := reading.Authorize(acl.Record(&v)); err != nil {
+		return err.Reply()
+	}
+	r.Access.Note(fmt.Sprintf("topic=%s queue=%d offset=%d", h.Topic, h.QueueID, h.Offset))
+
+	result, err := s.Redelivery.Redeliver(r.Access.Account(), &h, &v)
+	r.Delay = s.Produce.Delay(r.Access.Account())
+	if err != nil && r.awaits(err) {
+		return r.unreadable(err)
+	} else if err != nil {
+		return wire.ReplyOf(err)
+	}
+	return success(result, nil)
+}
+
+func (r *Request) rejectedOrUnreadable(err error) wire.Reply {
+	if rejection, ok := errors.AsType[*wire.Error](err); ok {
+		return rejection.Reply()
+	}
+	return r.unreadable(err)
+}
+
+// skipRetries serves SKIP_RETRIES.
+func (s *service) skipRetries(r *Request, h wire.TopicGroupRequestHeader) wire.Reply {
+	group := s.Groups.Find(h.Group)
+	if group == nil {
+		return failure(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.Group)+" does not exist")
+	}
+	if rejection := s.skipRetriesOf(r, group, h.Topic); rejection != nil {
+		return rejection.Reply()
+	}
+	s.Logger.Info("retries skipped by an administrator", "topic", names.Quote(h.Topic), "group", h.Group, "remote", r.Remote)
+	return success(nil, nil)
+}
+
+// skipBacklogsRetries precedes a reset of a whole topic to its end. An operator skips a backlog
+// most often because its messages fail. Apache RocketMQ would go on delivering their retries.
+func (s *service) skipBacklogsRetries(r *Request, group *groups.Group, topic string) *wire.Error {
+	if rejection := s.skipRetriesOf(r, group, topic); rejection != nil {
+		return rejection
+	}
+	if !s.Redelivery.IsOnlyTopic(group.Name(), topic) {
+		return nil // %RETRY%group has the retries of the other topics too
+	}
+	return s.skipRetriesOf(r, group, wire.RetryPrefix+group.Name())
+}
+
+// skipRetriesOf does what wire.RequestSkipRetries describes.
+func (s *service) skipRetriesOf(r *Request, group *groups.Group, topic string) *wire.Error {
+	name := group.Name()
+	retryTopics := []string{wire.PopRetryTopic(name, topic, 1), wire.PopRetryTopic(name, topic, 2)}
+	if topic == wire.RetryPrefix+name && s.Topics.Find(topic) != nil {
+		// These go first, since they would otherwise arrive behind the new offsets.
+		if rejection := s.Redelivery.SkipScheduled(r.adminAccount(), name); rejection != nil {
+			return rejection
+		}
+		retryTopics = []string{topic}
+	}
+	for _, retryTopic := range retryTopics {
+		if t := s.Topics.Find(retryTopic); t != nil {
+			if rejection := s.skipToEnd(r, group, t); rejection != nil {
+				return rejection
+			}
+		}
+	}
+	return nil
+}
+
+func (s *service) skipToEnd(r *Request, group *groups.Group, topic *topics.Topic) *wire.Error {
+	ends := map[message.QueueID]message.QueueOffset{}
+	for _, q := range s.Store.QueuesOf(topic.Name()) {
+		// A reset stays pending until its queue is read, which an idle retry queue may never be.
+		if committed, _ := s.Offsets.Query(group.NameBytes(), topic.NameBytes(), q.ID()); committed < q.Max() {
+			ends[q.ID()] = q.Max()
+		}
+	}
+	if len(ends) == 0 {
+		return nil
+	}
+	return s.moveGroup(r, group, topic, ends)
+}

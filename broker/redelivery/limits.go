@@ -1,0 +1,25 @@
+package redelivery
+
+import "time"
+
+const (
+	// scanInterval is the pause between two searches for retries that no member reads. It takes two
+	// of them to begin a move, so that a member which has lost its connection can come back first.
+	scanInterval = 2 * time.Second
+	// movesPerTurn is how many retries of one queue are moved before those of the next.
+	movesPerTurn = 256
+
+	// growthBytes is more than the store adds to the properties of a copy, for a lite topic.
+	growthBytes = 320
+
+	// copiesMax is how many records with the id of a message are searched for its copy. It is the
+	// newest or close to it, unless it has failed many times since.
+	copiesMax = 64
+	// copiesBytesMax bounds the memory for those.
+	copiesBytesMax = 16 << 20
+	// indexLagMax is the lag in bytes up to which the index counts as complete, as for a query.
+	indexLagMax = 16 << 20
+
+	// countTime bounds the count of scheduled retries, which reads all delayed messages.
+	countTime = 250 * time.Millisecond
+)

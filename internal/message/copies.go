@@ -1,0 +1,31 @@
+package message
+
+import "bytes"
+
+// LiteRedeliveryTopic holds the messages of lite topics that are delivered again to one group. They
+// are not in their parent topic, where ordinary groups would get them too. It is peregrine's own.
+const LiteRedeliveryTopic = "rmq_sys_LITE_REDELIVERY"
+
+// IsStaleProperty reports whether a property describes the earlier deliveries of a message. On a
+// copy it would delay it, make it a half message or spoil its checksum.
+func IsStaleProperty(name []byte) bool {
+	switch string(name) {
+	case PropertyDelay, PropertyWait, PropertyRealTopic, PropertyRealQueueID, PropertyTransactionPrepared, PropertyTransactionCheckTimes,
+		PropertyTranPreparedQueueOffset, PropertyReconsumeTime, PropertyMaxReconsumeTimes, PropertyConsumeStartTime, PropertyPopCK,
+		PropertyFirstPopTime, PropertyStartDeliverTime, PropertyTimerEngine, PropertyCRC32, PropertyInnerMultiDispatch,
+		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset:
+		return true
+	}
+	return bytes.HasPrefix(name, []byte("TIMER_"))
+}
+
+// ID returns the id that clients show for the record: its UNIQ_KEY, or else its offset message id.
+func (v *View) ID() string {
+	if key, _ := GetProperty(v.Properties, PropertyUniqKey); len(key) > 0 {
+		return string(key)
+	}
+	return v.OffsetID()
+}
+
+// OffsetID returns the id that the broker gave the record, from its address and the log offset.
+func (v *View) OffsetID() string { return string(AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset)) }
