@@ -72,7 +72,8 @@ type Client struct {
 	lookups   *client.Pool    // for the name servers, only in a Session
 	budget    *responseBudget // nil unless a Session reads
 
-	maySeeGroup func(string) bool // see SessionOptions
+	maySeeGroup  func(string) bool // see SessionOptions
+	removesRoute bool              // see Session.RemoveTopic
 
 	// See RelyOnCatalog.
 	registered      *wire.ClusterInfo

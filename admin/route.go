@@ -56,7 +56,7 @@ func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
 	case len(info.BrokerAddrTable) == 0:
 		return nil, errors.New("no broker is registered with the name server; start one with the same -n")
 	case len(replicas) == 0:
-		return nil, errors.New(`no broker matches --broker and --cluster; see "peregrine cluster"`)
+		return nil, errors.New(`no broker matches the selection; check --broker and --cluster, or see "peregrine cluster"`)
 	}
 	return replicas, nil
 }
@@ -153,7 +153,7 @@ func (c *Client) Route(ctx context.Context, topic string) (route []Placement, er
 		return nil, fmt.Errorf("topic %s has %d queues, more than %d; choose a broker with --broker", topic, total, routeQueuesMax)
 	}
 	if route == nil {
-		return nil, fmt.Errorf(`topic %s is on no broker that matches --broker and --cluster; see "peregrine topic list"`, topic)
+		return nil, fmt.Errorf(`topic %s is on no selected broker; check --broker and --cluster, or see "peregrine topic list"`, topic)
 	}
 	return route, nil
 }

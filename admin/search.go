@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -18,11 +19,12 @@ import (
 
 // Limits of one search. Each queue gets an equal share of the pulls, but at least queuePullsMin.
 const (
-	searchQueuesMax = 512
-	searchPullsMax  = 256
-	queuePullsMin   = 4
-	searchBytesMax  = 32 << 20
-	searchTimeMax   = 3 * time.Second
+	searchQueuesMax   = 512
+	searchPullsMax    = 256
+	queuePullsMin     = 4
+	searchBytesMax    = 32 << 20
+	searchInflatedMax = 8 << 20 // a body that decompresses to more is searched as stored
+	searchTimeMax     = 3 * time.Second
 	// After each pull a search pauses for searchIdleFactor times as long, up to searchPauseMax.
 	searchIdleFactor = 9
 	searchPauseMax   = 10 * time.Millisecond
@@ -36,6 +38,7 @@ type Visitor func(broker string, m *message.View) (more bool)
 // Search selects messages in the queues of a topic. Without From and After, it reads backwards.
 type Search struct {
 	Topic, Tag, SQL string
+	Text            string // that the body must contain, in any case
 	Queue           int32  // or -1 for all
 	Count           int    // the most messages that the Visitor wants
 	From            string // a POSITION, as in "consume --from"
@@ -71,7 +74,8 @@ type searcher struct {
 	reader    *Reader
 	absent    map[queueName]int64 // the part of Before or After whose queues are not in the route
 	backwards bool
-	bytes     int
+	bytes     int // pulled
+	inflated  int // decompressed for Text
 	deadline  time.Time
 	result    SearchResult
 }
@@ -159,7 +163,7 @@ func (r *searcher) place(ctx context.Context, queues []Queue) ([]*scan, error) {
 // it has met a limit or, going forwards, has found enough.
 func (r *searcher) readRange(ctx context.Context, q *scan, at, end int64) (found []*Record, reached int64, _ error) {
 	for at < end && (r.backwards || len(found) < r.Count) {
-		if q.pulls == 0 || r.bytes >= searchBytesMax || time.Now().After(r.deadline) {
+		if q.pulls == 0 || max(r.bytes, r.inflated) >= searchBytesMax || time.Now().After(r.deadline) {
 			r.result.Incomplete = true
 			break
 		}
@@ -172,6 +176,7 @@ func (r *searcher) readRange(ctx context.Context, q *scan, at, end int64) (found
 		}
 		r.bytes += b.bytes
 		matches := slices.DeleteFunc(b.records, func(m *Record) bool { return int64(m.QueueOffset) >= end })
+		matches, b.next = r.withText(matches, b.next)
 		// A batch record can have thousands of messages. Only a forward search drops any here, and
 		// it keeps the one with which its next page starts.
 		found = append(found, matches[:min(len(matches), max(windowMax, r.Count+1))]...)
@@ -181,11 +186,35 @@ func (r *searcher) readRange(ctx context.Context, q *scan, at, end int64) (found
 	return found, at, nil
 }
 
+// withText keeps the records whose bodies contain Text. next is the offset after them. A few bytes
+// can decompress to megabytes, so it may stop earlier, and then returns where.
+func (r *searcher) withText(records []*Record, next int64) (matches []*Record, reached int64) {
+	if r.Text == "" {
+		return records, next
+	}
+	text := bytes.ToLower([]byte(r.Text))
+	for i, m := range records {
+		if i > 0 && r.inflated >= searchBytesMax {
+			return matches, int64(m.QueueOffset)
+		}
+		body, err := m.PlainBody(searchInflatedMax)
+		if isCompressed := m.SysFlag&message.SysFlagCompressed != 0; isCompressed && err != nil {
+			r.inflated += searchInflatedMax
+		} else if isCompressed {
+			r.inflated += len(body)
+		}
+		if bytes.Contains(bytes.ToLower(body), text) {
+			matches = append(matches, m)
+		}
+	}
+	return matches, next
+}
+
 // readBackwards reads one window after another, since a broker reads only forwards. A window counts
 // only if it was read to its end. The first is small, so that even the largest messages fit.
 func (r *searcher) readBackwards(ctx context.Context, q *scan) error {
 	for window := int64(windowMin); q.reached > q.MinOffset && len(q.found) < r.Count; window = min(16*window, windowMax) {
-		if r.Tag == "" && r.SQL == "" {
+		if r.Tag == "" && r.SQL == "" && r.Text == "" {
 			window = min(window, int64(r.Count-len(q.found)))
 		}
 		from := max(q.reached-window, q.MinOffset)

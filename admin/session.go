@@ -37,7 +37,8 @@ type SessionOptions struct {
 	// without Get on the cluster.
 	MaySeeGroup func(name string) bool
 	// DialBroker must return a connection that has no rights but the user's. One from DialNamesrv
-	// may have more, and gets only the route queries that are open to everyone.
+	// may have more, and gets only the route queries that are open to everyone; but
+	// see RemoveTopic.
 	DialBroker, DialNamesrv func(ctx context.Context, addr string) (net.Conn, error)
 }
 
@@ -47,6 +48,8 @@ type SessionOptions struct {
 type Session struct {
 	*Client
 	notes []string
+	// signedLookups is Client.lookups with the user's credentials; see RemoveTopic.
+	signedLookups *client.Pool
 }
 
 // NewSession connects to nothing yet. The caller must call Close.
@@ -62,6 +65,8 @@ func NewSession(o SessionOptions) *Session {
 		c.options.NameServers = append(c.options.NameServers, Server{Addr: addr})
 	}
 	s := &Session{Client: c}
+	s.signedLookups = client.NewPool(client.PoolOptions{Security: c.options.Security, Dial: o.DialNamesrv, Timeout: o.Timeout,
+		NoRedial: true})
 	c.options.Notify = s.AddNote
 	return s
 }
@@ -70,6 +75,17 @@ func NewSession(o SessionOptions) *Session {
 func (s *Session) Close() {
 	s.pool.Close()
 	s.lookups.Close()
+	s.signedLookups.Close()
+}
+
+// RemoveTopic is that of Client, and the one change that a Session sends to the name servers. They
+// check the user's signature. Should one trust this node's address instead, it still removes only
+// the route of a topic that the brokers have just let the user delete.
+func (s *Session) RemoveTopic(ctx context.Context, brokers []Server, topic string) error {
+	s.lookups.Close()
+	s.lookups = s.signedLookups
+	s.removesRoute = len(brokers) > 0
+	return s.Client.RemoveTopic(ctx, brokers, topic)
 }
 
 // AddNote adds a warning.
@@ -100,7 +116,8 @@ func (c *Client) connectInSession(b Server) (*client.Client, error) {
 // wouldActAsNode reports whether a request would use the rights of SessionOptions.DialNamesrv.
 func (c *Client) wouldActAsNode(b Server, code wire.RequestCode) bool {
 	isRouteQuery := code == wire.RequestGetRouteInfoByTopic || code == wire.RequestGetBrokerClusterInfo
-	return c.inSession() && b.Name == "" && !isRouteQuery
+	isRemoval := code == wire.RequestDeleteTopicInNamesrv && c.removesRoute
+	return c.inSession() && b.Name == "" && !isRouteQuery && !isRemoval
 }
 
 // Node is a replica of a broker.

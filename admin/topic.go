@@ -211,6 +211,44 @@ func AttributeDifference(from, to map[string]string) (list []string) {
 	return list
 }
 
+// TopicUpdate is a change of a topic's settings that has been checked, but not yet made.
+type TopicUpdate struct {
+	Brokers []Server // that have the topic
+	Shrinks bool     // consumers will no longer read some of its queues
+
+	client   *Client
+	requests map[Server]*wire.CreateTopicRequestHeader
+}
+
+// PlanTopicUpdate changes nothing.
+func (c *Client) PlanTopicUpdate(ctx context.Context, topic string, o TopicOptions) (*TopicUpdate, error) {
+	brokers, configs, err := c.FindTopic(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	u := &TopicUpdate{Brokers: brokers, client: c, requests: map[Server]*wire.CreateTopicRequestHeader{}}
+	for b, config := range configs {
+		request, err := o.Request(*config)
+		if err != nil {
+			return nil, err
+		}
+		if err := c.CheckResizing(ctx, b, *config, request.WriteQueueNums); err != nil {
+			return nil, err
+		}
+		u.requests[b] = request
+		u.Shrinks = u.Shrinks || request.ReadQueueNums < config.ReadQueueNums
+	}
+	return u, nil
+}
+
+// Apply makes the change on one broker after the other.
+func (u *TopicUpdate) Apply(ctx context.Context) error {
+	return u.client.Change(u.Brokers, func(b Server) error {
+		_, err := u.client.Call(ctx, b, wire.RequestUpdateAndCreateTopic, u.requests[b], nil)
+		return err
+	})
+}
+
 // RemoveTopic deletes a topic from the brokers and from all that follow their catalog, and its
 // routes to their clusters from all name servers.
 func (c *Client) RemoveTopic(ctx context.Context, brokers []Server, topic string) error {

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/testutil"
 	"peregrine/internal/testutil/browser"
+	"peregrine/wire"
 )
 
 func TestConsoleInBrowser(t *testing.T) {
@@ -36,7 +37,7 @@ func TestConsoleInBrowser(t *testing.T) {
 	b.Click("analytics", "10.0.5.21@analytics", "Next message")
 	b.Await(`/Lag\s+messages\s*[1-9][^]*in\s*[1-9].*\s+consumed\s*[1-9]/.test(document.body.innerText)`)
 	b.Look("group")
-	b.Click("Next message", `{"order":`, "Offset id")
+	b.Click("Next message", "{\n  \"order\": ", "Message id")
 	b.Look("messages")
 	s.grpcRoundTrip("mailer@4711@0@x1", "mailer", "emails") // its session may have expired
 	b.Click("Connections", "gRPC", "Remoting", "5.0.7")
@@ -149,6 +150,55 @@ func TestChangesInBrowser(t *testing.T) {
 	s.beginTransaction("orders", "7F0000010A2D")
 	b.Click("Pending", "7F0000010A2C", "7F0000010A2D")
 	b.Look("pending")
+
+	b.Open("groups?name=billing", "Retry policy")
+	b.Click("Edit the group", "Paused: deliver nothing")
+	b.Type("dialog [name=retries]", "3")
+	b.Eval(`document.querySelector("dialog [name=paused]").click()`)
+	confirm("edit-group", "This will change group billing: retries = 3, paused = true.", "on broker-a, broker-b")
+	b.AwaitTextIn("td .badge", "paused")
+
+	b.Open("topics?name=orders", "read and write")
+	b.Click("Edit the topic", "Queues on each broker")
+	b.Choose("dialog [name=perm]", "r")
+	b.Type("dialog [name=attributes]", "reserve.time=48")
+	confirm("edit-topic", "This will change topic orders: permission = r, reserve.time = 48.", "updated topic orders")
+	b.AwaitText("read-only", "reserve.time=48")
+	b.Click("Edit the topic", "Queues on each broker")
+	b.Type("dialog [name=attributes]", " ")
+	confirm("edit-attributes", "This will change topic orders: reserve.time = (none).", "updated topic orders")
+	b.Click("Delete the topic", "This will delete topic orders with 32 messages")
+	b.Click("Confirm", "deleted topic orders", "there is no topic")
+	b.Click("Close")
+
+	s.call(wire.RequestUpdateQuota, wire.UpdateQuotaRequestHeader{Subject: "User:ada", ProduceBytes: new(int64(1 << 20))}, "")
+	b.Click("Users", "Allow Get on Cluster:DefaultCluster", "super", "1 MiB/s")
+	b.Look("users")
+}
+
+func TestMessagesAndLiteTopicsInBrowser(t *testing.T) {
+	s := startServer(t)
+	b := browser.Start(t, s.url)
+	const stored = `{"id":9007199254740993,"note":"a, {b}: \"c\"","items":[],"to":{"city":"Oslo"}}`
+	s.send("orders", 0, "other")
+	s.send("orders", 0, stored, "UNIQ_KEY", "7F0000010A2B", "TAGS", "paid", "region", "eu")
+	b.Open("messages?topic=orders")
+	b.Type("[name=text]", "OSLO")
+	b.Click("Find", "1 message", "2 searched")
+	b.Eval(`document.querySelector("summary").click()`)
+	b.AwaitTextIn("pre", "{\n  \"id\": 9007199254740993,\n  \"note\": \"a, {b}: \\\"c\\\"\",\n  \"items\": [],\n"+
+		"  \"to\": {\n    \"city\": \"Oslo\"\n  }\n}")
+	b.Await(`/Message id\s+7F0000010A2B\s+Tag\s+paid[^]*Properties\s+region\s+eu\s+Internal properties\s+{/.test(document.body.innerText)`)
+	b.Look("message")
+	b.Eval(`document.querySelector(".message [type=checkbox]").click()`)
+	b.AwaitTextIn("pre", stored)
+
+	s.addLiteTopics("chat", "room-1", "room-2")
+	b.Open("topics?name=chat", "Lite topics", "room-2")
+	b.Look("lite")
+
+	b.Eval(`import("./console/format.js").then(f => { window.ages = [999, 5400, 185000, 7200000, 90061000].map(f.age).join() })`)
+	b.Await(`window.ages === "999 ms,5 s,3 min 5 s,2 h,1 day 1 h"`)
 }
 
 // Each of two brokers has a lag of 2 for the group of red, and one of 4 for that of blue.
@@ -206,7 +256,7 @@ func TestConsoleShowsHostileStringsAsText(t *testing.T) {
 		{"connections", hostile("client")},
 		{"topics?name=" + url.QueryEscape(topic), "Topics / " + topic, "First offset"},
 		{"topics?name=" + url.QueryEscape(hostile("address")), "there is no topic"},
-		{"messages?id=" + id, body, hostile("tag"), hostile("name"), hostile("value")},
+		{"messages?id=" + id, body, hostile("tag"), hostile("name"), hostile("value"), "Internal properties"},
 		{"messages?id=" + s.send("T", 0, "\x00<b>\xff"), "00 3c 62 3e ff"},
 		{"messages?key=k&topic=" + url.QueryEscape(hostile("address")), "invalid topic name"},
 		{"brokers", topic, "this node"},

@@ -58,7 +58,7 @@ func (n *Node) recordHistory() (stop func()) {
 // adds that to the requests of any page.
 func (n *Node) mayChange(r *http.Request) error {
 	if !n.cfg.Dev && !n.cfg.Authenticates() {
-		return errors.New("changes need a login or development mode; set authenticationEnabled=true, or use serve --dev")
+		return errors.New("changes need a login or development mode; set authenticationEnabled=true or peregrine.dev=true")
 	}
 	if err := n.checkOwnPage(r); err != nil {
 		return fmt.Errorf("changes are %w", err)

@@ -73,7 +73,11 @@ func (e endpoints) table() []route {
 		{"/api/cluster", "Get cluster", perf.Anyone, e.console.Cluster},
 		{"/api/settings", console.Need, perf.Anyone, e.console.Settings},
 		{"/api/trend", console.Need, perf.Anyone, e.console.Trend},
+		{"/api/group-settings", console.Need, perf.Anyone, e.console.GroupSettings},
+		{"/api/lite-topics", console.Need, perf.Anyone, e.console.LiteTopics},
 		// These only send Remoting requests, which the brokers judge as the user's own.
+		{"/api/users", "Get cluster", perf.Anyone, e.console.Users},
+		{"/api/quotas", "Get cluster", perf.Anyone, e.console.Quotas},
 		{"/api/messages", console.Need, e.messages, e.console.Messages},
 		{"/api/history", console.Need, e.messages, e.console.History},
 		{"/api/timers", "Get cluster", e.messages, e.console.Timers},

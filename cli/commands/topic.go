@@ -190,36 +190,22 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	if err := o.check(); err != nil {
 		return err
 	}
-	brokers, configs, err := a.FindTopic(ctx, topic)
-	if err != nil {
-		return err
-	}
 	if a.selectsOneOfSeveralMembers() && (o.Kind != "" || len(o.Attributes) > 0) {
 		return admin.Usagef("--broker does not apply: a topic has the same type and attributes on all brokers of this cluster")
 	}
 	a.changesEachName = o.Queues != 0 || o.WriteQueues != 0 || o.Perm != ""
-	requests, shrinks := map[admin.Server]*wire.CreateTopicRequestHeader{}, false
-	for b, config := range configs {
-		requests[b], err = o.Request(*config)
-		if err == nil {
-			err = a.CheckResizing(ctx, b, *config, requests[b].WriteQueueNums)
-		}
-		if err != nil {
-			return err
-		}
-		shrinks = shrinks || requests[b].ReadQueueNums < config.ReadQueueNums
+	plan, err := a.PlanTopicUpdate(ctx, topic, o.TopicOptions)
+	if err != nil {
+		return err
 	}
-	if shrinks {
+	if plan.Shrinks {
 		if err := a.confirm("hide the messages in queue %d and above of topic %s from consumers", o.Queues, topic); err != nil {
 			return err
 		}
 	}
-	err = a.Change(brokers, func(b admin.Server) error {
-		_, err := a.Call(ctx, b, wire.RequestUpdateAndCreateTopic, requests[b], nil)
-		return err
-	})
+	err = plan.Apply(ctx)
 	if err == nil {
-		a.done("updated", "topic", topic, brokers)
+		a.done("updated", "topic", topic, plan.Brokers)
 	}
 	return err
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"mime"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,7 +22,9 @@ type change struct {
 
 	Topic, Group                                    string
 	Body, Tag, Keys, Properties, Delay, ShardingKey string
-	Queues, Type                                    string
+	Queues, Type, Perm, Attributes                  string
+	Retries                                         string
+	Orderly, Paused                                 *bool
 	To                                              string
 	ID                                              string
 	ToTopic                                         bool
@@ -33,6 +34,9 @@ type change struct {
 var actions = map[string]func(*changeRun, context.Context) error{
 	"send":         (*changeRun).send,
 	"create-topic": (*changeRun).createTopic,
+	"update-topic": (*changeRun).updateTopic,
+	"delete-topic": (*changeRun).deleteTopic,
+	"update-group": (*changeRun).updateGroup,
 	"seek":         (*changeRun).seek,
 	"redrive":      (*changeRun).redrive,
 }
@@ -40,6 +44,7 @@ var actions = map[string]func(*changeRun, context.Context) error{
 // changeRun is one request for a change.
 type changeRun struct {
 	change
+	broker   string // the only one that session uses, or ""
 	session  *admin.Session
 	out      *output.Printer
 	subjects []string // the names of the group and the topic, for the audit log
@@ -75,9 +80,8 @@ func (r *changeRun) send(ctx context.Context) error {
 	if err != nil {
 		return invalid("invalid delay %.40q: expected a duration such as 90s", r.Delay)
 	}
-	properties := strings.FieldsFunc(r.Properties, func(c rune) bool { return c == '\n' })
 	producer, err := r.session.NewProducer(r.Topic, admin.ProduceOptions{Tag: r.Tag, Keys: strings.Fields(r.Keys),
-		Properties: properties, Delay: delay, ShardingKey: r.ShardingKey, Queue: admin.AllQueues})
+		Properties: lines(r.Properties), Delay: delay, ShardingKey: r.ShardingKey, Queue: admin.AllQueues})
 	if err != nil {
 		return err
 	}
@@ -101,16 +105,9 @@ func (r *changeRun) send(ctx context.Context) error {
 }
 
 func (r *changeRun) createTopic(ctx context.Context) error {
-	if err := r.addSubject("topic", r.Topic); err != nil {
+	o, err := r.topicOptions()
+	if err = cmp.Or(r.addSubject("topic", r.Topic), err); err != nil {
 		return err
-	}
-	o := admin.TopicOptions{Kind: r.Type}
-	if r.Queues != "" {
-		queues, err := strconv.ParseInt(r.Queues, 10, 32)
-		if err != nil || queues < 1 {
-			return admin.ErrQueueCount
-		}
-		o.Queues = int32(queues)
 	}
 	if err := r.confirm("create topic " + r.Topic + " on each broker that lacks it"); err != nil {
 		return err
@@ -219,7 +216,7 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 		r.session.LiftResponseLimit()
 
 		var text strings.Builder
-		run := &changeRun{change: ch, session: r.session, out: output.New(&text, false)}
+		run := &changeRun{change: ch, broker: r.query.Get("broker"), session: r.session, out: output.New(&text, false)}
 		err := action(run, ctx)
 		if q, asks := errors.AsType[question](err); asks {
 			return outcome{Question: string(q)}, nil

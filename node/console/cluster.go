@@ -23,6 +23,7 @@ type part[T any] struct {
 	Items   array[T] `json:"items"`
 	LeftOut int      `json:"leftOut,omitempty"` // see page
 	Cut     int      `json:"cut,omitempty"`     // items that did not fit into a response
+	Problem string   `json:"problem,omitempty"` // why else items are missing
 }
 
 // array is a slice in another node's response. Into a plain slice, encoding/json would decode
@@ -60,7 +61,7 @@ type view[T any] struct {
 // encode returns the body of the response to GET_CONSOLE_VIEW.
 func (v view[T]) encode(l *local) ([]byte, error) {
 	p := v.compute(l)
-	sent := part[json.RawMessage]{LeftOut: p.LeftOut}
+	sent := part[json.RawMessage]{LeftOut: p.LeftOut, Problem: p.Problem}
 	for size := 0; len(sent.Items) < len(p.Items) && size < partBytesMax; {
 		item, err := json.Marshal(p.Items[len(sent.Items)])
 		if err != nil {
@@ -77,6 +78,7 @@ var encoders = map[string]func(*local) ([]byte, error){
 	overviewView.name: overviewView.encode, topicsView.name: topicsView.encode, settingsView.name: settingsView.encode,
 	queuesView.name: queuesView.encode, groupsView.name: groupsView.encode, subscriptionsView.name: subscriptionsView.encode,
 	offsetsView.name: offsetsView.encode, connectionsView.name: connectionsView.encode, trendView.name: trendView.encode,
+	groupSettingsView.name: groupSettingsView.encode, liteTopicsView.name: liteTopicsView.encode,
 }
 
 // View serves GET_CONSOLE_VIEW for b, which has authenticated the caller.
@@ -119,6 +121,9 @@ func (v view[T]) gather(r *request) (all []T) {
 		defer mu.Unlock()
 		if err != nil {
 			r.note(problem, node.Broker, err)
+		}
+		if p.Problem != "" {
+			r.note("%s: %.400s", node.Broker, p.Problem)
 		}
 		kept := min(len(p.Items), room)
 		if cut := p.Cut + len(p.Items) - kept; cut > 0 {

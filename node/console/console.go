@@ -181,7 +181,7 @@ func (c *Console) respond(w http.ResponseWriter, r *http.Request, body []byte, e
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		w.WriteHeader(statusOf(err))
-		body, _ = json.Marshal(map[string]string{"error": err.Error()})
+		body, _ = json.Marshal(map[string]string{"error": withoutFlags(err.Error())})
 	}
 	_, _ = w.Write(append(body, '\n')) // fails only if the client is gone
 }

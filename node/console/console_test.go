@@ -56,3 +56,16 @@ func TestHistoryIsBounded(t *testing.T) {
 		t.Error("p99:", got)
 	}
 }
+
+func TestAdviceAboutFlagsIsLeftOut(t *testing.T) {
+	for text, want := range map[string]string{
+		"no response within 5s; check the address, or raise --timeout": "no response within 5s",
+		"denied (code 16); check --access-key and more; done on a":     "denied (code 16); done on a",
+		"unknown (code 3); -n needs the port of a name server":         "unknown (code 3)",
+		`invalid name "--file"; see "peregrine topic list"`:            `invalid name "--file"; see "peregrine topic list"`,
+	} {
+		if got := withoutFlags(text); got != want {
+			t.Errorf("%q, want %q", got, want)
+		}
+	}
+}

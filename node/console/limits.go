@@ -22,6 +22,7 @@ const (
 	missingTimeMax    = time.Hour // for which a node without a controller is shown as down
 
 	itemsDefault, itemsMax = 50, 500 // per page of a list
+	liteTopicsMax          = 1000    // of each broker
 	namesMax               = 20      // groups that are listed for one connection
 	expressionBytesMax     = 1 << 10 // shown of a subscription's filter
 

@@ -118,16 +118,17 @@ var settingsView = view[settings]{"settings", func(l *local) (p part[settings]) 
 
 // Settings lists the settings of a topic on each broker.
 func (c *Console) Settings(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return ofTopic(r, settingsView) })
+	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "topic", settingsView) })
 }
 
-func ofTopic[T any](r *request, v view[T]) (*page[T], error) {
-	if err := r.require("topic"); err != nil {
+// pageOfOne is for a view of the one topic or group that the parameter kind names.
+func pageOfOne[T any](r *request, kind string, v view[T]) (*page[T], error) {
+	if err := r.require(kind); err != nil {
 		return nil, err
 	}
 	all := v.gather(r)
 	if len(all)+len(r.notes) == 0 {
-		return nil, notFound("there is no topic %.255q", r.query.Get("topic"))
+		return nil, notFound("there is no %s %.255q", kind, r.query.Get(kind))
 	}
 	return pageOf(r, all, nil), nil
 }
@@ -151,7 +152,7 @@ var queuesView = view[queue]{"queues", func(l *local) (p part[queue]) {
 
 // Queues lists the queues of a topic.
 func (c *Console) Queues(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return ofTopic(r, queuesView) })
+	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "topic", queuesView) })
 }
 
 // consumption is the state of a group, or of one of its subscriptions.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"net/http"
 	"unicode/utf8"
@@ -16,12 +17,14 @@ type storedMessage struct {
 	Broker         string              `json:"broker"`
 	Queue          message.QueueID     `json:"queue"`
 	Offset         message.QueueOffset `json:"offset"`
+	ID             string              `json:"id"` // the producer's, or else OffsetID
 	OffsetID       string              `json:"offsetId"`
 	Born           message.Millis      `json:"born"`
 	BornHost       string              `json:"bornHost"`
 	Stored         message.Millis      `json:"stored"`
 	ReconsumeTimes int32               `json:"reconsumeTimes"`
-	Properties     [][2]string         `json:"properties"`
+	Properties     [][2]string         `json:"properties"` // the application's
+	Internal       [][2]string         `json:"internal"`   // those of clients and brokers
 
 	BodyBytes  int    `json:"bodyBytes"`            // after decompression
 	Text       string `json:"text,omitempty"`       // the body's start, if it is UTF-8
@@ -54,7 +57,8 @@ func (m *messages) find(r *request) (err error) {
 		return invalid("topic is required")
 	}
 	if get("id") == "" && get("key") == "" {
-		search := admin.Search{Topic: get("topic"), Tag: get("tag"), SQL: get("sql"), Queue: int32(r.number("queue", -1, math.MaxInt32)),
+		search := admin.Search{Topic: get("topic"), Tag: get("tag"), SQL: get("sql"), Text: get("text"),
+			Queue: int32(r.number("queue", -1, math.MaxInt32)),
 			Count: messagesMax, From: get("from"), Before: get("before"), After: get("after"), Tail: get("tail") == "true"}
 		m.SearchResult, err = r.session.Search(r.Context(), search, m.add)
 		return err
@@ -103,10 +107,16 @@ func (c *Console) pending(w http.ResponseWriter, r *http.Request, code wire.Requ
 func (m *messages) add(broker string, v *message.View) (more bool) {
 	item := storedMessage{Broker: broker, Topic: string(v.Topic), Queue: v.QueueID, Offset: v.QueueOffset,
 		OffsetID: string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset)), Born: v.BornTimestamp, BornHost: v.BornHost.String(),
-		Stored: v.StoreTimestamp, ReconsumeTimes: v.ReconsumeTimes, Properties: [][2]string{}}
+		Stored: v.StoreTimestamp, ReconsumeTimes: v.ReconsumeTimes, Properties: [][2]string{}, Internal: [][2]string{}}
+	id, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
+	item.ID = cmp.Or(string(id), item.OffsetID)
 	it := message.Properties(v.Properties)
 	for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
-		item.Properties = append(item.Properties, [2]string{string(name), string(value)})
+		list := &item.Properties
+		if message.IsInternalProperty(name) {
+			list = &item.Internal
+		}
+		*list = append(*list, [2]string{string(name), string(value)})
 	}
 	body := v.Body
 	m.work += int(v.Size)

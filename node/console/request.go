@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -74,17 +75,23 @@ func (r *request) open(b *broker.Broker, timeout time.Duration) (err error) {
 
 // note says what a list lacks.
 func (r *request) note(format string, args ...any) {
-	r.notes = append(r.notes, fmt.Sprintf(format, args...))
+	r.notes = append(r.notes, withoutFlags(fmt.Sprintf(format, args...)))
 }
 
 // sessionNotes returns the warnings of the session, with control characters escaped.
 func (r *request) sessionNotes() []string {
 	notes := r.session.Notes()
 	for i, note := range notes {
-		notes[i] = output.Printable(note)
+		notes[i] = withoutFlags(output.Printable(note))
 	}
 	return notes
 }
+
+// flagAdvice matches a clause, other than the first, that names a flag.
+var flagAdvice = regexp.MustCompile(`(; |, or )([^;]* )?(--[a-z]|-n )[^;]*`)
+
+// withoutFlags removes the advice that package admin gives to users of the command line.
+func withoutFlags(text string) string { return flagAdvice.ReplaceAllString(text, "") }
 
 // require fails unless the request has the parameters.
 func (r *request) require(names ...string) error {
@@ -127,9 +134,11 @@ func (r *request) number(name string, otherwise, most int64) int64 {
 // matches reports whether one of texts contains the parameter q, ignoring case.
 func (l *local) matches(texts ...string) bool {
 	q := l.query.Get("q")
-	return q == "" || slices.ContainsFunc(texts, func(text string) bool {
-		return len(q) <= len(text) && strings.Contains(strings.ToLower(text), strings.ToLower(q))
-	})
+	return q == "" || slices.ContainsFunc(texts, func(text string) bool { return contains(text, q) })
+}
+
+func contains(text, part string) bool {
+	return len(part) <= len(text) && strings.Contains(strings.ToLower(text), strings.ToLower(part))
 }
 
 // page is a part of a list.

@@ -292,7 +292,7 @@ func FuzzStoredMessage(f *testing.F) {
 			if !ok {
 				break
 			}
-			if !reserved[string(name)] {
+			if !message.IsReservedProperty(name) {
 				user[validText(string(name))] = validText(string(value))
 			}
 		}

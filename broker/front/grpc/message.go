@@ -5,29 +5,12 @@ import (
 	"cmp"
 	"crypto/md5"
 	"strconv"
-	"strings"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
 )
-
-// reserved holds the properties that a client may not send and does not receive as user properties
-// (MessageConst.STRING_HASH_SET).
-var reserved = func() map[string]bool {
-	set := map[string]bool{}
-	for name := range strings.FieldsSeq(`
-		1ST_POP_TIME ARRIVE_TIME BORN_TIMESTAMP BUYER_ID CLUSTER CONSUME_START_TIME CORRECTION_FLAG CORRELATION_ID DELAY
-		DLQ_ORIGIN_MESSAGE_ID DLQ_ORIGIN_TOPIC DUP_INFO EXTEND_UNIQ_INFO INNER_MULTI_QUEUE_OFFSET INSTANCE_ID KEYS MAX_OFFSET
-		MAX_RECONSUME_TIMES MIN_OFFSET MQ2_FLAG MSG_REGION MSG_TYPE ORIGIN_GROUP ORIGIN_MESSAGE_ID PGROUP POP_CK POP_CK_OFFSET
-		PUSH_REPLY_TIME REAL_QID REAL_TOPIC RECONSUME_TIME REPLY_TO_CLIENT RETRY_TOPIC TAGS TIMER_DELAY_LEVEL TIMER_DELAY_MS
-		TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_DEL_UNIQKEY TIMER_DEQUEUE_MS TIMER_ENQUEUE_MS TIMER_OUT_MS TIMER_ROLL_TIMES TRACE_ON
-		TRANSFER_FLAG TRAN_MSG TRAN_PREPARED_QUEUE_OFFSET TTL UNIQ_KEY WAIT _SYS_MSG_PRIORITY_ __BORNHOST __CRC32# __LITE_TOPIC`) {
-		set[name] = true
-	}
-	return set
-}()
 
 // appendMessage appends a record as a field of type Message (GrpcConverter.buildMessage). topic is
 // an encoded Resource. popped is nil for a record that is not being delivered, and has no handle.
@@ -181,7 +164,7 @@ func (p *storedProperties) note(name, value []byte) (isUser bool) {
 	case message.PropertyPopReturns:
 		return false
 	}
-	return !reserved[string(name)]
+	return !message.IsReservedProperty(name)
 }
 
 // appendTo appends the fields of SystemProperties.

@@ -64,7 +64,7 @@ func (m *sentMessage) checkUserFields(cfg *config.Config) error {
 	}
 	size := len(m.tag)
 	for _, p := range m.properties {
-		if reserved[string(p.key)] {
+		if message.IsReservedProperty(p.key) {
 			return errorf(pb.Code_ILLEGAL_MESSAGE_PROPERTY_KEY, "user_properties: key %s is reserved", p.key)
 		}
 		if hasControl(p.key) || hasControl(p.value) {

@@ -2,13 +2,18 @@
 // the server asks about it, and the result.
 
 import * as format from "./format.js";
-import {choice, el, field, post, set} from "./parts.js";
+import {api, choice, el, field, post, set} from "./parts.js";
 
 // access.readOnly says why the server refuses changes, or is empty. access.tenant is set if the user
 // sees only its own topics and groups, and is undefined until that is known.
 export const access = {readOnly: "", tenant: undefined};
 
-function openDialog(title, action, labels, fixed) {
+const valueOf = c => (c.type === "checkbox" ? c.checked : c.name === "body" ? c.value : c.value.trim());
+const valuesOf = labels => Object.fromEntries(labels.map(({control}) => [control.name, valueOf(control)]));
+
+// openDialog sends fixed, and what select makes of the values of the labels. Without labels, it
+// begins with the question.
+function openDialog(title, action, labels, fixed, select = values => values) {
   const inputs = el("div.fields", labels), message = set(el("div"), {role: "status"});
   const cancel = set(el("button", "Cancel"), {type: "button", onclick: () => dialog.close()});
   const next = el("button.primary", "Continue");
@@ -38,8 +43,7 @@ function openDialog(title, action, labels, fixed) {
   next.onclick = event => event.detail < 2; // nor does a double click
   form.onsubmit = async event => {
     event.preventDefault();
-    const valueOf = c => (c.type === "checkbox" ? c.checked : c.name === "body" ? c.value : c.value.trim());
-    const values = asked ?? {...fixed, ...Object.fromEntries(labels.map(({control}) => [control.name, valueOf(control)]))};
+    const values = asked ?? {...fixed, ...select(valuesOf(labels))};
     values.to &&= format.position(values.to);
     next.disabled = true;
     cancel.disabled = Boolean(asked);
@@ -56,10 +60,67 @@ function openDialog(title, action, labels, fixed) {
   if (access.readOnly) finish(el("p", `This console is read-only: ${access.readOnly}.`));
   document.body.append(dialog);
   dialog.showModal();
+  if (labels.length === 0 && !access.readOnly) form.requestSubmit();
+}
+
+function showError(title, error) {
+  const close = set(el("button", "Close"), {type: "button", onclick: () => dialog.close()});
+  const form = el("form", el("h2", title), el("p.error", error.message), el("div.buttons", close));
+  const dialog = set(el("dialog", form), {ariaLabel: title, onclose: () => dialog.remove()});
+  document.body.append(dialog);
+  dialog.showModal();
 }
 
 const button = (title, action, labels, fixed) => set(el("button", title), {type: "button", onclick: () => openDialog(title, action, labels(), fixed)});
 const lines = (label, name, properties) => el("label.whole", label, set(el("textarea"), {name, spellcheck: false}, properties));
+
+const check = (label, name, checked) => el("label.whole.check", set(el("input"), {type: "checkbox", name, checked}), label);
+const chosen = (label, value) => { label.control.value = value; return label; };
+const topicType = () => choice("Type", "type", ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED", "UNSPECIFIED"]
+  .map(type => [type, type.toLowerCase()]));
+const attributeLines = attributes => lines("Attributes", "attributes", {rows: 3, placeholder: "name=value, one per line",
+  value: Object.entries(attributes ?? {}).filter(([key]) => key !== "message.type").map(pair => pair.join("=")).join("\n")});
+
+// attributeChanges returns the lines that turn one text into another. "name=" removes an attribute.
+function attributeChanges(before, after) {
+  const [old, fresh] = [before, after].map(text => text.split("\n").map(line => line.trim()).filter(Boolean));
+  const nameOf = line => line.split("=")[0];
+  const removed = old.map(nameOf).filter(name => !fresh.some(line => nameOf(line) === name));
+  return [...fresh.filter(line => !old.includes(line)), ...removed.map(name => `${name}=`)].join("\n");
+}
+
+// editButton fills its form with the settings on the first broker. It sends only what the user has
+// changed, so that the other brokers keep what they have otherwise.
+const editButton = (title, action, resource, subject, labelsOf) => set(el("button", title), {type: "button", async onclick() {
+  try {
+    const {items: [settings], notes} = await api(resource, subject);
+    if (!settings) throw new Error(notes.join("; "));
+    const labels = labelsOf(settings), before = valuesOf(labels);
+    openDialog(title, action, labels, subject, values => ({
+      ...Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== before[name])),
+      attributes: attributeChanges(before.attributes, values.attributes),
+    }));
+  } catch (error) {
+    showError(title, error);
+  }
+}});
+
+export const editTopicButton = topic => editButton("Edit the topic", "update-topic", "settings", {topic}, t => [
+  field("Queues on each broker", "queues", {type: "number", min: 1, value: t.readQueues, required: true}),
+  chosen(topicType(), t.attributes?.["message.type"] ?? "UNSPECIFIED"),
+  chosen(choice("Access", "perm", Object.entries({rw: "read and write", r: "read-only", w: "write-only", none: "closed"})),
+    (t.readable ? "r" : "") + (t.writable ? "w" : "") || "none"),
+  attributeLines(t.attributes),
+]);
+
+export const deleteTopicButton = topic => set(button("Delete the topic", "delete-topic", () => [], {topic}), {className: "danger"});
+
+export const editGroupButton = group => editButton("Edit the group", "update-group", "group-settings", {group}, g => [
+  field("Retries before a message is a dead letter", "retries", {type: "number", min: 0, value: g.retries, required: true}, "label.whole"),
+  check("Paused: deliver nothing", "paused", g.paused),
+  check("Deliver in order to gRPC consumers", "orderly", g.orderly),
+  attributeLines(g.attributes),
+]);
 
 export const sendButton = (topic = "") => button("Send a message", "send", () => [
   field("Topic", "topic", {value: topic, required: true}, "label.whole"),
@@ -72,7 +133,7 @@ export const sendButton = (topic = "") => button("Send a message", "send", () =>
 export const createTopicButton = () => button("Create a topic", "create-topic", () => [
   field("Name", "topic", {required: true}, "label.whole"),
   field("Queues on each broker", "queues", {type: "number", min: 1, value: 8}),
-  choice("Type", "type", ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE"].map(type => [type, type.toLowerCase()])),
+  topicType(),
 ]);
 
 export const seekButton = group => button("Move the group", "seek", () => [

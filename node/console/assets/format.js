@@ -41,6 +41,24 @@ export function position(text) {
   return /^\d{4}-\d\d-\d\d/.test(text) && !Number.isNaN(date.getTime()) ? date.toISOString() : text;
 }
 
+// indented returns a JSON object or array with one value on each line, or else null. It changes only
+// white space, because parsing would round large numbers and drop repeated keys.
+export function indented(text) {
+  try {
+    if (!/^\s*[[{]/.test(text) || !JSON.parse(text)) return null;
+  } catch {
+    return null;
+  }
+  const depthMax = 40; // or the output of a hostile body would grow with the square of its size
+  let depth = 0;
+  const newLine = () => `\n${"  ".repeat(Math.min(depth, depthMax))}`;
+  return text.replace(/"(?:[^"\\]|\\.)*"|\[\s*\]|\{\s*\}|[[\]{},:]|\s+/g, token => {
+    if (token === "[" || token === "{") { depth++; return token + newLine(); }
+    if (token === "]" || token === "}") { depth--; return newLine() + token; }
+    return token === "," ? token + newLine() : token === ":" ? ": " : token.trim();
+  });
+}
+
 // hexDump formats base64 data like hexdump -C.
 export function hexDump(base64) {
   const data = atob(base64), lines = [];

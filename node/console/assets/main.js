@@ -5,9 +5,10 @@ import {brokers, cluster, trouble} from "./cluster.js";
 import * as format from "./format.js";
 import {messages} from "./messages.js";
 import {api, el, set} from "./parts.js";
+import {users} from "./users.js";
 import * as liveViews from "./views.js";
 
-const views = new Map(Object.entries({...liveViews, brokers, messages}));
+const views = new Map(Object.entries({...liveViews, brokers, messages, users}));
 const samplesMax = 300;
 const $ = selector => document.querySelector(selector);
 

@@ -9,14 +9,13 @@ const deadLetterPrefix = "%DLQ%";
 const tones = new Map([["passed", "good"], ["delivered", "blue"], ["sent back", "warn"], ["retry", "warn"], ["dead letter", "bad"], ["redriven", "violet"]]);
 
 const fields = pairs => el("dl", pairs.flatMap(([name, value]) => [el("dt", name), el("dd", value)]));
-const property = (m, wanted) => m.properties.find(([name]) => name === wanted)?.[1];
-const idOf = m => property(m, "UNIQ_KEY") ?? m.offsetId;
+const property = (m, wanted) => m.internal.find(([name]) => name === wanted)?.[1];
 const counted = n => (n === 1 ? "1 message" : `${format.count(n)} messages`);
 
 function history(m) {
   const part = list({
     title: "History", resource: "history", key: () => "", empty: "No group consumes this topic.",
-    params: {topic: m.topic, storedOn: m.broker, queue: m.queue, queueOffset: m.offset, id: idOf(m)},
+    params: {topic: m.topic, storedOn: m.broker, queue: m.queue, queueOffset: m.offset, id: m.id},
     columns: [
       {title: "Group", cell: e => (e.event === "trace" ? e.group : link(e.group, "groups", {name: e.group}))},
       {title: "Event", cell: e => badge(e.event, tones.get(e.event))},
@@ -29,29 +28,42 @@ function history(m) {
   return part.node;
 }
 
+// body shows JSON indented, with a switch to the stored text.
+function body(m) {
+  const stored = m.binary ? format.hexDump(m.binary) : m.text ?? "", indented = format.indented(stored);
+  const text = el("pre", indented ?? stored);
+  const asStored = set(el("input"), {type: "checkbox", onchange: () => { text.textContent = asStored.checked ? stored : indented; }});
+  return [text, indented && el("label.muted", asStored, "As stored")];
+}
+
 function details(m) {
   const remark = m.compressed ? "The body cannot be decompressed and is shown as stored." : m.truncated && "Only the start of the body is shown.";
   const source = property(m, "RETRY_TOPIC") ?? m.topic, isDead = m.topic.startsWith(deadLetterPrefix);
+  const properties = pairs => fields(pairs.map(([name, value]) => [name, el("span.mono", value)]));
+  const named = [["Tag", "TAGS"], ["Keys", "KEYS"], ["FIFO group", "__SHARDINGKEY"], ["Lite topic", "__LITE_TOPIC"]];
   return el("div.message",
     el("div.row",
       fields([
         ["Topic", link(m.topic, "topics", {name: m.topic})],
-        ["Offset id", el("span.mono", m.offsetId)],
+        ["Message id", el("span.mono", m.id)],
+        ...named.map(([label, name]) => [label, property(m, name)]).filter(([, value]) => value),
         ["Stored", `${format.time(m.stored)} on ${m.broker}`],
         ["Born", format.time(m.born)],
         ["Producer", m.bornHost],
         ["Redeliveries", String(m.reconsumeTimes)],
       ]),
-      fields(m.properties.map(([name, value]) => [name, el("span.mono", value)]))),
-    el("pre", m.binary ? format.hexDump(m.binary) : m.text ?? ""),
+      el("div",
+        el("h3", "Properties"), m.properties.length > 0 ? properties(m.properties) : muted("The application has set none."),
+        el("details.internal", el("summary", "Internal properties"), properties([["Offset id", m.offsetId], ...m.internal])))),
+    body(m),
     remark && el("p.muted", remark),
-    source === m.topic ? history(m) : el("p", link("The source message and its history", "messages", {topic: source, id: idOf(m)})),
-    isDead && el("p", redriveButton(m.topic.slice(deadLetterPrefix.length), idOf(m))));
+    source === m.topic ? history(m) : el("p", link("The source message and its history", "messages", {topic: source, id: m.id})),
+    isDead && el("p", redriveButton(m.topic.slice(deadLetterPrefix.length), m.id)));
 }
 
 function item(m, open = false) {
   const tag = property(m, "TAGS");
-  const node = el("details", el("summary",
+  const node = el("details.item", el("summary",
     el("span", muted(`${m.broker} · queue ${m.queue} · `), format.count(m.offset)),
     muted(format.time(m.stored)),
     el("span", tag && badge(tag, "blue")),
@@ -72,7 +84,7 @@ async function results(query) {
       [
         found.incomplete && badge(isSearch ? `stopped at a limit; ${forwards ? "Newer" : "Older"} continues` : "there may be more", "warn"),
         isSearch && [
-          muted(`${forwards ? "oldest" : "newest"} first${query.tag || query.sql ? ` · ${format.count(found.examined)} searched` : ""}`),
+          muted(`${forwards ? "oldest" : "newest"} first${query.tag || query.sql || query.text ? ` · ${format.count(found.examined)} searched` : ""}`),
           turn("Older", found.hasOlder, {before: found.older}), turn("Newer", found.hasNewer, {after: found.newer}),
         ],
       ].flat(),
@@ -116,7 +128,7 @@ function tail(query) {
 
 function searchForm(query, again) {
   const input = (label, name, placeholder, selector) => field(label, name, {placeholder, value: query[name] ?? ""}, selector);
-  const filters = [input("Tag", "tag", "paid || shipped", "label.short"), input("or SQL92", "sql", "region = 'eu'", "label.wide"),
+  const filters = [input("Body contains", "text", "in any case", "label.wide"), input("Tag", "tag", "paid || shipped", "label.short"), input("or SQL92", "sql", "region = 'eu'", "label.wide"),
     input("Broker", "broker", "all", "label.short"), input("Queue", "queue", "all", "label.tiny")];
   const ways = {
     from: [input("From", "from", "15m, 2026-01-31 08:00, 42"), ...filters],

@@ -148,7 +148,7 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
     filter && set(el("input"), {type: "search", placeholder: filter, ariaLabel: filter, oninput: e => change({q: e.target.value})}),
     more && link("Show all", more),
     actions,
-  ];
+  ].flat();
   return {node: card(title, extras, warnings, el("div.scroll", el("table", el("thead", head), body)), note, pager), update};
 }
 

@@ -1,7 +1,7 @@
 // The live views. Each takes the parameters of its address and the broker's state, and returns
 // nodes and parts. An array among them is a row.
 
-import {access as rights, createTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
+import {access as rights, createTopicButton, deleteTopicButton, editGroupButton, editTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
 import * as format from "./format.js";
 import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, trend} from "./parts.js";
 
@@ -89,22 +89,37 @@ export function overview({node}, broker) {
   ];
 }
 
+const attributes = {title: "Attributes", wraps: true, cell: item => Object.entries(item.attributes ?? {})
+  .filter(([key]) => key !== "message.type").map(pair => pair.join("=")).join(", ") || muted("–")};
+
+// liteTopics is hidden, and asks for nothing, until show is called.
+function liteTopics(topic) {
+  const part = list({title: "Lite topics", resource: "lite-topics", params: {topic}, key: t => `${t.broker} ${t.name}`,
+    filter: "The start of a name", empty: "No lite topic has messages.", columns: [
+      {title: "Lite topic", cell: t => t.name}, minor(brokerName), minor(number("First offset", "first")), number("End offset", "end"),
+      perSecond("In/s", "end"),
+    ]});
+  part.node.hidden = true;
+  return {node: part.node, update: () => part.node.hidden || part.update(), show: isLite => { part.node.hidden = !isLite; }};
+}
+
 export function topics({name}) {
   if (name) {
+    const lite = liteTopics(name);
     return [
       heading("Topics", "topics", name, link("Newest messages", "messages", {topic: name}), link("Live tail", "messages", {topic: name, tail: true}),
         !rights.tenant && link("Timers and transactions", "pending", {topic: name}), sendButton(name)),
       trend({topic: name}, "Lag of its groups"),
-      list({title: "Settings", resource: "settings", params: {topic: name}, key: t => t.broker, columns: [
+      list({title: "Settings", resource: "settings", params: {topic: name}, key: t => t.broker, actions: [editTopicButton(name), deleteTopicButton(name)],
+        onPage: page => lite.show(page.items.some(t => t.attributes?.["message.type"] === "LITE")), columns: [
         brokerName, {title: "Type", cell: t => badge((t.attributes?.["message.type"] ?? "normal").toLowerCase())},
         {title: "Access", cell: t => (access(t) ? badge(access(t), "warn") : "read and write")},
-        {title: "Attributes", cell: t => Object.entries(t.attributes ?? {}).filter(([key]) => key !== "message.type")
-          .map(pair => pair.join("=")).join(", ") || muted("–")},
-        number("Read queues", "readQueues"), number("Write queues", "writeQueues"),
+        attributes, number("Read queues", "readQueues"), number("Write queues", "writeQueues"),
       ]}),
       list({title: "Consumer groups", resource: "subscriptions", params: {topic: name, sort: "lag"}, key: s => s.group + s.retry,
         empty: "No group has committed an offset for this topic.",
         columns: [{title: "Group", sort: "", cell: s => [groupLink(s.group), s.retry && badge("retries", "warn")]}, ...consumption()]}),
+      lite,
       list({title: "Queues", resource: "queues", params: {topic: name}, key: q => `${q.broker} ${q.id}`, empty: "The topic has no queues.", columns: [
         brokerName, {title: "Queue", cell: q => String(q.id)}, number("First offset", "first"), number("End offset", "end"), perSecond("In/s", "end"),
         {title: "Last message", number: true, cell: (q, {page}) => (q.lastStored ? `${format.age(page.time - q.lastStored)} ago` : muted("–"))},
@@ -136,6 +151,10 @@ export function groups({name}) {
           {title: "", number: true,
             cell: q => q.lag > 0 && !q.retry && link("Next message", "messages", {topic: q.topic, broker: q.broker, queue: q.queue, from: q.committed})},
         ]}),
+      list({title: "Settings", resource: "group-settings", params: {group: name}, key: g => g.broker, actions: editGroupButton(name), columns: [
+        brokerName, {title: "Delivery", cell: g => [g.paused ? badge("paused", "bad") : "on", g.orderly && badge("in order")]},
+        number("Retries", "retries"), {title: "Retry policy", minor: true, cell: g => g.retryPolicy.toLowerCase()}, attributes,
+      ]}),
     ];
   }
   return [list({...groupList, title: "Consumer groups", params: {sort: "lag"}, filter: "Filter by name", system: "System groups", columns: [

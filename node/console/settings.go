@@ -1,0 +1,240 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"peregrine/admin"
+	"peregrine/internal/message"
+	"peregrine/internal/plural"
+)
+
+type groupSettings struct {
+	Broker      string            `json:"broker"`
+	Paused      bool              `json:"paused"`
+	Orderly     bool              `json:"orderly"`
+	Retries     int32             `json:"retries"`
+	RetryPolicy string            `json:"retryPolicy"`
+	Attributes  map[string]string `json:"attributes"`
+}
+
+var groupSettingsView = view[groupSettings]{"group-settings", func(l *local) (p part[groupSettings]) {
+	name := l.query.Get("group")
+	if g := l.view.FindGroup(name); g != nil && l.rights.group(name) {
+		c := g.Config()
+		p.Items = []groupSettings{{l.name, !c.ConsumeEnable, c.ConsumeMessageOrderly, c.RetryMaxTimes,
+			c.GroupRetryPolicy.Type, c.Attributes}}
+	}
+	return p
+}}
+
+// GroupSettings lists the settings of a group on each broker.
+func (c *Console) GroupSettings(w http.ResponseWriter, r *http.Request) {
+	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "group", groupSettingsView) })
+}
+
+type liteTopic struct {
+	Name   string              `json:"name"`
+	Broker string              `json:"broker"`
+	First  message.QueueOffset `json:"first"`
+	End    message.QueueOffset `json:"end"`
+}
+
+// A parent can have millions of lite topics, so q is the start of a name, which the store can find.
+var liteTopicsView = view[liteTopic]{"lite-topics", func(l *local) (p part[liteTopic]) {
+	parent := l.topic()
+	if parent == nil {
+		return p
+	}
+	list, err := l.view.LiteTopics(parent.Name(), l.query.Get("q"), liteTopicsMax+1)
+	if err != nil {
+		p.Problem = fmt.Sprint("its lite topics cannot be read: ", err)
+	}
+	if len(list) > liteTopicsMax {
+		p.Problem = fmt.Sprintf("only the first %d lite topics are listed; enter the start of a name", liteTopicsMax)
+		list = list[:liteTopicsMax]
+	}
+	for _, r := range list {
+		p.Items = append(p.Items, liteTopic{r.Name, l.name, r.First, r.End})
+	}
+	return p
+}}
+
+// LiteTopics lists the lite topics of a parent on each broker.
+func (c *Console) LiteTopics(w http.ResponseWriter, r *http.Request) {
+	c.serve(w, r, c.listing, func(r *request) (any, error) {
+		if err := r.require("topic"); err != nil {
+			return nil, err
+		}
+		return pageOf(r, liteTopicsView.gather(r), nil), nil
+	})
+}
+
+// lines returns those of a text field that are not empty.
+func lines(text string) []string {
+	return strings.FieldsFunc(text, func(c rune) bool { return c == '\n' })
+}
+
+// requireBrokers fails if a change would miss a broker name that is down. isShared says whether a
+// catalog would bring it the change later.
+func (r *changeRun) requireBrokers(ctx context.Context, isShared bool) error {
+	if r.broker != "" {
+		return invalid("this change is for all brokers; leave out the parameter broker")
+	}
+	census, err := r.session.TakeCensus(ctx)
+	if err != nil {
+		return err
+	}
+	r.session.RelyOnCatalog(census, isShared)
+	return census.CheckReached(isShared)
+}
+
+// topicOptions returns the settings in the fields of a change.
+func (r *changeRun) topicOptions() (admin.TopicOptions, error) {
+	o := admin.TopicOptions{Kind: r.Type, Perm: r.Perm, Attributes: lines(r.Attributes)}
+	if r.Queues == "" {
+		return o, nil
+	}
+	queues, err := strconv.ParseInt(r.Queues, 10, 32)
+	if err != nil || queues < 1 {
+		return o, admin.ErrQueueCount
+	}
+	o.Queues = int32(queues)
+	return o, nil
+}
+
+// edits describes the fields of a change that are not empty, from alternating names and values.
+func (r *changeRun) edits(fields ...string) (list []string) {
+	for i := 0; i < len(fields); i += 2 {
+		if fields[i+1] != "" {
+			list = append(list, fmt.Sprintf("%s = %.40s", fields[i], fields[i+1]))
+		}
+	}
+	for _, line := range lines(r.Attributes) {
+		key, value, _ := strings.Cut(line, "=")
+		list = append(list, fmt.Sprintf("%.100s = %.100s", key, cmp.Or(value, "(none)")))
+	}
+	return list
+}
+
+func (r *changeRun) updateTopic(ctx context.Context) error {
+	o, err := r.topicOptions()
+	if err = cmp.Or(r.addSubject("topic", r.Topic), err); err != nil {
+		return err
+	}
+	edits := r.edits("queues", r.Queues, "permission", r.Perm, "type", r.Type)
+	if len(edits) == 0 {
+		return nil
+	}
+	// Each broker name has its own queues and permission.
+	if err := r.requireBrokers(ctx, r.Queues == "" && r.Perm == ""); err != nil {
+		return err
+	}
+	plan, err := r.session.PlanTopicUpdate(ctx, r.Topic, o)
+	if err != nil {
+		return err
+	}
+	action := "change topic " + r.Topic + ": " + strings.Join(edits, ", ")
+	if plan.Shrinks {
+		action += fmt.Sprintf(", and so hide the messages in queue %d and above from consumers", o.Queues)
+	}
+	if err := r.confirm(action); err != nil {
+		return err
+	}
+
+	if err := plan.Apply(ctx); err != nil {
+		return err
+	}
+	r.out.Line("updated topic %s on %s", r.Topic, strings.Join(admin.BrokerNamesOf(plan.Brokers), ", "))
+	return nil
+}
+
+func (r *changeRun) deleteTopic(ctx context.Context) error {
+	if err := r.addSubject("topic", r.Topic); err != nil {
+		return err
+	}
+	// The question must count all the messages, so no catalog may stand in for a broker.
+	if err := r.requireBrokers(ctx, false); err != nil {
+		return err
+	}
+	route, err := r.session.Route(ctx, r.Topic)
+	if err != nil {
+		return err
+	}
+	queues, err := r.session.Queues(ctx, r.Topic)
+	if err = cmp.Or(err, r.session.ConnectAll(r.session.NameServers())); err != nil {
+		return err
+	}
+	var messages int64
+	for _, q := range queues {
+		messages += q.MaxOffset - q.MinOffset
+	}
+	brokers := admin.BrokersOf(route)
+	names := strings.Join(admin.BrokerNamesOf(brokers), ", ")
+	if err := r.confirm(fmt.Sprintf("delete topic %s with %s from %s", r.Topic, plural.Count(messages, "message"), names)); err != nil {
+		return err
+	}
+
+	if err := r.session.RemoveTopic(ctx, brokers, r.Topic); err != nil {
+		return err
+	}
+	r.out.Line("deleted topic %s from %s", r.Topic, names)
+	return nil
+}
+
+// textOf returns "" for a field that is absent.
+func textOf[T any](field *T) string {
+	if field == nil {
+		return ""
+	}
+	return fmt.Sprint(*field)
+}
+
+func (r *changeRun) updateGroup(ctx context.Context) error {
+	attributes, err := admin.AttributeChanges(lines(r.Attributes))
+	if err = cmp.Or(r.addSubject("group", r.Group), err); err != nil {
+		return err
+	}
+	retries, err := strconv.ParseUint(cmp.Or(r.Retries, "0"), 10, 31)
+	if err != nil {
+		return invalid("invalid number of retries %.40q: expected 0 or more", r.Retries)
+	}
+	edits := r.edits("retries", r.Retries, "orderly", textOf(r.Orderly), "paused", textOf(r.Paused))
+	if len(edits) == 0 {
+		return nil
+	}
+	if err := r.requireBrokers(ctx, true); err != nil {
+		return err
+	}
+	brokers, table, err := r.session.FindGroup(ctx, r.Group)
+	if err != nil {
+		return err
+	}
+	if err := r.confirm("change group " + r.Group + ": " + strings.Join(edits, ", ")); err != nil {
+		return err
+	}
+
+	err = r.session.Change(brokers, func(b admin.Server) error {
+		config := table[r.Group][b]
+		config.Attributes = attributes // the request has only their changes
+		if r.Retries != "" {
+			config.RetryMaxTimes = int32(retries)
+		}
+		if r.Orderly != nil {
+			config.ConsumeMessageOrderly = *r.Orderly
+		}
+		if r.Paused != nil {
+			config.ConsumeEnable = !*r.Paused
+		}
+		return r.session.PutGroup(ctx, b, config)
+	})
+	if err != nil {
+		return err
+	}
+	r.out.Line("updated group %s on %s", r.Group, strings.Join(admin.BrokerNamesOf(brokers), ", "))
+	return nil
+}
