@@ -221,6 +221,29 @@ func (c *Client) MembersOf(ctx context.Context, group string) ([]Member, error) 
 	return c.Members(ctx, brokers, group)
 }
 
+// MemberStack returns the thread stacks of a member that is connected to one of the brokers.
+func (c *Client) MemberStack(ctx context.Context, brokers []Server, group, id string) (string, error) {
+	members, err := c.Members(ctx, brokers, group)
+	if err != nil {
+		return "", err
+	}
+	i := slices.IndexFunc(members, func(m Member) bool { return m.ClientID == id })
+	if i < 0 {
+		return "", fmt.Errorf(`group %s has no member %q; see "peregrine group members %s"`, group, id, group)
+	}
+	var info struct { // body.ConsumerRunningInfo
+		Stack string `json:"jstack"`
+	}
+	h := wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: group, ClientID: id, JstackEnable: true}
+	if err := c.Get(ctx, members[i].Broker, wire.RequestGetConsumerRunningInfo, h, &info); err != nil {
+		return "", err
+	}
+	if info.Stack == "" {
+		return "", fmt.Errorf("the %s client %s reports no stacks; use the tools of its language", members[i].Language, id)
+	}
+	return info.Stack, nil
+}
+
 // PutGroup creates a group on one broker, or replaces its settings.
 func (c *Client) PutGroup(ctx context.Context, b Server, config wire.SubscriptionGroupConfig) error {
 	_, err := c.Call(ctx, b, wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(config))

@@ -246,13 +246,15 @@ func TestConsoleShowsHostileStringsAsText(t *testing.T) {
 	const body = `</pre><script class=injected>alert(1)</script>`
 	id := s.send("a|%41", 0, body, "TAGS", hostile("tag"), hostile("name"), hostile("value"), "KEYS", "k")
 	s.join(hostile("client")+strings.Repeat("w", 200), "g", "a|%41", hostile("filter"))
+	s.join("second", "g", "a|%41", `"peregrine `+hostile("command"))
 	s.commit("g", "a|%41", 0, 0)
 	s.commit("g", topic, 0, 0)
 	s.beginTransaction("a|%41", hostile("id"))
 
 	for _, view := range [][]string{
 		{"overview", "DefaultCluster / " + topic, "a|%41"},
-		{"groups?name=g", topic, hostile("client"), hostile("filter")},
+		{"groups?name=g", topic, hostile("client"), hostile("filter"), "Members subscribe differently"},
+		{"stack?group=g&member=" + url.QueryEscape(hostile("member")), hostile("member"), "has no member"},
 		{"connections", hostile("client")},
 		{"topics?name=" + url.QueryEscape(topic), "Topics / " + topic, "First offset"},
 		{"topics?name=" + url.QueryEscape(hostile("address")), "there is no topic"},

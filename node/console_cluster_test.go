@@ -177,6 +177,23 @@ func TestConsoleShowsAllBrokers(t *testing.T) {
 	a.awaitAPI("topics", "total notes", "1 [broker-c is missing: cannot connect to broker broker-c at 127.0.0.1:1: connection refused]")
 }
 
+func TestConsoleMergesTheDiagnosesOfAllBrokers(t *testing.T) {
+	t.Parallel()
+	a := startServer(t)
+	b := a.startBeside("brokerName=broker-b")
+	for _, s := range []*testServer{a, b} {
+		s.createTopics("T")
+		s.createGroup("g")
+		s.join("one", "g", "T", "paid")
+	}
+	a.awaitAs("", "diagnosis?group=g", `"findings":[],"summary":"No problem found`)
+	b.join("two", "g", "T", "refund")
+	a.awaitAPI("groups", "name problems", "g [map[advice:false title:Members subscribe differently]]")
+	a.awaitAs("", "diagnosis?group=g", `"broker":"broker-b","subscriptions":[{"member":"one","subscription":"T:paid"},`)
+	a.awaitAPI("connections?group=g&broker=broker-b", "clientId subscription", "one T:paid, two T:refund")
+	a.awaitAPI("diagnosis?group=absent", "summary", `404 there is no group "absent"`)
+}
+
 func TestConsoleKeepsANodeWithoutAControllerAsDown(t *testing.T) {
 	t.Parallel()
 	a := startServer(t)
@@ -234,10 +251,12 @@ func TestConsoleChangesAndHistory(t *testing.T) {
 
 	s.sendBack("g", id, -1)
 	s.awaitAPI("messages?topic=%25DLQ%25g", "text", "fails")
+	s.awaitAPI("groups?q=g", "name deadLetters", "g 1")
 	s.change("redrive", `{"group":"g"}`, 200, `"question":"deliver 1 dead letter`)
 	s.awaitAPI(history, "event", "passed, dead letter")
 	s.change("redrive", `{"group":"g","confirmed":true}`, 200, "sent")
 	s.change("redrive", `{"group":"g","confirmed":true}`, 200, "no pending dead letters")
+	s.awaitAPI("groups?q=g", "name deadLetters", "g 0")
 	s.awaitAPI("messages?topic=%25RETRY%25g", "text", "fails")
 	s.sendBack("g", id, 18)
 	s.send("RMQ_SYS_TRACE_TOPIC", 0, strings.ReplaceAll("SubAfter r ID1 5 false k 0 1700000000000 g\x02", " ", "\x01"), "KEYS", "ID1")

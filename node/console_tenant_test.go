@@ -73,6 +73,7 @@ func TestConsoleShowsATeamItsOwnWithoutTheCluster(t *testing.T) {
 		"offsets?group=red-group":          `"total":2,`,
 		"queues?topic=red-topic":           `"total":8,`,
 		"connections":                      `"total":2,`,
+		"diagnosis?group=red-group":        `"group":"red-group","members":1,"lag":4,`,
 		"trend":                            `"points":`,
 		"messages?topic=red-topic":         "red-body",
 		"messages?topic=red-topic&sql=n=1": "red-body",
@@ -86,7 +87,8 @@ func TestConsoleShowsATeamItsOwnWithoutTheCluster(t *testing.T) {
 	}
 	for _, resource := range []string{"queues?topic=blue-topic", "settings?topic=blue-topic", "settings?topic=absent",
 		"offsets?group=blue-group", "subscriptions?group=blue-group", "connections?group=blue-group", "trend?group=blue-group",
-		"trend?topic=blue-topic", "messages?topic=blue-topic", "brokers", "cluster", "timers"} {
+		"trend?topic=blue-topic", "messages?topic=blue-topic", "brokers", "cluster", "timers", "diagnosis?group=blue-group",
+		"stack?group=blue-group&member=blue-client"} {
 		if response, body := a.get("/api/"+resource, loggedIn("red")...); response.StatusCode != http.StatusForbidden {
 			t.Errorf("%s: %s %s", resource, response.Status, body)
 		}
@@ -94,7 +96,8 @@ func TestConsoleShowsATeamItsOwnWithoutTheCluster(t *testing.T) {
 
 	// A client can ask a node for its part directly, past the checks of the page's node.
 	red := b.dialAs("red")
-	for _, view := range []string{"topics", "settings", "queues", "groups", "subscriptions", "offsets", "connections"} {
+	for _, view := range []string{"topics", "settings", "queues", "groups", "subscriptions", "offsets", "connections",
+		"group-settings", "lite-topics", "diagnosis"} {
 		header := wire.ConsoleViewRequestHeader{View: view, Query: "topic=blue-topic&group=blue-group&q=blue"}
 		if body := b.do(red, client.Request{Code: wire.RequestGetConsoleView, Header: header}).Body; string(body) != `{"items":null}` {
 			t.Errorf("%s: %s", view, body)

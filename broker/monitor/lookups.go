@@ -22,3 +22,13 @@ func (m *Monitor) Ends() map[string]int64 {
 func (m *Monitor) LiteTopics(parent, prefix string, limit int) ([]light.Range, error) {
 	return m.o.Lite.List(parent, prefix, limit)
 }
+
+// Declared returns what each member of a group has subscribed to, by client id.
+func (m *Monitor) Declared(group string) map[string]string {
+	members, _ := m.o.Clients.Members(group)
+	declared := make(map[string]string, len(members))
+	for _, member := range members {
+		declared[member.ID] = member.Declared
+	}
+	return declared
+}

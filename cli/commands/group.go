@@ -105,26 +105,16 @@ func (a *app) groupMembers(ctx context.Context, args []string) error {
 
 func (a *app) memberStack(ctx context.Context, args []string) error {
 	group, id := args[0], args[1]
-	members, err := a.MembersOf(ctx, group)
+	brokers, _, err := a.FindGroup(ctx, group)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(members, func(m admin.Member) bool { return m.ClientID == id })
-	if i < 0 {
-		return fmt.Errorf(`group %s has no member %q; see "peregrine group members %s"`, group, id, group)
-	}
-	var info struct { // body.ConsumerRunningInfo
-		Stack string `json:"jstack"`
-	}
-	h := wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: group, ClientID: id, JstackEnable: true}
-	if err := a.Get(ctx, members[i].Broker, wire.RequestGetConsumerRunningInfo, h, &info); err != nil {
+	stack, err := a.MemberStack(ctx, brokers, group, id)
+	if err != nil {
 		return err
 	}
-	if info.Stack == "" {
-		return fmt.Errorf("the %s client %s reports no stacks; use the tools of its language", members[i].Language, id)
-	}
-	a.out.Object(map[string]string{"clientId": id, "stack": info.Stack})
-	for line := range strings.Lines(strings.ReplaceAll(info.Stack, "\t", "    ")) {
+	a.out.Object(map[string]string{"clientId": id, "stack": stack})
+	for line := range strings.Lines(strings.ReplaceAll(stack, "\t", "    ")) {
 		a.out.Line("%s", strings.TrimRight(line, "\r\n"))
 	}
 	return nil

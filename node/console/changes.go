@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"mime"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -25,6 +26,7 @@ type change struct {
 	Queues, Type, Perm, Attributes                  string
 	Retries                                         string
 	Orderly, Paused                                 *bool
+	Queue                                           string
 	To                                              string
 	ID                                              string
 	ToTopic                                         bool
@@ -133,6 +135,13 @@ func (r *changeRun) seek(ctx context.Context) error {
 		}
 	}
 	o := admin.SeekOptions{Queue: admin.AllQueues}
+	if r.Queue != "" {
+		id, err := strconv.ParseUint(r.Queue, 10, 31)
+		if err != nil {
+			return invalid("invalid queue %.40q: expected its number", r.Queue)
+		}
+		o.Queue = int32(id)
+	}
 	if err := o.To.Set(r.To); err != nil {
 		return invalid("invalid position %.40q: %v", r.To, err)
 	}

@@ -78,7 +78,7 @@ var encoders = map[string]func(*local) ([]byte, error){
 	overviewView.name: overviewView.encode, topicsView.name: topicsView.encode, settingsView.name: settingsView.encode,
 	queuesView.name: queuesView.encode, groupsView.name: groupsView.encode, subscriptionsView.name: subscriptionsView.encode,
 	offsetsView.name: offsetsView.encode, connectionsView.name: connectionsView.encode, trendView.name: trendView.encode,
-	groupSettingsView.name: groupSettingsView.encode, liteTopicsView.name: liteTopicsView.encode,
+	groupSettingsView.name: groupSettingsView.encode, liteTopicsView.name: liteTopicsView.encode, diagnosisView.name: diagnosisView.encode,
 }
 
 // View serves GET_CONSOLE_VIEW for b, which has authenticated the caller.

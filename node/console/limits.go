@@ -31,6 +31,8 @@ const (
 	readBytesMax = 16 << 20 // after reading and decompressing this much, a response ends
 	inflatedMax  = 8 << 20  // a body that decompresses to more is shown as stored
 
+	stackBytesMax = 1 << 20 // shown of the stacks of a member
+
 	changeBytesMax = 256 << 10
 	redrivenMax    = 1000             // dead letters per change
 	redriveTimeMax = 20 * time.Second // the next change continues

@@ -161,7 +161,6 @@ type consumption struct {
 	InFlight    int64           `json:"inFlight"`
 	LagAge      *message.Millis `json:"lagAge"` // null if there was no time to read it
 	MessagesOut int64           `json:"messagesOut"`
-	DeadLetters int64           `json:"deadLetters"`
 }
 
 func consumptionOf(p monitor.Progress) consumption {
@@ -176,20 +175,21 @@ func (c *consumption) add(other consumption) {
 	c.Lag += other.Lag
 	c.InFlight += other.InFlight
 	c.MessagesOut += other.MessagesOut
-	c.DeadLetters += other.DeadLetters
 	if other.LagAge == nil || (c.LagAge != nil && *other.LagAge > *c.LagAge) {
 		c.LagAge = other.LagAge
 	}
 }
 
 type group struct {
-	Name         string        `json:"name"`
-	Mode         string        `json:"mode"`
-	Broadcasting bool          `json:"broadcasting"`
-	Members      int           `json:"members"`
-	Topics       int           `json:"topics"`
-	TopicNames   array[string] `json:"topicNames,omitempty"` // only in a part, for counting
-	Rebalances   uint64        `json:"rebalances"`
+	Name         string         `json:"name"`
+	Mode         string         `json:"mode"`
+	Broadcasting bool           `json:"broadcasting"`
+	Members      int            `json:"members"`
+	Topics       int            `json:"topics"`
+	TopicNames   array[string]  `json:"topicNames,omitempty"` // only in a part, for counting
+	Rebalances   uint64         `json:"rebalances"`
+	DeadLetters  int64          `json:"deadLetters"` // that are pending
+	Problems     array[problem] `json:"problems,omitempty"`
 	consumption
 }
 
@@ -206,6 +206,7 @@ var groupsView = view[group]{"groups", func(l *local) (p part[group]) {
 		} else if l.query.Get("system") != "true" && (admin.IsSystemGroup(g.Name) || l.view.IsSystem("", g.Name)) {
 			continue
 		}
+		item.DeadLetters = l.view.PendingDeadLetters(g.Name)
 		at[g.Name] = len(p.Items)
 		p.Items = append(p.Items, item)
 	}
@@ -225,14 +226,40 @@ var groupsView = view[group]{"groups", func(l *local) (p part[group]) {
 	for _, t := range l.view.Traffic() {
 		if i, listed := at[t.Group]; listed {
 			p.Items[i].MessagesOut += t.Messages
-			p.Items[i].DeadLetters += t.DeadLetters
 		}
 	}
+	l.addProblems(p.Items, at)
 	return p
 }}
 
+// addProblems takes the index of each group in items.
+func (l *local) addProblems(items []group, at map[string]int) {
+	if !l.view.IsMaster() {
+		return
+	}
+	reports := l.view.DiagnoseAll(func(name string) bool {
+		_, listed := at[name]
+		return listed
+	})
+	for _, r := range reports {
+		for _, f := range r.Findings {
+			items[at[r.Group]].addProblem(problemOf(f.Cause))
+		}
+	}
+}
+
+func (g *group) addProblem(p problem) {
+	if len(g.Problems) < namesMax && !slices.Contains(g.Problems, p) {
+		g.Problems = append(g.Problems, p)
+	}
+}
+
 func (g *group) add(other group) {
 	g.consumption.add(other.consumption)
+	g.DeadLetters += other.DeadLetters
+	for _, p := range other.Problems {
+		g.addProblem(p)
+	}
 	g.Mode = cmp.Or(g.Mode, other.Mode)
 	g.Broadcasting = g.Broadcasting || other.Broadcasting
 	g.TopicNames = append(g.TopicNames, other.TopicNames...)
@@ -289,7 +316,6 @@ var subscriptionsView = view[subscription]{"subscriptions", func(l *local) part[
 		filter := l.view.Filter(p.Group, p.Topic)
 		item := subscription{p.Group, p.Topic, p.Retry, filter[:min(len(filter), expressionBytesMax)], consumptionOf(p)}
 		item.MessagesOut = traffic[p.Subscription].Messages
-		item.DeadLetters = traffic[p.Subscription].DeadLetters
 		all = append(all, item)
 	}
 	return part[subscription]{Items: all, LeftOut: leftOut}
@@ -358,6 +384,8 @@ type connection struct {
 	// Producers are producer groups or, for gRPC, topics. Both lists have at most namesMax names.
 	Producers array[string] `json:"producers"`
 	Consumers array[string] `json:"consumers"`
+	// Subscription is what a member has declared for the group in the query.
+	Subscription string `json:"subscription,omitempty"`
 }
 
 var connectionsView = view[connection]{"connections", func(l *local) (p part[connection]) {
@@ -365,6 +393,7 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 		slices.Sort(names)
 		return append([]string{}, names[:min(len(names), namesMax)]...)
 	}
+	declared := l.view.Declared(l.query.Get("group"))
 	for _, client := range l.view.Clients() {
 		if !l.rights.cluster { // it sees the members of its groups, and not what else they do
 			client.Producers = nil
@@ -377,7 +406,7 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 		member := group == "" || slices.Contains(client.Consumers, group)
 		if member && (l.matches(client.ID, address) || l.matches(client.Consumers...)) {
 			p.Items = append(p.Items, connection{l.name, client.ID, address, client.Protocol(), client.Language.String(), client.Release(),
-				message.SteadyNow() - client.LastSeen, first(client.Producers), first(client.Consumers)})
+				message.SteadyNow() - client.LastSeen, first(client.Producers), first(client.Consumers), declared[client.ID]})
 		}
 	}
 	return p

@@ -141,6 +141,9 @@ export const seekButton = group => button("Move the group", "seek", () => [
   field("To", "to", {required: true, placeholder: "beginning, end, an offset, 15m or 2026-01-31 08:00"}, "label.whole"),
 ], {group});
 
+export const skipButton = (group, broker, m) => button("Skip the message", `seek?broker=${encodeURIComponent(broker)}`, () => [],
+  {group, topic: m.topic, queue: String(m.queue), to: String(m.offset + 1)});
+
 export const redriveButton = (group, id) => button(id ? "Redrive this letter" : "Redrive dead letters", "redrive", () => [
   el("label.whole.check", set(el("input"), {type: "checkbox", name: "toTopic"}),
     "Send to the source topic, and so to all its groups (--to-topic). Consumers that use gRPC, pull or consume in order need this."),

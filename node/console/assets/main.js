@@ -2,13 +2,14 @@
 
 import {access} from "./changes.js";
 import {brokers, cluster, trouble} from "./cluster.js";
+import {stack} from "./diagnosis.js";
 import * as format from "./format.js";
 import {messages} from "./messages.js";
 import {api, el, set} from "./parts.js";
 import {users} from "./users.js";
 import * as liveViews from "./views.js";
 
-const views = new Map(Object.entries({...liveViews, brokers, messages, users}));
+const views = new Map(Object.entries({...liveViews, brokers, messages, stack, users}));
 const samplesMax = 300;
 const $ = selector => document.querySelector(selector);
 

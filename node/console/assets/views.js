@@ -2,6 +2,7 @@
 // nodes and parts. An array among them is a row.
 
 import {access as rights, createTopicButton, deleteTopicButton, editGroupButton, editTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
+import {diagnosis, problemBadge} from "./diagnosis.js";
 import * as format from "./format.js";
 import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, trend} from "./parts.js";
 
@@ -16,13 +17,11 @@ const perSecond = (title, field, text = format.rate) => ({title, number: true, c
 const lag = {title: "Lag", number: true, isLag: true, sort: "lag", cell: lagCell};
 const oldest = {title: "Oldest", number: true, cell: item => (item.lag > 0 ? format.age(item.lagAge) : muted("–"))};
 const minor = column => ({...column, minor: true});
-const consumption = deadLetterSort => [
-  ...[perSecond("Out/s", "messagesOut"), number("In flight", "inFlight"), number("Dead letters", "deadLetters", deadLetterSort), oldest].map(minor), lag,
-];
+const consumption = (...others) => [...[perSecond("Out/s", "messagesOut"), number("In flight", "inFlight"), ...others, oldest].map(minor), lag];
 
 const brokerName = {title: "Broker", cell: item => item.broker};
 const topicName = {title: "Topic", sort: "", cell: t => topicLink(t.name)};
-const groupName = {title: "Group", sort: "", cell: g => groupLink(g.name)};
+const groupName = {title: "Group", sort: "", wraps: true, cell: g => el("div.named", groupLink(g.name), g.problems?.map(problemBadge))};
 const groupState = {title: "Members", cell: g => (g.members > 0 ? badge(`${g.members} online`, "good") : badge("offline"))};
 const topicList = {resource: "topics", key: t => t.name, empty: "No topics yet. Send a message: peregrine produce orders hello"};
 const groupList = {resource: "groups", key: g => g.name, empty: "No consumer groups yet."};
@@ -139,11 +138,15 @@ export function groups({name}) {
   if (name) {
     return [
       heading("Groups", "groups", name, link("Dead letters", "messages", {topic: `%DLQ%${name}`}), redriveButton(name), seekButton(name)),
+      diagnosis(name),
       trend({group: name}),
       list({title: "Subscriptions", resource: "subscriptions", params: {group: name, sort: "lag"}, key: s => s.topic + s.retry,
         empty: "The group has committed no offsets.",
         columns: [{title: "Topic", sort: "", cell: topicOf}, {title: "Filter", cell: s => el("span.mono", s.filter)}, ...consumption()]}),
-      connectionList({title: "Members", params: {group: name}, empty: "The group has no members."}),
+      connectionList({title: "Members", params: {group: name}, empty: "The group has no members."}, [
+        {title: "Subscription", wraps: true, cell: c => (c.subscription ? el("span.mono", c.subscription) : muted("–"))},
+        {title: "", number: true, cell: c => link("Stack", "stack", {group: name, member: c.clientId})},
+      ]),
       list({title: "Offsets", resource: "offsets", params: {group: name}, key: q => `${q.broker} ${q.topic} ${q.retry} ${q.queue}`,
         empty: "The group has committed no offsets.", columns: [
           {title: "Topic", sort: "", cell: topicOf}, minor(brokerName), {title: "Queue", number: true, cell: q => String(q.queue)},
@@ -159,23 +162,27 @@ export function groups({name}) {
   }
   return [list({...groupList, title: "Consumer groups", params: {sort: "lag"}, filter: "Filter by name", system: "System groups", columns: [
     groupName, groupState, {title: "Mode", minor: true, cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
-    minor(number("Topics", "topics")), minor(number("Rebalances", "rebalances")), ...consumption("deadLetters"),
+    minor(number("Topics", "topics")), minor(number("Rebalances", "rebalances")), ...consumption(number("Dead letters", "deadLetters", "deadLetters")),
   ]})];
 }
 
-const connectionList = options => list({resource: "connections", key: c => c.clientId + c.address, ...options, columns: [
-  {title: "Client", cell: c => c.clientId},
-  {title: "Address", cell: c => el("span.mono", c.address)},
-  brokerName,
-  {title: "Protocol", cell: c => (c.protocol === "grpc" ? badge("gRPC", "violet") : badge("Remoting", "blue"))},
-  {title: "Library", cell: c => [c.language.toLowerCase(), muted(` ${c.version}`)]},
-  {title: "Producer for", cell: c => c.producers.join(", ") || muted("–")},
-  {title: "Consumer in", cell: c => (c.consumers.length > 0 ? c.consumers.flatMap((name, i) => [i > 0 && ", ", groupLink(name)]) : muted("–"))},
-  {title: "Heartbeat", number: true, cell: c => `${format.age(c.idle)} ago`},
+const connectionList = (options, lastColumns) => list({resource: "connections", key: c => c.clientId + c.address, ...options, columns: [
+  {title: "Client", wraps: true, cell: c => el("span.id", c.clientId)},
+  ...[
+    {title: "Address", cell: c => el("span.mono", c.address)},
+    brokerName,
+    {title: "Protocol", cell: c => (c.protocol === "grpc" ? badge("gRPC", "violet") : badge("Remoting", "blue"))},
+    {title: "Library", cell: c => [c.language.toLowerCase(), muted(` ${c.version}`)]},
+    {title: "Heartbeat", number: true, cell: c => `${format.age(c.idle)} ago`},
+  ].map(minor),
+  ...lastColumns,
 ]});
 
 export const connections = () => [connectionList({title: "Connected clients", filter: "Filter by client, address or group",
-  empty: "No clients. A client appears with its first heartbeat."})];
+  empty: "No clients. A client appears with its first heartbeat."}, [
+  {title: "Producer for", cell: c => c.producers.join(", ") || muted("–")},
+  {title: "Consumer in", cell: c => (c.consumers.length > 0 ? c.consumers.flatMap((name, i) => [i > 0 && ", ", groupLink(name)]) : muted("–"))},
+])];
 
 export function pending({topic}) {
   const shared = {params: {topic, limit: 10}, key: m => m.id};
