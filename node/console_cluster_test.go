@@ -263,6 +263,13 @@ func TestConsoleChangesAndHistory(t *testing.T) {
 	s.awaitCommand("message history T ID1", "passed", "dead letter", "redriven", "sent back", "consumption failed")
 	s.printed(&s.log, `"audit: change" .*request="console (seek)" what=g result=done`)
 
+	s.change("redeliver", `{"group":"g","topic":"T","id":"ID1"}`, 200, `"question":"deliver message ID1 again, only to group g"`)
+	s.change("redeliver", `{"group":"g","topic":"T","id":"GONE","confirmed":true}`, 404, "may have expired")
+	s.change("redeliver", `{"group":"absent","topic":"T","id":"ID1","confirmed":true}`, 422, "absent")
+	s.awaitAPI("messages?topic=%25RETRY%25g", "text", "fails")
+	s.change("redeliver", `{"group":"g","topic":"T","id":"ID1","confirmed":true}`, 200, "gets the message again")
+	s.awaitAPI("messages?topic=%25RETRY%25g", "text", "fails, fails")
+
 	s.createTopics("P")
 	s.grpcRoundTrip("two", "poppers", "P")
 	s.awaitCommand("message history P 01ABCDEF", "poppers", "delivered")

@@ -67,6 +67,7 @@ func TestConsoleListsUsersAndQuotasAndChangesOnlyWithRights(t *testing.T) {
 	a.change("update-group", `{"group":"blue-group","paused":true,"confirmed":true}`, 403, "no permission", red...)
 	a.change("update-topic", `{"topic":"red-topic","queues":"9","confirmed":true}`, 403, `(code 16)"}`, red...) // and no --access-key
 	a.change("delete-topic", `{"topic":"red-topic","confirmed":true}`, 403, "no permission", red...)
+	a.change("redeliver", `{"topic":"red-topic","id":"ID0","group":"blue-group","confirmed":true}`, 403, "no permission", red...)
 	a.awaitAs("red", "messages?topic=red-topic", "red-body")
 	a.change("delete-topic", `{"topic":"red-topic","confirmed":true}`, 200, "deleted", loggedIn("root")...)
 	a.awaitAs("root", "messages?topic=red-topic", "does not exist")

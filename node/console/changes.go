@@ -29,7 +29,6 @@ type change struct {
 	Queue                                           string
 	To                                              string
 	ID                                              string
-	ToTopic                                         bool
 }
 
 // actions is read-only. An action checks its fields, calls confirm, and prints what it has done.
@@ -41,6 +40,7 @@ var actions = map[string]func(*changeRun, context.Context) error{
 	"update-group": (*changeRun).updateGroup,
 	"seek":         (*changeRun).seek,
 	"redrive":      (*changeRun).redrive,
+	"redeliver":    (*changeRun).redeliver,
 }
 
 // changeRun is one request for a change.
@@ -169,7 +169,7 @@ func (r *changeRun) redrive(ctx context.Context) error {
 	if err := r.addSubject("group", r.Group); err != nil {
 		return err
 	}
-	o := admin.RedriveOptions{ToTopic: r.ToTopic}
+	var o admin.RedriveOptions
 	if r.ID == "" {
 		o.Count = redrivenMax
 	} else {
@@ -197,6 +197,33 @@ func (r *changeRun) redrive(ctx context.Context) error {
 		r.out.OutcomeRow(o)
 		return nil
 	})
+}
+
+func (r *changeRun) redeliver(ctx context.Context) error {
+	if err := cmp.Or(r.addSubject("group", r.Group), r.addSubject("topic", r.Topic)); err != nil {
+		return err
+	}
+	if r.ID == "" {
+		return invalid("id is required")
+	}
+	records, err := r.session.FindByID(ctx, r.Topic, r.ID)
+	if err != nil {
+		return err
+	}
+	if len(records) == 0 {
+		return notFound("topic %s has no message with the id %.255q; it may have expired", r.Topic, r.ID)
+	}
+	if err := r.confirm(fmt.Sprintf("deliver message %.255s again, only to group %s", r.ID, r.Group)); err != nil {
+		return err
+	}
+
+	// A producer that has retried its send has stored the same message several times.
+	m := records[len(records)-1]
+	if err := r.session.Redeliver(ctx, r.Group, m); err != nil {
+		return err
+	}
+	r.out.Line("group %s gets the message again from %s", r.Group, m.Broker.Name)
+	return nil
 }
 
 // outcome is the response to a change.

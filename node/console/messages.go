@@ -2,7 +2,6 @@ package console
 
 import (
 	"bytes"
-	"cmp"
 	"math"
 	"net/http"
 	"unicode/utf8"
@@ -106,10 +105,8 @@ func (c *Console) pending(w http.ResponseWriter, r *http.Request, code wire.Requ
 // add is an admin.Visitor.
 func (m *messages) add(broker string, v *message.View) (more bool) {
 	item := storedMessage{Broker: broker, Topic: string(v.Topic), Queue: v.QueueID, Offset: v.QueueOffset,
-		OffsetID: string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset)), Born: v.BornTimestamp, BornHost: v.BornHost.String(),
+		ID: v.ID(), OffsetID: v.OffsetID(), Born: v.BornTimestamp, BornHost: v.BornHost.String(),
 		Stored: v.StoreTimestamp, ReconsumeTimes: v.ReconsumeTimes, Properties: [][2]string{}, Internal: [][2]string{}}
-	id, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
-	item.ID = cmp.Or(string(id), item.OffsetID)
 	it := message.Properties(v.Properties)
 	for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
 		list := &item.Properties

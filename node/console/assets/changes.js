@@ -144,7 +144,17 @@ export const seekButton = group => button("Move the group", "seek", () => [
 export const skipButton = (group, broker, m) => button("Skip the message", `seek?broker=${encodeURIComponent(broker)}`, () => [],
   {group, topic: m.topic, queue: String(m.queue), to: String(m.offset + 1)});
 
-export const redriveButton = (group, id) => button(id ? "Redrive this letter" : "Redrive dead letters", "redrive", () => [
-  el("label.whole.check", set(el("input"), {type: "checkbox", name: "toTopic"}),
-    "Send to the source topic, and so to all its groups (--to-topic). Consumers that use gRPC, pull or consume in order need this."),
-], {group, id});
+export const redriveButton = (group, id) => button(id ? "Redrive this letter" : "Redrive dead letters", "redrive", () => [], {group, id});
+
+// redeliverButton offers the groups that consume the message's topic.
+export const redeliverButton = m => set(el("button", "Deliver again to group…"), {type: "button", async onclick() {
+  const title = "Deliver the message again";
+  try {
+    const {items} = await api("subscriptions", {topic: m.topic, limit: 500}), groups = [...new Set(items.map(s => s.group))];
+    if (groups.length === 0) throw new Error("No group consumes this topic.");
+    openDialog(title, `redeliver?broker=${encodeURIComponent(m.broker)}`, [choice("Group", "group", groups.map(name => [name, name]))],
+      {topic: m.topic, id: m.id});
+  } catch (error) {
+    showError(title, error);
+  }
+}});

@@ -1,6 +1,6 @@
 // The view that finds messages. Its query is in the address, so that results can be shared.
 
-import {redriveButton, sendButton} from "./changes.js";
+import {redeliverButton, redriveButton, sendButton} from "./changes.js";
 import * as format from "./format.js";
 import {address, api, badge, card, choice, el, field, link, list, muted, set} from "./parts.js";
 
@@ -58,6 +58,7 @@ function details(m) {
     body(m),
     remark && el("p.muted", remark),
     source === m.topic ? history(m) : el("p", link("The source message and its history", "messages", {topic: source, id: m.id})),
+    source === m.topic && !isDead && el("p", redeliverButton(m)),
     isDead && el("p", redriveButton(m.topic.slice(deadLetterPrefix.length), m.id)));
 }
 
