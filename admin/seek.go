@@ -203,7 +203,8 @@ func (p *SeekPlan) planLite(parent string, o *SeekOptions) error {
 	namesOffset := o.To.time.IsZero() && o.To.offset != 0
 	switch {
 	case o.OnlyRetries:
-		return Usagef("group %s consumes lite topics, in which a failed message is repeated in its place; it has no retries to skip", p.group)
+		return Usagef("group %s consumes lite topics, in which a failed message is repeated in its place; it has no retries to skip",
+			p.group)
 	case o.DryRun || o.Queue != AllQueues || namesOffset:
 		return Usagef("group %s consumes lite topics; move it to beginning, end or a time, without --queue and --dry-run", p.group)
 	case !o.To.time.IsZero():
