@@ -73,6 +73,8 @@ func TestImage(t *testing.T) {
 		subtest(name, setup.test)
 	}
 	subtest("testcontainers", testMappedPort)
+	subtest("dev", testDevContainer)
+	subtest("java", testTestcontainersClass)
 	subtest("volumes", testVolumesAreNotLeftAside)
 	subtest("commands", testImageCommands)
 	subtest("deb", testDebianPackage)

@@ -53,9 +53,11 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 		n.logger.Warn("listening without authentication", "bind", n.cfg.BindAddress,
 			"hint", "set authenticationEnabled, use a trusted network, or --bind 127.0.0.1")
 	}
+	_, grpc := n.broker.GRPCAddr()
 	n.logger.Info("loss window", "what", n.lossWindow())
-	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s%s\n",
-		n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver, web, took.Round(time.Millisecond), console)
+	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, "+
+		"gRPC on %s, http on %s, started in %s%s\n", n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver,
+		cmp.Or(grpc, perf.Off), web, took.Round(time.Millisecond), console)
 	n.printBootLines(stdout)
 }
 

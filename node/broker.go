@@ -317,7 +317,8 @@ func (n *Node) openNamesrv() (err error) {
 	}
 	kvPath := filepath.Join(n.cfg.StorePathRootDir, "namesrv", "kvConfig.json")
 	n.namesrv, err = newNamesrv(n.machine.FS, kvPath, n.cfg.NamesrvListen, namesrv.Options{Ledgers: n.ledgers(), CutOff: n.isCutOff,
-		Logger: n.logger, Vouches: n.controller.vouches, BeforeRoute: n.beforeRoute(), Close: func(conn any, reason string) {
+		Logger: n.logger, Vouches: n.controller.vouches, BeforeRoute: n.beforeRoute(), DirectAddr: n.directAddr(),
+		Close: func(conn any, reason string) {
 			n.handlers.RLock()
 			defer n.handlers.RUnlock()
 			if n.running.Load() {

@@ -33,7 +33,7 @@ var devDefaults = map[string]string{
 	"peregrine.reputShards": "1",
 }
 
-func (l *loader) applyDevDefaults(c *Config) {
+func (l *loader) applyDevDefaults(c *Config, env func(string) string) {
 	for _, k := range l.keys {
 		text, differs := devDefaults[k.Name]
 		if _, set := l.settings[k.Name]; set || !differs {
@@ -44,6 +44,20 @@ func (l *loader) applyDevDefaults(c *Config) {
 			panic("BUG: development default of " + k.Name + ": " + err.Error())
 		}
 		k.set(c, value)
+	}
+	if l.inImage && !l.isSet("bindAddress") {
+		c.BindAddress = "0.0.0.0" // a published port does not reach the container's loopback
+	}
+	if bind, _ := netip.ParseAddr(c.BindAddress); !l.inImage || !bind.IsUnspecified() {
+		return
+	}
+	// The browser is outside the container, and a client there can consume the messages anyway.
+	if !l.isSet("peregrine.consoleMessages") {
+		c.ConsoleMessages = "all"
+	}
+	// The host of a container may have no route to it, but every pod has one to every other.
+	if !l.isSet("brokerIP1") && env("KUBERNETES_SERVICE_HOST") == "" {
+		c.BrokerIP1 = "127.0.0.1"
 	}
 }
 
@@ -123,7 +137,7 @@ func (l *loader) checkDevAdvertised(c *Config) {
 }
 
 func (l *loader) checkDevListeners(c *Config) {
-	if l.isFromCommand("bindAddress") && !isLoopback(c.BrokerAddr()) {
+	if (l.inImage || l.isFromCommand("bindAddress")) && !isLoopback(c.BrokerAddr()) {
 		return
 	}
 	const remedy = "--dev listens only on loopback, unless --bind names another address"

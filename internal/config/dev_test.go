@@ -49,3 +49,24 @@ func TestRunningDevBrokerStaysOnLoopback(t *testing.T) {
 		t.Errorf("changing the name server: %v", err)
 	}
 }
+
+func TestDevInTheImageServesPublishedPorts(t *testing.T) {
+	variables := map[string]string{LayoutEnv: LayoutImage}
+	env := func(name string) string { return variables[name] }
+	c, report, err := Cmdline.Load([]string{"--dev"}, env, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	equal(t, "bind, advertised, messages", fmt.Sprint(c.BindAddress, " ", c.BrokerIP1, " ", c.ConsoleMessages), "0.0.0.0 127.0.0.1 all")
+
+	live := NewLive(c, report.Origins)
+	for value, isValid := range map[string]bool{"docker:32768": true, "": false, "docker:x": false} {
+		_, err := live.Change(map[string]string{"peregrine.advertise": value}, func([]Change) {})
+		equal(t, "accepted "+value, err == nil, isValid)
+	}
+	equal(t, "advertised", live.Get().Advertised.HostPort(c.ListenPort), "docker:32768")
+
+	variables["KUBERNETES_SERVICE_HOST"] = "192.0.2.1"
+	c, _, _ = Cmdline.Load([]string{"--dev"}, env, nil)
+	equal(t, "brokerIP1 of a pod", c.BrokerIP1, "")
+}

@@ -125,7 +125,7 @@ const (
 func ScopeOf(key string) Scope {
 	switch key {
 	case "brokerIP1", "brokerIP2", "listenPort", "haListenPort", "haMasterAddress", "brokerId", "brokerRole", "brokerElectionPriority",
-		"namesrvAddr", "peregrine.timerHandOver":
+		"namesrvAddr", "peregrine.advertise", "peregrine.timerHandOver":
 		return NodeScope
 	case "brokerPermission", "startAcceptSendRequestTimeStamp":
 		return BrokerScope
@@ -190,22 +190,30 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 	return &next, changes, nil
 }
 
-// readvertise makes Advertised follow a change of brokerIP1 or listenPort. problems are those that
-// a start with c would have.
+// readvertise makes Advertised follow a change of peregrine.advertise, brokerIP1 or listenPort.
+// problems are those that a start with c would have.
 func (c *Config) readvertise(old *Config, problems []error) error {
 	newHost, newPort := c.BrokerIP1 != old.BrokerIP1, c.ListenPort != old.ListenPort
+	newAddress := c.Advertise != old.Advertise
 	usesRemotingPort := c.RemotingListenPort != 0 && (c.ListenPort == c.RemotingListenPort || c.ListenPort-2 == c.RemotingListenPort)
 	switch {
-	case !newHost && !newPort:
+	case !newHost && !newPort && !newAddress:
 		return nil
 	case c.EnableControllerMode: // name servers would reject a master at another address than the elected one
-		return errors.New("brokerIP1, listenPort: the controller knows this broker by its address; change broker.conf and restart")
+		return errors.New("the controller knows this broker by its address; change that in broker.conf and restart")
+	case newAddress && (c.Advertise == "" || newHost || newPort):
+		return errors.New("peregrine.advertise: expected HOST or HOST:PORT, and no change of brokerIP1 or listenPort with it")
 	case newHost && c.BrokerIP1 == "":
 		return errors.New("brokerIP1: expected an IP address or a host name")
 	case newPort && usesRemotingPort:
 		return errors.New("listenPort: the next start would fail, because it conflicts with remotingListenPort")
 	case newPort && c.ListenPort == 0:
 		return errors.New("listenPort: expected the port at which clients reach this broker")
+	}
+	if newAddress {
+		host, port, _ := splitAdvertise(c.Advertise) // checked with the other settings
+		c.Advertised = Address{Host: host, Port: port, Reason: "set by peregrine.advertise"}
+		c.BrokerIP1 = host
 	}
 	if newHost {
 		c.Advertised = Address{Host: c.BrokerIP1, Port: old.Advertised.Port, Reason: "set by brokerIP1"}

@@ -69,6 +69,7 @@ func (args Arguments) Load(env func(string) string, readFile func(path string) (
 }
 
 func (l *loader) load(args Arguments, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
+	l.inImage = env(LayoutEnv) == LayoutImage
 	flags, err := l.readArguments(args, env)
 	if err != nil {
 		return nil, l.report, err
@@ -84,7 +85,7 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	l.readTLSFile(readFile)
 	c := l.build()
 	if c.Dev {
-		l.applyDevDefaults(c)
+		l.applyDevDefaults(c, env)
 	}
 	likeApache := (l.report.File != "" && !c.Dev) || env(LayoutEnv) != ""
 	if _, set := l.settings["storePathRootDir"]; !set && likeApache && env("HOME") != "" {
@@ -121,6 +122,7 @@ type loader struct {
 	settings map[string]Setting // the winning setting by canonical key
 	namesrv  map[string]string  // the keys of a standalone name server; nil for a broker
 	isProxy  bool               // the process has no broker
+	inImage  bool
 	report   Report
 	errs     []error
 }

@@ -13,7 +13,7 @@ type PeregrineConfig struct {
 	NamesrvListen string `key:"peregrine.namesrvListen" default:"9876" important:"yes" doc:"embedded name server: HOST:PORT, PORT or off; off by default if namesrvAddr lists only others"`
 	GRPCListen    string `key:"peregrine.grpcListen" default:"8081" important:"yes" doc:"gRPC port for the RocketMQ 5 SDKs: HOST:PORT, PORT or off"`
 	GRPCAdvertise string `key:"peregrine.grpcAdvertise" default:"" doc:"HOST:PORT of the gRPC port in the routes of a cluster; default: the advertised host"`
-	Advertise     string `key:"peregrine.advertise" default:"" important:"yes" doc:"HOST or HOST:PORT advertised to clients, for example with NAT; same as --advertise"`
+	Advertise     string `key:"peregrine.advertise" default:"" reload:"yes" important:"yes" doc:"HOST or HOST:PORT advertised to clients, for example with NAT; same as --advertise"`
 
 	EventLoops        int   `key:"peregrine.eventLoops" default:"0" range:"0..256" important:"yes" doc:"threads that serve connections; 0 = half the CPUs"`
 	ReputShards       int   `key:"peregrine.reputShards" default:"0" range:"0..64" important:"yes" doc:"goroutines that write ConsumeQueues; 0 = automatic"`

@@ -1,6 +1,7 @@
 package namesrv
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -55,8 +56,29 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 			keepZone(&route, string(zone))
 		}
 	}
+	for _, broker := range route.BrokerDatas {
+		s.readdress(c, broker.BrokerAddrs)
+	}
 	standard := c.cmd.Version >= wire.VersionStandardJSON || (h.AcceptStandardJSONOnly != nil && *h.AcceptStandardJSONOnly)
 	return success(nil, route.Append(nil, standard))
+}
+
+// readdress applies Options.DirectAddr to a copy of the addresses of one broker name.
+func (s *Server) readdress(c *call, addrs map[int64]string) {
+	if s.directAddr == nil {
+		return
+	}
+	registered := ""
+	s.mu.RLock()
+	if s.embedded != nil {
+		registered = s.embedded.Addr
+	}
+	s.mu.RUnlock()
+	for id, addr := range addrs {
+		if addr == registered {
+			addrs[id] = cmp.Or(s.directAddr(c.remote.Addr()), addr)
+		}
+	}
 }
 
 // keepZone removes brokers in other zones from route. Those without a master are kept, since they
@@ -88,6 +110,9 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 		departed[cluster] = append(departed[cluster], name)
 	}
 	s.mu.RUnlock()
+	for _, broker := range info.BrokerAddrTable {
+		s.readdress(c, broker.BrokerAddrs)
+	}
 	var h wire.DepartedHeader
 	if wire.DecodeHeader(c.cmd, &h) != nil || h.Departed == "" {
 		return success(nil, wire.EncodeBody(info))
@@ -96,7 +121,7 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 	return success(h, wire.EncodeBody(info))
 }
 
-func (s *Server) brokerMemberGroup(_ *call, h wire.GetBrokerMemberGroupRequestHeader) wire.Reply {
+func (s *Server) brokerMemberGroup(c *call, h wire.GetBrokerMemberGroupRequestHeader) wire.Reply {
 	if max(len(h.BrokerName), len(h.ClusterName)) > nameBytesMax { // the response repeats both
 		return errNameTooLong
 	}
@@ -106,6 +131,7 @@ func (s *Server) brokerMemberGroup(_ *call, h wire.GetBrokerMemberGroupRequestHe
 		group.BrokerAddrs = maps.Clone(data.BrokerAddrs)
 	}
 	s.mu.RUnlock()
+	s.readdress(c, group.BrokerAddrs)
 	return success(nil, wire.EncodeBody(wire.BrokerMemberGroupBody{BrokerMemberGroup: group}))
 }
 

@@ -51,8 +51,11 @@ type Options struct {
 	CutOff func() bool
 	// BeforeRoute, if not nil, may create a topic whose route a client asks for. It may block.
 	BeforeRoute func(topic string)
-	Logger      *slog.Logger
-	Now         func() message.Millis
+	// DirectAddr, if not nil, returns the host:port at which a client reaches the embedded broker,
+	// or "" for the registered one.
+	DirectAddr func(client netip.Addr) string
+	Logger     *slog.Logger
+	Now        func() message.Millis
 }
 
 // Server is a name server.
@@ -63,6 +66,7 @@ type Server struct {
 	vouches      func(broker, addr string, epoch int64) (isMaster, known bool)
 	cutOff       func() bool
 	beforeRoute  func(topic string)
+	directAddr   func(client netip.Addr) string
 	memory       *budget.Pool // of the routes of remote brokers
 	reconfigured loop.Signal  // restarts the timer of Run
 	facts        map[string]string
@@ -112,6 +116,7 @@ func New(o Options) (*Server, error) {
 	s.vouches = o.Vouches
 	s.cutOff = o.CutOff
 	s.beforeRoute = o.BeforeRoute
+	s.directAddr = o.DirectAddr
 	if err := s.loadKV(); err != nil {
 		return nil, err
 	}

@@ -273,6 +273,9 @@ func retryPolicy(cfg *config.Config, group *wire.SubscriptionGroupConfig) *pb.Re
 	}
 	if err := wire.DecodeBody(group.GroupRetryPolicy.CustomizedRetryPolicy, &stored); err != nil || len(stored.Next) == 0 {
 		stored.Next = retryDelaysDefault
+		if cfg.Dev { // so that one key shortens the retries of a test, whatever its protocol
+			stored.Next, _ = config.ParseDelayLevels(cfg.MessageDelayLevel) // checked by Load
+		}
 	}
 	backoff := &pb.CustomizedBackoff{}
 	for _, delay := range stored.Next {
