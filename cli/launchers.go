@@ -45,6 +45,8 @@ func launcher(name, version string) (cmd *cobra.Command) {
 		return shutdownCommand()
 	case "mqadmin":
 		return commands.Mqadmin()
+	case "tools.sh":
+		return commands.Tools()
 	default:
 		return nil
 	}
@@ -57,7 +59,7 @@ func runLauncher(cmd *cobra.Command, args []string, stdout, stderr io.Writer) in
 		_ = os.Setenv(config.LayoutEnv, config.LayoutArchive) // fails only for an invalid name
 	}
 	cmd.CompletionOptions.DisableDefaultCmd = true
-	return exit.Run(cmd, args, stdout, stderr)
+	return exit.Run(cmd, commands.MqadminArguments(args), stdout, stderr)
 }
 
 // launcherFlags returns the flags of serve and those that only ProxyStartup has.

@@ -47,6 +47,9 @@ func startTwoTools(t *testing.T, values map[string]string) twoTools {
 // measured matches times, and rates and ratios with the padding that depends on them.
 var measured = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(,\d{3})?| +-?\d+\.\d+( +|\(|$)`)
 
+// generated matches message ids, the ports of clients, and the epochs and files of static topics.
+var generated = regexp.MustCompile(`[0-9A-F]{32,}|127\.0\.0\.1:\d+ +|"epoch":\d+|file /.*-\d+`)
+
 var password = regexp.MustCompile(`\w+-secret`)
 
 // output runs a line with one tool, and returns the output without what differs between two runs.
@@ -67,11 +70,13 @@ func (p twoTools) output(ours bool, b Broker, line string) string {
 	lines := strings.Split(strings.TrimSuffix(strings.ReplaceAll(out, b.Addr(), "BROKER"), "\n"), "\n")
 	for i := range lines {
 		lines[i] = measured.ReplaceAllString(measured.ReplaceAllString(lines[i], " ? "), " ? ") // twice for neighbours
-		if args[0] == "brokerStatus" {                                                          // its values change all the time
+		lines[i] = generated.ReplaceAllString(lines[i], "?")
+		if args[0] == "brokerStatus" { // its values change all the time
 			lines[i], _, _ = strings.Cut(lines[i], ":")
 		}
 	}
-	if args[0] == "topicList" || line == "getNamesrvConfig" || line == "consumerProgress" { // in the order of a Java HashSet
+	hashed := []string{"topicList", "getNamesrvConfig", "getBrokerConfig", "consumerConnection", "resetOffsetByTime"}
+	if slices.Contains(hashed, args[0]) || line == "consumerProgress" { // in the order of a Java HashSet
 		slices.Sort(lines)
 	}
 	return strings.Join(lines, "\n")
@@ -93,7 +98,7 @@ func (p twoTools) compare(script string) {
 }
 
 func TestOurMqadminManagesTopicsAndGroupsLikeApaches(t *testing.T) {
-	p := startTwoTools(t, nil)
+	p := startTwoTools(t, map[string]string{"brokerName": "broker-a"})
 	p.compare(`
 updateTopic -b {broker} -t T -r 2 -w 2
 updatetopic --clusterName DefaultCluster --topic Fifo -a +message.type=FIFO -o true -p 4 -u true
@@ -136,13 +141,28 @@ topicStatus -t T -c DefaultCluster
 consumerProgress
 consumerProgress -g G
 consumerProgress -g G -t T -s true
+consumerConnection -g Online -b {broker}
+resetOffsetByTime -g G -t T -s 0
+APACHE consumerProgress -g G
+resetOffsetByTime -g G -t T -s 2100-01-31#08:00:00:500 -f true
+APACHE consumerProgress -g G
+resetOffsetByTime -g G -t T -s 0 -b {broker} -q 1 -o 2
+APACHE consumerProgress -g G
+sendMessage -t T -p hello -k key -c paid -b broker-a -i 0
+APACHE topicStatus -t T
+updateKvConfig -s ORDER_TOPIC_CONFIG -k T -v broker-a:2
+APACHE updateOrderConf -t T -m get
+updateStaticTopic -c DefaultCluster -t Static -qn 2
+updateStaticTopic -b broker-a -t Static -qn 3
+APACHE topicRoute -t Static
 deleteSubGroup -b {broker} -g ns%H
 deleteSubGroup -c DefaultCluster -g G -r true
 deleteTopic -c DefaultCluster -t Fifo
 topicList
 topicList -c`)
 	// These print paths and ports, so both tools ask the same server.
-	for _, line := range []string{"getNamesrvConfig", "brokerStatus -b {broker}", "brokerStatus -c DefaultCluster"} {
+	for _, line := range []string{"getNamesrvConfig", "brokerStatus -b {broker}", "brokerStatus -c DefaultCluster",
+		"getBrokerConfig -b {broker}", "getBrokerConfig -c DefaultCluster", "consumerConnection -g Online"} {
 		if want, got := p.output(false, p.brokers[0], line), p.output(true, p.brokers[0], line); got != want {
 			t.Errorf("%s:\n%s\nwant:\n%s", line, got, want)
 		}

@@ -14,7 +14,8 @@ const (
 	// LogicalBrokerPrefix and a scope form the broker name that clients give to logical queues.
 	LogicalBrokerPrefix = "__syslo__"
 
-	globalScope = "__global__"
+	// GlobalScope is the scope of a static topic that names none.
+	GlobalScope = "__global__"
 )
 
 // QueueMapping is one broker's part of a static topic. With HostedQueues it is a
@@ -31,7 +32,7 @@ type QueueMapping struct {
 	TotalQueues  int32                        `json:"totalQueues"` // on all brokers
 }
 
-func (m *QueueMapping) setDefaults() { *m = QueueMapping{Scope: globalScope} }
+func (m *QueueMapping) setDefaults() { *m = QueueMapping{Scope: GlobalScope} }
 
 // QueueMappingItem is a range of a logical queue in one physical queue (LogicQueueMappingItem). A
 // queue that has never moved has a single one.

@@ -21,6 +21,7 @@ type consumeOptions struct {
 	queue           int32
 	count           int64
 	follow, raw     bool
+	print           func(*admin.Record) // replaces the table, unless it is nil
 }
 
 func (a *app) consumeCommand() *cobra.Command {
@@ -79,13 +80,17 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 	if err := offsets.open(ctx, queues, o.from); err != nil {
 		return err
 	}
-	a.out.Table("TIME", "BROKER", "QUEUE", "OFFSET", "TAG", "KEYS", "BODY")
+	if o.print == nil {
+		a.out.Table("TIME", "BROKER", "QUEUE", "OFFSET", "TAG", "KEYS", "BODY")
+	}
 	escape := isTerminal(a.stdout)
 	r.Handle = func(_ *admin.Cursor, record *admin.Record) error {
 		if err := offsets.saveIfDue(ctx); err != nil {
 			return err
 		}
 		switch {
+		case o.print != nil:
+			o.print(record)
 		case !o.raw:
 			m := a.show(record)
 			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Queue, m.Offset, m.Tag, strings.Join(m.Keys, ","), m.text())

@@ -32,24 +32,33 @@ type mqadmin struct {
 	brokerAddr string // -b
 }
 
-// Mqadmin returns the commands of Apache RocketMQ's mqadmin that start scripts use. Their flags and
+// Mqadmin returns the commands of Apache RocketMQ's mqadmin that scripts use most. Their flags and
 // output agree with org.apache.rocketmq.tools.command, but a failure has a non-zero exit code.
 func Mqadmin() *cobra.Command {
+	m := newMqadmin()
+	cobra.EnableCaseInsensitive = true // as in MQAdminStartup
+	root := &cobra.Command{Use: "mqadmin", Short: "The commands of Apache RocketMQ's mqadmin that scripts use most",
+		Args: cobra.ArbitraryArgs, DisableFlagParsing: true, RunE: explainOtherCommand}
+	m.addNamesrvFlag(root)
+	root.AddCommand(m.clusterList(), m.updateBrokerConfig(), m.updateTopic(), m.deleteTopic(), m.topicList(), m.topicRoute(),
+		m.topicStatus(), m.updateSubGroup(), m.deleteSubGroup(), m.consumerProgress(), m.brokerStatus(), m.getNamesrvConfig(),
+		m.sendMessage(), m.resetOffsetByTime(), m.consumerConnection(), m.getBrokerConfig(), m.updateKvConfig(), m.updateStaticTopic())
+	root.AddCommand(m.userCommands()...)
+	root.AddCommand(m.aclCommands()...)
+	return root
+}
+
+func newMqadmin() *mqadmin {
 	m := new(mqadmin)
 	m.timeout = 5 * time.Second
 	m.completeSecurity = toolsSecurity
 	m.dialFlags.Add(pflag.NewFlagSet("", pflag.ContinueOnError)) // for their variables only
+	return m
+}
 
-	cobra.EnableCaseInsensitive = true // as in MQAdminStartup
-	root := &cobra.Command{Use: "mqadmin", Short: "The commands of Apache RocketMQ's mqadmin that start scripts use",
-		Args: cobra.ArbitraryArgs, DisableFlagParsing: true, RunE: explainOtherCommand}
+func (m *mqadmin) addNamesrvFlag(root *cobra.Command) {
 	root.PersistentFlags().StringVarP(&m.namesrv, "namesrvAddr", "n", config.Getenv("NAMESRV_ADDR"),
 		"name servers, a `LIST` separated by ;")
-	root.AddCommand(m.clusterList(), m.updateBrokerConfig(), m.updateTopic(), m.deleteTopic(), m.topicList(), m.topicRoute(),
-		m.topicStatus(), m.updateSubGroup(), m.deleteSubGroup(), m.consumerProgress(), m.brokerStatus(), m.getNamesrvConfig())
-	root.AddCommand(m.userCommands()...)
-	root.AddCommand(m.aclCommands()...)
-	return root
 }
 
 // replacements maps peregrine's commands to those of mqadmin that they replace.
@@ -59,7 +68,7 @@ var replacements = map[string]string{
 	"cluster drain":     "wipeWritePerm",
 	"cluster replicas":  "haStatus getBrokerEpoch",
 	"cluster status":    "exportMetrics",
-	"config get":        "getBrokerConfig exportConfigs",
+	"config get":        "exportConfigs",
 	"consume":           "consumeMessage printMsg printMsgByQueue",
 	"controller --help": "cleanBrokerMetadata",
 	"controller elect":  "electMaster",
@@ -68,15 +77,14 @@ var replacements = map[string]string{
 	"group create":      "updateSubGroupList",
 	"group describe":    "getConsumerConfig",
 	"group list":        "brokerConsumeStats",
-	"group members":     "consumerConnection consumerStatus",
-	"group seek":        "resetOffsetByTime skipAccumulatedMessage cloneGroupOffset",
+	"group members":     "consumerStatus",
+	"group seek":        "skipAccumulatedMessage cloneGroupOffset",
 	"lite describe":     "getLiteTopicInfo getLiteClientInfo",
 	"lite lag":          "getLiteGroupInfo",
 	"lite parent":       "getParentTopicInfo getBrokerLiteInfo",
 	"message id":        "queryMsgById queryMsgByUniqueKey",
 	"message key":       "queryMsgByKey queryMsgTraceById",
 	"message offset":    "queryMsgByOffset",
-	"produce":           "sendMessage",
 	"top":               "statsAll startMonitoring",
 	"topic create":      "updateTopicList",
 	"topic describe":    "topicClusterList",

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
+	"peregrine/internal/config"
 	"peregrine/internal/loop"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -149,4 +150,56 @@ func (m *mqadmin) getNamesrvConfig() *cobra.Command {
 		return nil
 	})
 	return cmd
+}
+
+func (m *mqadmin) getBrokerConfig() *cobra.Command {
+	cmd, _ := m.onBrokers("getBrokerConfig", "Show the settings of brokers", func(ctx context.Context) error {
+		brokers, err := m.targets(ctx, allReplicas)
+		if err != nil {
+			return err
+		}
+		for _, b := range brokers {
+			values, err := m.Settings(ctx, b)
+			if err != nil {
+				return err
+			}
+			m.out.Line("============%s============", configHeading(b, brokers))
+			for _, key := range slices.Sorted(maps.Keys(values)) {
+				m.out.Line("%-50s=  %s", key, config.Redact(key, values[key])) // Apache's brokers send their secrets
+			}
+			m.out.Line("")
+		}
+		return nil
+	})
+	return cmd
+}
+
+// configHeading names b as GetBrokerConfigCommand does.
+func configHeading(b admin.Server, all []admin.Server) string {
+	switch {
+	case b.Unnamed:
+		return b.Addr
+	case b.ID == 0:
+		return "Master: " + b.Addr
+	}
+	master := "NO_MASTER"
+	if i := slices.IndexFunc(all, func(other admin.Server) bool { return other.Name == b.Name && other.ID == 0 }); i >= 0 {
+		master = all[i].Addr
+	}
+	return "My Master: " + master + "=====Slave: " + b.Addr
+}
+
+func (m *mqadmin) updateKvConfig() *cobra.Command {
+	var h wire.PutKVConfigRequestHeader
+	cmd, flags := m.sub("updateKvConfig", "Set a value in the table of every name server", func(ctx context.Context) error {
+		if err := m.CallAll(ctx, m.NameServers(), wire.RequestPutKVConfig, h, nil); err != nil {
+			return err
+		}
+		m.out.Line("create or update kv config to namespace success.")
+		return nil
+	})
+	flags.StringVarP(&h.Namespace, "namespace", "s", "", "the `NAMESPACE`")
+	flags.StringVarP(&h.Key, "key", "k", "", "the `KEY`")
+	flags.StringVarP(&h.Value, "value", "v", "", "its new `VALUE`")
+	return requiring(cmd, "namespace", "key", "value")
 }

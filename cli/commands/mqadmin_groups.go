@@ -230,7 +230,7 @@ func (m *mqadmin) printGroup(ctx context.Context, retryTopic string) error {
 	var kind, model string
 	if len(members) > 0 {
 		oldest := slices.MinFunc(members, func(a, b admin.Member) int { return cmp.Compare(a.Version, b.Version) })
-		version = "V" + strings.NewReplacer(".", "_", "-", "_").Replace(oldest.Version)
+		version = javaVersion(oldest.Version)
 		kind = "PUSH"
 		switch oldest.Type {
 		case "pull":
