@@ -24,6 +24,11 @@ import (
 // version may be empty.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	version = perf.Version(version)
+	args, err := withImageRole(args)
+	if err != nil {
+		fmt.Fprintln(stderr, "peregrine:", err)
+		return exit.Usage
+	}
 	if len(args) > 0 {
 		if cmd := launcher(args[0], version); cmd != nil {
 			return runLauncher(cmd, args[1:], stdout, stderr)

@@ -88,6 +88,9 @@ func serve(cmd *cobra.Command, args []string, version string, load loader) error
 	if cfg == nil {
 		return err
 	}
+	if err := checkProvidedFiles(report, true); err != nil {
+		return exit.With(exit.Usage, err)
+	}
 	return runNode(cmd, node.Options{Kind: node.Broker, Version: version, Config: cfg, Report: report})
 }
 
@@ -114,6 +117,9 @@ func serveProxy(cmd *cobra.Command, args []string, version string, load loader) 
 	cfg, report, err := loadConfig(cmd, args, load)
 	if cfg == nil {
 		return err
+	}
+	if err := checkProvidedFiles(report, false); err != nil {
+		return exit.With(exit.Usage, err)
 	}
 	return runNode(cmd, node.Options{Kind: node.Proxy, Version: version, Config: cfg, Report: report})
 }
@@ -149,6 +155,9 @@ func namesrvCommand(version string) *cobra.Command {
 		}
 		if *printOnly {
 			return exit.With(printNamesrv(cmd, cfg, report, settings))
+		}
+		if err := config.NamesrvFile.CheckUnread(*file, config.Provided()); err != nil {
+			return exit.With(exit.Usage, err)
 		}
 		return runNode(cmd, node.Options{Kind: node.NameServer, Version: version, Config: cfg, Report: report, NamesrvSettings: settings})
 	}
@@ -204,6 +213,9 @@ func controllerCommand(version string) *cobra.Command {
 		}
 		if *printOnly {
 			return cfg.WriteNamesrv(cmd.OutOrStdout(), nil)
+		}
+		if err := config.ControllerFile.CheckUnread(*file, config.Provided()); err != nil {
+			return exit.With(exit.Usage, err)
 		}
 		return runNode(cmd, node.Options{Kind: node.Controller, Version: version, Config: cfg, Report: report, NamesrvSettings: unused})
 	}

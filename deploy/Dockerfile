@@ -28,13 +28,16 @@ COPY deploy/rocketmq $ROCKETMQ_HOME
 COPY deploy/docker-entrypoint.sh $ROCKETMQ_HOME/bin/
 # User 3000 is Apache's, and 10001 that of our compose files and chart. A new volume gets the owner of
 # the directory that it covers, so the usual ones exist. Set-ups name the version that they were
-# written for in their paths, so each version is a link.
+# written for in their paths, so each version is a link. Health checks use bash's /dev/tcp under the
+# name sh, as images made from CentOS allow. A controller syncs each directory above its own, so it
+# must be able to read /root.
 RUN set -e; \
     groupadd -g 3000 rocketmq; useradd -l -M -u 3000 -g 3000 -s /bin/bash rocketmq; \
     groupadd -g 10001 peregrine; useradd -l -M -u 10001 -g 10001 -d /var/lib/peregrine peregrine; \
     install -d -o 10001 -g 10001 /var/lib/peregrine; \
     install -d -o 3000 -g 3000 /home/rocketmq/store /home/rocketmq/logs /opt/store /opt/logs /root/store /store; \
-    chmod 711 /root; \
+    chmod 755 /root; \
+    ln -sf bash /bin/sh; \
     for minor in 4.2 4.3 4.4 4.5 4.6 4.7 4.8 4.9 5.0 5.1 5.2 5.3 5.4 5.5; do for patch in $(seq 0 8); do \
       [ -e /home/rocketmq/rocketmq-$minor.$patch ] || ln -s rocketmq-$ROCKETMQ_VERSION /home/rocketmq/rocketmq-$minor.$patch; \
     done; done; \
@@ -47,5 +50,5 @@ USER 3000:3000
 WORKDIR $ROCKETMQ_HOME/bin
 # Name server, controller, broker, its VIP channel, HA, the proxy's port, gRPC, HTTP.
 EXPOSE 9876 9878 10911 10909 10912 8080 8081 10920
+# Without a command, peregrine runs the role that the variables and mounts ask for, or else serve.
 ENTRYPOINT ["docker-entrypoint.sh"]
-CMD ["serve"]

@@ -8,7 +8,7 @@ nameserver | broker | controller)
 	role=$1
 	shift
 	;;
-serve | dummy) # the default commands of this image and of Apache's
+serve | dummy) # the default commands of earlier images and of Apache's
 	role=$NODE_ROLE
 	[ -z "$role" ] || shift
 	;;

@@ -76,6 +76,10 @@ func TestImage(t *testing.T) {
 	subtest("dev", testDevContainer)
 	subtest("java", testTestcontainersClass)
 	subtest("volumes", testVolumesAreNotLeftAside)
+	subtest("operator", testOperatorLayout)
+	subtest("settings", testSettingsAreNotLeftAside)
+	subtest("quick-start", testQuickStart)
+	subtest("encrypted-keys", testEncryptedKeys)
 	subtest("commands", testImageCommands)
 	subtest("deb", testDebianPackage)
 }

@@ -27,6 +27,22 @@ type ForwardConnectionBody struct {
 	// User is the name that this broker name has accepted on an earlier link of the client. It
 	// grants nothing. The master ends the link when that user is gone.
 	User string `json:"user,omitempty"`
+	// Producers has the settings of a separate proxy for its gRPC clients, or is nil.
+	Producers *ProducerRules `json:"producers,omitempty"`
+}
+
+// ProducerRules are the limits and the retry policy of gRPC producers (ProxyConfig). A proxy leaves
+// a field to the broker with a negative value.
+type ProducerRules struct {
+	BodyBytes     int `json:"bodyBytes"`
+	PropertyBytes int `json:"propertyBytes"`
+	Properties    int `json:"properties"`
+	GroupBytes    int `json:"groupBytes"` // a message group is shorter; 0 for no limit
+
+	Attempts             int   `json:"attempts"`
+	BackoffInitialMillis int64 `json:"backoffInitialMillis"`
+	BackoffMaxMillis     int64 `json:"backoffMaxMillis"`
+	BackoffMultiplier    int   `json:"backoffMultiplier"`
 }
 
 // Encode returns the body as standard JSON, with the addresses as text.

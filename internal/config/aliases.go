@@ -11,6 +11,7 @@ var aliases = [...]alias{
 	{"tls.enable", "useTLS", ""},
 	{"tlsCertPath", "tls.server.certPath", ""},
 	{"tlsKeyPath", "tls.server.keyPath", ""},
+	{"tlsKeyPassword", "tls.server.keyPassword", ""},
 	{"tlsTestModeEnable", "tls.test.mode.enable", ""},
 	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},
 	{keepLocksKey, "peregrine.releaseLocksOnClose", "replaced by a key with the opposite value"},

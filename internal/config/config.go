@@ -21,6 +21,8 @@ type Config struct {
 
 	// Advertised is set by Resolve.
 	Advertised Address
+	// ProducerRules is nil except in a separate proxy that sets any of them.
+	ProducerRules *ProducerRules
 }
 
 // Values of enumerated keys.

@@ -101,7 +101,6 @@ var proxyDifferences = []difference{
 	{"maxSyncLiteSubscriptionRate=5000", "each account may add lite subscriptions with 5,000 requests a second"},
 	{"brokerConfigPath", "this file is not read; pass it with -c"},
 	{"metricsGrpcExporterTarget= metricsInDelta=false", "metrics are never pushed; scrape them in the Prometheus format, as totals"},
-	{"tlsKeyPassword=", "an encrypted key cannot be read; decrypt the file"},
 	{`namesrvAddr= regionId traceOn authenticationWhitelist= authorizationWhitelist= migrateAuthFromV1Enabled=false
 		metricsExporterType=DISABLE metricsPromExporterHost metricsPromExporterPort metricsLabel=`,
 		"the broker's own value applies; set this key in broker.conf"},

@@ -74,13 +74,15 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	if err != nil {
 		return nil, l.report, err
 	}
-	l.report.File = flags["config"]
+	l.report.File = l.configFile(flags["config"], readFile)
 	if l.report.File != "" {
 		l.readFile(l.report.File, readFile)
 	}
-	if path := l.proxyFile(flags, env, readFile); path != "" {
-		l.readProxyFile(path, readFile)
+	l.report.ProxyFile = l.proxyFile(flags, env, readFile)
+	if l.report.ProxyFile != "" {
+		l.readProxyFile(l.report.ProxyFile, readFile)
 	}
+	l.readBrokerVariables(env)
 	l.readJavaProperties(env)
 	l.readTLSFile(readFile)
 	c := l.build()
@@ -217,7 +219,7 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 	for _, e := range entries {
 		if seen[e.key] == e.line {
 			value := trim(e.value)
-			l.add(Setting{e.key, value, Origin{FromFile, path, e.line}, value != e.value})
+			l.add(Setting{Key: e.key, Value: value, Origin: Origin{FromFile, path, e.line}, padded: value != e.value})
 		}
 	}
 }
@@ -329,7 +331,10 @@ func (l *loader) build() *Config {
 			l.warn(s, note+"; read as "+k.Name)
 		}
 		text, warning := s.Value, ""
-		if s.lenient() {
+		if k.Name == "tls.server.need.client.auth" && text == "required" { // as in Apache's example of TLS in containers
+			l.warn(s, "read as require; Apache would ask no client for a certificate")
+			text = "require"
+		} else if s.lenient() {
 			if text, warning = k.interpret(s); warning != "" {
 				l.warn(s, warning)
 				s.padded = false

@@ -44,6 +44,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	if err := l.readSettings(args); err != nil {
 		return nil, nil, l.report, err
 	}
+	l.readControllerVariables(Getenv)
 	l.readJavaProperties(Getenv)
 	l.readTLSFile(readFile)
 	c := l.build()
@@ -61,6 +62,9 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 // divert keeps a setting that only the standalone name server can interpret, and reports one
 // that a proxy has no use for.
 func (l *loader) divert(name string, s Setting) bool {
+	if l.isProxy && name == "metricCollectorMode" && lower(s.Value) != "on" {
+		return true // no client is told to export its metrics, and Apache's proxy collects none either
+	}
 	if l.isProxy && !slices.Contains(standaloneProxyKeys, name) && !isTLSKey(name) {
 		s.Value = "…" // it may be a secret
 		l.warn(s, "has no effect in a proxy; the brokers decide, so set it in the broker.conf of each")

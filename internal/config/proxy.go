@@ -20,7 +20,7 @@ import (
 var proxyKeys = map[string]string{
 	"grpcServerPort": "peregrine.grpcListen", "maxMessageSize": "peregrine.grpcMaxMessageSize",
 	"remotingListenPort": "remotingListenPort", "remotingAccessAddr": "remotingAccessAddr",
-	"tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath", "tlsTestModeEnable": "tlsTestModeEnable",
+	"tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath", "tlsKeyPassword": "tlsKeyPassword", "tlsTestModeEnable": "tlsTestModeEnable",
 	"enableACL": "aclEnable", "authenticationEnabled": "authenticationEnabled", "authorizationEnabled": "authorizationEnabled",
 	"initAuthenticationUser": "initAuthenticationUser", "innerClientAuthenticationCredentials": "innerClientAuthenticationCredentials",
 	"authenticationProvider": "authenticationProvider", "authorizationProvider": "authorizationProvider",
@@ -73,7 +73,8 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		s := Setting{Key: name, Value: values[name], Origin: Origin{FromFile, path, 0}}
 		key, ok := proxyKey(name)
-		if l.isProxy && name == "namesrvAddr" {
+		// Beside a broker, it applies unless that has name servers of its own.
+		if named := l.settings[name].Value; name == "namesrvAddr" && (l.isProxy || named == "" || named == s.Value) {
 			key, ok = name, true
 		}
 		if !ok && l.resemblesProtection(s) != "" {
@@ -86,6 +87,7 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 		}
 		if l.appliesFromProxy(s, key, values) {
 			s.Key = key
+			s.inProxyFile = name
 			l.add(s)
 		}
 	}
@@ -123,7 +125,7 @@ func (l *loader) appliesFromProxy(s Setting, key string, values map[string]strin
 	case "initAuthenticationUser", "innerClientAuthenticationCredentials":
 		// The proxy creates no users: its credentials are those of one that the broker has.
 		return s.Value != "" && l.settings[key].Value == ""
-	case "tlsCertPath", "tlsKeyPath":
+	case "tlsCertPath", "tlsKeyPath", "tlsKeyPassword":
 		// The proxy does not read them in test mode, so they often name files that do not exist.
 		if isOn("tlsTestModeEnable") && s.Value != "" {
 			l.warn(s, "ignored, as in Apache RocketMQ, because tlsTestModeEnable is true")
@@ -139,13 +141,63 @@ func (l *loader) reportIgnoredOfProxy(s Setting) {
 		return
 	}
 	s = s.withoutValue()
-	for _, k := range ignoredKeys(proxyGroups, proxyDifferences) {
-		if k.name == s.Key {
-			l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, k.reason})
-			return
-		}
+	ignored := ignoredKeys(proxyGroups, proxyDifferences)
+	i := slices.IndexFunc(ignored, func(k knownKey) bool { return k.name == s.Key })
+	switch {
+	case slices.Contains(chartOnlyKeys, s.Key):
+	case i < 0:
+		l.report.Unknown = append(l.report.Unknown, Remark{Setting: s})
+	case !l.isProxy: // a separate proxy has no use for most of its file, and nothing to do about it
+		l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, ignored[i].reason})
 	}
-	l.report.Unknown = append(l.report.Unknown, Remark{Setting: s})
+}
+
+// chartOnlyKeys are in the rmq-proxy.json of Apache's Helm chart, but unknown to its proxy.
+var chartOnlyKeys = []string{"enableFlowControl", "enableFlowLimitAction"}
+
+// ProducerRules is wire.ProducerRules: what a separate proxy asks of the brokers for its gRPC
+// producers. A field is -1 unless its key is set.
+type ProducerRules struct {
+	BodyBytes, PropertyBytes, Properties, GroupBytes int
+	Attempts                                         int
+	BackoffInitialMillis, BackoffMaxMillis           int64
+	BackoffMultiplier                                int
+}
+
+// producerKeys are the keys of ProducerRules.
+var producerKeys = []string{"peregrine.grpcMaxMessageSize", "maxUserPropertySize", "userPropertyMaxNum", "maxMessageGroupSize",
+	"grpcClientProducerMaxAttempts", "grpcClientProducerBackoffInitialMillis", "grpcClientProducerBackoffMaxMillis",
+	"grpcClientProducerBackoffMultiplier"}
+
+// producerRules returns Config.ProducerRules for a separate proxy. It warns of a limit that the
+// brokers would not grant by default.
+func (l *loader) producerRules(c *Config) *ProducerRules {
+	if !slices.ContainsFunc(producerKeys, l.isSet) {
+		return nil
+	}
+	ifSet := func(key string, value int64) int64 {
+		if !l.isSet(key) {
+			return -1
+		}
+		return value
+	}
+	limit := func(key string, value, ofBrokers int) int {
+		if l.isSet(key) && value > ofBrokers {
+			l.warn(l.settings[key], "a proxy can only lower this limit; raise it in the broker.conf of each broker too")
+		}
+		return int(ifSet(key, int64(value)))
+	}
+	usual := newLoader().build()
+	return &ProducerRules{
+		BodyBytes:            limit("peregrine.grpcMaxMessageSize", cmp.Or(c.GRPCMaxMessageSize, -1), usual.MaxMessageSize),
+		PropertyBytes:        limit("maxUserPropertySize", c.MaxUserPropertySize, usual.MaxUserPropertySize),
+		Properties:           limit("userPropertyMaxNum", c.UserPropertyMaxNum, usual.UserPropertyMaxNum),
+		GroupBytes:           limit("maxMessageGroupSize", c.MaxMessageGroupSize, usual.MaxMessageGroupSize),
+		Attempts:             int(ifSet("grpcClientProducerMaxAttempts", int64(c.GrpcClientProducerMaxAttempts))),
+		BackoffInitialMillis: ifSet("grpcClientProducerBackoffInitialMillis", c.GrpcClientProducerBackoffInitialMillis),
+		BackoffMaxMillis:     ifSet("grpcClientProducerBackoffMaxMillis", c.GrpcClientProducerBackoffMaxMillis),
+		BackoffMultiplier:    int(ifSet("grpcClientProducerBackoffMultiplier", int64(c.GrpcClientProducerBackoffMultiplier))),
+	}
 }
 
 // ProxyAddrs returns the listen address of the proxy's Remoting port, and the host:port that its
@@ -183,7 +235,7 @@ var standaloneProxyKeys = slices.Concat([]string{
 	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
 	"peregrine.httpHosts",
 	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
-}, accessKeys, nodeKeys)
+}, accessKeys, nodeKeys, producerKeys)
 
 // LoadProxy is Arguments.LoadProxy for key=value settings without flags.
 func LoadProxy(settings []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
@@ -211,5 +263,6 @@ func (args Arguments) LoadProxy(env func(string) string, readFile func(string) (
 	case c.GRPCListen == Off && c.RemotingListenPort == 0:
 		return nil, report, errors.New("this proxy would open no port; set peregrine.grpcListen or remotingListenPort")
 	}
-	return c, report, nil
+	c.ProducerRules = l.producerRules(c)
+	return c, l.report, nil
 }

@@ -111,3 +111,29 @@ tlsKeyPath=/broker.key
 		equal(t, file+": the inner password", password, "of-the-broker")
 	}
 }
+
+func TestTheFileOfApachesChartIsQuietInAProxy(t *testing.T) {
+	c, report, err := Cmdline.LoadProxy([]string{"-pc", "testdata/proxy/chart.json"}, noEnv, os.ReadFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	equal(t, "remarks", strings.Join(report.Lines(), "\n"), "")
+	equal(t, "rules", *c.ProducerRules, ProducerRules{4 << 20, 16384, 100, 64, -1, 7, 900, 3})
+
+	_, report, _ = Cmdline.LoadProxy([]string{"-n", "ns:9876", "-pc", "file"}, noEnv, func(path string) ([]byte, error) {
+		return []byte(map[string]string{"file": `{"maxMessageSize":8000000}`}[path]), nil
+	})
+	if got := lines(report.Lines()); !strings.HasPrefix(got, "file: maxMessageSize=8000000: a proxy can only lower") {
+		t.Errorf("a limit above the brokers': %s", got)
+	}
+}
+
+func TestTheProxysNameServersApplyUnlessTheBrokerHasItsOwn(t *testing.T) {
+	for args, want := range map[string]string{"": "names:9876", "-n own:9876": "own:9876"} {
+		c, _, err := Cmdline.Load(strings.Fields("--enable-proxy -pc testdata/proxy/chart.json "+args), noEnv, os.ReadFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		equal(t, "name servers with "+args, c.NamesrvAddr, want)
+	}
+}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -48,11 +49,15 @@ type Setting struct {
 	Value  string
 	Origin Origin
 
-	padded bool // whitespace was trimmed
+	padded      bool   // whitespace was trimmed
+	inProxyFile string // how rmq-proxy.json spells Key, if it comes from there
 }
 
+// written returns the key as the user can find it in its source.
+func (s Setting) written() string { return cmp.Or(s.inProxyFile, s.Key) }
+
 func (s Setting) String() string {
-	return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, Redact(s.Key, s.Value))
+	return fmt.Sprintf("%s: %s=%s", s.Origin, s.written(), Redact(s.Key, s.Value))
 }
 
 // withoutValue is for an unknown key, which may be a misspelled one for a secret.
@@ -105,6 +110,7 @@ const (
 // Report holds the diagnostics of Load. A setting appears in at most one list.
 type Report struct {
 	File          string // the configuration file, "" for none
+	ProxyFile     string // the rmq-proxy.json, "" for none
 	Print         Print
 	Warnings      []Remark // values with a possibly unexpected effect
 	Notes         []string // about the file itself; each starts with "FILE:LINE: " or "FILE: "
@@ -135,7 +141,7 @@ func appendGroups(lines []string, title string, remarks []Remark) []string {
 		if keys[r.Text] == nil {
 			texts = append(texts, r.Text)
 		}
-		if key := r.Key + " (" + r.Origin.String() + ")"; !slices.Contains(keys[r.Text], key) {
+		if key := r.written() + " (" + r.Origin.String() + ")"; !slices.Contains(keys[r.Text], key) {
 			keys[r.Text] = append(keys[r.Text], key)
 		}
 	}

@@ -24,7 +24,7 @@ type TLSConfig struct {
 
 	TLSServerCertPath       string `key:"tls.server.certPath" default:"" doc:"PEM certificate chain of all ports; also tlsCertPath"`
 	TLSServerKeyPath        string `key:"tls.server.keyPath" default:"" doc:"its PEM key; also tlsKeyPath"`
-	TLSServerKeyPassword    string `key:"tls.server.keyPassword" default:"" doc:"must be empty: encrypted keys are not supported"`
+	TLSServerKeyPassword    string `key:"tls.server.keyPassword" default:"" doc:"password of that key, if it is encrypted PKCS #8; also tlsKeyPassword"`
 	TLSServerNeedClientAuth string `key:"tls.server.need.client.auth" default:"none" values:"none|optional|require" guard:"yes" doc:"whether TLS clients must present a certificate"`
 	TLSServerAuthClient     bool   `key:"tls.server.authClient" default:"false" guard:"yes" doc:"verify client certificates; otherwise any is accepted"`
 	TLSServerTrustCertPath  string `key:"tls.server.trustCertPath" default:"" doc:"PEM authorities that sign client certificates"`
@@ -32,7 +32,7 @@ type TLSConfig struct {
 	UseTLS                 bool   `key:"useTLS" default:"false" guard:"yes" doc:"use TLS for outgoing connections; also tls.enable"`
 	TLSClientCertPath      string `key:"tls.client.certPath" default:"" doc:"PEM certificate chain for outgoing connections"`
 	TLSClientKeyPath       string `key:"tls.client.keyPath" default:"" doc:"its PEM key"`
-	TLSClientKeyPassword   string `key:"tls.client.keyPassword" default:"" doc:"must be empty: encrypted keys are not supported"`
+	TLSClientKeyPassword   string `key:"tls.client.keyPassword" default:"" doc:"password of that key, if it is encrypted PKCS #8"`
 	TLSClientAuthServer    bool   `key:"tls.client.authServer" default:"false" guard:"yes" doc:"verify the certificates of other servers"`
 	TLSClientTrustCertPath string `key:"tls.client.trustCertPath" default:"" doc:"PEM authorities that sign them; by default the system's"`
 	TLSVerifyHostname      bool   `key:"peregrine.tlsVerifyHostname" default:"false" guard:"yes" doc:"with tls.client.trustCertPath, also require that a server's certificate names the dialed host"`
@@ -82,13 +82,6 @@ const defaultTLSFile = "/etc/rocketmq/tls.properties"
 // suggest. Package tlsconfig checks the files, versions and cipher suites.
 func (l *loader) checkTLS(c *Config) {
 	warn := func(key, text string) { l.warn(l.setting(key, c), text) }
-	const encrypted = "encrypted keys are not supported; write a decrypted copy with openssl pkey -in FILE -out COPY and remove this line"
-	if c.TLSServerKeyPassword != "" {
-		l.failKey("tls.server.keyPassword", c, encrypted)
-	}
-	if c.TLSClientKeyPassword != "" {
-		l.failKey("tls.client.keyPassword", c, encrypted)
-	}
 	if c.UseTLS && !c.TLSClientAuthServer {
 		warn("useTLS", "other servers are not verified; set tls.client.authServer=true")
 	}

@@ -37,8 +37,6 @@ func TestTLSSettingsThatProtectLessThanTheySuggest(t *testing.T) {
 	for conf, want := range map[string]string{
 		"tls.server.need.client.auth=must":                                "error: expected one of",
 		"tls.server.mode=strict":                                          "error: expected one of",
-		"tls.server.keyPassword=hunter2":                                  "error: openssl pkey",
-		"tls.client.keyPassword=hunter2":                                  "error: openssl pkey",
 		"tls.test.mode.enable=false":                                      "error: a certificate is required",
 		"tls.server.need.client.auth=require\ntls.server.authClient=true": "error: tls.server.trustCertPath",
 		"tls.server.need.client.auth=OPTIONAL":                            "warning: any client certificate",

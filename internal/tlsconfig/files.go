@@ -18,8 +18,10 @@ import (
 // Files are the paths of PEM files. CA may be empty, and so may Cert and Key together.
 type Files struct {
 	Cert string // the certificate, followed by its intermediates
-	Key  string // its unencrypted private key
+	Key  string // its private key
 	CA   string // the authorities that are trusted to sign the peer's certificate
+
+	KeyPassword string // of a Key in encrypted PKCS #8
 }
 
 // material is the parsed content of Files. A field is nil if its path is empty.
@@ -94,8 +96,9 @@ func (s *source) parse(cert, key, ca []byte) (*material, error) {
 		if s.files.Cert == "" || s.files.Key == "" {
 			return nil, errors.New("a certificate and its key must be given together")
 		}
-		if bytes.Contains(key, []byte("ENCRYPTED PRIVATE KEY")) || bytes.Contains(key, []byte("4,ENCRYPTED")) {
-			return nil, fmt.Errorf("the key in %s is encrypted: write a decrypted copy with openssl pkey -in FILE -out COPY", s.files.Key)
+		key, err := decryptKey(key, s.files.KeyPassword)
+		if err != nil {
+			return nil, fmt.Errorf("cannot read the key in %s: %w", s.files.Key, err)
 		}
 		chain, err := parseCertificates(s.files.Cert, cert)
 		if err != nil {

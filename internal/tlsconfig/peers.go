@@ -82,7 +82,7 @@ func (p *Peers) ClusterSecrets() []string {
 }
 
 func (p *Peers) openFiles(c *config.Config, logger *slog.Logger) (err error) {
-	p.files, err = openSource(Files{c.NodeCertPath, c.NodeKeyPath, c.NodeTrustCertPath}, logger)
+	p.files, err = openSource(Files{Cert: c.NodeCertPath, Key: c.NodeKeyPath, CA: c.NodeTrustCertPath}, logger)
 	if err != nil {
 		return err
 	}

@@ -67,7 +67,7 @@ func NewServer(c *config.TLSConfig, logger *slog.Logger) (*Server, error) {
 	s := newServer(logger)
 	s.required = c.TLSServerMode == config.TLSEnforcing
 	s.base = base
-	s.files, err = openSource(Files{c.TLSServerCertPath, c.TLSServerKeyPath, c.TLSServerTrustCertPath}, logger)
+	s.files, err = openSource(Files{c.TLSServerCertPath, c.TLSServerKeyPath, c.TLSServerTrustCertPath, c.TLSServerKeyPassword}, logger)
 	if err != nil {
 		return nil, fmt.Errorf("%w; check tls.server.certPath, tls.server.keyPath and tls.server.trustCertPath, also in %q", err,
 			c.TLSConfigFile)
@@ -137,7 +137,7 @@ func Outgoing(c *config.TLSConfig, logger *slog.Logger) (func() *tls.Config, err
 	// A chain to a public authority proves nothing without the name.
 	chainOnly := c.TLSClientAuthServer && c.TLSClientTrustCertPath != "" && !c.TLSVerifyHostname
 	base.InsecureSkipVerify = chainOnly || !c.TLSClientAuthServer
-	current, err := Client(base, Files{c.TLSClientCertPath, c.TLSClientKeyPath, c.TLSClientTrustCertPath}, logger)
+	current, err := Client(base, Files{c.TLSClientCertPath, c.TLSClientKeyPath, c.TLSClientTrustCertPath, c.TLSClientKeyPassword}, logger)
 	if err != nil {
 		return nil, fmt.Errorf("%w; check tls.client.certPath, tls.client.keyPath and tls.client.trustCertPath", err)
 	}

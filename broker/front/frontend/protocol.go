@@ -106,4 +106,6 @@ type Client struct {
 	Forwarded bool
 	// Proxied means that the client reaches all brokers through this connection.
 	Proxied bool
+	// Producers has the settings of the separate proxy that the client uses, or is nil.
+	Producers *wire.ProducerRules
 }

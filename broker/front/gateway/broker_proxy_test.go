@@ -103,6 +103,23 @@ func TestOneAddressDeliversFromAllBrokersAndKeepsGroupsTogether(t *testing.T) {
 	})
 }
 
+func TestAProxyLowersLimitsAndChoosesTheBackoff(t *testing.T) {
+	t.Parallel()
+	c := NewCluster(t, broker.Options{})
+	b := Start(t, With("maxMessageGroupSize=4"), InCluster(c, "a", AnyGRPCPort))
+	proxy := c.StartProxy("peregrine.grpcMaxMessageSize=3", "maxMessageGroupSize=60", "grpcClientProducerBackoffMultiplier=5")
+	proxied := proxy.DialGRPC("c")
+	_, settings := proxied.Settings(Publishing("T"))
+	backoff := settings.BackoffPolicy.GetExponentialBackoff()
+	if settings.GetPublishing().MaxBodySize != 3 || backoff.Multiplier != 5 || backoff.Max.AsDuration() != time.Second {
+		t.Errorf("settings: %v", settings)
+	}
+	proxied.Send(NewMessage("T", "123"))
+	Expect(proxied, pb.Code_MESSAGE_BODY_TOO_LARGE, proxied.SendMessage, SendOf(NewMessage("T", "1234")))
+	Expect(proxied, pb.Code_ILLEGAL_MESSAGE_GROUP, proxied.SendMessage, SendOf(NewMessage("T", "1", InGroup("12345"))))
+	b.DialGRPC("direct").Send(NewMessage("T", "1234"))
+}
+
 // A client that a load balancer has moved sends at once, to a node that may have had no client yet.
 // Its own broker may lack the topic, or the first copy of a message that is repeated.
 func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {

@@ -76,6 +76,7 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 	c.client.Port = frontend.Port(slices.Index(portNames[:], body.Port))
 	c.client.Forwarded = true
 	c.client.Proxied = body.Proxied
+	c.client.Producers = body.Producers
 	c.inbound = &inbound{conn: c, user: body.User, memory: budget.Holding{Pool: g.forwarded}}
 	c.inbound.keepalive.start(c.net)
 	g.counters.inbound.Add(1)

@@ -77,6 +77,7 @@ func dial(u *upstream, addr string) *link {
 	body.Remote = c.net.Remote
 	body.Proxied = c.client.Proxied
 	body.User = u.user
+	body.Producers = (*wire.ProducerRules)(g.o.Config.ProducerRules)
 	g.counters.links.Add(1)
 	g.tasks.Go(func(ctx context.Context) {
 		if err := k.connect(ctx, body); err != nil {

@@ -320,7 +320,7 @@ func FuzzSend(f *testing.F) {
 		var request sendRequest
 		request.decode(encoded, userPropertiesMax)
 		for _, m := range request.messages {
-			if m.check(cfg, func() message.Millis { return 1 << 40 }) != nil {
+			if m.check(cfg, new(producerRules(cfg, nil)), func() message.Millis { return 1 << 40 }) != nil {
 				continue
 			}
 			properties := m.appendProperties(nil, []byte("T"), []byte("remote"))

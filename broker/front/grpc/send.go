@@ -74,11 +74,12 @@ func (c *call) checkSend(messages []sentMessage) error {
 		return err
 	}
 	cfg := s.Config.Get()
+	rules := producerRules(cfg, c.conn.front.Producers)
 	for i := range messages {
 		if string(messages[i].topic.name) != name {
 			return errorf(pb.Code_MESSAGE_CORRUPTED, "topic: the messages of one request must have the same topic")
 		}
-		if err := messages[i].check(cfg, s.Now); err != nil {
+		if err := messages[i].check(cfg, &rules, s.Now); err != nil {
 			return err
 		}
 	}

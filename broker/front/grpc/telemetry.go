@@ -155,7 +155,7 @@ func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 	case proto.Size(settings) > settingsBytesMax:
 		err = fmt.Errorf("settings: more than %d bytes; use fewer topics or shorter filter expressions", settingsBytesMax)
 	case settings.GetPublishing() != nil:
-		beat.Producers, err = s.publishing(settings)
+		beat.Producers, err = s.publishing(settings, from.conn.front.Producers)
 	case settings.GetSubscription() != nil:
 		if consumer, err = s.subscription(settings); err == nil {
 			beat.Consumers = []wire.ConsumerData{*consumer}
@@ -186,7 +186,7 @@ func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 }
 
 // publishing completes a producer's settings and returns its topics.
-func (s *Server) publishing(settings *pb.Settings) (topics []string, err error) {
+func (s *Server) publishing(settings *pb.Settings, ofProxy *wire.ProducerRules) (topics []string, err error) {
 	p, cfg := settings.GetPublishing(), s.Config.Get()
 	for _, named := range p.Topics {
 		topic, _, err := s.checkTopic(resourceOf(named))
@@ -195,11 +195,11 @@ func (s *Server) publishing(settings *pb.Settings) (topics []string, err error) 
 		}
 		topics = append(topics, topic)
 	}
-	p.MaxBodySize = int32(cfg.GRPCBodyBytesMax())
+	rules := producerRules(cfg, ofProxy)
+	p.MaxBodySize = int32(rules.BodyBytes)
 	p.ValidateMessageType = cfg.EnableTopicMessageTypeCheck
-	settings.BackoffPolicy = &pb.RetryPolicy{MaxAttempts: int32(cfg.GrpcClientProducerMaxAttempts),
-		Strategy: exponential(cfg, cfg.GrpcClientProducerBackoffInitialMillis, cfg.GrpcClientProducerBackoffMaxMillis,
-			float64(cfg.GrpcClientProducerBackoffMultiplier))}
+	settings.BackoffPolicy = &pb.RetryPolicy{MaxAttempts: int32(rules.Attempts),
+		Strategy: exponential(cfg, rules.BackoffInitialMillis, rules.BackoffMaxMillis, float64(rules.BackoffMultiplier))}
 	return names.LastOfEach(topics, func(topic string) string { return topic }), nil
 }
 

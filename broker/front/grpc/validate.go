@@ -13,20 +13,21 @@ import (
 	"peregrine/broker/tables/names"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 // check validates a message in the order of SendMessageActivity. Control characters are rejected in
 // every field that becomes a property, because two of them separate properties.
 //
 // hot: 0 allocs on success.
-func (m *sentMessage) check(cfg *config.Config, now func() message.Millis) error {
+func (m *sentMessage) check(cfg *config.Config, rules *wire.ProducerRules, now func() message.Millis) error {
 	switch {
 	case len(m.body) == 0:
 		return errorf(pb.Code_MESSAGE_BODY_EMPTY, "body is empty")
-	case len(m.body) > cfg.GRPCBodyBytesMax():
-		return errorf(pb.Code_MESSAGE_BODY_TOO_LARGE, "body has %d bytes, maxMessageSize is %d", len(m.body), cfg.GRPCBodyBytesMax())
+	case len(m.body) > rules.BodyBytes:
+		return errorf(pb.Code_MESSAGE_BODY_TOO_LARGE, "body has %d bytes, maxMessageSize is %d", len(m.body), rules.BodyBytes)
 	}
-	if err := m.checkUserFields(cfg); err != nil {
+	if err := m.checkUserFields(rules); err != nil {
 		return err
 	}
 	switch {
@@ -39,9 +40,9 @@ func (m *sentMessage) check(cfg *config.Config, now func() message.Millis) error
 	case m.delivery.present && exceeds(m.delivery.asTime().UnixMilli()-int64(now()), cfg.MaxDelayTimeMills):
 		return errorf(pb.Code_ILLEGAL_DELIVERY_TIME, "delivery_timestamp is more than %d ms ahead (maxDelayTimeMills)",
 			cfg.MaxDelayTimeMills)
-	case len(m.group) > 0 && (!isText(m.group) || exceeds(len(m.group)+1, cfg.MaxMessageGroupSize)):
+	case len(m.group) > 0 && (!isText(m.group) || exceeds(len(m.group)+1, rules.GroupBytes)):
 		return errorf(pb.Code_ILLEGAL_MESSAGE_GROUP, "message_group is blank, has a control character or reaches maxMessageGroupSize, %d",
-			cfg.MaxMessageGroupSize)
+			rules.GroupBytes)
 	case len(m.liteTopic) > 0 && !message.IsLiteTopic(m.liteTopic):
 		return errorf(pb.Code_ILLEGAL_LITE_TOPIC, "lite_topic must have at most %d of the characters A-Z a-z 0-9 _ -",
 			message.LiteTopicBytesMax)
@@ -58,9 +59,9 @@ func (m *sentMessage) check(cfg *config.Config, now func() message.Millis) error
 // checkUserFields validates the user properties, the tag and the keys, which share a size limit.
 //
 // hot: 0 allocs on success.
-func (m *sentMessage) checkUserFields(cfg *config.Config) error {
-	if len(m.properties) > cfg.UserPropertyMaxNum {
-		return errorf(pb.Code_MESSAGE_PROPERTIES_TOO_LARGE, "user_properties has more than %d entries", cfg.UserPropertyMaxNum)
+func (m *sentMessage) checkUserFields(rules *wire.ProducerRules) error {
+	if len(m.properties) > rules.Properties {
+		return errorf(pb.Code_MESSAGE_PROPERTIES_TOO_LARGE, "user_properties has more than %d entries", rules.Properties)
 	}
 	size := len(m.tag)
 	for _, p := range m.properties {
@@ -81,9 +82,9 @@ func (m *sentMessage) checkUserFields(cfg *config.Config) error {
 		}
 		size += len(key)
 	}
-	if size > cfg.MaxUserPropertySize {
+	if size > rules.PropertyBytes {
 		return errorf(pb.Code_MESSAGE_PROPERTIES_TOO_LARGE, "user_properties, tag and keys have %d bytes, at most %d are allowed",
-			size, cfg.MaxUserPropertySize)
+			size, rules.PropertyBytes)
 	}
 	return nil
 }
