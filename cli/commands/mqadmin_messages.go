@@ -92,11 +92,14 @@ func (r offsetReset) position() (to admin.Position, millis int64, err error) {
 		}
 		millis = at.UnixMilli()
 	}
+	isEnd := r.time == "now" || millis == -1
 	switch {
 	case r.offset >= 0:
 		err = to.Set(fmt.Sprint(r.offset))
-	case r.time == "now" || millis == -1: // the broker's clock may be ahead of ours
-		err = to.Set("end")
+	case isEnd && bool(r.force):
+		err = to.Set("end") // the broker's clock may be ahead of ours
+	case isEnd: // a seek to the end would skip the group's retries too
+		err = to.Set("0s")
 	default:
 		err = to.Set(time.UnixMilli(millis).UTC().Format(time.RFC3339Nano))
 	}
@@ -129,11 +132,13 @@ func (m *mqadmin) reset(ctx context.Context, r offsetReset) error {
 	if err := plan.Apply(ctx); err != nil {
 		return err
 	}
-	moves := slices.DeleteFunc(slices.Clone(plan.Moves), func(move admin.Move) bool { return move.Topic != r.topic })
+	if plan.Remaining != "" {
+		m.note("%s", plan.Remaining)
+	}
 	const start = "start reset consumer offset by specified, group[%s], topic[%s], %s, timestamp(string)[%s], timestamp(long)[%d]"
 	if isOneQueue {
 		m.out.Line(start, r.group, r.topic, fmt.Sprintf("queueId[%d], broker[%s]", r.queue, m.brokerAddr), r.time, millis)
-		for _, move := range moves {
+		for _, move := range plan.Moves {
 			m.out.Line("reset consumer offset to %d", move.To)
 		}
 		return nil
@@ -141,7 +146,7 @@ func (m *mqadmin) reset(ctx context.Context, r offsetReset) error {
 	const columns = "%-40.32v  %-40v  %-40v"
 	m.out.Line(start, r.group, r.topic, fmt.Sprintf("force[%t]", r.force), r.time, millis)
 	m.out.Line(columns, "#brokerName", "#queueId", "#offset")
-	for _, move := range moves {
+	for _, move := range plan.Moves {
 		m.out.Line(columns, move.Broker, move.Queue, move.To)
 	}
 	return nil
