@@ -42,7 +42,7 @@ func testOperatorLayout(h containerHost) {
 		"mq mq-0 0 10.89.7.10:10911", "mq mq-0 1 10.89.7.11:10911", "mq mq-1 0 10.89.7.12:10911", "3 brokers")
 	h.await(mqadmin+"getBrokerConfig -c mq", "=  SYNC_FLUSH", "=  /root/store", "My Master: 10.89.7.10:10911=====Slave: 10.89.7.11:10911")
 	h.sh(mqadmin + "updateStaticTopic -c mq -t Counts -qn 3")
-	h.await(mqadmin+"topicRoute -t Counts -l | awk '/^mq-/ { print $1, $(NF - 1) }'", "mq-0 2", "mq-1 1")
+	h.await(mqadmin+"topicRoute -t Counts -l | awk '/^mq / { print $2, $(NF - 1) }'", "mq-0 2", "mq-1 1")
 	h.await(mqadmin+"sendMessage -t Orders -p hello -b mq-0", "SEND_OK")
 	h.await("podman exec broker1 sh -c 'grep -rl hello /root/store/commitlog'", "commitlog/0")
 	h.sh(`podman exec controller sh -c 'test -n "$(ls /root/store)"'`)
