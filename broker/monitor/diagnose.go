@@ -311,7 +311,7 @@ func (d *examination) checkRates(p *Progress, t *topicHistory) {
 	added, consumed, span := t.trend.counts()
 	backlog := min(t.trend.last().backlog, p.Lag())
 	isOld := span >= d.history.window && backlog > added
-	// A pull consumer need not commit what its filter has skipped.
+	// The members have all that there is, so if they finish none of it, that is a stall.
 	isIdle := p.Ready == 0 && consumed == 0
 	if !isOld || isIdle {
 		return
@@ -340,12 +340,15 @@ func (d *examination) checkRates(p *Progress, t *topicHistory) {
 	case catchUp <= float64(catchUpWindows*d.history.window):
 		return
 	default:
-		f.Text = "The consumers are too slow: " + evidence + "; " + d.speedAdvice(p) + "."
+		f.Text = "The consumers are too slow: " + evidence + "; " + d.speedAdvice(p, consumed) + "."
 	}
 	d.add(f)
 }
 
-func (d *examination) speedAdvice(p *Progress) string {
+func (d *examination) speedAdvice(p *Progress, consumed int64) string {
+	if consumed == 0 {
+		return fmt.Sprintf(`list the members with "peregrine group members %s", and see in their logs why they take nothing`, d.Name())
+	}
 	if d.past.surplus.topic != "" {
 		return fmt.Sprintf(`make the listener faster, or add queues for the idle members with "peregrine topic update %s --queues N"`,
 			shellWord(p.Topic))
@@ -364,7 +367,7 @@ func (d *examination) checkRetries() {
 		return
 	}
 	d.add(diagnosis.Finding{Cause: diagnosis.PilingRetries, Seconds: int64(span / 1000), Text: fmt.Sprintf(
-		`Retries pile up: %d failed messages wait for another attempt on %s, and %d did %s ago; `+
+		`Retries pile up: %d failed messages wait for another attempt on %s, against %d of them %s ago; `+
 			`fix what makes the listener fail, then bring back any that became dead letters with "peregrine dlq redrive %s".`,
 		pending, d.broker, first, diagnosis.Duration(duration(span)), d.Name())})
 }

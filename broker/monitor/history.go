@@ -44,13 +44,14 @@ type groupHistory struct {
 	consumed   int64 // grows with each message that it finishes, in any topic
 	consumedAt message.Millis
 	retries    trend // its backlog is the failed messages that wait for another attempt
+	scheduled  scheduled
 	topics     map[Subscription]*topicHistory
 	surplus    surplus
 }
 
 // topicHistory is the part of a groupHistory for one Subscription.
 type topicHistory struct {
-	trend   trend          // its backlog leaves out failed messages and those without a subscriber
+	trend   trend          // its backlog leaves out failed messages, and those that no member wants
 	ready   int64          // as in Progress
 	movedAt message.Millis // when a message was last delivered or consumed
 	stalls  map[place]stall
@@ -174,8 +175,8 @@ type sampler struct {
 	logAge time.Duration
 
 	elsewhere map[string]int // by topic, the readable queues of the other broker names, or -1
-	// The time that this sample has spent on the name server, and on the ages of messages.
-	routesTook, agesTook time.Duration
+	// The time that this sample has spent on the name server, the ages of messages and the retries.
+	routesTook, agesTook, scheduledTook time.Duration
 }
 
 func (s *sampler) sampleGroup(g *observed, last *groupHistory) *groupHistory {
@@ -195,7 +196,7 @@ func (s *sampler) sampleGroup(g *observed, last *groupHistory) *groupHistory {
 		p := &g.progress[i]
 		held[i] = s.holdingsOf(g, p)
 		before := last.topics[p.Subscription]
-		t := s.sampleTopic(g, p, before, held[i].postponed)
+		t := s.sampleTopic(g, p, before, held[i])
 		h.topics[p.Subscription] = t
 		if before != nil {
 			h.consumed += max(t.trend.last().consumed-before.trend.last().consumed, 0)
@@ -214,18 +215,20 @@ func (s *sampler) sampleGroup(g *observed, last *groupHistory) *groupHistory {
 		sub := g.progress[i].Subscription
 		h.topics[sub].stalls = s.sampleStalls(g, held[i].heads, last.topics[sub], h.consumed+working)
 	}
-	h.retries = last.retries.with(point{now, h.consumed, retries}, s.next.window)
+	h.scheduled = s.sampleScheduled(g, last.scheduled)
+	h.retries = last.retries.with(point{now, h.consumed, retries + h.scheduled.count}, s.next.window)
 	h.surplus = s.sampleSurplus(g, last.surplus)
 	return h
 }
 
-func (s *sampler) sampleTopic(g *observed, p *Progress, last *topicHistory, postponed int64) *topicHistory {
+func (s *sampler) sampleTopic(g *observed, p *Progress, last *topicHistory, held holdings) *topicHistory {
 	now := s.next.at
 	if last == nil {
 		last = &topicHistory{movedAt: longAgo, limitedAt: longAgo}
 	}
 	t := &topicHistory{ready: p.Ready, movedAt: last.movedAt, limitedAt: last.limitedAt}
-	latest := point{at: now, consumed: s.consumed(p), backlog: max(p.Lag()-postponed-p.unattended, 0)}
+	backlog := p.Lag() - held.postponed - p.unattended - last.skipped(held.heads)
+	latest := point{at: now, consumed: s.consumed(p), backlog: max(backlog, 0)}
 	t.trend = last.trend.with(latest, s.next.window)
 	if len(last.trend) > 0 && (latest.consumed != last.trend.last().consumed || p.Ready < last.ready) {
 		t.movedAt = now
@@ -238,6 +241,35 @@ func (s *sampler) sampleTopic(g *observed, p *Progress, last *topicHistory, post
 	}
 	t.oldest = s.oldestUnread(g, p, last.oldest)
 	return t
+}
+
+// scheduled counts the retries that a pull consumer has sent back, and that are not yet due.
+type scheduled struct {
+	count    int64 // may be too low if there are many
+	sentBack int64 // the group's send-backs when they were counted
+	isKnown  bool
+}
+
+// sampleScheduled must read the pending delayed messages of all groups. So it passes over a group
+// that had none and has sent none back since, and keeps the last count when it has no time left.
+func (s *sampler) sampleScheduled(g *observed, last scheduled) scheduled {
+	retryTopic := wire.RetryPrefix + g.Name()
+	if len(g.members) == 0 || s.o.Topics.Find(retryTopic) == nil {
+		return scheduled{}
+	}
+	next := scheduled{isKnown: true}
+	for _, p := range g.progress {
+		if item := s.o.Stats.Find(stats.SendBackNums, p.Topic+"@"+p.Group); item != nil {
+			next.sentBack += item.Value()
+		}
+	}
+	if next == last || s.scheduledTook > scheduledTime {
+		return last
+	}
+	began := time.Now()
+	next.count, _ = s.o.Delays.CountFor(retryTopic, began.Add(scheduledTimeEach))
+	s.scheduledTook += time.Since(began)
+	return next
 }
 
 // consumed returns a number that grows by one with each message that the group finishes.

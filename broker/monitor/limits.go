@@ -29,6 +29,8 @@ const (
 	frozenMin = 5 * time.Second
 	// routesTime is the time after which a sample asks the name servers no more.
 	routesTime = 500 * time.Millisecond
+	// These bound the counting of scheduled retries, in a sample and for one group.
+	scheduledTime, scheduledTimeEach = 250 * time.Millisecond, 50 * time.Millisecond
 	// tagScanMax and recordScanMax bound the messages that a sample checks in one queue, against
 	// tags and against an SQL92 expression.
 	tagScanMax, recordScanMax = 1024, 32

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/delay"
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
@@ -46,6 +47,7 @@ type Options struct {
 	Pulled  *offsets.Positions
 	Pops    *pop.Service
 	Lite    *lite.Service
+	Delays  *delay.Service
 	Timers  *timer.Service
 	Stats   *stats.Table
 	Locks   *locks.Table

@@ -98,12 +98,12 @@ func (m *Monitor) describePulled(g *observed, h *head) bool {
 		}
 	}
 	if hasPulled {
-		return h.end > h.offset
+		return h.end > h.offset || g.filterOf(*h) != nil
 	}
 
 	// A client stops pulling a queue whose buffer is full, so a new master never hears of it.
 	h.unheard = true
-	h.end = h.offset + 1
+	h.end = h.queue.Max()
 	return g.online.Subscription([]byte(h.topic)) != nil && !m.o.Pops.Active(g.Name(), h.topic)
 }
 
@@ -117,9 +117,10 @@ type stall struct {
 	overtaken int64
 
 	// A pull consumer need not commit the messages that its filter skips. suspect is the first one
-	// that is not known to be such, and isWanted is set if it is known not to be.
-	suspect  message.QueueOffset
-	isWanted bool
+	// that is not known to be such.
+	suspect    message.QueueOffset
+	isWanted   bool // suspect passes the filter, and has been delivered
+	isSkipping bool // the last search has found nothing that passes it
 }
 
 // sampleStalls continues the stalls of last, which may be nil. allDone is the groupHistory.consumed
@@ -142,7 +143,10 @@ func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, al
 			st = fresh
 		case !st.isWanted:
 			// The first message that the consumer wants may have arrived only now.
-			fresh.suspect, fresh.isWanted = firstMatch(h.queue, st.suspect, h.end, matcher)
+			suspect, found := firstMatch(h.queue, st.suspect, h.queue.Max(), matcher)
+			fresh.suspect = suspect
+			fresh.isWanted = found && suspect < h.end
+			fresh.isSkipping = !found
 			st = fresh
 		}
 		stalls[h.place] = st
@@ -154,6 +158,16 @@ func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, al
 // queue over gets the full time again, but an ordered pop may fail on one member after the other.
 func (st stall) continues(h head) bool {
 	return st.offset == h.offset && (!h.pulled || st.member == h.member)
+}
+
+// skipped returns the lag of the queues in which the members want no message.
+func (t *topicHistory) skipped(heads []head) (n int64) {
+	for _, h := range heads {
+		if st := t.stalls[h.place]; st.isSkipping && st.continues(h) {
+			n += h.behind + 1
+		}
+	}
+	return n
 }
 
 // filterOf returns the filter that may have skipped the message of a head, or nil.
