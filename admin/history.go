@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
 	"peregrine/wire"
@@ -110,8 +111,19 @@ func (h *historian) addPosition(ctx context.Context, group string) error {
 		h.events = append(h.events, Event{Group: group, Kind: "unknown", Detail: "the group has no offset in this queue"})
 		return nil
 	}
-	h.events = append(h.events, Event{Group: group, Kind: kind, Detail: fmt.Sprint("the group's offset is ", offsets.ConsumerOffset)})
+	detail := fmt.Sprint("the group's offset is ", offsets.ConsumerOffset)
+	if kind != "waiting" && h.subscribesDifferently(ctx, group) {
+		kind = "unknown"
+		detail += "; its members subscribe differently, so the message may have reached none of them"
+	}
+	h.events = append(h.events, Event{Group: group, Kind: kind, Detail: detail})
 	return nil
+}
+
+// subscribesDifferently is false if the broker cannot tell.
+func (h *historian) subscribesDifferently(ctx context.Context, group string) bool {
+	report, _ := h.diagnoseOn(ctx, h.home, group)
+	return slices.ContainsFunc(report.Findings, func(f diagnosis.Finding) bool { return f.Cause == diagnosis.DifferentSubscriptions })
 }
 
 func (h *historian) addGroup(ctx context.Context, group string) error {
@@ -122,21 +134,50 @@ func (h *historian) addGroup(ctx context.Context, group string) error {
 	dead := wire.DLQPrefix + group
 	var failed error
 	retries := []string{wire.RetryPrefix + group, wire.PopRetryTopic(group, m.Topic, 1), wire.PopRetryTopic(group, m.Topic, 2)}
+	var all []*Record
 	for _, topic := range append(retries, dead) {
 		copies, err := h.query(ctx, h.home, topic, m.ID, true)
 		failed = cmp.Or(failed, err)
-		for _, c := range copies {
-			switch {
-			case topic == dead:
-				h.addCopy(group, "dead letter", c)
-			case c.ReconsumeTimes == 0 && c.Property(message.PropertyRedrivenFrom) != "":
-				h.addCopy(group, "redriven", c)
-			default:
-				h.addCopy(group, "retry", c)
-			}
+		all = append(all, copies...)
+	}
+	for _, c := range withoutUnreceived(all, group) {
+		switch {
+		case string(c.Topic) == dead:
+			h.addCopy(group, "dead letter", c)
+		case c.ReconsumeTimes == 0 && c.Property(message.PropertyRedrivenFrom) != "":
+			h.addCopy(group, "redriven", c)
+		default:
+			h.addCopy(group, "retry", c)
 		}
 	}
 	return failed
+}
+
+// withoutUnreceived corrects the copies of a message for the way in which POP ends its retries. As
+// in Apache RocketMQ, the last failure still makes a retry. The next pop finds that it has no
+// attempt left, and makes it a dead letter, which counts that pop as one more attempt.
+func withoutUnreceived(copies []*Record, group string) []*Record {
+	unreceived := map[*Record]bool{}
+	for _, letter := range copies {
+		if string(letter.Topic) != wire.DLQPrefix+group {
+			continue
+		}
+		// After a redrive there are several letters, each with its own retries.
+		var last *Record
+		for _, c := range copies {
+			if c.PhyOffset < letter.PhyOffset && (last == nil || c.PhyOffset > last.PhyOffset) {
+				last = c
+			}
+		}
+		if last == nil || last.ReconsumeTimes == 0 || last.ReconsumeTimes != letter.ReconsumeTimes-1 {
+			continue
+		}
+		if _, retry := wire.PopBaseTopic(group, string(last.Topic)); retry > 0 {
+			unreceived[last] = true
+			letter.ReconsumeTimes--
+		}
+	}
+	return slices.DeleteFunc(copies, func(c *Record) bool { return unreceived[c] })
 }
 
 func (h *historian) addCopy(group, kind string, c *Record) {
