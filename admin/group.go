@@ -277,3 +277,30 @@ func isClaimed(t GroupTable, topic, except string) bool {
 	}
 	return false
 }
+
+// Attach gives a group the first offset of each queue, unless it has consumed that topic on that
+// broker before. The group then has a lag before any consumer has run, and the first one starts
+// with the oldest message, whatever its settings.
+func (c *Client) Attach(ctx context.Context, group string, queues []Queue) error {
+	offsets, err := Each(queues, func(q Queue) (int64, error) { return c.Committed(ctx, group, q) })
+	if err != nil {
+		return err
+	}
+	// The broker counts the other queues of such a topic already, and knows best from where.
+	type part struct{ broker, topic string }
+	consumed := map[part]bool{}
+	for i, q := range queues {
+		if offsets[i] != NoOffset {
+			consumed[part{q.Broker.Name, q.Topic}] = true
+		}
+	}
+	for _, q := range queues {
+		if consumed[part{q.Broker.Name, q.Topic}] {
+			continue
+		}
+		if err := c.Commit(ctx, group, q, q.MinOffset); err != nil {
+			return err
+		}
+	}
+	return nil
+}

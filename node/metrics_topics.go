@@ -180,13 +180,16 @@ func (c *scrape) writeBroker() {
 	write(c, store, "rocketmq_timer_enqueue_total", "timer messages scheduled", func(s snapshot) int64 { return int64(s.Timers.Enqueued) })
 	write(c, store, "rocketmq_timer_dequeue_total", "timer messages delivered", func(s snapshot) int64 { return int64(s.Timers.Delivered) })
 	write(c, collect(c, func(add func(int64, string, ...string)) {
+		if !c.isMaster {
+			return
+		}
 		pending, base := c.view.PendingTimers(), c.storeLabels()
 		for _, t := range c.view.Topics() {
 			if n := pending[t.Name()]; n > 0 {
 				add(n, base, "topic", t.Name())
 			}
 		}
-	}), "rocketmq_timing_messages", "timer messages not yet due, by topic", itself)
+	}), "rocketmq_timing_messages", "timer messages not yet due, by topic; only on a master", itself)
 
 	own := collect(c, func(add func(*monitor.Monitor, string, ...string)) { add(c.view, "") })
 	write(c, own, "peregrine_queue_files", "ConsumeQueue files in use", (*monitor.Monitor).QueueFiles)
@@ -255,6 +258,9 @@ func (c *scrape) writeDeliveries() {
 func (c *scrape) writeProgress() {
 	type progress = *monitor.Progress
 	rows := collect(c, func(add func(progress, string, ...string)) {
+		if !c.isMaster {
+			return
+		}
 		all, leftOut := c.view.Progress(nil)
 		c.leftOut += leftOut + c.view.AddAges(all[:min(len(all), c.limit)])
 		for i := range all {
@@ -267,7 +273,8 @@ func (c *scrape) writeProgress() {
 		}
 		return ms
 	}
-	write(c, rows, "rocketmq_consumer_lag_messages", "messages that a group has not consumed, by topic and group", progress.Lag)
+	write(c, rows, "rocketmq_consumer_lag_messages", "messages that a group has not consumed, by topic and group; only on a master",
+		progress.Lag)
 	write(c, rows, "rocketmq_consumer_ready_messages", "of these, not yet delivered", func(p progress) int64 { return p.Ready })
 	write(c, rows, "rocketmq_consumer_inflight_messages", "of these, delivered but not yet committed or acknowledged",
 		func(p progress) int64 { return p.InFlight })
@@ -280,12 +287,12 @@ func (c *scrape) writeProgress() {
 func (c *scrape) writeClients() {
 	// By the labels that follow c.node.
 	producers, consumers := map[string]int64{}, map[string]int64{}
-	if c.broker != nil {
+	if c.isMaster {
 		modes := map[string]string{}
 		for _, g := range c.view.Groups() {
 			modes[g.Name] = g.Mode()
 		}
-		for _, client := range c.view.Clients() {
+		for _, client := range withoutRepeats(c.view.Clients()) {
 			labels := perf.Labels("", "language", strings.ToLower(client.Language.String()), "protocol_type", client.Protocol(),
 				"version", versionLabel(client.Release()))
 			if n := int64(len(client.Producers)); n > 0 {
@@ -308,8 +315,24 @@ func (c *scrape) writeClients() {
 			}
 		})
 	}
-	write(c, sorted(producers), "rocketmq_producer_connections", "producers, by language, version and protocol", itself)
+	write(c, sorted(producers), "rocketmq_producer_connections", "producers, by language, version and protocol; only on a master", itself)
 	write(c, sorted(consumers), "rocketmq_consumer_connections", "consumers, also by group and consume mode", itself)
+}
+
+// withoutRepeats drops the registrations that slaves have forwarded for clients which are known
+// already. A consumer sends its heartbeats to every replica.
+func withoutRepeats(all []monitor.Client) []monitor.Client {
+	known := map[string]bool{}
+	for _, client := range all {
+		if !client.Forwarded {
+			known[client.ID] = true
+		}
+	}
+	return slices.DeleteFunc(all, func(client monitor.Client) bool {
+		repeats := client.Forwarded && known[client.ID]
+		known[client.ID] = true
+		return repeats
+	})
 }
 
 // versionLabel turns 5.5.0 into v5_5_0.
@@ -359,7 +382,7 @@ func snakeCase(name string) string {
 
 func (c *scrape) writeGroups() {
 	var problems broker.GroupStats
-	if c.broker != nil {
+	if c.isMaster {
 		problems = c.broker.GroupStats()
 	}
 	byGroup := func(series []broker.GroupSeries) []row[int64] {
@@ -375,7 +398,7 @@ func (c *scrape) writeGroups() {
 		"distinct subscriptions in a group whose members disagree, which makes them miss messages", itself)
 	write(c, collect(c, func(add func(int64, string, ...string)) {
 		for _, g := range c.view.Groups() {
-			if g.Online != nil {
+			if c.isMaster && g.Online != nil {
 				add(int64(g.Online.Rebalances()), "", "group", g.Name)
 			}
 		}

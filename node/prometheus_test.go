@@ -106,7 +106,7 @@ func TestDashboardAndAlertsAgainstPrometheus(t *testing.T) {
 	s.printed(&log, "(Server is ready)")
 
 	deadline := time.Now().Add(90 * time.Second)
-	for _, expression := range append(expressions(t), `up{job="peregrine"} == 1`, `ALERTS{alertname="ConsumerGroupDisagrees"}`) {
+	for _, expression := range append(expressions(t), `up{job="peregrine"} == 1`, `ALERTS{alertname="ConsumerGroupStuck"}`) {
 		for {
 			var result struct {
 				Status string

@@ -56,6 +56,7 @@ func NewServer(t *testing.T, overrides map[wire.RequestCode]wire.Reply) *Server 
 		wire.RequestGetTopicConfig:                {Body: []byte(`{"topicName":"T","readQueueNums":4}`)},
 		wire.RequestGetBrokerConfig:               {Body: []byte("key=1\nuseServerSideResetOffset=true\n")},
 		wire.RequestGetConsumeStats:               {Body: []byte(`{"offsetTable":{{"topic":"T"}:{"brokerOffset":2}}}`)},
+		wire.RequestDiagnoseGroup:                 {Body: []byte(`{"group":"G","findings":[{"cause":"disabled","text":"paused"}]}`)},
 		wire.RequestGetBrokerRuntimeInfo:          {Body: []byte("{}")},
 		wire.RequestGetSystemTopicListFromBroker:  {Body: []byte("{}")},
 		wire.RequestQueryTopicConsumeByWho:        {Body: []byte("{}")},

@@ -44,8 +44,8 @@ func (a *app) groupCommand() *cobra.Command {
 		return a.setGroup(ctx, args[0], &updated, false)
 	})
 	updated.addFlags(update.Flags())
-	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute")
-	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(),
+	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute", "topic")
+	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.whyCommand(),
 		a.command("lag GROUP", "Show how far a group is behind in each queue", a.groupLag),
 		a.command("members GROUP", "List the connected consumers of a group", a.groupMembers),
 		a.command("stack GROUP CLIENT", "Show the thread stacks of a member, if its client library reports them", a.memberStack),
@@ -141,6 +141,7 @@ type groupOptions struct {
 	retries         int32
 	orderly, paused bool
 	attributes      []string
+	topics          []string
 }
 
 func (o *groupOptions) addFlags(flags *pflag.FlagSet) {
@@ -149,6 +150,7 @@ func (o *groupOptions) addFlags(flags *pflag.FlagSet) {
 	flags.BoolVar(&o.orderly, "orderly", false, "deliver in order to gRPC consumers; undo with --orderly=false")
 	flags.BoolVar(&o.paused, "paused", false, "deliver nothing; undo with --paused=false")
 	flags.StringArrayVar(&o.attributes, "attribute", nil, "set an attribute, `KEY=VALUE`, or remove it with KEY=; repeatable")
+	flags.StringArrayVar(&o.topics, "topic", nil, "start this `TOPIC` at its oldest message, so that it has a lag at once; repeatable")
 }
 
 func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, create bool) error {
@@ -157,6 +159,11 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 		return err
 	} else if o.retries < 0 {
 		return admin.Usagef("--retries must not be negative")
+	}
+	// A misspelled topic must not leave a group behind.
+	queues, err := admin.Each(o.topics, func(topic string) ([]admin.Queue, error) { return a.Queues(ctx, topic) })
+	if err != nil {
+		return err
 	}
 	var brokers []admin.Server
 	var table admin.GroupTable
@@ -194,6 +201,9 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 		}
 		return a.PutGroup(ctx, b, config)
 	})
+	if err == nil {
+		err = a.Attach(ctx, group, slices.Concat(queues...))
+	}
 	if err == nil {
 		a.done(action, "group", group, brokers)
 	}

@@ -8,11 +8,13 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
+	"peregrine/internal/diagnosis"
 	"peregrine/internal/loop"
 	"peregrine/internal/plural"
 )
@@ -28,6 +30,9 @@ type finding struct {
 	Detail  string `json:"detail"`
 }
 
+// warningCheck is the check of a finding that passes, but deserves a look.
+const warningCheck = "warning"
+
 // findingOf returns a failure with err, or else a success with detail.
 func findingOf(check, subject, detail string, err error) finding {
 	if err != nil {
@@ -42,6 +47,7 @@ type health struct {
 	brokersMin, inSyncMin, diskPercentMax uint16
 	copiesMin                             uint16
 	lagMax                                uint64
+	limitsLag                             bool // --max-lag was given
 	topicList, groupList                  []string
 	skipController                        bool
 	wait, skewMax                         time.Duration
@@ -62,16 +68,19 @@ func (a *app) healthCommand() *cobra.Command {
 	flags.Uint16Var(&h.diskPercentMax, "max-disk", defaultDiskPercent, "allow the disk of a log to be this `PERCENT` full")
 	flags.DurationVar(&h.skewMax, "max-clock-skew", 2*time.Second, "allow the clocks of two replicas to differ by this much")
 	flags.StringArrayVar(&h.topicList, "topic", nil, "expect this `TOPIC` to have queues to write; repeatable")
-	flags.StringArrayVar(&h.groupList, "group", nil, "check the lag of this `GROUP`; repeatable")
+	flags.StringArrayVar(&h.groupList, "group", nil, "fail if \"group why\" finds a problem with this `GROUP`; repeatable")
 	flags.Uint64Var(&h.lagMax, "max-lag", 0, "allow each --group to be this `NUMBER` of messages behind")
 	flags.BoolVar(&h.skipController, "skip-controller", false, "do not contact the controllers, as from outside their network")
-	cmd.MarkFlagsRequiredTogether("group", "max-lag")
+	cmd.PreRun = func(*cobra.Command, []string) { h.limitsLag = flags.Changed("max-lag") }
 	return cmd
 }
 
 func (h *health) run(ctx context.Context, _ []string) error {
 	if h.wait < 0 || h.skewMax < 0 || h.diskPercentMax > 100 {
 		return admin.Usagef("--wait and --max-clock-skew must not be negative, and --max-disk must be at most 100")
+	}
+	if h.limitsLag && len(h.groupList) == 0 {
+		return admin.Usagef("--max-lag needs a group; name it with --group")
 	}
 	deadline := time.Now().Add(h.wait)
 	poll := loop.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
@@ -83,7 +92,9 @@ func (h *health) run(ctx context.Context, _ []string) error {
 	h.out.Table("RESULT", "CHECK", "SUBJECT", "DETAIL")
 	for _, f := range findings {
 		result := "FAIL"
-		if f.OK {
+		if f.Check == warningCheck {
+			result = "WARN"
+		} else if f.OK {
 			result = "ok"
 		}
 		h.out.Row(f, result, f.Check, f.Subject, f.Detail)
@@ -124,7 +135,55 @@ func (h *health) check(ctx context.Context) []finding {
 		findings = append(findings, findingOf("topic", topic, plural.Count(len(queues), "queue")+" to write", err))
 	}
 	for _, group := range h.groupList {
+		findings = append(findings, h.checkGroup(ctx, group)...)
+	}
+	return append(findings, h.checkSubscriptions(ctx, sets)...)
+}
+
+// checkGroup has one finding for each cause, and one for the lag if there is none or it is limited.
+func (h *health) checkGroup(ctx context.Context, group string) (findings []finding) {
+	report, err := h.Diagnose(ctx, group)
+	if h.limitsLag && errors.Is(err, admin.ErrNoDiagnosis) {
+		err = nil
+	}
+	if err != nil {
+		return []finding{findingOf("group", group, "", err)}
+	}
+	if h.limitsLag {
 		findings = append(findings, h.checkLag(ctx, group))
+	} else if len(report.Findings) == 0 {
+		findings = append(findings, finding{"group", group, true, report.Summary()})
+	}
+	for _, f := range report.Findings {
+		switch {
+		case f.Cause.IsAdvice():
+			findings = append(findings, finding{warningCheck, group, true, f.Text})
+		case f.Cause == diagnosis.NoMembers && h.limitsLag:
+			// The limit says how much may wait for a group that runs only now and then.
+		default:
+			findings = append(findings, finding{"group", group, false, f.Text})
+		}
+	}
+	return findings
+}
+
+// checkSubscriptions warns of the other groups whose members disagree. They lose messages, but the
+// mistake of one application must not stop a script that waits for the cluster.
+func (h *health) checkSubscriptions(ctx context.Context, sets []*admin.ReplicaSet) (findings []finding) {
+	var groups []string
+	for _, set := range sets {
+		if master := set.Master(); master != nil {
+			info, _ := h.RuntimeInfo(ctx, master.Server()) // checkReplica reports an error
+			groups = append(groups, strings.Fields(info["peregrineDifferentSubscriptions"])...)
+		}
+	}
+	slices.Sort(groups)
+	for _, group := range slices.Compact(groups) {
+		if slices.Contains(h.groupList, group) {
+			continue
+		}
+		detail := fmt.Sprintf(`The members subscribe differently; see "peregrine group why %s".`, group)
+		findings = append(findings, finding{warningCheck, group, true, detail})
 	}
 	return findings
 }

@@ -18,7 +18,8 @@ import (
 var (
 	destructiveLines = []string{"topic delete T", "topic update T -q 1", "group delete G", "group seek G --to end",
 		"dlq redrive G --to-topic", "dlq skip G", "config set key=2"}
-	readingLines = []string{"consume T", "topic list", "topic describe T", "group list", "group lag G", "group members G",
+	readingLines = []string{"consume T", "topic list", "topic describe T", "group list", "group lag G", "group why G",
+		"group members G",
 		"group describe G", "message offset T 0 1", "dlq list", "dlq list G", "cluster", "cluster status", "config get",
 		"group seek G --to end --dry-run --yes", "dlq redrive G --to-topic --dry-run --yes"}
 	changingCodes = []wire.RequestCode{wire.RequestSendMessageV2, wire.RequestUpdateConsumerOffset, wire.RequestInvokeBrokerToResetOffset,

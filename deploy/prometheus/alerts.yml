@@ -103,20 +103,21 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.consumer_group }} is more than ten minutes behind on {{ $labels.topic }}."
+          summary: "{{ $labels.consumer_group }} is more than ten minutes behind on {{ $labels.topic }}. Run peregrine group why {{ $labels.consumer_group }}."
+
+      # docs/stuck-groups.md explains the causes. Idle members do no harm.
+      - alert: ConsumerGroupStuck
+        expr: max by (group, cause) (peregrine_group_problem{cause!="idle_members"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has the problem {{ $labels.cause }}. Run peregrine group why {{ $labels.group }}."
 
       - alert: ConsumerGroupDeadLetters
         expr: sum by (cluster, consumer_group, topic) (increase(rocketmq_send_to_dlq_messages_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumer_group }} gave up on messages of {{ $labels.topic }}."
-
-      - alert: ConsumerGroupDisagrees
-        expr: peregrine_group_different_subscriptions > 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "The members of {{ $labels.group }} subscribe differently and miss messages."
 
       - alert: ConsumerGroupFlaps
         expr: increase(peregrine_group_rebalances_total[10m]) > 20

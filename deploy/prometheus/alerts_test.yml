@@ -115,7 +115,7 @@ tests:
         eval_time: 17m
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, consumer_group: g, topic: t}
-            exp_annotations: {summary: "g is more than ten minutes behind on t."}
+            exp_annotations: {summary: "g is more than ten minutes behind on t. Run peregrine group why g."}
 
   - interval: 1m
     input_series:
@@ -130,14 +130,15 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'peregrine_group_different_subscriptions{group="g"}', values: 2x15}
+      - {series: 'peregrine_group_problem{group="g",cause="hanging_message",instance="a"}', values: 1x20}
+      - {series: 'peregrine_group_problem{group="spare",cause="idle_members",instance="a"}', values: 1x20}
     alert_rule_test:
-      - {alertname: ConsumerGroupDisagrees, eval_time: 5m}
-      - alertname: ConsumerGroupDisagrees
+      - {alertname: ConsumerGroupStuck, eval_time: 5m}
+      - alertname: ConsumerGroupStuck
         eval_time: 11m
         exp_alerts:
-          - exp_labels: {severity: warning, group: g}
-            exp_annotations: {summary: "The members of g subscribe differently and miss messages."}
+          - exp_labels: {severity: warning, group: g, cause: hanging_message}
+            exp_annotations: {summary: "g has the problem hanging_message. Run peregrine group why g."}
 
   - interval: 1m
     input_series:

@@ -16,7 +16,7 @@ import (
 // Cause names a kind of Finding. Alerts and scripts rely on the values.
 type Cause string
 
-// The causes.
+// The causes. docs/stuck-groups.md says when each is named.
 const (
 	Disabled               Cause = "disabled"
 	NoMembers              Cause = "no_members"
@@ -164,7 +164,7 @@ func Merge(parts []Report) Report {
 
 // Duration formats d as in 45s, 3m20s or 2h5m.
 func Duration(d time.Duration) string {
-	if d >= time.Hour {
+	if d >= 10*time.Minute {
 		d = d.Round(time.Minute)
 	}
 	text := max(d.Round(time.Second), time.Second).String()

@@ -22,7 +22,7 @@ func scenarios() map[string]func(*session) error {
 		"after": after, "topics": topics, "transaction": transaction, "delay": delay, "retry": retry, "dead-letter": deadLetter,
 		"orderly":       orderly,
 		"request-reply": requestReply, "where": where, "trimmed": trimmed, "reset": reset,
-		"strategies": strategies, "cuts": cuts,
+		"strategies": strategies, "cuts": cuts, "stuck": stuck,
 	}
 }
 

@@ -1,7 +1,13 @@
 package main
 
 import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
 	"github.com/apache/rocketmq-client-go/v2/consumer"
+	"github.com/apache/rocketmq-client-go/v2/primitive"
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
@@ -44,5 +50,32 @@ func strategies(s *session) error {
 		s.awaitArrivals(sent)
 	}
 	s.awaitQuiet()
+	return nil
+}
+
+// stuck runs the push consumers in the option consumers until it is killed; see java/Stuck.java.
+func stuck(s *session) error {
+	for i, text := range strings.Split(s.options["consumers"], ",") {
+		parts := strings.Split(text, ":")
+		isOrderly, group, filter := parts[0] == "orderly", parts[1], parts[2]
+		listen := func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+			switch body := string(messages[0].Body); {
+			case body == "hang":
+				select {}
+			case body == "fail" && isOrderly:
+				time.Sleep(time.Second) // the client would repeat it without a pause
+				return consumer.SuspendCurrentQueueAMoment, nil
+			case body == "fail":
+				return consumer.ConsumeRetryLater, nil
+			}
+			return consumer.ConsumeSuccess, nil
+		}
+		_, err := s.pushConsumer(fmt.Sprint(group, i), group, group, filter, listen, consumer.WithConsumerOrder(isOrderly))
+		if err != nil {
+			return err
+		}
+	}
+	s.event("ready", nil)
+	<-s.gate
 	return nil
 }

@@ -82,6 +82,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 	addCPUTime(r, info)
 	s.addSlowed(r, info)
 	s.addFault(info)
+	s.addConflicts(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
 }
 
@@ -140,6 +141,20 @@ func (s *service) addFault(info map[string]string) {
 	}
 	if err := s.Fault(); err != nil {
 		info["peregrineFault"] = err.Error()
+	}
+}
+
+// addConflicts tells "peregrine health" some of the groups whose members subscribe differently.
+func (s *service) addConflicts(info map[string]string) {
+	const groupsMax = 20
+	var groups []string
+	for _, c := range s.Clients.Conflicting() {
+		if len(groups) < groupsMax && s.Groups.Find(c.Group) != nil {
+			groups = append(groups, c.Group)
+		}
+	}
+	if len(groups) > 0 {
+		info["peregrineDifferentSubscriptions"] = strings.Join(groups, " ")
 	}
 }
 
