@@ -46,6 +46,7 @@ type Directory struct {
 type View struct {
 	Brokers map[string]Broker // by name, without our own; nil until a name server has responded
 	Asked   time.Time         // when the name server was asked, even if in vain
+	IsStale bool              // it was in vain
 	done    time.Time
 }
 
@@ -82,7 +83,9 @@ func (d *Directory) View(ageMax time.Duration) View {
 		return d.view
 	}
 	d.view.Asked = time.Now()
-	if info, err := d.Brokers(); err != nil {
+	info, err := d.Brokers()
+	d.view.IsStale = err != nil
+	if err != nil {
 		d.logger.Warn("cannot list the other brokers", "err", err)
 	} else {
 		d.update(info.BrokerAddrTable)

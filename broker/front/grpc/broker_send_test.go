@@ -83,6 +83,22 @@ func TestGRPCRoutesFollowPermissionsAndTypes(t *testing.T) {
 	}
 }
 
+func TestGRPCRoutesFollowTheNameServersWritePermission(t *testing.T) {
+	t.Parallel()
+	cluster := NewCluster(t, broker.Options{})
+	c := Start(t, InCluster(cluster, "a", AnyGRPCPort)).DialGRPC("c")
+	for _, step := range []struct {
+		code wire.RequestCode
+		want pb.Permission
+	}{{wire.RequestWipeWritePermOfBroker, pb.Permission_READ}, {wire.RequestAddWritePermOfBroker, pb.Permission_READ_WRITE}} {
+		cluster.Namesrv.MustCall(step.code, wire.BrokerNameRequestHeader{BrokerName: "a"}, "")
+		route := Expect(c, pb.Code_OK, c.QueryRoute, &pb.QueryRouteRequest{Topic: Named("T")})
+		if got := route.MessageQueues[0].Permission; got != step.want {
+			t.Errorf("after request %d the queue has %v", step.code, got)
+		}
+	}
+}
+
 func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC())

@@ -49,13 +49,16 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 			&pb.Broker{Name: s.brokerName, Endpoints: own},
 		})
 	}
-	if len(others) > 0 {
+	// A broker without others serves its route without a name server too, and must not wait for
+	// one.
+	if len(others) > 0 || (config != nil && !view.IsStale) {
 		// A partial route would change the queues of message groups, so a failure is reported and
 		// the client keeps its route.
 		queues, err := s.Cluster.Route(name)
-		if err != nil {
+		if err != nil && len(others) > 0 {
 			return r, err
 		}
+		r.followWipe(s.brokerName, queues)
 		for _, q := range queues {
 			addr, ok := others[q.BrokerName]
 			if !ok {
@@ -83,6 +86,16 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
 	r.types = acceptedTypes(config)
 	return r, nil
+}
+
+// followWipe makes this broker's queues read-only if the name server lists them so. Only a name
+// server knows of WIPE_WRITE_PERM_OF_BROKER, the usual first step of taking a broker out. The route
+// has no other broker yet.
+func (r *route) followWipe(brokerName string, listed []wire.QueueData) {
+	isWiped := func(q wire.QueueData) bool { return q.BrokerName == brokerName && q.Perm&topics.PermWrite == 0 }
+	if len(r.brokers) > 0 && slices.ContainsFunc(listed, isWiped) {
+		r.brokers[0].Perm &^= topics.PermWrite
+	}
 }
 
 // ownEndpoints returns where a route lists this broker.
