@@ -58,7 +58,8 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) (wire.Re
 
 	// These checks and their order are Apache's.
 	fromCheck := h.FromTransactionCheck != nil && *h.FromTransactionCheck
-	if !fromCheck && s.endsTooLate(&m) {
+	isRepeatedCommit := func() bool { return commit && s.wasCommitted(&m) } // a check was first
+	if !fromCheck && s.endsTooLate(&m) && !isRepeatedCommit() {
 		return wire.Reply{Code: wire.ResponseIllegalOperation}, nil
 	}
 	switch {
@@ -72,6 +73,33 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) (wire.Re
 		return s.repeatedCommit(&m)
 	}
 	return reply, nil
+}
+
+func (s *Service) wasCommitted(m *half) bool {
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	isCommitted, _ := s.ledger.committed.get(m.identity())
+	return isCommitted
+}
+
+// FindHalf returns the newest half message with a UNIQ_KEY that a producer group has sent to a
+// topic, whether or not its transaction is open. It reads the key index, so it misses one that is
+// not indexed yet. The errors are those of Store.Query.
+func (s *Service) FindHalf(topic, group, id string) (newest Open, ok bool, _ error) {
+	found, err := s.store.Query(store.IndexQuery{Topic: message.HalfTopic, Key: id, Kind: store.IndexUnique, End: math.MaxInt64,
+		Max: sameKeyMax, BytesMax: findBytesMax})
+	if err != nil || found == nil {
+		return newest, false, err
+	}
+	var m half
+	for records := found.Body; message.ParseView(records, &m.View) == nil; records = records[m.Size:] {
+		m.props.Parse(m.Properties)
+		if string(m.props.Get(message.PropertyRealTopic)) == topic && string(m.props.Get(message.PropertyProducerGroup)) == group {
+			newest = Open{topic, group, id, m.PhyOffset, m.QueueOffset}
+			ok = true
+		}
+	}
+	return newest, ok, nil
 }
 
 const remarkNotOpen = "ignored: the half message is no longer open"

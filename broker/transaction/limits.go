@@ -11,6 +11,8 @@ const (
 	// sameKeyMax is how many messages with the UNIQ_KEY of a transaction are searched for its
 	// commit. A producer's retries of a send share that key.
 	sameKeyMax = 16
+	// findBytesMax bounds the half messages that FindHalf reads.
+	findBytesMax = 16 << 20
 
 	// roundTimeMax bounds a round; the next one continues where it stopped
 	// (MAX_PROCESS_TIME_LIMIT).

@@ -248,9 +248,11 @@ func TestGRPCTransactions(t *testing.T) {
 	b = Start(t, WithGRPC(), OnDisk(disk))
 	c = b.DialGRPC("c")
 	Expect(c, pb.Code_OK, c.EndTransaction, end("after the restart", commit))
-	for _, id := range []string{"committed", "rolled back", "after the restart", "forged"} {
-		Expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end(id, commit), "no open transaction")
-	}
+	Expect(c, pb.Code_OK, c.EndTransaction, end("committed", commit))
+	Expect(c, pb.Code_OK, c.EndTransaction, end("after the restart", commit))
+	Expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end("after the restart", rollback), "ended with a commit")
+	Expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end("rolled back", commit))
+	Expect(c, pb.Code_INVALID_TRANSACTION_ID, c.EndTransaction, end("forged", commit), "no transaction")
 
 	b.Shutdown()
 	b = Start(t, WithGRPC(), OnDisk(disk), With("transactionCheckMax=100000"), With(QuickChecks...))
@@ -264,6 +266,7 @@ func TestGRPCTransactions(t *testing.T) {
 	answer := end("checked", commit)
 	answer.Source = pb.TransactionSource_SOURCE_SERVER_CHECK
 	Expect(c, pb.Code_OK, c.EndTransaction, answer)
+	Expect(c, pb.Code_OK, c.EndTransaction, end("checked", commit)) // the slow producer's own
 	got := c.Receive(ReceiveOf("T", "G"), 3)
 	if IDs(got) != "committed#1 after the restart#1 checked#1" || got[0].SystemProperties.MessageType != pb.MessageType_TRANSACTION {
 		t.Errorf("received %v", got)

@@ -18,8 +18,7 @@ import (
 )
 
 // halfTable finds the half message of an open transaction, since EndTransaction carries no offsets.
-// When it is full it forgets an old one of the account with the most; the next check of
-// such a transaction adds it again.
+// When it is full it forgets an old one of the account with the most. The key index has that too.
 type halfTable struct {
 	memory *budget.Pool
 
@@ -109,25 +108,18 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 	if isBlank([]byte(r.TransactionId)) {
 		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id is blank")
 	}
-	key := halfKeyOf(topic, r.TransactionId)
 
-	// After a start, the table too may be waiting for the tier.
 	var at halfOffsets
 	var ok bool
-	err = store.AwaitFor(from.copyAccess().Account(), func() error {
-		if err := s.Transactions.Fetch(math.MaxInt64); err != nil {
-			return err
-		}
-		if at, ok = s.halves.find(key); !ok {
-			return nil
-		}
-		return s.Transactions.Fetch(at.phy)
+	err = store.AwaitFor(from.copyAccess().Account(), func() (err error) {
+		at, ok, err = s.findHalf(topic, r.TransactionId)
+		return err
 	})
 	if err != nil {
 		return nil, errorf(pb.Code_INTERNAL_SERVER_ERROR, "%v", err)
 	}
 	if !ok {
-		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id: topic %s has no open transaction %s", topic,
+		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id: topic %s has no transaction %s", topic,
 			names.Quote(r.TransactionId))
 	}
 	h := wire.EndTransactionRequestHeader{ProducerGroup: topic, TranStateTableOffset: int64(at.queue), CommitLogOffset: int64(at.phy),
@@ -149,6 +141,8 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 	switch {
 	case reply.Code == wire.ResponseIllegalOperation && reply.Remark == "":
 		return nil, errorf(pb.Code_BAD_REQUEST, "orphaned_transaction_recovery_duration has passed; only a check can end it now")
+	case reply.Code == wire.ResponseIllegalOperation:
+		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id: %s", reply.Remark)
 	case reply.Code != wire.ResponseSuccess:
 		return nil, wire.NewError(reply.Code, reply.Remark)
 	}
@@ -160,8 +154,29 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 			return nil, err
 		}
 	}
-	s.halves.remove(key)
+	s.halves.remove(halfKeyOf(topic, r.TransactionId))
 	return &pb.EndTransactionResponse{Status: statusOK}, nil
+}
+
+// findHalf may return a store.PendingError.
+func (s *Server) findHalf(topic, id string) (at halfOffsets, ok bool, _ error) {
+	// After a start, the table too may be waiting for the tier.
+	if err := s.Transactions.Fetch(math.MaxInt64); err != nil {
+		return at, false, err
+	}
+	at, ok = s.halves.find(halfKeyOf(topic, id))
+
+	// The transaction may have ended: a check has overtaken a slow producer, or the producer has
+	// lost the response. It must then get the answer that the ledger gives over Remoting, since an
+	// application takes an error for a rollback.
+	if !ok {
+		ended, isFound, err := s.Transactions.FindHalf(topic, topic, id)
+		if !isFound {
+			return at, false, err
+		}
+		at = halfOffsets{phy: ended.PhyOffset, queue: ended.QueueOffset}
+	}
+	return at, true, s.Transactions.Fetch(at.phy)
 }
 
 // CheckTransaction implements clients.Peer.
