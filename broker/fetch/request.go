@@ -46,6 +46,7 @@ type Request struct {
 	// heartbeats and must be at least as new as subVersion.
 	inline     bool
 	subVersion int64
+	checksTags bool // see mayServeUnfiltered
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
@@ -214,6 +215,7 @@ func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topi
 	r.Offset = message.QueueOffset(h.QueueOffset)
 	r.Count = int(h.MaxMsgNums)
 	r.subVersion = h.SubVersion
+	r.checksTags = h.ChecksTags
 	r.TopicSysFlag = topic.Config().TopicSysFlag
 	r.Suspend = s.suspendOf(h)
 	s.findQueue(r)
@@ -305,7 +307,8 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	if forbidden, err = checkTopicPull(r.topic, int32(r.id)); err != nil || r.inline {
 		return forbidden, err
 	}
-	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion}
+	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion,
+		ChecksTags: r.checksTags}
 	r.filter, forbidden, err = s.heartbeatFilter(&h, r.topic, r.group.Config())
 	return forbidden, err
 }
@@ -350,6 +353,9 @@ func (s *Service) heartbeatFilter(
 	h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig,
 ) (f *filter.Matcher, forbidden int32, err *wire.Error) {
 	group := s.clients.LookupGroup(h.ConsumerGroup)
+	if group == nil && s.mayServeUnfiltered(h, topic, config) {
+		return unfiltered, 0, nil
+	}
 	if group == nil {
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's group info not exist\n"+topics.Hint)
 	}
@@ -375,6 +381,19 @@ func (s *Service) heartbeatFilter(
 		return nil, 0, err
 	}
 	return &subscription.Matcher, 0, nil
+}
+
+var unfiltered = &filter.NewSubscription(wire.SubscriptionData{SubString: "*"}).Matcher
+
+// mayServeUnfiltered reports whether a pull needs no heartbeat. After a restart or a broken
+// connection the Go client sends none for up to 30 s, and would get nothing until then. It checks
+// the tags of what it gets, but its pulls do not tell an SQL92 subscription from another, or
+// whether it broadcasts. So neither may be a reason to refuse messages here.
+//
+// hot: 0 allocs.
+func (s *Service) mayServeUnfiltered(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) bool {
+	return h.ChecksTags && !s.config.Load().EnablePropertyFilter && config.ConsumeBroadcastEnable &&
+		!s.groups.ReadForbidden(h.ConsumerGroup, topic.Name())
 }
 
 // suspendOf returns how long the pull may be held.

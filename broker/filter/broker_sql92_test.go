@@ -1,6 +1,8 @@
 package filter_test
 
 import (
+	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -122,5 +124,25 @@ func TestSQLPullOfRetryTopic(t *testing.T) {
 		c.SendNumbered("%RETRY%g", "RETRY_TOPIC\x01Other\x02", 3)
 		c.Drain("%RETRY%g", 0, 0, 3) // clients subscribe to "*", which is never filtered
 		ExpectPull(t, c.Pull(SQLPull(PullHeader("%RETRY%g", 0, 0, "n = 1"))), want)
+	}
+}
+
+func TestGoConsumerPullsBeforeItsHeartbeatUnlessItCouldUseSQL(t *testing.T) {
+	t.Parallel()
+	for setting, want := range map[string]wire.ResponseCode{"false": wire.ResponseSuccess, "true": wire.ResponseSubscriptionNotExist} {
+		c := Start(t, With("enablePropertyFilter="+setting)).Connect()
+		c.MustSend(SendHeader("T", 0, ""), []byte("m"))
+		c.Drain("T", 0, 0, 1)
+		fields := map[string]string{"consumerGroup": "G", "topic": "T", "queueId": "0", "queueOffset": "0", "maxMsgNums": "32",
+			"sysFlag": "0", "commitOffset": "0", "suspendTimeoutMillis": "0", "subVersion": "0"}
+		c.Write(FrameWith(wire.RequestPullMessage, fields, ""))
+		c.ExpectCode(wire.ResponseSubscriptionNotExist) // the Java client sends a heartbeat at once
+
+		const goClientVersion = 317
+		header, _ := json.Marshal(map[string]any{"code": wire.RequestPullMessage, "language": "GO", "version": goClientVersion, "opaque": 1,
+			"extFields": fields})
+		frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(header)))
+		c.Write(append(binary.BigEndian.AppendUint32(frame, uint32(len(header))), header...))
+		c.ExpectCode(want)
 	}
 }
