@@ -40,9 +40,14 @@ func (r *Request) IsSQL() bool { return r.filter.IsSQL() }
 // Its results are those of Accept. It must not run on an event loop.
 func (s *Service) Prepare(r *Request) (forbidden int32, err *wire.Error) {
 	if p := r.pending; p != nil {
-		return s.accept(&p.header, p.lite, store.Blocking, r)
+		forbidden, err = s.accept(&p.header, p.lite, store.Blocking, r)
+	} else {
+		err = r.parseFilter() // Revalidate may have replaced it
 	}
-	return 0, r.parseFilter() // Revalidate may have replaced it
+	if err == nil {
+		r.filter.WarnIfMistaken(s.logger, r.group.Name(), r.topic.Name())
+	}
+	return forbidden, err
 }
 
 func (r *Request) parseFilter() *wire.Error {

@@ -146,3 +146,28 @@ func TestGoConsumerPullsBeforeItsHeartbeatUnlessItCouldUseSQL(t *testing.T) {
 		c.ExpectCode(want)
 	}
 }
+
+func TestFilterThatQuotesAPropertyIsReportedOnce(t *testing.T) {
+	t.Parallel()
+	b := Start(t, With("enablePropertyFilter=true"))
+	c := b.Connect()
+	c.SendNumbered("T", "", 1)
+	c.Drain("T", 0, 0, 1)
+	warnings := 0
+	for expression, isMistaken := range map[string]bool{"'TAGS' = 'A' AND k = 'v'": true, "'k' IS NULL": true, "'k' CONTAINS 'v'": true,
+		"'A' = TAGS": false, "1 = 1 AND k <> 'v'": false} {
+		pop := PopHeader("G", "T", 0)
+		pop.ExpType, pop.Exp = "SQL92", expression
+		pull := SQLPull(PullHeader("T", 0, 0, expression))
+		for range 2 {
+			c.Call(wire.RequestPopMessage, pop, nil)
+			c.Pull(pull)
+		}
+		if isMistaken {
+			warnings += 2 // pulls and pops each compile it
+		}
+		if got := b.Log.Count("tests a quoted text"); got != warnings {
+			t.Fatalf("%d warnings after %s, want %d", got, expression, warnings)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"log/slog"
 	"sync"
 	"sync/atomic"
 
@@ -35,6 +36,7 @@ type sqlFilter struct {
 
 	once       sync.Once
 	parsed     atomic.Bool
+	warned     atomic.Bool
 	expression *sql92.Expression // nil if err is set
 	err        *wire.Error
 }
@@ -75,6 +77,18 @@ func (m *Matcher) Parse() *wire.Error {
 		return nil
 	}
 	return m.sql.parse()
+}
+
+// WarnIfMistaken logs, once for each compiled expression, a mistake that makes a group skip every
+// message without an error. Parse must have succeeded.
+//
+// hot: 0 allocs, except for that line.
+func (m *Matcher) WarnIfMistaken(logger *slog.Logger, group, topic string) {
+	if m.sql == nil || !m.sql.expression.TestsText() || m.sql.warned.Swap(true) {
+		return
+	}
+	logger.Warn("an SQL92 filter tests a quoted text, and so has the same result for every message", "group", group, "topic", topic,
+		"filter", names.Quote(m.sql.text), "hint", "write the name of a property without quotes, as in TAGS = 'A'")
 }
 
 // Cost estimates the work of an SQL92 expression for properties of this size, in bytes searched. A

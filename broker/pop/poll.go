@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -71,6 +72,7 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 		if err := p.Filter.Parse(); err != nil {
 			return false, err
 		}
+		p.Filter.WarnIfMistaken(s.o.Logger, names.Quote(p.Group), names.Quote(p.Topic))
 	}
 	if err := p.validate(); err != nil {
 		return false, err

@@ -40,7 +40,12 @@ type Expression struct {
 	slots map[string]uint8 // numbers the property names
 
 	nodes, searches int
+	testsText       bool
 }
+
+// TestsText reports whether a condition tests a quoted text where a property was probably meant, as
+// in 'TAGS' = 'A'. That is valid, and has the same result for every message.
+func (e *Expression) TestsText() bool { return e.testsText }
 
 type operator uint8
 
@@ -121,6 +126,11 @@ func (c *compiler) fail(at int, format string, args ...any) {
 
 func (c *compiler) add(n node) *node {
 	c.nodes++
+	isTest := n.op >= opEqual
+	comparesProperty := n.right != nil && n.right.op != opConstant
+	if isTest && n.left != nil && n.left.isConstant(kindString) && !comparesProperty {
+		c.testsText = true
+	}
 	return &n
 }
 
@@ -209,6 +219,7 @@ func (c *compiler) bound(u *unary) *node { return c.ordered(c.unary(u), u.Pos.Of
 
 func (c *compiler) predicate(left *node, at int, p *predicate, negated bool) *node {
 	n := c.add(node{left: left, negated: negated})
+	c.testsText = c.testsText || left.isConstant(kindString)
 	switch {
 	case p.Low != nil:
 		n.op = opBetween
