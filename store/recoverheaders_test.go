@@ -271,3 +271,28 @@ func syncFile(t *testing.T, fsys sysio.FS, path string) {
 		t.Fatal(err)
 	}
 }
+
+func TestCorruptSizeOrMagicCodeNamesItsMessageAfterAKill(t *testing.T) {
+	t.Parallel()
+	const sizeByte, magicByte = 2, 5
+	for _, at := range []int64{sizeByte, magicByte} {
+		fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
+		s := openTest(t, fsys, set)
+		var places []message.PhyOffset
+		for range 20 {
+			places = append(places, send(t, s, s.Queue("T", 0), "body").PhyOffset)
+		}
+		mustDispatch(t, s, 0)
+		closeTest(t, s, true)
+		fsys = killed(fsys, openTest(t, fsys, set))
+		forgetState(t, fsys, set) // so that recovery reads this old part of the log
+		flip(t, fsys, format.DataPath(set.LogDir, 0), int64(places[10])+at, 0x10)
+
+		var lines testutil.Log
+		s = openLogged(t, fsys, set, &lines)
+		if lines.Count("topic=T queue=0 offset=10") != 1 {
+			t.Errorf("byte %d: no line names the lost message:\n%s", at, lines.String())
+		}
+		closeTest(t, s, true)
+	}
+}

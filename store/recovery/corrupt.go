@@ -113,6 +113,7 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 				break
 			}
 			if !u.IsPreBlank() {
+				r.logLost(q, offset, u)
 				failed = r.hideUnit(q, offset, u.Phy)
 				r.reserveOffset(q, offset)
 			}
@@ -121,6 +122,16 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 		return failed == nil
 	})
 	return failed
+}
+
+// logLost names a message in a range whose own header is unreadable, so that only its unit can. It
+// is the line that a reader logs if the corruption is found after a clean start.
+func (r *recovery) logLost(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {
+	r.lostFound++
+	if r.lostFound <= corruptLogLinesMax {
+		r.logger.Warn("skipping corrupt queue unit or record", "topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(offset),
+			"position", int64(u.Phy), "bytes", u.Size)
+	}
 }
 
 // reserveOffset prevents the reuse of a queue offset whose record is lost.

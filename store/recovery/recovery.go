@@ -93,6 +93,7 @@ type recovery struct {
 	powerCut          bool // the page cache was lost, whichever mode applies
 	seen              queueMap[seenOffsets]
 	corruptFound      int64                        // ranges found by this scan
+	lostFound         int                          // see logLost
 	inferred          map[string]inferredTombstone // by topic
 	tombstonesLowered bool
 	hadUnitsPastEnd   bool
