@@ -147,7 +147,11 @@ func (n *Node) openLog() {
 	if n.cfg.LogDebug {
 		level = slog.LevelDebug
 	}
-	n.log = perf.NewLog(n.options.Log, level)
+	newLog := perf.NewLog
+	if n.cfg.LogFormat == "json" {
+		newLog = perf.NewJSONLog
+	}
+	n.log = newLog(n.options.Log, level)
 	n.logger = n.log.Logger
 	for _, line := range n.options.Report.Lines() {
 		n.logger.Warn(line)

@@ -1,6 +1,7 @@
 package perf
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,6 +16,7 @@ type Log struct {
 	*slog.Logger
 	budgets *logBudgets
 	sink    io.Writer
+	isJSON  bool
 	lines   chan []byte
 	dropped atomic.Uint64
 	done    chan struct{}
@@ -25,11 +27,48 @@ type Log struct {
 
 // NewLog returns a Log that writes slog's text format to sink, one line per write. The caller must
 // call Close.
-func NewLog(sink io.Writer, level slog.Leveler) *Log {
-	l := &Log{sink: sink, budgets: newLogBudgets(), lines: make(chan []byte, logLinesMax), done: make(chan struct{})}
-	l.Logger = slog.New(limitedHandler{slog.NewTextHandler(lineWriter{l}, &slog.HandlerOptions{Level: level}), l.budgets})
+func NewLog(sink io.Writer, level slog.Leveler) *Log { return newLog(sink, level, false) }
+
+// NewJSONLog is NewLog with one JSON object in each line.
+func NewJSONLog(sink io.Writer, level slog.Leveler) *Log { return newLog(sink, level, true) }
+
+func newLog(sink io.Writer, level slog.Leveler, isJSON bool) *Log {
+	l := &Log{sink: sink, isJSON: isJSON, budgets: newLogBudgets(), lines: make(chan []byte, logLinesMax), done: make(chan struct{})}
+	l.Logger = slog.New(limitedHandler{l.handler(lineWriter{l}, level), l.budgets})
 	go l.run()
 	return l
+}
+
+func (l *Log) handler(w io.Writer, level slog.Leveler) slog.Handler {
+	if l.isJSON {
+		return slog.NewJSONHandler(w, &slog.HandlerOptions{Level: level, ReplaceAttr: asInText})
+	}
+	return slog.NewTextHandler(w, &slog.HandlerOptions{Level: level})
+}
+
+// asInText gives a value the form that it has in the text format. JSON would show a duration in
+// nanoseconds, a name that is a byte slice in Base64, and most structs as {}.
+func asInText(_ []string, a slog.Attr) slog.Attr {
+	switch value := a.Value.Any().(type) {
+	case time.Time, error:
+	case []byte:
+		return slog.String(a.Key, string(value))
+	case fmt.Stringer:
+		return slog.String(a.Key, fmt.Sprint(value)) // which survives a nil pointer
+	}
+	return a
+}
+
+// truncate returns a line of at most logLineMax bytes. A cut would leave a JSON object open, and a
+// log collector would then reject it, so there the start of the line becomes a value.
+func (l *Log) truncate(line []byte) []byte {
+	if !l.isJSON {
+		return append(line[:logLineMax-len(logTruncated)], logTruncated...)
+	}
+	const escapedMax = len(`\ufffd`) // of one byte
+	var short bytes.Buffer
+	slog.New(l.handler(&short, nil)).Warn("a log line was truncated", "start", line[:logLineMax/(escapedMax+1)])
+	return short.Bytes()
 }
 
 // Dropped returns the number of lines lost because the queue was full or the sink failed.
@@ -61,19 +100,19 @@ func (l *Log) run() {
 			continue
 		}
 		if n := l.dropped.Load(); n != reported && len(l.lines) == 0 {
-			fmt.Fprintf(l.sink, "%d log lines were dropped because the sink is slow\n", n-reported)
+			slog.New(l.handler(l.sink, nil)).Warn("log lines were dropped because the sink is slow", "lines", n-reported)
 			reported = n
 		}
 	}
 }
 
-// lineWriter queues lines. It relies on slog's text handler passing one whole line per Write.
+// lineWriter queues lines. It relies on slog's handlers passing one whole line per Write.
 type lineWriter struct{ log *Log }
 
 func (w lineWriter) Write(line []byte) (int, error) {
 	n := len(line)
 	if n > logLineMax {
-		line = append(line[:logLineMax-len(logTruncated)], logTruncated...)
+		line = w.log.truncate(line)
 	}
 	w.log.mu.RLock()
 	defer w.log.mu.RUnlock()

@@ -14,6 +14,7 @@ var namesrvKeys = slices.Concat([]string{
 	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "peregrine.http",
 	"peregrine.httpHosts", "peregrine.listingsNeedUser",
 	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
+	"peregrine.logFormat",
 	"enableControllerInNamesrv", "controllerDLegerGroup", "controllerDLegerPeers", "controllerDLegerSelfId", "controllerStorePath",
 	"enableElectUncleanMaster", "notifyBrokerRoleChanged", "peregrine.controllerAllow",
 }, accessKeys, nodeKeys)

@@ -34,9 +34,10 @@ type PeregrineConfig struct {
 	ListingsNeedUser bool   `key:"peregrine.listingsNeedUser" default:"false" doc:"the name server lists topics only for a user; needs access control"`
 	HTTPHosts        string `key:"peregrine.httpHosts" default:"" doc:"comma-separated host names, besides localhost, that an HTTP port on a loopback address answers to"`
 
-	Dev                 bool `key:"peregrine.dev" default:"false" doc:"development mode: loopback, small files, topics of any type on first use; same as --dev"`
-	LogDebug            bool `key:"peregrine.logDebug" default:"false" doc:"log per-request decisions, such as the start offset of a new group"`
-	ReleaseLocksOnClose bool `key:"peregrine.releaseLocksOnClose" default:"false" doc:"free queue locks when their connection closes; a reset can then put two consumers on a queue"`
+	Dev                 bool   `key:"peregrine.dev" default:"false" doc:"development mode: loopback, small files, topics of any type on first use; same as --dev"`
+	LogFormat           string `key:"peregrine.logFormat" default:"text" values:"text|json" doc:"format of the log: key=value pairs, or one JSON object per line"`
+	LogDebug            bool   `key:"peregrine.logDebug" default:"false" doc:"log per-request decisions, such as the start offset of a new group"`
+	ReleaseLocksOnClose bool   `key:"peregrine.releaseLocksOnClose" default:"false" doc:"free queue locks when their connection closes; a reset can then put two consumers on a queue"`
 
 	DispatchLagMaxBytes int64 `key:"peregrine.dispatchLagMaxBytes" default:"1073741824" unit:"bytes" range:"1048576..1099511627776" doc:"undispatched bytes above which sends are rejected"`
 	DispatchLagMaxMs    int64 `key:"peregrine.dispatchLagMaxMs" default:"3000" unit:"ms" range:"10..3600000" doc:"dispatch lag above which sends are rejected"`

@@ -235,6 +235,7 @@ var standaloneProxyKeys = slices.Concat([]string{
 	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
 	"peregrine.httpHosts",
 	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
+	"peregrine.logFormat",
 }, accessKeys, nodeKeys, producerKeys)
 
 // LoadProxy is Arguments.LoadProxy for key=value settings without flags.
