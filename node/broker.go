@@ -43,6 +43,7 @@ func (n *Node) run() (failure Failure, err error) {
 		return ConfigFailure, err
 	}
 	n.chooseNamesrv()
+	defer n.followAddressServer()()
 	if err := n.claimStore(); err != nil {
 		return StoreFailure, n.explainStore(err)
 	}

@@ -32,7 +32,9 @@ func (n *Node) runProxy() (Failure, error) {
 	}
 	defer s.stop()
 
-	g := gateway.New(gateway.Options{Config: n.cfg, Cluster: cluster.New(n.cfg.NameServers, n.security), TLS: n.tls, Security: n.security,
+	defer n.followAddressServer()()
+	nameServers := func() []string { return n.live.Get().NameServers() }
+	g := gateway.New(gateway.Options{Config: n.cfg, Cluster: cluster.New(nameServers, n.security), TLS: n.tls, Security: n.security,
 		Logger: n.logger, OnError: s.fail})
 	endpoint := n.grpcEndpoint()
 	endpoint.Optional = false

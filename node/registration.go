@@ -25,7 +25,7 @@ const successorWait = 5 * time.Second
 // does. With namesrvAddr set, it runs only in place of a listed local one that is not running.
 func (n *Node) chooseNamesrv() {
 	servers := n.cfg.NameServers()
-	if n.explicit("peregrine.namesrvListen") || len(servers) == 0 {
+	if n.explicit("peregrine.namesrvListen") || !n.cfg.NamesNameServers() {
 		return
 	}
 	if n.cfg.Dev && n.origins["namesrvAddr"].Rank <= config.FromFile {

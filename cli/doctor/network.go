@@ -44,7 +44,7 @@ func (d *doctor) checkPorts() (serving bool) {
 	} {
 		_, required := d.report.Origins[p.key]
 		if p.key == "peregrine.namesrvListen" && !required {
-			if required = len(d.cfg.NameServers()) == 0; !required {
+			if required = !d.cfg.NamesNameServers(); !required {
 				continue
 			}
 		}

@@ -95,6 +95,9 @@ type BrokerConfig struct {
 	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" only:"false" why:"acting" doc:"let a slave stand in for a failed master"`
 	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"forwarding to other brokers" doc:"forward messages that this broker cannot store"`
 	ConfigManagerVersion            string `key:"configManagerVersion" default:"v1" doc:"v2 = Apache kept the tables in config/rdb; they are taken over into JSON files"`
-	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" pending:"address servers" doc:"discover name servers through an address server"`
+	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" doc:"without namesrvAddr, get the name servers from an address server"`
+	FetchNamesrvAddrInterval        int64  `key:"fetchNamesrvAddrInterval" default:"10000" unit:"ms" range:"100..86400000" doc:"how often the address server is asked"`
+	RmqAddressServerDomain          string `key:"rmqAddressServerDomain" default:"jmenv.tbsite.net" doc:"host of the address server, with a port unless that is 8080; also -Drocketmq.namesrv.domain"`
+	RmqAddressServerSubGroup        string `key:"rmqAddressServerSubGroup" default:"nsaddr" doc:"its path after /rocketmq/; also -Drocketmq.namesrv.domain.subgroup"`
 	FetchNameSrvAddrByDnsLookup     bool   `key:"fetchNameSrvAddrByDnsLookup" default:"false" important:"yes" doc:"register with every IP address of the names in namesrvAddr"`
 }

@@ -160,7 +160,7 @@ func (l *loader) checkPorts(c *Config) {
 	_, httpPort, _ := splitListen(c.HTTP)
 	httpTaken := taken[httpPort] != ""
 	namesrv, ok := c.NamesrvAddrToListen()
-	if _, set := l.settings["peregrine.namesrvListen"]; !set && taken[defaultNamesrvPort] != "" && len(c.NameServers()) > 0 {
+	if _, set := l.settings["peregrine.namesrvListen"]; !set && taken[defaultNamesrvPort] != "" && c.NamesNameServers() {
 		c.NamesrvListen = Off
 		ok = false
 	}
@@ -270,6 +270,7 @@ func validHours(hours []string) bool {
 }
 
 func (l *loader) checkNamesrv(c *Config) {
+	l.checkAddressServer(c)
 	valid, invalid := splitNameServers(c.NamesrvAddr)
 	reason := "expected addresses like 127.0.0.1:9876, separated by ;"
 	switch s := l.setting("namesrvAddr", c); {

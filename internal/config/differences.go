@@ -59,7 +59,6 @@ var brokerDifferences = []difference{
 	{"enableShutdownGracefully shutdownWaitTimeSeconds",
 		"a shutdown always finishes the requests in flight, for up to peregrine.drainMs"},
 	{"socksProxyConfig={}", "connections to name servers and other brokers never use a SOCKS proxy"},
-	{"rmqAddressServerDomain rmqAddressServerSubGroup", "no address server is asked; set namesrvAddr"},
 	{"filterServerNums=0", "there are no filter servers; use SQL92 filters"},
 	{"waitTimeMillsInAckQueue waitTimeMillsInTransactionQueue",
 		"a queued request never times out; an overloaded broker rejects it at once"},
@@ -95,7 +94,7 @@ var proxyDifferences = []difference{
 	{`remotingWaitTimeMillsInSendQueue remotingWaitTimeMillsInPullQueue remotingWaitTimeMillsInHeartbeatQueue
 		remotingWaitTimeMillsInUpdateOffsetQueue remotingWaitTimeMillsInTopicRouteQueue remotingWaitTimeMillsInDefaultQueue`,
 		"a queued request never times out; an overloaded broker rejects it at once"},
-	{"namesrvDomain= namesrvDomainSubgroup=", "no address server is asked; set namesrvAddr"},
+	{"namesrvDomain= namesrvDomainSubgroup=", "beside a broker, set fetchNamesrvAddrByAddressServer and its keys in broker.conf"},
 	{"maxLiteTopicSize=64", "the name of a lite topic has at most 64 bytes"},
 	{"maxLiteRenewNumPerChannel=100", "a lite consumer with more than 100 unacknowledged messages gets no more"},
 	{"maxSyncLiteSubscriptionRate=5000", "each account may add lite subscriptions with 5,000 requests a second"},

@@ -89,7 +89,7 @@ var knownGroups = []knownGroup{
 	{"old spelling that Apache 4.9 and 5.x also ignore; the key starts with mapped", `
 		mapedFileSizeCommitLog mapedFileSizeConsumeQueue mapedFileSizeConsumeQueueExt`},
 	{"specific to Apache's name server client", `
-		compatibleWithOldNameSrv compressedRegister forceRegister enableSplitRegistration fetchNamesrvAddrInterval
+		compatibleWithOldNameSrv compressedRegister forceRegister enableSplitRegistration
 		isScanAvailableNameSrv loadBalancePollNameServerInterval
 		scanAvailableNameSrv splitRegistrationSize updateNameServerAddrPeriod`},
 	{"POP has its own state and scheduling here", `

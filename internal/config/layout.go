@@ -124,6 +124,9 @@ func (l *loader) readJavaProperties(env func(string) string) {
 		switch {
 		case isTLSKey(name):
 			l.add(s)
+		case addressServerProperties[name] != "":
+			s.Key = addressServerProperties[name]
+			l.add(s)
 		case name == "user.timezone":
 			l.warn(s, "has no effect; set the variable TZ")
 		default:

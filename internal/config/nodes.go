@@ -77,7 +77,7 @@ func (c *NodeConfig) ApachePeerList() (prefixes []netip.Prefix, hosts, servers [
 }
 
 func (c *Config) hasExternalNameServer() bool {
-	return len(slices.DeleteFunc(c.NameServers(), c.IsEmbeddedNamesrv)) > 0
+	return c.AddressServerURL() != "" || len(slices.DeleteFunc(c.NameServers(), c.IsEmbeddedNamesrv)) > 0
 }
 
 // CheckPeers fails if the configuration has peers that it could neither verify nor reach.

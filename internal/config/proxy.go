@@ -77,6 +77,9 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 		if named := l.settings[name].Value; name == "namesrvAddr" && (l.isProxy || named == "" || named == s.Value) {
 			key, ok = name, true
 		}
+		if l.isProxy && l.readsAddressServer(s) {
+			continue
+		}
 		if !ok && l.resemblesProtection(s) != "" {
 			l.fail(s, "no such key in this file, whose switches are "+strings.Join(proxyAccessKeys, ", ")+"; set others in broker.conf")
 			continue
@@ -235,7 +238,8 @@ var standaloneProxyKeys = slices.Concat([]string{
 	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
 	"peregrine.httpHosts",
 	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
-	"peregrine.logFormat",
+	"peregrine.logFormat", "fetchNamesrvAddrByAddressServer", "fetchNamesrvAddrInterval", "rmqAddressServerDomain",
+	"rmqAddressServerSubGroup",
 }, accessKeys, nodeKeys, producerKeys)
 
 // LoadProxy is Arguments.LoadProxy for key=value settings without flags.
@@ -259,7 +263,7 @@ func (args Arguments) LoadProxy(env func(string) string, readFile func(string) (
 	switch {
 	case err != nil:
 		return nil, report, err
-	case len(c.NameServers()) == 0:
+	case !c.NamesNameServers():
 		return nil, report, errors.New("a proxy needs name servers; pass -n HOST:PORT, or set " + namesrvEnv)
 	case c.GRPCListen == Off && c.RemotingListenPort == 0:
 		return nil, report, errors.New("this proxy would open no port; set peregrine.grpcListen or remotingListenPort")
