@@ -91,6 +91,21 @@ groups:
         annotations:
           summary: "A request caused a panic on {{ $labels.instance }}. Please report the stack trace in its log."
 
+      # A value of 0 means that there is no such certificate.
+      - alert: PeregrineCertificateExpires
+        expr: >
+          min by (instance) ({__name__=~"peregrine_(tls|node)_certificate_expiry_timestamp_seconds"} > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 14 days. Replace its file, or run peregrine security renew."
+
+      - alert: PeregrineLoginsFail
+        expr: rate(peregrine_acl_unauthenticated_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests to {{ $labels.instance }} keep failing authentication. Its audit log names the user and the address."
+
       - alert: PeregrineOmitsMetrics
         expr: peregrine_series_left_out > 0
         for: 15m

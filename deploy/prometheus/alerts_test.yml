@@ -182,6 +182,29 @@ tests:
           - exp_labels: {severity: warning, instance: m, slave: "2"}
             exp_annotations: {summary: "Replication to or from m is more than a minute behind."}
 
+  # The clock of a test begins at 0, and 14 days have 1,209,600 s.
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_tls_certificate_expiry_timestamp_seconds{instance="a"}', values: 9000000x40}
+      - {series: 'peregrine_node_certificate_expiry_timestamp_seconds{instance="a"}', values: 1210800x40}
+      - {series: 'peregrine_tls_certificate_expiry_timestamp_seconds{instance="b"}', values: 0x40}
+      - {series: 'peregrine_acl_unauthenticated_total{instance="a"}', values: 0+60x40}
+      - {series: 'peregrine_acl_unauthenticated_total{instance="b"}', values: 0x5 500x35}
+    alert_rule_test:
+      - {alertname: PeregrineCertificateExpires, eval_time: 10m}
+      - alertname: PeregrineCertificateExpires
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: "A certificate of a expires within 14 days. Replace its file, or run peregrine security renew."
+      - alertname: PeregrineLoginsFail
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: "Requests to a keep failing authentication. Its audit log names the user and the address."
+
   - interval: 1m
     input_series:
       - {series: 'peregrine_tier_behind_seconds{instance="b"}', values: 60x10 120+60x30}
