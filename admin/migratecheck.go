@@ -115,9 +115,6 @@ func (l *checklist) checkApacheFeatures() {
 	if l.master.settings["messageStorePlugIn"] != "" {
 		l.add("features", CheckFailed, "a new slave does not serve the tier of messageStorePlugIn; %s", inPlace)
 	}
-	if l.master.settings["metricsExporterType"] == "OTLP_GRPC" {
-		l.add("features", CheckWarning, "peregrine pushes no metrics; scrape them instead")
-	}
 }
 
 // apacheTimerAgeMax is the age from which Apache's slave may have dropped a timer, because it

@@ -16,9 +16,8 @@ import (
 	"peregrine/wire"
 )
 
-// exportedSeries drives some traffic and returns the series of the broker's Prometheus exporter, as
-// their labels by metric name.
-func exportedSeries(t *testing.T, broker Broker, port int) map[string][]map[string]string {
+// driveMetrics gives each metric a series.
+func driveMetrics(t *testing.T, broker Broker) {
 	must(t, createTopic(broker.Addr(), "T", 1))
 	c, err := DialRaw(broker.Addr())
 	must(t, err)
@@ -59,13 +58,18 @@ func exportedSeries(t *testing.T, broker Broker, port int) map[string][]map[stri
 	// The broker sends a notification on this connection, so it is used only once.
 	member, err := DialRaw(broker.Addr())
 	must(t, err)
-	defer member.Close()
+	t.Cleanup(func() { member.Close() })
 	ok(member.Call(wire.RequestHeartBeat, nil, wire.EncodeBody(wire.HeartbeatData{ClientID: "c",
 		ProducerDataSet: []wire.ProducerData{{GroupName: "p"}},
 		ConsumerDataSet: []wire.ConsumerData{{GroupName: "g", ConsumeType: wire.ConsumePassively, MessageModel: wire.ModelClustering,
 			ConsumeFromWhere:    wire.ConsumeFromFirstOffset,
 			SubscriptionDataSet: []wire.SubscriptionData{{Topic: "T", SubString: "*", ExpressionType: "TAG"}}}}})))
+}
 
+// exportedSeries drives some traffic and returns the series of the broker's Prometheus exporter, as
+// their labels by metric name.
+func exportedSeries(t *testing.T, broker Broker, port int) map[string][]map[string]string {
+	driveMetrics(t, broker)
 	page, err := (&Peregrine{ReadyLine: "http on " + address(port)}).Fetch("/metrics")
 	must(t, err)
 	all, label := map[string][]map[string]string{}, regexp.MustCompile(`(\w+)="([^"]*)"`)

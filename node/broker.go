@@ -58,6 +58,11 @@ func (n *Node) run() (failure Failure, err error) {
 		return PortFailure, err
 	}
 	defer closeWeb(exporter)
+	stopPushing, err := n.startPushing(served.metrics)
+	if err != nil {
+		return ConfigFailure, err
+	}
+	defer stopPushing()
 
 	// Report a port conflict now, not after a long recovery.
 	if err := n.probePorts(); err != nil {

@@ -26,11 +26,17 @@ type BrokerConfig struct {
 	RegionId         string `key:"regionId" default:"DefaultRegion" doc:"region reported in send responses"`
 	EnableDetailStat bool   `key:"enableDetailStat" default:"true" reload:"yes" pending:"consumer statistics" doc:"statistics per topic and group"`
 
-	MetricsExporterType         string `key:"metricsExporterType" default:"DISABLE" values:"DISABLE|PROM|OTLP_GRPC|LOG" doc:"PROM serves /metrics on its own port; OTLP_GRPC and LOG only warn"`
-	MetricsPromExporterHost     string `key:"metricsPromExporterHost" default:"" doc:"address of that port; empty = the advertised host if it is local, or else bindAddress"`
-	MetricsPromExporterPort     int    `key:"metricsPromExporterPort" default:"5557" range:"0..65535" doc:"port for metricsExporterType=PROM"`
-	MetricsLabel                string `key:"metricsLabel" default:"" doc:"labels added to every rocketmq_ metric: name:value, separated by commas"`
-	MetricsOtelCardinalityLimit int    `key:"metricsOtelCardinalityLimit" default:"50000" range:"1..1000000" reload:"yes" doc:"label sets per metric with topic or group labels"`
+	MetricsExporterType               string `key:"metricsExporterType" default:"DISABLE" values:"DISABLE|PROM|OTLP_GRPC|LOG" doc:"PROM opens a port, OTLP_GRPC pushes, and LOG only warns"`
+	MetricsPromExporterHost           string `key:"metricsPromExporterHost" default:"" doc:"address of that port; empty = the advertised host if it is local, or else bindAddress"`
+	MetricsPromExporterPort           int    `key:"metricsPromExporterPort" default:"5557" range:"0..65535" doc:"port for metricsExporterType=PROM"`
+	MetricsGrpcExporterTarget         string `key:"metricsGrpcExporterTarget" default:"" doc:"collector for OTLP_GRPC: http://HOST:PORT, or with TLS https://HOST:PORT or HOST:PORT"`
+	MetricsGrpcExporterHeader         string `key:"metricsGrpcExporterHeader" default:"" doc:"headers of each push: name:value, separated by commas"`
+	MetricGrpcExporterIntervalInMills int64  `key:"metricGrpcExporterIntervalInMills" default:"60000" unit:"ms" range:"100..86400000" doc:"pause between two pushes"`
+	MetricGrpcExporterTimeOutInMills  int64  `key:"metricGrpcExporterTimeOutInMills" default:"3000" unit:"ms" range:"1..3600000" doc:"timeout of a request to the collector"`
+	MetricsExportBatchMaxDataPoints   int    `key:"metricsExportBatchMaxDataPoints" default:"1000" range:"1..1000000" doc:"series in one request to the collector"`
+	MetricsInDelta                    bool   `key:"metricsInDelta" default:"false" doc:"push counters and histograms as differences, and not as totals"`
+	MetricsLabel                      string `key:"metricsLabel" default:"" doc:"labels added to every rocketmq_ metric: name:value, separated by commas"`
+	MetricsOtelCardinalityLimit       int    `key:"metricsOtelCardinalityLimit" default:"50000" range:"1..1000000" reload:"yes" doc:"label sets per metric with topic or group labels"`
 
 	ChannelExpiredTimeout          int64 `key:"channelExpiredTimeout" default:"120000" unit:"ms" range:"1000..86400000" doc:"time without a heartbeat before a client is unregistered"`
 	SubscriptionExpiredTimeout     int64 `key:"subscriptionExpiredTimeout" default:"600000" unit:"ms" range:"1000..2592000000" pending:"consumer statistics" doc:"lifetime of unrenewed subscriptions"`

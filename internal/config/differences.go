@@ -68,7 +68,6 @@ var brokerDifferences = []difference{
 	{"enableNetWorkFlowControl=false", "the pulls of a client that does not read always wait; see peregrine.outboundSoftBytes"},
 	{"timerEnableRetryUntilSuccess=true timerSkipUnknownError=false", "a due timer that cannot be stored for the moment is never given up"},
 	{"estimateAccumulation=false", "lag counts all messages, also those that a group's filter excludes"},
-	{"metricsGrpcExporterTarget= metricsInDelta=false", "metrics are never pushed; scrape them in the Prometheus format, as totals"},
 	{"batchDeleteTopicMaxRate=0 batchDeleteSubscriptionGroupMaxRate=0",
 		"the names of a batch are deleted one after another, without pauses"},
 }
@@ -99,7 +98,7 @@ var proxyDifferences = []difference{
 	{"maxLiteRenewNumPerChannel=100", "a lite consumer with more than 100 unacknowledged messages gets no more"},
 	{"maxSyncLiteSubscriptionRate=5000", "each account may add lite subscriptions with 5,000 requests a second"},
 	{"brokerConfigPath", "this file is not read; pass it with -c"},
-	{"metricsGrpcExporterTarget= metricsInDelta=false", "metrics are never pushed; scrape them in the Prometheus format, as totals"},
+	{"metricsGrpcExporterTarget= metricsInDelta=false", "only a broker pushes metrics; set this key in broker.conf"},
 	{`namesrvAddr= regionId traceOn authenticationWhitelist= authorizationWhitelist= migrateAuthFromV1Enabled=false
 		metricsExporterType=DISABLE metricsPromExporterHost metricsPromExporterPort metricsLabel=`,
 		"the broker's own value applies; set this key in broker.conf"},

@@ -115,13 +115,12 @@ var knownGroups = []knownGroup{
 		timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs timerRollWindowSlot`},
 	{"a deleted file is freed when its last reader finishes", `
 		destroyMapedFileIntervalForcibly redeleteHangedFileInterval`},
-	{"every metric is always served, in the Prometheus format", `
+	{"every metric is always collected", `
 		accountStatsEnable accountStatsPrintZeroValues autoDeleteUnusedStats commercialBaseCount commercialBigCount
 		commercialEnable commercialSizePerMsg commercialTransCount enableConnectionMetrics enableLagAndDlqMetrics
 		enableMessageStoreMetrics enableRemotingMetrics enableRequestMetrics enableStatsMetrics enableTransactionMetrics
-		maxConsumeQueueScan maxStatsIdleTimeInMinutes metricGrpcExporterIntervalInMills
-		metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills metricsExportBatchMaxDataPoints
-		metricsGrpcExporterHeader sampleCountThreshold transactionMetricFlushInterval`},
+		maxConsumeQueueScan maxStatsIdleTimeInMinutes metricLoggingExporterIntervalInMills
+		sampleCountThreshold transactionMetricFlushInterval`},
 	{"not applicable to peregrine", `
 		brokerConfigPath
 		filterDataCleanTimeSpan flushConsumerOffsetHistoryInterval flushLeastPagesWhenWarmMappedFile
@@ -151,7 +150,7 @@ var proxyGroups = []knownGroup{
 		enableAclRpcHookForClusterMode statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum
 		statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum userCacheExpiredSecond userCacheExpiredSeconds
 		userCacheMaxNum userCacheRefreshSecond userCacheRefreshSeconds`},
-	{"every metric is always served, in the Prometheus format", `
+	{"only a broker pushes metrics; set this key in broker.conf", `
 		metricGrpcExporterIntervalInMills metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills
 		metricsGrpcExporterHeader`},
 	{"certificate files are checked for changes every second", `

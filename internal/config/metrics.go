@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"net"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,9 +23,35 @@ func (c *Config) ExporterAddr() (addr string, ok bool) {
 	return net.JoinHostPort(host, strconv.Itoa(c.MetricsPromExporterPort)), c.MetricsExporterType == "PROM"
 }
 
+// CollectorURL returns where the metrics are pushed, or "". As in BrokerMetricsManager, a target
+// without a scheme uses TLS.
+func (c *Config) CollectorURL() string {
+	target := c.MetricsGrpcExporterTarget
+	switch {
+	case c.MetricsExporterType != "OTLP_GRPC" || target == "":
+		return ""
+	case strings.HasPrefix(target, "http://") || strings.HasPrefix(target, "https://"):
+		return target
+	}
+	return "https://" + target
+}
+
+// CollectorHeaders returns those of metricsGrpcExporterHeader by name.
+func (c *Config) CollectorHeaders() (headers map[string]string, ok bool) {
+	headers = map[string]string{}
+	for item := range strings.FieldsFuncSeq(c.MetricsGrpcExporterHeader, func(r rune) bool { return r == ',' }) {
+		if isValid, _ := regexp.MatchString(`^ *[\w.-]+ *:[ -~]*$`, item); !isValid {
+			return nil, false
+		}
+		name, value, _ := strings.Cut(item, ":")
+		headers[trim(name)] = trim(value)
+	}
+	return headers, true
+}
+
 // builtInLabels are the labels of the rocketmq_ metrics. A duplicate would fail the whole scrape.
 const builtInLabels = `cluster node_type node_id topic consumer_group message_type is_system is_retry language version consume_mode
-	protocol_type request_code response_code is_long_polling result storage_type storage_medium le`
+	protocol_type request_code response_code is_long_polling result storage_type storage_medium le aggregation`
 
 // MetricsLabels returns the names and values of metricsLabel, alternating.
 func (c *Config) MetricsLabels() (pairs []string, err error) {
@@ -44,9 +71,19 @@ func (c *Config) MetricsLabels() (pairs []string, err error) {
 }
 
 func (l *loader) checkMetrics(c *Config) {
-	if t := c.MetricsExporterType; t == "OTLP_GRPC" || t == "LOG" {
-		l.warn(l.setting("metricsExporterType", c), "not implemented, so no metrics are pushed or logged; "+
-			"set it to PROM and scrape metricsPromExporterPort, for example with the OpenTelemetry Collector")
+	switch exporter := l.setting("metricsExporterType", c); {
+	case c.MetricsExporterType == "LOG":
+		l.warn(exporter, "not implemented, so no metrics are pushed or logged; set it to PROM or OTLP_GRPC")
+	case c.MetricsExporterType != "OTLP_GRPC":
+	case c.MetricsGrpcExporterTarget == "":
+		l.warn(exporter, "no metrics are pushed without metricsGrpcExporterTarget")
+	default:
+		if target, err := url.Parse(c.CollectorURL()); err != nil || !validHost(target.Hostname()) {
+			l.failKey("metricsGrpcExporterTarget", c, "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT")
+		}
+		if _, ok := c.CollectorHeaders(); !ok {
+			l.failKey("metricsGrpcExporterHeader", c, "expected name:value, separated by commas, in printable ASCII")
+		}
 	}
 	if c.MetricsPromExporterHost != "" && !validHost(c.MetricsPromExporterHost) {
 		l.failKey("metricsPromExporterHost", c, "expected an IP address or a host name")

@@ -54,6 +54,7 @@ var trees = map[string]tree{
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
 	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
 		layers: []string{". registrar"}},
+	"node/otlp": {imports: "internal/loop"},
 	"netio": {
 		imports: "internal/account internal/budget internal/linked internal/loop internal/proxyproto internal/sysio " +
 			"internal/shrink internal/tlsconfig wire",
