@@ -267,9 +267,13 @@ func (s *Service) catchUp(ctx context.Context) error {
 }
 
 // RetainFrom is for store.Store.RetainFrom. A replica that was down may have missed a longer
-// fileReservedTime, so it deletes nothing until it has read the catalog.
+// fileReservedTime, so it deletes nothing until it has read the catalog. A name that was removed
+// takes no settings from there until it has joined again.
 func (s *Service) RetainFrom() message.PhyOffset {
-	if p, _ := s.current(); p.ID != "" && !s.hasRead.Load() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	isUnread := s.position.ID != "" && !s.hasRead.Load()
+	if isUnread || s.wasRemoved(s.position) {
 		return 0
 	}
 	return statelog.Nothing
