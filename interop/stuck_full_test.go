@@ -289,7 +289,9 @@ func TestFailoverGivesNoFalseAlarmAndOneLag(t *testing.T) {
 		})
 		return all
 	}
-	awaitEqualLogs(t, g.replicas...)
+	for _, r := range g.replicas {
+		r.awaitOffset("billing", "billing", 0)
+	}
 	before := scrape(g.replicas)
 
 	// Bursts go on until the new master has named the one cause that there is.
