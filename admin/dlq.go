@@ -11,7 +11,7 @@ import (
 
 // redriveGroup's offset in a dead letter queue separates the letters that have been redriven or
 // skipped from the pending ones.
-const redriveGroup = "PEREGRINE_REDRIVE"
+const redriveGroup = wire.RedriveGroup
 
 // DeadLetters returns a cursor at the first pending letter of each of a group's dead letter queues.
 // It returns none if the group has never had a dead letter.
