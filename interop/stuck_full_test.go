@@ -187,9 +187,11 @@ func TestStuckGroupsAreDiagnosed(t *testing.T) {
 		c.fails("health --group divided --max-lag 1000", "subscribe differently")
 		c.fails("health --max-lag 1", "name it with --group")
 	})
+	t.Run("console", func(t *testing.T) { lookAtScenes(t, broker, found) })
 	t.Run("repairs", func(t *testing.T) {
 		c := commandLine{T: t, namesrv: c.namesrv}
 		repairScenes(c, found)
+		lookAtExpiry(t, broker, "absent")
 	})
 }
 
