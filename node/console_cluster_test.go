@@ -191,6 +191,11 @@ func TestConsoleMergesTheDiagnosesOfAllBrokers(t *testing.T) {
 	a.awaitAPI("groups", "name problems", "g [map[advice:false title:Members subscribe differently]]")
 	a.awaitAs("", "diagnosis?group=g", `"broker":"broker-b","subscriptions":[{"member":"one","subscription":"T:paid"},`)
 	a.awaitAPI("connections?group=g&broker=broker-b", "clientId subscription", "one T:paid, two T:refund")
+	a.createGroup("behind")
+	a.send("T", 0, "x")
+	a.commit("behind", "T", 0, 0)
+	a.commit("g", "T", 0, 1)
+	a.awaitAPI("groups?sort=urgency", "name lag", "g 0, behind 1")
 	a.awaitAPI("diagnosis?group=absent", "summary", `404 there is no group "absent"`)
 }
 

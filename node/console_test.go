@@ -93,7 +93,7 @@ func TestConsoleLists(t *testing.T) {
 		{"connections?group=grpcers", "clientId", "two"},
 		{"topics?limit=501", "name", "400 limit must be a number from 0 to 500"},
 		{"groups?offset=-1", "name", "400 offset must be a number from 0 to 2147483647"},
-		{"groups?sort=x", "name", "400 sort must be one of [deadLetters lag]"},
+		{"groups?sort=x", "name", "400 sort must be one of [deadLetters lag urgency]"},
 		{"queues?topic=Nope", "id", `404 there is no topic "Nope"`},
 		{"offsets", "id", "400 group is required"},
 	} {

@@ -248,6 +248,15 @@ func (l *local) addProblems(items []group, at map[string]int) {
 	}
 }
 
+// urgency orders by lag, but puts the groups with a problem first. Some problems cause no lag, and
+// would otherwise be on the last page.
+func (g group) urgency() int64 {
+	if slices.ContainsFunc(g.Problems, func(p problem) bool { return !p.Advice }) {
+		return g.Lag + 1<<62
+	}
+	return g.Lag
+}
+
 func (g *group) addProblem(p problem) {
 	if len(g.Problems) < namesMax && !slices.Contains(g.Problems, p) {
 		g.Problems = append(g.Problems, p)
@@ -282,6 +291,7 @@ func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
 		result := pageOf(r, all, map[string]func(group) int64{
 			"lag":         func(g group) int64 { return g.Lag },
 			"deadLetters": func(g group) int64 { return g.DeadLetters },
+			"urgency":     group.urgency,
 		})
 		return struct {
 			*page[group]

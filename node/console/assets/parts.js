@@ -174,7 +174,7 @@ export function chart({title, samples, series, text, logarithmic, gap = Infinity
         : {range: (_, low, high) => [0, Math.max(high * 1.15, 1)]},
     },
     axes: [
-      {...axis, size: 30, gap: 9, space: 90, grid: {show: false}, values: (_, ticks) => ticks.map(format.clock)},
+      {...axis, size: 30, gap: 9, space: 70, incrs: [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800].map(s => s * 1000), grid: {show: false}, values: (_, ticks) => ticks.map(format.clock)},
       {
         ...axis, size: 58, grid: {stroke: color("line"), width: 1}, values: (_, ticks) => ticks.map(text), filter: (_, ticks) => ticks,
         ...logarithmic && {splits: (_, __, low, high) => [1e-6, 1e-5, 1e-4, 1e-3, 1e-2, 1e-1, 1, 10].filter(v => v >= low * 0.99 && v <= high * 1.01)},

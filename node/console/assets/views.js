@@ -28,7 +28,7 @@ const groupList = {resource: "groups", key: g => g.name, empty: "No consumer gro
 
 const busiestTopics = () => list({...topicList, title: "Busiest topics", params: {sort: "recentIn", limit: 5}, more: "topics",
   columns: [topicName, perSecond("In/s", "messagesIn"), perSecond("Out/s", "messagesOut"), minor(number("Retained", "retained"))]});
-const largestLags = onPage => list({...groupList, title: "Groups with the most lag", params: {sort: "lag", limit: 5}, more: "groups",
+const largestLags = onPage => list({...groupList, title: "Groups with a problem or the most lag", params: {sort: "urgency", limit: 5}, more: "groups",
   columns: [groupName, groupState, minor(oldest), lag], onPage});
 
 export function overview({node}, broker) {
@@ -151,7 +151,7 @@ export function groups({name}) {
         empty: "The group has committed no offsets.", columns: [
           {title: "Topic", sort: "", cell: topicOf}, minor(brokerName), {title: "Queue", number: true, cell: q => String(q.queue)},
           ...[number("Committed", "committed"), number("Delivered", "delivered"), number("End", "end")].map(minor), lag,
-          {title: "", number: true,
+          {title: "", number: true, wraps: true,
             cell: q => q.lag > 0 && !q.retry && link("Next message", "messages", {topic: q.topic, broker: q.broker, queue: q.queue, from: q.committed})},
         ]}),
       list({title: "Settings", resource: "group-settings", params: {group: name}, key: g => g.broker, actions: editGroupButton(name), columns: [
@@ -160,7 +160,7 @@ export function groups({name}) {
       ]}),
     ];
   }
-  return [list({...groupList, title: "Consumer groups", params: {sort: "lag"}, filter: "Filter by name", system: "System groups", columns: [
+  return [list({...groupList, title: "Consumer groups", params: {sort: "urgency"}, filter: "Filter by name", system: "System groups", columns: [
     groupName, groupState, {title: "Mode", minor: true, cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
     minor(number("Topics", "topics")), minor(number("Rebalances", "rebalances")), ...consumption(number("Dead letters", "deadLetters", "deadLetters")),
   ]})];
