@@ -48,6 +48,8 @@ func (c *otlpCollector) awaitAll(t *testing.T, sender string) (points map[string
 // The broker starts while its collector is down. Then that gets the same metrics as from Apache.
 func TestPushedMetricsMatchApache(t *testing.T) {
 	peregrineOnly(t)
+	// The build comes first, since it can outlast the heartbeat of the consumer.
+	program := need(t, "the collector", func() (string, error) { return bed.tools.goProgram("collector", bed.dir) })
 	target := address(freePort(t))
 	exporter := func(sender string) map[string]string {
 		return map[string]string{"brokerName": "broker-a", "metricsExporterType": "OTLP_GRPC", "metricsLabel": "zone:east",
@@ -56,7 +58,6 @@ func TestPushedMetricsMatchApache(t *testing.T) {
 	}
 	driveMetrics(t, startBroker(t, settings{values: exporter("peregrine")}, true))
 
-	program := need(t, "the collector", func() (string, error) { return bed.tools.goProgram("collector", bed.dir) })
 	c := &otlpCollector{points: map[string]map[string]pushedPoint{"peregrine": {}, "apache": {}}}
 	dir := t.TempDir()
 	process, err := StartProcess("collector", filepath.Join(dir, "collector.log"), command(dir, program, target), c.note)
