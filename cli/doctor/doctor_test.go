@@ -139,6 +139,7 @@ func TestNewMachine(t *testing.T) {
 
 func TestSecretsAreHidden(t *testing.T) {
 	text := run(t, "-c "+os.DevNull+" --store "+t.TempDir()+" initAuthenticationUser=hunter2 innerClientAuthenticationCredentials=hunter2 "+
+		"metricsExporterType=OTLP_GRPC metricsGrpcExporterTarget=http://127.0.0.1:4317 "+
 		"metricsGrpcExporterHeader=hunter2 keyPassword=hunter2")
 	if strings.Contains(text, "hunter2") || strings.Count(text, "=(hidden)") != 4 {
 		t.Error(text)
