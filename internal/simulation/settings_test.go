@@ -102,6 +102,12 @@ func (s *simulation) setThrough(call caller, st step) *setting {
 	return e
 }
 
+// mayBeOnItsWay reports whether the master may not have read the last write from the catalog yet.
+// A broker's setting is acknowledged by the replica that was asked, which can be a slave.
+func (e *setting) mayBeOnItsWay() bool {
+	return e.kind == "setting" && time.Since(e.writes[len(e.writes)-1].at) < time.Second
+}
+
 // auditSettings fails if an acknowledged change is undone.
 func (s *simulation) auditSettings() (complaint string) {
 	for _, name := range slices.Sorted(maps.Keys(s.settings)) {
@@ -115,6 +121,8 @@ func (s *simulation) auditSettings() (complaint string) {
 		case !r.ok() || !s.onMaster():
 			complaint = fmt.Sprintf("%s cannot be read: code %d", name, r.code)
 		case value == -1 && e.kind == "topic" && s.cluster != nil && isHalfWritten(e, r):
+		case !slices.Contains(e.possible(), value) && e.mayBeOnItsWay():
+			complaint = name + " has not reached the master"
 		case !slices.Contains(e.possible(), value):
 			s.fail("lost change", "%s has the value %d instead of one of %v, where 0 stands for none", name, value, e.possible())
 		case len(e.possible()) > 1 && e.writes[len(e.writes)-1].at.Before(s.started):
