@@ -282,6 +282,8 @@ type letterLock struct {
 	id      string
 	cursors []*Cursor
 	renewed time.Time
+	// withGroup are the cursors whose broker has created redriveGroup itself, as peregrine does.
+	withGroup []*Cursor
 }
 
 // lockLetters locks the queues, creates redriveGroup, and moves the cursors past the letters that
@@ -290,7 +292,7 @@ func (c *Client) lockLetters(ctx context.Context, cursors []*Cursor) (*letterLoc
 	l := &letterLock{Client: c, id: ClientID(), cursors: cursors}
 	err := l.renew(ctx)
 	for _, cursor := range cursors {
-		if err == nil {
+		if err == nil && !slices.Contains(l.withGroup, cursor) {
 			err = c.PutGroup(ctx, cursor.Broker, wire.NewSubscriptionGroupConfig(redriveGroup))
 		}
 		if err == nil {
@@ -323,7 +325,12 @@ func (l *letterLock) renew(ctx context.Context) error {
 			return Malformed(c.Broker, err)
 		}
 		if len(locked.LockOKMQSet) == 0 {
-			return fmt.Errorf("another redrive is working on %s; wait for it, or for a minute if it was killed", c)
+			return fmt.Errorf("another redrive holds the lock of %s; wait for it to end, "+
+				"or for a minute if it was killed or lost its broker", c)
+		}
+		var h wire.RedriveLockResponseHeader
+		if wire.DecodeHeader(response, &h) == nil && h.GroupExists && !slices.Contains(l.withGroup, c) {
+			l.withGroup = append(l.withGroup, c)
 		}
 	}
 	return nil

@@ -7,3 +7,9 @@ const RequestDiagnoseGroup RequestCode = 29106
 // RedriveGroup's offset in a dead letter queue separates the letters that have been redriven or
 // skipped from the pending ones.
 const RedriveGroup = "PEREGRINE_REDRIVE"
+
+// RedriveLockResponseHeader is what peregrine adds to the response to a LOCK_BATCH_MQ of
+// RedriveGroup. Apache RocketMQ sends no header.
+type RedriveLockResponseHeader struct {
+	GroupExists bool `wire:"groupExists"` // the broker has created RedriveGroup if it was missing
+}

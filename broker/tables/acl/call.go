@@ -52,7 +52,8 @@ func (c *Call) AuthorizeNames(group *string, topics ...string) *wire.Error {
 		return nil
 	}
 	isBrowsing := group != nil && len(topics) == 1 && *group == toolsGroup && c.isBrowsing([]byte(toolsGroup), []byte(topics[0]))
-	if group != nil && !isBrowsing {
+	isRedriving := group != nil && len(topics) == 1 && *group == wire.RedriveGroup && c.isRedriving([]byte(*group), []byte(topics[0]))
+	if group != nil && !isBrowsing && !isRedriving {
 		if err := c.Authorize(Group([]byte(*group))); err != nil {
 			return err
 		}
@@ -100,7 +101,7 @@ func (c *Call) authorizeFields(cmd *wire.Command) *wire.Error {
 				name, rest, _ = bytes.Cut(rest, []byte(";"))
 				more = len(rest) > 0
 			}
-			if f.group && c.isBrowsingPull(cmd, name) {
+			if f.group && (c.isBrowsingPull(cmd, name) || c.isRedrivingHeader(cmd, name)) {
 				continue
 			}
 			r := Group(name)

@@ -18,6 +18,9 @@ type Rule struct {
 	super   bool
 	audited bool
 	browses bool // see Call.isBrowsing
+	// redrives is what a group's administrator needs to act as the redrive group; see
+	// Call.isRedriving.
+	redrives Action
 	// unsigned admits anonymous callers, and unchecked waives the policies.
 	unsigned, unchecked bool
 }
@@ -94,4 +97,9 @@ func (t *Table) buildRules() {
 	}
 	t.rules[wire.RequestPullMessage].browses = true
 	t.rules[wire.RequestCheckClientConfig].browses = true // it precedes a pull with an SQL92 filter
+	t.rules[wire.RequestQueryConsumerOffset].redrives = Sub | Get | Update
+	for _, code := range []wire.RequestCode{wire.RequestPullMessage, wire.RequestUpdateConsumerOffset, wire.RequestLockBatchMQ,
+		wire.RequestUnlockBatchMQ} {
+		t.rules[code].redrives = Update
+	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/tables/locks"
 	"peregrine/broker/tables/owners"
+	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/wire"
 )
@@ -30,6 +31,12 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 		return rejection.Reply()
 	}
 	reply := success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
+	if isRedriveLock(body) {
+		if rejection := s.createRedriveGroup(); rejection != nil {
+			return rejection.Reply()
+		}
+		reply = success(wire.RedriveLockResponseHeader{GroupExists: true}, reply.Body)
+	}
 	if overShare == 0 {
 		return reply
 	}
@@ -42,6 +49,21 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 		reply.Code = rejection.Code
 	}
 	return reply
+}
+
+// isRedriveLock reports whether a request is that with which "peregrine dlq" begins or ends its
+// work on a queue.
+func isRedriveLock(body *wire.LockBatchBody) bool {
+	return body.ConsumerGroup == wire.RedriveGroup && len(body.MQSet) == 1
+}
+
+// createRedriveGroup spares a tenant the permission to create the group that all tenants share. It
+// counts for no account, since it outlives the user who redrives first.
+func (s *service) createRedriveGroup() *wire.Error {
+	if s.Groups.Find(wire.RedriveGroup) != nil {
+		return nil
+	}
+	return s.Groups.Update(account.None, wire.NewSubscriptionGroupConfig(wire.RedriveGroup))
 }
 
 // unlockQueues serves UNLOCK_BATCH_MQ (42), often one-way.
@@ -76,6 +98,9 @@ func lockBody(r *Request) (*wire.LockBatchBody, *wire.Error) {
 		if len(mq.Topic)+len(mq.BrokerName) > 2*locks.NameBytesMax {
 			return nil, wire.NewError(wire.ResponseSystemError, "mqSet: a name is too long")
 		}
+	}
+	if isRedriveLock(&body) { // the permission for the group depends on the topic
+		return &body, r.Access.AuthorizeNames(&body.ConsumerGroup, body.MQSet[0].Topic)
 	}
 	if err := r.Access.AuthorizeNames(&body.ConsumerGroup); err != nil {
 		return nil, err
