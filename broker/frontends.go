@@ -125,6 +125,7 @@ func (b *Broker) stopFrontEnds(drain time.Duration, keepPorts bool) (stuck error
 		stuck = b.gateway.Detach(drain)
 	} else {
 		b.pops.Shutdown() // a held pop would use up the whole drain
+		b.fetch.Shutdown()
 		b.produce.Shutdown()
 		stuck = b.gateway.Stop(drain)
 	}

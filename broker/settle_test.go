@@ -71,6 +71,27 @@ func TestGoClientGetsNoResponseToASendBackThatIsNotStored(t *testing.T) {
 	}
 }
 
+func TestHeldPullOfTheGoClientIsAnsweredAtShutdown(t *testing.T) {
+	t.Parallel()
+	b, c := Start(t).ConnectWithTopic()
+	const goClientVersion = 317
+	fields := struct {
+		Group   string `wire:"consumerGroup"`
+		Topic   string `wire:"topic"`
+		Queue   int32  `wire:"queueId"`
+		Offset  int64  `wire:"queueOffset"`
+		Count   int32  `wire:"maxMsgNums"`
+		Flags   int32  `wire:"sysFlag"`
+		Commit  int64  `wire:"commitOffset"`
+		Suspend int64  `wire:"suspendTimeoutMillis"`
+		Version int64  `wire:"subVersion"`
+	}{Group: "G", Topic: "T", Count: 32, Flags: wire.PullSysFlagSuspend, Suspend: 20_000}
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestPullMessage, c.Next(), 0, wire.LanguageGo, goClientVersion, fields, nil))
+	testutil.Eventually(t, "the pull is held", func() bool { return b.Parts().Polls.Held() == 1 })
+	b.Shutdown()
+	c.ExpectCode(wire.ResponseServiceNotAvailable)
+}
+
 // Apache RocketMQ accepts such a message.
 func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 	t.Parallel()

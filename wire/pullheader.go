@@ -25,7 +25,7 @@ type PullMessageHeader struct {
 	ExpressionType       []byte // TAG when absent
 	BrokerName           []byte
 	Physical             bool  // see LogicalField; it is not encoded
-	ChecksTags           bool  // the client filters by tags itself; it is not encoded
+	IsFromGoClient       bool  // see Command.IsFromGoClient; it is not encoded
 	MaxMsgBytes          int32 // sent by 5.x, not used by brokers
 	RequestSource        int32 // -1 client, 0 and up a proxy
 }
@@ -50,7 +50,7 @@ var pullFieldNames = [...]string{"consumerGroup", "topic", "queueId", "queueOffs
 //
 // hot: 0 allocs without error.
 func (h *PullMessageHeader) Decode(c *Command) error {
-	*h = PullMessageHeader{ChecksTags: c.IsFromGoClient(), RequestSource: -1}
+	*h = PullMessageHeader{IsFromGoClient: c.IsFromGoClient(), RequestSource: -1}
 	seen := 0
 	for i := range c.ext.table {
 		e := &c.ext.table[i]

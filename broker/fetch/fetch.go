@@ -63,6 +63,7 @@ type Service struct {
 	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
 	slave       atomic.Bool                   // see SetSlave
 	rejection   atomic.Pointer[wire.Error]    // see Reject
+	stopping    atomic.Bool                   // see Shutdown
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics
@@ -141,7 +142,20 @@ func (s *Service) Park(r *Request, h *longpoll.Held) bool {
 	if !r.filter.All() { // a message with another tag then causes no wake-up
 		h.Filter = r.filter
 	}
-	return s.polls.Park(h)
+	h.NeedsResponse = r.isFromGoClient
+	isParked := s.polls.Park(h)
+	if isParked && r.isFromGoClient && s.stopping.Load() { // Shutdown may have missed it
+		return !s.polls.Remove(h)
+	}
+	return isParked
+}
+
+// Shutdown rejects the pulls of rocketmq-client-go, including those that are held. That client does
+// not fail its requests when their connection closes, and would read none of their queues until its
+// timeout of 30 s. Other clients are served until their connections close.
+func (s *Service) Shutdown() {
+	s.stopping.Store(true)
+	s.polls.WakeNeedingResponse()
 }
 
 // WakeQueue wakes the held pulls of a queue, for example after an offset reset.

@@ -44,9 +44,9 @@ type Request struct {
 	filter *filter.Matcher
 	// inline is set if the filter came with the request. Otherwise it comes from the group's
 	// heartbeats and must be at least as new as subVersion.
-	inline     bool
-	subVersion int64
-	checksTags bool // see mayServeUnfiltered
+	inline         bool
+	subVersion     int64
+	isFromGoClient bool // see mayServeUnfiltered and Shutdown
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
@@ -115,7 +115,7 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 
 // hot: 0 allocs on success.
 func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMode, r *Request) (forbidden int32, err *wire.Error) {
-	if forbidden, err = s.checkReadable(); err != nil {
+	if forbidden, err = s.checkReadable(h.IsFromGoClient); err != nil {
 		return forbidden, err
 	}
 	if lite && !s.config.Load().LitePullMessageEnable {
@@ -215,7 +215,7 @@ func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topi
 	r.Offset = message.QueueOffset(h.QueueOffset)
 	r.Count = int(h.MaxMsgNums)
 	r.subVersion = h.SubVersion
-	r.checksTags = h.ChecksTags
+	r.isFromGoClient = h.IsFromGoClient
 	r.TopicSysFlag = topic.Config().TopicSysFlag
 	r.Suspend = s.suspendOf(h)
 	s.findQueue(r)
@@ -272,6 +272,8 @@ func (s *Service) findQueue(r *Request) {
 
 var errSlaveRead = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is a slave without slaveReadEnable")
 
+var errStopping = wire.NewError(wire.ResponseServiceNotAvailable, "the broker is shutting down; pull again later")
+
 // newGroupConfig holds the settings of an auto-created group. It is read-only.
 var newGroupConfig = wire.NewSubscriptionGroupConfig("")
 
@@ -290,7 +292,7 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	if r.pending != nil {
 		return 0, nil // Prepare has all the checks still to do
 	}
-	if forbidden, err = s.checkReadable(); err != nil {
+	if forbidden, err = s.checkReadable(r.isFromGoClient); err != nil {
 		return forbidden, err
 	}
 	if forbidden, err = checkGroupPull(r.group); err != nil {
@@ -308,13 +310,16 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 		return forbidden, err
 	}
 	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion,
-		ChecksTags: r.checksTags}
+		IsFromGoClient: r.isFromGoClient}
 	r.filter, forbidden, err = s.heartbeatFilter(&h, r.topic, r.group.Config())
 	return forbidden, err
 }
 
 // hot: 0 allocs on success.
-func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
+func (s *Service) checkReadable(isFromGoClient bool) (forbidden int32, err *wire.Error) {
+	if isFromGoClient && s.stopping.Load() {
+		return 0, errStopping
+	}
 	if err := s.rejection.Load(); err != nil {
 		return 0, err
 	}
@@ -392,7 +397,7 @@ var unfiltered = &filter.NewSubscription(wire.SubscriptionData{SubString: "*"}).
 //
 // hot: 0 allocs.
 func (s *Service) mayServeUnfiltered(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) bool {
-	return h.ChecksTags && !s.config.Load().EnablePropertyFilter && config.ConsumeBroadcastEnable &&
+	return h.IsFromGoClient && !s.config.Load().EnablePropertyFilter && config.ConsumeBroadcastEnable &&
 		!s.groups.ReadForbidden(h.ConsumerGroup, topic.Name())
 }
 

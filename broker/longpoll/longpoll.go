@@ -56,6 +56,8 @@ type Held struct {
 	Offset  message.QueueOffset // the queue offset that the pull waits for
 	Filter  Filter
 	Account account.ID
+	// NeedsResponse marks a pull for WakeNeedingResponse.
+	NeedsResponse bool
 	// Wake is called once, with no lock held, when the table releases the Held. It must not block.
 	Wake  func(*Held)
 	Owner any // for use by Wake
@@ -302,6 +304,35 @@ func (t *Table) WakeDeleted() {
 	for _, q := range deleted {
 		t.Wake(q)
 	}
+}
+
+// WakeNeedingResponse wakes the pulls whose clients would not notice that the broker has stopped.
+func (t *Table) WakeNeedingResponse() {
+	for i := range t.stripes {
+		s := &t.stripes[i]
+		var marked []*Held
+		s.mu.Lock()
+		for _, first := range s.queues {
+			for l := first; l != nil; l = l.next {
+				marked = l.appendNeedingResponse(marked)
+			}
+		}
+		var taken takenPulls
+		for _, h := range marked {
+			t.take(s, h, &taken)
+		}
+		s.mu.Unlock()
+		taken.wake(new(atomic.Uint64))
+	}
+}
+
+func (l *waitList) appendNeedingResponse(to []*Held) []*Held {
+	for e := l.pulls.Front(); e != nil; e = e.Next() {
+		if e.Value.NeedsResponse {
+			to = append(to, e.Value)
+		}
+	}
+	return to
 }
 
 func interested(h *Held, first message.QueueOffset, units []store.Unit) bool {
