@@ -85,7 +85,7 @@ func (l *level) correct() {
 		return
 	}
 	l.s.corrected.Add(1)
-	l.s.logger.Warn("correcting delay offset outside its queue", "level", l.id+1, "stored", from, "corrected", to,
+	l.s.logger.Warn("correcting delay offset outside its queue", "delayLevel", l.id+1, "stored", from, "corrected", to,
 		"min", q.First(), "max", q.Max())
 }
 
@@ -301,5 +301,5 @@ func (l *level) failed(err error) time.Duration {
 
 // warn logs a warning about this level. The logger limits the rate.
 func (l *level) warn(text string, args ...any) {
-	l.s.logger.Warn(text, append(args, "level", l.id+1)...)
+	l.s.logger.Warn(text, append(args, "delayLevel", l.id+1)...)
 }
