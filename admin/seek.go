@@ -96,7 +96,8 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 		return nil, err
 	}
 	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
-	if len(topics) == 0 {
+	isForAll := len(topics) == 0
+	if isForAll {
 		topics = topicsIn(rows)
 	}
 	if len(topics) == 0 && !o.OnlyRetries {
@@ -109,11 +110,25 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 		}
 		p.Effect = effectOf(p.Moves)
 	}
+	if isForAll {
+		topics = withRetriedTopics(topics, group, rows)
+	}
 	if err := p.planRetries(ctx, rows, topics, o); err != nil {
 		return nil, err
 	}
 	p.Action = fmt.Sprintf("make group %s %s", group, p.Effect)
 	return p, p.chooseRequests(ctx, o)
+}
+
+// withRetriedTopics adds the topics that the members have dropped, but of which retries are left.
+func withRetriedTopics(topics []string, group string, rows []QueueLag) []string {
+	for _, row := range rows {
+		topic, retry := wire.PopBaseTopic(group, row.Topic)
+		if retry > 0 && !slices.Contains(topics, topic) {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
 }
 
 // skipsAll reports whether the group is to pass over all that its topics have.
@@ -160,7 +175,7 @@ func (p *SeekPlan) planRetries(ctx context.Context, rows []QueueLag, topics []st
 		p.Effect += ", and skip " + countRetries(skipped, scheduled.More)
 	}
 	if remaining > 0 {
-		p.Remaining = fmt.Sprintf(`group %s keeps %s; skip them with "peregrine group seek %[1]s --to end --only-retries"`,
+		p.Remaining = fmt.Sprintf(`group %s keeps %s; skip them with "peregrine group seek %[1]s --to end --only-retries", without a topic`,
 			p.group, countRetries(remaining, scheduled.More))
 	}
 	return nil

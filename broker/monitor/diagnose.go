@@ -259,7 +259,7 @@ func (d *examination) checkSubscribed(p *Progress, t *topicHistory) bool {
 	// After a restart, gRPC clients are members for minutes before they repeat their subscriptions.
 	subscribes, hasDeclared := d.o.Clients.Subscribes(p.Group, p.Topic)
 	isDropped := (hasDeclared && !subscribes) || (p.isLite && p.unattended == p.Lag())
-	if p.Retry || !isDropped || !d.isUntouched(p) {
+	if !isDropped || !d.isUntouched(p) {
 		return false
 	}
 	if _, _, span := t.trend.counts(); span < d.history.window {

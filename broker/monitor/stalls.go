@@ -281,7 +281,8 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 
 func (d *examination) skipAdvice(h head) string {
 	if h.lite != "" {
-		return fmt.Sprintf(`let it become a dead letter sooner with "peregrine group update %s --retries 1"`, d.Name())
+		return fmt.Sprintf(`let it become a dead letter sooner with "peregrine group update %s --retries 1", `+
+			`restart that member so that it learns the limit, and set the limit back afterwards`, d.Name())
 	}
 	return fmt.Sprintf(`skip the message with "peregrine group seek %s %s --broker %s --queue %d --to %d"`,
 		d.Name(), shellWord(h.topic), shellWord(d.broker), h.id, h.offset+1)

@@ -140,7 +140,7 @@ func TestRedeliveryToALiteGroup(t *testing.T) {
 func TestRefusedRedeliveryChangesNothing(t *testing.T) {
 	b, admin := start(t, WithGRPC(), WithACL())
 	at := send(admin, "m")
-	for _, group := range []string{"stranger", "puller", "picky"} {
+	for _, group := range []string{"stranger", "puller", "picky", "moved"} {
 		b.UpdateGroup(`{"groupName":"` + group + `"}`)
 	}
 	commit(admin, "G", "T", 1)
@@ -148,6 +148,10 @@ func TestRefusedRedeliveryChangesNothing(t *testing.T) {
 	b.Stored("%DLQ%G", 1)
 	b.AddUser("app", "Allow Topic:T Sub", "Allow Group:* Sub").Join("puller", "p", "T", "*", 1)
 	b.GRPCAs("c", "app", "app-secret").Settings(Subscribing("picky", "T", "refund"))
+	commit(admin, "moved", "T", 1)
+	admin.CreateTopic("U", 1)
+	b.Grant("app", "Allow Topic:U Sub")
+	b.GRPCAs("d", "app", "app-secret").Settings(Subscribing("moved", "U", "*"))
 	owner := b.AddUser("owner", "Allow Group:G Update")
 
 	for _, c := range []struct {
@@ -165,6 +169,7 @@ func TestRefusedRedeliveryChangesNothing(t *testing.T) {
 		{admin, requestFor("picky", "%DLQ%G", 0, "m"), wire.ResponseInvalidParameter, "does not consume topic %DLQ%G"},
 		{admin, requestFor("puller", "T", 0, "m"), wire.ResponseInvalidParameter, "read no retries"},
 		{admin, requestFor("picky", "T", 0, "m"), wire.ResponseInvalidParameter, "does not select"},
+		{admin, requestFor("moved", "T", 0, "m"), wire.ResponseInvalidParameter, "subscribes any more"},
 		{b.As("app"), requestFor("G", "T", 0, "m"), wire.ResponseNoPermission, "Group:G"},
 		{owner, requestFor("G", "T", 0, "m"), wire.ResponseNoPermission, "Topic:T"},
 	} {
@@ -265,4 +270,63 @@ func TestSkippingOneOfSeveralTopicsKeepsTheSharedRetries(t *testing.T) {
 	expectScheduled(c, 1)
 	c.MustCall(wire.RequestSkipRetries, wire.TopicGroupRequestHeader{Topic: "%RETRY%G", Group: "G"}, "")
 	expectScheduled(c, 0)
+}
+
+func TestTenantKeepsTheRedriveOffsetOfItsOwnGroupOnly(t *testing.T) {
+	b, admin := start(t, WithACL(), With("autoCreateSubscriptionGroup=false"))
+	b.UpdateGroup(`{"groupName":"other"}`)
+	for _, group := range []string{"G", "other"} {
+		admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf(group, send(admin, "m"), -1), "")
+		b.Stored(wire.DLQPrefix+group, 1)
+	}
+	owner := b.AddUser("owner", "Allow Group:G Update", "Allow Topic:* Sub,Get")
+	member := b.AddUser("member", "Allow Group:G Sub", "Allow Topic:* Sub,Get")
+	blind := b.AddUser("blind", "Allow Group:G Update")
+	barred := b.AddUser("barred", "Allow Group:G Update", "Allow Topic:* Sub,Get", "Deny Group:"+wire.RedriveGroup+" All")
+
+	// The lock comes first, since it creates the group.
+	redrive := func(c *Client, topic string) (codes string) {
+		lock := wire.EncodeBody(wire.LockBatchBody{ClientID: "c", ConsumerGroup: wire.RedriveGroup,
+			MQSet: []wire.MessageQueue{{BrokerName: "test", Topic: topic}}})
+		commit := &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: wire.RedriveGroup, Topic: topic, CommitOffset: 1}
+		query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: wire.RedriveGroup, Topic: topic}
+		codes = fmt.Sprint(c.Call(wire.RequestLockBatchMQ, nil, lock).Code)
+		codes += fmt.Sprint(" ", c.Pull(PullAs(wire.RedriveGroup, topic)).Code)
+		codes += fmt.Sprint(" ", c.Call(wire.RequestUpdateConsumerOffset, commit, nil).Code)
+		codes += fmt.Sprint(" ", c.Call(wire.RequestUnlockBatchMQ, nil, lock).Code)
+		return codes + fmt.Sprint(" ", c.Call(wire.RequestQueryConsumerOffset, query, nil).Code)
+	}
+	const denied = "16 16 16 16 16"
+	for i, c := range []struct {
+		by          *Client
+		topic, want string
+	}{
+		{owner, "%DLQ%G", "0 0 0 0 0"},
+		{owner, "%DLQ%other", denied},
+		{owner, "T", denied},
+		{member, "%DLQ%G", "16 16 16 16 0"},
+		{blind, "%DLQ%G", denied},
+		{barred, "%DLQ%G", denied},
+	} {
+		if got := redrive(c.by, c.topic); got != c.want {
+			t.Errorf("case %d: the responses are %s, want %s", i, got, c.want)
+		}
+	}
+}
+
+func TestRetriesOfADroppedTopicCountAsLag(t *testing.T) {
+	b, c := start(t, WithGRPC())
+	c.CreateTopic("U", 1)
+	send(c, "m")
+	failByPop(b, "G", "m")
+	b.DialGRPC("c").Settings(Subscribing("G", "U", "*"))
+	lists := func() bool {
+		h := wire.GetConsumeStatsRequestHeader{ConsumerGroup: "G", Deliverable: true}
+		return strings.Contains(string(c.MustCall(wire.RequestGetConsumeStats, h, "").Body), "%RETRY%G_T")
+	}
+	testutil.Eventually(t, "the retry is listed", lists)
+	c.MustCall(wire.RequestSkipRetries, wire.TopicGroupRequestHeader{Topic: "T", Group: "G"}, "")
+	if lists() {
+		t.Error("the retry topic is listed without a lag")
+	}
 }

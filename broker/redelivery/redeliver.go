@@ -149,6 +149,10 @@ func (s *Service) checkPop(c *copying) *wire.Error {
 	if online == nil {
 		return nil
 	}
+	if subscribes, hasDeclared := s.o.Clients.Subscribes(c.group.Name(), c.source); hasDeclared && !subscribes {
+		return invalid("the message is from topic %s, to which no member of group %s subscribes any more",
+			names.Quote(c.source), c.group.Name())
+	}
 	subscription := online.Subscription([]byte(c.source))
 	if subscription == nil || subscription.Parse() != nil {
 		return nil

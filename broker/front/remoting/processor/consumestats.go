@@ -47,7 +47,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 		}
 		seen[name] = true
 		topic := s.shownTo(h.ConsumerGroup, name)
-		if h.Deliverable && name == wire.RetryPrefix+h.ConsumerGroup {
+		if h.Deliverable && topic == nil && s.holdsRetriesOf(h.ConsumerGroup, name) {
 			topic = s.Topics.Find(name) // these retries are the group's, whatever its members read
 		}
 		if topic != nil {
@@ -58,6 +58,26 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 		}
 	}
 	return success(nil, wire.EncodeBody(body))
+}
+
+// holdsRetriesOf reports whether a topic is the group's retry topic for pulls, or one for
+// POP in which retries wait.
+func (s *service) holdsRetriesOf(group, name string) bool {
+	if _, retry := wire.PopBaseTopic(group, name); retry == 0 {
+		return name == wire.RetryPrefix+group
+	}
+	topic := s.Topics.Find(name)
+	if topic == nil {
+		return false
+	}
+	stats := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
+	s.addConsumeStats(&stats, group, topic, topic.Config().ReadQueueNums, s.Monitor.QueueProgress)
+	for _, queue := range stats.OffsetTable {
+		if queue.ConsumerOffset < queue.BrokerOffset {
+			return true
+		}
+	}
+	return false
 }
 
 // checkGroupLength rejects a name that no version of Apache RocketMQ allows. It guards requests
