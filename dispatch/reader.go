@@ -238,7 +238,11 @@ func (r *reader) take(pos message.PhyOffset) bool {
 		r.skipped++
 		return true
 	}
-	rt, topic := r.routes.find(v.Topic, v.QueueID)
+	rt, topic := r.routes.find(v.Topic, v.QueueID, pos)
+	if rt == nil {
+		r.skipped++
+		return true
+	}
 	mayRestartQueue := v.QueueOffset == 0 && r.d.opts.Store.StartsAsSlave() && pos != r.checked
 	if mayRestartQueue && (rt.serial != 0 || rt.queue.Max() > 0) {
 		r.restarted = rt.queue

@@ -52,16 +52,22 @@ func newRouteTable(s *store.Store, shards int) routeTable {
 // queues are looked up again, since the topic may have been recreated. Asking each queue instead
 // would cost a cache miss per record.
 //
+// Both results are nil if the record at pos is left from a deleted topic. Its queue would drop it,
+// and then stay in memory for good.
+//
 // hot: 0 allocs except for the first record of a queue.
-func (t *routeTable) find(topic []byte, id message.QueueID) (*route, *topicRoutes) {
+func (t *routeTable) find(topic []byte, id message.QueueID, pos message.PhyOffset) (*route, *topicRoutes) {
 	if removals := t.store.QueueRemovals(); removals != t.removals {
 		*t = newRouteTable(t.store, t.shards)
 		t.removals = removals
 	}
 	tr := t.last
 	if tr.name != string(topic) {
-		var known bool
-		if tr, known = t.topics[string(topic)]; !known {
+		tr = t.topics[string(topic)]
+		if tr == nil && t.store.LookupQueue(topic, id) == nil && t.store.TopicDeletedAfter(string(topic), pos) {
+			return nil, nil
+		}
+		if tr == nil {
 			tr = t.addTopic(topic)
 		}
 		t.last = tr

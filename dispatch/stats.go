@@ -30,7 +30,7 @@ type Stats struct {
 	Inline int64 `metric:"dispatch_inline_total" help:"messages that an event loop has made visible itself, without waking the dispatcher"`
 
 	Records      int64 // added to a batch
-	Skipped      int64 // prepared or rolled back, and so in no queue
+	Skipped      int64 // prepared, rolled back or of a deleted topic, and so in no queue
 	Parks        int64 // times the reader went to sleep
 	Starved      int64 // times the reader waited for a shard
 	ColdBytes    int64 // read with pread because they were not mapped

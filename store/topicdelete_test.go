@@ -106,6 +106,9 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 					fsys = end(t, fsys, s)
 					s = openTest(t, fsys, set)
 					dispatched = s.Recovery().RedispatchFrom
+					if q := s.LookupQueue([]byte("T"), 0); q != nil && q.Next() == 0 {
+						t.Error("recovery has made an empty queue for the deleted topic")
+					}
 				}
 				mustDispatch(t, s, dispatched)
 				dispatched = s.Wrote()

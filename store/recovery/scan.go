@@ -211,6 +211,10 @@ func (r *recovery) queueOf(v *message.View) *consumequeue.Queue {
 	}
 	q := r.queues.Lookup(v.Topic, v.QueueID)
 	if q == nil {
+		// An empty queue of a deleted topic would stay in memory, since nothing deletes it again.
+		if v.PhyOffset < r.dir.Tombstones.StartOffset(string(v.Topic)) {
+			return nil
+		}
 		q = r.queues.Queue(string(v.Topic), v.QueueID)
 	}
 	if v.PhyOffset < q.StartOffset() {
