@@ -21,8 +21,8 @@ import (
 // The window is so long that the broker takes no sample after its first. The tests take them, at
 // times of their choice.
 const (
-	step           message.Millis = 600_000
-	stepsPerWindow                = 6
+	step           = message.Millis(600_000)
+	stepsPerWindow = 6
 )
 
 var longWindow = With(fmt.Sprint("peregrine.diagnosisWindowMs=", step*stepsPerWindow))
