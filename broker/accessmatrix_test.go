@@ -50,7 +50,11 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			needed := strings.Split(actions, "/")
 			others := slices.DeleteFunc(strings.Fields("Pub Sub Create Update Delete Get List"),
 				func(action string) bool { return slices.Contains(needed, action) })
-			b.AddUser("allowed", "Allow Topic:T "+needed[0], "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
+			onTopic := needed[0]
+			if row.Code == wire.RequestRedeliver { // it changes the group, and only reads the topic
+				onTopic = "Get"
+			}
+			b.AddUser("allowed", "Allow Topic:T "+onTopic, "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
 			b.AddUser("others", "Allow * "+strings.Join(others, ",")).Close()
 		}
 		// A view is not refused, but has only what its user may see. Package node tests that.
@@ -96,7 +100,14 @@ func TestRemotingAccessMatrix(t *testing.T) {
 func sampleRequest(b *Broker, row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
 	fields, _ := sampleHeader(row)
 	body := expand(cmp.Or(bodySamples[row.Code], "x"), "")
-	if strings.Contains(row.Need, "record") {
+	if row.Code == wire.RequestRedeliver { // it names its record by a place in a queue
+		b.Admin.CreateTopic("T", 1)
+		b.Admin.MustSend(SendHeader("T", 0, "UNIQ_KEY\x01m\x02"), []byte("x"))
+		b.Settle()
+		fields["queueId"] = "0"
+		fields["offset"] = fmt.Sprint(b.Store.Queue("T", 0).Max() - 1)
+		fields["msgId"] = "m"
+	} else if strings.Contains(row.Need, "record") {
 		b.Admin.CreateTopic("T", 1)
 		at := OffsetOf(b.T, b.Admin.MustSend(SendHeader("T", 0, ""), []byte("x")))
 		fields["offset"], fields["commitLogOffset"] = fmt.Sprint(at), fmt.Sprint(at)
