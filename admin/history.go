@@ -155,7 +155,7 @@ func (h *historian) addGroup(ctx context.Context, group string) error {
 
 // withoutUnreceived corrects the copies of a message for the way in which POP ends its retries. As
 // in Apache RocketMQ, the last failure still makes a retry. The next pop finds that it has no
-// attempt left, and makes it a dead letter with the same count, which no consumer has raised.
+// attempt left, and makes it a dead letter, which counts that pop as one more attempt.
 func withoutUnreceived(copies []*Record, group string) []*Record {
 	unreceived := map[*Record]bool{}
 	for _, letter := range copies {
@@ -169,11 +169,12 @@ func withoutUnreceived(copies []*Record, group string) []*Record {
 				last = c
 			}
 		}
-		if last == nil || last.ReconsumeTimes == 0 || last.ReconsumeTimes != letter.ReconsumeTimes {
+		if last == nil || last.ReconsumeTimes == 0 || last.ReconsumeTimes != letter.ReconsumeTimes-1 {
 			continue
 		}
 		if _, retry := wire.PopBaseTopic(group, string(last.Topic)); retry > 0 {
 			unreceived[last] = true
+			letter.ReconsumeTimes--
 		}
 	}
 	return slices.DeleteFunc(copies, func(c *Record) bool { return unreceived[c] })

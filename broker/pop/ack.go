@@ -240,7 +240,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		} else if err != nil {
 			store.ChargeFetch(err, sub.account())
 			return readFailed(err)
-		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, addCounts(d.repeats, 1))); err != nil {
+		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, d.repeats)); err != nil {
 			return err
 		}
 

@@ -297,7 +297,7 @@ func (s *Service) deadLetterLite(groupName, parent string, h Handle) *wire.Error
 		s.counters.lost.Add(1)
 	} else if err != nil {
 		return readFailed(err)
-	} else if rejection := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, addCounts(history.Count, 1))); rejection != nil {
+	} else if rejection := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, history.Count)); rejection != nil {
 		return rejection
 	}
 	return s.lite.Ack(groupName, parent, h)

@@ -192,7 +192,7 @@ func TestDeadLetters(t *testing.T) {
 			f.pop("", twice)
 			f.sleep(0)
 			f.equal("in flight", f.Service.Stats().InFlight, 0)
-			f.pop("a' b''", twice, func(r *Request) { r.Topic = "%DLQ%G" })
+			f.pop("a' b'''", twice, func(r *Request) { r.Topic = "%DLQ%G" })
 		})
 	}
 }

@@ -296,9 +296,9 @@ func copyOf(v *message.View, p *message.PropertyMap, target *topics.Topic, recon
 	return m
 }
 
-// deadLetter stores a copy of v, which has been delivered so many times, in the
+// deadLetter stores a copy of v, which has been delivered reconsumeTimes times before, in the
 // group's dead letter queue (AbstractSendMessageProcessor.consumerSendMsgBack).
-func (sub *subscription) deadLetter(v *message.View, deliveries int32) *wire.Error {
+func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire.Error {
 	s := sub.s
 	target, err := s.o.Topics.CreateDeadLetterTopic(sub.account(), sub.group)
 	if err != nil {
@@ -318,7 +318,7 @@ func (sub *subscription) deadLetter(v *message.View, deliveries int32) *wire.Err
 		p.Set([]byte(message.PropertyOriginMessageID), message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
 
-	m := copyOf(v, &p, target, deliveries)
+	m := copyOf(v, &p, target, addCounts(reconsumeTimes, 1))
 	m.Account = sub.account()
 	m.Purpose = account.Kept
 	m.Settles = true
