@@ -31,7 +31,7 @@ GOTEST := $(GO) run ./internal/testutil/gotest -vet=off
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-# The whole broker would add five minutes to CI, so test-full has it: make race RACE=./broker/... RACE_TAGS=
+# `make race` covers the core packages. test-full adds the whole broker: make race RACE=./broker/... RACE_TAGS=
 # In the packages of RACE, the tag leaves out the test files that start one.
 RACE_TAGS = nobroker
 RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
