@@ -340,7 +340,7 @@ func TestTagFilterSkipsAndMovesOn(t *testing.T) {
 
 // A held pull returns when a message arrives or its deadline passes.
 func TestHeldPullWakesAndExpires(t *testing.T) {
-	Shapes(t, func(t *testing.T, settings ...string) {
+	VirtualShapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With(SmallFiles))
 		c, producer := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 		producer.MustSend(SendHeader("Held", 0, ""), []byte("first"))
@@ -352,7 +352,7 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 		if cmd := c.Pull(h); wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
 			t.Fatalf("code %d", cmd.Code)
 		}
-		if took := time.Since(began); took < 300*time.Millisecond || took > 800*time.Millisecond { // the target is 50 ms
+		if took := time.Since(began); took < 300*time.Millisecond || took > 350*time.Millisecond {
 			t.Errorf("responded after %v", took)
 		}
 		h.SuspendTimeoutMillis = 20000

@@ -160,32 +160,34 @@ func TestHeldRequestsAreBoundedAndOutliveTheirClient(t *testing.T) {
 
 func TestSendsWaitForAFormerMasterThatIsTheSecondCopy(t *testing.T) {
 	t.Parallel()
-	a, b := Start(t, AsGRPCReplica(), With("minInSyncReplicas=2", "slaveTimeout=2000", "haMaxTimeSlaveNotCatchup=2000")).Pair()
-	a.Admin.MustSend(SendHeader("T", 0, ""), []byte("before"))
-	a.Yield()
-	elected := replicas.Assignment{ID: 2, MasterID: 2, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20}
-	b.Controller.Epoch.Store(2)
-	b.Controller.FixedMandate.Store(&replicas.Mandate{Epoch: 2, Asked: time.Now().Add(time.Hour), Rejoining: 1})
-	b.Publish(b, elected)
-	a.Assign(1, b, 2, 2)
-	<-a.Controller.Reopen
-	a.Shutdown()
-	testutil.Eventually(t, "the promotion", b.IsMaster)
+	InVirtualTime(t, func(t *testing.T) {
+		a, b := Start(t, AsGRPCReplica(), With("minInSyncReplicas=2", "slaveTimeout=2000", "haMaxTimeSlaveNotCatchup=2000")).Pair()
+		a.Admin.MustSend(SendHeader("T", 0, ""), []byte("before"))
+		a.Yield()
+		elected := replicas.Assignment{ID: 2, MasterID: 2, MasterEpoch: 2, SyncStateSet: []int64{1, 2}, SyncStateSetEpoch: 20}
+		b.Controller.Epoch.Store(2)
+		b.Controller.FixedMandate.Store(&replicas.Mandate{Epoch: 2, Asked: time.Now().Add(time.Hour), Rejoining: 1})
+		b.Publish(b, elected)
+		a.Assign(1, b, 2, 2)
+		<-a.Controller.Reopen
+		a.Shutdown()
+		testutil.Eventually(t, "the promotion", b.IsMaster)
 
-	producer := Dial(t, b.Addr, wire.EncodingBinary)
-	const sends = 7
-	for i := range sends { // for longer than both timeouts
-		_, _ = producer.WriteRequest(client.Send(SendHeader("T", 0, ""), []byte(strconv.Itoa(i))), WaitMax)
-		time.Sleep(500 * time.Millisecond)
-	}
-	a.Controller.FixedMandate.Store(nil)
-	a.Restart(a.Disk)
-	a.Assign(1, b, 2, 2)
-	for i := range sends {
-		if cmd := producer.Receive(); cmd.Code != 0 {
-			t.Errorf("send %d got code %d %s", i, cmd.Code, cmd.Remark)
+		producer := Dial(t, b.Addr, wire.EncodingBinary)
+		const sends = 7
+		for i := range sends { // for longer than both timeouts
+			_, _ = producer.WriteRequest(client.Send(SendHeader("T", 0, ""), []byte(strconv.Itoa(i))), WaitMax)
+			time.Sleep(500 * time.Millisecond)
 		}
-	}
+		a.Controller.FixedMandate.Store(nil)
+		a.Restart(a.Disk)
+		a.Assign(1, b, 2, 2)
+		for i := range sends {
+			if cmd := producer.Receive(); cmd.Code != 0 {
+				t.Errorf("send %d got code %d %s", i, cmd.Code, cmd.Remark)
+			}
+		}
+	})
 }
 
 func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {

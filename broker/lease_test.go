@@ -130,23 +130,25 @@ func TestHandoverLetsTheSlaveCatchUpAndCanBeCalledOff(t *testing.T) {
 // A record that only some slaves get makes them truncate, and the successor's sends wait for that.
 func TestMasterAppendsNoBatchAfterItHasHandedOver(t *testing.T) {
 	t.Parallel()
-	master, _ := Start(t, AsReplica()).Pair()
-	awaitSend(master)
-	master.Controller.FixedMandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
-	testutil.Eventually(t, "the handover", func() bool {
-		c := master.Controller.Condition.Load()
-		return c != nil &&
-			c.HandedOverEpoch == 1
+	InVirtualTime(t, func(t *testing.T) {
+		master, _ := Start(t, AsReplica()).Pair()
+		awaitSend(master)
+		master.Controller.FixedMandate.Store(&replicas.Mandate{Epoch: 1, Asked: time.Now(), HandOver: true})
+		testutil.Eventually(t, "the handover", func() bool {
+			c := master.Controller.Condition.Load()
+			return c != nil &&
+				c.HandedOverEpoch == 1
+		})
+		handedOver := master.Store.Wrote()
+		master.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
+		master.Parts().State.FlushSoon()
+		time.Sleep(200 * time.Millisecond)
+		if master.Store.Wrote() != handedOver {
+			t.Error("the log has grown")
+		}
+		master.Controller.FixedMandate.Store(nil)
+		testutil.Eventually(t, "the batch", func() bool { return master.Store.Wrote() > handedOver })
 	})
-	handedOver := master.Store.Wrote()
-	master.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
-	master.Parts().State.FlushSoon()
-	time.Sleep(200 * time.Millisecond)
-	if master.Store.Wrote() != handedOver {
-		t.Error("the log has grown")
-	}
-	master.Controller.FixedMandate.Store(nil)
-	testutil.Eventually(t, "the batch", func() bool { return master.Store.Wrote() > handedOver })
 }
 
 func TestFaultyDiskIsReported(t *testing.T) {

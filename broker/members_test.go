@@ -14,7 +14,7 @@ import (
 // the remaining member.
 func TestExpiredClientReceivesNothing(t *testing.T) {
 	t.Parallel()
-	Shapes(t, func(t *testing.T, settings ...string) {
+	VirtualShapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With(SmallFiles, "channelExpiredTimeout=1000"))
 		gone, there, producer := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 		producer.CreateTopic("T", 1)
@@ -30,7 +30,7 @@ func TestExpiredClientReceivesNothing(t *testing.T) {
 		if ids := b.Parts().Clients.ConsumerIDs("g"); !slices.Equal(ids, []string{"gone"}) {
 			t.Fatalf("members before the timeout: %v", ids)
 		}
-		testutil.Eventually(t, "the heartbeat timeout", func() bool { return time.Since(joined) > 1100*time.Millisecond })
+		time.Sleep(time.Until(joined.Add(1100 * time.Millisecond)))
 		there.Join("g", "there", "T", "*", 1)
 		b.Parts().Clients.Scan(Now())
 		if ids := b.Parts().Clients.ConsumerIDs("g"); !slices.Equal(ids, []string{"there"}) {

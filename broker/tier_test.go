@@ -376,13 +376,15 @@ func TestTierOnAFullDisk(t *testing.T) {
 // After a power cut, a tier that is ahead of the log would need a restore.
 func TestTierUploadsOnlySyncedRecords(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With(tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
-	syncTier(b)
-	Dial(t, b.Addr, wire.EncodingJSON).Put("T", "k=a")
-	time.Sleep(200 * time.Millisecond)
-	if uploaded, synced := b.Parts().Tier.Uploaded(), b.Store.Flushed(); uploaded > synced {
-		t.Errorf("the tier ends at %d, and the synced log at %d", uploaded, synced)
-	}
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, With(tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
+		syncTier(b)
+		Dial(t, b.Addr, wire.EncodingJSON).Put("T", "k=a")
+		time.Sleep(200 * time.Millisecond)
+		if uploaded, synced := b.Parts().Tier.Uploaded(), b.Store.Flushed(); uploaded > synced {
+			t.Errorf("the tier ends at %d, and the synced log at %d", uploaded, synced)
+		}
+	})
 }
 
 func TestTierFailover(t *testing.T) {
@@ -498,26 +500,28 @@ func TestTierPromotesANewSlave(t *testing.T) {
 
 func TestReserveTimeWithoutATier(t *testing.T) {
 	t.Parallel()
-	b := Start(t)
-	c := Dial(t, b.Addr, wire.EncodingJSON)
-	c.CreateWith("Short", "+reserve.time=1")
-	c.CreateWith("Long", "+reserve.time=100")
-	if n := b.Log.Count("cannot be kept without a tier"); n != 1 || b.Store.ReserveTime("Short", 0) != time.Hour {
-		t.Errorf("%d warnings, and Short is kept for %v", n, b.Store.ReserveTime("Short", 0))
-	}
-	c.Put("Short", "k=a k=b")
-	b.Settle()
-	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
-	b.Store.SetReserveTime("Short", time.Millisecond)
-	time.Sleep(3 * time.Millisecond)
-	b.Store.ExpireTopics()
-	expectRecords(c, PullHeader("Short", 0, 0, "*"), "21 to 2:")
-	if lost := b.Stats().Lost; lost != 1 {
-		t.Errorf("%d messages count as lost", lost)
-	}
-	c.CreateWith("Short", "-reserve.time")
-	b.Store.ExpireTopics()
-	expectRecords(c, PullHeader("Short", 0, 0, "*"), "0 to 2: 0+1 1+1")
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t)
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		c.CreateWith("Short", "+reserve.time=1")
+		c.CreateWith("Long", "+reserve.time=100")
+		if n := b.Log.Count("cannot be kept without a tier"); n != 1 || b.Store.ReserveTime("Short", 0) != time.Hour {
+			t.Errorf("%d warnings, and Short is kept for %v", n, b.Store.ReserveTime("Short", 0))
+		}
+		c.Put("Short", "k=a k=b")
+		b.Settle()
+		b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)
+		b.Store.SetReserveTime("Short", time.Millisecond)
+		time.Sleep(3 * time.Millisecond)
+		b.Store.ExpireTopics()
+		expectRecords(c, PullHeader("Short", 0, 0, "*"), "21 to 2:")
+		if lost := b.Stats().Lost; lost != 1 {
+			t.Errorf("%d messages count as lost", lost)
+		}
+		c.CreateWith("Short", "-reserve.time")
+		b.Store.ExpireTopics()
+		expectRecords(c, PullHeader("Short", 0, 0, "*"), "0 to 2: 0+1 1+1")
+	})
 }
 
 func tierObjects(t *testing.T, tier, pattern string) []string {

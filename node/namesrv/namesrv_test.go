@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -474,19 +475,21 @@ func TestUnregisteredEmbeddedBrokerStaysOutOfTheRoutes(t *testing.T) {
 }
 
 func TestNameServerThatIsCutOffSendsItsClientsAway(t *testing.T) {
-	s := embeddedServer(t, nil)
-	closed := make(chan any, 3)
-	s.close = func(conn any, _ string) { closed <- conn }
-	ask := func(conn string) { send(t, s, conn, wire.RequestGetRouteInfoByTopic, "", "topic", "T1") }
-	ask("before")
-	s.UnregisterEmbedded()
-	ask("cut off")
-	register(t, s, 1, "broker-a", "h:1", 0, 1, []string{"T1", "T2"})
-	ask("with a successor")
-	time.Sleep(2 * cutOffCloseDelay)
-	if conn := <-closed; conn != "cut off" || len(closed) > 0 {
-		t.Errorf("closed %q and %d more", conn, len(closed))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := embeddedServer(t, nil)
+		closed := make(chan any, 3)
+		s.close = func(conn any, _ string) { closed <- conn }
+		ask := func(conn string) { send(t, s, conn, wire.RequestGetRouteInfoByTopic, "", "topic", "T1") }
+		ask("before")
+		s.UnregisterEmbedded()
+		ask("cut off")
+		register(t, s, 1, "broker-a", "h:1", 0, 1, []string{"T1", "T2"})
+		ask("with a successor")
+		time.Sleep(2 * cutOffCloseDelay)
+		if conn := <-closed; conn != "cut off" || len(closed) > 0 {
+			t.Errorf("closed %q and %d more", conn, len(closed))
+		}
+	})
 }
 
 // Codes returns the request codes that Process serves, ascending.

@@ -124,37 +124,41 @@ func TestAProxyLowersLimitsAndChoosesTheBackoff(t *testing.T) {
 // Its own broker may lack the topic, or the first copy of a message that is repeated.
 func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {
 	t.Parallel()
-	c := NewCluster(t, broker.Options{})
-	nameServers := c.Options.NameServers
-	c.Options.NameServers = func() []string {
-		time.Sleep(20 * time.Millisecond) // the send arrives before the list of brokers
-		return nameServers()
-	}
-	shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
-	a, b := Start(t, InCluster(c, "a", shared)), Start(t, InCluster(c, "b", shared))
-	m := NewMessage("T", "m")
-	a.DialGRPC("c").Send(m)
-	b.DialGRPC("c").Send(m)
-	if a.Stats().Sent == 1 {
-		t.Error("each node has kept the message for its own broker")
-	}
+	InVirtualTime(t, func(t *testing.T) {
+		c := NewCluster(t, broker.Options{})
+		nameServers := c.Options.NameServers
+		c.Options.NameServers = func() []string {
+			time.Sleep(20 * time.Millisecond) // the send arrives before the list of brokers
+			return nameServers()
+		}
+		shared := gateway.Endpoint{Listen: "127.0.0.1:0", Advertise: "one.example:1"}
+		a, b := Start(t, InCluster(c, "a", shared)), Start(t, InCluster(c, "b", shared))
+		m := NewMessage("T", "m")
+		a.DialGRPC("c").Send(m)
+		b.DialGRPC("c").Send(m)
+		if a.Stats().Sent == 1 {
+			t.Error("each node has kept the message for its own broker")
+		}
+	})
 }
 
 // A name server that has restarted lacks each broker until that registers again.
 func TestMessageGroupStaysWithABrokerThatANameServerMisses(t *testing.T) {
 	t.Parallel()
-	brokers := NewCluster(t, broker.Options{})
-	a, b := Start(t, InCluster(brokers, "a", AnyGRPCPort)), Start(t, InCluster(brokers, "b", AnyGRPCPort))
-	c := brokers.StartProxy().DialGRPC("c")
-	c.Send(NewMessage("T", "m", InGroup("b")))
-	gone := wire.UnregisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.Addr, ClusterName: "DefaultCluster"}
-	brokers.Namesrv.MustCall(wire.RequestUnregisterBroker, gone, "")
-	for began := time.Now(); time.Since(began) < cluster.ViewAgeMax*5/4; time.Sleep(50 * time.Millisecond) {
+	InVirtualTime(t, func(t *testing.T) {
+		brokers := NewCluster(t, broker.Options{})
+		a, b := Start(t, InCluster(brokers, "a", AnyGRPCPort)), Start(t, InCluster(brokers, "b", AnyGRPCPort))
+		c := brokers.StartProxy().DialGRPC("c")
 		c.Send(NewMessage("T", "m", InGroup("b")))
-	}
-	if moved := a.Stats().Sent; moved > 0 {
-		t.Errorf("%d messages of the group went to the other broker", moved)
-	}
+		gone := wire.UnregisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.Addr, ClusterName: "DefaultCluster"}
+		brokers.Namesrv.MustCall(wire.RequestUnregisterBroker, gone, "")
+		for began := time.Now(); time.Since(began) < cluster.ViewAgeMax*5/4; time.Sleep(50 * time.Millisecond) {
+			c.Send(NewMessage("T", "m", InGroup("b")))
+		}
+		if moved := a.Stats().Sent; moved > 0 {
+			t.Errorf("%d messages of the group went to the other broker", moved)
+		}
+	})
 }
 
 func TestMessageGroupFailsWhileItsBrokerIsUnknown(t *testing.T) {

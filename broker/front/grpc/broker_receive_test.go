@@ -124,21 +124,23 @@ func TestGRPCRejectsInvalidReceives(t *testing.T) {
 
 func TestGRPCEmptyPollEndsBeforeItsDeadline(t *testing.T) {
 	t.Parallel()
-	b := Start(t, WithGRPC())
-	b.AddTopic("T", "", 1)
-	c := b.DialGRPC("c")
-	settings := Subscribing("G", "T", "*")
-	settings.RequestTimeout = durationpb.New(2 * time.Minute)
-	c.Settings(settings)
-	r := ReceiveOf("T", "G")
-	r.LongPollingTimeout = nil
-	ctx, cancel := context.WithTimeout(c.Ctx, time.Minute)
-	defer cancel()
-	began := time.Now()
-	got, _, err := c.Poll(ctx, r)
-	if CheckStatus(t, err, got, pb.Code_MESSAGE_NOT_FOUND); time.Since(began) < 5*time.Second || time.Since(began) >= 20*time.Second {
-		t.Errorf("the poll took %v", time.Since(began))
-	}
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC())
+		b.AddTopic("T", "", 1)
+		c := b.DialGRPC("c")
+		settings := Subscribing("G", "T", "*")
+		settings.RequestTimeout = durationpb.New(2 * time.Minute)
+		c.Settings(settings)
+		r := ReceiveOf("T", "G")
+		r.LongPollingTimeout = nil
+		ctx, cancel := context.WithTimeout(c.Ctx, time.Minute)
+		defer cancel()
+		began := time.Now()
+		got, _, err := c.Poll(ctx, r)
+		if CheckStatus(t, err, got, pb.Code_MESSAGE_NOT_FOUND); time.Since(began) < 5*time.Second || time.Since(began) >= 20*time.Second {
+			t.Errorf("the poll took %v", time.Since(began))
+		}
+	})
 }
 
 func TestGRPCRetriesAndDeadLetters(t *testing.T) {

@@ -113,24 +113,26 @@ func TestFlowControlNamesItsCause(t *testing.T) {
 }
 
 func TestDispatchLagIsBoundedInTime(t *testing.T) {
-	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "peregrine.dispatchLagMaxMs=100"))
-	c := Dial(t, b.Addr, wire.EncodingBinary)
-	c.CreateTopic("T", 2)
-	c.MustSend(SendHeader("T", 0, ""), []byte("x"))
-	time.Sleep(200 * time.Millisecond) // an idle period is no lag
-	gate := NewGate(t)
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/1/*", Gate: gate})
-	for range 2 {
-		c.MustSend(SendHeader("T", 1, ""), []byte("x"))
-	}
-	send := func() wire.ResponseCode { return wire.ResponseCode(c.Send(SendHeader("T", 0, ""), []byte("x")).Code) }
-	testutil.Eventually(t, "a rejection", func() bool { return send() == wire.ResponseSystemBusy })
-	if b.Stats().FlowControl[wire.CauseDispatchLag] != 1 || b.Log.Count("peregrine.dispatchLagMaxMs") != 1 {
-		t.Errorf("rejections %v, log:\n%s", b.Stats().FlowControl, b.Log)
-	}
-	gate.Open()
-	testutil.Eventually(t, "an accepted send", func() bool { return send() == wire.ResponseSuccess })
+	InVirtualTime(t, func(t *testing.T) {
+		fsys := faultfs.New()
+		b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "peregrine.dispatchLagMaxMs=100"))
+		c := Dial(t, b.Addr, wire.EncodingBinary)
+		c.CreateTopic("T", 2)
+		c.MustSend(SendHeader("T", 0, ""), []byte("x"))
+		time.Sleep(200 * time.Millisecond) // an idle period is no lag
+		gate := NewGate(t)
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/1/*", Gate: gate})
+		for range 2 {
+			c.MustSend(SendHeader("T", 1, ""), []byte("x"))
+		}
+		send := func() wire.ResponseCode { return wire.ResponseCode(c.Send(SendHeader("T", 0, ""), []byte("x")).Code) }
+		testutil.Eventually(t, "a rejection", func() bool { return send() == wire.ResponseSystemBusy })
+		if b.Stats().FlowControl[wire.CauseDispatchLag] != 1 || b.Log.Count("peregrine.dispatchLagMaxMs") != 1 {
+			t.Errorf("rejections %v, log:\n%s", b.Stats().FlowControl, b.Log)
+		}
+		gate.Open()
+		testutil.Eventually(t, "an accepted send", func() bool { return send() == wire.ResponseSuccess })
+	})
 }
 
 func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 // A lock is released at once by an unlock or a closed connection, but not by silence.
 func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
-	Shapes(t, func(t *testing.T, settings ...string) {
+	VirtualShapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With(SmallFiles, "peregrine.releaseLocksOnClose=true"))
 		one, two := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 		one.CreateTopic("T", 8)
@@ -42,7 +42,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 		one.Close()
 		closed := time.Now()
 		testutil.Eventually(t, "the locks", func() bool { return lock(two, "two") == 8 })
-		if took := time.Since(closed); took > 10*time.Second {
+		if took := time.Since(closed); took > 100*time.Millisecond {
 			t.Errorf("two waited %v after the connection was closed", took)
 		}
 		three := Dial(t, b.Addr, wire.EncodingJSON)

@@ -30,7 +30,7 @@ func (b *Broker) As(user string) *Client { return DialAs(b.T, b.Addr, user, user
 func DialAs(t testing.TB, addr, user, password string) *Client {
 	t.Helper()
 	credentials := wire.Credentials{AccessKey: user, SecretKey: password}
-	conn, err := client.Security{Credentials: credentials}.Dial(context.Background(), addr, wire.EncodingJSON)
+	conn, err := client.Security{Credentials: credentials, Network: networkOf(t)}.Dial(context.Background(), addr, wire.EncodingJSON)
 	if err != nil {
 		t.Fatal(err)
 	}

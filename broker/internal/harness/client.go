@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"context"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -23,7 +24,7 @@ type Client struct {
 
 func Dial(t testing.TB, addr string, enc wire.Encoding) *Client {
 	t.Helper()
-	conn, err := client.Dial(addr, enc, 0)
+	conn, err := client.Security{Network: networkOf(t)}.Dial(context.Background(), addr, enc)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,9 +60,12 @@ type GRPCClient struct {
 // DialGRPC connects a client with an id to GRPCTarget.
 func (b *Broker) DialGRPC(id string, options ...rpc.DialOption) *GRPCClient {
 	b.T.Helper()
-	conn, err := rpc.NewClient("passthrough:///"+b.GRPCTarget,
-		append([]rpc.DialOption{rpc.WithTransportCredentials(insecure.NewCredentials()),
-			rpc.WithDefaultCallOptions(rpc.MaxCallRecvMsgSize(64 << 20))}, options...)...)
+	defaults := []rpc.DialOption{rpc.WithTransportCredentials(insecure.NewCredentials()),
+		rpc.WithDefaultCallOptions(rpc.MaxCallRecvMsgSize(64 << 20))}
+	if network := networkOf(b.T); network != nil {
+		defaults = append(defaults, rpc.WithContextDialer(network.Dial))
+	}
+	conn, err := rpc.NewClient("passthrough:///"+b.GRPCTarget, append(defaults, options...)...)
 	if err != nil {
 		b.T.Fatal(err)
 	}

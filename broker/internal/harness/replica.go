@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"peregrine/broker"
 	"peregrine/internal/catalog"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/node/controller/replicas"
@@ -75,7 +75,7 @@ func (b *Broker) CatchUp(id int64, master *Broker, masterID int64, epoch int32) 
 
 // replication opens the HA port for the next broker of the replica.
 func (c *Controller) replication(t testing.TB) broker.Replication {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := sysio.Listen(networkOf(t), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
