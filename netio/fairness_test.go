@@ -1,25 +1,28 @@
 package netio
 
 import (
+	"encoding/binary"
 	"io"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
+
+	"peregrine/internal/testutil"
 )
 
-// One connection streams 4 MiB frames while 99 others on the same loop ping ten times a second. The
-// latency bound detects starvation but tolerates a loaded machine.
+// One connection streams 4 MiB frames while 99 others on the same loop make small requests. Their
+// wait is counted in those frames, which a busy machine does not change.
 func TestBusyConnectionDoesNotStarveOthers(t *testing.T) {
+	var large atomic.Int64
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		if len(f) > 1<<20 {
-			f = f[:8]
+			large.Add(1)
 		}
-		c.Out = appendFrame(c.Out, f)
+		c.Out = appendFrame(c.Out, binary.BigEndian.AppendUint64(nil, uint64(large.Load())))
 	}}, nil)
 	var stop atomic.Bool
-	var busy, pingers sync.WaitGroup
+	var busy sync.WaitGroup
 	heavy := dial(t, s.addr)
 	busy.Go(func() {
 		big := appendFrame(nil, frameOf(1, 4<<20))
@@ -32,30 +35,27 @@ func TestBusyConnectionDoesNotStarveOthers(t *testing.T) {
 		_ = heavy.CloseWrite()
 	})
 	busy.Go(func() { _, _ = io.Copy(io.Discard, heavy) })
-	var mu sync.Mutex
-	var took []time.Duration
-	for k := range 99 {
-		pingers.Go(func() {
-			c := dial(t, s.addr)
-			tick := time.NewTicker(100 * time.Millisecond)
-			defer tick.Stop()
-			for range 10 {
-				<-tick.C
-				start := time.Now()
-				c.ping(k)
-				mu.Lock()
-				took = append(took, time.Since(start))
-				mu.Unlock()
-			}
-		})
+	defer busy.Wait()
+	defer stop.Store(true)
+
+	var others []*client
+	for range 99 {
+		others = append(others, dial(t, s.addr))
 	}
-	pingers.Wait()
-	stop.Store(true)
-	busy.Wait()
-	slices.Sort(took)
-	p99 := took[len(took)*99/100]
-	t.Logf("%d MiB/s from the busy connection, ping p50 %v, p99 %v", s.Stats().BytesIn>>20, took[len(took)/2], p99)
-	if p99 > 2*time.Second {
-		t.Errorf("ping p99 is %v while another connection is busy", p99)
+	var overtaken []int64
+	for range 10 {
+		before := large.Load()
+		testutil.Eventually(t, "the stream", func() bool { return large.Load() > before })
+		for _, c := range others {
+			c.send(appendFrame(nil, make([]byte, 8)))
+		}
+		sent := large.Load()
+		for _, c := range others {
+			overtaken = append(overtaken, int64(binary.BigEndian.Uint64(c.recv()))-sent)
+		}
+	}
+	slices.Sort(overtaken)
+	if p99 := overtaken[len(overtaken)*99/100]; p99 > 4 {
+		t.Errorf("small requests have waited for %d large frames", p99)
 	}
 }

@@ -294,14 +294,11 @@ func TestSecondProcessIsRefused(t *testing.T) {
 	if line, err := lines.ReadString('\n'); err != nil || line != "held\n" {
 		t.Fatalf("child: %q, %v", line, err)
 	}
-	began := time.Now()
+	// The child keeps the lock until this has returned, so an open that waited would never end.
 	_, err = open(sysio.OS{}, storetest.Settings(root), quietLogger(), nowMillis, nil)
 	var locked *LockedError
 	if !errors.As(err, &locked) || !errors.Is(err, ErrLocked) || locked.PID != child.Process.Pid || !strings.Contains(err.Error(), root) {
 		t.Errorf("second open: %v (holder %d)", err, child.Process.Pid)
-	}
-	if d := time.Since(began); d > time.Second {
-		t.Errorf("it took %v", d)
 	}
 	_, _ = in.Write([]byte("\n"))
 	if rest, _ := lines.ReadString(0); !strings.Contains(rest, "PASS") {
