@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
+	"peregrine/internal/tlsconfig/tlstest"
 )
 
 const prometheusDir = "../deploy/prometheus/"
@@ -66,7 +67,7 @@ func expressions(t *testing.T) (all []string) {
 		all = append(all, "count by ("+m[2]+") ("+m[1]+`) unless on (`+m[2]+") vector(0)") // drops series without the label
 	}
 	rules := readText(t, prometheusDir+"alerts.yml")
-	alerts := regexp.MustCompile(`expr: (.*) (?:>|==) \d+\n`).FindAllStringSubmatch(rules, -1)
+	alerts := regexp.MustCompile(`expr: (?:>\s+)?(.*) (?:>|<|==) [\d.* ]+\n`).FindAllStringSubmatch(rules, -1)
 	if len(all) < 30 || len(alerts) != strings.Count(rules, "- alert:") {
 		t.Fatalf("found %d queries and %d alerts", len(all), len(alerts))
 	}
@@ -77,7 +78,9 @@ func expressions(t *testing.T) (all []string) {
 }
 
 func TestDashboardAndAlertsAgainstPrometheus(t *testing.T) {
+	certificate := tlstest.NewAuthority(t).Issue("broker")
 	s := startServer(t, "peregrine.tier="+t.TempDir(),
+		"tls.test.mode.enable=false", "tls.server.certPath="+certificate.Cert, "tls.server.keyPath="+certificate.Key,
 		"flushDiskType=SYNC_FLUSH", "metricsExporterType=PROM", "metricsPromExporterPort=0", "metricsLabel=zone:\"é\\")
 	s.load()
 	s.grpcRoundTrip("mailer", "mailer", "emails")
