@@ -23,6 +23,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"peregrine/broker/tables/acl"
 )
 
 var (
@@ -39,8 +41,8 @@ var (
 const (
 	// childVariable is set in a process that runs the script on its standard input.
 	childVariable = "PEREGRINE_SIMULATION_CHILD"
-	// runTimeMax is real time. Most runs take a second or two. A cluster with access control and a
-	// tier derives a key at each of its starts, and can need a minute of CPU.
+	// runTimeMax is real time. Most runs take a second or two, so this leaves room for the race
+	// detector on a busy machine.
 	runTimeMax = 6 * time.Minute
 )
 
@@ -68,6 +70,7 @@ func TestChild(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	acl.SealIterations = 1
 	steps := parseScript(string(text))
 	seedRuntime(t, uint64(steps[0].number("seed")))
 	if !changedRuntime {

@@ -29,11 +29,14 @@ import (
 const (
 	keyBytes  = 32
 	saltBytes = 16
-	// iterations is that of PBKDF2 with SHA-256. It takes about 0.1 s, once per start.
-	iterations = 600_000
 	// passwordBlock is the step in which a sealed password shows its length.
 	passwordBlock = 32
 )
+
+// SealIterations is the cost of PBKDF2 with SHA-256, which takes about 0.1 s once per start. It is
+// part of the format of TierFile. Only the simulation lowers it, since one run has hundreds of
+// starts.
+var SealIterations = 600_000
 
 func newKey() []byte { return random(keyBytes) }
 
@@ -110,7 +113,7 @@ func (t *Table) warnOfRevokedSeal() {
 }
 
 func deriveKey(secret string, salt []byte) []byte {
-	key, _ := pbkdf2.Key(sha256.New, secret, salt, iterations, keyBytes) // the parameters are valid
+	key, _ := pbkdf2.Key(sha256.New, secret, salt, SealIterations, keyBytes) // the parameters are valid
 	return key
 }
 
