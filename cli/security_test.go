@@ -18,7 +18,7 @@ func TestSecurityInit(t *testing.T) {
 		{"--hosts a:100,a:101,b", "failed: two nodes would use"},
 		{"--hosts a;b", "failed: expected HOST"},
 		{"--hosts 127.0.0.1,127.0.0.1,::1", "n2/broker.conf"},
-		{"", "failed: not empty"},
+		{"", "failed: already has admin-password"},
 	} {
 		expectOutput(t, c[0], run("security init "+dir+" "+c[0]), c[1])
 	}
@@ -75,7 +75,8 @@ func TestSecurityRenew(t *testing.T) {
 func TestSecurityAdd(t *testing.T) {
 	dir := t.TempDir()
 	expectOutput(t, "an empty directory", run("security add --hosts a "+dir), "failed: reading the authority")
-	run("security init --hosts a " + dir)
+	writeFiles(t, map[string]string{dir + "/broker.conf": "# from the package"})
+	expectOutput(t, "beside another file", run("security init --hosts a "+dir), "n0/broker.conf")
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
@@ -83,7 +84,7 @@ func TestSecurityAdd(t *testing.T) {
 		}
 		return string(text)
 	}
-	lone := read("n0/broker.conf") + "fileReservedTime=720\nstorePathCommitLog=/log\n"
+	lone := read("n0/broker.conf") + "fileReservedTime=720\nstorePathCommitLog=/log\nnamesrvAddr=127.0.0.1:9876;apache:9876\n"
 	if err := os.WriteFile(dir+"/n0/broker.conf", []byte(lone), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +102,9 @@ func TestSecurityAdd(t *testing.T) {
 	}
 	for name, parts := range map[string][]string{
 		"admin.env":         {"a:9876;b:9876;c:9876"},
-		"n0/replica.conf":   {"storePathCommitLog=/log", "n0-a:9878;n1-b:9878;n2-c:9878"},
+		"n0/replica.conf":   {"storePathCommitLog=/log", "n0-a:9878;n1-b:9878;n2-c:9878", "=127.0.0.1:9876;b:9876;c:9876;apache:9876\n"},
+		"n1/broker.conf":    {"=a:9876;127.0.0.1:9876;c:9876;apache:9876\n"},
+		"n4/broker.conf":    {"=a:9876;b:9876;c:9876;apache:9876\n"},
 		"n2/broker.conf":    {"fileReservedTime=720", "controllerDLegerSelfId=n2", strings.TrimSpace(read("admin-password"))},
 		"n3/broker.conf":    {"brokerName=second", "listenPort=10921", "controllerAddr=a:9878;b:9878;c:9878", "n3/server.key"},
 		"n5/cluster-secret": {read("n0/cluster-secret")},

@@ -81,6 +81,7 @@ func (a *addition) run(hosts []string) error {
 	if err := a.place(hosts); err != nil {
 		return err
 	}
+	a.findSeparateNameServers()
 	if err := a.findCluster(); err != nil {
 		return err
 	}
@@ -181,6 +182,23 @@ func (a *addition) place(hosts []string) error {
 	return nil
 }
 
+// findSeparateNameServers keeps the new nodes visible to the clients that ask only those.
+func (a *addition) findSeparateNameServers() {
+	first := a.known[0]
+	own := first.node
+	_, own.host = own.listensOn()
+	onNodes := []string{own.addr(own.namesrv)}
+	for _, n := range a.known {
+		onNodes = append(onNodes, n.addr(n.namesrv))
+	}
+	for _, n := range a.nodes {
+		onNodes = append(onNodes, n.addr(n.namesrv))
+	}
+	c := config.Config{}
+	c.NamesrvAddr = first.settings["namesrvAddr"]
+	a.separateNameServers = slices.DeleteFunc(c.NameServers(), func(addr string) bool { return slices.Contains(onNodes, addr) })
+}
+
 // findCluster sets the name servers and controllers that the name joins, unless its own nodes are
 // to run them.
 func (a *addition) findCluster() error {
@@ -201,6 +219,7 @@ func (a *addition) findCluster() error {
 	}
 	if a.nameServers == nil {
 		a.nameServers = []string{first.settings["namesrvAddr"]}
+		a.separateNameServers = nil // that list has them
 	}
 	if len(a.controllers) == 0 && len(a.nodes) > 1 {
 		return fmt.Errorf("three replicas need controllers; grow %s first; see docs/growing.md", first.settings["brokerName"])

@@ -144,7 +144,7 @@ func (p *plan) writeRole(c *conf, n node) {
 func (p *plan) writeFurtherName(c *conf) {
 	c.section("The name servers and any controllers run on other nodes.")
 	c.set("peregrine.namesrvListen", config.Off)
-	c.set("namesrvAddr", strings.Join(p.nameServers, ";"))
+	c.set("namesrvAddr", strings.Join(slices.Concat(p.nameServers, p.separateNameServers), ";"))
 	if len(p.controllers) == 0 {
 		return
 	}
@@ -166,7 +166,7 @@ func (p *plan) writeCluster(c *conf, self node) {
 		nameServers = append(nameServers, n.addr(n.namesrv))
 	}
 	c.section("Each node is a name server, a controller and a replica. Two have every acknowledged message.")
-	c.set("namesrvAddr", strings.Join(nameServers, ";"))
+	c.set("namesrvAddr", strings.Join(slices.Concat(nameServers, p.separateNameServers), ";"))
 	c.set("enableControllerMode", true)
 	c.set("enableControllerInNamesrv", true)
 	c.set("controllerDLegerGroup", "cluster")

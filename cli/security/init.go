@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -28,6 +30,8 @@ type plan struct {
 
 	// These are set for a further broker name, whose nodes run neither.
 	nameServers, controllers []string
+	// separateNameServers are those of the first node that run on no node, such as Apache's.
+	separateNameServers []string
 }
 
 // Command returns the security command.
@@ -149,9 +153,13 @@ func (p *plan) shellPath(name string) string { return shellQuote(filepath.Join(p
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 // writeFiles never replaces a file, because a cluster may be running with the secrets in it.
+// The directory may have others, such as the broker.conf of the package.
 func writeFiles(dir string, files map[string]string) error {
-	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
-		return fmt.Errorf("%s is not empty; name a new directory", dir)
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		entry, _, _ := strings.Cut(name, "/")
+		if _, err := os.Lstat(filepath.Join(dir, entry)); err == nil {
+			return fmt.Errorf(`%s already has %s; name a new directory, or add nodes with "peregrine security add"`, dir, entry)
+		}
 	}
 	for name, content := range files {
 		path := filepath.Join(dir, name)
