@@ -39,6 +39,8 @@ type ReplicaSet struct {
 
 	Controllers   []ControllerInfo // nil unless one has responded
 	ControllerErr error            // if set, members has only those that a name server knows
+
+	leader Server // of the controllers, if one has responded
 }
 
 // Master returns the member that says that it is the master, or nil.
@@ -73,6 +75,36 @@ func (c *Client) ReplicaSets(ctx context.Context, askController bool) ([]*Replic
 		}
 		return set, nil
 	})
+}
+
+// Unelected returns, sorted, the broker names that have a living replica under the controllers of
+// sets, but for which those have never chosen a master. Such a name is either missing from the
+// name servers, or serves under the election of former controllers and so cannot fail over.
+// Apache's controller does not list its names. ControllerErr has the errors of the controllers.
+func (c *Client) Unelected(ctx context.Context, sets []*ReplicaSet) (names []string) {
+	asked := map[Server]bool{{}: true}
+	for _, set := range sets {
+		if asked[set.leader] {
+			continue
+		}
+		asked[set.leader] = true
+		var groups wire.BrokerReplicasInfo
+		response, err := c.Call(ctx, set.leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string(nil)))
+		if err != nil || wire.DecodeBody(response.Body, &groups) != nil {
+			continue
+		}
+		for name, g := range groups.ReplicasInfoTable {
+			isAlive := false
+			for _, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
+				isAlive = isAlive || r.Alive
+			}
+			if g.MasterEpoch == 0 && isAlive {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // controllersOf returns the controllers of the first member that responds, or "" if it has none.
@@ -113,6 +145,7 @@ func (c *Client) addControllerMembers(ctx context.Context, set *ReplicaSet) erro
 	if err != nil {
 		return err
 	}
+	set.leader = leader
 	response, err := c.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string{set.Name}))
 	if err != nil {
 		return err

@@ -35,6 +35,7 @@ func TestGrowChecksFirst(t *testing.T) {
 	k.run(strings.Replace(once, "n2", "n1", 1), "has the address")
 	for _, c := range [][3]string{
 		{"n0/replica.conf", "storePathRootDir=/elsewhere", "runs with " + nodes[0].store()},
+		{"n0/replica.conf", "brokerIP1=localhost", "is registered at " + nodes[0].addr()},
 		{"n1/broker.conf", "fileReservedTime=1", "has fileReservedTime=1"},
 		{"n1/broker.conf", "totalReplicas=2", "an empty one could win"},
 		{"n2/broker.conf", "syncFromLastFile=true", "cannot stand in"},
@@ -51,6 +52,7 @@ func TestGrowChecksFirst(t *testing.T) {
 	trial, _ := launch(t, nodes[1].dir, nil, "-c", "broker.conf", "enableControllerMode=false", "enableControllerInNamesrv=false",
 		"namesrvAddr=")
 	nodes[1].createTopic("Trial", 1)
+	k.run(once, "runs as a broker of its own")
 	stopCleanly(t, trial)
 	k.launch(nodes[1])
 	k.run(once, "has a log of its own")
@@ -80,4 +82,17 @@ func TestGrowWaitsUntilEachNameServerKnowsTheOtherNames(t *testing.T) {
 	}
 	launch(t, k.dir+"/n1", nil, "-c", "broker.conf", "namesrvAddr="+strings.Join(nameServers, ";"))
 	k.run(grow, "has three replicas in sync")
+}
+
+// The name servers do not list such a name, so only the controllers can tell.
+func TestHealthFindsANameThatAwaitsItsFirstElection(t *testing.T) {
+	t.Parallel()
+	k := startLockedDown(t, 3)
+	nodes := k.addNodes("broker-b", 3)
+	k.launch(nodes[0])
+	k.launch(nodes[1])
+	k.run("health --max-disk 100; test $? = 1", "have not elected a master of broker-b")
+	k.run("health --max-disk 100 --broker broker-a", "")
+	k.launch(nodes[2])
+	k.run("health --max-disk 100 --min-brokers 2", "")
 }

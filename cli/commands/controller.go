@@ -118,9 +118,14 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 		}
 	}
 	for _, name := range unelected {
-		a.note("%s has had no master yet; a first election waits for all replicas, and /readyz of each says what is missing", name)
+		a.note("%s", unelectedText(name))
 	}
 	return err
+}
+
+func unelectedText(name string) string {
+	return fmt.Sprintf("the controllers have not elected a master of %[1]s yet; start all its replicas, and if they have been "+
+		`restored, run "peregrine controller elect %[1]s ID"`, name)
 }
 
 func (a *app) elect(ctx context.Context, leader admin.Server, name string, id int64) error {

@@ -197,6 +197,10 @@ func (g *growth) prepareRestart(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if len(replicas) == 1 && replicas[0].Addr != lone.Addr {
+		return admin.Refusef("%s has the address %s, but %s is registered at %s; make them agree, with brokerIP1",
+			lone.path, lone.Addr, g.name, replicas[0].Addr)
+	}
 	for _, b := range replicas {
 		if b.Addr != lone.Addr {
 			return admin.Refusef("%s is not alone: %s is registered too; stop that one", lone.Addr, b)
@@ -212,9 +216,9 @@ func (g *growth) prepareRestart(ctx context.Context) (err error) {
 		return err
 	}
 	g.loneEnd = end
-	// Without that argument, sends would fail until a slave had copied the whole log.
-	return fmt.Errorf("restart %s now, with %s and the further argument minInSyncReplicas=1; sends fail until it is back",
-		lone.Addr, lone.path)
+	// Without that setting, sends would fail until a slave had copied the whole log.
+	return fmt.Errorf("restart %s now, with %s and minInSyncReplicas=1 as an argument or a last line; "+
+		"sends fail until it is back", lone.Addr, lone.path)
 }
 
 func (g *growth) checkStarted(node plannedNode) error {
@@ -234,7 +238,10 @@ func (g *growth) checkEmpty(ctx context.Context, node plannedNode) error {
 	} else if err != nil {
 		return err
 	}
-	if err := node.checkAgrees(node.Server, running, append([]string{"enableControllerMode"}, replicaKeys...)...); err != nil {
+	if running["enableControllerMode"] != "true" {
+		return admin.Refusef("%s runs as a broker of its own; stop it, and start it with %s and an empty store", node.Addr, node.path)
+	}
+	if err := node.checkAgrees(node.Server, running, replicaKeys...); err != nil {
 		return err
 	}
 	end, err := g.logEnd(ctx, node.Server)

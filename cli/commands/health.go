@@ -121,6 +121,7 @@ func (h *health) check(ctx context.Context) []finding {
 		return findings
 	}
 	findings = append(findings, checkControllers(sets)...)
+	findings = append(findings, h.checkElected(ctx, sets)...)
 	for _, set := range sets {
 		replicas, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
 		findings = append(findings, h.checkMaster(ctx, set))
@@ -194,7 +195,7 @@ func (h *health) checkNameServer(ctx context.Context, server admin.Server, sets 
 	known := len(admin.MastersOf(h.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))))
 	detail := "knows " + plural.Count(known, "broker")
 	if known < int(h.brokersMin) {
-		err = cmp.Or(err, fmt.Errorf("%s, expected %d", detail, h.brokersMin))
+		err = cmp.Or(err, fmt.Errorf("%s, expected %d; start the brokers, or see their logs", detail, h.brokersMin))
 	}
 	if sets != nil && known != len(sets) {
 		err = cmp.Or(err, fmt.Errorf("%s, but another name server knows %d", detail, len(sets)))
@@ -218,6 +219,18 @@ func checkControllers(sets []*admin.ReplicaSet) (findings []finding) {
 				findings = append(findings, finding{"controller", c.Addr, c.Error == "", cmp.Or(c.Error, c.State)})
 			}
 			seen[c.Addr] = true
+		}
+	}
+	return findings
+}
+
+// checkElected finds the names that the name servers do not know yet, as after a restore.
+func (h *health) checkElected(ctx context.Context, sets []*admin.ReplicaSet) (findings []finding) {
+	selectsAll := h.onlyBroker == "" && h.onlyCluster == ""
+	for _, name := range h.Unelected(ctx, sets) {
+		isSelected := slices.ContainsFunc(sets, func(set *admin.ReplicaSet) bool { return set.Name == name })
+		if selectsAll || isSelected {
+			findings = append(findings, finding{"election", name, false, unelectedText(name)})
 		}
 	}
 	return findings
@@ -269,7 +282,8 @@ func (h *health) checkCopies(ctx context.Context, set *admin.ReplicaSet) []findi
 	var err error
 	if least < int(h.copiesMin) {
 		err = fmt.Errorf("as the master, %s acknowledges what is on %s, so a failover can lose it; "+
-			"set allAckInSyncStateSet=true and minInSyncReplicas=%d", set.Members[slices.Index(copies, least)].Addr,
+			"it needs allAckInSyncStateSet=true and minInSyncReplicas=%d, so look for other values in its broker.conf",
+			set.Members[slices.Index(copies, least)].Addr,
 			plural.Count(least, "replica"), h.copiesMin)
 	}
 	return []finding{findingOf("copies", set.Name, "an acknowledged message is on at least "+plural.Count(least, "replica"), err)}
