@@ -134,9 +134,10 @@ func (c *Client) connect(b Server) (*client.Client, error) {
 	case c.options.Security.TLS != nil && (op == nil || op.Op != "dial"):
 		return nil, fmt.Errorf("TLS handshake with %s failed: %w; check --tls-ca, --tls-server-name and its tls.server.mode", b, err)
 	case b.controller:
-		return nil, fmt.Errorf("cannot connect to %s: %w; check that it is running and that this is its address", b, rootCause(err))
+		return nil, fmt.Errorf("cannot connect to %s: %w; check that it is running, or name another with --controller", b, rootCause(err))
 	case b.Name == "":
-		return nil, fmt.Errorf("cannot connect to %s: %w; start one with \"peregrine serve\", or set -n or NAMESRV_ADDR", b, rootCause(err))
+		return nil, fmt.Errorf("cannot connect to %s: %w; start one with \"peregrine serve\" or its service, "+
+			"or set -n or NAMESRV_ADDR", b, rootCause(err))
 	}
 	return nil, fmt.Errorf("cannot connect to %s: %w; if it is running, set its --advertise to an address that clients can reach",
 		b, rootCause(err))

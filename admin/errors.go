@@ -58,7 +58,7 @@ func (r *Rejection) Error() string {
 	case wire.ResponseMessageIllegal, wire.ResponseInvalidParameter, wire.ResponseSubscriptionParseFailed:
 		hint = "correct the input"
 	case wire.ResponseNoPermission:
-		hint = "check --access-key and the permissions of the user, the topic, the group and the broker"
+		hint = "check --access-key and the permissions of the user, the topic and the broker, and that the group is not paused"
 	case wire.ResponseTopicNotExist:
 		hint = `see "peregrine topic list"`
 	case wire.ResponseSubscriptionGroupNotExist:

@@ -42,7 +42,7 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 	}
 	i := slices.Index(BrokerNamesOf(all), name)
 	if i < 0 {
-		return master, nil, fmt.Errorf(`broker %s %w; start it, and see "peregrine cluster"`, name, ErrNotRegistered)
+		return master, nil, fmt.Errorf(`broker %s %w; start all its replicas, and see "peregrine cluster"`, name, ErrNotRegistered)
 	}
 	for _, b := range all {
 		switch {
@@ -186,7 +186,8 @@ func (c *Client) CheckNodesMayStop(ctx context.Context, name string) error {
 		id := settings["controllerDLegerSelfId"]
 		isMember := slices.ContainsFunc(set.Controllers, func(info ControllerInfo) bool { return info.ID == id })
 		if settings["enableControllerInNamesrv"] == "true" && (isMember || set.Controllers == nil) {
-			return Refusef("the node at %s also runs controller %s; move the controllers to other nodes first; see docs/controllers.md",
+			return Refusef("the node at %s also runs controller %s; move the controllers to other nodes first; "+
+				"see docs/controllers.md",
 				member.Addr, id)
 		}
 		nameServers = slices.DeleteFunc(nameServers, func(s Server) bool {

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,6 +24,18 @@ func (a *app) liteCommand() *cobra.Command {
 		a.command("describe TOPIC NAME", "Show the offsets and subscribers of a lite topic", a.describeLite))
 }
 
+func liteTypeHint(topic string) string {
+	return fmt.Sprintf(`lite topics need a parent of type LITE; see "peregrine topic describe %s" and docs/lite-topics.md`, topic)
+}
+
+// explainLiteType adds the missing step to Apache RocketMQ's remark, which our broker repeats.
+func explainLiteType(err error, topic string) error {
+	if strings.Contains(err.Error(), "type not match") {
+		return fmt.Errorf("%w; %s", err, liteTypeHint(topic))
+	}
+	return err
+}
+
 func (a *app) liteParent(ctx context.Context, args []string) error {
 	type row struct {
 		Broker string `json:"broker"`
@@ -35,7 +48,7 @@ func (a *app) liteParent(ctx context.Context, args []string) error {
 	brokers := admin.BrokersOf(route)
 	infos, err := a.LiteParentInfos(ctx, brokers, args[0])
 	if err != nil {
-		return err
+		return explainLiteType(err, args[0])
 	}
 	a.out.Table("BROKER", "LITE-TOPICS", "EXPIRATION", "GROUPS")
 	for i, info := range infos {
@@ -60,7 +73,7 @@ func (a *app) describeLite(ctx context.Context, args []string) error {
 	brokers := admin.BrokersOf(route)
 	infos, err := a.LiteTopicInfos(ctx, brokers, args[0], args[1])
 	if err != nil {
-		return err
+		return explainLiteType(err, args[0])
 	}
 	a.out.Table("BROKER", "MIN-OFFSET", "MAX-OFFSET", "LAST-MESSAGE", "SUBSCRIBERS")
 	for i, info := range infos {

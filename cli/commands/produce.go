@@ -94,16 +94,16 @@ func (a *app) produce(ctx context.Context, topic string, bodies []string, o *pro
 	}
 	a.out.SentTable()
 	numbered := o.hasCount && o.file == "" && len(bodies) > 0
-	err = a.eachBody(bodies, func(body []byte) error { return a.sendCopies(ctx, p, body, o.count, numbered) })
+	err = a.eachBody(bodies, func(body []byte) error { return a.sendCopies(ctx, p, body, o, numbered) })
 	if err != nil && p.Count() > 0 {
 		return fmt.Errorf("after %s: %w", plural.Count(p.Count(), "message"), err)
 	}
 	return err
 }
 
-// sendCopies sends a body count times. If numbered is set, it replaces counterMark.
-func (a *app) sendCopies(ctx context.Context, p *admin.Producer, body []byte, count int64, numbered bool) error {
-	for n := range count {
+// sendCopies sends a body o.count times. If numbered is set, it replaces counterMark.
+func (a *app) sendCopies(ctx context.Context, p *admin.Producer, body []byte, o *produceFlags, numbered bool) error {
+	for n := range o.count {
 		text := body
 		if numbered {
 			text = bytes.ReplaceAll(body, []byte(counterMark), strconv.AppendInt(nil, n+1, 10))
@@ -114,6 +114,9 @@ func (a *app) sendCopies(ctx context.Context, p *admin.Producer, body []byte, co
 		}
 		if result.CreatedTopic && !a.json {
 			a.note("created topic %s", result.Topic)
+			if o.LiteTopic != "" {
+				a.note("%s", liteTypeHint(result.Topic))
+			}
 		}
 		a.out.SentRow(result)
 	}

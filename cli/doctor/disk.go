@@ -84,7 +84,7 @@ func (d *doctor) checkStore() (fileBytes int64) {
 	switch {
 	case survey.LogBytes == 0 && d.report.File != "":
 		d.add(check, warn, root+" has no log; the broker would start empty",
-			"if there is data to migrate, set storePathRootDir or run as the user whose ~/store it is")
+			"none for a new broker; if it should have messages, set storePathRootDir or run as the user whose ~/store it is")
 	case survey.LogBytes == 0:
 		d.add(check, ok, root+" has no log yet; the broker creates it", "")
 	case d.running:

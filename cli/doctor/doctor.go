@@ -136,7 +136,7 @@ func (d *doctor) checkConfig(args []string) {
 	keys := config.Keys()
 	for _, problem := range problems {
 		if invalid, isSetting := errors.AsType[*config.Error](problem); isSetting {
-			d.add(check, fail, problem.Error(), "change the setting; if you depend on its feature, stay with Apache RocketMQ")
+			d.add(check, fail, problem.Error(), "change the setting; docs/reference/configuration.md lists the keys and their values")
 			if i := slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == invalid.Key }); i >= 0 {
 				args = append(args, invalid.Key+"="+keys[i].Default)
 			}

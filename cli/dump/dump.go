@@ -97,6 +97,9 @@ func (o *options) run(stdout, stderr io.Writer) error {
 	}
 	defer unmount()
 	d, err := o.open(where)
+	if errors.Is(err, os.ErrNotExist) {
+		err = fmt.Errorf("%w; name a broker's store with --store, or its broker.conf with -c", err)
+	}
 	if err != nil {
 		return exit.With(exit.Store, fmt.Errorf("dump: %w", err))
 	}

@@ -144,7 +144,7 @@ func TestDumpExitCodes(t *testing.T) {
 		{"--store " + root + " config --topic Nope", exit.Failed, "nothing matches --topic Nope"},
 		{"--store " + root + " config --topic FixEmpty", exit.OK, "FixEmpty"},
 		{"--store " + empty, exit.Store, "not a store directory"},
-		{"--store " + filepath.Join(empty, "none"), exit.Store, "no such file"},
+		{"--store " + filepath.Join(empty, "none"), exit.Store, "no such file or directory; name a broker's store"},
 		{"--store " + root + " tail", exit.Usage, `"tail": expected commitlog`},
 		{"--store " + root + " commitlog index", exit.Usage, "one at a time"},
 		{"--store " + root + " --what", exit.Usage, "unknown flag: --what"},

@@ -122,7 +122,11 @@ func (r *Report) Sort() {
 
 // Summary is the sentence for a report without findings.
 func (r Report) Summary() string {
-	text := fmt.Sprintf("No problem found: group %s has %s and a lag of %d", r.Group, plural.Count(r.Members, "member"), r.Lag)
+	verdict := "No problem found"
+	if r.Settling && r.Lag > 0 {
+		verdict = "Too early to tell"
+	}
+	text := fmt.Sprintf("%s: group %s has %s and a lag of %d", verdict, r.Group, plural.Count(r.Members, "member"), r.Lag)
 	window := Duration(time.Duration(r.WindowSeconds) * time.Second)
 	switch {
 	case r.Settling:

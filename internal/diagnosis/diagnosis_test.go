@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 )
@@ -24,6 +25,17 @@ func TestDuration(t *testing.T) {
 	for seconds, want := range map[time.Duration]string{0: "1s", 50: "50s", 600: "10m", 200: "3m20s", 36_010: "10h", 7500: "2h5m"} {
 		if got := Duration(seconds * time.Second); got != want {
 			t.Errorf("%s, want %s", got, want)
+		}
+	}
+}
+
+func TestSummaryOfANewMasterLeavesALagOpen(t *testing.T) {
+	for want, r := range map[string]Report{
+		"Too early to tell": {Settling: true, Lag: 37},
+		"No problem found":  {Lag: 37},
+	} {
+		if got := r.Summary(); !strings.HasPrefix(got, want) {
+			t.Errorf("%+v: %s", r, got)
 		}
 	}
 }
