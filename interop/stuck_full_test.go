@@ -49,8 +49,9 @@ var stuckScenes = []stuckScene{
 		text: `member \S+@go-hangs.* queue 0, offset 0\)`},
 	{group: "sdk-hangs", members: "sdk:* sdk:*", steps: []string{sendHang, sendWell}, cause: diagnosis.HangingMessage,
 		text: `member \S+@.* queue 0, offset 0\)`},
+	// After a minute its invisible time ends, and the message hangs again in the retry topic.
 	{group: "pop-hangs", members: "pop:*", steps: []string{sendHang, sendWell}, cause: diagnosis.HangingMessage,
-		text: `queue 0, offset 0\)`},
+		text: `\(topic (pop-hangs .* queue 0, offset 0\)|%RETRY%pop-hangs_pop-hangs )`},
 	{group: "fifo", members: "orderly:*", steps: []string{sendFail}, cause: diagnosis.BlockedFIFO,
 		text: "19 messages behind.*--queue 0 --to 1"},
 	{group: "go-fifo", members: "orderly:*", steps: []string{sendFail}, cause: diagnosis.BlockedFIFO, text: "member .*--queue 0 --to 1"},
