@@ -40,18 +40,22 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 # test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build run cluster release cross test ci test-full integration race simulation-binary simulate simulate-fixed simulate-repeats \
+.PHONY: build quick-build run cluster release cross test ci test-full integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
 build:
 	$(GO) build -pgo=auto -o bin/peregrine .
 
+# Without the profile, the first build takes a fraction of the time, and shares its packages with the tests.
+quick-build:
+	$(GO) build -o bin/peregrine .
+
 # Unless the store is named, a ~/store that Apache RocketMQ has left would stop the first start.
-run: build
+run: quick-build
 	./bin/peregrine serve $(if $(PEREGRINE_STORE)$(PEREGRINE_CONFIG),,--store peregrine-data)
 
 # Three nodes with automatic failover on loopback; see docs/replication.md.
-cluster: build
+cluster: quick-build
 	sh deploy/cluster/run.sh bin/peregrine peregrine-cluster
 
 # Writes to dist/ a static binary and an archive with the launchers for each platform, a deb and an rpm for Linux, and checksums.
@@ -91,8 +95,7 @@ test-full: build cross
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
 INTEGRATION_FILES = $(shell grep -rlE --include='*_test.go' '^//go:build .*integration' .)
-integration:
-	$(GO) build -o bin/peregrine .
+integration: quick-build
 	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
@@ -139,11 +142,15 @@ failover: build
 	$(WITH_BINARY) $(GO) test -tags integration,full ./interop -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
 	  -failover.count=$(FAILOVERS) -failover.seed=$(FAILOVER_SEED)
 
-# go test fuzzes one target at a time.
+# Go fuzzes one target at a time. Each package is linked only once, since that takes longer than a short run.
 fuzz:
-	@grep -ro --include='*_test.go' '^func Fuzz\w*' . | while read -r file target; do \
-	  echo "fuzz $${file%/*} $$target"; \
-	  out=$$($(GO) test $${file%/*} -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) 2>&1) || { echo "$$out"; exit 1; }; \
+	@set -e; for dir in $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Fuzz' .))); do \
+	  $(GO) test -c -vet=off -fuzz Fuzz -o bin/fuzz.test $$dir; \
+	  for target in $$(grep -ho '^func Fuzz\w*' $$dir*_test.go | cut -c6-); do \
+	    echo "fuzz $$dir $$target"; \
+	    out=$$(cd $$dir && $(CURDIR)/bin/fuzz.test -test.run '^$$' -test.fuzz "^$$target\$$" -test.fuzztime $(FUZZTIME) \
+	      -test.fuzzcachedir "$$($(GO) env GOCACHE)/fuzz/peregrine/$$dir" 2>&1) || { echo "$$out"; exit 1; }; \
+	  done; \
 	done
 
 lint:
