@@ -54,7 +54,7 @@ quick-build:
 run: quick-build
 	./bin/peregrine serve $(if $(PEREGRINE_STORE)$(PEREGRINE_CONFIG),,--store peregrine-data)
 
-# Three nodes with automatic failover on loopback; see docs/replication.md.
+# Three nodes with automatic failover on loopback; see docs/operate/three-nodes.md.
 cluster: quick-build
 	sh deploy/cluster/run.sh bin/peregrine peregrine-cluster
 
@@ -175,14 +175,14 @@ generate:
 	UPDATE_GOLDEN=1 $(GO) test -count=1 ./cli/... ./internal/config ./node
 	cd examples/go && $(GO) mod tidy
 
-# Runs the client scenarios against both brokers and rewrites the matrix in docs/compatibility.md.
+# Runs the client scenarios against both brokers and rewrites the matrix in docs/reference/compatibility.md.
 MATRIX := -tags integration,full -count=1 -timeout 40m ./interop \
   -run '^Test(JavaClient...|(Go|Node|Python)Client|SQL92Consumers|Transactions|BrokerRestart|NewGroupsOnATrimmedTopic)$$'
 interop-matrix: build
 	INTEROP_MATRIX=write $(WITH_BINARY) $(GOTEST) $(MATRIX)
 	INTEROP_MATRIX=write INTEROP_TARGET=apache $(GOTEST) $(MATRIX)
 
-# make bench NAME=... [ARGS=...]; docs/performance.md lists the names.
+# make bench NAME=... [ARGS=...]; docs/internals/benchmarks.md lists the names.
 bench: build
 ifeq ($(NAME),micro)
 	$(GO) test ./... -run '^$$' -bench . -benchmem -cpu 1 $(ARGS)
@@ -193,7 +193,7 @@ else ifneq ($(filter Measure%,$(NAME)),)
 else ifeq ($(NAME),compare)
 	$(GO) run ./interop/compare $(ARGS)
 else
-	$(error unknown benchmark "$(NAME)"; docs/performance.md lists the names)
+	$(error unknown benchmark "$(NAME)"; docs/internals/benchmarks.md lists the names)
 endif
 
 # Records default.pgo. Run it on an idle machine after changing or moving hot code.

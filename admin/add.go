@@ -37,7 +37,7 @@ func (c *Client) CheckMayJoin(ctx context.Context, added, old Server) error {
 	}
 	for _, user := range users[1] {
 		if !slices.ContainsFunc(users[0], func(u wire.UserInfo) bool { return u.Username == user.Username }) {
-			return fmt.Errorf("%s lacks user %s of %s; see docs/catalog.md", added.Name, user.Username, old.Name)
+			return fmt.Errorf("%s lacks user %s of %s; see docs/reference/catalog.md", added.Name, user.Username, old.Name)
 		}
 	}
 	return nil

@@ -54,7 +54,8 @@ func OriginOf(letter *Record) string {
 	return cmp.Or(letter.Property(message.PropertyRetryTopic), letter.Property(message.PropertyDLQOriginTopic))
 }
 
-// LetterOutcome is what has been done with a dead letter. docs/cli.md lists the outcomes.
+// LetterOutcome is what has been done with a dead letter. docs/reference/consumer-groups.md lists
+// the outcomes.
 type LetterOutcome struct {
 	Broker  string              `json:"broker"`
 	ID      string              `json:"id"`

@@ -30,7 +30,7 @@ type MessagePlace struct {
 	ID            string // the producer's, which its retries and dead letters keep
 }
 
-// Event is a line in the history of a message. docs/cli.md lists the kinds.
+// Event is a line in the history of a message. docs/reference/cli.md lists the kinds.
 type Event struct {
 	Group  string `json:"group"`
 	Kind   string `json:"event"`

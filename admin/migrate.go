@@ -174,7 +174,7 @@ func (m *Migration) readReplica(ctx context.Context, s ReplicaStatus) (r *migran
 		return nil, err
 	}
 	if r.isOn("enableDLegerCommitLog") && !r.hasController() {
-		return nil, fmt.Errorf("%s is a DLedger group, which takes no slave; replace it as in docs/migration.md", m.name)
+		return nil, fmt.Errorf("%s is a DLedger group, which takes no slave; replace it as in docs/migrate/dledger.md", m.name)
 	}
 	if s.End < 0 { // its role is unknown
 		return nil, errors.New(s.Error)

@@ -29,7 +29,7 @@ type MigrationCheck struct {
 	Detail  string `json:"detail"`
 }
 
-const inPlace = "switch on the master's own store, as in docs/operations.md"
+const inPlace = "switch on the master's own store, as in docs/migrate/replace-a-broker.md"
 
 // Check examines the master and, if there is one yet, its successor. It changes nothing. A switch
 // that has begun or ended has one finding, which says so.
@@ -109,7 +109,7 @@ func (l *checklist) checkApacheFeatures() {
 	}
 	for _, key := range []string{"timerRocksDBEnable", "transRocksDBEnable", "popConsumerKVServiceEnable"} {
 		if l.master.isOn(key) {
-			l.add("features", CheckFailed, "%s keeps pending messages where no slave gets them; see docs/migration.md", key)
+			l.add("features", CheckFailed, "%s keeps pending messages where no slave gets them; see docs/migrate/rocksdb.md", key)
 		}
 	}
 	if l.master.settings["messageStorePlugIn"] != "" {

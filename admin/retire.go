@@ -187,7 +187,7 @@ func (c *Client) CheckNodesMayStop(ctx context.Context, name string) error {
 		isMember := slices.ContainsFunc(set.Controllers, func(info ControllerInfo) bool { return info.ID == id })
 		if settings["enableControllerInNamesrv"] == "true" && (isMember || set.Controllers == nil) {
 			return Refusef("the node at %s also runs controller %s; move the controllers to other nodes first; "+
-				"see docs/controllers.md",
+				"see docs/operate/controllers.md",
 				member.Addr, id)
 		}
 		nameServers = slices.DeleteFunc(nameServers, func(s Server) bool {

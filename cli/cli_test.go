@@ -69,7 +69,7 @@ func TestReferenceListsEveryRequestCode(t *testing.T) {
 	printCodes(&table, "| %d | `%s` | %s | `%s` |\n")
 	testutil.Golden(t, "../docs/reference/request-codes.md", "# Request codes\n\n"+
 		"Generated from `wire/supported.go` by `make generate`. Any other code gets `REQUEST_CODE_NOT_SUPPORTED`.\n"+
-		"[Security](../security.md#what-a-request-needs) explains the last column.\n\n"+
+		"[Security](security.md#what-a-request-needs) explains the last column.\n\n"+
 		"| code | name | served by | needs |\n| --- | --- | --- | --- |\n"+table.String())
 }
 

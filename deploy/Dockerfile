@@ -1,4 +1,4 @@
-# An image that stands in for apache/rocketmq; see docs/containers.md. Build from the root of the repository:
+# An image that stands in for apache/rocketmq; see docs/reference/image.md. Build from the root of the repository:
 #   docker build -f deploy/Dockerfile -t peregrine .
 
 # Debian or Ubuntu, because start scripts expect bash and the GNU tools.

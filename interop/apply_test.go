@@ -79,9 +79,7 @@ func TestApplyTheDocumentedFileToALockedDownNode(t *testing.T) {
 	write("none.yaml", "topics: {}\ngroups: {}\nusers: {admin: {super: true}}\nquotas: {}")
 	k.run("apply -f none.yaml --prune --yes", "made 3 changes")
 
-	page, err := os.ReadFile("../docs/apply.md")
-	must(t, err)
-	example := strings.TrimPrefix(strings.Split(string(page), "```")[1], "yaml")
+	example := findBlock(t, "operate/definitions.md", "topics:").text
 	write("cluster.yaml", example)
 	k.run("apply -f cluster.yaml; test $? = 1", "nothing was changed")
 	write("billing-password", "a-password-of-billing\n")

@@ -16,7 +16,7 @@ import (
 	"peregrine/wire"
 )
 
-// runbook follows docs/growing.md under steady traffic.
+// runbook follows docs/operate/grow.md under steady traffic.
 type runbook struct {
 	*lockedDown
 	clients *steady

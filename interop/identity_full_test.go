@@ -169,7 +169,8 @@ func electAsNode(g *group, r *replica) {
 	})
 }
 
-// The cluster begins without an identity, and goes through all the rounds of docs/security.md.
+// The cluster begins without an identity, and goes through all the rounds of
+// docs/reference/security.md.
 func TestClusterSecretRotates(t *testing.T) {
 	t.Parallel()
 	const secret, previous = "peregrine.clusterSecret", "peregrine.previousClusterSecret"

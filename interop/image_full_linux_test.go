@@ -81,6 +81,8 @@ func TestImage(t *testing.T) {
 	subtest("quick-start", testQuickStart)
 	subtest("encrypted-keys", testEncryptedKeys)
 	subtest("commands", testImageCommands)
+	subtest("page-container", testPageContainer)
+	subtest("page-replace-the-image", testPageReplaceTheImage)
 	subtest("deb", testDebianPackage)
 }
 

@@ -84,7 +84,7 @@ var outcomes = struct {
 }{passed: map[string]bool{}}
 
 const (
-	matrixFile  = "../docs/compatibility.md"
+	matrixFile  = "../docs/reference/compatibility.md"
 	matrixBegin = "<!-- matrix of clients: written by make interop-matrix -->\n"
 	matrixEnd   = "<!-- end of the matrix -->\n"
 )

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// This follows docs/controllers.md. The first three nodes keep their controllerDLegerPeers.
+// This follows docs/operate/controllers.md. The first three nodes keep their controllerDLegerPeers.
 func TestControllersGrowAndShrinkWithoutAFailedSend(t *testing.T) {
 	k := startLockedDown(t, 3)
 	s := k.startClientsOfMembers()

@@ -99,7 +99,7 @@ func TestMetricNamesAndLabelsMatchApache(t *testing.T) {
 	defer apache.Stop(syscall.SIGKILL)
 	theirs := exportedSeries(t, apache, port)
 
-	// See "Metrics" in docs/compatibility.md.
+	// See "Metrics" in docs/reference/differences.md.
 	differing := map[string]string{"rocketmq_messages_out_total": "is_retry", "rocketmq_throughput_out_total": "is_retry",
 		"rocketmq_send_to_dlq_messages_total": "is_retry", "rocketmq_timer_enqueue_total": "topic", "rocketmq_timer_dequeue_total": "topic"}
 	for _, name := range slices.Sorted(maps.Keys(ours)) {

@@ -21,7 +21,7 @@ const (
 	innerUser   = `{"accessKey":"inner","secretKey":"inner-secret"}`
 )
 
-// liveMigration executes docs/live-migration.md.
+// liveMigration executes docs/migrate/live-cluster.md.
 type liveMigration struct {
 	*securedCLI
 	theirs, ours *replica

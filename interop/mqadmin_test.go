@@ -364,7 +364,8 @@ func diffStatus(ours, theirs string) (found problems) {
 			found.addf("%s is %q, want %q", name, got, want)
 		}
 	}
-	// Apache 4.9 prints brokerVersion. docs/compatibility.md lists the lines that are our own.
+	// Apache 4.9 prints brokerVersion. docs/reference/differences.md lists the lines that are our
+	// own.
 	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks"}
 	for name := range o {
 		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && !slices.Contains(extra, name) {

@@ -12,13 +12,7 @@ import (
 func TestReadmeCommandsWork(t *testing.T) {
 	t.Parallel()
 	peregrineOnly(t)
-	readme, err := os.ReadFile("../README.md")
-	must(t, err)
-	_, rest, found := strings.Cut(string(readme), "```sh\n")
-	script, _, closed := strings.Cut(rest, "```")
-	if !found || !closed {
-		t.Fatal("README.md has no shell example")
-	}
+	script := readPage(t, "../README.md")[0].text
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "bin"), 0o755))
 	must(t, os.Symlink(peregrineBinary(t), filepath.Join(dir, "bin", "peregrine")))

@@ -13,7 +13,7 @@ import (
 	"peregrine/wire"
 )
 
-// regions executes docs/regions.md. East serves first.
+// regions executes docs/operate/second-region.md. East serves first.
 type regions struct {
 	*securedCLI
 	east, west *group

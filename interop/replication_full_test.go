@@ -160,7 +160,7 @@ func switchOver(tr *traffic, to *replica, step func()) {
 	tr.awaitRoll()
 }
 
-// These are the steps of "Migrating from Apache RocketMQ" in docs/replication.md.
+// These are the steps of "Live migration by hand" in docs/reference/takeover.md.
 func testMigrationWithoutAController(t *testing.T) {
 	ns := startNameServer(t)
 	expect := mqadminExpect(t, ns)

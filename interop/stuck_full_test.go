@@ -319,7 +319,7 @@ func TestFailoverGivesNoFalseAlarmAndOneLag(t *testing.T) {
 // checkAutoscalerQuery has promtool evaluate the documented query over a failover, with the series
 // of the old and the new master. Two scrapes between them find neither.
 func checkAutoscalerQuery(t *testing.T, before, after map[string]int) {
-	page, err := os.ReadFile(filepath.Join(bed.tools.Root, "..", "docs", "stuck-groups.md"))
+	page, err := os.ReadFile(filepath.Join(bed.tools.Root, "..", "docs", "reference", "consumer-groups.md"))
 	must(t, err)
 	query := regexp.MustCompile(`query: (.*)`).FindSubmatch(page)[1]
 	text := "tests:\n- interval: 15s\n  input_series:\n"

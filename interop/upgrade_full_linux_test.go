@@ -50,32 +50,29 @@ func upgradeWithDirectRoutes(t *testing.T) {
 	s.finish()
 }
 
-// followRunbook executes the commands under "Rolling upgrade" for a node, and acts as its systemd.
+// followRunbook executes the steps of docs/operate/upgrade.md for a node, and acts as its apt and
+// its systemd.
 func followRunbook(t *testing.T, r *replica) {
-	page, err := os.ReadFile(filepath.Join(bed.tools.Root, "..", "docs", "replication.md"))
-	must(t, err)
-	_, section, _ := strings.Cut(string(page), "\n## Rolling upgrade\n")
-	_, commands, _ := strings.Cut(section, "\n\n    ")
-	commands, _, _ = strings.Cut(commands, "\n\n")
-
-	download := t.TempDir()
-	must(t, os.Symlink(r.binary, filepath.Join(download, "peregrine")))
-	r.binary = filepath.Join(t.TempDir(), "peregrine")
-	local := strings.NewReplacer("10.0.0.1:10911", r.addr(), "127.0.0.1:10920", r.conf["peregrine.http"],
-		"/usr/local/bin/peregrine", r.binary)
+	var commands string
+	for _, step := range []string{"cluster drain", "systemctl restart", "readyz"} {
+		commands += findBlock(t, "operate/upgrade.md", step).text
+	}
+	bin := t.TempDir()
+	must(t, os.Symlink(r.binary, filepath.Join(bin, "peregrine")))
+	local := strings.NewReplacer("mq1:10911", r.addr(), "127.0.0.1:10920", r.conf["peregrine.http"])
 	before := r.process
 	for line := range strings.Lines(commands) {
-		line, _, _ = strings.Cut(line, "#")
 		line = strings.TrimSpace(line)
 		began := time.Now()
-		switch line {
-		case "systemctl stop peregrine":
+		switch {
+		case strings.HasPrefix(line, "#"), strings.HasPrefix(line, "apt install"):
+			continue
+		case line == "systemctl restart peregrine":
 			r.stop()
-		case "systemctl start peregrine":
 			r.start()
 		default:
-			cmd := command(download, "sh", "-c", local.Replace(line))
-			cmd.Env = append(cmd.Env, "PATH="+download+":"+os.Getenv("PATH"))
+			cmd := command(bin, "sh", "-c", local.Replace(line))
+			cmd.Env = append(cmd.Env, "PATH="+bin+":"+os.Getenv("PATH"))
 			must(t, runCommand(cmd))
 		}
 		t.Logf("%v, %v: %s", r, time.Since(began).Round(time.Millisecond), line)

@@ -61,7 +61,7 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	n.printBootLines(stdout)
 }
 
-// lossWindow describes what a power cut can lose. See docs/storage.md.
+// lossWindow describes what a power cut can lose. See docs/reference/durability.md.
 func (n *Node) lossWindow() string {
 	if n.cfg.SyncFlushed() {
 		return "SYNC_FLUSH: acknowledged messages survive kill -9 and power cuts"

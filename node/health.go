@@ -53,7 +53,7 @@ func roleCode(err error) string {
 	return "not_replicating"
 }
 
-// reasonCode maps a broker error to the readiness code documented in docs/operations.md.
+// reasonCode maps a broker error to the readiness code documented in docs/reference/monitoring.md.
 func reasonCode(err error) string {
 	switch {
 	case errors.Is(err, store.ErrSyncFailed), errors.Is(err, flush.ErrFlushFailed):

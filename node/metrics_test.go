@@ -64,7 +64,7 @@ func TestReferenceListsEveryMetric(t *testing.T) {
 	testutil.Golden(t, "../docs/reference/metrics.md",
 		"# Metrics\n\nGenerated from the code by `make generate`. They are served at `/metrics` on the HTTP port.\n"+
 			"Those that start with `rocketmq_` have the names and labels of Apache RocketMQ 5; see the\n"+
-			"[differences](../compatibility.md#metrics).\n\n"+table)
+			"[differences](differences.md#metrics).\n\n"+table)
 }
 
 // A metric name is hard to change once dashboards use it, so it takes the field's standard term.

@@ -1,8 +1,8 @@
 // Package store keeps messages on disk, in the file formats of Apache RocketMQ 5.5.0
 // (DefaultMessageStore). It assembles the sub-packages and adds what spans them: opening and
 // closing, disk monitoring, retention and topic deletion. Package flush decides when to sync, and
-// package dispatch fills the queues and the index. docs/storage.md describes formats, durability
-// and recovery.
+// package dispatch fills the queues and the index. docs/internals/storage-formats.md describes
+// formats, durability and recovery.
 //
 // # Packages
 //

@@ -12,7 +12,7 @@ import (
 // Who still needs a record
 //
 // Every service that refers to the log declares that here, in one of two ways. "Who still needs a
-// record" in docs/storage.md has the rule and lists the services.
+// record" in docs/internals/retention.md has the rule and lists the services.
 //
 //   - RetainFrom is for records from which a restart would rebuild what the service has not saved.
 //     That ends within seconds, so even a full disk waits for it.

@@ -16,8 +16,8 @@ import (
 // definitionsBytesMax bounds the file of apply. That is enough for about 100,000 topics.
 const definitionsBytesMax = 8 << 20
 
-// definitions is the file that apply reads and cluster export writes; see docs/apply.md. A nil map
-// is a section that the file lacks.
+// definitions is the file that apply reads and cluster export writes; see
+// docs/reference/definitions.md. A nil map is a section that the file lacks.
 //
 // A default is always the zero value, and every other value has one spelling. So two definitions
 // mean the same exactly if they are printed the same.
@@ -86,7 +86,7 @@ func explainYAML(err error) error {
 	} else if line, _, ok := strings.Cut(text, " cannot unmarshal "); ok {
 		text = line + " this kind of value does not belong here"
 	}
-	return fmt.Errorf("%s; see docs/apply.md", text)
+	return fmt.Errorf("%s; see docs/reference/definitions.md", text)
 }
 
 func normalizeSection[D any](top *yaml.Node, section string, entries map[string]D, normalize func(*D, string) error) error {

@@ -1,7 +1,7 @@
 // Package commands implements the commands that talk to a running cluster, such as produce,
 // consume, topic and health, our mqadmin, and the contexts that say how to reach a cluster.
-// docs/cli.md describes them. They parse flags, ask for confirmation and print; package admin is
-// their client.
+// docs/reference/cli.md describes them. They parse flags, ask for confirmation and print; package
+// admin is their client.
 //
 // A command validates its arguments and connects to every broker that it will change before it
 // changes the first.

@@ -18,7 +18,8 @@ import (
 	"peregrine/wire"
 )
 
-// This file holds the format of "topic export" and "topic import". docs/cli.md describes it.
+// This file holds the format of "topic export" and "topic import". docs/reference/cli.md describes
+// it.
 
 const (
 	exportVersion = 1

@@ -95,7 +95,7 @@ func readPlannedNode(path string) (plannedNode, error) {
 func (n plannedNode) checkBeside(earlier []plannedNode) error {
 	switch c := n.config; {
 	case !c.EnableControllerMode:
-		return admin.Refusef("it lacks enableControllerMode=true; see docs/growing.md")
+		return admin.Refusef("it lacks enableControllerMode=true; see docs/operate/grow-plain.md")
 	case c.BrokerIP1 == "" && c.Advertise == "":
 		return admin.Refusef("it does not say where the node is; set brokerIP1")
 	case c.AsyncLearner || c.SyncFromLastFile:

@@ -25,7 +25,7 @@ func (a *app) liteCommand() *cobra.Command {
 }
 
 func liteTypeHint(topic string) string {
-	return fmt.Sprintf(`lite topics need a parent of type LITE; see "peregrine topic describe %s" and docs/lite-topics.md`, topic)
+	return fmt.Sprintf(`lite topics need a parent of type LITE; see "peregrine topic describe %s" and docs/use/lite-topics.md`, topic)
 }
 
 // explainLiteType adds the missing step to Apache RocketMQ's remark, which our broker repeats.

@@ -78,7 +78,7 @@ func (d *doctor) checkStore() (fileBytes int64) {
 	}
 	if survey.Takeover != "" {
 		d.add("takeover", warn, "the next start takes over "+survey.Takeover,
-			"read docs/migration.md first: Apache RocketMQ cannot simply open the directory afterwards")
+			"read docs/reference/takeover.md first: Apache RocketMQ cannot simply open the directory afterwards")
 	}
 	contents := fmt.Sprintf("%s has %s of log files and %s", root, bytesText(survey.LogBytes), plural.Count(survey.Queues, "queue"))
 	switch {

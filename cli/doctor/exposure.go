@@ -6,7 +6,7 @@ import (
 	"peregrine/internal/config"
 )
 
-// opening is a way in which a configuration can fall short of docs/security.md.
+// opening is a way in which a configuration can fall short of docs/reference/security.md.
 type opening struct {
 	isOpen      bool
 	detail, fix string

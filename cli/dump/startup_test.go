@@ -20,7 +20,8 @@ import (
 )
 
 // unusableDirectories returns ways to make root unusable, keyed by the rows of "The broker refuses
-// the directory" in docs/operations.md. Each returns extra arguments for the broker and dump.
+// the directory" in docs/reference/store-errors.md. Each returns extra arguments for the broker and
+// dump.
 func unusableDirectories(root string) map[string][]func() (args []string, err error) {
 	at := func(name string) string { return filepath.Join(root, filepath.FromSlash(name)) }
 	logFile := func(n int) string { return at(fmt.Sprintf("commitlog/%020d", n*65536)) }
@@ -99,11 +100,11 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 // Every mode of dump prints the error with which the broker refuses a directory, and none promises
 // that the next start recovers it.
 func TestDumpReportsStartupErrors(t *testing.T) {
-	text, err := os.ReadFile("../../docs/operations.md")
+	text, err := os.ReadFile("../../docs/reference/store-errors.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(text), "\n### The broker refuses the directory\n")
+	_, section, _ := strings.Cut(string(text), "\n## The broker refuses the directory\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	var rows []string
 	for line := range strings.Lines(section) {

@@ -222,7 +222,7 @@ func (a *addition) findCluster() error {
 		a.separateNameServers = nil // that list has them
 	}
 	if len(a.controllers) == 0 && len(a.nodes) > 1 {
-		return fmt.Errorf("three replicas need controllers; grow %s first; see docs/growing.md", first.settings["brokerName"])
+		return fmt.Errorf("three replicas need controllers; grow %s first; see docs/operate/grow.md", first.settings["brokerName"])
 	}
 	return nil
 }

@@ -1,7 +1,7 @@
 # The three nodes of `make cluster`, for clients on this machine:
 #   docker compose -f deploy/cluster/compose.yaml up
 # They share one network, so that the loopback addresses that they advertise work both among them and
-# from outside. For real redundancy, run one node per machine: see docs/replication.md.
+# from outside. For real redundancy, run one node per machine: see docs/operate/three-nodes.md.
 name: peregrine-cluster
 x-node: &node
   build:

@@ -1,5 +1,5 @@
 # Alert rules for peregrine. They expect the scrape job to be named "peregrine", as in prometheus.yml.
-# docs/operations.md explains the remedies. After a change, run: promtool test rules alerts_test.yml
+# docs/operate/monitor.md explains the remedies. After a change, run: promtool test rules alerts_test.yml
 groups:
   - name: peregrine
     rules:
@@ -120,7 +120,7 @@ groups:
         annotations:
           summary: "{{ $labels.consumer_group }} is more than ten minutes behind on {{ $labels.topic }}. Run peregrine group why {{ $labels.consumer_group }}."
 
-      # docs/stuck-groups.md explains the causes. Idle members do no harm.
+      # docs/reference/consumer-groups.md explains the causes. Idle members do no harm.
       - alert: ConsumerGroupStuck
         expr: max by (group, cause) (peregrine_group_problem{cause!="idle_members"}) > 0
         for: 10m

@@ -84,7 +84,7 @@ func TestEditDistance(t *testing.T) {
 
 func TestReferenceListsEveryKey(t *testing.T) {
 	testutil.Golden(t, "../../docs/reference/configuration.md", "# Configuration keys\n\n"+
-		"Generated from `internal/config` by `make generate`. See [operations](../operations.md#configure) for how to set them.\n\n"+
+		"Generated from `internal/config` by `make generate`. See [operations](server.md#how-settings-are-read) for how to set them.\n\n"+
 		Table()+"\n## Ignored keys that clients can notice\n\n"+
 		"The start warns of each of these keys of Apache RocketMQ, unless it has the value shown.\n\n"+DifferenceTable())
 }

@@ -16,7 +16,7 @@ import (
 // Cause names a kind of Finding. Alerts and scripts rely on the values.
 type Cause string
 
-// The causes. docs/stuck-groups.md says when each is named.
+// The causes. docs/reference/consumer-groups.md says when each is named.
 const (
 	Disabled               Cause = "disabled"
 	NoMembers              Cause = "no_members"

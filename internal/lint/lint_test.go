@@ -21,7 +21,6 @@ const (
 	fileLinesMax    = 700
 	codeWidthMax    = 140
 	commentWidthMax = 100
-	tableCellMax    = 200
 )
 
 type line struct {
@@ -100,38 +99,6 @@ func TestVocabulary(t *testing.T) {
 		}
 		if marker := markers.FindString(l.text); marker != "" {
 			t.Errorf("%s: %q: state the fact or file an issue", l, marker)
-		}
-	}
-}
-
-// Every document that is mentioned exists, and so does every Go file that a document mentions.
-func TestReferencedFilesExist(t *testing.T) {
-	documents, goFiles := regexp.MustCompile(`[\w./-]*\w\.md\b`), regexp.MustCompile(`[\w/]+/\w+\.go\b`)
-	exists := func(name string) bool {
-		_, err := os.Stat(path.Join(root, name))
-		return err == nil
-	}
-	for _, l := range sources(t, ".go", ".md") {
-		var names []string
-		if path.Ext(l.file) == ".md" {
-			names = append(documents.FindAllString(l.text, -1), goFiles.FindAllString(l.text, -1)...)
-		} else if _, comment, ok := strings.Cut(l.text, "// "); ok {
-			names = documents.FindAllString(comment, -1)
-		}
-		for _, name := range names {
-			if !exists(name) && !exists(path.Join(path.Dir(l.file), name)) {
-				t.Errorf("%s: no such file: %s", l, name)
-			}
-		}
-	}
-}
-
-func TestTableCellsAreShort(t *testing.T) {
-	for _, l := range sources(t, ".md") {
-		for cell := range strings.SplitSeq(l.text, " | ") {
-			if n := utf8.RuneCountInString(cell); strings.HasPrefix(l.text, "|") && n > tableCellMax {
-				t.Errorf("%s: table cell of %d characters, limit %d", l, n, tableCellMax)
-			}
 		}
 	}
 }

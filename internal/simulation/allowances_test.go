@@ -25,61 +25,61 @@ func allow(name, document, sentence string) *allowance {
 
 // Why a message may be missing.
 var (
-	unanswered = allow("unanswered", "storage.md",
+	unanswered = allow("unanswered", "reference/durability.md",
 		"A request that gets no response, or a timeout code, may or may not have taken effect.")
-	unsynced = allow("unsynced", "storage.md",
+	unsynced = allow("unsynced", "reference/durability.md",
 		"| acknowledged, `ASYNC_FLUSH` | kept | may be lost back to the last sync |")
-	notUploaded = allow("not uploaded", "tiering.md",
+	notUploaded = allow("not uploaded", "reference/tiering.md",
 		"Messages sent after the last upload are lost, and their queue offsets are used again.")
-	expiredFile = allow("expired file", "storage.md",
+	expiredFile = allow("expired file", "internals/retention.md",
 		"A file expires when it is older than `fileReservedTime`.")
-	forcedOut = allow("forced deletion", "storage.md",
+	forcedOut = allow("forced deletion", "internals/retention.md",
 		"Above `diskSpaceCleanForciblyRatio`, files of any age are deleted.")
-	forcedPending = allow("pending message forced out", "storage.md",
+	forcedPending = allow("pending message forced out", "internals/retention.md",
 		"| a *pending* message that the tier does not have | waits | deletes it, logs its kind, and counts it")
-	pastReserveTime = allow("reserve.time", "tiering.md",
+	pastReserveTime = allow("reserve.time", "reference/tiering.md",
 		"older messages are no longer served")
-	clockWasAhead = allow("clock was ahead", "tiering.md",
+	clockWasAhead = allow("clock was ahead", "reference/tiering.md",
 		"the clock is taken to have been ahead, and the later messages expire by their own times, with all before them.")
-	expiredInTier = allow("expired in the tier", "tiering.md",
+	expiredInTier = allow("expired in the tier", "reference/tiering.md",
 		"hours that the tier keeps a topic without `reserve.time`")
-	superseded = allow("superseded", "compatibility.md",
+	superseded = allow("superseded", "reference/differences.md",
 		"keep the last message of each key and queue for ever")
 	discarded = allow("discarded transaction", "reference/configuration.md",
 		"number of checks before a half message is discarded")
-	lightOutOfLog = allow("light queue after the log", "tiering.md",
+	lightOutOfLog = allow("light queue after the log", "reference/tiering.md",
 		"Light message queues and lite topics lose a message when it leaves the log")
-	lightDeleted = allow("deleted light queue", "storage.md",
+	lightDeleted = allow("deleted light queue", "internals/storage-formats.md",
 		"Deleting a light queue appends a record to `rmq_sys_LMQ_DELETION`.")
 )
 
 // Why a message may be repeated.
 var (
-	timerStateLost = allow("lost timer state", "operations.md",
+	timerStateLost = allow("lost timer state", "reference/store-errors.md",
 		"All timer files are read from their start; some timers may be delivered twice")
-	unsyncedPop = allow("unsynced pop", "storage.md",
+	unsyncedPop = allow("unsynced pop", "reference/durability.md",
 		"| pops, acks and changes of invisible time | kept | undone back to the last sync; the messages are delivered again |")
-	popOnFullDisk = allow("pop on a full disk", "storage.md",
+	popOnFullDisk = allow("pop on a full disk", "internals/storage-formats.md",
 		"While the disk is full, changes reach only the snapshot, so a crash repeats the messages that were popped after it was written.")
-	popLogGap = allow("gap in the POP log", "storage.md",
+	popLogGap = allow("gap in the POP log", "internals/storage-formats.md",
 		"If the snapshot is lost, or some of the records after it are missing, groups resume at those offsets.")
-	unsavedOffset = allow("unsaved offset", "storage.md",
+	unsavedOffset = allow("unsaved offset", "reference/durability.md",
 		"| consumer offsets, auto-created groups | up to 5 s lost | the same |")
-	restoredProgress = allow("restored progress", "tiering.md",
+	restoredProgress = allow("restored progress", "reference/tiering.md",
 		"Consumers receive again what they consumed after that, and open transactions are checked again.")
-	decisionInGap = allow("decision in a gap", "tiering.md",
+	decisionInGap = allow("decision in a gap", "reference/tiering.md",
 		"After a restart that transaction is checked again, and its commit can be repeated.")
-	retriedTwice = allow("retried twice", "storage.md",
+	retriedTwice = allow("retried twice", "internals/storage-formats.md",
 		"After step 3, message 5 is copied again and so is retried twice.")
-	resetAgain = allow("reset before a crash", "compatibility.md",
+	resetAgain = allow("reset before a crash", "reference/differences.md",
 		"A crash right after the group has first read from the new offset can send it there once more.")
-	orderedAgain = allow("ordered repeat", "compatibility.md",
+	orderedAgain = allow("ordered repeat", "reference/differences.md",
 		"An ordered pop repeats from the first unacknowledged message, so it also repeats acknowledged ones after that.")
-	unreplicatedOffset = allow("unreplicated offset", "replication.md",
+	unreplicatedOffset = allow("unreplicated offset", "reference/replication.md",
 		"consumers repeat that second")
-	unreplicatedPop = allow("unreplicated pop", "replication.md",
+	unreplicatedPop = allow("unreplicated pop", "reference/replication.md",
 		"pops and acks do not wait for slaves, so the last ones are repeated")
-	corruptCopy = allow("corrupt copy", "storage.md",
+	corruptCopy = allow("corrupt copy", "internals/storage-formats.md",
 		"the broker delivers that message again, and with it the later ones of its level since the last save.")
 )
 

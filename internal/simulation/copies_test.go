@@ -114,8 +114,8 @@ func (c *storeCopy) contents() map[string]string {
 	return all
 }
 
-// mistake is a row of the table "The broker refuses the directory" in docs/operations.md. make
-// reports whether it applies to the store.
+// mistake is a row of the table "The broker refuses the directory" in
+// docs/reference/store-errors.md. make reports whether it applies to the store.
 type mistake struct {
 	what string
 	make func(c *storeCopy, log []string) bool

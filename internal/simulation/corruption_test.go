@@ -21,8 +21,8 @@ import (
 	"peregrine/wire/client"
 )
 
-// corruption is something that docs/storage.md says a store recovers from. It may cost the record
-// of the victim, and nothing else.
+// corruption is something that docs/internals/recovery.md says a store recovers from. It may cost
+// the record of the victim, and nothing else.
 type corruption struct {
 	apply func(c *storeCopy, victim record) (applies bool)
 	loses bool
@@ -33,7 +33,8 @@ type corruption struct {
 	// reroutes means that the record stays valid and claims another place. Only the next record of
 	// its queue can show that.
 	reroutes bool
-	// revives means that the messages of a deleted topic may reappear, as docs/operations.md says.
+	// revives means that the messages of a deleted topic may reappear, as
+	// docs/reference/store-errors.md says.
 	revives bool
 }
 

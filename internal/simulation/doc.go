@@ -136,8 +136,8 @@
 // Some damage loses a message for good, or keeps the broker from starting. So three steps stop a
 // lone broker and work on copies of its disk, and the run goes on with the untouched one:
 //
-//   - mistake makes each of the mistakes for which docs/operations.md says that the directory is
-//     refused. The start must fail and change nothing.
+//   - mistake makes each of the mistakes for which docs/reference/store-errors.md says that the
+//     directory is refused. The start must fail and change nothing.
 //   - corrupt damages a record, a unit or a file. The copy must then serve what an intact copy
 //     does, apart from that record, also after a kill -9 or a repair.
 //   - migrate lets an empty slave follow the copy without a controller, and then promotes it.

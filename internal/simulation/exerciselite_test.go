@@ -17,7 +17,8 @@ type liteStart struct {
 	offset int64
 }
 
-// liteSubscriptions follows an exclusive group through what docs/lite-topics.md describes.
+// liteSubscriptions follows an exclusive group through what docs/reference/lite-topics.md
+// describes.
 func (e *exercise) liteSubscriptions() {
 	// After a step back of the clock, the broker may wait for a time that it has recorded.
 	expires := e.step.number("pick")%5 == 0 && e.node.cfg.MinLiteTTL <= time.Minute.Milliseconds() && !e.stepped

@@ -197,8 +197,8 @@ var derived = map[string][]string{
 func (s *simulation) lose(st step) {
 	s.down(stopped)
 	if st.text("what") == "catalog" {
-		// docs/tiering.md: "If the disk limit has deleted it while the tier was failing, the start
-		// is refused."
+		// docs/reference/tiering.md: "If the disk limit has deleted it while the tier was failing,
+		// the start is refused."
 		behindGap := func(m *sent) bool { return m.missedTier != nil && !s.uploaded.covers(m.placed) }
 		if !s.node.isOn("tier") || slices.ContainsFunc(s.messages, behindGap) {
 			return
@@ -208,8 +208,8 @@ func (s *simulation) lose(st step) {
 	names := derived[st.text("what")]
 	switch st.text("what") {
 	case "runs", "topics", "groups", "offsets":
-		// docs/operations.md lets these lose what has left the log. While that is whole, nothing
-		// is. But commits on a full disk reach only the file.
+		// docs/reference/store-errors.md lets these lose what has left the log. While that is
+		// whole, nothing is. But commits on a full disk reach only the file.
 		wasFull := s.conditions().mayReject || !s.rejecting.IsZero()
 		if !s.hasWholeLog() || (wasFull && st.text("what") == "offsets") {
 			return

@@ -50,14 +50,15 @@ func main() {
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
 	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
 	pflag.StringVar(&o.profiles, "profile", "", "run each row once more, and save peregrine's profiles in DIR/ROW")
-	pflag.BoolVar(&o.write, "write", false, "replace the tables in "+readmeFile+" and "+resultsFile+"")
+	pflag.BoolVar(&o.write, "write", false, "publish the results in "+readmeFile+", "+resultsFile+" and "+chartFile)
 	pflag.Parse()
 	selected, err := selectRows(o.only)
 	if err == nil && (o.rounds < 1 || pflag.NArg() > 0) {
 		err = errors.New("expected only flags, and at least one round; see --help")
 	}
-	if err == nil && o.write && !o.apache {
-		err = errors.New("--write needs Apache's figures; leave out --apache=false")
+	complete := o.apache && o.earlier == "" && len(o.only) == 0
+	if err == nil && o.write && !complete {
+		err = errors.New("--write publishes all rows of one build against Apache; leave out --only, --earlier and --apache=false")
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -111,10 +112,10 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
-	if o.write && len(rep.results) == 0 {
-		err = errors.Join(err, errors.New("--write would remove the table of CPU times; measure one of its rows too"))
+	if o.write && len(rep.results)+len(rep.neighbours) < len(rows) {
+		err = errors.Join(err, errors.New("--write has changed nothing, because a row is missing"))
 	} else if o.write {
-		err = errors.Join(err, replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.markdown()))
+		err = errors.Join(err, rep.publish())
 	}
 	if o.chart != "" && len(rep.results) > 0 {
 		err = errors.Join(err, os.WriteFile(o.chart, rep.svg(), 0o644))

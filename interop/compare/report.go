@@ -63,10 +63,10 @@ func medianOf(rounds []sample) (m sample) {
 	return m
 }
 
-// ratio returns the CPU of the first side as a multiple of peregrine's.
-func (res result) ratio() string {
-	return figure(res.medians[0].cpu/res.medians[len(res.medians)-1].cpu) + "×"
-}
+// cpuRatio returns the CPU of the first side as a multiple of peregrine's.
+func (res result) cpuRatio() float64 { return res.medians[0].cpu / res.medians[len(res.medians)-1].cpu }
+
+func (res result) ratio() string { return figure(res.cpuRatio()) + "×" }
 
 // figure formats v with at least two significant digits, down to 0.1.
 func figure(v float64) string {

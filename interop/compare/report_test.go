@@ -29,7 +29,7 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	if text := rep.markdown(); !strings.Contains(text, want) || !strings.Contains(text, "sends/s: 1 not received") {
 		t.Error(text)
 	}
-	const wantSummary = "| 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 3.0 / 80 | 1.0 / 2.0 |\n"
+	const wantSummary = "| worst: 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 3.0 / 80 | 1.0 / 2.0 |\n"
 	if text := rep.summary(); !strings.HasSuffix(text, wantSummary) {
 		t.Error(text)
 	}
@@ -46,6 +46,25 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	}
 	if _, err := selectRows([]string{"group"}); err == nil {
 		t.Error("an unknown row was accepted")
+	}
+}
+
+func TestSummaryHasTheApplicationsTheBestRowAndTheWorst(t *testing.T) {
+	rep := &report{sides: []string{apacheName, "peregrine"}}
+	for name, ratio := range map[string]float64{"app-pull": 3, "4-queues": 20, "sync": 13, "groups": 1.8, "catchup": 2} {
+		selected, err := selectRows([]string{name})
+		if err != nil {
+			t.Fatal(err)
+		}
+		rep.add(selected[0], [][]sample{{{cpu: ratio}}, {{cpu: 1}}})
+	}
+	var titles []string
+	for _, res := range rep.headline() {
+		titles = append(titles, res.title)
+	}
+	const want = "application, Remoting pull, 3,000/s | best: pipelined send, 4 queues | worst: 50 groups, 2,000 sends/s"
+	if got := strings.Join(titles, " | "); got != want {
+		t.Errorf("got %s", got)
 	}
 }
 

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -11,7 +13,8 @@ import (
 // The pages that show the comparison.
 const (
 	readmeFile  = "README.md"
-	resultsFile = "docs/performance.md"
+	resultsFile = "docs/reference/performance.md"
+	chartFile   = "docs/images/comparison.svg"
 )
 
 type column struct {
@@ -71,7 +74,32 @@ func (rep *report) summary() string {
 			return figures(res.medians[i].p50, res.medians[i].p99)
 		}})
 	}
-	return render("workload", rep.results, columns)
+	return render("workload", rep.headline(), columns)
+}
+
+// headline returns the applications, and the rows in which peregrine gains most and least.
+func (rep *report) headline() []result {
+	byRatio := func(a, b result) int { return cmp.Compare(a.cpuRatio(), b.cpuRatio()) }
+	best := slices.MaxFunc(rep.results, byRatio)
+	worst := slices.MinFunc(rep.results, byRatio)
+	var shown []result
+	for _, res := range rep.results {
+		switch {
+		case res.row == worst.row:
+			shown = append(shown, res.labelled("worst"))
+		case res.row == best.row:
+			shown = append(shown, res.labelled("best"))
+		case res.isApplication():
+			shown = append(shown, res)
+		}
+	}
+	return shown
+}
+
+func (res result) labelled(label string) result {
+	copied := *res.row
+	copied.title = label + ": " + copied.title
+	return result{&copied, res.medians}
 }
 
 func (rep *report) cpuColumn(side int) column {
@@ -151,4 +179,10 @@ func replaceTable(file, table string) error {
 		return fmt.Errorf("%s has no table whose first columns are workload and Apache", file)
 	}
 	return os.WriteFile(file, slices.Concat(text[:at[0]], []byte(table), text[at[1]:]), 0o644)
+}
+
+// publish replaces the results in the documents.
+func (rep *report) publish() error {
+	return errors.Join(replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.markdown()),
+		os.WriteFile(chartFile, rep.svg(), 0o644))
 }

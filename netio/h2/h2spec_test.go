@@ -12,8 +12,8 @@ import (
 	"peregrine/netio"
 )
 
-// h2specCases includes the one case that --strict adds. None is left out, as docs/compatibility.md
-// says.
+// h2specCases includes the one case that --strict adds. None is left out, as
+// docs/reference/differences.md says.
 const h2specCases = 146
 
 func TestH2spec(t *testing.T) {

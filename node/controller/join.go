@@ -77,7 +77,7 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 	for kind, name := range map[string]string{"DLedger": "dledger-" + c.self, "jRaft": "raft_meta"} {
 		if foreign := filepath.Join(root, name); exists(foreign) {
 			return false, fmt.Errorf("%s holds the %s state of an Apache RocketMQ controller, which peregrine does not read; "+
-				"set controllerStorePath to another directory, and see docs/replication.md", foreign, kind)
+				"set controllerStorePath to another directory, and see docs/reference/replication.md", foreign, kind)
 		}
 	}
 	var disk sysio.OS

@@ -48,7 +48,7 @@ func (c *Controller) survey() (floor position, o origin, err error) {
 	case len(empty) > len(voters)/2 && (floor.LastIndex > 1 || !o.hasInitialMembers()):
 		// A change is committed by a majority, which may have been just those that are now empty.
 		return floor, o, fmt.Errorf("the controllers %v have no state, so the others may lack committed changes; "+
-			"see docs/replication.md for how to recover", empty)
+			"see docs/reference/replication.md for how to recover", empty)
 	case floor.LastIndex <= 1:
 		// Entry 1 is the configuration, so nothing was ever committed and nothing can be lost.
 		return position{}, o, nil

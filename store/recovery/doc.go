@@ -1,6 +1,6 @@
 // Package recovery makes the log and the queues consistent when a store is opened. It keeps every
-// valid record it can locate, hides corrupt ones, and preserves queue offsets. docs/storage.md
-// describes the outcome case by case.
+// valid record it can locate, hides corrupt ones, and preserves queue offsets.
+// docs/internals/recovery.md describes the outcome case by case.
 //
 // # Power cuts
 //

@@ -1,6 +1,6 @@
 // Package takeover converts the parts of an Apache RocketMQ directory that the store does not serve
-// as they are. It runs under the directory's lock, before recovery. docs/migration.md has the
-// operator's view.
+// as they are. It runs under the directory's lock, before recovery. docs/reference/takeover.md has
+// the operator's view.
 //
 // # RocksDB
 //
