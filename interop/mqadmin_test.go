@@ -106,6 +106,7 @@ var differentSettings = regexp.MustCompile(
 	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|` +
 		`waitTimeMillsIn(Send|Pull)Queue|` +
 		`remotingListenPort|remotingAccessAddr|` + // Apache has these in its proxy
+		`rmqAddressServer(Domain|SubGroup)|` + // BrokerStartup reads these from the file, and does not list them
 		`osPageCacheBusyTimeOutMills|tls\..*|bitMapLengthConsumeQueueExt|` +
 		`brokerHeartbeatInterval|controllerHeartBeatTimeoutMills|haMaxTimeSlaveNotCatchup|` + // shorter with our controller
 		`dLegerGroup|dLegerSelfId|` +
