@@ -1,7 +1,5 @@
 package message
 
-import "bytes"
-
 // LiteRedeliveryTopic holds the messages of lite topics that are delivered again to one group. They
 // are not in their parent topic, where ordinary groups would get them too. It is peregrine's own.
 const LiteRedeliveryTopic = "rmq_sys_LITE_REDELIVERY"
@@ -15,8 +13,12 @@ func IsStaleProperty(name []byte) bool {
 		PropertyFirstPopTime, PropertyStartDeliverTime, PropertyTimerEngine, PropertyCRC32, PropertyInnerMultiDispatch,
 		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset:
 		return true
+	// An application's own property may begin with TIMER_ too.
+	case PropertyTimerDelaySec, PropertyTimerDelayMs, PropertyTimerDeliverMs, PropertyTimerOutMs, PropertyTimerEnqueueMs,
+		PropertyTimerDequeueMs, PropertyTimerRollTimes, PropertyTimerRollLabel, PropertyTimerDelayLevel, PropertyTimerDelUniqKey:
+		return true
 	}
-	return bytes.HasPrefix(name, []byte("TIMER_"))
+	return false
 }
 
 // ID returns the id that clients show for the record: its UNIQ_KEY, or else its offset message id.
