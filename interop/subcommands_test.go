@@ -190,7 +190,8 @@ var subcommands = []subcommand{
 	// Commands that disturb the others.
 	{same, "updateTopic -b {broker} -t %RETRY%Off20_{t} -r 1 -w 1", "success"},
 	{same, "deleteSubGroup -c DefaultCluster -g Off20 -r true", "success"},
-	{same, "AWAIT topicClusterList -t %RETRY%Off20_{t}", "^DefaultCluster"}, // a POP retry topic outlives its group
+	// Only with Apache does a POP retry topic outlive its group. It would change the counts below.
+	{same, "deleteTopic -c DefaultCluster -t %RETRY%Off20_{t}", "success"},
 	{same, "deleteTopic -c DefaultCluster -t Listed", "success"},
 	{same, "wipeWritePerm -b broker-a", `OK, \d+`},
 	{same, "addWritePerm -b broker-a", `OK, \d+`},
