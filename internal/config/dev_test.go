@@ -60,10 +60,13 @@ func TestDevInTheImageServesPublishedPorts(t *testing.T) {
 	equal(t, "bind, advertised, messages", fmt.Sprint(c.BindAddress, " ", c.BrokerIP1, " ", c.ConsoleMessages), "0.0.0.0 127.0.0.1 all")
 
 	live := NewLive(c, report.Origins)
-	for value, isValid := range map[string]bool{"docker:32768": true, "": false, "docker:x": false} {
-		_, err := live.Change(map[string]string{"peregrine.advertise": value}, func([]Change) {})
-		equal(t, "accepted "+value, err == nil, isValid)
+	accepts := func(address string) bool {
+		_, err := live.Change(map[string]string{"peregrine.advertise": address}, func([]Change) {})
+		return err == nil
 	}
+	equal(t, "an address is accepted", accepts("docker:32768"), true)
+	equal(t, "its removal is accepted", accepts(""), false)
+	equal(t, "an invalid port is accepted", accepts("docker:x"), false)
 	equal(t, "advertised", live.Get().Advertised.HostPort(c.ListenPort), "docker:32768")
 
 	variables["KUBERNETES_SERVICE_HOST"] = "192.0.2.1"
