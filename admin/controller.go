@@ -54,6 +54,18 @@ func (c *Client) Controllers(ctx context.Context, list string) (members []Contro
 	return members, leader, err
 }
 
+// SyncStateSets returns what the leading controller knows of the broker names, by name. Without
+// names it returns all that our controller has, but none of Apache RocketMQ's.
+func (c *Client) SyncStateSets(ctx context.Context, leader Server, names ...string) (map[string]wire.ReplicasInfo, error) {
+	response, err := c.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody(names))
+	if err != nil || len(response.Body) == 0 {
+		return nil, err
+	}
+	var groups wire.BrokerReplicasInfo
+	err = wire.DecodeBody(response.Body, &groups)
+	return groups.ReplicasInfoTable, Malformed(leader, err)
+}
+
 func (c *Client) controllerMetadata(ctx context.Context, addr string) (h wire.GetMetaDataResponseHeader, err error) {
 	b := Server{Addr: addr, controller: true}
 	response, err := c.Call(ctx, b, wire.RequestControllerGetMetadataInfo, nil, nil)

@@ -37,11 +37,10 @@ type Promotion struct {
 // PlanPromotions chooses the replica with the best log for each selected broker name that leader
 // knows. It changes nothing, and fails if a better replica may be missing.
 func (c *Client) PlanPromotions(ctx context.Context, leader Server) ([]Promotion, error) {
-	var all wire.BrokerReplicasInfo
-	if err := c.GetOptional(ctx, leader, wire.RequestControllerGetSyncStateData, nil, &all); err != nil {
+	groups, err := c.SyncStateSets(ctx, leader)
+	if err != nil {
 		return nil, err
 	}
-	groups := all.ReplicasInfoTable
 	maps.DeleteFunc(groups, func(name string, _ wire.ReplicasInfo) bool { return cmp.Or(c.options.Broker, name) != name })
 	if len(groups) == 0 {
 		return nil, fmt.Errorf("%s knows no such broker; restart the learners with these controllers and without asyncLearner", leader)

@@ -80,20 +80,19 @@ func (c *Client) ReplicaSets(ctx context.Context, askController bool) ([]*Replic
 // Unelected returns, sorted, the broker names that have a living replica under the controllers of
 // sets, but for which those have never chosen a master. Such a name is either missing from the
 // name servers, or serves under the election of former controllers and so cannot fail over.
-// Apache's controller does not list its names. ControllerErr has the errors of the controllers.
-func (c *Client) Unelected(ctx context.Context, sets []*ReplicaSet) (names []string) {
+// Apache's controller does not list its names. Sets whose controllers have no leader are skipped.
+func (c *Client) Unelected(ctx context.Context, sets []*ReplicaSet) (names []string, _ error) {
 	asked := map[Server]bool{{}: true}
 	for _, set := range sets {
 		if asked[set.leader] {
 			continue
 		}
 		asked[set.leader] = true
-		var groups wire.BrokerReplicasInfo
-		response, err := c.Call(ctx, set.leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string(nil)))
-		if err != nil || wire.DecodeBody(response.Body, &groups) != nil {
-			continue
+		groups, err := c.SyncStateSets(ctx, set.leader)
+		if err != nil {
+			return nil, err
 		}
-		for name, g := range groups.ReplicasInfoTable {
+		for name, g := range groups {
 			isAlive := false
 			for _, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
 				isAlive = isAlive || r.Alive
@@ -104,7 +103,7 @@ func (c *Client) Unelected(ctx context.Context, sets []*ReplicaSet) (names []str
 		}
 	}
 	slices.Sort(names)
-	return slices.Compact(names)
+	return slices.Compact(names), nil
 }
 
 // controllersOf returns the controllers of the first member that responds, or "" if it has none.
@@ -146,15 +145,11 @@ func (c *Client) addControllerMembers(ctx context.Context, set *ReplicaSet) erro
 		return err
 	}
 	set.leader = leader
-	response, err := c.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody([]string{set.Name}))
+	groups, err := c.SyncStateSets(ctx, leader, set.Name)
 	if err != nil {
 		return err
 	}
-	var groups wire.BrokerReplicasInfo
-	if err := wire.DecodeBody(response.Body, &groups); err != nil {
-		return Malformed(leader, err)
-	}
-	g := groups.ReplicasInfoTable[set.Name]
+	g := groups[set.Name]
 	var members []ReplicaStatus
 	known := map[string]bool{}
 	for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {

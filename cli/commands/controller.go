@@ -87,24 +87,11 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 	if err != nil {
 		return err
 	}
-	var names []string
-	if a.onlyBroker != "" {
-		names = []string{a.onlyBroker}
-	}
-	response, err := a.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody(names))
-	if err == nil && (len(response.Body) == 0 || a.onlyCluster != "") { // Apache's controller needs the names
-		if names, err = a.BrokerNames(ctx); err == nil {
-			response, err = a.Call(ctx, leader, wire.RequestControllerGetSyncStateData, nil, wire.EncodeBody(names))
-		}
-	}
-	var groups wire.BrokerReplicasInfo
-	if err == nil {
-		err = admin.Malformed(leader, wire.DecodeBody(response.Body, &groups))
-	}
+	groups, err := a.selectedSyncStateSets(ctx, leader)
 	a.out.Table("BROKER", "ID", "ADDRESS", "ROLE", "IN SYNC", "ALIVE", "EPOCH")
 	var unelected []string
-	for _, name := range slices.Sorted(maps.Keys(groups.ReplicasInfoTable)) {
-		g := groups.ReplicasInfoTable[name]
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		g := groups[name]
 		for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
 			info := replicaInfo{name, r.BrokerID, r.BrokerAddress, "slave", i < len(g.InSyncReplicas), r.Alive, g.MasterEpoch,
 				g.SyncStateSetEpoch}
@@ -121,6 +108,24 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 		a.note("%s", unelectedText(name))
 	}
 	return err
+}
+
+func (a *app) selectedSyncStateSets(ctx context.Context, leader admin.Server) (map[string]wire.ReplicasInfo, error) {
+	if a.onlyCluster == "" {
+		if a.onlyBroker != "" {
+			return a.SyncStateSets(ctx, leader, a.onlyBroker)
+		}
+		groups, err := a.SyncStateSets(ctx, leader)
+		if err != nil || groups != nil {
+			return groups, err
+		}
+	}
+	// Only a name server knows the names of a cluster, and Apache's controller lists none.
+	names, err := a.BrokerNames(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return a.SyncStateSets(ctx, leader, names...)
 }
 
 func unelectedText(name string) string {

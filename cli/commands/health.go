@@ -227,7 +227,11 @@ func checkControllers(sets []*admin.ReplicaSet) (findings []finding) {
 // checkElected finds the names that the name servers do not know yet, as after a restore.
 func (h *health) checkElected(ctx context.Context, sets []*admin.ReplicaSet) (findings []finding) {
 	selectsAll := h.onlyBroker == "" && h.onlyCluster == ""
-	for _, name := range h.Unelected(ctx, sets) {
+	names, err := h.Unelected(ctx, sets)
+	if err != nil {
+		return []finding{findingOf("election", "all", "", err)}
+	}
+	for _, name := range names {
 		isSelected := slices.ContainsFunc(sets, func(set *admin.ReplicaSet) bool { return set.Name == name })
 		if selectsAll || isSelected {
 			findings = append(findings, finding{"election", name, false, unelectedText(name)})
