@@ -24,6 +24,9 @@ func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(for
 // ErrNoResponse marks a request that the server may or may not have executed.
 var ErrNoResponse = errors.New("no response")
 
+// LiteTypeHint is the remedy for using a lite topic under a parent of another type.
+const LiteTypeHint = `lite topics need a parent of type LITE; see "peregrine topic describe" and docs/use/lite-topics.md`
+
 // Rejection is a response with an unexpected code.
 type Rejection struct {
 	from   Server
@@ -57,8 +60,11 @@ func (r *Rejection) Error() string {
 		hint = "try again later"
 	case wire.ResponseMessageIllegal, wire.ResponseInvalidParameter, wire.ResponseSubscriptionParseFailed:
 		hint = "correct the input"
+		if strings.Contains(r.remark, "type not match") { // Apache's remark, which our broker repeats
+			hint = LiteTypeHint
+		}
 	case wire.ResponseNoPermission:
-		hint = "check --access-key and the permissions of the user, the topic and the broker, and that the group is not paused"
+		hint = "check --access-key, the permissions of the user, the topic, the group and the broker, and that the group is not paused"
 	case wire.ResponseTopicNotExist:
 		hint = `see "peregrine topic list"`
 	case wire.ResponseSubscriptionGroupNotExist:

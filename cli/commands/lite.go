@@ -2,7 +2,6 @@ package commands
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,18 +23,6 @@ func (a *app) liteCommand() *cobra.Command {
 		a.command("describe TOPIC NAME", "Show the offsets and subscribers of a lite topic", a.describeLite))
 }
 
-func liteTypeHint(topic string) string {
-	return fmt.Sprintf(`lite topics need a parent of type LITE; see "peregrine topic describe %s" and docs/use/lite-topics.md`, topic)
-}
-
-// explainLiteType adds the missing step to Apache RocketMQ's remark, which our broker repeats.
-func explainLiteType(err error, topic string) error {
-	if strings.Contains(err.Error(), "type not match") {
-		return fmt.Errorf("%w; %s", err, liteTypeHint(topic))
-	}
-	return err
-}
-
 func (a *app) liteParent(ctx context.Context, args []string) error {
 	type row struct {
 		Broker string `json:"broker"`
@@ -48,7 +35,7 @@ func (a *app) liteParent(ctx context.Context, args []string) error {
 	brokers := admin.BrokersOf(route)
 	infos, err := a.LiteParentInfos(ctx, brokers, args[0])
 	if err != nil {
-		return explainLiteType(err, args[0])
+		return err
 	}
 	a.out.Table("BROKER", "LITE-TOPICS", "EXPIRATION", "GROUPS")
 	for i, info := range infos {
@@ -73,7 +60,7 @@ func (a *app) describeLite(ctx context.Context, args []string) error {
 	brokers := admin.BrokersOf(route)
 	infos, err := a.LiteTopicInfos(ctx, brokers, args[0], args[1])
 	if err != nil {
-		return explainLiteType(err, args[0])
+		return err
 	}
 	a.out.Table("BROKER", "MIN-OFFSET", "MAX-OFFSET", "LAST-MESSAGE", "SUBSCRIBERS")
 	for i, info := range infos {

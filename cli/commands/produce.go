@@ -115,7 +115,7 @@ func (a *app) sendCopies(ctx context.Context, p *admin.Producer, body []byte, o 
 		if result.CreatedTopic && !a.json {
 			a.note("created topic %s", result.Topic)
 			if o.LiteTopic != "" {
-				a.note("%s", liteTypeHint(result.Topic))
+				a.note("%s", admin.LiteTypeHint)
 			}
 		}
 		a.out.SentRow(result)
