@@ -117,6 +117,17 @@ func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
 	return ""
 }
 
+// FindControllers returns the controllers of the first selected broker that names any, as
+// ControllersOf does. It returns "" if there is none, or if the name servers cannot be asked.
+func (c *Client) FindControllers(ctx context.Context) string {
+	replicas, _ := c.Replicas(ctx)
+	lists, _ := Each(replicas, func(b Server) (string, error) {
+		list, _ := c.ControllersOf(ctx, b) // a broker that is down must not hide the others
+		return list, nil
+	})
+	return cmp.Or(lists...)
+}
+
 // ControllersOf returns the addresses of a broker's controllers, separated by semicolons, or "".
 func (c *Client) ControllersOf(ctx context.Context, b Server) (string, error) {
 	settings, err := c.Settings(ctx, b)

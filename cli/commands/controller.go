@@ -31,7 +31,7 @@ func ControllerCommands() []*cobra.Command {
 			if err != nil || id < 1 {
 				return admin.Usagef("invalid id %q: expected a number from \"peregrine controller status\"", args[1])
 			}
-			_, leader, err := a.Controllers(ctx, list)
+			_, leader, err := a.Controllers(ctx, a.controllerList(ctx, list))
 			if err != nil {
 				return err
 			}
@@ -46,11 +46,21 @@ func ControllerCommands() []*cobra.Command {
 	}
 	commands = append(commands, a.memberCommands(&list)...)
 	for _, cmd := range commands {
-		cmd.Flags().StringVarP(&list, "controller", "a", defaultController, "one or more controllers, a `LIST` separated by ;")
+		cmd.Flags().StringVarP(&list, "controller", "a", "",
+			"controllers, a `LIST` separated by ; (default: those of the brokers, or else "+defaultController+")")
 		cmd.Flags().StringVar(&a.options.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")
 		a.addFlags(cmd.Flags())
 	}
 	return commands
+}
+
+// controllerList returns list, which is --controller, or finds the controllers if that is empty. The
+// name servers may know no broker, as before the first election.
+func (a *app) controllerList(ctx context.Context, list string) string {
+	if list != "" {
+		return list
+	}
+	return cmp.Or(a.FindControllers(ctx), defaultController)
 }
 
 // loadNodeIdentity reads the file of a broker, a name server or a controller. In a cluster without
@@ -79,7 +89,7 @@ type replicaInfo struct {
 }
 
 func (a *app) controllerStatus(ctx context.Context, list string) error {
-	members, leader, err := a.Controllers(ctx, list)
+	members, leader, err := a.Controllers(ctx, a.controllerList(ctx, list))
 	a.out.Table("CONTROLLER", "ADDRESS", "STATE")
 	for _, m := range members {
 		a.out.Row(m, m.ID, m.Addr, m.State)

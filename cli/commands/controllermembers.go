@@ -42,6 +42,7 @@ func (a *app) memberCommands(list *string) []*cobra.Command {
 }
 
 func (a *app) changeMember(ctx context.Context, change *memberChange, action, outcome string) error {
+	change.list = a.controllerList(ctx, change.list)
 	peers, err := a.awaitMemberChange(ctx, change)
 	if err != nil {
 		return err
