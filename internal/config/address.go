@@ -103,6 +103,7 @@ func (c *Config) Resolve(m Machine) {
 	if c.BrokerName == "" {
 		c.BrokerName = hostName(m)
 	}
+	c.hostName, _ = m.Hostname()
 	c.Advertised = c.chooseAddress(m)
 	list, _ := m.Interfaces()
 	ip, _ := netip.ParseAddr(c.Advertised.Host)

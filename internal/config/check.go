@@ -306,14 +306,15 @@ func (c *Config) NameServers() []string {
 
 // IsEmbeddedNamesrv reports whether addr, from NameServers, leads to the embedded name server. The
 // advertised host counts only if it is local: behind a container's port mapping, the same port
-// there may belong to another process.
+// there may belong to another process. The host name counts, so that all nodes can share one list.
 func (c *Config) IsEmbeddedNamesrv(addr string) bool {
 	own, on := c.NamesrvAddrToListen()
 	ownHost, ownPort, _ := net.SplitHostPort(own)
 	host, port, _ := net.SplitHostPort(strings.Replace(addr, "localhost:", "127.0.0.1:", 1))
 	ip, _ := netip.ParseAddr(host)
 	bound, _ := netip.ParseAddr(ownHost)
-	isThisMachine := ip.IsLoopback() || (host == c.Advertised.Host && c.Advertised.Local)
+	isAdvertised := host == c.Advertised.Host && c.Advertised.Local
+	isThisMachine := ip.IsLoopback() || isAdvertised || strings.EqualFold(host, c.hostName)
 	reachesListener := host == ownHost || (bound.IsUnspecified() && isThisMachine)
 	return on && port == ownPort && reachesListener
 }

@@ -21,6 +21,8 @@ type Config struct {
 
 	// Advertised is set by Resolve.
 	Advertised Address
+	// hostName is this machine's, as Resolve has found it, or "".
+	hostName string
 	// ProducerRules is nil except in a separate proxy that sets any of them.
 	ProducerRules *ProducerRules
 }

@@ -169,9 +169,11 @@ func TestNameServers(t *testing.T) {
 		"-n 127.0.0.1:9876;10.0.0.1:9876 --bind 10.0.0.1":  "127.0.0.1:9876",
 		"-n 192.168.1.5:9876 brokerIP1=192.168.1.5":        "",
 		"-n 192.0.2.9:9876 brokerIP1=192.0.2.9":            "192.0.2.9:9876", // the host of a container
+		"-n mq0:9876;mq1:9876;mq0:9877":                    "mq1:9876 mq0:9877",
 	} {
 		c, _ := mustLoad(t, "", strings.Fields(args)...)
 		m := ThisMachine()
+		m.Hostname = func() (string, error) { return "mq0", nil }
 		m.Interfaces = func() ([]Interface, error) {
 			return []Interface{{Name: "eth0", Up: true, Addrs: []netip.Addr{netip.MustParseAddr("192.168.1.5")}}}, nil
 		}
