@@ -14,6 +14,40 @@ import (
 // tempSuffix marks the file of an id that the controller may or may not have granted.
 const tempSuffix = "-temp"
 
+// ownerName is the file in the store that has its broker name. The id's file has that too, but a
+// backup must leave it out.
+const ownerName = "peregrine.owner"
+
+// checkOwner fails if the store has served another broker name, as after a restore of the wrong
+// backup. Two names would otherwise deliver the same messages, and nobody those of this one.
+func (m *Manager) checkOwner() error {
+	owner, err := sysio.ReadFile(m.FS, m.ownerPath())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if name := strings.TrimSpace(string(owner)); name != m.Config.BrokerName {
+		return fmt.Errorf("the store belongs to broker %.300q, but brokerName is %s; correct that or restore the right store, "+
+			"or delete %s to rename the broker", name, m.Config.BrokerName, m.ownerPath())
+	}
+	return nil
+}
+
+// recordOwner writes the file for checkOwner. It is only a precaution, so a full disk must not keep
+// the broker from registering.
+func (m *Manager) recordOwner() {
+	if _, err := m.FS.Stat(m.ownerPath()); err == nil {
+		return
+	}
+	if err := sysio.AtomicWriteFile(m.FS, m.ownerPath(), []byte(m.Config.BrokerName+"\n"), false); err != nil {
+		m.Logger.Warn("could not record the broker name in the store", "err", err)
+	}
+}
+
+func (m *Manager) ownerPath() string { return filepath.Join(m.Config.StorePathRootDir, ownerName) }
+
 // identity is the broker's id and its two files (BrokerMetadata and TempBrokerMetadata).
 type identity struct {
 	fs                  sysio.FS

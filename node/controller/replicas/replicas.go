@@ -114,6 +114,9 @@ func New(o Options) (*Manager, error) {
 	if err := m.identity.load(); err != nil {
 		return nil, fmt.Errorf("broker identity: %w", err)
 	}
+	if err := m.checkOwner(); err != nil {
+		return nil, err
+	}
 	m.interval, m.timeout = c.ControllerHeartbeat()
 	m.tasks = loop.NewGroup(context.Background())
 	return m, nil
@@ -328,6 +331,7 @@ func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
 			return false, fmt.Errorf("obtain a broker id: %w", err)
 		}
 	}
+	m.recordOwner()
 	id := m.identity.id
 	hasMaster, err = m.ask(leader, wire.RequestControllerRegisterBroker, wire.RegisterBrokerToControllerRequestHeader{
 		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: id, BrokerAddress: m.Addr,

@@ -163,6 +163,25 @@ func TestIdentityFiles(t *testing.T) {
 	}
 }
 
+func TestABackupIsRefusedUnderAnotherBrokerName(t *testing.T) {
+	f := startFake(t)
+	fs := faultfs.New()
+	m := start(t, fs, "controllerAddr="+f.addr)
+	next(t, m)
+	m.Stop()
+	if err := fs.Remove("/store/brokerIdentity"); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := New(options(t, fs)); err != nil {
+		t.Errorf("under its own name: %v", err)
+	}
+	_, err := New(options(t, fs, "brokerName=b"))
+	if err == nil || !strings.Contains(err.Error(), `belongs to broker "a"`) {
+		t.Errorf("under another name: %v", err)
+	}
+}
+
 func TestSilentControllerDelaysNothingAndKeepsItsConnection(t *testing.T) {
 	silent, leader := startFake(t), startFake(t)
 	silent.set(wire.RequestControllerGetMetadataInfo, wire.Reply{None: true})
