@@ -77,6 +77,7 @@ func (r *role) start() error {
 		return r.lead(ha.Group{})
 	}
 	if cfg.DLedgerMembers() > 0 {
+		r.consumed.Store(r.b.offsets.Sum())
 		end, err := dledger.Adopt(r.epochs, r.b.store)
 		if err != nil {
 			return err
@@ -495,3 +496,7 @@ func (b *Broker) RoleErr() error {
 func (b *Broker) Position() (epoch int32, end, confirmed message.PhyOffset) {
 	return b.role.epochs.Last().Number, b.store.Wrote() - message.PhyOffset(b.role.givenUp.Load()), b.store.Confirmed()
 }
+
+// Consumed returns what the first election of a DLedger group compares if the logs are equal, and 0
+// for any other broker. It is valid also after Stop.
+func (b *Broker) Consumed() int64 { return b.role.consumed.Load() }

@@ -83,6 +83,8 @@ type role struct {
 	// givenUp counts the bytes at the end of a DLedger log that go when the store is reopened. They
 	// must not count in an election.
 	givenUp atomic.Int64
+	// consumed is the sum of the consumer offsets with which a DLedger member has started.
+	consumed atomic.Int64
 
 	mu        sync.Mutex // guards the fields below; ha.Master's lock comes before it
 	brokerID  int64      // -1 until the controller has assigned a role

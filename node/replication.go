@@ -101,6 +101,7 @@ func (n *Node) newManager() (err error) {
 	n.setJoining("not all masters have registered with this name server yet")
 	n.manager, err = replicas.New(replicas.Options{Config: n.cfg, Addr: n.addr, FS: n.machine.FS, Logger: n.logger, Security: n.security,
 		Electable: func() bool { return n.elected.Load().Electable() },
+		Consumed:  func() int64 { return n.elected.Load().Consumed() },
 		SuspectLeader: func() {
 			if c := n.controller.running.Load(); c != nil {
 				c.SuspectLeader()

@@ -73,6 +73,8 @@ type BrokerHeartbeatRequestHeader struct {
 	// DLedgerMembers is the size of the DLedger group that the broker is configured as, or 0. The
 	// first election waits for as many replicas, and then needs no operator.
 	DLedgerMembers int32 `wire:"dledgerMembers,omitempty"`
+	// Consumed is the sum of the consumer offsets with which a DLedger member has started.
+	Consumed int64 `wire:"consumed,omitempty"`
 	// Replicas is the size that the broker expects of its group. The first election waits for as
 	// many.
 	Replicas int32 `wire:"replicas,omitempty"`

@@ -23,6 +23,7 @@ type heartbeat struct {
 
 	setMin         int
 	dledgerMembers int
+	consumed       int64
 	replicas       int
 	diskFault      bool
 	cutOff         bool
@@ -175,10 +176,20 @@ func (l *liveness) view(name string, g *group) (v view) {
 	// hands over, as does one that is leaving.
 	slices.SortFunc(v.alive, func(a, b int64) int {
 		x, y := v.beats[a], v.beats[b]
-		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), compareDisks(x, y),
-			cmp.Compare(x.leaving, y.leaving), cmp.Compare(x.priority, y.priority), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), g.compareConsumed(x, y),
+			compareDisks(x, y), cmp.Compare(x.leaving, y.leaving), cmp.Compare(x.priority, y.priority), cmp.Compare(a, b))
 	})
 	return v
+}
+
+// compareConsumed orders the DLedger member with the furthest consumer offsets first. Apache's
+// followers can lack those of their leader, and groups would then skip messages. After the first
+// election the offsets are in the log.
+func (g *group) compareConsumed(x, y heartbeat) int {
+	if g.MasterEpoch > 0 {
+		return 0
+	}
+	return cmp.Compare(y.consumed, x.consumed)
 }
 
 // compareDisks orders a working disk before a faulty one.

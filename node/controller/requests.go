@@ -134,6 +134,7 @@ func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) 
 
 		setMin:         int(h.SyncStateSetMin),
 		dledgerMembers: int(h.DLedgerMembers),
+		consumed:       h.Consumed,
 		replicas:       int(h.Replicas),
 		diskFault:      h.DiskFault,
 		cutOff:         h.CutOff,

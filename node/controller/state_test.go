@@ -194,6 +194,22 @@ func TestStateIsBounded(t *testing.T) {
 	}
 }
 
+func TestConsumerOffsetsDecideOnlyAFirstElectionBetweenEqualLogs(t *testing.T) {
+	l := newLiveness()
+	g := &group{Replicas: map[int64]replica{1: {}, 2: {}, 3: {}}}
+	for id, beat := range map[int64]heartbeat{1: {maxOffset: 100}, 2: {maxOffset: 100, consumed: 5}, 3: {maxOffset: 99, consumed: 9}} {
+		beat.timeout = time.Second
+		l.heard(new(conn), brokerKey{name: "a", id: id}, beat)
+	}
+	if got := l.view("a", g).alive; !slices.Equal(got, []int64{2, 1, 3}) {
+		t.Errorf("the first election prefers %v", got)
+	}
+	g.MasterEpoch = 1
+	if got := l.view("a", g).alive; !slices.Equal(got, []int64{1, 2, 3}) {
+		t.Errorf("a later election prefers %v", got)
+	}
+}
+
 func TestLiveness(t *testing.T) {
 	l, first, second, third := newLiveness(), new(conn), new(conn), new(conn)
 	g := &group{Replicas: map[int64]replica{1: {Timeout: time.Second}, 2: {Timeout: time.Second}, 3: {Timeout: time.Second}}}

@@ -5,7 +5,8 @@
 // epochs, nothing else is special:
 //
 //   - The first election waits for all members, and takes the highest epoch and then the longest
-//     log. That is Raft's own rule, so the winner has every committed entry.
+//     log. That is Raft's own rule, so the winner has every committed entry. The consumer offsets
+//     are not in DLedger's log, so the furthest ones decide between equal logs.
 //   - The others find in the handshake where their logs part from the winner's, and truncate them.
 package dledger
 

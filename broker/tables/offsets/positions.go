@@ -382,6 +382,14 @@ func (p Pair) Each(yield func(id message.QueueID, offset message.QueueOffset)) {
 	}
 }
 
+// Sum returns the sum of all committed offsets.
+func (t *Positions) Sum() (sum int64) {
+	t.scan(func(p Pair) {
+		p.Each(func(_ message.QueueID, offset message.QueueOffset) { sum += int64(offset) })
+	})
+	return sum
+}
+
 // Pairs returns the pairs, sorted by group and topic, and their number. Above limit it leaves out
 // some of the largest accounts or, if that is not enough, all. It ignores lite topics.
 func (t *Positions) Pairs(limit int) (pairs []Pair, total int) {

@@ -178,6 +178,9 @@ func (m *Manager) sendHeartbeat(c *client.Client) {
 		DLedgerMembers: int32(m.Config.DLedgerMembers()), Leaving: m.leaving.Load(), CutOff: condition.CutOff,
 		Replicas: int32(m.Config.FirstElectionReplicas()), FollowsCatalog: true,
 	}
+	if m.Consumed != nil {
+		h.Consumed = m.Consumed()
+	}
 	if m.Electable != nil && !m.Electable() {
 		h.Incomplete = true
 		h.HeartbeatTimeoutMillis = new(int64(1)) // Apache RocketMQ's controller knows only this way

@@ -62,6 +62,8 @@ type Options struct {
 	// and the confirm offset. Elections compare them, so they must be true from Start on. It is
 	// called concurrently and must not block.
 	Position func() (epoch int32, maxOffset, confirmOffset int64)
+	// Consumed, if not nil, returns wire.BrokerHeartbeatRequestHeader.Consumed. It must not block.
+	Consumed func() int64
 	// Electable, if not nil, reports whether the broker has the state that a master needs.
 	Electable func() bool
 	// SuspectLeader, if not nil, is called on its own goroutine when a change of the SyncStateSet
