@@ -69,22 +69,13 @@ func (h *hosts) masterHost() string {
 	return host
 }
 
-// consumeOneOfTwo leaves the group billing between the messages "consumed" and "unread".
-func (h *hosts) consumeOneOfTwo() {
-	first := h.names[0]
-	h.prints(first, "peregrine topic create orders", "orders")
-	h.sh(first, "peregrine group create billing; peregrine produce orders consumed unread")
-	h.prints(first, "peregrine consume orders -g billing --count 1", "consumed")
-}
-
-// requireOnlyUnread checks what consumeOneOfTwo has left, on a master other than the lone broker.
-func (h *hosts) requireOnlyUnread() {
+// requireOrdersOnANewMaster checks what fillOrders has left, on a master other than the lone
+// broker.
+func (h *hosts) requireOrdersOnANewMaster() {
 	if h.masterHost() == "mq0" {
 		h.t.Fatal("the lone broker has not handed over")
 	}
-	if out := h.sh(h.names[0], "peregrine consume orders -g billing --raw"); out != "unread\n" {
-		h.t.Errorf("the group got %q", out)
-	}
+	requireOrdersAsFilled(h, h.names[0])
 }
 
 func TestPageThreeNodes(t *testing.T) {
@@ -114,9 +105,9 @@ func TestPageGrow(t *testing.T) {
 	h.sh("mq0", `printf '%s\n' brokerName=broker-a brokerIP1=mq0 fileReservedTime=100 >>/etc/peregrine/broker.conf
 		systemctl start peregrine`)
 	h.page("operate/lock-down.md").finish()
-	h.consumeOneOfTwo()
+	fillOrders(h, h.names[0])
 	followGrowth(h.page("operate/grow.md"), "sed -i")
-	h.requireOnlyUnread()
+	h.requireOrdersOnANewMaster()
 }
 
 // startApacheNameServer runs one as a service, as after a migration.
@@ -135,11 +126,11 @@ func grownPlainHosts(t *testing.T, others ...string) *hosts {
 		printf '%s\n' 'brokerClusterName = DefaultCluster' 'brokerName = broker-a' 'brokerId = 0' 'fileReservedTime = 48' \
 			'brokerRole = ASYNC_MASTER' namesrvAddr=mq0:9876 storePathRootDir=/srv/rocketmq/store >/etc/peregrine/broker.conf
 		systemctl start peregrine`)
-	h.consumeOneOfTwo()
+	fillOrders(h, h.names[0])
 	p := h.page("operate/grow-plain.md")
 	p.substitute("10.0.0.1", h.machines["mq0"].ip)
 	followGrowth(p, "systemctl restart")
-	h.requireOnlyUnread()
+	h.requireOrdersOnANewMaster()
 	return h
 }
 

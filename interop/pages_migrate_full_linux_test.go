@@ -39,8 +39,9 @@ func (h *hosts) startApache(name string, settings ...string) {
 	h.sh(name, "systemctl start rocketmq-broker")
 }
 
-// fillOrders leaves the group billing with two of three messages to consume.
-func (h *hosts) fillOrders() {
+// fillApache leaves the group billing with two of three messages to consume. Unlike fillOrders, it
+// waits for Apache RocketMQ's routes and queues.
+func (h *hosts) fillApache() {
 	h.prints("mq0", "peregrine cluster", "broker-a")
 	h.prints("mq0", "peregrine topic create orders -q 1 --timeout 30s", "created")
 	h.prints("mq0", "peregrine topic describe orders", "orders")
@@ -50,7 +51,7 @@ func (h *hosts) fillOrders() {
 	h.prints("mq0", "peregrine group lag billing", "total lag: 2\n")
 }
 
-// expectOrders requires what fillOrders has left, and that the broker takes a further message.
+// expectOrders requires what fillApache has left, and that the broker takes a further message.
 func (h *hosts) expectOrders() {
 	h.t.Helper()
 	h.prints("mq0", "peregrine group lag billing", "total lag: 2\n")
@@ -62,7 +63,7 @@ func TestPageReplaceABroker(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	h.startApache("mq0")
-	h.fillOrders()
+	h.fillApache()
 
 	p := h.page("migrate/replace-a-broker.md")
 	p.runTo("disable --now")
@@ -80,7 +81,7 @@ func TestPageGoBack(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	h.startApache("mq0")
-	h.fillOrders()
+	h.fillApache()
 	p := h.page("migrate/replace-a-broker.md")
 	p.runTo("enable --now")
 	h.sh("mq0", "echo storeType=defaultRocksDB >>/etc/peregrine/broker.conf")
@@ -104,7 +105,7 @@ func TestPageLiveCluster(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0", "mq1")
 	h.startApache("mq0", "brokerIP1="+h.machines["mq0"].ip)
-	h.fillOrders()
+	h.fillApache()
 
 	migration := "peregrine cluster migrate -n mq0:9876 --broker broker-a --yes"
 	early := h.background("mq1", migration).says("action: start peregrine")
@@ -125,7 +126,7 @@ func TestPageRocksDB(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	h.startApache("mq0", "storeType=defaultRocksDB")
-	h.fillOrders()
+	h.fillApache()
 
 	p := h.page("migrate/rocksdb.md")
 	p.runTo("doctor")
@@ -146,7 +147,7 @@ func TestPageDLedger(t *testing.T) {
 	}
 	h.prints("mq0", "peregrine cluster --template '{{.id}}' | wc -l", "3")
 	h.prints("mq0", "peregrine cluster | tr -s ' '", "broker-a 0 "+h.machines["mq0"].ip+":")
-	h.fillOrders()
+	h.fillApache()
 
 	h.page("migrate/dledger.md").finish()
 	h.expectOrders()
