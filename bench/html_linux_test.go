@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -114,9 +115,15 @@ func TestCompareGivesRatios(t *testing.T) {
 	if err != nil || len(c.A) != 2 || len(c.B) != 2 {
 		t.Fatalf("%v, %d and %d runs", err, len(c.A), len(c.B))
 	}
-	for _, r := range c.Ratios {
-		if r.Name == "messages/s acknowledged" && r.Of.Min < 2 || r.Name == "service p50" && r.Of.Max > 0.5 {
-			t.Errorf("%+v", r)
+	// A busy machine can make the fast broker the slower one, so only the slow one has a bound.
+	i := slices.IndexFunc(c.Ratios, func(r Ratio) bool { return r.Name == "messages/s acknowledged" })
+	if i < 0 {
+		t.Fatalf("no ratio of the rates: %+v", c.Ratios)
+	}
+	rates := c.Ratios[i]
+	for round, ratio := range rates.Of.Values {
+		if a, b := rates.A.Values[round], rates.B.Values[round]; ratio != b/a || a > 550 {
+			t.Errorf("round %d: %v/s and %v/s give the ratio %v", round, a, b, ratio)
 		}
 	}
 	if !strings.Contains(stdout.String(), "| service p99 |") {

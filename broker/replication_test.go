@@ -377,13 +377,15 @@ func TestSlaveKeepsTheSiblingsOfAPaddedQueue(t *testing.T) {
 // After a power cut of all machines the slave may be elected, so the master's sync is not enough.
 func TestSyncFlushWaitsForTheSlavesDisk(t *testing.T) {
 	t.Parallel()
-	master, slave := Start(t, AsReplica(), With("flushDiskType=SYNC_FLUSH")).Pair()
-	disk := slave.Disk.(*faultfs.FS)
-	disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: func() { time.Sleep(200 * time.Millisecond) }})
-	master.Admin.MustSend(SendHeader("T", 0, ""), []byte("acknowledged"))
-	afterCut := disk.PowerCut(nil)
-	master.Shutdown()
-	slave.Restart(afterCut)
-	slave.Promote(2, 2)
-	slave.ExpectNext("T", 1)
+	InVirtualTime(t, func(t *testing.T) {
+		master, slave := Start(t, AsReplica(), With("flushDiskType=SYNC_FLUSH")).Pair()
+		disk := slave.Disk.(*faultfs.FS)
+		disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: func() { time.Sleep(200 * time.Millisecond) }})
+		master.Admin.MustSend(SendHeader("T", 0, ""), []byte("acknowledged"))
+		afterCut := disk.PowerCut(nil)
+		master.Shutdown()
+		slave.Restart(afterCut)
+		slave.Promote(2, 2)
+		slave.ExpectNext("T", 1)
+	})
 }

@@ -179,20 +179,22 @@ func TestHotMemorySettings(t *testing.T) {
 
 // The log stops growing just below the limit for sends, which must count as a full disk too.
 func TestDiskFilledByTheLogStaysUnhealthyAndStartsRetention(t *testing.T) {
-	fsys := faultfs.New()
-	fsys.SetCapacity(200<<20, 173<<20)
-	s := openTest(t, fsys, configured(t, fsys))
-	defer s.abandon()
-	for batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", 4e6))}; batch[0].Err == nil; {
-		s.Append(batch)
-	}
-	for range 3 {
-		s.tick()
-		time.Sleep(20 * time.Millisecond) // the allocator retries
-	}
-	if s.cleaner.onInterval(); !errors.Is(s.Health(), ErrDiskFull) || !s.cleaner.began.Load() {
-		t.Errorf("health: %v; retention began: %v", s.Health(), s.cleaner.began.Load())
-	}
-	fsys.SetCapacity(200<<20, 0)
-	testutil.Eventually(t, "health", func() bool { s.tick(); return s.Health() == nil })
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		fsys := faultfs.New()
+		fsys.SetCapacity(200<<20, 173<<20)
+		s := openTest(t, fsys, configured(t, fsys))
+		defer s.abandon()
+		for batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", 4e6))}; batch[0].Err == nil; {
+			s.Append(batch)
+		}
+		for range 3 {
+			s.tick()
+			time.Sleep(20 * time.Millisecond) // the allocator retries
+		}
+		if s.cleaner.onInterval(); !errors.Is(s.Health(), ErrDiskFull) || !s.cleaner.began.Load() {
+			t.Errorf("health: %v; retention began: %v", s.Health(), s.cleaner.began.Load())
+		}
+		fsys.SetCapacity(200<<20, 0)
+		testutil.Eventually(t, "health", func() bool { s.tick(); return s.Health() == nil })
+	})
 }

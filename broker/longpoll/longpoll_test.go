@@ -1,8 +1,6 @@
 package longpoll_test
 
 import (
-	"runtime"
-	"strings"
 	"testing"
 
 	"peregrine/broker/internal/brokertest"
@@ -14,18 +12,6 @@ import (
 	"peregrine/store"
 )
 
-// parkWaitsForALock reports whether a goroutine is within Park, and has got as far as a mutex.
-func parkWaitsForALock() bool {
-	dump := make([]byte, 1<<20)
-	dump = dump[:runtime.Stack(dump, true)]
-	for stack := range strings.SplitSeq(string(dump), "\n\n") {
-		if strings.Contains(stack, "(*Table).Park") && strings.Contains(stack, "(*Mutex).Lock") {
-			return true
-		}
-	}
-	return false
-}
-
 // Such a message wakes no pull, so only Park itself can notice it.
 func TestParkSeesAMessageThatArrivesJustBeforeItsInsertion(t *testing.T) {
 	p := brokertest.Open(t, faultfs.New())
@@ -34,7 +20,7 @@ func TestParkSeesAMessageThatArrivesJustBeforeItsInsertion(t *testing.T) {
 	unlock := table.LockStripe(q)
 	parked := make(chan bool, 1)
 	go func() { parked <- table.Park(&longpoll.Held{Queue: q}) }()
-	testutil.Eventually(t, "Park to wait for its stripe", parkWaitsForALock)
+	testutil.Eventually(t, "Park to wait for its stripe", func() bool { return testutil.WaitsForALock("(*Table).Park") })
 
 	batch := []store.Message{{Queue: q.Sequence(), Record: message.Record{Topic: []byte("T")}}}
 	p.Store.Append(batch)

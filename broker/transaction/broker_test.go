@@ -128,50 +128,52 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 	}
 }
 
-// On the real clock: a half message is not checked during its immunity, then checked the configured
+// A half message is not checked during its immunity, then checked the configured
 // number of times, then moved to the discard topic with its properties. After a resume it is
 // checked again and can commit.
 func TestDiscardedTransactionsCanBeResumed(t *testing.T) {
-	const halves, checks = 3, 3
-	b := Start(t, InDir(t.TempDir()), With(SmallFiles, "transactionCheckMax=3"), With(QuickChecks...))
-	c := Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
-	c.CreateTopic("Tx", 2)
-	c.Join()
-	began := time.Now()
-	for i := range halves {
-		c.Begin("Tx", 1, fmt.Sprint(i), "CHECK_IMMUNITY_TIME_IN_SECONDS\x011\x02")
-	}
-	asked := map[string]int{}
-	c.RespondToChecks(halves*checks, func(body string) int32 {
-		if age := time.Since(began); age < time.Second {
-			t.Errorf("%s is checked after %v", body, age)
+	InVirtualTime(t, func(t *testing.T) {
+		const halves, checks = 3, 3
+		b := Start(t, InDir(t.TempDir()), With(SmallFiles, "transactionCheckMax=3"), With(QuickChecks...))
+		c := Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
+		c.CreateTopic("Tx", 2)
+		c.Join()
+		began := time.Now()
+		for i := range halves {
+			c.Begin("Tx", 1, fmt.Sprint(i), "CHECK_IMMUNITY_TIME_IN_SECONDS\x011\x02")
 		}
-		asked[body]++
-		return 0
-	})
-	if want := map[string]int{"0": checks, "1": checks, "2": checks}; !maps.Equal(asked, want) {
-		t.Errorf("checks: %v", asked)
-	}
-	testutil.Eventually(t, "the discard", func() bool { return b.Stats().Transactions.Discarded == halves })
-	d := Dial(t, b.Addr, wire.EncodingBinary)
-	d.Drain("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, halves)
-	gone := Records(t, d.Pull(PullHeader("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, "*")).Body)
-	for i := range gone {
-		for key, want := range map[string]string{"REAL_TOPIC": "Tx", "TRANSACTION_CHECK_TIMES": "3"} {
-			if got, _ := message.GetProperty(gone[i].Properties, key); string(got) != want {
-				t.Errorf("half %d: %s=%q", i, key, got)
+		asked := map[string]int{}
+		c.RespondToChecks(halves*checks, func(body string) int32 {
+			if age := time.Since(began); age < time.Second {
+				t.Errorf("%s is checked after %v", body, age)
+			}
+			asked[body]++
+			return 0
+		})
+		if want := map[string]int{"0": checks, "1": checks, "2": checks}; !maps.Equal(asked, want) {
+			t.Errorf("checks: %v", asked)
+		}
+		testutil.Eventually(t, "the discard", func() bool { return b.Stats().Transactions.Discarded == halves })
+		d := Dial(t, b.Addr, wire.EncodingBinary)
+		d.Drain("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, halves)
+		gone := Records(t, d.Pull(PullHeader("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, "*")).Body)
+		for i := range gone {
+			for key, want := range map[string]string{"REAL_TOPIC": "Tx", "TRANSACTION_CHECK_TIMES": "3"} {
+				if got, _ := message.GetProperty(gone[i].Properties, key); string(got) != want {
+					t.Errorf("half %d: %s=%q", i, key, got)
+				}
 			}
 		}
-	}
-	if n := b.Stats().Transactions.Checks; len(gone) != halves || n != halves*checks {
-		t.Fatalf("%d half messages discarded, %d checks sent", len(gone), n)
-	}
-	id := string(message.AppendOffsetMsgID(nil, gone[1].StoreHost, gone[1].PhyOffset))
-	if cmd := d.Call(wire.RequestResumeCheckHalfMessage, &wire.ResumeCheckHalfMessageRequestHeader{MsgID: id}, nil); cmd.Code != 0 {
-		t.Fatalf("resume: %d %s", cmd.Code, cmd.Remark)
-	}
-	c.RespondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
-	if got := fmt.Sprint(d.Drain("Tx", 1, 0, 1)); got != fmt.Sprintf("[%s]", gone[1].Body) {
-		t.Errorf("visible: %s", got)
-	}
+		if n := b.Stats().Transactions.Checks; len(gone) != halves || n != halves*checks {
+			t.Fatalf("%d half messages discarded, %d checks sent", len(gone), n)
+		}
+		id := string(message.AppendOffsetMsgID(nil, gone[1].StoreHost, gone[1].PhyOffset))
+		if cmd := d.Call(wire.RequestResumeCheckHalfMessage, &wire.ResumeCheckHalfMessageRequestHeader{MsgID: id}, nil); cmd.Code != 0 {
+			t.Fatalf("resume: %d %s", cmd.Code, cmd.Remark)
+		}
+		c.RespondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
+		if got := fmt.Sprint(d.Drain("Tx", 1, 0, 1)); got != fmt.Sprintf("[%s]", gone[1].Body) {
+			t.Errorf("visible: %s", got)
+		}
+	})
 }

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -106,12 +106,17 @@ func TestAgeIgnoresTheProducersClock(t *testing.T) {
 	}
 }
 
+// beginDeletion returns once the deletion of the topic T waits for the caller, or has ended.
+func beginDeletion(t *testing.T, s *store.Store, deleted chan error) {
+	go func() { deleted <- s.DeleteTopic("T") }()
+	testutil.Eventually(t, "the deletion", func() bool { return len(deleted) > 0 || testutil.WaitsForALock("(*Store).DeleteTopic") })
+}
+
 func TestTopicDeletionWaitsForACommit(t *testing.T) {
 	b := newFixture(t, defaults())
 	at, deleted := b.half("p", "old"), make(chan error, 1)
 	b.reject = func(*store.Message) error {
-		go func() { deleted <- b.store.DeleteTopic("T") }()
-		time.Sleep(50 * time.Millisecond)
+		beginDeletion(t, b.store, deleted)
 		return nil
 	}
 	b.mustEnd(at, commit)
@@ -127,8 +132,7 @@ func TestTopicDeletionWaitsForTheCopyOfACheck(t *testing.T) {
 	deleted := make(chan error, 1)
 	b.reject = func(*store.Message) error {
 		b.reject = nil
-		go func() { deleted <- b.store.DeleteTopic("T") }()
-		time.Sleep(50 * time.Millisecond)
+		beginDeletion(t, b.store, deleted)
 		return nil
 	}
 	b.rounds(1)

@@ -4,6 +4,7 @@ package testutil
 import (
 	"log/slog"
 	"os"
+	"runtime/pprof"
 	"strings"
 	"sync"
 	"testing"
@@ -31,6 +32,20 @@ func EventuallyWithin(t testing.TB, limit time.Duration, what string, cond func(
 		}
 		time.Sleep(min(time.Millisecond+waited/10, 100*time.Millisecond))
 	}
+}
+
+// WaitsForALock reports whether a goroutine is within the function, such as "(*Table).Park", and is
+// blocked on a mutex. Virtual time cannot tell that, since it stands still meanwhile.
+func WaitsForALock(function string) bool {
+	var dump strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&dump, 2) // a Builder does not fail
+	for goroutine := range strings.SplitSeq(dump.String(), "\n\n") {
+		state, stack, _ := strings.Cut(goroutine, "\n")
+		if strings.Contains(state, "Mutex.") && strings.Contains(stack, function) {
+			return true
+		}
+	}
+	return false
 }
 
 // Scale returns full under the build tag "full" and quick otherwise. Randomized and stress tests

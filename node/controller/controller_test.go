@@ -54,7 +54,7 @@ type lease struct {
 }
 
 func newPort(t testing.TB) *port {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := sysio.Listen(testutil.NetworkOf(t), "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
 	p := &port{Listener: l}
@@ -109,6 +109,7 @@ type cluster struct {
 
 func newCluster(t testing.TB, n int) *cluster {
 	k := &cluster{t: t, dir: t.TempDir(), nodes: make([]*Controller, n)}
+	k.security.Network = testutil.NetworkOf(t)
 	for i := range n {
 		k.ports = append(k.ports, newPort(t))
 		k.peers += fmt.Sprintf("n%d-%s;", i, k.ports[i].Addr())
@@ -172,7 +173,7 @@ func (k *cluster) commit(c command) {
 }
 
 func (k *cluster) dial(i int) *client.Conn {
-	conn, err := client.Dial(k.ports[i].Addr().String(), wire.EncodingJSON, time.Minute)
+	conn, err := client.Security{Network: k.security.Network}.Dial(k.t.Context(), k.ports[i].Addr().String(), wire.EncodingJSON)
 	must(k.t, err)
 	k.t.Cleanup(func() { conn.Close() })
 	return conn
@@ -399,36 +400,38 @@ func TestLeaderWithoutMajorityServesNoReads(t *testing.T) {
 // must not help the third, which never saw the change, to become leader.
 func TestWipedControllerElectsNoStaleLeader(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	testutil.Eventually(t, "all to join", func() bool { return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil })
-	k.stop(2)
-	k.commit(applyID("a", 1, "h:1"))
-	k.wipe(1)
-	testutil.Eventually(t, "the leader to step down", func() bool { return k.nodes[0].Err() != nil })
-	k.start(1)
-	testutil.Eventually(t, "the survey", func() bool { return strings.Contains(fmt.Sprint(k.nodes[1].Err()), "needs all its peers") })
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 3)
+		testutil.Eventually(t, "all to join", func() bool { return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil })
+		k.stop(2)
+		k.commit(applyID("a", 1, "h:1"))
+		k.wipe(1)
+		testutil.Eventually(t, "the leader to step down", func() bool { return k.nodes[0].Err() != nil })
+		k.start(1)
+		testutil.Eventually(t, "the survey", func() bool { return strings.Contains(fmt.Sprint(k.nodes[1].Err()), "needs all its peers") })
 
-	// The floor is written while controller 0 still runs, but no entry reaches controller 1.
-	floor := positionOf(k.nodes[0].raft.Load())
-	k.stop(0)
-	wiped := k.nodes[1]
-	k.stop(1)
-	must(t, wiped.create(floor, newOrigin(wiped.ids)))
-	k.start(1)
-	k.start(2)
-	for range 5 {
-		for _, c := range k.nodes[1:] {
-			c.campaign()
-			time.Sleep(raftTimeout / 4)
-			if c.Status().Leader {
-				t.Fatalf("%s leads without the change", c.self)
+		// The floor is written while controller 0 still runs, but no entry reaches controller 1.
+		floor := positionOf(k.nodes[0].raft.Load())
+		k.stop(0)
+		wiped := k.nodes[1]
+		k.stop(1)
+		must(t, wiped.create(floor, newOrigin(wiped.ids)))
+		k.start(1)
+		k.start(2)
+		for range 5 {
+			for _, c := range k.nodes[1:] {
+				c.campaign()
+				time.Sleep(raftTimeout / 4)
+				if c.Status().Leader {
+					t.Fatalf("%s leads without the change", c.self)
+				}
 			}
 		}
-	}
-	k.start(0)
-	if k.nodes[k.leader()].state.get("a") == nil {
-		t.Error("the change is lost")
-	}
+		k.start(0)
+		if k.nodes[k.leader()].state.get("a") == nil {
+			t.Error("the change is lost")
+		}
+	})
 }
 
 func TestWipedControllerCatchesUpFromASnapshot(t *testing.T) {
@@ -599,13 +602,15 @@ func TestTwoLivingBrokersCannotShareAnID(t *testing.T) {
 // New controllers may replace lost ones, and a replica that has survived must register first.
 func TestEmptyReplicaWaitsForSurvivors(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.leader()
-	began := time.Now()
-	k.startBroker(0)
-	if took := time.Since(began); took < time.Second {
-		t.Errorf("it was elected after %v", took)
-	}
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 3)
+		k.leader()
+		began := time.Now()
+		k.startBroker(0)
+		if took := time.Since(began); took < time.Second {
+			t.Errorf("it was elected after %v", took)
+		}
+	})
 }
 
 func TestLateChangesAreRefused(t *testing.T) {

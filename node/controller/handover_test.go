@@ -80,21 +80,23 @@ func TestElectionWaitsForTheMasterToHandOver(t *testing.T) {
 
 func TestMasterWithAFaultyDiskIsReplacedByAHealthyMember(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 1)
-	first, second, third := k.startThree()
-	for id, b := range slices.Backward([]*broker{first, second, third}) {
-		b.Report(replicas.Condition{DiskFault: true})
-		testutil.Eventually(t, "the heartbeat", func() bool { return k.view().beats[int64(id+1)].diskFault })
-	}
-	time.Sleep(3 * tick)
-	if c := k.nodes[0]; c.handovers.awaited("a") != 0 || c.state.get("a").MasterEpoch != 1 {
-		t.Fatal("the master is replaced although all disks are full")
-	}
-	third.Report(replicas.Condition{})
-	third.awaitMaster(3)
-	if best := k.view().alive[0]; best != 3 {
-		t.Errorf("an election would prefer replica %d", best)
-	}
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 1)
+		first, second, third := k.startThree()
+		for id, b := range slices.Backward([]*broker{first, second, third}) {
+			b.Report(replicas.Condition{DiskFault: true})
+			testutil.Eventually(t, "the heartbeat", func() bool { return k.view().beats[int64(id+1)].diskFault })
+		}
+		time.Sleep(3 * tick)
+		if c := k.nodes[0]; c.handovers.awaited("a") != 0 || c.state.get("a").MasterEpoch != 1 {
+			t.Fatal("the master is replaced although all disks are full")
+		}
+		third.Report(replicas.Condition{})
+		third.awaitMaster(3)
+		if best := k.view().alive[0]; best != 3 {
+			t.Errorf("an election would prefer replica %d", best)
+		}
+	})
 }
 
 func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {

@@ -126,74 +126,78 @@ func TestNoVoteBeforeTheHeartbeatsArrive(t *testing.T) {
 
 func TestOutdatedFilesStillFindTheMembers(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	k.commit(applyID("a", 1, "h:1"))
-	k.add(3)
-	k.add(4)
-	k.stop(0)
-	k.change(removeMember, 0, "complete")
-	for _, c := range k.nodes[1:] {
-		r := c.raft.Load()
-		conf := r.ReloadableConfig()
-		conf.TrailingLogs = 0
-		must(t, r.ReloadConfig(conf))
-		testutil.Eventually(t, "a snapshot", func() bool { return k.leader() >= 0 && r.Snapshot().Error() == nil })
-	}
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 3)
+		k.commit(applyID("a", 1, "h:1"))
+		k.add(3)
+		k.add(4)
+		k.stop(0)
+		k.change(removeMember, 0, "complete")
+		for _, c := range k.nodes[1:] {
+			r := c.raft.Load()
+			conf := r.ReloadableConfig()
+			conf.TrailingLogs = 0
+			must(t, r.ReloadConfig(conf))
+			testutil.Eventually(t, "a snapshot", func() bool { return k.leader() >= 0 && r.Snapshot().Error() == nil })
+		}
 
-	// Controller 1 needs a member that its file lacks, and not the one that has been removed.
-	k.stop(4)
-	k.wipe(1)
-	k.start(1)
-	k.awaitErr(1, "needs all its peers; n4")
-	k.wipe(4)
-	k.start(4, k.listing(5))
-	for _, c := range k.nodes[1:] {
-		testutil.Eventually(t, "the state", func() bool { return c.state.get("a") != nil })
-	}
+		// Controller 1 needs a member that its file lacks, and not the one that has been removed.
+		k.stop(4)
+		k.wipe(1)
+		k.start(1)
+		k.awaitErr(1, "needs all its peers; n4")
+		k.wipe(4)
+		k.start(4, k.listing(5))
+		for _, c := range k.nodes[1:] {
+			testutil.Eventually(t, "the state", func() bool { return c.state.get("a") != nil })
+		}
 
-	// An added member moves, and is needed for the majority.
-	for i := range k.nodes {
-		k.stop(i)
-	}
-	k.ports[3] = newPort(t)
-	for i := 1; i <= 3; i++ {
-		k.start(i, k.listing(4))
-	}
-	k.expectVoters("n1", "n2", "n3", "n4")
-	k.wipe(0)
-	k.start(0)
-	k.awaitErr(0, "not a member")
+		// An added member moves, and is needed for the majority.
+		for i := range k.nodes {
+			k.stop(i)
+		}
+		k.ports[3] = newPort(t)
+		for i := 1; i <= 3; i++ {
+			k.start(i, k.listing(4))
+		}
+		k.expectVoters("n1", "n2", "n3", "n4")
+		k.wipe(0)
+		k.start(0)
+		k.awaitErr(0, "not a member")
+	})
 }
 
 func TestRemovalLeavesALivingMajority(t *testing.T) {
 	t.Parallel()
-	k := startCluster(t, 3)
-	for i := range 3 {
-		k.awaitErr(i, "<nil>")
-	}
-	k.stop(2)
-	k.change(removeMember, 0, "no majority")
-	k.change(removeMember, 1, "no majority")
-	k.start(3, k.listing(4))
-	k.change(addMember, 3, "needs all members")
-	k.expectVoters("n0", "n1", "n2")
-	k.change(removeMember, 2, "complete")
-	k.change(removeMember, 1, "complete")
-	k.change(removeMember, 0, "last controller")
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 3)
+		for i := range 3 {
+			k.awaitErr(i, "<nil>")
+		}
+		k.stop(2)
+		k.change(removeMember, 0, "no majority")
+		k.change(removeMember, 1, "no majority")
+		k.start(3, k.listing(4))
+		k.change(addMember, 3, "needs all members")
+		k.expectVoters("n0", "n1", "n2")
+		k.change(removeMember, 2, "complete")
+		k.change(removeMember, 1, "complete")
+		k.change(removeMember, 0, "last controller")
 
-	// Controller 2 has missed its removal.
-	term := k.nodes[k.leader()].Status().Term
-	k.start(2)
-	k.nodes[1].campaign()
-	k.nodes[2].campaign()
-	time.Sleep(raftTimeout)
-	if k.leader() != 0 || k.nodes[0].Status().Term != term {
-		t.Error("a removed controller has disturbed the group")
-	}
-	k.change(addMember, 2, "already has a log")
-	k.wipe(2)
-	k.add(2)
-	k.expectVoters("n0", "n2")
+		// Controller 2 has missed its removal.
+		term := k.nodes[k.leader()].Status().Term
+		k.start(2)
+		k.nodes[1].campaign()
+		k.nodes[2].campaign()
+		time.Sleep(raftTimeout)
+		if k.leader() != 0 || k.nodes[0].Status().Term != term {
+			t.Error("a removed controller has disturbed the group")
+		}
+		k.change(addMember, 2, "already has a log")
+		k.wipe(2)
+		k.add(2)
+		k.expectVoters("n0", "n2")
+	})
 }
 
 func TestUnfitControllersAreNotAdded(t *testing.T) {

@@ -38,16 +38,18 @@ func TestReadOnlyBrokerStoresTheSendBacksOfTheGoClient(t *testing.T) {
 // A consumer that lives through the power cut commits past the message afterwards.
 func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 	t.Parallel()
-	disk := faultfs.New()
-	b := Start(t, OnDiskAt(disk, "store"), With("flushDiskType=SYNC_FLUSH"))
-	c := Dial(t, b.Addr, wire.EncodingJSON)
-	at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))
-	disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(200 * time.Millisecond) }})
-	c.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("G", at, 10), "")
-	afterCut := disk.PowerCut(nil)
-	b.Shutdown()
-	b = Start(t, OnDiskAt(afterCut, "store"))
-	if retries := b.Store.Queue(message.ScheduleTopic, 9).Next(); retries != 1 {
-		t.Errorf("%d retries after the power cut", retries)
-	}
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b := Start(t, OnDiskAt(disk, "store"), With("flushDiskType=SYNC_FLUSH"))
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))
+		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(200 * time.Millisecond) }})
+		c.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("G", at, 10), "")
+		afterCut := disk.PowerCut(nil)
+		b.Shutdown()
+		b = Start(t, OnDiskAt(afterCut, "store"))
+		if retries := b.Store.Queue(message.ScheduleTopic, 9).Next(); retries != 1 {
+			t.Errorf("%d retries after the power cut", retries)
+		}
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -30,7 +31,7 @@ func (b *Broker) As(user string) *Client { return DialAs(b.T, b.Addr, user, user
 func DialAs(t testing.TB, addr, user, password string) *Client {
 	t.Helper()
 	credentials := wire.Credentials{AccessKey: user, SecretKey: password}
-	conn, err := client.Security{Credentials: credentials, Network: networkOf(t)}.Dial(context.Background(), addr, wire.EncodingJSON)
+	conn, err := client.Security{Credentials: credentials, Network: testutil.NetworkOf(t)}.Dial(context.Background(), addr, wire.EncodingJSON)
 	if err != nil {
 		t.Fatal(err)
 	}

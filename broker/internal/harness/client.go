@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker/internal/brokertest"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -24,7 +25,7 @@ type Client struct {
 
 func Dial(t testing.TB, addr string, enc wire.Encoding) *Client {
 	t.Helper()
-	conn, err := client.Security{Network: networkOf(t)}.Dial(context.Background(), addr, enc)
+	conn, err := client.Security{Network: testutil.NetworkOf(t)}.Dial(context.Background(), addr, enc)
 	if err != nil {
 		t.Fatal(err)
 	}

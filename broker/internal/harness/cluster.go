@@ -46,7 +46,7 @@ func NewNamesrv(t testing.TB) remoting.Nameserver {
 func NewCluster(t *testing.T, o broker.Options) *Cluster {
 	addr := Start(t, WithOptions(broker.Options{Nameserver: NewNamesrv(t), TLS: o.TLS})).NamesrvAddr()
 	o.NameServers = func() []string { return []string{addr} }
-	o.Security.Network = networkOf(t)
+	o.Security.Network = testutil.NetworkOf(t)
 	return &Cluster{t, Dial(t, addr, wire.EncodingJSON), o}
 }
 

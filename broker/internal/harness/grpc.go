@@ -62,7 +62,7 @@ func (b *Broker) DialGRPC(id string, options ...rpc.DialOption) *GRPCClient {
 	b.T.Helper()
 	defaults := []rpc.DialOption{rpc.WithTransportCredentials(insecure.NewCredentials()),
 		rpc.WithDefaultCallOptions(rpc.MaxCallRecvMsgSize(64 << 20))}
-	if network := networkOf(b.T); network != nil {
+	if network := testutil.NetworkOf(b.T); network != nil {
 		defaults = append(defaults, rpc.WithContextDialer(network.Dial))
 	}
 	conn, err := rpc.NewClient("passthrough:///"+b.GRPCTarget, append(defaults, options...)...)

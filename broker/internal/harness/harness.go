@@ -129,7 +129,7 @@ func (b *Broker) recoverStore() {
 	o := b.Options
 	o.Config = config.NewLive(b.Config, nil)
 	o.FS = b.Disk
-	o.Network = cmp.Or(o.Network, networkOf(b.T))
+	o.Network = cmp.Or(o.Network, testutil.NetworkOf(b.T))
 	o.Store = st
 	o.Addr = "127.0.0.1:10911"
 	o.StoreHost = netip.MustParseAddrPort(o.Addr)

@@ -75,7 +75,7 @@ func (b *Broker) CatchUp(id int64, master *Broker, masterID int64, epoch int32) 
 
 // replication opens the HA port for the next broker of the replica.
 func (c *Controller) replication(t testing.TB) broker.Replication {
-	listener, err := sysio.Listen(networkOf(t), "127.0.0.1:0")
+	listener, err := sysio.Listen(testutil.NetworkOf(t), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -138,23 +138,25 @@ func TestSendsWaitForAMemberWhoseAdditionIsUnknown(t *testing.T) {
 }
 
 func TestSlaveIsProposedOnlyWithEverythingThatWasAcknowledged(t *testing.T) {
-	c, master := &controller{}, newNode(t, elected)
-	addr := c.elect(master, 1)
-	first := master.put(1, "first")
-	p := connect(t, addr, 2)
-	p.report(0)
-	testutil.Eventually(t, "the connection", func() bool { s := master.master.Status().Slaves; return len(s) == 1 && s[0].Sent == first })
-	second := master.put(1, "acknowledged without the slave")
-	master.expectAck(second)
-	p.report(first) // it has caught up with where the log ended when it connected
-	time.Sleep(10 * joinInterval)
-	c.with(func() {
-		if c.asked > 0 {
-			t.Error("the slave was proposed without an acknowledged message")
-		}
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		c, master := &controller{}, newNode(t, elected)
+		addr := c.elect(master, 1)
+		first := master.put(1, "first")
+		p := connect(t, addr, 2)
+		p.report(0)
+		testutil.Eventually(t, "the connection", func() bool { s := master.master.Status().Slaves; return len(s) == 1 && s[0].Sent == first })
+		second := master.put(1, "acknowledged without the slave")
+		master.expectAck(second)
+		p.report(first) // it has caught up with where the log ended when it connected
+		time.Sleep(10 * joinInterval)
+		c.with(func() {
+			if c.asked > 0 {
+				t.Error("the slave was proposed without an acknowledged message")
+			}
+		})
+		p.report(second)
+		c.expectMembers(t, 1, 2)
 	})
-	p.report(second)
-	c.expectMembers(t, 1, 2)
 }
 
 func TestLeavingMemberIsAwaitedUntilTheControllerAgrees(t *testing.T) {

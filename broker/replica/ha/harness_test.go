@@ -17,6 +17,7 @@ import (
 	"peregrine/broker/engine"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store"
@@ -97,7 +98,7 @@ func (n *node) reopen() {
 // lead starts a master and returns the address of its HA port.
 func (n *node) lead(change ...func(*MasterOptions)) string {
 	n.stop()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := sysio.Listen(testutil.NetworkOf(n.t), "127.0.0.1:0")
 	must(n.t, err)
 	o := MasterOptions{Options: n.Options, Listener: listener, OnSetSize: func(int) {}}
 	for _, f := range change {
@@ -227,7 +228,7 @@ func connect(t testing.TB, addr string, id int64) *peer {
 }
 
 func connectWith(t testing.TB, addr string, hello slaveHello) *peer {
-	conn, err := net.Dial("tcp", addr)
+	conn, err := sysio.Dial(t.Context(), testutil.NetworkOf(t), addr)
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
