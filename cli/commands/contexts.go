@@ -122,7 +122,7 @@ func (a *app) chooseContext(flags *pflag.FlagSet) (name string, values map[strin
 		return "", nil, nil
 	}
 	// A script's unset variable must not turn a deletion to the default address or to all brokers.
-	for _, key := range []string{"namesrv", "cluster", "broker"} {
+	for _, key := range []string{"namesrv", "controller", "cluster", "broker"} {
 		if flags.Changed(key) && flags.Lookup(key).Value.String() == "" {
 			return "", nil, admin.Usagef("--%s is empty; give it a value or leave it out", key)
 		}

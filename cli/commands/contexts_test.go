@@ -126,6 +126,11 @@ func TestCommandDoesNotLeaveItsContextSilently(t *testing.T) {
 	for _, flag := range []string{"--namesrv", "--cluster", "--broker"} {
 		expectFailure(t, "group delete G --yes "+flag+"=", exit.Usage, flag+" is empty")
 	}
+	var complaint strings.Builder
+	exit.Run(ControllerCommands()[0], []string{"--controller="}, io.Discard, &complaint)
+	if !strings.Contains(complaint.String(), "--controller is empty") {
+		t.Errorf("stderr: %q", complaint.String())
+	}
 	if _, stderr := succeed(t, "produce T x --timeout 1m"); !strings.Contains(stderr, "overrides the current context prod") {
 		t.Errorf("stderr: %q", stderr)
 	}
