@@ -380,7 +380,8 @@ func TestSyncFlushWaitsForTheSlavesDisk(t *testing.T) {
 	InVirtualTime(t, func(t *testing.T) {
 		master, slave := Start(t, AsReplica(), With("flushDiskType=SYNC_FLUSH")).Pair()
 		disk := slave.Disk.(*faultfs.FS)
-		disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: func() { time.Sleep(200 * time.Millisecond) }})
+		slowSync := func() { time.Sleep(200 * time.Millisecond) }
+		disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/data/commitlog/*", Wait: slowSync})
 		master.Admin.MustSend(SendHeader("T", 0, ""), []byte("acknowledged"))
 		afterCut := disk.PowerCut(nil)
 		master.Shutdown()

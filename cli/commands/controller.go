@@ -54,8 +54,8 @@ func ControllerCommands() []*cobra.Command {
 	return commands
 }
 
-// controllerList returns list, which is --controller, or finds the controllers if that is empty. The
-// name servers may know no broker, as before the first election.
+// controllerList returns list, which is --controller, or finds the controllers if that is empty.
+// The name servers may know no broker, as before the first election.
 func (a *app) controllerList(ctx context.Context, list string) string {
 	if list != "" {
 		return list

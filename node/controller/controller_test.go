@@ -402,7 +402,9 @@ func TestWipedControllerElectsNoStaleLeader(t *testing.T) {
 	t.Parallel()
 	testutil.InVirtualTime(t, func(t *testing.T) {
 		k := startCluster(t, 3)
-		testutil.Eventually(t, "all to join", func() bool { return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil })
+		testutil.Eventually(t, "all to join", func() bool {
+			return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil
+		})
 		k.stop(2)
 		k.commit(applyID("a", 1, "h:1"))
 		k.wipe(1)

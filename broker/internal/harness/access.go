@@ -31,7 +31,8 @@ func (b *Broker) As(user string) *Client { return DialAs(b.T, b.Addr, user, user
 func DialAs(t testing.TB, addr, user, password string) *Client {
 	t.Helper()
 	credentials := wire.Credentials{AccessKey: user, SecretKey: password}
-	conn, err := client.Security{Credentials: credentials, Network: testutil.NetworkOf(t)}.Dial(context.Background(), addr, wire.EncodingJSON)
+	security := client.Security{Credentials: credentials, Network: testutil.NetworkOf(t)}
+	conn, err := security.Dial(context.Background(), addr, wire.EncodingJSON)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -144,7 +144,10 @@ func TestSlaveIsProposedOnlyWithEverythingThatWasAcknowledged(t *testing.T) {
 		first := master.put(1, "first")
 		p := connect(t, addr, 2)
 		p.report(0)
-		testutil.Eventually(t, "the connection", func() bool { s := master.master.Status().Slaves; return len(s) == 1 && s[0].Sent == first })
+		testutil.Eventually(t, "the connection", func() bool {
+			slaves := master.master.Status().Slaves
+			return len(slaves) == 1 && slaves[0].Sent == first
+		})
 		second := master.put(1, "acknowledged without the slave")
 		master.expectAck(second)
 		p.report(first) // it has caught up with where the log ended when it connected
