@@ -4,9 +4,10 @@ package interop
 
 import (
 	"fmt"
-	"math/rand/v2"
+	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"testing"
 )
 
@@ -23,8 +24,27 @@ type namespaces struct {
 	machines int
 }
 
+// subnets is the number of /24 networks in 198.18.0.0/15.
+const subnets = 1 << 9
+
+var subnetsTried atomic.Int64
+
+// freeSubnet hands out the numbers in turn, since tests run in parallel, and the kernel removes the
+// links of a deleted namespace only some time later. Each process starts at another number, and
+// passes over those of a run that is in progress or was killed.
+func freeSubnet(t *testing.T) int {
+	for range subnets {
+		id := (os.Getpid() + int(subnetsTried.Add(1))) % subnets
+		if !fileExists(fmt.Sprint("/run/netns/pg", id)) {
+			return id
+		}
+	}
+	t.Fatal(`all subnets are in use; remove the namespaces named pg... with "ip netns delete"`)
+	return 0
+}
+
 func newNamespaces(t *testing.T) *namespaces {
-	id := rand.IntN(1 << 9)
+	id := freeSubnet(t)
 	// The range for benchmarks (RFC 2544) is not one that the machine uses.
 	n := &namespaces{t: t, name: fmt.Sprint("pg", id), subnet: fmt.Sprintf("198.%d.%d.", 18+id>>8, id&255)}
 	n.addNamespace(n.name)

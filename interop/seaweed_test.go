@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -22,9 +23,14 @@ import (
 
 const s3Key, s3Secret, s3Bucket = "test", "testtest", "tier"
 
+// condaMu keeps parallel tests from installing into one directory, or using half an installation.
+var condaMu sync.Mutex
+
 // condaProgram returns a program from PATH or from the user's cache, where it installs its package
 // of conda-forge if needed.
 func condaProgram(program, pkg string) (string, error) {
+	condaMu.Lock()
+	defer condaMu.Unlock()
 	if path, err := exec.LookPath(program); err == nil {
 		return path, nil
 	}

@@ -31,13 +31,9 @@ func failedStart(t *testing.T, as *syscall.Credential, want int, args ...string)
 	if as != nil {
 		// The other user needs access to the binary and the working directory.
 		reachable := filepath.Join(os.TempDir(), fmt.Sprintf("peregrine-test-%d", os.Getpid()))
-		data, err := os.ReadFile(binary)
-		if err == nil {
-			err = os.WriteFile(reachable, data, 0o755)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		// If this process wrote the copy, a child that a parallel test forks meanwhile would hold
+		// it open for writing, and the start would fail with ETXTBSY.
+		must(t, run(cmd.Dir, "install", "-m", "755", binary, reachable))
 		defer os.Remove(reachable)
 		cmd = exec.Command(reachable, args...)
 		cmd.Dir = os.TempDir()
