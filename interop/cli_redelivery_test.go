@@ -54,3 +54,31 @@ func TestCommandLineDeliversAgainToOneGroup(t *testing.T) {
 	}
 	c.is("group lag post", "topic,lag", "%RETRY%post,0 mail,5")
 }
+
+func TestCommandLineSkipsTheRetriesOfADroppedTopic(t *testing.T) {
+	t.Parallel()
+	broker := startBroker(t, settings{}, true)
+	c := commandLine{T: t, namesrv: broker.NameServer(), addr: broker.Addr()}
+	c.createTopic("mail", 1)
+	c.createTopic("parcels", 1)
+	c.ok("group create post")
+	c.ok("group seek post mail parcels --to beginning --yes")
+	c.ok("produce mail a")
+	c.becomes("consume mail", "body", "a")
+
+	// The message is never acknowledged, and then the group moves on to another topic.
+	c.request(c.connect(), wire.RequestPopMessage, &wire.PopMessageRequestHeader{ConsumerGroup: "post", Topic: "mail", QueueID: -1,
+		MaxMsgNums: 1, InvisibleTime: 1}, nil)
+	c.becomes("group lag post", "topic,lag", "%RETRY%post_mail,1 mail,0 parcels,0")
+	c.join("post", "parcels")
+
+	if _, errs, _ := c.run("group seek post --to beginning --yes"); !strings.Contains(errs, "keeps 1 retry") {
+		c.Errorf("the seek does not mention the retry: %s", errs)
+	}
+	if out := c.ok("group seek post --to end --yes"); !strings.Contains(out, "skip 1 retry") {
+		c.Errorf("the retry is not counted: %s", out)
+	}
+	if out := c.ok("group lag post"); !strings.Contains(out, "total lag: 0") {
+		c.Errorf("the retry is left: %s", out)
+	}
+}

@@ -159,6 +159,19 @@ func TestNoMemberSubscribesToATopic(t *testing.T) {
 	s.expectAfterAWindow(diagnosis.NoMembers, "No member subscribes to topic T", "group seek G T --to end")
 }
 
+func TestNoMemberSubscribesToTheTopicOfARetry(t *testing.T) {
+	s := newScene(t)
+	s.c.CreateTopic("U", 1)
+	s.send(0, 1)
+	popped := s.c.ExpectPop(PopHeader("G", "T", 0), "q0m0")[0]
+	s.c.MustCall(wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped.Ack, 0), "")
+	testutil.Eventually(t, "the retry is stored", func() bool { return s.Stats().Pops.Retried > 0 })
+	s.Settle()
+	testutil.Eventually(t, "only the retry is left", func() bool { return s.report().Lag == 1 })
+	s.DialGRPC("a").Settings(Subscribing("G", "U", "*"))
+	s.expectAfterAWindow(diagnosis.NoMembers, "No member subscribes to topic T", "lag there is 1", "group seek G T --to end")
+}
+
 func TestDifferentSubscriptions(t *testing.T) {
 	s := newScene(t)
 	s.join("a", "paid")
