@@ -114,6 +114,22 @@ func (c *Client) AbsentNames(ctx context.Context) ([]string, error) {
 	return census.Absent, cmp.Or(err, census.failure)
 }
 
+// DepartedNames returns, sorted, those of AbsentNames that peregrine's name server has seen leave.
+// It asks no broker, so a replica that hangs does not delay it.
+func (c *Client) DepartedNames(ctx context.Context) (names []string, _ error) {
+	if c.options.Broker != "" {
+		return nil, nil
+	}
+	_, departed, err := c.registeredAndDeparted(ctx)
+	for cluster, list := range departed {
+		if cmp.Or(c.options.Cluster, cluster) == cluster {
+			names = append(names, list...)
+		}
+	}
+	slices.Sort(names)
+	return names, err
+}
+
 func (c *Census) addCluster(reports []reportedStatus, departed []string) {
 	if !slices.ContainsFunc(reports, func(r reportedStatus) bool { return r.err == nil }) {
 		c.failure = reports[0].err

@@ -148,11 +148,17 @@ func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {
 	k.fails("cluster export", "broker b is down")
 	k.fails("topic export T", "broker b is down")
 	k.ok("topic export T -b a")
+	if _, errs, _ := k.run("consume T -b a"); strings.Contains(errs, "down") {
+		t.Errorf("a warning of a name that is not selected: %s", errs)
+	}
 	k.stdin = "topics: {T: {queues: 1}}"
 	k.fails("apply -f - --prune --yes", "broker b is down")
 	k.stopsAt("apply -f -", "has not reached what is down: b")
 	for line, want := range map[string]string{
 		"apply -f - --dry-run":                "leaves out what is down: b",
+		"consume T":                           "leaves out what is down: b",
+		"topic describe T":                    "leaves out what is down: b",
+		"dlq list":                            "leaves out what is down: b",
 		"group lag G":                         "leaves out what is down: b",
 		"cluster retire typo --stopped --yes": "misspelled",
 	} {

@@ -25,10 +25,18 @@ var clusterChanges = map[string]bool{
 	"topic create": false, "topic update": false, "topic delete": false, "group seek": false, "config set": false, "apply": false,
 }
 
+// clusterReads are the commands that read messages or their counts from every broker name. Routes
+// omit a name that is down, so its messages would seem to be lost.
+var clusterReads = []string{"consume", "topic list", "topic describe", "group list", "dlq list", "dlq redrive", "dlq skip",
+	"message id", "message key", "message history", "message timers", "message transactions", "lite describe", "lite lag", "lite parent"}
+
 // runChecked runs a command. If that is a change, it then fails for the brokers that were down. The
 // others get the change all the same, since a user may have to be locked out at once.
 func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
 	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
+	if slices.Contains(clusterReads, path) {
+		return a.runRead(cmd.Context(), run)
+	}
 	isAlwaysShared, isChange := clusterChanges[path]
 	if isDry, _ := cmd.Flags().GetBool("dry-run"); !isChange || isDry {
 		return run()
@@ -52,6 +60,17 @@ func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
 	return err
 }
 
+// runRead warns first, since the command may follow a topic for hours, or fail to find a message.
+func (a *app) runRead(ctx context.Context, run func() error) error {
+	departed, err := a.DepartedNames(ctx)
+	// The command reports a mistake in its arguments before a name server that is down.
+	if err != nil && !errors.Is(err, syscall.ECONNREFUSED) {
+		return err
+	}
+	a.noteAbsent(departed)
+	return run()
+}
+
 func (a *app) selectsOneOfSeveralMembers() bool {
 	return len(a.census.Members) > 1 && slices.Contains(a.census.Members, a.onlyBroker)
 }
@@ -65,10 +84,14 @@ func (a *app) checkComplete(ctx context.Context) error {
 // warnOfAbsent is for a listing that is still of use without the names that are down.
 func (a *app) warnOfAbsent(ctx context.Context) error {
 	absent, err := a.AbsentNames(ctx)
-	if len(absent) > 0 {
-		a.note("warning: this leaves out what is down: %s", strings.Join(absent, ", "))
-	}
+	a.noteAbsent(absent)
 	return err
+}
+
+func (a *app) noteAbsent(names []string) {
+	if len(names) > 0 {
+		a.note("warning: this leaves out what is down: %s", strings.Join(names, ", "))
+	}
 }
 
 // deleteUnseenTopic is for a topic without a route, which may be on a member that is down.
