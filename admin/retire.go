@@ -42,7 +42,8 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 	}
 	i := slices.Index(BrokerNamesOf(all), name)
 	if i < 0 {
-		return master, nil, fmt.Errorf(`broker %s %w; start all its replicas, and see "peregrine cluster"`, name, ErrNotRegistered)
+		return master, nil, fmt.Errorf(`broker %s %w; start all its replicas, and see their logs and "peregrine cluster"`,
+			name, ErrNotRegistered)
 	}
 	for _, b := range all {
 		switch {

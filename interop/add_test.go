@@ -2,7 +2,10 @@
 
 package interop
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestAddChecksAllTopicsFirst(t *testing.T) {
 	t.Parallel()
@@ -33,6 +36,20 @@ func TestAddChecksAllTopicsFirst(t *testing.T) {
 	c.fails("cluster add p2", "p2 is retiring")
 	newReplica(t, false, conf{"namesrvAddr": c.namesrv}).start()
 	c.stopsAt("cluster add broker-a", "p1 has enableLmq=true")
+}
+
+func TestAddWarnsOfAnotherRetention(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a", conf{"fileReservedTime": "720"}))
+	k.serve(k.prepare("b"))
+	_, errs, code := k.run("cluster add b --wait 1m")
+	if code != 0 || !strings.Contains(errs, "b has fileReservedTime=72, but a has 720") {
+		t.Errorf("exit code %d, %s", code, errs)
+	}
+	if n := strings.Count(errs, "warning"); n != 1 {
+		t.Errorf("%d warnings: %s", n, errs)
+	}
 }
 
 func TestAnOfflineGroupSkipsNothingHoweverItsTopicSpreads(t *testing.T) {

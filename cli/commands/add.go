@@ -44,6 +44,9 @@ func (d *addition) run(ctx context.Context, args []string) error {
 	if err := d.await(ctx, d.checkReady); err != nil {
 		return err
 	}
+	if err := d.warnOfOtherSettings(ctx); err != nil {
+		return err
+	}
 	d.report("ready", "is ready for topics")
 	if d.topics == nil && !d.allTopics {
 		return nil
@@ -58,6 +61,23 @@ func (d *addition) run(ctx context.Context, args []string) error {
 		}
 		d.done("spread", "topic", topic, []admin.Server{d.master})
 		_ = d.out.Flush() // the last Flush repeats the error
+	}
+	return nil
+}
+
+// warnOfOtherSettings finds what was not copied to the new name's broker.conf. It does not refuse,
+// because a name with other disks may differ on purpose.
+func (d *addition) warnOfOtherSettings(ctx context.Context) error {
+	old := d.others[0]
+	settings, err := d.SettingsOf(ctx, []admin.Server{d.master, old}, nil)
+	if err != nil {
+		return err
+	}
+	for _, key := range messageKeys {
+		if settings[0][key] != settings[1][key] {
+			d.note("warning: %s has %s=%s, but %s has %s; make them agree, or the queues of one topic will behave differently",
+				d.name, key, settings[0][key], old.Name, settings[1][key])
+		}
 	}
 	return nil
 }

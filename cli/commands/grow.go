@@ -18,9 +18,13 @@ import (
 
 // replicaKeys must be the same on all replicas. Otherwise one cannot follow, or as the master it
 // deletes, refuses or exposes messages that the lone broker did not. It is read-only.
-var replicaKeys = []string{"brokerClusterName", "brokerName", "mappedFileSizeCommitLog", "maxMessageSize", "messageDelayLevel",
-	"fileReservedTime", "cleanFileForciblyEnable", "flushDiskType", "enableLmq", "timerWheelEnable", "authenticationEnabled",
-	"authorizationEnabled", "tls.server.mode", "peregrine.tier"}
+var replicaKeys = slices.Concat([]string{"brokerClusterName", "brokerName", "mappedFileSizeCommitLog"}, messageKeys,
+	[]string{"enableLmq", "authenticationEnabled", "authorizationEnabled", "tls.server.mode", "peregrine.tier"})
+
+// messageKeys decide which messages a broker accepts, and how long and how safely it keeps them. It
+// is read-only.
+var messageKeys = []string{"maxMessageSize", "messageDelayLevel", "fileReservedTime", "cleanFileForciblyEnable", "flushDiskType",
+	"timerWheelEnable"}
 
 // growth is one run of "cluster grow".
 type growth struct {

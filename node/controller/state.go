@@ -141,7 +141,8 @@ func (s *state) apply(c *command) result {
 	case c.Cluster != "" && c.Cluster != g.Cluster:
 		// Groups are known by their name alone, so the brokers of two clusters would become
 		// replicas of each other.
-		err = reject(wire.ResponseControllerInvalidRequest, "the broker name %s is in use in cluster %s; choose another", c.Name, g.Cluster)
+		err = reject(wire.ResponseControllerInvalidRequest, "the broker name %s is in use in cluster %s; choose another or, "+
+			`if that cluster was a mistake, run "peregrine controller remove %[1]s ID" for each of its replicas`, c.Name, g.Cluster)
 	case c.Op == opApplyID:
 		if err = g.applyID(c); err == nil {
 			err = s.checkRoom(old, g)
