@@ -27,6 +27,10 @@ var ErrNoResponse = errors.New("no response")
 // LiteTypeHint is the remedy for using a lite topic under a parent of another type.
 const LiteTypeHint = `lite topics need a parent of type LITE; see "peregrine topic describe" and docs/use/lite-topics.md`
 
+// NoBrokerHint is the remedy if a name server lacks brokers. Replicas do not register before their
+// first election, which after a restore waits for the operator.
+const NoBrokerHint = `start the brokers; if they are running, see their logs or, for replicas, "peregrine controller status -a HOST:9878"`
+
 // Rejection is a response with an unexpected code.
 type Rejection struct {
 	from   Server

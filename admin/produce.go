@@ -139,6 +139,10 @@ func (p *Producer) open(ctx context.Context) error {
 	if p.missing {
 		queues, err = p.client.WriteQueues(ctx, wire.AutoCreateTopic)
 		if errors.Is(err, ErrNoTopic) {
+			// Without any broker, the name server cannot know whether the topic exists.
+			if _, err := p.client.Replicas(ctx); err != nil {
+				return err
+			}
 			return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s"`, p.topic)
 		}
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.ID >= AutoCreatedQueues })

@@ -243,6 +243,9 @@ echo a-long-password-of-shop | peregrine user create shop`)
 	h.sh("mq1", "systemctl stop peregrine; rm -r /var/lib/peregrine/* /etc/peregrine/*")
 	p.runTo("controller elect")
 	h.prints("mq0", "curl -s http://127.0.0.1:10920/readyz", "controller elect")
+	for _, early := range []string{"health", "group why billing", "produce orders early"} {
+		h.fails("admin", "peregrine "+early, "peregrine controller status")
+	}
 	p.finish()
 	requireOrdersAsFilled(h, "admin")
 	h.sh("admin", "peregrine user get shop; peregrine produce orders new")

@@ -195,7 +195,7 @@ func (h *health) checkNameServer(ctx context.Context, server admin.Server, sets 
 	known := len(admin.MastersOf(h.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))))
 	detail := "knows " + plural.Count(known, "broker")
 	if known < int(h.brokersMin) {
-		err = cmp.Or(err, fmt.Errorf("%s, expected %d; start the brokers, or see their logs", detail, h.brokersMin))
+		err = cmp.Or(err, fmt.Errorf("%s, expected %d; %s", detail, h.brokersMin, admin.NoBrokerHint))
 	}
 	if sets != nil && known != len(sets) {
 		err = cmp.Or(err, fmt.Errorf("%s, but another name server knows %d", detail, len(sets)))

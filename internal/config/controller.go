@@ -137,7 +137,7 @@ func (l *loader) checkController(c *Config) {
 	case len(peers) == 0:
 		l.failKey("controllerDLegerPeers", c, "a controller needs its peers, for example n0-127.0.0.1:9878")
 	case !listens:
-		l.failKey("controllerDLegerSelfId", c, "expected one of the ids in controllerDLegerPeers")
+		l.failKey("controllerDLegerSelfId", c, "set it to one of the ids in controllerDLegerPeers, a different one on each node")
 	case !validName(c.ControllerDLegerGroup):
 		l.failKey("controllerDLegerGroup", c, "expected a name, for example group1")
 	}
