@@ -159,11 +159,8 @@ func restoreTwoNames(h *hosts) {
 	p.run(p.next())
 	h.sh("mq0", "peregrine produce orders later -b broker-a; peregrine produce orders later -b broker-b")
 	p.finish()
-	for name, want := range map[string]string{"broker-a": "consumed\nunread\n", "broker-b": "saved\n"} {
-		if got := h.sh("mq0", "peregrine consume orders --raw -b "+name+" | sort"); got != want {
-			h.t.Errorf("%s has %q", name, got)
-		}
-	}
+	h.sh("mq0", `diff <(peregrine consume orders --raw -b broker-a) <(seq -f 'order %g' 100)
+diff <(peregrine consume orders --raw -b broker-b) <(echo saved)`)
 }
 
 // retireApacheNameServer follows the last steps of the page about name servers.
