@@ -28,6 +28,7 @@ func TestHandoversDoNotDependOnTheClocks(t *testing.T) {
 			send := func(via *Broker) { via.Admin.MustSend(SendHeader("T", 0, "UNIQ_KEY\x01once\x02"), []byte("m")) }
 			send(a)
 			Transactional{Client: a.Admin}.Begin("T", 0, "open", "")
+			a.Settle()
 			pop := PopHeader("G", "T", 0)
 			pop.InvisibleTime = 600_000
 			a.Admin.ExpectPop(pop, "m")
