@@ -40,8 +40,16 @@ func newScene(t *testing.T, options ...Option) *scene {
 	return sceneOn(Start(t, OnDisk(faultfs.New()), longWindow, WithGRPC(), Combine(options...)))
 }
 
-func sceneOn(b *Broker) *scene {
+// emptyScene takes the first sample. The broker would otherwise take it in the midst of a slow
+// test, and count from there.
+func emptyScene(b *Broker) *scene {
 	s := &scene{Broker: b, c: b.Connect(), now: message.SteadyNow()}
+	s.Monitor().Sample(s.now)
+	return s
+}
+
+func sceneOn(b *Broker) *scene {
+	s := emptyScene(b)
 	s.c.CreateTopic("T", 2)
 	s.setGroup("")
 	s.commit(0, 0)
@@ -306,8 +314,8 @@ func TestBlockedQueueOfAnOrderedPop(t *testing.T) {
 func TestBlockedLiteTopic(t *testing.T) {
 	t.Parallel()
 	b := Start(t, OnDisk(faultfs.New()), longWindow)
+	s := emptyScene(b)
 	c := NewLiteConsumer(b)
-	s := &scene{Broker: b, c: c.Client, now: message.SteadyNow()}
 	b.Connect().Join("G", "c", "P", "*", 1)
 	c.Subscribe("a b")
 	c.SendLite("a1")
@@ -462,18 +470,18 @@ func TestANewMasterWaitsForItsClients(t *testing.T) {
 	old, next := Start(t, AsReplica(), longWindow).Pair()
 	s := sceneOn(old)
 	s.send(0, 3)
-	s.expectAfterAWindow(diagnosis.NoMembers)
+	s.pass(stepsPerWindow, s.expectNothing)
+	s.expect(diagnosis.NoMembers)
 	if next.Monitor().IsMaster() {
 		t.Error("the slave would export the lag too")
 	}
 
 	old.HandOver(1, next, 2)
-	s = &scene{Broker: next, c: next.Connect(), now: message.SteadyNow()}
+	s = emptyScene(next)
 	if r := s.report(); !r.Settling || r.Lag != 3 {
 		t.Errorf("%+v", r)
 	}
-	s.pass(stepsPerWindow-1, s.expectNothing)
-	s.pass(2)
+	s.pass(stepsPerWindow, s.expectNothing)
 	s.expect(diagnosis.NoMembers)
 }
 
