@@ -72,7 +72,8 @@ func runListedPair(t *testing.T, nameServer, controller string, settings conf) {
 }
 
 func TestMqadminOnALockedDownCluster(t *testing.T) {
-	t.Parallel()
+	// This does not run beside other suites, because a new JVM must load TLS and finish its
+	// handshakes within mqadmin's fixed timeout of 3 s.
 	k := startLockedDown(t, 3)
 	run := signingMqadmin(t, apacheVersion, k.nameServers[0], "-Dtls.enable=true", "-Dtls.test.mode.enable=false",
 		"-Dtls.client.authServer=true", "-Dtls.client.trustCertPath="+k.dir+"/ca.pem")
