@@ -32,6 +32,9 @@ func TestLauncherSettings(t *testing.T) {
 		"local.json":       `{"proxyMode": "LOCAL", "brokerConfigPath": "own.conf", "namesrvAddr": "json:1"}`,
 	})
 	t.Setenv(config.LayoutEnv, config.LayoutImage)
+	// Outside the image, only root may look into /root.
+	defer func(path string) { config.OperatorFile = path }(config.OperatorFile)
+	config.OperatorFile = "absent.conf"
 	t.Setenv("HOME", "/home/mq")
 	t.Setenv("ROCKETMQ_HOME", ".")
 	for _, c := range []struct{ java, args, want string }{

@@ -9,7 +9,8 @@ import (
 )
 
 // OperatorFile is where apache/rocketmq-operator mounts the settings that all its brokers share.
-const OperatorFile = "/root/rocketmq/broker/conf/broker-common.conf"
+// Only tests change it.
+var OperatorFile = "/root/rocketmq/broker/conf/broker-common.conf"
 
 // The keys that say who a server is, or where its peers and its data are. The start scripts of
 // other images take them from variables. Ignoring one would start a server that only looks healthy.
