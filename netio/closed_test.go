@@ -166,7 +166,11 @@ func TestCloseWithResponsesInFlightDoesNotLeak(t *testing.T) {
 		open := make([]*client, conns)
 		for i := range open {
 			open[i] = dialQuiet(t, s.addr)
-			open[i].send(burst)
+		}
+		// A connection that is still being accepted is not counted, and would look like a leak.
+		testutil.Eventually(t, "the connections to open", func() bool { return s.Stats().Connections == conns })
+		for _, c := range open {
+			c.send(burst)
 		}
 		for _, c := range open {
 			c.reset()
