@@ -83,8 +83,8 @@ func TestLagOmitsTheHistoryThatANewGroupMaySkip(t *testing.T) {
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	c.CreateTopic("T", 2)
 	fillQueues(c, 2, 10)
-	b.Parts().Groups.LookupOrCreate(account.None, "g")
-	b.Parts().Offsets.LeaveUndecided(account.None, []byte("g"), []byte("T"), 1)
+	group := b.Parts().Groups.LookupOrCreate(account.None, "g")
+	b.Parts().Offsets.LeaveUndecided(account.None, group, b.Parts().Topics.Find("T"), 1)
 	b.Parts().Offsets.Set("g", "T", 0, 7)
 	expectLag(b, c, 3, 13)
 

@@ -223,7 +223,7 @@ var errOffsetsFull = wire.NewError(wire.ResponseSystemBusy,
 	"[OVERLOAD]the offset of a lite topic cannot be stored; set lite.topic.expiration, delete unused groups or raise the memory limit")
 
 func (s *Service) commit(by account.ID, ref *groups.Group, queue string, offset message.QueueOffset) *wire.Error {
-	if !s.o.Offsets.Commit(by, ref.NameBytes(), []byte(queue), 0, offset) {
+	if !s.o.Offsets.Commit(by, ref.NameBytes(), []byte(queue), 0, offset, ref) {
 		return offsets.Rejection(by, errOffsetsFull)
 	}
 	return nil

@@ -236,10 +236,13 @@ func (s *Service) fence(list []queueRange) set[string] {
 func (s *Service) unfence(fenced, deleted set[string], removed []offsets.Pair) {
 	for _, p := range removed {
 		// The group may have been deleted meanwhile, and its offsets must not come back.
-		if deleted[p.Topic] || s.o.Groups.Find(p.Group) == nil {
+		group := s.o.Groups.Find(p.Group)
+		if deleted[p.Topic] || group == nil {
 			continue
 		}
-		p.Each(func(id message.QueueID, offset message.QueueOffset) { s.o.Offsets.Set(p.Group, p.Topic, id, offset) })
+		p.Each(func(id message.QueueID, offset message.QueueOffset) {
+			s.o.Offsets.SetUnlessDeleted(p.Group, p.Topic, id, offset, group)
+		})
 		s.o.Offsets.Claim(p.Owner(), p.Group, p.Topic)
 	}
 	s.mu.Lock()

@@ -147,7 +147,9 @@ func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
 
 	// The group may have stopped, and then no pop gives it the offset by which the copy counts as
 	// lag.
-	r.sub.s.o.Offsets.CommitIfNone(retry.Account, r.sub.groupName, target.NameBytes(), retry.QueueID)
+	if group := r.sub.s.o.Groups.Find(r.sub.group); group != nil {
+		r.sub.s.o.Offsets.CommitIfNone(retry.Account, group, target, retry.QueueID)
+	}
 	return nil
 }
 

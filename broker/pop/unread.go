@@ -1,6 +1,9 @@
 package pop
 
 import (
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/offsets"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -42,19 +45,21 @@ func (q *queue) firstUnread() message.QueueOffset {
 }
 
 // MarkRead moves the group from a result of FirstUnread to a later offset. It does nothing if a
-// consumer or an administrator has moved it meanwhile.
-func (s *Service) MarkRead(group, topic string, id message.QueueID, from, to message.QueueOffset) *wire.Error {
-	sub, q := s.lockQueue(group, topic, id)
+// consumer or an administrator has moved it meanwhile, or has deleted the group or the topic, whose
+// successor would skip its first messages.
+func (s *Service) MarkRead(group *groups.Group, topic *topics.Topic, id message.QueueID, from, to message.QueueOffset) *wire.Error {
+	sub, q := s.lockQueue(group.Name(), topic.Name(), id)
 	if sub != nil {
 		defer sub.mu.Unlock()
 	}
-	if to <= from {
+	if to <= from || offsets.AnyDeleted(group, topic) {
 		return nil
 	}
 	if q == nil || sub.provisional {
-		committed, _ := s.o.Offsets.Query([]byte(group), []byte(topic), id)
+		committed, _ := s.o.Offsets.Query(group.NameBytes(), topic.NameBytes(), id)
 		if max(committed, 0) <= from {
-			s.o.Offsets.Set(group, topic, id, to) // even if the table is full, or the copies would be made again
+			// A full table must not prevent this, or the copies would be made again.
+			s.o.Offsets.SetUnlessDeleted(group.Name(), topic.Name(), id, to, group, topic)
 		}
 		return nil
 	}

@@ -106,18 +106,25 @@ func (s *Service) store(c *copying, properties []byte, wait bool) error {
 		m.ReconsumeTimes = 0
 	}
 	m.Lifetime = c.group.Lifetime()
-	if c.route != byLiteTopic {
-		topic, rejection := s.createTopic(c)
-		if rejection != nil {
-			return rejection
-		}
-		m.Lifetime = topic.Lifetime()
+	if c.route == byLiteTopic {
+		return s.o.Produce.Send(&m, wait)
 	}
+	topic, rejection := s.createTopic(c)
+	if rejection != nil {
+		return rejection
+	}
+
+	// A group is deleted before its topics, so this one may have been created again just now. A new
+	// group of that name would get the copy.
+	if c.group.Lifetime().Ended() {
+		return wire.NewError(wire.ResponseSubscriptionGroupNotExist, "group "+c.group.Name()+" has just been deleted")
+	}
+	m.Lifetime = topic.Lifetime()
 
 	// Without an offset the copy would count for no lag, and a Java client that starts at a
 	// timestamp would begin behind it.
 	if c.route == byPull || c.route == byPop {
-		s.o.Offsets.CommitIfNone(c.by, c.group.NameBytes(), m.Topic, m.QueueID)
+		s.o.Offsets.CommitIfNone(c.by, c.group, topic, m.QueueID)
 	}
 	return s.o.Produce.Send(&m, wait)
 }

@@ -16,6 +16,7 @@ import (
 // stranded is a queue with retries that no member of its group reads.
 type stranded struct {
 	group *groups.Group
+	topic *topics.Topic
 	queue *store.Queue
 	// popped is the topic whose POP retries these are, or "" for a queue of %RETRY%group.
 	popped string
@@ -72,7 +73,7 @@ func (s *Service) appendStranded(list []stranded, group *groups.Group, popped, r
 			continue
 		}
 		committed, _ := s.o.Offsets.Query(group.NameBytes(), topic.NameBytes(), id)
-		at := stranded{group, q, popped}
+		at := stranded{group, topic, q, popped}
 		if max(committed, q.First()) < q.Max() && s.isStranded(at) {
 			list = append(list, at)
 		}
@@ -109,7 +110,7 @@ func (s *Service) takeTurn(at stranded) (hasMore bool) {
 		s.moved.Add(moved)
 		s.o.Logger.Info("moved retries to where their group reads them now", "group", group, "from", at.queue.Topic(), "messages", moved)
 	}
-	if rejection := s.o.Pops.MarkRead(group, at.queue.Topic(), at.queue.ID(), from, next); rejection != nil {
+	if rejection := s.o.Pops.MarkRead(at.group, at.topic, at.queue.ID(), from, next); rejection != nil {
 		err = rejection
 	}
 	if err != nil && store.Pending(err) == nil { // the tier will have the data by the next scan

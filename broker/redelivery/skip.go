@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -21,12 +22,12 @@ var scheduleTopic = []byte(message.ScheduleTopic)
 
 // SkipScheduled keeps the retries that wait for %RETRY%group from being delivered, and returns when
 // that is durable.
-func (s *Service) SkipScheduled(by account.ID, group string) *wire.Error {
+func (s *Service) SkipScheduled(by account.ID, group *groups.Group) *wire.Error {
 	ends := s.o.Delays.PendingEnds()
 	if len(ends) == 0 {
 		return nil
 	}
-	return s.o.Offsets.Assign(by, wire.RetryPrefix+group, message.ScheduleTopic, ends)
+	return s.o.Offsets.Assign(by, wire.RetryPrefix+group.Name(), message.ScheduleTopic, ends, group)
 }
 
 // IsSkipped is delay.Options.IsSkipped.

@@ -15,6 +15,7 @@ import (
 	"cmp"
 	"log/slog"
 	"maps"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -142,18 +143,20 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 func (t *Table) Found() sysio.Source { return t.source }
 
 // Commit stores the offset of a queue for a group. ok is false, and nothing is stored, when a limit
-// was reached, the group is TransactionGroup, or the broker is a slave that takes no commits.
+// was reached, the group is TransactionGroup, or the broker is a slave that takes no commits. It
+// succeeds without any effect if one of needs has been deleted.
 //
 // hot: 0 allocs once the queue is known, one read lock.
-func (t *Table) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
-	return t.commit(never, by, group, topic, id, offset)
+func (t *Table) Commit(by account.ID, group, topic []byte, id message.QueueID, offset message.QueueOffset, needs ...Named) (ok bool) {
+	return t.commit(func() bool { return AnyDeleted(needs...) }, by, group, topic, id, offset)
 }
 
 // CommitIfNone gives a group the offset 0 in a queue in which it has none. That is where it starts
-// in a retry queue anyway, and only a queue with an offset counts for its lag.
-func (t *Table) CommitIfNone(by account.ID, group, topic []byte, id message.QueueID) {
-	if _, ok := t.Query(group, topic, id); !ok {
-		t.Commit(by, group, topic, id, 0) // a full table only hides the lag
+// in a retry queue anyway, and only a queue with an offset counts for its lag. It does nothing if
+// the group or the topic has been deleted.
+func (t *Table) CommitIfNone(by account.ID, group, topic Named, id message.QueueID) {
+	if _, ok := t.Query(group.NameBytes(), topic.NameBytes(), id); !ok {
+		t.CommitForClient(by, group, topic, id, 0) // a full table only hides the lag
 	}
 }
 
@@ -161,6 +164,15 @@ func (t *Table) CommitIfNone(by account.ID, group, topic []byte, id message.Queu
 type Named interface {
 	NameBytes() []byte
 	Lifetime() *store.Lifetime
+}
+
+// AnyDeleted reports whether one of some groups and topics has been deleted. A deletion ends the
+// lifetime before it removes the offsets. So a write that asks this under the table's lock is
+// either removed with them or not made, and a successor of the same name inherits nothing.
+//
+// hot: 0 allocs.
+func AnyDeleted(needs ...Named) bool {
+	return slices.ContainsFunc(needs, func(n Named) bool { return n.Lifetime().Ended() })
 }
 
 // CommitForClient is Commit for an offset that a consumer has sent. It succeeds without any effect
@@ -172,7 +184,7 @@ func (t *Table) CommitForClient(by account.ID, group, topic Named, id message.Qu
 	groupName, topicName := group.NameBytes(), topic.NameBytes()
 	outdated := func() bool {
 		_, isReset := t.resets[string(groupName)][string(topicName)][id]
-		return isReset || group.Lifetime().Ended() || topic.Lifetime().Ended()
+		return isReset || AnyDeleted(group, topic)
 	}
 	return t.commit(outdated, by, groupName, topicName, id, offset)
 }
@@ -219,7 +231,12 @@ func (t *Table) acceptOnSlave(by account.ID, group, topic []byte, id message.Que
 
 // Set stores an offset on the broker's own behalf, even if the table is full.
 func (t *Table) Set(group, topic string, id message.QueueID, offset message.QueueOffset) {
-	t.add(account.None, group, topic, id, offset, always)
+	t.SetUnlessDeleted(group, topic, id, offset)
+}
+
+// SetUnlessDeleted is Set for work that a deletion of one of needs can overtake.
+func (t *Table) SetUnlessDeleted(group, topic string, id message.QueueID, offset message.QueueOffset, needs ...Named) {
+	t.add(account.None, group, topic, id, offset, always, needs...)
 }
 
 // TakesSlaveCommits returns Options.SlaveCommits.

@@ -477,5 +477,14 @@ func TestLateRequestsLeaveNoOffsetForASuccessor(t *testing.T) {
 		if got := query(table, "g", "t", 0); got != -1 || rejection == nil {
 			t.Errorf("the offset is %d, and the reset has got %v", got, rejection)
 		}
+
+		table.CommitIfNone(account.None, group, topic, 1)
+		table.LeaveUndecided(account.None, group, topic, 2)
+		table.SetUnlessDeleted("g", "t", 3, 8, group, topic)
+		table.Commit(account.None, group.NameBytes(), topic.NameBytes(), 4, 9, group, topic)
+		rejection = table.Assign(account.None, "g", "t", map[message.QueueID]message.QueueOffset{5: 10}, group, topic)
+		if left := table.Of("g", "t"); left != nil || rejection == nil {
+			t.Errorf("the broker's own writes have left %v, and the assignment has got %v", left, rejection)
+		}
 	}
 }

@@ -195,11 +195,13 @@ const (
 	ifAbsent            // like withinLimit, but an existing offset stays
 )
 
-// add is the slow path of Commit, which creates missing entries.
-func (t *Positions) add(by account.ID, group, topic string, id message.QueueID, offset message.QueueOffset, mode addMode) bool {
+// add is the slow path of Commit, which creates missing entries, unless one of needs is deleted.
+func (t *Positions) add(by account.ID, group, topic string, id message.QueueID, offset message.QueueOffset, mode addMode, needs ...Named) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.addLocked(by, group, topic, id, offset, mode)
+	if !AnyDeleted(needs...) {
+		t.addLocked(by, group, topic, id, offset, mode)
+	}
 }
 
 func (t *Positions) addLocked(by account.ID, group, topic string, id message.QueueID, offset message.QueueOffset, mode addMode) bool {

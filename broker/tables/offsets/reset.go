@@ -26,21 +26,23 @@ func (t *Table) Reset(by account.ID, group, topic string, offsets map[message.Qu
 		}
 		values = append(values, queueValue{id, offset, true})
 	}
-	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
-		if slices.ContainsFunc(needs, func(n Named) bool { return n.Lifetime().Ended() }) {
-			return nil, errDeleted
-		}
-		return t.plan(by, group, map[string][]queueValue{topic: values})
-	})
+	return t.change(by, group, topic, values, needs)
 }
 
 // Assign is Reset for offsets that no client reads, so that nothing stays pending.
-func (t *Table) Assign(by account.ID, group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+func (t *Table) Assign(by account.ID, group, topic string, offsets map[message.QueueID]message.QueueOffset, needs ...Named) *wire.Error {
 	var values []queueValue
 	for _, id := range slices.Sorted(maps.Keys(offsets)) {
 		values = append(values, queueValue{id: id, offset: offsets[id]})
 	}
+	return t.change(by, group, topic, values, needs)
+}
+
+func (t *Table) change(by account.ID, group, topic string, values []queueValue, needs []Named) *wire.Error {
 	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
+		if AnyDeleted(needs...) {
+			return nil, errDeleted
+		}
 		return t.plan(by, group, map[string][]queueValue{topic: values})
 	})
 }

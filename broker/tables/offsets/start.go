@@ -42,9 +42,9 @@ func (t *Positions) StartsAtFirst(group, topic []byte, id message.QueueID) bool 
 // LeaveUndecided records that a queue had its messages before the group was there, so that
 // StartsAtFirst stays false for it. It changes no offset. If the table is full or on a slave,
 // nothing is recorded and the group gets those messages too.
-func (t *Table) LeaveUndecided(by account.ID, group, topic []byte, id message.QueueID) {
+func (t *Table) LeaveUndecided(by account.ID, group, topic Named, id message.QueueID) {
 	if t.log.Leads() {
-		t.add(by, string(group), string(topic), id, undecided, ifAbsent)
+		t.add(by, string(group.NameBytes()), string(topic.NameBytes()), id, undecided, ifAbsent, group, topic)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 
 func TestCopiesKeepUndecidedQueues(t *testing.T) {
 	table := open(t, faultfs.New())
-	table.LeaveUndecided(account.None, []byte("gone"), []byte("T"), 1)
+	table.LeaveUndecided(account.None, &named{name: "gone"}, &named{name: "T"}, 1)
 	master := Snapshot{}
 	_, err := master.Add([]byte(`{"offsetTable":{"T@mirrored":{"0":3,"1":-1}}}`))
 	must(t, err)

@@ -55,7 +55,8 @@ func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeade
 // noteHistory records which queues of a topic are old when a group asks for its first offset there.
 func (s *service) noteHistory(by account.ID, group, topic string) {
 	t := s.Topics.Find(topic)
-	isUnknown := t == nil || s.Groups.Find(group) == nil
+	g := s.Groups.Find(group)
+	isUnknown := t == nil || g == nil
 	if isUnknown || group == offsets.TransactionGroup || len(s.Offsets.Of(group, topic)) > 0 {
 		return
 	}
@@ -64,7 +65,7 @@ func (s *service) noteHistory(by account.ID, group, topic string) {
 	queues := t.Config().ReadQueueNums
 	for _, q := range s.Store.QueuesOf(topic) {
 		if queues > 1 && int32(q.ID()) < queues && !s.beginsInMemory(q) {
-			s.Offsets.LeaveUndecided(by, []byte(group), t.NameBytes(), q.ID())
+			s.Offsets.LeaveUndecided(by, g, t, q.ID())
 		}
 	}
 }

@@ -80,7 +80,7 @@ func (s *service) skipRetriesOf(r *Request, group *groups.Group, topic string) *
 	retryTopics := []string{wire.PopRetryTopic(name, topic, 1), wire.PopRetryTopic(name, topic, 2)}
 	if topic == wire.RetryPrefix+name && s.Topics.Find(topic) != nil {
 		// These go first, since they would otherwise arrive behind the new offsets.
-		if rejection := s.Redelivery.SkipScheduled(r.adminAccount(), name); rejection != nil {
+		if rejection := s.Redelivery.SkipScheduled(r.adminAccount(), group); rejection != nil {
 			return rejection
 		}
 		retryTopics = []string{topic}

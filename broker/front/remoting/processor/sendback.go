@@ -114,7 +114,7 @@ func (s *service) copyOfSentBack(
 	if rejection != nil {
 		return m, notCreated(wire.RetryPrefix+names.Quote(h.Group), rejection)
 	}
-	s.Groups.LookupOrCreate(by, h.Group)
+	group := s.Groups.LookupOrCreate(by, h.Group) // nil if it has just been deleted
 
 	retriesMax := config.RetryMaxTimes
 	if h.MaxReconsumeTimes != nil && r.Cmd.Version >= wire.VersionMaxReconsume {
@@ -126,7 +126,9 @@ func (s *service) copyOfSentBack(
 		if len(m.Properties) <= message.PropertiesBytesMax {
 			// The consumer may leave before it has read that queue, and the retry must count as
 			// lag.
-			s.Offsets.CommitIfNone(by, []byte(h.Group), topic.NameBytes(), queueID)
+			if group != nil {
+				s.Offsets.CommitIfNone(by, group, topic, queueID)
+			}
 			return m, nil
 		}
 		// Apache RocketMQ leaves no room in a message, and a retry needs its additions.
