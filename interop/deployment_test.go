@@ -68,7 +68,7 @@ func launchBroker(t *testing.T, name, nameServers string) (p *Process, addr stri
 		"transientStorePoolEnable=true\nenableLmq=true\nmapedFileSizeConsumeQueue=300000\n", name, port)
 	must(t, os.WriteFile(filepath.Join(home, "broker.conf"), []byte(conf), 0o644))
 	p, ready := launch(t, home, []string{"NAMESRV_ADDR=" + nameServers}, "-c", "broker.conf")
-	if _, err := os.Stat(filepath.Join(home, "store", "commitlog")); err != nil || !strings.Contains(ready, "name server listens on off") {
+	if _, err := os.Stat(filepath.Join(home, "store", "commitlog")); err != nil || !strings.Contains(ready, "no name server") {
 		t.Errorf("want a store in ~/store and no embedded name server: %v, %s", err, ready)
 	}
 	return p, address(port)

@@ -34,14 +34,12 @@ func (n *Node) started(web string, took time.Duration) {
 func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	advertised := n.cfg.Advertised
 	console := ""
-	if web == "" {
-		web = perf.Off
-	} else {
+	if web != "" {
 		console = "; console at " + n.consoleURL(web)
 	}
-	nameserver := "off"
+	nameserver := "no name server"
 	if addr := n.broker.NamesrvAddr(); addr != "" {
-		nameserver = addr
+		nameserver = "name server listens on " + addr
 	}
 	n.logger.Info("started", "version", n.options.Version, "machine", perf.Fingerprint(), "flush", n.cfg.FlushDiskType,
 		"store", n.cfg.StorePathRootDir,
@@ -55,10 +53,18 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	}
 	_, grpc := n.broker.GRPCAddr()
 	n.logger.Info("loss window", "what", n.lossWindow())
-	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, "+
-		"gRPC on %s, http on %s, started in %s%s\n", n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver,
-		cmp.Or(grpc, perf.Off), web, took.Round(time.Millisecond), console)
+	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), %s, %s, %s, started in %s%s\n",
+		n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver, describeListener("gRPC", grpc), describeListener("http", web),
+		took.Round(time.Millisecond), console)
 	n.printBootLines(stdout)
+}
+
+// describeListener returns a part of the ready line. addr is empty for a listener that is off.
+func describeListener(protocol, addr string) string {
+	if addr == "" {
+		return "no " + protocol
+	}
+	return protocol + " on " + addr
 }
 
 // lossWindow describes what a power cut can lose. See docs/reference/durability.md.

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -97,7 +96,7 @@ func (s *standalone) serve(server standaloneServer) (Failure, error) {
 	defer closeWeb(web)
 
 	s.logger.Info("started", append([]any{"version", s.options.Version}, server.logAttrs...)...)
-	fmt.Fprintf(s.options.Stdout, "ready: %s listens on %s, http on %s\n", server.name, server.addr, cmp.Or(web.Addr(), perf.Off))
+	fmt.Fprintf(s.options.Stdout, "ready: %s listens on %s, %s\n", server.name, server.addr, describeListener("http", web.Addr()))
 	s.printBootLine(s.options.Stdout, server.bootLog, server.bootLine)
 	select {
 	case <-s.ctx.Done():

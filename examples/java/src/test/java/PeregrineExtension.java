@@ -24,7 +24,7 @@ import org.junit.jupiter.api.extension.ExtensionContext;
  * in a static field. The binary is the one that PEREGRINE_BIN names, or else peregrine in the PATH.
  */
 public class PeregrineExtension implements BeforeAllCallback, AfterAllCallback {
-    private static final Pattern READY = Pattern.compile("ready: .*name server listens on ([^,]+), gRPC on ([^,]+),");
+    private static final Pattern READY = Pattern.compile("ready: .*name server listens on ([^,]+), (?:gRPC on ([^,]+)|no gRPC),");
     private static final int TIMEOUT_SECONDS = 60;
 
     private final List<String> settings;
