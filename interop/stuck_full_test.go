@@ -208,8 +208,13 @@ func repairScenes(c commandLine, found map[string]diagnosis.Finding) {
 	}
 	c.Log("\n" + c.ok("group why hangs") + c.ok("group why divided") + c.ok("group why well"))
 	for _, group := range []string{"hangs", "sdk-hangs"} {
-		if stack := c.ok(remedy(group, "group stack")); !strings.Contains(stack, "Stuck.work") {
-			c.Errorf("the member of %s is not in its listener:\n%s", group, stack)
+		const idleThread = "Reference Handler"
+		command := remedy(group, "group stack")
+		if stack := c.ok(command); !strings.Contains(stack, "Stuck.work") || strings.Contains(stack, idleThread) {
+			c.Errorf("expected only the listeners of the member of %s:\n%s", group, stack)
+		}
+		if stack := c.ok(command + " --all"); !strings.Contains(stack, idleThread) {
+			c.Errorf("expected all threads of the member of %s:\n%s", group, stack)
 		}
 		c.is("message id "+group+" "+found[group].Message.ID, "body", "hang")
 	}

@@ -48,7 +48,7 @@ func (a *app) groupCommand() *cobra.Command {
 	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.whyCommand(),
 		a.command("lag GROUP", "Show how far a group is behind in each queue", a.groupLag),
 		a.command("members GROUP", "List the connected consumers of a group", a.groupMembers),
-		a.command("stack GROUP CLIENT", "Show the thread stacks of a member, if its client library reports them", a.memberStack),
+		a.stackCommand(),
 		a.command("describe GROUP", "Show the settings of a group", a.describeGroup),
 		a.destructive(a.command("delete GROUP", "Delete a group with its offsets, retries and dead letters", a.deleteGroup)))
 }
@@ -99,23 +99,6 @@ func (a *app) groupMembers(ctx context.Context, args []string) error {
 	}
 	if len(members) == 0 && !a.json {
 		a.note("group %s has no members online", args[0])
-	}
-	return nil
-}
-
-func (a *app) memberStack(ctx context.Context, args []string) error {
-	group, id := args[0], args[1]
-	brokers, _, err := a.FindGroup(ctx, group)
-	if err != nil {
-		return err
-	}
-	stack, err := a.MemberStack(ctx, brokers, group, id)
-	if err != nil {
-		return err
-	}
-	a.out.Object(map[string]string{"clientId": id, "stack": stack})
-	for line := range strings.Lines(strings.ReplaceAll(stack, "\t", "    ")) {
-		a.out.Line("%s", strings.TrimRight(line, "\r\n"))
 	}
 	return nil
 }
