@@ -66,6 +66,8 @@ type Census struct {
 	// Absent is sorted. A controller or peregrine's name server knows them, but they are down.
 	Absent  []string
 	Members []string // those that follow a catalog, whether absent or not
+	// Unelected are not registered because they await their first master. They hold up no change.
+	Unelected []string
 
 	registered *wire.ClusterInfo
 	// silent has the addresses of the members' replicas that are registered but do not respond. A
@@ -102,6 +104,7 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 	}
 	if c.options.Broker != "" {
 		census.Absent = nil
+		census.Unelected = nil
 	}
 	slices.Sort(census.Absent)
 	census.Absent = slices.Compact(census.Absent)
@@ -112,6 +115,14 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 func (c *Client) AbsentNames(ctx context.Context) ([]string, error) {
 	census, err := c.TakeCensus(ctx)
 	return census.Absent, cmp.Or(err, census.failure)
+}
+
+// UnreadableNames is AbsentNames with Census.Unelected: all whose messages a listing leaves out.
+func (c *Client) UnreadableNames(ctx context.Context) ([]string, error) {
+	census, err := c.TakeCensus(ctx)
+	names := slices.Concat(census.Absent, census.Unelected)
+	slices.Sort(names)
+	return slices.Compact(names), cmp.Or(err, census.failure)
 }
 
 // DepartedNames returns, sorted, those of AbsentNames that peregrine's name server has seen leave.
@@ -141,6 +152,11 @@ func (c *Census) addCluster(reports []reportedStatus, departed []string) {
 	if i := slices.IndexFunc(reports, func(r reportedStatus) bool { return len(r.Members) > 0 }); i >= 0 {
 		c.Members = append(c.Members, reports[i].Members...)
 		known = slices.Concat(departed, reports[i].Members, reports[i].Others)
+		for _, name := range reports[i].Unelected {
+			if _, isRegistered := c.registered.BrokerAddrTable[name]; !isRegistered {
+				c.Unelected = append(c.Unelected, name)
+			}
+		}
 	}
 	for _, r := range reports {
 		if r.err != nil && slices.Contains(c.Members, r.Name) {

@@ -31,6 +31,9 @@ const LiteTypeHint = `lite topics need a parent of type LITE; see "peregrine top
 // first election, which after a restore waits for the operator.
 const NoBrokerHint = `start the brokers; if they are running, see their logs or, for replicas, "peregrine controller status -a HOST:9878"`
 
+// ErrNoBroker says that a name server knows no broker at all.
+var ErrNoBroker = errors.New("no broker is registered with the name server; " + NoBrokerHint)
+
 // Rejection is a response with an unexpected code.
 type Rejection struct {
 	from   Server

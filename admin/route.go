@@ -54,7 +54,7 @@ func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
 	replicas := c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))
 	switch {
 	case len(info.BrokerAddrTable) == 0:
-		return nil, errors.New("no broker is registered with the name server; " + NoBrokerHint)
+		return nil, ErrNoBroker
 	case len(replicas) == 0:
 		return nil, errors.New(`no broker matches the selection; check --broker and --cluster, or see "peregrine cluster"`)
 	}

@@ -46,7 +46,8 @@ func TestGrowChecksFirst(t *testing.T) {
 		must(t, os.WriteFile(k.dir+"/wrong.conf", append(text, c[1]...), 0o600))
 		k.run(strings.Replace(once, c[0], "wrong.conf", 1), c[2])
 	}
-	k.run(once, "start "+nodes[1].addr())
+	k.run(once, "start "+nodes[1].addr()+" with n1/broker.conf and an empty store (connection refused);")
+	k.run("cluster add broker-b --wait 0s; test $? = 1", `"peregrine cluster grow" first`)
 
 	// The node has been tried out alone.
 	trial, _ := launch(t, nodes[1].dir, nil, "-c", "broker.conf", "enableControllerMode=false", "enableControllerInNamesrv=false",
@@ -93,6 +94,8 @@ func TestHealthFindsANameThatAwaitsItsFirstElection(t *testing.T) {
 	k.launch(nodes[1])
 	k.run("health --max-disk 100; test $? = 1", "have not elected a master of broker-b")
 	k.run("health --max-disk 100 --broker broker-a", "")
+	k.run("group create G", "")
+	k.run("group lag G", "leaves out what is down: broker-b")
 	k.launch(nodes[2])
 	k.run("health --max-disk 100 --min-brokers 2", "")
 }

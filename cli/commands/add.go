@@ -38,8 +38,12 @@ func (a *app) addCommand() *cobra.Command {
 
 func (d *addition) run(ctx context.Context, args []string) error {
 	d.name = args[0]
-	if _, err := d.Brokers(ctx); err != nil { // a wrong address must not look like a wait
+	replicas, err := d.Replicas(ctx)
+	if err != nil { // a wrong address must not look like a wait
 		return err
+	}
+	if len(replicas) == 1 && d.FindControllers(ctx) == "" {
+		d.note(`%s is a lone broker; if the new nodes need a controller, run "peregrine cluster grow" first`, replicas[0].Name)
 	}
 	if err := d.await(ctx, d.checkReady); err != nil {
 		return err
@@ -108,6 +112,9 @@ func (d *addition) checkReady(ctx context.Context) (err error) {
 // error says how far the others lag.
 func (p *procedure) checkInSync(ctx context.Context, wanted int) (*admin.ReplicaSet, error) {
 	sets, err := p.Only(p.name).ReplicaSets(ctx, true)
+	if errors.Is(err, admin.ErrNoBroker) {
+		return nil, fmt.Errorf("%s has no master yet; its first election needs all its replicas", p.name)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s has no master yet (%w)", p.name, err)
 	}

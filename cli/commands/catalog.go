@@ -41,9 +41,8 @@ func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
 	if isDry, _ := cmd.Flags().GetBool("dry-run"); !isChange || isDry {
 		return run()
 	}
-	// A mistake in the arguments is reported before a name server that is down.
 	census, censusErr := a.TakeCensus(cmd.Context())
-	if censusErr != nil && !errors.Is(censusErr, syscall.ECONNREFUSED) {
+	if preventsRun(censusErr) {
 		return censusErr
 	}
 	a.census = census
@@ -63,13 +62,16 @@ func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
 // runRead warns first, since the command may follow a topic for hours, or fail to find a message.
 func (a *app) runRead(ctx context.Context, run func() error) error {
 	departed, err := a.DepartedNames(ctx)
-	// The command reports a mistake in its arguments before a name server that is down.
-	if err != nil && !errors.Is(err, syscall.ECONNREFUSED) {
+	if preventsRun(err) {
 		return err
 	}
 	a.noteAbsent(departed)
 	return run()
 }
+
+// preventsRun is false for a name server that is down, so that the command can first report a
+// mistake in its arguments.
+func preventsRun(err error) bool { return err != nil && !errors.Is(err, syscall.ECONNREFUSED) }
 
 func (a *app) selectsOneOfSeveralMembers() bool {
 	return len(a.census.Members) > 1 && slices.Contains(a.census.Members, a.onlyBroker)
@@ -83,7 +85,7 @@ func (a *app) checkComplete(ctx context.Context) error {
 
 // warnOfAbsent is for a listing that is still of use without the names that are down.
 func (a *app) warnOfAbsent(ctx context.Context) error {
-	absent, err := a.AbsentNames(ctx)
+	absent, err := a.UnreadableNames(ctx)
 	a.noteAbsent(absent)
 	return err
 }

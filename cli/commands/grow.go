@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -138,6 +139,9 @@ func (n plannedNode) checkAgrees(b admin.Server, running map[string]string, keys
 func (g *growth) nextStep(ctx context.Context) error {
 	lone := g.nodes[0]
 	running, err := g.Settings(ctx, lone.Server)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return fmt.Errorf("cannot connect to %s: %w; start it, or check the address in %s", lone.Server, syscall.ECONNREFUSED, lone.path)
+	}
 	if err != nil {
 		return err
 	}
@@ -226,10 +230,14 @@ func (g *growth) prepareRestart(ctx context.Context) (err error) {
 }
 
 func (g *growth) checkStarted(node plannedNode) error {
-	if err := g.ConnectAll([]admin.Server{node.Server}); err != nil {
-		return fmt.Errorf("start %s with %s and an empty store (%w)", node.Addr, node.path, err)
+	err := g.ConnectAll([]admin.Server{node.Server})
+	if err == nil {
+		return nil
 	}
-	return nil
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		err = syscall.ECONNREFUSED // the usual hint about the address would distract from the step
+	}
+	return fmt.Errorf("start %s with %s and an empty store (%w)", node.Addr, node.path, err)
 }
 
 func (g *growth) checkEmpty(ctx context.Context, node plannedNode) error {

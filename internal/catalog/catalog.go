@@ -205,7 +205,7 @@ func (c *Catalog) forgetRemovals() {
 	}
 }
 
-// Read returns the response to a query, without Status.Others. The values are shared.
+// Read returns the response to a query, with only the Members of its Status. The values are shared.
 func (c *Catalog) Read(q Query) Page {
 	page := Page{ID: c.ID, Version: c.Version, Forgotten: c.Forgotten, Source: c.Source, Self: c.Members[q.Broker]}
 	page.Members = slices.Sorted(maps.Keys(c.Members))

@@ -108,6 +108,8 @@ type Status struct {
 	Members []string `json:"members,omitempty"` // sorted
 	// Others have had a master under the same controllers, but do not follow the catalog.
 	Others []string `json:"others,omitempty"`
+	// Unelected await their first master. They are new, or restored and then have messages.
+	Unelected []string `json:"unelected,omitempty"`
 	// Controllers has the addresses of those that were added at run time, which a file may lack.
 	Controllers []string `json:"controllers,omitempty"`
 }

@@ -91,10 +91,16 @@ func (s *state) readCatalog(q catalog.Query) catalog.Page {
 	own := or(s.groups[q.Broker], group{})
 	for name, g := range s.groups {
 		_, isMember := c.Members[name]
-		if !isMember && g.Cluster == own.Cluster && g.MasterEpoch > 0 {
+		if isMember || g.Cluster != own.Cluster {
+			continue
+		}
+		if g.MasterEpoch > 0 {
 			page.Others = append(page.Others, name)
+		} else {
+			page.Unelected = append(page.Unelected, name)
 		}
 	}
+	slices.Sort(page.Unelected)
 	slices.Sort(page.Others)
 	return page
 }
