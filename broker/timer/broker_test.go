@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/broker/migrate/apachetimer"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -17,6 +18,27 @@ import (
 func recallTimer(c *Client, topic, handle string) *wire.Command {
 	c.T.Helper()
 	return c.Call(wire.RequestRecallMessage, &wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: handle}, nil)
+}
+
+// Apache's slave polls its former master until it hears of its own election.
+func TestDemotedMasterGivesNoCheckpoint(t *testing.T) {
+	t.Parallel()
+	began := Now()
+	old, next := Start(t, AsReplica()).Pair()
+	old.HandOver(1, next, 2)
+	if cmd := old.Connect().Call(wire.RequestGetTimerCheckPoint, nil, nil); cmd.Code == 0 {
+		t.Errorf("the slave has the checkpoint %x", cmd.Body)
+	}
+
+	// A master has a read time even if it has never had a timer.
+	var cmd *wire.Command
+	testutil.Eventually(t, "the master's checkpoint", func() bool {
+		cmd = next.Admin.Call(wire.RequestGetTimerCheckPoint, nil, nil)
+		return cmd.Code == 0
+	})
+	if c, _ := apachetimer.ParseCheckpoint(cmd.Body); c.ReadTime < began-apachetimer.SlotMax {
+		t.Errorf("the master has the checkpoint %+v", c)
+	}
 }
 
 func TestTimerSend(t *testing.T) {

@@ -109,10 +109,17 @@ func (p *published) setDone(next message.QueueOffset, due message.Millis) {
 	p.doneDue = due
 }
 
-// timercheck returns the progress in the format of Apache RocketMQ.
+// timercheck returns the progress in the format of Apache RocketMQ, or nil before setDone.
 func (p *published) timercheck(now func() message.Millis) []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	// Apache's slave adopts whatever it gets, also from a master that has just been demoted. If it
+	// were then elected with a checkpoint of zeros, it would repeat all old timers, and deliver no
+	// new one until it had visited every second since 1970. After an error it keeps what it has.
+	if p.doneDue == 0 {
+		return nil
+	}
 
 	// The read time counts as delivered, so it is before the first pending timer.
 	readTime := max(min(now(), p.doneDue-1), 0)
@@ -163,7 +170,8 @@ func (s *Service) Unwritten() (bytes int64, uncopied store.Backlog) {
 // PendingByTopic returns a copy of the numbers of pending timers.
 func (s *Service) PendingByTopic() map[string]int64 { return s.published.counts() }
 
-// CheckpointBody returns the response body of GET_TIMER_CHECK_POINT (TimerCheckpoint.encode).
+// CheckpointBody returns the response body of GET_TIMER_CHECK_POINT (TimerCheckpoint.encode). It is
+// nil on a slave, and on a master that has not begun to deliver.
 func (s *Service) CheckpointBody() []byte { return s.published.timercheck(s.opts.Now) }
 
 // MetricsBody returns the response body of GET_TIMER_METRICS: the pending timers by topic

@@ -19,7 +19,11 @@ func (s *service) recallMessage(r *Request, h wire.RecallMessageRequestHeader) w
 
 // timerCheckpoint serves GET_TIMER_CHECK_POINT (60).
 func (s *service) timerCheckpoint(*Request) wire.Reply {
-	return success(nil, s.Timers.CheckpointBody())
+	body := s.Timers.CheckpointBody()
+	if body == nil {
+		return failure(wire.ResponseServiceNotAvailable, "this broker does not deliver timer messages now; ask the master, or try again")
+	}
+	return success(nil, body)
 }
 
 // timerMetrics serves GET_TIMER_METRICS (61).
