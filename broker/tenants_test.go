@@ -26,7 +26,7 @@ type sharedLimit struct {
 	settings []string
 	shrink   func(*budget.Memory)  // optional; it gets the budgets of SmallContainer
 	options  func(*broker.Options) // optional
-	hangs    bool                  // the broker has a name server that never responds
+	hangs    bool                  // the broker has name servers that never respond
 
 	// exhaust takes all that greedy can get, over many connections and groups. It must fail the
 	// test unless it has reached the limit.
@@ -106,7 +106,7 @@ func withLimit(t *testing.T, limit sharedLimit) Option {
 		limit.options(&o)
 	}
 	if limit.hangs {
-		o.NameServers = silentServer(t)
+		o.NameServers = silentServers(t)
 	}
 	return Combine(WithOptions(o), With("peregrine.eventLoops=1"), With(limit.settings...), WithACL())
 }

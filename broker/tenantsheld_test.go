@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -295,14 +296,16 @@ func waitsForTheGate(b tenants) {
 	}
 }
 
-// silentServer returns the address of a port that accepts connections and reads nothing.
-func silentServer(t *testing.T) func() []string {
+// silentServers returns name servers that accept connections and read nothing. A lookup gives up on
+// each within a second, and would free its share of a limit while the test is still filling that.
+// So there are enough of them to hold it until the test ends and closes their port.
+func silentServers(t *testing.T) func() []string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	context.AfterFunc(t.Context(), func() { ln.Close() })
-	return func() []string { return []string{ln.Addr().String()} }
+	return func() []string { return slices.Repeat([]string{ln.Addr().String()}, 100) }
 }
 
 func assignmentOf(group, topic string) []byte {
