@@ -425,23 +425,36 @@ func TestLoadAllocatesNothingPerMessage(t *testing.T) {
 	for _, mode := range []string{"send", "pull"} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			o, _ := OptionsOf(mode)
-			o.Addr, o.Encoding, o.Warmup, o.Duration = addr, enc, 0, time.Second
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			rep := send(t, o)
-			runtime.ReadMemStats(&after)
-			if len(rep.Failures) > 0 {
-				t.Fatal(rep.Failures)
+			o.Addr = addr
+			o.Encoding = enc
+			o.Warmup = 0
+
+			// The start of a run allocates. It must be spread over enough messages, however few a
+			// busy machine gets through in a second.
+			var allocations, messages float64
+			for o.Duration = time.Second; messages < 50_000; o.Duration *= 2 {
+				allocations, messages = countAllocations(t, o)
 			}
-			messages := rep.Acked
-			if rep.Consume != nil {
-				messages = rep.Consume.Groups[0].Received
-			}
-			if perMessage := float64(after.Mallocs-before.Mallocs) / float64(messages); perMessage > 0.05 {
-				t.Errorf("%s, %s: %.3f allocations per message over %d messages", mode, enc, perMessage, messages)
+			if perMessage := allocations / messages; perMessage > 0.05 {
+				t.Errorf("%s, %s: %.3f allocations per message over %.0f messages", mode, enc, perMessage, messages)
 			}
 		}
 	}
+}
+
+func countAllocations(t *testing.T, o Options) (allocations, messages float64) {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	rep := send(t, o)
+	runtime.ReadMemStats(&after)
+	if len(rep.Failures) > 0 {
+		t.Fatal(rep.Failures)
+	}
+	count := rep.Acked
+	if rep.Consume != nil {
+		count = rep.Consume.Groups[0].Received
+	}
+	return float64(after.Mallocs - before.Mallocs), float64(count)
 }
 
 func freeAddr(t *testing.T) string {
