@@ -46,6 +46,13 @@ func start(t *testing.T, disk sysio.FS, o Options, settings ...string) *Engine {
 // put appends one record to queue 0 of topic and returns the end of the log.
 func put(t *testing.T, e *Engine, topic, properties string) message.PhyOffset {
 	t.Helper()
+	end := putWithoutWakeup(t, e, topic, properties)
+	e.WakeDispatcher()
+	return end
+}
+
+func putWithoutWakeup(t *testing.T, e *Engine, topic, properties string) message.PhyOffset {
+	t.Helper()
 	body := []byte("body")
 	batch := []store.Message{{Queue: e.store.Queue(topic, 0).Sequence(), Record: message.Record{
 		Topic: []byte(topic), Body: body, BodyCRC: message.BodyCRC(body), Properties: []byte(properties),
@@ -53,7 +60,6 @@ func put(t *testing.T, e *Engine, topic, properties string) message.PhyOffset {
 	end := e.store.Append(batch)
 	must(t, batch[0].Err)
 	e.Gate().Appended(end)
-	e.WakeDispatcher()
 	return end
 }
 
@@ -91,6 +97,23 @@ func TestRestartProcessesEachRecordOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An event loop writes its responses between an append and the wakeup.
+func TestRecordIsDispatchedIfASlaveJoinsBeforeItsWakeup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := start(t, faultfs.New(), Options{}, "flushDiskType=ASYNC_FLUSH")
+		synctest.Wait()
+		end := putWithoutWakeup(t, e, "T", "")
+		e.Gate().HoldConfirmed()
+		e.WakeDispatcher()
+		e.Gate().Confirm(end)
+
+		time.Sleep(time.Minute) // WaitDispatched could wake the dispatcher itself
+		if got := e.Dispatched(); got != end {
+			t.Errorf("dispatched up to %d of %d", got, end)
+		}
+	})
 }
 
 func TestFailedSyncClosesTheGateAndPreventsRestart(t *testing.T) {

@@ -104,6 +104,17 @@ func (g *Gate) Confirm(end message.PhyOffset) {
 	}
 }
 
+// HoldConfirmed makes later records wait for Confirm, and returns the limit; see
+// store.CommitLog.HoldConfirmed.
+func (g *Gate) HoldConfirmed() message.PhyOffset {
+	limit := g.engine.store.CommitLog().HoldConfirmed()
+
+	// A writer that has just appended will now see the limit, and leave the wakeup to Confirm. But
+	// its record is within the limit, so on an idle broker no report of a slave would raise that.
+	g.engine.stages.Load().dispatcher.Wake()
+	return limit
+}
+
 // Postpone keeps all waits for replicas from timing out before until.
 func (g *Gate) Postpone(until time.Time) { g.postponed.Store(&until) }
 

@@ -261,7 +261,7 @@ func TestSendsWaitForASlaveThatIsAboutToBeProposed(t *testing.T) {
 	p.report(0)
 	testutil.Eventually(t, "the connection", func() bool { return len(m.Status().Slaves) == 1 })
 	m.mu.Lock()
-	m.set.joining[2] = candidate{needs: m.Store.CommitLog().HoldConfirmed(), since: time.Now().Add(time.Hour)} // it never expires
+	m.set.joining[2] = candidate{needs: m.gate.HoldConfirmed(), since: time.Now().Add(time.Hour)} // it never expires
 	m.mu.Unlock()
 	master.expectNoAck(master.put(1, "message"))
 }

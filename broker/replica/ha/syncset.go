@@ -105,7 +105,7 @@ func (m *Master) followCopies() {
 		return
 	}
 	if len(m.set.Members) > 1 || m.set.proposed != nil || len(m.set.joining) > 0 {
-		m.Store.CommitLog().HoldConfirmed()
+		m.gate.HoldConfirmed()
 	}
 	m.gate.AwaitReplicas(m.Config.SlaveAcks() > 0)
 	if m.set.inSync > 0 { // otherwise adopt is about to count
@@ -129,7 +129,7 @@ func (m *Master) adopt(g Group) {
 	}
 	if len(g.Members) > 1 && m.Config.WaitsForAllReplicas() {
 		// A master that was alone confirms without a limit, and advance can only raise one.
-		m.Store.CommitLog().HoldConfirmed()
+		m.gate.HoldConfirmed()
 	}
 	m.Logger.Info("SyncStateSet changed", "members", g.Members, "setEpoch", g.SetEpoch, "masterEpoch", g.Epoch)
 	m.countInSync(len(m.remainingMembers(time.Now())))
@@ -321,7 +321,7 @@ func (m *Master) considerJoining(c *sender, now time.Time) {
 	// Whatever the settings, it must have all that earlier masters have written.
 	needs := m.Epochs.Last().Start
 	if m.Config.WaitsForAllReplicas() {
-		needs = max(needs, m.Store.CommitLog().HoldConfirmed())
+		needs = max(needs, m.gate.HoldConfirmed())
 	}
 	m.set.joining[c.id] = candidate{needs: needs, since: now}
 }
