@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -82,9 +83,10 @@ func PopMessages(ctx context.Context, c *wireclient.Client, h wire.PopMessageReq
 func (r *PopResult) AckHeader(brokerName string, v *message.View) wire.AckMessageRequestHeader {
 	ack := wire.AckMessageRequestHeader{ConsumerGroup: r.group, Topic: r.topic, QueueID: int32(v.QueueID), Offset: int64(v.QueueOffset),
 		ExtraInfo: fmt.Sprintf("%d %d %d %d 0 %s %d %[1]d", v.QueueOffset, r.PopTime, r.InvisibleTime, r.ReviveQID, brokerName, v.QueueID)}
-	if handle, retried := message.GetProperty(v.Properties, message.PropertyPopCK); retried {
-		ack.Topic = wire.RetryPrefix + r.group + "_" + r.topic
+	if handle, ok := message.GetProperty(v.Properties, message.PropertyPopCK); ok {
 		ack.ExtraInfo = string(handle)
+		retryMarker := strings.Fields(ack.ExtraInfo)[4][0] - '0'
+		ack.Topic = wire.PopRetryTopic(r.group, r.topic, retryMarker)
 	}
 	return ack
 }
