@@ -66,7 +66,7 @@ type Census struct {
 	// Absent is sorted. A controller or peregrine's name server knows them, but they are down.
 	Absent  []string
 	Members []string // those that follow a catalog, whether absent or not
-	// Unelected are not registered because they await their first master. They hold up no change.
+	// Unelected are not registered because they await their first master.
 	Unelected []string
 
 	registered *wire.ClusterInfo
@@ -111,14 +111,9 @@ func (c *Client) TakeCensus(ctx context.Context) (census Census, _ error) {
 	return census, nil
 }
 
-// AbsentNames returns Census.Absent. It fails if it cannot tell.
+// AbsentNames returns, sorted, the names whose queues the routes leave out: Census.Absent and
+// Census.Unelected. It fails if it cannot tell.
 func (c *Client) AbsentNames(ctx context.Context) ([]string, error) {
-	census, err := c.TakeCensus(ctx)
-	return census.Absent, cmp.Or(err, census.failure)
-}
-
-// UnreadableNames is AbsentNames with Census.Unelected: all whose messages a listing leaves out.
-func (c *Client) UnreadableNames(ctx context.Context) ([]string, error) {
 	census, err := c.TakeCensus(ctx)
 	names := slices.Concat(census.Absent, census.Unelected)
 	slices.Sort(names)
@@ -195,11 +190,16 @@ func (c *Client) Shares(brokers ...Server) bool {
 	return slices.ContainsFunc(brokers, func(b Server) bool { return slices.Contains(c.sharing, b.Name) })
 }
 
-// CheckComplete fails if a broker name is down.
+// CheckComplete fails if a broker name is down or awaits its first master. After a restore, the
+// latter has topics too.
 func (c Census) CheckComplete() error {
 	if len(c.Absent) > 0 {
 		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, "+
 			`or run "peregrine cluster retire %[1]s --stopped" if it is gone for good`, c.Absent[0])
+	}
+	if len(c.Unelected) > 0 {
+		return fmt.Errorf(`broker %s awaits its first election, so its topics and groups are unknown; see "peregrine controller status", `+
+			`or run "peregrine cluster retire %[1]s --stopped" if it is gone for good`, c.Unelected[0])
 	}
 	return c.failure
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -96,6 +97,23 @@ func TestHealthFindsANameThatAwaitsItsFirstElection(t *testing.T) {
 	k.run("health --max-disk 100 --broker broker-a", "")
 	k.run("group create G", "")
 	k.run("group lag G", "leaves out what is down: broker-b")
+	// Had the name been restored, these files would lack its messages and topics.
+	k.run("topic create T", "")
+	k.run("topic export T; test $? = 1", "broker-b is down, and may have messages of T")
+	k.run("cluster export; test $? = 1", "broker-b awaits its first election")
 	k.launch(nodes[2])
 	k.run("health --max-disk 100 --min-brokers 2", "")
+	k.run("cluster export", "")
+}
+
+// A name whose addition was given up must not block exports for ever.
+func TestRetireANameThatWasNeverElected(t *testing.T) {
+	t.Parallel()
+	k := startLockedDown(t, 3)
+	node := k.addNodes("broker-b", 3)[0]
+	k.launch(node)
+	k.run("cluster export; test $? = 1", `"peregrine cluster retire broker-b --stopped"`)
+	node.signal(syscall.SIGTERM)
+	k.run("cluster retire broker-b --stopped --yes", "")
+	k.run("cluster export", "")
 }

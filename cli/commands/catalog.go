@@ -85,7 +85,7 @@ func (a *app) checkComplete(ctx context.Context) error {
 
 // warnOfAbsent is for a listing that is still of use without the names that are down.
 func (a *app) warnOfAbsent(ctx context.Context) error {
-	absent, err := a.UnreadableNames(ctx)
+	absent, err := a.AbsentNames(ctx)
 	a.noteAbsent(absent)
 	return err
 }

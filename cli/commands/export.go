@@ -58,8 +58,8 @@ func (e *export) run(ctx context.Context, topic, path string) error {
 	if absent, err := e.AbsentNames(ctx); err != nil {
 		return err
 	} else if len(absent) > 0 {
-		return fmt.Errorf("broker %s is down, and may have messages of %s; start it, or export each of the others with --broker",
-			absent[0], topic)
+		return fmt.Errorf("broker %s is down, and may have messages of %s; start it or elect its master, "+
+			"or export each of the others with --broker", absent[0], topic)
 	}
 	header := exportHeader{Version: exportVersion, Topic: topic, Type: showTopic(brokers[0], topic, *configs[brokers[0]]).Type}
 	for _, b := range brokers {

@@ -250,7 +250,7 @@ func (r *retirement) removeStopped(ctx context.Context) error {
 		return err
 	}
 	// This is no error, since an interrupted run may have removed it.
-	if census, _ := r.TakeCensus(ctx); !slices.Contains(census.Absent, r.name) {
+	if absent, _ := r.AbsentNames(ctx); !slices.Contains(absent, r.name) {
 		r.note("warning: %s is not among the brokers that are down; it is removed already, or misspelled", r.name)
 	}
 	if err := r.confirm("remove %s without a check, and give up any messages that it still has", r.name); err != nil {
