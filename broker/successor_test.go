@@ -20,7 +20,7 @@ func TestLateMoveSkipsNoRetryOfASuccessor(t *testing.T) {
 	failOnce := func() {
 		m := c.ExpectPop(PopHeader("G", "T", 60_000), "m")[0]
 		c.MustCall(wire.RequestChangeMessageInvisibleTime, ChangeHeader(m.Ack, 0), "")
-		testutil.Eventually(t, "the retry topic exists", func() bool { return b.Parts().Topics.Find(retryTopic) != nil })
+		testutil.Eventually(t, "the retry topic exists", func() bool { return b.HasTopic(retryTopic) })
 		b.Stored(retryTopic, 1)
 	}
 	failOnce()

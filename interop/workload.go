@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -85,8 +84,7 @@ func (r *PopResult) AckHeader(brokerName string, v *message.View) wire.AckMessag
 		ExtraInfo: fmt.Sprintf("%d %d %d %d 0 %s %d %[1]d", v.QueueOffset, r.PopTime, r.InvisibleTime, r.ReviveQID, brokerName, v.QueueID)}
 	if handle, ok := message.GetProperty(v.Properties, message.PropertyPopCK); ok {
 		ack.ExtraInfo = string(handle)
-		retryMarker := strings.Fields(ack.ExtraInfo)[4][0] - '0'
-		ack.Topic = wire.PopRetryTopic(r.group, r.topic, retryMarker)
+		ack.Topic = wire.PopRetryTopic(r.group, r.topic, wire.PopRetryMarker(ack.ExtraInfo))
 	}
 	return ack
 }

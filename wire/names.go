@@ -39,6 +39,17 @@ func PopRetryTopic(group, topic string, retry uint8) string {
 	return RetryPrefix + group + "+" + topic
 }
 
+// PopRetryMarker returns the retry of PopRetryTopic for a popped message with this POP_CK property
+// (ExtraInfoUtil.getRetry), or 0 if it has none. A message from the topic itself has the property
+// too if the broker has changed its count of attempts.
+func PopRetryMarker(handle string) uint8 {
+	fields := strings.Fields(handle)
+	if len(fields) < 5 {
+		return 0
+	}
+	return fields[4][0] - '0'
+}
+
 // PopBaseTopic is the inverse of PopRetryTopic. retry is 0 unless name is such a topic of the
 // group.
 func PopBaseTopic(group, name string) (topic string, retry uint8) {

@@ -294,21 +294,12 @@ func (s *simulation) hasPopped(t *topic, group string, r response) bool {
 	return r.ok()
 }
 
-// retryMarker returns the kind of retry topic that a popped record is from, or 0. A record from the
-// topic itself has a handle too if the broker has changed its count of attempts.
-func (r record) retryMarker() uint8 {
-	if r.handle == "" {
-		return 0
-	}
-	return strings.Fields(r.handle)[4][0] - '0'
-}
-
 // ackHeader builds a receipt handle as the Java client does (MQClientAPIImpl.processPopResponse).
 func ackHeader(group string, r record, h wire.PopMessageResponseHeader) wire.AckMessageRequestHeader {
 	ack := wire.AckMessageRequestHeader{ConsumerGroup: group, Topic: r.topic, QueueID: int32(r.queue), Offset: r.offset,
 		ExtraInfo: r.handle}
 	if r.handle != "" {
-		ack.Topic = wire.PopRetryTopic(group, r.topic, r.retryMarker())
+		ack.Topic = wire.PopRetryTopic(group, r.topic, wire.PopRetryMarker(r.handle))
 		return ack
 	}
 	_, start, _ := strings.Cut(";"+h.StartOffsetInfo, fmt.Sprintf(";0 %d ", r.queue))

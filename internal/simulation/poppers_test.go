@@ -356,7 +356,7 @@ func (a *app) popOverRemoting(queue int, _ string) (records []record, handles []
 	response := header[wire.PopMessageResponseHeader](a.s, r.Command)
 	records = a.s.records(r.Body)
 	for _, got := range records {
-		handles = append(handles, popHandle{header: ackHeader(g.name, got, response), isRetry: got.retryMarker() != 0})
+		handles = append(handles, popHandle{header: ackHeader(g.name, got, response), isRetry: wire.PopRetryMarker(got.handle) != 0})
 	}
 	return records, handles, r
 }

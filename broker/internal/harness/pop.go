@@ -41,9 +41,10 @@ func (c *Client) ParsePop(h *wire.PopMessageRequestHeader, cmd *wire.Command) (l
 			Offset: int64(v.QueueOffset), ExtraInfo: fmt.Sprintf("%s %d %d %d 0 test %d %d", info(r.StartOffsetInfo, key), r.PopTime,
 				r.InvisibleTime, r.ReviveQID, v.QueueID, v.QueueOffset)}
 		if handle, ok := message.GetProperty(v.Properties, message.PropertyPopCK); ok {
-			retry := strings.Fields(string(handle))[4]
-			a.ExtraInfo, key = string(handle), fmt.Sprint(retry, " ", v.QueueID)
-			a.Topic = map[string]string{"1": "%RETRY%" + h.ConsumerGroup + "_", "2": "%RETRY%" + h.ConsumerGroup + "+"}[retry] + a.Topic
+			a.ExtraInfo = string(handle)
+			retry := wire.PopRetryMarker(a.ExtraInfo)
+			a.Topic = wire.PopRetryTopic(h.ConsumerGroup, a.Topic, retry)
+			key = fmt.Sprint(retry, " ", v.QueueID)
 		}
 		if !slices.Contains(strings.Split(info(r.MsgOffsetInfo, key), ","), fmt.Sprint(v.QueueOffset)) {
 			c.T.Fatalf("msgOffsetInfo %q lacks offset %d of %s", r.MsgOffsetInfo, v.QueueOffset, key)
