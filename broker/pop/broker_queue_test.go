@@ -37,11 +37,11 @@ func sqlPopHeader(group, topic string, pollTime int64) *wire.PopMessageRequestHe
 func TestRevocationAppliesToPopsThatWaitForAWorker(t *testing.T) {
 	const large, pops = 40, 60
 	b := Start(t, With("mappedFileSizeCommitLog=134217728"), WithACL())
-	popper := b.AddUser("u", "Allow * Sub")
 	for range large {
 		b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 600<<10))
 	}
-	b.Admin.Drain("T", 0, large-1, 1)
+	b.Settle()
+	popper := b.AddUser("u", "Allow * Sub") // only now, since it has little time for its first request
 	h := sqlPopHeader("G1", "T", 1000)
 	h.MaxMsgNums = 1
 	for range pops {
@@ -184,7 +184,7 @@ func TestPausedPopPassesItsWakeUpOn(t *testing.T) {
 	for range large {
 		other.MustSend(SendHeader("Large", 0, ""), make([]byte, 1<<20))
 	}
-	other.Drain("Large", 0, large-1, 1)
+	b.Settle()
 	held := sqlPopHeader("G", "Empty", 60_000)
 	stalled.BeginPop(b.Broker, held, 1)
 	other.BeginPop(b.Broker, held, 2)
