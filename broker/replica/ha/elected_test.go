@@ -242,11 +242,13 @@ func TestRestartedMasterHidesItsUnconfirmedRecords(t *testing.T) {
 	c, master, slave, _ := pair(t)
 	c.with(func() { c.down = true })
 	slave.stop()
-	confirmed, end := master.Store.Wrote(), master.put(4, "unconfirmed")
+	firstEnd := master.put(1, "unconfirmed")
+	end := master.put(2, "unconfirmed")
 	master.disk = master.disk.Kill()
 	master.reopen()
 	addr := master.lead(func(o *MasterOptions) { c.with(func() { o.Group, o.Controller = c.group, c }) })
-	master.expectNoAck(confirmed + 1)
+	// The first record begins a file, and recovery may confirm the padding before it.
+	master.expectNoAck(firstEnd)
 	if q := master.Store.Queue("T", 0); q.Max() > 150 || q.Next() != 152 {
 		t.Fatalf("the queue shows %d messages and continues at %d", q.Max(), q.Next())
 	}
