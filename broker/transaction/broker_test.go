@@ -20,57 +20,62 @@ func TestTransactionsEndToEnd(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
-				b := Start(t, With(mode, SmallFiles), With(QuickChecks...))
-				c := Transactional{Client: Dial(t, b.Addr, enc)}
-				c.CreateTopic("Tx", 4)
-				c.Join()
-				Dial(t, b.Addr, enc).MustSend(SendHeader("Tx", 0, ""), []byte("first of the log"))
-				c.End(c.Begin("Tx", 2, "commit", "TAGS\x01a\x02KEYS\x01k\x02CLUSTER\x01lie\x02REAL_TOPIC\x01lie\x02"),
-					message.SysFlagTransactionCommit)
-				c.End(c.Begin("Tx", 2, "rollback", ""), message.SysFlagTransactionRollback)
-				c.End(c.Begin("Tx", 2, "unknown", ""), 0)
-				if got := fmt.Sprint(Dial(t, b.Addr, enc).Drain("Tx", 2, 0, 1)); got != "[commit]" {
-					t.Errorf("visible: %s", got)
-				}
-				asked := 0
-				c.RespondToChecks(2, func(body string) int32 {
-					if body != "unknown" {
-						t.Errorf("%s is checked", body)
-					}
-					if asked++; asked == 1 {
-						return 0
-					}
-					return message.SysFlagTransactionCommit
-				})
-				d := Dial(t, b.Addr, enc)
-				if got := fmt.Sprint(d.Drain("Tx", 2, 1, 1)); got != "[unknown]" {
-					t.Errorf("visible: %s", got)
-				}
-				v := Records(t, d.Pull(PullHeader("Tx", 2, 0, "a")).Body)[0]
-				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=KEYcommit|CLUSTER=DefaultCluster|PGROUP=PG|" +
-					"__transactionId__=KEYcommit|TAGS=a|TRAN_MSG=true|KEYS=k|TRACE_ON=true|"
-				if got := strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(v.Properties)); got != want ||
-					v.SysFlag != message.SysFlagTransactionCommit || v.PreparedTransactionOffset == 0 {
-					t.Errorf("committed: sysFlag %d, half at %d\n%s instead of\n%s", v.SysFlag, v.PreparedTransactionOffset, got, want)
-				}
-				testutil.Eventually(t, "the counters, which are updated after their events", func() bool {
-					s := b.Stats().Transactions
-					return s.Commits >= 2 && s.Checks >= 2
-				})
-				if s := b.Stats().Transactions; s.Commits != 2 || s.Rollbacks != 1 || s.Unknown != 2 || s.Checks != 2 {
-					t.Errorf("%+v", s)
-				}
-				if cmd := d.Call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1,
-					CommitOrRollback: 8, MsgID: "x"}, nil); cmd.Code != 1 || len(cmd.Remark) == 0 {
-					t.Errorf("unknown transaction: %d %s", cmd.Code, cmd.Remark)
-				}
-				cmd := d.Call(wire.RequestEndTransaction,
-					&wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 5, MsgID: "x"}, nil)
-				if cmd.Code != 1 || !strings.Contains(string(cmd.Remark), "commitOrRollback") {
-					t.Errorf("invalid state: %d %s", cmd.Code, cmd.Remark)
-				}
+				// In real time, a stall before the end of a transaction would add a check.
+				InVirtualTime(t, func(t *testing.T) { testTransactionOutcomes(t, mode, enc) })
 			})
 		}
+	}
+}
+
+func testTransactionOutcomes(t *testing.T, mode string, enc wire.Encoding) {
+	b := Start(t, With(mode, SmallFiles), With(QuickChecks...))
+	c := Transactional{Client: Dial(t, b.Addr, enc)}
+	c.CreateTopic("Tx", 4)
+	c.Join()
+	Dial(t, b.Addr, enc).MustSend(SendHeader("Tx", 0, ""), []byte("first of the log"))
+	c.End(c.Begin("Tx", 2, "commit", "TAGS\x01a\x02KEYS\x01k\x02CLUSTER\x01lie\x02REAL_TOPIC\x01lie\x02"),
+		message.SysFlagTransactionCommit)
+	c.End(c.Begin("Tx", 2, "rollback", ""), message.SysFlagTransactionRollback)
+	c.End(c.Begin("Tx", 2, "unknown", ""), 0)
+	if got := fmt.Sprint(Dial(t, b.Addr, enc).Drain("Tx", 2, 0, 1)); got != "[commit]" {
+		t.Errorf("visible: %s", got)
+	}
+	asked := 0
+	c.RespondToChecks(2, func(body string) int32 {
+		if body != "unknown" {
+			t.Errorf("%s is checked", body)
+		}
+		if asked++; asked == 1 {
+			return 0
+		}
+		return message.SysFlagTransactionCommit
+	})
+	d := Dial(t, b.Addr, enc)
+	if got := fmt.Sprint(d.Drain("Tx", 2, 1, 1)); got != "[unknown]" {
+		t.Errorf("visible: %s", got)
+	}
+	v := Records(t, d.Pull(PullHeader("Tx", 2, 0, "a")).Body)[0]
+	want := "MSG_REGION=DefaultRegion|UNIQ_KEY=KEYcommit|CLUSTER=DefaultCluster|PGROUP=PG|" +
+		"__transactionId__=KEYcommit|TAGS=a|TRAN_MSG=true|KEYS=k|TRACE_ON=true|"
+	if got := strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(v.Properties)); got != want ||
+		v.SysFlag != message.SysFlagTransactionCommit || v.PreparedTransactionOffset == 0 {
+		t.Errorf("committed: sysFlag %d, half at %d\n%s instead of\n%s", v.SysFlag, v.PreparedTransactionOffset, got, want)
+	}
+	testutil.Eventually(t, "the counters, which are updated after their events", func() bool {
+		s := b.Stats().Transactions
+		return s.Commits >= 2 && s.Checks >= 2
+	})
+	if s := b.Stats().Transactions; s.Commits != 2 || s.Rollbacks != 1 || s.Unknown != 2 || s.Checks != 2 {
+		t.Errorf("%+v", s)
+	}
+	if cmd := d.Call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1,
+		CommitOrRollback: 8, MsgID: "x"}, nil); cmd.Code != 1 || len(cmd.Remark) == 0 {
+		t.Errorf("unknown transaction: %d %s", cmd.Code, cmd.Remark)
+	}
+	cmd := d.Call(wire.RequestEndTransaction,
+		&wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 5, MsgID: "x"}, nil)
+	if cmd.Code != 1 || !strings.Contains(string(cmd.Remark), "commitOrRollback") {
+		t.Errorf("invalid state: %d %s", cmd.Code, cmd.Remark)
 	}
 }
 
@@ -97,35 +102,37 @@ func TestInvalidHalfMessagesAreRejected(t *testing.T) {
 
 // An acknowledged half message is checked after a restart, clean or not.
 func TestTransactionsSurviveRestarts(t *testing.T) {
-	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles), With(QuickChecks...))
-	c := Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
-	c.CreateTopic("Tx", 1)
-	var last *wire.EndTransactionRequestHeader
-	for i := range 100 {
-		last = c.Begin("Tx", 0, fmt.Sprint(i), "")
-	}
-	c.End(last, message.SysFlagTransactionCommit)
-	testutil.Eventually(t, "a commit", func() bool { return b.Stats().Transactions.Commits > 0 })
-	if !b.Shutdown() {
-		t.Fatal("the stop was not clean")
-	}
-	b = Start(t, OnDiskAt(fsys, "store"), With(SmallFiles), With(QuickChecks...))
-	c = Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
-	c.Join()
-	c.RespondToChecks(99, func(body string) int32 {
-		if len(body)%2 == 0 {
-			return message.SysFlagTransactionCommit
+	InVirtualTime(t, func(t *testing.T) {
+		fsys := faultfs.New()
+		b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles), With(QuickChecks...))
+		c := Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
+		c.CreateTopic("Tx", 1)
+		var last *wire.EndTransactionRequestHeader
+		for i := range 100 {
+			last = c.Begin("Tx", 0, fmt.Sprint(i), "")
 		}
-		return message.SysFlagTransactionRollback
+		c.End(last, message.SysFlagTransactionCommit)
+		testutil.Eventually(t, "a commit", func() bool { return b.Stats().Transactions.Commits > 0 })
+		if !b.Shutdown() {
+			t.Fatal("the stop was not clean")
+		}
+		b = Start(t, OnDiskAt(fsys, "store"), With(SmallFiles), With(QuickChecks...))
+		c = Transactional{Client: Dial(t, b.Addr, wire.EncodingBinary)}
+		c.Join()
+		c.RespondToChecks(99, func(body string) int32 {
+			if len(body)%2 == 0 {
+				return message.SysFlagTransactionCommit
+			}
+			return message.SysFlagTransactionRollback
+		})
+		got := map[string]int{}
+		for _, body := range Dial(t, b.Addr, wire.EncodingBinary).Drain("Tx", 0, 0, 1+89) {
+			got[body]++
+		}
+		if len(got) != 90 || got["99"] != 1 {
+			t.Errorf("%d different messages", len(got))
+		}
 	})
-	got := map[string]int{}
-	for _, body := range Dial(t, b.Addr, wire.EncodingBinary).Drain("Tx", 0, 0, 1+89) {
-		got[body]++
-	}
-	if len(got) != 90 || got["99"] != 1 {
-		t.Errorf("%d different messages", len(got))
-	}
 }
 
 // A half message is not checked during its immunity, then checked the configured

@@ -105,16 +105,18 @@ func TestLookupsAreJudgedByTheRecordsTopic(t *testing.T) {
 }
 
 func TestChecksGoOnlyToProducersOfTheTopic(t *testing.T) {
-	b := Start(t, With(QuickChecks...), WithACL())
-	spy, owner := Transactional{Client: b.AddUser("spy", "Allow Topic:Other Pub")},
-		Transactional{Client: b.AddUser("owner", "Allow Topic:T Pub")}
-	spy.Join()
-	owner.Begin("T", 0, "private", "")
-	testutil.Eventually(t, "a check without a producer", func() bool { return b.Stats().Transactions.ChecksUnsent > 0 })
-	spy.Join() // a check would precede the response
-	owner.Join()
-	owner.RespondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
-	b.Admin.Drain("T", 0, 0, 1)
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, With(QuickChecks...), WithACL())
+		spy, owner := Transactional{Client: b.AddUser("spy", "Allow Topic:Other Pub")},
+			Transactional{Client: b.AddUser("owner", "Allow Topic:T Pub")}
+		spy.Join()
+		owner.Begin("T", 0, "private", "")
+		testutil.Eventually(t, "a check without a producer", func() bool { return b.Stats().Transactions.ChecksUnsent > 0 })
+		spy.Join() // a check would precede the response
+		owner.Join()
+		owner.RespondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
+		b.Admin.Drain("T", 0, 0, 1)
+	})
 }
 
 func TestHeldPullsSurviveOtherChanges(t *testing.T) {
