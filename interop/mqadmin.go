@@ -53,6 +53,9 @@ func StartMqadmin(classPath, home string, options ...string) (*Mqadmin, error) {
 	if err := writeToolsLogging(home); err != nil {
 		return nil, err
 	}
+	// A message id contains the first address of the host (UtilAll.getIP). Other tests add and
+	// remove interfaces, so two JVMs could otherwise make ids of different lengths.
+	options = append([]string{"-Djava.net.preferIPv4Stack=true"}, options...)
 	m := &Mqadmin{events: make(chan Event, 1)}
 	var err error
 	m.process, err = StartProcess("mqadmin", filepath.Join(home, "mqadmin.log"),
