@@ -400,3 +400,23 @@ func TestReportsOfApachesSlaveRenewTheLease(t *testing.T) {
 		return end.After(nextReport)
 	})
 }
+
+// The master would reject sends until its next check, although the slave lacks nothing.
+func TestIdleSlaveIsInSyncWhenALongProposalEnds(t *testing.T) {
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		c := &controller{respond: func() error { return errors.New("no response") }}
+		master := newNode(t, elected, "haMaxTimeSlaveNotCatchup=3000")
+		p := connect(t, c.elect(master, 1), 2)
+		p.report(0)
+		p.report(0)
+		c.expectMembers(t, 1, 2)
+		time.Sleep(master.Config.SlaveLagMax() + proposalPause/2)
+
+		var g Group
+		c.with(func() { g = c.group })
+		must(t, master.master.Assign(g))
+		if got := master.master.Status().InSync; got != 2 {
+			t.Errorf("%d replicas are in sync, want 2", got)
+		}
+	})
+}

@@ -132,7 +132,10 @@ func (m *Master) adopt(g Group) {
 		m.gate.HoldConfirmed()
 	}
 	m.Logger.Info("SyncStateSet changed", "members", g.Members, "setEpoch", g.SetEpoch, "masterEpoch", g.Epoch)
-	m.countInSync(len(m.remainingMembers(time.Now())))
+	// No check runs while a proposal is open, which lasts as long as the controllers lack a leader.
+	now := time.Now()
+	m.excuseIdle(now)
+	m.countInSync(len(m.remainingMembers(now)))
 	m.renewLease()
 	m.advance() // sends may have been waiting only for a member that has now left
 	m.changed.Notify()
@@ -203,17 +206,10 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	defer m.advance() // sends stop waiting for a candidate that is dropped below
 
 	m.excuseStall(now)
+	m.excuseIdle(now)
 	pause = min(millis(m.Config.CheckSyncStateSetPeriod), m.Config.SlaveLagMax()/8, joinLag)
 	for _, c := range m.conns {
-		if !c.started {
-			continue
-		}
-		// With an idle log a slave reports only once per heartbeat interval, but it lacks nothing.
-		if c.acked >= m.Store.Wrote() {
-			c.caughtUp = now
-			c.targetTime = now
-		}
-		if !c.learner && !slices.Contains(s.Members, c.id) {
+		if c.started && !c.learner && !slices.Contains(s.Members, c.id) {
 			m.considerJoining(c, now)
 			pause = joinInterval
 		}
@@ -238,6 +234,17 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	s.proposed = members // under the same lock as takeCandidates, so sends never stop waiting for one
 	m.renewLease()
 	return s.Group, members, 0
+}
+
+// excuseIdle marks the slaves that have the whole log as caught up. With an idle log they report
+// only once per heartbeat interval. The caller holds mu.
+func (m *Master) excuseIdle(now time.Time) {
+	for _, c := range m.conns {
+		if c.started && c.acked >= m.Store.Wrote() {
+			c.caughtUp = now
+			c.targetTime = now
+		}
+	}
 }
 
 // excuseStall takes the time by which this check is late off the lag of the slaves. Their reports
