@@ -86,11 +86,12 @@ test:
 ci:
 	bash .ci/run
 
+# The stages that draw fresh random input come first. They can fail on a commit that has passed before, and take minutes, not an hour.
 test-full: build cross
+	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat RACE_TAGS=
-	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
