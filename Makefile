@@ -40,7 +40,8 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 # test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build quick-build run cluster release cross test ci test-full integration race simulation-binary simulate simulate-fixed simulate-repeats \
+.PHONY: build quick-build run cluster release cross test ci test-full full-packages full-interop \
+	integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
 build:
@@ -86,12 +87,17 @@ test:
 ci:
 	bash .ci/run
 
+# The tests of interop wait for clients most of the time, so `make -j2 test-full` runs them beside the rest.
+test-full: full-packages full-interop
+
 # The stages that draw fresh random input come first. They can fail on a commit that has passed before, and take minutes, not an hour.
-test-full: build cross
-	$(MAKE) simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
+full-packages: build cross
+	$(MAKE) -j1 simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
-	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat RACE_TAGS=
+
+full-interop: build
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
