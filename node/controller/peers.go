@@ -252,7 +252,7 @@ func (c *Controller) mayUseRaft(id string, from *conn) bool {
 	})
 }
 
-// SuspectLeader starts an election unless the leader responds soon. It blocks for that time.
+// SuspectLeader starts an election unless a leader responds soon. It blocks for that time.
 func (c *Controller) SuspectLeader() {
 	leader := c.Status().LeaderID
 	if leader == "" || leader == c.self || !c.suspecting.CompareAndSwap(false, true) {
@@ -260,7 +260,7 @@ func (c *Controller) SuspectLeader() {
 	}
 	defer c.suspecting.Store(false)
 	// Unlike suspect it waits for no turn, since the other controllers have noticed nothing.
-	if _, w, _ := c.greet(leader, true, leaderProbeMax); !w.Leader && c.Status().LeaderID == leader {
+	if !c.anyPeerLeads(leader, leaderProbeMax) && c.Status().LeaderID == leader {
 		c.campaign()
 	}
 }
@@ -273,8 +273,8 @@ func (c *Controller) suspect(id string) {
 		return
 	}
 	defer c.suspecting.Store(false)
-	if _, w, _ := c.greet(id, true, campaignGap); w.Leader {
-		return // only the connection has ended
+	if c.anyPeerLeads(id, campaignGap) {
+		return // only the connection has ended, or the peer has passed on the lead
 	}
 	turn := slices.Index(c.members().voters(), c.self)
 	if id < c.self {
@@ -286,6 +286,31 @@ func (c *Controller) suspect(id string) {
 			c.campaign()
 		}
 	}
+}
+
+// anyPeerLeads reports whether the suspected leader or another voter says within the timeout that
+// it leads. A leader that resigns needs only a majority for its successor. A controller with a slow
+// disk learns of that successor late, and its campaign would depose it.
+func (c *Controller) anyPeerLeads(suspected string, timeout time.Duration) bool {
+	ids := slices.DeleteFunc(c.members().voters(), func(id string) bool { return id == c.self })
+	if !slices.Contains(ids, suspected) {
+		ids = append(ids, suspected) // a leader that is being removed leads until that is committed
+	}
+	// The probes run together, so that frozen peers cost one timeout in all. They are no tasks,
+	// because a broker may call SuspectLeader during Stop, which ends them nevertheless.
+	leads := make(chan bool, len(ids))
+	for _, id := range ids {
+		go func() {
+			_, w, _ := c.greet(id, true, timeout)
+			leads <- w.Leader
+		}()
+	}
+	for range ids {
+		if <-leads {
+			return true
+		}
+	}
+	return false
 }
 
 // campaign makes Raft start an election as if the leader had handed over to this controller. The
