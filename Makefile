@@ -41,7 +41,7 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: build quick-build run cluster release cross test ci test-full full-packages full-interop \
-	integration race simulation-binary simulate simulate-fixed simulate-repeats \
+  integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
 build:
