@@ -116,7 +116,7 @@
 //   - An election or a drain in a whole cluster is no fault. No request fails, no connection
 //     closes, and the new master knows the producer without another heartbeat. If the step has a
 //     topic, further producers send to all nodes meanwhile, and their messages keep their order.
-//   - A node that has no master in reach responds within 3 s.
+//   - A node that has no master in reach responds within 3 s, or 4 s to a change of a setting.
 //
 // # Protocols
 //

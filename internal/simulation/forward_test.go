@@ -13,6 +13,9 @@ const (
 	// errorMax is how long a node may keep a request while it has no master in reach. It is the
 	// clients' default timeout.
 	errorMax = 3 * time.Second
+	// settingErrorMax replaces errorMax for a change of a setting, which goes to no master.
+	// The node waits for the controllers instead, for the 4 s in docs/reference/catalog.md.
+	settingErrorMax = 4*time.Second + 100*time.Millisecond
 	// heartbeatInterval is that of the Java client.
 	heartbeatInterval = 30 * time.Second
 	// registrationMax is how long a new master may take to learn of a client of another node.
@@ -135,8 +138,12 @@ func (s *simulation) checkWaiting(w *errorWatch) {
 	// On a disk that hangs, an earlier request of the connection may be stuck in its append.
 	isWorking := s.node.runs() && !slices.Contains(c.frozen, s.node) && !s.tierFails && !s.node.hangs()
 	w.applies = isWorking && !c.hasMasterInReach(s.node)
-	if w.applies && time.Since(w.began) >= errorMax {
-		s.fail("late error", "%s has no master in reach, but keeps request %d for %v; %v", s.node.name, w.code, errorMax, c)
+	limit := errorMax
+	if w.code == wire.RequestUpdateBrokerConfig {
+		limit = settingErrorMax
+	}
+	if w.applies && time.Since(w.began) >= limit {
+		s.fail("late error", "%s has no master in reach, but keeps request %d for %v; %v", s.node.name, w.code, limit, c)
 	}
 }
 
