@@ -329,3 +329,28 @@ func TestLiteLossesAreCountedAndARestoreSkipsNothing(t *testing.T) {
 	c.Subscribe("a b")
 	c.Gets("a3 a4 b1")
 }
+
+// The broker may still hold the pop of a broken connection when the client repeats its attempt.
+func TestEarlierLitePopDoesNotRepeatAnAttempt(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	c := NewLiteConsumer(b)
+	c.Subscribe("a")
+	repeated := c.Header()
+	repeated.AttemptID = "same"
+	abandoned := &pop.Poll{Request: pop.Request{Group: c.Group, Topic: "P", QueueID: pop.AnyQueue, Count: 1, Invisible: time.Minute,
+		AttemptID: repeated.AttemptID, Lite: pop.LiteClient{ID: repeated.ClientID}}}
+	defer b.Parts().Pops.End(abandoned)
+	findsNothing := func() {
+		t.Helper()
+		defer abandoned.Result.Release()
+		if _, err := b.Parts().Pops.Search(abandoned, store.Blocking); err != nil || abandoned.Result.Found {
+			t.Fatalf("the abandoned pop got %d messages; %v", len(abandoned.Result.Messages), err)
+		}
+	}
+	findsNothing()
+	c.SendLite("a0")
+	handles := c.ExpectFor(repeated, "a0")
+	findsNothing()
+	c.Acks(handles...)
+}

@@ -19,6 +19,7 @@ type batch struct {
 	deliveries deliveries
 	holder     *member
 	attempt    string
+	takenBy    pop.Mark // the arrival of its pop, or 0 if that was at another master
 	bytes      int64
 	alarm      *time.Timer
 }
@@ -101,10 +102,10 @@ func (b *batch) prolongAfter(offset message.QueueOffset, now message.Millis) {
 
 func sizeOfBatch(messages int) int64 { return batchBytes + deliveryBytes*int64(messages) }
 
-func (ch *channel) beginBatch(holder *member, attempt string, list deliveries) {
+func (ch *channel) beginBatch(holder *member, attempt string, takenBy pop.Mark, list deliveries) {
 	s := ch.group.s
 	ch.endBatch()
-	b := &batch{deliveries: list, holder: holder, attempt: attempt, bytes: sizeOfBatch(cap(list))}
+	b := &batch{deliveries: list, holder: holder, attempt: attempt, takenBy: takenBy, bytes: sizeOfBatch(cap(list))}
 	b.alarm = time.AfterFunc(alarmMax, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -186,10 +187,12 @@ func (m *member) giveBack(since message.Millis, why pop.Cause) {
 }
 
 // takeBack makes the batches of a pop visible, uncounted. A client that has lost the response sends
-// the same attempt id again.
-func (m *member) takeBack(attempt string) {
+// the same attempt id again. A pop that arrived before the batch's own is one that the client has
+// abandoned with its connection, and must leave the client its handles.
+func (m *member) takeBack(attempt string, arrival pop.Mark) {
 	for ch := range m.working {
-		if attempt == "" || ch.batch.attempt != attempt {
+		isSameAttempt := attempt != "" && ch.batch.attempt == attempt
+		if !isSameAttempt || ch.batch.takenBy > arrival {
 			continue
 		}
 		for i := range ch.batch.deliveries {

@@ -129,7 +129,7 @@ func (m *member) resumeBatch(b *openBatch) {
 	if g.wildcard != nil && g.channels[queue] == nil {
 		g.attach(queue, new(subscription))
 	}
-	g.channel(queue).beginBatch(m, b.Attempt, list)
+	g.channel(queue).beginBatch(m, b.Attempt, 0, list)
 }
 
 func (s *Service) batchesPath() string {

@@ -30,7 +30,7 @@ func (s *Service) Search(r *pop.Request, t *pop.Taker) (*pop.Waiters, *wire.Erro
 		return nil, err
 	}
 	if !r.Probe {
-		m.takeBack(r.AttemptID)
+		m.takeBack(r.AttemptID, t.Arrival())
 		if m.unacked() > unackedMax {
 			return &m.ready.waiters, errUnacked
 		}
@@ -208,7 +208,7 @@ func (p *search) deliver(ch *channel, taken []pop.Message, earlier deliveries) {
 			list = append(list, d)
 		}
 	}
-	ch.beginBatch(p.member, p.r.AttemptID, list)
+	ch.beginBatch(p.member, p.r.AttemptID, p.taker.Arrival(), list)
 	p.member.consumed = now
 }
 

@@ -44,7 +44,8 @@ func (s *Service) Active(group, topic string) bool {
 	return sub.active(s.o.Store.Now())
 }
 
-// Mark is a point in the order in which queues are moved by anything but pops and acks.
+// Mark is a point in the order in which queues are moved by anything but pops and acks, and in
+// which pops with an attempt id arrive.
 type Mark uint64
 
 // NewMark returns a Mark that is higher than all earlier ones.

@@ -107,6 +107,9 @@ type Taker search
 // Done reports whether the search must end.
 func (t *Taker) Done() bool { return (*search)(t).done() || t.unread.err != nil }
 
+// Arrival orders the pops that have the same Request.AttemptID.
+func (t *Taker) Arrival() Mark { return t.arrival }
+
 // Found ends a probe with success.
 func (t *Taker) Found() { t.found = true }
 

@@ -32,6 +32,7 @@ type Poll struct {
 	Waker Waker
 
 	search    search
+	arrival   Mark // of its first Search, if it has an AttemptID
 	waiter    waiter
 	sideWait  *sideWait // set while it is parked outside the waitList
 	held      bool      // it counts against the limits of held pops
@@ -64,6 +65,9 @@ func (p *Poll) DeadLettered() (messages, bytes int) { return p.search.dead, p.se
 // hot: in NonBlocking mode, one alloc per message, for its delivery.
 func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Error) {
 	p.Result.Release()
+	if p.AttemptID != "" && p.arrival == 0 {
+		p.arrival = NewMark()
+	}
 	// An SQL92 expression comes from a client, and may take too long for an event loop.
 	if p.Filter != nil && p.Filter.IsSQL() {
 		if mode == store.NonBlocking {
@@ -77,7 +81,7 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 	if err := p.validate(); err != nil {
 		return false, err
 	}
-	p.search = search{r: &p.Request, res: &p.Result, mode: mode, waits: p.search.waits}
+	p.search = search{r: &p.Request, res: &p.Result, mode: mode, arrival: p.arrival, waits: p.search.waits}
 	if p.IsLite() {
 		err = s.searchLite(p)
 	} else {
@@ -283,6 +287,7 @@ func (s *Service) End(p *Poll) {
 	}
 	s.PassOn(p)
 	p.search = search{}
+	p.arrival = 0
 	p.cancelled.Store(false)
 }
 

@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -74,6 +75,36 @@ func TestHandles(t *testing.T) {
 		f.stale(h[1])
 		f.ack(f.pop("c b")...)
 	}, "popFromRetryProbability=0")
+}
+
+// The broker may still hold the pop of a broken connection when the client repeats its attempt.
+func TestOnlyALaterPopRepeatsAnAttempt(t *testing.T) {
+	run(t, func(f *fixture) {
+		search := func(p *Poll, want string) {
+			t.Helper()
+			_, err := f.Search(p, store.Blocking)
+			f.ok(err)
+			f.equal("the result", describe(&p.Result), want)
+			p.Result.Release()
+		}
+		abandoned := &Poll{Request: *request(attempt("1"))}
+		search(abandoned, "")
+		f.put(0, "a")
+		handles := f.pop("a", attempt("1"))
+		search(abandoned, "")
+		f.ack(handles...)
+
+		later := &Poll{Request: *request(attempt("1"))}
+		search(later, "")
+		f.put(0, "b")
+		search(abandoned, "b")
+		search(later, "b")
+		f.End(later)
+
+		f.End(abandoned) // a Poll that is used again is a new request
+		search(abandoned, "b")
+		f.End(abandoned)
+	})
 }
 
 func TestOrderedPops(t *testing.T) {

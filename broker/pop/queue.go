@@ -49,6 +49,7 @@ type queue struct {
 	deliveries []*delivery
 	live       int
 	attempt    string // of the batch
+	takenBy    Mark   // the arrival of the batch's pop; not logged, since no pop outlasts a restart
 }
 
 // serials hands out the values of queue.serial.

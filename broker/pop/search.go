@@ -16,9 +16,10 @@ import (
 
 // search is the state of a pop. Each run looks through the ready queues once.
 type search struct {
-	r    *Request
-	res  *Result
-	mode store.ReadMode
+	r       *Request
+	res     *Result
+	mode    store.ReadMode
+	arrival Mark // of the Poll
 
 	// The outcome of the last run, which tells Park whether and for what to wait.
 	sub    *subscription
@@ -293,11 +294,15 @@ func (p *search) collect() *wire.Error {
 }
 
 // repeatAttempt delivers the batches that have the request's attempt id, without counting that.
+//
+// It leaves those that a later pop has taken. This one then has a connection whose end the broker
+// has not noticed, and would invalidate the handles with which its client is working.
 func (p *search) repeatAttempt() *wire.Error {
 	r := p.r
 	for q := range p.sub.eachQueue {
 		isRequested := r.QueueID == AnyQueue || r.QueueID == q.id || q.retry != 0
-		if q.attempt == r.AttemptID && isRequested && !p.done() {
+		isLost := q.attempt == r.AttemptID && q.takenBy <= p.arrival
+		if isLost && isRequested && !p.done() {
 			if err := p.repeat(q, false); err != nil {
 				return err
 			}
@@ -438,7 +443,11 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 
 // setAttempt gives q the request's attempt id if there are entries from index before on.
 func (p *search) setAttempt(q *queue, before int) {
-	if p.r.Ordered && len(p.w.entries) > before && q.attempt != p.r.AttemptID {
+	if !p.r.Ordered || len(p.w.entries) == before {
+		return
+	}
+	q.takenBy = p.arrival
+	if q.attempt != p.r.AttemptID {
 		p.w.entries = append(p.w.entries, q.attemptEntry(p.r.AttemptID))
 	}
 }
