@@ -317,3 +317,20 @@ func TestStateRecordsAreNoMessages(t *testing.T) {
 		}
 	}
 }
+
+// A power cut can take the record that created a retry topic, and leave the file of its queue.
+func TestGroupDeletionRemovesARetryQueueWithoutATopic(t *testing.T) {
+	t.Parallel()
+	const retryTopic = wire.RetryPrefix + "g"
+	b := Start(t)
+	c := b.Connect()
+	c.CreateTopic(retryTopic, 1)
+	c.MustSend(SendHeader(retryTopic, 0, ""), []byte("a"))
+	b.Settle()
+	b.Parts().Topics.Forget(retryTopic)
+	header := wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g", CleanOffset: true}
+	c.ExpectReply(0, wire.RequestDeleteSubscriptionGroup, header, "")
+	if b.Store.LookupQueue([]byte(retryTopic), 0) != nil {
+		t.Error("the queue is still there")
+	}
+}

@@ -87,9 +87,14 @@ func (s *Service) retryTopicsOf(group string) (list []string) {
 		names = append(names, group+"_"+topic, group+"+"+topic)
 	}
 	slices.Sort(names)
+	deleting := s.o.Topics.Deleting()
 	for _, name := range slices.Compact(names) {
-		if s.o.Topics.Find(wire.RetryPrefix+name) != nil && !s.usedByOtherGroup(name, group) {
-			list = append(list, wire.RetryPrefix+name)
+		topic := wire.RetryPrefix + name
+		// A power cut can take the record that created the topic, and leave the file of its queue.
+		hasQueue := s.o.Store.LookupQueue([]byte(topic), 0) != nil && !slices.Contains(deleting, topic)
+		exists := hasQueue || s.o.Topics.Find(topic) != nil
+		if exists && !s.usedByOtherGroup(name, group) {
+			list = append(list, topic)
 		}
 	}
 	return list
