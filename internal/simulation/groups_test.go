@@ -57,6 +57,7 @@ type liveGroup struct {
 	// These are for retries_test.go. converted is the end of the last change of its kind.
 	converted, skipped                          time.Time
 	conversions, skips                          int
+	formerPopsEnd                               time.Time // see mayGoToFormerPop
 	converting, hadDeadLetters, hasRedeliveries bool
 	// firstReads has the first delivery from each queue, and the first after each reset.
 	firstReads []*attempt
@@ -289,7 +290,7 @@ func (g *liveGroup) checkOrder(m *liveMessage) {
 		return
 	}
 	for _, earlier := range g.topic.messages {
-		if g.spansConversion(earlier) {
+		if g.spansConversion(earlier) || g.mayGoToFormerPop(earlier) {
 			continue
 		}
 		precedes := g.sharesOrder(earlier, m) && earlier.offset >= 0 && earlier.offset < m.offset && !g.mayMove(earlier)

@@ -21,7 +21,11 @@ func (h *history) convert(st step) {
 	g.converted = time.Now()
 	a := h.administrator()
 	a.task(func() {
+		mayLeavePops := g.pops && !g.ordered && g.hadDoubtSince(time.Now().Add(-pollTime))
 		a.closeMembers(g)
+		if mayLeavePops {
+			g.formerPopsEnd = time.Now().Add(pollTime)
+		}
 		g.groupKind = kind
 		g.invisible = max(g.invisible, grpcInvisibleMin)
 		g.hadDeadLetters = g.hadDeadLetters || g.retries < poison
@@ -58,6 +62,12 @@ func (a *app) closeMembers(g *liveGroup) {
 // committed offset and knows nothing of the other's deliveries, so m may be repeated or overtaken.
 func (g *liveGroup) spansConversion(m *liveMessage) bool {
 	return g.converting || m.send.began.Before(g.converted)
+}
+
+// mayGoToFormerPop reports whether an unordered pop from before a conversion may have taken m. The
+// broker holds that of a vanished member until its timeout, and m then returns as a retry.
+func (g *liveGroup) mayGoToFormerPop(m *liveMessage) bool {
+	return m.send.began.Before(g.formerPopsEnd)
 }
 
 // redeliver asks for up to count messages that a group has processed to come again, with pauses of
