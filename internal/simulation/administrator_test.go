@@ -200,7 +200,7 @@ func (h *history) rewind(st step) {
 	}
 	a.task(func() {
 		a.awaitSends(st.duration("gap"))
-		r := &reset{interval: interval{began: time.Now()}}
+		r := &reset{interval: interval{began: time.Now()}, twice: deletes && a.s.cluster != nil}
 		g.resets = append(g.resets, r)
 		a.printf("%s is being reset", g.name)
 		result := request(g)
