@@ -308,14 +308,17 @@ func (h *history) mayMove(m *liveMessage) bool {
 }
 
 // checkStored is called in the instant in which a client learns of a record that contains text. It
-// fails unless every node has that in its log, and with synced on the device. A crash would have to
-// come in just this instant to show the same.
+// fails unless every member of the SyncStateSet has that in its log, and with synced on the device.
+// A crash would have to come in just this instant to show the same.
 func (h *history) checkStored(text string, began time.Time, synced bool) {
 	// During a fault, a node may be out of the SyncStateSet, and the script may replace its disk.
 	if !began.After(h.calmSince()) {
 		return
 	}
 	for _, n := range h.s.nodes() {
+		if h.s.trace.isRemovedAsSlow(n, len(h.addrs)) {
+			continue
+		}
 		mustBeSynced := synced || n.cfg.SyncFlushed()
 		if !n.hasInLog(text, mustBeSynced) {
 			h.failf("early response", "a client is told of %q before %s has it in its log; synced: %v", text, n.name, mustBeSynced)

@@ -541,6 +541,10 @@ type trace struct {
 	out     io.Writer
 	bug     string
 	corrupt bool // a recovery has skipped a part of the log
+	// slowSlave is the IP address of the last slave that a master has found slow, and setSize the
+	// size of the last SyncStateSet that a master has proposed with success.
+	slowSlave string
+	setSize   int
 }
 
 func (t *trace) printf(format string, args ...any) {
@@ -551,6 +555,11 @@ func (t *trace) printf(format string, args ...any) {
 
 // bugWord does not match within the random name of a history.
 var bugWord = regexp.MustCompile(`\bBUG\b`)
+
+var (
+	slowSlaveLine  = regexp.MustCompile(`msg="removing a slow slave .* remote=([\d.]+):`)
+	changedSetLine = regexp.MustCompile(`msg="changed a SyncStateSet" .* broker=` + brokerName + ` set="?\[([\d ]+)\]`)
+)
 
 // Write takes a line of the broker's log.
 func (t *trace) Write(line []byte) (int, error) {
@@ -565,7 +574,21 @@ func (t *trace) Write(line []byte) (int, error) {
 		t.handingOver.Store(true)
 	}
 	t.corrupt = t.corrupt || strings.Contains(text, "skipping corrupt log range") || strings.Contains(text, "plan fill")
+	if match := slowSlaveLine.FindStringSubmatch(text); match != nil {
+		t.slowSlave = match[1]
+	}
+	if match := changedSetLine.FindStringSubmatch(text); match != nil {
+		t.setSize = len(strings.Fields(match[1]))
+	}
 	return len(line), nil
+}
+
+// isRemovedAsSlow reports whether the controllers have agreed to go on without n, one of so many
+// replicas. A series of random disk latencies can cause that without any fault.
+func (t *trace) isRemovedAsSlow(n *node, replicas int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.slowSlave == n.ip && t.setSize == replicas-1
 }
 
 func (t *trace) loggedBug() string {
