@@ -57,6 +57,13 @@ func Scale[T any](quick, full T) T {
 	return quick
 }
 
+// Thorough reports whether tests should also run their repetitions and further seeds. `make ci`
+// asks for those with the environment variable PEREGRINE_TEST_THOROUGH, and the build tag "full"
+// implies them. A variable, unlike a build tag, does not make Go compile the tests again.
+func Thorough() bool {
+	return fullTier || os.Getenv("PEREGRINE_TEST_THOROUGH") != ""
+}
+
 // Log captures output in memory. The zero value is ready, and it is safe for concurrent use.
 type Log struct {
 	mu   sync.Mutex
