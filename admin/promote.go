@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"syscall"
 
+	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
 
@@ -111,9 +111,10 @@ func (c *Client) readCandidate(ctx context.Context, p Promotion) (Promotion, err
 // CheckStopped fails if one of the addresses accepts a connection. It returns those that do not
 // refuse it either, whose brokers may be serving behind a broken link.
 func (c *Client) CheckStopped(ctx context.Context, addrs []string) (unknown []string, _ error) {
-	dialer := net.Dialer{Timeout: c.options.Timeout}
 	unknown, err := Each(addrs, func(addr string) (string, error) {
-		conn, err := dialer.DialContext(ctx, "tcp", addr)
+		ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
+		defer cancel()
+		conn, err := sysio.Dial(ctx, c.options.Security.Network, addr)
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return "", nil
 		}

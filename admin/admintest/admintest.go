@@ -30,6 +30,12 @@ func NewServer(t *testing.T, overrides map[wire.RequestCode]wire.Reply) *Server 
 	if err != nil {
 		t.Fatal(err)
 	}
+	return Serve(t, listener, overrides)
+}
+
+// Serve is NewServer on a listener of the caller's choice, such as one of a network in memory. It
+// closes the listener when the test ends.
+func Serve(t *testing.T, listener net.Listener, overrides map[wire.RequestCode]wire.Reply) *Server {
 	t.Cleanup(func() { listener.Close() })
 	s := &Server{Addr: listener.Addr().String()}
 	var records []byte

@@ -49,8 +49,9 @@ type app struct {
 }
 
 // Commands returns the commands of this package.
-func Commands() []*cobra.Command {
-	a := new(app)
+func Commands() []*cobra.Command { return new(app).commands() }
+
+func (a *app) commands() []*cobra.Command {
 	commands := []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.topicCommand(), a.groupCommand(), a.messageCommand(),
 		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.userCommand(), a.aclCommand(), a.quotaCommand(),
 		a.liteCommand(), a.topCommand(), a.applyCommand()}

@@ -66,7 +66,7 @@ var trees = map[string]tree{
 	},
 	"admin": {
 		imports: "internal/catalog internal/config internal/diagnosis internal/loop internal/message internal/plural " +
-			"internal/tlsconfig wire wire/client",
+			"internal/sysio internal/tlsconfig wire wire/client",
 		layers: []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},
