@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 )
 
 // Each of these tests generates load for several seconds or writes a large file.
@@ -114,8 +115,12 @@ func TestPlanExtrapolatesMeasurements(t *testing.T) {
 		t.Fatal(err)
 	}
 	// 362 bytes for each of 86,400,000 messages a day, on three quarters of 10^9 bytes.
-	if c.LogBytes != 300 || c.QueueBytes != 20 || c.IndexBytes != 42 || c.DiskDays < 0.0239 || c.DiskDays > 0.0240 || c.ReservedDays != 3 {
-		t.Errorf("%+v", c)
+	testutil.Equal(t, "log bytes per message", c.LogBytes, 300)
+	testutil.Equal(t, "queue bytes per message", c.QueueBytes, 20)
+	testutil.Equal(t, "index bytes per message", c.IndexBytes, 42)
+	testutil.Equal(t, "reserved days", c.ReservedDays, 3)
+	if c.DiskDays < 0.0239 || c.DiskDays > 0.0240 {
+		t.Errorf("the disk lasts %v days, want 0.0239 to 0.0240", c.DiskDays)
 	}
 	if c.CPUPer100k == nil || *c.CPUPer100k < 0 {
 		t.Errorf("%+v", c)

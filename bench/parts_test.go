@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -232,10 +233,12 @@ func TestFramesMatchJavaClient(t *testing.T) {
 					if cmd.Code != int32(wantCode) || cmd.Opaque != opaque || cmd.Flag != 0 || cmd.Encoding != enc {
 						t.Fatalf("code %d opaque %d flag %d", cmd.Code, cmd.Opaque, cmd.Flag)
 					}
-					if h.QueueID != int32(q) || h.BornTimestamp != born || string(h.Topic) != "T" || string(h.BrokerName) != "b" ||
-						string(h.DefaultTopic) != templateTopic || h.Batch != (batch > 1) {
-						t.Fatalf("header %+v", h)
-					}
+					testutil.Equal(t, "queue id", h.QueueID, int32(q))
+					testutil.Equal(t, "born timestamp", h.BornTimestamp, born)
+					testutil.Equal(t, "topic", string(h.Topic), "T")
+					testutil.Equal(t, "broker name", string(h.BrokerName), "b")
+					testutil.Equal(t, "default topic", string(h.DefaultTopic), templateTopic)
+					testutil.Equal(t, "batch flag", h.Batch, batch > 1)
 					check := func(properties []byte, names ...string) {
 						var got []string
 						for it := message.Properties(properties); ; {

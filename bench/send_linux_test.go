@@ -357,9 +357,14 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	if bad := besidesRate(&rep); len(bad) > 0 || (code == exit.OK) != (len(rep.Failures) == 0) {
 		t.Errorf("exit %d: %q", code, rep.Failures)
 	}
-	if rep.Acked != 400 || rep.Response.Count != 400 || rep.Conditions.Mode != "open loop" || rep.Conditions.Machine.CPU == "" ||
-		len(rep.Series) == 0 {
-		t.Errorf("%+v", rep)
+	testutil.Equal(t, "acknowledged messages", rep.Acked, 400)
+	testutil.Equal(t, "measured responses", rep.Response.Count, 400)
+	testutil.Equal(t, "mode", rep.Conditions.Mode, "open loop")
+	if rep.Conditions.Machine.CPU == "" {
+		t.Error("the report does not name the processor")
+	}
+	if len(rep.Series) == 0 {
+		t.Error("the report has no series")
 	}
 	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.OK ||
 		!strings.Contains(out, "closed loop") {

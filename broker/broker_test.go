@@ -35,10 +35,12 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 		h.SysFlag |= wire.PullSysFlagSuspend
 		h.SuspendTimeoutMillis = 5000
 		got := Records(t, c.Pull(h).Body)
-		if len(got) != 1 || string(got[0].Body) != "hällo" || string(got[0].Topic) != topic || got[0].QueueID != 1 ||
-			got[0].QueueOffset != 0 {
-			t.Fatalf("%v: got %+v", enc, got)
-		}
+		what := fmt.Sprint(enc)
+		testutil.Equal(t, what+": messages", len(got), 1)
+		testutil.Equal(t, what+": body", string(got[0].Body), "hällo")
+		testutil.Equal(t, what+": topic", string(got[0].Topic), topic)
+		testutil.Equal(t, what+": queue id", got[0].QueueID, 1)
+		testutil.Equal(t, what+": queue offset", got[0].QueueOffset, 0)
 		want := properties + "MSG_REGION\x01DefaultRegion\x02TRACE_ON\x01true\x02CLUSTER\x01DefaultCluster\x02"
 		if string(got[0].Properties) != want {
 			t.Errorf("%v: properties %q, want %q", enc, got[0].Properties, want)

@@ -12,6 +12,7 @@ import (
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -95,12 +96,11 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 			if got := b.Stats().Corrupt; got != 1 {
 				t.Errorf("%d corrupt ranges, want 1", got)
 			}
-			if lines := b.Log.String(); strings.Count(lines, "skipping corrupt queue unit") != 1 ||
-				!strings.Contains(lines, "topic=Hit") ||
-				!strings.Contains(lines, "offset=50") ||
-				!corruption.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
-				t.Errorf("log:\n%s", lines)
+			testutil.Contains(t, "the log", b.Log.String(), "topic=Hit", "offset=50", "/s/consumequeue/Hit/0/0")
+			if !corruption.entry {
+				testutil.Contains(t, "the log", b.Log.String(), "/s/commitlog/0")
 			}
+			testutil.Equal(t, "warnings about the unit", b.Log.Count("skipping corrupt queue unit"), 1)
 			b.Shutdown()
 
 			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))

@@ -386,9 +386,13 @@ func TestGRPCConsumersShowInAdminTools(t *testing.T) {
 		t.Errorf("settings %v", own)
 	}
 	stream, usual := c.Settings(Subscribing("G", "T", "A || B"))
-	if next := usual.BackoffPolicy.GetCustomizedBackoff().GetNext(); usual.BackoffPolicy.MaxAttempts != 17 || len(next) != 18 ||
-		next[17].AsDuration() != 2*time.Hour || usual.GetSubscription().GetReceiveBatchSize() != 32 || b.Parts().Groups.Find("G") == nil {
-		t.Errorf("settings %v", usual)
+	delays := usual.BackoffPolicy.GetCustomizedBackoff().GetNext()
+	testutil.Equal(t, "attempts", usual.BackoffPolicy.MaxAttempts, 17)
+	testutil.Equal(t, "number of delays", len(delays), 18)
+	testutil.Equal(t, "last delay", delays[17].AsDuration(), 2*time.Hour)
+	testutil.Equal(t, "batch size", usual.GetSubscription().GetReceiveBatchSize(), 32)
+	if b.Parts().Groups.Find("G") == nil {
+		t.Error("the settings have not created group G")
 	}
 	if left := b.Parts().Clients.ConsumerIDs("Own"); left != nil {
 		t.Errorf("the former group still has %v", left)
@@ -477,10 +481,12 @@ func TestGRPCDotNetDemo(t *testing.T) {
 		t.Fatalf("route %v", queues)
 	}
 	stream, settings := c.Settings(Publishing(topic))
-	if p := settings.GetPublishing(); p.MaxBodySize != 4<<20 || !p.ValidateMessageType || settings.Metric == nil || settings.Metric.On ||
-		settings.BackoffPolicy.MaxAttempts != 3 ||
-		settings.BackoffPolicy.GetExponentialBackoff().Initial.AsDuration() != 10*time.Millisecond {
-		t.Errorf("settings %v", settings)
+	testutil.Equal(t, "largest body", settings.GetPublishing().MaxBodySize, 4<<20)
+	testutil.Equal(t, "validation of message types", settings.GetPublishing().ValidateMessageType, true)
+	testutil.Equal(t, "attempts", settings.BackoffPolicy.MaxAttempts, 3)
+	testutil.Equal(t, "first delay", settings.BackoffPolicy.GetExponentialBackoff().Initial.AsDuration(), 10*time.Millisecond)
+	if settings.Metric == nil || settings.Metric.On {
+		t.Errorf("the setting for metrics is %v, want it present and off", settings.Metric)
 	}
 	if err := stream.Send(&pb.TelemetryCommand{Command: &pb.TelemetryCommand_Settings{Settings: Publishing(topic)}}); err != nil {
 		t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
 )
 
 // lossyConn drops what the client writes once lost is set.
@@ -65,9 +66,8 @@ func TestGRPCRenewsForLiveClientsOnly(t *testing.T) {
 		t.Fatalf("the other consumer got %s", IDs(got))
 	}
 	Expect(slow, pb.Code_OK, slow.AckMessage, AckOf("G", kept[0], got[0]))
-	if members := b.Parts().Clients.ConsumerIDs("G"); len(members) != 1 || members[0] != "slow" || b.Parts().Pops.Stats().InFlight != 0 ||
-		stream.Context().Err() != nil || idle.Conn.GetState() != connectivity.Ready {
-		t.Errorf("members %v, %+v, stream %v, idle connection %v", members, b.Parts().Pops.Stats(), stream.Context().Err(),
-			idle.Conn.GetState())
-	}
+	testutil.Equal(t, "members", b.Parts().Clients.ConsumerIDs("G"), []string{"slow"})
+	testutil.Equal(t, "messages in flight", b.Parts().Pops.Stats().InFlight, 0)
+	testutil.Equal(t, "error of the stream", stream.Context().Err(), nil)
+	testutil.Equal(t, "state of the idle connection", idle.Conn.GetState(), connectivity.Ready)
 }

@@ -385,8 +385,13 @@ func TestStoreTypeChanges(t *testing.T) {
 		c.Drain("T", 0, 0, run+1)
 		b.Settle()
 		expired, batched := b.Store.Queue("Expired", 0), b.Store.Queue("Batched", 0)
-		if run < 5 && expired.Max() != 1 || int(batched.Max()) != 2*run+2 || run > 0 && b.Store.Recovery().FullScan != (run == 5) {
-			t.Errorf("run %d: the queues end at %d and %d; %+v", run, expired.Max(), batched.Max(), b.Store.Recovery())
+		what := fmt.Sprint("run ", run)
+		testutil.Equal(t, what+": end of Batched", int(batched.Max()), 2*run+2)
+		if run < 5 {
+			testutil.Equal(t, what+": end of Expired", expired.Max(), 1)
+		}
+		if run > 0 {
+			testutil.Equal(t, what+": full scan", b.Store.Recovery().FullScan, run == 5)
 		}
 		b.Shutdown()
 		files, _ := disk.ReadDir("/data/consumequeue")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -100,10 +101,10 @@ func TestCheckpointerFollowsApacheSchedule(t *testing.T) {
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if len(files.seen().flushes) != 1 || files.seen().flushes[0] != 0 || len(files.seen().saves) != 1 ||
-			files.seen().saves[0] != 0 || files.seen().times[0] != 1000 {
-			t.Fatalf("the first pass is thorough: %+v", files.seen())
-		}
+		first := files.seen()
+		testutil.Equal(t, "flushes of the first pass", first.flushes, []int{0})
+		testutil.Equal(t, "saves of the first pass", first.saves, []message.PhyOffset{0})
+		testutil.Equal(t, "time of the first save", first.times[0], 1000)
 		for i := range 59 { // each arrives just after a pass
 			arrive(message.PhyOffset(10 + 10*i))
 			time.Sleep(time.Second)

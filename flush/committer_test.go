@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 const syncTime = time.Millisecond
@@ -300,10 +301,14 @@ func TestStatsCountSyncs(t *testing.T) {
 			}
 		}
 		s := c.Stats()
-		if s.Syncs != 6 || s.Bytes != 30 || s.LastNs != 1000 || s.LongestNs != int64(time.Minute) || s.RunningNs != 0 ||
-			s.Flushed != 30 || s.Requested != 30 || s.UnflushedBytes != 0 {
-			t.Fatalf("%+v", s)
-		}
+		testutil.Equal(t, "Syncs", s.Syncs, 6)
+		testutil.Equal(t, "Bytes", s.Bytes, 30)
+		testutil.Equal(t, "LastNs", s.LastNs, 1000)
+		testutil.Equal(t, "LongestNs", s.LongestNs, int64(time.Minute))
+		testutil.Equal(t, "RunningNs", s.RunningNs, 0)
+		testutil.Equal(t, "Flushed", s.Flushed, 30)
+		testutil.Equal(t, "Requested", s.Requested, 30)
+		testutil.Equal(t, "UnflushedBytes", s.UnflushedBytes, 0)
 		want := [BucketCount]int64{0: 3, 1: 1, 6: 1, BucketCount - 1: 1}
 		if s.Buckets != want {
 			t.Fatalf("%v", s.Buckets)

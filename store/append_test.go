@@ -331,8 +331,17 @@ func TestReadingAllocatesNothing(t *testing.T) {
 	n := testing.AllocsPerRun(1000, func() {
 		q := s.LookupQueue(topic, 3)
 		n, hot := q.Units(units, q.Max()-32)
-		if n != 32 || !hot || !s.IsHot(units[0].Phy) || s.Slice(units[0].Phy, int(units[0].Size)) == nil || s.Confirmed() == 0 {
+		switch {
+		case n != 32:
+			t.Errorf("read %d units, want 32", n)
+		case !hot:
 			t.Error("the newest units are not in memory")
+		case !s.IsHot(units[0].Phy):
+			t.Error("the newest records are not in memory")
+		case s.Slice(units[0].Phy, int(units[0].Size)) == nil:
+			t.Error("the newest records are not mapped")
+		case s.Confirmed() == 0:
+			t.Error("no record is confirmed")
 		}
 	})
 	if n != 0 {

@@ -2,6 +2,7 @@ package store
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -119,10 +120,21 @@ func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 			if _, err := s.ReadAt(buf, u.Phy); err != nil {
 				t.Fatal(err)
 			}
-			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy ||
-				format.TornProperties(v.Properties) {
-				t.Errorf("%s-%d at %d serves a record at %d that says offset %d, position %d: %v",
-					q.Topic(), q.ID(), offset, u.Phy, v.QueueOffset, v.PhyOffset, err)
+			var problem string
+			switch err := message.ParseView(buf, &v); {
+			case err != nil:
+				problem = "cannot be parsed: " + err.Error()
+			case !v.CheckCRC():
+				problem = "has a wrong checksum"
+			case v.QueueOffset != offset:
+				problem = fmt.Sprint("has the queue offset ", v.QueueOffset)
+			case v.PhyOffset != u.Phy:
+				problem = fmt.Sprint("has the physical offset ", v.PhyOffset)
+			case format.TornProperties(v.Properties):
+				problem = "has torn properties"
+			}
+			if problem != "" {
+				t.Errorf("%s-%d at %d serves the record at %d, which %s", q.Topic(), q.ID(), offset, u.Phy, problem)
 			}
 			all[messageKey{q.Topic(), q.ID(), offset}] = u.Phy
 		}

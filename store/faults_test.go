@@ -139,8 +139,15 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 			}
 		}
 		var full *DiskFullError
-		if !errors.Is(refused, ErrDiskFull) || !errors.As(refused, &full) || full.Path == "" || full.Threshold != 90 || full.UsedPct > 100 {
-			t.Fatalf("after %d sends: %v", sent, refused)
+		if !errors.Is(refused, ErrDiskFull) || !errors.As(refused, &full) {
+			t.Fatalf("after %d sends: %v, want a DiskFullError", sent, refused)
+		}
+		testutil.Equal(t, "threshold", full.Threshold, 90)
+		if full.Path == "" {
+			t.Errorf("the error names no path: %v", full)
+		}
+		if full.UsedPct > 100 {
+			t.Errorf("the disk is %v%% full, want at most 100", full.UsedPct)
 		}
 		if sent < 500 {
 			t.Errorf("only %d KiB fitted into a disk of 1 MiB", sent)

@@ -122,9 +122,10 @@ func TestMissingIndexFilesAreRebuilt(t *testing.T) {
 						if err != nil {
 							t.Fatal(err)
 						}
-						if kept := s.index.Stats().Files; (round > 0 || len(gone) == 0 && end != "killed" && end != "interrupted") &&
-							kept != len(names) {
-							t.Errorf("round %d: %d files are kept of %d", round, kept, len(names))
+						hasCrashed := end == "killed" || end == "interrupted"
+						mayRebuild := round == 0 && (len(gone) > 0 || hasCrashed)
+						if kept := s.index.Stats().Files; !mayRebuild && kept != len(names) {
+							t.Errorf("round %d: %d files are kept, want all %d", round, kept, len(names))
 						}
 						follow(t, s, from)
 						for i := range keys {

@@ -3,6 +3,7 @@ package store
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -68,10 +70,12 @@ func TestTornTailAtEveryByte(t *testing.T) {
 			r := s.Recovery()
 			mustDispatch(t, s, r.RedispatchFrom)
 			q := s.Queue("T", 0)
-			if r.End != last.PhyOffset || q.Max() != 1 || q.Next() != 1 || r.TruncatedUnits != 1 || r.Clean != clean {
-				t.Fatalf("%d bytes kept: end %d, max %d, next %d, %d units cut, clean %v",
-					keep, r.End, q.Max(), q.Next(), r.TruncatedUnits, r.Clean)
-			}
+			what := fmt.Sprint(keep, " bytes kept")
+			testutil.Equal(t, what+": end of the log", r.End, last.PhyOffset)
+			testutil.Equal(t, what+": end of the queue", q.Max(), 1)
+			testutil.Equal(t, what+": next queue offset", q.Next(), 1)
+			testutil.Equal(t, what+": truncated units", r.TruncatedUnits, 1)
+			testutil.Equal(t, what+": clean stop", r.Clean, clean)
 			if left := strings.TrimRight(string(record[:keep]), "\x00"); (r.TruncatedBytes > 0) != (left != "") {
 				t.Fatalf("%d bytes kept: reported %d as cut", keep, r.TruncatedBytes)
 			}

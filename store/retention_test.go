@@ -122,9 +122,10 @@ func TestRetentionHonoursDeleteWhen(t *testing.T) {
 
 func TestSeveralHours(t *testing.T) {
 	hours, err := parseHours(" 02;14 ; 23;")
-	if err != nil || !hours[2] || !hours[14] || !hours[23] || hours[4] {
-		t.Errorf("%v, %v", hours, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	testutil.Equal(t, "hours", hours, [24]bool{2: true, 14: true, 23: true})
 	for _, bad := range []string{"24", "-1", "4:00", "02,14"} {
 		if _, err := parseHours(bad); err == nil || !strings.Contains(err.Error(), "deleteWhen="+bad) {
 			t.Errorf("%q: %v", bad, err)
@@ -626,10 +627,12 @@ func TestEmptyLogKeepsStartOffset(t *testing.T) {
 		}
 		a.open()
 		q = a.s.Queue("T", 0)
-		if a.s.MinPhy() != begin || a.s.Wrote() != begin || q.Min() != first || q.Max() != first || q.Next() != first {
-			t.Errorf("restart %d: the log is [%d, %d), the queue [%d, %d), next %d; the log began at %d, offsets to %d were assigned",
-				restart, a.s.MinPhy(), a.s.Wrote(), q.Min(), q.Max(), q.Next(), begin, first-1)
-		}
+		what := fmt.Sprint("restart ", restart)
+		testutil.Equal(t, what+": start of the log", a.s.MinPhy(), begin)
+		testutil.Equal(t, what+": end of the log", a.s.Wrote(), begin)
+		testutil.Equal(t, what+": start of the queue", q.Min(), first)
+		testutil.Equal(t, what+": end of the queue", q.Max(), first)
+		testutil.Equal(t, what+": next queue offset", q.Next(), first)
 	}
 	if m := send(t, a.s, q, "new"); m.PhyOffset != begin || m.QueueOffset != first {
 		t.Errorf("the next message lies at %d with offset %d", m.PhyOffset, m.QueueOffset)

@@ -10,8 +10,11 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 // bodyTypes maps request codes to their request and response body types.
@@ -195,9 +198,16 @@ func TestSubscriptionVectors(t *testing.T) {
 		slices.Sort(got.CodeSet)
 		slices.Sort(e.TagsSet)
 		slices.Sort(e.CodeSet)
-		if err != nil || got.SubString != e.SubString || got.ExpressionType != e.ExpressionType || got.Topic != "T" ||
-			!slices.Equal(got.TagsSet, e.TagsSet) || !slices.Equal(got.CodeSet, e.CodeSet) {
-			t.Errorf("%q: %+v, %v", e.Expression, got, err)
+		what := strconv.Quote(e.Expression)
+		testutil.Equal(t, what+": error", err, nil)
+		testutil.Equal(t, what+": SubString", got.SubString, e.SubString)
+		testutil.Equal(t, what+": ExpressionType", got.ExpressionType, e.ExpressionType)
+		testutil.Equal(t, what+": Topic", got.Topic, "T")
+		if !slices.Equal(got.TagsSet, e.TagsSet) {
+			t.Errorf("%s: tags %q, want %q", what, got.TagsSet, e.TagsSet)
+		}
+		if !slices.Equal(got.CodeSet, e.CodeSet) {
+			t.Errorf("%s: hash codes %v, want %v", what, got.CodeSet, e.CodeSet)
 		}
 	}
 	if s, err := BuildSubscription("T", "a > 1", ExpressionSQL92); err != nil || s.SubString != "a > 1" || len(s.TagsSet) != 0 {

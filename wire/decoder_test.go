@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 // jsonFrame puts a header text into a frame without its length field.
@@ -55,10 +57,13 @@ func TestJSONHeadersAreReadTolerantly(t *testing.T) {
 			continue
 		}
 		w := c.want
-		if got.Code != w.Code || got.Flag != w.Flag || got.Opaque != w.Opaque || got.Version != w.Version || got.Language != w.Language ||
-			string(got.Remark) != string(w.Remark) || (got.Remark == nil) != (w.Remark == nil) || got.HasExt != w.HasExt {
-			t.Errorf("%s: %+v, want %+v", c.name, got, w)
-		}
+		testutil.Equal(t, c.name+": Code", got.Code, w.Code)
+		testutil.Equal(t, c.name+": Flag", got.Flag, w.Flag)
+		testutil.Equal(t, c.name+": Opaque", got.Opaque, w.Opaque)
+		testutil.Equal(t, c.name+": Version", got.Version, w.Version)
+		testutil.Equal(t, c.name+": Language", got.Language, w.Language)
+		testutil.Equal(t, c.name+": Remark", got.Remark, w.Remark)
+		testutil.Equal(t, c.name+": HasExt", got.HasExt, w.HasExt)
 		if ext := extMap(&got); !maps.Equal(ext, c.ext) {
 			t.Errorf("%s: ext %v, want %v", c.name, ext, c.ext)
 		}
@@ -301,8 +306,10 @@ func TestResponsesAreStandardJSON(t *testing.T) {
 	if err := json.Unmarshal(frame[8:], &got); err != nil {
 		t.Fatal(err)
 	}
-	if got.Remark != remark || got.ExtFields["offset"] != "-1" || got.Opaque != -1 || got.Flag != 1 || got.Code != 17 ||
-		got.Version != Version {
-		t.Errorf("%+v", got)
-	}
+	testutil.Equal(t, "remark", got.Remark, remark)
+	testutil.Equal(t, "offset", got.ExtFields["offset"], "-1")
+	testutil.Equal(t, "opaque", got.Opaque, -1)
+	testutil.Equal(t, "flag", got.Flag, 1)
+	testutil.Equal(t, "code", got.Code, 17)
+	testutil.Equal(t, "version", got.Version, Version)
 }

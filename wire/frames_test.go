@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // capturedFrame is one line of a frames file: a frame that a real client or server sent.
@@ -105,9 +106,11 @@ func TestCapturedHeadersDecode(t *testing.T) {
 	for _, f := range capturedFrames(t) {
 		decodeWhole(t, &d, f.raw, &c)
 		h := f.Header
-		if c.Code != h.Code || c.Language.String() != h.Language || c.Version != h.Version || c.Opaque != h.Opaque || c.Flag != h.Flag {
-			t.Fatalf("%s: decoded %+v, want %+v", f.where, c, h)
-		}
+		testutil.Equal(t, f.where+": Language", c.Language.String(), h.Language)
+		testutil.Equal(t, f.where+": Code", c.Code, h.Code)
+		testutil.Equal(t, f.where+": Version", c.Version, h.Version)
+		testutil.Equal(t, f.where+": Opaque", c.Opaque, h.Opaque)
+		testutil.Equal(t, f.where+": Flag", c.Flag, h.Flag)
 		if (f.SerializeType == "JSON") != (c.Encoding == EncodingJSON) || len(c.Body) != f.BodyLen {
 			t.Errorf("%s: encoding %v, body of %d bytes", f.where, c.Encoding, len(c.Body))
 		}
@@ -147,10 +150,7 @@ func TestCapturedFramesAreRewrittenByteForByte(t *testing.T) {
 			continue
 		}
 		decodeWhole(t, &d2, got, &c2)
-		if !maps.Equal(extMap(&c), extMap(&c2)) || !bytes.Equal(c.Body, c2.Body) || c.Code != c2.Code || c.Opaque != c2.Opaque ||
-			c.Flag != c2.Flag || c.Version != c2.Version || string(c.Remark) != string(c2.Remark) {
-			t.Errorf("%s: %q became %q", f.where, f.raw, got)
-		}
+		testutil.Equal(t, f.where+": after encoding and decoding", contentOf(&c2), contentOf(&c))
 	}
 	t.Logf("%d frames were identical", same)
 }
@@ -398,4 +398,15 @@ func TestFrameLengthLimits(t *testing.T) {
 			t.Errorf("%d bytes: frame %x of %d, %v", n, frame, size, err)
 		}
 	}
+}
+
+// commandContent is what every encoding of a command must preserve.
+type commandContent struct {
+	Code, Version, Opaque, Flag int32
+	Remark, Body                string
+	ExtFields                   map[string]string
+}
+
+func contentOf(c *Command) commandContent {
+	return commandContent{c.Code, c.Version, c.Opaque, c.Flag, string(c.Remark), string(c.Body), extMap(c)}
 }

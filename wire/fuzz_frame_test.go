@@ -5,11 +5,14 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"strconv"
 	"testing"
 	"unicode/utf8"
+
+	"peregrine/internal/testutil"
 )
 
 // addFrameSeeds calls add with a sample of the captured frames in one encoding.
@@ -109,8 +112,14 @@ func FuzzFrameJSON(f *testing.F) {
 		for name, got := range map[string]int32{"code": c.Code, "flag": c.Flag, "opaque": c.Opaque, "version": c.Version} {
 			text, there := numbers[name]
 			want, err := strconv.ParseInt(text, 10, 32)
-			if there && text != "null" && (err != nil || int32(want) != got) || (!there || text == "null") && got != 0 {
-				t.Fatalf("%s: %s is %d", header, name, got)
+			switch {
+			case !there || text == "null":
+				want = 0
+			case err != nil:
+				t.Fatalf("%s: %s is decoded as %d, want the error %v", header, name, got, err)
+			}
+			if got != int32(want) {
+				t.Fatalf("%s: %s is decoded as %d, want %d", header, name, got, want)
 			}
 		}
 		if (remark == nil) != (c.Remark == nil) || remark != nil && *remark != string(c.Remark) {
@@ -141,10 +150,8 @@ func checkRewritten(t *testing.T, c *Command) {
 	if c.Encoding == EncodingJSON && int(language) >= len(languageNames) {
 		language = LanguageUnknown
 	}
-	if c2.Code != c.Code || c2.Language != language || c2.Version != c.Version || c2.Opaque != c.Opaque || c2.Flag != c.Flag ||
-		string(c2.Remark) != string(c.Remark) || !maps.Equal(extMap(&c2), extMap(c)) || !bytes.Equal(c2.Body, c.Body) {
-		t.Fatalf("%+v became %+v", *c, c2)
-	}
+	testutil.Equal(t, "the command after encoding and decoding", contentOf(&c2), contentOf(c))
+	testutil.Equal(t, "its language", c2.Language, language)
 }
 
 func FuzzFrameBinary(f *testing.F) {
@@ -255,8 +262,13 @@ func commandOf(t *testing.T, code RequestCode, ext []byte) (*Command, bool) {
 
 func extOf(frame []byte) []byte { return frame[8+binaryHeaderFixedLength:] }
 
-func sameText(a []byte, b *string) bool {
-	return (a == nil) == (b == nil) && (b == nil || string(a) == *b)
+// optionalText converts a field of a hot header, which is nil if it is absent, to the type that the
+// generic decoder uses.
+func optionalText(field []byte) *string {
+	if field == nil {
+		return nil
+	}
+	return new(string(field))
 }
 
 func FuzzSendHeaderV2(f *testing.F) {
@@ -279,9 +291,9 @@ func FuzzSendHeaderV2(f *testing.F) {
 		}
 		var direct SendMessageHeader
 		directErr := direct.DecodeV2(once)
-		if (directErr == nil) != (hotErr == nil) || hotErr == nil && !reflect.DeepEqual(direct, hot) ||
-			hotErr != nil && directErr.Error() != hotErr.Error() {
-			t.Fatalf("in one pass %+v %v, in two %+v %v", direct, directErr, hot, hotErr)
+		testutil.Equal(t, "the error of one pass, against two passes", fmt.Sprint(directErr), fmt.Sprint(hotErr))
+		if hotErr == nil {
+			testutil.Equal(t, "the header of one pass, against two passes", direct, hot)
 		}
 		if header := once.Send(); header != nil && !reflect.DeepEqual(*header, hot) {
 			t.Fatalf("the decoder's header %+v, in two passes %+v", *header, hot)
@@ -292,14 +304,22 @@ func FuzzSendHeaderV2(f *testing.F) {
 		if hotErr != nil {
 			return
 		}
-		if string(hot.ProducerGroup) != cold.ProducerGroup || string(hot.Topic) != cold.Topic ||
-			string(hot.DefaultTopic) != cold.DefaultTopic ||
-			hot.DefaultTopicQueueNums != cold.DefaultTopicQueueNums || hot.QueueID != cold.QueueID || hot.SysFlag != cold.SysFlag ||
-			hot.BornTimestamp != cold.BornTimestamp || hot.Flag != cold.Flag || !sameText(hot.Properties, cold.Properties) ||
-			hot.ReconsumeTimes != cold.ReconsumeTimes || hot.UnitMode != cold.UnitMode || hot.Batch != cold.Batch ||
-			hot.HasMaxReconsumeTimes != (cold.MaxReconsumeTimes != nil) || !sameText(hot.BrokerName, cold.BrokerName) ||
-			cold.MaxReconsumeTimes != nil && *cold.MaxReconsumeTimes != hot.MaxReconsumeTimes {
-			t.Fatalf("hot %+v, generic %+v", hot, cold)
+		testutil.Equal(t, "ProducerGroup", string(hot.ProducerGroup), cold.ProducerGroup)
+		testutil.Equal(t, "Topic", string(hot.Topic), cold.Topic)
+		testutil.Equal(t, "DefaultTopic", string(hot.DefaultTopic), cold.DefaultTopic)
+		testutil.Equal(t, "DefaultTopicQueueNums", hot.DefaultTopicQueueNums, cold.DefaultTopicQueueNums)
+		testutil.Equal(t, "QueueID", hot.QueueID, cold.QueueID)
+		testutil.Equal(t, "SysFlag", hot.SysFlag, cold.SysFlag)
+		testutil.Equal(t, "BornTimestamp", hot.BornTimestamp, cold.BornTimestamp)
+		testutil.Equal(t, "Flag", hot.Flag, cold.Flag)
+		testutil.Equal(t, "ReconsumeTimes", hot.ReconsumeTimes, cold.ReconsumeTimes)
+		testutil.Equal(t, "UnitMode", hot.UnitMode, cold.UnitMode)
+		testutil.Equal(t, "Batch", hot.Batch, cold.Batch)
+		testutil.Equal(t, "Properties", optionalText(hot.Properties), cold.Properties)
+		testutil.Equal(t, "BrokerName", optionalText(hot.BrokerName), cold.BrokerName)
+		testutil.Equal(t, "HasMaxReconsumeTimes", hot.HasMaxReconsumeTimes, cold.MaxReconsumeTimes != nil)
+		if cold.MaxReconsumeTimes != nil {
+			testutil.Equal(t, "MaxReconsumeTimes", hot.MaxReconsumeTimes, *cold.MaxReconsumeTimes)
 		}
 	})
 }
@@ -349,14 +369,20 @@ func FuzzPullHeader(f *testing.F) {
 		if hotErr != nil {
 			return
 		}
-		if string(hot.ConsumerGroup) != cold.ConsumerGroup || string(hot.Topic) != cold.Topic || hot.QueueID != cold.QueueID ||
-			hot.QueueOffset != cold.QueueOffset || hot.MaxMsgNums != cold.MaxMsgNums || hot.SysFlag != cold.SysFlag ||
-			hot.CommitOffset != cold.CommitOffset || hot.SuspendTimeoutMillis != cold.SuspendTimeoutMillis ||
-			!sameText(hot.Subscription, cold.Subscription) || hot.SubVersion != cold.SubVersion ||
-			!sameText(hot.ExpressionType, cold.ExpressionType) ||
-			!sameText(hot.BrokerName, cold.BrokerName) || hot.MaxMsgBytes != cold.MaxMsgBytes || hot.RequestSource != cold.RequestSource {
-			t.Fatalf("hot %+v, generic %+v", hot, cold)
-		}
+		testutil.Equal(t, "ConsumerGroup", string(hot.ConsumerGroup), cold.ConsumerGroup)
+		testutil.Equal(t, "Topic", string(hot.Topic), cold.Topic)
+		testutil.Equal(t, "QueueID", hot.QueueID, cold.QueueID)
+		testutil.Equal(t, "QueueOffset", hot.QueueOffset, cold.QueueOffset)
+		testutil.Equal(t, "MaxMsgNums", hot.MaxMsgNums, cold.MaxMsgNums)
+		testutil.Equal(t, "SysFlag", hot.SysFlag, cold.SysFlag)
+		testutil.Equal(t, "CommitOffset", hot.CommitOffset, cold.CommitOffset)
+		testutil.Equal(t, "SuspendTimeoutMillis", hot.SuspendTimeoutMillis, cold.SuspendTimeoutMillis)
+		testutil.Equal(t, "SubVersion", hot.SubVersion, cold.SubVersion)
+		testutil.Equal(t, "MaxMsgBytes", hot.MaxMsgBytes, cold.MaxMsgBytes)
+		testutil.Equal(t, "RequestSource", hot.RequestSource, cold.RequestSource)
+		testutil.Equal(t, "Subscription", optionalText(hot.Subscription), cold.Subscription)
+		testutil.Equal(t, "ExpressionType", optionalText(hot.ExpressionType), cold.ExpressionType)
+		testutil.Equal(t, "BrokerName", optionalText(hot.BrokerName), cold.BrokerName)
 	})
 }
 

@@ -9,6 +9,8 @@ import (
 	"io"
 	"reflect"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func sampleRegistration() *RegisterBrokerBody {
@@ -155,7 +157,11 @@ func TestCompressedRegistrationIsBoundedInTopics(t *testing.T) {
 func TestMapEntriesShareNothing(t *testing.T) {
 	var got map[string]TopicConfig
 	err := DecodeBody([]byte(`{"a":{"topicName":"a","attributes":{"k":"v"}},"b":{},"c":null}`), &got)
-	if err != nil || got["a"].Attributes["k"] != "v" || got["b"].TopicName != "" || len(got["b"].Attributes) != 0 || got["c"].Perm != 0 {
-		t.Errorf("%+v, %v", got, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	testutil.Equal(t, "attribute k of a", got["a"].Attributes["k"], "v")
+	testutil.Equal(t, "name of b", got["b"].TopicName, "")
+	testutil.Equal(t, "number of attributes of b", len(got["b"].Attributes), 0)
+	testutil.Equal(t, "permission of c", got["c"].Perm, 0)
 }

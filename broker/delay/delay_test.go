@@ -399,9 +399,13 @@ func TestApacheFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 			b.stop()
 			text, err = sysio.ReadFile(disk, stateFile)
 			must(t, err)
-			if l, extra, err = parse(text); err != nil || l.OffsetTable[9] != 4 || l.OffsetTable[1] != 1 ||
-				!strings.Contains(string(extra["newer"]), "1") || l.DataVersion == nil {
-				t.Errorf("%s, %v", text, err)
+			l, extra, err = parse(text)
+			must(t, err)
+			testutil.Equal(t, "offset of level 9", l.OffsetTable[9], 4)
+			testutil.Equal(t, "offset of level 1", l.OffsetTable[1], 1)
+			testutil.Contains(t, "the unknown field", string(extra["newer"]), "1")
+			if l.DataVersion == nil {
+				t.Errorf("the file has no data version: %s", text)
 			}
 		})
 	}

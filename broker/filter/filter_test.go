@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -62,9 +63,11 @@ func TestInlineExpressions(t *testing.T) {
 		}
 	}
 	m, err := cache.Tags([]byte("A || B"))
-	if err != nil || !m.Match(65) || !m.Match(66) || m.Match(67) || m.All() {
-		t.Errorf("%v, %v", m, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	testutil.Equal(t, "matches of the tags A, B and C", []bool{m.Match('A'), m.Match('B'), m.Match('C')}, []bool{true, true, false})
+	testutil.Equal(t, "matches all tags", m.All(), false)
 	if again, _ := cache.Tags([]byte("A || B")); again != m {
 		t.Error("parsed twice")
 	}

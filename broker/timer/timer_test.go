@@ -59,8 +59,14 @@ func TestModel(t *testing.T) {
 				delete(due, d.id)
 			}
 			paths, _ := b.runFiles()
-			if len(due) > 0 || len(paths) > 0 || filesMax < 2 || filesMax > 3*mergeWidth || b.Stats().Pending > 0 {
-				t.Errorf("seed %d: %d timers are missing; files: at most %d, now %v; %+v", seed, len(due), filesMax, paths, b.Stats())
+			what := fmt.Sprint("seed ", seed)
+			testutil.Equal(t, what+": timers that were not delivered", len(due), 0)
+			testutil.Equal(t, what+": pending timers", b.Stats().Pending, 0)
+			if len(paths) > 0 {
+				t.Errorf("%s: files are left: %v", what, paths)
+			}
+			if filesMax < 2 || filesMax > 3*mergeWidth {
+				t.Errorf("%s: up to %d files at a time, want 2 to %d", what, filesMax, 3*mergeWidth)
 			}
 		})
 	}

@@ -72,10 +72,11 @@ func TestRecordsMatchApache(t *testing.T) {
 			for _, o := range offsets {
 				body = appendOp(body, o)
 			}
-			if !bytes.Equal(body, v.Body) || len(offsets) != 6 || !bytes.Equal(opProperties, v.Properties) || v.Flag != 0 ||
-				v.SysFlag != 0 {
-				t.Errorf("op message: %q, properties %q", v.Body, v.Properties)
-			}
+			testutil.Equal(t, "body of the op message", string(body), string(v.Body))
+			testutil.Equal(t, "offsets in the op message", len(offsets), 6)
+			testutil.Equal(t, "properties of the op message", string(opProperties), string(v.Properties))
+			testutil.Equal(t, "flag of the op message", v.Flag, 0)
+			testutil.Equal(t, "system flag of the op message", v.SysFlag, 0)
 		}
 	}
 	if halves != 9 || commits != 3 || ops != 1 {

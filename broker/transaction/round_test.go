@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -25,10 +26,11 @@ func TestEndRecordsMatchApache(t *testing.T) {
 		t.Errorf("visible: %s", got)
 	}
 	v := b.read("T", 1)[0]
-	if v.SysFlag != commit || v.PreparedTransactionOffset != one.phy || v.Flag != 5 || property(&v, "REAL_TOPIC") != "" ||
-		property(&v, "TRAN_MSG") != "true" {
-		t.Errorf("committed: %+v %q", v, v.Properties)
-	}
+	testutil.Equal(t, "system flag", v.SysFlag, commit)
+	testutil.Equal(t, "prepared transaction offset", v.PreparedTransactionOffset, one.phy)
+	testutil.Equal(t, "flag", v.Flag, 5)
+	testutil.Equal(t, "REAL_TOPIC", property(&v, "REAL_TOPIC"), "")
+	testutil.Equal(t, "TRAN_MSG", property(&v, "TRAN_MSG"), "true")
 	// The rollback is written at once, and the commits share an op message.
 	if got := b.bodies("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0); got != "[1, 0,3,]" {
 		t.Errorf("op messages: %s", got)
@@ -80,8 +82,12 @@ func TestImmunityChecksAndDiscard(t *testing.T) {
 		b.clock += 2000
 		b.Round()
 		checks := b.takeChecks()
-		if age := b.clock - born; age <= 20_000 && len(checks) != 0 || age > 20_000 && checked < 5 && len(checks) != 1 {
-			t.Fatalf("%d checks at an age of %d ms", len(checks), age)
+		age := b.clock - born
+		what := fmt.Sprintf("checks at an age of %d ms", age)
+		if age <= 20_000 {
+			testutil.Equal(t, what, len(checks), 0)
+		} else if checked < 5 {
+			testutil.Equal(t, what, len(checks), 1)
 		}
 		for _, c := range checks {
 			checked++

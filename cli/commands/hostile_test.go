@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"compress/zlib"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -75,9 +76,15 @@ func TestEveryRequestMayFail(t *testing.T) {
 				var stdout strings.Builder
 				stderr, status := execute(line+flagsFor(s), "", &stdout)
 				mustFail := bad.Body == nil && code != wire.RequestUnlockBatchMQ
-				if status != exit.OK && strings.Count(stderr, "\n") != 1 || status == exit.OK && mustFail ||
-					strings.ContainsAny(stdout.String()+stderr, "\x1b\u009b\u202e\r") {
-					t.Errorf("%s, request %d, %+v: exit code %d, stdout %q, stderr %q", line, code, bad, status, &stdout, stderr)
+				what := fmt.Sprintf("%s, with the reply %+v to request %d", line, bad, code)
+				if status != exit.OK && strings.Count(stderr, "\n") != 1 {
+					t.Errorf("%s: the error is %q, want one line", what, stderr)
+				}
+				if status == exit.OK && mustFail {
+					t.Errorf("%s: the command prints %q and succeeds, want a failure", what, &stdout)
+				}
+				if output := stdout.String() + stderr; strings.ContainsAny(output, "\x1b\u009b\u202e\r") {
+					t.Errorf("%s: the output has control characters: %q", what, output)
 				}
 			}
 		}

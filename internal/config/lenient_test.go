@@ -3,6 +3,8 @@ package config
 import (
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
@@ -96,9 +98,12 @@ func TestNamesrvFilesFollowTheSameRules(t *testing.T) {
 	}
 	// A name server has no VIP port, and the broker's keys mean nothing to it.
 	c, own, _, err := loadFile("listenPort=1\nbrokerRole=SLAVE\nenableTopicList=true", "listenPort=9882", "enableTopicList=false")
-	if err != nil || c.ListenPort != 9882 || c.HTTP != NamesrvHTTP || len(own) != 2 || own["enableTopicList"] != "false" {
-		t.Errorf("own keys %v, error %v", own, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	testutil.Equal(t, "listenPort", c.ListenPort, 9882)
+	testutil.Equal(t, "HTTP address", c.HTTP, NamesrvHTTP)
+	testutil.Equal(t, "the name server's own keys", own, map[string]string{"brokerRole": "SLAVE", "enableTopicList": "false"})
 	for _, args := range [][]string{{"listenPort=x"}, {"listenPort"}, {"peregrine.http=9876"}} {
 		if _, _, _, err := loadFile("", args...); err == nil {
 			t.Errorf("%v is accepted", args)

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func liveOf(t *testing.T, arguments ...string) *Live {
@@ -24,8 +26,12 @@ func TestOnlyReloadableKeysChange(t *testing.T) {
 	for _, k := range Keys() {
 		_, err := l.Change(map[string]string{k.Name: k.Get(l.Get())}, keep)
 		changes := k.Reload && k.Pending == ""
-		if changes && err != nil || !changes && (err == nil || !strings.HasPrefix(err.Error(), k.Name+": ")) {
-			t.Errorf("%s, at run time %v: %v", k.Name, changes, err)
+		if changes && err != nil {
+			t.Errorf("%s can change at run time, but the change fails: %v", k.Name, err)
+		}
+		namesTheKey := err != nil && strings.HasPrefix(err.Error(), k.Name+": ")
+		if !changes && !namesTheKey {
+			t.Errorf("%s cannot change at run time: got the error %v, want an error that begins with the key", k.Name, err)
 		}
 	}
 }
@@ -33,10 +39,13 @@ func TestOnlyReloadableKeysChange(t *testing.T) {
 func TestChangeWarnsOfOverride(t *testing.T) {
 	l := liveOf(t, "traceOn=true", "fileReservedTime=7")
 	changes, err := l.Change(map[string]string{"traceOn": "false", "deleteWhen": "05"}, keep)
-	if err != nil || len(changes) != 2 || changes[0].Key != "deleteWhen" || changes[0].Note != "" ||
-		!strings.Contains(changes[1].Note, "argument") {
-		t.Errorf("%+v, %v", changes, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	testutil.Equal(t, "number of changes", len(changes), 2)
+	testutil.Equal(t, "key of the first change", changes[0].Key, "deleteWhen")
+	testutil.Equal(t, "note of the first change", changes[0].Note, "")
+	testutil.Contains(t, "the note of the second change", changes[1].Note, "argument")
 }
 
 func TestChangesAreAtomic(t *testing.T) {

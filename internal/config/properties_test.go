@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"peregrine/internal/testutil"
 )
 
 // escapeUnits encodes text in the format of testdata/java-properties.txt.
@@ -93,8 +95,10 @@ func TestFileRemarks(t *testing.T) {
 		{"endless", strings.Repeat("#", configFileMax+1), "", "file too large"},
 	} {
 		_, notes, err := readProperties([]byte(c.file))
-		if c.note != "" && (len(notes) != 1 || !strings.HasPrefix(notes[0], c.note)) || c.note == "" && notes != nil {
-			t.Errorf("%s: notes %q", c.name, notes)
+		if c.note == "" {
+			testutil.Equal(t, c.name+": notes", notes, nil)
+		} else if len(notes) != 1 || !strings.HasPrefix(notes[0], c.note) {
+			t.Errorf("%s: notes %q, want one note that begins with %q", c.name, notes, c.note)
 		}
 		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: error %v", c.name, err)

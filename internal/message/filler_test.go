@@ -2,8 +2,11 @@ package message
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 // A filler of any permitted size parses as a record of its queue and is recognized as a filler.
@@ -18,13 +21,18 @@ func TestFillersAreRecords(t *testing.T) {
 				if err := ParseView(append(b, 1, 2, 3), &v); err != nil || len(b) != f.Size || int(v.Size) != f.Size {
 					t.Fatalf("%q and %d: %d bytes: %v", topic, more, len(b), err)
 				}
-				if !v.CheckCRC() || !v.IsFiller() || v.TagsCode() != TagsCodeFiller || v.PhyOffset != 4711 || v.StoreTimestamp != 1234 {
-					t.Errorf("%q and %d: %+v", topic, more, v)
-				}
+				what := fmt.Sprintf("filler for %q with %d more bytes", topic, more)
+				testutil.Equal(t, what+": CheckCRC", v.CheckCRC(), true)
+				testutil.Equal(t, what+": IsFiller", v.IsFiller(), true)
+				testutil.Equal(t, what+": tags code", v.TagsCode(), TagsCodeFiller)
+				testutil.Equal(t, what+": physical offset", v.PhyOffset, 4711)
+				testutil.Equal(t, what+": store timestamp", v.StoreTimestamp, 1234)
 				inQueue := v.SysFlag&SysFlagTransactionMask == 0
-				if inQueue != (topic != "") || inQueue && (string(v.Topic) != topic || v.QueueID != 3 || v.QueueOffset != 42) {
-					t.Errorf("%q and %d: belongs to %q queue %d offset %d, type %x",
-						topic, more, v.Topic, v.QueueID, v.QueueOffset, v.SysFlag)
+				testutil.Equal(t, what+": belongs to a queue", inQueue, topic != "")
+				if inQueue {
+					testutil.Equal(t, what+": topic", string(v.Topic), topic)
+					testutil.Equal(t, what+": queue id", v.QueueID, 3)
+					testutil.Equal(t, what+": queue offset", v.QueueOffset, 42)
 				}
 				if more >= 400 && !bytes.Contains(v.Body, []byte("peregrine dump --repair")) {
 					t.Errorf("%q and %d: body %q", topic, more, v.Body)

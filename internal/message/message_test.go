@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func unhex(t testing.TB, s string) []byte {
@@ -64,13 +66,21 @@ func checkView(t *testing.T, b []byte, r *Record) {
 		t.Fatal(err)
 	}
 	props := string(r.Properties) + string(r.PropertiesSuffix)
-	if int(v.Size) != r.Size() || v.QueueID != r.QueueID || v.Flag != r.Flag || v.QueueOffset != r.QueueOffset ||
-		v.PhyOffset != r.PhyOffset || v.BornTimestamp != r.BornTimestamp || v.StoreTimestamp != r.StoreTimestamp ||
-		v.BornHost != r.BornHost || v.StoreHost != r.StoreHost || v.ReconsumeTimes != r.ReconsumeTimes ||
-		v.PreparedTransactionOffset != r.PreparedTransactionOffset || !bytes.Equal(v.Topic, r.Topic) ||
-		!bytes.Equal(v.Body, r.Body) || string(v.Properties) != props || !v.CheckCRC() {
-		t.Fatalf("decoded %+v from %+v", v, r)
-	}
+	testutil.Equal(t, "Size", int(v.Size), r.Size())
+	testutil.Equal(t, "QueueID", v.QueueID, r.QueueID)
+	testutil.Equal(t, "Flag", v.Flag, r.Flag)
+	testutil.Equal(t, "QueueOffset", v.QueueOffset, r.QueueOffset)
+	testutil.Equal(t, "PhyOffset", v.PhyOffset, r.PhyOffset)
+	testutil.Equal(t, "BornTimestamp", v.BornTimestamp, r.BornTimestamp)
+	testutil.Equal(t, "StoreTimestamp", v.StoreTimestamp, r.StoreTimestamp)
+	testutil.Equal(t, "BornHost", v.BornHost, r.BornHost)
+	testutil.Equal(t, "StoreHost", v.StoreHost, r.StoreHost)
+	testutil.Equal(t, "ReconsumeTimes", v.ReconsumeTimes, r.ReconsumeTimes)
+	testutil.Equal(t, "PreparedTransactionOffset", v.PreparedTransactionOffset, r.PreparedTransactionOffset)
+	testutil.Equal(t, "Topic", string(v.Topic), string(r.Topic))
+	testutil.Equal(t, "Body", string(v.Body), string(r.Body))
+	testutil.Equal(t, "Properties", string(v.Properties), props)
+	testutil.Equal(t, "CheckCRC", v.CheckCRC(), true)
 }
 
 // The V2 golden record has a short topic, so it can only test decoding.

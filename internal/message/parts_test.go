@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func TestTruncationAndBadLengthsAreErrors(t *testing.T) {
@@ -174,9 +176,12 @@ func TestBatchElements(t *testing.T) {
 	if !it.Next(&e) || string(e.Body) != "hi" || string(e.Properties) != "WAIT\x01true\x02TAGS\x01A\x02" || e.Flag != 0 {
 		t.Errorf("first element %+v", e)
 	}
-	if !it.Next(&e) || e.Flag != -5 || len(e.Body) != 0 || len(e.Properties) != 0 || it.Next(&e) || it.Err() != nil {
-		t.Errorf("second element %+v, %v", e, it.Err())
-	}
+	testutil.Equal(t, "there is a second element", it.Next(&e), true)
+	testutil.Equal(t, "flag of the second element", e.Flag, -5)
+	testutil.Equal(t, "body of the second element", string(e.Body), "")
+	testutil.Equal(t, "properties of the second element", string(e.Properties), "")
+	testutil.Equal(t, "there is a third element", it.Next(&e), false)
+	testutil.Equal(t, "error at the end", it.Err(), nil)
 	for n := 1; n < len(golden); n++ {
 		if it = Batch(golden[:n]); it.Next(&e) || !errors.Is(it.Err(), ErrCorrupt) {
 			t.Fatalf("truncated to %d bytes: %v", n, it.Err())

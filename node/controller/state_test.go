@@ -61,10 +61,13 @@ func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 			if g.Master != 0 && !g.member(g.Master) || slices.ContainsFunc(g.Set, func(id int64) bool { return has[id] < acknowledged }) {
 				t.Fatalf("after %+v, the replicas have %v of %d messages: %+v", c, has, acknowledged, g)
 			}
-			if g.MasterEpoch < before.MasterEpoch || g.SetEpoch < before.SetEpoch ||
-				g.Master != before.Master && g.MasterEpoch == before.MasterEpoch ||
-				!slices.Equal(g.Set, before.Set) && g.SetEpoch == before.SetEpoch {
-				t.Fatalf("%+v led from %+v to %+v", c, before, g)
+			switch {
+			case g.MasterEpoch < before.MasterEpoch || g.SetEpoch < before.SetEpoch:
+				t.Fatalf("%+v has lowered an epoch, from %+v to %+v", c, before, g)
+			case g.Master != before.Master && g.MasterEpoch == before.MasterEpoch:
+				t.Fatalf("%+v has changed the master without a new epoch, from %+v to %+v", c, before, g)
+			case !slices.Equal(g.Set, before.Set) && g.SetEpoch == before.SetEpoch:
+				t.Fatalf("%+v has changed the SyncStateSet without a new epoch, from %+v to %+v", c, before, g)
 			}
 			if g.SetEpoch != before.SetEpoch { // which fences every request on its way
 				waitFor = slices.Clone(g.Set)

@@ -17,6 +17,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -95,9 +96,14 @@ func sendAs(t *testing.T, s *Server, conn any, version int32, code wire.RequestC
 
 func expect(t *testing.T, what string, r wire.Reply, code wire.ResponseCode, remark, body string) {
 	t.Helper()
-	if r.Code != code || !strings.Contains(r.Remark, remark) || remark == "" && r.Remark != "" || !strings.Contains(string(r.Body), body) {
-		t.Errorf("%s: %d %q %s", what, r.Code, r.Remark, r.Body)
+	if r.Code != code {
+		t.Errorf("%s: code %d with the remark %q, want code %d", what, r.Code, r.Remark, code)
 	}
+	if remark == "" && r.Remark != "" {
+		t.Errorf("%s: remark %q, want none", what, r.Remark)
+	}
+	testutil.Contains(t, what+": the remark", r.Remark, remark)
+	testutil.Contains(t, what+": the body", string(r.Body), body)
 }
 
 func register(t *testing.T, s *Server, conn any, broker, addr string, id int, version int64, topics []string, more ...string) wire.Reply {

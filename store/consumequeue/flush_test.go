@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
@@ -215,8 +216,13 @@ func TestFlushOfManyQueuesReportsFailures(t *testing.T) {
 		fsys.Inject(c.fault)
 		err := table.Flush(0)
 		unwritten, ok := errors.AsType[*UnwrittenError](err)
-		if err == nil || table.SyncFailed() != c.syncFailed || ok == c.syncFailed || ok && unwritten.From != numbered(1, 1)[0].Phy {
-			t.Errorf("%s: %v; sync failed: %v", c.fault.Path, err, table.SyncFailed())
+		if err == nil {
+			t.Fatalf("%s: the flush succeeds despite the fault", c.fault.Path)
+		}
+		testutil.Equal(t, c.fault.Path+": SyncFailed", table.SyncFailed(), c.syncFailed)
+		testutil.Equal(t, c.fault.Path+": the error is an UnwrittenError", ok, !c.syncFailed)
+		if ok {
+			testutil.Equal(t, c.fault.Path+": first unwritten record", unwritten.From, numbered(1, 1)[0].Phy)
 		}
 	}
 }

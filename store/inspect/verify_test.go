@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 )
 
@@ -33,9 +34,11 @@ func TestIntactDirectoriesVerify(t *testing.T) {
 			for _, f := range all {
 				t.Errorf("found %s", f.String())
 			}
-			if r.Records != c.records || r.Units != c.records || r.Items != c.items || int64(r.End) != c.end || r.Queues != c.queues {
-				t.Errorf("%+v, expected %+v", r, c)
-			}
+			testutil.Equal(t, "records", r.Records, c.records)
+			testutil.Equal(t, "queue units", r.Units, c.records)
+			testutil.Equal(t, "index items", r.Items, c.items)
+			testutil.Equal(t, "end of the log", int64(r.End), c.end)
+			testutil.Equal(t, "queues", r.Queues, c.queues)
 		})
 	}
 }

@@ -26,8 +26,16 @@ func checkLayout(t *testing.T, s logRange) []Fill {
 	pos, covered, placed := s.from, int64(0), 0
 	for i := range fills {
 		f := &fills[i]
-		if f.Phy < pos || f.end() > s.end || f.EndMark && (f.end() != s.end || !s.endsFile || f.Bytes < message.BlankBytes) {
-			t.Fatalf("%s ends at %d, the one before at %d, all at %d", f, f.end(), pos, s.end)
+		endsTheFile := f.end() == s.end && s.endsFile
+		switch {
+		case f.Phy < pos:
+			t.Fatalf("%s overlaps the previous fill, which ends at %d", f, pos)
+		case f.end() > s.end:
+			t.Fatalf("%s ends at %d, want at most %d", f, f.end(), s.end)
+		case f.EndMark && !endsTheFile:
+			t.Fatalf("%s is an end mark, but its file does not end at %d", f, f.end())
+		case f.EndMark && f.Bytes < message.BlankBytes:
+			t.Fatalf("%s is an end mark of %d bytes, want at least %d", f, f.Bytes, message.BlankBytes)
 		}
 		if !f.EndMark && f.Bytes < int64(message.FillerBytesMin(f.Topic)) {
 			t.Fatalf("%s is too short", f)

@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -26,10 +27,18 @@ func TestMethodsMatchTheService(t *testing.T) {
 	for i := range service.Methods().Len() {
 		want := service.Methods().Get(i)
 		m := methods[fmt.Sprintf("/%s/%s", service.FullName(), want.Name())]
-		if m == nil || m.request.ProtoReflect().Descriptor() != want.Input() || m.isConversation != want.IsStreamingClient() ||
-			needs[string(want.Name())] == "" || want.Output().Fields().ByName("status").Number() != 1 {
-			t.Errorf("%s: %+v", want.Name(), m)
+		what := string(want.Name())
+		if m == nil {
+			t.Fatalf("%s is not in methods", what)
 		}
+		if got := m.request.ProtoReflect().Descriptor(); got != want.Input() {
+			t.Errorf("%s takes %s, want %s", what, got.FullName(), want.Input().FullName())
+		}
+		if needs[what] == "" {
+			t.Errorf("%s is not in needs", what)
+		}
+		testutil.Equal(t, what+": isConversation", m.isConversation, want.IsStreamingClient())
+		testutil.Equal(t, what+": field number of the status", want.Output().Fields().ByName("status").Number(), 1)
 	}
 }
 

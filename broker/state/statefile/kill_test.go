@@ -124,10 +124,15 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 			if saving[i] == 0 && source == sysio.SourceNone && err == nil {
 				continue
 			}
-			if err != nil || version != saved[i] && version != saving[i] || source == sysio.SourceNone && saved[i] > 0 ||
-				source == sysio.SourceBackup {
-				t.Fatalf("%s: version %d from %v, %v; saved was %d, and %d was being saved",
-					name, version, source, err, saved[i], saving[i])
+			switch {
+			case err != nil:
+				t.Fatalf("%s: %v", name, err)
+			case version != saved[i] && version != saving[i]:
+				t.Fatalf("%s has version %d, want %d, which was saved, or %d, which was being saved", name, version, saved[i], saving[i])
+			case source == sysio.SourceNone && saved[i] > 0:
+				t.Fatalf("%s is missing, although version %d was saved", name, saved[i])
+			case source == sysio.SourceBackup:
+				t.Fatalf("%s was loaded from its backup, which a kill must not make necessary", name)
 			}
 			saved[i] = version
 			if data, err := os.ReadFile(filepath.Join(dir, name+backupSuffix)); err == nil {

@@ -230,8 +230,14 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 			for n, y := range cuts {
 				got := "0"
 				source, err := New(y, "f", quiet()).Load(func(data []byte) error { got = string(data); return valid(data) })
-				if err != nil || got != fmt.Sprint(i) && got != fmt.Sprint(i-1) || source == sysio.SourceNone && i > 1 {
-					t.Fatalf("seed %d, save %d, power cut %d: source %v %q, %v", seed, i, n, source, got, err)
+				what := fmt.Sprintf("seed %d, save %d, power cut %d", seed, i, n)
+				switch {
+				case err != nil:
+					t.Fatalf("%s: %v", what, err)
+				case got != fmt.Sprint(i) && got != fmt.Sprint(i-1):
+					t.Fatalf("%s: the file has %q, want %d or %d", what, got, i, i-1)
+				case source == sysio.SourceNone && i > 1:
+					t.Fatalf("%s: the file is missing, although an earlier save was complete", what)
 				}
 			}
 		}

@@ -245,10 +245,17 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 			t.Errorf("the log lacks %s", want)
 		}
 	}
-	if stats := b.Stats().Access; log.Count("-secret")+log.Count("\nlevel=FORGED")+log.Count("Signature") > 0 ||
-		log.Count(`change" user=u `) > 0 || len(log.String()) > 1<<14 || stats.Denied != 2 || stats.Unauthenticated != 1 || t.Failed() {
-		t.Errorf("%+v, log:\n%s", stats, log.String())
+	t.Logf("log:\n%s", log.String())
+	for _, forbidden := range []string{"-secret", "\nlevel=FORGED", "Signature", `change" user=u `} {
+		if log.Count(forbidden) > 0 {
+			t.Errorf("the log contains %q", forbidden)
+		}
 	}
+	if size := len(log.String()); size > 1<<14 {
+		t.Errorf("the log has %d bytes, want at most 16 KiB", size)
+	}
+	testutil.Equal(t, "denied requests", b.Stats().Access.Denied, 2)
+	testutil.Equal(t, "unauthenticated requests", b.Stats().Access.Unauthenticated, 1)
 }
 
 func TestSignedSendsAndPullsAllocateNothing(t *testing.T) {

@@ -132,8 +132,12 @@ func FuzzGRPCAuthorization(f *testing.F) {
 	f.Fuzz(func(t *testing.T, authorization, dateTime string) {
 		_, err := rule.GRPC(new(Verifier), authorization, dateTime, sampleTime, local)
 		signed := strings.Contains(strings.ToLower(authorization), hex.EncodeToString(macOf("secret", dateTime)))
-		if err == nil && !signed || err != nil && authorization == valid && dateTime == sampleDate {
-			t.Error(err)
+		if err == nil && !signed {
+			t.Errorf("%q is accepted without the signature for %q", authorization, dateTime)
+		}
+		isValid := authorization == valid && dateTime == sampleDate
+		if isValid && err != nil {
+			t.Errorf("the valid signature is rejected: %v", err)
 		}
 	})
 }

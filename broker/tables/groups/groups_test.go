@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -104,9 +105,14 @@ func TestUpdateErrorsMatchApache(t *testing.T) {
 		config := wire.NewSubscriptionGroupConfig(c.name)
 		config.Attributes = c.attributes
 		rejection := table.Update(account.None, config)
-		if c.remark == "" && rejection != nil ||
-			c.remark != "" && (rejection == nil || rejection.Code != c.code || rejection.Remark != c.remark) {
-			t.Errorf("case %d: %v", i, rejection)
+		switch {
+		case c.remark == "":
+			testutil.Equal(t, fmt.Sprint("rejection of case ", i), rejection, nil)
+		case rejection == nil:
+			t.Errorf("case %d is accepted, want the rejection %q", i, c.remark)
+		default:
+			testutil.Equal(t, fmt.Sprint("code of case ", i), rejection.Code, c.code)
+			testutil.Equal(t, fmt.Sprint("remark of case ", i), rejection.Remark, c.remark)
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -236,10 +237,12 @@ func TestAutoCreationMatchesApache(t *testing.T) {
 			continue
 		}
 		got := topic.Config()
-		if got.ReadQueueNums != c.queues || got.WriteQueueNums != c.queues || got.Perm != c.perm || got.TopicSysFlag != c.flags ||
-			got.TopicFilterType != wire.TopicFilterSingleTag {
-			t.Errorf("%v: %+v", c.creation, got)
-		}
+		what := fmt.Sprint(c.creation)
+		testutil.Equal(t, what+": read queues", got.ReadQueueNums, c.queues)
+		testutil.Equal(t, what+": write queues", got.WriteQueueNums, c.queues)
+		testutil.Equal(t, what+": permission", got.Perm, c.perm)
+		testutil.Equal(t, what+": system flag", got.TopicSysFlag, c.flags)
+		testutil.Equal(t, what+": filter type", got.TopicFilterType, wire.TopicFilterSingleTag)
 		if !notified.knows(c.creation.Topic) {
 			t.Errorf("%v: the registrar was not notified before the call returned", c.creation)
 		}
@@ -307,10 +310,7 @@ func TestUpdatesMatchApache(t *testing.T) {
 		before := table.DataVersion()
 		rejection := table.UpdateOrCreate(account.None, c.config)
 		after := table.DataVersion()
-		if c.remark == "" && rejection != nil ||
-			c.remark != "" && (rejection == nil || rejection.Code != c.code || rejection.Remark != c.remark) {
-			t.Errorf("case %d: %v", i, rejection)
-		}
+		checkRejection(t, fmt.Sprint("case ", i), rejection, c.code, c.remark)
 		if after.Counter-before.Counter != c.bumps {
 			t.Errorf("case %d: the counter went from %d to %d", i, before.Counter, after.Counter)
 		}
@@ -344,9 +344,7 @@ func TestDeleting(t *testing.T) {
 	for name, remark := range map[string]string{"": "The specified topic is blank.",
 		wire.AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
 		rejection := table.Delete(name)
-		if remark == "" && rejection != nil || remark != "" && (rejection == nil || rejection.Remark != remark || rejection.Code != 29) {
-			t.Errorf("%q: %v", name, rejection)
-		}
+		checkRejection(t, "deletion of "+name, rejection, 29, remark)
 	}
 	if table.Find("T") != nil || notified.knows("T") {
 		t.Error("T is still there")
@@ -356,10 +354,11 @@ func TestDeleting(t *testing.T) {
 func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 	table := open(t, options(faultfs.New(), nil))
 	topic, rejection := table.CreateRetryTopic(account.None, "g", 3, false, true)
-	if rejection != nil || topic.Name() != "%RETRY%g" || topic.Config().ReadQueueNums != 3 || topic.Config().TopicSysFlag != 2 ||
-		topic.Config().Perm != 6 {
-		t.Fatalf("%+v, %v", topic, rejection)
-	}
+	testutil.Equal(t, "rejection", rejection, nil)
+	testutil.Equal(t, "name", topic.Name(), "%RETRY%g")
+	testutil.Equal(t, "read queues", topic.Config().ReadQueueNums, 3)
+	testutil.Equal(t, "system flag", topic.Config().TopicSysFlag, 2)
+	testutil.Equal(t, "permission", topic.Config().Perm, 6)
 	version := table.Version()
 	again, _ := table.CreateRetryTopic(account.None, "g", 2, false, false)
 	if again != topic || table.Version() != version || again.Config().ReadQueueNums != 3 {
@@ -518,8 +517,17 @@ func TestLookupsAllocateNothing(t *testing.T) {
 	table.Lookup(name).Queue(7)
 	if n := testing.AllocsPerRun(1000, func() {
 		topic := table.Lookup(name)
-		if topic.Queue(7) == nil || topic.Config().Perm != 6 || topic.SendForbidden() || table.Version() == 0 || CheckName("abc") != nil {
-			t.Fatal("wrong response")
+		switch {
+		case topic.Queue(7) == nil:
+			t.Fatal("queue 7 is missing")
+		case topic.Config().Perm != 6:
+			t.Fatalf("permission %d, want 6", topic.Config().Perm)
+		case topic.SendForbidden():
+			t.Fatal("sends are forbidden")
+		case table.Version() == 0:
+			t.Fatal("the table has no version")
+		case CheckName("abc") != nil:
+			t.Fatal("the name abc is rejected")
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -617,5 +625,19 @@ func TestPagesCoverTheTable(t *testing.T) {
 	}
 	if page, _, _ := table.Page(1<<30, 5); len(page) != 0 {
 		t.Errorf("%d topics past the end", len(page))
+	}
+}
+
+// checkRejection expects no rejection if remark is empty.
+func checkRejection(t *testing.T, what string, got *wire.Error, code wire.ResponseCode, remark string) {
+	t.Helper()
+	switch {
+	case remark == "":
+		testutil.Equal(t, what+": rejection", got, nil)
+	case got == nil:
+		t.Errorf("%s is accepted, want the rejection %q", what, remark)
+	default:
+		testutil.Equal(t, what+": code", got.Code, code)
+		testutil.Equal(t, what+": remark", got.Remark, remark)
 	}
 }

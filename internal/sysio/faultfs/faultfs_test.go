@@ -16,6 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // mapped creates and maps a durable, zero-filled file.
@@ -468,9 +469,13 @@ func TestObserverSeesBeginAndEnd(t *testing.T) {
 	m.SyncRange(0, 1)
 	x.Observe(nil)
 	must(t, x.MkdirAll("z", 0o755))
-	if len(events) != 4 || events[0] != (Event{Op: OpSyncRange, Path: "f", Off: 5, N: 10}) || !events[1].Done || events[1].Err != nil ||
-		events[2].Done || !errors.Is(events[3].Err, syscall.EIO) {
-		t.Errorf("%+v", events)
+	testutil.Equal(t, "number of events", len(events), 4)
+	testutil.Equal(t, "event 0", events[0], Event{Op: OpSyncRange, Path: "f", Off: 5, N: 10})
+	testutil.Equal(t, "event 1 is done", events[1].Done, true)
+	testutil.Equal(t, "error of event 1", events[1].Err, nil)
+	testutil.Equal(t, "event 2 is done", events[2].Done, false)
+	if !errors.Is(events[3].Err, syscall.EIO) {
+		t.Errorf("event 3 has the error %v, want EIO", events[3].Err)
 	}
 	if (OpSyncRange | OpSyncDir).String() != "msync|syncdir" {
 		t.Error((OpSyncRange | OpSyncDir).String())

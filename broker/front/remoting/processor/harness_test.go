@@ -38,6 +38,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -242,9 +243,14 @@ func (b *fixture) run(process Processor, r *Request) wire.Reply {
 
 func (b *fixture) expect(what string, r wire.Reply, code wire.ResponseCode, remark, body string) {
 	b.t.Helper()
-	if r.Code != code || !strings.Contains(r.Remark, remark) || remark == "" && r.Remark != "" || !strings.Contains(string(r.Body), body) {
-		b.t.Errorf("%s: %d %q %s", what, r.Code, r.Remark, r.Body)
+	if r.Code != code {
+		b.t.Errorf("%s: code %d with the remark %q, want code %d", what, r.Code, r.Remark, code)
 	}
+	if remark == "" && r.Remark != "" {
+		b.t.Errorf("%s: remark %q, want none", what, r.Remark)
+	}
+	testutil.Contains(b.t, what+": the remark", r.Remark, remark)
+	testutil.Contains(b.t, what+": the body", string(r.Body), body)
 }
 
 // send stores a message at the fixture's time and adds it to its queue.

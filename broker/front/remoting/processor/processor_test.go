@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -253,9 +254,11 @@ func TestStartOfNewGroupIsLogged(t *testing.T) {
 			b.deps.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: level}))
 			b.processors = Processors(b.deps)
 			b.call(14, "", append([]string{"consumerGroup", "g", "topic", "T"}, c.fields...)...)
-			if got := log.String(); level == slog.LevelInfo && got != "" ||
-				level == slog.LevelDebug && (!strings.Contains(got, c.want) || !strings.Contains(got, "group=g topic=T queue=")) {
-				t.Errorf("%v at %v: %q", c.fields, level, got)
+			what := fmt.Sprintf("the log of %v at level %v", c.fields, level)
+			if level == slog.LevelInfo {
+				testutil.Equal(t, what, log.String(), "")
+			} else {
+				testutil.Contains(t, what, log.String(), c.want, "group=g topic=T queue=")
 			}
 		}
 	}

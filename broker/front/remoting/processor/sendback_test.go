@@ -99,10 +99,11 @@ func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 				t.Errorf("%s: %s lacks %s", c.name, text, part)
 			}
 		}
-		if m.ReconsumeTimes != c.reconsumeTimes+1 || m.BornTimestamp != 5 || m.Flag != 7 || m.PreparedTransactionOffset != 0 ||
-			m.SysFlag != message.SysFlagTransactionCommit {
-			t.Errorf("%s: %+v", c.name, m.Record)
-		}
+		testutil.Equal(t, c.name+": reconsume times", m.ReconsumeTimes, c.reconsumeTimes+1)
+		testutil.Equal(t, c.name+": born timestamp", m.BornTimestamp, 5)
+		testutil.Equal(t, c.name+": flag", m.Flag, 7)
+		testutil.Equal(t, c.name+": prepared transaction offset", m.PreparedTransactionOffset, 0)
+		testutil.Equal(t, c.name+": system flag", m.SysFlag, message.SysFlagTransactionCommit)
 	}
 	for name, queues := range map[string]int32{"%RETRY%G": 1, "%DLQ%G": 1} {
 		if topic := b.deps.Topics.Find(name); topic == nil || topic.Config().Perm != 6 || topic.Config().WriteQueueNums != queues ||

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -156,10 +157,15 @@ func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, _ := c.GetExt(field)
-		if last.ref != ref || wire.RequestCode(c.Code) != code || c.Flag != wire.FlagOneway || c.Encoding != wire.EncodingJSON ||
-			c.Version != wire.Version || string(got) != value || string(c.Body) != body {
-			t.Errorf("pushed %q to %v", last.frame, last.ref)
+		if last.ref != ref {
+			t.Errorf("pushed %q to %v, want it to go to %v", last.frame, last.ref, ref)
 		}
+		testutil.Equal(t, "request code", wire.RequestCode(c.Code), code)
+		testutil.Equal(t, "flag", c.Flag, wire.FlagOneway)
+		testutil.Equal(t, "encoding", c.Encoding, wire.EncodingJSON)
+		testutil.Equal(t, "version", c.Version, wire.Version)
+		testutil.Equal(t, field, string(got), value)
+		testutil.Equal(t, "body", string(c.Body), body)
 	}
 	p.ConsumersChanged("g")
 	expect(wire.RequestNotifyConsumerIDsChanged, "consumerGroup", "g", "")
