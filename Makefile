@@ -31,9 +31,7 @@ GOTEST := $(GO) run ./internal/testutil/gotest -vet=off
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-# `make race` covers the core packages. test-full adds the whole broker: make race RACE=./broker/... RACE_TAGS=
-# In the packages of RACE, the tag leaves out the test files that start one.
-RACE_TAGS = nobroker
+# `make race` covers the core packages. test-full adds the whole broker: make race RACE=./broker/...
 RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
   ./node/namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery, conversion, compression or counting allocations.
@@ -94,7 +92,7 @@ test-full: full-packages full-interop
 full-packages: build cross
 	$(MAKE) -j1 simulate-fixed simulate crash soak fuzz SIMULATE_TIME=2m SOAK_SECONDS=60 SOAK_RATE=2000
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
-	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat RACE_TAGS=
+	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat
 
 full-interop: build
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
@@ -107,7 +105,7 @@ integration: quick-build
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
 race:
-	CGO_ENABLED=1 $(GOTEST) -race -tags '$(RACE_TAGS)' -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
+	CGO_ENABLED=1 $(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation

@@ -1,9 +1,9 @@
-package monitor_test
+package monitor
 
 import (
 	"testing"
 
-	"peregrine/broker/internal/brokertest"
+	"go.uber.org/goleak"
 )
 
-func TestMain(m *testing.M) { brokertest.Main(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -105,6 +105,7 @@ var trees = map[string]tree{
 		"front/remoting",
 		".",
 		"internal/harness",
+		"tests/protocols tests/services",
 	}},
 	"node": {imports: foundation + "broker broker/* broker/*/* node/* node/*/* flush netio perf " +
 		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
@@ -199,6 +200,16 @@ func TestImportRules(t *testing.T) {
 					t.Errorf("%s may not import %s: %v", from, to, err)
 				}
 			}
+		}
+	}
+}
+
+// The package comment of broker/tests/services explains what a test elsewhere would cost.
+func TestOnlyThreePackagesStartWholeBrokers(t *testing.T) {
+	for _, l := range sources(t, ".go") {
+		importsHarness := strings.HasSuffix(l.text, `"peregrine/broker/internal/harness"`)
+		if importsHarness && !listed("broker broker/tests/protocols broker/tests/services", path.Dir(l.file)) {
+			t.Errorf("%s imports the harness, which makes Go build the whole broker once more; move the test to broker/tests", l)
 		}
 	}
 }

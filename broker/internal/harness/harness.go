@@ -2,8 +2,8 @@
 // only way to get one. The rest are its options, clients, and the helpers that the tests of several
 // packages share. A helper fails the test on an error.
 //
-// It imports package broker, so only external test packages can use it. They import it with a dot,
-// since nearly every line of theirs uses it. Package brokertest is for tests that need no sockets.
+// Only the tests in broker and in broker/tests use it. They import it with a dot, since nearly
+// every line of theirs uses it. Package brokertest is for tests that need no sockets.
 package harness
 
 import (

@@ -1,9 +1,0 @@
-package snapshots_test
-
-import (
-	"testing"
-
-	"peregrine/broker/internal/brokertest"
-)
-
-func TestMain(m *testing.M) { brokertest.Main(m) }

@@ -1,0 +1,176 @@
+package protocols
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// sendNumbers sends numbered messages until ctx ends, 16 at a time, of which every other one is
+// one-way. It returns their number.
+func sendNumbers(ctx context.Context, t *testing.T, c *client.Conn, topic string) (sent int) {
+	for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+		for range 8 { // the reads have the errors
+			_ = c.WriteRaw(OnewaySend(topic, strconv.Itoa(sent)), WaitMax)
+			_, _ = c.WriteRequest(client.Send(SendHeader(topic, 0, ""), []byte(strconv.Itoa(sent+1))), WaitMax)
+			sent += 2
+		}
+		for range 8 {
+			if cmd, err := c.ReadCommand(WaitMax); err != nil || cmd.Code != 0 {
+				t.Errorf("a send before %d to %s: %v, %+v", sent, topic, err, cmd)
+				return 0
+			}
+		}
+	}
+	return sent
+}
+
+func TestHandoverFailsRepeatsAndReordersNoSend(t *testing.T) {
+	a, b := Start(t, AsGRPCReplica()).Pair()
+	ctx, stop := context.WithCancel(t.Context())
+	var producers sync.WaitGroup
+	defer producers.Wait()
+	defer stop()
+	var sent [4]int
+	for i, node := range []*Broker{a, b, a, b} {
+		topic := fmt.Sprint("T", i)
+		a.Admin.CreateTopic(topic, 1)
+		if i < 2 {
+			c := Dial(t, node.Addr, wire.EncodingJSON)
+			producers.Go(func() { sent[i] = sendNumbers(ctx, t, c.Conn, topic) })
+			continue
+		}
+		c := node.DialGRPC(topic)
+		producers.Go(func() {
+			for ; ctx.Err() == nil; sent[i]++ {
+				c.Send(NewMessage(topic, strconv.Itoa(sent[i])))
+			}
+		})
+	}
+	for range 2 {
+		a.HandOver(1, b, 2)
+		b.HandOver(2, a, 1)
+	}
+	stop()
+	producers.Wait()
+	for i, n := range sent {
+		topic := fmt.Sprint("T", i)
+		for at, body := range a.Admin.Drain(topic, 0, 0, n) {
+			if body != strconv.Itoa(at) {
+				t.Fatalf("%s has message %s at offset %d", topic, body, at)
+			}
+		}
+		if stored := int(a.Store.Queue(topic, 0).Max()); stored != n || n == 0 {
+			t.Errorf("%s has %d of %d messages", topic, stored, n)
+		}
+	}
+}
+
+func TestClientThatDoesNotReadDoesNotDelayAChangeOfRole(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithGRPC())
+	b.Admin.CreateTopic("T", 1)
+	b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 400_000))
+	b.Admin.Drain("T", 0, 0, 1)
+	stored := Records(t, b.Admin.Pull(PullHeader("T", 0, 0, "*")).Body)[0]
+	view := client.Request{Code: wire.RequestViewMessageByID, Header: wire.ViewMessageRequestHeader{Offset: int64(stored.PhyOffset)}}
+	for range 100 {
+		_, _ = b.Admin.WriteRequest(view, WaitMax)
+	}
+	testutil.Eventually(t, "a pause", func() bool {
+		before := b.Stats().Network.InFlight
+		time.Sleep(100 * time.Millisecond)
+		return before > 0 && b.Stats().Network.InFlight == before
+	})
+	began := time.Now()
+	if err := b.Gateway().Detach(WaitMax); err != nil || time.Since(began) >= WaitMax {
+		t.Errorf("the broker was detached after %v: %v", time.Since(began), err)
+	}
+}
+
+func TestSlaveThatStopsForwardsTheCallsThatCrossItsGoAway(t *testing.T) {
+	master, slave := Start(t, AsGRPCReplica()).Pair()
+	endpoints := manual.NewBuilderWithScheme("passthrough")
+	endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: slave.GRPCTarget}, {Addr: master.GRPCTarget}}})
+	c := slave.DialGRPC("producer", rpc.WithResolvers(endpoints))
+	c.Send(NewMessage("T", "first"))
+	ctx, stop := context.WithCancel(t.Context())
+	var producers sync.WaitGroup
+	defer producers.Wait()
+	defer stop()
+	for range 32 {
+		producers.Go(func() {
+			for ctx.Err() == nil {
+				c.Send(NewMessage("T", "m"))
+			}
+		})
+	}
+	c.Send(NewMessage("T", "second"))
+	if err := slave.Gateway().Stop(WaitMax); err != nil {
+		t.Error(err)
+	}
+}
+
+// A new code that needs a master must say so in its row.
+func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
+	t.Parallel()
+	_, slave := Start(t, AsReplica()).Pair()
+	for _, row := range wire.SupportedCodes() {
+		if !row.ServedBy.IsBroker() || row.Code == wire.RequestGetSnapshot {
+			continue
+		}
+		if cmd := slave.Admin.Call(row.Code, nil, nil); wire.ResponseCode(cmd.Code) == wire.ResponseSlaveNotAvailable {
+			t.Errorf("%s: %s", row.Name, cmd.Remark)
+		}
+	}
+}
+
+// The responses are several times what a connection may have pending.
+func TestSlowConsumerSlowsTheMasterAndIsNotDropped(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica()).Pair()
+	master.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 400_000))
+	master.Admin.Drain("T", 0, 0, 1)
+	const pulls = 200
+	for i := range int32(pulls) {
+		slave.Admin.Write(wire.AppendPullRequest(nil, slave.Admin.Encoding, wire.RequestPullMessage, i, PullHeader("T", 0, 0, "*")))
+	}
+	testutil.Eventually(t, "a pause", func() bool {
+		before := master.Stats().Pulled
+		time.Sleep(100 * time.Millisecond)
+		return master.Stats().Pulls > pulls && master.Stats().Pulled == before
+	})
+	if served := master.Stats().Pulled; served > pulls*3/4 {
+		t.Errorf("the master has answered %d pulls of a client that does not read", served)
+	}
+	for i := range pulls {
+		if cmd := slave.Admin.Receive(); len(cmd.Body) < 400_000 {
+			t.Fatalf("pull %d: code %d %s", i, cmd.Code, cmd.Remark)
+		}
+	}
+}
+
+// If the master has lost power, nothing tells the slave that its links are dead.
+func TestSlaveReplacesItsLinksToAMasterThatIsElectedAgain(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsGRPCReplica()).Pair()
+	c := Dial(t, slave.Addr, wire.EncodingJSON)
+	c.MustSend(SendHeader("T", 0, ""), []byte("before"))
+	master.Promote(1, 2)
+	slave.Assign(2, master, 1, 2)
+	testutil.Eventually(t, "the end of the link", func() bool { return slave.Stats().Gateway.Links == 0 })
+	testutil.Eventually(t, "the slave", func() bool { return slave.RoleErr() == nil })
+	c.MustSend(SendHeader("T", 0, ""), []byte("after"))
+}

@@ -1,0 +1,118 @@
+package protocols
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// A relayed request returns the client's response, across the loops of both connections.
+func TestRelayedCallRoundTrip(t *testing.T) {
+	Shapes(t, func(t *testing.T, settings ...string) {
+		b := Start(t, InDir(t.TempDir()), With(settings...))
+		admin, consumer := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
+		beat := []byte(
+			`{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}]}`)
+		consumer.Write(wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestHeartBeat, 1, 0, wire.LanguageJava, wire.Version, nil, beat))
+		for cmd := consumer.Receive(); !cmd.IsResponse(); cmd = consumer.Receive() { // skip the rebalance notification
+		}
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			request := consumer.Receive()
+			for wire.RequestCode(request.Code) == wire.RequestNotifyConsumerIDsChanged {
+				request = consumer.Receive()
+			}
+			response := &wire.Command{Encoding: wire.EncodingJSON, Code: 0, Opaque: request.Opaque, Flag: 1, Version: wire.Version,
+				Body: []byte(`{"it":"is me"}`)}
+			consumer.Write(wire.AppendCommand(nil, response))
+		}()
+		header := wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: "g", ClientID: "c"}
+		if cmd := admin.Call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 0 || string(cmd.Body) != `{"it":"is me"}` {
+			t.Errorf("%d %s %s", cmd.Code, cmd.Remark, cmd.Body)
+		}
+		<-done
+		consumer.Close()
+		testutil.Eventually(t, "the disconnect", func() bool { return b.Stats().ClientConnections == 0 })
+		if cmd := admin.Call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 1 {
+			t.Errorf("disconnected client: %d %s", cmd.Code, cmd.Remark)
+		}
+		if s := b.Stats().Relay; s.Waiting != 0 {
+			t.Errorf("%+v", s)
+		}
+	})
+}
+
+// The requester receives the reply before the replier gets its response. The reply is stored even
+// if the push fails.
+func TestReplies(t *testing.T) {
+	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+		b := Start(t, With(mode))
+		requester, replier := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingBinary)
+		if cmd := requester.Call(wire.RequestHeartBeat, nil,
+			[]byte(`{"clientID":"asks","producerDataSet":[{"groupName":"p"}]}`)); cmd.Code != 0 {
+			t.Fatal(cmd.Code)
+		}
+		const properties = "MSG_TYPE\x01reply\x02REPLY_TO_CLIENT\x01asks\x02UNIQ_KEY\x01FD00\x02CORRELATION_ID\x01c\x02"
+		got := make(chan string, 1)
+		go func() {
+			request := requester.Receive()
+			text, _ := request.GetExt("properties")
+			flag, _ := request.GetExt("flag")
+			got <- string(text) + "|" + string(flag) + "|" + string(request.Body)
+			requester.Write(wire.AppendCommand(nil, &wire.Command{Encoding: wire.EncodingJSON, Opaque: request.Opaque, Flag: 1}))
+		}()
+		cmd := replier.Call(wire.RequestSendReplyMessage, ReplyHeader(properties), []byte("the reply"))
+		id, _ := cmd.GetExt("msgId")
+		if cmd.Code != 0 || len(id) != 32 {
+			t.Errorf("%s: %d %s id %s", mode, cmd.Code, cmd.Remark, id)
+		}
+		select {
+		case pushed := <-got:
+			for _, part := range []string{"PUSH_REPLY_TIME\x01", "CORRELATION_ID\x01c", "MSG_REGION\x01DefaultRegion",
+				"TRACE_ON\x01true", "|7|the reply"} {
+				if !strings.Contains(pushed, part) {
+					t.Errorf("%s: the requester got %q, which lacks %q", mode, pushed, part)
+				}
+			}
+		default:
+			t.Errorf("%s: the response arrived before the requester had the reply", mode)
+		}
+		cmd = replier.Call(wire.RequestSendReplyMessage, ReplyHeader(strings.Replace(properties, "asks", "absent", 1)), []byte("to absent"))
+		if cmd.Code != 1 || string(cmd.Remark) != "push reply message fail, channel of <absent> not found." {
+			t.Errorf("%s: %d %s", mode, cmd.Code, cmd.Remark)
+		}
+		cmd = replier.Call(wire.RequestSendReplyMessage, ReplyHeader("MSG_TYPE\x01reply\x02"), []byte("to whom"))
+		if cmd.Code != 1 || string(cmd.Remark) != "reply message properties[REPLY_TO_CLIENT] is null" {
+			t.Errorf("%s: %d %s", mode, cmd.Code, cmd.Remark)
+		}
+		if stored := replier.Drain("DefaultCluster_REPLY_TOPIC", 0, 0, 3); !slices.Equal(stored,
+			[]string{"the reply", "to absent", "to whom"}) {
+			t.Errorf("%s: stored %q", mode, stored)
+		}
+		// The properties that Apache RocketMQ 5.5.0 stores for the same input.
+		for i, c := range [][2]string{
+			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|", "MSG_REGION=DefaultRegion|MSG_TYPE=reply|REPLY_TO_CLIENT=gone|TRACE_ON=true|"},
+			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|UNIQ_KEY=FD00|CORRELATION_ID=c|",
+				"MSG_REGION=DefaultRegion|UNIQ_KEY=FD00|CORRELATION_ID=c|MSG_TYPE=reply|REPLY_TO_CLIENT=gone|TRACE_ON=true|"},
+			{"MSG_TYPE=reply|REPLY_TO_CLIENT=absent|A=1|A=2|MSG_REGION=x|CLUSTER=y|TRACE_ON=false|POP_CK=z|",
+				"MSG_REGION=DefaultRegion|CLUSTER=y|MSG_TYPE=reply|POP_CK=z|A=2|REPLY_TO_CLIENT=absent|TRACE_ON=true|"},
+			{"", "MSG_REGION=DefaultRegion|TRACE_ON=true|"},
+		} {
+			sent := strings.NewReplacer("=", "\x01", "|", "\x02").Replace(c[0])
+			replier.Call(wire.RequestSendReplyMessage, ReplyHeader(sent), []byte("like"))
+			replier.Drain("DefaultCluster_REPLY_TOPIC", 0, int64(3+i), 1)
+			cmd := replier.Pull(PullHeader("DefaultCluster_REPLY_TOPIC", 0, int64(3+i), "*"))
+			if got := Plain(Records(t, cmd.Body)[0].Properties); got != c[1] {
+				t.Errorf("%s: stored %s, want %s", mode, got, c[1])
+			}
+		}
+		if failed := b.Stats().RepliesFailed; failed != 6 {
+			t.Errorf("%s: %d failed", mode, failed)
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package services
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// The response to a delayed send has the requested queue. The message waits in the schedule topic
+// with Apache's properties and is delivered after one second.
+func TestDelayedSend(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
+			t.Run(fmt.Sprint(mode, enc), func(t *testing.T) {
+				b := Start(t, With(mode, "messageDelayLevel=1s 1h"))
+				c := Dial(t, b.Addr, enc)
+				c.CreateTopic("Later", 4)
+				cmd := c.MustSend(SendHeader("Later", 3, "TAGS\x01a\x02DELAY\x011\x02UNIQ_KEY\x01U\x02TIMER_DELAY_SEC\x019\x02"),
+					[]byte("m"))
+				var response wire.SendMessageResponseHeader
+				if err := wire.DecodeHeader(cmd, &response); err != nil || response.QueueID != 3 || response.QueueOffset != 0 {
+					t.Errorf("response %+v, %v", response, err)
+				}
+				c.MustSend(SendHeader("Later", 0, "DELAY\x0199\x02UNIQ_KEY\x01V\x02"), []byte("clamped"))
+				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=U|CLUSTER=DefaultCluster|DELAY=1|TAGS=a|" +
+					"TRACE_ON=true|REAL_TOPIC=Later|REAL_QID=3|"
+				v := c.First(message.ScheduleTopic, 0)
+				due := v.StoreTimestamp + 1000
+				if got := Plain(v.Properties); got != want {
+					t.Errorf("scheduled with\n%s, want\n%s", got, want)
+				}
+				if v = c.First(message.ScheduleTopic, 1); !strings.Contains(Plain(v.Properties), "|DELAY=2|") {
+					t.Errorf("a level beyond the table: %s", Plain(v.Properties))
+				}
+				v = c.First("Later", 3)
+				if got := Plain(v.Properties); got != want || string(v.Body) != "m" || v.StoreTimestamp < due {
+					t.Errorf("delivered %q with\n%s, %d ms after it was due", v.Body, got, v.StoreTimestamp-due)
+				}
+			})
+		}
+	}
+}
+
+// An invalid level and a delay in a batch are rejected, and nothing is stored.
+func TestIllegalDelays(t *testing.T) {
+	b := Start(t)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("Later", 1)
+	if cmd := c.Send(SendHeader("Later", 0, "DELAY\x01soon\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError {
+		t.Errorf("no number: %d %s", cmd.Code, cmd.Remark)
+	}
+	batch := message.AppendBatchElement(nil, 0, []byte("x"), []byte("DELAY\x011\x02"))
+	inside, around := SendHeader("Later", 0, ""), SendHeader("Later", 0, "DELAY\x011\x02")
+	inside.Batch, around.Batch = true, true
+	for _, h := range []*wire.SendMessageHeader{inside, around} {
+		if cmd := c.Send(h, batch); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
+			t.Errorf("batch: %d %s", cmd.Code, cmd.Remark)
+		}
+	}
+	long := SendHeader("Later", 0, "DELAY\x011\x02UNIQ_KEY\x01U\x02k\x01"+strings.Repeat("v", message.PropertiesBytesMax-100)+"\x02")
+	if cmd := c.Send(long, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
+		t.Errorf("properties that grow too long: %d %s", cmd.Code, cmd.Remark)
+	}
+	if n := b.MessageBytes(); n != 0 {
+		t.Errorf("%d bytes are stored", n)
+	}
+}
+
+// A poison message is sent back until it becomes a dead letter, without blocking later messages.
+func TestSendBackUntilDeadLetter(t *testing.T) {
+	t.Parallel()
+	b := Start(t, With("messageDelayLevel=1s"))
+	c := Dial(t, b.Addr, wire.EncodingBinary)
+	c.CreateTopic("T", 1)
+	c.MustSend(SendHeader("T", 0, "UNIQ_KEY\x01U\x02"), []byte("poison"))
+	c.MustSend(SendHeader("T", 0, ""), []byte("next"))
+	v := c.First("T", 0)
+	most := int32(1)
+	back := func(v message.View) {
+		t.Helper()
+		h := wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: "G", OriginTopic: "T", MaxReconsumeTimes: &most}
+		if cmd := c.Call(wire.RequestConsumerSendMsgBack, &h, nil); cmd.Code != 0 {
+			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
+		}
+	}
+	origin := string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
+	back(v)
+	if got := fmt.Sprint(c.Drain("T", 0, 1, 1)); got != "[next]" {
+		t.Errorf("after the poison message: %s", got)
+	}
+	v = c.First("%RETRY%G", 0)
+	if v.ReconsumeTimes != 1 || string(v.Body) != "poison" {
+		t.Errorf("%q, %d times", v.Body, v.ReconsumeTimes)
+	}
+	back(v)
+	v = c.First("%DLQ%G", 0)
+	if got := Plain(v.Properties); v.ReconsumeTimes != 2 || !strings.Contains(got, "ORIGIN_MESSAGE_ID="+origin+"|RETRY_TOPIC=T|") ||
+		!strings.Contains(got, "|DELAY=0|") {
+		t.Errorf("%d times, %s", v.ReconsumeTimes, got)
+	}
+}
