@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"math"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 )
 
 // Auto is the value of a number whose default is "auto" and that was not set. It is printed as that
@@ -48,12 +50,16 @@ func unsupportedReason(tag string) string {
 	return ""
 }
 
-// Keys returns all keys that have a field, in the order of the fields.
-func Keys() []Key {
-	var keys []Key
+// Keys returns all keys that have a field, in the order of the fields. The caller owns the returned
+// slice, but must not change the slices within a Key.
+func Keys() []Key { return slices.Clone(parsedKeys()) }
+
+// parsedKeys parses the tags only once, because that takes most of the time of loading a
+// configuration.
+var parsedKeys = sync.OnceValue(func() (keys []Key) {
 	collectKeys(reflect.TypeFor[Config](), nil, &keys)
 	return keys
-}
+})
 
 func collectKeys(t reflect.Type, at []int, keys *[]Key) {
 	for i := range t.NumField() {
