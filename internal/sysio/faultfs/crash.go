@@ -112,8 +112,8 @@ func cutFile(f, copied *memFile, r *rand.Rand) {
 	if r != nil {
 		var now memPage
 		for page := int64(0); page*sysio.PageSize < min(size, int64(len(f.data))); page++ {
-			f.load(page, &now)
-			if old := f.durable(page); now != *old {
+			if old := f.durable(page); !f.equals(page, old) {
+				f.load(page, &now)
 				copied.device[page] = cutPage(old, now, r)
 			}
 		}

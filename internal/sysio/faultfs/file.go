@@ -106,7 +106,7 @@ func (x *FS) setSize(f *memFile, size int64) error {
 		return fmt.Errorf("fault file system: file grows from %d to %d bytes while it is mapped: %w", old, size, syscall.EINVAL)
 	default:
 		// Amortize incremental growth, but do not overallocate for a whole segment.
-		grown := make([]byte, size, max(size, min(2*old, old+1<<20)))
+		grown := make([]byte, size, max(size, 2*old))
 		copy(grown, f.data)
 		f.data = grown
 	}
@@ -358,10 +358,10 @@ func (f *memFile) dirtyPages(off, n int64) map[int64]*memPage {
 	dirty := map[int64]*memPage{}
 	var now memPage
 	for page := off / sysio.PageSize; page*sysio.PageSize < off+n; page++ {
-		f.load(page, &now)
-		if now == *f.durable(page) {
+		if f.equals(page, f.durable(page)) {
 			continue
 		}
+		f.load(page, &now)
 		if lost := f.lost[page]; lost != nil && *lost == now {
 			continue
 		}
@@ -388,6 +388,20 @@ func (f *memFile) load(page int64, p *memPage) {
 		copyShared(p[:], f.data[start:start+int64(n)])
 	}
 	clear(p[n:])
+}
+
+// equals reports whether a page of the cache, as load returns it, equals p. Most pages of a file
+// are clean, so it compares a whole page in place. Like copyShared, it may race with a mapping's
+// owner.
+//
+//go:norace
+func (f *memFile) equals(page int64, p *memPage) bool {
+	if start := page * sysio.PageSize; start+sysio.PageSize <= int64(len(f.data)) {
+		return *(*memPage)(f.data[start:]) == *p
+	}
+	var last memPage
+	f.load(page, &last)
+	return last == *p
 }
 
 // copyShared copies mapped bytes that may be written concurrently, as kernel writeback does. The
