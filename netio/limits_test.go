@@ -63,6 +63,11 @@ func runChild(mode string) int {
 	}
 	var files []*os.File
 	if mode == "exhausted" { // use up all descriptors until a line arrives
+		// A call of accept holds a descriptor while it runs, even if no client is waiting. That
+		// descriptor would be free again afterwards, and the server could serve a client with it.
+		for !testutil.WaitsForASocket("(*Server).accept(") {
+			time.Sleep(time.Millisecond)
+		}
 		for {
 			f, err := os.Open(os.DevNull)
 			if err != nil {

@@ -36,12 +36,17 @@ func EventuallyWithin(t testing.TB, limit time.Duration, what string, cond func(
 
 // WaitsForALock reports whether a goroutine is within the function, such as "(*Table).Park", and is
 // blocked on a mutex. Virtual time cannot tell that, since it stands still meanwhile.
-func WaitsForALock(function string) bool {
+func WaitsForALock(function string) bool { return waitsIn(function, "Mutex.") }
+
+// WaitsForASocket is like WaitsForALock, for a goroutine that is blocked on a real socket.
+func WaitsForASocket(function string) bool { return waitsIn(function, "IO wait") }
+
+func waitsIn(function, reason string) bool {
 	var dump strings.Builder
 	_ = pprof.Lookup("goroutine").WriteTo(&dump, 2) // a Builder does not fail
 	for goroutine := range strings.SplitSeq(dump.String(), "\n\n") {
 		state, stack, _ := strings.Cut(goroutine, "\n")
-		if strings.Contains(state, "Mutex.") && strings.Contains(stack, function) {
+		if strings.Contains(state, reason) && strings.Contains(stack, function) {
 			return true
 		}
 	}
