@@ -4,6 +4,11 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 # default.pgo would only slow down the builds of tests and tools.
 export GOFLAGS += -pgo=off -trimpath
+# Compiling is most of the work of a first `make run` or `make test`. It takes less CPU time without data for debuggers, and with one
+# thread for each package, since Go compiles several packages at once anyway. The machine code is the same.
+export GOFLAGS += '-gcflags=all=-dwarf=false -c=1'
+# The targets build and release undo that.
+DEFAULT_GCFLAGS := -gcflags=all=
 # The binary is static. With the same setting, tests share its compiled packages.
 export CGO_ENABLED = 0
 
@@ -26,8 +31,8 @@ SOAK_ROUNDS = 3000
 FAILOVERS = 110
 FAILOVER_SEED = 0
 
-# `make lint` runs vet.
-GOTEST := $(GO) run ./internal/testutil/gotest -vet=off
+# `make lint` runs vet. With GOGC the compiler spends less time on its garbage. The tests do not inherit it, since some measure memory.
+GOTEST := GOGC=400 $(GO) run ./internal/testutil/gotest -vet=off -exec 'env -u GOGC'
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
@@ -38,12 +43,12 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 # test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build quick-build run cluster release cross test ci test-full full-packages full-interop \
+.PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop \
   integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
 build:
-	$(GO) build -pgo=auto -o bin/peregrine .
+	$(GO) build $(DEFAULT_GCFLAGS) -pgo=auto -o bin/peregrine .
 
 # Without the profile, the first build takes a fraction of the time, and shares its packages with the tests.
 quick-build:
@@ -68,7 +73,7 @@ release:
 	rm -rf dist
 	set -e; for p in $(PLATFORMS); do \
 	  name=peregrine-$(VERSION)-$${p%/*}-$${p#*/}; \
-	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -pgo=$(PGO) -ldflags '-X main.version=$(VERSION)' \
+	  GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build $(DEFAULT_GCFLAGS) -pgo=$(PGO) -ldflags '-X main.version=$(VERSION)' \
 	    -o dist/$$name .; \
 	  sh deploy/archive.sh dist/$$name dist/$$name.tar.gz; \
 	  if [ $${p%/*} = linux ]; then GO='$(GO)' sh deploy/package/build.sh dist/$$name $(VERSION) $${p#*/} dist; fi; \
@@ -79,8 +84,19 @@ release:
 cross:
 	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null .
 
+# The packages that have tests without a build tag, except for internal/lint, which `make lint` runs.
+TESTED = $(filter-out %/internal/lint,$(shell $(GO) list -e -find -f '{{if or .TestGoFiles .XTestGoFiles .Error}}{{.ImportPath}}{{end}}' ./...))
+# Go's cache does not hold test binaries. With -o it keeps them, and links a binary again only if its code has changed. For that, the
+# last elements of the packages' paths must all differ.
+RUN_TESTS = $(GOTEST) -o bin/tests/ $(TESTED)
+
+# RAPID_CHECKS is the number of random cases of each property test, by default 100.
 test:
-	$(GOTEST) ./...
+	@RAPID_CHECKS=20 $(RUN_TESTS)
+
+# The same tests, with the repetitions and further seeds that `make test` leaves out; see testutil.Thorough.
+test-thorough:
+	@PEREGRINE_TEST_THOROUGH=1 $(RUN_TESTS) -count=1
 
 ci:
 	bash .ci/run
@@ -105,7 +121,7 @@ integration: quick-build
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
 race:
-	CGO_ENABLED=1 $(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
+	PEREGRINE_TEST_THOROUGH=1 CGO_ENABLED=1 $(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation

@@ -437,7 +437,7 @@ func TestLoadAllocatesNothingPerMessage(t *testing.T) {
 			// The start of a run allocates. It must be spread over enough messages, however few a
 			// busy machine gets through in a second.
 			var allocations, messages float64
-			for o.Duration = time.Second; messages < 50_000; o.Duration *= 2 {
+			for o.Duration = testutil.Rounds(time.Second/4, time.Second); messages < 50_000; o.Duration *= 2 {
 				allocations, messages = countAllocations(t, o)
 			}
 			if perMessage := allocations / messages; perMessage > 0.05 {

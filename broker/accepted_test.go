@@ -98,7 +98,7 @@ func sendHostile(c *Client, r hostileRequest) message.PhyOffset {
 func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 	settings := []string{SyncFlush, "mappedFileSizeCommitLog=1048576", "mappedFileSizeConsumeQueue=4000",
 		"transactionCheckInterval=3600000"}
-	for seed := range testutil.Scale(6, 200) {
+	for seed := range testutil.Scale(testutil.Rounds(2, 6), 200) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			disk := faultfs.New()
 			b := Start(t, OnDiskAt(disk, "store"), With(settings...))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -75,7 +76,8 @@ func TestStopReleasesResources(t *testing.T) {
 		round(n)
 	}
 	base := currentResources(t, dir)
-	for n := range 20 {
+	more := testutil.Rounds(4, 20)
+	for n := range more {
 		round(n)
 	}
 	after := currentResources(t, dir)
@@ -85,5 +87,5 @@ func TestStopReleasesResources(t *testing.T) {
 	if after.exceeds(base) || after.mappings != 0 {
 		t.Errorf("resource usage has grown")
 	}
-	t.Logf("after 5 brokers: %+v, after 25: %+v", base, after)
+	t.Logf("after 5 brokers: %+v, after %d more: %+v", base, more, after)
 }

@@ -69,7 +69,7 @@ func sendTwo(c *Client) {
 // The slave is cut off right after each response, so nothing but the log can bring it the change.
 func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 	t.Parallel()
-	for n := range everyChange {
+	for n := len(everyChange) - 1; n >= 0; n -= testutil.Rounds(4, 1) {
 		old, next := Start(t, AsReplica()).Pair()
 		sendTwo(old.Admin)
 		for _, c := range everyChange[:n+1] {

@@ -40,7 +40,7 @@ var sharedLimits = []sharedLimit{
 	{name: "held pulls", shrink: ceiling(100*640, budget.HeldPulls), exhaust: exhaustHeldPulls, served: holdsPulls},
 	{name: "connections", settings: fewConnections, exhaust: exhaustConnections, served: connectsOften},
 	{name: "partial frames", settings: smallMessages, shrink: smallNetwork, exhaust: exhaustInbound, served: sends},
-	{name: "unsent responses", exhaust: exhaustOutbound, served: pullsALargeMessage},
+	{name: "unsent responses", settings: []string{LargeFiles}, exhaust: exhaustOutbound, served: pullsALargeMessage},
 	{name: "control workers and their queue", settings: smallMessages, shrink: ceiling(1400<<10, budget.Jobs),
 		exhaust: exhaustWorkers, served: usesAWorker},
 	{name: "cold readers", settings: []string{"enablePropertyFilter=true"}, exhaust: exhaustColdReaders, served: pullsWithAFilter},

@@ -176,7 +176,7 @@ func TestInterruptedRestore(t *testing.T) {
 		_, err := tiered.Restore(t.Context(), tiered.Offline{FS: r.disk, Config: r.b.Config, Objects: r.objects})
 		return err
 	}
-	for after := 0; ; after++ {
+	for after := 0; ; after += testutil.Rounds(3, 1) {
 		r.disk = faultfs.New()
 		r.disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync | faultfs.OpSyncDir, After: after})
 		if restore() == nil {

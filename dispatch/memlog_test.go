@@ -94,7 +94,10 @@ func (l *memLog) put(s sample) message.PhyOffset {
 	}
 	r.PhyOffset = l.end()
 	l.starts = append(l.starts, r.PhyOffset)
-	l.bytes = slices.Grow(l.bytes, int(size))[:len(l.bytes)+int(size)]
+	if len(l.bytes)+int(size) > cap(l.bytes) { // append would grow a large log by only a quarter each time
+		l.bytes = slices.Grow(l.bytes, 2*len(l.bytes)+int(size))
+	}
+	l.bytes = l.bytes[:len(l.bytes)+int(size)]
 	r.EncodeTo(l.bytes[r.PhyOffset-l.base:])
 	return r.PhyOffset
 }

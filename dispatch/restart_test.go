@@ -171,7 +171,7 @@ func eagerCheckpoints() CheckpointerOptions {
 // After repeated kills and power cuts during sends, the queues match the log. No acknowledged
 // message is lost, except by a power cut in ASYNC_FLUSH.
 func TestQueuesSurviveCrashes(t *testing.T) {
-	rounds := testutil.Scale(4, 12)
+	rounds := testutil.Scale(testutil.Rounds(2, 4), 12)
 	for _, shards := range []int{1, 4} {
 		for _, sync := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d shards sync %v", shards, sync), func(t *testing.T) {

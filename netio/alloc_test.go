@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 // hotFrames returns n pipelined frames.
@@ -99,7 +101,7 @@ func TestEchoThroughSocketsAllocatesNothing(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		s := startServer(t, &scripted{}, loops(n))
 		const conns, inFlight = 4, 32
-		rounds := 2000
+		rounds := testutil.Rounds(500, 2000)
 		if raceEnabled {
 			rounds = 100
 		}

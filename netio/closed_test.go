@@ -143,7 +143,7 @@ func TestResponsesReachOnlyTheirOwnClient(t *testing.T) {
 
 func TestCloseWithResponsesInFlightDoesNotLeak(t *testing.T) {
 	const conns, requests = 100, 100
-	rounds := testutil.Scale(30, 200)
+	rounds := testutil.Scale(testutil.Rounds(8, 30), 200)
 	if raceEnabled {
 		rounds = 10
 	}

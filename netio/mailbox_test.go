@@ -32,7 +32,7 @@ func dialAll(t *testing.T, s *testServer, refs <-chan ConnRef) []ConnRef {
 func TestNoWakeUpIsLost(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		const producers = 4
-		rounds := testutil.Scale(40_000, 200_000)
+		rounds := testutil.Scale(testutil.Rounds(10_000, 40_000), 200_000)
 		if raceEnabled {
 			rounds = 40_000
 		}

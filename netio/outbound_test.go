@@ -153,7 +153,7 @@ func TestLingeringEndsWithoutAReader(t *testing.T) {
 func TestWritevKeepsOrderAndParts(t *testing.T) {
 	source := rand.NewChaCha8([32]byte{})
 	rng := rand.New(source)
-	rounds := testutil.Scale(60, 300)
+	rounds := testutil.Scale(testutil.Rounds(15, 60), 300)
 	if raceEnabled {
 		rounds = 20
 	}

@@ -102,7 +102,7 @@ func TestWakerIsNotAClient(t *testing.T) {
 
 func TestWakeUpAllocatesNothing(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
-		rounds := 20_000
+		rounds := testutil.Rounds(8_000, 20_000)
 		if raceEnabled {
 			rounds = 1000
 		}
@@ -364,7 +364,7 @@ func TestCloseMailboxesWaitsForWakeUp(t *testing.T) {
 // Posts that race with shutdown must not write to reused descriptors.
 func TestNoWakeUpAfterShutdown(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
-		for round := range 10 {
+		for round := range testutil.Rounds(2, 10) {
 			refs := make(chan ConnRef, 16)
 			s := startServer(t, &scripted{opened: func(c *Conn) { refs <- c.Ref }}, loops(n))
 			dialAll(t, s, refs)

@@ -318,7 +318,7 @@ func TestFailedWriteDoesNotReviveTopic(t *testing.T) {
 // Synced records survive a power loss at the same offsets, and no torn record is served.
 func TestAckedSurvivesPowerCut(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
-		for seed := range uint64(60) {
+		for seed := range testutil.Rounds[uint64](15, 60) {
 			if !powerCutRound(t, seed, form) {
 				t.Fatalf("seed %d", seed)
 			}

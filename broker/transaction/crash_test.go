@@ -33,7 +33,7 @@ func (b *fixture) crash(n int, half, op message.QueueOffset) {
 // and keeps any prefix of the log that includes what was synced. The first decision that survives
 // is final, and a transaction without one can still be committed.
 func TestDecisionsSurviveKillsAndPowerCuts(t *testing.T) {
-	for seed := range testutil.Scale(40, 400) {
+	for seed := range testutil.Scale(testutil.Rounds(10, 40), 400) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { runCrashModel(t, rand.New(rand.NewPCG(uint64(seed), 0))) })
 	}
 }

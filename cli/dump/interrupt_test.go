@@ -32,7 +32,7 @@ func TestRepairSurvivesInterruption(t *testing.T) {
 			dirs = append(dirs, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
 		}
 	}
-	cuts := testutil.Scale(2, 12)
+	cuts := testutil.Scale(testutil.Rounds(1, 2), 12)
 	for n, d := range dirs {
 		if n%testutil.Scale(3, 1) > 0 {
 			continue

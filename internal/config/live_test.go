@@ -70,7 +70,8 @@ func TestChangesAreAtomic(t *testing.T) {
 			}
 		}
 	})
-	for i := range 200 {
+	changes := testutil.Rounds(50, 200)
+	for i := range changes {
 		n := []string{"1", "2"}[i%2]
 		if _, err := l.Change(map[string]string{"fileReservedTime": n, "deleteFileBatchMax": n}, keep); err != nil {
 			t.Fatal(err)
@@ -78,8 +79,8 @@ func TestChangesAreAtomic(t *testing.T) {
 	}
 	close(stop)
 	readers.Wait()
-	if watched != 200 {
-		t.Errorf("the watcher saw %d changes, want 200", watched)
+	if watched != changes {
+		t.Errorf("the watcher saw %d changes, want %d", watched, changes)
 	}
 }
 

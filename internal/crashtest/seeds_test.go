@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	seedsFlag   = flag.Uint64("crash.seeds", testutil.Scale[uint64](100, 400), "maximum number of seeds")
+	seedsFlag   = flag.Uint64("crash.seeds", testutil.Scale(testutil.Rounds[uint64](30, 100), 400), "maximum number of seeds")
 	secondsFlag = flag.Float64("crash.seconds", 8, "time limit in seconds")
 	seedFlag    = flag.Uint64("crash.seed", 0, "run this seed only")
 	firstFlag   = flag.Uint64("crash.first", 1, "the first seed")

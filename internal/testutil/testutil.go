@@ -69,6 +69,15 @@ func Thorough() bool {
 	return fullTier || os.Getenv("PEREGRINE_TEST_THOROUGH") != ""
 }
 
+// Rounds returns thorough if Thorough is true, and quick otherwise. Tests use it for a number of
+// repetitions or seeds that would make `make test` slow.
+func Rounds[T any](quick, thorough T) T {
+	if Thorough() {
+		return thorough
+	}
+	return quick
+}
+
 // Log captures output in memory. The zero value is ready, and it is safe for concurrent use.
 type Log struct {
 	mu   sync.Mutex

@@ -23,6 +23,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -68,7 +69,7 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 		}
 	}
 	args := []string{"storePathRootDir=/data", "brokerName=test", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
-		"mappedFileSizeConsumeQueue=400000", "messageIndexEnable=false"}
+		"mappedFileSizeConsumeQueue=" + testutil.Rounds("40000", "400000"), "messageIndexEnable=false"}
 	cfg, _, err := config.Load(append(args, settings...), func(string) string { return "" }, os.ReadFile)
 	must(err)
 	quiet := slog.New(slog.DiscardHandler)

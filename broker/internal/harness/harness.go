@@ -105,8 +105,8 @@ func (b *Broker) loadSettings() *config.Config {
 	b.T.Helper()
 	args := []string{"storePathRootDir=" + b.setup.dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",
 		"maxHashSlotNum=1000", "maxIndexNum=20000"}
-	if _, onHeap := b.Disk.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
-		args = append(args, "mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000")
+	if _, onHeap := b.Disk.(*faultfs.FS); onHeap {
+		args = append(args, simulatedFiles(), "mappedFileSizeConsumeQueue=60000")
 	}
 	cfg, _, err := config.Load(append(args, b.setup.settings...), func(string) string { return "" }, os.ReadFile)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/front/gateway"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store/tiered/objstore"
 )
 
@@ -124,6 +125,14 @@ func AfterStart(prepare func(*Broker)) Option {
 }
 
 const SmallFiles = "mappedFileSizeCommitLog=1048576"
+
+// LargeFiles is the setting for a test on a simulated disk whose messages exceed 1 MiB, or whose
+// log must stay within one file.
+const LargeFiles = "mappedFileSizeCommitLog=16777216"
+
+// simulatedFiles returns the default size of a log file on a simulated disk. Such a file is on the
+// heap, and zeroing two large files costs more than all the rest of a typical test.
+func simulatedFiles() string { return testutil.Rounds(SmallFiles, LargeFiles) }
 
 // SmallContainer has the budgets of a container with 128 MiB.
 var SmallContainer = broker.Options{Limits: frontend.Limits{Memory: budget.Divide(128 << 20)}}

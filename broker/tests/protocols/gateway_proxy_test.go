@@ -216,7 +216,7 @@ func TestOneAddressChecksTransactionsAndRecallsTimers(t *testing.T) {
 func TestForwardedMessagesReturnIfTheyDoNotReachTheConsumer(t *testing.T) {
 	t.Parallel()
 	cluster := NewCluster(t, broker.Options{})
-	b := Start(t, InCluster(cluster, "a", AnyGRPCPort))
+	b := Start(t, InCluster(cluster, "a", AnyGRPCPort), With(LargeFiles))
 	proxy := cluster.StartProxy()
 	b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 1<<20))
 	stalled := proxy.DialGRPC("stalled", rpc.WithInitialWindowSize(1<<16))

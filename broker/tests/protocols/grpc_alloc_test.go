@@ -14,6 +14,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
 )
 
 // frontEndAllocations returns the allocations below the front end so far, by function. It leaves
@@ -48,8 +49,9 @@ func frontEndAllocations() map[string]int64 {
 
 // The test changes the rate of the heap profile, and so must not run in parallel.
 func TestGRPCHotCallsDoNotAllocate(t *testing.T) {
-	const rounds = 200
-	defer func(rate int) { runtime.MemProfileRate = rate }(runtime.MemProfileRate)
+	rounds := testutil.Rounds[int64](60, 200)
+	usualRate := runtime.MemProfileRate
+	defer func() { runtime.MemProfileRate = usualRate }()
 	for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
 		b := Start(t, With("flushDiskType="+flush), WithACL())
 		b.AddUser("u", "Allow Topic:T Pub,Sub", "Allow Group:G Sub")
@@ -83,6 +85,7 @@ func TestGRPCHotCallsDoNotAllocate(t *testing.T) {
 				t.Errorf("%s: %d allocations in %d rounds by %s", flush, n, rounds, stack)
 			}
 		}
+		runtime.MemProfileRate = usualRate // recording each allocation of a stop and a start takes seconds
 		b.Shutdown()
 	}
 }

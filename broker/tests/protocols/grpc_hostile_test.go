@@ -92,7 +92,7 @@ func TestGRPCCallsThatCannotBeAnsweredStayWithinTheBudget(t *testing.T) {
 				attackers = append(attackers, raw)
 			}
 			before, calls := liveHeap(), b.Stats().GRPC.Calls
-			for i := 0; i < 4000 && len(attackers) > 0; i++ {
+			for i := 0; i < testutil.Rounds(600, 4000) && len(attackers) > 0; i++ {
 				attackers = slices.DeleteFunc(attackers, func(r *RawHTTP2) bool {
 					return r.Call(pb.MessagingService_AckMessage_FullMethodName, request, i%2) != nil
 				})
@@ -121,7 +121,7 @@ func TestGRPCGivesBackWhatItCouldNotWrite(t *testing.T) {
 	} {
 		for _, size := range []int{1, 200 << 10, 1 << 20} { // encoded by the loop or a worker; popped by a worker
 			t.Run(fmt.Sprint(name, size), func(t *testing.T) {
-				b := Start(t, WithGRPC())
+				b := Start(t, WithGRPC(), With(LargeFiles))
 				b.AddTopic("T", "", 1)
 				c, m := b.DialGRPC("c"), NewMessage("T", "m")
 				m.Body = make([]byte, size)
@@ -158,7 +158,7 @@ func TestGRPCJudgesARequestWhenItArrives(t *testing.T) {
 // Large sends wait for each other instead of exceeding the budget.
 func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 	t.Parallel()
-	b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(6<<20)), With("maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH"))
+	b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(6<<20)), With(LargeFiles, "maxMessageSize=1048576", "flushDiskType=SYNC_FLUSH"))
 	b.AddTopic("T", "", 1)
 	c, m := b.DialGRPC("c"), NewMessage("T", "x")
 	m.Body = make([]byte, 1<<20)
@@ -195,7 +195,7 @@ func TestGRPCOffersNoMoreCallsThanTheBudgetHolds(t *testing.T) {
 func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
 	t.Parallel()
 	const count = 16
-	b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(6<<20)), With("maxMessageSize=1048576"))
+	b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(6<<20)), With(LargeFiles, "maxMessageSize=1048576"))
 	b.AddTopic("T", "", 1)
 	c, m := b.DialGRPC("c"), NewMessage("T", "x")
 	m.Body = make([]byte, 1<<20)

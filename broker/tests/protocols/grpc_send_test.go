@@ -116,7 +116,7 @@ func TestGRPCWarnsOnceThatNamespacesSeparateNothing(t *testing.T) {
 
 func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 	t.Parallel()
-	b := Start(t, WithGRPC())
+	b := Start(t, WithGRPC(), With(LargeFiles))
 	b.AddTopic("T", "", 1)
 	c := b.DialGRPC("c")
 	many := map[string]string{}

@@ -20,7 +20,7 @@ func oneFile() string {
 }
 
 func TestSendAllocatesNothingEndToEnd(t *testing.T) {
-	messages := allocMessages / 2 / testutil.Scale(20, 1)
+	messages := allocMessages / 2 / testutil.Scale(testutil.Rounds(50, 20), 1)
 	properties := "UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {

@@ -124,7 +124,8 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 // One message in a thousand matches. Each arrives in order within ten times the 100 ms target, and
 // the others do not wake the pull.
 func TestRareTagsArrivePromptly(t *testing.T) {
-	const messages, every = 20_000, 1_000
+	const every = 1_000
+	messages := testutil.Rounds(4_000, 20_000)
 	Shapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=67108864"))
 		consumer, producer := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingBinary)

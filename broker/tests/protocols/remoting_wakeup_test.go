@@ -16,7 +16,7 @@ const wakeRounds = 200_000
 // held beyond the test's timeout.
 func TestNoWakeUpIsLost(t *testing.T) {
 	const queues = 8
-	rounds := wakeRounds / 2 / queues / testutil.Scale(20, 1)
+	rounds := wakeRounds / 2 / queues / testutil.Scale(testutil.Rounds(80, 20), 1)
 	Shapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=67108864"))
 		Dial(t, b.Addr, wire.EncodingBinary).CreateTopic("Wake", queues)
