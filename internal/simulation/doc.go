@@ -38,8 +38,9 @@
 //
 // Go's virtual clock stands still while a goroutine waits for a mutex, and its scheduler has random
 // choices of its own. So "make simulate" builds with a changed runtime, from
-// internal/testutil/overlay, in which the seed decides those too. Plain "go test" runs the same
-// scripts with instant disks, without stalls and with the usual limits.
+// internal/testutil/overlay, in which the seed decides those too. Plain "go test" has instant
+// disks, no stalls and the usual limits. It runs only the seeds and scripts that quick_test.go
+// selects, unless PEREGRINE_TEST_THOROUGH is set, as it is in "make ci".
 //
 // # Applications
 //
@@ -169,7 +170,7 @@
 // messages took these five steps:
 //
 //  1. Name it in features_test.go, with a bit and an entry in featureNames. Seeds now include it at
-//     random, and make test fails until it has met every other feature on some message. If a key
+//     random, and make ci fails until it has met every other feature on some message. If a key
 //     switches it, add that to switches, and if it has derived files, add those to derived.
 //  2. Use it over the wire: send timer=9s, and a new step, recall. A step is a method in the table
 //     steps. It must do nothing where it does not apply, since shrinking removes the steps before

@@ -67,6 +67,16 @@ func (m meetings) missing() (pairs []string) {
 	return pairs
 }
 
+// unused returns the features that have met no other feature.
+func (m meetings) unused() []string {
+	names := slices.Clone(featureNames)
+	for pair := range m {
+		first, second, _ := strings.Cut(pair, "+")
+		names = slices.DeleteFunc(names, func(name string) bool { return name == first || name == second })
+	}
+	return names
+}
+
 // String returns a triangular table.
 func (m meetings) String() string {
 	var table strings.Builder

@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -48,7 +47,7 @@ const (
 
 // unlessRacing returns fewer under the race detector, which makes a run about twenty times slower.
 func unlessRacing(seeds, fewer uint64) uint64 {
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+	if isRacing() {
 		return fewer
 	}
 	return seeds
@@ -249,7 +248,10 @@ func (s *summary) add(o outcome) {
 
 func TestSeeds(t *testing.T) {
 	t.Parallel()
-	total := runSeeds(t, "seed-", generate, *seedCount)
+	total := runSeeds(t, "seed-", generate, *seedCount, quickSeeds)
+	if unused := total.meetings.unused(); len(unused) > 0 && isQuick() {
+		t.Errorf("no message had these features, so add a seed to quickSeeds: %s", strings.Join(unused, ", "))
+	}
 	// A few seeds are run to repeat a failure, and cannot have every pair.
 	if missing := total.meetings.missing(); len(missing) > 0 && total.seeds >= 50 {
 		t.Errorf("these features never met: %s", strings.Join(missing, ", "))
@@ -258,7 +260,7 @@ func TestSeeds(t *testing.T) {
 
 func TestClusterSeeds(t *testing.T) {
 	t.Parallel()
-	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount)
+	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount, quickClusterSeeds)
 	t.Logf("%d failovers, %d acknowledged changes of settings", total.failovers, total.changes)
 	for _, what := range []string{"Remoting responses", "gRPC responses", "transaction checks", "sends during handovers"} {
 		t.Logf("through other nodes: %7d %s", total.forwarded[what], what)
@@ -273,9 +275,14 @@ var firstSeedNumber = sync.OnceValue(func() uint64 { return cmp.Or(*firstSeed, u
 // failedSeeds counts the failures of both kinds of seeds, so that they stop together.
 var failedSeeds atomic.Int64
 
-// runSeeds runs count seeds, or as many as fit into the time of the flag.
-func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count uint64) *summary {
-	first := firstSeedNumber()
+// runSeeds runs count seeds, or as many as fit into the time of the flag. Plain "go test" runs
+// the quick seeds instead.
+func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count uint64, quick []uint64) *summary {
+	seed := func(n uint64) uint64 { return firstSeedNumber() + n }
+	if isQuick() {
+		seed = func(n uint64) uint64 { return quick[n] }
+		count = uint64(len(quick))
+	}
 	began := time.Now()
 	total := &summary{meetings: meetings{}, allowed: map[string]int{}, forwarded: map[string]int{}, counts: map[string]int{}}
 	var taken atomic.Uint64
@@ -287,12 +294,12 @@ func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count u
 				if *duration > 0 && time.Since(began) > *duration || *duration == 0 && n >= count {
 					return
 				}
-				steps := generate(first + n)
+				steps := generate(seed(n))
 				o, trace := execute(steps)
 				total.add(o)
 				if o.Kind != "" {
 					failedSeeds.Add(1)
-					t.Errorf("after %v, %s", time.Since(began).Round(time.Second), explain(fmt.Sprint(prefix, first+n), steps, o, trace))
+					t.Errorf("after %v, %s", time.Since(began).Round(time.Second), explain(fmt.Sprint(prefix, seed(n)), steps, o, trace))
 				}
 			}
 		})
@@ -300,7 +307,7 @@ func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count u
 	workers.Wait()
 
 	took := time.Since(began)
-	t.Logf("%d seeds from %d with %d steps in %v, %.0f a minute; %d failed", total.seeds, first, total.steps, took.Round(time.Second),
+	t.Logf("%d seeds from %d with %d steps in %v, %.0f a minute; %d failed", total.seeds, seed(0), total.steps, took.Round(time.Second),
 		float64(total.seeds)/took.Minutes(), total.failed)
 	t.Logf("messages on which two features have met:\n%v", total.meetings)
 	for _, name := range slices.Sorted(maps.Keys(total.allowed)) {
@@ -327,14 +334,13 @@ func TestScripts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if isQuick() {
+		files = quickScripts(t, files)
+	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			text, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			o, trace := execute(parseScript(string(text)))
+			o, trace := execute(readScript(t, file))
 			if o.Kind != "" || *scriptFile != "" {
 				t.Log(trace)
 			}
@@ -343,6 +349,14 @@ func TestScripts(t *testing.T) {
 			}
 		})
 	}
+}
+
+func readScript(t *testing.T, file string) script {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return parseScript(string(text))
 }
 
 // A disk that only pretends to sync loses an acknowledged message. That must be noticed, and be
