@@ -136,18 +136,35 @@ func (s *simulation) auditTopics() (complaint string) {
 			complaint = fmt.Sprintf("the configuration of topic %s cannot be read: code %d", text, r.code)
 		case t == nil && config.TopicName != "":
 			s.fail("lost change", "the deleted topic %s exists", text)
-		case t != nil && !t.has(config):
-			s.fail("lost change", "topic %s should have %d queues and the reserve time %d, but is %+v", text, t.queues, t.reserve, config)
+		case t != nil && shapeOf(config) != t.shape():
+			s.fail("lost change", "topic %s is %+v, want %+v", text, shapeOf(config), t.shape())
 		}
 	}
 	return complaint
 }
 
-func (t *topic) has(config wire.TopicConfig) bool {
-	return int(config.ReadQueueNums) == t.queues && int(config.WriteQueueNums) == t.queues &&
-		(config.Attributes["queue.type"] == "BatchCQ") == (t.kind == batchQueues) &&
-		(config.Attributes["cleanup.policy"] == "COMPACTION") == (t.kind == compaction) &&
-		(t.kind == compaction || config.Attributes["reserve.time"] == fmt.Sprint(t.reserve))
+// configShape is the part of a topic's configuration that the model follows.
+type configShape struct {
+	readQueues, writeQueues int
+	batch, compacted        bool
+	reserveTime             string // empty for a compaction topic
+}
+
+func shapeOf(config wire.TopicConfig) configShape {
+	shape := configShape{readQueues: int(config.ReadQueueNums), writeQueues: int(config.WriteQueueNums),
+		batch: config.Attributes["queue.type"] == "BatchCQ", compacted: config.Attributes["cleanup.policy"] == "COMPACTION"}
+	if !shape.compacted {
+		shape.reserveTime = config.Attributes["reserve.time"]
+	}
+	return shape
+}
+
+func (t *topic) shape() configShape {
+	shape := configShape{readQueues: t.queues, writeQueues: t.queues, batch: t.kind == batchQueues, compacted: t.kind == compaction}
+	if !shape.compacted {
+		shape.reserveTime = fmt.Sprint(t.reserve)
+	}
+	return shape
 }
 
 // reset sets the group that pulls back to the start of a topic. It is then owed all messages again.

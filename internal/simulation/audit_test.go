@@ -163,12 +163,17 @@ func (s *simulation) identify(t *topic, r record, reader string) *sent {
 // found enters that a message was read from its queue.
 func (s *simulation) found(m *sent, r record) {
 	p := m.pending
+	hasOtherOffset := m.isPlaced() && r.offset != m.offset
+	isPastFirstCopy := p != nil && p.below > 0 && r.offset >= p.below
 	switch {
 	case r.queue != m.queue:
 		s.fail("moved message", "%v is in queue %d", m, r.queue)
-	case m.isPlaced() && r.offset != m.offset || p != nil && p.below > 0 && r.offset >= p.below:
+	case hasOtherOffset || isPastFirstCopy:
 		if p != nil && p.kind != transactions && s.trace.sawCorruption() {
 			m.repeats = corruptCopy
+		}
+		if m.repeats == nil && isPastFirstCopy {
+			s.fail("repeated message", "%v is at offset %d, although it has entered its queue before offset %d", m, r.offset, p.below)
 		}
 		if m.repeats == nil {
 			s.fail("repeated message", "%v is also at offset %d, position %d", m, r.offset, r.position)
@@ -261,14 +266,18 @@ func (s *simulation) meetPredecessor(m *sent) {
 // after a step back a younger message may precede m, so it is lenient with those.
 func (s *simulation) checkUnexpired(m *sent) {
 	if s.isOverdue(m) {
-		s.fail("expired message", "%v is served after its reserve time", m)
+		s.fail("expired message", "%v is served at %d ms, although it was stored at %d ms and its reserve time is %d h",
+			m, s.wall, m.stored, m.topic.reserve)
 	}
 }
 
 func (s *simulation) isOverdue(m *sent) bool {
-	return m.expired != nil && !s.tierUsed && !s.stepped && m.topic.reserve > 0 && m.isPlaced() &&
-		m.stored.reached(s.wall.add(-2*slack), m.topic.reserve) && s.saved.covers(m.expiredAt) && s.saved.covers(m.topic.changed) &&
-		s.saved.covers(s.started)
+	if s.tierUsed || s.stepped || !m.isPlaced() {
+		return false
+	}
+	hasExpired := m.expired != nil && m.topic.reserve > 0 && m.stored.reached(s.wall.add(-2*slack), m.topic.reserve)
+	hadTimeToNotice := s.saved.covers(m.expiredAt) && s.saved.covers(m.topic.changed) && s.saved.covers(s.started)
+	return hasExpired && hadTimeToNotice
 }
 
 // explainAbsence judges a message that a complete read of its queue has not returned.

@@ -417,8 +417,16 @@ func (c *storeCopy) readQueue(conn *client.Conn, t *topic, queue int, pulled map
 			if old := c.s.byID[r.id]; m == nil && c.mayRevive && old != nil && old.topic.name == t.name {
 				continue
 			}
-			if m == nil || !bytes.Equal(r.body, m.body) || m.queue != queue || m.pending == nil && m.isPlaced() && m.offset != r.offset {
-				c.fail("foreign message", "%s/%d has %s at offset %d; the model has %v", t.name, queue, r.id, r.offset, m)
+			place := fmt.Sprintf("offset %d of %s/%d", r.offset, t.name, queue)
+			switch {
+			case m == nil:
+				c.fail("foreign message", "%s has %s, which was not sent to that topic", place, r.id)
+			case !bytes.Equal(r.body, m.body):
+				c.fail("changed message", "%s has %v with the body %q, want %q", place, m, r.body, m.body)
+			case m.queue != queue:
+				c.fail("moved message", "%s has %v, which was sent to queue %d", place, m, m.queue)
+			case m.pending == nil && m.isPlaced() && m.offset != r.offset:
+				c.fail("moved message", "%s has %v, whose sender was given offset %d", place, m, m.offset)
 			}
 			// A reserve time may end between two readings, and a pass may be finished by a start.
 			if m.isPlaced() && m.offset == r.offset && t.reserve == 0 && m.expired == nil && !c.s.mayBeSuperseded(m) {

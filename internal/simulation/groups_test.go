@@ -301,16 +301,20 @@ func (g *liveGroup) isHidden(d *attempt) bool {
 
 // checkOrder fails if an ordered group is about to process m before an earlier message.
 func (g *liveGroup) checkOrder(m *liveMessage) {
-	if !g.ordered || !m.isTracked() || m.offset < 0 || g.mayMove(m) || g.spansConversion(m) {
+	hasFixedPlace := func(m *liveMessage) bool { return m.offset >= 0 && !g.mayMove(m) && !g.spansConversion(m) }
+	if !g.ordered || !m.isTracked() || !hasFixedPlace(m) {
 		return
 	}
 	for _, earlier := range g.topic.messages {
-		if g.spansConversion(earlier) || g.mayGoToFormerPop(earlier) {
+		precedes := g.sharesOrder(earlier, m) && earlier.offset < m.offset && hasFixedPlace(earlier)
+		if !precedes || g.mayGoToFormerPop(earlier) || !g.isOwed(earlier) {
 			continue
 		}
-		precedes := g.sharesOrder(earlier, m) && earlier.offset >= 0 && earlier.offset < m.offset && !g.mayMove(earlier)
-		if precedes && g.isOwed(earlier) && g.of(earlier).processed.IsZero() && g.of(earlier).failures == 0 && !g.mayBeDead(earlier) {
-			g.failf("skipped message", "%s gets %v, but has not processed %v", g.name, m, earlier)
+		c := g.of(earlier)
+		wasTried := !c.processed.IsZero() || c.failures > 0
+		if !wasTried && !g.mayBeDead(earlier) {
+			g.failf("skipped message", "%s gets %v, but has neither processed nor failed %v, which was delivered %d times",
+				g.name, m, earlier, len(c.attempts))
 		}
 	}
 }

@@ -86,9 +86,14 @@ func (s *simulation) receiveLite(t *topic, g *liteGroup, group string, got recor
 	g.received[m] = true
 	m.features |= liteTopics
 	for _, earlier := range t.messages {
+		precedes := earlier.lite == m.lite && !earlier.unlocated && earlier.position < got.position
 		// A message that may leave the log may have done so since the log's begin was read.
-		if earlier.lite == m.lite && !earlier.unlocated && earlier.position < got.position && earlier.leftLog == nil && s.owes(g, earlier) {
-			s.fail("skipped message", "group %s gets %v before %v", group, m, earlier)
+		if !precedes || earlier.leftLog != nil {
+			continue
+		}
+		if s.owes(g, earlier) {
+			s.fail("skipped message", "in lite topic %q, group %s gets %v at position %d before %v at position %d",
+				m.lite, group, m, got.position, earlier, earlier.position)
 		}
 	}
 	return m, offset

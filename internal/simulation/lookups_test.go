@@ -61,8 +61,9 @@ func (s *simulation) lookUpKey(m *sent, served bool) (complaint string) {
 	switch {
 	case len(found) > 0 && !served && m.isPlaced() && m.topic.kind != compaction:
 		return fmt.Sprintf("a query by key returns %v, which a pull does not", m)
-	case len(found) == 0 && served && m.at.After(s.indexed) && s.isFoundByPosition(m) && !s.conditions().mayReject:
-		return s.unlessTierFails("a query by key does not find %v", m)
+	case len(found) > 0 || !served: // the query has missed nothing
+	case m.at.After(s.indexed) && s.isFoundByPosition(m) && !s.conditions().mayReject:
+		return s.unlessTierFails("a query by key does not find %v, which a pull returns", m)
 	}
 	return ""
 }

@@ -368,8 +368,11 @@ func (s *simulation) end(st step) {
 	}
 	c := s.conditions()
 	isHealthy := !c.mayReject && !c.tierMayFail && !s.syncFails
-	if m.overGRPC && !r.ok() && !r.inDoubt() && wasOpen && m.doubt == nil && s.isUsable(m.topic) && isHealthy {
-		s.fail("unknown transaction", "%v cannot be ended: %s", m, r.Remark)
+	isKnownToBroker := wasOpen && m.doubt == nil && s.isUsable(m.topic)
+	mustSucceed := m.overGRPC && isKnownToBroker && isHealthy
+	isRejected := !r.ok() && !r.inDoubt()
+	if mustSucceed && isRejected {
+		s.fail("unknown transaction", "the end of the open transaction of %v gets code %d, want success: %s", m, r.code, r.Remark)
 	}
 }
 
