@@ -16,6 +16,8 @@ export CGO_ENABLED = 0
 SIMULATE_TIME = 5m
 # 0 takes the first seed from the clock.
 SIMULATE_SEED = 0
+# With any value, `make simulate` ends with the statement coverage of each package.
+SIMULATE_COVER =
 REPEATS = 10
 MUTATION_TIME = 5m
 MUTATIONS = $(wildcard internal/simulation/testdata/mutations/*.patch)
@@ -126,24 +128,26 @@ race:
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation
 SIMULATED = ./broker/...,./store/...,./dispatch,./flush,./node/controller/...
-RUN_SIMULATION = cd internal/simulation && $(SIMULATION)/test -test.timeout 0 -test.parallel 2
+RUN_SIMULATION = cd internal/simulation && $(SIMULATION)/test -test.timeout 0 -test.parallel 3
 simulation-binary:
 	$(GO) run ./internal/testutil/overlay $(SIMULATION)
-	$(GO) test -c -vet=off -tags simulation -overlay $(SIMULATION)/overlay.json -coverpkg=$(SIMULATED) -o $(SIMULATION)/test ./internal/simulation
+	$(GO) test -c -vet=off -tags simulation -overlay $(SIMULATION)/overlay.json $(if $(SIMULATE_COVER),-coverpkg=$(SIMULATED)) \
+	  -ldflags=-w -o $(SIMULATION)/test ./internal/simulation
 
 simulate: simulation-binary
 ifdef SIMULATE_SCRIPT
 	$(RUN_SIMULATION) -test.v -test.run TestScripts -simulation.script=$(abspath $(SIMULATE_SCRIPT))
 else
 	rm -rf $(SIMULATION)/coverage && mkdir $(SIMULATION)/coverage
-	$(RUN_SIMULATION) -test.v -test.run 'TestSeeds|TestClusterSeeds' -test.gocoverdir=$(SIMULATION)/coverage \
+	$(RUN_SIMULATION) -test.v -test.run 'Seeds$$' $(if $(SIMULATE_COVER),-test.gocoverdir=$(SIMULATION)/coverage) \
 	  -simulation.time=$(SIMULATE_TIME) -simulation.seed=$(SIMULATE_SEED)
-	$(GO) tool covdata percent -i=$(SIMULATION)/coverage
+	$(if $(SIMULATE_COVER),$(GO) tool covdata percent -i=$(SIMULATION)/coverage)
 endif
 
 # The saved scripts and some fixed seeds, with the latency of disks and the stalls that `make test` lacks.
 simulate-fixed: simulation-binary
-	$(RUN_SIMULATION) -test.run 'TestScripts|TestSeeds|TestClusterSeeds' -simulation.seeds=20 -simulation.clusters=2
+	$(RUN_SIMULATION) -test.run TestScripts
+	$(RUN_SIMULATION) -test.v -test.run 'Seeds$$' -simulation.seeds=20 -simulation.clusters=2
 
 simulate-repeats: simulation-binary
 	$(RUN_SIMULATION) -test.v -test.run TestRunsRepeat -simulation.repeats=$(REPEATS) -simulation.seed=$(SIMULATE_SEED)

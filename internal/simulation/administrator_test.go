@@ -133,7 +133,8 @@ func (h *history) resize(st step) {
 func (h *history) openGroup(st step) {
 	g := &liveGroup{history: h, groupKind: groupKinds[st.text("kind")], name: livePrefix + st.text("name"), filter: st.text("filter"),
 		topic: h.topics[livePrefix+st.text("topic")], invisible: cmp.Or(st.duration("invisible"), time.Minute),
-		retries: cmp.Or(st.number("retries"), poison), consumed: map[*liveMessage]*consumption{}, locks: map[int]trustedLock{}}
+		retries: cmp.Or(st.number("retries"), poison), consumed: map[*liveMessage]*consumption{}, locks: map[int]trustedLock{},
+		pulled: map[topicQueue]*pulledQueue{}}
 	if g.topic == nil || len(g.topic.lives) > 1 || g.lite && !g.topic.lite || h.groups[g.name] != nil {
 		return
 	}
@@ -158,6 +159,7 @@ func (h *history) openGroup(st step) {
 func (a *app) createGroup(g *liveGroup) {
 	a.configureGroup(g)
 	if g.grpc && !g.lite { // it would start at the end
+		g.beganWithReset = true
 		a.insist("the reset of "+g.name, func() reply { return a.resetGroup(g) })
 	}
 }
@@ -280,7 +282,7 @@ func (a *app) findOwed() (kind, complaint string) {
 		g := a.groups[name]
 		if g.retries < poison || g.hadDeadLetters {
 			a.readQueue("%DLQ%"+g.name, 0, func(r record, request interval) {
-				g.foundDead(a.read(g.topic, r, interval{}, "the dead letter queue"))
+				g.foundDead(a.read(g.topic, r, interval{}, "the dead letter queue"), r.stored)
 			})
 		}
 		if i := slices.IndexFunc(g.topic.messages, g.isOwed); i >= 0 {

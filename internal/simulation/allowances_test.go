@@ -71,6 +71,8 @@ var (
 		"After a restart that transaction is checked again, and its commit can be repeated.")
 	retriedTwice = allow("retried twice", "internals/storage-formats.md",
 		"After step 3, message 5 is copied again and so is retried twice.")
+	movedTwice = allow("moved twice", "reference/consumer-groups.md",
+		"A crash during a move can repeat a retry.")
 	resetAgain = allow("reset before a crash", "reference/differences.md",
 		"A crash right after the group has first read from the new offset can send it there once more.")
 	deletedTwice = allow("group deleted twice", "reference/catalog.md",

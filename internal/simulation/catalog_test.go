@@ -33,6 +33,8 @@ type secondBroker struct {
 	placed map[string]bool
 	// isRemoved means that the controllers have forgotten it, and elect it only on request.
 	isRemoved bool
+	// awaySince is when it went down or was cut off, or the zero time while it serves.
+	awaySince time.Time
 }
 
 // second takes do: start, kill, powercut, isolate or remove. The first start adds the broker name.
@@ -46,6 +48,7 @@ func (s *simulation) second(st step) {
 		return
 	}
 	n := c.second.node
+	c.second.awaySince = time.Now()
 	if st.text("do") == "isolate" { // until heal
 		for _, other := range c.nodes {
 			n.network.Cut(n.ip, other.ip)
@@ -70,6 +73,7 @@ func (s *simulation) removeSecond() {
 	request := &wire.CleanControllerBrokerDataRequestHeader{ClusterName: second.cfg.BrokerClusterName, BrokerName: secondName}
 	for began := time.Now(); time.Since(began) < rejoinMax; s.pause(time.Second) {
 		if s.askControllers(wire.RequestCleanBrokerData, request) {
+			s.outcome.Counts[returnsAfterRemoval]++ // the run fails unless the name serves again
 			return
 		}
 	}
@@ -109,12 +113,28 @@ func (s *simulation) startSecond() {
 	for began := time.Now(); ; s.pause(100 * time.Millisecond) {
 		complaint := s.auditSecond()
 		if complaint == "" {
+			s.countMissedChanges()
 			return
 		}
 		if time.Since(began) >= delay {
 			s.fail("lost change", "on the second broker name, %s", complaint)
 		}
 	}
+}
+
+// countMissedChanges is called when the second broker name has caught up with the catalog.
+func (s *simulation) countMissedChanges() {
+	second := s.cluster.second
+	if second.awaySince.IsZero() {
+		return
+	}
+	wasMissed := func(w write) bool { return w.sure && w.at.After(second.awaySince) }
+	for _, e := range s.settings {
+		if slices.Contains(sharedKinds, e.kind) && slices.ContainsFunc(e.writes, wasMissed) {
+			s.outcome.Counts[missedChanges]++
+		}
+	}
+	second.awaySince = time.Time{}
 }
 
 func (s *simulation) callAt(n *node) caller {
@@ -158,6 +178,7 @@ func (s *simulation) setAtSecond(st step) {
 	for began := time.Now(); time.Since(began) < catalogDelayMax; s.pause(20 * time.Millisecond) {
 		if value, r := settingKinds[e.kind].read(s.callAt(s.cluster.elected), e.name); r.ok() && slices.Contains(e.possible(), value) {
 			s.settle() // for its slaves
+			s.outcome.Counts[changesFromSecond]++
 			return
 		}
 	}
@@ -185,6 +206,11 @@ func (s *simulation) unplaceTopic(st step) {
 	name := "placed-" + st.text("name")
 	r := s.call(wire.RequestDeleteTopicInBroker, &wire.DeleteTopicRequestHeader{Topic: name, Cluster: true}, nil)
 	s.checkRejection(name, r)
+	isDeleted, wasPlaced := second.placed[name]
+	hasTopic := wasPlaced && !isDeleted
+	if r.ok() && hasTopic && !second.runs() {
+		s.outcome.Counts[missedDeletions]++ // the run fails unless the topic is gone at the next start
+	}
 	second.placed[name] = second.placed[name] || r.ok()
 }
 

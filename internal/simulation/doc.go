@@ -66,10 +66,14 @@
 //   - An acknowledged message is in its queue once, behind those that were acknowledged before it
 //     was sent. One that was rejected, recalled, rolled back or sent to a deleted topic is nowhere.
 //   - Each group processes it, in order if the group is ordered. It becomes a dead letter only
-//     after as many failures as the group allows. If the group changes its protocol or its
-//     ordering, it still gets what it has failed.
+//     after as many attempts as the group allows. A fault stands for an attempt only if it has cost
+//     the response to a pop that could have carried the message. If the group changes its protocol
+//     or its ordering, it still gets what it has failed.
 //   - A group processes it again after an acknowledged redelivery, and no other group does.
 //   - It is not popped while it is invisible or after its ack, except once for each reset.
+//   - A group that pulls gets it again only for a reason: a commit that was not made, was overtaken
+//     or came just before a crash; a reset; or a send-back, a redelivery or an expired pop, each of
+//     which explains one copy in the retry topic.
 //   - When a client learns of a message or of a change, every replica has it, and has synced it if
 //     that is promised. Changes and commits that overlap are all there at the end.
 //   - No queue has two consumers that trust their lock.
@@ -78,6 +82,17 @@
 //     in timing_test.go. After a lost response, a message is ready again at the documented time.
 //   - When all is deleted and has expired, a lone broker has no more files and goroutines than at
 //     its start, and no table has one of their names.
+//
+// # Swarm seeds
+//
+// Some work of the broker needs several things to come together, and a seed that draws from all
+// steps almost never gets there. A swarm seed repeats the steps of one theme, with at most two
+// further features, three other kinds of step and three kinds of fault. The themes are retries that
+// follow their group, redeliveries, verdicts between the steps of a transaction check, lost
+// deliveries, queues that change hands, and the catalog.
+//
+// A run of seeds ends with how often each rare step of rare_test.go has taken effect. Two or more
+// swarm seeds of each theme fail if they leave out a rare step.
 //
 // # Clusters
 //
@@ -188,7 +203,7 @@
 // new table that administrators change, add a row to settingKinds in settings_test.go.
 //
 // If its requests can overlap with others, let an application use it too: appSteps has their steps,
-// and history_test.go their rules.
+// and history_test.go their rules. If seeds seldom reach it, give it a theme and a rare step.
 //
 // Then break the feature on purpose, and check that make simulate notices. Two rules keep the
 // broker fit for virtual time:
@@ -219,7 +234,9 @@
 //	producers_, pullers_, poppers_, administrator_test.go   what applications do
 //	retries_test.go                    groups that change their kind; redeliveries and skips
 //	contention_test.go                 clients that change one table at once
-//	history_, groups_, timing_, leftovers_test.go   the promises that they check
+//	swarm_test.go, rare_test.go        seeds with one theme; the rare steps that they must reach
+//	repeats_, deadletters_test.go      when a pull may repeat a message; when a dead letter is right
+//	history_, groups_, timing_, leftovers_test.go   the other promises to applications
 //	exercise*_test.go                  requests with one right answer, between the faults
 //	overload_test.go                   a light client beside a job that outruns the disk
 //	copies_, corruption_, slave_test.go   copies of the store

@@ -10,6 +10,9 @@ import (
 // stepsPerSeed is the least number of steps in a generated script.
 const stepsPerSeed = 200
 
+// faultDepthMax is how many faults may be in progress within each other.
+const faultDepthMax = 3
+
 // generator writes the script of a seed. It does not look at the broker, so a seed always gives the
 // same script.
 type generator struct {
@@ -21,6 +24,7 @@ type generator struct {
 	// The choices that this seed uses, each repeated by its weight.
 	workload, faults []choice
 	depth            int // of faults within faults
+	needsStalls      bool
 	cast
 }
 
@@ -178,7 +182,7 @@ func (g *generator) fault() {
 // meanwhile writes what happens while a fault lasts: some work, and perhaps other faults.
 func (g *generator) meanwhile() {
 	for range 1 + g.IntN(5) {
-		if g.depth < 3 && g.IntN(2) == 0 {
+		if g.depth < faultDepthMax && g.IntN(2) == 0 {
 			g.fault()
 		} else {
 			g.work()

@@ -90,19 +90,11 @@ var appClusterFaults = []choice{
 // generateApps writes the script of a seed whose work is done by applications that overlap.
 func generateApps(seed uint64, cluster bool) script {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 5)), cluster: cluster}
-	g.groupOf = map[string]string{}
-	names := g.chooseFeatures()
-	kind, faults := "broker", appFaults
+	faults := appFaults
 	if cluster {
-		kind, faults = "cluster", appClusterFaults
+		faults = appClusterFaults
 	}
-	if g.IntN(4) == 0 && !g.features.has(tier) {
-		names = append(names, "acl")
-	}
-	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
-	g.add("%s seed=%d features=%s %s %s transactionCheckMax=1000 enablePropertyFilter=true peregrine.eventLoops=%d "+
-		"peregrine.controlWorkers=4 channelExpiredTimeout=120000 defaultInvisibleTimeMills=%s", kind, seed, strings.Join(names, ","),
-		g.timing(), strings.Join(settings, " "), 2+g.IntN(3), g.oneOf("10000 60000"))
+	g.setUpForApps(seed, g.chooseFeatures())
 	g.openAll()
 
 	g.workload = g.weighted(appWorkload, 6)
@@ -118,6 +110,22 @@ func generateApps(seed uint64, cluster bool) script {
 		g.overlap((*generator).work)
 	}
 	return g.steps
+}
+
+// setUpForApps writes the first step of a seed with applications. names are its features.
+func (g *generator) setUpForApps(seed uint64, names []string) {
+	g.groupOf = map[string]string{}
+	kind := "broker"
+	if g.cluster {
+		kind = "cluster"
+	}
+	if g.IntN(4) == 0 && !g.features.has(tier) {
+		names = append(names, "acl")
+	}
+	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
+	g.add("%s seed=%d features=%s %s %s transactionCheckMax=1000 enablePropertyFilter=true peregrine.eventLoops=%d "+
+		"peregrine.controlWorkers=4 channelExpiredTimeout=120000 defaultInvisibleTimeMills=%s", kind, seed, strings.Join(names, ","),
+		g.timing(), strings.Join(settings, " "), 2+g.IntN(3), g.oneOf("10000 60000"))
 }
 
 // buildUp writes what precedes a fault. Now and then that takes some seconds, so that delays end
@@ -140,8 +148,7 @@ func (g *generator) overlap(write func(*generator)) {
 
 func (g *generator) among(names []string) string { return names[g.IntN(len(names))] }
 
-// openAll creates the topics and groups, and starts a member of each group.
-func (g *generator) openAll() {
+func (g *generator) chooseMessageKinds() {
 	g.messageKinds = "plain,plain,plain"
 	for kind, f := range map[string]feature{"delay": delays, "timer": timers, "half": transactions} {
 		if g.features.has(f) {
@@ -152,10 +159,10 @@ func (g *generator) openAll() {
 	if g.IntN(3) == 0 { // then most crashes meet that one service at work
 		g.messageKinds = g.messageKind()
 	}
+}
 
-	// The last topic is the one that comes and goes.
-	g.liveTopics = []string{"X", "Y", "Z"}[g.IntN(2):]
-	isLite := g.features.has(liteTopics|grpcCalls) && g.IntN(2) == 0
+// openTopics creates the liveTopics. With isLite, Y is the parent of lite topics.
+func (g *generator) openTopics(isLite bool) {
 	for _, name := range g.liveTopics {
 		lite, idempotent := "", ""
 		if isLite && name == "Y" {
@@ -166,6 +173,16 @@ func (g *generator) openAll() {
 		}
 		g.add("topic name=%s queues=%d lite=%s idempotent=%s", name, 1+g.IntN(3), lite, idempotent)
 	}
+}
+
+// openAll creates the topics and groups, and starts a member of each group.
+func (g *generator) openAll() {
+	g.chooseMessageKinds()
+
+	// The last topic is the one that comes and goes.
+	g.liveTopics = []string{"X", "Y", "Z"}[g.IntN(2):]
+	isLite := g.features.has(liteTopics|grpcCalls) && g.IntN(2) == 0
+	g.openTopics(isLite)
 	for i := range 2 + g.IntN(2) {
 		g.openGroup(fmt.Sprint("g", i), g.among(g.liveTopics[:len(g.liveTopics)-1]), isLite)
 	}
@@ -363,7 +380,7 @@ func (g *generator) loseMasterAheadOfSlaves() {
 func (g *generator) timing() string {
 	var kinds []string
 	for _, kind := range slices.Sorted(maps.Keys(paces)) {
-		if g.IntN(3) > 0 {
+		if g.IntN(3) > 0 || kind == "stall" && g.needsStalls {
 			kinds = append(kinds, kind)
 		}
 	}

@@ -58,7 +58,12 @@ func generateCluster(seed uint64) script {
 		return generateApps(seed, true)
 	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
-	names := g.chooseFeatures()
+	g.setUpCluster(seed, g.chooseFeatures())
+	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, stepsPerClusterSeed)
+}
+
+// setUpCluster writes the first steps of a seed without applications. names are its features.
+func (g *generator) setUpCluster(seed uint64, names []string) {
 	// With a tier, each start of a broker derives keys from passwords, which is slow on purpose.
 	if g.IntN(3) > 0 && (!g.features.has(tier) || g.IntN(4) == 0) {
 		names = append(names, "acl")
@@ -68,7 +73,6 @@ func generateCluster(seed uint64) script {
 	if g.IntN(2) == 0 {
 		g.add("stay node=%s", g.oneOf("master slave"))
 	}
-	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, stepsPerClusterSeed)
 }
 
 func (g *generator) addAll(lines ...string) {

@@ -54,6 +54,11 @@ type liveGroup struct {
 	resets     []*reset
 	failures   int // of all its messages
 	wasDeleted bool
+	// beganWithReset means that the group was reset when it was created, which resets does not
+	// list.
+	beganWithReset bool
+	pulled         map[topicQueue]*pulledQueue
+	lostPops       []*lostPop // in the order in which they began
 	// These are for retries_test.go. converted is the end of the last change of its kind.
 	converted, skipped                          time.Time
 	conversions, skips                          int
@@ -86,10 +91,12 @@ type consumption struct {
 	failures  int
 	processed time.Time // when the last attempt that succeeded was received
 	dead      bool      // it was seen in the dead letter queue, or was sent there
-	forwarded bool      // a member has sent it there, even if a fault may have undone that
+	forwarded bool      // a member may have sent it there, even if a fault has undone that
 
-	mayComeAgain bool     // an administrator has asked for a redelivery
-	redelivery   interval // the last such request that has succeeded
+	sendBacks         int      // how often a member has asked for a retry, with or without success
+	redeliveries      int      // how often an administrator has asked for a redelivery
+	redelivery        interval // the last such request that has succeeded
+	redeliveryArrived bool     // the group has processed a copy after such a request
 }
 
 // attempt is one delivery of a message to a member.
@@ -102,6 +109,7 @@ type attempt struct {
 	// These are for pops. The message stays invisible at least until hidden, and at most until
 	// returns. While the broker renews it, hidden is only what a disconnected member is left.
 	hidden, returns time.Time
+	wasPopped       bool
 	renewed         bool
 	ack             interval   // zero unless it has certainly ended the delivery
 	released        bool       // a request may have ended the delivery
@@ -116,6 +124,7 @@ type consumer struct {
 	work           time.Duration // the most that a message takes
 	slow           time.Duration // what one in slowOneIn takes instead
 	leaving        bool
+	announcedEnd   bool // the broker has acknowledged that the consumer ends
 	membersChanged loop.Signal
 	pullers        map[topicQueue]*puller
 	working        []*attempt // the popped messages that it has
@@ -190,8 +199,11 @@ func (a *app) deliver(next *attempt) *attempt {
 	if !next.isRetry && !g.lite {
 		a.place(m, r.queue, r.offset)
 	}
-	mayRepeat := g.spansConversion(m) || g.of(m).mayComeAgain
-	if g.pops && m.isTracked() && !a.mayMove(m) && !mayRepeat {
+	switch {
+	case !m.isTracked() || a.mayMove(m):
+	case !g.pops && next.isRetry:
+		g.checkCopy(next)
+	case g.pops && !g.spansConversion(m) && g.of(m).redeliveries == 0:
 		g.checkInvisible(next)
 	}
 	g.noteFirstRead(next)
@@ -265,11 +277,9 @@ func (g *liveGroup) binds(earlier, next *attempt) bool {
 	sameAttempt := earlier.attemptID != "" && earlier.attemptID == next.attemptID
 	// Responses can overtake each other, so next may be the older one, and have ended already.
 	overtaken := next.request.began.Before(earlier.request.ended) && !g.isHidden(next)
-	// An ordered pop repeats from the first message whose ack has failed, or was lost in a crash.
-	mayLackAck := func(d *attempt) bool { return d.ack.ended.IsZero() || g.mayBeUndone(d.ack) }
 	switch {
-	case slices.ContainsFunc(earlier.follows, mayLackAck):
-		return false
+	case slices.ContainsFunc(earlier.follows, g.mayLackAck):
+		return false // an ordered pop repeats from the first message without an ack
 	case earlier.mayRepeat || sameAttempt || overtaken || g.mayBeUndone(earlier.request):
 		return false
 	case g.lite && g.forgets(earlier):
@@ -279,6 +289,10 @@ func (g *liveGroup) binds(earlier, next *attempt) bool {
 	}
 	return !earlier.released && g.isHidden(earlier)
 }
+
+// mayLackAck reports whether the ack of a popped message was not made, has failed, or may have been
+// lost in a crash.
+func (g *liveGroup) mayLackAck(d *attempt) bool { return d.ack.ended.IsZero() || g.mayBeUndone(d.ack) }
 
 // forgets reports whether a fault may have undone the delivery of a lite message. A crash keeps
 // only the offset before which a group has acknowledged all of a lite topic.
@@ -331,33 +345,6 @@ func (g *liveGroup) mayBeDead(m *liveMessage) bool {
 	return g.grpc && g.retries < poison && (len(g.of(m).attempts) > g.retries || g.hadDoubtSince(m.send.began))
 }
 
-// foundDead enters a message of the dead letter queue. Each of its attempts must have failed, or
-// have been in doubt.
-func (g *liveGroup) foundDead(m *liveMessage) {
-	c := g.of(m)
-	if c.dead {
-		return
-	}
-	c.dead = true
-	g.printf("%s is a dead letter of %s", m.id, g.name)
-	g.counts["dead letters"]++
-	if c.forwarded {
-		return // an ordered push consumer uses up the retries within one delivery
-	}
-	if g.hadDeadLetters {
-		return // the group had other settings then
-	}
-	failed := 0
-	for _, d := range c.attempts {
-		if d.ack.ended.IsZero() && !d.returned {
-			failed++
-		}
-	}
-	if failed <= g.retries && !g.hadDoubtSince(m.send.began) && m.isTracked() {
-		g.failf("needless dead letter", "%v is a dead letter of %s after %d failures and with %d retries", m, g.name, failed, g.retries)
-	}
-}
-
 // process runs the application's listener, and reports whether that has succeeded.
 func (a *app) process(d *attempt) bool {
 	const slowOneIn = 25
@@ -384,6 +371,10 @@ func (a *app) process(d *attempt) bool {
 		g.failures++
 		c.failures++
 		return false
+	}
+	if c.redeliveries > 0 && !c.redeliveryArrived && (d.isRetry || g.lite) {
+		c.redeliveryArrived = true
+		a.counts[processedRedeliveries]++
 	}
 	c.processed = latest(c.processed, d.request.ended)
 	return true

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -148,6 +149,19 @@ func (h *history) mayBeUnsaved(request interval) bool {
 	return h.mayBeUndone(saved) || h.faultSince(saved.began, func(f *fault) bool { return f.crash && !saved.endedBefore(f.began) })
 }
 
+// lastEffect returns the last moment at which a broker may act on a request whose response the
+// client has not got. A fault can hold the request up, and the broker may then hold it as a poll.
+func (h *history) lastEffect(request interval) time.Time {
+	const travelMax = time.Second
+	arrives := request.began.Add(travelMax)
+	for _, f := range h.faults {
+		if f.began.Before(arrives) {
+			arrives = latest(arrives, cmp.Or(f.ended, time.Now()))
+		}
+	}
+	return latest(arrives.Add(pollTime), cmp.Or(request.ended, time.Now()))
+}
+
 func (h *history) wall() wall { return wall(time.Now().Add(time.Duration(h.skew.Load())).UnixMilli()) }
 
 // momentOf returns when the clock of the clients shows a time, unless it is set before that.
@@ -199,12 +213,13 @@ type liveMessage struct {
 	// unsure means that a request which cancels it may have taken effect.
 	unsure bool
 
-	due     wall      // of a timer or a delayed message
-	level   int       // of the latter
-	commits bool      // the verdict on a half message
-	decided bool      // the producer has reached that verdict
-	ending  interval  // of the acknowledged request that has committed or recalled it
-	release time.Time // it is in its queue from then on; zero if that is not known
+	due        wall      // of a timer or a delayed message
+	level      int       // of the latter
+	commits    bool      // the verdict on a half message
+	meetsCheck bool      // the producer delays its verdict until the broker is checking
+	decided    bool      // the producer has reached that verdict
+	ending     interval  // of the acknowledged request that has committed or recalled it
+	release    time.Time // it is in its queue from then on; zero if that is not known
 
 	offset int64     // -1 until it is known
 	placed time.Time // when it was first known to be there

@@ -207,6 +207,7 @@ func (a *app) finish(d *attempt, succeeded bool) {
 	case succeeded:
 		a.end(d, "ack", a.ack)
 	case g.ordered && g.renews:
+		g.of(d.message).forwarded = true
 		a.end(d, "dead letter", a.forwardToDeadLetters)
 		g.of(d.message).dead = g.of(d.message).dead || !d.ack.ended.IsZero()
 		d.ack = interval{}
@@ -231,9 +232,6 @@ func (a *app) end(d *attempt, what string, request func(*attempt) reply) {
 		}
 		if r.ok() && g.isHidden(d) && !d.released {
 			d.ack = r.interval
-		}
-		if r.ok() && what == "dead letter" {
-			g.of(d.message).forwarded = true
 		}
 		isFinal := r.ok() || !a.inDoubt(r) && what == "ack"
 		if isFinal || !g.renews || !a.sleep(time.Second) {
@@ -322,7 +320,9 @@ func (a *app) pop(queue int, attemptID string) (batch []*attempt, r reply) {
 	if g.grpc {
 		request = a.popOverGRPC
 	}
+	inFlight := a.beginPop()
 	records, handles, r := request(queue, attemptID)
+	a.endPop(inFlight, r)
 	if r.ok() || r.code == wire.ResponsePollingTimeout {
 		a.checkPoll(r, g.readyToPop(queue))
 	}
@@ -330,7 +330,7 @@ func (a *app) pop(queue int, attemptID string) (batch []*attempt, r reply) {
 		return nil, r
 	}
 	for i, got := range records {
-		d := &attempt{record: got, request: r.interval, popHandle: handles[i]}
+		d := &attempt{record: got, request: r.interval, popHandle: handles[i], wasPopped: true}
 		d.attemptID = attemptID
 		stamp := d.popTime(a.s)
 		d.request.began = latest(r.began, earliest(a.momentOf(stamp).Add(-a.ahead-time.Second), r.ended))
@@ -436,7 +436,8 @@ func (a *app) stopPopping() {
 		_, r := rpc(a, requestTimeout, func(ctx context.Context, c stub) (*pb.NotifyClientTerminationResponse, error) {
 			return c.NotifyClientTermination(ctx, &pb.NotifyClientTerminationRequest{Group: named(g.name)})
 		})
-		if a.expect("the termination", r) && g.renews {
+		a.announcedEnd = a.expect("the termination", r)
+		if a.announcedEnd && g.renews {
 			for _, d := range a.working {
 				d.returned = true
 			}

@@ -24,7 +24,8 @@ const poison = 1000
 // pause of up to gap after each. kinds lists plain, delay, timer and half. Consumers fail one
 // message in fail. The first step that names a client says with grpc which protocol it uses.
 // Timers are due within timer, and level fixes that of delays. With stalls, each send also waits
-// for a goroutine to be held up, there or anywhere.
+// for a goroutine to be held up, there or anywhere. With late, each transaction ends in one of
+// the checkWindows.
 func (h *history) produce(st step) {
 	t := h.topics[livePrefix+st.text("topic")]
 	if t == nil {
@@ -72,7 +73,7 @@ func (a *app) newMessage(t *liveTopic, st step) *liveMessage {
 	number := len(a.messages)
 	kinds := append(st.list("kinds"), "plain")
 	m := &liveMessage{id: liveID(number), tag: fmt.Sprint("t", a.random.IntN(2)), topic: t, queue: a.random.IntN(t.queues),
-		kind: kinds[a.random.IntN(max(len(kinds)-1, 1))], offset: -1}
+		kind: kinds[a.random.IntN(max(len(kinds)-1, 1))], offset: -1, meetsCheck: st.has("late")}
 	m.body = append([]byte(m.id+" "), bytes.Repeat([]byte{byte('a' + number%26)}, a.random.IntN(1+st.number("size")))...)
 	if oneIn := st.number("fail"); oneIn > 0 && a.random.IntN(oneIn) == 0 {
 		m.failures = []int{1, 1, 2, poison}[a.random.IntN(4)]
@@ -281,12 +282,7 @@ func (a *app) recall(m *liveMessage, handle string) {
 // transact runs the local transaction of a half message. Now and then it leaves it to the broker to
 // ask for the verdict, or takes so long that the broker's check overlaps its own request.
 func (a *app) transact(m *liveMessage, half sendResult) {
-	a.sleep(a.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, 9 * time.Second}[a.random.IntN(3)]))
-	if a.random.IntN(8) == 0 {
-		const transactionTimeOut = 6 * time.Second
-		a.sleep(time.Until(m.send.ended.Add(transactionTimeOut)))
-		a.awaitStall(30*time.Second, "transaction.(*round)")
-	}
+	a.awaitVerdict(m)
 	m.decided = true
 	m.commits = a.random.IntN(4) > 0
 	if !m.commits {
@@ -301,6 +297,23 @@ func (a *app) transact(m *liveMessage, half sendResult) {
 	}
 }
 
+// awaitVerdict takes as long as the local transaction of m does.
+func (a *app) awaitVerdict(m *liveMessage) {
+	const transactionTimeOut = 6 * time.Second
+	firstCheck := m.send.ended.Add(transactionTimeOut)
+	if m.meetsCheck {
+		window := checkWindows[a.random.IntN(len(checkWindows))]
+		a.sleep(time.Until(firstCheck))
+		a.await(a.latency.nextStall(window.function), 5*time.Second)
+		return
+	}
+	a.sleep(a.upTo([]time.Duration{time.Millisecond, 20 * time.Millisecond, 9 * time.Second}[a.random.IntN(3)]))
+	if a.random.IntN(8) == 0 {
+		a.sleep(time.Until(firstCheck))
+		a.awaitStall(30*time.Second, "transaction.(*round)")
+	}
+}
+
 func (a *app) endTransaction(m *liveMessage, half sendResult) {
 	var r reply
 	if a.settings != nil {
@@ -309,6 +322,11 @@ func (a *app) endTransaction(m *liveMessage, half sendResult) {
 		r = a.call(wire.RequestEndTransaction, a.verdictOn(m, half.offset, half.position), nil)
 	}
 	a.printf("%s ends %s, commit %v: code %d %s", a.id, m.id, m.commits, r.code, failure(r))
+	for _, w := range checkWindows {
+		if r.ok() && a.latency.isHeldAt(w.function) {
+			a.counts[w.count]++
+		}
+	}
 	if r.ok() && m.commits && !a.mayBeLost(m.send) {
 		m.ending = r.interval
 		m.release = r.ended
@@ -344,6 +362,7 @@ func (a *app) checked(id string) *liveMessage {
 	if m == nil || m.kind != "half" {
 		a.failf("bad check", "the broker checks %s, which is not a half message", id)
 	}
+	a.counts[transactionChecks]++
 	a.printf("%s is asked about %s", a.id, m.id)
 	return m
 }

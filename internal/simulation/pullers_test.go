@@ -31,6 +31,7 @@ type puller struct {
 	drop     context.CancelFunc
 	offset   int64 // all before it is consumed; -1 until the broker has told it
 	since    time.Time
+	lastPull interval // the last pull whose commit the broker has accepted
 }
 
 func (g *liveGroup) retryTopic() string { return "%RETRY%" + g.name }
@@ -151,8 +152,10 @@ func (p *puller) run() {
 		}
 	}
 	if p.hasOffset() && p.runs() {
-		p.call(wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: p.group.name, Topic: p.topic,
+		commit := p.beginCommit()
+		r := p.call(wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: p.group.name, Topic: p.topic,
 			QueueID: int32(p.queue), CommitOffset: p.offset}, nil)
+		p.endCommit(commit, r, r.ok() && !p.mayHavePendingReset())
 	}
 	if p.group.ordered && p.runs() {
 		p.unlock(p.topicQueue)
@@ -183,8 +186,11 @@ func (p *puller) step() bool {
 	if !isRetry && r.code != wire.ResponsePullOffsetMoved && p.hasOffset() {
 		p.checkPoll(r, readyToPull(p.queue, p.offset))
 	}
+	records := p.s.records(r.Body)
+	next := header[wire.PullMessageResponseHeader](p.s, r.Command).NextBeginOffset
+	p.checkAdvance(r.interval, records, next)
 	var batch []*attempt
-	for _, got := range p.s.records(r.Body) {
+	for _, got := range records {
 		if p.group.selects(p.read(p.group.topic, got, r.interval, p.id)) { // the clients check tags again
 			batch = append(batch, p.deliver(&attempt{record: got, request: r.interval, popHandle: popHandle{isRetry: isRetry}}))
 		}
@@ -195,7 +201,7 @@ func (p *puller) step() bool {
 		}
 		p.offset = d.record.offset + 1
 	}
-	p.offset = header[wire.PullMessageResponseHeader](p.s, r.Command).NextBeginOffset
+	p.offset = next
 	p.rest(r, len(batch))
 	return true
 }
@@ -213,6 +219,7 @@ func (p *puller) queryOffset() bool {
 	}
 	p.since = r.began
 	p.printf("%s starts %s/%d at %d", p.id, p.topic, p.queue, p.offset)
+	p.checkStart(r.interval)
 	return p.hasOffset()
 }
 
@@ -226,7 +233,14 @@ func (p *puller) pull() reply {
 		QueueOffset: p.offset, CommitOffset: p.offset, MaxMsgNums: int32(1 + p.random.IntN(32)), SubVersion: 1,
 		SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagCommitOffset, ExpressionType: []byte(kind),
 		SuspendTimeoutMillis: pollTime.Milliseconds()}
-	return p.do(p.assigned, client.Pull(h), pollTime+requestTimeout)
+	commit := p.beginCommit()
+	r := p.do(p.assigned, client.Pull(h), pollTime+requestTimeout)
+	accepted := slices.Contains(pullResults, r.code) && r.code != wire.ResponsePullOffsetMoved
+	p.endCommit(commit, r, accepted)
+	if accepted {
+		p.lastPull = r.interval
+	}
+	return r
 }
 
 // consume reports whether the offset may pass a message.
@@ -245,6 +259,7 @@ func (p *puller) consume(d *attempt) bool {
 
 // sendBack reports whether there was a response. Like the Go client, it ignores the code.
 func (p *puller) sendBack(d *attempt) bool {
+	p.group.of(d.message).sendBacks++
 	r := p.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Offset: d.record.position, Group: p.group.name,
 		DelayLevel: 1, OriginMsgID: d.message.id, OriginTopic: p.group.topic.name, MaxReconsumeTimes: new(int32(p.group.retries))}, nil)
 	p.printf("%s sends %s back: code %d %s", p.id, d.message.id, r.code, failure(r))

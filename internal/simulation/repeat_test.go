@@ -12,7 +12,7 @@ var repeatCount = flag.Uint64("simulation.repeats", 10, "the number of seeds of 
 
 // The two runs of a seed must have the same trace, line for line.
 func TestRunsRepeat(t *testing.T) {
-	for name, generate := range map[string]func(uint64) script{"lone": generate, "cluster": generateCluster} {
+	for name, generate := range map[string]func(uint64) script{"lone": generate, "cluster": generateCluster, "swarm": generateSwarm} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			same := uint64(0)

@@ -10,7 +10,7 @@ import (
 
 // convert lets a group change how it consumes, as a deployment does: its members close, the group
 // gets the settings of the new kind, and a member of that kind starts. Whatever the old members
-// have failed is still owed. It takes group and kind.
+// have failed is still owed. It takes group, kind, and in pause the time without any member.
 func (h *history) convert(st step) {
 	g := h.groups[livePrefix+st.text("group")]
 	kind, isKnown := groupKinds[st.text("kind")]
@@ -26,6 +26,9 @@ func (h *history) convert(st step) {
 		if mayLeavePops {
 			g.formerPopsEnd = time.Now().Add(pollTime)
 		}
+		if st.has("pause") {
+			a.sleep(st.duration("pause"))
+		}
 		g.groupKind = kind
 		g.invisible = max(g.invisible, grpcInvisibleMin)
 		g.hadDeadLetters = g.hadDeadLetters || g.retries < poison
@@ -34,7 +37,7 @@ func (h *history) convert(st step) {
 		g.converted = time.Now()
 		g.converting = false
 		a.printf("%s is now of the kind %s", g.name, st.text("kind"))
-		a.counts["changes of a group's kind"]++
+		a.counts[changedKinds]++
 		g.conversions++
 		h.join(step{"join", "group=" + st.text("group"), "client=" + st.text("group") + "-" + string(rune('a'+g.conversions))})
 	})
@@ -92,7 +95,7 @@ func (h *history) redeliver(st step) {
 
 func (a *app) redeliverOne(g *liveGroup, m *liveMessage) {
 	c := g.of(m)
-	c.mayComeAgain = true
+	c.redeliveries++
 	g.hasRedeliveries = true
 	h := &wire.RedeliverRequestHeader{Group: g.name, Topic: g.topic.name, QueueID: int32(m.queue), Offset: m.offset, MsgID: m.id}
 	r := a.call(wire.RequestRedeliver, h, nil)
@@ -131,7 +134,7 @@ func (h *history) skipRetries(st step) {
 		}
 		g.skipped = time.Now()
 		g.skips--
-		a.counts["skips of retries"]++
+		a.counts[skipsOfRetries]++
 	})
 }
 

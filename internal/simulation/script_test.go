@@ -73,6 +73,13 @@ func (s script) String() string {
 	return text.String()
 }
 
+// reseeded returns a copy of s whose seed is higher by n.
+func (s script) reseeded(n int) script {
+	setup := slices.DeleteFunc(slices.Clone(s[0]), func(argument string) bool { return strings.HasPrefix(argument, "seed=") })
+	setup = append(setup, fmt.Sprint("seed=", s[0].number("seed")+n))
+	return slices.Concat(script{setup}, s[1:])
+}
+
 // shrink returns a part of s for which fails is still true. It removes ever shorter runs of steps,
 // until no single step can go or the deadline has passed.
 func (s script) shrink(deadline time.Time, fails func(script) bool) script {

@@ -30,11 +30,13 @@ var (
 	firstSeed        = flag.Uint64("simulation.seed", 1, "the first seed; 0 takes one from the clock")
 	seedCount        = flag.Uint64("simulation.seeds", unlessRacing(60, 8), "the number of seeds with a lone broker")
 	clusterSeedCount = flag.Uint64("simulation.clusters", unlessRacing(8, 1), "the number of seeds with three nodes")
+	swarmSeedCount   = flag.Uint64("simulation.swarms", unlessRacing(12, 3), "the number of seeds that concentrate on one theme")
 	duration         = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
 	failures         = flag.Int("simulation.failures", 1, "stop after this many failures")
 	shrinkTime       = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
 	reruns           = flag.Int("simulation.reruns", 10, "how often to run a failure again")
 	scriptFile       = flag.String("simulation.script", "", "run only the script in this file, and print its trace")
+	reseed           = flag.Int("simulation.reseed", 0, "add this to the seed of each script, for other delays and another schedule")
 )
 
 const (
@@ -270,9 +272,22 @@ func TestClusterSeeds(t *testing.T) {
 	}
 }
 
+func TestSwarmSeeds(t *testing.T) {
+	t.Parallel()
+	total := runSeeds(t, "swarm-", generateSwarm, *swarmSeedCount, quickSwarmSeeds)
+	if total.seeds < 2*len(themes) || t.Failed() {
+		return // a single seed of a theme can miss a rare step by chance
+	}
+	for _, name := range rareSteps() {
+		if total.counts[name] == 0 {
+			t.Errorf("%d seeds had no %s; the themes in swarm_test.go no longer reach that step", total.seeds, name)
+		}
+	}
+}
+
 var firstSeedNumber = sync.OnceValue(func() uint64 { return cmp.Or(*firstSeed, uint64(time.Now().Unix())*1000) })
 
-// failedSeeds counts the failures of both kinds of seeds, so that they stop together.
+// failedSeeds counts the failures of all kinds of seeds, so that they stop together.
 var failedSeeds atomic.Int64
 
 // runSeeds runs count seeds, or as many as fit into the time of the flag. Plain "go test" runs
@@ -313,9 +328,7 @@ func runSeeds(t *testing.T, prefix string, generate func(uint64) script, count u
 	for _, name := range slices.Sorted(maps.Keys(total.allowed)) {
 		t.Logf("missing or repeated, as documented: %7d %s", total.allowed[name], name)
 	}
-	for _, name := range slices.Sorted(maps.Keys(total.counts)) {
-		t.Logf("%9d %s", total.counts[name], name)
-	}
+	logCounts(t, total.counts)
 	return total
 }
 
@@ -340,7 +353,7 @@ func TestScripts(t *testing.T) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			o, trace := execute(readScript(t, file))
+			o, trace := execute(readScript(t, file).reseeded(*reseed))
 			if o.Kind != "" || *scriptFile != "" {
 				t.Log(trace)
 			}

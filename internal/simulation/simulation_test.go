@@ -157,7 +157,7 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	network := &memnet.Network{Latency: func() time.Duration { return delays.next("link") }}
 	s := &simulation{clients: network.Host("10.0.0.9"), outcome: o, producerGroups: []string{producerGroup},
 		receivesOverGRPC: map[string]bool{}}
-	s.trace = &trace{out: w, began: time.Now()}
+	s.trace = &trace{out: w, began: time.Now(), moves: map[string]int{}}
 	watch := &tierWatch{Store: newObjects(setup.text("objects"))}
 	shared := &surroundings{network: network, objects: &tiertest.Store{Store: watch}, tier: watch, latency: delays,
 		random: &random{Rand: rand.New(rand.NewPCG(uint64(setup.number("seed")), 1))}}
@@ -318,6 +318,7 @@ func (s *simulation) wasOn(name string) bool {
 
 func (s *simulation) countInsisted() {
 	maps.Copy(s.outcome.Counts, s.history.counts)
+	maps.Copy(s.outcome.Counts, s.trace.movedRetries())
 	for name, n := range s.history.allowed {
 		s.outcome.Allowed[name] += n
 	}
@@ -545,6 +546,7 @@ type trace struct {
 	// size of the last SyncStateSet that a master has proposed with success.
 	slowSlave string
 	setSize   int
+	moves     map[string]int // see countMoves
 }
 
 func (t *trace) printf(format string, args ...any) {
@@ -580,6 +582,7 @@ func (t *trace) Write(line []byte) (int, error) {
 	if match := changedSetLine.FindStringSubmatch(text); match != nil {
 		t.setSize = len(strings.Fields(match[1]))
 	}
+	t.countMoves(text)
 	return len(line), nil
 }
 

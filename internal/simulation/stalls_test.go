@@ -30,7 +30,8 @@ type stalls struct {
 	focusedAt  time.Time
 	stallsLeft int
 	watches    []*stallWatch
-	longStall  func() // extends the next stall; see hang
+	held       []string // the names of the functions and files at which goroutines are held up now
+	longStall  func()   // extends the next stall; see hang
 
 	locks     int
 	lastCount time.Time // see watchProgress
@@ -160,7 +161,15 @@ func (l *latency) mayStall(name string) {
 		l.longStall = nil
 		wait()
 	}
+	l.held = append(l.held, name)
 	time.Sleep(l.next("stall"))
+	i := slices.Index(l.held, name)
+	l.held = slices.Delete(l.held, i, i+1)
+}
+
+// isHeldAt reports whether a goroutine is held up now in a function whose name contains a text.
+func (s *stalls) isHeldAt(at string) bool {
+	return slices.ContainsFunc(s.held, func(name string) bool { return strings.Contains(name, at) })
 }
 
 // visit reports whether to stall. The chance falls with each visit, so that a busy place leaves
@@ -211,9 +220,19 @@ func (s *stalls) nextStall(at string) <-chan struct{} {
 }
 
 func (s *stalls) isWanted(name string) bool {
-	const oneIn = 10
-	matches := func(w *stallWatch) bool { return w.at != "" && strings.Contains(name, w.at) }
-	return rand.IntN(oneIn) == 0 && slices.ContainsFunc(s.watches, matches)
+	draw := rand.IntN(10)
+	return slices.ContainsFunc(s.watches, func(w *stallWatch) bool {
+		return w.at != "" && strings.Contains(name, w.at) && draw < w.chanceInTen()
+	})
+}
+
+// chanceInTen is low for a watch of a whole package, so that the stall does not always come at the
+// package's first lock. A round of checks passes some of its windows only once.
+func (w *stallWatch) chanceInTen() int {
+	if slices.ContainsFunc(checkWindows, func(window checkWindow) bool { return window.function == w.at }) {
+		return 5
+	}
+	return 1
 }
 
 func (s *stalls) announce(name string) {
