@@ -19,7 +19,6 @@ SIMULATE_SEED = 0
 # With any value, `make simulate` ends with the statement coverage of each package.
 SIMULATE_COVER =
 REPEATS = 10
-MUTATION_TIME = 5m
 MUTATIONS = $(wildcard internal/simulation/testdata/mutations/*.patch)
 CRASH_SEEDS = 4000
 CRASH_SECONDS = 20
@@ -145,16 +144,18 @@ else
 endif
 
 # The saved scripts and some fixed seeds, with the latency of disks and the stalls that `make test` lacks.
+# The first command checks that the patches of `make mutations` still apply, and that their finders exist.
 simulate-fixed: simulation-binary
+	bash internal/simulation/mutations.sh --check $(MUTATIONS)
 	$(RUN_SIMULATION) -test.run TestScripts
 	$(RUN_SIMULATION) -test.v -test.run 'Seeds$$' -simulation.seeds=20 -simulation.clusters=2
 
 simulate-repeats: simulation-binary
 	$(RUN_SIMULATION) -test.v -test.run TestRunsRepeat -simulation.repeats=$(REPEATS) -simulation.seed=$(SIMULATE_SEED)
 
-# Plants each bug of internal/simulation/testdata/mutations in a copy of the tree, and expects the simulation to find it.
+# Plants each bug of internal/simulation/testdata/mutations in a copy of the tree, and expects the finder that it names to fail.
 mutations:
-	sh internal/simulation/mutations.sh $(MUTATION_TIME) $(MUTATIONS)
+	GO='$(GO)' bash internal/simulation/mutations.sh $(MUTATIONS)
 
 crash:
 	$(GO) test ./internal/crashtest -run TestSeeds -count=1 -v -timeout $$((60 + 10 * $(CRASH_SECONDS)))s \

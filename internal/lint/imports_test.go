@@ -48,7 +48,7 @@ var trees = map[string]tree{
 	"internal/crashtest":  {},
 	"internal/simulation": {},
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
-	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay"}},
+	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay plant"}},
 	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},

@@ -205,8 +205,10 @@
 // If its requests can overlap with others, let an application use it too: appSteps has their steps,
 // and history_test.go their rules. If seeds seldom reach it, give it a theme and a rare step.
 //
-// Then break the feature on purpose, and check that make simulate notices. Two rules keep the
-// broker fit for virtual time:
+// Then break the feature on purpose, and check that make simulate notices. Keep that bug as a patch
+// in testdata/mutations, with the script that finds it; mutations.sh describes the form.
+//
+// Two rules keep the broker fit for virtual time:
 //
 //   - Take files, sockets, the time of day and random choices from the seams in broker/doc.go.
 //   - Do not wait for time or for a peer while holding a mutex that another goroutine may need.
