@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"strings"
 
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 )
 
@@ -226,9 +227,16 @@ func (sub *subscription) commitOffset(q *queue) {
 		return
 	}
 
+	// An ack can arrive between the deletion of the group or the topic and Prune. It must not leave
+	// an offset, or a successor of the same name would start there and skip the messages before it.
+	var needs []offsets.Named
+	if sub.groupRef != nil { // it is nil until the first pop, or the end of the recovery
+		needs = []offsets.Named{sub.groupRef, sub.topicRef}
+	}
+
 	// A full table rejects the commit. committed then stays, so that the next settle tries again
 	// and the subscription is not forgotten as unused.
-	if ok := sub.s.o.Offsets.Commit(sub.account(), sub.groupName, sub.names[q.retry], q.id, first); ok {
+	if ok := sub.s.o.Offsets.Commit(sub.account(), sub.groupName, sub.names[q.retry], q.id, first, needs...); ok {
 		q.committed = first
 	}
 }

@@ -407,6 +407,20 @@ func TestDeletion(t *testing.T) {
 	})
 }
 
+// An ack can arrive after the deletion of its group, and before Prune. If it committed an offset, a
+// new group of that name would start there, and skip the messages that the old group had yet to
+// retry.
+func TestAckAfterTheDeletionOfItsGroupCommitsNothing(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b")
+		h := f.pop("a b")
+		f.ok(f.Groups.Delete("G", offsets.GroupRemoval("G")))
+		f.ack(h[0])
+		f.Prune()
+		f.pop("a b")
+	})
+}
+
 func TestRestart(t *testing.T) {
 	for name, before := range map[string]func(*fixture){
 		"log only": func(*fixture) {},

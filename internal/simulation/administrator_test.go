@@ -207,7 +207,7 @@ func (h *history) rewind(st step) {
 		a.printf("%s is being reset", g.name)
 		result := request(g)
 		a.printf("%s is reset: code %d %s", g.name, result.code, failure(result))
-		// The acks of members that still run may give a deleted group new offsets.
+		// After a deletion the model insists only on the messages that the group has not processed.
 		r.binding = result.ok() && !deletes
 		for !result.ok() && time.Now().Before(a.calmSince()) && a.sleep(time.Second) {
 		}
