@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -12,19 +12,21 @@ import (
 
 	"peregrine/bench"
 	"peregrine/internal/exit"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // Apache's proxy creates no group, and its name server keeps the route of a deleted topic.
 func TestBenchLeavesNothingOnApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	classPath := need(t, "proxy", func() (string, error) { return bed.tools.ProxyClassPath(apacheVersion) })
-	a, err := StartApache(ApacheOptions{ClassPath: classPath, Dir: t.TempDir(), Heap: "512m", JVM: shortLivedJVM("512m"), Proxy: true,
+	classPath := interop.Need(t, "proxy", func() (string, error) { return interop.Tools.ProxyClassPath(interop.ApacheVersion) })
+	a, err := interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: t.TempDir(), Heap: "512m",
+		JVM: interop.ShortLivedJVM("512m"), Proxy: true,
 		Settings: map[string]string{"waitTimeMillsInSendQueue": "20000", "osPageCacheBusyTimeOutMills": "20000"}})
-	must(t, err)
+	interop.Must(t, err)
 	t.Cleanup(func() { _ = a.Stop(syscall.SIGKILL) })
-	must(t, retry(2*time.Minute, func() error {
+	interop.Must(t, interop.Retry(2*time.Minute, func() error {
 		conn, err := net.Dial("tcp", a.GRPCAddr())
 		if err != nil {
 			return err
@@ -51,11 +53,11 @@ func TestBenchLeavesNothingOnApache(t *testing.T) {
 
 func expectNoBenchNames(t *testing.T, addr string, list wire.RequestCode) {
 	t.Helper()
-	c, err := DialRaw(addr)
-	must(t, err)
+	c, err := interop.DialRaw(addr)
+	interop.Must(t, err)
 	defer c.Close()
 	res, err := c.Call(list, nil, nil)
-	must(t, err)
+	interop.Must(t, err)
 	if body := string(res.Body); res.Code != 0 || strings.Contains(body, bench.DefaultTopic) || strings.Contains(body, "peregrine_bench") {
 		t.Errorf("request %v: code %d, %s", list, res.Code, body)
 	}

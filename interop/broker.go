@@ -32,7 +32,8 @@ type Broker interface {
 
 const (
 	peregrineFetchMax = 20 * time.Second
-	peregrineStopMax  = 30 * time.Second
+	// PeregrineStopMax limits the wait for peregrine to exit after a signal.
+	PeregrineStopMax  = 30 * time.Second
 	peregrineStartMax = 20 * time.Second // only guards against a hang
 )
 
@@ -48,9 +49,9 @@ type PeregrineOptions struct {
 
 // Peregrine is a peregrine child process.
 type Peregrine struct {
-	options PeregrineOptions
-	ports   brokerPorts
-	process *Process
+	Options PeregrineOptions
+	Ports   BrokerPorts
+	Process *Process
 	// ReadyLine is the ready line of the latest start, and ReadyAfter the time until it was
 	// printed.
 	ReadyLine  string
@@ -82,31 +83,31 @@ func (p *Peregrine) Fetch(path string) (string, error) {
 
 // StartPeregrine starts a broker on free loopback ports and waits until it is ready.
 func StartPeregrine(options PeregrineOptions) (*Peregrine, error) {
-	ports, err := newBrokerPorts()
+	ports, err := NewBrokerPorts()
 	if err != nil {
 		return nil, err
 	}
-	p := &Peregrine{options: options, ports: ports}
+	p := &Peregrine{Options: options, Ports: ports}
 	if err := p.Start(); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
-func (p *Peregrine) NameServer() string { return address(p.ports.nameServer) }
+func (p *Peregrine) NameServer() string { return Address(p.Ports.NameServer) }
 func (p *Peregrine) Addr() string {
-	return net.JoinHostPort(cmp.Or(p.options.Settings["bindAddress"], loopback), strconv.Itoa(p.ports.broker))
+	return net.JoinHostPort(cmp.Or(p.Options.Settings["bindAddress"], Loopback), strconv.Itoa(p.Ports.Broker))
 }
-func (p *Peregrine) GRPCAddr() string { return address(p.ports.grpc) }
-func (p *Peregrine) StoreDir() string { return filepath.Join(p.options.Dir, "store") }
-func (p *Peregrine) logFile() string  { return filepath.Join(p.options.Dir, "peregrine.log") }
+func (p *Peregrine) GRPCAddr() string { return Address(p.Ports.GRPC) }
+func (p *Peregrine) StoreDir() string { return filepath.Join(p.Options.Dir, "store") }
+func (p *Peregrine) logFile() string  { return filepath.Join(p.Options.Dir, "peregrine.log") }
 func (p *Peregrine) Logs() string     { return LogTail(p.logFile()) }
 
 func (p *Peregrine) Start() error {
-	settings := map[string]string{"listenPort": fmt.Sprint(p.ports.broker), "bindAddress": loopback, "brokerIP1": loopback,
+	settings := map[string]string{"listenPort": fmt.Sprint(p.Ports.Broker), "bindAddress": Loopback, "brokerIP1": Loopback,
 		"peregrine.namesrvListen": p.NameServer(), "peregrine.grpcListen": p.GRPCAddr()}
-	maps.Copy(settings, p.options.Settings)
-	arguments := []string{"serve", "--store", p.StoreDir(), "--http", loopback + ":0"}
+	maps.Copy(settings, p.Options.Settings)
+	arguments := []string{"serve", "--store", p.StoreDir(), "--http", Loopback + ":0"}
 	for key, value := range settings {
 		arguments = append(arguments, key+"="+value)
 	}
@@ -114,10 +115,10 @@ func (p *Peregrine) Start() error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(log, "# %s %s\n", filepath.Base(p.options.Binary), strings.Join(arguments, " "))
+	fmt.Fprintf(log, "# %s %s\n", filepath.Base(p.Options.Binary), strings.Join(arguments, " "))
 	ready := make(chan string, 1)
 	start := time.Now()
-	p.process, err = StartProcess("peregrine", p.logFile(), command(p.options.Dir, p.options.Binary, arguments...), func(line []byte) {
+	p.Process, err = StartProcess("peregrine", p.logFile(), Command(p.Options.Dir, p.Options.Binary, arguments...), func(line []byte) {
 		fmt.Fprintf(log, "%s\n", line)
 		if strings.HasPrefix(string(line), "ready") {
 			select {
@@ -133,34 +134,31 @@ func (p *Peregrine) Start() error {
 	go func(p *Process) {
 		<-p.Exited()
 		log.Close()
-	}(p.process)
+	}(p.Process)
 	select {
 	case p.ReadyLine = <-ready:
 		p.ReadyAfter = time.Since(start)
-	case <-p.process.Exited():
-		return fmt.Errorf("peregrine exited with code %d before it was ready\n%s", p.process.ExitCode(), p.Logs())
+	case <-p.Process.Exited():
+		return fmt.Errorf("peregrine exited with code %d before it was ready\n%s", p.Process.ExitCode(), p.Logs())
 	case <-time.After(peregrineStartMax):
-		p.process.kill()
+		p.Process.Kill()
 		return fmt.Errorf("peregrine printed no ready line within %v\n%s", peregrineStartMax, p.Logs())
 	}
 	if settings["peregrine.namesrvListen"] == "off" || settings["tls.server.mode"] == "enforcing" {
 		return nil
 	}
 	// No retry: the first request after the ready line must succeed.
-	if _, err := call(p.NameServer(), requestBrokerClusterInfo, nil, nil); err != nil {
-		p.process.kill()
+	if _, err := Call(p.NameServer(), requestBrokerClusterInfo, nil, nil); err != nil {
+		p.Process.Kill()
 		return fmt.Errorf("peregrine printed %q, but its name server does not respond: %w", p.ReadyLine, err)
 	}
 	return nil
 }
 
 func (p *Peregrine) Stop(signal syscall.Signal) error {
-	err := p.process.Stop(signal, peregrineStopMax)
-	if err == nil && signal == syscall.SIGTERM && p.process.ExitCode() != 0 {
-		return fmt.Errorf("peregrine exited with code %d after SIGTERM", p.process.ExitCode())
+	err := p.Process.Stop(signal, PeregrineStopMax)
+	if err == nil && signal == syscall.SIGTERM && p.Process.ExitCode() != 0 {
+		return fmt.Errorf("peregrine exited with code %d after SIGTERM", p.Process.ExitCode())
 	}
 	return err
 }
-
-// Process returns the current child process.
-func (p *Peregrine) Process() *Process { return p.process }

@@ -1,12 +1,13 @@
 //go:build integration && measure
 
-package interop
+package interop_test
 
 import (
 	"fmt"
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -14,7 +15,7 @@ import (
 func TestMeasureCatalog(t *testing.T) {
 	k := startBrokerNames(t)
 	k.common["mappedFileSizeCommitLog"] = "16777216"
-	var all []*replica
+	var all []*interop.Replica
 	for i := range 20 {
 		r := k.serve(k.prepare(fmt.Sprint("b", i)))
 		all = append(all, r)
@@ -24,8 +25,8 @@ func TestMeasureCatalog(t *testing.T) {
 				Attributes: map[string]string{"+message.type": "NORMAL"}})
 			if len(list) == 2000 {
 				body := wire.EncodeBody(map[string][]wire.TopicConfig{"topicConfigList": list})
-				_, err := r.call(wire.RequestUpdateAndCreateTopicList, nil, string(body))
-				must(t, err)
+				_, err := r.Call(wire.RequestUpdateAndCreateTopicList, nil, string(body))
+				interop.Must(t, err)
 				list = nil
 			}
 		}
@@ -51,14 +52,14 @@ func TestMeasureCatalog(t *testing.T) {
 	}
 }
 
-func createUserAt(r *replica, name string) {
-	_, err := r.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: name}, `{"password":"`+catalogPassword+`"}`)
-	must(r.t, err)
+func createUserAt(r *interop.Replica, name string) {
+	_, err := r.Call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: name}, `{"password":"`+catalogPassword+`"}`)
+	interop.Must(r.T, err)
 }
 
-func awaitUserAt(r *replica, name string) {
-	await(r.t, name, func() error {
-		response, err := r.call(wire.RequestAuthGetUser, wire.UserRequestHeader{Username: name}, "")
-		return unless(err == nil && len(response.Body) > 0, "%v lacks it: %v", r, err)
+func awaitUserAt(r *interop.Replica, name string) {
+	interop.Await(r.T, name, func() error {
+		response, err := r.Call(wire.RequestAuthGetUser, wire.UserRequestHeader{Username: name}, "")
+		return interop.Unless(err == nil && len(response.Body) > 0, "%v lacks it: %v", r, err)
 	})
 }

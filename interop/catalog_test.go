@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -18,62 +19,64 @@ const catalogPassword = "the-password-of-everyone"
 // brokerNames is a cluster with access control whose broker names have one replica each. Its name
 // server and its only controller are in a node of another cluster, so that any name can fail.
 type brokerNames struct {
-	commandLine
-	services *replica
-	common   conf
+	interop.CommandLine
+	services *interop.Replica
+	common   interop.Conf
 	password string // the file
 }
 
 func startBrokerNames(t *testing.T) *brokerNames {
-	peregrineOnly(t)
-	k := &brokerNames{commandLine: commandLine{T: t, namesrv: address(freePort(t))}, password: filepath.Join(t.TempDir(), "password")}
-	must(t, os.WriteFile(k.password, []byte(catalogPassword), 0o600))
-	k.flags = "--cluster DefaultCluster --access-key admin --secret-key-file " + k.password
-	controller := address(freePort(t))
-	k.common = conf{"authenticationEnabled": "true", "authorizationEnabled": "true", "peregrine.clusterSecret": strings.Repeat("s", 32),
-		"initAuthenticationUser": `{"username":"admin","password":"` + catalogPassword + `"}`, "namesrvAddr": k.namesrv,
+	interop.PeregrineOnly(t)
+	k := &brokerNames{CommandLine: interop.CommandLine{T: t, Namesrv: interop.Address(interop.FreeBrokerPort(t))},
+		password: filepath.Join(t.TempDir(), "password")}
+	interop.Must(t, os.WriteFile(k.password, []byte(catalogPassword), 0o600))
+	k.Flags = "--cluster DefaultCluster --access-key admin --secret-key-file " + k.password
+	controller := interop.Address(interop.FreeBrokerPort(t))
+	k.common = interop.Conf{"authenticationEnabled": "true", "authorizationEnabled": "true",
+		"peregrine.clusterSecret": strings.Repeat("s", 32),
+		"initAuthenticationUser":  `{"username":"admin","password":"` + catalogPassword + `"}`, "namesrvAddr": k.Namesrv,
 		"enableControllerMode": "true", "controllerAddr": controller, "autoCreateSubscriptionGroup": "false"}
-	k.services = k.prepare("services", conf{"brokerClusterName": "Services", "peregrine.namesrvListen": k.namesrv,
+	k.services = k.prepare("services", interop.Conf{"brokerClusterName": "Services", "peregrine.namesrvListen": k.Namesrv,
 		"enableControllerInNamesrv": "true", "controllerDLegerGroup": "g", "controllerDLegerPeers": "n0-" + controller,
-		"controllerDLegerSelfId": "n0"}).start()
+		"controllerDLegerSelfId": "n0"}).Start()
 	return k
 }
 
-func (k *brokerNames) prepare(name string, settings ...conf) *replica {
-	r := newReplica(k.T, false, k.common, conf{"brokerName": name}, merged(settings...))
-	r.security.Credentials = wire.Credentials{AccessKey: "admin", SecretKey: catalogPassword}
+func (k *brokerNames) prepare(name string, settings ...interop.Conf) *interop.Replica {
+	r := interop.NewReplica(k.T, false, k.common, interop.Conf{"brokerName": name}, interop.Merged(settings...))
+	r.Security.Credentials = wire.Credentials{AccessKey: "admin", SecretKey: catalogPassword}
 	return r
 }
 
 // serve returns as soon as the broker is in the routes.
-func (k *brokerNames) serve(r *replica, changes ...conf) *replica {
-	r.start(changes...)
+func (k *brokerNames) serve(r *interop.Replica, changes ...interop.Conf) *interop.Replica {
+	r.Start(changes...)
 	k.awaitListed(r, true)
 	return r
 }
 
-func (k *brokerNames) kill(r *replica) {
-	r.kill()
+func (k *brokerNames) kill(r *interop.Replica) {
+	r.Kill()
 	k.awaitListed(r, false)
 }
 
-func (k *brokerNames) awaitListed(r *replica, want bool) {
-	await(k.T, fmt.Sprint("the registration of ", r), func() error {
-		out, errs, _ := k.run("cluster")
-		return unless(strings.Contains(out, r.addr()) == want, "%s%s", out, errs)
+func (k *brokerNames) awaitListed(r *interop.Replica, want bool) {
+	interop.Await(k.T, fmt.Sprint("the registration of ", r), func() error {
+		out, errs, _ := k.Try("cluster")
+		return interop.Unless(strings.Contains(out, r.Addr()) == want, "%s%s", out, errs)
 	})
 }
 
 // awaitOK is for a command that needs a name to have joined, which it does while it serves.
 func (k *brokerNames) awaitOK(line string) {
-	await(k.T, line, func() error {
-		out, errs, code := k.run(line)
-		return unless(code == 0, "%s%s", out, errs)
+	interop.Await(k.T, line, func() error {
+		out, errs, code := k.Try(line)
+		return interop.Unless(code == 0, "%s%s", out, errs)
 	})
 }
 
 func (k *brokerNames) createUser(name string) {
-	k.ok("user create --password-file " + k.password + " " + name)
+	k.OK("user create --password-file " + k.password + " " + name)
 }
 
 func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
@@ -81,59 +84,59 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
 	k.createUser("fired")
-	k.ok("acl grant fired topic:T --actions pub")
-	k.ok("group create G --orderly")
-	k.ok("quota set user:fired --produce-bytes 1000")
-	k.ok("topic create T -q 1 --attribute reserve.time=99")
-	k.ok("config set fileReservedTime=720 --yes")
+	k.OK("acl grant fired topic:T --actions pub")
+	k.OK("group create G --orderly")
+	k.OK("quota set user:fired --produce-bytes 1000")
+	k.OK("topic create T -q 1 --attribute reserve.time=99")
+	k.OK("config set fileReservedTime=720 --yes")
 
 	b := k.serve(k.prepare("b"))
-	k.is("acl list -b b", "user,resource", "fired,Topic:T")
-	k.is("group describe G", "broker,orderly", "a,true b,true")
-	k.is("quota list -b b", "subject", "User:fired")
-	k.is("config get fileReservedTime", "value", "720 720")
-	b.createTopic("T", 2) // as mqadmin does, without the attributes
+	k.Is("acl list -b b", "user,resource", "fired,Topic:T")
+	k.Is("group describe G", "broker,orderly", "a,true b,true")
+	k.Is("quota list -b b", "subject", "User:fired")
+	k.Is("config get fileReservedTime", "value", "720 720")
+	b.CreateTopic("T", 2) // as mqadmin does, without the attributes
 	expectTopic(t, b, "T", "2 map[reserve.time:99]")
-	k.ok("topic create Old -q 1")
-	k.ok("produce Old -b b m")
-	k.fails("user delete fired -b a --yes", "--broker does not apply")
-	k.ok("topic create OnlyB -b b")
-	k.ok("topic create Fifo -b b --type fifo")
+	k.OK("topic create Old -q 1")
+	k.OK("produce Old -b b m")
+	k.Fails("user delete fired -b a --yes", "--broker does not apply")
+	k.OK("topic create OnlyB -b b")
+	k.OK("topic create Fifo -b b --type fifo")
 
 	k.kill(b)
-	k.fails("topic create Fifo -b a", "would break the topic's order")
-	k.ok("topic delete Fifo --yes")
-	k.fails("topic create OnlyB -b a --type fifo", "is also on b")
-	k.ok("topic delete OnlyB --yes")
-	k.ok("user delete fired --yes")
-	k.ok("group delete G --yes")
-	k.ok("topic update T --attribute reserve.time=100")
-	k.ok("config set fileReservedTime=721 --yes")
-	k.fails("topic update T -q 3", "has not reached what is down: b")
-	if _, err := a.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Old"}, ""); err == nil {
+	k.Fails("topic create Fifo -b a", "would break the topic's order")
+	k.OK("topic delete Fifo --yes")
+	k.Fails("topic create OnlyB -b a --type fifo", "is also on b")
+	k.OK("topic delete OnlyB --yes")
+	k.OK("user delete fired --yes")
+	k.OK("group delete G --yes")
+	k.OK("topic update T --attribute reserve.time=100")
+	k.OK("config set fileReservedTime=721 --yes")
+	k.Fails("topic update T -q 3", "has not reached what is down: b")
+	if _, err := a.Call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Old"}, ""); err == nil {
 		t.Error("a deletion of mqadmin has succeeded, although the topic would return")
 	}
-	k.ok("topic delete Old --yes")
-	k.fails("topic create Old -b a", "b has yet to delete the former topic")
-	if out, _, code := k.run("health --max-disk 100"); code != 1 || !strings.Contains(out, "in the catalog, but down") {
+	k.OK("topic delete Old --yes")
+	k.Fails("topic create Old -b a", "b has yet to delete the former topic")
+	if out, _, code := k.Try("health --max-disk 100"); code != 1 || !strings.Contains(out, "in the catalog, but down") {
 		t.Errorf("health without b: exit code %d\n%s", code, out)
 	}
 
 	k.serve(b)
-	k.is("user list -b b", "user", "admin")
-	k.is("group list", "group", "")
-	k.is("topic list -b b", "topic", "T")
-	k.is("config get fileReservedTime", "value", "721 721")
+	k.Is("user list -b b", "user", "admin")
+	k.Is("group list", "group", "")
+	k.Is("topic list -b b", "topic", "T")
+	k.Is("config get fileReservedTime", "value", "721 721")
 	expectTopic(t, b, "T", "2 map[reserve.time:100]")
-	k.ok("topic create Old -q 1")
-	k.is("topic describe Old", "messages", "0")
-	k.ok("health --max-disk 100")
+	k.OK("topic create Old -q 1")
+	k.Is("topic describe Old", "messages", "0")
+	k.OK("health --max-disk 100")
 
-	k.services.kill()
-	if _, err := a.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"H"}`); err == nil {
+	k.services.Kill()
+	if _, err := a.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"H"}`); err == nil {
 		t.Error("a change has succeeded without the controller")
 	}
-	b.createTopic(wire.RetryPrefix+"H", 1)
+	b.CreateTopic(wire.RetryPrefix+"H", 1)
 }
 
 func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {
@@ -141,19 +144,19 @@ func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {
 	k := startBrokerNames(t)
 	k.serve(k.prepare("a"))
 	b := k.serve(k.prepare("b"))
-	k.ok("topic create T -q 1")
-	k.ok("group create G")
+	k.OK("topic create T -q 1")
+	k.OK("group create G")
 	k.kill(b)
 
-	k.fails("cluster export", "broker b is down")
-	k.fails("topic export T", "broker b is down")
-	k.ok("topic export T -b a")
-	if _, errs, _ := k.run("consume T -b a"); strings.Contains(errs, "down") {
+	k.Fails("cluster export", "broker b is down")
+	k.Fails("topic export T", "broker b is down")
+	k.OK("topic export T -b a")
+	if _, errs, _ := k.Try("consume T -b a"); strings.Contains(errs, "down") {
 		t.Errorf("a warning of a name that is not selected: %s", errs)
 	}
-	k.stdin = "topics: {T: {queues: 1}}"
-	k.fails("apply -f - --prune --yes", "broker b is down")
-	k.stopsAt("apply -f -", "has not reached what is down: b")
+	k.Stdin = "topics: {T: {queues: 1}}"
+	k.Fails("apply -f - --prune --yes", "broker b is down")
+	stopsAt(k.CommandLine, "apply -f -", "has not reached what is down: b")
 	for line, want := range map[string]string{
 		"apply -f - --dry-run":                "leaves out what is down: b",
 		"consume T":                           "leaves out what is down: b",
@@ -162,7 +165,7 @@ func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {
 		"group lag G":                         "leaves out what is down: b",
 		"cluster retire typo --stopped --yes": "misspelled",
 	} {
-		if _, errs, code := k.run(line); code != 0 || !strings.Contains(errs, want) {
+		if _, errs, code := k.Try(line); code != 0 || !strings.Contains(errs, want) {
 			t.Errorf("%s: exit code %d, %s", line, code, errs)
 		}
 	}
@@ -172,10 +175,10 @@ func TestAChangeFailsForADownNameWithoutAController(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)
 	k.serve(k.prepare("a"))
-	b := k.serve(k.prepare("b", conf{"enableControllerMode": "false"}))
+	b := k.serve(k.prepare("b", interop.Conf{"enableControllerMode": "false"}))
 	k.createUser("fired")
 	k.kill(b)
-	k.stopsAt("user delete fired --yes", "has not reached what is down: b")
+	stopsAt(k.CommandLine, "user delete fired --yes", "has not reached what is down: b")
 }
 
 func TestARemovedNameBringsNothingDeletedBack(t *testing.T) {
@@ -184,25 +187,25 @@ func TestARemovedNameBringsNothingDeletedBack(t *testing.T) {
 	k.serve(k.prepare("a"))
 	b := k.serve(k.prepare("b"))
 	k.createUser("fired")
-	k.ok("group create G")
-	k.ok("topic create Old -q 1")
-	k.ok("topic create Kept -q 1 -b b")
-	k.ok("produce Kept m")
+	k.OK("group create G")
+	k.OK("topic create Old -q 1")
+	k.OK("topic create Kept -q 1 -b b")
+	k.OK("produce Kept m")
 	k.kill(b)
-	k.ok("cluster retire b --stopped --yes")
-	k.ok("user delete fired --yes")
+	k.OK("cluster retire b --stopped --yes")
+	k.OK("user delete fired --yes")
 	k.createUser("hired")
-	k.ok("group delete G --yes")
-	k.ok("topic delete Old --yes")
+	k.OK("group delete G --yes")
+	k.OK("topic delete Old --yes")
 
-	b.start()
+	b.Start()
 	k.awaitOK("controller elect b 1 --yes -a " + k.common["controllerAddr"])
 	k.awaitListed(b, true)
-	k.is("user list -b b", "user", "admin hired")
-	k.is("group list", "group", "")
-	k.is("topic list -b b", "topic", "Kept")
-	k.is("topic describe Kept", "messages", "1")
-	k.is("cluster diff", "key", "")
+	k.Is("user list -b b", "user", "admin hired")
+	k.Is("group list", "group", "")
+	k.Is("topic list -b b", "topic", "Kept")
+	k.Is("topic describe Kept", "messages", "1")
+	k.Is("cluster diff", "key", "")
 }
 
 func TestGroupsThatCreatedThemselvesAreNoDifference(t *testing.T) {
@@ -211,20 +214,20 @@ func TestGroupsThatCreatedThemselvesAreNoDifference(t *testing.T) {
 	k.common["autoCreateSubscriptionGroup"] = "true"
 	k.serve(k.prepare("a"))
 	k.serve(k.prepare("b"))
-	k.ok("topic create T -q 1 -b b")
-	k.ok("produce T m")
-	k.becomes("consume T -g G", "body", "m")
-	k.ok("config set autoCreateSubscriptionGroup=false --yes")
-	k.is("group describe G", "broker", "b")
-	k.is("cluster diff", "key", "")
+	k.OK("topic create T -q 1 -b b")
+	k.OK("produce T m")
+	k.Becomes("consume T -g G", "body", "m")
+	k.OK("config set autoCreateSubscriptionGroup=false --yes")
+	k.Is("group describe G", "broker", "b")
+	k.Is("cluster diff", "key", "")
 }
 
-func expectTopic(t *testing.T, r *replica, topic, want string) {
+func expectTopic(t *testing.T, r *interop.Replica, topic, want string) {
 	t.Helper()
-	response, err := r.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, "")
-	must(t, err)
+	response, err := r.Call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, "")
+	interop.Must(t, err)
 	var config wire.TopicConfig
-	must(t, wire.DecodeBody(response.Body, &config))
+	interop.Must(t, wire.DecodeBody(response.Body, &config))
 	if got := fmt.Sprint(config.ReadQueueNums, config.Attributes); got != want {
 		t.Errorf("%s on %v: got %s, want %s", topic, r, got, want)
 	}
@@ -235,71 +238,71 @@ func TestToolsMayRepeatAChangeAtEachMaster(t *testing.T) {
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
 	b := k.serve(k.prepare("b"))
-	k.ok("topic create T -q 1 --attribute reserve.time=99")
+	k.OK("topic create T -q 1 --attribute reserve.time=99")
 	k.createUser("u")
 	for _, line := range []string{"acl grant u topic:T --actions pub", "acl delete u --yes", "topic update T --attribute reserve.time=",
 		"group create G --attribute priority.factor=1", "group update G --attribute priority.factor=", "group delete G --yes"} {
-		k.ok(line)
+		k.OK(line)
 	}
-	if _, err := b.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"another-password"}`); err == nil {
+	if _, err := b.Call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"another-password"}`); err == nil {
 		t.Error("a user was created twice")
 	}
 
 	// What a tool asks of one broker must not cost the other its messages.
-	_, err := a.call(wire.RequestUpdateBrokerConfig, nil, "fileReservedTime=1")
-	must(t, err)
-	_, err = a.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
-	must(t, err)
-	k.is("cluster diff", "key", "")
-	k.is("config get fileReservedTime", "value", "1 72")
+	_, err := a.Call(wire.RequestUpdateBrokerConfig, nil, "fileReservedTime=1")
+	interop.Must(t, err)
+	_, err = a.Call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
+	interop.Must(t, err)
+	k.Is("cluster diff", "key", "")
+	k.Is("config get fileReservedTime", "value", "1 72")
 	expectTopic(t, b, "T", "1 map[]")
 
-	freeze(t, b.process.Pid())
-	k.ok("user delete u --yes --timeout 5s")
-	b.signal(syscall.SIGCONT)
-	k.becomes("user list -b b", "user", "admin")
+	interop.FreezeProcess(t, b.Process.Pid())
+	k.OK("user delete u --yes --timeout 5s")
+	b.Signal(syscall.SIGCONT)
+	k.Becomes("user list -b b", "user", "admin")
 	k.awaitOK("health --max-disk 100")
-	k.stdin = "the-next-password-of-admin"
-	k.ok("user update admin --password-file -")
+	k.Stdin = "the-next-password-of-admin"
+	k.OK("user update admin --password-file -")
 }
 
 func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)
-	a := k.serve(k.prepare("a", conf{"enableControllerMode": "false"}))
-	b := k.serve(k.prepare("b", conf{"enableControllerMode": "false"}))
+	a := k.serve(k.prepare("a", interop.Conf{"enableControllerMode": "false"}))
+	b := k.serve(k.prepare("b", interop.Conf{"enableControllerMode": "false"}))
 	k.createUser("fired")
 	k.createUser("hired -b a")
-	k.ok("group create G")
-	k.ok("group create Same")
-	k.ok("acl grant admin topic:A topic:B --actions pub -b a")
-	k.ok("acl grant admin topic:B topic:A --actions pub -b b")
-	k.ok("group update G --retries 3 -b b")
-	k.ok("topic create T -q 1 --attribute reserve.time=1")
-	k.ok("topic update T --attribute reserve.time=99 -b b")
+	k.OK("group create G")
+	k.OK("group create Same")
+	k.OK("acl grant admin topic:A topic:B --actions pub -b a")
+	k.OK("acl grant admin topic:B topic:A --actions pub -b b")
+	k.OK("group update G --retries 3 -b b")
+	k.OK("topic create T -q 1 --attribute reserve.time=1")
+	k.OK("topic update T --attribute reserve.time=99 -b b")
 	k.kill(b)
-	k.fails("user delete fired --yes", "has not reached what is down: b")
+	k.Fails("user delete fired --yes", "has not reached what is down: b")
 
 	k.kill(a)
-	k.serve(a, conf{"enableControllerMode": "true"})
-	k.ok("config set fileReservedTime=1 --yes -b a")
-	k.stopsAt("config set deleteWhen=05 --yes", "has not reached what is down: b")
-	k.serve(b, conf{"enableControllerMode": "true"})
+	k.serve(a, interop.Conf{"enableControllerMode": "true"})
+	k.OK("config set fileReservedTime=1 --yes -b a")
+	stopsAt(k.CommandLine, "config set deleteWhen=05 --yes", "has not reached what is down: b")
+	k.serve(b, interop.Conf{"enableControllerMode": "true"})
 	k.awaitOK("cluster diff")
-	k.ok("topic update T -q 2")
-	k.fails("user create fired --password-file "+k.password, "exists already")
-	if _, errs, _ := k.run("acl grant fired topic:T --actions pub"); !strings.Contains(errs, "settle that first") {
+	k.OK("topic update T -q 2")
+	k.Fails("user create fired --password-file "+k.password, "exists already")
+	if _, errs, _ := k.Try("acl grant fired topic:T --actions pub"); !strings.Contains(errs, "settle that first") {
 		t.Errorf("a change of a user that only b has: %s", errs)
 	}
-	k.is("cluster diff", "broker,key", "b,group/G b,setting/deleteWhen b,topic/T b,user/fired b,user/hired")
-	if out, _, code := k.run("health --max-disk 100"); code != 1 || !strings.Contains(out, "has 5 differences") {
+	k.Is("cluster diff", "broker,key", "b,group/G b,setting/deleteWhen b,topic/T b,user/fired b,user/hired")
+	if out, _, code := k.Try("health --max-disk 100"); code != 1 || !strings.Contains(out, "has 5 differences") {
 		t.Errorf("health with differences: exit code %d\n%s", code, out)
 	}
 
-	k.ok("cluster adopt b topic/T --yes")
-	k.ok("cluster adopt a --yes")
-	k.ok("health --max-disk 100")
-	k.is("user list -b b", "user", "admin hired")
+	k.OK("cluster adopt b topic/T --yes")
+	k.OK("cluster adopt a --yes")
+	k.OK("health --max-disk 100")
+	k.Is("user list -b b", "user", "admin hired")
 	expectTopic(t, a, "T", "2 map[reserve.time:99]")
 }
 
@@ -308,40 +311,41 @@ func TestANewBrokerNameOpensTheUsersAfterTheSecretHasChanged(t *testing.T) {
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
 	k.createUser("u")
-	a.kill()
-	k.services.kill()
+	a.Kill()
+	k.services.Kill()
 	k.common["peregrine.clusterSecret"] = strings.Repeat("t", 32)
-	k.services.start(k.common)
+	k.services.Start(k.common)
 
-	b := k.prepare("b").start()
-	await(t, "the reason why b waits", func() error {
-		return unless(strings.Contains(LogTail(b.process.LogFile), "no secret in broker.conf opens"), "it is not in the log")
+	b := k.prepare("b").Start()
+	interop.Await(t, "the reason why b waits", func() error {
+		return interop.Unless(strings.Contains(interop.LogTail(b.Process.LogFile), "no secret in broker.conf opens"),
+			"it is not in the log")
 	})
 	k.awaitListed(b, false)
 	k.serve(a, k.common)
 	k.awaitListed(b, true)
-	k.is("user list -b b", "user", "admin u")
+	k.Is("user list -b b", "user", "admin u")
 }
 
 func TestFormerControllersUndoNoChange(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
-	k.ok("topic create T -q 1")
+	k.OK("topic create T -q 1")
 	k.createUser("fired")
-	a.stop()
-	k.services.stop()
+	a.Stop()
+	k.services.Stop()
 	backup := filepath.Join(t.TempDir(), "store")
-	must(t, os.CopyFS(backup, os.DirFS(k.services.store())))
+	interop.Must(t, os.CopyFS(backup, os.DirFS(k.services.Store())))
 
-	k.services.start()
+	k.services.Start()
 	k.serve(a)
-	k.ok("user delete fired --yes")
-	a.stop()
-	k.services.stop()
-	k.services.start(conf{"storePathRootDir": backup})
+	k.OK("user delete fired --yes")
+	a.Stop()
+	k.services.Stop()
+	k.services.Start(interop.Conf{"storePathRootDir": backup})
 	k.serve(a)
-	k.is("cluster diff", "key,problem", "user/fired,is missing here")
+	k.Is("cluster diff", "key,problem", "user/fired,is missing here")
 }
 
 // The brokers have no broker.conf in which to save a setting.
@@ -349,24 +353,24 @@ func TestNewControllersGetTheSettings(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
-	k.ok("config set fileReservedTime=720 --yes")
+	k.OK("config set fileReservedTime=720 --yes")
 	k.createUser("u")
-	a.stop()
-	k.services.stop()
-	k.services.start(conf{"storePathRootDir": t.TempDir()})
-	a.start()
+	a.Stop()
+	k.services.Stop()
+	k.services.Start(interop.Conf{"storePathRootDir": t.TempDir()})
+	a.Start()
 	k.awaitOK("controller elect a 1 --yes -a " + k.common["controllerAddr"])
 	k.awaitOK("cluster diff")
 	k.serve(k.prepare("b"))
-	k.is("config get fileReservedTime", "value", "720 720")
-	k.is("user list -b b", "user", "admin u")
+	k.Is("config get fileReservedTime", "value", "720 720")
+	k.Is("user list -b b", "user", "admin u")
 }
 
 func TestSettingsChangeOnAMasterThatCannotAppend(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)
-	k.serve(k.prepare("a", conf{"minInSyncReplicas": "2"}))
-	k.fails("group create G", "in-sync replicas not enough")
-	k.is("config set fileReservedTime=1 --yes", "to", "1")
-	k.is("config set fileReservedTime=2 --yes", "to", "2")
+	k.serve(k.prepare("a", interop.Conf{"minInSyncReplicas": "2"}))
+	k.Fails("group create G", "in-sync replicas not enough")
+	k.Is("config set fileReservedTime=1 --yes", "to", "1")
+	k.Is("config set fileReservedTime=2 --yes", "to", "2")
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -16,6 +16,8 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"peregrine/interop"
 )
 
 const chartNamespace = "shop"
@@ -24,7 +26,7 @@ const chartNamespace = "shop"
 type manifest struct {
 	Kind     string
 	Metadata struct{ Name string }
-	Data     conf
+	Data     interop.Conf
 	Spec     struct {
 		Replicas       int
 		ServiceName    string `yaml:"serviceName"`
@@ -32,19 +34,19 @@ type manifest struct {
 		MaxUnavailable int    `yaml:"maxUnavailable"`
 		PublishUnready bool   `yaml:"publishNotReadyAddresses"`
 		Selector       struct {
-			Match conf `yaml:"matchLabels"`
+			Match interop.Conf `yaml:"matchLabels"`
 			Rules []struct {
 				Key, Operator string
 				Values        []string
 			} `yaml:"matchExpressions"`
-			Plain conf `yaml:",inline"`
+			Plain interop.Conf `yaml:",inline"`
 		}
 		Ports []struct {
 			Port   int
 			Target string `yaml:"targetPort"`
 		}
 		Template struct {
-			Metadata struct{ Labels, Annotations conf }
+			Metadata struct{ Labels, Annotations interop.Conf }
 			Spec     podSpec
 		}
 	}
@@ -67,7 +69,7 @@ type container struct {
 	Command, Args []string
 	Env           []struct {
 		Name string
-		From map[string]conf `yaml:"valueFrom"`
+		From map[string]interop.Conf `yaml:"valueFrom"`
 	}
 	Ports  []containerPort
 	Mounts []struct {
@@ -92,20 +94,22 @@ type httpProbe struct {
 	Successes     int `yaml:"successThreshold"`
 }
 
-func deployFile(name string) string { return filepath.Join(bed.tools.Root, "..", "deploy", name) }
+func deployFile(name string) string {
+	return interop.InRepository("deploy", name)
+}
 
 // renderChart lints the chart with the values, and returns the objects of a release named peregrine
 // by KIND/NAME.
 func renderChart(t *testing.T, values string) map[string]manifest {
-	helm := need(t, "chart", func() (string, error) { return condaProgram("helm", "kubernetes-helm") })
+	helm := interop.Need(t, "chart", func() (string, error) { return interop.CondaProgram("helm", "kubernetes-helm") })
 	dir := t.TempDir()
 	values += "\nimage: {repository: peregrine, tag: test}"
-	must(t, os.WriteFile(filepath.Join(dir, "values.yaml"), []byte(values), 0o644))
+	interop.Must(t, os.WriteFile(filepath.Join(dir, "values.yaml"), []byte(values), 0o644))
 	var out []byte
 	for _, verb := range [][]string{{"lint", "--strict"}, {"template", "peregrine"}} {
 		var err error
 		args := append(verb, deployFile("helm/peregrine"), "-n", chartNamespace, "-f", "values.yaml")
-		out, err = command(dir, helm, args...).CombinedOutput()
+		out, err = interop.Command(dir, helm, args...).CombinedOutput()
 		if err != nil {
 			t.Fatalf("helm %v: %v\n%s", verb, err, out)
 		}
@@ -117,7 +121,7 @@ func renderChart(t *testing.T, values string) map[string]manifest {
 		if errors.Is(err, io.EOF) {
 			return objects
 		}
-		must(t, err)
+		interop.Must(t, err)
 		objects[m.Kind+"/"+m.Metadata.Name] = m
 	}
 }
@@ -129,7 +133,7 @@ func TestChartObjectsFitTogether(t *testing.T) {
 	clients := objects["Service/peregrine"].Spec
 	headless := objects["Service/"+set.ServiceName].Spec
 	budget := objects["PodDisruptionBudget/peregrine"].Spec
-	for i, selector := range []conf{set.Selector.Match, clients.Selector.Plain, headless.Selector.Plain, budget.Selector.Match} {
+	for i, selector := range []interop.Conf{set.Selector.Match, clients.Selector.Plain, headless.Selector.Plain, budget.Selector.Match} {
 		if len(selector) == 0 || !maps.Equal(selector, set.Template.Metadata.Labels) {
 			t.Errorf("selector %d is %v, which is not the pods' labels", i, selector)
 		}
@@ -158,8 +162,8 @@ networkPolicy: {adminFrom: [{podSelector: {}}]}
 podAnnotations: {a: b}
 spreadBy: ""`)
 	file := filepath.Join(t.TempDir(), "broker.conf")
-	must(t, os.WriteFile(file, []byte(objects["ConfigMap/peregrine"].Data["peregrine-1.conf"]), 0o644))
-	printed := adminOf(t, "")("serve", "-p", "-c", file)
+	interop.Must(t, os.WriteFile(file, []byte(objects["ConfigMap/peregrine"].Data["peregrine-1.conf"]), 0o644))
+	printed := interop.AdminOf(t, "")("serve", "-p", "-c", file)
 	for _, want := range []string{"maxMessageSize=8388608", "flushDiskType=SYNC_FLUSH", "autoCreateTopicEnable=false",
 		"peregrine.graceMs=100000", "peregrine.grpcAdvertise=mq.example.com", "remotingAccessAddr=mq.example.com", "tls/tls.crt"} {
 		if !strings.Contains(printed, want) {
@@ -185,12 +189,12 @@ func TestChartTakesANumberOfBrokerNames(t *testing.T) {
 		t.Errorf("want three objects for each further name: %v", slices.Collect(maps.Keys(three)))
 	}
 	set := three["StatefulSet/peregrine-c"].Spec
-	labels := merged(three["Service/peregrine"].Spec.Selector.Plain, conf{"peregrine/broker": "broker-c"})
+	labels := interop.Merged(three["Service/peregrine"].Spec.Selector.Plain, interop.Conf{"peregrine/broker": "broker-c"})
 	if !maps.Equal(set.Template.Metadata.Labels, labels) || !maps.Equal(set.Selector.Match, labels) {
 		t.Errorf("the labels are %v, and the selector is %v", set.Template.Metadata.Labels, set.Selector.Match)
 	}
 	// Kubernetes evicts no pod that two budgets select.
-	rules := conf{"peregrine": "[{peregrine/broker DoesNotExist []}]", "peregrine-c": "[{peregrine/broker In [broker-c]}]"}
+	rules := interop.Conf{"peregrine": "[{peregrine/broker DoesNotExist []}]", "peregrine-c": "[{peregrine/broker In [broker-c]}]"}
 	for name, want := range rules {
 		if got := fmt.Sprint(three["PodDisruptionBudget/"+name].Spec.Selector.Rules); got != want {
 			t.Errorf("the budget %s selects %s", name, got)
@@ -199,8 +203,8 @@ func TestChartTakesANumberOfBrokerNames(t *testing.T) {
 
 	file := filepath.Join(t.TempDir(), "broker.conf")
 	text := three["ConfigMap/"+set.Template.Spec.Volumes[0].ConfigMap.Name].Data["peregrine-c-1.conf"]
-	must(t, os.WriteFile(file, []byte(text), 0o644))
-	printed := adminOf(t, "")("serve", "-p", "-c", file)
+	interop.Must(t, os.WriteFile(file, []byte(text), 0o644))
+	printed := interop.AdminOf(t, "")("serve", "-p", "-c", file)
 	domain := "." + set.ServiceName + chartDomain
 	for _, want := range []string{"brokerName=broker-c", "enableControllerInNamesrv=false", "controllerAddr=peregrine-0" + domain,
 		"namesrvAddr=peregrine-0" + domain, "peregrine.haAllow=peregrine-c-0" + domain} {

@@ -11,36 +11,38 @@ import (
 // from events to problems.
 const problemsMax = 12
 
-type problems []string
+// Problems lists the violations that a checker has found, each as a sentence for the test's output.
+type Problems []string
 
-func (p *problems) addf(format string, arguments ...any) {
+// Addf adds a problem, unless the list already has problemsMax entries.
+func (p *Problems) Addf(format string, arguments ...any) {
 	if len(*p) < problemsMax {
 		*p = append(*p, fmt.Sprintf(format, arguments...))
 	}
 }
 
-func (p *problems) addAll(more problems) {
+func (p *Problems) addAll(more Problems) {
 	for _, problem := range more {
-		p.addf("%s", problem)
+		p.Addf("%s", problem)
 	}
 }
 
-// checkCompleted verifies that the scenario finished without a failed call or a timeout.
-func checkCompleted(events []Event) (found problems) {
-	if len(named(events, "done")) != 1 {
-		found.addf("the scenario did not complete")
+// CheckCompleted verifies that the scenario finished without a failed call or a timeout.
+func CheckCompleted(events []Event) (found Problems) {
+	if len(OfKind(events, "done")) != 1 {
+		found.Addf("the scenario did not complete")
 	}
 	for _, event := range events {
 		switch event.E {
 		case "failed":
-			found.addf("failed: %s", firstLines(event.Error, 12))
+			found.Addf("failed: %s", firstLines(event.Error, 12))
 		case "missing":
-			found.addf("%s timed out: %d of %d arrived", event.By, event.Arrived, event.Expected)
+			found.Addf("%s timed out: %d of %d arrived", event.By, event.Arrived, event.Expected)
 		}
 	}
-	for _, event := range named(events, "sent") {
+	for _, event := range OfKind(events, "sent") {
 		if event.How != "oneway" && event.Status != "SEND_OK" {
-			found.addf("send of %s: status %s", label(event), event.Status)
+			found.Addf("send of %s: status %s", label(event), event.Status)
 		}
 	}
 	return found
@@ -74,12 +76,12 @@ func (x sentIndex) find(got Event) (Event, bool) {
 }
 
 // checkContent verifies that each delivery matches a send in content, queue and offset.
-func checkContent(sent, got []Event) (found problems) {
+func checkContent(sent, got []Event) (found Problems) {
 	x := indexOf(sent)
 	for _, arrival := range got {
 		send, ok := x.find(arrival)
 		if !ok {
-			found.addf("%s got %s, which was not sent", arrival.By, label(arrival))
+			found.Addf("%s got %s, which was not sent", arrival.By, label(arrival))
 			continue
 		}
 		found.addAll(differences(send, arrival))
@@ -87,38 +89,38 @@ func checkContent(sent, got []Event) (found problems) {
 	return found
 }
 
-func differences(sent, got Event) (found problems) {
+func differences(sent, got Event) (found Problems) {
 	if got.SHA256 != sent.SHA256 || got.SizeBytes != sent.SizeBytes {
-		found.addf("body of %s: sent %d bytes %s, got %d bytes %s", label(got), sent.SizeBytes, sent.SHA256, got.SizeBytes, got.SHA256)
+		found.Addf("body of %s: sent %d bytes %s, got %d bytes %s", label(got), sent.SizeBytes, sent.SHA256, got.SizeBytes, got.SHA256)
 	}
 	if got.Topic != sent.Topic {
-		found.addf("topic of %s: sent to %q, got from %q", label(got), sent.Topic, got.Topic)
+		found.Addf("topic of %s: sent to %q, got from %q", label(got), sent.Topic, got.Topic)
 	}
 	if got.Tag != sent.Tag || got.Keys != sent.Keys || got.Flag != sent.Flag {
-		found.addf("%s: sent tag %q, keys %q, flag %d; got %q, %q, %d",
+		found.Addf("%s: sent tag %q, keys %q, flag %d; got %q, %q, %d",
 			label(got), sent.Tag, sent.Keys, sent.Flag, got.Tag, got.Keys, got.Flag)
 	}
 	if !maps.Equal(got.Props, sent.Props) {
-		found.addf("properties of %s: sent %q, got %q", label(got), sent.Props, got.Props)
+		found.Addf("properties of %s: sent %q, got %q", label(got), sent.Props, got.Props)
 	}
 	if sent.OffsetID != "" && got.OffsetID != sent.OffsetID {
-		found.addf("%s: acknowledged with offset id %s, delivered with %s", label(got), sent.OffsetID, got.OffsetID)
+		found.Addf("%s: acknowledged with offset id %s, delivered with %s", label(got), sent.OffsetID, got.OffsetID)
 	}
 	if sent.Queue != nil && sent.Offset == nil && *got.Queue != *sent.Queue { // a half message has no offset in the real queue
-		found.addf("%s: acknowledged with queue %d, delivered from queue %d", label(got), *sent.Queue, *got.Queue)
+		found.Addf("%s: acknowledged with queue %d, delivered from queue %d", label(got), *sent.Queue, *got.Queue)
 	}
 	if sent.Queue == nil && sent.Offset != nil && *got.Offset != *sent.Offset { // Python
-		found.addf("%s: acknowledged with offset %d, delivered from offset %d", label(got), *sent.Offset, *got.Offset)
+		found.Addf("%s: acknowledged with offset %d, delivered from offset %d", label(got), *sent.Offset, *got.Offset)
 	}
 	if sent.Queue != nil && sent.Offset != nil && (*got.Queue != *sent.Queue || *got.Offset != *sent.Offset) {
-		found.addf("%s: acknowledged with queue %d offset %d, delivered from queue %d offset %d",
+		found.Addf("%s: acknowledged with queue %d offset %d, delivered from queue %d offset %d",
 			label(got), *sent.Queue, *sent.Offset, *got.Queue, *got.Offset)
 	}
 	return found
 }
 
 // checkExactlyOnce verifies that the deliveries are exactly the sent messages.
-func checkExactlyOnce(sent, got []Event) (found problems) {
+func checkExactlyOnce(sent, got []Event) (found Problems) {
 	found.addAll(checkContent(sent, got))
 	x := indexOf(sent)
 	times := map[string]int{}
@@ -132,20 +134,20 @@ func checkExactlyOnce(sent, got []Event) (found problems) {
 		switch n := times[key(send)]; {
 		case n == 0:
 			lost++
-			found.addf("lost: %s", label(send))
+			found.Addf("lost: %s", label(send))
 		case n > 1:
 			repeated++
-			found.addf("%d times: %s", n, label(send))
+			found.Addf("%d times: %s", n, label(send))
 		}
 	}
 	if lost+repeated > 0 {
-		found = append(problems{fmt.Sprintf("of %d sent: %d lost, %d repeated", len(sent), lost, repeated)}, found...)
+		found = append(Problems{fmt.Sprintf("of %d sent: %d lost, %d repeated", len(sent), lost, repeated)}, found...)
 	}
 	return found
 }
 
 // checkAtLeastOnce is like checkExactlyOnce but allows duplicates.
-func checkAtLeastOnce(sent, got []Event) (found problems) {
+func checkAtLeastOnce(sent, got []Event) (found Problems) {
 	found.addAll(checkContent(sent, got))
 	x := indexOf(sent)
 	seen := map[string]bool{}
@@ -156,7 +158,7 @@ func checkAtLeastOnce(sent, got []Event) (found problems) {
 	}
 	for _, send := range sent {
 		if !seen[key(send)] {
-			found.addf("lost: %s", label(send))
+			found.Addf("lost: %s", label(send))
 		}
 	}
 	return found
@@ -164,7 +166,7 @@ func checkAtLeastOnce(sent, got []Event) (found problems) {
 
 // checkNoGaps verifies that the delivered offsets of each queue are 0, 1, 2, ... without
 // duplicates.
-func checkNoGaps(got []Event) (found problems) {
+func checkNoGaps(got []Event) (found Problems) {
 	type queue struct {
 		topic string
 		id    int
@@ -178,7 +180,7 @@ func checkNoGaps(got []Event) (found problems) {
 		slices.Sort(list)
 		for want, offset := range list {
 			if offset != int64(want) {
-				found.addf("queue %d of %s: offset %d, want %d", q.id, q.topic, offset, want)
+				found.Addf("queue %d of %s: offset %d, want %d", q.id, q.topic, offset, want)
 				break
 			}
 		}
@@ -188,23 +190,23 @@ func checkNoGaps(got []Event) (found problems) {
 
 // checkAssignment verifies that at the point named when, each consumer held share queues, that no
 // queue had two owners, and that the rebalance took at most withinMs.
-func checkAssignment(events []Event, when string, share int, withinMs int64, consumers ...string) (found problems) {
+func checkAssignment(events []Event, when string, share int, withinMs int64, consumers ...string) (found Problems) {
 	held := map[int]string{}
 	for _, name := range consumers {
-		about := where(events, func(e Event) bool { return e.E == "assigned" && e.When == when && e.By == name })
+		about := Where(events, func(e Event) bool { return e.E == "assigned" && e.When == when && e.By == name })
 		if len(about) != 1 {
-			found.addf("%s: no assignment reported for consumer %s", when, name)
+			found.Addf("%s: no assignment reported for consumer %s", when, name)
 			continue
 		}
 		if about[0].Ms < 0 || about[0].Ms > withinMs {
-			found.addf("%s: rebalance took %d ms (-1: timed out), want at most %d", when, about[0].Ms, withinMs)
+			found.Addf("%s: rebalance took %d ms (-1: timed out), want at most %d", when, about[0].Ms, withinMs)
 		}
 		if len(about[0].Queues) != share {
-			found.addf("%s: consumer %s holds queues %v, %d expected", when, name, about[0].Queues, share)
+			found.Addf("%s: consumer %s holds queues %v, %d expected", when, name, about[0].Queues, share)
 		}
 		for _, queue := range about[0].Queues {
 			if other, taken := held[queue]; taken {
-				found.addf("%s: queue %d is held by %s and %s", when, queue, other, name)
+				found.Addf("%s: queue %d is held by %s and %s", when, queue, other, name)
 			}
 			held[queue] = name
 		}
@@ -213,12 +215,12 @@ func checkAssignment(events []Event, when string, share int, withinMs int64, con
 }
 
 // checkValue verifies that the named value was reported once and equals want.
-func checkValue(events []Event, name string, want int64) (found problems) {
-	reported := where(events, func(e Event) bool { return e.E == "value" && e.Name == name })
+func checkValue(events []Event, name string, want int64) (found Problems) {
+	reported := Where(events, func(e Event) bool { return e.E == "value" && e.Name == name })
 	if len(reported) != 1 {
-		found.addf("%s: reported %d times", name, len(reported))
+		found.Addf("%s: reported %d times", name, len(reported))
 	} else if reported[0].Value != want {
-		found.addf("%s: %d, want %d", name, reported[0].Value, want)
+		found.Addf("%s: %d, want %d", name, reported[0].Value, want)
 	}
 	return found
 }

@@ -6,31 +6,31 @@ import (
 )
 
 // checkQuery verifies that the named query was reported once and returned want.
-func checkQuery(events []Event, name, want string) (found problems) {
-	results := where(events, func(e Event) bool { return e.E == "query" && e.Name == name })
+func checkQuery(events []Event, name, want string) (found Problems) {
+	results := Where(events, func(e Event) bool { return e.E == "query" && e.Name == name })
 	if len(results) != 1 {
-		found.addf("%s: reported %d times", name, len(results))
+		found.Addf("%s: reported %d times", name, len(results))
 	} else if a := results[0]; a.Code != 0 || a.Out != want {
-		found.addf("%s: %q (code %d %s), want %q", name, a.Out, a.Code, a.Remark, want)
+		found.Addf("%s: %q (code %d %s), want %q", name, a.Out, a.Code, a.Remark, want)
 	}
 	return found
 }
 
 // checkQueryRejected verifies that the named query failed with code and a remark containing all
 // parts.
-func checkQueryRejected(events []Event, name string, code int, parts ...string) (found problems) {
-	results := where(events, func(e Event) bool { return e.E == "query" && e.Name == name })
+func checkQueryRejected(events []Event, name string, code int, parts ...string) (found Problems) {
+	results := Where(events, func(e Event) bool { return e.E == "query" && e.Name == name })
 	if len(results) != 1 {
-		found.addf("%s: reported %d times", name, len(results))
+		found.Addf("%s: reported %d times", name, len(results))
 		return found
 	}
 	a := results[0]
 	if a.Code != code || a.Out != "" {
-		found.addf("%s: code %d %s%s, want code %d", name, a.Code, a.Remark, a.Out, code)
+		found.Addf("%s: code %d %s%s, want code %d", name, a.Code, a.Remark, a.Out, code)
 	}
 	for _, part := range parts {
 		if !strings.Contains(a.Remark, part) {
-			found.addf("%s: %q lacks %q", name, a.Remark, part)
+			found.Addf("%s: %q lacks %q", name, a.Remark, part)
 		}
 	}
 	return found
@@ -38,7 +38,7 @@ func checkQueryRejected(events []Event, name string, code int, parts ...string) 
 
 // checkRelay verifies that admin requests are relayed to the consumer and that "consume directly"
 // redelivers one message.
-func checkRelay(events []Event) (found problems) {
+func checkRelay(events []Event) (found Problems) {
 	found.addAll(checkQuery(events, "running: type", "CONSUME_PASSIVELY"))
 	found.addAll(checkQuery(events, "running: queues", "2"))
 	found.addAll(checkQuery(events, "running: subscribed", "true"))
@@ -54,13 +54,13 @@ func checkRelay(events []Event) (found problems) {
 	found.addAll(checkQueryRejected(events, "status: offline", 1))
 	at := slices.IndexFunc(events, func(e Event) bool { return e.E == "phase" && e.Name == "directly" })
 	if at < 0 {
-		found.addf("nothing was consumed directly")
+		found.Addf("nothing was consumed directly")
 		return found
 	}
-	found.addAll(checkExactlyOnce(named(events, "sent"), named(events[:at], "got")))
-	again := named(events[at:], "got")
+	found.addAll(checkExactlyOnce(OfKind(events, "sent"), OfKind(events[:at], "got")))
+	again := OfKind(events[at:], "got")
 	if len(again) != 1 {
-		found.addf("consuming one message directly: %d arrived", len(again))
+		found.Addf("consuming one message directly: %d arrived", len(again))
 		return found
 	}
 	found.addAll(checkValue(events, "directly: number", int64(again[0].Flag)))
@@ -70,53 +70,53 @@ func checkRelay(events []Event) (found problems) {
 // checkTimeSpans verifies each queue's oldest, newest and last consumed store times and the age of
 // its first unconsumed message. The scenario finally consumes everything, which reveals the true
 // store times.
-func checkTimeSpans(events []Event) (found problems) {
-	spans := named(events, "span")
+func checkTimeSpans(events []Event) (found Problems) {
+	spans := OfKind(events, "span")
 	if len(spans) != 2 {
-		found.addf("%d queues reported, 2 expected", len(spans))
+		found.Addf("%d queues reported, 2 expected", len(spans))
 	}
 	for _, span := range spans {
 		stored := map[int64]int64{}
-		for _, e := range named(events, "got") {
+		for _, e := range OfKind(events, "got") {
 			if *e.Queue == *span.Queue {
 				stored[*e.Offset] = e.StoredMs
 			}
 		}
 		if span.Min != stored[0] || span.TimeMs != stored[9] || span.Max != stored[14] {
-			found.addf("queue %d: from %d to %d, consumed up to %d; store times are %d, %d, %d",
+			found.Addf("queue %d: from %d to %d, consumed up to %d; store times are %d, %d, %d",
 				*span.Queue, span.Min, span.Max, span.TimeMs, stored[0], stored[14], stored[9])
 		}
 		if shortest, longest := span.From-stored[10], span.AtMs-stored[10]; span.Ms < shortest || span.Ms > longest {
-			found.addf("queue %d: lag %d ms, want %d to %d", *span.Queue, span.Ms, shortest, longest)
+			found.Addf("queue %d: lag %d ms, want %d to %d", *span.Queue, span.Ms, shortest, longest)
 		}
 	}
 	return found
 }
 
 // checkClone verifies that the cloned groups start at the source group's offsets.
-func checkClone(events []Event) (found problems) {
+func checkClone(events []Event) (found Problems) {
 	found.addAll(checkQueryRejected(events, "to an unknown group", 26))
 	found.addAll(checkQuery(events, "by the tool", "done"))
 	found.addAll(checkQuery(events, "by the broker", "done"))
 	for by, tag := range map[string]string{"A": "first", "T": "second", "B": "second"} {
-		found.addAll(checkExactlyOnce(where(events, func(e Event) bool { return e.E == "sent" && e.Tag == tag }),
-			where(events, func(e Event) bool { return e.E == "got" && e.By == by })))
+		found.addAll(checkExactlyOnce(Where(events, func(e Event) bool { return e.E == "sent" && e.Tag == tag }),
+			Where(events, func(e Event) bool { return e.E == "got" && e.By == by })))
 	}
 	return found
 }
 
 // checkSkip verifies that the consumer receives all new messages but only the two backlog messages
 // that its threads had already started.
-func checkSkip(events []Event) (found problems) {
+func checkSkip(events []Event) (found Problems) {
 	found.addAll(checkQuery(events, "skipped to", "[{0=10, 1=10}]"))
 	tagged := func(name, tag string) []Event {
-		return where(events, func(e Event) bool { return e.E == name && e.Tag == tag })
+		return Where(events, func(e Event) bool { return e.E == name && e.Tag == tag })
 	}
 	if n := len(tagged("sent", "backlog")); n != 20 {
-		found.addf("a backlog of %d, 20 expected", n)
+		found.Addf("a backlog of %d, 20 expected", n)
 	}
 	if n := len(tagged("got", "backlog")); n != 2 {
-		found.addf("%d of the backlog arrived, 2 expected", n)
+		found.Addf("%d of the backlog arrived, 2 expected", n)
 	}
 	found.addAll(checkExactlyOnce(tagged("sent", "new"), tagged("got", "new")))
 	return found
@@ -124,31 +124,31 @@ func checkSkip(events []Event) (found problems) {
 
 // checkTrace verifies that the message produced one Pub, one SubBefore and one SubAfter trace
 // record.
-func checkTrace(events []Event) (found problems) {
+func checkTrace(events []Event) (found Problems) {
 	found.addAll(checkQuery(events, "trace", "true DefaultRegion"))
-	sent := named(events, "sent")
-	found.addAll(checkExactlyOnce(sent, named(events, "got")))
+	sent := OfKind(events, "sent")
+	found.addAll(checkExactlyOnce(sent, OfKind(events, "got")))
 	records := map[string]int{}
-	for _, r := range named(events, "traced") {
+	for _, r := range OfKind(events, "traced") {
 		records[r.Name]++
 		if len(sent) != 1 || r.ID != sent[0].ID {
-			found.addf("%s is about message %s", r.Name, r.ID)
+			found.Addf("%s is about message %s", r.Name, r.ID)
 		}
 		if r.Name == "Pub" && (!strings.Contains(r.Group, "-p-") || len(sent) == 1 && r.Topic != sent[0].Topic) {
-			found.addf("Pub: group %s, topic %s", r.Group, r.Topic)
+			found.Addf("Pub: group %s, topic %s", r.Group, r.Topic)
 		}
 		if r.Name == "SubBefore" && !strings.Contains(r.Group, "-g-") {
-			found.addf("SubBefore: group %s", r.Group)
+			found.Addf("SubBefore: group %s", r.Group)
 		}
 	}
 	for _, name := range []string{"Pub", "SubBefore", "SubAfter"} {
 		if records[name] != 1 {
-			found.addf("%d records %s, 1 expected", records[name], name)
+			found.Addf("%d records %s, 1 expected", records[name], name)
 		}
 		delete(records, name)
 	}
 	if len(records) > 0 {
-		found.addf("other records: %v", records)
+		found.Addf("other records: %v", records)
 	}
 	return found
 }

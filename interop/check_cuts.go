@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// cutsDeliveryMax is the longest that a broken connection may delay a message.
-const cutsDeliveryMax = 100 * time.Second
+// CutsDeliveryMax is the longest that a broken connection may delay a message.
+const CutsDeliveryMax = 100 * time.Second
 
-// cutsHistory is the events of the scenario "cuts". A sent event has an id, a time, and on the
+// CutsHistory is the events of the scenario "cuts". A sent event has an id, a time, and on the
 // topic fifo a queue. A finished event is one call of a listener, from From to AtMs.
-type cutsHistory []Event
+type CutsHistory []Event
 
-// firstCalls returns the earliest call for each message.
-func (h cutsHistory) firstCalls() map[string]Event {
+// FirstCalls returns the earliest call for each message.
+func (h CutsHistory) FirstCalls() map[string]Event {
 	first := map[string]Event{}
-	for _, e := range named(h, "finished") {
+	for _, e := range OfKind(h, "finished") {
 		if earlier, again := first[e.ID]; !again || e.From < earlier.From {
 			first[e.ID] = e
 		}
@@ -24,21 +24,21 @@ func (h cutsHistory) firstCalls() map[string]Event {
 	return first
 }
 
-// missing lists the messages that no listener has finished.
-func (h cutsHistory) missing() (found problems) {
-	first := h.firstCalls()
-	for _, e := range named(h, "sent") {
+// Missing lists the messages that no listener has finished.
+func (h CutsHistory) Missing() (found Problems) {
+	first := h.FirstCalls()
+	for _, e := range OfKind(h, "sent") {
 		if _, got := first[e.ID]; !got {
-			found.addf("%s, sent at %s, has not arrived", e.ID, timeOfDay(e.AtMs))
+			found.Addf("%s, sent at %s, has not arrived", e.ID, TimeOfDay(e.AtMs))
 		}
 	}
 	return found
 }
 
-// slowest returns the message that took longest to reach a listener.
-func (h cutsHistory) slowest() (id string, took time.Duration) {
-	first := h.firstCalls()
-	for _, e := range named(h, "sent") {
+// Slowest returns the message that took longest to reach a listener.
+func (h CutsHistory) Slowest() (id string, took time.Duration) {
+	first := h.FirstCalls()
+	for _, e := range OfKind(h, "sent") {
 		if d := time.Duration(first[e.ID].From-e.AtMs) * time.Millisecond; d > took {
 			id, took = e.ID, d
 		}
@@ -46,30 +46,30 @@ func (h cutsHistory) slowest() (id string, took time.Duration) {
 	return id, took
 }
 
-// check requires that every message arrives in time, that none overtakes an earlier one of its
+// Check requires that every message arrives in time, that none overtakes an earlier one of its
 // queue, and that no two members work on one queue at once. Messages may be repeated.
-func (h cutsHistory) check() problems {
-	found := h.missing()
-	if id, took := h.slowest(); took > cutsDeliveryMax {
-		found.addf("%s has arrived after %v", id, took)
+func (h CutsHistory) Check() Problems {
+	found := h.Missing()
+	if id, took := h.Slowest(); took > CutsDeliveryMax {
+		found.Addf("%s has arrived after %v", id, took)
 	}
 
-	first := h.firstCalls()
+	first := h.FirstCalls()
 	queues := map[string]int{}
 	previous := map[int]Event{}
-	for _, e := range where(named(h, "sent"), func(e Event) bool { return e.Queue != nil }) {
+	for _, e := range Where(OfKind(h, "sent"), func(e Event) bool { return e.Queue != nil }) {
 		queues[e.ID] = *e.Queue
 		call, got := first[e.ID]
 		if !got {
 			continue
 		}
 		if before := previous[*e.Queue]; call.From < before.AtMs {
-			found.addf("%s has overtaken %s at %s", e.ID, before.ID, timeOfDay(call.From))
+			found.Addf("%s has overtaken %s at %s", e.ID, before.ID, TimeOfDay(call.From))
 		}
 		previous[*e.Queue] = call
 	}
 
-	calls := named(h, "finished")
+	calls := OfKind(h, "finished")
 	slices.SortStableFunc(calls, func(a, b Event) int { return cmp.Compare(a.From, b.From) })
 	clear(previous)
 	for _, call := range calls {
@@ -78,7 +78,7 @@ func (h cutsHistory) check() problems {
 			continue
 		}
 		if before := previous[queue]; call.By != before.By && call.From < before.AtMs {
-			found.addf("%s works on %s while %s works on %s, at %s", call.By, call.ID, before.By, before.ID, timeOfDay(call.From))
+			found.Addf("%s works on %s while %s works on %s, at %s", call.By, call.ID, before.By, before.ID, TimeOfDay(call.From))
 		}
 		previous[queue] = call
 	}

@@ -6,14 +6,14 @@ import (
 )
 
 func TestCutsHistoryRules(t *testing.T) {
-	for want, violate := range map[string]func(cutsHistory){
-		"":                              func(cutsHistory) {},
-		"has not arrived":               func(h cutsHistory) { h[3].ID = "a" },
-		"a has arrived after":           func(h cutsHistory) { h[0].AtMs = -100_000 },
-		"b has overtaken a":             func(h cutsHistory) { h[3].From = 5 },
-		"B works on a while A works on": func(h cutsHistory) { h[4].From = 35 },
+	for want, violate := range map[string]func(CutsHistory){
+		"":                              func(CutsHistory) {},
+		"has not arrived":               func(h CutsHistory) { h[3].ID = "a" },
+		"a has arrived after":           func(h CutsHistory) { h[0].AtMs = -100_000 },
+		"b has overtaken a":             func(h CutsHistory) { h[3].From = 5 },
+		"B works on a while A works on": func(h CutsHistory) { h[4].From = 35 },
 	} {
-		h := cutsHistory{
+		h := CutsHistory{
 			{E: "sent", ID: "a", Queue: new(0)},
 			{E: "sent", ID: "b", Queue: new(0)},
 			{E: "finished", By: "A", ID: "a", From: 10, AtMs: 20},
@@ -21,7 +21,7 @@ func TestCutsHistoryRules(t *testing.T) {
 			{E: "finished", By: "B", ID: "a", From: 40, AtMs: 50},
 		}
 		violate(h)
-		if got := strings.Join(h.check(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+		if got := strings.Join(h.Check(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("found %q, want %q", got, want)
 		}
 	}

@@ -24,18 +24,18 @@ func withoutOffsets(sent []Event) []Event {
 }
 
 // checkDelay verifies that each message is delivered exactly once and not early.
-func checkDelay(sent, got []Event) (found problems) {
+func checkDelay(sent, got []Event) (found Problems) {
 	if len(sent) != 40 {
-		found.addf("%d messages sent, 40 expected", len(sent))
+		found.Addf("%d messages sent, 40 expected", len(sent))
 	}
 	found.addAll(checkExactlyOnce(withoutOffsets(sent), got))
 	found.addAll(checkNoGaps(got))
 	for _, event := range got {
 		level, known := levelMs[event.Tag]
 		if !known || event.BornMs == 0 {
-			found.addf("%s: level %q, sent at %d", label(event), event.Tag, event.BornMs)
+			found.Addf("%s: level %q, sent at %d", label(event), event.Tag, event.BornMs)
 		} else if early := event.BornMs + level - min(event.AtMs, event.StoredMs); early > 0 {
-			found.addf("%s: %d ms too early for %s", label(event), early, event.Tag)
+			found.Addf("%s: %d ms too early for %s", label(event), early, event.Tag)
 		}
 	}
 	return found
@@ -54,23 +54,23 @@ func deliveries(sent, got []Event) map[string][]Event {
 
 // checkRedeliveries verifies the number of deliveries of a message, their reconsume counts and
 // origin, and the one-second delay between them.
-func checkRedeliveries(send Event, list []Event, times int) (found problems) {
+func checkRedeliveries(send Event, list []Event, times int) (found Problems) {
 	if len(list) != times {
-		found.addf("%s: delivered %d times, %d expected", label(send), len(list), times)
+		found.Addf("%s: delivered %d times, %d expected", label(send), len(list), times)
 		return found
 	}
 	for i, event := range list {
 		if event.Again != i {
-			found.addf("%s: delivery %d has reconsume count %d", label(send), i, event.Again)
+			found.Addf("%s: delivery %d has reconsume count %d", label(send), i, event.Again)
 		}
 		if i == 0 {
 			continue
 		}
 		if event.Origin != send.OffsetID || event.RetryOf != send.Topic {
-			found.addf("%s: retry %d comes from message %q of topic %q", label(send), i, event.Origin, event.RetryOf)
+			found.Addf("%s: retry %d comes from message %q of topic %q", label(send), i, event.Origin, event.RetryOf)
 		}
 		if early := list[i-1].AtMs + levelMs["level1"] - min(event.AtMs, event.StoredMs); early > 0 {
-			found.addf("%s: retry %d came %d ms too early", label(send), i, early)
+			found.Addf("%s: retry %d came %d ms too early", label(send), i, early)
 		}
 	}
 	return found
@@ -78,9 +78,9 @@ func checkRedeliveries(send Event, list []Event, times int) (found problems) {
 
 // checkRetry verifies that messages that fail twice are delivered three times and do not block the
 // others.
-func checkRetry(sent, got []Event) (found problems) {
+func checkRetry(sent, got []Event) (found Problems) {
 	if len(sent) != 60 {
-		found.addf("%d messages sent, 60 expected", len(sent))
+		found.Addf("%d messages sent, 60 expected", len(sent))
 	}
 	found.addAll(checkContent(withoutOffsets(sent), got))
 	all := deliveries(sent, got)
@@ -94,7 +94,7 @@ func checkRetry(sent, got []Event) (found problems) {
 	last := slices.IndexFunc(got, func(e Event) bool { return e.Again == 2 })
 	for _, event := range got[max(last, 0):] {
 		if event.Again == 0 {
-			found.addf("%s waited for a message that failed before it", label(event))
+			found.Addf("%s waited for a message that failed before it", label(event))
 		}
 	}
 	return found
@@ -102,9 +102,9 @@ func checkRetry(sent, got []Event) (found problems) {
 
 // checkDeadLetter verifies that after one retry each message moves to the dead-letter topic,
 // immediately and unchanged.
-func checkDeadLetter(sent, failed, dead []Event) (found problems) {
+func checkDeadLetter(sent, failed, dead []Event) (found Problems) {
 	if len(sent) != 8 {
-		found.addf("%d messages sent, 8 expected", len(sent))
+		found.Addf("%d messages sent, 8 expected", len(sent))
 	}
 	found.addAll(checkContent(withoutOffsets(sent), failed))
 	failures, letters := deliveries(sent, failed), deliveries(sent, dead)
@@ -112,24 +112,24 @@ func checkDeadLetter(sent, failed, dead []Event) (found problems) {
 		found.addAll(checkRedeliveries(send, failures[send.ID], 2))
 		list := letters[send.ID]
 		if len(list) != 1 {
-			found.addf("%s: %d times among the dead letters", label(send), len(list))
+			found.Addf("%s: %d times among the dead letters", label(send), len(list))
 			continue
 		}
 		letter := list[0]
 		if group, isDead := strings.CutPrefix(letter.Topic, "%DLQ%"); !isDead || group == "" || *letter.Queue != 0 {
-			found.addf("%s: a dead letter in queue %d of topic %s", label(send), *letter.Queue, letter.Topic)
+			found.Addf("%s: a dead letter in queue %d of topic %s", label(send), *letter.Queue, letter.Topic)
 		}
 		if letter.Origin != send.OffsetID || letter.RetryOf != send.Topic {
-			found.addf("%s: a dead letter comes from message %q of topic %q", label(send), letter.Origin, letter.RetryOf)
+			found.Addf("%s: a dead letter comes from message %q of topic %q", label(send), letter.Origin, letter.RetryOf)
 		}
 		if waited := letter.StoredMs - lastAt(failures[send.ID]); waited > deadLetterMs {
-			found.addf("%s: a dead letter after %d ms", label(send), waited)
+			found.Addf("%s: a dead letter after %d ms", label(send), waited)
 		}
 		letter.Topic = send.Topic
 		found.addAll(checkContent(withoutOffsets([]Event{send}), []Event{letter}))
 	}
 	if len(dead) != len(sent) {
-		found.addf("%d dead letters, %d expected", len(dead), len(sent))
+		found.Addf("%d dead letters, %d expected", len(dead), len(sent))
 	}
 	return found
 }
@@ -146,48 +146,48 @@ const clockMs = 1
 
 // checkRequestReply verifies that each request gets its own reply once and that an ignored request
 // times out.
-func checkRequestReply(events []Event) (found problems) {
+func checkRequestReply(events []Event) (found Problems) {
 	requests := map[string]int{}
-	for _, request := range named(events, "request") {
+	for _, request := range OfKind(events, "request") {
 		requests[request.Name]++
 		about := func(name string) []Event {
-			return where(events, func(e Event) bool { return e.E == name && e.Flag == request.Flag })
+			return Where(events, func(e Event) bool { return e.E == name && e.Flag == request.Flag })
 		}
 		arrived, replies, timeouts := about("got"), about("reply"), about("reply-timeout")
 		if len(arrived) != 1 || arrived[0].SHA256 != request.SHA256 || arrived[0].SizeBytes != request.SizeBytes {
-			found.addf("request %d: arrived %d times, or with another body", request.Flag, len(arrived))
+			found.Addf("request %d: arrived %d times, or with another body", request.Flag, len(arrived))
 		}
 		if request.Name == "silent" {
 			if len(replies) != 0 || len(timeouts) != 1 || timeouts[0].Ms < int64(timeouts[0].Limit)-clockMs {
-				found.addf("request %d should time out: replies %+v, timeouts %+v", request.Flag, replies, timeouts)
+				found.Addf("request %d should time out: replies %+v, timeouts %+v", request.Flag, replies, timeouts)
 			}
 			continue
 		}
 		repliesSent := about("reply-sent")
 		if len(repliesSent) != 1 {
-			found.addf("request %d: %d replies were sent", request.Flag, len(repliesSent))
+			found.Addf("request %d: %d replies were sent", request.Flag, len(repliesSent))
 		}
 		for _, event := range events {
 			if event.E == "reply-sent" && event.Flag == request.Flag && event.Status != "SEND_OK" {
-				found.addf("request %d: the reply got status %s", request.Flag, event.Status)
+				found.Addf("request %d: the reply got status %s", request.Flag, event.Status)
 			}
 		}
 		if len(replies) != 1 || replies[0].Remark != "reply to "+request.SHA256 {
-			found.addf("request %d for %s: replies %+v", request.Flag, request.SHA256, replies)
+			found.Addf("request %d for %s: replies %+v", request.Flag, request.SHA256, replies)
 		}
 	}
 	if want := map[string]int{"alone": 1, "at once": 8, "silent": 1}; !maps.Equal(requests, want) {
-		found.addf("requests %v, want %v", requests, want)
+		found.Addf("requests %v, want %v", requests, want)
 	}
 	return found
 }
 
-// checkTransactions verifies that exactly the transactions whose outcome (Event.How) is in visible
+// CheckTransactions verifies that exactly the transactions whose outcome (Event.How) is in visible
 // are delivered, once and without gaps, and that only open transactions are checked.
-func checkTransactions(events []Event, count int, visible ...string) (found problems) {
-	sent, got, checked := named(events, "sent"), named(events, "got"), named(events, "checked")
+func CheckTransactions(events []Event, count int, visible ...string) (found Problems) {
+	sent, got, checked := OfKind(events, "sent"), OfKind(events, "got"), OfKind(events, "checked")
 	if len(sent) != count {
-		found.addf("%d transactions were begun, %d expected", len(sent), count)
+		found.Addf("%d transactions were begun, %d expected", len(sent), count)
 	}
 	seen, open := []Event{}, map[string]string{}
 	for _, e := range sent {
@@ -203,11 +203,11 @@ func checkTransactions(events []Event, count int, visible ...string) (found prob
 	found.addAll(checkNoGaps(got))
 	for _, e := range checked {
 		if how := open[e.ID]; how != "check" && how != "refuse" {
-			found.addf("%s, which ended by %q, was checked", e.ID, how)
+			found.Addf("%s, which ended by %q, was checked", e.ID, how)
 		}
 	}
 	if len(checked) == 0 {
-		found.addf("nothing was checked")
+		found.Addf("nothing was checked")
 	}
 	return found
 }

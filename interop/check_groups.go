@@ -8,33 +8,33 @@ const rebalanceMaxMs = 80_000
 
 // checkStrategies verifies that each queue has one owner, which receives its messages, and that the
 // circle strategy alternates queues.
-func checkStrategies(events, sent, got []Event) (found problems) {
+func checkStrategies(events, sent, got []Event) (found Problems) {
 	found.addAll(checkExactlyOnce(sent, got))
 	found.addAll(checkNoGaps(got))
 	found.addAll(checkAssignment(events, "circle", 4, rebalanceMaxMs, "A", "B"))
 	owner := map[string]map[int]string{"circle": {}, "hash": {}}
-	for _, share := range named(events, "assigned") {
+	for _, share := range OfKind(events, "assigned") {
 		for i, queue := range share.Queues {
 			if share.When == "circle" && queue != share.Queues[0]+2*i {
-				found.addf("circle: %s holds %v, every second one expected", share.By, share.Queues)
+				found.Addf("circle: %s holds %v, every second one expected", share.By, share.Queues)
 			}
 			if other, taken := owner[share.When][queue]; taken {
-				found.addf("%s: queue %d is held by %s and %s", share.When, queue, other, share.By)
+				found.Addf("%s: queue %d is held by %s and %s", share.When, queue, other, share.By)
 			}
 			owner[share.When][queue] = share.By
 		}
 		if len(share.Queues) == 0 || share.Ms < 0 {
-			found.addf("%s: %s holds %v after %d ms", share.When, share.By, share.Queues, share.Ms)
+			found.Addf("%s: %s holds %v after %d ms", share.When, share.By, share.Queues, share.Ms)
 		}
 	}
 	for when, queues := range map[string]int{"circle": 8, "hash": 32} {
 		if len(owner[when]) != queues {
-			found.addf("%s: %d of %d queues have an owner", when, len(owner[when]), queues)
+			found.Addf("%s: %d of %d queues have an owner", when, len(owner[when]), queues)
 		}
 	}
 	for _, e := range got {
 		if owner[e.Tag][*e.Queue] != e.By {
-			found.addf("%s got %s, but the queue was %q's", e.By, label(e), owner[e.Tag][*e.Queue])
+			found.Addf("%s got %s, but the queue was %q's", e.By, label(e), owner[e.Tag][*e.Queue])
 		}
 	}
 	return found
@@ -42,10 +42,10 @@ func checkStrategies(events, sent, got []Event) (found problems) {
 
 // checkSubscriptions verifies that the broker filters by the group's latest subscription. The other
 // member's client-side filter drops those messages, so only the latest subscriber receives any.
-func checkSubscriptions(events []Event) (found problems) {
+func checkSubscriptions(events []Event) (found Problems) {
 	found.addAll(checkAssignment(events, "both", 1, rebalanceMaxMs, "A", "B"))
 	owned := map[string]int{}
-	for _, share := range named(events, "assigned") {
+	for _, share := range OfKind(events, "assigned") {
 		if len(share.Queues) == 1 {
 			owned[share.By] = share.Queues[0]
 		}
@@ -55,7 +55,7 @@ func checkSubscriptions(events []Event) (found problems) {
 	}
 	blue, red := begin("blue last"), begin("red last")
 	if blue < 0 || red < blue {
-		found.addf("subscription phases are missing")
+		found.Addf("subscription phases are missing")
 		return found
 	}
 	for _, phase := range []struct {
@@ -63,15 +63,15 @@ func checkSubscriptions(events []Event) (found problems) {
 		events  []Event
 	}{{"B", "blue", events[blue:red]}, {"A", "red", events[red:]}} {
 		found.addAll(checkQuery(phase.events, phase.tag+" last", phase.tag))
-		wanted := where(phase.events, func(e Event) bool { return e.E == "sent" && e.Tag == phase.tag && *e.Queue == owned[phase.by] })
+		wanted := Where(phase.events, func(e Event) bool { return e.E == "sent" && e.Tag == phase.tag && *e.Queue == owned[phase.by] })
 		if len(wanted) != 10 {
-			found.addf("%d %s messages for %s, 10 expected", len(wanted), phase.tag, phase.by)
+			found.Addf("%d %s messages for %s, 10 expected", len(wanted), phase.tag, phase.by)
 		}
-		arrived := named(phase.events, "got")
+		arrived := OfKind(phase.events, "got")
 		found.addAll(checkExactlyOnce(wanted, arrived))
 		for _, e := range arrived {
 			if e.By != phase.by {
-				found.addf("%s got %s while %s was the last subscriber", e.By, label(e), phase.by)
+				found.Addf("%s got %s while %s was the last subscriber", e.By, label(e), phase.by)
 			}
 		}
 	}
@@ -80,8 +80,8 @@ func checkSubscriptions(events []Event) (found problems) {
 
 // checkHeartbeats verifies that fingerprint-only heartbeats keep subscriptions, and that
 // subscription changes and unregistration take effect.
-func checkHeartbeats(events []Event) (found problems) {
-	found.addAll(checkExactlyOnce(named(events, "sent"), named(events, "got")))
+func checkHeartbeats(events []Event) (found Problems) {
+	found.addAll(checkExactlyOnce(OfKind(events, "sent"), OfKind(events, "got")))
 	found.addAll(checkQuery(events, "brokers that know fingerprints", "1"))
 	found.addAll(checkQuery(events, "subscribed", "[t]"))
 	found.addAll(checkQuery(events, "subscribed to another", "[other, t]"))
@@ -92,7 +92,7 @@ func checkHeartbeats(events []Event) (found problems) {
 
 // checkClientConfig verifies that tags are accepted and that SQL92 expressions, valid or not, are
 // rejected while property filters are disabled.
-func checkClientConfig(events []Event) (found problems) {
+func checkClientConfig(events []Event) (found Problems) {
 	found.addAll(checkQuery(events, "tags", "accepted"))
 	for _, expression := range []string{"a > 1", "a > > 1"} {
 		found.addAll(checkQueryRejected(events, expression, 1, "The broker does not support consumer to filter message by SQL92"))
@@ -101,7 +101,7 @@ func checkClientConfig(events []Event) (found problems) {
 }
 
 // checkLight verifies that LMQ and lite topic properties have no effect.
-func checkLight(events, sent, got []Event) (found problems) {
+func checkLight(events, sent, got []Event) (found Problems) {
 	found.addAll(checkExactlyOnce(sent, got))
 	found.addAll(checkNoGaps(got))
 	found.addAll(checkValue(events, "with offsets in light queues", 0))

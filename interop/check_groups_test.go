@@ -62,8 +62,8 @@ func strategies() (events []Event) {
 
 func TestCheckStrategies(t *testing.T) {
 	valid := strategies()
-	check := func(events []Event) problems {
-		return checkStrategies(events, named(events, "sent"), named(events, "got"))
+	check := func(events []Event) Problems {
+		return checkStrategies(events, OfKind(events, "sent"), OfKind(events, "got"))
 	}
 	share := func(by string) int {
 		return slices.IndexFunc(valid, func(e Event) bool { return e.E == "assigned" && e.By == by })
@@ -116,7 +116,7 @@ func TestCheckSubscriptions(t *testing.T) {
 	rejects(t, "filtered message", "was not sent", checkSubscriptions(late(func(e *Event) { e.ID, e.OffsetID = "blue0", "off-blue0" })))
 	rejects(t, "first subscription wins", `want "red"`,
 		checkSubscriptions(mutated(valid, position(t, valid, "query", "red last"), func(e *Event) { e.Out = "blue" })))
-	rejects(t, "too few", "10 expected", checkSubscriptions(where(valid, func(e Event) bool { return e.ID != "red1" && e.ID != "blue3" })))
+	rejects(t, "too few", "10 expected", checkSubscriptions(Where(valid, func(e Event) bool { return e.ID != "red1" && e.ID != "blue3" })))
 	rejects(t, "unshared", "1 expected", checkSubscriptions(mutated(valid, 0, func(e *Event) { e.Queues = []int{0, 1} })))
 	rejects(t, "nothing", "phases are missing", checkSubscriptions(nil))
 }
@@ -149,7 +149,9 @@ func TestCheckLight(t *testing.T) {
 	sent, got := pair("a", 0, 0)
 	valid := []Event{sent, got, {E: "value", Name: "with offsets in light queues"}, rejection("pull of a light queue",
 		17, "topic[%LMQ%x] not exist"), queryResult("end of a light queue", "{offset=0}")}
-	check := func(events []Event) problems { return checkLight(events, named(events, "sent"), named(events, "got")) }
+	check := func(events []Event) Problems {
+		return checkLight(events, OfKind(events, "sent"), OfKind(events, "got"))
+	}
 	accepts(t, "valid", check(valid))
 	rejects(t, "lost", "lost", check(slices.Delete(slices.Clone(valid), 1, 2)))
 	rejects(t, "numbered", "want 0", check(mutated(valid, 2, func(e *Event) { e.Value = 1 })))

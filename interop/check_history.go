@@ -6,71 +6,71 @@ import (
 	"time"
 )
 
-// placement says where a message is, according to a response or to the log.
-type placement struct {
+// Placement says where a message is, according to a response or to the log.
+type Placement struct {
 	id          uint64 // each is sent once
 	queue       int32
-	offset, phy int64
+	offset, Phy int64
 	store       int // port of the broker that stored it
 }
 
-// acknowledgement is a SEND_OK, with the times of request and response.
-type acknowledgement struct {
-	placement
-	began, ended time.Time
+// Acknowledgement is a SEND_OK, with the times of request and response.
+type Acknowledgement struct {
+	Placement
+	began, Ended time.Time
 }
 
-// history is what the clients of one topic of a replicated group have been told.
-type history struct {
-	acked    []acknowledgement
-	consumed []placement
+// History is what the clients of one topic of a replicated group have been told.
+type History struct {
+	Acked    []Acknowledgement
+	Consumed []Placement
 }
 
-// check compares the history with the topic's records in the final log, which are in log order.
-func (h *history) check(log []placement) (found problems) {
-	byID, next := make(map[uint64]placement, len(log)), map[int32]int64{}
+// Check compares the history with the topic's records in the final log, which are in log order.
+func (h *History) Check(log []Placement) (found Problems) {
+	byID, next := make(map[uint64]Placement, len(log)), map[int32]int64{}
 	for _, p := range log {
 		if first, twice := byID[p.id]; twice {
-			found.addf("stored twice: %+v and %+v", first, p)
+			found.Addf("stored twice: %+v and %+v", first, p)
 		}
 		if p.offset != next[p.queue] {
-			found.addf("queue offset shared or skipped: %+v, want offset %d", p, next[p.queue])
+			found.Addf("queue offset shared or skipped: %+v, want offset %d", p, next[p.queue])
 		}
 		byID[p.id], next[p.queue] = p, p.offset+1
 	}
-	for _, a := range h.acked {
-		i, _ := slices.BinarySearchFunc(log, a.phy, func(p placement, phy int64) int { return cmp.Compare(p.phy, phy) })
+	for _, a := range h.Acked {
+		i, _ := slices.BinarySearchFunc(log, a.Phy, func(p Placement, phy int64) int { return cmp.Compare(p.Phy, phy) })
 		switch p, kept := byID[a.id]; {
-		case kept && p == a.placement:
+		case kept && p == a.Placement:
 		case kept:
-			found.addf("acknowledged message moved: %+v is now %+v", a.placement, p)
+			found.Addf("acknowledged message moved: %+v is now %+v", a.Placement, p)
 		case i < len(log) && log[i].store != a.store:
-			found.addf("acknowledged message lost: %+v, from a deposed master; the log has %+v", a.placement, log[i])
+			found.Addf("acknowledged message lost: %+v, from a deposed master; the log has %+v", a.Placement, log[i])
 		default:
-			found.addf("acknowledged message lost: %+v", a.placement)
+			found.Addf("acknowledged message lost: %+v", a.Placement)
 		}
 	}
-	for _, c := range h.consumed {
+	for _, c := range h.Consumed {
 		if p := byID[c.id]; p != c {
-			found.addf("consumed message truncated or changed: %+v is now %+v", c, p)
+			found.Addf("consumed message truncated or changed: %+v is now %+v", c, p)
 		}
 	}
 	// A master that still acknowledges after its successor has done so breaks this order.
-	acked := slices.SortedFunc(slices.Values(h.acked), func(a, b acknowledgement) int { return cmp.Compare(b.phy, a.phy) })
-	var earliest *acknowledgement // of those further on in the log
+	acked := slices.SortedFunc(slices.Values(h.Acked), func(a, b Acknowledgement) int { return cmp.Compare(b.Phy, a.Phy) })
+	var earliest *Acknowledgement // of those further on in the log
 	for i, a := range acked {
-		if earliest != nil && earliest.ended.Before(a.began) {
-			found.addf("out of order: %+v was sent after %+v was acknowledged", a.placement, earliest.placement)
+		if earliest != nil && earliest.Ended.Before(a.began) {
+			found.Addf("out of order: %+v was sent after %+v was acknowledged", a.Placement, earliest.Placement)
 		}
-		if earliest == nil || a.ended.Before(earliest.ended) {
+		if earliest == nil || a.Ended.Before(earliest.Ended) {
 			earliest = &acked[i]
 		}
 	}
 	return found
 }
 
-// failovers counts how often the broker that stored the records changes.
-func failovers(log []placement) (n int) {
+// CountFailovers counts how often the broker that stored the records changes.
+func CountFailovers(log []Placement) (n int) {
 	for i := 1; i < len(log); i++ {
 		if log[i].store != log[i-1].store {
 			n++

@@ -81,9 +81,9 @@ func TestCheckOrderly(t *testing.T) {
 	left := slices.IndexFunc(valid, func(e Event) bool { return e.When == "after A left" })
 	rejects(t, "late", "at most 5000", checkOrderly(mutated(valid, left, func(e *Event) { e.Ms = notifiedRebalanceMs + 1 })))
 	rejects(t, "unshared", "2 expected", checkOrderly(mutated(valid, 0, func(e *Event) { e.Queues = []int{0} })))
-	rejects(t, "no member leaves", "A never left", checkOrderly(where(valid, func(e Event) bool { return e.E != "phase" })))
+	rejects(t, "no member leaves", "A never left", checkOrderly(Where(valid, func(e Event) bool { return e.E != "phase" })))
 	rejects(t, "too few", "200 expected", checkOrderly(valid[:100]))
-	baseline := where(valid, func(e Event) bool { return e.Status != "SUSPEND" && (e.E != "got" || e.Again == 0) })
+	baseline := Where(valid, func(e Event) bool { return e.Status != "SUSPEND" && (e.E != "got" || e.Again == 0) })
 	rejects(t, "nothing suspended", "at least 40 expected", checkOrderly(baseline))
 }
 
@@ -232,13 +232,13 @@ func TestCheckSendModes(t *testing.T) {
 		s.How = []string{"sync", "async", "oneway", "batch"}[i/8]
 		events = append(events, s, g)
 	}
-	accepts(t, "valid", checkScenario("send", events, expect))
-	accepts(t, "ids reported", checkScenario("send", mutated(events, 1, func(e *Event) { e.IDs, e.OffsetIDs = 8, 8 }), expect))
+	accepts(t, "valid", CheckScenario("send", events, expect))
+	accepts(t, "ids reported", CheckScenario("send", mutated(events, 1, func(e *Event) { e.IDs, e.OffsetIDs = 8, 8 }), expect))
 	rejects(t, "too few ids", "must name 8 ids",
-		checkScenario("send", mutated(events, 1, func(e *Event) { e.IDs, e.OffsetIDs = 7, 8 }), expect))
-	rejects(t, "too small", "must name 8 ids", checkScenario("send", mutated(events, 1, func(e *Event) { e.Stored = 7 }), expect))
+		CheckScenario("send", mutated(events, 1, func(e *Event) { e.IDs, e.OffsetIDs = 7, 8 }), expect))
+	rejects(t, "too small", "must name 8 ids", CheckScenario("send", mutated(events, 1, func(e *Event) { e.Stored = 7 }), expect))
 	rejects(t, "async send missing", "7 messages sent async",
-		checkScenario("send", mutated(events, 18, func(e *Event) { e.How = "sync" }), expect))
+		CheckScenario("send", mutated(events, 18, func(e *Event) { e.How = "sync" }), expect))
 	// The batch is stored as one message.
 	_, whole := pair("", 0, 24)
 	whole.Keys = ""
@@ -246,9 +246,9 @@ func TestCheckSendModes(t *testing.T) {
 	for i := 50; i < 66; i += 2 {
 		asOne = append(asOne, events[i])
 	}
-	accepts(t, "a batch as one, Apache", checkScenario("send", asOne, Expectation{}))
-	rejects(t, "a batch as one", "was not sent", checkScenario("send", asOne, expect))
-	rejects(t, "a batch as eight, Apache", "one that holds the batch", checkScenario("send", events, Expectation{}))
+	accepts(t, "a batch as one, Apache", CheckScenario("send", asOne, Expectation{}))
+	rejects(t, "a batch as one", "was not sent", CheckScenario("send", asOne, expect))
+	rejects(t, "a batch as eight, Apache", "one that holds the batch", CheckScenario("send", events, Expectation{}))
 }
 
 func TestCheckTrimmed(t *testing.T) {
@@ -260,10 +260,10 @@ func TestCheckTrimmed(t *testing.T) {
 	run := func(first, timestamp, last []Event) []Event {
 		return slices.Concat(sent, relabel("FIRST", first), relabel("TIMESTAMP", timestamp), relabel("LAST", last), []Event{{E: "done"}})
 	}
-	accepts(t, "valid", checkTrimmed(run(got[10:], got[20:], got[30:])))
-	rejects(t, "undeleted", "FIRST: FIRST got", checkTrimmed(run(got, got[20:], got[30:])))
-	rejects(t, "LAST starts too early", "LAST", checkTrimmed(run(got[10:], got[20:], got[10:])))
-	rejects(t, "the last one lost", "LAST: of 10 sent: 2 lost", checkTrimmed(run(got[10:], got[20:], got[32:])))
-	rejects(t, "not from that time", "TIMESTAMP", checkTrimmed(run(got[10:], got[10:], got[30:])))
-	rejects(t, "nothing", "did not complete", checkTrimmed(nil))
+	accepts(t, "valid", CheckTrimmed(run(got[10:], got[20:], got[30:])))
+	rejects(t, "undeleted", "FIRST: FIRST got", CheckTrimmed(run(got, got[20:], got[30:])))
+	rejects(t, "LAST starts too early", "LAST", CheckTrimmed(run(got[10:], got[20:], got[10:])))
+	rejects(t, "the last one lost", "LAST: of 10 sent: 2 lost", CheckTrimmed(run(got[10:], got[20:], got[32:])))
+	rejects(t, "not from that time", "TIMESTAMP", CheckTrimmed(run(got[10:], got[10:], got[30:])))
+	rejects(t, "nothing", "did not complete", CheckTrimmed(nil))
 }

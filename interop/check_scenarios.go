@@ -26,31 +26,31 @@ const (
 	heldPullMs = 1_000
 )
 
-// checkScenario validates the events of the named scenario.
-func checkScenario(scenario string, events []Event, expect Expectation) (found problems) {
-	found.addAll(checkCompleted(events))
-	sent, got := named(events, "sent"), named(events, "got")
-	by := func(name string) []Event { return where(got, func(e Event) bool { return e.By == name }) }
+// CheckScenario validates the events of the named scenario.
+func CheckScenario(scenario string, events []Event, expect Expectation) (found Problems) {
+	found.addAll(CheckCompleted(events))
+	sent, got := OfKind(events, "sent"), OfKind(events, "got")
+	by := func(name string) []Event { return Where(got, func(e Event) bool { return e.By == name }) }
 	tagged := func(list []Event, tags ...string) []Event {
-		return where(list, func(e Event) bool { return slices.Contains(tags, e.Tag) })
+		return Where(list, func(e Event) bool { return slices.Contains(tags, e.Tag) })
 	}
 	switch scenario {
 	case "send":
 		found.addAll(checkNoGaps(got))
-		found.addAll(checkSendModes(sent, named(events, "batch")))
-		if !expect.BatchOne && len(where(named(events, "batch"), lacksBatchIDs)) > 0 {
-			whole := where(got, func(e Event) bool { return e.Keys == "" })
+		found.addAll(checkSendModes(sent, OfKind(events, "batch")))
+		if !expect.BatchOne && len(Where(OfKind(events, "batch"), lacksBatchIDs)) > 0 {
+			whole := Where(got, func(e Event) bool { return e.Keys == "" })
 			if len(whole) != 1 {
-				found.addf("%d messages without keys, one that holds the batch expected", len(whole))
+				found.Addf("%d messages without keys, one that holds the batch expected", len(whole))
 			}
-			sent = where(sent, func(e Event) bool { return e.How != "batch" })
-			got = where(got, func(e Event) bool { return e.Keys != "" })
+			sent = Where(sent, func(e Event) bool { return e.How != "batch" })
+			got = Where(got, func(e Event) bool { return e.Keys != "" })
 		}
 		found.addAll(checkExactlyOnce(sent, got))
 	case "topics":
 		found.addAll(checkValue(events, "queues of an auto-created topic", 4))
 		found.addAll(checkValue(events, "queues of a topic created with 6", 6))
-		if len(where(events, func(e Event) bool { return e.Name == "queues after widening to 9" })) > 0 {
+		if len(Where(events, func(e Event) bool { return e.Name == "queues after widening to 9" })) > 0 {
 			found.addAll(checkValue(events, "queues after widening to 9", 9))
 		}
 	case "bodies":
@@ -72,9 +72,9 @@ func checkScenario(scenario string, events []Event, expect Expectation) (found p
 		found.addAll(checkQueryRejected(events, "invalid", 23))
 		fallthrough
 	case "tags":
-		subscribed := named(events, "subscribed")
+		subscribed := OfKind(events, "subscribed")
 		if len(subscribed) != 2 {
-			found.addf("%d subscriptions reported, 2 expected", len(subscribed))
+			found.Addf("%d subscriptions reported, 2 expected", len(subscribed))
 		}
 		for _, s := range subscribed {
 			found.addAll(checkExactlyOnce(tagged(sent, s.Wanted...), by(s.By)))
@@ -130,21 +130,21 @@ func checkScenario(scenario string, events []Event, expect Expectation) (found p
 	case "light":
 		found.addAll(checkLight(events, sent, got))
 	default:
-		found.addf("no checker for scenario %s", scenario)
+		found.Addf("no checker for scenario %s", scenario)
 	}
 	return found
 }
 
 // checkSendModes verifies that all four send modes were used and that the batch response has an id
 // for each element.
-func checkSendModes(sent, batches []Event) (found problems) {
+func checkSendModes(sent, batches []Event) (found Problems) {
 	for _, how := range []string{"sync", "async", "oneway", "batch"} {
-		if n := len(where(sent, func(e Event) bool { return e.How == how })); n != 8 {
-			found.addf("%d messages sent %s, 8 expected", n, how)
+		if n := len(Where(sent, func(e Event) bool { return e.How == how })); n != 8 {
+			found.Addf("%d messages sent %s, 8 expected", n, how)
 		}
 	}
 	if len(batches) != 1 || batches[0].Stored != 8 || !lacksBatchIDs(batches[0]) && (batches[0].IDs != 8 || batches[0].OffsetIDs != 8) {
-		found.addf("the response to a batch of 8 must name 8 ids: %+v", batches)
+		found.Addf("the response to a batch of 8 must name 8 ids: %+v", batches)
 	}
 	return found
 }
@@ -154,46 +154,46 @@ func lacksBatchIDs(batch Event) bool { return batch.IDs == -1 && batch.OffsetIDs
 
 // checkOversizeRejected verifies that an oversized body gets code 13 and a remark with the limit.
 // The connection must stay open, so all messages must have the same born host.
-func checkOversizeRejected(events []Event, expect Expectation) (found problems) {
-	refused := named(events, "refused")
+func checkOversizeRejected(events []Event, expect Expectation) (found Problems) {
+	refused := OfKind(events, "refused")
 	if len(refused) != 1 {
-		found.addf("%d rejections, one expected", len(refused))
+		found.Addf("%d rejections, one expected", len(refused))
 	} else {
 		r := refused[0]
 		if r.Code != 13 {
-			found.addf("one byte over: code %d, want 13 (%s)", r.Code, r.Remark)
+			found.Addf("one byte over: code %d, want 13 (%s)", r.Code, r.Remark)
 		}
 		if !strings.Contains(r.Remark, strconv.Itoa(r.Limit)) {
-			found.addf("one byte over: the remark does not name the limit %d: %s", r.Limit, r.Remark)
+			found.Addf("one byte over: the remark does not name the limit %d: %s", r.Limit, r.Remark)
 		}
 		if expect.SizeInRemark && !strings.Contains(r.Remark, strconv.Itoa(r.SizeBytes)) {
-			found.addf("one byte over: the remark does not name the size %d: %s", r.SizeBytes, r.Remark)
+			found.Addf("one byte over: the remark does not name the size %d: %s", r.SizeBytes, r.Remark)
 		}
 	}
 	var ports []string
-	for _, event := range named(events, "got") {
+	for _, event := range OfKind(events, "got") {
 		if !slices.Contains(ports, event.Born) {
 			ports = append(ports, event.Born)
 		}
 	}
 	if len(ports) != 1 {
-		found.addf("the rejection closed the connection: messages came from %v", ports)
+		found.Addf("the rejection closed the connection: messages came from %v", ports)
 	}
 	return found
 }
 
 // checkStoredCompressed verifies that bodies compressed by the client are stored compressed.
-func checkStoredCompressed(got []Event) (found problems) {
+func checkStoredCompressed(got []Event) (found Problems) {
 	for _, event := range got {
 		// Not every client reports the record size.
 		if event.Stored > 0 && event.Stored > 600+event.SizeBytes/4 {
-			found.addf("%s: a compressible body of %d bytes takes %d in the store", label(event), event.SizeBytes, event.Stored)
+			found.Addf("%s: a compressible body of %d bytes takes %d in the store", label(event), event.SizeBytes, event.Stored)
 		}
 	}
 	return found
 }
 
-func checkPushTwo(events, sent, got []Event) (found problems) {
+func checkPushTwo(events, sent, got []Event) (found Problems) {
 	found.addAll(checkAssignment(events, "both", 4, timerRebalanceMs, "A", "B"))
 	found.addAll(checkValue(events, "members", 2))
 	found.addAll(checkAssignment(events, "after A left", 8, notifiedRebalanceMs, "B"))
@@ -204,11 +204,11 @@ func checkPushTwo(events, sent, got []Event) (found problems) {
 	// consumer may read an offset before the previous owner's last commit.
 	joins := slices.IndexFunc(events, func(e Event) bool { return e.E == "phase" && e.Name == "C joins" })
 	if joins < 0 {
-		found.addf("C never joined")
+		found.Addf("C never joined")
 		return found
 	}
 	beforeJoin := events[:joins]
-	found.addAll(checkExactlyOnce(named(beforeJoin, "sent"), named(beforeJoin, "got")))
+	found.addAll(checkExactlyOnce(OfKind(beforeJoin, "sent"), OfKind(beforeJoin, "got")))
 	// Each message went to the consumer that held its queue.
 	owner := map[int]string{}
 	for _, event := range beforeJoin {
@@ -218,25 +218,25 @@ func checkPushTwo(events, sent, got []Event) (found problems) {
 				owner[queue] = event.By
 			}
 		case event.E == "got" && owner[*event.Queue] != event.By:
-			found.addf("%s got %s, but queue %d was %s's", event.By, label(event), *event.Queue, owner[*event.Queue])
+			found.Addf("%s got %s, but queue %d was %s's", event.By, label(event), *event.Queue, owner[*event.Queue])
 		}
 	}
 	return found
 }
 
 // checkPull validates the "pull" scenario, whose second half differs between Java and Go.
-func checkPull(events, sent, got []Event) (found problems) {
-	by := func(name string) []Event { return where(got, func(e Event) bool { return e.By == name }) }
+func checkPull(events, sent, got []Event) (found Problems) {
+	by := func(name string) []Event { return Where(got, func(e Event) bool { return e.By == name }) }
 	statusOf := func(name string) []Event {
-		return where(events, func(e Event) bool { return e.E == "pulled" && e.By == name })
+		return Where(events, func(e Event) bool { return e.E == "pulled" && e.By == name })
 	}
-	first := where(sent, func(e Event) bool { return e.Tag != "late" && e.Tag != "second" })
+	first := Where(sent, func(e Event) bool { return e.Tag != "late" && e.Tag != "second" })
 	found.addAll(checkValue(events, "subscribed queues", 2))
 	found.addAll(checkExactlyOnce(first, by("all")))
 	found.addAll(checkNoGaps(by("all")))
 	for _, p := range statusOf("all") {
 		if p.Status != "FOUND" || p.Min != 0 || p.Max != 20 {
-			found.addf("pull from %d of queue %d: %+v", p.From, *p.Queue, p)
+			found.Addf("pull from %d of queue %d: %+v", p.From, *p.Queue, p)
 		}
 	}
 	for name, want := range map[string]Event{
@@ -247,28 +247,28 @@ func checkPull(events, sent, got []Event) (found problems) {
 	} {
 		for _, p := range statusOf(name) {
 			if p.Status != want.Status || p.Next != want.Next || p.Min != 0 {
-				found.addf("pull %s: status %s, next %d, min %d; want %s, %d, 0", name, p.Status, p.Next, p.Min, want.Status, want.Next)
+				found.Addf("pull %s: status %s, next %d, min %d; want %s, %d, 0", name, p.Status, p.Next, p.Min, want.Status, want.Next)
 			}
 		}
 	}
 	if len(statusOf("at the end")) != 1 || len(statusOf("beyond the end")) != 1 {
-		found.addf("pulls at and beyond the end are missing")
+		found.Addf("pulls at and beyond the end are missing")
 	}
 	if polled := by("polled"); len(polled) > 0 { // Go
 		found.addAll(checkExactlyOnce(first, polled))
-		found.addAll(checkExactlyOnce(where(sent, func(e Event) bool { return e.Tag == "second" }), by("polled later")))
+		found.addAll(checkExactlyOnce(Where(sent, func(e Event) bool { return e.Tag == "second" }), by("polled later")))
 		return found
 	}
-	even := where(sent, func(e Event) bool { return e.Tag == "even" && *e.Queue == 0 })
+	even := Where(sent, func(e Event) bool { return e.Tag == "even" && *e.Queue == 0 })
 	found.addAll(checkExactlyOnce(even, by("even")))
-	found.addAll(checkExactlyOnce(where(sent, func(e Event) bool { return e.Tag == "late" }), by("held")))
+	found.addAll(checkExactlyOnce(Where(sent, func(e Event) bool { return e.Tag == "late" }), by("held")))
 	for name, want := range map[string]int64{"maxOffset": 20, "minOffset": 0, "committed before": 0, "committed after 13": 13,
 		"committed after 5": 5} {
 		found.addAll(checkValue(events, name, want))
 	}
-	for _, event := range named(events, "value") {
+	for _, event := range OfKind(events, "value") {
 		if event.Name == "held pull after send ms" && (event.Value < 0 || event.Value > heldPullMs) {
-			found.addf("a held pull returned %d ms after the send began", event.Value)
+			found.Addf("a held pull returned %d ms after the send began", event.Value)
 		}
 	}
 	found.addAll(checkSearches(events, got))
@@ -277,11 +277,11 @@ func checkPull(events, sent, got []Event) (found problems) {
 
 // checkSearches verifies that a search by time finds the first message stored at or after that
 // time.
-func checkSearches(events, got []Event) (found problems) {
+func checkSearches(events, got []Event) (found Problems) {
 	storedAt := map[int64]int64{}
-	searches := named(events, "search")
+	searches := OfKind(events, "search")
 	if len(searches) < 5 {
-		found.addf("only %d searches by time", len(searches))
+		found.Addf("only %d searches by time", len(searches))
 	}
 	for _, search := range searches {
 		for _, arrival := range got {
@@ -297,35 +297,35 @@ func checkSearches(events, got []Event) (found problems) {
 			}
 		}
 		if *search.Offset != want {
-			found.addf("search of time %d in queue %d: offset %d, want %d", search.TimeMs, *search.Queue, *search.Offset, want)
+			found.Addf("search of time %d in queue %d: offset %d, want %d", search.TimeMs, *search.Queue, *search.Offset, want)
 		}
 	}
 	return found
 }
 
 // checkOffsetRange verifies that got has the offsets [from, to) in order.
-func checkOffsetRange(got []Event, from, to int64) (found problems) {
+func checkOffsetRange(got []Event, from, to int64) (found Problems) {
 	want := from
 	for _, event := range got {
 		if *event.Offset != want {
-			found.addf("offset %d, want %d", *event.Offset, want)
+			found.Addf("offset %d, want %d", *event.Offset, want)
 			return found
 		}
 		want++
 	}
 	if want != to {
-		found.addf("offsets end at %d, want %d", want, to)
+		found.Addf("offsets end at %d, want %d", want, to)
 	}
 	return found
 }
 
-// checkSurvive validates the "survive" scenario, whose clients keep running across a broker
+// CheckSurvive validates the "survive" scenario, whose clients keep running across a broker
 // restart.
-func checkSurvive(events []Event, repeatsAllowed bool) (found problems) {
-	found.addAll(checkCompleted(events))
-	sent, got := named(events, "sent"), named(events, "got")
+func CheckSurvive(events []Event, repeatsAllowed bool) (found Problems) {
+	found.addAll(CheckCompleted(events))
+	sent, got := OfKind(events, "sent"), OfKind(events, "got")
 	if len(sent) != 100 {
-		found.addf("%d messages acknowledged, 100 expected", len(sent))
+		found.Addf("%d messages acknowledged, 100 expected", len(sent))
 	}
 	if repeatsAllowed {
 		found.addAll(checkAtLeastOnce(sent, got))
@@ -337,9 +337,9 @@ func checkSurvive(events []Event, repeatsAllowed bool) (found problems) {
 }
 
 // checkNoGapsDeduplicated is like checkNoGaps but ignores duplicates.
-func checkNoGapsDeduplicated(got []Event) problems {
+func checkNoGapsDeduplicated(got []Event) Problems {
 	seen := map[string]bool{}
-	return checkNoGaps(where(got, func(e Event) bool {
+	return checkNoGaps(Where(got, func(e Event) bool {
 		location := fmt.Sprint(e.Topic, " ", *e.Queue, " ", *e.Offset)
 		again := seen[location]
 		seen[location] = true
@@ -347,41 +347,41 @@ func checkNoGapsDeduplicated(got []Event) problems {
 	}))
 }
 
-// checkRestart validates two client processes separated by a broker restart. The unread topic must
+// CheckRestart validates two client processes separated by a broker restart. The unread topic must
 // be complete, and the group that had committed must receive only new messages.
-func checkRestart(before, after []Event) (found problems) {
-	found.addAll(checkCompleted(before))
-	found.addAll(checkCompleted(after))
-	sent, got := append(named(before, "sent"), named(after, "sent")...), named(after, "got")
+func CheckRestart(before, after []Event) (found Problems) {
+	found.addAll(CheckCompleted(before))
+	found.addAll(CheckCompleted(after))
+	sent, got := append(OfKind(before, "sent"), OfKind(after, "sent")...), OfKind(after, "got")
 	about := func(list []Event, prefix string) []Event {
-		return where(list, func(e Event) bool { return strings.HasPrefix(e.Topic, prefix) })
+		return Where(list, func(e Event) bool { return strings.HasPrefix(e.Topic, prefix) })
 	}
 	waiting := about(got, "waiting-")
 	found.addAll(checkExactlyOnce(about(sent, "waiting-"), waiting))
 	found.addAll(checkNoGaps(waiting))
-	found.addAll(checkExactlyOnce(about(named(before, "sent"), "consumed-"), named(before, "got")))
-	found.addAll(checkExactlyOnce(about(named(after, "sent"), "consumed-"), about(got, "consumed-")))
+	found.addAll(checkExactlyOnce(about(OfKind(before, "sent"), "consumed-"), OfKind(before, "got")))
+	found.addAll(checkExactlyOnce(about(OfKind(after, "sent"), "consumed-"), about(got, "consumed-")))
 	return found
 }
 
-// checkExchange verifies that every process received every process's messages exactly once,
+// CheckExchange verifies that every process received every process's messages exactly once,
 // including compressed ones.
-func checkExchange(transcripts map[string][]Event) (found problems) {
+func CheckExchange(transcripts map[string][]Event) (found Problems) {
 	var sent []Event
 	for _, events := range transcripts {
-		sent = append(sent, named(events, "sent")...)
+		sent = append(sent, OfKind(events, "sent")...)
 	}
 	for name, events := range transcripts {
-		for _, problem := range checkCompleted(events) {
-			found.addf("%s: %s", name, problem)
+		for _, problem := range CheckCompleted(events) {
+			found.Addf("%s: %s", name, problem)
 		}
-		got := named(events, "got")
-		packed := where(got, func(e Event) bool { return e.SizeBytes > 4096 })
+		got := OfKind(events, "got")
+		packed := Where(got, func(e Event) bool { return e.SizeBytes > 4096 })
 		if len(packed) == 0 {
-			found.addf("%s got no body that is large enough to be compressed", name)
+			found.Addf("%s got no body that is large enough to be compressed", name)
 		}
 		for _, problem := range append(checkExactlyOnce(sent, got), checkStoredCompressed(packed)...) {
-			found.addf("%s: %s", name, problem)
+			found.Addf("%s: %s", name, problem)
 		}
 	}
 	return found

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-func goodSteadyHistory() steadyHistory {
-	return steadyHistory{
+func goodSteadyHistory() SteadyHistory {
+	return SteadyHistory{
 		{E: "sent", By: "p", ID: "a", Group: "g", AtMs: 1000},
 		{E: "sent", By: "p", ID: "b", Group: "g", AtMs: 4000},
 		{E: "got", By: "grpc", ID: "a"},
@@ -20,18 +20,18 @@ func goodSteadyHistory() steadyHistory {
 }
 
 func TestSteadyHistoryRules(t *testing.T) {
-	for want, violate := range map[string]func(steadyHistory){
-		"":                     func(steadyHistory) {},
-		"refused":              func(h steadyHistory) { h[0].Error = "refused" },
-		"after 2001 ms":        func(h steadyHistory) { h[0].Ms = 2001 },
-		"grpc never got b":     func(h steadyHistory) { h[3].ID = "a" },
-		"grpc got b before a":  func(h steadyHistory) { slices.Reverse(h[2:4]) },
-		"despite its rollback": func(h steadyHistory) { h[0].Tag = "rollback" },
-		"despite its recall":   func(h steadyHistory) { h[0].Tag = "recall" },
+	for want, violate := range map[string]func(SteadyHistory){
+		"":                     func(SteadyHistory) {},
+		"refused":              func(h SteadyHistory) { h[0].Error = "refused" },
+		"after 2001 ms":        func(h SteadyHistory) { h[0].Ms = 2001 },
+		"grpc never got b":     func(h SteadyHistory) { h[3].ID = "a" },
+		"grpc got b before a":  func(h SteadyHistory) { slices.Reverse(h[2:4]) },
+		"despite its rollback": func(h SteadyHistory) { h[0].Tag = "rollback" },
+		"despite its recall":   func(h SteadyHistory) { h[0].Tag = "recall" },
 	} {
 		h := goodSteadyHistory()
 		violate(h)
-		found := slices.Concat(h.checkSends(time.UnixMilli(0), 2*time.Second), h.missing(), h.checkDeliveries())
+		found := slices.Concat(h.CheckSends(time.UnixMilli(0), 2*time.Second), h.Missing(), h.CheckDeliveries())
 		if got := strings.Join(found, "\n"); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("found %q, want %q", got, want)
 		}
@@ -40,11 +40,11 @@ func TestSteadyHistoryRules(t *testing.T) {
 
 func TestOutageLastsUntilASendSucceeds(t *testing.T) {
 	h := goodSteadyHistory()
-	if got := h.outages(time.UnixMilli(0), time.UnixMilli(5000))["p"]; got != 3*time.Second {
+	if got := h.Outages(time.UnixMilli(0), time.UnixMilli(5000))["p"]; got != 3*time.Second {
 		t.Errorf("between two sends: %v", got)
 	}
 	h[1].Error = "refused"
-	if got := h.outages(time.UnixMilli(1500), time.UnixMilli(5500))["p"]; got != 4*time.Second {
+	if got := h.Outages(time.UnixMilli(1500), time.UnixMilli(5500))["p"]; got != 4*time.Second {
 		t.Errorf("without a successful send: %v", got)
 	}
 }

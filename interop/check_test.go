@@ -26,14 +26,14 @@ func pair(id string, queue int, offset int64) (sent, got Event) {
 	return sent, got
 }
 
-func rejects(t *testing.T, what, because string, found problems) {
+func rejects(t *testing.T, what, because string, found Problems) {
 	t.Helper()
 	if !strings.Contains(strings.Join(found, "\n"), because) {
 		t.Errorf("%s: want a problem with %q, got %q", what, because, found)
 	}
 }
 
-func accepts(t *testing.T, what string, found problems) {
+func accepts(t *testing.T, what string, found Problems) {
 	t.Helper()
 	if len(found) > 0 {
 		t.Errorf("%s: %q", what, found)
@@ -125,14 +125,14 @@ func TestCheckSearches(t *testing.T) {
 }
 
 func TestEmptyTranscriptFails(t *testing.T) {
-	for _, scenario := range append([]string{"unheard-of"}, scenariosOf("java-5.5.0")...) {
-		if len(checkScenario(scenario, nil, Expectation{})) == 0 {
+	for _, scenario := range append([]string{"unheard-of"}, ScenariosOf("java-5.5.0")...) {
+		if len(CheckScenario(scenario, nil, Expectation{})) == 0 {
 			t.Errorf("scenario %s passes without a single event", scenario)
 		}
 	}
-	rejects(t, "exchange", "did not complete", checkExchange(map[string][]Event{"go": nil}))
-	rejects(t, "restart", "did not complete", checkRestart(nil, nil))
-	rejects(t, "survive", "did not complete", checkSurvive(nil, true))
+	rejects(t, "exchange", "did not complete", CheckExchange(map[string][]Event{"go": nil}))
+	rejects(t, "restart", "did not complete", CheckRestart(nil, nil))
+	rejects(t, "survive", "did not complete", CheckSurvive(nil, true))
 }
 
 func TestKillReachesTheWholeGroup(t *testing.T) {
@@ -145,7 +145,7 @@ func TestKillReachesTheWholeGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	grandchild := <-pids
-	p.kill()
+	p.Kill()
 	deadline := time.Now().Add(5 * time.Second)
 	for exec.Command("sh", "-c", "kill -0 "+grandchild).Run() == nil {
 		if time.Now().After(deadline) {
@@ -184,6 +184,6 @@ func TestChildOutlivesStartingThread(t *testing.T) {
 			t.Errorf("child exited with code %d", p.ExitCode())
 		case <-time.After(200 * time.Millisecond): // the kernel takes microseconds
 		}
-		p.kill()
+		p.Kill()
 	}
 }

@@ -28,7 +28,7 @@ func transactionEvents() (events []Event) {
 
 func TestCheckTransactions(t *testing.T) {
 	valid := transactionEvents()
-	check := func(events []Event) problems { return checkTransactions(events, 9, "commit", "check") }
+	check := func(events []Event) Problems { return CheckTransactions(events, 9, "commit", "check") }
 	at := func(name, id string) int {
 		return slices.IndexFunc(valid, func(e Event) bool { return e.E == name && e.ID == id })
 	}
@@ -56,7 +56,7 @@ func TestCheckTransactions(t *testing.T) {
 	rejects(t, "a committed one is checked", `ended by "commit", was checked`, check(with(Event{E: "checked", ID: "t0"})))
 	rejects(t, "a rolled back one is checked", `ended by "rollback", was checked`, check(with(Event{E: "checked", ID: "t1"})))
 	rejects(t, "an unknown one is checked", `ended by "", was checked`, check(with(Event{E: "checked", ID: "x"})))
-	rejects(t, "no check at all", "nothing was checked", check(where(valid, func(e Event) bool { return e.E != "checked" })))
+	rejects(t, "no check at all", "nothing was checked", check(Where(valid, func(e Event) bool { return e.E != "checked" })))
 	rejects(t, "too few", "9 expected", check(without(at("sent", "t1"))))
 	rejects(t, "nothing", "9 expected", check(nil))
 }

@@ -1,16 +1,18 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"syscall"
 	"testing"
+
+	"peregrine/interop"
 )
 
 func TestCommandLineAgainstApache(t *testing.T) {
 	t.Parallel()
-	apache, err := startApache(t.TempDir(), nil)
-	must(t, err)
+	apache, err := interop.StartTestApache(t.TempDir(), nil)
+	interop.Must(t, err)
 	defer apache.Stop(syscall.SIGKILL)
 	testCommandLine(t, apache)
 	testCommandLineTools(t, apache)

@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 )
 
 // javaSlots allows one Java suite per core. Each has hundreds of threads, and more suites than that
@@ -29,7 +30,7 @@ func TestJavaClient550(t *testing.T) { javaSuite(t, "5.5.0") }
 func javaSuite(t *testing.T, version string) {
 	t.Parallel()
 	suite := "java-" + version
-	classPath := need(t, suite, func() (string, error) { return bed.tools.ClientClassPath(version) })
+	classPath := interop.Need(t, suite, func() (string, error) { return interop.Tools.ClientClassPath(version) })
 	encodings := []struct {
 		name    string
 		options []string
@@ -38,20 +39,20 @@ func javaSuite(t *testing.T, version string) {
 		{"binary", []string{"-Drocketmq.serialize.type=ROCKETMQ",
 			"-Drocketmq.message.compressType=" + map[string]string{"4.9.4": "LZ4", "5.5.0": "ZSTD"}[version]}},
 	}
-	for i, s := range brokerConfigs() {
+	for i, s := range interop.BrokerConfigs() {
 		for k, encoding := range encodings {
-			if testutil.Scale(i == k && !bed.apache, false) {
+			if testutil.Scale(i == k && !interop.AgainstApache, false) {
 				continue
 			}
-			t.Run(s.name+"/"+encoding.name, func(t *testing.T) {
+			t.Run(s.Name+"/"+encoding.name, func(t *testing.T) {
 				t.Parallel()
 				javaSlots <- struct{}{}
 				defer func() { <-javaSlots }()
-				recall := settings{s.name, map[string]string{"recallMessageEnable": "true"}}
-				maps.Copy(recall.values, s.values)
-				broker := startBroker(t, recall, false)
-				c := javaClient(version, classPath, encoding.options...)
-				runScenarios(t, c, broker, nil, scenariosOf(c.name)...)
+				recall := interop.BrokerConfig{Name: s.Name, Values: map[string]string{"recallMessageEnable": "true"}}
+				maps.Copy(recall.Values, s.Values)
+				broker := interop.StartBroker(t, recall, false)
+				c := interop.JavaClient(version, classPath, encoding.options...)
+				runScenarios(t, c, broker, nil, interop.ScenariosOf(c.Name)...)
 			})
 		}
 	}
@@ -59,11 +60,11 @@ func javaSuite(t *testing.T, version string) {
 
 func TestGoClient(t *testing.T) {
 	t.Parallel()
-	binary := need(t, "go", func() (string, error) { return bed.tools.GoClient(bed.dir) })
-	for _, s := range brokerConfigs() {
-		t.Run(s.name, func(t *testing.T) {
+	binary := interop.Need(t, "go", func() (string, error) { return interop.Tools.GoClient(interop.SuiteDir) })
+	for _, s := range interop.BrokerConfigs() {
+		t.Run(s.Name, func(t *testing.T) {
 			t.Parallel()
-			runScenarios(t, goClient(binary), startBroker(t, s, false), nil, scenariosOf("go")...)
+			runScenarios(t, interop.GoClient(binary), interop.StartBroker(t, s, false), nil, interop.ScenariosOf("go")...)
 		})
 	}
 }
@@ -72,14 +73,14 @@ func TestGoClient(t *testing.T) {
 func TestConfiguredBodyLimit(t *testing.T) {
 	t.Parallel()
 	const suite = "body-limit"
-	current := need(t, suite, func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
-	binary := need(t, suite, func() (string, error) { return bed.tools.GoClient(bed.dir) })
-	s := brokerConfigs()[0]
+	current := interop.Need(t, suite, func() (string, error) { return interop.Tools.ClientClassPath("5.5.0") })
+	binary := interop.Need(t, suite, func() (string, error) { return interop.Tools.GoClient(interop.SuiteDir) })
+	s := interop.BrokerConfigs()[0]
 	values := map[string]string{"maxMessageSize": "65536"}
-	maps.Copy(values, s.values)
-	broker := startBroker(t, settings{s.name, values}, true)
-	for _, c := range []client{javaClient("5.5.0", current), goClient(binary)} {
-		t.Run(c.name, func(t *testing.T) { runScenarios(t, c, broker, []string{"limit=65536"}, "bodies") })
+	maps.Copy(values, s.Values)
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: s.Name, Values: values}, true)
+	for _, c := range []interop.Client{interop.JavaClient("5.5.0", current), interop.GoClient(binary)} {
+		t.Run(c.Name, func(t *testing.T) { runScenarios(t, c, broker, []string{"limit=65536"}, "bodies") })
 	}
 }
 
@@ -89,13 +90,13 @@ func TestMqadmin550(t *testing.T) { mqadminSuite(t, "5.5.0") }
 // JVM startups, only two commands run in their own process.
 func mqadminSuite(t *testing.T, version string) {
 	t.Parallel()
-	classPath := need(t, "mqadmin-"+version, func() (string, error) { return bed.tools.ClientClassPath(version) })
-	row := brokerConfigs()[0]
-	named := settings{row.name, map[string]string{"brokerName": "broker-a"}} // as in Apache's broker.conf
-	maps.Copy(named.values, row.values)
-	broker := startBroker(t, named, false)
+	classPath := interop.Need(t, "mqadmin-"+version, func() (string, error) { return interop.Tools.ClientClassPath(version) })
+	row := interop.BrokerConfigs()[0]
+	named := interop.BrokerConfig{Name: row.Name, Values: map[string]string{"brokerName": "broker-a"}} // as in Apache's broker.conf
+	maps.Copy(named.Values, row.Values)
+	broker := interop.StartBroker(t, named, false)
 	home := t.TempDir()
-	tools, err := StartMqadmin(classPath, home)
+	tools, err := interop.StartMqadmin(classPath, home)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,17 +115,17 @@ func mqadminSuite(t *testing.T, version string) {
 	alone := func(arguments ...string) string {
 		t.Helper()
 		var out strings.Builder
-		line := append(append(toolsArgs(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...),
+		line := append(append(interop.ToolsArgs(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...),
 			"-n", broker.NameServer())
-		p, err := StartProcess("mqadmin", filepath.Join(home, "alone.log"), command(home, "java", line...), func(l []byte) {
+		p, err := interop.StartProcess("mqadmin", filepath.Join(home, "alone.log"), interop.Command(home, "java", line...), func(l []byte) {
 			out.Write(l)
 			out.WriteByte('\n')
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Wait(clientMax); err != nil {
-			t.Errorf("mqadmin %v: %v\n%s", arguments, err, LogTail(p.LogFile))
+		if err := p.Wait(interop.ClientMax); err != nil {
+			t.Errorf("mqadmin %v: %v\n%s", arguments, err, interop.LogTail(p.LogFile))
 		}
 		return out.String()
 	}
@@ -137,13 +138,13 @@ func mqadminSuite(t *testing.T, version string) {
 		}
 	}
 	admin("topicList") // on a busy machine, class loading can outlast the timeout of the first request
-	topic, other := "admin-"+newRun(), "admin-"+newRun()
+	topic, other := "admin-"+interop.NewRun(), "admin-"+interop.NewRun()
 	expect(alone("updateTopic", "-c", "DefaultCluster", "-t", topic, "-r", "7", "-w", "5"), "create topic to "+broker.Addr()+" success",
 		"readQueueNums=7", "writeQueueNums=5")
 	expect(admin("updateTopic", "-b", broker.Addr(), "-t", other), "create topic to "+broker.Addr()+" success", "readQueueNums=8")
 	route := strings.NewReplacer(" ", "", "\t", "", "\n", "").Replace(admin("topicRoute", "-t", topic))
 	expect(route, broker.Addr(), `"readQueueNums":7`, `"writeQueueNums":5`, `"perm":6`, `"cluster":"DefaultCluster"`)
-	expect(admin("topicList"), topic+"\n", other+"\n", templateTopic+"\n")
+	expect(admin("topicList"), topic+"\n", other+"\n", interop.TemplateTopic+"\n")
 	expect(admin("topicList", "-c"), "DefaultCluster", topic)
 	expect(admin("clusterList"), "DefaultCluster", broker.Addr(), "broker-a")
 

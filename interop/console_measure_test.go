@@ -1,6 +1,6 @@
 //go:build measure
 
-package interop
+package interop_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 
 	"peregrine/bench"
 	"peregrine/internal/loop"
+	"peregrine/interop"
 	"peregrine/wire"
 	remoting "peregrine/wire/client"
 )
@@ -22,7 +23,7 @@ import (
 // The searches match nothing, so each runs up to its limit, and the next follows at once.
 func TestMeasureConsole(t *testing.T) {
 	const rounds = 5
-	b := startMeasured(t, map[string]string{"enablePropertyFilter": "true"})
+	b := interop.StartMeasured(t, map[string]string{"enablePropertyFilter": "true"})
 	// bench would remove a topic of its own after each run.
 	conn, err := remoting.Dial(b.Addr(), wire.EncodingJSON, time.Minute)
 	if err != nil {
@@ -33,7 +34,7 @@ func TestMeasureConsole(t *testing.T) {
 	if _, err := conn.Do(remoting.Request{Code: wire.RequestUpdateAndCreateTopicList, Body: []byte(create)}, time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	b.send(50_000)
+	b.Send(50_000)
 
 	queries := []string{"", "tag=none", "sql=none>1", "tail=true"}
 	p99s := map[string][]time.Duration{}
@@ -42,9 +43,9 @@ func TestMeasureConsole(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			var browser sync.WaitGroup
 			if query != "" {
-				browser.Go(func() { b.keepSearching(ctx, query) })
+				browser.Go(func() { keepSearching(b, ctx, query) })
 			}
-			report, _ := b.send(5000)
+			report, _ := b.Send(5000)
 			cancel()
 			browser.Wait()
 			p99s[query] = append(p99s[query], time.Duration(report.Response.P99Ns))
@@ -59,11 +60,11 @@ func TestMeasureConsole(t *testing.T) {
 	}
 }
 
-func (b *measuredBroker) keepSearching(ctx context.Context, query string) {
+func keepSearching(b *interop.MeasuredBroker, ctx context.Context, query string) {
 	for after := ""; ctx.Err() == nil; {
 		response, err := http.Get("http://" + b.HTTPAddr() + "/api/messages?topic=" + bench.DefaultTopic + "B&" + query + "&after=" + after)
 		if err != nil {
-			b.t.Error(err)
+			b.T.Error(err)
 			return
 		}
 		var page struct {
@@ -73,7 +74,7 @@ func (b *measuredBroker) keepSearching(ctx context.Context, query string) {
 		err = json.NewDecoder(response.Body).Decode(&page)
 		response.Body.Close()
 		if err != nil || page.Error != "" || page.Examined == 0 && after == "" {
-			b.t.Errorf("%s: %v %+v", query, err, page)
+			b.T.Errorf("%s: %v %+v", query, err, page)
 			return
 		}
 		if query == "tail=true" {

@@ -1,6 +1,6 @@
 //go:build integration && full
 
-package interop
+package interop_test
 
 import (
 	"maps"
@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/testutil/browser"
+	"peregrine/interop"
 )
 
 // openGroup waits until a group's page shows a cause, and a sentence that matches a pattern.
@@ -19,7 +20,7 @@ func openGroup(b *browser.Tab, group string, cause diagnosis.Cause, pattern stri
 }
 
 // lookAtScenes checks each scene of TestStuckGroupsAreDiagnosed in the list and on its own page.
-func lookAtScenes(t *testing.T, broker *Peregrine, found map[string]diagnosis.Finding) {
+func lookAtScenes(t *testing.T, broker *interop.Peregrine, found map[string]diagnosis.Finding) {
 	b := browser.Start(t, "http://"+broker.HTTPAddr())
 	scenes := slices.DeleteFunc(slices.Clone(stuckScenes), func(s stuckScene) bool {
 		return s.cause != found[s.group].Cause // awaitScenes has failed the test for these
@@ -65,7 +66,7 @@ func lookAtScenes(t *testing.T, broker *Peregrine, found map[string]diagnosis.Fi
 }
 
 // lookAtExpiry follows the repairs, which end by making the messages of a group expire.
-func lookAtExpiry(t *testing.T, broker *Peregrine, group string) {
+func lookAtExpiry(t *testing.T, broker *interop.Peregrine, group string) {
 	b := browser.Start(t, "http://"+broker.HTTPAddr())
 	openGroup(b, group, diagnosis.Expiring, "")
 	b.Look("stuck-" + string(diagnosis.Expiring))
@@ -73,11 +74,11 @@ func lookAtExpiry(t *testing.T, broker *Peregrine, group string) {
 
 // From the list of groups to the repair, an operator needs nothing but the console.
 func TestStuckGroupsAreRepairedInTheConsole(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	values := map[string]string{"peregrine.dev": "true", "peregrine.diagnosisWindowMs": "10000"}
-	broker := startBroker(t, settings{values: values}, true).(*Peregrine)
-	c := commandLine{T: t, namesrv: broker.NameServer(), addr: broker.Addr()}
+	broker := interop.StartBroker(t, interop.BrokerConfig{Values: values}, true).(*interop.Peregrine)
+	c := interop.CommandLine{T: t, Namesrv: broker.NameServer(), Addr: broker.Addr()}
 	startScenes(c, broker, broker.GRPCAddr(), []stuckScene{
 		{group: "fifo", members: "orderly:*", steps: []string{"produce NAME fail -q 0", "produce NAME ok -q 0 -c 5"}},
 		{group: "go-paused", members: "push:*", steps: []string{"group update NAME --paused", sendWell}},
@@ -110,10 +111,10 @@ func TestStuckGroupsAreRepairedInTheConsole(t *testing.T) {
 	b.Click("Redrive dead letters")
 	confirm("deliver 1 dead letter of group letters to that group")
 	b.Click("Dead letters")
-	await(t, "the second letter", func() error {
+	interop.Await(t, "the second letter", func() error {
 		b.Click("Find")
 		b.AwaitTextIn("h2", "message")
-		return unless(b.Eval(`document.querySelectorAll(".item").length`) == "2", "%s", b.Text())
+		return interop.Unless(b.Eval(`document.querySelectorAll(".item").length`) == "2", "%s", b.Text())
 	})
 	b.Click("Groups", "letters")
 	b.Click("letters", "1 pending dead letter")

@@ -22,8 +22,8 @@ type ApacheController struct {
 // StartApacheController starts it on free loopback ports and returns once it leads. classPath is
 // the result of Toolchain.ServerClassPath, and dir must exist. The caller must call Kill.
 func StartApacheController(classPath, dir string, jvm ...string) (c *ApacheController, err error) {
-	c = &ApacheController{apache: Apache{options: ApacheOptions{ClassPath: classPath, Dir: dir, JVM: jvm}}}
-	if c.apache.ports.nameServer, err = FreePort(); err != nil {
+	c = &ApacheController{apache: Apache{Options: ApacheOptions{ClassPath: classPath, Dir: dir, JVM: jvm}}}
+	if c.apache.Ports.NameServer, err = FreePort(); err != nil {
 		return nil, err
 	}
 	if c.port, err = FreePort(); err != nil {
@@ -33,28 +33,28 @@ func StartApacheController(classPath, dir string, jvm ...string) (c *ApacheContr
 }
 
 // Addr returns the value for controllerAddr.
-func (c *ApacheController) Addr() string       { return address(c.port) }
+func (c *ApacheController) Addr() string       { return Address(c.port) }
 func (c *ApacheController) NameServer() string { return c.apache.NameServer() }
-func (c *ApacheController) Kill()              { c.process.kill() }
+func (c *ApacheController) Kill()              { c.process.Kill() }
 
 // Start restarts a killed controller with the same ports and state.
 func (c *ApacheController) Start() error {
-	dir := c.apache.options.Dir
+	dir := c.apache.Options.Dir
 	conf, err := c.apache.writeConf("namesrv.conf", map[string]string{
-		"listenPort": fmt.Sprint(c.apache.ports.nameServer), "enableControllerInNamesrv": "true", "controllerDLegerGroup": "g",
+		"listenPort": fmt.Sprint(c.apache.Ports.NameServer), "enableControllerInNamesrv": "true", "controllerDLegerGroup": "g",
 		"controllerDLegerPeers": "n0-" + c.Addr(), "controllerDLegerSelfId": "n0", "controllerStorePath": filepath.Join(dir, "controller"),
 		"mappedFileSize": fmt.Sprint(16 << 20),
 	})
 	if err != nil {
 		return err
 	}
-	jvm := append(shortLivedJVM("256m"), c.apache.options.JVM...)
+	jvm := append(ShortLivedJVM("256m"), c.apache.Options.JVM...)
 	c.process, err = StartProcess("Apache controller", filepath.Join(dir, "controller.log"),
-		c.apache.java(jvm, "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", conf), nil)
+		c.apache.Java(jvm, "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", conf), nil)
 	if err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(apacheStartMax); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(ApacheStartMax); time.Now().Before(deadline); {
 		if IsControllerLeader(c.Addr()) {
 			return nil
 		}
@@ -70,37 +70,37 @@ func (c *ApacheController) Start() error {
 
 // IsControllerLeader reports whether the controller at addr responds and claims to lead.
 func IsControllerLeader(addr string) bool {
-	r, err := call(addr, requestControllerMetadata, nil, nil)
+	r, err := Call(addr, requestControllerMetadata, nil, nil)
 	return err == nil && r.ExtFields["isLeader"] == "true"
 }
 
 // StartApacheReplica starts an Apache broker without a name server of its own, and does not wait
 // for it. options.Settings must hold namesrvAddr. The caller must stop the process.
 func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err error) {
-	a := &Apache{options: options}
-	if a.ports, err = newBrokerPorts(); err != nil {
+	a := &Apache{Options: options}
+	if a.Ports, err = NewBrokerPorts(); err != nil {
 		return nil, "", err
 	}
-	settings := shippedBrokerConf()
-	maps.Copy(settings, map[string]string{"brokerIP1": loopback, "brokerIP2": loopback, "listenPort": fmt.Sprint(a.ports.broker),
-		"haListenPort": fmt.Sprint(a.ports.broker + 1), "storePathRootDir": a.StoreDir()})
+	settings := ShippedBrokerConf()
+	maps.Copy(settings, map[string]string{"brokerIP1": Loopback, "brokerIP2": Loopback, "listenPort": fmt.Sprint(a.Ports.Broker),
+		"haListenPort": fmt.Sprint(a.Ports.Broker + 1), "storePathRootDir": a.StoreDir()})
 	maps.Copy(settings, options.Settings)
 	conf, err := a.writeConf("broker.conf", settings)
 	if err != nil {
 		return nil, "", err
 	}
-	jvm := shortLivedJVM(options.Heap)
+	jvm := ShortLivedJVM(options.Heap)
 	if options.JVM != nil {
 		jvm = append([]string{"-Xms" + options.Heap, "-Xmx" + options.Heap}, options.JVM...)
 	}
 	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"),
-		a.java(append(jvm, tlsProperties(settings)...), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
+		a.Java(append(jvm, TLSProperties(settings)...), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
 	return p, a.Addr(), err
 }
 
-// tlsProperties returns the tls.* keys as options of a JVM, since Apache RocketMQ does not read
+// TLSProperties returns the tls.* keys as options of a JVM, since Apache RocketMQ does not read
 // them from broker.conf.
-func tlsProperties(settings map[string]string) (options []string) {
+func TLSProperties(settings map[string]string) (options []string) {
 	for key, value := range settings {
 		if strings.HasPrefix(key, "tls.") {
 			options = append(options, "-D"+key+"="+value)

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"errors"
@@ -9,14 +9,15 @@ import (
 	"testing"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 func TestReplicasUnderApachesController(t *testing.T) {
 	t.Parallel()
-	classPath := need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath("5.5.0") })
-	c, err := StartApacheController(classPath, t.TempDir())
-	must(t, err)
+	classPath := interop.Need(t, "controller", func() (string, error) { return interop.Tools.ServerClassPath("5.5.0") })
+	c, err := interop.StartApacheController(classPath, t.TempDir())
+	interop.Must(t, err)
 	defer c.Kill()
 	dir := t.TempDir()
 	first, second := startManaged(t, dir, c.Addr()), startManaged(t, t.TempDir(), c.Addr())
@@ -34,7 +35,7 @@ func TestReplicasUnderApachesController(t *testing.T) {
 		t.Errorf("after a restart: %+v", first.last)
 	}
 	c.Kill()
-	must(t, c.Start())
+	interop.Must(t, c.Start())
 	second.alter(1, 2)
 	if out := controllerCLI(t, c.Addr(), "status", "-b", "a"); !strings.Contains(out, "a 2 "+second.Addr+" master true true") {
 		t.Error(out)
@@ -43,23 +44,27 @@ func TestReplicasUnderApachesController(t *testing.T) {
 	second.awaitMaster(1)
 
 	// peregrine says why it cannot join that group.
-	p, _ := launch(t, t.TempDir(), nil, "controller", "--http", "off", "controllerDLegerGroup=g", "controllerDLegerSelfId=n1",
-		fmt.Sprintf("controllerDLegerPeers=n0-%s;n1-%s", c.Addr(), address(freePort(t))))
-	testutil.Eventually(t, "a warning", func() bool { return strings.Contains(LogTail(p.LogFile), "cannot form a group with Apache") })
+	p, _ := interop.Launch(t, t.TempDir(), nil, "controller", "--http", "off", "controllerDLegerGroup=g", "controllerDLegerSelfId=n1",
+		fmt.Sprintf("controllerDLegerPeers=n0-%s;n1-%s", c.Addr(), interop.Address(interop.FreeBrokerPort(t))))
+	testutil.Eventually(t, "a warning", func() bool {
+		return strings.Contains(interop.LogTail(p.LogFile), "cannot form a group with Apache")
+	})
 }
 
 func TestApacheBrokersFailOverUnderOurController(t *testing.T) {
 	t.Parallel()
-	port, controller := freePort(t), address(freePort(t))
-	ns := address(port)
-	launch(t, t.TempDir(), nil, "namesrv", "--port", fmt.Sprint(port), "--http", "off", "enableControllerInNamesrv=true",
+	port, controller := interop.FreeBrokerPort(t), interop.Address(interop.FreeBrokerPort(t))
+	ns := interop.Address(port)
+	interop.Launch(t, t.TempDir(), nil, "namesrv", "--port", fmt.Sprint(port), "--http", "off", "enableControllerInNamesrv=true",
 		"controllerDLegerGroup=g", "controllerDLegerPeers=n0-"+controller, "controllerDLegerSelfId=n0")
-	tools, err := StartMqadmin(need(t, "controller", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") }), t.TempDir())
-	must(t, err)
+	tools, err := interop.StartMqadmin(interop.Need(t, "controller", func() (string, error) {
+		return interop.Tools.ClientClassPath("5.5.0")
+	}), t.TempDir())
+	interop.Must(t, err)
 	defer tools.Close()
 	expect := func(line string, want ...string) {
 		t.Helper()
-		must(t, retry(apacheStartMax, func() error {
+		interop.Must(t, interop.Retry(interop.ApacheStartMax, func() error {
 			out, stderr, err := tools.Run(append(strings.Fields(line), "-n", ns)...)
 			for _, text := range want {
 				if !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
@@ -69,14 +74,14 @@ func TestApacheBrokersFailOverUnderOurController(t *testing.T) {
 			return err
 		}))
 	}
-	start := func() (*Process, string) {
-		p, addr, err := StartApacheReplica(ApacheOptions{Dir: t.TempDir(), Heap: "512m",
-			ClassPath: need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath("5.5.0") }),
+	start := func() (*interop.Process, string) {
+		p, addr, err := interop.StartApacheReplica(interop.ApacheOptions{Dir: t.TempDir(), Heap: "512m",
+			ClassPath: interop.Need(t, "controller", func() (string, error) { return interop.Tools.ServerClassPath("5.5.0") }),
 			Settings: map[string]string{"namesrvAddr": ns, "enableControllerMode": "true", "controllerAddr": controller,
 				"allAckInSyncStateSet": "true", "brokerRole": "SLAVE", "brokerId": "-1", "mappedFileSizeCommitLog": "16777216",
 				"timerWheelEnable": "false", "syncBrokerMetadataPeriod": "3600000", "waitTimeMillsInSendQueue": "20000"}})
-		must(t, err)
-		t.Cleanup(p.kill)
+		interop.Must(t, err)
+		t.Cleanup(p.Kill)
 		return p, addr
 	}
 	syncState := "getSyncStateSet -b broker-a -a " + controller
@@ -91,7 +96,7 @@ func TestApacheBrokersFailOverUnderOurController(t *testing.T) {
 	expect(syncState, "#MasterAddr "+slaveAddr, "#SyncStateSetNums 2")
 	expect("electMaster -c DefaultCluster --brokerName broker-a -b 1 -a "+controller, "#BrokerMasterAddr "+masterAddr)
 	expect(syncState, "#MasterAddr "+masterAddr, "#SyncStateSetNums 2")
-	master.kill()
+	master.Kill()
 	expect(syncState, "#MasterAddr "+slaveAddr, "#MasterEpoch 4")
 	expect("updateTopic -c DefaultCluster -t T -r 1 -w 1", "success")
 	expect("sendMessage -t T -p after", "SEND_OK")

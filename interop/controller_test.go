@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/node/controller/replicas"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
@@ -31,15 +32,15 @@ type managed struct {
 // startManaged returns once the client knows a master. It learns of changes by notification only.
 func startManaged(t *testing.T, dir, controllers string) *managed {
 	t.Helper()
-	listener, err := net.Listen("tcp", address(0))
-	must(t, err)
+	listener, err := net.Listen("tcp", interop.Address(0))
+	interop.Must(t, err)
 	cfg, _, err := config.Load([]string{"brokerName=a", "storePathRootDir=" + dir, "controllerAddr=" + controllers,
 		"syncBrokerMetadataPeriod=3600000", "controllerHeartBeatTimeoutMills=5000"}, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	interop.Must(t, err)
 	var log testutil.Log
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: listener.Addr().String(), FS: sysio.OS{}, Logger: log.Logger(),
 		Position: func() (int32, int64, int64) { return -1, 0, 0 }})
-	must(t, err)
+	interop.Must(t, err)
 	refresh := func(*wireclient.Client, *wire.Command) wire.Reply {
 		m.Refresh()
 		return wire.Reply{}
@@ -91,7 +92,7 @@ func (b *managed) alter(set ...int64) {
 // controllerCLI returns the output of a subcommand of "peregrine controller".
 func controllerCLI(t *testing.T, controllers string, args ...string) string {
 	args = append(append([]string{"controller"}, args...), "-a", controllers)
-	out, _ := command(t.TempDir(), peregrineBinary(t), args...).CombinedOutput()
+	out, _ := interop.Command(t.TempDir(), interop.PeregrineBinary(t), args...).CombinedOutput()
 	return strings.Join(strings.Fields(string(out)), " ")
 }
 
@@ -99,36 +100,36 @@ func controllerCLI(t *testing.T, controllers string, args ...string) string {
 // those that Apache ships, and they share a home directory.
 func TestControllersSurviveTheirLeader(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	home, addrs, peers := t.TempDir(), make([]string, 3), ""
 	for i := range addrs {
-		addrs[i] = address(freePort(t))
+		addrs[i] = interop.Address(interop.FreeBrokerPort(t))
 		peers += fmt.Sprintf("n%d-%s;", i, addrs[i])
 	}
 	list := strings.Join(addrs, ";")
-	start := func(i int) *Process {
-		ports, err := newBrokerPorts()
-		must(t, err)
+	start := func(i int) *interop.Process {
+		ports, err := interop.NewBrokerPorts()
+		interop.Must(t, err)
 		conf := fmt.Sprintf("controllerDLegerGroup = group1\ncontrollerDLegerPeers = %s\ncontrollerDLegerSelfId = n%d\n", peers, i)
 		if i > 0 {
-			conf += fmt.Sprintf("listenPort = %d\nenableControllerInNamesrv = true\n", ports.broker)
+			conf += fmt.Sprintf("listenPort = %d\nenableControllerInNamesrv = true\n", ports.Broker)
 		}
 		file := filepath.Join(home, fmt.Sprint(i, ".conf"))
-		must(t, os.WriteFile(file, []byte(conf), 0o644))
+		interop.Must(t, os.WriteFile(file, []byte(conf), 0o644))
 		args := [][]string{{"controller"}, {"namesrv"}, {"serve", "peregrine.namesrvListen=off", "peregrine.grpcListen=off"}}[i]
-		p, _ := launch(t, home, nil, append(args, "-c", file, "--bind", loopback, "--http", "off")...)
+		p, _ := interop.Launch(t, home, nil, append(args, "-c", file, "--bind", interop.Loopback, "--http", "off")...)
 		return p
 	}
-	nodes := []*Process{start(0), start(1), start(2)}
+	nodes := []*interop.Process{start(0), start(1), start(2)}
 	dirs := []string{t.TempDir(), t.TempDir()}
 	brokers := []*managed{startManaged(t, dirs[0], list), startManaged(t, dirs[1], list)}
 	for round := range testutil.Scale(2, 10) {
 		master, leader := round%2, -1
 		brokers[master].alter(1, 2)
-		testutil.Eventually(t, "a leader", func() bool { leader = slices.IndexFunc(addrs, IsControllerLeader); return leader >= 0 })
+		testutil.Eventually(t, "a leader", func() bool { leader = slices.IndexFunc(addrs, interop.IsControllerLeader); return leader >= 0 })
 		time.Sleep(300 * time.Millisecond) // a controller that has not heard the master would wait for its timeout
 		began := time.Now()
-		nodes[leader].kill()
+		nodes[leader].Kill()
 		brokers[master].Stop()
 		brokers[1-master].awaitMaster(int64(2 - master))
 		t.Logf("the new master knew after %v", time.Since(began))
@@ -145,6 +146,6 @@ func TestControllersSurviveTheirLeader(t *testing.T) {
 	}
 	brokers[0].awaitMaster(2)
 	for _, p := range nodes {
-		must(t, p.Stop(syscall.SIGTERM, peregrineStopMax))
+		interop.Must(t, p.Stop(syscall.SIGTERM, interop.PeregrineStopMax))
 	}
 }

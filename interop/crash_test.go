@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"bufio"
@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -39,10 +40,10 @@ type burst struct {
 	err   error // any failure other than the broken connection
 }
 
-func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
+func (b *burst) run(c *interop.RawClient, next func() uint64, stop <-chan struct{}) {
 	defer c.Close()
 	c.Encoding = wire.EncodingBinary
-	h := SendHeader(crashTopic, b.queue, "TAGS\x01TagA\x02WAIT\x01true\x02")
+	h := interop.SendHeader(crashTopic, b.queue, "TAGS\x01TagA\x02WAIT\x01true\x02")
 	sent := make(map[int32]uint64, crashInFlight)
 	out := bufio.NewWriterSize(c.NetConn(), 64<<10)
 	body := make([]byte, 100)
@@ -84,22 +85,23 @@ func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
 // After kill -9, every acknowledged message is at its acknowledged offset, even if it had not been
 // dispatched, and the queues have no gaps.
 func TestAckedSurvivesKill(t *testing.T) {
-	peregrineOnly(t)
-	for _, s := range brokerConfigs() {
+	interop.PeregrineOnly(t)
+	for _, s := range interop.BrokerConfigs() {
 		for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
-			t.Run(s.name+"/"+flush, func(t *testing.T) {
+			t.Run(s.Name+"/"+flush, func(t *testing.T) {
 				t.Parallel()
-				row := settings{s.name, map[string]string{"mappedFileSizeCommitLog": crashSegment, "flushDiskType": flush}}
-				for k, v := range s.values {
-					row.values[k] = v
+				row := interop.BrokerConfig{Name: s.Name, Values: map[string]string{"mappedFileSizeCommitLog": crashSegment,
+					"flushDiskType": flush}}
+				for k, v := range s.Values {
+					row.Values[k] = v
 				}
-				crashRun(t, startBroker(t, row, true), testutil.Scale(10, 30))
+				crashRun(t, interop.StartBroker(t, row, true), testutil.Scale(10, 30))
 			})
 		}
 	}
 }
 
-func crashRun(t *testing.T, broker Broker, rounds int) {
+func crashRun(t *testing.T, broker interop.Broker, rounds int) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, seed))
@@ -122,7 +124,7 @@ func crashRun(t *testing.T, broker Broker, rounds int) {
 		var all sync.WaitGroup
 		for q := range bursts {
 			bursts[q] = &burst{queue: int32(q)}
-			c, err := DialRaw(broker.Addr())
+			c, err := interop.DialRaw(broker.Addr())
 			if err != nil {
 				t.Fatalf("round %d: %v", round, err)
 			}
@@ -163,7 +165,7 @@ func crashRun(t *testing.T, broker Broker, rounds int) {
 
 // verify reads a queue to its end and checks that each acknowledged message is at its offset.
 func verify(addr string, queue int32, from int64, acks []ack) (end int64, err error) {
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return 0, err
 	}
@@ -198,7 +200,7 @@ func verify(addr string, queue int32, from int64, acks []ack) (end int64, err er
 }
 
 func createCrashTopic(addr string) error {
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -16,31 +16,17 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 const (
-	// crossSegment is small enough for each phase to fill several segments.
-	crossSegment   = 1 << 20
-	crossBodyMax   = 512 << 10
 	crossPerPhase  = 120
 	crossDiffsMax  = 20
 	crossDelay     = "18" // two hours, so never due during the test
 	sysFlagHalf    = 4
 	crossTimerSecs = "7200"
 )
-
-// crossSettings returns the settings for both brokers. Queue and index files are small so that they
-// roll over, and retention and transaction checks never trigger.
-func crossSettings(more map[string]string) map[string]string {
-	all := map[string]string{"mappedFileSizeCommitLog": strconv.Itoa(crossSegment), "mappedFileSizeConsumeQueue": "1000",
-		"maxMessageSize": strconv.Itoa(crossBodyMax),
-		"maxHashSlotNum": "200", "maxIndexNum": "250", "fileReservedTime": "720", "cleanFileForciblyEnable": "false",
-		// Without messageIndexSafe, Apache loses the keys of its newest index file in a crash.
-		"messageIndexSafe": "true", "transactionTimeOut": "3600000", "transactionCheckInterval": "3600000"}
-	maps.Copy(all, more)
-	return all
-}
 
 // crossTopics have non-default settings.
 var crossTopics = []wire.CreateTopicRequestHeader{
@@ -64,18 +50,18 @@ type sharedStore struct {
 // Each broker serves the other's directory unchanged, after a clean shutdown and after kill -9:
 // messages, queue offsets, topics, groups, consumer offsets, key queries and searches by time.
 func TestStoreInterchangeWithApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	need(t, "cross-open", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	interop.Need(t, "cross-open", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	v6 := "::1"
 	if l, err := net.Listen("tcp", "[::1]:0"); err == nil {
 		l.Close()
 	} else {
 		t.Logf("IPv6 is unavailable (%v); using only IPv4", err)
-		v6 = loopback
+		v6 = interop.Loopback
 	}
 	x := &sharedStore{t: t, v6: v6, dir: t.TempDir(), sent: map[string]string{}}
-	x.runPhase("peregrine, new", x.peregrine(v6, loopback), syscall.SIGTERM, func(addr string) {
+	x.runPhase("peregrine, new", x.peregrine(v6, interop.Loopback), syscall.SIGTERM, func(addr string) {
 		x.create(addr)
 		x.write(addr, false, true)
 		x.deleteAndRecreate(addr)
@@ -89,21 +75,21 @@ func TestStoreInterchangeWithApache(t *testing.T) {
 	if !bytes.Equal(state, x.read("peregrine.state")) || len(x.read("peregrine.deleted")) == 0 {
 		t.Error("Apache touched peregrine's own files")
 	}
-	x.runPhase("peregrine after a clean stop of Apache", x.peregrine(loopback, v6), syscall.SIGKILL, func(addr string) {
+	x.runPhase("peregrine after a clean stop of Apache", x.peregrine(interop.Loopback, v6), syscall.SIGKILL, func(addr string) {
 		x.write(addr, false, true)
 		x.recreate(addr, "CrossDeleted2")
 	})
-	x.runPhase("Apache after kill -9 of peregrine", x.apache(loopback), syscall.SIGKILL, func(addr string) {
+	x.runPhase("Apache after kill -9 of peregrine", x.apache(interop.Loopback), syscall.SIGKILL, func(addr string) {
 		x.write(addr, true, false)
 		x.writeSpecial(addr)
 	})
 	x.runPhase("peregrine after kill -9 of Apache", x.peregrine(v6, v6), syscall.SIGTERM, func(addr string) { x.write(addr, false, false) })
 	x.runPhase("Apache, without appending",
-		x.apache(loopback), syscall.SIGTERM, func(addr string) { x.deleteTopic(addr, "CrossRecreated1") })
-	x.runPhase("peregrine with the log unchanged", x.peregrine(loopback, loopback), syscall.SIGTERM, func(addr string) {
+		x.apache(interop.Loopback), syscall.SIGTERM, func(addr string) { x.deleteTopic(addr, "CrossRecreated1") })
+	x.runPhase("peregrine with the log unchanged", x.peregrine(interop.Loopback, interop.Loopback), syscall.SIGTERM, func(addr string) {
 		x.recreate(addr, "CrossRecreated1")
 	})
-	x.runPhase("peregrine after itself", x.peregrine(loopback, loopback), syscall.SIGTERM, func(string) {})
+	x.runPhase("peregrine after itself", x.peregrine(interop.Loopback, interop.Loopback), syscall.SIGTERM, func(string) {})
 	t.Logf("%d snapshot entries, %d messages, %d segments", len(x.known), x.known.count("message"), len(logFiles(t, x.dir)))
 }
 
@@ -125,25 +111,27 @@ func (x *sharedStore) read(name string) []byte {
 }
 
 // peregrine returns a function that starts peregrine on listen, with own as its store host.
-func (x *sharedStore) peregrine(listen, own string) func() (Broker, error) {
-	return func() (Broker, error) {
-		binary, err := bed.tools.PeregrineBinary(bed.dir)
+func (x *sharedStore) peregrine(listen, own string) func() (interop.Broker, error) {
+	return func() (interop.Broker, error) {
+		binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 		if err != nil {
 			return nil, err
 		}
-		return StartPeregrine(PeregrineOptions{Binary: binary, Dir: x.dir,
-			Settings: crossSettings(map[string]string{"bindAddress": listen, "brokerIP1": own})})
+		return interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: x.dir,
+			Settings: interop.InterchangeSettings(map[string]string{"bindAddress": listen, "brokerIP1": own})})
 	}
 }
 
 // apache returns a function that starts Apache, which listens on both IPv4 and IPv6.
-func (x *sharedStore) apache(own string) func() (Broker, error) {
-	return func() (Broker, error) { return startApache(x.dir, crossSettings(map[string]string{"brokerIP1": own})) }
+func (x *sharedStore) apache(own string) func() (interop.Broker, error) {
+	return func() (interop.Broker, error) {
+		return interop.StartTestApache(x.dir, interop.InterchangeSettings(map[string]string{"brokerIP1": own}))
+	}
 }
 
 // runPhase starts a broker, compares its snapshot with the previous broker's, calls write and stops
 // the broker.
-func (x *sharedStore) runPhase(name string, start func() (Broker, error), signal syscall.Signal, write func(addr string)) {
+func (x *sharedStore) runPhase(name string, start func() (interop.Broker, error), signal syscall.Signal, write func(addr string)) {
 	t := x.t
 	t.Helper()
 	began := time.Now()
@@ -192,10 +180,10 @@ func (x *sharedStore) runPhase(name string, start func() (Broker, error), signal
 
 // awaitWrites waits until the phase's writes are dispatched and indexed and, before a kill, until
 // consumer offsets are persisted.
-func (x *sharedStore) awaitWrites(name string, b Broker, signal syscall.Signal) {
+func (x *sharedStore) awaitWrites(name string, b interop.Broker, signal syscall.Signal) {
 	t := x.t
 	t.Helper()
-	deadline := time.Now().Add(persistMax)
+	deadline := time.Now().Add(interop.PersistMax)
 	for {
 		now, err := takeSnapshot(b.Addr())
 		if err != nil {
@@ -225,7 +213,7 @@ func (x *sharedStore) awaitWrites(name string, b Broker, signal syscall.Signal) 
 				}
 				sum += n
 			}
-			if err := awaitPersisted(b.StoreDir(), key, sum); err != nil {
+			if err := interop.AwaitPersisted(b.StoreDir(), key, sum); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 		}
@@ -257,9 +245,9 @@ func (x *sharedStore) checkGrowth(before, now snapshot) string {
 	return ""
 }
 
-func (x *sharedStore) dial(addr string) *RawClient {
+func (x *sharedStore) dial(addr string) *interop.RawClient {
 	x.t.Helper()
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		x.t.Fatal(err)
 	}
@@ -267,8 +255,8 @@ func (x *sharedStore) dial(addr string) *RawClient {
 	return c
 }
 
-// mustCall sends a request and fails the test unless it succeeds.
-func (x *sharedStore) mustCall(c *RawClient, code wire.RequestCode, header any, body string) {
+// MustCall sends a request and fails the test unless it succeeds.
+func (x *sharedStore) mustCall(c *interop.RawClient, code wire.RequestCode, header any, body string) {
 	x.t.Helper()
 	cmd, err := c.Call(code, header, []byte(body))
 	if err != nil || cmd.Code != 0 {
@@ -295,12 +283,12 @@ func (x *sharedStore) create(addr string) {
 // consumer offsets.
 func (x *sharedStore) write(addr string, both, commit bool) {
 	x.t.Helper()
-	clients := []*RawClient{x.dial(addr), x.dial(addr)}
+	clients := []*interop.RawClient{x.dial(addr), x.dial(addr)}
 	clients[1].Encoding = wire.EncodingBinary
 	if host, port, _ := net.SplitHostPort(addr); both {
 		other := x.v6
 		if host == x.v6 {
-			other = loopback
+			other = interop.Loopback
 		}
 		clients[1] = x.dial(net.JoinHostPort(other, port))
 	}
@@ -310,11 +298,11 @@ func (x *sharedStore) write(addr string, both, commit bool) {
 		case 0:
 			x.send(c, "CrossPlain", i/6%4, "", strings.Repeat("plain ", i)+name)
 		case 1:
-			x.send(c, "CrossPlain", i/6%4, properties("UNIQ_KEY", "U"+name, "TAGS", "TagA", "a", "b"), "tagged "+name)
+			x.send(c, "CrossPlain", i/6%4, interop.Properties("UNIQ_KEY", "U"+name, "TAGS", "TagA", "a", "b"), "tagged "+name)
 		case 2:
-			x.send(c, "CrossKeyed", i/6%2, properties("KEYS", "order-"+name, "WAIT", "true"), "keyed "+name)
+			x.send(c, "CrossKeyed", i/6%2, interop.Properties("KEYS", "order-"+name, "WAIT", "true"), "keyed "+name)
 		case 3:
-			x.send(c, "CrossKeyed", i/6%2, properties("KEYS", "first-"+name+" 订单-"+name+" every-"+strconv.Itoa(i%5),
+			x.send(c, "CrossKeyed", i/6%2, interop.Properties("KEYS", "first-"+name+" 订单-"+name+" every-"+strconv.Itoa(i%5),
 				"TAGS", "é", "UNIQ_KEY", "U"+name), "several keys "+name)
 		case 4:
 			if i%24 == 4 {
@@ -322,7 +310,8 @@ func (x *sharedStore) write(addr string, both, commit bool) {
 			}
 		case 5:
 			if i%30 == 5 {
-				x.send(c, "CrossLarge", i%2, properties("KEYS", "large-"+name), string(bytes.Repeat([]byte{byte(i)}, crossBodyMax)))
+				x.send(c, "CrossLarge", i%2, interop.Properties("KEYS", "large-"+name),
+					string(bytes.Repeat([]byte{byte(i)}, interop.InterchangeBodyMax)))
 			}
 		}
 	}
@@ -338,33 +327,25 @@ func (x *sharedStore) write(addr string, both, commit bool) {
 	}
 }
 
-func properties(pairs ...string) string {
-	var text []byte
-	for i := 0; i < len(pairs); i += 2 {
-		text = message.AppendProperty(text, pairs[i], pairs[i+1])
-	}
-	return string(text)
-}
-
-func (x *sharedStore) send(c *RawClient, topic string, queue int, properties, body string) {
+func (x *sharedStore) send(c *interop.RawClient, topic string, queue int, properties, body string) {
 	x.t.Helper()
-	x.sendAndRecord(c, SendHeader(topic, int32(queue), properties), []byte(body), 1)
+	x.sendAndRecord(c, interop.SendHeader(topic, int32(queue), properties), []byte(body), 1)
 }
 
-func (x *sharedStore) sendBatch(c *RawClient, count int, name string) {
+func (x *sharedStore) sendBatch(c *interop.RawClient, count int, name string) {
 	x.t.Helper()
 	var body []byte
 	for i := range count {
 		body = message.AppendBatchElement(body, int32(i), fmt.Appendf(nil, "element %d of %s", i, name),
-			[]byte(properties("UNIQ_KEY", fmt.Sprintf("B%s-%d", name, i), "KEYS", "batch-"+name)))
+			[]byte(interop.Properties("UNIQ_KEY", fmt.Sprintf("B%s-%d", name, i), "KEYS", "batch-"+name)))
 	}
-	h := SendHeader("CrossBatch", 0, "")
+	h := interop.SendHeader("CrossBatch", 0, "")
 	h.Batch = true
 	x.sendAndRecord(c, h, body, count)
 }
 
 // sendAndRecord sends count messages in one request and records their acknowledged offsets.
-func (x *sharedStore) sendAndRecord(c *RawClient, h *wire.SendMessageHeader, body []byte, count int) {
+func (x *sharedStore) sendAndRecord(c *interop.RawClient, h *wire.SendMessageHeader, body []byte, count int) {
 	x.t.Helper()
 	cmd, err := c.Send(h, body)
 	if err != nil || cmd.Code != 0 {
@@ -433,9 +414,9 @@ func (x *sharedStore) deleteTopic(addr, topic string) {
 	}
 }
 
-func (x *sharedStore) createTopic(c *RawClient, h wire.CreateTopicRequestHeader) {
+func (x *sharedStore) createTopic(c *interop.RawClient, h wire.CreateTopicRequestHeader) {
 	x.t.Helper()
-	h.DefaultTopic, h.TopicFilterType = templateTopic, "SINGLE_TAG"
+	h.DefaultTopic, h.TopicFilterType = interop.TemplateTopic, "SINGLE_TAG"
 	x.mustCall(c, wire.RequestUpdateAndCreateTopic, &h, "")
 }
 
@@ -444,18 +425,19 @@ func (x *sharedStore) createTopic(c *RawClient, h wire.CreateTopicRequestHeader)
 func (x *sharedStore) writeSpecial(addr string) {
 	x.t.Helper()
 	c := x.dial(addr)
-	half := SendHeader("CrossPlain", 0, properties("TRAN_MSG", "true", "PGROUP", "CrossProducers", "UNIQ_KEY", fmt.Sprint("H", x.phase)))
+	half := interop.SendHeader("CrossPlain", 0, interop.Properties("TRAN_MSG", "true", "PGROUP", "CrossProducers",
+		"UNIQ_KEY", fmt.Sprint("H", x.phase)))
 	half.SysFlag = sysFlagHalf
 	for _, h := range []*wire.SendMessageHeader{half,
-		SendHeader("CrossPlain", 1, properties("DELAY", crossDelay, "KEYS", fmt.Sprint("delayed-", x.phase))),
-		SendHeader("CrossPlain", 1, properties("TIMER_DELAY_SEC", crossTimerSecs)),
-		SendHeader("%RETRY%CrossGroup0", 0, properties("RETRY_TOPIC", "CrossPlain"))} {
+		interop.SendHeader("CrossPlain", 1, interop.Properties("DELAY", crossDelay, "KEYS", fmt.Sprint("delayed-", x.phase))),
+		interop.SendHeader("CrossPlain", 1, interop.Properties("TIMER_DELAY_SEC", crossTimerSecs)),
+		interop.SendHeader("%RETRY%CrossGroup0", 0, interop.Properties("RETRY_TOPIC", "CrossPlain"))} {
 		if cmd, err := c.Send(h, []byte("special")); err != nil || cmd.Code != 0 {
 			x.t.Fatalf("send %s: %v %v", h.Properties, cmd, err)
 		}
 		x.written++
 	}
-	back, err := call(addr, int(wire.RequestConsumerSendMsgBack),
+	back, err := interop.Call(addr, int(wire.RequestConsumerSendMsgBack),
 		map[string]string{"group": "CrossGroup1", "offset": x.anyPosition(), "delayLevel": crossDelay,
 			"originTopic": "CrossKeyed", "originMsgId": "", "unitMode": "false", "maxReconsumeTimes": "16"}, nil)
 	if err != nil || back.Code != 0 {

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 const (
@@ -22,46 +24,47 @@ const (
 // Two members of a concurrent and of an orderly group reach the broker through a relay that cuts
 // their connections. The clients have their default settings.
 func TestConsumersBehindARelayThatCutsConnections(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	remoting := need(t, "cuts", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	java := func(name, sdkVersion string) client {
-		sdk := need(t, "cuts", func() (string, error) { return bed.tools.SDKJars(sdkVersion) })
-		return client{name, func(dir string, arguments ...string) (string, []string) {
-			line := append(shortLivedJVM("256m"), "-Duser.home="+dir, "-cp", sdk+":"+remoting)
-			line = append(line, filepath.Join(bed.tools.Root, "java", "Cuts.java"))
+	remoting := interop.Need(t, "cuts", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	java := func(name, sdkVersion string) interop.Client {
+		sdk := interop.Need(t, "cuts", func() (string, error) { return interop.Tools.SDKJars(sdkVersion) })
+		return interop.Client{Name: name, Command: func(dir string, arguments ...string) (string, []string) {
+			line := append(interop.ShortLivedJVM("256m"), "-Duser.home="+dir, "-cp", sdk+":"+remoting)
+			line = append(line, filepath.Join(interop.Tools.Root, "java", "Cuts.java"))
 			return "java", append(line, arguments...)
 		}}
 	}
 	for _, c := range []struct {
-		client
+		interop.Client
 		isGRPC bool
 	}{
 		{java("sdk-5.1.0", "5.1.0"), true},
 		{java("sdk-5.2.2", "5.2.2"), true},
 		{java("remoting", "5.2.2"), false},
-		{goClient(need(t, "cuts", func() (string, error) { return bed.tools.GoClient(bed.dir) })), false},
+		{interop.GoClient(interop.Need(t, "cuts", func() (string, error) { return interop.Tools.GoClient(interop.SuiteDir) })), false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(c.Name, func(t *testing.T) {
 			t.Parallel()
-			runCuts(t, c.client, c.isGRPC)
+			runCuts(t, c.Client, c.isGRPC)
 		})
 	}
 }
 
-func runCuts(t *testing.T, c client, isGRPC bool) {
-	hop := newRelay(t)
-	var broker *Peregrine
+func runCuts(t *testing.T, c interop.Client, isGRPC bool) {
+	hop := interop.NewRelay(t)
+	var broker *interop.Peregrine
 	options := []string{"cuts"}
 	if isGRPC {
-		broker = startBroker(t, settings{"cuts", nil}, true).(*Peregrine)
-		go hop.serve(broker.GRPCAddr())
-		options = append(options, "endpoint="+hop.addr())
+		broker = interop.StartBroker(t, interop.BrokerConfig{Name: "cuts", Values: nil}, true).(*interop.Peregrine)
+		go hop.Serve(broker.GRPCAddr())
+		options = append(options, "endpoint="+hop.Addr())
 	} else {
-		broker = startBroker(t, settings{"cuts", conf{"peregrine.advertise": hop.addr()}}, true).(*Peregrine)
-		go hop.serve(broker.Addr())
+		broker = interop.StartBroker(t, interop.BrokerConfig{Name: "cuts", Values: interop.Conf{"peregrine.advertise": hop.Addr()}},
+			true).(*interop.Peregrine)
+		go hop.Serve(broker.Addr())
 	}
-	admin := adminOf(t, broker.NameServer())
+	admin := interop.AdminOf(t, broker.NameServer())
 	admin("topic", "create", "plain", "--queues", fmt.Sprint(cutsQueues))
 	admin("topic", "create", "fifo", "--type", "FIFO", "--queues", fmt.Sprint(cutsQueues))
 	admin("group", "create", "fifo", "--orderly")
@@ -69,31 +72,31 @@ func runCuts(t *testing.T, c client, isGRPC bool) {
 	// One JVM starts at a time, and there are no cuts until every queue is consumed.
 	r := &cutsRun{}
 	var err error
-	r.producer, err = DialRaw(broker.Addr())
-	must(t, err)
+	r.producer, err = interop.DialRaw(broker.Addr())
+	interop.Must(t, err)
 	defer r.producer.Close()
 	func() {
-		steadyStart.Lock()
-		defer steadyStart.Unlock()
-		r.clientProcess = c.start(t, broker, "", options...)
-		t.Cleanup(r.logOnFailure)
-		r.awaitReady("cuts")
+		interop.JVMStart.Lock()
+		defer interop.JVMStart.Unlock()
+		r.ClientProcess = c.Start(t, broker, "", options...)
+		t.Cleanup(r.LogOnFailure)
+		r.AwaitReady("cuts")
 	}()
 	for n := range cutsQueues {
 		r.send("plain", n)
 		r.send("fifo", n)
 	}
-	if r.awaitAll(); len(r.history().missing()) > 0 {
-		t.Fatalf("before any cut: %v", r.history().missing())
+	if r.awaitAll(); len(r.history().Missing()) > 0 {
+		t.Fatalf("before any cut: %v", r.history().Missing())
 	}
 
 	cuts := r.sendAndCut(hop)
 	r.awaitAll()
 	h := r.history()
-	reportProblems(t, h.check())
-	id, took := h.slowest()
-	t.Logf("%d cuts, %d messages, %d repeats; the slowest was %s, after %v", cuts, len(named(h, "sent")),
-		len(named(h, "finished"))-len(h.firstCalls()), id, took)
+	interop.ReportProblems(t, h.Check())
+	id, took := h.Slowest()
+	t.Logf("%d cuts, %d messages, %d repeats; the slowest was %s, after %v", cuts, len(interop.OfKind(h, "sent")),
+		len(interop.OfKind(h, "finished"))-len(h.FirstCalls()), id, took)
 	if cuts < 2 {
 		t.Errorf("only %d connections were cut", cuts)
 	}
@@ -101,34 +104,34 @@ func runCuts(t *testing.T, c client, isGRPC bool) {
 
 // cutsRun is the consumers, and a producer that does not use the relay.
 type cutsRun struct {
-	*clientProcess
-	producer *RawClient
+	*interop.ClientProcess
+	producer *interop.RawClient
 }
 
-func (r *cutsRun) history() cutsHistory { return r.Of("cuts") }
+func (r *cutsRun) history() interop.CutsHistory { return r.Of("cuts") }
 
 func (r *cutsRun) send(topic string, n int) {
 	queue := n % cutsQueues
-	e := Event{Scenario: "cuts", E: "sent", ID: fmt.Sprintf("%s-%d-%d", topic, queue, n), AtMs: time.Now().UnixMilli()}
+	e := interop.Event{Scenario: "cuts", E: "sent", ID: fmt.Sprintf("%s-%d-%d", topic, queue, n), AtMs: time.Now().UnixMilli()}
 	properties := "UNIQ_KEY\x01" + e.ID + "\x02"
 	if topic == "fifo" {
 		e.Queue = &queue
 		properties += fmt.Sprintf("__SHARDINGKEY\x01%d\x02", queue)
 	}
-	if cmd, err := r.producer.Send(SendHeader(topic, int32(queue), properties), []byte(e.ID)); err != nil || cmd.Code != 0 {
-		r.t.Fatalf("%+v, %v", cmd, err)
+	if cmd, err := r.producer.Send(interop.SendHeader(topic, int32(queue), properties), []byte(e.ID)); err != nil || cmd.Code != 0 {
+		r.T.Fatalf("%+v, %v", cmd, err)
 	}
-	r.add(e)
+	r.Add(e)
 }
 
 // sendAndCut returns the number of cuts.
-func (r *cutsRun) sendAndCut(hop *relay) (cuts int) {
+func (r *cutsRun) sendAndCut(hop *interop.Relay) (cuts int) {
 	end := time.Now().Add(cutsTraffic)
 	var cutter sync.WaitGroup
 	cutter.Go(func() {
 		random := rand.New(rand.NewPCG(rand.Uint64(), 0)) // a seed would not repeat the timing
 		for ; time.Now().Before(end); time.Sleep(time.Duration(random.IntN(1500)) * time.Millisecond) {
-			if hop.cut(random) {
+			if hop.Cut(random) {
 				cuts++
 			}
 		}
@@ -146,7 +149,7 @@ func (r *cutsRun) sendAndCut(hop *relay) (cuts int) {
 
 // awaitAll waits for the messages so far, or until one of them is certainly late.
 func (r *cutsRun) awaitAll() {
-	for end := time.Now().Add(cutsDeliveryMax); time.Now().Before(end) && len(r.history().missing()) > 0; {
+	for end := time.Now().Add(interop.CutsDeliveryMax); time.Now().Before(end) && len(r.history().Missing()) > 0; {
 		time.Sleep(time.Second)
 	}
 }

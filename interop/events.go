@@ -70,10 +70,11 @@ type Transcript struct {
 	reset func(Event)
 }
 
-func newTranscript() *Transcript { return &Transcript{ready: make(chan struct{})} }
+// NewTranscript returns a transcript without any events.
+func NewTranscript() *Transcript { return &Transcript{ready: make(chan struct{})} }
 
-// addLine records one line of the client's stdout.
-func (t *Transcript) addLine(line []byte) {
+// AddLine records one line of the client's stdout.
+func (t *Transcript) AddLine(line []byte) {
 	var event Event
 	if err := json.Unmarshal(line, &event); err != nil || event.E == "" {
 		t.mu.Lock()
@@ -92,8 +93,8 @@ func (t *Transcript) addLine(line []byte) {
 	}
 }
 
-// add appends events observed by the harness.
-func (t *Transcript) add(events ...Event) {
+// Add appends events observed by the harness.
+func (t *Transcript) Add(events ...Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.events = append(t.events, events...)
@@ -115,8 +116,8 @@ func (t *Transcript) Of(scenario string) []Event {
 	return some
 }
 
-// where returns the events that satisfy keep.
-func where(events []Event, keep func(Event) bool) []Event {
+// Where returns the events that satisfy keep.
+func Where(events []Event, keep func(Event) bool) []Event {
 	var some []Event
 	for _, event := range events {
 		if keep(event) {
@@ -126,7 +127,7 @@ func where(events []Event, keep func(Event) bool) []Event {
 	return some
 }
 
-// named returns the events of one kind.
-func named(events []Event, name string) []Event {
-	return where(events, func(e Event) bool { return e.E == name })
+// OfKind returns the events of one kind.
+func OfKind(events []Event, name string) []Event {
+	return Where(events, func(e Event) bool { return e.E == name })
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -28,20 +29,20 @@ const extTopic, extRound = "ExtTopic", 130
 // other's files, after a clean shutdown and after kill -9.
 func TestExtFileInterchangeWithApache(t *testing.T) {
 	t.Parallel()
-	need(t, "ext files", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	binary, err := bed.tools.PeregrineBinary(bed.dir)
+	interop.Need(t, "ext files", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
 	sent := 0
 	apache := func(signal syscall.Signal) {
-		a, err := startApache(dir, extSettings)
+		a, err := interop.StartTestApache(dir, extSettings)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if sent == 0 {
-			if err := createTopic(a.Addr(), extTopic, 1); err != nil {
+			if err := interop.CreateTopic(a.Addr(), extTopic, 1); err != nil {
 				t.Error(err)
 			}
 		}
@@ -66,7 +67,7 @@ func TestExtFileInterchangeWithApache(t *testing.T) {
 		saveExtFixture(t, dir, sent)
 	}
 	peregrine := func(signal syscall.Signal) {
-		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: extSettings})
+		p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: extSettings})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +99,7 @@ func saveExtFixture(t *testing.T, dir string, sent int) {
 func verifyDirectory(t *testing.T, binary, store string) {
 	t.Helper()
 	var out bytes.Buffer
-	cmd := command(store, binary, "dump", "--verify", "--store", store, "messageIndexEnable=false")
+	cmd := interop.Command(store, binary, "dump", "--verify", "--store", store, "messageIndexEnable=false")
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil {
 		t.Errorf("dump --verify: %v\n%s", err, out.String())
@@ -109,13 +110,13 @@ func verifyDirectory(t *testing.T, binary, store string) {
 // returns the new message count.
 func sendAndFilter(t *testing.T, addr string, count int) int {
 	t.Helper()
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	for i := count; i < count+extRound; i++ {
-		resp, err := c.Send(SendHeader(extTopic, 0, "TAGS\x01"+extTag(i)+"\x02UNIQ_KEY\x01"+fmt.Sprintf("%032X", i)+"\x02"),
+		resp, err := c.Send(interop.SendHeader(extTopic, 0, "TAGS\x01"+extTag(i)+"\x02UNIQ_KEY\x01"+fmt.Sprintf("%032X", i)+"\x02"),
 			[]byte(fmt.Sprint("body ", i)))
 		if err != nil || resp.Code != 0 {
 			t.Fatalf("send %d: %v, %+v", i, err, resp)
@@ -125,7 +126,7 @@ func sendAndFilter(t *testing.T, addr string, count int) int {
 	for tag := range 3 {
 		var got []int64
 		for next := int64(0); next < int64(count); {
-			h := PullHeader(extTopic, 0, next)
+			h := interop.PullHeader(extTopic, 0, next)
 			h.Subscription = []byte(extTag(tag))
 			resp, err := c.Pull(h)
 			if err != nil {

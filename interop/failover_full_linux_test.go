@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/json"
@@ -10,16 +10,18 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // This reports the outages with the timeouts of deploy/cluster.
 func TestFailoverTimes(t *testing.T) {
-	r := startFaultRun(t, peregrineBinary(t), nil)
+	r := startFaultRun(t, interop.PeregrineBinary(t), nil)
 	for range 3 {
 		for _, f := range faults[:2] {
-			r.awaitInSync()
+			r.AwaitInSync()
 			time.Sleep(time.Second) // a restarted controller has not heard every broker at once
-			r.inject(f, r.awaitInSync(), true, 0)
+			r.inject(f, r.AwaitInSync(), true, 0)
 		}
 	}
 	r.finish()
@@ -31,27 +33,27 @@ func TestFailoversNeedFencing(t *testing.T) {
 	t.Parallel()
 	const fence = "for _, id := range m.set.Members {"
 	const noFence = fence + " if m.set.proposed != nil { break };"
-	root, dir := filepath.Dir(bed.tools.Root), t.TempDir()
+	root, dir := interop.InRepository(), t.TempDir()
 	original, mutant := filepath.Join(root, "broker", "replica", "ha", "syncset.go"), filepath.Join(dir, "syncset.go")
 	source, err := os.ReadFile(original)
 	if err != nil || strings.Count(string(source), fence) != 1 {
 		t.Fatalf("%s must have %q once: %v", original, fence, err)
 	}
-	overlay, _ := json.Marshal(map[string]conf{"Replace": {original: mutant}})
-	must(t, os.WriteFile(mutant, []byte(strings.Replace(string(source), fence, noFence, 1)), 0o644))
-	must(t, os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o644))
+	overlay, _ := json.Marshal(map[string]interop.Conf{"Replace": {original: mutant}})
+	interop.Must(t, os.WriteFile(mutant, []byte(strings.Replace(string(source), fence, noFence, 1)), 0o644))
+	interop.Must(t, os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o644))
 	build := exec.Command("go", "build", "-pgo=off", "-trimpath", "-overlay", filepath.Join(dir, "overlay.json"), "-o", dir, ".")
 	build.Dir = root
-	must(t, runCommand(build))
+	interop.Must(t, interop.RunCommand(build))
 
-	r := startFaultRun(t, filepath.Join(dir, "peregrine"), merged(quickFailover, conf{"minInSyncReplicas": "1"}))
-	await(t, "the checker to object", func() error {
-		r.inject(faults[2], r.awaitInSync(), true, 3*time.Second)
-		master := r.awaitInSync()
-		r.traffic.mu.Lock()
-		defer r.traffic.mu.Unlock()
-		found := strings.Join(r.traffic.check(r.traffic.stored(master)), "\n")
+	r := startFaultRun(t, filepath.Join(dir, "peregrine"), interop.Merged(quickFailover, interop.Conf{"minInSyncReplicas": "1"}))
+	interop.Await(t, "the checker to object", func() error {
+		r.inject(faults[2], r.AwaitInSync(), true, 3*time.Second)
+		master := r.AwaitInSync()
+		r.traffic.Mu.Lock()
+		defer r.traffic.Mu.Unlock()
+		found := strings.Join(r.traffic.Check(r.traffic.Stored(master)), "\n")
 		t.Logf("the checker says: %.400s", found)
-		return unless(strings.Contains(found, "from a deposed master"), "it found %q", found)
+		return interop.Unless(strings.Contains(found, "from a deposed master"), "it found %q", found)
 	})
 }

@@ -1,6 +1,6 @@
 //go:build measure
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -19,6 +19,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 	remoting "peregrine/wire/client"
 )
@@ -26,23 +27,25 @@ import (
 // TestMeasureForwarding reports the CPU per send of a master and of the node that forwards to it.
 // A slave also copies the log, which the same load without forwarding shows.
 func TestMeasureForwarding(t *testing.T) {
-	start := func(settings map[string]string) *Peregrine { return startMeasured(t, settings).Peregrine }
+	start := func(settings map[string]string) *interop.Peregrine {
+		return interop.StartMeasured(t, settings).Peregrine
+	}
 	master := start(map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2"})
 	slave := start(map[string]string{"brokerRole": "SLAVE", "brokerId": "1", "namesrvAddr": master.NameServer()})
 	testutil.Eventually(t, "the slave", func() bool { _, err := slave.Fetch("/readyz"); return err == nil })
-	lone := startMeasured(t, nil)
-	proxy, proxyAddr := startMeasuredProxy(t, lone.binary, lone.Peregrine)
+	lone := interop.StartMeasured(t, nil)
+	proxy, proxyAddr := startMeasuredProxy(t, lone.Binary, lone.Peregrine)
 
 	for _, load := range []forwardedLoad{
 		{"Remoting, pipelined", false, 32}, {"Remoting, blocking", false, 1}, {"gRPC, pipelined", true, 32}, {"gRPC, blocking", true, 1},
 	} {
-		addr := (*Peregrine).Addr
+		addr := (*interop.Peregrine).Addr
 		if load.grpc {
-			addr = (*Peregrine).GRPCAddr
+			addr = (*interop.Peregrine).GRPCAddr
 		}
 		for range 3 {
-			_, copying := load.run(t, addr(master), master, slave.Process())
-			ofMaster, ofSlave := load.run(t, addr(slave), master, slave.Process())
+			_, copying := load.run(t, addr(master), master, slave.Process)
+			ofMaster, ofSlave := load.run(t, addr(slave), master, slave.Process)
 			ofLone, ofProxy := load.run(t, proxyAddr, lone.Peregrine, proxy)
 			t.Logf("%s: master %.1f µs, slave's forwarding %.1f µs; lone broker %.1f µs, proxy %.1f µs",
 				load.name, ofMaster, ofSlave-copying, ofLone, ofProxy)
@@ -50,15 +53,15 @@ func TestMeasureForwarding(t *testing.T) {
 	}
 }
 
-func startMeasuredProxy(t *testing.T, binary string, broker *Peregrine) (_ *Process, addr string) {
-	port, err := FreePort()
+func startMeasuredProxy(t *testing.T, binary string, broker *interop.Peregrine) (_ *interop.Process, addr string) {
+	port, err := interop.FreePort()
 	if err != nil {
 		t.Fatal(err)
 	}
 	ready := make(chan struct{})
 	cmd := exec.Command(binary, "proxy", "-n", broker.NameServer(), "--bind", "127.0.0.1", "--http", "off", "peregrine.grpcListen=off",
 		fmt.Sprint("remotingListenPort=", port))
-	proxy, err := StartProcess("proxy", filepath.Join(t.TempDir(), "log"), cmd, func([]byte) { close(ready) })
+	proxy, err := interop.StartProcess("proxy", filepath.Join(t.TempDir(), "log"), cmd, func([]byte) { close(ready) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,16 +78,16 @@ type forwardedLoad struct {
 }
 
 // run sends to addr for 2 s, and returns the µs of CPU per send.
-func (l forwardedLoad) run(t *testing.T, addr string, master *Peregrine, other *Process) (ofMaster, ofOther float64) {
-	raw, err := DialRaw(master.Addr())
+func (l forwardedLoad) run(t *testing.T, addr string, master *interop.Peregrine, other *interop.Process) (ofMaster, ofOther float64) {
+	raw, err := interop.DialRaw(master.Addr())
 	if err == nil {
 		defer raw.Close()
-		_, err = raw.Send(SendHeader("Forwarded", 0, ""), []byte("creates the topic"))
+		_, err = raw.Send(interop.SendHeader("Forwarded", 0, ""), []byte("creates the topic"))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	cpu := func(p *Process) float64 {
+	cpu := func(p *interop.Process) float64 {
 		used, _ := sysio.CPUOf(p.Pid())
 		return float64(used.Microseconds())
 	}
@@ -92,7 +95,7 @@ func (l forwardedLoad) run(t *testing.T, addr string, master *Peregrine, other *
 	if l.grpc {
 		connection = l.overGRPC
 	}
-	masterBefore, otherBefore := cpu(master.Process()), cpu(other)
+	masterBefore, otherBefore := cpu(master.Process), cpu(other)
 	until := time.Now().Add(2 * time.Second)
 	var sent atomic.Int64
 	var senders sync.WaitGroup
@@ -101,7 +104,7 @@ func (l forwardedLoad) run(t *testing.T, addr string, master *Peregrine, other *
 	}
 	senders.Wait()
 	time.Sleep(300 * time.Millisecond) // for dispatch and the index
-	return (cpu(master.Process()) - masterBefore) / float64(sent.Load()), (cpu(other) - otherBefore) / float64(sent.Load())
+	return (cpu(master.Process) - masterBefore) / float64(sent.Load()), (cpu(other) - otherBefore) / float64(sent.Load())
 }
 
 func (l forwardedLoad) overRemoting(t *testing.T, addr string, until time.Time, sent *atomic.Int64) {
@@ -115,7 +118,7 @@ func (l forwardedLoad) overRemoting(t *testing.T, addr string, until time.Time, 
 	for time.Now().Before(until) {
 		frames = frames[:0]
 		for range l.inFlight {
-			h := SendHeader("Forwarded", 0, fmt.Sprintf("UNIQ_KEY\x01%032X\x02WAIT\x01true\x02", sent.Add(1)))
+			h := interop.SendHeader("Forwarded", 0, fmt.Sprintf("UNIQ_KEY\x01%032X\x02WAIT\x01true\x02", sent.Add(1)))
 			frames = wire.AppendSendRequestV2(frames, conn.Encoding, conn.NextOpaque(), 0, h, make([]byte, 128))
 		}
 		_ = conn.WriteRaw(frames, 0) // the read has the error

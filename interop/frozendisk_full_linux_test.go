@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"errors"
@@ -15,61 +15,63 @@ import (
 	"time"
 
 	"peregrine/internal/exit"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // mountOwnFileSystem mounts a new ext4 at dir, and returns a function that freezes it.
 func mountOwnFileSystem(t *testing.T, dir string) (freeze func() (thaw func())) {
-	must(t, haveAll("mkfs.ext4", "fsfreeze"))
+	interop.Must(t, interop.FindPrograms("mkfs.ext4", "fsfreeze"))
 	home := t.TempDir()
 	image := filepath.Join(home, "image")
-	must(t, os.MkdirAll(dir, 0o755))
-	must(t, runCommand(command(home, "mkfs.ext4", "-q", image, "2G")))
-	must(t, runCommand(command(home, "mount", "-o", "loop", image, dir)))
+	interop.Must(t, os.MkdirAll(dir, 0o755))
+	interop.Must(t, interop.RunCommand(interop.Command(home, "mkfs.ext4", "-q", image, "2G")))
+	interop.Must(t, interop.RunCommand(interop.Command(home, "mount", "-o", "loop", image, dir)))
 	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 	return func() func() {
-		must(t, runCommand(command(home, "fsfreeze", "--freeze", dir)))
-		return sync.OnceFunc(func() { must(t, runCommand(command(home, "fsfreeze", "--unfreeze", dir))) })
+		interop.Must(t, interop.RunCommand(interop.Command(home, "fsfreeze", "--freeze", dir)))
+		return sync.OnceFunc(func() { interop.Must(t, interop.RunCommand(interop.Command(home, "fsfreeze", "--unfreeze", dir))) })
 	}
 }
 
 func TestMasterWithAFrozenFileSystemSendsItsClientsAway(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Run("page fault", func(t *testing.T) { freezeMastersDisk(t, "ASYNC_FLUSH", false) })
 	t.Run("page fault and garbage collection", func(t *testing.T) { freezeMastersDisk(t, "ASYNC_FLUSH", true) })
 	t.Run("system call", func(t *testing.T) { freezeMastersDisk(t, "SYNC_FLUSH", false) })
 }
 
 // startOnOwnFileSystem returns a group with the topic T, whose first replica's disk can be frozen.
-func startOnOwnFileSystem(t *testing.T, flush string, master int) (g *group, freezeDisk func() (thaw func())) {
-	g = newGroup(t, loopback, conf{"flushDiskType": flush})
-	g.replicas[0].conf["peregrine.http"] = address(freePort(t))
-	freezeDisk = mountOwnFileSystem(t, g.replicas[0].store())
-	elected := g.replicas[master]
-	if g.start().awaitInSync() != elected {
-		must(t, g.elect(elected))
+func startOnOwnFileSystem(t *testing.T, flush string, master int) (g *interop.Group, freezeDisk func() (thaw func())) {
+	g = interop.NewGroup(t, interop.Loopback, interop.Conf{"flushDiskType": flush})
+	g.Replicas[0].Conf["peregrine.http"] = interop.Address(interop.FreeBrokerPort(t))
+	freezeDisk = mountOwnFileSystem(t, g.Replicas[0].Store())
+	elected := g.Replicas[master]
+	if g.Start().AwaitInSync() != elected {
+		interop.Must(t, g.Elect(elected))
 	}
-	await(t, "the elected master", func() error { return unless(g.awaitInSync() == elected, "another one") })
-	elected.createTopic("T", 1)
+	interop.Await(t, "the elected master", func() error { return interop.Unless(g.AwaitInSync() == elected, "another one") })
+	elected.CreateTopic("T", 1)
 	for range 40 {
-		await(t, "a send", func() error { return sendToT(elected) })
+		interop.Await(t, "a send", func() error { return sendToT(elected) })
 	}
 	return g, freezeDisk
 }
 
-func sendToT(r *replica) error {
-	_, err := r.call(wire.RequestSendMessageV2, SendHeader("T", 0, ""), string(make([]byte, replicaFileBytes/16)))
+func sendToT(r *interop.Replica) error {
+	_, err := r.Call(wire.RequestSendMessageV2, interop.SendHeader("T", 0, ""), string(make([]byte, interop.ReplicaFileBytes/16)))
 	return err
 }
 
 func freezeMastersDisk(t *testing.T, flush string, collects bool) {
 	t.Parallel()
 	g, freezeDisk := startOnOwnFileSystem(t, flush, 0)
-	victim := g.replicas[0]
+	victim := g.Replicas[0]
 	idle := map[string]net.Conn{}
-	for _, addr := range []string{victim.addr(), g.nameServers[0]} {
-		conn := dialSigned(t, addr, "", "")
-		_, _ = callOK(conn, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "") // a silent one would expire
+	for _, addr := range []string{victim.Addr(), g.NameServers[0]} {
+		conn := interop.DialSigned(t, addr, "", "")
+		// A silent one would expire.
+		_, _ = interop.CallOK(conn, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: "T"}, "")
 		idle[addr] = conn.NetConn()
 	}
 
@@ -79,7 +81,7 @@ func freezeMastersDisk(t *testing.T, flush string, collects bool) {
 	go sendToT(victim)
 	if collects {
 		time.Sleep(time.Second)
-		go getOK("http://" + victim.conf["peregrine.http"] + "/debug/pprof/heap?gc=1")
+		go interop.GetOK("http://" + victim.Conf["peregrine.http"] + "/debug/pprof/heap?gc=1")
 	}
 	for addr, conn := range idle {
 		_ = conn.SetReadDeadline(began.Add(25 * time.Second))
@@ -88,31 +90,31 @@ func freezeMastersDisk(t *testing.T, flush string, collects bool) {
 		}
 	}
 	for addr := range idle {
-		await(t, "the end of the listener", func() error {
+		interop.Await(t, "the end of the listener", func() error {
 			conn, err := net.Dial("tcp", addr)
 			if err == nil {
 				conn.Close()
 			}
-			return unless(errors.Is(err, syscall.ECONNREFUSED), "%s: %v", addr, err)
+			return interop.Unless(errors.Is(err, syscall.ECONNREFUSED), "%s: %v", addr, err)
 		})
 	}
 	t.Logf("the clients were sent away after %v", time.Since(began))
-	await(t, "a send to the successor", func() error { return sendToT(g.replicas[1]) })
+	interop.Await(t, "a send to the successor", func() error { return sendToT(g.Replicas[1]) })
 
 	thaw()
-	_ = victim.process.Wait(replicaWait)
-	if code := victim.process.ExitCode(); code != exit.Network {
+	_ = victim.Process.Wait(interop.AwaitMax)
+	if code := victim.Process.ExitCode(); code != exit.Network {
 		t.Errorf("exit code %d", code)
 	}
-	victim.start()
-	g.awaitInSync()
-	awaitEqualLogs(t, g.replicas...)
+	victim.Start()
+	g.AwaitInSync()
+	interop.AwaitEqualLogs(t, g.Replicas...)
 }
 
 // Here a worker or the replication meets the frozen disk, and no event loop. Whether the node hangs
 // depends on its next garbage collection.
 func TestNodeWithAFrozenFileSystemForwardsOrRefuses(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	for master, role := range []string{"master", "slave"} {
 		t.Run(role, func(t *testing.T) {
 			t.Parallel()
@@ -120,20 +122,20 @@ func TestNodeWithAFrozenFileSystemForwardsOrRefuses(t *testing.T) {
 			thaw := freezeDisk()
 			defer thaw()
 			// Other changes go to the catalog first, and fail if the frozen node leads it.
-			go g.replicas[master].call(wire.RequestUpdateAndCreateTopic, TopicHeader(wire.RetryPrefix+"G", 1), "")
-			await(t, "a set without it", func() error {
-				_, set, err := g.state()
-				return unless(err == nil && len(set) == 2, "%v, %v", set, err)
+			go g.Replicas[master].Call(wire.RequestUpdateAndCreateTopic, interop.TopicHeader(wire.RetryPrefix+"G", 1), "")
+			interop.Await(t, "a set without it", func() error {
+				_, set, err := g.State()
+				return interop.Unless(err == nil && len(set) == 2, "%v, %v", set, err)
 			})
-			must(t, retry(25*time.Second, func() error {
-				route, err := call(g.nameServers[0], int(wire.RequestGetRouteInfoByTopic), conf{"topic": "T"}, nil)
+			interop.Must(t, interop.Retry(25*time.Second, func() error {
+				route, err := interop.Call(g.NameServers[0], int(wire.RequestGetRouteInfoByTopic), interop.Conf{"topic": "T"}, nil)
 				if errors.Is(err, syscall.ECONNREFUSED) {
 					t.Log("it has sent its clients away")
 					return nil
 				}
-				successor, _, _ := g.state()
-				isListed := successor != nil && strings.Contains(strings.ReplaceAll(string(route.Body), `"`, ""), "0:"+successor.addr())
-				return errors.Join(err, unless(isListed, "route %s", route.Body), sendToT(g.replicas[0]))
+				successor, _, _ := g.State()
+				isListed := successor != nil && strings.Contains(strings.ReplaceAll(string(route.Body), `"`, ""), "0:"+successor.Addr())
+				return errors.Join(err, interop.Unless(isListed, "route %s", route.Body), sendToT(g.Replicas[0]))
 			}))
 		})
 	}
@@ -142,13 +144,13 @@ func TestNodeWithAFrozenFileSystemForwardsOrRefuses(t *testing.T) {
 // A pause of the whole process, such as that of a virtual machine, is no hang.
 func TestStoppedReplicaContinues(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
-	g := newGroup(t, loopback).start()
-	master := g.awaitInSync()
+	interop.PeregrineOnly(t)
+	g := interop.NewGroup(t, interop.Loopback).Start()
+	master := g.AwaitInSync()
 	time.Sleep(2 * time.Second) // until its watchdog is armed
-	freeze(t, master.process.Pid())
+	interop.FreezeProcess(t, master.Process.Pid())
 	time.Sleep(13 * time.Second)
-	master.signal(syscall.SIGCONT)
+	master.Signal(syscall.SIGCONT)
 	time.Sleep(2 * time.Second)
-	g.awaitInSync()
+	g.AwaitInSync()
 }

@@ -1,11 +1,9 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,14 +12,15 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // While an unrelated file fills the disk, sends are rejected with the cause and pulls return all
 // acknowledged messages. Sends resume once the file is deleted.
 func TestFullDiskRecovery(t *testing.T) {
-	peregrineOnly(t)
-	dir := need(t, "full disk", func() (string, error) {
+	interop.PeregrineOnly(t)
+	dir := interop.Need(t, "full disk", func() (string, error) {
 		dir := t.TempDir()
 		if err := syscall.Mount("peregrine-test", dir, "tmpfs", 0, "size=300m"); err != nil {
 			return "", fmt.Errorf("mounting a tmpfs requires root: %w", err)
@@ -29,17 +28,17 @@ func TestFullDiskRecovery(t *testing.T) {
 		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 		return dir, nil
 	})
-	binary, err := bed.tools.PeregrineBinary(bed.dir)
+	binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir,
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir,
 		Settings: map[string]string{"mappedFileSizeCommitLog": "16777216", "maxHashSlotNum": "1000", "maxIndexNum": "4000"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = p.Stop(syscall.SIGTERM) }()
-	c, err := DialRaw(p.Addr())
+	c, err := interop.DialRaw(p.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +46,7 @@ func TestFullDiskRecovery(t *testing.T) {
 	acknowledged := int64(0)
 	send := func() (wire.ResponseCode, string) {
 		t.Helper()
-		resp, err := c.Send(SendHeader("Full", 0, "TAGS\x01a\x02KEYS\x01k\x02"), make([]byte, 1000))
+		resp, err := c.Send(interop.SendHeader("Full", 0, "TAGS\x01a\x02KEYS\x01k\x02"), make([]byte, 1000))
 		if err != nil {
 			t.Fatalf("%v\n%s", err, p.Logs())
 		}
@@ -82,14 +81,14 @@ func TestFullDiskRecovery(t *testing.T) {
 		// Existing and new topics are both rejected, and /readyz consistently reports the reason.
 		for attempt := range 3 {
 			for _, topic := range []string{"Full", fmt.Sprintf("New%d%d", round, attempt)} {
-				resp, err := c.Send(SendHeader(topic, 0, ""), make([]byte, 1000))
+				resp, err := c.Send(interop.SendHeader(topic, 0, ""), make([]byte, 1000))
 				if err != nil {
 					t.Fatalf("%v\n%s", err, p.Logs())
 				}
 				if code := wire.ResponseCode(resp.Code); code != wire.ResponseServiceNotAvailable {
 					t.Errorf("round %d: a send to %s on the full disk: code %d", round, topic, code)
 				}
-				if ready, code := readiness(t, p); ready || code != "disk_full" {
+				if ready, code := interop.Readiness(t, p); ready || code != "disk_full" {
 					t.Errorf("round %d: /readyz on the full disk: ready %v, code %q", round, ready, code)
 				}
 			}
@@ -103,7 +102,7 @@ func TestFullDiskRecovery(t *testing.T) {
 		}
 		sendUntil(wire.ResponseSuccess, 10*time.Second) // the broker checks the disk every second
 		for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-			ready, code := readiness(t, p)
+			ready, code := interop.Readiness(t, p)
 			if ready {
 				break
 			}
@@ -115,24 +114,6 @@ func TestFullDiskRecovery(t *testing.T) {
 	if err := p.Stop(syscall.SIGTERM); err != nil {
 		t.Errorf("stop: %v\n%s", err, p.Logs())
 	}
-}
-
-// readiness queries /readyz in JSON format.
-func readiness(t *testing.T, p *Peregrine) (ready bool, code string) {
-	t.Helper()
-	response, err := http.Get("http://" + p.HTTPAddr() + "/readyz?format=json")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer response.Body.Close()
-	var resp struct {
-		Ready bool
-		Code  string
-	}
-	if err := json.NewDecoder(response.Body).Decode(&resp); err != nil || resp.Ready != (response.StatusCode == http.StatusOK) {
-		t.Fatalf("status %d, %+v, %v", response.StatusCode, resp, err)
-	}
-	return resp.Ready, resp.Code
 }
 
 // fillTo grows a file until the file system of dir is percent full.

@@ -1,6 +1,6 @@
 //go:build measure
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -8,7 +8,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,33 +21,30 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 )
 
 // TestMeasureIdleGRPC opens 10,000 connections to a broker with its default limits, and holds a
 // receive on each. They are in 20 groups, because popPollingSize allows a group 1,024 per topic.
 func TestMeasureIdleGRPC(t *testing.T) {
 	const connections, groups, anonBytesMax = 10_000, 20, 300 << 20
-	root, _ := os.Getwd()
-	binary, err := (&Toolchain{Root: root}).PeregrineBinary(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	binary := interop.PeregrineBinary(t)
 	for _, form := range []string{"plaintext", "TLS"} {
 		t.Run(form, func(t *testing.T) {
-			p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: t.TempDir()})
+			p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: t.TempDir()})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer p.Stop(syscall.SIGKILL)
-			raw, err := DialRaw(p.Addr())
+			raw, err := interop.DialRaw(p.Addr())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer raw.Close()
-			if _, err := raw.Send(SendHeader("Idle", 0, ""), []byte("creates the topic")); err != nil {
+			if _, err := raw.Send(interop.SendHeader("Idle", 0, ""), []byte("creates the topic")); err != nil {
 				t.Fatal(err)
 			}
-			before, _ := sysio.RssAnonOf(p.Process().Pid())
+			before, _ := sysio.RssAnonOf(p.Process.Pid())
 
 			conns := make([]net.Conn, connections)
 			for i := range conns {
@@ -63,7 +59,7 @@ func TestMeasureIdleGRPC(t *testing.T) {
 				metrics, _ := p.Fetch("/metrics")
 				return strings.Contains(metrics, fmt.Sprintf("\nperegrine_pop_held %d\n", connections))
 			})
-			after, err := sysio.RssAnonOf(p.Process().Pid())
+			after, err := sysio.RssAnonOf(p.Process.Pid())
 			t.Logf("RssAnon: %d MiB before, %d MiB with the connections", before>>20, after>>20)
 			if err != nil || after > anonBytesMax {
 				t.Errorf("want at most %d MiB: %v", anonBytesMax>>20, err)

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -37,14 +38,14 @@ func TestJavaGroupReadsAnAddedQueue(t *testing.T) {
 		offset, _ := cmd.GetExt("offset")
 		return fmt.Sprintf("code %d, offset %q", cmd.Code, offset)
 	}
-	tools, err := StartMqadmin(x.classPath, t.TempDir())
+	tools, err := interop.StartMqadmin(x.classPath, t.TempDir())
 	x.must(err)
 	defer tools.Close()
 	checkLate := func() {
 		if got, want := startOf("Late"), startOf("Unknown"); got != want {
 			t.Errorf("the queue with the offset -1: %s, want %s", got, want)
 		}
-		x.must(retry(clientMax, func() error {
+		x.must(interop.Retry(interop.ClientMax, func() error {
 			out, stderr, err := tools.Run("consumerProgress", "-g", "Late", "-t", "T", "-n", x.broker.NameServer())
 			if !strings.Contains(out, "Diff Total: 6\n") {
 				return fmt.Errorf("consumerProgress: %v\n%s%s", err, out, stderr)
@@ -67,7 +68,7 @@ func TestJavaGroupReadsAnAddedQueue(t *testing.T) {
 		x.createTopic("Filler", 1)
 		x.awaitEnd("T", 1, 5)
 		for strings.HasPrefix(startOf("Unknown"), "code 0") {
-			if cmd, err := x.c.Send(SendHeader("Filler", 0, ""), make([]byte, 3<<20)); err != nil || cmd.Code != 0 {
+			if cmd, err := x.c.Send(interop.SendHeader("Filler", 0, ""), make([]byte, 3<<20)); err != nil || cmd.Code != 0 {
 				t.Fatal(cmd, err)
 			}
 		}
@@ -92,7 +93,7 @@ func TestJavaConsumerReadsGzipBodies(t *testing.T) {
 	x.run(true, syscall.SIGTERM, func() {
 		x.createTopic("T", 1)
 		x.send("T", 0, "", 1)
-		h := SendHeader("T", 0, "")
+		h := interop.SendHeader("T", 0, "")
 		h.SysFlag = message.SysFlagCompressed // as Apache's proxy passes it on
 		if cmd, err := x.c.Send(h, packed.Bytes()); err != nil || cmd.Code != 0 {
 			t.Fatal(cmd, err)
@@ -100,7 +101,7 @@ func TestJavaConsumerReadsGzipBodies(t *testing.T) {
 		x.send("T", 0, "", 2)
 	})
 	x.run(false, syscall.SIGTERM, func() {
-		addr := x.broker.(*Peregrine).GRPCAddr()
+		addr := x.broker.(*interop.Peregrine).GRPCAddr()
 		conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 		x.must(err)
 		defer conn.Close()
@@ -126,7 +127,7 @@ func TestApacheContinuesWaitingTransactions(t *testing.T) {
 	x := newTakeover(t, map[string]string{"transactionTimeOut": "100", "transactionCheckInterval": "200", "transactionCheckMax": "1000",
 		"transactionOpBatchInterval": "100"})
 	begin := func(group, key string) {
-		h := SendHeader("T", 0, properties("TRAN_MSG", "true", "PGROUP", group, "UNIQ_KEY", key, "KEYS", key))
+		h := interop.SendHeader("T", 0, interop.Properties("TRAN_MSG", "true", "PGROUP", group, "UNIQ_KEY", key, "KEYS", key))
 		h.SysFlag = sysFlagHalf
 		if cmd, err := x.c.Send(h, []byte(key)); err != nil || cmd.Code != 0 {
 			t.Fatal(cmd, err)
@@ -136,7 +137,7 @@ func TestApacheContinuesWaitingTransactions(t *testing.T) {
 	// answer joins producer groups, and commits what it is asked about, except for skip. It returns
 	// the keys of the first n checks.
 	answer := func(groups string, n int, skip string) (keys []string) {
-		c, err := DialRaw(x.broker.Addr())
+		c, err := interop.DialRaw(x.broker.Addr())
 		x.must(err)
 		defer c.Close()
 		x.must(c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestHeartBeat, c.NextOpaque(), wire.FlagOneway, wire.LanguageJava,

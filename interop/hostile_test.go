@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -36,8 +37,8 @@ func garbage() map[string][]byte {
 		return append(h, ext...)
 	}
 	deep := append([]byte(`{"code":34,"opaque":1,"extFields":`), bytes.Repeat([]byte(`{"a":`), 10_000)...)
-	good := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, SendHeader("Hostile", 0, ""), nil)
-	batch := SendHeader("Hostile", 0, "")
+	good := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, interop.SendHeader("Hostile", 0, ""), nil)
+	batch := interop.SendHeader("Hostile", 0, "")
 	batch.Batch = true
 	badBatch := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, batch,
 		[]byte{255, 255, 255, 250, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 0, 0, 0, 0})
@@ -65,21 +66,21 @@ func garbage() map[string][]byte {
 // Malformed input gets a response or closes its connection. It must not leak memory, panic or
 // affect other clients.
 func TestMalformedInputIsIsolated(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	for _, s := range brokerConfigs() {
-		t.Run(s.name, func(t *testing.T) {
-			broker := startBroker(t, s, true).(*Peregrine)
-			bystander, err := DialRaw(broker.Addr())
+	for _, s := range interop.BrokerConfigs() {
+		t.Run(s.Name, func(t *testing.T) {
+			broker := interop.StartBroker(t, s, true).(*interop.Peregrine)
+			bystander, err := interop.DialRaw(broker.Addr())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer bystander.Close()
-			if _, err := bystander.Send(SendHeader("Hostile", 0, ""), []byte("before")); err != nil {
+			if _, err := bystander.Send(interop.SendHeader("Hostile", 0, ""), []byte("before")); err != nil {
 				t.Fatal(err)
 			}
 			for name, bytes := range garbage() {
-				before, err := sysio.RssAnonOf(broker.Process().Pid())
+				before, err := sysio.RssAnonOf(broker.Process.Pid())
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -96,14 +97,14 @@ func TestMalformedInputIsIsolated(t *testing.T) {
 						t.Fatalf("%s, try %d: %v", name, i, err)
 					}
 				}
-				after, err := sysio.RssAnonOf(broker.Process().Pid())
+				after, err := sysio.RssAnonOf(broker.Process.Pid())
 				if err != nil {
 					t.Fatalf("%s: %v", name, err)
 				}
 				if grown := after - before; grown > 10<<20 {
 					t.Errorf("%s: %d bytes more anonymous memory after %d tries", name, grown, tries)
 				}
-				if cmd, err := bystander.Send(SendHeader("Hostile", 0, ""), []byte("after "+name)); err != nil || cmd.Code != 0 {
+				if cmd, err := bystander.Send(interop.SendHeader("Hostile", 0, ""), []byte("after "+name)); err != nil || cmd.Code != 0 {
 					t.Fatalf("%s: another client's send failed: %v", name, err)
 				}
 			}
@@ -140,13 +141,13 @@ func sendRaw(addr string, b []byte) error {
 
 // Clients that pull 100 MB without reading use bounded memory and do not block other clients.
 func TestClientsThatDoNotReadAreBounded(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	const readers, outboundMax = 50, 256 << 20
-	for _, s := range brokerConfigs() {
-		t.Run(s.name, func(t *testing.T) {
-			broker := startBroker(t, s, true).(*Peregrine)
-			c, err := DialRaw(broker.Addr())
+	for _, s := range interop.BrokerConfigs() {
+		t.Run(s.Name, func(t *testing.T) {
+			broker := interop.StartBroker(t, s, true).(*interop.Peregrine)
+			c, err := interop.DialRaw(broker.Addr())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -154,14 +155,14 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 			c.Encoding = wire.EncodingBinary
 			body := make([]byte, 64<<10)
 			for range 64 {
-				if cmd, err := c.Send(SendHeader("Slow", 0, ""), body); err != nil || cmd.Code != 0 {
+				if cmd, err := c.Send(interop.SendHeader("Slow", 0, ""), body); err != nil || cmd.Code != 0 {
 					t.Fatalf("send: %v", err)
 				}
 			}
 			if _, err := c.ReadQueue("Slow", 0, 0, func(*message.View) error { return nil }); err != nil {
 				t.Fatal(err)
 			}
-			pull := wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, PullHeader("Slow", 0, 0))
+			pull := wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, interop.PullHeader("Slow", 0, 0))
 			var requests []byte
 			for range 400 { // about 256 KiB each, 100 MB in total
 				requests = append(requests, pull...)
@@ -179,12 +180,12 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 			var worst time.Duration
 			for deadline := time.Now().Add(3 * time.Second); time.Now().Before(deadline); {
 				began := time.Now()
-				if cmd, err := c.Send(SendHeader("Slow", 1, ""), []byte("x")); err != nil || cmd.Code != 0 {
+				if cmd, err := c.Send(interop.SendHeader("Slow", 1, ""), []byte("x")); err != nil || cmd.Code != 0 {
 					t.Fatalf("another client's send failed: %v", err)
 				}
 				worst = max(worst, time.Since(began))
 			}
-			if anon, err := sysio.RssAnonOf(broker.Process().Pid()); err != nil || anon > outboundMax+(64<<20) {
+			if anon, err := sysio.RssAnonOf(broker.Process.Pid()); err != nil || anon > outboundMax+(64<<20) {
 				t.Errorf("%d bytes of anonymous memory, %v", anon, err)
 			}
 			if worst > 10*time.Second { // only detects a hang, since the machine is shared
@@ -196,19 +197,20 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 
 // Connections that close with responses in flight leak nothing.
 func TestCloseWithResponsesInFlight(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	const rounds, conns, requests = 50, 100, 100
-	for _, s := range brokerConfigs() {
-		t.Run(s.name, func(t *testing.T) {
-			row := settings{s.name, map[string]string{"flushDiskType": "SYNC_FLUSH"}} // responses wait outside the event loop
-			for k, v := range s.values {
-				row.values[k] = v
+	for _, s := range interop.BrokerConfigs() {
+		t.Run(s.Name, func(t *testing.T) {
+			// Responses wait outside the event loop.
+			row := interop.BrokerConfig{Name: s.Name, Values: map[string]string{"flushDiskType": "SYNC_FLUSH"}}
+			for k, v := range s.Values {
+				row.Values[k] = v
 			}
-			row.values["messageDelayLevel"] = "1s" // each level has a goroutine, which may start after the first count
-			broker := startBroker(t, row, true).(*Peregrine)
-			one := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, SendHeader("Close", 0, "WAIT\x01true\x02"), []byte("x"))
-			held := PullHeader("Close", 1, 0)
+			row.Values["messageDelayLevel"] = "1s" // each level has a goroutine, which may start after the first count
+			broker := interop.StartBroker(t, row, true).(*interop.Peregrine)
+			one := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, interop.SendHeader("Close", 0, "WAIT\x01true\x02"), []byte("x"))
+			held := interop.PullHeader("Close", 1, 0)
 			held.SysFlag |= wire.PullSysFlagSuspend
 			held.SuspendTimeoutMillis = 60_000
 			burst := append(bytes.Repeat(one, requests),
@@ -228,12 +230,12 @@ func TestCloseWithResponsesInFlight(t *testing.T) {
 				}
 				all.Wait()
 			}
-			base := awaitMetrics(t, broker, func(map[string]float64) bool { return true })
+			base := interop.AwaitMetrics(t, broker, func(map[string]float64) bool { return true })
 			t.Logf("%v goroutines before", base["go_goroutines"])
 			for range rounds {
 				round()
 			}
-			after := awaitMetrics(t, broker, func(g map[string]float64) bool {
+			after := interop.AwaitMetrics(t, broker, func(g map[string]float64) bool {
 				return g["peregrine_connections"] == 0 && g["peregrine_pulls_held"] == 0 && g["peregrine_requests_in_flight"] == 0 &&
 					g["peregrine_sends_waiting_for_sync"] == 0 && g["peregrine_outbound_pending_bytes"] == 0 &&
 					g["go_goroutines"] <= base["go_goroutines"]+10 // some end a little later than their connections
@@ -241,7 +243,7 @@ func TestCloseWithResponsesInFlight(t *testing.T) {
 			if grown := after["process_open_fds"] - base["process_open_fds"]; grown > 10 {
 				t.Errorf("%v more descriptors", grown)
 			}
-			if anon, err := sysio.RssAnonOf(broker.Process().Pid()); err != nil || anon > 150<<20 {
+			if anon, err := sysio.RssAnonOf(broker.Process.Pid()); err != nil || anon > 150<<20 {
 				t.Errorf("%d bytes of anonymous memory, %v", anon, err)
 			}
 		})

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 )
 
 // hosts are machines on which the commands of docs/ run unchanged. Each has its own address, host
@@ -20,10 +21,10 @@ import (
 type hosts struct {
 	t        *testing.T
 	dir      string
-	network  *namespaces
+	network  *interop.Namespaces
 	names    []string
-	machines map[string]machine
-	booted   map[string]*Process
+	machines map[string]interop.Machine
+	booted   map[string]*interop.Process
 }
 
 // installPackage does what deploy/package does.
@@ -36,7 +37,7 @@ install -m 640 -o peregrine -g peregrine "$deploy/package/broker.conf" /etc/pere
 // newHosts returns hosts on which peregrine is installed, but not started.
 func newHosts(t *testing.T, names ...string) *hosts {
 	h := newBareHosts(t, names...)
-	variables := fmt.Sprintf("deploy=%q binary=%q\n", filepath.Join(bed.tools.Root, "..", "deploy"), peregrineBinary(t))
+	variables := fmt.Sprintf("deploy=%q binary=%q\n", interop.InRepository("deploy"), interop.PeregrineBinary(t))
 	for _, name := range names {
 		h.sh(name, variables+installPackage)
 	}
@@ -45,15 +46,15 @@ func newHosts(t *testing.T, names ...string) *hosts {
 
 // newBareHosts returns hosts without peregrine.
 func newBareHosts(t *testing.T, names ...string) *hosts {
-	peregrineOnly(t)
-	h := &hosts{t: t, dir: t.TempDir(), network: newNamespaces(t), names: names,
-		machines: map[string]machine{}, booted: map[string]*Process{}}
+	interop.PeregrineOnly(t)
+	h := &hosts{t: t, dir: t.TempDir(), network: interop.NewNamespaces(t), names: names,
+		machines: map[string]interop.Machine{}, booted: map[string]*interop.Process{}}
 	addresses := "127.0.0.1 localhost\n"
 	for _, name := range names {
-		h.machines[name] = h.network.addMachine()
-		addresses += h.machines[name].ip + " " + name + "\n"
+		h.machines[name] = h.network.AddMachine()
+		addresses += h.machines[name].IP + " " + name + "\n"
 	}
-	must(t, os.WriteFile(filepath.Join(h.dir, "hosts"), []byte(addresses), 0o644))
+	interop.Must(t, os.WriteFile(filepath.Join(h.dir, "hosts"), []byte(addresses), 0o644))
 	for _, name := range names {
 		h.boot(name)
 	}
@@ -63,30 +64,30 @@ func newBareHosts(t *testing.T, names ...string) *hosts {
 func (h *hosts) boot(name string) {
 	t := h.t
 	var out testutil.Log
-	cmd := command(h.dir, "ip", "netns", "exec", h.machines[name].namespace, "unshare", "--mount", "--uts",
-		"sh", filepath.Join(bed.tools.Root, "hosts", "boot.sh"), name, h.dir)
-	p, err := StartProcess(name, filepath.Join(h.dir, name+".log"), cmd, func(line []byte) { out.Write(line) })
-	must(t, err)
+	cmd := interop.Command(h.dir, "ip", "netns", "exec", h.machines[name].Namespace, "unshare", "--mount", "--uts",
+		"sh", filepath.Join(interop.Tools.Root, "hosts", "boot.sh"), name, h.dir)
+	p, err := interop.StartProcess(name, filepath.Join(h.dir, name+".log"), cmd, func(line []byte) { out.Write(line) })
+	interop.Must(t, err)
 	h.booted[name] = p
 	t.Cleanup(func() {
-		_ = p.stdin.Close()
-		if err := p.Wait(replicaWait); err != nil {
-			t.Errorf("host %s: %v\n%s", name, err, LogTail(p.LogFile))
+		_ = p.Stdin.Close()
+		if err := p.Wait(interop.AwaitMax); err != nil {
+			t.Errorf("host %s: %v\n%s", name, err, interop.LogTail(p.LogFile))
 		}
 		if t.Failed() {
 			journals, _ := filepath.Glob(filepath.Join(h.dir, name, "var", "log", "*.journal"))
 			for _, journal := range journals {
-				t.Logf("%s %s", name, LogTail(journal))
+				t.Logf("%s %s", name, interop.LogTail(journal))
 			}
 		}
 	})
-	await(t, name, func() error {
+	interop.Await(t, name, func() error {
 		select {
 		case <-p.Exited():
-			t.Fatalf("host %s did not start:\n%s", name, LogTail(p.LogFile))
+			t.Fatalf("host %s did not start:\n%s", name, interop.LogTail(p.LogFile))
 		default:
 		}
-		return unless(out.Count("booted") > 0, "it has not booted")
+		return interop.Unless(out.Count("booted") > 0, "it has not booted")
 	})
 }
 
@@ -109,7 +110,7 @@ func (h *hosts) shell(name, script string, keep bool) *exec.Cmd {
 		script += saveTerminal
 	}
 	pid := fmt.Sprint(h.booted[name].Pid())
-	cmd := command(h.dir, "nsenter", "--target", pid, "--mount", "--uts", "--net", "bash", "-c", script)
+	cmd := interop.Command(h.dir, "nsenter", "--target", pid, "--mount", "--uts", "--net", "bash", "-c", script)
 	cmd.Env = append(cmd.Env, "HOME=/root")
 	return cmd
 }
@@ -119,21 +120,21 @@ func (h *hosts) shell(name, script string, keep bool) *exec.Cmd {
 func (h *hosts) try(name, script string) (string, error) {
 	h.t.Helper()
 	c := h.start(name, script, true)
-	_ = c.stdin.Close() // a question must fail, and not wait
-	err := c.Wait(replicaWait)
+	_ = c.Stdin.Close() // a question must fail, and not wait
+	err := c.Wait(interop.AwaitMax)
 	if err != nil {
-		err = fmt.Errorf("on %s: %w\n%s\nprinted:\n%s", name, err, script, c.out.String())
+		err = fmt.Errorf("on %s: %w\n%s\nprinted:\n%s", name, err, script, c.Out.String())
 	}
-	return c.out.String(), err
+	return c.Out.String(), err
 }
 
-func (h *hosts) start(name, script string, keep bool) *runningCommand {
+func (h *hosts) start(name, script string, keep bool) *interop.RunningCommand {
 	h.t.Helper()
-	c := &runningCommand{t: h.t}
+	c := &interop.RunningCommand{T: h.t}
 	var err error
-	record := func(line []byte) { fmt.Fprintf(&c.out, "%s\n", line) }
-	c.Process, err = StartProcess(name, filepath.Join(h.dir, name+".log"), h.shell(name, script, keep), record)
-	must(h.t, err)
+	record := func(line []byte) { fmt.Fprintf(&c.Out, "%s\n", line) }
+	c.Process, err = interop.StartProcess(name, filepath.Join(h.dir, name+".log"), h.shell(name, script, keep), record)
+	interop.Must(h.t, err)
 	return c
 }
 
@@ -150,12 +151,12 @@ func (h *hosts) sh(name, script string) string {
 // prints repeats a script until it succeeds and prints want.
 func (h *hosts) prints(name, script, want string) {
 	h.t.Helper()
-	await(h.t, want, func() error {
+	interop.Await(h.t, want, func() error {
 		out, err := h.try(name, script)
 		if err != nil {
 			return err
 		}
-		return unless(strings.Contains(out, want), "%s printed:\n%s", script, out)
+		return interop.Unless(strings.Contains(out, want), "%s printed:\n%s", script, out)
 	})
 }
 
@@ -168,13 +169,13 @@ func (h *hosts) fails(name, script, want string) {
 }
 
 // background starts a script in a second terminal of a host.
-func (h *hosts) background(name, script string) *runningCommand {
+func (h *hosts) background(name, script string) *interop.RunningCommand {
 	h.t.Helper()
 	c := h.start(name, script, false)
 	h.t.Cleanup(func() {
-		c.kill()
+		c.Kill()
 		if h.t.Failed() {
-			h.t.Logf("%s\nprinted:\n%s", script, c.out.String())
+			h.t.Logf("%s\nprinted:\n%s", script, c.Out.String())
 		}
 	})
 	return c
@@ -183,17 +184,17 @@ func (h *hosts) background(name, script string) *runningCommand {
 // page is a document that is being followed, from its first block to its last.
 type page struct {
 	*hosts
-	left []block
+	left []interop.Block
 }
 
 // page opens a document, whose name is relative to docs/. The test fails unless it reaches the end.
 func (h *hosts) page(name string) *page {
 	h.t.Helper()
-	isExample := func(b block) bool { return b.language != "sh" && b.file == "" }
-	p := &page{hosts: h, left: slices.DeleteFunc(readPage(h.t, name), isExample)}
+	isExample := func(b interop.Block) bool { return b.Language != "sh" && b.File == "" }
+	p := &page{hosts: h, left: slices.DeleteFunc(interop.ReadPage(h.t, name), isExample)}
 	h.t.Cleanup(func() {
 		if len(p.left) > 0 && !h.t.Failed() {
-			h.t.Errorf("%s was not run", p.left[0].place)
+			h.t.Errorf("%s was not run", p.left[0].Place)
 		}
 	})
 	return p
@@ -210,19 +211,19 @@ func (p *page) finish() {
 // runTo runs the blocks before the next one that contains text.
 func (p *page) runTo(text string) {
 	p.t.Helper()
-	for !strings.Contains(p.peek().text, text) {
+	for !strings.Contains(p.peek().Text, text) {
 		p.run(p.next())
 	}
 }
 
 // begin runs to the block that contains text, and starts that in a second terminal. It is for a
 // server, or a command that waits for later steps. It returns once the shown output is there.
-func (p *page) begin(text string) *runningCommand {
+func (p *page) begin(text string) *interop.RunningCommand {
 	p.t.Helper()
 	p.runTo(text)
 	b := p.next()
-	c := p.background(p.hostsOf(b)[0], b.text)
-	await(p.t, b.place, func() error { return b.checkOutput(c.out.String()) })
+	c := p.background(p.hostsOf(b)[0], b.Text)
+	interop.Await(p.t, b.Place, func() error { return b.CheckOutput(c.Out.String()) })
 	return c
 }
 
@@ -232,16 +233,16 @@ func (p *page) expectFailure(text string) {
 	p.t.Helper()
 	p.runTo(text)
 	b := p.next()
-	await(p.t, b.place, func() error {
-		out, err := p.try(p.hostsOf(b)[0], b.text)
+	interop.Await(p.t, b.Place, func() error {
+		out, err := p.try(p.hostsOf(b)[0], b.Text)
 		if err == nil {
 			return fmt.Errorf("it has succeeded, and printed:\n%s", out)
 		}
-		return b.checkOutput(out)
+		return b.CheckOutput(out)
 	})
 }
 
-func (p *page) peek() block {
+func (p *page) peek() interop.Block {
 	p.t.Helper()
 	if len(p.left) == 0 {
 		p.t.Fatal("the page has no such block")
@@ -249,26 +250,26 @@ func (p *page) peek() block {
 	return p.left[0]
 }
 
-func (p *page) next() block {
+func (p *page) next() interop.Block {
 	p.t.Helper()
 	b := p.peek()
 	p.left = p.left[1:]
 	return b
 }
 
-func (p *page) hostsOf(b block) []string {
-	if b.hosts == nil {
+func (p *page) hostsOf(b interop.Block) []string {
+	if b.Hosts == nil {
 		return p.names[:1]
 	}
-	return b.hosts
+	return b.Hosts
 }
 
 // run repeats a block only if the page shows its output, since a reader would wait for that too.
-func (p *page) run(b block) {
+func (p *page) run(b interop.Block) {
 	p.t.Helper()
-	script := b.text
-	if b.file != "" {
-		script = fmt.Sprintf("cat >>%s <<'END OF FILE'\n%sEND OF FILE", b.file, b.text)
+	script := b.Text
+	if b.File != "" {
+		script = fmt.Sprintf("cat >>%s <<'END OF FILE'\n%sEND OF FILE", b.File, b.Text)
 	}
 	for _, name := range p.hostsOf(b) {
 		attempt := func() error {
@@ -276,12 +277,12 @@ func (p *page) run(b block) {
 			if err != nil {
 				return err
 			}
-			return b.checkOutput(out)
+			return b.CheckOutput(out)
 		}
-		if b.output != "" {
-			await(p.t, b.place, attempt)
+		if b.Output != "" {
+			interop.Await(p.t, b.Place, attempt)
 		} else if err := attempt(); err != nil {
-			p.t.Fatalf("%s: %v", b.place, err)
+			p.t.Fatalf("%s: %v", b.Place, err)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"context"
@@ -16,60 +16,62 @@ import (
 	"peregrine/internal/loop"
 	"peregrine/internal/tlsconfig"
 	"peregrine/internal/tlsconfig/tlstest"
+	"peregrine/interop"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
 )
 
 // newIdentityGroup prepares three nodes without users. Their certificates are from ca, if any.
-func newIdentityGroup(t *testing.T, ca *tlstest.Authority, settings ...conf) *group {
-	peregrineOnly(t)
-	g := newGroup(t, loopback, settings...)
-	for _, r := range g.replicas {
+func newIdentityGroup(t *testing.T, ca *tlstest.Authority, settings ...interop.Conf) *interop.Group {
+	interop.PeregrineOnly(t)
+	g := interop.NewGroup(t, interop.Loopback, settings...)
+	for _, r := range g.Replicas {
 		if ca != nil {
-			r.conf = merged(r.conf, conf{"peregrine.nodeCertPath": r.dir + "/node.pem", "peregrine.nodeKeyPath": r.dir + "/node.key",
-				"peregrine.nodeTrustCertPath": r.dir + "/nodes.pem"})
-			r.replaceFile("peregrine.nodeTrustCertPath", ca.File)
-			r.renew(ca)
+			r.Conf = interop.Merged(r.Conf, interop.Conf{"peregrine.nodeCertPath": r.Dir + "/node.pem", "peregrine.nodeKeyPath": r.Dir +
+				"/node.key",
+				"peregrine.nodeTrustCertPath": r.Dir + "/nodes.pem"})
+			replaceFile(r, "peregrine.nodeTrustCertPath", ca.File)
+			renew(r, ca)
 		}
 	}
 	return g
 }
 
 // replaceFile writes the concatenated sources to the file that a key names.
-func (r *replica) replaceFile(key string, sources ...string) {
+func replaceFile(r *interop.Replica, key string, sources ...string) {
 	var all []byte
 	for _, path := range sources {
 		data, err := os.ReadFile(path)
-		must(r.t, err)
+		interop.Must(r.T, err)
 		all = append(all, data...)
 	}
-	must(r.t, os.WriteFile(r.conf[key], all, 0o600))
+	interop.Must(r.T, os.WriteFile(r.Conf[key], all, 0o600))
 }
 
-func (r *replica) renew(ca *tlstest.Authority) {
+func renew(r *interop.Replica, ca *tlstest.Authority) {
 	files := ca.Issue(tlsconfig.NodeName)
-	r.replaceFile("peregrine.nodeCertPath", files.Cert)
-	r.replaceFile("peregrine.nodeKeyPath", files.Key)
+	replaceFile(r, "peregrine.nodeCertPath", files.Cert)
+	replaceFile(r, "peregrine.nodeKeyPath", files.Key)
 }
 
 // steadySender sends numbers through all nodes in turn, and repeats each until it is acknowledged.
 // Each send has a new connection, so a slave needs a new node handshake to forward it.
 type steadySender struct {
-	g       *group
+	g       *interop.Group
 	loops   *loop.Group
 	acked   atomic.Int64
 	through [3]atomic.Int64
 }
 
-func startSteadySender(g *group) *steadySender {
+func startSteadySender(g *interop.Group) *steadySender {
 	for _, topic := range []string{"Steady", "Probe"} {
-		g.awaitInSync().createTopic(topic, 1)
+		g.AwaitInSync().CreateTopic(topic, 1)
 	}
-	s := &steadySender{g: g, loops: loop.NewGroup(g.t.Context())}
-	g.t.Cleanup(s.loops.Stop)
+	s := &steadySender{g: g, loops: loop.NewGroup(g.T.Context())}
+	g.T.Cleanup(s.loops.Stop)
 	s.loops.Go(func(ctx context.Context) {
-		for i := 0; loop.Sleep(ctx, 5*time.Millisecond); i = (i + 1) % len(g.replicas) {
-			if _, err := g.replicas[i].send("Steady", "", fmt.Sprint(s.acked.Load())); err == nil {
+		for i := 0; loop.Sleep(ctx, 5*time.Millisecond); i = (i + 1) % len(g.Replicas) {
+			if _, err := g.Replicas[i].Send("Steady", "", fmt.Sprint(s.acked.Load())); err == nil {
 				s.acked.Add(1)
 				s.through[i].Add(1)
 			}
@@ -79,21 +81,23 @@ func startSteadySender(g *group) *steadySender {
 }
 
 // awaitHealthy returns the master once all nodes are in sync and take sends.
-func (s *steadySender) awaitHealthy() *replica {
-	s.g.t.Helper()
-	for i, r := range s.g.replicas {
+func (s *steadySender) awaitHealthy() *interop.Replica {
+	s.g.T.Helper()
+	for i, r := range s.g.Replicas {
 		before := s.through[i].Load()
-		await(s.g.t, fmt.Sprint("sends through ", r), func() error { return unless(s.through[i].Load() > before+3, "too few") })
+		interop.Await(s.g.T, fmt.Sprint("sends through ", r), func() error {
+			return interop.Unless(s.through[i].Load() > before+3, "too few")
+		})
 	}
-	return s.g.awaitInSync()
+	return s.g.AwaitInSync()
 }
 
 // finish kills the master, and requires that its successor has every acknowledged message.
 func (s *steadySender) finish() {
-	successor := s.g.failOver(s.awaitHealthy())
+	successor := s.g.FailOver(s.awaitHealthy())
 	s.loops.Stop()
-	await(s.g.t, "the acknowledged messages", func() error {
-		count, err := successor.bodies("Steady")
+	interop.Await(s.g.T, "the acknowledged messages", func() error {
+		count, err := successor.Bodies("Steady")
 		for i := range s.acked.Load() {
 			if count[fmt.Sprint(i, ".")] == 0 {
 				return fmt.Errorf("%d is missing: %v", i, err)
@@ -104,10 +108,10 @@ func (s *steadySender) finish() {
 }
 
 // isNodeAt reports whether r serves a request over the node handshake of an identity.
-func isNodeAt(r *replica, identity ...string) bool {
-	_, peers := tlstest.Node(r.t, identity...)
-	probe := replica{host: r.host, ports: r.ports, security: wireclient.Security{Peers: peers}}
-	_, err := probe.call(wire.RequestGetBrokerRuntimeInfo, nil, "")
+func isNodeAt(r *interop.Replica, identity ...string) bool {
+	_, peers := tlstest.Node(r.T, identity...)
+	probe := interop.Replica{Host: r.Host, Ports: r.Ports, Security: wireclient.Security{Peers: peers}}
+	_, err := probe.Call(wire.RequestGetBrokerRuntimeInfo, nil, "")
 	return err == nil
 }
 
@@ -118,54 +122,58 @@ func certificateSettings(files tlsconfig.Files) []string {
 func TestNodeCertificatesFailOverAndRotate(t *testing.T) {
 	t.Parallel()
 	old, next := tlstest.NewAuthority(t), tlstest.NewAuthority(t)
-	g := newIdentityGroup(t, old, conf{"peregrine.controllerAllow": loopback}).start()
+	g := newIdentityGroup(t, old, interop.Conf{"peregrine.controllerAllow": interop.Loopback}).Start()
 	sender := startSteadySender(g)
 
 	// The master loses its disk, and returns by a snapshot.
 	first := sender.awaitHealthy()
-	g.failOver(first)
-	must(t, os.RemoveAll(first.store()))
-	first.start()
+	g.FailOver(first)
+	interop.Must(t, os.RemoveAll(first.Store()))
+	first.Start()
 
 	// Each probe succeeds only once a node has read the files of its round.
-	probe := func(r *replica, issuer, trusted *tlstest.Authority) bool {
+	probe := func(r *interop.Replica, issuer, trusted *tlstest.Authority) bool {
 		files := issuer.Issue(tlsconfig.NodeName)
-		both := &replica{t: t, conf: conf{"ca": files.Cert + ".ca"}}
-		both.replaceFile("ca", issuer.File, trusted.File)
-		files.CA = both.conf["ca"]
+		both := &interop.Replica{T: t, Conf: interop.Conf{"ca": files.Cert + ".ca"}}
+		replaceFile(both, "ca", issuer.File, trusted.File)
+		files.CA = both.Conf["ca"]
 		return isNodeAt(r, certificateSettings(files)...)
 	}
-	round := func(change func(*replica), isDone func(*replica) bool) {
-		for _, r := range g.replicas {
+	round := func(change func(*interop.Replica), isDone func(*interop.Replica) bool) {
+		for _, r := range g.Replicas {
 			change(r)
-			await(t, fmt.Sprint("the new files of ", r), func() error { return unless(isDone(r), "not in use") })
+			interop.Await(t, fmt.Sprint("the new files of ", r), func() error { return interop.Unless(isDone(r), "not in use") })
 			sender.awaitHealthy()
 		}
 	}
 	const trust = "peregrine.nodeTrustCertPath"
-	round(func(r *replica) { r.replaceFile(trust, old.File, next.File) }, func(r *replica) bool { return probe(r, next, old) })
-	round(func(r *replica) { r.renew(next) }, func(r *replica) bool { return probe(r, next, next) })
-	round(func(r *replica) { r.replaceFile(trust, next.File) }, func(r *replica) bool { return !probe(r, old, next) })
+	round(func(r *interop.Replica) {
+		replaceFile(r, trust, old.File, next.File)
+	}, func(r *interop.Replica) bool {
+		return probe(r, next, old)
+	})
+	round(func(r *interop.Replica) { renew(r, next) }, func(r *interop.Replica) bool { return probe(r, next, next) })
+	round(func(r *interop.Replica) { replaceFile(r, trust, next.File) }, func(r *interop.Replica) bool { return !probe(r, old, next) })
 
-	electAsNode(g, g.others(g.awaitInSync())[0])
+	electAsNode(g, g.Others(g.AwaitInSync())[0])
 	sender.finish()
 }
 
 // electAsNode requires that a cluster without users takes an election only with a node's identity.
-func electAsNode(g *group, r *replica) {
+func electAsNode(g *interop.Group, r *interop.Replica) {
 	var text string
-	for key, value := range r.conf {
+	for key, value := range r.Conf {
 		text += key + "=" + value + "\n"
 	}
-	must(g.t, os.WriteFile(r.dir+"/node.conf", []byte(text), 0o600))
-	args := []string{"controller", "elect", "broker-a", fmt.Sprint(r.id()), "--yes", "-a", g.controllers[0]}
-	await(g.t, "the denial", func() error {
-		out, err := command(r.dir, r.binary, args...).CombinedOutput()
-		return unless(err != nil && strings.Contains(string(out), "--as-node"), "%s", out)
+	interop.Must(g.T, os.WriteFile(r.Dir+"/node.conf", []byte(text), 0o600))
+	args := []string{"controller", "elect", "broker-a", fmt.Sprint(r.ID()), "--yes", "-a", g.Controllers[0]}
+	interop.Await(g.T, "the denial", func() error {
+		out, err := interop.Command(r.Dir, r.Binary, args...).CombinedOutput()
+		return interop.Unless(err != nil && strings.Contains(string(out), "--as-node"), "%s", out)
 	})
-	await(g.t, "the election", func() error {
-		out, _ := command(r.dir, r.binary, append(args, "--as-node", "node.conf")...).CombinedOutput()
-		return unless(g.awaitInSync() == r, "%s", out)
+	interop.Await(g.T, "the election", func() error {
+		out, _ := interop.Command(r.Dir, r.Binary, append(args, "--as-node", "node.conf")...).CombinedOutput()
+		return interop.Unless(g.AwaitInSync() == r, "%s", out)
 	})
 }
 
@@ -175,21 +183,21 @@ func TestClusterSecretRotates(t *testing.T) {
 	t.Parallel()
 	const secret, previous = "peregrine.clusterSecret", "peregrine.previousClusterSecret"
 	old, next := strings.Repeat("old", 11), strings.Repeat("next", 8)
-	g := newIdentityGroup(t, nil).start()
+	g := newIdentityGroup(t, nil).Start()
 	sender := startSteadySender(g)
-	for _, round := range []conf{
+	for _, round := range []interop.Conf{
 		{previous: old},
 		{secret: old, previous: ""},
 		{secret: next, previous: old},
 		{previous: ""},
 	} {
-		for _, r := range g.replicas {
-			r.stop()
-			r.start(round)
+		for _, r := range g.Replicas {
+			r.Stop()
+			r.Start(round)
 			sender.awaitHealthy()
 		}
 	}
-	for _, r := range g.replicas {
+	for _, r := range g.Replicas {
 		if !isNodeAt(r, secret+"="+next) || isNodeAt(r, secret+"="+old) {
 			t.Errorf("%v does not accept exactly the new secret", r)
 		}
@@ -204,7 +212,7 @@ func clientHello(t *testing.T, config *tls.Config) []byte {
 	go tls.Client(client, config).Handshake()
 	hello := make([]byte, 16<<10)
 	n, err := server.Read(hello)
-	must(t, err)
+	interop.Must(t, err)
 	return hello[:n]
 }
 
@@ -233,19 +241,19 @@ func flood(ctx context.Context, addr string, input []byte, count *atomic.Int64) 
 func TestClusterFormsAndFailsOverInAFlood(t *testing.T) {
 	_, stranger := tlstest.Node(t, append(certificateSettings(tlstest.NewAuthority(t).Issue(tlsconfig.NodeName)), "brokerName=broker-a")...)
 	config, err := stranger.Replicas().ClientConfig()
-	must(t, err)
+	interop.Must(t, err)
 	for name, input := range map[string][]byte{"silent": nil, "hello": clientHello(t, config)} {
 		t.Run(name, func(t *testing.T) {
 			g := newIdentityGroup(t, tlstest.NewAuthority(t))
 			floods := loop.NewGroup(t.Context())
 			defer floods.Stop()
 			var count atomic.Int64
-			for i, r := range g.replicas {
-				for _, addr := range []string{g.controllers[i], address(r.ports.broker + 1)} {
+			for i, r := range g.Replicas {
+				for _, addr := range []string{g.Controllers[i], interop.Address(r.Ports.Broker + 1)} {
 					floods.Go(func(ctx context.Context) { flood(ctx, addr, input, &count) })
 				}
 			}
-			startSteadySender(g.start()).finish()
+			startSteadySender(g.Start()).finish()
 			t.Logf("the stranger has connected %d times", count.Load())
 		})
 	}

@@ -1,13 +1,14 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // testDevContainer reaches one development broker from the host, a neighbour and its own container.
@@ -20,7 +21,7 @@ func testDevContainer(h containerHost) {
 	neighbour := "podman run --rm peregrine peregrine -n " + own + ":9876"
 	h.sh(host + " produce Orders by-host")
 	h.await(route, "127.0.0.1:10911")
-	h.check(retry(30*time.Second, func() error { return h.sendGRPC(32769, "by-grpc") }))
+	h.check(interop.Retry(30*time.Second, func() error { return h.sendGRPC(32769, "by-grpc") }))
 	h.await("curl -sf 'http://localhost:32770/api/messages?topic=Orders'", "by-host")
 
 	// Only those who come through a published port get the address that the broker is told.
@@ -36,9 +37,9 @@ func testDevContainer(h containerHost) {
 // javaExampleTest returns the arguments with which Maven runs one test class of examples/java. It
 // works on a copy, because other tests compile that project at the same time.
 func javaExampleTest(t *testing.T, class string) []string {
-	must(t, haveAll("java", "mvn"))
+	interop.Must(t, interop.FindPrograms("java", "mvn"))
 	dir := t.TempDir()
-	must(t, run(filepath.Join(bed.tools.Root, "..", "examples", "java"), "cp", "-R", "pom.xml", "src", dir))
+	interop.Must(t, interop.RunProgram(interop.InRepository("examples", "java"), "cp", "-R", "pom.xml", "src", dir))
 	return []string{"-B", "-f", dir + "/pom.xml", "-Dtest=" + class, "-DargLine=-Duser.home=" + dir, "test"}
 }
 
@@ -50,10 +51,10 @@ func requirePassed(t *testing.T, maven *exec.Cmd, tests string) {
 }
 
 func TestJUnitExtension(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	maven := command(t.TempDir(), "mvn", javaExampleTest(t, "BinaryTest")...)
-	maven.Env = append(maven.Env, "PEREGRINE_BIN="+peregrineBinary(t))
+	maven := interop.Command(t.TempDir(), "mvn", javaExampleTest(t, "BinaryTest")...)
+	maven.Env = append(maven.Env, "PEREGRINE_BIN="+interop.PeregrineBinary(t))
 	requirePassed(t, maven, "4")
 }
 
@@ -61,7 +62,7 @@ func TestJUnitExtension(t *testing.T) {
 // are published.
 func testTestcontainersClass(h containerHost) {
 	h.sh(`mkdir -p jvm/bin; printf '#!/bin/sh\nexec nsenter --net=%s java "$@"\n' ` + h.netns + ` > jvm/bin/java; chmod +x jvm/bin/java`)
-	maven := command(h.dir, "mvn", append(javaExampleTest(h.T, "ContainerTest"), "-Djvm="+h.dir+"/jvm/bin/java")...)
+	maven := interop.Command(h.dir, "mvn", append(javaExampleTest(h.T, "ContainerTest"), "-Djvm="+h.dir+"/jvm/bin/java")...)
 	maven.Env = append(maven.Env, "DOCKER_HOST=unix://"+h.dir+"/api.sock", "PEREGRINE_IMAGE=localhost/peregrine",
 		"TESTCONTAINERS_RYUK_DISABLED=true", "TESTCONTAINERS_CHECKS_DISABLE=true", "TESTCONTAINERS_HOST_OVERRIDE=localhost")
 	requirePassed(h.T, maven, "3")

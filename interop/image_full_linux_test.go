@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+
+	"peregrine/interop"
 )
 
 const (
@@ -35,13 +37,13 @@ type composeSetup struct {
 }
 
 func TestImage(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	host := newContainerHost(t, bed.tools, peregrineBinary(t))
-	api, err := StartProcess("podman", host.dir+"/api.log",
+	host := newContainerHost(t, interop.PeregrineBinary(t))
+	api, err := interop.StartProcess("podman", host.dir+"/api.log",
 		host.command("nsenter", "--net="+host.netns, "podman", "system", "service", "--time=0", "unix://"+host.dir+"/api.sock"), nil)
-	must(t, err)
-	t.Cleanup(func() { _ = api.Stop(syscall.SIGTERM, killGrace) })
+	interop.Must(t, err)
+	t.Cleanup(func() { _ = api.Stop(syscall.SIGTERM, interop.KillGrace) })
 	host.await("test -S api.sock")
 	subtest := func(name string, test func(containerHost)) {
 		t.Run(name, func(t *testing.T) {
@@ -89,7 +91,7 @@ func TestImage(t *testing.T) {
 // await repeats a script until it succeeds with all the texts in its output.
 func (h containerHost) await(script string, texts ...string) {
 	h.Helper()
-	h.check(retry(40*time.Second, func() error {
+	h.check(interop.Retry(40*time.Second, func() error {
 		out, err := h.script(script).CombinedOutput()
 		for _, text := range texts {
 			if err != nil || !strings.Contains(string(out), text) {
@@ -115,7 +117,7 @@ func (h containerHost) fails(script string, code int, text string) {
 // grants. It returns the compose command for it.
 func (s composeSetup) install(h containerHost) string {
 	dir := h.TempDir()
-	h.check(run(bed.tools.Root, "cp", "-R", filepath.Dir(s.file)+"/.", dir))
+	h.check(interop.RunProgram(".", "cp", "-R", filepath.Dir(s.file)+"/.", dir))
 	data, err := os.ReadFile(s.file)
 	h.check(err)
 	var file struct {
@@ -146,7 +148,7 @@ func (s composeSetup) test(h containerHost) {
 	h.await("./peregrine produce Orders by-remoting")
 	for _, port := range s.grpcPorts {
 		body := fmt.Sprint("by-grpc-", port)
-		h.check(retry(30*time.Second, func() error { return h.sendGRPC(port, body) }))
+		h.check(interop.Retry(30*time.Second, func() error { return h.sendGRPC(port, body) }))
 		bodies = append(bodies, body)
 	}
 	for _, service := range s.healthy {
@@ -160,7 +162,7 @@ func (s composeSetup) test(h containerHost) {
 }
 
 func (h containerHost) sendGRPC(port int, body string) error {
-	conn, err := grpc.NewClient("passthrough:///"+address(port), grpc.WithContextDialer(h.dial),
+	conn, err := grpc.NewClient("passthrough:///"+interop.Address(port), grpc.WithContextDialer(h.dial),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	h.check(err)
 	defer conn.Close()

@@ -1,27 +1,23 @@
 //go:build measure
 
-package interop
+package interop_test
 
 import (
 	"bufio"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // TestMeasureContainerStart times "podman run", with a new volume and network interface, until the
 // line that scripts wait for. The first command shows podman's own share.
 func TestMeasureContainerStart(t *testing.T) {
-	root, _ := os.Getwd()
-	tools := &Toolchain{Root: root}
-	binary, err := tools.PeregrineBinary(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	h := newContainerHost(t, tools, binary)
+	binary := interop.PeregrineBinary(t)
+	h := newContainerHost(t, binary)
 	for _, line := range []string{"echo boot success", "sh mqnamesrv", "sh mqbroker --enable-proxy", "serve"} {
 		times := make([]time.Duration, 7)
 		for i := range times {

@@ -1,10 +1,12 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
 	"os"
+
+	"peregrine/interop"
 )
 
 const quickStart = "sh tools.sh org.apache.rocketmq.example.quickstart."
@@ -82,7 +84,7 @@ done
 chmod a+r *`
 
 func testEncryptedKeys(h containerHost) {
-	h.check(haveAll("openssl"))
+	h.check(interop.FindPrograms("openssl"))
 	h.sh(encryptedKeys)
 	h.sh("podman run -d --name mq -v $PWD/ssl:/ssl -e JAVA_OPT='-Dtls.enable=true -Dtls.client.authServer=true " +
 		"-Dtls.test.mode.enable=false -Dtls.config.file=/ssl/tls.properties -Dtls.server.mode=enforcing " +

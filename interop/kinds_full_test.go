@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"path/filepath"
@@ -11,22 +11,23 @@ import (
 	"time"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // The Java client uses a batch topic and a compaction topic while the brokers take turns on one
 // directory.
 func TestKindsInterchangeWithApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	need(t, "kinds", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	classPath := need(t, "kinds", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	binary := need(t, "kinds", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) })
+	interop.Need(t, "kinds", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	classPath := interop.Need(t, "kinds", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	binary := interop.Need(t, "kinds", func() (string, error) { return interop.Tools.PeregrineBinary(interop.SuiteDir) })
 	dir := t.TempDir()
-	values := crossSettings(map[string]string{"brokerName": "broker-a", "mapperFileSizeBatchConsumeQueue": "920",
+	values := interop.InterchangeSettings(map[string]string{"brokerName": "broker-a", "mapperFileSizeBatchConsumeQueue": "920",
 		"compactionMappedFileSize": "18400", "compactionCqMappedFileSize": "1840", "compactionScheduleInternal": "1000",
 		"maxOffsetMapSize": "1048576", "flushCommitLogLeastPages": "0", "messageDelayLevel": "1s 1s 1s 1s"})
-	turn := func(n int, b Broker, err error, after func()) {
+	turn := func(n int, b interop.Broker, err error, after func()) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
@@ -35,11 +36,11 @@ func TestKindsInterchangeWithApache(t *testing.T) {
 			if err := b.Stop(syscall.SIGTERM); err != nil || t.Failed() {
 				t.Fatalf("turn %d: %v\n%s", n, err, b.Logs())
 			}
-			if out, err := command(dir, binary, "dump", "--verify", "--store", b.StoreDir()).CombinedOutput(); err != nil {
+			if out, err := interop.Command(dir, binary, "dump", "--verify", "--store", b.StoreDir()).CombinedOutput(); err != nil {
 				t.Fatalf("dump --verify after turn %d: %v\n%s", n, err, out)
 			}
 		}()
-		c, err := DialRaw(b.Addr())
+		c, err := interop.DialRaw(b.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,18 +51,18 @@ func TestKindsInterchangeWithApache(t *testing.T) {
 			if n > 0 {
 				break
 			}
-			if _, err := callOK(c, wire.RequestUpdateAndCreateTopic, &h, ""); err != nil {
+			if _, err := interop.CallOK(c, wire.RequestUpdateAndCreateTopic, &h, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if out, err := command(dir, "java", "-Drocketmq.log.root="+dir, "-cp", classPath,
-			filepath.Join(bed.tools.Root, "java", "Kinds.java"), b.NameServer(), strconv.Itoa(n)).CombinedOutput(); err != nil {
+		if out, err := interop.Command(dir, "java", "-Drocketmq.log.root="+dir, "-cp", classPath,
+			filepath.Join(interop.Tools.Root, "java", "Kinds.java"), b.NameServer(), strconv.Itoa(n)).CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out[max(0, len(out)-4000):])
 		}
 		after()
 	}
-	options := PeregrineOptions{Binary: binary, Dir: dir, Settings: values}
-	p, err := StartPeregrine(options)
+	options := interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: values}
+	p, err := interop.StartPeregrine(options)
 	turn(0, p, err, func() {
 		testutil.EventuallyWithin(t, time.Minute, "the compaction", func() bool {
 			metrics, _ := p.Fetch("/metrics")
@@ -70,8 +71,8 @@ func TestKindsInterchangeWithApache(t *testing.T) {
 		})
 	})
 	values["compactionScheduleInternal"] = "3600000" // Apache's copy has stopped short of the queue with passes during sends
-	a, err := startApache(dir, values)
+	a, err := interop.StartTestApache(dir, values)
 	turn(1, a, err, func() {})
-	p, err = StartPeregrine(options)
+	p, err = interop.StartPeregrine(options)
 	turn(2, p, err, func() {})
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"os"
@@ -10,36 +10,40 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // unpackRelease packs the binary as `make release` does, and returns the unpacked directory.
 func unpackRelease(t *testing.T) string {
 	dir := t.TempDir()
-	must(t, run(bed.tools.Root, "sh", "../deploy/archive.sh", peregrineBinary(t), filepath.Join(dir, "release.tar.gz")))
-	must(t, run(dir, "tar", "xzf", "release.tar.gz"))
+	interop.Must(t, interop.RunProgram(interop.Tools.Root, "sh", "../deploy/archive.sh", interop.PeregrineBinary(t),
+		filepath.Join(dir, "release.tar.gz")))
+	interop.Must(t, interop.RunProgram(dir, "tar", "xzf", "release.tar.gz"))
 	return filepath.Join(dir, "release")
 }
 
 // twoTools are Apache's mqadmin and ours, each with a broker of its own.
 type twoTools struct {
 	*testing.T
-	apache  *Mqadmin
+	apache  *interop.Mqadmin
 	home    string
-	brokers [2]Broker // changed by Apache's tool, and by ours
+	brokers [2]interop.Broker // changed by Apache's tool, and by ours
 }
 
 func startTwoTools(t *testing.T, values map[string]string) twoTools {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	p := twoTools{T: t, home: unpackRelease(t)}
-	must(t, os.WriteFile(filepath.Join(p.home, "conf", "tools.yml"), []byte("accessKey: root\nsecretKey: root-secret\n"), 0o600))
+	interop.Must(t, os.WriteFile(filepath.Join(p.home, "conf", "tools.yml"), []byte("accessKey: root\nsecretKey: root-secret\n"), 0o600))
 	var err error
-	p.apache, err = StartMqadmin(need(t, "mqadmin", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) }), p.home)
-	must(t, err)
+	p.apache, err = interop.StartMqadmin(interop.Need(t, "mqadmin", func() (string, error) {
+		return interop.Tools.ClientClassPath(interop.ApacheVersion)
+	}), p.home)
+	interop.Must(t, err)
 	t.Cleanup(p.apache.Close)
 	for i := range p.brokers {
-		p.brokers[i] = startBroker(t, settings{values: values}, true)
+		p.brokers[i] = interop.StartBroker(t, interop.BrokerConfig{Values: values}, true)
 	}
 	return p
 }
@@ -53,13 +57,13 @@ var generated = regexp.MustCompile(`[0-9A-F]{32,}|127\.0\.0\.1:\d+ +|"epoch":\d+
 var password = regexp.MustCompile(`\w+-secret`)
 
 // output runs a line with one tool, and returns the output without what differs between two runs.
-func (p twoTools) output(ours bool, b Broker, line string) string {
+func (p twoTools) output(ours bool, b interop.Broker, line string) string {
 	args := append(strings.Fields(strings.ReplaceAll(line, "{broker}", b.Addr())), "-n", b.NameServer())
 	var out, stderr string
 	var err error
 	if ours {
 		var data []byte
-		data, err = command(p.home, filepath.Join(p.home, "bin", "mqadmin"), args...).CombinedOutput()
+		data, err = interop.Command(p.home, filepath.Join(p.home, "bin", "mqadmin"), args...).CombinedOutput()
 		out = string(data)
 	} else {
 		out, stderr, err = p.apache.Run(args...)
@@ -114,18 +118,18 @@ updateSubGroup -b {broker} -g E -p {"type":"CUSTOMIZED","customizedRetryPolicy":
 updateTopic -b {broker} -t %RETRY%G -r 1 -w 1
 updateBrokerConfig -b {broker} -k fileReservedTime -v 50
 updateBrokerConfig -c DefaultCluster -a true -k deleteWhen -v 03;05`)
-	var clients []commandLine
+	var clients []interop.CommandLine
 	for _, b := range p.brokers {
-		c := commandLine{T: t, namesrv: b.NameServer(), addr: b.Addr()}
-		c.ok("produce T -q 1 a b c")
-		c.becomes("topic describe T", "messages", "3")
-		c.request(c.connect(), wire.RequestUpdateConsumerOffset,
+		c := interop.CommandLine{T: t, Namesrv: b.NameServer(), Addr: b.Addr()}
+		c.OK("produce T -q 1 a b c")
+		c.Becomes("topic describe T", "messages", "3")
+		c.Request(c.Connect(), wire.RequestUpdateConsumerOffset,
 			wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", QueueID: 1, CommitOffset: 1}, nil)
-		c.is("config get deleteWhen", "value", "03;05")
-		c.join("Online", "T")
+		c.Is("config get deleteWhen", "value", "03;05")
+		c.Join("Online", "T")
 		clients = append(clients, c)
 	}
-	if want, got := clients[0].ok("topic list"), clients[1].ok("topic list"); got != want {
+	if want, got := clients[0].OK("topic list"), clients[1].OK("topic list"); got != want {
 		t.Errorf("topics:\n%s\nwant:\n%s", got, want)
 	}
 	p.compare(`
@@ -167,11 +171,11 @@ topicList -c`)
 			t.Errorf("%s:\n%s\nwant:\n%s", line, got, want)
 		}
 	}
-	clients[1].fails("group describe ns%H", "does not exist")
+	clients[1].Fails("group describe ns%H", "does not exist")
 }
 
 func TestOurMqadminManagesUsersLikeApaches(t *testing.T) {
-	startTwoTools(t, aclSettings).compare(`
+	startTwoTools(t, interop.ACLSettings).compare(`
 createUser -c DefaultCluster -u shop -p shop-secret
 createUser -b {broker} -u second -p second-secret -t Super
 updateUser -b {broker} -u second -s disable

@@ -1,22 +1,26 @@
 //go:build full
 
-package interop
+package interop_test
 
-import "testing"
+import (
+	"testing"
+
+	"peregrine/interop"
+)
 
 func TestLeavingUnderApachesControllerAndNameServer(t *testing.T) {
 	g, first, second := underApachesController(t, false, false)
-	second.start()
-	g.awaitInSync()
-	defer watchRoutes(t, 1, g.nameServers...)()
+	second.Start()
+	g.AwaitInSync()
+	defer watchRoutes(t, 1, g.NameServers...)()
 
-	must(t, g.elect(second))
-	g.awaitInSync()
-	second.expectDrain("--yes", 0, "is drained")
-	g.expectMaster(first)
-	second.expectDrain("--undo", 0, "takes clients again")
-	g.awaitInSync()
-	first.stop()
-	g.expectMaster(second)
-	second.expectDrain("--yes", 1, "no other replica stays")
+	interop.Must(t, g.Elect(second))
+	g.AwaitInSync()
+	expectDrain(second, "--yes", 0, "is drained")
+	expectMaster(g, first)
+	expectDrain(second, "--undo", 0, "takes clients again")
+	g.AwaitInSync()
+	first.Stop()
+	expectMaster(g, second)
+	expectDrain(second, "--yes", 1, "no other replica stays")
 }

@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/internal/loop"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -21,19 +22,19 @@ import (
 // many broker names, all of which have a master.
 func watchRoutes(t *testing.T, brokers int, nameServers ...string) (stop func()) {
 	check := func(addr string) (responded bool, _ error) {
-		a, err := call(addr, requestRouteInfoByTopic, conf{"topic": templateTopic}, nil)
+		a, err := interop.Call(addr, interop.RequestRouteInfoByTopic, interop.Conf{"topic": interop.TemplateTopic}, nil)
 		if err != nil {
 			return false, err
 		}
 		var route wire.TopicRouteData
 		complete := wire.DecodeBody(a.Body, &route) == nil && len(route.BrokerDatas) == brokers && len(route.QueueDatas) == brokers
 		masterless := slices.ContainsFunc(route.BrokerDatas, func(b wire.BrokerData) bool { return b.BrokerAddrs[0] == "" })
-		return true, unless(complete && !masterless, "code %d, %s %s", a.Code, a.Remark, a.Body)
+		return true, interop.Unless(complete && !masterless, "code %d, %s %s", a.Code, a.Remark, a.Body)
 	}
 	watchers := loop.NewGroup(context.Background())
 	t.Cleanup(watchers.Stop)
 	for _, addr := range nameServers {
-		await(t, "a complete route", func() error {
+		interop.Await(t, "a complete route", func() error {
 			_, err := check(addr)
 			return err
 		})
@@ -50,107 +51,107 @@ func watchRoutes(t *testing.T, brokers int, nameServers ...string) (stop func())
 }
 
 // awaitReadyz waits until the JSON form of /readyz contains want.
-func (r *replica) awaitReadyz(want string) {
-	r.t.Helper()
-	await(r.t, fmt.Sprint(want, " from ", r), func() error {
-		response, err := http.Get("http://" + r.conf["peregrine.http"] + "/readyz?format=json")
+func awaitReadyz(r *interop.Replica, want string) {
+	r.T.Helper()
+	interop.Await(r.T, fmt.Sprint(want, " from ", r), func() error {
+		response, err := http.Get("http://" + r.Conf["peregrine.http"] + "/readyz?format=json")
 		if err != nil {
 			return err
 		}
 		defer response.Body.Close()
 		body, _ := io.ReadAll(response.Body)
-		return unless(strings.Contains(string(body), want), "%s", body)
+		return interop.Unless(strings.Contains(string(body), want), "%s", body)
 	})
 }
 
 // expectDrain runs "peregrine cluster drain", whose output must contain want.
-func (r *replica) expectDrain(flag string, code int, want string) {
-	r.t.Helper()
-	cmd := command(r.dir, r.binary, "cluster", "drain", r.addr(), flag)
+func expectDrain(r *interop.Replica, flag string, code int, want string) {
+	r.T.Helper()
+	cmd := interop.Command(r.Dir, r.Binary, "cluster", "drain", r.Addr(), flag)
 	out, _ := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), want) {
-		r.t.Fatalf("drain %s of %v: %v, want code %d and %q\n%s", flag, r, cmd.ProcessState, code, want, out)
+		r.T.Fatalf("drain %s of %v: %v, want code %d and %q\n%s", flag, r, cmd.ProcessState, code, want, out)
 	}
 }
 
-func (g *group) expectMaster(want *replica) {
-	g.t.Helper()
-	if master, _, err := g.state(); master != want {
-		g.t.Fatalf("the master is %v, want %v; %v", master, want, err)
+func expectMaster(g *interop.Group, want *interop.Replica) {
+	g.T.Helper()
+	if master, _, err := g.State(); master != want {
+		g.T.Fatalf("the master is %v, want %v; %v", master, want, err)
 	}
 }
 
 func TestNodesLeaveAndReturnWithoutABadRoute(t *testing.T) {
 	const ready = `"ready":true`
-	separate := startNameServer(t)
-	g := newGroup(t, loopback)
-	for i, r := range g.replicas {
-		r.conf["namesrvAddr"] += ";" + separate
-		r.conf["peregrine.http"] = address(freePort(t))
-		r.conf["brokerElectionPriority"] = fmt.Sprint(i)
+	separate := interop.StartNameServer(t)
+	g := interop.NewGroup(t, interop.Loopback)
+	for i, r := range g.Replicas {
+		r.Conf["namesrvAddr"] += ";" + separate
+		r.Conf["peregrine.http"] = interop.Address(interop.FreeBrokerPort(t))
+		r.Conf["brokerElectionPriority"] = fmt.Sprint(i)
 	}
-	a, b, c := g.replicas[0], g.replicas[1], g.replicas[2]
-	if g.start().awaitInSync() != a {
-		must(t, g.elect(a))
+	a, b, c := g.Replicas[0], g.Replicas[1], g.Replicas[2]
+	if g.Start().AwaitInSync() != a {
+		interop.Must(t, g.Elect(a))
 	}
-	lone := newReplica(t, false, conf{"brokerName": "broker-b", "namesrvAddr": a.conf["namesrvAddr"]}).start()
-	lone.expectDrain("--yes", 1, "only a broker in controller mode")
-	g.awaitInSync()
-	stopWatching := watchRoutes(t, 2, append(g.nameServers, separate)...)
+	lone := interop.NewReplica(t, false, interop.Conf{"brokerName": "broker-b", "namesrvAddr": a.Conf["namesrvAddr"]}).Start()
+	expectDrain(lone, "--yes", 1, "only a broker in controller mode")
+	g.AwaitInSync()
+	stopWatching := watchRoutes(t, 2, append(g.NameServers, separate)...)
 
-	for _, r := range []*replica{b, c, a} {
-		must(t, g.elect(r))
-		g.awaitInSync()
+	for _, r := range []*interop.Replica{b, c, a} {
+		interop.Must(t, g.Elect(r))
+		g.AwaitInSync()
 	}
 
 	// b has the better priority, but is drained.
-	b.expectDrain("--yes", 0, "is drained")
-	b.awaitReadyz(`"leaving"`)
-	if g.elect(b) == nil {
+	expectDrain(b, "--yes", 0, "is drained")
+	awaitReadyz(b, `"leaving"`)
+	if g.Elect(b) == nil {
 		t.Fatal("a drained replica was elected")
 	}
-	a.expectDrain("--yes", 0, "is drained")
-	g.expectMaster(c)
-	for _, r := range []*replica{a, b} {
-		r.expectDrain("--undo", 0, "takes clients again")
-		r.awaitReadyz(ready)
+	expectDrain(a, "--yes", 0, "is drained")
+	expectMaster(g, c)
+	for _, r := range []*interop.Replica{a, b} {
+		expectDrain(r, "--undo", 0, "takes clients again")
+		awaitReadyz(r, ready)
 	}
-	g.awaitInSync()
+	g.AwaitInSync()
 
-	for _, step := range [][2]*replica{{c, a}, {a, b}, {b, a}} {
+	for _, step := range [][2]*interop.Replica{{c, a}, {a, b}, {b, a}} {
 		master, successor := step[0], step[1]
-		master.stop()
-		g.expectMaster(successor) // which also needs a leader among the controllers
-		master.start().awaitReadyz(ready)
-		if _, set, err := g.state(); len(set) != len(g.replicas) {
+		master.Stop()
+		expectMaster(g, successor) // which also needs a leader among the controllers
+		awaitReadyz(master.Start(), ready)
+		if _, set, err := g.State(); len(set) != len(g.Replicas) {
 			t.Fatalf("%v is ready, but the SyncStateSet is %v; %v", master, set, err)
 		}
 	}
 	stopWatching()
 
-	c.stop()
-	b.expectDrain("--yes", 1, "fewer than minInSyncReplicas")
-	b.awaitReadyz(ready)
+	c.Stop()
+	expectDrain(b, "--yes", 1, "fewer than minInSyncReplicas")
+	awaitReadyz(b, ready)
 }
 
 func TestNodesThatStopTogetherDoNotWaitForTheirClients(t *testing.T) {
-	peregrineOnly(t)
-	g := newGroup(t, loopback, conf{"peregrine.graceMs": "3600000"}).start()
-	g.awaitInSync().createTopic(trafficTopic, trafficQueues)
-	for _, r := range g.replicas {
-		c, err := r.dial()
-		must(t, err)
+	interop.PeregrineOnly(t)
+	g := interop.NewGroup(t, interop.Loopback, interop.Conf{"peregrine.graceMs": "3600000"}).Start()
+	g.AwaitInSync().CreateTopic(interop.TrafficTopic, interop.TrafficQueues)
+	for _, r := range g.Replicas {
+		c, err := r.Dial()
+		interop.Must(t, err)
 		defer c.Close()
-		_, err = c.Send(SendHeader(trafficTopic, 0, ""), []byte("body"))
-		must(t, err)
+		_, err = c.Send(interop.SendHeader(interop.TrafficTopic, 0, ""), []byte("body"))
+		interop.Must(t, err)
 	}
-	for _, r := range g.replicas {
-		r.signal(syscall.SIGTERM)
+	for _, r := range g.Replicas {
+		r.Signal(syscall.SIGTERM)
 	}
-	for _, r := range g.replicas {
+	for _, r := range g.Replicas {
 		select {
-		case <-r.process.Exited():
-			must(t, unless(r.process.ExitCode() == 0, "%v has exited with code %d", r, r.process.ExitCode()))
+		case <-r.Process.Exited():
+			interop.Must(t, interop.Unless(r.Process.ExitCode() == 0, "%v has exited with code %d", r, r.Process.ExitCode()))
 		case <-time.After(30 * time.Second): // clients count as moved only later
 			t.Fatalf("%v is still running", r)
 		}
@@ -158,28 +159,28 @@ func TestNodesThatStopTogetherDoNotWaitForTheirClients(t *testing.T) {
 }
 
 func TestAStoppingNodeForwardsUntilASecondSignal(t *testing.T) {
-	peregrineOnly(t)
-	g := newGroup(t, loopback, conf{"peregrine.graceMs": "3600000"})
-	for _, r := range g.replicas {
-		r.conf["peregrine.http"] = address(freePort(t))
+	interop.PeregrineOnly(t)
+	g := interop.NewGroup(t, interop.Loopback, interop.Conf{"peregrine.graceMs": "3600000"})
+	for _, r := range g.Replicas {
+		r.Conf["peregrine.http"] = interop.Address(interop.FreeBrokerPort(t))
 	}
-	master := g.start().awaitInSync()
-	master.createTopic(trafficTopic, trafficQueues)
-	c, err := master.dial()
-	must(t, err)
+	master := g.Start().AwaitInSync()
+	master.CreateTopic(interop.TrafficTopic, interop.TrafficQueues)
+	c, err := master.Dial()
+	interop.Must(t, err)
 	defer c.Close()
 	send := func() {
-		response, err := c.Send(SendHeader(trafficTopic, 0, ""), []byte("body"))
-		must(t, err)
-		must(t, unless(response.Code == 0, "code %d, %s", response.Code, response.Remark))
+		response, err := c.Send(interop.SendHeader(interop.TrafficTopic, 0, ""), []byte("body"))
+		interop.Must(t, err)
+		interop.Must(t, interop.Unless(response.Code == 0, "code %d, %s", response.Code, response.Remark))
 	}
 	send()
-	master.signal(syscall.SIGTERM)
-	master.awaitReadyz("clients still use this node")
+	master.Signal(syscall.SIGTERM)
+	awaitReadyz(master, "clients still use this node")
 	send()
-	if g.awaitInSync() == master {
+	if g.AwaitInSync() == master {
 		t.Fatal("the master has not handed over")
 	}
-	must(t, master.process.Stop(syscall.SIGTERM, 20*time.Second)) // the client counts as moved only later
-	must(t, unless(master.process.ExitCode() == 0, "exit code %d", master.process.ExitCode()))
+	interop.Must(t, master.Process.Stop(syscall.SIGTERM, 20*time.Second)) // the client counts as moved only later
+	interop.Must(t, interop.Unless(master.Process.ExitCode() == 0, "exit code %d", master.Process.ExitCode()))
 }

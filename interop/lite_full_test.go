@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -12,13 +12,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // consumerRun drives Java consumers through their standard input; see Lite.java and Retries.java.
 type consumerRun struct {
 	t       *testing.T
 	admin   func(line string) string
-	process *Process
+	process *interop.Process
 	answers chan string
 	kinds   []string            // of consumers: push and simple
 	sent    map[string][]string // by lite topic
@@ -31,7 +33,7 @@ var liteGroups = map[string]string{"shared": "model=Shared", "exclusive": "model
 
 func newConsumerRun(t *testing.T, nameServers string) *consumerRun {
 	r := &consumerRun{t: t, answers: make(chan string, 1), sent: map[string][]string{}, got: map[string][]string{}}
-	r.admin = func(line string) string { return adminOf(t, nameServers)(strings.Fields(line)...) }
+	r.admin = func(line string) string { return interop.AdminOf(t, nameServers)(strings.Fields(line)...) }
 	return r
 }
 
@@ -62,29 +64,29 @@ func (r *consumerRun) note(line []byte) {
 func (r *consumerRun) do(format string, args ...any) (result string) {
 	r.t.Helper()
 	line := fmt.Sprintf(format, args...)
-	await(r.t, line, func() error {
-		must(r.t, r.process.WriteLine(line))
+	interop.Await(r.t, line, func() error {
+		interop.Must(r.t, r.process.WriteLine(line))
 		select {
 		case result = <-r.answers:
-		case <-time.After(clientMax):
-			r.t.Fatalf("no answer to %s: %s", line, LogTail(r.process.LogFile))
+		case <-time.After(interop.ClientMax):
+			r.t.Fatalf("no answer to %s: %s", line, interop.LogTail(r.process.LogFile))
 		}
-		return unless(strings.HasPrefix(result, "ok "), "%s", result)
+		return interop.Unless(strings.HasPrefix(result, "ok "), "%s", result)
 	})
 	return result[len("ok "):]
 }
 
 func (r *consumerRun) connect(endpoint string) {
-	r.launch(need(r.t, "sdk", bed.tools.SDKClassPath), "peregrine.interop.Lite", endpoint)
+	r.launch(interop.Need(r.t, "sdk", interop.Tools.SDKClassPath), "peregrine.interop.Lite", endpoint)
 }
 
 func (r *consumerRun) launch(classPath string, arguments ...string) {
 	dir := r.t.TempDir()
-	line := slices.Concat(shortLivedJVM("512m"), []string{"-Duser.home=" + dir, "-cp", classPath}, arguments)
+	line := slices.Concat(interop.ShortLivedJVM("512m"), []string{"-Duser.home=" + dir, "-cp", classPath}, arguments)
 	var err error
-	r.process, err = StartProcess("lite", filepath.Join(dir, "client.log"), command(dir, "java", line...), r.note)
-	must(r.t, err)
-	r.t.Cleanup(func() { _ = r.process.Stop(syscall.SIGKILL, killGrace) })
+	r.process, err = interop.StartProcess("lite", filepath.Join(dir, "client.log"), interop.Command(dir, "java", line...), r.note)
+	interop.Must(r.t, err)
+	r.t.Cleanup(func() { _ = r.process.Stop(syscall.SIGKILL, interop.KillGrace) })
 }
 
 // start gives each group two members. In "shared" both subscribe to b. In "exclusive" each takes a
@@ -100,9 +102,9 @@ func (r *consumerRun) start(endpoint string) {
 		"exclusive0 a", "exclusive1 a", "exclusive1 b", "exclusive0 b"} {
 		r.do("subscribe %s", subscription)
 	}
-	await(r.t, "the displacements", func() error {
+	interop.Await(r.t, "the displacements", func() error {
 		names := r.do("names exclusive0") + r.do("names exclusive1")
-		return unless(names == "[b][a]", "the members have %s", names)
+		return interop.Unless(names == "[b][a]", "the members have %s", names)
 	})
 }
 
@@ -136,7 +138,7 @@ func (r *consumerRun) round(prefix string, afterFault bool) {
 
 func (r *consumerRun) expect(key string, mayRepeat bool, want ...string) {
 	r.t.Helper()
-	await(r.t, key, func() error {
+	interop.Await(r.t, key, func() error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		var got []string
@@ -145,7 +147,7 @@ func (r *consumerRun) expect(key string, mayRepeat bool, want ...string) {
 				got = append(got, body)
 			}
 		}
-		return unless(slices.Equal(got, want), "got %v, want %v", r.got[key], want)
+		return interop.Unless(slices.Equal(got, want), "got %v, want %v", r.got[key], want)
 	})
 }
 
@@ -175,16 +177,16 @@ func (r *consumerRun) redrive() {
 
 func (r *consumerRun) expectOutput(line, want string) {
 	r.t.Helper()
-	await(r.t, line, func() error {
+	interop.Await(r.t, line, func() error {
 		out := r.admin(line)
-		return unless(strings.Contains(strings.Join(strings.Fields(out), " "), want), "no %q in %s", want, out)
+		return interop.Unless(strings.Contains(strings.Join(strings.Fields(out), " "), want), "no %q in %s", want, out)
 	})
 }
 
 func TestLiteTopicsAcrossARestart(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, settings{"lite", nil}, true).(*Peregrine)
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "lite", Values: nil}, true).(*interop.Peregrine)
 	r := newLiteRun(t, broker.NameServer(), "push", "simple")
 	r.start(broker.GRPCAddr())
 	r.round("before", false)
@@ -196,7 +198,7 @@ func TestLiteTopicsAcrossARestart(t *testing.T) {
 	r.expectOutput("lite describe parent a", "exclusive/")
 	r.admin("group create idle --attribute lite.bind.topic=parent --attribute lite.sub.wildcard=true")
 	r.expectOutput("lite lag idle", "total lag: 30")
-	mqadmin := mqadminExpect(t, broker.NameServer())
+	mqadmin := interop.MqadminExpect(t, broker.NameServer())
 	mqadmin("getBrokerLiteInfo -c DefaultCluster -d", "parent")
 	mqadmin("getParentTopicInfo -p parent", "11")
 	mqadmin("getLiteTopicInfo -p parent -l a -s", "exclusive")
@@ -207,46 +209,46 @@ func TestLiteTopicsAcrossARestart(t *testing.T) {
 	r.expectOutput("group lag idle", "total lag: 0")
 	r.redrive()
 
-	must(t, broker.Stop(syscall.SIGKILL))
-	must(t, broker.Start())
+	interop.Must(t, broker.Stop(syscall.SIGKILL))
+	interop.Must(t, broker.Start())
 	r.round("after", true)
 }
 
 // The clients are connected to a slave, which forwards their calls.
 func TestLiteTopicsAcrossAFailover(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	g := newGroup(t, loopback)
-	for _, node := range g.replicas {
-		node.conf["peregrine.grpcListen"] = address(node.ports.grpc)
+	g := interop.NewGroup(t, interop.Loopback)
+	for _, node := range g.Replicas {
+		node.Conf["peregrine.grpcListen"] = interop.Address(node.Ports.GRPC)
 	}
-	master := g.start().awaitInSync()
-	r := newLiteRun(t, strings.Join(g.nameServers, ";"), "push", "simple")
-	r.start(address(g.others(master)[0].ports.grpc))
+	master := g.Start().AwaitInSync()
+	r := newLiteRun(t, strings.Join(g.NameServers, ";"), "push", "simple")
+	r.start(interop.Address(g.Others(master)[0].Ports.GRPC))
 	r.round("before", false)
-	g.failOver(g.awaitInSync())
+	g.FailOver(g.AwaitInSync())
 	r.round("after", true)
 }
 
 func TestLiteTopicsOnTwoBrokers(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	t.Run("two addresses", func(t *testing.T) { testLiteOnTwoBrokers(t, false) })
 	t.Run("proxy", func(t *testing.T) { testLiteOnTwoBrokers(t, true) })
 }
 
 func testLiteOnTwoBrokers(t *testing.T, proxied bool) {
-	a := startBroker(t, settings{"a", map[string]string{"brokerName": "a"}}, true)
-	startBroker(t, settings{"b", map[string]string{"brokerName": "b", "namesrvAddr": a.NameServer(),
+	a := interop.StartBroker(t, interop.BrokerConfig{Name: "a", Values: map[string]string{"brokerName": "a"}}, true)
+	interop.StartBroker(t, interop.BrokerConfig{Name: "b", Values: map[string]string{"brokerName": "b", "namesrvAddr": a.NameServer(),
 		"peregrine.namesrvListen": "off"}}, true)
-	awaitRoute(t, a.NameServer(), templateTopic, map[string]int32{"a": 7, "b": 7})
+	interop.AwaitRoute(t, a.NameServer(), interop.TemplateTopic, map[string]int32{"a": 7, "b": 7})
 	r := newLiteRun(t, a.NameServer(), "push", "simple")
-	awaitRoute(t, a.NameServer(), "parent", map[string]int32{"a": 6, "b": 6})
-	endpoint := a.(*Peregrine).GRPCAddr()
+	interop.AwaitRoute(t, a.NameServer(), "parent", map[string]int32{"a": 6, "b": 6})
+	endpoint := a.(*interop.Peregrine).GRPCAddr()
 	if proxied {
-		endpoint = address(freePort(t))
-		launch(t, logDir(t, "proxy"), nil, "proxy", "-n", a.NameServer(), "--bind", loopback, "--http", "off",
-			"peregrine.grpcListen="+endpoint, fmt.Sprint("remotingListenPort=", freePort(t)))
+		endpoint = interop.Address(interop.FreeBrokerPort(t))
+		interop.Launch(t, interop.LogDir(t, "proxy"), nil, "proxy", "-n", a.NameServer(), "--bind", interop.Loopback, "--http", "off",
+			"peregrine.grpcListen="+endpoint, fmt.Sprint("remotingListenPort=", interop.FreeBrokerPort(t)))
 	}
 	r.start(endpoint)
 	r.round("m", false)
@@ -260,24 +262,24 @@ func testLiteOnTwoBrokers(t *testing.T, proxied bool) {
 
 // Apache's proxy 5.5.0 refuses lite simple consumers.
 func TestLiteTopicsBehindApachesProxy(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, settings{"lite", nil}, true)
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "lite", Values: nil}, true)
 	r := newLiteRun(t, broker.NameServer(), "push", "push")
-	classPath := need(t, "proxy", func() (string, error) { return bed.tools.ProxyClassPath(apacheVersion) })
-	apache := &Apache{options: ApacheOptions{Dir: t.TempDir(), ClassPath: classPath}}
-	apache.ports.grpc = freePort(t)
-	file, err := apache.writeProxyConf()
-	must(t, err)
-	proxy, err := StartProcess("Apache proxy", filepath.Join(apache.options.Dir, "proxy.log"),
-		apache.java(shortLivedJVM("512m"), "org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-pc", file, "-n",
+	classPath := interop.Need(t, "proxy", func() (string, error) { return interop.Tools.ProxyClassPath(interop.ApacheVersion) })
+	apache := &interop.Apache{Options: interop.ApacheOptions{Dir: t.TempDir(), ClassPath: classPath}}
+	apache.Ports.GRPC = interop.FreeBrokerPort(t)
+	file, err := apache.WriteProxyConf()
+	interop.Must(t, err)
+	proxy, err := interop.StartProcess("Apache proxy", filepath.Join(apache.Options.Dir, "proxy.log"),
+		apache.Java(interop.ShortLivedJVM("512m"), "org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-pc", file, "-n",
 			broker.NameServer()), nil)
-	must(t, err)
-	t.Cleanup(proxy.kill)
-	await(t, "the proxy", func() error {
+	interop.Must(t, err)
+	t.Cleanup(proxy.Kill)
+	interop.Await(t, "the proxy", func() error {
 		conn, err := net.Dial("tcp", apache.GRPCAddr())
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, LogTail(proxy.LogFile))
+			return fmt.Errorf("%w: %s", err, interop.LogTail(proxy.LogFile))
 		}
 		return conn.Close()
 	})

@@ -1,9 +1,8 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
-	"archive/zip"
 	"bytes"
 	"crypto/tls"
 	"errors"
@@ -11,7 +10,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -20,76 +18,17 @@ import (
 
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig"
-	"peregrine/internal/tlsconfig/tlstest"
+	"peregrine/interop"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
 )
-
-// lockedDown runs the output of "peregrine security init", without any other setting.
-type lockedDown struct {
-	*group
-	dir   string
-	admin wireclient.Security
-}
-
-func startLockedDown(t *testing.T, nodes int) *lockedDown {
-	peregrineOnly(t)
-	k := &lockedDown{group: &group{t: t}, dir: t.TempDir()}
-	var hosts []string
-	for i := range nodes {
-		port, err := freePorts(-2, 1, 2, 3, 4, 5)
-		must(t, err)
-		hosts = append(hosts, address(port))
-		k.replicas = append(k.replicas, &replica{t: t, dir: fmt.Sprint(k.dir, "/n", i), host: loopback, ports: brokerPorts{broker: port}})
-		k.nameServers = append(k.nameServers, address(port+2))
-		k.controllers = append(k.controllers, address(port+3))
-	}
-	steps, err := command(k.dir, peregrineBinary(t), "security", "init", k.dir, "--hosts", strings.Join(hosts, ",")).Output()
-	must(t, err)
-	password, err := wireclient.ReadSecret(k.dir + "/admin-password")
-	must(t, err)
-	k.admin.TLS = tlstest.Client(t, tlsconfig.Files{CA: k.dir + "/ca.pem"}).Clone
-	k.admin.Credentials = wire.Credentials{AccessKey: "admin", SecretKey: password}
-	for _, r := range k.replicas {
-		r.security = k.admin
-		k.launch(r)
-	}
-	if nodes > 1 {
-		k.awaitInSync()
-	}
-	for _, step := range []string{"topic create orders", "group create billing", "user create billing",
-		"acl grant billing topic:orders group:billing --actions sub,get"} {
-		if !strings.Contains(string(steps), step) {
-			t.Errorf("%q is not among the steps:\n%s", step, steps)
-		}
-		k.run(strings.Replace(step, "user create", "user create --password-file admin-password", 1), "")
-	}
-	for _, line := range []string{"user list", "acl list", "quota set user:billing --consume-bytes 10MiB", "quota delete user:billing"} {
-		k.run(line, "")
-	}
-	k.run("produce orders acknowledged", "")
-	return k
-}
-
-func (k *lockedDown) launch(r *replica) {
-	r.process, _ = launch(k.t, r.dir, nil, "-c", filepath.Join(r.dir, "broker.conf"))
-}
-
-// run repeats a command of the administrator until it succeeds and prints want.
-func (k *lockedDown) run(line, want string) {
-	k.t.Helper()
-	await(k.t, line, func() error {
-		out, err := command(k.dir, "sh", "-c", `. ./admin.env && "$0" `+line, peregrineBinary(k.t)).CombinedOutput()
-		return unless(err == nil && strings.Contains(string(out), want), "%v: %s", err, out)
-	})
-}
 
 func expectDenied(t *testing.T, as wireclient.Security, addr string, requests ...wireclient.Request) {
 	t.Helper()
 	for _, r := range requests {
 		conn, err := as.Dial(t.Context(), addr, wire.EncodingJSON)
-		must(t, err)
-		response, err := conn.Do(r, replicaWait)
+		interop.Must(t, err)
+		response, err := conn.Do(r, interop.AwaitMax)
 		if conn.Close(); err != nil || wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
 			t.Errorf("request %d of %q to %s: %+v, %v", r.Code, as.Credentials, addr, response, err)
 		}
@@ -100,9 +39,9 @@ func expectDenied(t *testing.T, as wireclient.Security, addr string, requests ..
 func expectSilence(t *testing.T, as wireclient.Security, addr, input string) {
 	t.Helper()
 	conn, err := as.DialSocket(t.Context(), addr)
-	must(t, err)
+	interop.Must(t, err)
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(replicaWait))
+	_ = conn.SetDeadline(time.Now().Add(interop.AwaitMax))
 	_, _ = conn.Write([]byte(input))
 	if n, err := conn.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("%s has accepted %q: %v", addr, input, err)
@@ -117,9 +56,9 @@ func falseRegistration(name, addr string) wireclient.Request {
 
 func TestLockedDownNode(t *testing.T) {
 	t.Parallel()
-	k := startLockedDown(t, 1)
-	k.run("consume orders -g billing --access-key billing", "acknowledged")
-	if conn, err := net.Dial("tcp", address(k.replicas[0].ports.broker+1)); err == nil {
+	k := interop.StartLockedDown(t, 1)
+	k.Run("consume orders -g billing --access-key billing", "acknowledged")
+	if conn, err := net.Dial("tcp", interop.Address(k.Replicas[0].Ports.Broker+1)); err == nil {
 		conn.Close()
 		t.Error("the HA port is open")
 	}
@@ -127,64 +66,65 @@ func TestLockedDownNode(t *testing.T) {
 
 func TestLockedDownCluster(t *testing.T) {
 	t.Parallel()
-	k := startLockedDown(t, 3)
-	k.run("acl grant billing cluster:DefaultCluster --actions update", "")
-	master := k.awaitInSync()
-	k.attack(master)
+	k := interop.StartLockedDown(t, 3)
+	k.Run("acl grant billing cluster:DefaultCluster --actions update", "")
+	master := k.AwaitInSync()
+	attack(k, master)
 
 	// A slave forwards as a node, but the master judges the client.
-	slave := k.others(master)[0]
-	slave.createTopic("Forwarded", 1)
-	expectDenied(t, wireclient.Security{TLS: k.admin.TLS}, slave.addr(),
+	slave := k.Others(master)[0]
+	slave.CreateTopic("Forwarded", 1)
+	expectDenied(t, wireclient.Security{TLS: k.Admin.TLS}, slave.Addr(),
 		wireclient.Request{Code: wire.RequestDeleteTopicInBroker, Header: wire.TopicRequestHeader{Topic: "orders"}})
-	reader := wireclient.Security{TLS: k.admin.TLS, Credentials: k.admin.Credentials}
+	reader := wireclient.Security{TLS: k.Admin.TLS, Credentials: k.Admin.Credentials}
 	reader.Credentials.AccessKey = "billing"
-	for _, as := range []wireclient.Security{reader, {TLS: k.admin.TLS}} {
-		expectDenied(t, as, slave.addr(), wireclient.Send(SendHeader("orders", 0, ""), []byte("x")))
+	for _, as := range []wireclient.Security{reader, {TLS: k.Admin.TLS}} {
+		expectDenied(t, as, slave.Addr(), wireclient.Send(interop.SendHeader("orders", 0, ""), []byte("x")))
 	}
 
-	k.run("health --max-disk 100 --min-in-sync 3", "leader")
-	k.run("config set fileReservedTime=720 --yes --template '{{.to}}'", "720\n720\n720\n")
-	k.run("config set fileReservedTime=1 listenPort=1 --yes; test $? = 2", "two commands")
-	k.run("config get listenPort", fmt.Sprint(slave.addr(), " has listenPort=", slave.ports.broker))
-	k.run("support-bundle bundle.zip", "")
-	if all := unzipped(t, k.dir+"/bundle.zip"); !strings.Contains(all, "orders") || strings.Contains(all, k.admin.Credentials.SecretKey) {
+	k.Run("health --max-disk 100 --min-in-sync 3", "leader")
+	k.Run("config set fileReservedTime=720 --yes --template '{{.to}}'", "720\n720\n720\n")
+	k.Run("config set fileReservedTime=1 listenPort=1 --yes; test $? = 2", "two commands")
+	k.Run("config get listenPort", fmt.Sprint(slave.Addr(), " has listenPort=", slave.Ports.Broker))
+	k.Run("support-bundle bundle.zip", "")
+	if all := interop.Unzipped(t, k.Dir+"/bundle.zip"); !strings.Contains(all, "orders") ||
+		strings.Contains(all, k.Admin.Credentials.SecretKey) {
 		t.Error("the bundle lacks the topic, or has the password")
 	}
 	const members = `cluster replicas --template '{{.id}} {{.addr}} {{.master}}'`
-	member := fmt.Sprint(master.id(), " ", master.addr())
-	k.run(members, member+" true")
+	member := fmt.Sprint(master.ID(), " ", master.Addr())
+	k.Run(members, member+" true")
 
 	// The master loses its disk, and returns by a snapshot.
-	master.kill()
-	k.run("produce orders later", "")
-	k.run(members+"; test $? = 1", member+" false")
-	k.run("health --max-disk 100; test $? = 1", "FAIL    replica")
-	must(t, os.RemoveAll(master.store()))
-	k.launch(master)
-	k.awaitInSync()
-	k.run(fmt.Sprint("controller elect broker-a ", master.id(), " --yes -a ", k.controllers[0]), "")
-	await(t, "the elected master", func() error { return unless(k.awaitInSync() == master, "another one") })
-	k.run("consume orders -g billing --access-key billing", "acknowledged")
-	k.run("consume orders", "later")
-	k.run("cluster drain --undo "+master.addr(), "")
+	master.Kill()
+	k.Run("produce orders later", "")
+	k.Run(members+"; test $? = 1", member+" false")
+	k.Run("health --max-disk 100; test $? = 1", "FAIL    replica")
+	interop.Must(t, os.RemoveAll(master.Store()))
+	k.Launch(master)
+	k.AwaitInSync()
+	k.Run(fmt.Sprint("controller elect broker-a ", master.ID(), " --yes -a ", k.Controllers[0]), "")
+	interop.Await(t, "the elected master", func() error { return interop.Unless(k.AwaitInSync() == master, "another one") })
+	k.Run("consume orders -g billing --access-key billing", "acknowledged")
+	k.Run("consume orders", "later")
+	k.Run("cluster drain --undo "+master.Addr(), "")
 }
 
 // attack is a process on the nodes' own host.
-func (k *lockedDown) attack(master *replica) {
-	t := k.t
-	stranger := wireclient.Security{TLS: k.admin.TLS}
-	normal := k.admin
+func attack(k *interop.LockedDown, master *interop.Replica) {
+	t := k.T
+	stranger := wireclient.Security{TLS: k.Admin.TLS}
+	normal := k.Admin
 	normal.Credentials.AccessKey = "billing"
-	for i, addr := range k.controllers {
-		for _, as := range []wireclient.Security{stranger, normal, k.admin} {
+	for i, addr := range k.Controllers {
+		for _, as := range []wireclient.Security{stranger, normal, k.Admin} {
 			expectDenied(t, as, addr, wireclient.Request{Code: 1001}, wireclient.Request{Code: 1013},
 				wireclient.Request{Code: 1003, Header: wire.RegisterBrokerToControllerRequestHeader{ClusterName: "DefaultCluster",
-					BrokerName: "broker-a", BrokerID: master.id(), BrokerAddress: "127.0.0.1:1"}},
+					BrokerName: "broker-a", BrokerID: master.ID(), BrokerAddress: "127.0.0.1:1"}},
 				wireclient.Request{Code: 904, Header: wire.BrokerHeartbeatRequestHeader{ClusterName: "DefaultCluster",
-					BrokerName: "broker-a", BrokerID: new(master.id())}})
-			expectDenied(t, as, k.nameServers[i], falseRegistration("broker-a", "127.0.0.1:1"))
-			expectDenied(t, as, master.addr(), wireclient.Request{Code: wire.RequestGetSnapshot},
+					BrokerName: "broker-a", BrokerID: new(master.ID())}})
+			expectDenied(t, as, k.NameServers[i], falseRegistration("broker-a", "127.0.0.1:1"))
+			expectDenied(t, as, master.Addr(), wireclient.Request{Code: wire.RequestGetSnapshot},
 				wireclient.Request{Code: wire.RequestForwardConnection, Body: wire.ForwardConnectionBody{BrokerName: "broker-a"}.Encode()})
 		}
 		for _, as := range []wireclient.Security{stranger, normal} {
@@ -192,13 +132,13 @@ func (k *lockedDown) attack(master *replica) {
 				wireclient.Request{Code: 1009, Body: []byte("enableElectUncleanMaster=true")},
 				wireclient.Request{Code: wire.RequestAddController}, wireclient.Request{Code: wire.RequestRemoveController},
 				wireclient.Request{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "broker-a", DesignateElect: true,
-					BrokerID: k.others(master)[0].id()}})
+					BrokerID: k.Others(master)[0].ID()}})
 		}
-		expectDenied(t, stranger, k.nameServers[i], wireclient.Request{Code: wire.RequestGetAllTopicListFromNameServer})
+		expectDenied(t, stranger, k.NameServers[i], wireclient.Request{Code: wire.RequestGetAllTopicListFromNameServer})
 		hello := fmt.Sprintf(`{"group":"cluster","ids":["n0","n1","n2"],"from":"n%d","to":"n%d"}`, (i+1)%3, i)
 		expectSilence(t, stranger, addr, fmt.Sprintf("R\x00%c%s", len(hello), hello))
 	}
-	ha := address(master.ports.broker + 1)
+	ha := interop.Address(master.Ports.Broker + 1)
 	slaveHello := [28]byte{3: 1, 15: 99, 19: 2}
 	expectSilence(t, wireclient.Security{}, ha, string(slaveHello[:]))
 	if _, err := tls.Dial("tcp", ha, &tls.Config{InsecureSkipVerify: true}); err == nil {
@@ -208,8 +148,8 @@ func (k *lockedDown) attack(master *replica) {
 
 // startTap returns an address that passes connections on to another, and what has passed.
 func startTap(t *testing.T, to string) (addr string, seen *testutil.Log) {
-	listener, err := net.Listen("tcp", address(0))
-	must(t, err)
+	listener, err := net.Listen("tcp", interop.Address(0))
+	interop.Must(t, err)
 	t.Cleanup(func() { listener.Close() })
 	seen = new(testutil.Log)
 	pass := func(to, from net.Conn) {
@@ -232,33 +172,34 @@ func startTap(t *testing.T, to string) (addr string, seen *testutil.Log) {
 // The name server has no access control, like Apache's.
 func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
-	ns := address(freePort(t))
-	impostor := newReplica(t, false, conf{"brokerName": "impostor", "peregrine.namesrvListen": ns}).start()
+	interop.PeregrineOnly(t)
+	ns := interop.Address(interop.FreeBrokerPort(t))
+	impostor := interop.NewReplica(t, false, interop.Conf{"brokerName": "impostor", "peregrine.namesrvListen": ns}).Start()
 	nsTap, toNameServer := startTap(t, ns)
-	unlisted, toUnlisted := startTap(t, impostor.addr())
-	listed, toListed := startTap(t, impostor.addr())
-	for name, addr := range (conf{"unlisted": unlisted, "listed": listed}) {
+	unlisted, toUnlisted := startTap(t, impostor.Addr())
+	listed, toListed := startTap(t, impostor.Addr())
+	for name, addr := range (interop.Conf{"unlisted": unlisted, "listed": listed}) {
 		r := falseRegistration(name, addr)
-		_, err := callOK(dialSigned(t, ns, "", ""), r.Code, r.Header, string(r.Body))
-		must(t, err)
+		_, err := interop.CallOK(interop.DialSigned(t, ns, "", ""), r.Code, r.Header, string(r.Body))
+		interop.Must(t, err)
 	}
-	start := func(settings ...conf) *replica {
-		r := newReplica(t, false, aclSettings, conf{"namesrvAddr": nsTap, "peregrine.apachePeers": nsTap + "," + listed,
-			"peregrine.haAllow": loopback, "peregrine.clusterSecret": clusterSecret,
+	start := func(settings ...interop.Conf) *interop.Replica {
+		r := interop.NewReplica(t, false, interop.ACLSettings, interop.Conf{"namesrvAddr": nsTap, "peregrine.apachePeers": nsTap +
+			"," + listed,
+			"peregrine.haAllow": interop.Loopback, "peregrine.clusterSecret": interop.ClusterSecret,
 			"innerClientAuthenticationCredentials": `{"accessKey":"inner","secretKey":"inner-secret"}`})
-		r.security.Credentials = wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
-		return r.start(settings...)
+		r.Security.Credentials = wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
+		return r.Start(settings...)
 	}
 	master := start()
-	ha := address(master.ports.broker + 1)
+	ha := interop.Address(master.Ports.Broker + 1)
 	haTap, toSlave := startTap(t, ha)
-	asSlave := conf{"brokerRole": "SLAVE", "brokerId": "1"}
-	slave := start(asSlave, conf{"haMasterAddress": haTap})
-	master.createTopic("Confidential", 1)
-	await(t, "the record on the slave", func() error {
-		log, _ := slave.readLog()
-		return unless(strings.Contains(string(log), "Confidential"), "not yet")
+	asSlave := interop.Conf{"brokerRole": "SLAVE", "brokerId": "1"}
+	slave := start(asSlave, interop.Conf{"haMasterAddress": haTap})
+	master.CreateTopic("Confidential", 1)
+	interop.Await(t, "the record on the slave", func() error {
+		log, _ := slave.ReadLog()
+		return interop.Unless(strings.Contains(string(log), "Confidential"), "not yet")
 	})
 	if toSlave.Count(tlsconfig.NodeName) == 0 || toSlave.Count("Confidential") > 0 {
 		t.Error("the log is not encrypted")
@@ -266,71 +207,71 @@ func TestFalseBrokersAndListenersLearnNothing(t *testing.T) {
 	expectSilence(t, wireclient.Security{}, ha, string(make([]byte, 8)))
 
 	// The connections of another broker's slave are diverted to this master, on each of its ports.
-	for name, settings := range map[string]conf{"by-ha": {"haMasterAddress": haTap}, "by-route": nil} {
-		tap, _ := startTap(t, master.addr())
+	for name, settings := range map[string]interop.Conf{"by-ha": {"haMasterAddress": haTap}, "by-route": nil} {
+		tap, _ := startTap(t, master.Addr())
 		if settings == nil {
 			r := falseRegistration(name, tap)
 			h := r.Header.(wire.RegisterBrokerRequestHeader)
-			h.HAServerAddr = address(1) // so that the rejection is that of the Remoting port
+			h.HAServerAddr = interop.Address(1) // so that the rejection is that of the Remoting port
 			r.Header = h
-			_, err := callOK(dialSigned(t, ns, "", ""), r.Code, r.Header, string(r.Body))
-			must(t, err)
+			_, err := interop.CallOK(interop.DialSigned(t, ns, "", ""), r.Code, r.Header, string(r.Body))
+			interop.Must(t, err)
 		}
-		diverted := start(asSlave, settings, conf{"brokerName": name})
-		await(t, "the rejection of the slave "+name, func() error {
-			return unless(strings.Contains(LogTail(diverted.process.LogFile), "not a verified node"), "not yet")
+		diverted := start(asSlave, settings, interop.Conf{"brokerName": name})
+		interop.Await(t, "the rejection of the slave "+name, func() error {
+			return interop.Unless(strings.Contains(interop.LogTail(diverted.Process.LogFile), "not a verified node"), "not yet")
 		})
-		diverted.kill()
+		diverted.Kill()
 	}
 
 	// A proxy asks every registered broker, as for a gRPC route, and forwards to the real one.
-	proxy := freePort(t)
-	launch(t, t.TempDir(), nil, "proxy", "-n", nsTap, "--bind", loopback, "--http", "off", "peregrine.grpcListen=off",
+	proxy := interop.FreeBrokerPort(t)
+	interop.Launch(t, t.TempDir(), nil, "proxy", "-n", nsTap, "--bind", interop.Loopback, "--http", "off", "peregrine.grpcListen=off",
 		fmt.Sprint("remotingListenPort=", proxy), "peregrine.apachePeers="+nsTap+","+listed,
-		"peregrine.clusterSecret="+clusterSecret,
-		"innerClientAuthenticationCredentials="+master.conf["innerClientAuthenticationCredentials"])
+		"peregrine.clusterSecret="+interop.ClusterSecret,
+		"innerClientAuthenticationCredentials="+master.Conf["innerClientAuthenticationCredentials"])
 	throughProxy := func(name string) error {
-		_, err := callOK(dialSigned(t, address(proxy), "root", "root-secret"), wire.RequestGetMaxOffset, struct {
+		_, err := interop.CallOK(interop.DialSigned(t, interop.Address(proxy), "root", "root-secret"), wire.RequestGetMaxOffset, struct {
 			Broker string `wire:"bname"`
 			Topic  string `wire:"topic"`
 			Queue  int32  `wire:"queueId"`
 		}{name, "Confidential", 0}, "")
 		return err
 	}
-	await(t, "the proxy", func() error { return throughProxy("broker-a") })
-	await(t, "the question to the listed broker", func() error {
-		return unless(throughProxy("listed") != nil && toListed.Count(`"code":28`) > 0, "not yet")
+	interop.Await(t, "the proxy", func() error { return throughProxy("broker-a") })
+	interop.Await(t, "the question to the listed broker", func() error {
+		return interop.Unless(throughProxy("listed") != nil && toListed.Count(`"code":28`) > 0, "not yet")
 	})
-	misled := start(asSlave, conf{"brokerName": "unlisted"})
-	await(t, "the rejection of the false master", func() error {
-		return unless(strings.Contains(LogTail(misled.process.LogFile), "not a verified node"), "not yet")
+	misled := start(asSlave, interop.Conf{"brokerName": "unlisted"})
+	interop.Await(t, "the rejection of the false master", func() error {
+		return interop.Unless(strings.Contains(interop.LogTail(misled.Process.LogFile), "not a verified node"), "not yet")
 	})
 	if toUnlisted.Count(`"code"`)+toListed.Count("Signature")+toNameServer.Count(`"inner"`) > 0 {
 		t.Errorf("a stranger has got a request or a signature:\n%q\n%q", toUnlisted, toListed)
 	}
 
 	// A listed master gets a signature, which no node accepts.
-	start(asSlave, conf{"brokerName": "listed"})
-	await(t, "a signed request", func() error { return unless(toListed.Count("Signature") > 0, "not yet") })
+	start(asSlave, interop.Conf{"brokerName": "listed"})
+	interop.Await(t, "a signed request", func() error { return interop.Unless(toListed.Count("Signature") > 0, "not yet") })
 	replayAs(t, master, toListed.String(), wire.RequestGetBrokerRuntimeInfo, wire.RequestAuthListUser)
 	inner := wireclient.Security{Credentials: wire.Credentials{AccessKey: "inner", SecretKey: "inner-secret"}}
-	expectDenied(t, inner, master.addr(), wireclient.Request{Code: wire.RequestAuthListUser})
+	expectDenied(t, inner, master.Addr(), wireclient.Request{Code: wire.RequestAuthListUser})
 
 	// The request of an admin command is served only once, by all replicas and across restarts.
 	create := wireclient.Request{Code: wire.RequestUpdateAndCreateSubscriptionGroup, Body: []byte(`{"groupName":"G"}`),
 		Receiver: "broker-a"}
 	query := wireclient.Request{Code: wire.RequestGetBrokerHAStatus, Receiver: "broker-a"}
 	captured := slices.Concat(captureBound(t, slave, create), captureBound(t, master, query))
-	expectNoReplay(t, captured, master.addr(), slave.addr())
-	master.kill()
-	expectNoReplay(t, captured, master.start().addr())
+	expectNoReplay(t, captured, master.Addr(), slave.Addr())
+	master.Kill()
+	expectNoReplay(t, captured, master.Start().Addr())
 }
 
 // captureBound sends r several times at once, as the admin commands do, and returns the frames.
-func captureBound(t *testing.T, to *replica, r wireclient.Request) (frames [][]byte) {
-	tap, seen := startTap(t, to.addr())
-	conn, err := to.security.Dial(t.Context(), tap, wire.EncodingJSON)
-	must(t, err)
+func captureBound(t *testing.T, to *interop.Replica, r wireclient.Request) (frames [][]byte) {
+	tap, seen := startTap(t, to.Addr())
+	conn, err := to.Security.Dial(t.Context(), tap, wire.EncodingJSON)
+	interop.Must(t, err)
 	c := wireclient.New(conn, wireclient.Options{})
 	defer c.Close()
 	var calls sync.WaitGroup
@@ -344,13 +285,13 @@ func captureBound(t *testing.T, to *replica, r wireclient.Request) (frames [][]b
 	calls.Wait()
 	for rest := []byte(seen.String()); len(rest) > 0; {
 		frame, size, err := wire.SplitFrame(rest)
-		must(t, err)
+		interop.Must(t, err)
 		if bytes.Contains(frame, []byte("Signature")) {
 			frames = append(frames, rest[:size])
 		}
 		rest = rest[size:]
 	}
-	must(t, unless(len(frames) > 4, "%d frames", len(frames)))
+	interop.Must(t, interop.Unless(len(frames) > 4, "%d frames", len(frames)))
 	return frames
 }
 
@@ -358,10 +299,11 @@ func captureBound(t *testing.T, to *replica, r wireclient.Request) (frames [][]b
 func expectNoReplay(t *testing.T, frames [][]byte, addrs ...string) {
 	t.Helper()
 	for _, addr := range addrs {
-		conn := dialSigned(t, addr, "", "")
+		conn := interop.DialSigned(t, addr, "", "")
 		for _, frame := range frames {
-			must(t, conn.WriteRaw(frame, replicaWait))
-			if response, err := conn.ReadCommand(replicaWait); err != nil || wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
+			interop.Must(t, conn.WriteRaw(frame, interop.AwaitMax))
+			if response, err := conn.ReadCommand(interop.AwaitMax); err != nil ||
+				wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
 				t.Errorf("a replay to %s: %+v, %v", addr, response, err)
 			}
 		}
@@ -369,33 +311,19 @@ func expectNoReplay(t *testing.T, frames [][]byte, addrs ...string) {
 }
 
 // replayAs requires that the first signed request in some traffic is denied with each of the codes.
-func replayAs(t *testing.T, to *replica, traffic string, codes ...wire.RequestCode) {
+func replayAs(t *testing.T, to *interop.Replica, traffic string, codes ...wire.RequestCode) {
 	t.Helper()
 	before, _, _ := strings.Cut(traffic, "Signature")
 	frame, _, err := wire.SplitFrame([]byte(traffic[strings.LastIndex(before, `{"code"`)-8:]))
 	var cmd wire.Command
-	must(t, errors.Join(err, new(wire.Decoder).Decode(frame, &cmd)))
+	interop.Must(t, errors.Join(err, new(wire.Decoder).Decode(frame, &cmd)))
 	for _, code := range codes {
 		cmd.Code = int32(code)
-		conn := dialSigned(t, to.addr(), "", "")
-		must(t, conn.WriteRaw(wire.AppendCommand(nil, &cmd), replicaWait))
-		if response, err := conn.ReadCommand(replicaWait); err != nil || wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
+		conn := interop.DialSigned(t, to.Addr(), "", "")
+		interop.Must(t, conn.WriteRaw(wire.AppendCommand(nil, &cmd), interop.AwaitMax))
+		if response, err := conn.ReadCommand(interop.AwaitMax); err != nil ||
+			wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
 			t.Errorf("a replay as %d: %+v, %v", code, response, err)
 		}
 	}
-}
-
-// unzipped returns the contents of all files in an archive.
-func unzipped(t *testing.T, path string) string {
-	archive, err := zip.OpenReader(path)
-	must(t, err)
-	defer archive.Close()
-	var all strings.Builder
-	for _, f := range archive.File {
-		content, err := f.Open()
-		must(t, err)
-		_, err = io.Copy(&all, content)
-		must(t, err)
-	}
-	return all.String()
 }

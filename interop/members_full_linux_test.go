@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bufio"
@@ -11,117 +11,119 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // This follows docs/operate/controllers.md. The first three nodes keep their controllerDLegerPeers.
 func TestControllersGrowAndShrinkWithoutAFailedSend(t *testing.T) {
-	k := startLockedDown(t, 3)
-	s := k.startClientsOfMembers()
-	at := " -a '" + strings.Join(k.controllers, ";") + "'"
-	k.controllers = append(k.controllers, address(freePort(t)), address(freePort(t)))
-	master := k.awaitInSync()
+	k := interop.StartLockedDown(t, 3)
+	s := startClientsOfMembers(k)
+	at := " -a '" + strings.Join(k.Controllers, ";") + "'"
+	k.Controllers = append(k.Controllers, interop.Address(interop.FreeBrokerPort(t)), interop.Address(interop.FreeBrokerPort(t)))
+	master := k.AwaitInSync()
 
 	s.undisturbed("three to five", func() {
-		n3 := k.launchController(3)
-		k.killAtFirstStep("controller add-member n3 " + k.controllers[3] + at)
-		n3.kill()
-		k.launchController(3)
-		k.runOnce("controller add-member n3 " + k.controllers[3] + at)
-		k.launchController(4)
-		k.runOnce("controller add-member n4 " + k.controllers[4] + at)
+		n3 := launchController(k, 3)
+		killAtFirstStep(k, "controller add-member n3 "+k.Controllers[3]+at)
+		n3.Kill()
+		launchController(k, 3)
+		runOnce(k, "controller add-member n3 "+k.Controllers[3]+at)
+		launchController(k, 4)
+		runOnce(k, "controller add-member n4 "+k.Controllers[4]+at)
 	})
-	k.expectControllers(at, 5)
+	expectControllers(k, at, 5)
 
 	var removed []int
 	s.undisturbed("five to three", func() {
 		for range 2 {
-			leader := k.leadingController(at)
+			leader := leadingController(k, at)
 			line := fmt.Sprint("controller remove-member --yes n", leader, at)
-			k.killAtFirstStep(line)
-			k.runOnce(line)
-			k.runOnce(line)
+			killAtFirstStep(k, line)
+			runOnce(k, line)
+			runOnce(k, line)
 			removed = append(removed, leader)
 		}
 	})
-	k.expectControllers(" -a "+k.controllers[removed[0]], 3)
-	if k.awaitInSync() != master {
+	expectControllers(k, " -a "+k.Controllers[removed[0]], 3)
+	if k.AwaitInSync() != master {
 		t.Error("the master has changed")
 	}
-	k.run("config get totalReplicas", "3")
+	k.Run("config get totalReplicas", "3")
 
 	// Without a load balancer, clients can need their next routes after the end of a master.
 	s.interrupted("kill -9 of each node", 45*time.Second, func() {
-		for _, r := range k.replicas {
-			r.kill()
-			k.run("produce orders later", "")
-			k.launch(r)
-			k.awaitInSync()
-			await(t, "readiness", func() error { return getOK("http://" + address(r.ports.broker+5) + "/readyz") })
+		for _, r := range k.Replicas {
+			r.Kill()
+			k.Run("produce orders later", "")
+			k.Launch(r)
+			k.AwaitInSync()
+			interop.Await(t, "readiness", func() error { return interop.GetOK("http://" + interop.Address(r.Ports.Broker+5) + "/readyz") })
 		}
 	})
-	k.run("health --max-disk 100 --min-in-sync 3", "leader")
+	k.Run("health --max-disk 100 --min-in-sync 3", "leader")
 	s.finish()
 }
 
-func (k *lockedDown) startClientsOfMembers() *steady {
-	createSteadyTopics(func(args ...string) string { return k.runOnce(strings.Join(args, " ")) })
-	k.runOnce("config set autoCreateSubscriptionGroup=true recallMessageEnable=true --yes")
-	k.runOnce("user create app --password-file admin-password")
-	k.runOnce("acl grant app 'topic:*' 'group:*' --actions pub,sub")
+func startClientsOfMembers(k *interop.LockedDown) *steady {
+	createSteadyTopics(func(args ...string) string { return runOnce(k, strings.Join(args, " ")) })
+	runOnce(k, "config set autoCreateSubscriptionGroup=true recallMessageEnable=true --yes")
+	runOnce(k, "user create app --password-file admin-password")
+	runOnce(k, "acl grant app 'topic:*' 'group:*' --actions pub,sub")
 	var endpoints []string
-	for _, r := range k.replicas {
-		endpoints = append(endpoints, address(r.ports.broker+4))
+	for _, r := range k.Replicas {
+		endpoints = append(endpoints, interop.Address(r.Ports.Broker+4))
 	}
-	return startSteady(k.t, []string{"-Dtls.enable=true"}, "namesrv="+strings.Join(k.nameServers, ";"),
-		"endpoint="+strings.Join(endpoints, ";"), "user=app", "password="+k.admin.Credentials.SecretKey)
+	return startSteady(k.T, []string{"-Dtls.enable=true"}, "namesrv="+strings.Join(k.NameServers, ";"),
+		"endpoint="+strings.Join(endpoints, ";"), "user=app", "password="+k.Admin.Credentials.SecretKey)
 }
 
 // launchController starts one without a broker, which lists itself and the earlier ones.
-func (k *lockedDown) launchController(i int) *Process {
-	dir := fmt.Sprint(k.dir, "/n", i)
-	must(k.t, os.MkdirAll(dir, 0o700))
+func launchController(k *interop.LockedDown, i int) *interop.Process {
+	dir := fmt.Sprint(k.Dir, "/n", i)
+	interop.Must(k.T, os.MkdirAll(dir, 0o700))
 	var peers []string
-	for j, addr := range k.controllers[:i+1] {
+	for j, addr := range k.Controllers[:i+1] {
 		peers = append(peers, fmt.Sprint("n", j, "-", addr))
 	}
-	p, _ := launch(k.t, dir, nil, "controller", "-c", filepath.Join(k.dir, "n0", "broker.conf"), "--http", "off",
+	p, _ := interop.Launch(k.T, dir, nil, "controller", "-c", filepath.Join(k.Dir, "n0", "broker.conf"), "--http", "off",
 		"controllerDLegerPeers="+strings.Join(peers, ";"), fmt.Sprint("controllerDLegerSelfId=n", i), "controllerStorePath="+dir)
 	return p
 }
 
 // runOnce runs a command of the administrator, which must succeed at the first attempt.
-func (k *lockedDown) runOnce(line string) string {
-	k.t.Helper()
-	out, err := command(k.dir, "sh", "-c", `. ./admin.env && "$0" `+line, peregrineBinary(k.t)).CombinedOutput()
-	k.t.Logf("%s\n%s", line, out)
-	must(k.t, err)
+func runOnce(k *interop.LockedDown, line string) string {
+	k.T.Helper()
+	out, err := interop.Command(k.Dir, "sh", "-c", `. ./admin.env && "$0" `+line, interop.PeregrineBinary(k.T)).CombinedOutput()
+	k.T.Logf("%s\n%s", line, out)
+	interop.Must(k.T, err)
 	return string(out)
 }
 
 // killAtFirstStep kills a command as soon as it reports progress.
-func (k *lockedDown) killAtFirstStep(line string) {
-	k.t.Helper()
-	cmd := command(k.dir, "sh", "-c", `. ./admin.env && exec "$0" `+line, peregrineBinary(k.t))
+func killAtFirstStep(k *interop.LockedDown, line string) {
+	k.T.Helper()
+	cmd := interop.Command(k.Dir, "sh", "-c", `. ./admin.env && exec "$0" `+line, interop.PeregrineBinary(k.T))
 	stderr, err := cmd.StderrPipe()
-	must(k.t, err)
-	must(k.t, cmd.Start())
+	interop.Must(k.T, err)
+	interop.Must(k.T, cmd.Start())
 	first, _ := bufio.NewReader(stderr).ReadString('\n')
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
 	if !strings.HasPrefix(first, "waiting:") {
-		k.t.Fatalf("%s: %q", line, first)
+		k.T.Fatalf("%s: %q", line, first)
 	}
 }
 
-func (k *lockedDown) leadingController(at string) int {
-	status := strings.Join(strings.Fields(k.runOnce("controller status"+at)), " ")
-	return slices.IndexFunc(k.controllers, func(addr string) bool { return strings.Contains(status, addr+" leader") })
+func leadingController(k *interop.LockedDown, at string) int {
+	status := strings.Join(strings.Fields(runOnce(k, "controller status"+at)), " ")
+	return slices.IndexFunc(k.Controllers, func(addr string) bool { return strings.Contains(status, addr+" leader") })
 }
 
-func (k *lockedDown) expectControllers(at string, n int) {
-	k.t.Helper()
-	status := k.runOnce("controller status" + at)
+func expectControllers(k *interop.LockedDown, at string, n int) {
+	k.T.Helper()
+	status := runOnce(k, "controller status"+at)
 	if strings.Count(status, "follower") != n-1 || strings.Contains(status, "nonvoter") {
-		k.t.Fatalf("want %d voters", n)
+		k.T.Fatalf("want %d voters", n)
 	}
 }

@@ -1,6 +1,6 @@
 //go:build integration && full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -13,14 +13,15 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // driveMetrics gives each metric a series.
-func driveMetrics(t *testing.T, broker Broker) {
-	must(t, createTopic(broker.Addr(), "T", 1))
-	c, err := DialRaw(broker.Addr())
-	must(t, err)
+func driveMetrics(t *testing.T, broker interop.Broker) {
+	interop.Must(t, interop.CreateTopic(broker.Addr(), "T", 1))
+	c, err := interop.DialRaw(broker.Addr())
+	interop.Must(t, err)
 	defer c.Close()
 	ok := func(response *wire.Command, err error) *wire.Command {
 		t.Helper()
@@ -30,9 +31,9 @@ func driveMetrics(t *testing.T, broker Broker) {
 		return response
 	}
 	send := func(properties string) (id string, position int64) {
-		text, _ := ok(c.Send(SendHeader("T", 0, properties), []byte("body"))).GetExt("msgId")
+		text, _ := ok(c.Send(interop.SendHeader("T", 0, properties), []byte("body"))).GetExt("msgId")
 		_, at, err := message.ParseOffsetMsgID(text)
-		must(t, err)
+		interop.Must(t, err)
 		return string(text), int64(at)
 	}
 	_, first := send("")
@@ -47,8 +48,8 @@ func driveMetrics(t *testing.T, broker Broker) {
 	ok(c.Call(wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "T"}, nil))
 	ok(c.Call(wire.RequestConsumerSendMsgBack,
 		&wire.ConsumerSendMsgBackRequestHeader{Offset: first, Group: "g", OriginTopic: "T", DelayLevel: -1}, nil))
-	must(t, retry(time.Minute, func() error { // until the first timer is due
-		h := PullHeader("T", 0, 2)
+	interop.Must(t, interop.Retry(time.Minute, func() error { // until the first timer is due
+		h := interop.PullHeader("T", 0, 2)
 		h.ConsumerGroup = []byte("g")
 		if response, err := c.Pull(h); err != nil || response.Code != 0 {
 			return fmt.Errorf("%v %w", response, err)
@@ -56,8 +57,8 @@ func driveMetrics(t *testing.T, broker Broker) {
 		return nil
 	}))
 	// The broker sends a notification on this connection, so it is used only once.
-	member, err := DialRaw(broker.Addr())
-	must(t, err)
+	member, err := interop.DialRaw(broker.Addr())
+	interop.Must(t, err)
 	t.Cleanup(func() { member.Close() })
 	ok(member.Call(wire.RequestHeartBeat, nil, wire.EncodeBody(wire.HeartbeatData{ClientID: "c",
 		ProducerDataSet: []wire.ProducerData{{GroupName: "p"}},
@@ -68,10 +69,10 @@ func driveMetrics(t *testing.T, broker Broker) {
 
 // exportedSeries drives some traffic and returns the series of the broker's Prometheus exporter, as
 // their labels by metric name.
-func exportedSeries(t *testing.T, broker Broker, port int) map[string][]map[string]string {
+func exportedSeries(t *testing.T, broker interop.Broker, port int) map[string][]map[string]string {
 	driveMetrics(t, broker)
-	page, err := (&Peregrine{ReadyLine: "http on " + address(port)}).Fetch("/metrics")
-	must(t, err)
+	page, err := (&interop.Peregrine{ReadyLine: "http on " + interop.Address(port)}).Fetch("/metrics")
+	interop.Must(t, err)
 	all, label := map[string][]map[string]string{}, regexp.MustCompile(`(\w+)="([^"]*)"`)
 	for _, series := range regexp.MustCompile(`(?m)^(rocketmq_\w+)\{(.*)\}`).FindAllStringSubmatch(page, -1) {
 		labels := map[string]string{}
@@ -87,15 +88,15 @@ func exportedSeries(t *testing.T, broker Broker, port int) map[string][]map[stri
 
 // After the same traffic, each of our rocketmq_ metrics has a series that Apache RocketMQ has too.
 func TestMetricNamesAndLabelsMatchApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	exporter := func(port int) map[string]string {
 		return map[string]string{"brokerName": "broker-a", "metricsExporterType": "PROM", "metricsPromExporterPort": fmt.Sprint(port)}
 	}
-	port := freePort(t)
-	ours := exportedSeries(t, startBroker(t, settings{values: exporter(port)}, true), port)
-	port = freePort(t)
-	apache, err := startApache(t.TempDir(), exporter(port))
-	must(t, err)
+	port := interop.FreeBrokerPort(t)
+	ours := exportedSeries(t, interop.StartBroker(t, interop.BrokerConfig{Values: exporter(port)}, true), port)
+	port = interop.FreeBrokerPort(t)
+	apache, err := interop.StartTestApache(t.TempDir(), exporter(port))
+	interop.Must(t, err)
 	defer apache.Stop(syscall.SIGKILL)
 	theirs := exportedSeries(t, apache, port)
 

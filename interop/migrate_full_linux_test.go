@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -24,33 +25,34 @@ const (
 // liveMigration executes docs/migrate/live-cluster.md.
 type liveMigration struct {
 	*securedCLI
-	theirs, ours *replica
+	theirs, ours *interop.Replica
 }
 
 func startLiveMigration(t *testing.T, withController bool) *liveMigration {
 	const module = "org.apache.rocketmq.auth."
 	k := &liveMigration{securedCLI: newSecuredCLI(t)}
-	classPath := need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	permissive := merged(k.settings, conf{"tls.server.mode": "permissive"})
-	c, err := StartApacheController(classPath, t.TempDir(), tlsProperties(permissive)...)
-	must(t, err)
+	classPath := interop.Need(t, "controller", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	permissive := interop.Merged(k.settings, interop.Conf{"tls.server.mode": "permissive"})
+	c, err := interop.StartApacheController(classPath, t.TempDir(), interop.TLSProperties(permissive)...)
+	interop.Must(t, err)
 	t.Cleanup(c.Kill)
 	k.nameServers = c.NameServer()
-	settings := merged(k.settings, conf{"namesrvAddr": k.nameServers, "peregrine.apachePeers": loopback, "tls.enable": "true",
+	settings := interop.Merged(k.settings, interop.Conf{"namesrvAddr": k.nameServers, "peregrine.apachePeers": interop.Loopback,
+		"tls.enable":                           "true",
 		"innerClientAuthenticationCredentials": innerUser, "registerNameServerPeriod": "10000",
 		"fileReservedTime": "48", "enableRetryTopicV2": "false",
 		"authenticationMetadataProvider": module + "authentication.provider.LocalAuthenticationMetadataProvider",
 		"authorizationMetadataProvider":  module + "authorization.provider.LocalAuthorizationMetadataProvider"})
 	if withController {
-		settings = merged(settings, conf{"controllerAddr": c.Addr(), "enableControllerMode": "true",
+		settings = interop.Merged(settings, interop.Conf{"controllerAddr": c.Addr(), "enableControllerMode": "true",
 			"brokerId": "-1", "brokerRole": "SLAVE"})
 	}
-	k.theirs = newReplica(t, true, settings)
-	k.ours = newReplica(t, false, settings)
-	k.theirs.security = k.security
-	k.ours.security = k.security
-	awaitMaster(k.nameServers, k.theirs.start())
-	k.theirs.createTopic("Quiet", 1)
+	k.theirs = interop.NewReplica(t, true, settings)
+	k.ours = interop.NewReplica(t, false, settings)
+	k.theirs.Security = k.security
+	k.ours.Security = k.security
+	interop.AwaitMaster(k.nameServers, k.theirs.Start())
+	k.theirs.CreateTopic("Quiet", 1)
 	k.run("group create quiet")
 	k.run("produce Quiet 1 2 3 4 5")
 	return k
@@ -61,31 +63,33 @@ func (k *liveMigration) startClients() *steady {
 	t := k.t
 	createSteadyTopics(k.run)
 	k.run("group create grpc")
-	classPath := need(t, "proxy", func() (string, error) { return bed.tools.ProxyClassPath(apacheVersion) })
-	apache := &Apache{options: ApacheOptions{Dir: logDir(t, "proxy"), ClassPath: classPath}}
-	port := freePort(t)
-	file := filepath.Join(apache.options.Dir, "rmq-proxy.json")
+	classPath := interop.Need(t, "proxy", func() (string, error) { return interop.Tools.ProxyClassPath(interop.ApacheVersion) })
+	apache := &interop.Apache{Options: interop.ApacheOptions{Dir: interop.LogDir(t, "proxy"), ClassPath: classPath}}
+	port := interop.FreeBrokerPort(t)
+	file := filepath.Join(apache.Options.Dir, "rmq-proxy.json")
 	// By default it renews for hours a message whose receive call the client has given up.
-	must(t, os.WriteFile(file, fmt.Appendf(nil, `{"rocketMQClusterName":"DefaultCluster","grpcServerPort":%d,"remotingListenPort":%d,`+
-		`"defaultInvisibleTimeMills":20000,"renewMaxTimeMillis":20000,`+
-		`"enableAclRpcHookForClusterMode":true,"innerClientAuthenticationCredentials":%q}`, port, freePort(t), innerUser), 0o600))
-	must(t, os.Mkdir(filepath.Join(apache.options.Dir, "conf"), 0o700))
-	must(t, os.WriteFile(filepath.Join(apache.options.Dir, "conf", "tools.yml"), []byte(innerUser), 0o600))
+	interop.Must(t, os.WriteFile(file,
+		fmt.Appendf(nil, `{"rocketMQClusterName":"DefaultCluster","grpcServerPort":%d,"remotingListenPort":%d,`+
+			`"defaultInvisibleTimeMills":20000,"renewMaxTimeMillis":20000,`+
+			`"enableAclRpcHookForClusterMode":true,"innerClientAuthenticationCredentials":%q}`, port, interop.FreeBrokerPort(t), innerUser),
+		0o600))
+	interop.Must(t, os.Mkdir(filepath.Join(apache.Options.Dir, "conf"), 0o700))
+	interop.Must(t, os.WriteFile(filepath.Join(apache.Options.Dir, "conf", "tools.yml"), []byte(innerUser), 0o600))
 	// It exits if its first request takes 3 s, which a new JVM can spend on loading TLS.
-	await(t, "the proxy", func() error { return k.tryProxy(apache, file, address(port)) })
-	return k.startSteady(address(port))
+	interop.Await(t, "the proxy", func() error { return k.tryProxy(apache, file, interop.Address(port)) })
+	return k.startSteady(interop.Address(port))
 }
 
-func (k *liveMigration) tryProxy(apache *Apache, file, addr string) error {
-	proxy, err := StartProcess("Apache proxy", filepath.Join(apache.options.Dir, "proxy.log"),
-		apache.java(append(shortLivedJVM("512m"), "-Dtls.enable=true"), "org.apache.rocketmq.proxy.ProxyStartup",
+func (k *liveMigration) tryProxy(apache *interop.Apache, file, addr string) error {
+	proxy, err := interop.StartProcess("Apache proxy", filepath.Join(apache.Options.Dir, "proxy.log"),
+		apache.Java(append(interop.ShortLivedJVM("512m"), "-Dtls.enable=true"), "org.apache.rocketmq.proxy.ProxyStartup",
 			"-pm", "cluster", "-pc", file, "-n", k.nameServers), nil)
-	must(k.t, err)
-	k.t.Cleanup(proxy.kill)
-	for timeout := time.After(replicaWait); ; {
+	interop.Must(k.t, err)
+	k.t.Cleanup(proxy.Kill)
+	for timeout := time.After(interop.AwaitMax); ; {
 		select {
 		case <-proxy.Exited():
-			return errors.New(LogTail(proxy.LogFile))
+			return errors.New(interop.LogTail(proxy.LogFile))
 		case <-timeout:
 			return errors.New("it does not listen")
 		case <-time.After(time.Second):
@@ -97,20 +101,20 @@ func (k *liveMigration) tryProxy(apache *Apache, file, addr string) error {
 }
 
 // interruptPause kills the command when it has paused the master, which then gets a last commit.
-func (k *liveMigration) interruptPause(line string, master *replica, offset int64) {
+func (k *liveMigration) interruptPause(line string, master *interop.Replica, offset int64) {
 	k.t.Helper()
-	k.killAfter(line, "paused "+master.addr())
-	if _, err := master.send("Quiet", "", ""); err == nil || !strings.Contains(err.Error(), "unable to service") {
+	k.killAfter(line, "paused "+master.Addr())
+	if _, err := master.Send("Quiet", "", ""); err == nil || !strings.Contains(err.Error(), "unable to service") {
 		k.t.Fatalf("a send to the paused master: %v", err)
 	}
-	master.commit("quiet", "Quiet", offset)
+	master.Commit("quiet", "Quiet", offset)
 }
 
 // pauseSettings returns what a broker has written to its broker.conf, which start does not keep.
-func (r *replica) pauseSettings() conf {
-	response, err := r.call(wire.RequestGetBrokerConfig, nil, "")
-	must(r.t, err)
-	settings := conf{}
+func pauseSettings(r *interop.Replica) interop.Conf {
+	response, err := r.Call(wire.RequestGetBrokerConfig, nil, "")
+	interop.Must(r.T, err)
+	settings := interop.Conf{}
 	for line := range strings.FieldsSeq(string(response.Body)) {
 		if key, value, _ := strings.Cut(line, "="); key == "brokerPermission" || key == "startAcceptSendRequestTimeStamp" {
 			settings[key] = value
@@ -120,63 +124,65 @@ func (r *replica) pauseSettings() conf {
 }
 
 // switchByRestart does as the command says, and kills it while there is no master.
-func (k *liveMigration) switchByRestart(line string, from, to *replica) {
-	k.killAfter(line, "stop the master "+from.addr())
-	from.kill()
+func (k *liveMigration) switchByRestart(line string, from, to *interop.Replica) {
+	k.killAfter(line, "stop the master "+from.Addr())
+	from.Kill()
 	p, expect := k.start(line)
-	expect("restart " + to.addr())
-	paused := to.pauseSettings()
-	to.stop()
-	to.start(asyncMaster, paused)
+	expect("restart " + to.Addr())
+	paused := pauseSettings(to)
+	to.Stop()
+	to.Start(interop.AsyncMaster, paused)
 	expect("done: ")
-	must(k.t, p.Wait(replicaWait))
+	interop.Must(k.t, p.Wait(interop.AwaitMax))
 	k.expectResumed(to)
 }
 
 // withoutFIFOConsumer is the rule for a cluster of one name without a controller. Apache's proxy
 // sends unordered pops for as long as it remembers that it has found no broker.
 func (s *steady) withoutFIFOConsumer(change func()) {
-	before := len(named(s.history(), "left"))
-	must(s.t, s.process.WriteLine("leave"))
-	await(s.t, "the FIFO consumer", func() error { return unless(len(named(s.history(), "left")) > before, "still running") })
+	before := len(interop.OfKind(s.history(), "left"))
+	interop.Must(s.T, s.Process.WriteLine("leave"))
+	interop.Await(s.T, "the FIFO consumer", func() error {
+		return interop.Unless(len(interop.OfKind(s.history(), "left")) > before, "still running")
+	})
 	change()
 	time.Sleep(time.Minute)
-	must(s.t, s.process.WriteLine("join"))
+	interop.Must(s.T, s.Process.WriteLine("join"))
 }
 
-func (k *liveMigration) expectResumed(all ...*replica) {
+func (k *liveMigration) expectResumed(all ...*interop.Replica) {
 	for _, r := range all {
-		if got := r.pauseSettings(); got["brokerPermission"] != "6" || got["startAcceptSendRequestTimeStamp"] != "0" {
+		if got := pauseSettings(r); got["brokerPermission"] != "6" || got["startAcceptSendRequestTimeStamp"] != "0" {
 			k.t.Errorf("%v has %v", r, got)
 		}
 	}
 }
 
-func (k *liveMigration) expectMaster(s *steady, r *replica, offset int64) {
-	awaitMaster(k.nameServers, r)
-	r.awaitOffset("quiet", "Quiet", offset)
+func (k *liveMigration) expectMaster(s *steady, r *interop.Replica, offset int64) {
+	interop.AwaitMaster(k.nameServers, r)
+	r.AwaitOffset("quiet", "Quiet", offset)
 	s.awaitSends()
 	s.awaitConsumers()
 	s.report(fmt.Sprint("until the switch to ", r))
 }
 
-func (r *replica) createAppUser() {
-	_, err := r.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "app"}, `{"username":"app","password":"app-secret"}`)
-	must(r.t, err)
-	_, err = r.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:app"},
+func createAppUser(r *interop.Replica) {
+	_, err := r.Call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "app"}, `{"username":"app","password":"app-secret"}`)
+	interop.Must(r.T, err)
+	_, err = r.Call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:app"},
 		`{"subject":"User:app","policies":[{"entries":[{"resource":"Topic:Quiet","actions":["Sub","Pub"],"decision":"Allow"}]}]}`)
-	must(r.t, err)
+	interop.Must(r.T, err)
 }
 
 func TestLiveMigrationWithoutAController(t *testing.T) {
 	k := startLiveMigration(t, false)
-	k.theirs.createAppUser()
+	createAppUser(k.theirs)
 	s := k.startClients()
 	k.killAfter(migrateLine, "start peregrine with an empty store")
-	k.ours.start(classicSlave, conf{"authorizationEnabled": "false"})
+	k.ours.Start(interop.ClassicSlave, interop.Conf{"authorizationEnabled": "false"})
 	k.expect(1, "cluster migrate --dry-run", "authorizationEnabled is off")
-	k.ours.kill()
-	k.ours.start(k.settings)
+	k.ours.Kill()
+	k.ours.Start(k.settings)
 	k.expect(1, "cluster migrate", "pass --yes")
 	s.withoutFIFOConsumer(func() {
 		k.interruptPause(migrateLine, k.theirs, 2)
@@ -184,10 +190,10 @@ func TestLiveMigrationWithoutAController(t *testing.T) {
 	})
 	k.expectMaster(s, k.ours, 2)
 
-	must(t, os.RemoveAll(k.theirs.store()))
-	k.theirs.start(classicSlave)
+	interop.Must(t, os.RemoveAll(k.theirs.Store()))
+	k.theirs.Start(interop.ClassicSlave)
 	k.killAfter(backLine, "copies no users, so make the same change")
-	k.theirs.createAppUser()
+	createAppUser(k.theirs)
 	s.withoutFIFOConsumer(func() {
 		k.interruptPause(backLine, k.ours, 4)
 		k.switchByRestart(backLine, k.ours, k.theirs)
@@ -198,19 +204,19 @@ func TestLiveMigrationWithoutAController(t *testing.T) {
 
 func TestLiveMigrationUnderApachesController(t *testing.T) {
 	k := startLiveMigration(t, true)
-	k.theirs.createAppUser()
+	createAppUser(k.theirs)
 	s := k.startClients()
-	k.ours.start()
+	k.ours.Start()
 	k.interruptPause(migrateLine, k.theirs, 2)
-	k.ours.kill()
-	k.ours.start()
+	k.ours.Kill()
+	k.ours.Start()
 	k.expect(0, "cluster migrate --dry-run", "is paused")
 	k.killAfter(migrateLine, "done: peregrine")
 	k.expectResumed(k.theirs, k.ours)
 	k.expectMaster(s, k.ours, 2)
 
 	k.interruptPause(backLine, k.ours, 4)
-	k.killAfter(backLine, "elected "+k.theirs.addr())
+	k.killAfter(backLine, "elected "+k.theirs.Addr())
 	k.expect(0, backLine, "done: Apache")
 	k.expectResumed(k.theirs, k.ours)
 	k.expectMaster(s, k.theirs, 4)
@@ -220,28 +226,28 @@ func TestLiveMigrationUnderApachesController(t *testing.T) {
 // The master's log no longer has any message of the topic Quiet.
 func TestLiveMigrationOfAnExpiredLog(t *testing.T) {
 	k := startLiveMigration(t, false)
-	k.theirs.createTopic("Busy", 1)
+	k.theirs.CreateTopic("Busy", 1)
 	for range 12 {
-		_, err := k.theirs.send("Busy", "", strings.Repeat("x", replicaFileBytes/4))
-		must(t, err)
+		_, err := k.theirs.Send("Busy", "", strings.Repeat("x", interop.ReplicaFileBytes/4))
+		interop.Must(t, err)
 	}
-	k.theirs.stop()
-	must(t, os.Remove(filepath.Join(k.theirs.store(), "commitlog", fmt.Sprintf("%020d", 0))))
-	awaitMaster(k.nameServers, k.theirs.start())
-	k.ours.start(classicSlave)
+	k.theirs.Stop()
+	interop.Must(t, os.Remove(filepath.Join(k.theirs.Store(), "commitlog", fmt.Sprintf("%020d", 0))))
+	interop.AwaitMaster(k.nameServers, k.theirs.Start())
+	k.ours.Start(interop.ClassicSlave)
 
 	// A switch is called off, and then the master fails before the slave is verified again.
 	k.killAfter(migrateLine, "stop the master")
 	k.expect(0, backLine, "done: Apache")
 	k.expectResumed(k.theirs, k.ours)
-	k.theirs.kill()
+	k.theirs.Kill()
 	k.expect(0, "cluster migrate --dry-run", "promote no slave by hand")
-	awaitMaster(k.nameServers, k.theirs.start())
+	interop.AwaitMaster(k.nameServers, k.theirs.Start())
 
 	k.interruptPause(migrateLine, k.theirs, 5)
 	k.switchByRestart(migrateLine, k.theirs, k.ours)
-	k.ours.awaitOffset("quiet", "Quiet", 5)
+	k.ours.AwaitOffset("quiet", "Quiet", 5)
 	k.run("produce Quiet sixth")
 	k.expect(0, "consume Quiet -g quiet", "sixth")
-	k.ours.awaitOffset("quiet", "Quiet", 6)
+	k.ours.AwaitOffset("quiet", "Quiet", 6)
 }

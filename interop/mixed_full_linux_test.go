@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
 )
@@ -24,36 +25,36 @@ import (
 // Three machines with access control lose no acknowledged message of any kind and no acknowledged
 // change, whatever happens to them.
 func TestMixedFailovers(t *testing.T) {
-	peregrineOnly(t)
-	hosts := newNamespaces(t)
+	interop.PeregrineOnly(t)
+	hosts := interop.NewNamespaces(t)
 	credentials := wire.Credentials{AccessKey: "root", SecretKey: passwordPrefix + "root"}
-	g := newGroupOn(t, hosts.add, quickFailover, conf{
+	g := interop.NewGroupOn(t, hosts.Add, quickFailover, interop.Conf{
 		"slaveReadEnable": "true", "authenticationEnabled": "true", "authorizationEnabled": "true",
 		"innerClientAuthenticationCredentials": string(wire.EncodeBody(credentials)), "messageDelayLevel": "1s 2s",
-		"peregrine.haAllow": hosts.subnet + "0/24", "peregrine.controllerAllow": hosts.subnet + "0/24",
-		"peregrine.clusterSecret": clusterSecret,
+		"peregrine.haAllow": hosts.Subnet + "0/24", "peregrine.controllerAllow": hosts.Subnet + "0/24",
+		"peregrine.clusterSecret": interop.ClusterSecret,
 	})
-	for _, node := range g.replicas {
-		node.security.Credentials = credentials
+	for _, node := range g.Replicas {
+		node.Security.Credentials = credentials
 	}
-	r := startFaultRunOn(t, g, hosts, peregrineBinary(t))
+	r := startFaultRunOn(t, g, hosts, interop.PeregrineBinary(t))
 	w := startMixed(r)
 	r.injectUntil(*failoverCount)
 
 	// Every replica must have the state, not only the one that happens to be the master.
 	w.paused.Store(true)
-	for _, node := range r.replicas {
-		await(t, fmt.Sprint("the election of ", node), func() error {
-			if r.awaitInSync() != node {
-				return cmp.Or(r.elect(node), errors.New("not yet"))
+	for _, node := range r.Replicas {
+		interop.Await(t, fmt.Sprint("the election of ", node), func() error {
+			if r.AwaitInSync() != node {
+				return cmp.Or(r.Elect(node), errors.New("not yet"))
 			}
 			return w.checkOn(node)
 		})
 	}
 	w.awaitDeliveries()
 	r.finish()
-	for _, node := range r.replicas {
-		if log, _ := node.readLog(); bytes.Contains(log, []byte(passwordPrefix)) {
+	for _, node := range r.Replicas {
+		if log, _ := node.ReadLog(); bytes.Contains(log, []byte(passwordPrefix)) {
 			t.Errorf("the log of %v has a password", node)
 		}
 	}
@@ -80,7 +81,7 @@ func (s session) do(code wire.RequestCode, header, body, result any) (*wire.Comm
 	if body != nil {
 		encoded = wire.EncodeBody(body)
 	}
-	cmd, err := s.Call(s.w.ctx, code, header, encoded)
+	cmd, err := s.Call(s.w.Ctx, code, header, encoded)
 	if err == nil && result != nil && len(cmd.Body) > 0 {
 		err = wire.DecodeBody(cmd.Body, result)
 	}
@@ -96,7 +97,7 @@ func (s session) change(code wire.RequestCode, header, body any) error {
 func (s session) offset(code wire.RequestCode, header any) (int64, error) {
 	var h wire.OffsetResponseHeader
 	cmd, err := s.do(code, header, nil, nil)
-	if HasCode(err, wire.ResponseQueryNotFound) {
+	if interop.HasCode(err, wire.ResponseQueryNotFound) {
 		return -1, nil
 	} else if err == nil {
 		err = wire.DecodeHeader(cmd, &h)
@@ -110,7 +111,7 @@ func (s session) committed(group string) (int64, error) {
 }
 
 func (s session) putTopic(name string, queues int32) error {
-	return s.change(wire.RequestUpdateAndCreateTopic, TopicHeader(name, queues), nil)
+	return s.change(wire.RequestUpdateAndCreateTopic, interop.TopicHeader(name, queues), nil)
 }
 
 func (s session) putGroup(name string, retries int32) error {
@@ -134,7 +135,7 @@ func (s session) asMaster(read func() error) error {
 		return err
 	}
 	after, err := s.masterEpoch()
-	return cmp.Or(err, unless(after == before, "the master has changed"))
+	return cmp.Or(err, interop.Unless(after == before, "the master has changed"))
 }
 
 // masterEpoch fails unless the broker has been elected.
@@ -171,7 +172,7 @@ func newSettings() []*setting {
 		read: func(s session) (int32, error) {
 			var config wire.TopicConfig
 			_, err := s.do(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: "Changing"}, nil, &config)
-			if HasCode(err, wire.ResponseTopicNotExist) {
+			if interop.HasCode(err, wire.ResponseTopicNotExist) {
 				err = nil
 			}
 			return config.ReadQueueNums, err
@@ -255,7 +256,7 @@ const settingValues = 20
 
 // mixed is the part of the workload that traffic lacks.
 type mixed struct {
-	*traffic
+	*interop.Traffic
 	paused          atomic.Bool // no more changes or messages are begun
 	changes, checks atomic.Int64
 
@@ -276,36 +277,36 @@ type mixed struct {
 }
 
 func startMixed(r *faultRun) *mixed {
-	w := &mixed{traffic: r.traffic, settings: newSettings(), due: map[string]bool{}, never: map[string]bool{},
+	w := &mixed{Traffic: r.traffic, settings: newSettings(), due: map[string]bool{}, never: map[string]bool{},
 		commits: map[string]wire.EndTransactionRequestHeader{}, byPull: map[string]bool{}, byPop: map[string]bool{}}
 	for _, s := range w.settings {
 		s.possible = []int32{0}
 	}
-	await(r.t, "the set-up", func() error { return w.on(r.awaitInSync(), w.setUp) })
+	interop.Await(r.T, "the set-up", func() error { return w.on(r.AwaitInSync(), w.setUp) })
 	for name, actor := range map[string]func(session) error{
 		"administer": w.administer, "recreate": w.recreate, "lock": w.lock, "produce": w.produceLater, "pull": w.pull, "pop": w.pop,
 	} {
 		// An actor that always fails would check nothing.
 		var worked atomic.Bool
 		var failure atomic.Pointer[error]
-		w.connectIn(wire.EncodingJSON, w.findMaster(r.nameServers), false, func(c *wireclient.Client) error {
+		w.ConnectIn(wire.EncodingJSON, w.FindMaster(r.NameServers), false, func(c *wireclient.Client) error {
 			err := actor(session{c, w})
 			failure.Store(&err)
 			worked.CompareAndSwap(false, err == nil)
 			return err
 		})
-		await(r.t, "the first step of "+name, func() error {
+		interop.Await(r.T, "the first step of "+name, func() error {
 			if err := failure.Load(); err != nil && !worked.Load() {
 				return *err
 			}
-			return unless(worked.Load(), "it has not begun")
+			return interop.Unless(worked.Load(), "it has not begun")
 		})
 	}
 	return w
 }
 
-func (w *mixed) on(r *replica, step func(session) error) error {
-	conn, err := r.dial()
+func (w *mixed) on(r *interop.Replica, step func(session) error) error {
+	conn, err := r.Dial()
 	if err != nil {
 		return err
 	}
@@ -346,7 +347,7 @@ func (w *mixed) administer(s session) error {
 	return nil
 }
 
-func (w *mixed) checkOn(r *replica) error {
+func (w *mixed) checkOn(r *interop.Replica) error {
 	w.admin.Lock()
 	defer w.admin.Unlock()
 	return w.on(r, w.checkSettings)
@@ -365,7 +366,7 @@ func (w *mixed) checkSettings(s session) error {
 	}
 	for i, c := range w.settings {
 		if !slices.Contains(c.possible, values[i]) {
-			w.t.Errorf("%s: %s is %d, want one of %v", time.Now().Format("15:04:05.000"), c.name, values[i], c.possible)
+			w.T.Errorf("%s: %s is %d, want one of %v", time.Now().Format("15:04:05.000"), c.name, values[i], c.possible)
 		}
 		c.possible = []int32{values[i]} // the second change has confirmed all before it
 	}
@@ -379,7 +380,7 @@ func (w *mixed) recreate(s session) error {
 	if !w.deleted {
 		err := s.change(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: topic}, nil)
 		w.deleted = err == nil
-		time.Sleep(10 * trafficPause)
+		time.Sleep(10 * interop.TrafficPause)
 		return err
 	}
 	var end int64
@@ -393,9 +394,9 @@ func (w *mixed) recreate(s session) error {
 	w.deleted = false
 	_, h, err := w.sendMixed(s, topic, "", 0)
 	if end != 0 || err == nil && h.QueueOffset != 0 {
-		w.t.Errorf("a deleted topic ends at %d, and its next message has offset %d", end, h.QueueOffset)
+		w.T.Errorf("a deleted topic ends at %d, and its next message has offset %d", end, h.QueueOffset)
 	}
-	time.Sleep(10 * trafficPause)
+	time.Sleep(10 * interop.TrafficPause)
 	return err
 }
 
@@ -416,7 +417,7 @@ func (w *mixed) lock(s session) error {
 		return err
 	}
 	if w.owner != 0 && w.owner != client && time.Since(w.renewed) < 30*time.Second {
-		w.t.Errorf("%s: client %d has got the lock of client %d", time.Now().Format("15:04:05.000"), client, w.owner)
+		w.T.Errorf("%s: client %d has got the lock of client %d", time.Now().Format("15:04:05.000"), client, w.owner)
 	}
 	w.owner = client
 	w.renewed = time.Now()
@@ -424,12 +425,12 @@ func (w *mixed) lock(s session) error {
 }
 
 // sendMixed returns the message's id, which is also its body.
-func (w *mixed) sendMixed(s session, topic, properties string, sysFlag int32) (id string, sent SendResult, err error) {
-	id = fmt.Sprintf("%032X", w.lastID.Add(1))
-	header := SendHeader(topic, 0, "UNIQ_KEY\x01"+id+"\x02"+properties)
+func (w *mixed) sendMixed(s session, topic, properties string, sysFlag int32) (id string, sent interop.SendResult, err error) {
+	id = fmt.Sprintf("%032X", w.LastID.Add(1))
+	header := interop.SendHeader(topic, 0, "UNIQ_KEY\x01"+id+"\x02"+properties)
 	header.DefaultTopic = []byte("none")
 	header.SysFlag = sysFlag
-	sent, err = SendMessage(w.ctx, s.Client, header, []byte(id))
+	sent, err = interop.SendMessage(w.Ctx, s.Client, header, []byte(id))
 	return id, sent, err
 }
 
@@ -504,9 +505,9 @@ func (w *mixed) pull(s session) error {
 		return err
 	}
 	if from > w.pulled {
-		w.t.Errorf("the group has received up to %d, and continues at %d", w.pulled, from)
+		w.T.Errorf("the group has received up to %d, and continues at %d", w.pulled, from)
 	}
-	cmd, err := s.Do(w.ctx, wireclient.Pull(PullHeader(mixedTopic, 0, max(from, 0))))
+	cmd, err := s.Do(w.Ctx, wireclient.Pull(interop.PullHeader(mixedTopic, 0, max(from, 0))))
 	if err != nil || cmd.Code != 0 {
 		return cmp.Or(err, errors.New("no message"))
 	}
@@ -522,7 +523,7 @@ func (w *mixed) pull(s session) error {
 
 // pop drops one message in four, which must then be delivered again.
 func (w *mixed) pop(s session) error {
-	popped, err := PopMessages(w.ctx, s.Client, wire.PopMessageRequestHeader{ConsumerGroup: "pops", Topic: mixedTopic, QueueID: -1,
+	popped, err := interop.PopMessages(w.Ctx, s.Client, wire.PopMessageRequestHeader{ConsumerGroup: "pops", Topic: mixedTopic, QueueID: -1,
 		MaxMsgNums: 8, InvisibleTime: 2000, PollTime: 500, BornTime: time.Now().UnixMilli()})
 	if err != nil {
 		return err
@@ -538,7 +539,7 @@ func (w *mixed) pop(s session) error {
 }
 
 func (w *mixed) awaitDeliveries() {
-	await(w.t, "the deliveries", func() error {
+	interop.Await(w.T, "the deliveries", func() error {
 		w.messages.Lock()
 		defer w.messages.Unlock()
 		var missing []string
@@ -547,16 +548,16 @@ func (w *mixed) awaitDeliveries() {
 				missing = append(missing, fmt.Sprint(strings.TrimLeft(id, "0"), " pulled=", w.byPull[id], " popped=", w.byPop[id]))
 			}
 		}
-		return unless(missing == nil, "%d of %d are missing: %.500s", len(missing), len(w.due), strings.Join(missing, ", "))
+		return interop.Unless(missing == nil, "%d of %d are missing: %.500s", len(missing), len(w.due), strings.Join(missing, ", "))
 	})
 	w.messages.Lock()
 	defer w.messages.Unlock()
 	for id := range w.never {
 		if w.byPull[id] || w.byPop[id] {
-			w.t.Errorf("%s was delivered although it was recalled or rolled back", id)
+			w.T.Errorf("%s was delivered although it was recalled or rolled back", id)
 		}
 	}
 	if len(w.due) == 0 || len(w.never) == 0 || w.changes.Load() == 0 {
-		w.t.Errorf("a part of the workload has not run: %d due, %d never, %d changes", len(w.due), len(w.never), w.changes.Load())
+		w.T.Errorf("a part of the workload has not run: %d due, %d never, %d changes", len(w.due), len(w.never), w.changes.Load())
 	}
 }

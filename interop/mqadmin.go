@@ -29,15 +29,15 @@ func writeToolsLogging(dir string) error {
 	return os.WriteFile(filepath.Join(conf, "logback_tools.xml"), []byte(toolsLogging), 0o644)
 }
 
-// shortLivedJVM returns options for a JVM that runs for seconds on a shared machine, where the
+// ShortLivedJVM returns options for a JVM that runs for seconds on a shared machine, where the
 // optimizing compiler and parallel GC cost more than they save.
-func shortLivedJVM(heap string) []string {
+func ShortLivedJVM(heap string) []string {
 	return []string{"-Xmx" + heap, "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
 }
 
-// toolsArgs returns the java arguments that run a class of rocketmq-tools.
-func toolsArgs(home, classPath, class string) []string {
-	return append(shortLivedJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-Djava.io.tmpdir="+home,
+// ToolsArgs returns the java arguments that run a class of rocketmq-tools.
+func ToolsArgs(home, classPath, class string) []string {
+	return append(ShortLivedJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-Djava.io.tmpdir="+home,
 		"-cp", classPath, class)
 }
 
@@ -59,7 +59,7 @@ func StartMqadmin(classPath, home string, options ...string) (*Mqadmin, error) {
 	m := &Mqadmin{events: make(chan Event, 1)}
 	var err error
 	m.process, err = StartProcess("mqadmin", filepath.Join(home, "mqadmin.log"),
-		command(home, "java", slices.Concat(options, toolsArgs(home, classPath, "peregrine.interop.Tools"))...), func(line []byte) {
+		Command(home, "java", slices.Concat(options, ToolsArgs(home, classPath, "peregrine.interop.Tools"))...), func(line []byte) {
 			var event Event
 			if err := json.Unmarshal(line, &event); err == nil && event.E == "ran" {
 				m.events <- event
@@ -88,4 +88,4 @@ func (m *Mqadmin) Run(arguments ...string) (out, stderr string, err error) {
 }
 
 // Close kills the JVM.
-func (m *Mqadmin) Close() { _ = m.process.Stop(syscall.SIGKILL, killGrace) }
+func (m *Mqadmin) Close() { _ = m.process.Stop(syscall.SIGKILL, KillGrace) }

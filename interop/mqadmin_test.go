@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/json"
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -124,11 +125,11 @@ const (
 
 // operator runs one mqadmin version against one broker.
 type operator struct {
-	broker  Broker
-	tools   *Mqadmin
+	broker  interop.Broker
+	tools   *interop.Mqadmin
 	version string
 	run     string // distinguishes topics and groups of the two versions of mqadmin
-	online  *RawClient
+	online  *interop.RawClient
 	id      string            // offset id of a message
 	counted map[string]string // result of code 315 for each entry of statistics
 }
@@ -139,8 +140,8 @@ func (o *operator) topic() string { return "Admin" + o.run }
 func (o *operator) uniqueKey(n int) string { return fmt.Sprintf("7F000001AA%s%020X", o.run, n) }
 
 // consumer registers the connection as a member of group and of the given producer groups.
-func (o *operator) consumer(c *RawClient, group, producers string) error {
-	_, err := callOK(c, wire.RequestHeartBeat, nil,
+func (o *operator) consumer(c *interop.RawClient, group, producers string) error {
+	_, err := interop.CallOK(c, wire.RequestHeartBeat, nil,
 		`{"clientID":"127.0.0.1@`+group+`","producerDataSet":[`+producers+`],"consumerDataSet":[{"groupName":"`+group+
 			`","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET",`+
 			`"subscriptionDataSet":[`+
@@ -153,14 +154,14 @@ func (o *operator) consumer(c *RawClient, group, producers string) error {
 // messages are indexed.
 func (o *operator) traffic() error {
 	var err error
-	if o.online, err = DialRaw(o.broker.Addr()); err != nil {
+	if o.online, err = interop.DialRaw(o.broker.Addr()); err != nil {
 		return err
 	}
 	c := o.online
 	if err := o.consumer(c, "On"+o.run, `{"groupName":"P`+o.run+`"}`); err != nil {
 		return err
 	}
-	offline, err := DialRaw(o.broker.Addr())
+	offline, err := interop.DialRaw(o.broker.Addr())
 	if err != nil {
 		return err
 	}
@@ -172,7 +173,7 @@ func (o *operator) traffic() error {
 	for n := range adminMessages {
 		properties := fmt.Sprintf("KEYS\x01order-%d shared\x02UNIQ_KEY\x01%s\x02WAIT\x01true\x02TAGS\x01%s\x02",
 			n, o.uniqueKey(n), []string{"red", "blue"}[n%2])
-		cmd, err := c.Send(SendHeader(o.topic(), int32(n%adminQueues), properties), fmt.Appendf(nil, "body %d", n))
+		cmd, err := c.Send(interop.SendHeader(o.topic(), int32(n%adminQueues), properties), fmt.Appendf(nil, "body %d", n))
 		if err != nil || cmd.Code != 0 {
 			return fmt.Errorf("send %d: %v %w", n, cmd, err)
 		}
@@ -182,7 +183,7 @@ func (o *operator) traffic() error {
 	// Each group has committed on three of four queues.
 	for group, offsets := range map[string][]int64{"On": {3, 3, 1}, "Off": {1, 2, 3}} {
 		for id, offset := range offsets {
-			if _, err := callOK(c, wire.RequestUpdateConsumerOffset,
+			if _, err := interop.CallOK(c, wire.RequestUpdateConsumerOffset,
 				wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group + o.run, Topic: o.topic(),
 					QueueID: int32(id), CommitOffset: offset}, ""); err != nil {
 				return err
@@ -190,15 +191,15 @@ func (o *operator) traffic() error {
 		}
 	}
 	last := fmt.Sprintf("order-%d", adminMessages-1)
-	if err := retry(clientMax, func() error {
-		_, err := callOK(c, wire.RequestQueryMessage, wire.QueryMessageRequestHeader{Topic: o.topic(), Key: last,
+	if err := interop.Retry(interop.ClientMax, func() error {
+		_, err := interop.CallOK(c, wire.RequestQueryMessage, wire.QueryMessageRequestHeader{Topic: o.topic(), Key: last,
 			MaxNum: 1, EndTimestamp: 1 << 60}, "")
 		return err
 	}); err != nil {
 		return err
 	}
 	for id := range adminQueues {
-		h := PullHeader(o.topic(), int32(id), 0)
+		h := interop.PullHeader(o.topic(), int32(id), 0)
 		h.ConsumerGroup = []byte("On" + o.run)
 		cmd, err := c.Pull(h)
 		if err != nil || cmd.Code != 0 {
@@ -217,7 +218,7 @@ var statistics = []string{"TOPIC_PUT_NUMS {t}", "TOPIC_PUT_SIZE {t}", "TOPIC_PUT
 
 // samples waits until the statistics include the traffic so far, and records them.
 func (o *operator) samples() error {
-	return retry(samplesWait, func() error {
+	return interop.Retry(samplesWait, func() error {
 		o.counted = map[string]string{}
 		for _, line := range statistics {
 			name, key, _ := strings.Cut(o.fill(line), " ")
@@ -336,7 +337,7 @@ func table(output, separator string) map[string]string {
 
 // diffStatus compares two outputs of brokerStatus. Counters must be equal; volatile values need
 // only have the same format.
-func diffStatus(ours, theirs string) (found problems) {
+func diffStatus(ours, theirs string) (found interop.Problems) {
 	number := regexp.MustCompile(`\d+(\.\d+)?`)
 	o, t := table(ours, ":"), table(theirs, ":")
 	for name, want := range t {
@@ -346,10 +347,10 @@ func diffStatus(ours, theirs string) (found problems) {
 		}
 		switch {
 		case !ok:
-			found.addf("%s is missing", name)
+			found.Addf("%s is missing", name)
 		case strings.HasSuffix(name, "Tps"): // Apache prints up to three samples
 			if fields := strings.Fields(got); len(fields) != 3 && !strings.HasPrefix(name, "timer") {
-				found.addf("%s is %q, three numbers expected", name, got)
+				found.Addf("%s is %q, three numbers expected", name, got)
 			}
 		case strings.HasSuffix(name, "Ratio"), strings.HasSuffix(name, "Capacity"), strings.HasSuffix(name, "imestamp"), name == "runtime",
 			strings.HasPrefix(name, "remain"), name == "earliestMessageTimeStamp", strings.HasSuffix(name, "Behind"),
@@ -359,10 +360,10 @@ func diffStatus(ours, theirs string) (found problems) {
 				got, want = strings.Fields(got)[0], strings.Fields(want)[0]
 			}
 			if got != want {
-				found.addf("%s has the form %q, want %q", name, got, want)
+				found.Addf("%s has the form %q, want %q", name, got, want)
 			}
 		case got != want:
-			found.addf("%s is %q, want %q", name, got, want)
+			found.Addf("%s is %q, want %q", name, got, want)
 		}
 	}
 	// Apache 4.9 prints brokerVersion. docs/reference/differences.md lists the lines that are our
@@ -370,7 +371,7 @@ func diffStatus(ours, theirs string) (found problems) {
 	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks"}
 	for name := range o {
 		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && !slices.Contains(extra, name) {
-			found.addf("%s is not in Apache's output", name)
+			found.Addf("%s is not in Apache's output", name)
 		}
 	}
 	return found
@@ -378,7 +379,7 @@ func diffStatus(ours, theirs string) (found problems) {
 
 // diffSettings verifies that peregrine's keys in getBrokerConfig have Apache's values. Apache
 // prints hundreds of other keys.
-func diffSettings(ours, theirs string) (found problems) {
+func diffSettings(ours, theirs string) (found interop.Problems) {
 	o, t := table(ours, "="), table(theirs, "=")
 	common := 0
 	for name, got := range o {
@@ -389,15 +390,15 @@ func diffSettings(ours, theirs string) (found problems) {
 		switch {
 		case strings.HasPrefix(name, "peregrine."), differentSettings.MatchString(name), isProxyKey(name):
 		case !ok:
-			found.addf("%s is not a key of Apache", name)
+			found.Addf("%s is not a key of Apache", name)
 		case got != want:
-			found.addf("%s is %q, want %q", name, got, want)
+			found.Addf("%s is %q, want %q", name, got, want)
 		default:
 			common++
 		}
 	}
 	if common < 80 {
-		found.addf("only %d keys in common", common)
+		found.Addf("only %d keys in common", common)
 	}
 	return found
 }
@@ -409,7 +410,7 @@ func isProxyKey(name string) bool {
 }
 
 // diffOutputs compares two runs of adminScript.
-func diffOutputs(ours, theirs []string) (found problems) {
+func diffOutputs(ours, theirs []string) (found interop.Problems) {
 	nonEmpty := 0
 	for i, line := range adminLines() {
 		command, _, _ := strings.Cut(line, " ")
@@ -417,22 +418,22 @@ func diffOutputs(ours, theirs []string) (found problems) {
 		case "TRAFFIC", "SAMPLES":
 		case "brokerStatus":
 			for _, p := range diffStatus(ours[i], theirs[i]) {
-				found.addf("%s: %s", line, p)
+				found.Addf("%s: %s", line, p)
 			}
 		case "getBrokerConfig":
 			for _, p := range diffSettings(ours[i], theirs[i]) {
-				found.addf("%s: %s", line, p)
+				found.Addf("%s: %s", line, p)
 			}
 		default:
 			if got, want := normalize(command, ours[i]), normalize(command, theirs[i]); got != want {
-				found.addf("%s prints\n%s\nwant\n%s", line, got, want)
+				found.Addf("%s prints\n%s\nwant\n%s", line, got, want)
 			} else if strings.TrimSpace(got) != "" {
 				nonEmpty++
 			}
 		}
 	}
 	if nonEmpty < 50 { // queryMsgByOffset beyond the end prints nothing
-		found.addf("only %d commands printed anything", nonEmpty)
+		found.Addf("only %d commands printed anything", nonEmpty)
 	}
 	return found
 }
@@ -445,25 +446,25 @@ func TestMqadminOutputMatchesApache(t *testing.T) {
 	versions := []string{"4.9.4", "5.5.0"}
 	paths := map[string]string{}
 	for _, version := range versions {
-		paths[version] = need(t, suite, func() (string, error) { return bed.tools.ClientClassPath(version) })
+		paths[version] = interop.Need(t, suite, func() (string, error) { return interop.Tools.ClientClassPath(version) })
 	}
-	need(t, suite, func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	apache, err := startApache(t.TempDir(), nil)
+	interop.Need(t, suite, func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	apache, err := interop.StartTestApache(t.TempDir(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = apache.Stop(syscall.SIGKILL) })
-	row := brokerConfigs()[0]
-	values := shippedBrokerConf()
-	maps.Copy(values, row.values)
-	ours := startBroker(t, settings{row.name, values}, true)
+	row := interop.BrokerConfigs()[0]
+	values := interop.ShippedBrokerConf()
+	maps.Copy(values, row.Values)
+	ours := interop.StartBroker(t, interop.BrokerConfig{Name: row.Name, Values: values}, true)
 	for run, version := range versions {
 		var outputs [2][]string
 		var counted [2]map[string]string
 		var wg sync.WaitGroup
-		for i, broker := range []Broker{ours, apache} {
+		for i, broker := range []interop.Broker{ours, apache} {
 			wg.Go(func() {
-				tools, err := StartMqadmin(paths[version], t.TempDir())
+				tools, err := interop.StartMqadmin(paths[version], t.TempDir())
 				if err != nil {
 					t.Error(err)
 					return

@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -12,35 +12,31 @@ import (
 	"strings"
 	"sync"
 	"testing"
-)
 
-// link is one direction of a connection between two nodes.
-type link struct {
-	from, to *replica
-	ha       bool
-}
+	"peregrine/interop"
+)
 
 // network can partition nodes without privileges. Like TCP, it holds back the bytes and the end of
 // a connection while its link is down, and delivers them late.
 type network struct {
 	mu      sync.Mutex
 	changed sync.Cond
-	down    func(link) bool // nil if all are up
-	pids    map[*replica]int
+	down    func(interop.Link) bool // nil if all are up
+	pids    map[*interop.Replica]int
 }
 
-func newNetwork(t *testing.T, g *group) *network {
-	n := &network{pids: map[*replica]int{}}
+func newNetwork(t *testing.T, g *interop.Group) *network {
+	n := &network{pids: map[*interop.Replica]int{}}
 	n.changed.L = &n.mu
-	t.Cleanup(func() { n.cut(nil) })
-	for i, r := range g.replicas {
-		for _, target := range []string{r.addr(), address(r.ports.broker + 1), g.nameServers[i], g.controllers[i]} {
-			listener, err := net.Listen("tcp", strings.Replace(target, loopback, networkHost, 1))
-			must(t, err)
+	t.Cleanup(func() { n.Cut(nil) })
+	for i, r := range g.Replicas {
+		for _, target := range []string{r.Addr(), interop.Address(r.Ports.Broker + 1), g.NameServers[i], g.Controllers[i]} {
+			listener, err := net.Listen("tcp", strings.Replace(target, interop.Loopback, interop.NetworkHost, 1))
+			interop.Must(t, err)
 			t.Cleanup(func() { listener.Close() })
 			go func() {
 				for near, err := listener.Accept(); err == nil; near, err = listener.Accept() {
-					go n.serve(near, target, link{to: r, ha: target == address(r.ports.broker+1)})
+					go n.serve(near, target, interop.Link{To: r, HA: target == interop.Address(r.Ports.Broker+1)})
 				}
 			}()
 		}
@@ -48,35 +44,35 @@ func newNetwork(t *testing.T, g *group) *network {
 	return n
 }
 
-// cut takes down the links that down selects, and restores the others.
-func (n *network) cut(down func(link) bool) {
+// Cut takes down the links that down selects, and restores the others.
+func (n *network) Cut(down func(interop.Link) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.down = down
 	n.changed.Broadcast()
 }
 
-// attach lets a node's current process use the network.
-func (n *network) attach(r *replica) {
+// Attach lets a node's current process use the network.
+func (n *network) Attach(r *interop.Replica) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.pids[r] = r.process.Pid()
+	n.pids[r] = r.Process.Pid()
 }
 
-func (n *network) pass(l link) {
+func (n *network) pass(l interop.Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for n.down != nil && l.from != l.to && n.down(l) {
+	for n.down != nil && l.From != l.To && n.down(l) {
 		n.changed.Wait()
 	}
 }
 
-func (n *network) serve(near net.Conn, target string, l link) {
+func (n *network) serve(near net.Conn, target string, l interop.Link) {
 	defer near.Close()
-	if l.from = n.dialer(near); l.from == nil {
+	if l.From = n.dialer(near); l.From == nil {
 		return
 	}
-	back := link{l.to, l.from, l.ha}
+	back := interop.Link{From: l.To, To: l.From, HA: l.HA}
 	n.pass(l)
 	n.pass(back)
 	far, err := net.Dial("tcp", target)
@@ -90,7 +86,7 @@ func (n *network) serve(near net.Conn, target string, l link) {
 	both.Wait()
 }
 
-func (n *network) copy(to, from net.Conn, l link) {
+func (n *network) copy(to, from net.Conn, l interop.Link) {
 	defer to.Close()
 	for buf := make([]byte, 16<<10); ; {
 		count, err := from.Read(buf)
@@ -105,7 +101,7 @@ func (n *network) copy(to, from net.Conn, l link) {
 
 // dialer returns the node that holds the other end of conn, or nil if none does any more. All
 // connections come from the same IP address, so it has to ask the kernel.
-func (n *network) dialer(conn net.Conn) *replica {
+func (n *network) dialer(conn net.Conn) *interop.Replica {
 	ends := fmt.Appendf(nil, ":%04X 0200007F:%04X ", conn.RemoteAddr().(*net.TCPAddr).Port, conn.LocalAddr().(*net.TCPAddr).Port)
 	for range 3 { // the table is no snapshot
 		table, _ := os.ReadFile("/proc/net/tcp")

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -8,54 +8,49 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // This does not run beside other suites, because the clients keep their timeouts of 3 s.
 func TestTwoBrokersBehindOneAddress(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Run("haproxy", func(t *testing.T) {
 		t.Parallel()
-		network := newNamespaces(t)
+		network := interop.NewNamespaces(t)
 		b := newBalancer(t, network)
-		brokers, _ := startTwoBrokers(t, network.add, conf{"peregrine.grpcListen": "8081", "peregrine.grpcAdvertise": b.ip + ":8081",
-			"remotingListenPort": "8080", "remotingAccessAddr": b.ip, "peregrine.trustedProxies": b.ip, "peregrine.http": "0.0.0.0:10920"})
-		b.start(brokers[0].host, brokers[1].host, brokers[1].host)
-		checkBothBrokersServe(t, b.ip+":8080", b.ip+":8081")
+		brokers, _ := startTwoBrokers(t, network.Add, interop.Conf{"peregrine.grpcListen": "8081", "peregrine.grpcAdvertise": b.IP +
+			":8081",
+			"remotingListenPort": "8080", "remotingAccessAddr": b.IP, "peregrine.trustedProxies": b.IP, "peregrine.http": "0.0.0.0:10920"})
+		b.start(brokers[0].Host, brokers[1].Host, brokers[1].Host)
+		checkBothBrokersServe(t, b.IP+":8080", b.IP+":8081")
 	})
 	// The brokers have gRPC off, and both clients use the proxy's Remoting port.
 	t.Run("proxy", func(t *testing.T) {
 		t.Parallel()
-		_, nameServer := startTwoBrokers(t, func(*replica) {}, nil)
-		proxy, _ := launchProxy(t, nameServer)
+		_, nameServer := startTwoBrokers(t, func(*interop.Replica) {}, nil)
+		proxy, _ := interop.LaunchProxy(t, nameServer)
 		checkBothBrokersServe(t, proxy, proxy)
 	})
 }
 
 // startTwoBrokers starts the brokers a and b on the hosts that place gives them.
-func startTwoBrokers(t *testing.T, place func(*replica), settings conf) (brokers []*replica, nameServer string) {
+func startTwoBrokers(t *testing.T, place func(*interop.Replica), settings interop.Conf) (brokers []*interop.Replica, nameServer string) {
 	for _, name := range []string{"a", "b"} {
-		r := newReplica(t, false, sdkSettings, settings)
+		r := interop.NewReplica(t, false, interop.SDKSettings, settings)
 		place(r)
 		if name == "a" {
-			nameServer = fmt.Sprint(r.host, ":", r.ports.nameServer)
-			r.conf["peregrine.namesrvListen"] = nameServer
+			nameServer = fmt.Sprint(r.Host, ":", r.Ports.NameServer)
+			r.Conf["peregrine.namesrvListen"] = nameServer
 		}
-		brokers = append(brokers, r.start(conf{"brokerName": name, "brokerIP1": r.host, "namesrvAddr": nameServer}))
+		brokers = append(brokers, r.Start(interop.Conf{"brokerName": name, "brokerIP1": r.Host, "namesrvAddr": nameServer}))
 	}
-	awaitRoute(t, nameServer, templateTopic, map[string]int32{"a": 7, "b": 7})
-	createSteadyTopics(adminOf(t, nameServer))
+	interop.AwaitRoute(t, nameServer, interop.TemplateTopic, map[string]int32{"a": 7, "b": 7})
+	createSteadyTopics(interop.AdminOf(t, nameServer))
 	for topic := range steadyTopics {
-		awaitRoute(t, nameServer, topic, map[string]int32{"a": 6, "b": 6})
+		interop.AwaitRoute(t, nameServer, topic, map[string]int32{"a": 6, "b": 6})
 	}
 	return brokers, nameServer
-}
-
-func launchProxy(t *testing.T, nameServer string) (remoting, grpc string) {
-	port := freePort(t)
-	grpc = address(freePort(t))
-	launch(t, logDir(t, "proxy"), nil, "proxy", "-n", nameServer, "--bind", loopback, "--http", "off",
-		"peregrine.grpcListen="+grpc, fmt.Sprint("remotingListenPort=", port))
-	return address(port), grpc
 }
 
 func checkBothBrokersServe(t *testing.T, remoting, grpc string) {
@@ -64,9 +59,9 @@ func checkBothBrokersServe(t *testing.T, remoting, grpc string) {
 	h := s.finish()
 
 	// The Remoting consumer knows which broker had a message. Each kind must have been on both.
-	first := h.firstDeliveries("remoting")
+	first := h.FirstDeliveries("remoting")
 	stored := map[string]map[string]int{}
-	for _, e := range named(h, "sent") {
+	for _, e := range interop.OfKind(h, "sent") {
 		if i, got := first[e.ID]; got {
 			kind := e.By + " " + e.Tag
 			if stored[kind] == nil {
@@ -83,18 +78,18 @@ func checkBothBrokersServe(t *testing.T, remoting, grpc string) {
 }
 
 func TestProxyPointsToApachesForAnApacheBroker(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	const advice = "Apache's proxy"
-	apache, err := startApache(t.TempDir(), nil)
-	must(t, err)
+	apache, err := interop.StartTestApache(t.TempDir(), nil)
+	interop.Must(t, err)
 	defer apache.Stop(syscall.SIGKILL)
-	await(t, "the topic", func() error { return createTopic(apache.Addr(), "push", 1) })
-	awaitRoute(t, apache.NameServer(), "push", map[string]int32{"broker-a": 6})
-	remoting, grpc := launchProxy(t, apache.NameServer())
+	interop.Await(t, "the topic", func() error { return interop.CreateTopic(apache.Addr(), "push", 1) })
+	interop.AwaitRoute(t, apache.NameServer(), "push", map[string]int32{"broker-a": 6})
+	remoting, grpc := interop.LaunchProxy(t, apache.NameServer())
 
-	checkRejected(t, javaSDK(t), apache, advice, "endpoint="+grpc, "push")
-	out, err := command(t.TempDir(), peregrineBinary(t), "produce", "push", "hello", "-n", remoting).CombinedOutput()
+	interop.CheckRejected(t, interop.JavaSDK(t), apache, advice, "endpoint="+grpc, "push")
+	out, err := interop.Command(t.TempDir(), interop.PeregrineBinary(t), "produce", "push", "hello", "-n", remoting).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), advice) {
 		t.Errorf("over Remoting: %v, %s", err, out)
 	}

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/json"
@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"peregrine/interop"
 )
 
 // pushedPoint is a line of the program in collector/.
@@ -35,36 +37,36 @@ func (c *otlpCollector) note(line []byte) {
 }
 
 func (c *otlpCollector) awaitAll(t *testing.T, sender string) (points map[string]pushedPoint) {
-	await(t, "the metrics of "+sender, func() error {
+	interop.Await(t, "the metrics of "+sender, func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		points = maps.Clone(c.points[sender])
 		hasTraffic := points["rocketmq_consumer_connections"].Value > 0 && points["rocketmq_rpc_latency"].Value > 0
-		return unless(hasTraffic, "%d metrics", len(points))
+		return interop.Unless(hasTraffic, "%d metrics", len(points))
 	})
 	return points
 }
 
 // The broker starts while its collector is down. Then that gets the same metrics as from Apache.
 func TestPushedMetricsMatchApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	// The build comes first, since it can outlast the heartbeat of the consumer.
-	program := need(t, "the collector", func() (string, error) { return bed.tools.goProgram("collector", bed.dir) })
-	target := address(freePort(t))
+	program := interop.Need(t, "the collector", func() (string, error) { return interop.Tools.BuildGo("collector", interop.SuiteDir) })
+	target := interop.Address(interop.FreeBrokerPort(t))
 	exporter := func(sender string) map[string]string {
 		return map[string]string{"brokerName": "broker-a", "metricsExporterType": "OTLP_GRPC", "metricsLabel": "zone:east",
 			"metricsGrpcExporterTarget": "http://" + target, "metricsGrpcExporterHeader": "x-sender:" + sender,
 			"metricGrpcExporterIntervalInMills": "500"}
 	}
-	driveMetrics(t, startBroker(t, settings{values: exporter("peregrine")}, true))
+	driveMetrics(t, interop.StartBroker(t, interop.BrokerConfig{Values: exporter("peregrine")}, true))
 
 	c := &otlpCollector{points: map[string]map[string]pushedPoint{"peregrine": {}, "apache": {}}}
 	dir := t.TempDir()
-	process, err := StartProcess("collector", filepath.Join(dir, "collector.log"), command(dir, program, target), c.note)
-	must(t, err)
-	t.Cleanup(process.kill)
-	apache, err := startApache(t.TempDir(), exporter("apache"))
-	must(t, err)
+	process, err := interop.StartProcess("collector", filepath.Join(dir, "collector.log"), interop.Command(dir, program, target), c.note)
+	interop.Must(t, err)
+	t.Cleanup(process.Kill)
+	apache, err := interop.StartTestApache(t.TempDir(), exporter("apache"))
+	interop.Must(t, err)
 	defer apache.Stop(syscall.SIGKILL)
 	driveMetrics(t, apache)
 

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"strings"
@@ -14,7 +14,7 @@ func TestPageMeasure(t *testing.T) {
 	p := h.page("operate/measure.md")
 	p.runTo("bench e2e")
 	// The page says that a busy machine can invalidate the latencies. Nothing else may fail.
-	out, err := h.try("admin", p.next().text)
+	out, err := h.try("admin", p.next().Text)
 	onlyLate := strings.Count(out, "FAILED:") == 1 && strings.Contains(out, "FAILED: generator lag")
 	if err != nil && !onlyLate {
 		t.Error(err)

@@ -1,14 +1,15 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"cmp"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 var (
@@ -35,7 +36,7 @@ func threeNodeHosts(t *testing.T, others ...string) *hosts {
 // skipTo leaves out the blocks before the next one that contains text, for a page with two ways.
 func (p *page) skipTo(text string) {
 	p.t.Helper()
-	for !strings.Contains(p.peek().text, text) {
+	for !strings.Contains(p.peek().Text, text) {
 		p.next()
 	}
 }
@@ -44,10 +45,10 @@ func (p *page) skipTo(text string) {
 func (p *page) substitute(example, own string) {
 	for i := range p.left {
 		b := &p.left[i]
-		b.text = strings.ReplaceAll(b.text, example, own)
-		b.output = strings.ReplaceAll(b.output, example, own)
-		if slices.Equal(b.hosts, []string{example}) {
-			b.hosts = []string{own}
+		b.Text = strings.ReplaceAll(b.Text, example, own)
+		b.Output = strings.ReplaceAll(b.Output, example, own)
+		if slices.Equal(b.Hosts, []string{example}) {
+			b.Hosts = []string{own}
 		}
 	}
 }
@@ -62,7 +63,7 @@ func (h *hosts) masterHost() string {
 	out := h.sh(h.names[0], `peregrine cluster replicas -b broker-a | awk '$4 == "master" { print $3 }'`)
 	host, _, _ := strings.Cut(out, ":")
 	for name, m := range h.machines {
-		if m.ip == host {
+		if m.IP == host {
 			return name
 		}
 	}
@@ -90,12 +91,12 @@ func TestPageThreeNodes(t *testing.T) {
 func followGrowth(p *page, lastRestart string) {
 	c := p.begin("cluster grow")
 	p.runTo("echo minInSyncReplicas=1")
-	c.says(":10911 now, with")
+	c.Says(":10911 now, with")
 	p.run(p.next())
-	c.says("all replicas have the log")
+	c.Says("all replicas have the log")
 	p.runTo(lastRestart)
 	p.run(p.next())
-	c.says("broker-a has three replicas in sync").succeeds()
+	c.Says("broker-a has three replicas in sync").Succeeds()
 	p.finish()
 }
 
@@ -112,7 +113,7 @@ func TestPageGrow(t *testing.T) {
 
 // startApacheNameServer runs one as a service, as after a migration.
 func (h *hosts) startApacheNameServer(name string) {
-	jars := need(h.t, "pages", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	jars := interop.Need(h.t, "pages", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	h.sh(name, fmt.Sprintf("jars=%q\n%s\nsystemctl start rocketmq-namesrv", jars, apacheInstallation))
 	h.prints(name, "journalctl -u rocketmq-namesrv", "boot success")
 }
@@ -129,7 +130,7 @@ func grownPlainHosts(t *testing.T, others ...string) *hosts {
 		peregrine health --wait 1m`)
 	fillOrders(h, h.names[0])
 	p := h.page("operate/grow-plain.md")
-	p.substitute("10.0.0.1", h.machines["mq0"].ip)
+	p.substitute("10.0.0.1", h.machines["mq0"].IP)
 	followGrowth(p, "systemctl restart")
 	h.requireOrdersOnANewMaster()
 	return h
@@ -147,7 +148,7 @@ func TestPageGrowPlain(t *testing.T) {
 	h := grownPlainHosts(t, secondNodes...)
 	addPlainBrokerB(h)
 	restoreTwoNames(h)
-	followUpgrade(h, map[string]string{"mq0": h.machines["mq0"].ip})
+	followUpgrade(h, map[string]string{"mq0": h.machines["mq0"].IP})
 	followRetirement(h)
 }
 
@@ -176,7 +177,7 @@ func retireApacheNameServer(h *hosts) {
 func openLockDown(h *hosts) *page {
 	h.sh("admin", "rm -r /etc/peregrine")
 	p := h.page("operate/lock-down-cluster.md")
-	p.substitute("10.0.0.1", h.machines["mq0"].ip)
+	p.substitute("10.0.0.1", h.machines["mq0"].IP)
 	return p
 }
 
@@ -223,8 +224,8 @@ func TestPageLockDownTwoNames(t *testing.T) {
 	h.sh("admin", `peregrine security add /etc/peregrine --hosts mq3,mq4,mq5 --broker-name broker-b
 		for i in 3 4 5; do scp -r /etc/peregrine/n$i mq$i:/etc/peregrine/; done`)
 	for i, b := range p.left {
-		if slices.Equal(b.hosts, firstNodes) {
-			p.left[i].hosts = slices.Concat(firstNodes, secondNodes)
+		if slices.Equal(b.Hosts, firstNodes) {
+			p.left[i].Hosts = slices.Concat(firstNodes, secondNodes)
 		}
 	}
 	p.substitute("--min-in-sync", "--min-brokers 2 --min-in-sync")
@@ -254,11 +255,11 @@ func followRetirement(h *hosts) {
 	h.sh(first, "peregrine consume orders -g billing; peregrine produce orders last -b broker-b")
 	p := h.page("operate/retire-broker.md")
 	c := p.begin("--yes")
-	c.says("unread or pending")
+	c.Says("unread or pending")
 	h.prints(first, "peregrine consume orders -g billing", "last")
-	c.says("stop the nodes of broker-b now")
+	c.Says("stop the nodes of broker-b now")
 	p.run(p.next())
-	c.says("broker-b is removed").succeeds()
+	c.Says("broker-b is removed").Succeeds()
 	p.finish()
 	if out := h.sh(first, "peregrine topic describe orders"); strings.Contains(out, "broker-b") {
 		h.t.Errorf("the topic is still on the retired name:\n%s", out)
@@ -360,7 +361,7 @@ func TestPageNameServers(t *testing.T) {
 
 func TestPageOneAddress(t *testing.T) {
 	t.Parallel()
-	must(t, haveAll("haproxy"))
+	interop.Must(t, interop.FindPrograms("haproxy"))
 	h := hostsWithAdmin(t, "mq0", "mq1", "mq2", "lb")
 	setup := h.page("operate/three-nodes.md")
 	setup.substitute("--hosts", "--names lb --hosts")
@@ -369,9 +370,9 @@ func TestPageOneAddress(t *testing.T) {
 	h.sh("lb", fmt.Sprintf(`cp %q .
 		mkdir -p /etc/haproxy
 		printf '[Service]\nExecStart=haproxy -db -f /etc/haproxy/haproxy.cfg\n' >/etc/systemd/system/haproxy.service`,
-		filepath.Join(bed.tools.Root, "..", "deploy", "haproxy.cfg")))
+		interop.InRepository("deploy", "haproxy.cfg")))
 	p := h.page("operate/one-address.md")
-	p.substitute("10.0.0.9", h.machines["lb"].ip)
+	p.substitute("10.0.0.9", h.machines["lb"].IP)
 	p.finish()
 	h.prints("admin", "peregrine produce orders balanced -n lb:8080", "broker-a")
 	h.prints("admin", "peregrine consume orders", "balanced")
@@ -398,7 +399,7 @@ func TestPageDefinitions(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	h.sh("mq0", "peregrine security init /root/secure --hosts mq0; . /root/secure/admin.env")
-	h.background("mq0", "exec peregrine -c /root/secure/n0/broker.conf").says("ready")
+	h.background("mq0", "exec peregrine -c /root/secure/n0/broker.conf").Says("ready")
 	h.page("operate/definitions.md").finish()
 	h.sh("mq0", "peregrine produce orders paid")
 	h.prints("mq0", "peregrine consume orders -g billing --access-key billing --secret-key-file billing-password", "paid")

@@ -1,12 +1,13 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"strings"
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -22,9 +23,9 @@ func newOrdersHost(t *testing.T, settings ...string) *hosts {
 }
 
 // dialBroker connects to a host's broker, for the requests that no command makes.
-func (h *hosts) dialBroker(name string) *RawClient {
-	c, err := DialRaw(h.machines[name].ip + ":10911")
-	must(h.t, err)
+func (h *hosts) dialBroker(name string) *interop.RawClient {
+	c, err := interop.DialRaw(h.machines[name].IP + ":10911")
+	interop.Must(h.t, err)
 	h.t.Cleanup(c.Close)
 	return c
 }
@@ -36,7 +37,7 @@ func TestPageIdempotentSends(t *testing.T) {
 
 	c := h.dialBroker("mq0")
 	for range 2 {
-		response, err := c.Send(SendHeader("orders", 0, "UNIQ_KEY\x017F0000010000000000000000000ABCDE\x02"), []byte("retried"))
+		response, err := c.Send(interop.SendHeader("orders", 0, "UNIQ_KEY\x017F0000010000000000000000000ABCDE\x02"), []byte("retried"))
 		if err != nil || response.Code != 0 {
 			t.Fatal(response, err)
 		}
@@ -75,11 +76,11 @@ func TestPageDeadLetters(t *testing.T) {
 	c := h.dialBroker("mq0")
 	for id := range strings.FieldsSeq(ids) {
 		_, offset, err := message.ParseOffsetMsgID([]byte(id))
-		must(t, err)
+		interop.Must(t, err)
 		giveUp := wire.ConsumerSendMsgBackRequestHeader{Offset: int64(offset), Group: "billing", DelayLevel: -1,
 			MaxReconsumeTimes: new(int32(16))}
-		_, err = callOK(c, wire.RequestConsumerSendMsgBack, giveUp, "")
-		must(t, err)
+		_, err = interop.CallOK(c, wire.RequestConsumerSendMsgBack, giveUp, "")
+		interop.Must(t, err)
 	}
 	h.prints("mq0", "peregrine dlq list billing", "third")
 

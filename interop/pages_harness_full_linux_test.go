@@ -1,10 +1,12 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 // A mistake in the hosts would change the developer's machine, or let a page pass that cannot work.
@@ -26,6 +28,6 @@ func TestHostsAreSeparateMachines(t *testing.T) {
 	h.fails("mq0", "peregrine topic list", "mq0:9876")
 
 	pid := strings.TrimSpace(h.sh("mq1", "systemctl start peregrine; cat /run/units/peregrine.pid"))
-	must(t, h.booted["mq1"].stdin.Close())
+	interop.Must(t, h.booted["mq1"].Stdin.Close())
 	h.prints("mq0", "grep -qs '^State:.[^Z]' /proc/"+pid+"/status || echo gone", "gone")
 }

@@ -1,11 +1,13 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 // apacheInstallation is the example of the pages in docs/migrate. The limits of its flow control
@@ -28,9 +30,9 @@ printf '%s\n' brokerName=broker-a brokerId=0 brokerRole=ASYNC_MASTER namesrvAddr
 	$settings >/opt/rocketmq/conf/broker.conf
 chown -R rocketmq: /opt/rocketmq/conf /srv/rocketmq`
 
-// startApache starts a broker with further settings. On mq0 it also starts the name server.
+// StartTestApache starts a broker with further settings. On mq0 it also starts the name server.
 func (h *hosts) startApache(name string, settings ...string) {
-	jars := need(h.t, "pages", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	jars := interop.Need(h.t, "pages", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	h.sh(name, fmt.Sprintf("jars=%q settings=%q\n%s", jars, strings.Join(settings, " "), apacheInstallation))
 	if name == "mq0" {
 		h.sh(name, "systemctl start rocketmq-namesrv")
@@ -104,21 +106,21 @@ func TestPageGoBack(t *testing.T) {
 func TestPageLiveCluster(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0", "mq1")
-	h.startApache("mq0", "brokerIP1="+h.machines["mq0"].ip)
+	h.startApache("mq0", "brokerIP1="+h.machines["mq0"].IP)
 	h.fillApache()
 
 	migration := "peregrine cluster migrate -n mq0:9876 --broker broker-a --yes"
-	early := h.background("mq1", migration).says("action: start peregrine")
-	early.kill()
+	early := h.background("mq1", migration).Says("action: start peregrine")
+	early.Kill()
 
 	p := h.page("migrate/live-cluster.md")
-	switchOver := p.begin(migration).says("action: stop the master")
+	switchOver := p.begin(migration).Says("action: stop the master")
 	p.runTo("systemctl restart")
-	switchOver.says("action: restart")
+	switchOver.Says("action: restart")
 	p.runTo("--dry-run")
-	switchOver.says("done").succeeds()
+	switchOver.Says("done").Succeeds()
 	p.finish()
-	h.prints("mq0", "peregrine cluster", h.machines["mq1"].ip)
+	h.prints("mq0", "peregrine cluster", h.machines["mq1"].IP)
 	h.expectOrders()
 }
 
@@ -146,7 +148,7 @@ func TestPageDLedger(t *testing.T) {
 			"dLegerPeers=n0-mq0:40911;n1-mq1:40911;n2-mq2:40911", "preferredLeaderId=n0")
 	}
 	h.prints("mq0", "peregrine cluster --template '{{.id}}' | wc -l", "3")
-	h.prints("mq0", "peregrine cluster | tr -s ' '", "broker-a 0 "+h.machines["mq0"].ip+":")
+	h.prints("mq0", "peregrine cluster | tr -s ' '", "broker-a 0 "+h.machines["mq0"].IP+":")
 	h.fillApache()
 
 	h.page("migrate/dledger.md").finish()

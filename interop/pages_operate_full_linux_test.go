@@ -1,15 +1,16 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 // startBrokerA leaves mq0 as the page about installing does.
@@ -48,13 +49,14 @@ func TestPageInstall(t *testing.T) {
 	t.Parallel()
 	h := newBareHosts(t, "mq0", "client")
 	dir := t.TempDir()
-	must(t, run(bed.tools.Root, "sh", "../deploy/package/build.sh", peregrineBinary(t), "0.2.0", runtime.GOARCH, dir))
+	interop.Must(t, interop.RunProgram(interop.Tools.Root, "sh", "../deploy/package/build.sh", interop.PeregrineBinary(t),
+		"0.2.0", runtime.GOARCH, dir))
 	h.sh("mq0", "cp "+dir+"/*.deb .")
 	p := h.page("operate/install.md")
 	p.runTo("systemctl enable")
 	h.fails("mq0", "peregrine health", "start one with")
 	p.finish()
-	h.prints("client", fmt.Sprintf("%q consume greetings --raw -n mq0:9876", peregrineBinary(t)), "hello")
+	h.prints("client", fmt.Sprintf("%q consume greetings --raw -n mq0:9876", interop.PeregrineBinary(t)), "hello")
 }
 
 func TestPageConfigure(t *testing.T) {
@@ -84,10 +86,10 @@ func TestPageSize(t *testing.T) {
 
 	// The page's arithmetic allows 350 bytes beside each body.
 	out := h.sh("mq0", "peregrine bench plan --size 1024 --keys --inflight 1 --duration 1s --warmup 0s --plan-rate 2000 --markdown")
-	_, row, _ := strings.Cut(oneSpace(out), "| disk | ")
+	_, row, _ := strings.Cut(interop.OneSpace(out), "| disk | ")
 	var measured float64
 	_, err := fmt.Sscanf(row, "%f GB per day", &measured)
-	must(t, err)
+	interop.Must(t, err)
 	estimated := (1024 + 350) * 2000 * 86400 / 1e9
 	if measured < 0.95*estimated || measured > 1.05*estimated {
 		t.Errorf("the page estimates %.0f GB per day, but the broker takes %.0f", estimated, measured)
@@ -178,7 +180,7 @@ func TestPageBackup(t *testing.T) {
 	p.runTo("saved")
 	p.run(p.next())
 	h.sh("mq0", "peregrine produce orders later; peregrine consume orders --group billing; peregrine topic delete orders --yes")
-	restore := findBlock(t, "operate/backup.md", "restored").text
+	restore := interop.FindBlock(t, "operate/backup.md", "restored").Text
 	h.fails("mq0", restore, "stop peregrine first")
 	p.runTo("restored")
 
@@ -211,9 +213,9 @@ func (p *page) withoutBrokerB() {
 	p.substitute("--min-brokers 2", "--min-brokers 1")
 	for i := range p.left {
 		b := &p.left[i]
-		b.text = lines.ReplaceAllString(b.text, "")
-		b.output = lines.ReplaceAllString(b.output, "")
-		b.hosts = slices.DeleteFunc(b.hosts, func(name string) bool { return slices.Contains(secondNodes, name) })
+		b.Text = lines.ReplaceAllString(b.Text, "")
+		b.Output = lines.ReplaceAllString(b.Output, "")
+		b.Hosts = slices.DeleteFunc(b.Hosts, func(name string) bool { return slices.Contains(secondNodes, name) })
 	}
 }
 
@@ -264,7 +266,7 @@ func TestPageMonitor(t *testing.T) {
 : >/etc/prometheus/prometheus.yml
 printf '[Service]\nExecStart=prometheus --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/srv/data\n' \
   >/etc/systemd/system/prometheus.service
-cd `+filepath.Join(bed.tools.Root, ".."))
+cd `+interop.InRepository())
 	h.page("operate/monitor.md").finish()
 	h.prints("monitor", "curl -s http://localhost:9090/api/v1/rules", "PeregrineDown")
 

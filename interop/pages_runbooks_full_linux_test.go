@@ -1,8 +1,12 @@
 //go:build full
 
-package interop
+package interop_test
 
-import "testing"
+import (
+	"testing"
+
+	"peregrine/interop"
+)
 
 func TestPageRejectedSends(t *testing.T) {
 	t.Parallel()
@@ -63,7 +67,7 @@ printf X | dd of=$log bs=1 seek=$at conv=notrunc
 systemctl start peregrine`)
 	p := h.page("runbooks/corrupt-records.md")
 	p.expectFailure("--verify")
-	h.fails("mq0", findBlock(t, "runbooks/corrupt-records.md", "--yes").text, "stop it")
+	h.fails("mq0", interop.FindBlock(t, "runbooks/corrupt-records.md", "--yes").Text, "stop it")
 	p.expectFailure("--repair --fill")
 	p.finish()
 	h.sh("mq0", "diff <(peregrine consume orders --raw) <(seq -f 'order %g' 100 | grep -vx 'order 50')")

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -11,24 +11,24 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // buildMax allows for a build with an empty cache on a busy machine.
 const buildMax = 10 * time.Minute
 
 // pressCtrlC interrupts all processes of the command, as a terminal does.
-func (c *runningCommand) pressCtrlC() {
-	must(c.t, syscall.Kill(-c.Pid(), syscall.SIGINT))
+func pressCtrlC(c *interop.RunningCommand) {
+	interop.Must(c.T, syscall.Kill(-c.Pid(), syscall.SIGINT))
 }
-
-func repositoryRoot() string { return filepath.Dir(bed.tools.Root) }
 
 // enterClone takes a host's terminal to a private view of the repository. The host has no network,
 // so the modules are fetched first. It shares this machine's build cache, to keep the builds short.
 func (h *hosts) enterClone(name string) {
-	must(h.t, run(filepath.Join(repositoryRoot(), "examples", "go"), "go", "list", "-deps", "."))
+	interop.Must(h.t, interop.RunProgram(interop.InRepository("examples", "go"), "go", "list", "-deps", "."))
 	out, err := exec.Command("go", "env", "GOCACHE", "GOMODCACHE").Output()
-	must(h.t, err)
+	interop.Must(h.t, err)
 	buildCache, modules, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
 	h.sh(name, fmt.Sprintf(`mkdir -p /srv/changes
 mount -t tmpfs tmpfs /srv/changes
@@ -36,19 +36,19 @@ mkdir /srv/changes/upper /srv/changes/work
 mount -t overlay overlay -o lowerdir=%[1]q,upperdir=/srv/changes/upper,workdir=/srv/changes/work %[1]q
 cd %[1]q
 rm -rf bin peregrine-data
-export GOCACHE=/proc/%[2]d/root%[3]q GOMODCACHE=%[4]q GOPROXY=off`, repositoryRoot(), os.Getpid(), buildCache, modules))
+export GOCACHE=/proc/%[2]d/root%[3]q GOMODCACHE=%[4]q GOPROXY=off`, interop.InRepository(), os.Getpid(), buildCache, modules))
 }
 
 // saysAfterBuild is says for a command that first compiles a program.
-func (c *runningCommand) saysAfterBuild(text string) *runningCommand {
-	c.t.Helper()
-	must(c.t, retry(buildMax, func() error {
+func saysAfterBuild(c *interop.RunningCommand, text string) *interop.RunningCommand {
+	c.T.Helper()
+	interop.Must(c.T, interop.Retry(buildMax, func() error {
 		select {
 		case <-c.Exited():
-			c.t.Fatalf("the command has ended without %q", text)
+			c.T.Fatalf("the command has ended without %q", text)
 		default:
 		}
-		return unless(c.out.Count(text) > 0, "the command has not said %q", text)
+		return interop.Unless(c.Out.Count(text) > 0, "the command has not said %q", text)
 	}))
 	return c
 }
@@ -59,15 +59,15 @@ func TestPageFirstMessage(t *testing.T) {
 	h.enterClone("laptop")
 
 	p := h.page("start/first-message.md")
-	broker := p.begin("make run").saysAfterBuild("ready: ")
-	consumer := p.begin("run . consume").saysAfterBuild("received first order")
+	broker := saysAfterBuild(p.begin("make run"), "ready: ")
+	consumer := saysAfterBuild(p.begin("run . consume"), "received first order")
 	p.runTo("dump")
-	consumer.says("received second order")
+	consumer.Says("received second order")
 	h.prints("laptop", "bin/peregrine group lag billing", "total lag: 0\n")
 	h.prints("laptop", "curl -s 'http://127.0.0.1:10920/api/messages?topic=orders'", "second order")
-	consumer.pressCtrlC()
-	broker.pressCtrlC()
-	broker.says("msg=stopped")
+	pressCtrlC(consumer)
+	pressCtrlC(broker)
+	broker.Says("msg=stopped")
 	p.finish()
 }
 
@@ -76,7 +76,7 @@ func TestPageLaptop(t *testing.T) {
 	h := newHosts(t, "laptop")
 	p := h.page("start/laptop.md")
 	h.fails("laptop", "peregrine produce orders hello", "peregrine serve")
-	p.begin("serve --dev").says("ready: ")
+	p.begin("serve --dev").Says("ready: ")
 	p.finish()
 	h.prints("laptop", "peregrine config get messageDelayLevel; ls -d peregrine-dev", " 1s\nperegrine-dev")
 }
@@ -85,21 +85,21 @@ func TestPageLaptop(t *testing.T) {
 // These pages download libraries, which a host cannot, and they use only free ports.
 func followInProject(t *testing.T, name, dir string) {
 	var script string
-	var last block
-	for _, b := range readPage(t, name) {
-		if b.language == "sh" {
-			script += b.text
+	var last interop.Block
+	for _, b := range interop.ReadPage(t, name) {
+		if b.Language == "sh" {
+			script += b.Text
 			last = b
 		}
 	}
 	cmd := exec.Command("bash", "-ec", script)
 	cmd.Dir = dir
-	cmd.Env = cleanEnvironment("GOFLAGS=" + os.Getenv("GOFLAGS") + " -vet=off") // vet would analyse every dependency
+	cmd.Env = interop.CleanEnvironment("GOFLAGS=" + os.Getenv("GOFLAGS") + " -vet=off") // vet would analyse every dependency
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", name, err, out)
 	}
-	must(t, last.checkOutput(string(out)))
+	interop.Must(t, last.CheckOutput(string(out)))
 }
 
 func TestPageGoTest(t *testing.T) {
@@ -107,73 +107,24 @@ func TestPageGoTest(t *testing.T) {
 	const name = "start/go-test.md"
 	dir := t.TempDir()
 	project := filepath.Join(dir, "shop")
-	must(t, os.Symlink(repositoryRoot(), filepath.Join(dir, "peregrine")))
-	must(t, os.Mkdir(project, 0o755))
-	must(t, run(project, "go", "mod", "init", "shop"))
-	must(t, os.WriteFile(filepath.Join(project, "checkout_test.go"), []byte(findBlock(t, name, "package shop").text), 0o644))
+	interop.Must(t, os.Symlink(interop.InRepository(), filepath.Join(dir, "peregrine")))
+	interop.Must(t, os.Mkdir(project, 0o755))
+	interop.Must(t, interop.RunProgram(project, "go", "mod", "init", "shop"))
+	interop.Must(t, os.WriteFile(filepath.Join(project, "checkout_test.go"), []byte(interop.FindBlock(t, name, "package shop").Text),
+		0o644))
 	followInProject(t, name, project)
 }
 
 func TestPageJavaTest(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	const name = "start/java-test.md"
 	dir := t.TempDir()
-	must(t, run(dir, "mkdir", "-p", "peregrine/bin", "shop/src/test/java"))
-	must(t, os.Symlink(filepath.Join(repositoryRoot(), "examples"), filepath.Join(dir, "peregrine", "examples")))
-	must(t, os.Symlink(peregrineBinary(t), filepath.Join(dir, "peregrine", "bin", "peregrine")))
-	must(t, run(dir, "cp", "peregrine/examples/java/pom.xml", "shop/"))
-	class := findBlock(t, name, "new PeregrineExtension").text
-	must(t, os.WriteFile(filepath.Join(dir, "shop", "src", "test", "java", "CheckoutTest.java"), []byte(class), 0o644))
+	interop.Must(t, interop.RunProgram(dir, "mkdir", "-p", "peregrine/bin", "shop/src/test/java"))
+	interop.Must(t, os.Symlink(interop.InRepository("examples"), filepath.Join(dir, "peregrine", "examples")))
+	interop.Must(t, os.Symlink(interop.PeregrineBinary(t), filepath.Join(dir, "peregrine", "bin", "peregrine")))
+	interop.Must(t, interop.RunProgram(dir, "cp", "peregrine/examples/java/pom.xml", "shop/"))
+	class := interop.FindBlock(t, name, "new PeregrineExtension").Text
+	interop.Must(t, os.WriteFile(filepath.Join(dir, "shop", "src", "test", "java", "CheckoutTest.java"), []byte(class), 0o644))
 	followInProject(t, name, filepath.Join(dir, "shop"))
-}
-
-// dockerStandIn gives podman the name that the pages use. Compose 1 is a program of its own.
-const dockerStandIn = `docker() {
-	if [ "$1" = compose ]; then
-		shift
-		docker-compose -H "unix://$PWD/api.sock" -p page "$@"
-	else
-		podman "$@"
-	fi
-}
-`
-
-// follow runs the commands of a page. The host has the image already, and no registry for its base.
-func (h containerHost) follow(name string) {
-	for _, b := range readPage(h.T, name) {
-		switch {
-		case b.language != "sh" || b.text == "docker build -f deploy/Dockerfile -t peregrine .\n":
-		case b.output == "":
-			h.sh(dockerStandIn + b.text)
-		default:
-			await(h.T, b.place, func() error {
-				out, err := h.script(dockerStandIn + b.text).CombinedOutput()
-				if err != nil {
-					return fmt.Errorf("%w: %s", err, out)
-				}
-				return b.checkOutput(string(out))
-			})
-		}
-	}
-}
-
-func testPageContainer(h containerHost) {
-	h.follow("start/container.md")
-	h.await("./peregrine consume orders --raw", "hello")
-}
-
-// No registry is at hand, so our image plays Apache's. Other tests cover a store that Apache wrote.
-func testPageReplaceTheImage(h containerHost) {
-	const name = "migrate/containers.md"
-	const inBroker = dockerStandIn + "docker compose exec -T broker peregrine -n namesrv:9876 "
-	h.check(os.WriteFile(h.dir+"/compose.yaml", []byte(findBlock(h.T, name, "services:").text), 0o600))
-	h.sh("podman tag peregrine docker.io/apache/rocketmq:5.3.2")
-	h.sh(dockerStandIn + "docker compose up -d")
-	h.await(inBroker + "topic create orders")
-	h.await(inBroker + "produce orders earlier")
-
-	h.follow(name)
-	h.await(inBroker+"consume orders --raw", "earlier")
-	h.await("grep -c 'image: peregrine$' compose.yaml", "2")
 }

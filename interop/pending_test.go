@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -28,33 +29,33 @@ const (
 // Across repeated kills, each delayed message is delivered exactly once, not early, and in order
 // within its level. Apache would repeat the last few seconds of deliveries.
 func TestPendingDelaysSurviveKills(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	for _, row := range brokerConfigs() {
+	for _, row := range interop.BrokerConfigs() {
 		for _, mode := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
-			t.Run(row.name+"/"+mode, func(t *testing.T) {
+			t.Run(row.Name+"/"+mode, func(t *testing.T) {
 				t.Parallel()
 				values := map[string]string{"messageDelayLevel": "1s 2s 3s", "flushDiskType": mode, "mappedFileSizeCommitLog": "1048576"}
-				maps.Copy(values, row.values)
-				pendingDelays(t, startBroker(t, settings{row.name, values}, true).(*Peregrine))
+				maps.Copy(values, row.Values)
+				pendingDelays(t, interop.StartBroker(t, interop.BrokerConfig{Name: row.Name, Values: values}, true).(*interop.Peregrine))
 			})
 		}
 	}
 }
 
-func pendingDelays(t *testing.T, broker *Peregrine) {
+func pendingDelays(t *testing.T, broker *interop.Peregrine) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, seed))
-	if err := createTopic(broker.Addr(), pendingTopic, 1); err != nil {
+	if err := interop.CreateTopic(broker.Addr(), pendingTopic, 1); err != nil {
 		t.Fatal(err)
 	}
-	c, err := DialRaw(broker.Addr())
+	c, err := interop.DialRaw(broker.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range pendingMessages {
-		cmd, err := c.Send(SendHeader(pendingTopic, 0, fmt.Sprintf("DELAY\x01%d\x02UNIQ_KEY\x01%032X\x02", 1+i%pendingLevels, i)),
+		cmd, err := c.Send(interop.SendHeader(pendingTopic, 0, fmt.Sprintf("DELAY\x01%d\x02UNIQ_KEY\x01%032X\x02", 1+i%pendingLevels, i)),
 			fmt.Append(nil, i))
 		if err != nil || cmd.Code != 0 {
 			t.Fatalf("send %d: %v %+v", i, err, cmd)
@@ -77,7 +78,7 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 	if _, err := awaitQueue(broker.Addr(), pendingTopic, pendingMessages); err != nil {
 		t.Fatal(err)
 	}
-	awaitMetrics(t, broker, func(values map[string]float64) bool {
+	interop.AwaitMetrics(t, broker, func(values map[string]float64) bool {
 		for level := 1; level <= pendingLevels; level++ {
 			if values[fmt.Sprintf(`peregrine_delayed_pending{level="%d"}`, level)] != 0 {
 				return false
@@ -115,23 +116,23 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 // The crash scan of delayed messages reads the log from the oldest due message on. A record that is
 // larger than its buffer must cost the memory of that record, not of the rest of the log file.
 func TestCrashScanMemoryIsBounded(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	// The offsets are never saved, so the scan must find the delivery.
 	values := map[string]string{"messageDelayLevel": "5s", "flushDelayOffsetInterval": "3600000", "mappedFileSizeCommitLog": "1073741824"}
-	broker := startBroker(t, settings{"scan", values}, true).(*Peregrine)
-	c, err := DialRaw(broker.Addr())
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "scan", Values: values}, true).(*interop.Peregrine)
+	c, err := interop.DialRaw(broker.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	send := func(topic, properties string, bodyBytes int) {
 		t.Helper()
-		if cmd, err := c.Send(SendHeader(topic, 0, properties), make([]byte, bodyBytes)); err != nil || cmd.Code != 0 {
+		if cmd, err := c.Send(interop.SendHeader(topic, 0, properties), make([]byte, bodyBytes)); err != nil || cmd.Code != 0 {
 			t.Fatalf("send to %s: %v %+v", topic, err, cmd)
 		}
 	}
-	if err := createTopic(broker.Addr(), pendingTopic, 1); err != nil {
+	if err := interop.CreateTopic(broker.Addr(), pendingTopic, 1); err != nil {
 		t.Fatal(err)
 	}
 	send(pendingTopic, "DELAY\x011\x02", 10)
@@ -149,7 +150,7 @@ func TestCrashScanMemoryIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := retry(pendingMax, func() error {
+	if err := interop.Retry(pendingMax, func() error {
 		if !strings.Contains(broker.Logs(), "skipping delayed messages that were delivered before the crash") {
 			return fmt.Errorf("the scan has not found the delivery:\n%s", broker.Logs())
 		}
@@ -157,19 +158,19 @@ func TestCrashScanMemoryIsBounded(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if anon, err := sysio.RssAnonOf(broker.Process().Pid()); err != nil || anon > 100<<20 {
+	if anon, err := sysio.RssAnonOf(broker.Process.Pid()); err != nil || anon > 100<<20 {
 		t.Errorf("%d MiB of anonymous memory after the scan, error %v", anon>>20, err)
 	}
 }
 
 // awaitQueue reads queue 0 of a topic until it has returned the given minimum number of messages.
 func awaitQueue(addr, topic string, least int) (all []stored, err error) {
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	return all, retry(pendingMax, func() error {
+	return all, interop.Retry(pendingMax, func() error {
 		if _, err := c.ReadQueue(topic, 0, int64(len(all)), func(v *message.View) error {
 			all = append(all, stored{*v, string(v.Body)})
 			return nil
@@ -186,9 +187,9 @@ func awaitQueue(addr, topic string, least int) (all []stored, err error) {
 // Open transactions in an Apache directory are checked and resolved, even across a kill. Those that
 // Apache had resolved are unaffected.
 func TestOpenTransactionsInApacheFixtures(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	binary, err := bed.tools.PeregrineBinary(bed.dir)
+	binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,8 +201,8 @@ func TestOpenTransactionsInApacheFixtures(t *testing.T) {
 			values := map[string]string{"mappedFileSizeCommitLog": "65536", "mappedFileSizeConsumeQueue": "4000",
 				"maxHashSlotNum": "200", "maxIndexNum": "1000",
 				"fileReservedTime": "876000", "cleanFileForciblyEnable": "false"}
-			broker, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir,
-				Settings: quickTransactions(settings{name, values}).values})
+			broker, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir,
+				Settings: interop.QuickTransactions(interop.BrokerConfig{Name: name, Values: values}).Values})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -223,9 +224,11 @@ func TestOpenTransactionsInApacheFixtures(t *testing.T) {
 			}
 			resolveTransactions(t, broker, undecided[1:], map[string]int32{"tx5": message.SysFlagTransactionCommit,
 				"tx8": message.SysFlagTransactionRollback})
-			awaitMetrics(t, broker, func(values map[string]float64) bool { return values["peregrine_transaction_halves_pending"] == 0 })
+			interop.AwaitMetrics(t, broker, func(values map[string]float64) bool {
+				return values["peregrine_transaction_halves_pending"] == 0
+			})
 			var keys []string
-			c, err := DialRaw(broker.Addr())
+			c, err := interop.DialRaw(broker.Addr())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -255,15 +258,15 @@ func keysOf(v *message.View) string {
 
 // resolveTransactions joins the fixtures' producer group and expects checks for exactly the
 // undecided keys. It ends the transactions listed in ends and waits for their op message.
-func resolveTransactions(t *testing.T, broker Broker, undecided []string, ends map[string]int32) {
+func resolveTransactions(t *testing.T, broker interop.Broker, undecided []string, ends map[string]int32) {
 	t.Helper()
-	c, err := DialRaw(broker.Addr())
+	c, err := interop.DialRaw(broker.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	ops := func() string {
-		a, err := call(broker.Addr(), int(wire.RequestGetMaxOffset),
+		a, err := interop.Call(broker.Addr(), int(wire.RequestGetMaxOffset),
 			map[string]string{"topic": "RMQ_SYS_TRANS_OP_HALF_TOPIC", "queueId": "0"}, nil)
 		if err != nil || a.Code != 0 {
 			t.Fatalf("%+v, %v", a, err)
@@ -271,7 +274,7 @@ func resolveTransactions(t *testing.T, broker Broker, undecided []string, ends m
 		return a.ExtFields["offset"]
 	}
 	before := ops()
-	if _, err := callOK(c, wire.RequestHeartBeat, nil,
+	if _, err := interop.CallOK(c, wire.RequestHeartBeat, nil,
 		`{"clientID":"decides","producerDataSet":[{"groupName":"PFixTx"}],"consumerDataSet":[]}`); err != nil {
 		t.Fatal(err)
 	}
@@ -308,7 +311,7 @@ func resolveTransactions(t *testing.T, broker Broker, undecided []string, ends m
 		}
 		checked[key] = true
 	}
-	if err := retry(pendingMax, func() error {
+	if err := interop.Retry(pendingMax, func() error {
 		if ops() == before {
 			return fmt.Errorf("no op message after offset %s", before)
 		}
@@ -316,4 +319,10 @@ func resolveTransactions(t *testing.T, broker Broker, undecided []string, ends m
 	}); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// stored is a record with a copy of its body.
+type stored struct {
+	message.View
+	body string
 }

@@ -1,6 +1,6 @@
 //go:build full || measure
 
-package interop
+package interop_test
 
 import (
 	"context"
@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"peregrine/interop"
 )
 
 // containerHost is podman with its own storage and network namespace, so that a test publishes no
@@ -59,9 +61,9 @@ buildah build --isolation chroot --format docker --pull-never --ignorefile deplo
 	--build-arg BASE=localhost/base --build-arg BINARY=localhost/binary -f deploy/Dockerfile -t localhost/peregrine .
 `
 
-func newContainerHost(t *testing.T, tools *Toolchain, binary string) containerHost {
+func newContainerHost(t *testing.T, binary string) containerHost {
 	h := containerHost{T: t}
-	h.check(haveAll("podman", "docker-compose", "buildah", "runc", "mmdebstrap", "iptables", "ip", "nsenter"))
+	h.check(interop.FindPrograms("podman", "docker-compose", "buildah", "runc", "mmdebstrap", "iptables", "ip", "nsenter"))
 	cache, err := os.UserCacheDir()
 	h.check(err)
 	h.dir, err = os.MkdirTemp("", "podman") // podman allows only a short path
@@ -74,14 +76,14 @@ func newContainerHost(t *testing.T, tools *Toolchain, binary string) containerHo
 	h.check(os.WriteFile(h.dir+"/storage.conf", fmt.Appendf(nil, storageConf, h.dir), 0o600))
 
 	build := h.command("sh", "-ec", buildImage)
-	build.Env = append(build.Env, "BASE="+cache+"/peregrine/bookworm.tar", "BINARY="+binary, "SOURCE="+filepath.Dir(tools.Root))
+	build.Env = append(build.Env, "BASE="+cache+"/peregrine/bookworm.tar", "BINARY="+binary, "SOURCE="+interop.InRepository())
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building the image: %v\n%s", err, out)
 	}
 
 	name := filepath.Base(h.dir)
-	h.check(run(h.dir, "ip", "netns", "add", name))
-	t.Cleanup(func() { h.check(run(h.dir, "ip", "netns", "delete", name)) })
+	h.check(interop.RunProgram(h.dir, "ip", "netns", "add", name))
+	t.Cleanup(func() { h.check(interop.RunProgram(h.dir, "ip", "netns", "delete", name)) })
 	h.netns = "/run/netns/" + name
 	h.sh("ip link set lo up")
 	t.Cleanup(h.removeAll)
@@ -98,7 +100,7 @@ func (h containerHost) check(err error) {
 func (h containerHost) command(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Dir = h.dir
-	cmd.Env = cleanEnvironment("CONTAINERS_CONF="+h.dir+"/containers.conf", "CONTAINERS_STORAGE_CONF="+h.dir+"/storage.conf")
+	cmd.Env = interop.CleanEnvironment("CONTAINERS_CONF="+h.dir+"/containers.conf", "CONTAINERS_STORAGE_CONF="+h.dir+"/storage.conf")
 	return cmd
 }
 

@@ -1,11 +1,10 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 const (
@@ -29,7 +30,7 @@ const (
 type release struct {
 	t        *testing.T
 	dir      string
-	network  *namespaces
+	network  *interop.Namespaces
 	balancer *balancer
 	objects  map[string]manifest
 	spec     podSpec
@@ -37,20 +38,21 @@ type release struct {
 }
 
 type pod struct {
-	machine
+	interop.Machine
 	name    string
 	dir     string // has a directory for each volume
-	process *Process
+	process *interop.Process
 }
 
 // installChart returns once all pods are ready. Access control is on.
 func installChart(t *testing.T) *release {
-	r := &release{t: t, dir: logDir(t, "pods"), network: newNamespaces(t)}
+	r := &release{t: t, dir: interop.LogDir(t, "pods"), network: interop.NewNamespaces(t)}
 	r.balancer = newBalancer(t, r.network)
 	r.objects = renderChart(t, "auth: {existingSecret: users}\ncluster: {existingSecret: nodes}\n"+
-		"config: {recallMessageEnable: true, mappedFileSizeCommitLog: 4194304, peregrine.trustedProxies: "+r.balancer.ip+"}")
-	r.objects["Secret/users"] = manifest{Data: conf{"broker.conf": "initAuthenticationUser=" + aclSettings["initAuthenticationUser"]}}
-	r.objects["Secret/nodes"] = manifest{Data: conf{"cluster-secret": strings.Repeat("secret", 6)}}
+		"config: {recallMessageEnable: true, mappedFileSizeCommitLog: 4194304, peregrine.trustedProxies: "+r.balancer.IP+"}")
+	r.objects["Secret/users"] = manifest{Data: interop.Conf{"broker.conf": "initAuthenticationUser=" +
+		interop.ACLSettings["initAuthenticationUser"]}}
+	r.objects["Secret/nodes"] = manifest{Data: interop.Conf{"cluster-secret": strings.Repeat("secret", 6)}}
 	set := r.objects["StatefulSet/peregrine"].Spec
 	r.spec = set.Template.Spec
 	r.publishNames()
@@ -59,12 +61,12 @@ func installChart(t *testing.T) *release {
 		r.pods = append(r.pods, p)
 		r.start(p)
 		t.Cleanup(func() {
-			if p.process.kill(); t.Failed() {
-				t.Logf("%s:\n%s", p.name, LogTail(p.process.LogFile))
+			if p.process.Kill(); t.Failed() {
+				t.Logf("%s:\n%s", p.name, interop.LogTail(p.process.LogFile))
 			}
 		})
 	}
-	r.balancer.start(r.pods[0].ip, r.pods[1].ip, r.pods[2].ip)
+	r.balancer.start(r.pods[0].IP, r.pods[1].IP, r.pods[2].IP)
 	time.Sleep(dnsLag)
 	r.publishNames()
 	for _, p := range r.pods {
@@ -77,30 +79,30 @@ func (r *release) hostsFile() string { return filepath.Join(r.dir, "hosts") }
 
 func (r *release) publishNames() {
 	self, err := os.Hostname()
-	must(r.t, err)
-	text := fmt.Sprintf("127.0.0.1 localhost %s\n%s %s\n", self, r.balancer.ip, serviceHost)
+	interop.Must(r.t, err)
+	text := fmt.Sprintf("127.0.0.1 localhost %s\n%s %s\n", self, r.balancer.IP, serviceHost)
 	for _, p := range r.pods {
-		text += fmt.Sprintf("%-15s %s.%s%s\n", p.ip, p.name, r.objects["StatefulSet/peregrine"].Spec.ServiceName, chartDomain)
+		text += fmt.Sprintf("%-15s %s.%s%s\n", p.IP, p.name, r.objects["StatefulSet/peregrine"].Spec.ServiceName, chartDomain)
 	}
 	// The file is mounted, so it cannot be replaced. It never shrinks, and must never appear empty.
 	file, err := os.OpenFile(r.hostsFile(), os.O_CREATE|os.O_WRONLY, 0o644)
-	must(r.t, err)
+	interop.Must(r.t, err)
 	defer file.Close()
 	_, err = file.WriteString(text)
-	must(r.t, err)
+	interop.Must(r.t, err)
 }
 
 // command runs a program in a pod. The mount is private, as are all of "ip netns exec".
 func (r *release) command(p *pod, line ...string) *exec.Cmd {
-	enter := []string{"netns", "exec", p.namespace, "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, r.hostsFile()}
-	cmd := command(p.dir, "ip", append(enter, line...)...)
+	enter := []string{"netns", "exec", p.Namespace, "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, r.hostsFile()}
+	cmd := interop.Command(p.dir, "ip", append(enter, line...)...)
 	cmd.Env = append(cmd.Env, "GODEBUG=netdns=go") // as in the image, which is built without cgo
 	return cmd
 }
 
 // container returns a container's command, with its variables and the paths of its volumes.
 func (r *release) container(p *pod, c container) *exec.Cmd {
-	fields := conf{"metadata.name": p.name, "status.podIP": p.ip}
+	fields := interop.Conf{"metadata.name": p.name, "status.podIP": p.IP}
 	var pairs []string
 	for _, variable := range c.Env {
 		pairs = append(pairs, "$("+variable.Name+")", fields[variable.From["fieldRef"]["fieldPath"]])
@@ -110,7 +112,7 @@ func (r *release) container(p *pod, c container) *exec.Cmd {
 	}
 	var line []string
 	if len(c.Command) == 0 {
-		line = append(line, peregrineBinary(r.t)) // the image's entry point
+		line = append(line, interop.PeregrineBinary(r.t)) // the image's entry point
 	}
 	for _, word := range slices.Concat(c.Command, c.Args) {
 		line = append(line, strings.NewReplacer(pairs...).Replace(word))
@@ -121,65 +123,55 @@ func (r *release) container(p *pod, c container) *exec.Cmd {
 // start returns once the pod is alive, which must need neither DNS nor another pod.
 func (r *release) start(p *pod) {
 	t := r.t
-	p.machine = r.network.addMachine()
+	p.Machine = r.network.AddMachine()
 	for _, v := range r.spec.Volumes {
-		must(t, os.MkdirAll(filepath.Join(p.dir, v.Name), 0o755))
-		for name, text := range merged(r.objects["ConfigMap/"+v.ConfigMap.Name].Data, r.objects["Secret/"+v.Secret.Name].Data) {
-			must(t, os.WriteFile(filepath.Join(p.dir, v.Name, name), []byte(text), 0o644))
+		interop.Must(t, os.MkdirAll(filepath.Join(p.dir, v.Name), 0o755))
+		for name, text := range interop.Merged(r.objects["ConfigMap/"+v.ConfigMap.Name].Data, r.objects["Secret/"+v.Secret.Name].Data) {
+			interop.Must(t, os.WriteFile(filepath.Join(p.dir, v.Name, name), []byte(text), 0o644))
 		}
 	}
 	for _, c := range r.spec.Init {
-		must(t, runCommand(r.container(p, c)))
+		interop.Must(t, interop.RunCommand(r.container(p, c)))
 	}
 	var err error
-	p.process, err = StartProcess(p.name, filepath.Join(p.dir, "peregrine.log"), r.container(p, r.spec.Containers[0]), nil)
-	must(t, err)
+	p.process, err = interop.StartProcess(p.name, filepath.Join(p.dir, "peregrine.log"), r.container(p, r.spec.Containers[0]), nil)
+	interop.Must(t, err)
 	r.awaitProbe(p, r.spec.Containers[0].Liveness)
 }
 
 func (r *release) awaitProbe(p *pod, probe httpProbe) {
 	r.t.Helper()
-	url := fmt.Sprintf("http://%s:%d%s", p.ip, probe.Get.Port, probe.Get.Path)
-	await(r.t, url, func() error {
+	url := fmt.Sprintf("http://%s:%d%s", p.IP, probe.Get.Port, probe.Get.Path)
+	interop.Await(r.t, url, func() error {
 		select {
 		case <-p.process.Exited():
-			r.t.Fatalf("%s has exited:\n%s", p.name, LogTail(p.process.LogFile))
+			r.t.Fatalf("%s has exited:\n%s", p.name, interop.LogTail(p.process.LogFile))
 		default:
 		}
-		err := getOK(url)
+		err := interop.GetOK(url)
 		for i := 1; i < probe.Successes && err == nil; i++ {
 			time.Sleep(time.Duration(probe.PeriodSeconds) * time.Second)
-			err = getOK(url)
+			err = interop.GetOK(url)
 		}
 		return err
 	})
-}
-
-func getOK(url string) error {
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: callTimeout}
-	response, err := client.Get(url)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	return unless(response.StatusCode == http.StatusOK, "%s", response.Status)
 }
 
 // terminate requires that the pod exits cleanly within its grace period.
 func (r *release) terminate(p *pod) {
 	r.t.Helper()
 	began := time.Now()
-	must(r.t, p.process.Stop(syscall.SIGTERM, time.Duration(r.spec.GraceSeconds)*time.Second))
-	must(r.t, unless(p.process.ExitCode() == 0, "%s has exited with code %d", p.name, p.process.ExitCode()))
+	interop.Must(r.t, p.process.Stop(syscall.SIGTERM, time.Duration(r.spec.GraceSeconds)*time.Second))
+	interop.Must(r.t, interop.Unless(p.process.ExitCode() == 0, "%s has exited with code %d", p.name, p.process.ExitCode()))
 	r.t.Logf("%s took %v to stop", p.name, time.Since(began).Round(time.Millisecond))
 }
 
 // replace starts a pod again at a new address, and waits until it is ready.
 func (r *release) replace(p *pod) {
 	r.t.Helper()
-	r.network.silence(p.machine)
+	r.network.Silence(p.Machine)
 	r.start(p)
-	r.balancer.move(slices.Index(r.pods, p), p.ip)
+	r.balancer.move(slices.Index(r.pods, p), p.IP)
 	time.Sleep(dnsLag)
 	r.publishNames()
 	r.awaitProbe(p, r.spec.Containers[0].Readiness)
@@ -188,7 +180,7 @@ func (r *release) replace(p *pod) {
 // admin runs a command of peregrine as with kubectl exec. Its input is a password for a new user.
 func (r *release) admin(args ...string) string {
 	r.t.Helper()
-	cmd := r.command(r.pods[0], append([]string{peregrineBinary(r.t)}, args...)...)
+	cmd := r.command(r.pods[0], append([]string{interop.PeregrineBinary(r.t)}, args...)...)
 	cmd.Env = append(cmd.Env, "PEREGRINE_ACCESS_KEY=root", "PEREGRINE_SECRET_KEY=root-secret")
 	cmd.Stdin = strings.NewReader("app-secret\n")
 	out, err := cmd.CombinedOutput()
@@ -207,7 +199,7 @@ func (r *release) role(p *pod) (id int, master bool) {
 			ID         int
 			Addr, Role string
 		}
-		if json.Unmarshal([]byte(line), &row) == nil && row.Addr == p.ip+":10911" {
+		if json.Unmarshal([]byte(line), &row) == nil && row.Addr == p.IP+":10911" {
 			return row.ID, row.Role == "master"
 		}
 	}
@@ -228,10 +220,10 @@ func (r *release) elect(p *pod) {
 
 // busiest returns the pod to which the most clients are connected.
 func (r *release) busiest() *pod {
-	out, err := command(r.dir, "ss", "-N", r.balancer.namespace, "-tn", "state", "established").Output()
-	must(r.t, err)
+	out, err := interop.Command(r.dir, "ss", "-N", r.balancer.Namespace, "-tn", "state", "established").Output()
+	interop.Must(r.t, err)
 	clients := func(p *pod) int {
-		return strings.Count(string(out), p.ip+":8080") + strings.Count(string(out), p.ip+":8081")
+		return strings.Count(string(out), p.IP+":8080") + strings.Count(string(out), p.IP+":8081")
 	}
 	return slices.MaxFunc(r.pods, func(a, b *pod) int { return clients(a) - clients(b) })
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -11,15 +11,16 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // Apache RocketMQ and peregrine take turns on a directory with popped messages. Each delivers what
 // the other left unacknowledged.
 func TestPopInterchangeWithApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	need(t, "pop-interchange", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	interop.Need(t, "pop-interchange", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	dir, values := t.TempDir(), map[string]string{"brokerName": "broker-a", "mappedFileSizeCommitLog": "8388608"}
 	must := func(err error) {
 		t.Helper()
@@ -27,7 +28,7 @@ func TestPopInterchangeWithApache(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var c *RawClient
+	var c *interop.RawClient
 	// pop expects messages, each with one ' per earlier delivery, and acknowledges some. With no
 	// expectation it waits once.
 	pop := func(invisible int64, want string, acked ...string) {
@@ -51,7 +52,7 @@ func TestPopInterchangeWithApache(t *testing.T) {
 					a.Topic, a.ExtraInfo = "%RETRY%G_T", string(handle)
 				}
 				if slices.Contains(acked, string(v.Body)) {
-					_, err := callOK(c, wire.RequestAckMessage, a, "")
+					_, err := interop.CallOK(c, wire.RequestAckMessage, a, "")
 					must(err)
 				}
 			}
@@ -65,42 +66,43 @@ func TestPopInterchangeWithApache(t *testing.T) {
 	}
 	send := func(bodies ...string) {
 		for _, body := range bodies {
-			_, err := c.Send(SendHeader("T", 0, ""), []byte(body))
+			_, err := c.Send(interop.SendHeader("T", 0, ""), []byte(body))
 			must(err)
 		}
 	}
-	turn := func(apache bool, work func(Broker)) {
-		var b Broker
-		binary, err := bed.tools.PeregrineBinary(bed.dir)
+	turn := func(apache bool, work func(interop.Broker)) {
+		var b interop.Broker
+		binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 		if must(err); apache {
-			b, err = startApache(dir, values)
+			b, err = interop.StartTestApache(dir, values)
 		} else {
-			b, err = StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: map[string]string{"brokerName": "broker-a",
-				"mappedFileSizeCommitLog": values["mappedFileSizeCommitLog"], "peregrine.timerHandOver": "true"}})
+			b, err = interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir,
+				Settings: map[string]string{"brokerName": "broker-a",
+					"mappedFileSizeCommitLog": values["mappedFileSizeCommitLog"], "peregrine.timerHandOver": "true"}})
 		}
 		must(err)
 		defer func() { must(b.Stop(syscall.SIGTERM)) }()
-		c, err = DialRaw(b.Addr())
+		c, err = interop.DialRaw(b.Addr())
 		must(err)
 		defer c.Close()
 		work(b)
 	}
 	const soon, never = 5000, 3600_000
-	turn(true, func(b Broker) {
-		must(createTopic(b.Addr(), "T", 1))
+	turn(true, func(b interop.Broker) {
+		must(interop.CreateTopic(b.Addr(), "T", 1))
 		send("a", "b", "c")
 		pop(soon, "a b c", "a", "c")
 	})
-	turn(false, func(Broker) {
+	turn(false, func(interop.Broker) {
 		pop(never, "b'", "b")
 		send("d", "e")
 		pop(never, "d e", "d")
 	})
-	turn(true, func(Broker) {
+	turn(true, func(interop.Broker) {
 		pop(soon, "e")
 		time.Sleep(soon * time.Millisecond) // its checkpoint reaches a revive queue
 	})
-	turn(false, func(Broker) {
+	turn(false, func(interop.Broker) {
 		pop(never, "e'", "e")
 		pop(never, "")
 	})

@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -8,25 +8,27 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/interop"
 )
 
 // An unmodified push consumer pops when mqadmin says so, gets its retries, and keeps its progress
 // when it is switched back to pulling.
 func TestJavaPushConsumerInPopMode(t *testing.T) {
 	t.Parallel()
-	classPath := need(t, "pop", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
+	classPath := interop.Need(t, "pop", func() (string, error) { return interop.Tools.ClientClassPath("5.5.0") })
 	javaSlots <- struct{}{}
 	defer func() { <-javaSlots }()
-	broker, run := startBroker(t, brokerConfigs()[0], false), newRun()
+	broker, run := interop.StartBroker(t, interop.BrokerConfigs()[0], false), interop.NewRun()
 	topic, group := "pop-t-"+run, "G-pop-g-"+run
-	tools, err := StartMqadmin(classPath, t.TempDir())
+	tools, err := interop.StartMqadmin(classPath, t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tools.Close()
 	admin := func(want string, arguments ...string) {
 		t.Helper()
-		if err := retry(30*time.Second, func() error {
+		if err := interop.Retry(30*time.Second, func() error {
 			out, stderr, err := tools.Run(append(arguments, "-n", broker.NameServer())...)
 			if err == nil && !regexp.MustCompile(want).MatchString(out) {
 				err = fmt.Errorf("mqadmin %v: want %s in\n%s%s", arguments, want, out, stderr)
@@ -38,17 +40,17 @@ func TestJavaPushConsumerInPopMode(t *testing.T) {
 	}
 	admin("success", "updateTopic", "-b", broker.Addr(), "-t", topic, "-r", "4", "-w", "4")
 	admin("success", "setConsumeMode", "-b", broker.Addr(), "-t", topic, "-g", group, "-m", "POP")
-	r := javaClient("5.5.0", classPath).start(t, broker, run, "pop")
-	defer r.logOnFailure()
-	r.awaitReady("pop")
+	r := interop.JavaClient("5.5.0", classPath).Start(t, broker, run, "pop")
+	defer r.LogOnFailure()
+	r.AwaitReady("pop")
 	admin(`(?s)%RETRY%G-pop-g-.*_pop.*Diff Total: 0\s`, "consumerProgress", "-g", group)
 	admin("success", "setConsumeMode", "-b", broker.Addr(), "-t", topic, "-g", group, "-m", "PULL")
-	if err := r.process.WriteLine("continue"); err != nil {
+	if err := r.Process.WriteLine("continue"); err != nil {
 		t.Fatal(err)
 	}
-	r.finish()
+	r.Finish()
 	events := r.Of("pop")
-	reportProblems(t, checkCompleted(events))
+	interop.ReportProblems(t, interop.CheckCompleted(events))
 	deliveries, last := map[string]string{}, map[string]int64{}
 	for _, e := range events {
 		if e.E != "got" {

@@ -1,13 +1,3 @@
-// Package interop tests the peregrine binary, or Apache RocketMQ, with unmodified RocketMQ clients
-// and tools running as child processes.
-//
-// The client programs in java, go, node and python only print events, which the checkers in
-// check*.go validate. The client suites send their own requests through an independent Remoting
-// client (remoting.go), so that a codec bug cannot cancel itself out. RawClient, for tests that
-// need many frames, does use package wire.
-//
-// Each child has its own process group, directory and time limit. README.md explains how to run the
-// tests.
 package interop
 
 import (
@@ -26,7 +16,8 @@ import (
 
 const (
 	logTailBytes = 6 << 10 // per log in a failure message
-	killGrace    = 5 * time.Second
+	// KillGrace is how long a process may take to exit after SIGKILL.
+	KillGrace = 5 * time.Second
 )
 
 // Process is a child in its own process group, so that killing it also kills its descendants. Its
@@ -34,8 +25,8 @@ const (
 type Process struct {
 	Name    string
 	LogFile string
-	cmd     *exec.Cmd
-	stdin   io.WriteCloser
+	Cmd     *exec.Cmd
+	Stdin   io.WriteCloser
 	exited  chan struct{}
 	err     error // valid once exited is closed
 }
@@ -48,7 +39,7 @@ func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (
 	if err != nil {
 		return nil, err
 	}
-	p := &Process{Name: name, LogFile: logFile, cmd: cmd, exited: make(chan struct{})}
+	p := &Process{Name: name, LogFile: logFile, Cmd: cmd, exited: make(chan struct{})}
 	cmd.Stderr = log
 	cmd.Stdout = log
 	var lines *lineSplitter
@@ -57,9 +48,9 @@ func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (
 		cmd.Stdout = lines
 	}
 	// Do not wait forever for a grandchild that holds the pipe open.
-	cmd.WaitDelay = killGrace
+	cmd.WaitDelay = KillGrace
 	cmd.SysProcAttr = ownGroup()
-	if p.stdin, err = cmd.StdinPipe(); err != nil {
+	if p.Stdin, err = cmd.StdinPipe(); err != nil {
 		log.Close()
 		return nil, err
 	}
@@ -80,12 +71,12 @@ func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (
 
 // WriteLine writes one line to the child's standard input.
 func (p *Process) WriteLine(line string) error {
-	_, err := io.WriteString(p.stdin, line+"\n")
+	_, err := io.WriteString(p.Stdin, line+"\n")
 	return err
 }
 
 // Pid is the child's process id.
-func (p *Process) Pid() int { return p.cmd.Process.Pid }
+func (p *Process) Pid() int { return p.Cmd.Process.Pid }
 
 // Exited is closed once the child has exited and its output has been consumed.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
@@ -96,7 +87,7 @@ func (p *Process) Wait(within time.Duration) error {
 	case <-p.exited:
 		return p.err
 	case <-time.After(within):
-		p.kill()
+		p.Kill()
 		return fmt.Errorf("%s did not exit within %v", p.Name, within)
 	}
 }
@@ -104,12 +95,12 @@ func (p *Process) Wait(within time.Duration) error {
 // Stop signals the child and waits for it to exit. After grace it kills the process group and
 // returns an error.
 func (p *Process) Stop(signal syscall.Signal, grace time.Duration) error {
-	_ = p.cmd.Process.Signal(signal)
+	_ = p.Cmd.Process.Signal(signal)
 	select {
 	case <-p.exited:
 		return nil
 	case <-time.After(grace):
-		p.kill()
+		p.Kill()
 		return fmt.Errorf("%s did not exit within %v after %v", p.Name, grace, signal)
 	}
 }
@@ -117,11 +108,12 @@ func (p *Process) Stop(signal syscall.Signal, grace time.Duration) error {
 // ExitCode waits for the child and returns its exit code, or -1 if a signal terminated it.
 func (p *Process) ExitCode() int {
 	<-p.exited
-	return p.cmd.ProcessState.ExitCode()
+	return p.Cmd.ProcessState.ExitCode()
 }
 
-func (p *Process) kill() {
-	_ = killGroup(p.cmd.Process.Pid)
+// Kill sends SIGKILL to the child's process group, and waits until the child has exited.
+func (p *Process) Kill() {
+	_ = killGroup(p.Cmd.Process.Pid)
 	<-p.exited
 }
 
@@ -174,9 +166,9 @@ func LogTail(file string) string {
 	return fmt.Sprintf("--- %s (last %d of %d bytes)\n%s", filepath.Base(file), len(tail), size, tail)
 }
 
-// cleanEnvironment returns the environment without the variables that configure brokers and
+// CleanEnvironment returns the environment without the variables that configure brokers and
 // clients, followed by add.
-func cleanEnvironment(add ...string) []string {
+func CleanEnvironment(add ...string) []string {
 	var kept []string
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")

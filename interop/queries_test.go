@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -83,7 +84,7 @@ type queryResponse struct {
 // sendQueries sends every variant of every query and returns the responses by code and variant
 // name.
 func sendQueries(addr, topic, first string) (map[string]queryResponse, error) {
-	conn, err := net.DialTimeout("tcp", addr, callTimeout)
+	conn, err := net.DialTimeout("tcp", addr, interop.CallTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -93,24 +94,24 @@ func sendQueries(addr, topic, first string) (map[string]queryResponse, error) {
 	for _, q := range validQueries(topic, first) {
 		for _, v := range q.variants() {
 			opaque++
-			frame, err := header{encoding: jsonHeader, code: q.code, opaque: opaque, fields: v.fields}.frame()
+			frame, err := interop.FrameHeader{Encoding: interop.JSONHeader, Code: q.code, Opaque: opaque, Fields: v.fields}.Frame()
 			if err != nil {
 				return nil, err
 			}
-			_ = conn.SetDeadline(time.Now().Add(callTimeout))
+			_ = conn.SetDeadline(time.Now().Add(interop.CallTimeout))
 			if _, err := conn.Write(frame); err != nil {
 				return nil, err
 			}
-			a, err := readResponse(conn)
+			a, err := interop.ReadResponse(conn)
 			if err != nil {
 				return nil, fmt.Errorf("code %d, %s: %w", q.code, v.name, err)
 			}
 			for _, field := range []string{"indexLastUpdatePhyoffset", "indexLastUpdateTimestamp", "timestamp"} {
-				if n, err := strconv.ParseInt(a.fields[field], 10, 64); err == nil && n > 0 {
-					a.fields[field] = "some"
+				if n, err := strconv.ParseInt(a.Fields[field], 10, 64); err == nil && n > 0 {
+					a.Fields[field] = "some"
 				}
 			}
-			responses[fmt.Sprintf("%d %s", q.code, v.name)] = queryResponse{a.code, fmt.Sprint(a.fields), len(a.body) == 0, a.remark}
+			responses[fmt.Sprintf("%d %s", q.code, v.name)] = queryResponse{a.Code, fmt.Sprint(a.Fields), len(a.Body) == 0, a.Remark}
 		}
 	}
 	return responses, nil
@@ -134,32 +135,32 @@ func (v variant) lacks(code int) bool {
 func TestInvalidQueriesMatchApache(t *testing.T) {
 	t.Parallel()
 	const topic = "Queried"
-	need(t, "queries", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	apache, err := startApache(t.TempDir(), nil)
+	interop.Need(t, "queries", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	apache, err := interop.StartTestApache(t.TempDir(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = apache.Stop(syscall.SIGKILL) })
 	var responses [2]map[string]queryResponse
-	for i, broker := range []Broker{startBroker(t, brokerConfigs()[0], true), apache} {
-		if err := createTopic(broker.Addr(), topic, 2); err != nil {
+	for i, broker := range []interop.Broker{interop.StartBroker(t, interop.BrokerConfigs()[0], true), apache} {
+		if err := interop.CreateTopic(broker.Addr(), topic, 2); err != nil {
 			t.Fatal(err)
 		}
-		c, err := DialRaw(broker.Addr())
+		c, err := interop.DialRaw(broker.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
 		var position int64
 		for n := range 3 {
-			cmd, err := c.Send(SendHeader(topic, 0, properties("KEYS", "k"+strconv.Itoa(n))), []byte("body"))
+			cmd, err := c.Send(interop.SendHeader(topic, 0, interop.Properties("KEYS", "k"+strconv.Itoa(n))), []byte("body"))
 			if err != nil || cmd.Code != 0 {
 				t.Fatalf("send %d: %v %+v", n, err, cmd)
 			}
 			id, _ := cmd.GetExt("msgId")
 			position, _ = strconv.ParseInt(string(id[16:]), 16, 64)
 		}
-		if err := retry(indexMax, func() error { // until all three are indexed
+		if err := interop.Retry(interop.IndexMax, func() error { // until all three are indexed
 			cmd, err := c.Call(wire.RequestQueryMessage,
 				&wire.QueryMessageRequestHeader{Topic: topic, Key: "k2", MaxNum: 1, EndTimestamp: math.MaxInt64}, nil)
 			if err == nil && len(cmd.Body) == 0 {

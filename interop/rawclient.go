@@ -9,8 +9,8 @@ import (
 	wireclient "peregrine/wire/client"
 )
 
-// rawTimeout limits each read and write of a RawClient.
-const rawTimeout = time.Minute
+// RawTimeout limits each read and write of a RawClient.
+const RawTimeout = time.Minute
 
 // RawClient adds test shorthands to a wireclient.Conn, for tests that need the codes and bytes that
 // real clients hide. A returned command is valid until the next read.
@@ -30,24 +30,24 @@ func (c *RawClient) Close() { _ = c.Conn.Close() }
 
 // Call sends a request and returns its response, skipping requests from the broker.
 func (c *RawClient) Call(code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
-	return c.Do(wireclient.Request{Code: code, Header: header, Body: body}, rawTimeout)
+	return c.Do(wireclient.Request{Code: code, Header: header, Body: body}, RawTimeout)
 }
 
 // Send sends a message and returns the response.
 func (c *RawClient) Send(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
-	return c.Do(wireclient.Send(h, body), rawTimeout)
+	return c.Do(wireclient.Send(h, body), RawTimeout)
 }
 
 // Pull sends a pull and returns the response.
 func (c *RawClient) Pull(h *wire.PullMessageHeader) (*wire.Command, error) {
-	return c.Do(wireclient.Pull(h), rawTimeout)
+	return c.Do(wireclient.Pull(h), RawTimeout)
 }
 
 // Write sends raw bytes.
-func (c *RawClient) Write(b []byte) error { return c.WriteRaw(b, rawTimeout) }
+func (c *RawClient) Write(b []byte) error { return c.WriteRaw(b, RawTimeout) }
 
 // Receive reads the next frame.
-func (c *RawClient) Receive() (*wire.Command, error) { return c.ReadCommand(rawTimeout) }
+func (c *RawClient) Receive() (*wire.Command, error) { return c.ReadCommand(RawTimeout) }
 
 // SendHeader returns a SEND_MESSAGE_V2 header like the Java client's.
 func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {

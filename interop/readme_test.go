@@ -1,23 +1,26 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 func TestReadmeCommandsWork(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
-	script := readPage(t, "../README.md")[0].text
+	interop.PeregrineOnly(t)
+	script := interop.ReadPage(t, "../README.md")[0].Text
 	dir := t.TempDir()
-	must(t, os.Mkdir(filepath.Join(dir, "bin"), 0o755))
-	must(t, os.Symlink(peregrineBinary(t), filepath.Join(dir, "bin", "peregrine")))
-	shell := command(dir, "/bin/sh", "-ec", script)
-	shell.Env = []string{"NAMESRV_ADDR=" + startBroker(t, settings{}, true).NameServer()} // no PATH: the binary must suffice
+	interop.Must(t, os.Mkdir(filepath.Join(dir, "bin"), 0o755))
+	interop.Must(t, os.Symlink(interop.PeregrineBinary(t), filepath.Join(dir, "bin", "peregrine")))
+	shell := interop.Command(dir, "/bin/sh", "-ec", script)
+	// No PATH: the binary must suffice.
+	shell.Env = []string{"NAMESRV_ADDR=" + interop.StartBroker(t, interop.BrokerConfig{}, true).NameServer()}
 	out, err := shell.CombinedOutput()
 	if text := string(out); err != nil || !strings.Contains(text, "  hello\n") || !strings.HasSuffix(text, "total lag: 2\n") {
 		t.Errorf("%v; the commands printed:\n%s", err, out)

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -10,56 +10,57 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // regions executes docs/operate/second-region.md. East serves first.
 type regions struct {
 	*securedCLI
-	east, west *group
+	east, west *interop.Group
 	endpoints  []string
 }
 
-func learnersOf(g *group) conf {
-	return conf{"asyncLearner": "true", "enableControllerInNamesrv": "false", "controllerAddr": strings.Join(g.controllers, ";")}
+func learnersOf(g *interop.Group) interop.Conf {
+	return interop.Conf{"asyncLearner": "true", "enableControllerInNamesrv": "false", "controllerAddr": strings.Join(g.Controllers, ";")}
 }
 
 func startRegions(t *testing.T) *regions {
 	k := &regions{securedCLI: newSecuredCLI(t)}
-	k.east = newGroup(t, loopback, k.settings)
-	k.west = newGroup(t, loopback, k.settings)
-	k.nameServers = strings.Join(slices.Concat(k.east.nameServers, k.west.nameServers), ";")
-	for _, r := range slices.Concat(k.east.replicas, k.west.replicas) {
-		r.security = k.security
-		r.conf = merged(r.conf, conf{"namesrvAddr": k.nameServers, "peregrine.grpcListen": address(r.ports.grpc)})
-		k.endpoints = append(k.endpoints, address(r.ports.grpc))
+	k.east = interop.NewGroup(t, interop.Loopback, k.settings)
+	k.west = interop.NewGroup(t, interop.Loopback, k.settings)
+	k.nameServers = strings.Join(slices.Concat(k.east.NameServers, k.west.NameServers), ";")
+	for _, r := range slices.Concat(k.east.Replicas, k.west.Replicas) {
+		r.Security = k.security
+		r.Conf = interop.Merged(r.Conf, interop.Conf{"namesrvAddr": k.nameServers, "peregrine.grpcListen": interop.Address(r.Ports.GRPC)})
+		k.endpoints = append(k.endpoints, interop.Address(r.Ports.GRPC))
 	}
-	k.east.start()
-	for _, r := range k.west.replicas {
-		r.start(learnersOf(k.east))
+	k.east.Start()
+	for _, r := range k.west.Replicas {
+		r.Start(learnersOf(k.east))
 	}
 	return k
 }
 
-func (k *regions) promoteLine(to, from *group) string {
-	line := "cluster promote --yes -a " + strings.Join(to.controllers, ";")
-	for _, r := range from.replicas {
-		line += " --old " + r.addr()
+func (k *regions) promoteLine(to, from *interop.Group) string {
+	line := "cluster promote --yes -a " + strings.Join(to.Controllers, ";")
+	for _, r := range from.Replicas {
+		line += " --old " + r.Addr()
 	}
 	return line
 }
 
-func (r *replica) logHas(body string) bool {
-	log, _ := r.readLog()
+func logHas(r *interop.Replica, body string) bool {
+	log, _ := r.ReadLog()
 	return strings.Contains(string(log), body)
 }
 
 // replicate produces a message, and waits until the replicas have it and follow.
-func (k *regions) replicate(body string, to ...*replica) {
+func (k *regions) replicate(body string, to ...*interop.Replica) {
 	k.run("produce orders", body)
 	for _, r := range to {
-		await(k.t, fmt.Sprint(body, " on ", r), func() error { return unless(r.logHas(body), "missing") })
-		k.expect(0, "cluster replicas --json", r.addr())
+		interop.Await(k.t, fmt.Sprint(body, " on ", r), func() error { return interop.Unless(logHas(r, body), "missing") })
+		k.expect(0, "cluster replicas --json", r.Addr())
 	}
 }
 
@@ -67,107 +68,107 @@ func (k *regions) replicate(body string, to ...*replica) {
 func (k *regions) loseEast() {
 	k.run("topic create orders --queues 1")
 	k.run("group create billing")
-	_, err := k.east.awaitInSync().call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"u"}`)
-	must(k.t, err)
-	k.replicate("consumed", k.west.replicas...)
+	_, err := k.east.AwaitInSync().Call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"u"}`)
+	interop.Must(k.t, err)
+	k.replicate("consumed", k.west.Replicas...)
 	k.expect(0, "consume orders -g billing", "consumed")
-	k.expect(1, fmt.Sprint("controller elect broker-a ", k.west.replicas[0].id(), " --yes -a ", k.east.controllers[0]), "asyncLearner")
+	k.expect(1, fmt.Sprint("controller elect broker-a ", k.west.Replicas[0].ID(), " --yes -a ", k.east.Controllers[0]), "asyncLearner")
 	k.expect(1, k.promoteLine(k.east, k.west), "needs new controllers")
 
-	best := k.west.replicas[2]
-	for _, r := range k.west.others(best) {
-		r.kill()
+	best := k.west.Replicas[2]
+	for _, r := range k.west.Others(best) {
+		r.Kill()
 	}
 	k.run("produce orders on-one-learner")
-	await(k.t, "the last learner", func() error { return unless(best.logHas("on-one-learner"), "behind") })
-	best.kill()
-	next := k.east.others(k.east.awaitInSync())[0]
-	k.run(fmt.Sprint("controller elect broker-a ", next.id(), " --yes -a ", k.east.controllers[0]))
-	k.east.awaitInSync()
+	interop.Await(k.t, "the last learner", func() error { return interop.Unless(logHas(best, "on-one-learner"), "behind") })
+	best.Kill()
+	next := k.east.Others(k.east.AwaitInSync())[0]
+	k.run(fmt.Sprint("controller elect broker-a ", next.ID(), " --yes -a ", k.east.Controllers[0]))
+	k.east.AwaitInSync()
 	k.run("produce orders unreplicated")
 }
 
 func (k *regions) promoteWest() {
 	promote := k.promoteLine(k.west, k.east)
-	best := k.west.replicas[2]
-	for _, r := range k.west.replicas {
-		r.start(conf{"asyncLearner": fmt.Sprint(r == best), "enableControllerInNamesrv": "true", "controllerAddr": ""})
+	best := k.west.Replicas[2]
+	for _, r := range k.west.Replicas {
+		r.Start(interop.Conf{"asyncLearner": fmt.Sprint(r == best), "enableControllerInNamesrv": "true", "controllerAddr": ""})
 	}
-	k.expect(1, promote, "the learner "+best.addr()+" has more")
-	best.kill()
+	k.expect(1, promote, "the learner "+best.Addr()+" has more")
+	best.Kill()
 	k.expect(1, promote, "is down")
-	best.start(conf{"asyncLearner": "false"})
+	best.Start(interop.Conf{"asyncLearner": "false"})
 	k.expect(1, promote, "is still running")
-	for _, r := range k.east.replicas {
-		await(k.t, "the last message", func() error { return unless(r.logHas("unreplicated"), "missing") })
+	for _, r := range k.east.Replicas {
+		interop.Await(k.t, "the last message", func() error { return interop.Unless(logHas(r, "unreplicated"), "missing") })
 	}
-	for _, r := range k.east.replicas {
-		r.kill()
+	for _, r := range k.east.Replicas {
+		r.Kill()
 	}
-	_, records := best.readLog()
+	_, records := best.ReadLog()
 	last := time.UnixMilli(int64(records[len(records)-1].StoreTimestamp))
 	k.t.Log(k.expect(0, promote+" --dry-run", "all after "+last.Format(time.RFC3339)))
-	if master, _, _ := k.west.state(); master != nil {
+	if master, _, _ := k.west.State(); master != nil {
 		k.t.Fatalf("%v was elected without a promotion", master)
 	}
-	k.killAfter(promote, best.addr())
+	k.killAfter(promote, best.Addr())
 	k.expect(0, promote, "This region serves")
-	k.west.awaitInSync()
+	k.west.AwaitInSync()
 	k.run("produce orders promoted")
 	if out := k.expect(0, "consume orders -g billing", "on-one-learner"); strings.Contains(out, "consumed") {
 		k.t.Errorf("the group has lost its offset: %s", out)
 	}
 }
 
-func (k *regions) expectTailInCopyOf(r *replica) {
-	lone := newReplica(k.t, false, k.settings)
-	lone.security = k.security
-	must(k.t, command(r.dir, "cp", "-a", r.store(), lone.store()).Run())
+func (k *regions) expectTailInCopyOf(r *interop.Replica) {
+	lone := interop.NewReplica(k.t, false, k.settings)
+	lone.Security = k.security
+	interop.Must(k.t, interop.Command(r.Dir, "cp", "-a", r.Store(), lone.Store()).Run())
 	cli := *k.securedCLI
-	cli.nameServers = address(lone.ports.nameServer)
-	lone.start(conf{"peregrine.namesrvListen": cli.nameServers})
+	cli.nameServers = interop.Address(lone.Ports.NameServer)
+	lone.Start(interop.Conf{"peregrine.namesrvListen": cli.nameServers})
 	cli.expect(0, "topic export orders", "unreplicated")
-	lone.kill()
+	lone.Kill()
 }
 
 func (k *regions) rejoinEast() {
-	for _, r := range k.east.replicas {
-		r.start(learnersOf(k.west))
-		r.awaitLogged("that the promoted master lacks")
-		from := regexp.MustCompile(`truncateFrom=(\d+)`).FindStringSubmatch(LogTail(r.process.LogFile))[1]
+	for _, r := range k.east.Replicas {
+		r.Start(learnersOf(k.west))
+		r.AwaitLogged("that the promoted master lacks")
+		from := regexp.MustCompile(`truncateFrom=(\d+)`).FindStringSubmatch(interop.LogTail(r.Process.LogFile))[1]
 		k.expect(1, "cluster replicas", "peregrine.truncateFrom="+from)
 		k.awaitUserAdmitted(r, false) // west may have deleted it
-		r.kill()
+		r.Kill()
 		k.expectTailInCopyOf(r)
-		r.start(conf{"peregrine.truncateFrom": from})
+		r.Start(interop.Conf{"peregrine.truncateFrom": from})
 	}
-	k.replicate("rejoined", k.east.replicas...)
-	k.awaitUserAdmitted(k.east.replicas[0], true)
+	k.replicate("rejoined", k.east.Replicas...)
+	k.awaitUserAdmitted(k.east.Replicas[0], true)
 	k.expect(0, k.promoteLine(k.west, k.east), "promoted earlier")
 }
 
-func (k *regions) awaitUserAdmitted(r *replica, want bool) {
+func (k *regions) awaitUserAdmitted(r *interop.Replica, want bool) {
 	asUser := *r
-	asUser.security.Credentials = wire.Credentials{AccessKey: "u", SecretKey: "u"}
-	await(k.t, "the answer to an ordinary user", func() error {
-		_, err := asUser.call(wire.RequestGetCatalogStatus, nil, "")
-		return unless((err == nil) == want, "got %v", err)
+	asUser.Security.Credentials = wire.Credentials{AccessKey: "u", SecretKey: "u"}
+	interop.Await(k.t, "the answer to an ordinary user", func() error {
+		_, err := asUser.Call(wire.RequestGetCatalogStatus, nil, "")
+		return interop.Unless((err == nil) == want, "got %v", err)
 	})
 }
 
 // moveRoleToEast restarts one node at a time, and the master last.
 func (k *regions) moveRoleToEast() {
-	members := &group{t: k.t, replicas: slices.Clone(k.west.replicas), controllers: k.west.controllers}
-	for _, r := range k.east.replicas {
-		r.stop()
-		members.replicas = append(members.replicas, r.start(conf{"asyncLearner": "false"}))
-		members.awaitInSync()
+	members := &interop.Group{T: k.t, Replicas: slices.Clone(k.west.Replicas), Controllers: k.west.Controllers}
+	for _, r := range k.east.Replicas {
+		r.Stop()
+		members.Replicas = append(members.Replicas, r.Start(interop.Conf{"asyncLearner": "false"}))
+		members.AwaitInSync()
 	}
-	master := members.awaitInSync()
-	for _, r := range append(k.west.others(master), master) {
-		r.stop()
-		members.replicas = members.others(r.start(conf{"asyncLearner": "true"}))
-		members.awaitInSync()
+	master := members.AwaitInSync()
+	for _, r := range append(k.west.Others(master), master) {
+		r.Stop()
+		members.Replicas = members.Others(r.Start(interop.Conf{"asyncLearner": "true"}))
+		members.AwaitInSync()
 	}
 }
 
@@ -184,8 +185,8 @@ func TestSecondRegion(t *testing.T) {
 	k := startRegions(t)
 	createSteadyTopics(k.run)
 	k.loseEast()
-	for _, r := range slices.Concat(k.east.replicas, k.west.replicas) {
-		r.conf["peregrine.graceMs"] = "45000"
+	for _, r := range slices.Concat(k.east.Replicas, k.west.Replicas) {
+		r.Conf["peregrine.graceMs"] = "45000"
 	}
 	k.promoteWest()
 	k.rejoinEast()
@@ -195,5 +196,5 @@ func TestSecondRegion(t *testing.T) {
 	s.undisturbed("the return to east", k.moveRoleToEast)
 	s.finish()
 	k.expectOrders()
-	awaitEqualLogs(t, slices.Concat(k.east.replicas, k.west.replicas)...)
+	interop.AwaitEqualLogs(t, slices.Concat(k.east.Replicas, k.west.Replicas)...)
 }

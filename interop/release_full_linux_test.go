@@ -1,18 +1,19 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
+
+	"peregrine/interop"
 )
 
 func TestHostedWorkflowIsValid(t *testing.T) {
 	const actionlint = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
-	must(t, run(filepath.Dir(bed.tools.Root), "go", "run", actionlint, ".github/workflows/ci.yml"))
+	interop.Must(t, interop.RunProgram(interop.InRepository(), "go", "run", actionlint, ".github/workflows/ci.yml"))
 }
 
 // testDebianPackage installs, upgrades and purges the deb in a bare Debian. That has no systemd, so
@@ -20,7 +21,8 @@ func TestHostedWorkflowIsValid(t *testing.T) {
 func testDebianPackage(h containerHost) {
 	dir := h.TempDir()
 	for _, version := range []string{"1.0.0", "1.0.1"} {
-		h.check(run(bed.tools.Root, "sh", "../deploy/package/build.sh", h.dir+"/peregrine", version, runtime.GOARCH, dir))
+		h.check(interop.RunProgram(interop.Tools.Root, "sh", "../deploy/package/build.sh", h.dir+"/peregrine", version,
+			runtime.GOARCH, dir))
 	}
 	h.sh("test -s " + dir + "/peregrine-1.0.0-1.*.rpm")
 	h.sh("podman run -d --name debian -v " + dir + ":/packages:ro localhost/base sleep infinity")

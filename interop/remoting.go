@@ -14,21 +14,23 @@ import (
 // Request codes sent by the harness (RequestCode in 5.5.0).
 const (
 	requestUpdateAndCreateTopic = 17
-	requestGetMinOffset         = 31
-	requestRouteInfoByTopic     = 105
+	RequestGetMinOffset         = 31
+	RequestRouteInfoByTopic     = 105
 	requestBrokerClusterInfo    = 106
 	requestResetOffsets         = 222
 )
 
 const (
-	callTimeout   = 5 * time.Second
-	responseMax   = 16 << 20
-	readyPoll     = 50 * time.Millisecond
-	templateTopic = "TBW102" // its route exists once the broker is registered
+	// CallTimeout limits one request and its response.
+	CallTimeout = 5 * time.Second
+	responseMax = 16 << 20
+	readyPoll   = 50 * time.Millisecond
+	// TemplateTopic is the topic whose route a client uses for a topic that does not exist yet.
+	TemplateTopic = "TBW102" // its route exists once the broker is registered
 )
 
-// response is a decoded response frame.
-type response struct {
+// Response is a decoded response frame.
+type Response struct {
 	Code      int               `json:"code"`
 	Remark    string            `json:"remark"`
 	Version   int               `json:"version"`
@@ -38,54 +40,54 @@ type response struct {
 	Body      []byte            `json:"-"`
 }
 
-// call sends one JSON-encoded request on a new connection and returns the response.
-func call(addr string, code int, fields map[string]string, body []byte) (response, error) {
-	conn, err := net.DialTimeout("tcp", addr, callTimeout)
+// Call sends one JSON-encoded request on a new connection and returns the response.
+func Call(addr string, code int, fields map[string]string, body []byte) (Response, error) {
+	conn, err := net.DialTimeout("tcp", addr, CallTimeout)
 	if err != nil {
-		return response{}, err
+		return Response{}, err
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(callTimeout)); err != nil {
-		return response{}, err
+	if err := conn.SetDeadline(time.Now().Add(CallTimeout)); err != nil {
+		return Response{}, err
 	}
 	header, err := json.Marshal(map[string]any{"code": code, "language": "JAVA", "version": 513, "opaque": 1, "flag": 0,
 		"extFields": fields, "serializeTypeCurrentRPC": "JSON"})
 	if err != nil {
-		return response{}, err
+		return Response{}, err
 	}
 	frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(header)+len(body)))
 	frame = binary.BigEndian.AppendUint32(frame, uint32(len(header)))
 	frame = append(append(frame, header...), body...)
 	if _, err := conn.Write(frame); err != nil {
-		return response{}, err
+		return Response{}, err
 	}
 	var prefix [8]byte
 	if _, err := io.ReadFull(conn, prefix[:]); err != nil {
-		return response{}, fmt.Errorf("reading the response to request %d: %w", code, err)
+		return Response{}, fmt.Errorf("reading the response to request %d: %w", code, err)
 	}
 	length := int(binary.BigEndian.Uint32(prefix[:4]))
 	word := binary.BigEndian.Uint32(prefix[4:])
 	headerLength := int(word & 0xFFFFFF)
 	if word>>24 != 0 || length > responseMax || headerLength > length-4 {
-		return response{}, fmt.Errorf("response to request %d: a JSON request got frame length %d, header word %#x", code, length, word)
+		return Response{}, fmt.Errorf("response to request %d: a JSON request got frame length %d, header word %#x", code, length, word)
 	}
 	rest := make([]byte, length-4)
 	if _, err := io.ReadFull(conn, rest); err != nil {
-		return response{}, err
+		return Response{}, err
 	}
-	var a response
+	var a Response
 	if err := json.Unmarshal(rest[:headerLength], &a); err != nil {
-		return response{}, fmt.Errorf("response to request %d: %w in %q", code, err, rest[:headerLength])
+		return Response{}, fmt.Errorf("response to request %d: %w in %q", code, err, rest[:headerLength])
 	}
 	if a.Opaque != 1 || a.Flag&1 == 0 {
-		return response{}, fmt.Errorf("response to request %d: opaque %d, flag %d", code, a.Opaque, a.Flag)
+		return Response{}, fmt.Errorf("response to request %d: opaque %d, flag %d", code, a.Opaque, a.Flag)
 	}
 	a.Body = rest[headerLength:]
 	return a, nil
 }
 
-// awaitRegistration polls the name server until it has a route to the broker, or exited is closed.
-func awaitRegistration(nameServer string, within time.Duration, exited <-chan struct{}) error {
+// AwaitRegistration polls the name server until it has a route to the broker, or exited is closed.
+func AwaitRegistration(nameServer string, within time.Duration, exited <-chan struct{}) error {
 	deadline := time.Now().Add(within)
 	var last string
 	for time.Now().Before(deadline) {
@@ -94,7 +96,7 @@ func awaitRegistration(nameServer string, within time.Duration, exited <-chan st
 			return fmt.Errorf("exited before it was ready (%s)", last)
 		default:
 		}
-		a, err := call(nameServer, requestRouteInfoByTopic, map[string]string{"topic": templateTopic, "acceptStandardJsonOnly": "true"},
+		a, err := Call(nameServer, RequestRouteInfoByTopic, map[string]string{"topic": TemplateTopic, "acceptStandardJsonOnly": "true"},
 			nil)
 		if err == nil && a.Code == 0 {
 			return nil
@@ -105,9 +107,9 @@ func awaitRegistration(nameServer string, within time.Duration, exited <-chan st
 	return fmt.Errorf("no route after %v: %s", within, last)
 }
 
-// createTopic creates a topic as mqadmin does.
-func createTopic(broker, topic string, queues int) error {
-	a, err := call(broker, requestUpdateAndCreateTopic, map[string]string{"topic": topic, "defaultTopic": templateTopic,
+// CreateTopic creates a topic as mqadmin does.
+func CreateTopic(broker, topic string, queues int) error {
+	a, err := Call(broker, requestUpdateAndCreateTopic, map[string]string{"topic": topic, "defaultTopic": TemplateTopic,
 		"readQueueNums": strconv.Itoa(queues), "writeQueueNums": strconv.Itoa(queues), "perm": "6", "topicFilterType": "SINGLE_TAG",
 		"topicSysFlag": "0", "order": "false", "attributes": "", "force": "false"}, nil)
 	if err != nil {
@@ -125,7 +127,7 @@ var queueOffset = regexp.MustCompile(`queueId\\?":(\d+)[^}]*\}"?:(\d+)`)
 // resetOffsets resets a group to a timestamp as mqadmin does, and returns the new offsets as search
 // events.
 func resetOffsets(broker string, request Event) (found []Event, err error) {
-	a, err := call(broker, requestResetOffsets, map[string]string{"topic": request.Topic, "group": request.Group,
+	a, err := Call(broker, requestResetOffsets, map[string]string{"topic": request.Topic, "group": request.Group,
 		"timestamp": strconv.FormatInt(request.TimeMs, 10), "isForce": "true"}, nil)
 	if err != nil {
 		return nil, err
@@ -144,7 +146,7 @@ func resetOffsets(broker string, request Event) (found []Event, err error) {
 // CreateGroup creates a consumer group with default settings.
 func CreateGroup(broker, group string) error {
 	const requestUpdateAndCreateSubscriptionGroup = 200
-	a, err := call(broker, requestUpdateAndCreateSubscriptionGroup, nil, fmt.Appendf(nil, `{"groupName":%q}`, group))
+	a, err := Call(broker, requestUpdateAndCreateSubscriptionGroup, nil, fmt.Appendf(nil, `{"groupName":%q}`, group))
 	if err == nil && a.Code != 0 {
 		err = fmt.Errorf("creating group %s: code %d, %s", group, a.Code, a.Remark)
 	}

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -70,9 +71,9 @@ func overwrite(t *testing.T, dir string, phy message.PhyOffset, b []byte) {
 // filler, keeps all queue offsets even when it rebuilds the queues, and delivers the delayed
 // messages after a filler.
 func TestApacheOpensRepairedStore(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	need(t, "repair", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	interop.Need(t, "repair", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	source := filepath.Join(t.TempDir(), "made")
 	writeApacheStore(t, source)
 	records := storedRecords(t, source)
@@ -131,7 +132,7 @@ func writeApacheStore(t *testing.T, dir string) {
 	defer a.Stop(syscall.SIGKILL)
 	defer c.Close()
 	send := func(topic string, queue int32, properties, body string) {
-		cmd, err := c.Send(SendHeader(topic, queue, properties), []byte(body))
+		cmd, err := c.Send(interop.SendHeader(topic, queue, properties), []byte(body))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -153,13 +154,13 @@ func writeApacheStore(t *testing.T, dir string) {
 
 // startAndDialApache starts Apache on dir and connects to it. The caller must stop the broker and
 // close the client.
-func startAndDialApache(t *testing.T, dir string) (*Apache, *RawClient) {
+func startAndDialApache(t *testing.T, dir string) (*interop.Apache, *interop.RawClient) {
 	t.Helper()
-	a, err := startApache(dir, repairSettings)
+	a, err := interop.StartTestApache(dir, repairSettings)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := DialRaw(a.Addr())
+	c, err := interop.DialRaw(a.Addr())
 	if err != nil {
 		_ = a.Stop(syscall.SIGKILL)
 		t.Fatal(err)
@@ -170,13 +171,14 @@ func startAndDialApache(t *testing.T, dir string) (*Apache, *RawClient) {
 // repairWithBinary runs peregrine dump --repair --fill --yes.
 func repairWithBinary(t *testing.T, dir string) {
 	t.Helper()
-	binary, err := bed.tools.PeregrineBinary(bed.dir)
+	binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// Rewriting schedule queues requires the delay levels. Apache ran with its defaults.
 	const levels = "messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
-	out, err := command(dir, binary, "dump", "--repair", "--fill", "--yes", "--store", filepath.Join(dir, "store"), levels).CombinedOutput()
+	out, err := interop.Command(dir, binary, "dump", "--repair", "--fill", "--yes", "--store", filepath.Join(dir, "store"),
+		levels).CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("plan done: ")) {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -213,7 +215,7 @@ func verifyWithApache(t *testing.T, dir string, before []stored) {
 		if err != nil || int(next) != len(want) {
 			t.Fatalf("queue %d ends at %d of %d: %v\n%s", queue, next, len(want), err, a.Logs())
 		}
-		cmd, err := c.Send(SendHeader("Repair", queue, ""), []byte("one more"))
+		cmd, err := c.Send(interop.SendHeader("Repair", queue, ""), []byte("one more"))
 		if err != nil || wire.ResponseCode(cmd.Code) != wire.ResponseSuccess {
 			t.Fatalf("send: %v", err)
 		}
@@ -227,7 +229,7 @@ func verifyWithApache(t *testing.T, dir string, before []stored) {
 }
 
 // awaitDelayed waits for the intact delayed messages, including the one after the filler.
-func awaitDelayed(t *testing.T, c *RawClient, a *Apache, before []stored) {
+func awaitDelayed(t *testing.T, c *interop.RawClient, a *interop.Apache, before []stored) {
 	t.Helper()
 	due := map[string]bool{}
 	for _, r := range before {

@@ -1,144 +1,102 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
 	"strings"
 	"testing"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
-var (
-	syncMaster   = conf{"brokerRole": "SYNC_MASTER", "brokerId": "0", "totalReplicas": "2", "inSyncReplicas": "2"}
-	asyncMaster  = conf{"brokerRole": "ASYNC_MASTER", "brokerId": "0", "totalReplicas": "1", "inSyncReplicas": "1"}
-	classicSlave = conf{"brokerRole": "SLAVE", "brokerId": "1", "slaveReadEnable": "true"}
-)
-
-// startNameServer returns the address of a new peregrine name server.
-func startNameServer(t *testing.T, settings ...string) string {
-	peregrineOnly(t)
-	port := freePort(t)
-	args := []string{"namesrv", "--port", fmt.Sprint(port), "--bind", loopback, "--http", "off"}
-	launch(t, t.TempDir(), nil, append(args, settings...)...)
-	return address(port)
-}
-
-// awaitMaster waits until a name server names r as the master.
-func awaitMaster(nameServer string, r *replica) {
-	r.t.Helper()
-	await(r.t, fmt.Sprint("a route to ", r), func() error {
-		var route wire.TopicRouteData
-		a, err := call(nameServer, requestRouteInfoByTopic, conf{"topic": templateTopic}, nil)
-		return unless(err == nil && wire.DecodeBody(a.Body, &route) == nil && len(route.BrokerDatas) == 1 &&
-			route.BrokerDatas[0].BrokerAddrs[0] == r.addr(), "%s, %v", a.Body, err)
-	})
-}
-
-func (r *replica) commit(group, topic string, offset int64) {
-	r.t.Helper()
-	_, err := r.call(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: topic,
-		CommitOffset: offset}, "")
-	must(r.t, err)
-}
-
-func (r *replica) awaitOffset(group, topic string, want int64) {
-	r.t.Helper()
-	await(r.t, fmt.Sprintf("the offset of %s on %v", group, r), func() error {
-		cmd, err := r.call(wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: topic}, "")
-		if err != nil {
-			return err
-		}
-		got, _ := cmd.GetExt("offset")
-		return unless(string(got) == fmt.Sprint(want), "%s, want %d", got, want)
-	})
-}
+var syncMaster = interop.Conf{"brokerRole": "SYNC_MASTER", "brokerId": "0", "totalReplicas": "2", "inSyncReplicas": "2"}
 
 // createMetadata makes a topic, a group and an offset that leave no trace in the log.
-func (r *replica) createMetadata(name string) {
-	r.t.Helper()
-	r.createTopic(name, 3)
-	_, err := r.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":%q,"retryMaxTimes":77}`, name))
-	must(r.t, err)
-	r.commit(name, trafficTopic, 7)
+func createMetadata(r *interop.Replica, name string) {
+	r.T.Helper()
+	r.CreateTopic(name, 3)
+	_, err := r.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":%q,"retryMaxTimes":77}`, name))
+	interop.Must(r.T, err)
+	r.Commit(name, interop.TrafficTopic, 7)
 }
 
 // awaitMetadata waits for what createMetadata has made on another replica.
-func (r *replica) awaitMetadata(name string) {
-	r.t.Helper()
-	r.awaitOffset(name, trafficTopic, 7)
-	r.awaitTables(name)
+func awaitMetadata(r *interop.Replica, name string) {
+	r.T.Helper()
+	r.AwaitOffset(name, interop.TrafficTopic, 7)
+	awaitTables(r, name)
 }
 
-func (r *replica) awaitTables(name string) {
-	r.t.Helper()
+func awaitTables(r *interop.Replica, name string) {
+	r.T.Helper()
 	for code, want := range map[wire.RequestCode]string{wire.RequestGetTopicConfig: `"readQueueNums":3`,
 		wire.RequestGetSubscriptionGroupConfig: `"retryMaxTimes":77`} {
-		await(r.t, want, func() error {
-			a, err := call(r.addr(), int(code), conf{"topic": name, "group": name}, nil)
-			return unless(strings.Contains(string(a.Body), want), "%+v, %v", a, err)
+		interop.Await(r.T, want, func() error {
+			a, err := interop.Call(r.Addr(), int(code), interop.Conf{"topic": name, "group": name}, nil)
+			return interop.Unless(strings.Contains(string(a.Body), want), "%+v, %v", a, err)
 		})
 	}
 }
 
 // classicPair adds an empty slave to a master that has several files, and kills the master under
 // traffic. inspect runs while both are up.
-func classicPair(t *testing.T, apacheMaster, apacheSlave bool, inspect func(nameServer string, master, slave *replica)) {
-	ns := startNameServer(t)
+func classicPair(t *testing.T, apacheMaster, apacheSlave bool, inspect func(nameServer string, master, slave *interop.Replica)) {
+	ns := interop.StartNameServer(t)
 	// A SYNC_MASTER cannot acknowledge a change without its slave. Apache RocketMQ does.
-	master := newReplica(t, apacheMaster, syncMaster, conf{"namesrvAddr": ns, "slaveTimeout": "1000"})
+	master := interop.NewReplica(t, apacheMaster, syncMaster, interop.Conf{"namesrvAddr": ns, "slaveTimeout": "1000"})
 	if !apacheMaster {
-		master.conf = merged(master.conf, asyncMaster)
+		master.Conf = interop.Merged(master.Conf, interop.AsyncMaster)
 	}
-	awaitMaster(ns, master.start())
-	master.createTopic(trafficTopic, trafficQueues)
-	master.createMetadata("Early")
-	c, err := master.dial()
-	must(t, err)
+	interop.AwaitMaster(ns, master.Start())
+	master.CreateTopic(interop.TrafficTopic, interop.TrafficQueues)
+	createMetadata(master, "Early")
+	c, err := master.Dial()
+	interop.Must(t, err)
 	defer c.Close()
 	for range 5 {
-		cmd, err := c.Send(SendHeader("Early", 0, "WAIT\x01false\x02"), make([]byte, replicaFileBytes/3))
+		cmd, err := c.Send(interop.SendHeader("Early", 0, "WAIT\x01false\x02"), make([]byte, interop.ReplicaFileBytes/3))
 		if err != nil || cmd.Code != 0 {
 			t.Fatalf("%+v, %v", cmd, err)
 		}
 	}
-	master.commit("Early", "Early", 3) // a start would move back an offset in the empty trafficTopic
+	master.Commit("Early", "Early", 3) // a start would move back an offset in the empty TrafficTopic
 	if !apacheMaster {
-		master.stop()
-		awaitMaster(ns, master.start(syncMaster))
+		master.Stop()
+		interop.AwaitMaster(ns, master.Start(syncMaster))
 	}
-	slave := newReplica(t, apacheSlave, classicSlave, conf{"namesrvAddr": ns}).start()
-	awaitEqualLogs(t, master, slave)
-	slave.awaitOffset("Early", "Early", 3)
-	slave.awaitTables("Early")
+	slave := interop.NewReplica(t, apacheSlave, interop.ClassicSlave, interop.Conf{"namesrvAddr": ns}).Start()
+	interop.AwaitEqualLogs(t, master, slave)
+	slave.AwaitOffset("Early", "Early", 3)
+	awaitTables(slave, "Early")
 	inspect(ns, master, slave)
 
-	tr := newTraffic(t).followRoute(ns)
-	tr.awaitRoll()
-	tr.awaitConsumers()
-	master.kill()
-	tr.stop()
-	tr.consumed = nil // without a controller, consumers see messages before the slave has them
-	tr.checkAgainst(slave)
+	tr := interop.NewTraffic(t).FollowRoute(ns)
+	tr.AwaitRoll()
+	tr.AwaitConsumers()
+	master.Kill()
+	tr.Stop()
+	tr.Consumed = nil // without a controller, consumers see messages before the slave has them
+	tr.CheckAgainst(slave)
 
 	// The slave goes on where it was.
-	master.start()
-	more := newTraffic(t)
-	more.lastID.Store(tr.lastID.Load())
-	more.followRoute(ns).awaitRoll()
-	more.stop()
-	awaitEqualLogs(t, master, slave)
-	more.checkAgainst(slave)
-	for _, r := range []*replica{slave, master} {
-		if !r.apache {
-			r.stop()
-			r.verifyStore()
+	master.Start()
+	more := interop.NewTraffic(t)
+	more.LastID.Store(tr.LastID.Load())
+	more.FollowRoute(ns).AwaitRoll()
+	more.Stop()
+	interop.AwaitEqualLogs(t, master, slave)
+	more.CheckAgainst(slave)
+	for _, r := range []*interop.Replica{slave, master} {
+		if !r.Apache {
+			r.Stop()
+			r.VerifyStore()
 		}
 	}
 }
 
 func TestMasterAndSlave(t *testing.T) {
 	t.Parallel()
-	classicPair(t, false, false, func(string, *replica, *replica) {})
+	classicPair(t, false, false, func(string, *interop.Replica, *interop.Replica) {})
 }

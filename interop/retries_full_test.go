@@ -1,22 +1,25 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"path/filepath"
 	"testing"
+
+	"peregrine/interop"
 )
 
 // startRetries starts the consumers of Retries.java, and creates their topic.
 func startRetries(t *testing.T) *consumerRun {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, settings{"retries", conf{"enableMixedMessageType": "true"}}, true).(*Peregrine)
-	remoting := need(t, "retries", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	sdk := need(t, "retries", func() (string, error) { return bed.tools.SDKJars("5.2.2") })
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "retries", Values: interop.Conf{"enableMixedMessageType": "true"}},
+		true).(*interop.Peregrine)
+	remoting := interop.Need(t, "retries", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	sdk := interop.Need(t, "retries", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
 	r := newConsumerRun(t, broker.NameServer())
 	r.admin("topic create orders --queues 1")
-	r.launch(sdk+":"+remoting, filepath.Join(bed.tools.Root, "java", "Retries.java"), broker.NameServer(), broker.GRPCAddr())
+	r.launch(sdk+":"+remoting, filepath.Join(interop.Tools.Root, "java", "Retries.java"), broker.NameServer(), broker.GRPCAddr())
 	return r
 }
 
@@ -37,7 +40,7 @@ func TestDeadLettersReturnToTheirGroupAlone(t *testing.T) {
 		r.do("%s %s", kind, group)
 	}
 	r.do("grpc healthy")
-	id := commandLine{T: t}.fields(r.admin("produce orders m --json"), "id")
+	id := interop.CommandLine{T: t}.Fields(r.admin("produce orders m --json"), "id")
 	for group := range failing {
 		r.expectOutput("dlq list", group+" 1 1")
 		r.do("fix %s", group)

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"maps"
@@ -8,42 +8,45 @@ import (
 	"testing"
 
 	"peregrine/internal/tlsconfig/tlstest"
+	"peregrine/interop"
 )
 
 // These do not run in parallel with other suites, because the SDKs keep their timeouts of 3 s.
 func TestJavaSDKWithDefaults(t *testing.T) {
-	peregrineOnly(t)
-	sdkSuite(t, javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath)))
+	interop.PeregrineOnly(t)
+	sdkSuite(t, interop.JavaClient("sdk", interop.Need(t, "sdk", interop.Tools.SDKClassPath)))
 }
 
 func TestJavaSDKWithoutTLS(t *testing.T) {
-	peregrineOnly(t)
-	sdkSuiteWith(t, javaSDK(t), sdkSettings, []string{"tls=off"}, "push")
+	interop.PeregrineOnly(t)
+	sdkSuiteWith(t, interop.JavaSDK(t), interop.SDKSettings, []string{"tls=off"}, "push")
 }
 
 func TestGoSDK(t *testing.T) {
-	peregrineOnly(t)
-	c := goClient(need(t, "sdk", func() (string, error) { return bed.tools.goProgram("sdk/go", bed.dir) }))
+	interop.PeregrineOnly(t)
+	c := interop.GoClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.BuildGo("sdk/go", interop.SuiteDir) }))
 	t.Run("TLS", func(t *testing.T) { sdkSuite(t, c, "push") })
-	t.Run("plaintext", func(t *testing.T) { sdkSuiteWith(t, c, sdkSettings, []string{"tls=off"}, "push") })
+	t.Run("plaintext", func(t *testing.T) { sdkSuiteWith(t, c, interop.SDKSettings, []string{"tls=off"}, "push") })
 }
 
 func TestPythonSDK(t *testing.T) {
-	peregrineOnly(t)
-	withAndWithoutTLS(t, pythonClient(need(t, "sdk", func() (string, error) { return bed.tools.pythonProgram("sdk/python", "rocketmq") })))
+	interop.PeregrineOnly(t)
+	withAndWithoutTLS(t, pythonClient(interop.Need(t, "sdk", func() (string, error) {
+		return interop.Tools.InstallPython("sdk/python", "rocketmq")
+	})))
 }
 
 func TestNodeSDK(t *testing.T) {
-	peregrineOnly(t)
-	withAndWithoutTLS(t, nodeClient(need(t, "sdk", func() (string, error) { return bed.tools.nodeProgram("sdk/node") })))
+	interop.PeregrineOnly(t)
+	withAndWithoutTLS(t, nodeClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallNode("sdk/node") })))
 }
 
 // withAndWithoutTLS runs the suite twice, for an SDK that has TLS off by default and then verifies
 // the broker's certificate.
-func withAndWithoutTLS(t *testing.T, c client) {
+func withAndWithoutTLS(t *testing.T, c interop.Client) {
 	t.Run("plaintext", func(t *testing.T) { sdkSuite(t, c) })
 	t.Run("TLS", func(t *testing.T) {
-		files, values := tlstest.NewAuthority(t).Issue("broker"), maps.Clone(sdkSettings)
+		files, values := tlstest.NewAuthority(t).Issue("broker"), maps.Clone(interop.SDKSettings)
 		values["tlsCertPath"] = files.Cert
 		values["tlsKeyPath"] = files.Key
 		sdkSuiteWith(t, c, values, []string{"ca=" + files.CA})
@@ -52,24 +55,24 @@ func withAndWithoutTLS(t *testing.T, c client) {
 
 // A client that knows one broker uses both.
 func TestJavaSDKInACluster(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	scenarios := []string{"push", "fifo", "transaction", "delay"}
-	var brokers []*Peregrine
+	var brokers []*interop.Peregrine
 	for _, name := range []string{"a", "b"} {
-		values := maps.Clone(sdkSettings)
+		values := maps.Clone(interop.SDKSettings)
 		if values["brokerName"] = name; name == "b" {
 			values["namesrvAddr"], values["peregrine.namesrvListen"] = brokers[0].NameServer(), "off"
 		}
-		brokers = append(brokers, startBroker(t, settings{name, values}, true).(*Peregrine))
-		prepareSDKScenarios(t, brokers[len(brokers)-1].Addr(), scenarios)
+		brokers = append(brokers, interop.StartBroker(t, interop.BrokerConfig{Name: name, Values: values}, true).(*interop.Peregrine))
+		interop.PrepareSDKScenarios(t, brokers[len(brokers)-1].Addr(), scenarios)
 	}
 	for _, topic := range scenarios {
-		awaitRoute(t, brokers[0].NameServer(), topic, map[string]int32{"a": 6, "b": 6})
+		interop.AwaitRoute(t, brokers[0].NameServer(), topic, map[string]int32{"a": 6, "b": 6})
 	}
-	r := javaSDK(t).start(t, brokers[1], "", append([]string{"endpoint=" + brokers[1].GRPCAddr()}, scenarios...)...)
-	defer r.logOnFailure()
-	r.finish()
+	r := interop.JavaSDK(t).Start(t, brokers[1], "", append([]string{"endpoint=" + brokers[1].GRPCAddr()}, scenarios...)...)
+	defer r.LogOnFailure()
+	r.Finish()
 	for _, name := range scenarios {
 		t.Run(name, func(t *testing.T) { checkSDKScenario(t, name, r.Of(name)) })
 	}

@@ -1,111 +1,57 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
-	"bytes"
-	"compress/zlib"
-	"crypto/sha256"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
-	"github.com/klauspost/compress/zstd"
-	"github.com/pierrec/lz4/v4"
-
-	"peregrine/internal/message"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
-// sdkScenario is the topic and group of a scenario, and its expected deliveries as key#attempt.
-type sdkScenario struct {
-	messageType, group string
-	want               string
-	// inOrder compares the order too. Otherwise want is sorted.
-	inOrder bool
-}
-
-const (
-	tenMessages = "k0#1 k1#1 k2#1 k3#1 k4#1 k5#1 k6#1 k7#1 k8#1 k9#1"
-	quickRetry  = `"groupRetryPolicy":{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[100]}},"retryMaxTimes":1`
-	orderly     = quickRetry + `,"consumeMessageOrderly":true`
-)
-
-var sdkScenarios = map[string]sdkScenario{
-	"simple":      {want: tenMessages + " lz4#1 restart#1 zlib#1 zstd#1"},
-	"push":        {want: tenMessages},
-	"sql":         {want: "k7#1 k8#1 k9#1"},
-	"retry":       {group: quickRetry, want: "k0#1 k0#2 k0#4", inOrder: true}, // the last is the dead letter
-	"fifo":        {messageType: "FIFO", group: orderly},
-	"fifoRetry":   {messageType: "FIFO", group: orderly, want: "k0#1 k0#2 k1#1 k0#2", inOrder: true},
-	"delay":       {messageType: "DELAY", want: "k0#1 k2#1", inOrder: true},
-	"transaction": {messageType: "TRANSACTION", want: "k0#1 k2#1"},
-	"priority":    {messageType: "PRIORITY", want: "k3#1 k2#1 k1#1 k0#1", inOrder: true},
-}
-
-var sdkSettings = map[string]string{"recallMessageEnable": "true", "transactionTimeOut": "500", "transactionCheckInterval": "500",
-	"transactionCheckMax": "1000"}
-
-// javaSDK raises the timeout of 3 s, which is too short while several JVMs start on two cores.
-func javaSDK(t *testing.T) client {
-	return javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath), "-DtimeoutSeconds=20")
-}
-
 func TestJavaSDK(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	others := slices.DeleteFunc(slices.Sorted(maps.Keys(sdkScenarios)), func(name string) bool { return name == "simple" })
-	sdkSuite(t, javaSDK(t), others...)
-}
-
-// prepareSDKScenarios creates the topics, and the groups that need settings.
-func prepareSDKScenarios(t *testing.T, broker string, scenarios []string) {
-	for _, name := range scenarios {
-		s := sdkScenarios[name]
-		fields := map[string]string{"topic": name, "defaultTopic": templateTopic, "readQueueNums": "4", "writeQueueNums": "4", "perm": "6",
-			"topicFilterType": "SINGLE_TAG", "order": "false"}
-		if s.messageType != "" {
-			fields["attributes"] = "+message.type=" + s.messageType
-		}
-		mustCall(t, broker, wire.RequestUpdateAndCreateTopic, fields, "")
-		if s.group != "" {
-			mustCall(t, broker, wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":%q,%s}`, name, s.group))
-		}
-	}
+	others := slices.DeleteFunc(slices.Sorted(maps.Keys(interop.SDKScenarios)), func(name string) bool { return name == "simple" })
+	sdkSuite(t, interop.JavaSDK(t), others...)
 }
 
 // sdkSuite runs the scenario "simple" and the others, and kills the broker once "simple" waits and
 // the others are done. The SDK knows only a forwarder's address.
-func sdkSuite(t *testing.T, c client, others ...string) {
-	sdkSuiteWith(t, c, sdkSettings, nil, others...)
+func sdkSuite(t *testing.T, c interop.Client, others ...string) {
+	sdkSuiteWith(t, c, interop.SDKSettings, nil, others...)
 }
 
 // sdkSuiteWith is sdkSuite with other settings of the broker, and more options for the client.
-func sdkSuiteWith(t *testing.T, c client, values map[string]string, options []string, others ...string) {
-	broker := startBroker(t, settings{"sdk", values}, true).(*Peregrine)
+func sdkSuiteWith(t *testing.T, c interop.Client, values map[string]string, options []string, others ...string) {
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "sdk", Values: values}, true).(*interop.Peregrine)
 	scenarios := append(others, "simple")
-	prepareSDKScenarios(t, broker.Addr(), scenarios)
-	var sent []Event
+	interop.PrepareSDKScenarios(t, broker.Addr(), scenarios)
+	var sent []interop.Event
 	for name, codec := range map[string]int32{"zlib": 0x300, "lz4": 0x100, "zstd": 0x200} {
-		sent = append(sent, sendCompressed(t, broker.Addr(), name, codec))
+		sent = append(sent, interop.SendCompressed(t, broker.Addr(), name, codec))
 	}
-	r := c.start(t, broker, "", slices.Concat([]string{"endpoint=" + forward(t, broker.GRPCAddr()), "before=3"}, options, scenarios)...)
-	defer r.logOnFailure()
-	r.awaitReady("simple")
+	r := c.Start(t, broker, "", slices.Concat([]string{"endpoint=" + interop.StartRelay(t, broker.GRPCAddr()), "before=3"},
+		options, scenarios)...)
+	defer r.LogOnFailure()
+	r.AwaitReady("simple")
 	for _, name := range others {
-		testutil.EventuallyWithin(t, clientMax, "the end of "+name,
-			func() bool { return len(named(r.Of(name), "done"))+len(named(r.Of(name), "failed")) > 0 })
+		testutil.EventuallyWithin(t, interop.ClientMax, "the end of "+name,
+			func() bool {
+				return len(interop.OfKind(r.Of(name), "done"))+len(interop.OfKind(r.Of(name), "failed")) > 0
+			})
 	}
-	mustCall(t, broker.Addr(), wire.RequestGetConsumerListByGroup, map[string]string{"consumerGroup": "simple"}, "")
-	must(t, broker.Stop(syscall.SIGKILL))
-	must(t, broker.Start())
-	r.add(append(sent, sendCompressed(t, broker.Addr(), "restart", 0x300))...)
-	r.finish()
+	interop.MustCall(t, broker.Addr(), wire.RequestGetConsumerListByGroup, map[string]string{"consumerGroup": "simple"}, "")
+	interop.Must(t, broker.Stop(syscall.SIGKILL))
+	interop.Must(t, broker.Start())
+	r.Add(append(sent, interop.SendCompressed(t, broker.Addr(), "restart", 0x300))...)
+	r.Finish()
 	for _, name := range scenarios {
 		t.Run(name, func(t *testing.T) { checkSDKScenario(t, name, r.Of(name)) })
 	}
@@ -115,23 +61,23 @@ func sdkSuiteWith(t *testing.T, c client, values map[string]string, options []st
 	}
 }
 
-func checkSDKScenario(t *testing.T, name string, events []Event) {
-	if len(named(events, "done")) != 1 {
-		t.Fatal(checkCompleted(named(events, "failed")))
+func checkSDKScenario(t *testing.T, name string, events []interop.Event) {
+	if len(interop.OfKind(events, "done")) != 1 {
+		t.Fatal(interop.CheckCompleted(interop.OfKind(events, "failed")))
 	}
-	sent := map[string]Event{}
-	for _, e := range named(events, "sent") {
+	sent := map[string]interop.Event{}
+	for _, e := range interop.OfKind(events, "sent") {
 		sent[e.ID] = e
 	}
 	var got []string
-	for _, e := range named(events, "got") {
+	for _, e := range interop.OfKind(events, "got") {
 		s := sent[e.ID]
 		if e.SHA256 != s.SHA256 || e.Tag != s.Tag || e.Keys != s.Keys || !maps.Equal(e.Props, s.Props) || e.AtMs < s.TimeMs {
 			t.Errorf("sent %+v\ngot  %+v", s, e)
 		}
 		got = append(got, fmt.Sprintf("%s#%d", e.Keys, e.Again+1))
 	}
-	want := sdkScenarios[name]
+	want := interop.SDKScenarios[name]
 	if name == "fifo" { // each of three groups is in order, and message 4 is tried twice
 		var n [3]int
 		slices.SortStableFunc(got, func(a, b string) int {
@@ -139,36 +85,13 @@ func checkSDKScenario(t *testing.T, name string, events []Event) {
 			return n[0]%3 - n[2]%3
 		})
 		for i := range 30 {
-			want.want += fmt.Sprintf(" k%d#1", i%10*3+i/10)
+			want.Want += fmt.Sprintf(" k%d#1", i%10*3+i/10)
 		}
-		want.want = strings.Replace(want.want[1:], "k4#1", "k4#1 k4#2", 1)
-	} else if !want.inOrder {
+		want.Want = strings.Replace(want.Want[1:], "k4#1", "k4#1 k4#2", 1)
+	} else if !want.InOrder {
 		slices.Sort(got)
 	}
-	if strings.Join(got, " ") != want.want {
-		t.Errorf("deliveries %s\nwant       %s", strings.Join(got, " "), want.want)
+	if strings.Join(got, " ") != want.Want {
+		t.Errorf("deliveries %s\nwant       %s", strings.Join(got, " "), want.Want)
 	}
-}
-
-// sendCompressed sends 5 KiB over Remoting as the Java client would, and returns the event for it.
-func sendCompressed(t *testing.T, broker, name string, codec int32) Event {
-	var packed bytes.Buffer
-	var w io.WriteCloser = zlib.NewWriter(&packed)
-	if codec == 0x100 {
-		w = lz4.NewWriter(&packed)
-	} else if codec == 0x200 {
-		w, _ = zstd.NewWriter(&packed)
-	}
-	body := bytes.Repeat([]byte(name), 5<<10/len(name))
-	w.Write(body)
-	must(t, w.Close())
-	c, err := DialRaw(broker)
-	must(t, err)
-	defer c.Close()
-	h := SendHeader("simple", 0, "UNIQ_KEY\x01"+name+"\x02KEYS\x01"+name+"\x02TAGS\x01A\x02")
-	h.SysFlag = message.SysFlagCompressed | codec
-	if cmd, err := c.Send(h, packed.Bytes()); err != nil || cmd.Code != 0 {
-		t.Fatalf("%+v, %v", cmd, err)
-	}
-	return Event{Scenario: "simple", E: "sent", ID: name, Keys: name, Tag: "A", SHA256: fmt.Sprintf("%x", sha256.Sum256(body))}
 }

@@ -1,6 +1,6 @@
 //go:build full || measure
 
-package interop
+package interop_test
 
 import (
 	"context"
@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,68 +17,44 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 const s3Key, s3Secret, s3Bucket = "test", "testtest", "tier"
 
-// condaMu keeps parallel tests from installing into one directory, or using half an installation.
-var condaMu sync.Mutex
-
-// condaProgram returns a program from PATH or from the user's cache, where it installs its package
-// of conda-forge if needed.
-func condaProgram(program, pkg string) (string, error) {
-	condaMu.Lock()
-	defer condaMu.Unlock()
-	if path, err := exec.LookPath(program); err == nil {
-		return path, nil
-	}
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return "", err
-	}
-	dir := filepath.Join(cache, "peregrine", pkg)
-	path := filepath.Join(dir, "bin", program)
-	if _, err := os.Stat(path); err == nil {
-		return path, nil
-	}
-	if err := haveAll("micromamba"); err != nil {
-		return "", fmt.Errorf("%s is not in PATH, and it cannot be installed: %w", program, err)
-	}
-	return path, run(cache, "micromamba", "create", "-y", "-p", dir, "-c", "conda-forge", pkg)
-}
-
 // startSeaweed starts an S3 service on loopback with an empty bucket, and returns its URL. Brokers
 // inherit the credentials from this process.
-func startSeaweed(t *testing.T) (*Process, string) {
+func startSeaweed(t *testing.T) (*interop.Process, string) {
 	t.Helper()
 	const grpcDistance = 10_000
-	binary, err := condaProgram("weed", "seaweedfs")
+	binary, err := interop.CondaProgram("weed", "seaweedfs")
 	if err != nil {
 		t.Fatal(err)
 	}
-	port, err := freePorts(1, 2, 3, grpcDistance, grpcDistance+1, grpcDistance+2, grpcDistance+3)
+	port, err := interop.FreePorts(1, 2, 3, grpcDistance, grpcDistance+1, grpcDistance+2, grpcDistance+3)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, _ = os.Setenv("AWS_ACCESS_KEY_ID", s3Key), os.Setenv("AWS_SECRET_ACCESS_KEY", s3Secret)
 	dir := t.TempDir()
-	cmd := exec.Command(binary, "server", "-dir=.", "-ip="+loopback, "-ip.bind="+loopback, "-master.telemetry=false", "-master.peers=none",
+	cmd := exec.Command(binary, "server", "-dir=.", "-ip="+interop.Loopback, "-ip.bind="+interop.Loopback, "-master.telemetry=false",
+		"-master.peers=none",
 		fmt.Sprint("-master.port=", port), fmt.Sprint("-volume.port=", port+1), fmt.Sprint("-filer.port=", port+2), "-s3",
 		fmt.Sprint("-s3.port=", port+3), "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=512", "-volume.max=64",
 		"-volume.preStopSeconds=0")
-	cmd.Dir, cmd.Env = dir, cleanEnvironment("HOME="+dir)
+	cmd.Dir, cmd.Env = dir, interop.CleanEnvironment("HOME="+dir)
 	log := filepath.Join(dir, "weed.log")
-	weed, err := StartProcess("weed", log, cmd, nil)
+	weed, err := interop.StartProcess("weed", log, cmd, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if _ = weed.Stop(syscall.SIGKILL, time.Minute); t.Failed() {
-			t.Log(LogTail(log))
+			t.Log(interop.LogTail(log))
 		}
 	})
-	client, err := minio.New(address(port+3), &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), MaxRetries: 1})
+	client, err := minio.New(interop.Address(port+3), &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), MaxRetries: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,11 +66,11 @@ func startSeaweed(t *testing.T) (*Process, string) {
 		_, err := client.PutObject(ctx, s3Bucket, "probe", strings.NewReader("x"), 1, minio.PutObjectOptions{})
 		return err == nil
 	})
-	return weed, "http://" + address(port+3)
+	return weed, "http://" + interop.Address(port+3)
 }
 
 // tierMetric returns a metric without labels, or -1.
-func tierMetric(p *Peregrine, name string) float64 {
+func tierMetric(p *interop.Peregrine, name string) float64 {
 	page, _ := p.Fetch("/metrics")
 	value := -1.0
 	if _, rest, found := strings.Cut(page, "\n"+name+" "); found {
@@ -104,7 +79,7 @@ func tierMetric(p *Peregrine, name string) float64 {
 	return value
 }
 
-func awaitUpload(t *testing.T, p *Peregrine) {
+func awaitUpload(t *testing.T, p *interop.Peregrine) {
 	t.Helper()
 	testutil.EventuallyWithin(t, 2*time.Minute, "the upload", func() bool {
 		time.Sleep(50 * time.Millisecond)
@@ -113,10 +88,10 @@ func awaitUpload(t *testing.T, p *Peregrine) {
 }
 
 // awaitOffload waits until the log has lost at least the given number of files.
-func awaitOffload(t *testing.T, p *Peregrine, files float64) {
+func awaitOffload(t *testing.T, p *interop.Peregrine, files float64) {
 	t.Helper()
 	awaitUpload(t, p)
-	c, err := DialRaw(p.Addr())
+	c, err := interop.DialRaw(p.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}

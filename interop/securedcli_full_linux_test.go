@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"os/exec"
@@ -11,6 +11,7 @@ import (
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig"
 	"peregrine/internal/tlsconfig/tlstest"
+	"peregrine/interop"
 	"peregrine/wire"
 	wireclient "peregrine/wire/client"
 )
@@ -19,16 +20,17 @@ import (
 type securedCLI struct {
 	t           *testing.T
 	ca          *tlstest.Authority
-	settings    conf // of the brokers
+	settings    interop.Conf // of the brokers
 	security    wireclient.Security
 	nameServers string
 }
 
 func newSecuredCLI(t *testing.T) *securedCLI {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	o := &securedCLI{t: t, ca: tlstest.NewAuthority(t)}
 	files := o.ca.Issue("broker")
-	o.settings = merged(aclSettings, conf{"peregrine.clusterSecret": clusterSecret, "tls.server.mode": "enforcing",
+	o.settings = interop.Merged(interop.ACLSettings, interop.Conf{"peregrine.clusterSecret": interop.ClusterSecret,
+		"tls.server.mode":      "enforcing",
 		"tls.test.mode.enable": "false", "tls.server.certPath": files.Cert, "tls.server.keyPath": files.Key,
 		"transactionCheckInterval": "5000", "recallMessageEnable": "true"})
 	o.security.TLS = tlstest.Client(t, tlsconfig.Files{CA: o.ca.File}).Clone
@@ -38,7 +40,7 @@ func newSecuredCLI(t *testing.T) *securedCLI {
 
 func (o *securedCLI) command(line string) *exec.Cmd {
 	args := append(strings.Fields(line), "-n", o.nameServers, "--access-key", "root", "--tls-ca", o.ca.File, "--timeout", "30s")
-	cmd := command(o.t.TempDir(), peregrineBinary(o.t), args...)
+	cmd := interop.Command(o.t.TempDir(), interop.PeregrineBinary(o.t), args...)
 	cmd.Env = append(cmd.Env, "PEREGRINE_SECRET_KEY=root-secret")
 	return cmd
 }
@@ -47,10 +49,10 @@ func (o *securedCLI) command(line string) *exec.Cmd {
 func (o *securedCLI) expect(code int, line, want string) string {
 	o.t.Helper()
 	var out []byte
-	await(o.t, line, func() error {
+	interop.Await(o.t, line, func() error {
 		cmd := o.command(line)
 		out, _ = cmd.CombinedOutput()
-		return unless(cmd.ProcessState.ExitCode() == code && strings.Contains(string(out), want), "%v: %s", cmd.ProcessState, out)
+		return interop.Unless(cmd.ProcessState.ExitCode() == code && strings.Contains(string(out), want), "%v: %s", cmd.ProcessState, out)
 	})
 	return string(out)
 }
@@ -65,31 +67,32 @@ func (o *securedCLI) killAfter(line, want string) {
 	o.t.Helper()
 	p, expect := o.start(line)
 	expect(want)
-	p.kill()
+	p.Kill()
 }
 
 // start also returns a function that waits for a text in the output.
-func (o *securedCLI) start(line string) (*Process, func(want string)) {
+func (o *securedCLI) start(line string) (*interop.Process, func(want string)) {
 	var out testutil.Log
-	p, err := StartProcess(line, filepath.Join(o.t.TempDir(), "stderr"), o.command(line), func(text []byte) {
+	p, err := interop.StartProcess(line, filepath.Join(o.t.TempDir(), "stderr"), o.command(line), func(text []byte) {
 		o.t.Logf("> %s", text)
 		out.Write(text)
 	})
-	must(o.t, err)
-	o.t.Cleanup(p.kill)
+	interop.Must(o.t, err)
+	o.t.Cleanup(p.Kill)
 	return p, func(want string) {
 		o.t.Helper()
-		await(o.t, want, func() error {
+		interop.Await(o.t, want, func() error {
 			select {
 			case <-p.Exited():
-				must(o.t, unless(out.Count(want) > 0, "%s has ended without %q: %s", line, want, LogTail(p.LogFile)))
+				interop.Must(o.t, interop.Unless(out.Count(want) > 0, "%s has ended without %q: %s", line, want,
+					interop.LogTail(p.LogFile)))
 			default:
 			}
-			return unless(out.Count(want) > 0, "not printed")
+			return interop.Unless(out.Count(want) > 0, "not printed")
 		})
 	}
 }
 
 func (o *securedCLI) startSteady(endpoints string) *steady {
-	return startSteady(o.t, javaTLS(o.ca), "namesrv="+o.nameServers, "endpoint="+endpoints, "user=root", "password=root-secret")
+	return startSteady(o.t, interop.JavaTLS(o.ca), "namesrv="+o.nameServers, "endpoint="+endpoints, "user=root", "password=root-secret")
 }

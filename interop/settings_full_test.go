@@ -1,42 +1,44 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"net"
 	"syscall"
 	"testing"
+
+	"peregrine/interop"
 )
 
 func TestMqadminFindsAGRPCGroup(t *testing.T) {
-	peregrineOnly(t)
-	broker := startBroker(t, settings{"sdk", sdkSettings}, true).(*Peregrine)
-	prepareSDKScenarios(t, broker.Addr(), []string{"simple"})
-	admin := signingMqadmin(t, "5.5.0", broker.NameServer())
-	r := javaSDK(t).start(t, broker, "", "endpoint="+broker.GRPCAddr(), "before=0", "simple")
-	defer r.logOnFailure()
-	r.awaitReady("simple")
+	interop.PeregrineOnly(t)
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "sdk", Values: interop.SDKSettings}, true).(*interop.Peregrine)
+	interop.PrepareSDKScenarios(t, broker.Addr(), []string{"simple"})
+	admin := interop.SigningMqadmin(t, "5.5.0", broker.NameServer())
+	r := interop.JavaSDK(t).Start(t, broker, "", "endpoint="+broker.GRPCAddr(), "before=0", "simple")
+	defer r.LogOnFailure()
+	r.AwaitReady("simple")
 	admin("", "consumerConnection -g simple", "JAVA", "CONSUME_ACTIVELY")
 	admin("", "consumerProgress -g simple", "Diff Total")
 	admin("", "consumerStatus -g simple", "#ClientId")
-	sendCompressed(t, broker.Addr(), "restart", 0x300) // which ends the scenario
-	r.finish()
+	interop.SendCompressed(t, broker.Addr(), "restart", 0x300) // which ends the scenario
+	r.Finish()
 }
 
 // This is the recipe of Testcontainers, with Apache RocketMQ's name server.
 func TestMqadminSetsAMappedAddress(t *testing.T) {
-	peregrineOnly(t)
-	apache, err := startApache(t.TempDir(), nil)
-	must(t, err)
+	interop.PeregrineOnly(t)
+	apache, err := interop.StartTestApache(t.TempDir(), nil)
+	interop.Must(t, err)
 	defer apache.Stop(syscall.SIGKILL)
-	_, addr := launchBroker(t, "mapped", apache.NameServer())
-	_, port, _ := net.SplitHostPort(forward(t, addr))
-	admin := signingMqadmin(t, "5.5.0", apache.NameServer())
-	must(t, createTopic(addr, "Mapped", 1))
+	_, addr := interop.LaunchBroker(t, "mapped", apache.NameServer())
+	_, port, _ := net.SplitHostPort(interop.StartRelay(t, addr))
+	admin := interop.SigningMqadmin(t, "5.5.0", apache.NameServer())
+	interop.Must(t, interop.CreateTopic(addr, "Mapped", 1))
 	for _, setting := range []string{"brokerIP1 -v localhost", "listenPort -v " + port, "flushDiskType -v SYNC_FLUSH"} {
 		admin("", "updateBrokerConfig -b "+addr+" -k "+setting, "success")
 	}
-	awaitRoute(t, apache.NameServer(), "Mapped", map[string]int32{"mapped": 6})
+	interop.AwaitRoute(t, apache.NameServer(), "Mapped", map[string]int32{"mapped": 6})
 	admin("", "topicRoute -t Mapped", "localhost:"+port)
 	admin("", "sendMessage -t Mapped -p body", "SEND_OK")
 }

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -23,7 +24,7 @@ type snapshot map[string]string
 
 // observer builds a snapshot.
 type observer struct {
-	c        *RawClient
+	c        *interop.RawClient
 	snapshot snapshot
 	queried  map[string]bool // key queries already sent
 }
@@ -40,7 +41,7 @@ func testTopic(name string) bool {
 // takeSnapshot queries topics, groups, consumer offsets, queue bounds, searches by time, and every
 // message by queue, key and commit log offset.
 func takeSnapshot(addr string) (snapshot, error) {
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +75,7 @@ func (o *observer) table(what string, code wire.RequestCode, member string, each
 	}
 	var body map[string]json.RawMessage
 	var table map[string]map[string]any
-	if err := unmarshalFastjson(cmd.Body, &body); err != nil {
+	if err := interop.UnmarshalFastjson(cmd.Body, &body); err != nil {
 		return fmt.Errorf("code %d: %w", code, err)
 	}
 	if err := json.Unmarshal(body[member], &table); err != nil {
@@ -212,9 +213,6 @@ func recordSum(v *message.View) string {
 	return fmt.Sprintf("%+v topic %q properties %q body of %d bytes %x", fixed, v.Topic, v.Properties, len(v.Body), sum.Sum(nil)[:8])
 }
 
-// indexMax limits the wait for the index after startup.
-const indexMax = time.Minute
-
 // byKey records the commit log offsets of the topic's messages with the key.
 func (o *observer) byKey(topic, key string, unique bool) error {
 	lookup := fmt.Sprintf("key %s %q unique %v", topic, key, unique)
@@ -227,7 +225,7 @@ func (o *observer) byKey(topic, key string, unique bool) error {
 			UniqueKeyQuery: unique}, nil)
 	// peregrine validates its index in the background after startup, and reports that in the
 	// remark.
-	for until := time.Now().Add(indexMax); err == nil && bytes.Contains(cmd.Remark, []byte("the index is incomplete")) &&
+	for until := time.Now().Add(interop.IndexMax); err == nil && bytes.Contains(cmd.Remark, []byte("the index is incomplete")) &&
 		time.Now().Before(until); {
 		time.Sleep(50 * time.Millisecond)
 		cmd, err = o.c.Call(wire.RequestQueryMessage,

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/base64"
@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 )
 
 // sqlMessages returns encoded properties. Property a takes each value once; b and c are often
@@ -119,7 +120,7 @@ func sqlExpressions(g sqlGenerator) []string {
 // rewrites it.
 func TestSQL92Table(t *testing.T) {
 	t.Parallel()
-	classPath := need(t, "sql92", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	classPath := interop.Need(t, "sql92", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
 	r, dir := rand.New(rand.NewPCG(92, 92)), t.TempDir()
 	messages, expressions := sqlMessages(r), sqlExpressions(sqlGenerator{r})
 	for name, texts := range map[string][]string{"messages": messages, "expressions": expressions} {
@@ -131,8 +132,8 @@ func TestSQL92Table(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	program := filepath.Join(bed.tools.Root, "java", "FilterTable.java")
-	if err := run(dir, "java", "-cp", classPath, program, "messages", "expressions", "results"); err != nil {
+	program := filepath.Join(interop.Tools.Root, "java", "FilterTable.java")
+	if err := interop.RunProgram(dir, "java", "-cp", classPath, program, "messages", "expressions", "results"); err != nil {
 		t.Fatal(err)
 	}
 	results, err := os.ReadFile(filepath.Join(dir, "results"))

@@ -1,6 +1,6 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -39,19 +40,20 @@ func readStateFiles(store string) (map[string]string, error) {
 
 // A kill -9 at any point of startup loses nothing from the state files.
 func TestKillDuringStartupKeepsStateFiles(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	topics := startKillTopics
 	step := startKillStep
 	if n, err := strconv.Atoi(os.Getenv("INTEROP_START_KILL_TOPICS")); err == nil {
 		topics, step = n, 500*time.Millisecond
 	}
-	s := settings{"start kills", map[string]string{"mappedFileSizeCommitLog": "1048576", "mappedFileSizeConsumeQueue": "4000",
+	s := interop.BrokerConfig{Name: "start kills", Values: map[string]string{"mappedFileSizeCommitLog": "1048576",
+		"mappedFileSizeConsumeQueue":  "4000",
 		"defaultTopicQueueNums":       "8",
 		"flushConsumerOffsetInterval": "1000", "flushDelayOffsetInterval": "1000", "maxHashSlotNum": "1000", "maxIndexNum": "20000"}}
-	maps.Copy(s.values, brokerConfigs()[0].values)
-	broker := startBroker(t, s, true).(*Peregrine)
-	c, err := DialRaw(broker.Addr())
+	maps.Copy(s.Values, interop.BrokerConfigs()[0].Values)
+	broker := interop.StartBroker(t, s, true).(*interop.Peregrine)
+	c, err := interop.DialRaw(broker.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,12 +61,12 @@ func TestKillDuringStartupKeepsStateFiles(t *testing.T) {
 	for i := range topics {
 		topic := fmt.Sprintf("StartKill%d", i)
 		for queue := range int32(8) {
-			if cmd, err := c.Send(SendHeader(topic, queue, ""), []byte("x")); err != nil || cmd.Code != 0 {
+			if cmd, err := c.Send(interop.SendHeader(topic, queue, ""), []byte("x")); err != nil || cmd.Code != 0 {
 				t.Fatalf("send: %v %+v", err, cmd)
 			}
 		}
 		if i == 0 {
-			if cmd, err := c.Send(SendHeader(topic, 0, "DELAY\x0118\x02"), []byte("later")); err != nil || cmd.Code != 0 {
+			if cmd, err := c.Send(interop.SendHeader(topic, 0, "DELAY\x0118\x02"), []byte("later")); err != nil || cmd.Code != 0 {
 				t.Fatalf("send: %v %+v", err, cmd)
 			}
 			if cmd, err := c.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil,
@@ -85,19 +87,20 @@ func TestKillDuringStartupKeepsStateFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	arguments := []string{"serve", "--store", broker.StoreDir(), "--http", "off"}
-	for key, value := range s.values {
+	for key, value := range s.Values {
 		arguments = append(arguments, key+"="+value)
 	}
-	arguments = append(arguments, "listenPort="+strconv.Itoa(broker.ports.broker), "bindAddress="+loopback, "brokerIP1="+loopback,
+	arguments = append(arguments, "listenPort="+strconv.Itoa(broker.Ports.Broker), "bindAddress="+interop.Loopback,
+		"brokerIP1="+interop.Loopback,
 		"peregrine.namesrvListen="+broker.NameServer())
 	for i := range startKillSteps {
-		p, err := StartProcess("peregrine", filepath.Join(t.TempDir(), "peregrine.log"),
-			command(t.TempDir(), broker.options.Binary, arguments...), nil)
+		p, err := interop.StartProcess("peregrine", filepath.Join(t.TempDir(), "peregrine.log"),
+			interop.Command(t.TempDir(), broker.Options.Binary, arguments...), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Duration(i+1) * step) // vary the time of the kill
-		if err := p.Stop(syscall.SIGKILL, killGrace); err != nil {
+		if err := p.Stop(syscall.SIGKILL, interop.KillGrace); err != nil {
 			t.Fatal(err)
 		}
 		now, err := readStateFiles(broker.StoreDir())

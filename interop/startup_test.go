@@ -1,13 +1,11 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -16,72 +14,12 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/interop"
 )
-
-// failedStart runs the binary, expects it to exit promptly with code want, and returns its error
-// lines.
-func failedStart(t *testing.T, as *syscall.Credential, want int, args ...string) string {
-	t.Helper()
-	binary, err := bed.tools.PeregrineBinary(bed.dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(binary, args...)
-	cmd.Dir = t.TempDir()
-	if as != nil {
-		// The other user needs access to the binary and the working directory.
-		reachable := filepath.Join(os.TempDir(), fmt.Sprintf("peregrine-test-%d", os.Getpid()))
-		// If this process wrote the copy, a child that a parallel test forks meanwhile would hold
-		// it open for writing, and the start would fail with ETXTBSY.
-		must(t, run(cmd.Dir, "install", "-m", "755", binary, reachable))
-		defer os.Remove(reachable)
-		cmd = exec.Command(reachable, args...)
-		cmd.Dir = os.TempDir()
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: as}
-	}
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	began := time.Now()
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	timer := time.AfterFunc(20*time.Second, func() { _ = cmd.Process.Kill() })
-	_ = cmd.Wait()
-	timer.Stop()
-	if code := cmd.ProcessState.ExitCode(); code != want {
-		t.Errorf("exit code %d, want %d\n%s%s", code, want, &stdout, &stderr)
-	}
-	// The target is one second; allow ten on a busy machine.
-	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("took %v", took)
-	}
-	if strings.Contains(stdout.String(), "ready") {
-		t.Errorf("unexpected ready line:\n%s", &stdout)
-	}
-	var line string
-	for _, l := range strings.Split(stderr.String(), "\n") {
-		if strings.HasPrefix(l, "peregrine: ") {
-			line += l + "\n"
-		}
-	}
-	if line == "" {
-		t.Errorf("no line that begins with peregrine:\n%s", &stderr)
-	}
-	return line
-}
-
-func freePort(t *testing.T) int {
-	t.Helper()
-	port, err := freePorts(-2, 0, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return port
-}
 
 // The error names the port, and the store is not left marked as crashed.
 func TestPortInUseIsNamed(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -90,19 +28,20 @@ func TestPortInUseIsNamed(t *testing.T) {
 	defer taken.Close()
 	port := taken.Addr().(*net.TCPAddr).Port
 	for name, set := range map[string][]string{
-		"broker": {fmt.Sprintf("listenPort=%d", port), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+		"broker": {fmt.Sprintf("listenPort=%d", port), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)),
 			"peregrine.http=off"},
-		"fast": {fmt.Sprintf("listenPort=%d", port+2), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+		"fast": {fmt.Sprintf("listenPort=%d", port+2), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)),
 			"peregrine.http=off"},
-		"name server": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", port),
+		"name server": {fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", port),
 			"peregrine.http=off"},
-		"http": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+		"http": {fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d",
+			interop.FreeBrokerPort(t)),
 			fmt.Sprintf("peregrine.http=127.0.0.1:%d", port)},
-		"gRPC": {fmt.Sprintf("listenPort=%d", freePort(t)), "peregrine.namesrvListen=off", "peregrine.http=off",
+		"gRPC": {fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)), "peregrine.namesrvListen=off", "peregrine.http=off",
 			fmt.Sprintf("peregrine.grpcListen=%d", port)},
 	} {
 		dir := t.TempDir()
-		line := failedStart(t, nil, 4, append([]string{"serve", "--store", dir, "bindAddress=127.0.0.1"}, set...)...)
+		line := interop.FailedStart(t, nil, 4, append([]string{"serve", "--store", dir, "bindAddress=127.0.0.1"}, set...)...)
 		if !strings.Contains(line, strconv.Itoa(port)) || !strings.Contains(line, "in use") {
 			t.Errorf("%s port: %s", name, line)
 		}
@@ -114,7 +53,7 @@ func TestPortInUseIsNamed(t *testing.T) {
 
 // A configuration error names the file, line, key and expected value.
 func TestInvalidConfigurationIsReported(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	conf := filepath.Join(t.TempDir(), "broker.conf")
 	for text, want := range map[string][]string{
@@ -129,7 +68,7 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir := filepath.Join(t.TempDir(), "store")
-		line := failedStart(t, nil, 2, "serve", "-c", conf, "--store", dir)
+		line := interop.FailedStart(t, nil, 2, "serve", "-c", conf, "--store", dir)
 		for _, part := range want {
 			if !strings.Contains(line, part) {
 				t.Errorf("%q: %q is missing in: %s", text, part, line)
@@ -139,20 +78,20 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 			t.Errorf("%q: the store directory was created", text)
 		}
 	}
-	failedStart(t, nil, 2, "serve", "-c", filepath.Join(t.TempDir(), "nowhere.conf"))
-	failedStart(t, nil, 2, "serve", "--no-such-flag")
-	failedStart(t, nil, 2, "serve", "-n", "192.0.2.1")
+	interop.FailedStart(t, nil, 2, "serve", "-c", filepath.Join(t.TempDir(), "nowhere.conf"))
+	interop.FailedStart(t, nil, 2, "serve", "--no-such-flag")
+	interop.FailedStart(t, nil, 2, "serve", "-n", "192.0.2.1")
 }
 
 // The store path is under a regular file, or belongs to another user.
 func TestUnusableDirectoryIsExplained(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if line := failedStart(t, nil, 3, "serve", "--store", filepath.Join(file, "store"),
+	if line := interop.FailedStart(t, nil, 3, "serve", "--store", filepath.Join(file, "store"),
 		"peregrine.http=off"); !strings.Contains(line, file) {
 		t.Errorf("below a file: %s", line)
 	}
@@ -170,8 +109,9 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 	otherUser := &syscall.Credential{Uid: 65534, Gid: 65534}
 	foreign := func(unusable string) {
 		t.Helper()
-		line := failedStart(t, otherUser, 3, "serve", "--store", dir, "bindAddress=127.0.0.1", fmt.Sprintf("listenPort=%d", freePort(t)),
-			fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off")
+		line := interop.FailedStart(t, otherUser, 3, "serve", "--store", dir, "bindAddress=127.0.0.1",
+			fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)),
+			fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)), "peregrine.http=off")
 		for _, part := range []string{unusable, "65534", "permission", "chown"} {
 			if !strings.Contains(line, part) {
 				t.Errorf("%q is missing in: %s", part, line)
@@ -197,33 +137,33 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 // A second process on the same directory exits, names the lock holder and does not disturb it. A
 // killed process leaves no stale lock.
 func TestSecondProcessNamesTheHolder(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, brokerConfigs()[0], true).(*Peregrine)
-	args := []string{"serve", "--store", broker.StoreDir(), fmt.Sprintf("listenPort=%d", freePort(t)),
-		fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off"}
-	line := failedStart(t, nil, 3, args...)
-	if !strings.Contains(line, broker.StoreDir()) || !strings.Contains(line, strconv.Itoa(broker.Process().Pid())) {
-		t.Errorf("%s (the holder is %d)", line, broker.Process().Pid())
+	broker := interop.StartBroker(t, interop.BrokerConfigs()[0], true).(*interop.Peregrine)
+	args := []string{"serve", "--store", broker.StoreDir(), fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)),
+		fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)), "peregrine.http=off"}
+	line := interop.FailedStart(t, nil, 3, args...)
+	if !strings.Contains(line, broker.StoreDir()) || !strings.Contains(line, strconv.Itoa(broker.Process.Pid())) {
+		t.Errorf("%s (the holder is %d)", line, broker.Process.Pid())
 	}
 	// The lock also holds for another root with the same log, and after the lock file is deleted.
 	other := append([]string{"serve", "--store", t.TempDir(), "storePathCommitLog=" + filepath.Join(broker.StoreDir(), "commitlog")},
 		args[3:]...)
-	if line := failedStart(t, nil, 3, other...); !strings.Contains(line, filepath.Join(broker.StoreDir(), "commitlog")) {
+	if line := interop.FailedStart(t, nil, 3, other...); !strings.Contains(line, filepath.Join(broker.StoreDir(), "commitlog")) {
 		t.Errorf("another root, the same log: %s", line)
 	}
 	if err := os.Remove(filepath.Join(broker.StoreDir(), "lock")); err != nil {
 		t.Fatal(err)
 	}
-	if line := failedStart(t, nil, 3, args...); !strings.Contains(line, broker.StoreDir()) {
+	if line := interop.FailedStart(t, nil, 3, args...); !strings.Contains(line, broker.StoreDir()) {
 		t.Errorf("the lock file was deleted: %s", line)
 	}
-	c, err := DialRaw(broker.Addr())
+	c, err := interop.DialRaw(broker.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if cmd, err := c.Send(SendHeader("AfterSecond", 0, ""), []byte("x")); err != nil || cmd.Code != 0 {
+	if cmd, err := c.Send(interop.SendHeader("AfterSecond", 0, ""), []byte("x")); err != nil || cmd.Code != 0 {
 		t.Errorf("send to the first broker failed: %v", err)
 	}
 	if err := broker.Stop(syscall.SIGKILL); err != nil {
@@ -237,12 +177,12 @@ func TestSecondProcessNamesTheHolder(t *testing.T) {
 // On an empty store the broker is ready within 100 ms (1 s here, since the machine is shared) and
 // uses less than 40 MiB of anonymous memory.
 func TestStartIsQuickAndSmall(t *testing.T) {
-	peregrineOnly(t)
-	broker := startBroker(t, brokerConfigs()[0], true).(*Peregrine)
+	interop.PeregrineOnly(t)
+	broker := interop.StartBroker(t, interop.BrokerConfigs()[0], true).(*interop.Peregrine)
 	if broker.ReadyAfter > time.Second {
 		t.Errorf("ready after %v", broker.ReadyAfter)
 	}
-	anon, err := sysio.RssAnonOf(broker.Process().Pid())
+	anon, err := sysio.RssAnonOf(broker.Process.Pid())
 	if err != nil || anon > 40<<20 {
 		t.Errorf("%d bytes of anonymous memory, %v", anon, err)
 	}

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -10,28 +10,29 @@ import (
 	"time"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // startTwoMasters returns a name server with two masters, so that logical and physical ids differ.
-func startTwoMasters(t *testing.T) (nameServer string, brokers []*replica) {
-	nameServer = startNameServer(t)
+func startTwoMasters(t *testing.T) (nameServer string, brokers []*interop.Replica) {
+	nameServer = interop.StartNameServer(t)
 	for _, name := range []string{"broker-a", "broker-b"} {
-		brokers = append(brokers, newReplica(t, false, conf{"brokerName": name, "namesrvAddr": nameServer}).start())
+		brokers = append(brokers, interop.NewReplica(t, false, interop.Conf{"brokerName": name, "namesrvAddr": nameServer}).Start())
 	}
 	return nameServer, brokers
 }
 
 func TestRocketMQStreamsCountsWords(t *testing.T) {
 	t.Parallel()
-	classPath := need(t, "streams", func() (string, error) { return bed.tools.compile("streams") })
+	classPath := interop.Need(t, "streams", func() (string, error) { return interop.Tools.CompileJava("streams") })
 	nameServer, brokers := startTwoMasters(t)
-	brokers[0].createTopic("Words", 1)
+	brokers[0].CreateTopic("Words", 1)
 	const words = "a b c d e f g h i j k l m n o p"
 	send := func() {
 		for word := range strings.FieldsSeq(words) {
-			_, err := brokers[0].call(wire.RequestSendMessageV2, SendHeader("Words", 0, ""), word)
-			must(t, err)
+			_, err := brokers[0].Call(wire.RequestSendMessageV2, interop.SendHeader("Words", 0, ""), word)
+			interop.Must(t, err)
 		}
 	}
 	var out testutil.Log
@@ -45,18 +46,18 @@ func TestRocketMQStreamsCountsWords(t *testing.T) {
 	}
 
 	dir := t.TempDir()
-	arguments := append(shortLivedJVM("512m"), "-Duser.home="+dir, "-Djava.io.tmpdir="+dir, "-cp", classPath, "Words", nameServer)
-	java := command(dir, "java", arguments...)
-	job, err := StartProcess("streams", filepath.Join(dir, "log"), java, func(line []byte) { out.Write(line) })
-	must(t, err)
+	arguments := append(interop.ShortLivedJVM("512m"), "-Duser.home="+dir, "-Djava.io.tmpdir="+dir, "-cp", classPath, "Words", nameServer)
+	java := interop.Command(dir, "java", arguments...)
+	job, err := interop.StartProcess("streams", filepath.Join(dir, "log"), java, func(line []byte) { out.Write(line) })
+	interop.Must(t, err)
 	t.Cleanup(func() {
-		if job.kill(); t.Failed() {
-			t.Log(LogTail(job.LogFile))
+		if job.Kill(); t.Failed() {
+			t.Log(interop.LogTail(job.LogFile))
 		}
 	})
 
 	// The job begins at the end of each queue, so it misses what is sent during its start.
-	await(t, "the first counts", func() error {
+	interop.Await(t, "the first counts", func() error {
 		send()
 		time.Sleep(time.Second)
 		return reached(1)
@@ -65,13 +66,13 @@ func TestRocketMQStreamsCountsWords(t *testing.T) {
 	for range rounds {
 		send()
 	}
-	await(t, "the later counts", func() error { return reached(1 + rounds) })
+	interop.Await(t, "the later counts", func() error { return reached(1 + rounds) })
 }
 
 func TestStaticTopicsWithApacheAndAProxy(t *testing.T) {
 	t.Parallel()
 	nameServer, brokers := startTwoMasters(t)
-	mqadmin := mqadminExpect(t, nameServer)
+	mqadmin := interop.MqadminExpect(t, nameServer)
 	sent := map[int]int{} // by logical queue
 	sendToEach := func(queues int) {
 		for id := range queues {
@@ -81,9 +82,9 @@ func TestStaticTopicsWithApacheAndAProxy(t *testing.T) {
 		}
 	}
 	restart := func(asApache bool) {
-		brokers[1].stop()
-		brokers[1].apache = asApache
-		brokers[1].start()
+		brokers[1].Stop()
+		brokers[1].Apache = asApache
+		brokers[1].Start()
 		mqadmin("topicRoute -t Static", "broker-b")
 	}
 	mqadmin("clusterList", "broker-a", "broker-b")
@@ -96,12 +97,12 @@ func TestStaticTopicsWithApacheAndAProxy(t *testing.T) {
 	mqadmin("remappingStaticTopic -b broker-a -t Static") // it is refused
 	sendToEach(6)
 
-	out, err := command(t.TempDir(), peregrineBinary(t), "consume", "Static", "-g", "reader", "-n", nameServer).Output()
+	out, err := interop.Command(t.TempDir(), interop.PeregrineBinary(t), "consume", "Static", "-g", "reader", "-n", nameServer).Output()
 	if n := strings.Count(string(out), "body"); err != nil || n != 16 {
 		t.Errorf("peregrine consume has read %d messages: %v", n, err)
 	}
-	proxy, _ := launchProxy(t, nameServer)
-	throughProxy := mqadminExpect(t, proxy)
+	proxy, _ := interop.LaunchProxy(t, nameServer)
+	throughProxy := interop.MqadminExpect(t, proxy)
 	for id, n := range sent {
 		throughProxy(fmt.Sprintf("consumeMessage -t Static -b __syslo__global__ -i %d -o %d -c 1", id, n-1), "BODY: body")
 	}

@@ -1,6 +1,6 @@
 //go:build integration && full
 
-package interop
+package interop_test
 
 import (
 	"encoding/json"
@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/internal/diagnosis"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -76,12 +77,12 @@ var stuckScenes = []stuckScene{
 }
 
 // startScenes creates the topics and groups, starts the members, and runs the steps.
-func startScenes(c commandLine, broker Broker, endpoint string, scenes []stuckScene) {
+func startScenes(c interop.CommandLine, broker interop.Broker, endpoint string, scenes []stuckScene) {
 	var inJava, inGo []string
 	for _, s := range scenes {
-		c.ok("topic create " + s.group + " -q 2 " + s.topic)
-		c.becomes("topic describe "+s.group, "messages", "0")
-		c.ok("group create " + s.group + " --topic " + s.group + " " + s.flags)
+		c.OK("topic create " + s.group + " -q 2 " + s.topic)
+		c.Becomes("topic describe "+s.group, "messages", "0")
+		c.OK("group create " + s.group + " --topic " + s.group + " " + s.flags)
 		for member := range strings.FieldsSeq(s.members) {
 			consumer := strings.Replace(member, ":", ":"+s.group+":", 1)
 			if strings.HasPrefix(s.group, "go-") {
@@ -92,54 +93,54 @@ func startScenes(c commandLine, broker Broker, endpoint string, scenes []stuckSc
 		}
 		if strings.HasPrefix(s.members, "pop:") {
 			mode := fmt.Sprintf(`{"topic":%q,"consumerGroup":%q,"mode":"POP"}`, s.group, s.group)
-			c.request(c.connect(), wire.RequestSetMessageRequestMode, nil, []byte(mode))
+			c.Request(c.Connect(), wire.RequestSetMessageRequestMode, nil, []byte(mode))
 		}
 	}
-	remoting := need(c.T, "stuck", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	sdk := need(c.T, "stuck", func() (string, error) { return bed.tools.SDKJars("5.2.2") })
-	java := client{"java", func(dir string, arguments ...string) (string, []string) {
-		line := append(shortLivedJVM("512m"), "-Duser.home="+dir, "-cp", sdk+":"+remoting)
-		line = append(line, filepath.Join(bed.tools.Root, "java", "Stuck.java"))
+	remoting := interop.Need(c.T, "stuck", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	sdk := interop.Need(c.T, "stuck", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
+	java := interop.Client{Name: "java", Command: func(dir string, arguments ...string) (string, []string) {
+		line := append(interop.ShortLivedJVM("512m"), "-Duser.home="+dir, "-cp", sdk+":"+remoting)
+		line = append(line, filepath.Join(interop.Tools.Root, "java", "Stuck.java"))
 		return "java", append(line, arguments...)
 	}}
-	golang := goClient(need(c.T, "stuck", func() (string, error) { return bed.tools.GoClient(bed.dir) }))
-	for _, r := range []*clientProcess{
-		java.start(c.T, broker, newRun(), "namesrv="+c.namesrv, "endpoint="+endpoint, "consumers="+strings.Join(inJava, ",")),
-		golang.start(c.T, broker, newRun(), "namesrv="+c.namesrv, "consumers="+strings.Join(inGo, ","), "stuck"),
+	golang := interop.GoClient(interop.Need(c.T, "stuck", func() (string, error) { return interop.Tools.GoClient(interop.SuiteDir) }))
+	for _, r := range []*interop.ClientProcess{
+		java.Start(c.T, broker, interop.NewRun(), "namesrv="+c.Namesrv, "endpoint="+endpoint, "consumers="+strings.Join(inJava, ",")),
+		golang.Start(c.T, broker, interop.NewRun(), "namesrv="+c.Namesrv, "consumers="+strings.Join(inGo, ","), "stuck"),
 	} {
-		c.Cleanup(r.logOnFailure)
-		r.awaitReady("stuck")
+		c.Cleanup(r.LogOnFailure)
+		r.AwaitReady("stuck")
 	}
 	// A client may need its next heartbeat or rebalance to begin, which outlasts a short window.
 	for _, s := range scenes {
 		if s.cause == "" && len(s.steps) > 0 && s.members != "" {
-			c.ok("produce " + s.group + " ok -t wanted --spread -c 2")
-			await(c.T, "the start of "+s.group, func() error { return unless(c.why(s.group).Lag == 0, "it has a lag") })
+			c.OK("produce " + s.group + " ok -t wanted --spread -c 2")
+			interop.Await(c.T, "the start of "+s.group, func() error { return interop.Unless(why(c, s.group).Lag == 0, "it has a lag") })
 		}
 	}
 	for _, s := range scenes {
 		for _, step := range s.steps {
-			c.ok(strings.ReplaceAll(step, "NAME", s.group))
+			c.OK(strings.ReplaceAll(step, "NAME", s.group))
 		}
 	}
 }
 
-func (c commandLine) why(group string) (report diagnosis.Report) {
+func why(c interop.CommandLine, group string) (report diagnosis.Report) {
 	c.Helper()
-	must(c.T, json.Unmarshal([]byte(c.ok("group why --json "+group)), &report))
+	interop.Must(c.T, json.Unmarshal([]byte(c.OK("group why --json "+group)), &report))
 	return report
 }
 
 // awaitScenes returns the finding of each stuck group. Meanwhile no healthy one may have any.
-func awaitScenes(c commandLine) map[string]diagnosis.Finding {
+func awaitScenes(c interop.CommandLine) map[string]diagnosis.Finding {
 	found := map[string]diagnosis.Finding{}
-	err := retry(2*time.Minute, func() error {
+	err := interop.Retry(2*time.Minute, func() error {
 		var missing []string
 		for _, s := range stuckScenes {
 			if _, isFound := found[s.group]; isFound {
 				continue
 			}
-			report := c.why(s.group)
+			report := why(c, s.group)
 			switch list := report.Findings; {
 			case s.cause == "" && len(list) > 0:
 				c.Errorf("a false alarm for %s: %+v", s.group, list)
@@ -151,7 +152,7 @@ func awaitScenes(c commandLine) map[string]diagnosis.Finding {
 				missing = append(missing, fmt.Sprintf("want %s with %q: %+v", s.cause, s.text, report))
 			}
 		}
-		return unless(len(missing) == 0, "%s", strings.Join(missing, "\n"))
+		return interop.Unless(len(missing) == 0, "%s", strings.Join(missing, "\n"))
 	})
 	if err != nil {
 		c.Error(err)
@@ -161,18 +162,18 @@ func awaitScenes(c commandLine) map[string]diagnosis.Finding {
 
 // The scenes stay as they are until the subtest "repairs", so other views can be checked before it.
 func TestStuckGroupsAreDiagnosed(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	// Remoting clients commit only every 5 s.
 	values := map[string]string{"peregrine.diagnosisWindowMs": "20000"}
-	broker := startBroker(t, settings{values: values}, true).(*Peregrine)
-	c := commandLine{T: t, namesrv: broker.NameServer(), addr: broker.Addr()}
+	broker := interop.StartBroker(t, interop.BrokerConfig{Values: values}, true).(*interop.Peregrine)
+	c := interop.CommandLine{T: t, Namesrv: broker.NameServer(), Addr: broker.Addr()}
 	startScenes(c, broker, broker.GRPCAddr(), stuckScenes)
 	found := awaitScenes(c)
 
 	t.Run("metrics", func(t *testing.T) {
 		page, err := broker.Fetch("/metrics")
-		must(t, err)
+		interop.Must(t, err)
 		for group, f := range found {
 			if series := fmt.Sprintf("peregrine_group_problem{cause=%q,group=%q} 1\n", f.Cause, group); !strings.Contains(page, series) {
 				t.Errorf("no %s", series)
@@ -180,24 +181,24 @@ func TestStuckGroupsAreDiagnosed(t *testing.T) {
 		}
 	})
 	t.Run("health", func(t *testing.T) {
-		c := commandLine{T: t, namesrv: c.namesrv, flags: "--max-disk 100"}
-		c.is("health", "check,ok", "namesrv,true broker,true replica,true warning,true warning,true")
-		c.ok("health --group well --group crowded")
-		c.ok("health --group absent --max-lag 100")
-		c.fails("health --group absent", "has no members")
-		c.fails("health --group divided --max-lag 1000", "subscribe differently")
-		c.fails("health --max-lag 1", "name it with --group")
+		c := interop.CommandLine{T: t, Namesrv: c.Namesrv, Flags: "--max-disk 100"}
+		c.Is("health", "check,ok", "namesrv,true broker,true replica,true warning,true warning,true")
+		c.OK("health --group well --group crowded")
+		c.OK("health --group absent --max-lag 100")
+		c.Fails("health --group absent", "has no members")
+		c.Fails("health --group divided --max-lag 1000", "subscribe differently")
+		c.Fails("health --max-lag 1", "name it with --group")
 	})
 	t.Run("console", func(t *testing.T) { lookAtScenes(t, broker, found) })
 	t.Run("repairs", func(t *testing.T) {
-		c := commandLine{T: t, namesrv: c.namesrv}
+		c := interop.CommandLine{T: t, Namesrv: c.Namesrv}
 		repairScenes(c, found)
 		lookAtExpiry(t, broker, "absent")
 	})
 }
 
 // repairScenes runs the commands that the sentences name.
-func repairScenes(c commandLine, found map[string]diagnosis.Finding) {
+func repairScenes(c interop.CommandLine, found map[string]diagnosis.Finding) {
 	remedy := func(group, command string) string {
 		c.Helper()
 		quoted := regexp.MustCompile(`"peregrine (` + command + `[^"]*)"`).FindStringSubmatch(found[group].Text)
@@ -206,85 +207,88 @@ func repairScenes(c commandLine, found map[string]diagnosis.Finding) {
 		}
 		return strings.ReplaceAll(quoted[1], "'", "")
 	}
-	c.Log("\n" + c.ok("group why hangs") + c.ok("group why divided") + c.ok("group why well"))
+	c.Log("\n" + c.OK("group why hangs") + c.OK("group why divided") + c.OK("group why well"))
 	for _, group := range []string{"hangs", "sdk-hangs"} {
 		const idleThread = "Reference Handler"
 		command := remedy(group, "group stack")
-		if stack := c.ok(command); !strings.Contains(stack, "Stuck.work") || strings.Contains(stack, idleThread) {
+		if stack := c.OK(command); !strings.Contains(stack, "Stuck.work") || strings.Contains(stack, idleThread) {
 			c.Errorf("expected only the listeners of the member of %s:\n%s", group, stack)
 		}
-		if stack := c.ok(command + " --all"); !strings.Contains(stack, idleThread) {
+		if stack := c.OK(command + " --all"); !strings.Contains(stack, idleThread) {
 			c.Errorf("expected all threads of the member of %s:\n%s", group, stack)
 		}
-		c.is("message id "+group+" "+found[group].Message.ID, "body", "hang")
+		c.Is("message id "+group+" "+found[group].Message.ID, "body", "hang")
 	}
 
-	c.ok(remedy("paused", "group update"))
-	c.ok(strings.Replace(remedy("limited", "quota set"), "RATE", "100000", 1))
-	c.ok(strings.Replace(remedy("fifo", "group seek"), "--to 1", "--to 20 --yes", 1))
+	c.OK(remedy("paused", "group update"))
+	c.OK(strings.Replace(remedy("limited", "quota set"), "RATE", "100000", 1))
+	c.OK(strings.Replace(remedy("fifo", "group seek"), "--to 1", "--to 20 --yes", 1))
 	for _, group := range []string{"paused", "limited", "fifo"} {
-		c.becomes("group why "+group, "findings,lag", "[],0")
+		c.Becomes("group why "+group, "findings,lag", "[],0")
 	}
 
-	c.ok("config set fileReservedTime=0 --yes")
-	await(c.T, "the expiry", func() error {
-		list := c.why("absent").Findings
-		return unless(slices.ContainsFunc(list, func(f diagnosis.Finding) bool { return f.Cause == diagnosis.Expiring }), "%+v", list)
+	c.OK("config set fileReservedTime=0 --yes")
+	interop.Await(c.T, "the expiry", func() error {
+		list := why(c, "absent").Findings
+		return interop.Unless(slices.ContainsFunc(list, func(f diagnosis.Finding) bool {
+			return f.Cause == diagnosis.Expiring
+		}), "%+v", list)
 	})
 }
 
 // The group's listener is called twice, and the history says so.
 func TestHistoryCountsTheAttemptsOfAGRPCGroup(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, settings{}, true).(*Peregrine)
-	c := commandLine{T: t, namesrv: broker.NameServer(), addr: broker.Addr()}
+	broker := interop.StartBroker(t, interop.BrokerConfig{}, true).(*interop.Peregrine)
+	c := interop.CommandLine{T: t, Namesrv: broker.NameServer(), Addr: broker.Addr()}
 	startScenes(c, broker, broker.GRPCAddr(), []stuckScene{{group: "twice", members: "sdk:*", flags: "--retries 1"},
 		{group: "go-divided", members: "push:a push:b"}})
-	id := c.fields(c.ok("produce twice fail --json"), "id")
-	c.becomes("group why twice", "deadLetters", "1")
-	c.becomes("message history twice "+id, "event,detail",
+	id := c.Fields(c.OK("produce twice fail --json"), "id")
+	c.Becomes("group why twice", "deadLetters", "1")
+	c.Becomes("message history twice "+id, "event,detail",
 		"passed,the group's offset is 1 retry,after 1 attempt dead letter,after 2 attempts")
-	c.ok("dlq skip twice --yes")
-	c.is("group why twice", "deadLetters", "0")
+	c.OK("dlq skip twice --yes")
+	c.Is("group why twice", "deadLetters", "0")
 
 	// Whichever filter is in effect, it skips this message.
-	id = c.fields(c.ok("produce go-divided ok -t c --json"), "id")
-	await(t, "the skip", func() error {
-		out, _, _ := c.run("message history go-divided " + id)
-		return unless(strings.Contains(out, "may have reached none of them"), "%s", out)
+	id = c.Fields(c.OK("produce go-divided ok -t c --json"), "id")
+	interop.Await(t, "the skip", func() error {
+		out, _, _ := c.Try("message history go-divided " + id)
+		return interop.Unless(strings.Contains(out, "may have reached none of them"), "%s", out)
 	})
 }
 
 // lagSeries returns the lag of the group billing on a page of metrics, by its labels.
-func lagSeries(t *testing.T, r *replica) map[string]int {
-	page, err := (&Peregrine{ReadyLine: "http on " + r.conf["peregrine.http"]}).Fetch("/metrics")
-	must(t, err)
+func lagSeries(t *testing.T, r *interop.Replica) map[string]int {
+	page, err := (&interop.Peregrine{ReadyLine: "http on " + r.Conf["peregrine.http"]}).Fetch("/metrics")
+	interop.Must(t, err)
 	series := map[string]int{}
 	pattern := regexp.MustCompile(`(?m)^rocketmq_consumer_lag_messages\{(.*consumer_group="billing".*)\} (\d+)$`)
 	for _, m := range pattern.FindAllStringSubmatch(page, -1) {
-		series[fmt.Sprintf("%s,instance=%q", m[1], r.addr())], _ = strconv.Atoi(m[2])
+		series[fmt.Sprintf("%s,instance=%q", m[1], r.Addr())], _ = strconv.Atoi(m[2])
 	}
 	return series
 }
 
 // Healthy groups get no finding from a failover, and the lag is counted once before and after it.
 func TestFailoverGivesNoFalseAlarmAndOneLag(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	g := newGroup(t, loopback)
-	for _, r := range g.replicas {
-		r.start(conf{"peregrine.http": address(freePort(t)), "peregrine.grpcListen": address(r.ports.grpc)})
+	g := interop.NewGroup(t, interop.Loopback)
+	for _, r := range g.Replicas {
+		r.Start(interop.Conf{"peregrine.http": interop.Address(interop.FreeBrokerPort(t)),
+			"peregrine.grpcListen": interop.Address(r.Ports.GRPC)})
 	}
-	master := g.awaitInSync()
-	survivor := g.others(master)[0]
-	c := commandLine{T: t, namesrv: address(survivor.ports.nameServer), addr: master.addr()}
+	master := g.AwaitInSync()
+	survivor := g.Others(master)[0]
+	c := interop.CommandLine{T: t, Namesrv: interop.Address(survivor.Ports.NameServer), Addr: master.Addr()}
 	healthy := []stuckScene{{group: "well", members: "push:* push:*"}, {group: "in-order", members: "orderly:*"},
 		{group: "sdk-well", members: "sdk:* sdk:*"}, {group: "go-well", members: "push:*"}}
 	billing := stuckScene{group: "billing", steps: []string{sendWell}}
-	startScenes(c, &Peregrine{}, address(survivor.ports.grpc), append(healthy, billing))
-	scrape := func(nodes []*replica) (all map[string]int) {
-		await(t, "a lag of 100", func() error {
+	startScenes(c, &interop.Peregrine{}, interop.Address(survivor.Ports.GRPC), append(healthy, billing))
+	scrape := func(nodes []*interop.Replica) (all map[string]int) {
+		interop.Await(t, "a lag of 100", func() error {
 			all = map[string]int{}
 			sum := 0
 			for _, r := range nodes {
@@ -293,39 +297,39 @@ func TestFailoverGivesNoFalseAlarmAndOneLag(t *testing.T) {
 					sum += lag
 				}
 			}
-			return unless(sum == 100, "%v", all)
+			return interop.Unless(sum == 100, "%v", all)
 		})
 		return all
 	}
-	for _, r := range g.replicas {
-		r.awaitOffset("billing", "billing", 0)
+	for _, r := range g.Replicas {
+		r.AwaitOffset("billing", "billing", 0)
 	}
-	before := scrape(g.replicas)
+	before := scrape(g.Replicas)
 
 	// Bursts go on until the new master has named the one cause that there is.
-	master.kill()
-	await(t, "the end of the new master's first window", func() error {
+	master.Kill()
+	interop.Await(t, "the end of the new master's first window", func() error {
 		for _, s := range healthy {
-			c.run("produce " + s.group + " ok --spread -c 50") // fails during the election
-			out, _, code := c.run("group why --json " + s.group)
-			if code == 0 && c.fields(out, "findings") != "[]" {
+			c.Try("produce " + s.group + " ok --spread -c 50") // fails during the election
+			out, _, code := c.Try("group why --json " + s.group)
+			if code == 0 && c.Fields(out, "findings") != "[]" {
 				t.Fatalf("a false alarm: %s", out)
 			}
 		}
-		out, _, _ := c.run("group why billing")
-		return unless(strings.Contains(out, "[no_members]"), "%s", out)
+		out, _, _ := c.Try("group why billing")
+		return interop.Unless(strings.Contains(out, "[no_members]"), "%s", out)
 	})
 	for _, s := range healthy {
-		c.becomes("group why "+s.group, "findings,lag,settling", "[],0,false")
+		c.Becomes("group why "+s.group, "findings,lag,settling", "[],0,false")
 	}
-	checkAutoscalerQuery(t, before, scrape(g.others(master)))
+	checkAutoscalerQuery(t, before, scrape(g.Others(master)))
 }
 
 // checkAutoscalerQuery has promtool evaluate the documented query over a failover, with the series
 // of the old and the new master. Two scrapes between them find neither.
 func checkAutoscalerQuery(t *testing.T, before, after map[string]int) {
-	page, err := os.ReadFile(filepath.Join(bed.tools.Root, "..", "docs", "reference", "consumer-groups.md"))
-	must(t, err)
+	page, err := os.ReadFile(interop.InRepository("docs", "reference", "consumer-groups.md"))
+	interop.Must(t, err)
 	query := regexp.MustCompile(`query: (.*)`).FindSubmatch(page)[1]
 	text := "tests:\n- interval: 15s\n  input_series:\n"
 	for labels, lag := range before {
@@ -339,8 +343,8 @@ func checkAutoscalerQuery(t *testing.T, before, after map[string]int) {
 		text += fmt.Sprintf("  - {expr: '%s', eval_time: %ds, exp_samples: [{labels: '{}', value: 100}]}\n", query, at)
 	}
 	dir := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(dir, "test.yml"), []byte(text), 0o644))
-	if out, err := command(dir, "promtool", "test", "rules", "test.yml").CombinedOutput(); err != nil {
+	interop.Must(t, os.WriteFile(filepath.Join(dir, "test.yml"), []byte(text), 0o644))
+	if out, err := interop.Command(dir, "promtool", "test", "rules", "test.yml").CombinedOutput(); err != nil {
 		t.Errorf("promtool: %v\n%s\n%s", err, out, text)
 	}
 }

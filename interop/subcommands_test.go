@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -248,7 +249,7 @@ func (in *inspector) state() error {
 	}
 	for n, properties := range []string{"delayed\x02DELAY\x0118", "timer\x02TIMER_DELAY_SEC\x013600",
 		"half\x02TRAN_MSG\x01true\x02PGROUP\x01Gone"} {
-		h := SendHeader(in.topic(), 0, "UNIQ_KEY\x01"+in.uniqueKey(100+n)+"\x02WAIT\x01true\x02KEYS\x01"+properties+"\x02")
+		h := interop.SendHeader(in.topic(), 0, "UNIQ_KEY\x01"+in.uniqueKey(100+n)+"\x02WAIT\x01true\x02KEYS\x01"+properties+"\x02")
 		if strings.HasPrefix(properties, "half") {
 			h.SysFlag = 4 // TRANSACTION_PREPARED_TYPE
 		}
@@ -283,7 +284,7 @@ func (in *inspector) output(c subcommand) (output string, err error) {
 		output = string(data)
 	case "AWAIT":
 		words = words[1:]
-		_ = retry(samplesWait, func() error {
+		_ = interop.Retry(samplesWait, func() error {
 			if err = run(); err == nil && !in.matches(c, output) {
 				return os.ErrNotExist
 			}
@@ -318,23 +319,23 @@ func without(a, b []string) string {
 // which feature is missing.
 func TestEveryMqadminSubcommand(t *testing.T) {
 	t.Parallel()
-	classPath := need(t, "mqadmin", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	values := shippedBrokerConf()
+	classPath := interop.Need(t, "mqadmin", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	values := interop.ShippedBrokerConf()
 	values["transactionCheckInterval"] = "3600000" // the brokers would check the half message at different times
-	apache, err := startApache(t.TempDir(), values)
+	apache, err := interop.StartTestApache(t.TempDir(), values)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = apache.Stop(syscall.SIGKILL) })
 	var inspectors []*inspector
-	for _, broker := range []Broker{startBroker(t, settings{"shipped", values}, true), apache} {
-		in := &inspector{operator: operator{broker: broker, version: apacheVersion, run: "20"}, home: t.TempDir()}
+	for _, broker := range []interop.Broker{interop.StartBroker(t, interop.BrokerConfig{Name: "shipped", Values: values}, true), apache} {
+		in := &inspector{operator: operator{broker: broker, version: interop.ApacheVersion, run: "20"}, home: t.TempDir()}
 		for name, content := range subcommandFiles {
 			if err := os.WriteFile(filepath.Join(in.home, name), []byte(content), 0o644); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if in.tools, err = StartMqadmin(classPath, in.home); err != nil {
+		if in.tools, err = interop.StartMqadmin(classPath, in.home); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
@@ -372,7 +373,7 @@ func TestEveryMqadminSubcommand(t *testing.T) {
 }
 
 // checkSubcommandsAreListed compares the table with the commands of MQAdminStartup.
-func checkSubcommandsAreListed(t *testing.T, tools *Mqadmin) {
+func checkSubcommandsAreListed(t *testing.T, tools *interop.Mqadmin) {
 	help, _, err := tools.Run()
 	names := regexp.MustCompile(`(?m)^   (\w+) `).FindAllStringSubmatch(help, -1)
 	if err != nil || len(names) < 90 {

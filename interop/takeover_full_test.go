@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"encoding/binary"
@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/store/migrate/rocksdb"
 	"peregrine/wire"
 )
@@ -27,17 +28,17 @@ type takeover struct {
 	*testing.T
 	dir, binary, classPath string
 	values                 map[string]string
-	broker                 Broker
-	c                      *RawClient
+	broker                 interop.Broker
+	c                      *interop.RawClient
 }
 
 func newTakeover(t *testing.T, values map[string]string) *takeover {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
 	values["brokerName"] = "broker-a"
 	return &takeover{T: t, dir: t.TempDir(), values: values,
-		binary:    need(t, "takeover", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) }),
-		classPath: need(t, "takeover", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })}
+		binary:    interop.Need(t, "takeover", func() (string, error) { return interop.Tools.PeregrineBinary(interop.SuiteDir) }),
+		classPath: interop.Need(t, "takeover", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })}
 }
 
 func (x *takeover) must(err error) {
@@ -50,9 +51,9 @@ func (x *takeover) must(err error) {
 func (x *takeover) run(apache bool, signal syscall.Signal, use func()) {
 	var err error
 	if apache {
-		x.broker, err = startApache(x.dir, x.values)
+		x.broker, err = interop.StartTestApache(x.dir, x.values)
 	} else {
-		x.broker, err = StartPeregrine(PeregrineOptions{Binary: x.binary, Dir: x.dir, Settings: x.values})
+		x.broker, err = interop.StartPeregrine(interop.PeregrineOptions{Binary: x.binary, Dir: x.dir, Settings: x.values})
 	}
 	x.must(err)
 	defer func() {
@@ -60,7 +61,7 @@ func (x *takeover) run(apache bool, signal syscall.Signal, use func()) {
 			x.Fatalf("%v\n%s", err, x.broker.Logs())
 		}
 	}()
-	x.c, err = DialRaw(x.broker.Addr())
+	x.c, err = interop.DialRaw(x.broker.Addr())
 	x.must(err)
 	defer x.c.Close()
 	use()
@@ -68,7 +69,7 @@ func (x *takeover) run(apache bool, signal syscall.Signal, use func()) {
 
 func (x *takeover) call(code wire.RequestCode, header any, body string) *wire.Command {
 	x.Helper()
-	cmd, err := callOK(x.c, code, header, body)
+	cmd, err := interop.CallOK(x.c, code, header, body)
 	x.must(err)
 	return cmd
 }
@@ -81,7 +82,7 @@ func (x *takeover) createTopic(topic string, queues int32) {
 // send sends a single message, or a batch of n.
 func (x *takeover) send(topic string, queue int32, properties string, n int) {
 	x.Helper()
-	h, body := SendHeader(topic, queue, properties), []byte("m")
+	h, body := interop.SendHeader(topic, queue, properties), []byte("m")
 	if h.Batch = n > 1; h.Batch {
 		body = nil
 		for range n {
@@ -96,7 +97,7 @@ func (x *takeover) send(topic string, queue int32, properties string, n int) {
 // awaitEnd returns the log offsets of a queue's messages once there are n.
 func (x *takeover) awaitEnd(topic string, queue int32, n int) (offsets []int64) {
 	x.Helper()
-	x.must(retry(30*time.Second, func() error {
+	x.must(interop.Retry(30*time.Second, func() error {
 		_, err := x.c.ReadQueue(topic, queue, int64(len(offsets)), func(v *message.View) error {
 			offsets = append(offsets, int64(v.PhyOffset))
 			return nil
@@ -112,9 +113,10 @@ func (x *takeover) awaitEnd(topic string, queue int32, n int) (offsets []int64) 
 // consume has the Java client continue; see Takeover.java.
 func (x *takeover) consume(arguments string, options ...string) {
 	x.Helper()
-	program := []string{"-Drocketmq.log.root=" + x.dir, "-cp", x.classPath, filepath.Join(bed.tools.Root, "java", "Takeover.java"),
+	program := []string{"-Drocketmq.log.root=" + x.dir, "-cp", x.classPath, filepath.Join(interop.Tools.Root, "java", "Takeover.java"),
 		x.broker.NameServer()}
-	if out, err := command(x.dir, "java", slices.Concat(options, program, strings.Fields(arguments))...).CombinedOutput(); err != nil {
+	if out, err := interop.Command(x.dir, "java",
+		slices.Concat(options, program, strings.Fields(arguments))...).CombinedOutput(); err != nil {
 		x.Fatalf("%v\n%s", err, out[max(0, len(out)-4000):])
 	}
 }
@@ -122,7 +124,7 @@ func (x *takeover) consume(arguments string, options ...string) {
 func (x *takeover) verify(settings ...string) {
 	x.Helper()
 	args := append([]string{"dump", "--verify", "--store", x.broker.StoreDir()}, settings...)
-	if out, err := command(x.dir, x.binary, args...).CombinedOutput(); err != nil {
+	if out, err := interop.Command(x.dir, x.binary, args...).CombinedOutput(); err != nil {
 		x.Fatalf("dump --verify: %v\n%s", err, out)
 	}
 }
@@ -293,7 +295,7 @@ func TestTakeoverOfPendingMessagesInRocksDB(t *testing.T) {
 				time.Sleep(3 * time.Second) // nothing shows when its batch has reached RocksDB
 			})
 			if key != "indexRocksDBEnable" {
-				out, err := command(x.dir, x.binary, "dump", "--verify", "--store", x.broker.StoreDir()).CombinedOutput()
+				out, err := interop.Command(x.dir, x.binary, "dump", "--verify", "--store", x.broker.StoreDir()).CombinedOutput()
 				if err == nil || !strings.Contains(string(out), "it has records of "+key) {
 					t.Fatalf("dump --verify: %v\n%s", err, out)
 				}

@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -14,23 +14,24 @@ import (
 	"time"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // The Java client consumes from SeaweedFS, before and after the broker's disk is lost.
 func TestTierOnSeaweedFS(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	classPath := need(t, "tier", func() (string, error) { return bed.tools.ClientClassPath(apacheVersion) })
-	binary := need(t, "tier", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) })
+	classPath := interop.Need(t, "tier", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	binary := interop.Need(t, "tier", func() (string, error) { return interop.Tools.PeregrineBinary(interop.SuiteDir) })
 	weed, endpoint := startSeaweed(t)
 	values := map[string]string{"brokerName": "broker-a", "peregrine.tier": "s3://" + s3Bucket + "/a", "peregrine.tierEndpoint": endpoint,
 		"peregrine.tierIntervalMs": "200", "mappedFileSizeCommitLog": "4194304", "fileReservedTime": "0", "maxHashSlotNum": "10000",
 		"maxIndexNum": "40000", "flushCommitLogLeastPages": "0", "messageDelayLevel": "1s 1s 1s 1s"}
-	var p *Peregrine
+	var p *interop.Peregrine
 	start := func(dir string) {
 		t.Helper()
-		started, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
+		started, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,13 +45,13 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	sent := 0
 	send := func(n int) {
 		t.Helper()
-		c, err := DialRaw(p.Addr())
+		c, err := interop.DialRaw(p.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
 		for end := sent + n; sent < end; sent++ {
-			h := SendHeader("Tiered", int32(sent%4), fmt.Sprintf("KEYS\x01%d\x02UNIQ_KEY\x01%032X\x02", sent, sent))
+			h := interop.SendHeader("Tiered", int32(sent%4), fmt.Sprintf("KEYS\x01%d\x02UNIQ_KEY\x01%032X\x02", sent, sent))
 			if cmd, err := c.Send(h, make([]byte, 4000)); err != nil || cmd.Code != 0 {
 				t.Fatalf("send: %v, %v", cmd, err)
 			}
@@ -59,8 +60,9 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	consume := func(group string) {
 		t.Helper()
 		dir := t.TempDir()
-		if out, err := command(dir, "java", "-Drocketmq.log.root="+dir, "-cp", classPath,
-			filepath.Join(bed.tools.Root, "java", "Tier.java"), p.NameServer(), group, strconv.Itoa(sent)).CombinedOutput(); err != nil {
+		if out, err := interop.Command(dir, "java", "-Drocketmq.log.root="+dir, "-cp", classPath,
+			filepath.Join(interop.Tools.Root, "java", "Tier.java"), p.NameServer(), group,
+			strconv.Itoa(sent)).CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out[max(0, len(out)-4000):])
 		}
 		if n := tierMetric(p, "peregrine_tier_received_bytes_total"); n < 8<<20 {
@@ -70,7 +72,8 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	// run runs a command with the broker's settings. A change is a setting or a variable.
 	run := func(words, dir, change string, code int, text string) {
 		t.Helper()
-		cmd, settings := command(dir, binary, append(strings.Fields(words), "--store", filepath.Join(dir, "store"))...), maps.Clone(values)
+		cmd, settings := interop.Command(dir, binary, append(strings.Fields(words), "--store", filepath.Join(dir, "store"))...),
+			maps.Clone(values)
 		if key, value, _ := strings.Cut(change, "="); strings.HasPrefix(key, "AWS_") {
 			cmd.Env = append(cmd.Env, change)
 		} else if key != "" {
@@ -90,7 +93,7 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	consume("before")
 
 	// While the service hangs, sends go on and the broker restarts.
-	freeze(t, weed.Pid())
+	interop.FreezeProcess(t, weed.Pid())
 	send(100)
 	if err := p.Stop(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -107,7 +110,7 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	}
 
 	dir := t.TempDir()
-	port, _ := freePorts(-2, 1)
+	port, _ := interop.FreePorts(-2, 1)
 	serve := fmt.Sprint("serve --http off peregrine.namesrvListen=off peregrine.grpcListen=off bindAddress=127.0.0.1 listenPort=", port)
 	run(serve, dir, "", 3, "run peregrine restore")
 	for _, words := range []string{serve, "restore"} {
@@ -124,12 +127,12 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	start(dir)
 	send(100)
 	consume("after")
-	c, err := DialRaw(p.Addr())
+	c, err := interop.DialRaw(p.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := callOK(c, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Tiered"}, ""); err != nil {
+	if _, err := interop.CallOK(c, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Tiered"}, ""); err != nil {
 		t.Fatal(err)
 	}
 	deletions := `peregrine_tier_requests_total{request="delete"}`

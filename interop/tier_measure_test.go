@@ -1,6 +1,6 @@
 //go:build measure
 
-package interop
+package interop_test
 
 import (
 	"flag"
@@ -22,6 +22,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 	"peregrine/store/tiered/objstore"
 	"peregrine/wire"
 )
@@ -43,11 +44,7 @@ type tierBed struct {
 }
 
 func newTierBed(t *testing.T) *tierBed {
-	root, _ := os.Getwd()
-	binary, err := (&Toolchain{Root: root}).PeregrineBinary(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	binary := interop.PeregrineBinary(t)
 	b := &tierBed{t: t, binary: binary}
 	if strings.Contains(*tierForms, "s3") {
 		_, b.endpoint = startSeaweed(t)
@@ -55,7 +52,7 @@ func newTierBed(t *testing.T) *tierBed {
 	return b
 }
 
-func (b *tierBed) start(form string, more map[string]string) (p *Peregrine, remove func()) {
+func (b *tierBed) start(form string, more map[string]string) (p *interop.Peregrine, remove func()) {
 	b.runs++
 	dir, settings := b.t.TempDir(), map[string]string{"peregrine.tierIntervalMs": "2000", "flushCommitLogLeastPages": "0"}
 	switch form {
@@ -68,7 +65,7 @@ func (b *tierBed) start(form string, more map[string]string) (p *Peregrine, remo
 		settings["peregrine.tier"] = filepath.Join(dir, "tier")
 	}
 	maps.Copy(settings, more)
-	p, err := StartPeregrine(PeregrineOptions{Binary: b.binary, Dir: dir, Settings: settings})
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: b.binary, Dir: dir, Settings: settings})
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -78,7 +75,7 @@ func (b *tierBed) start(form string, more map[string]string) (p *Peregrine, remo
 }
 
 // send runs the load generator and returns the number of messages in its topic.
-func (b *tierBed) send(p *Peregrine, flags ...string) (messages int64) {
+func (b *tierBed) send(p *interop.Peregrine, flags ...string) (messages int64) {
 	if *tierProfile != "" {
 		flags = append(flags, "--profile", *tierProfile, "--profile-http", p.HTTPAddr())
 	}
@@ -86,7 +83,7 @@ func (b *tierBed) send(p *Peregrine, flags ...string) (messages int64) {
 	if out, err := exec.Command(b.binary, flags...).CombinedOutput(); err != nil {
 		b.t.Logf("%v: %s", err, out[max(0, len(out)-200):]) // a missed rate does not matter
 	}
-	c, err := DialRaw(p.Addr())
+	c, err := interop.DialRaw(p.Addr())
 	for id := int32(0); id < tierQueues && err == nil; id++ {
 		var cmd *wire.Command
 		var h wire.OffsetResponseHeader
@@ -123,7 +120,7 @@ func TestMeasureTierCPU(t *testing.T) {
 					return tierMetric(p, "peregrine_index_behind_bytes") == 0
 				})
 				_ = p.Stop(syscall.SIGKILL)
-				state := p.Process().cmd.ProcessState
+				state := p.Process.Cmd.ProcessState
 				costs[form] = append(costs[form], float64((state.UserTime()+state.SystemTime()).Microseconds())/float64(messages))
 				remove()
 			}
@@ -148,7 +145,7 @@ func TestMeasureTierCatchUp(t *testing.T) {
 		messages := b.send(p, "--size", "4096", "--rate", "30000", "--duration", "4s")
 		awaitOffload(t, p, float64(messages*4096/fileBytes))
 		cfg := new(config.Config)
-		cfg.Tier, cfg.TierEndpoint = p.options.Settings["peregrine.tier"], p.options.Settings["peregrine.tierEndpoint"]
+		cfg.Tier, cfg.TierEndpoint = p.Options.Settings["peregrine.tier"], p.Options.Settings["peregrine.tierEndpoint"]
 		objects, err := objstore.Open(sysio.OS{}, cfg)
 		if err != nil {
 			t.Fatal(err)
@@ -193,12 +190,12 @@ func TestMeasureTierCatchUp(t *testing.T) {
 				}()
 			}
 			pulled = append(pulled, rate(func(id int, bytes *atomic.Int64) error {
-				c, err := DialRaw(p.Addr())
+				c, err := interop.DialRaw(p.Addr())
 				if err != nil {
 					return err
 				}
 				defer c.Close()
-				for h := PullHeader("PeregrineBench", int32(id), 0); ; {
+				for h := interop.PullHeader("PeregrineBench", int32(id), 0); ; {
 					cmd, err := c.Pull(h)
 					if err != nil || cmd.Code == int32(wire.ResponsePullNotFound) {
 						return err

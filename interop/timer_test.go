@@ -1,6 +1,6 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
@@ -9,16 +9,17 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // Timers move between the brokers in both directions. Each is delivered once and not early, by
 // whichever broker runs then, and each broker's recall handles work with the other.
 func TestTimerInterchangeWithApache(t *testing.T) {
-	peregrineOnly(t)
+	interop.PeregrineOnly(t)
 	t.Parallel()
-	need(t, "timers", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	binary := need(t, "timers", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) })
+	interop.Need(t, "timers", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	binary := interop.Need(t, "timers", func() (string, error) { return interop.Tools.PeregrineBinary(interop.SuiteDir) })
 	const topic = "Timers"
 	// When the timers of each turn are due. On a busy machine, Apache takes a minute to start.
 	turns := []time.Duration{10 * time.Second, 110 * time.Second, 170 * time.Second, 270 * time.Second}
@@ -28,7 +29,7 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 
 	// run lets a broker send a pair of timers for its own turn and each later one, and recall one
 	// of each pair that is due in its turn.
-	run := func(n int, b Broker, err error) {
+	run := func(n int, b interop.Broker, err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
@@ -38,8 +39,8 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 				t.Fatalf("turn %d: %v\n%s", n, err, b.Logs())
 			}
 		}()
-		c, err := DialRaw(b.Addr())
-		if err != nil || createTopic(b.Addr(), topic, 1) != nil {
+		c, err := interop.DialRaw(b.Addr())
+		if err != nil || interop.CreateTopic(b.Addr(), topic, 1) != nil {
 			t.Fatal("cannot create the topic: ", err)
 		}
 		defer c.Close()
@@ -48,7 +49,7 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 				id := fmt.Sprintf("%d-%d-%s", n, later, fate)
 				due[id] = began.Add(turns[later])
 				properties := fmt.Sprintf("TIMER_DELIVER_MS\x01%d\x02UNIQ_KEY\x01%s\x02", due[id].UnixMilli(), id)
-				cmd, err := c.Send(SendHeader(topic, 0, properties), []byte(id))
+				cmd, err := c.Send(interop.SendHeader(topic, 0, properties), []byte(id))
 				var response wire.SendMessageResponseHeader
 				if err != nil || wire.DecodeHeader(cmd, &response) != nil || response.RecallHandle == nil {
 					t.Fatalf("send %s: %v, %+v", id, err, cmd)
@@ -59,7 +60,7 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 		for earlier := range n + 1 {
 			want = append(want, fmt.Sprintf("%d-%d-kept", earlier, n))
 			h := wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: handles[fmt.Sprintf("%d-%d-recalled", earlier, n)]}
-			if _, err := callOK(c, wire.RequestRecallMessage, &h, ""); err != nil {
+			if _, err := interop.CallOK(c, wire.RequestRecallMessage, &h, ""); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -75,16 +76,17 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 			t.Errorf("delivered %v, want %v (%v)", got, want, err)
 		}
 	}
-	values := crossSettings(map[string]string{"brokerName": "broker-a", "recallMessageEnable": "true", "peregrine.timerHandOver": "true"})
+	values := interop.InterchangeSettings(map[string]string{"brokerName": "broker-a", "recallMessageEnable": "true",
+		"peregrine.timerHandOver": "true"})
 	for n := 0; n < len(turns); n += 2 {
-		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
+		p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
 		run(n, p, err)
 		for _, mode := range []string{"--verify", "--repair"} {
-			if out, err := command(dir, binary, "dump", mode, "--store", p.StoreDir()).CombinedOutput(); err != nil {
+			if out, err := interop.Command(dir, binary, "dump", mode, "--store", p.StoreDir()).CombinedOutput(); err != nil {
 				t.Fatalf("dump %s: %v\n%s", mode, err, out)
 			}
 		}
-		a, err := startApache(dir, values)
+		a, err := interop.StartTestApache(dir, values)
 		run(n+1, a, err)
 	}
 }

@@ -13,11 +13,12 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 )
 
-// apacheVersion is the Apache RocketMQ release that peregrine is compared with.
-const apacheVersion = "5.5.0"
+// ApacheVersion is the Apache RocketMQ release that peregrine is compared with.
+const ApacheVersion = "5.5.0"
 
 // prepareMax limits one build step. The first on a new machine downloads hundreds of jars.
 const prepareMax = 10 * time.Minute
@@ -35,20 +36,38 @@ type preparation struct {
 	err   error
 }
 
-// once caches the result of prepare. Calls are serialized because Maven runs share a target
-// directory.
+// once caches the result of prepare. Calls are serialized, also with those of suites that run at
+// the same time, because Maven, npm and pip write to directories below Root.
 func (c *Toolchain) once(key string, prepare func() (string, error)) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if done, seen := c.ready[key]; seen {
 		return done.value, done.err
 	}
+	lock, err := lockDirectory(c.Root)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
 	value, err := prepare()
 	if c.ready == nil {
 		c.ready = map[string]preparation{}
 	}
 	c.ready[key] = preparation{value, err}
 	return value, err
+}
+
+// lockDirectory waits for an exclusive lock on dir. Closing the returned file releases the lock.
+func lockDirectory(dir string) (*os.File, error) {
+	file, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX); err != nil {
+		file.Close()
+		return nil, fmt.Errorf("locking %s: %w", dir, err)
+	}
+	return file, nil
 }
 
 // ClientClassPath compiles the Java program against the client of that version and returns a class
@@ -81,10 +100,10 @@ func (c *Toolchain) ProxyClassPath(version string) (string, error) {
 }
 
 // SpringClassPath compiles the Spring Boot application and returns its class path.
-func (c *Toolchain) SpringClassPath() (string, error) { return c.compile("spring") }
+func (c *Toolchain) SpringClassPath() (string, error) { return c.CompileJava("spring") }
 
 // SDKClassPath compiles the program for the gRPC SDK and returns its class path.
-func (c *Toolchain) SDKClassPath() (string, error) { return c.compile("sdk/java") }
+func (c *Toolchain) SDKClassPath() (string, error) { return c.CompileJava("sdk/java") }
 
 // SDKJars returns the class path of a version of the gRPC SDK, without any program.
 func (c *Toolchain) SDKJars(version string) (string, error) {
@@ -94,7 +113,9 @@ func (c *Toolchain) SDKJars(version string) (string, error) {
 	})
 }
 
-func (c *Toolchain) compile(project string) (string, error) {
+// CompileJava compiles the Maven project in a directory relative to Root, and returns its class
+// path.
+func (c *Toolchain) CompileJava(project string) (string, error) {
 	return c.once(project, func() (string, error) {
 		dir := filepath.Join(c.Root, project, "target")
 		dependencies, err := c.mavenIn(project, filepath.Join(dir, "classpath.txt"), "compile")
@@ -109,7 +130,7 @@ func (c *Toolchain) maven(classPathFile, phase string, options ...string) (strin
 // mavenIn returns the class path cached in classPathFile. It runs Maven only if the project's
 // sources or pom have changed or a jar is missing.
 func (c *Toolchain) mavenIn(project, classPathFile, phase string, options ...string) (string, error) {
-	if err := haveAll("java", "mvn"); err != nil {
+	if err := FindPrograms("java", "mvn"); err != nil {
 		return "", err
 	}
 	stamp, err := digestTree(filepath.Join(c.Root, project), "target")
@@ -128,9 +149,9 @@ func (c *Toolchain) mavenIn(project, classPathFile, phase string, options ...str
 	}
 	arguments = append(arguments, "dependency:build-classpath")
 	// Try offline first, which is faster when the jars are cached.
-	err = run(c.Root, "mvn", append([]string{"-o"}, arguments...)...)
+	err = RunProgram(c.Root, "mvn", append([]string{"-o"}, arguments...)...)
 	if err != nil {
-		err = run(c.Root, "mvn", arguments...)
+		err = RunProgram(c.Root, "mvn", arguments...)
 	}
 	if err != nil {
 		return "", fmt.Errorf("installing the jars: %w", err)
@@ -157,15 +178,17 @@ func readClassPath(file string) (string, error) {
 }
 
 // GoClient builds the Go client program in dir and returns its path.
-func (c *Toolchain) GoClient(dir string) (string, error) { return c.goProgram("go", dir) }
+func (c *Toolchain) GoClient(dir string) (string, error) { return c.BuildGo("go", dir) }
 
-func (c *Toolchain) goProgram(source, dir string) (string, error) {
+// BuildGo builds the Go module in source, a directory relative to Root. It returns the path of the
+// binary, which is in dir.
+func (c *Toolchain) BuildGo(source, dir string) (string, error) {
 	return c.once(source, func() (string, error) {
 		binary := filepath.Join(dir, strings.ReplaceAll(source, "/", "-")+"-client-scenarios")
 		cmd := exec.Command("go", "build", "-o", binary, ".")
 		cmd.Dir = filepath.Join(c.Root, source)
-		cmd.Env = cleanEnvironment("GOWORK=off")
-		if err := runCommand(cmd); err != nil {
+		cmd.Env = CleanEnvironment("GOWORK=off")
+		if err := RunCommand(cmd); err != nil {
 			return "", fmt.Errorf("installing the modules of the Go client: %w", err)
 		}
 		return binary, nil
@@ -174,11 +197,12 @@ func (c *Toolchain) goProgram(source, dir string) (string, error) {
 
 // NodeProgram installs the locked version of the Node client if necessary and returns the script's
 // path.
-func (c *Toolchain) NodeProgram() (string, error) { return c.nodeProgram("node") }
+func (c *Toolchain) NodeProgram() (string, error) { return c.InstallNode("node") }
 
-func (c *Toolchain) nodeProgram(source string) (string, error) {
+// InstallNode is NodeProgram for any directory relative to Root.
+func (c *Toolchain) InstallNode(source string) (string, error) {
 	return c.once(source, func() (string, error) {
-		if err := haveAll("node", "npm"); err != nil {
+		if err := FindPrograms("node", "npm"); err != nil {
 			return "", err
 		}
 		dir := filepath.Join(c.Root, source)
@@ -193,9 +217,9 @@ func (c *Toolchain) nodeProgram(source string) (string, error) {
 			return script, nil
 		}
 		arguments := []string{"ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"}
-		err = run(dir, "npm", append(arguments, "--offline")...)
+		err = RunProgram(dir, "npm", append(arguments, "--offline")...)
 		if err != nil {
-			err = run(dir, "npm", arguments...)
+			err = RunProgram(dir, "npm", arguments...)
 		}
 		if err != nil {
 			return "", fmt.Errorf("installing the npm packages: %w", err)
@@ -207,30 +231,32 @@ func (c *Toolchain) nodeProgram(source string) (string, error) {
 // PythonProgram installs the locked version of the Python client in a virtual environment if
 // necessary and returns the script's path.
 func (c *Toolchain) PythonProgram() (string, error) {
-	return c.pythonProgram("python", "rocketmq.client")
+	return c.InstallPython("python", "rocketmq.client")
 }
 
-func (c *Toolchain) pythonProgram(source, module string) (string, error) {
+// InstallPython is PythonProgram for any directory relative to Root. It checks the installation by
+// importing module.
+func (c *Toolchain) InstallPython(source, module string) (string, error) {
 	return c.once(source, func() (string, error) {
-		if err := haveAll("python3"); err != nil {
+		if err := FindPrograms("python3"); err != nil {
 			return "", err
 		}
 		dir := filepath.Join(c.Root, source)
-		script, python, lockFile := filepath.Join(dir, "scenarios.py"), venvPython(dir), filepath.Join(dir, "requirements.txt")
+		script, python, lockFile := filepath.Join(dir, "scenarios.py"), VenvPython(dir), filepath.Join(dir, "requirements.txt")
 		lock, err := os.ReadFile(lockFile)
 		if err != nil {
 			return "", err
 		}
 		// The environment depends on the system's Python and C++ libraries, which may have changed.
-		loads := func() error { return run(dir, python, "-c", "import "+module) }
+		loads := func() error { return RunProgram(dir, python, "-c", "import "+module) }
 		sum := sha256.Sum256(lock)
 		stamp, stampFile := hex.EncodeToString(sum[:]), filepath.Join(dir, "venv", ".peregrine-lock")
 		if old, err := os.ReadFile(stampFile); err == nil && string(old) == stamp && loads() == nil {
 			return script, nil
 		}
-		err = run(dir, "python3", "-m", "venv", "--clear", "venv")
+		err = RunProgram(dir, "python3", "-m", "venv", "--clear", "venv")
 		if err == nil {
-			err = run(dir, python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", lockFile)
+			err = RunProgram(dir, python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", lockFile)
 		}
 		if err == nil {
 			err = loads()
@@ -242,7 +268,8 @@ func (c *Toolchain) pythonProgram(source, module string) (string, error) {
 	})
 }
 
-func venvPython(dir string) string { return filepath.Join(dir, "venv", "bin", "python") }
+// VenvPython returns the interpreter of the virtual environment that InstallPython has made in dir.
+func VenvPython(dir string) string { return filepath.Join(dir, "venv", "bin", "python") }
 
 // PeregrineBinary returns $PEREGRINE_BIN, resolved against the repository root. If that is unset,
 // it builds the binary in dir.
@@ -259,11 +286,12 @@ func (c *Toolchain) PeregrineBinary(dir string) (string, error) {
 		cmd := exec.Command("go", "build", "-trimpath", "-o", binary, ".")
 		cmd.Dir = filepath.Dir(c.Root)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		return binary, runCommand(cmd)
+		return binary, RunCommand(cmd)
 	})
 }
 
-func haveAll(programs ...string) error {
+// FindPrograms returns an error unless all the programs are in PATH.
+func FindPrograms(programs ...string) error {
 	for _, program := range programs {
 		if _, err := exec.LookPath(program); err != nil {
 			return fmt.Errorf("%s not found in PATH; see interop/README.md for the prerequisites", program)
@@ -272,18 +300,19 @@ func haveAll(programs ...string) error {
 	return nil
 }
 
-func run(dir, program string, arguments ...string) error {
+// RunProgram is RunCommand for a program that runs in dir.
+func RunProgram(dir, program string, arguments ...string) error {
 	cmd := exec.Command(program, arguments...)
 	cmd.Dir = dir
-	return runCommand(cmd)
+	return RunCommand(cmd)
 }
 
-// runCommand runs a build step and condenses a failure into a one-line error.
-func runCommand(cmd *exec.Cmd) error {
+// RunCommand runs a build step and condenses a failure into a one-line error.
+func RunCommand(cmd *exec.Cmd) error {
 	ctx, cancel := context.WithTimeout(context.Background(), prepareMax)
 	defer cancel()
 	bounded := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
-	bounded.Dir, bounded.Env, bounded.WaitDelay = cmd.Dir, cmd.Env, killGrace
+	bounded.Dir, bounded.Env, bounded.WaitDelay = cmd.Dir, cmd.Env, KillGrace
 	if cmd.Err != nil {
 		return cmd.Err
 	}

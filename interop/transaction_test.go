@@ -1,41 +1,33 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"fmt"
-	"maps"
 	"syscall"
 	"testing"
 
 	"peregrine/internal/testutil"
+	"peregrine/interop"
 )
-
-// quickTransactions shortens the transaction timers. The short op interval keeps Apache from
-// checking transactions that have already ended.
-func quickTransactions(s settings) settings {
-	values := map[string]string{"transactionTimeOut": "3000", "transactionCheckInterval": "2000", "transactionOpBatchInterval": "200"}
-	maps.Copy(values, s.values)
-	return settings{s.name, values}
-}
 
 // Transactions committed directly or after a check are delivered exactly once, and the others
 // never.
 func TestTransactions(t *testing.T) {
 	t.Parallel()
-	clients, configs := javaAndGoClients(t, "transactions"), brokerConfigs()
+	clients, configs := javaAndGoClients(t, "transactions"), interop.BrokerConfigs()
 	for _, row := range testutil.Scale(configs[len(configs)-1:], configs) {
 		for _, c := range clients {
-			t.Run(row.name+"/"+c.name, func(t *testing.T) {
+			t.Run(row.Name+"/"+c.Name, func(t *testing.T) {
 				t.Parallel()
-				broker := startBroker(t, quickTransactions(row), true)
+				broker := interop.StartBroker(t, interop.QuickTransactions(row), true)
 				const count = 999
-				r := c.start(t, broker, newRun(), fmt.Sprintf("transactions=%d", count), "transaction")
-				r.finish()
-				reportProblems(t, checkCompleted(r.Of("transaction")))
-				reportProblems(t, checkTransactions(r.Of("transaction"), count, "commit", "check"))
-				record("transaction", c.name, !t.Failed())
-				r.logOnFailure()
+				r := c.Start(t, broker, interop.NewRun(), fmt.Sprintf("transactions=%d", count), "transaction")
+				r.Finish()
+				interop.ReportProblems(t, interop.CheckCompleted(r.Of("transaction")))
+				interop.ReportProblems(t, interop.CheckTransactions(r.Of("transaction"), count, "commit", "check"))
+				interop.RecordOutcome("transaction", c.Name, !t.Failed())
+				r.LogOnFailure()
 			})
 		}
 	}
@@ -44,24 +36,26 @@ func TestTransactions(t *testing.T) {
 // Open transactions survive a kill and are resolved by a later producer of the group.
 func TestTransactionsSurviveAKill(t *testing.T) {
 	t.Parallel()
-	c := javaClient("5.5.0", need(t, "transactions-kill", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") }))
-	rows := brokerConfigs()
-	broker := startBroker(t, quickTransactions(rows[len(rows)-1]), true)
-	run := newRun()
-	before := c.start(t, broker, run, "undecided")
-	before.finish()
+	c := interop.JavaClient("5.5.0", interop.Need(t, "transactions-kill", func() (string, error) {
+		return interop.Tools.ClientClassPath("5.5.0")
+	}))
+	rows := interop.BrokerConfigs()
+	broker := interop.StartBroker(t, interop.QuickTransactions(rows[len(rows)-1]), true)
+	run := interop.NewRun()
+	before := c.Start(t, broker, run, "undecided")
+	before.Finish()
 	if err := broker.Stop(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	if err := broker.Start(); err != nil {
 		t.Fatal(err)
 	}
-	after := c.start(t, broker, run, "decided")
-	after.finish()
+	after := c.Start(t, broker, run, "decided")
+	after.Finish()
 	events := append(before.Of("undecided"), after.Of("decided")...)
-	reportProblems(t, checkCompleted(before.Of("undecided")))
-	reportProblems(t, checkCompleted(after.Of("decided")))
-	reportProblems(t, checkTransactions(events, 101, "check", "commit"))
-	before.logOnFailure()
-	after.logOnFailure()
+	interop.ReportProblems(t, interop.CheckCompleted(before.Of("undecided")))
+	interop.ReportProblems(t, interop.CheckCompleted(after.Of("decided")))
+	interop.ReportProblems(t, interop.CheckTransactions(events, 101, "check", "commit"))
+	before.LogOnFailure()
+	after.LogOnFailure()
 }

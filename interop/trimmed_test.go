@@ -1,18 +1,17 @@
 //go:build full
 
-package interop
+package interop_test
 
 import (
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"syscall"
 	"testing"
 	"time"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
@@ -23,26 +22,26 @@ const trimMax = 3 * time.Minute
 // ConsumeFromWhere setting specifies.
 func TestNewGroupsOnATrimmedTopic(t *testing.T) {
 	t.Parallel()
-	configs := brokerConfigs()
+	configs := interop.BrokerConfigs()
 	for i, c := range javaAndGoClients(t, "trimmed") {
 		s := configs[(i+1)%len(configs)]
-		t.Run(c.name+"/"+s.name, func(t *testing.T) {
+		t.Run(c.Name+"/"+s.Name, func(t *testing.T) {
 			t.Parallel()
 			values := map[string]string{"mappedFileSizeCommitLog": "1048576", "maxMessageSize": "262144", "fileReservedTime": "1",
 				"cleanResourceInterval": "1000", "deletePhysicFilesInterval": "10",
 				"deleteWhen": "00;01;02;03;04;05;06;07;08;09;10;11;12;13;14;15;16;17;18;19;20;21;22;23"}
-			maps.Copy(values, s.values)
-			trimmed(t, c, startBroker(t, settings{s.name, values}, true))
+			maps.Copy(values, s.Values)
+			trimmed(t, c, interop.StartBroker(t, interop.BrokerConfig{Name: s.Name, Values: values}, true))
 		})
 	}
 }
 
-func trimmed(t *testing.T, c client, broker Broker) {
-	r := c.start(t, broker, newRun(), "trimmed")
-	defer r.logOnFailure()
-	r.awaitReady("trimmed")
-	sent := named(r.Of("trimmed"), "sent")
-	kept := sent[slices.IndexFunc(sent, func(e Event) bool { return e.Tag != "gone" })]
+func trimmed(t *testing.T, c interop.Client, broker interop.Broker) {
+	r := c.Start(t, broker, interop.NewRun(), "trimmed")
+	defer r.LogOnFailure()
+	r.AwaitReady("trimmed")
+	sent := interop.OfKind(r.Of("trimmed"), "sent")
+	kept := sent[slices.IndexFunc(sent, func(e interop.Event) bool { return e.Tag != "gone" })]
 	position, err := strconv.ParseInt(kept.OffsetID[len(kept.OffsetID)-16:], 16, 64)
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +49,7 @@ func trimmed(t *testing.T, c client, broker Broker) {
 	if err := broker.Stop(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if err := ageLog(broker.StoreDir(), position, 1<<20); err != nil {
+	if err := interop.AgeLog(broker.StoreDir(), position, 1<<20); err != nil {
 		t.Fatal(err)
 	}
 	if err := broker.Start(); err != nil {
@@ -62,19 +61,19 @@ func trimmed(t *testing.T, c client, broker Broker) {
 		}
 	}
 	pullOutOfRange(t, broker.Addr(), kept.Topic, *kept.Offset, 25)
-	if err := r.process.WriteLine("continue"); err != nil {
+	if err := r.Process.WriteLine("continue"); err != nil {
 		t.Error(err)
 	}
-	r.finish()
-	reportProblems(t, checkTrimmed(r.Of("trimmed")))
-	record("trimmed", c.name, !t.Failed())
+	r.Finish()
+	interop.ReportProblems(t, interop.CheckTrimmed(r.Of("trimmed")))
+	interop.RecordOutcome("trimmed", c.Name, !t.Failed())
 }
 
 // pullOutOfRange verifies that pulls outside [from, to] of queue 0 are redirected immediately with
 // Apache's code, and that only a pull at the end is held.
 func pullOutOfRange(t *testing.T, addr, topic string, from, to int64) {
 	t.Helper()
-	c, err := DialRaw(addr)
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +89,7 @@ func pullOutOfRange(t *testing.T, addr, topic string, from, to int64) {
 		{to + 1, wire.ResponsePullOffsetMoved, to}, {to + 1000, wire.ResponsePullOffsetMoved, to},
 		{1 << 62, wire.ResponsePullOffsetMoved, to},
 	} {
-		h := PullHeader(topic, 0, p.offset)
+		h := interop.PullHeader(topic, 0, p.offset)
 		h.SysFlag |= wire.PullSysFlagSuspend
 		h.SuspendTimeoutMillis = holdMs
 		began := time.Now()
@@ -112,35 +111,11 @@ func pullOutOfRange(t *testing.T, addr, topic string, from, to int64) {
 	}
 }
 
-// ageLog backdates the segments that end at or before keep, so that they expire. The broker must be
-// stopped.
-func ageLog(storeDir string, keep, fileBytes int64) error {
-	files, err := filepath.Glob(filepath.Join(storeDir, "commitlog", "*"))
-	if err != nil {
-		return err
-	}
-	aged, old := 0, time.Now().Add(-3*time.Hour)
-	for _, file := range files {
-		begin, err := strconv.ParseInt(filepath.Base(file), 10, 64)
-		if err != nil || begin+fileBytes > keep {
-			continue
-		}
-		if err := os.Chtimes(file, old, old); err != nil {
-			return err
-		}
-		aged++
-	}
-	if aged == 0 {
-		return fmt.Errorf("no file of %v ends before %d", files, keep)
-	}
-	return nil
-}
-
 // awaitMinOffset polls until the queue's minimum offset is want.
 func awaitMinOffset(broker, topic string, queue int, want int64) error {
 	fields := map[string]string{"topic": topic, "queueId": strconv.Itoa(queue)}
 	for deadline := time.Now().Add(trimMax); ; time.Sleep(100 * time.Millisecond) {
-		a, err := call(broker, requestGetMinOffset, fields, nil)
+		a, err := interop.Call(broker, interop.RequestGetMinOffset, fields, nil)
 		if err == nil && a.ExtFields["offset"] == strconv.FormatInt(want, 10) {
 			return nil
 		}

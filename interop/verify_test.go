@@ -1,36 +1,37 @@
 //go:build integration
 
-package interop
+package interop_test
 
 import (
 	"syscall"
 	"testing"
 
+	"peregrine/interop"
 	"peregrine/wire"
 )
 
 // The records of a deleted topic have no units, and a recreated topic uses their offsets again.
 func TestVerifyAcceptsDeletedTopics(t *testing.T) {
 	t.Parallel()
-	peregrineOnly(t)
-	p, err := StartPeregrine(PeregrineOptions{Binary: peregrineBinary(t), Dir: t.TempDir(),
+	interop.PeregrineOnly(t)
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: interop.PeregrineBinary(t), Dir: t.TempDir(),
 		Settings: map[string]string{"mappedFileSizeCommitLog": crashSegment, "messageIndexEnable": "false"}})
-	must(t, err)
-	defer p.process.kill()
-	c, err := DialRaw(p.Addr())
-	must(t, err)
+	interop.Must(t, err)
+	defer p.Process.Kill()
+	c, err := interop.DialRaw(p.Addr())
+	interop.Must(t, err)
 	defer c.Close()
 	for i, topic := range []string{"Again", "Again", "Gone", "Again"} {
-		must(t, createTopic(p.Addr(), topic, 1))
-		if cmd, err := c.Send(SendHeader(topic, 0, ""), []byte("body")); err != nil || cmd.Code != 0 {
+		interop.Must(t, interop.CreateTopic(p.Addr(), topic, 1))
+		if cmd, err := c.Send(interop.SendHeader(topic, 0, ""), []byte("body")); err != nil || cmd.Code != 0 {
 			t.Fatalf("%+v, %v", cmd, err)
 		}
 		if i == 1 || i == 2 {
-			mustCall(t, p.Addr(), wire.RequestDeleteTopicInBroker, map[string]string{"topic": topic}, "")
+			interop.MustCall(t, p.Addr(), wire.RequestDeleteTopicInBroker, map[string]string{"topic": topic}, "")
 		}
 	}
-	must(t, p.Stop(syscall.SIGTERM))
-	if out, err := command(p.StoreDir(), p.options.Binary, "dump", "--verify", "--store", p.StoreDir(),
+	interop.Must(t, p.Stop(syscall.SIGTERM))
+	if out, err := interop.Command(p.StoreDir(), p.Options.Binary, "dump", "--verify", "--store", p.StoreDir(),
 		"messageIndexEnable=false").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

@@ -73,13 +73,13 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 	if err != nil {
 		return err
 	}
-	s.Broker, s.pid, s.grpc, s.http = p, p.Process().Pid(), p.GRPCAddr(), p.HTTPAddr()
+	s.Broker, s.pid, s.grpc, s.http = p, p.Process.Pid(), p.GRPCAddr(), p.HTTPAddr()
 	return s.startSlave(ctx, func(dir string, settings map[string]string) (*interop.Process, error) {
 		slave, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: settings})
 		if err != nil {
 			return nil, err
 		}
-		return slave.Process(), nil
+		return slave.Process, nil
 	})
 }
 

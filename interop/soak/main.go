@@ -302,8 +302,8 @@ func (w *harness) load(ctx context.Context, o options, broker *interop.Peregrine
 // aborted returns an error if the broker has exited or ctx is done.
 func aborted(ctx context.Context, broker *interop.Peregrine) error {
 	select {
-	case <-broker.Process().Exited():
-		return fmt.Errorf("the broker exited unexpectedly with code %d", broker.Process().ExitCode())
+	case <-broker.Process.Exited():
+		return fmt.Errorf("the broker exited unexpectedly with code %d", broker.Process.ExitCode())
 	default:
 		return ctx.Err()
 	}

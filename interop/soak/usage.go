@@ -39,7 +39,7 @@ func measure(broker *interop.Peregrine) (u usage, err error) {
 	if _, err := fmt.Sscan(rest, &u.goroutines); err != nil || !found {
 		return u, fmt.Errorf("no go_goroutines in the metrics: %w", err)
 	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", broker.Process().Pid()))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", broker.Process.Pid()))
 	if err != nil {
 		return u, err
 	}

@@ -4,6 +4,7 @@ package interop
 
 import (
 	"bufio"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,9 +13,9 @@ import (
 	"time"
 )
 
-// awaitMetrics scrapes /metrics for up to 30 seconds until done accepts the values, and returns
+// AwaitMetrics scrapes /metrics for up to 30 seconds until done accepts the values, and returns
 // them by series.
-func awaitMetrics(t *testing.T, broker *Peregrine, done func(map[string]float64) bool) map[string]float64 {
+func AwaitMetrics(t *testing.T, broker *Peregrine, done func(map[string]float64) bool) map[string]float64 {
 	t.Helper()
 	var last map[string]float64
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
@@ -74,4 +75,33 @@ func scrape(broker *Peregrine) (map[string]float64, error) {
 		values[line[:at]] = value
 	}
 	return values, lines.Err()
+}
+
+// Readiness queries /readyz in JSON format.
+func Readiness(t *testing.T, p *Peregrine) (ready bool, code string) {
+	t.Helper()
+	response, err := http.Get("http://" + p.HTTPAddr() + "/readyz?format=json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	var resp struct {
+		Ready bool
+		Code  string
+	}
+	if err := json.NewDecoder(response.Body).Decode(&resp); err != nil || resp.Ready != (response.StatusCode == http.StatusOK) {
+		t.Fatalf("status %d, %+v, %v", response.StatusCode, resp, err)
+	}
+	return resp.Ready, resp.Code
+}
+
+// GetOK sends a GET request, and returns an error unless the status is 200.
+func GetOK(url string) error {
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: CallTimeout}
+	response, err := client.Get(url)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	return Unless(response.StatusCode == http.StatusOK, "%s", response.Status)
 }

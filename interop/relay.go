@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// relay is a TCP forwarder, like a container's port mapping or a load balancer.
-type relay struct {
+// Relay is a TCP forwarder, like a container's port mapping or a load balancer.
+type Relay struct {
 	listener net.Listener
 
 	mu    sync.Mutex
@@ -28,29 +28,33 @@ type relayed struct {
 	hidesEnd                      atomic.Bool // the broker is not told that the client's side has closed
 }
 
-// forward returns the address of a relay to target.
-func forward(t *testing.T, target string) string {
-	r := newRelay(t)
-	go r.serve(target)
-	return r.addr()
+// StartRelay returns the address of a relay to target.
+func StartRelay(t *testing.T, target string) string {
+	r := NewRelay(t)
+	go r.Serve(target)
+	return r.Addr()
 }
 
-func newRelay(t *testing.T) *relay {
-	listener, err := net.Listen("tcp", loopback+":0")
-	must(t, err)
+// NewRelay returns a relay that listens on a free port until the test ends. Call Serve to forward
+// its connections.
+func NewRelay(t *testing.T) *Relay {
+	listener, err := net.Listen("tcp", Loopback+":0")
+	Must(t, err)
 	t.Cleanup(func() { listener.Close() })
-	return &relay{listener: listener, conns: map[*relayed]bool{}}
+	return &Relay{listener: listener, conns: map[*relayed]bool{}}
 }
 
-func (r *relay) addr() string { return r.listener.Addr().String() }
+// Addr returns the HOST:PORT on which the relay listens.
+func (r *Relay) Addr() string { return r.listener.Addr().String() }
 
-func (r *relay) serve(target string) {
+// Serve forwards each connection to target. It returns when the test ends.
+func (r *Relay) Serve(target string) {
 	for client, err := r.listener.Accept(); err == nil; client, err = r.listener.Accept() {
 		go r.connect(client, target)
 	}
 }
 
-func (r *relay) connect(client net.Conn, target string) {
+func (r *Relay) connect(client net.Conn, target string) {
 	defer client.Close()
 	broker, err := net.Dial("tcp", target)
 	if err != nil {
@@ -86,9 +90,9 @@ func copyUnless(to, from net.Conn, drops *atomic.Bool) {
 	}
 }
 
-// cut ends a random connection in a random way, and reports whether there was one. Either direction
+// Cut ends a random connection in a random way, and reports whether there was one. Either direction
 // may first lose what is written for a moment, and the broker may never learn of the end.
-func (r *relay) cut(random *rand.Rand) bool {
+func (r *Relay) Cut(random *rand.Rand) bool {
 	r.mu.Lock()
 	conns := slices.Collect(maps.Keys(r.conns))
 	if len(conns) == 0 {
