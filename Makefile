@@ -32,6 +32,12 @@ SOAK_ROUNDS = 3000
 FAILOVERS = 110
 FAILOVER_SEED = 0
 
+# The packages of interop that test one subject each. CONTRIBUTING.md says when to run which.
+SUITES = clients tools storage filesystems replication cluster images pages
+SUITE_TARGETS = $(addprefix test-,$(SUITES))
+# This limit only guards against a hang. It leaves time for the downloads of a first run.
+SUITE_TIMEOUT = 45m
+
 # `make lint` runs vet. With GOGC the compiler spends less time on its garbage. The tests do not inherit it, since some measure memory.
 GOTEST := GOGC=400 $(GO) run ./internal/testutil/gotest -vet=off -exec 'env -u GOGC'
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
@@ -44,7 +50,7 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 # test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop \
+.PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) \
   integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
@@ -112,7 +118,11 @@ full-packages: build cross
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat
 
 full-interop: build
-	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 120m ./interop
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -p 1 -timeout $(SUITE_TIMEOUT) ./interop $(addprefix ./interop/,$(SUITES))
+
+# One suite of interop, such as `make test-clients`, with the binary that is quick to build.
+$(SUITE_TARGETS): test-%: quick-build
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout $(SUITE_TIMEOUT) ./interop/$*
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
@@ -165,7 +175,7 @@ soak: build
 	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED) --rounds $(SOAK_ROUNDS)
 
 failover: build
-	$(WITH_BINARY) $(GO) test -tags integration,full ./interop -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
+	$(WITH_BINARY) $(GO) test -tags integration,full ./interop/replication -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
 	  -failover.count=$(FAILOVERS) -failover.seed=$(FAILOVER_SEED)
 
 # Go fuzzes one target at a time. Each package is linked only once, since that takes longer than a short run.
@@ -202,7 +212,7 @@ generate:
 	cd examples/go && $(GO) mod tidy
 
 # Runs the client scenarios against both brokers and rewrites the matrix in docs/reference/compatibility.md.
-MATRIX := -tags integration,full -count=1 -timeout 40m ./interop \
+MATRIX := -tags integration,full -count=1 -timeout 40m ./interop/clients \
   -run '^Test(JavaClient...|(Go|Node|Python)Client|SQL92Consumers|Transactions|BrokerRestart|NewGroupsOnATrimmedTopic)$$'
 interop-matrix: build
 	INTEROP_MATRIX=write $(WITH_BINARY) $(GOTEST) $(MATRIX)
@@ -215,7 +225,7 @@ ifeq ($(NAME),micro)
 else ifeq ($(NAME),dispatch-cost)
 	$(GO) test -tags measure ./broker -pgo=$(CURDIR)/default.pgo -run '^$$' -bench DispatchCost -benchtime 1x $(ARGS)
 else ifneq ($(filter Measure%,$(NAME)),)
-	$(WITH_BINARY) $(GO) test -tags integration,measure -p 1 ./store/... ./broker/... ./dispatch ./netio ./interop -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
+	$(WITH_BINARY) $(GO) test -tags integration,measure -p 1 ./store/... ./broker/... ./dispatch ./netio ./interop/... -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
 else ifeq ($(NAME),compare)
 	$(GO) run ./interop/compare $(ARGS)
 else

@@ -59,7 +59,7 @@ func runTests(m *testing.M) (int, error) {
 	if err := flag.Set("test.parallel", fmt.Sprint(parallel)); err != nil {
 		return 0, err
 	}
-	root, err := filepath.Abs(".")
+	root, err := filepath.Abs("..")
 	if err != nil {
 		return 0, err
 	}

@@ -18,7 +18,7 @@ import (
 	"peregrine/wire"
 )
 
-// These tests cover what a real broker does not do on demand. The rest is in package interop.
+// These tests cover what a real broker does not do on demand. The rest is in interop/tools.
 
 func execute(line, stdin string, stdout io.Writer) (stderr string, code int) {
 	root, commands := &cobra.Command{Use: "peregrine"}, Commands()

@@ -243,7 +243,7 @@ func TestImportRulesRejectViolations(t *testing.T) {
 
 // No configuration change may lead to command execution. The S3 client imports os/exec for one
 // provider of credentials, which must stay unused so that the linker drops it. So does the crash
-// reporter of Pebble's error package. A test in package interop looks at the binary itself.
+// reporter of Pebble's error package. A test in interop/clients looks at the binary itself.
 func TestBinaryStartsNoProcess(t *testing.T) {
 	const unused = "github.com/minio/minio-go/v7/pkg/credentials go/build internal/goroot golang.org/x/sys/execabs"
 	for _, line := range goList(t, "-deps", "-f", `{{.ImportPath}} {{join .Imports " "}}`, ".") {

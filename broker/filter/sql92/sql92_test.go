@@ -11,7 +11,7 @@ import (
 )
 
 // readTable returns the messages and the rows of testdata/apache.txt, which TestSQL92Table in
-// package interop writes. A row is an expression and Apache's result for each message.
+// interop/clients writes. A row is an expression and Apache's result for each message.
 func readTable(t testing.TB) (messages [][]byte, rows [][2]string) {
 	data, err := os.ReadFile("testdata/apache.txt")
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// recorder is a name server that records its requests. Package interop tests against real ones.
+// recorder is a name server that records its requests. The suites in interop use real ones.
 type recorder struct {
 	testutil.Log // one entry per request: "[A B]" for a registration, or "[gone]"
 	addr         string

@@ -1,0 +1,130 @@
+//go:build full
+
+package pages
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/interop"
+)
+
+// buildMax allows for a build with an empty cache on a busy machine.
+const buildMax = 10 * time.Minute
+
+// pressCtrlC interrupts all processes of the command, as a terminal does.
+func pressCtrlC(c *interop.RunningCommand) {
+	interop.Must(c.T, syscall.Kill(-c.Pid(), syscall.SIGINT))
+}
+
+// enterClone takes a host's terminal to a private view of the repository. The host has no network,
+// so the modules are fetched first. It shares this machine's build cache, to keep the builds short.
+func (h *hosts) enterClone(name string) {
+	interop.Must(h.t, interop.RunProgram(interop.InRepository("examples", "go"), "go", "list", "-deps", "."))
+	out, err := exec.Command("go", "env", "GOCACHE", "GOMODCACHE").Output()
+	interop.Must(h.t, err)
+	buildCache, modules, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	h.sh(name, fmt.Sprintf(`mkdir -p /srv/changes
+mount -t tmpfs tmpfs /srv/changes
+mkdir /srv/changes/upper /srv/changes/work
+mount -t overlay overlay -o lowerdir=%[1]q,upperdir=/srv/changes/upper,workdir=/srv/changes/work %[1]q
+cd %[1]q
+rm -rf bin peregrine-data
+export GOCACHE=/proc/%[2]d/root%[3]q GOMODCACHE=%[4]q GOPROXY=off`, interop.InRepository(), os.Getpid(), buildCache, modules))
+}
+
+// saysAfterBuild is says for a command that first compiles a program.
+func saysAfterBuild(c *interop.RunningCommand, text string) *interop.RunningCommand {
+	c.T.Helper()
+	interop.Must(c.T, interop.Retry(buildMax, func() error {
+		select {
+		case <-c.Exited():
+			c.T.Fatalf("the command has ended without %q", text)
+		default:
+		}
+		return interop.Unless(c.Out.Count(text) > 0, "the command has not said %q", text)
+	}))
+	return c
+}
+
+func TestPageFirstMessage(t *testing.T) {
+	t.Parallel()
+	h := newBareHosts(t, "laptop")
+	h.enterClone("laptop")
+
+	p := h.page("start/first-message.md")
+	broker := saysAfterBuild(p.begin("make run"), "ready: ")
+	consumer := saysAfterBuild(p.begin("run . consume"), "received first order")
+	p.runTo("dump")
+	consumer.Says("received second order")
+	h.prints("laptop", "bin/peregrine group lag billing", "total lag: 0\n")
+	h.prints("laptop", "curl -s 'http://127.0.0.1:10920/api/messages?topic=orders'", "second order")
+	pressCtrlC(consumer)
+	pressCtrlC(broker)
+	broker.Says("msg=stopped")
+	p.finish()
+}
+
+func TestPageLaptop(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t, "laptop")
+	p := h.page("start/laptop.md")
+	h.fails("laptop", "peregrine produce orders hello", "peregrine serve")
+	p.begin("serve --dev").Says("ready: ")
+	p.finish()
+	h.prints("laptop", "peregrine config get messageDelayLevel; ls -d peregrine-dev", " 1s\nperegrine-dev")
+}
+
+// followInProject runs the commands of a page as one script in dir, and checks the last output.
+// These pages download libraries, which a host cannot, and they use only free ports.
+func followInProject(t *testing.T, name, dir string) {
+	var script string
+	var last interop.Block
+	for _, b := range interop.ReadPage(t, name) {
+		if b.Language == "sh" {
+			script += b.Text
+			last = b
+		}
+	}
+	cmd := exec.Command("bash", "-ec", script)
+	cmd.Dir = dir
+	cmd.Env = interop.CleanEnvironment("GOFLAGS=" + os.Getenv("GOFLAGS") + " -vet=off") // vet would analyse every dependency
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", name, err, out)
+	}
+	interop.Must(t, last.CheckOutput(string(out)))
+}
+
+func TestPageGoTest(t *testing.T) {
+	t.Parallel()
+	const name = "start/go-test.md"
+	dir := t.TempDir()
+	project := filepath.Join(dir, "shop")
+	interop.Must(t, os.Symlink(interop.InRepository(), filepath.Join(dir, "peregrine")))
+	interop.Must(t, os.Mkdir(project, 0o755))
+	interop.Must(t, interop.RunProgram(project, "go", "mod", "init", "shop"))
+	interop.Must(t, os.WriteFile(filepath.Join(project, "checkout_test.go"), []byte(interop.FindBlock(t, name, "package shop").Text),
+		0o644))
+	followInProject(t, name, project)
+}
+
+func TestPageJavaTest(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	const name = "start/java-test.md"
+	dir := t.TempDir()
+	interop.Must(t, interop.RunProgram(dir, "mkdir", "-p", "peregrine/bin", "shop/src/test/java"))
+	interop.Must(t, os.Symlink(interop.InRepository("examples"), filepath.Join(dir, "peregrine", "examples")))
+	interop.Must(t, os.Symlink(interop.PeregrineBinary(t), filepath.Join(dir, "peregrine", "bin", "peregrine")))
+	interop.Must(t, interop.RunProgram(dir, "cp", "peregrine/examples/java/pom.xml", "shop/"))
+	class := interop.FindBlock(t, name, "new PeregrineExtension").Text
+	interop.Must(t, os.WriteFile(filepath.Join(dir, "shop", "src", "test", "java", "CheckoutTest.java"), []byte(class), 0o644))
+	followInProject(t, name, filepath.Join(dir, "shop"))
+}

@@ -1,0 +1,64 @@
+//go:build full
+
+package tools
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/bench"
+	"peregrine/internal/exit"
+	"peregrine/interop"
+	"peregrine/wire"
+)
+
+// Apache's proxy creates no group, and its name server keeps the route of a deleted topic.
+func TestBenchLeavesNothingOnApache(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	classPath := interop.Need(t, "proxy", func() (string, error) { return interop.Tools.ProxyClassPath(interop.ApacheVersion) })
+	a, err := interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: t.TempDir(), Heap: "512m",
+		JVM: interop.ShortLivedJVM("512m"), Proxy: true,
+		Settings: map[string]string{"waitTimeMillsInSendQueue": "20000", "osPageCacheBusyTimeOutMills": "20000"}})
+	interop.Must(t, err)
+	t.Cleanup(func() { _ = a.Stop(syscall.SIGKILL) })
+	interop.Must(t, interop.Retry(2*time.Minute, func() error {
+		conn, err := net.Dial("tcp", a.GRPCAddr())
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	}))
+
+	e2e := "e2e --rate 0 --warmup 0s -n " + a.NameServer()
+	grpc := "grpc --addr " + a.GRPCAddr() + " --admin " + a.Addr()
+	for _, load := range []string{grpc, grpc, e2e} { // the second run meets the route that the proxy has cached
+		args := fmt.Sprint(load, " --duration 500ms --connections 1 --inflight 1 --pid ", a.BrokerPID())
+		var out, notes strings.Builder
+		code := exit.Run(bench.Command(), strings.Fields(args), &out, &notes)
+		if code != exit.OK || strings.Contains(notes.String(), "cleanup:") || strings.Contains(out.String(), "--pid") {
+			t.Fatalf("%s: exit code %d\n%s%s", load, code, &notes, &out)
+		}
+		expectNoBenchNames(t, a.Addr(), wire.RequestGetAllTopicConfig)
+		expectNoBenchNames(t, a.Addr(), wire.RequestGetAllSubscriptionGroupConfig)
+		expectNoBenchNames(t, a.NameServer(), wire.RequestGetAllTopicListFromNameServer)
+	}
+	time.Sleep(22 * time.Second) // until any pull that is still held has expired
+	expectNoBenchNames(t, a.Addr(), wire.RequestGetAllSubscriptionGroupConfig)
+}
+
+func expectNoBenchNames(t *testing.T, addr string, list wire.RequestCode) {
+	t.Helper()
+	c, err := interop.DialRaw(addr)
+	interop.Must(t, err)
+	defer c.Close()
+	res, err := c.Call(list, nil, nil)
+	interop.Must(t, err)
+	if body := string(res.Body); res.Code != 0 || strings.Contains(body, bench.DefaultTopic) || strings.Contains(body, "peregrine_bench") {
+		t.Errorf("request %v: code %d, %s", list, res.Code, body)
+	}
+}
