@@ -109,7 +109,7 @@ ci:
 	bash .ci/run
 
 # The tests of interop wait for clients most of the time, so `make -j2 test-full` runs them beside the rest.
-test-full: full-packages full-interop
+test-full: require-full full-packages full-interop
 
 # The stages that draw fresh random input come first. They can fail on a commit that has passed before, and take minutes, not an hour.
 full-packages: build cross
@@ -117,17 +117,23 @@ full-packages: build cross
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(MAKE) race RACE='$(filter-out %/lint,$(PACKAGES))' RACE_SKIP=Allocat
 
-full-interop: build
+full-interop: require-full build
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -p 1 -timeout $(SUITE_TIMEOUT) ./interop $(addprefix ./interop/,$(SUITES))
 
 # One suite of interop, such as `make test-clients`, with the binary that is quick to build.
-$(SUITE_TARGETS): test-%: quick-build
+$(SUITE_TARGETS): test-%: require-% quick-build
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout $(SUITE_TIMEOUT) ./interop/$*
+
+# These come first in a list of prerequisites, so that a missing program is reported before anything is built.
+require-%:
+	@sh interop/prerequisites.sh $*
+require-full:
+	@sh interop/prerequisites.sh full-packages $(SUITES)
 
 # Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
 # profile-guided, which would take two minutes; test-full uses one that is.
 INTEGRATION_FILES = $(shell grep -rlE --include='*_test.go' '^//go:build .*integration' .)
-integration: quick-build
+integration: require-integration quick-build
 	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
@@ -174,7 +180,7 @@ crash:
 soak: build
 	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED) --rounds $(SOAK_ROUNDS)
 
-failover: build
+failover: require-failover build
 	$(WITH_BINARY) $(GO) test -tags integration,full ./interop/replication -run '^TestMixedFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
 	  -failover.count=$(FAILOVERS) -failover.seed=$(FAILOVER_SEED)
 
@@ -214,7 +220,7 @@ generate:
 # Runs the client scenarios against both brokers and rewrites the matrix in docs/reference/compatibility.md.
 MATRIX := -tags integration,full -count=1 -timeout 40m ./interop/clients \
   -run '^Test(JavaClient...|(Go|Node|Python)Client|SQL92Consumers|Transactions|BrokerRestart|NewGroupsOnATrimmedTopic)$$'
-interop-matrix: build
+interop-matrix: require-clients build
 	INTEROP_MATRIX=write $(WITH_BINARY) $(GOTEST) $(MATRIX)
 	INTEROP_MATRIX=write INTEROP_TARGET=apache $(GOTEST) $(MATRIX)
 

@@ -46,6 +46,7 @@ func freeSubnet(t *testing.T) int {
 
 // NewNamespaces creates a network that has no machines yet. It is removed when the test ends.
 func NewNamespaces(t *testing.T) *Namespaces {
+	RequireRoot(t)
 	id := freeSubnet(t)
 	// The range for benchmarks (RFC 2544) is not one that the machine uses.
 	n := &Namespaces{t: t, name: fmt.Sprint("pg", id), Subnet: fmt.Sprintf("198.%d.%d.", 18+id>>8, id&255)}

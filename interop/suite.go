@@ -6,11 +6,14 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"sync"
 	"syscall"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 const (
@@ -39,9 +42,12 @@ var sharedApache struct {
 }
 
 // Main is the TestMain of every suite. A suite is a package directly below this package.
+//
+// Main fails at once if the machine lacks something that the suite needs. On Linux it runs the
+// tests under a supervisor, which cleans up however they end; see supervisor_linux.go.
 func Main(m *testing.M) {
 	flag.Parse()
-	code, err := runTests(m)
+	code, err := supervised(func() (int, error) { return runTests(m) })
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		code = 1
@@ -51,6 +57,9 @@ func Main(m *testing.M) {
 
 // runTests prepares the state that the tests share, runs them, and returns their exit code.
 func runTests(m *testing.M) (int, error) {
+	if err := checkPrerequisites(); err != nil {
+		return 0, err
+	}
 	AgainstApache = os.Getenv("INTEROP_TARGET") == "apache"
 	parallel := max(parallelTests, runtime.GOMAXPROCS(0))
 	if AgainstApache {
@@ -78,6 +87,25 @@ func runTests(m *testing.M) (int, error) {
 		return code, writeMatrix(InRepository(matrixFile))
 	}
 	return code, nil
+}
+
+// checkPrerequisites runs prerequisites.sh if the whole suite is about to run. Tests that are
+// selected with -run may need much less, and each of them fails when it misses a program.
+func checkPrerequisites() error {
+	for _, selection := range []string{"test.run", "test.list"} {
+		if flag.Lookup(selection).Value.String() != "" {
+			return nil
+		}
+	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return err
+	}
+	suite := testutil.Scale("integration", filepath.Base(dir))
+	if out, err := exec.Command("sh", "../prerequisites.sh", suite).CombinedOutput(); err != nil {
+		return fmt.Errorf("%sprerequisites.sh: %w", out, err)
+	}
+	return nil
 }
 
 // InRepository returns the absolute path of a file whose path elements are given from the root of

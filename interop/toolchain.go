@@ -294,7 +294,7 @@ func (c *Toolchain) PeregrineBinary(dir string) (string, error) {
 func FindPrograms(programs ...string) error {
 	for _, program := range programs {
 		if _, err := exec.LookPath(program); err != nil {
-			return fmt.Errorf("%s not found in PATH; see interop/README.md for the prerequisites", program)
+			return fmt.Errorf("%s not found in PATH; \"sh interop/prerequisites.sh SUITE\" says what to install", program)
 		}
 	}
 	return nil

@@ -62,6 +62,7 @@ buildah build --isolation chroot --format docker --pull-never --ignorefile deplo
 `
 
 func newContainerHost(t *testing.T, binary string) containerHost {
+	interop.RequireRoot(t)
 	h := containerHost{T: t}
 	h.check(interop.FindPrograms("podman", "docker-compose", "buildah", "runc", "mmdebstrap", "iptables", "ip", "nsenter"))
 	cache, err := os.UserCacheDir()

@@ -100,11 +100,12 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 func TestMasterWithAFullDiskHandsOver(t *testing.T) {
 	t.Parallel()
 	interop.PeregrineOnly(t)
+	interop.RequireRoot(t)
 	g := interop.NewGroup(t, interop.Loopback, interop.Conf{"slaveReadEnable": "true"})
 	for _, r := range g.Replicas {
 		interop.Must(t, os.Mkdir(r.Store(), 0o755))
 		if err := syscall.Mount("peregrine-test", r.Store(), "tmpfs", 0, "size=100m"); err != nil {
-			t.Fatalf("mounting a tmpfs requires root: %v", err)
+			t.Fatalf("mounting a tmpfs: %v", err)
 		}
 		t.Cleanup(func() { _ = syscall.Unmount(r.Store(), syscall.MNT_DETACH) })
 	}

@@ -14,6 +14,7 @@ mount -t tmpfs -o mode=755 tmpfs /run
 mkdir -p /run/systemd/system /run/units
 ln -s "$2" /run/hosts
 # A page that writes anywhere else must fail, and not change the developer's machine.
+mount --rbind /tmp /tmp
 mount --rbind "${TMPDIR:-/tmp}" "${TMPDIR:-/tmp}"
 mount -o remount,bind,ro /
 

@@ -1,0 +1,123 @@
+#!/bin/sh
+# Checks that this machine can run the given suites, and otherwise names everything that is missing:
+#   sh interop/prerequisites.sh SUITE...
+# It is a script so that make can run it before anything is compiled or downloaded.
+set -eu
+missing=
+packages=
+# Do not tell an ordinary user to install programs that root would find.
+[ "$(id -u)" = 0 ] || PATH=$PATH:/usr/sbin:/sbin
+
+has() { command -v "$1" >/dev/null; }
+
+# lacks TEXT [PACKAGE] records something that is missing, and the Debian package that provides it.
+lacks() {
+	case $missing in *"  - $1\n"*) ;; *) missing="$missing  - $1\n" ;; esac
+	[ $# -gt 1 ] || return 0
+	case "$packages " in *" $2 "*) ;; *) packages="$packages $2" ;; esac
+}
+
+# Each argument is PROGRAM:PACKAGE, or only PROGRAM if the Debian package has the same name.
+need_programs() {
+	for entry; do
+		has "${entry%:*}" || lacks "the program ${entry%:*}" "${entry#*:}"
+	done
+}
+
+need_java() { need_programs java:default-jdk-headless javac:default-jdk-headless mvn:maven; }
+
+need_python() {
+	python3 -c 'import ensurepip, venv' 2>/dev/null || lacks "the program python3 with the module venv" python3-venv
+}
+
+# need_from_conda PROGRAM PACKAGE is for a program that Debian lacks. See CondaProgram in conda.go.
+need_from_conda() {
+	has "$1" || has micromamba || has "${XDG_CACHE_HOME:-$HOME/.cache}/peregrine/$2/bin/$1" ||
+		lacks "the program $1; install it, or install micromamba so that the tests can fetch $2 from conda-forge"
+}
+
+# podman finds these programs outside PATH.
+need_podman_helpers() {
+	for helper; do
+		(PATH=$PATH:/usr/lib/podman:/usr/libexec/podman:/usr/local/lib/podman:/usr/local/libexec/podman && has "$helper") ||
+			lacks "podman's helper $helper" "$helper"
+	done
+}
+
+need_root() {
+	need_programs unshare:util-linux
+	if [ "$(id -u)" != 0 ]; then
+		lacks "root on Linux; run the command with sudo"
+	elif has unshare && ! unshare --mount --pid --fork --mount-proc true 2>/dev/null; then
+		lacks "the right to create namespaces (CAP_SYS_ADMIN); start a container with --privileged"
+	fi
+}
+
+need_kernel_file_systems() {
+	for type; do
+		grep -qsw "$type" /proc/filesystems || modinfo "$type" >/dev/null 2>&1 || lacks "a kernel with the file system $type"
+	done
+}
+
+for suite; do
+	case $suite in
+	integration)
+		need_java
+		;;
+	clients)
+		need_java
+		need_python
+		need_programs node:nodejs npm
+		;;
+	tools)
+		need_java
+		need_programs chromium promtool:prometheus
+		;;
+	storage)
+		need_java
+		need_from_conda weed seaweedfs
+		;;
+	filesystems)
+		need_root
+		need_programs mount mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs fsfreeze:util-linux setpriv:util-linux ip:iproute2
+		need_kernel_file_systems ext4 xfs
+		[ -e /dev/loop-control ] || lacks "loop devices; load the kernel module loop"
+		;;
+	replication | failover)
+		need_root
+		need_programs ip:iproute2 nft:nftables
+		[ "$suite" = failover ] || need_java
+		;;
+	cluster)
+		need_root
+		need_java
+		need_programs ip:iproute2 ss:iproute2 haproxy curl
+		need_from_conda helm kubernetes-helm
+		;;
+	images)
+		need_root
+		need_java
+		need_programs podman docker-compose buildah runc mmdebstrap iptables ip:iproute2 nsenter:util-linux curl openssl
+		need_podman_helpers netavark aardvark-dns catatonit
+		need_kernel_file_systems overlay
+		;;
+	pages)
+		need_root
+		need_java
+		need_programs ip:iproute2 nsenter:util-linux setpriv:util-linux dpkg make haproxy curl openssl prometheus promtool:prometheus
+		need_kernel_file_systems overlay
+		;;
+	full-packages)
+		need_programs cc:gcc chromium prometheus promtool:prometheus
+		;;
+	*)
+		echo "$0: unknown suite \"$suite\"; add what it needs to this script" >&2
+		exit 2
+		;;
+	esac
+done
+
+[ -n "$missing" ] || exit 0
+printf 'The tests (%s) cannot run. They need:\n%b' "$*" "$missing" >&2
+[ -z "$packages" ] || printf 'On Debian, run:\n  apt-get install --no-install-recommends%s\n' "$packages" >&2
+exit 1
