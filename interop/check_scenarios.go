@@ -143,8 +143,23 @@ func checkSendModes(sent, batches []Event) (found Problems) {
 			found.Addf("%d messages sent %s, 8 expected", n, how)
 		}
 	}
-	if len(batches) != 1 || batches[0].Stored != 8 || !lacksBatchIDs(batches[0]) && (batches[0].IDs != 8 || batches[0].OffsetIDs != 8) {
-		found.Addf("the response to a batch of 8 must name 8 ids: %+v", batches)
+	if len(batches) != 1 {
+		found.Addf("%d responses to a batch, 1 expected: %+v", len(batches), batches)
+		return found
+	}
+	const rule = "the response to a batch of 8 must name 8 ids"
+	batch := batches[0]
+	if batch.Stored != 8 {
+		found.Addf("%s, but the batch has the size %d", rule, batch.Stored)
+	}
+	if lacksBatchIDs(batch) {
+		return found
+	}
+	if batch.IDs != 8 {
+		found.Addf("%s, but it has %d message ids", rule, batch.IDs)
+	}
+	if batch.OffsetIDs != 8 {
+		found.Addf("%s, but it has %d offset ids", rule, batch.OffsetIDs)
 	}
 	return found
 }

@@ -186,9 +186,8 @@ func (tr *Traffic) consume(c *wireclient.Client, queue int32, next *atomic.Int64
 		}
 		var v message.View
 		for body := cmd.Body; len(body) > 0; body = body[v.Size:] {
-			if err := message.ParseView(body, &v); err != nil || int64(v.QueueOffset) != next.Load() || int32(v.QueueID) != queue ||
-				len(v.Body) < 8 || !slices.Equal(v.Body, trafficBody(PlacementOf(&v).id)) {
-				tr.T.Errorf("pull of queue %d at %d: %v, %+v", queue, next.Load(), err, v)
+			if err := parsePulled(body, &v, queue, next.Load()); err != nil {
+				tr.T.Errorf("pull of queue %d at %d: %v", queue, next.Load(), err)
 				tr.cancel()
 				return nil
 			}
@@ -201,6 +200,24 @@ func (tr *Traffic) consume(c *wireclient.Client, queue int32, next *atomic.Int64
 			return nil
 		}
 	}
+}
+
+// parsePulled parses the first of the records into v. It returns an error unless that record is an
+// intact message of the traffic, and has the given queue and queue offset.
+func parsePulled(records []byte, v *message.View, queue int32, offset int64) error {
+	if err := message.ParseView(records, v); err != nil {
+		return err
+	}
+	if int32(v.QueueID) != queue || int64(v.QueueOffset) != offset {
+		return fmt.Errorf("got the message of queue %d at %d", v.QueueID, v.QueueOffset)
+	}
+	if len(v.Body) < 8 {
+		return fmt.Errorf("the body %x is too short for an id", v.Body)
+	}
+	if want := trafficBody(PlacementOf(v).id); !slices.Equal(v.Body, want) {
+		return fmt.Errorf("the body is %x, want %x", v.Body, want)
+	}
+	return nil
 }
 
 // FirstAck returns the first SEND_OK from one of the replicas for a send that began after since.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -235,10 +236,11 @@ func TestCloseWithResponsesInFlight(t *testing.T) {
 			for range rounds {
 				round()
 			}
+			zeroWhenIdle := []string{"peregrine_connections", "peregrine_pulls_held", "peregrine_requests_in_flight",
+				"peregrine_sends_waiting_for_sync", "peregrine_outbound_pending_bytes"}
 			after := interop.AwaitMetrics(t, broker, func(g map[string]float64) bool {
-				return g["peregrine_connections"] == 0 && g["peregrine_pulls_held"] == 0 && g["peregrine_requests_in_flight"] == 0 &&
-					g["peregrine_sends_waiting_for_sync"] == 0 && g["peregrine_outbound_pending_bytes"] == 0 &&
-					g["go_goroutines"] <= base["go_goroutines"]+10 // some end a little later than their connections
+				busy := slices.ContainsFunc(zeroWhenIdle, func(gauge string) bool { return g[gauge] != 0 })
+				return !busy && g["go_goroutines"] <= base["go_goroutines"]+10 // some end a little later than their connections
 			})
 			if grown := after["process_open_fds"] - base["process_open_fds"]; grown > 10 {
 				t.Errorf("%v more descriptors", grown)

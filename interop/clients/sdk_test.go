@@ -71,10 +71,7 @@ func checkSDKScenario(t *testing.T, name string, events []interop.Event) {
 	}
 	var got []string
 	for _, e := range interop.OfKind(events, "got") {
-		s := sent[e.ID]
-		if e.SHA256 != s.SHA256 || e.Tag != s.Tag || e.Keys != s.Keys || !maps.Equal(e.Props, s.Props) || e.AtMs < s.TimeMs {
-			t.Errorf("sent %+v\ngot  %+v", s, e)
-		}
+		checkDeliveredAsSent(t, e, sent[e.ID])
 		got = append(got, fmt.Sprintf("%s#%d", e.Keys, e.Again+1))
 	}
 	want := interop.SDKScenarios[name]
@@ -93,5 +90,25 @@ func checkSDKScenario(t *testing.T, name string, events []interop.Event) {
 	}
 	if strings.Join(got, " ") != want.Want {
 		t.Errorf("deliveries %s\nwant       %s", strings.Join(got, " "), want.Want)
+	}
+}
+
+// checkDeliveredAsSent compares the event of a delivery with the event of the message's send.
+func checkDeliveredAsSent(t *testing.T, got, sent interop.Event) {
+	t.Helper()
+	if got.SHA256 != sent.SHA256 {
+		t.Errorf("message %s has a body with the SHA-256 %q, want %q", got.ID, got.SHA256, sent.SHA256)
+	}
+	if got.Tag != sent.Tag {
+		t.Errorf("message %s has the tag %q, want %q", got.ID, got.Tag, sent.Tag)
+	}
+	if got.Keys != sent.Keys {
+		t.Errorf("message %s has the keys %q, want %q", got.ID, got.Keys, sent.Keys)
+	}
+	if !maps.Equal(got.Props, sent.Props) {
+		t.Errorf("message %s has the properties %v, want %v", got.ID, got.Props, sent.Props)
+	}
+	if got.AtMs < sent.TimeMs {
+		t.Errorf("message %s was delivered %d ms before it was due", got.ID, sent.TimeMs-got.AtMs)
 	}
 }

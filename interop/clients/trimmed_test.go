@@ -97,16 +97,19 @@ func pullOutOfRange(t *testing.T, addr, topic string, from, to int64) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		held := time.Since(began) >= holdMs*time.Millisecond
-		next, _ := cmd.GetExt("nextBeginOffset")
-		least, _ := cmd.GetExt("minOffset")
-		most, _ := cmd.GetExt("maxOffset")
-		if wire.ResponseCode(cmd.Code) != p.code || string(next) != fmt.Sprint(p.next) || string(least) != fmt.Sprint(from) ||
-			string(most) != fmt.Sprint(to) ||
-			held != (p.code == wire.ResponsePullNotFound) {
-			t.Errorf("pull at %d of %d to %d: code %d, next %s, from %s to %s, after %v; want %d, %d",
-				p.offset, from, to, cmd.Code, next, least, most,
-				time.Since(began), p.code, p.next)
+		took := time.Since(began)
+		pull := fmt.Sprintf("pull at %d of %d to %d", p.offset, from, to)
+		if wire.ResponseCode(cmd.Code) != p.code {
+			t.Errorf("%s: code %d, want %d", pull, cmd.Code, p.code)
+		}
+		for field, want := range map[string]int64{"nextBeginOffset": p.next, "minOffset": from, "maxOffset": to} {
+			if got, _ := cmd.GetExt(field); string(got) != fmt.Sprint(want) {
+				t.Errorf("%s: %s is %q, want %d", pull, field, got, want)
+			}
+		}
+		held := took >= holdMs*time.Millisecond
+		if wantHeld := p.code == wire.ResponsePullNotFound; held != wantHeld {
+			t.Errorf("%s: answered after %v, so held is %v, want %v", pull, took, held, wantHeld)
 		}
 	}
 }

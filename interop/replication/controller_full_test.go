@@ -21,8 +21,18 @@ func TestReplicasUnderApachesController(t *testing.T) {
 	defer c.Kill()
 	dir := t.TempDir()
 	first, second := startManaged(t, dir, c.Addr()), startManaged(t, t.TempDir(), c.Addr())
-	if a := second.last; a.ID != 2 || a.MasterID != 1 || a.MasterAddr != first.Addr || a.MasterEpoch != 1 || a.SyncStateSetEpoch != 1 {
-		t.Errorf("%+v", a)
+	assigned := second.last
+	if assigned.ID != 2 {
+		t.Errorf("the second replica has the id %d, want 2", assigned.ID)
+	}
+	if assigned.MasterID != 1 || assigned.MasterAddr != first.Addr {
+		t.Errorf("the master is replica %d at %s, want replica 1 at %s", assigned.MasterID, assigned.MasterAddr, first.Addr)
+	}
+	if assigned.MasterEpoch != 1 {
+		t.Errorf("the master's epoch is %d, want 1", assigned.MasterEpoch)
+	}
+	if assigned.SyncStateSetEpoch != 1 {
+		t.Errorf("the SyncStateSet's epoch is %d, want 1", assigned.SyncStateSetEpoch)
 	}
 	first.alter(1, 2)
 	_, err = first.AlterSyncStateSet(t.Context(), 1, 1, []int64{1})

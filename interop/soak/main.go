@@ -94,8 +94,13 @@ func run(ctx context.Context, args []string) int {
 		}
 		return 2
 	}
-	if o.seconds < 10 && o.seconds != 0 || o.rate < 0 || o.rounds < 0 || o.seconds+o.rounds == 0 {
-		fmt.Fprintln(os.Stderr, "--seconds must be at least 10, or 0 with some --rounds; --rate and --rounds must not be negative")
+	if o.rate < 0 || o.rounds < 0 {
+		fmt.Fprintf(os.Stderr, "--rate is %v and --rounds is %v, but neither may be negative\n", o.rate, o.rounds)
+		return 2
+	}
+	onlyRaces := o.seconds == 0 && o.rounds > 0
+	if o.seconds < 10 && !onlyRaces {
+		fmt.Fprintf(os.Stderr, "--seconds is %v, but must be at least 10, or 0 with some --rounds\n", o.seconds)
 		return 2
 	}
 	if o.seed == 0 {

@@ -140,8 +140,14 @@ func (p *pops) check(group int, popTime int64, views []message.View) {
 		if group == 0 && v.ReconsumeTimes > 0 && v.ReconsumeTimes == s.times && p.w.checker.currentEpoch() > 0 {
 			p.copied[number] = true
 		}
-		if (group == 1 || !p.copied[number]) && (s.acked && (group == 0 || startsQueue) || !s.answered && popTime < s.hiddenUntil) {
-			p.w.checker.fail("pop", "%s got message %d at %d despite %+v", popGroups[group], number, popTime, s)
+		mayBeSecondCopy := group == 0 && p.copied[number]
+		mayRepeatWithBatch := group == 1 && !startsQueue
+		switch {
+		case mayBeSecondCopy:
+		case s.acked && !mayRepeatWithBatch:
+			p.w.checker.fail("pop", "%s got message %d at %d, although it was acknowledged: %+v", popGroups[group], number, popTime, s)
+		case !s.answered && popTime < s.hiddenUntil:
+			p.w.checker.fail("pop", "%s got message %d at %d, although it was still invisible: %+v", popGroups[group], number, popTime, s)
 		}
 		p.deliveries++
 		p.states[group][number] = popState{hiddenUntil: popTime + popInvisible, times: v.ReconsumeTimes,

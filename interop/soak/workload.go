@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -81,9 +82,18 @@ func parseContent(body []byte) (content, error) {
 	}
 	c := content{identity: identity{body[4], body[5], binary.BigEndian.Uint32(body[8:])}, kind: kind(body[6]), level: body[7],
 		born: int64(binary.BigEndian.Uint64(body[12:]))}
-	if c.producer >= producerCount || c.queue >= queueCount || c.kind >= kindsEnd || int(c.level) >= len(delays) ||
-		string(c.appendTo(nil)) != string(body) {
-		return content{}, errBody
+	switch {
+	case c.producer >= producerCount:
+		return content{}, fmt.Errorf("%w: there is no producer %d", errBody, c.producer)
+	case c.queue >= queueCount:
+		return content{}, fmt.Errorf("%w: there is no queue %d", errBody, c.queue)
+	case c.kind >= kindsEnd:
+		return content{}, fmt.Errorf("%w: there is no kind %d", errBody, c.kind)
+	case int(c.level) >= len(delays):
+		return content{}, fmt.Errorf("%w: there is no delay level %d", errBody, c.level)
+	}
+	if want := c.appendTo(nil); string(body) != string(want) {
+		return content{}, fmt.Errorf("%w: %x, want %x", errBody, body, want)
 	}
 	return c, nil
 }
