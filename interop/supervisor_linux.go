@@ -43,11 +43,14 @@ const (
 	isolatedVariable = "INTEROP_ISOLATED"
 )
 
+// Isolated reports whether the suite runs in PID and mount namespaces of its own.
+func Isolated() bool { return os.Getenv(isolatedVariable) != "" }
+
 // RequireRoot fails the test unless it can mount file systems and create network namespaces, and
 // these will be removed when the suite ends.
 func RequireRoot(t *testing.T) {
 	t.Helper()
-	if os.Getenv(isolatedVariable) == "" {
+	if !Isolated() {
 		t.Fatal("this test needs mount and PID namespaces of its own; run it as root, with the program unshare of util-linux in PATH")
 	}
 	Must(t, hideRuntimeDirectories())

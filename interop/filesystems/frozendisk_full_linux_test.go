@@ -7,9 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,21 +16,6 @@ import (
 	"peregrine/interop"
 	"peregrine/wire"
 )
-
-// mountOwnFileSystem mounts a new ext4 at dir, and returns a function that freezes it.
-func mountOwnFileSystem(t *testing.T, dir string) (freeze func() (thaw func())) {
-	interop.Must(t, interop.FindPrograms("mkfs.ext4", "fsfreeze"))
-	home := t.TempDir()
-	image := filepath.Join(home, "image")
-	interop.Must(t, os.MkdirAll(dir, 0o755))
-	interop.Must(t, interop.RunCommand(interop.Command(home, "mkfs.ext4", "-q", image, "2G")))
-	interop.Must(t, interop.RunCommand(interop.Command(home, "mount", "-o", "loop", image, dir)))
-	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
-	return func() func() {
-		interop.Must(t, interop.RunCommand(interop.Command(home, "fsfreeze", "--freeze", dir)))
-		return sync.OnceFunc(func() { interop.Must(t, interop.RunCommand(interop.Command(home, "fsfreeze", "--unfreeze", dir))) })
-	}
-}
 
 func TestMasterWithAFrozenFileSystemSendsItsClientsAway(t *testing.T) {
 	interop.PeregrineOnly(t)
@@ -45,7 +28,7 @@ func TestMasterWithAFrozenFileSystemSendsItsClientsAway(t *testing.T) {
 func startOnOwnFileSystem(t *testing.T, flush string, master int) (g *interop.Group, freezeDisk func() (thaw func())) {
 	g = interop.NewGroup(t, interop.Loopback, interop.Conf{"flushDiskType": flush})
 	g.Replicas[0].Conf["peregrine.http"] = interop.Address(interop.FreeBrokerPort(t))
-	freezeDisk = mountOwnFileSystem(t, g.Replicas[0].Store())
+	freezeDisk = newVolume(t, "ext4", g.Replicas[0].Store()).freeze
 	elected := g.Replicas[master]
 	if g.Start().AwaitInSync() != elected {
 		interop.Must(t, g.Elect(elected))

@@ -4,8 +4,6 @@ package filesystems
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,19 +18,13 @@ import (
 // acknowledged messages. Sends resume once the file is deleted.
 func TestFullDiskRecovery(t *testing.T) {
 	interop.PeregrineOnly(t)
-	dir := interop.Need(t, "full disk", func() (string, error) {
-		dir := t.TempDir()
-		if err := syscall.Mount("peregrine-test", dir, "tmpfs", 0, "size=300m"); err != nil {
-			return "", fmt.Errorf("mounting a tmpfs requires root: %w", err)
-		}
-		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
-		return dir, nil
-	})
-	binary, err := interop.Tools.PeregrineBinary(interop.SuiteDir)
-	if err != nil {
-		t.Fatal(err)
+	for _, fileSystem := range append([]string{"tmpfs"}, fileSystems...) {
+		t.Run(fileSystem, func(t *testing.T) { testFullDiskRecovery(t, newVolume(t, fileSystem, t.TempDir())) })
 	}
-	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir,
+}
+
+func testFullDiskRecovery(t *testing.T, v *volume) {
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: interop.PeregrineBinary(t), Dir: v.dir,
 		Settings: map[string]string{"mappedFileSizeCommitLog": "16777216", "maxHashSlotNum": "1000", "maxIndexNum": "4000"}})
 	if err != nil {
 		t.Fatal(err)
@@ -70,8 +62,7 @@ func TestFullDiskRecovery(t *testing.T) {
 	}
 	sendUntil(wire.ResponseSuccess, 10*time.Second)
 	for round := range 2 {
-		foreign := filepath.Join(dir, "foreign")
-		fillTo(t, dir, foreign, 96)
+		free := v.fillTo(96)
 		remark := sendUntil(wire.ResponseServiceNotAvailable, 10*time.Second)
 		for _, part := range []string{"disk full", p.StoreDir(), "% used", "threshold 90 %"} {
 			if !strings.Contains(strings.ReplaceAll(remark, " %", "%"), strings.ReplaceAll(part, " %", "%")) {
@@ -97,9 +88,7 @@ func TestFullDiskRecovery(t *testing.T) {
 		if next, err := c.ReadQueue("Full", 0, 0, func(*message.View) error { return nil }); err != nil || next != acknowledged {
 			t.Errorf("round %d: pulled %d of %d messages on the full disk: %v", round, next, acknowledged, err)
 		}
-		if err := os.Remove(foreign); err != nil {
-			t.Fatal(err)
-		}
+		free()
 		sendUntil(wire.ResponseSuccess, 10*time.Second) // the broker checks the disk every second
 		for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 			ready, code := interop.Readiness(t, p)
@@ -116,25 +105,61 @@ func TestFullDiskRecovery(t *testing.T) {
 	}
 }
 
-// fillTo grows a file until the file system of dir is percent full.
-func fillTo(t *testing.T, dir, path string, percent uint64) {
-	t.Helper()
-	file, err := os.Create(path)
-	if err != nil {
-		t.Fatal(err)
+// Another program takes the last block while the broker is writing, so that the broker's own calls
+// can fail before it has measured the disk again. It must stay up, and lose nothing.
+func TestDiskFillsUnderTraffic(t *testing.T) {
+	interop.PeregrineOnly(t)
+	for _, fileSystem := range fileSystems {
+		for _, flushMode := range flushModes {
+			t.Run(fileSystem+"/"+flushMode, func(t *testing.T) {
+				t.Parallel()
+				b := startLoneBroker(t, fileSystem, flushMode)
+				// awaitDiskFull sends to the topic T. If the file of that queue had to be created
+				// on the full disk, the dispatcher would wait for space, and so would the
+				// consumers.
+				interop.Must(t, sendToT(b.Replica))
+				b.startTraffic()
+				for range 2 {
+					b.traffic.AwaitRoll()
+					free := b.volume.fillTo(100)
+					b.awaitDiskFull()
+					b.traffic.AwaitConsumers()
+					free()
+					b.traffic.AwaitAck(b.Replica)
+				}
+				b.finish()
+			})
+		}
 	}
-	defer file.Close()
-	block := make([]byte, 1<<20)
-	for {
-		var use syscall.Statfs_t
-		if err := syscall.Statfs(dir, &use); err != nil {
-			t.Fatal(err)
-		}
-		if (use.Blocks-use.Bfree)*100 >= use.Blocks*percent {
-			return
-		}
-		if _, err := file.Write(block); err != nil {
-			return // completely full
-		}
+}
+
+// Only a running broker deletes expired files, so it has to start on a disk that has filled up
+// while it was stopped.
+func TestStartOnAFullDisk(t *testing.T) {
+	interop.PeregrineOnly(t)
+	for _, fileSystem := range []string{"ext4"} {
+		t.Run(fileSystem, func(t *testing.T) {
+			b := startLoneBroker(t, fileSystem, "ASYNC_FLUSH")
+			b.startTraffic()
+			b.finish()
+
+			free := b.volume.fillTo(100)
+			b.Start()
+			b.awaitDiskFull()
+			b.traffic.CheckAgainst(b.Replica)
+
+			free()
+			b.startTraffic()
+			b.finish()
+		})
 	}
+}
+
+// awaitDiskFull waits until the broker rejects a send because of its disk.
+func (b *loneBroker) awaitDiskFull() {
+	b.T.Helper()
+	interop.Await(b.T, "a rejected send", func() error {
+		err := sendToT(b.Replica)
+		return interop.Unless(strings.Contains(fmt.Sprint(err), "disk full"), "the send has returned %v, want \"disk full\"", err)
+	})
 }
