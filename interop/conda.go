@@ -12,7 +12,7 @@ import (
 // CondaProgram returns a program from PATH or from the user's cache, where it installs its package
 // of conda-forge if needed.
 func CondaProgram(program, pkg string) (string, error) {
-	return Tools.once("conda "+program, func() (string, error) { return findOrInstall(program, pkg) })
+	return Tools.install("conda "+program, func() (string, error) { return findOrInstall(program, pkg) })
 }
 
 func findOrInstall(program, pkg string) (string, error) {

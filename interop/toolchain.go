@@ -28,33 +28,35 @@ type Toolchain struct {
 	Root string
 
 	mu    sync.Mutex
-	ready map[string]preparation
+	ready map[string]func() (string, error)
 }
 
-type preparation struct {
-	value string
-	err   error
-}
-
-// once caches the result of prepare. Calls are serialized, also with those of suites that run at
-// the same time, because Maven, npm and pip write to directories below Root.
+// once caches the result of prepare. Only callers with the same key wait for each other, so that a
+// running test is not stalled by the build of a program that it does not use.
 func (c *Toolchain) once(key string, prepare func() (string, error)) (string, error) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if done, seen := c.ready[key]; seen {
-		return done.value, done.err
-	}
-	lock, err := lockDirectory(c.Root)
-	if err != nil {
-		return "", err
-	}
-	defer lock.Close()
-	value, err := prepare()
 	if c.ready == nil {
-		c.ready = map[string]preparation{}
+		c.ready = map[string]func() (string, error){}
 	}
-	c.ready[key] = preparation{value, err}
-	return value, err
+	if c.ready[key] == nil {
+		c.ready[key] = sync.OnceValues(prepare)
+	}
+	result := c.ready[key]
+	c.mu.Unlock()
+	return result()
+}
+
+// install is once for a step that writes to directories which outlive the process, as Maven, npm
+// and pip do. Such steps run one at a time, also if they belong to different suites.
+func (c *Toolchain) install(key string, prepare func() (string, error)) (string, error) {
+	return c.once(key, func() (string, error) {
+		lock, err := lockDirectory(c.Root)
+		if err != nil {
+			return "", err
+		}
+		defer lock.Close()
+		return prepare()
+	})
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the returned file releases the lock.
@@ -73,7 +75,7 @@ func lockDirectory(dir string) (*os.File, error) {
 // ClientClassPath compiles the Java program against the client of that version and returns a class
 // path that also holds mqadmin.
 func (c *Toolchain) ClientClassPath(version string) (string, error) {
-	return c.once("client "+version, func() (string, error) {
+	return c.install("client "+version, func() (string, error) {
 		dir := filepath.Join(c.Root, "java", "target", version)
 		dependencies, err := c.maven(filepath.Join(dir, "classpath.txt"), "compile", "-Drocketmq.version="+version)
 		if err != nil {
@@ -85,7 +87,7 @@ func (c *Toolchain) ClientClassPath(version string) (string, error) {
 
 // ServerClassPath returns the class path of Apache's broker and name server.
 func (c *Toolchain) ServerClassPath(version string) (string, error) {
-	return c.once("server "+version, func() (string, error) {
+	return c.install("server "+version, func() (string, error) {
 		file := filepath.Join(c.Root, "java", "target", version+"-server", "classpath.txt")
 		return c.maven(file, "", "-Drocketmq.version="+version, "-Dserver", "-Dclasspath.file="+file)
 	})
@@ -93,7 +95,7 @@ func (c *Toolchain) ServerClassPath(version string) (string, error) {
 
 // ProxyClassPath is ServerClassPath with Apache's proxy.
 func (c *Toolchain) ProxyClassPath(version string) (string, error) {
-	return c.once("proxy "+version, func() (string, error) {
+	return c.install("proxy "+version, func() (string, error) {
 		file := filepath.Join(c.Root, "java", "target", version+"-proxy", "classpath.txt")
 		return c.maven(file, "", "-Drocketmq.version="+version, "-Dserver", "-Dproxy", "-Dclasspath.file="+file)
 	})
@@ -107,7 +109,7 @@ func (c *Toolchain) SDKClassPath() (string, error) { return c.CompileJava("sdk/j
 
 // SDKJars returns the class path of a version of the gRPC SDK, without any program.
 func (c *Toolchain) SDKJars(version string) (string, error) {
-	return c.once("sdk "+version, func() (string, error) {
+	return c.install("sdk "+version, func() (string, error) {
 		file := filepath.Join(c.Root, "sdk", "java", "target", version, "classpath.txt")
 		return c.mavenIn("sdk/java", file, "", "-Dsdk.version="+version, "-Dmdep.outputFile="+file)
 	})
@@ -116,7 +118,7 @@ func (c *Toolchain) SDKJars(version string) (string, error) {
 // CompileJava compiles the Maven project in a directory relative to Root, and returns its class
 // path.
 func (c *Toolchain) CompileJava(project string) (string, error) {
-	return c.once(project, func() (string, error) {
+	return c.install(project, func() (string, error) {
 		dir := filepath.Join(c.Root, project, "target")
 		dependencies, err := c.mavenIn(project, filepath.Join(dir, "classpath.txt"), "compile")
 		return filepath.Join(dir, "classes") + string(os.PathListSeparator) + dependencies, err
@@ -201,7 +203,7 @@ func (c *Toolchain) NodeProgram() (string, error) { return c.InstallNode("node")
 
 // InstallNode is NodeProgram for any directory relative to Root.
 func (c *Toolchain) InstallNode(source string) (string, error) {
-	return c.once(source, func() (string, error) {
+	return c.install(source, func() (string, error) {
 		if err := FindPrograms("node", "npm"); err != nil {
 			return "", err
 		}
@@ -237,7 +239,7 @@ func (c *Toolchain) PythonProgram() (string, error) {
 // InstallPython is PythonProgram for any directory relative to Root. It checks the installation by
 // importing module.
 func (c *Toolchain) InstallPython(source, module string) (string, error) {
-	return c.once(source, func() (string, error) {
+	return c.install(source, func() (string, error) {
 		if err := FindPrograms("python3"); err != nil {
 			return "", err
 		}
