@@ -380,6 +380,9 @@ func TestGoSDKFollowsAFailover(t *testing.T) {
 	r.Finish()
 	t.Logf("the client needed %v", time.Since(began))
 	events := r.Of("failover")
+	if retries := interop.OfKind(events, "retry"); len(retries) > 0 {
+		t.Logf("it has repeated %d calls, the last one because of: %s", len(retries), retries[len(retries)-1].Error)
+	}
 	interop.ReportProblems(t, interop.CheckCompleted(events))
 	for _, sent := range interop.OfKind(events, "sent") {
 		if !slices.ContainsFunc(interop.OfKind(events, "got"), func(got interop.Event) bool { return got.ID == sent.ID }) {

@@ -139,7 +139,9 @@ func failover() {
 			}
 		}
 		for len(open) > 0 {
-			messages, err := consumer.Receive(ctx, 16, 10*time.Minute)
+			// If the call times out after the broker has popped messages, they return only after
+			// the invisible time. So that must be well below the time limit for this program.
+			messages, err := consumer.Receive(ctx, 16, time.Minute)
 			failed(err)
 			for _, m := range messages {
 				check(consumer.Ack(ctx, m))
