@@ -33,7 +33,7 @@ func Retry(within time.Duration, try func() error) error {
 	}
 }
 
-// AwaitMax only guards against a hang.
+// AwaitMax limits a wait for something that must happen. It only guards against a hang.
 const AwaitMax = 3 * time.Minute
 
 // Await fails the test unless try succeeds within AwaitMax.

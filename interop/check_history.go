@@ -8,10 +8,11 @@ import (
 
 // Placement says where a message is, according to a response or to the log.
 type Placement struct {
-	id          uint64 // each is sent once
-	queue       int32
-	offset, Phy int64
-	store       int // port of the broker that stored it
+	id     uint64 // each is sent once
+	queue  int32
+	offset int64 // in the queue
+	Phy    int64 // in the commit log, in bytes
+	store  int   // port of the broker that stored it
 }
 
 // Acknowledgement is a SEND_OK, with the times of request and response.

@@ -65,7 +65,7 @@ func LaunchBroker(t *testing.T, name, nameServers string) (p *Process, addr stri
 	return p, Address(port)
 }
 
-// BrokerConfig is a broker configuration. Suites run with 1 and with 4 event loops and reput
+// BrokerConfig is a broker configuration. Tests run with 1 and with 4 event loops and reput
 // shards, because the defaults on a small machine hide races.
 type BrokerConfig struct {
 	Name   string

@@ -114,15 +114,16 @@ func InRepository(elements ...string) string {
 	return filepath.Join(filepath.Dir(Tools.Root), filepath.Join(elements...))
 }
 
-// Need prepares a prerequisite of a suite and fails the test if that is impossible.
-func Need(t *testing.T, suite string, get func() (string, error)) string {
+// Need returns the result of get, which prepares a program for the test. If that is impossible, the
+// test fails with a message that begins with purpose.
+func Need(t *testing.T, purpose string, get func() (string, error)) string {
 	t.Helper()
 	value, err := get()
 	if err == nil && AgainstApache {
 		_, err = Tools.ServerClassPath(ApacheVersion)
 	}
 	if err != nil {
-		t.Fatalf("%s: %v", suite, err)
+		t.Fatalf("%s: %v", purpose, err)
 	}
 	return value
 }

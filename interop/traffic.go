@@ -36,14 +36,14 @@ const (
 // Traffic runs producers and consumers, and records what they are told.
 type Traffic struct {
 	T        *testing.T
-	Ctx      context.Context
+	Ctx      context.Context // ends with Stop
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
 	Security wireclient.Security
-	LastID   atomic.Uint64
+	LastID   atomic.Uint64               // of the latest message that was sent
 	routed   [TrafficQueues]atomic.Int64 // how far the consumers that follow the route are
 
-	Mu sync.Mutex
+	Mu sync.Mutex // guards History while the traffic runs
 	History
 }
 

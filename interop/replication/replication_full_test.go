@@ -63,10 +63,8 @@ func awaitIdleLog(r *interop.Replica) (end int64) {
 // underApachesController returns a group with a running master and a slave that is yet to start.
 func underApachesController(t *testing.T, apacheMaster, apacheSlave bool) (g *interop.Group, master, slave *interop.Replica) {
 	interop.PeregrineOnly(t)
-	c, err := interop.StartApacheController(interop.Need(t, "controller", func() (string, error) {
-		return interop.Tools.ServerClassPath(interop.ApacheVersion)
-	}),
-		t.TempDir())
+	classPath := interop.Need(t, "controller", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+	c, err := interop.StartApacheController(classPath, t.TempDir())
 	interop.Must(t, err)
 	t.Cleanup(c.Kill)
 	return startPair(t, c.NameServer(), c.Addr(), apacheMaster, apacheSlave)
