@@ -103,7 +103,14 @@ func (c *Client) MustSend(h *wire.SendMessageHeader, body []byte) *wire.Command 
 func (c *Client) Pull(h *wire.PullMessageHeader) *wire.Command {
 	c.T.Helper()
 	c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.Next(), h))
-	return c.Receive()
+	// If the connection is a member of a group, the broker may at any moment tell it that another
+	// member has joined or left.
+	for {
+		cmd := c.Receive()
+		if cmd.IsResponse() || wire.RequestCode(cmd.Code) != wire.RequestNotifyConsumerIDsChanged {
+			return cmd
+		}
+	}
 }
 
 // Records parses the records of a pull's response.
