@@ -224,7 +224,9 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 					disk = next
 				}
 				r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, eagerCheckpoints())
-				checkQueues(t, r.store, true)
+				if n := checkQueues(t, r.store, true); n < acked {
+					t.Errorf("after the last crash, %d records are left of %d acknowledged ones", n, acked)
+				}
 				r.stop(t, true)
 			})
 		}

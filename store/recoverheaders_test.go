@@ -47,7 +47,7 @@ func TestCorruptionOfEachHeaderByte(t *testing.T) {
 		for _, hit := range []messageKey{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"U", 0, 5}} {
 			for at := int64(12); at < 48; at++ {
 				for _, mask := range []byte{0x10, 0x04, 0x01} {
-					if (at+int64(mask))%testutil.Scale(testutil.Rounds[int64](31, 11), 1) != 0 {
+					if (at+int64(mask))%testutil.Scale[int64](11, 1) != 0 {
 						continue
 					}
 					if hit.topic == "U" && (at >= 28 && at < format.PhyFieldEnd || at == 39 && mask == 0x10) {

@@ -235,7 +235,7 @@ func TestRepairedDirectoriesVerify(t *testing.T) {
 	// Also repair each directory after recovery has replaced the units of corrupt records with
 	// placeholders.
 	for i, d := range all {
-		if i%testutil.Scale(testutil.Rounds(8, 4), 1) > 0 {
+		if i%testutil.Scale(4, 1) > 0 {
 			continue
 		}
 		x := d.fs.Kill()
@@ -245,7 +245,7 @@ func TestRepairedDirectoriesVerify(t *testing.T) {
 		all = append(all, corruptDirectory{d.name + ", after a start", x})
 	}
 	for i, d := range all {
-		if i%testutil.Scale(testutil.Rounds(8, 4), 1) > 0 {
+		if i%testutil.Scale(4, 1) > 0 {
 			continue
 		}
 		t.Run(d.name, func(t *testing.T) {
