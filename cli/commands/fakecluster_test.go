@@ -299,7 +299,8 @@ func (c *fakeCluster) brokerState(b *fakeBroker, request *wire.Command) wire.Rep
 			InSyncSlaveNums:     int32(len(c.syncStateSets()[b.name].InSyncReplicas) - 1),
 			HAClientRuntimeInfo: wire.HAClientRuntimeInfo{MaxOffset: b.logEnd, Error: b.replicationError}})
 	case wire.RequestGetBrokerEpochCache:
-		return bodyOf(wire.EpochEntryCache{EpochList: b.epochs, MaxOffset: b.logEnd, LastStoreTime: b.logEnd})
+		// A clock can step back, so the longest log need not have the latest time.
+		return bodyOf(wire.EpochEntryCache{EpochList: b.epochs, MaxOffset: b.logEnd, LastStoreTime: 1_000_000 - b.logEnd})
 	case wire.RequestGetAllTopicConfig:
 		return bodyOf(wire.TopicConfigSerializeWrapper{TopicConfigTable: b.topics, TopicQueueMappingDetailMap: b.staticTopics})
 	case wire.RequestGetTopicConfig:

@@ -141,6 +141,11 @@ func TestGrowAsksForNoStepThatIsUnsafe(t *testing.T) {
 		addr3 + " runs as a broker of its own":     {func(g *growing) { g.third.settings["enableControllerMode"] = "false" }, fails, 2},
 		addr3 + " runs with 1; make them agree":    {func(g *growing) { g.third.settings["fileReservedTime"] = "1" }, fails, 2},
 		addr3 + " has a log of its own":            {func(g *growing) { g.third.logEnd = 1 }, fails, 2},
+		addr2 + " has a log of its own":            {func(g *growing) { g.second.logEnd = 1 }, fails, 1},
+		"the end of the log is unknown": {func(g *growing) {
+			g.override(addr3, wire.RequestGetBrokerRuntimeInfo,
+				wire.Reply{Code: wire.ResponseSystemError, Remark: "the end of the log is unknown"})
+		}, waits, 2},
 		"knows only its initAuthenticationUser": {func(g *growing) {
 			g.override(addr3, wire.RequestGetBrokerConfig, wire.Reply{Code: wire.ResponseNoPermission})
 		}, fails, 2},

@@ -180,6 +180,19 @@ func TestMigrateDoesNotPauseTheMasterUntilTheSuccessorHasCaughtUp(t *testing.T) 
 func TestMigrateElectsNoSuccessorThatLacksSomething(t *testing.T) {
 	gaps := maps.Clone(successorGaps)
 	gaps["has yet to copy the offsets of G in T"] = func(m *migrating) { m.master.committed++ }
+	gaps["copy the offsets of G"] = func(m *migrating) { m.slave.committed++ } // the group would skip a message
+	gaps["the offsets of G in T"] = func(m *migrating) {
+		m.override(addr2, wire.RequestGetAllConsumerOffset, bodyOf(wire.ConsumerOffsetWrapper{}))
+	}
+	// While the logs are compared, a consumer sends a message back and commits an offset behind it.
+	// The successor gets the offset, but not the retry.
+	gaps[addr2+" is 200 bytes behind"] = func(m *migrating) {
+		m.after(addr2, wire.RequestGetTopicStatsInfo, func() {
+			m.master.logEnd = 1200
+			m.master.committed = 8
+			m.slave.committed = 8
+		})
+	}
 	gaps["start the slave of peregrine again"] = func(m *migrating) { m.slave.stop() }
 	gaps["consumers are still committing offsets"] = func(m *migrating) {
 		m.after(addr2, wire.RequestGetAllConsumerOffset, func() {
@@ -226,6 +239,20 @@ func TestMigrateStopsBeforeThePause(t *testing.T) {
 			m.master.info["stateHistory"] = "1"
 			m.master.topics["T"] = topicT("message.type=LITE") // this would prevent a switch
 		}, succeeds, addr1 + " runs peregrine"},
+		"with a verified successor beside another slave": {func(m *migrating) {
+			m.master.stop()
+			m.add("a", addr3).settings[pauseKey] = "1000000000000010016"
+		}, waits, "restart " + addr3 + " with brokerId=0"},
+		"if Apache's slave may lack compacted messages": {func(m *migrating) {
+			m.reverse()
+			m.useController(1)
+			m.master.info["commitLogMinOffset"] = "500"
+			m.master.topics["T"] = topicT("cleanup.policy=COMPACTION")
+		}, fails, "older messages of the compaction topic"},
+		"if Apache would not read a retry topic": {func(m *migrating) {
+			m.reverse()
+			m.master.topics["%RETRY%G+T"] = topicT("")
+		}, fails, "would not deliver the waiting POP retries"},
 		"with two masters": {func(m *migrating) {
 			m.useController(1)
 			m.slave.isMaster = true

@@ -86,6 +86,10 @@ func TestPromoteRefuses(t *testing.T) {
 		"the learner " + addr2 + " has more": func(p *promoting) { p.brokers[1].settings["asyncLearner"] = "true" },
 		"out of order":                       func(p *promoting) { p.override(addr2, wire.RequestGetBrokerEpochCache, failure) },
 		"old region is still running":        func(p *promoting) { p.add("old", oldRegionAddr) },
+		"10.1.0.2:10911 of the old region": func(p *promoting) {
+			p.line += ",10.1.0.2:10911"
+			p.add("old", "10.1.0.2:10911")
+		},
 		"the controllers have no leader": func(p *promoting) {
 			p.override(directoryAddr, wire.RequestControllerGetMetadataInfo, wire.Reply{Header: wire.GetMetaDataResponseHeader{}})
 		},

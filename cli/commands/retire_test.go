@@ -139,9 +139,9 @@ func TestRetireGivesUpNoMessage(t *testing.T) {
 			r.addUnread()
 			r.line += " --wait 1s"
 		}, fails, "not finished: " + hasUnread},
-		"another group's messages are discarded": {func(r *retiring) {
+		"other messages are discarded": {func(r *retiring) {
 			r.addUnread()
-			r.line += " --discard T@other"
+			r.line += " --discard T@other --discard Other --discard Other@G"
 		}, waits, hasUnread},
 		"a group has only consumed on the other broker": {func(r *retiring) {
 			r.leaving.backlog.Topics = []wire.RetainedTopic{{Topic: "T", Messages: 10, Groups: []string{"G"}}}
@@ -149,6 +149,16 @@ func TestRetireGivesUpNoMessage(t *testing.T) {
 		}, waits, "offline"},
 		"a producer keeps sending": {func(r *retiring) {
 			r.after(addr1, wire.RequestGetBacklog, func() { r.leaving.backlog.Stored++ })
+		}, waits, "must store no message for 5s"},
+		"the quiet time has not passed": {func(r *retiring) { r.line += " --quiet-time 1m" }, waits, "must store no message for 1m"},
+		"the master keeps changing": {func(r *retiring) {
+			other := r.add("a", addr3)
+			r.beforeReply = func(_ string, code wire.RequestCode, _ *wire.Reply) {
+				other.stage = r.leaving.stage
+				if code == wire.RequestGetBacklog {
+					r.leaving.isMaster, other.isMaster = other.isMaster, r.leaving.isMaster
+				}
+			}
 		}, waits, "must store no message for 5s"},
 		"the route stays writable": {func(r *retiring) {
 			route := wire.TopicRouteData{QueueDatas: []wire.QueueData{{BrokerName: "a", Perm: wire.PermWrite}}}
@@ -187,6 +197,11 @@ func TestRetireChangesTheStage(t *testing.T) {
 			outcome{succeeds, "a is in service", []string{setInService}}},
 		"but removes no broker that runs": {"", func(r *retiring) { clear(r.operator) },
 			outcome{waits, "stop the nodes of a now: " + addr1, []string{setRetiring, setRetired}}},
+		"again until the slaves have it": {"", func(r *retiring) {
+			r.operator["must store no message"] = func() {
+				r.override(addr1, wire.RequestSetRetirement, wire.Reply{Code: wire.ResponseSystemError, Remark: "not replicated"})
+			}
+		}, outcome{waits, "not replicated", []string{setRetiring, setRetired}}},
 		// The broker has admitted the send before it was retired, and stores the message only after
 		// the command's next look at the backlog.
 		"back for a late message": {"", func(r *retiring) {
