@@ -42,7 +42,7 @@ SUITE_TIMEOUT = 45m
 GOTEST := GOGC=400 $(GO) run ./internal/testutil/gotest -vet=off -exec 'env -u GOGC'
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
-PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
+PACKAGES = $(filter-out %/interop $(addprefix %/interop/,$(SUITES)),$(shell $(GO) list ./...))
 # `make race` covers the core packages. test-full adds the whole broker: make race RACE=./broker/...
 RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop state/statelog timer) ./node/controller/... ./dispatch ./flush \
   ./node/namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
@@ -94,8 +94,8 @@ cross:
 # The packages that have tests without a build tag, except for internal/lint, which `make lint` runs.
 TESTED = $(filter-out %/internal/lint,$(shell $(GO) list -e -find -f '{{if or .TestGoFiles .XTestGoFiles .Error}}{{.ImportPath}}{{end}}' ./...))
 # Go's cache does not hold test binaries. With -o it keeps them, and links a binary again only if its code has changed. For that, the
-# last elements of the packages' paths must all differ.
-RUN_TESTS = $(GOTEST) -o bin/tests/ $(TESTED)
+# last elements of the packages' paths must all differ. Go would give such binaries symbols, which only make them slower to link.
+RUN_TESTS = $(GOTEST) -o bin/tests/ -ldflags='-s -w' $(or $(TESTED),$(error "go list" has found no package with tests))
 
 # RAPID_CHECKS is the number of random cases of each property test, by default 100.
 test:
@@ -109,7 +109,8 @@ ci:
 	bash .ci/run
 
 # The tests of interop wait for clients most of the time, so `make -j2 test-full` runs them beside the rest.
-test-full: require-full full-packages full-interop
+test-full: require-full
+	$(MAKE) full-packages full-interop
 
 # The stages that draw fresh random input come first. They can fail on a commit that has passed before, and take minutes, not an hour.
 full-packages: build cross
