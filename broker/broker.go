@@ -96,7 +96,7 @@ func (e *environment) configDir() string { return filepath.Join(e.cfg.StorePathR
 func (e *environment) statePath(name string) string { return filepath.Join(e.configDir(), name) }
 
 // New reads the state files and builds everything except the front ends. It modifies no existing
-// file but those of the light message queues.
+// file but those of the light message queues, and catalog.json.
 func New(o Options) (_ *Broker, err error) {
 	o.Security.Network = o.Network
 	b := &Broker{

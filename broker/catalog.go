@@ -8,11 +8,15 @@ import (
 )
 
 func (b *Broker) openCatalog() (err error) {
+	file := statefile.New(b.fs, b.statePath("catalog.json"), b.logger)
+	if !b.cfg.StartsAsSlave() {
+		return shared.NoteOutside(file)
+	}
 	if !b.cfg.EnableControllerMode {
 		return nil
 	}
 	b.catalog, err = shared.Open(shared.Options{
-		Config: b.live, Log: b.state, File: statefile.New(b.fs, b.statePath("catalog.json"), b.logger), Logger: b.logger,
+		Config: b.live, Log: b.state, File: file, Logger: b.logger,
 		Topics: b.topics, Groups: b.groups, Quotas: b.quotas, Access: b.access, Deletions: b.deletions, Deleted: b.polls.WakeDeleted,
 		IntN:         b.store.IntN,
 		SaveSettings: func(changes []config.Change) error { return processor.SaveSettings(b.fs, b.file, changes) },

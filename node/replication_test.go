@@ -22,17 +22,7 @@ func TestChangedSettingsOutliveADemotion(t *testing.T) {
 	s.createTopics("T")
 	s.call(wire.RequestUpdateBrokerConfig, nil, "maxMessageSize=8000000")
 
-	// A made-up replica is the master for as long as its connection lasts.
-	other, err := client.Dial("127.0.0.1:"+port, wire.EncodingJSON, time.Minute)
-	s.check(err)
-	defer other.Close()
-	const cluster, name, id = "DefaultCluster", "broker-a", int64(2)
-	s.do(other, client.Request{Code: wire.RequestControllerApplyBrokerID, Header: wire.ApplyBrokerIDRequestHeader{
-		ClusterName: cluster, BrokerName: name, AppliedBrokerID: id, RegisterCheckCode: "127.0.0.1:1"}})
-	s.do(other, client.Request{Code: wire.RequestBrokerHeartbeat, Header: wire.BrokerHeartbeatRequestHeader{
-		ClusterName: cluster, BrokerName: name, BrokerAddr: "127.0.0.1:1", BrokerID: new(id), HeartbeatTimeoutMillis: new(int64(600000))}})
-	s.do(other, client.Request{Code: wire.RequestControllerElectMaster, Header: wire.ElectMasterRequestHeader{
-		ClusterName: cluster, BrokerName: name, BrokerID: id, DesignateElect: true}})
+	other := s.electStandIn("127.0.0.1:"+port, "broker-a")
 	s.printed(&s.log, `(becoming a slave)`)
 	other.Close()
 	s.printed(&s.log, `(?s)(becoming a slave).*serving as master`)
@@ -42,11 +32,11 @@ func TestChangedSettingsOutliveADemotion(t *testing.T) {
 
 // startController returns a node with a lone controller, and a function that starts a replica of
 // broker-b under that controller.
-func startController(t *testing.T) (s *testServer, addr string, startReplica func(settings ...string) *testServer) {
+func startController(t *testing.T, common ...string) (s *testServer, addr string, startReplica func(settings ...string) *testServer) {
 	addr = "127.0.0.1:" + testutil.FreePort(t)
 	// The default is the port after the broker's, which is not reserved.
 	haPort := func() string { return "haListenPort=" + testutil.FreePort(t) }
-	patient := []string{"enableControllerMode=true", "controllerHeartBeatTimeoutMills=600000", "peregrine.graceMs=0"}
+	patient := slices.Concat([]string{"enableControllerMode=true", "controllerHeartBeatTimeoutMills=600000", "peregrine.graceMs=0"}, common)
 	s = startServer(t, append(patient, "enableControllerInNamesrv=true", "controllerDLegerGroup=g", "controllerDLegerSelfId=n0",
 		"controllerDLegerPeers=n0-"+addr, haPort())...)
 	s.printed(&s.log, `(serving as master)`)

@@ -31,6 +31,9 @@ type head struct {
 	Forgotten int64             `json:"forgotten"`
 	Removals  int               `json:"removals"` // since the last were forgotten
 	Members   map[string]Member `json:"members"`
+	// Outside has Page.Outside by broker name. An entry outlasts the removal of its name, whose
+	// store may still return.
+	Outside map[string]int64 `json:"outside,omitempty"`
 }
 
 // New returns an empty catalog that the broker name source is about to join.
@@ -185,6 +188,14 @@ func (c *Catalog) Leave(broker string) {
 	c.Changed = c.Version
 }
 
+// NoteOutside records that a broker name which has left goes on serving clients.
+func (c *Catalog) NoteOutside(broker string) {
+	if c.Outside == nil {
+		c.Outside = map[string]int64{}
+	}
+	c.Outside[broker] = c.Version
+}
+
 // forgetRemovals drops those that all members have applied. That of a user stays, because the
 // broker.conf of a new broker name may have that user.
 func (c *Catalog) forgetRemovals() {
@@ -208,6 +219,7 @@ func (c *Catalog) forgetRemovals() {
 // Read returns the response to a query, with only the Members of its Status. The values are shared.
 func (c *Catalog) Read(q Query) Page {
 	page := Page{ID: c.ID, Version: c.Version, Forgotten: c.Forgotten, Source: c.Source, Self: c.Members[q.Broker]}
+	page.Outside = c.Outside[q.Broker]
 	page.Members = slices.Sorted(maps.Keys(c.Members))
 	if q.ID != c.ID {
 		return page
@@ -239,6 +251,7 @@ type Snapshot struct {
 func (c *Catalog) Snapshot() Snapshot {
 	s := Snapshot{c.head, slices.Collect(c.items.After(0))}
 	s.Members = maps.Clone(c.Members)
+	s.Outside = maps.Clone(c.Outside)
 	return s
 }
 

@@ -125,6 +125,8 @@ type Page struct {
 	Source    string `json:"source,omitempty"` // the name whose tables have become the catalog
 	Self      Member `json:"self,omitzero"`    // zero unless the sender is a member
 	Items     []Item `json:"items,omitempty"`
+	// Outside is the version at which the sender's name last got a master that knows no catalog.
+	Outside int64 `json:"outside,omitempty"`
 }
 
 // Difference is an object that a replica has otherwise than the catalog.

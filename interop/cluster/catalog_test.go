@@ -208,6 +208,27 @@ func TestARemovedNameBringsNothingDeletedBack(t *testing.T) {
 	k.Is("cluster diff", "key", "")
 }
 
+func TestANameThatHasServedWithoutTheControllersKeepsItsMessages(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	b := k.serve(k.prepare("b"))
+	k.createUser("fired")
+	k.OK("topic create T -q 1")
+	b.Stop()
+	k.awaitListed(b, false)
+	k.OK("user delete fired --yes")
+	k.OK("topic delete T --yes")
+
+	k.serve(b, interop.Conf{"enableControllerMode": "false"})
+	k.OK("produce T m")
+	k.kill(b)
+	k.serve(b, interop.Conf{"enableControllerMode": "true"})
+	k.Is("topic describe T", "messages", "1")
+	k.Is("user list -b b", "user", "admin")
+	k.OK("health --max-disk 100")
+}
+
 func TestGroupsThatCreatedThemselvesAreNoDifference(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)

@@ -40,13 +40,17 @@ func (s *state) applyToCatalog(change *catalog.Change) *wire.Error {
 	return nil
 }
 
-// leaveCatalog follows the removal of a broker name. The caller holds mu.
-func (s *state) leaveCatalog(cluster, name string) {
+// leaveCatalog follows the removal of a broker name or, with servesOn, the election of a master
+// that knows no catalog. The caller holds mu.
+func (s *state) leaveCatalog(cluster, name string, servesOn bool) {
 	c := s.catalogs[cluster]
 	if c == nil {
 		return
 	}
 	c.Leave(name)
+	if servesOn {
+		c.NoteOutside(name)
+	}
 	if len(c.Members) == 0 {
 		delete(s.catalogs, cluster)
 	}

@@ -36,6 +36,9 @@ func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
 	if page := s.readCatalog(q); len(page.Items) != 1 || !reflect.DeepEqual(page.Status, want) {
 		t.Errorf("after a restore: %+v", page)
 	}
+	if page := s.readCatalog(q); page.Outside != page.Version {
+		t.Errorf("b has served outside the catalog since version %d, and is told %d", page.Version, page.Outside)
+	}
 	s.run(command{Op: opClean, Name: "a"})
 	if page := s.readCatalog(q); page.ID != "" {
 		t.Errorf("without a member: %+v", page)

@@ -166,7 +166,7 @@ func (s *state) apply(c *command) result {
 		delete(s.groups, c.Name)
 	}
 	if len(g.Replicas) == 0 || c.LeavesCatalog {
-		s.leaveCatalog(g.Cluster, c.Name)
+		s.leaveCatalog(g.Cluster, c.Name, c.LeavesCatalog)
 	}
 	s.changed()
 	return result{group: s.groups[c.Name]}

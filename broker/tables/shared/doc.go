@@ -26,7 +26,8 @@
 // it. Any other name keeps what it has, and gets only the changes from then on: either side may
 // have the user who should have been deleted. compare.go lists what differs. Until a name has
 // joined, as during an upgrade, its changes stay its own. One that returns after its removal gets
-// the changes since it last followed.
+// the changes since it last followed. So does a name that has served without the catalog, except
+// for the deletions of topics and groups; see Service.hasServedSince.
 //
 // # Concurrency
 //

@@ -2,11 +2,13 @@ package shared
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"strconv"
 
+	"peregrine/broker/state/statefile"
 	"peregrine/internal/catalog"
 	"peregrine/wire"
 )
@@ -17,7 +19,7 @@ var errCannotJoin = errors.New("this broker name cannot join yet")
 // kinds are those of the tables, in a fixed order.
 var kinds = []catalog.Kind{catalog.User, catalog.Quota, catalog.Group, catalog.Topic}
 
-// The functions in this file require turn.
+// The methods in this file require turn.
 
 func (s *Service) isMember() bool { return s.head.Self.Since != 0 }
 
@@ -44,11 +46,34 @@ func (s *Service) isEmpty() bool {
 	return true
 }
 
-// wasRemoved reports whether the controllers have forgotten this name since its tables were at p.
+func (s *Service) isInThisCatalog(p position) bool {
+	return p.ID != "" && p.ID == s.head.ID && p.Version <= s.head.Version
+}
+
+// hasLeft reports whether this name has stopped following the catalog since its tables were at p.
 // It goes on from there like a name that was down, or the users deleted meanwhile would be valid.
-func (s *Service) wasRemoved(p position) bool {
-	isInThisCatalog := p.ID != "" && p.ID == s.head.ID && p.Version <= s.head.Version
-	return isInThisCatalog && p.Since != s.head.Self.Since
+func (s *Service) hasLeft(p position) bool {
+	return s.isInThisCatalog(p) && (p.Since != s.head.Self.Since || p.Outside)
+}
+
+// hasServedSince reports whether a name that has left the catalog at p has had clients since. Such
+// a name must not make the deletions of topics and groups that it seems to have missed. For
+// example, topic T was deleted and created again while Apache RocketMQ was the master. That master
+// got both commands directly, so deleting T now would destroy the messages of the new topic.
+func (s *Service) hasServedSince(p position) bool {
+	return p.Outside || p.Since < s.head.Outside || s.leads
+}
+
+// NoteOutside is for a master without a controller. If its store has once followed a catalog, it
+// records in that store's catalog.json that the name now serves without it.
+func NoteOutside(file *statefile.File) error {
+	var s Service
+	if _, err := file.Load(s.setPosition); err != nil || s.position.ID == "" || s.position.Outside {
+		return err
+	}
+	s.position.Outside = true
+	data, _ := json.MarshalIndent(s.position, "", "\t")
+	return file.Replace(data)
 }
 
 // join makes the broker name a member, and leaves its first position for apply. Until that is in
@@ -67,7 +92,7 @@ func (s *Service) join(ctx context.Context) error {
 	// A member that has only lost its position must still get what it has missed. One that has
 	// followed other controllers in between is ahead of this catalog, which would undo its changes.
 	former, _ := s.current()
-	isReturning := s.wasRemoved(former)
+	isReturning := s.hasLeft(former)
 	if isEmpty || !s.isMember() || former.ID != "" {
 		if err := s.register(ctx); err != nil || !s.isMember() {
 			return err
@@ -84,8 +109,10 @@ func (s *Service) join(ctx context.Context) error {
 	case isReturning:
 		first.Version = former.Version
 		first.Users = former.Users
-		first.Deleted = former.Deleted
 		first.Left = max(former.Version, 1)
+		if !s.hasServedSince(former) {
+			first.Deleted = former.Deleted
+		}
 	default:
 		first.Version = self.Since
 		first.Users = self.Since

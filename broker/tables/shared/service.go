@@ -73,6 +73,8 @@ type position struct {
 	Since int64  `json:"since"` // catalog.Member.Since
 	// WasEmpty means that the name also takes what the catalog had before it joined.
 	WasEmpty bool `json:"wasEmpty,omitempty"`
+	// Outside means that a broker without a controller has served from this store since.
+	Outside bool `json:"outside,omitempty"`
 	// Left is the Version at which the name was removed, if it has joined again.
 	Left    int64 `json:"left,omitempty"`
 	Version int64 `json:"version"`
@@ -140,12 +142,12 @@ func (s *Service) save() error {
 }
 
 // current returns the position, and whether it is one in the catalog that was last read. It is not
-// after the controllers were replaced or restored, or have forgotten this broker name.
+// after the controllers were replaced or restored, or after this broker name has left.
 func (s *Service) current() (p position, follows bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p = s.position
-	return p, p.ID != "" && p.ID == s.head.ID && p.Since == s.head.Self.Since && p.Version <= s.head.Version
+	return p, s.isInThisCatalog(p) && !s.hasLeft(p)
 }
 
 // Connect must precede the first request. s may be nil.
@@ -187,7 +189,7 @@ func (s *Service) Prepare() error {
 	}
 	// A name that has something of its own loses nothing by joining later, while it serves.
 	p, follows := s.current()
-	mayJoinLater := !s.isMember() && !s.isEmpty() && !s.wasRemoved(p)
+	mayJoinLater := !s.isMember() && !s.isEmpty() && !s.hasLeft(p)
 	if follows || s.head.ID == "" || mayJoinLater {
 		return nil
 	}
@@ -273,7 +275,7 @@ func (s *Service) RetainFrom() message.PhyOffset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	isUnread := s.position.ID != "" && !s.hasRead.Load()
-	if isUnread || s.wasRemoved(s.position) {
+	if isUnread || s.hasLeft(s.position) {
 		return 0
 	}
 	return statelog.Nothing

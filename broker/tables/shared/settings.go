@@ -44,7 +44,7 @@ func (s *Service) wantedSettings(p position) map[string]setting {
 	wanted := map[string]setting{}
 	maps.Copy(wanted, p.Settings)
 	// A slave's position can be ahead of what it has read, which does not matter here.
-	if !s.isMember() || p.ID != s.head.ID || p.Since != s.head.Self.Since {
+	if !s.isMember() || p.ID != s.head.ID || p.Since != s.head.Self.Since || p.Outside {
 		// The retention may have been raised while the name followed no catalog.
 		if hours, _ := strconv.Atoi(wanted["fileReservedTime"].Value); hours < int(s.o.Config.Get().FileReservedTime) {
 			delete(wanted, "fileReservedTime")
