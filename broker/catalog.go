@@ -1,16 +1,15 @@
 package broker
 
 import (
-	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/tables/shared"
-	"peregrine/internal/config"
+	"peregrine/internal/sysio"
 )
 
 func (b *Broker) openCatalog() (err error) {
 	file := statefile.New(b.fs, b.statePath("catalog.json"), b.logger)
 	if !b.cfg.StartsAsSlave() {
-		return shared.NoteOutside(file)
+		return shared.NoteOutside(file, b.cfg)
 	}
 	if !b.cfg.EnableControllerMode {
 		return nil
@@ -18,13 +17,21 @@ func (b *Broker) openCatalog() (err error) {
 	b.catalog, err = shared.Open(shared.Options{
 		Config: b.live, Log: b.state, File: file, Logger: b.logger,
 		Topics: b.topics, Groups: b.groups, Quotas: b.quotas, Access: b.access, Deletions: b.deletions, Deleted: b.polls.WakeDeleted,
-		IntN:         b.store.IntN,
-		SaveSettings: func(changes []config.Change) error { return processor.SaveSettings(b.fs, b.file, changes) },
+		IntN: b.store.IntN, ReadConfFile: b.readConfFile,
 	})
 	if err == nil {
 		b.store.RetainFrom(b.catalog.RetainFrom)
 	}
 	return err
+}
+
+// readConfFile is shared.Options.ReadConfFile.
+func (b *Broker) readConfFile() []byte {
+	data, err := sysio.ReadFile(b.fs, b.file)
+	if err != nil || len(data) == 0 {
+		return nil // the values of this start count then
+	}
+	return data
 }
 
 // prepareCatalog reports whether an elected broker has what it needs of the catalog.

@@ -1,7 +1,9 @@
 package node
 
 import (
-	"strings"
+	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -36,13 +38,6 @@ func (s *testServer) run(line string) string {
 	return out
 }
 
-func expectText(t *testing.T, what, text, want string) {
-	t.Helper()
-	if !strings.Contains(text, want) {
-		t.Errorf("%s: got %q, want a text with %q", what, text, want)
-	}
-}
-
 func TestANameThatHasServedOutsideTheCatalogKeepsItsMessages(t *testing.T) {
 	t.Parallel()
 	a, controller, startReplica := startController(t, "enableElectUncleanMaster=true")
@@ -62,5 +57,40 @@ func TestANameThatHasServedOutsideTheCatalogKeepsItsMessages(t *testing.T) {
 	var end wire.OffsetResponseHeader
 	b.check(wire.DecodeHeader(b.call(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, ""), &end))
 	testutil.Equal(t, "the messages in T", end.Offset, 1)
-	expectText(t, "the groups of broker-b", string(b.call(wire.RequestGetAllSubscriptionGroupConfig, nil, "").Body), `"later"`)
+	testutil.Contains(t, "the groups of broker-b", string(b.call(wire.RequestGetAllSubscriptionGroupConfig, nil, "").Body), `"later"`)
+}
+
+func TestAnEditOfBrokerConfIsReportedUntilTheKeyIsUnset(t *testing.T) {
+	t.Parallel()
+	a, _, startReplica := startController(t)
+	file := filepath.Join(t.TempDir(), "broker.conf")
+	write := func(text string) { a.check(os.WriteFile(file, []byte(text), 0o600)) }
+	write("fileReservedTime=48\n")
+	b := startReplica("-c=" + file)
+
+	a.run("config set fileReservedTime=24 --yes")
+	text, err := os.ReadFile(file)
+	a.check(err)
+	testutil.Equal(t, "broker.conf", string(text), "fileReservedTime=48\n")
+	a.awaitCommand("health --max-disk 100", "overrides broker.conf for fileReservedTime")
+
+	write("fileReservedTime=720\n")
+	const finding = "fileReservedTime is 24 from the catalog, which overrides the 720 of broker.conf"
+	_, err = a.command("health --max-disk 100")
+	testutil.Contains(t, "the error of health", fmt.Sprint(err), finding)
+	testutil.Contains(t, "config get", a.run("config get fileReservedTime"), "on broker-b, "+finding)
+
+	a.run("config set fileReservedTime=12 --yes --broker broker-b")
+	a.run("config unset fileReservedTime --yes")
+	testutil.Equal(t, "the retention of broker-a", a.node.live.Get().FileReservedTime, 72)
+	testutil.Equal(t, "the retention of broker-b", b.node.live.Get().FileReservedTime, 720)
+	a.run("health --max-disk 100")
+
+	b.call(wire.RequestUpdateBrokerConfig, nil, "startAcceptSendRequestTimeStamp=0")
+	text, err = os.ReadFile(file)
+	a.check(err)
+	testutil.Contains(t, "broker.conf after the end of a pause", string(text), "startAcceptSendRequestTimeStamp=0")
+
+	_, err = a.command("config unset namesrvAddr --yes")
+	testutil.Contains(t, "the error for a key of one node", fmt.Sprint(err), "the catalog never has")
 }

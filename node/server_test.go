@@ -39,6 +39,10 @@ func startServer(t testing.TB, settings ...string) *testServer {
 	t.Helper()
 	s := &testServer{t: t}
 	flags := map[string]string{"store": t.TempDir(), "bind": "127.0.0.1", "http": "127.0.0.1:0"}
+	if last := len(settings) - 1; last >= 0 && strings.HasPrefix(settings[last], "-c=") { // a broker.conf
+		flags["config"] = strings.TrimPrefix(settings[last], "-c=")
+		settings = settings[:last]
+	}
 	settings = append([]string{"listenPort=0",
 		"brokerIP1=127.0.0.1", "brokerName=broker-a", "peregrine.namesrvListen=127.0.0.1:0", "peregrine.grpcListen=127.0.0.1:0",
 		"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000", "maxHashSlotNum=1000", "maxIndexNum=20000"}, settings...)

@@ -30,6 +30,14 @@ func (c *Command) IsForCluster() bool {
 	return DecodeHeader(c, &h) == nil && h.Cluster
 }
 
+// UnsetHeader is ScopeHeader and a further addition to UPDATE_BROKER_CONFIG, which then has no
+// body. A broker that does not know the addition changes nothing, and responds without a remark.
+type UnsetHeader struct {
+	Cluster bool `wire:"peregrineCluster,omitempty"`
+	// Keys are the settings to remove from the catalog, separated by commas.
+	Keys string `wire:"peregrineUnset,omitempty"`
+}
+
 // DeleteTopicRequestHeader is TopicRequestHeader and ScopeHeader, for DELETE_TOPIC_IN_BROKER.
 type DeleteTopicRequestHeader struct {
 	Topic   string `wire:"topic,required"`

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
+	"peregrine/internal/catalog"
 	"peregrine/internal/config"
 	"peregrine/wire"
 )
@@ -76,7 +77,8 @@ func (a *app) listBrokers(ctx context.Context, _ []string) (failed error) {
 func (a *app) configCommand() *cobra.Command {
 	return parent("config", "Show and change the settings of running brokers",
 		a.command("get [SETTING...]", "Show the given settings, or all", a.getSettings),
-		a.destructive(a.command("set SETTING=VALUE...", "Change settings without a restart", a.setSettings)))
+		a.destructive(a.command("set SETTING=VALUE...", "Change settings without a restart", a.setSettings)),
+		a.destructive(a.command("unset SETTING...", "Remove settings from the catalog, so that broker.conf counts again", a.unsetSettings)))
 }
 
 // printValues prints the given keys of each broker's table, or all.
@@ -100,11 +102,29 @@ func (a *app) getSettings(ctx context.Context, keys []string) error {
 		return err
 	}
 	tables, err := a.SettingsOf(ctx, brokers, keys)
-	if err == nil {
-		a.printValues(brokers, tables, keys)
+	if err != nil {
+		return err
 	}
-	if err == nil && len(keys) > 0 {
+	a.printValues(brokers, tables, keys)
+	if len(keys) > 0 {
 		a.noteDifferingSlaves(ctx, brokers, tables, keys)
+	}
+	return a.noteOverrides(ctx, brokers, keys)
+}
+
+// noteOverrides names those of the keys, or of all keys, for which broker.conf does not count.
+func (a *app) noteOverrides(ctx context.Context, brokers []admin.Server, keys []string) error {
+	comparisons, err := admin.Each(brokers, func(b admin.Server) (catalog.Comparison, error) { return a.CompareWithCatalog(ctx, b) })
+	if admin.RejectedWith(err, wire.ResponseSystemError) { // as while the controllers are down
+		a.note("warning: cannot tell which keys the catalog overrides: %v", err)
+		return nil
+	}
+	for i, c := range comparisons {
+		for _, o := range c.Overrides {
+			if len(keys) == 0 || slices.Contains(keys, o.Key.Name()) {
+				a.note("on %s, %s %s", brokers[i].Name, o.Key.Name(), o.Problem)
+			}
+		}
 	}
 	return err
 }
@@ -149,6 +169,34 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 		return err
 	}
 	keys := slices.Sorted(maps.Keys(values))
+	var body []byte
+	var changes []string
+	for _, key := range keys {
+		body = fmt.Appendf(body, "%s=%s\n", key, escapeValue(values[key]))
+		changes = append(changes, fmt.Sprintf("%s to %q", key, config.Redact(key, values[key])))
+	}
+	return a.changeSettings(ctx, keys, values, "set "+strings.Join(changes, ", "), func(b admin.Server) (*wire.Command, error) {
+		return a.Call(ctx, b, wire.RequestUpdateBrokerConfig, wire.ScopeHeader{Cluster: a.onlyBroker == ""}, body)
+	})
+}
+
+func (a *app) unsetSettings(ctx context.Context, args []string) error {
+	keys := slices.Compact(slices.Sorted(slices.Values(args)))
+	h := wire.UnsetHeader{Cluster: a.onlyBroker == "", Keys: strings.Join(keys, ",")}
+	return a.changeSettings(ctx, keys, nil, "take "+h.Keys+" from broker.conf", func(b admin.Server) (*wire.Command, error) {
+		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, h, nil)
+		if err == nil && len(response.Remark) == 0 {
+			return nil, fmt.Errorf("%s cannot unset a key, because it is Apache RocketMQ or an older version", b)
+		}
+		return response, err
+	})
+}
+
+// changeSettings confirms an action, calls send for each replica, and prints the old and new
+// values. values are those that the keys should then have, if they are known.
+func (a *app) changeSettings(
+	ctx context.Context, keys []string, values map[string]string, action string, send func(admin.Server) (*wire.Command, error),
+) error {
 	brokers, err := a.SettingBrokers(ctx, keys)
 	if err != nil {
 		return err
@@ -157,19 +205,13 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	var body []byte
-	var changes []string
-	for _, key := range keys {
-		a.changesEachName = a.changesEachName || config.ScopeOf(key) != config.ClusterScope
-		body = fmt.Appendf(body, "%s=%s\n", key, escapeValue(values[key]))
-		changes = append(changes, fmt.Sprintf("%s to %q", key, config.Redact(key, values[key])))
-	}
-	if err := a.confirm("set %s on %s", strings.Join(changes, ", "), strings.Join(admin.BrokerNamesOf(brokers), ", ")); err != nil {
+	a.changesEachName = slices.ContainsFunc(keys, func(key string) bool { return config.ScopeOf(key) != config.ClusterScope })
+	if err := a.confirm("%s on %s", action, strings.Join(admin.BrokerNamesOf(brokers), ", ")); err != nil {
 		return err
 	}
 	a.out.Table("BROKER", "KEY", "FROM", "TO", "NOTE")
 	return a.Change(brokers, func(b admin.Server) error {
-		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, wire.ScopeHeader{Cluster: a.onlyBroker == ""}, body)
+		response, err := send(b)
 		if err != nil {
 			return err
 		}
@@ -180,7 +222,7 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 		for _, key := range keys {
 			from, to := config.Redact(key, before[slices.Index(brokers, b)][key]), config.Redact(key, after[key])
 			note := string(response.Remark)
-			if after[key] != values[key] {
+			if values != nil && after[key] != values[key] {
 				note = cmp.Or(note, "the broker reports another value than the one given")
 			}
 			a.out.Row(map[string]string{"broker": b.Name, "key": key, "from": from, "to": to, "note": note}, b.Name, key, from, to, note)

@@ -23,6 +23,7 @@ var clusterChanges = map[string]bool{
 	"user create": true, "user update": true, "user delete": true, "acl grant": true, "acl revoke": true, "acl delete": true,
 	"group create": true, "group update": true, "group delete": true, "quota set": true, "quota delete": true,
 	"topic create": false, "topic update": false, "topic delete": false, "group seek": false, "config set": false, "apply": false,
+	"config unset": false,
 }
 
 // clusterReads are the commands that read messages or their counts from every broker name. Routes
@@ -211,9 +212,13 @@ func (h *health) checkCatalog(ctx context.Context, set *admin.ReplicaSet) []find
 		return h.CompareWithCatalog(ctx, s.Server())
 	})
 	follows := false
+	var overridden []string
 	// It always names the same replica, because a command that waits prints each new reason.
 	for i, c := range comparisons {
 		follows = follows || c.Follows
+		for _, o := range c.Overrides {
+			overridden = append(overridden, o.Key.Name())
+		}
 		if err == nil && len(c.Differences) > 0 {
 			err = fmt.Errorf(`%s has %s: %s %s; see "peregrine cluster diff"`, running[i].Addr, plural.Count(c.Count, "difference"),
 				c.Differences[0].Key, c.Differences[0].Problem)
@@ -222,7 +227,12 @@ func (h *health) checkCatalog(ctx context.Context, set *admin.ReplicaSet) []find
 	if err == nil && !follows {
 		return nil
 	}
-	return []finding{findingOf("catalog", set.Name, "no differences", err)}
+	detail := "no differences"
+	if len(overridden) > 0 {
+		slices.Sort(overridden)
+		detail += "; it overrides broker.conf for " + strings.Join(slices.Compact(overridden), ", ")
+	}
+	return []finding{findingOf("catalog", set.Name, detail, err)}
 }
 
 // checkAbsent is about the members of the catalog that have left the name servers altogether.

@@ -197,7 +197,8 @@ func (c *Catalog) NoteOutside(broker string) {
 }
 
 // forgetRemovals drops those that all members have applied. That of a user stays, because the
-// broker.conf of a new broker name may have that user.
+// broker.conf of a new broker name may have that user. So does that of a setting, which also ends
+// the earlier values for single broker names.
 func (c *Catalog) forgetRemovals() {
 	c.Removals = 0
 	applied := c.Version
@@ -207,7 +208,7 @@ func (c *Catalog) forgetRemovals() {
 	all := c.items
 	c.items = Items{}
 	for item := range all.After(0) {
-		if item.Exists() || item.Touched > applied || item.Key.Kind() == User {
+		if item.Exists() || item.Touched > applied || item.Key.Kind() == User || item.Key.Kind() == Setting {
 			c.items.Put(item)
 			continue
 		}

@@ -27,7 +27,9 @@ const (
 	User    Kind = "user"
 	Quota   Kind = "quota"
 	Setting Kind = "setting" // the name is KEY, or KEY/BROKER for one broker name
-	Sealing Kind = "sealing" // the key that seals the users
+	// Replaced records, as the name KEY=VALUE, what a broker.conf had when a Setting was written.
+	Replaced Kind = "replaced"
+	Sealing  Kind = "sealing" // the key that seals the users
 )
 
 // Key names an item as KIND/NAME.

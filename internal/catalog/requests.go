@@ -140,4 +140,7 @@ type Comparison struct {
 	Follows     bool         `json:"follows"`               // false if the broker name is no member
 	Differences []Difference `json:"differences,omitempty"` // the first ones, by key
 	Count       int          `json:"count"`                 // of all differences
+	// Overrides are the settings whose value in the catalog is not that of the replica's
+	// broker.conf.
+	Overrides []Difference `json:"overrides,omitempty"`
 }

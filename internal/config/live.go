@@ -22,6 +22,7 @@ const (
 type Live struct {
 	current atomic.Pointer[Config]
 	changes atomic.Int64 // since startup
+	started *Config
 	origins map[string]Origin
 
 	mu       sync.Mutex // serializes changes, including persist and the watchers
@@ -30,7 +31,7 @@ type Live struct {
 
 // NewLive returns a Live that takes ownership of c. origins is Report.Origins and may be nil.
 func NewLive(c *Config, origins map[string]Origin) *Live {
-	l := &Live{origins: maps.Clone(origins)}
+	l := &Live{started: c, origins: maps.Clone(origins)}
 	l.current.Store(c)
 	return l
 }
@@ -108,6 +109,44 @@ func (l *Live) Change(settings map[string]string, persist func([]Change)) ([]Cha
 func (l *Live) Check(settings map[string]string) ([]Change, error) {
 	_, changes, err := l.changed(l.Get(), settings)
 	return changes, err
+}
+
+// Configured returns the value that the next start would give a reloadable key, and whether the
+// operator has stated that value. file is the present content of broker.conf. If file is nil or its
+// value is invalid, the result is the value of this start. An unknown key has the value "".
+func (l *Live) Configured(key string, file []byte) (value string, isStated bool) {
+	k, isKnown := KeyNamed(key)
+	if !isKnown {
+		return "", false
+	}
+	origin, wasStated := l.origins[key]
+	entries, _, err := readProperties(file)
+	if origin.Rank > FromFile || file == nil || err != nil {
+		return k.Get(l.started), wasStated
+	}
+	value, isStated = k.Get(l.started), wasStated
+	if origin.Line > 0 { // the line may have been removed since
+		value, isStated = k.Default, false
+	}
+	for _, e := range entries {
+		if name, _ := canonicalName(e.key); name == key {
+			value, isStated = trim(e.value), true
+		}
+	}
+	changes, err := l.Check(map[string]string{key: value})
+	if err != nil {
+		return k.Get(l.started), wasStated
+	}
+	return changes[0].To, isStated
+}
+
+// KeyNamed returns the key with a canonical name, if there is one.
+func KeyNamed(name string) (Key, bool) {
+	keys := Keys()
+	if i := slices.IndexFunc(keys, func(k Key) bool { return k.Name == name }); i >= 0 {
+		return keys[i], true
+	}
+	return Key{}, false
 }
 
 // Scope says which brokers should have the same value of a key.

@@ -387,6 +387,25 @@ func TestNewControllersGetTheSettings(t *testing.T) {
 	k.Is("user list -b b", "user", "admin u")
 }
 
+func TestASettingOfTheCatalogLastsUntilItIsUnset(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	b := k.serve(k.prepare("b"))
+	k.OK("config set fileReservedTime=24 --yes")
+	k.kill(b)
+	k.serve(b, interop.Conf{"fileReservedTime": "720"})
+	k.Is("config get fileReservedTime", "value", "24 24")
+	k.Is("cluster diff", "broker,key", "b,setting/fileReservedTime")
+
+	k.OK("config set fileReservedTime=12 --yes -b b")
+	k.kill(b)
+	k.OK("config unset fileReservedTime --yes")
+	k.serve(b)
+	k.Is("config get fileReservedTime", "value", "72 720")
+	k.OK("health --max-disk 100")
+}
+
 func TestSettingsChangeOnAMasterThatCannotAppend(t *testing.T) {
 	t.Parallel()
 	k := startBrokerNames(t)

@@ -24,7 +24,7 @@ func (s *Service) apply() error {
 			return err
 		}
 		s.joined = nil
-		s.applySettings()
+		s.applySettings(true)
 	}
 	p, follows := s.current()
 	if !follows {
@@ -101,8 +101,9 @@ func (s *Service) applyDefinitions(p position) error {
 	next := p
 	next.AutoCreatedGroups = p.AutoCreatedGroups || s.o.Config.Get().AutoCreateSubscriptionGroup
 	next.Settings = s.wantedSettings(p)
-	// These pause a broker, and must not come back after it was resumed without a catalog.
-	maps.DeleteFunc(next.Settings, func(key string, _ setting) bool { return config.ScopeOf(key) == config.BrokerScope })
+	// Keys of BrokerScope pause a broker, and must not come back after it was resumed without a
+	// catalog.
+	maps.DeleteFunc(next.Settings, func(key string, v setting) bool { return v.isUnset || config.ScopeOf(key) == config.BrokerScope })
 	if storesKey {
 		next.Key = s.o.Access.ReplicaKey().Seal(p.ID, key)
 	}

@@ -36,7 +36,8 @@ func (s *Service) Compare() (catalog.Comparison, *wire.Error) {
 	if !follows {
 		return catalog.Comparison{Follows: s.isMember()}, nil
 	}
-	list := s.differences()
+	overrides, ignoredEdits := s.overrides()
+	list := append(s.differences(), ignoredEdits...)
 	if len(list) > 0 {
 		// A slave gets a change from its master and from the controllers, in either order.
 		if err := s.refresh(ctx); err != nil {
@@ -45,7 +46,8 @@ func (s *Service) Compare() (catalog.Comparison, *wire.Error) {
 		list = slices.DeleteFunc(list, func(d catalog.Difference) bool { return s.items.Get(d.Key).Version > p.Version })
 	}
 	slices.SortFunc(list, func(a, b catalog.Difference) int { return cmp.Compare(a.Key, b.Key) })
-	return catalog.Comparison{Follows: true, Differences: list[:min(len(list), differencesMax)], Count: len(list)}, nil
+	first := list[:min(len(list), differencesMax)]
+	return catalog.Comparison{Follows: true, Differences: first, Count: len(list), Overrides: overrides}, nil
 }
 
 // differences requires turn.
@@ -63,7 +65,7 @@ func (s *Service) differences() (list []catalog.Difference) {
 		}
 	}
 	for key, item := range s.settings {
-		if value := s.setting(key); value != settingIn(item) {
+		if value := s.setting(key); item.Exists() && value != settingIn(item) {
 			problem := fmt.Sprintf("is %s here, and %s in the catalog", value, settingIn(item))
 			list = append(list, catalog.Difference{Key: catalog.Setting.Key(key), Problem: problem})
 		}
@@ -115,13 +117,14 @@ func (s *Service) Adopt(keys []catalog.Key) *wire.Error {
 		}
 		return writes, nil
 	}
-	local := func() *wire.Error {
-		if !s.isMember() {
-			return errNoCatalog
-		}
-		return nil
+	return s.run(request{plan: plan, local: s.requireMembership, awaitsApply: true})
+}
+
+func (s *Service) requireMembership() *wire.Error {
+	if !s.isMember() {
+		return errNoCatalog
 	}
-	return s.run(request{plan: plan, local: local, awaitsApply: true})
+	return nil
 }
 
 func (s *Service) adoption(key catalog.Key) (catalog.Write, error) {

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/broker/state/statefile"
 	"peregrine/internal/catalog"
+	"peregrine/internal/config"
 	"peregrine/wire"
 )
 
@@ -65,11 +66,16 @@ func (s *Service) hasServedSince(p position) bool {
 }
 
 // NoteOutside is for a master without a controller. If its store has once followed a catalog, it
-// records in that store's catalog.json that the name now serves without it.
-func NoteOutside(file *statefile.File) error {
+// records in that store's catalog.json that the name now serves without it. It fails if
+// that would shorten the retention by surprise, since broker.conf lacks the catalog's settings.
+func NoteOutside(file *statefile.File, cfg *config.Config) error {
 	var s Service
 	if _, err := file.Load(s.setPosition); err != nil || s.position.ID == "" || s.position.Outside {
 		return err
+	}
+	if hours, _ := strconv.ParseInt(s.position.Settings[retentionKey].Value, 10, 64); hours > cfg.FileReservedTime {
+		return fmt.Errorf("the catalog of the cluster has kept this store's messages for %d hours, and without enableControllerMode they "+
+			"would be deleted after %d; set fileReservedTime=%[1]d for this start", hours, cfg.FileReservedTime)
 	}
 	s.position.Outside = true
 	data, _ := json.MarshalIndent(s.position, "", "\t")

@@ -107,8 +107,6 @@ func (s *Service) merge(u update) {
 		}
 	}
 	s.mu.Unlock()
-	if !u.isUnsupported {
-		s.applySettings()
-	}
+	s.applySettings(!u.isUnsupported)
 	s.hasRead.Store(true)
 }

@@ -27,8 +27,8 @@ type Controller interface {
 // Options are the dependencies of a Service.
 type Options struct {
 	Config *config.Live
-	// SaveSettings writes changed settings to broker.conf.
-	SaveSettings           func([]config.Change) error
+	// ReadConfFile returns the present content of broker.conf, or nil if it cannot.
+	ReadConfFile           func() []byte
 	Log                    *statelog.Log
 	File                   *statefile.File // catalog.json
 	Topics, Groups, Quotas statelog.Definitions
@@ -55,7 +55,7 @@ type Service struct {
 	leads         bool
 	joined        *position // from a join, until it is in the log
 	key           sealingKey
-	settings      map[string]catalog.Item // by key, the newest for this broker name
+	settings      map[string]catalog.Item // by key, the newest for this broker name, which may be a removal
 	applied       map[string]setting      // by key, what applySettings has last been given
 	lastRemoval   int64                   // the version of the newest removal in items
 	deletedTopics []string                // whose queues have yet to be deleted
@@ -86,8 +86,8 @@ type position struct {
 	Key     []byte `json:"key,omitempty"` // the sealing key, sealed with that in acl.json
 	// AutoCreatedGroups means that the name has, at some time, created groups on their first use.
 	AutoCreatedGroups bool `json:"autoCreatedGroups,omitempty"`
-	// Settings has those that the name has taken, by key. broker.conf may be read-only, and new
-	// controllers have none. The map is not changed once it is stored.
+	// Settings has those that the name has taken, by key. broker.conf does not have them, and
+	// new controllers have none. The map is not changed once it is stored.
 	Settings map[string]setting `json:"settings,omitempty"`
 }
 
@@ -268,14 +268,14 @@ func (s *Service) catchUp(ctx context.Context) error {
 	return s.confirmRemovals(ctx)
 }
 
-// RetainFrom is for store.Store.RetainFrom. A replica that was down may have missed a longer
-// fileReservedTime, so it deletes nothing until it has read the catalog. A name that was removed
-// takes no settings from there until it has joined again.
+// RetainFrom is for store.Store.RetainFrom. The catalog may have a longer fileReservedTime than
+// broker.conf, so a replica deletes nothing until it has read the catalog. A name that was removed
+// takes no settings from there until it has joined again, nor does a replica without a position.
 func (s *Service) RetainFrom() message.PhyOffset {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isUnread := s.position.ID != "" && !s.hasRead.Load()
-	if isUnread || s.hasLeft(s.position) {
+	lacksPosition := s.isMember() && s.position.ID == ""
+	if !s.hasRead.Load() || lacksPosition || s.hasLeft(s.position) {
 		return 0
 	}
 	return statelog.Nothing

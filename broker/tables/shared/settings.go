@@ -3,6 +3,7 @@ package shared
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -16,12 +17,14 @@ import (
 // valuePrefix begins the value of a setting, since an empty value would remove the item.
 const valuePrefix = "="
 
+const retentionKey = "fileReservedTime"
+
 func settingIn(item catalog.Item) string { return strings.TrimPrefix(string(item.Value), valuePrefix) }
 
 // noteSetting keeps the newer of the values for the cluster and for this broker name. The caller
 // holds turn, and passes the items in order.
 func (s *Service) noteSetting(item catalog.Item) {
-	if item.Key.Kind() != catalog.Setting || !item.Exists() {
+	if item.Key.Kind() != catalog.Setting {
 		return
 	}
 	key, broker, _ := strings.Cut(item.Key.Name(), "/")
@@ -37,6 +40,9 @@ type setting struct {
 	Value      string `json:"value"`
 	ForCluster bool   `json:"forCluster,omitempty"`
 	Version    int64  `json:"version,omitempty"` // of its item; 0 if it is from an earlier catalog
+	// isUnset means that the item was removed, so broker.conf counts again. No position has such a
+	// setting.
+	isUnset bool
 }
 
 // wantedSettings returns a new map with those in p and the newer ones. The caller holds turn.
@@ -46,8 +52,8 @@ func (s *Service) wantedSettings(p position) map[string]setting {
 	// A slave's position can be ahead of what it has read, which does not matter here.
 	if !s.isMember() || p.ID != s.head.ID || p.Since != s.head.Self.Since || p.Outside {
 		// The retention may have been raised while the name followed no catalog.
-		if hours, _ := strconv.Atoi(wanted["fileReservedTime"].Value); hours < int(s.o.Config.Get().FileReservedTime) {
-			delete(wanted, "fileReservedTime")
+		if hours, _ := strconv.Atoi(wanted[retentionKey].Value); hours < int(s.o.Config.Get().FileReservedTime) {
+			delete(wanted, retentionKey)
 		}
 		return wanted
 	}
@@ -55,30 +61,63 @@ func (s *Service) wantedSettings(p position) map[string]setting {
 		// A shorter retention from before a name has joined would delete its messages.
 		isTaken := p.WasEmpty || (item.Version > cmp.Or(p.Left, p.Since) && !item.Imported)
 		if isTaken && item.Version > wanted[key].Version {
-			wanted[key] = setting{settingIn(item), item.Key.Name() == key, item.Version}
+			wanted[key] = setting{settingIn(item), item.Key.Name() == key, item.Version, !item.Exists()}
 		}
 	}
 	return wanted
 }
 
-// applySettings requires turn.
-func (s *Service) applySettings() {
+// applySettings changes the configuration in memory. It leaves broker.conf to the operator: after a
+// restart, Service.RetainFrom keeps all messages until the settings have been applied again. Under
+// controllers without a catalog the file counts, unless its retention is shorter. The caller holds
+// turn.
+func (s *Service) applySettings(hasCatalog bool) {
 	p, _ := s.current()
 	wanted := s.wantedSettings(p)
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
 		isNews := s.applied[key] != wanted[key]
+		if !isNews || (!hasCatalog && key != retentionKey) {
+			continue
+		}
 		s.applied[key] = wanted[key]
 		value := wanted[key].Value
-		if !isNews || s.setting(key) == value {
+		if wanted[key].isUnset {
+			value, _ = s.o.Config.Configured(key, s.o.ReadConfFile())
+		}
+		if s.setting(key) == value {
 			continue
 		}
 		s.o.Logger.Warn("taking a setting from the catalog", "key", key, "from", s.setting(key), "to", value)
-		// If broker.conf is read-only, the next start takes it from the catalog again.
-		save := func(changes []config.Change) { _ = s.o.SaveSettings(changes) }
-		if _, err := s.o.Config.Change(map[string]string{key: value}, save); err != nil {
+		if _, err := s.o.Config.Change(map[string]string{key: value}, func([]config.Change) {}); err != nil {
 			s.o.Logger.Error("cannot apply a setting of the catalog", "key", key, "err", err)
 		}
 	}
+}
+
+// overrides returns the settings in force that broker.conf has otherwise. ignored are those among
+// them for which the operator has edited the file after "config set", and so expects the value of
+// the file. The caller holds turn.
+func (s *Service) overrides() (all, ignored []catalog.Difference) {
+	file := s.o.ReadConfFile()
+	for _, key := range slices.Sorted(maps.Keys(s.settings)) {
+		item := s.settings[key]
+		configured, isStated := s.o.Config.Configured(key, file)
+		if !item.Exists() || s.setting(key) != settingIn(item) || configured == settingIn(item) {
+			continue
+		}
+		d := catalog.Difference{Key: catalog.Setting.Key(key), Problem: fmt.Sprintf(
+			`is %s from the catalog, which overrides the %s of broker.conf until "peregrine config unset %s"`,
+			config.Redact(key, settingIn(item)), config.Redact(key, configured), key)}
+		all = append(all, d)
+		if isStated && !s.items.Get(replacedKey(key, configured)).Exists() {
+			ignored = append(ignored, d)
+		}
+	}
+	return all, ignored
+}
+
+func replacedKey(key, configured string) catalog.Key {
+	return catalog.Replaced.Key(fmt.Sprintf("%s=%.200s", key, configured))
 }
 
 // carrySettings returns the settings of an earlier catalog as they are in force, and on the first
@@ -99,36 +138,51 @@ func (s *Service) carrySettings(former position) (carried map[string]setting, im
 
 // setting returns the value in force, or "" for an unknown key.
 func (s *Service) setting(key string) string {
-	for _, k := range config.Keys() {
-		if k.Name == key {
-			return k.Get(s.o.Config.Get())
-		}
+	if k, isKnown := config.KeyNamed(key); isKnown {
+		return k.Get(s.o.Config.Get())
 	}
 	return ""
 }
 
 // Configure commits valid changes of settings, and then calls local to make them here. They are for
-// the replicas of this broker name or, with forCluster, of all. It reports whether the catalog has
-// all of them. Any replica may call it, and s may be nil.
-func (s *Service) Configure(changes []config.Change, forCluster bool, local func() *wire.Error) (isKept bool, _ *wire.Error) {
-	if s == nil {
-		return false, local()
+// the replicas of this broker name or, with forCluster, of all. isKept tells local that the catalog
+// has all changes but those of config.NodeScope. Any replica may call it, and s may be nil.
+func (s *Service) Configure(changes []config.Change, forCluster bool, local func(isKept bool) *wire.Error) *wire.Error {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c config.Change) bool { return config.ScopeOf(c.Key) == config.NodeScope })
+	if s == nil || len(changes) == 0 {
+		return local(false)
 	}
-	var writes []catalog.Write
-	for _, c := range changes {
-		if config.ScopeOf(c.Key) != config.NodeScope {
-			writes = append(writes, s.settingWrite(c.Key, c.To, forCluster))
+	isKept := false
+	plan := func(context.Context) (writes []catalog.Write, _ error) {
+		isKept = true
+		file := s.o.ReadConfFile()
+		for _, c := range changes {
+			configured, _ := s.o.Config.Configured(c.Key, file)
+			replaced := catalog.Write{Op: catalog.Put, Key: replacedKey(c.Key, configured), Value: []byte(valuePrefix)}
+			writes = append(writes, s.settingWrite(c.Key, c.To, forCluster), replaced)
 		}
-	}
-	if len(writes) == 0 {
-		return false, local()
-	}
-	plan := func(context.Context) ([]catalog.Write, error) {
-		isKept = len(writes) == len(changes)
 		return writes, nil
 	}
-	rejection := s.run(request{plan: plan, local: local, isSetting: true})
-	return isKept, rejection
+	return s.run(request{plan: plan, local: func() *wire.Error { return local(isKept) }, isSetting: true})
+}
+
+// Unset removes settings from the catalog, so that each replica takes the value of its broker.conf.
+// forCluster is as in Configure. Any replica may call it, and s may be nil.
+func (s *Service) Unset(keys []string, forCluster bool) *wire.Error {
+	if s == nil {
+		return errNoCatalog
+	}
+	var writes []catalog.Write
+	for _, key := range keys {
+		if k, _ := config.KeyNamed(key); !k.Reload || config.ScopeOf(key) == config.NodeScope {
+			return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("the catalog never has %.100q; edit broker.conf", key))
+		}
+		w := s.settingWrite(key, "", forCluster)
+		w.Value = nil
+		writes = append(writes, w)
+	}
+	plan := func(context.Context) ([]catalog.Write, error) { return writes, nil }
+	return s.run(request{plan: plan, local: s.requireMembership, isSetting: true})
 }
 
 // settingWrite uses Force, because a value for the cluster also ends those for single names.

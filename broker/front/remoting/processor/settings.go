@@ -16,10 +16,13 @@ import (
 )
 
 // updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It
-// changes all the settings or none, and saves them to broker.conf if it can. Blacklisted keys are
-// rejected as in Apache RocketMQ. Unlike Apache, it also rejects invalid values and keys that have
-// no effect at run time.
+// changes all the settings or none, and saves them in the catalog, or else to broker.conf if it
+// can. Blacklisted keys are rejected as in Apache RocketMQ. Unlike Apache, it also rejects invalid
+// values and keys that have no effect at run time.
 func (s *service) updateConfig(r *Request) wire.Reply {
+	if h := new(wire.UnsetHeader); wire.DecodeHeader(r.Cmd, h) == nil && h.Keys != "" {
+		return s.unsetConfig(r, h)
+	}
 	settings, err := config.ParseChange(r.Cmd.Body)
 	if err != nil {
 		return failure(wire.ResponseInvalidParameter, err.Error())
@@ -40,8 +43,8 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 		return invalidSettings(err).Reply()
 	}
 	var saveErr error
-	isKept, rejection := s.Catalog.Configure(changes, r.Cmd.IsForCluster(), func() *wire.Error {
-		changes, err = s.Config.Change(settings, func(changes []config.Change) { saveErr = SaveSettings(s.FS, s.ConfigFile, changes) })
+	rejection := s.Catalog.Configure(changes, r.Cmd.IsForCluster(), func(isKept bool) *wire.Error {
+		changes, err = s.Config.Change(settings, func(changes []config.Change) { saveErr = s.saveSettings(changes, isKept) })
 		return invalidSettings(err)
 	})
 	if rejection != nil {
@@ -56,11 +59,20 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 			notes = append(notes, c.Key+": "+c.Note)
 		}
 	}
-	if saveErr != nil && !isKept { // usual in containers, where the file is read-only or a mount point
+	if saveErr != nil { // usual in containers, where the file is read-only or a mount point
 		s.Logger.Warn("changed settings were not saved", "err", saveErr, "hint", "edit broker.conf to keep them after a restart")
 		notes = append(notes, "kept in memory only until the next start: "+saveErr.Error())
 	}
 	return wire.Reply{Code: wire.ResponseSuccess, Remark: strings.Join(notes, "; ")}
+}
+
+func (s *service) unsetConfig(r *Request, h *wire.UnsetHeader) wire.Reply {
+	if rejection := s.Catalog.Unset(strings.SplitN(h.Keys, ",", len(config.Keys())), h.Cluster); rejection != nil {
+		return rejection.Reply()
+	}
+	s.settingsChanged.Store(int64(s.Now()))
+	s.Logger.Info("settings were removed from the catalog by an administrator", "keys", h.Keys, "remote", r.Remote)
+	return wire.Reply{Code: wire.ResponseSuccess, Remark: "broker.conf counts again"}
 }
 
 func invalidSettings(err error) *wire.Error {
@@ -70,9 +82,20 @@ func invalidSettings(err error) *wire.Error {
 	return wire.NewError(wire.ResponseInvalidParameter, "nothing was changed: "+strings.ReplaceAll(err.Error(), "\n", "; "))
 }
 
-// SaveSettings updates broker.conf atomically and durably before the changes take effect. It
-// preserves comments, unknown keys and manual edits.
-func SaveSettings(fsys sysio.FS, file string, changes []config.Change) error {
+// saveSettings updates broker.conf atomically and durably before the changes take effect. It
+// preserves comments, unknown keys and manual edits. With isKept, it leaves out what the catalog
+// has.
+func (s *service) saveSettings(changes []config.Change, isKept bool) error {
+	// "cluster migrate" pauses a broker before its name joins the catalog, and resumes it
+	// afterwards. So the end of the pause must reach the file, or the broker would start paused
+	// outside the catalog.
+	isPause := slices.ContainsFunc(changes, func(c config.Change) bool { return c.Key == "startAcceptSendRequestTimeStamp" })
+	isInCatalog := func(c config.Change) bool { return isKept && !isPause && config.ScopeOf(c.Key) != config.NodeScope }
+	changes = slices.DeleteFunc(slices.Clone(changes), isInCatalog)
+	if len(changes) == 0 {
+		return nil
+	}
+	fsys, file := s.FS, s.ConfigFile
 	if file == "" {
 		return errors.New("there is no broker.conf (-c)")
 	}
