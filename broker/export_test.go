@@ -113,7 +113,6 @@ func (b *Broker) Parts() Parts {
 func (b *Broker) Persist()                   { b.persist() }
 func (b *Broker) ConfigDir() string          { return b.configDir() }
 func (b *Broker) HasTopic(name string) bool  { return b.hasTopic(name) }
-func (b *Broker) IsMaster() bool             { return b.role.IsMaster() }
 func (b *Broker) StopSlave()                 { b.role.stopSlave() }
 func (b *Broker) CheckLease()                { b.role.lease.wake.Notify() }
 func (b *Broker) StopLeaseChecks()           { b.role.lease.loops.Stop() }

@@ -471,6 +471,9 @@ func (r *role) Status() ha.Status {
 // Replication returns the broker's role and the state of its slaves or of its master.
 func (b *Broker) Replication() ha.Status { return b.role.Status() }
 
+// IsMaster reports whether the broker serves clients as the master.
+func (b *Broker) IsMaster() bool { return b.role.IsMaster() }
+
 // RoleErr returns nil if the broker serves as a master or follows one, and otherwise the reason.
 func (b *Broker) RoleErr() error {
 	catalogErr := b.role.catalogErr.Load()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -93,4 +94,34 @@ func TestAnEditOfBrokerConfIsReportedUntilTheKeyIsUnset(t *testing.T) {
 
 	_, err = a.command("config unset namesrvAddr --yes")
 	testutil.Contains(t, "the error for a key of one node", fmt.Sprint(err), "the catalog never has")
+}
+
+func TestAServingMasterEndsTheRoutesOfTopicsThatItLacks(t *testing.T) {
+	t.Parallel()
+	a := startServer(t)
+	b := a.startBeside("brokerName=broker-b")
+	// With more topics than a registration has, each of its pages must keep the routes of the
+	// others.
+	const count = 2100
+	var names []string
+	for i := range count {
+		names = append(names, fmt.Sprintf("T%04d", i))
+	}
+	b.createTopics(names...)
+	nameServer, err := client.Dial(a.nameServer, wire.EncodingJSON, time.Minute)
+	a.check(err)
+	defer nameServer.Close()
+	routes := func() int {
+		return strings.Count(string(a.do(nameServer, client.Request{Code: wire.RequestGetAllTopicListFromNameServer}).Body), `"T`)
+	}
+	testutil.Eventually(t, "the routes", func() bool { return routes() > count })
+	before := routes()
+
+	// As after a deletion that comes from the catalog, no tool tells the name server.
+	deleted := []string{"T0000", "T1000", "T2099"}
+	for _, topic := range deleted {
+		b.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: topic}, "")
+	}
+	b.node.registrar.register(0)
+	testutil.Eventually(t, "the end of three routes", func() bool { return routes() == before-len(deleted) })
 }

@@ -63,10 +63,15 @@ func (n *Node) newRegistration() *registration {
 	id := &r.identity
 	r.Registrar = registrar.New(registrar.Options{
 		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: n.logger, Security: n.security.ForNodes(),
-		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
+		Topics:    func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
+		IsServing: r.isServing,
 	})
 	return r
 }
+
+// isServing is false for a master that registers while it waits for its slaves. Such a master has
+// yet to apply the end of its log and the catalog to its topics.
+func (r *registration) isServing() bool { return r.broker.Load().IsMaster() }
 
 // register lists the broker under an id with all name servers.
 func (r *registration) register(id int64) {
@@ -84,6 +89,7 @@ func (r *registration) registerEmbedded(id int64) {
 // renewEmbedded requires mu.
 func (r *registration) renewEmbedded() {
 	if r.embedded != nil {
+		r.identity.IsServing = r.isServing()
 		r.broker.Load().WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
 			r.embedded.RegisterEmbedded(r.identity, configs, version)
 		})

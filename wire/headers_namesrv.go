@@ -37,6 +37,13 @@ type RegisterBrokerRequestHeader struct {
 	Compressed             bool    `wire:"compressed"`
 	BodyCRC32              int32   `wire:"bodyCrc32"` // of the body as sent; 0: do not check
 	ZoneName               *string `wire:"__ZONE_NAME"`
+
+	// These are peregrine's additions. With Complete, the body has all topics of a serving master
+	// from the name From up to the name Before, which is left out. An empty bound means none. The
+	// name server then drops that broker name's other routes in this range.
+	Complete bool   `wire:"peregrineComplete,omitempty"`
+	From     string `wire:"peregrineFrom,omitempty"`
+	Before   string `wire:"peregrineBefore,omitempty"`
 }
 
 // RegisterBrokerResponseHeader is the response header of REGISTER_BROKER (103).

@@ -9,9 +9,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"peregrine/interop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const catalogPassword = "the-password-of-everyone"
@@ -137,6 +139,36 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 		t.Error("a change has succeeded without the controller")
 	}
 	b.CreateTopic(wire.RetryPrefix+"H", 1)
+}
+
+func TestATopicThatWasDeletedWhileItsReplicasWereDownGetsNoRoute(t *testing.T) {
+	t.Parallel()
+	k := startBrokerNames(t)
+	k.serve(k.prepare("a"))
+	pair := interop.Conf{"totalReplicas": "2", "allAckInSyncStateSet": "true", "minInSyncReplicas": "2"}
+	master := k.prepare("b", pair).Start(interop.Conf{"brokerElectionPriority": "1"})
+	slave := k.prepare("b", pair).Start()
+	k.awaitOK("health --max-disk 100 --min-brokers 2")
+	k.OK("topic create T -q 1")
+	interop.FreezeProcess(t, slave.Process.Pid())
+	k.Fails("produce T -b b unconfirmed --timeout 1s", "")
+	k.kill(slave)
+	k.kill(master)
+	k.OK("topic delete T --yes")
+
+	// The master registers its former topics while it waits for the slave to confirm the message.
+	k.serve(master)
+	k.serve(slave)
+	k.awaitOK("health --max-disk 100 --min-brokers 2")
+	nameServer, err := client.Dial(k.Namesrv, wire.EncodingJSON, time.Minute)
+	interop.Must(t, err)
+	defer nameServer.Close()
+	query := client.Request{Code: wire.RequestGetRouteInfoByTopic, Header: wire.GetRouteInfoRequestHeader{Topic: "T"}}
+	interop.Await(t, "the end of the route", func() error {
+		response, err := nameServer.Do(query, time.Minute)
+		interop.Must(t, err)
+		return interop.Unless(wire.ResponseCode(response.Code) == wire.ResponseTopicNotExist, "%s", response.Body)
+	})
 }
 
 func TestNoCommandLooksCompleteWhileANameIsDown(t *testing.T) {

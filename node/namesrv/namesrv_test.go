@@ -172,6 +172,18 @@ func TestTopicChangesAreRoutedImmediately(t *testing.T) {
 	expect(t, "absolute", send(t, s, 1, 105, "", "topic", "TBW102"), 0, "", `"perm":6`)
 }
 
+func TestServingEmbeddedBrokerEndsTheRoutesOfOtherTopics(t *testing.T) {
+	s := embeddedServer(t, nil)
+	e, kept := s.embedded.Embedded, []wire.TopicConfig{{TopicName: "Kept", Perm: 6}}
+	s.RegisterEmbedded(e, kept, wire.DataVersion{Counter: 2})
+	expect(t, "before it serves", send(t, s, 1, 105, "", "topic", "T1"), 0, "", "")
+	e.IsServing = true
+	s.RegisterEmbedded(e, kept, wire.DataVersion{Counter: 3})
+	expect(t, "once it serves", send(t, s, 1, 105, "", "topic", "T1"), 17, "No topic route info", "")
+	s.TopicsChanged([]wire.TopicConfig{{TopicName: "New", Perm: 6}}, wire.DataVersion{Counter: 4})
+	expect(t, "after a change of another topic", send(t, s, 1, 105, "", "topic", "Kept"), 0, "", "")
+}
+
 func TestEmbeddedBrokerNeverExpires(t *testing.T) {
 	f := &fixture{}
 	s := embeddedServer(t, f)

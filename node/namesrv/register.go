@@ -18,6 +18,10 @@ type Embedded struct {
 	ID                            int64
 	// Elected is set in controller mode, where another broker can take over id 0.
 	Elected bool
+	// IsServing means that the broker is a master whose table of topics is up to date. Its name
+	// then loses the routes of all other topics, which a slave or an earlier master may have
+	// registered.
+	IsServing bool
 }
 
 type embedded struct {
@@ -134,9 +138,14 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 	}
 	s.successorDue = 0
 	acting := false
-	s.routes.register(&registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
-		topics: topics, version: e.version, elected: e.elected}, s.now())
-	e.elected = false // by the next renewal, a successor may have the route
+	r := &registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
+		topics: topics, version: e.version, elected: e.elected}
+	if e.IsServing && e.ID == 0 {
+		r.isCompleteFor = allTopics
+	}
+	s.routes.register(r, s.now())
+	e.IsServing = false // later renewals may have only some topics
+	e.elected = false   // by the next renewal, a successor may have the route
 }
 
 // Run calls Scan every scanNotActiveBrokerInterval until ctx ends.
@@ -254,6 +263,9 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 	}
 	r := registration{cluster: h.ClusterName, broker: h.BrokerName, addr: h.BrokerAddr, haAddr: h.HAServerAddr, id: h.BrokerID, zone: zone,
 		actingMaster: h.EnableActingMaster, timeout: brokerExpiry, conn: c.conn, version: body.TopicConfigSerializeWrapper.DataVersion}
+	if h.Complete && h.BrokerID == 0 {
+		r.isCompleteFor = func(topic string) bool { return topic >= h.From && (h.Before == "" || topic < h.Before) }
+	}
 	if h.HeartbeatTimeoutMillis != nil {
 		r.timeout = min(max(message.Millis(*h.HeartbeatTimeoutMillis), 0), brokerExpiryMax)
 	}

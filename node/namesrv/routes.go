@@ -72,6 +72,9 @@ type registration struct {
 	version                             wire.DataVersion
 	deleteMissing                       bool // deleteTopicWithBrokerRegistration
 	elected                             bool // the controller has confirmed that this is the master
+	// isCompleteFor, unless it is nil, reports whether a topic that topics lacks is known to be
+	// gone.
+	isCompleteFor func(topic string) bool
 }
 
 // outcome is the result of a registration. The master's addresses are set only for a slave.
@@ -171,15 +174,21 @@ func (t *routeTable) charge(group *brokerGroup, bytes int64) {
 	t.bytes += bytes
 }
 
+func allTopics(string) bool { return true }
+
 // mergeTopics adds routes for new topics and, if the data version changed, updates existing ones.
 func (t *routeTable) mergeTopics(r *registration, changed, readOnly bool) {
+	isCompleteFor := r.isCompleteFor
 	if r.deleteMissing && changed && len(r.topics) > 0 {
+		isCompleteFor = allTopics
+	}
+	if isCompleteFor != nil {
 		keep := make(map[string]bool, len(r.topics))
 		for i := range r.topics {
 			keep[r.topics[i].TopicName] = true
 		}
 		for topic := range t.brokers[r.broker].topics {
-			if !keep[topic] {
+			if !keep[topic] && isCompleteFor(topic) {
 				t.dropRoute(topic, r.broker)
 			}
 		}

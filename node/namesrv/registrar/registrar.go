@@ -56,6 +56,9 @@ type Options struct {
 	Cluster, Broker, Addr, HAAddr string
 	// Topics returns the whole topic table. It may be called while TopicsChanged is running.
 	Topics func() ([]wire.TopicConfig, wire.DataVersion)
+	// IsServing, if set, reports whether Topics is up to date because the broker serves as a
+	// master. peregrine's name servers then drop the routes of the topics that it lacks.
+	IsServing func() bool
 	// LookupHost defaults to the system's resolver.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	Security   client.Security
@@ -194,6 +197,7 @@ func (r *Registrar) TopicsChanged(changed []wire.TopicConfig, version wire.DataV
 }
 
 // TopicDeleted stops registering a topic. As with Apache RocketMQ, mqadmin removes its route.
+// Otherwise the next registration of the whole table does; see Options.IsServing.
 func (r *Registrar) TopicDeleted(name string, version wire.DataVersion) {
 	r.change(version, func(topics map[string]wire.TopicConfig) { delete(topics, name) })
 }

@@ -130,18 +130,19 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	}
 	if !first && !settings.AlwaysFull && !u.full {
 		if u.version != nil {
-			err = s.register(ctx, settings, u.topics, *u.version)
+			err = s.register(ctx, settings, u.topics, *u.version, false)
 		}
 		if err != nil || time.Now().Before(s.fullDue) {
 			return err
 		}
 	}
+	isComplete := r.opts.IsServing != nil && r.opts.IsServing() // first, so that the table is at least that new
 	configs, version := r.opts.Topics()
 	topics := make(map[string]wire.TopicConfig, len(configs))
 	for _, config := range configs {
 		topics[config.TopicName] = config
 	}
-	if err := s.register(ctx, settings, topics, version); err != nil {
+	if err := s.register(ctx, settings, topics, version, isComplete); err != nil {
 		return err
 	}
 	s.fullDue = time.Now().Add(settings.Period)
@@ -175,16 +176,25 @@ func (s *session) listedMaster(ctx context.Context) string {
 	return body.BrokerMemberGroup.BrokerAddrs[0]
 }
 
-// register sends topics in pages, which name servers merge. Retry topics come last.
-func (s *session) register(ctx context.Context, settings Settings, topics map[string]wire.TopicConfig, version wire.DataVersion) error {
+// register sends topics in pages, which name servers merge. Retry topics come last. With
+// isComplete, each page says which range of names it covers.
+func (s *session) register(
+	ctx context.Context, settings Settings, topics map[string]wire.TopicConfig, version wire.DataVersion, isComplete bool,
+) error {
 	size := pageTopics
 	if settings.AlwaysFull {
 		size = alwaysFullPageTopics
 	}
 	names := slices.Sorted(maps.Keys(topics))
 	slices.Reverse(names) // % precedes all other characters of a name
+	header := wire.RegisterBrokerRequestHeader{Complete: isComplete}
 	for more := true; more; more = len(names) > 0 {
 		page := firstPage(topics, names, size)
+		header.Before = header.From
+		header.From = ""
+		if isComplete && len(page) < len(names) {
+			header.From = names[len(page)-1]
+		}
 		names = names[len(page):]
 
 		// A name server updates the topics that it knows only if the version differs from the last.
@@ -193,7 +203,7 @@ func (s *session) register(ctx context.Context, settings Settings, topics map[st
 			ofPage.Timestamp -= int64(len(names))
 		}
 		limited, cancel := context.WithTimeout(ctx, settings.Timeout)
-		err := s.registerPage(limited, page, ofPage)
+		err := s.registerPage(limited, header, page, ofPage)
 		cancel()
 		if err != nil {
 			return err
@@ -219,11 +229,14 @@ func firstPage(topics map[string]wire.TopicConfig, names []string, size int) map
 	return page
 }
 
-func (s *session) registerPage(ctx context.Context, topics map[string]wire.TopicConfig, version wire.DataVersion) error {
+// registerPage takes only the range of names from scope.
+func (s *session) registerPage(
+	ctx context.Context, scope wire.RegisterBrokerRequestHeader, topics map[string]wire.TopicConfig, version wire.DataVersion,
+) error {
 	o := &s.r.opts
 	header := wire.RegisterBrokerRequestHeader{
 		ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: s.id, BrokerAddr: s.listed, HAServerAddr: o.HAAddr,
-		EnableActingMaster: new(false),
+		EnableActingMaster: new(false), Complete: scope.Complete, From: scope.From, Before: scope.Before,
 	}
 	table := &wire.RegisterBrokerBody{TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{DataVersion: version}}
 	for _, config := range topics {
