@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -124,4 +125,26 @@ func TestAServingMasterEndsTheRoutesOfTopicsThatItLacks(t *testing.T) {
 	}
 	b.node.registrar.register(0)
 	testutil.Eventually(t, "the end of three routes", func() bool { return routes() == before-len(deleted) })
+}
+
+func TestListedHostGetsNoRightsAtABrokerOrANameServer(t *testing.T) {
+	t.Parallel()
+	secured := append(slices.Clone(withUsers), "peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz")
+	s := startServer(t, append(secured, "peregrine.apachePeers=127.0.0.1")...)
+	for _, row := range wire.SupportedCodes() {
+		addr := s.addr
+		if row.ServedBy == wire.ByNamesrv {
+			addr = s.nameServer
+		}
+		if !row.ServedBy.IsBrokerOrNamesrv() || row.Need == "open" {
+			continue
+		}
+		conn, err := client.Dial(addr, wire.EncodingJSON, time.Minute)
+		s.check(err)
+		response, err := conn.Do(client.Request{Code: row.Code}, time.Minute)
+		conn.Close()
+		if s.check(err); wire.ResponseCode(response.Code) != wire.ResponseNoPermission {
+			t.Errorf("%s without a signature: code %d, %s", row.Name, response.Code, response.Remark)
+		}
+	}
 }

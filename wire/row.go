@@ -135,6 +135,9 @@ const (
 	ShortFields
 )
 
+// IsPeregrines reports whether the request is peregrine's own, which Apache RocketMQ never sends.
+func (r *SupportedCode) IsPeregrines() bool { return 29000 <= r.Code && r.Code < 30000 }
+
 // Has reports whether the request has a trait.
 func (r *SupportedCode) Has(trait Traits) bool { return r.Traits&trait != 0 }
 

@@ -35,7 +35,7 @@ func (c *Controller) authorize(from *conn, request *wire.Command) (done func(wir
 	peers := c.options.Security.Peers
 	switch may := sendersOf(request); {
 	case from.node || !peers.Required():
-	case may.brokers && peers.IsApache(from.ip()):
+	case may.brokers && peers.IsApache(from.ip()) && !request.Row().IsPeregrines():
 	case !may.administrators:
 		return nil, reject(wire.ResponseNoPermission, "%s is %v", from.ip(), tlsconfig.ErrNotNode)
 	case c.options.Authorize != nil:

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"math"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -37,11 +38,19 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
-	for r, denied := range map[*client.Request]bool{
-		{Code: 1012}: false, {Code: 1009}: true, {Code: 1011}: true, {Code: addMember}: true, {Code: removeMember}: true,
+	// A new request is denied until it is listed here as one that a broker of Apache RocketMQ
+	// sends.
+	ofApache := []wire.RequestCode{1001, 1003, 1004, 1005, 1006, 1010, 1012, 1013}
+	requests := map[*client.Request]bool{
 		{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "a"}}:                       false,
 		{Code: 1002, Header: wire.ElectMasterRequestHeader{BrokerName: "a", DesignateElect: true}}: true,
-	} {
+	}
+	for _, row := range wire.SupportedCodes() {
+		if row.ServedBy == wire.ByController && row.Code != 1002 {
+			requests[&client.Request{Code: row.Code}] = !slices.Contains(ofApache, row.Code)
+		}
+	}
+	for r, denied := range requests {
 		response, err := dial().Do(*r, time.Minute)
 		if must(t, err); (response.Code == 16) != denied {
 			t.Errorf("%+v: code %d", r, response.Code)
