@@ -148,3 +148,38 @@ func TestListedHostGetsNoRightsAtABrokerOrANameServer(t *testing.T) {
 		}
 	}
 }
+
+func TestANewBrokerNameDoesNotTrustAFormerPassword(t *testing.T) {
+	t.Parallel()
+	secured := append(slices.Clone(withUsers), "peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz")
+	a, controller, _ := startController(t, secured...)
+	a.conn = a.dialAs("root")
+	a.call(wire.RequestAuthUpdateUser, wire.UserRequestHeader{Username: "root"}, `{"password":"the-next-password"}`)
+
+	// No master is elected while the other two replicas are missing.
+	startNode := func(name, controller string) *testServer {
+		return a.startBeside(slices.Concat(secured, []string{"brokerName=" + name, "enableControllerMode=true", "totalReplicas=3",
+			"controllerAddr=" + controller, "haListenPort=" + testutil.FreePort(t), "peregrine.graceMs=0"})...)
+	}
+	codeOf := func(s *testServer, password string, r client.Request) wire.ResponseCode {
+		security := client.Security{Credentials: wire.Credentials{AccessKey: "root", SecretKey: password}}
+		conn, err := security.Dial(t.Context(), s.addr, wire.EncodingJSON)
+		s.check(err)
+		defer conn.Close()
+		response, err := conn.Do(r, time.Minute)
+		s.check(err)
+		return wire.ResponseCode(response.Code)
+	}
+	read := client.Request{Code: wire.RequestGetBrokerConfig}
+	change := client.Request{Code: wire.RequestUpdateBrokerConfig, Body: []byte("namesrvAddr=" + a.nameServer)}
+
+	cutOff := startNode("broker-b", "127.0.0.1:"+testutil.FreePort(t))
+	testutil.Equal(t, "a query before the catalog is read", codeOf(cutOff, "hunter2", read), wire.ResponseSuccess)
+	testutil.Equal(t, "a change before the catalog is read", codeOf(cutOff, "hunter2", change), wire.ResponseNoPermission)
+
+	waiting := startNode("broker-c", controller)
+	testutil.Eventually(t, "the rejection of the former password", func() bool {
+		return codeOf(waiting, "hunter2", read) == wire.ResponseNoPermission
+	})
+	testutil.Equal(t, "a change with the present password", codeOf(waiting, "the-next-password", change), wire.ResponseSuccess)
+}

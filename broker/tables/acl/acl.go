@@ -85,7 +85,8 @@ type Table struct {
 	users atomic.Pointer[userSet]   // those of ACL 2.0
 	plain atomic.Pointer[plainACLs] // never nil; empty without aclEnable
 
-	outdated atomic.Bool // see SetOutdated
+	outdated   atomic.Bool                     // see SetOutdated
+	superseded atomic.Pointer[map[*User]*User] // see Supersede; nil if there are none
 
 	seed   userSet // the users that the configuration and the migration name; immutable after Open
 	key    []byte  // seals the passwords in the state log; immutable after Open
@@ -359,7 +360,7 @@ func (users userSet) state() State {
 //
 // hot: 0 allocs.
 func (t *Table) find(name []byte) *User {
-	if u := (*t.users.Load())[string(name)]; u != nil {
+	if u := t.inForce((*t.users.Load())[string(name)]); u != nil {
 		if !u.super && t.outdated.Load() {
 			return nil
 		}

@@ -59,16 +59,62 @@ func (t *Table) Define(name string, d statelog.Definition) ([]statelog.Entry, er
 	if d.Value == nil {
 		return []statelog.Entry{{Table: statelog.Users, Key: name}}, nil
 	}
-	var shared definition
-	if err := json.Unmarshal(d.Value, &shared); err != nil {
-		return nil, err
-	}
-	shared.User.Username = name
-	u, err := t.newUser(shared.User, shared.Policies)
+	u, err := t.userOfValue(name, d.Value)
 	if err != nil {
 		return nil, err
 	}
 	return []statelog.Entry{t.entryOf(u)}, nil
+}
+
+func (t *Table) userOfValue(name string, value []byte) (*User, error) {
+	var shared definition
+	if err := json.Unmarshal(value, &shared); err != nil {
+		return nil, err
+	}
+	shared.User.Username = name
+	return t.newUser(shared.User, shared.Policies)
+}
+
+// Supersede makes requests be judged by newer definitions than the table has, until the table's own
+// users change. newer has the values by name, with nil for a deleted user. It replaces the effect
+// of earlier calls, and of Restrict.
+func (t *Table) Supersede(newer map[string][]byte) {
+	users, superseded := *t.users.Load(), map[*User]*User{}
+	for name, value := range newer {
+		if u := users[name]; u != nil && !bytes.Equal(value, valueOf(u)) {
+			superseded[u], _ = t.userOfValue(name, value) // nil without a valid value
+		}
+	}
+	if len(superseded) == 0 {
+		t.superseded.Store(nil)
+	} else {
+		t.superseded.Store(&superseded)
+	}
+}
+
+// Restrict lets the present users only read the state of the cluster, until Supersede is called.
+func (t *Table) Restrict() {
+	mayRead := wire.PolicyEntryInfo{Resource: "Cluster:*", Actions: []string{"Get", "List"}, Decision: "Allow"}
+	superseded := map[*User]*User{}
+	for _, u := range *t.users.Load() {
+		info := u.info
+		info.UserType = wire.UserNormal
+		superseded[u], _ = t.newUser(info, []wire.PolicyInfo{{Entries: []wire.PolicyEntryInfo{mayRead}}}) // both are valid
+	}
+	t.superseded.Store(&superseded)
+}
+
+// inForce returns the user by which the requests of u are judged. Both may be nil. It does not
+// require Table.Manages.
+//
+// hot: 0 allocs.
+func (t *Table) inForce(u *User) *User {
+	if superseded := t.superseded.Load(); superseded != nil {
+		if newer, isSuperseded := (*superseded)[u]; isSuperseded {
+			return newer
+		}
+	}
+	return u
 }
 
 // Key seals with AES-256-GCM.

@@ -108,5 +108,6 @@ func (s *Service) merge(u update) {
 	}
 	s.mu.Unlock()
 	s.applySettings(!u.isUnsupported)
+	s.supersedeUsers(true)
 	s.hasRead.Store(true)
 }

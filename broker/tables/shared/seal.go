@@ -89,3 +89,30 @@ func (s *Service) publishKey(ctx context.Context) error {
 	s.key = sealingKey{key: key, isPublished: true}
 	return s.refresh(ctx)
 }
+
+// supersedeUsers makes the catalog's users count here before they are in the table, which only a
+// master can bring about. Until its name has a master, a node would otherwise accept a password
+// that has been changed: the one of its broker.conf if it is new, or one from before it went down.
+func (s *Service) supersedeUsers(hasRead bool) {
+	if !s.o.Access.Manages() {
+		return
+	}
+	p, _ := s.current()
+	isNew := p.Users == 0 && s.isEmpty()
+	if isNew && (!hasRead || s.lacksKey()) {
+		s.o.Access.Restrict() // it cannot tell whether the passwords of broker.conf are still valid
+		return
+	}
+	if isNew {
+		p = position{ID: s.head.ID, WasEmpty: true}
+	}
+	newer := map[string][]byte{}
+	if s.isInThisCatalog(p) && s.sealingKey() != nil {
+		for item := range s.items.After(p.Users) {
+			if item.Key.Kind() == catalog.User && p.takes(item) {
+				newer[item.Key.Name()] = s.valueOf(item)
+			}
+		}
+	}
+	s.o.Access.Supersede(newer)
+}

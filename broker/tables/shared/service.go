@@ -107,6 +107,7 @@ func Open(o Options) (*Service, error) {
 	if _, err := o.File.Load(s.setPosition); err != nil {
 		return nil, err
 	}
+	s.supersedeUsers(false)
 	o.File.Touch()
 	o.Log.Register(statelog.Catalog, statelog.Table{Apply: s.applyPosition, File: o.File, Save: s.save})
 	o.Log.Share(s)
