@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -137,7 +138,7 @@ func (c *Client) BringGroups(ctx context.Context, to Server, topic string) error
 	}
 	if err != nil {
 		return fmt.Errorf(`topic %s is on %s, but its groups may skip messages there: %w; run "peregrine cluster add %[2]s --topic %[1]s"`,
-			topic, to.Name, err)
+			shell.Word(topic), to.Name, err)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"peregrine/internal/diagnosis"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -39,7 +40,7 @@ func (c *Client) Diagnose(ctx context.Context, group string) (diagnosis.Report, 
 		}
 	}
 	if len(parts) == 0 && len(unable) > 0 {
-		return diagnosis.Report{}, fmt.Errorf(`%s %w; see "peregrine group lag %s"`, unable[0], ErrNoDiagnosis, group)
+		return diagnosis.Report{}, fmt.Errorf(`%s %w; see "peregrine group lag %s"`, unable[0], ErrNoDiagnosis, shell.Word(group))
 	}
 	if len(parts) == 0 {
 		return diagnosis.Report{}, fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -229,7 +230,7 @@ func (c *Client) MemberStack(ctx context.Context, brokers []Server, group, id st
 	}
 	i := slices.IndexFunc(members, func(m Member) bool { return m.ClientID == id })
 	if i < 0 {
-		return "", fmt.Errorf(`group %s has no member %q; see "peregrine group members %s"`, group, id, group)
+		return "", fmt.Errorf(`group %s has no member %q; see "peregrine group members %s"`, group, id, shell.Word(group))
 	}
 	var info struct { // body.ConsumerRunningInfo
 		Stack string `json:"jstack"`

@@ -16,6 +16,7 @@ import (
 
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -143,7 +144,7 @@ func (p *Producer) open(ctx context.Context) error {
 			if _, err := p.client.Replicas(ctx); err != nil {
 				return err
 			}
-			return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s"`, p.topic)
+			return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s"`, shell.Word(p.topic))
 		}
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.ID >= AutoCreatedQueues })
 	}
@@ -152,7 +153,7 @@ func (p *Producer) open(ctx context.Context) error {
 	}
 	p.targets = p.o.choose(queues)
 	if len(p.targets) == 0 {
-		return fmt.Errorf(`topic %s has no queue %d to write; see "peregrine topic describe %[1]s"`, p.topic, p.o.Queue)
+		return fmt.Errorf(`topic %s has no queue %d to write; see "peregrine topic describe %[1]s"`, shell.Word(p.topic), p.o.Queue)
 	}
 	for i := range p.targets {
 		p.targets[i].Topic = p.topic
@@ -191,7 +192,7 @@ func (p *Producer) checkPriority(ctx context.Context, b Server) {
 	}
 	configs, err := p.client.TopicConfigs(ctx, []Server{b}, p.topic) // fails for a user who may only send
 	if err == nil && configs[b] != nil && configs[b].Attributes[TypeAttribute] != "PRIORITY" {
-		p.client.note(`warning: consumers ignore priorities until you run "peregrine topic update %s --type PRIORITY"`, p.topic)
+		p.client.note(`warning: consumers ignore priorities until you run "peregrine topic update %s --type PRIORITY"`, shell.Word(p.topic))
 	}
 }
 
@@ -317,7 +318,8 @@ func WriteQueuesOf(route []Placement, topic string) (queues []Queue, _ error) {
 	if err := ExpectMasters(route); err != nil {
 		return nil, err
 	}
-	return nil, fmt.Errorf(`no broker accepts messages for topic %s; check its permission with "peregrine topic describe %[1]s"`, topic)
+	return nil, fmt.Errorf(`no broker accepts messages for topic %s; check its permission with "peregrine topic describe %[1]s"`,
+		shell.Word(topic))
 }
 
 // Send stores one message. h needs only the fields that describe the message.

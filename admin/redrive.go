@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -129,7 +130,8 @@ func (r *RedrivePlan) findIDs(ctx context.Context, cursors []*Cursor) error {
 	if err := search.Read(ctx); err != nil || len(missing) == 0 {
 		return err
 	}
-	return fmt.Errorf(`group %s has no pending dead letter %q; see "peregrine dlq list %s --all" and --again`, r.group, missing[0], r.group)
+	return fmt.Errorf(`group %s has no pending dead letter %q; see "peregrine dlq list %s --all" and --again`,
+		r.group, missing[0], shell.Word(r.group))
 }
 
 // destination returns a queue of the letter's source topic, and all brokers that may have a copy.

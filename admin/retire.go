@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -93,10 +94,10 @@ func (c *Client) CheckTopicsRemain(ctx context.Context, leaving Server, others [
 			return Refusef("topic %s is static, and its queues on %s cannot move; replace it by another topic first", name, leaving.Name)
 		case !remains:
 			return Refusef(`topic %s is only on %s; spread it with "peregrine cluster add OTHER --topic %[1]s", or delete it`,
-				name, leaving.Name)
+				shell.Word(name), leaving.Name)
 		case usablePermission(topics[name])&^perm != 0:
 			return Refusef(`no other broker lets clients read and write topic %s as %s does; see "peregrine topic describe %[1]s"`,
-				name, leaving.Name)
+				shell.Word(name), leaving.Name)
 		}
 	}
 	return err

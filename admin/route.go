@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -223,7 +224,7 @@ func (c *Client) ReadQueues(ctx context.Context, topic string, id int32) ([]Queu
 	list, err := c.Queues(ctx, topic)
 	list = slices.DeleteFunc(list, func(q Queue) bool { return !q.Readable || (id != AllQueues && q.ID != id) })
 	if err == nil && len(list) == 0 {
-		err = fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %s"`, topic, topic)
+		err = fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %s"`, topic, shell.Word(topic))
 	}
 	return list, err
 }

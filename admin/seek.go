@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -39,7 +40,8 @@ func (c *Client) planMoves(ctx context.Context, brokers []Server, group string, 
 		}
 		planned, err := Each(queues, func(q Queue) (m Move, err error) {
 			if !slices.Contains(brokers, q.Broker) {
-				return m, fmt.Errorf(`group %s does not exist on %s; add it with "peregrine group create %s"`, group, q.Broker, group)
+				return m, fmt.Errorf(`group %s does not exist on %s; add it with "peregrine group create %s"`,
+					group, q.Broker, shell.Word(group))
 			}
 			m = Move{Topic: topic, Broker: q.Broker.Name, Queue: q.ID, queue: q}
 			if from, err := c.Committed(ctx, group, q); err != nil {
@@ -176,7 +178,7 @@ func (p *SeekPlan) planRetries(ctx context.Context, rows []QueueLag, topics []st
 	}
 	if remaining > 0 {
 		p.Remaining = fmt.Sprintf(`group %s keeps %s; skip them with "peregrine group seek %[1]s --to end --only-retries", without a topic`,
-			p.group, countRetries(remaining, scheduled.More))
+			shell.Word(p.group), countRetries(remaining, scheduled.More))
 	}
 	return nil
 }

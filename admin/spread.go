@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -64,7 +65,7 @@ func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicC
 	problem := cause + " would break the order of topic %s: "
 	if config.Perm&wire.PermWrite != 0 {
 		return fmt.Errorf(problem+`it is writable on %s; stop its producers, run "peregrine topic update %[1]s --perm r", `+
-			"and let its consumers finish; see docs/operate/ordered-topics.md", topic, b.Name)
+			"and let its consumers finish; see docs/operate/ordered-topics.md", shell.Word(topic), b.Name)
 	}
 	lags, err := c.unconsumed(ctx, b, topic)
 	if err == nil && kind == "LITE" {

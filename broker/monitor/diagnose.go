@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -188,13 +189,13 @@ func (d *examination) checkPaused() bool {
 	switch {
 	case !config.ConsumeEnable:
 		text = fmt.Sprintf(`The group is disabled: it is paused (consumeEnable=false), so it gets no messages; `+
-			`resume it with "peregrine group update %s --paused=false".`, d.Name())
+			`resume it with "peregrine group update %s --paused=false".`, shell.Word(d.Name()))
 	case !config.ConsumeBroadcastEnable && d.online != nil && d.online.Broadcasting():
 		text = "The group is disabled for broadcasting: its members broadcast, but it has consumeBroadcastEnable=false; " +
 			"change that setting, or let them consume in clustering mode."
 	case d.report.Lag > 0 && int32(d.Monitor.Config().BrokerPermission)&wire.PermRead == 0:
 		text = fmt.Sprintf(`Reading is disabled on %s: its brokerPermission lacks the read bit; `+
-			`allow it with "peregrine config set brokerPermission=6 --broker %s".`, d.broker, shellWord(d.broker))
+			`allow it with "peregrine config set brokerPermission=6 --broker %s".`, d.broker, shell.Word(d.broker))
 	default:
 		return false
 	}
@@ -208,7 +209,7 @@ func (d *examination) checkReadable(p *Progress) bool {
 	switch topic := d.o.Topics.Find(p.Topic); {
 	case topic != nil && topic.Config().Perm&wire.PermRead == 0:
 		text = fmt.Sprintf(`Reading is disabled for topic %s: its permission lacks r; allow it with "peregrine topic update %s --perm rw".`,
-			p.Topic, shellWord(p.Topic))
+			p.Topic, shell.Word(p.Topic))
 	case d.o.Groups.ReadForbidden(d.NameBytes(), p.Topic):
 		text = fmt.Sprintf("The group is disabled for topic %s: an administrator has forbidden it to read that topic; "+
 			"undo this with updateAndGetGroupReadForbidden of Apache RocketMQ's admin API.", p.Topic)
@@ -249,7 +250,7 @@ func (d *examination) checkMembers() bool {
 	}
 	f.Text = fmt.Sprintf(`The group has no members: no consumer is connected to %s%s, and its lag there is %d; `+
 		`start a consumer that can reach that broker, or remove an unused group with "peregrine group delete %s".`,
-		d.broker, since, d.report.Lag, d.Name())
+		d.broker, since, d.report.Lag, shell.Word(d.Name()))
 	d.add(f)
 	return true
 }
@@ -271,7 +272,7 @@ func (d *examination) checkSubscribed(p *Progress, t *topicHistory) bool {
 	}
 	d.add(diagnosis.Finding{Cause: diagnosis.NoMembers, Topic: p.Topic, Text: fmt.Sprintf(
 		`No member subscribes to %s: the group's lag there is %d on %s; subscribe again, or give those messages up with `+
-			`"peregrine group seek %s %s --to end".`, what, p.Lag(), d.broker, d.Name(), shellWord(p.Topic))})
+			`"peregrine group seek %s %s --to end".`, what, p.Lag(), d.broker, shell.Word(d.Name()), shell.Word(p.Topic))})
 	return true
 }
 
@@ -336,7 +337,7 @@ func (d *examination) checkRates(p *Progress, t *topicHistory) {
 		f.Cause = diagnosis.Throttled
 		flag := strings.ReplaceAll(t.limit.Rate, "_", "-")
 		f.Text = fmt.Sprintf(`A quota throttles the group: %s has %s=%d, and %s; raise it with "peregrine quota set %s --%s RATE".`,
-			t.limit.Subject, t.limit.Rate, t.limit.PerSecond, evidence, shellWord(t.limit.Subject), flag)
+			t.limit.Subject, t.limit.Rate, t.limit.PerSecond, evidence, shell.Word(t.limit.Subject), flag)
 	case catchUp <= float64(catchUpWindows*d.history.window):
 		return
 	default:
@@ -347,11 +348,12 @@ func (d *examination) checkRates(p *Progress, t *topicHistory) {
 
 func (d *examination) speedAdvice(p *Progress, consumed int64) string {
 	if consumed == 0 {
-		return fmt.Sprintf(`list the members with "peregrine group members %s", and see in their logs why they take nothing`, d.Name())
+		return fmt.Sprintf(`list the members with "peregrine group members %s", and see in their logs why they take nothing`,
+			shell.Word(d.Name()))
 	}
 	if d.past.surplus.topic != "" {
 		return fmt.Sprintf(`make the listener faster, or add queues for the idle members with "peregrine topic update %s --queues N"`,
-			shellWord(p.Topic))
+			shell.Word(p.Topic))
 	}
 	return "add members or threads, or make the listener faster"
 }
@@ -369,7 +371,7 @@ func (d *examination) checkRetries() {
 	d.add(diagnosis.Finding{Cause: diagnosis.PilingRetries, Seconds: int64(span / 1000), Text: fmt.Sprintf(
 		`Retries pile up: %d failed messages wait for another attempt on %s, against %d of them %s ago; `+
 			`fix what makes the listener fail, then bring back any that became dead letters with "peregrine dlq redrive %s".`,
-		pending, d.broker, first, diagnosis.Duration(duration(span)), d.Name())})
+		pending, d.broker, first, diagnosis.Duration(duration(span)), shell.Word(d.Name()))})
 }
 
 func (d *examination) checkSurplus() {
@@ -380,7 +382,7 @@ func (d *examination) checkSurplus() {
 	d.add(diagnosis.Finding{Cause: diagnosis.IdleMembers, Topic: s.topic, Seconds: d.secondsSince(s.since), Text: fmt.Sprintf(
 		`The group has more members than queues: %d members share the %s of topic %s, which leaves %d idle; `+
 			`run fewer members, or add queues with "peregrine topic update %s --queues N".`,
-		len(d.members), plural.Count(s.queues, "queue"), s.topic, len(d.members)-s.queues, shellWord(s.topic))})
+		len(d.members), plural.Count(s.queues, "queue"), s.topic, len(d.members)-s.queues, shell.Word(s.topic))})
 }
 
 // describe reads the ids of a message, if they are wanted.
@@ -433,16 +435,4 @@ func rate(n int64, span message.Millis) string {
 		return strconv.FormatFloat(perSecond, 'f', 0, 64)
 	}
 	return strconv.FormatFloat(perSecond, 'g', 2, 64)
-}
-
-// shellWord quotes a name for a command that an operator will paste. A client chooses its own id.
-func shellWord(name string) string {
-	isSpecial := func(r rune) bool {
-		isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')
-		return !isAlphanumeric && !strings.ContainsRune("%@_-.:", r)
-	}
-	if !strings.ContainsFunc(name, isSpecial) {
-		return name
-	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }

@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
+	"peregrine/internal/shell"
 )
 
 // unread is a group's oldest undelivered message in a topic, if that is close to its expiry.
@@ -126,7 +127,7 @@ func (d *examination) checkExpiry(p *Progress, t *topicHistory) {
 	case u.isFull:
 		remedy = "give the broker more disk space"
 	case d.o.Store.ReserveTime(p.Topic, 0) == u.keep || (d.o.Store.HasTier() && !p.isLite):
-		remedy = fmt.Sprintf(`keep them longer with "peregrine topic update %s --attribute reserve.time=HOURS"`, shellWord(p.Topic))
+		remedy = fmt.Sprintf(`keep them longer with "peregrine topic update %s --attribute reserve.time=HOURS"`, shell.Word(p.Topic))
 	}
 	left := "at any time"
 	if u.keep > u.age {

@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -246,10 +247,10 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 	f := diagnosis.Finding{Cause: diagnosis.HangingMessage, Topic: p.Topic, Member: h.member, Seconds: d.secondsSince(h.since)}
 	f.Message = d.describe(h.place, h.offset)
 	holder := "a member"
-	stack := fmt.Sprintf(`find it with "peregrine group members %s" and look at its threads`, d.Name())
+	stack := fmt.Sprintf(`find it with "peregrine group members %s" and look at its threads`, shell.Word(d.Name()))
 	if h.member != "" {
 		holder = "member " + h.member
-		stack = fmt.Sprintf(`see what the member does with "peregrine group stack %s %s"`, d.Name(), shellWord(h.member))
+		stack = fmt.Sprintf(`see what the member does with "peregrine group stack %s %s"`, shell.Word(d.Name()), shell.Word(h.member))
 	}
 	what := d.nameOf(f.Message)
 	lasted := seconds(f.Seconds)
@@ -282,8 +283,8 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 func (d *examination) skipAdvice(h head) string {
 	if h.lite != "" {
 		return fmt.Sprintf(`let it become a dead letter sooner with "peregrine group update %s --retries 1", `+
-			`restart that member so that it learns the limit, and set the limit back afterwards`, d.Name())
+			`restart that member so that it learns the limit, and set the limit back afterwards`, shell.Word(d.Name()))
 	}
 	return fmt.Sprintf(`skip the message with "peregrine group seek %s %s --broker %s --queue %d --to %d"`,
-		d.Name(), shellWord(h.topic), shellWord(d.broker), h.id, h.offset+1)
+		shell.Word(d.Name()), shell.Word(h.topic), shell.Word(d.broker), h.id, h.offset+1)
 }

@@ -14,6 +14,7 @@ import (
 	"peregrine/admin"
 	"peregrine/cli/output"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 )
 
 // standardStream is the FILE argument for the standard input or output.
@@ -107,7 +108,7 @@ func (e *export) openCursors(ctx context.Context, topic string, compacted bool) 
 		}
 	}
 	if chosen == nil {
-		return nil, fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %[1]s"`, topic)
+		return nil, fmt.Errorf(`topic %s has no such queue to read; see "peregrine topic describe %[1]s"`, shell.Word(topic))
 	}
 	return e.CursorsAt(ctx, chosen, e.from)
 }

@@ -17,6 +17,7 @@ import (
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/loop"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 )
 
 // defaultDiskPercent is the default of diskSpaceWarningLevelRatio, above which sends are rejected.
@@ -183,7 +184,7 @@ func (h *health) checkSubscriptions(ctx context.Context, sets []*admin.ReplicaSe
 		if slices.Contains(h.groupList, group) {
 			continue
 		}
-		detail := fmt.Sprintf(`The members subscribe differently; see "peregrine group why %s".`, group)
+		detail := fmt.Sprintf(`The members subscribe differently; see "peregrine group why %s".`, shell.Word(group))
 		findings = append(findings, finding{warningCheck, group, true, detail})
 	}
 	return findings

@@ -17,6 +17,7 @@ import (
 	"peregrine/cli/output"
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
@@ -228,7 +229,7 @@ func (im *importer) errMissingTopic() error {
 	if im.exported.Compacted {
 		flags += " --attribute cleanup.policy=COMPACTION"
 	}
-	return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s %s"`, im.topic, flags)
+	return fmt.Errorf(`topic %s does not exist; create it with "peregrine topic create %[1]s %s"`, shell.Word(im.topic), flags)
 }
 
 // checkTarget looks for messages that the broker would reject in the middle of the import, as far

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/plural"
+	"peregrine/internal/shell"
 )
 
 // sentenceColumns is the width at which findings are wrapped.
@@ -40,7 +41,8 @@ func (a *app) why(ctx context.Context, args []string) error {
 	}
 	if report.DeadLetters > 0 {
 		a.out.Line("")
-		a.out.Line(`It also has %s; see "peregrine dlq list %s".`, plural.Count(report.DeadLetters, "pending dead letter"), report.Group)
+		a.out.Line(`It also has %s; see "peregrine dlq list %s".`, plural.Count(report.DeadLetters, "pending dead letter"),
+			shell.Word(report.Group))
 	}
 	return nil
 }

@@ -22,7 +22,8 @@ type tree struct {
 }
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
-	"internal/allowlist internal/catalog internal/diagnosis internal/shrink internal/sysio internal/tlsconfig internal/weakmap "
+	"internal/allowlist internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
+	"internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -38,6 +39,7 @@ var trees = map[string]tree{
 	"internal/loop":       {},
 	"internal/message":    {},
 	"internal/plural":     {},
+	"internal/shell":      {},
 	"internal/shrink":     {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
@@ -66,7 +68,7 @@ var trees = map[string]tree{
 	},
 	"admin": {
 		imports: "internal/catalog internal/config internal/diagnosis internal/loop internal/message internal/plural " +
-			"internal/sysio internal/tlsconfig wire wire/client",
+			"internal/shell internal/sysio internal/tlsconfig wire wire/client",
 		layers: []string{". admintest"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},

@@ -519,3 +519,14 @@ func TestPendingDeadLetters(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 }
+
+func TestAdvisedCommandQuotesTheNameOfAGroup(t *testing.T) {
+	s := newScene(t)
+	const group = "old|id"
+	s.c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"`+group+`"}`)
+	s.c.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: "T"}, "")
+	s.send(0, 1)
+	s.pass(2 * stepsPerWindow)
+	response := s.c.MustCall(wire.RequestDiagnoseGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: group}, "")
+	testutil.Contains(t, "the diagnosis", string(response.Body), "peregrine group delete 'old|id'")
+}
