@@ -183,3 +183,21 @@ func TestANewBrokerNameDoesNotTrustAFormerPassword(t *testing.T) {
 	})
 	testutil.Equal(t, "a change with the present password", codeOf(waiting, "the-next-password", change), wire.ResponseSuccess)
 }
+
+// mqadmin sends the requests of -c to each replica, and those of -b to one.
+func TestMqadminMayAskEachReplicaOrOnlyASlave(t *testing.T) {
+	t.Parallel()
+	secured := append(slices.Clone(withUsers), "peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz")
+	master, _, startReplica := startController(t, secured...)
+	slave := startReplica("brokerName=broker-a")
+	testutil.Eventually(t, "the slave", func() bool { return slave.node.Readiness().Code == "" })
+	for _, s := range []*testServer{master, slave} {
+		s.conn = s.dialAs("root")
+		s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"the-password-of-u"}`)
+	}
+
+	slave.call(wire.RequestUpdateBrokerConfig, nil, "brokerPermission=4")
+	master.call(wire.RequestCompareWithCatalog, nil, "") // it reads the catalog
+	testutil.Equal(t, "the permission of the slave", slave.node.live.Get().BrokerPermission, 4)
+	testutil.Equal(t, "the permission of the master", master.node.live.Get().BrokerPermission, 6)
+}

@@ -37,8 +37,6 @@ type Sharer interface {
 	Change(by account.ID, id TableID, names []string, plan Plan) *wire.Error
 	// Topic returns the value of a topic's definition as last read, or nil. It does not block.
 	Topic(name string) []byte
-	// HasOtherNames reports whether this broker name shares its definitions with another one.
-	HasOtherNames() bool
 }
 
 // Share connects the tables to a catalog. Call it before Attach.
@@ -70,6 +68,7 @@ func (l *Log) SharedTopic(name string) []byte {
 	return l.catalog.Topic(name)
 }
 
-// ExpectsRepeats reports whether a change may already have come from the catalog. Tools send theirs
-// to one master after the other, so a plan must then succeed if its result is already there.
-func (l *Log) ExpectsRepeats() bool { return l.catalog != nil && l.catalog.HasOtherNames() }
+// ExpectsRepeats reports whether a change may have been made already. Tools send theirs to one
+// broker after the other. The catalog passes the first request on to the other masters, and each
+// slave forwards its request to its master. So a plan must succeed if its result is already there.
+func (l *Log) ExpectsRepeats() bool { return l.catalog != nil }

@@ -237,7 +237,7 @@ func (s *Service) planWrites(kind catalog.Kind, names []string, plan statelog.Pl
 // the catalog. Creating a user that is missing here would cost it its policies there.
 func (s *Service) wouldMerge(key catalog.Key, after statelog.Definition) bool {
 	settles := after.Value == nil || bytes.Equal(after.Value, s.valueOf(s.items.Get(key)))
-	return !settles && s.HasOtherNames() && s.problemOf(key) != ""
+	return !settles && len(s.head.Members) > 1 && s.problemOf(key) != ""
 }
 
 // Delete commits the deletion of a topic or a group, and then calls local to make it here. op is

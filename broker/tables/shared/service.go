@@ -289,9 +289,6 @@ func (s *Service) Topic(name string) []byte {
 	return s.items.Get(catalog.Topic.Key(name)).Value
 }
 
-// HasOtherNames implements statelog.Sharer.
-func (s *Service) HasOtherNames() bool { return len(s.Status().Members) > 1 }
-
 // Status returns the broker names as last read. It does not block. s may be nil.
 func (s *Service) Status() catalog.Status {
 	if s == nil {

@@ -144,9 +144,10 @@ func (s *Service) setting(key string) string {
 	return ""
 }
 
-// Configure commits valid changes of settings, and then calls local to make them here. They are for
-// the replicas of this broker name or, with forCluster, of all. isKept tells local that the catalog
-// has all changes but those of config.NodeScope. Any replica may call it, and s may be nil.
+// Configure commits valid changes of settings, and then calls local to make them here. With
+// forCluster they are for all brokers. Otherwise a master makes them for all replicas of its name,
+// and a slave only for itself. isKept tells local that the catalog has all changes but those of
+// config.NodeScope. s may be nil.
 func (s *Service) Configure(changes []config.Change, forCluster bool, local func(isKept bool) *wire.Error) *wire.Error {
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c config.Change) bool { return config.ScopeOf(c.Key) == config.NodeScope })
 	if s == nil || len(changes) == 0 {
@@ -154,6 +155,13 @@ func (s *Service) Configure(changes []config.Change, forCluster bool, local func
 	}
 	isKept := false
 	plan := func(context.Context) (writes []catalog.Write, _ error) {
+		// mqadmin and our commands ask the master first. A slave that then gets other values is
+		// meant alone, as with "mqadmin updateBrokerConfig -b", and must not pause its master, for
+		// example.
+		if !s.leads && !forCluster {
+			isKept = !slices.ContainsFunc(changes, func(c config.Change) bool { return settingIn(s.settings[c.Key]) != c.To })
+			return nil, nil
+		}
 		isKept = true
 		file := s.o.ReadConfFile()
 		for _, c := range changes {
@@ -167,7 +175,7 @@ func (s *Service) Configure(changes []config.Change, forCluster bool, local func
 }
 
 // Unset removes settings from the catalog, so that each replica takes the value of its broker.conf.
-// forCluster is as in Configure. Any replica may call it, and s may be nil.
+// It is for this broker name or, with forCluster, for all. s may be nil.
 func (s *Service) Unset(keys []string, forCluster bool) *wire.Error {
 	if s == nil {
 		return errNoCatalog
