@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -200,4 +201,33 @@ func TestMqadminMayAskEachReplicaOrOnlyASlave(t *testing.T) {
 	master.call(wire.RequestCompareWithCatalog, nil, "") // it reads the catalog
 	testutil.Equal(t, "the permission of the slave", slave.node.live.Get().BrokerPermission, 4)
 	testutil.Equal(t, "the permission of the master", master.node.live.Get().BrokerPermission, 6)
+}
+
+func TestMqadminDeletesAGroupOnlyWhereItAsks(t *testing.T) {
+	t.Parallel()
+	a, _, startReplica := startController(t)
+	b := startReplica()
+	deleteAt := func(s *testServer) {
+		s.call(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
+	}
+	// Each broker reads and applies the catalog before it compares.
+	expectGroupOn := func(when, want string) {
+		t.Helper()
+		testutil.Contains(t, "the differences "+when, a.run("cluster diff"), "no differences")
+		out, _ := a.command("group describe G --template {{.broker}}")
+		testutil.Equal(t, "the brokers with the group "+when, regexp.MustCompile(`broker-.`).FindAllString(out, -1), strings.Fields(want))
+	}
+	a.run("group create G --orderly")
+	deleteAt(b)
+	expectGroupOn("after a deletion at broker-b", "broker-a")
+	a.run("group update G --orderly")
+	expectGroupOn("after an update", "broker-a broker-b")
+	deleteAt(a)
+	expectGroupOn("after a deletion at broker-a", "broker-b")
+
+	deleteAt(b)
+	startReplica("brokerName=broker-c")
+	testutil.Contains(t, "the differences at the end", a.run("cluster diff"), "no differences")
+	_, err := a.command("group describe G")
+	testutil.Contains(t, "the error after a deletion at each broker", fmt.Sprint(err), "does not exist")
 }

@@ -202,7 +202,7 @@ func (h *history) rewind(st step) {
 	}
 	a.task(func() {
 		a.awaitSends(st.duration("gap"))
-		r := &reset{interval: interval{began: time.Now()}, twice: deletes && a.s.cluster != nil}
+		r := &reset{interval: interval{began: time.Now()}}
 		g.resets = append(g.resets, r)
 		a.printf("%s is being reset", g.name)
 		result := request(g)

@@ -75,8 +75,6 @@ var (
 		"A crash during a move can repeat a retry.")
 	resetAgain = allow("reset before a crash", "reference/differences.md",
 		"A crash right after the group has first read from the new offset can send it there once more.")
-	deletedTwice = allow("group deleted twice", "reference/catalog.md",
-		"Members that create it again in between can get their messages once more.")
 	orderedAgain = allow("ordered repeat", "reference/differences.md",
 		"An ordered pop repeats from the first unacknowledged message, so it also repeats acknowledged ones after that.")
 	unreplicatedOffset = allow("unreplicated offset", "reference/replication.md",

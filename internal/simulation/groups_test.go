@@ -76,7 +76,6 @@ type liveGroup struct {
 type reset struct {
 	interval
 	binding bool // every message must come again
-	twice   bool // see deletedTwice
 }
 
 // trustedLock is a queue lock as its holder sees it.
@@ -231,18 +230,6 @@ func (g *liveGroup) mayResetAgain(m *liveMessage) bool {
 	})
 }
 
-// secondDeletions counts the deletions of the group that may have taken effect both before and
-// after one of the deliveries.
-func (g *liveGroup) secondDeletions(deliveries []*attempt) (n int) {
-	for _, r := range g.resets {
-		overlaps := func(d *attempt) bool { return !r.endedBefore(d.request.began) && !d.request.endedBefore(r.began) }
-		if r.twice && slices.ContainsFunc(deliveries, overlaps) {
-			n++
-		}
-	}
-	return n
-}
-
 // checkInvisible fails if a message is popped although it is acknowledged, or another consumer has
 // it. Each reset allows that once.
 func (g *liveGroup) checkInvisible(next *attempt) {
@@ -259,8 +246,6 @@ func (g *liveGroup) checkInvisible(next *attempt) {
 	case len(binding) <= g.resetsSince(m.send.began):
 	case len(binding) == g.resetsSince(m.send.began)+1 && g.mayResetAgain(m):
 		g.allowed[resetAgain.name]++
-	case len(binding) <= g.resetsSince(m.send.began)+g.secondDeletions(binding):
-		g.allowed[deletedTwice.name]++
 	case wasRetried && g.wasDeleted: // its members have gone on failing messages during the deletion
 	case wasRetried && g.faultSince(m.send.began, interruptsMaster):
 		g.allowed[retriedTwice.name]++

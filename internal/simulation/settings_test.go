@@ -238,7 +238,7 @@ func hasShape(config wire.TopicConfig, value int) bool {
 
 func writeGroup(call caller, name string, value int) response {
 	if value == 0 {
-		h := &wire.DeleteSubscriptionGroupRequestHeader{GroupName: name, CleanOffset: true}
+		h := &wire.DeleteSubscriptionGroupRequestHeader{GroupName: name, CleanOffset: true, Cluster: true}
 		return call(wire.RequestDeleteSubscriptionGroup, h, nil)
 	}
 	return call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Appendf(nil, `{"groupName":%q,"retryMaxTimes":%d}`, name, value))

@@ -131,19 +131,11 @@ func (s *Service) DeleteGroup(name string, cleanOffset bool) *wire.Error {
 	if rejection := s.o.Groups.Delete(name, s.progressRemoval(name, cleanOffset)...); rejection != nil {
 		return rejection
 	}
-	s.forgetGroup(name, cleanOffset)
-	if err := s.o.Pops.Persist(); err != nil {
-		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its POP state: "+err.Error()+"; delete it again")
+	if rejection := s.forgetGroup(name, cleanOffset); rejection != nil {
+		return rejection
 	}
-
-	// POP may have committed between the deletion and Prune.
-	if late := s.lateRemoval(name, cleanOffset); late != nil {
-		if rejection := s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return late, nil }); rejection != nil {
-			return rejection
-		}
-	}
-	if err := s.Finish(); err != nil {
-		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not its retries: "+err.Error()+"; delete it again")
+	if err := s.Complete(nil); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the group was deleted, but not all of its state: "+err.Error()+"; delete it again")
 	}
 	return nil
 }
@@ -158,8 +150,7 @@ func (s *Service) BeginGroup(name string, cleanOffset bool, with statelog.Entry)
 	if rejection != nil {
 		return rejection
 	}
-	s.forgetGroup(name, cleanOffset)
-	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return s.lateRemoval(name, cleanOffset), nil })
+	return s.forgetGroup(name, cleanOffset)
 }
 
 // Complete returns when what BeginTopic and BeginGroup have done is finished and durable.
@@ -212,8 +203,9 @@ func (s *Service) offsetRemoval(group string) (entries []statelog.Entry) {
 	return entries
 }
 
-// forgetGroup removes what the memory has of a deleted group.
-func (s *Service) forgetGroup(name string, cleanOffset bool) {
+// forgetGroup removes what the memory has of a deleted group, and then what POP has committed
+// between the deletion and Prune.
+func (s *Service) forgetGroup(name string, cleanOffset bool) *wire.Error {
 	suffix := "@" + name
 	s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
 	if cleanOffset {
@@ -221,4 +213,5 @@ func (s *Service) forgetGroup(name string, cleanOffset bool) {
 	}
 	s.o.Lite.Prune()
 	s.o.Pops.Prune()
+	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return s.lateRemoval(name, cleanOffset), nil })
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"peregrine/broker/state/statelog"
 	"peregrine/internal/account"
@@ -62,6 +63,13 @@ func (s *Service) deletionsAfter(version int64) (list []pendingDeletion) {
 		return nil
 	}
 	for item := range s.items.After(version) {
+		if item.Key.Kind() == catalog.GroupOn {
+			group, isForThisName := strings.CutPrefix(item.Key.Name(), s.broker+"/")
+			if !isForThisName {
+				continue
+			}
+			item.Key = catalog.Group.Key(group)
+		}
 		if item.Deleted > version {
 			list = append(list, pendingDeletion{item.Key, item.Deleted, false})
 		}

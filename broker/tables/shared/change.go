@@ -224,6 +224,9 @@ func (s *Service) planWrites(kind catalog.Kind, names []string, plan statelog.Pl
 			return nil, wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf(
 				`%s differs between the brokers; settle that first with "peregrine cluster adopt"`, key))
 		}
+		if slices.ContainsFunc(s.head.Members, func(member string) bool { return s.hasReleased(member, key) }) {
+			op = catalog.Force // even the same settings give the group back to all names
+		}
 		w, err := s.writeOf(op, key, after)
 		if err != nil {
 			return nil, err
@@ -240,23 +243,69 @@ func (s *Service) wouldMerge(key catalog.Key, after statelog.Definition) bool {
 	return !settles && len(s.head.Members) > 1 && s.problemOf(key) != ""
 }
 
-// Delete commits the deletion of a topic or a group, and then calls local to make it here. op is
-// catalog.Release, Delete or Purge. s may be nil.
-func (s *Service) Delete(by account.ID, op catalog.Op, key catalog.Key, local func() *wire.Error) *wire.Error {
+// DeleteTopic commits the deletion of a topic, and then calls local to make it here. op is
+// catalog.Release or Delete. s may be nil.
+func (s *Service) DeleteTopic(by account.ID, op catalog.Op, name string, local func() *wire.Error) *wire.Error {
 	if s == nil {
 		return local()
 	}
 	plan := func(context.Context) ([]catalog.Write, error) {
-		// A master that cannot append may have been replaced.
-		err := s.append(func() []statelog.Entry { return nil })
-		w := catalog.Write{Op: op, Key: key}
-		// A tool repeats the deletion of a group at every master, and each would reach all of them.
-		item := s.items.Get(key)
-		isGone := item.Version != 0 && !item.Exists() && s.local(key).Value == nil
-		if isGone && op == catalog.Delete && key.Kind() == catalog.Group {
-			w.Op = catalog.Put
-		}
-		return []catalog.Write{w}, err
+		return []catalog.Write{{Op: op, Key: catalog.Topic.Key(name)}}, s.checkAppend()
 	}
 	return s.run(request{by: by, plan: plan, local: local, awaitsApply: op != catalog.Release})
+}
+
+// checkAppend precedes a deletion, because a master that cannot append may have been replaced.
+func (s *Service) checkAppend() error { return s.append(func() []statelog.Entry { return nil }) }
+
+// DeleteGroup deletes a group from this broker name or, with h.Cluster, from all. A name that
+// follows the catalog deletes it only by applying the catalog. With a second deletion, a consumer
+// that had created the group again in between would get its messages twice.
+func (s *Service) DeleteGroup(by account.ID, h wire.DeleteSubscriptionGroupRequestHeader) *wire.Error {
+	op := catalog.Delete
+	if h.CleanOffset {
+		op = catalog.Purge
+	}
+	plan := func(context.Context) ([]catalog.Write, error) {
+		if h.Cluster {
+			return []catalog.Write{{Op: op, Key: catalog.Group.Key(h.GroupName)}}, s.checkAppend()
+		}
+		return s.releaseGroup(op, h.GroupName), s.checkAppend()
+	}
+	local := func() *wire.Error {
+		if _, follows := s.current(); follows {
+			return nil
+		}
+		return s.o.Deletions.DeleteGroup(h.GroupName, h.CleanOffset)
+	}
+	return s.run(request{by: by, plan: plan, local: local, awaitsApply: true})
+}
+
+// releaseGroup returns the writes that delete a group from this broker name. "mqadmin
+// deleteSubGroup" sends the same request to one master or to each, so the definition goes with the
+// last of them.
+func (s *Service) releaseGroup(op catalog.Op, group string) []catalog.Write {
+	key := catalog.Group.Key(group)
+	writes := []catalog.Write{{Op: op, Key: groupOn(s.broker, group)}}
+	if !s.items.Get(key).Exists() {
+		return writes
+	}
+	others := slices.DeleteFunc(slices.Clone(s.head.Members), func(name string) bool { return name == s.broker })
+	if slices.ContainsFunc(others, func(name string) bool { return !s.hasReleased(name, key) }) {
+		writes[0].Value = []byte("released")
+		return writes
+	}
+	for _, name := range others {
+		writes = append(writes, catalog.Write{Op: catalog.Put, Key: groupOn(name, group)})
+	}
+	return append(writes, catalog.Write{Op: catalog.Put, Key: key})
+}
+
+func groupOn(broker, group string) catalog.Key { return catalog.GroupOn.Key(broker + "/" + group) }
+
+// hasReleased reports whether key is that of a group which a broker name has deleted since the
+// group was last defined.
+func (s *Service) hasReleased(broker string, key catalog.Key) bool {
+	release := s.items.Get(groupOn(broker, key.Name()))
+	return key.Kind() == catalog.Group && release.Exists() && release.Version > s.items.Get(key).Version
 }

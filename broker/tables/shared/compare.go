@@ -89,6 +89,8 @@ func (s *Service) problemOf(key catalog.Key) string {
 		return "" // a topic need not be on every broker, and a send can create one
 	case isTopic:
 		return fmt.Sprintf("is %.300s here, and %.300s in the catalog", local.Value, item.Value)
+	case local.Value == nil && s.hasReleased(s.broker, key):
+		return ""
 	case local.Value == nil:
 		return "is missing here"
 	case item.Exists():

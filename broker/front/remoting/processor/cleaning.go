@@ -48,11 +48,11 @@ func (s *service) deleteNamedTopic(r *Request, h wire.TopicRequestHeader) wire.R
 		return rejection.Reply()
 	}
 	local := func() *wire.Error { return s.deleteTopicHere(r, h.Topic, retryTopics) }
-	switch key := catalog.Topic.Key(h.Topic); {
+	switch {
 	case r.Cmd.IsForCluster() && !message.IsLightName(h.Topic):
-		return replyOf(s.Catalog.Delete(r.adminAccount(), catalog.Delete, key, local))
+		return replyOf(s.Catalog.DeleteTopic(r.adminAccount(), catalog.Delete, h.Topic, local))
 	case s.Topics.IsShared(h.Topic):
-		return replyOf(s.Catalog.Delete(r.adminAccount(), catalog.Release, key, local))
+		return replyOf(s.Catalog.DeleteTopic(r.adminAccount(), catalog.Release, h.Topic, local))
 	}
 	return replyOf(local())
 }

@@ -8,7 +8,6 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
-	"peregrine/internal/catalog"
 	"peregrine/wire"
 )
 
@@ -69,12 +68,13 @@ func (s *service) deleteGroup(r *Request, h wire.DeleteSubscriptionGroupRequestH
 	if h.CleanOffset && h.GroupName == offsets.TransactionGroup {
 		return reservedOffsets
 	}
-	op := catalog.Delete
-	if h.CleanOffset && r.Cmd.IsForCluster() {
-		op = catalog.Purge
+	var rejection *wire.Error
+	if s.Catalog != nil {
+		rejection = s.Catalog.DeleteGroup(r.adminAccount(), h)
+	} else {
+		rejection = s.Deletions.DeleteGroup(h.GroupName, h.CleanOffset)
 	}
-	local := func() *wire.Error { return s.Deletions.DeleteGroup(h.GroupName, h.CleanOffset) }
-	if rejection := s.Catalog.Delete(r.adminAccount(), op, catalog.Group.Key(h.GroupName), local); rejection != nil {
+	if rejection != nil {
 		return rejection.Reply()
 	}
 	s.Logger.Info("subscription group deleted by an administrator",
