@@ -28,11 +28,29 @@ type GroupTable = Inventory[wire.SubscriptionGroupConfig]
 
 // Groups reads all groups. Asking a broker for a single one would create it.
 func (c *Client) Groups(ctx context.Context, brokers []Server) (GroupTable, error) {
-	return ReadInventory(brokers, func(b Server) (map[string]wire.SubscriptionGroupConfig, error) {
-		var all wire.SubscriptionGroupWrapper
-		err := c.Get(ctx, b, wire.RequestGetAllSubscriptionGroupConfig, nil, &all)
-		return all.SubscriptionGroupTable, err
-	})
+	return ReadInventory(brokers, func(b Server) (map[string]wire.SubscriptionGroupConfig, error) { return c.groupsOn(ctx, b) })
+}
+
+func (c *Client) groupsOn(ctx context.Context, b Server) (map[string]wire.SubscriptionGroupConfig, error) {
+	var all wire.SubscriptionGroupWrapper
+	err := c.Get(ctx, b, wire.RequestGetAllSubscriptionGroupConfig, nil, &all)
+	return all.SubscriptionGroupTable, err
+}
+
+// ownGroupOn is groupsOn for a user who has Get only on the group. The diagnosis tells whether the
+// group exists, without creating it. Apache RocketMQ has no diagnosis, and then denial is returned.
+func (c *Client) ownGroupOn(ctx context.Context, b Server, group string, denial error) (map[string]wire.SubscriptionGroupConfig, error) {
+	switch _, err := c.diagnoseOn(ctx, b, group); {
+	case RejectedWith(err, wire.ResponseSubscriptionGroupNotExist):
+		return nil, nil
+	case RejectedWith(err, wire.ResponseRequestCodeNotSupported):
+		return nil, denial
+	case err != nil:
+		return nil, err
+	}
+	var config wire.SubscriptionGroupConfig
+	err := c.Get(ctx, b, wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: group}, &config)
+	return map[string]wire.SubscriptionGroupConfig{group: config}, err
 }
 
 func (c *Client) allGroups(ctx context.Context) (GroupTable, error) {
@@ -43,9 +61,20 @@ func (c *Client) allGroups(ctx context.Context) (GroupTable, error) {
 	return c.Groups(ctx, brokers)
 }
 
-// FindGroup returns the brokers that have a group. There is at least one.
+// FindGroup returns the brokers that have a group. There is at least one. The table has only that
+// group if the user may not list the others.
 func (c *Client) FindGroup(ctx context.Context, group string) ([]Server, GroupTable, error) {
-	table, err := c.allGroups(ctx)
+	brokers, err := c.Brokers(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	table, err := ReadInventory(brokers, func(b Server) (map[string]wire.SubscriptionGroupConfig, error) {
+		all, err := c.groupsOn(ctx, b)
+		if IsDenied(err) {
+			return c.ownGroupOn(ctx, b, group, err)
+		}
+		return all, err
+	})
 	if err == nil && table[group] == nil {
 		err = fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)
 	}

@@ -246,9 +246,9 @@ func effectOf(moves []Move) string {
 	return fmt.Sprintf("skip %s and repeat %d", plural.Count(skipped, "message"), repeated)
 }
 
-// chooseRequests decides between a reset and a commit. Without useServerSideResetOffset, a broker
-// ignores the queue and offset of a reset and moves the whole topic to the timestamp. A commit
-// works there, unless members overwrite it.
+// chooseRequests decides between a reset and a commit. Without useServerSideResetOffset, Apache
+// RocketMQ ignores the queue and offset of a reset and moves the whole topic to the timestamp. A
+// commit works there, unless members overwrite it.
 func (p *SeekPlan) chooseRequests(ctx context.Context, o *SeekOptions) error {
 	p.resets = map[Server]bool{}
 	for _, m := range p.Moves {
@@ -257,10 +257,12 @@ func (p *SeekPlan) chooseRequests(ctx context.Context, o *SeekOptions) error {
 			continue
 		}
 		settings, err := p.client.Settings(ctx, b)
-		if err != nil {
+		if err != nil && !IsDenied(err) {
 			return err
 		}
-		p.resets[b] = settings["useServerSideResetOffset"] == "true"
+		// Only peregrine lets a user without Get on the cluster come this far, and it always
+		// follows the queue and the offset of a reset.
+		p.resets[b] = IsDenied(err) || settings["useServerSideResetOffset"] == "true"
 		if p.resets[b] || o.DryRun {
 			continue
 		}

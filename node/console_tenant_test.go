@@ -3,11 +3,14 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -131,4 +134,43 @@ func TestToolsGroupNeedsNoPolicyToReadATopicWithGet(t *testing.T) {
 	s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:red"},
 		`{"policies":[{"entries":[{"resource":"Group:TOOLS_CONSUMER","actions":["Sub"],"decision":"Deny"}]}]}`)
 	expect("against a policy", browsing, wire.ResponseNoPermission)
+}
+
+func TestATeamRepairsItsOwnGroupWithoutTheCluster(t *testing.T) {
+	t.Parallel()
+	a, b := startTeams(t)
+	for _, s := range []*testServer{a, b} {
+		s.allow("red", "Topic:red-*", `"All"`)
+		s.allow("red", "Topic:red-topic", `"All"`)
+		s.allow("red", "Group:red-*", `"All"`)
+		s.allow("red", "Group:red-group", `"All"`)
+	}
+	password := filepath.Join(t.TempDir(), "password")
+	a.check(os.WriteFile(password, []byte("hunter2"), 0o600))
+	asRed := " --access-key red --secret-key-file " + password
+	for _, step := range [][2]string{
+		{"group lag red-group", "total lag: 4"},
+		{"group members red-group", "red-client"},
+		{"group update red-group --retries 3", "broker-a, broker-b"},
+		{"group describe red-group --template retries={{.retries}}", "retries=3"},
+		{"group seek red-group red-topic --broker broker-b --queue 0 --to 1 --yes", "skip 1 message"},
+		{"group seek red-group --to end --yes", "skip 3 messages"},
+		{"group lag red-group", "total lag: 0"},
+		{"dlq list red-group", ""},
+	} {
+		testutil.Contains(t, step[0], a.run(step[0]+asRed), step[1])
+	}
+	for group, want := range map[string]string{"red-typo": "does not exist", "blue-group": "no permission"} {
+		_, err := a.command("group lag " + group + asRed)
+		testutil.Contains(t, "the error for "+group, fmt.Sprint(err), want)
+	}
+
+	red := loggedIn("red")
+	a.change("seek", `{"group":"red-group","to":"beginning","confirmed":true}`, http.StatusOK, "repeat 4", red...)
+	a.change("seek?broker=broker-a", `{"group":"red-group","topic":"red-topic","queue":"0","to":"1","confirmed":true}`,
+		http.StatusOK, "skip 1 message", red...)
+	a.change("update-group", `{"group":"red-group","paused":true,"confirmed":true}`, http.StatusOK, "broker-a, broker-b", red...)
+	a.change("update-topic", `{"topic":"red-topic","queues":"5","confirmed":true}`, http.StatusOK, "broker-a, broker-b", red...)
+	a.change("send", `{"topic":"red-topic","body":"m","confirmed":true}`, http.StatusOK, "", red...)
+	a.change("update-group", `{"group":"blue-group","paused":true,"confirmed":true}`, http.StatusForbidden, "no permission", red...)
 }

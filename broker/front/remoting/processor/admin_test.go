@@ -160,6 +160,8 @@ func TestResetOffsetByClients(t *testing.T) {
 	if !slices.Equal(bodies, []string{back, forward}) {
 		t.Error(bodies)
 	}
+	b.expect("one queue to an offset", b.call(222, "", "topic", "T", "group", "g", "timestamp", "0", "queueId", "0", "offset", "1"),
+		0, "", `{"offsetTable":{`+mq0+`:1}}`)
 }
 
 func TestCloneOffset(t *testing.T) {

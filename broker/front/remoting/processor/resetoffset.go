@@ -44,7 +44,11 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 		}
 	}
 	// POP consumers keep no offsets, and those of a static topic would ignore its physical queues.
-	if !s.Config.Get().UseServerSideResetOffset && !s.Pops.Active(h.Group, h.Topic) && !topic.IsStatic() {
+	// A reset by the clients would also ignore the request's offset, and move all queues to its
+	// time.
+	namesOffset := !isWholeTopic && h.Offset != nil && *h.Offset >= 0
+	needsBroker := namesOffset || s.Pops.Active(h.Group, h.Topic) || topic.IsStatic()
+	if !s.Config.Get().UseServerSideResetOffset && !needsBroker {
 		return s.resetByClients(r, &h, topic.Config().WriteQueueNums)
 	}
 	if group == nil {
