@@ -31,6 +31,16 @@ func (l *Loop) sweep() {
 	}
 }
 
+// IsPeerReachable reports whether the peer's kernel acknowledges what is written to it, whether or
+// not its process reads that. Call it several seconds after a write.
+func (c *Conn) IsPeerReachable() bool {
+	if s, ok := c.gc.(*stream); ok {
+		simulated, ok := s.socket.(interface{ IsPeerReachable() bool })
+		return ok && simulated.IsPeerReachable()
+	}
+	return isAcknowledged(c.gc.Fd())
+}
+
 // hasPartialInput reports whether a frame or a PROXY header has begun to arrive.
 func (c *Conn) hasPartialInput() bool {
 	return c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil

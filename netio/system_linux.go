@@ -20,6 +20,13 @@ const pollPeerClosed = unix.POLLRDHUP
 // socketQueued returns the bytes in a socket's send queue.
 func socketQueued(fd int) (int, error) { return unix.IoctlGetInt(fd, unix.SIOCOUTQ) }
 
+// isAcknowledged reports whether TCP gets answers from the peer: it is not repeating a segment, and
+// at most its latest probe of a full receive window is unanswered.
+func isAcknowledged(fd int) bool {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.Retransmits == 0 && info.Probes <= 1
+}
+
 // socketUnread returns the bytes in a socket's receive queue, or 0 after an error.
 func socketUnread(fd int) int {
 	n, _ := unix.IoctlGetUint32(fd, unix.SIOCINQ)

@@ -16,6 +16,9 @@ const pollPeerClosed = 0
 // socketQueued is unsupported, so a slow reader shows progress only in the steps of gnet's buffer.
 func socketQueued(int) (int, error) { return 0, errors.ErrUnsupported }
 
+// isAcknowledged cannot ask the kernel, so a peer counts as reachable until TCP gives up.
+func isAcknowledged(int) bool { return true }
+
 // newWaker is unsupported, so loops are woken through gnet.
 func newWaker(*Loop) (*waker, net.Conn, error) { return nil, nil, errors.ErrUnsupported }
 

@@ -295,7 +295,7 @@ func (c *Conn) Sweep() {
 			c.close(netio.ErrIdle)
 		}
 	case c.awaitsPing && passed(c.pinged, opts.PingTimeout):
-		c.close(netio.ErrKeepalive)
+		c.handleSilence(now)
 	case c.phase > phaseOpen && !c.trusted && passed(c.warned, goAwayTimeout):
 		// A client that has not authenticated must not keep its connection by leaving a stream
 		// open.
@@ -308,9 +308,29 @@ func (c *Conn) Sweep() {
 	case c.phase == phaseOpen && len(c.streams) == 0 && passed(c.lastStream, loop.Limits().IdleTimeout):
 		c.goAway(netio.ErrIdle)
 	case !c.awaitsPing && passed(c.lastRead, opts.PingInterval):
-		c.awaitsPing = true
-		c.pinged = now
-		c.writeFrame(framePing, 0, 0, []byte(pingKeepalive))
+		c.pingKeepalive(now)
+	}
+}
+
+func (c *Conn) pingKeepalive(now time.Duration) {
+	c.awaitsPing = true
+	c.pinged = now
+	c.writeFrame(framePing, 0, 0, []byte(pingKeepalive))
+}
+
+// handleSilence follows a keepalive ping that has not been answered. A client for which Ping has
+// been called is working on what it was sent, and may do that on the thread that reads its socket.
+// Closing its connection would make it repeat that work, so the connection stays open for as long
+// as the client's kernel acknowledges the pings.
+func (c *Conn) handleSilence(now time.Duration) {
+	mayBeBusy := c.pingsEnded > 0 || len(c.pings) > 0
+	switch {
+	case !mayBeBusy || !c.net.IsPeerReachable():
+		c.close(netio.ErrKeepalive)
+	case now-c.lastRead >= busyTimeout:
+		c.close(netio.ErrBlocked)
+	default:
+		c.pingKeepalive(now)
 	}
 }
 

@@ -352,3 +352,17 @@ func TestClosedStreamKeepsNothingOfItsClient(t *testing.T) {
 		p.expect(t, w, "HEADERS 1 :status=200 grpc-status=13 grpc-message=text end; RST 1 NO_ERROR")
 	})
 }
+
+func TestClientThatMayBeBusyKeepsItsConnectionWhileItsMachineAnswers(t *testing.T) {
+	inBubble(t, setup{}, func(t *testing.T, s *server) {
+		p, w := s.connect()
+		w.open(1, "Hold")
+		p.expect(t, w, "")
+		s.each(func(c *Conn) { c.Ping(func() {}) })
+		time.Sleep(5 * time.Minute)
+		testutil.Equal(t, "the closed calls while the client is silent", s.closed.Load(), 0)
+		s.network.Cut("127.0.0.1", "127.0.0.2")
+		time.Sleep(30 * time.Second)
+		testutil.Equal(t, "the closed calls once it is unreachable", s.closed.Load(), 1)
+	})
+}

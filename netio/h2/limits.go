@@ -25,7 +25,7 @@ type Options struct {
 	// TrustTimeout is 20 s by default.
 	TrustTimeout time.Duration
 	// A connection that has been silent for PingInterval is pinged, and closed if it stays silent
-	// for PingTimeout. Defaults 30 s and 20 s.
+	// for PingTimeout, unless Conn.Ping has been used on it. Defaults 30 s and 20 s.
 	PingInterval, PingTimeout time.Duration
 }
 
@@ -47,6 +47,11 @@ const (
 	streamIDMax     = 1<<31 - 1
 	frameSettingMax = 1<<24 - 1
 )
+
+// busyTimeout is how long a client may stay silent although its machine is reachable; see
+// Conn.handleSilence. It is RocketMQ's default limit for one run of a listener (consumeTimeout).
+// Without a limit, a process that has been stopped would keep its messages for hours.
+const busyTimeout = 15 * time.Minute
 
 const (
 	// untrustedStreams is what clients assume before they have seen our settings, so that no first

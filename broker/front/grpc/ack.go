@@ -61,6 +61,7 @@ func (c *call) ack(encoded []byte) {
 		c.respond(c.kept, c.code)
 		return
 	}
+	c.conn.receipts.noteUse(group, topic, handles[0])
 	c.conn.front.Ack(frontend.ReplyTo{ID: c.id}, c.permitFor(group, topic), handles)
 	l.handles = emptied(handles)
 }
@@ -98,6 +99,7 @@ func (c *call) changeInvisible(encoded []byte) {
 	}
 	c.kept = append(c.kept, r.handle...)
 	c.stream.Charge(len(c.kept))
+	c.conn.receipts.noteUse(change.Group, change.Topic, change.Handle)
 	c.conn.front.ChangeInvisible(frontend.ReplyTo{ID: c.id}, change)
 }
 

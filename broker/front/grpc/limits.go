@@ -55,10 +55,13 @@ const (
 	// receiptDelay is how long a delivery may wait for its ack before the client is pinged. Reviews
 	// run at multiples of it, so that the connections of a loop share one wake-up.
 	receiptDelay message.Millis = 50
-	// receiptTimeout is how long a client may take to read a response and answer a ping. The calls
-	// of the SDKs have timed out by then.
+	// receiptTimeout is how long a client that is running may take to show that it has a response.
+	// The calls of the SDKs have timed out by then.
 	receiptTimeout message.Millis = 30_000
-	// receiptPoll is the time between reviews while a ping is unanswered.
+	// receiptActivity is in how many different seconds a client must have started calls to count as
+	// running. A busy client may start calls just before its listener blocks, and again just after.
+	receiptActivity = 3
+	// receiptPoll is the time between reviews while a ping is unanswered or a receipt is late.
 	receiptPoll message.Millis = 1000
 	// deadlineSlack is how long after the deadline of a call a ping still proves that it succeeded.
 	deadlineSlack = time.Second
@@ -66,6 +69,12 @@ const (
 	unconfirmedMax = 8192
 	// proxyDelayMax is how long a proxy may take to report that a connection has broken.
 	proxyDelayMax = 10 * time.Second
+	// proxiedSilenceMax is how long a consumer behind an HTTP/2 proxy may make no call. There, the
+	// broker cannot tell a busy consumer from a vanished one, and so waits as long as Apache
+	// RocketMQ does (channelExpiredTimeout).
+	proxiedSilenceMax = 120 * time.Second
+	// proxiedDoubt covers all that was delivered to such a consumer since it fell silent.
+	proxiedDoubt = proxiedSilenceMax + scanInterval + proxyDelayMax
 )
 
 // Sessions.

@@ -17,9 +17,18 @@ import (
 //	its messages are acknowledged soon        nothing to do, which is the usual case
 //	the client answers a ping that followed   pop.Service.Confirm
 //	the client resets the call before that    pop.Declined
-//	the connection ends, or no answer comes   pop.Unconfirmed
+//	the connection ends                       pop.Unconfirmed
+//	the client runs, but shows no receipt     pop.Unconfirmed; see receipt.isLost
 //
-// The last applies only to renewed messages. The others return at the time that their client chose.
+// The last two apply only to renewed messages. The others return at the time that their client
+// chose.
+//
+// Silence alone proves no loss. The Node SDK runs its listener on the thread that reads its socket,
+// so a listener that blocks for a minute delays the answer to the ping by a minute. That answer
+// comes after the deadline of the call, and proves nothing either: the client may instead have been
+// blocked before the response arrived, and have failed the call without reading its messages. Such
+// a late receipt stays until the client acknowledges one of its messages, or until it counts as
+// lost.
 //
 // An HTTP/2 proxy answers pings itself. What it has lost shows only in the session's Telemetry
 // stream and heartbeats, and so session.doubt gives back the deliveries of a whole period.
@@ -27,11 +36,34 @@ import (
 // receipt stands for a response that the client may not have read yet.
 type receipt struct {
 	group, topic string
-	count        int           // of its handles
-	number       uint32        // see frontend.Stream.Receipt
-	recipient    pop.Recipient // 0 unless its messages are renewed
-	written      message.Millis
-	deadline     time.Time // of the call, or zero
+	count        int            // of its handles
+	number       uint32         // see frontend.Stream.Receipt
+	renewedFor   *session       // nil unless its messages are renewed
+	since        message.Millis // when it was written, or when wait was last called
+	activity     uint32         // session.activity at that time
+	deadline     time.Time      // of the call; zero without one, or once the client has used a handle
+	isLate       bool           // a ping has been answered, but only after the deadline
+}
+
+// wait starts the time in which the client must show that it has the response.
+//
+// hot: 0 allocs.
+func (r *receipt) wait() {
+	r.since = message.SteadyNow()
+	if r.renewedFor != nil {
+		r.activity = r.renewedFor.activity.Load()
+	}
+}
+
+// isLost reports whether the broker should stop waiting for a sign that the client has the
+// response. For renewed messages, the client must have gone on with other calls meanwhile, on any
+// connection. A client that makes no calls is busy or gone, and package h2 closes the connection of
+// a client that is gone.
+func (r *receipt) isLost(now message.Millis) bool {
+	if now-r.since < receiptTimeout {
+		return false
+	}
+	return r.renewedFor == nil || r.renewedFor.activity.Load()-r.activity >= receiptActivity
 }
 
 // receipts are those of one connection, oldest first. They belong to its loop.
@@ -44,9 +76,11 @@ type receipts struct {
 	handles []pop.Handle // of all, in the same order
 	next    frontend.Deadline
 
-	pinging bool // a ping is unanswered
-	pinged  int  // how many of the list precede it
-	closed  bool
+	pinging   bool           // a ping is unanswered
+	pinged    int            // how many of the list precede it
+	pingedAt  message.Millis // when it was sent
+	isStalled bool           // it has been unanswered for receiptPoll, so the client is not reading
+	closed    bool
 
 	dropsAcks *session // the last recipient on this connection for which mayDropAcks holds, or nil
 }
@@ -56,11 +90,11 @@ type receipts struct {
 // hot: 0 allocs once the lists have grown.
 func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
 	c := r.call
-	added := receipt{group: r.pop.Group, topic: r.pop.Topic, count: len(handles), number: number,
-		written: message.SteadyNow(), deadline: c.deadline}
+	added := receipt{group: r.pop.Group, topic: r.pop.Topic, count: len(handles), number: number, deadline: c.deadline}
 	if r.autoRenew {
-		added.recipient = c.session.recipient
+		added.renewedFor = c.session
 	}
+	added.wait()
 	switch {
 	case number != 0:
 		c.conn.receipts.add(added, handles)
@@ -83,7 +117,7 @@ func (rs *receipts) add(r receipt, handles []pop.Handle) {
 	rs.list = append(rs.list, r)
 	rs.handles = append(rs.handles, handles...)
 	if !rs.next.Scheduled() {
-		rs.schedule(r.written + receiptDelay)
+		rs.schedule(r.since + receiptDelay)
 	}
 }
 
@@ -99,19 +133,20 @@ func (rs *receipts) RunOnLoop() {
 	}
 }
 
-// review ends the receipts that are settled or overdue, and pings if another has the given age.
+// review ends the receipts that are settled or lost, and pings if another has the given age.
 //
 // hot: 0 allocs if all are settled.
 func (rs *receipts) review(age message.Millis) {
 	now := message.SteadyNow()
 	rs.remove(func(_ int, r *receipt, handles []pop.Handle) bool {
-		if now-r.written < receiptTimeout {
+		if !r.isLost(now) {
 			return rs.server.Pop.IsSettled(r.group, r.topic, handles)
 		}
 		rs.giveBack(r, handles, pop.Unconfirmed)
 		return true
 	})
-	if len(rs.list) > 0 && !rs.pinging && now-rs.list[0].written >= age {
+	rs.isStalled = rs.pinging && now-rs.pingedAt >= receiptPoll
+	if len(rs.list) > 0 && !rs.pinging && now-rs.list[0].since >= age {
 		rs.ping()
 	}
 	rs.scheduleNext()
@@ -121,16 +156,17 @@ func (rs *receipts) scheduleNext() {
 	switch {
 	case len(rs.list) == 0:
 		rs.loop.Unschedule(&rs.next)
-	case rs.pinging:
+	case rs.pinging || rs.list[0].isLate:
 		rs.schedule(message.SteadyNow() + receiptPoll)
 	default:
-		rs.schedule(rs.list[0].written + receiptDelay)
+		rs.schedule(rs.list[0].since + receiptDelay)
 	}
 }
 
 func (rs *receipts) ping() {
 	rs.pinging = true
 	rs.pinged = len(rs.list)
+	rs.pingedAt = message.SteadyNow()
 	// A proxy would answer the ping itself, which proves nothing. session.doubt covers its losses.
 	if rs.conn == nil {
 		rs.confirm()
@@ -159,18 +195,23 @@ func (rs *receipts) confirm() {
 	confirmed := map[confirmation][]pop.Handle{}
 	pinged := rs.pinged
 	rs.pinging = false
+	rs.isStalled = false
 	rs.remove(func(index int, r *receipt, handles []pop.Handle) bool {
 		switch {
 		case index >= pinged:
 			// The answer says nothing about a response that was written after the ping.
 			return false
+		case r.renewedFor == nil:
+			return true
 		case rs.conn != nil && !r.deadline.IsZero() && time.Since(r.deadline) > deadlineSlack:
-			// A client that was frozen can read the response after it has failed the call.
-			rs.giveBack(r, handles, pop.Unconfirmed)
-		case r.recipient != 0:
-			key := confirmation{r.group, r.topic, r.recipient}
-			confirmed[key] = append(confirmed[key], handles...)
+			if !r.isLate {
+				r.isLate = true
+				r.wait()
+			}
+			return false
 		}
+		key := confirmation{r.group, r.topic, r.renewedFor.recipient}
+		confirmed[key] = append(confirmed[key], handles...)
 		return true
 	})
 	if len(confirmed) == 0 {
@@ -183,6 +224,27 @@ func (rs *receipts) confirm() {
 			pops.Confirm(key.group, key.topic, handles, key.recipient)
 		}
 	})
+}
+
+// noteUse follows a request that has a handle, such as an ack. The client can know the handle only
+// from the response, so it also has the other messages of that response, and the answer to the next
+// ping confirms them however late it comes.
+//
+// hot: 0 allocs, and no search while the client answers its pings in time.
+func (rs *receipts) noteUse(group, topic string, h pop.Handle) {
+	if len(rs.list) == 0 || !(rs.isStalled || rs.list[0].isLate) {
+		return
+	}
+	rest := rs.handles
+	for i := range rs.list {
+		r := &rs.list[i]
+		if r.group == group && r.topic == topic && slices.Contains(rest[:r.count], h) {
+			r.deadline = time.Time{}
+			r.wait()
+			return
+		}
+		rest = rest[r.count:]
+	}
 }
 
 // cancel gives back the messages of a call that the client has reset.
@@ -223,7 +285,7 @@ func (c *session) mayDropAcks() bool { return c.client.Language == wire.Language
 
 func (rs *receipts) giveBack(r *receipt, handles []pop.Handle, why pop.Cause) {
 	// A client that has chosen the invisible time may close its connection and acknowledge later.
-	if r.recipient != 0 || why != pop.Unconfirmed {
+	if r.renewedFor != nil || why != pop.Unconfirmed {
 		rs.loop.GiveBackHandles(r.group, r.topic, slices.Clone(handles), why)
 	}
 }

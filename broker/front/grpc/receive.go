@@ -257,8 +257,10 @@ func (r *receiver) returnTurn() {
 	conn.passTurns()
 }
 
+// hasTurnLeft reports whether another receive of the connection may take messages. A client that is
+// not reading gets none, because they would wait for it while other members of its group are idle.
 func (c *conn) hasTurnLeft() bool {
-	return c.turns < c.server.limits.deliveries && len(c.receipts.handles) < unconfirmedMax
+	return c.turns < c.server.limits.deliveries && len(c.receipts.handles) < unconfirmedMax && !c.receipts.isStalled
 }
 
 // hot: 0 allocs.

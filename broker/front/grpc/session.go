@@ -31,6 +31,7 @@ type session struct {
 	client    clients.Client // constant
 	recipient pop.Recipient  // constant
 	proxied   atomic.Bool    // it has had a renewed delivery that no ping could confirm
+	activity  atomic.Uint32  // the number of different seconds in which it has started calls
 	started   time.Time
 	ended     atomic.Bool
 	revoked   atomic.Bool              // that is why it has ended
@@ -40,7 +41,7 @@ type session struct {
 	calls     map[callRef]struct{} // the running ones
 	crowded   bool                 // calls has been large, and a map does not shrink
 	lastCall  time.Time
-	lastHeard time.Time // the start of the latest call; zero once scanSessions has acted on it
+	lastHeard time.Time // the start of the latest call, within a second; zero once scanSessions has acted on it
 	owner     account.ID
 
 	// registering orders the changes to the client registry. It is taken before mu.
@@ -97,10 +98,20 @@ func (t *sessionTable) rejoin(c *call) *session {
 	defer t.mu.Unlock()
 	found := t.byID[c.sessionKey()]
 	if found != nil {
-		found.calls[c.ref()] = struct{}{}
-		found.lastHeard = c.began
+		found.addCall(c)
 	}
 	return found
+}
+
+// addCall notes the start of a call. The caller holds sessionTable.mu.
+//
+// hot: 0 allocs.
+func (c *session) addCall(started *call) {
+	c.calls[started.ref()] = struct{}{}
+	if c.lastHeard.IsZero() || started.began.Sub(c.lastHeard) >= time.Second {
+		c.lastHeard = started.began
+		c.activity.Add(1)
+	}
 }
 
 // enter returns the session of a call, creating it if needed. The caller must call leave. A full
@@ -120,8 +131,7 @@ func (s *Server) enter(c *call) *session {
 		t.byID[key] = found
 		t.memory.Add(owner, budget.SessionBytes)
 	}
-	found.calls[c.ref()] = struct{}{}
-	found.lastHeard = c.began
+	found.addCall(c)
 	t.mu.Unlock()
 	// end takes the table's lock itself.
 	if dropped != nil {
@@ -345,7 +355,7 @@ func (s *Server) scanSessions() {
 			if expired && s.sessions.byID[c.key] == c { // so that no call enters it before it ends
 				s.sessions.remove(c)
 			}
-			isSilent := !c.lastHeard.IsZero() && time.Since(c.lastHeard) > sessionExpiry
+			isSilent := !c.lastHeard.IsZero() && time.Since(c.lastHeard) > proxiedSilenceMax
 			if isSilent {
 				c.lastHeard = time.Time{}
 			}
@@ -358,7 +368,7 @@ func (s *Server) scanSessions() {
 				continue
 			}
 			if isSilent && c.proxied.Load() { // only the proxy keeps its Telemetry stream open
-				c.doubt(sessionExpiry + scanInterval + proxyDelayMax)
+				c.doubt(proxiedDoubt)
 			}
 			if due {
 				c.register(func() {})

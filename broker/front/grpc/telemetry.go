@@ -126,7 +126,7 @@ func (c *call) attachTelemetry() {
 
 	// The client may have given up a connection that its proxy still takes for alive.
 	if isSecond && c.session.proxied.Load() {
-		c.session.doubt(sessionExpiry + scanInterval + proxyDelayMax)
+		c.session.doubt(proxiedDoubt)
 	}
 	c.stream.Resume()
 }

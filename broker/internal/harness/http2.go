@@ -3,6 +3,7 @@ package harness
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/binary"
 	"io"
 	"net"
@@ -15,6 +16,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
 )
 
@@ -27,7 +30,7 @@ type FrameClient struct {
 }
 
 func (b *Broker) DialFrames(t *testing.T, window uint32, settings ...http2.Setting) *FrameClient {
-	conn, err := net.Dial("tcp", b.GRPCTarget)
+	conn, err := sysio.Dial(context.Background(), testutil.NetworkOf(t), b.GRPCTarget)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -192,6 +192,15 @@ func (c *conn) Close() error {
 	return nil
 }
 
+// IsPeerReachable reports whether the peer's kernel would acknowledge a write. That of a frozen
+// machine does, and so does the failing relay of Host.Break.
+func (c *conn) IsPeerReachable() bool {
+	n, local, remote := c.host.network, c.local.Addr(), c.remote.Addr()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return !n.drops(local, remote) && !n.drops(remote, local)
+}
+
 // SetLinger with 0 makes Close discard what has not reached the peer's machine, as for a
 // net.TCPConn.
 func (c *conn) SetLinger(seconds int) error {

@@ -1,6 +1,7 @@
-// The scenario "simple" with the RocketMQ 5 SDK for Node. See interop/README.md.
+// The scenarios "simple" and "blocking" with the RocketMQ 5 SDK for Node. See interop/README.md.
 'use strict';
 
+const { execSync } = require('node:child_process');
 const crypto = require('node:crypto');
 const { setTimeout: sleep } = require('node:timers/promises');
 
@@ -11,10 +12,12 @@ const sslEnabled = 'ca' in options;
 if (sslEnabled) {
   process.env.GRPC_DEFAULT_SSL_ROOTS_FILE_PATH = options.ca;
 }
-const { Producer, SimpleConsumer } = require('rocketmq-client-nodejs');
+const { ConsumeResult, Producer, PushConsumer, SimpleConsumer } = require('rocketmq-client-nodejs');
+
+const scenario = 'blocking' in options ? 'blocking' : 'simple';
 
 function emit(e, fields) {
-  console.log(JSON.stringify({ s: 'simple', e, ...fields }));
+  console.log(JSON.stringify({ s: scenario, e, ...fields }));
 }
 
 function describe(m) {
@@ -37,7 +40,7 @@ async function receive(consumer, count) {
   }
 }
 
-async function main() {
+async function simple() {
   const producer = new Producer({ endpoints: options.endpoint, sslEnabled, namespace: '' });
   await producer.startup();
   const consumer = new SimpleConsumer({
@@ -56,4 +59,22 @@ async function main() {
   emit('done');
 }
 
-main().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());
+// The listener blocks the only thread for as many seconds as the body of its message says. The
+// consumer runs until the harness ends the process.
+async function blocking() {
+  const messageListener = {
+    async consume(m) {
+      emit('got', { again: m.deliveryAttempt - 1, ...describe(m) });
+      execSync(`sleep ${Number(m.body.toString())}`);
+      return ConsumeResult.SUCCESS;
+    },
+  };
+  const consumer = new PushConsumer({
+    endpoints: options.endpoint, sslEnabled, namespace: '', consumerGroup: scenario, subscriptions: new Map([[scenario, '*']]), messageListener,
+  });
+  await consumer.startup();
+  emit('ready');
+  await sleep(600000);
+}
+
+({ simple, blocking })[scenario]().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());

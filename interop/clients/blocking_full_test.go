@@ -1,0 +1,71 @@
+//go:build full
+
+package clients
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/internal/testutil"
+	"peregrine/interop"
+	"peregrine/wire"
+)
+
+// The SDK for Node cannot answer a ping while its listener blocks. The deadline of its receives is
+// 33 s, and other silent connections are closed after 50 to 60 s.
+func TestNodeListenerThatBlocksRunsOnce(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	client := nodeClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallNode("sdk/node") }))
+	type job struct {
+		seconds int           // for which its listener blocks
+		pause   time.Duration // before it is sent
+	}
+	for name, jobs := range map[string][]job{
+		"one job":                {{seconds: 35}},
+		"longer than keepalive":  {{seconds: 75}},
+		"others arrive meantime": {{seconds: 40}, {pause: 300 * time.Millisecond}, {pause: 5 * time.Second}},
+		"several at once":        {{seconds: 35}, {seconds: 35}, {}, {}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			broker := interop.StartBroker(t, interop.BrokerConfig{Name: "sdk"}, true).(*interop.Peregrine)
+			interop.PrepareSDKScenarios(t, broker.Addr(), []string{"blocking"})
+			r := client.Start(t, broker, "", "endpoint="+broker.GRPCAddr(), "blocking")
+			defer r.LogOnFailure()
+			r.AwaitReady("blocking")
+			awaitMetric := func(line string) {
+				testutil.EventuallyWithin(t, interop.ClientMax, line, func() bool {
+					metrics, _ := broker.Fetch("/metrics")
+					return strings.Contains(metrics, "\n"+line+"\n")
+				})
+			}
+			awaitMetric("peregrine_pop_held 1")
+
+			producer, err := interop.DialRaw(broker.Addr())
+			interop.Must(t, err)
+			defer producer.Close()
+			want := map[string]int{}
+			for i, job := range jobs {
+				time.Sleep(job.pause)
+				key := fmt.Sprint("k", i)
+				want[key] = 1
+				header := interop.SendHeader("blocking", int32(i), "UNIQ_KEY\x01"+key+"\x02KEYS\x01"+key+"\x02")
+				response, err := producer.Send(header, fmt.Append(nil, job.seconds))
+				interop.Must(t, err)
+				testutil.Equal(t, "the code of the send", wire.ResponseCode(response.Code), wire.ResponseSuccess)
+			}
+
+			awaitMetric(fmt.Sprint("peregrine_pop_acked_total ", len(jobs)))
+			awaitMetric("peregrine_pop_in_flight 0")
+			time.Sleep(5 * time.Second) // a repeat would arrive now
+			runs := map[string]int{}
+			for _, e := range interop.OfKind(r.Of("blocking"), "got") {
+				runs[e.Keys]++
+			}
+			testutil.Equal(t, "the runs of the listener", fmt.Sprint(runs), fmt.Sprint(want))
+		})
+	}
+}
