@@ -260,7 +260,7 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 	s := openTest(t, fsys, set)
 	send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: "/s/abort", Err: syscall.EIO})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRename | faultfs.OpRemove, Path: "/s/abort", Err: syscall.EIO})
 	if err := s.Close(true); err == nil {
 		t.Fatal("the abort file is gone")
 	}

@@ -145,7 +145,10 @@ func (d *doctor) checkDisks(fileBytes int64) {
 }
 
 func (d *doctor) checkFileSystem(dir, kind string) {
+	const copiesOnWrite = "it needs new blocks to write a page again, so a full disk can end the broker with SIGBUS"
 	risk := map[string]string{
+		"btrfs":     copiesOnWrite,
+		"zfs":       copiesOnWrite,
 		"tmpfs":     "a reboot loses all messages",
 		"overlayfs": "the messages are lost with the container",
 		"nfs":       "its locks and mapped files are unreliable after a network failure",

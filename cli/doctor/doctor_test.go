@@ -221,7 +221,10 @@ func TestDiskVerdicts(t *testing.T) {
 		expect(t, lines(t, d.findings), want)
 	}
 	d := newDoctor(t, disk{}, "flushDiskType=SYNC_FLUSH")
-	d.checkFileSystem("/data", "tmpfs")
+	for _, kind := range []string{"tmpfs", "btrfs", "zfs"} {
+		d.checkFileSystem("/data", kind)
+		expect(t, lines(t, d.findings), "file system warn /data is on "+kind)
+	}
 	d.checkSync()
 	d.judgeSync([]time.Duration{time.Millisecond})
 	d.judgeSync([]time.Duration{20 * time.Millisecond})

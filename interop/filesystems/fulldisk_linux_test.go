@@ -137,13 +137,19 @@ func TestDiskFillsUnderTraffic(t *testing.T) {
 // while it was stopped.
 func TestStartOnAFullDisk(t *testing.T) {
 	interop.PeregrineOnly(t)
-	for _, fileSystem := range []string{"ext4"} {
+	for _, fileSystem := range fileSystems {
 		t.Run(fileSystem, func(t *testing.T) {
 			b := startLoneBroker(t, fileSystem, "ASYNC_FLUSH")
 			b.startTraffic()
 			b.finish()
 
 			free := b.volume.fillTo(100)
+			b.Start()
+			b.awaitDiskFull()
+			b.traffic.CheckAgainst(b.Replica)
+
+			// An operator who finds the disk full is likely to restart the broker.
+			b.Stop()
 			b.Start()
 			b.awaitDiskFull()
 			b.traffic.CheckAgainst(b.Replica)

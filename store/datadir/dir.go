@@ -35,6 +35,10 @@ type Dir struct {
 // be served. It first applies the conversions that planners ask for.
 func Open(env base.Env, planners ...Planner) (*Dir, error) {
 	locks, lay, run, err := claim(env, planners)
+	if sysio.IsNoSpace(err) {
+		return nil, fmt.Errorf("%w; free a few MiB on that disk or enlarge it, and the broker can start and delete its expired files; "+
+			"do not delete files of the store by hand", err)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -24,10 +24,15 @@ import (
 // peregrine writes a random run id, which it also puts in the state file. The abort file cannot
 // serve this purpose: process ids repeat, especially in containers, and Apache before 5.0 does not
 // rewrite it.
+//
+// A broker must be able to start on a full disk, because only a running broker deletes expired
+// files. A full XFS refuses to create even an empty file, but still renames one. So a clean
+// shutdown keeps the abort file under the name stoppedName, and the next start renames it back.
 const (
-	LockName   = "lock"
-	AbortName  = "abort"
-	lockPrefix = "peregrine run "
+	LockName    = "lock"
+	AbortName   = "abort"
+	stoppedName = "peregrine.stopped"
+	lockPrefix  = "peregrine run "
 )
 
 // takeLock acquires the lock file or returns a *base.LockedError.
@@ -70,9 +75,13 @@ func pidFromAbort(fsys sysio.FS, root string) int {
 
 // markRunning durably writes the abort file, so that the next start detects a crash.
 func markRunning(fsys sysio.FS, root string) error {
-	err := base.WriteSynced(fsys, filepath.Join(root, AbortName), strconv.Itoa(os.Getpid()))
+	path := filepath.Join(root, AbortName)
+	if _, err := fsys.Stat(filepath.Join(root, stoppedName)); err == nil {
+		_ = fsys.Rename(filepath.Join(root, stoppedName), path) // after an error, the write creates the file
+	}
+	err := base.WriteSynced(fsys, path, strconv.Itoa(os.Getpid()))
 	if sysio.IsNoSpace(err) {
-		err = base.WriteSynced(fsys, filepath.Join(root, AbortName), "") // an empty file needs no block
+		err = base.WriteSynced(fsys, path, "") // an empty file needs no block
 	}
 	if err == nil {
 		err = fsys.SyncDir(root)
@@ -104,7 +113,12 @@ func markChanging(fsys sysio.FS, root string) error {
 
 // MarkStopped durably removes the abort file, which completes a clean shutdown.
 func MarkStopped(fsys sysio.FS, root string) error {
-	if err := fsys.Remove(filepath.Join(root, AbortName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	path := filepath.Join(root, AbortName)
+	err := fsys.Rename(path, filepath.Join(root, stoppedName))
+	if err != nil {
+		err = fsys.Remove(path)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return fsys.SyncDir(root)

@@ -44,8 +44,9 @@ import (
 // # Space
 //
 // Allocate and WriteAt fail with ENOSPC at the limit set by SetCapacity; WriteAt first writes what
-// fits. PunchHole and shrinking free blocks; growing with Truncate allocates none. Mapped writes to
-// unallocated pages cannot be intercepted, so CheckSpace detects them afterwards.
+// fits. As on XFS, no file or directory can be created there either. PunchHole and shrinking free
+// blocks; growing with Truncate allocates none. Mapped writes to unallocated pages cannot be
+// intercepted, so CheckSpace detects them afterwards.
 //
 // # Not modelled
 //
@@ -243,6 +244,9 @@ func (x *FS) fileAt(path string, flag int) (*memFile, error) {
 		if flag&os.O_CREATE == 0 {
 			return nil, syscall.ENOENT
 		}
+		if x.isFull() {
+			return nil, syscall.ENOSPC
+		}
 		f := &memFile{links: 1, modTime: x.clock(), device: map[int64]*memPage{}}
 		dir.apply(dirChange{name, f})
 		return f, nil
@@ -413,6 +417,9 @@ func (x *FS) mkdirAll(path string) error {
 		case *memDir:
 			dir = n
 		case nil:
+			if x.isFull() {
+				return syscall.ENOSPC
+			}
 			made := newMemDir()
 			dir.apply(dirChange{name, made})
 			dir = made

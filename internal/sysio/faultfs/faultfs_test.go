@@ -332,6 +332,8 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	x.SetCapacity(10*sysio.PageSize, 4*sysio.PageSize)
 	f := create(t, x, "f", "")
 	defer f.Close()
+	g := create(t, x, "g", "")
+	defer g.Close()
 	must(t, f.Allocate(0, 5*sysio.PageSize))
 	if err := f.Allocate(5*sysio.PageSize, 2*sysio.PageSize); !sysio.IsNoSpace(err) {
 		t.Errorf("Allocate: %v", err)
@@ -344,8 +346,12 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	if u != (sysio.Usage{Total: 10 * sysio.PageSize, Used: 10 * sysio.PageSize}) || u.UsedPercent() != 100 {
 		t.Errorf("%+v", u)
 	}
-	g := create(t, x, "g", "")
-	defer g.Close()
+	if _, err := x.OpenFile("new", os.O_RDWR|os.O_CREATE, 0o644); !sysio.IsNoSpace(err) {
+		t.Errorf("creating a file: %v", err)
+	}
+	if err := x.MkdirAll("new", 0o755); !sysio.IsNoSpace(err) {
+		t.Errorf("creating a directory: %v", err)
+	}
 	if n, err := g.WriteAt(make([]byte, 100), 0); n != 0 || !sysio.IsNoSpace(err) {
 		t.Errorf("WriteAt = %d, %v", n, err)
 	}

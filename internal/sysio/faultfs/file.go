@@ -37,12 +37,17 @@ func (f *memFile) hasBlock(page int64) bool {
 	return page>>6 < int64(len(f.blocks)) && f.blocks[page>>6]&(1<<(page&63)) != 0
 }
 
+// isFull reports whether no block is free. The caller holds mu.
+func (x *FS) isFull() bool {
+	return x.capacity > 0 && x.foreign+(x.blocks+1)*sysio.PageSize > x.capacity
+}
+
 // takeBlock allocates a block for the page or returns ENOSPC. The caller holds mu.
 func (x *FS) takeBlock(f *memFile, page int64) error {
 	if f.hasBlock(page) {
 		return nil
 	}
-	if x.capacity > 0 && x.foreign+(x.blocks+1)*sysio.PageSize > x.capacity {
+	if x.isFull() {
 		return syscall.ENOSPC
 	}
 	for page>>6 >= int64(len(f.blocks)) {
