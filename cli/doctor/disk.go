@@ -56,7 +56,7 @@ func (d *doctor) checkStore() (fileBytes int64) {
 				"run as its owner, change its owner, or choose another directory with --store")
 		}
 	}
-	d.running, _, _ = sysio.LockState(filepath.Join(root, "lock")) // an unreadable directory has been reported
+	d.checkLock(filepath.Join(root, "lock"))
 	if err := d.cfg.CheckStoreMode(); err != nil {
 		d.add(check, fail, err.Error(), "follow the advice in the message")
 		return d.cfg.MappedFileSizeCommitLog
@@ -96,6 +96,18 @@ func (d *doctor) checkStore() (fileBytes int64) {
 		d.add(check, ok, contents+`; "peregrine dump --verify" checks every record`, "")
 	}
 	return survey.FileBytes
+}
+
+// checkLock sets d.running. Before the first start there is no lock file, so it asks about the
+// nearest directory, which shows just as well whether the file system has locks.
+func (d *doctor) checkLock(path string) {
+	isLocked, _, err := sysio.LockState(d.existing(path))
+	d.running = isLocked
+
+	// checkStore has reported a directory that cannot be read.
+	if errors.Is(err, sysio.ErrNoLocks) {
+		d.add("store", fail, err.Error(), "put the store on a volume with ext4 or XFS; for NFS, start its lock service")
+	}
 }
 
 // checkDisks checks the partitions of the log and of the queues.

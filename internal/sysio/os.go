@@ -20,6 +20,9 @@ var _ FS = OS{}
 
 // OpenFile implements FS.
 func (OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
+	if locked, ok := processWideLocks.Load(path); ok {
+		return borrowedFile{locked.(*osFile)}, nil
+	}
 	// os.OpenFile would spend five more system calls on trying to add the file to the poller.
 	var fd int
 	err := retryEINTR(func() (err error) {
@@ -136,16 +139,43 @@ func (OS) DiskUsage(path string) (Usage, error) {
 
 // Lock implements FS.
 func (OS) Lock(path string) (io.Closer, error) {
+	if _, ok := processWideLocks.Load(path); ok {
+		return nil, &LockedError{Path: path, PID: os.Getpid()}
+	}
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, FileMode)
 	if err != nil {
 		return nil, err
 	}
-	if err := lockByte0(f); err != nil {
+	isProcessWide, err := lockByte0(f)
+	if err != nil {
 		f.Close()
 		return nil, err
 	}
-	return f, nil
+	if !isProcessWide {
+		return f, nil
+	}
+	processWideLocks.Store(path, &osFile{f: f, fd: int(f.Fd()), writable: true})
+	return processWideLock{f}, nil
 }
+
+// ErrNoLocks is the error of Lock on a file system such as NFS without its lock service.
+var ErrNoLocks = errors.New("the file system cannot lock files")
+
+// processWideLocks has an *osFile for each path on which Lock has had to take a POSIX lock. Such a
+// lock ends as soon as the process closes any descriptor of the file, for example after it has read
+// the file's text. So OpenFile lends out the descriptor that holds the lock.
+var processWideLocks sync.Map
+
+type processWideLock struct{ file *os.File }
+
+func (l processWideLock) Close() error {
+	defer processWideLocks.Delete(l.file.Name())
+	return l.file.Close()
+}
+
+type borrowedFile struct{ *osFile }
+
+func (borrowedFile) Close() error { return nil }
 
 // osFile adds the system calls that os.File lacks. Close waits for them, so that they cannot act on
 // a reused descriptor.

@@ -3,7 +3,6 @@
 package sysio
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -62,29 +61,61 @@ func statfsUnit(st *unix.Statfs_t) int64 {
 }
 
 // lockByte0 takes an "open file description" lock on byte 0. It excludes a Java broker, whose
-// FileChannel.tryLock(0, 1, false) is a POSIX record lock on the same byte; flock(2) would not. A
-// plain POSIX lock would vanish as soon as any descriptor of the file is closed in this process,
-// and would not exclude a second store in the same process.
-func lockByte0(f *os.File) error {
+// FileChannel.tryLock(0, 1, false) is a POSIX record lock on the same byte; flock(2) would not.
+//
+// Linux before 3.15 and some sandboxes lack such locks. There it takes a POSIX lock and sets
+// isProcessWide: the caller must then keep the process from closing any descriptor of the file, and
+// from locking it twice.
+func lockByte0(f *os.File) (isProcessWide bool, err error) {
+	_, err = fcntlByte0(f, unix.F_OFD_SETLK)
+	if err == unix.EINVAL {
+		isProcessWide = true
+		_, err = fcntlByte0(f, unix.F_SETLK)
+	}
+	return isProcessWide, lockError(f, err)
+}
+
+func fcntlByte0(f *os.File, command int) (unix.Flock_t, error) {
 	lk := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: 0, Len: 1}
-	err := retryEINTR(func() error { return unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &lk) })
+	err := retryEINTR(func() error { return unix.FcntlFlock(f.Fd(), command, &lk) })
+	return lk, err
+}
+
+func lockError(f *os.File, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case err == unix.EAGAIN || err == unix.EACCES:
-		return &LockedError{Path: f.Name(), PID: lockHolder(f)}
+		_, pid, _ := lockHolder(f)
+		return &LockedError{Path: f.Name(), PID: pid}
 	case err == unix.ENOLCK || err == unix.EINVAL || err == unix.ENOSYS || err == unix.EOPNOTSUPP:
-		return &fs.PathError{Op: "lock", Path: f.Name(),
-			Err: fmt.Errorf("the file system cannot lock files: %w", errors.Join(errors.ErrUnsupported, err))}
+		return &fs.PathError{Op: "lock", Path: f.Name(), Err: fmt.Errorf("%w: %w", ErrNoLocks, err)}
 	}
 	return &fs.PathError{Op: "lock", Path: f.Name(), Err: err}
 }
 
-// lockHolder returns the process that holds byte 0. The kernel reports it only for POSIX locks.
-func lockHolder(f *os.File) int {
-	lk := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: 0, Len: 1}
-	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lk); err != nil || lk.Type == unix.F_UNLCK || lk.Pid < 0 {
-		return 0
+// lockHolder reports whether another process holds byte 0. The kernel knows the process only for a
+// POSIX lock, and pid is otherwise 0.
+func lockHolder(f *os.File) (held bool, pid int, err error) {
+	lk, err := fcntlByte0(f, unix.F_OFD_GETLK)
+	if err == unix.EINVAL {
+		lk, err = fcntlByte0(f, unix.F_GETLK)
 	}
-	return int(lk.Pid)
+	if err != nil || lk.Type == unix.F_UNLCK {
+		return false, 0, err
+	}
+	return true, max(int(lk.Pid), 0), nil
+}
+
+// LockState reports whether byte 0 of a file is locked, without creating or locking the file. pid
+// is as in LockedError. The error matches ErrNoLocks if Lock would fail for that reason. The
+// process that holds the lock must not call it.
+func LockState(path string) (held bool, pid int, err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return false, 0, err
+	}
+	defer f.Close()
+	held, pid, err = lockHolder(f)
+	return held, pid, lockError(f, err)
 }

@@ -30,13 +30,13 @@ func resident([]byte) bool { return true }
 
 func statfsUnit(st *unix.Statfs_t) int64 { return int64(st.Bsize) }
 
-func lockByte0(f *os.File) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+func lockByte0(f *os.File) (isProcessWide bool, err error) {
+	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == unix.EWOULDBLOCK {
-		return &LockedError{Path: f.Name()}
+		return false, &LockedError{Path: f.Name()}
 	}
 	if err != nil {
-		return &fs.PathError{Op: "lock", Path: f.Name(), Err: err}
+		return false, &fs.PathError{Op: "lock", Path: f.Name(), Err: err}
 	}
-	return nil
+	return false, nil
 }
