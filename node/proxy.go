@@ -23,6 +23,9 @@ type proxy struct {
 
 // runProxy serves until a signal or a fatal error.
 func (n *Node) runProxy() (Failure, error) {
+	if err := n.cfg.CheckProxyIdentity(); err != nil {
+		return ConfigFailure, err
+	}
 	if err := n.loadSecurity(); err != nil {
 		return ConfigFailure, err
 	}

@@ -17,14 +17,17 @@ func (n *Node) loadSecurity() (err error) {
 	if err := n.cfg.CheckPeers(); err != nil {
 		return err
 	}
-	// A proxy leaves access control to the brokers, so its credentials are the only sign of it.
-	isProtectedProxy := n.options.Kind == Proxy && (n.cfg.HasIdentity() || n.cfg.SignsWithoutIdentity())
+	// A proxy leaves access control to the brokers, so its identity is the only sign of it.
+	isProtectedProxy := n.options.Kind == Proxy && n.cfg.HasIdentity()
 	required := n.cfg.VerifiesPeers() || isProtectedProxy
 	n.security.Peers, err = tlsconfig.NewPeers(n.cfg, required, n.logger)
 	if err != nil {
 		return err
 	}
-	n.security.Credentials.AccessKey, n.security.Credentials.SecretKey = n.cfg.InnerCredentials()
+	// Only the node handshake keeps a signature from a server that is not listed as Apache's.
+	if n.security.Peers.HasIdentity() {
+		n.security.Credentials.AccessKey, n.security.Credentials.SecretKey = n.cfg.InnerCredentials()
+	}
 	n.tls, err = tlsconfig.NewServer(&n.cfg.TLSConfig, n.logger)
 	if err == nil {
 		n.tls = n.tls.WithPeers(n.security.Peers, n.logger)

@@ -50,7 +50,7 @@ func (d *doctor) nodeOpenings() []opening {
 	return []opening{
 		{!c.VerifiesPeers() && c.OpensHAPort(d.report.Origins), "the HA port serves the whole log, in clear and to strangers", fix},
 		{!c.VerifiesPeers() && c.EnableControllerInNamesrv, "the controller takes changes without proof of identity", fix},
-		{c.VerifiesPeers() && !c.HasIdentity() && !c.SignsWithoutIdentity(), "other brokers and name servers are not verified", fix},
+		{c.VerifiesPeers() && !c.HasIdentity(), "other brokers and name servers are not verified", fix},
 		{c.PreviousClusterSecret != "", "the previous cluster secret is still accepted",
 			"remove peregrine.previousClusterSecret once all nodes have the new one"},
 		{c.ApachePeers != "", "every process at " + c.ApachePeers + " is trusted as a peer, and replication with it is in clear",

@@ -67,7 +67,7 @@ func (d *doctor) checkPrivacy() {
 func (d *doctor) askNameServer(addr string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
 	defer cancel()
-	conn, err := d.security.Dial(ctx, addr, wire.EncodingJSON)
+	conn, err := d.security.ForNodes().Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return fmt.Errorf("%s: %w", addr, err)
 	}

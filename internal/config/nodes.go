@@ -40,10 +40,15 @@ func (c *NodeConfig) NamesIdentity() bool {
 // HasIdentity reports whether the process can prove that it is a node.
 func (c *NodeConfig) HasIdentity() bool { return c.NamesIdentity() || c.PreviousClusterSecret != "" }
 
-// SignsWithoutIdentity reports whether the process has credentials for its own requests, but cannot
-// prove to another that it is a node. They are then only for the servers of Apache RocketMQ.
+// SignsWithoutIdentity reports whether the process signs its own requests although it cannot prove
+// to another that it is a node. The signatures are then only for the servers of Apache RocketMQ.
+//
+// The usual files for ACL 2.0 have innerClientAuthenticationCredentials even for a single broker.
+// A protected process that lists no server of Apache RocketMQ has no one to sign for, so it works
+// as if that key named no credentials.
 func (c *Config) SignsWithoutIdentity() bool {
-	return c.InnerClientAuthenticationCredentials != "" && !c.HasIdentity()
+	hasReceivers := c.ApachePeers != "" || !c.VerifiesPeers()
+	return c.InnerClientAuthenticationCredentials != "" && !c.HasIdentity() && hasReceivers
 }
 
 // VerifiesPeers reports whether a peer must be a node or be listed in peregrine.apachePeers. Any
@@ -101,6 +106,18 @@ func (c *Config) CheckPeers() error {
 	return nil
 }
 
+// CheckProxyIdentity fails for a separate proxy that would be ready, and then fail every request
+// because no broker accepts it.
+func (c *Config) CheckProxyIdentity() error {
+	hasAccessControl := c.InnerClientAuthenticationCredentials != "" || c.Authenticates()
+	if !hasAccessControl || c.HasIdentity() {
+		return nil
+	}
+	return errors.New("with access control, brokers accept a proxy only if it proves that it is a node; set the same " +
+		"peregrine.clusterSecret on the proxy and on all brokers, or, if the brokers have no access control, remove " +
+		"innerClientAuthenticationCredentials and authenticationEnabled from the proxy's settings")
+}
+
 // OpensHAPort reports whether a broker listens for slaves. origins is Report.Origins.
 func (c *Config) OpensHAPort(origins map[string]Origin) bool {
 	if c.StartsAsSlave() {
@@ -129,18 +146,12 @@ func (l *loader) checkNodes(c *Config) {
 		l.failKey("peregrine.previousClusterSecret", c, fmt.Sprintf("expected at least %d characters; a password is no cluster secret",
 			ClusterSecretMin))
 	}
-	verifiesServers := c.VerifiesPeers() || l.isProxy
-	trustsNoPeer := c.SignsWithoutIdentity() && verifiesServers && c.ApachePeers == ""
-	if trustsNoPeer && c.hasExternalNameServer() {
-		l.warn(l.setting("namesrvAddr", c), "no other process will be trusted; set the same peregrine.clusterSecret on all nodes, "+
-			"or list those of Apache RocketMQ in peregrine.apachePeers")
-	}
 	if files := []string{c.NodeCertPath, c.NodeKeyPath, c.NodeTrustCertPath}; slices.Contains(files, "") && slices.Max(files) != "" {
 		l.failKey("peregrine.nodeCertPath", c, "set it together with peregrine.nodeKeyPath and peregrine.nodeTrustCertPath")
 	}
 	if _, _, _, err := c.ApachePeerList(); err != nil {
 		l.failKey("peregrine.apachePeers", c, err.Error())
-	} else if c.ApachePeers != "" && !verifiesServers && !c.HasIdentity() {
+	} else if c.ApachePeers != "" && !c.VerifiesPeers() && !c.HasIdentity() {
 		l.warn(l.setting("peregrine.apachePeers", c), "all other hosts are trusted too; set peregrine.clusterSecret")
 	}
 }

@@ -33,6 +33,7 @@ var errOtherBroker = errors.New("the connection is meant for another broker; a s
 // addresses of Apache RocketMQ. A nil *Peers trusts everyone. It is safe for concurrent use.
 type Peers struct {
 	required bool
+	isAlone  bool    // no other process shares its identity; see currentSecret
 	files    *source // nil without a node certificate
 	// secrets is nil without any identity. It derives keys on first use, so a start does not wait.
 	secrets        func() ([]identity, error)
@@ -56,6 +57,7 @@ func NewPeers(c *config.Config, required bool, logger *slog.Logger) (*Peers, err
 	digest := sha256.Sum256([]byte(c.BrokerName)) // which need not be a valid DNS label
 	p.replicaName = fmt.Sprintf("%x.%s", digest[:16], NodeName)
 	p.dialedName = NodeName
+	p.isAlone = c.SignsWithoutIdentity()
 	secret, err := currentSecret(c)
 	if err != nil {
 		return nil, err
@@ -146,6 +148,10 @@ func (p *Peers) Required() bool { return p != nil && p.required }
 
 // HasIdentity reports whether this process can take part in a node handshake.
 func (p *Peers) HasIdentity() bool { return p != nil && p.secrets != nil }
+
+// IsAlone reports whether the identity of this process is a random one, so that no handshake with
+// another process can succeed.
+func (p *Peers) IsAlone() bool { return p != nil && p.isAlone }
 
 // IsApache reports whether peregrine.apachePeers admits connections from an address.
 func (p *Peers) IsApache(ip netip.Addr) bool { return p != nil && p.apache.Contains(ip) }

@@ -46,9 +46,15 @@ func (s Security) Dial(ctx context.Context, addr string, enc wire.Encoding) (*Co
 
 // ForNodes returns s for requests that Apache RocketMQ need not accept, so they go unsigned.
 // It ignores a wire.Binding, and would take the signature for that of any request.
+//
+// A process without a shared identity can verify no server. It has no signature to protect here
+// either, so it calls any server, such as a name server that is not listed as Apache's.
 func (s Security) ForNodes() Security {
 	if s.Peers.HasIdentity() {
 		s.Credentials = wire.Credentials{}
+	}
+	if s.Peers.IsAlone() {
+		s.Peers = nil
 	}
 	return s
 }
