@@ -65,12 +65,13 @@ func (q *gateQueue) backlog() (stage netio.SlowedBy, bytes int64) {
 // senders has the bytes that were lately appended under load, on all loops. They halve every
 // second.
 type senders struct {
-	mu       sync.Mutex // a leaf lock
-	byUser   recentBytes[account.ID]
-	byTopic  recentBytes[*topics.Topic]
-	byConn   recentBytes[netio.ConnRef]
-	heaviest int64
-	second   message.Millis
+	mu             sync.Mutex // a leaf lock
+	byUser         recentBytes[account.ID]
+	byTopic        recentBytes[*topics.Topic]
+	byConn         recentBytes[netio.ConnRef]
+	heaviestOfUser recentBytes[account.ID] // the bytes of each user's heaviest sender
+	heaviestUser   int64
+	second         message.Millis
 }
 
 type recentBytes[K comparable] map[K]int64
@@ -95,8 +96,10 @@ func (r recentBytes[K]) halve(times message.Millis) {
 // add counts n bytes that c has sent to a topic. It returns the sender's weight as a fraction of
 // the heaviest's, or 0 if it sends too little for a pause to change anything.
 //
-// A bulk job can spread over many connections or many topics, and is still heavy by the other. With
-// access control, its user is heavy in any case.
+// A bulk job can spread over many connections or many topics, and is still heavy by the other. A
+// sender is compared with the heaviest sender of its own user, and that user with the heaviest
+// user. So a user that spreads over both is heavy in any case, and a small application that shares
+// its user with a job is as light as it would be without access control.
 //
 // hot: allocates only while the tables grow.
 func (s *senders) add(c *netio.Conn, topic *topics.Topic, n int64) float64 {
@@ -105,22 +108,26 @@ func (s *senders) add(c *netio.Conn, topic *topics.Topic, n int64) float64 {
 	if second := message.SteadyNow() / 1000; second > s.second {
 		passed := second - s.second
 		s.second = second
-		s.heaviest >>= passed
+		s.heaviestUser >>= passed
+		s.heaviestOfUser.halve(passed)
 		s.byUser.halve(passed)
 		s.byTopic.halve(passed)
 		s.byConn.halve(passed)
 	}
 
-	weight := max(s.byConn.add(c.Ref, n), s.byTopic.add(topic, n))
-	if id := c.Account(); id != account.None {
-		byUser := s.byUser.add(id.Class(), n)
-		weight = byUser + min(weight, byUser) // another user may have filled the topic
-	}
-	s.heaviest = max(s.heaviest, weight)
-	if weight < senderBytesMin {
+	user := c.Account().Class()
+	ofUser := s.byUser.add(user, n)
+	own := max(s.byConn.add(c.Ref, n), s.byTopic.add(topic, n))
+	own = min(own, ofUser) // another user may have filled the topic
+	heaviest := s.heaviestOfUser.add(user, max(own-s.heaviestOfUser[user], 0))
+	s.heaviestUser = max(s.heaviestUser, ofUser)
+
+	// Many small senders of one user are slowed only for the sake of another user.
+	hasNeighbours := len(s.byUser) > 1
+	if ofUser < senderBytesMin || (own < senderBytesMin && !hasNeighbours) {
 		return 0
 	}
-	return float64(weight) / float64(s.heaviest)
+	return float64(own) / float64(max(heaviest, 1)) * float64(ofUser) / float64(s.heaviestUser)
 }
 
 // slowedSender is the state of a connection that is left unread for overload.
