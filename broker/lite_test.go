@@ -141,7 +141,7 @@ func TestBadLiteRequestsChangeNothing(t *testing.T) {
 
 func TestLiteTopicsKeepQuotasAndShares(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With("enableLmqQuota=true", "maxLmqConsumeQueueNum=20"), WithACL())
+	b := Start(t, With("enableLmqQuota=true", "maxLmqConsumeQueueNum=11"), WithACL())
 	b.Admin.CreateParent()
 	b.Admin.BindGroup("G")
 	c := LiteConsumer{Client: b.AddUser("u", "Allow * Pub,Sub"), Broker: b, Group: "G", ID: "c"}

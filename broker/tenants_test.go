@@ -64,7 +64,7 @@ var sharedLimits = []sharedLimit{
 	{name: "request modes", shrink: ceiling(24<<10, budget.Modes), exhaust: fillsModes.exhaust, served: fillsModes.servedAcrossRestarts},
 	{name: "held pops", settings: []string{"maxPopPollingSize=8"}, exhaust: exhaustHeldPops, served: holdsAPop},
 	{name: "client registrations", shrink: ceiling(72<<10, budget.Registrations), exhaust: exhaustRegistrations, served: staysRegistered},
-	{name: "queue locks", shrink: ceiling(24<<10, budget.Locks), exhaust: exhaustLocks, served: getsLocks},
+	{name: "queue locks", shrink: ceiling(96<<10, budget.Locks), exhaust: exhaustLocks, served: getsLocks},
 	{name: "light queues", settings: fewLightQueues, exhaust: fillsLight("").exhaust, served: fillsLight("").servedAcrossRestarts},
 	{name: "light queues of delayed messages", settings: fewLightQueues, exhaust: fillsLight("DELAY\x0118\x02").exhaust,
 		served: fillsLight("").served},

@@ -103,7 +103,7 @@ var fillsTopics = filling{nil, func(c *Client, user string, i int) *wire.Command
 
 // fillsQueues enlarges a single topic.
 var fillsQueues = filling{allowAll, func(c *Client, user string, i int) *wire.Command {
-	queues := int32(20 + i%10_000 + i/20_000*40)
+	queues := int32(20 + i%10_000 + i/20_000*80)
 	return c.Call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: user + "-t", DefaultTopic: "TBW102",
 		ReadQueueNums: queues, WriteQueueNums: queues, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag}, nil)
 }, wire.ResponseSystemBusy}
@@ -147,14 +147,14 @@ func (b tenants) startNear(user string, limit owners.Limit, n int64) {
 
 var fillsTimers = filling{func(b tenants, user string) {
 	disk, _ := b.Disk.DiskUsage("/data")
-	b.startNear(user, owners.Timers, disk.Total/4-50_000)
+	b.startNear(user, owners.Timers, disk.Total/2/8*7-50_000)
 }, func(c *Client, user string, _ int) *wire.Command {
 	return c.Send(SendHeader(topicOfTenant[user], 0, "TIMER_DELAY_SEC\x013600\x02"), make([]byte, 1000))
 }, wire.ResponseSystemBusy}
 
 var fillsTombstones = filling{func(b tenants, user string) {
 	allowAll(b, user)
-	b.startNear(user, owners.Tombstones, store.TombstonesMax/2-5)
+	b.startNear(user, owners.Tombstones, store.TombstonesMax/8*7-5)
 }, func(c *Client, user string, i int) *wire.Command {
 	return c.Call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: entryName(user, i)}, nil)
 }, wire.ResponseSystemBusy}
@@ -253,7 +253,7 @@ func isTracked(b tenants) {
 }
 
 func exhaustHeldPops(b tenants) {
-	for i := range 4 {
+	for i := range 7 {
 		b.greedy().BeginPop(b.Broker, PopHeader(entryName("greedy", i), "T", 100_000), int64(i+1))
 	}
 	cmd := b.greedy().Call(wire.RequestPopMessage, PopHeader("greedy-last", "T", 100_000), nil)
@@ -261,7 +261,7 @@ func exhaustHeldPops(b tenants) {
 }
 
 func holdsAPop(b tenants) {
-	b.modest().BeginPop(b.Broker, PopHeader("modest-g", "Other", 100_000), 5)
+	b.modest().BeginPop(b.Broker, PopHeader("modest-g", "Other", 100_000), 8)
 }
 
 // Each of greedy's connections is smaller than the one of modest.
@@ -304,7 +304,7 @@ func (b tenants) lockQueues(user string, group, n int) (int, *wire.Command) {
 
 func exhaustLocks(b tenants) {
 	const remark = "user greedy has used its share of the queue locks"
-	for i := range 30 {
+	for i := range 200 {
 		if n, cmd := b.lockQueues("greedy", i, 2); n == 0 {
 			ExpectBusy(b.t, cmd, remark)
 			n, cmd = b.lockQueues("greedy", 0, 4)
@@ -434,4 +434,37 @@ func TestChecksArriveBehindHalfMessagesThatInflate(t *testing.T) {
 			t.Errorf("a check of %d bytes, want %d: %v", got, want, err)
 		}
 	}
+}
+
+// These keys come from Apache's files, where they mean what they say.
+func TestSoleUserGetsSevenEighthsOfAConfiguredLimit(t *testing.T) {
+	const want = 88 // of 100
+	start := func(t *testing.T, settings ...string) tenants {
+		return addTenants(t, Start(t, With(settings...), WithACL()))
+	}
+	t.Run("maxLmqConsumeQueueNum", func(t *testing.T) {
+		b := start(t, append([]string{"enableLmqQuota=true", "maxLmqConsumeQueueNum=100"}, LightSettings...)...)
+		fillsLight("").prepare(b, "greedy")
+		testutil.Equal(t, "the light queues", fillsLight("").fill(b, 0), want)
+	})
+	t.Run("maxPopPollingSize", func(t *testing.T) {
+		b := start(t, "maxPopPollingSize=100")
+		c := b.greedy()
+		for i := range int64(want) {
+			c.BeginPop(b.Broker, PopHeader("greedy-g", "T", 60_000), i+1)
+		}
+		c.ExpectReply(wire.ResponsePollingFull, wire.RequestPopMessage, PopHeader("greedy-g", "T", 60_000), "")
+	})
+	t.Run("maxLiteSubscriptionCount", func(t *testing.T) {
+		b := start(t, "maxLiteSubscriptionCount=100")
+		b.Admin.CreateParent()
+		b.Admin.BindGroup("G")
+		b.AddUser("app", "Allow Topic:P Sub", "Allow Group:G Sub")
+		c := b.GRPCAs("c", "app", "app-secret")
+		add := func(names ...string) *pb.SyncLiteSubscriptionRequest {
+			return SyncOf(pb.LiteSubscriptionAction_PARTIAL_ADD, names...)
+		}
+		Expect(c, pb.Code_OK, c.SyncLiteSubscription, add(strings.Fields(ManyNames("l", want))...))
+		Expect(c, pb.Code_LITE_SUBSCRIPTION_QUOTA_EXCEEDED, c.SyncLiteSubscription, add("more"))
+	})
 }

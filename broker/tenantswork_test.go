@@ -30,7 +30,7 @@ var fillsTransactions = filling{nil, func(c *Client, user string, i int) *wire.C
 // A recall need not name a timer that exists.
 var fillsRecalls = filling{func(b tenants, user string) {
 	disk, _ := b.Disk.DiskUsage("/data")
-	b.startNear(user, owners.Recalls, disk.Total/16-20_000)
+	b.startNear(user, owners.Recalls, disk.Total/8/8*7-20_000)
 }, func(c *Client, user string, i int) *wire.Command {
 	topic := topicOfTenant[user]
 	_, handle := timer.AppendHandle(nil, []byte(topic), "test", Now()+3600_000, fmt.Append(nil, i))

@@ -97,6 +97,7 @@ func New(o Options) *Service {
 		o: o, memory: o.Ledgers.Open(budget.LiteConsumers),
 		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{},
 	}
+	s.subscriptions.Generous = true
 	s.followed = map[memberKey]set[string]{}
 	o.Log.Register(statelog.LiteSubscriptions, statelog.Table{Apply: s.apply, Collect: s.collect})
 	o.Store.RetainBacklogs(s.backlogs)

@@ -56,7 +56,7 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 	}
 	at := map[Subscription]int{} // POP can have two retry topics for one subscription
 	// A queue without an offset costs its group nothing, so one tenant could have them all.
-	visited := account.Shares{Limit: queuesMax}
+	visited := account.Shares{Limit: queuesMax, Generous: true}
 	for _, pair := range pairs {
 		sub, exists := m.subscription(pair.Group, pair.Topic)
 		topic := m.o.Topics.Find(pair.Topic)
@@ -112,7 +112,7 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 		return nil, 0
 	}
 	all, _, _ := m.o.Groups.Snapshot()
-	visited := account.Shares{Limit: queuesMax}
+	visited := account.Shares{Limit: queuesMax, Generous: true}
 	for _, g := range all {
 		sub, exists := m.subscription(g.Name(), g.LiteParent())
 		if !exists || (match != nil && !match(sub)) {

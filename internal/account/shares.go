@@ -4,6 +4,9 @@ package account
 // set. It has no lock, since the table or queue that it belongs to has one.
 type Shares struct {
 	Limit int64
+	// Generous lets one user hold seven eighths of the limit instead of half. It is for what stays,
+	// and for a limit that the operator has set: many brokers have one user for all applications.
+	Generous bool
 
 	used      int64
 	tenants   int64        // the sum over held
@@ -14,8 +17,9 @@ type Shares struct {
 // Room returns how much more id may take. It is negative if id holds more than its share.
 //
 // A tenant may hold as much as remains free afterwards. So one alone gets half, the next a
-// quarter, and there is always room for a newcomer. Addresses are cheap, so all of them together
-// are held to the rule too, and each gets half of what a user does.
+// quarter, and there is always room for a newcomer. With Generous, a user may hold seven times what
+// remains free. Addresses are cheap, so all of them together are held to the first rule, and each
+// gets half of that.
 //
 // hot: 0 allocs.
 func (s *Shares) Room(id ID) int64 {
@@ -25,6 +29,8 @@ func (s *Shares) Room(id ID) int64 {
 		return free
 	case id.IsAddress():
 		return min((free-2*s.held[id])/3, s.RoomOfAddresses())
+	case s.Generous:
+		return (7*free - s.held[id] + 7) / 8 // rounded up, so that a limit of 100 gives 88
 	}
 	return (free - s.held[id]) / 2
 }

@@ -69,8 +69,12 @@ type row struct {
 	// ceiling replaces defaultCeiling.
 	ceiling int64
 	// divisor gives the kind at most that fraction of its ledger, in place of half. It is for state
-	// that counts in no account's share, of which one tenant could fill one kind after the other.
+	// that counts in no account's share, of which one tenant could fill one kind after the other, and
+	// for the kinds with a multiple.
 	divisor int64
+	// multiple lets the kind hold that many times what remains free, in place of once. It is for the
+	// tables that grow together: each group also has a retry topic and offsets.
+	multiple int64
 	// itemBytes is set if the metric counts items.
 	itemBytes int64
 	// evicts is set if a newcomer cannot be refused, and the largest holder gives way instead. One
@@ -103,11 +107,11 @@ var kinds = [kindCount]row{
 	KeptHeartbeats:   {metric: "kept_heartbeat_bytes", name: "the heartbeats that are kept for the next master"},
 
 	Caches:        {name: "the store's caches", ceiling: noCeiling},
-	Topics:        {metric: "topic_bytes", name: "the topics and their queues", copies: 4},
-	Groups:        {metric: "group_bytes", name: "the subscription groups", copies: 4},
-	Offsets:       {metric: "offset_bytes", name: "the consumer offsets", copies: 4},
+	Topics:        {metric: "topic_bytes", name: "the topics and their queues", copies: 2, divisor: 4, multiple: 3},
+	Groups:        {metric: "group_bytes", name: "the subscription groups", copies: 2, divisor: 4, multiple: 3},
+	Offsets:       {metric: "offset_bytes", name: "the consumer offsets", copies: 2, divisor: 4, multiple: 3},
 	LightOffsets:  {metric: "light_offset_bytes", name: "the offsets of light queues and groups", copies: 2, ceiling: noCeiling},
-	SlaveOffsets:  {metric: "offset_bytes", name: "the offsets that a slave keeps for its master", copies: 4},
+	SlaveOffsets:  {metric: "offset_bytes", name: "the offsets that a slave keeps for its master", copies: 2},
 	PullPositions: {metric: "pull_position_bytes", name: "the pull positions"},
 	Statistics:    {metric: "statistic_bytes", name: "the statistics"},
 	Modes:         {metric: "mode_bytes", name: "the request modes", copies: 4},

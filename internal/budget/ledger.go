@@ -30,6 +30,7 @@ func NewLedgers(m Memory) *Ledgers {
 	l.requests.shares.Limit = m.Requests
 	l.requests.free.Store(m.Requests)
 	l.state.shares.Limit = m.State
+	l.state.shares.Generous = true
 	l.state.free.Store(m.State)
 	return l
 }
@@ -59,6 +60,7 @@ func (l *Ledgers) Open(k Kind) *Pool {
 		g = &l.state
 	}
 	p := &Pool{kind: k, ledger: g, copies: max(kinds[k].copies, 1)}
+	p.held.Generous = g.shares.Generous
 	p.SetCeiling(cmp.Or(l.memory.Ceilings[k], kinds[k].ceiling, defaultCeiling))
 
 	g.mu.Lock()
@@ -125,7 +127,14 @@ func (p *Pool) Used() int64 { return p.used.Load() }
 func (p *Pool) Limit() int64 {
 	used := p.Used()
 	free := p.ledger.free.Load() / p.copies
-	return min(used+max(free-used, 0)/2, p.Max())
+	return min(used+max(p.growth(used, free), 0), p.Max())
+}
+
+// growth returns by how much a kind may grow if it holds held bytes, and free bytes are left for
+// all kinds. It may hold as much as remains free afterwards, or row.multiple times that.
+func (p *Pool) growth(held, free int64) int64 {
+	multiple := max(kinds[p.kind].multiple, 1)
+	return (multiple*free - held) / (multiple + 1)
 }
 
 // Held returns what a tenant holds. It is 0 for other accounts.
@@ -144,10 +153,10 @@ func (p *Pool) Room(id account.ID) int64 {
 
 func (p *Pool) room(id account.ID) int64 { return min(p.held.Room(id), p.roomInLedger(id)) }
 
-// roomInLedger lets an account have as much of this kind as it could still take of all kinds.
+// roomInLedger applies the rule of growth to what an account could still take of all kinds.
 func (p *Pool) roomInLedger(id account.ID) int64 {
 	id, held := p.inLedger(id)
-	room := (p.ledger.shares.Room(id)/p.copies - held) / 2
+	room := p.growth(held, p.ledger.shares.Room(id)/p.copies)
 	if p.kind < firstOfState || id.IsAddress() {
 		return room
 	}

@@ -5,7 +5,7 @@ const (
 	QueueIDMax = 1<<16 - 1
 	// pairBytes and queueBytes estimate the memory of a (group, topic) pair without its names, and
 	// of one offset. Both exceed the size in the file.
-	pairBytes, queueBytes = 512, 64
+	pairBytes, queueBytes = 384, 48
 	// lightPartBytes bounds the light offsets in a response, by an estimate that exceeds their
 	// size unless the names need escapes.
 	lightPartBytes = 4 << 20

@@ -66,7 +66,10 @@ type usageLayout struct {
 // OpenUsage reads the checkpoint. It changes nothing on disk.
 func OpenUsage(log *statelog.Log, file *statefile.File, now func() message.Millis) (*Usage, error) {
 	u := &Usage{log: log, file: file, now: now, amounts: map[chargeKey]int64{}, unlogged: map[chargeKey]bool{},
-		shares: map[Limit]*account.Shares{Timers: {}, Recalls: {}, LightQueues: {}, Tombstones: {}, Transactions: {}}}
+		shares: map[Limit]*account.Shares{}}
+	for _, limit := range []Limit{Timers, Recalls, LightQueues, Tombstones, Transactions} {
+		u.shares[limit] = &account.Shares{Generous: true}
+	}
 	var content usageLayout
 	_, err := file.Load(func(data []byte) error {
 		content = usageLayout{}

@@ -190,7 +190,7 @@ func TestLiteTopicsBelongToTheirParent(t *testing.T) {
 
 	// Another user can neither replace the owner's set nor take all subscriptions.
 	peer := LiteConsumer{Client: b.AddUser("peer", "Allow * All"), Broker: b, Group: "G", ID: "c"}
-	peer.Change(2018, lite.Replace, ManyNames("n", 60), nil)
+	peer.Change(2018, lite.Replace, ManyNames("n", 90), nil)
 	peer.Change(0, lite.Replace, ManyNames("n", 40), nil)
 	owner.Subscribe("b")
 	owner.Gets("a0")
