@@ -271,6 +271,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 			b.reviewDisk()
 			b.server.SampleRates()
 			b.stats.Sample(b.store.Now())
+			b.forgetAbsentGroups()
 		case <-b.accessChanged:
 			b.gateway.UsersChanged()
 			b.grpc.EndRevoked()

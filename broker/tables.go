@@ -159,3 +159,29 @@ func (q topicQueues) DeleteTopicBefore(topic string, at message.PhyOffset) error
 	}
 	return q.Store.DeleteTopicBefore(topic, at)
 }
+
+// absentGroupsDivisor gives the part of the ledger of state above which statistics and pull
+// positions are kept only for groups with members.
+const absentGroupsDivisor = 16
+
+// forgetAbsentGroups keeps what only describes a group's consumption from crowding out what must
+// stay. An application that generates a group name at each start leaves thousands of groups behind,
+// whose statistics would take as much memory as their offsets.
+func (b *Broker) forgetAbsentGroups() {
+	bytesMax := b.ledgers.Memory().State / absentGroupsDivisor
+	isAbsent := func(group string) bool { return b.clients.LookupGroup([]byte(group)) == nil }
+	if b.stats.Bytes() > bytesMax {
+		b.stats.Remove(func(_ stats.Kind, key string) bool {
+			_, group, isOfGroup := strings.Cut(key, "@")
+			return isOfGroup && isAbsent(group)
+		})
+	}
+	if b.pulled.Bytes() <= bytesMax {
+		return
+	}
+	for _, group := range b.pulled.Groups() {
+		if isAbsent(group) {
+			b.pulled.RemoveGroup(group)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker"
 	"peregrine/flush"
+	"peregrine/internal/budget"
 	"peregrine/netio"
 	"peregrine/perf"
 	"peregrine/wire"
@@ -55,6 +56,12 @@ func (n *Node) registerMetrics(r *perf.Registry) {
 	registerDelays(r, snap)
 	registerReplication(r, snap, m)
 	n.registerAccounts(r)
+	registerMemoryLimits(r, func() []budget.Usage {
+		if !n.running.Load() {
+			return nil
+		}
+		return n.ledgers().Usages()
+	})
 	n.registerProcess(r)
 	n.registerNameServers(r)
 	r.Counter("peregrine_log_lines_dropped_total", "log lines dropped because the output was too slow or closed", n.log.Dropped)
@@ -76,6 +83,20 @@ func (n *Node) registerAccounts(r *perf.Registry) {
 				for _, id := range usage.Top(limit, holdersMax) {
 					add(perf.Labels("", "limit", limit, "account", id.String()), float64(usage[limit][id]))
 				}
+			}
+		})
+}
+
+func registerMemoryLimits(r *perf.Registry, usages func() []budget.Usage) {
+	r.Series("peregrine_memory_limit_used_ratio",
+		"how full each kind of memory is, from 0 to 1; with access control, for the account that is closest to its share",
+		false, func(add func(string, float64)) {
+			ratios := map[string]float64{}
+			for _, u := range usages() {
+				ratios[u.Kind.Label()] = max(ratios[u.Kind.Label()], u.Ratio)
+			}
+			for _, kind := range slices.Sorted(maps.Keys(ratios)) {
+				add(perf.Labels("", "kind", kind), ratios[kind])
 			}
 		})
 }

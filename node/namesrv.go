@@ -85,6 +85,7 @@ func (n *Node) runNamesrv() (Failure, error) {
 
 	metrics := perf.NewRegistry()
 	registerNamesrv(metrics, names.Counts)
+	registerMemoryLimits(metrics, n.ledgers().Usages)
 	return s.serve(standaloneServer{
 		name:     "name server",
 		addr:     ports.NamesrvAddr(),

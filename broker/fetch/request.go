@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -166,8 +167,7 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	}
 	s.fill(r, h, topic, group)
 	r.GroupSysFlag = groupConfig.GroupSysFlag
-	s.commitOffset(r, h)
-	return 0, nil
+	return 0, s.commitOffset(r, h)
 }
 
 // selectQueue sets r.id to the physical queue that h means.
@@ -224,13 +224,31 @@ func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topi
 // commitOffset commits the consumer offset that a pull carries. It runs when the pull arrives, and
 // not after a wait, when it could overwrite a newer commit.
 //
+// It rejects the pull if the table of offsets has no room for the group's progress. Most commits
+// are one-way requests, so the consumer would never learn that they are dropped. At its next
+// restart or rebalance it would find no offset, start at the end, and skip its backlog.
+//
 // hot: 0 allocs once the group has an offset for the queue.
-func (s *Service) commitOffset(r *Request, h *wire.PullMessageHeader) {
-	if h.SysFlag&wire.PullSysFlagCommitOffset == 0 || h.CommitOffset < 0 {
-		return
+func (s *Service) commitOffset(r *Request, h *wire.PullMessageHeader) *wire.Error {
+	commits := h.SysFlag&wire.PullSysFlagCommitOffset != 0 && h.CommitOffset >= 0
+	if commits && s.offsets.CommitForClient(r.Account, r.group, r.topic, r.id, message.QueueOffset(h.CommitOffset)) {
+		return nil
 	}
-	s.offsets.CommitForClient(r.Account, r.group, r.topic, r.id, message.QueueOffset(h.CommitOffset))
+	if s.slave.Load() || s.offsets.HasRoomFor(r.Account, r.group.Name(), r.topic.Name(), r.id) {
+		return nil
+	}
+
+	// Tools that only look at messages have no members, and broadcasting members keep their
+	// offsets themselves.
+	online := s.clients.LookupGroup(r.group.NameBytes())
+	if !commits && (online == nil || online.Broadcasting()) {
+		return nil
+	}
+	return offsets.Rejection(r.Account, errOffsetsFull)
 }
+
+var errOffsetsFull = wire.NewError(wire.ResponseSystemError,
+	"the broker has no memory left for the offsets of this group; delete unused groups, or give the broker more memory")
 
 const (
 	// queueBytes is a generous estimate of the memory of an empty queue.

@@ -144,19 +144,7 @@ func (m *Monitor) Sample(now message.Millis) {
 	}
 
 	s := &sampler{Monitor: m, next: next, elsewhere: map[string]int{}, logAge: m.logAge()}
-	// A group that does not fit gets only the findings that need no history.
-	memory := account.Shares{Limit: m.memory.Limit()}
-	for _, g := range m.observe(nil) {
-		if len(g.members) == 0 && len(g.progress) == 0 {
-			continue
-		}
-		h := s.sampleGroup(g, last.groups[g.Name()])
-		if size := h.bytes(); memory.Fits(g.Owner(), size) {
-			memory.Add(g.Owner(), size)
-			next.groups[g.Name()] = h
-		}
-	}
-	m.memory.SetUsed(memory.Used())
+	m.memory.SetUsed(s.sampleGroups(m.observe(nil), last))
 	m.history.Store(next)
 }
 
@@ -177,6 +165,40 @@ type sampler struct {
 	elsewhere map[string]int // by topic, the readable queues of the other broker names, or -1
 	// The time that this sample has spent on the name server, the ages of messages and the retries.
 	routesTook, agesTook, scheduledTook time.Duration
+}
+
+// sampleGroups adds the groups that fit to s.next, and returns the bytes to charge. A group that
+// does not fit gets only the findings that need no history.
+//
+// A broker can have thousands of abandoned groups. So groups with members come first, and the
+// others fill at most half of the memory. The memory counts as full exactly if a group with members
+// has been left out, which fails "peregrine health".
+func (s *sampler) sampleGroups(groups []*observed, last *history) (bytes int64) {
+	memory := account.Shares{Limit: s.memory.Limit(), Generous: true}
+	add := func(g *observed) (fits bool) {
+		h := s.sampleGroup(g, last.groups[g.Name()])
+		if !memory.Fits(g.Owner(), h.bytes()) {
+			return false
+		}
+		memory.Add(g.Owner(), h.bytes())
+		s.next.groups[g.Name()] = h
+		return true
+	}
+	isFull := false
+	for _, g := range groups {
+		if len(g.members) > 0 && !add(g) {
+			isFull = true
+		}
+	}
+	if isFull {
+		return memory.Limit
+	}
+	for _, g := range groups {
+		if len(g.members) == 0 && len(g.progress) > 0 && memory.Used() < memory.Limit/2 {
+			add(g)
+		}
+	}
+	return memory.Used()
 }
 
 func (s *sampler) sampleGroup(g *observed, last *groupHistory) *groupHistory {

@@ -241,6 +241,9 @@ func (t *Table) Find(k Kind, key string) *Item {
 	return t.items[k][key]
 }
 
+// Bytes returns the estimated memory of all items.
+func (t *Table) Bytes() int64 { return t.memory.Used() }
+
 func sizeOf(key string) int64 { return int64(itemBytes + len(key)) }
 
 // scan calls visit for each item under the read lock, which it releases regularly so that event

@@ -277,7 +277,11 @@ func TestHealthComparesTheClocksOfReplicas(t *testing.T) {
 }
 
 func TestHealthFailsForABrokerThatCannotStore(t *testing.T) {
-	for entry, want := range map[string]string{`"peregrineFault":"no space"`: "no space", `"commitLogDiskRatio":"0.91"`: "91% full"} {
+	for entry, want := range map[string]string{
+		`"peregrineFault":"no space"`:              "no space",
+		`"commitLogDiskRatio":"0.91"`:              "91% full",
+		`"peregrineFullLimits":"offsets are full"`: "offsets are full",
+	} {
 		s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetBrokerHAStatus: {Body: []byte(`{"master":true}`)},
 			wire.RequestGetBrokerRuntimeInfo: {Body: []byte(`{"table":{` + entry + `}}`)}})
 		if stderr, code := execute("health"+flagsFor(s), "", io.Discard); code != exit.Failed || !strings.Contains(stderr, want) {

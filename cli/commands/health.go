@@ -324,6 +324,8 @@ func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) findin
 		err = errors.New(fault)
 	case percent > float64(h.diskPercentMax):
 		err = fmt.Errorf("%s, allowed are %d%%", detail, h.diskPercentMax)
+	case info["peregrineFullLimits"] != "":
+		err = errors.New(info["peregrineFullLimits"])
 	}
 	return findingOf("replica", subject, detail, err)
 }

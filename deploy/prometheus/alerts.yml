@@ -113,6 +113,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} omits series, so alerts on groups may not fire."
 
+      # A full history of charts affects only the console, whose pages say so.
+      - alert: PeregrineMemoryLimitNear
+        expr: peregrine_memory_limit_used_ratio{kind!="chart"} > 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory for the kind {{ $labels.kind }}. Delete unused groups and topics, or give it more memory."
+
       - alert: ConsumerGroupLags
         expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) > 600000
         for: 5m

@@ -107,6 +107,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'peregrine_memory_limit_used_ratio{instance="b",kind="offset"}', values: 0.8x10 0.85x10}
+      - {series: 'peregrine_memory_limit_used_ratio{instance="b",kind="chart"}', values: 1x21}
+    alert_rule_test:
+      - {alertname: PeregrineMemoryLimitNear, eval_time: 10m}
+      - alertname: PeregrineMemoryLimitNear
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, kind: offset}
+            exp_annotations: {summary: "b has used 85% of its memory for the kind offset. Delete unused groups and topics, or give it more memory."}
+
+  - interval: 1m
+    input_series:
       - {series: 'rocketmq_consumer_lag_latency_milliseconds{cluster="c",consumer_group="g",topic="t",is_system="false"}', values: 0+60000x20}
       - {series: 'rocketmq_consumer_lag_latency_milliseconds{consumer_group="s",is_system="true"}', values: 900000x20}
     alert_rule_test:

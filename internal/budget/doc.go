@@ -21,6 +21,7 @@
 //	budget.go   the limits of a process
 //	kinds.go    the kinds; a new table or queue adds a row there
 //	ledger.go   the ledgers, and the Pool through which a package charges its kind
+//	usage.go    how full each kind is, for the metrics and "peregrine health"
 //	holding.go  what one connection has of a Pool
 //	evict.go    who loses memory when a Pool is full
 //	process.go  the Go heap and the file descriptors

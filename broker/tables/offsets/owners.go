@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -15,6 +16,24 @@ import (
 // Rejection returns the error for a commit that has not fit; see owners.Rejection.
 func Rejection(by account.ID, full *wire.Error) *wire.Error {
 	return owners.Rejection(by, budget.Offsets, full)
+}
+
+// HasRoomFor reports whether a group has an offset in a queue, or by could add one.
+//
+// hot: 0 allocs, one read lock and the pair's lock; for an unknown queue also the ledger's lock.
+func (t *Positions) HasRoomFor(by account.ID, group, topic string, id message.QueueID) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if p := t.groups[group][topic]; p != nil {
+		p.mu.Lock()
+		_, known := p.search(id)
+		p.mu.Unlock()
+		if known {
+			return true
+		}
+	}
+	_, added := t.resize(by, group, topic, 1)
+	return t.memoryOf(group, topic).Fits(by, added)
 }
 
 // Owner returns the account that the pair counts for.

@@ -183,6 +183,9 @@ func (t *Positions) update(p *pair, by account.ID, id message.QueueID, offset me
 	return known
 }
 
+// Bytes returns the estimated memory of all pairs but the light ones.
+func (t *Positions) Bytes() int64 { return t.memory.Used() }
+
 func pairSize(group, topic string) int64 { return int64(pairBytes + 2*(len(group)+len(topic))) }
 
 // addMode says when add stores an offset.

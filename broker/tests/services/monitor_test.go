@@ -11,6 +11,7 @@ import (
 
 	"peregrine/broker"
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/budget"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -529,4 +530,32 @@ func TestAdvisedCommandQuotesTheNameOfAGroup(t *testing.T) {
 	s.pass(2 * stepsPerWindow)
 	response := s.c.MustCall(wire.RequestDiagnoseGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: group}, "")
 	testutil.Contains(t, "the diagnosis", string(response.Body), "peregrine group delete 'old|id'")
+}
+
+// Abandoned groups whose names came first used to take all the memory for samples.
+func TestAbandonedGroupsHideNoStuckGroup(t *testing.T) {
+	o := SmallContainer
+	o.Limits.Memory.Ceilings[budget.Diagnoses] = 16 << 10
+	s := newScene(t, WithOptions(o))
+	commitAs := func(group string) {
+		s.c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"`+group+`"}`)
+		s.c.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: "T"}, "")
+	}
+	for i := range 40 {
+		commitAs(fmt.Sprint("Abandoned-", i))
+	}
+	s.send(0, 1)
+	s.pull(s.join("member", "*"), 0, 0)
+	s.pass(stepsPerWindow + 2)
+	s.expect(diagnosis.HangingMessage)
+	testutil.Equal(t, "the full limits", s.Gateway().Ledgers().Check(), nil)
+
+	// Now a group with members is left out.
+	for i := range 40 {
+		s.Connect().Join(fmt.Sprint("Abandoned-", i), "member", "T", "*", 1)
+	}
+	s.pass(1)
+	if got := fmt.Sprint(s.Gateway().Ledgers().Check()); !strings.Contains(got, "a stuck group can go unnoticed") {
+		t.Errorf("the full limits: %s", got)
+	}
 }

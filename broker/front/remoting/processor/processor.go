@@ -39,6 +39,7 @@ import (
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -62,6 +63,7 @@ type Deps struct {
 	Deletions  *deletion.Service
 	Catalog    *shared.Service // nil without a controller
 	Usage      *owners.Usage   // may be nil
+	Ledgers    *budget.Ledgers // may be nil
 	Topics     *topics.Table
 	Groups     *groups.Table
 	Clients    *clients.Registry

@@ -82,6 +82,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 	addCPUTime(r, info)
 	s.addSlowed(r, info)
 	s.addFault(info)
+	s.addFullLimits(info)
 	s.addConflicts(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
 }
@@ -141,6 +142,16 @@ func (s *service) addFault(info map[string]string) {
 	}
 	if err := s.Fault(); err != nil {
 		info["peregrineFault"] = err.Error()
+	}
+}
+
+// addFullLimits tells "peregrine health" which memory limits act without telling a client.
+func (s *service) addFullLimits(info map[string]string) {
+	if s.Ledgers == nil {
+		return
+	}
+	if err := s.Ledgers.Check(); err != nil {
+		info["peregrineFullLimits"] = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
 }
 
