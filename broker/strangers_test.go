@@ -210,3 +210,16 @@ func TestAConnectionWithoutCredentialsIsClosed(t *testing.T) {
 	_ = Dial(t, b.Addr, wire.EncodingBinary).WriteRaw(bytes.Repeat(maxOffsetOf("Other", 0), 2200), 0)
 	testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Closed[netio.ErrWrongCredentials.Label()] == 1 })
 }
+
+// During a rolling deployment, old and new instances can share an address behind a NAT.
+func TestFormerPasswordLocksNoNewInstanceOut(t *testing.T) {
+	b := addTenants(t, Start(t, withLimit(t, quiet)))
+	b.Admin.MustCall(wire.RequestAuthUpdateUser, wire.UserRequestHeader{Username: "modest"}, `{"password":"the-new-secret"}`)
+	b.Grant("modest", "Allow Topic:more Pub") // another change must not end the memory of the password
+	for range 600 {
+		old := b.modest()
+		ExpectRemark(t, old.Send(SendHeader("Other", 0, ""), []byte("x")), Denied, "check signature failed")
+		old.Close()
+	}
+	DialAs(t, b.Addr, "modest", "the-new-secret").MustSend(SendHeader("Other", 0, ""), []byte("x"))
+}

@@ -98,10 +98,29 @@ func (f *failures) check(source netip.Addr, name []byte, u *User, established ac
 	if verify(cmp.Or(u, unknownUser)) && u != nil {
 		return nil
 	}
+
+	// After a change of password, the old instances of an application go on with the former
+	// password. That is no guess, and must not lock out the new instances behind the same address.
+	former := cmp.Or(u, unknownUser).former
+	if verify(cmp.Or(former, unknownUser)) && former != nil {
+		return errCredentials
+	}
 	for _, b := range buckets {
 		b.take(now)
 	}
 	return errCredentials
+}
+
+// succeed lets u, which is not published yet, remember the password before the last change. old is
+// the user that u replaces, or nil.
+func (u *User) succeed(old *User) {
+	switch {
+	case old == nil:
+	case old.info.Password == u.info.Password:
+		u.former = old.former
+	default:
+		u.former = &User{key: old.key}
+	}
 }
 
 // warnIfWeak logs a new password that could be guessed. The limit above does not protect it from

@@ -172,6 +172,7 @@ func (t *Table) enforcePlain(sources []plainSource) error {
 		if err != nil {
 			return err
 		}
+		next.users[a.AccessKey].succeed(t.plain.Load().users[a.AccessKey])
 	}
 	previous := t.plain.Swap(next)
 	for _, a := range file.Accounts {

@@ -244,6 +244,7 @@ type User struct {
 	policies     []wire.PolicyInfo // at most one of each type, none empty
 	compiled     [2]policy         // in the order of policyTypes
 	key          macKey
+	former       *User // only the key of the password before the last change, or nil; see failures.check
 	account      account.ID
 	super        bool
 	disabled     bool

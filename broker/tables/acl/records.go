@@ -67,6 +67,7 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid er
 	defer t.mu.Unlock()
 	users := maps.Clone(*t.users.Load())
 	for _, e := range entries {
+		old := users[e.Key]
 		delete(users, e.Key)
 		t.revoked = slices.DeleteFunc(t.revoked, func(name string) bool { return name == e.Key })
 		if len(e.Value) == 0 {
@@ -79,6 +80,7 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid er
 		// A user whose entry cannot be used must not keep the old password or policies.
 		u, err := t.userOfEntry(e)
 		if u != nil {
+			u.succeed(old)
 			users[e.Key] = u
 		}
 		if err != nil {

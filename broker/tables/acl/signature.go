@@ -258,13 +258,13 @@ func (r *Rule) Password(name, password string, source netip.AddrPort, establishe
 // Login is Password for a request that needs the right password even at an address on a white list
 // of ACL 1.0. That may be the address of a reverse proxy.
 func (r *Rule) Login(name, password string, source netip.AddrPort, established account.ID) (known bool, err *wire.Error) {
-	verified := false
+	isChecked := false
 	c, err := r.begin(source, []byte(name), established, func(u *User) bool {
-		verified = hasPassword(password)(u)
-		return verified
+		isChecked = true
+		return hasPassword(password)(u)
 	})
 	t := r.table
-	if verified || c.user == t.anonymous {
+	if isChecked || c.user == t.anonymous {
 		return c.user != t.anonymous, err
 	}
 	// A white list may have established the account, which must not lift the limit on guesses.
