@@ -97,7 +97,7 @@ for suite; do
 	images)
 		need_root
 		need_java
-		need_programs podman docker-compose buildah runc mmdebstrap iptables ip:iproute2 nsenter:util-linux curl openssl
+		need_programs podman docker-compose buildah runc mmdebstrap systemd-nspawn:systemd-container iptables ip:iproute2 nsenter:util-linux curl openssl
 		need_podman_helpers netavark aardvark-dns catatonit
 		need_kernel_file_systems overlay
 		;;
