@@ -14,12 +14,15 @@ type BatchElement struct {
 // MessageExtEncoder.encode of a batch):
 //
 //	size  type    content
-//	4     int32   size of the element, this field included
+//	4     int32   size of the element, this field included; ignored
 //	4     int32   magic, 0 on the wire, ignored
 //	4     int32   body CRC, 0 on the wire, ignored
 //	4     int32   the client's flag
 //	4+n   bytes   body
 //	2+p   bytes   properties text, int16 length
+//
+// The size follows from the two lengths, and Apache RocketMQ never relies on it. So some clients
+// get it wrong; the client for Erlang leaves out the four bytes of the field itself.
 type BatchIter struct {
 	rest []byte
 	err  error
@@ -42,20 +45,16 @@ func (it *BatchIter) Next(e *BatchElement) bool {
 		it.err = ErrBatchTornTail
 		return false
 	}
-	size := int(int32(be.Uint32(b)))
 	bodyLen := int(int32(be.Uint32(b[16:])))
-	switch {
-	case size < batchElementBytesMin || bodyLen < 0 || bodyLen > size-batchElementBytesMin:
-		it.err = ErrBadBatch
-		return false
-	case size > len(b):
-		it.err = ErrBatchTornTail
+	if bodyLen < 0 || bodyLen > len(b)-batchElementBytesMin {
+		it.err = ErrBatchBodyLength
 		return false
 	}
 	at := 20 + bodyLen
 	propertiesLen := int(int16(be.Uint16(b[at:])))
-	if propertiesLen < 0 || at+2+propertiesLen != size {
-		it.err = ErrBadBatch
+	size := at + 2 + propertiesLen
+	if propertiesLen < 0 || size > len(b) {
+		it.err = ErrBatchPropertiesLength
 		return false
 	}
 	e.Flag = int32(be.Uint32(b[12:]))

@@ -18,13 +18,14 @@ var ErrNoRecord = errors.New("message: no record")
 // These errors match ErrCorrupt. They are preallocated because recovery hits them in its inner
 // loop.
 var (
-	ErrBadMagic      error = corruptError("unknown magic code")
-	ErrBadSize       error = corruptError("invalid total size")
-	ErrBadLength     error = corruptError("a length field points outside the record")
-	ErrSizeMismatch  error = corruptError("lengths do not add up to the total size")
-	ErrBadMessageID  error = corruptError("malformed offset message id")
-	ErrBadBatch      error = corruptError("malformed batch element")
-	ErrBatchTornTail error = corruptError("batch element is truncated")
+	ErrBadMagic              error = corruptError("unknown magic code")
+	ErrBadSize               error = corruptError("invalid total size")
+	ErrBadLength             error = corruptError("a length field points outside the record")
+	ErrSizeMismatch          error = corruptError("lengths do not add up to the total size")
+	ErrBadMessageID          error = corruptError("malformed offset message id")
+	ErrBatchBodyLength       error = corruptError("the body length of a batch element is negative or exceeds the batch")
+	ErrBatchPropertiesLength error = corruptError("the properties length of a batch element is negative or exceeds the batch")
+	ErrBatchTornTail         error = corruptError("batch element is truncated")
 )
 
 type corruptError string

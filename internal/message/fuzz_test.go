@@ -2,6 +2,7 @@ package message
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"maps"
 	"strings"
@@ -140,10 +141,11 @@ func FuzzBatch(f *testing.F) {
 		if len(again) != len(body) {
 			t.Fatalf("%d bytes became %d", len(body), len(again))
 		}
-		// Magic and CRC are ignored on reading and written as zero; the rest must be the same.
+		// Size, magic and CRC are ignored on reading; the rest must be the same.
 		for at := 0; at < len(body); {
-			copy(again[at+4:at+12], body[at+4:at+12])
-			at += int(uint32(body[at])<<24 | uint32(body[at+1])<<16 | uint32(body[at+2])<<8 | uint32(body[at+3]))
+			size := int(binary.BigEndian.Uint32(again[at:]))
+			copy(again[at:at+12], body[at:at+12])
+			at += size
 		}
 		if !bytes.Equal(again, body) {
 			t.Fatalf("%x became %x", body, again)

@@ -187,11 +187,12 @@ func TestBatchElements(t *testing.T) {
 			t.Fatalf("truncated to %d bytes: %v", n, it.Err())
 		}
 	}
-	for at, value := range map[int]uint32{0: 40, 16: 0x80000000, 12: 0} {
+	// The size at 0 is ignored, and 12 is the flag. The lengths at 16 and 22 must fit.
+	for at, value := range map[int]uint32{0: 37, 12: 0, 16: 0x80000000, 22: 0x00120000} {
 		b := bytes.Clone(golden)
 		binary.BigEndian.PutUint32(b[at:], value)
 		it = Batch(b)
-		if ok := it.Next(&e); ok != (at == 12) {
+		if ok := it.Next(&e); ok != (at < 16) {
 			t.Errorf("%d at %d: %v, %v", value, at, ok, it.Err())
 		}
 	}
