@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"math"
 	"reflect"
+	"slices"
 	"strconv"
+	"strings"
 )
 
 // defaulter is implemented by body types whose Java class has non-zero defaults.
@@ -15,6 +17,9 @@ type defaulter interface{ setDefaults() }
 // described at StandardJSON. Like fastjson, it ignores unknown members, converts between strings
 // and other scalars, and leaves Java's defaults for null or absent members. dst does not alias src.
 // All errors match ErrBody.
+//
+// Like Apache RocketMQ 5.3.3, it accepts a name in any case, because clients in C# write ClientID
+// for clientID. If an object has both spellings, the exact spelling counts.
 func DecodeBody(src []byte, dst any) error {
 	return decodeJSON(src, dst, BodyElementsMax, bodyMemoryPerByte*len(src)+bodyMemoryFree)
 }
@@ -131,7 +136,7 @@ func (r *bodyReader) object(v reflect.Value, name string) error {
 	if !r.scan.open('{') {
 		return bodyError("%s is not an object", name)
 	}
-members:
+	var exact uint64 // has a bit for each field that has appeared in its exact spelling
 	for first := true; ; first = false {
 		key, more, err := r.scan.nextKey(first)
 		if err != nil {
@@ -140,18 +145,35 @@ members:
 		if !more {
 			return nil
 		}
-		for i := range fields {
-			if fields[i].name == string(key) {
-				if err := r.value(v.Field(fields[i].index), fields[i].name); err != nil {
-					return err
-				}
-				continue members
-			}
+		i, isExact := findField(fields, key)
+		if isExact {
+			exact |= 1 << i
 		}
-		if err := r.scan.skipValue(); err != nil {
+		if isExact || (i >= 0 && exact&(1<<i) == 0) {
+			if err := r.value(v.Field(fields[i].index), fields[i].name); err != nil {
+				return err
+			}
+		} else if err := r.scan.skipValue(); err != nil {
 			return bodyError("%s: %v", name, err)
 		}
 	}
+}
+
+// findField returns the index of the field that a key names, or -1.
+func findField(fields []bodyField, key []byte) (index int, isExact bool) {
+	for i := range fields {
+		if fields[i].name == string(key) {
+			return i, true
+		}
+	}
+	return slices.IndexFunc(fields, func(f bodyField) bool { return IsName(key, f.name) }), false
+}
+
+// IsName reports whether key is the ASCII text name, with its letters in any case. Unicode also
+// folds other letters to ASCII, such as the Kelvin sign to k. Those take more than one byte, so the
+// comparison of the lengths excludes them.
+func IsName(key []byte, name string) bool {
+	return len(key) == len(name) && strings.EqualFold(Borrow(key), name)
 }
 
 func (r *bodyReader) table(v reflect.Value, name string) error {

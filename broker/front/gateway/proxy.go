@@ -118,7 +118,14 @@ func brokerOfCommand(cmd *wire.Command) []byte {
 // firstMember returns the first value with a quoted name in a JSON body, which may be too large to
 // decode on a loop. Clients send such a request to each broker separately.
 func firstMember[T any](body []byte, name string) (value T) {
-	_, rest, _ := bytes.Cut(body, []byte(name))
+	_, rest, found := bytes.Cut(body, []byte(name))
+	// The master accepts the name in any case. That search is slower, but the first queue is near
+	// the beginning of the body.
+	for at := 0; !found && at < min(len(body)-len(name), 4<<10); at++ {
+		if found = wire.IsName(body[at:at+len(name)], name); found {
+			rest = body[at+len(name):]
+		}
+	}
 	rest = bytes.TrimLeft(rest[:min(len(rest), 1<<10)], ": \t\r\n")
 	_ = json.NewDecoder(bytes.NewReader(rest)).Decode(&value) // the value stays empty
 	return value
