@@ -87,9 +87,6 @@ type Server struct {
 	costly     *account.Semaphore // see beginCostly
 
 	panics atomic.Uint64
-
-	firstNamespace    atomic.Pointer[string] // see noteNamespace
-	hasOtherNamespace atomic.Bool
 }
 
 // New makes d.Front serve gRPC, until that is stopped. Transactions must have been

@@ -122,30 +122,12 @@ func (s *Server) checkTopic(topic resource) (name string, found *topics.Topic, e
 		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: resource_namespace is longer than %d bytes", hostBytesMax)
 	}
 	if len(topic.namespace) > 0 {
-		s.noteNamespace(topic.namespace, name)
+		s.Clients.NoteNamespace(topic.namespace, "topic", name)
 	}
 	if s.Topics.IsSystemName(topic.name) {
 		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s is a system topic", name)
 	}
 	return name, found, nil
-}
-
-// noteNamespace warns of the first namespace, and of the first that differs from it. A client that
-// names one expects a separation, which Apache RocketMQ does not give either.
-//
-// hot: 0 allocs, except for those two.
-func (s *Server) noteNamespace(namespace []byte, topic string) {
-	const hint = "use separate topics and groups, and access control"
-	switch first := s.firstNamespace.Load(); {
-	case first == nil:
-		if s.firstNamespace.CompareAndSwap(nil, new(string(namespace))) {
-			s.Logger.Warn("a client names a namespace, which separates nothing", "namespace", names.Quote(string(namespace)),
-				"topic", topic, "hint", hint)
-		}
-	case *first != string(namespace) && !s.hasOtherNamespace.Load() && !s.hasOtherNamespace.Swap(true):
-		s.Logger.Warn("clients of different namespaces share all topics and groups", "namespace", names.Quote(string(namespace)),
-			"other", names.Quote(*first), "topic", topic, "hint", hint)
-	}
 }
 
 // checkGroup validates the name of a consumer group (GrpcValidator.validateConsumerGroup).

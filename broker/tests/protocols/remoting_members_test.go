@@ -111,3 +111,15 @@ func TestEveryLanguageIsServed(t *testing.T) {
 		t.Errorf("%d %s", cmd.Code, cmd.Remark)
 	}
 }
+
+func TestHeartbeatsWarnOnceThatNamespacesSeparateNothing(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	c := b.Connect()
+	for _, namespace := range []string{"", "test", "test", "prod", "third"} {
+		c.Write(FrameWith(wire.RequestHeartBeat, map[string]string{"nsd": "true", "ns": namespace}, `{"clientID":"app"}`))
+		c.ExpectCode(wire.ResponseSuccess)
+	}
+	testutil.Equal(t, "warnings", b.Log.Count(" namespace="), 2)
+	testutil.Equal(t, "warnings of the second namespace", b.Log.Count("namespace=prod other=test client=app"), 1)
+}

@@ -28,6 +28,11 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if err := authorizeConsumers(r, data.ConsumerDataSet); err != nil {
 		return err.Reply()
 	}
+	// A client with namespaceV2 adds this field to every request (NamespaceRpcHook). Producers and
+	// consumers both send heartbeats, so sends and pulls need not look for it.
+	if namespace, _ := r.Cmd.GetExt("ns"); len(namespace) > 0 && len(namespace) <= clients.NameBytesMax {
+		s.Clients.NoteNamespace(namespace, "client", data.ClientID)
+	}
 	beat := clients.Heartbeat{
 		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
 			ID: data.ClientID, Language: r.Cmd.Language,
