@@ -1,5 +1,7 @@
 package wire
 
+import "time"
+
 // Bodies exchanged with clients. Fields are in alphabetical order to match Java's output. Class
 // names are relative to org.apache.rocketmq.remoting.protocol.
 
@@ -61,7 +63,12 @@ type SubscriptionData struct {
 	Topic           string   `json:"topic"`
 }
 
-func (s *SubscriptionData) setDefaults() { s.ExpressionType = ExpressionTag }
+// setDefaults gives a subscription without a version the present time, as Java does. With 0, every
+// pull that has a version would wait for a newer heartbeat.
+func (s *SubscriptionData) setDefaults() {
+	s.ExpressionType = ExpressionTag
+	s.SubVersion = time.Now().UnixMilli()
+}
 
 // CheckClientConfigBody is the body of CHECK_CLIENT_CONFIG (body.CheckClientRequestBody).
 type CheckClientConfigBody struct {

@@ -70,7 +70,8 @@ func (r *bodyReader) value(v reflect.Value, name string) error {
 		}
 		v.SetBytes(bytes.Clone(r.scan.src[start:r.scan.pos]))
 		return nil
-	case c == 'n':
+	case c == 'n', v.Kind() == reflect.Slice && bytes.HasPrefix(r.scan.src[r.scan.pos:], []byte(`""`)):
+		// fastjson takes empty text for a list that is null.
 		return r.scan.skipValue()
 	}
 	switch v.Kind() {
@@ -106,7 +107,7 @@ func setScalar(v reflect.Value, text []byte, name string) error {
 	case reflect.Bool:
 		v.SetBool(parseBool(text))
 	case reflect.Int, reflect.Int32, reflect.Int64:
-		n, ok := parseInt64(text)
+		n, ok := parseJSONInteger(text)
 		if !ok || v.OverflowInt(n) {
 			return bodyError("%s is not an integer or is out of range: %.64q", name, text)
 		}

@@ -145,7 +145,6 @@ func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 	} else if err := d.decodeExt(s, c); err != nil || javaTail(h[s.pos:], c) {
 		return err
 	}
-	hasOpaque := false
 	for ; ; first = false {
 		key, more, err := s.nextKey(first)
 		if err != nil {
@@ -160,7 +159,6 @@ func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 		case "flag":
 			err = s.int32Value(&c.Flag)
 		case "opaque":
-			hasOpaque = true
 			err = s.int32Value(&c.Opaque)
 		case "version":
 			err = s.int32Value(&c.Version)
@@ -179,9 +177,6 @@ func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 	}
 	if !s.atEnd() {
 		return ErrHeaderJSON
-	}
-	if !hasOpaque {
-		return ErrMissingOpaque
 	}
 	return nil
 }

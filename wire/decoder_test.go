@@ -80,7 +80,7 @@ func TestBrokenJSONHeadersAreErrors(t *testing.T) {
 		header string
 		want   error
 	}{
-		{``, ErrHeaderJSON}, {`{`, ErrHeaderJSON}, {`{}`, ErrMissingOpaque}, {`null`, ErrHeaderJSON}, {`[]`, ErrHeaderJSON},
+		{``, ErrHeaderJSON}, {`{`, ErrHeaderJSON}, {`null`, ErrHeaderJSON}, {`[]`, ErrHeaderJSON},
 		{`{"opaque":1`, ErrHeaderJSON}, {`{"opaque":1}x`, ErrHeaderJSON}, {`{"opaque":1,}`, ErrHeaderJSON}, {`{"opaque" 1}`, ErrHeaderJSON},
 		{`{opaque:1}`, ErrHeaderJSON}, {`{'opaque':1}`, ErrHeaderJSON}, {`{"opaque":}`, ErrHeaderJSON}, {`{"opaque":1.5}`, ErrHeaderNumber},
 		{`{"opaque":2147483648}`, ErrHeaderNumber}, {`{"opaque":"x"}`, ErrHeaderNumber}, {`{"opaque":true}`, ErrHeaderNumber},
@@ -161,9 +161,8 @@ func TestMissingAndWrongFieldsAreNamed(t *testing.T) {
 		}
 		return c
 	}
-	v2 := map[string]string{"a": "g", "b": "t", "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "1", "h": "0"}
-	names := map[string]string{"a": "producerGroup", "b": "topic", "c": "defaultTopic", "d": "defaultTopicQueueNums", "e": "queueId",
-		"f": "sysFlag", "g": "bornTimestamp", "h": "flag", "j": "reconsumeTimes", "l": "maxReconsumeTimes"}
+	v2 := map[string]string{"b": "t", "e": "0", "f": "0", "g": "1", "h": "0"}
+	names := map[string]string{"b": "topic", "e": "queueId", "f": "sysFlag", "g": "bornTimestamp", "h": "flag"}
 	var send SendMessageHeader
 	check := func(what string, err error, field string) {
 		t.Helper()
@@ -176,15 +175,13 @@ func TestMissingAndWrongFieldsAreNamed(t *testing.T) {
 		without, wrong := maps.Clone(v2), maps.Clone(v2)
 		delete(without, letter)
 		wrong[letter] = "1x"
-		if _, required := v2[letter]; required {
-			check("V2 without "+letter, send.DecodeV2(frame(without)), name)
-			v1 := map[string]string{}
-			for k, v := range without {
-				v1[names[k]] = v
-			}
-			check("V1 without "+name, send.DecodeV1(frame(v1)), name)
+		check("V2 without "+letter, send.DecodeV2(frame(without)), name)
+		v1 := map[string]string{}
+		for k, v := range without {
+			v1[names[k]] = v
 		}
-		if letter > "c" {
+		check("V1 without "+name, send.DecodeV1(frame(v1)), name)
+		if name != "topic" {
 			check("V2 with wrong "+letter, send.DecodeV2(frame(wrong)), name)
 			v1 := map[string]string{}
 			for k, v := range wrong {
@@ -203,6 +200,11 @@ func TestMissingAndWrongFieldsAreNamed(t *testing.T) {
 			without[name] = "99999999999999999999"
 			check("pull with wrong "+name, h.Decode(frame(without)), name)
 		}
+	}
+	for _, name := range []string{"commitOffset", "suspendTimeoutMillis", "subVersion"} {
+		wrong := maps.Clone(pull)
+		wrong[name] = "99999999999999999999"
+		check("pull with wrong "+name, h.Decode(frame(wrong)), name)
 	}
 	var cold UpdateConsumerOffsetRequestHeader
 	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "0"}), &cold), "commitOffset")

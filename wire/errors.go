@@ -12,15 +12,14 @@ var ErrMalformed = errors.New("wire: malformed")
 // These errors match ErrMalformed. They are preallocated because clients can trigger them at any
 // rate.
 var (
-	ErrFrameLength   error = malformedError("frame length outside 4 … 16777212")
-	ErrEncoding      error = malformedError("header encoding is neither JSON nor binary")
-	ErrHeaderLength  error = malformedError("header length exceeds the frame")
-	ErrHeaderBinary  error = malformedError("invalid binary header")
-	ErrHeaderJSON    error = malformedError("invalid JSON header")
-	ErrHeaderNumber  error = malformedError("number in the JSON header is not a 32-bit integer")
-	ErrMissingOpaque error = malformedError("JSON header without opaque")
-	ErrTooManyExt    error = malformedError("too many ext fields")
-	ErrDepth         error = malformedError("JSON nested too deeply")
+	ErrFrameLength  error = malformedError("frame length outside 4 … 16777212")
+	ErrEncoding     error = malformedError("header encoding is neither JSON nor binary")
+	ErrHeaderLength error = malformedError("header length exceeds the frame")
+	ErrHeaderBinary error = malformedError("invalid binary header")
+	ErrHeaderJSON   error = malformedError("invalid JSON header")
+	ErrHeaderNumber error = malformedError("number in the JSON header is not a 32-bit integer")
+	ErrTooManyExt   error = malformedError("too many ext fields")
+	ErrDepth        error = malformedError("JSON nested too deeply")
 )
 
 type malformedError string

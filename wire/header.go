@@ -15,6 +15,7 @@ type headerField struct {
 	kind      reflect.Kind // of the field, or of what it points to
 	pointer   bool
 	required  bool
+	lenient   bool
 	omitEmpty bool
 }
 
@@ -51,6 +52,8 @@ func parseHeader(t reflect.Type) []headerField {
 			case "":
 			case "required":
 				field.required = true
+			case "lenient":
+				field.lenient = true
 			case "omitempty":
 				field.omitEmpty = true
 			default:
@@ -67,7 +70,9 @@ func parseHeader(t reflect.Type) []headerField {
 // pointers to these.
 //
 // Unknown ext fields are ignored. An optional field keeps its value if it is absent, or numeric and
-// empty. The error is a *HeaderError. It mirrors RemotingCommand.decodeCommandCustomHeader.
+// empty. An integer with the tag `wire:"name,lenient"` also keeps it if the text is not a number,
+// such as the "undefined" of a client in JavaScript. The error is a *HeaderError. It mirrors
+// RemotingCommand.decodeCommandCustomHeader, for which every field is lenient.
 func DecodeHeader(c *Command, dst any) error {
 	return decodeHeader(c, dst, func(b []byte) string { return string(b) })
 }
@@ -93,6 +98,9 @@ func decodeHeader(c *Command, dst any, text func([]byte) string) error {
 		}
 		number := f.kind == reflect.Int32 || f.kind == reflect.Int64 || f.kind == reflect.Float64
 		if number && len(value) == 0 && !f.required {
+			continue
+		}
+		if f.lenient && !isInteger(value) {
 			continue
 		}
 		target := v.Field(f.index)
@@ -128,6 +136,11 @@ func decodeHeader(c *Command, dst any, text func([]byte) string) error {
 		}
 	}
 	return nil
+}
+
+func isInteger(text []byte) bool {
+	_, ok := parseInt64(text)
+	return ok
 }
 
 // header writes the tagged fields of a struct or pointer to one, omitting nil pointers and zero

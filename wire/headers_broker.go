@@ -33,7 +33,7 @@ type ConsumerSendMsgBackRequestHeader struct {
 	OriginMsgID       string `wire:"originMsgId"`
 	OriginTopic       string `wire:"originTopic"`
 	UnitMode          bool   `wire:"unitMode"`
-	MaxReconsumeTimes *int32 `wire:"maxReconsumeTimes"`
+	MaxReconsumeTimes *int32 `wire:"maxReconsumeTimes,lenient"`
 }
 
 // CreateTopicRequestHeader is the header of UPDATE_AND_CREATE_TOPIC (17).

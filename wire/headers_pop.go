@@ -4,12 +4,12 @@ package wire
 type PopMessageRequestHeader struct {
 	ConsumerGroup string `wire:"consumerGroup,required"`
 	Topic         string `wire:"topic,required"`
-	QueueID       int32  `wire:"queueId,required"` // negative for all queues
+	QueueID       int32  `wire:"queueId"` // negative for all queues
 	MaxMsgNums    int32  `wire:"maxMsgNums,required"`
-	InvisibleTime int64  `wire:"invisibleTime,required"`
-	PollTime      int64  `wire:"pollTime,required"`
-	BornTime      int64  `wire:"bornTime"`
-	InitMode      int32  `wire:"initMode,required"` // where a new group starts: 0 first, 1 last
+	InvisibleTime int64  `wire:"invisibleTime"`
+	PollTime      int64  `wire:"pollTime,lenient"`
+	BornTime      int64  `wire:"bornTime,lenient"`
+	InitMode      int32  `wire:"initMode,lenient"` // where a new group starts: 0 first, 1 last
 	ExpType       string `wire:"expType,omitempty"`
 	Exp           string `wire:"exp,omitempty"`
 	Order         bool   `wire:"order"`

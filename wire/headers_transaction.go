@@ -8,7 +8,7 @@ type EndTransactionRequestHeader struct {
 	CommitLogOffset      int64   `wire:"commitLogOffset,required"`      // CommitLog offset of the half message
 	CommitOrRollback     int32   `wire:"commitOrRollback,required"`     // the transaction bits of a sysFlag
 	FromTransactionCheck *bool   `wire:"fromTransactionCheck"`
-	MsgID                string  `wire:"msgId,required"`
+	MsgID                string  `wire:"msgId"`
 	TransactionID        *string `wire:"transactionId"`
 }
 

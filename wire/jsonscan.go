@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/bits"
 	"unicode/utf8"
@@ -234,7 +235,7 @@ func (s *jsonScanner) textValue() (value []byte, null bool, err error) {
 	return value, false, nil
 }
 
-// int32Value reads a number, which may be quoted. null is 0.
+// int32Value reads a number, which may be quoted. null is 0; see also parseJSONInteger.
 func (s *jsonScanner) int32Value(dst *int32) error {
 	// Fast path for unsigned, unquoted numbers.
 	if n, i := digitsAt(s.src, s.pos); i < len(s.src) && (s.src[i] == ',' || s.src[i] == '}') {
@@ -242,20 +243,25 @@ func (s *jsonScanner) int32Value(dst *int32) error {
 		*dst = n
 		return nil
 	}
-	value, null, err := s.textValue()
+	value, _, err := s.textValue()
 	if err != nil {
 		return err
 	}
-	*dst = 0
-	if null {
-		return nil
-	}
-	var ok bool
-	*dst, ok = parseInt32(value)
-	if !ok {
+	n, ok := parseJSONInteger(value)
+	if !ok || n != int64(int32(n)) {
 		return ErrHeaderNumber
 	}
+	*dst = int32(n)
 	return nil
+}
+
+// parseJSONInteger reads an integer as fastjson does. Empty text is 0, and a language that has only
+// floating-point numbers may write 3.0 for 3.
+func parseJSONInteger(text []byte) (n int64, ok bool) {
+	if len(text) == 0 {
+		return 0, true
+	}
+	return parseInt64(bytes.TrimSuffix(text, []byte(".0")))
 }
 
 // languageValue reads the name of a language, or its number.

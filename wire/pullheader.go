@@ -18,7 +18,7 @@ type PullMessageHeader struct {
 	QueueOffset          int64 // first offset wanted, in messages
 	MaxMsgNums           int32
 	SysFlag              int32
-	CommitOffset         int64 // used only with PullSysFlagCommitOffset
+	CommitOffset         int64 // used only with PullSysFlagCommitOffset; -1 when absent
 	SuspendTimeoutMillis int64
 	Subscription         []byte // filter expression, nil when absent
 	SubVersion           int64
@@ -37,20 +37,16 @@ const (
 	seenPullQueueOffset
 	seenPullMaxMsgNums
 	seenPullSysFlag
-	seenPullCommitOffset
-	seenPullSuspend
-	seenPullSubVersion
 	pullRequired = 1<<iota - 1
 )
 
-var pullFieldNames = [...]string{"consumerGroup", "topic", "queueId", "queueOffset", "maxMsgNums", "sysFlag", "commitOffset",
-	"suspendTimeoutMillis", "subVersion"}
+var pullFieldNames = [...]string{"consumerGroup", "topic", "queueId", "queueOffset", "maxMsgNums", "sysFlag"}
 
 // Decode reads the header of codes 11 and 361. The error is a *HeaderError.
 //
 // hot: 0 allocs without error.
 func (h *PullMessageHeader) Decode(c *Command) error {
-	*h = PullMessageHeader{IsFromGoClient: c.IsFromGoClient(), RequestSource: -1}
+	*h = PullMessageHeader{IsFromGoClient: c.IsFromGoClient(), CommitOffset: -1, RequestSource: -1}
 	seen := 0
 	for i := range c.ext.table {
 		e := &c.ext.table[i]
@@ -78,19 +74,18 @@ func (h *PullMessageHeader) Decode(c *Command) error {
 			h.SysFlag, ok = parseInt32(value)
 			seen |= seenPullSysFlag
 		case "commitOffset":
-			h.CommitOffset, ok = parseInt64(value)
+			if len(value) > 0 { // an empty value must not commit 0
+				h.CommitOffset, ok = parseInt64(value)
+			}
 			reason = ReasonInt64
-			seen |= seenPullCommitOffset
 		case "suspendTimeoutMillis":
-			h.SuspendTimeoutMillis, ok = parseInt64(value)
+			h.SuspendTimeoutMillis, ok = optionalInt64(value)
 			reason = ReasonInt64
-			seen |= seenPullSuspend
 		case "subscription":
 			h.Subscription = value
 		case "subVersion":
-			h.SubVersion, ok = parseInt64(value)
+			h.SubVersion, ok = optionalInt64(value)
 			reason = ReasonInt64
-			seen |= seenPullSubVersion
 		case "expressionType":
 			h.ExpressionType = value
 		case LogicalField:

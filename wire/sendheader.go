@@ -33,9 +33,11 @@ func (f *sendFields) put(letter byte, value []byte) {
 	}
 }
 
-// sendFieldNames lists the required fields in letter order, for error messages.
-var sendFieldNames = [...]string{"producerGroup", "topic", "defaultTopic", "defaultTopicQueueNums", "queueId", "sysFlag",
-	"bornTimestamp", "flag"}
+// sendFieldNames has the names of the required fields by their letters, for error messages.
+var sendFieldNames = map[byte]string{'b': "topic", 'e': "queueId", 'f': "sysFlag", 'g': "bornTimestamp", 'h': "flag"}
+
+// clientQueueNums is the defaultTopicQueueNums of a Java producer with default settings.
+const clientQueueNums = 4
 
 // DecodeV2 reads the one-letter fields of codes 310, 320 and 325. The error is a *HeaderError.
 //
@@ -89,7 +91,8 @@ func (h *SendMessageHeader) decodeLetters(fields []byte) bool {
 	return h.parse(&f) == nil
 }
 
-// parse sets every field of h.
+// parse sets every field of h. Like Apache RocketMQ, it insists only on the fields that a record
+// needs, and takes any other number that it cannot read for an absent field.
 //
 // hot: 0 allocs without error.
 func (h *SendMessageHeader) parse(f *sendFields) error {
@@ -103,7 +106,7 @@ func (h *SendMessageHeader) parse(f *sendFields) error {
 	var ok bool
 	h.DefaultTopicQueueNums, ok = parseInt32(f.of('d'))
 	if !ok {
-		return f.invalid('d')
+		h.DefaultTopicQueueNums = clientQueueNums
 	}
 	h.QueueID, ok = parseInt32(f.of('e'))
 	if !ok {
@@ -121,16 +124,10 @@ func (h *SendMessageHeader) parse(f *sendFields) error {
 	if !ok {
 		return f.invalid('h')
 	}
-	h.ReconsumeTimes, _, ok = optionalInt32(f.of('j'))
-	if !ok {
-		return f.invalid('j')
-	}
-	h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(f.of('l'))
-	if !ok {
-		return f.invalid('l')
-	}
-	if h.ProducerGroup == nil || h.Topic == nil || h.DefaultTopic == nil {
-		return f.missing()
+	h.ReconsumeTimes, _ = parseInt32(f.of('j'))
+	h.MaxReconsumeTimes, h.HasMaxReconsumeTimes = parseInt32(f.of('l'))
+	if h.Topic == nil {
+		return f.invalid('b')
 	}
 	return nil
 }
@@ -172,31 +169,16 @@ func sendLetter(name []byte) byte {
 	return 0
 }
 
-// missing returns an error for the first absent required field.
-func (f *sendFields) missing() error {
-	for i, name := range sendFieldNames {
-		if f[i] == nil {
-			return fieldMissing(name)
-		}
-	}
-	return nil
-}
-
-// invalid returns the error for a numeric field that failed to parse.
+// invalid returns the error for a required field that is absent, or is not a number.
 func (f *sendFields) invalid(letter byte) error {
-	value := f.of(letter)
-	if value == nil {
-		return f.missing()
+	switch value := f.of(letter); {
+	case value == nil:
+		return fieldMissing(sendFieldNames[letter])
+	case letter == 'g':
+		return fieldInvalid(sendFieldNames[letter], ReasonInt64, value)
+	default:
+		return fieldInvalid(sendFieldNames[letter], ReasonInt32, value)
 	}
-	switch letter {
-	case 'g':
-		return fieldInvalid("bornTimestamp", ReasonInt64, value)
-	case 'j':
-		return fieldInvalid("reconsumeTimes", ReasonInt32, value)
-	case 'l':
-		return fieldInvalid("maxReconsumeTimes", ReasonInt32, value)
-	}
-	return fieldInvalid(sendFieldNames[letter-'a'], ReasonInt32, value)
 }
 
 // optionalInt32 parses an optional number. Binary headers encode null as an empty value.

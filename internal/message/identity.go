@@ -9,10 +9,11 @@ import (
 // log is written again, and a client may still hold an offset of the part that was lost. So a
 // request that names an offset is checked against whatever else it says about its message.
 
-// HasUniqKey reports whether id is the UNIQ_KEY of the record, which clients show as its msgId.
+// HasUniqKey reports whether id is the UNIQ_KEY of the record, which clients show as its msgId. It
+// is hexadecimal, so its case does not matter.
 func (v *View) HasUniqKey(id string) bool {
 	key, _ := GetProperty(v.Properties, PropertyUniqKey)
-	return id != "" && string(key) == id
+	return id != "" && strings.EqualFold(string(key), id)
 }
 
 // HasOffsetMsgID reports whether id is the record's offset message id. That contains the address

@@ -216,7 +216,7 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 	for _, entry := range sub.Subscriptions {
 		topic, _, err := s.checkTopic(resourceOf(entry.Topic))
 		if err != nil {
-			return nil, err
+			continue // the calls for that topic get the error, and the other topics still work
 		}
 		expression := entry.Expression.GetExpression()
 		data, err := wire.BuildSubscription(topic, expression, string(expressionType(entry.Expression.GetType(), []byte(expression))))

@@ -201,9 +201,7 @@ func (r *Registry) find(group string) *ConsumerGroup {
 // for its id. Apache RocketMQ lists it twice, which leaves the second share without a consumer.
 func (r *Registry) ConsumerIDs(group string) (ids []string) {
 	for _, m := range r.Consumers(group) {
-		if m.ID != "" {
-			ids = append(ids, m.ID)
-		}
+		ids = append(ids, m.ID)
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)

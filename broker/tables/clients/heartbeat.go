@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"strconv"
 	"strings"
 
 	"peregrine/broker/filter"
@@ -105,7 +106,7 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 		r.warnOnDuplicateID(g, &b.Client)
 	}
 	known.Client = b.Client
-	g.settings.Store(&GroupSettings{ConsumeType: data.ConsumeType, MessageModel: canonicalModel(data.MessageModel),
+	g.settings.Store(&GroupSettings{ConsumeType: data.ConsumeType, MessageModel: CanonicalModel(data.MessageModel),
 		ConsumeFromWhere: data.ConsumeFromWhere})
 	if r.find(g.name) != g {
 		r.mu.Lock()
@@ -115,10 +116,11 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 	return g, isNew
 }
 
-// canonicalModel returns the Java spelling; the Go client sends "Clustering" and "BroadCasting".
-func canonicalModel(model string) string {
-	for _, known := range []string{wire.ModelClustering, wire.ModelBroadcasting} {
-		if strings.EqualFold(model, known) {
+// CanonicalModel returns the Java spelling of a message model. The Go client sends "Clustering" and
+// "BroadCasting", and the C++ client sends the position of the constant in Java's enumeration.
+func CanonicalModel(model string) string {
+	for ordinal, known := range []string{wire.ModelBroadcasting, wire.ModelClustering} {
+		if strings.EqualFold(model, known) || model == strconv.Itoa(ordinal) {
 			return known
 		}
 	}

@@ -123,3 +123,23 @@ func TestHeartbeatsWarnOnceThatNamespacesSeparateNothing(t *testing.T) {
 	testutil.Equal(t, "warnings", b.Log.Count(" namespace="), 2)
 	testutil.Equal(t, "warnings of the second namespace", b.Log.Count("namespace=prod other=test client=app"), 1)
 }
+
+// The C++ client sends the message model as a number, and 0 is BROADCASTING.
+func TestBroadcastingIsRecognizedInEverySpelling(t *testing.T) {
+	t.Parallel()
+	_, c := Start(t).ConnectWithTopic()
+	c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"G","consumeBroadcastEnable":false}`)
+	for _, model := range []string{`"BROADCASTING"`, `"BroadCasting"`, `0`} {
+		c.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"G","messageModel":`+model+
+			`,"subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
+		pull := PullAs("G", "T")
+		pull.SysFlag = 0
+		testutil.Equal(t, "the code of a pull with the model "+model, wire.ResponseCode(c.Pull(pull).Code), wire.ResponseNoPermission)
+	}
+}
+
+func TestAConsumerWithoutAClientIDIsRejected(t *testing.T) {
+	t.Parallel()
+	response := Start(t).Connect().Call(wire.RequestHeartBeat, nil, []byte(`{"consumerDataSet":[{"groupName":"G"}]}`))
+	ExpectRemark(t, response, wire.ResponseSystemError, "clientID")
+}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
 	"peregrine/wire"
@@ -45,6 +46,7 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	if err := wire.DecodeBody(r.Cmd.Body, &q); err != nil {
 		return wire.ReplyOf(err)
 	}
+	q.MessageModel = clients.CanonicalModel(q.MessageModel)
 	clustering := q.MessageModel == "CLUSTERING"
 	switch {
 	case q.Topic == nil:

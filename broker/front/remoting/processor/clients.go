@@ -25,6 +25,10 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if consumerNameless {
 		return failure(wire.ResponseSystemError, "a consumer of the heartbeat has no groupName")
 	}
+	if len(data.ConsumerDataSet) > 0 && data.ClientID == "" && lacksClientID(r.Cmd.Body) {
+		// The member would be given a share of the queues, and could not find it under its own id.
+		return failure(wire.ResponseSystemError, "the heartbeat has consumers, but no clientID")
+	}
 	if err := authorizeConsumers(r, data.ConsumerDataSet); err != nil {
 		return err.Reply()
 	}
@@ -69,6 +73,15 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 		reply.Remark = overShare.Remark
 	}
 	return reply
+}
+
+// lacksClientID tells a clientID that is missing or null from an empty one, which is a valid id.
+func lacksClientID(body []byte) bool {
+	var data struct {
+		ClientID *string `json:"clientID"`
+	}
+	_ = wire.DecodeBody(body, &data) // the body has been decoded before
+	return data.ClientID == nil
 }
 
 // nameless reports whether an entry's groupName is missing or null. Apache RocketMQ treats an empty

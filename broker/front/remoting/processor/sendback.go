@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 
 	"peregrine/broker/delay"
@@ -208,7 +209,10 @@ func (s *service) isNamedBy(v *message.View, h *wire.ConsumerSendMsgBackRequestH
 	if slices.ContainsFunc(s.Store.QueuesOf(h.OriginTopic), (*store.Queue).HasArchive) {
 		return false
 	}
-	matchesID := h.OriginMsgID == "" || v.HasOffsetMsgID(h.OriginMsgID)
+	// NewLife.RocketMQ, a client for .NET, builds the id from the producer's address. That tells
+	// the record from another at the same offset just as well.
+	idOfProducer := message.AppendOffsetMsgID(nil, v.BornHost, v.PhyOffset)
+	matchesID := h.OriginMsgID == "" || v.HasOffsetMsgID(h.OriginMsgID) || strings.EqualFold(h.OriginMsgID, string(idOfProducer))
 	return matchesID && (h.OriginTopic == "" || v.IsOfTopic(h.OriginTopic))
 }
 
