@@ -51,9 +51,10 @@ var trees = map[string]tree{
 	"internal/simulation": {},
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
 	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay plant"}},
-	"wire":                {imports: "internal/message internal/sysio internal/tlsconfig", layers: []string{".", "client wiretest"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message internal/shrink store store/commitlog"},
+	"wire": {imports: "internal/message internal/sysio internal/tlsconfig",
+		layers: []string{".", "client wiretest", "wiretest/differential"}},
 	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
 		layers: []string{". registrar"}},
 	"node/otlp": {imports: "internal/loop"},
@@ -125,7 +126,7 @@ var trees = map[string]tree{
 // testOnly packages may be imported by tests and by each other.
 const testOnly = "internal/testutil internal/testutil/browser internal/sysio/faultfs internal/sysio/memnet internal/tlsconfig/tlstest " +
 	"admin/admintest wire/wiretest store/storetest store/tiered/tiertest broker/internal/brokertest broker/state/statelog/statelogtest " +
-	"broker/internal/harness"
+	"broker/internal/harness wire/wiretest/differential"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
