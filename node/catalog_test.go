@@ -31,6 +31,19 @@ func (s *testServer) electStandIn(controller, name string) *client.Conn {
 	return conn
 }
 
+// startCatalog is startController, but each master is in the catalog and in the routes when its
+// start returns.
+func startCatalog(t *testing.T, common ...string) (s *testServer, addr string, startReplica func(settings ...string) *testServer) {
+	s, addr, start := startController(t, common...)
+	s.printed(&s.log, `(joined the catalog)`)
+	return s, addr, func(settings ...string) *testServer {
+		replica := start(settings...)
+		replica.printed(&replica.log, `(joined the catalog|becoming a slave)`)
+		replica.printed(&replica.log, `(registered with name server)`)
+		return replica
+	}
+}
+
 // run fails the test unless an admin command succeeds, and returns its output.
 func (s *testServer) run(line string) string {
 	s.t.Helper()
@@ -43,7 +56,7 @@ func (s *testServer) run(line string) string {
 
 func TestANameThatHasServedOutsideTheCatalogKeepsItsMessages(t *testing.T) {
 	t.Parallel()
-	a, controller, startReplica := startController(t, "enableElectUncleanMaster=true")
+	a, controller, startReplica := startCatalog(t, "enableElectUncleanMaster=true")
 	b := startReplica()
 	b.createTopics("T")
 	b.send("T", 0, "m")
@@ -65,7 +78,7 @@ func TestANameThatHasServedOutsideTheCatalogKeepsItsMessages(t *testing.T) {
 
 func TestAnEditOfBrokerConfIsReportedUntilTheKeyIsUnset(t *testing.T) {
 	t.Parallel()
-	a, _, startReplica := startController(t)
+	a, _, startReplica := startCatalog(t)
 	file := filepath.Join(t.TempDir(), "broker.conf")
 	write := func(text string) { a.check(os.WriteFile(file, []byte(text), 0o600)) }
 	write("fileReservedTime=48\n")
@@ -153,7 +166,7 @@ func TestListedHostGetsNoRightsAtABrokerOrANameServer(t *testing.T) {
 func TestANewBrokerNameDoesNotTrustAFormerPassword(t *testing.T) {
 	t.Parallel()
 	secured := append(slices.Clone(withUsers), "peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz")
-	a, controller, _ := startController(t, secured...)
+	a, controller, _ := startCatalog(t, secured...)
 	a.conn = a.dialAs("root")
 	a.call(wire.RequestAuthUpdateUser, wire.UserRequestHeader{Username: "root"}, `{"password":"the-next-password"}`)
 
@@ -189,7 +202,7 @@ func TestANewBrokerNameDoesNotTrustAFormerPassword(t *testing.T) {
 func TestMqadminMayAskEachReplicaOrOnlyASlave(t *testing.T) {
 	t.Parallel()
 	secured := append(slices.Clone(withUsers), "peregrine.clusterSecret=0123456789abcdefghijklmnopqrstuvwxyz")
-	master, _, startReplica := startController(t, secured...)
+	master, _, startReplica := startCatalog(t, secured...)
 	slave := startReplica("brokerName=broker-a")
 	testutil.Eventually(t, "the slave", func() bool { return slave.node.Readiness().Code == "" })
 	for _, s := range []*testServer{master, slave} {
@@ -205,7 +218,7 @@ func TestMqadminMayAskEachReplicaOrOnlyASlave(t *testing.T) {
 
 func TestMqadminDeletesAGroupOnlyWhereItAsks(t *testing.T) {
 	t.Parallel()
-	a, _, startReplica := startController(t)
+	a, _, startReplica := startCatalog(t)
 	b := startReplica()
 	deleteAt := func(s *testServer) {
 		s.call(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
