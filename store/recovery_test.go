@@ -436,6 +436,38 @@ func TestExpiredQueueKeepsItsOffsets(t *testing.T) {
 	}
 }
 
+// Unit 102 takes the bytes 2,040 to 2,059 of its file, so its position is in one sector and its
+// size in the next. If a power cut takes only the first sector, the unit points to position 0.
+func TestTornUnitIsNotTakenForAnExpiredOne(t *testing.T) {
+	const torn = 102
+	fsys := faultfs.New()
+	set := storetest.Settings("/s")
+	s := openTest(t, fsys, set)
+	var checkpointed, last Message
+	for range torn + 1 {
+		checkpointed = last
+		last = send(t, s, s.Queue("T", 0), strings.Repeat("x", 1000))
+	}
+	mustDispatch(t, s, 0)
+	_, err := s.CommitLog().Sync(s.Wrote())
+	if err := errors.Join(err, s.FlushQueues(0), s.SaveCheckpoint(checkpointed.StoreTimestamp, checkpointed.PhyOffset)); err != nil {
+		t.Fatal(err)
+	}
+	off := fsys.PowerCut(nil)
+	s.abandon()
+	if err := off.Remove(filepath.Join(set.LogDir, format.FileName(0))); err != nil { // as retention does
+		t.Fatal(err)
+	}
+	writeRaw(t, off, filepath.Join(set.QueueDir, "T/0", format.FileName(0)), torn*format.UnitBytes, make([]byte, 8))
+
+	s = openTest(t, off, set)
+	defer s.abandon()
+	mustDispatch(t, s, s.Recovery().RedispatchFrom)
+	unit, err := s.Queue("T", 0).UnitAt(torn)
+	testutil.Equal(t, "the error of reading the unit", err, nil)
+	testutil.Equal(t, "the position in the unit", unit.Phy, last.PhyOffset)
+}
+
 func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 	root := t.TempDir()
 	set := storetest.Settings(root)

@@ -31,8 +31,11 @@ func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 			return err
 		}
 		for n > 0 {
-			ordered := n < 2 || buf[n-2].IsPreBlank() || buf[n-2].Phy < buf[n-1].Phy
-			ok, err := r.isDurable(q, from+message.QueueOffset(n-1), buf[n-1], ordered)
+			previous := message.PhyOffset(-1)
+			if n >= 2 && !buf[n-2].IsPreBlank() {
+				previous = buf[n-2].Phy
+			}
+			ok, err := r.isDurable(q, from+message.QueueOffset(n-1), buf[n-1], previous)
 			if err != nil {
 				return err
 			}
@@ -54,16 +57,21 @@ func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 // isDurable reports whether u was durable at the last checkpoint. A partly written unit can look
 // old by accident, so two kinds are confirmed against their record: units that span two sectors,
 // and units that are not ordered after their predecessor, which an interrupted recovery may have
-// partly zeroed.
-func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit, ordered bool) (bool, error) {
+// partly zeroed. previous is the position in the unit before u, or -1 if that is unknown.
+func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit, previous message.PhyOffset) (bool, error) {
 	if !u.Valid() || u.IsPreBlank() || u.Phy >= r.durableTo {
 		return false, nil
 	}
-	if ordered && !spansSectors(offset, r.set.QueueFileBytes) {
+	canBeTorn := spansSectors(offset, r.set.QueueFileBytes)
+	if previous < u.Phy && !canBeTorn {
 		return true, nil
 	}
 	if r.segments.At(u.Phy) == nil {
-		return len(r.segments) > 0 && u.Phy < r.segments[0].Start, nil // the record has expired
+		// There is no record to compare with. A unit that has lost its first bytes points before
+		// the log, like the unit of an expired record. If it stayed, its message would be skipped.
+		hasLostItsStart := canBeTorn && (u.Phy == 0 || u.Phy < previous)
+		hasExpired := len(r.segments) > 0 && u.Phy < r.segments[0].Start
+		return hasExpired && !hasLostItsStart, nil
 	}
 	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
