@@ -57,7 +57,7 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 	for end := range 60 {
 		r, q, units := withExtUnits(t, end+1)
 		for i, u := range units {
-			if ok, err := r.isDurable(q, message.QueueOffset(i), u, true); !ok || err != nil {
+			if ok, err := r.isDurable(q, message.QueueOffset(i), u, -1); !ok || err != nil {
 				t.Errorf("unit %d of %d: %v, %v", i, end+1, ok, err)
 			}
 			if !spansSectors(message.QueueOffset(i), r.set.QueueFileBytes) {
@@ -72,7 +72,7 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 			if _, err := r.log.ReadRecord(nil, u.Phy, &v); err != nil {
 				t.Fatal(err)
 			}
-			if isDurable, err := r.isDurable(q, message.QueueOffset(i), u, true); err != nil ||
+			if isDurable, err := r.isDurable(q, message.QueueOffset(i), u, -1); err != nil ||
 				ok && isDurable != (ext.Stored == v.StoreTimestamp) {
 				t.Errorf("unit %d with another's address: %v, %v", i, isDurable, err)
 			}
