@@ -35,7 +35,7 @@ func TestEveryEndOfATransactionGivesItsShareBack(t *testing.T) {
 			settings.CheckMax = 1
 			b := newFixture(t, settings)
 			var last location
-			for i := range openMax / 2 {
+			for i := range openMax / 8 * 7 {
 				last = b.halfOf(greedy, fmt.Sprint(i))
 			}
 			for i, step := range steps {
