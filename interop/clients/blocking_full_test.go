@@ -20,14 +20,14 @@ func TestNodeListenerThatBlocksRunsOnce(t *testing.T) {
 	t.Parallel()
 	client := nodeClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallNode("sdk/node") }))
 	type job struct {
-		seconds int           // for which its listener blocks
-		pause   time.Duration // before it is sent
+		blocks, awaits, blocksLater int           // in seconds; see the scenario
+		pause                       time.Duration // before it is sent
 	}
 	for name, jobs := range map[string][]job{
-		"one job":                {{seconds: 35}},
-		"longer than keepalive":  {{seconds: 75}},
-		"others arrive meantime": {{seconds: 40}, {pause: 300 * time.Millisecond}, {pause: 5 * time.Second}},
-		"several at once":        {{seconds: 35}, {seconds: 35}, {}, {}},
+		"longer than keepalive":  {{blocks: 75}},
+		"blocks and then awaits": {{blocks: 35, awaits: 40}},
+		"several at once":        {{blocks: 35}, {blocks: 35}, {}, {pause: 5 * time.Second}},
+		"a response is dropped":  {{blocksLater: 40}, {pause: 5 * time.Second}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -53,7 +53,7 @@ func TestNodeListenerThatBlocksRunsOnce(t *testing.T) {
 				key := fmt.Sprint("k", i)
 				want[key] = 1
 				header := interop.SendHeader("blocking", int32(i), "UNIQ_KEY\x01"+key+"\x02KEYS\x01"+key+"\x02")
-				response, err := producer.Send(header, fmt.Append(nil, job.seconds))
+				response, err := producer.Send(header, fmt.Append(nil, job.blocks, job.awaits, job.blocksLater))
 				interop.Must(t, err)
 				testutil.Equal(t, "the code of the send", wire.ResponseCode(response.Code), wire.ResponseSuccess)
 			}

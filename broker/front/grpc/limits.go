@@ -58,6 +58,9 @@ const (
 	// receiptTimeout is how long a client that is running may take to show that it has a response.
 	// The calls of the SDKs have timed out by then.
 	receiptTimeout message.Millis = 30_000
+	// lateReceiptTimeout replaces receiptTimeout for a late receipt of a client that would have
+	// reported a loss by itself. It only guards against a version of that client which does not.
+	lateReceiptTimeout message.Millis = 15 * 60_000
 	// receiptActivity is in how many different seconds a client must have started calls to count as
 	// running. A busy client may start calls just before its listener blocks, and again just after.
 	receiptActivity = 3

@@ -60,11 +60,22 @@ func (r *receipt) wait() {
 // connection. A client that makes no calls is busy or gone, and package h2 closes the connection of
 // a client that is gone.
 func (r *receipt) isLost(now message.Millis) bool {
-	if now-r.since < receiptTimeout {
+	waited := now - r.since
+	switch {
+	case waited < receiptTimeout:
+		return false
+	case r.renewedFor == nil || r.renewedFor.isOver():
+		return true
+	case r.isLate && r.renewedFor.resetsFailedCalls() && waited < lateReceiptTimeout:
 		return false
 	}
-	return r.renewedFor == nil || r.renewedFor.activity.Load()-r.activity >= receiptActivity
+	return r.renewedFor.activity.Load()-r.activity >= receiptActivity
 }
+
+// resetsFailedCalls reports whether the client resets a call whose deadline has passed while it was
+// blocked, even if the whole response is waiting in its socket. The Node SDK does. Without a reset
+// it has the messages, and its listener may go on with long work that does not block.
+func (c *session) resetsFailedCalls() bool { return c.client.Language == wire.LanguageNodeJS }
 
 // receipts are those of one connection, oldest first. They belong to its loop.
 type receipts struct {

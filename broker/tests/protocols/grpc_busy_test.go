@@ -17,8 +17,9 @@ import (
 // reads its socket. While a test sleeps, the listener is busy and no ping is answered.
 type busyConsumer struct {
 	*FrameClient
-	broker *Broker
-	lastID uint32
+	broker   *Broker
+	lastID   uint32
+	language string
 }
 
 // withBusyConsumer runs a test in virtual time. The topic T has a message for each body.
@@ -40,7 +41,7 @@ func withBusyConsumer(t *testing.T, bodies []string, test func(t *testing.T, c *
 // start begins a call with the deadline that the SDKs give a receive.
 func (c *busyConsumer) start(method string, request proto.Message) {
 	c.lastID += 2
-	c.Open(c.lastID, method, "grpc-timeout", "33S")
+	c.Open(c.lastID, method, "grpc-timeout", "33S", "x-mq-language", c.language)
 	c.Request(c.lastID, true, request)
 	c.Output.Flush()
 }
@@ -119,6 +120,36 @@ func TestGRPCBusyListenerRunsOnce(t *testing.T) {
 	}
 }
 
+// The client starts its next receive just before its listener blocks.
+func TestGRPCOneCallDoesNotShowThatAClientRuns(t *testing.T) {
+	withBusyConsumer(t, []string{"a"}, func(t *testing.T, c *busyConsumer) {
+		c.receive()
+		time.Sleep(2 * time.Second)
+		c.start(pb.MessagingService_Heartbeat_FullMethodName, &pb.HeartbeatRequest{})
+		time.Sleep(time.Minute)
+		c.expectRetries(0)
+	})
+}
+
+func TestGRPCNodeListenerMayBlockAndThenWorkForLong(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC())
+		b.AddTopic("T", "", 1)
+		b.DialGRPC("producer").Send(NewMessage("T", "a"))
+		c := &busyConsumer{FrameClient: b.DialFrames(t, framesWindow), broker: b, lastID: 1, language: "NODE_JS"}
+		c.Conn.SetDeadline(time.Time{})
+		c.receive()
+		openTelemetry(c.FrameClient, c.lastID+2) // after the receive, whose language the session keeps
+		c.lastID += 2
+		time.Sleep(35 * time.Second)
+		c.run(14 * time.Minute)
+		c.expectRetries(0)
+		c.run(2 * time.Minute)
+		c.expectRetries(1)
+	})
+}
+
 func TestGRPCListenerMayBlockAfterItsMessageIsConfirmed(t *testing.T) {
 	withBusyConsumer(t, []string{"a"}, func(t *testing.T, c *busyConsumer) {
 		got := c.receive()
@@ -183,5 +214,29 @@ func TestGRPCBusyConsumerLeavesNewMessagesToOthers(t *testing.T) {
 		polled := c.broker.Hold(idle, renewedReceive("T"))
 		idle.Send(NewMessage("T", "b"))
 		testutil.Equal(t, "what the idle member gets", IDs(<-polled), "b#1")
+	})
+}
+
+// nginx answers pings itself, so only the missing calls show that the consumer is busy or gone.
+func TestGRPCBehindAProxyAConsumerMayBeSilentAsLongAsWithApache(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC())
+		b.AddTopic("T", "", 1)
+		b.DialGRPC("producer").Send(NewMessage("T", "a"))
+		nginx := &busyConsumer{FrameClient: dialAsNginx(b, t), broker: b, lastID: 1}
+		nginx.Conn.SetDeadline(time.Time{})
+		openTelemetry(nginx.FrameClient, 1)
+		nginx.receive()
+		answerPings := func(d time.Duration) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
+				nginx.WritePing(true, [8]byte{})
+				nginx.Output.Flush()
+			}
+		}
+		answerPings(110 * time.Second)
+		nginx.expectRetries(0)
+		answerPings(30 * time.Second)
+		nginx.expectRetries(1)
 	})
 }

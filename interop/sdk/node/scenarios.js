@@ -59,13 +59,17 @@ async function simple() {
   emit('done');
 }
 
-// The listener blocks the only thread for as many seconds as the body of its message says. The
-// consumer runs until the harness ends the process.
+// The body of a message has three times in seconds: for how long its listener blocks the only
+// thread, for how long it then awaits a timer, and for how long other work blocks the thread soon
+// after the listener has returned. The consumer runs until the harness ends the process.
 async function blocking() {
   const messageListener = {
     async consume(m) {
       emit('got', { again: m.deliveryAttempt - 1, ...describe(m) });
-      execSync(`sleep ${Number(m.body.toString())}`);
+      const [ blocks, awaits, blocksLater ] = m.body.toString().split(' ').map(Number);
+      execSync(`sleep ${blocks}`);
+      await sleep(awaits * 1000);
+      setTimeout(() => execSync(`sleep ${blocksLater}`), 1000);
       return ConsumeResult.SUCCESS;
     },
   };
