@@ -131,6 +131,7 @@ func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
 	d.past = cmp.Or(d.history.groups[g.Name()], &groupHistory{changedAt: longAgo, consumedAt: longAgo})
 	d.report = diagnosis.Report{Group: g.Name(), Members: len(g.members), DeadLetters: m.PendingDeadLetters(g.Name()),
 		Findings: []diagnosis.Finding{}, WindowSeconds: int64(d.history.window+999) / 1000, Settling: !d.history.lasted(d.history.began)}
+	d.report.Unsampled = d.history.isFull && d.history.groups[g.Name()] == nil
 	for i := range g.progress {
 		d.report.Lag += g.progress[i].Lag()
 	}

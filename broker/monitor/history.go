@@ -24,6 +24,7 @@ type history struct {
 	began, at message.Millis // the first and the latest sample
 	window    message.Millis
 	groups    map[string]*groupHistory
+	isFull    bool // groups lacks some that have members, for lack of memory
 
 	forcedFiles int64          // the log files that a full disk has taken before their time
 	forcedAt    message.Millis // when that number last grew, or longAgo
@@ -172,7 +173,7 @@ type sampler struct {
 //
 // A broker can have thousands of abandoned groups. So groups with members come first, and the
 // others fill at most half of the memory. The memory counts as full exactly if a group with members
-// has been left out, which fails "peregrine health".
+// has been left out, which fires the alert.
 func (s *sampler) sampleGroups(groups []*observed, last *history) (bytes int64) {
 	memory := account.Shares{Limit: s.memory.Limit(), Generous: true}
 	add := func(g *observed) (fits bool) {
@@ -184,13 +185,12 @@ func (s *sampler) sampleGroups(groups []*observed, last *history) (bytes int64) 
 		s.next.groups[g.Name()] = h
 		return true
 	}
-	isFull := false
 	for _, g := range groups {
 		if len(g.members) > 0 && !add(g) {
-			isFull = true
+			s.next.isFull = true
 		}
 	}
-	if isFull {
+	if s.next.isFull {
 		return memory.Limit
 	}
 	for _, g := range groups {

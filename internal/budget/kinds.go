@@ -139,9 +139,8 @@ var kinds = [kindCount]row{
 	HalfOffsets:   {metric: "grpc_transactions", name: "the gRPC transactions", itemBytes: HalfOffsetBytes, divisor: 32, evicts: true},
 	Idempotence: {metric: "idempotence_bytes", name: "the messages that idempotent topics remember", divisor: 8, evicts: true,
 		ifFull: "a repeated send can be stored twice within idempotence.window"},
-	Charts: {metric: "chart_bytes", name: "the history of the console's charts", divisor: 16, ceiling: 64 << 20},
-	Diagnoses: {metric: "diagnosis_bytes", name: "the samples for the diagnosis of groups", divisor: 32,
-		ifFull: "a stuck group can go unnoticed"},
+	Charts:    {metric: "chart_bytes", name: "the history of the console's charts", divisor: 16, ceiling: 64 << 20},
+	Diagnoses: {metric: "diagnosis_bytes", name: "the samples for the diagnosis of groups", divisor: 16},
 }
 
 // String returns the name of the kind in a sentence, as in "the queue locks".

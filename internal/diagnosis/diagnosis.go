@@ -113,6 +113,8 @@ type Report struct {
 	// master has served for less than that.
 	WindowSeconds int64 `json:"windowSeconds"`
 	Settling      bool  `json:"settling"`
+	// Unsampled is set if a master has no memory left to follow the group over time.
+	Unsampled bool `json:"unsampled,omitempty"`
 }
 
 // Sort puts the findings in the order in which to act on them.
@@ -122,6 +124,10 @@ func (r *Report) Sort() {
 
 // Summary is the sentence for a report without findings.
 func (r Report) Summary() string {
+	if r.Unsampled {
+		return fmt.Sprintf("Cannot tell: group %s has %s and a lag of %d, but a broker lacks the memory to follow it over time; "+
+			"give the brokers more memory.", r.Group, plural.Count(r.Members, "member"), r.Lag)
+	}
 	verdict := "No problem found"
 	if r.Settling && r.Lag > 0 {
 		verdict = "Too early to tell"
@@ -152,6 +158,7 @@ func Merge(parts []Report) Report {
 		all.DeadLetters += part.DeadLetters
 		all.WindowSeconds = max(all.WindowSeconds, part.WindowSeconds)
 		all.Settling = all.Settling || part.Settling
+		all.Unsampled = all.Unsampled || part.Unsampled
 		for _, f := range part.Findings {
 			// The text of a fact about the whole group names no broker, so it is the same on all.
 			if i, isListed := listed[key{f.Cause, f.Text}]; isListed {

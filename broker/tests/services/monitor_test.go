@@ -548,14 +548,12 @@ func TestAbandonedGroupsHideNoStuckGroup(t *testing.T) {
 	s.pull(s.join("member", "*"), 0, 0)
 	s.pass(stepsPerWindow + 2)
 	s.expect(diagnosis.HangingMessage)
-	testutil.Equal(t, "the full limits", s.Gateway().Ledgers().Check(), nil)
 
 	// Now a group with members is left out.
 	for i := range 40 {
 		s.Connect().Join(fmt.Sprint("Abandoned-", i), "member", "T", "*", 1)
 	}
 	s.pass(1)
-	if got := fmt.Sprint(s.Gateway().Ledgers().Check()); !strings.Contains(got, "a stuck group can go unnoticed") {
-		t.Errorf("the full limits: %s", got)
-	}
+	testutil.Contains(t, "the summary", diagnosis.Merge([]diagnosis.Report{s.report()}).Summary(), "Cannot tell")
+	testutil.Equal(t, "what fails the health check", s.Gateway().Ledgers().Check(), nil)
 }

@@ -51,7 +51,8 @@ export function diagnosis(group) {
       redraw(findings, [
         ...(report.notes ?? []).map(text => el("p.warning", text)),
         ...report.findings.map(f => about([f.cause, f.broker, f.topic, f.message, f.member], findingOf(group, f))),
-        ...report.summary ? [about("summary", el(report.settling ? "div.finding.blue" : "div.finding.good", sentence(report.summary)))] : [],
+        ...report.summary ? [about("summary",
+          el(report.settling || report.unsampled ? "div.finding.blue" : "div.finding.good", sentence(report.summary)))] : [],
       ]);
       patch(letters, count > 0 ? [link(`${format.count(count)} pending dead letter${count === 1 ? "" : "s"}`, "messages", {topic: `%DLQ%${group}`})] : []);
     } catch (error) {
