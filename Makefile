@@ -50,7 +50,7 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha pop sta
 # test-full includes them, except for the last: the race detector makes sync.Pool drop a quarter of what it gets.
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
-.PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) \
+.PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) test-migration \
   integration race simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
 
@@ -123,7 +123,14 @@ full-interop: require-full build
 
 # One suite of interop, such as `make test-clients`, with the binary that is quick to build.
 $(SUITE_TARGETS): test-%: require-% quick-build
-	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout $(SUITE_TIMEOUT) ./interop/$*
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout $(SUITE_TIMEOUT) $(SELECTION) ./interop/$*
+
+# The package interop/cluster takes over 25 minutes, so its longest procedures have a target of their own. They share the
+# clients and checkers of that package.
+MIGRATION_TESTS = '^Test(LiveMigration|SecondRegion)'
+test-cluster: SELECTION = -skip $(MIGRATION_TESTS)
+test-migration: require-cluster quick-build
+	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout $(SUITE_TIMEOUT) -run $(MIGRATION_TESTS) ./interop/cluster
 
 # These come first in a list of prerequisites, so that a missing program is reported before anything is built.
 require-%:
