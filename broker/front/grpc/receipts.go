@@ -75,7 +75,10 @@ func (r *receipt) isLost(now message.Millis) bool {
 // resetsFailedCalls reports whether the client resets a call whose deadline has passed while it was
 // blocked, even if the whole response is waiting in its socket. The Node SDK does. Without a reset
 // it has the messages, and its listener may go on with long work that does not block.
-func (c *session) resetsFailedCalls() bool { return c.client.Language == wire.LanguageNodeJS }
+// Version 1.0.8 of that SDK gives HTTP as its language.
+func (c *session) resetsFailedCalls() bool {
+	return c.client.Language == wire.LanguageHTTP || c.client.Language == wire.LanguageNodeJS
+}
 
 // receipts are those of one connection, oldest first. They belong to its loop.
 type receipts struct {

@@ -137,7 +137,7 @@ func TestGRPCNodeListenerMayBlockAndThenWorkForLong(t *testing.T) {
 		b := Start(t, WithGRPC())
 		b.AddTopic("T", "", 1)
 		b.DialGRPC("producer").Send(NewMessage("T", "a"))
-		c := &busyConsumer{FrameClient: b.DialFrames(t, framesWindow), broker: b, lastID: 1, language: "NODE_JS"}
+		c := &busyConsumer{FrameClient: b.DialFrames(t, framesWindow), broker: b, lastID: 1, language: "HTTP"}
 		c.Conn.SetDeadline(time.Time{})
 		c.receive()
 		openTelemetry(c.FrameClient, c.lastID+2) // after the receive, whose language the session keeps
