@@ -30,6 +30,9 @@ const (
 	// fit.
 	smallDiskBytes = 4 << 30
 	smallDiskFiles = 16
+	// shortLogBytes is the length below which a full scan is too quick to be worth avoiding: half a
+	// second on a network volume.
+	shortLogBytes = 64 << 20
 	// stateInterval is the minimum time between periodic writes of the state file.
 	stateInterval = 10 * time.Second
 )

@@ -165,6 +165,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		Warm:           c.WarmMapedFileEnable,
 		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
 		Prefaulters:    min(sysio.CPUCount()/4, commitlog.PrefaultersMax),
+		ShortLogBytes:  shortLogBytes,
 		CheckCRC:       c.CheckCRCOnRecover,
 		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().Caches().QueueUnits),
 		HotWindowBytes: c.HotWindowMaxBytes,

@@ -121,7 +121,7 @@ func open(
 	s.checkDisk()
 	s.warnAboutDisk()
 	s.log.Start()
-	s.batches.Start(s.report.Clean && !s.report.FullScan)
+	s.batches.Start(s.report.Clean && !s.report.HistoryUnknown())
 	if set.TickEvery > 0 {
 		s.loops.Go(s.tickLoop)
 	}

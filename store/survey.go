@@ -9,25 +9,34 @@ import (
 	"peregrine/store/datadir"
 	"peregrine/store/internal/base"
 	"peregrine/store/migrate/takeover"
+	"peregrine/store/recovery"
 )
 
 // Survey describes a store directory that Open would accept.
 type Survey struct {
-	LogBytes  int64
-	FileBytes int64 // of one log file
-	Queues    int
-	Aborted   bool     // a broker is running or has crashed
-	Warnings  []string // what Open would log about the directory
-	Takeover  string   // what Open would convert first, if anything
+	LogBytes      int64
+	FileBytes     int64 // of one log file
+	Queues        int
+	Aborted       bool     // a broker is running or has crashed
+	Warnings      []string // what Open would log about the directory
+	Takeover      string   // what Open would convert first, if anything
+	ApacheRanLast bool     // or is still running
 
 	fsys sysio.FS
-	log  []datadir.DataFile
+	set  base.Settings
+	lay  *datadir.Layout
+}
+
+// CheckTakeover returns why Open would read the whole log even after a clean shutdown of Apache
+// RocketMQ, or nil. It reads a few pages of every queue.
+func (s Survey) CheckTakeover() error {
+	return recovery.CheckTakeover(s.fsys, s.set, s.lay)
 }
 
 // ReadAt fills b from one log file, as it is before recovery. It returns ErrOutOfRange if no file
 // has all of the bytes.
 func (s Survey) ReadAt(b []byte, phy message.PhyOffset) (int, error) {
-	for _, f := range s.log {
+	for _, f := range s.lay.Log {
 		if at := int64(phy) - f.Start; at >= 0 && at+int64(len(b)) <= f.Size {
 			file, err := s.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
 			if err != nil {
@@ -60,7 +69,7 @@ func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
 		return Survey{}, err
 	}
 	s := Survey{FileBytes: set.SegmentBytes, Queues: len(lay.Queues), Aborted: lay.Crashed, Warnings: lay.Warnings,
-		fsys: fsys, log: lay.Log}
+		ApacheRanLast: lay.ApacheRanLast, fsys: fsys, set: set, lay: lay}
 	if next != nil {
 		s.Takeover = next.What
 	}

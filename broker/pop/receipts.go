@@ -282,7 +282,7 @@ func (sub *subscription) release(owner clients.ConnID, since message.Millis, why
 // hasAllAcks reports whether the log that this broker has recovered is the one that it last wrote
 // to. A power cut is left to RecipientOf.
 func (s *Service) hasAllAcks() bool {
-	return s.boot != "" && !s.config.Load().StartsAsSlave() && !s.o.Store.Recovery().FullScan
+	return s.boot != "" && !s.config.Load().StartsAsSlave() && !s.o.Store.Recovery().HistoryUnknown()
 }
 
 // RestartWait returns how long a renewed delivery stays invisible after the start of the next

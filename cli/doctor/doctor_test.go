@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/store/tiered/tiertest"
 )
 
@@ -118,6 +119,12 @@ func TestMigrationCheckModifiesNothing(t *testing.T) {
 		})
 	}
 	expect(t, run(t, "-c /no/such.conf"), "configuration fail", "other checks skipped")
+}
+
+func TestFirstStartIsEstimated(t *testing.T) {
+	d := newDoctor(t, sysio.OS{})
+	d.checkFirstStart(store.Survey{LogBytes: 712e9, Queues: 1624, Aborted: true})
+	expect(t, lines(t, d.findings), "start warn", "1h35m5s", "did not stop cleanly")
 }
 
 func TestStoreThatNeedsItsTier(t *testing.T) {

@@ -28,6 +28,9 @@ func (d *doctor) inspectStore(check string) (store.Survey, error) {
 	if err != nil {
 		return survey, err
 	}
+	if queues.Mounted() {
+		survey.ApacheRanLast = false // checkFirstStart would read the snapshot after it is closed
+	}
 	if queues.Mounted() != d.cfg.KVQueues() && survey.Queues > 0 {
 		d.add(check, warn, "the queues are not in the form that storeType="+d.cfg.StoreType+" selects",
 			"none needed if you have changed storeType: the next start converts them")

@@ -186,7 +186,7 @@ func (l *queueLog) dropUnordered(all []segment) (n int, err error) {
 
 		// Only the last segment can be torn, and only by a crash. Reading every unit would slow
 		// each start.
-		if !report.FullScan && (report.Clean || n < len(all)-1) {
+		if !report.HistoryUnknown() && (report.Clean || n < len(all)-1) {
 			next = g.Last.End()
 			continue
 		}

@@ -20,6 +20,7 @@ import (
 type Layout struct {
 	Crashed       bool   // the abort file exists
 	Run           uint64 // in the lock file, see readRunID
+	ApacheRanLast bool   // the lock file is as Apache RocketMQ writes it
 	Log           []DataFile
 	CopiedLogFile string // the DLedger file that the last in Log is a copy of, until it is moved away
 	Queues        []QueueDir
@@ -78,6 +79,7 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 		}
 	}
 	lay.Run = readRunID(fsys, set.Root)
+	lay.ApacheRanLast = hasApacheLock(fsys, set.Root)
 	if err := checkFileTypes(fsys, set); err != nil {
 		return nil, err
 	}

@@ -127,6 +127,13 @@ func MarkStopped(fsys sysio.FS, root string) error {
 // RanLast reports whether peregrine was the last broker to start on a directory.
 func RanLast(fsys sysio.FS, root string) bool { return readRunID(fsys, root) != 0 }
 
+// hasApacheLock reports whether Apache RocketMQ was the last broker to start. That differs from
+// !RanLast for a directory without a lock file, such as a restored backup.
+func hasApacheLock(fsys sysio.FS, root string) bool {
+	text, _ := sysio.ReadFile(fsys, filepath.Join(root, LockName))
+	return strings.HasPrefix(string(text), "lock")
+}
+
 // readRunID returns the run id in the lock file, or 0 if peregrine was not the last broker to
 // start.
 func readRunID(fsys sysio.FS, root string) uint64 {

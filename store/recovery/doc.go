@@ -28,6 +28,7 @@
 //	cleanShutdown  not scanned               trusted
 //	processCrash   the checkpointed record   verified and rewritten
 //	powerLoss      the checkpointed file     truncated and redispatched
+//	takeover       Apache's newest record    trusted, after the checks in takeover.go
 //	fullScan       the start                 verified; after a crash, also redispatched
 //
 // # Steps

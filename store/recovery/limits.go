@@ -25,6 +25,9 @@ const (
 	// are only counted.
 	corruptRangesMax   = 10_000
 	corruptLogLinesMax = 100
+	// takeoverBlockUnits is the read size of a takeover's checks: five pages, which a network
+	// volume delivers as quickly as one.
+	takeoverBlockUnits = 1024
 	// batchUnits is the read size, in units, of a backward scan over a queue.
 	batchUnits = 2048
 )

@@ -25,6 +25,8 @@ const (
 	processCrash
 	// cleanShutdown: the directory is exactly as peregrine closed it.
 	cleanShutdown
+	// takeover: Apache RocketMQ shut down cleanly, and the checks in takeover.go found no damage.
+	takeover
 )
 
 // chooseMode sets r.mode and returns the state file, or nil if there is none. For cleanShutdown it
@@ -71,6 +73,13 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		return st
 	}
 	r.fullScanReason = reason
+	if r.lay.ApacheRanLast && !r.lay.Crashed {
+		if err := r.planTakeover(); err != nil {
+			r.fullScanReason = err.Error()
+		} else {
+			r.mode = takeover
+		}
+	}
 	return st
 }
 

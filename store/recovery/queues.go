@@ -20,7 +20,11 @@ func (r *recovery) loadQueues() error {
 	return r.parallel(len(r.lay.Queues), func(i int) error {
 		d := r.lay.Queues[i]
 		q := r.queues.Queue(d.Topic, d.ID)
-		limit, err := q.Load(d.Files, intact[queueName{d.Topic, d.ID}])
+		from := intact[queueName{d.Topic, d.ID}]
+		if r.mode == takeover {
+			from = r.plan.ends[i] - 1
+		}
+		limit, err := q.Load(d.Files, from)
 		if limit > 0 {
 			r.addTail(q, limit)
 		}

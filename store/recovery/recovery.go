@@ -24,6 +24,7 @@ import (
 type Report struct {
 	Clean    bool              // the previous run shut down cleanly
 	FullScan bool              // every record was verified
+	Takeover bool              // Apache RocketMQ ran last, and its queues were trusted instead
 	From     message.PhyOffset // where the scan of the log began
 	End      message.PhyOffset // the end of the log
 	Checked  int64             // records validated
@@ -51,6 +52,10 @@ type Report struct {
 	Took             time.Duration
 }
 
+// HistoryUnknown reports whether another program may have changed the directory since peregrine
+// last ran on it.
+func (r Report) HistoryUnknown() bool { return r.FullScan || r.Takeover }
+
 // Progress is reported about once a second during recovery.
 type Progress struct {
 	From, At, End message.PhyOffset // start, current offset and upper bound of the scan
@@ -73,6 +78,7 @@ type recovery struct {
 	// Set by chooseMode.
 	mode           mode
 	fullScanReason string
+	plan           takeoverPlan          // valid only for takeover
 	saved          *datadir.State        // of the crashed run; nil if it is not trusted
 	knownCorrupt   []format.CorruptRange // from the state file, trusted or not; sorted
 	displaced      []format.CorruptRange // see confirmDisplaced
@@ -176,6 +182,7 @@ func (r *recovery) run(progress func(Progress)) error {
 		return err
 	}
 	r.report.FullScan = r.mode == fullScan
+	r.report.Takeover = r.mode == takeover
 	r.report.Queues = r.queues.Len()
 	r.report.TopicsWithoutDir = r.topicsWithoutDir()
 	r.report.Took = time.Since(began)
@@ -285,6 +292,12 @@ func (r *recovery) reconcileQueues(end message.PhyOffset) error {
 	// The units after the checkpoint have been verified, but may exist only in the page cache.
 	if r.mode == processCrash {
 		return r.eachQueue(func(q *consumequeue.Queue) error { return q.RewriteUnits(r.durableTo) })
+	}
+
+	// Apache before 5.4 leaves no offset in the checkpoint. A recovery that started too early would
+	// meet records of deleted topics, for which a takeover has no tombstones.
+	if r.mode == takeover {
+		r.dir.Checkpoint.SetLogics(r.plan.lastTime, r.plan.last)
 	}
 
 	// If this run crashes before the units that it dispatches again are synced, the next scan must

@@ -41,7 +41,7 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 		r.durableTo = end
 	}
 	switch r.mode {
-	case processCrash:
+	case processCrash, takeover:
 		r.report.RedispatchFrom = r.firstUndispatched
 	case fullScan:
 		r.report.RedispatchFrom = min(r.firstUndispatched, r.durableTo)
@@ -58,6 +58,9 @@ func (r *recovery) scanFrom() (message.PhyOffset, error) {
 	if r.mode == fullScan && (len(r.lay.Queues) > 0 || len(r.segments) > 1) {
 		r.logger.Info("verifying the whole log", "reason", r.fullScanReason,
 			"from", int64(first), "end", int64(r.segments.Last().End))
+	}
+	if r.mode == takeover {
+		return r.plan.last, nil
 	}
 	if !r.lay.Crashed {
 		return first, nil
@@ -198,7 +201,7 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 // acceptRecord handles a record that passed all checks. Its unit is verified unless it will be
 // truncated and redispatched anyway.
 func (r *recovery) acceptRecord(q *consumequeue.Queue, v *message.View) error {
-	if !r.trackOffset(q, v) || (r.mode != fullScan && r.mode != processCrash) {
+	if !r.trackOffset(q, v) || r.mode == powerLoss {
 		return nil
 	}
 	return r.verifyUnit(q, v)

@@ -24,8 +24,8 @@ func Settings(root string, change ...func(*base.Settings)) base.Settings {
 	set := base.Settings{
 		Root: root, LogDir: filepath.Join(root, "commitlog"), QueueDir: filepath.Join(root, format.QueueDirName),
 		SegmentBytes: SegmentBytes, QueueFileBytes: QueueFileBytes, ExtDir: filepath.Join(root, format.ExtDirName),
-		ExtFileBytes: ExtFileBytes,
-		CheckCRC:     true, ReadAhead: true, WarmStepBytes: 4096 * sysio.PageSize,
+		ExtFileBytes: ExtFileBytes, ShortLogBytes: 64 << 20,
+		CheckCRC: true, ReadAhead: true, WarmStepBytes: 4096 * sysio.PageSize,
 		Adjustable: base.Adjustable{RecordBytesMax: 4<<20 + 64<<10, Reject: base.DiskLimit{Percent: 90},
 			Force: base.DiskLimit{Percent: 85}},
 	}

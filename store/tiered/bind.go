@@ -107,8 +107,8 @@ func (s *Service) bind() error {
 		s.st.Rebuilding = last != nil
 		s.behind = last != nil && s.Store.MinPhy() == s.Store.Wrote()
 
-		// A full scan may have rebuilt the queues, and then those without a record are missing.
-		mayLackQueues := s.Config.StartsAsSlave() || s.Store.Recovery().FullScan
+		// If a full scan or Apache has rebuilt the queues, those without a record are missing.
+		mayLackQueues := s.Config.StartsAsSlave() || s.Store.Recovery().HistoryUnknown()
 		s.st.Joined = last != nil && mayLackQueues && s.Store.MinPhy() > 0
 	}
 	s.st.Location = location(s.Config)

@@ -40,6 +40,8 @@ type Settings struct {
 	ReadAhead bool // dataReadAheadEnable at the start
 	CheckCRC  bool // checkCRCOnRecover
 
+	ShortLogBytes int64 // a shorter log of Apache RocketMQ gets a full scan even if it shows no damage
+
 	PropertyCRC        bool // enabledAppendPropCRC: write one in each record, and verify those that exist
 	RequirePropertyCRC bool // forceVerifyPropCRC
 

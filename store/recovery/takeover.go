@@ -1,0 +1,245 @@
+package recovery
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sort"
+	"sync/atomic"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Apache RocketMQ removes its abort file only when every record has a durable unit, and its next
+// start trusts the log up to the newest unit (CommitLog.recoverNormally, 5.5.0). A takeover does
+// the same, because a full scan of a terabyte takes hours. Readers validate the old records.
+//
+// The checks in this file decide whether that trust is justified. They change nothing, so a full
+// scan can follow, and they can run while Apache still does.
+
+// takeoverPlan is the result of the checks.
+type takeoverPlan struct {
+	ends     []message.QueueOffset // by index in Layout.Queues
+	last     message.PhyOffset     // the newest record
+	lastTime message.Millis        // its store time
+}
+
+// CheckTakeover returns why a start after a clean shutdown of Apache RocketMQ would scan the whole
+// log, or nil. It only reads, and Apache may still be running.
+func CheckTakeover(fsys sysio.FS, set base.Settings, lay *datadir.Layout) error {
+	r := &recovery{fsys: fsys, set: set, lay: lay}
+	for _, f := range lay.Log {
+		r.segments = append(r.segments, f.Segment(set.SegmentBytes))
+	}
+	r.probe = r.newScanner(probeBlockBytes)
+	defer r.probe.Close()
+	return r.planTakeover()
+}
+
+// planTakeover sets r.plan, or returns the reason for a full scan.
+func (r *recovery) planTakeover() error {
+	if err := r.checkKindOfStore(); err != nil {
+		return err
+	}
+	if err := r.findNewestUnit(); err != nil {
+		return err
+	}
+	if int64(r.plan.last-r.segments[0].Start) < r.set.ShortLogBytes {
+		return errors.New("the queues cover only a short log")
+	}
+	if err := r.checkEarlierRun(); err != nil {
+		return err
+	}
+	if err := r.checkLogFiles(); err != nil {
+		return err
+	}
+	return r.checkNewestUnits()
+}
+
+// checkKindOfStore rules out the directories whose queues are not served as Apache wrote them.
+func (r *recovery) checkKindOfStore() error {
+	batchTopics, err := base.ReadDirIfExists(r.fsys, filepath.Join(r.set.Root, format.BatchQueueDirName))
+	switch {
+	case len(r.segments) == 0:
+		return errors.New("there is no log")
+	case len(r.lay.Damaged) > 0, r.lay.TombstonesLost, r.lay.Reset != nil, r.set.Prepare != nil:
+		return errors.New("the directory needs a repair")
+	case len(batchTopics) > 0, r.set.LightQueues, r.set.KVQueues, r.set.RequirePropertyCRC:
+		return errors.New("batch topics, enableLmq, storeType=defaultRocksDB or forceVerifyPropCRC are in use")
+	}
+	return err
+}
+
+// findNewestUnit sets r.plan.ends and r.plan.last.
+func (r *recovery) findNewestUnit() error {
+	r.plan.ends = make([]message.QueueOffset, len(r.lay.Queues))
+	var newest atomic.Int64
+	err := r.eachQueueDir(func(i int, units *unitReader) {
+		r.plan.ends[i] = units.end()
+		raise(&newest, int64(units.at(r.plan.ends[i]-1).Phy))
+	})
+	r.plan.last = message.PhyOffset(newest.Load())
+
+	// While Apache runs, the newest records may have their units in files that the layout lacks.
+	if checkpoint := r.lay.Checkpoint.LogicsPhysicalOffset; r.lay.Crashed && checkpoint > 0 {
+		r.plan.last = min(r.plan.last, checkpoint)
+	}
+	return err
+}
+
+// checkEarlierRun is for a directory that peregrine used before Apache. The tombstones and clock
+// steps from then stay valid only if Apache has not truncated the log.
+func (r *recovery) checkEarlierRun() error {
+	st, err := datadir.ReadState(r.fsys, r.set.Root)
+	if err != nil || (st == nil && len(r.lay.Tombstones) == 0) {
+		return err
+	}
+	if st == nil || st.Running || st.CorruptCount > 0 {
+		return errors.New("an earlier run of peregrine has crashed or met corruption")
+	}
+	sum, err := datadir.TailChecksum(r.fsys, r.segments, st.End)
+	if err == nil && st.End > r.segments[0].Start && sum != st.TailCRC {
+		return errors.New("the log was truncated since peregrine last ran")
+	}
+	return err
+}
+
+// checkLogFiles validates the first record of each file and the newest record, and that no record
+// follows. It sets r.plan.lastTime.
+func (r *recovery) checkLogFiles() error {
+	var samples []message.PhyOffset
+	for _, f := range r.segments {
+		if f.Start < r.plan.last {
+			samples = append(samples, f.Start)
+		}
+	}
+	view := &r.probe.View
+	for _, phy := range append(samples, r.plan.last) {
+		status, err := r.probe.Read(phy)
+		switch {
+		case err != nil:
+			return err
+		case status != format.RecordValid:
+			return fmt.Errorf("the record at %d is not valid: %s", phy, r.probe.Reason)
+		case r.plan.lastTime-view.StoreTimestamp > format.ClockStepMin:
+			return fmt.Errorf("the clock was set back before the record at %d", phy)
+		}
+		r.plan.lastTime = view.StoreTimestamp
+	}
+	if r.lay.Crashed {
+		return nil // Apache is still appending
+	}
+	_, err := r.probe.Read(r.plan.last + message.PhyOffset(view.Size))
+	if err == nil && !r.probe.Empty {
+		return errors.New("data follows the last record that is in a queue")
+	}
+	return err
+}
+
+// checkNewestUnits verifies that each record in the last two log files has a unit. It does not read
+// the records: their sizes are in the units, and must add up to the length of that part of the log.
+// A missing or short queue leaves a remainder.
+//
+// So does a deleted topic, and that must cause a full scan too. After a power loss, recovery
+// dispatches the last file again. Without the tombstone that a full scan infers, the deleted
+// records would then take the offsets of a new topic with the same name.
+func (r *recovery) checkNewestUnits() error {
+	lastFile := r.segments.At(r.plan.last).Start
+	from := max(lastFile-message.PhyOffset(r.set.SegmentBytes), r.segments[0].Start)
+	var covered atomic.Int64
+	err := r.eachQueueDir(func(_ int, units *unitReader) { covered.Add(units.bytesBetween(from, r.plan.last)) })
+	remainder := r.plan.last - from - message.PhyOffset(covered.Load())
+	if err != nil || (from == lastFile && remainder == 0) {
+		return err
+	}
+
+	// The only bytes without a unit are those of the mark that ends the earlier file.
+	status, err := r.probe.Read(lastFile - remainder)
+	isEndMark := status == format.RecordBlank && message.PhyOffset(r.probe.View.Size) == remainder
+	if err == nil && !isEndMark {
+		return errors.New("records in the last two log files are in no queue: a topic was deleted, or a queue is damaged")
+	}
+	return err
+}
+
+// eachQueueDir calls visit, on a few goroutines, for each element of Layout.Queues that has files.
+func (r *recovery) eachQueueDir(visit func(i int, units *unitReader)) error {
+	return r.parallel(len(r.lay.Queues), func(i int) error {
+		d := r.lay.Queues[i]
+		if len(d.Files) == 0 {
+			return nil
+		}
+		isShort := func(f datadir.DataFile) bool { return f.Size != r.set.QueueFileBytes }
+		hasGap := len(datadir.ContiguousSuffix(d.Files, r.set.QueueFileBytes)) < len(d.Files)
+		if hasGap || slices.ContainsFunc(d.Files, isShort) {
+			return fmt.Errorf("a file of queue %s-%d is missing or short", d.Topic, d.ID)
+		}
+		units := unitReader{fsys: r.fsys, files: d.Files}
+		visit(i, &units)
+		return units.err
+	})
+}
+
+// unitReader reads a queue's files, which are contiguous and of equal size. Unlike a
+// consumequeue.Queue, it opens them read-only.
+type unitReader struct {
+	fsys     sysio.FS
+	files    []datadir.DataFile
+	block    [takeoverBlockUnits * format.UnitBytes]byte
+	from, to int64 // the bytes of the queue that are in block
+	err      error // of the first read that failed
+}
+
+// at returns the unit at offset. The unit is not valid before the first file, or after an error.
+func (u *unitReader) at(offset message.QueueOffset) format.Unit {
+	pos := int64(offset) * format.UnitBytes
+	if pos < u.files[0].Start || u.err != nil {
+		return format.Unit{}
+	}
+	if pos < u.from || pos >= u.to {
+		u.err = u.readBlock(pos)
+		return u.at(offset)
+	}
+	return format.DecodeUnit(u.block[pos-u.from:])
+}
+
+func (u *unitReader) readBlock(pos int64) error {
+	f := u.files[(pos-u.files[0].Start)/u.files[0].Size]
+	file, err := u.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	_ = file.AdviseRandom() // read-ahead would fetch most of the file
+	u.from = pos - (pos-f.Start)%int64(len(u.block))
+	u.to = min(u.from+int64(len(u.block)), f.Start+f.Size)
+	_, err = file.ReadAt(u.block[:u.to-u.from], u.from-f.Start)
+	return err
+}
+
+// end returns the offset after the last unit, by a binary search in the last file.
+func (u *unitReader) end() message.QueueOffset {
+	f := u.files[len(u.files)-1]
+	first := message.QueueOffset(f.Start / format.UnitBytes)
+	isFree := func(i int) bool { return !u.at(first + message.QueueOffset(i)).Valid() }
+	return first + message.QueueOffset(sort.Search(int(f.Size/format.UnitBytes), isFree))
+}
+
+// bytesBetween returns the total size of the queue's records that begin in [from, to).
+func (u *unitReader) bytesBetween(from, to message.PhyOffset) (total int64) {
+	for offset := u.end() - 1; ; offset-- {
+		unit := u.at(offset)
+		if !unit.Valid() || unit.IsPreBlank() || unit.Phy < from {
+			return total
+		}
+		if unit.Phy < to {
+			total += int64(unit.Size)
+		}
+	}
+}
