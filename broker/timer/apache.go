@@ -33,6 +33,12 @@ func (s *Service) takeOver() (ran bool, err error) {
 		return false, err
 	}
 	s.apache, err = c.InDirectory(s.opts.Store, q)
+
+	// No timer is delivered before the queue is copied, so skip what Apache is done with. After an
+	// earlier run of peregrine, such a record could still recall or replace a timer in the runs.
+	if err == nil && s.copier.copied == 0 {
+		s.copier.skipTo(q, s.apacheDir().FirstPending(s.opts.Store, q))
+	}
 	return true, err
 }
 

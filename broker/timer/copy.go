@@ -52,6 +52,14 @@ func (c *copier) resume(q *store.Queue) (movedBack bool) {
 	return next < saved
 }
 
+// skipTo counts the records of q before next as copied, unless q has no unit just before next.
+func (c *copier) skipTo(q *store.Queue, next message.QueueOffset) {
+	if u, err := q.LogUnitAt(next - 1); err == nil && !u.Hidden() {
+		c.next.Store(int64(next))
+		c.copied = u.Phy + message.PhyOffset(u.Size)
+	}
+}
+
 // attach makes the offsets refer to q. After a deletion of the timer topic that is a new queue,
 // which starts at 0.
 func (c *copier) attach(q *store.Queue) {

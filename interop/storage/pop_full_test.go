@@ -82,6 +82,9 @@ func TestPopInterchangeWithApache(t *testing.T) {
 		}
 		must(err)
 		defer func() { must(b.Stop(syscall.SIGTERM)) }()
+		if logs := b.Logs(); strings.Contains(logs, "verifying the whole log") {
+			t.Errorf("the takeover has made a full scan:\n%s", logs)
+		}
 		c, err = interop.DialRaw(b.Addr())
 		must(err)
 		defer c.Close()
@@ -90,6 +93,7 @@ func TestPopInterchangeWithApache(t *testing.T) {
 	const soon, never = 5000, 3600_000
 	turn(true, func(b interop.Broker) {
 		must(interop.CreateTopic(b.Addr(), "T", 1))
+		lengthenLog(t, b, c)
 		send("a", "b", "c")
 		pop(soon, "a b c", "a", "c")
 	})

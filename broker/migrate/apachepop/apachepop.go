@@ -231,7 +231,7 @@ func (s *Source) readCheckpoints() (checkpoints, error) {
 		return nil, err
 	}
 	if timers != nil {
-		if err := s.readTimerQueue(timers, all); err != nil {
+		if err := s.readTimerQueue(timers, revive, all); err != nil {
 			return nil, err
 		}
 	}
@@ -239,14 +239,20 @@ func (s *Source) readCheckpoints() (checkpoints, error) {
 }
 
 // readTimerQueue adds the checkpoints and acks that Apache RocketMQ has put into the timer queue.
-func (s *Source) readTimerQueue(timers *store.Queue, all checkpoints) error {
+func (s *Source) readTimerQueue(timers *store.Queue, revive []*store.Queue, all checkpoints) error {
 	// Without the file, no timer counts as delivered.
 	progress, _, err := s.Dir.Checkpoint()
 	if err != nil {
 		return err
 	}
 
-	return s.scan(timers, 0, slices.Concat(checkpointTags, ackTags), func(tag string, v *message.View) {
+	var reviveTopics []string
+	for _, q := range revive {
+		reviveTopics = append(reviveTopics, q.Topic())
+	}
+	from := s.Dir.FirstPending(s.Store, timers, reviveTopics...)
+
+	return s.scan(timers, from, slices.Concat(checkpointTags, ackTags), func(tag string, v *message.View) {
 		target, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
 		text, _ := message.GetProperty(v.Properties, message.PropertyTimerOutMs)
 		due, err := strconv.ParseInt(string(text), 10, 64)
