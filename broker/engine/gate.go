@@ -96,11 +96,12 @@ func (g *Gate) SlavesAcked(end message.PhyOffset) {
 }
 
 // Confirm lets producers and consumers learn of the records before end; see
-// store.CommitLog.Confirm.
+// store.CommitLog.Confirm. If dispatch is idle, the caller dispatches the records itself, so it
+// must hold no lock that the Announcer takes.
 func (g *Gate) Confirm(end message.PhyOffset) {
 	if g.engine.store.CommitLog().Confirm(end) {
 		g.replicationMoved()
-		g.engine.stages.Load().dispatcher.Wake()
+		g.engine.stages.Load().dispatcher.RunInline()
 	}
 }
 
