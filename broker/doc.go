@@ -105,7 +105,7 @@
 // state log's is not. The transaction ledger comes before the state log. A POP subscription's lock
 // comes before all of these and is held while its messages are read, so a loop only tries it. The
 // ledger is also held during the appends of a decision, and while its rebuild reads the log and
-// waits for the tier.
+// waits for the tier, so a loop only tries that lock too.
 //
 // A statelog.Follower holds one lock while it applies records, and another from a capture until the
 // checkpoint is written. Both come before the locks of its Machine, which must therefore not call

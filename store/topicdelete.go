@@ -157,6 +157,14 @@ func (s *Store) HoldDeletions() (release func()) {
 	return s.deleteMu.RUnlock
 }
 
+// TryHoldDeletions is HoldDeletions for an event loop. It fails instead of waiting.
+func (s *Store) TryHoldDeletions() (release func(), ok bool) {
+	if !s.deleteMu.TryRLock() {
+		return nil, false
+	}
+	return s.deleteMu.RUnlock, true
+}
+
 // CopiedQueues returns the queues that have a pending message which was copied out of an expired
 // file. They can look empty, but their deletion would end that delivery.
 func (s *Store) CopiedQueues() map[*Queue]bool {

@@ -84,6 +84,8 @@ const (
 	OnPopPath
 	OnAckPath
 	OnInvisibleTimePath
+	// OnCommitPath leaves all but the usual commit to a processor.
+	OnCommitPath
 )
 
 // IsLoop reports whether the request begins on the event loop.

@@ -57,7 +57,7 @@ var supportedCodes = []SupportedCode{
 		ServedBy: ByMaster, Traits: ForClients | MovesMessages | Settles,
 		Header: ConsumerSendMsgBackRequestHeader{}},
 	{Code: RequestEndTransaction, Name: "END_TRANSACTION", Need: "Pub record",
-		ServedBy: ByMaster, Traits: ForClients | MovesMessages | Settles,
+		ServedBy: ByMaster, RunsOn: OnCommitPath, Traits: ForClients | MovesMessages | Settles,
 		Header: EndTransactionRequestHeader{}},
 	{Code: RequestGetConsumerListByGroup, Name: "GET_CONSUMER_LIST_BY_GROUP", Need: "Sub/Get consumerGroup",
 		ServedBy: ByMasterIfReachable, Traits: ForClients | AnyBroker,

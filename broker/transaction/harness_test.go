@@ -136,6 +136,10 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 	return b.store.Wrote(), nil
 }
 
+func (b *fixture) AppendFromLoop(batch []store.Message) (message.PhyOffset, error) {
+	return b.Append(batch)
+}
+
 func (b *fixture) Await(message.PhyOffset) error { return nil }
 
 func (b *fixture) Durable(message.PhyOffset) error {

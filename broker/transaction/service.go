@@ -21,6 +21,7 @@ var groupBytes = []byte(offsets.TransactionGroup)
 // Log is the part of produce.Service that transactions need.
 type Log interface {
 	Append(batch []store.Message) (end message.PhyOffset, err error)
+	AppendFromLoop(batch []store.Message) (end message.PhyOffset, err error)
 	Await(end message.PhyOffset) error
 	Durable(end message.PhyOffset) error
 	Send(m *store.Message, wait bool) error

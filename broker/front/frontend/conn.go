@@ -140,3 +140,14 @@ func (c *Conn) Close(moved bool) {
 	c.cancelReaders()
 	c.handler.Closed()
 }
+
+// HasJobs reports whether a control worker has yet to finish a request of the connection.
+func (c *Conn) HasJobs() bool {
+	if c.jobs == nil {
+		return false
+	}
+	pool := c.Loop.server.pool
+	pool.mu.Lock()
+	defer pool.mu.Unlock()
+	return c.jobs.running || len(c.jobs.jobs) > 0
+}

@@ -151,6 +151,9 @@ func (l *Loop) resetSends() {
 	l.sends = l.sends[:0]
 }
 
+// NoteAppend makes this iteration dispatch a record that the loop has appended outside Batch.
+func (l *Loop) NoteAppend() { l.appended++ }
+
 // dispatch makes the records of this iteration visible. If the loop does that itself, the pulls and
 // pops that they wake are in the mailbox, which netio drains before it reads or sleeps again.
 //

@@ -56,6 +56,10 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 		c.ack(cmd)
 	case wire.OnInvisibleTimePath:
 		c.changeInvisibleTime(cmd)
+	case wire.OnCommitPath:
+		if !c.tryCommit(cmd) {
+			c.submit(cmd, frame)
+		}
 	}
 }
 

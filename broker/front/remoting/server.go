@@ -32,6 +32,7 @@ import (
 	"peregrine/broker/tables/locks"
 	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
+	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -92,6 +93,8 @@ type Server struct {
 	calls     *stats.Calls
 	filters   *filter.Cache // of pops
 
+	transactions *transaction.Service
+
 	processors map[wire.RequestCode]processor.Processor
 	rates      *processor.Rates
 
@@ -116,6 +119,7 @@ func New(front *frontend.Server, o Options) *Server {
 	s.clients = o.Clients
 	s.locks = o.Locks
 	s.quotas = o.Quotas
+	s.transactions = o.Transactions
 	s.calls = &o.Stats.Calls
 	s.filters = filter.NewCache()
 	s.rates = processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })

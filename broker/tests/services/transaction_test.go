@@ -184,3 +184,20 @@ func TestDiscardedTransactionsCanBeResumed(t *testing.T) {
 		}
 	})
 }
+
+// The event loop commits by itself, but neither for a stranger nor ahead of an earlier rollback.
+func TestOnewayCommitRespectsAccessAndOrder(t *testing.T) {
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithACL())
+		owner := Transactional{Client: b.AddUser("owner", "Allow Topic:T Pub")}
+		stranger := Transactional{Client: b.AddUser("stranger", "Allow Topic:Other Pub")}
+		stolen, undone, last := owner.Begin("T", 0, "stolen", ""), owner.Begin("T", 0, "undone", ""), owner.Begin("T", 0, "last", "")
+		time.Sleep(time.Millisecond) // for dispatch
+		stranger.End(stolen, message.SysFlagTransactionCommit)
+		owner.End(undone, message.SysFlagTransactionRollback)
+		owner.End(undone, message.SysFlagTransactionCommit)
+		time.Sleep(time.Millisecond)
+		owner.End(last, message.SysFlagTransactionCommit)
+		testutil.Equal(t, "delivered", fmt.Sprint(b.Admin.Drain("T", 0, 0, 1)), "[last]")
+	})
+}

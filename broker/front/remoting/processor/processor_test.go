@@ -22,7 +22,7 @@ func TestSupportedCodesMatchProcessors(t *testing.T) {
 	b := newFixture(t)
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
-		if row.ServedBy.IsBroker() && row.RunsOn == wire.OnWorker {
+		if row.ServedBy.IsBroker() && (row.RunsOn == wire.OnWorker || row.RunsOn == wire.OnCommitPath) {
 			served[row.Code] = true
 			if b.processors[row.Code] == nil {
 				t.Errorf("%s has no processor", row.Name)
