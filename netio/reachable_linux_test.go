@@ -35,10 +35,10 @@ func TestKernelTellsABusyPeerFromAVanishedOne(t *testing.T) {
 		_, err = unix.Write(busy, make([]byte, 64<<10))
 	}
 
-	// This peer's kernel drops every segment, and so acknowledges none.
+	// This peer's kernel drops every segment for too low a TTL, and so acknowledges none. A socket
+	// filter would do the same, but newer kernels allow that only to root.
 	vanished, peer := connect()
-	dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
-	if err := unix.SetsockoptSockFprog(peer, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll); err != nil {
+	if err := unix.SetsockoptInt(peer, unix.IPPROTO_IP, unix.IP_MINTTL, 255); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := unix.Write(vanished, []byte("ping")); err != nil {
