@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -185,7 +186,14 @@ type osFile struct {
 	fd       int
 	closed   bool
 	writable bool
+
+	// probe is a mapping of the file for IsCached, or nil. It is never accessed, and takes no memory.
+	probe     []byte
+	probeOnce sync.Once
 }
+
+// probeMappings counts the files that have an osFile.probe.
+var probeMappings atomic.Int32
 
 func (o *osFile) Name() string { return o.f.Name() }
 
@@ -350,6 +358,11 @@ func (o *osFile) Close() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true
+	if o.probe != nil {
+		_ = unix.Munmap(o.probe)
+		o.probe = nil
+		probeMappings.Add(-1)
+	}
 	return o.f.Close()
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestResidentSeesOneMissingPage(t *testing.T) {
@@ -33,4 +34,20 @@ func TestResidentSeesOneMissingPage(t *testing.T) {
 	if m.Resident(0, 1) {
 		t.Error("resident after Unmap")
 	}
+}
+
+func TestIsCachedSeesAMissingPageWithoutReadingIt(t *testing.T) {
+	page := int64(os.Getpagesize())
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
+	defer f.Close()
+	// The second round looks at a part of the file that did not exist at the first question.
+	for _, written := range []int64{0, 1024 * page} {
+		must(t, f.Truncate(written+2*page)) // an unread hole is not cached
+		_, err := f.WriteAt(make([]byte, page), written)
+		must(t, err)
+		testutil.Equal(t, "the written page is cached", sysio.IsCached(f, written+1, page-1), true)
+		testutil.Equal(t, "a range that reaches the hole is cached", sysio.IsCached(f, written+1, page), false)
+		testutil.Equal(t, "the hole is cached after that question", sysio.IsCached(f, written+page, 1), false)
+	}
+	testutil.Equal(t, "a range past the end is cached", sysio.IsCached(f, 4096*page, 1), true)
 }

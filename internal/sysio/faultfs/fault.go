@@ -36,13 +36,17 @@ const (
 	OpMemUnlock
 	OpAdvise // File.AdviseRandom and AdviseNormal
 	OpSeek   // NextData
+	// OpCacheMiss is a call of sysio.IsCached that returns false. It can only be observed.
+	OpCacheMiss
+	OpWriteBack // sysio.WriteBack
 
 	// OpContentSync is every operation that makes bytes durable.
 	OpContentSync = OpSync | OpDatasync | OpSyncRange
 )
 
 var opNames = [...]string{"open", "read", "write", "truncate", "allocate", "fsync", "fdatasync", "msync", "syncdir", "mmap", "populate",
-	"rename", "remove", "link", "mkdir", "readdir", "stat", "statfs", "lock", "punch", "mlock", "munlock", "fadvise", "seek"}
+	"rename", "remove", "link", "mkdir", "readdir", "stat", "statfs", "lock", "punch", "mlock", "munlock", "fadvise", "seek", "miss",
+	"writeback"}
 
 func (o Op) String() string {
 	var names []string

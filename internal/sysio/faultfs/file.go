@@ -24,6 +24,7 @@ type memFile struct {
 	device     map[int64]*memPage // durable pages by number; a missing one is zeros
 	deviceSize int64
 	lost       map[int64]*memPage // pages that a failed sync left clean, with the bytes they had
+	cached     map[int64]bool     // pages that were read since FS.Evict; nil before it
 	blocks     []uint64           // bit set of pages with blocks
 	durBlocks  []uint64           // the same as of the last sync
 	failures   int                // failed syncs
@@ -167,6 +168,7 @@ func (h *faultFile) ReadAt(p []byte, off int64) (n int, err error) {
 		}
 		if off < int64(len(h.file.data)) {
 			n = copy(p, h.file.data[off:])
+			h.file.noteRead(off, int64(n))
 		}
 		if n < len(p) {
 			return io.EOF
@@ -531,7 +533,8 @@ func (m *faultMapping) BoundReadAhead(off, n int64) error { return m.hint(off, n
 func (m *faultMapping) Fetch(off, n int64) error { return m.hint(off, n) }
 
 func (m *faultMapping) Resident(off, n int64) bool {
-	return off >= 0 && n >= 0 && n <= int64(len(m.Bytes()))-off
+	isMapped := off >= 0 && n >= 0 && n <= int64(len(m.Bytes()))-off
+	return isMapped && m.h.isCached(off, n)
 }
 
 func (m *faultMapping) Forget(off, n int64) error { return m.hint(off, n) }
