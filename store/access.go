@@ -1,6 +1,9 @@
 package store
 
 import (
+	"time"
+
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
@@ -136,6 +139,14 @@ func (s *Store) OldestStoreTime() message.Millis { return s.log.OldestStoreTime(
 func (s *Store) ReadRecord(dst []byte, phy message.PhyOffset, v *message.View) ([]byte, error) {
 	return s.log.ReadRecord(dst, phy, v)
 }
+
+// Prefetch brings scattered messages into the page cache; see consumequeue.Table.Prefetch.
+func (s *Store) Prefetch(by account.ID, group string, places []Place) (fetched int) {
+	return s.queues.Prefetch(by, group, places)
+}
+
+// LongestPrefetch returns for how long the oldest read of old messages has waited for the disk.
+func (s *Store) LongestPrefetch() time.Duration { return s.log.Pacer().LongestRead() }
 
 // Health returns why messages cannot be stored durably, or nil; see CommitLog.Health.
 func (s *Store) Health() error { return s.log.Health() }

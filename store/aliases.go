@@ -24,6 +24,8 @@ type (
 	WarmStats     = commitlog.WarmStats
 	Queue         = consumequeue.Queue
 	Cursor        = consumequeue.Cursor
+	Consumer      = consumequeue.Consumer
+	Place         = consumequeue.Place
 	MessageReader = consumequeue.MessageReader
 	// Residency remembers which parts of the log are in the page cache.
 	Residency        = commitlog.Residency

@@ -27,8 +27,8 @@
 // # Goroutines
 //
 // A ticker checks disk space, moves the hot window, frees idle rings and writes the checkpoint once
-// a second. A cleaner runs retention. Packages commitlog and batchqueue have goroutines of their
-// own.
+// a second. A cleaner runs retention. Packages commitlog, consumequeue (for prefetching) and
+// batchqueue have goroutines of their own.
 //
 // # Lock order
 //

@@ -155,6 +155,7 @@ func (s *Store) tick() {
 		s.cleaner.wake.Notify()
 	}
 	s.queues.SweepRings()
+	s.queues.SweepStreams()
 	s.updateCheckpoint()
 	if err := s.dir.Checkpoint.Save(false); err != nil {
 		s.logger.Warn("checkpoint write failed", "err", err)
@@ -201,6 +202,7 @@ func (s *Store) release() {
 	if s.cleaner != nil {
 		s.cleaner.closeDeleted()
 	}
+	s.queues.StopPrefetch()
 	s.log.Close()
 	s.fdCache.CloseAll()
 	if s.index != nil {

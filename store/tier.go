@@ -32,7 +32,7 @@ type Tier interface {
 	Query(q IndexQuery, before message.PhyOffset) (*IndexResult, error)
 }
 
-// PendingError is returned by a read that has to wait for a Tier.
+// PendingError is returned by a read that has to wait for a Tier, or that of a Consumer for the disk.
 type PendingError = consumequeue.PendingError
 
 // PendingWaitsMax is how often one request may wait for a Tier.
@@ -41,6 +41,14 @@ const PendingWaitsMax = 8
 // Pending returns a channel that is closed when the read that returned err should be repeated, or
 // nil if err is no *PendingError.
 func Pending(err error) <-chan struct{} { return consumequeue.Pending(err) }
+
+// DiskRead returns the PendingError.DiskRead of err, or nil.
+func DiskRead(err error) context.Context {
+	if pending, ok := errors.AsType[*PendingError](err); ok {
+		return pending.DiskRead
+	}
+	return nil
+}
 
 // ChargeFetch makes the fetch that err waits for count for an account, unless it has one already.
 // The broker's own services pass account.None. It does nothing if err is no *PendingError.

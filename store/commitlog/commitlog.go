@@ -102,6 +102,9 @@ type CommitLog struct {
 	fdCache  *base.FileCache
 	retired  []retiredView // owned by the caller of Tick
 
+	pacer      *base.Pacer
+	prefetches prefetchReads
+
 	adviceMu  sync.Mutex // guards readAhead, and is held while it is applied
 	readAhead bool
 }
@@ -120,6 +123,7 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 		l.scratch = make([]byte, 0, l.scratchBytes())
 	}
 	l.removing = make(chan struct{}, 1)
+	l.pacer = base.NewPacer()
 	l.alloc = newAllocator(l)
 	l.prefault = newPrefaulter(l)
 	if set.Warm || set.SyncFlush {

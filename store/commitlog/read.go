@@ -95,18 +95,9 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		}
 		// The view was closed concurrently. Fall back to the descriptor cache.
 	}
-	key := base.FileKey{Start: int64(f.start)}
-	open := l.fdCache.Acquire(key)
-	if open == nil {
-		file, err := l.fsys.OpenFile(f.path, os.O_RDONLY, 0)
-		if err != nil {
-			return err
-		}
-		open = l.fdCache.Insert(key, file)
-		l.adviseReads(open.File)
-		if l.isDeleted(f.start) {
-			l.fdCache.Drop(key) // DeleteOldest may have run before the insert
-		}
+	open, err := l.acquire(f)
+	if err != nil {
+		return err
 	}
 	defer l.fdCache.Release(open)
 	n, err := open.File.ReadAt(buf, at)
@@ -114,6 +105,24 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		return nil
 	}
 	return readFailed(f, at, err)
+}
+
+// acquire returns a descriptor of f from the cache. The caller releases it.
+func (l *CommitLog) acquire(f *mappedFile) (*base.CachedFile, error) {
+	key := base.FileKey{Start: int64(f.start)}
+	open := l.fdCache.Acquire(key)
+	if open == nil {
+		file, err := l.fsys.OpenFile(f.path, os.O_RDONLY, 0)
+		if err != nil {
+			return nil, err
+		}
+		open = l.fdCache.Insert(key, file)
+		l.adviseReads(open.File)
+		if l.isDeleted(f.start) {
+			l.fdCache.Drop(key) // DeleteOldest may have run before the insert
+		}
+	}
+	return open, nil
 }
 
 func readFailed(f *mappedFile, at int64, err error) error {

@@ -1,6 +1,8 @@
 package commitlog
 
 import (
+	"time"
+
 	"peregrine/internal/message"
 	"peregrine/store/internal/base"
 )
@@ -25,6 +27,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	if span <= from {
 		return from, nil
 	}
+	began := time.Now()
 	if err := l.syncSpan(from, span); err != nil {
 		failure := &syncError{at: from, cause: err}
 		l.fail(failure)
@@ -33,6 +36,9 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	}
 	l.flushedTime.Store(storeTime)
 	l.flushed.Store(int64(target))
+	if isSyncFlush := l.syncFrom.Load() != int64(Unlimited); isSyncFlush {
+		l.pacer.NoteSync(began)
+	}
 	return target, nil
 }
 

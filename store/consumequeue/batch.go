@@ -113,6 +113,9 @@ func (c *batchCache) add(b *batchRecord, bytesMax int64) {
 // MessageReader reads single messages, whether or not they are in batch records. It keeps the last
 // such record, so reading its messages in order takes one pass. The zero value is ready to use.
 type MessageReader struct {
+	// Consumer, if set, has the records fetched ahead, and Read may return a *PendingError.
+	Consumer *Consumer
+
 	batch  *batchRecord // nil if there is none
 	rest   message.BatchIter
 	offset message.QueueOffset // of the next element of rest
@@ -180,7 +183,7 @@ func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u
 		if u.Hidden() {
 			return dst, base.ErrNoRecord
 		}
-		b, err := q.ReadRecord(dst, offset, u, v)
+		b, err := r.Consumer.ReadRecord(q, dst, offset, u, v)
 		if err != nil || !v.IsBatch() {
 			return b, err
 		}

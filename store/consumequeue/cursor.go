@@ -43,6 +43,8 @@ type Cursor struct {
 	skip  message.QueueOffset // offsets to omit after buf[:n]; see Collapse
 	mode  ReadMode
 	err   error
+
+	consumer *Consumer // see ReadFor
 }
 
 // Cursor returns a cursor over the offsets [from, end); it also stops at Max. The cursor reads into
@@ -56,6 +58,13 @@ func (q *Queue) Cursor(from, end message.QueueOffset, buf []format.Unit, mode Re
 
 // Queue returns the queue that c reads.
 func (c *Cursor) Queue() *Queue { return c.q }
+
+// ReadFor makes a Blocking cursor read for a Consumer, so that Err may be a *PendingError.
+func (c *Cursor) ReadFor(consumer *Consumer) {
+	if c.mode == Blocking {
+		c.consumer = consumer
+	}
+}
 
 // Expect limits the next read to n units, for callers that will probably stop there. Later reads
 // fill the whole buffer.
@@ -90,6 +99,14 @@ func (c *Cursor) fill() bool {
 	}
 	dst := c.buf[:min(uint64(c.batch), uint64(c.end-c.first))]
 	c.batch = len(c.buf)
+	if c.consumer != nil {
+		var readable int
+		readable, c.err = c.consumer.beforeUnits(c.q, c.first, len(dst))
+		if c.err != nil {
+			return false
+		}
+		dst = dst[:readable]
+	}
 	if c.q.HasArchive() || c.q.Tier() != nil {
 		c.fillWithArchive(dst)
 	} else {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -57,7 +58,7 @@ func (t *Table) Flush(leastPages int) error {
 		return t.flushKV(queues)
 	}
 
-	p := &flushPass{leastPages: int64(leastPages), dirs: map[string]bool{}}
+	p := &flushPass{leastPages: int64(leastPages), dirs: map[string]bool{}, pacer: t.log.Pacer(), began: time.Now()}
 	groups := slices.Collect(slices.Chunk(queues, flushGroupQueues))
 	err := base.Parallel(len(groups), flushWorkers, func(i int) error { return p.flush(groups[i]) })
 	dirs := slices.Collect(slices.Chunk(slices.Collect(maps.Keys(p.dirs)), flushGroupQueues))
@@ -83,6 +84,8 @@ func (t *Table) Flush(leastPages int) error {
 // flushPass is the state that the workers of one Flush share.
 type flushPass struct {
 	leastPages int64
+	pacer      *base.Pacer
+	began      time.Time
 
 	mu        sync.Mutex      // leaf
 	dirs      map[string]bool // to be synced
@@ -108,13 +111,23 @@ func (p *flushPass) flush(queues []*Queue) (err error) {
 	}
 	if len(group) > 1 {
 		for i := range group {
-			_ = group[i].eachFile(sysio.StartWriteback) // the sync reports any error
+			err = cmp.Or(err, group[i].eachFile(p.writeBack))
 		}
 	}
 	for i := range group {
 		err = cmp.Or(err, group[i].sync())
 	}
 	return err
+}
+
+// writeBack passes the dirty pages of a file to the disk. While producers wait for syncs of the log,
+// it waits for each file, or such a sync would find the pages of a hundred queues ahead of it.
+func (p *flushPass) writeBack(file sysio.File) error {
+	if p.pacer.SyncsAreAwaited() && time.Since(p.began) < pacedFlushMax {
+		return p.pacer.WriteBack(file, 0, 0)
+	}
+	_ = sysio.StartWriteback(file) // the sync reports any error
+	return nil
 }
 
 // write writes the queue's pending units. If a sync is due, it marks the queue as clean and returns

@@ -1,5 +1,11 @@
 package consumequeue
 
+import (
+	"time"
+
+	"peregrine/internal/shrink"
+)
+
 const (
 	// ringUnitsMin and ringUnitsMax bound the newest units that one queue keeps in memory; both are
 	// powers of two.
@@ -17,6 +23,9 @@ const (
 	// progress should fit into a small descriptor cache.
 	flushGroupQueues = 32
 	flushWorkers     = 4
+	// pacedFlushMax is for how long a Flush writes one file at a time. It then writes the rest at
+	// once, because deletions and the checkpoint wait for it.
+	pacedFlushMax = 5 * time.Second
 	// ringIdleTicks is the idle time, in seconds, after which a ring may be freed under memory
 	// pressure.
 	ringIdleTicks = 5
@@ -38,3 +47,41 @@ const (
 	// corruptReportsMax bounds the corrupt units that are remembered and logged.
 	corruptReportsMax = 10_000
 )
+
+// Prefetching; see prefetch.go.
+const (
+	// prefetchBytesMax bounds what all consumers together have fetched ahead. It is page cache, and
+	// small enough that the kernel need not evict a window before its consumer has read it.
+	prefetchBytesMax = 64 << 20
+	// A window has between windowBytesMin and windowBytesMax, plus the rest of its last record.
+	windowBytesMin = 256 << 10
+	windowBytesMax = 2 << 20
+	// windowUnitsMax bounds the units that a window examines for a filter that seldom matches.
+	windowUnitsMax = 16 << 10
+	// prefetchedRecordBytesMax is the size of the largest frame, and so of nearly any record.
+	prefetchedRecordBytesMax = 16 << 20
+	// prefetchedUnits is how many units a window reads at once. They fill five pages exactly.
+	prefetchedUnits = 1024
+
+	// joinedGapPages is the largest gap between two records that are read in one operation.
+	joinedGapPages = 5
+	// A window looks for neighbours in at most neighbourQueuesMax queues and neighbourBytesMax of the
+	// log. It does not look if the topic's records are on average more than sparseTopicGapBytes apart.
+	neighbourQueuesMax  = 32
+	neighbourBytesMax   = 8 << 20
+	sparseTopicGapBytes = 64 << 10
+
+	// fetchesAtOnce windows are read at a time, and fetchesMax may wait. A consumer that finds no
+	// room asks again after fetchRetry.
+	fetchesAtOnce = 16
+	fetchesMax    = 2048
+	fetchRetry    = 100 * time.Millisecond
+	// fetchTrusted is for how long a record that was fetched is not fetched again.
+	fetchTrusted = 2 * time.Second
+	// A stream is forgotten when it has fetched nothing for streamIdleMax, or if there are streamsMax.
+	streamIdleMax = 5 * time.Second
+	streamsMax    = 8 * fetchesMax
+)
+
+// windowRecordsMax bounds the records of a window. The simulation lowers it.
+var windowRecordsMax = shrink.Limit("consumequeue.windowRecordsMax", 2048, 2)

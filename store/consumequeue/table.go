@@ -54,6 +54,9 @@ type Table struct {
 	dirtyMu     sync.Mutex // leaf lock
 	dirtyQueues []*Queue
 
+	prefetcher      *prefetcher
+	prefetchBuffers pool[[prefetchedUnits]format.Unit]
+
 	rings   ringBudget
 	batches batchCache
 	reports corruptionReports // corruption that readers found after recovery
@@ -65,7 +68,7 @@ func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrup
 	t := &Table{
 		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, onCorrupt: onCorrupt,
 		fdCache: env.Files, hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
-		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(), checkpoint: dir.Checkpoint,
+		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(), checkpoint: dir.Checkpoint, prefetcher: newPrefetcher(),
 	}
 	t.rings.limit = cmp.Or(t.set.HotUnitsBytes, ringBudgetBytes)
 	for i := range t.shards {

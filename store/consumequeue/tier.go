@@ -1,6 +1,7 @@
 package consumequeue
 
 import (
+	"context"
 	"errors"
 
 	"peregrine/internal/account"
@@ -18,15 +19,23 @@ type Tier interface {
 	OffsetAtTime(t message.Millis) (message.QueueOffset, error)
 }
 
-// PendingError means that a read should be repeated once Done is closed, which takes at most a few
-// seconds.
+// PendingError means that a read should be repeated once Done is closed. A Tier takes at most a few
+// seconds for that.
 type PendingError struct {
 	Done <-chan struct{}
 	// Owner, if set, takes the account that the fetch counts for; see store.ChargeFetch.
 	Owner chan<- account.ID
+	// DiskRead is set if a Consumer waits for the local disk and not for a Tier. It ends with Done,
+	// which takes as long as the disk does.
+	DiskRead context.Context
 }
 
-func (*PendingError) Error() string { return "the messages are being fetched from the tier; try again" }
+func (e *PendingError) Error() string {
+	if e.DiskRead != nil {
+		return "the messages are being read from the disk; try again"
+	}
+	return "the messages are being fetched from the tier; try again"
+}
 
 // Pending returns the channel of the *PendingError in err, or nil.
 func Pending(err error) <-chan struct{} {

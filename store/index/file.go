@@ -3,6 +3,7 @@ package index
 import (
 	"encoding/binary"
 	"math"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -119,7 +120,7 @@ func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes [
 func (w *indexWriter) writeHeader() { w.header.Encode(w.data) }
 
 // sync makes everything added durable.
-func (w *indexWriter) sync() error {
+func (w *indexWriter) sync(pacer *base.Pacer) error {
 	if w.synced == w.header.Count {
 		return nil
 	}
@@ -127,10 +128,27 @@ func (w *indexWriter) sync() error {
 	for _, part := range [][2]int64{{from, w.geo.ItemAt(int64(w.header.Count)) - from}, {0, w.geo.ItemAt(0)}} {
 		// Avoid a TLB shootdown per synced page, as the commit log does.
 		_ = w.mapping.Forget(part[0], part[1])
+		if err := w.writeBack(pacer, part[0], part[1]); err != nil {
+			return err
+		}
 		if err := w.mapping.SyncRange(part[0], part[1]); err != nil {
 			return err
 		}
 	}
 	w.synced = w.header.Count
 	return nil
+}
+
+// writeBack writes the dirty pages among n bytes at off in small steps, if producers wait for syncs
+// of the log. Keys are spread over 20 MB of slots, so even light traffic dirties thousands of pages.
+// Written at once, they would occupy a volume of 125 MB/s for 160 ms.
+func (w *indexWriter) writeBack(pacer *base.Pacer, off, n int64) (err error) {
+	began := time.Now()
+	for end := off + n; off < end && err == nil; off += base.OperationBytes {
+		if !pacer.SyncsAreAwaited() || time.Since(began) > pacedSyncMax {
+			break
+		}
+		err = pacer.WriteBack(w.file, off, min(end-off, base.OperationBytes))
+	}
+	return err
 }

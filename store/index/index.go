@@ -244,7 +244,7 @@ func (x *Index) Flush() error {
 	if x.w == nil {
 		return nil
 	}
-	if err := x.w.sync(); err != nil {
+	if err := x.w.sync(x.log.Pacer()); err != nil {
 		x.stopped = true
 		return fmt.Errorf("%w: %w", ErrStopped, err)
 	}

@@ -9,6 +9,9 @@ const (
 	RetryInterval = 30 * time.Second
 	// FlushInterval is how often the index is synced. Lost items are rebuilt from the log.
 	FlushInterval = 10 * time.Second
+	// pacedSyncMax is for how long a sync writes the slots or the items in small steps. It then
+	// writes the rest at once, because no key is indexed meanwhile.
+	pacedSyncMax = 2 * time.Second
 	// walkItems is the read size, in items, during recovery.
 	walkItems = 32 << 10
 	// windowItemsMin and windowItemsMax bound a query's read size: 640 bytes for a sparse chain, 80

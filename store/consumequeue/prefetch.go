@@ -1,0 +1,313 @@
+package consumequeue
+
+import (
+	"context"
+	"hash/crc32"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/account"
+	"peregrine/internal/loop"
+	"peregrine/internal/message"
+	"peregrine/store/format"
+)
+
+// This file decides when old records are brought into the page cache, and window.go decides which
+// bytes are read for that. Prefetching only warms the cache. Each record is still read and
+// validated by Queue.ReadRecord, so a wrong guess, an I/O error or a file that expires meanwhile
+// can cost time, but cannot change what a consumer gets.
+//
+// A stream is the progress of one consumer in one queue. It is fetched in windows, one at a time.
+// For example, a consumer pulls 32 messages at a time, from offset 0:
+//
+//	the consumer reads   it finds     the window that starts
+//	0                    a miss       0 to 31, for which it waits
+//	32                   a miss       32 to 95, for which it waits; the stream is now sequential
+//	32, again            the record   96 to 223, in the background
+//	96                   the record   224 to 479, and so on, up to windowBytesMax
+//
+// So a tool that looks at a few messages causes no reading ahead, and a consumer that stops leaves
+// at most two windows unread.
+
+// TagFilter selects units by their tags codes. It must be safe for concurrent use.
+type TagFilter interface {
+	Match(code message.TagsCode) bool
+}
+
+// Consumer describes who reads a queue in the order of its offsets, so that the next records can be
+// fetched ahead. A read for a Consumer does not wait for the disk. If its unit or record is not in
+// memory, it starts to fetch that and returns a *PendingError. A read for a nil *Consumer waits,
+// and fetches nothing ahead.
+//
+// Units that are in a database, and everything in an Archive, are read in the same way for both.
+type Consumer struct {
+	// Group and Conn tell the consumers of a queue apart. Conn is 0 if all members of the group
+	// share one position. Group is retained.
+	Group string
+	Conn  uint64
+	// Account gets a fair share of the disk.
+	Account account.ID
+	// Tags selects the records that the consumer will read, or is nil for all. It is retained.
+	Tags TagFilter
+	// Count is how many records the consumer wants now.
+	Count int
+	// Waits makes a read wait for its own record instead of returning a *PendingError. It is for a
+	// goroutine that holds no lock, and must not queue behind the windows of other consumers.
+	Waits bool
+}
+
+// ReadRecord is Queue.ReadRecord for c.
+func (c *Consumer) ReadRecord(q *Queue, dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
+	if c != nil && q.archiveOf(offset) == nil {
+		if err := q.table.prefetcher.beforeRead(c, q, offset, q.table.isRecordCached(u)); err != nil {
+			return dst, err
+		}
+	}
+	return q.ReadRecord(dst, offset, u, v)
+}
+
+// UnitAt is Queue.UnitAt for c.
+func (c *Consumer) UnitAt(q *Queue, offset message.QueueOffset) (format.Unit, error) {
+	if _, err := c.beforeUnits(q, offset, 1); err != nil {
+		return format.Unit{}, err
+	}
+	return q.UnitAt(offset)
+}
+
+// beforeUnits returns how many of the wanted units from an offset on c may read now.
+func (c *Consumer) beforeUnits(q *Queue, from message.QueueOffset, wanted int) (int, error) {
+	if c == nil || q.archiveOf(from) != nil || q.areUnitsCached(from, wanted) {
+		return wanted, nil
+	}
+	// The first unit may be in a page before the missing one.
+	return 1, q.table.prefetcher.beforeRead(c, q, from, q.areUnitsCached(from, 1))
+}
+
+// streamKey names its queue, because a light queue has a new *Queue for each request.
+type streamKey struct {
+	topic, group string
+	id           message.QueueID
+	conn         uint64
+}
+
+type stream struct {
+	previous, newest window        // the last two that were fetched
+	fetchedAt        time.Time     // when the newest window ended
+	pending          *PendingError // of the window that is being fetched, or nil
+	isSequential     bool          // the newest window continues the previous window
+}
+
+// prefetcher holds the streams of all queues.
+type prefetcher struct {
+	fetches *account.Slots     // windows that are being fetched or wait for their turn
+	turns   *account.Semaphore // admits windows to the disk
+	// groupTurns lets only one window of a group wait in turns. A group with a thousand queues
+	// would otherwise put a thousand windows ahead of the next group of the same account.
+	groupTurns [256]loop.Mutex
+	hasStreams atomic.Bool
+
+	mu      sync.Mutex // guards the rest
+	loops   *loop.Group
+	streams map[streamKey]*stream
+	bytes   int64 // of the windows in streams, and of those that are being fetched ahead
+}
+
+func newPrefetcher() *prefetcher {
+	return &prefetcher{
+		fetches: account.NewSlots(fetchesMax), turns: account.NewSemaphore(fetchesAtOnce),
+		loops: loop.NewGroup(context.Background()), streams: map[streamKey]*stream{},
+	}
+}
+
+// beforeRead is called before c reads the unit or the record at offset. It returns a *PendingError
+// if c must repeat the read later.
+func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffset, isCached bool) error {
+	if isCached && !p.hasStreams.Load() {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	key := streamKey{topic: q.topic, group: c.Group, id: q.id, conn: c.Conn}
+	s := p.streams[key]
+	if p.loops.Stopping() || (s == nil && isCached) {
+		return nil
+	}
+	if s == nil {
+		s = p.addStream(key)
+	}
+
+	// If a record is missing although it has just been fetched, fetching it again would probably not
+	// help: its read has failed, or the file system does not use the page cache. The consumer then
+	// reads the record itself, so that it gets the record or the error.
+	if isCached || s.hasJustFetched(offset) {
+		p.fetchAhead(s, c, q, offset)
+		return nil
+	}
+	if s.pending == nil {
+		p.fetchMissing(s, c, q, offset)
+	}
+	switch {
+	case c.Waits:
+		return nil
+	case s.pending == nil: // its account has too many windows
+		pending, end := newDiskPending()
+		time.AfterFunc(fetchRetry, end)
+		return pending
+	}
+	return s.pending
+}
+
+func newDiskPending() (pending *PendingError, end func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &PendingError{Done: ctx.Done(), DiskRead: ctx}, cancel
+}
+
+func (s *stream) hasJustFetched(offset message.QueueOffset) bool {
+	return (s.newest.has(offset) || s.previous.has(offset)) && time.Since(s.fetchedAt) < fetchTrusted
+}
+
+// addStream requires p.mu.
+func (p *prefetcher) addStream(key streamKey) *stream {
+	if len(p.streams) >= streamsMax {
+		p.forget(0)
+	}
+	s := new(stream)
+	p.streams[key] = s
+	p.hasStreams.Store(true)
+	return s
+}
+
+// forget removes the streams that have fetched nothing for some time. It requires p.mu.
+func (p *prefetcher) forget(idle time.Duration) {
+	for key, s := range p.streams {
+		if s.pending == nil && time.Since(s.fetchedAt) >= idle {
+			p.bytes -= s.previous.bytes + s.newest.bytes
+			delete(p.streams, key)
+		}
+	}
+	p.hasStreams.Store(len(p.streams) > 0)
+}
+
+// fetchMissing starts the window that c needs now. It requires p.mu.
+func (p *prefetcher) fetchMissing(s *stream, c *Consumer, q *Queue, offset message.QueueOffset) {
+	s.isSequential = s.newest.end > 0 && offset >= s.newest.end && offset < s.newest.end+windowUnitsMax
+	records := c.Count
+	if s.isSequential {
+		records = max(records, 2*s.newest.records)
+	}
+	// The consumer reads these records at once, so they get a window even if the budget is used up.
+	p.start(s, *c, q, window{from: offset, records: records, bytes: max(p.share(), windowBytesMin)})
+}
+
+// fetchAhead starts the next window once c has reached the newest window. It requires p.mu.
+func (p *prefetcher) fetchAhead(s *stream, c *Consumer, q *Queue, offset message.QueueOffset) {
+	isDue := s.isSequential && s.pending == nil && offset >= s.newest.from
+	if isDue && !s.newest.isLast && p.share() >= windowBytesMin {
+		p.start(s, *c, q, window{from: max(offset, s.newest.end), records: 2 * s.newest.records, bytes: p.share()})
+	}
+}
+
+// share returns the bytes for a new window. They are a part of what is left of the budget, so
+// windows shrink as more consumers catch up. It requires p.mu.
+func (p *prefetcher) share() int64 { return min((prefetchBytesMax-p.bytes)/16, windowBytesMax) }
+
+// start fetches a window of at most the records and bytes of limits, unless the account of c has
+// too many windows. It requires p.mu.
+func (p *prefetcher) start(s *stream, c Consumer, q *Queue, limits window) {
+	if !p.fetches.Take(c.Account, 1) {
+		return
+	}
+	pending, end := newDiskPending()
+	s.pending = pending
+	p.bytes += limits.bytes - s.previous.bytes
+	s.previous = window{}
+	p.loops.Go(func(ctx context.Context) {
+		defer end()
+		defer p.fetches.Add(c.Account, -1)
+		var fetched window
+		p.inTurn(c.Account, c.Group, func() { fetched = q.fetchWindow(ctx, c.Tags, limits) })
+
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.bytes += fetched.bytes - limits.bytes
+		s.previous = s.newest
+		s.newest = fetched
+		s.fetchedAt = time.Now()
+		s.pending = nil
+	})
+}
+
+// inTurn calls fetch when it is the group's turn, unless the store is closing.
+func (p *prefetcher) inTurn(by account.ID, group string, fetch func()) {
+	groupTurn := &p.groupTurns[uint8(crc32.ChecksumIEEE([]byte(group)))]
+	groupTurn.Lock()
+	release := p.turns.Acquire(by, nil)
+	groupTurn.Unlock()
+	defer release()
+	if !p.loops.Stopping() {
+		fetch()
+	}
+}
+
+// Place is where a message is stored. Queue may be nil, for a queue that no longer exists.
+type Place struct {
+	Queue  *Queue
+	Offset message.QueueOffset
+}
+
+func (p Place) isInLog() bool { return p.Queue != nil && p.Queue.archiveOf(p.Offset) == nil }
+
+// NeedsPrefetch reports whether reading the message would wait for a queue's file or for the log.
+func (p Place) NeedsPrefetch() bool {
+	if !p.isInLog() {
+		return false
+	}
+	if !p.Queue.areUnitsCached(p.Offset, 1) {
+		return true
+	}
+	return !p.Queue.table.isRecordCached(p.Queue.recordUnitAt(p.Offset))
+}
+
+// Prefetch brings scattered messages into the page cache together, and waits for that. It is for
+// retries and transaction checks, which know their messages but do not read a queue in order. The
+// caller should hold no lock.
+//
+// It returns how many of the places, from the first on, it has fetched: as many as fit a window,
+// and at least one if there is any. The caller then reads these messages without asking
+// NeedsPrefetch again, and so meets any error itself.
+func (t *Table) Prefetch(by account.ID, group string, places []Place) (fetched int) {
+	p := t.prefetcher
+	fetched = len(places)
+	done := make(chan struct{})
+	p.mu.Lock()
+	if p.loops.Stopping() {
+		p.mu.Unlock()
+		return fetched
+	}
+	p.loops.Go(func(ctx context.Context) { // so that StopPrefetch waits for it
+		defer close(done)
+		p.inTurn(by, group, func() { fetched = t.fetchPlaces(ctx, places) })
+	})
+	p.mu.Unlock()
+	<-done
+	return fetched
+}
+
+// SweepStreams returns the budget of consumers that have stopped or caught up. Call it once a
+// second.
+func (t *Table) SweepStreams() {
+	p := t.prefetcher
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.forget(streamIdleMax)
+}
+
+// StopPrefetch waits for the reads that are in flight, and starts no further ones.
+func (t *Table) StopPrefetch() {
+	p := t.prefetcher
+	p.mu.Lock()
+	p.loops.Cancel()
+	p.mu.Unlock()
+	p.loops.Stop()
+}

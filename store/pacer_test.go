@@ -1,0 +1,80 @@
+package store
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"peregrine/store/internal/base"
+)
+
+// pacedVolume serves 3,000 operations a second in the order of their arrival, and each request then
+// takes 0.6 ms more. Like a cloud volume, it keeps some unused budget for a burst.
+type pacedVolume struct {
+	pacer  *base.Pacer
+	mu     sync.Mutex
+	freeAt time.Time
+	served atomic.Int64 // operations
+}
+
+func (v *pacedVolume) serve(operations int64) {
+	v.mu.Lock()
+	wait := max(time.Until(v.freeAt), -50*time.Millisecond) + time.Duration(operations)*time.Second/3000
+	v.freeAt = time.Now().Add(wait)
+	v.mu.Unlock()
+	time.Sleep(max(wait, 0) + 600*time.Microsecond)
+	v.served.Add(operations)
+}
+
+// syncFor returns the mean time of syncs with pauses between them. Every third sync also commits the
+// file system's journal, so the times differ widely even on an idle volume.
+func (v *pacedVolume) syncFor(d time.Duration) time.Duration {
+	var total time.Duration
+	syncs := 0
+	for end := time.Now().Add(d); time.Now().Before(end); syncs++ {
+		began := time.Now()
+		v.serve(1)
+		if syncs%3 == 0 {
+			v.serve(1)
+			v.serve(1)
+		}
+		v.pacer.NoteSync(began)
+		total += time.Since(began)
+		time.Sleep(time.Duration(syncs%7) * 300 * time.Microsecond)
+	}
+	return total / time.Duration(syncs)
+}
+
+func (v *pacedVolume) readUntilTheEnd(t *testing.T, operations int64) {
+	for {
+		end := v.pacer.BeginRead(t.Context(), operations*base.OperationBytes)
+		if end == nil {
+			return
+		}
+		v.serve(operations)
+		end()
+	}
+}
+
+func TestPacerUsesTheVolumeButLeavesRoomForSyncs(t *testing.T) {
+	for _, operations := range []int64{1, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			volume := &pacedVolume{pacer: base.NewPacer()}
+			alone := volume.syncFor(time.Second)
+			t.Cleanup(func() { time.Sleep(time.Second) }) // for the last reads
+			for range 64 {
+				go volume.readUntilTheEnd(t, operations)
+			}
+			volume.syncFor(5 * time.Second)
+			volume.served.Store(0)
+			if beside := volume.syncFor(time.Second); beside > alone*7/4 {
+				t.Errorf("reads of %d operations: a sync takes %v, want at most 1.75 times the %v alone", operations, beside, alone)
+			}
+			if served := volume.served.Load(); served < 2700 {
+				t.Errorf("reads of %d operations: the volume has served %d operations, want at least 2,700", operations, served)
+			}
+		})
+	}
+}
