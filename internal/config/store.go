@@ -43,7 +43,7 @@ type StoreConfig struct {
 	FlushConsumeQueueLeastPages       int    `key:"flushConsumeQueueLeastPages" default:"2" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"minimum dirty pages to flush a queue"`
 	FlushConsumeQueueThoroughInterval int64  `key:"flushConsumeQueueThoroughInterval" default:"60000" unit:"ms" range:"10..86400000" reload:"yes" doc:"maximum time between queue flushes"`
 	WriteWithoutMmap                  bool   `key:"writeWithoutMmap" default:"false" important:"yes" doc:"append with pwrite, not through a mapping; SYNC_FLUSH always does"`
-	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" doc:"allow kernel readahead for old messages"`
+	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" doc:"allow kernel readahead for lookups and scans of the log; consumers have their records prefetched with either value"`
 	WarmMapedFileEnable               bool   `key:"warmMapedFileEnable" default:"false" doc:"prefault new log files and lock them in memory"`
 	FlushLeastPagesWhenWarmMapedFile  int    `key:"flushLeastPagesWhenWarmMapedFile" default:"4096" unit:"pages of 4096 bytes" range:"1..262144" doc:"pages per flush during warm-up"`
 	OsPageCacheBusyTimeOutMills       int64  `key:"osPageCacheBusyTimeOutMills" default:"1000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"append lock hold time limit"`
@@ -51,8 +51,8 @@ type StoreConfig struct {
 
 	MaxTransferBytesOnMessageInMemory int `key:"maxTransferBytesOnMessageInMemory" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" doc:"pull limit, recent messages"`
 	MaxTransferCountOnMessageInMemory int `key:"maxTransferCountOnMessageInMemory" default:"32" range:"1..65536" reload:"yes" important:"yes" doc:"maximum number of recent messages per pull"`
-	MaxTransferBytesOnMessageInDisk   int `key:"maxTransferBytesOnMessageInDisk" default:"65536" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" doc:"pull limit, old messages"`
-	MaxTransferCountOnMessageInDisk   int `key:"maxTransferCountOnMessageInDisk" default:"8" range:"1..65536" reload:"yes" important:"yes" doc:"maximum number of old messages per pull"`
+	MaxTransferBytesOnMessageInDisk   int `key:"maxTransferBytesOnMessageInDisk" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" doc:"pull limit, old messages"`
+	MaxTransferCountOnMessageInDisk   int `key:"maxTransferCountOnMessageInDisk" default:"32" range:"1..65536" reload:"yes" important:"yes" doc:"maximum number of old messages per pull"`
 	MaxFilterMessageSize              int `key:"maxFilterMessageSize" default:"16000" unit:"bytes" range:"20..16777216" reload:"yes" doc:"ConsumeQueue bytes scanned per pull"`
 	AccessMessageInMemoryMaxRatio     int `key:"accessMessageInMemoryMaxRatio" default:"40" unit:"%" range:"1..100" reload:"yes" important:"yes" doc:"share of memory assumed to cache recent messages"`
 	MaxMsgsNumBatch                   int `key:"maxMsgsNumBatch" default:"64" range:"1..65536" reload:"yes" doc:"maximum results of a query by key"`
