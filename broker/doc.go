@@ -49,7 +49,8 @@
 //     broker/front/grpc/methods.go.
 //   - gateway (1 for the list of brokers, 1 per master in use, 1 per dial or route fetch): ask name
 //     servers, probe masters, open links.
-//   - cold reader (4): pulls that need the disk or an SQL92 filter.
+//   - cold reader (4): pulls of old messages or with an SQL92 filter. The store fetches their
+//     records from the disk, on goroutines that last for one window or one read.
 //   - flusher, checkpointer, indexer (1 each): sync the log; write and sync queues, with up to 3
 //     helpers; index keys.
 //   - reput reader and shards (1 + a quarter of the CPUs): build the queues under load, with

@@ -88,7 +88,7 @@ func (b *Broker) attach() {
 	directory := b.gateway.Directory()
 	b.front = frontend.New(frontend.Options{
 		Config: b.live, Net: b.gateway.Net(), Logger: b.logger, Limits: b.limits, Engine: b.engine, Produce: b.produce, Pops: b.pops,
-		Topics: b.topics, Quotas: b.quotas,
+		Topics: b.topics, Quotas: b.quotas, Store: b.store,
 	})
 	b.server = remoting.New(b.front, remoting.Options{
 		Deps: processor.Deps{

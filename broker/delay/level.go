@@ -224,7 +224,8 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error {
 	var v message.View
 	var err error
-	l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v)
+	consumer := store.Consumer{Group: q.Topic(), Count: unitsPerRead, Waits: true}
+	l.record, err = consumer.ReadRecord(q, l.record[:0], l.next, *u, &v)
 	if err != nil {
 		if IsLost(err) {
 			return l.drop(u, err)

@@ -50,9 +50,10 @@ func (s *Service) scanCompacted(r *Request, mode store.ReadMode, res *Result) er
 	return s.read(r, mode, 0, res)
 }
 
-// respondsAheadOfTier reports whether a scan that has reached a block which the tier is still
-// fetching has made progress. It then responds at once, and the next pull waits for the block.
-func respondsAheadOfTier(r *Request, mode store.ReadMode, res *Result, err error) bool {
+// respondsAheadOfFetch reports whether a scan has made progress before it reached a message that
+// is still being fetched, from the tier or the disk. It then responds at once, and the next pull
+// waits for that message.
+func respondsAheadOfFetch(r *Request, mode store.ReadMode, res *Result, err error) bool {
 	return mode == store.Blocking && res.Next > r.Offset && store.Pending(err) != nil
 }
 

@@ -35,6 +35,7 @@ type Result struct {
 	old      bool                 // the last unit is outside the memory window
 	work     int                  // see filterWorkMax
 	reader   *store.MessageReader // of a scan with an SQL92 filter
+	consumer store.Consumer       // of a Blocking scan
 	statsKey []byte
 }
 
@@ -52,7 +53,8 @@ func (s *Service) BatchBytes() int {
 //
 // A NonBlocking scan is safe on an event loop. Its only error is store.ErrWouldBlock: repeat it as
 // Blocking on another goroutine. A Blocking scan validates each record and skips corrupt ones.
-// Only a Blocking scan evaluates an SQL92 filter. It does not wait for a tier; see store.Pending.
+// Only a Blocking scan evaluates an SQL92 filter. It waits neither for a tier nor for the log's
+// disk; see store.Pending.
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
@@ -167,7 +169,7 @@ func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOf
 	}
 	res.Status = StatusNoMatchedMessage
 	err := s.collect(r, mode, memoryFrom, res)
-	if err != nil && respondsAheadOfTier(r, mode, res, err) {
+	if err != nil && respondsAheadOfFetch(r, mode, res, err) {
 		store.ChargeFetch(err, r.Account)
 		err = nil
 	}
@@ -213,8 +215,12 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
+	if mode == store.Blocking {
+		res.consumer = store.Consumer{Group: r.group.Name(), Conn: uint64(r.Conn), Account: r.Account, Tags: r.filter, Count: wanted}
+		c.ReadFor(&res.consumer)
+	}
 	if r.filter.IsSQL() {
-		res.reader = new(store.MessageReader)
+		res.reader = &store.MessageReader{Consumer: &res.consumer}
 	}
 
 	for c.Next() {
@@ -310,7 +316,7 @@ func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit,
 	if res.reader != nil {
 		res.Copied, err = res.reader.Read(r.queue, res.Copied, offset, *u, &view)
 	} else {
-		res.Copied, err = r.queue.ReadRecord(res.Copied, offset, *u, &view)
+		res.Copied, err = res.consumer.ReadRecord(r.queue, res.Copied, offset, *u, &view)
 	}
 	switch {
 	case err == nil && r.Restricted && topics.IsForeignRetry(&view):

@@ -231,8 +231,22 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	if h.isLite() {
 		return s.deadLetterLite(group, topic, h)
 	}
-	// As in expire, the semaphore comes before the lock.
-	defer s.awaitCopier(s.o.Offsets.OwnerOf(group, topic))()
+	// The message is read from the disk before the lock is taken, so that pops and acks go on.
+	var place store.Place
+	stale := s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
+		place = sub.place(d)
+		return nil
+	})
+	if stale != nil {
+		return stale
+	}
+	owner := s.o.Offsets.OwnerOf(group, topic)
+	if place.NeedsPrefetch() {
+		s.o.Store.Prefetch(owner, group, []store.Place{place})
+	}
+
+	// As in expireRound, the semaphore comes before the lock.
+	defer s.awaitCopier(owner)()
 	return s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
 		var v message.View
 		if _, err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {

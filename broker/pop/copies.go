@@ -45,6 +45,29 @@ func (sub *subscription) placeOf(d *delivery) (*store.Queue, message.QueueOffset
 	return sub.source(d.queue), d.offset
 }
 
+// place is placeOf for store.Store.Prefetch.
+func (sub *subscription) place(d *delivery) store.Place {
+	source, offset := sub.placeOf(d)
+	return store.Place{Queue: source, Offset: offset}
+}
+
+// prefetch brings the messages of the first deliveries into memory, and returns their number. The
+// caller must not hold sub.mu.
+func (sub *subscription) prefetch(list []*delivery) (fetched int) {
+	places := make([]store.Place, min(len(list), entriesPerRecord))
+	sub.visit(func(*subscription) {
+		for i := range places {
+			if list[i].queue != nil {
+				places[i] = sub.place(list[i])
+			}
+		}
+	})
+	if !slices.ContainsFunc(places, store.Place.NeedsPrefetch) {
+		return len(places)
+	}
+	return sub.s.o.Store.Prefetch(sub.account(), sub.group, places)
+}
+
 func (d *delivery) copyEntry(copyEnd message.QueueOffset) entry {
 	e := d.queue.entry(opCopy, d.offset)
 	e.due = message.Millis(copyEnd)
@@ -81,8 +104,8 @@ func (b backlog) copyForward(from, to message.QueueOffset) (err error) {
 	var list []*delivery
 	b.sub.visit(func(*subscription) { list = slices.Collect(b.each(from, to)) })
 	for len(list) > 0 && err == nil && b.sub.s.isMaster() {
-		done := len(list)
-		b.sub.visit(func(sub *subscription) { done, err = sub.copyRound(list) })
+		done := b.sub.prefetch(list)
+		b.sub.visit(func(sub *subscription) { done, err = sub.copyRound(list[:done]) })
 		list = list[done:]
 	}
 	if err != nil {
@@ -95,7 +118,6 @@ func (b backlog) copyForward(from, to message.QueueOffset) (err error) {
 func (sub *subscription) copyRound(list []*delivery) (done int, err error) {
 	var reader store.MessageReader
 	var entries []entry
-	list = list[:min(len(list), entriesPerRecord)]
 	for size := 0; done < len(list) && size < resultBytesMax && err == nil; done++ {
 		d := list[done]
 		if d.queue == nil {

@@ -80,4 +80,8 @@
 //
 // An event loop runs the same code in store.NonBlocking mode. It only tries a subscription's lock,
 // and gives up with ErrWouldBlock, before it has changed anything, at whatever needs the disk.
+//
+// A Blocking search does not wait for old records either. It reads as a store.Consumer, leaves a
+// queue whose next record is being fetched, and is parked if it has found nothing else. A retry
+// releases the lock while store.Store.Prefetch reads its messages.
 package pop

@@ -1,6 +1,7 @@
 package pop
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -136,7 +137,7 @@ func (f *fixture) Pop(ctx context.Context, r *Request, res *Result) *wire.Error 
 	woken := signal{loop.NewSignal()}
 	p := &Poll{Request: *r, Waker: woken}
 	defer f.End(p)
-	timeout := time.After(r.Wait)
+	timeout := time.After(cmp.Or(r.Wait, 30*time.Second)) // a pop without a Wait still waits for the disk
 	for {
 		if ctx.Err() != nil {
 			p.Cancel()

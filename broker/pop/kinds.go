@@ -121,9 +121,10 @@ func (sub *subscription) retryFailed(err *wire.Error) (pause message.Millis) {
 }
 
 // unreadable says why a search has left messages in their queues. The search goes on with other
-// queues, which may not need the tier.
+// queues, which may need neither the tier nor the disk.
 type unreadable struct {
-	fetched    <-chan struct{} // set if a queue waits for the tier, which is no error for a pop
+	fetched    <-chan struct{} // set if a queue waits for the tier or the disk, which is no error for a pop
+	onDisk     bool            // fetched is set, because a queue waits for the local disk
 	wouldBlock bool            // a NonBlocking search has stopped
 	err        *wire.Error     // any other cause
 }
@@ -133,8 +134,11 @@ func (u *unreadable) note(cause error) {
 	switch fetched := store.Pending(cause); {
 	case cause == store.ErrWouldBlock:
 		u.wouldBlock = true
+	case fetched != nil && u.onDisk:
+		// The pop waits for the read that it has started first, which probably ends first.
 	case fetched != nil:
 		u.fetched = fetched
+		u.onDisk = store.DiskRead(cause) != nil
 	default:
 		u.err = readFailed(cause)
 	}

@@ -172,7 +172,7 @@ func (t *Taker) units(
 	p := (*search)(t)
 	return func(yield func(message.QueueOffset, store.Unit) bool) {
 		for offset := from; historyOf(offset).CopyEnd > 0 && !t.Done(); offset++ {
-			u, err := p.sub.unit(historyOf(offset).deliveryAt(source, offset))
+			u, err := p.sub.unit(nil, historyOf(offset).deliveryAt(source, offset))
 			if isMissing(err) {
 				u = store.Unit{Tags: message.TagsCodeFiller} // hidden
 			} else if err != nil {

@@ -53,8 +53,12 @@ func (p *Poll) Cancelled() bool { return p.cancelled.Load() }
 // delivering it; see Request.AttemptsMax.
 func (p *Poll) DeadLettered() (messages, bytes int) { return p.search.dead, p.search.deadBytes }
 
+// AwaitsDisk reports whether the last Search has left messages that are being read from the disk.
+// An empty response would then tell the client, wrongly, that there are none.
+func (p *Poll) AwaitsDisk() bool { return p.search.unread.onDisk }
+
 // Search looks for messages once, and fills p.Result. If it finds none, wait reports whether p may
-// be parked: it has a Wait, is not cancelled, and the broker is not stopping.
+// be parked: it has a Wait or AwaitsDisk, is not cancelled, and the broker is not stopping.
 //
 // It creates the group if that is allowed. Errors have Apache's codes: TOPIC_NOT_EXIST,
 // SUBSCRIPTION_GROUP_NOT_EXIST, NO_PERMISSION, POLLING_FULL and others; or see ErrWouldBlock. All
@@ -88,7 +92,8 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 		err = s.attempt(p)
 	}
 	foundNothing := err == nil && !p.Result.Found
-	return foundNothing && p.Wait > 0 && !s.ended(p), err
+	mayWait := p.Wait > 0 || p.AwaitsDisk()
+	return foundNothing && mayWait && !s.ended(p), err
 }
 
 // validate checks the fields of r that are not names, and overrides those that a probe ignores.
@@ -234,7 +239,7 @@ func (r *Request) Bytes() int64 {
 // Park makes p, for which Search has reported wait, wait until another search may find something.
 // The owner keeps the time; see WaitMax. After an error, p is not parked.
 //
-// hot: 0 allocs, unless p waits for memory or the tier.
+// hot: 0 allocs, unless p waits for memory, the disk or the tier.
 func (s *Service) Park(p *Poll) *wire.Error {
 	if err := s.Hold(p); err != nil {
 		return err

@@ -19,6 +19,17 @@ import (
 // expire runs when the subscription's alarm rings. It handles one round of deliveries that are due
 // and sets the alarm again. After a restart it runs in the same way; see the package comment.
 func (sub *subscription) expire() {
+	// The lock is free while the disk is read, so that pops and acks go on.
+	for onDisk := sub.expireRound(nil); len(onDisk) > 0; {
+		fetched := sub.s.o.Store.Prefetch(sub.account(), sub.group, onDisk)
+		onDisk = sub.expireRound(onDisk[:fetched])
+	}
+}
+
+// expireRound retries the due deliveries whose messages are in memory or have just been fetched. If
+// it returns the places of other due messages, it has left the alarm suspended, and the caller must
+// fetch those messages and call it again.
+func (sub *subscription) expireRound(fetched []store.Place) (onDisk []store.Place) {
 	// Many alarms can ring together, and each round holds messages in memory. The semaphore comes
 	// before the lock, so that pops and acks go on while the round waits for it.
 	s := sub.s
@@ -28,18 +39,22 @@ func (sub *subscription) expire() {
 
 	sub.alarm.clear()
 	if sub.dropped || s.closed.Load() {
-		return // the alarm had already rung when it was stopped
+		return nil // the alarm had already rung when it was stopped
 	}
 	// A retry would create the retry topic of a deleted group or topic again.
 	if sub.orphaned() {
 		sub.drop()
-		return
+		return nil
 	}
 
 	// Each commit of the round calls settle, which would ring the alarm at once for the deliveries
 	// that are still due. If the round then failed, the next one would start without the pause.
 	sub.alarm.suspend()
-	err := sub.retryDue(sub.s.o.Store.Now())
+	onDisk, err := sub.retryDue(sub.s.o.Store.Now(), fetched)
+	if err == nil && len(onDisk) > 0 {
+		sub.settle()
+		return onDisk
+	}
 	sub.alarm.clear()
 
 	if err != nil {
@@ -48,15 +63,17 @@ func (sub *subscription) expire() {
 		pause := sub.retryFailed(err)
 		sub.settleQueues()
 		sub.alarm.set(sub.s.o.Store.Now()+pause, sub)
-		return
+		return nil
 	}
 	sub.settle()
+	return nil
 }
 
 // retryDue unblocks the queues of ordered deliveries that are due, and moves the others to the
-// retry topic. After an error, the deliveries that it has not moved are due again.
-func (sub *subscription) retryDue(now message.Millis) *wire.Error {
-	r := retryRound{sub: sub, now: now}
+// retry topic. After an error, the deliveries that it has not moved are due again. fetched and
+// onDisk are as for expireRound.
+func (sub *subscription) retryDue(now message.Millis, fetched []store.Place) (onDisk []store.Place, _ *wire.Error) {
+	r := retryRound{sub: sub, now: now, fetched: fetched}
 	defer r.putBack()
 
 	// What was read before a failure is still retried. The copies must be in the log before the
@@ -64,7 +81,7 @@ func (sub *subscription) retryDue(now message.Millis) *wire.Error {
 	readErr := r.readDue()
 	copyErr := r.appendCopies()
 	ackErr := r.endDeliveries()
-	return cmp.Or(ackErr, copyErr, readErr)
+	return r.onDisk, cmp.Or(ackErr, copyErr, readErr)
 }
 
 // retryRound is one call of retryDue. It holds the subscription's mu throughout.
@@ -78,12 +95,15 @@ type retryRound struct {
 	copied  []*delivery     // those of taken that have a copy
 	retries []store.Message // their copies
 	acks    []entry
+
+	fetched, onDisk []store.Place // see expireRound
+	postponed       []*delivery   // those of onDisk; also removed from the timeouts
 }
 
 // readDue takes due deliveries from the timeouts and prepares their copies.
 func (r *retryRound) readDue() *wire.Error {
 	sub := r.sub
-	for len(sub.timeouts) > 0 && sub.timeouts[0].due <= r.now && r.bytes < resultBytesMax {
+	for len(sub.timeouts) > 0 && sub.timeouts[0].due <= r.now && !r.isFull() {
 		d := sub.timeouts[0]
 
 		// A pull consumer or an administrator may have moved the group past the message, or its
@@ -103,12 +123,24 @@ func (r *retryRound) readDue() *wire.Error {
 			continue
 		}
 
+		// Once a message is postponed, so are the later ones. They keep their order in the retry topic.
+		place := sub.place(d)
+		if len(r.onDisk) > 0 || (place.NeedsPrefetch() && !slices.Contains(r.fetched, place)) {
+			r.onDisk = append(r.onDisk, place)
+			r.postponed = append(r.postponed, d)
+			continue
+		}
+
 		r.taken = append(r.taken, d)
 		if err := r.prepareCopy(d); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (r *retryRound) isFull() bool {
+	return r.bytes >= resultBytesMax || len(r.onDisk) >= prefetchedRetriesMax
 }
 
 func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
@@ -192,6 +224,12 @@ func (r *retryRound) endDeliveries() *wire.Error {
 // putBack returns the deliveries that have not ended to the timeouts. They go behind the other due
 // ones, so that one unreadable message does not hold up the rest.
 func (r *retryRound) putBack() {
+	// The postponed deliveries keep their due times, so that the next round finds them first.
+	for _, d := range r.postponed {
+		if d.queue != nil {
+			heap.Push(&r.sub.timeouts, d)
+		}
+	}
 	for _, d := range slices.Backward(r.taken) {
 		if d.queue != nil {
 			d.due = r.now
@@ -337,8 +375,8 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 // addCounts adds delivery counts without overflow. A producer can choose the first.
 func addCounts(a, b int32) int32 { return int32(min(int64(max(a, 0))+int64(b), math.MaxInt32)) }
 
-// unit returns the queue unit of a delivery.
-func (sub *subscription) unit(d *delivery) (store.Unit, error) {
+// unit returns the queue unit of a delivery. With a nil consumer it may wait for the disk.
+func (sub *subscription) unit(consumer *store.Consumer, d *delivery) (store.Unit, error) {
 	source, offset := sub.placeOf(d)
 
 	// A deleted queue counts as a missing message, like one that retention has removed.
@@ -348,7 +386,7 @@ func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 	if d.isCopied() && offset >= source.Max() && offset < source.Next() {
 		return store.Unit{}, errCopyUndispatched
 	}
-	u, err := source.UnitAt(offset)
+	u, err := consumer.UnitAt(source, offset)
 	if err == nil && !hasMessage(&u) {
 		err = store.ErrNoRecord
 	}
@@ -357,7 +395,7 @@ func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 
 // readAgain reads the record of a delivery into new memory.
 func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *message.View) ([]byte, error) {
-	u, err := sub.unit(d)
+	u, err := sub.unit(nil, d)
 	if err != nil {
 		return nil, err
 	}

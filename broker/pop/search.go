@@ -31,12 +31,14 @@ type search struct {
 	dead, deadBytes int // see Poll.DeadLettered
 
 	// Valid during one run.
-	w       *scratch
-	reader  store.MessageReader
-	now     message.Millis
-	popTime message.Millis
-	work    int  // units left to examine
-	full    bool // no further record fits
+	w        *scratch
+	reader   store.MessageReader
+	consumer store.Consumer
+	now      message.Millis
+	popTime  message.Millis
+	work     int  // units left to examine
+	full     bool // no further record fits
+	blocked  bool // no other message may overtake the message that is being read from the disk
 }
 
 // run searches once and logs the deliveries. It requires sub.mu. Without a message, it leaves the
@@ -106,6 +108,14 @@ func (p *search) beginRun() {
 	p.now = p.sub.s.o.Store.Now()
 	p.work = scanUnitsMax
 	p.w.resident.Expire()
+
+	// A pop of lite topics reads without its lock, and goes on to another lite topic each time that
+	// it is repeated. So it waits for its own records.
+	p.consumer = store.Consumer{Group: p.sub.group, Account: p.r.Account, Count: p.r.Count, Waits: p.r.IsLite()}
+	if tags := p.sub.unitFilter(p.r.Filter).tags; tags != nil {
+		p.consumer.Tags = tags
+	}
+	p.reader.Consumer = &p.consumer
 }
 
 // endRun gives up the buffers, which a held pop must not keep.
@@ -242,7 +252,8 @@ func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, f
 
 // done reports whether the run has enough, or has held the subscription's lock for long enough.
 func (p *search) done() bool {
-	return p.found || p.full || p.unread.wouldBlock || p.work <= 0 || len(p.res.Messages) >= p.r.Count
+	isStopped := p.blocked || p.unread.wouldBlock
+	return isStopped || p.found || p.full || p.work <= 0 || len(p.res.Messages) >= p.r.Count
 }
 
 // The orders in which a pop reads its topic and the retry topics, as values of Handle.Retry.
@@ -259,7 +270,8 @@ func (p *search) collect() *wire.Error {
 		if err := p.repeatAttempt(); err != nil {
 			return err
 		}
-		if p.found || len(p.w.entries) > 0 || p.needs > 0 {
+		mustWait := p.needs > 0 || p.unread.onDisk
+		if p.found || len(p.w.entries) > 0 || mustWait {
 			return nil
 		}
 	}
@@ -270,7 +282,8 @@ func (p *search) collect() *wire.Error {
 		return fullFor(sub.account(), errStateFull)
 	}
 
-	start, retriesFirst := p.readOrder()
+	byPriority := p.byPriority()
+	start, retriesFirst := p.readOrder(byPriority)
 	order := topicFirst
 	if r.Ordered {
 		// Its own failures are repeated in place. The retry topics have dead letters that were
@@ -286,7 +299,8 @@ func (p *search) collect() *wire.Error {
 		if retry != 0 {
 			id = AnyQueue
 		}
-		if err := p.readTopic(retry, id, start); err != nil {
+		goesFirst := byPriority || (r.Ordered && retry != 0)
+		if err := p.readTopic(retry, id, start, goesFirst); err != nil {
 			return err
 		}
 	}
@@ -313,10 +327,10 @@ func (p *search) repeatAttempt() *wire.Error {
 
 // readOrder returns the start for waitList.take, and the percentage of pops that read the retry
 // topics first.
-func (p *search) readOrder() (start, retriesFirst int) {
+func (p *search) readOrder(byPriority bool) (start, retriesFirst int) {
 	c := p.sub.s.config.Load()
 	switch {
-	case !p.byPriority():
+	case !byPriority:
 		// A fixed start would starve the later queues while the first has a backlog.
 		return p.sub.s.o.Store.IntN(int(max(p.sub.readable[0], 1))), c.PopFromRetryProbability
 	case c.PriorityOrderAsc:
@@ -335,8 +349,9 @@ func (p *search) byPriority() bool {
 	return err != nil || p.sub.s.o.Store.IntN(100) < factor
 }
 
-// readTopic reads ready queues; id and start are as for waitList.take.
-func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Error {
+// readTopic reads ready queues; id and start are as for waitList.take. goesFirst means that the
+// messages of each queue must precede those of the queues that the pop would read after it.
+func (p *search) readTopic(retry uint8, id message.QueueID, start int, goesFirst bool) *wire.Error {
 	sub := p.sub
 	read := &p.w.read
 	read.clear()
@@ -364,6 +379,7 @@ func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Err
 		var err *wire.Error
 		if isNew := read.add(int(next)); isNew {
 			err = p.readQueue(q)
+			p.blocked = goesFirst && p.unread.onDisk
 		}
 		sub.touch(q) // settle marks it again if there is more
 		if err != nil {
@@ -405,6 +421,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 
 	// Retention may have deleted the messages at q.next.
 	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], p.mode)
+	c.ReadFor(&p.consumer)
 	if r.Filter == nil || r.Filter.All() {
 		c.Expect(r.Count - len(p.res.Messages)) // each unit is a match, so more would be wasted
 	}
@@ -489,7 +506,7 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 		}
 
 		got := missing
-		if u, cause := p.sub.unit(d); cause == nil {
+		if u, cause := p.sub.unit(&p.consumer, d); cause == nil {
 			got, err = p.take(q, d.offset, u, repeats, d)
 		} else if !isMissing(cause) {
 			got = p.leave(cause)

@@ -8,6 +8,9 @@ import (
 )
 
 const (
+	// prefetchedOffsetsMax is how far a round looks ahead for open half messages to read together.
+	prefetchedOffsetsMax = 16 << 10
+
 	// sameKeyMax is how many messages with the UNIQ_KEY of a transaction are searched for its
 	// commit. A producer's retries of a send share that key.
 	sameKeyMax = 16

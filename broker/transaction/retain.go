@@ -101,7 +101,7 @@ func (s *Service) readRecord(u *units, dst []byte, offset, end message.QueueOffs
 		if unit.Hidden() {
 			return store.ErrNoRecord
 		}
-		record, err = u.queue.ReadRecord(dst, offset, unit, v)
+		record, err = u.consumer.ReadRecord(u.queue, dst, offset, unit, v)
 		inLog = unit.Phy >= s.store.MinPhy()
 		return err
 	})

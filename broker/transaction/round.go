@@ -20,6 +20,7 @@ type round struct {
 	begin     message.QueueOffset // the saved progress
 	from, at  message.QueueOffset // where the scan began, and where it is
 	end       message.QueueOffset // later offsets are new messages or this round's copies
+	fetched   message.QueueOffset // the end of the last prefetch
 	ops       opOrder
 	opBegin   message.QueueOffset
 	units     units
@@ -178,7 +179,7 @@ func (r *round) readOps(rebuild bool) error {
 		}
 	}
 
-	units := units{queue: q}
+	units := units{queue: q, consumer: &store.Consumer{Group: q.Topic(), Count: batchMax, Waits: true}}
 	for op, end := from, q.Max(); op < end; op++ {
 		if r.loops.Stopping() {
 			return r.loops.Context().Err()
@@ -243,6 +244,7 @@ func (r *round) run() (reached message.QueueOffset) {
 		if r.marked(r.at) {
 			continue
 		}
+		r.prefetch()
 		if goOn := r.visit(); !goOn {
 			break
 		}
@@ -264,6 +266,22 @@ func (r *round) marked(offset message.QueueOffset) bool {
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
 	return r.ledger.isClosed(offset)
+}
+
+// prefetch reads the next open half messages from the disk together, unless the half message at
+// r.at is in memory.
+func (r *round) prefetch() {
+	places := []store.Place{{Queue: r.halves, Offset: r.at}}
+	if r.at < r.fetched || !places[0].NeedsPrefetch() {
+		return
+	}
+	for offset := r.at + 1; offset < min(r.end, r.at+prefetchedOffsetsMax) && len(places) < batchMax; offset++ {
+		if !r.marked(offset) {
+			places = append(places, store.Place{Queue: r.halves, Offset: offset})
+		}
+	}
+	fetched := r.store.Prefetch(account.None, r.halves.Topic(), places)
+	r.fetched = places[fetched-1].Offset + 1
 }
 
 // visit decides what happens to the half message at r.at. If it returns false, the round ends
@@ -604,9 +622,10 @@ func (o *opOrder) doneBelow(progress, begin message.QueueOffset) message.QueueOf
 // units reads a queue at increasing offsets. Unlike a bare cursor it continues after a gap or an
 // error.
 type units struct {
-	queue  *store.Queue
-	cursor store.Cursor
-	buf    [64]store.Unit
+	queue    *store.Queue
+	consumer *store.Consumer // set if every record is read, so that fetching ahead pays
+	cursor   store.Cursor
+	buf      [64]store.Unit
 }
 
 // at returns the unit at offset, which is before end.

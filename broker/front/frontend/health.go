@@ -32,13 +32,19 @@ func (a *activity) busyFor() time.Duration {
 	return 0
 }
 
-// Stuck returns an error if an event loop or a worker has spent too long on one piece of work. It
-// takes no locks.
+// Stuck returns an error if an event loop, a worker or a read of old messages has spent too long on
+// one piece of work. It takes no lock that these hold meanwhile.
 func (s *Server) Stuck() error {
 	who, longest := "an event loop", s.net.Stalled()
 	for _, w := range s.pool.workers {
 		if d := w.activity.busyFor(); d > longest {
 			who = w.name
+			longest = d
+		}
+	}
+	if s.o.Store != nil {
+		if d := s.o.Store.LongestPrefetch(); d > longest {
+			who = "a read of old messages from the disk"
 			longest = d
 		}
 	}

@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"context"
 	"time"
 
 	"peregrine/broker/tables/acl"
@@ -52,6 +53,7 @@ const (
 
 	NeedsWorker // a control worker, behind the other jobs of the connection
 	NeedsReader // a cold reader, once the connection has room for Outcome.Bytes
+	AwaitsDisk  // until Outcome.DiskRead ends
 	AwaitsTier  // until Outcome.Fetched is closed
 
 	// These waits end at Outcome.Until at the latest.
@@ -65,11 +67,12 @@ const (
 
 // Outcome is the result of an attempt. Each Step names the other fields that it uses.
 type Outcome struct {
-	Next    Step
-	Err     *wire.Error
-	Until   message.Millis // of message.SteadyNow
-	Fetched <-chan struct{}
-	Bytes   int // of the response; a worker pauses its connection after too many
+	Next     Step
+	Err      *wire.Error
+	Until    message.Millis // of message.SteadyNow
+	Fetched  <-chan struct{}
+	DiskRead context.Context // see store.DiskRead
+	Bytes    int             // of the response; a worker pauses its connection after too many
 }
 
 // Request is anything that its event loop may not finish at once. A protocol keeps one in its Job,
@@ -158,6 +161,8 @@ func (r *Request) follow(o Outcome) {
 		err = r.conn.Loop.server.pool.submit(r)
 	case NeedsReader:
 		err = r.read(o.Bytes)
+	case AwaitsDisk:
+		err = r.awaitDisk(o.DiskRead)
 	case AwaitsTier:
 		err = r.awaitTier(o.Fetched)
 	default:
@@ -273,6 +278,24 @@ func (r *Request) start(f func() Outcome) (started bool) {
 		r.postBack(o)
 	})
 	return true
+}
+
+var errDiskPulls = wire.Busy(wire.CauseColdReads, "[OVERLOAD]too many pulls are waiting for the disk; try again later")
+
+// awaitDisk repeats r when the store has read its records. A client that has fallen behind has a
+// pull for each of its queues, perhaps thousands, so the wait takes neither a goroutine nor a slot.
+func (r *Request) awaitDisk(read context.Context) *wire.Error {
+	c := r.conn
+	cost := int64(r.Bytes)
+	if !c.waiting.Take(c.Net.Account(), cost) {
+		return errDiskPulls
+	}
+	r.leave(AwaitsDisk)
+	context.AfterFunc(read, func() {
+		c.waiting.Add(-cost)
+		r.postBack(Outcome{Next: Again})
+	})
+	return nil
 }
 
 // MayAwaitTier reports whether Run may return AwaitsTier once more.

@@ -36,6 +36,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -47,6 +48,7 @@ type Options struct {
 	Limits Limits
 
 	// These are nil in a process that is only a name server.
+	Store   *store.Store
 	Engine  *engine.Engine
 	Produce *produce.Service
 	Pops    *pop.Service

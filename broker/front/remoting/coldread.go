@@ -10,8 +10,9 @@ import (
 	"peregrine/wire"
 )
 
-// Run serves a pull whose units or records are not in memory, on a cold reader. A page fault on an
-// event loop would stall all its connections. It also parses and evaluates SQL92 filters.
+// Run serves a pull whose units or records may not be in memory, on a cold reader. A page fault on
+// an event loop would stall all its connections. It also parses and evaluates SQL92 filters. If the
+// records are on the disk, the store fetches them while the cold reader serves other pulls.
 func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
 	s := r.conn.server
 	if r.MaxBytes == 0 && !r.IsSQL() {
@@ -67,6 +68,9 @@ func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {
 	if err == nil || err == fetch.ErrTooLarge {
 		r.MaxBytes = res.Bytes // which the loop reserves for the next attempt
 		return frontend.Outcome{Next: frontend.Again}
+	}
+	if read := store.DiskRead(err); read != nil {
+		return frontend.Outcome{Next: frontend.AwaitsDisk, DiskRead: read}
 	}
 	store.ChargeFetch(err, r.Account)
 	if fetched := store.Pending(err); fetched != nil && r.front.MayAwaitTier() {

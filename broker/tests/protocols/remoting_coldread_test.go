@@ -1,11 +1,18 @@
 package protocols
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
+	"peregrine/broker"
+	"peregrine/broker/front/frontend"
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/storetest"
 	"peregrine/wire"
@@ -81,4 +88,45 @@ func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
 	testutil.Eventually(t, "a cold pull", func() bool {
 		return slices.Equal(c.Drain("T", 0, 0, 1), []string{"old"}) && b.Stats().ColdPulls > 0
 	})
+}
+
+func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
+	disk := faultfs.New()
+	b := Start(t, OnDisk(disk), WithOptions(broker.Options{Limits: frontend.Limits{StuckAfter: time.Millisecond}}),
+		With("peregrine.coldReaders=1", "peregrine.controlWorkers=1", "enablePropertyFilter=true"))
+	live, puller, popper := b.Connect(), b.Connect(), b.Connect()
+	live.CreateTopic("Old", 1)
+	live.CreateTopic("New", 1)
+	live.FillLog(b) // the monitor keeps the first page of the log in memory
+	live.MustSend(SendHeader("Old", 0, ""), []byte("old"))
+	b.Settle()
+	old := message.PhyOffset(b.OffsetOf("Old", 0, 0))
+	live.FillLog(b)
+	end := b.Store.Wrote()
+	live.MustSend(SendHeader("New", 0, "color\x01red\x02"), []byte("new"))
+	testutil.Eventually(t, "the record to count as old", func() bool {
+		disk.Evict()
+		return !b.Store.CommitLog().IsResident(old, old+1)
+	})
+	_, err := b.Store.ReadAt(make([]byte, 4096), end) // the new message is in memory
+	testutil.Equal(t, "error of the read", err, nil)
+	gate := NewGate(t)
+	disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/*", Gate: gate})
+
+	puller.Write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, PullHeader("Old", 0, 0, "*")))
+	testutil.Eventually(t, "the read for the pull", func() bool { return b.Store.LongestPrefetch() > 0 })
+	oldPop := PopHeader("G", "Old", 0)
+	popper.Write(popper.FrameOf(wire.RequestPopMessage, oldPop))
+	popper.ExpectPop(PopHeader("G", "New", 0), "new") // a first pop needs the control worker, after the other pop
+
+	filtered := PullHeader("New", 0, 0, "color = 'red'")
+	filtered.ExpressionType = []byte("SQL92")
+	testutil.Equal(t, "messages of a pull that needs the cold reader", len(Records(t, live.Pull(filtered).Body)), 1)
+	testutil.Eventually(t, "the health check to name the read", func() bool {
+		return strings.Contains(fmt.Sprint(b.Stuck()), "a read of old messages")
+	})
+
+	gate.Open()
+	testutil.Equal(t, "messages of the waiting pull", len(Records(t, puller.Receive().Body)), 1)
+	testutil.Equal(t, "messages of the waiting pop", len(popper.ParsePop(oldPop, popper.Receive())), 1)
 }
