@@ -115,7 +115,7 @@ func generate(seed uint64) script {
 	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
 	names := g.chooseFeatures()
-	g.add("broker seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(), strings.Join(g.settings(), " "))
+	g.add("broker seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(seed), strings.Join(g.settings(), " "))
 	return g.fill(slices.Concat(workload, changes), faults, stepsPerSeed)
 }
 

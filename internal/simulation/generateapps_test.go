@@ -125,7 +125,7 @@ func (g *generator) setUpForApps(seed uint64, names []string) {
 	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
 	g.add("%s seed=%d features=%s %s %s transactionCheckMax=1000 enablePropertyFilter=true peregrine.eventLoops=%d "+
 		"peregrine.controlWorkers=4 channelExpiredTimeout=120000 defaultInvisibleTimeMills=%s", kind, seed, strings.Join(names, ","),
-		g.timing(), strings.Join(settings, " "), 2+g.IntN(3), g.oneOf("10000 60000"))
+		g.timing(seed), strings.Join(settings, " "), 2+g.IntN(3), g.oneOf("10000 60000"))
 }
 
 // buildUp writes what precedes a fault. Now and then that takes some seconds, so that delays end
@@ -377,7 +377,7 @@ func (g *generator) loseMasterAheadOfSlaves() {
 }
 
 // timing returns the arguments of the first step that describe the machines and their timing.
-func (g *generator) timing() string {
+func (g *generator) timing(seed uint64) string {
 	var kinds []string
 	for _, kind := range slices.Sorted(maps.Keys(paces)) {
 		if g.IntN(3) > 0 || kind == "stall" && g.needsStalls {
@@ -388,6 +388,10 @@ func (g *generator) timing() string {
 	if g.cluster {
 		skew = g.oneOf("0 0 300ms 900ms")
 	}
-	return fmt.Sprintf("latency=%s yield=%s shrink=%s skew=%s dropall=%s objects=%s", strings.Join(kinds, ","), g.oneOf("0 10 50 200"),
-		g.maybe(2), skew, g.maybe(2), g.oneOf("0 0 0 0 directory s3"))
+	evict := ""
+	if seed%5 < 2 { // not seed%2, which chooses whether the run has applications
+		evict = "yes"
+	}
+	return fmt.Sprintf("latency=%s yield=%s shrink=%s skew=%s dropall=%s objects=%s evict=%s", strings.Join(kinds, ","),
+		g.oneOf("0 10 50 200"), g.maybe(2), skew, g.maybe(2), g.oneOf("0 0 0 0 directory s3"), evict)
 }

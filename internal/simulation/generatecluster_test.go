@@ -69,7 +69,7 @@ func (g *generator) setUpCluster(seed uint64, names []string) {
 		names = append(names, "acl")
 	}
 	settings := slices.DeleteFunc(g.settings(), func(s string) bool { return strings.HasPrefix(s, "cleanFileForciblyEnable=") })
-	g.add("cluster seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(), strings.Join(settings, " "))
+	g.add("cluster seed=%d features=%s %s %s", seed, strings.Join(names, ","), g.timing(seed), strings.Join(settings, " "))
 	if g.IntN(2) == 0 {
 		g.add("stay node=%s", g.oneOf("master slave"))
 	}

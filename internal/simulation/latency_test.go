@@ -10,6 +10,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -38,7 +39,9 @@ var paces = map[string]pace{
 // idle: nothing but the broker's own choice makes a request wait then. Promises about time are
 // checked in idle time, so they are as exact with slow disks and links as without.
 type latency struct {
-	kinds []string // of paces
+	kinds    []string // of paces
+	evicts   bool     // see node.evict
+	coldPops atomic.Int64
 
 	stalls
 
@@ -55,6 +58,7 @@ type span struct {
 
 func newLatency(setup step) *latency {
 	l := &latency{kinds: setup.list("latency"), stalls: newStalls(setup), random: rand.New(rand.NewPCG(uint64(setup.number("seed")), 3))}
+	l.evicts = setup.has("evict")
 	if !changedRuntime {
 		l.kinds = slices.DeleteFunc(l.kinds, func(kind string) bool { return kind == "disk" })
 	}
@@ -144,6 +148,9 @@ const syncsDisk = faultfs.OpContentSync | faultfs.OpSyncDir
 // delayDisk is called before and after each operation of p. A sync takes time on both sides of the
 // instant at which it takes effect, so what is written meanwhile may or may not be covered.
 func (n *node) delayDisk(p *process, e faultfs.Event) {
+	if n.latency.evicts && !p.dead.Load() && !e.Done {
+		n.evict(p, e)
+	}
 	if p.dead.Load() || e.Op&changesDisk == 0 {
 		return
 	}
@@ -158,6 +165,31 @@ func (n *node) delayDisk(p *process, e faultfs.Event) {
 	if e.Done && e.Op&faultfs.OpContentSync != 0 {
 		n.announceSave(e.Path)
 	}
+}
+
+// evict simulates a machine that is very short of memory. The page cache is emptied whenever the
+// broker looks at the disk's usage, which is at least once a second, and prefetching takes time.
+func (n *node) evict(p *process, e faultfs.Event) {
+	switch {
+	case e.Op == faultfs.OpUsage:
+		p.disk.Evict()
+	case e.Op == faultfs.OpRead && isCalledBy("commitlog.(*CommitLog).startRead"):
+		time.Sleep(n.latency.next("disk"))
+	case e.Op == faultfs.OpCacheMiss && isCalledBy("pop.(*search)"):
+		n.latency.coldPops.Add(1)
+	}
+}
+
+// isCalledBy reports whether the name of a function on the stack contains name.
+func isCalledBy(name string) bool {
+	var stack [24]uintptr
+	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if strings.Contains(frame.Function, name) {
+			return true
+		}
+	}
+	return false
 }
 
 func (n *node) announceSave(path string) {

@@ -12,6 +12,7 @@ import (
 // come together. Each is counted where its effect is seen, because a step of a script does nothing
 // if it does not apply.
 const (
+	coldPops              = "reads of a pop that have missed the page cache"
 	changedKinds          = "changes of a group's kind"
 	movedToPops           = "retries moved from pulls to pops"
 	movedToPulls          = "retries moved from pops to pulls"
@@ -44,7 +45,7 @@ var checkWindows = []checkWindow{
 // rareSteps returns the rare steps that can happen in this build.
 func rareSteps() []string {
 	names := []string{changedKinds, movedToPops, movedToPulls, processedRedeliveries, skipsOfRetries, checkedDeadLetters, resumedQueues,
-		followedResets, transactionChecks, missedChanges, missedDeletions, changesFromSecond, returnsAfterRemoval}
+		followedResets, transactionChecks, missedChanges, missedDeletions, changesFromSecond, returnsAfterRemoval, coldPops}
 	if changedRuntime { // Go's own runtime cannot hold up a goroutine
 		for _, w := range checkWindows {
 			names = append(names, w.count)

@@ -319,6 +319,7 @@ func (s *simulation) wasOn(name string) bool {
 func (s *simulation) countInsisted() {
 	maps.Copy(s.outcome.Counts, s.history.counts)
 	maps.Copy(s.outcome.Counts, s.trace.movedRetries())
+	s.outcome.Counts[coldPops] = int(s.node.latency.coldPops.Load())
 	for name, n := range s.history.allowed {
 		s.outcome.Allowed[name] += n
 	}
