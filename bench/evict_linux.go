@@ -3,6 +3,7 @@ package bench
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -26,19 +27,25 @@ func EvictLog(pid int, dir string) error {
 		return fmt.Errorf("%s has no log files; name the broker's commitlog directory", dir)
 	}
 	for _, name := range names {
-		f, err := os.Open(name)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(f.Sync(), pageOut(pid, name), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close()); err != nil {
+		if err := EvictFile(pid, name, math.MaxInt32); err != nil { // no file of a store is larger
 			return err
 		}
 	}
 	return nil
 }
 
-// pageOut reclaims the pages of a file that a process has mapped.
-func pageOut(pid int, name string) error {
+// EvictFile is EvictLog for the first length bytes of one file, whose name must be absolute and
+// without symbolic links.
+func EvictFile(pid int, name string, length int) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), pageOut(pid, name, length), unix.Fadvise(int(f.Fd()), 0, int64(length), unix.FADV_DONTNEED), f.Close())
+}
+
+// pageOut reclaims the pages that a process has mapped of the first length bytes of a file.
+func pageOut(pid int, name string, length int) error {
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	if err != nil {
 		return err
@@ -53,10 +60,15 @@ func pageOut(pid int, name string) error {
 			continue
 		}
 		var from, to uintptr
-		if _, err := fmt.Sscanf(line, "%x-%x", &from, &to); err != nil {
+		var permissions string
+		var offset int
+		if _, err := fmt.Sscanf(line, "%x-%x %s %x", &from, &to, &permissions, &offset); err != nil {
 			return err
 		}
-		span := unix.RemoteIovec{Base: from, Len: int(to - from)}
+		if offset >= length {
+			continue
+		}
+		span := unix.RemoteIovec{Base: from, Len: min(int(to-from), length-offset)}
 		_, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(process), uintptr(unsafe.Pointer(&span)), 1, unix.MADV_PAGEOUT, 0, 0)
 		if errno != 0 {
 			return fmt.Errorf("process_madvise: %w; run as root, or leave this row out with --only", errno)

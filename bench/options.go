@@ -54,6 +54,7 @@ type Options struct {
 	Backlog         int     // messages required before the run; with producers, only the last group reads them
 	Delayed         float64 // share of messages with DelayLevel, 0 to 1
 	DelayLevel      int
+	Filter          string // if set, an SQL92 expression that every message must match
 	consumes        consumeKind
 	messageLimit    int // closed loop: total messages, rounded up to whole batches; 0 is unlimited
 

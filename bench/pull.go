@@ -54,6 +54,10 @@ func newPuller(r *run, t *target, group, i, count int) *puller {
 	if t.brokerName == "" {
 		p.header.BrokerName = nil
 	}
+	if o.Filter != "" {
+		p.header.Subscription = []byte(o.Filter)
+		p.header.ExpressionType = []byte("SQL92")
+	}
 	if o.consumes == consumeArriving {
 		p.header.SysFlag |= wire.PullSysFlagSuspend | wire.PullSysFlagCommitOffset // as push consumers do
 		p.header.SuspendTimeoutMillis = longpollHoldMax.Milliseconds()
