@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strings"
 	"syscall"
@@ -45,6 +46,8 @@ type ApacheOptions struct {
 	Settings map[string]string
 	// Proxy runs the broker inside the proxy, in local mode. It needs Toolchain.ProxyClassPath.
 	Proxy bool
+	// Launcher, if set, is a command such as "env A=b" that replaces itself with the broker's JVM.
+	Launcher []string
 }
 
 // Apache is an Apache RocketMQ name server and broker.
@@ -106,8 +109,8 @@ func (a *Apache) Start() error {
 	if err := a.StartNameServer(); err != nil {
 		return err
 	}
-	a.broker, err = StartProcess("Apache broker", filepath.Join(a.Options.Dir, "broker.log"),
-		a.Java(append([]string{"-Xms" + a.Options.Heap, "-Xmx" + a.Options.Heap}, a.Options.JVM...), line[0], line[1:]...), nil)
+	cmd := a.Java(append([]string{"-Xms" + a.Options.Heap, "-Xmx" + a.Options.Heap}, a.Options.JVM...), line[0], line[1:]...)
+	a.broker, err = StartProcess("Apache broker", filepath.Join(a.Options.Dir, "broker.log"), launchedBy(a.Options.Launcher, cmd), nil)
 	if err != nil {
 		a.NameServerProcess.Kill()
 		return err
@@ -175,6 +178,12 @@ func (a *Apache) writeConf(name string, settings map[string]string) (string, err
 	}
 	file := filepath.Join(a.Options.Dir, name)
 	return file, os.WriteFile(file, []byte(text.String()), 0o644)
+}
+
+// launchedBy puts launcher, which may be empty, before cmd, which must be a result of Command.
+func launchedBy(launcher []string, cmd *exec.Cmd) *exec.Cmd {
+	line := slices.Concat(launcher, cmd.Args)
+	return Command(cmd.Dir, line[0], line[1:]...)
 }
 
 // Command returns a command with dir as its working and home directory.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -45,6 +46,8 @@ type PeregrineOptions struct {
 	// Settings are broker.conf keys, passed as key=value arguments. bindAddress and brokerIP1
 	// default to 127.0.0.1.
 	Settings map[string]string
+	// Launcher, if set, is a command such as "env A=b" that replaces itself with the broker.
+	Launcher []string
 }
 
 // Peregrine is a peregrine child process.
@@ -103,7 +106,8 @@ func (p *Peregrine) StoreDir() string { return filepath.Join(p.Options.Dir, "sto
 func (p *Peregrine) logFile() string  { return filepath.Join(p.Options.Dir, "peregrine.log") }
 func (p *Peregrine) Logs() string     { return LogTail(p.logFile()) }
 
-func (p *Peregrine) Start() error {
+// Command returns the command that Start runs, for a caller that does not wait for the ready line.
+func (p *Peregrine) Command() *exec.Cmd {
 	settings := map[string]string{"listenPort": fmt.Sprint(p.Ports.Broker), "bindAddress": Loopback, "brokerIP1": Loopback,
 		"peregrine.namesrvListen": p.NameServer(), "peregrine.grpcListen": p.GRPCAddr()}
 	maps.Copy(settings, p.Options.Settings)
@@ -111,14 +115,19 @@ func (p *Peregrine) Start() error {
 	for key, value := range settings {
 		arguments = append(arguments, key+"="+value)
 	}
+	return launchedBy(p.Options.Launcher, Command(p.Options.Dir, p.Options.Binary, arguments...))
+}
+
+func (p *Peregrine) Start() error {
+	cmd := p.Command()
 	log, err := os.OpenFile(p.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(log, "# %s %s\n", filepath.Base(p.Options.Binary), strings.Join(arguments, " "))
+	fmt.Fprintf(log, "# %s %s\n", filepath.Base(cmd.Path), strings.Join(cmd.Args[1:], " "))
 	ready := make(chan string, 1)
 	start := time.Now()
-	p.Process, err = StartProcess("peregrine", p.logFile(), Command(p.Options.Dir, p.Options.Binary, arguments...), func(line []byte) {
+	p.Process, err = StartProcess("peregrine", p.logFile(), cmd, func(line []byte) {
 		fmt.Fprintf(log, "%s\n", line)
 		if strings.HasPrefix(string(line), "ready") {
 			select {
@@ -144,7 +153,7 @@ func (p *Peregrine) Start() error {
 		p.Process.Kill()
 		return fmt.Errorf("peregrine printed no ready line within %v\n%s", peregrineStartMax, p.Logs())
 	}
-	if settings["peregrine.namesrvListen"] == "off" || settings["tls.server.mode"] == "enforcing" {
+	if p.Options.Settings["peregrine.namesrvListen"] == "off" || p.Options.Settings["tls.server.mode"] == "enforcing" {
 		return nil
 	}
 	// No retry: the first request after the ready line must succeed.

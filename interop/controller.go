@@ -93,8 +93,8 @@ func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err err
 	if options.JVM != nil {
 		jvm = append([]string{"-Xms" + options.Heap, "-Xmx" + options.Heap}, options.JVM...)
 	}
-	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"),
-		a.Java(append(jvm, TLSProperties(settings)...), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
+	cmd := a.Java(append(jvm, TLSProperties(settings)...), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf)
+	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"), launchedBy(options.Launcher, cmd), nil)
 	return p, a.Addr(), err
 }
 
