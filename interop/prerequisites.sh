@@ -107,6 +107,14 @@ for suite; do
 		need_programs ip:iproute2 nsenter:util-linux setpriv:util-linux dpkg make haproxy curl openssl prometheus promtool:prometheus
 		need_kernel_file_systems overlay
 		;;
+	production)
+		need_root
+		need_java
+		need_programs fio mount losetup:mount mkfs.ext4:e2fsprogs
+		need_kernel_file_systems ext4 fuse
+		[ -e /dev/loop-control ] || lacks "loop devices; load the kernel module loop"
+		[ -d /sys/fs/cgroup/memory ] || grep -qsw memory /sys/fs/cgroup/cgroup.controllers || lacks "the memory controller of cgroup v1 or v2"
+		;;
 	full-packages)
 		need_programs cc:gcc chromium prometheus promtool:prometheus
 		;;

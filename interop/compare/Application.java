@@ -19,16 +19,21 @@ import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.client.producer.TransactionListener;
+import org.apache.rocketmq.client.producer.TransactionMQProducer;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.common.message.MessageExt;
 
 /**
  * An ordinary application on the official clients, with their defaults: threads with blocking sends
  * at a fixed rate, and one push consumer. One JVM serves all brokers and rounds of a row, so each
  * broker meets the same compiled client code.
  *
- * <p>The arguments are the protocol (pull, pop or grpc), the name of the topic and the group, and
- * the messages per second. Each line of the input is "ADDRESS MILLISECONDS" and starts a run against
+ * <p>The arguments are the protocol (pull, pop, grpc, or transaction for pull with transactional
+ * sends), the name of the topic and the group, and the messages per second.
+ * Each line of the input is "ADDRESS MILLISECONDS" and starts a run against
  * that name server or gRPC endpoint. Its result is one line of JSON.
  */
 public class Application {
@@ -60,32 +65,60 @@ public class Application {
             String[] words = line.split(" ");
             String address = words[0];
             if (!senders.containsKey(address)) {
-                senders.put(address, protocol.equals("grpc") ? openGrpc(address, name) : openRemoting(address, name, protocol.equals("pop")));
+                senders.put(address, protocol.equals("grpc") ? openGrpc(address, name) : openRemoting(address, name, protocol));
+                awaitDelivery(senders.get(address), rate);
             }
             current = new Run(rate, Long.parseLong(words[1]));
             System.out.println(current.perform(senders.get(address)));
         }
     }
 
-    static Sender openRemoting(String nameServer, String name, boolean pops) throws Exception {
+    /**
+     * A consumer that is still sending its first heartbeats can skip the heartbeat that follows its
+     * rebalance. Apache then rejects its pulls until the next heartbeat, 30 s later.
+     */
+    static void awaitDelivery(Sender sender, int rate) throws InterruptedException {
+        do {
+            current = new Run(rate, 100);
+            current.perform(sender);
+        } while (current.received.get() == 0);
+    }
+
+    static Sender openRemoting(String nameServer, String name, String protocol) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(name);
         consumer.setNamesrvAddr(nameServer);
-        consumer.setClientRebalance(!pops);
+        consumer.setClientRebalance(!protocol.equals("pop"));
         consumer.subscribe(name, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             messages.forEach(m -> current.delivered(ByteBuffer.wrap(m.getBody())));
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
         consumer.start();
-        DefaultMQProducer producer = new DefaultMQProducer(name + "-producer");
+        boolean isTransactional = protocol.equals("transaction");
+        DefaultMQProducer producer = isTransactional ? committingProducer(name + "-producer") : new DefaultMQProducer(name + "-producer");
         producer.setNamesrvAddr(nameServer);
         producer.start();
         return (key, body) -> {
-            SendStatus status = producer.send(new Message(name, TAG, key, body)).getSendStatus();
+            Message message = new Message(name, TAG, key, body);
+            SendStatus status = (isTransactional ? producer.sendMessageInTransaction(message, null) : producer.send(message)).getSendStatus();
             if (status != SendStatus.SEND_OK) {
                 throw new IllegalStateException(status.toString());
             }
         };
+    }
+
+    static DefaultMQProducer committingProducer(String group) {
+        TransactionMQProducer producer = new TransactionMQProducer(group);
+        producer.setTransactionListener(new TransactionListener() {
+            public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
+                return LocalTransactionState.COMMIT_MESSAGE;
+            }
+
+            public LocalTransactionState checkLocalTransaction(MessageExt message) {
+                return LocalTransactionState.COMMIT_MESSAGE;
+            }
+        });
+        return producer;
     }
 
     /** The SDK uses TLS unless it is told not to. */

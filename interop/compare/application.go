@@ -26,7 +26,7 @@ const (
 	applicationSlack = 2 * time.Minute
 )
 
-// application is the JVM that runs Application.java for one row.
+// application is the JVM that runs Application.java or CatchUp.java for one row.
 type application struct {
 	*interop.Process
 	results chan []byte
@@ -54,11 +54,16 @@ func startApplication(r *row, dir string) (*application, error) {
 	}
 	// A fixed heap keeps the JVM from growing it, and taking page faults, during the rounds.
 	cmd := exec.Command("java", "-Xms512m", "-Xmx512m", "-XX:+AlwaysPreTouch", "-Duser.home="+dir, "-Djava.io.tmpdir="+dir,
-		"-cp", sdk+string(os.PathListSeparator)+remoting, filepath.Join(root, "compare", "Application.java"),
-		r.mode, applicationName+r.mode, fmt.Sprint(r.applicationRate))
+		"-cp", sdk+string(os.PathListSeparator)+remoting)
+	if r.isApplication() {
+		source := filepath.Join(root, "compare", "Application.java")
+		cmd.Args = append(cmd.Args, source, r.mode, applicationName+r.mode, fmt.Sprint(r.applicationRate))
+	} else {
+		cmd.Args = append(cmd.Args, filepath.Join(root, "compare", "CatchUp.java"))
+	}
 	a := &application{results: make(chan []byte, 1)}
 	a.Process, err = interop.StartProcess("the application", filepath.Join(dir, r.name+".log"), cmd, func(line []byte) {
-		if bytes.HasPrefix(line, []byte(`{"sent"`)) { // the clients' loggers print here too
+		if bytes.HasPrefix(line, []byte(`{"`)) { // the clients' loggers print here too
 			a.results <- bytes.Clone(line)
 		}
 	})
@@ -66,8 +71,13 @@ func startApplication(r *row, dir string) (*application, error) {
 }
 
 // run sends to a name server's broker or a gRPC endpoint, and waits for the deliveries.
-func (a *application) run(ctx context.Context, addr string, duration time.Duration) (result applicationResult, err error) {
-	if err := a.WriteLine(fmt.Sprint(addr, " ", duration.Milliseconds())); err != nil {
+func (a *application) run(ctx context.Context, addr string, duration time.Duration) (applicationResult, error) {
+	return a.ask(ctx, fmt.Sprint(addr, " ", duration.Milliseconds()), duration)
+}
+
+// ask gives the program a command that should take about duration, and waits for the result.
+func (a *application) ask(ctx context.Context, command string, duration time.Duration) (result applicationResult, err error) {
+	if err := a.WriteLine(command); err != nil {
 		return result, err
 	}
 	select {
@@ -106,6 +116,9 @@ func prepareApplication(ctx context.Context, s *side, r *row) error {
 	}
 	topic := &wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102", ReadQueueNums: applicationQueues,
 		WriteQueueNums: applicationQueues, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag, Attributes: new("+message.type=NORMAL")}
+	if r.mode == "transaction" {
+		topic.Attributes = new("+message.type=TRANSACTION")
+	}
 	if err := call(ctx, s.Addr(), wire.RequestUpdateAndCreateTopic, topic, nil); err != nil {
 		return err
 	}
@@ -156,5 +169,8 @@ func (c *comparison) measureApplication(ctx context.Context, s *side, r *row, du
 	m.p50 = result.P50.Seconds() * 1e3
 	m.p99 = result.P99.Seconds() * 1e3
 	m.problems = result.problems(r.applicationRate)
+	if r.setup == replicated && !hasAllSlaves(s.Addr()) {
+		m.problems = append(m.problems, "the broker is no longer the master of two slaves that are in sync")
+	}
 	return m, err
 }

@@ -6,6 +6,9 @@
 // stays up between rows and is warmed up for a minute with each kind of load; its JIT compiler's
 // CPU time is never counted. peregrine starts each row with an empty store, which bounds the disk
 // space. The brokers of a row are loaded one at a time, in alternating order.
+//
+// "compare production", or `make bench NAME=production`, measures other rows: those with a full
+// store on a cloud volume, with replicas, and at rising rates. It begins in production.go.
 package main
 
 import (
@@ -34,43 +37,85 @@ type options struct {
 	only                []string
 	chart, profiles     string
 	write               bool
+	productionOptions
 }
 
+// usageError is a mistake on the command line.
+type usageError struct{ error }
+
 func main() {
-	var o options
+	// Without SIGHUP and SIGPIPE, a closed terminal or pipe would leave the volumes mounted. A
+	// broken socket raises SIGPIPE too, so that signal must not end the run.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	var err error
+	switch {
+	case len(os.Args) > 1 && os.Args[1] == "production":
+		err = productionCommand(ctx, os.Args[2:])
+	case len(os.Args) == 3 && os.Args[1] == smallApplicationCommand:
+		err = runSmallApplication(ctx, os.Args[2])
+	default:
+		err = compareCommand(ctx, os.Args[1:])
+	}
+	stop()
+	if err == nil {
+		return
+	}
+	fmt.Fprintln(os.Stderr, err)
+	if errors.As(err, &usageError{}) {
+		os.Exit(2)
+	}
+	os.Exit(1)
+}
+
+// parse adds the flags that both commands have, parses the arguments, and returns the selected
+// rows. The durations in o are the defaults.
+func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
 	pflag.BoolVar(&o.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
-	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure, by name or by a pattern such as 'beside-*': "+rowNames()+" (default: all)")
+	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure, by name or by a pattern such as 'app-*': "+rowNames(all)+" (default: all)")
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
-	pflag.DurationVar(&o.duration, "duration", 2*time.Second, "length of one run")
-	pflag.DurationVar(&o.applicationDuration, "app-duration", 4*time.Second, "length of one run of an application or neighbour row")
-	pflag.DurationVar(&o.warm, "warm", time.Minute, "Apache's warm-up for each kind of load; without Apache, the Java client gets a third")
+	pflag.DurationVar(&o.duration, "duration", o.duration, "length of one run")
+	pflag.DurationVar(&o.applicationDuration, "app-duration", o.applicationDuration, "length of one run of an application or neighbour row")
+	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's warm-up for each kind of load; without Apache, the Java client gets a third")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
-	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
 	pflag.StringVar(&o.profiles, "profile", "", "run each row once more, and save peregrine's profiles in DIR/ROW")
-	pflag.BoolVar(&o.write, "write", false, "publish the results in "+readmeFile+", "+resultsFile+" and "+chartFile)
-	pflag.Parse()
-	selected, err := selectRows(o.only)
-	if err == nil && (o.rounds < 1 || pflag.NArg() > 0) {
-		err = errors.New("expected only flags, and at least one round; see --help")
+	if err := pflag.CommandLine.Parse(arguments); err != nil {
+		return nil, err
 	}
+	if o.rounds < 1 || pflag.NArg() > 0 {
+		return nil, errors.New("expected only flags, and at least one round; see --help")
+	}
+	return selectRows(all, o.only)
+}
+
+func compareCommand(ctx context.Context, arguments []string) error {
+	o := options{duration: 2 * time.Second, applicationDuration: 4 * time.Second, warm: time.Minute}
+	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
+	pflag.BoolVar(&o.write, "write", false, "publish the results in "+readmeFile+", "+resultsFile+" and "+chartFile)
+	selected, err := o.parse(arguments, rows)
 	complete := o.apache && o.earlier == "" && len(o.only) == 0
 	if err == nil && o.write && !complete {
 		err = errors.New("--write publishes all rows of one build against Apache; leave out --only, --earlier and --apache=false")
 	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(2)
+		return usageError{err}
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err = run(ctx, o, selected)
-	stop()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
+	return run(ctx, o, selected)
+}
+
+func newComparison(o options) *comparison {
+	c := &comparison{options: o}
+	if o.apache {
+		c.sides = append(c.sides, &side{name: apacheName})
 	}
+	if o.earlier != "" {
+		c.sides = append(c.sides, &side{name: earlierName, binary: o.earlier})
+	}
+	c.sides = append(c.sides, &side{name: peregrineName, binary: o.binary})
+	return c
 }
 
 // run measures the rows and reports them. A row that fails does not stop the others.
@@ -79,14 +124,7 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 		return err
 	}
 	defer os.RemoveAll(o.dir)
-	c := &comparison{options: o}
-	if o.apache {
-		c.sides = append(c.sides, &side{name: apacheName})
-	}
-	if o.earlier != "" {
-		c.sides = append(c.sides, &side{name: earlierName, binary: o.earlier})
-	}
-	c.sides = append(c.sides, &side{name: "peregrine", binary: o.binary})
+	c := newComparison(o)
 	began := time.Now()
 	rep := &report{conditions: fmt.Sprintf("Medians of %d interleaved rounds of %v (applications: %v) on %s.",
 		o.rounds, o.duration, o.applicationDuration, sysio.Fingerprint(o.dir))}

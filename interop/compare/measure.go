@@ -45,14 +45,36 @@ type sample struct {
 	p50, p99 float64 // of the delivery, in ms; 0 without live consumers
 	switches float64 // the server's thread switches per message; 0 except in application rows
 	jit      float64 // share of the process's CPU time, not included in cpu
+	offered  float64 // messages per second; 0 except in the row of rising rates
 	problems []string
 
 	// Neighbour rows have these instead of cpu, and their rate is the neighbour's.
 	controlP50, controlP99 float64 // ms
 	p50Ratio, p99Ratio     float64 // to the control of the same run
+
+	// In rows on a volume, the latencies are the small application's, the rate is that of the load
+	// beside it, and anon is the peak.
+	slowest         float64 // delivery, in ms
+	reads, readMB   float64 // per second, as the device has served them
+	writes          float64 // per second, likewise
+	fioReads, fioMB float64 // per second: random reads of 4 KiB, and sequential reading
+	deliverable     float64 // messages per second that these two figures allow a catch-up
+	deleted         float64 // log files
+	downtime        float64 // seconds
+}
+
+// fields returns all figures, by their names in a file of saved samples.
+func (m *sample) fields() map[string]*float64 {
+	return map[string]*float64{"cpu": &m.cpu, "rate": &m.rate, "anon": &m.anon, "p50": &m.p50, "p99": &m.p99, "switches": &m.switches,
+		"jit": &m.jit, "controlP50": &m.controlP50, "controlP99": &m.controlP99, "p50Ratio": &m.p50Ratio, "p99Ratio": &m.p99Ratio,
+		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes, "fioReads": &m.fioReads, "fioMB": &m.fioMB,
+		"deliverable": &m.deliverable, "deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered}
 }
 
 func (m sample) describe(r *row) string {
+	if r.setup.isOnVolume() {
+		return m.describeOnVolume()
+	}
 	if r.hasNeighbour() {
 		return fmt.Sprintf("p50 %5.2f ms (control %.2f)  p99 %6.1f ms (%.1f)  %8.0f/s", m.p50, m.controlP50, m.p99, m.controlP99, m.rate)
 	}
@@ -63,15 +85,16 @@ func (m sample) describe(r *row) string {
 type comparison struct {
 	options
 	sides       []*side
-	application *application // of the current row, if it has one
-	control     *side        // of the current row, if it has a neighbour and gRPC, which the relay lacks
+	application *application        // of the current row, if it has one
+	control     *side               // of the current row, if it has a neighbour and gRPC, which the relay lacks
+	capacities  map[limits]capacity // what fio has measured in this process
 }
 
 // measureRow returns the samples by side and round. It returns them with an error if peregrine's
 // runs had problems or, since a fixed rate must give all brokers the same work, those of any side
 // in an application row.
 func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample, err error) {
-	if r.isApplication() {
+	if r.isApplication() || r.catchUp == "grpc" {
 		if c.application, err = startApplication(r, c.dir); err != nil {
 			return nil, err
 		}
@@ -100,7 +123,7 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 			}
 		}
 	}
-	if c.profiles != "" {
+	if c.profiles != "" && !r.isLong() {
 		err = errors.Join(err, c.profile(ctx, r))
 	}
 	return samples, err
@@ -124,7 +147,7 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 			m, err := c.measure(ctx, s, r, duration)
 			if err != nil {
 				defer s.stop()
-				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.Logs())
+				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.logs())
 			}
 			fmt.Fprintf(os.Stderr, "%-13s %-9s %s  %s\n", r.name, s.name, m.describe(r), strings.Join(m.problems, "; "))
 			samples[i] = append(samples[i], m)
@@ -135,6 +158,9 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 
 // prepare starts the broker if necessary, and warms it up with the row's load.
 func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
+	if r.setup.isOnVolume() {
+		return c.prepareOnVolume(ctx, s, r)
+	}
 	if !s.isApache() || s.Broker == nil || s.setup != r.setup {
 		s.stop()
 		if err := s.start(ctx, &c.options, r.setup); err != nil {
@@ -149,7 +175,7 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 	switch {
 	case r.isApplication():
 		err = prepareApplication(ctx, s, r)
-	case r.setup != withGRPC && !r.hasNeighbour():
+	case r.isRemoting():
 		// Every queue gets its files now, however slow the broker is at creating them.
 		o := r.options(s.Addr(), 0)
 		err = bench.Fill(ctx, o, max(o.Backlog, o.Queues))
@@ -193,6 +219,10 @@ func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 // and the broker is idle, so it includes indexing and flushing.
 func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
 	switch {
+	case r.setup == volumeTakeover:
+		return c.measureTakeover(ctx, s)
+	case r.setup.isOnVolume():
+		return c.measureOnVolume(ctx, s, r, duration)
 	case r.isApplication():
 		m, err = c.measureApplication(ctx, s, r, duration)
 	case r.hasNeighbour():
@@ -239,6 +269,24 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	}
 	elapsed := time.Since(began)
 	after, err := s.cpuWhenIdle()
+	messages := m.addReport(rep)
+	if read := diskReads(s.pid) - readBefore; r.cold && read < int64(o.Backlog*o.Size/2) {
+		m.problems = append(m.problems, fmt.Sprintf("only %d MiB came from the disk", read>>20))
+	}
+	if messages == 0 {
+		return m, errors.New(strings.Join(rep.Failures, "; "))
+	}
+	m.jit = s.jitShare(jitBefore, after-before)
+	m.cpu, m.rate = (1-m.jit)*float64((after-before).Microseconds())/float64(messages), float64(messages)/elapsed.Seconds()
+	if r.offered > 0 {
+		m.offered = r.offered
+		m.rate = rep.Consume.Rate // elapsed includes the query of dispatch, and a slow query would look like saturation
+	}
+	return m, err
+}
+
+// addReport takes the latencies and the problems of a run, and returns the number of its messages.
+func (m *sample) addReport(rep *bench.Report) uint64 {
 	messages := rep.Acked
 	for _, e := range rep.Errors {
 		m.problems = append(m.problems, fmt.Sprintf("%d failed with %s", e.Count, e.Name))
@@ -253,17 +301,10 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 		}
 		if l := rep.Consume.Delivery; l != nil {
 			m.p50, m.p99 = float64(l.P50Ns)/1e6, float64(l.P99Ns)/1e6
+			m.slowest = float64(l.MaxNs) / 1e6
 		}
 	}
-	if read := diskReads(s.pid) - readBefore; r.cold && read < int64(o.Backlog*o.Size/2) {
-		m.problems = append(m.problems, fmt.Sprintf("only %d MiB came from the disk", read>>20))
-	}
-	if messages == 0 {
-		return m, errors.New(strings.Join(rep.Failures, "; "))
-	}
-	m.jit = s.jitShare(jitBefore, after-before)
-	m.cpu, m.rate = (1-m.jit)*float64((after-before).Microseconds())/float64(messages), float64(messages)/elapsed.Seconds()
-	return m, err
+	return messages
 }
 
 func measureGRPC(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {

@@ -18,7 +18,7 @@ const applicationProfileTime = 15 * time.Second
 // rounds, because profiling costs CPU time.
 func (c *comparison) profile(ctx context.Context, r *row) error {
 	s, dir := c.sides[len(c.sides)-1], filepath.Join(c.profiles, r.name)
-	if r.setup != withGRPC && !r.hasNeighbour() {
+	if r.isRemoting() {
 		_, err := c.measureRemoting(ctx, s, r, c.duration, dir)
 		return err
 	}

@@ -40,23 +40,13 @@ func (rep *report) add(r *row, samples [][]sample) {
 }
 
 func medianOf(rounds []sample) (m sample) {
-	median := func(field func(sample) float64) float64 {
+	for name, median := range m.fields() {
 		var values []float64
 		for _, round := range rounds {
-			values = append(values, field(round))
+			values = append(values, *round.fields()[name])
 		}
-		return bench.Median(values)
+		*median = bench.Median(values)
 	}
-	m.cpu = median(func(s sample) float64 { return s.cpu })
-	m.rate = median(func(s sample) float64 { return s.rate })
-	m.anon = median(func(s sample) float64 { return s.anon })
-	m.p50 = median(func(s sample) float64 { return s.p50 })
-	m.p99 = median(func(s sample) float64 { return s.p99 })
-	m.controlP50 = median(func(s sample) float64 { return s.controlP50 })
-	m.controlP99 = median(func(s sample) float64 { return s.controlP99 })
-	m.p50Ratio = median(func(s sample) float64 { return s.p50Ratio })
-	m.p99Ratio = median(func(s sample) float64 { return s.p99Ratio })
-	m.switches = median(func(s sample) float64 { return s.switches })
 	for _, round := range rounds {
 		m.problems = append(m.problems, round.problems...)
 	}
@@ -91,48 +81,62 @@ const (
 	rowGap      = 14
 )
 
-// svg draws the CPU per message as bars. The rows differ a hundredfold, so each has its own scale.
-// The chart has its own background, because a page's theme need not be the one that an image sees.
-func (rep *report) svg() []byte {
-	rowHeight := len(rep.sides)*barPitch + rowGap
-	height := chartTop + len(rep.results)*rowHeight + chartMargin - rowGap
-	var b bytes.Buffer
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%[1]d" height="%[2]d" role="img">
-<title>Broker CPU per message</title>
+// chart is an SVG image that is being drawn. The name of a side is the class for its colour.
+type chart struct{ bytes.Buffer }
+
+// newChart draws the title and the legend. A chart has its own background, because a page's theme
+// need not be the one that an image sees.
+func newChart(title, note string, height int, sides []string) *chart {
+	c := &chart{}
+	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%[1]d" height="%[2]d" role="img">
+<title>%[3]s</title>
 <style>
 text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 16px } .title, .ratio { font-weight: 600 } .note { font-size: 11px; fill: #59636e }
-.card { fill: #ffffff; stroke: #d1d9e0 } .Apache { fill: #9aa4af } .earlier { fill: #a5cdf7 } .peregrine { fill: #0969da }
+.card { fill: #ffffff; stroke: #d1d9e0 } .Apache { color: #9aa4af } .earlier { color: #a5cdf7 } .peregrine { color: #0969da }
+rect, circle { fill: currentColor } .line { fill: none; stroke: currentColor; stroke-width: 2 }
 @media (prefers-color-scheme: dark) {
 text { fill: #f0f6fc } .note { fill: #9198a1 }
-.card { fill: #0d1117; stroke: #3d444d } .Apache { fill: #656c76 } .earlier { fill: #24507f } .peregrine { fill: #4493f8 }
+.card { fill: #0d1117; stroke: #3d444d } .Apache { color: #656c76 } .earlier { color: #24507f } .peregrine { color: #4493f8 }
 }
 </style>
-`, chartWidth, height)
-	text := func(class, anchor string, x, y int, s string) {
-		fmt.Fprintf(&b, "<text class=%q text-anchor=%q x=\"%d\" y=\"%d\">%s</text>\n", class, anchor, x, y, html.EscapeString(s))
-	}
-	rect := func(class string, x, y, width, height int) {
-		fmt.Fprintf(&b, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%d\" height=\"%d\" rx=\"2\"/>\n", class, x, y, width, height)
-	}
-	rect("card", 1, 1, chartWidth-2, height-2)
-	text("title", "start", chartMargin, 36, "Broker CPU per message")
-	text("note", "start", chartMargin, 54, "Shorter is better. Each row has its own scale.")
+`, chartWidth, height, title)
+	c.rect("card", 1, 1, chartWidth-2, height-2)
+	c.text("title", "start", chartMargin, 36, title)
+	c.text("note", "start", chartMargin, 54, note)
 	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, earlierName, "earlier peregrine")
-	for i, name := range rep.sides {
+	for i, name := range sides {
 		x := barsLeft + i*barsWidth/3
-		rect(name, x, 44, barHeight, barHeight)
-		text("label", "start", x+barHeight+6, 54, legend.Replace(name))
+		c.rect(name, x, 44, barHeight, barHeight)
+		c.text("label", "start", x+barHeight+6, 54, legend.Replace(name))
 	}
+	return c
+}
+
+func (c *chart) text(class, anchor string, x, y int, s string) {
+	fmt.Fprintf(c, "<text class=%q text-anchor=%q x=\"%d\" y=\"%d\">%s</text>\n", class, anchor, x, y, html.EscapeString(s))
+}
+
+func (c *chart) rect(class string, x, y, width, height int) {
+	fmt.Fprintf(c, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%d\" height=\"%d\" rx=\"2\"/>\n", class, x, y, width, height)
+}
+
+func (c *chart) finish() []byte { return append(c.Bytes(), "</svg>\n"...) }
+
+// svg draws the CPU per message as bars. The rows differ a hundredfold, so each has its own scale.
+func (rep *report) svg() []byte {
+	rowHeight := len(rep.sides)*barPitch + rowGap
+	height := chartTop + len(rep.results)*rowHeight + chartMargin - rowGap
+	c := newChart("Broker CPU per message", "Shorter is better. Each row has its own scale.", height, rep.sides)
 	if len(rep.sides) > 1 {
-		text("note", "end", chartWidth-chartMargin, 54, rep.sides[0]+" ÷ peregrine")
+		c.text("note", "end", chartWidth-chartMargin, 54, rep.sides[0]+" ÷ peregrine")
 	}
 	for n, res := range rep.results {
 		top := chartTop + n*rowHeight
 		baseline := top + len(rep.sides)*barPitch/2 + 4
-		text("label", "start", chartMargin, baseline, res.title)
+		c.text("label", "start", chartMargin, baseline, res.title)
 		if len(rep.sides) > 1 {
-			text("ratio", "end", chartWidth-chartMargin, baseline, res.ratio())
+			c.text("ratio", "end", chartWidth-chartMargin, baseline, res.ratio())
 		}
 		longest := math.SmallestNonzeroFloat64
 		for _, m := range res.medians {
@@ -140,10 +144,9 @@ text { fill: #f0f6fc } .note { fill: #9198a1 }
 		}
 		for i, m := range res.medians {
 			width := max(2, int(math.Round(barsWidth*m.cpu/longest)))
-			rect(rep.sides[i], barsLeft, top+i*barPitch, width, barHeight)
-			text("note", "start", barsLeft+width+6, top+i*barPitch+barHeight-1, figure(m.cpu)+" µs")
+			c.rect(rep.sides[i], barsLeft, top+i*barPitch, width, barHeight)
+			c.text("note", "start", barsLeft+width+6, top+i*barPitch+barHeight-1, figure(m.cpu)+" µs")
 		}
 	}
-	b.WriteString("</svg>\n")
-	return b.Bytes()
+	return c.finish()
 }

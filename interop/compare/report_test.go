@@ -12,7 +12,7 @@ import (
 )
 
 func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
-	selected, err := selectRows([]string{"groups", "app-pop"})
+	selected, err := selectRows(rows, []string{"groups", "app-pop"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	if bars := chart.Rects[len(chart.Rects)-6:]; bars[0].Width != barsWidth || bars[2].Width != barsWidth/15 {
 		t.Errorf("bars %v", bars)
 	}
-	if _, err := selectRows([]string{"group"}); err == nil {
+	if _, err := selectRows(rows, []string{"group"}); err == nil {
 		t.Error("an unknown row was accepted")
 	}
 }
@@ -52,7 +52,7 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 func TestSummaryHasTheApplicationsTheBestRowAndTheWorst(t *testing.T) {
 	rep := &report{sides: []string{apacheName, "peregrine"}}
 	for name, ratio := range map[string]float64{"app-pull": 3, "4-queues": 20, "sync": 13, "groups": 1.8, "catchup": 2} {
-		selected, err := selectRows([]string{name})
+		selected, err := selectRows(rows, []string{name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -69,7 +69,7 @@ func TestSummaryHasTheApplicationsTheBestRowAndTheWorst(t *testing.T) {
 }
 
 func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
-	selected, err := selectRows([]string{"groups", "*beside-large"})
+	selected, err := selectRows(rows, []string{"groups", "*beside-large"})
 	if err != nil || len(selected) != 3 {
 		t.Fatal(selected, err)
 	}

@@ -17,10 +17,20 @@ type setup int
 const (
 	asyncFlush setup = iota
 	syncFlush
-	secured  // ACL 2.0 and TLS
-	paired   // a SYNC_MASTER and its slave
-	withGRPC // Apache runs inside its proxy
+	secured    // ACL 2.0 and TLS
+	paired     // a SYNC_MASTER and its slave
+	withGRPC   // Apache runs inside its proxy
+	manyLoops  // the broker sizes its threads for 16 cores, which gives peregrine 8 event loops
+	replicated // three replicas in controller mode
+
+	// These have the full store on a volume, and a cgroup that limits the page cache.
+	volumeAsync // Apache runs inside its proxy
+	volumeSync
+	volumeLowMemory // only for peregrine
+	volumeTakeover  // Apache has run last on the store
 )
+
+func (s setup) isOnVolume() bool { return s >= volumeAsync }
 
 // row is a workload. Unless it says otherwise, 4 connections with 32 requests in flight each send
 // 128 B bodies with binary headers to 8 queues.
@@ -34,10 +44,19 @@ type row struct {
 	applicationRate int
 	// neighbour is the name of a bench.Neighbour. If it is set, the load is `bench neighbours`.
 	neighbour string
+	// offered is set, in messages per second, in a step of the rising rates.
+	offered float64
+	// volumeLoad is the load if the setup is on a volume.
+	volumeLoad
 }
 
 func (r *row) isApplication() bool { return r.applicationRate > 0 }
 func (r *row) hasNeighbour() bool  { return r.neighbour != "" }
+
+// isRemoting reports whether the whole load is the one that options returns.
+func (r *row) isRemoting() bool {
+	return r.setup != withGRPC && !r.setup.isOnVolume() && !r.hasNeighbour() && !r.isApplication()
+}
 
 // kind is equal for rows that run mostly the same code in a broker.
 func (r *row) kind() string {
@@ -109,7 +128,7 @@ func (r *row) options(addr string, duration time.Duration) bench.Options {
 	return o
 }
 
-func rowNames() string {
+func rowNames(rows []*row) string {
 	var names []string
 	for _, r := range rows {
 		names = append(names, r.name)
@@ -123,10 +142,10 @@ func (r *row) matches(pattern string) bool {
 }
 
 // selectRows returns the named rows or, without names, all. A name may contain wildcards.
-func selectRows(names []string) ([]*row, error) {
+func selectRows(rows []*row, names []string) ([]*row, error) {
 	for _, name := range names {
 		if !slices.ContainsFunc(rows, func(r *row) bool { return r.matches(name) }) {
-			return nil, fmt.Errorf("--only %s: expected any of %s", name, rowNames())
+			return nil, fmt.Errorf("--only %s: expected any of %s", name, rowNames(rows))
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(rows), func(r *row) bool {

@@ -19,6 +19,7 @@ const (
 	apacheVersion = "5.5.0"
 	apacheName    = "Apache"
 	earlierName   = "earlier"
+	peregrineName = "peregrine"
 	proxyStartMax = time.Minute
 )
 
@@ -40,19 +41,54 @@ type side struct {
 	pid            int
 	slave          *interop.Process // nil unless the setup is paired
 	grpc, http     string           // addresses; Apache has no HTTP port
+	started        time.Time
+	volume         *volume  // nil unless the setup is on a volume
+	launcher       []string // see interop.PeregrineOptions
+	cleanup                 // what stop undoes once the broker has exited
 }
 
 func (s *side) isApache() bool { return s.binary == "" }
 
-// start starts the broker with an empty store.
+func (s *side) logs() string {
+	if s.Broker == nil {
+		return ""
+	}
+	return s.Logs()
+}
+
+// start starts the broker with an empty store or, on a volume, with the full store.
 func (s *side) start(ctx context.Context, o *options, setup setup) error {
-	s.setup, s.dir = setup, filepath.Join(o.dir, s.name)
-	s.warmed = map[string]bool{}
-	if err := os.Mkdir(s.dir, 0o755); err != nil {
+	if err := s.createDir(o, setup); err != nil {
 		return err
 	}
+	if setup == replicated {
+		return s.startReplicas(ctx, o)
+	}
+	if setup.isOnVolume() {
+		if err := s.mountFullStore(ctx, o); err != nil {
+			return err
+		}
+	}
+	return s.startBroker(ctx, o)
+}
+
+func (s *side) createDir(o *options, setup setup) error {
+	s.setup, s.dir = setup, filepath.Join(o.dir, s.name)
+	s.warmed = map[string]bool{}
+	s.launcher = nil
+	if setup == manyLoops {
+		s.launcher = []string{"env", "GOMAXPROCS=16", "JDK_JAVA_OPTIONS=-XX:ActiveProcessorCount=16"}
+	}
+	return os.Mkdir(s.dir, 0o755)
+}
+
+// settings returns the keys of broker.conf.
+func (setup setup) settings() map[string]string {
 	settings := map[string]string{}
-	if setup == syncFlush {
+	if setup.isOnVolume() {
+		settings = volumeSettings()
+	}
+	if setup == syncFlush || setup == volumeSync {
 		settings["flushDiskType"] = "SYNC_FLUSH"
 	}
 	if setup == secured {
@@ -62,14 +98,19 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 		settings = map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2", "brokerName": "broker-a",
 			"brokerIP2": "127.0.0.1"}
 	}
+	return settings
+}
+
+func (s *side) startBroker(ctx context.Context, o *options) error {
 	if s.isApache() {
-		return s.startApache(ctx, o.heap, settings)
+		return s.startApache(ctx, o.heap)
 	}
 	binary, err := filepath.Abs(s.binary)
 	if err != nil {
 		return err
 	}
-	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: settings})
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: s.setup.settings(),
+		Launcher: s.launcher})
 	if err != nil {
 		return err
 	}
@@ -128,28 +169,38 @@ func (s *side) cpu() (sum time.Duration, err error) {
 	return sum, nil
 }
 
-func (s *side) startApache(ctx context.Context, heap string, settings map[string]string) error {
+// apacheOptions describes the side's broker.
+func (s *side) apacheOptions(heap string) (o interop.ApacheOptions, err error) {
 	root, err := filepath.Abs("interop")
 	if err != nil {
-		return err
+		return o, err
 	}
-	tools, proxy := &interop.Toolchain{Root: root}, s.setup == withGRPC
+	tools := &interop.Toolchain{Root: root}
+	proxy := s.setup == withGRPC || s.setup == volumeAsync
 	classPathOf := tools.ServerClassPath
 	if proxy {
 		classPathOf = tools.ProxyClassPath
 	}
 	classPath, err := classPathOf(apacheVersion)
 	if err != nil {
-		return fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
+		return o, fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
 	}
-	a, err := interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: s.dir, Heap: heap, JVM: apacheJVM,
-		Settings: settings, Proxy: proxy})
+	return interop.ApacheOptions{ClassPath: classPath, Dir: s.dir, Heap: heap, JVM: apacheJVM, Settings: s.setup.settings(),
+		Proxy: proxy, Launcher: s.launcher}, nil
+}
+
+func (s *side) startApache(ctx context.Context, heap string) error {
+	o, err := s.apacheOptions(heap)
 	if err != nil {
 		return err
 	}
-	if s.Broker, s.pid, s.grpc = a, a.BrokerPID(), a.GRPCAddr(); !proxy {
+	a, err := interop.StartApache(o)
+	if err != nil {
+		return err
+	}
+	if s.Broker, s.pid, s.grpc = a, a.BrokerPID(), a.GRPCAddr(); !o.Proxy {
 		return s.startSlave(ctx, func(dir string, settings map[string]string) (*interop.Process, error) {
-			p, _, err := interop.StartApacheReplica(interop.ApacheOptions{ClassPath: classPath, Dir: dir, Heap: heap, JVM: apacheJVM,
+			p, _, err := interop.StartApacheReplica(interop.ApacheOptions{ClassPath: o.ClassPath, Dir: dir, Heap: heap, JVM: apacheJVM,
 				Settings: settings})
 			return p, err
 		})
@@ -173,5 +224,6 @@ func (s *side) stop() {
 		}
 	}
 	s.Broker = nil
+	s.undo()
 	_ = os.RemoveAll(s.dir)
 }

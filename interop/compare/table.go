@@ -38,12 +38,16 @@ func (rep *report) markdown() string {
 
 // notes names the sides, the conditions and the problems of results.
 func (rep *report) notes(results []result) string {
+	return fmt.Sprintf("%s.\n%s\n%s", strings.Join(rep.sides, " / "), rep.conditions, rep.problemList("", results))
+}
+
+// problemList returns a line that begins with prefix for each result and side with problems.
+func (rep *report) problemList(prefix string, results []result) string {
 	var notes strings.Builder
-	fmt.Fprintf(&notes, "%s.\n%s\n", strings.Join(rep.sides, " / "), rep.conditions)
 	for _, res := range results {
 		for i, m := range res.medians {
 			if len(m.problems) > 0 {
-				fmt.Fprintf(&notes, "%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
+				fmt.Fprintf(&notes, "%s%s, %s: %s.\n", prefix, rep.sides[i], res.title, strings.Join(m.problems, "; "))
 			}
 		}
 	}
@@ -66,7 +70,9 @@ func (rep *report) table() string {
 }
 
 // summary returns the README's table, which sets the first side against peregrine.
-func (rep *report) summary() string {
+func (rep *report) summary() string { return render("workload", rep.headline(), rep.summaryColumns()) }
+
+func (rep *report) summaryColumns() []column {
 	last := len(rep.sides) - 1
 	columns := append([]column{rep.cpuColumn(0), rep.cpuColumn(last)}, rep.apacheRatio()...)
 	for _, i := range []int{0, last} {
@@ -74,14 +80,15 @@ func (rep *report) summary() string {
 			return figures(res.medians[i].p50, res.medians[i].p99)
 		}})
 	}
-	return render("workload", rep.headline(), columns)
+	return columns
 }
+
+func byCPURatio(a, b result) int { return cmp.Compare(a.cpuRatio(), b.cpuRatio()) }
 
 // headline returns the applications, and the rows in which peregrine gains most and least.
 func (rep *report) headline() []result {
-	byRatio := func(a, b result) int { return cmp.Compare(a.cpuRatio(), b.cpuRatio()) }
-	best := slices.MaxFunc(rep.results, byRatio)
-	worst := slices.MinFunc(rep.results, byRatio)
+	best := slices.MaxFunc(rep.results, byCPURatio)
+	worst := slices.MinFunc(rep.results, byCPURatio)
 	var shown []result
 	for _, res := range rep.results {
 		switch {
@@ -181,8 +188,31 @@ func replaceTable(file, table string) error {
 	return os.WriteFile(file, slices.Concat(text[:at[0]], []byte(table), text[at[1]:]), 0o644)
 }
 
+// readSummary returns the two parts of the README's table. "compare" and "compare production" each
+// replace one part, and keep the other.
+func readSummary() (others, production string, err error) {
+	text, err := os.ReadFile(readmeFile)
+	others, production = splitSummary(string(comparisonTable.Find(text)))
+	return others, production, err
+}
+
+func splitSummary(table string) (others, production string) {
+	for line := range strings.Lines(table) {
+		if strings.HasPrefix(line, "| "+productionLabel) {
+			production += line
+		} else {
+			others += line
+		}
+	}
+	return others, production
+}
+
 // publish replaces the results in the documents.
 func (rep *report) publish() error {
-	return errors.Join(replaceTable(readmeFile, rep.summary()), replaceTable(resultsFile, rep.markdown()),
+	_, production, err := readSummary()
+	if err != nil {
+		return err
+	}
+	return errors.Join(replaceTable(readmeFile, rep.summary()+production), replaceTable(resultsFile, rep.markdown()),
 		os.WriteFile(chartFile, rep.svg(), 0o644))
 }

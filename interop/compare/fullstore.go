@@ -1,0 +1,228 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"peregrine/internal/message"
+	"peregrine/interop"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+const (
+	storeTopics = 203
+	topicQueues = 8
+	storeQueues = storeTopics * topicQueues
+	bodyBytes   = 1024
+	// recordBytes is what a message of the full store takes in the log; catch-ups check it.
+	recordBytes  = 1263
+	logFileBytes = 1 << 30
+	// spareGB keeps the file system so empty that no broker deletes files for lack of space.
+	spareGB = 32
+	// reservedHours is so long that no file of a kept image expires by itself.
+	reservedHours = 10 * 365 * 24
+	// fillWindow is the number of sends in flight while the store is filled.
+	fillWindow = 512
+)
+
+// backlog is a topic that has a large share of the messages in the full store.
+type backlog struct {
+	name, title string
+	number      int // of the topic
+	share       float64
+}
+
+var (
+	half      = backlog{"half", "half", 0, 0.5}
+	tenth     = backlog{"tenth", "a tenth", 1, 0.1}
+	hundredth = backlog{"hundredth", "a hundredth", 2, 0.01}
+	backlogs  = []backlog{half, tenth, hundredth}
+)
+
+func topicName(number int) string { return fmt.Sprintf("topic-%03d", number) }
+
+// randomTopic returns the number of each backlog with its share, and otherwise of any other topic.
+func randomTopic(random *rand.Rand) int {
+	rest := random.Float64()
+	for _, b := range backlogs {
+		if rest < b.share {
+			return b.number
+		}
+		rest -= b.share
+	}
+	return len(backlogs) + random.IntN(storeTopics-len(backlogs))
+}
+
+var storeBody = []byte(strings.Repeat("x", bodyBytes))
+
+// storeSend returns the send of a message with a tag and a unique key.
+func storeSend(topic, queue int) client.Request {
+	id := fmt.Sprintf("%032X", rand.Uint64())
+	properties := message.AppendProperty(nil, message.PropertyKeys, id[16:])
+	properties = message.AppendProperty(properties, message.PropertyUniqKey, id)
+	properties = message.AppendProperty(properties, message.PropertyTags, "created")
+	return client.Send(interop.SendHeader(topicName(topic), int32(queue), string(properties)), storeBody)
+}
+
+// volumeSettings allow SQL92 filters, and let retention delete an expired file at any hour.
+func volumeSettings() map[string]string {
+	var hours []string
+	for hour := range 24 {
+		hours = append(hours, fmt.Sprintf("%02d", hour))
+	}
+	return map[string]string{"brokerName": brokerName, "enablePropertyFilter": "true", "deleteWhen": strings.Join(hours, ";"),
+		"fileReservedTime": fmt.Sprint(reservedHours)}
+}
+
+func (o *options) logGBOf(setup setup) float64 {
+	if setup == volumeTakeover {
+		return o.takeoverGB
+	}
+	return o.logGB
+}
+
+func (o *options) memoryMiBOf(setup setup) uint64 {
+	if setup == volumeLowMemory {
+		return o.lowMemoryMiB
+	}
+	return o.memoryMiB
+}
+
+func (o *options) imageOf(setup setup) string {
+	kind := "store"
+	if setup == volumeTakeover {
+		kind = "takeover"
+	}
+	return filepath.Join(o.keep, fmt.Sprintf("%s-%gGB.image", kind, o.logGBOf(setup)))
+}
+
+// mountFullStore gives the side a cgroup and a volume of its own. The writes go to an overlay, so
+// every start of every side finds the same store.
+func (s *side) mountFullStore(ctx context.Context, o *options) error {
+	memory := o.memoryMiBOf(s.setup) << 20
+	if s.isApache() {
+		heap, err := humanize.ParseBytes(o.heap + "ib")
+		if err != nil {
+			return fmt.Errorf("--heap %s: expected a size such as 512m or 4g", o.heap)
+		}
+		memory += heap
+	}
+	if err := s.limitMemory(o.cgroup, memory); err != nil {
+		return err
+	}
+	flags := []string{"-overlay", filepath.Join(s.dir, "overlay")}
+	if s.setup != volumeTakeover { // that image may be larger than the memory
+		flags = append(flags, "-preload")
+	}
+	return s.mountVolume(ctx, o, o.imageOf(s.setup), flags...)
+}
+
+// createImage creates the image with the full store of a setup, unless it exists.
+func (o *options) createImage(ctx context.Context, setup setup) error {
+	image := o.imageOf(setup)
+	if _, err := os.Stat(image); err == nil {
+		return nil
+	}
+	fmt.Fprintln(os.Stderr, "filling", image)
+	partial := image + ".partial"
+	defer os.Remove(partial)
+	size := fmt.Sprintf("%.0fG", 2*o.logGBOf(setup)+spareGB)
+	if err := execute("mkfs.ext4", "-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", partial, size); err != nil {
+		return err
+	}
+	// peregrine fills the store for both brokers, because it is quicker and writes the same files.
+	filler := &side{name: "filler", binary: o.binary}
+	err := o.changeImage(ctx, filler, partial, func() error { return fillStore(ctx, filler, o.logGBOf(setup)) })
+	if err == nil && setup == volumeTakeover {
+		err = o.runApacheOn(ctx, partial)
+	}
+	if err != nil {
+		return err
+	}
+	// Otherwise the kernel would write the image back during the first measurements.
+	if err := execute("sync", partial); err != nil {
+		return err
+	}
+	return os.Rename(partial, image)
+}
+
+// changeImage starts a broker on the image itself, calls change, and stops the broker cleanly.
+func (o *options) changeImage(ctx context.Context, s *side, image string, change func() error) error {
+	defer s.stop()
+	if err := s.createDir(o, volumeTakeover); err != nil {
+		return err
+	}
+	if err := s.mountVolume(ctx, o, image); err != nil {
+		return err
+	}
+	if err := s.startBroker(ctx, o); err != nil {
+		return err
+	}
+	if err := change(); ctx.Err() != nil {
+		return ctx.Err()
+	} else if err != nil {
+		return fmt.Errorf("%w\n%s", err, s.logs())
+	}
+	return errors.Join(s.settle(ctx), s.Stop(syscall.SIGTERM))
+}
+
+func fillStore(ctx context.Context, s *side, logGB float64) error {
+	for number := range storeTopics {
+		if err := interop.CreateTopic(s.Addr(), topicName(number), topicQueues); err != nil {
+			return err
+		}
+	}
+	conn, err := dialPipeline(ctx, s.Addr())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	random := rand.New(rand.NewPCG(1, 1))
+	for missing := int(logGB * 1e9 / recordBytes); missing > 0; {
+		for range min(missing, fillWindow) {
+			if _, err := conn.write(storeSend(randomTopic(random), random.IntN(topicQueues))); err != nil {
+				return err
+			}
+		}
+		isBusy := false
+		err := conn.readResponses(func(response *wire.Command) error {
+			if wire.ResponseCode(response.Code) == wire.ResponseSystemBusy {
+				isBusy = true
+				return nil
+			}
+			missing--
+			return client.Check(wire.RequestSendMessageV2, response)
+		})
+		if err != nil {
+			return err
+		}
+		if isBusy {
+			time.Sleep(pollInterval)
+		}
+	}
+	return nil
+}
+
+// settle removes the limits of the volume, and waits until the broker has done the work that a
+// load has left. That work must not reach into the run of the next side.
+func (s *side) settle(ctx context.Context) error {
+	if err := s.volume.limit(unlimited); err != nil {
+		return err
+	}
+	dispatched := func() (bool, error) { return isDispatched(ctx, s.Addr(), client.Security{}) }
+	if err := await(ctx, "dispatch", dispatchWaitMax, dispatched); err != nil {
+		return err
+	}
+	_, err := s.cpuWhenIdle()
+	return errors.Join(err, execute("sync", "--file-system", s.storeDir()))
+}

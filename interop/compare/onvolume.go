@@ -1,0 +1,251 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"peregrine/internal/sysio"
+)
+
+const (
+	// warmRate is the small application's rate in a warm-up. At its usual rate, Apache's JIT
+	// compiler would need minutes.
+	warmRate = 3000
+	// watchInterval is the time between two readings of RssAnon and of a load's progress.
+	watchInterval = 25 * time.Millisecond
+)
+
+// volumeLoad describes a row on a volume. The small application runs in each of them.
+type volumeLoad struct {
+	limits limits
+	filter string // of the small application
+
+	catchUp string // pull, pop, grpc, or mixed for pull and pop; empty if no group catches up
+	backlog backlog
+	groups  int
+
+	isSteady bool // see steadyTraffic
+	expires  bool // log files expire during the steady traffic
+}
+
+// background is the load beside the small application, for one run.
+type background interface {
+	start(ctx context.Context)
+	// progress returns the messages so far, and whether the load has none left.
+	progress(ctx context.Context) (messages int64, isComplete bool, err error)
+	// finish ends the load, and adds its findings to m.
+	finish(ctx context.Context, m *sample) error
+}
+
+type noBackground struct{}
+
+func (noBackground) start(context.Context)                         {}
+func (noBackground) progress(context.Context) (int64, bool, error) { return 0, false, nil }
+func (noBackground) finish(context.Context, *sample) error         { return nil }
+
+func (c *comparison) newBackground(ctx context.Context, s *side, load volumeLoad, duration time.Duration) (background, error) {
+	switch {
+	case load.catchUp == "grpc":
+		return newGRPCCatchUp(ctx, s, load.backlog, c.application)
+	case load.catchUp != "":
+		return newRemotingCatchUp(ctx, s, load)
+	case load.expires:
+		return newSteadyTraffic(ctx, s, duration, c.expiringFiles())
+	case load.isSteady:
+		return newSteadyTraffic(ctx, s, duration, 0)
+	}
+	return noBackground{}, nil
+}
+
+// expiringFiles divides the full files of the log among the rounds.
+func (o *options) expiringFiles() int { return int(o.logGB*1e9/logFileBytes) / o.longRounds }
+
+// prepareOnVolume starts the broker unless it runs with the row's setup, and warms it up.
+func (c *comparison) prepareOnVolume(ctx context.Context, s *side, r *row) error {
+	if r.setup == volumeTakeover { // each run starts the broker
+		return nil
+	}
+	if s.Broker == nil {
+		if err := s.start(ctx, &c.options, r.setup); err != nil {
+			return err
+		}
+		s.started = time.Now()
+	}
+	if r.isSteady {
+		if err := s.cacheQueueEnds(); err != nil {
+			return err
+		}
+	}
+	if err := c.warmOnVolume(ctx, s, r); err != nil {
+		return err
+	}
+	if r.expires {
+		return sleepUntil(ctx, s.started.Add(retentionDelay))
+	}
+	return nil
+}
+
+// warmOnVolume runs the row's load without limits, if any part of the load is new to the process.
+func (c *comparison) warmOnVolume(ctx context.Context, s *side, r *row) error {
+	application, beside := "filter "+r.filter, fmt.Sprint(r.catchUp, r.isSteady)
+	if s.warmed[application] && s.warmed[beside] {
+		return nil
+	}
+	s.warmed[application] = true
+	s.warmed[beside] = true
+	duration := peregrineWarmup
+	hasColdClient := r.catchUp == "grpc" && s == c.sides[0]
+	if s.isApache() || hasColdClient {
+		duration = max(duration, c.warm)
+		fmt.Fprintf(os.Stderr, "%-13s %-9s warms up for %v\n", r.name, s.name, duration)
+	}
+	if r.isSteady {
+		duration = max(duration, allQueuesTime)
+	}
+	load := r.volumeLoad
+	load.limits = unlimited
+	load.backlog = half // it lasts longest
+	load.groups = 1
+	load.expires = false
+	_, err := c.runOnVolume(ctx, s, load, warmRate, duration)
+	return err
+}
+
+func (c *comparison) measureOnVolume(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+	var available capacity
+	if r.isCatchUp() {
+		if available, err = c.capacityOf(s, r.limits); err != nil {
+			return m, err
+		}
+	}
+	if r.catchUp != "" {
+		if err := s.evict(r.backlog, int(c.logGB*1e9)); err != nil {
+			return m, fmt.Errorf("evicting the store from the page cache: %w", err)
+		}
+	}
+	m, err = c.runOnVolume(ctx, s, r.volumeLoad, smallRate, duration)
+	if err != nil || !r.isCatchUp() {
+		return m, err
+	}
+	if m.rate == 0 {
+		return m, errors.New("the catch-up received nothing")
+	}
+	m.fioReads = available.randomReads
+	m.fioMB = available.sequentialBytes / 1e6
+	m.deliverable = available.deliverable(r.backlog.share)
+	if deliveredMB := m.rate * recordBytes / 1e6; m.readMB < deliveredMB/2 {
+		m.problems = append(m.problems, fmt.Sprintf("only %.1f of %.1f MB/s came from the volume", m.readMB, deliveredMB))
+	}
+	return m, nil
+}
+
+// capacityOf runs fio once for each kind of volume.
+func (c *comparison) capacityOf(s *side, l limits) (capacity, error) {
+	if known, ok := c.capacities[l]; ok {
+		return known, nil
+	}
+	if err := s.volume.limit(l); err != nil {
+		return capacity{}, err
+	}
+	measured, err := measureCapacity(s.logFile(0), min(int64(c.logGB*1e9), logFileBytes))
+	if err == nil {
+		c.capacities[l] = measured
+		fmt.Fprintf(os.Stderr, "fio, %s volume: %.0f random reads/s, %.0f MB/s\n",
+			l.name, measured.randomReads, measured.sequentialBytes/1e6)
+	}
+	return measured, errors.Join(err, s.volume.limit(unlimited))
+}
+
+// runOnVolume runs the small application at a rate, and the background load beside it.
+func (c *comparison) runOnVolume(ctx context.Context, s *side, load volumeLoad, rate float64, duration time.Duration) (sample, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if err := errors.Join(s.cacheIndexSlots(), s.volume.limit(load.limits)); err != nil {
+		return sample{}, err
+	}
+	defer s.volume.limit(unlimited) // after an error, limits would only slow the cleanup down
+	beside, err := c.newBackground(ctx, s, load, duration)
+	if err != nil {
+		return sample{}, err
+	}
+	endedEarly := false
+	small := smallApplication{Addr: s.Addr(), Filter: load.filter, Rate: rate, Duration: duration}
+	m, err := small.measure(ctx, func() (m sample, err error) {
+		if m, endedEarly, err = s.watch(ctx, beside, duration); err != nil {
+			return m, err
+		}
+		err = beside.finish(ctx, &m)
+		return m, err
+	})
+	if err != nil {
+		return m, err
+	}
+	if endedEarly { // the small application was alone for a part of the run
+		m.omitLatency()
+	}
+	return m, s.settle(ctx)
+}
+
+func (m *sample) omitLatency() {
+	m.p50 = 0
+	m.p99 = 0
+	m.slowest = 0
+}
+
+// watch starts a load, and measures it and the broker for the duration or until it is complete.
+func (s *side) watch(ctx context.Context, load background, duration time.Duration) (m sample, isComplete bool, err error) {
+	jitBefore := s.jitCPU()
+	cpuBefore, cpuErr := s.cpu()
+	before, deviceErr := s.volume.served()
+	first, _, err := load.progress(ctx)
+	if err := errors.Join(cpuErr, deviceErr, err); err != nil {
+		return m, false, err
+	}
+	began, last := time.Now(), first
+	load.start(ctx)
+	for time.Since(began) < duration && !isComplete {
+		time.Sleep(watchInterval)
+		anon, anonErr := sysio.RssAnonOf(s.pid)
+		m.anon = max(m.anon, float64(anon)/(1<<20))
+		last, isComplete, err = load.progress(ctx)
+		if err := errors.Join(ctx.Err(), anonErr, err); err != nil {
+			return m, false, err
+		}
+	}
+	seconds := time.Since(began).Seconds()
+	after, deviceErr := s.volume.served()
+	cpuAfter, cpuErr := s.cpu()
+	m.rate = float64(last-first) / seconds
+	m.setServed(before, after, seconds)
+	m.jit = s.jitShare(jitBefore, cpuAfter-cpuBefore)
+	m.cpu = (1 - m.jit) * float64((cpuAfter - cpuBefore).Microseconds()) / seconds / (m.rate + smallRate)
+	return m, isComplete, errors.Join(deviceErr, cpuErr)
+}
+
+func (m *sample) setServed(before, after served, seconds float64) {
+	m.reads = (after.reads - before.reads) / seconds
+	m.readMB = (after.readBytes - before.readBytes) / 1e6 / seconds
+	m.writes = (after.writes - before.writes) / seconds
+}
+
+func (m sample) describeOnVolume() string {
+	device := fmt.Sprintf("%5.0f reads/s %5.1f MB/s %4.0f writes/s", m.reads, m.readMB, m.writes)
+	if m.downtime > 0 {
+		return fmt.Sprintf("%.1f s to the first send  %s", m.downtime, device)
+	}
+	load := fmt.Sprintf("%6.0f/s", m.rate)
+	if m.deliverable > 0 {
+		load += fmt.Sprintf(" (%.0f %% of %.0f)", 100*m.rate/m.deliverable, m.deliverable)
+	}
+	if m.deleted > 0 {
+		load += fmt.Sprintf(" (%.0f files deleted)", m.deleted)
+	}
+	latency := fmt.Sprintf("p50 %.2f  p99 %.1f  max %.0f ms", m.p50, m.p99, m.slowest)
+	if m.p50 == 0 {
+		latency = "the backlog ended early"
+	}
+	return fmt.Sprintf("%s  %s  %s  %.0f µs  %.0f MiB", load, device, latency, m.cpu, m.anon)
+}

@@ -1,0 +1,218 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"peregrine/internal/sysio"
+)
+
+// productionOptions are the options that only "compare production" has.
+type productionOptions struct {
+	keep                              string
+	fillOnly                          bool
+	logGB, takeoverGB                 float64
+	memoryMiB, lowMemoryMiB           uint64
+	longRounds                        int
+	queuesDuration, retentionDuration time.Duration
+	groupsDuration, rateDuration      time.Duration
+
+	cgroup cgroup // not a flag
+}
+
+func (o *options) volumeProgram() string { return filepath.Join(o.keep, "volume") }
+
+func productionCommand(ctx context.Context, arguments []string) error {
+	o := options{duration: 5 * time.Second, applicationDuration: 5 * time.Second, warm: 20 * time.Second}
+	pflag.StringVar(&o.keep, "keep", "", "keep the filled images and the samples in this directory, and use those that it has")
+	pflag.BoolVar(&o.fillOnly, "fill", false, "only fill the images of the rows, which needs no idle machine; use it with --keep")
+	pflag.Float64Var(&o.logGB, "log-gb", 5, "size of the log on the volume")
+	pflag.Float64Var(&o.takeoverGB, "takeover-gb", 20, "size of the log in the row takeover")
+	pflag.Uint64Var(&o.memoryMiB, "memory-mib", 2048, "memory limit of a broker on the volume; Apache gets its heap in addition")
+	pflag.Uint64Var(&o.lowMemoryMiB, "low-memory-mib", 512, "memory limit in the row 50-groups")
+	pflag.IntVar(&o.longRounds, "long-rounds", 1, "replaces --rounds for the rows queues, retention, 50-groups and takeover")
+	pflag.DurationVar(&o.queuesDuration, "queues-duration", 65*time.Second, "length of one run of the row queues")
+	pflag.DurationVar(&o.retentionDuration, "retention-duration", 10*time.Minute, "length of one run of the row retention")
+	pflag.DurationVar(&o.groupsDuration, "groups-duration", 20*time.Second, "length of one run of the row 50-groups")
+	pflag.DurationVar(&o.rateDuration, "rate-duration", 2*time.Second, "length of one run at each rate of the row rates")
+	pflag.BoolVar(&o.write, "write", false, "publish the saved samples in "+readmeFile+", "+productionFile+" and "+ratesChartFile+
+		"; first measure the rows of --only or, without it, the rows that have no samples")
+	selected, err := o.parse(arguments, productionRows)
+	if err == nil {
+		err = o.checkProduction(selected)
+	}
+	if err != nil {
+		return usageError{err}
+	}
+	if err := execute("sh", filepath.Join("interop", "prerequisites.sh"), "production"); err != nil {
+		return err
+	}
+	// The eviction looks for a store's files in /proc, which has only resolved paths.
+	if o.dir, err = output("realpath", o.dir); err != nil {
+		return err
+	}
+	if o.dir, err = os.MkdirTemp(o.dir, "peregrine-compare-"); err != nil {
+		return err
+	}
+	defer os.RemoveAll(o.dir)
+	if o.keep, err = filepath.Abs(cmp.Or(o.keep, o.dir)); err != nil {
+		return err
+	}
+	return runProduction(ctx, o, selected)
+}
+
+func (o *options) checkProduction(selected []*row) error {
+	isComplete := o.apache && len(o.only) == 0
+	switch {
+	case o.longRounds < 1:
+		return fmt.Errorf("--long-rounds %d: expected at least 1", o.longRounds)
+	case min(o.logGB, o.takeoverGB) < 0.1:
+		return errors.New("--log-gb, --takeover-gb: expected at least 0.1, so that every queue has messages")
+	case o.expiringFiles() == 0 && slices.ContainsFunc(selected, func(r *row) bool { return r.expires }):
+		return errors.New("each round of the row retention needs a full log file of 1.08 GB; raise --log-gb, or lower --long-rounds")
+	case o.fillOnly && o.keep == "":
+		return errors.New("--fill needs --keep, because the images would be deleted at once")
+	case o.write && o.keep == "" && !isComplete:
+		return errors.New("--write needs all rows of both brokers; add --keep, or leave out --only and --apache=false")
+	}
+	return nil
+}
+
+func runProduction(ctx context.Context, o options, selected []*row) error {
+	saved := archive(filepath.Join(o.keep, "samples"))
+	if err := os.MkdirAll(string(saved), 0o755); err != nil {
+		return err
+	}
+	if o.write && len(o.only) == 0 {
+		selected = saved.missingRows()
+	}
+	var host cleanup
+	defer host.undo()
+	if err := o.prepareVolumes(ctx, &host, selected); err != nil || o.fillOnly {
+		return err
+	}
+	c := newComparison(o)
+	c.capacities = map[limits]capacity{}
+	var sides []string
+	for _, s := range c.sides {
+		defer s.stop()
+		sides = append(sides, s.name)
+	}
+	began := time.Now()
+	var measured []*row
+	var failures error
+	for _, r := range selected {
+		isSaved, err := c.forRow(r).measureAndSave(ctx, r, saved)
+		if ctx.Err() != nil {
+			return errors.Join(failures, fmt.Errorf("interrupted in the row %s", r.name))
+		}
+		if isSaved {
+			measured = append(measured, r)
+		}
+		if err != nil { // the other rows still run
+			fmt.Fprintf(os.Stderr, "%s failed: %.300v\n", r.name, err)
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", r.name, err))
+		}
+	}
+	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
+	rep, err := saved.report(sides, measured)
+	if err != nil {
+		return errors.Join(failures, err)
+	}
+	fmt.Print(rep.markdown())
+	if !o.write {
+		return failures
+	}
+	if len(measured) < len(selected) {
+		return errors.Join(failures, errors.New("--write has changed nothing, because a row has failed"))
+	}
+	return errors.Join(failures, saved.publish())
+}
+
+// prepareVolumes builds the volume's program, and fills the images that the rows need.
+func (o *options) prepareVolumes(ctx context.Context, host *cleanup, rows []*row) (err error) {
+	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { return !r.setup.isOnVolume() })
+	if len(rows) == 0 {
+		return nil
+	}
+	if o.cgroup, err = openCgroup(host); err != nil {
+		return err
+	}
+	if err := execute("go", "build", "-C", filepath.Join("interop", "volume"), "-buildvcs=false", "-o", o.volumeProgram()); err != nil {
+		return err
+	}
+	for _, r := range rows {
+		if err := o.createImage(ctx, r.setup); err != nil {
+			return fmt.Errorf("filling %s: %w", o.imageOf(r.setup), err)
+		}
+	}
+	return nil
+}
+
+// forRow stops the brokers that have another setup, and returns a copy of the comparison with the
+// sides, the rounds and the duration of a row.
+func (c comparison) forRow(r *row) *comparison {
+	for _, s := range c.sides {
+		if s.setup != r.setup {
+			s.stop()
+		}
+	}
+	c.sides = slices.DeleteFunc(slices.Clone(c.sides), func(s *side) bool { return !r.runsOn(s.name) })
+	if r.isLong() {
+		c.rounds = c.longRounds
+	}
+	switch {
+	case r.expires:
+		c.duration = c.retentionDuration
+	case r.isSteady:
+		c.duration = c.queuesDuration
+	case r.groups > 1:
+		c.duration = c.groupsDuration
+	case r.isApplication():
+		c.duration = c.applicationDuration
+	case r == ratesRow:
+		c.duration = c.rateDuration
+	}
+	return &c
+}
+
+// measureAndSave also saves samples that have problems, since the tables list the problems.
+func (c *comparison) measureAndSave(ctx context.Context, r *row, saved archive) (isSaved bool, err error) {
+	measure := c.measureRow
+	if r == ratesRow {
+		measure = c.measureRates
+	}
+	began := time.Now()
+	samples, failed := measure(ctx, r)
+	if samples == nil {
+		return false, failed
+	}
+	for i, s := range c.sides {
+		runs := series{Began: began, Runs: c.describeRuns(r), Machine: fmt.Sprint(sysio.Fingerprint(c.dir)), Samples: samples[i]}
+		if r.setup.isOnVolume() {
+			runs.Store = fmt.Sprintf("log of %g GB, %d MiB of memory", c.logGBOf(r.setup), c.memoryMiBOf(r.setup))
+		}
+		if s.isApache() && r != takeoverRow {
+			runs.Apache = fmt.Sprintf("heap of %s, warm-up of %v", c.heap, c.warm)
+		}
+		if err := saved.save(r, s.name, runs); err != nil {
+			return false, errors.Join(failed, err)
+		}
+	}
+	return true, failed
+}
+
+func (c *comparison) describeRuns(r *row) string {
+	if r == takeoverRow {
+		return fmt.Sprint(c.rounds)
+	}
+	return fmt.Sprintf("%d × %g s", c.rounds, c.duration.Seconds())
+}

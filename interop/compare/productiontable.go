@@ -1,0 +1,247 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+)
+
+const (
+	productionFile = "docs/reference/production-performance.md"
+	ratesChartFile = "docs/images/rates.svg"
+	// resultsHeading is in productionFile. --write replaces all that follows it.
+	resultsHeading = "\n## Results\n"
+	// productionLabel begins the titles of the production rows in the README's table.
+	productionLabel = "production"
+)
+
+// productionReport shows saved samples. Its results do not include ratesRow.
+type productionReport struct {
+	report
+	series map[*row][]series // by side
+}
+
+func (a archive) report(sides []string, rows []*row) (*productionReport, error) {
+	rep := &productionReport{report: report{sides: sides}, series: map[*row][]series{}}
+	for _, r := range rows {
+		res := result{row: r}
+		for _, side := range sides {
+			runs, err := a.load(r, side)
+			if err != nil {
+				return nil, err
+			}
+			rep.series[r] = append(rep.series[r], runs)
+			res.medians = append(res.medians, productionMedian(runs.Samples))
+		}
+		if r != ratesRow {
+			rep.results = append(rep.results, res)
+		}
+	}
+	return rep, nil
+}
+
+// productionMedian has no latency if any round has none. That round would count as 0 ms otherwise.
+func productionMedian(rounds []sample) sample {
+	m := medianOf(rounds)
+	if slices.ContainsFunc(rounds, func(round sample) bool { return round.p50 == 0 }) {
+		m.omitLatency()
+	}
+	return m
+}
+
+func (rep *productionReport) where(isShown func(*row) bool) []result {
+	return slices.DeleteFunc(slices.Clone(rep.results), func(res result) bool { return !isShown(res.row) })
+}
+
+func (res result) own() sample { return res.medians[len(res.medians)-1] }
+
+// rateRatio returns peregrine's rate as a multiple of the first side's.
+func (res result) rateRatio() float64 { return res.own().rate / res.medians[0].rate }
+
+// grouped formats a whole number, such as 12,345.
+func grouped(v float64) string { return humanize.Comma(int64(math.Round(v))) }
+
+// bySide is like allSides, but shows a dash for a side that has no value.
+func bySide(title string, format func(float64) string, value func(res result, side int) float64) column {
+	return column{title, func(res result) string {
+		texts := slices.Repeat([]string{"–"}, len(res.medians))
+		for side := range texts {
+			if v := value(res, side); v > 0 {
+				texts[side] = format(v)
+			}
+		}
+		return strings.Join(texts, " / ")
+	}}
+}
+
+// fieldColumn shows one of sample.fields.
+func fieldColumn(title string, format func(float64) string, field string) column {
+	return bySide(title, format, func(res result, side int) float64 { return *res.medians[side].fields()[field] })
+}
+
+// baselineColumn divides one of sample.fields by the same side's value in the row's baseline.
+func (rep *productionReport) baselineColumn(title, field string) column {
+	format := func(ratio float64) string { return fmt.Sprintf("%.2f", ratio) }
+	return bySide(title, format, func(res result, side int) float64 {
+		baseline := rep.where(func(r *row) bool { return r == res.baseline() })
+		if len(baseline) == 0 {
+			return 0
+		}
+		return *res.medians[side].fields()[field] / *baseline[0].medians[side].fields()[field]
+	})
+}
+
+// runs states the rounds of a row, and says so if the sides were measured by different commands.
+func (rep *productionReport) runs(r *row) string {
+	measured := slices.DeleteFunc(slices.Clone(rep.series[r]), func(s series) bool { return len(s.Samples) == 0 })
+	var texts []string
+	isInterleaved := true
+	for _, s := range measured {
+		texts = append(texts, s.Runs)
+		isInterleaved = isInterleaved && s.Began.Equal(measured[0].Began)
+	}
+	if isInterleaved {
+		return texts[0]
+	}
+	return strings.Join(texts, " / ") + ", not interleaved"
+}
+
+// section returns a table with a heading, or nothing if none of its rows was measured.
+func (rep *productionReport) section(heading string, isShown func(*row) bool, columns ...column) string {
+	results := rep.where(isShown)
+	if len(results) == 0 {
+		return ""
+	}
+	columns = append(columns, column{"rounds", func(res result) string { return rep.runs(res.row) }})
+	return "\n### " + heading + "\n\n" + render("workload", results, columns)
+}
+
+func (rep *productionReport) markdown() string {
+	p50, p99 := fieldColumn("p50, ms", figure, "p50"), fieldColumn("p99, ms", figure, "p99")
+	cpu := fieldColumn("CPU per message, µs", figure, "cpu")
+	hasSmallApplication := func(r *row) bool { return r.setup.isOnVolume() && r != takeoverRow }
+	return "Figures are medians of the rounds. Cells list " + strings.Join(rep.sides, " / ") + ".\n" +
+		rep.section("Catching up", (*row).isCatchUp, append(rep.catchUpColumns(), cpu)...) +
+		rep.section("Delivery latency of the small application", hasSmallApplication,
+			p50, rep.baselineColumn("÷ alone", "p50"), p99, rep.baselineColumn("÷ alone", "p99"),
+			fieldColumn("slowest, ms", figure, "slowest")) +
+		rep.section("The load in the long rows", func(r *row) bool { return r.isLong() && hasSmallApplication(r) },
+			fieldColumn("messages/s", grouped, "rate"), fieldColumn("device writes/s", grouped, "writes"),
+			fieldColumn("log files deleted", grouped, "deleted"), fieldColumn("peak RssAnon, MiB", grouped, "anon")) +
+		rep.section("Starting on Apache's store", func(r *row) bool { return r == takeoverRow },
+			fieldColumn("seconds to the first send", figure, "downtime"),
+			allSides("MB read", func(m sample) float64 { return m.readMB * m.downtime })) +
+		rep.section("Replicas, more threads and transactions", (*row).isApplication,
+			slices.Concat([]column{cpu}, rep.apacheRatio(), rep.earlierRatio(),
+				[]column{rep.baselineColumn("÷ lone broker", "cpu"), p50, p99, fieldColumn("thread switches", figure, "switches")})...) +
+		rep.conditionList() +
+		rep.ratesSection()
+}
+
+func (rep *productionReport) catchUpColumns() []column {
+	columns := []column{fieldColumn("messages/s", grouped, "rate")}
+	if len(rep.sides) > 1 {
+		ratio := func(res result) string { return "**" + figure(res.rateRatio()) + "×**" }
+		columns = append(columns, column{"peregrine ÷ " + rep.sides[0], ratio})
+	}
+	return append(columns,
+		column{"the volume can deliver", func(res result) string { return grouped(res.own().deliverable) }},
+		allSides("% of that", func(m sample) float64 { return 100 * m.rate / m.deliverable }),
+		fieldColumn("device reads/s", grouped, "reads"),
+		fieldColumn("device MB/s", figure, "readMB"))
+}
+
+// conditionList states the conditions and the problems of the rows.
+func (rep *productionReport) conditionList() string {
+	text := "\n### Conditions\n\n" +
+		rep.condition("Machine", func(s series) string { return s.Machine }) +
+		rep.condition("On the volume", func(s series) string { return s.Store }) +
+		rep.condition("Apache", func(s series) string { return s.Apache })
+	for _, l := range []limits{standard, fast} {
+		var samples []sample
+		for _, res := range rep.where(func(r *row) bool { return r.isCatchUp() && r.limits == l }) {
+			samples = append(samples, res.own())
+		}
+		if m := medianOf(samples); len(samples) > 0 {
+			text += fmt.Sprintf("- fio on the %s volume: %s random reads or %.0f MB a second.\n", l.name, grouped(m.fioReads), m.fioMB)
+		}
+	}
+	return text + rep.problemList("- ", rep.results)
+}
+
+// condition states the most common value of a condition, and every other value with its rows.
+func (rep *productionReport) condition(name string, valueOf func(series) string) (text string) {
+	titles := map[string][]string{} // of the rows, by value
+	for _, r := range productionRows {
+		for _, s := range rep.series[r] {
+			if value := valueOf(s); value != "" {
+				titles[value] = slices.Compact(append(titles[value], `"`+r.title+`"`))
+			}
+		}
+	}
+	byFrequency := func(a, b string) int { return cmp.Or(len(titles[b])-len(titles[a]), cmp.Compare(a, b)) }
+	for i, value := range slices.SortedFunc(maps.Keys(titles), byFrequency) {
+		if i == 0 {
+			text = fmt.Sprintf("- %s: %s.\n", name, value)
+		} else {
+			text += fmt.Sprintf("  - But in %s: %s.\n", strings.Join(titles[value], ", "), value)
+		}
+	}
+	return text
+}
+
+// headline returns the rows for the README: the replicated application, the catch-up in which
+// peregrine gains the least speed, and the row in which it saves the least CPU.
+func (rep *productionReport) headline() (shown []result) {
+	slowest := slices.MinFunc(rep.where((*row).isCatchUp), func(a, b result) int { return cmp.Compare(a.rateRatio(), b.rateRatio()) })
+	candidates := rep.where(func(r *row) bool { return r.isCatchUp() || r.isApplication() })
+	worst := slices.MinFunc(candidates, byCPURatio)
+	for _, res := range slices.Backward(candidates) {
+		label := productionLabel
+		if res.row == worst.row {
+			label += ", worst"
+		} else if res.row != slowest.row && res.row != replicatedRow {
+			continue
+		}
+		res = res.labelled(label)
+		if res.isCatchUp() {
+			res.title += fmt.Sprintf(", at %s/s (Apache: %s/s)", grouped(res.own().rate), grouped(res.medians[0].rate))
+		}
+		shown = append(shown, res)
+	}
+	return shown
+}
+
+// publish replaces the production results in the documents.
+func (a archive) publish() error {
+	if missing := a.missingRows(); len(missing) > 0 {
+		return fmt.Errorf("--write has changed nothing, because these rows lack the samples of a broker: %s", rowNames(missing))
+	}
+	rep, err := a.report(publishedSides, productionRows)
+	if err != nil {
+		return err
+	}
+	page, err := os.ReadFile(productionFile)
+	if err != nil {
+		return err
+	}
+	introduction, _, found := strings.Cut(string(page), resultsHeading)
+	if !found {
+		return fmt.Errorf("%s lacks the heading %q, below which the results belong", productionFile, resultsHeading)
+	}
+	others, _, err := readSummary()
+	if err != nil {
+		return err
+	}
+	_, production := splitSummary(render("workload", rep.headline(), rep.summaryColumns()))
+	const chart = "\n![Delivery latency against the offered rate](../images/rates.svg)\n"
+	return errors.Join(replaceTable(readmeFile, others+production), os.WriteFile(ratesChartFile, rep.ratesChart(), 0o644),
+		os.WriteFile(productionFile, []byte(introduction+resultsHeading+"\n"+rep.markdown()+chart), 0o644))
+}

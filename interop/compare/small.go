@@ -1,0 +1,95 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"time"
+
+	"peregrine/bench"
+)
+
+const (
+	smallApplicationCommand = "small-application"
+	smallRate               = 500
+	// smallWarmup is not measured. It lets the new process and its connections settle.
+	smallWarmup = 300 * time.Millisecond
+	// smallFilter matches every message, but a broker has to read the record to know that.
+	smallFilter = "attribute0 <> 'other'"
+)
+
+// smallApplication sends on one connection, and pulls its messages on another. It runs in a child
+// process, so that its latency does not include the garbage collections of a catch-up's client.
+type smallApplication struct {
+	Addr, Filter string
+	Rate         float64
+	Duration     time.Duration
+}
+
+// runSmallApplication is the child process. It prints an empty line when the measurement begins,
+// and then a bench.Report.
+func runSmallApplication(ctx context.Context, description string) error {
+	var a smallApplication
+	if err := json.Unmarshal([]byte(description), &a); err != nil {
+		return err
+	}
+	o := (&row{mode: "e2e"}).options(a.Addr, a.Duration)
+	o.Queues = 4
+	o.Connections = 1
+	o.PullConnections = 1
+	o.Threads = 1
+	o.Size = bodyBytes
+	o.Properties = 1
+	o.Filter = a.Filter
+	o.Rate = a.Rate
+	o.Warmup = smallWarmup
+	o.Started = func() { time.AfterFunc(smallWarmup, func() { fmt.Println() }) }
+	rep, err := bench.Run(ctx, o, io.Discard)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(rep)
+}
+
+// measure calls beside when the measurement begins, and adds the latencies to its sample.
+func (a smallApplication) measure(ctx context.Context, beside func() (sample, error)) (m sample, err error) {
+	description, err := json.Marshal(a)
+	if err != nil {
+		return m, err
+	}
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", smallApplicationCommand, string(description))
+	cmd.Stderr = os.Stderr
+	pipe, err := cmd.StdoutPipe()
+	if err != nil {
+		return m, err
+	}
+	if err := cmd.Start(); err != nil {
+		return m, err
+	}
+	defer func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}()
+	out := bufio.NewReader(pipe)
+	if _, err := out.ReadString('\n'); err != nil {
+		return m, fmt.Errorf("the small application did not start: %w", err)
+	}
+	if m, err = beside(); err != nil {
+		return m, err
+	}
+	var rep bench.Report
+	if err := json.NewDecoder(out).Decode(&rep); err != nil {
+		return m, fmt.Errorf("the small application gave no report: %w", err)
+	}
+	if m.addReport(&rep) == 0 {
+		return m, fmt.Errorf("the small application received nothing: %q", rep.Failures)
+	}
+	if rep.Skipped > 0 {
+		m.problems = append(m.problems, fmt.Sprintf("%d not sent, because too many sends were in flight", rep.Skipped))
+	}
+	return m, nil
+}

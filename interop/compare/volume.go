@@ -1,0 +1,189 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"peregrine/interop"
+)
+
+const (
+	volumeLatency = 600 * time.Microsecond
+	// mountMax includes the time to read the image into the page cache.
+	mountMax = 5 * time.Minute
+)
+
+// limits is the budget per second that the reads and writes of a volume share.
+type limits struct {
+	name                  string
+	operations, megabytes int
+}
+
+var (
+	unlimited = limits{}
+	standard  = limits{"standard", 3000, 125}
+	fast      = limits{"fast", 16_000, 250}
+)
+
+// cleanup lists the steps that remove what would outlive this process, such as mounts and cgroups.
+type cleanup []func() error
+
+func (c *cleanup) later(step func() error) { *c = append(*c, step) }
+
+// undo runs the steps, newest first. A step that fails is reported, and does not stop the others.
+func (c *cleanup) undo() {
+	for _, step := range slices.Backward(*c) {
+		if err := step(); err != nil {
+			fmt.Fprintln(os.Stderr, "cleaning up:", err)
+		}
+	}
+	*c = nil
+}
+
+// output runs a program to its end. The program has its own process group, because Ctrl-C could
+// otherwise end it after it has created a loop device, but before it has printed the name.
+func output(program string, arguments ...string) (string, error) {
+	cmd := exec.Command(program, arguments...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", cmd, err, &stderr)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+func execute(program string, arguments ...string) error {
+	_, err := output(program, arguments...)
+	return err
+}
+
+// volume is ext4 on a loop device, whose file is served by the program in interop/volume.
+type volume struct {
+	server *interop.Process
+	sysfs  string // the directory of the loop device
+}
+
+func (s *side) storeDir() string { return filepath.Join(s.dir, "store") }
+
+// mountVolume mounts an image, without limits, as the side's store. flags are for interop/volume.
+func (s *side) mountVolume(ctx context.Context, o *options, image string, flags ...string) error {
+	fuse := filepath.Join(s.dir, "fuse")
+	if err := os.Mkdir(fuse, 0o755); err != nil {
+		return err
+	}
+	// A real volume does not wait for the machine's CPU, so the server gets a higher priority.
+	cmd := exec.Command("nice", slices.Concat([]string{"-n", "-10", o.volumeProgram()}, flags, []string{image, fuse})...)
+	server, err := interop.StartProcess("the volume", filepath.Join(s.dir, "volume.log"), cmd, nil)
+	if err != nil {
+		return err
+	}
+	s.later(func() error { return server.Stop(syscall.SIGKILL, drainMax) })
+	// An interrupt must not end this wait, or the mount could appear after the cleanup.
+	disk := filepath.Join(fuse, "disk")
+	err = await(context.WithoutCancel(ctx), "the volume's start", mountMax, func() (bool, error) {
+		_, err := os.Stat(disk)
+		return err == nil, checkRunning(server)
+	})
+	if err != nil {
+		return err
+	}
+	s.later(func() error { return execute("umount", "--lazy", fuse) }) // the loop device closes its file a little later
+
+	device, err := output("losetup", "--find", "--show", "--direct-io=on", "--sector-size=4096", disk)
+	if err != nil {
+		return err
+	}
+	s.later(func() error { return execute("losetup", "--detach", device) })
+	s.volume = &volume{server: server, sysfs: filepath.Join("/sys/block", filepath.Base(device))}
+	if err := s.configureDevice(); err != nil {
+		return err
+	}
+	if err := execute("mount", "-o", "X-mount.mkdir", device, s.storeDir()); err != nil {
+		return err
+	}
+	s.later(func() error { return execute("umount", s.storeDir()) })
+	return ctx.Err()
+}
+
+func checkRunning(p *interop.Process) error {
+	select {
+	case <-p.Exited():
+		return fmt.Errorf("%s has exited\n%s", p.Name, interop.LogTail(p.LogFile))
+	default:
+		return nil
+	}
+}
+
+// configureDevice gives the loop device the settings of a cloud volume. The kernel would keep them
+// for the next user of the device, so the cleanup restores the old settings.
+func (s *side) configureDevice() error {
+	for _, setting := range [][2]string{{"max_sectors_kb", "256"}, {"read_ahead_kb", "128"}, {"write_cache", "write through"}} {
+		file := filepath.Join(s.volume.sysfs, "queue", setting[0])
+		old, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		s.later(func() error { return os.WriteFile(file, old, 0) })
+		if err := os.WriteFile(file, []byte(setting[1]), 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (v *volume) limit(l limits) error {
+	return v.server.WriteLine(fmt.Sprint(l.operations, l.megabytes, volumeLatency.Microseconds()))
+}
+
+// served counts the completed operations of a device.
+type served struct{ reads, readBytes, writes float64 }
+
+func (v *volume) served() (total served, err error) {
+	text, err := os.ReadFile(filepath.Join(v.sysfs, "stat"))
+	if err != nil {
+		return total, err
+	}
+	var merges, sectors, milliseconds float64
+	_, err = fmt.Sscan(string(text), &total.reads, &merges, &sectors, &milliseconds, &total.writes)
+	total.readBytes = sectors * 512
+	return total, err
+}
+
+// capacity is what fio gets from a volume per second.
+type capacity struct{ randomReads, sequentialBytes float64 }
+
+// deliverable returns the messages per second that a catch-up could get from a topic with that
+// share of the log: either with one operation per record, or by reading the whole log.
+func (c capacity) deliverable(share float64) float64 {
+	return max(c.randomReads, c.sequentialBytes*share/recordBytes)
+}
+
+// measureCapacity reads the first size bytes of a file, which must all have been written.
+func measureCapacity(file string, size int64) (capacity, error) {
+	// The ramp uses up the budget that the idle volume has saved.
+	text, err := output("fio", "--output-format=json", "--readonly", "--filename="+file, "--size="+strconv.FormatInt(size, 10),
+		"--direct=1", "--ioengine=libaio", "--time_based", "--ramp_time=200ms", "--runtime=1",
+		"--name=random", "--rw=randread", "--bs=4k", "--iodepth=32",
+		"--name=sequential", "--stonewall", "--rw=read", "--bs=256k", "--iodepth=4")
+	if err != nil {
+		return capacity{}, err
+	}
+	var report struct {
+		Jobs []struct{ Read struct{ IOPS float64 } }
+	}
+	if err := json.Unmarshal([]byte(text), &report); err != nil || len(report.Jobs) != 2 {
+		return capacity{}, fmt.Errorf("expected a report of two jobs from fio, but got: %.300s", text)
+	}
+	return capacity{report.Jobs[0].Read.IOPS, report.Jobs[1].Read.IOPS * (256 << 10)}, nil
+}
