@@ -86,7 +86,7 @@ type comparison struct {
 	options
 	sides       []*side
 	application *application        // of the current row, if it has one
-	control     *side               // of the current row, if it has a neighbour and gRPC, which the relay lacks
+	control     *side               // of the current row, if it has a gRPC neighbour or hasControlOnVolume
 	capacities  map[limits]capacity // what fio has measured in this process
 }
 
@@ -100,7 +100,7 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 		}
 		defer func() { _ = c.application.Stop(syscall.SIGKILL, drainMax) }()
 	}
-	if r.hasNeighbour() && r.setup == withGRPC {
+	if (r.hasNeighbour() && r.setup == withGRPC) || r.hasControlOnVolume() {
 		c.control = &side{name: "control", binary: c.binary}
 		defer c.control.stop()
 		if err := c.control.start(ctx, &c.options, withGRPC); err != nil {

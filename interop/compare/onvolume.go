@@ -173,7 +173,7 @@ func (c *comparison) runOnVolume(ctx context.Context, s *side, load volumeLoad, 
 	}
 	endedEarly := false
 	small := smallApplication{Addr: s.Addr(), Filter: load.filter, Rate: rate, Duration: duration}
-	m, err := small.measure(ctx, func() (m sample, err error) {
+	m, err := small.measureWithControl(ctx, c.control, func() (m sample, err error) {
 		if m, endedEarly, err = s.watch(ctx, beside, duration); err != nil {
 			return m, err
 		}
@@ -193,6 +193,8 @@ func (m *sample) omitLatency() {
 	m.p50 = 0
 	m.p99 = 0
 	m.slowest = 0
+	m.controlP50 = 0
+	m.controlP99 = 0
 }
 
 // watch starts a load, and measures it and the broker for the duration or until it is complete.
@@ -244,6 +246,9 @@ func (m sample) describeOnVolume() string {
 		load += fmt.Sprintf(" (%.0f files deleted)", m.deleted)
 	}
 	latency := fmt.Sprintf("p50 %.2f  p99 %.1f  max %.0f ms", m.p50, m.p99, m.slowest)
+	if m.controlP50 > 0 {
+		latency += fmt.Sprintf(" (control %.2f, %.1f)", m.controlP50, m.controlP99)
+	}
 	if m.p50 == 0 {
 		latency = "the backlog ended early"
 	}

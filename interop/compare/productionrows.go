@@ -76,6 +76,11 @@ func (r row) withSyncFlush() *row {
 // isCatchUp reports whether the row measures how fast one group catches up.
 func (r *row) isCatchUp() bool { return r.groups == 1 }
 
+// hasControlOnVolume reports whether a second small application uses an idle broker during the row.
+// A catch-up, its client and the simulated volume can keep all cores busy. The control shows how
+// much of the latency comes from that, whatever the broker under test does.
+func (r *row) hasControlOnVolume() bool { return r.setup == volumeAsync || r.setup == volumeLowMemory }
+
 // isLong reports whether the row has --long-rounds instead of --rounds.
 func (r *row) isLong() bool { return r.isSteady || r.groups > 1 || r.setup == volumeTakeover }
 

@@ -4,11 +4,14 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"peregrine/bench"
 )
@@ -53,6 +56,26 @@ func runSmallApplication(ctx context.Context, description string) error {
 		return err
 	}
 	return json.NewEncoder(os.Stdout).Encode(rep)
+}
+
+// measureWithControl is measure with the same application on a control broker, if there is one. The
+// control's application has no filter.
+func (a smallApplication) measureWithControl(ctx context.Context, control *side, beside func() (sample, error)) (sample, error) {
+	if control == nil {
+		return a.measure(ctx, beside)
+	}
+	var other sample
+	var running errgroup.Group
+	running.Go(func() (err error) {
+		same := smallApplication{Addr: control.Addr(), Rate: smallRate, Duration: a.Duration}
+		other, err = same.measure(ctx, func() (sample, error) { return sample{}, nil })
+		return err
+	})
+	m, err := a.measure(ctx, beside)
+	err = errors.Join(err, running.Wait())
+	m.controlP50 = other.p50
+	m.controlP99 = other.p99
+	return m, err
 }
 
 // measure calls beside when the measurement begins, and adds the latencies to its sample.
