@@ -28,8 +28,8 @@ func (v *pacedVolume) serve(operations int64) {
 	v.served.Add(operations)
 }
 
-// syncFor returns the mean time of syncs with pauses between them. Every third sync also commits the
-// file system's journal, so the times differ widely even on an idle volume.
+// syncFor returns the mean time of syncs with pauses between them. Every third sync also commits
+// the file system's journal, so the times differ widely even on an idle volume.
 func (v *pacedVolume) syncFor(d time.Duration) time.Duration {
 	var total time.Duration
 	syncs := 0

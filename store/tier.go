@@ -32,7 +32,8 @@ type Tier interface {
 	Query(q IndexQuery, before message.PhyOffset) (*IndexResult, error)
 }
 
-// PendingError is returned by a read that has to wait for a Tier, or that of a Consumer for the disk.
+// PendingError is returned by a read that has to wait for a Tier, or that of a Consumer for the
+// disk.
 type PendingError = consumequeue.PendingError
 
 // PendingWaitsMax is how often one request may wait for a Tier.

@@ -12,8 +12,8 @@ import (
 	"peregrine/wire"
 )
 
-// evict lets 3 s pass, and takes all records so far out of memory. Reading them hangs until the gate
-// opens. Later records are in memory.
+// evict lets 3 s pass, and takes all records so far out of memory. Reading them hangs until the
+// gate opens. Later records are in memory.
 func (f *fixture) evict() *faultfs.Gate {
 	// The earlier and the later records must not share a page.
 	f.putTo("Filler", 0, strings.Repeat("x", 8<<10))

@@ -44,7 +44,8 @@ const (
 	pooledBytesMax = 256 << 10
 	// copiersMax is how many subscriptions copy expired messages or dead letters at a time.
 	copiersMax = 4
-	// prefetchedRetriesMax is how many expired messages a subscription reads from the disk together.
+	// prefetchedRetriesMax is how many expired messages a subscription reads from the disk
+	// together.
 	prefetchedRetriesMax = 256
 
 	// urgentCopyBytesMax is how much of one expired file is copied even on a full disk. It fits a

@@ -123,7 +123,8 @@ func (r *retryRound) readDue() *wire.Error {
 			continue
 		}
 
-		// Once a message is postponed, so are the later ones. They keep their order in the retry topic.
+		// Once a message is postponed, so are the later ones. They keep their order in the retry
+		// topic.
 		place := sub.place(d)
 		if len(r.onDisk) > 0 || (place.NeedsPrefetch() && !slices.Contains(r.fetched, place)) {
 			r.onDisk = append(r.onDisk, place)

@@ -43,7 +43,7 @@ type StoreConfig struct {
 	FlushConsumeQueueLeastPages       int    `key:"flushConsumeQueueLeastPages" default:"2" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"minimum dirty pages to flush a queue"`
 	FlushConsumeQueueThoroughInterval int64  `key:"flushConsumeQueueThoroughInterval" default:"60000" unit:"ms" range:"10..86400000" reload:"yes" doc:"maximum time between queue flushes"`
 	WriteWithoutMmap                  bool   `key:"writeWithoutMmap" default:"false" important:"yes" doc:"append with pwrite, not through a mapping; SYNC_FLUSH always does"`
-	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" doc:"allow kernel readahead for lookups and scans of the log; consumers have their records prefetched with either value"`
+	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" doc:"allow kernel readahead in the log; prefetching for consumers works with either value"`
 	WarmMapedFileEnable               bool   `key:"warmMapedFileEnable" default:"false" doc:"prefault new log files and lock them in memory"`
 	FlushLeastPagesWhenWarmMapedFile  int    `key:"flushLeastPagesWhenWarmMapedFile" default:"4096" unit:"pages of 4096 bytes" range:"1..262144" doc:"pages per flush during warm-up"`
 	OsPageCacheBusyTimeOutMills       int64  `key:"osPageCacheBusyTimeOutMills" default:"1000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"append lock hold time limit"`

@@ -30,8 +30,8 @@
 // The first step says what takes time, as in "latency=disk,link,tier,stall". Delays are seeded, and
 // now and then long. With stall and yield, goroutines of the broker are held up around their locks.
 // With shrink, the limits that package shrink marks are lowered, and skew sets the clocks of a
-// cluster apart. With evict, the page cache is emptied every second, so that pulls, pops and retries
-// wait for their records.
+// cluster apart. With evict, the page cache is emptied every second, so that pulls, pops and
+// retries wait for their records.
 //
 // The window of a race or of a misordered sync is short, so seeds aim at it. Requests and crashes
 // can wait for the instant in which a goroutine is held up. The step hang stops a disk, one

@@ -187,7 +187,8 @@ type osFile struct {
 	closed   bool
 	writable bool
 
-	// probe is a mapping of the file for IsCached, or nil. It is never accessed, and takes no memory.
+	// probe is a mapping of the file for IsCached, or nil. It is never accessed, and takes no
+	// memory.
 	probe     []byte
 	probeOnce sync.Once
 }

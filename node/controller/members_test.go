@@ -184,9 +184,9 @@ func TestRemovalLeavesALivingMajority(t *testing.T) {
 		k.change(removeMember, 1, "complete")
 		k.change(removeMember, 0, "last controller")
 
-		// Controller 2 must miss its removal. Raft makes one last attempt to tell it, after a backoff
-		// of up to 10 s. If controller 2 answered that attempt with the term of the campaign that is
-		// forced below, the leader would step down, as Raft requires.
+		// Controller 2 must miss its removal. Raft makes one last attempt to tell it, after a
+		// backoff of up to 10 s. If controller 2 answered that attempt with the term of the
+		// campaign that is forced below, the leader would step down, as Raft requires.
 		time.Sleep(15 * time.Second)
 		term := k.nodes[k.leader()].Status().Term
 		k.start(2)

@@ -62,8 +62,8 @@ func (l *CommitLog) eachFileOf(r Range, do func(file sysio.File, at, n int64)) {
 }
 
 // Prefetch brings ranges of at most PrefetchBytesMax each into the page cache, as many at a time as
-// the Pacer allows. It returns when all have been read, or earlier if ctx ends. It reports no error:
-// the reader of a record meets that error again, and knows what it means for its consumer.
+// the Pacer allows. It returns when all have been read, or earlier if ctx ends. It reports no
+// error: the reader of a record meets that error again, and knows what it means for its consumer.
 func (l *CommitLog) Prefetch(ctx context.Context, ranges []Range) {
 	var reads, batch []*prefetchRead
 	var batchBytes int64
@@ -104,7 +104,8 @@ func (l *CommitLog) startReads(ctx context.Context, batch []*prefetchRead, bytes
 	go func() {
 		defer l.prefetches.finish(batch)
 		defer end()
-		// When the last read has ended, so have most of the others, and the thread sleeps only once.
+		// When the last read has ended, so have most of the others, and the thread sleeps only
+		// once.
 		for _, read := range slices.Backward(batch) {
 			l.eachFileOf(read.Range, awaitPages)
 		}

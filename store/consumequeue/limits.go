@@ -65,8 +65,9 @@ const (
 
 	// joinedGapPages is the largest gap between two records that are read in one operation.
 	joinedGapPages = 5
-	// A window looks for neighbours in at most neighbourQueuesMax queues and neighbourBytesMax of the
-	// log. It does not look if the topic's records are on average more than sparseTopicGapBytes apart.
+	// A window looks for neighbours in at most neighbourQueuesMax queues and neighbourBytesMax of
+	// the log. It does not look if the topic's records are on average more than sparseTopicGapBytes
+	// apart.
 	neighbourQueuesMax  = 32
 	neighbourBytesMax   = 8 << 20
 	sparseTopicGapBytes = 64 << 10
@@ -78,7 +79,8 @@ const (
 	fetchRetry    = 100 * time.Millisecond
 	// fetchTrusted is for how long a record that was fetched is not fetched again.
 	fetchTrusted = 2 * time.Second
-	// A stream is forgotten when it has fetched nothing for streamIdleMax, or if there are streamsMax.
+	// A stream is forgotten when it has fetched nothing for streamIdleMax, or if there are
+	// streamsMax.
 	streamIdleMax = 5 * time.Second
 	streamsMax    = 8 * fetchesMax
 )

@@ -137,9 +137,9 @@ func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffse
 		s = p.addStream(key)
 	}
 
-	// If a record is missing although it has just been fetched, fetching it again would probably not
-	// help: its read has failed, or the file system does not use the page cache. The consumer then
-	// reads the record itself, so that it gets the record or the error.
+	// If a record is missing although it has just been fetched, fetching it again would probably
+	// not help: its read has failed, or the file system does not use the page cache. The consumer
+	// then reads the record itself, so that it gets the record or the error.
 	if isCached || s.hasJustFetched(offset) {
 		p.fetchAhead(s, c, q, offset)
 		return nil

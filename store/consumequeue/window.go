@@ -148,9 +148,9 @@ func (q *Queue) pacedUnits(ctx context.Context, from message.QueueOffset) iter.S
 // records for which it has done so. A group that is behind in one queue is usually as far behind
 // in the other queues of the topic, whose records lie in the same stretch of the log.
 //
-// For example, a topic with 8 queues has a tenth of the log, in records of 1 KiB. The records of one
-// queue are 80 KiB apart, and each would take an operation. The records of the topic are only 10 KiB
-// apart, so most can share an operation.
+// For example, a topic with 8 queues has a tenth of the log, in records of 1 KiB. The records of
+// one queue are 80 KiB apart, and each would take an operation. The records of the topic are only
+// 10 KiB apart, so most can share an operation.
 func (q *Queue) markNeighbours(ctx context.Context, tags TagFilter, plan *readPlan, records []commitlog.Range) []commitlog.Range {
 	queues := q.table.OfTopic(q.topic)
 	slices.SortFunc(queues, func(a, b *Queue) int { return cmp.Compare(a.id, b.id) })

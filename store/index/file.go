@@ -140,8 +140,8 @@ func (w *indexWriter) sync(pacer *base.Pacer) error {
 }
 
 // writeBack writes the dirty pages among n bytes at off in small steps, if producers wait for syncs
-// of the log. Keys are spread over 20 MB of slots, so even light traffic dirties thousands of pages.
-// Written at once, they would occupy a volume of 125 MB/s for 160 ms.
+// of the log. Keys are spread over 20 MB of slots, so even light traffic dirties thousands of
+// pages. Written at once, they would occupy a volume of 125 MB/s for 160 ms.
 func (w *indexWriter) writeBack(pacer *base.Pacer, off, n int64) (err error) {
 	began := time.Now()
 	for end := off + n; off < end && err == nil; off += base.OperationBytes {

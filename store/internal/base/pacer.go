@@ -18,8 +18,8 @@ const (
 	// readDepthMax is the depth while no producer waits for syncs. At a latency of 1 ms it allows
 	// 32,000 small reads or 1 GB each second.
 	readDepthMax = 32
-	// Beside reads, a sync should take targetFactor times its usual time, plus targetMargin. Without
-	// the margin, the noise of a fast disk would count.
+	// Beside reads, a sync should take targetFactor times its usual time, plus targetMargin.
+	// Without the margin, the noise of a fast disk would count.
 	targetFactor = 1.1
 	targetMargin = 100 * time.Microsecond
 	// depthGain is the part of the depth that is lost after a sync of twice that time.
@@ -99,8 +99,8 @@ func (p *Pacer) NoteSync(began time.Time) {
 	}
 }
 
-// towards adds a sample to a moving average of about n samples. It caps the sample, so that a single
-// stall of the disk does not become the norm.
+// towards adds a sample to a moving average of about n samples. It caps the sample, so that a
+// single stall of the disk does not become the norm.
 func towards(average, sample time.Duration, n int) time.Duration {
 	if average == 0 {
 		return sample
@@ -162,8 +162,8 @@ func (p *Pacer) endRead(read *pacedRead) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	p.lastRead = now
-	// Large reads can use up a volume's bandwidth even one at a time. So a read that exceeds the depth
-	// is followed by a rest: at a depth of 2, a read of 4 operations gets half of the time.
+	// Large reads can use up a volume's bandwidth even one at a time. So a read that exceeds the
+	// depth is followed by a rest: at a depth of 2, a read of 4 operations gets half of the time.
 	if excess := read.operations/p.depth - 1; excess > 0 && p.syncsAreAwaited() {
 		rest := time.Duration(excess * float64(now.Sub(read.began)))
 		p.restUntil = now.Add(min(rest, restMax))
