@@ -2,6 +2,7 @@ package store
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"syscall"
@@ -215,5 +216,40 @@ func TestFailedWriteBackCountsAsAFailedSync(t *testing.T) {
 		testutil.Equal(t, "the flush of the queues fails with EIO", errors.Is(s.FlushQueues(0), syscall.EIO), true)
 		testutil.Equal(t, "the failure is remembered", s.queues.SyncFailed(), true)
 		testutil.Equal(t, "the flush of the index fails with EIO", errors.Is(s.index.Flush(), syscall.EIO), true)
+	})
+}
+
+// Groups that have stopped keep their part of the budget until their streams are swept.
+func TestFetchingAheadHasOneBudgetForAllGroups(t *testing.T) {
+	onColdStore(t, func(s coldStore) {
+		q := s.Queue("Rest", 0)
+		for i := range 100 {
+			s.consume(&Consumer{Group: fmt.Sprint(i), Count: 2048}, q, 1)
+			s.disk.Evict()
+		}
+		// Without a budget, this consumer would wait only for its first two windows.
+		if waits := s.consume(&Consumer{Group: "late", Count: 32}, q, 2000); waits < 8 {
+			s.t.Errorf("with the budget used up: %d waits, want at least 8, one for each 256 KiB", waits)
+		}
+
+		time.Sleep(time.Minute)
+		s.tick()
+		s.disk.Evict()
+		testutil.Equal(s.t, "waits after the sweep", s.consume(&Consumer{Group: "next", Count: 32}, q, 2000), 2)
+	})
+}
+
+// The number of waiting windows is limited, so each window must return its slot.
+func TestFinishedWindowsMakeRoomForOthers(t *testing.T) {
+	onColdStore(t, func(s coldStore) {
+		q := s.Queue("Rest", 0)
+		for conn := range uint64(2500) {
+			s.disk.Evict()
+			c := &Consumer{Conn: conn, Count: 1}
+			<-Pending(s.read(c, q, 0))
+			if err := s.read(c, q, 0); err != nil {
+				s.t.Fatalf("after window %d: got %v, want the message", conn, err)
+			}
+		}
 	})
 }

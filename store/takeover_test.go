@@ -168,3 +168,26 @@ func TestTakeoverScansAfterAClockStep(t *testing.T) {
 		testutil.Equal(t, fmt.Sprint("full scan after a step of ", step), a.s.Recovery().FullScan, step < 0)
 	}
 }
+
+// A takeover has no tombstone for a topic that Apache deleted, so a full scan must infer it.
+func TestFullScanAfterATakeoverKeepsARecreatedTopic(t *testing.T) {
+	fsys, set := faultfs.New(), takeoverSettings()
+	s := openTest(t, fsys, set)
+	sendAll(t, s, "Again", "old", 9, true)
+	noError(t, s.DeleteTopic("Again"))
+	appendFiles(t, s, 3)
+	closeAsApache(t, fsys, s)
+	forgetDeletions(t, fsys, set)
+
+	s = openTest(t, fsys, set)
+	testutil.Equal(t, "takeover", s.Recovery().Takeover, true)
+	sendAll(t, s, "Again", "new", 2, true)
+	closeTest(t, s, true)
+	noError(t, fsys.Remove(filepath.Join(set.Root, datadir.StateName)))
+
+	s = openTest(t, fsys, set)
+	defer s.abandon()
+	testutil.Equal(t, "full scan", s.Recovery().FullScan, true)
+	mustDispatch(t, s, s.Recovery().RedispatchFrom)
+	expectBodies(t, s, "Again", "new0", "new1")
+}

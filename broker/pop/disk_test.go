@@ -115,3 +115,35 @@ func TestDeadLetterWaitsForTheDiskWithoutTheLock(t *testing.T) {
 		f.equal("committed offset", f.committed(0), 1)
 	})
 }
+
+func TestRetryInMemoryDoesNotOvertakeARetryOnTheDisk(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a")
+		f.putTo("Filler", 0, strings.Repeat("x", 8<<10))
+		second := f.Store.Wrote()
+		f.put(0, "b")
+		f.pop("a b")
+		f.evict().Open()
+		_, err := f.Store.ReadAt(make([]byte, 4096), second)
+		f.equal("error of the read that brings b into memory", err, nil)
+		f.sleep(8 * time.Second)
+		f.pop("a' b'")
+	})
+}
+
+// A failed prefetch leaves the message on the disk. Fetching it again at once would spin.
+func TestRetryPausesAfterAFailedPrefetch(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a")
+		f.pop("a")
+		f.sleep(3 * time.Second) // newer records always count as in memory
+		f.Disk.Evict()
+		// Only a loop without a pause uses up these failures.
+		repair := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/*", Times: 1000})
+		f.sleep(8 * time.Second)
+		f.pop("")
+		repair()
+		f.sleep(time.Minute)
+		f.pop("a'")
+	})
+}

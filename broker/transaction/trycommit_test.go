@@ -54,3 +54,14 @@ func TestTryCommitLeavesOtherCasesToEnd(t *testing.T) {
 		})
 	}
 }
+
+// Until the op entry is written, the committed message is the only record of the decision.
+func TestTryCommitRetainsItsMessageWhileTheOpEntryIsUnwritten(t *testing.T) {
+	b := newFixture(t, defaults())
+	at := b.half("p", "a")
+	committedAt := b.store.Wrote()
+	testutil.Equal(t, "committed", b.TryCommit(commitHeader(at), anyTopic), true)
+	b.syncErr = errors.New("the sync fails")
+	retainedFrom, _ := b.flushOpsOrRetain()
+	testutil.Equal(t, "start of the retained log", retainedFrom, committedAt)
+}
