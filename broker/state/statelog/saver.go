@@ -111,7 +111,10 @@ func (f *Follower) startSaver() {
 func (f *Follower) saveLoop(ctx context.Context) {
 	periodic := time.Tick(f.o.Interval)
 	check := time.Tick(idleInterval)
-	for {
+
+	// A save that waits for absent slaves outlasts both intervals. The select alone would then
+	// often choose another save although ctx has ended, and the shutdown would run out of time.
+	for ctx.Err() == nil {
 		var isDue bool
 		select {
 		case <-ctx.Done():
