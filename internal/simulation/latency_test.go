@@ -83,6 +83,14 @@ func (l *latency) next(kind string) time.Duration {
 	return d
 }
 
+// recordRest counts the next moments as a delay of the disk. Before a read of old records, the
+// store may leave the disk to the log's syncs for up to 20 ms (restMax in package base).
+func (l *latency) recordRest() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.record(time.Now(), time.Now().Add(20*time.Millisecond))
+}
+
 // longest returns the most that next does.
 func (l *latency) longest(kind string) time.Duration {
 	if !slices.Contains(l.kinds, kind) {

@@ -116,6 +116,9 @@ func (l *latency) atLock(caller uintptr) {
 		return
 	}
 	l.mayStall(f.name)
+	if strings.HasSuffix(f.name, "base.(*Pacer).admit") {
+		l.recordRest()
+	}
 	if l.yieldOneIn > 0 && rand.IntN(l.yieldOneIn) == 0 {
 		// A request passes through several goroutines, so one turn would not let it overtake.
 		for range 1 << rand.IntN(7) {
