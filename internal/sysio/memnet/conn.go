@@ -20,6 +20,7 @@ type pipe struct {
 	data         bytes.Buffer
 	deadline     time.Time // of reads
 	readerClosed bool
+	readerDown   bool // the host of the reader is closed
 	writerClosed bool
 
 	// inFlight is on its way to data, oldest first.
@@ -193,12 +194,15 @@ func (c *conn) Close() error {
 }
 
 // IsPeerReachable reports whether the peer's kernel would acknowledge a write. That of a frozen
-// machine does, and so does the failing relay of Host.Break.
+// machine does, and so does the failing relay of Host.Break. But a Break that is followed by
+// Host.Close stands for a machine that has lost its power.
 func (c *conn) IsPeerReachable() bool {
 	n, local, remote := c.host.network, c.local.Addr(), c.remote.Addr()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return !n.drops(local, remote) && !n.drops(remote, local)
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	return !c.out.readerDown && !n.drops(local, remote) && !n.drops(remote, local)
 }
 
 // SetLinger with 0 makes Close discard what has not reached the peer's machine, as for a

@@ -65,6 +65,9 @@ func (h *Host) Close() {
 	h.down = true
 	h.network.mu.Unlock()
 	for _, c := range open {
+		if c, ok := c.(*conn); ok {
+			c.in.change(func() { c.in.readerDown = true })
+		}
 		_ = c.Close()
 	}
 }
