@@ -33,7 +33,11 @@ func (a *app) endPop(p *lostPop, r reply) {
 	isAnswered := r.ok() || r.code == wire.ResponsePollingTimeout || !a.inDoubt(r)
 	// A node that loses its link to the master forwards the pop again, unknown to the client.
 	mayBeForwardedTwice := len(a.addrs) > 1 && a.faultSince(r.began, interruptsMaster)
-	hasArrived := isAnswered && a.runs() && !mayBeForwardedTwice
+	// The broker cancels the pops of a member that announces its end. If a worker has just taken a
+	// message for such a pop, the response is empty, and the message returns through the retry
+	// topic.
+	mayBeCancelled := a.leaving && !r.ok()
+	hasArrived := isAnswered && a.runs() && !mayBeForwardedTwice && !mayBeCancelled
 	wasNeverSent := strings.Contains(r.remark, "Error while dialing")
 	if hasArrived || wasNeverSent {
 		a.group.lostPops = slices.DeleteFunc(a.group.lostPops, func(other *lostPop) bool { return other == p })
