@@ -72,8 +72,9 @@ func TestPageStatesHowEachRowWasMeasured(t *testing.T) {
 	must(t, saved.save(syncAloneRow, peregrineName, series{Began: time.Now(), Runs: "2 × 1 s", Samples: repeated}))
 	must(t, saved.publish())
 	testutil.Contains(t, "the page", readText(t, productionFile),
-		"| SYNC_FLUSH, alone | 2.0 / 4.0 | 1.00 / 1.00 | 8.0 / 8.0 | 1.00 / 1.00 | – / – | 1 × 5 s / 2 × 1 s, not interleaved |",
-		"1,624 queues | 2.0 / 1.0 | 1.00 / 0.25 | 8.0 / 4.0 | 1.00 / 0.50 | – / – | 1 × 5 s |",
+		"| SYNC_FLUSH, alone | 2.0 / 4.0 | 1.00 / 1.00 | – / – | 8.0 / 8.0 | 1.00 / 1.00 | – / – | – / – | "+
+			"1 × 5 s / 2 × 1 s, not interleaved |",
+		"1,624 queues | 2.0 / 1.0 | 1.00 / 0.25 | – / – | 8.0 / 4.0 | 1.00 / 0.50 | – / – | – / – | 1 × 5 s |",
 		"little memory | – / 1.0 |",
 		"- peregrine, SYNC_FLUSH, alone: 1 failed.",
 	)
