@@ -78,3 +78,20 @@ func TestPacerUsesTheVolumeButLeavesRoomForSyncs(t *testing.T) {
 		})
 	}
 }
+
+func TestRareSyncsDoNotSlowACatchUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		volume := &pacedVolume{pacer: base.NewPacer()}
+		t.Cleanup(func() { time.Sleep(time.Second) }) // for the last reads
+		for range 64 {
+			go volume.readUntilTheEnd(t, 1)
+		}
+		for range 3 {
+			volume.syncFor(time.Nanosecond)
+			time.Sleep(time.Second)
+		}
+		if served := volume.served.Load(); served < 3*2700 {
+			t.Errorf("the volume has served %d operations in 3 s, want at least 8,100", served)
+		}
+	})
+}

@@ -30,6 +30,9 @@ const (
 	restMax = 20 * time.Millisecond
 	// syncsAwaitedFor is how long after a sync of the log another sync is expected.
 	syncsAwaitedFor = 2 * time.Second
+	// depthAppliesFor is how long after a sync the depth limits reads. The depth changes only with
+	// syncs, so on a nearly idle broker it would need minutes to grow, while the disk stood unused.
+	depthAppliesFor = 100 * time.Millisecond
 )
 
 // Pacer keeps background work from filling the disk's queue while producers wait for syncs of the
@@ -112,10 +115,10 @@ func towards(average, sample time.Duration, n int) time.Duration {
 func (p *Pacer) SyncsAreAwaited() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.syncsAreAwaited()
+	return time.Since(p.lastSync) < syncsAwaitedFor
 }
 
-func (p *Pacer) syncsAreAwaited() bool { return time.Since(p.lastSync) < syncsAwaitedFor }
+func (p *Pacer) depthApplies() bool { return time.Since(p.lastSync) < depthAppliesFor }
 
 // BeginRead waits until the disk has room for a read of this many bytes, and returns the function
 // to call when the read has ended. Callers are admitted in order. It returns nil if ctx has ended.
@@ -144,7 +147,7 @@ func (p *Pacer) admit(read *pacedRead) (isAdmitted bool, rest time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	depth := float64(readDepthMax)
-	if p.syncsAreAwaited() {
+	if p.depthApplies() {
 		depth = p.depth
 	}
 	rest = time.Until(p.restUntil)
@@ -164,7 +167,7 @@ func (p *Pacer) endRead(read *pacedRead) {
 	p.lastRead = now
 	// Large reads can use up a volume's bandwidth even one at a time. So a read that exceeds the
 	// depth is followed by a rest: at a depth of 2, a read of 4 operations gets half of the time.
-	if excess := read.operations/p.depth - 1; excess > 0 && p.syncsAreAwaited() {
+	if excess := read.operations/p.depth - 1; excess > 0 && p.depthApplies() {
 		rest := time.Duration(excess * float64(now.Sub(read.began)))
 		p.restUntil = now.Add(min(rest, restMax))
 	}
