@@ -51,28 +51,36 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) (wire.Re
 		}
 		return notFound, nil
 	}
-	if !isNamedBy(&m.View, h) {
-		return wire.Reply{Code: wire.ResponseSystemError, Remark: "the offset holds another message than msgId names"}, nil
-	}
 	m.props.Parse(m.Properties)
-
-	// These checks and their order are Apache's.
-	fromCheck := h.FromTransactionCheck != nil && *h.FromTransactionCheck
-	isRepeatedCommit := func() bool { return commit && s.wasCommitted(&m) } // a check was first
-	if !fromCheck && s.endsTooLate(&m) && !isRepeatedCommit() {
-		return wire.Reply{Code: wire.ResponseIllegalOperation}, nil
+	if rejection, isValid := s.validateEnd(&m, h, commit); !isValid {
+		return rejection, nil
 	}
-	switch {
-	case string(m.props.Get(message.PropertyProducerGroup)) != h.ProducerGroup:
-		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The producer group wrong"}, nil
-	case int64(m.QueueOffset) != h.TranStateTableOffset:
-		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The transaction state table offset wrong"}, nil
-	}
-	reply := s.decide(&m, commit, fromCheck)
+	reply := s.decide(&m, commit, isFromCheck(h))
 	if commit && reply.Remark == remarkNotOpen {
 		return s.repeatedCommit(&m)
 	}
 	return reply, nil
+}
+
+func isFromCheck(h *wire.EndTransactionRequestHeader) bool {
+	return h.FromTransactionCheck != nil && *h.FromTransactionCheck
+}
+
+// validateEnd reports whether h may end the transaction of m. It may block only if m has its own
+// immunity. After the first check, the checks and their order are Apache's.
+func (s *Service) validateEnd(m *half, h *wire.EndTransactionRequestHeader, commit bool) (rejection wire.Reply, isValid bool) {
+	isRepeatedCommit := func() bool { return commit && s.wasCommitted(m) } // a check was first
+	switch {
+	case !isNamedBy(&m.View, h):
+		return wire.Reply{Code: wire.ResponseSystemError, Remark: "the offset holds another message than msgId names"}, false
+	case !isFromCheck(h) && s.endsTooLate(m) && !isRepeatedCommit():
+		return wire.Reply{Code: wire.ResponseIllegalOperation}, false
+	case string(m.props.Get(message.PropertyProducerGroup)) != h.ProducerGroup:
+		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The producer group wrong"}, false
+	case int64(m.QueueOffset) != h.TranStateTableOffset:
+		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The transaction state table offset wrong"}, false
+	}
+	return wire.Reply{}, true
 }
 
 func (s *Service) wasCommitted(m *half) bool {
@@ -156,7 +164,19 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 	defer s.store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
+	return s.decideLocked(m, id, commit, fromCheck, s.appendCommitted)
+}
 
+// appender stores a committed message.
+type appender func(message.Record) *wire.Error
+
+func (s *Service) appendCommitted(record message.Record) *wire.Error {
+	return s.append(&store.Message{Record: record, Purpose: account.Prepaid})
+}
+
+// decideLocked requires the locks of decide. The commit of an open transaction that was never
+// discarded waits only in appendRecord.
+func (s *Service) decideLocked(m *half, id identity, commit, fromCheck bool, appendRecord appender) wire.Reply {
 	newest, open := s.ledger.current(id, m.QueueOffset)
 	if commit && s.topicDeleted(m) {
 		return wire.Reply{Code: wire.ResponseTopicNotExist, Remark: "the topic was deleted after the half message was sent"}
@@ -175,15 +195,17 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 		}
 	}
 
+	closed := closedBy(m.QueueOffset, newest)
 	topic := m.props.Get(message.PropertyRealTopic) // the commit removes the property
 	if commit {
 		// The message comes before the op entry. If the append fails, or a crash loses it, the
 		// transaction stays open and is checked.
 		before := s.store.Wrote()
-		if rejection := s.commit(m); rejection != nil {
+		if rejection := s.commit(m, appendRecord); rejection != nil {
 			return rejection.Reply()
 		}
-		s.addOp(s.settle(id, m.QueueOffset, newest, true)...)
+		s.settle(id, closed, true)
+		s.addOp(closed...)
 		s.pending.noteCommit(before)
 		s.countEnd(m, topic, true)
 		return wire.Reply{}
@@ -193,7 +215,7 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 		return wire.Reply{Code: wire.ResponseServiceNotAvailable,
 			Remark: "the half message has just been sent again; repeat the rollback after transactionTimeOut, or leave it to a check"}
 	}
-	closed := s.settle(id, m.QueueOffset, newest, false)
+	s.settle(id, closed, false)
 	s.countEnd(m, topic, false)
 	return s.recordRollback(closed)
 }
@@ -257,9 +279,20 @@ func (s *Service) countEnd(m *half, topic []byte, commit bool) {
 	}
 }
 
-// settle records a decision that named the half message at offset, and returns the half messages
-// that need an op entry. The caller holds ledger.mu.
-func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit bool) []message.QueueOffset {
+// closedBy returns the half messages that need an op entry after a decision that has named one.
+//
+// Op entries name offsets, not transactions. The newest copy needs one, or it would be checked
+// after a restart. So does the one that was named, if the saved progress is still before it.
+func closedBy(named, newest message.QueueOffset) []message.QueueOffset {
+	if named == newest {
+		return []message.QueueOffset{newest}
+	}
+	return []message.QueueOffset{newest, named}
+}
+
+// settle records a decision, and closes the half messages of its transaction. The caller holds
+// ledger.mu.
+func (s *Service) settle(id identity, closed []message.QueueOffset, commit bool) {
 	s.ledger.committed.put(id, commit)
 
 	// Its record stays in the discard topic, from which Recover and Resume would take it for
@@ -267,17 +300,12 @@ func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit
 	if _, discarded := s.ledger.discarded.get(id); discarded {
 		s.ledger.discarded.put(id, true)
 		if err := s.recordDecided(id, commit); err != nil {
-			s.logger.Error("recording the end of a discarded transaction failed", "offset", offset, "err", err)
+			s.logger.Error("recording the end of a discarded transaction failed", "offset", closed[0], "err", err)
 		}
 	}
-
-	// Op entries name offsets, not transactions. The newest copy needs one, or it would be checked
-	// after a restart. So does the one that was named, if the saved progress is still before it.
-	closed := slices.Compact([]message.QueueOffset{newest, offset})
 	for _, at := range closed {
 		s.ledger.close(at)
 	}
-	return closed
 }
 
 // recordDecided stores that a discarded transaction has ended. As in appendOps, a commit is synced
@@ -329,7 +357,7 @@ func (h *half) logAttrs() []any {
 }
 
 // commit appends the message to its real queue.
-func (s *Service) commit(m *half) *wire.Error {
+func (s *Service) commit(m *half, appendRecord appender) *wire.Error {
 	record, ok := m.committed()
 	if !ok {
 		return wire.NewError(wire.ResponseSystemError, "the half message has no valid REAL_TOPIC and REAL_QID")
@@ -340,13 +368,17 @@ func (s *Service) commit(m *half) *wire.Error {
 		s.logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
 			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
 	}
-	return s.append(&store.Message{Record: record, Purpose: account.Prepaid})
+	return appendRecord(record)
 }
 
 // append stores one record without waiting for the flush.
 func (s *Service) append(m *store.Message) *wire.Error {
 	m.Settles = true
-	err := s.log.Send(m, false)
+	return rejectionOf(s.log.Send(m, false))
+}
+
+// rejectionOf converts the error of an append, which may be nil, for the client.
+func rejectionOf(err error) *wire.Error {
 	if err == nil {
 		return nil
 	}

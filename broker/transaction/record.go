@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 var (
@@ -37,6 +38,8 @@ func AppendHalfProperties(dst []byte, p *message.PropertyMap, topic []byte, id m
 type half struct {
 	message.View
 	props message.PropertyMap
+	// committedProps is the buffer for the properties in the result of committed.
+	committedProps []byte
 }
 
 // destination returns the real topic and queue. ok is false if they are missing or invalid.
@@ -60,7 +63,8 @@ func (h *half) committed() (r message.Record, ok bool) {
 	r.PreparedTransactionOffset = h.PhyOffset // recoverCommits finds the half message by this
 	h.props.Delete(message.PropertyRealTopic)
 	h.props.Delete(message.PropertyRealQueueID)
-	r.Properties = h.props.AppendTo(nil)
+	h.committedProps = h.props.AppendTo(h.committedProps[:0])
+	r.Properties = h.committedProps
 	return r, ok
 }
 
@@ -175,7 +179,7 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 
 // topicDeleted reports whether the real topic was deleted after h was stored.
 func (s *Service) topicDeleted(h *half) bool {
-	return s.store.TopicDeletedAfter(string(h.props.Get(message.PropertyRealTopic)), h.PhyOffset)
+	return s.store.TopicDeletedAfter(wire.Borrow(h.props.Get(message.PropertyRealTopic)), h.PhyOffset)
 }
 
 // inMillis converts seconds to milliseconds, saturating on overflow.

@@ -207,7 +207,9 @@ func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset, open *op
 		if named < 0 {
 			named = newest
 		}
-		s.addOp(s.settle(id, named, newest, true)...)
+		closed := closedBy(named, newest)
+		s.settle(id, closed, true)
+		s.addOp(closed...)
 		s.pending.noteCommit(u.Phy)
 	}
 }

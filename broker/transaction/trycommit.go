@@ -1,26 +1,41 @@
 package transaction
 
 import (
+	"cmp"
+
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
+// Scratch holds the buffers of TryCommit, for one event loop. The zero value is ready for use.
+type Scratch struct {
+	record   []byte
+	half     half
+	resident store.Residency
+	batch    [1]store.Message
+}
+
 // TryCommit is End for an event loop, which must dispatch afterwards. It handles only the usual
 // case: a valid commit of an open transaction whose half message is in memory, for a topic that
 // mayPublish accepts. Otherwise, or if it would have to wait, it returns false without any effect,
-// and the caller leaves the request to End.
-func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func(topic []byte) bool) bool {
-	var m half
-	if h.CommitOrRollback != message.SysFlagTransactionCommit || s.recovering.Load() || !s.readHotHalf(h, &m) {
+// and the caller leaves the request to End. It does not retain h.
+//
+// hot: 0 allocs, apart from the growth of the ledger and of the buffers.
+func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func(topic []byte) bool, w *Scratch) bool {
+	defer w.shrink()
+	if h.CommitOrRollback != message.SysFlagTransactionCommit || s.recovering.Load() || !s.readHotHalf(h, w) {
 		return false
 	}
+	m := &w.half
 	topic, queue, ok := m.destination()
 	isDeliverable := ok && int32(queue) < s.readQueues(topic) && mayPublish(topic)
-	isMeant := isNamedBy(&m.View, h) && string(m.props.Get(message.PropertyProducerGroup)) == h.ProducerGroup
-	mayBeTooLate := m.props.Get(message.PropertyCheckImmunitySeconds) != nil // endsTooLate may read the disk
-	if !isDeliverable || !isMeant || mayBeTooLate {
+	hasOwnImmunity := m.props.Get(message.PropertyCheckImmunitySeconds) != nil // see validateEnd
+	if !isDeliverable || hasOwnImmunity {
+		return false
+	}
+	if _, isValid := s.validateEnd(m, h, true); !isValid {
 		return false
 	}
 	id := m.identity()
@@ -36,25 +51,28 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 	}
 	defer s.ledger.mu.Unlock()
 
-	newest, isOpen := s.ledger.current(id, m.QueueOffset)
+	_, isOpen := s.ledger.current(id, m.QueueOffset)
 	_, wasDiscarded := s.ledger.discarded.get(id) // settle would sync the log
-	if !isOpen || wasDiscarded || s.topicDeleted(&m) {
+	if !isOpen || wasDiscarded {
 		return false
 	}
-	record, _ := m.committed() // the destination is valid
-	batch := []store.Message{{Record: record, Purpose: account.Prepaid, Settles: true}}
-	before := s.store.Wrote()
-	if _, err := s.log.AppendFromLoop(batch); err != nil || batch[0].Err != nil {
-		return false
+	appendFromLoop := func(record message.Record) *wire.Error {
+		w.batch[0] = store.Message{Record: record, Purpose: account.Prepaid, Settles: true}
+		_, err := s.log.AppendFromLoop(w.batch[:])
+		return rejectionOf(cmp.Or(err, w.batch[0].Err))
 	}
-	s.addOp(s.settle(id, m.QueueOffset, newest, true)...)
-	s.pending.noteCommit(before)
-	s.countEnd(&m, topic, true)
-	return true
+	return s.decideLocked(m, id, true, false, appendFromLoop).Code == wire.ResponseSuccess
+}
+
+// shrink lets go of a large message, which no budget counts.
+func (w *Scratch) shrink() {
+	if cap(w.record) > scratchBytesMax {
+		*w = Scratch{}
+	}
 }
 
 // readHotHalf reads the half message at both offsets of h, if its unit and record are in memory.
-func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, m *half) bool {
+func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) bool {
 	halves := s.store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return false
@@ -65,9 +83,12 @@ func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, m *half) bool
 	if n == 0 || units[0].Hidden() || int64(units[0].Phy) != h.CommitLogOffset {
 		return false
 	}
-	if _, err := halves.ReadHotRecord(nil, offset, units[0], &m.View, new(store.Residency)); err != nil {
+	w.resident.Expire()
+	record, err := halves.ReadHotRecord(w.record[:0], offset, units[0], &w.half.View, &w.resident)
+	if err != nil {
 		return false
 	}
-	m.props.Parse(m.Properties)
+	w.record = record
+	w.half.props.Parse(w.half.Properties)
 	return true
 }

@@ -19,8 +19,8 @@ func commitHeader(at location) *wire.EndTransactionRequestHeader {
 func TestTryCommitCommitsOnce(t *testing.T) {
 	b := newFixture(t, defaults())
 	at := b.half("p", "a")
-	testutil.Equal(t, "first attempt", b.TryCommit(commitHeader(at), anyTopic), true)
-	testutil.Equal(t, "second attempt", b.TryCommit(commitHeader(at), anyTopic), false)
+	testutil.Equal(t, "first attempt", b.TryCommit(commitHeader(at), anyTopic, new(Scratch)), true)
+	testutil.Equal(t, "second attempt", b.TryCommit(commitHeader(at), anyTopic, new(Scratch)), false)
 	b.mustEnd(at, commit)
 	testutil.Equal(t, "messages", len(b.read("T", 1)), 1)
 }
@@ -49,7 +49,7 @@ func TestTryCommitLeavesOtherCasesToEnd(t *testing.T) {
 			h := commitHeader(b.half("p", "a"))
 			change(b, h)
 			end := b.store.Wrote()
-			testutil.Equal(t, "committed", b.TryCommit(h, anyTopic), false)
+			testutil.Equal(t, "committed", b.TryCommit(h, anyTopic, new(Scratch)), false)
 			testutil.Equal(t, "end of the log", b.store.Wrote(), end)
 		})
 	}
@@ -60,7 +60,7 @@ func TestTryCommitRetainsItsMessageWhileTheOpEntryIsUnwritten(t *testing.T) {
 	b := newFixture(t, defaults())
 	at := b.half("p", "a")
 	committedAt := b.store.Wrote()
-	testutil.Equal(t, "committed", b.TryCommit(commitHeader(at), anyTopic), true)
+	testutil.Equal(t, "committed", b.TryCommit(commitHeader(at), anyTopic, new(Scratch)), true)
 	b.syncErr = errors.New("the sync fails")
 	retainedFrom, _ := b.flushOpsOrRetain()
 	testutil.Equal(t, "start of the retained log", retainedFrom, committedAt)

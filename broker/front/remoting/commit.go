@@ -8,8 +8,20 @@ import (
 	"peregrine/wire"
 )
 
+// commitHeader has the fields of wire.EndTransactionRequestHeader that the usual commit needs. The
+// others are pointers, whose decoding would allocate.
+type commitHeader struct {
+	ProducerGroup        string `wire:"producerGroup,required"`
+	TranStateTableOffset int64  `wire:"tranStateTableOffset,required"`
+	CommitLogOffset      int64  `wire:"commitLogOffset,required"`
+	CommitOrRollback     int32  `wire:"commitOrRollback,required"`
+	MsgID                string `wire:"msgId"`
+}
+
 // tryCommit serves an admitted END_TRANSACTION on the event loop, or returns false without any
 // effect. A control worker would cost a commit two changes of thread.
+//
+// hot: see transaction.Service.TryCommit.
 func (c *conn) tryCommit(cmd *wire.Command) bool {
 	s := c.server
 	// A response may have to wait for replicas. And a commit must not overtake an earlier request
@@ -23,8 +35,14 @@ func (c *conn) tryCommit(cmd *wire.Command) bool {
 	if s.access != nil {
 		call = &c.loop.call
 	}
-	var h wire.EndTransactionRequestHeader
-	if wire.DecodeHeader(cmd, &h) != nil || !s.transactions.TryCommit(&h, call.MayPublish) {
+	decoded := &c.loop.commitHeader
+	defer func() { *decoded = commitHeader{} }() // it aliases the input
+	if wire.BorrowHeader(cmd, decoded) != nil {
+		return false
+	}
+	h := wire.EndTransactionRequestHeader{ProducerGroup: decoded.ProducerGroup, TranStateTableOffset: decoded.TranStateTableOffset,
+		CommitLogOffset: decoded.CommitLogOffset, CommitOrRollback: decoded.CommitOrRollback, MsgID: decoded.MsgID}
+	if !s.transactions.TryCommit(&h, call.MayPublish, &c.loop.commit) {
 		return false
 	}
 	c.Loop.NoteAppend()

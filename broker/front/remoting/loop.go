@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
+	"peregrine/broker/transaction"
 	"peregrine/wire"
 )
 
@@ -29,6 +30,9 @@ type loopState struct {
 	pullResult fetch.Result
 	freePulls  []*pullRequest
 	pops       popState
+
+	commitHeader commitHeader
+	commit       transaction.Scratch
 
 	count     [countKinds]uint64        // totals since the start
 	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
