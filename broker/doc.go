@@ -44,6 +44,8 @@
 //   - control worker (8, plus 2 for the name server and 2 for routes): all other requests, and pops
 //     and acks that would block; accounts share their time, and the requests of a connection run in
 //     order.
+//   - disk worker (as many as control workers): takes a control worker's place for a request that
+//     may wait for old records, such as a lookup, and for pops of lite topics.
 //   - gRPC (1 for sessions, 1 for checks of compressed half messages, 1 per call that may wait for
 //     long): routes, assignments, ends of transactions, recalls, dead letters; see
 //     broker/front/grpc/methods.go.

@@ -24,6 +24,10 @@ type SupportedCode struct {
 	Charges  Charges
 	Traits   Traits
 
+	// RecordField is the header field with the log offset of the only record that the processor
+	// reads, or "". If that record is not in memory, the request counts as ReadsOldRecords.
+	RecordField string
+
 	// Header is the zero value of the request header type, or nil. SendMessageHeader and
 	// PullMessageHeader have their own decoders; the others use DecodeHeader.
 	Header any
@@ -135,6 +139,9 @@ const (
 	LogicalQueue
 	// ShortFields marks a send whose fields have one-letter names (SendMessageRequestHeaderV2).
 	ShortFields
+	// ReadsOldRecords marks a processor that may wait for the disk to read messages or their store
+	// times. It runs on a disk worker, so that a slow disk leaves the control workers free.
+	ReadsOldRecords
 )
 
 // IsPeregrines reports whether the request is peregrine's own, which Apache RocketMQ never sends.

@@ -92,7 +92,7 @@ func (s *Service) startsInMemory(source *store.Queue) bool {
 	if source.Min() != 0 {
 		return false
 	}
-	u, err := source.LogUnitAt(0)
+	u, err := source.FirstUnit()
 	return err != nil || int64(s.o.Store.Wrote()-u.Phy) <= s.o.MemoryWindow()
 }
 

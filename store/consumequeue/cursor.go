@@ -143,6 +143,15 @@ func (q *Queue) LogUnitAt(offset message.QueueOffset) (format.Unit, error) {
 	return one[0], err
 }
 
+// FirstUnit is LogUnitAt(0), which decides where a new group starts. AppendUnits and CorrectMin
+// keep that unit, so it rarely needs the disk.
+func (q *Queue) FirstUnit() (format.Unit, error) {
+	if u := q.firstUnit.Load(); u != nil && q.Min() == 0 && q.Max() > 0 {
+		return *u, nil
+	}
+	return q.LogUnitAt(0)
+}
+
 // LogUnits iterates over the units from an offset on that point to a record in the log, whatever an
 // Archive, a Tier or Expire show to consumers. It skips units that cannot be read, and may wait for
 // the disk.

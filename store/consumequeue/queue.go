@@ -25,6 +25,8 @@ type Queue struct {
 	firstOwn atomic.Int64
 	// min is the first unit whose record is still in the log.
 	min atomic.Int64
+	// firstUnit is the unit at offset 0, or nil if this run has not seen it; see FirstUnit.
+	firstUnit atomic.Pointer[format.Unit]
 	// gone is set when the queue is deleted.
 	gone atomic.Bool
 	// deletedBelow is the byte position below which files have been deleted. Their descriptors must

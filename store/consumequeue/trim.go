@@ -19,6 +19,9 @@ func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffs
 		return from, from, nil
 	}
 	first, at, err := q.nextNonBlank(from, end)
+	if err == nil && at == 0 {
+		q.firstUnit.Store(new(first))
+	}
 	if err == nil && q.batchStart(at, from, end) == from && first.Phy >= minPhy {
 		return from, from, nil
 	}

@@ -93,6 +93,9 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 		return err
 	}
 	nothingBelow := q.Min() == end
+	if first == 0 {
+		q.firstUnit.Store(new(units[0]))
+	}
 	q.publish(first, units, pending)
 	if first > end && nothingBelow {
 		q.min.Store(int64(first)) // after max, so that readers never see min > max

@@ -59,6 +59,9 @@ func (c *Conn) Pop(p *Pop, consumer Consumer) {
 	// counts their memory.
 	permit := acl.Permit{Principal: p.Principal, Group: p.Group, Topic: p.Topic}
 	p.request = Request{Permit: permit, Bytes: int(p.Bytes()), ChargesItself: true}
+	if p.IsLite() { // its search waits for its own units and records
+		p.request.Lane = LaneDisk
+	}
 
 	// An ordered consumer's earlier acks have unblocked the queue that it now pops.
 	c.Loop.commitAcks()

@@ -11,7 +11,7 @@
 //	quota.go      responses to sends that wait for a quota
 //	overload.go   slowing the heaviest senders while flush, dispatch or a replica is behind
 //	deadlines.go  one timer per loop, for everything that waits
-//	workers.go    the control workers and cold readers, for all that may block
+//	workers.go    the control workers, disk workers and cold readers, for all that may block
 //	health.go     stuck goroutines and flow-control counters
 //
 // A connection belongs to one event loop, which must never block. Other goroutines reach it only

@@ -24,6 +24,7 @@ type Lane uint8
 // The lanes. Those of the name server have workers only if PortNamesrv is served.
 const (
 	LaneBroker  Lane = iota
+	LaneDisk         // the disk workers: jobs of the broker that may wait for old records
 	LaneNamesrv      // may parse large bodies and write files
 	LaneRoutes       // route queries of the name server
 	laneReads        // the cold readers; see NeedsReader
@@ -134,6 +135,7 @@ func (p *workerPool) start() {
 	var workers [laneCount]int
 	if s.o.Produce != nil {
 		workers[LaneBroker] = cmp.Or(s.o.Config.Get().ControlWorkers, brokerWorkersAuto)
+		workers[LaneDisk] = workers[LaneBroker]
 		workers[laneReads] = cmp.Or(s.o.Config.Get().ColdReaders, coldReadersAuto)
 	}
 	if s.protocols[PortNamesrv].Open != nil {
@@ -144,7 +146,10 @@ func (p *workerPool) start() {
 		p.lanes[l].ready.Workers = workers[l]
 		for range workers[l] {
 			w := &Worker{pool: p, name: "a control worker"}
-			if l == laneReads {
+			switch l {
+			case LaneDisk:
+				w.name = "a disk worker"
+			case laneReads:
 				w.name = "a cold reader"
 			}
 			p.workers = append(p.workers, w)

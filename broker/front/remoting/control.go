@@ -2,6 +2,7 @@ package remoting
 
 import (
 	"bytes"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
+	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -54,8 +56,25 @@ func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	case wire.OnSendPath, wire.OnReplyWorker:
 		job.Bytes = len(frame) // the body is not decoded
 	}
+	if c.Port != frontend.PortNamesrv && c.server.mayWaitForDisk(cmd) {
+		job.Lane = frontend.LaneDisk
+	}
 	job.Admitted = func() { job.frame = bytes.Clone(frame) }
 	c.Submit(&job.Request, job)
+}
+
+// mayWaitForDisk reports whether the processor of cmd may read records that are not in memory. It
+// does not block. A send-back of a recent message must not queue behind such requests, because the
+// heartbeats and offset commits of its connection would wait with it.
+func (s *Server) mayWaitForDisk(cmd *wire.Command) bool {
+	row := cmd.Row()
+	if row.RecordField == "" {
+		return row.Has(wire.ReadsOldRecords)
+	}
+	field, _ := cmd.GetExt(row.RecordField)
+	offset, _ := strconv.ParseInt(string(field), 10, 64) // the processor rejects a malformed offset
+	phy := message.PhyOffset(offset)
+	return !s.store.IsHot(phy) || !s.store.CommitLog().IsResident(phy, phy+1)
 }
 
 // End implements frontend.Job. It always has an error, since Run responds by itself.

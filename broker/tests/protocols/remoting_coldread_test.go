@@ -90,11 +90,21 @@ func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
 	})
 }
 
-func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
+// hangingDisk is a broker with one worker of each kind. Its topic Old has one message, whose read
+// hangs until the gate opens, and its topic New has one message in memory.
+type hangingDisk struct {
+	*Broker
+	live     *Client
+	gate     *faultfs.Gate
+	endFault func() // lets later reads pass
+	old, new int64  // the log offsets of the messages
+}
+
+func startWithHangingDisk(t *testing.T, options ...Option) hangingDisk {
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), WithOptions(broker.Options{Limits: frontend.Limits{StuckAfter: time.Millisecond}}),
+	b := Start(t, OnDisk(disk), Combine(options...),
 		With("peregrine.coldReaders=1", "peregrine.controlWorkers=1", "enablePropertyFilter=true"))
-	live, puller, popper := b.Connect(), b.Connect(), b.Connect()
+	live := b.Connect()
 	live.CreateTopic("Old", 1)
 	live.CreateTopic("New", 1)
 	live.FillLog(b) // the monitor keeps the first page of the log in memory
@@ -102,16 +112,23 @@ func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
 	b.Settle()
 	old := message.PhyOffset(b.OffsetOf("Old", 0, 0))
 	live.FillLog(b)
-	end := b.Store.Wrote()
 	live.MustSend(SendHeader("New", 0, "color\x01red\x02"), []byte("new"))
+	b.Settle()
+	recent := message.PhyOffset(b.OffsetOf("New", 0, 0))
 	testutil.Eventually(t, "the record to count as old", func() bool {
 		disk.Evict()
 		return !b.Store.CommitLog().IsResident(old, old+1)
 	})
-	_, err := b.Store.ReadAt(make([]byte, 4096), end) // the new message is in memory
+	_, err := b.Store.ReadAt(make([]byte, 4096), recent) // the new message is in memory
 	testutil.Equal(t, "error of the read", err, nil)
 	gate := NewGate(t)
-	disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/*", Gate: gate})
+	endFault := disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/*", Gate: gate})
+	return hangingDisk{b, live, gate, endFault, int64(old), int64(recent)}
+}
+
+func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
+	b := startWithHangingDisk(t, WithOptions(broker.Options{Limits: frontend.Limits{StuckAfter: time.Millisecond}}))
+	live, puller, popper := b.live, b.Connect(), b.Connect()
 
 	puller.Write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, PullHeader("Old", 0, 0, "*")))
 	testutil.Eventually(t, "the read for the pull", func() bool { return b.Store.LongestPrefetch() > 0 })
@@ -126,7 +143,94 @@ func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
 		return strings.Contains(fmt.Sprint(b.Stuck()), "a read of old messages")
 	})
 
-	gate.Open()
+	b.gate.Open()
 	testutil.Equal(t, "messages of the waiting pull", len(Records(t, puller.Receive().Body)), 1)
 	testutil.Equal(t, "messages of the waiting pop", len(popper.ParsePop(oldPop, popper.Receive())), 1)
+}
+
+func TestHangingLookupsLeaveTheControlWorkersFree(t *testing.T) {
+	t.Parallel()
+	b := startWithHangingDisk(t)
+	b.live.Join("G", "live", "New", "*", 1)
+	var waiting []*Client
+	for _, lookup := range []struct {
+		code   wire.RequestCode
+		header any
+	}{
+		{wire.RequestViewMessageByID, wire.ViewMessageRequestHeader{Offset: b.old}},
+		{wire.RequestConsumerSendMsgBack, SendBackOf("G", b.old, 1)},
+		{wire.RequestPeekMessage, wire.PeekMessageRequestHeader{ConsumerGroup: "G", Topic: "Old", MaxMsgNums: 1}},
+		{wire.RequestSearchOffsetByTimestamp, wire.SearchOffsetRequestHeader{Topic: "Old", Timestamp: 1}},
+		{wire.RequestGetEarliestMsgStoreTime, wire.TopicQueueRequestHeader{Topic: "Old"}},
+		{wire.RequestGetTopicStatsInfo, wire.TopicRequestHeader{Topic: "Old"}},
+		{wire.RequestQueryConsumeTimeSpan, wire.TopicGroupRequestHeader{Topic: "Old", Group: "G"}},
+	} {
+		c := b.Connect()
+		c.Write(c.FrameOf(lookup.code, lookup.header))
+		waiting = append(waiting, c)
+	}
+	b.gate.Await(t, 1)
+	testutil.Eventually(t, "all lookups to wait", func() bool { return int(b.Gateway().Net().Stats().InFlight) == len(waiting) })
+	b.endFault() // it would also stop the reads of the message that is in memory
+
+	c := b.Connect()
+	c.Request(wire.RequestHeartBeat, []byte(`{"clientID":"producer","producerDataSet":[{"groupName":"P"}]}`))
+	c.CreateTopic("Another", 1)
+	c.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "New"}, "")
+	filtered := PullHeader("New", 0, 0, "color = 'red'")
+	filtered.ExpressionType = []byte("SQL92")
+	testutil.Equal(t, "messages of a pull with SQL92", len(Records(t, c.Pull(filtered).Body)), 1)
+	pop := PopHeader("G", "New", 0)
+	pop.Exp = "color = 'red'"
+	pop.ExpType = "SQL92"
+	c.ExpectPop(pop, "new")
+
+	c.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("G", b.new, 1), "")
+
+	b.gate.Open()
+	for _, c := range waiting {
+		c.ExpectCode(wire.ResponseSuccess)
+	}
+}
+
+func TestHangingPopOfALiteTopicLeavesTheControlWorkersFree(t *testing.T) {
+	t.Parallel()
+	var consumer LiteConsumer
+	b := startWithHangingDisk(t, AfterStart(func(b *Broker) {
+		consumer = NewLiteConsumer(b)
+		consumer.Subscribe("a")
+		consumer.FillLog(b)
+		consumer.SendLite("a1")
+	}))
+	consumer.Write(consumer.FrameOf(wire.RequestPopLiteMessage, consumer.Header()))
+	b.gate.Await(t, 1)
+	b.live.CreateTopic("Another", 1)
+	b.gate.Open()
+	testutil.Equal(t, "messages of the waiting pop", len(Records(t, consumer.Receive().Body)), 1)
+}
+
+// Where a new group starts depends on the age of the first message of each queue.
+func TestNewGroupStartsWithoutReadingItsQueues(t *testing.T) {
+	for name, restarts := range map[string]bool{"first run": false, "after a crash": true} {
+		t.Run(name, func(t *testing.T) {
+			disk := faultfs.New()
+			b, c := Start(t, OnDisk(disk)).ConnectWithTopic()
+			sends := NewPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, SendHeader("T", 0, ""), []byte("x")))
+			testutil.Equal(t, "error of the sends", sends.Run(5000), nil) // more than the queue's ring holds
+			b.Settle()
+			if restarts {
+				disk = disk.Kill()
+				b.Restart(disk)
+				c = b.Connect()
+			}
+			disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: NewGate(t)})
+			disk.Evict()
+
+			c.MustCall(wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "Pulling", Topic: "T"}, "")
+			pop := PopHeader("Popping", "T", 1)
+			pop.InitMode = 1 // at the end, unless the queue is young
+			c.Call(wire.RequestPopMessage, pop, nil)
+			testutil.Equal(t, "progress", b.Progress(), "Popping T 5000+0")
+		})
+	}
 }

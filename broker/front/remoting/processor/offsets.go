@@ -80,8 +80,9 @@ func (s *service) beginsInMemory(q *store.Queue) bool {
 	if q.Min() > 0 {
 		return false
 	}
-	unit, ok := unitAt(q, 0)
-	return ok && int64(s.Store.Wrote()-unit.Phy) <= s.Fetch.MemoryWindow()
+	unit, err := q.FirstUnit()
+	hasRecord := err == nil && (!unit.Hidden() || unit.IsInner())
+	return hasRecord && int64(s.Store.Wrote()-unit.Phy) <= s.Fetch.MemoryWindow()
 }
 
 // updateOffset serves UPDATE_CONSUMER_OFFSET (15). The offset may move backwards.
@@ -258,10 +259,4 @@ func queueResponse(topic string, id int32, header any) wire.Reply {
 		reply.Remark = "queueId is negative: " + strconv.Itoa(int(id))
 	}
 	return reply
-}
-
-// unitAt returns the unit at an offset, unless it is hidden or unreadable.
-func unitAt(q *store.Queue, at message.QueueOffset) (store.Unit, bool) {
-	unit, err := q.LogUnitAt(at)
-	return unit, err == nil && (!unit.Hidden() || unit.IsInner())
 }
