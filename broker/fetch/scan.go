@@ -76,6 +76,16 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	return err
 }
 
+// AskAgain sets res to a result without messages, after which the consumer repeats its pull at once
+// and from the same offset.
+func (r *Request) AskAgain(res *Result) {
+	res.reset(r.queue)
+	res.Status = StatusNoMatchedMessage
+	res.Code = wire.ResponsePullRetryImmediately
+	res.Next = r.Offset
+	res.Suggested = 0 // the master
+}
+
 // suggestBroker tells the consumer which replica to pull from next
 // (PullMessageProcessor.composeResponseHeader).
 //

@@ -103,7 +103,7 @@ var kinds = [kindCount]row{
 	GatedSends:       {metric: "waiting_send_bytes", name: "the sends that wait for a sync or a slave", copies: 4},
 	DelayedSends:     {metric: "delayed_send_bytes", name: "the responses that a quota delays"},
 	ClientCalls:      {metric: "client_call_bytes", name: "the pending calls to clients"},
-	WaitingCalls:     {metric: "grpc_waiting_bytes", name: "the requests that wait for the disk, the tier or another server"},
+	WaitingCalls:     {metric: "grpc_waiting_bytes", name: "the requests that wait for the tier or another server"},
 	CompressedChecks: {metric: "grpc_check_bytes", name: "the checks of compressed half messages"},
 	AwaitingMaster:   {metric: "forward_held_bytes", name: "the requests that wait for a master or a route"},
 	ForwardedCalls:   {metric: "forwarded_call_bytes", name: "the forwarded requests"},

@@ -67,7 +67,7 @@ type Conn struct {
 	woken    linked.List[*Request] // those in awaitsTurn
 	held     budget.Holding        // of those that have waited
 
-	waiting budget.Holding // of the requests that have a goroutine, or wait for the disk
+	waiting budget.Holding // of the requests that have a goroutine
 
 	delayed linked.List[*delayedResponse]
 	slowed  slowedSender

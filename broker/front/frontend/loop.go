@@ -37,6 +37,8 @@ type Loop struct {
 	sends    []batchedSend
 	appended int // records of this iteration that dispatch has not been told about
 
+	endsDiskWaits bool // see EndDiskWaits
+
 	gate        gateQueue
 	freeDelayed []*delayedResponse
 	slowed      slowedSenders

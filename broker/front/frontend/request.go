@@ -1,7 +1,6 @@
 package frontend
 
 import (
-	"context"
 	"time"
 
 	"peregrine/broker/tables/acl"
@@ -30,10 +29,10 @@ type Reader interface {
 	Job
 	// Try is Run without blocking.
 	Try() Outcome
-	// Hold begins a wait. For AwaitsMessage it enters the table that calls Request.Wake. An error
-	// interrupts the wait.
+	// Hold begins a wait. For AwaitsMessage and AwaitsDisk it arranges the call of Request.Wake.
+	// An error interrupts the wait.
 	Hold(awaits Step) *wire.Error
-	// Unpark leaves that table. It returns false if Wake has been or will be called.
+	// Unpark prevents that call. It returns false if Wake has been or will be called.
 	Unpark() bool
 	// Interrupted decides what follows a wait whose time is up, that was cancelled, or that was
 	// refused with err.
@@ -53,11 +52,11 @@ const (
 
 	NeedsWorker // a control worker, behind the other jobs of the connection
 	NeedsReader // a cold reader, once the connection has room for Outcome.Bytes
-	AwaitsDisk  // until Outcome.DiskRead ends
 	AwaitsTier  // until Outcome.Fetched is closed
 
 	// These waits end at Outcome.Until at the latest.
 	AwaitsMessage // Request.Wake
+	AwaitsDisk    // Request.Wake, once the store has read the records; Until as for AwaitsRoom
 	AwaitsQuota   // only that time
 	AwaitsRoom    // the client reads; Until defaults to SlowReaderTimeout
 	AwaitsResume  // Request.Resume
@@ -67,12 +66,11 @@ const (
 
 // Outcome is the result of an attempt. Each Step names the other fields that it uses.
 type Outcome struct {
-	Next     Step
-	Err      *wire.Error
-	Until    message.Millis // of message.SteadyNow
-	Fetched  <-chan struct{}
-	DiskRead context.Context // see store.DiskRead
-	Bytes    int             // of the response; a worker pauses its connection after too many
+	Next    Step
+	Err     *wire.Error
+	Until   message.Millis // of message.SteadyNow
+	Fetched <-chan struct{}
+	Bytes   int // of the response; a worker pauses its connection after too many
 }
 
 // Request is anything that its event loop may not finish at once. A protocol keeps one in its Job,
@@ -161,8 +159,6 @@ func (r *Request) follow(o Outcome) {
 		err = r.conn.Loop.server.pool.submit(r)
 	case NeedsReader:
 		err = r.read(o.Bytes)
-	case AwaitsDisk:
-		err = r.awaitDisk(o.DiskRead)
 	case AwaitsTier:
 		err = r.awaitTier(o.Fetched)
 	default:
@@ -278,24 +274,6 @@ func (r *Request) start(f func() Outcome) (started bool) {
 		r.postBack(o)
 	})
 	return true
-}
-
-var errDiskPulls = wire.Busy(wire.CauseColdReads, "[OVERLOAD]too many pulls are waiting for the disk; try again later")
-
-// awaitDisk repeats r when the store has read its records. A client that has fallen behind has a
-// pull for each of its queues, perhaps thousands, so the wait takes neither a goroutine nor a slot.
-func (r *Request) awaitDisk(read context.Context) *wire.Error {
-	c := r.conn
-	cost := int64(r.Bytes)
-	if !c.waiting.Take(c.Net.Account(), cost) {
-		return errDiskPulls
-	}
-	r.leave(AwaitsDisk)
-	context.AfterFunc(read, func() {
-		c.waiting.Add(-cost)
-		r.postBack(Outcome{Next: Again})
-	})
-	return nil
 }
 
 // MayAwaitTier reports whether Run may return AwaitsTier once more.

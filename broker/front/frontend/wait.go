@@ -20,7 +20,7 @@ var ErrHoldsFull = wire.Busy(wire.CauseHeldPulls, "[OVERLOAD]too many pulls are 
 // hot: 0 allocs.
 func (r *Request) wait(o Outcome) {
 	c := r.conn
-	if r.cancelled || c.closed {
+	if r.cancelled || c.closed || (o.Next == AwaitsDisk && c.Loop.endsDiskWaits) {
 		r.interrupt(o.Next, nil)
 		return
 	}
@@ -59,7 +59,7 @@ func (r *Request) interrupt(awaits Step, err *wire.Error) {
 // woken it, and its mail follows.
 func (r *Request) withdraw() bool {
 	switch r.step {
-	case AwaitsMessage:
+	case AwaitsMessage, AwaitsDisk:
 		return r.reader.Unpark()
 	case AwaitsQuota, AwaitsRoom, AwaitsResume:
 		return true
@@ -72,7 +72,7 @@ func (r *Request) resume() {
 	r.follow(r.retry())
 }
 
-// Wake ends AwaitsMessage. Any goroutine may call it, once for each Reader.Hold.
+// Wake ends AwaitsMessage or AwaitsDisk. Any goroutine may call it, once for each Reader.Hold.
 //
 // hot: 0 allocs.
 func (r *Request) Wake() { r.conn.Loop.Post((*woken)(r)) }
@@ -194,6 +194,19 @@ func (c *Conn) cancelReaders() {
 	for _, r := range slices.Concat(c.readers.Values(), c.deferred.Values(), c.woken.Values()) {
 		if r.conn == c {
 			r.Cancel()
+		}
+	}
+}
+
+// EndDiskWaits answers the pulls that wait for the disk, now and from now on, because the process
+// stops. rocketmq-client-go would not notice the end of the connection, and wait for its timeout.
+func (l *Loop) EndDiskWaits() {
+	l.endsDiskWaits = true
+	for c := range l.Conns {
+		for _, r := range c.readers.Values() {
+			if r.step == AwaitsDisk {
+				r.Cancel()
+			}
 		}
 	}
 }

@@ -104,6 +104,9 @@ func (l *eventLoop) adopt() {
 	}
 	l.state = next
 	l.isMaster = next.isMaster()
+	if next.stopping && l.front != nil {
+		l.front.EndDiskWaits()
+	}
 	for c := range l.conns {
 		c.reviewSoon()
 	}

@@ -70,7 +70,8 @@ func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {
 		return frontend.Outcome{Next: frontend.Again}
 	}
 	if read := store.DiskRead(err); read != nil {
-		return frontend.Outcome{Next: frontend.AwaitsDisk, DiskRead: read}
+		r.diskRead = read
+		return frontend.Outcome{Next: frontend.AwaitsDisk}
 	}
 	store.ChargeFetch(err, r.Account)
 	if fetched := store.Pending(err); fetched != nil && r.front.MayAwaitTier() {

@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"context"
 	"time"
 
 	"peregrine/broker/fetch"
@@ -27,10 +28,13 @@ type pullRequest struct {
 	enc         wire.Encoding
 	wasTried    bool
 	wasDeferred bool
+	isServed    bool
 	holdUntil   message.Millis // steady time; 0 until the pull first waits
 
-	// The result, for the counters of the loop.
-	isServed        bool
+	diskRead     context.Context // for AwaitsDisk; see store.DiskRead
+	stopDiskWait func() bool     // set if the latest wait for a wake-up was AwaitsDisk
+
+	// The result of a pull that is served, for the counters of the loop.
 	messages, bytes int
 }
 
@@ -143,7 +147,7 @@ func (r *pullRequest) awaitQuota() (outcome frontend.Outcome, passes bool) {
 
 // Hold implements frontend.Reader.
 //
-// hot: 0 allocs.
+// hot: 0 allocs, unless the pull waits for the disk.
 func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
 	c := r.conn
 	switch {
@@ -155,7 +159,12 @@ func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
 	case awaits == frontend.AwaitsRoom && !r.wasDeferred:
 		r.wasDeferred = true
 		c.loop.count[countDeferred]++
+	case awaits == frontend.AwaitsDisk:
+		// A client that has fallen behind has a pull for each of its queues, perhaps thousands, so
+		// the wait takes no goroutine.
+		r.stopDiskWait = context.AfterFunc(r.diskRead, r.front.Wake)
 	case awaits == frontend.AwaitsMessage:
+		r.stopDiskWait = nil
 		r.held.Wake = wakePull
 		r.held.Owner = r
 		if isParked := c.server.fetch.Park(&r.Request, &r.held); !isParked {
@@ -168,7 +177,12 @@ func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
 func wakePull(h *longpoll.Held) { h.Owner.(*pullRequest).front.Wake() }
 
 // Unpark implements frontend.Reader.
-func (r *pullRequest) Unpark() bool { return r.conn.server.polls.Remove(&r.held) }
+func (r *pullRequest) Unpark() bool {
+	if r.stopDiskWait != nil {
+		return r.stopDiskWait()
+	}
+	return r.conn.server.polls.Remove(&r.held)
+}
 
 // Cancelling implements frontend.Reader. A pull takes nothing from other consumers, so it may
 // finish.
@@ -185,6 +199,10 @@ func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) f
 		return frontend.Outcome{Next: frontend.Done}
 	case rejection != nil:
 		err = frontend.ForAccount(rejection, c.Net.Account())
+	case awaits == frontend.AwaitsDisk:
+		// After an error the client would pause, although another master may be ready for it.
+		r.AskAgain(&c.loop.pullResult)
+		c.writePull(r, &c.loop.pullResult)
 	case awaits == frontend.AwaitsQuota:
 		err = frontend.ErrHoldsFull
 	case awaits == frontend.AwaitsRoom:

@@ -234,3 +234,19 @@ func TestNewGroupStartsWithoutReadingItsQueues(t *testing.T) {
 		})
 	}
 }
+
+func TestPullThatWaitsForTheDiskDoesNotDelayAStop(t *testing.T) {
+	t.Parallel()
+	b := startWithHangingDisk(t)
+	b.live.Write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, PullHeader("Old", 0, 0, "*")))
+	b.gate.Await(t, 1)
+	stopped := make(chan bool)
+	go func() { stopped <- b.Shutdown() }() // closing the store waits for the read
+	defer func() {
+		b.gate.Open()
+		testutil.Equal(t, "the stop is clean", <-stopped, true)
+	}()
+	code, next, _ := PullResult(t, b.live.Receive())
+	testutil.Equal(t, "code", code, wire.ResponsePullRetryImmediately)
+	testutil.Equal(t, "next offset", next, 0)
+}
