@@ -97,6 +97,24 @@ func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 	return nil
 }
 
+// finishTakeover does the work of skipDeletedTopics after a takeover, which has not read the log
+// and so cannot name the deleted topics. It waits for the role of master, because only a master's
+// table is sure to have every living topic. Slaves get the result with their snapshot.
+func (b *Broker) finishTakeover() error {
+	if b.topics.Found() != sysio.SourceMain {
+		return nil
+	}
+	var listed []string
+	all, _ := b.topics.Snapshot()
+	for _, topic := range all {
+		listed = append(listed, topic.Name())
+	}
+	if err := b.store.FinishTakeover(listed); err != nil { // a full disk must not prevent a promotion
+		b.logger.Warn("saving the topic deletions of Apache RocketMQ failed; the next start tries again", "err", err)
+	}
+	return nil
+}
+
 // reconcile rebuilds what it can of lost or outdated state files, from the store and the remaining
 // files.
 func (b *Broker) reconcile() (err error) {

@@ -138,6 +138,10 @@ func (b *Broker) roleServices() []roleService {
 		recover: b.leadTables,
 		start:   func(int32) { b.state.Start() },
 	}, {
+		// The others must not deliver what waits for a deleted topic.
+		name:    "the takeover",
+		recover: b.finishTakeover,
+	}, {
 		// POP and transactions resume from committed offsets, which must be within their queues.
 		name:    "the consumer offsets",
 		recover: b.recoverOffsets,

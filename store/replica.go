@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -97,12 +96,13 @@ func (s *Store) resumeReplica() {
 }
 
 // DeletedTopics returns the log offset at which each topic was last deleted, as far as that still
-// matters.
+// matters. It includes the entries of a takeover; see datadir.IsTakeoverEntry.
 func (s *Store) DeletedTopics() map[string]message.PhyOffset { return s.dir.Tombstones.Offsets() }
 
 // DeletedSince reports whether truncating the log at an offset may cut off a topic's deletion.
 func (s *Store) DeletedSince(offset message.PhyOffset) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(s.DeletedTopics())), func(at message.PhyOffset) bool { return at >= offset })
+	// A takeover has removed no queue, so recovery can lower its entries to the end of the log.
+	return s.dir.Tombstones.Has(func(name string, t datadir.Tombstone) bool { return t.At >= offset && !datadir.IsTakeoverEntry(name) })
 }
 
 // PlaceholderSize is the size in the last unit of a queue that has never had a record in this log.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -169,7 +170,8 @@ func TestTakeoverScansAfterAClockStep(t *testing.T) {
 	}
 }
 
-// A takeover has no tombstone for a topic that Apache deleted, so a full scan must infer it.
+// An unfinished takeover has no tombstone for a topic that Apache deleted, so a full scan must
+// infer it.
 func TestFullScanAfterATakeoverKeepsARecreatedTopic(t *testing.T) {
 	fsys, set := faultfs.New(), takeoverSettings()
 	s := openTest(t, fsys, set)
@@ -190,4 +192,77 @@ func TestFullScanAfterATakeoverKeepsARecreatedTopic(t *testing.T) {
 	testutil.Equal(t, "full scan", s.Recovery().FullScan, true)
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
 	expectBodies(t, s, "Again", "new0", "new1")
+}
+
+// takeOver lets Apache RocketMQ delete topics and stop, and then takes the directory over.
+func (a *aged) takeOver(deleted ...string) {
+	a.t.Helper()
+	appendFiles(a.t, a.s, 3)
+	closeAsApache(a.t, a.fsys, a.s)
+	for _, topic := range deleted {
+		noError(a.t, base.RemoveAll(a.fsys, filepath.Join(a.set.QueueDir, topic)))
+	}
+	a.open()
+	testutil.Equal(a.t, "takeover", a.s.Recovery().Takeover, true)
+}
+
+// expireAll lets retention delete all that the log has so far.
+func (a *aged) expireAll() {
+	a.t.Helper()
+	end := a.s.Wrote()
+	a.fill(int(int64(end)/storetest.SegmentBytes) + 3)
+	a.pass(100*24*time.Hour + 16*time.Hour)
+	testutil.Equal(a.t, "the log has expired", a.s.MinPhy() > end, true)
+}
+
+func newTakenOver(t *testing.T, deleted ...string) *aged {
+	a := newAged(t, withPwrite, func(set *base.Settings) { set.ShortLogBytes = 0 })
+	for _, topic := range []string{"First", "Second", "Stays"} {
+		sendAll(t, a.s, topic, "old", 3, true)
+	}
+	a.takeOver(deleted...)
+	return a
+}
+
+func TestSecondTakeoverKeepsTheDeletionsOfTheFirst(t *testing.T) {
+	a := newTakenOver(t, "First")
+	first := a.s.Wrote()
+	noError(t, a.s.FinishTakeover(nil))
+	sendAll(t, a.s, "First", "new", 1, true)
+	a.takeOver("Second")
+	noError(t, a.s.FinishTakeover(nil))
+	for topic, want := range map[string]message.PhyOffset{"First": first, "Second": a.s.Wrote(), "Stays": 0} {
+		testutil.Equal(t, "tombstone of "+topic, a.s.dir.Tombstones.StartOffset(topic), want)
+	}
+}
+
+// If the tombstone of all other topics outlived the exemptions, it would cover the living topics.
+func TestEntriesOfATakeoverExpireTogether(t *testing.T) {
+	a := newTakenOver(t, "First")
+	noError(t, a.s.FinishTakeover(nil))
+	a.s.RetainTombstones(func(topic string) bool { return topic == "*" })
+	a.expireAll()
+	noError(t, a.s.dropObsoleteTombstones())
+	testutil.Equal(t, "entries", fmt.Sprint(a.s.DeletedTopics()), "map[]")
+}
+
+// A replica that Apache left ahead of its master would otherwise have to copy the whole log again.
+func TestTakeoverIsNoDeletionThatATruncationUndoes(t *testing.T) {
+	a := newTakenOver(t)
+	noError(t, a.s.FinishTakeover(nil))
+	testutil.Equal(t, "deleted since the start of the log", a.s.DeletedSince(0), false)
+}
+
+// A slave of Apache lacks the queues that have had no message since it joined. Their ends come with
+// a snapshot, although the topic's queues seem to begin later.
+func TestQueueContinuesBeforeTheStartThatATakeoverFound(t *testing.T) {
+	a := newAged(t, withPwrite, func(set *base.Settings) { set.ShortLogBytes = 0 })
+	a.expireAll()
+	sendAll(t, a.s, "Young", "first", 1, true)
+	a.takeOver()
+	_, err := a.s.ContinueQueue("Young", 1, 5)
+	noError(t, errors.Join(err, a.s.FlushQueues(0)))
+	closeTest(t, a.s, true)
+	a.open()
+	testutil.Equal(t, "next offset", a.s.Queue("Young", 1).Next(), 5)
 }

@@ -50,6 +50,21 @@ func (s *Store) DeleteTopic(topic string) error {
 	return s.removeQueues(queues)
 }
 
+// FinishTakeover declares that all topics which have no queue and are not in listed were deleted
+// before the takeover from Apache RocketMQ. It does nothing unless a takeover is unfinished.
+func (s *Store) FinishTakeover(listed []string) error {
+	s.deleteMu.Lock()
+	defer s.deleteMu.Unlock()
+	hasMessages := map[string]bool{}
+	for _, topic := range listed {
+		hasMessages[topic] = false
+	}
+	for q := range s.Queues {
+		hasMessages[q.Topic()] = hasMessages[q.Topic()] || q.Next() > 0
+	}
+	return s.dir.Tombstones.FinishTakeover(hasMessages)
+}
+
 // addTombstone adds a tombstone and drops those that are obsolete. The topics of delayed and half
 // messages in a tier are not known, so while it has any, all tombstones are kept until the list is
 // full.
@@ -74,6 +89,9 @@ func (s *Store) obsoleteTombstones() func(string, datadir.Tombstone) bool {
 	passed := min(s.MinPhy(), s.tombstonesKnown()) // first, so that the timers before it are counted
 	awaited := s.awaited.all()
 	return func(topic string, old datadir.Tombstone) bool {
+		if datadir.IsTakeoverEntry(topic) {
+			return old.At <= passed // all at once, or a living topic could count as deleted
+		}
 		return old.At <= passed && !slices.ContainsFunc(awaited, func(has func(string) bool) bool { return has(topic) })
 	}
 }

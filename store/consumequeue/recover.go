@@ -26,12 +26,12 @@ func (t *Table) IsCorrupt(phy message.PhyOffset) bool { return t.corrupt[phy] }
 // unit at a different offset.
 func (t *Table) SetRecoveredEnd(end message.PhyOffset) { t.recoveredEnd = end }
 
-// StartOffset returns the log offset of the topic's tombstone, or 0. Earlier records belong to a
+// StartOffset returns datadir.Tombstones.QueueStart for the topic. Earlier records belong to a
 // deleted generation of the topic.
 func (q *Queue) StartOffset() message.PhyOffset { return q.startOffset }
 
 // ReloadTombstone updates StartOffset after the topic's tombstone has changed.
-func (q *Queue) ReloadTombstone() { q.startOffset = q.table.tombstones.StartOffset(q.topic) }
+func (q *Queue) ReloadTombstone() { q.startOffset = q.table.tombstones.QueueStart(q.topic) }
 
 // HasFiles reports whether the queue exists on disk.
 func (q *Queue) HasFiles() bool { return q.firstFile >= 0 }

@@ -89,7 +89,7 @@ func (t *Table) HasExt() bool { return t.hasExt }
 // newQueue is called with mu held.
 func (t *Table) newQueue(topic string, id message.QueueID) *Queue {
 	t.lastKey++
-	q := &Queue{topic: topic, id: id, key: t.lastKey, table: t, firstFile: -1, startOffset: t.tombstones.StartOffset(topic)}
+	q := &Queue{topic: topic, id: id, key: t.lastKey, table: t, firstFile: -1, startOffset: t.tombstones.QueueStart(topic)}
 	if !format.TopicCanBeStored(topic) || id < 0 {
 		q.seq.Disable()
 	}

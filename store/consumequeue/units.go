@@ -47,7 +47,7 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	if q.gone.Load() {
 		return nil
 	}
-	for len(units) > 0 && units[0].Phy < q.startOffset {
+	for len(units) > 0 && units[0].Phy < q.startOffset && units[0].Size != PlaceholderSize {
 		units, first = units[1:], first+1
 	}
 	if len(units) > 0 && units[0].Phy < q.table.recoveredEnd && first >= q.Max() {

@@ -50,10 +50,10 @@ type Tombstones struct {
 func (d *Tombstones) StartOffset(topic string) message.PhyOffset {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.byTopic[topic].At
+	return tombstoneOf(d.byTopic, topic).At
 }
 
-// Offsets returns StartOffset for each topic that has a tombstone.
+// Offsets returns the offset of each tombstone, and of each entry of a takeover.
 func (d *Tombstones) Offsets() map[string]message.PhyOffset {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -132,6 +132,10 @@ func (d *Tombstones) Add(topic string, tombstone Tombstone, obsolete func(topic 
 	byTopic := d.snapshot()
 	maps.DeleteFunc(byTopic, obsolete)
 	byTopic[topic] = tombstone
+	return d.replaceWithinLimit(byTopic)
+}
+
+func (d *Tombstones) replaceWithinLimit(byTopic map[string]Tombstone) error {
 	if len(byTopic) > TombstonesMax {
 		return fmt.Errorf("%w: %d deleted topics may still have pending messages, or messages in the log or in a tier that is off or "+
 			"failing; try again when those are gone", base.ErrTooManyDeleted, TombstonesMax)

@@ -40,6 +40,12 @@ func (d *Directory) readDeletions() {
 // deleted reports whether a record's topic was deleted after it. A later store time means that the
 // log was truncated and written again since.
 func (d *Directory) deleted(v *message.View) bool {
-	at := d.deletions[string(v.Topic)]
-	return v.PhyOffset < at.before && (at.time == 0 || v.StoreTimestamp <= at.time)
+	covers := func(name string) bool {
+		at := d.deletions[name]
+		return v.PhyOffset < at.before && (at.time == 0 || v.StoreTimestamp <= at.time)
+	}
+	// A takeover leaves "^topic" where the topic's queues begin, and "*" for all topics without a
+	// line "*topic".
+	topic := string(v.Topic)
+	return covers(topic) || covers("^"+topic) || (covers("*") && d.deletions["*"+topic].before < d.deletions["*"].before)
 }

@@ -102,6 +102,7 @@ type recovery struct {
 	lostFound         int                          // see logLost
 	inferred          map[string]inferredTombstone // by topic
 	tombstonesLowered bool
+	suspectStarts     []string // topics; see ignoreQueueStarts
 	hadUnitsPastEnd   bool
 
 	// State of the current walk; see sequence.go.
@@ -246,6 +247,7 @@ func (r *recovery) applyLogEnd() error {
 // loadAndScan finds the end of every queue and of the log.
 func (r *recovery) loadAndScan(st *datadir.State) error {
 	if r.mode == fullScan {
+		r.ignoreQueueStarts(st)
 		if err := r.lowerTombstones(); err != nil {
 			return err
 		}
@@ -295,7 +297,7 @@ func (r *recovery) reconcileQueues(end message.PhyOffset) error {
 	}
 
 	// Apache before 5.4 leaves no offset in the checkpoint. A recovery that started too early would
-	// meet records of deleted topics, for which a takeover has no tombstones.
+	// meet records of deleted topics, which have no tombstone until a master finishes the takeover.
 	if r.mode == takeover {
 		r.dir.Checkpoint.SetLogics(r.plan.lastTime, r.plan.last)
 	}

@@ -3,6 +3,7 @@ package recovery
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,6 +27,7 @@ import (
 // takeoverPlan is the result of the checks.
 type takeoverPlan struct {
 	ends     []message.QueueOffset // by index in Layout.Queues
+	starts   []message.PhyOffset   // likewise: the record at queue offset 0, or 0 if that is unknown
 	last     message.PhyOffset     // the newest record
 	lastTime message.Millis        // its store time
 }
@@ -76,13 +78,16 @@ func (r *recovery) checkKindOfStore() error {
 	return err
 }
 
-// findNewestUnit sets r.plan.ends and r.plan.last.
+// findNewestUnit sets r.plan.ends, r.plan.starts and r.plan.last.
 func (r *recovery) findNewestUnit() error {
 	r.plan.ends = make([]message.QueueOffset, len(r.lay.Queues))
+	r.plan.starts = make([]message.PhyOffset, len(r.lay.Queues))
 	var newest atomic.Int64
 	err := r.eachQueueDir(func(i int, units *unitReader) {
 		r.plan.ends[i] = units.end()
-		raise(&newest, int64(units.at(r.plan.ends[i]-1).Phy))
+		last := units.at(r.plan.ends[i] - 1).Phy
+		r.plan.starts[i] = min(units.at(0).Phy, last) // a corrupt unit must not hide its whole queue
+		raise(&newest, int64(last))
 	})
 	r.plan.last = message.PhyOffset(newest.Load())
 
@@ -146,9 +151,7 @@ func (r *recovery) checkLogFiles() error {
 // the records: their sizes are in the units, and must add up to the length of that part of the log.
 // A missing or short queue leaves a remainder.
 //
-// So does a deleted topic, and that must cause a full scan too. After a power loss, recovery
-// dispatches the last file again. Without the tombstone that a full scan infers, the deleted
-// records would then take the offsets of a new topic with the same name.
+// So does a deleted topic. The units cannot tell that from damage, so it causes a full scan too.
 func (r *recovery) checkNewestUnits() error {
 	lastFile := r.segments.At(r.plan.last).Start
 	from := max(lastFile-message.PhyOffset(r.set.SegmentBytes), r.segments[0].Start)
@@ -166,6 +169,21 @@ func (r *recovery) checkNewestUnits() error {
 		return errors.New("records in the last two log files are in no queue: a topic was deleted, or a queue is damaged")
 	}
 	return err
+}
+
+// takeoverEntries returns what a takeover adds to the tombstones, given the end of the log. If all
+// queues of a topic have their first message in the log, Apache may have deleted a topic of the
+// same name before. A rebuild must then not give the old records the offsets of the new records.
+func (r *recovery) takeoverEntries(end message.PhyOffset) map[string]datadir.Tombstone {
+	entries := map[string]datadir.Tombstone{datadir.TakeoverEnd: {At: end, Time: r.plan.lastTime}}
+	for i, d := range r.lay.Queues {
+		name := datadir.QueueStartPrefix + d.Topic
+		if other, found := entries[name]; r.plan.ends[i] > 0 && (!found || r.plan.starts[i] < other.At) {
+			entries[name] = datadir.Tombstone{At: r.plan.starts[i]}
+		}
+	}
+	maps.DeleteFunc(entries, func(_ string, t datadir.Tombstone) bool { return t.At <= r.log.MinPhy() })
+	return entries
 }
 
 // eachQueueDir calls visit, on a few goroutines, for each element of Layout.Queues that has files.

@@ -3,6 +3,7 @@ package recovery
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
@@ -110,19 +111,8 @@ func (r *recovery) lowerTombstone(topic string, pos message.PhyOffset) {
 // purgeDeletedQueues completes topic deletions that a crash interrupted or a power loss partly
 // undid.
 func (r *recovery) purgeDeletedQueues() error {
-	for topic, tombstone := range r.lay.Tombstones {
-		for _, q := range r.queues.OfTopic(topic) {
-			u, ok := q.LastUnit()
-			if ok && u.Phy >= tombstone.At {
-				continue // a newer generation of the topic
-			}
-			if !ok && q.Max() > 0 && tombstone.At <= r.log.MinPhy() {
-				continue // likewise: its first files have expired, and the rest was truncated
-			}
-			if err := q.Purge(); err != nil {
-				return err
-			}
-		}
+	if err := r.eachQueue(r.purgeIfDeleted); err != nil {
+		return err
 	}
 	// Ext files can survive without their queue.
 	for _, d := range r.lay.Ext {
@@ -138,10 +128,55 @@ func (r *recovery) purgeDeletedQueues() error {
 	return nil
 }
 
-// saveTombstones adds the inferred tombstones, clamps all to the end of the log so that they cannot
-// hide future appends, and persists the result. It must run before any unit is truncated.
+func (r *recovery) purgeIfDeleted(q *consumequeue.Queue) error {
+	if q.StartOffset() == 0 {
+		return nil
+	}
+	start := r.dir.Tombstones.StartOffset(q.Topic())
+	u, ok := q.LastUnit()
+	if ok && u.Phy >= r.log.MinPhy() {
+		start = q.StartOffset() // a takeover's queue start applies only to the records in the log
+	}
+	if start == 0 || (ok && u.Phy >= start) {
+		return nil // a newer generation of the topic
+	}
+	if !ok && q.Max() > 0 && start <= r.log.MinPhy() {
+		return nil // likewise: its first files have expired, and the rest was truncated
+	}
+	return q.Purge()
+}
+
+// ignoreQueueStarts makes a full scan ignore the queue starts of a takeover, if the state file is
+// missing or Apache has run since. They would hide the records of a queue that was lost before the
+// takeover, or those that Apache has appended after a truncation. Without any queue, the scan could
+// not infer a deletion, and so has to rely on them.
+func (r *recovery) ignoreQueueStarts(st *datadir.State) {
+	if (st != nil && !r.lay.ApacheRanLast) || len(r.lay.Queues) == 0 {
+		return
+	}
+	for name := range r.lay.Tombstones {
+		if topic, ok := strings.CutPrefix(name, datadir.QueueStartPrefix); ok {
+			r.suspectStarts = append(r.suspectStarts, topic)
+			r.dir.Tombstones.Set(name, datadir.Tombstone{})
+		}
+	}
+}
+
+// saveTombstones adds the inferred tombstones or the entries of a takeover, clamps all to the end
+// of the log so that they cannot hide future appends, and persists the result. It must run before
+// any unit is truncated.
 func (r *recovery) saveTombstones(end message.PhyOffset) error {
 	tombstones, changed := maps.Clone(r.lay.Tombstones), len(r.inferred) > 0 || r.tombstonesLowered || r.lay.TombstonesLost
+	if r.mode == takeover {
+		maps.Copy(tombstones, r.takeoverEntries(end))
+		changed = true
+	}
+	for _, topic := range r.suspectStarts {
+		if _, isConfirmed := r.inferred[topic]; !isConfirmed {
+			delete(tombstones, datadir.QueueStartPrefix+topic)
+		}
+		changed = true
+	}
 	for topic, tombstone := range r.inferred {
 		if tombstone.At > tombstones[topic].At {
 			tombstones[topic] = tombstone.Tombstone

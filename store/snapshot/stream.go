@@ -318,7 +318,8 @@ func (d *decoder) takeTombstone() error {
 	topic, all := string(d.text), d.manifest.Tombstones
 	_, twice := all[topic]
 	// The file of tombstones has one per line.
-	hasInvalidName := !format.TopicCanBeStored(topic) || strings.Contains(topic, "\n")
+	isName := format.TopicCanBeStored(topic) || datadir.IsTakeoverEntry(topic)
+	hasInvalidName := !isName || strings.Contains(topic, "\n")
 	if twice || len(all) == datadir.TombstonesMax || hasInvalidName {
 		return corrupt("tombstone %d is for %q", len(all)+1, topic)
 	}

@@ -96,10 +96,15 @@ func OpenPastStore(t *testing.T, disk *faultfs.FS) *PastStore {
 
 func (s *PastStore) Put(minutes int64, topic, body, properties string) message.PhyOffset {
 	s.t.Helper()
+	return s.PutInQueue(minutes, topic, 0, body, properties)
+}
+
+func (s *PastStore) PutInQueue(minutes int64, topic string, id message.QueueID, body, properties string) message.PhyOffset {
+	s.t.Helper()
 	s.Minutes.Store(minutes)
 	host := message.Host{IPLen: 4}
-	batch := []store.Message{{Queue: s.Queue(topic, 0).Sequence(), Record: message.Record{Topic: []byte(topic), Body: []byte(body),
-		BodyCRC: message.BodyCRC([]byte(body)), Properties: []byte(properties), BornHost: host, StoreHost: host}}}
+	batch := []store.Message{{Queue: s.Queue(topic, id).Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: id,
+		Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)), Properties: []byte(properties), BornHost: host, StoreHost: host}}}
 	end := s.Append(batch)
 	s.engine.Gate().Appended(end)
 	s.engine.WakeDispatcher()
