@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/store/internal/base"
 )
 
@@ -49,7 +50,7 @@ func (v *pacedVolume) syncFor(d time.Duration) time.Duration {
 
 func (v *pacedVolume) readUntilTheEnd(t *testing.T, operations int64) {
 	for {
-		end := v.pacer.BeginRead(t.Context(), operations*base.OperationBytes)
+		end := v.pacer.BeginRead(t.Context(), 1, operations*base.OperationBytes)
 		if end == nil {
 			return
 		}
@@ -94,4 +95,34 @@ func TestRareSyncsDoNotSlowACatchUp(t *testing.T) {
 			t.Errorf("the volume has served %d operations in 3 s, want at least 8,100", served)
 		}
 	})
+}
+
+// largeReadsInFlight returns how many reads of 128 KiB are admitted after a read that took so long.
+func largeReadsInFlight(t *testing.T, took time.Duration, hasProducers bool) (admitted int64) {
+	synctest.Test(t, func(t *testing.T) {
+		pacer := base.NewPacer()
+		end := pacer.BeginRead(t.Context(), 1, 4096)
+		time.Sleep(took)
+		end()
+		if hasProducers {
+			pacer.NoteAsyncSync()
+		}
+		var begun atomic.Int64
+		for range 20 {
+			go func() {
+				if pacer.BeginRead(t.Context(), 1, 128<<10) != nil {
+					begun.Add(1)
+				}
+			}()
+		}
+		synctest.Wait()
+		admitted = begun.Load()
+	})
+	return admitted
+}
+
+func TestSlowReadsLeaveRoomForProducersWithAsyncFlush(t *testing.T) {
+	testutil.Equal(t, "after a slow read", largeReadsInFlight(t, 3*time.Millisecond, true), 4)
+	testutil.Equal(t, "after a quick read", largeReadsInFlight(t, time.Millisecond, true), 8)
+	testutil.Equal(t, "after a slow read, without producers", largeReadsInFlight(t, 3*time.Millisecond, false), 8)
 }

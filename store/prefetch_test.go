@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -141,6 +142,55 @@ func TestReadsOfOneQueueCoverItsNeighboursInTheTopic(t *testing.T) {
 	})
 }
 
+func TestQueuesOfATopicShareTheSearchForNeighbours(t *testing.T) {
+	onColdStore(t, func(s coldStore) {
+		var searches atomic.Int64
+		s.disk.Observe(func(e faultfs.Event) {
+			if e.Op == faultfs.OpRead && e.Done && strings.Contains(e.Path, "/Tenth/7/") {
+				searches.Add(1)
+			}
+		})
+		for id := range message.QueueID(7) {
+			s.disk.Evict()
+			s.consume(&Consumer{Count: 8}, s.Queue("Tenth", id), 1)
+		}
+		testutil.Equal(s.t, "reads of the eighth queue for the first windows of seven others", searches.Load(), 1)
+	})
+}
+
+// The window's reads are held back here, and the test brings a record into memory in their place.
+func TestConsumerWaitsForTheWholeWindowOnlyIfTheLastNeededTheDisk(t *testing.T) {
+	for _, neededDisk := range []bool{true, false} {
+		onColdStore(t, func(s coldStore) {
+			c, q := &Consumer{Count: 32}, s.Queue("Rest", 0)
+			load := func(from, end message.QueueOffset) {
+				for offset := from; offset < end; offset++ {
+					u, _ := q.UnitAt(offset) // a bad unit fails the read
+					_, err := q.ReadRecord(nil, offset, u, new(message.View))
+					testutil.Equal(s.t, "error of a plain read", err, nil)
+				}
+			}
+			// The windows begin at 0, 32, 96 and 224; see prefetch.go.
+			if !neededDisk {
+				load(96, 224)
+			}
+			load(224, 225)
+			s.consume(c, q, 96)
+			held := make(chan struct{})
+			defer close(held)
+			s.disk.Observe(func(e faultfs.Event) {
+				if isPrefetch := e.Op == faultfs.OpRead && e.N > 2000; isPrefetch { // a record is smaller
+					<-held
+				}
+			})
+			testutil.Equal(s.t, "error at the start of the third window", s.read(c, q, 96), nil)
+			synctest.Wait()
+			waits := DiskRead(s.read(c, q, 224)) != nil
+			testutil.Equal(s.t, "the consumer waits for a record that is in memory", waits, neededDisk)
+		})
+	}
+}
+
 type oneTag message.TagsCode
 
 func (t oneTag) Match(code message.TagsCode) bool { return code == message.TagsCode(t) }
@@ -200,9 +250,35 @@ func TestFileExpiresDuringAPrefetch(t *testing.T) {
 
 // The kernel reports a failed write once, so the sync after it would succeed.
 func TestFailedWriteBackCountsAsAFailedSync(t *testing.T) {
+	for _, syncFlush := range []bool{true, false} {
+		withUnsyncedMessages(t, syncFlush, func(t *testing.T, s *Store, disk *faultfs.FS) {
+			disk.Inject(faultfs.Fault{Op: faultfs.OpWriteBack})
+			testutil.Equal(t, "the flush of the queues fails with EIO", errors.Is(s.FlushQueues(0), syscall.EIO), true)
+			testutil.Equal(t, "the failure is remembered", s.queues.SyncFailed(), true)
+			testutil.Equal(t, "the flush of the index fails with EIO", errors.Is(s.index.Flush(), syscall.EIO), true)
+		})
+	}
+}
+
+func TestCheckpointIsNotPacedWithoutProducers(t *testing.T) {
+	endsOfProducers := map[string]func(*Store){
+		"after a pause": func(*Store) { time.Sleep(3 * time.Second) },
+		"at a shutdown": func(s *Store) { s.log.Pacer().ForgetProducers() },
+	}
+	for when, end := range endsOfProducers {
+		withUnsyncedMessages(t, false, func(t *testing.T, s *Store, disk *faultfs.FS) {
+			end(s)
+			disk.Inject(faultfs.Fault{Op: faultfs.OpWriteBack})
+			testutil.Equal(t, "error of a flush "+when+", if paced writes fail", errors.Join(s.FlushQueues(0), s.index.Flush()), nil)
+		})
+	}
+}
+
+// withUnsyncedMessages has just synced the log, but neither two queues nor the index.
+func withUnsyncedMessages(t *testing.T, syncFlush bool, test func(*testing.T, *Store, *faultfs.FS)) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
-		s := openTest(t, disk, storetest.Settings("/s", withIndex(100, 1000), func(set *base.Settings) { set.SyncFlush = true }))
+		s := openTest(t, disk, storetest.Settings("/s", withIndex(100, 1000), func(set *base.Settings) { set.SyncFlush = syncFlush }))
 		defer s.abandon()
 		_, err := s.index.Recover(never)
 		testutil.Equal(t, "error of the index's recovery", err, nil)
@@ -211,11 +287,7 @@ func TestFailedWriteBackCountsAsAFailedSync(t *testing.T) {
 		send(t, s, s.Queue("T", 1), "b")
 		_, err = s.log.Sync(s.Wrote())
 		testutil.Equal(t, "error of sync and dispatch", errors.Join(err, dispatchFrom(s, 0)), nil)
-
-		disk.Inject(faultfs.Fault{Op: faultfs.OpWriteBack})
-		testutil.Equal(t, "the flush of the queues fails with EIO", errors.Is(s.FlushQueues(0), syscall.EIO), true)
-		testutil.Equal(t, "the failure is remembered", s.queues.SyncFailed(), true)
-		testutil.Equal(t, "the flush of the index fails with EIO", errors.Is(s.index.Flush(), syscall.EIO), true)
+		test(t, s, disk)
 	})
 }
 

@@ -159,6 +159,7 @@ func (e *Engine) Start() error {
 func (e *Engine) Stop(deadline time.Time) error {
 	s := e.stages.Load()
 	err := s.flusher.Stop()
+	e.store.CommitLog().Pacer().ForgetProducers()
 	if !s.dispatcher.Stop(deadline) {
 		err = errors.Join(err, errors.New("the consume queues are not complete"), s.dispatcher.Err())
 	}

@@ -14,9 +14,12 @@ import (
 // behind a read, and a volume of 125 MB/s needs 1 ms for this size.
 const PrefetchBytesMax = 128 << 10
 
-// prefetchBatchBytes is how much is started and awaited together while no producer waits for syncs.
+// While no producer waits for syncs, this many reads or bytes are started and awaited together.
 // For a small read, putting a thread to sleep and waking it costs more than the read itself.
-const prefetchBatchBytes = 8 * base.OperationBytes
+const (
+	prefetchBatchReads = 8
+	prefetchBatchBytes = prefetchBatchReads * base.OperationBytes
+)
 
 // Range is the bytes [From, To) of the log.
 type Range struct{ From, To message.PhyOffset }
@@ -77,8 +80,9 @@ func (l *CommitLog) Prefetch(ctx context.Context, ranges []Range) {
 			continue
 		}
 		batch = append(batch, read)
-		batchBytes += max(r.Bytes(), base.OperationBytes)
-		if batchBytes >= prefetchBatchBytes || l.pacer.SyncsAreAwaited() {
+		batchBytes += r.Bytes()
+		isFull := len(batch) == prefetchBatchReads || batchBytes >= prefetchBatchBytes
+		if isFull || l.pacer.SyncsAreAwaited() {
 			l.startReads(ctx, batch, batchBytes)
 			batch, batchBytes = nil, 0
 		}
@@ -93,7 +97,7 @@ func (l *CommitLog) Prefetch(ctx context.Context, ranges []Range) {
 
 // startReads waits for the Pacer, and returns when the reads are in flight.
 func (l *CommitLog) startReads(ctx context.Context, batch []*prefetchRead, bytes int64) {
-	end := l.pacer.BeginRead(ctx, bytes)
+	end := l.pacer.BeginRead(ctx, len(batch), bytes)
 	if end == nil {
 		l.prefetches.finish(batch)
 		return

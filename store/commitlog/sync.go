@@ -38,6 +38,8 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	l.flushed.Store(int64(target))
 	if isSyncFlush := l.syncFrom.Load() != int64(Unlimited); isSyncFlush {
 		l.pacer.NoteSync(began)
+	} else {
+		l.pacer.NoteAsyncSync()
 	}
 	return target, nil
 }

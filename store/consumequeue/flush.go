@@ -120,10 +120,10 @@ func (p *flushPass) flush(queues []*Queue) (err error) {
 	return err
 }
 
-// writeBack passes the dirty pages of a file to the disk. While producers wait for syncs of the
-// log, it waits for each file, or such a sync would find the pages of a hundred queues ahead of it.
+// writeBack passes the dirty pages of a file to the disk. While there are producers, it waits for
+// each file, or a send could have to wait behind the pages of a hundred queues.
 func (p *flushPass) writeBack(file sysio.File) error {
-	if p.pacer.SyncsAreAwaited() && time.Since(p.began) < pacedFlushMax {
+	if p.pacer.HasProducers() && time.Since(p.began) < pacedFlushMax {
 		return p.pacer.WriteBack(file, 0, 0)
 	}
 	_ = sysio.StartWriteback(file) // the sync reports any error

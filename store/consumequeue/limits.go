@@ -65,12 +65,14 @@ const (
 
 	// joinedGapPages is the largest gap between two records that are read in one operation.
 	joinedGapPages = 5
-	// A window looks for neighbours in at most neighbourQueuesMax queues and neighbourBytesMax of
-	// the log. It does not look if the topic's records are on average more than sparseTopicGapBytes
-	// apart.
+	// A window looks for neighbours in at most neighbourQueuesMax queues. It does not look if the
+	// topic's records are on average more than sparseTopicGapBytes apart.
 	neighbourQueuesMax  = 32
-	neighbourBytesMax   = 8 << 20
 	sparseTopicGapBytes = 64 << 10
+	// Neighbours are looked up for regionBytes of the log at a time. Up to regionsMax results are
+	// kept, of about 1 KiB each.
+	regionBytes = 4 << 20
+	regionsMax  = 1024
 
 	// fetchesAtOnce windows are read at a time, and fetchesMax may wait. A consumer that finds no
 	// room asks again after fetchRetry.

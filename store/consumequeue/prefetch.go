@@ -60,7 +60,8 @@ type Consumer struct {
 // ReadRecord is Queue.ReadRecord for c.
 func (c *Consumer) ReadRecord(q *Queue, dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
 	if c != nil && q.archiveOf(offset) == nil {
-		if err := q.table.prefetcher.beforeRead(c, q, offset, q.table.isRecordCached(u)); err != nil {
+		p := q.table.prefetcher
+		if err := p.beforeRead(c, q, offset, p.isReady(c, q, offset, u)); err != nil {
 			return dst, err
 		}
 	}
@@ -91,6 +92,10 @@ type streamKey struct {
 	conn         uint64
 }
 
+func (c *Consumer) streamIn(q *Queue) streamKey {
+	return streamKey{topic: q.topic, group: c.Group, id: q.id, conn: c.Conn}
+}
+
 type stream struct {
 	previous, newest window        // the last two that were fetched
 	fetchedAt        time.Time     // when the newest window ended
@@ -110,27 +115,29 @@ type prefetcher struct {
 	mu      sync.Mutex // guards the rest
 	loops   *loop.Group
 	streams map[streamKey]*stream
-	bytes   int64 // of the windows in streams, and of those that are being fetched ahead
+	regions map[regionKey]func() pageSet // those of the last second; see neighbours.go
+	bytes   int64                        // of the windows in streams, and of those that are being fetched ahead
 }
 
 func newPrefetcher() *prefetcher {
 	return &prefetcher{
 		fetches: account.NewSlots(fetchesMax), turns: account.NewSemaphore(fetchesAtOnce),
 		loops: loop.NewGroup(context.Background()), streams: map[streamKey]*stream{},
+		regions: map[regionKey]func() pageSet{},
 	}
 }
 
 // beforeRead is called before c reads the unit or the record at offset. It returns a *PendingError
 // if c must repeat the read later.
-func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffset, isCached bool) error {
-	if isCached && !p.hasStreams.Load() {
+func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffset, isReady bool) error {
+	if isReady && !p.hasStreams.Load() {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	key := streamKey{topic: q.topic, group: c.Group, id: q.id, conn: c.Conn}
+	key := c.streamIn(q)
 	s := p.streams[key]
-	if p.loops.Stopping() || (s == nil && isCached) {
+	if p.loops.Stopping() || (s == nil && isReady) {
 		return nil
 	}
 	if s == nil {
@@ -140,7 +147,7 @@ func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffse
 	// If a record is missing although it has just been fetched, fetching it again would probably
 	// not help: its read has failed, or the file system does not use the page cache. The consumer
 	// then reads the record itself, so that it gets the record or the error.
-	if isCached || s.hasJustFetched(offset) {
+	if isReady || s.hasJustFetched(offset) {
 		p.fetchAhead(s, c, q, offset)
 		return nil
 	}
@@ -161,6 +168,35 @@ func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffse
 func newDiskPending() (pending *PendingError, end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &PendingError{Done: ctx.Done(), DiskRead: ctx}, cancel
+}
+
+// isReady reports whether c may read the record of u without waiting for a window. It asks the
+// kernel only if the stream does not tell, because that question costs as much as the read.
+func (p *prefetcher) isReady(c *Consumer, q *Queue, offset message.QueueOffset, u format.Unit) bool {
+	var isFetched, isBeingFetched bool
+	if p.hasStreams.Load() {
+		p.mu.Lock()
+		if s := p.streams[c.streamIn(q)]; s != nil {
+			isFetched = s.hasJustFetched(offset)
+			isBeingFetched = s.isFetching(offset)
+		}
+		p.mu.Unlock()
+	}
+	return isFetched || (!isBeingFetched && q.table.isRecordCached(u))
+}
+
+// isFetching reports whether a consumer that is faster than the disk has reached the window that is
+// being fetched. The consumer then waits for the whole window. Otherwise it would take the few
+// records that have arrived, and pay for a search and a response each time.
+//
+// That does not apply if the newest window found all its records in memory. The next window
+// probably will too, but its turn may come only after the reads of many other groups.
+func (s *stream) isFetching(offset message.QueueOffset) bool {
+	return s.pending != nil && s.newest.bytes > 0 && s.continuesAt(offset)
+}
+
+func (s *stream) continuesAt(offset message.QueueOffset) bool {
+	return s.newest.end > 0 && offset >= s.newest.end && offset < s.newest.end+windowUnitsMax
 }
 
 func (s *stream) hasJustFetched(offset message.QueueOffset) bool {
@@ -191,7 +227,7 @@ func (p *prefetcher) forget(idle time.Duration) {
 
 // fetchMissing starts the window that c needs now. It requires p.mu.
 func (p *prefetcher) fetchMissing(s *stream, c *Consumer, q *Queue, offset message.QueueOffset) {
-	s.isSequential = s.newest.end > 0 && offset >= s.newest.end && offset < s.newest.end+windowUnitsMax
+	s.isSequential = s.continuesAt(offset)
 	records := c.Count
 	if s.isSequential {
 		records = max(records, 2*s.newest.records)
@@ -226,7 +262,7 @@ func (p *prefetcher) start(s *stream, c Consumer, q *Queue, limits window) {
 		defer end()
 		defer p.fetches.Add(c.Account, -1)
 		var fetched window
-		p.inTurn(c.Account, c.Group, func() { fetched = q.fetchWindow(ctx, c.Tags, limits) })
+		p.inTurn(c.Account, c.Group, func() { fetched = q.fetchWindow(ctx, &c, limits) })
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -301,6 +337,7 @@ func (t *Table) SweepStreams() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.forget(streamIdleMax)
+	clear(p.regions)
 }
 
 // StopPrefetch waits for the reads that are in flight, and starts no further ones.

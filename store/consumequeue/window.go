@@ -1,10 +1,8 @@
 package consumequeue
 
 import (
-	"cmp"
 	"context"
 	"iter"
-	"math/bits"
 	"slices"
 
 	"peregrine/internal/message"
@@ -27,13 +25,13 @@ func (w window) has(offset message.QueueOffset) bool { return w.from <= offset &
 // fetchWindow brings the records from limits.from on into the page cache, up to limits.records and
 // limits.bytes. The result includes the first offset even if that cannot be read, so that the
 // consumer goes on to meet the error.
-func (q *Queue) fetchWindow(ctx context.Context, tags TagFilter, limits window) window {
+func (q *Queue) fetchWindow(ctx context.Context, c *Consumer, limits window) window {
 	w := window{from: limits.from, end: limits.from + 1, isLast: true}
 	var records []commitlog.Range
 	var offsets []message.QueueOffset
 	for offset, u := range q.pacedUnits(ctx, w.from) {
 		w.end = offset + 1
-		if isWanted(u, tags) {
+		if isWanted(u, c.Tags) {
 			records = append(records, rangeOf(u))
 			offsets = append(offsets, offset)
 		}
@@ -47,7 +45,8 @@ func (q *Queue) fetchWindow(ctx context.Context, tags TagFilter, limits window) 
 	plan := newReadPlan(q.table.log)
 	w.records = len(records)
 	if first := slices.IndexFunc(records, plan.isMissing); first >= 0 {
-		missing := q.markNeighbours(ctx, tags, plan, records[first:])
+		missing := records[first:]
+		plan.neighbours = q.neighboursOf(ctx, c, missing)
 		w.records = first + plan.fetch(ctx, missing, limits.bytes)
 		w.bytes = plan.bytes
 	}
@@ -117,7 +116,7 @@ func (q *Queue) areUnitsCached(from message.QueueOffset, n int) bool {
 // at the end of the queue and after any error.
 func (q *Queue) readUnitsPaced(ctx context.Context, dst []format.Unit, from message.QueueOffset) int {
 	if !q.areUnitsCached(from, len(dst)) {
-		end := q.table.log.Pacer().BeginRead(ctx, int64(len(dst))*format.UnitBytes)
+		end := q.table.log.Pacer().BeginRead(ctx, 1, int64(len(dst))*format.UnitBytes)
 		if end == nil {
 			return 0
 		}
@@ -144,58 +143,6 @@ func (q *Queue) pacedUnits(ctx context.Context, from message.QueueOffset) iter.S
 	}
 }
 
-// markNeighbours tells plan where the other records of the topic lie, and returns the prefix of
-// records for which it has done so. A group that is behind in one queue is usually as far behind
-// in the other queues of the topic, whose records lie in the same stretch of the log.
-//
-// For example, a topic with 8 queues has a tenth of the log, in records of 1 KiB. The records of
-// one queue are 80 KiB apart, and each would take an operation. The records of the topic are only
-// 10 KiB apart, so most can share an operation.
-func (q *Queue) markNeighbours(ctx context.Context, tags TagFilter, plan *readPlan, records []commitlog.Range) []commitlog.Range {
-	queues := q.table.OfTopic(q.topic)
-	slices.SortFunc(queues, func(a, b *Queue) int { return cmp.Compare(a.id, b.id) })
-	queues = queues[:min(len(queues), neighbourQueuesMax)]
-
-	from := blockOf(records[0].From)
-	isFar := func(r commitlog.Range) bool { return r.From < from || r.From >= from+neighbourBytesMax }
-	near := records
-	if i := slices.IndexFunc(records, isFar); i >= 0 {
-		near = records[:i]
-	}
-	to := blockOf(near[len(near)-1].From) + blockBytes
-	isSparse := int64(to-from) > int64(len(near)*len(queues))*sparseTopicGapBytes
-	if len(near) < 2 || len(queues) < 2 || isSparse {
-		return records
-	}
-
-	for _, neighbour := range queues {
-		for _, u := range neighbour.pacedUnits(ctx, neighbour.offsetBefore(ctx, from)) {
-			if !u.Valid() || u.Phy >= to {
-				break
-			}
-			if isWanted(u, tags) && rangeOf(u).To > from {
-				plan.mark(rangeOf(u))
-			}
-		}
-	}
-	return near
-}
-
-// offsetBefore returns an offset shortly before the first unit that points at or past phy. Unlike
-// Search, it looks at the same units while the queue grows, so a repeated search finds them in the
-// page cache.
-func (q *Queue) offsetBefore(ctx context.Context, phy message.PhyOffset) message.QueueOffset {
-	var found message.QueueOffset
-	probe := make([]format.Unit, 1)
-	for step := message.QueueOffset(1) << bits.Len64(uint64(q.Max())); step >= prefetchedUnits; step /= 2 {
-		at := found + step
-		if at <= q.Min() || (q.readUnitsPaced(ctx, probe, at) == 1 && probe[0].Phy < phy) {
-			found = at
-		}
-	}
-	return max(found, q.Min())
-}
-
 // The log is divided into blocks, and no read spans two. So the queues of a topic arrive at the
 // same reads, wherever their windows begin.
 const (
@@ -210,35 +157,40 @@ func pagesIn(block message.PhyOffset, r commitlog.Range) (first, last int) {
 	return int(max(r.From-block, 0) / sysio.PageSize), int((min(r.To-block, blockBytes) - 1) / sysio.PageSize)
 }
 
+// pageSet has a bit for each page of a block, by the start of the block.
+type pageSet map[message.PhyOffset]uint64
+
+func (s pageSet) add(r commitlog.Range) {
+	for block := blockOf(r.From); block < r.To; block += blockBytes {
+		first, last := pagesIn(block, r)
+		s[block] |= 1<<(last+1) - 1<<first
+	}
+}
+
 // readPlan turns records into reads of the log. It joins records whose gap costs less to read than
 // another operation does.
 type readPlan struct {
 	log *commitlog.CommitLog
-	// marked has a bit for each page of a block that holds a record which will be needed.
-	marked map[message.PhyOffset]uint64
-	reads  []commitlog.Range
+	// marked has the pages of the records that this plan is for.
+	marked pageSet
+	// neighbours returns further pages of a block that will be needed soon. It may be nil.
+	neighbours func(block message.PhyOffset) uint64
+	reads      []commitlog.Range
 	// bytes is the size of reads. A small read counts as base.OperationBytes, so that a limit on
 	// bytes also bounds the time of the disk.
 	bytes int64
 }
 
 func newReadPlan(log *commitlog.CommitLog) *readPlan {
-	return &readPlan{log: log, marked: map[message.PhyOffset]uint64{}}
+	return &readPlan{log: log, marked: pageSet{}}
 }
 
 func (p *readPlan) isMissing(r commitlog.Range) bool { return !p.log.IsCached(r) }
 
-func (p *readPlan) mark(r commitlog.Range) {
-	for block := blockOf(r.From); block < r.To; block += blockBytes {
-		first, last := pagesIn(block, r)
-		p.marked[block] |= 1<<(last+1) - 1<<first
-	}
-}
-
 // fetch reads as many of the records as reach bytesMax, and returns their number.
 func (p *readPlan) fetch(ctx context.Context, records []commitlog.Range, bytesMax int64) (fetched int) {
 	for i, total := 0, int64(0); i < len(records) && total < bytesMax; i++ {
-		p.mark(records[i])
+		p.marked.add(records[i])
 		total += records[i].Bytes()
 	}
 	for ; fetched < len(records) && p.bytes < bytesMax; fetched++ {
@@ -250,14 +202,18 @@ func (p *readPlan) fetch(ctx context.Context, records []commitlog.Range, bytesMa
 	return fetched
 }
 
-// add adds the reads for a record. Each read also covers the marked pages that it can reach across
-// small gaps. Other marked pages are left to the windows of their own queues.
+// add adds the reads for a record. Each read also covers the needed pages that it can reach across
+// small gaps. Other needed pages are left to the windows of their own queues.
 func (p *readPlan) add(r commitlog.Range) {
 	for block := blockOf(r.From); block < r.To; block += blockBytes {
+		needed := p.marked[block]
+		if p.neighbours != nil {
+			needed |= p.neighbours(block)
+		}
 		first, last := pagesIn(block, r)
 		read := commitlog.Range{
-			From: block + message.PhyOffset(p.extend(block, first, -1))*sysio.PageSize,
-			To:   block + message.PhyOffset(p.extend(block, last, 1)+1)*sysio.PageSize,
+			From: block + message.PhyOffset(extend(needed, first, -1))*sysio.PageSize,
+			To:   block + message.PhyOffset(extend(needed, last, 1)+1)*sysio.PageSize,
 		}
 		if !slices.Contains(p.reads, read) {
 			p.reads = append(p.reads, read)
@@ -266,13 +222,12 @@ func (p *readPlan) add(r commitlog.Range) {
 	}
 }
 
-// extend returns the farthest marked page that can be joined to a page, in the direction 1 or -1.
-func (p *readPlan) extend(block message.PhyOffset, page, direction int) int {
-	marked := p.marked[block]
+// extend returns the farthest needed page that can be joined to a page, in the direction 1 or -1.
+func extend(needed uint64, page, direction int) int {
 	gap := 0
 	for next := page + direction; next >= 0 && next < blockPages && gap <= joinedGapPages; next += direction {
 		gap++
-		if marked&(1<<next) != 0 {
+		if needed&(1<<next) != 0 {
 			page = next
 			gap = 0
 		}

@@ -139,16 +139,20 @@ func (w *indexWriter) sync(pacer *base.Pacer) error {
 	return nil
 }
 
-// writeBack writes the dirty pages among n bytes at off in small steps, if producers wait for syncs
-// of the log. Keys are spread over 20 MB of slots, so even light traffic dirties thousands of
-// pages. Written at once, they would occupy a volume of 125 MB/s for 160 ms.
+// writeBack writes the dirty pages among n bytes at off in small steps, if there are producers.
+// Keys are spread over 20 MB of slots, so even light traffic dirties thousands of pages. Written at
+// once, they would occupy a volume of 125 MB/s for 160 ms.
 func (w *indexWriter) writeBack(pacer *base.Pacer, off, n int64) (err error) {
 	began := time.Now()
-	for end := off + n; off < end && err == nil; off += base.OperationBytes {
-		if !pacer.SyncsAreAwaited() || time.Since(began) > pacedSyncMax {
+	step := int64(asyncStepBytes)
+	if pacer.SyncsAreAwaited() {
+		step = base.OperationBytes
+	}
+	for end := off + n; off < end && err == nil; off += step {
+		if !pacer.HasProducers() || time.Since(began) > pacedSyncMax {
 			break
 		}
-		err = pacer.WriteBack(w.file, off, min(end-off, base.OperationBytes))
+		err = pacer.WriteBack(w.file, off, min(end-off, step))
 	}
 	return err
 }

@@ -12,6 +12,9 @@ const (
 	// pacedSyncMax is for how long a sync writes the slots or the items in small steps. It then
 	// writes the rest at once, because no key is indexed meanwhile.
 	pacedSyncMax = 2 * time.Second
+	// asyncStepBytes is the size of these steps with ASYNC_FLUSH, where few sends wait for the
+	// disk. A volume of 125 MB/s needs 2 ms for a step.
+	asyncStepBytes = 256 << 10
 	// walkItems is the read size, in items, during recovery.
 	walkItems = 32 << 10
 	// windowItemsMin and windowItemsMax bound a query's read size: 640 bytes for a sparse chain, 80

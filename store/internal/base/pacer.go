@@ -18,6 +18,11 @@ const (
 	// readDepthMax is the depth while no producer waits for syncs. At a latency of 1 ms it allows
 	// 32,000 small reads or 1 GB each second.
 	readDepthMax = 32
+	// A read that takes longer than slowRead has queued, at the volume or for a core. More bytes in
+	// flight would then gain little, and delay the producers; see HasProducers. So while there are
+	// producers, only slowReadBytesMax are admitted, which is 4 ms of a volume with 125 MB/s.
+	slowRead         = 1500 * time.Microsecond
+	slowReadBytesMax = 512 << 10
 	// Beside reads, a sync should take targetFactor times its usual time, plus targetMargin.
 	// Without the margin, the noise of a fast disk would count.
 	targetFactor = 1.1
@@ -35,8 +40,8 @@ const (
 	depthAppliesFor = 100 * time.Millisecond
 )
 
-// Pacer keeps background work from filling the disk's queue while producers wait for syncs of the
-// log. A cloud volume serves its requests in order, so at 3,000 operations a second a sync that
+// Pacer keeps background work from filling the disk's queue while producers may have to wait for
+// it. A cloud volume serves its requests in order, so at 3,000 operations a second a sync that
 // arrives behind 100 reads waits for 33 ms.
 //
 // The depth is how much may be read at a time, in operations; a large read counts once for each
@@ -57,13 +62,18 @@ type Pacer struct {
 	usualSync time.Duration // the mean time of a sync that reads have not delayed
 	meanSync  time.Duration // that of all recent syncs
 	lastSync  time.Time
+	lastAsync time.Time // when a sync last ended for which no producer has waited
 	lastRead  time.Time // when a read last ended
 	restUntil time.Time // see endRead
+
+	bytesInFlight int64 // of reads
+	readsAreSlow  bool  // the last read took longer than slowRead
 }
 
 type pacedRead struct {
 	began      time.Time
 	operations float64
+	bytes      int64
 }
 
 // NewPacer returns a Pacer for an idle disk.
@@ -102,6 +112,39 @@ func (p *Pacer) NoteSync(began time.Time) {
 	}
 }
 
+// NoteAsyncSync reports that a sync of the log, for which no producer has waited, has just ended.
+//
+// hot: 0 allocs
+func (p *Pacer) NoteAsyncSync() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastAsync = time.Now()
+}
+
+// ForgetProducers is for a shutdown, after the last sync of the log. The last checkpoint would
+// otherwise be written slowly, for the sake of producers that have gone.
+func (p *Pacer) ForgetProducers() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastSync = time.Time{}
+	p.lastAsync = time.Time{}
+}
+
+// HasProducers reports whether the log has recently grown and been synced, in either flush mode.
+//
+// A long queue at the disk delays producers even with ASYNC_FLUSH. The first write to a page of the
+// log updates the file's modification time. On ext4 that update waits while the journal is writing
+// the inode, and the journal's writes wait behind all that is in the disk's queue.
+func (p *Pacer) HasProducers() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.hasProducers()
+}
+
+func (p *Pacer) hasProducers() bool {
+	return min(time.Since(p.lastSync), time.Since(p.lastAsync)) < syncsAwaitedFor
+}
+
 // towards adds a sample to a moving average of about n samples. It caps the sample, so that a
 // single stall of the disk does not become the norm.
 func towards(average, sample time.Duration, n int) time.Duration {
@@ -120,12 +163,13 @@ func (p *Pacer) SyncsAreAwaited() bool {
 
 func (p *Pacer) depthApplies() bool { return time.Since(p.lastSync) < depthAppliesFor }
 
-// BeginRead waits until the disk has room for a read of this many bytes, and returns the function
-// to call when the read has ended. Callers are admitted in order. It returns nil if ctx has ended.
-func (p *Pacer) BeginRead(ctx context.Context, bytes int64) (end func()) {
+// BeginRead waits until the disk has room for some ranges with this many bytes in all, and returns
+// the function to call when they have been read. Callers are admitted in order. It returns nil if
+// ctx has ended.
+func (p *Pacer) BeginRead(ctx context.Context, ranges int, bytes int64) (end func()) {
 	p.firstInLine <- struct{}{}
 	defer func() { <-p.firstInLine }()
-	read := &pacedRead{operations: max(float64(bytes/OperationBytes), 1)}
+	read := &pacedRead{operations: float64(max(bytes/OperationBytes, int64(ranges))), bytes: bytes}
 	for ctx.Err() == nil {
 		isAdmitted, rest := p.admit(read)
 		if isAdmitted {
@@ -150,13 +194,16 @@ func (p *Pacer) admit(read *pacedRead) (isAdmitted bool, rest time.Duration) {
 	if p.depthApplies() {
 		depth = p.depth
 	}
+	isTooDeep := p.inFlight+read.operations > depth
+	isTooLarge := p.readsAreSlow && p.hasProducers() && p.bytesInFlight+read.bytes > slowReadBytesMax
 	rest = time.Until(p.restUntil)
-	if rest > 0 || (len(p.reads) > 0 && p.inFlight+read.operations > depth) {
+	if rest > 0 || (len(p.reads) > 0 && (isTooDeep || isTooLarge)) {
 		return false, rest
 	}
 	read.began = time.Now()
 	p.reads = append(p.reads, read)
 	p.inFlight += read.operations
+	p.bytesInFlight += read.bytes
 	return true, 0
 }
 
@@ -165,6 +212,7 @@ func (p *Pacer) endRead(read *pacedRead) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	p.lastRead = now
+	p.readsAreSlow = now.Sub(read.began) > slowRead
 	// Large reads can use up a volume's bandwidth even one at a time. So a read that exceeds the
 	// depth is followed by a rest: at a depth of 2, a read of 4 operations gets half of the time.
 	if excess := read.operations/p.depth - 1; excess > 0 && p.depthApplies() {
@@ -173,6 +221,7 @@ func (p *Pacer) endRead(read *pacedRead) {
 	}
 	p.reads = slices.DeleteFunc(p.reads, func(other *pacedRead) bool { return other == read })
 	p.inFlight -= read.operations
+	p.bytesInFlight -= read.bytes
 	p.changed.Notify()
 }
 
