@@ -21,7 +21,7 @@ var generator = flag.String("generator", "../bin/peregrine", "the binary whose l
 // and index. It runs in process because no setting disables the consume queues.
 func BenchmarkDispatchCost(b *testing.B) {
 	const rounds, ratioMin = 9, 0.85
-	sysio.AddSpareProcessors(1) // as serve does
+	sysio.AddSpareProcessors(3) // as serve does
 	forms := []struct {
 		name          string
 		queues, index bool

@@ -189,11 +189,13 @@ func (n *Node) setLimits() {
 	if n.options.Kind != Broker {
 		return
 	}
+	// The flusher is often in a long system call. So are two goroutines that prefetch while a
+	// consumer catches up: one starts the reads, and the other waits for them.
+	spare := 3
 	if n.cfg.FlushDiskType == config.SyncFlush {
-		sysio.AddSpareProcessors(2) // flusher and prewriter spend most of their time in system calls
-	} else {
-		sysio.AddSpareProcessors(1) // rarely is more than one goroutine in a long system call
+		spare++ // the prewriter
 	}
+	sysio.AddSpareProcessors(spare)
 }
 
 // stopSignals returns the requests for a clean shutdown. Until its first call a signal ends the
