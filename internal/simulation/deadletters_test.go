@@ -36,7 +36,7 @@ func (a *app) endPop(p *lostPop, r reply) {
 	// The broker cancels the pops of a member that announces its end. If a worker has just taken a
 	// message for such a pop, the response is empty, and the message returns through the retry
 	// topic.
-	mayBeCancelled := a.leaving && !r.ok()
+	mayBeCancelled := a.leaving && a.group.grpc && r.code == wire.ResponsePollingTimeout
 	hasArrived := isAnswered && a.runs() && !mayBeForwardedTwice && !mayBeCancelled
 	wasNeverSent := strings.Contains(r.remark, "Error while dialing")
 	if hasArrived || wasNeverSent {
