@@ -78,6 +78,9 @@ type Options struct {
 	HistogramFile string // if set, receives an HdrHistogram log
 
 	Started func() // if set, called after all preparations, just before the first request
+	// OmitsSeries makes the measurement one interval, which an interrupt cannot shorten. Otherwise
+	// the histograms are merged each second, and that takes a core for several milliseconds.
+	OmitsSeries bool
 
 	deliveries     *deliveryLog // if set, also receives each delivery
 	hasLowPriority bool         // the workers give way to all other threads

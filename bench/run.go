@@ -89,7 +89,7 @@ func (r *run) plan(startNs int64) {
 		r.boundaries = append(r.boundaries, r.warmNs)
 	}
 	end := r.warmNs + int64(r.opts.Duration)
-	for at := r.warmNs + int64(time.Second); at < end; at += int64(time.Second) {
+	for at := r.warmNs + int64(time.Second); at < end && !r.opts.OmitsSeries; at += int64(time.Second) {
 		r.boundaries = append(r.boundaries, at)
 	}
 	r.boundaries = append(r.boundaries, end)

@@ -120,6 +120,7 @@ func (s *side) mountFullStore(ctx context.Context, o *options) error {
 	if err := s.limitMemory(o.cgroup, memory); err != nil {
 		return err
 	}
+	s.launcher = append(s.launcher, "nice", "-n", liveNice)
 	flags := []string{"-overlay", filepath.Join(s.dir, "overlay")}
 	if s.setup != volumeTakeover { // that image may be larger than the memory
 		flags = append(flags, "-preload")

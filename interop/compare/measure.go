@@ -48,7 +48,7 @@ type sample struct {
 	offered  float64 // messages per second; 0 except in the row of rising rates
 	problems []string
 
-	// Neighbour rows have these instead of cpu, and their rate is the neighbour's.
+	// Rows with a control have these. Neighbour rows have no cpu, and their rate is the neighbour's.
 	controlP50, controlP99 float64 // ms
 	p50Ratio, p99Ratio     float64 // to the control of the same run
 
@@ -101,7 +101,7 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 		defer func() { _ = c.application.Stop(syscall.SIGKILL, drainMax) }()
 	}
 	if (r.hasNeighbour() && r.setup == withGRPC) || r.hasControlOnVolume() {
-		c.control = &side{name: "control", binary: c.binary}
+		c.control = &side{name: "control", binary: c.binary, isVolumeControl: r.hasControlOnVolume()}
 		defer c.control.stop()
 		if err := c.control.start(ctx, &c.options, withGRPC); err != nil {
 			return nil, fmt.Errorf("starting the control: %w", err)

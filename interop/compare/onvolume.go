@@ -195,6 +195,8 @@ func (m *sample) omitLatency() {
 	m.slowest = 0
 	m.controlP50 = 0
 	m.controlP99 = 0
+	m.p50Ratio = 0
+	m.p99Ratio = 0
 }
 
 // watch starts a load, and measures it and the broker for the duration or until it is complete.

@@ -130,8 +130,8 @@ func (rep *productionReport) markdown() string {
 	return "Figures are medians of the rounds. Cells list " + strings.Join(rep.sides, " / ") + ".\n" +
 		rep.section("Catching up", (*row).isCatchUp, append(rep.catchUpColumns(), cpu)...) +
 		rep.section("Delivery latency of the small application", hasSmallApplication,
-			p50, rep.baselineColumn("÷ alone", "p50"), fieldColumn("control", figure, "controlP50"),
-			p99, rep.baselineColumn("÷ alone", "p99"), fieldColumn("control", figure, "controlP99"),
+			p50, rep.baselineColumn("÷ alone", "p50"), fieldColumn("÷ control", figure, "p50Ratio"),
+			p99, rep.baselineColumn("÷ alone", "p99"), fieldColumn("÷ control", figure, "p99Ratio"),
 			fieldColumn("slowest, ms", figure, "slowest")) +
 		rep.section("The load in the long rows", func(r *row) bool { return r.isLong() && hasSmallApplication(r) },
 			fieldColumn("messages/s", grouped, "rate"), fieldColumn("device writes/s", grouped, "writes"),

@@ -34,6 +34,8 @@ type side struct {
 	name   string
 	binary string // empty for Apache
 
+	isVolumeControl bool // see row.hasControlOnVolume
+
 	interop.Broker // nil while stopped
 	setup          setup
 	warmed         map[string]bool // the kinds of load that this process has had
@@ -76,6 +78,9 @@ func (s *side) createDir(o *options, setup setup) error {
 	s.setup, s.dir = setup, filepath.Join(o.dir, s.name)
 	s.warmed = map[string]bool{}
 	s.launcher = nil
+	if s.isVolumeControl {
+		s.launcher = []string{"nice", "-n", liveNice}
+	}
 	if setup == manyLoops {
 		s.launcher = []string{"env", "GOMAXPROCS=16", "JDK_JAVA_OPTIONS=-XX:ActiveProcessorCount=16"}
 	}

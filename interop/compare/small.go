@@ -50,6 +50,7 @@ func runSmallApplication(ctx context.Context, description string) error {
 	o.Filter = a.Filter
 	o.Rate = a.Rate
 	o.Warmup = smallWarmup
+	o.OmitsSeries = true
 	o.Started = func() { time.AfterFunc(smallWarmup, func() { fmt.Println() }) }
 	rep, err := bench.Run(ctx, o, io.Discard)
 	if err != nil {
@@ -75,6 +76,10 @@ func (a smallApplication) measureWithControl(ctx context.Context, control *side,
 	err = errors.Join(err, running.Wait())
 	m.controlP50 = other.p50
 	m.controlP99 = other.p99
+	if other.p50 > 0 {
+		m.p50Ratio = m.p50 / other.p50
+		m.p99Ratio = m.p99 / other.p99
+	}
 	return m, err
 }
 
@@ -84,7 +89,11 @@ func (a smallApplication) measure(ctx context.Context, beside func() (sample, er
 	if err != nil {
 		return m, err
 	}
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", smallApplicationCommand, string(description))
+	self, err := os.Executable()
+	if err != nil {
+		return m, err
+	}
+	cmd := exec.CommandContext(ctx, "nice", "-n", liveNice, self, smallApplicationCommand, string(description))
 	cmd.Stderr = os.Stderr
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {

@@ -22,6 +22,14 @@ const (
 	mountMax = 5 * time.Minute
 )
 
+// In production, neither the volume nor the clients take CPU time from the broker. Here they share
+// its cores, so the processes get these nice values. The client of a catch-up keeps the value 0.
+const (
+	// liveNice is for each broker, the control and their small applications.
+	liveNice   = "-15"
+	volumeNice = "-5"
+)
+
 // limits is the budget per second that the reads and writes of a volume share.
 type limits struct {
 	name                  string
@@ -82,8 +90,7 @@ func (s *side) mountVolume(ctx context.Context, o *options, image string, flags 
 	if err := os.Mkdir(fuse, 0o755); err != nil {
 		return err
 	}
-	// A real volume does not wait for the machine's CPU, so the server gets a higher priority.
-	cmd := exec.Command("nice", slices.Concat([]string{"-n", "-10", o.volumeProgram()}, flags, []string{image, fuse})...)
+	cmd := exec.Command("nice", slices.Concat([]string{"-n", volumeNice, o.volumeProgram()}, flags, []string{image, fuse})...)
 	server, err := interop.StartProcess("the volume", filepath.Join(s.dir, "volume.log"), cmd, nil)
 	if err != nil {
 		return err
