@@ -25,7 +25,7 @@ const (
 	slowReadBytesMax = 512 << 10
 	// Beside reads, a sync should take targetFactor times its usual time, plus targetMargin.
 	// Without the margin, the noise of a fast disk would count.
-	targetFactor = 1.1
+	targetFactor = 1.2
 	targetMargin = 100 * time.Microsecond
 	// depthGain is the part of the depth that is lost after a sync of twice that time.
 	depthGain = 0.1
