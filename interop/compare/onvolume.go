@@ -14,6 +14,9 @@ const (
 	// warmRate is the small application's rate in a warm-up. At its usual rate, Apache's JIT
 	// compiler would need minutes.
 	warmRate = 3000
+	// syncWarmup lets peregrine's log grow by 16 MiB, and reach the blocks that it has prewritten.
+	// Until then each sync also commits the journal, which would make the row "alone" too slow.
+	syncWarmup = 6 * time.Second
 	// watchInterval is the time between two readings of RssAnon and of a load's progress.
 	watchInterval = 25 * time.Millisecond
 )
@@ -97,6 +100,9 @@ func (c *comparison) warmOnVolume(ctx context.Context, s *side, r *row) error {
 	s.warmed[application] = true
 	s.warmed[beside] = true
 	duration := peregrineWarmup
+	if r.setup == volumeSync {
+		duration = syncWarmup
+	}
 	hasColdClient := r.catchUp == "grpc" && s == c.sides[0]
 	if s.isApache() || hasColdClient {
 		duration = max(duration, c.warm)

@@ -28,6 +28,9 @@ const (
 	// liveNice is for each broker, the control and their small applications.
 	liveNice   = "-15"
 	volumeNice = "-5"
+	// With SYNC_FLUSH each send waits for the volume. A volume that waits for the broker's threads
+	// would look overloaded to the broker, while half of its budget is unused.
+	syncVolumeNice = "-19"
 )
 
 // limits is the budget per second that the reads and writes of a volume share.
@@ -90,7 +93,11 @@ func (s *side) mountVolume(ctx context.Context, o *options, image string, flags 
 	if err := os.Mkdir(fuse, 0o755); err != nil {
 		return err
 	}
-	cmd := exec.Command("nice", slices.Concat([]string{"-n", volumeNice, o.volumeProgram()}, flags, []string{image, fuse})...)
+	nice := volumeNice
+	if s.setup == volumeSync {
+		nice = syncVolumeNice
+	}
+	cmd := exec.Command("nice", slices.Concat([]string{"-n", nice, o.volumeProgram()}, flags, []string{image, fuse})...)
 	server, err := interop.StartProcess("the volume", filepath.Join(s.dir, "volume.log"), cmd, nil)
 	if err != nil {
 		return err
