@@ -48,7 +48,8 @@ type sample struct {
 	offered  float64 // messages per second; 0 except in the row of rising rates
 	problems []string
 
-	// Rows with a control have these. Neighbour rows have no cpu, and their rate is the neighbour's.
+	// Rows with a control have these. Neighbour rows have no cpu, and their rate is the
+	// neighbour's.
 	controlP50, controlP99 float64 // ms
 	p50Ratio, p99Ratio     float64 // to the control of the same run
 
