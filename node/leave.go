@@ -254,10 +254,8 @@ func (d *departure) turn(ctx context.Context) drainStatus {
 	group, err := d.manager.Group(asking)
 	alone := len(d.remaining(slices.Concat(group.InSyncReplicas, group.NotInSyncReplicas))) == 0
 	switch {
-	case err != nil && following && !moved:
-		return waitUntil(d.graceFrom.Add(d.grace()), wire.DrainBlocked, "no controller responds") // forwarding needs none
 	case err != nil:
-		return drainStatus{State: wire.DrainBlocked, Reason: "no controller responds"}
+		return d.statusWithoutController(following, moved)
 	case alone && following:
 		// All are stopping. The master needs its slaves to confirm the last consumer offsets.
 		return waitUntil(d.levelFrom.Add(roleWait), wire.DrainBlocked, "the master is stopping")
@@ -269,6 +267,20 @@ func (d *departure) turn(ctx context.Context) drainStatus {
 		return drainStatus{State: wire.DrainRunning, Reason: "waiting for the new master"}
 	}
 	return d.slaveStatus(group, following, moved)
+}
+
+// statusWithoutController is for a turn in which no controller has responded. A slave can forward
+// for its clients without a controller. A former master is about to follow its successor, so one
+// failed query must not cost its clients their grace period.
+func (d *departure) statusWithoutController(following, moved bool) drainStatus {
+	const reason = "no controller responds"
+	switch {
+	case moved:
+		return drainStatus{State: wire.DrainBlocked, Reason: reason}
+	case following:
+		return waitUntil(d.graceFrom.Add(d.grace()), wire.DrainBlocked, reason)
+	}
+	return waitUntil(d.roleFrom.Add(roleWait), wire.DrainBlocked, reason)
 }
 
 // slaveStatus is step 3.

@@ -27,6 +27,15 @@ func TestASlaveWaitsForItsClientsUntilTheGracePeriodEnds(t *testing.T) {
 	}
 }
 
+func TestAFormerMasterOutlastsAFailedQueryOfTheControllers(t *testing.T) {
+	for sinceHandover, want := range map[time.Duration]string{0: wire.DrainRunning, roleWait: wire.DrainBlocked} {
+		d := departure{roleFrom: time.Now().Add(-sinceHandover)}
+		if got := d.statusWithoutController(false, false); got.State != want {
+			t.Errorf("%v after the handover, the state is %s, want %s", sinceHandover, got.State, want)
+		}
+	}
+}
+
 func TestADrainDoesNotUndoASignal(t *testing.T) {
 	var l leaving
 	l.set(wire.LeavingToStop)
