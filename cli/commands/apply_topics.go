@@ -204,7 +204,7 @@ func (p *apply) planTopic(
 	if mayExist := holders != nil || p.onlyBroker != ""; added != nil && mayExist {
 		existing, err := p.CheckSpreading(ctx, brokers[0].Cluster, name)
 		if err != nil {
-			return err
+			return fmt.Errorf(`%w; or leave the topic on its present brokers, by listing them under "brokers:" in its definition`, err)
 		}
 		fresh.ReadQueueNums = cmp.Or(existing, &fresh).ReadQueueNums
 		spreads = existing != nil
