@@ -47,14 +47,15 @@ func (a *app) growCommand() *cobra.Command {
 	cmd := g.newCommand("grow FILE FILE FILE", "Turn a lone broker into three replicas", g.run)
 	cmd.Long = "Check the broker.conf files of three replicas against a lone broker, whose own new file is the first.\n" +
 		"Then say what to start and to restart, and wait until all three have its messages. The command\n" +
-		"changes nothing itself. Repeat it after an interruption."
+		"changes nothing itself. Repeat it after an interruption. With peregrine.hosts, the files are\n" +
+		"those of its first three hosts in their order, and a file can be named more than once."
 	cmd.Flags().StringVar(&a.asNode, "as-node", "", "use the node identity in this configuration `FILE` instead of a user")
 	return cmd
 }
 
 func (g *growth) run(ctx context.Context, paths []string) error {
-	for _, path := range paths {
-		node, err := readPlannedNode(path)
+	for i, path := range paths {
+		node, err := readPlannedNode(path, i+1)
 		if err == nil {
 			err = node.checkBeside(g.nodes)
 		}
@@ -74,13 +75,14 @@ func (g *growth) run(ctx context.Context, paths []string) error {
 	return nil
 }
 
-func readPlannedNode(path string) (plannedNode, error) {
+// readPlannedNode reads a broker.conf. position is config.Arguments.HostPosition.
+func readPlannedNode(path string, position int) (plannedNode, error) {
 	// Load would fall back on a .bak, which the renaming of replica.conf leaves behind.
 	if _, err := os.Stat(path); err != nil {
 		return plannedNode{}, fmt.Errorf("%w; if you have renamed it, pass the new name", errors.Unwrap(err))
 	}
 	// The environment of this command is not that of the node.
-	arguments := config.Arguments{Flags: map[string]string{"config": path}}
+	arguments := config.Arguments{Flags: map[string]string{"config": path}, HostPosition: position}
 	c, _, err := arguments.Load(func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		return plannedNode{}, err
@@ -100,7 +102,7 @@ func readPlannedNode(path string) (plannedNode, error) {
 func (n plannedNode) checkBeside(earlier []plannedNode) error {
 	switch c := n.config; {
 	case !c.EnableControllerMode:
-		return admin.Refusef("it lacks enableControllerMode=true; see docs/operate/grow-plain.md")
+		return admin.Refusef("it lacks enableControllerMode=true or peregrine.hosts; see docs/operate/grow.md")
 	case c.BrokerIP1 == "" && c.Advertise == "":
 		return admin.Refusef("it does not say where the node is; set brokerIP1")
 	case c.AsyncLearner || c.SyncFromLastFile:

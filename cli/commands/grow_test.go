@@ -30,7 +30,7 @@ func newGrowing(t *testing.T) *growing {
 	g := &growing{fakeCluster: c, lone: c.add("a", addr1), second: c.add("a", addr2), third: c.add("a", addr3)}
 	for _, b := range g.brokers {
 		path := g.writeFile(b, "")
-		planned, err := readPlannedNode(path)
+		planned, err := readPlannedNode(path, 0)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -112,7 +112,7 @@ func (a *addition) readNodes() error {
 	}
 	slices.Sort(numbers)
 	for _, number := range numbers {
-		n, err := readNode(a.dir, fmt.Sprint("n", number))
+		n, err := readNode(a.dir, number)
 		if err != nil {
 			return err
 		}
@@ -126,11 +126,34 @@ func (a *addition) readNodes() error {
 	return nil
 }
 
-func readNode(dir, id string) (n knownNode, err error) {
+// addDerivedKeys fills in the keys that a file with peregrine.hosts leaves out. The directory n0 is
+// that of the first host, and so on.
+func (n *knownNode) addDerivedKeys(number int) error {
+	arguments := config.Arguments{Flags: map[string]string{"config": "broker.conf"}, HostPosition: number + 1}
+	c, _, err := arguments.Load(func(string) string { return "" }, func(string) ([]byte, error) { return n.text, nil })
+	if err != nil {
+		return err
+	}
+	if !c.EnableControllerInNamesrv {
+		c.NamesrvListen = config.Off
+	}
+	for _, key := range config.Keys() {
+		if isNodeKey(key.Name) {
+			n.settings[key.Name] = key.Get(c)
+		}
+	}
+	return nil
+}
+
+func readNode(dir string, number int) (n knownNode, err error) {
+	id := fmt.Sprint("n", number)
 	path := filepath.Join(dir, id, "broker.conf")
 	n.text, err = os.ReadFile(path)
 	if err == nil {
 		n.settings, err = config.ParseChange(n.text)
+	}
+	if err == nil && n.settings[config.HostsKey] != "" {
+		err = n.addDerivedKeys(number)
 	}
 	if err != nil {
 		return n, fmt.Errorf("reading %s: %w; copy it back from its node", path, err)
@@ -231,7 +254,7 @@ func (a *addition) findCluster() error {
 func isNodeKey(key string) bool {
 	const pattern = `^(broker(Name|Id|Role|IP.|ElectionPriority|Permission)|bindAddress|(l|haL)istenPort|haMasterAddress|namesrvAddr|` +
 		`storePath.*|readOnlyCommitLogStorePaths|enableController.*|controller(Addr|DLeger.*|StorePath)|.*Replicas|asyncLearner|` +
-		`tls\.server\.(cert|key)Path|peregrine\.(.*Listen|http|advertise|haAllow|clusterSecretFile))$`
+		`tls\.server\.(cert|key)Path|peregrine\.(.*Listen|hosts|http|advertise|haAllow|clusterSecretFile))$`
 	matches, _ := regexp.MatchString(pattern, key)
 	return matches
 }

@@ -43,6 +43,7 @@ func (l *loader) check(c *Config) {
 		l.failKey("messageDelayLevel", c, err.Error())
 	}
 	l.checkNamesrv(c)
+	l.checkHosts(c)
 	l.checkDev(c)
 }
 
@@ -309,12 +310,12 @@ func (c *Config) NameServers() []string {
 // there may belong to another process. The host name counts, so that all nodes can share one list.
 func (c *Config) IsEmbeddedNamesrv(addr string) bool {
 	own, on := c.NamesrvAddrToListen()
-	ownHost, ownPort, _ := net.SplitHostPort(own)
+	boundHost, ownPort, _ := net.SplitHostPort(own)
 	host, port, _ := net.SplitHostPort(strings.Replace(addr, "localhost:", "127.0.0.1:", 1))
 	ip, _ := netip.ParseAddr(host)
-	bound, _ := netip.ParseAddr(ownHost)
+	bound, _ := netip.ParseAddr(boundHost)
 	isAdvertised := host == c.Advertised.Host && c.Advertised.Local
 	isThisMachine := ip.IsLoopback() || isAdvertised || strings.EqualFold(host, c.hostName)
-	reachesListener := host == ownHost || (bound.IsUnspecified() && isThisMachine)
+	reachesListener := host == boundHost || host == c.ownHost || (bound.IsUnspecified() && isThisMachine)
 	return on && port == ownPort && reachesListener
 }

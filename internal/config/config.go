@@ -23,6 +23,8 @@ type Config struct {
 	Advertised Address
 	// hostName is this machine's, as Resolve has found it, or "".
 	hostName string
+	// ownHost is this node's entry in peregrine.hosts, or "".
+	ownHost string
 	// ProducerRules is nil except in a separate proxy that sets any of them.
 	ProducerRules *ProducerRules
 }

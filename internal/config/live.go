@@ -203,6 +203,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 		}
 	}
 	built := load.build()
+	built.ownHost = old.ownHost
 	load.check(built)
 	for _, err := range load.errs {
 		var wrong *Error

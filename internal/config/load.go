@@ -37,6 +37,7 @@ var FlagSpecs = [...]FlagSpec{
 	{"bind", "", "", "bindAddress", "listen only on this `IP` (default: all addresses)"},
 	{"http", "", "", "peregrine.http", "serve console and metrics on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
 	{"advertise", "", "", "peregrine.advertise", "tell clients to connect to `HOST[:PORT]` (default: address of the default route)"},
+	{"hosts", "", "", HostsKey, "form a cluster of the three machines in `LIST`, as in mq0,mq1,mq2"},
 	{"dev", "", "", "peregrine.dev", "run for development: loopback, a small store in ./peregrine-dev, topics on first use"},
 	{"enable-proxy", "", "", "", "as in mqbroker; gRPC is on unless peregrine.grpcListen=off"},
 	{"proxy-config", "", "proxyConfigPath", "", "read the gRPC settings from this rmq-proxy.json `FILE`; also -pc"},
@@ -54,6 +55,9 @@ func isServiceLink(value string) bool { return strings.HasPrefix(value, "tcp://"
 type Arguments struct {
 	Flags    map[string]string // the flags that were given, by FlagSpec.Name; a switch is "true" or "false"
 	Settings []string          // each is key=value
+	// HostPosition is for reading the file of another node. It is that node's place in
+	// peregrine.hosts, counted from 1. With 0, the node is this machine.
+	HostPosition int
 }
 
 // Load is Arguments.Load for key=value settings without flags.
@@ -85,7 +89,9 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	l.readBrokerVariables(env)
 	l.readJavaProperties(env)
 	l.readTLSFile(readFile)
+	ownHost := l.deriveFromHosts(args.HostPosition, ThisMachine())
 	c := l.build()
+	c.ownHost = ownHost
 	if c.Dev {
 		l.applyDevDefaults(c, env)
 	}

@@ -9,6 +9,7 @@ import (
 // PeregrineConfig holds the keys specific to peregrine. Where 0 means automatic, the package that
 // uses the key derives a value from the machine and logs it.
 type PeregrineConfig struct {
+	Hosts         string `key:"peregrine.hosts" default:"" doc:"the machines of a cluster, as in mq0,mq1,mq2; the keys for name servers and controllers follow from it; same as --hosts"`
 	HTTP          string `key:"peregrine.http" default:"127.0.0.1:10920" important:"yes" doc:"web console, metrics, health and profiles: HOST:PORT, PORT or off"`
 	NamesrvListen string `key:"peregrine.namesrvListen" default:"9876" important:"yes" doc:"embedded name server: HOST:PORT, PORT or off; off by default if namesrvAddr lists only others"`
 	GRPCListen    string `key:"peregrine.grpcListen" default:"8081" important:"yes" doc:"gRPC port for the RocketMQ 5 SDKs: HOST:PORT, PORT or off"`

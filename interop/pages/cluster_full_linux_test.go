@@ -29,8 +29,14 @@ func hostsWithAdmin(t *testing.T, nodes ...string) *hosts {
 // in orders.
 func threeNodeHosts(t *testing.T, others ...string) *hosts {
 	h := hostsWithAdmin(t, slices.Concat(firstNodes, others)...)
-	h.page("operate/three-nodes.md").finish()
+	startLockedDown(h.page("operate/three-nodes.md"))
 	return h
+}
+
+// startLockedDown follows the first of the two ways of three-nodes.md.
+func startLockedDown(p *page) {
+	p.runTo("peregrine.hosts")
+	p.left = nil
 }
 
 // skipTo leaves out the blocks before the next one that contains text, for a page with two ways.
@@ -88,13 +94,13 @@ func TestPageThreeNodes(t *testing.T) {
 }
 
 // followGrowth takes each step when the command asks for it.
-func followGrowth(p *page, lastRestart string) {
+func followGrowth(p *page) {
 	c := p.begin("cluster grow")
-	p.runTo("echo minInSyncReplicas=1")
+	p.run(p.next())
+	p.skipTo("echo minInSyncReplicas=1")
 	c.Says(":10911 now, with")
 	p.run(p.next())
 	c.Says("all replicas have the log")
-	p.runTo(lastRestart)
 	p.run(p.next())
 	c.Says("broker-a has three replicas in sync").Succeeds()
 	p.finish()
@@ -107,7 +113,7 @@ func TestPageGrow(t *testing.T) {
 		systemctl start peregrine`)
 	h.page("operate/lock-down.md").finish()
 	fillOrders(h, h.names[0])
-	followGrowth(h.page("operate/grow.md"), "sed -i")
+	followGrowth(h.page("operate/grow.md"))
 	h.requireOrdersOnANewMaster()
 }
 
@@ -129,9 +135,10 @@ func grownPlainHosts(t *testing.T, others ...string) *hosts {
 		systemctl start peregrine
 		peregrine health --wait 1m`)
 	fillOrders(h, h.names[0])
-	p := h.page("operate/grow-plain.md")
+	p := h.page("operate/grow.md")
+	p.skipTo("peregrine.hosts")
 	p.substitute("10.0.0.1", h.machines["mq0"].IP)
-	followGrowth(p, "systemctl restart")
+	followGrowth(p)
 	h.requireOrdersOnANewMaster()
 	return h
 }
@@ -201,6 +208,10 @@ func TestPageLockDownCluster(t *testing.T) {
 	p.runTo("scp")
 	h.sh("admin", "sed -i 's/mq0:9876;//' /etc/peregrine/admin.env")
 	finishLockDown(p)
+	h.prints("admin", `cd /etc/peregrine
+		for i in 0 1 2; do scp mq$i:/etc/peregrine/n$i/broker.conf n$i/; done
+		peregrine security add /etc/peregrine --hosts mq3,mq4,mq5 --broker-name broker-b
+		cat n3/broker.conf`, "controllerAddr=mq0:9878;mq1:9878;mq2:9878")
 
 	// Apache's name server learns of a new master, so the nodes still register there.
 	const printMaster = `peregrine cluster replicas | awk '$4 == "master" { print $3 }'`
@@ -365,7 +376,7 @@ func TestPageOneAddress(t *testing.T) {
 	h := hostsWithAdmin(t, "mq0", "mq1", "mq2", "lb")
 	setup := h.page("operate/three-nodes.md")
 	setup.substitute("--hosts", "--names lb --hosts")
-	setup.finish()
+	startLockedDown(setup)
 	// The stand-in for systemctl cannot read the variables in the unit of HAProxy's package.
 	h.sh("lb", fmt.Sprintf(`cp %q .
 		mkdir -p /etc/haproxy

@@ -80,6 +80,9 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 				"set controllerStorePath to another directory, and see docs/reference/replication.md", foreign, kind)
 		}
 	}
+	if err := c.checkOwnID(); err != nil {
+		return false, err
+	}
 	var disk sysio.OS
 	if err := os.MkdirAll(c.dir, sysio.DirMode); err != nil {
 		return false, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -188,10 +189,29 @@ func (c *Controller) peerAddr(id string) string {
 	return c.addrOf(m)
 }
 
+const useApacheKeys = "for other controllers, replace that list by the keys of Apache RocketMQ, " +
+	"as docs/reference/cluster-changes.md describes"
+
+// checkOwnID fails if the list of hosts gives this machine another id than it has had, as after a
+// change of their order. The controller would start with an empty directory, and forget its votes.
+func (c *Controller) checkOwnID() error {
+	cfg := c.options.Config
+	logs, _ := filepath.Glob(filepath.Join(cfg.ControllerDir(), "raft-*", filepath.Base(c.logPath())))
+	if cfg.Hosts == "" || len(logs) == 0 || exists(c.logPath()) {
+		return nil
+	}
+	return fmt.Errorf("%s=%s makes this machine the controller %s, but its stored state is in %s; restore the order of the hosts, or, %s",
+		config.HostsKey, cfg.Hosts, c.self, filepath.Dir(logs[0]), useApacheKeys)
+}
+
 // checkMembers compares controllerDLegerPeers with the members. Raft goes on with those in its log,
 // and an operator who has only edited the file would count on a majority that does not exist.
 func (c *Controller) checkMembers() error {
 	all := c.members()
+	if hosts := c.options.Config.Hosts; hosts != "" && !slices.Equal(all.ids(), c.ids) {
+		return fmt.Errorf("it belongs to the controllers %v, but %s=%s makes them %v; %s",
+			all.ids(), config.HostsKey, hosts, c.ids, useApacheKeys)
+	}
 	for _, m := range all {
 		if c.addrOf(m) == "" {
 			return fmt.Errorf("it belongs to the controllers %v, but controllerDLegerPeers lacks %s; "+

@@ -232,6 +232,36 @@ func TestUnfitControllersAreNotAdded(t *testing.T) {
 	k.expectVoters("n0", "n1")
 }
 
+func TestAListOfHostsMustAgreeWithTheStoredMembers(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 2)
+	all := k.listing(3)
+	k.stop(1)
+	for id, want := range map[int]string{1: "belongs to the controllers [n0 n1], but peregrine.hosts=a,b,c", 2: "its stored state is in"} {
+		o := k.options(id, all)
+		o.Config.Hosts = "a,b,c"
+		if _, err := Start(o); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("the start of n%d returned %v, want an error with %q", id, err, want)
+		}
+	}
+	if exists(k.dir + "/raft-n2") {
+		t.Error("a start that was refused has created a directory")
+	}
+}
+
+func TestControllersFromAListOfHostsCannotBeChanged(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 1)
+	k.stop(0)
+	o := k.options(0)
+	o.Config.Hosts = "a,b,c"
+	var err error
+	k.nodes[0], err = Start(o)
+	must(t, err)
+	k.listing(2)
+	k.change(addMember, 1, "peregrine.hosts decides")
+}
+
 func TestFormerLoneControllerNeverLeadsAlone(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 1)

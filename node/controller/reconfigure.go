@@ -80,6 +80,9 @@ func (c *Controller) changeMembers(code wire.RequestCode, h wire.ControllerMembe
 	if err := m.check(); err != nil {
 		return invalid(err)
 	}
+	if c.options.Config.Hosts != "" { // no node with that list could start again
+		return invalid(fmt.Errorf("%s decides who the controllers are; %s", config.HostsKey, useApacheKeys))
+	}
 	// Two removals could each leave a living majority, and together none.
 	if !c.reconfiguring.CompareAndSwap(false, true) {
 		return wire.Reply{Code: wire.ResponseSystemBusy, Remark: "another change of the members is in progress"}
