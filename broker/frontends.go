@@ -109,6 +109,7 @@ func (b *Broker) attach() {
 	})
 	b.front.Start()
 	attached := &gateway.Broker{Front: b.front, Access: b.access, ReadsAsSlave: func() bool { return b.live.Get().SlaveReadEnable }}
+	attached.FollowsMaster = b.role.followsMaster
 	if b.cfg.StartsAsSlave() {
 		attached.FindMaster = b.role.masterAddr
 	}

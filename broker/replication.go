@@ -358,6 +358,14 @@ func (r *role) masterAddr() string {
 	return addr
 }
 
+// followsMaster is gateway.Broker.FollowsMaster.
+func (r *role) followsMaster() bool {
+	r.mu.Lock()
+	slave := r.slave
+	r.mu.Unlock()
+	return slave != nil && slave.Status().Err == nil
+}
+
 // findClassic finds the master without a controller.
 func (r *role) findClassic(ctx context.Context) (ha.Upstream, error) {
 	addr, haAddr := r.FindMaster()

@@ -156,7 +156,8 @@ func (b *Broker) routeOf(topic string) ([]wire.QueueData, error) {
 	if others.Alone() {
 		return nil, nil
 	}
-	return others.Route(topic)
+	route, err := others.Route(topic)
+	return route.QueueDatas, err
 }
 
 // countTransaction counts a decision for its topic. Apache RocketMQ records whole seconds.

@@ -104,6 +104,8 @@ for suite; do
 	pages)
 		need_root
 		need_java
+		need_python
+		need_programs node:nodejs npm
 		need_programs ip:iproute2 nsenter:util-linux setpriv:util-linux dpkg make haproxy curl openssl prometheus promtool:prometheus
 		need_kernel_file_systems overlay
 		;;

@@ -59,14 +59,8 @@ func (c *Client) Brokers() (info wire.ClusterInfo, err error) {
 	return info, err
 }
 
-// Route returns a name server's queues of a topic, or none if it does not know the topic.
-func (c *Client) Route(topic string) ([]wire.QueueData, error) {
-	route, err := c.FullRoute(topic)
-	return route.QueueDatas, err
-}
-
-// FullRoute is like Route, and also returns the brokers.
-func (c *Client) FullRoute(topic string) (route wire.TopicRouteData, err error) {
+// Route returns a name server's route of a topic, which is empty if it does not know the topic.
+func (c *Client) Route(topic string) (route wire.TopicRouteData, err error) {
 	err = c.callNameServer(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}, &route)
 	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseTopicNotExist {
 		return route, nil

@@ -48,7 +48,7 @@ func TestReturnsToThePreferredNameServer(t *testing.T) {
 	c := New(func() []string { return []string{preferred, last} }, client.Security{})
 	expect := func(want string) {
 		t.Helper()
-		if route, err := c.Route("T"); err != nil || route[0].BrokerName != want {
+		if route, err := c.Route("T"); err != nil || route.QueueDatas[0].BrokerName != want {
 			t.Fatalf("got %v, %v; want %s", route, err, want)
 		}
 	}

@@ -76,12 +76,26 @@ func (c *conn) receive(data []byte) {
 		c.inbound.receive(data)
 	case c.net.IsFramed():
 		c.receiveCommand(data)
-	default:
-		if c.transport == nil { // the proxy's port serves both protocols
-			c.startGRPC()
-		}
+	case c.transport != nil:
+		c.transport.Receive(data)
+	case c.shouldUseMaster():
+		c.net.CloseAfterIteration(errNotMaster)
+	default: // the port serves both protocols
+		c.startGRPC()
 		c.transport.Receive(data)
 	}
+}
+
+var errNotMaster = errors.New("a slave serves gRPC on its Remoting port only while it has no master")
+
+// shouldUseMaster reports whether a gRPC client has come to the Remoting port of a slave whose
+// master is alive. Such a client has the master's address too; see failover.go in package grpc.
+//
+// hot: 0 allocs.
+func (c *conn) shouldUseMaster() bool {
+	l := c.loop
+	isOnBrokerPort := l.gateway.listeners[c.net.Listener] == listener{port: frontend.PortBroker}
+	return !l.isMaster && isOnBrokerPort && !c.net.IsFramed() && l.state.broker.followsMaster()
 }
 
 // openLocal introduces the connection to the broker of this process, which must be attached.
@@ -259,10 +273,13 @@ func (c *conn) mayShareAddress() bool {
 // hot: 0 allocs.
 func (c *conn) mustGoAway() bool {
 	l := c.loop
-	if l.state.leaving.IsZero() || !c.mayShareAddress() {
+	if !c.mayShareAddress() || l.net.Clock()-c.opened < balancerDelay {
 		return false
 	}
-	if time.Since(l.state.leaving) < balancerDelay || l.net.Clock()-c.opened < balancerDelay {
+	if c.shouldUseMaster() {
+		return true // its route has one name for all replicas, so no new route will move it
+	}
+	if l.state.leaving.IsZero() || time.Since(l.state.leaving) < balancerDelay {
 		return false
 	}
 	l.gateway.sentAway.Store(true)

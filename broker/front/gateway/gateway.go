@@ -133,14 +133,14 @@ func (g *Gateway) Prepare(p Ports) error {
 			g.listeners = append(g.listeners, l)
 			o.Addrs = append(o.Addrs, addr)
 			o.Protocols = append(o.Protocols, protocol)
-			o.AlsoFramed = append(o.AlsoFramed, l.isProxy)
+			o.AlsoFramed = append(o.AlsoFramed, protocol != "" && l.port == frontend.PortBroker)
 			o.Optional = append(o.Optional, l.port == frontend.PortGRPC && p.GRPC.Optional)
 		}
 	}
 	proxy, advertised := g.o.Config.ProxyAddrs()
 	// Scripts wait for the broker's port and then ask the name server, so that opens first.
 	listen(p.Namesrv, listener{port: frontend.PortNamesrv}, "")
-	listen(p.Broker, listener{port: frontend.PortBroker}, "")
+	listen(p.Broker, listener{port: frontend.PortBroker}, g.brokerProtocol(p))
 	listen(p.Fast, listener{port: frontend.PortFast}, "")
 	listen(proxy, listener{port: frontend.PortBroker, isProxy: true}, h2.Protocol)
 	listen(p.GRPC.Listen, listener{port: frontend.PortGRPC}, h2.Protocol)
@@ -160,6 +160,18 @@ func (g *Gateway) Prepare(p Ports) error {
 		g.loops = append(g.loops, newEventLoop(g, g.net.Loop(i)))
 	}
 	return nil
+}
+
+// brokerProtocol returns the protocol that the broker's port serves besides Remoting, or "". Routes
+// name that port so that gRPC clients can follow a failover; see failover.go in package grpc. If
+// the operator has confined gRPC to another address, it must not become reachable here.
+func (g *Gateway) brokerProtocol(p Ports) string {
+	brokerHost, _, _ := net.SplitHostPort(p.Broker)
+	grpcHost, _, err := net.SplitHostPort(p.GRPC.Listen)
+	if err != nil || grpcHost != brokerHost || !g.o.Config.EnableControllerMode {
+		return ""
+	}
+	return h2.Protocol
 }
 
 func (g *Gateway) netOptions() (netio.Options, error) {

@@ -21,7 +21,12 @@ type Broker struct {
 	// FindMaster returns the Remoting address of the master of this broker name, or "". It is nil
 	// if that can only be this broker, and is used until the next Attach.
 	FindMaster func() string
+	// FollowsMaster reports whether this broker is a slave with a working connection to its master.
+	// Loops call it. A process that is only a name server leaves it nil.
+	FollowsMaster func() bool
 }
+
+func (b *Broker) followsMaster() bool { return b != nil && b.FollowsMaster() }
 
 func (b *Broker) isIdle() bool { return b == nil || b.Front.IsIdle() }
 

@@ -217,7 +217,7 @@ func (t *topology) fetch(by account.ID, topic string) {
 func (t *topology) update(by account.ID, topic string, r *route) {
 	defer t.wakeLoops()
 	asked := time.Now()
-	data, err := t.gateway.directory.FullRoute(topic)
+	data, err := t.gateway.directory.Route(topic)
 	for i, b := range data.BrokerDatas {
 		// It is listed as the master also during an election, since its requests are held here.
 		id := int64(0)

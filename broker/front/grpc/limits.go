@@ -110,6 +110,9 @@ const (
 	inflatedBytesMax = wire.MaxFrameSize
 	// endpointsMax and hostBytesMax bound the endpoints that a route repeats.
 	endpointsMax, hostBytesMax = 16, 255
+	// listedSlavesMax bounds the slaves of one broker name in a route. The SDK for Java waits 3 s
+	// for each address that it cannot reach, such as that of a learner in another region.
+	listedSlavesMax = 2
 	// bufferKeepBytes is the largest scratch buffer that is reused.
 	bufferKeepBytes = 64 << 10
 	// listKeepMax is the longest scratch list of messages, keys or entries that is reused.

@@ -49,17 +49,18 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 			&pb.Broker{Name: s.brokerName, Endpoints: own},
 		})
 	}
+	var listed wire.TopicRouteData
 	// A broker without others serves its route without a name server too, and must not wait for
 	// one.
 	if len(others) > 0 || (config != nil && !view.IsStale) {
 		// A partial route would change the queues of message groups, so a failure is reported and
 		// the client keeps its route.
-		queues, err := s.Cluster.Route(name)
+		listed, err = s.Cluster.Route(name)
 		if err != nil && len(others) > 0 {
 			return r, err
 		}
-		r.followWipe(s.brokerName, queues)
-		for _, q := range queues {
+		r.followWipe(s.brokerName, listed.QueueDatas)
+		for _, q := range listed.QueueDatas {
 			addr, ok := others[q.BrokerName]
 			if !ok {
 				continue
@@ -82,6 +83,11 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 	}
 	if config == nil {
 		return r, s.noTopic(pb.Code_TOPIC_NOT_FOUND, name)
+	}
+	for _, e := range r.brokers {
+		if i := slices.IndexFunc(listed.BrokerDatas, func(b wire.BrokerData) bool { return b.BrokerName == e.broker.Name }); i >= 0 {
+			e.broker.Endpoints = s.withSlaves(c, used, e.broker.Endpoints, listed.BrokerDatas[i])
+		}
 	}
 	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
 	r.types = acceptedTypes(config)

@@ -123,6 +123,18 @@ func TestSlaveThatStopsForwardsTheCallsThatCrossItsGoAway(t *testing.T) {
 	}
 }
 
+func TestGRPCClientOfTheRemotingPortsUsesOnlyTheMaster(t *testing.T) {
+	master, slave := Start(t, AsGRPCReplica()).Pair()
+	testutil.Eventually(t, "a slave that follows", func() bool { return slave.RoleErr() == nil })
+	endpoints := manual.NewBuilderWithScheme("passthrough")
+	endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: slave.Addr}, {Addr: master.Addr}}})
+	before := slave.Gateway().Stats().Forwarded
+	slave.DialGRPC("producer", rpc.WithResolvers(endpoints)).Send(NewMessage("T", "direct"))
+	if n := slave.Gateway().Stats().Forwarded - before; n != 0 {
+		t.Errorf("the slave has forwarded %d calls, want none", n)
+	}
+}
+
 // A new code that needs a master must say so in its row.
 func TestSlaveForwardsAllThatItWouldRefuse(t *testing.T) {
 	t.Parallel()

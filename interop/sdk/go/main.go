@@ -1,5 +1,5 @@
-// Command go runs the scenarios "simple", "push" and "failover" with the RocketMQ 5 SDK for Go. See
-// interop/README.md.
+// Command go runs the scenarios "simple", "push", "failover" and "steady" with the RocketMQ 5 SDK
+// for Go. See interop/README.md.
 package main
 
 import (
@@ -48,7 +48,8 @@ func got(m *rmq.MessageView) {
 }
 
 func config() *rmq.Config {
-	return &rmq.Config{Endpoint: options["endpoint"], ConsumerGroup: scenario, Credentials: &credentials.SessionCredentials{}}
+	user := &credentials.SessionCredentials{AccessKey: options["user"], AccessSecret: options["password"]}
+	return &rmq.Config{Endpoint: options["endpoint"], ConsumerGroup: scenario, Credentials: user}
 }
 
 // send sends ten messages to the scenario's topic.
@@ -156,6 +157,20 @@ func failover() {
 	exchange()
 }
 
+// steady sends until the harness ends the process.
+func steady() {
+	producer, err := rmq.NewProducer(config(), rmq.WithTopics(scenario))
+	check(err)
+	check(producer.Start())
+	for ; ; time.Sleep(50 * time.Millisecond) {
+		if _, err := producer.Send(ctx, &rmq.Message{Topic: scenario, Body: []byte("go")}); err != nil {
+			emit("retry", event{"error": err.Error()})
+		} else {
+			emit("sent", event{"at": time.Now().UnixMilli()})
+		}
+	}
+}
+
 func main() {
 	for _, argument := range os.Args[1:] {
 		if name, value, ok := strings.Cut(argument, "="); ok {
@@ -164,7 +179,7 @@ func main() {
 		}
 		rmq.EnableSsl = options["tls"] != "off"
 		scenario = argument
-		map[string]func(){"simple": simple, "push": push, "failover": failover}[scenario]()
+		map[string]func(){"simple": simple, "push": push, "failover": failover, "steady": steady}[scenario]()
 		emit("done", event{})
 	}
 }

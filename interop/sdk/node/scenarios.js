@@ -1,4 +1,4 @@
-// The scenarios "simple" and "blocking" with the RocketMQ 5 SDK for Node. See interop/README.md.
+// The scenarios "simple", "blocking" and "steady" with the RocketMQ 5 SDK for Node. See interop/README.md.
 'use strict';
 
 const { execSync } = require('node:child_process');
@@ -14,7 +14,7 @@ if (sslEnabled) {
 }
 const { ConsumeResult, Producer, PushConsumer, SimpleConsumer } = require('rocketmq-client-nodejs');
 
-const scenario = 'blocking' in options ? 'blocking' : 'simple';
+const scenario = [ 'blocking', 'steady' ].find(name => name in options) ?? 'simple';
 
 function emit(e, fields) {
   console.log(JSON.stringify({ s: scenario, e, ...fields }));
@@ -81,4 +81,15 @@ async function blocking() {
   await sleep(600000);
 }
 
-({ simple, blocking })[scenario]().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());
+// Sends until the harness ends the process.
+async function steady() {
+  const sessionCredentials = { accessKey: options.user, accessSecret: options.password };
+  const producer = new Producer({ endpoints: options.endpoint, sslEnabled, namespace: '', sessionCredentials });
+  await producer.startup();
+  for (;; await sleep(50)) {
+    await producer.send({ topic: scenario, body: Buffer.from('node') })
+      .then(() => emit('sent', { at: Date.now() }), error => emit('retry', { error: String(error) }));
+  }
+}
+
+({ simple, blocking, steady })[scenario]().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());

@@ -1,17 +1,19 @@
-"""The scenario "simple" with the RocketMQ 5 SDK for Python. See interop/README.md."""
+"""The scenarios "simple" and "steady" with the RocketMQ 5 SDK for Python. See interop/README.md."""
 
 import hashlib
 import json
 import os
 import sys
+import time
 
 from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
 
 options = dict(argument.split("=", 1) for argument in sys.argv[1:] if "=" in argument)
+scenario = "steady" if "steady" in sys.argv else "simple"
 
 
 def emit(kind, **fields):
-    print(json.dumps({"s": "simple", "e": kind, **fields}), flush=True)
+    print(json.dumps({"s": scenario, "e": kind, **fields}), flush=True)
 
 
 def describe(body, tag, keys, properties):
@@ -31,12 +33,27 @@ def receive(consumer, count):
             count -= 1
 
 
+def steady(producer):
+    """Sends until the harness ends the process."""
+    while True:
+        message = Message()
+        message.topic, message.body = scenario, b"python"
+        try:
+            producer.send(message)
+            emit("sent", at=int(time.time() * 1000))
+        except Exception as error:
+            emit("retry", error=str(error))
+        time.sleep(0.05)
+
+
 tls = "ca" in options
 if tls:
     os.environ["GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"] = options["ca"]
-configuration = ClientConfiguration(options["endpoint"], Credentials())
-producer = Producer(configuration, ("simple",), tls_enable=tls)
+configuration = ClientConfiguration(options["endpoint"], Credentials(options.get("user", ""), options.get("password", "")))
+producer = Producer(configuration, (scenario,), tls_enable=tls)
 producer.startup()
+if scenario == "steady":
+    steady(producer)
 consumer = SimpleConsumer(configuration, "simple", {"simple": FilterExpression("*")}, tls_enable=tls)
 consumer.startup()
 for i in range(10):

@@ -83,7 +83,7 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 		}
 		s.assigning.Lock()
 		defer s.assigning.Unlock()
-		later(s.assign(&q, route))
+		later(s.assign(&q, route.QueueDatas))
 	}()
 	return Pending
 }

@@ -104,6 +104,18 @@ public final class Main {
         }
     }
 
+    /** Sends until the harness ends the process. */
+    private void steady() throws Exception {
+        for (;; Thread.sleep(50)) {
+            try {
+                producer.send(message(0).build());
+                emit("sent", "at", System.currentTimeMillis());
+            } catch (ClientException | RuntimeException e) {
+                emit("retry", "error", e.toString());
+            }
+        }
+    }
+
     private void push() throws Exception {
         for (int i = 0; i < 10; i++) {
             send(message(i));

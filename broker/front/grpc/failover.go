@@ -1,0 +1,69 @@
+package grpc
+
+import (
+	"cmp"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/wire"
+)
+
+// How an SDK follows a failover
+//
+// An SDK asks for a route only every 30 s. If the route had only the master's address, the SDK
+// would go on dialing a dead master for that long. So the route also has the slaves.
+//
+// But the SDKs shuffle or sort those addresses, and use the first that accepts a connection. Two of
+// three clients would then send everything through a slave. So a slave is listed with its Remoting
+// port, where it refuses gRPC for as long as it follows a master:
+//
+//	              mq0:8081   mq1:10911   mq2:10911
+//	mq0 serves    accepts    refuses     refuses
+//	mq0 is dead   -          accepts     accepts      both hold the calls until the election
+//	mq1 serves    -          accepts     refuses
+//
+// The gRPC port of a slave cannot refuse, because it may be the only address that a client knows.
+
+// withSlaves returns the endpoints of a master together with those of its slaves, if the client
+// can use such a list. used are the endpoints with which the client was configured.
+func (s *Server) withSlaves(c *call, used, master *pb.Endpoints, replicas wire.BrokerData) *pb.Endpoints {
+	cfg := s.Config.Get()
+	hasOneAddress := c.conn.front.Proxied || cfg.GRPCAdvertise != "" || len(used.GetAddresses()) < 2
+	slaves := slices.DeleteFunc(slices.Sorted(maps.Keys(replicas.BrokerAddrs)), func(id int64) bool { return id == 0 })
+	if hasOneAddress || !cfg.EnableControllerMode || len(slaves) == 0 {
+		return master
+	}
+	addrs := slices.Clone(master.Addresses)
+	for _, id := range slaves[:min(len(slaves), listedSlavesMax)] {
+		addrs = append(addrs, endpointsOf(replicas.BrokerAddrs[id]).Addresses...)
+	}
+	return cmp.Or(listFor(c.language, c.version, addrs), master)
+}
+
+// listFor returns several addresses in the form that an SDK needs. It returns nil unless the SDK is
+// known to move on when an address refuses. For example, the SDK for Rust spreads its calls over
+// all addresses.
+func listFor(language, version string, addrs []*pb.Address) *pb.Endpoints {
+	areAllIPv4 := !slices.ContainsFunc(addrs, func(a *pb.Address) bool { return net.ParseIP(a.Host).To4() == nil })
+	switch {
+	case language == "JAVA", language == "PYTHON" && areAllIPv4:
+	case language == "GO" && !strings.HasPrefix(version, "5.0."): // releases before 5.1.4 report 5.0
+		if !areAllIPv4 {
+			// Unless the list has an IP address, this SDK picks a random host for each heartbeat.
+			// No server can listen on port 0.
+			addrs = append(addrs, &pb.Address{Host: "127.0.0.1", Port: 0})
+		}
+		// This SDK sorts the list in place in this order, and then compares it with the next route.
+		slices.SortStableFunc(addrs, func(a, b *pb.Address) int {
+			return cmp.Or(cmp.Compare(net.ParseIP(a.Host).String(), net.ParseIP(b.Host).String()), cmp.Compare(a.Port, b.Port))
+		})
+	default:
+		return nil
+	}
+	// The scheme DOMAIN_NAME allows only one address. Java and Go resolve names under any scheme.
+	return &pb.Endpoints{Scheme: pb.AddressScheme_IPv4, Addresses: addrs}
+}
