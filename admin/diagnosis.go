@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/shell"
@@ -43,12 +45,14 @@ func (c *Client) Diagnose(ctx context.Context, group string) (diagnosis.Report, 
 		return diagnosis.Report{}, fmt.Errorf(`%s %w; see "peregrine group lag %s"`, unable[0], ErrNoDiagnosis, shell.Word(group))
 	}
 	if len(parts) == 0 {
-		return diagnosis.Report{}, fmt.Errorf(`group %s does not exist; see "peregrine group list"`, group)
+		return diagnosis.Report{}, fmt.Errorf(`group %s does not exist; see "peregrine group list"; %s`, group, diagnosis.RefusedHint)
 	}
+	report := diagnosis.Merge(parts)
 	for _, b := range unable {
+		report.Doubts = append(report.Doubts, fmt.Sprintf("%s %v", b, ErrNoDiagnosis))
 		c.note("%s is left out, because it %v", b, ErrNoDiagnosis)
 	}
-	return diagnosis.Merge(parts), nil
+	return report, nil
 }
 
 // ErrNoDiagnosis marks the error of Diagnose for Apache RocketMQ or an earlier release.
@@ -62,3 +66,31 @@ func (c *Client) diagnoseOn(ctx context.Context, b Server, group string) (report
 	err = json.Unmarshal(response.Body, &report)
 	return report, Malformed(b, err)
 }
+
+// setOwnSubscriptions replaces the group's subscriptions by those of each member, if they differ.
+// Only the diagnosis knows them. A member that it does not list is left without subscriptions.
+func (c *Client) setOwnSubscriptions(ctx context.Context, group string, members []Member) {
+	report, err := c.diagnoseOn(ctx, members[0].Broker, group)
+	if err != nil {
+		c.note("these are the subscriptions of the whole group, because %s does not tell those of each member", members[0].Broker)
+	}
+	at := slices.IndexFunc(report.Findings, listsSubscriptions)
+	if at < 0 {
+		return
+	}
+	declared := map[string]string{}
+	for _, s := range report.Findings[at].Subscriptions {
+		declared[s.Member] = s.Subscription
+	}
+	for i, m := range members {
+		members[i].Subscriptions = map[string]string{}
+		for part := range strings.SplitSeq(declared[m.ClientID], "; ") {
+			if topic, filter, ok := strings.Cut(part, ":"); ok {
+				members[i].Subscriptions[topic] = filter
+			}
+		}
+	}
+}
+
+// listsSubscriptions reports whether f is about members with different topics or filters.
+func listsSubscriptions(f diagnosis.Finding) bool { return len(f.Subscriptions) > 0 }

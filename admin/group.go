@@ -242,13 +242,18 @@ func (c *Client) CheckOffline(ctx context.Context, brokers []Server, group strin
 	return err
 }
 
-// MembersOf is Members for all brokers that have the group. It fails if there is none.
+// MembersOf is Members for all brokers that have the group, but with each member's own
+// subscriptions. It fails if no broker has the group.
 func (c *Client) MembersOf(ctx context.Context, group string) ([]Member, error) {
 	brokers, _, err := c.FindGroup(ctx, group)
 	if err != nil {
 		return nil, err
 	}
-	return c.Members(ctx, brokers, group)
+	members, err := c.Members(ctx, brokers, group)
+	if len(members) > 1 {
+		c.setOwnSubscriptions(ctx, group, members)
+	}
+	return members, err
 }
 
 // MemberStack returns the thread stacks of a member that is connected to one of the brokers.

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 
-	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
 	"peregrine/wire"
@@ -123,7 +122,7 @@ func (h *historian) addPosition(ctx context.Context, group string) error {
 // subscribesDifferently is false if the broker cannot tell.
 func (h *historian) subscribesDifferently(ctx context.Context, group string) bool {
 	report, _ := h.diagnoseOn(ctx, h.home, group)
-	return slices.ContainsFunc(report.Findings, func(f diagnosis.Finding) bool { return f.Cause == diagnosis.DifferentSubscriptions })
+	return slices.ContainsFunc(report.Findings, listsSubscriptions)
 }
 
 func (h *historian) addGroup(ctx context.Context, group string) error {

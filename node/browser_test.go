@@ -69,6 +69,27 @@ func TestConsoleInBrowser(t *testing.T) {
 	b.Await(`document.querySelector("tbody").innerText.startsWith("zone-07") && document.querySelectorAll("tbody tr").length === 1`)
 }
 
+func TestDiagnosisInBrowser(t *testing.T) {
+	s := startServer(t, "peregrine.diagnosisWindowMs=2000")
+	s.createTopics("orders")
+	s.join("app@1", "billing", "orders", "*")
+	s.join("app@2", "refunds", "orders", "paid,refund")
+	b := browser.Start(t, s.url)
+	b.Open("groups?name=billing", "it is idle")
+	var offset int64
+	testutil.Eventually(t, "the green box", func() bool {
+		s.send("orders", 0, "m")
+		s.do(s.conn, pullRequest("billing", "orders", 0, offset, 1))
+		offset++
+		s.commit("billing", "orders", 0, offset)
+		return b.Eval(`document.querySelectorAll(".finding.good").length`) == "1"
+	})
+
+	b.Open("groups?name=refunds", "Recent messages")
+	b.AwaitTextIn(".finding.blue", "none was delivered with the filter [paid,refund]")
+	b.Look("group-filter")
+}
+
 // The page is that of a slave, in a cluster of two brokers with access control.
 func TestChangesInBrowser(t *testing.T) {
 	haPort := testutil.FreePort(t)

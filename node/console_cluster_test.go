@@ -186,11 +186,12 @@ func TestConsoleMergesTheDiagnosesOfAllBrokers(t *testing.T) {
 		s.createGroup("g")
 		s.join("one", "g", "T", "paid")
 	}
-	a.awaitAs("", "diagnosis?group=g", `"findings":[],"summary":"No problem found`)
+	a.awaitAs("", "diagnosis?group=g", `"findings":[],"summary":"Cannot tell`)
 	b.join("two", "g", "T", "refund")
 	a.awaitAPI("groups", "name problems", "g [map[advice:false title:Members subscribe differently]]")
 	a.awaitAs("", "diagnosis?group=g", `"broker":"broker-b","subscriptions":[{"member":"one","subscription":"T:paid"},`)
 	a.awaitAPI("connections?group=g&broker=broker-b", "clientId subscription", "one T:paid, two T:refund")
+	a.awaitAs("", "diagnosis?group=g", `{"topic":"T","broker":"broker-b","filter":"paid",`)
 	a.createGroup("behind")
 	a.send("T", 0, "x")
 	a.commit("behind", "T", 0, 0)

@@ -82,8 +82,7 @@ func (m *Monitor) observe(match func(group string) bool) (list []*observed) {
 
 		// The members of a broadcasting group keep their offsets themselves. The other groups hold
 		// the broker's own progress, and that of redrives.
-		isBroadcasting := g.online != nil && g.online.Broadcasting()
-		if !isBroadcasting && !m.IsSystem("", ref.Name()) && ref.Name() != wire.RedriveGroup {
+		if !g.isBroadcasting() && !m.IsSystem("", ref.Name()) && ref.Name() != wire.RedriveGroup {
 			byName[ref.Name()] = g
 		}
 	}
@@ -97,6 +96,8 @@ func (m *Monitor) observe(match func(group string) bool) (list []*observed) {
 	}
 	return list
 }
+
+func (g *observed) isBroadcasting() bool { return g.online != nil && g.online.Broadcasting() }
 
 // memberOn returns the client id of the member whose connection matches, or else of the only one.
 func (g *observed) memberOn(matches func(clients.ConnID) bool) string {
@@ -116,11 +117,12 @@ func (g *observed) memberOn(matches func(clients.ConnID) bool) string {
 type examination struct {
 	*Monitor
 	*observed
-	history  *history
-	past     *groupHistory
-	broker   string
-	readsIDs bool
-	report   diagnosis.Report
+	history   *history
+	past      *groupHistory
+	broker    string
+	readsIDs  bool
+	mayRepeat bool // far more messages of a topic were delivered than arrived
+	report    diagnosis.Report
 }
 
 func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
@@ -136,17 +138,30 @@ func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
 		d.report.Lag += g.progress[i].Lag()
 	}
 
+	d.report.Traffic = []diagnosis.Traffic{}
+	d.checkTraffic()
+	d.checkRegistrations()
+
 	// Each of these three explains any lag, so the checks for a lag would only add wrong advice.
 	isPaused := d.checkPaused()
 	isEmpty := d.checkMembers()
 	isDivided := d.checkSubscriptions()
-	isAtWork := !isPaused && !isEmpty && !isDivided && len(g.members) > 0 && d.past.attended && d.history.lasted(d.past.changedAt)
+	hasSettled := d.past.attended && d.history.lasted(d.past.changedAt)
+	isAtWork := !isPaused && !isEmpty && !isDivided && len(g.members) > 0 && hasSettled
 	for i := range g.progress {
 		d.checkTopic(&g.progress[i], isAtWork)
 	}
 	if isAtWork {
 		d.checkRetries()
 		d.checkSurplus()
+	}
+	switch {
+	case d.isBroadcasting():
+		d.doubt("the members broadcast, so only they know what they have finished")
+	case len(g.members) > 0 && !d.report.Unsampled && !hasSettled:
+		d.doubt("the members have only just connected")
+	case d.Uncounted() > 0:
+		d.doubt("%s has lacked the memory to count all traffic", d.broker)
 	}
 	d.report.Sort()
 	return d.report
@@ -158,6 +173,7 @@ func (d *examination) checkTopic(p *Progress, isAtWork bool) {
 	}
 	isClosed := d.checkReadable(p)
 	t := d.past.topics[p.Subscription]
+	d.doubtProgress(p, t)
 	if t == nil {
 		return
 	}
@@ -191,7 +207,7 @@ func (d *examination) checkPaused() bool {
 	case !config.ConsumeEnable:
 		text = fmt.Sprintf(`The group is disabled: it is paused (consumeEnable=false), so it gets no messages; `+
 			`resume it with "peregrine group update %s --paused=false".`, shell.Word(d.Name()))
-	case !config.ConsumeBroadcastEnable && d.online != nil && d.online.Broadcasting():
+	case !config.ConsumeBroadcastEnable && d.isBroadcasting():
 		text = "The group is disabled for broadcasting: its members broadcast, but it has consumeBroadcastEnable=false; " +
 			"change that setting, or let them consume in clustering mode."
 	case d.report.Lag > 0 && int32(d.Monitor.Config().BrokerPermission)&wire.PermRead == 0:
@@ -250,8 +266,8 @@ func (d *examination) checkMembers() bool {
 		since = " since the last one left " + seconds(f.Seconds) + " ago"
 	}
 	f.Text = fmt.Sprintf(`The group has no members: no consumer is connected to %s%s, and its lag there is %d; `+
-		`start a consumer that can reach that broker, or remove an unused group with "peregrine group delete %s".`,
-		d.broker, since, d.report.Lag, shell.Word(d.Name()))
+		`start a consumer that can reach that broker, or remove an unused group with "peregrine group delete %s"; %s.`,
+		d.broker, since, d.report.Lag, shell.Word(d.Name()), diagnosis.RefusedHint)
 	d.add(f)
 	return true
 }
@@ -308,6 +324,32 @@ func (d *examination) checkSubscriptions() bool {
 	return true
 }
 
+// checkRegistrations looks for members that cannot share the queues as they should.
+func (d *examination) checkRegistrations() {
+	for _, m := range d.members {
+		// One client can reach several nodes from different addresses, so a forwarded connection
+		// proves nothing unless messages are repeated too.
+		isForwarded := slices.ContainsFunc(m.Duplicates, func(c clients.Client) bool { return c.Forwarded })
+		if m.Duplicates != nil && !m.Broadcasts && (d.mayRepeat || !isForwarded) {
+			addresses := []string{m.Duplicates[0].Remote.String(), m.Duplicates[1].Remote.String()}
+			d.add(diagnosis.Finding{Cause: diagnosis.DifferentSubscriptions, Heading: "Two members have one client id", Text: fmt.Sprintf(
+				"Two members have the same client id: %s sends heartbeats from both %s and %s, so both take the same queues, "+
+					"and what they pull is consumed twice; give each process its own instanceName.",
+				m.ID, slices.Min(addresses), slices.Max(addresses))})
+		}
+		first := d.members[0]
+		if m.Broadcasts != first.Broadcasts {
+			d.add(diagnosis.Finding{Cause: diagnosis.DifferentSubscriptions, Text: fmt.Sprintf(
+				"The members subscribe differently: only one of %s and %s broadcasts, so the members in clustering mode "+
+					"leave some queues unread; give all members the same message model.", first.ID, m.ID)})
+			return
+		}
+		if m.Declared != "" && m.ReadsRetries != first.ReadsRetries {
+			d.doubt("push and pull consumers are mixed in the group, so retries may not be delivered")
+		}
+	}
+}
+
 // checkRates looks for a backlog that is older than a window and does not shrink soon.
 func (d *examination) checkRates(p *Progress, t *topicHistory) {
 	added, consumed, span := t.trend.counts()
@@ -341,17 +383,17 @@ func (d *examination) checkRates(p *Progress, t *topicHistory) {
 			t.limit.Subject, t.limit.Rate, t.limit.PerSecond, evidence, shell.Word(t.limit.Subject), flag)
 	case catchUp <= float64(catchUpWindows*d.history.window):
 		return
+	case consumed == 0:
+		f.Heading = "The members finish nothing"
+		f.Text = fmt.Sprintf(`%s: %s; list the members with "peregrine group members %s", and look for the reason in their logs.`,
+			f.Heading, evidence, shell.Word(d.Name()))
 	default:
-		f.Text = "The consumers are too slow: " + evidence + "; " + d.speedAdvice(p, consumed) + "."
+		f.Text = "The consumers are too slow: " + evidence + "; " + d.speedAdvice(p) + "."
 	}
 	d.add(f)
 }
 
-func (d *examination) speedAdvice(p *Progress, consumed int64) string {
-	if consumed == 0 {
-		return fmt.Sprintf(`list the members with "peregrine group members %s", and see in their logs why they take nothing`,
-			shell.Word(d.Name()))
-	}
+func (d *examination) speedAdvice(p *Progress) string {
 	if d.past.surplus.topic != "" {
 		return fmt.Sprintf(`make the listener faster, or add queues for the idle members with "peregrine topic update %s --queues N"`,
 			shell.Word(p.Topic))
@@ -364,14 +406,18 @@ func (d *examination) checkRetries() {
 	retries := d.past.retries
 	_, consumed, span := retries.counts()
 	first, pending := retries[0].backlog, retries.last().backlog
+	if pending > consumed/retriesDivisor {
+		d.doubt("%s on %s must be retried", plural.Count(pending, "message"), d.broker)
+	}
 	wasLow := slices.ContainsFunc(retries, func(p point) bool { return p.backlog < retriesMin })
 	isShrinking := pending < first-first/4
 	if span < d.history.window || wasLow || isShrinking || pending < consumed/retriesDivisor {
 		return
 	}
 	d.add(diagnosis.Finding{Cause: diagnosis.PilingRetries, Seconds: int64(span / 1000), Text: fmt.Sprintf(
-		`Retries pile up: %d failed messages wait for another attempt on %s, against %d of them %s ago; `+
-			`fix what makes the listener fail, then bring back any that became dead letters with "peregrine dlq redrive %s".`,
+		`Retries pile up: %d messages failed, or were not acknowledged in time, and wait for another attempt on %s, `+
+			`against %d of them %s ago; look for errors in the consumers' logs and for work that outlasts the invisible time, `+
+			`then bring back any dead letters with "peregrine dlq redrive %s".`,
 		pending, d.broker, first, diagnosis.Duration(duration(span)), shell.Word(d.Name()))})
 }
 

@@ -24,7 +24,8 @@ type history struct {
 	began, at message.Millis // the first and the latest sample
 	window    message.Millis
 	groups    map[string]*groupHistory
-	isFull    bool // groups lacks some that have members, for lack of memory
+	isFull    bool              // groups lacks some that have members, for lack of memory
+	counters  map[counter]int64 // a copy of the statistics, whose limit bounds it
 
 	forcedFiles int64          // the log files that a full disk has taken before their time
 	forcedAt    message.Millis // when that number last grew, or longAgo
@@ -47,6 +48,7 @@ type groupHistory struct {
 	retries    trend // its backlog is the failed messages that wait for another attempt
 	scheduled  scheduled
 	topics     map[Subscription]*topicHistory
+	readings   map[string][]reading // by topic
 	surplus    surplus
 }
 
@@ -144,6 +146,9 @@ func (m *Monitor) Sample(now message.Millis) {
 		next.forcedAt = now
 	}
 
+	next.counters = make(map[counter]int64, len(last.counters))
+	m.o.Stats.Each(func(kind stats.Kind, key string, value int64) { next.counters[counter{kind, key}] = value })
+
 	s := &sampler{Monitor: m, next: next, elsewhere: map[string]int{}, logAge: m.logAge()}
 	m.memory.SetUsed(s.sampleGroups(m.observe(nil), last))
 	m.history.Store(next)
@@ -153,6 +158,9 @@ func (h *groupHistory) bytes() int64 {
 	n := int64(historyBytes)
 	for _, t := range h.topics {
 		n += historyBytes + stallBytes*int64(len(t.stalls))
+	}
+	for _, list := range h.readings {
+		n += int64(len(list) * (readingBytes + len(list[0].filter)))
 	}
 	return n
 }
@@ -178,6 +186,7 @@ func (s *sampler) sampleGroups(groups []*observed, last *history) (bytes int64) 
 	memory := account.Shares{Limit: s.memory.Limit(), Generous: true}
 	add := func(g *observed) (fits bool) {
 		h := s.sampleGroup(g, last.groups[g.Name()])
+		h.readings = s.readings(g, last, s.next.at)
 		if !memory.Fits(g.Owner(), h.bytes()) {
 			return false
 		}
@@ -269,7 +278,14 @@ func (s *sampler) sampleTopic(g *observed, p *Progress, last *topicHistory, held
 type scheduled struct {
 	count    int64 // may be too low if there are many
 	sentBack int64 // the group's send-backs when they were counted
+	due      int64 // the messages that had reached its retry topic by then
 	isKnown  bool
+}
+
+// leftAt estimates how many retries still wait at a later count, from what has come and gone.
+func (s scheduled) leftAt(later scheduled) int64 {
+	gone := (later.due - s.due) - (later.sentBack - s.sentBack)
+	return s.count - max(gone, 0)
 }
 
 // sampleScheduled must read the pending delayed messages of all groups. So it passes over a group
@@ -279,17 +295,19 @@ func (s *sampler) sampleScheduled(g *observed, last scheduled) scheduled {
 	if len(g.members) == 0 || s.o.Topics.Find(retryTopic) == nil {
 		return scheduled{}
 	}
-	next := scheduled{isKnown: true}
+	next := scheduled{isKnown: true, due: s.valueOf(counter{stats.TopicPutNums, retryTopic})}
 	for _, p := range g.progress {
-		if item := s.o.Stats.Find(stats.SendBackNums, p.Topic+"@"+p.Group); item != nil {
-			next.sentBack += item.Value()
-		}
+		next.sentBack += s.valueOf(counter{stats.SendBackNums, p.Topic + "@" + p.Group})
 	}
 	if next == last || s.scheduledTook > scheduledTime {
 		return last
 	}
 	began := time.Now()
-	next.count, _ = s.o.Delays.CountFor(retryTopic, began.Add(scheduledTimeEach))
+	var isPartial bool
+	next.count, isPartial = s.o.Delays.CountFor(retryTopic, began.Add(scheduledTimeEach))
+	if isPartial { // a count that ran out of time must not look like a recovery
+		next.count = max(next.count, last.leftAt(next))
+	}
 	s.scheduledTook += time.Since(began)
 	return next
 }
@@ -298,9 +316,7 @@ func (s *sampler) sampleScheduled(g *observed, last scheduled) scheduled {
 func (m *Monitor) consumed(p *Progress) (n int64) {
 	// The offsets of lite topics go when those expire, so the deliveries are counted instead.
 	if p.isLite {
-		if item := m.o.Stats.Find(stats.GroupGetNums, p.Topic+"@"+p.Group); item != nil {
-			return item.Value()
-		}
+		return m.valueOf(counter{stats.GroupGetNums, p.Topic + "@" + p.Group})
 	}
 	for _, q := range p.Queues {
 		n += int64(q.End) - q.Lag()

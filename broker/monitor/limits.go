@@ -38,6 +38,8 @@ const (
 	liteHeadsMax = 16
 	// These estimate the memory of a group or one of its topics, and of a stall, in two samples.
 	historyBytes, stallBytes = 1536, 384
+	// readingBytes is the same for a reading, without its filter.
+	readingBytes = 128
 )
 
 // The thresholds and sizes of findings.
@@ -47,6 +49,8 @@ const (
 	catchUpSecondsMax = 366 * 24 * 3600
 	// Retries pile up from retriesMin on, if they exceed 1/retriesDivisor of a window's messages.
 	retriesMin, retriesDivisor = 10, 10
+	// The same holds for dead letters, but deadLettersMin are enough if no message has succeeded.
+	deadLettersMin = 3
 	// A message is about to expire in the last 1/expiryMarginDivisor of its time.
 	expiryMarginDivisor = 5
 	// forcedLately is for how long an early deletion shows that the disk limits the retention.
@@ -57,4 +61,5 @@ const (
 	findingsPerCauseMax = 5
 	subscriptionsMax    = 100
 	idBytesMax          = 255
+	filterBytesMax      = 200
 )

@@ -5,8 +5,8 @@
 // are gone from the next one. Views are not atomic snapshots. The methods are safe for concurrent
 // use and may block on the disk.
 //
-// One view is the diagnosis of a group, in diagnose.go, stalls.go and expiry.go. It also needs to
-// know how long a condition has lasted, so a master keeps a short history; see history.go.
+// One view is the diagnosis of a group, in diagnose.go, traffic.go, stalls.go and expiry.go. It
+// must know how long a condition has lasted, so a master keeps a short history; see history.go.
 package monitor
 
 import (

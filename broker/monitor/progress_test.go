@@ -34,3 +34,12 @@ func TestAgesAfterTheDeadlineComeOnlyFromTheCache(t *testing.T) {
 		t.Errorf("no lag: %+v", p)
 	}
 }
+
+func TestScheduledRetriesFallOnlyByThoseThatAreGone(t *testing.T) {
+	last := scheduled{count: 100, sentBack: 100}
+	for later, want := range map[scheduled]int64{{sentBack: 100}: 100, {sentBack: 150, due: 40}: 100, {sentBack: 100, due: 40}: 60} {
+		if got := last.leftAt(later); got != want {
+			t.Errorf("at %+v: got %d, want %d", later, got, want)
+		}
+	}
+}

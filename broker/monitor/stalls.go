@@ -33,7 +33,7 @@ type head struct {
 	attempts int32               // 0 if the client repeats it by itself
 	ordered  bool
 	pulled   bool
-	unheard  bool // no pull of the queue has reached this master
+	unheard  bool // no pull of that message has reached this master
 }
 
 // holdings is what the members of a group have of one topic.
@@ -98,11 +98,12 @@ func (m *Monitor) describePulled(g *observed, h *head) bool {
 			return false
 		}
 	}
-	if hasPulled {
+	if hasPulled && (h.ordered || h.end > h.offset) {
 		return h.end > h.offset || g.filterOf(*h) != nil
 	}
 
-	// A client stops pulling a queue whose buffer is full, so a new master never hears of it.
+	// Either no member has taken the queue, or its member has stopped pulling, as a client does
+	// while its buffer is full.
 	h.unheard = true
 	h.end = h.queue.Max()
 	return g.online.Subscription([]byte(h.topic)) != nil && !m.o.Pops.Active(g.Name(), h.topic)
@@ -110,9 +111,10 @@ func (m *Monitor) describePulled(g *observed, h *head) bool {
 
 // stall is a head that the samples have found unchanged.
 type stall struct {
-	offset message.QueueOffset // that of the head
-	member string
-	since  message.Millis
+	offset  message.QueueOffset // that of the head
+	member  string
+	unheard bool
+	since   message.Millis
 	// overtaken is the groupHistory.consumed at which the members have finished as many messages as
 	// they had besides this one. Until then it may only be waiting in a buffer.
 	overtaken int64
@@ -135,7 +137,8 @@ func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, al
 	}
 	stalls := make(map[place]stall, len(heads))
 	for _, h := range heads {
-		fresh := stall{offset: h.offset, member: h.member, since: s.next.at, overtaken: allDone - h.own, suspect: h.offset}
+		fresh := stall{offset: h.offset, member: h.member, unheard: h.unheard, since: s.next.at,
+			overtaken: allDone - h.own, suspect: h.offset}
 		matcher := g.filterOf(h)
 		fresh.isWanted = matcher == nil
 		st, known := last.stalls[h.place]
@@ -158,7 +161,7 @@ func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, al
 // continues reports whether h is still the same message in the same hands. A member that takes a
 // queue over gets the full time again, but an ordered pop may fail on one member after the other.
 func (st stall) continues(h head) bool {
-	return st.offset == h.offset && (!h.pulled || st.member == h.member)
+	return st.offset == h.offset && st.unheard == h.unheard && (!h.pulled || st.member == h.member)
 }
 
 // skipped returns the lag of the queues in which the members want no message.
@@ -223,8 +226,8 @@ func (d *examination) stuckHeads(p *Progress, t *topicHistory) (list []stuck) {
 		if !known || !st.continues(h) || !st.isWanted || !d.history.lasted(st.since) {
 			continue
 		}
-		// Clients take up to a window to find a new master.
-		if h.unheard && !d.history.lasted(st.since+d.history.window) {
+		// Clients take up to a window to find a new master, and a quota can hold their pulls back.
+		if h.unheard && !(d.history.lasted(st.since+d.history.window) && d.history.lasted(t.limitedAt)) {
 			continue
 		}
 		if standsStill || d.past.consumed >= st.overtaken || h.attempts > 1 {
@@ -265,15 +268,23 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 	switch {
 	case h.ordered && h.attempts > 1:
 		f.Cause = diagnosis.BlockedFIFO
-		f.Text = fmt.Sprintf("A failing message blocks a FIFO queue: %s has been delivered %d times in %s or more%s; "+
-			"fix the consumer, or %s.", what, h.attempts, lasted, others, d.skipAdvice(h.head))
+		f.Text = fmt.Sprintf("A message blocks a FIFO queue: %s has been delivered %d times in %s or more%s; "+
+			"it fails or is not acknowledged in time, so fix the consumer, or %s.", what, h.attempts, lasted, others, d.skipAdvice(h.head))
 	case h.ordered:
 		// Push consumers repeat a FIFO message by themselves, and tell the broker nothing.
 		f.Cause = diagnosis.BlockedFIFO
-		f.Text = fmt.Sprintf("A message blocks a FIFO queue: %s has kept failing, or has not finished, %s for %s%s; "+
+		f.Text = fmt.Sprintf("A message blocks a FIFO queue: %s has kept failing, or has not finished or not committed, %s for %s%s; "+
 			"%s and fix it, or %s.", holder, what, lasted, others, stack, d.skipAdvice(h.head))
+	case h.unheard:
+		f.Heading = "No member pulls a queue"
+		f.Text = fmt.Sprintf("No member pulls this queue: %s has not been asked for in %s%s; check that all members have the same "+
+			"allocation strategy, and that no member is paused or has a full buffer.", what, lasted, others)
+	case h.pulled:
+		f.Text = fmt.Sprintf("An offset stands still: %s has not finished or not committed %s for %s%s; %s. If no listener is busy, "+
+			"check that the application commits, and that all members have the same allocation strategy. "+
+			"A restart repeats all that is not committed.", holder, what, lasted, others, stack)
 	default:
-		f.Text = fmt.Sprintf("One message hangs: %s has not finished %s for %s%s; %s, then fix or restart it.",
+		f.Text = fmt.Sprintf("An offset stands still: %s has not finished or not acknowledged %s for %s%s; %s.",
 			holder, what, lasted, others, stack)
 	}
 	d.add(f)

@@ -154,7 +154,11 @@ func (h *health) checkGroup(ctx context.Context, group string) (findings []findi
 	if h.limitsLag {
 		findings = append(findings, h.checkLag(ctx, group))
 	} else if len(report.Findings) == 0 {
-		findings = append(findings, finding{"group", group, true, report.Summary()})
+		check := "group"
+		if report.Members == 0 && !report.Settling {
+			check = warningCheck
+		}
+		findings = append(findings, finding{check, group, true, report.Summary()})
 	}
 	for _, f := range report.Findings {
 		switch {

@@ -3,6 +3,7 @@ package commands
 import (
 	"context"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +18,7 @@ const sentenceColumns = 110
 func (a *app) whyCommand() *cobra.Command {
 	cmd := a.command("why GROUP", "Say why a group is stuck or behind, and what to do", a.why)
 	cmd.Long = "Name each cause for which a group does not get its messages in time, with the evidence and the remedy.\n" +
+		"For each subscription, show how many messages arrived, were delivered and became dead letters.\n" +
 		"Most causes are named once they have lasted for a minute. The exit code is 0 whatever is found;\n" +
 		"\"peregrine health --group GROUP\" fails on a finding."
 	return cmd
@@ -27,8 +29,13 @@ func (a *app) why(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := a.warnOfAbsent(ctx); err != nil {
+	absent, err := a.AbsentNames(ctx)
+	if err != nil {
 		return err
+	}
+	a.noteAbsent(absent)
+	for _, name := range absent {
+		report.Doubts = append(report.Doubts, name+" is down")
 	}
 	a.out.Object(report)
 	if len(report.Findings) == 0 {
@@ -38,6 +45,11 @@ func (a *app) why(ctx context.Context, args []string) error {
 	}
 	for _, f := range report.Findings {
 		a.printFinding(f)
+	}
+	a.out.Table("TOPIC", "FILTER", "BROKER", "IN-THE-LAST", "ARRIVED", "DELIVERED", "DEAD-LETTERS")
+	for _, t := range report.Traffic {
+		span := diagnosis.Duration(time.Duration(t.Seconds) * time.Second)
+		a.out.Row(nil, t.Topic, t.Filter, t.Broker, span, t.Arrived, t.Delivered, t.DeadLetters)
 	}
 	if report.DeadLetters > 0 {
 		a.out.Line("")

@@ -42,7 +42,7 @@ var causes = []titled{
 	{NoMembers, "No members"},
 	{DifferentSubscriptions, "Members subscribe differently"},
 	{BlockedFIFO, "A message blocks a FIFO queue"},
-	{HangingMessage, "A message hangs"},
+	{HangingMessage, "An offset stands still"},
 	{Throttled, "Throttled"},
 	{PilingRetries, "Retries pile up"},
 	{SlowConsumers, "Consumers are too slow"},
@@ -73,7 +73,9 @@ const Never = -1
 // Finding is one reason why a group does not get all its messages in time.
 type Finding struct {
 	Cause Cause `json:"cause"`
-	// Text is one sentence with the cause, the evidence and the remedy. It has commands in quotes.
+	// Heading replaces the title of Cause where that title would be misleading.
+	Heading string `json:"heading,omitempty"`
+	// Text has the cause, the evidence and the remedy. It has commands in quotes.
 	Text string `json:"text"`
 	// Broker is the broker name. Merge clears it if several have the same finding.
 	Broker        string         `json:"broker,omitempty"`
@@ -102,6 +104,20 @@ type Subscription struct {
 	Subscription string `json:"subscription"`
 }
 
+// Traffic is what has happened to the messages of one topic on one broker name in the last Seconds.
+// That is about one window, or reaches back to the last messages of a topic that has few.
+type Traffic struct {
+	Topic       string `json:"topic"`
+	Broker      string `json:"broker"`
+	Filter      string `json:"filter"` // empty if no member has declared it; a long one is cut
+	Seconds     int64  `json:"seconds"`
+	Arrived     int64  `json:"arrived"`   // in the topic, whether or not the filter selects them
+	Delivered   int64  `json:"delivered"` // not counting deliveries from retry topics
+	DeadLetters int64  `json:"deadLetters"`
+	Quiet       bool   `json:"quiet,omitempty"`   // nothing has happened in the last window
+	Missing     bool   `json:"missing,omitempty"` // the topic does not exist
+}
+
 // Report is the diagnosis of a group, for one broker name or for all.
 type Report struct {
 	Group       string    `json:"group"`
@@ -114,7 +130,11 @@ type Report struct {
 	WindowSeconds int64 `json:"windowSeconds"`
 	Settling      bool  `json:"settling"`
 	// Unsampled is set if a master has no memory left to follow the group over time.
-	Unsampled bool `json:"unsampled,omitempty"`
+	Unsampled bool      `json:"unsampled,omitempty"`
+	Traffic   []Traffic `json:"traffic"` // nil from a broker of 0.2.0
+	// Doubts are clauses that say why the facts do not show that the group works. They are no
+	// alarm: an idle group has a doubt too. Only Merge completes them.
+	Doubts []string `json:"doubts,omitempty"`
 }
 
 // Sort puts the findings in the order in which to act on them.
@@ -122,30 +142,61 @@ func (r *Report) Sort() {
 	slices.SortStableFunc(r.Findings, func(a, b Finding) int { return cmp.Compare(a.Cause.rank(), b.Cause.rank()) })
 }
 
-// Summary is the sentence for a report without findings.
+// Summary is the sentence for a merged report without findings.
 func (r Report) Summary() string {
-	if r.Unsampled {
-		return fmt.Sprintf("Cannot tell: group %s has %s and a lag of %d, but a broker lacks the memory to follow it over time; "+
-			"give the brokers more memory.", r.Group, plural.Count(r.Members, "member"), r.Lag)
+	state := fmt.Sprintf("group %s has %s and a lag of %d", r.Group, plural.Count(r.Members, "member"), r.Lag)
+	if len(r.Doubts) == 0 {
+		return "Messages are being consumed: " + state + "."
 	}
-	verdict := "No problem found"
-	if r.Settling && r.Lag > 0 {
-		verdict = "Too early to tell"
-	}
-	text := fmt.Sprintf("%s: group %s has %s and a lag of %d", verdict, r.Group, plural.Count(r.Members, "member"), r.Lag)
-	window := Duration(time.Duration(r.WindowSeconds) * time.Second)
-	switch {
-	case r.Settling:
-		return text + "; a master has served for less than " + window + " and cannot tell most causes yet, so ask again then."
-	case r.Lag > 0:
-		return text + "; most causes are named once they have lasted for " + window + "."
-	}
-	return text + "."
+	return "Cannot tell whether the group works: " + state + "; " + strings.Join(r.Doubts, "; ") + "."
 }
+
+// doubtsMax keeps the summary readable.
+const doubtsMax = 3
+
+// doubt adds a doubt if its condition holds, unless the report has that doubt or enough others.
+func (r *Report) doubt(holds bool, text string) {
+	if holds && len(r.Doubts) < doubtsMax && !slices.Contains(r.Doubts, text) {
+		r.Doubts = append(r.Doubts, text)
+	}
+}
+
+// conclude sets the doubts. Some need all parts, since a group may have its members, a topic or the
+// messages that its filter selects on only one broker name.
+func (r *Report) conclude(parts []Report) {
+	r.doubt(r.Unsampled, "a broker lacks the memory to follow the group over time, so give the brokers more memory")
+	r.doubt(r.Members == 0, "no consumer has joined the group or all have left; "+RefusedHint)
+
+	exists, isDelivered := map[string]bool{}, map[string]bool{}
+	for _, t := range r.Traffic {
+		exists[t.Topic] = exists[t.Topic] || !t.Missing
+		isDelivered[t.Topic] = isDelivered[t.Topic] || t.Delivered > 0
+	}
+	r.Traffic = slices.DeleteFunc(r.Traffic, func(t Traffic) bool { return t.Missing && exists[t.Topic] })
+	for _, t := range r.Traffic {
+		r.doubt(t.Missing, "the members subscribe to topic "+t.Topic+", which was not found")
+		r.doubt(t.Filter != "" && t.Arrived > 0 && !isDelivered[t.Topic],
+			fmt.Sprintf("messages arrived in topic %s, but none was delivered with the filter [%s]", t.Topic, t.Filter))
+	}
+
+	window := Duration(time.Duration(r.WindowSeconds) * time.Second)
+	r.doubt(r.Settling, "a master has served for less than "+window+", so ask again then")
+	for _, part := range parts {
+		r.doubt(part.Traffic == nil, "a broker of an earlier release does not report what it has delivered")
+		for _, text := range part.Doubts {
+			r.doubt(true, text)
+		}
+	}
+	isActive := slices.ContainsFunc(r.Traffic, func(t Traffic) bool { return t.Delivered > 0 && !t.Quiet })
+	r.doubt(!isActive && len(r.Doubts) == 0, "it is idle, with no delivery in the last "+window)
+}
+
+// RefusedHint is for a group without members. A consumer that is refused never becomes a member.
+const RefusedHint = `if a consumer is running, check its group name and address, and look for "audit:" in the brokers' logs`
 
 // Merge returns the report for the cluster from those of one group on each broker name.
 func Merge(parts []Report) Report {
-	all := Report{Findings: []Finding{}}
+	all := Report{Findings: []Finding{}, Traffic: []Traffic{}}
 	type key struct {
 		cause Cause
 		text  string
@@ -159,6 +210,7 @@ func Merge(parts []Report) Report {
 		all.WindowSeconds = max(all.WindowSeconds, part.WindowSeconds)
 		all.Settling = all.Settling || part.Settling
 		all.Unsampled = all.Unsampled || part.Unsampled
+		all.Traffic = append(all.Traffic, part.Traffic...)
 		for _, f := range part.Findings {
 			// The text of a fact about the whole group names no broker, so it is the same on all.
 			if i, isListed := listed[key{f.Cause, f.Text}]; isListed {
@@ -169,6 +221,7 @@ func Merge(parts []Report) Report {
 			all.Findings = append(all.Findings, f)
 		}
 	}
+	all.conclude(parts)
 	all.Sort()
 	return all
 }

@@ -16,6 +16,9 @@ func TestMergeListsAFactOfTheGroupOnce(t *testing.T) {
 	})
 	want := Report{Group: "G", Members: 3, Lag: 12, DeadLetters: 2, WindowSeconds: 60, Settling: true,
 		Findings: []Finding{{Cause: HangingMessage, Text: "on b", Broker: "b"}, {Cause: IdleMembers, Text: "idle"}}}
+	want.Traffic = []Traffic{}
+	want.Doubts = []string{"a master has served for less than 1m, so ask again then",
+		"a broker of an earlier release does not report what it has delivered"}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
 	}
@@ -29,13 +32,23 @@ func TestDuration(t *testing.T) {
 	}
 }
 
-func TestSummaryOfANewMasterLeavesALagOpen(t *testing.T) {
-	for want, r := range map[string]Report{
-		"Too early to tell": {Settling: true, Lag: 37},
-		"No problem found":  {Lag: 37},
+func TestSummaryOfTwoBrokerNames(t *testing.T) {
+	const works = "Messages are being consumed"
+	busy := Report{Members: 1, Traffic: []Traffic{{Topic: "T", Filter: "a", Arrived: 9, Delivered: 3}}}
+	for name, c := range map[string]struct {
+		other Report
+		want  string
+	}{
+		"without the group's topics": {Report{Traffic: []Traffic{}}, works},
+		"without one topic":          {Report{Traffic: []Traffic{{Topic: "T", Missing: true}}}, works},
+		"without selected messages":  {Report{Traffic: []Traffic{{Topic: "T", Filter: "a", Arrived: 9}}}, works},
+		"with an undelivered topic":  {Report{Traffic: []Traffic{{Topic: "U", Filter: "a", Arrived: 9}}}, "none was delivered"},
+		"with a misspelled topic":    {Report{Traffic: []Traffic{{Topic: "U", Missing: true}}}, "topic U, which was not found"},
+		"with a new master":          {Report{Traffic: []Traffic{}, Settling: true}, "ask again"},
+		"of 0.2.0":                   {Report{}, "an earlier release"},
 	} {
-		if got := r.Summary(); !strings.HasPrefix(got, want) {
-			t.Errorf("%+v: %s", r, got)
+		if got := Merge([]Report{busy, c.other}).Summary(); !strings.Contains(got, c.want) {
+			t.Errorf("a second broker %s: got %q, want %q", name, got, c.want)
 		}
 	}
 }

@@ -38,7 +38,7 @@ func lookAtScenes(t *testing.T, broker *interop.Peregrine, found map[string]diag
 	pictured := map[diagnosis.Cause]bool{}
 	for _, s := range scenes {
 		if s.cause == "" {
-			b.Open("groups?name="+s.group, "No problem found: group "+s.group+" has")
+			b.Open("groups?name="+s.group, ": group "+s.group+" has")
 			continue
 		}
 		openGroup(b, s.group, s.cause, s.text)
@@ -98,13 +98,13 @@ func TestStuckGroupsAreRepairedInTheConsole(t *testing.T) {
 	b.Eval(`document.querySelector("dialog [name=paused]").click()`)
 	b.Click("Continue")
 	confirm("paused = false")
-	b.AwaitText("No problem found: group go-paused has 1 member and a lag of 0")
+	b.AwaitText(": group go-paused has 1 member and a lag of 0")
 
 	b.Click("Groups", diagnosis.BlockedFIFO.Title())
 	b.Click("fifo")
 	b.Click("Skip the message")
 	confirm("skip 1 message")
-	b.AwaitText("No problem found: group fifo has 1 member and a lag of 0")
+	b.AwaitText(": group fifo has 1 member and a lag of 0")
 
 	// This listener fails the letter again, so its return shows as a second one.
 	b.Open("groups?name=letters", "1 pending dead letter")

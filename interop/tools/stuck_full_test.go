@@ -66,8 +66,8 @@ var stuckScenes = []stuckScene{
 	{group: "paused", members: "sdk:*", steps: []string{"group update NAME --paused"}, cause: diagnosis.Disabled, text: "--paused=false"},
 	{group: "limited", members: "push:*", steps: []string{"quota set topic:NAME --consume-messages 2", "produce NAME ok --spread -c 3000"},
 		cause: diagnosis.Throttled, text: "Topic:limited has consume_messages=2"},
-	{group: "fails", members: "push:*", steps: []string{sendFail}, cause: diagnosis.PilingRetries, text: "20 failed messages"},
-	{group: "sdk-fails", members: "sdk:*", steps: []string{sendFail}, cause: diagnosis.PilingRetries, text: "20 failed messages"},
+	{group: "fails", members: "push:*", steps: []string{sendFail}, cause: diagnosis.PilingRetries, text: "20 messages failed"},
+	{group: "sdk-fails", members: "sdk:*", steps: []string{sendFail}, cause: diagnosis.PilingRetries, text: "20 messages failed"},
 
 	{group: "well", members: "push:* push:*", steps: []string{"produce NAME ok --spread -c 5000"}},
 	{group: "go-well", members: "push:*", steps: []string{"produce NAME ok --spread -c 5000"}},
@@ -213,6 +213,9 @@ func repairScenes(c interop.CommandLine, found map[string]diagnosis.Finding) {
 		command := remedy(group, "group stack")
 		if stack := c.OK(command); !strings.Contains(stack, "Stuck.work") || strings.Contains(stack, idleThread) {
 			c.Errorf("expected only the listeners of the member of %s:\n%s", group, stack)
+		}
+		if stack := c.OK(command); strings.Contains(stack, "ConsumeMessageThread_slow_") {
+			c.Errorf("expected no listener of the group slow in the stack of %s:\n%s", group, stack)
 		}
 		if stack := c.OK(command + " --all"); !strings.Contains(stack, idleThread) {
 			c.Errorf("expected all threads of the member of %s:\n%s", group, stack)

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"net/http"
 
 	"peregrine/admin"
@@ -10,7 +11,9 @@ import (
 // report is a diagnosis.Report whose arrays are bounded when another node has sent it.
 type report struct {
 	diagnosis.Report
-	Findings array[finding] `json:"findings"`
+	Traffic  array[diagnosis.Traffic] `json:"traffic"`
+	Doubts   array[string]            `json:"doubts,omitempty"`
+	Findings array[finding]           `json:"findings"`
 }
 
 type finding struct {
@@ -25,18 +28,22 @@ type problem struct {
 	Advice bool   `json:"advice"` // the group may be healthy nevertheless
 }
 
-func problemOf(cause diagnosis.Cause) problem { return problem{cause.Title(), cause.IsAdvice()} }
+func problemOf(f diagnosis.Finding) problem {
+	return problem{cmp.Or(f.Heading, f.Cause.Title()), f.Cause.IsAdvice()}
+}
 
 func reportOf(from diagnosis.Report) report {
-	r := report{Report: from, Findings: []finding{}}
+	r := report{Report: from, Traffic: from.Traffic, Doubts: from.Doubts, Findings: []finding{}}
 	for _, f := range from.Findings {
-		r.Findings = append(r.Findings, finding{f, f.Subscriptions, problemOf(f.Cause)})
+		r.Findings = append(r.Findings, finding{f, f.Subscriptions, problemOf(f)})
 	}
 	return r
 }
 
 func (r report) plain() diagnosis.Report {
 	plain := r.Report
+	plain.Traffic = r.Traffic
+	plain.Doubts = r.Doubts
 	plain.Findings = nil
 	for _, f := range r.Findings {
 		f.Finding.Subscriptions = f.Subscriptions

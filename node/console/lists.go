@@ -243,7 +243,7 @@ func (l *local) addProblems(items []group, at map[string]int) {
 	})
 	for _, r := range reports {
 		for _, f := range r.Findings {
-			items[at[r.Group]].addProblem(problemOf(f.Cause))
+			items[at[r.Group]].addProblem(problemOf(f))
 		}
 	}
 }

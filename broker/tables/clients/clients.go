@@ -118,9 +118,11 @@ type ConsumerGroup struct {
 
 type member struct {
 	Client
-	declared string // declaration of its latest subscriptions; empty until it sends some
-	retries  bool   // it also subscribes to the group's retry topic, as push consumers do
-	outdated uint64 // the group's count when it last sent its subscriptions
+	declared   string         // declaration of its latest subscriptions; empty until it sends some
+	retries    bool           // it also subscribes to the group's retry topic, as push consumers do
+	outdated   uint64         // the group's count when it last sent its subscriptions
+	joined     message.Millis // its first heartbeat
+	broadcasts bool
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
@@ -227,7 +229,21 @@ type Member struct {
 	Client
 	// Declared is a short text that is equal for equal subscriptions, as in "T:a||b; U:*". It is
 	// empty until the member has sent some.
-	Declared string
+	Declared                 string
+	Broadcasts, ReadsRetries bool
+	// Duplicates is nil, or two live connections that both have this client id.
+	Duplicates []Client
+
+	joined message.Millis
+}
+
+// duplicates reports whether two connections with one client id seem to be two processes. A client
+// that has reconnected sends no more heartbeats on its old connection, so their times do not
+// overlap. Slaves forward further connections of each client, from the same host.
+func (m *Member) duplicates(other *Member) bool {
+	overlap := m.LastSeen > other.joined && other.LastSeen > m.joined
+	isForwardedCopy := (m.Forwarded || other.Forwarded) && m.Remote.Addr() == other.Remote.Addr()
+	return m.SDK == "" && overlap && !isForwardedCopy
 }
 
 // Members returns one member for each client id of a group, sorted by that, and the client id of
@@ -238,7 +254,8 @@ func (r *Registry) Members(group string) (list []Member, ids map[ConnID]string) 
 	if g := r.find(group); g != nil {
 		for conn, m := range g.members {
 			ids[conn] = m.ID
-			list = append(list, Member{m.Client, m.declared})
+			list = append(list, Member{Client: m.Client, Declared: m.declared, Broadcasts: m.broadcasts,
+				ReadsRetries: m.retries || m.SDK != "", joined: m.joined})
 		}
 	}
 	r.change.Unlock()
@@ -248,6 +265,20 @@ func (r *Registry) Members(group string) (list []Member, ids map[ConnID]string) 
 		}
 	}
 	slices.SortFunc(list, func(a, b Member) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.LastSeen, a.LastSeen)) })
+
+	// Compare the connections of each id with its latest direct one, or else with its latest.
+	var latest, direct *Member
+	for i := range list {
+		m := &list[i]
+		if latest == nil || latest.ID != m.ID {
+			latest, direct = m, m
+		} else if direct.duplicates(m) && (latest.Duplicates == nil || !m.Forwarded) {
+			latest.Duplicates = []Client{direct.Client, m.Client}
+		}
+		if direct.Forwarded && !m.Forwarded {
+			direct = m
+		}
+	}
 	return slices.CompactFunc(list, func(a, b Member) bool { return a.ID == b.ID }), ids
 }
 

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"cmp"
 	"fmt"
 	"hash/crc32"
 	"slices"
@@ -95,7 +96,7 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 			g = &ConsumerGroup{name: data.GroupName, members: make(map[ConnID]*member)}
 			g.subscriptions.Store(&map[string]*filter.Subscription{})
 		}
-		known = &member{}
+		known = &member{joined: b.Client.LastSeen}
 		g.members[b.Client.Conn] = known
 		isNew = true
 	} else {
@@ -106,6 +107,7 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 		r.warnOnDuplicateID(g, &b.Client)
 	}
 	known.Client = b.Client
+	known.broadcasts = CanonicalModel(data.MessageModel) == wire.ModelBroadcasting
 	g.settings.Store(&GroupSettings{ConsumeType: data.ConsumeType, MessageModel: CanonicalModel(data.MessageModel),
 		ConsumeFromWhere: data.ConsumeFromWhere})
 	if r.find(g.name) != g {
@@ -260,7 +262,7 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionDa
 }
 
 // warnOnDuplicateID logs a warning if another member has the client's id. Both then take the same
-// queues, and others get no consumer.
+// queues, and consume each of their messages twice.
 func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
 	for conn, other := range g.members {
 		isDuplicate := conn != c.Conn && other.ID == c.ID
@@ -285,7 +287,7 @@ func declaration(group string, wanted []wire.SubscriptionData) (text string, ret
 		if wanted[i].Topic == retryTopic {
 			retries = true
 		} else {
-			parts = append(parts, wanted[i].Topic+":"+wanted[i].SubString)
+			parts = append(parts, wanted[i].Topic+":"+canonicalFilter(&wanted[i]))
 		}
 	}
 	slices.Sort(parts)
@@ -293,6 +295,13 @@ func declaration(group string, wanted []wire.SubscriptionData) (text string, ret
 		text = fmt.Sprintf("%s… (%08x)", text[:declarationBytesMax], crc32.ChecksumIEEE([]byte(text)))
 	}
 	return text, retries
+}
+
+// canonicalFilter returns the same text for "paid||refund" and "refund || paid".
+func canonicalFilter(s *wire.SubscriptionData) string {
+	parsed, _ := wire.BuildSubscription("", s.SubString, s.ExpressionType) // empty after an error
+	slices.Sort(parsed.TagsSet)
+	return cmp.Or(strings.Join(parsed.TagsSet, "||"), parsed.SubString, s.SubString)
 }
 
 // Conflict is a group whose members subscribe differently, and how many different subscriptions

@@ -223,7 +223,7 @@ func TestHangingMessageOfAPullConsumer(t *testing.T) {
 
 	// The member that takes the queue over has the full time.
 	s.pull(a, 1, 2)
-	s.expectAfterAWindow(diagnosis.HangingMessage, "member a ")
+	s.expectAfterAWindow(diagnosis.HangingMessage, "member a has not finished or not committed")
 	s.commit(1, 3)
 	s.expectNothing()
 }
@@ -239,7 +239,7 @@ func TestHangingMessageOfAQueueThatIsNoLongerPulled(t *testing.T) {
 	}
 	s.pass(2*stepsPerWindow, keepUp, s.expectNothing)
 	s.pass(1, keepUp)
-	s.expect(diagnosis.HangingMessage, "message q1m0")
+	s.expect(diagnosis.HangingMessage, "No member pulls this queue: message q1m0")
 }
 
 func TestMessagesThatAFilterSkipsAreNoAlarm(t *testing.T) {
@@ -287,7 +287,7 @@ func TestHangingMessageOfAGRPCConsumer(t *testing.T) {
 	// The first has failed and waits for its retry, which is no hang.
 	Expect(b, pb.Code_OK, b.ChangeInvisibleDuration, ChangeOf("G", got[0], time.Hour))
 	Expect(b, pb.Code_OK, b.AckMessage, AckOf("G", got[2]))
-	s.expectAfterAWindow(diagnosis.HangingMessage, "member b has not finished message q0m1")
+	s.expectAfterAWindow(diagnosis.HangingMessage, "member b has not finished or not acknowledged message q0m1")
 	Expect(b, pb.Code_OK, b.AckMessage, AckOf("G", got[1]))
 	s.pass(2*stepsPerWindow, s.expectNothing)
 }
@@ -413,7 +413,7 @@ func TestPilingRetries(t *testing.T) {
 	fail(9)
 	s.pass(2*stepsPerWindow, s.expectNothing)
 	fail(3)
-	s.expectAfterAWindow(diagnosis.PilingRetries, "12 failed messages")
+	s.expectAfterAWindow(diagnosis.PilingRetries, "12 messages failed, or were not acknowledged in time")
 }
 
 func TestPilingRetriesOfAPullConsumer(t *testing.T) {
@@ -426,7 +426,7 @@ func TestPilingRetriesOfAPullConsumer(t *testing.T) {
 	}
 	s.commit(0, 12)
 	s.Settle()
-	s.expectAfterAWindow(diagnosis.PilingRetries, "12 failed messages")
+	s.expectAfterAWindow(diagnosis.PilingRetries, "12 messages failed, or were not acknowledged in time")
 }
 
 func TestMoreMembersThanTheClusterHasQueues(t *testing.T) {
@@ -554,6 +554,6 @@ func TestAbandonedGroupsHideNoStuckGroup(t *testing.T) {
 		s.Connect().Join(fmt.Sprint("Abandoned-", i), "member", "T", "*", 1)
 	}
 	s.pass(1)
-	testutil.Contains(t, "the summary", diagnosis.Merge([]diagnosis.Report{s.report()}).Summary(), "Cannot tell")
+	testutil.Contains(t, "the summary", diagnosis.Merge([]diagnosis.Report{s.report()}).Summary(), "Cannot tell", "lacks the memory")
 	testutil.Equal(t, "what fails the health check", s.Gateway().Ledgers().Check(), nil)
 }

@@ -2,7 +2,7 @@
 
 import {editGroupButton, editTopicButton, skipButton} from "./changes.js";
 import * as format from "./format.js";
-import {api, badge, card, el, link, muted, patch} from "./parts.js";
+import {api, badge, card, el, link, muted, patch, table} from "./parts.js";
 
 export const problemBadge = ({title, advice}) => badge(title, advice ? "warn" : "bad");
 
@@ -44,22 +44,32 @@ function redraw(parent, fresh) {
 export function diagnosis(group) {
   const findings = el("div"), letters = el("span"), node = card("Diagnosis", letters, findings);
   node.id = "diagnosis";
+  let rows = [];
+  const counted = (title, field) => ({title, number: true, cell: t => format.count(t[field])});
+  const traffic = table({title: "Recent messages", rows: () => rows, columns: [
+    {title: "Topic", cell: t => t.topic}, {title: "Filter", wraps: true, cell: t => el("span.mono", t.filter || "–")},
+    {title: "Broker", minor: true, cell: t => t.broker}, {title: "In the last", number: true, cell: t => format.age(t.seconds * 1000)},
+    counted("Arrived", "arrived"), counted("Delivered", "delivered"), counted("Dead letters", "deadLetters"),
+  ]});
   const about = (subject, element) => { element.dataset.subject = JSON.stringify(subject); return element; };
   async function update() {
     try {
       const report = await api("diagnosis", {group}), count = report.deadLetters;
+      rows = report.traffic;
       redraw(findings, [
         ...(report.notes ?? []).map(text => el("p.warning", text)),
         ...report.findings.map(f => about([f.cause, f.broker, f.topic, f.message, f.member], findingOf(group, f))),
         ...report.summary ? [about("summary",
-          el(report.settling || report.unsampled ? "div.finding.blue" : "div.finding.good", sentence(report.summary)))] : [],
+          el(report.doubts ? "div.finding.blue" : "div.finding.good", sentence(report.summary)))] : [],
       ]);
       patch(letters, count > 0 ? [link(`${format.count(count)} pending dead letter${count === 1 ? "" : "s"}`, "messages", {topic: `%DLQ%${group}`})] : []);
     } catch (error) {
       redraw(findings, [el("p.note.bad", error.message)]);
+      rows = [];
     }
+    traffic.update();
   }
-  return {node, update};
+  return {node: el("div.stack", node, traffic.node), update};
 }
 
 export function stack({group, member}) {
