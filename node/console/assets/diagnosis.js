@@ -59,7 +59,7 @@ export function diagnosis(group) {
       redraw(findings, [
         ...(report.notes ?? []).map(text => el("p.warning", text)),
         ...report.findings.map(f => about([f.cause, f.broker, f.topic, f.message, f.member], findingOf(group, f))),
-        ...report.summary ? [about("summary",
+        ...report.summary ? [about(["summary", Boolean(report.doubts)],
           el(report.doubts ? "div.finding.blue" : "div.finding.good", sentence(report.summary)))] : [],
       ]);
       patch(letters, count > 0 ? [link(`${format.count(count)} pending dead letter${count === 1 ? "" : "s"}`, "messages", {topic: `%DLQ%${group}`})] : []);
