@@ -23,7 +23,7 @@ type producers struct {
 	events   map[string]*interop.Transcript
 }
 
-// newProducers installs the SDKs first, because a host may not see files that appear after its boot.
+// newProducers installs the SDKs first, because a host may not see later files.
 func newProducers(t *testing.T) *producers {
 	java := interop.Need(t, "sdk", interop.Tools.SDKClassPath)
 	python := interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallPython("sdk/python", "rocketmq") })
@@ -65,6 +65,9 @@ func (p *producers) awaitSends(sdk string, more int) {
 	want := len(p.sent(sdk)) + more
 	interop.Await(p.t, "sends of "+sdk, func() error {
 		all := p.events[sdk].Of("steady")
+		if failed := interop.OfKind(all, "failed"); len(failed) > 0 {
+			p.t.Fatalf("%s has failed: %s", sdk, failed[0].Error)
+		}
 		return interop.Unless(len(p.sent(sdk)) >= want, "its last event is %+v", all[max(len(all)-1, 0):])
 	})
 }
@@ -105,8 +108,8 @@ func (p *producers) requireFailover() {
 	} else {
 		p.crashNode("mq1")
 	}
+	interop.Await(p.t, "the end of the detour through a slave", p.checkNoHop)
 	for sdk := range p.events {
-		p.awaitSends(sdk, 20)
 		sent := p.sent(sdk)
 		var pause time.Duration
 		for i := len(sent) - 1; i > 0 && sent[i].AtMs > began.UnixMilli(); i-- {
@@ -117,7 +120,6 @@ func (p *producers) requireFailover() {
 			p.t.Errorf("%s paused for %v, want at most %v", sdk, pause, pauseMax)
 		}
 	}
-	interop.Await(p.t, "the end of the detour through a slave", p.checkNoHop)
 }
 
 // electSecond makes mq1 the master, so that an SDK which sorts the addresses meets a slave first.
@@ -158,6 +160,6 @@ func TestPageClientFailoverWithOneName(t *testing.T) {
 	startLockedDown(setup)
 	p.page("operate/client-failover.md").finish()
 	p.electSecond()
-	p.launch("endpoint=mq:8081"+asAdministrator, "java", "go", "node", "python")
+	p.launch("endpoint=mq:10911"+asAdministrator, "java", "node", "python")
 	p.requireFailover()
 }

@@ -267,19 +267,19 @@ func (c *conn) mayShareAddress() bool {
 	return c.client.Proxied || c.loop.gateway.endpoint.Advertise != ""
 }
 
-// mustGoAway reports whether the client should connect again, which a load balancer will turn into
-// a connection to another node.
+// mustGoAway reports whether the client should connect again, which a load balancer or its own list
+// of addresses will turn into a connection to another node.
 //
 // hot: 0 allocs.
 func (c *conn) mustGoAway() bool {
 	l := c.loop
-	if !c.mayShareAddress() || l.net.Clock()-c.opened < balancerDelay {
+	if l.net.Clock()-c.opened < balancerDelay {
 		return false
 	}
 	if c.shouldUseMaster() {
-		return true // its route has one name for all replicas, so no new route will move it
+		return true // its route may have one name for all replicas, and then never changes
 	}
-	if l.state.leaving.IsZero() || time.Since(l.state.leaving) < balancerDelay {
+	if l.state.leaving.IsZero() || !c.mayShareAddress() || time.Since(l.state.leaving) < balancerDelay {
 		return false
 	}
 	l.gateway.sentAway.Store(true)

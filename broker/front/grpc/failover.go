@@ -28,6 +28,13 @@ import (
 //
 // The gRPC port of a slave cannot refuse, because it may be the only address that a client knows.
 
+// namesAllReplicas reports whether a client was configured with a DNS name and the Remoting port.
+// An SDK that takes only one endpoint can reach all replicas in that way, so routes repeat it.
+func (s *Server) namesAllReplicas(used *pb.Endpoints) bool {
+	addrs := used.GetAddresses()
+	return used.GetScheme() == pb.AddressScheme_DOMAIN_NAME && len(addrs) == 1 && int(addrs[0].GetPort()) == s.Config.Get().ListenPort
+}
+
 // withSlaves returns the endpoints of a master together with those of its slaves, if the client
 // can use such a list. used are the endpoints with which the client was configured.
 func (s *Server) withSlaves(c *call, used, master *pb.Endpoints, replicas wire.BrokerData) *pb.Endpoints {

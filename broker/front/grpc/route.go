@@ -113,7 +113,7 @@ func (s *Server) ownEndpoints(c *call, used *pb.Endpoints, hasOthers bool) (*pb.
 	client := c.conn.front.Client
 	addrs := used.GetAddresses()
 	isAlone := !hasOthers && !client.Forwarded && !s.Config.Get().EnableControllerMode
-	mayAdvertise := !client.Proxied && s.Addr() != ""
+	mayAdvertise := !client.Proxied && s.Addr() != "" && !s.namesAllReplicas(used)
 	if mayAdvertise && (!isAlone || len(addrs) == 0) {
 		return endpointsOf(s.Addr()), nil
 	}
