@@ -23,7 +23,7 @@ type copyDefaults struct {
 	inForce                        atomic.Pointer[Copies]
 }
 
-// Copies returns the values in force. They change with ExpectReplicas, and only ever grow.
+// Copies returns the values in force. They change with ExpectReplicas. Only Total can fall.
 //
 // hot: 0 allocs.
 func (c *ReplicationConfig) Copies() Copies {
@@ -43,8 +43,12 @@ func (c *ReplicationConfig) ExpectReplicas(n int) {
 		return
 	}
 	next := c.Copies()
+	if next.Total >= replicasForTwoCopies {
+		// Removing a replica does not end the promise of two copies, which needs three replicas.
+		n = max(n, replicasForTwoCopies)
+	}
 	if !d.setsTotal {
-		next.Total = max(next.Total, n)
+		next.Total = n
 	}
 	if next.Total >= replicasForTwoCopies && !d.setsAllAck {
 		next.AllAck = true

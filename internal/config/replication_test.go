@@ -43,6 +43,8 @@ func TestTheControllerDecidesTheDefaults(t *testing.T) {
 		{"", []int{3}, Copies{3, true, 2}},
 		{"", []int{1, 2}, Copies{2, false, 1}},
 		{"", []int{3, 0, 2}, Copies{3, true, 2}},
+		{"", []int{3, 4, 3}, Copies{3, true, 2}},
+		{"", []int{1, 2, 1}, Copies{1, false, 1}},
 		{"totalReplicas=3", []int{0}, Copies{3, false, 1}},
 		{"totalReplicas=3", []int{1}, Copies{3, true, 2}},
 		{"totalReplicas=1", []int{3}, Copies{1, false, 1}},
