@@ -424,5 +424,13 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 
 // Connections lists the clients of both protocols, or the members of a group.
 func (c *Console) Connections(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOf(r, connectionsView.gather(r), nil), nil })
+	c.serve(w, r, c.listing, func(r *request) (any, error) {
+		all := connectionsView.gather(r)
+		if r.query.Get("group") != "" {
+			// A Remoting member connects to each replica of each broker name.
+			byID := func(a, b connection) int { return cmp.Compare(a.ClientID, b.ClientID) }
+			all = combine(all, byID, func(member *connection, other connection) { member.Idle = min(member.Idle, other.Idle) })
+		}
+		return pageOf(r, all, nil), nil
+	})
 }

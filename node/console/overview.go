@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"math"
 	"net/http"
 	"slices"
@@ -118,6 +119,9 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 			readOnly = err.Error()
 		}
 		state, err := r.overviewOf(node)
+		if err == nil && r.query.Get("node") == "" && r.query.Has("master") {
+			state = r.preferMaster(state)
+		}
 		return struct {
 			*overview
 			User     string `json:"user"`
@@ -125,4 +129,19 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 			Tenant   bool   `json:"tenant"`   // the user sees only its own topics and groups
 		}{state, r.user, readOnly, !r.rights.cluster}, err
 	})
+}
+
+// preferMaster replaces the overview of a slave, which counts no messages, by that of its master.
+// A slave that is not ready keeps its overview, so that the page shows its problem.
+func (r *request) preferMaster(own *overview) *overview {
+	if own.Replication.Master || !own.State.Ready || !r.rights.cluster {
+		return own
+	}
+	for _, node := range r.nodes() {
+		if node.Broker == own.Broker && node.ID == 0 {
+			master, _ := r.overviewOf(node) // the header of the page reports a master that is down
+			return cmp.Or(master, own)
+		}
+	}
+	return own
 }

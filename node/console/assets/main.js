@@ -13,14 +13,19 @@ const views = new Map(Object.entries({...liveViews, brokers, messages, stack, us
 const samplesMax = 300;
 const $ = selector => document.querySelector(selector);
 
-// broker is the node that the overview shows. Without an address, it is the one that serves the page.
+// broker is the node that the overview shows. Without an address, it is the master of the node that serves the page.
 let broker = {node: undefined, latest: null, samples: []};
 let parts = [];
 
 // record adds the new samples. They may repeat the last one, or precede it if the clock was set back.
 function record(now) {
   const {samples} = broker;
+  const isOtherNode = broker.latest && broker.latest.addr !== now.addr;
   broker.latest = now;
+  if (isOtherNode) { // after a failover; the next request fetches all samples of the new master
+    samples.length = 0;
+    return;
+  }
   while (samples.at(-1)?.time >= now.samples[0]?.time) samples.pop();
   samples.push(...now.samples);
   samples.splice(0, samples.length - samplesMax);
@@ -53,7 +58,7 @@ function adapt(tenant) {
 async function refresh() {
   const asked = broker;
   try {
-    const now = await api("overview", {node: asked.node, since: asked.samples.at(-1)?.time ?? 0});
+    const now = await api("overview", {node: asked.node, master: true, since: asked.samples.at(-1)?.time ?? 0});
     if (asked !== broker) return;
     record(now);
     access.readOnly = now.readOnly;

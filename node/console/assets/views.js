@@ -69,7 +69,8 @@ export function overview({node}, broker) {
       stage("Dispatched to the queues", "teal", now.log.dispatched, true),
       stage("Flushed to the disk", "violet", now.log.flushed, true),
     ]);
-    span.textContent = now.flushMode + (now.log.oldestStored ? ` · oldest message ${format.age(now.time - now.log.oldestStored)} ago` : "");
+    span.textContent = `${now.addr} · ${now.flushMode}` +
+      (now.log.oldestStored ? ` · oldest message ${format.age(now.time - now.log.oldestStored)} ago` : "");
   }
 
   const {samples} = broker;
