@@ -115,6 +115,13 @@ func isNodeSetting(key string) bool {
 // catalog passes it on, so those include the slaves, unless the keys describe a single node. A
 // slave's name has its id appended.
 func (c *Client) SettingBrokers(ctx context.Context, keys []string) ([]Server, error) {
+	intent := ViaCatalog
+	if slices.ContainsFunc(keys, func(key string) bool { return config.ScopeOf(key) != config.ClusterScope }) {
+		intent = OnEachBroker
+	}
+	if err := c.Begin(ctx, intent); err != nil {
+		return nil, err
+	}
 	replicas, err := c.Replicas(ctx)
 	if err := cmp.Or(err, ExpectOneCluster(replicas)); err != nil {
 		return nil, err

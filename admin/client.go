@@ -75,17 +75,23 @@ type Client struct {
 	maySeeGroup  func(string) bool // see SessionOptions
 	removesRoute bool              // see Session.RemoveTopic
 
-	// See RelyOnCatalog.
-	registered      *wire.ClusterInfo
-	silent, sharing []string // addresses and broker names
+	dialer             *dialer      // nil in a Session
+	firstNameServer    atomic.Int32 // the index of the name server that has responded last
+	downReported       atomic.Bool  // see View
+	intent             Intent       // 0 until Begin
+	view               View         // that of Begin
+	skippedNameServers []Server     // see ConnectNameServers
 }
 
 // New connects to nothing yet. The caller must call Close.
 func New(o Options) *Client {
+	d := &dialer{Network: o.Security.Network, wait: max(o.Timeout/4, connectWaitMin), silentHosts: map[string]bool{}}
+	security := o.Security
+	security.Network = d
 	// With NoRedial, a command waits only once for a server that is down.
-	pool := client.NewPool(client.PoolOptions{Security: o.Security, Timeout: o.Timeout, NoRedial: true, PhysicalQueues: true,
+	pool := client.NewPool(client.PoolOptions{Security: security, Timeout: o.Timeout, NoRedial: true, PhysicalQueues: true,
 		Handler: o.Handler})
-	return &Client{options: o, pool: pool}
+	return &Client{options: o, pool: pool, dialer: d}
 }
 
 // NameServers returns those of the options. The caller must not change the slice.
@@ -119,7 +125,10 @@ func ParseNameServers(list string) (servers []Server, _ error) {
 }
 
 // Close closes the connections. A later request connects again.
-func (c *Client) Close() { c.pool.Close() }
+func (c *Client) Close() {
+	c.pool.Close()
+	c.dialer.reset()
+}
 
 func (c *Client) connect(b Server) (*client.Client, error) {
 	if c.inSession() {
@@ -149,10 +158,19 @@ func (c *Client) ConnectAll(servers []Server) error {
 	return err
 }
 
+// unreachable is the cause of a failure to open a TCP connection.
+type unreachable struct{ error }
+
+func (u unreachable) Unwrap() error { return u.error }
+
 // rootCause strips the operation and the addresses, which the caller names itself.
 func rootCause(err error) error {
+	op, _ := errors.AsType[*net.OpError](err)
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
+	}
+	if op != nil && op.Op == "dial" {
+		return unreachable{err}
 	}
 	return err
 }
@@ -245,15 +263,39 @@ func (c *Client) getOffset(ctx context.Context, b Server, code wire.RequestCode,
 	return h.Offset, Malformed(b, err)
 }
 
-// Lookup is Get for the first name server that responds.
-func (c *Client) Lookup(ctx context.Context, code wire.RequestCode, header, result any) (err error) {
-	for _, server := range c.NameServers() {
-		err = c.Get(ctx, server, code, header, result)
+// Lookup is Get for the first name server that responds. See View for its warning.
+func (c *Client) Lookup(ctx context.Context, code wire.RequestCode, header, result any) error {
+	if !c.downReported.Load() && c.options.Broker == "" {
+		_, err := c.registeredBrokers(ctx)
+		servesOnlyRoutes := IsDenied(err) || RejectedWith(err, wire.ResponseRequestCodeNotSupported) // as a proxy does
+		if err != nil && !servesOnlyRoutes {
+			return err
+		}
+		c.SkipDownWarning()
+	}
+	_, err := c.askNameServers(ctx, code, header, result)
+	return err
+}
+
+// askNameServers starts with the name server that has responded last, so that a command waits only
+// once for a name server that hangs.
+func (c *Client) askNameServers(ctx context.Context, code wire.RequestCode, header, result any) (response *wire.Command, err error) {
+	servers := c.NameServers()
+	defer c.dialAllSoon(servers).Stop()
+	first := int(c.firstNameServer.Load())
+	err = errors.New("there is no name server")
+	for i := range servers {
+		at := (first + i) % len(servers)
+		response, err = c.Call(ctx, servers[at], code, header, nil)
+		if err == nil {
+			err = Malformed(servers[at], wire.DecodeBody(response.Body, result))
+		}
 		if err == nil || RejectedWith(err, wire.ResponseTopicNotExist) {
+			c.firstNameServer.Store(int32(at))
 			break
 		}
 	}
-	return err
+	return response, err
 }
 
 // Each calls f for all items concurrently and returns the results in order, or the first error.

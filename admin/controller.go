@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -24,13 +25,18 @@ type ControllerInfo struct {
 // fails, with the members if they are known, unless one is the leader.
 func (c *Client) Controllers(ctx context.Context, list string) (members []ControllerInfo, leader Server, err error) {
 	var first wire.GetMetaDataResponseHeader
+	var servers []Server
 	for addr := range strings.SplitSeq(strings.Trim(list, "; "), ";") {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
 			return nil, leader, Usagef("invalid controller address %q: expected HOST:PORT", addr)
 		}
-		if first, err = c.controllerMetadata(ctx, addr); err == nil {
+		servers = append(servers, Server{Addr: addr, controller: true})
+	}
+	defer c.dialAllSoon(servers).Stop()
+	for _, server := range servers {
+		if first, err = c.controllerMetadata(ctx, server.Addr); err == nil {
 			if first.IsLeader { // perhaps only this address reaches it from here
-				leader = Server{Addr: addr, controller: true}
+				leader = server
 			}
 			break
 		}
@@ -79,7 +85,8 @@ func (c *Client) controllerMetadata(ctx context.Context, addr string) (h wire.Ge
 // askControllers asks each controller in list, a wire.GetMetaDataResponseHeader.Peers. current is
 // the list of one that knows a leader, or else list.
 func (c *Client) askControllers(ctx context.Context, list string) (members []ControllerInfo, current string) {
-	var latest atomic.Pointer[string]
+	var latest, behind atomic.Pointer[string]
+	behind.Store(new(""))
 	latest.Store(&list)
 	peers := strings.FieldsFunc(list, func(r rune) bool { return r == ';' })
 	members, _ = Each(peers[:min(len(peers), config.ControllersMax)], func(peer string) (ControllerInfo, error) {
@@ -92,6 +99,7 @@ func (c *Client) askControllers(ctx context.Context, list string) (members []Con
 			info.Error = err.Error()
 		case h.IsLeader:
 			info.State = "leader"
+			behind.Store(&h.Behind)
 		case h.Nonvoter:
 			info.State = "nonvoter"
 		}
@@ -100,5 +108,11 @@ func (c *Client) askControllers(ctx context.Context, list string) (members []Con
 		}
 		return info, nil
 	})
+	for i, m := range members {
+		if m.State == "follower" && slices.Contains(strings.Split(*behind.Load(), ";"), m.ID) {
+			members[i].Error = "it does not store the leader's entries, so it cannot help to replace a master; " +
+				"see its log, and check its version, its disk and its link to the leader"
+		}
+	}
 	return members, *latest.Load()
 }

@@ -11,7 +11,7 @@
 //
 //	plan, err := c.PlanSeek(ctx, "billing", nil, &options) // changes nothing
 //	// Ask whether to do plan.Action.
-//	err = plan.Apply(ctx)
+//	err = c.Finish(plan.Apply(ctx)) // fails if a broker that is down has missed the change
 //
 // For a request that has no method of its own, use Client.Call or Client.Get.
 package admin

@@ -94,7 +94,7 @@ func (c *Client) QueryAll(ctx context.Context, route []Placement, topic, key str
 }
 
 // view returns the record that has an offset id on b, or nil if there is none.
-func (c *Client) view(ctx context.Context, b Server, topic, offsetID string) (*Record, error) {
+func (c *Client) viewMessage(ctx context.Context, b Server, topic, offsetID string) (*Record, error) {
 	_, phy, err := message.ParseOffsetMsgID([]byte(offsetID))
 	if err != nil {
 		return nil, nil
@@ -130,7 +130,7 @@ func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, err
 // viewAll is view for several brokers.
 func (c *Client) viewAll(ctx context.Context, brokers []Server, topic, id string) ([]*Record, error) {
 	records, err := Each(brokers, func(b Server) (*Record, error) {
-		r, err := c.view(ctx, b, topic, id)
+		r, err := c.viewMessage(ctx, b, topic, id)
 		if !namesPortOf(id, b) {
 			return r, nil // it is probably a client's id or another broker's, so the search goes on
 		}

@@ -142,7 +142,7 @@ func (m *Migration) observe(ctx context.Context) error {
 		return err
 	}
 	m.set = sets[0]
-	living := slices.DeleteFunc(slices.Clone(m.set.Members), func(s ReplicaStatus) bool { return s.Error == replicaDown })
+	living := slices.DeleteFunc(slices.Clone(m.set.Members), func(s ReplicaStatus) bool { return s.isDead })
 	m.replicas, err = Each(living, func(s ReplicaStatus) (*migrant, error) { return m.readReplica(ctx, s) })
 	if err := cmp.Or(err, m.set.ControllerErr); err != nil {
 		return err

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -24,10 +25,13 @@ type ReplicaStatus struct {
 
 	OutOfSync  bool    `json:"outOfSync,omitempty"`  // it is not in the controller's SyncStateSet
 	SlowSlaves []int64 `json:"slowSlaves,omitempty"` // the ids that a master keeps out of that set
+
+	isDead bool // the controller gets no heartbeats from it
 }
 
-// replicaDown is the Error of a replica that was not asked.
-const replicaDown = "down: the controller gets no heartbeats from it"
+// replicaDown is the format of the Error of a replica that was not asked.
+const replicaDown = "down: the controller gets no heartbeats from it; start it or, if it is gone for good or its store was replaced, " +
+	`run "peregrine controller remove %s %d"`
 
 // Server returns the replica as a receiver of requests.
 func (s *ReplicaStatus) Server() Server { return Server{Name: s.Broker, Addr: s.Addr} }
@@ -40,7 +44,9 @@ type ReplicaSet struct {
 	Controllers   []ControllerInfo // nil unless one has responded
 	ControllerErr error            // if set, members has only those that a name server knows
 
-	leader Server // of the controllers, if one has responded
+	// Unelected is set if the controllers have never chosen a master. The broker name then serves
+	// under the election of former controllers, and cannot fail over.
+	Unelected bool
 }
 
 // Master returns the member that says that it is the master, or nil.
@@ -77,35 +83,6 @@ func (c *Client) ReplicaSets(ctx context.Context, askController bool) ([]*Replic
 	})
 }
 
-// Unelected returns, sorted, the broker names that have a living replica under the controllers of
-// sets, but for which those have never chosen a master. Such a name is either missing from the
-// name servers, or serves under the election of former controllers and so cannot fail over.
-// Apache's controller does not list its names. Sets whose controllers have no leader are skipped.
-func (c *Client) Unelected(ctx context.Context, sets []*ReplicaSet) (names []string, _ error) {
-	asked := map[Server]bool{{}: true}
-	for _, set := range sets {
-		if asked[set.leader] {
-			continue
-		}
-		asked[set.leader] = true
-		groups, err := c.SyncStateSets(ctx, set.leader)
-		if err != nil {
-			return nil, err
-		}
-		for name, g := range groups {
-			isAlive := false
-			for _, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
-				isAlive = isAlive || r.Alive
-			}
-			if g.MasterEpoch == 0 && isAlive {
-				names = append(names, name)
-			}
-		}
-	}
-	slices.Sort(names)
-	return slices.Compact(names), nil
-}
-
 // controllersOf returns the controllers of the first member that responds, or "" if it has none.
 func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
 	for _, s := range set.Members {
@@ -120,6 +97,7 @@ func (c *Client) controllersOf(ctx context.Context, set *ReplicaSet) string {
 // FindControllers returns the controllers of the first selected broker that names any, as
 // ControllersOf does. It returns "" if there is none, or if the name servers cannot be asked.
 func (c *Client) FindControllers(ctx context.Context) string {
+	c.SkipDownWarning() // the controllers also know the brokers that are down
 	replicas, _ := c.Replicas(ctx)
 	lists, _ := Each(replicas, func(b Server) (string, error) {
 		list, _ := c.ControllersOf(ctx, b) // a broker that is down must not hide the others
@@ -155,18 +133,19 @@ func (c *Client) addControllerMembers(ctx context.Context, set *ReplicaSet) erro
 	if err != nil {
 		return err
 	}
-	set.leader = leader
 	groups, err := c.SyncStateSets(ctx, leader, set.Name)
 	if err != nil {
 		return err
 	}
-	g := groups[set.Name]
+	g, isKnown := groups[set.Name]
+	set.Unelected = isKnown && g.MasterEpoch == 0
 	var members []ReplicaStatus
 	known := map[string]bool{}
 	for i, r := range slices.Concat(g.InSyncReplicas, g.NotInSyncReplicas) {
 		s := ReplicaStatus{Broker: set.Name, ID: r.BrokerID, Addr: r.BrokerAddress, OutOfSync: i >= len(g.InSyncReplicas)}
 		if !r.Alive {
-			s.Error = replicaDown
+			s.isDead = true
+			s.Error = fmt.Sprintf(replicaDown, set.Name, r.BrokerID)
 		}
 		members = append(members, s)
 		known[s.Addr] = true

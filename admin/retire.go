@@ -29,8 +29,12 @@ func (failedCheck) Is(target error) bool { return target == ErrRefused }
 
 // Only returns a client for one broker name. It shares the connections of c.
 func (c *Client) Only(name string) *Client {
-	only := &Client{options: c.options, pool: c.pool, lookups: c.lookups, budget: c.budget}
+	if name == c.options.Broker {
+		return c
+	}
+	only := &Client{dialer: c.dialer, options: c.options, pool: c.pool, lookups: c.lookups, budget: c.budget}
 	only.options.Broker = name
+	only.SkipDownWarning()
 	return only
 }
 
@@ -55,8 +59,7 @@ func (c *Client) MasterAndOthers(ctx context.Context, name string) (master Serve
 			others = append(others, b)
 		}
 	}
-	census, err := c.TakeCensus(ctx)
-	return all[i], others, cmp.Or(err, census.CheckComplete())
+	return all[i], others, c.CheckComplete(ctx)
 }
 
 // Retirement returns the stage of a broker name, as one of its replicas knows it.

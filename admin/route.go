@@ -3,9 +3,9 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"peregrine/internal/message"
@@ -23,7 +23,9 @@ const (
 // ReplicasOf returns the selected brokers among list, by name and id.
 func (c *Client) ReplicasOf(list []wire.BrokerData) []Server {
 	selected := selectReplicas(list, c.options.Cluster, c.options.Broker)
-	return slices.DeleteFunc(selected, func(b Server) bool { return slices.Contains(c.silent, b.Addr) })
+	return slices.DeleteFunc(selected, func(b Server) bool {
+		return slices.ContainsFunc(c.view.silent, func(silent Server) bool { return silent.Addr == b.Addr })
+	})
 }
 
 // selectReplicas takes an empty name for all.
@@ -46,15 +48,12 @@ func MastersOf(replicas []Server) []Server {
 
 // Replicas returns the selected masters and slaves. There is at least one.
 func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
-	var info wire.ClusterInfo
-	if c.registered != nil {
-		info = *c.registered
-	} else if err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info); err != nil {
-		return nil, err
-	}
-	replicas := c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable)))
+	all, err := c.registeredBrokers(ctx)
+	replicas := c.ReplicasOf(all)
 	switch {
-	case len(info.BrokerAddrTable) == 0:
+	case err != nil:
+		return nil, err
+	case len(all) == 0:
 		return nil, ErrNoBroker
 	case len(replicas) == 0:
 		return nil, errors.New(`no broker matches the selection; check --broker and --cluster, or see "peregrine cluster"`)
@@ -64,15 +63,25 @@ func (c *Client) Replicas(ctx context.Context) ([]Server, error) {
 
 // Registered is like Replicas, but may return none.
 func (c *Client) Registered(ctx context.Context) ([]Server, error) {
-	var info wire.ClusterInfo
-	err := c.Lookup(ctx, wire.RequestGetBrokerClusterInfo, nil, &info)
-	return c.ReplicasOf(slices.Collect(maps.Values(info.BrokerAddrTable))), err
+	all, err := c.registeredBrokers(ctx)
+	return c.ReplicasOf(all), err
 }
 
 // ClusterInfo returns the brokers that one name server knows.
 func (c *Client) ClusterInfo(ctx context.Context, nameServer Server) (info wire.ClusterInfo, err error) {
 	err = c.Get(ctx, nameServer, wire.RequestGetBrokerClusterInfo, nil, &info)
 	return info, err
+}
+
+// RejectedMasters returns, by broker name, an address that has lately tried to register with a name
+// server as the master, although the controller beside that name server has elected another.
+func (c *Client) RejectedMasters(ctx context.Context, nameServer Server) (addrs map[string]string, _ error) {
+	var h wire.DepartedHeader
+	response, err := c.Call(ctx, nameServer, wire.RequestGetBrokerClusterInfo, wire.DepartedHeader{Departed: "?"}, nil)
+	if err == nil && wire.DecodeHeader(response, &h) == nil {
+		_ = json.Unmarshal([]byte(h.RejectedMasters), &addrs) // Apache RocketMQ and version 0.2.0 have none
+	}
+	return addrs, err
 }
 
 // Brokers returns the selected masters. There is at least one.
@@ -152,6 +161,10 @@ func (c *Client) Route(ctx context.Context, topic string) (route []Placement, er
 	}
 	if total > routeQueuesMax {
 		return nil, fmt.Errorf("topic %s has %d queues, more than %d; choose a broker with --broker", topic, total, routeQueuesMax)
+	}
+	isDown := func(q wire.QueueData) bool { return slices.Contains(c.view.Down, q.BrokerName) }
+	if route == nil && slices.ContainsFunc(data.QueueDatas, isDown) {
+		return nil, fmt.Errorf("topic %s %w on the brokers that respond", topic, ErrNoTopic)
 	}
 	if route == nil {
 		return nil, fmt.Errorf(`topic %s is on no selected broker; check --broker and --cluster, or see "peregrine topic list"`, topic)

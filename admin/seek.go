@@ -80,6 +80,11 @@ type SeekPlan struct {
 
 // PlanSeek prepares to move a group in some topics or, without any, in all that it has consumed.
 func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o *SeekOptions) (*SeekPlan, error) {
+	if !o.DryRun {
+		if err := c.Begin(ctx, OnEachBroker); err != nil {
+			return nil, err
+		}
+	}
 	brokers, table, err := c.FindGroup(ctx, group)
 	if err != nil {
 		return nil, err

@@ -162,10 +162,3 @@ func (s *Session) NameServerStates(ctx context.Context) []NameServerState {
 	})
 	return states
 }
-
-// Departed returns the broker names that a name server has seen leave and that were not retired. It
-// returns none if that is Apache RocketMQ's, or if none responds.
-func (s *Session) Departed(ctx context.Context) []string {
-	_, departed, _ := s.registeredAndDeparted(ctx)
-	return departed[s.options.Cluster]
-}

@@ -150,6 +150,13 @@ func AttributeChanges(list []string) (map[string]string, error) {
 // CreateTopic creates a topic on each broker that lacks it, and returns those. It fails if there is
 // none. If the cluster has the topic already, what o leaves open is copied from there.
 func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
+	// A mistake is reported before any request. The number of queues may yet be copied.
+	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
+		return nil, err
+	}
+	if err := c.Begin(ctx, OnEachBroker); err != nil {
+		return nil, err
+	}
 	brokers, isCopy, err := c.createTopic(ctx, topic, o)
 	if err != nil || !isCopy {
 		return brokers, err
@@ -158,10 +165,6 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) 
 }
 
 func (c *Client) createTopic(ctx context.Context, topic string, o TopicOptions) (_ []Server, isCopy bool, _ error) {
-	// A mistake is reported before any request. The number of queues may yet be copied.
-	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
-		return nil, false, err
-	}
 	brokers, err := c.BrokersOfOneCluster(ctx)
 	if err != nil {
 		return nil, false, err
@@ -222,6 +225,16 @@ type TopicUpdate struct {
 
 // PlanTopicUpdate changes nothing.
 func (c *Client) PlanTopicUpdate(ctx context.Context, topic string, o TopicOptions) (*TopicUpdate, error) {
+	intent := ViaCatalog
+	if o.Queues != 0 || o.WriteQueues != 0 || o.Perm != "" {
+		intent = OnEachBroker
+	}
+	if err := c.Begin(ctx, intent); err != nil {
+		return nil, err
+	}
+	if c.selectsOneOfSeveralMembers() && (o.Kind != "" || len(o.Attributes) > 0) {
+		return nil, Usagef("--broker does not apply: a topic has the same type and attributes on all brokers of this cluster")
+	}
 	brokers, configs, err := c.FindTopic(ctx, topic)
 	if err != nil {
 		return nil, err
@@ -252,6 +265,9 @@ func (u *TopicUpdate) Apply(ctx context.Context) error {
 // RemoveTopic deletes a topic from the brokers and from all that follow their catalog, and its
 // routes to their clusters from all name servers.
 func (c *Client) RemoveTopic(ctx context.Context, brokers []Server, topic string) error {
+	if err := c.ConnectNameServers(); err != nil {
+		return err
+	}
 	clusters := map[string]bool{}
 	err := c.deleteEverywhere(ctx, brokers, func(b Server, forCluster bool) error {
 		clusters[b.Cluster] = true

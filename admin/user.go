@@ -12,6 +12,13 @@ import (
 // UserBrokers returns the masters and slaves, since a slave of Apache RocketMQ has its own users. A
 // slave's name has its id appended. A change is limited to one cluster.
 func (c *Client) UserBrokers(ctx context.Context, changing bool) ([]Server, error) {
+	intent := Reading
+	if changing {
+		intent = ForAllMembers
+	}
+	if err := c.Begin(ctx, intent); err != nil {
+		return nil, err
+	}
 	replicas, err := c.Replicas(ctx)
 	if err == nil && changing {
 		err = ExpectOneCluster(replicas)

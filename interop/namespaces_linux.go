@@ -99,6 +99,11 @@ func (n *Namespaces) AddMachine() Machine {
 	return m
 }
 
+// MachineOf returns the machine that Add has given to a node.
+func (n *Namespaces) MachineOf(r *Replica) Machine {
+	return Machine{r.namespace, r.Host, "node" + strings.TrimPrefix(r.Host, n.Subnet)}
+}
+
 // Silence loses all packets from and to a machine, also those of the test.
 func (n *Namespaces) Silence(m Machine) {
 	n.run("", "ip -n %s link set dev %s nomaster", n.name, m.port)

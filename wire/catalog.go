@@ -48,4 +48,7 @@ type DeleteTopicRequestHeader struct {
 // that in the response is a JSON object with the broker names that have left, by cluster.
 type DepartedHeader struct {
 	Departed string `wire:"peregrineDeparted,omitempty"`
+	// RejectedMasters is a JSON object in the response. By broker name, it has an address that has
+	// lately tried to register as the master without being elected.
+	RejectedMasters string `wire:"peregrineRejectedMasters,omitempty"`
 }

@@ -118,6 +118,9 @@ type GetMetaDataResponseHeader struct {
 	Added string `wire:"added,omitempty"`
 	// Nonvoter is another: the controller that responds is being added or removed.
 	Nonvoter bool `wire:"nonvoter,omitempty"`
+	// Behind is a third, from a leader: "id;" for each member that did not store the last entries
+	// that it was sent.
+	Behind string `wire:"behind,omitempty"`
 }
 
 // CleanControllerBrokerDataRequestHeader is the header of CLEAN_BROKER_DATA (1011).

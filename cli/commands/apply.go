@@ -62,15 +62,18 @@ func (p *apply) run(ctx context.Context, _ []string) error {
 	if err != nil {
 		return admin.Usagef("%s: %w", p.file, err)
 	}
+	intent := admin.ViaCatalog
+	if p.dryRun {
+		intent = admin.Reading
+	} else if len(wanted.Topics) > 0 {
+		// A broker name that is down may lack a topic or its queues, even if no other does.
+		intent = admin.OnEachBroker
+	}
+	if err := p.Begin(ctx, intent); err != nil {
+		return err
+	}
 	if err := p.plan(ctx, wanted); err != nil {
 		return fmt.Errorf("%w; nothing was changed", err)
-	}
-	// A name that is down may lack a topic or its queues, even if the others need no change.
-	p.changesEachName = len(wanted.Topics) > 0
-	if p.dryRun {
-		if err := p.warnOfAbsent(ctx); err != nil {
-			return err
-		}
 	}
 	steps := slices.Concat(p.steps, p.deletions)
 	if len(steps) == 0 {
@@ -133,7 +136,7 @@ func (p *apply) plan(ctx context.Context, wanted definitions) error {
 	masters, err := p.allMasters(ctx)
 	if err == nil && p.prune {
 		// What only a name that is down has would stay, although the file lacks it.
-		err = cmp.Or(p.checkComplete(ctx), p.ConnectAll(p.NameServers()))
+		err = cmp.Or(p.CheckComplete(ctx), p.ConnectNameServers())
 	}
 	if err == nil && wanted.Quotas != nil {
 		err = p.planQuotas(ctx, masters, wanted.Quotas)
@@ -198,10 +201,10 @@ func (a *app) exportDefinitions(ctx context.Context, _ []string) error {
 	if a.json {
 		return admin.Usagef("the export is YAML; leave out --json and --template")
 	}
-	masters, err := a.allMasters(ctx)
-	if err == nil {
-		err = a.checkComplete(ctx) // --prune would delete the topics that the file lacks
+	if err := a.CheckComplete(ctx); err != nil { // --prune would delete the topics that the file lacks
+		return err
 	}
+	masters, err := a.allMasters(ctx)
 	if err != nil {
 		return err
 	}

@@ -29,9 +29,15 @@ func (a *app) clusterCommand() *cobra.Command {
 			return err
 		}
 		tables, err := admin.Each(brokers, func(b admin.Server) (map[string]string, error) { return a.RuntimeInfo(ctx, b) })
-		if err == nil {
-			a.printValues(brokers, tables, nil)
+		if err != nil {
+			return err
 		}
+		view, err := a.NameServerView(ctx)
+		for _, name := range view.Down {
+			brokers = append(brokers, admin.Server{Name: name})
+			tables = append(tables, map[string]string{"state": "down"})
+		}
+		a.printValues(brokers, tables, nil)
 		return err
 	}), a.command("replicas", "Show masters and slaves, and how far the slaves lag", a.listReplicas), a.drainCommand())
 	cmd.AddCommand(a.command("export", "Print the topics, groups, users and quotas as a file for apply", a.exportDefinitions))
@@ -205,7 +211,6 @@ func (a *app) changeSettings(
 	if err != nil {
 		return err
 	}
-	a.changesEachName = slices.ContainsFunc(keys, func(key string) bool { return config.ScopeOf(key) != config.ClusterScope })
 	if err := a.confirm("%s on %s", action, strings.Join(admin.BrokerNamesOf(brokers), ", ")); err != nil {
 		return err
 	}

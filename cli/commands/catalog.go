@@ -1,13 +1,10 @@
 package commands
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -17,91 +14,11 @@ import (
 	"peregrine/wire"
 )
 
-// clusterChanges are the commands that must reach every broker name. The value says whether a
-// catalog passes on all that the command does, even with --broker.
-var clusterChanges = map[string]bool{
-	"user create": true, "user update": true, "user delete": true, "acl grant": true, "acl revoke": true, "acl delete": true,
-	"group create": true, "group update": true, "group delete": true, "quota set": true, "quota delete": true,
-	"topic create": false, "topic update": false, "topic delete": false, "group seek": false, "config set": false, "apply": false,
-	"config unset": false,
-}
-
-// clusterReads are the commands that read messages or their counts from every broker name. Routes
-// omit a name that is down, so its messages would seem to be lost.
-var clusterReads = []string{"consume", "topic list", "topic describe", "group list", "dlq list", "dlq redrive", "dlq skip",
-	"message id", "message key", "message history", "message timers", "message transactions", "lite describe", "lite lag", "lite parent"}
-
-// runChecked runs a command. If that is a change, it then fails for the brokers that were down. The
-// others get the change all the same, since a user may have to be locked out at once.
-func (a *app) runChecked(cmd *cobra.Command, run func() error) error {
-	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
-	if slices.Contains(clusterReads, path) {
-		return a.runRead(cmd.Context(), run)
-	}
-	isAlwaysShared, isChange := clusterChanges[path]
-	if isDry, _ := cmd.Flags().GetBool("dry-run"); !isChange || isDry {
-		return run()
-	}
-	census, censusErr := a.TakeCensus(cmd.Context())
-	if preventsRun(censusErr) {
-		return censusErr
-	}
-	a.census = census
-	if isAlwaysShared && a.selectsOneOfSeveralMembers() {
-		return admin.Usagef("--broker does not apply: all brokers of this cluster have the same groups, users and quotas")
-	}
-	a.RelyOnCatalog(census, isAlwaysShared)
-	a.changesEachName = path == "topic create" || path == "group seek"
-	err := run()
-	err = cmp.Or(err, censusErr, census.CheckReached(!a.changesEachName))
-	if err == nil && len(census.Absent) > 0 {
-		a.note("the catalog keeps the change for what is down: %s", strings.Join(census.Absent, ", "))
-	}
-	return err
-}
-
-// runRead warns first, since the command may follow a topic for hours, or fail to find a message.
-func (a *app) runRead(ctx context.Context, run func() error) error {
-	departed, err := a.DepartedNames(ctx)
-	if preventsRun(err) {
-		return err
-	}
-	a.noteAbsent(departed)
-	return run()
-}
-
-// preventsRun is false for a name server that is down, so that the command can first report a
-// mistake in its arguments.
-func preventsRun(err error) bool { return err != nil && !errors.Is(err, syscall.ECONNREFUSED) }
-
-func (a *app) selectsOneOfSeveralMembers() bool {
-	return len(a.census.Members) > 1 && slices.Contains(a.census.Members, a.onlyBroker)
-}
-
-// checkComplete is for a listing that would mislead without the names that are down.
-func (a *app) checkComplete(ctx context.Context) error {
-	census, err := a.TakeCensus(ctx)
-	return cmp.Or(err, census.CheckComplete())
-}
-
-// warnOfAbsent is for a listing that is still of use without the names that are down.
-func (a *app) warnOfAbsent(ctx context.Context) error {
-	absent, err := a.AbsentNames(ctx)
-	a.noteAbsent(absent)
-	return err
-}
-
-func (a *app) noteAbsent(names []string) {
-	if len(names) > 0 {
-		a.note("warning: this leaves out what is down: %s", strings.Join(names, ", "))
-	}
-}
-
 // deleteUnseenTopic is for a topic without a route, which may be on a member that is down.
-func (a *app) deleteUnseenTopic(ctx context.Context, topic string) error {
+func (a *app) deleteUnseenTopic(ctx context.Context, topic, down string) error {
 	brokers, err := a.BrokersOfOneCluster(ctx)
 	if err == nil {
-		err = a.confirm("delete topic %s, which no running broker has, from %s", topic, strings.Join(a.census.Absent, ", "))
+		err = a.confirm("delete topic %s, which no running broker has, from %s", topic, down)
 	}
 	if err != nil {
 		return err
@@ -152,7 +69,7 @@ func (a *app) listDifferences(ctx context.Context, _ []string) error {
 	list, err := a.differencesOn(ctx, replicas)
 	if err == nil && len(list) == 0 {
 		a.out.Line("no differences on the running brokers")
-		return a.checkComplete(ctx)
+		return a.CheckComplete(ctx)
 	}
 	a.out.Table("BROKER", "ADDRESS", "OBJECT", "DIFFERENCE")
 	for _, d := range list {
@@ -233,15 +150,4 @@ func (h *health) checkCatalog(ctx context.Context, set *admin.ReplicaSet) []find
 		detail += "; it overrides broker.conf for " + strings.Join(slices.Compact(overridden), ", ")
 	}
 	return []finding{findingOf("catalog", set.Name, detail, err)}
-}
-
-// checkAbsent is about the members of the catalog that have left the name servers altogether.
-func (h *health) checkAbsent(ctx context.Context) (findings []finding) {
-	census, _ := h.TakeCensus(ctx) // checkNameServer reports an error
-	for _, name := range census.Absent {
-		if slices.Contains(census.Members, name) {
-			findings = append(findings, finding{"broker", name, false, "it is in the catalog, but down; start or retire it"})
-		}
-	}
-	return findings
 }

@@ -36,9 +36,8 @@ type app struct {
 	options
 	json, yes bool // json is also set by a template
 	template  string
-	// changesEachName is set by a command whose change no catalog passes on; see runChecked.
-	changesEachName bool
-	census          admin.Census // from before a change
+	// warnsOfMissed is set for mqadmin, whose scripts expect success although a broker is down.
+	warnsOfMissed bool
 
 	contextName    string
 	contextImplied bool // a context is in use that the command line does not name
@@ -169,10 +168,20 @@ func (a *app) command(use, short string, run func(ctx context.Context, args []st
 				return err
 			}
 			defer a.Close()
-			return a.runChecked(cmd, func() error { return run(cmd.Context(), args) })
+			return a.finish(run(cmd.Context(), args))
 		})
 	}
 	return cmd
+}
+
+// finish adds the brokers that a command has missed to its error, which may be nil.
+func (a *app) finish(runErr error) error {
+	err := a.Finish(runErr)
+	if err != nil && runErr == nil && a.warnsOfMissed {
+		a.note("warning: %v", err)
+		return nil
+	}
+	return err
 }
 
 // execute calls run with the output open, and gives its error an exit code.
@@ -237,6 +246,7 @@ func (a *app) complete(list lister) cobra.CompletionFunc {
 		}
 		if a.openClient() == nil {
 			defer a.Close()
+			a.SkipDownWarning()
 			found, _ = list(a.Client, cmd.Context())
 		}
 		return slices.DeleteFunc(found, func(name string) bool {

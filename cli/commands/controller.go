@@ -94,6 +94,11 @@ func (a *app) controllerStatus(ctx context.Context, list string) error {
 	for _, m := range members {
 		a.out.Row(m, m.ID, m.Addr, m.State)
 	}
+	for _, m := range members {
+		if m.State == "follower" && m.Error != "" {
+			a.note("warning: controller %s: %s", m.ID, m.Error)
+		}
+	}
 	if err != nil {
 		return err
 	}

@@ -51,16 +51,16 @@ func (e *export) run(ctx context.Context, topic, path string) error {
 	if path == standardStream && e.template != "" {
 		return admin.Usagef(`--template does not apply to an export; use "peregrine consume"`)
 	}
-	brokers, configs, err := e.FindTopic(ctx, topic)
-	if err != nil {
-		return err
-	}
 	// The route lacks the queues of a name that is down, and the file would look complete.
 	if absent, err := e.AbsentNames(ctx); err != nil {
 		return err
 	} else if len(absent) > 0 {
 		return fmt.Errorf("broker %s is down, and may have messages of %s; start it or elect its master, "+
 			"or export each of the others with --broker", absent[0], topic)
+	}
+	brokers, configs, err := e.FindTopic(ctx, topic)
+	if err != nil {
+		return err
 	}
 	header := exportHeader{Version: exportVersion, Topic: topic, Type: showTopic(brokers[0], topic, *configs[brokers[0]]).Type}
 	for _, b := range brokers {

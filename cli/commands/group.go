@@ -54,6 +54,9 @@ func (a *app) groupCommand() *cobra.Command {
 }
 
 func (a *app) groupLag(ctx context.Context, args []string) error {
+	if err := a.Begin(ctx, admin.Reading); err != nil {
+		return err
+	}
 	brokers, _, err := a.FindGroup(ctx, args[0])
 	if err != nil {
 		return err
@@ -64,9 +67,6 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 	}
 	scheduled, _, err := a.ScheduledRetries(ctx, brokers, args[0])
 	if err != nil {
-		return err
-	}
-	if err := a.warnOfAbsent(ctx); err != nil {
 		return err
 	}
 	a.out.Table("TOPIC", "BROKER", "QUEUE", "OFFSET", "MAX-OFFSET", "LAG", "IN-FLIGHT", "CONSUMED-UP-TO")
@@ -143,6 +143,9 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 	} else if o.retries < 0 {
 		return admin.Usagef("--retries must not be negative")
 	}
+	if err := a.Begin(ctx, admin.ForAllMembers); err != nil {
+		return err
+	}
 	// A misspelled topic must not leave a group behind.
 	queues, err := admin.Each(o.topics, func(topic string) ([]admin.Queue, error) { return a.Queues(ctx, topic) })
 	if err != nil {
@@ -198,6 +201,9 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	if a.onlyBroker != "" {
 		return errOneBroker
 	}
+	if err := a.Begin(ctx, admin.ForAllMembers); err != nil {
+		return err
+	}
 	brokers, table, err := a.FindGroup(ctx, group)
 	if err != nil {
 		return err
@@ -233,5 +239,5 @@ func (a *app) prepareGroupDeletion(
 		}
 		return a.RemoveGroup(ctx, brokers, group)
 	}
-	return messagesIn(slices.Concat(queues...)), remove, cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectAll(a.NameServers()))
+	return messagesIn(slices.Concat(queues...)), remove, cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectNameServers())
 }

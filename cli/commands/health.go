@@ -52,14 +52,18 @@ type health struct {
 	topicList, groupList                  []string
 	skipController                        bool
 	wait, skewMax                         time.Duration
+
+	// settings has the configuration of each replica that has responded in this round, by address.
+	settings map[string]map[string]string
 }
 
 func (a *app) healthCommand() *cobra.Command {
 	h := &health{app: a}
 	cmd := a.command("health", "Check a running cluster; the exit code is 1 if it has a problem", h.run)
 	cmd.Long = "Check that all name servers, controllers and replicas respond, that each broker has a master that\n" +
-		"can store messages, and that its slaves follow it. The exit code is 0 if so, and otherwise 1.\n\n" +
-		"Without peregrine's controller, a broker that is down is forgotten, so say how many you expect."
+		"can store messages, that its slaves follow it, that a replicated broker can lose a node now, and that\n" +
+		"all brokers are secured alike. The exit code is 0 if so, and otherwise 1.\n\n" +
+		"Without peregrine's controller, a broker that is down can be forgotten, so say how many you expect."
 	cmd.Example = "  peregrine health --wait 30s\n  peregrine health --min-brokers 2 --min-in-sync 2 --group billing --max-lag 1000"
 	flags := cmd.Flags()
 	flags.DurationVar(&h.wait, "wait", 0, "repeat the checks for this long until all pass")
@@ -112,25 +116,32 @@ func verdict(findings []finding) error {
 }
 
 func (h *health) check(ctx context.Context) []finding {
-	sets, err := h.ReplicaSets(ctx, !h.skipController)
+	var sets []*admin.ReplicaSet
+	view, err := h.ClusterView(ctx)
+	if err == nil {
+		sets, err = h.ReplicaSets(ctx, !h.skipController)
+	}
 	findings, _ := admin.Each(h.NameServers(),
 		func(server admin.Server) (finding, error) { return h.checkNameServer(ctx, server, sets), nil })
 	if err != nil {
 		if verdict(findings) == nil {
 			findings = append(findings, findingOf("namesrv", "brokers", "", err))
 		}
-		return findings
+		return append(findings, checkAbsent(view, nil)...)
 	}
 	findings = append(findings, checkControllers(sets)...)
-	findings = append(findings, h.checkElected(ctx, sets)...)
+	findings = append(findings, checkAbsent(view, sets)...)
+	findings = append(findings, h.readSettings(ctx, sets)...)
 	for _, set := range sets {
 		replicas, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
-		findings = append(findings, h.checkMaster(ctx, set))
-		findings = append(findings, h.checkCopies(ctx, set)...)
+		findings = append(findings, h.checkMaster(set))
+		findings = append(findings, h.checkFailover(set)...)
+		findings = append(findings, h.checkCopies(set)...)
 		findings = append(findings, replicas...)
 		findings = append(findings, h.checkCatalog(ctx, set)...)
 	}
-	findings = append(findings, h.checkAbsent(ctx)...)
+	findings = append(findings, h.checkSecondMasters(ctx, sets)...)
+	findings = append(findings, h.checkSecurity(sets)...)
 	findings = append(findings, h.checkClocks(ctx, sets)...)
 	for _, topic := range h.topicList {
 		queues, err := h.WriteQueues(ctx, topic)
@@ -229,23 +240,7 @@ func checkControllers(sets []*admin.ReplicaSet) (findings []finding) {
 	return findings
 }
 
-// checkElected finds the names that the name servers do not know yet, as after a restore.
-func (h *health) checkElected(ctx context.Context, sets []*admin.ReplicaSet) (findings []finding) {
-	selectsAll := h.onlyBroker == "" && h.onlyCluster == ""
-	names, err := h.Unelected(ctx, sets)
-	if err != nil {
-		return []finding{findingOf("election", "all", "", err)}
-	}
-	for _, name := range names {
-		isSelected := slices.ContainsFunc(sets, func(set *admin.ReplicaSet) bool { return set.Name == name })
-		if selectsAll || isSelected {
-			findings = append(findings, finding{"election", name, false, unelectedText(name)})
-		}
-	}
-	return findings
-}
-
-func (h *health) checkMaster(ctx context.Context, set *admin.ReplicaSet) finding {
+func (h *health) checkMaster(set *admin.ReplicaSet) finding {
 	master := set.Master()
 	if master == nil {
 		return findingOf("broker", set.Name, "", errors.New("no master responds"))
@@ -254,10 +249,12 @@ func (h *health) checkMaster(ctx context.Context, set *admin.ReplicaSet) finding
 	if master.InSync < int32(h.inSyncMin) {
 		f.OK = false
 		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
-	} else if needed := h.inSyncNeeded(ctx, *master); master.InSync < needed {
+	} else if key, needed := inSyncNeeded(h.settings[master.Addr]); master.InSync < needed {
 		f.OK = false
-		f.Detail += fmt.Sprintf(", so it rejects sends; minInSyncReplicas is %d, so start more replicas, "+
-			"or set totalReplicas in a group of one or two", needed)
+		f.Detail += fmt.Sprintf(", so it rejects sends; %s is %d, so start more replicas", key, needed)
+		if key == "minInSyncReplicas" {
+			f.Detail += ", or set totalReplicas in a group of one or two"
+		}
 	}
 	for _, id := range master.SlowSlaves {
 		f.OK = false
@@ -266,23 +263,27 @@ func (h *health) checkMaster(ctx context.Context, set *admin.ReplicaSet) finding
 	return f
 }
 
-// inSyncNeeded returns the number of replicas in sync below which an elected master rejects sends.
-// It is 0 for another master, or if the settings cannot be read.
-func (h *health) inSyncNeeded(ctx context.Context, master admin.ReplicaStatus) int32 {
-	settings, err := h.Settings(ctx, master.Server())
-	if err != nil || settings["enableControllerMode"] != "true" {
-		return 0
+// inSyncNeeded returns the number of replicas in sync below which a master with these settings
+// rejects sends, and the key that says so. The number is 0 if the master waits for no slave.
+func inSyncNeeded(settings map[string]string) (key string, needed int32) {
+	if settings["enableControllerMode"] == "true" {
+		key = "minInSyncReplicas"
+	} else if settings["brokerRole"] == "SYNC_MASTER" && settings["enableAutoInSyncReplicas"] != "true" {
+		key = "inSyncReplicas"
 	}
-	return int32(admin.FirstNumber(settings["minInSyncReplicas"]))
+	return key, int32(admin.FirstNumber(settings[key]))
 }
 
 // checkCopies looks at the settings of all replicas, since each of them can be elected. A smaller
 // group cannot both keep two copies and lose a member, so it has no finding.
-func (h *health) checkCopies(ctx context.Context, set *admin.ReplicaSet) []finding {
+func (h *health) checkCopies(set *admin.ReplicaSet) []finding {
 	if len(set.Members) < 3 {
 		return nil
 	}
-	copies, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (int, error) { return h.copiesOf(ctx, s), nil })
+	var copies []int
+	for _, s := range set.Members {
+		copies = append(copies, h.copiesOf(s))
+	}
 	known := slices.DeleteFunc(slices.Clone(copies), func(n int) bool { return n == 0 })
 	if len(known) == 0 {
 		return nil
@@ -300,12 +301,9 @@ func (h *health) checkCopies(ctx context.Context, set *admin.ReplicaSet) []findi
 
 // copiesOf returns how many replicas have a message that s acknowledges as an elected master, or 0
 // if it cannot be elected or does not respond.
-func (h *health) copiesOf(ctx context.Context, s admin.ReplicaStatus) int {
-	if s.End < 0 {
-		return 0
-	}
-	settings, err := h.Settings(ctx, s.Server())
-	if err != nil || settings["enableControllerMode"] != "true" || settings["asyncLearner"] == "true" {
+func (h *health) copiesOf(s admin.ReplicaStatus) int {
+	settings := h.settings[s.Addr]
+	if s.End < 0 || settings["enableControllerMode"] != "true" || settings["asyncLearner"] == "true" {
 		return 0
 	}
 	if settings["allAckInSyncStateSet"] == "true" {
@@ -322,8 +320,11 @@ func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) findin
 	info, err := h.RuntimeInfo(ctx, s.Server())
 	percent := math.Round(100 * admin.FirstNumber(info["commitLogDiskRatio"]))
 	detail := fmt.Sprintf("disk %.0f%% full", percent)
+	answersAs := cmp.Or(h.settings[s.Addr]["brokerName"], s.Broker)
 	switch fault := info["peregrineFault"]; {
 	case err != nil:
+	case answersAs != s.Broker:
+		err = fmt.Errorf("%s answers at this address; set --advertise of %s to an address of its own machine", answersAs, s.Broker)
 	case fault != "":
 		err = errors.New(fault)
 	case percent > float64(h.diskPercentMax):
@@ -343,11 +344,7 @@ type clockRange struct {
 
 // checkClocks compares the replicas with each other, since this machine's clock does not matter.
 func (h *health) checkClocks(ctx context.Context, sets []*admin.ReplicaSet) []finding {
-	var replicas []admin.ReplicaStatus
-	for _, set := range sets {
-		replicas = append(replicas, set.Members...)
-	}
-	clocks, _ := admin.Each(replicas, func(s admin.ReplicaStatus) (clockRange, error) { return h.readClock(ctx, s), nil })
+	clocks, _ := admin.Each(responding(sets), func(s admin.ReplicaStatus) (clockRange, error) { return h.readClock(ctx, s), nil })
 	clocks = slices.DeleteFunc(clocks, func(c clockRange) bool { return c.addr == "" })
 	if len(clocks) < 2 {
 		return nil
@@ -363,9 +360,6 @@ func (h *health) checkClocks(ctx context.Context, sets []*admin.ReplicaSet) []fi
 }
 
 func (h *health) readClock(ctx context.Context, s admin.ReplicaStatus) clockRange {
-	if s.End < 0 {
-		return clockRange{}
-	}
 	asked := time.Now()
 	info, _ := h.RuntimeInfo(ctx, s.Server()) // checkReplica reports an error
 	ms := int64(admin.FirstNumber(info["peregrineTime"]))

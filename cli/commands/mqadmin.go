@@ -23,6 +23,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/tlsconfig"
+	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
@@ -51,6 +52,7 @@ func Mqadmin() *cobra.Command {
 func newMqadmin() *mqadmin {
 	m := new(mqadmin)
 	m.timeout = 5 * time.Second
+	m.warnsOfMissed = true
 	m.completeSecurity = toolsSecurity
 	m.dialFlags.Add(pflag.NewFlagSet("", pflag.ContinueOnError)) // for their variables only
 	return m
@@ -203,9 +205,23 @@ func (m *mqadmin) targets(ctx context.Context, choice brokerChoice) ([]admin.Ser
 	return brokers, err
 }
 
+// targetsOfChange is targets for a change. With -b, the other brokers do not matter.
+func (m *mqadmin) targetsOfChange(ctx context.Context, choice brokerChoice, intent admin.Intent) ([]admin.Server, error) {
+	if m.brokerAddr == "" {
+		if err := m.Begin(ctx, intent); err != nil {
+			return nil, err
+		}
+	}
+	return m.targets(ctx, choice)
+}
+
 // send sends a request to each target, and after each prints success with the broker's address.
 func (m *mqadmin) send(ctx context.Context, choice brokerChoice, r client.Request, success string) error {
-	brokers, err := m.targets(ctx, choice)
+	intent := admin.ViaCatalog
+	if r.Code == wire.RequestUpdateBrokerConfig || r.Code == wire.RequestDeleteSubscriptionGroup {
+		intent = admin.OnEachBroker // these requests of mqadmin apply only to the broker name that gets them
+	}
+	brokers, err := m.targetsOfChange(ctx, choice, intent)
 	if err != nil {
 		return err
 	}

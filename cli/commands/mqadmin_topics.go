@@ -55,7 +55,7 @@ func (m *mqadmin) updateTopic() *cobra.Command {
 }
 
 func (m *mqadmin) putTopic(ctx context.Context, h wire.CreateTopicRequestHeader) error {
-	brokers, err := m.targets(ctx, onlyMasters)
+	brokers, err := m.targetsOfChange(ctx, onlyMasters, admin.OnEachBroker)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (m *mqadmin) deleteTopic() *cobra.Command {
 }
 
 func (m *mqadmin) removeFromCluster(ctx context.Context, topic string) error {
-	brokers, err := m.targets(ctx, onlyMasters)
+	brokers, err := m.targetsOfChange(ctx, onlyMasters, admin.ViaCatalog)
 	if err != nil {
 		return err
 	}

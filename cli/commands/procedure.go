@@ -32,6 +32,7 @@ func (p *procedure) newCommand(use, short string, run func(context.Context, []st
 		case cmd.Flags().Changed("wait"):
 			p.deadline = time.Now().Add(p.wait)
 		}
+		p.SkipDownWarning() // brokers come and go during a procedure, and each step checks those that it needs
 		return run(ctx, args)
 	})
 	cmd.Flags().DurationVar(&p.wait, "wait", 0, "fail if it is not finished after this long (default: no limit)")

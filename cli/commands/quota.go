@@ -67,6 +67,9 @@ func (a *app) setQuota(ctx context.Context, subject string, h wire.UpdateQuotaRe
 	if err != nil {
 		return err
 	}
+	if err := a.Begin(ctx, admin.ForAllMembers); err != nil {
+		return err
+	}
 	brokers, err := a.BrokersOfOneCluster(ctx)
 	if err != nil {
 		return err
@@ -95,6 +98,9 @@ func (a *app) isUnknownSubject(ctx context.Context, kind, name string) bool {
 func (a *app) deleteQuota(ctx context.Context, args []string) error {
 	kind, name, err := parseSubject(args[0])
 	if err != nil {
+		return err
+	}
+	if err := a.Begin(ctx, admin.ForAllMembers); err != nil {
 		return err
 	}
 	brokers, err := a.BrokersOfOneCluster(ctx)

@@ -33,6 +33,10 @@ func replicaCells(s *admin.ReplicaStatus) []any {
 
 // listReplicas lists masters and slaves, and then fails if one does not respond or replicate.
 func (a *app) listReplicas(ctx context.Context, _ []string) (failed error) {
+	view, err := a.ClusterView(ctx)
+	if err != nil {
+		return err
+	}
 	sets, err := a.ReplicaSets(ctx, true)
 	if err != nil {
 		return err
@@ -51,6 +55,11 @@ func (a *app) listReplicas(ctx context.Context, _ []string) (failed error) {
 		if set.Master() == nil && failed == nil {
 			failed = fmt.Errorf("broker %s %w", set.Name, admin.ErrNoMaster)
 		}
+	}
+	for _, f := range checkAbsent(view, sets) {
+		s := admin.ReplicaStatus{Broker: f.Subject, End: -1, Error: f.Detail}
+		a.out.Row(s, replicaCells(&s)...)
+		failed = cmp.Or(failed, fmt.Errorf("broker %s: %s", f.Subject, f.Detail))
 	}
 	return failed
 }

@@ -190,10 +190,6 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	if err := o.check(); err != nil {
 		return err
 	}
-	if a.selectsOneOfSeveralMembers() && (o.Kind != "" || len(o.Attributes) > 0) {
-		return admin.Usagef("--broker does not apply: a topic has the same type and attributes on all brokers of this cluster")
-	}
-	a.changesEachName = o.Queues != 0 || o.WriteQueues != 0 || o.Perm != ""
 	plan, err := a.PlanTopicUpdate(ctx, topic, o.TopicOptions)
 	if err != nil {
 		return err
@@ -218,9 +214,15 @@ func (a *app) deleteTopic(ctx context.Context, args []string) error {
 	if a.onlyBroker != "" {
 		return errOneBroker
 	}
+	if err := a.Begin(ctx, admin.ViaCatalog); err != nil {
+		return err
+	}
+	view, _ := a.ClusterView(ctx) // it cannot fail after Begin
+	down := strings.Join(view.Down, ", ")
+	reachesDown := down != "" && len(view.Members) > 0
 	route, err := a.Route(ctx, topic)
-	if errors.Is(err, admin.ErrNoTopic) && len(a.census.Absent) > 0 && len(a.census.Members) > 0 {
-		return a.deleteUnseenTopic(ctx, topic)
+	if errors.Is(err, admin.ErrNoTopic) && reachesDown {
+		return a.deleteUnseenTopic(ctx, topic, down)
 	}
 	if err != nil {
 		return err
@@ -228,11 +230,14 @@ func (a *app) deleteTopic(ctx context.Context, args []string) error {
 	brokers := admin.BrokersOf(route)
 	queues, err := a.Queues(ctx, topic)
 	if err == nil {
-		err = a.ConnectAll(a.NameServers())
+		err = a.ConnectNameServers()
+	}
+	from := strings.Join(admin.BrokerNamesOf(brokers), ", ")
+	if reachesDown {
+		from += ", and its uncounted messages from what is down: " + down
 	}
 	if err == nil {
-		err = a.confirm("delete topic %s with %s from %s", topic, plural.Count(messagesIn(queues), "message"),
-			strings.Join(admin.BrokerNamesOf(brokers), ", "))
+		err = a.confirm("delete topic %s with %s from %s", topic, plural.Count(messagesIn(queues), "message"), from)
 	}
 	if err == nil {
 		err = a.RemoveTopic(ctx, brokers, topic)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/admin"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/plural"
 	"peregrine/internal/shell"
@@ -25,6 +26,9 @@ func (a *app) whyCommand() *cobra.Command {
 }
 
 func (a *app) why(ctx context.Context, args []string) error {
+	if err := a.Begin(ctx, admin.Reading); err != nil {
+		return err
+	}
 	report, err := a.Diagnose(ctx, args[0])
 	if err != nil {
 		return err
@@ -33,7 +37,6 @@ func (a *app) why(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	a.noteAbsent(absent)
 	for _, name := range absent {
 		report.Doubts = append(report.Doubts, name+" is down")
 	}

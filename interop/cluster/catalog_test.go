@@ -120,7 +120,7 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	}
 	k.OK("topic delete Old --yes")
 	k.Fails("topic create Old -b a", "b has yet to delete the former topic")
-	if out, _, code := k.Try("health --max-disk 100"); code != 1 || !strings.Contains(out, "in the catalog, but down") {
+	if out, _, code := k.Try("health --max-disk 100"); code != 1 || !strings.Contains(out, "down, and in no route") {
 		t.Errorf("health without b: exit code %d\n%s", code, out)
 	}
 

@@ -47,6 +47,7 @@ func upgradeWithDirectRoutes(t *testing.T) {
 		master := g.AwaitInSync()
 		for _, r := range append(g.Others(master), master) {
 			followRunbook(t, r)
+			admin("health", "--max-disk", "100")
 		}
 	})
 	s.finish()

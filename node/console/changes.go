@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"mime"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -43,10 +44,11 @@ var actions = map[string]func(*changeRun, context.Context) error{
 	"redeliver":    (*changeRun).redeliver,
 }
 
+var actionsForAllBrokers = []string{"update-topic", "delete-topic", "update-group"}
+
 // changeRun is one request for a change.
 type changeRun struct {
 	change
-	broker   string // the only one that session uses, or ""
 	session  *admin.Session
 	out      *output.Printer
 	subjects []string // the names of the group and the topic, for the audit log
@@ -246,14 +248,17 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 		if action == nil {
 			return nil, notFound("there is no action %.40q", r.PathValue("action"))
 		}
+		if r.query.Get("broker") != "" && slices.Contains(actionsForAllBrokers, r.PathValue("action")) {
+			return nil, invalid("this change is for all brokers; leave out the parameter broker")
+		}
 		// Closing the page must not leave a group moved in only some of its queues.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), requestTimeMax)
 		defer cancel()
 		r.session.LiftResponseLimit()
 
 		var text strings.Builder
-		run := &changeRun{change: ch, broker: r.query.Get("broker"), session: r.session, out: output.New(&text, false)}
-		err := action(run, ctx)
+		run := &changeRun{change: ch, session: r.session, out: output.New(&text, false)}
+		err := r.session.Finish(action(run, ctx))
 		if q, asks := errors.AsType[question](err); asks {
 			return outcome{Question: string(q)}, nil
 		}

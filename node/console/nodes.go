@@ -42,8 +42,8 @@ type election struct {
 	Unclean bool   `json:"unclean"`
 }
 
-// census is who belongs to the cluster, and who of them is alive.
-type census struct {
+// nodeList is who belongs to the cluster, and who of them is alive.
+type nodeList struct {
 	Time        int64      `json:"time"`
 	Replicas    []replica  `json:"replicas"`
 	Controllers []server   `json:"controllers"`
@@ -56,7 +56,7 @@ type census struct {
 // elections. Every open page asks for it, so it sends nothing to the brokers that are registered.
 func (c *Console) Cluster(w http.ResponseWriter, r *http.Request) {
 	c.serve(w, r, c.surveying, func(r *request) (any, error) {
-		all := r.takeCensus()
+		all := r.listNodes()
 		for _, s := range r.session.NameServerStates(r.Context()) {
 			all.NameServers = append(all.NameServers, serverOf(s.Addr, "up", s.Err))
 		}
@@ -69,7 +69,7 @@ func (c *Console) Cluster(w http.ResponseWriter, r *http.Request) {
 // Brokers lists all masters and slaves, each with its overview unless it is down.
 func (c *Console) Brokers(w http.ResponseWriter, r *http.Request) {
 	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := r.takeCensus().Replicas
+		all := r.listNodes().Replicas
 		eachOf(all, func(i int, node replica) {
 			if node.Down { // it would not respond, or its successor at the same address would
 				return
@@ -102,10 +102,10 @@ func serverOf(addr, state string, err error) server {
 	return server{Addr: addr, State: state}
 }
 
-// takeCensus adds to the registered nodes those that a name server forgets when they die. The
+// listNodes adds to admin.View, which is about broker names, the single replicas that are down. The
 // controllers know theirs. For the other broker names, it relies on what this console has seen.
-func (r *request) takeCensus() *census {
-	all := &census{Time: time.Now().UnixMilli(), Controllers: []server{}, NameServers: []server{}, Elections: []election{}}
+func (r *request) listNodes() *nodeList {
+	all := &nodeList{Time: time.Now().UnixMilli(), Controllers: []server{}, NameServers: []server{}, Elections: []election{}}
 	cluster, err := r.console.o.DescribeCluster(r.Context())
 	if err != nil {
 		r.note("nodes that are down may be missing: %v", err)
@@ -114,6 +114,7 @@ func (r *request) takeCensus() *census {
 		all.Controllers = append(all.Controllers, serverOf(c.Addr, stateOf(c), c.Err))
 	}
 
+	r.session.SkipDownWarning() // the brokers that are down get rows
 	registered := r.nodes()
 	byAddr := map[string]replica{}
 	for _, node := range registered {
@@ -156,7 +157,8 @@ func (r *request) withDeparted(all []replica) []replica {
 	for _, node := range all {
 		listed[node.Broker] = true
 	}
-	for _, name := range r.session.Departed(r.Context()) {
+	view, _ := r.session.Only("").NameServerView(r.Context()) // nodes has reported an error
+	for _, name := range view.Down {
 		if !listed[name] && r.selects(name) {
 			all = append(all, replica{Node: admin.Node{Broker: name}, Down: true})
 		}

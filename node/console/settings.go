@@ -79,20 +79,6 @@ func lines(text string) []string {
 	return strings.FieldsFunc(text, func(c rune) bool { return c == '\n' })
 }
 
-// requireBrokers fails if a change would miss a broker name that is down. isShared says whether a
-// catalog would bring it the change later.
-func (r *changeRun) requireBrokers(ctx context.Context, isShared bool) error {
-	if r.broker != "" {
-		return invalid("this change is for all brokers; leave out the parameter broker")
-	}
-	census, err := r.session.TakeCensus(ctx)
-	if err != nil {
-		return err
-	}
-	r.session.RelyOnCatalog(census, isShared)
-	return census.CheckReached(isShared)
-}
-
 // topicOptions returns the settings in the fields of a change.
 func (r *changeRun) topicOptions() (admin.TopicOptions, error) {
 	o := admin.TopicOptions{Kind: r.Type, Perm: r.Perm, Attributes: lines(r.Attributes)}
@@ -130,10 +116,6 @@ func (r *changeRun) updateTopic(ctx context.Context) error {
 	if len(edits) == 0 {
 		return nil
 	}
-	// Each broker name has its own queues and permission.
-	if err := r.requireBrokers(ctx, r.Queues == "" && r.Perm == ""); err != nil {
-		return err
-	}
 	plan, err := r.session.PlanTopicUpdate(ctx, r.Topic, o)
 	if err != nil {
 		return err
@@ -158,7 +140,7 @@ func (r *changeRun) deleteTopic(ctx context.Context) error {
 		return err
 	}
 	// The question must count all the messages, so no catalog may stand in for a broker.
-	if err := r.requireBrokers(ctx, false); err != nil {
+	if err := r.session.Begin(ctx, admin.OnEachBroker); err != nil {
 		return err
 	}
 	route, err := r.session.Route(ctx, r.Topic)
@@ -166,7 +148,7 @@ func (r *changeRun) deleteTopic(ctx context.Context) error {
 		return err
 	}
 	queues, err := r.session.Queues(ctx, r.Topic)
-	if err = cmp.Or(err, r.session.ConnectAll(r.session.NameServers())); err != nil {
+	if err = cmp.Or(err, r.session.ConnectNameServers()); err != nil {
 		return err
 	}
 	var messages int64
@@ -207,7 +189,7 @@ func (r *changeRun) updateGroup(ctx context.Context) error {
 	if len(edits) == 0 {
 		return nil
 	}
-	if err := r.requireBrokers(ctx, true); err != nil {
+	if err := r.session.Begin(ctx, admin.ForAllMembers); err != nil {
 		return err
 	}
 	brokers, table, err := r.session.FindGroup(ctx, r.Group)

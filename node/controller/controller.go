@@ -112,6 +112,10 @@ type Controller struct {
 	suspecting atomic.Bool // a call of suspect or SuspectLeader is at work
 	elections  atomic.Uint64
 
+	// behind says for each member's id whether it has failed to store the last entries that this
+	// controller has sent as the leader. Such a member may well answer heartbeats.
+	behind sync.Map
+
 	reconfiguring atomic.Bool // a call of changeMembers is at work
 
 	woken                   loop.Signal   // for supervise

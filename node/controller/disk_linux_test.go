@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"peregrine/admin"
 	"peregrine/internal/testutil"
 )
 
@@ -62,4 +63,33 @@ func TestControllerOutlivesAFullDisk(t *testing.T) {
 		stored, _ := sick.store.GetUint64([]byte("CurrentTerm"))
 		return sick.Err() == nil && stored == sick.Status().Term
 	})
+}
+
+// Like a controller of an older version, this follower answers heartbeats and refuses entries.
+func TestAFollowerThatStoresNoEntriesIsReported(t *testing.T) {
+	t.Parallel()
+	k := startCluster(t, 3)
+	c := admin.New(admin.Options{Timeout: time.Minute})
+	defer c.Close()
+	awaitFaulty := func(want string) {
+		testutil.Eventually(t, "the faulty controllers to be: "+want, func() bool {
+			members, _, err := c.Controllers(t.Context(), k.nodes[k.leader()].Addr())
+			faulty := ""
+			for _, m := range members {
+				if m.Error != "" {
+					faulty += m.ID + " " + m.State
+				}
+			}
+			return err == nil && faulty == want
+		})
+	}
+	testutil.Eventually(t, "all controllers to join", func() bool {
+		return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil
+	})
+	awaitFaulty("")
+	follower := k.nodes[(k.leader()+1)%3]
+	free := fillDisk(t, follower.logPath())
+	awaitFaulty(follower.self + " follower")
+	free()
+	awaitFaulty("")
 }

@@ -506,6 +506,9 @@ func (t *transport) AppendEntries(
 	}
 	for {
 		err := t.NetworkTransport.AppendEntries(id, to, r, response)
+		if len(r.Entries) > 0 {
+			t.c.behind.Store(string(id), err != nil || !response.Success)
+		}
 		if t.reached(id, err) || !loop.Sleep(t.c.tasks.Context(), retryGap) {
 			return err
 		}

@@ -168,6 +168,9 @@ func (c *Controller) metadata() wire.Reply {
 		ControllerLeaderAddress: c.peerAddr(status.LeaderID), IsLeader: status.Leader, Nonvoter: c.IsNonvoter()}
 	for _, m := range c.members() {
 		h.Peers += m.ID + ":" + c.addrOf(m) + ";"
+		if isBehind, _ := c.behind.Load(m.ID); status.Leader && isBehind == true {
+			h.Behind += m.ID + ";"
+		}
 		if m.Addr != "" {
 			h.Added += c.addrOf(m) + ";"
 		}

@@ -109,6 +109,12 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 	for name, cluster := range s.routes.departed {
 		departed[cluster] = append(departed[cluster], name)
 	}
+	rejected := map[string]string{}
+	for _, m := range s.rejectedMasters {
+		if s.now()-m.time < brokerExpiry {
+			rejected[m.broker] = m.addr
+		}
+	}
 	s.mu.RUnlock()
 	for _, broker := range info.BrokerAddrTable {
 		s.readdress(c, broker.BrokerAddrs)
@@ -118,6 +124,7 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 		return success(nil, wire.EncodeBody(info))
 	}
 	h.Departed = string(wire.EncodeBody(departed))
+	h.RejectedMasters = string(wire.EncodeBody(rejected))
 	return success(h, wire.EncodeBody(info))
 }
 

@@ -277,11 +277,20 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 	}
 	elected, impostor := s.askController(r.broker, r.addr, r.id, r.version)
 	if impostor {
+		s.noteRejectedMaster(r.broker, r.addr)
 		s.logger.Warn("rejected a master that the controller has not elected", "broker", r.broker, "address", r.addr, "remote", c.remote)
 		return failure(wire.ResponseNoPermission, "the controller has elected another master of this broker name")
 	}
 	r.elected = elected
 	return s.addBroker(c, &r)
+}
+
+func (s *Server) noteRejectedMaster(broker, addr string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	list := slices.DeleteFunc(s.rejectedMasters, func(m rejectedMaster) bool { return m.broker == broker })
+	list = append(list, rejectedMaster{broker, addr, s.now()})
+	s.rejectedMasters = list[max(len(list)-departedMax, 0):]
 }
 
 // addBroker enters a registration that has been checked.

@@ -88,6 +88,15 @@ type Server struct {
 	// successorDue is when the embedded broker stops waiting for a successor to take id 0 from it.
 	successorDue message.Millis
 	stopping     bool
+	// rejectedMasters has at most departedMax entries, each for another broker name.
+	rejectedMasters []rejectedMaster
+}
+
+// rejectedMaster is a broker that has tried to register as a master without being elected. It may
+// serve under other controllers, as an old region does that starts again after a promotion.
+type rejectedMaster struct {
+	broker, addr string
+	time         message.Millis
 }
 
 // call is one request.

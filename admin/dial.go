@@ -1,0 +1,101 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"syscall"
+	"time"
+
+	"peregrine/internal/loop"
+	"peregrine/internal/sysio"
+)
+
+const (
+	// connectWaitMin outlasts one lost SYN packet, which TCP sends again after a second.
+	connectWaitMin = 1250 * time.Millisecond
+	connectTick    = 50 * time.Millisecond
+)
+
+var errSilent = errors.New("its machine does not answer (on a slow link, raise --timeout)")
+
+// dialer gives up early on a machine that drops packets, as a machine without power does. It judges
+// only the TCP handshake, which the kernel answers however busy the server is. The TLS handshake
+// and each request still have the whole timeout.
+type dialer struct {
+	sysio.Network               // nil for the system's sockets
+	wait          time.Duration // see limit
+
+	mu           sync.Mutex // guards the rest
+	hasConnected bool
+	slowest      time.Duration   // of the dials that have succeeded
+	silentHosts  map[string]bool // host names and IP addresses
+}
+
+// limit returns how long a dial of host may take, given what the other dials have shown.
+func (d *dialer) limit(host string) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case !d.hasConnected: // our own link may be the slow part
+		return 2 * d.wait
+	case d.silentHosts[host]: // it gets a short try, because a firewall may drop only one port
+		return d.wait/8 + 2*d.slowest
+	}
+	return d.wait + 2*d.slowest
+}
+
+func (d *dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	host, _, _ := net.SplitHostPort(addr)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		// Count ticks, so that a pause of this process is not taken for the machine's silence.
+		for waited := connectTick; loop.Sleep(ctx, connectTick); waited += connectTick {
+			if waited >= d.limit(host) {
+				cancel(errSilent)
+			}
+		}
+	}()
+	began := time.Now()
+	conn, err := sysio.Dial(ctx, d.Network, addr)
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err == nil {
+		d.hasConnected = true
+		d.slowest = max(d.slowest, time.Since(began))
+	}
+	op, hasFailed := errors.AsType[*net.OpError](err)
+	// In a local network, the kernel may give up first, because the machine does not answer ARP.
+	if hasFailed && (errors.Is(context.Cause(ctx), errSilent) || errors.Is(err, syscall.EHOSTUNREACH)) {
+		if ctx.Err() != nil {
+			op.Err = errSilent
+		}
+		d.silentHosts[host] = true
+		if resolved, ok := op.Addr.(*net.TCPAddr); ok {
+			d.silentHosts[resolved.IP.String()] = true
+		}
+	}
+	return conn, err
+}
+
+// reset gives the silent hosts the full time again. It does nothing for a nil dialer.
+func (d *dialer) reset() {
+	if d != nil {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		clear(d.silentHosts)
+	}
+}
+
+// dialAllSoon is for a caller that tries servers in turn. Unless the caller stops the timer first,
+// all servers are dialed at once. The dialer thus learns whether only the first machine is silent.
+func (c *Client) dialAllSoon(servers []Server) *time.Timer {
+	return time.AfterFunc(2*connectTick, func() {
+		for i := 0; i < len(servers) && c.dialer != nil; i++ {
+			go func() { _, _ = c.connect(servers[i]) }() // the pool keeps the result
+		}
+	})
+}

@@ -1,0 +1,295 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/internal/catalog"
+	"peregrine/wire"
+)
+
+// View says which of the selected brokers are down. A name server leaves such a broker out of all
+// routes, so without the view a result would look complete when it is not.
+//
+// No operation can forget the view: the first lookup of a Client warns of the broker names that are
+// down. An operation replaces that warning by calling Begin, or by asking for a View itself.
+type View struct {
+	// Down is sorted. A controller or peregrine's name server knows these broker names, but they
+	// are not registered, or they follow a catalog and none of their replicas responds.
+	Down []string
+	// Unelected are the broker names that are not registered because they await their first master.
+	Unelected []string
+	Members   []string // the broker names that follow a catalog, whether they are down or not
+
+	registered wire.ClusterInfo
+	// silent has the members' replicas that are registered but do not respond. A name server lists
+	// a machine that has failed for up to two more minutes.
+	silent  []Server
+	failure error // of a broker, if no broker of its cluster has responded
+}
+
+// SkipDownWarning is for a caller that reports the brokers that are down in its own way.
+func (c *Client) SkipDownWarning() { c.downReported.Store(true) }
+
+func (c *Client) warnOfAbsent(v View) {
+	if absent := v.Absent(); len(absent) > 0 {
+		c.note("warning: this leaves out what is down: %s", v.describe(absent))
+	}
+}
+
+// registeredBrokers returns the brokers of all clusters, and gives the warning that View describes.
+func (c *Client) registeredBrokers(ctx context.Context) ([]wire.BrokerData, error) {
+	v, err := c.NameServerView(ctx)
+	if err == nil && !c.downReported.Swap(true) {
+		c.warnOfAbsent(v)
+	}
+	return slices.Collect(maps.Values(v.registered.BrokerAddrTable)), err
+}
+
+// NameServerView asks only a name server, so a replica that hangs does not delay it. Down then has
+// only the broker names that peregrine's name server has seen leave. After Begin, it returns the
+// view of Begin, because a broker that leaves during a change must fail it, and not miss it.
+func (c *Client) NameServerView(ctx context.Context) (v View, _ error) {
+	if c.intent != 0 {
+		return c.view, nil
+	}
+	response, err := c.askNameServers(ctx, wire.RequestGetBrokerClusterInfo, wire.DepartedHeader{Departed: "?"}, &v.registered)
+	if err != nil || c.options.Broker != "" {
+		return v, err
+	}
+	var h wire.DepartedHeader
+	var departed map[string][]string
+	if wire.DecodeHeader(response, &h) == nil {
+		_ = json.Unmarshal([]byte(h.Departed), &departed) // Apache RocketMQ has none
+	}
+	for cluster, names := range departed {
+		if cmp.Or(c.options.Cluster, cluster) == cluster {
+			v.Down = append(v.Down, names...)
+		}
+	}
+	slices.Sort(v.Down)
+	return v, nil
+}
+
+// reportedStatus is a replica's response to GET_CATALOG_STATUS.
+type reportedStatus struct {
+	Server
+	catalog.Status
+	err error
+}
+
+// ClusterView adds to NameServerView what each replica knows from its controllers. The caller must
+// report the brokers that are down. It fails only if no name server responds.
+func (c *Client) ClusterView(ctx context.Context) (View, error) {
+	c.SkipDownWarning()
+	v, err := c.NameServerView(ctx)
+	if err != nil || c.intent != 0 {
+		return v, err
+	}
+	reports, _ := Each(c.ReplicasOf(slices.Collect(maps.Values(v.registered.BrokerAddrTable))), func(b Server) (reportedStatus, error) {
+		status, err := c.CatalogStatus(ctx, b)
+		return reportedStatus{b, status, err}, nil
+	})
+	byCluster := map[string][]reportedStatus{}
+	for _, r := range reports {
+		byCluster[r.Cluster] = append(byCluster[r.Cluster], r)
+	}
+	for _, list := range byCluster {
+		v.addCluster(list)
+	}
+	if c.options.Broker != "" {
+		v.Down = nil
+		v.Unelected = nil
+	}
+	slices.Sort(v.Down)
+	v.Down = slices.Compact(v.Down)
+	return v, nil
+}
+
+func (v *View) addCluster(reports []reportedStatus) {
+	responds := map[string]bool{}
+	var status catalog.Status
+	for _, r := range reports {
+		if r.err == nil {
+			responds[r.Name] = true
+		}
+		if len(status.Members) == 0 && len(r.Members)+len(r.Unelected) > 0 {
+			status = r.Status
+		}
+	}
+	if len(responds) == 0 {
+		v.failure = reports[0].err
+		return
+	}
+	isRegistered := func(name string) bool { return len(v.registered.BrokerAddrTable[name].BrokerAddrs) > 0 }
+	v.Members = append(v.Members, status.Members...)
+	v.Unelected = append(v.Unelected, slices.DeleteFunc(status.Unelected, isRegistered)...)
+	v.Down = append(v.Down, slices.DeleteFunc(status.Others, isRegistered)...)
+	v.Down = append(v.Down, slices.DeleteFunc(status.Members, func(name string) bool { return responds[name] })...)
+	for _, r := range reports {
+		// A master that only we cannot reach is still the master, so no slave may stand in for it.
+		isMasterOfRunningSlaves := r.ID == 0 && responds[r.Name]
+		if r.err != nil && slices.Contains(v.Members, r.Name) && !isMasterOfRunningSlaves {
+			v.silent = append(v.silent, r.Server)
+		}
+	}
+}
+
+// Absent returns, sorted, the broker names whose queues cannot be reached: Down and Unelected.
+func (v View) Absent() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(v.Down, v.Unelected))))
+}
+
+// describe lists broker names, with the addresses at which they are still registered.
+func (v View) describe(names []string) string {
+	var list []string
+	for _, name := range names {
+		if addrs := v.registered.BrokerAddrTable[name].BrokerAddrs; len(addrs) > 0 {
+			name += " at " + strings.Join(slices.Sorted(maps.Values(addrs)), " and ")
+		}
+		list = append(list, name)
+	}
+	return strings.Join(list, ", ")
+}
+
+// AbsentNames returns View.Absent. It fails if it cannot tell.
+func (c *Client) AbsentNames(ctx context.Context) ([]string, error) {
+	v, err := c.ClusterView(ctx)
+	return v.Absent(), cmp.Or(err, v.failure)
+}
+
+// CheckComplete fails if a broker name is down or awaits its first master. After a restore, the
+// latter has topics too.
+func (c *Client) CheckComplete(ctx context.Context) error {
+	v, err := c.ClusterView(ctx)
+	if len(v.Down) > 0 {
+		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, "+
+			`or run "peregrine cluster retire %s --stopped" if it is gone for good`, v.describe(v.Down[:1]), v.Down[0])
+	}
+	if len(v.Unelected) > 0 {
+		return fmt.Errorf(`broker %s awaits its first election, so its topics and groups are unknown; see "peregrine controller status", `+
+			`or run "peregrine cluster retire %[1]s --stopped" if it is gone for good`, v.Unelected[0])
+	}
+	return cmp.Or(err, v.failure)
+}
+
+// Intent says what a broker name that is down means for an operation.
+type Intent int
+
+const (
+	// Reading changes nothing. Its result is incomplete, but still of use.
+	Reading Intent = iota + 1
+	// OnEachBroker changes what each broker name has for itself, such as offsets and queues. A
+	// broker name that is down misses the change.
+	OnEachBroker
+	// ViaCatalog makes a change that a member of the catalog gets when it returns.
+	ViaCatalog
+	// ForAllMembers is ViaCatalog for users, groups and quotas, which cannot differ between the
+	// members. The first member that makes the change makes it for all.
+	ForAllMembers
+)
+
+// Begin takes the view that holds for the rest of an operation. From then on, the client does
+// without the nodes that are down, as far as a catalog brings them up to date. Begin must precede
+// the choice of brokers, and must not run concurrently with other methods. Only the first call
+// counts, so that an operation can be a part of a larger operation.
+//
+// A command goes on with the brokers that run, since a user may have to be locked out at once, and
+// then calls Finish. A Session refuses a change here if it would miss a broker name.
+func (c *Client) Begin(ctx context.Context, intent Intent) error {
+	if c.intent != 0 {
+		return nil
+	}
+	v, err := c.ClusterView(ctx)
+	if err != nil {
+		return err
+	}
+	c.view = v
+	c.intent = intent
+	switch {
+	case intent == Reading:
+		c.warnOfAbsent(v)
+		return v.failure
+	case intent == ForAllMembers && c.selectsOneOfSeveralMembers():
+		return Usagef("--broker does not apply: all brokers of this cluster have the same groups, users and quotas")
+	case c.inSession():
+		return c.checkReached()
+	}
+	return nil
+}
+
+func (c *Client) selectsOneOfSeveralMembers() bool {
+	return len(c.view.Members) > 1 && slices.Contains(c.view.Members, c.options.Broker)
+}
+
+// Shares reports whether a change that one of the brokers makes reaches all members of its catalog.
+func (c *Client) Shares(brokers ...Server) bool {
+	isMember := func(b Server) bool { return slices.Contains(c.view.Members, b.Name) }
+	return c.intent == ForAllMembers && slices.ContainsFunc(brokers, isMember)
+}
+
+// Finish takes the error of an operation, which may be nil, and adds what the operation has missed.
+func (c *Client) Finish(err error) error {
+	missesBrokers := c.intent > Reading && len(c.view.Down) > 0
+	if err != nil && missesBrokers && !c.inSession() { // a group that "does not exist" may be there
+		return fmt.Errorf("%w (down: %s)", err, c.view.describe(c.view.Down))
+	}
+	if err := cmp.Or(err, c.checkReached()); err != nil {
+		return err
+	}
+	if missesBrokers {
+		c.note("the catalog keeps the change for what is down: %s", c.view.describe(c.view.Down))
+	}
+	for _, server := range slices.Concat(c.view.silent, c.skippedNameServers) {
+		if !slices.Contains(c.view.Down, server.Name) {
+			c.note("warning: %s does not respond, and was left out", server)
+		}
+	}
+	return nil
+}
+
+// checkReached fails if a change misses a broker name.
+func (c *Client) checkReached() error {
+	if c.view.failure != nil {
+		return fmt.Errorf("cannot tell whether the change reaches every broker: %w", c.view.failure)
+	}
+	catchesUp := func(name string) bool { return c.intent != OnEachBroker && slices.Contains(c.view.Members, name) }
+	missed := slices.DeleteFunc(slices.Clone(c.view.Down), catchesUp)
+	if c.intent == Reading || len(missed) == 0 {
+		return nil
+	}
+	problem := "the change has not reached"
+	if c.inSession() {
+		problem = "nothing was changed, because the change would not reach"
+	}
+	return fmt.Errorf("%s what is down: %s; repeat it when that broker is back, "+
+		`or run "peregrine cluster retire NAME --stopped" if it is gone for good`, problem, c.view.describe(missed))
+}
+
+// ConnectNameServers precedes the deletion of routes, and fails unless all name servers can be
+// reached. Under a catalog, the client instead does without a name server that is down, because a
+// name server starts without routes. It must not run concurrently with other methods.
+func (c *Client) ConnectNameServers() error {
+	servers := c.NameServers()
+	defer c.dialAllSoon(servers).Stop()
+	var running []Server
+	for _, server := range servers {
+		_, err := c.connect(server)
+		switch {
+		case err == nil:
+			running = append(running, server)
+		case len(c.view.Members) > 0 && errors.As(err, new(unreachable)):
+			c.skippedNameServers = append(c.skippedNameServers, server)
+		default:
+			return err
+		}
+	}
+	c.options.NameServers = running
+	return nil
+}
