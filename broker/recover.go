@@ -86,7 +86,12 @@ func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 		return nil
 	}
 	for _, topic := range withoutDir {
-		if b.hasTopic(topic) || topics.IsUnlisted(topic) {
+		if topics.IsUnlisted(topic) {
+			continue
+		}
+		if b.hasTopic(topic) {
+			b.logger.Warn("rebuilding a topic that has records but no queue directory", "topic", topic,
+				"hint", "if it was deleted and created again under Apache RocketMQ, its old messages are back; delete it again")
 			continue
 		}
 		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")

@@ -107,6 +107,16 @@ func sendNew(c *Client) {
 	c.MustSend(SendHeader("Empty", 0, ""), []byte("new"))
 }
 
+func TestFullScanKeepsOldMessagesOutOfTheUnusedQueuesOfARecreatedTopic(t *testing.T) {
+	t.Parallel()
+	apache := newApacheStore(t)
+	removeTree(t, apache.disk, "/data/lock")
+	b := Start(t, OnDisk(apache.disk))
+	testutil.Equal(t, "full scan", b.Store.Recovery().FullScan, true)
+	b.Admin.MustSend(SendHeader("Again", 1, ""), []byte("later"))
+	testutil.Equal(t, "messages", servedBy(b, "Again"), "Again-0@0:new Again-1@0:later")
+}
+
 // Whatever builds the queues again after a takeover, they have what they had on the master.
 func TestTakeoverKeepsDeletedTopicsDeleted(t *testing.T) {
 	t.Parallel()

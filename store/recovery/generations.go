@@ -86,6 +86,24 @@ func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) error 
 	return nil
 }
 
+// startOfNewGeneration returns the first record that has a unit in a topic which Apache has deleted
+// and recreated, or 0 if that is unknown. An inferred tombstone ends at the last record whose queue
+// is in use again, so later records of the old generation would still enter the other queues. After
+// a crash the result is 0, because a record of the new generation may lack its unit too.
+func (r *recovery) startOfNewGeneration(topic string) message.PhyOffset {
+	var starts []message.PhyOffset
+	for _, q := range r.queues.OfTopic(topic) {
+		if q.HasFiles() {
+			first, _ := r.unitAt(q, 0) // a missing or unreadable unit makes the result 0
+			starts = append(starts, max(first.Phy, 0))
+		}
+	}
+	if len(starts) == 0 || r.lay.Crashed {
+		return 0
+	}
+	return slices.Min(starts)
+}
+
 // displacedRecord describes v as corrupt, for the case that its topic was not deleted.
 func displacedRecord(v *message.View) format.CorruptRange {
 	return format.CorruptHeader(v, format.CorruptRouting,

@@ -183,6 +183,9 @@ func (r *recovery) saveTombstones(end message.PhyOffset) error {
 			r.logger.Warn("topic was deleted and recreated; skipping its older records",
 				"topic", topic, "before", int64(tombstone.At), "records", tombstone.records)
 		}
+		if start := r.startOfNewGeneration(topic); start > tombstone.At {
+			tombstones[datadir.QueueStartPrefix+topic] = datadir.Tombstone{At: start}
+		}
 	}
 	for topic, tombstone := range tombstones {
 		if tombstone.At > end {
