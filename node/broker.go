@@ -42,6 +42,9 @@ func (n *Node) run() (failure Failure, err error) {
 	if err := n.loadSecurity(); err != nil {
 		return ConfigFailure, err
 	}
+	if err := CheckMembership(n.cfg, n.origins); err != nil {
+		return StoreFailure, err
+	}
 	n.chooseNamesrv()
 	defer n.followAddressServer()()
 	if err := n.claimStore(); err != nil {

@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/exit"
 	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
+	"peregrine/node"
 	"peregrine/wire/client"
 )
 
@@ -95,6 +96,9 @@ func (d *doctor) examine(args []string) {
 	}
 	d.cfg.Resolve(config.ThisMachine())
 	fileBytes := d.checkStore()
+	if err := node.CheckMembership(d.cfg, d.report.Origins); err != nil {
+		d.add("cluster", fail, err.Error(), "correct the configuration, or the broker will not start")
+	}
 	d.checkPrivacy()
 	d.checkDisks(fileBytes)
 	d.checkSync()

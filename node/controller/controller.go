@@ -29,7 +29,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -135,7 +134,7 @@ func Start(o Options) (*Controller, error) {
 	cfg := o.Config
 	c := &Controller{
 		options: o, logger: o.Logger, listener: o.Listener, self: cfg.ControllerDLegerSelfId, liveness: newLiveness(),
-		dir:   filepath.Join(cfg.ControllerDir(), "raft-"+cfg.ControllerDLegerSelfId),
+		dir:   dirOf(cfg, cfg.ControllerDLegerSelfId),
 		woken: loop.NewSignal(), accepted: make(chan net.Conn),
 		listings: make(chan struct{}, listingsMax), notifications: make(chan struct{}, notificationsMax),
 		conns: map[*conn]bool{}, peerConns: map[string][]*conn{}, unreachable: map[raft.ServerID]bool{},

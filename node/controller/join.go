@@ -65,7 +65,9 @@ func positionOf(r *raft.Raft) position {
 		max(position{0, number("last_snapshot_term"), number("last_snapshot_index")})
 }
 
-func (c *Controller) logPath() string { return filepath.Join(c.dir, "raft.db") }
+const logName = "raft.db"
+
+func (c *Controller) logPath() string { return filepath.Join(c.dir, logName) }
 
 // prepareDir creates and locks the directory, and reports whether it holds a Raft log.
 func (c *Controller) prepareDir() (joined bool, err error) {
@@ -80,7 +82,7 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 				"set controllerStorePath to another directory, and see docs/reference/replication.md", foreign, kind)
 		}
 	}
-	if err := c.checkOwnID(); err != nil {
+	if err := CheckOwnID(c.options.Config); err != nil {
 		return false, err
 	}
 	var disk sysio.OS

@@ -189,19 +189,24 @@ func (c *Controller) peerAddr(id string) string {
 	return c.addrOf(m)
 }
 
+// dirOf returns the directory of the controller with an id.
+func dirOf(cfg *config.Config, id string) string {
+	return filepath.Join(cfg.ControllerDir(), "raft-"+id)
+}
+
 const useApacheKeys = "for other controllers, replace that list by the keys of Apache RocketMQ, " +
 	"as docs/reference/cluster-changes.md describes"
 
-// checkOwnID fails if the list of hosts gives this machine another id than it has had, as after a
+// CheckOwnID fails if the list of hosts gives this machine another id than it has had, as after a
 // change of their order. The controller would start with an empty directory, and forget its votes.
-func (c *Controller) checkOwnID() error {
-	cfg := c.options.Config
-	logs, _ := filepath.Glob(filepath.Join(cfg.ControllerDir(), "raft-*", filepath.Base(c.logPath())))
-	if cfg.Hosts == "" || len(logs) == 0 || exists(c.logPath()) {
+func CheckOwnID(cfg *config.Config) error {
+	self := cfg.ControllerDLegerSelfId
+	logs, _ := filepath.Glob(filepath.Join(dirOf(cfg, "*"), logName))
+	if cfg.Hosts == "" || len(logs) == 0 || exists(filepath.Join(dirOf(cfg, self), logName)) {
 		return nil
 	}
 	return fmt.Errorf("%s=%s makes this machine the controller %s, but its stored state is in %s; restore the order of the hosts, or, %s",
-		config.HostsKey, cfg.Hosts, c.self, filepath.Dir(logs[0]), useApacheKeys)
+		config.HostsKey, cfg.Hosts, self, filepath.Dir(logs[0]), useApacheKeys)
 }
 
 // checkMembers compares controllerDLegerPeers with the members. Raft goes on with those in its log,
