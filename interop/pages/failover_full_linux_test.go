@@ -155,6 +155,7 @@ func TestPageClientFailoverWithHostNames(t *testing.T) {
 func TestPageClientFailoverWithOneName(t *testing.T) {
 	p := newProducers(t)
 	p.sh("admin", "echo '"+p.addresses(" mq", "\n")+"' >>/etc/hosts")
+	p.sh("admin", "export GRPC_DNS_RESOLVER=native") // Python's own resolver takes only one line of that file
 	setup := p.page("operate/three-nodes.md")
 	setup.substitute("--hosts", "--names mq --hosts")
 	startLockedDown(setup)
