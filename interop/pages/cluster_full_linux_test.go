@@ -33,7 +33,7 @@ func threeNodeHosts(t *testing.T, others ...string) *hosts {
 	return h
 }
 
-// startLockedDown follows the first of the two ways of three-nodes.md.
+// startLockedDown follows the first of the two ways of docs/operate/three-nodes.md.
 func startLockedDown(p *page) {
 	p.runTo("peregrine.hosts")
 	p.left = nil
