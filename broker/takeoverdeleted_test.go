@@ -113,7 +113,7 @@ func TestFullScanKeepsOldMessagesOutOfTheUnusedQueuesOfARecreatedTopic(t *testin
 	removeTree(t, apache.disk, "/data/lock")
 	b := Start(t, OnDisk(apache.disk))
 	testutil.Equal(t, "full scan", b.Store.Recovery().FullScan, true)
-	b.Admin.MustSend(SendHeader("Again", 1, ""), []byte("later"))
+	b.Connect().MustSend(SendHeader("Again", 1, ""), []byte("later"))
 	testutil.Equal(t, "messages", servedBy(b, "Again"), "Again-0@0:new Again-1@0:later")
 }
 
