@@ -114,7 +114,8 @@ func TestFullScanKeepsOldMessagesOutOfTheUnusedQueuesOfARecreatedTopic(t *testin
 	b := Start(t, OnDisk(apache.disk))
 	testutil.Equal(t, "full scan", b.Store.Recovery().FullScan, true)
 	b.Connect().MustSend(SendHeader("Again", 1, ""), []byte("later"))
-	testutil.Equal(t, "messages", servedBy(b, "Again"), "Again-0@0:new Again-1@0:later")
+	// Recovery never gives out again the offset of a record that it has scanned.
+	testutil.Equal(t, "messages", servedBy(b, "Again"), "Again-0@0:new Again-1@2:later")
 }
 
 // Whatever builds the queues again after a takeover, they have what they had on the master.

@@ -121,7 +121,7 @@ func (k *regions) promoteWest() {
 }
 
 func (k *regions) expectTailInCopyOf(r *interop.Replica) {
-	lone := interop.NewReplica(k.t, false, k.settings)
+	lone := interop.NewReplica(k.t, false, k.settings, interop.Conf{"enableControllerMode": "false"})
 	lone.Security = k.security
 	interop.Must(k.t, interop.Command(r.Dir, "cp", "-a", r.Store(), lone.Store()).Run())
 	cli := *k.securedCLI
