@@ -27,10 +27,12 @@ func TestResetWakesHeldPull(t *testing.T) {
 		wire.ResetOffsetRequestHeader{Topic: "Reset", Group: string(h.ConsumerGroup), Timestamp: 0}, nil); cmd.Code != 0 {
 		t.Fatalf("%d %s", cmd.Code, cmd.Remark)
 	}
-	cmd := consumer.Receive()
+	// The held pull might be one that its consumer has abandoned, so it must not use the reset up.
+	testutil.Equal(t, "the code of the held pull", wire.ResponseCode(consumer.Receive().Code), wire.ResponsePullRetryImmediately)
+	cmd := consumer.Pull(h)
 	next, _ := cmd.GetExt("nextBeginOffset")
 	if wire.ResponseCode(cmd.Code) != wire.ResponsePullOffsetMoved || string(next) != "0" || string(cmd.Remark) != "OFFSET_RESET" {
-		t.Errorf("the held pull: %d %s, next %s", cmd.Code, cmd.Remark, next)
+		t.Errorf("the repeated pull: %d %s, next %s", cmd.Code, cmd.Remark, next)
 	}
 	if offset, _ := b.Parts().Offsets.Query(h.ConsumerGroup, h.Topic, 0); offset != 0 {
 		t.Errorf("the committed offset is %d", offset)

@@ -135,6 +135,7 @@ func (s *Service) SkippedUnits() uint64 { return s.skipped.Load() }
 //
 // hot: 0 allocs.
 func (s *Service) Park(r *Request, h *longpoll.Held) bool {
+	r.wasHeld = true
 	h.Queue = r.queue
 	h.Offset = r.Offset
 	h.Account = r.Account

@@ -48,6 +48,7 @@ type Request struct {
 	inline         bool
 	subVersion     int64
 	isFromGoClient bool // see mayServeUnfiltered and Shutdown
+	wasHeld        bool // Park has been called
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
@@ -111,6 +112,7 @@ const (
 //
 // hot: 0 allocs on success.
 func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forbidden int32, err *wire.Error) {
+	r.wasHeld = false
 	return s.accept(h, lite, store.NonBlocking, r)
 }
 

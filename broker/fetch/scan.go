@@ -109,6 +109,13 @@ func (s *Service) suggestBroker(r *Request, res *Result) {
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 	res.reset(r.queue)
+	// A held pull may be that of a member which has lost the queue in a rebalance since, and will
+	// ignore the response. So it leaves a reset to the next pull, which only the owner sends.
+	if r.wasHeld && s.offsets.ResetPending(r.group.NameBytes(), r.topic.NameBytes(), r.id) {
+		res.Status = StatusResetPending
+		res.Next = r.Offset
+		return nil
+	}
 	// A consumer keeps its position in memory, so a response is how a reset reaches it.
 	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
 		res.Status = StatusOffsetReset

@@ -18,17 +18,18 @@ const (
 	StatusOffsetTooSmall
 	StatusNoMessageInQueue
 	StatusOffsetReset
+	StatusResetPending // peregrine's own: the next pull gets StatusOffsetReset
 )
 
 var statusNames = [...]string{"FOUND", "NO_MATCHED_MESSAGE", "MESSAGE_WAS_REMOVING", "OFFSET_FOUND_NULL",
-	"OFFSET_OVERFLOW_BADLY", "OFFSET_OVERFLOW_ONE", "OFFSET_TOO_SMALL", "NO_MESSAGE_IN_QUEUE", "OFFSET_RESET"}
+	"OFFSET_OVERFLOW_BADLY", "OFFSET_OVERFLOW_ONE", "OFFSET_TOO_SMALL", "NO_MESSAGE_IN_QUEUE", "OFFSET_RESET", "RESET_PENDING"}
 
 // code returns the response code for a pull at offset (PullMessageProcessor.composeResponseHeader).
 func (s Status) code(offset message.QueueOffset) wire.ResponseCode {
 	switch s {
 	case StatusFound:
 		return wire.ResponseSuccess
-	case StatusNoMatchedMessage, StatusMessageWasRemoving:
+	case StatusNoMatchedMessage, StatusMessageWasRemoving, StatusResetPending:
 		return wire.ResponsePullRetryImmediately
 	case StatusOffsetFoundNull, StatusOffsetOverflowOne:
 		return wire.ResponsePullNotFound
