@@ -93,7 +93,7 @@ func (c *Client) QueryAll(ctx context.Context, route []Placement, topic, key str
 	return records, err
 }
 
-// view returns the record that has an offset id on b, or nil if there is none.
+// viewMessage returns the record that has an offset id on b, or nil if there is none.
 func (c *Client) viewMessage(ctx context.Context, b Server, topic, offsetID string) (*Record, error) {
 	_, phy, err := message.ParseOffsetMsgID([]byte(offsetID))
 	if err != nil {
@@ -127,7 +127,7 @@ func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, err
 	return c.QueryAll(ctx, route, topic, id, true)
 }
 
-// viewAll is view for several brokers.
+// viewAll is viewMessage for several brokers.
 func (c *Client) viewAll(ctx context.Context, brokers []Server, topic, id string) ([]*Record, error) {
 	records, err := Each(brokers, func(b Server) (*Record, error) {
 		r, err := c.viewMessage(ctx, b, topic, id)

@@ -13,6 +13,7 @@
 //	session.go     clients by id, and their entries in the client registry
 //	telemetry.go   the exchange of settings; commands.go has the server's requests
 //	route.go       routes and assignments; destination.go finds the broker of a request
+//	failover.go    the addresses in a route with which an SDK finds a new master
 //	firstuse.go    topics and groups that development mode creates
 //	status.go      the codes of failures
 //	protobuf.go    encoding in place, for requests.go, responses.go, message.go and handle.go
