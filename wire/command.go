@@ -29,7 +29,7 @@ const (
 	VersionResetOffsetPush  int32 = 28  // clients accept RESET_CONSUMER_CLIENT_OFFSET
 	VersionMaxReconsume     int32 = 121 // maxReconsumeTimes of a request overrides the group's
 	VersionStandardJSON     int32 = 401 // routes have quoted integer keys
-	VersionV5               int32 = 413 // compressed registrations include queue mappings; see also IgnoresRejection
+	VersionV5               int32 = 413 // compressed registrations include queue mappings; see also MisreadsRejection
 	VersionGoAwayAfter      int32 = 475 // later clients understand GO_AWAY
 	flagResponse            int32 = 1
 	flagOneway              int32 = 2
@@ -60,7 +60,7 @@ type extEntry struct{ key, value []byte }
 // IsResponse reports whether c is a response.
 func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 
-// IgnoresRejection reports whether the client would take a rejection of c for an answer, and would
+// MisreadsRejection reports whether the client would take a rejection of c for an answer, and would
 // then skip messages. After a timeout, the same client tries again. There are two such requests:
 //
 //   - A send-back of rocketmq-client-go v2. That client takes any response for a success, and
@@ -70,7 +70,7 @@ func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 //     at the end of the queue, and so skip the group's backlog.
 //
 // hot: 0 allocs.
-func (c *Command) IgnoresRejection() bool {
+func (c *Command) MisreadsRejection() bool {
 	switch RequestCode(c.Code) {
 	case RequestConsumerSendMsgBack:
 		return c.IsFromGoClient()
@@ -85,7 +85,7 @@ func (c *Command) IgnoresRejection() bool {
 func (c *Command) IsFromGoClient() bool { return c.Language == LanguageGo && c.Version != Version }
 
 // IsTemporary reports whether a code refuses a request that may succeed later. Such a response is
-// withheld from a client that ignores rejections.
+// withheld from a client that would misread it; see Command.MisreadsRejection.
 func (c ResponseCode) IsTemporary() bool {
 	return c == ResponseSystemBusy || c == ResponseServiceNotAvailable || c == ResponseSlaveNotAvailable
 }

@@ -45,8 +45,8 @@ type link struct {
 
 // pendingRequest is what a link keeps of a Remoting request until its response.
 type pendingRequest struct {
-	enc              wire.Encoding
-	ignoresRejection bool // see wire.Command.IgnoresRejection
+	enc               wire.Encoding
+	misreadsRejection bool // see wire.Command.MisreadsRejection
 }
 
 type phase uint8
@@ -149,7 +149,7 @@ func (k *link) forward(cmd *wire.Command, frame []byte) {
 	if cmd.IsOneway() {
 		return
 	}
-	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, ignoresRejection: cmd.IgnoresRejection()}
+	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, misreadsRejection: cmd.MisreadsRejection()}
 	// pending can grow without end, because some requests never get a response, such as an
 	// END_TRANSACTION without a decision. So charge for more room when it is full and, at the
 	// limit, replace the link by a new link.
@@ -223,7 +223,7 @@ func (k *link) receiveCommand(frame []byte) {
 	}
 	withheld := false
 	if cmd.IsResponse() {
-		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].ignoresRejection
+		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].misreadsRejection
 		delete(k.pending, cmd.Opaque)
 		if wire.ResponseCode(cmd.Code) == wire.ResponseNoPermission {
 			c.noteDenial(cmd.Opaque)
@@ -369,7 +369,7 @@ func (k *link) failRequests() {
 	for opaque, request := range k.pending {
 		// Send no error to a client that would take the error for an answer and skip messages.
 		// Without a response it times out and tries again.
-		if !request.ignoresRejection {
+		if !request.misreadsRejection {
 			c.respond(request.enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
 		}
 	}

@@ -180,12 +180,12 @@ func (c *conn) serveStored(frame []byte) {
 }
 
 func (c *conn) reject(cmd *wire.Command, code wire.ResponseCode, remark string) {
-	// Some clients take a rejection for an answer (see wire.Command.IgnoresRejection). If the
+	// Some clients take a rejection for an answer (see wire.Command.MisreadsRejection). If the
 	// request may succeed later, send such a client nothing, so that it times out and tries again.
 	// VERSION_NOT_SUPPORTED counts as such a case, because rejectUnnamed uses it only while there
 	// are several broker names.
 	maySucceedLater := code.IsTemporary() || code == wire.ResponseVersionNotSupported
-	withheld := cmd.IgnoresRejection() && maySucceedLater
+	withheld := cmd.MisreadsRejection() && maySucceedLater
 	if !cmd.IsOneway() && !withheld {
 		c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{Code: code, Remark: remark})
 	}

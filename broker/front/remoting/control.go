@@ -27,10 +27,10 @@ type controlJob struct {
 }
 
 // withholdsRejection reports whether cmd gets no response if it is refused for now, so that its
-// client times out and tries again (see wire.Command.IgnoresRejection). A forwarded request does
+// client times out and tries again (see wire.Command.MisreadsRejection). A forwarded request does
 // get the response: the node that has forwarded the request waits for the response, and drops it.
 func (c *conn) withholdsRejection(cmd *wire.Command) bool {
-	return cmd.IgnoresRejection() && !c.Forwarded
+	return cmd.MisreadsRejection() && !c.Forwarded
 }
 
 // workerState is the scratch space of one control worker.
