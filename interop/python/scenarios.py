@@ -22,11 +22,34 @@ QUIET_S = 1.5  # how long to watch for unexpected messages
 USER_PROPERTIES = ["名字", "emoji", "json", "Ключ с пробелом"]
 
 printing = threading.Lock()
+sending = threading.Lock()
 
 
 def text(size):
     """A body that compresses well."""
     return ("a peregrine stoops at prey\n" * (size // 27 + 1))[:size]
+
+
+def one_at_a_time(send):
+    def locked(*arguments):
+        with sending:
+            return send(*arguments)
+    return locked
+
+
+class SerialProducer(Producer):
+    """A producer that never sends while another producer of this process does.
+
+    The native library builds all message ids of a process in one buffer, without a lock
+    (StringIdMaker::get_unique_id). If two scenarios sent at once, two messages could get the same
+    id, and the checker would take one message for the other."""
+
+    send_sync = one_at_a_time(Producer.send_sync)
+    send_async = one_at_a_time(Producer.send_async)
+    send_oneway = one_at_a_time(Producer.send_oneway)
+    send_batch = one_at_a_time(Producer.send_batch)
+    send_orderly = one_at_a_time(Producer.send_orderly)
+    send_oneway_orderly = one_at_a_time(Producer.send_oneway_orderly)
 
 
 class Session:
@@ -52,7 +75,7 @@ class Session:
         return "%s-%s-%s" % (name, self.scenario, self.options["run"])
 
     def producer(self):
-        p = Producer(self.group("p"), timeout=20000, max_message_size=4 << 20)
+        p = SerialProducer(self.group("p"), timeout=20000, max_message_size=4 << 20)
         p.set_namesrv_addr(self.options["namesrv"])
         # Concurrent route lookups fail in producers that share an instance. The wrapper has no
         # setter for the instance name.
