@@ -23,9 +23,21 @@ func FuzzParseView(f *testing.F) {
 	f.Add(b)
 	f.Add(unhex(f, "000000B5CBD43194"))
 	f.Add(make([]byte, 100))
+	gap := make([]byte, 2*GapBytesMin)
+	PutGap(gap, 4096)
+	f.Add(gap)
+	f.Add(gap[:len(gap)-1])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var v View
-		if err := ParseView(b, &v); err != nil {
+		err := ParseView(b, &v)
+		if err == ErrGap {
+			// A reader skips v.Size bytes. It must advance, and must not pass the end of the input.
+			if v.Size < GapBytesMin || int(v.Size) > len(b) {
+				t.Fatalf("the gap has %d bytes, want %d to %d", v.Size, GapBytesMin, len(b))
+			}
+			return
+		}
+		if err != nil {
 			known := err == ErrTornTail || err == ErrBlank || err == ErrNoRecord || errors.Is(err, ErrCorrupt)
 			if !known {
 				t.Fatal(err)
