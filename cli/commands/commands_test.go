@@ -15,6 +15,7 @@ import (
 	"peregrine/admin/admintest"
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -188,6 +189,30 @@ func TestConsumeCommitsOnlyWhatWasWritten(t *testing.T) {
 		if got := s.Count(wire.RequestUpdateConsumerOffset); got != commits || (code == exit.OK) != (commits > 0) {
 			t.Errorf("%T: %d commits, exit code %d: %s", stdout, got, code, stderr)
 		}
+	}
+}
+
+func TestConsumeSkipsMessagesForAGroupOnlyAtAMaster(t *testing.T) {
+	for name, c := range map[string]struct {
+		brokerID      int
+		flags         string
+		code, commits int
+	}{
+		"master":                    {0, "-g G --from end", exit.OK, 1},
+		"slave":                     {1, "-g G --from end", exit.Failed, 0},
+		"slave, from the middle":    {1, "-g G --from 1", exit.Failed, 0},
+		"slave, from the beginning": {1, "-g G", exit.OK, 1},
+		"slave, without a group":    {1, "--from end", exit.OK, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := admintest.NewServer(t, nil).Intercept(func(_ *wire.Command, reply *wire.Reply) {
+				reply.Body = []byte(strings.Replace(string(reply.Body), `"brokerAddrs":{0`, fmt.Sprint(`"brokerAddrs":{`, c.brokerID), 1))
+			})
+			stderr, code := execute("consume T "+c.flags+flagsFor(s), "", io.Discard)
+			t.Log(stderr)
+			testutil.Equal(t, "the exit code", code, c.code)
+			testutil.Equal(t, "the number of commits", s.Count(wire.RequestUpdateConsumerOffset), c.commits)
+		})
 	}
 }
 

@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -146,7 +147,7 @@ func (c *committer) open(ctx context.Context, queues []admin.Queue, from admin.P
 		c.Cursors = append(c.Cursors, cursor)
 		c.saved[cursor] = offsets[i]
 		if offsets[i] == admin.NoOffset {
-			cursor.Next, err = c.Resolve(ctx, from, queues[i])
+			cursor.Next, err = c.start(ctx, from, queues[i])
 		} else {
 			resumed = true
 		}
@@ -161,6 +162,23 @@ func (c *committer) open(ctx context.Context, queues []admin.Queue, from admin.P
 		_, err := c.Call(ctx, b, wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: c.Group}, nil)
 		return err
 	})
+}
+
+// start returns the offset at which to begin in a queue for which the broker has reported no offset
+// of the group.
+//
+// Only the master knows that a group is new, because a slave may have missed the group's commits.
+// For example, the master has the offset 20 and the slave has none. "--from end" would commit 100
+// at the slave, which passes that on when the master returns, and the group would skip 80 messages.
+func (c *committer) start(ctx context.Context, from admin.Position, q admin.Queue) (int64, error) {
+	offset, err := c.Resolve(ctx, from, q)
+	isSlave := q.Broker.ID != 0
+	groupSkipsMessages := !c.off && offset > q.MinOffset
+	if err == nil && isSlave && groupSkipsMessages {
+		return 0, fmt.Errorf("%s is a slave and has no offset of group %s in queue %d, but its master may have an offset, so --from "+
+			"could make the group skip messages; wait for the master, or leave out --from or --group", q.Broker, c.Group, q.ID)
+	}
+	return offset, err
 }
 
 func (c *committer) saveIfDue(ctx context.Context) error {
