@@ -148,6 +148,11 @@ func (c *Client) Route(ctx context.Context, topic string) (route []Placement, er
 		if route, err = c.lightRoute(ctx, topic); route != nil || err != nil {
 			return route, err
 		}
+		// After an outage, a name server knows no topic until a broker has registered. Say so, or
+		// the operator would conclude that the topic has been lost.
+		if v, err := c.NameServerView(ctx); err == nil && len(v.registered.BrokerAddrTable) == 0 {
+			return nil, fmt.Errorf("topic %s %w or is out of reach: %w", topic, ErrNoTopic, ErrNoBroker)
+		}
 		return nil, fmt.Errorf(`topic %s %w; see "peregrine topic list"`, topic, ErrNoTopic)
 	} else if err != nil {
 		return nil, err

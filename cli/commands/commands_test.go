@@ -216,6 +216,21 @@ func TestConsumeSkipsMessagesForAGroupOnlyAtAMaster(t *testing.T) {
 	}
 }
 
+func TestConsumeExplainsAnOutage(t *testing.T) {
+	noRoute := wire.Reply{Code: wire.ResponseTopicNotExist}
+	for want, replies := range map[string]map[wire.RequestCode]wire.Reply{
+		`topic T does not exist; see "peregrine topic list"`: {wire.RequestGetRouteInfoByTopic: noRoute},
+		"topic T does not exist or is out of reach: no broker is registered": {
+			wire.RequestGetRouteInfoByTopic:  noRoute,
+			wire.RequestGetBrokerClusterInfo: {Body: []byte("{}")},
+		},
+		"the group may get the printed messages again": {wire.RequestUpdateConsumerOffset: {Code: wire.ResponseSlaveNotAvailable}},
+	} {
+		stderr, _ := execute("consume T -g G"+flagsFor(admintest.NewServer(t, replies)), "", io.Discard)
+		testutil.Contains(t, "the error", stderr, want)
+	}
+}
+
 func TestConfirmation(t *testing.T) {
 	defer func(f func(any) bool) { isTerminal = f }(isTerminal)
 	for _, c := range []struct {

@@ -37,7 +37,8 @@ func (a *app) consumeCommand() *cobra.Command {
 	cmd.Example = "  peregrine consume orders --from 15m --tag 'paid || shipped'\n" +
 		"  peregrine consume orders --from end --follow --sql \"region = 'eu'\" --json"
 	flags := cmd.Flags()
-	flags.BoolVarP(&o.follow, "follow", "f", false, "wait for new messages until interrupted")
+	flags.BoolVarP(&o.follow, "follow", "f", false, "wait for new messages until interrupted, or until a broker stops responding, "+
+		"as in a failover")
 	flags.Var(&o.from, "from", "the position at which to start; "+
 		"with --group, it applies only to queues in which the group has no offset (default beginning)")
 	flags.Int64VarP(&o.count, "count", "c", 0, "stop after `N` messages")
@@ -209,7 +210,7 @@ func (c *committer) save(ctx context.Context) error {
 			checked = true
 		}
 		if err := c.Commit(ctx, c.Group, cursor.Queue, at); err != nil {
-			return err
+			return fmt.Errorf("cannot commit the offsets of group %s, so the group may get the printed messages again: %w", c.Group, err)
 		}
 		c.saved[cursor] = at
 	}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: run.sh BINARY DIRECTORY
+# Usage: sh run.sh BINARY DIRECTORY
 # Runs the three nodes until interrupted. Each keeps its data and its log in DIRECTORY.
 set -eu
 binary=$1 data=$2 pids=
