@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"unicode/utf8"
 
@@ -88,6 +90,7 @@ func FuzzFrameJSON(f *testing.F) {
 		f.Add(frame[4 : 4+n])
 	})
 	f.Add([]byte(`{"opaque":"1","extFields":{"a":null,"b":1,"c":true,"d":[{}],"e":"\ud83d\ude00\ud83d\u0001"},"x":{"y":[]}}`))
+	f.Add([]byte(`{"code":"","opaque":3.0}`))
 	var d Decoder
 	var c Command
 	f.Fuzz(func(t *testing.T, header []byte) {
@@ -110,10 +113,11 @@ func FuzzFrameJSON(f *testing.F) {
 			return // a number out of range, a limit
 		}
 		for name, got := range map[string]int32{"code": c.Code, "flag": c.Flag, "opaque": c.Opaque, "version": c.Version} {
-			text, there := numbers[name]
-			want, err := strconv.ParseInt(text, 10, 32)
+			text := numbers[name]
+			// Like Apache RocketMQ, the decoder reads "" as 0 and 3.0 as 3.
+			want, err := strconv.ParseInt(strings.TrimSuffix(text, ".0"), 10, 32)
 			switch {
-			case !there || text == "null":
+			case text == "" || text == "null":
 				want = 0
 			case err != nil:
 				t.Fatalf("%s: %s is decoded as %d, want the error %v", header, name, got, err)
@@ -202,18 +206,18 @@ func FuzzSplitFrame(f *testing.F) {
 
 // coldSend and coldPull let DecodeHeader serve as a reference for the specialized decoders.
 type coldSend struct {
-	ProducerGroup         string  `wire:"a,required"`
+	ProducerGroup         string  `wire:"a"`
 	Topic                 string  `wire:"b,required"`
-	DefaultTopic          string  `wire:"c,required"`
-	DefaultTopicQueueNums int32   `wire:"d,required"`
+	DefaultTopic          string  `wire:"c"`
+	DefaultTopicQueueNums string  `wire:"d"`
 	QueueID               int32   `wire:"e,required"`
 	SysFlag               int32   `wire:"f,required"`
 	BornTimestamp         int64   `wire:"g,required"`
 	Flag                  int32   `wire:"h,required"`
 	Properties            *string `wire:"i"`
-	ReconsumeTimes        int32   `wire:"j"`
+	ReconsumeTimes        string  `wire:"j"`
 	UnitMode              bool    `wire:"k"`
-	MaxReconsumeTimes     *int32  `wire:"l"`
+	MaxReconsumeTimes     string  `wire:"l"`
 	Batch                 bool    `wire:"m"`
 	BrokerName            *string `wire:"n"`
 }
@@ -225,10 +229,10 @@ type coldPull struct {
 	QueueOffset          int64   `wire:"queueOffset,required"`
 	MaxMsgNums           int32   `wire:"maxMsgNums,required"`
 	SysFlag              int32   `wire:"sysFlag,required"`
-	CommitOffset         int64   `wire:"commitOffset,required"`
-	SuspendTimeoutMillis int64   `wire:"suspendTimeoutMillis,required"`
+	CommitOffset         int64   `wire:"commitOffset"`
+	SuspendTimeoutMillis int64   `wire:"suspendTimeoutMillis"`
 	Subscription         *string `wire:"subscription"`
-	SubVersion           int64   `wire:"subVersion,required"`
+	SubVersion           int64   `wire:"subVersion"`
 	ExpressionType       *string `wire:"expressionType"`
 	BrokerName           *string `wire:"bname"`
 	MaxMsgBytes          int32   `wire:"maxMsgBytes"`
@@ -262,6 +266,24 @@ func commandOf(t *testing.T, code RequestCode, ext []byte) (*Command, bool) {
 
 func extOf(frame []byte) []byte { return frame[8+binaryHeaderFixedLength:] }
 
+// addFieldSeeds adds ext as a seed, and for each of its fields seeds in which the field is absent,
+// empty, not a number, or too large for 32 bits. So an ordinary test run notices if a decoder and
+// its reference disagree about what they accept.
+func addFieldSeeds(f *testing.F, ext []byte) {
+	f.Add(ext)
+	// A field is a 2-byte length and the key, followed by a 4-byte length and the value.
+	for start := 0; start < len(ext); {
+		keyEnd := start + 2 + int(binary.BigEndian.Uint16(ext[start:]))
+		end := keyEnd + 4 + int(binary.BigEndian.Uint32(ext[keyEnd:]))
+		f.Add(slices.Concat(ext[:start], ext[end:]))
+		for _, value := range []string{"", "7x", "4294967303"} {
+			length := binary.BigEndian.AppendUint32(nil, uint32(len(value)))
+			f.Add(slices.Concat(ext[:keyEnd], length, []byte(value), ext[end:]))
+		}
+		start = end
+	}
+}
+
 // optionalText converts a field of a hot header, which is nil if it is absent, to the type that the
 // generic decoder uses.
 func optionalText(field []byte) *string {
@@ -271,11 +293,21 @@ func optionalText(field []byte) *string {
 	return new(string(field))
 }
 
+// numberOr reads an optional number of a send. As in Apache RocketMQ, text that is not a 32-bit
+// integer counts as an absent field.
+func numberOr(text string, absent int32) (_ int32, isNumber bool) {
+	n, err := strconv.ParseInt(text, 10, 32)
+	if err != nil {
+		return absent, false
+	}
+	return int32(n), true
+}
+
 func FuzzSendHeaderV2(f *testing.F) {
 	f.Add(extOf(AppendSendRequestV2(nil, EncodingBinary, 1, 0, sampleSend(), nil)))
 	all := sampleSend()
 	all.HasMaxReconsumeTimes, all.MaxReconsumeTimes, all.Batch, all.UnitMode, all.ReconsumeTimes = true, -3, true, true, 7
-	f.Add(extOf(AppendSendRequestV2(nil, EncodingBinary, 1, 0, all, nil)))
+	addFieldSeeds(f, extOf(AppendSendRequestV2(nil, EncodingBinary, 1, 0, all, nil)))
 	f.Fuzz(func(t *testing.T, ext []byte) {
 		c, ok := commandOf(t, 0, ext)
 		if !ok {
@@ -307,19 +339,22 @@ func FuzzSendHeaderV2(f *testing.F) {
 		testutil.Equal(t, "ProducerGroup", string(hot.ProducerGroup), cold.ProducerGroup)
 		testutil.Equal(t, "Topic", string(hot.Topic), cold.Topic)
 		testutil.Equal(t, "DefaultTopic", string(hot.DefaultTopic), cold.DefaultTopic)
-		testutil.Equal(t, "DefaultTopicQueueNums", hot.DefaultTopicQueueNums, cold.DefaultTopicQueueNums)
+		queueNums, _ := numberOr(cold.DefaultTopicQueueNums, clientQueueNums)
+		testutil.Equal(t, "DefaultTopicQueueNums", hot.DefaultTopicQueueNums, queueNums)
 		testutil.Equal(t, "QueueID", hot.QueueID, cold.QueueID)
 		testutil.Equal(t, "SysFlag", hot.SysFlag, cold.SysFlag)
 		testutil.Equal(t, "BornTimestamp", hot.BornTimestamp, cold.BornTimestamp)
 		testutil.Equal(t, "Flag", hot.Flag, cold.Flag)
-		testutil.Equal(t, "ReconsumeTimes", hot.ReconsumeTimes, cold.ReconsumeTimes)
+		times, _ := numberOr(cold.ReconsumeTimes, 0)
+		testutil.Equal(t, "ReconsumeTimes", hot.ReconsumeTimes, times)
 		testutil.Equal(t, "UnitMode", hot.UnitMode, cold.UnitMode)
 		testutil.Equal(t, "Batch", hot.Batch, cold.Batch)
 		testutil.Equal(t, "Properties", optionalText(hot.Properties), cold.Properties)
 		testutil.Equal(t, "BrokerName", optionalText(hot.BrokerName), cold.BrokerName)
-		testutil.Equal(t, "HasMaxReconsumeTimes", hot.HasMaxReconsumeTimes, cold.MaxReconsumeTimes != nil)
-		if cold.MaxReconsumeTimes != nil {
-			testutil.Equal(t, "MaxReconsumeTimes", hot.MaxReconsumeTimes, *cold.MaxReconsumeTimes)
+		maxTimes, hasMaxTimes := numberOr(cold.MaxReconsumeTimes, 0)
+		testutil.Equal(t, "HasMaxReconsumeTimes", hot.HasMaxReconsumeTimes, hasMaxTimes)
+		if hasMaxTimes {
+			testutil.Equal(t, "MaxReconsumeTimes", hot.MaxReconsumeTimes, maxTimes)
 		}
 	})
 }
@@ -354,14 +389,14 @@ func FuzzSendHeaderV1(f *testing.F) {
 }
 
 func FuzzPullHeader(f *testing.F) {
-	f.Add(extOf(AppendPullRequest(nil, EncodingBinary, RequestPullMessage, 1, samplePull())))
+	addFieldSeeds(f, extOf(AppendPullRequest(nil, EncodingBinary, RequestPullMessage, 1, samplePull())))
 	f.Fuzz(func(t *testing.T, ext []byte) {
 		c, ok := commandOf(t, 0, ext)
 		if !ok {
 			return
 		}
 		var hot PullMessageHeader
-		cold := coldPull{RequestSource: -1}
+		cold := coldPull{CommitOffset: -1, RequestSource: -1}
 		hotErr, coldErr := hot.Decode(c), DecodeHeader(c, &cold)
 		if (hotErr == nil) != (coldErr == nil) {
 			t.Fatalf("%v: hot %v, generic %v", extMap(c), hotErr, coldErr)
