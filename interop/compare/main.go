@@ -3,9 +3,10 @@
 // table and can draw a chart.
 //
 // Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap. It
-// stays up between rows and is warmed up for a minute with each kind of load; its JIT compiler's
-// CPU time is never counted. peregrine starts each row with an empty store, which bounds the disk
-// space. The brokers of a row are loaded one at a time, in alternating order.
+// stays up between rows and is warmed up for a minute with each kind of load, or for three minutes
+// with an application; its JIT compiler's CPU time is never counted. peregrine starts each row with
+// an empty store, which bounds the disk space. The brokers of a row are loaded one at a time, in
+// alternating order.
 //
 // "compare production", or `make bench NAME=production`, measures other rows: those with a full
 // store on a cloud volume, with replicas, and at rising rates. It begins in production.go.
@@ -78,7 +79,8 @@ func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	pflag.DurationVar(&o.duration, "duration", o.duration, "length of one run")
 	pflag.DurationVar(&o.applicationDuration, "app-duration", o.applicationDuration, "length of one run of an application or neighbour row")
-	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's warm-up for each kind of load; without Apache, the Java client gets a third")
+	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's warm-up for each kind of load, which an application row triples; "+
+		"without Apache, the Java client gets a third")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
 	pflag.StringVar(&o.profiles, "profile", "", "run each row once more, and save peregrine's profiles in DIR/ROW")

@@ -32,6 +32,11 @@ const (
 	// The JIT compiler is nearly done once it takes under warmJITShare of the CPU in a warmStep.
 	warmStep     = 3 * time.Second
 	warmJITShare = 0.1
+	// The warm-up for an application row takes this many times the usual time. The rate of such a
+	// row is low, and the JVMs of both Apache and the client must compile their code. On a slow
+	// machine, the compilers would otherwise still take cores from the broker during the rounds,
+	// and the row would show latencies that a warm Apache does not have.
+	applicationWarmFactor = 3
 	// peregrineWarmup lets the first files and buffers be allocated.
 	peregrineWarmup = 500 * time.Millisecond
 )
@@ -200,6 +205,10 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 	isVariation := s.warmed[r.kind()]
 	s.warmed[r.kind()] = true
+	warm := c.warm
+	if r.isApplication() {
+		warm *= applicationWarmFactor
+	}
 	var began time.Time
 	for {
 		m, err := c.measure(ctx, s, r, warmStep)
@@ -210,7 +219,7 @@ func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 			began = time.Now().Add(-warmStep) // the first step also waits for the clients to start
 		}
 		fmt.Fprintf(os.Stderr, "%-13s warm-up   %7.2f µs, and %.0f %% of the CPU for the JIT compiler\n", r.name, m.cpu, 100*m.jit)
-		if time.Since(began) >= c.warm || isVariation && (m.jit < warmJITShare || time.Since(began) >= c.warm/4) {
+		if time.Since(began) >= warm || isVariation && (m.jit < warmJITShare || time.Since(began) >= warm/4) {
 			return nil
 		}
 	}
