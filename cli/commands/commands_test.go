@@ -231,6 +231,17 @@ func TestConsumeExplainsAnOutage(t *testing.T) {
 	}
 }
 
+func TestConsumeWarnsThatAFilterMakesAGroupSkipMessages(t *testing.T) {
+	for flags, warns := range map[string]bool{"-g G --tag paid": true, "-g G": false, "--tag paid": false} {
+		t.Run(flags, func(t *testing.T) {
+			stderr, code := execute("consume T "+flags+flagsFor(admintest.NewServer(t, nil)), "", io.Discard)
+			t.Log(stderr)
+			testutil.Equal(t, "the exit code", code, exit.OK)
+			testutil.Equal(t, "whether there is a warning", strings.Contains(stderr, "skips the messages"), warns)
+		})
+	}
+}
+
 func TestConfirmation(t *testing.T) {
 	defer func(f func(any) bool) { isTerminal = f }(isTerminal)
 	for _, c := range []struct {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,14 +34,15 @@ func (a *app) consumeCommand() *cobra.Command {
 	cmd.Long = "Print the messages of a topic, oldest first, and stop at its end unless --follow is set.\n\n" +
 		"Without --group nothing changes on the broker. With it, reading resumes at the group's offsets\n" +
 		"and commits what has been printed. The command reads all queues itself, so the group must have\n" +
-		"no members online.\n\n" + positionHelp
+		"no members online. With --tag or --sql, the group also skips the messages that do not match,\n" +
+		"as it would with such a subscription.\n\n" + positionHelp
 	cmd.Example = "  peregrine consume orders --from 15m --tag 'paid || shipped'\n" +
 		"  peregrine consume orders --from end --follow --sql \"region = 'eu'\" --json"
 	flags := cmd.Flags()
 	flags.BoolVarP(&o.follow, "follow", "f", false, "wait for new messages until interrupted, or until a broker stops responding, "+
 		"as in a failover")
 	flags.Var(&o.from, "from", "the position at which to start; "+
-		"with --group, it applies only to queues in which the group has no offset (default beginning)")
+		"with --group, it applies only if the group has no offset in any of the queues that are read (default beginning)")
 	flags.Int64VarP(&o.count, "count", "c", 0, "stop after `N` messages")
 	flags.StringVarP(&o.group, "group", "g", "", "consume as the group with this `NAME`")
 	flags.StringVarP(&o.tag, "tag", "t", "", "print only messages with one of these `TAGS`, separated by ||")
@@ -83,6 +85,11 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 	offsets := &committer{Reader: r, app: a, brokers: brokers, saved: map[*admin.Cursor]int64{}, last: time.Now(), off: o.group == ""}
 	if err := offsets.open(ctx, queues, o.from); err != nil {
 		return err
+	}
+	isFiltered := o.tag != "" || o.sql != ""
+	if isFiltered && o.group != "" {
+		a.note(`warning: group %s skips the messages that do not match the filter; "peregrine group seek" moves the group back, `+
+			"and without --group this command changes no offsets", o.group)
 	}
 	if o.print == nil {
 		a.out.Table("TIME", "BROKER", "QUEUE", "OFFSET", "TAG", "KEYS", "BODY")
@@ -142,22 +149,27 @@ func (c *committer) open(ctx context.Context, queues []admin.Queue, from admin.P
 		}
 		return c.Committed(ctx, c.Group, q)
 	})
-	resumed := false
+	if err != nil {
+		return err
+	}
+
+	// Ignore --from in all queues if the group has an offset in any queue. A queue without an
+	// offset may have been added since the group last ran, and the group needs all its messages.
+	resumes := slices.ContainsFunc(offsets, func(offset int64) bool { return offset != admin.NoOffset })
+	if resumes && from.String() != "" {
+		c.app.note(`group %s resumes at its offsets, whatever --from says; reset them with "peregrine group seek"`, c.Group)
+		from = admin.Position{} // the beginning
+	}
 	for i := 0; i < len(queues) && err == nil; i++ {
 		cursor := &admin.Cursor{Queue: queues[i], Next: offsets[i]}
 		c.Cursors = append(c.Cursors, cursor)
 		c.saved[cursor] = offsets[i]
 		if offsets[i] == admin.NoOffset {
 			cursor.Next, err = c.start(ctx, from, queues[i])
-		} else {
-			resumed = true
 		}
 	}
 	if err != nil || c.off {
 		return err
-	}
-	if resumed && from.String() != "" {
-		c.app.note(`group %s resumes at its offsets, whatever --from says; reset them with "peregrine group seek"`, c.Group)
 	}
 	return c.Change(c.brokers, func(b admin.Server) error { // this request creates the group if the broker allows it
 		_, err := c.Call(ctx, b, wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: c.Group}, nil)

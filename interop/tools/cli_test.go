@@ -52,6 +52,8 @@ func cliMessages(c interop.CommandLine) {
 	c.Is("consume orders --from end", "body", "")
 	c.Is("consume orders -t paid~||~other", "body", "one")
 	c.Is("consume orders -t BB", "body", "") // has the hash of Aa
+	c.Is("consume orders -g partial -q 3", "body", "one")
+	c.Is("consume orders -g partial --from end", "body", "two three") // the group is not new, although queue 1 has no offset
 
 	c.Fails("consume orders --sql region='eu' -g sql", "enablePropertyFilter=true")
 	c.Is("config set enablePropertyFilter=true --yes", "from,to", "false,true")
