@@ -200,15 +200,20 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 	return err
 }
 
+// warmupOf returns how long Apache warms up with the load of a row, if that kind of load is new.
+func (c *comparison) warmupOf(r *row) time.Duration {
+	if r.isApplication() {
+		return applicationWarmFactor * c.warm
+	}
+	return c.warm
+}
+
 // warmApache runs a kind of load that is new to this process for the whole warm-up time. A
 // variation of an earlier load runs until the JIT compiler is nearly done.
 func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 	isVariation := s.warmed[r.kind()]
 	s.warmed[r.kind()] = true
-	warm := c.warm
-	if r.isApplication() {
-		warm *= applicationWarmFactor
-	}
+	warm := c.warmupOf(r)
 	var began time.Time
 	for {
 		m, err := c.measure(ctx, s, r, warmStep)

@@ -201,7 +201,7 @@ func (c *comparison) measureAndSave(ctx context.Context, r *row, saved archive) 
 			runs.Store = fmt.Sprintf("log of %g GB, %d MiB of memory", c.logGBOf(r.setup), c.memoryMiBOf(r.setup))
 		}
 		if s.isApache() && r != takeoverRow {
-			runs.Apache = fmt.Sprintf("heap of %s, warm-up of %v", c.heap, c.warm)
+			runs.Apache = fmt.Sprintf("heap of %s, warm-up of %v", c.heap, c.warmupOf(r))
 		}
 		if err := saved.save(r, s.name, runs); err != nil {
 			return false, errors.Join(failed, err)
