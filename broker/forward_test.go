@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -247,21 +248,97 @@ func startCutOffSlave(t *testing.T, settings ...string) *Broker {
 
 var offsetQuery = wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "T"}
 
-func TestSlaveWithoutAMasterTellsOffsetsOnlyIfItServesPulls(t *testing.T) {
-	t.Parallel()
-	startCutOffSlave(t).Admin.ExpectReply(wire.ResponseSlaveNotAvailable, wire.RequestQueryConsumerOffset, offsetQuery, "")
-
-	response := startCutOffSlave(t, "slaveReadEnable=true").Admin.MustCall(wire.RequestQueryConsumerOffset, offsetQuery, "")
+func codeAndOffset(response *wire.Command) string {
 	offset, _ := response.GetExt("offset")
-	testutil.Equal(t, "the offset with slaveReadEnable", string(offset), "1")
+	return fmt.Sprintf("code %d, offset %s", response.Code, offset)
 }
 
-func TestSlaveWithoutAMasterTellsOffsetsToTools(t *testing.T) {
+// queryAs writes an offset query of a client before 5.0 for a group, and returns its opaque.
+func queryAs(c *Client, language wire.Language, group string) (opaque int32) {
+	const version494 = 401
+	opaque = c.Next()
+	header := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: "T"}
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestQueryConsumerOffset, opaque, 0, language, version494, header, nil))
+	return opaque
+}
+
+func TestSlaveWithoutAMasterTellsItsOwnOffsets(t *testing.T) {
 	t.Parallel()
-	query := offsetQuery
-	query.SetZeroIfNotFound = new(false)
-	offset, _ := startCutOffSlave(t).Admin.MustCall(wire.RequestQueryConsumerOffset, query, "").GetExt("offset")
-	testutil.Equal(t, "the offset", string(offset), "1")
+	c := startCutOffSlave(t).Admin
+	for _, language := range []wire.Language{wire.LanguageJava, wire.LanguageCPP, wire.LanguageGo} {
+		queryAs(c, language, "g")
+		testutil.Equal(t, fmt.Sprint("the response for ", language), codeAndOffset(c.Receive()), "code 0, offset 1")
+	}
+}
+
+// startFalseMaster returns the address of a server that accepts links, and lets respond answer the
+// offset queries.
+func startFalseMaster(t *testing.T, respond func(net.Conn) wire.Reply) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var accepting sync.WaitGroup
+	t.Cleanup(accepting.Wait)
+	t.Cleanup(func() { listener.Close() })
+	accepting.Go(func() {
+		for {
+			socket, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			handle := func(_ *client.Client, request *wire.Command) wire.Reply {
+				if wire.RequestCode(request.Code) == wire.RequestQueryConsumerOffset {
+					return respond(socket)
+				}
+				return wire.Reply{}
+			}
+			defer client.New(client.NewConn(socket, wire.EncodingBinary), client.Options{Handler: handle}).Close()
+		}
+	})
+	return listener.Addr().String()
+}
+
+func TestForwardedOffsetQueryThatFailsSkipsNothing(t *testing.T) {
+	t.Parallel()
+	die := func(link net.Conn) wire.Reply {
+		link.Close()
+		return wire.Reply{None: true}
+	}
+	reject := func(net.Conn) wire.Reply { return wire.Reply{Code: wire.ResponseSystemBusy} }
+	for want, respond := range map[string]func(net.Conn) wire.Reply{"code 0, offset 1": die, "code 0, offset -2": reject} {
+		slave := startCutOffSlave(t)
+		slave.Controller.MasterAt.Store(startFalseMaster(t, respond))
+		var got string
+		testutil.Eventually(t, "a forwarded query", func() bool {
+			before := slave.Stats().Gateway.Forwarded
+			queryAs(slave.Admin, wire.LanguageCPP, "g")
+			got = codeAndOffset(slave.Admin.Receive())
+			return slave.Stats().Gateway.Forwarded > before
+		})
+		testutil.Equal(t, "the response", got, want)
+	}
+}
+
+func TestOffsetQueryOfTheCppClientWaitsForNoOtherJob(t *testing.T) {
+	t.Parallel()
+	b := StoreColdMessage(Start(t, OnEvictingDisk()))
+	c := b.Connect()
+	b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 1)
+	defer b.HangPop(c, PopHeader("G", "T", 60_000)).Open()
+	queryAs(c, wire.LanguageCPP, "g")
+	testutil.Equal(t, "the response", codeAndOffset(c.Receive()), "code 0, offset 1")
+}
+
+func TestCommitOfTheUnavailableOffsetErasesNothing(t *testing.T) {
+	t.Parallel()
+	_, c := Start(t).ConnectWithTopic()
+	c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g"}`)
+	for _, offset := range []int64{1, wire.OffsetUnavailable} {
+		commit := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "T", CommitOffset: offset}
+		c.MustCall(wire.RequestUpdateConsumerOffset, commit, "")
+	}
+	testutil.Equal(t, "the response", codeAndOffset(c.Call(wire.RequestQueryConsumerOffset, offsetQuery, nil)), "code 0, offset 1")
 }
 
 // The receiver of the commit is in fact a slave, since a slave rejects commits for as long as the
@@ -275,7 +352,7 @@ func TestCommitThatTheMasterRejectsForNowIsPassedOnAgain(t *testing.T) {
 	slave.OpenPorts()
 	slave.Parts().Offsets.Commit(account.None, []byte("g"), []byte("T"), 0, 5)
 	err := master.PassOn(t.Context(), slave.Parts().Offsets)
-	testutil.Contains(t, "the error of PassOn", fmt.Sprint(err), "this broker is a slave")
+	testutil.Contains(t, "the error of PassOn", fmt.Sprint(err), "request 15 failed with code 11")
 }
 
 func TestPullAtANegativeOffsetMovesToTheGroupsOffset(t *testing.T) {
@@ -295,20 +372,20 @@ func TestPullAtANegativeOffsetMovesToTheGroupsOffset(t *testing.T) {
 	testutil.Equal(t, "the next offset", string(next), "2")
 }
 
-// The Java client 4.9.4 would take the rejection to mean that its group has no offset.
-func TestOldClientGetsNoRejectionOfAnOffsetQuery(t *testing.T) {
-	t.Parallel()
-	const version494 = 401
+func TestSlaveThatKnowsNoOffsetMakesEachClientAskAgain(t *testing.T) {
+	// Without any memory, each queue counts as old, so a new group is not simply sent to offset 0.
+	budget.Process() // keeps the real limits
+	defer func(real func() int64) { budget.TotalMemory = real }(budget.TotalMemory)
+	budget.TotalMemory = func() int64 { return 0 }
 	c := startCutOffSlave(t).Admin
-	query := func(version int32) (opaque int32) {
-		opaque = c.Next()
-		c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestQueryConsumerOffset, opaque, 0, wire.LanguageJava, version,
-			offsetQuery, nil))
-		return opaque
-	}
-	query(version494)
-	// The requests of a connection are served in order, so a response to the old client's query
-	// would arrive before the response to this query.
-	second := query(wire.VersionV5)
-	testutil.Equal(t, "the request that the first response answers", c.Receive().Opaque, second)
+	query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "unknown", Topic: "T"}
+	c.ExpectReply(wire.ResponseServiceNotAvailable, wire.RequestQueryConsumerOffset, query, "")
+
+	queryAs(c, wire.LanguageCPP, "unknown")
+	testutil.Equal(t, "the response for C++", codeAndOffset(c.Receive()), "code 0, offset -2")
+
+	// These requests are served in order, so a response to the first would arrive first.
+	queryAs(c, wire.LanguageJava, "unknown")
+	second := queryAs(c, wire.LanguageJava, "g")
+	testutil.Equal(t, "the request that the first response for Java 4 answers", c.Receive().Opaque, second)
 }

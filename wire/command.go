@@ -60,32 +60,71 @@ type extEntry struct{ key, value []byte }
 // IsResponse reports whether c is a response.
 func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 
-// MisreadsRejection reports whether the client would take a rejection of c for an answer, and would
-// then skip messages. After a timeout, the same client tries again. There are two such requests:
-//
-//   - A send-back of rocketmq-client-go v2. That client takes any response for a success, and
-//     commits past the message (pushConsumer.sendMessageBack).
-//   - An offset query of a client before 5.0. The Java and C++ clients take any rejection to mean
-//     that the group has no offset (RemoteBrokerOffsetStore.readOffset). By default they then start
-//     at the end of the queue, and so skip the group's backlog.
+// Misreading says how a client would mistake the failure of a request for an answer, and would then
+// skip messages.
+type Misreading uint8
+
+const (
+	// MisreadsNothing means that the client can be told of a failure.
+	MisreadsNothing Misreading = iota
+	// MisreadsRejection means that the client tries again only after a timeout. There are two
+	// cases:
+	//
+	//   - rocketmq-client-go v2 takes any response to a send-back for a success, and commits past
+	//     the message (pushConsumer.sendMessageBack).
+	//   - The Java client before 5.0 takes any rejection of an offset query to mean that the group
+	//     has no offset (RemoteBrokerOffsetStore.readOffset). By default it then starts at the end
+	//     of the queue, and so skips the group's backlog.
+	MisreadsRejection
+	// MisreadsAnyFailure is for an offset query of the C++ client, which the Python package
+	// rocketmq wraps. That client skips the backlog after a rejection, and also after a timeout of
+	// 5 s.
+	MisreadsAnyFailure
+)
+
+// OffsetUnavailable is the C++ client's own value for a consumer offset that it could not read. If
+// a query returns this offset, the client leaves the queue alone, and asks again at its next
+// rebalance (RebalancePush::computePullFromWhere).
+const OffsetUnavailable = -2
+
+// Misreading returns how the client that has sent c would take a failure of c.
 //
 // hot: 0 allocs.
-func (c *Command) MisreadsRejection() bool {
-	switch RequestCode(c.Code) {
-	case RequestConsumerSendMsgBack:
-		return c.IsFromGoClient()
-	case RequestQueryConsumerOffset:
-		return c.Version < VersionV5
+func (c *Command) Misreading() Misreading {
+	isOffsetQuery := RequestCode(c.Code) == RequestQueryConsumerOffset && !c.IsResponse()
+	switch {
+	case isOffsetQuery && c.Language == LanguageCPP:
+		return MisreadsAnyFailure
+	case isOffsetQuery && c.Version < VersionV5, RequestCode(c.Code) == RequestConsumerSendMsgBack && c.IsFromGoClient():
+		return MisreadsRejection
 	}
-	return false
+	return MisreadsNothing
+}
+
+// ForNow returns the code with which to reject a request that may succeed later. That is usual,
+// unless the client would misread a rejection. It is then a code that Avoid replaces.
+func (m Misreading) ForNow(usual ResponseCode) ResponseCode {
+	if m == MisreadsNothing || usual.IsTemporary() {
+		return usual
+	}
+	return ResponseServiceNotAvailable
+}
+
+// Avoid returns reply, unless reply is a temporary rejection that the client would misread. It then
+// returns what makes that client try again, which may be no response at all.
+func (m Misreading) Avoid(reply Reply) *Reply {
+	if m != MisreadsNothing && reply.Code.IsTemporary() {
+		reply = Reply{None: m == MisreadsRejection, Remark: reply.Remark, Header: OffsetResponseHeader{Offset: OffsetUnavailable}}
+	}
+	return &reply
 }
 
 // IsFromGoClient reports whether c comes from rocketmq-client-go. Our own Go client has our
 // Version.
 func (c *Command) IsFromGoClient() bool { return c.Language == LanguageGo && c.Version != Version }
 
-// IsTemporary reports whether a code refuses a request that may succeed later. Such a response is
-// withheld from a client that would misread it; see Command.MisreadsRejection.
+// IsTemporary reports whether a code refuses a request that may succeed later. Some clients must
+// not get such a code; see Misreading.
 func (c ResponseCode) IsTemporary() bool {
 	return c == ResponseSystemBusy || c == ResponseServiceNotAvailable || c == ResponseSlaveNotAvailable
 }

@@ -118,8 +118,9 @@ const (
 	AdminChange
 	// MovesMessages marks a request that produces or consumes. A draining node waits for those.
 	MovesMessages
-	// Settles marks a processor that ends a delivery or a transaction. Clients do not repeat such a
-	// request, so busy workers slow its connection and do not refuse it.
+	// Settles marks a processor that ends a delivery or a transaction, or that tells a consumer
+	// where to resume. Clients do not repeat such a request, so busy workers slow its connection
+	// and do not refuse it.
 	Settles
 	// DeletesQueues marks a request after which the pulls held on deleted queues must be woken.
 	DeletesQueues

@@ -12,7 +12,7 @@ var supportedCodes = []SupportedCode{
 		ServedBy: ByThisNode, Charges: ReturnedMessages, Traits: ReadsOldRecords,
 		Header: QueryMessageRequestHeader{}, Response: QueryMessageResponseHeader{}},
 	{Code: RequestQueryConsumerOffset, Name: "QUERY_CONSUMER_OFFSET", Need: "Sub/Get topic consumerGroup",
-		ServedBy: ByMasterIfReachable, Traits: ForClients | LogicalQueue,
+		ServedBy: ByMasterIfReachable, Traits: ForClients | Settles | LogicalQueue,
 		Header: QueryConsumerOffsetRequestHeader{}, Response: OffsetResponseHeader{}},
 	{Code: RequestUpdateConsumerOffset, Name: "UPDATE_CONSUMER_OFFSET", Need: "Sub/Update topic consumerGroup",
 		ServedBy: ByMasterIfReachable, Traits: ForClients | Settles | LogicalQueue,

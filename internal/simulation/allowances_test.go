@@ -79,6 +79,8 @@ var (
 		"An ordered pop repeats from the first unacknowledged message, so it also repeats acknowledged ones after that.")
 	unreplicatedOffset = allow("unreplicated offset", "reference/replication.md",
 		"consumers repeat that second")
+	offsetAfterBlackout = allow("offset after a blackout", "reference/replication.md",
+		"After all nodes have stopped at once, those are the offsets that it has last saved")
 	unreplicatedPop = allow("unreplicated pop", "reference/replication.md",
 		"pops and acks do not wait for slaves, so the last ones are repeated")
 	corruptCopy = allow("corrupt copy", "internals/storage-formats.md",

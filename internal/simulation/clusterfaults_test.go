@@ -200,7 +200,11 @@ func (s *simulation) blackout(step) {
 	}
 	c.unpowered = c.elected
 	s.reapDead()
-	s.history.disturb(s.faultOf(powerCut))
+	f := s.faultOf(powerCut)
+	// A commit takes up to 2 s to reach the log, and then waits for the slave's next save.
+	saveInterval := time.Duration(s.node.cfg.FlushConsumerOffsetInterval) * time.Millisecond
+	f.savedBeforeBlackout = f.undoesAfter.Add(-2*time.Second - saveInterval)
+	s.history.disturb(f)
 	for _, t := range s.topics() {
 		isUnsynced := func(first firstCommit) bool { return !s.node.cfg.SyncFlushed() && !s.synced.covers(first.at) }
 		t.committed = slices.DeleteFunc(t.committed, isUnsynced)

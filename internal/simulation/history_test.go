@@ -60,6 +60,9 @@ type fault struct {
 	// Sends that were acknowledged after losesAfter may be gone, and so may the pops and acks after
 	// undoesAfter. Each is zero if nothing is.
 	losesAfter, undoesAfter time.Time
+	// If all nodes have lost their power, each has saved the consumer offsets from before this
+	// time.
+	savedBeforeBlackout time.Time
 }
 
 // always is before all events of a run.
@@ -76,6 +79,7 @@ func (h *history) disturb(f fault) {
 	present.crash = present.crash || f.crash
 	present.handover = present.handover || f.handover
 	present.failsIO = present.failsIO || f.failsIO
+	present.savedBeforeBlackout = earliestSet(present.savedBeforeBlackout, f.savedBeforeBlackout)
 	present.losesAfter = earliestSet(present.losesAfter, f.losesAfter)
 	present.undoesAfter = earliestSet(present.undoesAfter, f.undoesAfter)
 }

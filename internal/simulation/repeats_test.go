@@ -70,9 +70,10 @@ func (g *liveGroup) resetCount() int {
 // may have arrived later is right too, even if its offset is lower.
 func (p *puller) checkStart(query interval) {
 	commits := p.queueHistory().commits
+	known := p.offsetsKnownUntil(query)
 	var kept *offsetCommit
 	for _, c := range commits {
-		if c.accepted && c.endedBefore(query.began) && !p.mayBeUnsaved(c.interval) {
+		if c.accepted && c.endedBefore(known) && !p.mayBeUnsaved(c.interval) {
 			kept = c
 		}
 	}
@@ -90,6 +91,18 @@ func (p *puller) checkStart(query interval) {
 	if kept.offset > 0 {
 		p.counts[resumedQueues]++
 	}
+}
+
+// offsetsKnownUntil returns the time before which a commit must be known to the node that answers a
+// query. After a blackout, a slave has only its last saved offsets until a master confirms its log.
+func (p *puller) offsetsKnownUntil(query interval) time.Time {
+	for _, f := range p.faults {
+		if !f.savedBeforeBlackout.IsZero() && !f.endedBefore(query.began) {
+			p.allowed[offsetAfterBlackout.name]++
+			return f.savedBeforeBlackout
+		}
+	}
+	return query.began
 }
 
 // checkAdvance fails if the response to a pull has a record that the puller has passed, or if its

@@ -90,9 +90,9 @@ type Request struct {
 	ChargesItself bool
 	// Lane selects the workers that run the job, if they differ from the Protocol.Lane of the port.
 	Lane Lane
-	// Settles marks a send-back, an ack or a commit. Some clients never repeat these after a
-	// rejection. So the loop stops reading from the connection before its job queue is full, and
-	// the job is not evicted to make room for another connection's job.
+	// Settles marks a send-back, an ack, a commit or an offset query. Some clients never repeat
+	// these after a rejection. So the loop stops reading from the connection before its job queue
+	// is full, and the job is not evicted to make room for another connection's job.
 	Settles bool
 	// Admitted, if set, is called by Submit once there is room, so that the job copies its input
 	// only then.
@@ -134,10 +134,12 @@ func (c *Conn) Submit(r *Request, job Job) {
 
 var errWaitingFull = wire.Busy(0, "too many or too large calls are waiting; try again later")
 
-// Go runs a job on a goroutine of its own, because it may wait for long, as for another server.
+// Go runs a job on a goroutine of its own, because it may wait for long, as for another server, or
+// because it must not wait for other jobs.
 func (c *Conn) Go(r *Request, job Job) {
 	r.conn = c
 	r.job = job
+	r.queued = time.Now()
 	switch started := r.start(func() Outcome { return r.run(new(Worker)) }); {
 	case started:
 	case r.Settles:

@@ -63,7 +63,8 @@ type jobQueue struct {
 	lastBegan time.Time // of the latest job; only the worker that runs q uses it
 }
 
-// Worker is the goroutine that runs a job. Its methods are only for the jobs of Conn.Submit.
+// Worker is the goroutine that runs a job. IsStarved and ClientWaits are only for the jobs of
+// Conn.Submit.
 type Worker struct {
 	// State is for the protocol of Remoting, which keeps its scratch space there.
 	State any
@@ -76,8 +77,14 @@ type Worker struct {
 	starved  time.Duration
 }
 
-// Context returns a context that ends when the connection of the running job closes.
-func (w *Worker) Context() context.Context { return w.queue.ctx }
+// Context returns a context that ends when the connection of the running job closes. For a job of
+// Conn.Go, the context never ends.
+func (w *Worker) Context() context.Context {
+	if w.queue == nil {
+		return context.Background()
+	}
+	return w.queue.ctx
+}
 
 // Queued returns when r was passed to the control workers.
 func (r *Request) Queued() time.Time { return r.queued }

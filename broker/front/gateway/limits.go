@@ -81,6 +81,8 @@ const (
 	// payloadMax fits into a frame of a link, and responseBytesMax into several.
 	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
 	responseBytesMax = 4 * payloadMax
+	// offsetQueryBytesMax bounds link.offsetQuery. A signed query with the longest names fits.
+	offsetQueryBytesMax = 2 << 10
 	// greetingBytesMax bounds the body of FORWARD_CONNECTION. The longest username fits, escaped.
 	greetingBytesMax = 4 << 10
 	// These estimate the memory of a held request and of a forwarded call, besides their content.

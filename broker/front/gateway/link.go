@@ -36,6 +36,9 @@ type link struct {
 	legs     map[uint32]*leg
 	lastCall uint32 // the id of the latest leg
 	parts    []byte // see framePart
+	// offsetQuery is the frame of the latest QUERY_CONSUMER_OFFSET, or nil; see failRequests. A
+	// consumer asks for one queue at a time.
+	offsetQuery []byte
 
 	// memory is the charge for pendingRoom entries of pending. A Go map does not shrink, so the
 	// charge stays until the link ends.
@@ -45,8 +48,8 @@ type link struct {
 
 // pendingRequest is what a link keeps of a Remoting request until its response.
 type pendingRequest struct {
-	enc               wire.Encoding
-	misreadsRejection bool // see wire.Command.MisreadsRejection
+	enc        wire.Encoding
+	misreading wire.Misreading
 }
 
 type phase uint8
@@ -149,7 +152,10 @@ func (k *link) forward(cmd *wire.Command, frame []byte) {
 	if cmd.IsOneway() {
 		return
 	}
-	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, misreadsRejection: cmd.MisreadsRejection()}
+	k.pending[cmd.Opaque] = pendingRequest{enc: cmd.Encoding, misreading: cmd.Misreading()}
+	if wire.RequestCode(cmd.Code) == wire.RequestQueryConsumerOffset && len(frame) <= offsetQueryBytesMax {
+		k.offsetQuery = append(k.offsetQuery[:0], frame...)
+	}
 	// pending can grow without end, because some requests never get a response, such as an
 	// END_TRANSACTION without a decision. So charge for more room when it is full and, at the
 	// limit, replace the link by a new link.
@@ -221,15 +227,18 @@ func (k *link) receiveCommand(frame []byte) {
 		k.lost()
 		return
 	}
-	withheld := false
 	if cmd.IsResponse() {
-		withheld = wire.ResponseCode(cmd.Code).IsTemporary() && k.pending[cmd.Opaque].misreadsRejection
+		request := k.pending[cmd.Opaque]
 		delete(k.pending, cmd.Opaque)
+		if code := wire.ResponseCode(cmd.Code); code.IsTemporary() && request.misreading != wire.MisreadsNothing {
+			c.respond(request.enc, cmd.Opaque, request.misreading.Avoid(wire.Reply{Code: code}))
+			return
+		}
 		if wire.ResponseCode(cmd.Code) == wire.ResponseNoPermission {
 			c.noteDenial(cmd.Opaque)
 		}
 	}
-	if c.net.Closed() || withheld {
+	if c.net.Closed() {
 		return
 	}
 	// Do not count this response against the client's output limit. The master may have sent it
@@ -366,12 +375,17 @@ func (k *link) failRequests() {
 	if !c.closed {
 		c.loop.gateway.counters.broken.Add(uint64(len(k.pending) + len(k.legs)))
 	}
-	for opaque, request := range k.pending {
-		// Send no error to a client that would take the error for an answer and skip messages.
-		// Without a response it times out and tries again.
-		if !request.misreadsRejection {
-			c.respond(request.enc, opaque, &wire.Reply{Code: failBroken.code, Remark: failBroken.text})
+	// A replica has a copy of its master's consumer offsets, so it answers an offset query itself.
+	if k.offsetQuery != nil && k.upstream.master.isOwn() && c.loop.state.hasBroker() {
+		opaque := c.loop.stored.again(k.offsetQuery).Opaque
+		if _, isPending := k.pending[opaque]; isPending {
+			delete(k.pending, opaque)
+			c.serveStored(k.offsetQuery)
 		}
+	}
+	for opaque, request := range k.pending {
+		rejection := wire.Reply{Code: request.misreading.ForNow(failBroken.code), Remark: failBroken.text}
+		c.respond(request.enc, opaque, request.misreading.Avoid(rejection))
 	}
 	k.pending = nil
 	k.memory.Add(-k.memory.Used())

@@ -101,7 +101,7 @@ func (c *conn) rejectUnnamed(cmd *wire.Command) {
 	const remedy = "this client is too old to use the proxy's port with several broker names; " +
 		"give it the name servers' own port, by default 9876, or upgrade it"
 	c.loop.gateway.o.Logger.Warn("rejected a request that names no broker", "remote", c.net.Source, "code", cmd.Code, "hint", remedy)
-	c.reject(cmd, wire.ResponseVersionNotSupported, "Request doesn't have field bname: "+remedy)
+	c.reject(cmd, cmd.Misreading().ForNow(wire.ResponseVersionNotSupported), "Request doesn't have field bname: "+remedy)
 }
 
 func unknownBroker(name []byte) string {

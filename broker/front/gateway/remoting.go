@@ -180,14 +180,8 @@ func (c *conn) serveStored(frame []byte) {
 }
 
 func (c *conn) reject(cmd *wire.Command, code wire.ResponseCode, remark string) {
-	// Some clients take a rejection for an answer (see wire.Command.MisreadsRejection). If the
-	// request may succeed later, send such a client nothing, so that it times out and tries again.
-	// VERSION_NOT_SUPPORTED counts as such a case, because rejectUnnamed uses it only while there
-	// are several broker names.
-	maySucceedLater := code.IsTemporary() || code == wire.ResponseVersionNotSupported
-	withheld := cmd.MisreadsRejection() && maySucceedLater
-	if !cmd.IsOneway() && !withheld {
-		c.respond(cmd.Encoding, cmd.Opaque, &wire.Reply{Code: code, Remark: remark})
+	if !cmd.IsOneway() {
+		c.respond(cmd.Encoding, cmd.Opaque, cmd.Misreading().Avoid(wire.Reply{Code: code, Remark: remark}))
 	}
 }
 

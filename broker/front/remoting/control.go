@@ -20,17 +20,19 @@ import (
 // controlJob is a request for a control worker. It implements frontend.Job.
 type controlJob struct {
 	frontend.Request
-	conn  *conn
-	frame []byte
-	to    sender
-	quiet bool // see withholdsRejection
+	conn       *conn
+	frame      []byte
+	to         sender
+	misreading wire.Misreading
 }
 
-// withholdsRejection reports whether cmd gets no response if it is refused for now, so that its
-// client times out and tries again (see wire.Command.MisreadsRejection). A forwarded request does
-// get the response: the node that has forwarded the request waits for the response, and drops it.
-func (c *conn) withholdsRejection(cmd *wire.Command) bool {
-	return cmd.MisreadsRejection() && !c.Forwarded
+// misreading returns how the peer would take a failure of cmd. A node that has forwarded cmd needs
+// the real rejection, and itself keeps that rejection from the client.
+func (c *conn) misreading(cmd *wire.Command) wire.Misreading {
+	if c.Forwarded {
+		return wire.MisreadsNothing
+	}
+	return cmd.Misreading()
 }
 
 // workerState is the scratch space of one control worker.
@@ -46,7 +48,7 @@ type workerState struct {
 func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	row := cmd.Row()
 	job := &controlJob{conn: c, to: sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway() || cmd.IsResponse()}}
-	job.quiet = c.withholdsRejection(cmd)
+	job.misreading = c.misreading(cmd)
 	job.Bytes = decodedPerByte * len(frame)
 	job.Settles = row.Has(wire.Settles)
 	switch row.RunsOn {
@@ -60,6 +62,14 @@ func (c *conn) submit(cmd *wire.Command, frame []byte) {
 	}
 	if c.Port != frontend.PortNamesrv && c.server.mayWaitForDisk(cmd) {
 		job.Lane = frontend.LaneDisk
+	}
+	// This client would skip its backlog if the request timed out. So the request must wait neither
+	// for a free worker, nor for an earlier job of its connection that waits for the disk or a
+	// slave. The request can thus overtake a one-way commit, as it can in Apache RocketMQ.
+	if cmd.Misreading() == wire.MisreadsAnyFailure && len(frame) <= frontend.RetainedFrameMax {
+		job.frame = bytes.Clone(frame)
+		c.Go(&job.Request, job)
+		return
 	}
 	job.Admitted = func() { job.frame = bytes.Clone(frame) }
 	c.Submit(&job.Request, job)
@@ -81,9 +91,8 @@ func (s *Server) mayWaitForDisk(cmd *wire.Command) bool {
 
 // End implements frontend.Job. It always has an error, since Run responds by itself.
 func (j *controlJob) End(err *wire.Error) {
-	withheld := j.quiet && err.Code.IsTemporary()
-	if out := &j.conn.Net.Out; !j.to.oneway && !withheld {
-		*out = wire.AppendResponse(*out, j.to.enc, j.to.opaque, err.Code, err.Remark, nil, nil)
+	if out := &j.conn.Net.Out; !j.to.oneway {
+		*out = wire.AppendReply(*out, j.to.enc, j.to.opaque, j.misreading.Avoid(err.Reply()))
 	}
 }
 
@@ -326,10 +335,7 @@ func (c *controlCall) finish() frontend.Outcome {
 }
 
 func (c *controlCall) encodeReply() *netio.Buffer {
-	if c.reply.Code.IsTemporary() && c.conn.withholdsRejection(c.cmd) {
-		return nil
-	}
-	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), &c.reply)
+	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), c.conn.misreading(c.cmd).Avoid(c.reply))
 }
 
 // countCall records the duration of a request other than a send or a pull.

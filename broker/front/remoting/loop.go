@@ -64,9 +64,8 @@ func (ls *loopState) publish() {
 
 // reject writes an error response, unless the request is one-way or the response is withheld.
 func (c *conn) reject(cmd *wire.Command, r *wire.Error) {
-	withheld := r.Code.IsTemporary() && c.withholdsRejection(cmd)
-	if !cmd.IsOneway() && !withheld {
-		c.Net.Out = wire.AppendResponse(c.Net.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
+	if !cmd.IsOneway() {
+		c.Net.Out = wire.AppendReply(c.Net.Out, cmd.Encoding, cmd.Opaque, c.misreading(cmd).Avoid(r.Reply()))
 	}
 }
 

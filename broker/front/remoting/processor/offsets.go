@@ -15,24 +15,17 @@ import (
 	"peregrine/wire"
 )
 
-var errOffsetNeedsMaster = wire.NewError(wire.ResponseSlaveNotAvailable,
-	"this broker is not the master and cannot reach one, so its consumer offsets may be out of date; ask again when there is a master")
+var errOffsetNeedsMaster = wire.NewError(wire.ResponseServiceNotAvailable,
+	"this broker has no offset for the group, and reaches no master that could tell whether the group is new; try again")
 
 // queryOffset serves QUERY_CONSUMER_OFFSET (14). Without a stored offset, a group that is not new
 // gets the queue's first offset. A new group gets 0 if the queue still starts at 0 and that message
 // counts as in memory, regardless of consumeFromWhere. Otherwise it gets QUERY_NOT_FOUND and the
 // client decides (ConsumerManageProcessor.queryConsumerOffset).
+//
+// A slave that cannot reach its master answers from its own table, which is as old as its last
+// contact or, after a restart, as its last saved file. The consumer then repeats messages.
 func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeader) wire.Reply {
-	// A slave gets this request only if it cannot reach its master. Its own offsets are then as old
-	// as its last contact or, after a restart, as its last saved file. A consumer that started
-	// there would repeat all its group's work since. So a slave answers only if it also serves
-	// pulls. Otherwise the consumer has to wait for a master anyway, and can ask that master. Tools
-	// still get the slave's copy, so that an operator can look at a group during an outage.
-	isMaster := s.Replication.IsMaster()
-	isFromTool := h.SetZeroIfNotFound != nil && !*h.SetZeroIfNotFound
-	if !isMaster && !isFromTool && !s.Config.Get().SlaveReadEnable {
-		return errOffsetNeedsMaster.Reply()
-	}
 	if err := s.toPhysical(r, h.Topic, &h.QueueID); err != nil {
 		return err.Reply()
 	}
@@ -45,7 +38,7 @@ func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeade
 		s.Logger.Debug("group has no offset", "start", start, "reason", reason, "group", names.Quote(h.ConsumerGroup),
 			"topic", names.Quote(h.Topic), "queue", h.QueueID)
 	}
-	if isFromTool {
+	if h.SetZeroIfNotFound != nil && !*h.SetZeroIfNotFound {
 		logStart("consumeFromWhere", "setZeroIfNotFound is false")
 		return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, do not set to zero, maybe this group boot first",
 			Header: noFields{}}
@@ -62,7 +55,7 @@ func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeade
 	}
 	// Only the master knows that a group is new. A slave may have missed the group's commits, and
 	// after QUERY_NOT_FOUND the consumer would start at the end of the queue and skip its backlog.
-	if !isMaster {
+	if !s.Replication.IsMaster() {
 		return errOffsetNeedsMaster.Reply()
 	}
 	logStart("consumeFromWhere", "offset 0 of the queue has expired or is no longer in memory")
@@ -130,6 +123,10 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 		return reply(wire.ResponseInvalidParameter, "QueueId is null, topic is "+h.Topic)
 	case absent:
 		return reply(wire.ResponseInvalidParameter, "Offset is null, topic is "+h.Topic)
+	case h.CommitOffset == wire.OffsetUnavailable:
+		// The C++ client remembers the result of its last query, and may commit that result.
+		// Storing a negative offset would erase the group's real offset.
+		return reply(wire.ResponseSuccess, "")
 	}
 	if err := s.toPhysical(r, h.Topic, &h.QueueID); err != nil {
 		return err.Reply()

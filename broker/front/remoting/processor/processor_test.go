@@ -629,5 +629,5 @@ func TestOnlyAMasterSaysThatAGroupIsNew(t *testing.T) {
 	}
 	testutil.Equal(t, "the code from a master", query(), wire.ResponseQueryNotFound)
 	b.isSlave = true
-	testutil.Equal(t, "the code from a slave", query(), wire.ResponseSlaveNotAvailable)
+	testutil.Equal(t, "the code from a slave", query(), wire.ResponseServiceNotAvailable)
 }

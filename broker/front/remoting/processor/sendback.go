@@ -53,7 +53,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		return noSendBackGroup(h.Group)
 	case s.Topics.Retirement() == wire.Retired:
 		return topics.ErrRetired.Reply()
-	case isReadOnly && !r.Cmd.MisreadsRejection():
+	case isReadOnly && r.Cmd.Misreading() == wire.MisreadsNothing:
 		return failure(wire.ResponseNoPermission, "the broker["+s.Config.Get().BrokerIP1+"] sending message is forbidden")
 	}
 	config := group.Config()
@@ -103,11 +103,9 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 }
 
 // forNow returns a rejection of a send-back that may succeed later. A client that would take it for
-// a success gets a code for which the response is withheld; see wire.Command.MisreadsRejection.
+// a success gets a code for which the response is withheld; see wire.Misreading.
 func forNow(r *Request, rejection wire.Reply) wire.Reply {
-	if r.Cmd.MisreadsRejection() && !rejection.Code.IsTemporary() {
-		rejection.Code = wire.ResponseServiceNotAvailable
-	}
+	rejection.Code = r.Cmd.Misreading().ForNow(rejection.Code)
 	return rejection
 }
 
