@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -29,6 +30,12 @@ type Options struct {
 	Timeout time.Duration
 	// Handler serves requests from the server. If nil, they get REQUEST_CODE_NOT_SUPPORTED.
 	Handler Handler
+	// FollowDNS closes the connection with ErrMoved once the host name that was dialed has only
+	// other addresses. It is for callers that then dial again.
+	//
+	// When pods restart, mq0 can get the former address of mq1 before DNS is updated. A connection
+	// for mq1 then leads to mq0, and would never break by itself.
+	FollowDNS bool
 }
 
 // Client multiplexes requests over one connection, matching responses by opaque. It is safe for
@@ -67,8 +74,34 @@ func New(conn *Conn, options Options) *Client {
 	c.open, c.cancel = context.WithCancelCause(context.Background())
 	c.loops.Go(c.readLoop)
 	c.loops.Go(c.writeLoop)
+	if options.FollowDNS && conn.hostName != "" {
+		c.loops.Go(func() { c.followDNS(net.DefaultResolver.LookupIP) })
+	}
 	return c
 }
+
+// ErrMoved is why a connection with Options.FollowDNS was closed.
+var ErrMoved = errors.New("the server's host name now has another address in DNS")
+
+const lookupInterval = 5 * time.Second
+
+func (c *Client) followDNS(lookup func(ctx context.Context, network, host string) ([]net.IP, error)) {
+	server := c.conn.conn.RemoteAddr().(*net.TCPAddr).IP
+	for {
+		select {
+		case <-c.Done():
+			return
+		case <-time.After(lookupInterval):
+		}
+		// A failed lookup changes nothing, since an outage of DNS must not disconnect the cluster.
+		if ips, err := lookup(c.open, "ip", c.conn.hostName); err == nil && !slices.ContainsFunc(ips, server.Equal) {
+			c.fail(ErrMoved)
+		}
+	}
+}
+
+// Err returns why the connection has ended, or nil while it is open.
+func (c *Client) Err() error { return context.Cause(c.open) }
 
 // Close closes the connection, fails pending requests and waits for a running handler to return.
 // It may be called more than once.

@@ -225,3 +225,32 @@ func TestConnResumesPartialFrame(t *testing.T) {
 		}
 	})
 }
+
+// connTo is a connection that seems to lead to an IP address.
+type connTo struct {
+	net.Conn
+	ip net.IP
+}
+
+func (c connTo) RemoteAddr() net.Addr { return &net.TCPAddr{IP: c.ip} }
+
+func TestConnectionEndsOnlyWhenDNSHasOnlyOtherAddresses(t *testing.T) {
+	withPipe(t, func(t *testing.T, conn, _ *Conn) {
+		server, other := net.IPv4(10, 0, 0, 1), net.IPv4(10, 0, 0, 2)
+		c := New(NewConn(connTo{conn.conn, server}, conn.Encoding), Options{})
+		defer c.Close()
+		answers := [][]net.IP{{server}, nil, {other, server}, {other}}
+		c.followDNS(func(context.Context, string, string) ([]net.IP, error) {
+			ips := answers[0]
+			answers = answers[1:]
+			if ips == nil {
+				return nil, errors.New("DNS is down")
+			}
+			return ips, nil
+		})
+		if len(answers) > 0 {
+			t.Errorf("the connection has ended before the answers %v", answers)
+		}
+		wantError(t, c.Err(), ErrMoved)
+	})
+}

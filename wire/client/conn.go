@@ -114,7 +114,8 @@ type Conn struct {
 	sequence    atomic.Uint64 // of the latest wire.Binding
 	isNode      bool
 
-	physicalQueues bool // see PoolOptions
+	physicalQueues bool   // see PoolOptions
+	hostName       string // by which Security.Dial has found the server in DNS, or ""
 }
 
 // frame is a decoded command together with the memory that it aliases.

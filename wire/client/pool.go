@@ -105,7 +105,7 @@ func (p *Pool) dial(ctx context.Context, addr string, server *pooled) (*Client, 
 		return nil, fmt.Errorf("connecting to %s: %w", addr, net.ErrClosed)
 	}
 	socket.physicalQueues = p.options.PhysicalQueues
-	server.conn = New(socket, Options{Timeout: p.options.Timeout, Handler: p.options.Handler})
+	server.conn = New(socket, Options{Timeout: p.options.Timeout, Handler: p.options.Handler, FollowDNS: !p.options.NoRedial})
 	server.err = nil
 	return server.conn, nil
 }

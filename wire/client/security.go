@@ -33,6 +33,9 @@ func (s Security) Dial(ctx context.Context, addr string, enc wire.Encoding) (*Co
 		return nil, err
 	}
 	conn := NewConn(socket, enc)
+	if host, _, _ := net.SplitHostPort(addr); s.Network == nil && net.ParseIP(host) == nil {
+		conn.hostName = host
+	}
 	if secured, ok := socket.(*tls.Conn); ok && tlsconfig.IsNode(secured) {
 		conn.isNode = true
 		return conn, nil

@@ -19,8 +19,8 @@ import (
 )
 
 // link is the lasting connection to one controller. When the connection ends, the controller takes
-// the broker for dead. So only Stop and a failure of the connection itself close it, and never the
-// timeout of a request.
+// the broker for dead. So only Stop, a new address of the controller and a failure of the
+// connection itself close it, and never the timeout of a request.
 type link struct {
 	addr    string
 	beat    loop.Signal                   // asks for a heartbeat now
@@ -111,7 +111,7 @@ func (m *Manager) maintain(ctx context.Context, l *link) {
 		began := time.Now()
 		// The timeout is long because a write that times out closes the connection, and the
 		// controller would take this broker for dead.
-		c := client.New(conn, client.Options{Timeout: time.Hour})
+		c := client.New(conn, client.Options{Timeout: time.Hour, FollowDNS: true})
 		// Send a heartbeat before any request can use the connection, so that the controller knows
 		// this broker to be alive when a request arrives.
 		m.sendHeartbeat(c)
@@ -122,7 +122,7 @@ func (m *Manager) maintain(ctx context.Context, l *link) {
 		// Reset the backoff only if the connection has lasted. A controller that rejects this
 		// broker closes each connection at once, and the pauses must then keep growing.
 		if time.Since(began) > retryMax && ctx.Err() == nil {
-			m.Logger.Warn("lost the connection to a controller", "controller", l.addr)
+			m.Logger.Warn("lost the connection to a controller", "controller", l.addr, "err", c.Err())
 			retry.Reset()
 			m.Refresh() // the master may have been in the same process
 		}

@@ -81,7 +81,7 @@ func (s *session) run(ctx context.Context) {
 			case <-s.wake:
 			case <-time.After(time.Until(s.fullDue)):
 			case <-s.client.Done():
-				err = errors.New("connection closed by the name server")
+				err = s.client.Err()
 			case <-ctx.Done():
 			}
 		}
@@ -126,7 +126,7 @@ func (s *session) attempt(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		s.client = client.New(conn, client.Options{Timeout: settings.Timeout})
+		s.client = client.New(conn, client.Options{Timeout: settings.Timeout, FollowDNS: true})
 	}
 	if !first && !settings.AlwaysFull && !u.full {
 		if u.version != nil {
@@ -278,6 +278,11 @@ func (s *session) fail(err error) {
 	s.asMaster = keep
 	s.registered = false
 	s.next.full = true
+	if errors.Is(err, client.ErrMoved) {
+		// The connection may have led to the name server of another session. That name server drops
+		// the broker's routes now, if their last registration came on this connection.
+		s.r.renewLocked()
+	}
 	s.r.mu.Unlock()
 	if s.client != nil && !keep {
 		s.client.Close()
