@@ -51,7 +51,7 @@ func TestMasterWithoutALeaseServesNothingAndResumes(t *testing.T) {
 		"send": master.Admin.Send(brokertest.SendHeader("T", 0, ""), []byte("m")),
 		"pull": master.Admin.Pull(brokertest.PullHeader("T", 0, 0, "*")),
 	} {
-		if wire.ResponseCode(cmd.Code) != wire.ResponseSystemBusy {
+		if wire.ResponseCode(cmd.Code) != wire.ResponseServiceNotAvailable {
 			t.Errorf("a %s got code %d %s", name, cmd.Code, cmd.Remark)
 		}
 	}

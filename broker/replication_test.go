@@ -95,7 +95,7 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 		}
 	}
 	fenced := Start(t, AsReplica())
-	expect(fenced.Admin.Send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(fenced.Admin.Send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseServiceNotAvailable)
 	expect(fenced.Admin.Pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSystemBusy)
 	if fenced.RoleErr() == nil || fenced.Store.Wrote() > 0 {
 		t.Error("a broker without a role is ready, or has appended")
@@ -106,7 +106,7 @@ func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
 	}
 	awaitSync(slave)
 	slave.Controller.MasterAt.Store("") // so that it cannot forward
-	expect(slave.Admin.Send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(slave.Admin.Send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseServiceNotAvailable)
 	expect(slave.Admin.Pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
 	expect(slave.Admin.Pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)
 	expect(slave.Admin.Call(wire.RequestPopMessage, PopHeader("g", "T", 0), nil), wire.ResponseSlaveNotAvailable)

@@ -46,14 +46,16 @@ import (
 // masterID is the broker id by which name servers and clients know a master (MixAll.MASTER_ID).
 const masterID = 0
 
+// These reject sends. None of them may be SYSTEM_BUSY, because the Java client before 5.3.0 does
+// not repeat such a send at another broker name (DefaultMQProducer.retryResponseCodes).
 var (
-	errSlave = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is not the master")
+	errSlave = wire.NewError(wire.ResponseServiceNotAvailable, "this broker is a slave, and no master is in reach")
 	// Apache RocketMQ has the same code.
 	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: fewer than minInSyncReplicas keep up; "+
 		"start more, or set totalReplicas if this broker is meant to have only one or two replicas")
 
-	errNoLease  = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, "+ErrNoLease.Error())
-	errYielding = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this master is handing over to a successor")
+	errNoLease  = wire.NewError(wire.ResponseServiceNotAvailable, ErrNoLease.Error())
+	errYielding = wire.NewError(wire.ResponseServiceNotAvailable, "this master is handing over to a successor")
 )
 
 // role decides whether the broker serves as the master, and runs its side of replication.
