@@ -67,7 +67,10 @@ func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
 	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || (on.port == frontend.PortGRPC && g.o.BrokerName == "")}
 	c.registration.memory.Pool = g.kept
 	c.element.Value = c
-	if on.port == frontend.PortGRPC {
+	// A client that is to use another node must get no HTTP/2 settings. It would count the
+	// connection as established, and would come back to this address instead of trying its next
+	// address.
+	if on.port == frontend.PortGRPC && !c.shouldUseMaster() {
 		c.startGRPC()
 	}
 	return c
@@ -92,17 +95,37 @@ func (c *conn) receive(data []byte) {
 	}
 }
 
-var errNotMaster = errors.New("a slave serves gRPC on its Remoting port only while it has no master; connect to the master")
+var errNotMaster = errors.New("this replica now serves no gRPC on this port, so that the client tries its other addresses " +
+	"and finds the master")
 
-// shouldUseMaster reports whether a gRPC client has come to the Remoting port of a slave whose
-// master is alive. Routes list that port only as a fallback for a failover, and such a client has
-// the master's address too; see failover.go in package grpc.
+// shouldUseMaster reports whether a gRPC client should connect to another node. An SDK stays with
+// an address for as long as the connection lasts, even if all its calls fail. There are two cases:
+//
+//   - The client has come to the Remoting port of a slave whose master is alive. Routes list that
+//     port only as a fallback for a failover, and such a client has the master's address too; see
+//     failover.go in package grpc.
+//   - This replica has reached no master for a while. It may be cut off from its peers, while the
+//     client can reach a master that serves.
 //
 // hot: 0 allocs.
 func (c *conn) shouldUseMaster() bool {
 	l := c.loop
+	if l.isMaster || c.net.IsFramed() {
+		return false
+	}
 	isOnBrokerPort := l.gateway.listeners[c.net.Listener] == listener{port: frontend.PortBroker}
-	return !l.isMaster && isOnBrokerPort && !c.net.IsFramed() && l.state.broker.followsMaster()
+	return (l.state.cutOff && !c.mayNeedOtherBrokers()) || (isOnBrokerPort && l.state.broker.followsMaster())
+}
+
+// mayNeedOtherBrokers reports whether a replica without a master should keep a gRPC client, because
+// the calls for other broker names still succeed here. That is so at an address for all broker
+// names. It is also so in fixed roles, where the master is more likely dead than cut off, and has
+// no successor to look for.
+func (c *conn) mayNeedOtherBrokers() bool {
+	g := c.loop.gateway
+	v := g.topology.view()
+	isAlone := v.isKnown() && !v.hasOthers()
+	return c.mayShareAddress() || (!g.o.Config.EnableControllerMode && !isAlone)
 }
 
 // openLocal introduces the connection to the broker of this process, which must be attached.
@@ -215,7 +238,10 @@ func (c *conn) review() {
 		c.inbound.review()
 		return
 	}
-	if c.loop.state.closing && c.transport != nil {
+	// A node that is cut off does not wait for the client's next call. That call would fail, and
+	// may be the query for a route that the client makes only every 30 s.
+	mustMove := c.loop.state.cutOff && !c.goingAway && c.shouldUseMaster()
+	if c.transport != nil && (c.loop.state.closing || mustMove) {
 		c.goAway()
 	}
 	c.reviewUnrouted()

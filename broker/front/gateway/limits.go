@@ -29,6 +29,9 @@ const (
 	probeInterval  = 500 * time.Millisecond
 	searchInterval = 20 * time.Millisecond
 	electionMax    = 10 * time.Second
+	// cutOffMin is how long a replica keeps its gRPC clients without a master. An election is
+	// shorter.
+	cutOffMin = 4 * time.Second
 	// refusedInterval applies to a master that denies or does not know FORWARD_CONNECTION.
 	refusedInterval = 5 * time.Second
 	// peerTimeout bounds a probe, the opening of a link, and the wait for a link's last responses.

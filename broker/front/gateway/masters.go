@@ -105,7 +105,9 @@ func (m *master) watch(ctx context.Context) {
 	defer pool.Close()
 	// lost is when the present outage began, or zero while there is none.
 	lost := time.Now()
-	for ctx.Err() == nil && g.masters.keeps(m) {
+	// A replica that is cut off sends its clients away, and must still notice the master's return.
+	cutOff := false
+	for ctx.Err() == nil && (cutOff || g.masters.keeps(m)) {
 		addr := m.locate()
 		probed := time.Now()
 		f, isRejection := m.explain(addr, m.probe(ctx, pool, addr))
@@ -125,6 +127,10 @@ func (m *master) watch(ctx context.Context) {
 				lost = time.Now()
 			}
 			pause = m.reportOutage(f, lost, probed)
+		}
+		if isLong := !lost.IsZero() && time.Since(lost) > cutOffMin; m.isOwn() && isLong != cutOff {
+			cutOff = isLong
+			g.change(func(st *state) { st.cutOff = isLong })
 		}
 		m.sleep(ctx, addr, pause)
 	}

@@ -50,6 +50,7 @@ type state struct {
 	findMaster func() string
 	role       Role
 	lastMaster time.Time // when the role last ceased to be Master
+	cutOff     bool      // this replica has reached no master for cutOffMin
 	restarts   int       // see MasterRestarted
 	yields     int       // running calls of Yield
 	detaching  bool      // the broker gets no more requests from the clients of this node

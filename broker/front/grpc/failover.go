@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"net"
+	"os"
 	"slices"
 	"strings"
 
@@ -26,13 +27,44 @@ import (
 //	mq0 is dead   -          accepts     accepts      both hold the calls until the election
 //	mq1 serves    -          accepts     refuses
 //
-// The gRPC port of a slave cannot refuse, because it may be the only address that a client knows.
+// The gRPC port of a slave may be the only address that a client knows. So that port refuses only
+// while its node is cut off, and could serve no call anyway.
 
 // namesAllReplicas reports whether a client was configured with a DNS name and the Remoting port.
 // An SDK that takes only one endpoint can reach all replicas in that way, so routes repeat it.
 func (s *Server) namesAllReplicas(used *pb.Endpoints) bool {
+	return isOneName(used) && int(used.Addresses[0].Port) == s.Config.Get().ListenPort
+}
+
+func isOneName(used *pb.Endpoints) bool {
 	addrs := used.GetAddresses()
-	return used.GetScheme() == pb.AddressScheme_DOMAIN_NAME && len(addrs) == 1 && int(addrs[0].GetPort()) == s.Config.Get().ListenPort
+	return used.GetScheme() == pb.AddressScheme_DOMAIN_NAME && len(addrs) == 1 && len(addrs[0].Host) <= hostBytesMax
+}
+
+// needsItsName reports whether a client must find the queues at the DNS name with which it was
+// configured, as it does with Apache's proxy in cluster mode.
+//
+// The SDK for Node never updates the address of a queue, nor does the push consumer for C++. The
+// SDK for Go repeats an ack at a dead address for ever, and each dial blocks its other calls. So a
+// master's own address would tie these SDKs to that master. The name can lead to any node, which
+// then forwards the calls. The SDKs that are known to follow a new address are spared that hop.
+func (s *Server) needsItsName(c *call, used *pb.Endpoints) bool {
+	cfg := s.Config.Get()
+	followsAddress := c.language == "JAVA" || c.language == "PYTHON"
+	if !isOneName(used) || followsAddress || cfg.GRPCAdvertise != "" {
+		return false
+	}
+	// Independent masters may have been set up so that they refuse what another master forwards.
+	// And through the name of one master's own machine, all queues would fail with that machine.
+	canForward := !cfg.Authenticates() && cfg.ForwardAllow == ""
+	return cfg.EnableControllerMode || (canForward && !s.namesThisMachine(used.Addresses[0].Host))
+}
+
+// namesThisMachine reports whether name is the advertised host, or the host name in any domain.
+func (s *Server) namesThisMachine(name string) bool {
+	hostName, _ := os.Hostname()
+	hostName, _, _ = strings.Cut(hostName, ".")
+	return strings.HasPrefix(s.Addr(), name+":") || strings.HasPrefix(name+".", hostName+".")
 }
 
 // withSlaves returns the endpoints of a master together with those of its slaves, if the client

@@ -20,6 +20,8 @@ import (
 type route struct {
 	brokers []routeEntry // sorted by name
 	types   []pb.MessageType
+
+	isOnAllBrokers bool // each broker name that serves gRPC has the topic
 }
 
 type routeEntry struct {
@@ -92,6 +94,7 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 			e.broker.Endpoints = s.withSlaves(c, used, e.broker.Endpoints, listed.BrokerDatas[i])
 		}
 	}
+	r.isOnAllBrokers = len(r.brokers) > len(others)
 	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
 	r.types = acceptedTypes(config)
 	return r, nil
@@ -213,6 +216,16 @@ func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
+	// A send names no broker, and is stored by the broker name that the DNS name happens to lead
+	// to. So that broker name must have the topic, and must not matter as it does for a message
+	// group.
+	hasOnlyPlainSends := slices.Equal(found.types, []pb.MessageType{pb.MessageType_NORMAL})
+	anyBrokerWillDo := found.isOnAllBrokers && (len(found.brokers) == 1 || hasOnlyPlainSends)
+	for _, e := range found.brokers {
+		if e.broker.Name == s.brokerName && anyBrokerWillDo && s.needsItsName(c, r.Endpoints) {
+			e.broker.Endpoints = r.Endpoints
+		}
+	}
 	return c.continueOnWorker(func() (proto.Message, error) { return s.listQueues(r, found) })
 }
 
@@ -248,6 +261,12 @@ func (s *Server) queryAssignment(c *call, r *pb.QueryAssignmentRequest) (proto.M
 	found, err := s.findRoute(c, topic, r.Endpoints)
 	if err != nil {
 		return nil, err
+	}
+	// A receive and an ack name their broker, so any node can forward them.
+	if s.needsItsName(c, r.Endpoints) {
+		for _, e := range found.brokers {
+			e.broker.Endpoints = r.Endpoints
+		}
 	}
 	config, err := s.groupConfig(group)
 	if err != nil {

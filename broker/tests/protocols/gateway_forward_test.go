@@ -3,15 +3,22 @@ package protocols
 import (
 	"context"
 	"fmt"
+	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
+	"peregrine/broker"
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -132,6 +139,65 @@ func TestGRPCClientOfTheRemotingPortsUsesOnlyTheMaster(t *testing.T) {
 	slave.DialGRPC("producer", rpc.WithResolvers(endpoints)).Send(NewMessage("T", "direct"))
 	if n := slave.Gateway().Stats().Forwarded - before; n != 0 {
 		t.Errorf("the slave has forwarded %d calls, want none", n)
+	}
+}
+
+func TestGRPCClientLeavesANodeThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	master := Start(t, WithGRPC())
+	master.AddTopic("T", "NORMAL", 1)
+	for _, port := range []string{"gRPC", "Remoting"} {
+		lone := Start(t, AsGRPCReplica())
+		first := map[string]string{"gRPC": lone.GRPCTarget, "Remoting": lone.Addr}[port]
+		endpoints := manual.NewBuilderWithScheme("passthrough")
+		endpoints.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: first}}})
+		c := lone.DialGRPC("producer", rpc.WithResolvers(endpoints))
+		Expect(c, pb.Code_HA_NOT_AVAILABLE, c.SendMessage, SendOf(NewMessage("T", "rejected")))
+		endpoints.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: first}, {Addr: master.GRPCTarget}}})
+
+		testutil.Eventually(t, "the end of the idle connection for "+port, func() bool { return c.Conn.GetState() != connectivity.Ready })
+		c.Send(NewMessage("T", "moved"))
+	}
+}
+
+func TestOnlySDKsThatKeepAnAddressFindTheirQueuesAtTheirName(t *testing.T) {
+	t.Parallel()
+	cluster := NewCluster(t, broker.Options{})
+	a, b := Start(t, InCluster(cluster, "a", AnyGRPCPort)), Start(t, InCluster(cluster, "b", AnyGRPCPort))
+	ownName, _ := os.Hostname()
+	for _, row := range []struct{ language, host, topicType, route, assignment string }{
+		{"HTTP", "mq", "NORMAL", "a", "a b"}, // Node
+		{"HTTP", "mq", "FIFO", "", "a b"},
+		{"HTTP", ownName, "NORMAL", "", ""},
+		{"JAVA", "mq", "NORMAL", "", ""},
+	} {
+		name := &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: row.host, Port: 8081}}}
+		a.AddTopic("T", row.topicType, 1)
+		b.AddTopic("T", row.topicType, 1)
+		c := a.DialGRPC("c")
+		c.Ctx = metadata.NewOutgoingContext(c.Ctx, metadata.Pairs("x-mq-client-id", "c", "x-mq-language", row.language))
+		brokersAtName := func(queues []*pb.MessageQueue) string {
+			var brokers []string
+			for _, q := range queues {
+				if q.Broker.Endpoints.Addresses[0].Host == row.host {
+					brokers = append(brokers, q.Broker.Name)
+				}
+			}
+			return strings.Join(slices.Compact(brokers), " ")
+		}
+		var queues []*pb.MessageQueue
+		testutil.Eventually(t, "a route with both brokers", func() bool {
+			queues = Expect(c, pb.Code_OK, c.QueryRoute, &pb.QueryRouteRequest{Topic: Named("T"), Endpoints: name}).MessageQueues
+			return queues[len(queues)-1].Broker.Name == "b"
+		})
+		testutil.Equal(t, fmt.Sprint("the route for ", row), brokersAtName(queues), row.route)
+
+		queues = nil
+		request := &pb.QueryAssignmentRequest{Topic: Named("T"), Group: Named("g"), Endpoints: name}
+		for _, assigned := range Expect(c, pb.Code_OK, c.QueryAssignment, request).Assignments {
+			queues = append(queues, assigned.MessageQueue)
+		}
+		testutil.Equal(t, fmt.Sprint("the assignment for ", row), brokersAtName(queues), row.assignment)
 	}
 }
 
