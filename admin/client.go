@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -78,11 +79,11 @@ type Client struct {
 	removesRoute bool              // see Session.RemoveTopic
 
 	dialer             *dialer
-	firstNameServer    atomic.Int32 // the index of the name server that has responded last
-	downReported       atomic.Bool  // the warning about brokers that are down is done; see View
-	intent             Intent       // 0 until Begin
-	view               View         // the view that Begin has taken
-	skippedNameServers []Server     // see ConnectNameServers
+	asked              nameServerHistory
+	downReported       atomic.Bool // the warning about brokers that are down is done; see View
+	intent             Intent      // 0 until Begin
+	view               View        // the view that Begin has taken
+	skippedNameServers []Server    // see ConnectNameServers
 }
 
 // New connects to nothing yet. The caller must call Close.
@@ -130,6 +131,7 @@ func ParseNameServers(list string) (servers []Server, _ error) {
 func (c *Client) Close() {
 	c.pool.Close()
 	c.dialer.reset()
+	c.asked.latest.Store(nil)
 }
 
 func (c *Client) connect(b Server) (*client.Client, error) {
@@ -275,43 +277,6 @@ func (c *Client) getOffset(ctx context.Context, b Server, code wire.RequestCode,
 	return h.Offset, Malformed(b, err)
 }
 
-// Lookup is Get for the first name server that responds. The first lookup of a Client also warns of
-// the brokers that are down; see View.
-func (c *Client) Lookup(ctx context.Context, code wire.RequestCode, header, result any) error {
-	if !c.downReported.Load() && c.options.Broker == "" {
-		_, err := c.registeredBrokers(ctx)
-		// A proxy's port answers only queries for routes, and refuses to list the brokers.
-		servesOnlyRoutes := IsDenied(err) || RejectedWith(err, wire.ResponseRequestCodeNotSupported)
-		if err != nil && !servesOnlyRoutes {
-			return err
-		}
-		c.SkipDownWarning()
-	}
-	_, err := c.askNameServers(ctx, code, header, result)
-	return err
-}
-
-// askNameServers starts with the name server that has responded last, so that a command waits only
-// once for a name server that hangs.
-func (c *Client) askNameServers(ctx context.Context, code wire.RequestCode, header, result any) (response *wire.Command, err error) {
-	servers := c.NameServers()
-	defer c.dialAllSoon(servers).Stop()
-	first := int(c.firstNameServer.Load())
-	err = errors.New("no name server address is set")
-	for i := range servers {
-		at := (first + i) % len(servers)
-		response, err = c.Call(ctx, servers[at], code, header, nil)
-		if err == nil {
-			err = Malformed(servers[at], wire.DecodeBody(response.Body, result))
-		}
-		if err == nil || RejectedWith(err, wire.ResponseTopicNotExist) {
-			c.firstNameServer.Store(int32(at))
-			break
-		}
-	}
-	return response, err
-}
-
 // Each calls f for all items concurrently and returns the results in order, or the first error.
 func Each[T, R any](items []T, f func(T) (R, error)) ([]R, error) {
 	results := make([]R, len(items))
@@ -339,6 +304,13 @@ func (c *Client) Change(brokers []Server, f func(Server) error) error {
 		// the broker already expects.
 		isInCatalog := c.Shares(b) && c.Shares(brokers[:i]...)
 		if isInCatalog && IsDenied(err) {
+			continue
+		}
+		// A slave that is cut off stays registered for two minutes. Its master comes before it, and
+		// has put a setting into the catalog already.
+		masterHasSetting := c.intent == ViaCatalog && slices.Contains(c.view.Members, b.registered) && !c.view.lacksMaster(b.registered)
+		if masterHasSetting && err != nil {
+			c.note("warning: the catalog has the change, and %s gets it once it reaches the controllers (%v)", b, err)
 			continue
 		}
 		if isInCatalog && err != nil {

@@ -142,8 +142,7 @@ var ErrNoTopic = errors.New("does not exist")
 // Route returns where a topic is among the selected brokers. The error matches ErrNoTopic if no
 // broker has it.
 func (c *Client) Route(ctx context.Context, topic string) (route []Placement, err error) {
-	var data wire.TopicRouteData
-	err = c.Lookup(ctx, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}, &data)
+	data, err := c.LookupRoute(ctx, topic)
 	if RejectedWith(err, wire.ResponseTopicNotExist) {
 		if route, err = c.lightRoute(ctx, topic); route != nil || err != nil {
 			return route, err

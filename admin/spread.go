@@ -28,8 +28,7 @@ func (c *Client) CheckResizing(ctx context.Context, b Server, old wire.TopicConf
 }
 
 func (c *Client) checkTopicDrained(ctx context.Context, cluster, topic, cause string) (first *wire.TopicConfig, _ error) {
-	var route wire.TopicRouteData
-	err := c.Lookup(ctx, wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}, &route)
+	route, err := c.LookupRoute(ctx, topic)
 	if err != nil && !RejectedWith(err, wire.ResponseTopicNotExist) {
 		return nil, err
 	}

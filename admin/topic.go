@@ -14,12 +14,14 @@ import (
 // TypeAttribute is the attribute that has the message type of a topic (TopicAttributes).
 const TypeAttribute = "message.type"
 
-// TopicNames returns the sorted names of all topics that a name server knows.
-func (c *Client) TopicNames(ctx context.Context) ([]string, error) {
-	var list wire.TopicList
-	err := c.Lookup(ctx, wire.RequestGetAllTopicListFromNameServer, nil, &list)
-	slices.Sort(list.TopicList)
-	return list.TopicList, err
+// TopicNames returns the sorted names of all topics that the name servers know.
+func (c *Client) TopicNames(ctx context.Context) (names []string, _ error) {
+	lists, err := lookUp[wire.TopicList](ctx, c, wire.RequestGetAllTopicListFromNameServer, nil)
+	for _, list := range lists {
+		names = append(names, list.TopicList...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), err
 }
 
 // TopicsOn returns a broker's topics, optionally with the internal ones.

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -29,10 +28,39 @@ type View struct {
 	Members   []string // the broker names that follow a catalog, whether they are down or not
 
 	registered wire.ClusterInfo
+	sources    []Server // the name servers whose answers make up registered, the last asked first
+	isCutOff   bool     // the view comes from name servers that report wire.DepartedHeader.CutOff
 	// silent has the replicas of catalog members that are registered but do not respond. A name
 	// server lists a machine that has failed for up to two more minutes.
 	silent  []Server
 	failure error // a broker's error, if no broker of its cluster has responded
+}
+
+func (v View) brokers() []wire.BrokerData {
+	return slices.Collect(maps.Values(v.registered.BrokerAddrTable))
+}
+
+func (v View) isRegistered(name string) bool {
+	return len(v.registered.BrokerAddrTable[name].BrokerAddrs) > 0
+}
+
+// lacksMaster reports whether only slaves of a broker name are registered.
+func (v View) lacksMaster(name string) bool {
+	return v.isRegistered(name) && v.registered.BrokerAddrTable[name].BrokerAddrs[0] == ""
+}
+
+// masterless returns the first slave of each selected broker name that lacks a master.
+func (c *Client) masterless(v View) []Server {
+	return slices.DeleteFunc(MastersOf(c.ReplicasOf(v.brokers())), func(b Server) bool { return b.ID == 0 })
+}
+
+// RetireHint continues the advice to start a broker name that is down. It does not offer to retire
+// the broker name on the word of a name server that is cut off, because the broker may be serving.
+func (v View) RetireHint(name string) string {
+	if v.isCutOff {
+		return "or check the network and list all name servers in -n, because this name server reaches no leading controller"
+	}
+	return fmt.Sprintf(`or run "peregrine cluster retire %s --stopped" if it is gone for good`, name)
 }
 
 // SkipDownWarning is for a caller that reports the brokers that are down in its own way.
@@ -50,33 +78,7 @@ func (c *Client) registeredBrokers(ctx context.Context) ([]wire.BrokerData, erro
 	if err == nil && !c.downReported.Swap(true) {
 		c.warnOfAbsent(v)
 	}
-	return slices.Collect(maps.Values(v.registered.BrokerAddrTable)), err
-}
-
-// NameServerView asks only a name server, so a replica that hangs does not delay it. Down then has
-// only the broker names that peregrine's name server has seen leave. After Begin, it returns the
-// view that Begin has taken. A broker that leaves during a change thus stays in the list and makes
-// the change fail, instead of being skipped unnoticed.
-func (c *Client) NameServerView(ctx context.Context) (v View, _ error) {
-	if c.intent != 0 {
-		return c.view, nil
-	}
-	response, err := c.askNameServers(ctx, wire.RequestGetBrokerClusterInfo, wire.DepartedHeader{Departed: "?"}, &v.registered)
-	if err != nil || c.options.Broker != "" {
-		return v, err
-	}
-	var h wire.DepartedHeader
-	var departed map[string][]string
-	if wire.DecodeHeader(response, &h) == nil {
-		_ = json.Unmarshal([]byte(h.Departed), &departed) // Apache RocketMQ has none
-	}
-	for cluster, names := range departed {
-		if cmp.Or(c.options.Cluster, cluster) == cluster {
-			v.Down = append(v.Down, names...)
-		}
-	}
-	slices.Sort(v.Down)
-	return v, nil
+	return v.brokers(), err
 }
 
 // reportedStatus is a replica's response to GET_CATALOG_STATUS.
@@ -94,7 +96,7 @@ func (c *Client) ClusterView(ctx context.Context) (View, error) {
 	if err != nil || c.intent != 0 {
 		return v, err
 	}
-	reports, _ := Each(c.ReplicasOf(slices.Collect(maps.Values(v.registered.BrokerAddrTable))), func(b Server) (reportedStatus, error) {
+	reports, _ := Each(c.ReplicasOf(v.brokers()), func(b Server) (reportedStatus, error) {
 		status, err := c.CatalogStatus(ctx, b)
 		return reportedStatus{b, status, err}, nil
 	})
@@ -102,12 +104,19 @@ func (c *Client) ClusterView(ctx context.Context) (View, error) {
 	for _, r := range reports {
 		byCluster[r.Cluster] = append(byCluster[r.Cluster], r)
 	}
+	hasAskedAll := len(v.Down) > 0 || len(c.NameServers()) == 1
 	for _, list := range byCluster {
 		v.addCluster(list)
 	}
 	if c.options.Broker != "" {
 		v.Down = nil
 		v.Unelected = nil
+	}
+	// The controllers may know a broker name that has yet to register with a restarted name server.
+	// Ask the other name servers before that broker name is reported as down.
+	hasUnregistered := slices.ContainsFunc(v.Down, func(name string) bool { return !v.isRegistered(name) })
+	if hasUnregistered && !hasAskedAll && !c.asked.asksAll.Swap(true) {
+		return c.ClusterView(ctx)
 	}
 	slices.Sort(v.Down)
 	v.Down = slices.Compact(v.Down)
@@ -129,10 +138,9 @@ func (v *View) addCluster(reports []reportedStatus) {
 		v.failure = reports[0].err
 		return
 	}
-	isRegistered := func(name string) bool { return len(v.registered.BrokerAddrTable[name].BrokerAddrs) > 0 }
 	v.Members = append(v.Members, status.Members...)
-	v.Unelected = append(v.Unelected, slices.DeleteFunc(status.Unelected, isRegistered)...)
-	v.Down = append(v.Down, slices.DeleteFunc(status.Others, isRegistered)...)
+	v.Unelected = append(v.Unelected, slices.DeleteFunc(status.Unelected, v.isRegistered)...)
+	v.Down = append(v.Down, slices.DeleteFunc(status.Others, v.isRegistered)...)
 	v.Down = append(v.Down, slices.DeleteFunc(status.Members, func(name string) bool { return responds[name] })...)
 	for _, r := range reports {
 		// If a master does not respond but its slaves do, it may be unreachable only from here, and
@@ -172,12 +180,12 @@ func (c *Client) AbsentBrokerNames(ctx context.Context) ([]string, error) {
 func (c *Client) CheckComplete(ctx context.Context) error {
 	v, err := c.ClusterView(ctx)
 	if len(v.Down) > 0 {
-		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, "+
-			`or run "peregrine cluster retire %s --stopped" if it is gone for good`, v.describe(v.Down[:1]), v.Down[0])
+		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, %s",
+			v.describe(v.Down[:1]), v.RetireHint(v.Down[0]))
 	}
 	if len(v.Unelected) > 0 {
-		return fmt.Errorf(`broker %s awaits its first election, so its topics and groups are unknown; see "peregrine controller status", `+
-			`or run "peregrine cluster retire %[1]s --stopped" if it is gone for good`, v.Unelected[0])
+		return fmt.Errorf(`broker %s awaits its first election, so its topics and groups are unknown; `+
+			`see "peregrine controller status", %s`, v.Unelected[0], v.RetireHint(v.Unelected[0]))
 	}
 	return cmp.Or(err, v.failure)
 }
@@ -277,8 +285,8 @@ func (c *Client) checkReached() error {
 	if c.inSession() {
 		problem = "nothing was changed, because the change would not reach"
 	}
-	return fmt.Errorf("%s a broker that is down: %s; repeat it when that broker is back, "+
-		`or run "peregrine cluster retire NAME --stopped" if it is gone for good`, problem, c.view.describe(missed))
+	return fmt.Errorf("%s a broker that is down: %s; repeat it when that broker is back, %s",
+		problem, c.view.describe(missed), c.view.RetireHint("NAME"))
 }
 
 // ConnectNameServers must be called before routes are deleted, and fails unless all name servers

@@ -51,4 +51,8 @@ type DepartedHeader struct {
 	// RejectedMasters is a JSON object in the response. By broker name, it has an address that has
 	// lately tried to register as the master without being elected.
 	RejectedMasters string `wire:"peregrineRejectedMasters,omitempty"`
+	// CutOff is set in the response if the name server's node has lost touch with the controllers.
+	// Its routes may then be outdated although they look complete, because a registration lasts for
+	// two minutes.
+	CutOff bool `wire:"peregrineCutOff,omitempty"`
 }

@@ -242,7 +242,7 @@ func (h *health) checkNameServer(ctx context.Context, server admin.Server, sets 
 		err = cmp.Or(err, fmt.Errorf("%s, expected %d; %s", detail, h.brokersMin, admin.NoBrokerHint))
 	}
 	if sets != nil && known != len(sets) {
-		err = cmp.Or(err, fmt.Errorf("%s, but another name server knows %d", detail, len(sets)))
+		err = cmp.Or(err, fmt.Errorf("%s, but the cluster has %d", detail, len(sets)))
 	}
 	for _, set := range sets {
 		if master := set.Master(); master != nil && info.BrokerAddrTable[set.Name].BrokerAddrs[0] != master.Addr {

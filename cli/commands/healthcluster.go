@@ -41,8 +41,7 @@ func checkAbsent(view admin.View, sets []*admin.ReplicaSet) (findings []finding)
 		if slices.Contains(view.Unelected, name) {
 			findings = append(findings, finding{"election", name, false, unelectedText(name)})
 		} else if !isRegistered {
-			findings = append(findings, finding{"broker", name, false,
-				fmt.Sprintf(`down, and in no route; start it, or run "peregrine cluster retire %s --stopped" if it is lost`, name)})
+			findings = append(findings, finding{"broker", name, false, "down, and in no route; start it, " + view.RetireHint(name)})
 		}
 	}
 	return findings

@@ -198,9 +198,8 @@ func (m *mqadmin) topicRoute() *cobra.Command {
 	var topic string
 	var asTable bool
 	cmd, flags := m.sub("topicRoute", "Show a topic's route", func(ctx context.Context) error {
-		var route wire.TopicRouteData
-		h := wire.GetRouteInfoRequestHeader{Topic: topic, NoCreate: true}
-		if err := m.Lookup(ctx, wire.RequestGetRouteInfoByTopic, h, &route); err != nil {
+		route, err := m.LookupRoute(ctx, topic)
+		if err != nil {
 			return err
 		}
 		if asTable {

@@ -121,11 +121,9 @@ func (r *requester) body(args []string) (string, error) {
 func (r *requester) replyBrokers(ctx context.Context) []admin.Server {
 	first := r.target
 	brokers := []admin.Server{first}
-	var route wire.TopicRouteData
-	h := wire.GetRouteInfoRequestHeader{Topic: first.Cluster + wire.ReplySuffix, NoCreate: true}
 	// The error is ignored. If this lookup fails, a responder cannot find the other brokers either,
 	// so its reply comes through the first broker.
-	_ = r.Lookup(ctx, wire.RequestGetRouteInfoByTopic, h, &route)
+	route, _ := r.LookupRoute(ctx, first.Cluster+wire.ReplySuffix)
 	for _, d := range route.BrokerDatas {
 		if addr := d.BrokerAddrs[0]; addr != "" && d.BrokerName != first.Name {
 			brokers = append(brokers, admin.Server{Name: d.BrokerName, Addr: addr})

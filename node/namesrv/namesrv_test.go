@@ -501,6 +501,7 @@ func TestNameServerThatIsCutOffSendsItsClientsAway(t *testing.T) {
 		ask("before")
 		s.UnregisterEmbedded()
 		ask("cut off")
+		send(t, s, "a command", wire.RequestGetRouteInfoByTopic, "", "topic", "T1", "noCreate", "true")
 		register(t, s, 1, "broker-a", "h:1", 0, 1, []string{"T1", "T2"})
 		ask("with a successor")
 		time.Sleep(2 * cutOffCloseDelay)

@@ -33,15 +33,14 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 	// A broker that has registered on this connection would lose its routes if it were closed.
 	isBroker := len(s.routes.byConn[c.conn]) > 0
 	s.mu.RUnlock()
-	// Losing the controllers closes only the connections of ordinary clients. Our own commands,
-	// which set NoCreate, do not connect again, and an operator needs them most at such a time.
-	if isClient := !isBroker && !h.NoCreate; isClient && s.cutOff != nil {
+	if !isBroker && s.cutOff != nil {
 		cutOff = cutOff || s.cutOff()
 	}
 	// This name server has lost touch with the cluster, so it will not learn of a new master. Close
 	// the connection after the response. A Java client stays with one name server for as long as
-	// the connection lasts, and would keep getting outdated routes.
-	if conn := c.conn; cutOff && s.close != nil {
+	// the connection lasts, and would keep getting outdated routes. Our own commands, which set
+	// NoCreate, keep their connection: they do not connect again, and ask other name servers too.
+	if conn := c.conn; cutOff && !h.NoCreate && s.close != nil {
 		time.AfterFunc(cutOffCloseDelay, func() {
 			s.close(conn, "this name server is cut off from the master, "+
 				"so its routes may be outdated; ask another name server")
@@ -131,6 +130,7 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 	}
 	h.Departed = string(wire.EncodeBody(departed))
 	h.RejectedMasters = string(wire.EncodeBody(rejected))
+	h.CutOff = s.cutOff != nil && s.cutOff()
 	return success(h, wire.EncodeBody(info))
 }
 
