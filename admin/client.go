@@ -152,8 +152,13 @@ func (c *Client) connect(b Server) (*client.Client, error) {
 		return nil, fmt.Errorf("cannot connect to %s: %w; start one with \"peregrine serve\" or its service, "+
 			"or set -n or NAMESRV_ADDR", b, rootCause(err))
 	}
-	return nil, fmt.Errorf("cannot connect to %s: %w; if it is running, set its --advertise to an address that clients can reach",
+	err = fmt.Errorf("cannot connect to %s: %w; if it is running, set its --advertise to an address that clients can reach",
 		b, rootCause(err))
+	// A master stays in the routes for a while after its death, and a slave may yet take over.
+	if addrs := c.latestView().registered.BrokerAddrTable[b.Name].BrokerAddrs; addrs[0] == b.Addr && len(addrs) > 1 {
+		err = fmt.Errorf("broker %s %w that responds: %w", b.Name, ErrNoMaster, err)
+	}
+	return nil, err
 }
 
 // ConnectAll fails unless all the servers can be reached.
@@ -188,6 +193,11 @@ func (c *Client) do(ctx context.Context, b Server, r client.Request, hold time.D
 	for deadline := time.Now().Add(c.options.Timeout); ; {
 		response, err := c.doOnce(ctx, b, r, hold)
 		isThrottled := err == nil && isOverQuota(response)
+		name := cmp.Or(b.registered, b.Name)
+		if err == nil && !isThrottled && isUnavailable(response) && c.latestView().lacksMaster(name) {
+			return nil, fmt.Errorf("broker %s %w, and its slave at %s cannot serve this request; %s",
+				name, ErrNoMaster, b.Addr, noMasterHint)
+		}
 		if !isThrottled || time.Now().After(deadline) || !loop.Sleep(ctx, quotaRetryPause) {
 			return response, err
 		}
@@ -198,6 +208,12 @@ const quotaRetryPause = 100 * time.Millisecond
 
 func isOverQuota(response *wire.Command) bool {
 	return wire.ResponseCode(response.Code) == wire.ResponseSystemBusy && bytes.Contains(response.Remark, []byte("exceeds its quota"))
+}
+
+// isUnavailable reports whether a response has a code with which a slave rejects a master's work.
+func isUnavailable(response *wire.Command) bool {
+	code := wire.ResponseCode(response.Code)
+	return code == wire.ResponseSlaveNotAvailable || code == wire.ResponseServiceNotAvailable || code == wire.ResponseSystemBusy
 }
 
 func (c *Client) doOnce(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {

@@ -33,7 +33,9 @@ const LiteTypeHint = `lite topics need a parent topic of type LITE; see "peregri
 const NoBrokerHint = `start the brokers; if they are running, see their logs or, for replicas, "peregrine controller status -a HOST:9878"`
 
 // ErrNoBroker says that a name server knows no broker at all.
-var ErrNoBroker = errors.New("no broker is registered with the name server; " + NoBrokerHint)
+var ErrNoBroker = errors.New("no broker is registered with the name server, so it knows no master; " + NoBrokerHint)
+
+const noMasterHint = `see "peregrine health" and docs/runbooks/no-master.md`
 
 // Rejection is a response with an unexpected code.
 type Rejection struct {

@@ -159,7 +159,7 @@ func (p *Producer) open(ctx context.Context) error {
 		p.targets[i].Topic = p.topic
 	}
 	p.first = rand.IntN(len(p.targets))
-	return p.client.ConnectMasters(ctx, p.targets)
+	return p.client.ConnectMasters(p.targets)
 }
 
 // Send stores one message, and does not repeat a failed send. A missing topic is created if the
@@ -237,24 +237,12 @@ func (c *Client) AwaitMaster(ctx context.Context, open func() error) error {
 // ConnectMasters connects to the brokers of the queues. A master stays in the route for a while
 // after its death. So if a master cannot be reached and has other replicas that could take over,
 // the error matches ErrNoMaster.
-func (c *Client) ConnectMasters(ctx context.Context, queues []Queue) error {
+func (c *Client) ConnectMasters(queues []Queue) error {
 	var brokers []Server
 	for _, q := range queues {
 		brokers = append(brokers, q.Broker)
 	}
-	_, err := Each(MastersOf(brokers), func(b Server) (any, error) {
-		_, err := c.connect(b)
-		if err == nil {
-			return nil, nil
-		}
-		// If the replicas cannot be listed, the error of the connection is returned as it is.
-		replicas, _ := c.Replicas(ctx)
-		if slices.ContainsFunc(replicas, func(r Server) bool { return r.Name == b.Name && r.Addr != b.Addr }) {
-			return nil, fmt.Errorf("broker %s %w that responds: %w", b.Name, ErrNoMaster, err)
-		}
-		return nil, err
-	})
-	return err
+	return c.ConnectAll(MastersOf(brokers))
 }
 
 // ExpectMasters fails if a part of a topic is only on slaves.

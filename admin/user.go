@@ -42,6 +42,8 @@ func withSlaveIDs(replicas []Server) []Server {
 }
 
 // WithOwnUsers leaves out peregrine's slaves, which get their master's users and refuse changes.
+// If such a slave has no master, it comes last instead, unless the catalog brings it the change.
+// The change then reaches the other brokers, and fails with the reason instead of seeming complete.
 func (c *Client) WithOwnUsers(ctx context.Context, replicas []Server) (own []Server, _ error) {
 	follows, err := Each(replicas, func(b Server) (bool, error) {
 		if b.ID == 0 {
@@ -53,6 +55,13 @@ func (c *Client) WithOwnUsers(ctx context.Context, replicas []Server) (own []Ser
 	})
 	for i, b := range replicas {
 		if !follows[i] {
+			own = append(own, b)
+		}
+	}
+	for i, b := range replicas {
+		lacksMaster := i == 0 || replicas[i-1].Name != b.Name // a master precedes its slaves
+		catchesUp := c.Shares(b) && c.Shares(own...)
+		if follows[i] && lacksMaster && !catchesUp {
 			own = append(own, b)
 		}
 	}

@@ -72,11 +72,18 @@ func (c *Client) warnOfAbsent(v View) {
 	}
 }
 
+func (c *Client) warnOfMasterless(v View) {
+	for _, b := range c.masterless(v) {
+		c.note("warning: broker %s has no master, and what its slave reports may be out of date; %s", b.Name, noMasterHint)
+	}
+}
+
 // registeredBrokers returns the brokers of all clusters, and gives the warning that View describes.
 func (c *Client) registeredBrokers(ctx context.Context) ([]wire.BrokerData, error) {
 	v, err := c.NameServerView(ctx)
 	if err == nil && !c.downReported.Swap(true) {
 		c.warnOfAbsent(v)
+		c.warnOfMasterless(v)
 	}
 	return v.brokers(), err
 }
@@ -180,7 +187,7 @@ func (c *Client) AbsentBrokerNames(ctx context.Context) ([]string, error) {
 func (c *Client) CheckComplete(ctx context.Context) error {
 	v, err := c.ClusterView(ctx)
 	if len(v.Down) > 0 {
-		return fmt.Errorf("broker %s is down, so its topics and groups are unknown; start it, %s",
+		return fmt.Errorf("broker %s is down and has no master, so its topics and groups are unknown; start it, %s",
 			v.describe(v.Down[:1]), v.RetireHint(v.Down[0]))
 	}
 	if len(v.Unelected) > 0 {
@@ -225,6 +232,7 @@ func (c *Client) Begin(ctx context.Context, intent Intent) error {
 	}
 	c.view = v
 	c.intent = intent
+	c.warnOfMasterless(v)
 	switch {
 	case intent == Reading:
 		c.warnOfAbsent(v)

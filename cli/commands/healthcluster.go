@@ -41,7 +41,8 @@ func checkAbsent(view admin.View, sets []*admin.ReplicaSet) (findings []finding)
 		if slices.Contains(view.Unelected, name) {
 			findings = append(findings, finding{"election", name, false, unelectedText(name)})
 		} else if !isRegistered {
-			findings = append(findings, finding{"broker", name, false, "down, and in no route; start it, " + view.RetireHint(name)})
+			findings = append(findings, finding{"broker", name, false,
+				"down, and in no route, so it has no master; start it, " + view.RetireHint(name)})
 		}
 	}
 	return findings

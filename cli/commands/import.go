@@ -220,7 +220,7 @@ func (im *importer) chooseTargets(ctx context.Context) error {
 		}
 		im.sources[name].targets = targets
 	}
-	return im.ConnectMasters(ctx, queues)
+	return im.ConnectMasters(queues)
 }
 
 func (im *importer) errMissingTopic() error {

@@ -47,14 +47,14 @@ func (a *app) listReplicas(ctx context.Context, _ []string) (failed error) {
 			a.note("warning: the controller of %s cannot be asked, so its dead replicas are not listed, "+
 				"and its master is shown with id 0: %v", set.Name, set.ControllerErr)
 		}
+		if set.Master() == nil && failed == nil {
+			failed = fmt.Errorf("broker %s %w that responds", set.Name, admin.ErrNoMaster)
+		}
 		for _, s := range set.Members {
 			a.out.Row(s, replicaCells(&s)...)
 			if s.Error != "" && failed == nil {
 				failed = errors.New(s.Addr + ": " + s.Error)
 			}
-		}
-		if set.Master() == nil && failed == nil {
-			failed = fmt.Errorf("broker %s %w", set.Name, admin.ErrNoMaster)
 		}
 	}
 	for _, f := range checkAbsent(view, sets) {
