@@ -189,7 +189,8 @@ func (c *Client) SummarizeGroups(ctx context.Context, all bool) ([]GroupSummary,
 	})
 }
 
-// Member is a connected consumer. Type, model and subscriptions are those of the whole group.
+// Member is a connected consumer. Type and subscriptions are those of the whole group. With Apache
+// RocketMQ, so is the model.
 type Member struct {
 	ClientID      string            `json:"clientId"`
 	Addr          string            `json:"addr"`
@@ -211,6 +212,7 @@ func (c *Client) Members(ctx context.Context, brokers []Server, group string) (l
 				Addr     string `json:"clientAddr"`
 				Language string `json:"language"`
 				Version  int32  `json:"version"`
+				Model    string `json:"peregrineMessageModel"`
 			} `json:"connectionSet"`
 			Type          string                           `json:"consumeType"`
 			Model         string                           `json:"messageModel"`
@@ -227,7 +229,7 @@ func (c *Client) Members(ctx context.Context, brokers []Server, group string) (l
 		kind := map[string]string{wire.ConsumeActively: "pull", wire.ConsumePassively: "push", wire.ConsumePop: "pop"}[body.Type]
 		for _, conn := range body.Connections {
 			list = append(list, Member{conn.ID, conn.Addr, conn.Language, wire.VersionName(conn.Version), cmp.Or(kind, body.Type),
-				strings.ToLower(body.Model), subscriptions, b})
+				strings.ToLower(cmp.Or(conn.Model, body.Model)), subscriptions, b})
 		}
 	}
 	slices.SortStableFunc(list, func(a, b Member) int { return cmp.Compare(a.ClientID, b.ClientID) })

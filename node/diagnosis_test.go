@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 func TestCommandsShowTheFactsOfAGroup(t *testing.T) {
@@ -16,6 +18,19 @@ func TestCommandsShowTheFactsOfAGroup(t *testing.T) {
 	s.join("two", "g", "T", "refund")
 	members := s.run("group members g --template {{.clientId}}={{.subscriptions.T}}")
 	testutil.Contains(t, "group members", members, "one=paid", "two=refund")
+}
+
+func TestGroupMembersShowsTheModelOfEachMember(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.createTopics("T")
+	const line = "group members g --template {{.clientId}}={{.model}}"
+	s.join("one", "g", "T", "*")
+	s.do(s.dial(), client.Request{Code: wire.RequestHeartBeat, Body: wire.EncodeBody(wire.HeartbeatData{ClientID: "two",
+		ConsumerDataSet: []wire.ConsumerData{{GroupName: "g", MessageModel: wire.ModelBroadcasting}}})})
+	testutil.Contains(t, "after a broadcasting member's heartbeat", s.run(line), "one=clustering", "two=broadcasting")
+	s.join("three", "g", "T", "*")
+	testutil.Contains(t, "after a clustering member's heartbeat", s.run(line), "one=clustering", "two=broadcasting")
 }
 
 func TestHealthSaysOKOnlyForAGroupThatConsumes(t *testing.T) {

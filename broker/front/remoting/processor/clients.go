@@ -159,6 +159,9 @@ type connection struct {
 	ClientID   string `json:"clientId,omitempty"`
 	Language   string `json:"language"`
 	Version    int32  `json:"version"`
+	// Model is peregrine's addition. It is set only for a consumer whose message model differs from
+	// the group's, which is that of the latest heartbeat.
+	Model string `json:"peregrineMessageModel,omitempty"`
 }
 
 func connectionsOf(list []clients.Client) []connection {
@@ -194,13 +197,27 @@ func (s *service) consumerConnections(_ *Request, h wire.ConsumerGroupRequestHea
 	for topic, subscription := range group.Subscriptions() {
 		table[topic] = subscription.SubscriptionData
 	}
+	otherModels := map[string]string{}
+	registered, _ := s.Clients.Members(h.ConsumerGroup)
+	groupBroadcasts := settings.MessageModel == wire.ModelBroadcasting
+	for _, m := range registered {
+		if m.Broadcasts && !groupBroadcasts {
+			otherModels[m.ID] = wire.ModelBroadcasting
+		} else if !m.Broadcasts && groupBroadcasts {
+			otherModels[m.ID] = wire.ModelClustering
+		}
+	}
+	connections := connectionsOf(members)
+	for i, c := range connections {
+		connections[i].Model = otherModels[c.ClientID]
+	}
 	return success(nil, wire.EncodeBody(struct {
 		ConnectionSet     []connection                     `json:"connectionSet"`
 		ConsumeFromWhere  string                           `json:"consumeFromWhere"`
 		ConsumeType       string                           `json:"consumeType"`
 		MessageModel      string                           `json:"messageModel"`
 		SubscriptionTable map[string]wire.SubscriptionData `json:"subscriptionTable"`
-	}{connectionsOf(members), settings.ConsumeFromWhere, settings.ConsumeType, settings.MessageModel, table}))
+	}{connections, settings.ConsumeFromWhere, settings.ConsumeType, settings.MessageModel, table}))
 }
 
 // producerConnections serves GET_PRODUCER_CONNECTION_LIST (204).
