@@ -35,7 +35,7 @@ func (c *vanishingConn) Write(b []byte) (int, error) {
 
 // vanish drops what the client writes, and makes the client's kernel drop every incoming segment
 // for too low a TTL. If that kernel still acknowledged the pings, the broker would conclude that
-// the client's listener is blocking its thread, and would wait for 15 minutes.
+// the client's listener is blocking its thread, and would wait for channelExpiredTimeout.
 func (c *vanishingConn) vanish() error {
 	c.hasVanished.Store(true)
 	raw, err := c.SyscallConn()
@@ -79,6 +79,7 @@ func TestGRPCRenewsForLiveClientsOnly(t *testing.T) {
 	began := time.Now()
 	var got []*pb.Message
 	for time.Since(began) < 130*time.Second {
+		Expect(slow, pb.Code_OK, slow.Heartbeat, &pb.HeartbeatRequest{})
 		_, messages, err := other.Poll(other.Ctx, r)
 		if got = append(got, messages...); err != nil || len(messages) > 0 && time.Since(began) > 2*time.Minute {
 			t.Fatalf("after %v: %v, %v", time.Since(began), messages, err)

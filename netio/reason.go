@@ -74,9 +74,6 @@ var (
 		text: "the client sent too many HTTP/2 frames that do no work, such as resets, pings or settings"}
 	ErrKeepalive = &Reason{index: 24, label: "keepalive", quiet: true,
 		text: "the client did not answer a ping"}
-	ErrBlocked = &Reason{index: 28, label: "blocked",
-		text: "a consumer has not read from its connection for 15 minutes, so its messages will be delivered again: " +
-			"check whether its process is stopped, or its listener blocks the thread that reads the socket"}
 	ErrUnauthenticated = &Reason{index: 25, label: "unauthenticated", quiet: true,
 		text: "the client did not authenticate in time"}
 	// These need Options.Accounts.
@@ -88,7 +85,7 @@ var (
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )
 
-const reasonCount = 29
+const reasonCount = 28
 
 // reasons lists them by index, for the statistics.
 var reasons = [reasonCount]*Reason{
@@ -96,7 +93,7 @@ var reasons = [reasonCount]*Reason{
 	ErrGatherBudget, ErrFrameStalled, ErrOutboundHard, ErrOutboundBudget, ErrIdle,
 	ErrTooManyConnections, ErrPanic, ErrMailboxFull, ErrShutdown, errHandler, ErrNotReading,
 	ErrPlaintext, ErrHandshake, ErrRecord, ErrPreface, ErrHTTP2Protocol, ErrFlood, ErrKeepalive, ErrUnauthenticated,
-	ErrConnectionShare, ErrWrongCredentials, ErrBlocked,
+	ErrConnectionShare, ErrWrongCredentials,
 }
 
 // reasonOf maps any close error to the reason that it is counted under.

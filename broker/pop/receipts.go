@@ -337,10 +337,13 @@ func (sub *subscription) suspendRenewals(q *queue, now message.Millis, mayAdopt 
 
 // Adopt is called when the client by has reconnected after a restart of the broker. It resumes the
 // auto-renew of the deliveries that the client had, now for the connection owner.
-func (s *Service) Adopt(by Recipient, owner clients.ConnID) {
-	for sub, list := range s.orphans.take(by) {
+// It reports whether any delivery was waiting for that client.
+func (s *Service) Adopt(by Recipient, owner clients.ConnID) bool {
+	waiting := s.orphans.take(by)
+	for sub, list := range waiting {
 		sub.visit(func(sub *subscription) { sub.adopt(list, by, owner) })
 	}
+	return len(waiting) > 0
 }
 
 func (sub *subscription) adopt(list []*delivery, by Recipient, owner clients.ConnID) {

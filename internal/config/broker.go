@@ -38,7 +38,7 @@ type BrokerConfig struct {
 	MetricsLabel                      string `key:"metricsLabel" default:"" doc:"labels added to every rocketmq_ metric: name:value, separated by commas"`
 	MetricsOtelCardinalityLimit       int    `key:"metricsOtelCardinalityLimit" default:"50000" range:"1..1000000" reload:"yes" doc:"most series of one metric with topic or group labels"`
 
-	ChannelExpiredTimeout          int64 `key:"channelExpiredTimeout" default:"120000" unit:"ms" range:"1000..86400000" doc:"time without a heartbeat before a client is unregistered"`
+	ChannelExpiredTimeout          int64 `key:"channelExpiredTimeout" default:"120000" unit:"ms" range:"1000..86400000" doc:"time without a heartbeat before a client loses its groups and messages"`
 	SubscriptionExpiredTimeout     int64 `key:"subscriptionExpiredTimeout" default:"600000" unit:"ms" range:"1000..2592000000" pending:"consumer statistics" doc:"lifetime of unrenewed subscriptions"`
 	NotifyConsumerIdsChangedEnable bool  `key:"notifyConsumerIdsChangedEnable" default:"true" reload:"yes" doc:"notify a group when its membership changes"`
 	RealTimeNotifyConsumerChange   bool  `key:"realTimeNotifyConsumerChange" default:"true" reload:"yes" doc:"send membership notifications immediately instead of periodically"`

@@ -84,8 +84,6 @@ var proxyDifferences = []difference{
 	{"grpcClientIdleTimeMills", "serverChannelMaxIdleTimeSeconds decides when an idle connection is closed"},
 	{"grpcShutdownTimeSeconds", "a shutdown waits for calls for up to peregrine.drainMs"},
 	{"grpcProxyRelayRequestTimeoutInSeconds", "an administrator's request to a gRPC client times out after 10 s"},
-	{"channelExpiredTimeout",
-		"a gRPC client is unregistered 45 s after its last call; for Remoting clients, set this key in broker.conf"},
 	{"invisibleTimeMillisWhenClear", "the unacknowledged messages of a gRPC push consumer are delivered again as soon as its session ends"},
 	{"transactionDataExpireMillis transactionDataMaxNum", "a transaction can be ended for as long as it is open"},
 	{"sendLatencyEnable=false startDetectorEnable=false detectTimeout detectInterval",

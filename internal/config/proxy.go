@@ -19,8 +19,9 @@ import (
 // besides those of GRPCConfig.
 var proxyKeys = map[string]string{
 	"grpcServerPort": "peregrine.grpcListen", "maxMessageSize": "peregrine.grpcMaxMessageSize",
-	"remotingListenPort": "remotingListenPort", "remotingAccessAddr": "remotingAccessAddr",
-	"tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath", "tlsKeyPassword": "tlsKeyPassword", "tlsTestModeEnable": "tlsTestModeEnable",
+	"channelExpiredTimeout": "channelExpiredTimeout", "remotingListenPort": "remotingListenPort",
+	"remotingAccessAddr": "remotingAccessAddr", "tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath",
+	"tlsKeyPassword": "tlsKeyPassword", "tlsTestModeEnable": "tlsTestModeEnable",
 	"enableACL": "aclEnable", "authenticationEnabled": "authenticationEnabled", "authorizationEnabled": "authorizationEnabled",
 	"initAuthenticationUser": "initAuthenticationUser", "innerClientAuthenticationCredentials": "innerClientAuthenticationCredentials",
 	"authenticationProvider": "authenticationProvider", "authorizationProvider": "authorizationProvider",
@@ -131,6 +132,15 @@ func (l *loader) appliesFromProxy(s Setting, key string, values map[string]strin
 		// The broker's own value wins. Apache's proxy creates no users, so the credentials in its
 		// file are those of a user that the broker already has.
 		return s.Value != "" && l.settings[key].Value == ""
+	case "channelExpiredTimeout":
+		// The longer time wins. Apache uses the broker's value in local mode and for the broker's
+		// own Remoting clients, so a shorter time would unregister clients that Apache keeps.
+		ofBroker, _ := strconv.ParseInt(l.settings[key].Value, 10, 64)
+		ofBroker = cmp.Or(ofBroker, newLoader().build().ChannelExpiredTimeout)
+		if ofProxy, err := strconv.ParseInt(s.Value, 10, 64); err == nil && ofProxy < ofBroker && !l.isProxy {
+			l.warn(s, "ignored, because the broker's time is longer; to shorten the time for all clients, set this key in broker.conf")
+			return false
+		}
 	case "tlsCertPath", "tlsKeyPath", "tlsKeyPassword":
 		// Apache's proxy does not read these keys in TLS test mode, so they often name files that
 		// do not exist.

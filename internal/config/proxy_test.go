@@ -137,3 +137,25 @@ func TestTheProxysNameServersApplyUnlessTheBrokerHasItsOwn(t *testing.T) {
 		equal(t, "name servers with "+args, c.NamesrvAddr, want)
 	}
 }
+
+func TestTheLongerChannelExpiredTimeoutApplies(t *testing.T) {
+	for _, test := range []struct {
+		conf          string
+		ofProxy, want int64
+	}{
+		{"", 600_000, 600_000},
+		{"", 20_000, 120_000},
+		{"channelExpiredTimeout=300000", 120_000, 300_000},
+		{"channelExpiredTimeout=30000", 60_000, 60_000},
+	} {
+		files := map[string]string{"broker.conf": test.conf, "rmq-proxy.json": fmt.Sprintf(`{"channelExpiredTimeout":%d}`, test.ofProxy)}
+		read := func(path string) ([]byte, error) { return []byte(files[path]), nil }
+		c, report, err := Cmdline.Load(strings.Fields("-c broker.conf -pc rmq-proxy.json"), noEnv, read)
+		if err != nil {
+			t.Fatal(err)
+		}
+		equal(t, fmt.Sprint("the time with ", files), c.ChannelExpiredTimeout, test.want)
+		warns := strings.Contains(lines(report.Lines()), "the broker's time is longer")
+		equal(t, fmt.Sprint("a warning with ", files), warns, test.want != test.ofProxy)
+	}
+}

@@ -5,6 +5,7 @@ package clients
 import (
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -68,4 +69,47 @@ func TestNodeListenerThatBlocksRunsOnce(t *testing.T) {
 			testutil.Equal(t, "the runs of the listener", fmt.Sprint(runs), fmt.Sprint(want))
 		})
 	}
+}
+
+// The kernel of a stopped process keeps its connection alive, so only the missing heartbeats show
+// that the consumer is frozen. The SDK sends a heartbeat every 10 s.
+func TestFrozenNodeConsumerFreesItsMessageAndRecovers(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	client := nodeClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallNode("sdk/node") }))
+	settings := interop.BrokerConfig{Name: "sdk", Values: map[string]string{"channelExpiredTimeout": "30000"}}
+	broker := interop.StartBroker(t, settings, true).(*interop.Peregrine)
+	interop.PrepareSDKScenarios(t, broker.Addr(), []string{"blocking"})
+	startMember := func() *interop.ClientProcess {
+		member := client.Start(t, broker, "", "endpoint="+broker.GRPCAddr(), "blocking")
+		t.Cleanup(member.LogOnFailure)
+		member.AwaitReady("blocking")
+		return member
+	}
+	awaitRuns := func(what string, member *interop.ClientProcess, runs int) {
+		testutil.EventuallyWithin(t, 90*time.Second, what, func() bool { return len(interop.OfKind(member.Of("blocking"), "got")) >= runs })
+	}
+
+	producer, err := interop.DialRaw(broker.Addr())
+	interop.Must(t, err)
+	defer producer.Close()
+	send := func(key string) {
+		// The listener awaits a timer for ten minutes, so the message is never acknowledged.
+		response, err := producer.Send(interop.SendHeader("blocking", 0, "UNIQ_KEY\x01"+key+"\x02"), []byte("0 600 0"))
+		interop.Must(t, err)
+		testutil.Equal(t, "the code of the send", wire.ResponseCode(response.Code), wire.ResponseSuccess)
+	}
+
+	first := startMember()
+	send("k0")
+	awaitRuns("the first member to get the message", first, 1)
+
+	interop.Must(t, first.Process.Cmd.Process.Signal(syscall.SIGSTOP))
+	second := startMember()
+	awaitRuns("the second member to get the message of the frozen member", second, 1)
+
+	second.Process.Kill()
+	interop.Must(t, first.Process.Cmd.Process.Signal(syscall.SIGCONT))
+	send("k1")
+	awaitRuns("the first member to consume again", first, 2)
 }

@@ -324,16 +324,14 @@ func (c *Conn) pingKeepalive(now time.Duration) {
 // handleSilence follows a keepalive ping that has not been answered. A client for which Ping has
 // been called is working on what it was sent, and may do that on the thread that reads its socket.
 // Closing its connection would make it repeat that work, so the connection stays open for as long
-// as the client's kernel acknowledges the pings.
+// as the client's kernel acknowledges the pings. The handler decides when to give up on such a
+// client: once the handler has finished all streams, the connection is closed as idle.
 func (c *Conn) handleSilence(now time.Duration) {
 	mayBeBusy := c.pingsEnded > 0 || len(c.pings) > 0
-	switch {
-	case !mayBeBusy || !c.net.IsPeerReachable():
-		c.close(netio.ErrKeepalive)
-	case now-c.lastRead >= busyTimeout:
-		c.close(netio.ErrBlocked)
-	default:
+	if mayBeBusy && c.net.IsPeerReachable() {
 		c.pingKeepalive(now)
+	} else {
+		c.close(netio.ErrKeepalive)
 	}
 }
 

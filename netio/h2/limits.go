@@ -48,11 +48,6 @@ const (
 	frameSettingMax = 1<<24 - 1
 )
 
-// busyTimeout is how long a client may stay silent although its machine is reachable; see
-// Conn.handleSilence. It is RocketMQ's default limit for one run of a listener (consumeTimeout).
-// Without a limit, a process that has been stopped would keep its messages for hours.
-const busyTimeout = 15 * time.Minute
-
 const (
 	// untrustedStreams is what clients assume before they have seen our settings, so that no first
 	// burst of calls is refused. They queue the rest until Conn.Trust raises the limit.

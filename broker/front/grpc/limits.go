@@ -59,10 +59,6 @@ const (
 	// receiptTimeout is how long a client that is running may take to show that it has a response.
 	// The calls of the SDKs have timed out by then.
 	receiptTimeout message.Millis = 30_000
-	// lateReceiptTimeout replaces receiptTimeout for a late receipt (see receipt.isLate) if the
-	// client is known to reset a call whose messages it has dropped. The timeout only guards
-	// against a version of that client which does not reset such calls.
-	lateReceiptTimeout message.Millis = 15 * 60_000
 	// receiptActivity is the number of different seconds in which a client must have started calls
 	// to count as running. Two would be too few: a busy client may start calls just before its
 	// listener blocks, and again just after.
@@ -75,13 +71,6 @@ const (
 	unconfirmedMax = 8192
 	// proxyDelayMax is how long a proxy may take to report that a connection has broken.
 	proxyDelayMax = 10 * time.Second
-	// proxiedSilenceMax is how long a consumer behind an HTTP/2 proxy may make no call. There, the
-	// broker cannot tell a busy consumer from a vanished one, and so waits as long as Apache
-	// RocketMQ does (channelExpiredTimeout).
-	proxiedSilenceMax = 120 * time.Second
-	// proxiedDoubt is the period whose deliveries session.doubt gives back for a silent consumer
-	// behind a proxy. It covers all that was delivered since the consumer fell silent.
-	proxiedDoubt = proxiedSilenceMax + scanInterval + proxyDelayMax
 )
 
 // Sessions.
@@ -91,6 +80,13 @@ const (
 	// scanInterval, it releases the messages of a vanished client within 100 s. The SDKs send a
 	// heartbeat every 10 to 30 s.
 	sessionExpiry = 35 * time.Second
+	// silenceGrace is added to channelExpiredTimeout. Apache RocketMQ looks for silent clients only
+	// every 10 s (ClientHousekeepingService), so there a listener can block for that much longer
+	// and still run once.
+	silenceGrace = 10 * time.Second
+	// frozenDelay is how much longer a silent consumer keeps its session. In that time, a review of
+	// the receipts gives back the unconfirmed messages, which must not count as an attempt.
+	frozenDelay = 2 * time.Duration(receiptPoll) * time.Millisecond
 	// registerInterval is how often a live session renews its entry in the client registry.
 	registerInterval = 20 * time.Second
 	scanInterval     = 5 * time.Second

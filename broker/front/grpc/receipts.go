@@ -19,8 +19,9 @@ import (
 //	the client resets the call before that    pop.Declined
 //	the connection ends                       pop.Unconfirmed
 //	the client runs, but shows no receipt     pop.Unconfirmed; see receipt.isLost
+//	the client makes no call for too long     pop.Unconfirmed; see Server.silenceMax
 //
-// The last two apply only to renewed messages. The others return at the time that their client
+// The last three apply only to renewed messages. The others return at the time that their client
 // chose.
 //
 // Silence alone proves no loss. The Node SDK runs its listener on the thread that reads its socket,
@@ -31,7 +32,7 @@ import (
 // lost.
 //
 // An HTTP/2 proxy answers pings itself. What it has lost shows only in the session's Telemetry
-// stream and heartbeats, and so session.doubt gives back the deliveries of a whole period.
+// stream, and so session.doubt gives back the deliveries of a whole period.
 
 // receipt stands for a response that the client may not have read yet.
 type receipt struct {
@@ -57,8 +58,7 @@ func (r *receipt) wait() {
 
 // isLost reports whether the broker should stop waiting for a sign that the client has the
 // response. For renewed messages, the client must have gone on with other calls meanwhile, on any
-// connection. A client that makes no calls is busy or gone, and package h2 closes the connection of
-// a client that is gone.
+// connection. A client that makes no calls may only be busy, and gets Server.silenceMax.
 func (r *receipt) isLost(now message.Millis) bool {
 	waited := now - r.since
 	switch {
@@ -66,7 +66,9 @@ func (r *receipt) isLost(now message.Millis) bool {
 		return false
 	case r.renewedFor == nil || r.renewedFor.isOver():
 		return true
-	case r.isLate && r.renewedFor.resetsFailedCalls() && waited < lateReceiptTimeout:
+	case r.renewedFor.silence() > r.renewedFor.server.silenceMax():
+		return true
+	case r.isLate && r.renewedFor.resetsFailedCalls():
 		return false
 	}
 	return r.renewedFor.activity.Load()-r.activity >= receiptActivity

@@ -190,6 +190,7 @@ func (r *receiver) poll() {
 		c.respondWithoutMessages(statusNoMessage)
 		return
 	}
+	c.session.consumes.Store(true)
 	r.pop.Wait = wait
 	r.pop.Client = c.session.client.Conn
 	if r.isLite {

@@ -24,7 +24,8 @@ import (
 
 // session is one client, identified by x-mq-client-id. Its calls may use any connection, since a
 // load balancer can spread them. It lives while it has a running call and for sessionExpiry after
-// the last, and it owns the messages that are renewed for it. It implements clients.Peer.
+// the last, unless it is frozen; see endIfFrozen. It owns the messages that are renewed for it, and
+// implements clients.Peer.
 type session struct {
 	server    *Server
 	key       sessionKey
@@ -32,6 +33,7 @@ type session struct {
 	recipient pop.Recipient  // constant
 	// The session has had a renewed delivery through a proxy, which no ping could confirm.
 	proxied  atomic.Bool
+	consumes atomic.Bool   // it has started a receive, or has adopted messages
 	activity atomic.Uint32 // the number of different seconds in which it has started calls
 	started  time.Time
 	ended    atomic.Bool
@@ -39,12 +41,10 @@ type session struct {
 	judged   atomic.Pointer[acl.User] // the user as endIfRevoked last checked it
 
 	// Guarded by sessionTable.mu.
-	calls    map[callRef]struct{} // the running calls
-	crowded  bool                 // calls has been large; a Go map does not shrink by itself
-	lastCall time.Time
-	// The start of the latest call, to within a second. scanSessions sets it to zero once it has
-	// acted on the client's silence.
-	lastHeard time.Time
+	calls     map[callRef]struct{} // the running calls
+	crowded   bool                 // calls has been large; a Go map does not shrink by itself
+	lastCall  time.Time
+	lastHeard time.Time // the start of the latest call, to within a second
 	owner     account.ID
 
 	// registering orders the changes to the client registry. It is taken before mu.
@@ -114,7 +114,7 @@ func (t *sessionTable) rejoin(c *call) *session {
 // hot: 0 allocs.
 func (c *session) addCall(started *call) {
 	c.calls[started.ref()] = struct{}{}
-	if c.lastHeard.IsZero() || started.began.Sub(c.lastHeard) >= time.Second {
+	if started.began.Sub(c.lastHeard) >= time.Second {
 		c.lastHeard = started.began
 		c.activity.Add(1)
 	}
@@ -200,7 +200,9 @@ func (s *Server) newSession(c *call) *session {
 
 // adopt renews the messages that the client had before a restart of the broker.
 func (c *session) adopt() {
-	c.server.Pop.Adopt(c.recipient, c.client.Conn)
+	if c.server.Pop.Adopt(c.recipient, c.client.Conn) {
+		c.consumes.Store(true)
+	}
 	// The session may have ended and released its messages before Adopt ran. Release again, or the
 	// adopted messages would be renewed for a session that no longer exists.
 	if c.isOver() {
@@ -374,10 +376,6 @@ func (s *Server) scanSessions() {
 			if expired && s.sessions.byID[c.key] == c {
 				s.sessions.remove(c)
 			}
-			isSilent := !c.lastHeard.IsZero() && time.Since(c.lastHeard) > proxiedSilenceMax
-			if isSilent {
-				c.lastHeard = time.Time{}
-			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()
 			due := time.Since(c.registered) >= registerInterval
@@ -386,12 +384,7 @@ func (s *Server) scanSessions() {
 				c.end(pop.Abandoned)
 				continue
 			}
-			// The client has made no call for long, and perhaps only its proxy keeps the Telemetry
-			// stream open. The messages that were delivered meanwhile may be lost, so give them
-			// back.
-			if isSilent && c.proxied.Load() {
-				c.doubt(proxiedDoubt)
-			}
+			c.endIfFrozen()
 			if due {
 				c.register(func() {})
 			}
@@ -399,6 +392,37 @@ func (s *Server) scanSessions() {
 			c.endIfRevoked()
 		}
 	}
+}
+
+// silenceMax returns how long a consumer may start no call and still keep its messages.
+func (s *Server) silenceMax() time.Duration {
+	return duration(s.Config.Get().ChannelExpiredTimeout) + silenceGrace
+}
+
+// silence returns the time since the client last started a call that enters its session, such as a
+// heartbeat or a receive.
+func (c *session) silence() time.Duration {
+	c.server.sessions.mu.Lock()
+	defer c.server.sessions.mu.Unlock()
+	return time.Since(c.lastHeard)
+}
+
+// endIfFrozen ends the session of a consumer that has been silent for too long (ConsumerManager).
+// The kernel of a stopped process, or a proxy, keeps the Telemetry stream open, so the session
+// would otherwise hold its messages for hours.
+func (c *session) endIfFrozen() {
+	// Leave a session that cannot hold messages. Its client may be healthy, and keep a Telemetry
+	// stream to this node while it sends its heartbeats to another node.
+	if !c.consumes.Load() || c.silence() <= c.server.silenceMax()+frozenDelay {
+		return
+	}
+	c.server.Logger.Warn("a gRPC consumer has stopped sending heartbeats", "client", c.client.ID, "remote", c.client.Remote,
+		"hint", "its messages are delivered again; if its listener blocks the client's only thread, raise channelExpiredTimeout")
+	why := pop.Abandoned
+	if c.proxied.Load() {
+		why = pop.Unconfirmed // the proxy may have lost the messages
+	}
+	c.end(why)
 }
 
 // EndRevoked applies a change of users or policies to the sessions. It may block.

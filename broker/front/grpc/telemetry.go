@@ -129,8 +129,9 @@ func (c *call) attachTelemetry() {
 
 	// A second stream may mean that the client has lost its first connection, which the proxy still
 	// takes for alive. Recent deliveries may have gone to that dead connection, so give them back.
+	// The period covers the longest silence that a session survives.
 	if isSecond && c.session.proxied.Load() {
-		c.session.doubt(proxiedDoubt)
+		c.session.doubt(c.conn.server.silenceMax() + frozenDelay + scanInterval + proxyDelayMax)
 	}
 	c.stream.Resume()
 }

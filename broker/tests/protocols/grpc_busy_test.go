@@ -2,14 +2,18 @@ package protocols
 
 import (
 	"encoding/binary"
+	"fmt"
+	"io"
 	"testing"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"golang.org/x/net/http2"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
 
@@ -31,11 +35,16 @@ func withBusyConsumer(t *testing.T, bodies []string, test func(t *testing.T, c *
 		for _, body := range bodies {
 			b.DialGRPC("producer").Send(NewMessage("T", body))
 		}
-		c := &busyConsumer{FrameClient: b.DialFrames(t, framesWindow), broker: b, lastID: 1}
-		c.Conn.SetDeadline(time.Time{})
-		openTelemetry(c.FrameClient, 1)
-		test(t, c)
+		test(t, dialBusyConsumer(t, b))
 	})
+}
+
+// dialBusyConsumer connects a member of the group G to a node, and opens its Telemetry stream.
+func dialBusyConsumer(t *testing.T, node *Broker) *busyConsumer {
+	c := &busyConsumer{FrameClient: node.DialFrames(t, framesWindow), broker: node, lastID: 1}
+	c.Conn.SetDeadline(time.Time{})
+	openTelemetry(c.FrameClient, 1)
+	return c
 }
 
 // start begins a call with the deadline that the SDKs give a receive.
@@ -98,13 +107,21 @@ func (c *busyConsumer) run(d time.Duration) {
 	}
 }
 
+// keepConnection keeps the connection alive for the given time, as a proxy does, and makes no call.
+func (c *busyConsumer) keepConnection(d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
+		c.WritePing(true, [8]byte{})
+		c.Output.Flush()
+	}
+}
+
 func (c *busyConsumer) expectRetries(want uint64) {
 	c.T.Helper()
 	testutil.Equal(c.T, "the messages that have returned", c.broker.Stats().Pops.Retried, want)
 }
 
 func TestGRPCBusyListenerRunsOnce(t *testing.T) {
-	for _, busy := range []time.Duration{35 * time.Second, 10 * time.Minute} {
+	for _, busy := range []time.Duration{35 * time.Second, 130 * time.Second} {
 		t.Run(busy.String(), func(t *testing.T) {
 			withBusyConsumer(t, []string{"a"}, func(t *testing.T, c *busyConsumer) {
 				got := c.receive()
@@ -143,10 +160,8 @@ func TestGRPCNodeListenerMayBlockAndThenWorkForLong(t *testing.T) {
 		openTelemetry(c.FrameClient, c.lastID+2) // after the receive, whose language the session keeps
 		c.lastID += 2
 		time.Sleep(35 * time.Second)
-		c.run(14 * time.Minute)
+		c.run(16 * time.Minute)
 		c.expectRetries(0)
-		c.run(2 * time.Minute)
-		c.expectRetries(1)
 	})
 }
 
@@ -154,7 +169,7 @@ func TestGRPCListenerMayBlockAfterItsMessageIsConfirmed(t *testing.T) {
 	withBusyConsumer(t, []string{"a"}, func(t *testing.T, c *busyConsumer) {
 		got := c.receive()
 		c.run(5 * time.Second)
-		time.Sleep(3 * time.Minute)
+		time.Sleep(2 * time.Minute)
 		c.ack(got[0])
 		c.expectRetries(0)
 	})
@@ -194,14 +209,120 @@ func TestGRPCResponseReturnsIfItsClientRunsOnAnotherConnection(t *testing.T) {
 	})
 }
 
-func TestGRPCStoppedConsumerLosesItsMessageInTheEnd(t *testing.T) {
+func TestGRPCFrozenConsumerLosesItsMessageAfterChannelExpiredTimeout(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		timeout                        time.Duration
+		isOrdered, isForwarded, isIdle bool
+		want                           string
+	}{
+		"unordered":        {timeout: 2 * time.Minute, want: "a#2"},
+		"ordered":          {timeout: 2 * time.Minute, isOrdered: true, want: "a#2"},
+		"through a slave":  {timeout: 30 * time.Second, isForwarded: true, want: "a#2"},
+		"a longer timeout": {timeout: 20 * time.Minute, want: "a#2"},
+		// The open poll takes a message that the listener never sees, so no attempt is counted.
+		"idle": {timeout: 2 * time.Minute, isIdle: true, want: "a#1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			InVirtualTime(t, func(t *testing.T) {
+				timeout := With(fmt.Sprint("channelExpiredTimeout=", test.timeout.Milliseconds()))
+				var master, node *Broker
+				if test.isForwarded {
+					master, node = Start(t, AsGRPCReplica(), timeout).Pair()
+				} else {
+					master = Start(t, WithGRPC(), timeout)
+					master.AddTopic("T", "", 1)
+					node = master
+				}
+				master.UpdateGroup(fmt.Sprintf(`{"groupName":"G","consumeMessageOrderly":%t}`, test.isOrdered))
+				c := dialBusyConsumer(t, node)
+				c.start(pb.MessagingService_ReceiveMessage_FullMethodName, renewedReceive("T"))
+				master.DialGRPC("producer").Send(NewMessage("T", "a"))
+				if !test.isIdle {
+					c.run(4 * time.Second)
+				}
+
+				time.Sleep(test.timeout)
+				testutil.Equal(t, "what another member gets at the timeout", pollOnce(t, master, "T"), "")
+				time.Sleep(13 * time.Second)
+				testutil.Equal(t, "what another member gets soon after", pollOnce(t, master, "T"), test.want)
+				time.Sleep(5 * time.Second)
+				testutil.Equal(t, "the warnings", master.Log.Count("stopped sending heartbeats"), 1)
+			})
+		})
+	}
+}
+
+// pollOnce returns the messages that another member of the group G gets within 5 s.
+func pollOnce(t *testing.T, b *Broker, topic string) string {
+	t.Helper()
+	other, r := b.DialGRPC("other"), renewedReceive(topic)
+	r.LongPollingTimeout = durationpb.New(5 * time.Second)
+	_, got, err := other.Poll(other.Ctx, r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return IDs(got)
+}
+
+func TestGRPCFrozenLiteConsumerLosesItsMessage(t *testing.T) {
+	withBusyConsumer(t, nil, func(t *testing.T, c *busyConsumer) {
+		b := c.broker
+		b.Admin.CreateParent()
+		b.Admin.BindGroup("G")
+		subscribe := SyncOf(pb.LiteSubscriptionAction_PARTIAL_ADD, "x")
+		c.start(pb.MessagingService_SyncLiteSubscription_FullMethodName, subscribe)
+		c.finish()
+		b.DialGRPC("producer").Send(NewMessage("P", "a", InLite("x")))
+		c.start(pb.MessagingService_ReceiveMessage_FullMethodName, renewedReceive("P"))
+		c.run(4 * time.Second)
+
+		time.Sleep(2 * time.Minute)
+		other := b.DialGRPC("other")
+		Expect(other, pb.Code_OK, other.SyncLiteSubscription, subscribe)
+		testutil.Equal(t, "what another member gets at the timeout", pollOnce(t, b, "P"), "")
+		time.Sleep(13 * time.Second)
+		testutil.Equal(t, "what another member gets soon after", pollOnce(t, b, "P"), "a#2")
+	})
+}
+
+// After a restart of the broker, a proxy opens the Telemetry stream of a frozen client again.
+func TestGRPCFrozenConsumerLosesAMessageFromBeforeARestart(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b := Start(t, WithGRPC(), OnDisk(disk))
+		b.AddTopic("T", "", 1)
+		c := b.DialGRPC("frames")
+		c.Send(NewMessage("T", "a"))
+		c.ExpectIDs(renewedReceive("T"), "a#1")
+		b.Shutdown()
+
+		b = Start(t, WithGRPC(), OnDisk(disk))
+		dialBusyConsumer(t, b).keepConnection(140 * time.Second)
+		testutil.Equal(t, "what another member gets", pollOnce(t, b, "T"), "a#2")
+	})
+}
+
+// The client sends its heartbeats and receives to another node.
+func TestGRPCClientWithOnlyATelemetryStreamIsNotFrozen(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC())
+		b.AddTopic("T", "", 1)
+		dialBusyConsumer(t, b).keepConnection(3 * time.Minute)
+		testutil.Equal(t, "the warnings", b.Log.Count("stopped sending heartbeats"), 0)
+	})
+}
+
+func TestGRPCFrozenConsumerLosesItsConnectionInTheEnd(t *testing.T) {
 	withBusyConsumer(t, []string{"a"}, func(t *testing.T, c *busyConsumer) {
 		c.receive()
-		time.Sleep(14 * time.Minute)
-		c.expectRetries(0)
-		time.Sleep(2 * time.Minute)
-		c.expectRetries(1)
-		testutil.Equal(t, "the warnings", c.broker.Log.Count("has not read from its connection"), 1)
+		time.Sleep(6 * time.Minute)
+		c.Conn.SetDeadline(time.Now().Add(time.Second))
+		_, err := io.Copy(io.Discard, c.Conn)
+		testutil.Equal(t, "the error of reading to the end of the connection", err, nil)
 	})
 }
 
@@ -228,15 +349,9 @@ func TestGRPCBehindAProxyAConsumerMayBeSilentAsLongAsWithApache(t *testing.T) {
 		nginx.Conn.SetDeadline(time.Time{})
 		openTelemetry(nginx.FrameClient, 1)
 		nginx.receive()
-		answerPings := func(d time.Duration) {
-			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
-				nginx.WritePing(true, [8]byte{})
-				nginx.Output.Flush()
-			}
-		}
-		answerPings(110 * time.Second)
+		nginx.keepConnection(130 * time.Second)
 		nginx.expectRetries(0)
-		answerPings(30 * time.Second)
+		nginx.keepConnection(10 * time.Second)
 		nginx.expectRetries(1)
 	})
 }
