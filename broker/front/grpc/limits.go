@@ -87,7 +87,8 @@ const (
 	// frozenDelay is how much longer a silent consumer keeps its session. In that time, a review of
 	// the receipts gives back the unconfirmed messages, which must not count as an attempt.
 	frozenDelay = 2 * time.Duration(receiptPoll) * time.Millisecond
-	// registerInterval is how often a live session renews its entry in the client registry.
+	// registerInterval is how often a live session renews its entry in the client registry. With a
+	// short channelExpiredTimeout it renews more often, or the registry would end the session.
 	registerInterval = 20 * time.Second
 	scanInterval     = 5 * time.Second
 	// sessionSearchMax bounds the search for an idle session in a full table.

@@ -378,7 +378,7 @@ func (s *Server) scanSessions() {
 			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()
-			due := time.Since(c.registered) >= registerInterval
+			due := time.Since(c.registered) >= min(registerInterval, duration(s.Config.Get().ChannelExpiredTimeout)/4)
 			c.mu.Unlock()
 			if expired {
 				c.end(pop.Abandoned)

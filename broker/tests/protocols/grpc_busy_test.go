@@ -355,3 +355,17 @@ func TestGRPCBehindAProxyAConsumerMayBeSilentAsLongAsWithApache(t *testing.T) {
 		nginx.expectRetries(1)
 	})
 }
+
+func TestGRPCRunningConsumerSurvivesAShortChannelExpiredTimeout(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC(), With("channelExpiredTimeout=12000"))
+		b.AddTopic("T", "", 1)
+		b.DialGRPC("producer").Send(NewMessage("T", "a"))
+		time.Sleep(time.Second) // so that the session's renewals fall between the registry's scans
+		c := dialBusyConsumer(t, b)
+		c.receive()
+		c.run(2 * time.Minute)
+		c.expectRetries(0)
+	})
+}
