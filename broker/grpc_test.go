@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -191,10 +192,17 @@ func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 func TestGRPCPanicFailsOnlyItsCall(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC(), WithOptions(broker.Options{Logger: slog.New(slog.DiscardHandler)}))
-	b.Parts().GRPC.Addr = func() string { panic("on purpose") }
+	var panics atomic.Bool
+	b.Parts().GRPC.Addr = func() string {
+		if panics.Load() {
+			panic("on purpose")
+		}
+		return ""
+	}
 	b.AddTopic("T", "", 1)
 	c := b.DialGRPC("c")
 	stream, _ := c.Settings(Publishing("T"))
+	panics.Store(true)
 	_, err := c.QueryRoute(c.Ctx, &pb.QueryRouteRequest{Topic: Named("T")})
 	c.Send(NewMessage("T", "x"))
 	if status.Code(err) != codes.Internal || b.Stats().GRPC.Panics != 1 || stream.Context().Err() != nil {

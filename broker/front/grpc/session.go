@@ -3,6 +3,7 @@ package grpc
 import (
 	"errors"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -189,7 +190,11 @@ func (t *sessionTable) makeRoom() (dropped *session) {
 func (s *Server) newSession(c *call) *session {
 	created := &session{server: s, key: c.sessionKey(), started: time.Now(), requestTimeout: requestTimeoutDefault,
 		access: c.copyAccess(), calls: map[callRef]struct{}{}}
-	created.recipient = s.Pop.RecipientOf(created.key.user, created.key.clientID)
+	// An SDK repeats an ack at the address from which it got the message. If the broker restarts
+	// with another address, that ack never arrives, and an adopted message would block its queue
+	// for hours. So the client then counts as another recipient.
+	host, _, _ := net.SplitHostPort(s.Addr())
+	created.recipient = s.Pop.RecipientOf(created.key.user, created.key.clientID+"@"+host)
 	if c.access != nil {
 		created.judged.Store(c.access.User())
 	}

@@ -305,6 +305,26 @@ func TestGRPCFrozenConsumerLosesAMessageFromBeforeARestart(t *testing.T) {
 	})
 }
 
+// The client may be repeating its ack at the broker's former address.
+func TestGRPCConsumerLosesAMessageFromTheBrokersFormerAddress(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b := Start(t, WithGRPC(), OnDisk(disk))
+		b.AddTopic("T", "", 1)
+		c := b.DialGRPC("frames")
+		c.Send(NewMessage("T", "a"))
+		c.ExpectIDs(renewedReceive("T"), "a#1")
+		b.Shutdown()
+
+		moved := AnyGRPCPort
+		moved.Host = "10.0.0.2"
+		b = Start(t, WithGRPC(), WithEndpoint(moved), OnDisk(disk))
+		dialBusyConsumer(t, b).keepConnection(100 * time.Second)
+		testutil.Equal(t, "what another member gets", pollOnce(t, b, "T"), "a#1")
+	})
+}
+
 // The client sends its heartbeats and receives to another node.
 func TestGRPCClientWithOnlyATelemetryStreamIsNotFrozen(t *testing.T) {
 	t.Parallel()
