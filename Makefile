@@ -33,7 +33,7 @@ FAILOVERS = 110
 FAILOVER_SEED = 0
 
 # The packages of interop that test one subject each. CONTRIBUTING.md says when to run which.
-SUITES = clients tools storage filesystems replication cluster images pages kubernetes
+SUITES = clients tools storage filesystems replication faults cluster images pages kubernetes
 SUITE_TARGETS = $(addprefix test-,$(SUITES))
 # This limit only guards against a hang. It leaves time for the downloads of a first run.
 SUITE_TIMEOUT = 45m

@@ -94,7 +94,7 @@ func (a *Apache) Start() error {
 	}
 	settings["listenPort"] = fmt.Sprint(a.Ports.Broker)
 	settings["storePathRootDir"] = a.StoreDir()
-	brokerConf, err := a.writeConf("broker.conf", settings)
+	brokerConf, err := a.WriteConf("broker.conf", settings)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (a *Apache) WriteProxyConf() (string, error) {
 
 // StartNameServer starts Apache's name server without a broker.
 func (a *Apache) StartNameServer() error {
-	nameServerConf, err := a.writeConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.Ports.NameServer),
+	nameServerConf, err := a.WriteConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.Ports.NameServer),
 		"kvConfigPath":    filepath.Join(a.Options.Dir, "kvConfig.json"),
 		"configStorePath": filepath.Join(a.Options.Dir, "namesrv.properties")})
 	if err != nil {
@@ -166,7 +166,8 @@ func (a *Apache) Java(jvm []string, class string, arguments ...string) *exec.Cmd
 	return Command(a.Options.Dir, "java", append(line, arguments...)...)
 }
 
-func (a *Apache) writeConf(name string, settings map[string]string) (string, error) {
+// WriteConf writes settings to a file of properties in Dir, and returns the path of the file.
+func (a *Apache) WriteConf(name string, settings map[string]string) (string, error) {
 	keys := make([]string, 0, len(settings))
 	for key := range settings {
 		keys = append(keys, key)

@@ -77,15 +77,9 @@ func (n *Namespaces) addNamespace(name string) {
 // Add moves a node that has not been started into a new namespace.
 func (n *Namespaces) Add(r *Replica) {
 	n.nodes = append(n.nodes, r)
-	m := n.AddMachine()
-	r.namespace = m.Namespace
-	r.Host = m.IP
-}
-
-// Machine is a namespace on the bridge.
-type Machine struct {
-	Namespace, IP string
-	port          string // of the bridge
+	r.machine = n.AddMachine()
+	r.Host = r.machine.IP
+	r.Launcher = []string{"ip", "netns", "exec", r.machine.Namespace}
 }
 
 // AddMachine creates a namespace with the next address of the subnet.
@@ -100,13 +94,30 @@ func (n *Namespaces) AddMachine() Machine {
 }
 
 // MachineOf returns the machine that Add has given to a node.
-func (n *Namespaces) MachineOf(r *Replica) Machine {
-	return Machine{r.namespace, r.Host, "node" + strings.TrimPrefix(r.Host, n.Subnet)}
+func (n *Namespaces) MachineOf(r *Replica) Machine { return r.machine }
+
+// Readdress gives a stopped node another address of the subnet, which may have been another node's.
+func (n *Namespaces) Readdress(r *Replica, ip string) {
+	n.run("", "ip -n %s addr del %s/24 dev eth0", r.machine.Namespace, r.Host)
+	n.run("", "ip -n %s addr add %s/24 dev eth0", r.machine.Namespace, ip)
+	r.Host = ip
+	r.machine.IP = ip
+	// A real machine announces its new address. Without that, its neighbours would go on sending to
+	// the former owner of the address until their ARP entries expire.
+	n.run("", "ip neigh flush dev %s", n.name)
+	for i := range n.machines {
+		n.run("", "ip -n %s-%d neigh flush dev eth0", n.name, i+1)
+	}
 }
 
 // Silence loses all packets from and to a machine, also those of the test.
 func (n *Namespaces) Silence(m Machine) {
 	n.run("", "ip -n %s link set dev %s nomaster", n.name, m.port)
+}
+
+// Reconnect ends the silence of a machine.
+func (n *Namespaces) Reconnect(m Machine) {
+	n.run("", "ip -n %s link set dev %s master br0", n.name, m.port)
 }
 
 // Attach does nothing, because a restarted node is still in its namespace. The failover tests call
@@ -127,7 +138,7 @@ func (n *Namespaces) Cut(down func(Link) bool) {
 			rules += fmt.Sprintf("ip saddr %s tcp dport %d %s\n", from.Host, to.Ports.Broker+1, ha)
 			rules += fmt.Sprintf("ip saddr %s %s\n", from.Host, verdict[down(Link{From: from, To: to})])
 		}
-		n.run(rules+"}\n}\n", "ip netns exec %s nft -f -", to.namespace)
+		n.run(rules+"}\n}\n", "ip netns exec %s nft -f -", to.machine.Namespace)
 	}
 }
 

@@ -88,6 +88,12 @@ for suite; do
 		need_programs ip:iproute2 nft:nftables
 		[ "$suite" = failover ] || need_java
 		;;
+	faults)
+		need_root
+		need_java
+		need_python
+		need_programs node:nodejs npm ip:iproute2 nft:nftables mount hostname
+		;;
 	cluster)
 		need_root
 		need_java

@@ -44,16 +44,26 @@ func Merged(all ...Conf) Conf {
 // Replica is a broker of broker-a, either peregrine or Apache RocketMQ. It keeps its ports and its
 // store when it restarts, also as the other kind.
 type Replica struct {
-	T         *testing.T
-	Apache    bool
-	Binary    string // of peregrine
-	Dir       string
-	Host      string // on which it listens
-	namespace string // its network namespace, or empty
-	Ports     BrokerPorts
-	Conf      Conf
-	Security  wireclient.Security // of the test's requests
-	Process   *Process
+	T        *testing.T
+	Apache   bool
+	Binary   string // of peregrine
+	Dir      string
+	Host     string  // on which it listens
+	machine  Machine // zero unless it has a network namespace
+	Ports    BrokerPorts
+	Conf     Conf
+	Security wireclient.Security // of the test's requests
+	Process  *Process
+
+	// Launcher, if set, is a command such as "ip netns exec NAME" that replaces itself with the
+	// broker.
+	Launcher []string
+}
+
+// Machine is a network namespace on the bridge of Namespaces.
+type Machine struct {
+	Namespace, IP string
+	port          string // of the bridge
 }
 
 // NewReplica reserves the ports and the directory of a replica, but does not start it. The replica
@@ -95,15 +105,12 @@ func (r *Replica) Start(changes ...Conf) *Replica {
 	r.Conf = Merged(r.Conf, Merged(changes...))
 	var err error
 	if r.Apache {
-		r.Process, _, err = StartApacheReplica(ApacheOptions{Dir: r.Dir, Heap: "512m",
+		r.Process, _, err = StartApacheReplica(ApacheOptions{Dir: r.Dir, Heap: "512m", Launcher: r.Launcher,
 			ClassPath: Need(t, "replication", func() (string, error) { return Tools.ServerClassPath(ApacheVersion) }),
 			Settings: Merged(Conf{"waitTimeMillsInSendQueue": "20000", "waitTimeMillsInPullQueue": "20000",
 				"osPageCacheBusyTimeOutMills": "20000"}, r.Conf)})
 	} else {
-		args := []string{r.Binary, "serve", "--bind", r.Host}
-		if r.namespace != "" {
-			args = append([]string{"ip", "netns", "exec", r.namespace}, args...)
-		}
+		args := slices.Concat(r.Launcher, []string{r.Binary, "serve", "--bind", r.Host})
 		closed := Conf{"peregrine.namesrvListen": "off", "peregrine.grpcListen": "off", "peregrine.http": "off"}
 		for key, value := range Merged(closed, Conf{"peregrine.graceMs": "0"}, r.Conf) {
 			args = append(args, key+"="+value)

@@ -46,6 +46,13 @@ var sharedApache struct {
 // Main fails at once if the machine lacks something that the suite needs. On Linux it runs the
 // tests under a supervisor, which cleans up however they end; see supervisor_linux.go.
 func Main(m *testing.M) {
+	AgainstApache = os.Getenv("INTEROP_TARGET") == "apache"
+	parallel := max(parallelTests, runtime.GOMAXPROCS(0))
+	if AgainstApache {
+		parallel = parallelTestsApache
+	}
+	// This is only the default, since flag.Parse then applies a -parallel of the command line.
+	_ = flag.Set("test.parallel", fmt.Sprint(parallel))
 	flag.Parse()
 	code, err := supervised(func() (int, error) { return runTests(m) })
 	if err != nil {
@@ -58,14 +65,6 @@ func Main(m *testing.M) {
 // runTests prepares the state that the tests share, runs them, and returns their exit code.
 func runTests(m *testing.M) (int, error) {
 	if err := checkPrerequisites(); err != nil {
-		return 0, err
-	}
-	AgainstApache = os.Getenv("INTEROP_TARGET") == "apache"
-	parallel := max(parallelTests, runtime.GOMAXPROCS(0))
-	if AgainstApache {
-		parallel = parallelTestsApache
-	}
-	if err := flag.Set("test.parallel", fmt.Sprint(parallel)); err != nil {
 		return 0, err
 	}
 	root, err := filepath.Abs("..")

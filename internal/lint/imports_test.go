@@ -121,7 +121,7 @@ var trees = map[string]tree{
 		layers: []string{"cmdline", "commands doctor dump security", "."},
 	},
 	"embedded": {imports: "broker/tables/topics internal/config node wire"},
-	"interop":  {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
+	"interop":  {imports: foundation + "bench wire wire/client", layers: []string{".", "compare faults soak"}},
 }
 
 // testOnly packages may be imported by tests and by each other.

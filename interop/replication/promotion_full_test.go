@@ -357,36 +357,3 @@ func TestUsersSurviveAFailover(t *testing.T) {
 		master = g.AwaitInSync()
 	}
 }
-
-// The client knows only one node, a slave. Its producer and its consumer follow the master.
-func TestGoSDKFollowsAFailover(t *testing.T) {
-	t.Parallel()
-	interop.PeregrineOnly(t)
-	sdk := interop.GoClient(interop.Need(t, "sdk", func() (string, error) { return interop.Tools.BuildGo("sdk/go", interop.SuiteDir) }))
-	g := interop.NewGroup(t, interop.Loopback)
-	for _, r := range g.Replicas {
-		r.Conf["peregrine.grpcListen"] = interop.Address(r.Ports.GRPC)
-	}
-	master := g.Start().AwaitInSync()
-	master.CreateTopic("failover", 2)
-	slave := g.Others(master)[1]
-	interop.AwaitRoute(t, interop.Address(slave.Ports.NameServer), "failover", map[string]int32{"broker-a": 6})
-	r := sdk.Start(t, &interop.Peregrine{Ports: slave.Ports}, "", "endpoint="+interop.Address(slave.Ports.GRPC), "failover")
-	defer r.LogOnFailure()
-	r.AwaitReady("failover")
-	g.FailOver(master)
-	began := time.Now()
-	interop.Must(t, r.Process.WriteLine("continue"))
-	r.Finish()
-	t.Logf("the client needed %v", time.Since(began))
-	events := r.Of("failover")
-	if retries := interop.OfKind(events, "retry"); len(retries) > 0 {
-		t.Logf("it has repeated %d calls, the last one because of: %s", len(retries), retries[len(retries)-1].Error)
-	}
-	interop.ReportProblems(t, interop.CheckCompleted(events))
-	for _, sent := range interop.OfKind(events, "sent") {
-		if !slices.ContainsFunc(interop.OfKind(events, "got"), func(got interop.Event) bool { return got.ID == sent.ID }) {
-			t.Errorf("%s was not delivered", sent.ID)
-		}
-	}
-}

@@ -1,5 +1,5 @@
-// Command go runs the scenarios "simple", "push", "failover" and "steady" with the RocketMQ 5 SDK
-// for Go. See interop/README.md.
+// Command go runs the scenarios "simple", "push" and "steady" with the RocketMQ 5 SDK for Go.
+// See interop/README.md.
 package main
 
 import (
@@ -114,49 +114,6 @@ func push() {
 	check(consumer.GracefulStop())
 }
 
-// failover exchanges ten messages, waits for the harness, and exchanges ten more with the same
-// producer and consumer.
-func failover() {
-	producer, err := rmq.NewProducer(config(), rmq.WithTopics(scenario))
-	check(err)
-	check(producer.Start())
-	consumer, err := rmq.NewSimpleConsumer(config(), rmq.WithSimpleAwaitDuration(5*time.Second),
-		rmq.WithSimpleSubscriptionExpressions(map[string]*rmq.FilterExpression{scenario: rmq.SUB_ALL}))
-	check(err)
-	check(consumer.Start())
-	failed := func(err error) bool {
-		if err != nil {
-			emit("retry", event{"error": err.Error()})
-			time.Sleep(200 * time.Millisecond)
-		}
-		return err != nil
-	}
-	exchange := func() {
-		open := map[string]bool{}
-		for len(open) < 10 {
-			if receipts, err := producer.Send(ctx, &rmq.Message{Topic: scenario, Body: []byte("body")}); !failed(err) {
-				open[receipts[0].MessageID] = true
-				emit("sent", event{"id": receipts[0].MessageID, "status": "SEND_OK"})
-			}
-		}
-		for len(open) > 0 {
-			// If the call times out after the broker has popped messages, they return only after
-			// the invisible time. So that must be well below the time limit for this program.
-			messages, err := consumer.Receive(ctx, 16, time.Minute)
-			failed(err)
-			for _, m := range messages {
-				check(consumer.Ack(ctx, m))
-				got(m)
-				delete(open, m.GetMessageId())
-			}
-		}
-	}
-	exchange()
-	emit("ready", event{})
-	fmt.Scanln(new(string))
-	exchange()
-}
-
 // steady sends until the harness ends the process.
 func steady() {
 	producer, err := rmq.NewProducer(config(), rmq.WithTopics(scenario))
@@ -179,7 +136,7 @@ func main() {
 		}
 		rmq.EnableSsl = options["tls"] != "off"
 		scenario = argument
-		map[string]func(){"simple": simple, "push": push, "failover": failover, "steady": steady}[scenario]()
+		map[string]func(){"simple": simple, "push": push, "steady": steady}[scenario]()
 		emit("done", event{})
 	}
 }

@@ -1,0 +1,289 @@
+//go:build full
+
+package faults
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/internal/budget"
+	"peregrine/interop"
+)
+
+var layouts = map[string]layout{
+	"one-broker":     {masterA},
+	"fixed-roles":    {masterA, slaveA},
+	"three-nodes":    {electedA, electedA, electedA},
+	"two-masters":    {masterA, masterB},
+	"three-plus-one": {electedA, electedA, electedA, masterB},
+	"proxy-port": {masterA, interop.Merged(slaveA, interop.Conf{"remotingListenPort": "8080", "remotingAccessAddr": "mq1",
+		"accessMessageInMemoryMaxRatio": "1"})},
+}
+
+// cell is one layout with one fault.
+type cell struct {
+	layout string
+	fault  fault
+	// keepsServing means that all broker names serve in spite of the fault, perhaps after an
+	// election. The fault is then repaired only when the clients have recovered, or have had their
+	// time.
+	keepsServing bool
+	// retrying lists the clients whose producers must repeat a rejected send at the other broker
+	// name.
+	retrying []string
+}
+
+func (c cell) String() string { return c.layout + "/" + c.fault.name }
+
+var cells = []cell{
+	{layout: "three-nodes", fault: restart},
+	{layout: "three-nodes", fault: kill, keepsServing: true},
+	{layout: "three-nodes", fault: silence, keepsServing: true},
+	{layout: "three-nodes", fault: masterCutOff, keepsServing: true},
+	{layout: "three-nodes", fault: slaveCutOff, keepsServing: true},
+	{layout: "three-nodes", fault: lostQuorum},
+	{layout: "three-nodes", fault: newAddresses},
+
+	// These add only what two-masters cannot show: a second broker name beside a failover.
+	{layout: "three-plus-one", fault: kill, keepsServing: true},
+	{layout: "three-plus-one", fault: lostSlaves, retrying: []string{"java4", "java5"}},
+
+	{layout: "one-broker", fault: restart},
+	{layout: "one-broker", fault: kill},
+	{layout: "one-broker", fault: silence},
+	{layout: "one-broker", fault: newAddresses},
+
+	// Between two machines, masterCutOff is the same partition as slaveCutOff.
+	{layout: "fixed-roles", fault: restart},
+	{layout: "fixed-roles", fault: kill},
+	{layout: "fixed-roles", fault: silence},
+	{layout: "fixed-roles", fault: slaveCutOff, keepsServing: true},
+	{layout: "fixed-roles", fault: newAddresses},
+
+	{layout: "two-masters", fault: restart},
+	{layout: "two-masters", fault: kill},
+	{layout: "two-masters", fault: silence},
+	{layout: "two-masters", fault: masterCutOff, keepsServing: true},
+	{layout: "two-masters", fault: newAddresses},
+}
+
+func TestCells(t *testing.T) {
+	t.Parallel()
+	programs(t)
+	for _, c := range cells {
+		t.Run(c.String(), func(t *testing.T) {
+			t.Parallel()
+			clients := usualClients
+			if c.layout == "three-nodes" && !interop.AgainstApache {
+				clients = slices.Concat(clients, advisedClients)
+			}
+			startRun(t, c, clients).test()
+		})
+	}
+}
+
+// Through the proxy's port, a slave looks like a master. So a consumer that misreads a failed
+// offset query also learns the end of the queue, and skips its backlog. Here the slave is cut off.
+// It has the offsets of the groups "early", and has missed the offsets of the groups "late".
+func TestConsumersThatStartAtASlaveSkipNothing(t *testing.T) {
+	interop.PeregrineOnly(t) // Apache's proxy does not serve the Go and C++ clients
+	t.Parallel()
+	programs(t)
+	clients := []client{java4, java5, goV2, cpp}
+	for i := range clients {
+		clients[i].address = strings.Replace(clients[i].address, "%s:9876", "mq1:8080", 1)
+	}
+	commit := func(r *run, offset int64) {
+		for _, c := range clients {
+			for _, topic := range consumedTopics {
+				r.createGroup(groupName(c.name, "late", topic), topic, offset)
+			}
+		}
+	}
+	missCommits := func(r *run) (repair func()) {
+		repair = r.cutOff()
+		commit(r, 0)
+		return repair
+	}
+	r := startRun(t, cell{layout: "proxy-port", fault: fault{name: "missed-commits", cause: missCommits}}, clients)
+	commit(r, -1) // a negative offset counts as none
+	// A group without an offset is sent to 0 as long as that message is within the memory window.
+	filler := strings.Repeat("x", 1<<20)
+	for range budget.TotalMemory()/100>>20 + 1 {
+		_, err := r.nodes[0].Send("sends", "", filler)
+		interop.Must(t, err)
+	}
+	filled, err := r.nodes[0].LogEnd()
+	interop.Must(t, err)
+	interop.Await(t, "the slave", func() error {
+		end, err := r.nodes[1].LogEnd()
+		return interop.Unless(end >= filled, "its log ends at %d, want %d: %v", end, filled, err)
+	})
+	r.test()
+}
+
+// limit says how far a client falls short of recovering by itself.
+type limit int
+
+const (
+	noLimit     limit = iota
+	isSlow            // it may need slowDelay more, as for a second query of the routes
+	needsRepair       // it may recover only when the fault is repaired
+)
+
+const slowDelay = 40 * time.Second
+
+// clientLimits lists where a client does not recover with Apache RocketMQ either. Add a row only
+// after seeing that. No row allows a group to skip a message, to break its order, or to stay stuck.
+var clientLimits = []struct {
+	// These are regular expressions for cell.String, and for the name of a group or
+	// CLIENT_producer.
+	cells, names string
+	limit        limit
+}{
+	// After losing its name server, the C++ client skips a query of the routes.
+	{".", "^cpp_", isSlow},
+	// Both keep asking a name server that is cut off, and can send or lock a queue only with a
+	// route to its master.
+	{"three-nodes/master-cut-off", "^(cpp|go)_(ordered|producer)", needsRepair},
+	// The SDKs keep using a connection to a silent machine.
+	{"silence", "^grpc-", needsRepair},
+	// The SDK for Go dials only the first address of a name that accepts TCP connections.
+	{"cut-off", "^grpc-go_", needsRepair},
+	// The SDK for Node receives from both masters through one of them.
+	{"two-masters/master-cut-off", "^grpc-node_.*ordered", needsRepair},
+}
+
+// limitOf returns the limit of a group or of CLIENT_producer. The control has no limits, so that
+// its failures show which limits exist.
+func (c cell) limitOf(name string) (found limit) {
+	for _, row := range clientLimits {
+		applies := regexp.MustCompile(row.cells).MatchString(c.String()) && regexp.MustCompile(row.names).MatchString(name)
+		if applies && !interop.AgainstApache {
+			found = max(found, row.limit)
+		}
+	}
+	return found
+}
+
+// unsentOffsetQuery matches the log of a C++ client that got no connection for an offset query,
+// because another of its threads was connecting at that moment.
+var unsentOffsetQuery = regexp.MustCompile(`get timed_mutex timeout.*\n.*response is null.*readOffset`)
+
+// bugOfCpp returns the bug of the C++ client that explains why a group lacks messages, or "". No
+// response of a broker can prevent these bugs.
+func (r *run) bugOfCpp(a *application, o outcome) string {
+	if a.Name != cpp.name || o.missing == 0 {
+		return ""
+	}
+	var log []byte
+	files, _ := filepath.Glob(filepath.Join(a.Dir, "logs", "rocketmq-cpp", "*"))
+	for _, file := range files {
+		text, _ := os.ReadFile(file) // the client may just have rotated the file
+		log = append(log, text...)
+	}
+	// In this cell the client learns the group's members from broker-b, and so asks for its offsets
+	// while broker-a is silent.
+	asksSilentBroker := r.layout == "two-masters" && r.fault.name == "silence"
+	const waitsInAMinute = 1200
+	switch {
+	case o.skipped != "" && (asksSilentBroker || unsentOffsetQuery.Match(log)):
+		return "the client starts at the end of a queue if its offset query reaches no broker"
+	case o.skipped == "" && bytes.Count(log, []byte("has unfinished pullMsgEvent")) > waitsInAMinute:
+		return "the client waits for ever if it gets a queue back whose last pull has failed"
+	}
+	return ""
+}
+
+// fault is something that goes wrong with the first node, which is the master of broker-a unless
+// hitsSlave is set.
+type fault struct {
+	name      string
+	hitsSlave bool
+	// cause returns the function that ends the fault, or nil if the fault is already over.
+	cause func(*run) (repair func())
+}
+
+var (
+	restart      = fault{name: "restart", cause: (*run).restart}
+	kill         = fault{name: "kill", cause: func(r *run) func() { return r.kill(r.nodes[0]) }}
+	lostQuorum   = fault{name: "lost-quorum", cause: func(r *run) func() { return r.kill(r.nodes[0], r.nodes[1]) }}
+	lostSlaves   = fault{name: "lost-slaves", cause: func(r *run) func() { return r.kill(r.nodes[1], r.nodes[2]) }}
+	silence      = fault{name: "silence", cause: (*run).silence}
+	masterCutOff = fault{name: "master-cut-off", cause: (*run).cutOff}
+	slaveCutOff  = fault{name: "slave-cut-off", hitsSlave: true, cause: (*run).cutOff}
+	newAddresses = fault{name: "new-addresses", cause: (*run).changeAddresses}
+)
+
+func (r *run) restart() (repair func()) {
+	r.stop(syscall.SIGTERM, r.nodes[0])
+	r.start(r.nodes[0])
+	return nil
+}
+
+func (r *run) kill(nodes ...*node) (repair func()) {
+	r.stop(syscall.SIGKILL, nodes...)
+	return func() { r.start(nodes...) }
+}
+
+// silence loses all packets of the machine, so that no connection is closed.
+func (r *run) silence() (repair func()) {
+	machine := r.network.MachineOf(r.nodes[0].Replica)
+	r.network.Silence(machine)
+	return func() { r.network.Reconnect(machine) }
+}
+
+// cutOff loses the packets between the node and its peers. The clients still reach all nodes.
+func (r *run) cutOff() (repair func()) {
+	victim := r.nodes[0].Replica
+	r.network.Cut(func(l interop.Link) bool { return l.From == victim || l.To == victim })
+	return func() { r.network.Cut(nil) }
+}
+
+// changeAddresses restarts all nodes with new addresses, and updates DNS 8 s later, as happens to
+// pods.
+//
+// Of three nodes, the last node gets the former address of the first node. The hardest case is then
+// that the first node becomes the leading controller, because each connection that is meant for the
+// leader reaches a follower. To bring that about, the last node stops early and so has the shorter
+// Raft log, and the second node starts only after the election.
+func (r *run) changeAddresses() (repair func()) {
+	early := r.nodes
+	var late []*node
+	formerAddress := r.nodes[0].Host
+	if len(r.nodes) == 3 {
+		r.stop(syscall.SIGKILL, r.nodes[2])
+		time.Sleep(5 * time.Second)
+	}
+	r.stop(syscall.SIGKILL, r.nodes[:min(len(r.nodes), 2)]...)
+	for i, n := range r.nodes {
+		r.network.Readdress(n.Replica, fmt.Sprint(r.network.Subnet, 100+i))
+	}
+	if len(r.nodes) == 3 {
+		r.network.Readdress(r.nodes[2].Replica, formerAddress)
+		early = []*node{r.nodes[2], r.nodes[0]}
+		late = r.nodes[1:2]
+	}
+	if interop.AgainstApache {
+		// Apache's processes take longer than that to start, and its proxy needs DNS for its start.
+		r.updateDNS()
+		r.traffic.follow(r.nodes)
+		r.start(r.nodes...)
+		return nil
+	}
+	r.start(early...)
+	time.Sleep(8 * time.Second)
+	r.updateDNS()
+	r.traffic.follow(r.nodes)
+	time.Sleep(10 * time.Second)
+	r.start(late...)
+	return nil
+}

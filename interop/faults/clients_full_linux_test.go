@@ -1,0 +1,170 @@
+//go:build full
+
+package faults
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"peregrine/interop"
+)
+
+// client is a client library with the address that its application is given.
+type client struct {
+	name, program string
+	// address is repeated for each node if it contains %s, which stands for the name of the node.
+	address string
+}
+
+var (
+	java4 = client{"java4", "java4", "%s:9876"}
+	java5 = client{"java5", "java5", "%s:9876"}
+	goV2  = client{"go", "go", "http://%s:9876"} // it takes a host name only with that prefix
+	cpp   = client{"cpp", "cpp", "%s:9876"}
+
+	// usualClients have the addresses that an application of Apache RocketMQ already has.
+	usualClients = []client{
+		java4, java5, goV2, cpp,
+		{"grpc-java", "grpc-java", "mq:8081"},
+		{"grpc-go", "grpc-go", "mq:8081"},
+		{"grpc-node", "grpc-node", "mq:8081"},
+		{"grpc-python", "grpc-python", "mq:8081"},
+	}
+	// advisedClients have the endpoints that docs/operate/client-failover.md advises for three
+	// nodes.
+	advisedClients = []client{
+		{"grpc-java-list", "grpc-java", "%s:8081"},
+		{"grpc-node-10911", "grpc-node", "mq:10911"},
+	}
+)
+
+var built struct {
+	sync.Mutex
+	programs map[string][]string
+}
+
+// programs builds the applications once, and returns their commands.
+func programs(t *testing.T) map[string][]string {
+	built.Lock()
+	defer built.Unlock()
+	if built.programs != nil {
+		return built.programs
+	}
+	tools := interop.Tools
+	must := func(result string, err error) string {
+		interop.Must(t, err)
+		return result
+	}
+	python := func(dir, module string) []string {
+		venv := interop.VenvPython(filepath.Dir(must(tools.InstallPython(dir, module))))
+		// The own resolver of Python's gRPC takes only one line of /etc/hosts for a name.
+		return []string{"env", "GRPC_DNS_RESOLVER=native", venv, filepath.Join(tools.Root, "python", "faults.py")}
+	}
+	goClient := filepath.Join(interop.SuiteDir, "go-client")
+	interop.Must(t, interop.RunProgram(tools.Root, "go", "build", "-C", "go", "-modfile", "released.mod", "-o", goClient, "./faults"))
+	built.programs = map[string][]string{
+		"java4":       compileJava(t, "RemotingApplication", must(tools.ClientClassPath("4.9.8"))),
+		"java5":       compileJava(t, "RemotingApplication", must(tools.ClientClassPath(interop.ApacheVersion))),
+		"go":          {goClient},
+		"cpp":         python("python", "rocketmq.client"),
+		"grpc-java":   compileJava(t, "GrpcApplication", must(tools.SDKClassPath())),
+		"grpc-go":     {must(tools.BuildGo("sdk/go/faults", interop.SuiteDir))},
+		"grpc-node":   {"node", filepath.Join(filepath.Dir(must(tools.InstallNode("sdk/node"))), "faults.js")},
+		"grpc-python": python("sdk/python", "rocketmq"),
+	}
+	return built.programs
+}
+
+func compileJava(t *testing.T, class, classPath string) (command []string) {
+	classes, err := os.MkdirTemp(interop.SuiteDir, "classes")
+	interop.Must(t, err)
+	sources := filepath.Join(interop.Tools.Root, "java", "faults")
+	interop.Must(t, interop.RunProgram(sources, "javac", "-proc:none", "-d", classes, "-cp", classPath, "Application.java", class+".java"))
+	java := []string{"java", "-Duser.home=.", "-cp", classes + ":" + classPath}
+	return slices.Concat(java, interop.ShortLivedJVM("256m"), []string{class})
+}
+
+// application is the running application of a client; see the package comment.
+type application struct {
+	*interop.ClientProcess
+	groups []*group
+}
+
+// group is a consumer group of one application.
+type group struct {
+	name, topic string
+	members     int       // that the application has been told to start
+	began       time.Time // when it was told to start the first member
+}
+
+func (c *cluster) startApplication(of client) *application {
+	address := of.address
+	if strings.Contains(address, "%s") {
+		address = c.list(address)
+	}
+	p := &interop.ClientProcess{Transcript: interop.NewTranscript(), T: c.t, Name: of.name, Dir: interop.LogDir(c.t, of.name)}
+	events, err := os.Create(filepath.Join(p.Dir, "events.log"))
+	interop.Must(c.t, err)
+	c.t.Cleanup(func() { events.Close() })
+	record := func(line []byte) {
+		p.AddLine(line)
+		fmt.Fprintf(events, "%s %s\n", time.Now().Format(time.TimeOnly), line)
+	}
+	line := slices.Concat(limitCPU(c.t, of), c.launcher(c.clients, "clients"), programs(c.t)[of.program], []string{address})
+	p.Process, err = interop.StartProcess(of.name, filepath.Join(p.Dir, "client.log"), interop.Command(p.Dir, line[0], line[1:]...), record)
+	interop.Must(c.t, err)
+	c.t.Cleanup(p.Process.Kill)
+	return &application{ClientProcess: p}
+}
+
+// limitCPU returns a command that runs an application with a limited share of the CPU. While their
+// broker is gone, some clients repeat their requests without any pause, and the C++ client does so
+// on dozens of threads. They would starve the brokers, which in real life have machines of their
+// own.
+func limitCPU(t *testing.T, of client) []string {
+	dirs := interop.NewCgroups(t, func(hierarchy string) bool { return slices.Contains(strings.Split(hierarchy, ","), "cpu") })
+	if len(dirs) == 0 {
+		// In cgroup v2, the child of a cgroup with processes cannot have a limit.
+		return []string{"nice", "-n", "15"}
+	}
+	interop.Must(t, os.WriteFile(filepath.Join(dirs[0], "cpu.shares"), []byte("256"), 0))
+	if of.program == "cpp" {
+		const tenthOfACore = "10000" // microseconds in each period of 100 ms
+		interop.Must(t, os.WriteFile(filepath.Join(dirs[0], "cpu.cfs_quota_us"), []byte(tenthOfACore), 0))
+	}
+	return []string{"sh", "-c", `echo $$ >"$0" && exec "$@"`, filepath.Join(dirs[0], "cgroup.procs")}
+}
+
+func groupName(client, role, topic string) string { return client + "_" + topic + "_" + role }
+
+// addMember starts a consumer in the application's group for a role and a topic.
+func (a *application) addMember(role, topic string) {
+	name := groupName(a.Name, role, topic)
+	i := slices.IndexFunc(a.groups, func(g *group) bool { return g.name == name })
+	if i < 0 {
+		i = len(a.groups)
+		a.groups = append(a.groups, &group{name: name, topic: topic, began: time.Now()})
+	}
+	a.groups[i].members++
+	// This fails only if the application has crashed, which the checks at the end report.
+	_ = a.Process.WriteLine(name + " " + topic)
+}
+
+// lastError returns the latest error of a group's start, or of the "producer".
+func (a *application) lastError(name string) string {
+	failed := interop.OfKind(a.Of(name), "retry")
+	if len(failed) == 0 {
+		return "none"
+	}
+	return fmt.Sprintf("%.300s", failed[len(failed)-1].Error)
+}
+
+func (a *application) hasSentSince(from time.Time) bool {
+	return slices.ContainsFunc(a.Of("producer"), func(e interop.Event) bool { return e.E == "sent" && e.AtMs > from.UnixMilli() })
+}
