@@ -194,7 +194,7 @@ func (c *Client) do(ctx context.Context, b Server, r client.Request, hold time.D
 		response, err := c.doOnce(ctx, b, r, hold)
 		isThrottled := err == nil && isOverQuota(response)
 		name := cmp.Or(b.registered, b.Name)
-		if err == nil && !isThrottled && isUnavailable(response) && c.latestView().lacksMaster(name) {
+		if err == nil && !isThrottled && wire.ResponseCode(response.Code).IsTemporary() && c.latestView().lacksMaster(name) {
 			return nil, fmt.Errorf("broker %s %w, and its slave at %s cannot serve this request; %s",
 				name, ErrNoMaster, b.Addr, noMasterHint)
 		}
@@ -208,12 +208,6 @@ const quotaRetryPause = 100 * time.Millisecond
 
 func isOverQuota(response *wire.Command) bool {
 	return wire.ResponseCode(response.Code) == wire.ResponseSystemBusy && bytes.Contains(response.Remark, []byte("exceeds its quota"))
-}
-
-// isUnavailable reports whether a response has a code with which a slave rejects a master's work.
-func isUnavailable(response *wire.Command) bool {
-	code := wire.ResponseCode(response.Code)
-	return code == wire.ResponseSlaveNotAvailable || code == wire.ResponseServiceNotAvailable || code == wire.ResponseSystemBusy
 }
 
 func (c *Client) doOnce(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {
