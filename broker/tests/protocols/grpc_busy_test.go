@@ -287,19 +287,25 @@ func TestGRPCFrozenLiteConsumerLosesItsMessage(t *testing.T) {
 	})
 }
 
+// restartWithAHeldMessage returns a broker that has restarted, with the given changes, while the
+// client of dialBusyConsumer had the message "a".
+func restartWithAHeldMessage(t *testing.T, changes ...Option) *Broker {
+	disk := faultfs.New()
+	b := Start(t, WithGRPC(), OnDisk(disk))
+	b.AddTopic("T", "", 1)
+	c := b.DialGRPC("frames")
+	c.Send(NewMessage("T", "a"))
+	c.ExpectIDs(renewedReceive("T"), "a#1")
+	b.Shutdown()
+
+	return Start(t, WithGRPC(), OnDisk(disk), Combine(changes...))
+}
+
 // After a restart of the broker, a proxy opens the Telemetry stream of a frozen client again.
 func TestGRPCFrozenConsumerLosesAMessageFromBeforeARestart(t *testing.T) {
 	t.Parallel()
 	InVirtualTime(t, func(t *testing.T) {
-		disk := faultfs.New()
-		b := Start(t, WithGRPC(), OnDisk(disk))
-		b.AddTopic("T", "", 1)
-		c := b.DialGRPC("frames")
-		c.Send(NewMessage("T", "a"))
-		c.ExpectIDs(renewedReceive("T"), "a#1")
-		b.Shutdown()
-
-		b = Start(t, WithGRPC(), OnDisk(disk))
+		b := restartWithAHeldMessage(t)
 		dialBusyConsumer(t, b).keepConnection(140 * time.Second)
 		testutil.Equal(t, "what another member gets", pollOnce(t, b, "T"), "a#2")
 	})
@@ -309,17 +315,9 @@ func TestGRPCFrozenConsumerLosesAMessageFromBeforeARestart(t *testing.T) {
 func TestGRPCConsumerLosesAMessageFromTheBrokersFormerAddress(t *testing.T) {
 	t.Parallel()
 	InVirtualTime(t, func(t *testing.T) {
-		disk := faultfs.New()
-		b := Start(t, WithGRPC(), OnDisk(disk))
-		b.AddTopic("T", "", 1)
-		c := b.DialGRPC("frames")
-		c.Send(NewMessage("T", "a"))
-		c.ExpectIDs(renewedReceive("T"), "a#1")
-		b.Shutdown()
-
 		moved := AnyGRPCPort
 		moved.Host = "10.0.0.2"
-		b = Start(t, WithGRPC(), WithEndpoint(moved), OnDisk(disk))
+		b := restartWithAHeldMessage(t, WithEndpoint(moved))
 		dialBusyConsumer(t, b).keepConnection(100 * time.Second)
 		testutil.Equal(t, "what another member gets", pollOnce(t, b, "T"), "a#1")
 	})
