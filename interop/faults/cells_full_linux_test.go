@@ -158,8 +158,8 @@ var clientLimits = []struct {
 	{"silence", "^grpc-", needsRepair},
 	// The SDK for Go dials only the first address of a name that accepts TCP connections.
 	{"cut-off", "^grpc-go_", needsRepair},
-	// The SDK for Node receives from both masters through one of them.
-	{"two-masters/master-cut-off", "^grpc-node_.*ordered", needsRepair},
+	// With one DNS name, the SDKs receive from both masters through one of them.
+	{"two-masters/master-cut-off", "^grpc-.*ordered", needsRepair},
 }
 
 // limitOf returns the limit of a group or of CLIENT_producer. The control has no limits, so that

@@ -46,12 +46,12 @@ func isOneName(used *pb.Endpoints) bool {
 //
 // The SDK for Node never updates the address of a queue, nor does the push consumer for C++. The
 // SDK for Go repeats an ack at a dead address for ever, and each dial blocks its other calls. So a
-// master's own address would tie these SDKs to that master. The name can lead to any node, which
-// then forwards the calls. The SDKs that are known to follow a new address are spared that hop.
-func (s *Server) needsItsName(c *call, used *pb.Endpoints) bool {
+// master's own address would tie these SDKs to that master. The SDKs for Java and Python do follow
+// a new address, but only with their next route, up to 30 s later. The name can lead to any node,
+// which then forwards the calls.
+func (s *Server) needsItsName(used *pb.Endpoints) bool {
 	cfg := s.Config.Get()
-	followsAddress := c.language == "JAVA" || c.language == "PYTHON"
-	if !isOneName(used) || followsAddress || cfg.GRPCAdvertise != "" {
+	if !isOneName(used) || cfg.GRPCAdvertise != "" {
 		return false
 	}
 	// Independent masters may have been set up so that they refuse what another master forwards.

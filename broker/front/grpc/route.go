@@ -222,7 +222,7 @@ func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, er
 	hasOnlyPlainSends := slices.Equal(found.types, []pb.MessageType{pb.MessageType_NORMAL})
 	anyBrokerWillDo := found.isOnAllBrokers && (len(found.brokers) == 1 || hasOnlyPlainSends)
 	for _, e := range found.brokers {
-		if e.broker.Name == s.brokerName && anyBrokerWillDo && s.needsItsName(c, r.Endpoints) {
+		if e.broker.Name == s.brokerName && anyBrokerWillDo && s.needsItsName(r.Endpoints) {
 			e.broker.Endpoints = r.Endpoints
 		}
 	}
@@ -263,7 +263,7 @@ func (s *Server) queryAssignment(c *call, r *pb.QueryAssignmentRequest) (proto.M
 		return nil, err
 	}
 	// A receive and an ack name their broker, so any node can forward them.
-	if s.needsItsName(c, r.Endpoints) {
+	if s.needsItsName(r.Endpoints) {
 		for _, e := range found.brokers {
 			e.broker.Endpoints = r.Endpoints
 		}

@@ -160,7 +160,7 @@ func TestGRPCClientLeavesANodeThatIsCutOff(t *testing.T) {
 	}
 }
 
-func TestOnlySDKsThatKeepAnAddressFindTheirQueuesAtTheirName(t *testing.T) {
+func TestSDKsFindTheirQueuesAtTheirName(t *testing.T) {
 	t.Parallel()
 	cluster := NewCluster(t, broker.Options{})
 	a, b := Start(t, InCluster(cluster, "a", AnyGRPCPort)), Start(t, InCluster(cluster, "b", AnyGRPCPort))
@@ -169,7 +169,7 @@ func TestOnlySDKsThatKeepAnAddressFindTheirQueuesAtTheirName(t *testing.T) {
 		{"HTTP", "mq", "NORMAL", "a", "a b"}, // Node
 		{"HTTP", "mq", "FIFO", "", "a b"},
 		{"HTTP", ownName, "NORMAL", "", ""},
-		{"JAVA", "mq", "NORMAL", "", ""},
+		{"JAVA", "mq", "NORMAL", "a", "a b"},
 	} {
 		name := &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: row.host, Port: 8081}}}
 		a.AddTopic("T", row.topicType, 1)
@@ -199,6 +199,24 @@ func TestOnlySDKsThatKeepAnAddressFindTheirQueuesAtTheirName(t *testing.T) {
 		}
 		testutil.Equal(t, fmt.Sprint("the assignment for ", row), brokersAtName(queues), row.assignment)
 	}
+}
+
+// Masters with access control may have different users, or may refuse to forward to each other.
+func TestMastersWithAccessControlListTheirOwnAddresses(t *testing.T) {
+	t.Parallel()
+	cluster := NewCluster(t, broker.Options{})
+	cluster.Options.Security.Credentials = wire.Credentials{AccessKey: "root", SecretKey: "root-secret"}
+	a := Start(t, InCluster(cluster, "a", AnyGRPCPort), WithACL())
+	Start(t, InCluster(cluster, "b", AnyGRPCPort), WithACL())
+	c := a.GRPCAs("c", "root", "root-secret")
+	name := &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: "mq", Port: 8081}}}
+	request := &pb.QueryAssignmentRequest{Topic: Named("T"), Group: Named("g"), Endpoints: name}
+	var assigned []*pb.Assignment
+	testutil.Eventually(t, "an assignment with both brokers", func() bool {
+		assigned = Expect(c, pb.Code_OK, c.QueryAssignment, request).Assignments
+		return len(assigned) == 2
+	})
+	testutil.Equal(t, "the host of b", assigned[1].MessageQueue.Broker.Endpoints.Addresses[0].Host, "127.0.0.1")
 }
 
 // A new code that needs a master must say so in its row.
