@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"testing"
+	"time"
 
 	"peregrine/internal/account"
 	"peregrine/internal/testutil"
@@ -37,17 +38,20 @@ func (s *testServer) login(t *testing.T, user string) *client {
 	return c
 }
 
-func TestSilentConnectionsHaveAShortDeadline(t *testing.T) {
-	s := startWithUsers(t, Limits{})
-	silent, anonymous := dial(t, s.addr), dial(t, s.addr)
-	anonymous.ping(1)
-	testutil.Eventually(t, "the deadline", func() bool {
-		s.clock.Store(coarseNow() + coarse(silentTimeout))
+// EMQX's client connects once for each queue, and may use a connection only much later.
+func TestSilentConnectionLastsForTheIdleTimeout(t *testing.T) {
+	s := startWithUsers(t, Limits{IdleTimeout: 1000 * time.Hour, FrameTimeout: time.Minute})
+	silent, stalled := dial(t, s.addr), dial(t, s.addr)
+	stalled.send(appendFrame(nil, []byte("user"))[:5])
+	// The close of the stalled connection shows that a sweep has run at a later time.
+	var later time.Duration
+	testutil.Eventually(t, "the close of the stalled connection", func() bool {
+		later += time.Minute
+		s.clock.Store(coarseNow() + coarse(later))
 		s.loops[0].signal(controlSweep)
-		return s.Stats().Closed[ErrUnauthenticated.Label()] == 1
+		return s.Stats().Closed[ErrFrameStalled.Label()] == 1
 	})
-	silent.expectClosed()
-	anonymous.ping(2)
+	silent.ping(1)
 }
 
 func TestNodesConnectToAFullServerAndStay(t *testing.T) {

@@ -69,8 +69,6 @@ const (
 
 // With Options.Accounts.
 const (
-	// silentTimeout replaces Limits.IdleTimeout until the first frame.
-	silentTimeout = 10 * time.Second
 	// evictionTimeout is how long a new connection waits for a loop to close another one.
 	evictionTimeout = time.Second
 	// A connection may have failuresMax requests without valid credentials at once, and one more in

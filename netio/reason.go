@@ -74,25 +74,23 @@ var (
 		text: "the client sent too many HTTP/2 frames that do no work, such as resets, pings or settings"}
 	ErrKeepalive = &Reason{index: 24, label: "keepalive", quiet: true,
 		text: "the client did not answer a ping"}
-	ErrUnauthenticated = &Reason{index: 25, label: "unauthenticated", quiet: true,
-		text: "the client did not authenticate in time"}
 	// These need Options.Accounts.
-	ErrConnectionShare = &Reason{index: 26, label: "connection_share",
+	ErrConnectionShare = &Reason{index: 25, label: "connection_share",
 		text: "too many connections, and this user or address has the most of them (peregrine.maxConnections)"}
-	ErrWrongCredentials = &Reason{index: 27, label: "wrong_credentials",
+	ErrWrongCredentials = &Reason{index: 26, label: "wrong_credentials",
 		text: "too many requests with wrong or missing credentials"}
 	// errHandler counts closes whose error is not a *Reason.
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )
 
-const reasonCount = 28
+const reasonCount = 27
 
 // reasons lists them by index, for the statistics.
 var reasons = [reasonCount]*Reason{
 	ErrPeerClosed, ErrPeerReset, ErrTLS, ErrHTTP2, ErrHTTP, ErrProxyProtocol, ErrFrameLength,
 	ErrGatherBudget, ErrFrameStalled, ErrOutboundHard, ErrOutboundBudget, ErrIdle,
 	ErrTooManyConnections, ErrPanic, ErrMailboxFull, ErrShutdown, errHandler, ErrNotReading,
-	ErrPlaintext, ErrHandshake, ErrRecord, ErrPreface, ErrHTTP2Protocol, ErrFlood, ErrKeepalive, ErrUnauthenticated,
+	ErrPlaintext, ErrHandshake, ErrRecord, ErrPreface, ErrHTTP2Protocol, ErrFlood, ErrKeepalive,
 	ErrConnectionShare, ErrWrongCredentials,
 }
 

@@ -19,8 +19,6 @@ func (l *Loop) sweep() {
 			continue
 		}
 		switch {
-		case c.member.silent && now-c.lastActive >= coarse(silentTimeout):
-			c.Abandon(ErrUnauthenticated)
 		case c.Sweeper != nil:
 			l.callSweeper(c)
 		case now-c.lastActive > idle:

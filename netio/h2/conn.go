@@ -306,9 +306,7 @@ func (c *Conn) Sweep() {
 	case c.phase == phaseWarned && passed(c.warned, goAwayTimeout):
 		// A client that never answers the ping could otherwise go on starting calls.
 		c.refuseNewStreams()
-	case c.phase == phaseOpen && !c.trusted && passed(c.created, opts.TrustTimeout):
-		c.goAway(netio.ErrUnauthenticated)
-	case c.phase == phaseOpen && len(c.streams) == 0 && passed(c.lastStream, loop.Limits().IdleTimeout):
+	case c.phase == phaseOpen && (len(c.streams) == 0 || !c.trusted) && passed(c.lastStream, loop.Limits().IdleTimeout):
 		c.goAway(netio.ErrIdle)
 	case !c.awaitsPing && passed(c.lastRead, opts.PingInterval):
 		c.pingKeepalive(now)

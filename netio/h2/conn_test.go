@@ -150,7 +150,7 @@ func TestPanicStillClosesEveryStream(t *testing.T) {
 }
 
 func TestUntrustedConnections(t *testing.T) {
-	inBubble(t, setup{Options: Options{RequireTrust: true}}, func(t *testing.T, s *server) {
+	inBubble(t, setup{Options: Options{RequireTrust: true, PingInterval: time.Hour}}, func(t *testing.T, s *server) {
 		const greeting = "SETTINGS streams=100; WINDOW 0 8323073; SETTINGS; "
 		stranger, sw := s.dial(), newScript()
 		known, kw := s.dial(), newScript()
@@ -160,7 +160,9 @@ func TestUntrustedConnections(t *testing.T) {
 		}
 		stranger.expect(t, sw, greeting+"RST 201 REFUSED_STREAM")
 		known.expect(t, kw, greeting+"SETTINGS streams=4096")
-		time.Sleep(20 * time.Second)
+		time.Sleep(110 * time.Second)
+		stranger.expect(t, sw, "")
+		time.Sleep(10 * time.Second) // netio's default IdleTimeout has passed
 		stranger.expect(t, sw, warning)
 		sw.pong(pingGoAway)
 		stranger.expect(t, sw, "GOAWAY 199 NO_ERROR")

@@ -19,11 +19,9 @@ type Options struct {
 	// Streams limits the concurrent streams of a connection. Default 4,096. It is lowered to one
 	// per 128 KiB of netio's inbound budget, but not below 100.
 	Streams int
-	// RequireTrust limits a connection to 100 streams, to about 250 calls between two sweeps and to
-	// TrustTimeout, until Conn.Trust.
+	// RequireTrust limits a connection to 100 streams and to about 250 calls between two sweeps,
+	// until Conn.Trust. Until then, an open stream does not keep the connection from being idle.
 	RequireTrust bool
-	// TrustTimeout is 20 s by default.
-	TrustTimeout time.Duration
 	// A connection that has been silent for PingInterval is pinged, and closed if it stays silent
 	// for PingTimeout, unless Conn.Ping has been used on it. Defaults 30 s and 20 s.
 	PingInterval, PingTimeout time.Duration
@@ -32,7 +30,6 @@ type Options struct {
 func (o Options) withDefaults() Options {
 	o.MessageBytes = cmp.Or(o.MessageBytes, 16<<20)
 	o.Streams = cmp.Or(o.Streams, 4096)
-	o.TrustTimeout = cmp.Or(o.TrustTimeout, 20*time.Second)
 	o.PingInterval = cmp.Or(o.PingInterval, 30*time.Second)
 	o.PingTimeout = cmp.Or(o.PingTimeout, 20*time.Second)
 	return o
