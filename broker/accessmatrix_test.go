@@ -27,7 +27,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := Start(t, WithOptions(broker.Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)}), WithACL())
+	b := Start(t, WithOptions(broker.Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)}), WithACL(),
+		With("peregrine.listingsNeedUser=false")) // the rows have the permissions without that key
 	b.AddUser("none")
 	b.AddUser("notT", "Allow * All", "Deny Topic:T All")
 	b.AddUser("notG", "Allow * All", "Deny Group:G All")

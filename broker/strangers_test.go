@@ -81,7 +81,7 @@ func TestStrangersCannotEvictAConsumer(t *testing.T) {
 }
 
 func TestListingsOfStrangersDoNotDelayBrokers(t *testing.T) {
-	b := addTenants(t, Start(t, withNamesrv(t)))
+	b := addTenants(t, Start(t, withNamesrv(t, "peregrine.listingsNeedUser=false")))
 	var strangers []*Client
 	for range 50 {
 		c := Dial(t, b.NamesrvAddr(), wire.EncodingJSON)

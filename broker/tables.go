@@ -30,7 +30,7 @@ import (
 type tables struct {
 	state   *statelog.Log
 	topics  *topics.Table
-	usage   *owners.Usage // nil without policies
+	usage   *owners.Usage // nil unless tenants are isolated
 	groups  *groups.Table
 	offsets *offsets.Table
 	access  *acl.Table // nil without access control
@@ -68,7 +68,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
-	if cfg.HasPolicies() {
+	if cfg.IsolatesTenants() {
 		b.writes.Disk = quota.NewDisk(b.store, func(id account.ID) bool { return b.access.IsSuper(id) })
 	}
 	b.offsets, err = offsets.Open(offsets.Options{
@@ -97,7 +97,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	if err != nil {
 		return err
 	}
-	if cfg.HasPolicies() {
+	if cfg.IsolatesTenants() {
 		b.usage, err = owners.OpenUsage(b.state, statefile.New(b.fs, b.statePath("usage.json"), b.logger), b.store.Now)
 		if err != nil {
 			return err

@@ -140,21 +140,17 @@ func (s *Store) checkDisk() {
 // noteRoom turns a measurement into a limit for the log and the expected index together, so that
 // Room follows the appends between ticks.
 func (s *Store) noteRoom(allocated int64, disk *diskUse) {
-	room := disk.rejectRoom
+	s.roomEnd.Store(allocated + disk.rejectRoom)
 	if s.set.Current().Retention.Forced {
-		room = disk.forceRoom
-		// The log files that the tier already has count as room, because deleting them loses no
-		// message.
-		if s.set.Tiered {
-			room += max(int64(s.uploaded()-s.MinPhy()), 0) / s.set.SegmentBytes * s.set.SegmentBytes
-		}
+		s.diskBytes.Store(0)
+		return
 	}
-	s.roomEnd.Store(allocated + room)
 	s.diskBytes.Store(disk.totalBytes)
 }
 
-// Room returns the bytes that the log may grow by until sends are rejected or unexpired messages
-// are lost, and the size of its partition. room may be negative. total is 0 if neither is known.
+// Room returns the bytes that the log may grow by until sends are rejected, and the size of its
+// partition. room may be negative. total is 0 if neither is known, or if the room has no end
+// because cleanFileForciblyEnable deletes old files first.
 //
 // hot: atomic loads only.
 func (s *Store) Room() (room, total int64) {

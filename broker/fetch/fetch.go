@@ -79,7 +79,7 @@ func New(o Options) *Service {
 		queues:     o.Ledgers.Open(budget.Queues),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
-	s.spareQueues = account.NewSlots(s.queues.Max() / queueBytes / 8)
+	s.spareQueues = account.NewSlots(account.Shares{Limit: s.queues.Max() / queueBytes / 8})
 	s.Configure(o.Config)
 	return s
 }

@@ -162,6 +162,7 @@ func Open(o Options) (*Service, error) {
 	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.state.memory = o.Ledgers.Open(budget.Deliveries)
 	s.heldCounts.shares.Generous = true
+	s.heldCounts.shares.Undivided = !o.Config.IsolatesTenants()
 	s.holds.memory = o.Ledgers.Open(budget.HeldPops)
 	s.results.memory = o.Ledgers.Open(budget.PopResults)
 	s.Configure(o.Config)

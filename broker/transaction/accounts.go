@@ -13,7 +13,7 @@ import (
 // Accounts limits the open transactions of each user. Every round reads all of them, so one user
 // could otherwise delay the checks of all others for as long as it likes.
 //
-// It is safe for concurrent use. A nil *Accounts, that of a broker without policies, allows all.
+// It is safe for concurrent use. A nil *Accounts, that of a broker without tenants, allows all.
 type Accounts struct {
 	usage  *owners.Usage
 	memory *budget.Pool

@@ -68,7 +68,8 @@ func (d *doctor) tenantOpenings() []opening {
 		{c.InnerClientAuthenticationCredentials != "" && !c.ReservesInnerUser(), "clients may sign as the inner user of " +
 			"innerClientAuthenticationCredentials, which may do everything",
 			"name another user in initAuthenticationUser, and leave peregrine.innerUserForClients false"},
-		{!c.ListingsNeedUser, "the name server lists all topics and groups for anyone", "set peregrine.listingsNeedUser=true"},
+		{!c.ListingsNeedUser, "the name server lists all topics and groups for anyone, and one user can use up the broker's limits",
+			"set peregrine.listingsNeedUser=true"},
 		{!c.RepliesNeedUser, "in request-reply, a user who claims the id of a disconnected client gets that client's replies",
 			"set peregrine.repliesNeedUser=true once no broker of the cluster is Apache RocketMQ"},
 		{c.AutoCreateTopicEnable, "producers can create topics", "set autoCreateTopicEnable=false"},

@@ -190,6 +190,7 @@ func writeProtection(c *conf, dir, password string) {
 	c.set("authorizationEnabled", true)
 	c.set("initAuthenticationUser", `{"username":"admin","password":"`+password+`"}`)
 	c.set("peregrine.listingsNeedUser", true)
+	c.set("enableRetryTopicV2", true)
 	c.set("autoCreateTopicEnable", false)
 	c.set("autoCreateSubscriptionGroup", false)
 

@@ -7,6 +7,9 @@ type Shares struct {
 	// Generous lets one user hold seven eighths of the limit instead of half. It is for what stays,
 	// and for a limit that the operator has set: many brokers have one user for all applications.
 	Generous bool
+	// Undivided lets one user hold the whole limit. Peers without credentials still get only a
+	// share.
+	Undivided bool
 
 	used      int64
 	tenants   int64        // the sum over held
@@ -29,6 +32,8 @@ func (s *Shares) Room(id ID) int64 {
 		return free
 	case id.IsAddress():
 		return min((free-2*s.held[id])/3, s.RoomOfAddresses())
+	case s.Undivided:
+		return free
 	case s.Generous:
 		return (7*free - s.held[id] + 7) / 8 // rounded up, so that a limit of 100 gives 88
 	}

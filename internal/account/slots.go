@@ -37,8 +37,8 @@ type Slots struct {
 	shares Shares
 }
 
-// NewSlots returns slots of which none is taken.
-func NewSlots(limit int64) *Slots { return &Slots{shares: Shares{Limit: limit}} }
+// NewSlots returns slots with the limit and the rules of shares.
+func NewSlots(shares Shares) *Slots { return &Slots{shares: shares} }
 
 // Take adds n to id if it may have that, and reports whether it did.
 func (s *Slots) Take(id ID, n int64) bool {

@@ -12,6 +12,8 @@ type Memory struct {
 	Requests int64
 	State    int64
 
+	Undivided bool // see account.Shares.Undivided
+
 	// Ceilings lets a test reach the limit of one kind with little input. Zeros change nothing.
 	Ceilings [kindCount]int64
 }

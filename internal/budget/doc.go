@@ -13,7 +13,7 @@
 // ledger, and held pulls cannot stop sends even where all clients are one account.
 //
 // State does not drain by itself, and on many brokers one user has all of it. So there a user may
-// hold seven times what remains free.
+// hold seven times what remains free. With Memory.Undivided, users are not limited one by one.
 //
 // What does not fit is refused. Where that is impossible, as for bytes that have already arrived,
 // or would let a few connections shut the others out, Evict chooses who gives way.

@@ -27,9 +27,9 @@ type ledger struct {
 // NewLedgers returns empty ledgers.
 func NewLedgers(m Memory) *Ledgers {
 	l := &Ledgers{memory: m}
-	l.requests.shares.Limit = m.Requests
+	l.requests.shares = l.SharesOf(m.Requests)
 	l.requests.free.Store(m.Requests)
-	l.state.shares.Limit = m.State
+	l.state.shares = l.SharesOf(m.State)
 	l.state.shares.Generous = true
 	l.state.free.Store(m.State)
 	return l
@@ -47,6 +47,11 @@ func Limited(bytes int64) *Ledgers {
 // Memory returns the argument of NewLedgers.
 func (l *Ledgers) Memory() Memory { return l.memory }
 
+// SharesOf returns empty shares of a limit, which are divided among users only if the ledgers are.
+func (l *Ledgers) SharesOf(limit int64) account.Shares {
+	return account.Shares{Limit: limit, Undivided: l.memory.Undivided}
+}
+
 // Open returns an empty pool for a kind. What an earlier pool of that kind holds stops counting: a
 // server keeps its ledgers when it replaces its broker, whose tables are dropped as they are.
 //
@@ -60,6 +65,7 @@ func (l *Ledgers) Open(k Kind) *Pool {
 		g = &l.state
 	}
 	p := &Pool{kind: k, ledger: g, copies: max(kinds[k].copies, 1)}
+	p.held.Undivided = g.shares.Undivided
 	p.held.Generous = g.shares.Generous
 	p.SetCeiling(cmp.Or(l.memory.Ceilings[k], kinds[k].ceiling, defaultCeiling))
 

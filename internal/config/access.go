@@ -48,6 +48,13 @@ func (c *AccessConfig) Authenticates() bool { return c.AclEnable || c.Authentica
 // HasPolicies reports whether users can be kept from each other's topics and groups.
 func (c *AccessConfig) HasPolicies() bool { return c.AclEnable || c.AuthorizationEnabled }
 
+// IsolatesTenants reports whether each user gets only a share of the broker's limits.
+//
+// Access control alone does not switch that on, because an application that used a whole limit with
+// Apache RocketMQ would then be refused. An operator who hides the tenants' topics from each other
+// has said that the users do not trust each other. "peregrine security init" writes that key.
+func (c *Config) IsolatesTenants() bool { return c.ListingsNeedUser }
+
 // InitUser returns the name and password in initAuthenticationUser, or empty strings.
 func (c *AccessConfig) InitUser() (name, password string) {
 	var user struct{ Username, Password string }
@@ -96,19 +103,15 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.AuthenticationEnabled && !c.AuthorizationEnabled {
 		l.warn(l.setting("authenticationEnabled", c), "without authorizationEnabled=true, every user may use every topic and group")
 	}
-	if _, set := l.settings["enableRetryTopicV2"]; !set && c.HasPolicies() {
-		c.EnableRetryTopicV2 = true
-	}
 	// Turn repliesNeedUser on by default only if no broker can be Apache RocketMQ. Such a broker
 	// would not find the client to which a reply is addressed.
 	if _, set := l.settings["peregrine.repliesNeedUser"]; !set && c.HasPolicies() {
 		c.RepliesNeedUser = c.ApachePeers == "" && (c.HasIdentity() || !c.hasExternalNameServer())
 	}
-	// With policies, a full disk rejects sends by default instead of deleting the oldest log file.
-	// That file has the messages of all tenants, so one tenant could delete the others' messages by
-	// filling the disk. With a tier, deleting the file early is routine.
-	if _, set := l.settings["cleanFileForciblyEnable"]; !set && c.HasPolicies() && c.Tier == "" {
-		c.CleanFileForciblyEnable = false
+	// With the first naming rule, a user who deletes the retry topic of the group a_b also deletes
+	// the retries that the group a has for the topic b.
+	if !l.isSet("enableRetryTopicV2") && c.IsolatesTenants() {
+		c.EnableRetryTopicV2 = true
 	}
 	l.checkClass(c, "authenticationProvider", c.AuthenticationProvider, "authentication.provider.DefaultAuthenticationProvider")
 	l.checkClass(c, "authorizationProvider", c.AuthorizationProvider, "authorization.provider.DefaultAuthorizationProvider")

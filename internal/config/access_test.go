@@ -5,11 +5,26 @@ import (
 	"testing"
 )
 
-func TestPoliciesSelectUnambiguousRetryTopics(t *testing.T) {
-	for text, want := range map[string]bool{"": false, "aclEnable=true": true, "aclEnable=true\nenableRetryTopicV2=false": false} {
-		if c, _, err := load(text); err != nil || c.EnableRetryTopicV2 != want {
-			t.Errorf("%q: %v", text, err)
+func TestAccessControlChangesNoDefaultOfApache(t *testing.T) {
+	open, _, _ := load("")
+	for _, text := range []string{"aclEnable=true", "authenticationEnabled=true\nauthorizationEnabled=true"} {
+		c, _, err := load(text)
+		if err != nil {
+			t.Fatal(err)
 		}
+		for _, k := range Keys() {
+			isOfApache := !strings.HasPrefix(k.Name, "peregrine.")
+			if isOfApache && !strings.Contains(text, k.Name) && k.Get(c) != k.Get(open) {
+				t.Errorf("with %q, %s is %s, want %s", text, k.Name, k.Get(c), k.Get(open))
+			}
+		}
+	}
+}
+
+// The files that "security init" of release 0.3.0 has written lack enableRetryTopicV2.
+func TestIsolatedTenantsGetUnambiguousRetryTopics(t *testing.T) {
+	if c, _, err := load("aclEnable=true\nperegrine.listingsNeedUser=true"); err != nil || !c.EnableRetryTopicV2 {
+		t.Errorf("enableRetryTopicV2 is not on: %v", err)
 	}
 }
 

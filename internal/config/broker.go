@@ -82,7 +82,7 @@ type BrokerConfig struct {
 	DefaultMessageRequestMode          string `key:"defaultMessageRequestMode" default:"PULL" values:"PULL|POP" reload:"yes" doc:"whether consumers with broker-assigned queues pull or pop"`
 	ServerLoadBalancerEnable           bool   `key:"serverLoadBalancerEnable" default:"true" reload:"yes" doc:"false gives all queues to each consumer that asks the broker for an assignment"`
 	DefaultPopShareQueueNum            int    `key:"defaultPopShareQueueNum" default:"-1" range:"-1..2147483647" reload:"yes" doc:"a POP consumer also pops this many others' queues; 0 or less = all"`
-	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"POP retries go to %RETRY%group+topic, not group_topic; default true with ACL policies"`
+	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"POP retries go to %RETRY%group+topic, not group_topic; default true with listingsNeedUser"`
 	UseSeparateRetryQueue              bool   `key:"useSeparateRetryQueue" default:"false" reload:"yes" doc:"a POP retry keeps its queue id, and so its priority"`
 	PopFromRetryProbability            int    `key:"popFromRetryProbability" default:"20" unit:"%" range:"0..100" reload:"yes" doc:"share of pops that read retries first"`
 	PopFromRetryProbabilityForPriority int    `key:"popFromRetryProbabilityForPriority" default:"0" unit:"%" range:"0..100" reload:"yes" doc:"share of pops that read retries first in priority topics"`

@@ -32,7 +32,7 @@ type PeregrineConfig struct {
 
 	TrustedProxies string `key:"peregrine.trustedProxies" default:"" doc:"comma-separated addresses or CIDR ranges of load balancers whose PROXY protocol headers are trusted"`
 
-	ListingsNeedUser bool   `key:"peregrine.listingsNeedUser" default:"false" doc:"the name server lists all topics only for an authenticated user; needs ACL"`
+	ListingsNeedUser bool   `key:"peregrine.listingsNeedUser" default:"false" doc:"isolate tenants: listing all topics needs a user, and a user gets only a share of each limit; needs ACL"`
 	HTTPHosts        string `key:"peregrine.httpHosts" default:"" doc:"comma-separated host names, besides localhost, that an HTTP port on a loopback address answers to"`
 
 	Dev                 bool   `key:"peregrine.dev" default:"false" doc:"development mode: loopback, small files, topics of any type on first use; same as --dev"`

@@ -252,7 +252,7 @@ const ProxyHTTP = "127.0.0.1:8090"
 var standaloneProxyKeys = slices.Concat([]string{
 	"namesrvAddr", "bindAddress", "remotingListenPort", "remotingAccessAddr", "serverChannelMaxIdleTimeSeconds", "peregrine.advertise",
 	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
-	"peregrine.httpHosts",
+	"peregrine.httpHosts", "peregrine.listingsNeedUser",
 	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
 	"peregrine.logFormat", "fetchNamesrvAddrByAddressServer", "fetchNamesrvAddrInterval", "rmqAddressServerDomain",
 	"rmqAddressServerSubGroup",

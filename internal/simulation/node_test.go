@@ -59,7 +59,8 @@ var switches = map[string][2]string{
 	"grpc":       {"peregrine.grpcListen=off", "peregrine.grpcListen=8081 enableTopicMessageTypeCheck=false"},
 	"index":      {"messageIndexEnable=false", "messageIndexEnable=true"},
 	"ext":        {"enableConsumeQueueExt=false", "enableConsumeQueueExt=true"},
-	"acl": {"authenticationEnabled=false authorizationEnabled=false", `authenticationEnabled=true authorizationEnabled=true
+	"acl": {"authenticationEnabled=false authorizationEnabled=false peregrine.listingsNeedUser=false",
+		`authenticationEnabled=true authorizationEnabled=true peregrine.listingsNeedUser=true
 		initAuthenticationUser={"username":"admin","password":"secret-admin"}
 		peregrine.clusterSecret=secret-of-all-the-simulated-nodes`},
 	"flush": {"flushDiskType=ASYNC_FLUSH", "flushDiskType=SYNC_FLUSH"},

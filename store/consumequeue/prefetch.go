@@ -122,7 +122,7 @@ type prefetcher struct {
 
 func newPrefetcher() *prefetcher {
 	return &prefetcher{
-		fetches: account.NewSlots(fetchesMax), admission: account.NewSemaphore(fetchesAtOnce),
+		fetches: account.NewSlots(account.Shares{Limit: fetchesMax}), admission: account.NewSemaphore(fetchesAtOnce),
 		loops: loop.NewGroup(context.Background()), streams: map[streamKey]*stream{},
 		regions: map[regionKey]func() pageSet{},
 	}

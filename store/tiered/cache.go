@@ -20,7 +20,7 @@ type cache struct {
 	// admission limits the fetches that run at once. Their memory is not counted in bytes until
 	// they have finished.
 	admission *account.Semaphore
-	// shares divides the waitingMax unfinished fetches among accounts. It is nil without policies.
+	// shares divides the waitingMax unfinished fetches among accounts. It is nil without tenants.
 	shares *account.Slots
 
 	mu      sync.Mutex // leaf; guards the rest
@@ -54,8 +54,8 @@ var errBusy = errors.New("too many reads are waiting for tiered storage")
 func newCache(s *Service, bytesMax int64) *cache {
 	admission := account.NewSemaphore(int(min(fetchesMax, bytesMax/blockBytes/2)))
 	c := &cache{s: s, bytesMax: bytesMax, admission: admission, items: map[any]*item{}}
-	if s.Config.HasPolicies() {
-		c.shares = account.NewSlots(waitingMax)
+	if s.Config.IsolatesTenants() {
+		c.shares = account.NewSlots(account.Shares{Limit: waitingMax})
 	}
 	return c
 }

@@ -65,7 +65,9 @@ type Limits struct {
 // NewLedgers returns the ledgers for a server with these limits.
 func (l Limits) NewLedgers(cfg *config.Config) *budget.Ledgers {
 	largest := min(cfg.MaxMessageSize, wire.MaxFrameSize)
-	return budget.NewLedgers(cmp.Or(l.Memory, budget.Process()).WithRoomFor(int64(largest)))
+	memory := cmp.Or(l.Memory, budget.Process()).WithRoomFor(int64(largest))
+	memory.Undivided = !cfg.IsolatesTenants()
+	return budget.NewLedgers(memory)
 }
 
 // Server is a broker's part of the event loops, and its control workers. Call Serve for each port,
@@ -105,8 +107,8 @@ func New(o Options) *Server {
 		net:        o.Net,
 		held:       o.Net.Ledgers().Open(budget.HeldPulls),
 		waiting:    o.Net.Ledgers().Open(budget.WaitingCalls),
-		tierPulls:  account.NewSlots(coldJobsMax),
-		tierJobs:   account.NewSlots(parkedJobsMax),
+		tierPulls:  account.NewSlots(o.Net.Ledgers().SharesOf(coldJobsMax)),
+		tierJobs:   account.NewSlots(o.Net.Ledgers().SharesOf(parkedJobsMax)),
 		gated:      o.Net.Ledgers().Open(budget.GatedSends),
 		delayed:    o.Net.Ledgers().Open(budget.DelayedSends),
 		stuckAfter: cmp.Or(o.Limits.StuckAfter, StuckAfter),

@@ -130,7 +130,7 @@ type workerPool struct {
 }
 
 func newWorkerPool(s *Server) *workerPool {
-	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(coldJobsMax)}
+	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(s.Ledgers().SharesOf(coldJobsMax))}
 	for l := range p.lanes {
 		p.lanes[l].wake.L = &p.mu
 	}

@@ -19,8 +19,10 @@ import (
 	"peregrine/wire/client"
 )
 
-// ACLSettings enable ACL 2.0. A user's password is its name followed by "-secret".
+// ACLSettings enable ACL 2.0, and isolate tenants as "peregrine security init" does.
+// A user's password is its name followed by "-secret".
 var ACLSettings = []string{"authenticationEnabled=true", "authorizationEnabled=true",
+	"peregrine.listingsNeedUser=true", "cleanFileForciblyEnable=false",
 	`initAuthenticationUser={"username":"root","password":"root-secret"}`}
 
 const Denied = wire.ResponseNoPermission

@@ -90,7 +90,9 @@ func WithRootAdmin() Option {
 
 // WithACL gives the broker ACL 2.0, a gRPC port, the topics T and Other, and a Super user as Admin.
 func WithACL() Option {
-	return Combine(With(ACLSettings...), WithEndpoint(AnyGRPCPort), WithRootAdmin(), AfterStart(func(b *Broker) {
+	// The settings of the test override these, in whichever order it gives the options.
+	first := func(s *setup) { s.settings = slices.Concat(ACLSettings, s.settings) }
+	return Combine(first, WithEndpoint(AnyGRPCPort), WithRootAdmin(), AfterStart(func(b *Broker) {
 		b.Admin.CreateTopic("T", 1)
 		b.Admin.CreateTopic("Other", 1)
 	}))

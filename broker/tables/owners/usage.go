@@ -47,7 +47,7 @@ type chargeKey struct {
 // so cannot name their owners. The sums reach the state log in batches, so a crash forgives up to a
 // second.
 //
-// It is safe for concurrent use. A nil *Usage, that of a broker without policies, allows all.
+// It is safe for concurrent use. A nil *Usage, that of a broker without tenants, allows all.
 type Usage struct {
 	log  *statelog.Log
 	file *statefile.File

@@ -17,14 +17,14 @@ type Space interface {
 	SetShortOfSpace(short bool)
 }
 
-// Disk keeps any one user from filling the disk, which would stop the sends of all others or delete
-// their messages.
+// Disk keeps any one user from filling the disk, which would stop the sends of all others. It
+// admits everything while cleanFileForciblyEnable is set, since a full disk then stops no send.
 //
 // Most of the disk is free for all. Of its last part, the reserve, a user may have written as much
 // as still remains. The accounts are not durable: after a restart a user can take half of what is
 // then left, which is still not the end.
 //
-// It is safe for concurrent use. A nil *Disk, that of a broker without policies, admits everything.
+// It is safe for concurrent use. A nil *Disk, that of a broker without tenants, admits everything.
 type Disk struct {
 	space    Space
 	isExempt func(account.ID) bool

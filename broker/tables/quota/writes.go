@@ -16,7 +16,7 @@ import (
 // It is safe for concurrent use. A nil *Writes admits everything.
 type Writes struct {
 	Quotas *Table
-	Disk   *Disk // nil without policies
+	Disk   *Disk // nil unless tenants are isolated
 	Store  *store.Store
 }
 
@@ -75,7 +75,7 @@ func (w *Writes) AdmitSend(by account.ID, meters *Meters, records []store.Messag
 	}
 	if !meters.IsLimited() && w.Disk.HasRoom(size*priceFactorMax) {
 		// No rate applies, and the disk has room even at the highest possible price. This is the
-		// usual case with policies, and it saves reading the properties to compute the price.
+		// usual case with tenants, and it saves reading the properties to compute the price.
 		return 0, nil
 	}
 	messages, bytes := w.price(records)
@@ -177,7 +177,7 @@ func (w *Writes) chargeRate(d Direction, by account.ID, bytes int) {
 // the delivery of those that wait. If admission did that, rejected sends would take the disk from
 // other users at no cost.
 //
-// hot: 0 allocs; inlined, and nothing without policies.
+// hot: 0 allocs; inlined, and nothing without a Disk.
 func (w *Writes) Appended(batch []store.Message) {
 	if w != nil && w.Disk != nil {
 		w.setAside(batch)

@@ -169,7 +169,7 @@ func TestNoUserCanFillTheDisk(t *testing.T) {
 			disk := faultfs.New()
 			disk.SetCapacity(48<<20, 0)
 			b := Start(t, OnDisk(disk),
-				With("mappedFileSizeCommitLog=1048576", "cleanFileForciblyEnable=true", "cleanResourceInterval=100"), WithACL())
+				With("mappedFileSizeCommitLog=1048576", "cleanResourceInterval=100"), WithACL())
 			victim := b.AddUser("victim", "Allow Topic:Other Pub,Sub", "Allow Group:* Sub")
 			victim.MustSend(SendHeader("Other", 0, ""), []byte("unread"))
 			at := OffsetOf(t, b.Admin.MustSend(SendHeader("T", 0, ""), large))

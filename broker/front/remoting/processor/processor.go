@@ -198,7 +198,7 @@ type service struct {
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
-	s.assignments = account.NewSlots(assignmentsMax)
+	s.assignments = account.NewSlots(account.Shares{Limit: assignmentsMax})
 	processors := s.functions()
 	for code, process := range processors {
 		row := code.Row()
