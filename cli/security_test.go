@@ -34,7 +34,10 @@ func TestSecurityInit(t *testing.T) {
 	for _, c := range [][2]string{
 		{"", "nodes prove who they are"},
 		{"peregrine.apachePeers=10.0.0.1", "every process at 10.0.0.1"},
-		{"cleanFileForciblyEnable=true", "a full disk deletes"},
+		{"cleanFileForciblyEnable=true", "a full disk deletes the unexpired"},
+		{"metricsExporterType=PROM", "add /metrics to authenticationWhitelist"},
+		{"peregrine.listingsNeedUser=false", "peregrine.trustedProxies"},
+		{`peregrine.clusterSecretFile= innerClientAuthenticationCredentials={"accessKey":"a","secretKey":"b"}`, "sign as the inner user"},
 		{"peregrine.clusterSecretFile=", "must verify its peers"},
 		{"peregrine.clusterSecretFile= tls.server.mode=permissive authenticationEnabled=false authorizationEnabled=false", "the whole log"},
 	} {

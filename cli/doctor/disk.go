@@ -182,8 +182,10 @@ func (d *doctor) checkDisks(fileBytes int64) {
 		case i < len(logs) && u.Total > 0 && fileBytes > u.Total/3:
 			d.add(check, warn, state+"; a log file takes "+bytesText(fileBytes)+", and retention cannot delete the newest",
 				"use a larger disk, or a new store with a smaller mappedFileSizeCommitLog")
+		case d.cfg.CleanFileForciblyEnable:
+			d.add(check, ok, state+"; a full disk deletes the oldest messages (cleanFileForciblyEnable=true)", "")
 		default:
-			d.add(check, ok, state, "")
+			d.add(check, ok, state+"; a full disk rejects sends (cleanFileForciblyEnable=false)", "")
 		}
 		d.checkFileSystem(dir, sysio.Fingerprint(dir).FileSystem)
 	}

@@ -218,10 +218,10 @@ func (failingFile) Datasync() error { return syscall.EIO }
 
 func TestDiskVerdicts(t *testing.T) {
 	for want, fsys := range map[string]disk{
-		"91 % used, 19.0 GiB free\n":          {usedGiB: 181, freeGiB: 19},
-		"unexpired messages would be deleted": {usedGiB: 43, freeGiB: 7},
-		"; sends would be rejected\n":         {usedGiB: 47, freeGiB: 3},
-		"retention cannot delete the newest":  {usedGiB: 0, freeGiB: 2},
+		"91 % used, 19.0 GiB free; a full disk deletes": {usedGiB: 181, freeGiB: 19},
+		"unexpired messages would be deleted":           {usedGiB: 43, freeGiB: 7},
+		"; sends would be rejected\n":                   {usedGiB: 47, freeGiB: 3},
+		"retention cannot delete the newest":            {usedGiB: 0, freeGiB: 2},
 	} {
 		d := newDoctor(t, fsys)
 		d.checkDisks(1 << 30)

@@ -31,6 +31,20 @@ func (d *doctor) checkExposure() {
 	if len(d.findings) == before {
 		d.add(check, ok, "clients need TLS and a user, and nodes prove who they are", "")
 	}
+	if d.cfg.Authenticates() {
+		d.checkClosed()
+	}
+}
+
+// checkClosed names what access control refuses here, although Apache RocketMQ serves it with the
+// same file. The configuration does not show whether a client depends on any of that.
+func (d *doctor) checkClosed() {
+	monitoring := "Get on the cluster"
+	if d.cfg.AclEnable {
+		monitoring = `"admin: true"`
+	}
+	d.add("access", ok, "unlike with Apache RocketMQ, monitoring tools need "+monitoring+", responders need Pub on the reply topic, "+
+		"and a load balancer that sends PROXY headers must be in peregrine.trustedProxies", "")
 }
 
 func (d *doctor) clientOpenings() []opening {
@@ -67,14 +81,15 @@ func (d *doctor) tenantOpenings() []opening {
 		{c.AuthorizationWhitelist != "", "these requests need no policy: " + c.AuthorizationWhitelist, "remove authorizationWhitelist"},
 		{c.InnerClientAuthenticationCredentials != "" && !c.ReservesInnerUser(), "clients may sign as the inner user of " +
 			"innerClientAuthenticationCredentials, which may do everything",
-			"name another user in initAuthenticationUser, and leave peregrine.innerUserForClients false"},
+			"set peregrine.clusterSecret, name another user in initAuthenticationUser, and leave peregrine.innerUserForClients false"},
 		{!c.ListingsNeedUser, "the name server lists all topics and groups for anyone, and one user can use up the broker's limits",
-			"set peregrine.listingsNeedUser=true"},
+			"if users do not trust each other, set peregrine.listingsNeedUser=true, which gives each user only a share"},
 		{!c.RepliesNeedUser, "in request-reply, a user who claims the id of a disconnected client gets that client's replies",
 			"set peregrine.repliesNeedUser=true once no broker of the cluster is Apache RocketMQ"},
 		{c.AutoCreateTopicEnable, "producers can create topics", "set autoCreateTopicEnable=false"},
 		{c.AutoCreateSubscriptionGroup, "consumers can create groups", "set autoCreateSubscriptionGroup=false"},
-		{c.CleanFileForciblyEnable, "a full disk deletes messages that have not expired", "set cleanFileForciblyEnable=false"},
+		{c.CleanFileForciblyEnable && c.IsolatesTenants(), "a full disk deletes the unexpired messages of all users",
+			"to reject sends instead, set cleanFileForciblyEnable=false"},
 	}
 }
 

@@ -103,6 +103,10 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.AuthenticationEnabled && !c.AuthorizationEnabled {
 		l.warn(l.setting("authenticationEnabled", c), "without authorizationEnabled=true, every user may use every topic and group")
 	}
+	if unsigned, _ := c.Whitelists(); c.MetricsExporterType == "PROM" && !contains(unsigned, "/metrics") {
+		l.warn(l.setting("metricsExporterType", c), "with access control, a scrape needs a user, unlike with Apache RocketMQ; "+
+			"give Prometheus a user, or add /metrics to authenticationWhitelist and authorizationWhitelist")
+	}
 	// Turn repliesNeedUser on by default only if no broker can be Apache RocketMQ. Such a broker
 	// would not find the client to which a reply is addressed.
 	if _, set := l.settings["peregrine.repliesNeedUser"]; !set && c.HasPolicies() {

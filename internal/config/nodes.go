@@ -58,12 +58,13 @@ func (c *Config) VerifiesPeers() bool {
 }
 
 // ReservesInnerUser reports whether clients may not sign as the inner user. If the configuration
-// names no other Super user, that one is also the administrator.
+// names no other Super user, the inner user is also the administrator. Without a node identity,
+// as with Apache's usual file, clients may use the inner user as they could with Apache RocketMQ.
 func (c *Config) ReservesInnerUser() bool {
 	inner, _ := c.InnerCredentials()
 	admin, _ := c.InitUser()
 	hasOtherAdmin := admin != "" && inner != admin
-	return inner != "" && hasOtherAdmin && !c.InnerUserForClients
+	return inner != "" && hasOtherAdmin && c.HasIdentity() && !c.InnerUserForClients
 }
 
 // ApachePeerList parses peregrine.apachePeers. servers are its entries of the form host:port.

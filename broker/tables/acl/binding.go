@@ -57,7 +57,7 @@ func (c *Call) checkBinding(v *Verifier, cmd *wire.Command) *wire.Error {
 func (t *Table) admitNodes(peers *tlsconfig.Peers) {
 	t.node = &User{info: wire.UserInfo{Username: "(node)"}, super: true, unrestricted: true, account: account.Cluster}
 	t.peers = peers
-	if peers.HasIdentity() && t.cfg.ReservesInnerUser() {
+	if t.cfg.ReservesInnerUser() {
 		t.reserved, _ = t.cfg.InnerCredentials()
 	}
 }
