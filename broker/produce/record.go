@@ -144,16 +144,10 @@ func (b *Batch) checkElement(req *Request, index int, e *message.BatchElement) *
 	if err := checkGrowth(e.Properties, props.extraGrowth()); err != nil {
 		return err
 	}
-	if err := b.s.checkProperties(props); err != nil {
-		return err
-	}
-	// The messages of a batch are stored together in one queue, so none can be routed elsewhere.
-	// Storing it regardless would deliver it early, or without a commit.
-	switch {
-	case props.level > 0 || props.isTimer():
-		return errDelayedBatch
-	case props.half:
-		return errBadHalf
+	// DELAY, TIMER_* and TRAN_MSG have no effect in a message of a batch, as in Apache RocketMQ. A
+	// consumer that forwards its messages in batches still has those properties in them.
+	if props.inner {
+		return errInnerNum
 	}
 	return nil
 }

@@ -15,11 +15,11 @@ var (
 
 	errBadLevel     = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
 	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,
-		"the message is illegal: messages of a batch cannot be delayed (property DELAY or TIMER_*)")
+		"the message is illegal: a batch cannot be delayed (property DELAY or TIMER_*)")
 
 	errInnerBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag inner batch is reserved for the broker")
 	errBadHalf    = wire.NewError(wire.ResponseMessageIllegal,
-		"the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a half message in a batch")
+		"the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a batch with that property")
 	errDelayedHalf = wire.NewError(wire.ResponseMessageIllegal,
 		"the message is illegal: a half message (property TRAN_MSG) cannot be delayed")
 	errInnerNum  = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is reserved for the broker")
@@ -82,10 +82,12 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, send *sendState, b
 	case transaction == message.SysFlagTransactionPrepared, transaction == message.SysFlagTransactionRollback:
 		return errBadHalf // such a record gets no queue unit: it would be acknowledged and never seen
 	}
-	if r := s.checkProperties(p); r != nil {
-		return r
-	}
-	if h.SysFlag&message.SysFlagInnerBatch != 0 { // consumers would fail to unpack the body
+	switch {
+	case p.badLevel:
+		return errBadLevel
+	case p.inner:
+		return errInnerNum
+	case h.SysFlag&message.SysFlagInnerBatch != 0: // consumers would fail to unpack the body
 		return errInnerBatch
 	}
 	return s.checkBody(h, send, body)
@@ -101,19 +103,6 @@ func (s *Service) checkBody(h *wire.SendMessageHeader, send *sendState, body []b
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d",
 			len(body), s.settings.Load().MaxMessageSize))
-	}
-	return nil
-}
-
-// checkProperties rejects invalid, unsupported and reserved properties.
-//
-// hot: 0 allocs.
-func (s *Service) checkProperties(p *sendProperties) *wire.Error {
-	switch {
-	case p.badLevel:
-		return errBadLevel
-	case p.inner:
-		return errInnerNum
 	}
 	return nil
 }

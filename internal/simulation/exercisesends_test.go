@@ -29,8 +29,6 @@ var invalidSends = []invalidSend{
 	{what: "a delayed half message", code: illegal, properties: []string{"TRAN_MSG", "true", "DELAY", "1"}},
 	{what: "a reserved property", code: illegal, properties: []string{"INNER_NUM", "2"}},
 	{what: "too many properties", code: illegal, properties: []string{"long", strings.Repeat("x", 1<<15)}},
-	{what: "a delayed element", code: illegal, element: []string{"DELAY", "1"}},
-	{what: "a half element", code: illegal, element: []string{"TRAN_MSG", "true"}},
 	{what: "a reserved property in an element", code: illegal, element: []string{"INNER_NUM", "2"}},
 	{what: "a half batch", code: illegal, properties: []string{"TRAN_MSG", "true"}, element: []string{}},
 	{what: "a batch with a timer", code: illegal, properties: []string{"TIMER_DELAY_SEC", "9"}, element: []string{}},

@@ -7,6 +7,7 @@ import (
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -46,7 +47,21 @@ func TestDelayedSend(t *testing.T) {
 	}
 }
 
-// An invalid level and a delay in a batch are rejected, and nothing is stored.
+// A consumed message still has the properties of its transaction or its delay.
+func TestForwardedMessagesInABatchAreDeliveredAtOnce(t *testing.T) {
+	b := Start(t)
+	c := Dial(t, b.Addr, wire.EncodingJSON)
+	c.CreateTopic("T", 1)
+	batch := message.AppendBatchElement(nil, 0, []byte("committed"), []byte("TRAN_MSG\x01true\x02PGROUP\x01P\x02"))
+	batch = message.AppendBatchElement(batch, 0, []byte("delayed"), []byte("DELAY\x0118\x02REAL_TOPIC\x01Other\x02"))
+	batch = message.AppendBatchElement(batch, 0, []byte("timer"), []byte("TIMER_DELAY_SEC\x013600\x02"))
+	h := SendHeader("T", 0, "")
+	h.Batch = true
+	c.MustSend(h, batch)
+	testutil.Equal(t, "the queue", strings.Join(c.Drain("T", 0, 0, 3), " "), "committed delayed timer")
+}
+
+// An invalid level and a delay of a whole batch are rejected, and nothing is stored.
 func TestIllegalDelays(t *testing.T) {
 	b := Start(t)
 	c := Dial(t, b.Addr, wire.EncodingJSON)
@@ -55,12 +70,10 @@ func TestIllegalDelays(t *testing.T) {
 		t.Errorf("no number: %d %s", cmd.Code, cmd.Remark)
 	}
 	batch := message.AppendBatchElement(nil, 0, []byte("x"), []byte("DELAY\x011\x02"))
-	inside, around := SendHeader("Later", 0, ""), SendHeader("Later", 0, "DELAY\x011\x02")
-	inside.Batch, around.Batch = true, true
-	for _, h := range []*wire.SendMessageHeader{inside, around} {
-		if cmd := c.Send(h, batch); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
-			t.Errorf("batch: %d %s", cmd.Code, cmd.Remark)
-		}
+	around := SendHeader("Later", 0, "DELAY\x011\x02")
+	around.Batch = true
+	if cmd := c.Send(around, batch); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
+		t.Errorf("batch: %d %s", cmd.Code, cmd.Remark)
 	}
 	long := SendHeader("Later", 0, "DELAY\x011\x02UNIQ_KEY\x01U\x02k\x01"+strings.Repeat("v", message.PropertiesBytesMax-100)+"\x02")
 	if cmd := c.Send(long, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
