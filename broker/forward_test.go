@@ -103,6 +103,7 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	direct := Dial(t, master.Addr, wire.EncodingJSON)
 	direct.Join("g", "c", "T", "*", 1)
 	awaitMembers(master, "c")
+	direct.MustCall(wire.RequestUnregisterClient, nil, "") // as NewLife.RocketMQ sends it
 	direct.MustCall(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: "c", ConsumerGroup: "g"}, "")
 	awaitMembers(master)
 }

@@ -135,9 +135,9 @@ type HeartbeatResponseHeader struct {
 }
 
 // UnregisterClientRequestHeader is the header of UNREGISTER_CLIENT (35). An empty group, as the C++
-// client sends it, means none.
+// client sends it, means none. NewLife.RocketMQ sends no field at all.
 type UnregisterClientRequestHeader struct {
-	ClientID      string `wire:"clientID,required"`
+	ClientID      string `wire:"clientID"`
 	ProducerGroup string `wire:"producerGroup,omitempty"`
 	ConsumerGroup string `wire:"consumerGroup,omitempty"`
 }
