@@ -284,7 +284,10 @@ func (c *Client) RemoveTopic(ctx context.Context, brokers []Server, topic string
 	for _, server := range c.NameServers() {
 		for name := range clusters {
 			h := wire.DeleteTopicFromNamesrvRequestHeader{Topic: topic, ClusterName: &name}
-			if _, err := c.Call(ctx, server, wire.RequestDeleteTopicInNamesrv, h, nil); err != nil {
+			switch _, err := c.Call(ctx, server, wire.RequestDeleteTopicInNamesrv, h, nil); {
+			case IsDenied(err): // a standalone name server does not know the brokers' users
+				c.note("warning: a route to topic %s remains until an administrator deletes the topic again: %v", topic, err)
+			case err != nil:
 				return fmt.Errorf("topic %s is deleted, but a route to it remains: %w", topic, err)
 			}
 		}

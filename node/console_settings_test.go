@@ -69,7 +69,9 @@ func TestConsoleListsUsersAndQuotasAndChangesOnlyWithRights(t *testing.T) {
 	a.change("delete-topic", `{"topic":"red-topic","confirmed":true}`, 403, "no permission", red...)
 	a.change("redeliver", `{"topic":"red-topic","id":"ID0","group":"blue-group","confirmed":true}`, 403, "no permission", red...)
 	a.awaitAs("red", "messages?topic=red-topic", "red-body")
-	a.change("delete-topic", `{"topic":"red-topic","confirmed":true}`, 200, "deleted", loggedIn("root")...)
+	a.allow("red", "Topic:red-topic", `"All"`)
+	b.allow("red", "Topic:red-topic", `"All"`)
+	a.change("delete-topic", `{"topic":"red-topic","confirmed":true}`, 200, "deleted", red...)
 	a.awaitAs("root", "messages?topic=red-topic", "does not exist")
 }
 

@@ -131,7 +131,7 @@ var supportedCodes = []SupportedCode{
 	{Code: RequestDeleteTopicInBroker, Name: "DELETE_TOPIC_IN_BROKER", Need: "Delete topic",
 		ServedBy: ByMaster, Charges: StateRecords, Traits: AdminChange | DeletesQueues,
 		Header: TopicRequestHeader{}},
-	{Code: RequestDeleteTopicInNamesrv, Name: "DELETE_TOPIC_IN_NAMESRV", Need: "Update cluster",
+	{Code: RequestDeleteTopicInNamesrv, Name: "DELETE_TOPIC_IN_NAMESRV", Need: "Delete topic",
 		ServedBy: ByNamesrv, Traits: AdminChange,
 		Header: DeleteTopicFromNamesrvRequestHeader{}},
 	{Code: RequestRegisterTopicInNamesrv, Name: "REGISTER_TOPIC_IN_NAMESRV", Need: "Update cluster",
