@@ -67,8 +67,3 @@ func (l *Log) SharedTopic(name string) []byte {
 	}
 	return l.catalog.Topic(name)
 }
-
-// ExpectsRepeats reports whether a change may have been made already. Tools send theirs to one
-// broker after the other. The catalog passes the first request on to the other masters, and each
-// slave forwards its request to its master. So a plan must succeed if its result is already there.
-func (l *Log) ExpectsRepeats() bool { return l.catalog != nil }

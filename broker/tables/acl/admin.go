@@ -46,7 +46,8 @@ func (t *Table) PutUser(by *Call, info wire.UserInfo, create bool) *wire.Error {
 	}
 	return t.change(info.Username, func(users userSet) *wire.Error {
 		switch old := users[info.Username]; {
-		case create && t.log.ExpectsRepeats() && t.isCreatedAs(old, info):
+		case create && t.isCreatedAs(old, info):
+			// mqadmin sends the request to each replica, and each slave forwards it to its master.
 			return nil
 		case create && (old != nil || (!by.user.super && t.find([]byte(info.Username)) != nil)):
 			return refuse("The user is existed")
@@ -150,16 +151,13 @@ func (t *Table) DeleteACL(h wire.DeleteACLRequestHeader) *wire.Error {
 		return refuse("%v", err)
 	}
 	return t.change(name, func(users userSet) *wire.Error {
-		switch old := users[name]; {
-		case old == nil:
+		old := users[name]
+		if old == nil {
 			return refuse("The subject is not exist.")
-		case len(old.policies) == 0 && !t.log.ExpectsRepeats():
-			return refuse("The acl is not exist.")
-		default:
-			return t.put(users, old.info, without(old.policies, func(kind, resource string) bool {
-				return h.Resource == "" || (kind == policyType && resource == h.Resource)
-			}))
 		}
+		return t.put(users, old.info, without(old.policies, func(kind, resource string) bool {
+			return h.Resource == "" || (kind == policyType && resource == h.Resource)
+		}))
 	})
 }
 

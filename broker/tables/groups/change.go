@@ -72,9 +72,7 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 			attributes = current.Config().Attributes
 			before = sizeOf(current.Config())
 		}
-		if t.log.ExpectsRepeats() {
-			config.Attributes = t.attributes.WithoutRemoved(attributes, config.Attributes)
-		}
+		config.Attributes = t.attributes.WithoutRemoved(attributes, config.Attributes)
 		var err error
 		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
 		if err != nil {

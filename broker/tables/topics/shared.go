@@ -110,10 +110,7 @@ func (t *Table) alterAttributes(config, current *wire.TopicConfig) (err error) {
 		}
 		return t.inherit(config)
 	}
-	changes := config.Attributes
-	if t.log.ExpectsRepeats() {
-		changes = t.attributes.WithoutRemoved(current.Attributes, changes)
-	}
+	changes := t.attributes.WithoutRemoved(current.Attributes, config.Attributes)
 	config.Attributes, err = t.attributes.Alter(false, current.Attributes, changes)
 	return err
 }

@@ -294,7 +294,7 @@ func TestUpdatesMatchApache(t *testing.T) {
 		{topic("T1", "+message.type=FIFO"), 0, "", 1},
 		{topic("T1"), 0, "", 0}, // no attribute changes
 		{topic("T1", "-message.type"), 0, "", 1},
-		{topic("T1", "-message.type"), 1, "attempt to delete a nonexistent key: message.type", 0},
+		{topic("T1", "-message.type"), 0, "", 0}, // as when a slave forwards the same change
 		{topic("T3", "-message.type"), 1, "only add attribute is supported while creating topic. key: message.type", 0},
 		{topic("T4", "+message.type=MIXED"), 29, "MIXED message type is not supported.", 0},
 		{topic(wire.AutoCreateTopic), 29, "The topic[TBW102] is conflict with system topic.", 0},

@@ -12,6 +12,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/wire"
 )
 
 // withACLOfApache is WithACL without the keys that "peregrine security init" adds.
@@ -63,5 +64,18 @@ func TestOneUserMayHaveAllLightQueues(t *testing.T) {
 	c := b.AddUser("u", "Allow Topic:* Pub")
 	for i := range 32 {
 		c.MustSend(SendHeader("T", 0, fmt.Sprint("INNER_MULTI_DISPATCH\x01%LMQ%", i, "\x02")), []byte("a"))
+	}
+}
+
+// mqadmin -c sends a change to the master and to each slave, which forwards it.
+func TestRepeatedChangesOfAUserSucceed(t *testing.T) {
+	t.Parallel()
+	b := Start(t, withACLOfApache())
+	b.AddUser("u", "Allow Topic:T Pub")
+	h := wire.UserRequestHeader{Username: "u"}
+	b.Admin.MustCall(wire.RequestAuthCreateUser, h, `{"password":"u-secret"}`)
+	b.Admin.ExpectReply(Denied, wire.RequestAuthCreateUser, h, `{"password":"another-secret"}`)
+	for range 2 {
+		b.Admin.MustCall(wire.RequestAuthDeleteACL, wire.DeleteACLRequestHeader{Subject: "User:u"}, "")
 	}
 }
