@@ -79,16 +79,16 @@ func (m *Matcher) Parse() *wire.Error {
 	return m.sql.parse()
 }
 
-// WarnIfMistaken logs, once for each compiled expression, a mistake that makes a group skip every
-// message without an error. Parse must have succeeded.
+// WarnIfMistaken logs, once for each compiled expression, a mistake that can make a group skip
+// messages without an error. Parse must have succeeded.
 //
 // hot: 0 allocs, except for that line.
 func (m *Matcher) WarnIfMistaken(logger *slog.Logger, group, topic string) {
-	if m.sql == nil || !m.sql.expression.TestsText() || m.sql.warned.Swap(true) {
+	if m.sql == nil || m.sql.expression.Mistake() == "" || m.sql.warned.Swap(true) {
 		return
 	}
-	logger.Warn("an SQL92 filter tests a quoted text, and so has the same result for every message", "group", group, "topic", topic,
-		"filter", names.Quote(m.sql.text), "hint", "write the name of a property without quotes, as in TAGS = 'A'")
+	logger.Warn("an SQL92 filter probably has a mistake", "group", group, "topic", topic,
+		"filter", names.Quote(m.sql.text), "hint", m.sql.expression.Mistake())
 }
 
 // Cost estimates the work of an SQL92 expression for properties of this size, in bytes searched. A

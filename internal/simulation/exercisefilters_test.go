@@ -51,7 +51,7 @@ var selections = [][2]string{
 	{"city = city AND n <> 1", "b c"},
 }
 
-var invalidFilters = []string{"TAGS =", "TAGS = 't0", "n BETWEEN 3 AND 1", "1 IN ('a')", "n > 'text'", "n = 1 n", "(n = 1", "n # 1",
+var invalidFilters = []string{"TAGS =", "TAGS = 't0", "n BETWEEN 3 AND 1", "1 IN ('a')", "n > 'text'", "n LIKE 1", "(n = 1", "n # 1",
 	"n = 99999999999999999999", "n + 1", "'text'", "n > TRUE"}
 
 // filters pulls one queue through SQL92 expressions.

@@ -7,7 +7,7 @@
 //     double. If the conversion fails, the whole expression selects nothing.
 //   - <, <=, > and >= compare two properties as doubles.
 //
-// Unlike Apache RocketMQ, it rejects text after a complete expression and has limits.
+// Unlike Apache RocketMQ, it rejects an unknown operator after a property, and has limits.
 package sql92
 
 import (
@@ -39,13 +39,21 @@ type Expression struct {
 	root  *node
 	slots map[string]uint8 // numbers the property names
 
-	nodes, searches int
-	testsText       bool
+	nodes, searches        int
+	testsText, ignoresText bool
 }
 
-// TestsText reports whether a condition tests a quoted text where a property was probably meant, as
-// in 'TAGS' = 'A'. That is valid, and has the same result for every message.
-func (e *Expression) TestsText() bool { return e.testsText }
+// Mistake describes a part of the expression that is valid, but was probably meant otherwise. It
+// returns "" if there is no such part.
+func (e *Expression) Mistake() string {
+	switch {
+	case e.testsText:
+		return "a quoted text is the same for every message; write the name of a property without quotes, as in TAGS = 'A'"
+	case e.ignoresText:
+		return "the text after the first complete expression is ignored; join conditions with AND or OR"
+	}
+	return ""
+}
 
 type operator uint8
 
@@ -100,11 +108,11 @@ func Compile(text string) (*Expression, error) {
 	if err != nil {
 		return nil, err
 	}
-	tree, err := parse(list)
+	tree, ignoresText, err := parse(list)
 	if err != nil {
 		return nil, err
 	}
-	c := compiler{Expression: &Expression{slots: map[string]uint8{}}}
+	c := compiler{Expression: &Expression{slots: map[string]uint8{}, ignoresText: ignoresText}}
 	c.root = c.condition(c.disjunction(tree), 0)
 	if c.err != nil {
 		return nil, c.err

@@ -58,7 +58,8 @@ var parser = sync.OnceValue(func() *participle.Parser[disjunction] {
 	return participle.MustBuild[disjunction](participle.Lexer(symbols{}), participle.UseLookahead(0))
 })
 
-func parse(list tokens) (*disjunction, *Error) {
+// parse also reports whether it has ignored text after the expression.
+func parse(list tokens) (_ *disjunction, ignoresText bool, _ *Error) {
 	all := list
 	input, _ := lexer.Upgrade(&list) // Next never fails
 	tree, err := parser().ParseFromLexer(input, participle.AllowTrailing(true))
@@ -71,20 +72,19 @@ func parse(list tokens) (*disjunction, *Error) {
 				}
 			}
 		}
-		return nil, unexpected(t)
+		return nil, false, unexpected(t)
 	}
-	// Apache RocketMQ ignores whatever follows an expression, so that "a LIKE 'x'" means "a" and
-	// skips every message. Only surplus parentheses are harmless.
-	end := input.Peek().Pos.Offset
-	for input.Peek().Value == ")" {
-		input.Next()
+	// Apache RocketMQ ignores whatever follows an expression, so "a = 1 b = 2" means "a = 1". But
+	// text after a property is an unknown operator. "a LIKE 'x'" would mean "a", and so would skip
+	// every message.
+	last, next := all[input.Cursor()-1], input.Peek()
+	isUnknownOperator := last.Type == tokenName && !next.EOF() && next.Value != ")"
+	if isUnknownOperator || next.Type == tokenInvalid {
+		err := unexpected(*next)
+		err.complete = next.Pos.Offset
+		return nil, false, err
 	}
-	if t := input.Peek(); !t.EOF() {
-		err := unexpected(*t)
-		err.complete = end
-		return nil, err
-	}
-	return tree, nil
+	return tree, !next.EOF(), nil
 }
 
 func unexpected(t lexer.Token) *Error {

@@ -155,7 +155,7 @@ func TestFilterThatQuotesAPropertyIsReportedOnce(t *testing.T) {
 	c.Drain("T", 0, 0, 1)
 	warnings := 0
 	for expression, isMistaken := range map[string]bool{"'TAGS' = 'A' AND k = 'v'": true, "'k' IS NULL": true, "'k' CONTAINS 'v'": true,
-		"'A' = TAGS": false, "1 = 1 AND k <> 'v'": false} {
+		"k = 1 j = 2": true, "k = 007": true, "'A' = TAGS": false, "1 = 1 AND k <> 'v'": false} {
 		pop := PopHeader("G", "T", 0)
 		pop.ExpType, pop.Exp = "SQL92", expression
 		pull := SQLPull(PullHeader("T", 0, 0, expression))
@@ -166,7 +166,7 @@ func TestFilterThatQuotesAPropertyIsReportedOnce(t *testing.T) {
 		if isMistaken {
 			warnings += 2 // pulls and pops each compile it
 		}
-		if got := b.Log.Count("tests a quoted text"); got != warnings {
+		if got := b.Log.Count("probably has a mistake"); got != warnings {
 			t.Fatalf("%d warnings after %s, want %d", got, expression, warnings)
 		}
 	}
