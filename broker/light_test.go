@@ -457,3 +457,14 @@ func TestCleaningKeepsALightQueueWhosePoppedMessageWasCopied(t *testing.T) {
 	c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped.Ack, 0), "")
 	c.ExpectPop(h, "one'")
 }
+
+// A script may create each queue and group that it uses.
+func TestCreatingALightQueueOrGroupSucceedsAndStoresNothing(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithLightQueues())
+	c := b.Connect()
+	before := b.Store.Wrote()
+	c.CreateTopic("%LMQ%a", 1)
+	c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"%LMQ%g"}`)
+	testutil.Equal(t, "the end of the log", b.Store.Wrote(), before)
+}

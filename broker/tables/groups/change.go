@@ -57,8 +57,7 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 	for _, config := range names.LastOfEach(configs, func(c wire.SubscriptionGroupConfig) string { return c.GroupName }) {
 		current := t.Find(config.GroupName)
 		if current != nil && current.light {
-			return nil, wire.NewError(wire.ResponseInvalidParameter, current.name+" is a group of light message queues (LMQ), "+
-				"which has no settings")
+			continue // it exists without being created, and has no settings
 		}
 		// An existing group may have a name that is too long for a new one.
 		if current == nil {

@@ -271,6 +271,8 @@ func (t *Table) UpdateOrCreateAll(by account.ID, configs []wire.TopicConfig) *wi
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many topics in one request")
 	}
+	// A light message queue exists without being created, and has no settings.
+	configs = slices.DeleteFunc(configs, func(c wire.TopicConfig) bool { return t.light != nil && message.IsLightName(c.TopicName) })
 	var shared []string
 	for i := range configs {
 		if rejection := t.checkUpdate(&configs[i]); rejection != nil {
@@ -293,9 +295,6 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 	// could pull from it.
 	if IsUnlisted(config.TopicName) || (t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName)) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
-	}
-	if t.light != nil && message.IsLightName(config.TopicName) {
-		return wire.NewError(wire.ResponseInvalidParameter, config.TopicName+" is a light message queue, which has no settings")
 	}
 	if rejection := validateNumbers(*config); rejection != nil {
 		return rejection
