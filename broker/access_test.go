@@ -28,7 +28,11 @@ func TestSuperUsersCannotChangeSecurityOrPaths(t *testing.T) {
 	for _, key := range strings.Fields(`authenticationEnabled authorizationEnabled aclEnable authenticationWhitelist authorizationWhitelist
 		initAuthenticationUser innerClientAuthenticationCredentials migrateAuthFromV1Enabled peregrine.aclFile peregrine.trustedProxies
 		tls.server.mode rocketmqHome brokerConfigPath configBlackList storePathRootDir filterServerNums peregrine.consoleMessages`) {
-		if cmd := b.Admin.Call(wire.RequestUpdateBrokerConfig, nil, []byte("traceOn=false\n"+key+"=false")); cmd.Code == 0 {
+		change := key + "=false"
+		if key == "aclEnable" || key == "migrateAuthFromV1Enabled" { // they are false already
+			change = key + "=true"
+		}
+		if cmd := b.Admin.Call(wire.RequestUpdateBrokerConfig, nil, []byte("traceOn=false\n"+change)); cmd.Code == 0 {
 			t.Errorf("%s was changed", key)
 		}
 	}

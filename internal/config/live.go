@@ -86,6 +86,29 @@ func ParseChange(body []byte) (map[string]string, error) {
 	return changes, nil
 }
 
+// DropIneffective removes from settings the keys that only tune the inner workings of Apache
+// RocketMQ, such as its thread pools, and returns a note for each. broker.conf may have those keys,
+// so a script that sets them at run time must not fail either. A key whose effect a client would
+// miss, such as timerStopDequeue, stays in settings, and Change then rejects it. A key that needs a
+// restart is removed only if it has that value already.
+func (l *Live) DropIneffective(settings map[string]string) (notes []string) {
+	load := newLoader()
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		reason := load.reasons[name]
+		switch k, isKnown := KeyNamed(name); {
+		case k.Pending == "queue timeouts":
+			reason = "a queued request never times out"
+		case isKnown && !k.Reload && settings[name] == Redact(name, k.Get(l.Get())):
+			reason = "the value is unchanged"
+		}
+		if reason != "" && !load.warnOfDifference(brokerDifferences, Setting{Key: name, Value: settings[name]}) {
+			notes = append(notes, name+": has no effect here: "+reason)
+			delete(settings, name)
+		}
+	}
+	return notes
+}
+
 // Change applies all settings or none. The error has one line for each key that is not reloadable
 // or has an invalid value. persist is called before the changes take effect.
 func (l *Live) Change(settings map[string]string, persist func([]Change)) ([]Change, error) {

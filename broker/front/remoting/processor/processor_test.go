@@ -464,14 +464,16 @@ func TestSettingsOverTheWire(t *testing.T) {
 		"traceOn=false\ndeleteWhen=25":            "nothing was changed: deleteWhen=25: expected hours",
 		"traceOn=false\nhaListenPort=1":           "nothing was changed: haListenPort: cannot be changed at run time",
 		"traceOn=false\nmessageIndexEnable=false": "nothing was changed: messageIndexEnable: cannot be changed at run time",
-		"waitTimeMillsInSendQueue=500":            "nothing was changed: waitTimeMillsInSendQueue: has no effect yet",
-		"sendMessageThreadPoolNums=16": "nothing was changed: sendMessageThreadPoolNums: has no effect here: " +
-			"peregrine has no such thread pools",
-		"traceOff=true": "nothing was changed: traceOff: no such key; did you mean traceOn?",
-		"traceOn=\\u12": "line 1: invalid properties syntax",
+		"timerStopDequeue=true":                   "nothing was changed: timerStopDequeue: has no effect here",
+		"traceOff=true":                           "nothing was changed: traceOff: no such key; did you mean traceOn?",
+		"traceOn=\\u12":                           "line 1: invalid properties syntax",
 	} {
 		b.expect(body, b.call(25, body), wire.ResponseInvalidParameter, remark, "")
 	}
+	for _, key := range []string{"waitTimeMillsInSendQueue", "sendMessageThreadPoolNums"} {
+		b.expect(key, b.call(25, key+"=16"), 0, key+": has no effect here", "")
+	}
+	b.expect("a key that needs a restart", b.call(25, "brokerName=broker-a"), 0, "the value is unchanged", "")
 	if now := *b.deps.Config.Get(); now != before || b.deps.Config.Changes() != 0 {
 		t.Error("a rejected change changed something")
 	}

@@ -18,7 +18,7 @@ import (
 // updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It
 // changes all the settings or none, and saves them in the catalog, or else to broker.conf if it
 // can. Blacklisted keys are rejected as in Apache RocketMQ. Unlike Apache, it also rejects invalid
-// values and keys that have no effect at run time.
+// values, unknown keys and keys that need a restart.
 func (s *service) updateConfig(r *Request) wire.Reply {
 	if h := new(wire.UnsetHeader); wire.DecodeHeader(r.Cmd, h) == nil && h.Keys != "" {
 		return s.unsetConfig(r, h)
@@ -35,8 +35,12 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 			return failure(wire.ResponseNoPermission, "Can not update config in black list.")
 		}
 	}
+	notes := s.Config.DropIneffective(settings)
+	if len(notes) > 0 {
+		s.Logger.Warn("ignoring a change of settings", "reasons", notes, "remote", r.Remote)
+	}
 	if len(settings) == 0 {
-		return success(nil, nil)
+		return wire.Reply{Code: wire.ResponseSuccess, Remark: strings.Join(notes, "; ")}
 	}
 	changes, err := s.Config.Check(settings)
 	if err != nil {
@@ -51,7 +55,6 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 		return rejection.Reply()
 	}
 	s.settingsChanged.Store(int64(s.Now()))
-	var notes []string
 	for _, c := range changes {
 		s.Logger.Info("a setting was changed by an administrator",
 			"key", c.Key, "from", c.From, "to", c.To, "note", c.Note, "remote", r.Remote)
