@@ -59,7 +59,8 @@ func (c *Client) Controllers(ctx context.Context, list string) (members []Contro
 		}
 	}
 	if leader.Addr == "" {
-		err = errors.New("the controllers have no leader; a majority of them must be running, and at their first start all of them")
+		err = errors.New("the controllers have no leader, so no master can be elected; " +
+			"a majority of them must be running, and at their first start all of them")
 	}
 	return members, leader, err
 }

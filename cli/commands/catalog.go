@@ -45,12 +45,17 @@ type differenceOn struct {
 }
 
 func (a *app) differencesOn(ctx context.Context, replicas []admin.Server) (list []differenceOn, _ error) {
-	comparisons, err := admin.Each(replicas, func(b admin.Server) (catalog.Comparison, error) { return a.CompareWithCatalog(ctx, b) })
-	if err != nil {
-		return nil, err
-	}
-	for i, c := range comparisons {
-		b := replicas[i]
+	for _, b := range replicas {
+		c, err := a.CompareWithCatalog(ctx, b)
+		// A slave that is cut off from the controllers stays registered for two minutes.
+		hasMaster := slices.ContainsFunc(replicas, func(other admin.Server) bool { return other.ID == 0 && other.Name == b.Name })
+		if b.ID != 0 && hasMaster && admin.RejectedWith(err, wire.ResponseSystemError) {
+			a.note("warning: this result is incomplete, because a slave cannot be compared: %v", err)
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
 		if !c.Follows {
 			return nil, fmt.Errorf("%s follows no catalog of shared definitions, so there is nothing to compare; "+
 				"a catalog needs peregrine's controller, and this version on all nodes", b)

@@ -93,6 +93,9 @@ type replicaInfo struct {
 
 func (a *app) controllerStatus(ctx context.Context, list string) error {
 	members, leader, err := a.Controllers(ctx, a.controllerList(ctx, list))
+	if err != nil && len(members) == 0 && list == "" {
+		return fmt.Errorf("%w; no master has named a controller that responds, so list the controllers with -a", err)
+	}
 	a.out.Table("CONTROLLER", "ADDRESS", "STATE")
 	for _, m := range members {
 		a.out.Row(m, m.ID, m.Addr, m.State)

@@ -39,17 +39,24 @@ type cell struct {
 	// retrying lists the clients whose producers must repeat a rejected send at the other broker
 	// name.
 	retrying []string
+	// commands maps commands of peregrine to a text that they must print during the fault.
+	commands map[string]string
 }
 
 func (c cell) String() string { return c.layout + "/" + c.fault.name }
+
+var (
+	working    = map[string]string{"topic list": "unordered", "cluster diff": "no differences"}
+	masterless = map[string]string{"topic create new": "no master", "controller status": "no master"}
+)
 
 var cells = []cell{
 	{layout: "three-nodes", fault: restart},
 	{layout: "three-nodes", fault: kill, keepsServing: true},
 	{layout: "three-nodes", fault: silence, keepsServing: true},
-	{layout: "three-nodes", fault: masterCutOff, keepsServing: true},
-	{layout: "three-nodes", fault: slaveCutOff, keepsServing: true},
-	{layout: "three-nodes", fault: lostQuorum},
+	{layout: "three-nodes", fault: masterCutOff, keepsServing: true, commands: working},
+	{layout: "three-nodes", fault: slaveCutOff, keepsServing: true, commands: working},
+	{layout: "three-nodes", fault: lostQuorum, commands: masterless},
 	{layout: "three-nodes", fault: newAddresses},
 
 	// These add only what two-masters cannot show: a second broker name beside a failover.

@@ -131,6 +131,7 @@ func (r *run) test() {
 	newMembers.Wait()
 	if repair != nil {
 		time.Sleep(time.Until(r.began.Add(faultMin)))
+		r.checkCommands()
 		if r.keepsServing {
 			r.awaitRecovery(isSlow)
 		}
@@ -139,6 +140,17 @@ func (r *run) test() {
 	}
 	r.check(r.awaitRecovery(needsRepair))
 	r.awaitHealth()
+}
+
+func (r *run) checkCommands() {
+	if interop.AgainstApache {
+		return
+	}
+	for line, want := range r.commands {
+		if out, err := r.command(strings.Fields(line)...); !strings.Contains(out, want) {
+			r.t.Errorf("%q has printed %q (%v), want %q in it", line, out, err, want)
+		}
+	}
 }
 
 // check judges all clients by the messages before end, and logs their pauses.
