@@ -136,6 +136,9 @@ func (a *Apache) WriteProxyConf() (string, error) {
 
 // StartNameServer starts Apache's name server without a broker.
 func (a *Apache) StartNameServer() error {
+	if err := WriteLogbackFiles(a.Options.Dir); err != nil {
+		return err
+	}
 	nameServerConf, err := a.WriteConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.Ports.NameServer),
 		"kvConfigPath":    filepath.Join(a.Options.Dir, "kvConfig.json"),
 		"configStorePath": filepath.Join(a.Options.Dir, "namesrv.properties")})
@@ -145,6 +148,28 @@ func (a *Apache) StartNameServer() error {
 	a.NameServerProcess, err = StartProcess("Apache name server", filepath.Join(a.Options.Dir, "namesrv.log"),
 		a.Java(ShortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
 	return err
+}
+
+// WriteLogbackFiles writes the logging configuration into home, which is ROCKETMQ_HOME. The programs
+// of RocketMQ 4 exit without these files, and their jars lack them. Warnings go to the console.
+func WriteLogbackFiles(home string) error {
+	const content = `<configuration>
+  <appender name="console" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%d %p %m%n</pattern></encoder>
+  </appender>
+  <root level="WARN"><appender-ref ref="console"/></root>
+</configuration>
+`
+	dir := filepath.Join(home, "conf")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	for _, program := range []string{"broker", "namesrv"} {
+		if err := os.WriteFile(filepath.Join(dir, "logback_"+program+".xml"), []byte(content), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Stop signals the broker and waits for it to exit, then kills the name server, which is stateless.
@@ -159,7 +184,7 @@ func (a *Apache) Java(jvm []string, class string, arguments ...string) *exec.Cmd
 	line := append([]string{
 		// The release's start scripts add these for Java 9 and later.
 		"--add-opens=java.base/java.nio=ALL-UNNAMED", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
-		"--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED",
+		"--add-opens=java.base/jdk.internal.ref=ALL-UNNAMED",
 		"-Duser.home=" + a.Options.Dir, "-Drocketmq.home.dir=" + a.Options.Dir, "-Djava.io.tmpdir=" + a.Options.Dir,
 	}, jvm...)
 	line = append(line, "-cp", a.Options.ClassPath, class)

@@ -130,7 +130,12 @@ func StartBroker(t *testing.T, s BrokerConfig, exclusive bool) Broker {
 // StartTestApache starts Apache RocketMQ in dir, with a small heap and the given keys of
 // broker.conf. The caller must stop it.
 func StartTestApache(dir string, values map[string]string) (*Apache, error) {
-	classPath, err := Tools.ServerClassPath(ApacheVersion)
+	return StartApacheRelease(ApacheVersion, dir, values)
+}
+
+// StartApacheRelease is StartTestApache for any release since 4.4.0 that Maven has, such as "4.9.4".
+func StartApacheRelease(version, dir string, values map[string]string) (*Apache, error) {
+	classPath, err := Tools.ServerClassPath(version)
 	if err != nil {
 		return nil, err
 	}
