@@ -18,7 +18,7 @@ import (
 )
 
 // Recovery after a clean shutdown reads no records, so pulls are the first to find corruption. They
-// skip and log only the affected record or unit. The next start runs a full scan, which repairs a
+// skip and log only the affected record or unit. A full scan repairs a
 // corrupt unit and records a corrupt range.
 func TestCorruptionAfterCleanShutdown(t *testing.T) {
 	t.Parallel()
@@ -45,7 +45,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 		"magic":                     {do: flip(5)},
 		"position":                  {do: flip(34)},
 		"body":                      {do: func(record, _ []byte) { record[len(record)/2] ^= 1 }},
-		"queue offset":              {do: flip(27)},
+		"queue offset":              {do: flip(23)},
 		"queue":                     {do: flip(15)},
 		"zeroed unit":               {do: unit(store.Unit{}), entry: true},
 		"unit past the log":         {do: unit(store.Unit{Phy: 1 << 40, Size: 200}), entry: true},
@@ -103,6 +103,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 			testutil.Equal(t, "warnings about the unit", b.Log.Count("skipping corrupt ConsumeQueue entry"), 1)
 			b.Shutdown()
 
+			removeTree(t, fsys, "/s/peregrine.state")
 			b = Start(t, OnDiskAt(fsys, "/s"), With(settings...))
 			c = Dial(t, b.Addr, wire.EncodingBinary)
 			if from := b.Store.Recovery().From; from != 0 {

@@ -42,14 +42,11 @@ func (s *Store) ReadMessage(
 			return nil, err
 		}
 	}
-	if offset < max(q.Min(), q.First()) || offset >= q.Max() {
-		return nil, errNotQueued
-	}
-	u, err := q.LogUnitAt(offset)
+	offset, found, err := q.FindUnit(phy, offset)
 	if err != nil {
 		return nil, err
 	}
-	if u.Hidden() || u.Phy != phy {
+	if !found || offset < q.First() || v.IsFiller() {
 		return nil, errNotQueued
 	}
 	return record, nil

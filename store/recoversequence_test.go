@@ -34,10 +34,10 @@ func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 		"an offset beyond the queue":       {10, queueOffset, number(500), true},
 		"an offset far beyond":             {10, queueOffset, number(1 << 40), true},
 		"a negative offset":                {10, queueOffset, number(-2), true},
-		"the first record's offset":        {0, queueOffset, number(5), false},
-		"the first record's offset beyond": {0, queueOffset, number(50), false},
+		"the first record's offset":        {0, queueOffset, number(-5), false},
+		"the first record's offset beyond": {0, queueOffset, number(1 << 21), false},
 		"the last record's offset":         {39, queueOffset, number(3), false},
-		"the last record's offset beyond":  {39, queueOffset, number(50), false},
+		"the last record's offset beyond":  {39, queueOffset, number(1 << 21), false},
 		"another queue":                    {10, queueID, []byte{0, 0, 0, 1}, false},
 		"another queue, after its end":     {30, queueID, []byte{0, 0, 0, 1}, true},
 		"a queue that is not there":        {10, queueID, []byte{0, 0, 9, 0}, false},
@@ -45,6 +45,12 @@ func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 	} {
 		for _, form := range []string{"with units", "without units", "after a crash"} {
 			if form == "without units" && !c.alone {
+				continue
+			}
+			// With its unit, such a record is served; see TestShiftedQueueKeepsItsOffsets.
+			looksShifted := c.at == queueOffset &&
+				format.IsShifted(message.QueueOffset(c.record), message.QueueOffset(binary.BigEndian.Uint64(c.bytes)))
+			if form != "without units" && looksShifted {
 				continue
 			}
 			t.Run(name+" "+form, func(t *testing.T) {

@@ -104,7 +104,7 @@ func TestCorruptHeadersAreFilled(t *testing.T) {
 		for _, c := range []struct {
 			at   int64
 			mask byte
-		}{{15, 0x04}, {20, 0x10}, {27, 0x10}, {39, 0x04}, {93, 0x04}} {
+		}{{15, 0x04}, {20, 0x10}, {23, 0x01}, {39, 0x04}, {93, 0x04}} {
 			for i, form := range []string{"closed", "closed, and no state file", "started"} {
 				if (c.at+int64(i))%testutil.Scale[int64](4, 1) != 0 {
 					continue
@@ -291,5 +291,35 @@ func TestInterruptedRepairRemembersACorruptHeader(t *testing.T) {
 	got := contentsOf(t, fsys).messages
 	if _, exposed := got["V-0-0"]; exposed || len(got) != len(all)-1 {
 		t.Errorf("%d of %d messages are served; one in the wrong topic: %v", len(got), len(all), exposed)
+	}
+}
+
+// The queue is as Apache RocketMQ 5.1.0 leaves it, if it rejects a message after offset 9 and
+// restarts before offset 20. A rebuild from the log would move ten messages, and lose message 20.
+func TestRepairKeepsAShiftedQueue(t *testing.T) {
+	const lostUnit, corruptBody, bodyAt = 39, 15, 88
+	fsys, all := withQueues(t)
+	for offset := message.QueueOffset(10); offset < 20; offset++ {
+		phy := int64(all[messageRef{"T", 0, offset}])
+		edit(t, fsys, "commitlog/00000000000000000000", phy+queueOffsetLowByteAt, []byte{byte(offset + 1)})
+	}
+	if _, printed := verifyOn(t, fsys); !strings.Contains(printed, "T queue 0 offset 10: the record claims offset 11") {
+		t.Errorf("--verify does not name the shifted queue:\n%s", printed)
+	}
+	edit(t, fsys, "consumequeue/T/0/00000000000000000000", lostUnit*20, make([]byte, 20))
+	edit(t, fsys, "commitlog/00000000000000000000", int64(all[messageRef{"T", 0, corruptBody}])+bodyAt, []byte("x"))
+	if code, printed, err := repairOn(t, fsys, "--repair", "--fill", "--yes"); code != 0 || err != nil {
+		t.Fatalf("exit %d: %v\n%s", code, err, printed)
+	}
+
+	st := started(t, fsys)
+	defer st.Close(false)
+	for ref, phy := range all {
+		u, err := st.Queue(ref.topic, ref.queue).UnitAt(ref.offset)
+		if err != nil {
+			t.Fatal(err)
+		}
+		testutil.Equal(t, fmt.Sprint("log offset of ", ref), u.Phy, phy)
+		testutil.Equal(t, fmt.Sprint("hidden: ", ref), u.Hidden(), ref == messageRef{"T", 0, corruptBody})
 	}
 }

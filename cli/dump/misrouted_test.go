@@ -159,7 +159,7 @@ func TestRepairServesARestoredRecord(t *testing.T) {
 		corrupt, correct byte
 	}{
 		"topic":        {topicAt, 'U', 'T'},
-		"queue offset": {queueOffsetLowByteAt, 99, 2},
+		"queue offset": {queueOffsetLowByteAt, 0, 2},
 		"sysFlag":      {sysFlagLowByteAt, byte(message.SysFlagTransactionMask), 0},
 	} {
 		for _, letters := range []string{"TTTTT", "TTTV"} {

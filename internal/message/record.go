@@ -150,3 +150,12 @@ func (r *Record) EncodeTo(dst []byte) int {
 	be.PutUint32(dst, uint32(size))
 	return at
 }
+
+// SetQueueOffset changes the queue offset in v and in record, the bytes from which v was parsed.
+func (v *View) SetQueueOffset(record []byte, offset QueueOffset) {
+	v.QueueOffset = offset
+	binary.BigEndian.PutUint64(record[offQueueOffset:], uint64(offset))
+	if v.HasPropertyCRC() {
+		putPropertyCRC(record[:v.Size])
+	}
+}

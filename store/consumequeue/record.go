@@ -71,6 +71,7 @@ func (d *corruptionReports) add(p unitRef) int64 {
 // ReadRecord appends the record of u, the unit at offset, to dst and decodes it into v, which
 // aliases the result. It verifies the record and that it belongs to the unit. Records of earlier
 // runs must be read this way, because recovery may not have checked them. It may wait for the disk.
+// The copy of a shifted record (format.IsShifted) gets the queue offset of its unit.
 //
 // On error it returns dst unchanged: ErrOutOfRange if the record has expired, ErrNoRecord if record
 // or unit is corrupt and should be skipped, or an I/O error.
@@ -143,6 +144,12 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 		return dst, q.reportCorrupt(offset, u, errors.New("the record's size differs from the size in its ConsumeQueue entry"))
 	case err != nil:
 		return dst, q.reportCorrupt(offset, u, err)
+	case q.ownsShifted(offset, v):
+		// Clients commit the offset in the record, so the claimed offset would make them skip
+		// messages. A half message keeps that offset, because producers and op messages name it so.
+		if q.topic != message.HalfTopic {
+			v.SetQueueOffset(b[len(dst):], offset)
+		}
 	case !q.owns(offset, v):
 		return dst, q.reportCorrupt(offset, u, fmt.Errorf("the ConsumeQueue entry points to a record that belongs to "+
 			"offset %d of queue %d of topic %.127q", v.QueueOffset, v.QueueID, v.Topic))
@@ -150,4 +157,32 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 		return dst, base.ErrOutOfRange
 	}
 	return b, nil
+}
+
+// ownsShifted reports whether v, to which the unit at offset points, is a shifted record of q. If v
+// also has the unit that it claims, the unit at offset is corrupt instead.
+func (q *Queue) ownsShifted(offset message.QueueOffset, v *message.View) bool {
+	if !format.IsShifted(offset, v.QueueOffset) || !v.IsAt(q.topic, q.id, v.QueueOffset) {
+		return false
+	}
+	claimed, err := q.LogUnitAt(v.QueueOffset)
+	return v.PhyOffset >= q.startOffset && (err != nil || claimed.Phy != v.PhyOffset)
+}
+
+// FindUnit returns the offset of the unit that points to the record at phy. That is claimed, the
+// last queue offset that the record's header names, unless the record is shifted
+// (format.IsShifted). found is false if [Min, Max) has no such unit. It may wait for the disk.
+func (q *Queue) FindUnit(phy message.PhyOffset, claimed message.QueueOffset) (offset message.QueueOffset, found bool, err error) {
+	offset = claimed
+	u, err := q.LogUnitAt(offset)
+	if end := min(claimed, q.Max()); (u.Phy != phy || !u.Valid()) && end > q.Min() {
+		if offset, err = q.SearchNearEnd(q.Min(), end, phy); err == nil {
+			u, err = q.LogUnitAt(offset)
+		}
+	}
+	if errors.Is(err, base.ErrOutOfRange) {
+		return 0, false, nil
+	}
+	pointsToRecord := u.Valid() && !u.IsPreBlank() && u.Phy == phy
+	return offset, pointsToRecord && (offset == claimed || format.IsShifted(offset, claimed)), err
 }

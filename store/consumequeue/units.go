@@ -50,7 +50,7 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	for len(units) > 0 && units[0].Phy < q.startOffset && units[0].Size != PlaceholderSize {
 		units, first = units[1:], first+1
 	}
-	if len(units) > 0 && units[0].Phy < q.table.recoveredEnd && first >= q.Max() {
+	if len(units) > 0 && units[0].Phy < q.table.recoveredEnd && first+message.QueueOffset(len(units)) > q.Max() {
 		var err error
 		if first, units, err = q.skipShifted(first, units); err != nil {
 			return err

@@ -66,3 +66,12 @@ func DecodeUnit(b []byte) Unit {
 		Tags: message.TagsCode(binary.BigEndian.Uint64(b[12:])),
 	}
 }
+
+// IsShifted reports whether a unit at offset can belong to a record whose header claims a higher
+// queue offset. Apache RocketMQ appends each unit to its queue, whatever the record claims. So
+// after 5.1.0 has used up offset 10 for a message that it then rejects, the record that claims 11
+// has unit 10, and so on until Apache restarts. Consumers know a message by the offset of its unit.
+func IsShifted(offset, claimed message.QueueOffset) bool {
+	const shiftMax = 1 << 20 // a larger difference is taken for a corrupt header
+	return offset < claimed && claimed-offset <= shiftMax
+}

@@ -33,11 +33,12 @@ type Corruption struct {
 
 // QueueEnd is the end of a queue according to the log. Next is -1 if the queue has no record.
 type QueueEnd struct {
-	Topic string
-	Queue message.QueueID
-	Next  message.QueueOffset
-	Dir   *Queue // nil without a directory
-	Spans *Spans // of its valid records
+	Topic   string
+	Queue   message.QueueID
+	Next    message.QueueOffset
+	Dir     *Queue // nil without a directory
+	Spans   *Spans // of its valid records
+	Shifted bool   // see format.IsShifted
 }
 
 // notifyCorrupt calls VerifyOptions.Corrupt. v.log.View is the valid record after s.

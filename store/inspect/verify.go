@@ -158,7 +158,7 @@ func (v *verifier) run() error {
 			return err
 		}
 		if v.o.Queue != nil {
-			v.o.Queue(QueueEnd{q.topic, q.id, q.next, q.dir, &q.spans})
+			v.o.Queue(QueueEnd{q.topic, q.id, q.next, q.dir, &q.spans, q.shifted})
 		}
 	}
 	if err := v.index.finish(); err != nil {

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strconv"
@@ -20,6 +21,8 @@ type queueState struct {
 	phy   message.PhyOffset   // of the last one
 	run   run
 	spans Spans
+
+	shifted bool // a record is shifted; see format.IsShifted
 
 	synced message.QueueOffset // after the last scanned record that the checkpoint covers
 }
@@ -67,17 +70,17 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 
 // claim checks that a record continues its queue's sequence and matches its unit.
 func (v *verifier) claim(view *message.View, corrupt bool) error {
-	if v.d.deleted(view) {
-		// A deleted topic's record has no unit, and a new topic may use its offset again.
-		return nil
-	}
-	if v.d.rocksQueues {
+	// A deleted topic's record has no unit, and a new topic may use its offset again.
+	if v.d.deleted(view) || v.d.rocksQueues {
 		return nil
 	}
 	if !format.EntersQueue(view.SysFlag) {
 		return v.checkUnqueued(view)
 	}
 	q := v.queue(view.Topic, view.QueueID)
+	if err := v.undoShift(q, view); err != nil {
+		return err
+	}
 	if !corrupt {
 		v.addToSpans(&q.spans, view)
 	}
@@ -135,6 +138,29 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 		}
 	}
 	return v.compare(q, view.QueueOffset, view, corrupt)
+}
+
+// undoShift gives a shifted record (format.IsShifted) the queue offset of its unit.
+func (v *verifier) undoShift(q *queueState, view *message.View) error {
+	if q.dir == nil || format.FirstOffset(view) == q.next {
+		return nil
+	}
+	u, err := v.unit(q, view.QueueOffset)
+	if err != nil || u.Phy == view.PhyOffset {
+		return err
+	}
+	end, endErr := v.units.end(q.dir)
+	off, searchErr := v.units.lowerBound(q.dir, view.PhyOffset, end)
+	u, err = v.unit(q, off)
+	if u.Phy == view.PhyOffset && format.IsShifted(off, view.QueueOffset) {
+		if !q.shifted {
+			f := v.d.locateUnit(&Finding{Level: Note, Kind: KindOffset, Position: int64(u.Phy)}, q.dir, off)
+			v.found(f.format(`the record claims offset %d; see "Shifted queues" in docs/reference/takeover.md`, view.QueueOffset))
+		}
+		q.shifted = true
+		view.QueueOffset = off
+	}
+	return errors.Join(endErr, searchErr, err)
 }
 
 // leadsToBatch reports whether u, the unit at off, is an inner unit of a batch record.

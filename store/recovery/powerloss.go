@@ -1,6 +1,8 @@
 package recovery
 
 import (
+	"errors"
+
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
 	"peregrine/store/format"
@@ -48,6 +50,11 @@ func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 			break
 		}
 	}
+	// Dispatch would put shifted records at the offsets that they claim, where they can displace
+	// later records. So keep their units, and write them again to make them durable.
+	if end := min(r.shiftedEnd.get(q), q.Max()); keep < end {
+		return errors.Join(r.truncateQueue(q, end), q.RewriteUnits(r.durableTo))
+	}
 	if keep == q.Max() {
 		return nil
 	}
@@ -79,6 +86,9 @@ func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, 
 	v, err := sc.Read(u.Phy)
 	if err != nil || (v != format.RecordValid && v != format.RecordCorrupt) {
 		return false, err
+	}
+	if format.IsShifted(offset, sc.View.QueueOffset) {
+		offset = sc.View.QueueOffset
 	}
 	return sc.View.IsAt(q.Topic(), q.ID(), offset) && sc.View.Size == u.Size && storedTagsMatch(q, u, &sc.View), nil
 }

@@ -148,3 +148,29 @@ func (r *recovery) resetQueue(q *consumequeue.Queue) error {
 	r.unordered = unorderedRefs{}
 	return q.Reset(limit)
 }
+
+// reserveClaimedOffsets makes a queue that ends in a shifted record (format.IsShifted) continue
+// after the offset that the record claims. A consumer of Apache RocketMQ may have committed that
+// offset, and a slave refuses a log in which two records have the same offset.
+func (r *recovery) reserveClaimedOffsets() error {
+	// After a crash of peregrine, save a read per queue: only a queue whose saved next offset is
+	// still ahead can end in a shifted record.
+	savedNext := map[queueName]message.QueueOffset{}
+	for saved := range r.savedQueues {
+		savedNext[queueName{saved.Topic, saved.ID}] = saved.Next
+	}
+	return r.eachQueue(func(q *consumequeue.Queue) error {
+		mayEndShifted := r.saved == nil || savedNext[queueName{q.Topic(), q.ID()}] > q.Next()
+		if !mayEndShifted || q.Next() > q.Max() {
+			return nil
+		}
+		probe := r.newScanner(probeBlockBytes)
+		defer probe.Close()
+		last, _ := q.LastUnit()
+		owned, err := pointsToOwnRecord(probe, q, last)
+		if owned && format.IsShifted(q.Max()-1, probe.View.QueueOffset) {
+			q.RaiseNext(probe.View.QueueOffset + 1)
+		}
+		return err
+	})
+}

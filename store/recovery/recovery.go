@@ -98,9 +98,10 @@ type recovery struct {
 	steps             format.ClockSteps
 	powerCut          bool // the page cache was lost, whichever mode applies
 	seen              queueMap[seenOffsets]
-	corruptFound      int64                        // ranges found by this scan
-	lostFound         int                          // see logLost
-	inferred          map[string]inferredTombstone // by topic
+	shiftedEnd        queueMap[message.QueueOffset] // after the last unit of a shifted record
+	corruptFound      int64                         // ranges found by this scan
+	lostFound         int                           // see logLost
+	inferred          map[string]inferredTombstone  // by topic
 	tombstonesLowered bool
 	suspectStarts     []string // topics; see ignoreQueueStarts
 	hadUnitsPastEnd   bool
@@ -227,6 +228,9 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 		return err
 	}
 	r.restoreNextOffsets()
+	if err := r.reserveClaimedOffsets(); err != nil {
+		return err
+	}
 	if err := r.resumeLog(end); err != nil {
 		return err
 	}

@@ -27,9 +27,9 @@ import (
 // Those are found through the queue's units, as is a corrupt sysFlag that takes a record out of its
 // queue.
 //
-// Two effects of Apache RocketMQ losing units are not corruption. It may shift later units to lower
-// offsets, which leaves the records in sequence. And it may reuse an offset, so a single record
-// below the expected offset is accepted.
+// Two effects of Apache RocketMQ are not corruption. A shifted record (format.IsShifted) counts
+// with the offset of its unit. And Apache may reuse an offset after losing units, so a single
+// record below the expected offset is accepted.
 
 // sequence is the scan's position in one queue.
 type sequence struct {
@@ -53,6 +53,16 @@ func (r *recovery) checkSequence(v *message.View) error {
 		return err
 	}
 	seq := r.sequences.get(q)
+	if seq == nil || format.FirstOffset(v) != seq.next {
+		offset, found, err := q.FindUnit(v.PhyOffset, v.QueueOffset)
+		if err != nil {
+			return err
+		}
+		if found && offset != v.QueueOffset {
+			v.QueueOffset = offset
+			r.shiftedEnd.set(q, max(r.shiftedEnd.get(q), offset+1))
+		}
+	}
 	if seq == nil {
 		if err := r.findMisroutedAtEdge(q, 0, v.QueueOffset); err != nil {
 			return err

@@ -368,6 +368,8 @@ func (p *planner) queues() error {
 		case kept > max(p.next[name], 0):
 			r.InPlace = fmt.Sprintf("only the queue's entries show that offsets up to %d were assigned", kept-1)
 			r.kept = kept
+		case p.ends[name].Shifted:
+			r.InPlace = "only the queue's entries show the offsets at which Apache RocketMQ has served its records"
 		}
 		p.plan.Queues = append(p.plan.Queues, r)
 	}

@@ -63,12 +63,13 @@ type roundUpload struct {
 
 // recordRef is a record in builder.log.
 type recordRef struct {
-	at, size int32
-	next     int32 // the next record of its source, or 0
-	hashes   int32 // the end of its hashes
-	offset   message.QueueOffset
-	stored   message.Millis
-	count    int32
+	at, size  int32
+	next      int32 // the next record of its source, or 0
+	hashes    int32 // the end of its hashes
+	offset    message.QueueOffset
+	stored    message.Millis
+	count     int32
+	isShifted bool // offset differs from the queue offset in the record
 }
 
 // source collects the records of one queue in the part of the log that is being uploaded. It
@@ -218,25 +219,39 @@ func (b *builder) scan(end int64) error {
 			return b.fill(other, end, fileEnd, err)
 		}
 
-		// Most records continue a run in the same topic as the previous record. Such a run is found
-		// by its queue id alone, without the slower sourceOf.
-		src := b.recent[v.QueueID]
-		continuesRun := src != nil && src.next == v.QueueOffset && src.Topic == string(v.Topic)
-		if !continuesRun || !format.EntersQueue(v.SysFlag) {
-			// sourceOf may wait for the disk, and the log may unmap the file meanwhile. So reopen
-			// must follow.
-			if src, err = b.sourceOf(&v, other); err == nil {
-				err = b.reopen()
-			}
-			if err != nil {
-				return err
-			}
-			_ = message.ParseView(b.log[at:], &v) // reopen may have moved the bytes
+		if err := b.addToItsSource(at, &v, other); err != nil {
+			return err
 		}
-		b.add(src, at, &v)
 		r.To += int64(v.Size)
 	}
 	b.endAtLastRecord(fileEnd)
+	return nil
+}
+
+// addToItsSource adds v, the valid record at index at of b.log, to the run of its queue or to
+// other.
+func (b *builder) addToItsSource(at int, v *message.View, other *source) error {
+	// Most records continue a run in the same topic as the previous record. Such a run is found
+	// by its queue id alone, without the slower sourceOf.
+	src, isShifted := b.recent[v.QueueID], false
+	continuesRun := src != nil && src.next == v.QueueOffset && src.Topic == string(v.Topic)
+	if !continuesRun || !format.EntersQueue(v.SysFlag) {
+		// sourceOf may wait for the disk, and the log may unmap the file meanwhile. So reopen
+		// must follow.
+		var err error
+		if src, err = b.sourceOf(v, other); err == nil {
+			err = b.reopen()
+		}
+		if err != nil {
+			return err
+		}
+		offset := v.QueueOffset
+		_ = message.ParseView(b.log[at:], v) // reopen may have moved the bytes
+		isShifted = offset != v.QueueOffset
+		v.QueueOffset = offset
+	}
+	b.add(src, at, v)
+	b.records[len(b.records)-1].isShifted = isShifted
 	return nil
 }
 
@@ -273,9 +288,10 @@ func (b *builder) readMore(at int, limit, end int64) (bool, error) {
 
 // endAtLastRecord notes the last record of the upload (round), by which a broker can later
 // recognize its own log. A round without a record keeps the last record of the previous round.
+// So does a round that ends in a shifted record, whose bytes differ in a restored log.
 func (b *builder) endAtLastRecord(fileEnd int64) {
 	n := len(b.records) - 1
-	if n == 0 {
+	if n == 0 || b.records[n].isShifted {
 		return
 	}
 	last := b.log[b.records[n].at:][:b.records[n].size]
@@ -336,7 +352,8 @@ func (s *Service) storeTimeOf(phy int64) message.Millis {
 }
 
 // sourceOf returns the source that collects the records of v's queue. It returns other for a record
-// that only a restore needs, because consumers may not read it from the tier.
+// that only a restore needs, because consumers may not read it from the tier. If v is shifted
+// (format.IsShifted), sourceOf sets v.QueueOffset to the offset of the unit.
 func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 	queues := b.sources[string(v.Topic)]
 	src, known := queues[v.QueueID]
@@ -369,15 +386,18 @@ func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 	// No checksum covers the header with the queue offset, so check that the queue's unit points to
 	// this record. If it does not, the record is uploaded for a restore, but is not served to
 	// consumers.
-	u, err := src.q.LogUnitAt(v.QueueOffset + v.Count() - 1)
+	last, found, err := src.q.FindUnit(v.PhyOffset, v.QueueOffset+v.Count()-1)
+	if found {
+		v.QueueOffset = last - (v.Count() - 1)
+	}
 	switch {
-	case src.q.Gone() || (errors.Is(err, store.ErrOutOfRange) && v.PhyOffset >= b.s.Store.MinPhy()):
-		// The queue is deleted or lacks this offset, so the record is not served. The same error
-		// for a record that has just expired is not handled here: the next case fails the round.
+	case src.q.Gone():
 		return other, nil
 	case err != nil:
 		return nil, err
-	case u.Phy != v.PhyOffset || u.IsPreBlank() || v.QueueOffset < src.next:
+	case !found && v.PhyOffset < b.s.Store.MinPhy():
+		return nil, store.ErrOutOfRange // the record has just expired, which fails the round
+	case !found || v.QueueOffset < src.next:
 		return other, nil
 	case src.first == 0:
 		// This is the first record of the run. The run continues the queue's chain of blocks in the
@@ -482,6 +502,13 @@ func (b *builder) writeBlock(src *source, i int32) (block, int32) {
 	for size := int32(0); i != 0 && (size == 0 || size+b.records[i].size <= blockBytes); i = b.records[i].next {
 		rec := &b.records[i]
 		b.object = append(b.object, b.log[rec.at:rec.at+rec.size]...)
+		if rec.isShifted {
+			// The tier has no units, so readers and a restore take the offset from the record.
+			var v message.View
+			copied := b.object[len(b.object)-int(rec.size):]
+			_ = message.ParseView(copied, &v) // scan has parsed the same bytes
+			v.SetQueueOffset(copied, rec.offset)
+		}
 		size += rec.size
 		made.End = rec.offset + message.QueueOffset(rec.count)
 		made.Oldest = min(made.Oldest, rec.stored)
