@@ -184,7 +184,7 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 		rest = rest[v.Size:]
 	}
 
-	// A changed flag is found by a reader, and by the scan that this causes.
+	// A changed flag is found by a reader, and by a full scan.
 	editFile(t, dir+"/commitlog/00000000000000000000", func(b []byte) []byte { b[19]++; return b })
 	for run := range 2 {
 		b = Start(t, InDir(dir), With(settings...))
@@ -193,6 +193,9 @@ func TestPropertyCRCsOnEveryPath(t *testing.T) {
 			t.Errorf("run %d serves the record, or has not found it: %+v", run, report)
 		}
 		b.Shutdown()
+		if err := os.Remove(dir + "/peregrine.state"); err != nil {
+			t.Fatal(err)
+		}
 	}
 
 	b = Start(t, InDir(dir), With(settings[:5]...))

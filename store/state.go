@@ -1,8 +1,10 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"peregrine/internal/message"
@@ -10,11 +12,11 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// saveState replaces the state file. Failure is not fatal: the next start then does a full scan.
-func (s *Store) saveState(running bool) {
+// saveState replaces the state file, and reports whether the file is complete.
+func (s *Store) saveState(running bool) bool {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
-	s.saveStateLocked(running)
+	return s.saveStateLocked(running)
 }
 
 // saveStateThrottled saves the running state at most once per stateInterval.
@@ -37,33 +39,30 @@ func (s *Store) saveClockSteps() {
 	}
 }
 
-func (s *Store) saveStateLocked(running bool) {
+func (s *Store) saveStateLocked(running bool) (isComplete bool) {
 	path := filepath.Join(s.set.Root, datadir.StateName)
 	st, err := s.stateOf(running)
-	if err == nil {
-		err = datadir.WriteState(s.fsys, s.set.Root, st)
+	// A full disk has no room for a second file, but the old file still has its blocks. If a crash
+	// tears the write, the checksum fails, which is no worse than a missing file.
+	overwrite := func() error {
+		return errors.Join(base.WriteSynced(s.fsys, path, string(st.Encode())), s.fsys.SyncDir(s.set.Root))
+	}
+	if err == nil && datadir.WriteState(s.fsys, s.set.Root, st) != nil {
+		err = overwrite()
 	}
 	if err == nil {
-		return
+		return true
 	}
 	s.logger.Warn("state file write failed; the next start will be slower", "file", path, "err", err)
-	s.invalidateState(path)
-}
 
-// invalidateState keeps the next start from trusting a state file that could not be replaced.
-//
-// A full scan finds neither a corrupt header whose unit is gone, nor a clock step that has left the
-// log. So those are written over the old file, which on a full disk still has its blocks. If a
-// crash tears that write, the checksum fails, which is no worse than a missing file.
-func (s *Store) invalidateState(path string) {
-	st := &datadir.State{Running: true, CorruptCount: s.report.CorruptCount, Corrupt: s.report.Corrupt, ClockSteps: s.log.AllClockSteps()}
-	worthKeeping := len(st.Corrupt) > 0 || len(st.ClockSteps) > 0
-	if !worthKeeping || base.WriteSynced(s.fsys, path, string(st.Encode())) != nil {
-		if s.fsys.Remove(path) != nil {
-			return
-		}
+	// New queues may have made the state too long for those blocks. A crash recovery finds the ends
+	// of the queues by itself, so keep only the queues whose next offset is not in their files.
+	st.Running = true
+	st.Queues = slices.DeleteFunc(st.Queues, func(q datadir.QueueState) bool { return q.Next == q.Max })
+	if overwrite() != nil && s.fsys.Remove(path) == nil {
+		_ = s.fsys.SyncDir(s.set.Root)
 	}
-	_ = s.fsys.SyncDir(s.set.Root)
+	return false
 }
 
 // stateOf snapshots the store for the state file.
@@ -74,10 +73,6 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 		SegmentBytes: s.set.SegmentBytes, QueueFileBytes: s.set.QueueFileBytes,
 		Checkpoint: s.dir.Checkpoint.Written(), CorruptCount: s.report.CorruptCount, Corrupt: s.report.Corrupt,
 		ClockSteps: s.log.AllClockSteps(), AllPropertyCRCs: s.set.RequirePropertyCRC, SplitLog: s.set.SplitLog(),
-	}
-	if s.CorruptionCount() > 0 {
-		st.Running = true
-		st.Run = 0
 	}
 	var err error
 	s.queues.Each(func(q *Queue) bool {

@@ -2,9 +2,12 @@ package store
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -15,9 +18,11 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
+	"peregrine/store/recovery"
 	"peregrine/store/storetest"
 )
 
@@ -151,7 +156,7 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 			if err := change(fsys); err != nil {
 				t.Fatal(err)
 			}
-			s := openTest(t, fsys, set)
+			s := openPredicted(t, fsys, set)
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
 			if got := served(t, s); !reflect.DeepEqual(got, all) {
 				t.Errorf("%d messages, want %d", len(got), len(all))
@@ -275,22 +280,82 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 	}
 }
 
-// If the state file cannot be written, the next start scans the log.
-func TestStateFileThatCannotBeWritten(t *testing.T) {
-	fsys := faultfs.New()
-	set := storetest.Settings("/s")
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: "/s/" + datadir.StateName, Err: syscall.ENOSPC})
-	s := openTest(t, fsys, set)
-	send(t, s, s.Queue("T", 0), "x")
-	mustDispatch(t, s, 0)
-	closeTest(t, s, true)
-	if _, err := fsys.Stat("/s/" + datadir.StateName); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("there is a state file: %v", err)
+// A full disk does not make the next start scan the log, even if the state has outgrown its file.
+func TestStateFileThatCannotBeReplaced(t *testing.T) {
+	for _, stop := range []string{"clean", "kill", "power cut"} {
+		for _, fits := range []bool{true, false} {
+			t.Run(fmt.Sprint(stop, ", fits: ", fits), func(t *testing.T) {
+				fsys, set, all := closedStore(t)
+				s := openTest(t, fsys, set)
+				path := filepath.Join(set.Root, datadir.StateName)
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: path, Err: syscall.ENOSPC})
+				if !fits {
+					fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: path, Err: syscall.ENOSPC, Times: 1})
+				}
+				if stop != "clean" {
+					s.saveState(true)
+				}
+				s = openPredicted(t, stopBy(t, stop, fsys, s), set)
+				defer s.abandon()
+				testutil.Equal(t, "full scan", s.Recovery().FullScan, false)
+				testutil.Equal(t, "clean", s.Recovery().Clean, fits && stop == "clean")
+				checkServed(t, 0, delivered(t, s), all)
+			})
+		}
 	}
-	s = openTest(t, fsys.Kill(), set)
-	defer s.Close(true)
-	if r := s.Recovery(); !r.Clean || r.Checked != 1 || s.Queue("T", 0).Max() != 1 {
-		t.Errorf("%+v", r)
+}
+
+// openPredicted is openTest, and checks that doctor would have predicted whether it scans the log.
+func openPredicted(t *testing.T, fsys sysio.FS, set base.Settings) *Store {
+	t.Helper()
+	lay, err := datadir.Inspect(fsys, set)
+	noError(t, err)
+	reason := recovery.PredictFullScan(fsys, set, lay, nowMillis(), false)
+	s := openTest(t, fsys, set)
+	testutil.Equal(t, fmt.Sprintf("full scan after the prediction %q", reason), s.Recovery().FullScan, reason != "")
+	return s
+}
+
+func TestFreeingSpaceByHandCausesNoScan(t *testing.T) {
+	oldestLog, oldestOfA, onlyOfC := "commitlog/"+format.FileName(0), "consumequeue/A/0/"+format.FileName(0), "consumequeue/C"
+	for _, deleted := range [][]string{{oldestLog}, {oldestOfA}, {oldestLog, oldestOfA, onlyOfC}, {"index"}} {
+		t.Run(strings.Join(deleted, " "), func(t *testing.T) {
+			fsys, set, want := closedStore(t)
+			set.ShortLogBytes = 0
+			for _, name := range deleted {
+				path := filepath.Join(set.Root, name)
+				if fsys.Remove(path) != nil {
+					noError(t, base.RemoveAll(fsys, path))
+				}
+				noError(t, fsys.SyncDir(filepath.Dir(path)))
+			}
+			maps.DeleteFunc(want, func(key messageKey, phy message.PhyOffset) bool {
+				lostRecord := slices.Contains(deleted, oldestLog) && phy < storetest.SegmentBytes
+				lostUnit := slices.Contains(deleted, oldestOfA) && key.topic == "A" && key.offset < set.UnitsPerFile()
+				return lostRecord || lostUnit
+			})
+			for round, stop := range []string{"power cut", "clean", "kill", "clean"} {
+				s := openPredicted(t, fsys, set)
+				testutil.Equal(t, "full scan", s.Recovery().FullScan, false)
+				checkServed(t, round, delivered(t, s), want)
+				testutil.Equal(t, "next offset of C", s.Queue("C", 2).Next(), 1)
+				fsys = stopBy(t, stop, fsys, s)
+			}
+		})
+	}
+}
+
+func TestCorruptionThatAReaderFindsCausesNoScan(t *testing.T) {
+	const bodyAt = 88
+	fsys, set, want := closedStore(t)
+	writeRaw(t, fsys, format.DataPath(set.LogDir, 0), bodyAt, []byte("x"))
+	delete(want, messageKey{"C", 2, 0})
+	for round := range 2 {
+		s := openPredicted(t, fsys, set)
+		testutil.Equal(t, "full scan", s.Recovery().FullScan, false)
+		checkServed(t, round, delivered(t, s), want)
+		testutil.Equal(t, "corrupt records found by readers", s.CorruptionCount(), 1)
+		closeTest(t, s, true)
 	}
 }
 
@@ -317,8 +382,8 @@ func TestFullDiskKeepsWhatOnlyTheStateFileKnows(t *testing.T) {
 		a.s.abandon()
 		st, err := datadir.ReadState(a.fsys, "/s")
 		noError(t, err)
-		if want := (&datadir.State{Running: true, Corrupt: corrupt, ClockSteps: steps}); !reflect.DeepEqual(st, want) {
-			t.Errorf("%s: the state is %+v, want %+v", restart, st, want)
+		if !slices.Equal(st.Corrupt, corrupt) {
+			t.Errorf("%s: the corrupt ranges are %+v, want %+v", restart, st.Corrupt, corrupt)
 		}
 		a.open()
 		if got := a.s.log.AllClockSteps(); len(got) != 1 || !reflect.DeepEqual(got, steps) {

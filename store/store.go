@@ -95,7 +95,7 @@ func open(
 	}
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, loops: loop.NewGroup(context.Background())}
 	s.log = commitlog.New(env, now)
-	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
+	s.queues = consumequeue.NewTable(env, dir, s.log)
 	s.batches, err = batchqueue.Open(env, dir.Layout, s.log, s.queues)
 	if err == nil {
 		s.report, err = recovery.Run(env, dir, s.log, s.queues, progress)
@@ -192,8 +192,9 @@ func (s *Store) close(clean bool) error {
 		s.logger.Warn("store not closed cleanly; the next start runs crash recovery", "err", err)
 	case s.Confirmed() < s.Wrote():
 		s.logger.Info("the log ends in unconfirmed records; the next start finds them by recovery", "confirmed", int64(s.Confirmed()))
+	case !s.saveState(false):
+		s.logger.Warn("the state file is incomplete; the next start runs crash recovery")
 	default:
-		s.saveState(false)
 		if err = datadir.MarkStopped(s.fsys, s.set.Root); err == nil {
 			s.batches.Suspend()
 		}

@@ -21,16 +21,18 @@ type Survey struct {
 	Warnings      []string // what Open would log about the directory
 	Takeover      string   // what Open would convert first, if anything
 	ApacheRanLast bool     // or is still running
+	FullScan      string   // why Open would read the whole log, if it would; see PredictStart
 
 	fsys sysio.FS
 	set  base.Settings
 	lay  *datadir.Layout
 }
 
-// CheckTakeover returns why Open would read the whole log even after a clean shutdown of Apache
-// RocketMQ, or nil. It reads a few pages of every queue.
-func (s Survey) CheckTakeover() error {
-	return recovery.CheckTakeover(s.fsys, s.set, s.lay)
+// PredictStart sets FullScan, and adds to Warnings. It reads a few pages of every queue. A broker
+// that isRunning is expected to stop cleanly.
+func (s *Survey) PredictStart(isRunning bool) {
+	s.FullScan = recovery.PredictFullScan(s.fsys, s.set, s.lay, nowMillis(), isRunning)
+	s.Warnings = s.lay.Warnings
 }
 
 // ReadAt fills b from one log file, as it is before recovery. It returns ErrOutOfRange if no file

@@ -129,7 +129,7 @@ func TestCorruptTombstonesAndFailedStart(t *testing.T) {
 			closeTest(t, s, true)
 			corruptTombstones(t, fsys, set, datadir.TombstonesName)
 			corruptTombstones(t, fsys, set, datadir.TombstonesBackupName)
-			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: messageKey})
+			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename | faultfs.OpWrite, Path: messageKey})
 			if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()
 			}

@@ -95,40 +95,36 @@ func (d *doctor) checkStore() (fileBytes int64) {
 	default:
 		d.add(check, ok, contents+`; "peregrine dump --verify" checks every record`, "")
 	}
-	if survey.ApacheRanLast && survey.LogBytes > 0 {
-		d.checkFirstStart(survey)
+	if (survey.ApacheRanLast || survey.FullScan != "") && survey.LogBytes > 0 {
+		d.checkStart(survey)
 	}
 	return survey.FileBytes
 }
 
-// checkFirstStart estimates how long the start on a directory of Apache RocketMQ takes. It assumes
+// checkStart estimates how long a takeover or a start that reads the whole log takes. It assumes
 // a cloud's standard volume, since measuring the disk would disturb the running broker.
-func (d *doctor) checkFirstStart(survey store.Survey) {
+func (d *doctor) checkStart(survey store.Survey) {
 	const (
 		check          = "start"
 		volume         = "on a volume with 3,000 IOPS and 125 MB/s"
 		readsPerSecond = 3000
 		bytesPerSecond = 125e6
-		// readsPerQueue covers the queue's directory, and the searches for its first and last
-		// ConsumeQueue entry.
+		// readsPerQueue covers the queue's directory, the searches for its first and last
+		// ConsumeQueue entry, and its last record.
 		readsPerQueue = 15
 	)
 	quick := time.Duration(1+survey.Queues*readsPerQueue/readsPerSecond) * time.Second
 	full := quick + time.Duration(survey.LogBytes/bytesPerSecond)*time.Second
-	reason := errors.New("the last broker did not stop cleanly")
-	if d.running || !survey.Aborted {
-		reason = survey.CheckTakeover()
-	}
-	if reason == nil {
+	if survey.FullScan == "" {
 		d.add(check, ok, fmt.Sprintf("after a clean stop of Apache RocketMQ, the first start takes about %v %s", quick, volume), "")
 		return
 	}
-	text := fmt.Sprintf("the first start reads the whole log, which takes up to %v %s, because %v", full, volume, reason)
+	text := fmt.Sprintf("the next start reads the whole log, which takes up to %v %s, because %v", full, volume, survey.FullScan)
 	if full < time.Minute {
 		d.add(check, ok, text, "")
 		return
 	}
-	d.add(check, warn, text, `plan for that downtime, or see "The time of the first start" in docs/reference/takeover.md`)
+	d.add(check, warn, text, `plan for that downtime, or see "Full scan" in docs/internals/recovery.md`)
 }
 
 // checkLock sets d.running. Before the first start there is no lock file, so it asks about the

@@ -88,7 +88,8 @@ func TestMigrationCheckModifiesNothing(t *testing.T) {
 		name, archive, conf, extra string
 		want                       []string
 	}{
-		{"clean", "clean-5.5.0", sizes, "", []string{"configuration ok", "store ok", "sync latency skipped"}},
+		{"clean", "clean-5.5.0", sizes, "", []string{"configuration ok", "store ok", "sync latency skipped",
+			"the next start reads the whole log", "peregrine.state is missing"}},
 		{"killed", "killed-5.5.0", sizes, "", []string{"store warn", "did not stop cleanly"}},
 		{"other sizes", "clean-5.5.0", "", "", []string{"store fail", "mappedFileSizeCommitLog"}},
 		{"no data", "clean-5.5.0", "storePathRootDir=missing\n", "", []string{"store warn", "would start empty"}},
@@ -123,7 +124,7 @@ func TestMigrationCheckModifiesNothing(t *testing.T) {
 
 func TestFirstStartIsEstimated(t *testing.T) {
 	d := newDoctor(t, sysio.OS{})
-	d.checkFirstStart(store.Survey{LogBytes: 712e9, Queues: 1624, Aborted: true})
+	d.checkStart(store.Survey{LogBytes: 712e9, Queues: 1624, FullScan: "Apache RocketMQ did not stop cleanly"})
 	expect(t, lines(t, d.findings), "start warn", "1h35m5s", "did not stop cleanly")
 }
 

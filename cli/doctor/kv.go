@@ -28,16 +28,16 @@ func (d *doctor) inspectStore(check string) (store.Survey, error) {
 	if err != nil {
 		return survey, err
 	}
-	if queues.Mounted() {
-		// Keep checkFirstStart from looking at the queues. They are in a snapshot of the key-value
-		// store, which is closed when this function returns.
-		survey.ApacheRanLast = false
-	}
+	survey.PredictStart(d.running)
 	if queues.Mounted() != d.cfg.KVQueues() && survey.Queues > 0 {
 		d.add(check, warn, "the queues are not in the form that storeType="+d.cfg.StoreType+" selects",
 			"none needed if you have changed storeType: the next start converts them")
 	}
-	switch snapshot, err := light.OpenSnapshot(d.fs, root, pebbledb.Open); {
+	snapshot, err := light.OpenSnapshot(d.fs, root, pebbledb.Open)
+	if snapshot == nil && (d.cfg.EnableLmq || err != nil) {
+		survey.FullScan = "the database of the light message queues must be built"
+	}
+	switch {
 	case errors.Is(err, kv.ErrCorrupt):
 		d.add(check, warn, err.Error(), rebuilt)
 	case err != nil:

@@ -157,6 +157,9 @@ func TestStartOnAFullDisk(t *testing.T) {
 			free()
 			b.startTraffic()
 			b.finish()
+			if log := interop.LogTail(b.Process.LogFile); strings.Contains(log, "verifying the whole log") {
+				t.Errorf("the stop on a full disk has caused a full scan:\n%s", log)
+			}
 		})
 	}
 }

@@ -327,7 +327,7 @@ func openTable(t *testing.T, fsys sysio.FS, set base.Settings) *Table {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { env.Files.CloseAll(); dir.Close() })
-	return NewTable(env, dir, commitlog.New(env, storetest.WallClock), func() {})
+	return NewTable(env, dir, commitlog.New(env, storetest.WallClock))
 }
 
 // storedUnits reads all visible units of a queue, from its files unless they are pending.

@@ -34,38 +34,36 @@ type unitRef struct {
 func (t *Table) CorruptionCount() int64 { return t.reports.found.Load() }
 
 // reportCorrupt logs that the unit at offset or its record is corrupt and returns ErrNoRecord
-// wrapping cause. The first report triggers onCorrupt.
+// wrapping cause.
 func (q *Queue) reportCorrupt(offset message.QueueOffset, u format.Unit, cause error) error {
 	t := q.table
-	if n := t.reports.add(unitRef{q, offset}); n > 0 {
+	if t.reports.add(unitRef{q, offset}) {
 		file := ""
 		if f := t.log.Segments().At(u.Phy); f != nil {
 			file = f.Path
 		}
 		at := int64(offset) * format.UnitBytes
 		t.logger.Warn("skipping corrupt ConsumeQueue entry or record",
-			"hint", "peregrine dump --verify lists all corruption; the next start verifies the whole log",
+			"hint", "peregrine dump --verify lists all corruption; see docs/runbooks/corrupt-records.md",
 			"topic", q.topic, "queue", q.id, "offset", offset, "file", file, "position", int64(u.Phy), "bytes", u.Size,
 			"queueFile", q.filePath(at-at%t.set.QueueFileBytes), "at", at%t.set.QueueFileBytes, "reason", cause.Error())
-		if n == 1 {
-			t.onCorrupt()
-		}
 	}
 	return fmt.Errorf("%w: %w", base.ErrNoRecord, cause)
 }
 
-// add records p and returns the new count, or 0 if p is not to be reported.
-func (d *corruptionReports) add(p unitRef) int64 {
+// add records p and reports whether p is to be logged.
+func (d *corruptionReports) add(p unitRef) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, known := d.seen[p]; known || len(d.seen) >= corruptReportsMax {
-		return 0
+		return false
 	}
 	if d.seen == nil {
 		d.seen = map[unitRef]struct{}{}
 	}
 	d.seen[p] = struct{}{}
-	return d.found.Add(1)
+	d.found.Add(1)
+	return true
 }
 
 // ReadRecord appends the record of u, the unit at offset, to dst and decodes it into v, which

@@ -26,7 +26,6 @@ type Table struct {
 	log        *commitlog.CommitLog
 	tombstones *datadir.Tombstones
 	checkpoint *datadir.Checkpoint
-	onCorrupt  func()
 
 	fdCache     *base.FileCache
 	chunks      pool[[unitChunk * format.UnitBytes]byte] // for encoding and decoding
@@ -62,11 +61,10 @@ type Table struct {
 	reports corruptionReports // corruption that readers found after recovery
 }
 
-// NewTable returns an empty table. onCorrupt is called once, on the reader's goroutine, when
-// Queue.ReadRecord first finds corruption.
-func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrupt func()) *Table {
+// NewTable returns an empty table.
+func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog) *Table {
 	t := &Table{
-		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, onCorrupt: onCorrupt,
+		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones,
 		fdCache: env.Files, hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
 		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(), checkpoint: dir.Checkpoint, prefetcher: newPrefetcher(),
 	}

@@ -37,7 +37,7 @@ func Open(env base.Env, planners ...Planner) (*Dir, error) {
 	locks, lay, run, err := claim(env, planners)
 	if sysio.IsNoSpace(err) {
 		return nil, fmt.Errorf("%w; free a few MiB on that disk or enlarge it, and the broker can start and delete its expired files; "+
-			"do not delete files of the store by hand", err)
+			"see docs/runbooks/full-disk.md before you delete files of the store", err)
 	}
 	if err != nil {
 		return nil, err

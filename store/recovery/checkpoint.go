@@ -15,7 +15,7 @@ import (
 
 // validateCheckpoint resets an implausible checkpoint. st may be nil.
 func (r *recovery) validateCheckpoint(st *datadir.State) error {
-	reason, err := r.checkpointProblem(st)
+	reason, err := r.checkpointProblem(st, r.log.Now())
 	if reason == "" || err != nil {
 		return err
 	}
@@ -27,9 +27,9 @@ func (r *recovery) validateCheckpoint(st *datadir.State) error {
 func (r *recovery) checkpointPath() string { return filepath.Join(r.set.Root, format.CheckpointName) }
 
 // checkpointProblem returns why the checkpoint is implausible, or "".
-func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err error) {
+func (r *recovery) checkpointProblem(st *datadir.State, now message.Millis) (reason string, err error) {
 	cp := &r.lay.Checkpoint
-	newest := r.log.Now()
+	newest := now
 	known := message.PhyOffset(0)
 	if st != nil {
 		// The state file has a copy of the checkpoint. If the two are equal, the checkpoint is
@@ -52,7 +52,7 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 	}
 	if v, err := r.probe.Read(cp.LogicsPhysicalOffset); err != nil {
 		return "", err
-	} else if v == format.RecordValid && r.probe.View.StoreTimestamp > r.log.Now() {
+	} else if v == format.RecordValid && r.probe.View.StoreTimestamp > now {
 		// The checkpointed record is newer than the clock, so the clock was set back. No upper
 		// bound is known here, and clearFutureTimes checks the timestamps after the scan.
 		newest = math.MaxInt64

@@ -1,10 +1,15 @@
 package recovery
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -23,17 +28,58 @@ const (
 	// processCrash: peregrine was killed but the machine kept running, so every completed write is
 	// still visible.
 	processCrash
-	// cleanShutdown: the directory is exactly as peregrine closed it.
+	// cleanShutdown: the directory is as peregrine closed it, but may lack its oldest files.
 	cleanShutdown
 	// takeover: Apache RocketMQ shut down cleanly, and the checks in takeover.go found no damage.
 	takeover
 )
 
-// chooseMode sets r.mode and returns the state file, or nil if there is none. For cleanShutdown it
-// also restores the queues.
-func (r *recovery) chooseMode() (st *datadir.State) {
+// PredictFullScan returns why the next start would scan the whole log, or "". It adds to
+// lay.Warnings, and changes no file. A broker that isRunning is expected to stop cleanly.
+func PredictFullScan(fsys sysio.FS, set base.Settings, lay *datadir.Layout, now message.Millis, isRunning bool) string {
+	r := &recovery{fsys: fsys, set: set, lay: lay, isRunning: isRunning}
+	for _, f := range lay.Log {
+		r.segments = append(r.segments, f.Segment(set.SegmentBytes))
+	}
+	r.probe = r.newScanner(probeBlockBytes)
+	defer r.probe.Close()
+	st, err := datadir.ReadState(fsys, set.Root)
+	if st != nil && len(lay.Suspended) > 0 {
+		// The queues of batch topics are not in the layout until the start has resumed them.
+		st.Queues = slices.DeleteFunc(st.Queues, func(q datadir.QueueState) bool {
+			_, err := fsys.Stat(filepath.Join(set.Root, format.BatchQueueDirName, q.Topic))
+			return err == nil
+		})
+	}
+	r.chooseMode(st, err)
+	if r.mode == fullScan {
+		return r.fullScanReason
+	}
+	if set.RequirePropertyCRC && !st.AllPropertyCRCs {
+		return "forceVerifyPropCRC was turned on"
+	}
+	if r.saved == nil || isRunning {
+		return ""
+	}
+
+	// After a crash, the start also depends on validateCheckpoint and escalateIfUnitsMissing.
+	problem, _ := r.checkpointProblem(st, now)
+	if problem != "" || lay.Checkpoint.LogicsPhysicalOffset == 0 {
+		return "the checkpoint is missing or corrupt"
+	}
+	files := r.queueFiles()
+	for saved := range r.savedQueues {
+		units := r.newUnitReader(files[queueName{saved.Topic, saved.ID}], 1)
+		if hasUnits(saved) && !units.at(saved.Max-1).Valid() {
+			return fmt.Sprintf("queue %s-%d has lost ConsumeQueue entries", saved.Topic, saved.ID)
+		}
+	}
+	return ""
+}
+
+// chooseMode sets r.mode, given the results of datadir.ReadState. It only reads.
+func (r *recovery) chooseMode(st *datadir.State, err error) {
 	r.mode = fullScan
-	st, err := datadir.ReadState(r.fsys, r.set.Root)
 	if st != nil {
 		r.knownCorrupt = st.Corrupt
 		r.steps = st.ClockSteps
@@ -47,15 +93,16 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		reason = "the list of deleted topics is corrupt or missing"
 	case len(r.lay.Damaged) > 0:
 		reason = "a queue file had the wrong length"
+	case r.lay.ApacheRanLast && r.lay.Crashed && st == nil:
+		reason = "Apache RocketMQ did not stop cleanly"
 	case st == nil:
-		reason = "no state file"
+		reason = "the file " + datadir.StateName + " is missing"
 	case st.Running && st.Run == 0:
-		reason = "the last run has met corruption or a full disk, or was interrupted in its recovery"
+		reason = "the last run was interrupted in a recovery or a repair, or has asked for a full scan"
 	case !st.Running:
 		if reason = r.stateMismatch(st); reason == "" {
 			r.mode = cleanShutdown
-			r.restore(st)
-			return st
+			return
 		}
 	case !r.lay.Crashed:
 		// The state file says that peregrine was running, but the abort file is gone. A run of
@@ -68,21 +115,20 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		// The machine has not restarted, so the page cache still has all that the process wrote.
 		r.mode = processCrash
 		r.saved = st
-		return st
+		return
 	default:
 		r.mode = powerLoss
 		r.saved = st
-		return st
+		return
 	}
 	r.fullScanReason = reason
-	if r.lay.ApacheRanLast && !r.lay.Crashed {
+	if r.lay.ApacheRanLast && (!r.lay.Crashed || r.isRunning) {
 		if err := r.planTakeover(); err != nil {
 			r.fullScanReason = err.Error()
 		} else {
 			r.mode = takeover
 		}
 	}
-	return st
 }
 
 // queueName identifies a queue that may not be in the table.
@@ -118,7 +164,9 @@ func (r *recovery) escalateIfUnitsMissing() {
 	}
 }
 
-// stateMismatch returns how the directory differs from the state of a clean shutdown, or "".
+// stateMismatch returns how the directory differs from the state of a clean shutdown, or "". The
+// oldest files of the log and of the queues may be missing, since operators delete them to free
+// space.
 func (r *recovery) stateMismatch(st *datadir.State) string {
 	set := &r.set
 	switch last := r.segments.Last(); {
@@ -126,7 +174,7 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 		return "file sizes changed"
 	case st.Checkpoint != r.lay.Checkpoint:
 		return "the checkpoint changed"
-	case st.MinPhy != r.log.MinPhy():
+	case st.MinPhy > r.minPhy():
 		return "the start offset of the log changed"
 	case last == nil && st.End != 0, last != nil && (last.Start >= st.End || last.End < st.End):
 		return "the end offset of the log changed"
@@ -152,81 +200,92 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 	return r.queueMismatch(st)
 }
 
-// queueMismatch is stateMismatch for the files and last unit of every queue.
-func (r *recovery) queueMismatch(st *datadir.State) string {
-	dirs := make(map[queueName]*datadir.QueueDir, len(r.lay.Queues))
-	for i := range r.lay.Queues {
-		if d := &r.lay.Queues[i]; len(d.Files) > 0 {
-			dirs[queueName{d.Topic, d.ID}] = d
+// minPhy is CommitLog.MinPhy for the checks that also run without an open log.
+func (r *recovery) minPhy() message.PhyOffset {
+	if len(r.segments) == 0 {
+		return 0
+	}
+	return r.segments[0].Start
+}
+
+// queueFiles returns the usable files of each queue that has any.
+func (r *recovery) queueFiles() map[queueName][]datadir.DataFile {
+	files := make(map[queueName][]datadir.DataFile, len(r.lay.Queues))
+	for _, d := range r.lay.Queues {
+		if len(d.Files) > 0 {
+			files[queueName{d.Topic, d.ID}] = datadir.ContiguousSuffix(d.Files, r.set.QueueFileBytes)
 		}
 	}
-	withFiles := 0
+	return files
+}
+
+func hasUnits(saved *datadir.QueueState) bool {
+	return saved.FirstFile >= 0 && int64(saved.Max)*format.UnitBytes > saved.FirstFile
+}
+
+// queueMismatch is stateMismatch for the queues. It removes their deleted files from st.
+func (r *recovery) queueMismatch(st *datadir.State) string {
+	files := r.queueFiles()
+	matched := 0
+	var warnings []string
 	for i := range st.Queues {
-		q := &st.Queues[i]
-		if q.FirstFile < 0 {
+		saved := &st.Queues[i]
+		own := files[queueName{saved.Topic, saved.ID}]
+		hasExpired := !saved.Last.IsPreBlank() && saved.Last.Phy < r.minPhy()
+		if saved.FirstFile < 0 || (own == nil && hasExpired) {
+			saved.FirstFile = -1
 			continue
 		}
-		withFiles++
-		if !r.queueFilesMatch(dirs[queueName{q.Topic, q.ID}], q) {
-			return fmt.Sprintf("the files of queue %s-%d changed", q.Topic, q.ID)
+		if !r.queueFilesMatch(own, saved) {
+			return fmt.Sprintf("the files of queue %s-%d changed", saved.Topic, saved.ID)
 		}
+		first := message.QueueOffset(own[0].Start / format.UnitBytes)
+		if first > saved.Min && r.newUnitReader(own, 1).at(first).Phy > r.minPhy() {
+			warnings = append(warnings, fmt.Sprintf("the files of queue %s-%d before offset %d were deleted", saved.Topic, saved.ID, first))
+		}
+		saved.FirstFile = own[0].Start
+		saved.Min = max(saved.Min, first)
+		matched++
 	}
-	if withFiles != len(dirs) {
-		return "queues were added"
-	}
-	if err := r.parallel(len(st.Queues), func(i int) error { return r.checkQueueEnd(&st.Queues[i]) }); err != nil {
+	err := r.parallel(len(st.Queues), func(i int) error {
+		return r.checkQueueEnd(files[queueName{st.Queues[i].Topic, st.Queues[i].ID}], &st.Queues[i])
+	})
+	switch {
+	case err != nil:
 		return err.Error()
+	case matched != len(files):
+		return "queues were added"
+	case len(warnings) > 0 && int64(st.End-r.minPhy()) < r.set.ShortLogBytes:
+		return warnings[0] // the log may still have those messages, and is quick to scan
 	}
+	r.lay.Warnings = append(r.lay.Warnings, warnings...)
 	return ""
 }
 
-func (r *recovery) queueFilesMatch(d *datadir.QueueDir, q *datadir.QueueState) bool {
-	if d == nil {
+func (r *recovery) queueFilesMatch(files []datadir.DataFile, q *datadir.QueueState) bool {
+	if len(files) == 0 || slices.ContainsFunc(files, r.isShortQueueFile) {
 		return false
 	}
-	fileBytes := r.set.QueueFileBytes
-	files := datadir.ContiguousSuffix(d.Files, fileBytes)
-	for _, f := range files {
-		if f.Size != fileBytes {
-			return false
-		}
-	}
 	end, last := int64(q.Max)*format.UnitBytes, files[len(files)-1].Start
-	endsWithinFiles := end >= q.FirstFile && end <= last+fileBytes
+	endsWithinFiles := end >= q.FirstFile && end <= last+r.set.QueueFileBytes
 	reachesLastFile := end > last || last == q.FirstFile
-	return files[0].Start == q.FirstFile && endsWithinFiles && reachesLastFile
+	return files[0].Start >= q.FirstFile && endsWithinFiles && reachesLastFile
 }
 
+func (r *recovery) isShortQueueFile(f datadir.DataFile) bool { return f.Size != r.set.QueueFileBytes }
+
 // checkQueueEnd verifies that the queue ends with the saved unit.
-func (r *recovery) checkQueueEnd(saved *datadir.QueueState) error {
-	if saved.FirstFile < 0 {
-		return nil
+func (r *recovery) checkQueueEnd(files []datadir.DataFile, saved *datadir.QueueState) error {
+	units := r.newUnitReader(files, unitWindowUnits)
+	lastDiffers := hasUnits(saved) && units.at(saved.Max-1) != saved.Last
+	if lastDiffers || units.at(saved.Max).Valid() {
+		return cmp.Or(units.err, fmt.Errorf("the last ConsumeQueue entry of queue %s-%d changed", saved.Topic, saved.ID))
 	}
-	q := r.queues.Queue(saved.Topic, saved.ID)
-	var two [2]format.Unit
-	from, want := saved.Max-1, 2
-	if int64(saved.Max)*format.UnitBytes == saved.FirstFile {
-		from, want = saved.Max, 1
-	}
-	n, err := q.ReadRaw(two[:want], from, saved.Max+1)
-	if err != nil {
-		return err
-	}
-	units := two[:n]
-	if want == 2 {
-		if units[0] != saved.Last {
-			return fmt.Errorf("the last ConsumeQueue entry of queue %s-%d changed", saved.Topic, saved.ID)
-		}
-		units = units[1:]
-	}
-	if len(units) == 1 && units[0].Valid() {
-		return fmt.Errorf("queue %s-%d has additional ConsumeQueue entries", saved.Topic, saved.ID)
-	}
-	return nil
+	return units.err
 }
 
 // restore initializes the report and the queues from the state of a clean shutdown.
-func (r *recovery) restore(st *datadir.State) {
+func (r *recovery) restore(st *datadir.State) error {
 	// Even if the abort file exists, this was no crash. The shutdown had written the state file,
 	// and may have been cut off just before removing the abort file.
 	r.lay.Crashed = false
@@ -244,9 +303,24 @@ func (r *recovery) restore(st *datadir.State) {
 	for i := range st.Queues {
 		saved := &st.Queues[i]
 		q := r.queues.Queue(saved.Topic, saved.ID)
+		if saved.FirstFile < 0 && saved.Max > 0 && r.minPhy() > 0 {
+			// The files of an expired queue were deleted. Keep its offsets, which groups have
+			// committed.
+			if err := errors.Join(q.ContinueAt(saved.Next, r.minPhy()), r.queues.Flush(0)); err != nil {
+				return err
+			}
+			continue
+		}
 		q.Restore(saved)
 		if saved.Last.Tags.IsExtAddress() {
 			r.extQueues = append(r.extQueues, q)
 		}
 	}
+	for _, warning := range r.lay.Warnings[len(r.report.Warnings):] {
+		r.logger.Warn("store directory anomaly", "detail", warning, "hint", "peregrine dump --repair rebuilds the queue from the log")
+	}
+	if st.MinPhy == r.minPhy() {
+		return nil
+	}
+	return r.correctMin()
 }

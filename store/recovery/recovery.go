@@ -75,6 +75,7 @@ type recovery struct {
 	report    Report
 	holesFrom message.PhyOffset // see endsAtHole
 	exactEnds bool              // the state file has the final end of each damaged queue
+	isRunning bool              // see PredictFullScan
 	// Set by chooseMode.
 	mode           mode
 	fullScanReason string
@@ -167,9 +168,10 @@ func (r *recovery) run(progress func(Progress)) error {
 	defer stopProgress()
 	r.probe = r.newScanner(probeBlockBytes)
 	defer r.probe.Close()
-	var err error
-	if st := r.chooseMode(); r.mode == cleanShutdown {
-		err = r.resumeClean()
+	st, err := datadir.ReadState(r.fsys, r.set.Root)
+	r.chooseMode(st, err)
+	if r.mode == cleanShutdown {
+		err = r.resumeClean(st)
 	} else {
 		err = r.recoverUnclean(st)
 	}
@@ -192,7 +194,10 @@ func (r *recovery) run(progress func(Progress)) error {
 }
 
 // resumeClean continues after a clean shutdown, without reading any record.
-func (r *recovery) resumeClean() error {
+func (r *recovery) resumeClean(st *datadir.State) error {
+	if err := r.restore(st); err != nil {
+		return err
+	}
 	if err := r.purgeDeletedQueues(); err != nil {
 		return err
 	}

@@ -93,7 +93,7 @@ func withExtUnits(t *testing.T, n int) (*recovery, *consumequeue.Queue, []format
 	log := commitlog.New(env, func() message.Millis { ticks++; return 1000 + ticks/3 }) // some neighbours share a store time
 	log.Start()
 	defer log.Stop()
-	q := consumequeue.NewTable(env, dir, log, func() {}).Queue("T", 0)
+	q := consumequeue.NewTable(env, dir, log).Queue("T", 0)
 	for range n {
 		batch := []commitlog.Message{{Queue: q.Sequence(), Record: storetest.NewRecord("T", 0, "m")}}
 		log.Append(batch)

@@ -32,18 +32,6 @@ type takeoverPlan struct {
 	lastTime message.Millis        // its store time
 }
 
-// CheckTakeover returns why a start after a clean shutdown of Apache RocketMQ would scan the whole
-// log, or nil. It only reads, and Apache may still be running.
-func CheckTakeover(fsys sysio.FS, set base.Settings, lay *datadir.Layout) error {
-	r := &recovery{fsys: fsys, set: set, lay: lay}
-	for _, f := range lay.Log {
-		r.segments = append(r.segments, f.Segment(set.SegmentBytes))
-	}
-	r.probe = r.newScanner(probeBlockBytes)
-	defer r.probe.Close()
-	return r.planTakeover()
-}
-
 // planTakeover sets r.plan, or returns the reason for a full scan.
 func (r *recovery) planTakeover() error {
 	if err := r.checkKindOfStore(); err != nil {
@@ -140,10 +128,8 @@ func (r *recovery) checkLogFiles() error {
 		}
 		r.plan.lastTime = view.StoreTimestamp
 	}
-	if r.lay.Crashed {
-		// The abort file exists, which here means that Apache is still running (see CheckTakeover).
-		// More records may well follow.
-		return nil
+	if r.isRunning {
+		return nil // more records may well follow
 	}
 	_, err := r.probe.Read(r.plan.last + message.PhyOffset(view.Size))
 	if err == nil && !r.probe.Empty {
@@ -199,13 +185,12 @@ func (r *recovery) eachQueueDir(visit func(i int, units *unitReader)) error {
 		if len(d.Files) == 0 {
 			return nil
 		}
-		isShort := func(f datadir.DataFile) bool { return f.Size != r.set.QueueFileBytes }
 		hasGap := len(datadir.ContiguousSuffix(d.Files, r.set.QueueFileBytes)) < len(d.Files)
-		if hasGap || slices.ContainsFunc(d.Files, isShort) {
+		if hasGap || slices.ContainsFunc(d.Files, r.isShortQueueFile) {
 			return fmt.Errorf("a file of queue %s-%d is missing or short", d.Topic, d.ID)
 		}
-		units := unitReader{fsys: r.fsys, files: d.Files}
-		visit(i, &units)
+		units := r.newUnitReader(d.Files, takeoverBlockUnits)
+		visit(i, units)
 		return units.err
 	})
 }
@@ -215,15 +200,20 @@ func (r *recovery) eachQueueDir(visit func(i int, units *unitReader)) error {
 type unitReader struct {
 	fsys     sysio.FS
 	files    []datadir.DataFile
-	block    [takeoverBlockUnits * format.UnitBytes]byte
+	block    []byte
 	from, to int64 // the bytes of the queue that are in block
 	err      error // of the first read that failed
 }
 
-// at returns the unit at offset. The unit is not valid before the first file, or after an error.
+func (r *recovery) newUnitReader(files []datadir.DataFile, blockUnits int) *unitReader {
+	return &unitReader{fsys: r.fsys, files: files, block: make([]byte, blockUnits*format.UnitBytes)}
+}
+
+// at returns the unit at offset. The unit is not valid outside the files, or after an error.
 func (u *unitReader) at(offset message.QueueOffset) format.Unit {
 	pos := int64(offset) * format.UnitBytes
-	if pos < u.files[0].Start || u.err != nil {
+	isInFiles := len(u.files) > 0 && pos >= u.files[0].Start && pos < u.files[0].Start+int64(len(u.files))*u.files[0].Size
+	if !isInFiles || u.err != nil {
 		return format.Unit{}
 	}
 	if pos < u.from || pos >= u.to {
