@@ -93,10 +93,11 @@ var trees = map[string]tree{
 		"store/migrate/apachetier store/kv store/light store/snapshot store/tiered store/tiered/objstore wire wire/*", layers: []string{
 		"tables/names",
 		"filter/sql92",
-		"tables/attribute cluster engine filter longpoll migrate/apachetimer replica/replicas state/statefile stats",
+		"tables/attribute cluster engine filter longpoll replica/replicas state/statefile stats",
 		"state/statelog",
 		"tables/owners tables/quota",
 		"tables/groups replica/ha tables/offsets state/statelog/statelogtest tables/topics",
+		"migrate/apachetimer",
 		"tables/acl migrate/apachepop migrate/dledger replica/upstream",
 		"tables/clients",
 		"delay tables/locks transaction",

@@ -3,7 +3,10 @@
 package storage
 
 import (
+	"bytes"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -12,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/interop"
+	"peregrine/store/format"
 	"peregrine/wire"
 )
 
@@ -109,5 +113,46 @@ func TestPopInterchangeWithApache(t *testing.T) {
 	turn(false, func(interop.Broker) {
 		pop(never, "e'", "e")
 		pop(never, "")
+	})
+}
+
+// The takeover finds a long retry without reading the later pops that Apache RocketMQ is done with.
+// The checkpoint of such a pop is corrupted here, so any read of it would be logged.
+func TestTakeoverReadsOnlyPendingPops(t *testing.T) {
+	x := newTakeover(t, map[string]string{"mappedFileSizeCommitLog": "8388608"})
+	pop := func(group string, invisible int64) []byte {
+		cmd, err := x.c.Call(wire.RequestPopMessage, wire.PopMessageRequestHeader{ConsumerGroup: group, Topic: "T", QueueID: -1,
+			MaxMsgNums: 1, InvisibleTime: invisible, PollTime: 2000, BornTime: time.Now().UnixMilli()}, nil)
+		x.must(err)
+		return cmd.Body
+	}
+	awaitPop := func(group string, invisible int64) {
+		x.must(interop.Retry(2*time.Minute, func() error {
+			if len(pop(group, invisible)) == 0 {
+				return fmt.Errorf("group %s gets no message", group)
+			}
+			return nil
+		}))
+	}
+	x.run(true, syscall.SIGTERM, func() {
+		x.createTopic("T", 1)
+		x.send("T", 0, "", 1)
+		awaitPop("Slow", 60_000)
+		awaitPop("Quick", 5000)
+		awaitPop("Quick", 3600_000)
+		lengthenLog(t, x.broker, x.c)
+		time.Sleep(15 * time.Second) // the deliveries of the last ten seconds are read
+	})
+	path := format.DataPath(filepath.Join(x.broker.StoreDir(), "commitlog"), 0)
+	content, err := os.ReadFile(path)
+	x.must(err)
+	content[bytes.Index(content, []byte(`"Quick"`))]++
+	x.must(os.WriteFile(path, content, 0o644))
+
+	x.run(false, syscall.SIGTERM, func() {
+		awaitPop("Slow", 60_000)
+		if strings.Contains(x.broker.Logs(), "skipping corrupt") {
+			t.Error("the checkpoint of the finished pop was read")
+		}
 	})
 }

@@ -179,8 +179,10 @@ func (s *Source) Marks() Marks {
 }
 
 // scan calls visit for the records of q that have one of the tags, starting at from or after
-// the last takeover.
-func (s *Source) scan(q *store.Queue, from message.QueueOffset, tags []message.TagsCode, visit func(string, *message.View)) error {
+// the last takeover. It leaves out the units that skip selects; skip may be nil.
+func (s *Source) scan(
+	q *store.Queue, from message.QueueOffset, tags []message.TagsCode, skip func(*store.Cursor) bool, visit func(string, *message.View),
+) error {
 	// An earlier takeover has the records before the mark, and their messages may be acknowledged
 	// by now. A mark beyond the end is from a queue that has been replaced.
 	if mark := s.Taken[markName(q)]; mark <= q.Max() {
@@ -195,7 +197,8 @@ func (s *Source) scan(q *store.Queue, from message.QueueOffset, tags []message.T
 
 		// The tag in the unit saves reading other records, unless an ext address has taken its
 		// place.
-		if u.Hidden() || (!slices.Contains(tags, u.Tags) && !u.Tags.IsExtAddress()) {
+		hasOtherTag := !slices.Contains(tags, u.Tags) && !u.Tags.IsExtAddress()
+		if u.Hidden() || hasOtherTag || (skip != nil && skip(&c)) {
 			continue
 		}
 		var err error
@@ -207,7 +210,7 @@ func (s *Source) scan(q *store.Queue, from message.QueueOffset, tags []message.T
 		}
 	}
 	if errors.Is(c.Err(), store.ErrOutOfRange) { // retention has overtaken the cursor
-		return s.scan(q, c.Offset()+1, tags, visit)
+		return s.scan(q, c.Offset()+1, tags, skip, visit)
 	}
 	return c.Err()
 }
@@ -223,7 +226,7 @@ func (s *Source) readCheckpoints() (checkpoints, error) {
 			if ok {
 				from++ // this group commits the last offset that it has handled
 			}
-			err = errors.Join(err, s.scan(q, from, tags, func(tag string, v *message.View) { all.add(tag, v.Body) }))
+			err = errors.Join(err, s.scan(q, from, tags, nil, func(tag string, v *message.View) { all.add(tag, v.Body) }))
 		}
 		return err
 	}
@@ -247,13 +250,24 @@ func (s *Source) readTimerQueue(timers *store.Queue, revive []*store.Queue, all 
 		return err
 	}
 
-	var reviveTopics []string
-	for _, q := range revive {
-		reviveTopics = append(reviveTopics, q.Topic())
+	// Up to listed, read only the records that Apache's timer log names as pending. A single long
+	// retry can be followed by millions of records that Apache is done with.
+	pending := map[message.PhyOffset]bool{}
+	first := store.Unlimited
+	listed := s.Dir.EachPending(s.Store, func(phy message.PhyOffset, isPop bool) bool {
+		if isPop || len(revive) == 0 {
+			pending[phy] = true
+			first = min(first, phy)
+		}
+		return len(revive) > 0 // without a revive queue, all checkpoints are pending
+	})
+	from, err := timers.Search(timers.Min(), timers.Max(), first)
+	if err != nil {
+		return err
 	}
-	from := s.Dir.FirstPending(s.Store, timers, reviveTopics...)
+	isDone := func(c *store.Cursor) bool { return len(revive) > 0 && c.Offset() < listed && !pending[c.Unit().Phy] }
 
-	return s.scan(timers, from, slices.Concat(checkpointTags, ackTags), func(tag string, v *message.View) {
+	return s.scan(timers, min(from, listed), slices.Concat(checkpointTags, ackTags), isDone, func(tag string, v *message.View) {
 		target, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
 		text, _ := message.GetProperty(v.Properties, message.PropertyTimerOutMs)
 		due, err := strconv.ParseInt(string(text), 10, 64)

@@ -7,8 +7,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
+	"strings"
 
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -27,39 +28,62 @@ const (
 )
 
 // FirstPending returns an offset of the timer queue q before which Apache RocketMQ has delivered
-// every timer or, given topics, every timer for those topics. Apache keeps each pop and ack as a
+// every timer of a producer, or 0 if that is unknown. Apache also keeps each pop and ack as a
 // timer, so reading the whole queue could mean reading most of the log.
-//
-// It returns 0 unless st has just been taken over from a clean shutdown, and Apache's timer wheel
-// and timer log agree with its checkpoint.
-func (d Dir) FirstPending(st *store.Store, q *store.Queue, topics ...string) message.QueueOffset {
-	if !st.Recovery().Takeover {
-		return 0
-	}
-	data, _ := sysio.ReadFile(d.FS, d.CheckpointPath())
-	c, ok := ParseCheckpoint(data)
-	if !ok {
-		return 0
-	}
-	since := c.ReadTime - pendingMargin
-	logEnd := int64At(data, 8)
-	from, ok := d.firstEntryDue(since, logEnd)
-	if !ok {
-		return 0
-	}
-	var hashes []int32
-	for _, topic := range topics {
-		hashes = append(hashes, message.JavaHash([]byte(topic)))
-	}
-	phy := d.findRecord(from, logEnd, func(entry []byte) bool {
-		due := message.Millis(int64At(entry, 16) + int64(int32At(entry, 24)))
-		return due >= since && (len(hashes) == 0 || slices.Contains(hashes, int32At(entry, 40)))
+func (d Dir) FirstPending(st *store.Store, q *store.Queue) message.QueueOffset {
+	first := store.Unlimited
+	end := d.EachPending(st, func(phy message.PhyOffset, isPop bool) bool {
+		if !isPop {
+			first = phy
+		}
+		return isPop
 	})
-	offset, err := q.Search(q.Min(), q.Max(), phy)
+	offset, err := q.Search(q.Min(), q.Max(), first)
 	if err != nil {
 		return 0
 	}
-	return min(offset, c.QueueOffset) // later records are not in the wheel yet
+	return min(offset, end)
+}
+
+// EachPending calls visit with the log offset of each timer that Apache RocketMQ has not delivered,
+// until visit returns false. isPop tells that the timer is for a revive topic that has a queue.
+//
+// The result is the offset of the timer queue up to which the list is complete. It is 0 unless st
+// has just been taken over from a clean shutdown, and Apache's timer wheel and timer log agree with
+// its checkpoint.
+func (d Dir) EachPending(st *store.Store, visit func(phy message.PhyOffset, isPop bool) bool) message.QueueOffset {
+	data, _ := sysio.ReadFile(d.FS, d.CheckpointPath())
+	c, ok := ParseCheckpoint(data)
+	if !ok || !st.Recovery().Takeover {
+		return 0
+	}
+	isRevive := map[int32]bool{}
+	for q := range st.Queues {
+		if strings.HasPrefix(q.Topic(), topics.RevivePrefix) {
+			isRevive[message.JavaHash([]byte(q.Topic()))] = true
+		}
+	}
+	since, logEnd := c.ReadTime-pendingMargin, int64At(data, 8)
+	from, ok := d.firstEntryDue(since, logEnd)
+	files, _ := d.FS.ReadDir(d.logPath())
+	ok = ok && len(files) > 0 && files[0].Size > 0
+	for more := true; ok && more && from < logEnd; {
+		start := from - from%files[0].Size
+		path := filepath.Join(d.logPath(), fmt.Sprintf("%020d", start))
+		ok = d.eachElement(path, from-start, entryBytes, func(entry []byte) bool {
+			due := message.Millis(int64At(entry, 16) + int64(int32At(entry, 24)))
+			if int32At(entry, 0) == entryBytes && due >= since {
+				more = visit(message.PhyOffset(int64At(entry, 28)), isRevive[int32At(entry, 40)])
+			}
+			from += entryBytes
+			return more && from < logEnd
+		})
+		from = start + files[0].Size
+	}
+	if !ok {
+		return 0
+	}
+	return c.QueueOffset // later records are not in the wheel yet
 }
 
 // firstEntryDue returns the position of the oldest entry of the timer log that is due at or after
@@ -75,33 +99,6 @@ func (d Dir) firstEntryDue(since message.Millis, logEnd int64) (first int64, ok 
 		return true
 	})
 	return first, ok && isRead
-}
-
-// findRecord returns the log offset in the first entry of [from, logEnd) that matches. That is
-// store.Unlimited if none matches, and 0 if the timer log cannot be read.
-func (d Dir) findRecord(from, logEnd int64, matches func(entry []byte) bool) message.PhyOffset {
-	files, _ := d.FS.ReadDir(d.logPath())
-	if len(files) == 0 || files[0].Size == 0 {
-		return 0
-	}
-	fileBytes := files[0].Size
-	found := store.Unlimited
-	for from < logEnd && found == store.Unlimited {
-		start := from - from%fileBytes
-		path := filepath.Join(d.logPath(), fmt.Sprintf("%020d", start))
-		isRead := d.eachElement(path, from-start, entryBytes, func(entry []byte) bool {
-			if int32At(entry, 0) == entryBytes && matches(entry) {
-				found = message.PhyOffset(int64At(entry, 28))
-			}
-			from += entryBytes
-			return from < logEnd && found == store.Unlimited
-		})
-		if !isRead {
-			return 0
-		}
-		from = start + fileBytes
-	}
-	return found
 }
 
 // eachElement calls visit for the elements of size bytes in a file, from a position on, until visit
