@@ -51,7 +51,7 @@ func startLine(f *Finding) string {
 	if f.Queue != nil {
 		line += fmt.Sprintf("topic=%s queue=%d offset=%d ", f.Topic, *f.Queue, *f.Offset)
 	}
-	return line + fmt.Sprintf("apache=%q", f.Apache)
+	return line
 }
 
 // A recovered directory verifies, except for corrupt records, which recovery and verification must

@@ -14,13 +14,12 @@ import (
 // the torn tail otherwise.
 type suspect struct {
 	format.CorruptRange
-	isRecord      bool // the range is one record whose queue and offset are known
-	apacheIgnores bool // Apache RocketMQ would not detect it
-	topic         string
-	queueID       message.QueueID
-	offset        message.QueueOffset
-	sysFlag       int32
-	storeTime     message.Millis
+	isRecord  bool // the range is one record whose queue and offset are known
+	topic     string
+	queueID   message.QueueID
+	offset    message.QueueOffset
+	sysFlag   int32
+	storeTime message.Millis
 }
 
 // confirmCorrupt records d as corruption in the middle of the log and hides it from consumers. A
@@ -80,9 +79,7 @@ func (r *recovery) logCorrupt(d *suspect) {
 	if d.isRecord {
 		line = append(line, "topic", d.topic, "queue", int32(d.queueID), "offset", int64(d.offset))
 	}
-	if text := r.apacheOutcome(d); text != "" {
-		line = append(line, "apache", text)
-	}
+	line = append(line, "hint", "peregrine dump --verify shows whether Apache RocketMQ would truncate the log here")
 	r.logger.Warn("skipping corrupt log range", line...)
 }
 

@@ -122,7 +122,6 @@ type recovery struct {
 	windows   unitWindows
 	unordered unorderedRefs
 	keys      index.KeyHasher
-	apache    apacheScanStarts // computed on first use
 }
 
 // seenOffsets is the range [first, next) of a queue's offsets found in the scanned part of the log.

@@ -173,14 +173,13 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 			v := &sc.View
 			suspects = append(suspects, suspect{
 				CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(v.Size), Reason: sc.Reason}, isRecord: true,
-				apacheIgnores: sc.ApacheIgnores,
-				topic:         string(v.Topic), queueID: v.QueueID, offset: v.QueueOffset, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp,
+				topic: string(v.Topic), queueID: v.QueueID, offset: v.QueueOffset, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp,
 			})
 			r.checked.Add(1)
 			pos += message.PhyOffset(sc.View.Size)
 			continue
 		}
-		reason, apacheIgnores := sc.Reason, sc.ApacheIgnores
+		reason := sc.Reason
 		next, err := r.resync(pos, limit)
 		if err != nil {
 			return 0, err
@@ -192,8 +191,7 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 		if next < 0 {
 			next = limit
 		}
-		suspects = append(suspects, suspect{CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(next - pos), Reason: reason},
-			apacheIgnores: apacheIgnores})
+		suspects = append(suspects, suspect{CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(next - pos), Reason: reason}})
 		pos = next
 	}
 	if followed {

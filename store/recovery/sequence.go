@@ -213,7 +213,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 		misnumbered = pointsAtRecord || knownMisnumbered
 		misrouted = known && !misnumbered
 	}
-	d := suspect{apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: expected, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
+	d := suspect{topic: q.Topic(), queueID: q.ID(), offset: expected, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case misrouted:
 		reason := fmt.Sprintf("corrupt header: claims offset %d in a queue that continues at %d", v.QueueOffset, seq.next)
@@ -431,7 +431,7 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", v.SysFlag)
 	}
 	record := format.CorruptHeader(v, format.CorruptRouting, "corrupt header: claims "+claims)
-	return &suspect{CorruptRange: record, isRecord: true, apacheIgnores: true,
+	return &suspect{CorruptRange: record, isRecord: true,
 		topic: q.Topic(), queueID: q.ID(), offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
@@ -466,7 +466,7 @@ func (r *recovery) skipKnownCorrupt(q *consumequeue.Queue, v *message.View) (ski
 // confirmMisrouted is confirmCorrupt for a record whose real queue is unknown.
 func (r *recovery) confirmMisrouted(record format.CorruptRange) error {
 	r.queues.MarkCorrupt(record.Phy)
-	return r.confirmCorrupt(&suspect{CorruptRange: record, apacheIgnores: true})
+	return r.confirmCorrupt(&suspect{CorruptRange: record})
 }
 
 // unitAt returns the unit at off, or an invalid unit if off is out of range.
