@@ -27,6 +27,7 @@ import (
 type takeover struct {
 	*testing.T
 	dir, binary, classPath string
+	release                string // of Apache RocketMQ
 	values                 map[string]string
 	broker                 interop.Broker
 	c                      *interop.RawClient
@@ -36,7 +37,7 @@ func newTakeover(t *testing.T, values map[string]string) *takeover {
 	interop.PeregrineOnly(t)
 	t.Parallel()
 	values["brokerName"] = "broker-a"
-	return &takeover{T: t, dir: t.TempDir(), values: values,
+	return &takeover{T: t, dir: t.TempDir(), values: values, release: interop.ApacheVersion,
 		binary:    interop.Need(t, "takeover", func() (string, error) { return interop.Tools.PeregrineBinary(interop.SuiteDir) }),
 		classPath: interop.Need(t, "takeover", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })}
 }
@@ -51,7 +52,7 @@ func (x *takeover) must(err error) {
 func (x *takeover) run(apache bool, signal syscall.Signal, use func()) {
 	var err error
 	if apache {
-		x.broker, err = interop.StartTestApache(x.dir, x.values)
+		x.broker, err = interop.StartApacheRelease(x.release, x.dir, x.values)
 	} else {
 		x.broker, err = interop.StartPeregrine(interop.PeregrineOptions{Binary: x.binary, Dir: x.dir, Settings: x.values})
 	}
