@@ -22,6 +22,7 @@ type Gate struct {
 	engine       *Engine
 	unreplicated atomic.Bool                                     // no record waits for a replica
 	slaveAcks    atomic.Int64                                    // end of what enough slaves have, or store.Unlimited
+	lacksSlaves  atomic.Bool                                     // see LacksSlaves
 	postponed    atomic.Pointer[time.Time]                       // see Postpone
 	fenced       atomic.Pointer[error]                           // see Fence
 	onAppend     atomic.Pointer[func()]                          // see OnAppend
@@ -73,11 +74,14 @@ func (g *Gate) Immediate() bool { return g.unreplicated.Load() && !g.engine.Sync
 // Acked returns the offset before which every record may be acknowledged.
 //
 // hot: atomic loads only.
-func (g *Gate) Acked() message.PhyOffset {
+func (g *Gate) Acked() message.PhyOffset { return min(g.Stored(), g.Replicated()) }
+
+// Stored returns the offset before which no record waits for this broker's own disk.
+func (g *Gate) Stored() message.PhyOffset {
 	if g.engine.SyncFlush() {
-		return min(g.engine.stages.Load().flusher.Flushed(), g.Replicated())
+		return g.engine.stages.Load().flusher.Flushed()
 	}
-	return min(g.engine.store.Wrote(), g.Replicated())
+	return g.engine.store.Wrote()
 }
 
 // Replicated returns the offset before which no record waits for replicas, or store.Unlimited.
@@ -91,6 +95,17 @@ func (g *Gate) Replicated() message.PhyOffset {
 func (g *Gate) SlavesAcked(end message.PhyOffset) {
 	if int64(end) > g.slaveAcks.Load() {
 		g.slaveAcks.Store(int64(end))
+		g.replicationMoved()
+	}
+}
+
+// LacksSlaves reports whether a SYNC_MASTER has too few slaves that are connected and keep up. A
+// wait for them would then only use up the client's timeout. It is always false with a controller.
+func (g *Gate) LacksSlaves() bool { return g.lacksSlaves.Load() }
+
+// SetLacksSlaves sets what LacksSlaves reports, and tells the subscribers of a change.
+func (g *Gate) SetLacksSlaves(lacks bool) {
+	if g.lacksSlaves.Swap(lacks) != lacks {
 		g.replicationMoved()
 	}
 }
@@ -157,10 +172,18 @@ func (g *Gate) Err() error {
 // flush.ErrFlushTimeout after flushDeadline: the records are stored and may still become
 // replicated and durable. After any other error, treat them as lost.
 func (g *Gate) Wait(end message.PhyOffset, flushDeadline, slaveDeadline time.Time) error {
-	if err := g.await(g.Replicated, end, slaveDeadline); err != nil || !g.engine.SyncFlush() {
+	if err := g.await(g.Replicated, end, slaveDeadline); err != nil {
 		return err
 	}
-	return g.engine.WaitDurable(end, flushDeadline)
+	return g.WaitStored(end, flushDeadline)
+}
+
+// WaitStored is Wait without the wait for replicas.
+func (g *Gate) WaitStored(end message.PhyOffset, deadline time.Time) error {
+	if !g.engine.SyncFlush() {
+		return nil
+	}
+	return g.engine.WaitDurable(end, deadline)
 }
 
 // WaitFinal blocks until no new master can truncate the records before end. The errors are

@@ -23,7 +23,7 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 	switch {
 	case r.Err != nil:
 		return nil, 0, r.Err
-	case IsTimeout(err):
+	case IsStored(err):
 		// The producer gets the offsets too: sending the message again would store it twice.
 		return r, err.Code, nil
 	case err != nil:
@@ -35,15 +35,18 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 var (
 	errFlushTimeout = wire.NewError(wire.ResponseFlushDiskTimeout, "the message is stored, but was not synced within syncFlushTimeout")
 	errSlaveTimeout = wire.NewError(wire.ResponseFlushSlaveTimeout, engine.ErrSlaveTimeout.Error())
+
+	// ErrNoSlave answers a send that has not waited for its replicas; see engine.Gate.LacksSlaves.
+	ErrNoSlave = wire.NewError(wire.ResponseSlaveNotAvailable, "the message is stored, but too few slaves are available to copy it")
 )
 
-// IsTimeout reports whether err is about a send that is stored, but was not synced or replicated in
-// time.
-func IsTimeout(err *wire.Error) bool { return err == errFlushTimeout || err == errSlaveTimeout }
+// IsStored reports whether err is about a send that is stored, but not synced or replicated.
+func IsStored(err *wire.Error) bool {
+	return err == errFlushTimeout || err == errSlaveTimeout || err == ErrNoSlave
+}
 
 // CommitAndWait commits the batch and blocks until its sends may be acknowledged. The error applies
-// to the sends whose Result has none; with FLUSH_DISK_TIMEOUT and FLUSH_SLAVE_TIMEOUT they are
-// stored.
+// to the sends whose Result has none; see IsStored.
 func (b *Batch) CommitAndWait() *wire.Error {
 	b.Commit()
 	b.s.engine.WakeDispatcher()
@@ -57,17 +60,20 @@ func (b *Batch) CommitAndWait() *wire.Error {
 	if end == 0 {
 		return nil
 	}
-	return awaitError(b.s.Await(end))
+	return b.s.awaitAck(end)
 }
 
-func awaitError(err error) *wire.Error {
-	switch {
-	case err == nil:
-		return nil
+// awaitAck is Await for a record whose producer must learn whether the record has all its copies.
+func (s *Service) awaitAck(end message.PhyOffset) *wire.Error {
+	switch err := s.Await(end); {
 	case errors.Is(err, flush.ErrFlushTimeout):
 		return errFlushTimeout
+	case err != nil:
+		return StoreError(err)
+	case s.gate.Replicated() < end:
+		return ErrNoSlave
 	}
-	return StoreError(err)
+	return nil
 }
 
 // Prepare is like Add, but creates a missing topic or sets its type, which blocks on the disk.

@@ -10,7 +10,6 @@ import (
 	"peregrine/broker/tables/owners"
 	"peregrine/broker/tables/topics"
 	"peregrine/broker/timer"
-	"peregrine/flush"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -150,11 +149,10 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, e
 		s.idempotence.Cancel(&m.Record)
 	}
 	// Apache RocketMQ reports success after a flush timeout, but a power cut can still undo it.
-	switch failure := s.Await(m.PhyOffset + message.PhyOffset(m.Size())); {
-	case errors.Is(failure, flush.ErrFlushTimeout):
-		return "", wire.NewError(wire.ResponseFlushDiskTimeout, "the recall is stored but not synced yet; repeat it")
-	case failure != nil:
-		return "", StoreError(failure)
+	if err := s.awaitAck(m.PhyOffset + message.PhyOffset(m.Size())); err == errFlushTimeout {
+		return "", wire.NewError(err.Code, "the recall is stored but not synced yet; repeat it")
+	} else if err != nil {
+		return "", err
 	}
 	return h.UniqKey, nil
 }

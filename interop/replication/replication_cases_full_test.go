@@ -7,19 +7,49 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"peregrine/internal/message"
 	"peregrine/interop"
 	"peregrine/wire"
 )
 
-// expectUnreplicated sends a message that must get FLUSH_SLAVE_TIMEOUT.
-func expectUnreplicated(r *interop.Replica, topic string) {
+// expectSendCode sends a message to the topic T, and requires the code of the response.
+func expectSendCode(r *interop.Replica, want wire.ResponseCode) {
 	r.T.Helper()
-	if cmd, err := r.Send(topic, "WAIT\x01true\x02", "unreplicated"); cmd == nil || cmd.Code != int32(wire.ResponseFlushSlaveTimeout) {
-		r.T.Fatalf("want FLUSH_SLAVE_TIMEOUT, got %v", err)
+	if cmd, err := r.Send("T", "WAIT\x01true\x02", "unreplicated"); cmd == nil || cmd.Code != int32(want) {
+		r.T.Fatalf("want the code %d, got the error %v", want, err)
+	}
+}
+
+// slaveTimeout is longer than the client waits, so a request that waited for the slave would fail.
+func TestASyncMasterDoesNotWaitForAnAbsentSlave(t *testing.T) {
+	t.Parallel()
+	for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
+		t.Run(flush, func(t *testing.T) {
+			ns := interop.Conf{"namesrvAddr": interop.StartNameServer(t)}
+			master := interop.NewReplica(t, false, syncMaster, ns, interop.Conf{"slaveTimeout": "600000", "flushDiskType": flush}).Start()
+			expectSendCode(master, wire.ResponseSlaveNotAvailable) // on a worker, because the topic is new
+			expectSendCode(master, wire.ResponseSlaveNotAvailable) // on the event loop
+
+			slave := interop.NewReplica(t, false, interop.ClassicSlave, ns).Start()
+			interop.Await(t, "a replicated send", func() error { _, err := master.Send("T", "", ""); return err })
+			slave.Kill()
+			expectSendCode(master, wire.ResponseSlaveNotAvailable)
+			interop.Await(t, "the three unreplicated messages", func() error {
+				bodies, err := master.Bodies("T")
+				return interop.Unless(bodies["unreplicated."] == 3, "the topic has %v, error %v", bodies, err)
+			})
+
+			_, records := master.ReadLog()
+			i := slices.IndexFunc(records, func(v message.View) bool { return string(v.Topic) == "T" })
+			sendBack := wire.ConsumerSendMsgBackRequestHeader{Group: "G", Offset: int64(records[i].PhyOffset)}
+			_, err := master.Call(wire.RequestConsumerSendMsgBack, sendBack, "")
+			interop.Must(t, err)
+		})
 	}
 }
 
@@ -31,7 +61,7 @@ func TestAStrangerOnTheHAPortAcknowledgesNothing(t *testing.T) {
 	interop.Must(t, err)
 	defer conn.Close()
 	fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: broker\r\n\r\n")
-	expectUnreplicated(master, "T")
+	expectSendCode(master, wire.ResponseSlaveNotAvailable)
 	master.AwaitLogged("HA connection closed")
 }
 
@@ -80,7 +110,7 @@ func TestQueueOffsetsContinueBehindUnconfirmedRecords(t *testing.T) {
 		interop.FreezeProcess(t, r.Process.Pid())
 	}
 	for range 3 {
-		expectUnreplicated(master, "T")
+		expectSendCode(master, wire.ResponseFlushSlaveTimeout)
 	}
 	if visible, err := master.Bodies("T"); len(visible) > 0 {
 		t.Errorf("consumers see %v, %v", visible, err)

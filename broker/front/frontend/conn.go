@@ -27,7 +27,7 @@ type Handler interface {
 	// not add to the batch.
 	Committed(r ReplyTo, first int)
 	// Released returns what was passed to Conn.AwaitGate, after the given time. If err is nil, the
-	// gate has passed the sends. If produce.IsTimeout(err), they are only stored. After any other
+	// gate has passed the sends. If produce.IsStored(err), they are only stored. After any other
 	// error they may be lost. response is borrowed for the call.
 	Released(r ReplyTo, response []byte, waited time.Duration, err *wire.Error)
 	// Acked answers Conn.Ack. errs is nil, or has an element per handle; see pop.Service.Ack.

@@ -122,6 +122,10 @@ func (q *gateQueue) release() {
 		q.waited.Took(time.Duration(now-q.sends[q.head].since), 1)
 		q.answerOldest(now, nil)
 	}
+	for q.len() > 0 && gate.LacksSlaves() && q.sends[q.head].end <= gate.Stored() {
+		q.slaveTimeouts.Add(1)
+		q.answerOldest(now, produce.ErrNoSlave)
+	}
 }
 
 // RunOnLoop answers the overdue sends. They are stored, but not known to be durable or replicated.
@@ -163,6 +167,9 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 	waited := time.Duration(now - w.since)
 	if !w.conn.Attach() || (err == nil && waited < w.delay && w.conn.delayResponse(w, response)) {
 		return
+	}
+	if err == produce.ErrNoSlave && waited < w.delay {
+		w.conn.Net.PauseReading(w.delay, netio.SlowedByQuota) // only a success can be delayed
 	}
 	w.conn.handler.Released(w.ReplyTo, response, waited, err)
 }

@@ -181,7 +181,7 @@ func (s *Server) Post(m netio.Mail) bool {
 // Stats is a snapshot of the loops and workers. Counters are totals since the start.
 type Stats struct {
 	FlushTimeouts  uint64 `metric:"send_flush_timeout_total" help:"sends that returned FLUSH_DISK_TIMEOUT"`
-	SlaveTimeouts  uint64 `metric:"send_slave_timeout_total" help:"sends that returned FLUSH_SLAVE_TIMEOUT"`
+	SlaveTimeouts  uint64 `metric:"send_slave_timeout_total" help:"sends that returned FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE"`
 	WaitingForSync int64  `metric:"sends_waiting_for_sync" help:"sends waiting for a sync"`
 
 	Control uint64 `metric:"control_requests_total" help:"requests passed to the control workers"`

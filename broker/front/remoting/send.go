@@ -104,7 +104,7 @@ func (c *conn) Released(request frontend.ReplyTo, response []byte, waited time.D
 	case err == nil:
 		c.loop.sendTime.Took(waited, 1)
 		c.Net.Out = append(c.Net.Out, response...)
-	case produce.IsTimeout(err):
+	case produce.IsStored(err):
 		// The message is stored, although not known to be durable or replicated. Keep the offsets
 		// in the response and change only its code, so that the producer does not send the message
 		// again and store it twice.

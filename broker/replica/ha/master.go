@@ -88,6 +88,7 @@ func StartMaster(o MasterOptions) (*Master, error) {
 		m.loops.Go(m.maintainSet)
 		m.loops.Go(m.watchPace)
 	}
+	m.countSlaves()
 	o.Store.CommitLog().SetReplica(false)
 	m.loops.Go(m.accept)
 	return m, nil
@@ -233,6 +234,7 @@ func (m *Master) removeLocked(c *sender) {
 // connectionsChanged is called when a slave has connected or gone. It asks for a check of the
 // SyncStateSet, and makes each append wake the senders of the present slaves. The caller holds mu.
 func (m *Master) connectionsChanged() {
+	m.countSlaves()
 	m.changed.Notify()
 	// The callback runs on the append path, which must not take Master.mu. So it gets its own copy
 	// of the list, which never changes.
@@ -264,6 +266,22 @@ func (m *Master) reported(c *sender, end message.PhyOffset) {
 		c.targetTime = time.Now()
 	}
 	m.advance()
+	m.countSlaves()
+}
+
+// countSlaves tells the gate whether enough slaves are near the end of the log for a send to wait
+// for them (HAService.isSlaveOK of RocketMQ 4). Once slaves can connect, the caller holds mu.
+func (m *Master) countSlaves() {
+	if m.protocol() {
+		return
+	}
+	missing := m.Config.SlaveAcks()
+	for _, c := range m.conns {
+		if c.started && int64(m.Store.Wrote()-max(c.acked, c.from)) <= m.Config.HaMaxGapNotInSync {
+			missing--
+		}
+	}
+	m.gate.SetLacksSlaves(missing > 0)
 }
 
 // advance tells the gate how much of the log the slaves have reported, which releases the responses
