@@ -234,10 +234,9 @@ func (n *Node) resolveAddr() error {
 	if err != nil {
 		// Fall back on the local address instead of failing. The advertised name may resolve only
 		// for clients, or only once this pod is ready.
-		local := config.Config{ServerConfig: n.cfg.ServerConfig}
-		local.Resolve(config.ThisMachine())
-		n.logger.Warn("cannot resolve the advertised address; message ids will hold the local one", "local", local.BrokerIP1, "err", err)
-		if resolved, err = net.ResolveTCPAddr("tcp", local.Advertised.HostPort(n.cfg.ListenPort)); err != nil {
+		local := n.cfg.LocalAddress(config.ThisMachine())
+		n.logger.Warn("cannot resolve the advertised address; message ids will hold the local one", "local", local.Host, "err", err)
+		if resolved, err = net.ResolveTCPAddr("tcp", local.HostPort(n.cfg.ListenPort)); err != nil {
 			return err
 		}
 	}

@@ -1,10 +1,12 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -40,12 +42,13 @@ type Machine struct {
 	Hostname   func() (string, error)
 	Interfaces func() ([]Interface, error)
 	// RouteAddr returns the source address for packets to target, without sending any.
-	RouteAddr func(target netip.AddrPort) (netip.Addr, error)
+	RouteAddr  func(target netip.AddrPort) (netip.Addr, error)
+	LookupHost func(host string) ([]string, error)
 }
 
 // ThisMachine returns a Machine backed by the operating system.
 func ThisMachine() Machine {
-	return Machine{Hostname: os.Hostname, Interfaces: interfaces, RouteAddr: routeAddr}
+	return Machine{Hostname: os.Hostname, Interfaces: interfaces, RouteAddr: routeAddr, LookupHost: net.LookupHost}
 }
 
 func interfaces() ([]Interface, error) {
@@ -90,12 +93,7 @@ var routeProbes = [...]netip.AddrPort{
 var virtualPrefixes = [...]string{"docker", "br-", "veth", "virbr", "cni", "flannel", "cali", "lxc", "lxdbr", "podman", "kube-"}
 
 func virtual(name string) bool {
-	for _, p := range virtualPrefixes {
-		if strings.HasPrefix(name, p) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(virtualPrefixes[:], func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
 // Resolve fills in the host-dependent values: brokerName, Advertised, brokerIP1 and brokerIP2.
@@ -108,10 +106,23 @@ func (c *Config) Resolve(m Machine) {
 	list, _ := m.Interfaces()
 	ip, _ := netip.ParseAddr(c.Advertised.Host)
 	c.Advertised.Local = ownerOf(ip, list) != nil
-	c.BrokerIP1 = c.Advertised.Host
-	if c.BrokerIP2 == "" {
-		c.BrokerIP2 = c.BrokerIP1
+	if c.BrokerIP2 == "" && c.BrokerIP1 != "" && m.isElsewhere(c.BrokerIP1, list) {
+		// brokerIP1 is a public address, at which the HA port is usually closed. Send the slaves to
+		// the local address, which is the default of Apache's BrokerConfig.brokerIP2.
+		c.BrokerIP2 = c.LocalAddress(m).Host
 	}
+	c.BrokerIP1 = c.Advertised.Host
+	c.BrokerIP2 = cmp.Or(c.BrokerIP2, c.BrokerIP1)
+}
+
+// isElsewhere reports whether host, a name or an IP address, is known to be on none of the
+// interfaces.
+func (m Machine) isElsewhere(host string, list []Interface) bool {
+	addrs, err := m.LookupHost(host)
+	return err == nil && !slices.ContainsFunc(addrs, func(addr string) bool {
+		ip, _ := netip.ParseAddr(addr)
+		return !reachable(ip) || ownerOf(ip, list) != nil
+	})
 }
 
 // hostName follows BrokerIdentity.localHostName, including its fallback.
@@ -124,13 +135,19 @@ func hostName(m Machine) string {
 }
 
 func (c *Config) chooseAddress(m Machine) Address {
-	list, err := m.Interfaces()
+	list, _ := m.Interfaces()
 	if host, port, _ := splitAdvertise(c.Advertise); host != "" {
 		return withWarning(Address{Host: host, Port: port, Reason: "set by peregrine.advertise"}, list)
 	}
 	if c.BrokerIP1 != "" {
 		return withWarning(Address{Host: c.BrokerIP1, Reason: "set by brokerIP1"}, list)
 	}
+	return c.LocalAddress(m)
+}
+
+// LocalAddress returns the address that is advertised if the configuration names none.
+func (c *Config) LocalAddress(m Machine) Address {
+	list, err := m.Interfaces()
 	// A broker bound to one address is reachable only there.
 	if bind, perr := netip.ParseAddr(c.BindAddress); perr == nil && !bind.IsUnspecified() {
 		return withWarning(Address{Host: bind.String(), Reason: "bindAddress"}, list)
@@ -177,10 +194,8 @@ func reachable(addr netip.Addr) bool {
 
 func ownerOf(addr netip.Addr, list []Interface) *Interface {
 	for i := range list {
-		for _, a := range list[i].Addrs {
-			if a == addr {
-				return &list[i]
-			}
+		if slices.Contains(list[i].Addrs, addr) {
+			return &list[i]
 		}
 	}
 	return nil

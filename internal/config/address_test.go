@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"net/netip"
 	"strings"
@@ -21,6 +22,9 @@ func machine(route4, route6 string, list ...Interface) Machine {
 	return Machine{
 		Hostname:   func() (string, error) { return "host-1.example.org", nil },
 		Interfaces: func() ([]Interface, error) { return list, nil },
+		LookupHost: func(host string) ([]string, error) {
+			return []string{cmp.Or(map[string]string{"public": "203.0.113.9", "private": "10.1.2.3"}[host], host)}, nil
+		},
 		RouteAddr: func(target netip.AddrPort) (netip.Addr, error) {
 			text := route4
 			if target.Addr().Is6() {
@@ -64,7 +68,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"nothing", machine("", "", lo, docker, down), nil, "127.0.0.1", "only loopback and bridge addresses", "loopback"},
 		{"route over loopback", machine("127.0.0.1", "", lo), nil, "127.0.0.1", "only loopback", "loopback"},
 		{"route over an unlisted interface", machine("10.5.5.5", "", lo, eth), nil, "10.5.5.5", "default route", ""},
-		{"brokerIP1", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=192.168.7.7"}, "192.168.7.7", "set by brokerIP1", ""},
+		{"brokerIP1", machine("10.1.2.3", "", lo, eth, eth1), []string{"brokerIP1=192.168.7.7"}, "192.168.7.7", "set by brokerIP1", ""},
 		{"brokerIP1 is a bridge", machine("10.1.2.3", "", lo, eth, docker), []string{"brokerIP1=172.17.0.1"}, "172.17.0.1",
 			"set by", "bridge docker0"},
 		{"brokerIP1 is loopback", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=127.0.0.1"}, "127.0.0.1", "set by", "loopback"},
@@ -88,6 +92,22 @@ func TestAdvertisedAddress(t *testing.T) {
 				t.Fatalf("%s: brokerIP1 %s, brokerIP2 %s", c.name, cfg.BrokerIP1, cfg.BrokerIP2)
 			}
 		}
+	}
+}
+
+func TestSlavesAreNotSentToAPublicAddress(t *testing.T) {
+	for settings, want := range map[string]string{
+		"brokerIP1=203.0.113.9":                 "10.1.2.3",
+		"brokerIP1=public":                      "10.1.2.3",
+		"brokerIP1=public bindAddress=10.7.7.7": "10.7.7.7",
+		"brokerIP1=public brokerIP2=public":     "public",
+		"brokerIP1=private":                     "private",
+		"brokerIP1=127.0.0.2":                   "127.0.0.2",
+		"peregrine.advertise=public":            "public",
+	} {
+		c, _ := mustLoad(t, "", strings.Fields(settings)...)
+		c.Resolve(machine("10.1.2.3", "", iface("eth0", "", "10.1.2.3")))
+		equal(t, "brokerIP2 with "+settings, c.BrokerIP2, want)
 	}
 }
 

@@ -6,7 +6,7 @@ type BrokerConfig struct {
 	BrokerName        string `key:"brokerName" default:"" important:"yes" doc:"name of the broker group; empty = host name. Set it if the host name can change, as in containers"`
 	BrokerId          int64  `key:"brokerId" default:"0" range:"-1.." important:"yes" doc:"0 for a master, above 0 for a slave; in controller mode the controller assigns it"`
 	BrokerIP1         string `key:"brokerIP1" default:"" reload:"yes" important:"yes" doc:"host advertised to clients; empty = address of the default route"`
-	BrokerIP2         string `key:"brokerIP2" default:"" doc:"host advertised to slaves; empty = brokerIP1"`
+	BrokerIP2         string `key:"brokerIP2" default:"" doc:"host advertised to slaves; empty = brokerIP1, or the local address if brokerIP1 is on no interface"`
 	BrokerPermission  int    `key:"brokerPermission" default:"6" range:"0..7" reload:"yes" doc:"what clients may do on this broker: 4 read, 2 write, 6 both, 0 nothing"`
 	NamesrvAddr       string `key:"namesrvAddr" default:"" reload:"yes" important:"yes" doc:"name servers to register with, separated by semicolons"`
 

@@ -181,6 +181,7 @@ func (n *node) configure(settings ...string) {
 	if err != nil {
 		panic(err)
 	}
+	cfg.BrokerIP2 = cfg.BrokerIP1 // the default would depend on the real machine
 	cfg.Resolve(config.ThisMachine())
 	n.cfg = cfg
 }
