@@ -25,7 +25,7 @@ const (
 	// apacheProxyPort is the default of ProxyConfig.remotingListenPort.
 	apacheProxyPort = 8080
 	// imageHTTP is the default HTTP address of serve and proxy in the image, where a published port
-	// does not reach loopback. The launchers keep loopback, since their users expect no such port.
+	// does not reach loopback.
 	imageHTTP = "0.0.0.0:10920"
 )
 
@@ -135,13 +135,13 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 		if mode != "" || o.flags.Changed("brokerConfigPath") {
 			return errors.New("-pm and -bc need --enable-proxy")
 		}
-		return serve(cmd, o.args, version, withDefaults(cmdline.Load, withoutNamesrv, withoutGRPC))
+		return serve(cmd, o.args, version, withDefaults(cmdline.Load, withoutNamesrv, withoutGRPC, withoutHTTP))
 	}
 	file := readProxyStartup(o.get("proxy-config"))
 	mode = cmp.Or(mode, file.ProxyMode, "cluster")
 	switch strings.ToLower(mode) {
 	case "cluster":
-		return serveProxy(cmd, o.args, version, withDefaults(cmdline.LoadProxy, withProxyPort))
+		return serveProxy(cmd, o.args, version, withDefaults(cmdline.LoadProxy, withoutHTTP, withProxyPort))
 	case "local":
 		// The implied flags come before the user's own flags, so that the user's flags override
 		// them.
@@ -150,7 +150,7 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 		if file.NamesrvAddr != "" {
 			implied = append(implied, "--namesrv="+file.NamesrvAddr)
 		}
-		return serve(cmd, append(implied, o.args...), version, withDefaults(loadLocalMode, withoutNamesrv, withProxyPort))
+		return serve(cmd, append(implied, o.args...), version, withDefaults(loadLocalMode, withoutNamesrv, withoutHTTP, withProxyPort))
 	}
 	return fmt.Errorf("invalid proxy mode %q: expected cluster or local", mode)
 }
@@ -174,10 +174,11 @@ type otherDefault struct {
 }
 
 // A launcher opens the ports of Apache's process. Otherwise mqbroker could take a port from an
-// mqnamesrv or mqproxy that starts beside it.
+// mqnamesrv, an mqproxy or a second broker that starts beside it.
 var (
 	withoutNamesrv = otherDefault{"peregrine.namesrvListen", func(c *config.Config) { c.NamesrvListen = config.Off }}
 	withoutGRPC    = otherDefault{"peregrine.grpcListen", func(c *config.Config) { c.GRPCListen = config.Off }}
+	withoutHTTP    = otherDefault{"peregrine.http", func(c *config.Config) { c.HTTP = config.Off }}
 	withProxyPort  = otherDefault{"remotingListenPort", func(c *config.Config) { c.RemotingListenPort = apacheProxyPort }}
 )
 

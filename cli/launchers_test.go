@@ -39,7 +39,7 @@ func TestLauncherSettings(t *testing.T) {
 	t.Setenv("ROCKETMQ_HOME", ".")
 	for _, c := range []struct{ java, args, want string }{
 		{"", "mqbroker",
-			"storePathRootDir=/home/mq/store peregrine.namesrvListen=off peregrine.grpcListen=off peregrine.http=127.0.0.1:10920"},
+			"storePathRootDir=/home/mq/store peregrine.namesrvListen=off peregrine.grpcListen=off peregrine.http=off"},
 		{"", "serve", "storePathRootDir=/home/mq/store peregrine.http=0.0.0.0:10920"},
 		{"", "serve -c own.conf", "storePathRootDir=/own peregrine.http=7"},
 		{"-Xmx1g -Duser.home=/opt", "mqbroker autoCreateTopicEnable=false", "storePathRootDir=/opt/store autoCreateTopicEnable=false"},
@@ -48,9 +48,9 @@ func TestLauncherSettings(t *testing.T) {
 		{"-Duser.home=/none -Dtls.server.mode=enforcing", "mqnamesrv",
 			"kvConfigPath=/none/namesrv/kvConfig.json tls.server.mode=enforcing"},
 		{"-Drocketmq.namesrv.addr=a:1 -Dtls.enable=true", "mqbroker", "namesrvAddr=a:1 useTLS=true"},
-		{"", "mqbroker --enable-proxy", "brokerName=usual peregrine.grpcListen=8081 remotingListenPort=8080"},
+		{"", "mqbroker --enable-proxy", "brokerName=usual peregrine.grpcListen=8081 remotingListenPort=8080 peregrine.http=off"},
 		{"", "mqbroker -c own.conf --enable-proxy", "brokerName=own"},
-		{"", "mqproxy -n a:1", "remotingListenPort=8080"},
+		{"", "mqproxy -n a:1", "remotingListenPort=8080 peregrine.http=off"},
 		{"", "mqproxy -pm local -bc own.conf", "brokerName=own"},
 		{"", "mqproxy -pc local.json", "brokerName=own namesrvAddr=json:1"},
 		{"", "mqproxy -pc=local.json -n a:1", "namesrvAddr=a:1"},

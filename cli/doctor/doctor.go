@@ -54,6 +54,12 @@ func (d *doctor) add(check, verdict, detail, fix string) {
 	d.findings = append(d.findings, finding{check, verdict, detail, fix})
 }
 
+// isSet reports whether the user has given a key a value.
+func (d *doctor) isSet(key string) bool {
+	_, set := d.report.Origins[key]
+	return set
+}
+
 // Command returns the doctor command.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
@@ -104,6 +110,7 @@ func (d *doctor) examine(args []string) {
 	d.checkDisks(fileBytes)
 	d.checkSync()
 	d.checkLimits(readLimits(), fileBytes)
+	d.checkOwnPorts()
 	d.checkAddress(d.checkPorts())
 	d.checkTLS()
 	d.checkIdentity()

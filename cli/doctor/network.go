@@ -22,44 +22,55 @@ func dial(addr string) error {
 	return err
 }
 
+// port is an address at which the broker would listen, and the key that sets it.
+type port struct {
+	key, addr string
+	required  bool // without an optional port, the broker still starts
+}
+
+// ports returns the broker's main port, and then its other ports that are not off.
+func (d *doctor) ports() []port {
+	c := d.cfg
+	ports := []port{{"listenPort", c.BrokerAddr(), true}}
+	add := func(key string, listen func() (string, bool), required bool) {
+		if addr, on := listen(); on {
+			ports = append(ports, port{key, addr, required || d.isSet(key)})
+		}
+	}
+	add("listenPort", c.FastAddr, true)
+	if d.isSet("peregrine.namesrvListen") || !c.NamesNameServers() {
+		add("peregrine.namesrvListen", c.NamesrvAddrToListen, true)
+	}
+	add("peregrine.grpcListen", c.GRPCAddr, false)
+	add("peregrine.http", c.HTTPAddr, false)
+	add("metricsPromExporterPort", c.ExporterAddr, true)
+	add("controllerDLegerPeers", c.ControllerAddrToListen, true)
+	return ports
+}
+
+// checkOwnPorts warns of the ports that Apache's broker does not open. While their keys are unset,
+// each port goes to the process that starts first after a reboot.
+func (d *doctor) checkOwnPorts() {
+	c := d.cfg
+	if !c.NamesNameServers() || c.Hosts != "" || c.Dev {
+		return // the configuration was written for peregrine
+	}
+	keys := []string{"peregrine.grpcListen", "peregrine.http"}
+	if slices.ContainsFunc(c.NameServers(), c.IsEmbeddedNamesrv) {
+		keys = append(keys, "peregrine.namesrvListen")
+	}
+	if keys = slices.DeleteFunc(keys, d.isSet); len(keys) > 0 {
+		d.add("ports", warn, "the defaults of "+strings.Join(keys, ", ")+" open ports that Apache's broker leaves free; "+
+			"after a reboot, a name server, proxy or other program here may find its port taken", "set each key to off or to a port")
+	}
+}
+
 // checkPorts binds each port without listening. It reports whether the store's broker is running on
 // the main one.
 func (d *doctor) checkPorts() (serving bool) {
 	const check = "ports"
-	type port struct {
-		key, addr string
-		required  bool // without an optional one, the broker starts with a warning
-	}
-	ports := []port{{"listenPort", d.cfg.BrokerAddr(), true}}
-	if addr, on := d.cfg.FastAddr(); on {
-		ports = append(ports, port{"listenPort", addr, true})
-	}
-	for _, p := range []struct {
-		key  string
-		addr func() (string, bool)
-	}{
-		{"peregrine.namesrvListen", d.cfg.NamesrvAddrToListen},
-		{"peregrine.grpcListen", d.cfg.GRPCAddr},
-		{"peregrine.http", d.cfg.HTTPAddr},
-	} {
-		_, required := d.report.Origins[p.key]
-		if p.key == "peregrine.namesrvListen" && !required {
-			if required = !d.cfg.NamesNameServers(); !required {
-				continue
-			}
-		}
-		if addr, on := p.addr(); on {
-			ports = append(ports, port{p.key, addr, required})
-		}
-	}
-	if addr, on := d.cfg.ExporterAddr(); on {
-		ports = append(ports, port{"metricsPromExporterPort", addr, true})
-	}
-	if addr, on := d.cfg.ControllerAddrToListen(); on {
-		ports = append(ports, port{"controllerDLegerPeers", addr, true})
-	}
 	var free, taken []string
-	for i, p := range ports {
+	for i, p := range d.ports() {
 		switch err := netio.ProbeAddrs(append(slices.Clip(free), p.addr)); {
 		case err == nil:
 			free = append(free, p.addr)

@@ -132,6 +132,7 @@ func grownPlainHosts(t *testing.T, others ...string) *hosts {
 	h.sh("mq0", `install -d -o peregrine /srv/rocketmq/store
 		printf '%s\n' 'brokerClusterName = DefaultCluster' 'brokerName = broker-a' 'brokerId = 0' 'fileReservedTime = 48' \
 			'brokerRole = ASYNC_MASTER' namesrvAddr=mq0:9876 storePathRootDir=/srv/rocketmq/store >/etc/peregrine/broker.conf
+		printf 'peregrine.%s=off\n' namesrvListen grpcListen http >>/etc/peregrine/broker.conf
 		systemctl start peregrine
 		peregrine health --wait 1m`)
 	fillOrders(h, h.names[0])
