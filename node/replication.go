@@ -48,29 +48,21 @@ func (n *Node) followHAAllow() (stop func()) {
 	return n.haAllow.FollowDNS(net.DefaultResolver.LookupNetIP, n.logger)
 }
 
-// haNeeded reports whether the configuration expects slaves, so that a closed replication port is a
-// problem. Any other master merely accepts slaves if they come.
-func (n *Node) haNeeded() bool {
-	c := n.cfg
-	configuresHA := c.HaListenPort != 0 || c.HaAllow != ""
-	needsSlaves := c.EnableControllerMode || c.BrokerRole == config.SyncMaster
-	return needsSlaves || (!c.StartsAsSlave() && configuresHA)
-}
-
 // listenHA opens the HA port, if the configuration suggests that there are slaves.
 func (n *Node) listenHA() (net.Listener, error) {
-	if !n.cfg.OpensHAPort(n.origins) {
-		if n.haNeeded() {
-			n.logger.Warn("the HA port stays closed, because no slave could be verified", "haListenPort", n.cfg.HAPort(),
-				"hint", "remove haListenPort, or set peregrine.clusterSecret or peregrine.apachePeers")
-		}
+	c := n.cfg
+	if c.LocksOutSlaves(n.origins) {
+		n.logger.Warn("the HA port stays closed, because no slave could be verified", "hint", config.SlavesRemedy)
+	}
+	if !c.OpensHAPort(n.origins) {
 		return nil, nil
 	}
-	listener, err := sysio.Listen(n.machine.Network, n.cfg.HAAddr())
+	listener, err := sysio.Listen(n.machine.Network, c.HAAddr())
+	expectsSlaves := c.EnableControllerMode || c.BrokerRole == config.SyncMaster || c.HaListenPort != 0 || c.HaAllow != ""
 	switch {
 	case err == nil:
 		return listener, nil
-	case n.haNeeded():
+	case expectsSlaves:
 		return nil, fmt.Errorf("cannot open the HA port: %w; change haListenPort", err)
 	}
 	n.logger.Warn("cannot open the default HA port; slaves cannot connect", "err", err, "hint", "set haListenPort")

@@ -19,6 +19,11 @@ func TestLeftoverHAPortStaysClosed(t *testing.T) {
 	s.printed(&s.log, "(the HA port stays closed)")
 }
 
+func TestAMasterSaysWhyItsSlavesCannotConnect(t *testing.T) {
+	s := startServer(t, "authenticationEnabled=true", "brokerRole=ASYNC_MASTER")
+	s.printed(&s.log, "(the HA port stays closed.*peregrine.apachePeers)")
+}
+
 func TestStoreIsPrivateWhateverTheUmask(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0))
 	root := filepath.Join(t.TempDir(), "store")

@@ -119,6 +119,17 @@ func (c *Config) CheckProxyIdentity() error {
 		"innerClientAuthenticationCredentials and authenticationEnabled from the proxy's settings")
 }
 
+// SlavesRemedy is the advice for a master that LocksOutSlaves.
+const SlavesRemedy = "if this broker has slaves, list those that run Apache RocketMQ in peregrine.apachePeers, " +
+	"and give the others and this broker the same peregrine.clusterSecret"
+
+// LocksOutSlaves reports whether only access control or enforced TLS keeps the HA port closed.
+func (c *Config) LocksOutSlaves(origins map[string]Origin) bool {
+	_, namesRole := origins["brokerRole"]
+	mayHaveSlaves := namesRole || c.HaListenPort != 0 || c.HaAllow != "" || c.TotalReplicas > 1 || c.hasExternalNameServer()
+	return mayHaveSlaves && !c.StartsAsSlave() && !c.OpensHAPort(origins)
+}
+
 // OpensHAPort reports whether a broker listens for slaves. origins is Report.Origins.
 func (c *Config) OpensHAPort(origins map[string]Origin) bool {
 	if c.StartsAsSlave() {

@@ -127,13 +127,13 @@ func (l *loader) checkReplication(c *Config) {
 	if l.isSet("totalReplicas") && c.TotalReplicas > 1 && c.InSyncReplicas > c.TotalReplicas {
 		l.failKey("inSyncReplicas", c, "more replicas must be in sync than totalReplicas has, so no send would succeed")
 	}
-	switch waits := c.WaitsForAllReplicas() || c.SlaveAcks() > 0; {
+	switch {
 	case c.EnableControllerMode:
 		// Whether sends wait for slaves depends on what the controller reports, which is not known
 		// yet. The broker warns when it is elected master.
-	case !waits && c.BrokerRole == SyncMaster:
-		l.warn(l.setting("brokerRole", c), "sends wait for no slave, as in Apache RocketMQ; set inSyncReplicas=2")
-	case !waits && c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:
+	case c.BrokerRole == SyncMaster && !l.isSet("inSyncReplicas"):
+		l.warn(l.setting("brokerRole", c), "sends wait for no slave, as in RocketMQ 5; set inSyncReplicas=2 to wait as RocketMQ 4 does")
+	case c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:
 		l.warn(l.setting("inSyncReplicas", c), "has no effect unless brokerRole is SYNC_MASTER")
 	}
 	if c.AllAckInSyncStateSet && !c.EnableControllerMode {
