@@ -19,6 +19,9 @@ import (
 func (c *Client) RuntimeInfo(ctx context.Context, b Server) (map[string]string, error) {
 	var info wire.KVTable
 	err := c.Get(ctx, b, wire.RequestGetBrokerRuntimeInfo, nil, &info)
+	if rate, isMisspelled := info.Table["getTransferedTps"]; isMisspelled { // by RocketMQ 4
+		info.Table["getTransferredTps"] = rate
+	}
 	return info.Table, err
 }
 

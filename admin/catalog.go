@@ -14,7 +14,7 @@ func (c *Client) CatalogStatus(ctx context.Context, b Server) (status catalog.St
 	err := c.GetOptional(ctx, b, wire.RequestGetCatalogStatus, nil, &status)
 	// Treat a denial like an unsupported code. An older release demands the right to update the
 	// cluster for any request code that it does not know.
-	if RejectedWith(err, wire.ResponseRequestCodeNotSupported) || IsDenied(err) {
+	if IsUnsupported(err) || IsDenied(err) {
 		return status, nil
 	}
 	return status, err

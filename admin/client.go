@@ -356,7 +356,12 @@ func (c *Client) CallAll(ctx context.Context, brokers []Server, code wire.Reques
 		}
 	}
 	return c.Change(brokers, func(b Server) error {
-		_, err := c.Call(ctx, b, code, header, encoded)
+		response, err := c.Call(ctx, b, code, header, encoded)
+		topic, _ := header.(*wire.CreateTopicRequestHeader)
+		setsAttributes := topic != nil && topic.Attributes != nil && *topic.Attributes != ""
+		if err == nil && setsAttributes && isFromRocketMQ4(response) {
+			c.note("warning: %s runs RocketMQ 4, which is too old for the type and attributes of a topic, and ignores them", b)
+		}
 		return err
 	})
 }

@@ -35,7 +35,7 @@ func (c *Client) Diagnose(ctx context.Context, group string) (diagnosis.Report, 
 		switch {
 		case a.err == nil:
 			parts = append(parts, a.report)
-		case RejectedWith(a.err, wire.ResponseRequestCodeNotSupported):
+		case IsUnsupported(a.err):
 			unable = append(unable, brokers[i])
 		case !RejectedWith(a.err, wire.ResponseSubscriptionGroupNotExist):
 			return diagnosis.Report{}, a.err

@@ -42,12 +42,13 @@ type Rejection struct {
 	from   Server
 	code   wire.ResponseCode
 	remark string
+	isOld  bool // see isFromRocketMQ4
 }
 
 func rejectionOf(b Server, response *wire.Command) error {
 	// Apache's remarks continue with a link or a stack trace.
 	remark, _, _ := strings.Cut(string(response.Remark[:min(len(response.Remark), remarkBytesMax)]), "\n")
-	return &Rejection{b, wire.ResponseCode(response.Code), strings.Trim(remark, " .,")}
+	return &Rejection{b, wire.ResponseCode(response.Code), strings.Trim(remark, " .,"), isFromRocketMQ4(response)}
 }
 
 func (r *Rejection) Error() string {
@@ -62,6 +63,8 @@ func (r *Rejection) Error() string {
 			hint = "--controller needs the port of a controller, usually 9878"
 		} else if r.from.Name == "" {
 			hint = "-n needs the port of a name server, usually " + DefaultNamesrvPort
+		} else if r.isOld {
+			hint = "the broker runs RocketMQ 4, which is too old for this command"
 		}
 	case wire.ResponseControllerElectMasterFailed, wire.ResponseControllerInvalidCleanBrokerMetadata,
 		wire.ResponseControllerBrokerNeedToBeRegistered:
@@ -99,6 +102,14 @@ func Malformed(b Server, err error) error {
 
 // IsDenied reports whether a broker has refused the user.
 func IsDenied(err error) bool { return RejectedWith(err, wire.ResponseNoPermission) }
+
+// IsUnsupported reports whether a server does not know the request.
+func IsUnsupported(err error) bool { return RejectedWith(err, wire.ResponseRequestCodeNotSupported) }
+
+// isFromRocketMQ4 reports whether a response names a version before 5.0.
+func isFromRocketMQ4(response *wire.Command) bool {
+	return response.Version > 0 && response.Version < wire.VersionV5
+}
 
 // IsMissing reports whether err is about a topic that does not exist.
 func IsMissing(err error) bool { return errors.Is(err, ErrNoTopic) }

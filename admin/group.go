@@ -45,7 +45,7 @@ func (c *Client) ownGroupOn(ctx context.Context, b Server, group string, denial 
 	switch _, err := c.diagnoseOn(ctx, b, group); {
 	case RejectedWith(err, wire.ResponseSubscriptionGroupNotExist):
 		return nil, nil
-	case RejectedWith(err, wire.ResponseRequestCodeNotSupported):
+	case IsUnsupported(err):
 		return nil, denial
 	case err != nil:
 		return nil, err
@@ -285,7 +285,10 @@ func (c *Client) MemberStack(ctx context.Context, brokers []Server, group, id st
 
 // PutGroup creates a group on one broker, or replaces its settings.
 func (c *Client) PutGroup(ctx context.Context, b Server, config wire.SubscriptionGroupConfig) error {
-	_, err := c.Call(ctx, b, wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(config))
+	response, err := c.Call(ctx, b, wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(config))
+	if err == nil && isFromRocketMQ4(response) && (config.ConsumeMessageOrderly || len(config.Attributes) > 0) {
+		c.note("warning: %s runs RocketMQ 4, which is too old for --orderly and the attributes of a group, and ignores them", b)
+	}
 	return err
 }
 
@@ -332,7 +335,7 @@ func (c *Client) Attach(ctx context.Context, group string, queues []Queue) error
 	type part struct{ broker, topic string }
 	consumed := map[part]bool{}
 	for i, q := range queues {
-		if offsets[i] != NoOffset {
+		if offsets[i] > 0 { // RocketMQ 4 also answers 0 for a group without an offset
 			consumed[part{q.Broker.Name, q.Topic}] = true
 		}
 	}

@@ -26,8 +26,8 @@ var errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
 // set, the id. It waits for an index that is catching up. If that takes longer than the timeout, it
 // returns what it has found with errIndexIncomplete.
 func (c *Client) query(ctx context.Context, b Server, topic, key string, unique bool) ([]*Record, error) {
-	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique,
-		IndexType: new("K")}
+	// Leave out UniqueKeyQuery, because RocketMQ 4.9 rejects a signature that covers that field.
+	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, IndexType: new("K")}
 	if unique {
 		h.IndexType = new("U")
 	}

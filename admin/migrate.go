@@ -183,6 +183,9 @@ func (m *Migration) readReplica(ctx context.Context, s ReplicaStatus) (r *migran
 	if r.isOn("enableDLegerCommitLog") && !r.hasController() {
 		return nil, fmt.Errorf("%s is a DLedger group, which takes no slave; replace it as in docs/migrate/dledger.md", m.name)
 	}
+	if s.RocketMQ4 {
+		return nil, fmt.Errorf("%s runs RocketMQ 4, and this command needs RocketMQ 5; see docs/migrate/rocketmq-4.md", s.Addr)
+	}
 	if s.End < 0 {
 		// The replica has not reported its replication status, so its role is unknown.
 		return nil, errors.New(s.Error)

@@ -147,7 +147,7 @@ func lookUp[T any](ctx context.Context, c *Client, code wire.RequestCode, header
 	if c.asked.latest.Load() == nil || !c.downReported.Load() {
 		_, err := c.registeredBrokers(ctx)
 		// A proxy's port answers only queries for routes, and refuses to list the brokers.
-		servesOnlyRoutes := IsDenied(err) || RejectedWith(err, wire.ResponseRequestCodeNotSupported)
+		servesOnlyRoutes := IsDenied(err) || IsUnsupported(err)
 		if err != nil && !servesOnlyRoutes {
 			return nil, err
 		}

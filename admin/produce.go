@@ -324,6 +324,8 @@ func (c *Client) Send(ctx context.Context, q Queue, h wire.SendMessageHeader, bo
 	h.DefaultTopicQueueNums = AutoCreatedQueues
 	response, err := c.Call(ctx, q.Broker, wire.RequestSendMessageV2, &h, body)
 	switch {
+	case err == nil && isFromRocketMQ4(response) && strings.Contains(string(h.Properties), message.PropertyTimerDelayMs):
+		err = fmt.Errorf("%s has delivered the message at once, because RocketMQ 4 is too old for timers; use a delay level", q.Broker)
 	case err == nil:
 		err = Malformed(q.Broker, wire.DecodeHeader(response, &r))
 	case errors.Is(err, ErrNoResponse):

@@ -9,7 +9,7 @@ import (
 
 // ExplainNoQuotas adds advice if err is from a broker without quotas. It returns nil for nil.
 func ExplainNoQuotas(err error) error {
-	if RejectedWith(err, wire.ResponseRequestCodeNotSupported) {
+	if IsUnsupported(err) {
 		return fmt.Errorf("%w; Apache RocketMQ has no quotas, so select a peregrine broker with --broker", err)
 	}
 	return err

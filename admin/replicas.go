@@ -28,6 +28,10 @@ type ReplicaStatus struct {
 	OutOfSync  bool    `json:"outOfSync,omitempty"`  // it is not in the controller's SyncStateSet
 	SlowSlaves []int64 `json:"slowSlaves,omitempty"` // the slaves that a master keeps out of the SyncStateSet
 
+	// RocketMQ4 is set for a broker that reports only the end of its log. Whether replication works
+	// is then unknown, and InSync is 0.
+	RocketMQ4 bool `json:"rocketmq4,omitempty"`
+
 	isDead bool // the controller gets no heartbeats from it
 }
 
@@ -167,7 +171,17 @@ func (c *Client) withHAStatus(ctx context.Context, s ReplicaStatus) ReplicaStatu
 		return s
 	}
 	var info wire.HARuntimeInfo
-	if err := c.Get(ctx, s.Server(), wire.RequestGetBrokerHAStatus, nil, &info); err != nil {
+	err := c.Get(ctx, s.Server(), wire.RequestGetBrokerHAStatus, nil, &info)
+	if IsUnsupported(err) {
+		var stats map[string]string
+		if stats, err = c.RuntimeInfo(ctx, s.Server()); err == nil {
+			s.RocketMQ4 = true
+			s.Master = s.ID == 0
+			s.End = int64(FirstNumber(stats["commitLogMaxOffset"]))
+			return s
+		}
+	}
+	if err != nil {
 		s.Error = err.Error()
 		return s
 	}

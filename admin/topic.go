@@ -60,6 +60,13 @@ func (c *Client) TopicConfigs(ctx context.Context, brokers []Server, topic strin
 	list, err := Each(brokers, func(b Server) (*wire.TopicConfig, error) {
 		var config wire.TopicConfig
 		err := c.Get(ctx, b, wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic}, &config)
+		if IsUnsupported(err) { // RocketMQ 4 can only list all topics
+			all, err := c.TopicsOn(ctx, b, true)
+			if config, exists := all[topic]; exists {
+				return &config, err
+			}
+			return nil, err
+		}
 		if RejectedWith(err, wire.ResponseTopicNotExist) {
 			return nil, nil
 		}

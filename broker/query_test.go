@@ -19,7 +19,7 @@ import (
 func queryKey(c *Client, topic, key string, unique bool) (wire.ResponseCode, []string) {
 	c.T.Helper()
 	cmd := c.Call(wire.RequestQueryMessage,
-		&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique}, nil)
+		&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: new(unique)}, nil)
 	var bodies []string
 	for _, v := range Records(c.T, cmd.Body) {
 		bodies = append(bodies, string(v.Body))

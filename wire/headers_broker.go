@@ -108,7 +108,7 @@ type QueryMessageRequestHeader struct {
 	MaxNum         int32   `wire:"maxNum,required"`
 	BeginTimestamp int64   `wire:"beginTimestamp,required"` // store time, inclusive
 	EndTimestamp   int64   `wire:"endTimestamp,required"`   // inclusive
-	UniqueKeyQuery bool    `wire:"_UNIQUE_KEY_QUERY"`       // Key is a UNIQ_KEY; not part of the Java class
+	UniqueKeyQuery *bool   `wire:"_UNIQUE_KEY_QUERY"`       // Key is a UNIQ_KEY; not part of the Java class
 	IndexType      *string `wire:"indexType"`               // 5.5: K, U (unique key) or T (tag)
 
 	// Apache RocketMQ 5.5 has added LastKey for its key index in RocksDB. peregrine ignores it.

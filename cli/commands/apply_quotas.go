@@ -76,7 +76,7 @@ func (a *app) quotasOn(ctx context.Context, b admin.Server) (map[string]quotaDef
 // quotasIfAny is quotasOn for a broker that may be Apache RocketMQ.
 func (a *app) quotasIfAny(ctx context.Context, b admin.Server) (map[string]quotaDefinition, error) {
 	table, err := a.quotasOn(ctx, b)
-	if admin.RejectedWith(err, wire.ResponseRequestCodeNotSupported) {
+	if admin.IsUnsupported(err) {
 		return nil, nil
 	}
 	return table, err

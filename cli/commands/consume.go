@@ -173,6 +173,9 @@ func (c *committer) open(ctx context.Context, queues []admin.Queue, from admin.P
 	}
 	return c.Change(c.brokers, func(b admin.Server) error { // this request creates the group if the broker allows it
 		_, err := c.Call(ctx, b, wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: c.Group}, nil)
+		if admin.IsUnsupported(err) {
+			return nil // RocketMQ 4 creates the group at the first pull
+		}
 		return err
 	})
 }

@@ -86,7 +86,7 @@ func (a *app) stepMemberChange(ctx context.Context, change *memberChange) (peers
 	switch {
 	case admin.RejectedWith(err, wire.ResponseControllerInvalidRequest):
 		return "", admin.Refusef("%v", err)
-	case admin.RejectedWith(err, wire.ResponseRequestCodeNotSupported):
+	case admin.IsUnsupported(err):
 		return "", admin.Refusef("%s cannot change its members: it is Apache RocketMQ's, or needs an upgrade", leader)
 	case err != nil:
 		return "", err

@@ -273,6 +273,10 @@ func (h *health) checkMaster(set *admin.ReplicaSet) finding {
 	if master == nil {
 		return findingOf("broker", set.Name, "", errors.New("no master responds"))
 	}
+	if master.RocketMQ4 {
+		detail := fmt.Sprintf("master %s runs RocketMQ 4, which does not report whether slaves are in sync", master.Addr)
+		return finding{"broker", set.Name, h.inSyncMin <= 1, detail}
+	}
 	f := finding{"broker", set.Name, true, fmt.Sprintf("master %s, %s in sync", master.Addr, plural.Count(master.InSync, "replica"))}
 	if master.InSync < int32(h.inSyncMin) {
 		f.OK = false
@@ -283,6 +287,12 @@ func (h *health) checkMaster(set *admin.ReplicaSet) finding {
 		if key == "minInSyncReplicas" {
 			f.Detail += ", or set totalReplicas if this broker is meant to have only one or two replicas"
 		}
+	}
+	// Apache's slaves report no error when they cannot connect. Only the master's count shows it.
+	running := slices.DeleteFunc(slices.Clone(set.Members), func(s admin.ReplicaStatus) bool { return s.Error != "" })
+	if h.settings[master.Addr]["enableControllerMode"] == "false" && int(master.InSync) < len(running) {
+		f.OK = false
+		f.Detail += "; a slave is far behind or cannot connect, so check the master's log, brokerIP2 and peregrine.apachePeers"
 	}
 	for _, id := range master.SlowSlaves {
 		f.OK = false

@@ -10,7 +10,6 @@ import (
 
 	"peregrine/admin"
 	"peregrine/internal/loop"
-	"peregrine/wire"
 )
 
 // procedure is one run of a command that grows or shrinks a cluster. Such a command keeps no state:
@@ -51,7 +50,7 @@ func (p *procedure) await(ctx context.Context, step func(context.Context) error)
 	for shown := ""; ; {
 		began := time.Now()
 		err := step(ctx)
-		isFinal := errors.Is(err, admin.ErrRefused) || admin.IsDenied(err) || admin.RejectedWith(err, wire.ResponseRequestCodeNotSupported)
+		isFinal := errors.Is(err, admin.ErrRefused) || admin.IsDenied(err) || admin.IsUnsupported(err)
 		if err == nil || isFinal {
 			return err
 		}

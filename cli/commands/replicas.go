@@ -28,6 +28,9 @@ func replicaCells(s *admin.ReplicaStatus) []any {
 			state = "following, not in sync"
 		}
 	}
+	if s.RocketMQ4 {
+		state = "not reported by RocketMQ 4"
+	}
 	return []any{s.Broker, s.ID, s.Addr, role, end, lag, cmp.Or(s.Error, state)}
 }
 

@@ -391,7 +391,7 @@ func (c *storeCopy) readAll(like *reading) reading {
 	for i, m := range c.s.messages {
 		if like != nil && like.keyed[m] || like == nil && got.pulled[m].id != "" && i%(1+len(c.s.messages)/sample) == 0 {
 			r := callOn(conn, responseTime)(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: m.topic.name, Key: m.id,
-				MaxNum: 32, EndTimestamp: math.MaxInt64, UniqueKeyQuery: true}, nil)
+				MaxNum: 32, EndTimestamp: math.MaxInt64, UniqueKeyQuery: new(true)}, nil)
 			// An index that was off for a while has only a part, and a new one may have another.
 			got.keyed[m] = r.ok() && len(c.s.records(r.Body)) > 0 && m.at.After(c.s.indexed) && m.position >= c.logBegin()
 		}

@@ -36,7 +36,7 @@ func (s *simulation) isFoundByPosition(m *sent) bool {
 
 func (s *simulation) queryKey(m *sent) []record {
 	r := s.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: m.topic.name, Key: m.id, MaxNum: 32,
-		EndTimestamp: math.MaxInt64, UniqueKeyQuery: true}, nil)
+		EndTimestamp: math.MaxInt64, UniqueKeyQuery: new(true)}, nil)
 	if !r.ok() {
 		return nil
 	}

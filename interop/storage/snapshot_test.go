@@ -222,7 +222,7 @@ func (o *observer) byKey(topic, key string, unique bool) error {
 	o.queried[lookup] = true
 	cmd, err := o.c.Call(wire.RequestQueryMessage,
 		&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
-			UniqueKeyQuery: unique}, nil)
+			UniqueKeyQuery: new(unique)}, nil)
 	// peregrine validates its index in the background after startup, and reports that in the
 	// remark.
 	for until := time.Now().Add(interop.IndexMax); err == nil && bytes.Contains(cmd.Remark, []byte("the index is incomplete")) &&
@@ -230,7 +230,7 @@ func (o *observer) byKey(topic, key string, unique bool) error {
 		time.Sleep(50 * time.Millisecond)
 		cmd, err = o.c.Call(wire.RequestQueryMessage,
 			&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
-				UniqueKeyQuery: unique}, nil)
+				UniqueKeyQuery: new(unique)}, nil)
 	}
 	if err != nil {
 		return err

@@ -38,7 +38,7 @@ func (c *Console) Users(w http.ResponseWriter, r *http.Request) {
 func (r *request) usersOn(b admin.Server) (all []user, _ error) {
 	users, err := r.session.Users(r.Context(), b, nil)
 	// This broker runs without ACL 2.0, and so has no users to list.
-	if admin.RejectedWith(err, wire.ResponseRequestCodeNotSupported) {
+	if admin.IsUnsupported(err) {
 		return nil, nil
 	}
 	if err != nil {

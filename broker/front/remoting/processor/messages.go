@@ -35,17 +35,18 @@ func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wir
 	}
 	q := store.IndexQuery{Topic: h.Topic, Key: h.Key, Begin: message.Millis(h.BeginTimestamp), End: message.Millis(h.EndTimestamp),
 		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax}
+	isUnique := h.UniqueKeyQuery != nil && *h.UniqueKeyQuery
 	switch {
 	case h.IndexType != nil && *h.IndexType == "T":
 		q.Kind = store.IndexTag
-	case h.UniqueKeyQuery:
+	case isUnique:
 		q.Kind = store.IndexUnique
 		q.Max = s.Config.Get().DefaultQueryMaxNum
 	case h.IndexType != nil && *h.IndexType == "U":
 		q.Kind = store.IndexUnique
 	}
 	switch {
-	case h.MaxNum < 0 && !h.UniqueKeyQuery:
+	case h.MaxNum < 0 && !isUnique:
 		// Apache RocketMQ fails here too, when it allocates a list of negative size.
 		return failure(wire.ResponseSystemError, "maxNum is negative: "+strconv.Itoa(int(h.MaxNum)))
 	case h.Topic == "":
