@@ -150,7 +150,7 @@ func (a *Apache) StartNameServer() error {
 	return err
 }
 
-// WriteLogbackFiles writes the logging configuration into home, which is ROCKETMQ_HOME. The programs
+// WriteLogbackFiles writes the logging settings into home, which is ROCKETMQ_HOME. The programs
 // of RocketMQ 4 exit without these files, and their jars lack them. Warnings go to the console.
 func WriteLogbackFiles(home string) error {
 	const content = `<configuration>

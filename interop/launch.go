@@ -133,7 +133,7 @@ func StartTestApache(dir string, values map[string]string) (*Apache, error) {
 	return StartApacheRelease(ApacheVersion, dir, values)
 }
 
-// StartApacheRelease is StartTestApache for any release since 4.4.0 that Maven has, such as "4.9.4".
+// StartApacheRelease is StartTestApache for any release since 4.4.0 in Maven, such as "4.9.4".
 func StartApacheRelease(version, dir string, values map[string]string) (*Apache, error) {
 	classPath, err := Tools.ServerClassPath(version)
 	if err != nil {
