@@ -61,10 +61,15 @@ func StartSteady(t *testing.T, jvm []string, options ...string) *Steady {
 // number of producers. Unless goClient is nil, it runs the program in go/steady.
 // The logs are written to the directory of the Java command.
 func RunSteady(t *testing.T, java *exec.Cmd, producers int, goClient *exec.Cmd) *Steady {
+	return RunSteadyClients(t, java, SteadyClients, producers, goClient)
+}
+
+// RunSteadyClients is RunSteady for a Java program that runs only some of SteadyClients.
+func RunSteadyClients(t *testing.T, java *exec.Cmd, clients []string, producers int, goClient *exec.Cmd) *Steady {
 	JVMStart.Lock()
 	defer JVMStart.Unlock()
 	c := &ClientProcess{Transcript: NewTranscript(), T: t, Name: "Steady", Dir: java.Dir}
-	s := &Steady{ClientProcess: c, clients: SteadyClients, producers: producers}
+	s := &Steady{ClientProcess: c, clients: clients, producers: producers}
 	var err error
 	c.Process, err = StartProcess(c.Name, filepath.Join(c.Dir, "client.log"), java, c.AddLine)
 	Must(t, err)

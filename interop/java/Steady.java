@@ -39,8 +39,9 @@ import org.apache.rocketmq.remoting.RPCHook;
  * FIFO consumer. Any other stops all producers. check_steady.go judges the events.
  *
  * <p>Once it is compiled, the program also runs with the Remoting client 4.9, which needs remotingTimers=false.
+ * Without an endpoint, only the Remoting client runs.
  *
- * <p>Usage: Steady.java namesrv=LIST endpoint=LIST [user=NAME password=TEXT] [remotingTimers=false] [firstNumber=N]
+ * <p>Usage: Steady.java namesrv=LIST [endpoint=LIST] [user=NAME password=TEXT] [remotingTimers=false] [firstNumber=N]
  */
 public final class Steady {
     private static final Map<String, String> OPTIONS = new HashMap<>();
@@ -79,7 +80,7 @@ public final class Steady {
 
     private static void run() throws Exception {
         List<Thread> producers = new ArrayList<>();
-        for (String name : List.of("remoting", "grpc")) {
+        for (String name : OPTIONS.containsKey("endpoint") ? List.of("remoting", "grpc") : List.of("remoting")) {
             Client client = name.equals("grpc") ? new Grpc() : new Remoting();
             client.consume(name, List.of("plain", "transaction", "timer"));
             client.consume(name + "-fifo", List.of("fifo"));

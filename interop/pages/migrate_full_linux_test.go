@@ -19,7 +19,7 @@ cat >/opt/rocketmq/bin/run <<'END'
 #!/bin/sh
 exec java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Drocketmq.home.dir=/opt/rocketmq -Djava.io.tmpdir=/srv/rocketmq \
 	--add-opens=java.base/java.nio=ALL-UNNAMED --add-opens=java.base/sun.nio.ch=ALL-UNNAMED \
-	--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED -cp '/opt/rocketmq/lib/*' "$@"
+	--add-opens=java.base/jdk.internal.ref=ALL-UNNAMED -cp '/opt/rocketmq/lib/*' "$@"
 END
 chmod +x /opt/rocketmq/bin/run
 unit() { printf '[Service]\nUser=rocketmq\nExecStart=/opt/rocketmq/bin/run %s\n' "$2" >"/etc/systemd/system/$1.service"; }
@@ -30,10 +30,15 @@ printf '%s\n' brokerName=broker-a brokerId=0 brokerRole=ASYNC_MASTER namesrvAddr
 	$settings >/opt/rocketmq/conf/broker.conf
 chown -R rocketmq: /opt/rocketmq/conf /srv/rocketmq`
 
-// StartTestApache starts a broker with further settings. On mq0 it also starts the name server.
-func (h *hosts) startApache(name string, settings ...string) {
-	jars := interop.Need(h.t, "pages", func() (string, error) { return interop.Tools.ServerClassPath(interop.ApacheVersion) })
+// installApache installs a release of Apache RocketMQ, whose broker gets further settings.
+func (h *hosts) installApache(name, version string, settings ...string) {
+	jars := interop.Need(h.t, "pages", func() (string, error) { return interop.Tools.ServerClassPath(version) })
 	h.sh(name, fmt.Sprintf("jars=%q settings=%q\n%s", jars, strings.Join(settings, " "), apacheInstallation))
+}
+
+// startApache starts a broker with further settings. On mq0 it also starts the name server.
+func (h *hosts) startApache(name string, settings ...string) {
+	h.installApache(name, interop.ApacheVersion, settings...)
 	if name == "mq0" {
 		h.sh(name, "systemctl start rocketmq-namesrv")
 		h.prints(name, "journalctl -u rocketmq-namesrv", "boot success")
