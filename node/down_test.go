@@ -200,7 +200,7 @@ func TestHealthFailsIfTheOnlyControllerRunsInAReplica(t *testing.T) {
 func TestHealthFailsForASyncMasterWithoutItsSlave(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, "brokerRole=SYNC_MASTER", "totalReplicas=2", "inSyncReplicas=2", "haListenPort="+testutil.FreePort(t))
-	s.awaitUnhealthy("", "so it rejects sends; inSyncReplicas is 2")
+	s.awaitUnhealthy("", "so no send gets SEND_OK; inSyncReplicas is 2")
 }
 
 func TestHealthFailsWhileAnOldRegionServes(t *testing.T) {

@@ -88,6 +88,6 @@ func TestHealthReportsAMasterWithTooFewReplicasToStore(t *testing.T) {
 	startReplica("allAckInSyncStateSet=true", "minInSyncReplicas=2")
 	testutil.Eventually(t, "the finding", func() bool {
 		_, err := s.command("health --max-disk 100")
-		return strings.Contains(fmt.Sprint(err), "1 replica in sync, so it rejects sends")
+		return strings.Contains(fmt.Sprint(err), "1 replica in sync, so no send gets SEND_OK")
 	})
 }

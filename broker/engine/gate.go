@@ -171,19 +171,18 @@ func (g *Gate) Err() error {
 // Wait blocks until Acked reaches end. It returns ErrSlaveTimeout after slaveDeadline, or else
 // flush.ErrFlushTimeout after flushDeadline: the records are stored and may still become
 // replicated and durable. After any other error, treat them as lost.
-func (g *Gate) Wait(end message.PhyOffset, flushDeadline, slaveDeadline time.Time) error {
-	if err := g.await(g.Replicated, end, slaveDeadline); err != nil {
+//
+// While LacksSlaves, Wait waits only for this broker's disk, as Apache RocketMQ does for all but
+// sends. Otherwise the restart of a slave would fail commits of offsets and admin changes, stop the
+// checks of transactions, and store each retry twice, since a consumer repeats a failed send-back.
+func (g *Gate) Wait(end message.PhyOffset, flushDeadline, slaveDeadline time.Time) (err error) {
+	if !g.LacksSlaves() {
+		err = g.await(g.Replicated, end, slaveDeadline)
+	}
+	if err != nil || !g.engine.SyncFlush() {
 		return err
 	}
-	return g.WaitStored(end, flushDeadline)
-}
-
-// WaitStored is Wait without the wait for replicas.
-func (g *Gate) WaitStored(end message.PhyOffset, deadline time.Time) error {
-	if !g.engine.SyncFlush() {
-		return nil
-	}
-	return g.engine.WaitDurable(end, deadline)
+	return g.engine.WaitDurable(end, flushDeadline)
 }
 
 // WaitFinal blocks until no new master can truncate the records before end. The errors are

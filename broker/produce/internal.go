@@ -72,14 +72,8 @@ func (s *Service) address(m *store.Message) {
 }
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.
-//
-// A SYNC_MASTER that lacks its slaves waits only for its own disk. Otherwise it would check no
-// transaction, and would store each retry twice, because a consumer repeats a failed send-back.
 func (s *Service) Await(end message.PhyOffset) error {
 	set, now := s.settings.Load(), time.Now()
-	if s.gate.LacksSlaves() {
-		return s.gate.WaitStored(end, now.Add(millis(set.SyncFlushTimeout)))
-	}
 	return s.gate.Wait(end, now.Add(millis(set.SyncFlushTimeout)), now.Add(millis(set.SlaveTimeout)))
 }
 

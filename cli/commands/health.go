@@ -271,7 +271,7 @@ func checkControllers(sets []*admin.ReplicaSet) (findings []finding) {
 func (h *health) checkMaster(set *admin.ReplicaSet) finding {
 	master := set.Master()
 	if master == nil {
-		return findingOf("broker", set.Name, "", errors.New("no master responds"))
+		return findingOf("broker", set.Name, "", errors.New("no master responds with its status"))
 	}
 	if master.RocketMQ4 {
 		detail := fmt.Sprintf("master %s runs RocketMQ 4, which does not report whether slaves are in sync", master.Addr)
@@ -283,7 +283,7 @@ func (h *health) checkMaster(set *admin.ReplicaSet) finding {
 		f.Detail += fmt.Sprint(", expected ", h.inSyncMin)
 	} else if key, needed := inSyncNeeded(h.settings[master.Addr]); master.InSync < needed {
 		f.OK = false
-		f.Detail += fmt.Sprintf(", so it rejects sends; %s is %d, so start more replicas", key, needed)
+		f.Detail += fmt.Sprintf(", so no send gets SEND_OK; %s is %d, so start more replicas", key, needed)
 		if key == "minInSyncReplicas" {
 			f.Detail += ", or set totalReplicas if this broker is meant to have only one or two replicas"
 		}

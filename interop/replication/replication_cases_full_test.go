@@ -49,6 +49,9 @@ func TestASyncMasterDoesNotWaitForAnAbsentSlave(t *testing.T) {
 			sendBack := wire.ConsumerSendMsgBackRequestHeader{Group: "G", Offset: int64(records[i].PhyOffset)}
 			_, err := master.Call(wire.RequestConsumerSendMsgBack, sendBack, "")
 			interop.Must(t, err)
+			commit := &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", CommitOffset: 1}
+			_, err = master.Call(wire.RequestUpdateConsumerOffset, commit, "")
+			interop.Must(t, err)
 		})
 	}
 }

@@ -143,9 +143,19 @@ func (n *node) put(count int, body string) (end message.PhyOffset) {
 	return end
 }
 
+// wait is Gate.Wait, but also waits for slaves that have yet to connect.
 func (n *node) wait(end message.PhyOffset, limit time.Duration) error {
 	deadline := time.Now().Add(limit)
-	return n.Engine.Gate().Wait(end, deadline, deadline)
+	gate := n.Engine.Gate()
+	for {
+		if err := gate.Wait(end, deadline, deadline); err != nil || gate.Acked() >= end {
+			return err
+		}
+		if time.Now().After(deadline) {
+			return engine.ErrSlaveTimeout
+		}
+		time.Sleep(time.Millisecond)
+	}
 }
 
 func (n *node) expectAck(end message.PhyOffset) {
