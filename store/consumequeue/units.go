@@ -65,17 +65,13 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 			end, first)
 	}
 	if skip := end - first; skip > 0 {
-		if q.reusesOffset(units[0]) {
-			return fmt.Errorf("%w: %s-%d: the queue ends at %d, and the new record at %d has offset %d again",
-				base.ErrQueueGap, q.topic, q.id, end, units[0].Phy, first)
+		if err := q.checkRepeated(first, units[0]); err != nil {
+			return err
 		}
 		if int64(skip) >= int64(len(units)) {
 			return nil
 		}
 		units, first = units[skip:], end
-	}
-	if len(units) == 0 {
-		return nil
 	}
 	if len(q.table.corrupt) > 0 {
 		units = q.table.maskCorrupt(units)
@@ -107,15 +103,20 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
-// reusesOffset reports whether u, whose offset is below Max, is that of a new record. A master that
-// gives out an offset twice has lost its place in the queue. A slave that skipped such a record
-// would confirm a message that it can never serve.
-func (q *Queue) reusesOffset(u format.Unit) bool {
-	if u.Phy < q.table.recoveredEnd || u.Size == PlaceholderSize {
-		return false
+// checkRepeated fails if u, whose offset is below Max, belongs to a new record. A master that gives
+// out an offset twice has lost its place in the queue. A slave that skipped such a record would
+// confirm a message that it can never serve. A record from before this start only gets a warning.
+func (q *Queue) checkRepeated(offset message.QueueOffset, u format.Unit) error {
+	if last, ok := q.LastUnit(); !ok || last.Phy >= u.Phy || u.Size == PlaceholderSize {
+		return nil
 	}
-	last, ok := q.LastUnit()
-	return ok && last.Phy < u.Phy
+	if u.Phy >= q.table.recoveredEnd {
+		return fmt.Errorf("%w: %s-%d: the queue ends at %d, and the new record at %d has offset %d again",
+			base.ErrQueueGap, q.topic, q.id, q.Max(), u.Phy, offset)
+	}
+	q.table.logger.Warn("two records claim one queue offset; consumers will not get the later record", "topic", q.topic, "queue", q.id,
+		"offset", offset, "position", int64(u.Phy), "hint", `see "Shifted queues" in docs/reference/takeover.md`)
+	return nil
 }
 
 // TryAppendUnits is AppendUnits for an event loop. It returns false, without any effect, unless the
