@@ -193,13 +193,15 @@ func (s *Store) expiringFiles() int {
 	*before = wrote
 	s.ticks++
 	set := &s.set.Current().Retention
+	files := 0
 	if int(s.usedPct.Load()) > set.UsedPct {
-		return set.Batch
+		files = set.Batch
 	}
 	u, err := s.fsys.DiskUsage(s.LogDir())
-	excess := u.Used + grown - (u.Used+u.Usable)/100*int64(set.UsedPct)
-	if err != nil || grown == 0 || excess <= 0 {
-		return 0
+	if err != nil || grown == 0 {
+		return files
 	}
-	return min(set.Batch, int(excess/s.set.SegmentBytes)+1)
+	// A small disk has small files, so more than one batch of them can be due in that time.
+	excess := min(grown, u.Used+grown-(u.Used+u.Usable)/100*int64(set.UsedPct))
+	return files + int((max(excess, 0)+s.set.SegmentBytes-1)/s.set.SegmentBytes)
 }
