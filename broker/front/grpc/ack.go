@@ -23,7 +23,7 @@ func (c *call) checkConsumerCall(topic, group resource) (topicName, groupName st
 	return c.conn.server.checkConsumer(topic, group)
 }
 
-var statusBadHandle = statusOf(errHandle)
+var statusBadHandle, statusOtherBroker = statusOf(errHandle), statusOf(errOtherBroker)
 
 // ack acknowledges messages (AckMessageActivity). It encodes the response that it expects at once,
 // because that repeats the request, which may be gone when conn.Acked is called.
@@ -50,6 +50,8 @@ func (c *call) ack(encoded []byte) {
 		if h, _, err := l.server.parseHandle(entry.handle); err == nil {
 			own = statusOK
 			handles = append(handles, h)
+		} else if err == errOtherBroker {
+			own = statusOtherBroker
 		}
 		c.kept = appendAckEntry(c.kept, own, entry)
 		status = combine(status, own)

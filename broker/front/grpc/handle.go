@@ -44,7 +44,13 @@ func (s *Server) appendHandleField(dst []byte, field uint64, h pop.Handle, phy m
 	return endField(s.appendHandle(dst, h, phy), start)
 }
 
-var errHandle = errorf(pb.Code_INVALID_RECEIPT_HANDLE, invalidHandle+"the handle is malformed or belongs to another broker")
+var (
+	errHandle = errorf(pb.Code_INVALID_RECEIPT_HANDLE, invalidHandle+"the handle is malformed")
+	// errOtherBroker must be an error after which the SDKs repeat their ack. The other broker may
+	// only be restarting. It would then renew the message for hours, in the belief that the client
+	// still works on it.
+	errOtherBroker = errorf(pb.Code_INTERNAL_SERVER_ERROR, "receipt_handle: the handle belongs to a broker that is not available here")
+)
 
 // parseHandle decodes a handle. Its log offset is only passed on, because a client can forge it.
 //
@@ -63,7 +69,7 @@ func (s *Server) parseHandle(text []byte) (h pop.Handle, phy message.PhyOffset, 
 		if i == 5 {
 			end := len(s.brokerName)
 			if len(text) <= end || string(text[:end]) != s.brokerName || text[end] != ' ' {
-				return h, 0, errHandle
+				return h, 0, errOtherBroker
 			}
 			text = text[end+1:]
 		}

@@ -193,8 +193,8 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 		return &pb.Message{Topic: Named("T"), SystemProperties: &pb.SystemProperties{ReceiptHandle: &handle}}
 	}
 	current := with(Expect(c, pb.Code_OK, c.ChangeInvisibleDuration, ChangeOf("G", got[0], 2*time.Hour)).ReceiptHandle)
-	invalid := []*pb.Message{got[0], with(""), with("x"), with(strings.Repeat("1 ", 100))}
-	for i, value := range map[int]string{1: "1", 2: "99999999", 4: "1", 5: "other", 6: "7", 7: "99"} {
+	invalid := []*pb.Message{got[0], with(""), with("x"), with(strings.Repeat("x ", 100))}
+	for i, value := range map[int]string{1: "1", 2: "99999999", 4: "1", 6: "7", 7: "99"} {
 		fields := strings.Fields(*current.SystemProperties.ReceiptHandle)
 		fields[i] = value
 		invalid = append(invalid, with(strings.Join(fields, " ")))
@@ -213,6 +213,10 @@ func TestGRPCForgedAndStaleHandlesChangeNothing(t *testing.T) {
 		Expect(c, want, c.ForwardMessageToDeadLetterQueue,
 			&pb.ForwardMessageToDeadLetterQueueRequest{Group: Named("G"), Topic: Named("T"), ReceiptHandle: handle})
 	}
+	// The SDKs give up after INVALID_RECEIPT_HANDLE, but the other broker may only be restarting.
+	foreign := with(strings.Replace(*current.SystemProperties.ReceiptHandle, " test ", " other ", 1))
+	Expect(c, pb.Code_INTERNAL_SERVER_ERROR, c.AckMessage, AckOf("G", foreign))
+	Expect(c, pb.Code_INTERNAL_SERVER_ERROR, c.ChangeInvisibleDuration, ChangeOf("G", foreign, 0))
 	Expect(c, pb.Code_ILLEGAL_INVISIBLE_TIME, c.ChangeInvisibleDuration, ChangeOf("G", current, 13*time.Hour))
 	if b.MessageBytes() != wrote || b.Stats().Pops.InFlight != 2 {
 		t.Errorf("%d bytes were written; %+v", b.MessageBytes()-wrote, b.Stats().Pops)
