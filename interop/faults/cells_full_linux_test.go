@@ -157,12 +157,14 @@ var clientLimits = []struct {
 	limit        limit
 }{
 	// After losing its name server, the C++ client skips a query of the routes.
-	{".", "^cpp_", isSlow},
+	{"^three-|cut-off", "^cpp_", isSlow},
 	// Both keep asking a name server that is cut off, and can send or lock a queue only with a
 	// route to its master.
 	{"three-nodes/master-cut-off", "^(cpp|go)_(ordered|producer)", needsRepair},
 	// The SDKs keep using a connection to a silent machine.
-	{"silence", "^grpc-", needsRepair},
+	{"three-nodes/silence", "^grpc-(go|node|python|java-list)", needsRepair},
+	// Each request of a rebalance waits for the silent machine until the client has a new route.
+	{"three-nodes/silence", "^java", isSlow},
 	// The SDK for Go dials only the first address of a name that accepts TCP connections.
 	{"cut-off", "^grpc-go_", needsRepair},
 	// With one DNS name, the SDKs receive from both masters through one of them.

@@ -86,7 +86,9 @@ func compileJava(t *testing.T, class, classPath string) (command []string) {
 	interop.Must(t, err)
 	sources := filepath.Join(interop.Tools.Root, "java", "faults")
 	interop.Must(t, interop.RunProgram(sources, "javac", "-proc:none", "-d", classes, "-cp", classPath, "Application.java", class+".java"))
-	java := []string{"java", "-Duser.home=.", "-cp", classes + ":" + classPath}
+	// The JVM and gRPC each cache a name for 30 s. With both caches, the SDK can dial a former
+	// address for a whole minute, in which no broker hears from it.
+	java := []string{"java", "-Dsun.net.inetaddr.ttl=1", "-Duser.home=.", "-cp", classes + ":" + classPath}
 	return slices.Concat(java, interop.ShortLivedJVM("256m"), []string{class})
 }
 
