@@ -160,7 +160,8 @@ func (d *Directory) check(b *Broker) {
 	// RocketMQ, to which we send no signature.
 	isApache := d.hasIdentity && responded && response.Code == wire.ResponseNoPermission
 	if err != nil && !isApache {
-		d.logger.Warn("cannot get the gRPC address of another broker", "broker", b.replica, "err", err)
+		d.logger.Warn("cannot get the gRPC address of another broker", "broker", b.replica, "err", err,
+			"hint", "gRPC clients miss its queues meanwhile; with access control, all brokers need the same peregrine.clusterSecret")
 		return
 	}
 	b.GRPCAddr, b.Peregrine = info.Table[wire.RuntimeGRPCAddr]

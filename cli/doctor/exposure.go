@@ -65,7 +65,8 @@ func (d *doctor) nodeOpenings() []opening {
 		{!c.VerifiesPeers() && c.OpensHAPort(d.report.Origins), "the HA port serves the whole log, unencrypted, to anyone who connects",
 			fix},
 		{!c.VerifiesPeers() && c.EnableControllerInNamesrv, "the controller takes changes without proof of identity", fix},
-		{c.VerifiesPeers() && !c.HasIdentity(), "other brokers and name servers are not verified", fix},
+		{c.VerifiesPeers() && !c.HasIdentity(), "other brokers and name servers are not verified, " +
+			"and with access control, gRPC clients do not see the queues of other brokers", fix},
 		{c.PreviousClusterSecret != "", "the previous cluster secret is still accepted",
 			"remove peregrine.previousClusterSecret once all nodes have the new one"},
 		{c.ApachePeers != "", "every process at " + c.ApachePeers + " is trusted as a peer, and replication with it is unencrypted",
