@@ -300,6 +300,11 @@ func TestLogWithoutAnOriginCanChangeItsMembers(t *testing.T) {
 		k.start(i)
 	}
 	k.add(2)
+	// Two of the three controllers can commit the promotion. Raft refuses its vote to a controller
+	// that it takes for a nonvoter, so n0 and n2 can elect a leader only once both know of it.
+	testutil.Eventually(t, "three voters at n0 and n2", func() bool {
+		return len(k.nodes[0].members().voters()) == 3 && len(k.nodes[2].members().voters()) == 3
+	})
 	k.stop(0)
 	k.stop(1)
 	k.start(0)
