@@ -50,9 +50,11 @@ func TestShiftedQueueInTheLogTheTierAndARestoredStore(t *testing.T) {
 	}
 	tier := newLimitedTier()
 	b = Start(t, OnDisk(disk), WithObjects(tier), With(tierSettings("/tier")...))
+	syncTier(b)
 	expectServed("log")
 	offload(b.Connect(), b)
 	expectServed("tier")
 	b = Start(t, OnDisk(tier.restore(t, b)), WithObjects(tier), With(tierSettings("/tier")...))
+	syncTier(b) // until the broker has listed the tier, it asks consumers to try again
 	expectServed("restored")
 }
