@@ -2,7 +2,6 @@ package recovery
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -300,20 +299,27 @@ func (r *recovery) restore(st *datadir.State) error {
 	for i := range st.Corrupt {
 		r.queues.MarkCorrupt(st.Corrupt[i].Phy)
 	}
+	needsFlush := false
 	for i := range st.Queues {
 		saved := &st.Queues[i]
 		q := r.queues.Queue(saved.Topic, saved.ID)
 		if saved.FirstFile < 0 && saved.Max > 0 && r.minPhy() > 0 {
 			// The files of an expired queue were deleted. Keep its offsets, which groups have
 			// committed.
-			if err := errors.Join(q.ContinueAt(saved.Next, r.minPhy()), r.queues.Flush(0)); err != nil {
+			if err := q.ContinueAt(saved.Next, r.minPhy()); err != nil {
 				return err
 			}
+			needsFlush = true
 			continue
 		}
 		q.Restore(saved)
 		if saved.Last.Tags.IsExtAddress() {
 			r.extQueues = append(r.extQueues, q)
+		}
+	}
+	if needsFlush {
+		if err := r.queues.Flush(0); err != nil {
+			return err
 		}
 	}
 	for _, warning := range r.lay.Warnings[len(r.report.Warnings):] {
