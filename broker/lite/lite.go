@@ -62,8 +62,8 @@ type Options struct {
 	Offsets  *offsets.Table
 	Host     message.Host
 	Logger   *slog.Logger
-	Ledgers  *budget.Ledgers // optional
-	Writes   *quota.Writes   // optional
+	Ledgers  *budget.Ledgers
+	Writes   *quota.Writes // optional
 	Pops     *pop.Service
 	// Lost is told how many unconsumed messages retention has taken from each group. It must not
 	// call the Service.
@@ -97,6 +97,7 @@ func New(o Options) *Service {
 		o: o, memory: o.Ledgers.Open(budget.LiteConsumers),
 		parents: map[string]map[string]*group{}, sessions: map[clients.ConnID]set[*member]{},
 	}
+	s.subscriptions = o.Ledgers.SharesOf(o.Config.Get().MaxLiteSubscriptionCount)
 	s.subscriptions.Generous = true
 	s.followed = map[memberKey]set[string]{}
 	o.Log.Register(statelog.LiteSubscriptions, statelog.Table{Apply: s.apply, Collect: s.collect})

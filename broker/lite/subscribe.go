@@ -179,7 +179,6 @@ func (m *member) checkRoom(u *update) *wire.Error {
 		added = len(u.queues) - len(m.subscriptions)
 	}
 	s.subscriptions.Limit = s.o.Config.Get().MaxLiteSubscriptionCount
-	s.subscriptions.Undivided = !s.o.Config.Get().IsolatesTenants()
 	if !s.subscriptions.Fits(m.Account, int64(added)) {
 		remark := fmt.Sprintf("too many lite subscriptions; unsubscribe or raise maxLiteSubscriptionCount (%d)", s.subscriptions.Limit)
 		if m.Account.IsTenant() {

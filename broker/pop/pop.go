@@ -109,7 +109,7 @@ type Options struct {
 	IsMaster func() bool
 	// MemoryWindow is fetch.Service.MemoryWindow.
 	MemoryWindow func() int64
-	Ledgers      *budget.Ledgers // optional
+	Ledgers      *budget.Ledgers
 	Logger       *slog.Logger
 	// AdmitRenewal, if set, is quota.Writes.AdmitRenewal.
 	AdmitRenewal func(by account.ID) *wire.Error
@@ -161,8 +161,8 @@ func Open(o Options) (*Service, error) {
 	s.file.fs = o.FS
 	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.state.memory = o.Ledgers.Open(budget.Deliveries)
+	s.heldCounts.shares = o.Ledgers.SharesOf(0) // Configure sets the limit
 	s.heldCounts.shares.Generous = true
-	s.heldCounts.shares.Undivided = !o.Config.IsolatesTenants()
 	s.holds.memory = o.Ledgers.Open(budget.HeldPops)
 	s.results.memory = o.Ledgers.Open(budget.PopResults)
 	s.Configure(o.Config)

@@ -58,6 +58,15 @@ func TestOneUserMayHaveAsMuchMemoryAsAllClients(t *testing.T) {
 	}
 }
 
+func TestOneUserMayHaveAllLiteSubscriptions(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithLightQueues(), withACLOfApache("maxLiteSubscriptionCount=32"))
+	b.Admin.CreateParent()
+	b.Admin.BindGroup("G")
+	c := LiteConsumer{Client: b.AddUser("u", "Allow Topic:P Sub", "Allow Group:G Sub"), Broker: b, Group: "G", ID: "c"}
+	c.Subscribe(ManyNames("l", 32))
+}
+
 func TestOneUserMayHaveAllLightQueues(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithLightQueues(), withACLOfApache("enableLmqQuota=true", "maxLmqConsumeQueueNum=32"))
