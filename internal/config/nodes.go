@@ -125,8 +125,7 @@ const SlavesRemedy = "if this broker has slaves, list those that run Apache Rock
 
 // LocksOutSlaves reports whether only access control or enforced TLS keeps the HA port closed.
 func (c *Config) LocksOutSlaves(origins map[string]Origin) bool {
-	_, namesRole := origins["brokerRole"]
-	mayHaveSlaves := namesRole || c.HaListenPort != 0 || c.HaAllow != "" || c.TotalReplicas > 1 || c.hasExternalNameServer()
+	mayHaveSlaves := c.suggestsSlaves(origins) || c.HaListenPort != 0
 	return mayHaveSlaves && !c.StartsAsSlave() && !c.OpensHAPort(origins)
 }
 
@@ -140,13 +139,17 @@ func (c *Config) OpensHAPort(origins map[string]Origin) bool {
 	if c.VerifiesPeers() && !c.HasIdentity() {
 		return admitsApache
 	}
-	_, namesRole := origins["brokerRole"]
-	namesPeers := admitsApache || c.HaAllow != "" || c.BrokerRole == SyncMaster || c.TotalReplicas > 1
 	// haListenPort alone usually shows that slaves are expected. But if the broker verifies its
 	// peers and the file names no identity for them, the key is a leftover, and is no reason to
 	// open the port.
 	namesPort := c.HaListenPort != 0 && (c.NamesIdentity() || !c.VerifiesPeers())
-	return namesRole || namesPeers || namesPort || c.hasExternalNameServer()
+	return c.suggestsSlaves(origins) || admitsApache || namesPort || c.BrokerRole == SyncMaster
+}
+
+// suggestsSlaves reports whether the configuration has a setting that a lone broker does not need.
+func (c *Config) suggestsSlaves(origins map[string]Origin) bool {
+	_, namesRole := origins["brokerRole"]
+	return namesRole || c.HaAllow != "" || c.TotalReplicas > 1 || c.hasExternalNameServer()
 }
 
 func (l *loader) checkNodes(c *Config) {
