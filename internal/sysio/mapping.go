@@ -46,44 +46,22 @@ func (m *osMapping) pages(op string, off, n int64) ([]byte, error) {
 // SyncRange implements Mapping.
 // hot: 0 allocs, one msync
 func (m *osMapping) SyncRange(off, n int64) error {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	b, err := m.pages("msync", off, n)
-	if err != nil || len(b) == 0 {
-		return err
-	}
-	for {
-		err := unix.Msync(b, unix.MS_SYNC)
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil {
-			return &fs.PathError{Op: "msync", Path: m.path, Err: err}
-		}
-		return nil
-	}
+	return m.onPages("msync", off, n, func(b []byte) error { return unix.Msync(b, unix.MS_SYNC) })
 }
 
 // Populate implements Mapping.
 func (m *osMapping) Populate(off, n int64) error {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	b, err := m.pages("populate", off, n)
-	if err != nil || len(b) == 0 {
+	return m.onPages("populate", off, n, func(b []byte) error {
+		if !m.writable {
+			return fs.ErrPermission
+		}
+		err := populateWrite(b)
+		if err == unix.EINVAL || err == unix.ENOSYS {
+			touch(b)
+			return nil
+		}
 		return err
-	}
-	if !m.writable {
-		return &fs.PathError{Op: "populate", Path: m.path, Err: fs.ErrPermission}
-	}
-	err = retryEINTR(func() error { return populateWrite(b) })
-	if err == unix.EINVAL || err == unix.ENOSYS {
-		touch(b)
-		return nil
-	}
-	if err != nil {
-		return &fs.PathError{Op: "populate", Path: m.path, Err: err}
-	}
-	return nil
+	})
 }
 
 // touch dirties each page of the page-aligned b. It adds 0 atomically, so a concurrent write is not

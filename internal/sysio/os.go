@@ -225,12 +225,18 @@ func (o *osFile) AdviseRandom() error { return o.advise(true) }
 func (o *osFile) AdviseNormal() error { return o.advise(false) }
 
 func (o *osFile) advise(random bool) error {
-	if err := o.acquire("fadvise"); err != nil {
+	return o.onDescriptor("fadvise", func() error { return adviseReads(o.fd, random) })
+}
+
+// onDescriptor makes a system call that uses o.fd, and repeats the call after EINTR. An error is a
+// *fs.PathError with the operation op.
+func (o *osFile) onDescriptor(op string, call func() error) error {
+	if err := o.acquire(op); err != nil {
 		return err
 	}
 	defer o.release()
-	if err := retryEINTR(func() error { return adviseReads(o.fd, random) }); err != nil {
-		return o.fail("fadvise", err)
+	if err := retryEINTR(call); err != nil {
+		return o.fail(op, err)
 	}
 	return nil
 }
@@ -308,20 +314,7 @@ func allocateByWriting(f interface {
 func nextPage(off int64) int64 { return off&^(PageSize-1) + PageSize }
 
 func (o *osFile) Datasync() error {
-	if err := o.acquire("fdatasync"); err != nil {
-		return err
-	}
-	defer o.release()
-	for {
-		err := datasync(o.fd)
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil {
-			return o.fail("fdatasync", err)
-		}
-		return nil
-	}
+	return o.onDescriptor("fdatasync", func() error { return datasync(o.fd) })
 }
 
 func (o *osFile) Size() (int64, error) {

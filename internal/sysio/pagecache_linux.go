@@ -68,12 +68,5 @@ func (o *osFile) WriteBack(off, n int64) error {
 func (o *osFile) startWriteback() error { return o.syncFileRange(0, 0, unix.SYNC_FILE_RANGE_WRITE) }
 
 func (o *osFile) syncFileRange(off, n int64, flags int) error {
-	if err := o.acquire("sync_file_range"); err != nil {
-		return err
-	}
-	defer o.release()
-	if err := retryEINTR(func() error { return unix.SyncFileRange(o.fd, off, n, flags) }); err != nil {
-		return o.fail("sync_file_range", err)
-	}
-	return nil
+	return o.onDescriptor("sync_file_range", func() error { return unix.SyncFileRange(o.fd, off, n, flags) })
 }

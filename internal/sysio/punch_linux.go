@@ -10,15 +10,7 @@ func (o *osFile) PunchHole(off, n int64) error {
 	if off < 0 || n <= 0 || off+n < off {
 		return o.fail("punch", ErrRange)
 	}
-	if err := o.acquire("punch"); err != nil {
-		return err
-	}
-	defer o.release()
-	err := retryEINTR(func() error {
+	return o.onDescriptor("punch", func() error {
 		return unix.Fallocate(o.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)
 	})
-	if err != nil {
-		return o.fail("punch", err)
-	}
-	return nil
 }
