@@ -1,8 +1,6 @@
 package store
 
 import (
-	"os"
-
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -40,12 +38,7 @@ func (s *Survey) PredictStart(isRunning bool) {
 func (s Survey) ReadAt(b []byte, phy message.PhyOffset) (int, error) {
 	for _, f := range s.lay.Log {
 		if at := int64(phy) - f.Start; at >= 0 && at+int64(len(b)) <= f.Size {
-			file, err := s.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
-			if err != nil {
-				return 0, err
-			}
-			defer file.Close()
-			return file.ReadAt(b, at)
+			return sysio.ReadFileAt(s.fsys, f.Path, b, at)
 		}
 	}
 	return 0, ErrOutOfRange

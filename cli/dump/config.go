@@ -3,10 +3,8 @@ package dump
 import (
 	"encoding/json"
 	"errors"
-	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -224,26 +222,16 @@ func byNumber(a, b string) int {
 
 // readState returns a state file as standard JSON, or nil if it is unusable, and its status.
 func readState(fsys sysio.FS, path string) ([]byte, string) {
-	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	if err != nil {
-		return nil, "unreadable: " + err.Error()
-	}
-	defer f.Close()
-	size, err := f.Size()
+	b, err := sysio.ReadFile(fsys, path)
 	switch {
+	case errors.Is(err, sysio.ErrTooLarge):
+		return nil, "too large to read"
 	case err != nil:
 		return nil, "unreadable: " + err.Error()
-	case size == 0:
+	case len(b) == 0:
 		return nil, "empty: the broker uses the .bak"
-	case size > sysio.WholeFileMax:
-		return nil, "too large to read"
 	}
-	b := make([]byte, size)
-	n, err := f.ReadAt(b, 0)
-	if err != nil && err != io.EOF {
-		return nil, "unreadable: " + err.Error()
-	}
-	if b = b[:n]; b[0] != '{' && !strings.HasSuffix(strings.TrimSuffix(path, ".bak"), ".json") {
+	if b[0] != '{' && !strings.HasSuffix(strings.TrimSuffix(path, ".bak"), ".json") {
 		return nil, "not JSON"
 	}
 	standard, err := wire.StandardJSON(b)

@@ -93,6 +93,16 @@ func writeLike(fsys FS, path string, data []byte, model string) error {
 	})
 }
 
+// ReadFileAt opens path for a single ReadAt. It returns io.EOF if the file ends before b is full.
+func ReadFileAt(fsys FS, path string, b []byte, off int64) (int, error) {
+	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return f.ReadAt(b, off)
+}
+
 // ReadFile returns the whole content of a file of at most WholeFileMax bytes.
 func ReadFile(fsys FS, path string) ([]byte, error) {
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)

@@ -3,10 +3,7 @@
 package sysio
 
 import (
-	"bytes"
 	"fmt"
-	"os"
-	"strconv"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,11 +18,8 @@ func boundReadAhead(path string, b []byte) error {
 	if err != nil || ahead <= largeFolioBytes {
 		return err
 	}
-	text, err := os.ReadFile("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
-	if err != nil {
-		return err
-	}
-	if huge, err := strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64); err != nil || huge > largeFolioBytes || !kernelAtLeast(5, 18) {
+	huge, err := readNumber("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
+	if err != nil || huge > largeFolioBytes || !kernelAtLeast(5, 18) {
 		return err
 	}
 	if err := unix.Madvise(b, unix.MADV_HUGEPAGE); err != nil {
@@ -59,10 +53,9 @@ func readAheadOf(path string) (int64, error) {
 	var err error
 	for _, place := range []string{"/sys/dev/block/" + device + "/queue", "/sys/dev/block/" + device + "/../queue",
 		"/sys/class/bdi/" + device} {
-		var text []byte
-		if text, err = os.ReadFile(place + "/read_ahead_kb"); err == nil {
-			kib, err := strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64)
-			return kib << 10, err
+		var kib int64
+		if kib, err = readNumber(place + "/read_ahead_kb"); err == nil {
+			return kib << 10, nil
 		}
 	}
 	return 0, err

@@ -15,18 +15,12 @@ import (
 
 // ReadCheckpoint returns the fields, all zero when the file is missing or too short to hold them.
 func ReadCheckpoint(fsys sysio.FS, path string) (format.Checkpoint, error) {
-	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	if errors.Is(err, fs.ErrNotExist) {
+	var b [format.CheckpointFieldBytes]byte
+	_, err := sysio.ReadFileAt(fsys, path, b[:], 0)
+	if err == io.EOF || errors.Is(err, fs.ErrNotExist) {
 		return format.Checkpoint{}, nil
 	}
 	if err != nil {
-		return format.Checkpoint{}, err
-	}
-	defer f.Close()
-	var b [format.CheckpointFieldBytes]byte
-	if _, err := f.ReadAt(b[:], 0); err == io.EOF {
-		return format.Checkpoint{}, nil
-	} else if err != nil {
 		return format.Checkpoint{}, err
 	}
 	return format.DecodeCheckpoint(b[:]), nil

@@ -56,13 +56,8 @@ func takeLock(fsys sysio.FS, root string) (io.Closer, error) {
 // pidFromAbort returns the process id in the abort file if that process is alive, or 0. During a
 // start the file may still hold the previous id.
 func pidFromAbort(fsys sysio.FS, root string) int {
-	f, err := fsys.OpenFile(filepath.Join(root, AbortName), os.O_RDONLY, 0)
-	if err != nil {
-		return 0
-	}
-	defer f.Close()
 	var b [32]byte
-	n, _ := f.ReadAt(b[:], 0)
+	n, _ := sysio.ReadFileAt(fsys, filepath.Join(root, AbortName), b[:], 0)
 	pid, err := strconv.Atoi(strings.TrimSpace(string(b[:n])))
 	if err != nil || pid <= 0 {
 		return 0

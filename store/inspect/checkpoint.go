@@ -4,9 +4,9 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 
+	"peregrine/internal/sysio"
 	"peregrine/store/format"
 )
 
@@ -51,10 +51,5 @@ func (d *Directory) readCheckpoint() error {
 
 // readFile opens path for a single ReadAt.
 func (d *Directory) readFile(path string, b []byte, off int64) (int, error) {
-	f, err := d.opts.FS.OpenFile(path, os.O_RDONLY, 0)
-	if err != nil {
-		return 0, err
-	}
-	defer f.Close()
-	return f.ReadAt(b, off)
+	return sysio.ReadFileAt(d.opts.FS, path, b, off)
 }

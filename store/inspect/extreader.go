@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"sort"
 	"strconv"
@@ -92,17 +91,12 @@ func (r *extReader) load(q *Queue, pos int64) (*extBlock, error) {
 		}
 		q.Ext = files
 	}
-	file, err := r.d.opts.FS.OpenFile(q.Ext[i].Path, os.O_RDONLY, 0)
+	at := pos - q.Ext[i].Start
+	b := make([]byte, min(extBlockBytes, r.d.ExtFileBytes-at))
+	n, err := r.d.readFile(q.Ext[i].Path, b, at)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	at := pos - q.Ext[i].Start
-	b := make([]byte, min(extBlockBytes, r.d.ExtFileBytes-at))
-	n, err := file.ReadAt(b, at)
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("read %s at byte %d: %w", q.Ext[i].Name, at, err)
 	}

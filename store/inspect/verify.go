@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"fmt"
-	"io"
 	"sort"
 	"time"
 
@@ -417,9 +416,9 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 			f.Apache = "Apache RocketMQ treats it as part of the log"
 		}
 		v.found(f)
-	} else if at, err := v.firstByte(pos); err != nil {
+	} else if at, end, err := v.d.DataAfter(pos); err != nil {
 		return err
-	} else if at >= 0 {
+	} else if at < end {
 		v.found(v.d.locate(&Finding{Level: Fault, Kind: KindLogTail}, at).format("data after the end of the log at %d%s", pos, outcome))
 	}
 	for f := v.d.nextLogFile(pos); f != nil; f = v.d.nextLogFile(message.PhyOffset(f.Start)) {
@@ -432,28 +431,6 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		}
 	}
 	return nil
-}
-
-// firstByte returns the offset of the first non-zero byte at or after pos in its file, or -1.
-func (v *verifier) firstByte(pos message.PhyOffset) (message.PhyOffset, error) {
-	f := v.d.logFile(pos)
-	buf := make([]byte, 1<<20)
-	for at := int64(pos) - f.Start; at < v.d.SegmentBytes; {
-		n, err := v.d.readFile(f.Path, buf[:min(int64(len(buf)), v.d.SegmentBytes-at)], at)
-		for i, b := range buf[:n] {
-			if b != 0 {
-				return message.PhyOffset(f.Start + at + int64(i)), nil
-			}
-		}
-		at += int64(n)
-		if err == io.EOF || n == 0 {
-			break
-		}
-		if err != nil {
-			return -1, err
-		}
-	}
-	return -1, nil
 }
 
 // lostLog reports queues that point into an empty log.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"sort"
@@ -58,12 +57,7 @@ func (s series) at(position int64) *file {
 }
 
 func (f *file) read(fsys sysio.FS, b []byte, position int64) error {
-	in, err := fsys.OpenFile(f.path, os.O_RDONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	if n, err := in.ReadAt(b, position-f.start); n < len(b) {
+	if n, err := sysio.ReadFileAt(fsys, f.path, b, position-f.start); n < len(b) {
 		return fmt.Errorf("read %s: %w", f.path, err)
 	}
 	return nil
