@@ -3,7 +3,6 @@ package security
 import (
 	"cmp"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -331,19 +330,14 @@ func (a *addition) prepareLoneBroker() error {
 	}
 	path := filepath.Join(a.dir, "admin.env")
 	before, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
+	if err != nil {
+		return sysio.IgnoreMissing(err)
 	}
 	return replaceFile(path, 0o600, strings.Replace(string(before), exportNameServers(a.nodes[:1]), exportNameServers(a.nodes), 1))
 }
 
 func replaceFile(path string, mode os.FileMode, text string) error {
-	return sysio.Replace(sysio.OS{}, path, mode, func(f sysio.File) error {
-		_, err := f.WriteAt([]byte(text), 0)
-		return err
-	})
+	return sysio.ReplaceWith(sysio.OS{}, path, mode, []byte(text))
 }
 
 func (a *addition) printSteps(w io.Writer) {

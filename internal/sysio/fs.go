@@ -201,3 +201,11 @@ func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 func IsNoSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
+
+// IgnoreMissing returns nil if err says that a file does not exist, and otherwise err.
+func IgnoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}

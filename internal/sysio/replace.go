@@ -23,6 +23,14 @@ func Replace(fsys FS, path string, mode fs.FileMode, write func(File) error) err
 	return fsys.SyncDir(filepath.Dir(path))
 }
 
+// ReplaceWith is Replace for content that is already in memory.
+func ReplaceWith(fsys FS, path string, mode fs.FileMode, data []byte) error {
+	return Replace(fsys, path, mode, func(f File) error {
+		_, err := f.WriteAt(data, 0)
+		return err
+	})
+}
+
 // ReplaceVia is Replace with another temporary name and without the sync of the directory. A power
 // loss can undo the replacement until the caller has made that sync, which may cover many files.
 func ReplaceVia(fsys FS, temp, path string, mode fs.FileMode, write func(File) error) error {

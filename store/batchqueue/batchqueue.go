@@ -28,6 +28,7 @@ import (
 
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
 	"peregrine/store/format"
@@ -227,10 +228,7 @@ func (x *Exporter) Suspend() {
 		if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 			// The queue has no directory to suspend. Recovery may have removed it, so make that
 			// removal durable.
-			if err := fsys.SyncDir(filepath.Dir(dir)); !errors.Is(err, fs.ErrNotExist) {
-				return err
-			}
-			return nil
+			return sysio.IgnoreMissing(fsys.SyncDir(filepath.Dir(dir)))
 		}
 		if err := errors.Join(e.sync(), base.MakeDir(fsys, e.dir)); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"strconv"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/format"
 )
 
@@ -69,11 +70,8 @@ func indexKeys(v *message.View, scratch []byte, yield func(key []byte, tag bool)
 func (d *Directory) listIndex() error {
 	dir := filepath.Join(d.Root, "index")
 	entries, err := d.opts.FS.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return sysio.IgnoreMissing(err)
 	}
 	for _, e := range entries {
 		if e.Dir {

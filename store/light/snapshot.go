@@ -3,7 +3,6 @@ package light
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"math"
 	"path/filepath"
@@ -87,7 +86,7 @@ func (s *Snapshot) Verify(log format.Segments) (problem string, _ error) {
 
 	// The log lacks the last applied record, so the next start rolls the queues back.
 	if b, err := sc.Peek(s.applied.phy, sampleBytes); len(b) < sampleBytes || markOf(b, 0).sum != s.applied.sum {
-		return "", ignoreDeleted(err)
+		return "", sysio.IgnoreMissing(err) // the retention of a running broker may have deleted the file
 	}
 
 	c := &checker{Snapshot: s, heads: map[string]head{}, absent: map[string]message.PhyOffset{}}
@@ -103,7 +102,7 @@ func (s *Snapshot) Verify(log format.Segments) (problem string, _ error) {
 		}
 		switch {
 		case err != nil:
-			return "", ignoreDeleted(err)
+			return "", sysio.IgnoreMissing(err) // the retention of a running broker may have deleted the file
 		case status == format.NoFile:
 			// With a file missing, the units cannot be accounted for.
 			return "", nil
@@ -127,14 +126,6 @@ func (s *Snapshot) Verify(log format.Segments) (problem string, _ error) {
 		return "", nil
 	}
 	return fmt.Sprintf("%d entries of light message queues do not agree with the log; for example, %s", c.wrong, c.example), nil
-}
-
-// ignoreDeleted drops the error for a file that the retention of a running broker has deleted.
-func ignoreDeleted(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 func (c *checker) report(n int64, text string, args ...any) {

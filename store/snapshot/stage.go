@@ -55,10 +55,7 @@ func (d Dir) remove(names ...string) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = d.FS.SyncDir(filepath.Dir(path))
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return sysio.IgnoreMissing(err)
 }
 
 // Incomplete reports whether the directory has the mark of MarkIncomplete.

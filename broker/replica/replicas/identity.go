@@ -24,11 +24,8 @@ const OwnerName = "peregrine.owner"
 // the messages that this broker name had.
 func (m *Manager) checkOwner() error {
 	owner, err := sysio.ReadFile(m.FS, m.ownerPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return sysio.IgnoreMissing(err)
 	}
 	if name := strings.TrimSpace(string(owner)); name != m.Config.BrokerName {
 		return fmt.Errorf("the store belongs to broker %.300q, but brokerName is %s; correct that or restore the right store, "+

@@ -176,8 +176,5 @@ func (f *File) write(data []byte) error {
 	if !f.private {
 		return sysio.AtomicWriteFile(f.fsys, f.path, data, true)
 	}
-	return sysio.Replace(f.fsys, f.path, 0o600, func(file sysio.File) error {
-		_, err := file.WriteAt(data, 0)
-		return err
-	})
+	return sysio.ReplaceWith(f.fsys, f.path, 0o600, data)
 }

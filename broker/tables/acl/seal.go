@@ -124,7 +124,7 @@ func (c *tierCopy) update(source string) error {
 	defer c.mu.Unlock()
 	secrets := c.secrets()
 	if c.cfg.Tier == "" || len(secrets) == 0 {
-		return ignoreMissing(c.fs.Remove(c.path))
+		return sysio.IgnoreMissing(c.fs.Remove(c.path))
 	}
 	data, err := sysio.ReadFile(c.fs, source)
 	if err != nil || sha256.Sum256(data) == c.sum {
@@ -134,7 +134,7 @@ func (c *tierCopy) update(source string) error {
 		c.salt = random(saltBytes)
 		c.key = deriveKey(secrets[0], c.salt)
 	}
-	if err := writePrivate(c.fs, c.path, cipherOf(c.key).Seal(bytes.Clone(c.salt), nil, data, nil)); err != nil {
+	if err := sysio.ReplaceWith(c.fs, c.path, 0o600, cipherOf(c.key).Seal(bytes.Clone(c.salt), nil, data, nil)); err != nil {
 		return err
 	}
 	c.sum = sha256.Sum256(data)
@@ -148,28 +148,14 @@ func (c *tierCopy) restore(target string) error {
 	}
 	sealed, err := sysio.ReadFile(c.fs, c.path)
 	if err != nil {
-		return ignoreMissing(err)
+		return sysio.IgnoreMissing(err)
 	}
 	salt := sealed[:min(saltBytes, len(sealed))]
 	for _, secret := range c.secrets() {
 		if data, err := cipherOf(deriveKey(secret, salt)).Open(nil, nil, sealed[len(salt):], nil); err == nil {
-			return writePrivate(c.fs, target, data)
+			return sysio.ReplaceWith(c.fs, target, 0o600, data)
 		}
 	}
 	return fmt.Errorf("%s: no password in broker.conf opens this encrypted file; "+
 		"set initAuthenticationUser as it was when the file was written, or delete the file to lose all users and policies", c.path)
-}
-
-func writePrivate(fsys sysio.FS, path string, data []byte) error {
-	return sysio.Replace(fsys, path, 0o600, func(f sysio.File) error {
-		_, err := f.WriteAt(data, 0)
-		return err
-	})
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }

@@ -181,8 +181,6 @@ func move(fsys sysio.FS, from, to string) error {
 	if err != nil {
 		return err
 	}
-	if err = fsys.SyncDir(filepath.Dir(from)); errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
+	err = sysio.IgnoreMissing(fsys.SyncDir(filepath.Dir(from)))
 	return errors.Join(err, fsys.SyncDir(filepath.Dir(to)))
 }
