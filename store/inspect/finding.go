@@ -3,6 +3,7 @@ package inspect
 import (
 	"fmt"
 
+	"peregrine/internal/message"
 	"peregrine/internal/terminal"
 )
 
@@ -93,4 +94,11 @@ func (f *Finding) String() string {
 		text += "; " + f.Apache
 	}
 	return text
+}
+
+// setMessage records which message of which queue the finding is about.
+func (f *Finding) setMessage(topic string, id message.QueueID, off message.QueueOffset) {
+	f.Topic = topic
+	f.Queue = new(int32(id))
+	f.Offset = new(int64(off))
 }

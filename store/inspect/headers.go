@@ -76,10 +76,7 @@ func (v *verifier) reportCorruptHeader(view *message.View, q *queueState, off me
 	d := Corruption{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "corrupt header: claims " + claims, Header: true,
 		StoreTime: view.StoreTimestamp, PropertyCRC: view.HasPropertyCRC()}
 	if q != nil {
-		id, o := int32(q.id), int64(off)
-		f.Topic = q.topic
-		f.Queue = &id
-		f.Offset = &o
+		f.setMessage(q.topic, q.id, off)
 		d.Record = true
 		d.Topic = q.topic
 		d.Queue = q.id

@@ -256,13 +256,10 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool
 
 // locateUnit sets the queue, offset and file location of f.
 func (d *Directory) locateUnit(f *Finding, q *Queue, off message.QueueOffset) *Finding {
-	id, o := int32(q.ID), int64(off)
-	f.Topic = q.Topic
-	f.Queue = &id
-	f.Offset = &o
+	f.setMessage(q.Topic, q.ID, off)
 	if i := q.file(d, off); i >= 0 && !q.Batch {
 		f.File = q.Files[i].Name
-		f.At = o*format.UnitBytes - q.Files[i].Start
+		f.At = int64(off)*format.UnitBytes - q.Files[i].Start
 	} else {
 		f.File = q.Name
 		f.At = 0

@@ -306,11 +306,8 @@ func (v *verifier) confirmSuspects() error {
 		v.notifyCorrupt(s)
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogCorrupt, Count: s.bytes}, s.phy)
 		if s.record {
-			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
 			f.Kind = KindRecord
-			f.Topic = string(s.view.Topic)
-			f.Queue = &id
-			f.Offset = &off
+			f.setMessage(string(s.view.Topic), s.view.QueueID, s.view.QueueOffset)
 		}
 		f.format("%d bytes skipped: %s", s.bytes, s.reason)
 		if s.apacheIgnores {
@@ -395,10 +392,7 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		s := &v.suspects[i]
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogTail, Count: s.bytes}, s.phy)
 		if s.record {
-			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
-			f.Topic = string(s.view.Topic)
-			f.Queue = &id
-			f.Offset = &off
+			f.setMessage(string(s.view.Topic), s.view.QueueID, s.view.QueueOffset)
 		}
 		f.format("%d bytes with no valid record after them: %s%s", s.bytes, s.reason, outcome)
 		if s.apacheIgnores {

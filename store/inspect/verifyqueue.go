@@ -103,10 +103,7 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 	case off < q.next:
 		v.flush(q)
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
-		id, o := int32(q.id), int64(off)
-		f.Topic = q.topic
-		f.Queue = &id
-		f.Offset = &o
+		f.setMessage(q.topic, q.id, off)
 		if off >= q.first {
 			v.found(f.format("an earlier record of the queue has the same offset"))
 		} else {
@@ -116,10 +113,7 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 	}
 	if implausible {
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
-		id, o := int32(q.id), int64(off)
-		f.Topic = q.topic
-		f.Queue = &id
-		f.Offset = &o
+		f.setMessage(q.topic, q.id, off)
 		v.found(f.format("the offset is impossible: the queue is at %d", max(q.next, 0)))
 		return nil
 	}
@@ -185,10 +179,7 @@ func (v *verifier) checkUnqueued(view *message.View) error {
 		return nil
 	}
 	f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
-	id, o := int32(view.QueueID), int64(view.QueueOffset)
-	f.Topic = string(view.Topic)
-	f.Queue = &id
-	f.Offset = &o
+	f.setMessage(string(view.Topic), view.QueueID, view.QueueOffset)
 	v.found(f.format("the record has a queue offset, but sysFlag %#x excludes it from the queues", view.SysFlag))
 	return nil
 }
@@ -409,10 +400,7 @@ func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error 
 	if off < to {
 		v.flush(q)
 		f := &Finding{Level: Fault, Kind: KindOffset, Position: -1, Count: int64(to - off), incomplete: true}
-		id, o := int32(q.id), int64(off)
-		f.Topic = q.topic
-		f.Queue = &id
-		f.Offset = &o
+		f.setMessage(q.topic, q.id, off)
 		v.found(f.format("the queue offsets from here to %d have neither a record nor a ConsumeQueue entry", to-1))
 	}
 	return nil
