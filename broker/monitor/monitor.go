@@ -245,10 +245,7 @@ func (c *Client) Protocol() string {
 
 // Release returns the version of the client's library, such as 5.5.0.
 func (c *Client) Release() string {
-	if c.SDK != "" {
-		return c.SDK
-	}
-	return wire.VersionName(c.Version)
+	return cmp.Or(c.SDK, wire.VersionName(c.Version))
 }
 
 // DiskUsage returns the usage of the log's partition.

@@ -9,6 +9,7 @@ package commands
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -192,9 +193,7 @@ func (a *app) execute(cmd *cobra.Command, run func() error) error {
 		return err
 	}
 	err := run()
-	if flushErr := a.out.Flush(); err == nil {
-		err = flushErr
-	}
+	err = cmp.Or(err, a.out.Flush())
 	if err == nil {
 		return nil
 	}

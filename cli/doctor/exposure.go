@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"os"
+	"slices"
 
 	"peregrine/internal/config"
 )
@@ -97,11 +98,9 @@ func (d *doctor) tenantOpenings() []opening {
 func (d *doctor) fileOpenings() (openings []opening) {
 	c := d.cfg
 	paths := []string{c.ClusterSecretFile, c.NodeKeyPath, c.TLSServerKeyPath, c.TLSClientKeyPath}
-	for _, key := range []string{"peregrine.clusterSecret", "initAuthenticationUser", "innerClientAuthenticationCredentials"} {
-		if _, set := d.report.Origins[key]; set {
-			paths = append(paths, d.report.File)
-			break
-		}
+	secretKeys := []string{"peregrine.clusterSecret", "initAuthenticationUser", "innerClientAuthenticationCredentials"}
+	if slices.ContainsFunc(secretKeys, d.isSet) {
+		paths = append(paths, d.report.File)
 	}
 	for _, path := range paths {
 		info, err := os.Stat(path)

@@ -1,6 +1,7 @@
 package dump
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"io/fs"
@@ -211,13 +212,7 @@ func (d configDump) delays() (more bool) {
 func byNumber(a, b string) int {
 	x, _ := strconv.ParseInt(a, 10, 64)
 	y, _ := strconv.ParseInt(b, 10, 64)
-	switch {
-	case x < y:
-		return -1
-	case x > y:
-		return 1
-	}
-	return strings.Compare(a, b)
+	return cmp.Or(cmp.Compare(x, y), strings.Compare(a, b))
 }
 
 // readState returns a state file as standard JSON, or nil if it is unusable, and its status.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -103,7 +104,7 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.AuthenticationEnabled && !c.AuthorizationEnabled {
 		l.warn(l.setting("authenticationEnabled", c), "without authorizationEnabled=true, every user may use every topic and group")
 	}
-	if unsigned, _ := c.Whitelists(); c.MetricsExporterType == "PROM" && !contains(unsigned, "/metrics") {
+	if unsigned, _ := c.Whitelists(); c.MetricsExporterType == "PROM" && !slices.Contains(unsigned, "/metrics") {
 		l.warn(l.setting("metricsExporterType", c), "with access control, a scrape needs a user, unlike with Apache RocketMQ; "+
 			"give Prometheus a user, or add /metrics to authenticationWhitelist and authorizationWhitelist")
 	}
@@ -149,7 +150,7 @@ func (l *loader) checkClass(c *Config, key, value string, classes ...string) {
 		return
 	}
 	const module = "org.apache.rocketmq.auth."
-	if class, ok := strings.CutPrefix(value, module); value != "" && (!ok || !contains(classes, class)) {
+	if class, ok := strings.CutPrefix(value, module); value != "" && (!ok || !slices.Contains(classes, class)) {
 		l.failKey(key, c, "Java classes cannot be loaded; remove the line or set it to "+module+classes[0])
 	}
 }

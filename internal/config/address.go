@@ -22,10 +22,7 @@ type Address struct {
 
 // HostPort returns the address as host:port, for a broker that listens on listenPort.
 func (a Address) HostPort(listenPort int) string {
-	port := a.Port
-	if port == 0 {
-		port = listenPort
-	}
+	port := cmp.Or(a.Port, listenPort)
 	return net.JoinHostPort(a.Host, strconv.Itoa(port))
 }
 

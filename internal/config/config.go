@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"net"
 	"strconv"
 )
@@ -78,8 +79,5 @@ func listenAddr(value, host string) (string, bool) {
 	if !ok || value == Off {
 		return "", false
 	}
-	if named != "" {
-		host = named
-	}
-	return net.JoinHostPort(host, strconv.Itoa(port)), true
+	return net.JoinHostPort(cmp.Or(named, host), strconv.Itoa(port)), true
 }

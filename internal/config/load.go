@@ -364,7 +364,7 @@ func (l *loader) build() *Config {
 		if s.Key == keepLocksKey {
 			value = value == false
 		}
-		if text := fmt.Sprint(value); k.Only != nil && !contains(k.Only, text) {
+		if text := fmt.Sprint(value); k.Only != nil && !slices.Contains(k.Only, text) {
 			l.fail(s, fmt.Sprintf("%s; remove the line or set %s", k.Why, onlyText(k)))
 			continue
 		}

@@ -166,19 +166,10 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		}
 		return n, "", nil
 	}
-	if k.Values != nil && !contains(k.Values, text) {
+	if k.Values != nil && !slices.Contains(k.Values, text) {
 		return nil, "", fmt.Errorf("expected %s", k.Expect())
 	}
 	return text, "", nil
-}
-
-func contains(list []string, text string) bool {
-	for _, v := range list {
-		if v == text {
-			return true
-		}
-	}
-	return false
 }
 
 // set stores a value returned by parse.

@@ -2,6 +2,7 @@ package message
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 )
 
@@ -36,10 +37,7 @@ const (
 
 // FillerBytesMin returns the smallest Filler.Size for a topic, which may be empty.
 func FillerBytesMin(topic string) int {
-	if topic == "" {
-		topic = fillerTopic
-	}
-	r := Record{Topic: []byte(topic)}
+	r := Record{Topic: []byte(cmp.Or(topic, fillerTopic))}
 	return r.Size()
 }
 

@@ -1,6 +1,9 @@
 package message
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"encoding/hex"
+)
 
 // appendHex32 appends the eight upper-case hex digits of v.
 func appendHex32(dst []byte, v uint32) []byte {
@@ -53,26 +56,9 @@ func ParseOffsetMsgID(text []byte) (storeHost Host, phy PhyOffset, err error) {
 		return Host{}, 0, ErrBadMessageID
 	}
 	var raw [OffsetMsgIDBytesMax / 2]byte
-	for i := 0; i < len(text); i += 2 {
-		hi, lo := hexDigit(text[i]), hexDigit(text[i+1])
-		if hi > 15 || lo > 15 {
-			return Host{}, 0, ErrBadMessageID
-		}
-		raw[i/2] = hi<<4 | lo
+	if _, err := hex.Decode(raw[:], text); err != nil {
+		return Host{}, 0, ErrBadMessageID
 	}
 	at := storeHost.get(raw[:], 0, len(text)/2-12)
 	return storeHost, PhyOffset(binary.BigEndian.Uint64(raw[at:])), nil
-}
-
-// hexDigit returns the value of a hex digit, or 255.
-func hexDigit(c byte) byte {
-	switch {
-	case c >= '0' && c <= '9':
-		return c - '0'
-	case c >= 'A' && c <= 'F':
-		return c - 'A' + 10
-	case c >= 'a' && c <= 'f':
-		return c - 'a' + 10
-	}
-	return 255
 }

@@ -1,6 +1,7 @@
 package sysio
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"runtime"
@@ -31,9 +32,7 @@ func Fingerprint(dir string) Machine {
 		CacheLine:     cpuid.CPU.CacheLine,
 		GoVersion:     runtime.Version(),
 	}
-	if m.CPU == "" {
-		m.CPU = runtime.GOARCH
-	}
+	m.CPU = cmp.Or(m.CPU, runtime.GOARCH)
 	m.Kernel, m.MemoryBytes = kernelAndMemory()
 	if dir != "" {
 		m.FileSystem = fileSystemName(dir)

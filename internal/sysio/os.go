@@ -1,6 +1,7 @@
 package sysio
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -118,10 +119,7 @@ func (o OS) SyncDir(path string) error {
 		// Some network and FUSE file systems cannot sync a directory, and there is no alternative.
 		err = nil
 	}
-	if cerr := d.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, d.Close())
 }
 
 // DiskUsage implements FS.

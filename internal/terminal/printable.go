@@ -11,14 +11,8 @@ import (
 // Printable makes untrusted text safe for a terminal by escaping control characters, invalid UTF-8
 // and bidirectional overrides.
 func Printable(s string) string {
-	plain := true
-	for _, r := range s {
-		if r == utf8.RuneError || !unicode.IsPrint(r) {
-			plain = false
-			break
-		}
-	}
-	if plain {
+	needsEscape := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
+	if !strings.ContainsFunc(s, needsEscape) {
 		return s
 	}
 	quoted := strconv.Quote(s)

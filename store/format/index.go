@@ -3,6 +3,7 @@ package format
 import (
 	"encoding/binary"
 	"math"
+	"strings"
 
 	"peregrine/internal/message"
 )
@@ -115,10 +116,5 @@ func IndexHash(javaHash int32) int32 {
 
 // IsIndexFileName reports whether name consists of exactly IndexNameDigits digits.
 func IsIndexFileName(name string) bool {
-	for i := range len(name) {
-		if name[i] < '0' || name[i] > '9' {
-			return false
-		}
-	}
-	return len(name) == IndexNameDigits
+	return len(name) == IndexNameDigits && strings.Trim(name, "0123456789") == ""
 }

@@ -51,16 +51,8 @@ func FileName(off int64) string { return fmt.Sprintf("%0*d", nameDigits, off) }
 
 // ParseFileName is the inverse of FileName.
 func ParseFileName(name string) (int64, bool) {
-	if len(name) < nameDigits {
-		return 0, false
-	}
-	for _, c := range []byte(name) {
-		if c < '0' || c > '9' {
-			return 0, false
-		}
-	}
 	n, err := strconv.ParseInt(name, 10, 64)
-	if err != nil || FileName(n) != name {
+	if err != nil || n < 0 || FileName(n) != name {
 		return 0, false
 	}
 	return n, true

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math"
 	"time"
@@ -81,10 +82,7 @@ func (x *Index) allocate(w *indexWriter, n int64) error {
 
 func (w *indexWriter) close() error {
 	err := w.mapping.Unmap()
-	if cerr := w.file.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, w.file.Close())
 }
 
 // fits reports whether the file can take n more items.

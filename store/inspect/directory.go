@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -82,9 +83,7 @@ type Directory struct {
 
 // Open lists a directory and reads the checkpoint and the index headers.
 func Open(o Options) (*Directory, error) {
-	if o.LogDir == "" {
-		o.LogDir = filepath.Join(o.Root, "commitlog")
-	}
+	o.LogDir = cmp.Or(o.LogDir, filepath.Join(o.Root, "commitlog"))
 	d := &Directory{Root: o.Root, opts: o, logDirs: append([]string{o.LogDir}, o.MoreLogDirs...)}
 	dledger, err := format.DLedgerDirs(o.FS, o.Root, o.DLedgerDirs, d.logDirs)
 	if err != nil {

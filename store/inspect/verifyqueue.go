@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/internal/terminal"
@@ -464,20 +465,9 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 	case v.inCorruptRange(u.Phy):
 		v.extend(q, KindStrayUnit, Note, off, u.Phy, "corrupt", "%s points into a corrupt range", "")
 	default:
-		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+escapePercent(v.peek.Reason), "")
+		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+strings.ReplaceAll(v.peek.Reason, "%", "%%"), "")
 	}
 	return nil
-}
-
-func escapePercent(s string) string {
-	var b []byte
-	for i := range len(s) {
-		if s[i] == '%' {
-			b = append(b, '%')
-		}
-		b = append(b, s[i])
-	}
-	return string(b)
 }
 
 // finishQueue checks the units before the queue's first record and after its last.

@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -164,10 +165,7 @@ func (a *applier) copy(from string, at, n int64, to string) error {
 	if err == nil {
 		err = out.Sync()
 	}
-	if cerr := out.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, out.Close())
 }
 
 // fill writes the fillers and syncs the log.
@@ -179,9 +177,7 @@ func (a *applier) fill() error {
 			return nil
 		}
 		err := file.Datasync()
-		if cerr := file.Close(); err == nil {
-			err = cerr
-		}
+		err = cmp.Or(err, file.Close())
 		file = nil
 		return err
 	}
@@ -337,9 +333,7 @@ func (a *applier) closeHoles(q *QueueRepair) error {
 		if err == nil {
 			err = file.Datasync()
 		}
-		if cerr := file.Close(); err == nil {
-			err = cerr
-		}
+		err = cmp.Or(err, file.Close())
 		if err != nil {
 			return err
 		}

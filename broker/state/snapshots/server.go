@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -201,10 +202,7 @@ func (s *Server) write(c *session) error {
 func (s *Server) writeQueues(w *snapshot.Writer) error {
 	// Collect the queues before writing any of them. A write waits for the slave, which must not
 	// hold up the iteration over the store's queues.
-	var queues []*store.Queue
-	for q := range s.Store.Queues {
-		queues = append(queues, q)
-	}
+	queues := slices.Collect(s.Store.Queues)
 	for _, q := range queues {
 		if next := q.Max(); next > 0 && !q.Gone() {
 			_ = w.Queue(snapshot.Queue{Topic: q.Topic(), ID: q.ID(), Next: next})

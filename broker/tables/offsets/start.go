@@ -1,6 +1,8 @@
 package offsets
 
 import (
+	"slices"
+
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 )
@@ -25,12 +27,7 @@ func (t *Positions) IsNew(group, topic []byte) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, q := range p.offsets {
-		if q.offset >= 0 {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(p.offsets, func(q queueOffset) bool { return q.offset >= 0 })
 }
 
 // StartsAtFirst reports whether a group that has no offset in a queue must read it from its first

@@ -3,6 +3,7 @@ package rocksdb
 import (
 	"errors"
 	"fmt"
+	"maps"
 )
 
 // The fields of a manifest record.
@@ -73,9 +74,7 @@ func (db *DB) apply(e *edit) error {
 	for _, number := range e.deleted {
 		delete(f.tables, number)
 	}
-	for number, t := range e.added {
-		f.tables[number] = t
-	}
+	maps.Copy(f.tables, e.added)
 	if e.drop {
 		delete(db.families, e.family)
 	}

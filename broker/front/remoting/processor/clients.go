@@ -171,19 +171,9 @@ func connectionsOf(list []clients.Client) []connection {
 		set = append(set, connection{ClientAddr: c.Remote.String(), ClientID: c.ID, Language: c.Language.String(), Version: c.Version})
 	}
 	slices.SortFunc(set, func(a, b connection) int {
-		if a.ClientID != b.ClientID {
-			return compare(a.ClientID, b.ClientID)
-		}
-		return compare(a.ClientAddr, b.ClientAddr)
+		return cmp.Or(cmp.Compare(a.ClientID, b.ClientID), cmp.Compare(a.ClientAddr, b.ClientAddr))
 	})
 	return set
-}
-
-func compare(a, b string) int {
-	if a < b {
-		return -1
-	}
-	return 1
 }
 
 // consumerConnections serves GET_CONSUMER_CONNECTION_LIST (203).
