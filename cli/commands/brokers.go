@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf16"
 
 	"github.com/spf13/cobra"
 
@@ -161,17 +159,9 @@ func (a *app) noteDifferingSlaves(ctx context.Context, masters []admin.Server, t
 	}
 }
 
-// escapeValue encodes a value for java.util.Properties.
+// escapeValue encodes a value for java.util.Properties, without its leading spaces.
 func escapeValue(value string) string {
-	var text strings.Builder
-	for _, unit := range utf16.Encode([]rune(value)) {
-		if unit < ' ' || unit >= unicode.MaxASCII || unit == '\\' {
-			fmt.Fprintf(&text, `\u%04x`, unit)
-		} else {
-			text.WriteByte(byte(unit))
-		}
-	}
-	return text.String()
+	return config.EscapeValue(strings.TrimLeft(value, " "))
 }
 
 func (a *app) setSettings(ctx context.Context, args []string) error {
