@@ -19,6 +19,7 @@ import (
 	"peregrine/cli/commands"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/node"
 )
 
 const (
@@ -135,13 +136,13 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 		if mode != "" || o.flags.Changed("brokerConfigPath") {
 			return errors.New("-pm and -bc need --enable-proxy")
 		}
-		return serve(cmd, o.args, version, withDefaults(cmdline.Load, withoutNamesrv, withoutGRPC, withoutHTTP))
+		return serve(cmd, node.Broker, o.args, version, withDefaults(cmdline.Load, withoutNamesrv, withoutGRPC, withoutHTTP))
 	}
 	file := readProxyStartup(o.get("proxy-config"))
 	mode = cmp.Or(mode, file.ProxyMode, "cluster")
 	switch strings.ToLower(mode) {
 	case "cluster":
-		return serveProxy(cmd, o.args, version, withDefaults(cmdline.LoadProxy, withoutHTTP, withProxyPort))
+		return serve(cmd, node.Proxy, o.args, version, withDefaults(cmdline.LoadProxy, withoutHTTP, withProxyPort))
 	case "local":
 		// The implied flags come before the user's own flags, so that the user's flags override
 		// them.
@@ -150,7 +151,8 @@ func launch(cmd *cobra.Command, args []string, version string) error {
 		if file.NamesrvAddr != "" {
 			implied = append(implied, "--namesrv="+file.NamesrvAddr)
 		}
-		return serve(cmd, append(implied, o.args...), version, withDefaults(loadLocalMode, withoutNamesrv, withoutHTTP, withProxyPort))
+		args := append(implied, o.args...)
+		return serve(cmd, node.Broker, args, version, withDefaults(loadLocalMode, withoutNamesrv, withoutHTTP, withProxyPort))
 	}
 	return fmt.Errorf("invalid proxy mode %q: expected cluster or local", mode)
 }

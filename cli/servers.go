@@ -45,7 +45,7 @@ func serveCommand(version string) *cobra.Command {
 			"environment: --store as PEREGRINE_STORE, for example.",
 		DisableFlagParsing: true, // cmdline.Load parses them, to merge them with environment and file
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return serve(cmd, args, version, withDefaults(cmdline.Load, withImageHTTP))
+			return serve(cmd, node.Broker, args, version, withDefaults(cmdline.Load, withImageHTTP))
 		},
 	}
 	cmd.Flags().SortFlags = false
@@ -82,16 +82,16 @@ func loadConfig(cmd *cobra.Command, args []string, load loader) (*config.Config,
 	return nil, report, nil
 }
 
-// serve runs the broker until a signal or a fatal error.
-func serve(cmd *cobra.Command, args []string, version string, load loader) error {
+// serve runs a broker or a proxy until a signal or a fatal error.
+func serve(cmd *cobra.Command, kind node.Kind, args []string, version string, load loader) error {
 	cfg, report, err := loadConfig(cmd, args, load)
 	if cfg == nil {
 		return err
 	}
-	if err := checkProvidedFiles(report, true); err != nil {
+	if err := checkProvidedFiles(report, kind == node.Broker); err != nil {
 		return exit.With(exit.Usage, err)
 	}
-	return runNode(cmd, node.Options{Kind: node.Broker, Version: version, Config: cfg, Report: report})
+	return runNode(cmd, node.Options{Kind: kind, Version: version, Config: cfg, Report: report})
 }
 
 func proxyCommand(version string) *cobra.Command {
@@ -107,21 +107,9 @@ func proxyCommand(version string) *cobra.Command {
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(cmdline.ProxyFlags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return serveProxy(cmd, args, version, withDefaults(cmdline.LoadProxy, withImageHTTP))
+		return serve(cmd, node.Proxy, args, version, withDefaults(cmdline.LoadProxy, withImageHTTP))
 	}
 	return cmd
-}
-
-// serveProxy runs the proxy until a signal or a fatal error.
-func serveProxy(cmd *cobra.Command, args []string, version string, load loader) error {
-	cfg, report, err := loadConfig(cmd, args, load)
-	if cfg == nil {
-		return err
-	}
-	if err := checkProvidedFiles(report, false); err != nil {
-		return exit.With(exit.Usage, err)
-	}
-	return runNode(cmd, node.Options{Kind: node.Proxy, Version: version, Config: cfg, Report: report})
 }
 
 func namesrvCommand(version string) *cobra.Command {
