@@ -52,8 +52,8 @@ type Indexer struct {
 	done     chan struct{}
 	started  bool
 
-	failure                              atomic.Pointer[error] // non-nil while paused
-	records, coldBytes, pauses, newFiles atomic.Int64
+	failure                   atomic.Pointer[error] // non-nil while paused
+	records, pauses, newFiles atomic.Int64
 
 	// Owned by the indexer goroutine.
 	at        message.PhyOffset
@@ -140,19 +140,17 @@ func (x *Indexer) Err() error {
 
 // IndexerStats is a snapshot for metrics.
 type IndexerStats struct {
-	Mark     message.PhyOffset
 	LagBytes int64 `metric:"index_behind_bytes" help:"bytes visible to consumers but not yet indexed"`
 	// Records includes those that were already indexed.
-	Records   int64 `metric:"indexed_total" help:"messages processed by the indexer"`
-	ColdBytes int64 // read with pread
-	Pauses    int64 // pauses after an error
-	NewFiles  int64 // opened, extended or created
-	Paused    bool  `metric:"index_paused" help:"1 while indexing is paused after an error"`
+	Records  int64 `metric:"indexed_total" help:"messages processed by the indexer"`
+	Pauses   int64 // pauses after an error
+	NewFiles int64 // opened, extended or created
+	Paused   bool  `metric:"index_paused" help:"1 while indexing is paused after an error"`
 }
 
 // Stats may be called by any goroutine.
 func (x *Indexer) Stats() IndexerStats {
-	return IndexerStats{Mark: x.Mark(), LagBytes: x.LagBytes(), Records: x.records.Load(), ColdBytes: x.coldBytes.Load(),
+	return IndexerStats{LagBytes: x.LagBytes(), Records: x.records.Load(),
 		Pauses: x.pauses.Load(), NewFiles: x.newFiles.Load(), Paused: x.failure.Load() != nil}
 }
 
@@ -319,7 +317,6 @@ func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 		x.block = make([]byte, max(n, min(blockBytesMax, int(x.d.opts.Store.SegmentBytes()))))
 	}
 	got, err := x.d.log.ReadAt(x.block[:n], pos)
-	x.coldBytes.Add(int64(got))
 	if got == 0 {
 		return nil, &RecordError{Phy: pos, Cause: err}
 	}

@@ -122,7 +122,7 @@ func TestIndexGetsEveryRecordOnceInOrder(t *testing.T) {
 				if f.flushed != len(f.got) {
 					t.Errorf("%d of %d records are durable", f.flushed, len(f.got))
 				}
-				if s := x.Stats(); s.Mark != b.log.end() || s.LagBytes != 0 || s.Paused {
+				if s := x.Stats(); x.Mark() != b.log.end() || s.LagBytes != 0 || s.Paused {
 					t.Errorf("%+v", s)
 				}
 			})

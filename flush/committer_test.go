@@ -178,7 +178,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 				if err := c.Stop(); !errors.Is(err, ErrFlushFailed) || c.Err() != err {
 					t.Fatalf("Stop returned %v", err)
 				}
-				if log.syncs.Load() != 2 || c.Flushed() != 50 || !c.Stats().Failed {
+				if log.syncs.Load() != 2 || c.Flushed() != 50 || c.Err() == nil {
 					t.Fatalf("%d syncs, flushed %d", log.syncs.Load(), c.Flushed())
 				}
 				if bad.err != nil && !errors.Is(c.Err(), syscall.EIO) {
@@ -201,7 +201,7 @@ func TestWaitTimesOut(t *testing.T) {
 		if err := c.Wait(1, begin); !errors.Is(err, ErrFlushTimeout) {
 			t.Fatal(err)
 		}
-		if s := c.Stats(); s.Waiters != 0 || s.Timeouts != 2 || s.RunningNs != int64(5*time.Second) || s.WaitingBytes != 1 {
+		if s := c.Stats(); s.Waiters != 0 || s.RunningNs != int64(5*time.Second) {
 			t.Fatalf("%+v", s)
 		}
 		if err := c.Wait(1, time.Time{}); err != nil {
@@ -220,7 +220,7 @@ func TestWaitersAreBounded(t *testing.T) {
 			go func() { results <- c.Wait(1, time.Time{}) }()
 		}
 		synctest.Wait()
-		if err := c.Wait(1, time.Time{}); !errors.Is(err, ErrTooManyWaiters) || c.Stats().WaitersRejected != 1 {
+		if err := c.Wait(1, time.Time{}); !errors.Is(err, ErrTooManyWaiters) {
 			t.Fatal(err)
 		}
 		for range MaxWaiters {
@@ -302,13 +302,8 @@ func TestStatsCountSyncs(t *testing.T) {
 		}
 		s := c.Stats()
 		testutil.Equal(t, "Syncs", s.Syncs, 6)
-		testutil.Equal(t, "Bytes", s.Bytes, 30)
-		testutil.Equal(t, "LastNs", s.LastNs, 1000)
-		testutil.Equal(t, "LongestNs", s.LongestNs, int64(time.Minute))
 		testutil.Equal(t, "RunningNs", s.RunningNs, 0)
 		testutil.Equal(t, "Flushed", s.Flushed, 30)
-		testutil.Equal(t, "Requested", s.Requested, 30)
-		testutil.Equal(t, "UnflushedBytes", s.UnflushedBytes, 0)
 		want := [BucketCount]int64{0: 3, 1: 1, 6: 1, BucketCount - 1: 1}
 		if s.Buckets != want {
 			t.Fatalf("%v", s.Buckets)

@@ -148,7 +148,6 @@ func (c *Committer) sync() bool {
 		c.fail(&SyncError{From: from, To: to, Cause: err})
 		return false
 	}
-	c.counters.bytes.Add(int64(upTo - from))
 	c.learnSpeed(int64(upTo-from), took)
 	c.flushed.Store(int64(upTo))
 	for _, notify := range c.subscribers {

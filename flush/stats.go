@@ -11,23 +11,14 @@ import (
 
 // Stats holds counters for metrics. It is not an atomic snapshot.
 type Stats struct {
-	Requested message.PhyOffset // highest requested offset
-	Flushed   message.PhyOffset // end of the durable data
+	Flushed message.PhyOffset // end of the durable data
 
-	WaitingBytes    int64 // requested but not yet durable
-	UnflushedBytes  int64 // written but not yet durable
-	Waiters         int   // goroutines blocked in Wait
-	WaitersRejected int64 // ErrTooManyWaiters results
-	Timeouts        int64 // ErrFlushTimeout results
+	Waiters int // goroutines blocked in Wait
 
 	// Syncs includes those that failed.
 	Syncs     int64 `metric:"syncs_total" help:"syncs of the log"`
-	Bytes     int64 // bytes made durable
-	LastNs    int64 // duration of the last sync
-	LongestNs int64 // duration of the longest sync
 	TotalNs   int64 // sum of all durations
 	RunningNs int64 // age of the running sync, or 0; reveals a stalled disk
-	Failed    bool  // see Committer.Err
 
 	// Buckets counts syncs by duration and is not cumulative; see BucketUpperNs.
 	Buckets [BucketCount]int64
@@ -46,13 +37,12 @@ func BucketUpperNs(i int) int64 {
 
 func bucketOf(ns int64) int { return stagetime.Bucket(ns, bucketUnitNs, BucketCount) }
 
-// counters are written by the flusher, except timeouts and rejected, which waiters update.
+// counters are written by the flusher.
 type counters struct {
-	syncs, bytes, lastNs, longestNs, totalNs atomic.Int64
-	epoch                                    time.Time    // set once; the origin of runningSince
-	runningSince                             atomic.Int64 // start of the running sync in ns since epoch, plus 1; 0 if idle
-	timeouts, rejected                       atomic.Int64
-	buckets                                  [BucketCount]atomic.Int64
+	syncs, totalNs atomic.Int64
+	epoch          time.Time    // set once; the origin of runningSince
+	runningSince   atomic.Int64 // start of the running sync in ns since epoch, plus 1; 0 if idle
+	buckets        [BucketCount]atomic.Int64
 }
 
 func (c *counters) begin(at time.Time) { c.runningSince.Store(int64(at.Sub(c.epoch)) + 1) }
@@ -61,28 +51,17 @@ func (c *counters) end(took time.Duration) {
 	ns := int64(took)
 	c.runningSince.Store(0)
 	c.syncs.Add(1)
-	c.lastNs.Store(ns)
 	c.totalNs.Add(ns)
-	c.longestNs.Store(max(c.longestNs.Load(), ns))
 	c.buckets[bucketOf(ns)].Add(1)
 }
 
 // Stats returns the counters. It is safe for concurrent use and briefly locks the waiter list.
 func (c *Committer) Stats() Stats {
 	s := Stats{
-		Requested:       message.PhyOffset(c.requested.Load()),
-		Flushed:         c.Flushed(),
-		WaitersRejected: c.counters.rejected.Load(),
-		Timeouts:        c.counters.timeouts.Load(),
-		Syncs:           c.counters.syncs.Load(),
-		Bytes:           c.counters.bytes.Load(),
-		LastNs:          c.counters.lastNs.Load(),
-		LongestNs:       c.counters.longestNs.Load(),
-		TotalNs:         c.counters.totalNs.Load(),
-		Failed:          c.failure.Load() != nil,
+		Flushed: c.Flushed(),
+		Syncs:   c.counters.syncs.Load(),
+		TotalNs: c.counters.totalNs.Load(),
 	}
-	s.WaitingBytes = max(0, int64(s.Requested-s.Flushed))
-	s.UnflushedBytes = max(0, int64(c.log.Wrote()-s.Flushed))
 	if since := c.counters.runningSince.Load(); since != 0 {
 		s.RunningNs = max(1, int64(time.Since(c.counters.epoch))-since+1)
 	}

@@ -50,7 +50,6 @@ func (c *Committer) Wait(end message.PhyOffset, deadline time.Time) error {
 	case <-expired:
 		if c.removeWaiter(w) {
 			err = ErrFlushTimeout
-			c.counters.timeouts.Add(1)
 		} else {
 			err = <-w.result
 		}
@@ -74,7 +73,6 @@ func (c *Committer) addWaiter(w *waiter) (err error, waits bool) {
 		return ErrStopped, false
 	}
 	if len(c.waiters) >= MaxWaiters {
-		c.counters.rejected.Add(1)
 		return ErrTooManyWaiters, false
 	}
 	w.index = len(c.waiters)
