@@ -2,6 +2,7 @@ package flush
 
 import (
 	"errors"
+	"math"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -308,8 +309,8 @@ func TestStatsCountSyncs(t *testing.T) {
 		if s.Buckets != want {
 			t.Fatalf("%v", s.Buckets)
 		}
-		for i := range BucketCount - 1 {
-			if b := BucketUpperNs(i); bucketOf(b) != i || bucketOf(b+1) != i+1 {
+		for i, seconds := range Bounds() {
+			if b := int64(math.Round(seconds * 1e9)); bucketOf(b) != i || bucketOf(b+1) != i+1 {
 				t.Fatalf("bucket %d does not end at %d", i, b)
 			}
 		}

@@ -7,7 +7,7 @@ const (
 	// workers and the delay and transaction services.
 	MaxWaiters = 16384
 
-	// BucketCount is the size of the sync duration histogram; see BucketUpperNs.
+	// BucketCount is the size of the sync duration histogram; see Bounds.
 	BucketCount = 21
 
 	// TailBytes starts at tailBytesFirst, and is at least tailBytesMin and the bytes of

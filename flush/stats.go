@@ -1,7 +1,6 @@
 package flush
 
 import (
-	"math"
 	"sync/atomic"
 	"time"
 
@@ -20,19 +19,20 @@ type Stats struct {
 	TotalNs   int64 // sum of all durations
 	RunningNs int64 // age of the running sync, or 0; reveals a stalled disk
 
-	// Buckets counts syncs by duration and is not cumulative; see BucketUpperNs.
+	// Buckets counts syncs by duration and is not cumulative; see Bounds.
 	Buckets [BucketCount]int64
 }
 
 // bucketUnitNs is the upper bound of the first bucket. Bounds double; the last bucket is unbounded.
 const bucketUnitNs = 16_000
 
-// BucketUpperNs returns the upper bound of bucket i in nanoseconds, math.MaxInt64 for the last one.
-func BucketUpperNs(i int) int64 {
-	if i >= BucketCount-1 {
-		return math.MaxInt64
+// Bounds returns the upper bounds of all buckets but the last, in seconds.
+func Bounds() []float64 {
+	bounds := make([]float64, BucketCount-1)
+	for i := range bounds {
+		bounds[i] = float64(int64(bucketUnitNs)<<i) / 1e9
 	}
-	return bucketUnitNs << i
+	return bounds
 }
 
 func bucketOf(ns int64) int { return stagetime.Bucket(ns, bucketUnitNs, BucketCount) }

@@ -135,11 +135,7 @@ func registerLog(r *perf.Registry, snap *snapshot, m brokerMetrics) {
 		return max(0, float64(time.Now().UnixMilli()-int64(s.OldestStored))/1000)
 	})
 
-	bounds := make([]float64, flush.BucketCount-1)
-	for i := range bounds {
-		bounds[i] = float64(flush.BucketUpperNs(i)) / 1e9
-	}
-	r.Histogram("peregrine_sync_seconds", "duration of log syncs", bounds, func(counts []uint64) float64 {
+	r.Histogram("peregrine_sync_seconds", "duration of log syncs", flush.Bounds(), func(counts []uint64) float64 {
 		stats := snap.get()
 		for i := range counts {
 			counts[i] = uint64(stats.Flush.Buckets[i])

@@ -59,15 +59,11 @@ func (c *Console) Record(b *broker.Broker) (stop func()) {
 
 func sampleOf(before, now *broker.Stats, began, ended time.Time) sample {
 	rate := func(before, now uint64) float64 { return float64(max(now, before)-before) / ended.Sub(began).Seconds() }
-	syncBounds := make([]float64, flush.BucketCount-1)
-	for i := range syncBounds {
-		syncBounds[i] = float64(flush.BucketUpperNs(i)) / 1e9
-	}
 	return sample{
 		Time: ended.UnixMilli(), In: rate(before.Sent, now.Sent), Out: rate(delivered(before), delivered(now)),
 		Bytes: rate(before.SentBytes, now.SentBytes), Rejected: rate(before.SendFailed, now.SendFailed),
 		Append:      p99(stagetime.Bounds(), before.AppendTimes.Buckets[:], now.AppendTimes.Buckets[:]),
-		Sync:        p99(syncBounds, before.Flush.Buckets[:], now.Flush.Buckets[:]),
+		Sync:        p99(flush.Bounds(), before.Flush.Buckets[:], now.Flush.Buckets[:]),
 		ControlWait: p99(stagetime.Bounds(), before.ControlWaits.Buckets[:], now.ControlWaits.Buckets[:]),
 	}
 }
