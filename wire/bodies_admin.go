@@ -9,10 +9,9 @@ const (
 	TopicFilterSingleTag = "SINGLE_TAG"
 	TopicFilterMultiTag  = "MULTI_TAG"
 
-	PermInherit  int32 = 1 // the topic can serve as a template, like TBW102
-	PermWrite    int32 = 2
-	PermRead     int32 = 4
-	PermPriority int32 = 8
+	PermInherit int32 = 1 // the topic can serve as a template, like TBW102
+	PermWrite   int32 = 2
+	PermRead    int32 = 4
 
 	TopicSysFlagUnit    int32 = 1
 	TopicSysFlagUnitSub int32 = 2

@@ -2,11 +2,9 @@ package wire
 
 // Bits of PullMessageHeader.SysFlag (org.apache.rocketmq.common.sysflag.PullSysFlag).
 const (
-	PullSysFlagCommitOffset int32 = 0x1  // commit CommitOffset for the group
-	PullSysFlagSuspend      int32 = 0x2  // the request may be held
-	PullSysFlagSubscription int32 = 0x4  // filter by this request's expression, not the heartbeat's
-	PullSysFlagClassFilter  int32 = 0x8  // legacy filter server
-	PullSysFlagLitePull     int32 = 0x10 // sent by a lite pull consumer
+	PullSysFlagCommitOffset int32 = 0x1 // commit CommitOffset for the group
+	PullSysFlagSuspend      int32 = 0x2 // the request may be held
+	PullSysFlagSubscription int32 = 0x4 // filter by this request's expression, not the heartbeat's
 )
 
 // PullMessageHeader is the header of PULL_MESSAGE and LITE_PULL_MESSAGE (PullMessageRequestHeader).
