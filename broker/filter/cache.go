@@ -29,23 +29,10 @@ func NewCache() *Cache {
 	return &Cache{matchers: make(map[string]*Matcher), sql: make(map[string]*Matcher)}
 }
 
-// Compile returns the matcher for an expression that came with a request, or the response for an
+// Lookup returns the matcher for an expression that came with a request, or the response for an
 // invalid one. The arguments are borrowed for the call. It accepts SQL92 whatever
-// enablePropertyFilter says, and parses it, so an event loop must use Lookup.
-//
-// hot: 0 allocs for an expression that is cached.
-func (c *Cache) Compile(expressionType, expression []byte) (*Matcher, *wire.Error) {
-	m, err := c.Lookup(expressionType, expression)
-	if err == nil {
-		err = m.Parse()
-	}
-	if err != nil {
-		return nil, err
-	}
-	return m, nil
-}
-
-// Lookup is Compile for an event loop: it leaves a new SQL92 expression to Matcher.Parse.
+// enablePropertyFilter says. It leaves a new SQL92 expression to Matcher.Parse, so an event loop
+// may call it.
 //
 // hot: 0 allocs for an expression that is cached.
 func (c *Cache) Lookup(expressionType, expression []byte) (*Matcher, *wire.Error) {

@@ -22,11 +22,15 @@ func TestSQLIsParsedOnFirstUse(t *testing.T) {
 			t.Error("the expression is not evaluated")
 		}
 	}
-	if n := testing.AllocsPerRun(10, func() { _, _ = cache.Compile(sqlType, expression) }); n > 0 {
+	if n := testing.AllocsPerRun(10, func() {
+		m, _ := cache.Lookup(sqlType, expression)
+		_ = m.Parse()
+	}); n > 0 {
 		t.Errorf("%v allocations for a cached expression", n)
 	}
 	for _, text := range []string{"", "*", "a >"} {
-		if _, err := cache.Compile(sqlType, []byte(text)); err == nil || err.Code != wire.ResponseSubscriptionParseFailed {
+		m, _ := cache.Lookup(sqlType, []byte(text))
+		if err := m.Parse(); err == nil || err.Code != wire.ResponseSubscriptionParseFailed {
 			t.Errorf("%q: %v", text, err)
 		}
 		if NewSubscription(wire.SubscriptionData{ExpressionType: wire.ExpressionSQL92, SubString: text}).MatchProperties(nil) {

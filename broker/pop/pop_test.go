@@ -201,8 +201,9 @@ func TestFilterSkipsWithBoundedWork(t *testing.T) {
 
 func TestExpensiveFilterCountsAsWork(t *testing.T) {
 	run(t, func(f *fixture) {
-		matcher, err := filter.NewCache().Compile([]byte(wire.ExpressionSQL92), []byte(strings.Repeat("TAGS = 'y' OR ", 1000)+"TAGS = 'a'"))
+		matcher, err := filter.NewCache().Lookup([]byte(wire.ExpressionSQL92), []byte(strings.Repeat("TAGS = 'y' OR ", 1000)+"TAGS = 'a'"))
 		f.ok(err)
+		f.ok(matcher.Parse())
 		sql := func(r *Request) { r.Filter = matcher }
 		f.put(0, append(slices.Repeat([]string{"x"}, 100), "a")...)
 		f.pop("", sql)

@@ -21,7 +21,7 @@ func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
 		if p.unterminated {
 			stored = append(stored, message.PropertySeparator)
 		}
-		if normalized := message.NormalizeProperties(nil, text); !p.rewrite && !bytes.Equal(stored, normalized) {
+		if normalized := message.AppendPropertiesWithout(nil, text); !p.rewrite && !bytes.Equal(stored, normalized) {
 			t.Fatalf("%q would be stored, not %q", stored, normalized)
 		}
 	})

@@ -114,12 +114,12 @@ func FuzzProperties(f *testing.F) {
 func FuzzNormalizeProperties(f *testing.F) {
 	addPropertySeeds(f)
 	f.Fuzz(func(t *testing.T, text []byte, drop string) {
-		normal := NormalizeProperties(nil, text)
+		normal := AppendPropertiesWithout(nil, text)
 		want := javaProperties(string(text))
 		if !maps.Equal(javaProperties(string(normal)), want) {
 			t.Fatalf("%q became %q", text, normal)
 		}
-		if again := NormalizeProperties(nil, normal); !bytes.Equal(again, normal) {
+		if again := AppendPropertiesWithout(nil, normal); !bytes.Equal(again, normal) {
 			t.Fatalf("%q became %q", normal, again)
 		}
 		if bytes.Count(normal, []byte{PropertySeparator}) != len(want) {

@@ -134,7 +134,7 @@ func TestNormalizeManyProperties(t *testing.T) {
 	for i := range 3 * smallPropertyCount {
 		text = AppendProperty(text, fmt.Sprint("k", i), fmt.Sprint("new", i))
 	}
-	if got := NormalizeProperties(nil, text); !bytes.Equal(got, want) {
+	if got := AppendPropertiesWithout(nil, text); !bytes.Equal(got, want) {
 		t.Errorf("got %q", got)
 	}
 }

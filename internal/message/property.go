@@ -60,19 +60,12 @@ func AppendProperty[N, V ~string | ~[]byte](dst []byte, name N, value V) []byte 
 	return append(dst, PropertySeparator)
 }
 
-// NormalizeProperties appends text to dst as a 5.x broker would re-encode it: malformed entries are
-// dropped, the last value of each name wins and every entry ends in 0x02. Unlike in Java, names
-// keep the order of their first occurrence. dst must not overlap text.
+// AppendPropertiesWithout appends text to dst as a 5.x broker would re-encode it, and drops the
+// named properties. Malformed entries are dropped too, the last value of each name wins and every
+// entry ends in 0x02. Unlike in Java, names keep the order of their first occurrence. dst must not
+// overlap text. To replace a property, drop it and call AppendProperty.
 //
 // hot: 0 allocs when dst has capacity and text has up to smallPropertyCount entries.
-func NormalizeProperties(dst, text []byte) []byte {
-	return AppendPropertiesWithout(dst, text)
-}
-
-// AppendPropertiesWithout is like NormalizeProperties, but also drops the named properties. To
-// replace a property, drop it and call AppendProperty.
-//
-// hot: as NormalizeProperties.
 func AppendPropertiesWithout(dst, text []byte, drop ...string) []byte {
 	type property struct{ name, value []byte }
 	var small [smallPropertyCount]property

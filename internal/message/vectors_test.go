@@ -140,7 +140,7 @@ func TestPropertiesAreReadAsJavaDoes(t *testing.T) {
 			}
 		}
 		// Normalizing preserves the properties and is idempotent.
-		normal := NormalizeProperties(nil, text)
+		normal := AppendPropertiesWithout(nil, text)
 		it = Properties(normal)
 		n := 0
 		for {
@@ -153,7 +153,7 @@ func TestPropertiesAreReadAsJavaDoes(t *testing.T) {
 				t.Errorf("%q normalised is %q", text, normal)
 			}
 		}
-		if n != len(e.ParsedBack) || !bytes.Equal(NormalizeProperties(nil, normal), normal) {
+		if n != len(e.ParsedBack) || !bytes.Equal(AppendPropertiesWithout(nil, normal), normal) {
 			t.Errorf("%q normalised is %q", text, normal)
 		}
 	}
