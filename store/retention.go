@@ -327,14 +327,7 @@ func (h *hooks[F]) all() []F {
 
 // pause sleeps for d. It returns false if the store is closing.
 func (c *cleaner) pause(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-c.s.loops.Context().Done():
-		return false
-	case <-timer.C:
-		return true
-	}
+	return loop.Sleep(c.s.loops.Context(), d)
 }
 
 // disk returns the disk usage, counting deleted files as already freed.

@@ -144,13 +144,8 @@ func (s *Store) EndRecovery() { s.fdCache.SetLimit(budget.Files().FileCache) }
 func (s *Store) tickLoop(ctx context.Context) {
 	tick := time.NewTicker(s.set.TickEvery)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			s.tick()
-		}
+	for loop.Wait(ctx, tick.C) {
+		s.tick()
 	}
 }
 

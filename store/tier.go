@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/internal/account"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
 )
@@ -85,9 +86,7 @@ func await(ctx context.Context, by account.ID, waitsMax int, read func() error) 
 		if fetched == nil || waits == waitsMax {
 			return err
 		}
-		select {
-		case <-fetched:
-		case <-ctx.Done():
+		if !loop.Wait(ctx, fetched) {
 			return err
 		}
 	}

@@ -126,10 +126,7 @@ func (l *level) park(ctx context.Context) {
 		l.asleep.Store(false)
 		return
 	}
-	select {
-	case <-l.wake:
-	case <-ctx.Done():
-	}
+	loop.Wait(ctx, l.wake)
 }
 
 // deliverBatch delivers up to batchMax due messages. It returns how long to sleep, or idle at the

@@ -65,6 +65,16 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
+// Wait waits for a value from c, such as a Signal or a ticker. It returns false if ctx ends first.
+func Wait[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
 // Backoff yields pauses that double from Min to Max. It belongs to one goroutine.
 type Backoff struct {
 	Min, Max time.Duration

@@ -28,12 +28,7 @@ func (c *Controller) keepTime(ctx context.Context) {
 // supervise elects a successor for each master that is dead, and begins a handover from each master
 // that is faulty. It acts only while this controller is the Raft leader.
 func (c *Controller) supervise(ctx context.Context) {
-	for {
-		select {
-		case <-c.woken:
-		case <-ctx.Done():
-			return
-		}
+	for loop.Wait(ctx, c.woken) {
 		if r := c.raft.Load(); r == nil || r.State() != raft.Leader {
 			continue
 		}

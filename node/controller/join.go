@@ -284,9 +284,7 @@ func (c *Controller) loadOrigin(r *raft.Raft) error {
 
 func (c *Controller) followLeader(ctx context.Context, changes <-chan raft.Observation) {
 	for logged := ""; ; {
-		select {
-		case <-changes:
-		case <-ctx.Done():
+		if !loop.Wait(ctx, changes) {
 			return
 		}
 		// If the old leader's process has died, a master may have died with it.

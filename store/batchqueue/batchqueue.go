@@ -87,12 +87,7 @@ func (x *Exporter) launch() {
 func (x *Exporter) run(ctx context.Context) {
 	tick := time.NewTicker(x.env.Settings.TickEvery)
 	defer tick.Stop()
-	for failing := false; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for failing := false; loop.Wait(ctx, tick.C); {
 		err := x.pass(func(*export) error { return nil })
 		if err != nil && !failing {
 			x.env.Logger.Warn("writing batchconsumequeue failed; will retry", "err", err)

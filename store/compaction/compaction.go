@@ -266,12 +266,7 @@ func (s *Service) launch() {
 func (s *Service) run(ctx context.Context) {
 	tick := time.NewTicker(min(copyInterval, time.Duration(s.Config.CompactionScheduleInternal)*time.Millisecond))
 	defer tick.Stop()
-	for failing := false; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for failing := false; loop.Wait(ctx, tick.C); {
 		// Copy before compacting, because retention cannot delete log files until their records are
 		// copied.
 		err := cmp.Or(s.copyAll(ctx), s.each((*queueLog).compactIfDue))

@@ -231,12 +231,7 @@ func (s *Service) Lead() {
 // lead is the background task that, on a master, applies the catalog after each read.
 func (s *Service) lead(ctx context.Context) {
 	retry := loop.Backoff{Min: retryMin, Max: retryMax}
-	for logged := ""; ; {
-		select {
-		case <-s.woken:
-		case <-ctx.Done():
-			return
-		}
+	for logged := ""; loop.Wait(ctx, s.woken); {
 		err := s.lockAndCatchUp(ctx)
 		if err == nil || ctx.Err() != nil {
 			logged = ""
