@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -204,11 +203,8 @@ func decodeState(b []byte) (*State, error) {
 func ReadState(fsys sysio.FS, root string) (*State, error) {
 	path := filepath.Join(root, StateName)
 	info, err := fsys.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	if err != nil {
-		return nil, err
+		return nil, sysio.IgnoreMissing(err)
 	}
 	if info.Size > stateBytesMax {
 		return nil, fmt.Errorf("%s has %d bytes: %w", path, info.Size, errStateFile)

@@ -185,11 +185,8 @@ func contiguous(files []File) bool {
 
 func (d *Directory) listFiles(dir string) (files []File, others []string, err error) {
 	entries, err := d.opts.FS.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, nil
-	}
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, sysio.IgnoreMissing(err)
 	}
 	for _, e := range entries {
 		if e.Dir {

@@ -9,6 +9,7 @@ import (
 	"sort"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/format"
 )
 
@@ -112,11 +113,8 @@ func (r *unitReader) load(q *Queue, first message.QueueOffset) ([]byte, error) {
 		return nil, nil
 	}
 	f, err := r.d.openQueueFile(q, i)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	if err != nil {
-		return nil, err
+		return nil, sysio.IgnoreMissing(err)
 	}
 	defer f.Close()
 	at := int64(first)*format.UnitBytes - q.Files[i].Start

@@ -11,9 +11,7 @@ package rocksdb
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -67,10 +65,8 @@ func HoldsData(name string) bool {
 // valid manifest.
 func Open(fsys sysio.FS, dir string) (*DB, error) {
 	entries, err := fsys.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
+	if err != nil {
+		return nil, sysio.IgnoreMissing(err)
 	}
 	db, hasData := &DB{fsys: fsys, dir: dir}, false
 	for _, e := range entries {
