@@ -2,7 +2,6 @@ package delay
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -25,11 +24,8 @@ type layout struct {
 }
 
 func parse(data []byte) (l layout, extra statefile.Extra, err error) {
-	standard, err := statefile.Standard(data)
+	standard, err := statefile.Decode(data, &l)
 	if err != nil {
-		return l, nil, err
-	}
-	if err := json.Unmarshal(standard, &l); err != nil {
 		return l, nil, err
 	}
 	if l.OffsetTable == nil {

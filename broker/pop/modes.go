@@ -69,8 +69,7 @@ func openModes(o Options) (*Modes, error) {
 func parseModes(data []byte) (modes map[subKey]Mode, err error) {
 	var l modesLayout
 	modes = map[subKey]Mode{}
-	data, err = statefile.Standard(data)
-	if err = errors.Join(err, json.Unmarshal(data, &l)); err != nil {
+	if _, err := statefile.Decode(data, &l); err != nil {
 		return modes, err
 	}
 	for topic, groups := range l.Modes {

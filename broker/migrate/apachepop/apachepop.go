@@ -301,10 +301,7 @@ func parseOrderInfo(data []byte) (orderTable, error) {
 	var file struct {
 		Table orderTable `json:"table"`
 	}
-	data, err := statefile.Standard(data)
-	if err == nil {
-		err = json.Unmarshal(data, &file)
-	}
+	_, err := statefile.Decode(data, &file)
 	return file.Table, err
 }
 

@@ -51,14 +51,16 @@ func Merge(v any, extra Extra) json.RawMessage {
 	return wire.EncodeBody(all) // sorts the keys
 }
 
-// Standard returns a file's content as standard JSON. Apache's files have unquoted integer keys and
-// are converted, within the limits of wire.StandardJSON; peregrine's need no conversion and may
-// have any size.
-func Standard(data []byte) (json.RawMessage, error) {
-	if json.Valid(data) && !bytes.Contains(data, []byte(`"$ref"`)) {
-		return data, nil
+// Decode unmarshals a file's content into v, and returns the content as standard JSON, which may
+// alias data. Apache's files have unquoted integer keys and are converted, within the limits of
+// wire.StandardJSON; peregrine's need no conversion and may have any size.
+func Decode(data []byte, v any) (standard json.RawMessage, err error) {
+	if !json.Valid(data) || bytes.Contains(data, []byte(`"$ref"`)) {
+		if data, err = wire.StandardJSON(data); err != nil {
+			return nil, err
+		}
 	}
-	return wire.StandardJSON(data)
+	return data, json.Unmarshal(data, v)
 }
 
 func fieldNames(v any) []string {

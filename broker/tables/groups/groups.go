@@ -210,12 +210,9 @@ func (t *Table) Reconcile(known []string) {
 func (t *Table) Found() sysio.Source { return t.source }
 
 func parse(data []byte) (content, error) {
-	standard, err := statefile.Standard(data)
-	if err != nil {
-		return content{}, err
-	}
 	var l fileLayout
-	if err := json.Unmarshal(standard, &l); err != nil {
+	standard, err := statefile.Decode(data, &l)
+	if err != nil {
 		return content{}, err
 	}
 	if l.SubscriptionGroupTable == nil {

@@ -53,12 +53,8 @@ func (t *text) UnmarshalJSON(data []byte) error {
 
 // parse validates a file. The result aliases data.
 func parse(data []byte) (c content, err error) {
-	standard, err := statefile.Standard(data)
-	if err != nil {
-		return c, err
-	}
 	var members map[string]text
-	if err := json.Unmarshal(standard, &members); err != nil {
+	if _, err := statefile.Decode(data, &members); err != nil {
 		return c, err
 	}
 	c.table = members["offsetTable"]

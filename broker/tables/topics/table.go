@@ -181,12 +181,9 @@ type fileLayout struct {
 
 func parse(data []byte) (content, error) {
 	c := content{configs: map[string]wire.TopicConfig{}, extras: map[string]statefile.Extra{}}
-	standard, err := statefile.Standard(data)
-	if err != nil {
-		return c, err
-	}
 	var layout fileLayout
-	if err := json.Unmarshal(standard, &layout); err != nil {
+	standard, err := statefile.Decode(data, &layout)
+	if err != nil {
 		return c, err
 	}
 	if layout.TopicConfigTable == nil {
