@@ -271,11 +271,7 @@ func (r *RedrivePlan) sendToTopic(ctx context.Context, letter *Record) (outcome,
 func copyHeader(letter *Record) wire.SendMessageHeader {
 	text := message.AppendProperty(nil, message.PropertyUniqKey, letter.ID())
 	text = message.AppendProperty(text, message.PropertyRedrivenFrom, letter.OffsetID())
-	for it := message.Properties(letter.Properties); ; {
-		name, value, ok := it.Next()
-		if !ok {
-			break
-		}
+	for name, value := range message.Properties(letter.Properties).All {
 		isReplaced := string(name) == message.PropertyUniqKey || string(name) == message.PropertyRedrivenFrom
 		if !isReplaced && !message.IsStaleProperty(name) {
 			text = message.AppendProperty(text, name, value)

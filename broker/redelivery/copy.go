@@ -63,11 +63,7 @@ func (s *Service) topicOf(c *copying) string {
 // properties returns those of the copy, or nil if they do not fit into a record.
 func (c *copying) properties() []byte {
 	var p message.PropertyMap
-	for it := message.Properties(c.v.Properties); ; {
-		name, value, ok := it.Next()
-		if !ok {
-			break
-		}
+	for name, value := range message.Properties(c.v.Properties).All {
 		if !message.IsStaleProperty(name) {
 			p.Set(name, value)
 		}

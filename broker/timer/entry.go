@@ -47,11 +47,7 @@ const (
 // kindDelivered, or kindTimer for a timer or recall record. ok is false if it is no timer record.
 func appendKey(dst, properties []byte, phy message.PhyOffset, k kind) (_ key, ok bool) {
 	var slot, uniqKey, topic, rolls, recalled []byte
-	for it := message.Properties(properties); ; {
-		name, value, more := it.Next()
-		if !more {
-			break
-		}
+	for name, value := range message.Properties(properties).All {
 		switch string(name) {
 		case message.PropertyTimerOutMs:
 			slot = value

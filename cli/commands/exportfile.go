@@ -80,13 +80,10 @@ func (t *propertyTable) UnmarshalJSON(data []byte) error {
 
 func tableOf(text []byte) propertyTable {
 	table := propertyTable{}
-	for it := message.Properties(text); ; {
-		name, value, ok := it.Next()
-		if !ok {
-			return table
-		}
+	for name, value := range message.Properties(text).All {
 		table[string(name)] = string(value)
 	}
+	return table
 }
 
 func (t propertyTable) encode() (text []byte) {

@@ -55,11 +55,7 @@ func (a *app) show(r *admin.Record) *shownMessage {
 		OffsetID: r.OffsetID(), Tag: r.Property(message.PropertyTags), Keys: strings.Fields(r.Property(message.PropertyKeys)),
 		BornTime: int64(r.BornTimestamp), BornHost: r.BornHost.String(), StoreTime: int64(r.StoreTimestamp),
 		ReconsumeTimes: r.ReconsumeTimes, Properties: map[string]string{}}
-	for it := message.Properties(r.Properties); ; {
-		name, value, ok := it.Next()
-		if !ok {
-			break
-		}
+	for name, value := range message.Properties(r.Properties).All {
 		m.Properties[string(name)] = string(value)
 	}
 	for _, name := range []string{message.PropertyUniqKey, message.PropertyTags, message.PropertyKeys} {

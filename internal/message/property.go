@@ -33,6 +33,16 @@ func (it *PropertyIter) Next() (name, value []byte, ok bool) {
 	return nil, nil, false
 }
 
+// All yields the remaining names and values, for a range loop. Both slices alias the text.
+func (it PropertyIter) All(yield func(name, value []byte) bool) {
+	for {
+		name, value, ok := it.Next()
+		if !ok || !yield(name, value) {
+			return
+		}
+	}
+}
+
 // GetProperty returns the value of the last property with the given name. The value aliases text
 // and is never empty.
 //
