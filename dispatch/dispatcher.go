@@ -225,16 +225,13 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 		return false
 	}
 	d.Wake()
-	timer := time.NewTimer(time.Until(deadline))
-	defer timer.Stop()
 	select {
 	case <-d.done:
-	case <-timer.C:
+	case <-time.After(time.Until(deadline)):
 		d.abort()
-		timer.Reset(stopGrace)
 		select {
 		case <-d.done:
-		case <-timer.C:
+		case <-time.After(stopGrace):
 			d.logger.Error("dispatch is blocked on a queue write at shutdown", "lagBytes", d.LagBytes())
 			return false
 		}

@@ -109,11 +109,9 @@ func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	x.stopping.Store(true)
 	x.stopOnce.Do(func() { close(x.stopped) })
 	x.advanced()
-	timer := time.NewTimer(time.Until(deadline))
-	defer timer.Stop()
 	select {
 	case <-x.done:
-	case <-timer.C:
+	case <-time.After(time.Until(deadline)):
 		x.quitOnce.Do(func() { close(x.quit) })
 		// This wait is short. The indexer sees quit after at most one block or one sync.
 		<-x.done
@@ -333,10 +331,8 @@ func (x *Indexer) pause(err error) bool {
 		}
 	}
 	x.fail(err)
-	timer := time.NewTimer(x.opts.RetryInterval)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(x.opts.RetryInterval):
 		return true
 	case <-x.stopped:
 		// An incomplete index makes the shutdown unclean, so try one last time.

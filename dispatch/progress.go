@@ -125,9 +125,7 @@ func (p *progress) wait(target message.PhyOffset, deadline time.Time) error {
 
 	var expired <-chan time.Time
 	if !deadline.IsZero() {
-		timer := time.NewTimer(time.Until(deadline))
-		defer timer.Stop()
-		expired = timer.C
+		expired = time.After(time.Until(deadline))
 	}
 	select {
 	case err := <-w.result:

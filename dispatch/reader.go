@@ -479,10 +479,8 @@ func (r *reader) quitting() bool {
 
 // pause sleeps for t. It returns false if the dispatcher is exiting.
 func (d *Dispatcher) pause(t time.Duration) bool {
-	timer := time.NewTimer(t)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(t):
 		return true
 	case <-d.quit:
 		return false
