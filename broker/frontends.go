@@ -94,7 +94,7 @@ func (b *Broker) attach() {
 	b.server = remoting.New(b.front, remoting.Options{
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
-			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
+			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Pops: b.pops, Light: b.light, Cluster: directory.Client, Access: b.access, Replication: b.role,
 			State: b.state, Deletions: b.deletions, Snapshots: b.role.snapshots, Quotas: b.quotas, Writes: b.writes, Usage: b.usage,
 			Catalog: b.catalog, Redelivery: b.redelivery, Monitor: b.monitor, Fault: b.fault,

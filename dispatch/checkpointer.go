@@ -152,15 +152,11 @@ func (c *Checkpointer) Err() error {
 type CheckpointerStats struct {
 	// SavedTo is the low-water mark of the last saved checkpoint.
 	SavedTo message.PhyOffset
-	Failed  bool
 }
 
 // Stats is safe for concurrent use.
 func (c *Checkpointer) Stats() CheckpointerStats {
-	return CheckpointerStats{
-		SavedTo: message.PhyOffset(c.saved.Load()),
-		Failed:  c.failure.Load() != nil,
-	}
+	return CheckpointerStats{SavedTo: message.PhyOffset(c.saved.Load())}
 }
 
 // dirtied is called by a shard after each batch.

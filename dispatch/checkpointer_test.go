@@ -256,7 +256,7 @@ func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 		files.setFail(nil)
 		arrive(20)
 		time.Sleep(time.Hour)
-		if err := k.Stop(); !errors.Is(err, syscall.EIO) || !k.Stats().Failed {
+		if err := k.Stop(); !errors.Is(err, syscall.EIO) || k.failure.Load() == nil {
 			t.Fatal(err)
 		}
 		if len(files.seen().flushes) != 2 || len(files.seen().saves) != 1 {

@@ -36,9 +36,6 @@ func (s *Store) Append(batch []Message) message.PhyOffset { return s.log.Append(
 // ErrSyncFailed or ErrShutdown), or nil.
 func (s *Store) AppendError() error { return s.log.AppendError() }
 
-// RejectAppends makes all further appends fail with ErrShutdown. Reads continue to work.
-func (s *Store) RejectAppends() { s.log.RejectAppends() }
-
 // Wrote returns the end of the appended data.
 func (s *Store) Wrote() message.PhyOffset { return s.log.Wrote() }
 

@@ -153,7 +153,7 @@ func (p *process) indexed() error {
 // close shuts down cleanly, as on SIGTERM.
 func (p *process) close() error {
 	s := p.store.Load()
-	s.RejectAppends()
+	s.CommitLog().RejectAppends()
 	err := p.engine.Stop(time.Now().Add(timeout))
 	return errors.Join(err, s.Close(err == nil))
 }

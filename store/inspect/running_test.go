@@ -105,7 +105,7 @@ func TestRunningStoreVerifies(t *testing.T) {
 	}
 	close(quit)
 	<-done
-	s.RejectAppends()
+	s.CommitLog().RejectAppends()
 	until := time.Now().Add(10 * time.Second)
 	if !d.Stop(until) || !index.Stop(until) {
 		t.Fatal("not everything was dispatched")

@@ -32,7 +32,7 @@ const mq0, mq1 = `{"brokerName":"broker-a","queueId":0,"topic":"T"}`, `{"brokerN
 
 func TestConsumeStats(t *testing.T) {
 	b := withQueue(t)
-	b.deps.Pulled.Commit(account.None, []byte("g"), []byte("T"), 0, 3)
+	b.pulled.Commit(account.None, []byte("g"), []byte("T"), 0, 3)
 	second := int64(b.deps.Now()) - 2000
 	want := fmt.Sprintf(`{"consumeTps":0.0,"offsetTable":{%s:{"brokerOffset":3,"consumerOffset":2,"lastTimestamp":%d,"pullOffset":3},`+
 		`%s:{"brokerOffset":0,"consumerOffset":0,"lastTimestamp":0,"pullOffset":0}}}`, mq0, second, mq1)

@@ -49,6 +49,7 @@ import (
 type fixture struct {
 	t          *testing.T
 	deps       Deps
+	pulled     *offsets.Positions
 	processors map[wire.RequestCode]Processor
 	clock      atomic.Int64
 	counters   Counters
@@ -129,11 +130,11 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Log: state, Logger: quiet, Now: b.now})
 	must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
+	b.pulled = offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions))
 	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
 		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
 		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, budget.Limited(64<<20)), Stats: stats.New(b.now(), nil),
-		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)),
 
 		Rates: NewRates(func() Counters { return b.counters }), Addr: func() string { return "127.0.0.1:10911" },
 		Engine: b, Produce: b, Fetch: b,
@@ -162,9 +163,9 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
 	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
 		Config: b.deps.Config, Topics: b.deps.Topics, Groups: b.deps.Groups, Lite: b.deps.Lite, Locks: b.deps.Locks,
-		Pulled: b.deps.Pulled, Pops: b.deps.Pops})
+		Pulled: b.pulled, Pops: b.deps.Pops})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
-		Pulled: b.deps.Pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
+		Pulled: b.pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
 		ClearsRetryTopics: b.deps.Config.Get().ClearRetryTopicWhenDeleteTopic})
 	b.deps.Redelivery = redelivery.New(redelivery.Options{Config: b.deps.Config, Store: st, Produce: b, Topics: topicTable,
 		Groups: groupTable, Clients: registry, Offsets: offsetTable, Pops: b.deps.Pops, Delays: b.deps.Delays, IndexLag: b.IndexLag})

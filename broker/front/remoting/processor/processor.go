@@ -75,12 +75,10 @@ type Deps struct {
 	Access     *acl.Table // nil without access control
 	Quotas     *quota.Table
 	Writes     *quota.Writes
-	// Pulled is where the next pull of each group begins.
-	Pulled *offsets.Positions
-	Rates  *Rates
-	Delays *delay.Service
-	Timers *timer.Service
-	Lite   *lite.Service
+	Rates      *Rates
+	Delays     *delay.Service
+	Timers     *timer.Service
+	Lite       *lite.Service
 	// Light may be inactive.
 	Light        *light.Service
 	Retries      *Retries

@@ -427,14 +427,14 @@ func TestGroupsByAdministrators(t *testing.T) {
 	b.call(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6",
 		"topicFilterType", "SINGLE_TAG")
 	b.call(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "5")
-	b.deps.Pulled.Commit(account.None, []byte("g"), []byte("T"), 0, 9)
+	b.pulled.Commit(account.None, []byte("g"), []byte("T"), 0, 9)
 	b.expect("delete, keep offsets", b.call(207, "", "groupName", "g"), 0, "", "")
-	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); !kept {
+	if _, kept := b.pulled.Query([]byte("g"), []byte("T"), 0); !kept {
 		t.Error("the pull offset was deleted")
 	}
 	b.expect("kept", b.call(343, "", "group", "g"), 0, "", `"topicList":["T"]`)
 	b.expect("offsets too", b.call(207, "", "groupName", "g", "cleanOffset", "true"), 0, "", "")
-	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); kept {
+	if _, kept := b.pulled.Query([]byte("g"), []byte("T"), 0); kept {
 		t.Error("the pull offset was kept")
 	}
 	b.expect("gone", b.call(343, "", "group", "g"), 0, "", `"topicList":[]`)
