@@ -276,15 +276,20 @@ func (c *Client) Get(ctx context.Context, b Server, code wire.RequestCode, heade
 	return Malformed(b, wire.DecodeBody(response.Body, result))
 }
 
-// getOffset sends a request whose response is one offset.
-func (c *Client) getOffset(ctx context.Context, b Server, code wire.RequestCode, header any) (int64, error) {
+// getHeader sends a request and decodes the header of its response into result.
+func (c *Client) getHeader(ctx context.Context, b Server, code wire.RequestCode, header, result any) error {
 	response, err := c.Call(ctx, b, code, header, nil)
 	if err != nil {
-		return 0, err
+		return err
 	}
+	return Malformed(b, wire.DecodeHeader(response, result))
+}
+
+// getOffset sends a request whose response is one offset.
+func (c *Client) getOffset(ctx context.Context, b Server, code wire.RequestCode, header any) (int64, error) {
 	var h wire.OffsetResponseHeader
-	err = wire.DecodeHeader(response, &h)
-	return h.Offset, Malformed(b, err)
+	err := c.getHeader(ctx, b, code, header, &h)
+	return h.Offset, err
 }
 
 // Each calls f for all items concurrently and returns the results in order, or the first error.

@@ -79,13 +79,8 @@ func (c *Client) SyncStateSets(ctx context.Context, leader Server, names ...stri
 }
 
 func (c *Client) controllerMetadata(ctx context.Context, addr string) (h wire.GetMetaDataResponseHeader, err error) {
-	b := Server{Addr: addr, controller: true}
-	response, err := c.Call(ctx, b, wire.RequestControllerGetMetadataInfo, nil, nil)
-	if err != nil {
-		return h, err
-	}
-	err = wire.DecodeHeader(response, &h)
-	return h, Malformed(b, err)
+	err = c.getHeader(ctx, Server{Addr: addr, controller: true}, wire.RequestControllerGetMetadataInfo, nil, &h)
+	return h, err
 }
 
 // askControllers asks each controller in list for its state. list has the form of

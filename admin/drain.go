@@ -8,10 +8,6 @@ import (
 
 // RequestDrain begins or undoes the drain of a node, unless on is nil, and returns its state.
 func (c *Client) RequestDrain(ctx context.Context, b Server, on *bool) (status wire.DrainBrokerResponseHeader, err error) {
-	response, err := c.Call(ctx, b, wire.RequestDrainBroker, wire.DrainBrokerRequestHeader{Drain: on}, nil)
-	if err != nil {
-		return status, err
-	}
-	err = wire.DecodeHeader(response, &status)
-	return status, Malformed(b, err)
+	err = c.getHeader(ctx, b, wire.RequestDrainBroker, wire.DrainBrokerRequestHeader{Drain: on}, &status)
+	return status, err
 }
