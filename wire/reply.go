@@ -66,8 +66,7 @@ func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark, Cau
 // ReplyOf converts err to a response. Errors that do not wrap an *Error become SYSTEM_ERROR, with
 // their text as the remark.
 func ReplyOf(err error) Reply {
-	var coded *Error
-	if errors.As(err, &coded) {
+	if coded, ok := errors.AsType[*Error](err); ok {
 		return coded.Reply()
 	}
 	return Reply{Code: ResponseSystemError, Remark: err.Error()}

@@ -199,8 +199,7 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 		l.report.Notes = append(l.report.Notes, note)
 	}
 	if err != nil {
-		var pathErr *fs.PathError
-		if errors.As(err, &pathErr) {
+		if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 			err = pathErr.Err // avoid repeating the path
 		}
 		l.errs = append(l.errs, fmt.Errorf("configuration file %s: %w", path, err))

@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"unicode/utf16"
 )
 
 // Write prints the configuration as sorted key=value lines that both Load and Java can parse.
@@ -23,7 +24,7 @@ func (c *Config) Write(w io.Writer, importantOnly bool) error {
 // EscapeValue encodes a value as ASCII with the escapes of java.util.Properties.
 func EscapeValue(value string) string {
 	var b strings.Builder
-	for i, r := range value {
+	for i, r := range utf16.Encode([]rune(value)) {
 		switch {
 		case r == '\\':
 			b.WriteString(`\\`)
@@ -37,13 +38,10 @@ func EscapeValue(value string) string {
 			b.WriteString(`\f`)
 		case r == ' ' && i == 0:
 			b.WriteString(`\ `)
-		case r < ' ' || (r > '~' && r <= 0xffff):
+		case r < ' ' || r > '~':
 			fmt.Fprintf(&b, `\u%04X`, r)
-		case r > 0xffff:
-			r -= 0x10000
-			fmt.Fprintf(&b, `\u%04X\u%04X`, 0xd800+r>>10, 0xdc00+r&0x3ff)
 		default:
-			b.WriteRune(r)
+			b.WriteByte(byte(r))
 		}
 	}
 	return b.String()

@@ -42,8 +42,7 @@ func takeLock(fsys sysio.FS, root string) (io.Closer, error) {
 	if err == nil {
 		return held, nil
 	}
-	var locked *sysio.LockedError
-	if errors.As(err, &locked) {
+	if locked, ok := errors.AsType[*sysio.LockedError](err); ok {
 		pid := locked.PID
 		if pid == 0 {
 			pid = pidFromAbort(fsys, root)

@@ -1,6 +1,8 @@
 package index
 
 import (
+	"bytes"
+
 	"peregrine/internal/message"
 	"peregrine/store/format"
 )
@@ -36,7 +38,7 @@ func (k *KeyHasher) Hashes(r *Record) []int32 {
 	}
 	for len(keys) > 0 {
 		var key []byte
-		if key, keys = cutKey(keys); len(key) > 0 {
+		if key, keys, _ = bytes.Cut(keys, []byte{message.KeySeparator}); len(key) > 0 {
 			hashes = append(hashes, format.IndexHash(message.JavaHashOn(k.topicHash, key)))
 		}
 	}
@@ -53,16 +55,6 @@ var (
 	indexTagMark   = [...]byte{'T', '#'}
 )
 
-// cutKey splits a space-separated list after its first key.
-func cutKey(keys []byte) (key, rest []byte) {
-	for i, c := range keys {
-		if c == ' ' {
-			return keys[:i], keys[i+1:]
-		}
-	}
-	return keys, nil
-}
-
 // CountKeys returns the number of hashes that KeyHasher.Hashes makes of some properties.
 //
 // hot: 0 allocs
@@ -70,7 +62,7 @@ func CountKeys(usual *message.UsualProperties) int {
 	n := min(len(usual.UniqKey), 1) + min(len(usual.Tags), 1)
 	for keys := usual.Keys; len(keys) > 0; {
 		var key []byte
-		key, keys = cutKey(keys)
+		key, keys, _ = bytes.Cut(keys, []byte{message.KeySeparator})
 		n += min(len(key), 1)
 	}
 	return n

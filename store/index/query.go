@@ -1,6 +1,7 @@
 package index
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"io/fs"
@@ -136,7 +137,7 @@ func (q *Query) Matches(v *message.View) bool {
 	keys, _ := message.GetProperty(v.Properties, message.PropertyKeys)
 	for len(keys) > 0 {
 		var key []byte
-		if key, keys = cutKey(keys); string(key) == q.Key {
+		if key, keys, _ = bytes.Cut(keys, []byte{message.KeySeparator}); string(key) == q.Key {
 			return true
 		}
 	}

@@ -139,8 +139,5 @@ func AppendPrettyAt(dst, src []byte, depth int) []byte {
 
 func appendLine(dst []byte, depth int) []byte {
 	dst = append(dst, '\n')
-	for range depth {
-		dst = append(dst, '\t')
-	}
-	return dst
+	return append(dst, strings.Repeat("\t", depth)...)
 }

@@ -367,8 +367,7 @@ func replyOf(r *wire.Error) wire.Reply {
 
 // missing reports whether err is about a missing header field, and returns its name.
 func missing(err error) (field string, ok bool) {
-	var headerErr *wire.HeaderError
-	if errors.As(err, &headerErr) && headerErr.Reason == wire.ReasonMissing {
+	if headerErr, ok := errors.AsType[*wire.HeaderError](err); ok && headerErr.Reason == wire.ReasonMissing {
 		return headerErr.Field, true
 	}
 	return "", false

@@ -233,8 +233,7 @@ func (s *service) isNamedBy(v *message.View, h *wire.ConsumerSendMsgBackRequestH
 // sendBackFailed maps a store failure to SYSTEM_ERROR, on which clients resend the message
 // themselves. SYSTEM_BUSY is kept for flow control.
 func sendBackFailed(err error) error {
-	var rejection *wire.Error
-	if errors.As(err, &rejection) && rejection.Code != wire.ResponseSystemBusy {
+	if rejection, ok := errors.AsType[*wire.Error](err); ok && rejection.Code != wire.ResponseSystemBusy {
 		return wire.NewError(wire.ResponseSystemError, rejection.Remark)
 	}
 	return err
