@@ -1,5 +1,7 @@
 package config
 
+import "strings"
+
 // alias is another spelling of a key. Its use causes a warning unless note is empty.
 type alias struct{ from, to, note string }
 
@@ -40,21 +42,11 @@ func canonicalName(key string) (name, note string) {
 func suggest(unknown string, names []string) string {
 	best, bestDistance := "", 3 // at most two edits
 	for _, name := range names {
-		if d := editDistance(lower(unknown), lower(name), bestDistance); d < bestDistance {
+		if d := editDistance(strings.ToLower(unknown), strings.ToLower(name), bestDistance); d < bestDistance {
 			best, bestDistance = name, d
 		}
 	}
 	return best
-}
-
-func lower(s string) string {
-	b := []byte(s)
-	for i, c := range b {
-		if 'A' <= c && c <= 'Z' {
-			b[i] = c + 'a' - 'A'
-		}
-	}
-	return string(b)
 }
 
 // editDistance returns the Levenshtein distance, or limit if the lengths alone rule out a match.

@@ -86,7 +86,7 @@ func (l *loader) deriveFromHosts(position int, m Machine) (ownHost string) {
 }
 
 func sortedItems(list string) []string {
-	return slices.Sorted(strings.FieldsFuncSeq(lower(list), func(r rune) bool { return r == ';' || r == ' ' }))
+	return slices.Sorted(strings.FieldsFuncSeq(strings.ToLower(list), func(r rune) bool { return r == ';' || r == ' ' }))
 }
 
 // findOwnHost returns the index of this node in hosts. It does not ask DNS, so that a node has the
@@ -123,7 +123,7 @@ func detectHost(hosts []string, name string, m Machine) int {
 			return !ip.IsLoopback() && ownerOf(ip, interfaces) != nil
 		}
 		// Either name may lack the domain, as in mq0 and mq0.example.com.
-		listed, own := lower(host)+".", lower(name)+"."
+		listed, own := strings.ToLower(host)+".", strings.ToLower(name)+"."
 		return strings.HasPrefix(listed, own) || strings.HasPrefix(own, listed)
 	}
 	first := slices.IndexFunc(hosts, isOwn)

@@ -57,7 +57,7 @@ func (k Key) interpret(s Setting) (text, warning string) {
 			if strings.EqualFold(uncommented, v) {
 				return v, "read as " + v + "; Apache would keep its default"
 			}
-			if v != k.Default && strings.HasPrefix(lower(strings.Trim(s.Value, `"'`)), lower(v[:4])) {
+			if v != k.Default && strings.HasPrefix(strings.ToLower(strings.Trim(s.Value, `"'`)), strings.ToLower(v[:4])) {
 				// The value begins like a value other than the default, as SYNC does for
 				// SYNC_FLUSH. Return it unchanged, so that it is rejected. Falling back to the
 				// default would give a weaker guarantee than the user has asked for.

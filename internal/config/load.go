@@ -253,7 +253,7 @@ func (l *loader) add(s Setting) {
 // resemblesProtection returns the key of a protection that s was probably meant to switch on, or
 // "". Ignoring such a setting would leave the protection off.
 func (l *loader) resemblesProtection(s Setting) string {
-	if lower(s.Value) == "false" {
+	if strings.ToLower(s.Value) == "false" {
 		return ""
 	}
 	// enableACL is what Apache RocketMQ's proxy calls the broker's aclEnable.
@@ -304,7 +304,7 @@ func (l *loader) reportIgnored(s Setting) {
 	if suggestion == "" && len(l.report.Unknown) < suggestMax {
 		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.reasons)))
 	}
-	if strings.HasPrefix(lower(s.Key), "peregrine.") {
+	if strings.HasPrefix(strings.ToLower(s.Key), "peregrine.") {
 		reason := "no such key"
 		if suggestion != "" {
 			reason += "; did you mean " + suggestion + "?"

@@ -63,7 +63,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 // divert keeps a setting that only the standalone name server can interpret, and reports one
 // that a proxy has no use for.
 func (l *loader) divert(name string, s Setting) bool {
-	if l.isProxy && name == "metricCollectorMode" && lower(s.Value) != "on" {
+	if l.isProxy && name == "metricCollectorMode" && strings.ToLower(s.Value) != "on" {
 		// Ignore the key without a warning. peregrine tells no client to export its metrics, and
 		// with this value Apache's proxy collects none either.
 		return true

@@ -75,7 +75,7 @@ func Redact(key, value string) string {
 		}
 	}
 	for _, word := range []string{"password", "secret", "credential", "token", "initauthenticationuser", "exporterheader"} {
-		if value != "" && (strings.Contains(lower(key), word) || strings.Contains(lower(value), `"`+word)) {
+		if value != "" && (strings.Contains(strings.ToLower(key), word) || strings.Contains(strings.ToLower(value), `"`+word)) {
 			return "(hidden)"
 		}
 	}

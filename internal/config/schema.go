@@ -142,7 +142,7 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		if strings.EqualFold(text, "true") {
 			return true, "", nil
 		}
-		if (k.Only != nil || k.Guard) && strings.HasPrefix(lower(strings.Trim(text, `"'`)), "true") {
+		if (k.Only != nil || k.Guard) && strings.HasPrefix(strings.ToLower(strings.Trim(text, `"'`)), "true") {
 			return true, "", nil // a misspelled request for a guarantee must not be read as its opposite
 		}
 		if !strings.EqualFold(text, "false") {

@@ -354,7 +354,7 @@ func (m *Master) Status() MasterStatus {
 		}
 		s.LagBytes = int64(m.Store.Wrote() - s.Acked)
 		if s.LagBytes > 0 {
-			s.Lag = now.Sub(latest(c.caughtUp, c.since))
+			s.Lag = min(now.Sub(c.caughtUp), now.Sub(c.since))
 		}
 		if !m.protocol() && s.LagBytes < m.Config.HaMaxGapNotInSync {
 			s.InSync = true
@@ -363,13 +363,6 @@ func (m *Master) Status() MasterStatus {
 		status.Slaves = append(status.Slaves, s)
 	}
 	return status
-}
-
-func latest(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }
 
 // rate counts bytes by calendar second. It is safe for concurrent use.
