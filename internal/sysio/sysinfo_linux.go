@@ -95,6 +95,12 @@ func ListensOn(pid int, port uint16) (bool, error) {
 
 // procField returns a "Name:   123 kB" field of a proc file in bytes.
 func procField(file, name string) (int64, error) {
+	kb, err := readField(file, name)
+	return kb << 10, err
+}
+
+// readField returns the number in the line of a file that begins with name. It ignores the unit kB.
+func readField(file, name string) (int64, error) {
 	data, err := os.ReadFile(file)
 	if err != nil {
 		return 0, err
@@ -104,11 +110,11 @@ func procField(file, name string) (int64, error) {
 		if !ok {
 			continue
 		}
-		kb, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(strings.TrimSpace(rest), "kB")), 10, 64)
+		n, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(strings.TrimSpace(rest), "kB")), 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("%s: %s %w", file, name, err)
 		}
-		return kb << 10, nil
+		return n, nil
 	}
 	return 0, fmt.Errorf("%s: no field %s", file, name)
 }
@@ -150,7 +156,8 @@ func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
 			if isLimited && (!ok || n < limit) {
 				now, _ := readNumber(path.Join(dir, nowName)) // the limit holds even if its use is unknown
 				limit = n
-				used = max(now-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0)
+				cached, _ := readField(path.Join(dir, "memory.stat"), cacheField+" ")
+				used = max(now-cached, 0)
 				ok = true
 			}
 			if group == "/" {
@@ -159,20 +166,6 @@ func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
 		}
 	}
 	return limit, used, ok
-}
-
-func cgroupStat(file, name string) int64 {
-	data, err := os.ReadFile(file)
-	if err != nil {
-		return 0
-	}
-	for line := range strings.Lines(string(data)) {
-		if rest, ok := strings.CutPrefix(line, name+" "); ok {
-			n, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
-			return n
-		}
-	}
-	return 0
 }
 
 func readNumber(file string) (int64, error) {
