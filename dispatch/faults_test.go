@@ -220,7 +220,7 @@ func TestCorruptRangesAreSkipped(t *testing.T) {
 	if report.CorruptCount != 2 || report.End < 3*256<<10 {
 		t.Fatalf("%+v", report)
 	}
-	if s := again.dispatcher.Stats(); s.Failed || s.CorruptBytes != report.Corrupt[0].Bytes+report.Corrupt[1].Bytes {
+	if s := again.dispatcher.Stats(); again.dispatcher.Err() != nil || s.CorruptBytes != report.Corrupt[0].Bytes+report.Corrupt[1].Bytes {
 		t.Fatalf("%+v, %+v", s, report)
 	}
 	shown := 0

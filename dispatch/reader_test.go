@@ -88,7 +88,7 @@ func TestEveryQueueGetsItsRecordsInOrder(t *testing.T) {
 					t.Fatal("not drained")
 				}
 				s := b.Stats()
-				if s.Records+s.Skipped != int64(len(b.log.starts)) || s.LagBytes != 0 || s.LowWater != b.log.end() || s.Failed {
+				if s.Records+s.Skipped != int64(len(b.log.starts)) || s.LagBytes != 0 || s.LowWater != b.log.end() || b.Err() != nil {
 					t.Fatalf("%+v", s)
 				}
 				mark := b.LowMark()
@@ -204,7 +204,7 @@ func TestCorruptRecordStopsDispatch(t *testing.T) {
 				if reported != err {
 					t.Fatal("the callback got", reported)
 				}
-				if b.LowWater() != bad || b.LagBytes() != int64(b.log.end()-bad) || !b.Stats().Failed {
+				if b.LowWater() != bad || b.LagBytes() != int64(b.log.end()-bad) || b.Err() == nil {
 					t.Fatalf("earlier records were not dispatched: %+v", b.Stats())
 				}
 				b.log.checkUnits(t, b.store, bad)
@@ -243,7 +243,7 @@ func TestDeletedFilesAreSkipped(t *testing.T) {
 		b.log.confirm(b.log.end())
 		b.Start(0)
 		b.mustCatchUp(t, b.log.end())
-		if s := b.Stats(); s.ExpiredBytes != int64(oldest) || s.Failed {
+		if s := b.Stats(); s.ExpiredBytes != int64(oldest) || b.Err() != nil {
 			t.Fatalf("%+v", s)
 		}
 		q := b.store.Queue("T", 0)

@@ -36,7 +36,6 @@ type Stats struct {
 	ColdBytes    int64 // read with pread because they were not mapped
 	ExpiredBytes int64 // removed by retention before they were dispatched
 	CorruptBytes int64 // skipped as corrupt
-	Failed       bool  // see Dispatcher.Err
 }
 
 // Stats is safe for concurrent use.
@@ -52,7 +51,6 @@ func (d *Dispatcher) Stats() Stats {
 		ColdBytes:    d.counters.coldBytes.Load(),
 		ExpiredBytes: d.counters.expiredBytes.Load(),
 		CorruptBytes: d.counters.corruptBytes.Load(),
-		Failed:       d.Err() != nil,
 	}
 	s.Confirmed = d.log.Confirmed()
 	s.LagBytes = max(0, int64(s.Confirmed-s.LowWater))
