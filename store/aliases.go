@@ -12,23 +12,21 @@ import (
 
 // Types of the sub-packages that appear in the store's API, so that callers need one import.
 type (
-	Unit          = format.Unit
-	CorruptRange  = format.CorruptRange
-	DiskFullError = base.DiskFullError
-	RefusedError  = base.RefusedError
-	LockedError   = base.LockedError
-	CommitLog     = commitlog.CommitLog
-	Message       = commitlog.Message
-	Lifetime      = commitlog.Lifetime
-	Reader        = commitlog.Reader
-	WarmStats     = commitlog.WarmStats
-	Queue         = consumequeue.Queue
-	Cursor        = consumequeue.Cursor
-	Consumer      = consumequeue.Consumer
-	Place         = consumequeue.Place
-	MessageReader = consumequeue.MessageReader
-	// Residency remembers which parts of the log are in the page cache.
-	Residency        = commitlog.Residency
+	Unit             = format.Unit
+	CorruptRange     = format.CorruptRange
+	DiskFullError    = base.DiskFullError
+	RefusedError     = base.RefusedError
+	LockedError      = base.LockedError
+	CommitLog        = commitlog.CommitLog
+	Message          = commitlog.Message
+	Lifetime         = commitlog.Lifetime
+	Reader           = commitlog.Reader
+	WarmStats        = commitlog.WarmStats
+	Queue            = consumequeue.Queue
+	Cursor           = consumequeue.Cursor
+	Consumer         = consumequeue.Consumer
+	Place            = consumequeue.Place
+	MessageReader    = consumequeue.MessageReader
 	UnwrittenError   = consumequeue.UnwrittenError
 	ReadMode         = consumequeue.ReadMode
 	Index            = index.Index

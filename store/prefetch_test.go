@@ -135,7 +135,13 @@ func TestStoppedConsumerLeavesTwoWindowsAtMost(t *testing.T) {
 }
 
 func TestSparseTopicIsFetchedWithoutTheRestOfTheLog(t *testing.T) {
-	onColdStore(t, func(s coldStore) {
+	evenly := func(s *Store, record int) *Queue {
+		if record%100 == 0 {
+			return s.Queue("Hundredth", message.QueueID(record/100%8))
+		}
+		return s.Queue("Rest", 0)
+	}
+	onColdStoreWith(t, evenly, func(s coldStore) {
 		for _, q := range s.QueuesOf("Hundredth") {
 			s.consume(&Consumer{Count: 32}, q, q.Max())
 		}
@@ -143,60 +149,63 @@ func TestSparseTopicIsFetchedWithoutTheRestOfTheLog(t *testing.T) {
 	})
 }
 
-func TestReadsOfOneQueueCoverItsNeighboursInTheTopic(t *testing.T) {
-	onColdStore(t, func(s coldStore) {
-		q := s.Queue("Tenth", 0)
-		s.consume(&Consumer{Count: 32}, q, q.Max())
-		s.expectCached(s.Queue("Tenth", 1), 50, 100)
-		s.expectCached(s.Queue("Rest", 0), 0, 65)
-	})
-}
-
-// A producer sends to the queues in turn. If the reads covered only the first queues, the records
-// of the other queues would lie in gaps that are too large to be joined.
-func TestReadsCoverTheNeighboursInATopicWithManyQueues(t *testing.T) {
-	inTurn := func(s *Store, record int) *Queue { return s.Queue("Wide", message.QueueID(record%128)) }
+// Each group has a topic of its own, whose records are 200 KiB apart.
+func TestGroupsThatAreBehindTogetherShareTheBlocksOfTheLog(t *testing.T) {
+	const groups, blocks = 200, 160
+	inTurn := func(s *Store, record int) *Queue { return s.Queue(fmt.Sprint("T", record%groups), 0) }
 	onColdStoreWith(t, inTurn, func(s coldStore) {
-		q := s.Queue("Wide", 0)
-		s.consume(&Consumer{Count: 32}, q, q.Max())
-		s.expectCached(s.Queue("Wide", 100), 50, 100)
-	})
-}
-
-func TestQueuesOfATopicShareTheSearchForNeighbours(t *testing.T) {
-	onColdStore(t, func(s coldStore) {
-		var searches atomic.Int64
+		var blockReads, misses atomic.Int64
 		s.disk.Observe(func(e faultfs.Event) {
-			if e.Op == faultfs.OpRead && e.Done && strings.Contains(e.Path, "/Tenth/7/") {
-				searches.Add(1)
+			switch {
+			case !e.Done || !strings.Contains(e.Path, "/commitlog/"):
+			case e.Op == faultfs.OpRead && e.N > 2000: // a record is smaller
+				blockReads.Add(1)
+			case e.Op == faultfs.OpCacheMiss:
+				misses.Add(1)
 			}
 		})
-		for id := range message.QueueID(7) {
-			s.disk.Evict()
-			s.consume(&Consumer{Count: 8}, s.Queue("Tenth", id), 1)
+		for _, end := range []message.QueueOffset{1, 50} {
+			for group := range groups {
+				s.consume(&Consumer{Group: fmt.Sprint(group), Count: 2}, inTurn(s.Store, group), end)
+			}
 		}
-		testutil.Equal(s.t, "reads of the eighth queue for the first windows of seven others", searches.Load(), 1)
+		if got := blockReads.Load(); got < blocks*9/10 || got > blocks {
+			s.t.Errorf("%d reads of blocks, want about one for each of the %d blocks", got, blocks)
+		}
+		if got := misses.Load(); got > 4*blocks {
+			s.t.Errorf("10,000 records in %d blocks have missed the page cache %d times, want a few misses for each block", blocks, got)
+		}
 	})
 }
 
-// The window's reads are held back here, and the test brings a record into memory in their place.
+func TestAnEvictionIsNoticedWithinASecond(t *testing.T) {
+	onColdStore(t, func(s coldStore) {
+		first := Place{Queue: s.Queue("Rest", 0)}
+		s.consume(&Consumer{Count: 32}, first.Queue, 1)
+		testutil.Equal(s.t, "the fetched record is missing", first.NeedsPrefetch(), false)
+		s.disk.Evict()
+		_, _ = first.Queue.UnitAt(0) // brings the unit back
+		testutil.Equal(s.t, "the kernel is asked again at once", first.NeedsPrefetch(), false)
+		time.Sleep(time.Second)
+		testutil.Equal(s.t, "the record is missing a second later", first.NeedsPrefetch(), true)
+	})
+}
+
+// The reads of the fourth window are held back here. Its first record is in memory all the same,
+// because that record shares a block with the third window.
 func TestConsumerWaitsForTheWholeWindowOnlyIfTheLastNeededTheDisk(t *testing.T) {
 	for _, neededDisk := range []bool{true, false} {
-		onColdStore(t, func(s coldStore) {
+		onColdStoreWith(t, func(s *Store, _ int) *Queue { return s.Queue("Rest", 0) }, func(s coldStore) {
 			c, q := &Consumer{Count: 32}, s.Queue("Rest", 0)
-			load := func(from, end message.QueueOffset) {
-				for offset := from; offset < end; offset++ {
-					u, _ := q.UnitAt(offset) // a bad unit fails the read
-					_, err := q.ReadRecord(nil, offset, u, new(message.View))
-					testutil.Equal(s.t, "error of a plain read", err, nil)
-				}
-			}
-			// The windows begin at 0, 32, 96 and 224; see prefetch.go.
+			// The second window has 64 records, and begins at the end of the first block.
+			const blockBytes = 64 << 10
+			first, _ := q.FirstUnit()
+			third := message.QueueOffset(blockBytes/first.Size) + 64
 			if !neededDisk {
-				load(96, 224)
+				_, err := s.log.ReadAt(make([]byte, 3*blockBytes), 2*blockBytes)
+				testutil.Equal(s.t, "error of reading the blocks of the third window", err, nil)
 			}
-			load(224, 225)
-			s.consume(c, q, 96)
+			s.consume(c, q, third)
 			held := make(chan struct{})
 			defer close(held)
 			s.disk.Observe(func(e faultfs.Event) {
@@ -204,9 +213,9 @@ func TestConsumerWaitsForTheWholeWindowOnlyIfTheLastNeededTheDisk(t *testing.T) 
 					<-held
 				}
 			})
-			testutil.Equal(s.t, "error at the start of the third window", s.read(c, q, 96), nil)
+			testutil.Equal(s.t, "error at the start of the third window", s.read(c, q, third), nil)
 			synctest.Wait()
-			waits := DiskRead(s.read(c, q, 224)) != nil
+			waits := DiskRead(s.read(c, q, third+128)) != nil
 			testutil.Equal(s.t, "the consumer waits for a record that is in memory", waits, neededDisk)
 		})
 	}

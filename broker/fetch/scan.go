@@ -31,7 +31,6 @@ type Result struct {
 
 	units    [unitsPerRead]store.Unit
 	parts    []part
-	resident store.Residency
 	old      bool                 // the last unit is outside the memory window
 	work     int                  // see filterWorkMax
 	reader   *store.MessageReader // of a scan with an SQL92 filter
@@ -220,11 +219,10 @@ func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOf
 //
 // hot: 0 allocs once res.Mapped has grown.
 func (s *Service) mapParts(res *Result) error {
-	res.resident.Expire()
 	for _, p := range res.parts {
 		// The kernel may have evicted even recent pages. Writing one to the socket would stop the
 		// event loop, with all its connections, until the disk has read it.
-		if !res.resident.Covers(s.store.CommitLog(), p.from, p.end()) {
+		if !s.store.CommitLog().IsResident(p.from, p.end()) {
 			return store.ErrWouldBlock
 		}
 		data := s.store.Slice(p.from, p.size)

@@ -16,12 +16,11 @@ var logTopic = []byte(topics.PopLogTopic)
 
 // scratch is the reusable memory of one operation.
 type scratch struct {
-	entries  []entry
-	body     []byte
-	record   [1]store.Message
-	units    [unitsPerRead]store.Unit
-	read     bitSet // the queues that a search has read
-	resident store.Residency
+	entries []entry
+	body    []byte
+	record  [1]store.Message
+	units   [unitsPerRead]store.Unit
+	read    bitSet // the queues that a search has read
 }
 
 // newScratches returns the pool of one Service. Services must not share a pool, because

@@ -112,7 +112,6 @@ func (p *search) beginRun() {
 	p.res.account = p.r.Account
 	p.now = p.sub.s.o.Store.Now()
 	p.work = scanUnitsMax
-	p.w.resident.Expire()
 
 	// An ordinary pop does not wait for the disk: it leaves the queue and is repeated later. A pop
 	// of lite topics does wait. It holds no lock while it reads, and a repetition would go on to

@@ -202,7 +202,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 
 func (p *search) readRecord(q *store.Queue, dst []byte, offset message.QueueOffset, u store.Unit, v *message.View) ([]byte, error) {
 	if p.mode == store.NonBlocking {
-		return q.ReadHotRecord(dst, offset, u, v, &p.w.resident)
+		return q.ReadHotRecord(dst, offset, u, v)
 	}
 	return p.reader.Read(q, dst, offset, u, v)
 }

@@ -1,6 +1,7 @@
 package transaction
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -12,13 +13,18 @@ import (
 
 func TestRoundFetchesOpenHalfMessagesTogether(t *testing.T) {
 	b := newFixture(t, defaults())
-	padding := strings.Repeat("x", 30<<10) // so that a read does not bridge the ended message
+	padding := strings.Repeat("x", 30<<10)
 	b.half("p", "due", "padding", padding)
 	b.clock += 60_000
 	b.half("p", "too young, so the round stops here", "padding", padding)
-	ended := b.half("p", "ended", "padding", padding)
+	var ended []location // so many that the middle message shares no block with an open message
+	for i := range 7 {
+		ended = append(ended, b.half("p", fmt.Sprint("ended ", i), "padding", padding))
+	}
 	open := b.half("p", "open", "padding", padding)
-	b.mustEnd(ended, rollback)
+	for _, half := range ended {
+		b.mustEnd(half, rollback)
+	}
 	b.restart(true) // the newest records of a run always count as in memory
 	b.fs.(*faultfs.FS).Evict()
 
@@ -28,5 +34,5 @@ func TestRoundFetchesOpenHalfMessagesTogether(t *testing.T) {
 	}
 	testutil.Equal(t, "checks", len(b.takeChecks()), 1)
 	testutil.Equal(t, "the open half message is on the disk", isOnDisk(open.offset), false)
-	testutil.Equal(t, "the ended half message is on the disk", isOnDisk(ended.offset), true)
+	testutil.Equal(t, "the ended half message is on the disk", isOnDisk(ended[3].offset), true)
 }

@@ -11,10 +11,9 @@ import (
 
 // Scratch holds the buffers of TryCommit, for one event loop. The zero value is ready for use.
 type Scratch struct {
-	record   []byte
-	half     half
-	resident store.Residency
-	batch    [1]store.Message
+	record []byte
+	half   half
+	batch  [1]store.Message
 }
 
 // TryCommit is End for an event loop, which must dispatch afterwards. It handles only the usual
@@ -85,8 +84,7 @@ func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) b
 	if n == 0 || units[0].Hidden() || int64(units[0].Phy) != h.CommitLogOffset {
 		return false
 	}
-	w.resident.Expire()
-	record, err := halves.ReadHotRecord(w.record[:0], offset, units[0], &w.half.View, &w.resident)
+	record, err := halves.ReadHotRecord(w.record[:0], offset, units[0], &w.half.View)
 	if err != nil {
 		return false
 	}

@@ -102,8 +102,11 @@ type CommitLog struct {
 	fdCache  *base.FileCache
 	retired  []retiredView // owned by the caller of Tick
 
-	pacer      *base.Pacer
-	prefetches prefetchReads
+	pacer *base.Pacer
+	// prefetches has the reads that are in flight or wait for the Pacer. It maps a Range to a
+	// channel that is closed when the read has ended.
+	prefetches sync.Map
+	residency  residency
 
 	adviceMu  sync.Mutex // guards readAhead, and is held while it is applied
 	readAhead bool

@@ -41,26 +41,6 @@ func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 	return int64(phy) >= l.hotFrom.Load()
 }
 
-// IsResident confirms with mincore that a hot range [from, to) is in memory. A fault on an evicted
-// page would block an event loop. Only what was written in the last one or two seconds is trusted:
-// the end of a quiet log can be hours old.
-//
-// hot: 0 allocs; no system call for a recent range
-func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
-	trusted := max(l.Wrote()-assumeResidentBytes, message.PhyOffset(l.recentFrom.Load()))
-	for to = min(to, trusted); from < to; {
-		f := l.files.Load().at(from)
-		if f == nil {
-			return false
-		}
-		if v := f.view.Load(); v == nil || !v.mapping.Resident(int64(from-f.start), int64(min(to, f.end())-from)) {
-			return false
-		}
-		from = f.end()
-	}
-	return true
-}
-
 // ReadAt reads the log at phy with pread and may wait for the disk. A short read at the end of a
 // file or of the log is not an error. It returns io.EOF at or past the end of the log and
 // ErrOutOfRange before its start.

@@ -1,51 +1,98 @@
 package commitlog
 
-import "peregrine/internal/message"
+import (
+	"sync/atomic"
 
-const (
-	// A Residency checks the page cache in chunks of residentChunkBytes, and remembers up to
-	// residentChunksMax of them for residentTrustMillis.
-	residentChunkBytes  = 256 << 10
-	residentChunksMax   = 2048
-	residentTrustMillis = 250
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 )
 
-// Residency remembers which chunks of the log were recently found in the page cache. The records of
-// one queue are far apart, so each would need its own mincore call, but the queues of a lagging
-// consumer share their chunks. The zero value is ready to use. It is not safe for concurrent use.
-type Residency struct {
-	until  message.Millis            // steady time at which chunks is cleared
-	chunks [residentChunksMax]uint32 // direct-mapped; the low bits of a chunk's number plus 1, or 0
+// blockBytes is the size of a block: an aligned part of the log that is looked up in the page
+// cache, and fetched from the disk, for all consumers at once. It is the smallest power of two with
+// which a cloud volume reaches its bandwidth before its limit on operations; see
+// base.OperationBytes. A larger block would gain nothing there, and carry more unwanted records.
+const blockBytes = 64 << 10
+
+// residentTrustMillis is how long a block is remembered at most. The kernel does not tell us of an
+// eviction.
+const residentTrustMillis = 1000
+
+func blockAt(phy message.PhyOffset) Range {
+	from := phy &^ (blockBytes - 1)
+	return Range{from, from + blockBytes}
 }
 
-// Expire must precede each series of calls of Covers. The kernel does not tell us of an eviction,
-// so what is remembered is trusted only briefly.
+// residency remembers which blocks were recently found in the page cache. The records of one queue
+// are far apart, so each would need its own mincore call, which costs as much as reading the
+// record. But lagging queues share their blocks.
 //
-// hot: 0 allocs.
-func (r *Residency) Expire() {
-	if now := message.SteadyNow(); now >= r.until {
-		r.until = now + residentTrustMillis
-		clear(r.chunks[:])
-	}
-}
+// It is a direct-mapped table for 512 MiB of the log. An entry has the number of a block in its low
+// half, and the period in which that block was found in its high half.
+type residency [8192]atomic.Uint64
 
-// Covers reports whether the hot range [from, to) of l is in the page cache.
+// covers reports whether r is in the page cache. It calls askKernel for what it does not remember.
 //
-// hot: 0 allocs.
-func (r *Residency) Covers(l *CommitLog, from, to message.PhyOffset) bool {
-	for start := from &^ (residentChunkBytes - 1); start < to; start += residentChunkBytes {
-		end := start + residentChunkBytes
-		id := uint32(start/residentChunkBytes) + 1
-		slot := &r.chunks[id%residentChunksMax]
+// hot: 0 allocs, no locks
+func (t *residency) covers(r Range, askKernel func(Range) bool) bool {
+	period := uint64(message.SteadyNow()/residentTrustMillis) + 1
+	for block := blockAt(r.From); block.From < r.To; block = blockAt(block.To) {
+		number := uint32(block.From / blockBytes)
+		entry := period<<32 | uint64(number)
+		slot := &t[number%uint32(len(t))]
 		switch {
-		case *slot == id:
-		case l.IsResident(start, end):
-			*slot = id
-		case !l.IsResident(max(start, from), min(end, to)):
-			// The chunk is resident only in part, so it is not remembered. That is enough if the
-			// part includes the requested range, but here it does not.
+		case slot.Load() == entry:
+		case askKernel(block):
+			slot.Store(entry)
+		case r.Contains(block) || !askKernel(r.within(block)):
+			// A block that is cached only in part is not remembered. Such a block is enough if that
+			// part includes the requested bytes, but here it does not.
 			return false
 		}
 	}
 	return true
+}
+
+// IsResident reports whether a hot range [from, to) is in memory, and is safe on an event loop. A
+// fault on an evicted page would block the loop. Only what was written in the last one or two
+// seconds is trusted without asking: the end of a quiet log can be hours old.
+//
+// hot: 0 allocs; no system call for a recent range
+func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
+	trusted := max(l.Wrote()-assumeResidentBytes, message.PhyOffset(l.recentFrom.Load()))
+	to = min(to, trusted)
+	return from >= to || l.residency.covers(Range{from, to}, l.askMappings)
+}
+
+func (l *CommitLog) askMappings(r Range) bool {
+	for from, to := r.From, min(r.To, l.Wrote()); from < to; {
+		f := l.files.Load().at(from)
+		if f == nil {
+			return false
+		}
+		if v := f.view.Load(); v == nil || !v.mapping.Resident(int64(from-f.start), int64(min(to, f.end())-from)) {
+			return false
+		}
+		from = f.end()
+	}
+	return true
+}
+
+// IsCached reports whether r can be read without waiting for the disk; see sysio.IsCached. That
+// includes bytes which have expired or whose file cannot be opened, since their read fails at once.
+// Unlike IsResident, it works for any part of the log, and may open a file.
+func (l *CommitLog) IsCached(r Range) bool {
+	if l.IsHot(r.From) {
+		// The event loops rely on what is remembered of hot blocks, so only IsResident records
+		// those. askFiles also says yes if it cannot tell.
+		return l.IsResident(r.From, r.To) || l.askFiles(r)
+	}
+	return l.residency.covers(r, l.askFiles)
+}
+
+func (l *CommitLog) askFiles(r Range) bool {
+	isCached := true
+	l.eachFileOf(r, func(file sysio.File, at, n int64) {
+		isCached = isCached && sysio.IsCached(file, at, n)
+	})
+	return isCached
 }

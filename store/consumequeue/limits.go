@@ -50,9 +50,6 @@ const (
 
 // Prefetching; see prefetch.go.
 const (
-	// prefetchBytesMax bounds what all consumers together have fetched ahead. It is page cache, and
-	// small enough that the kernel need not evict a window before its consumer has read it.
-	prefetchBytesMax = 64 << 20
 	// A window has between windowBytesMin and windowBytesMax, plus the rest of its last record.
 	windowBytesMin = 256 << 10
 	windowBytesMax = 2 << 20
@@ -62,22 +59,6 @@ const (
 	prefetchedRecordBytesMax = 16 << 20
 	// prefetchedUnits is how many units a window reads at once. They fill five pages exactly.
 	prefetchedUnits = 1024
-
-	// joinedGapPages is the largest gap between two records that are read in one operation.
-	joinedGapPages = 5
-	// A window looks for neighbours in at most neighbourQueuesMax queues. Each record of a further
-	// queue takes its own read, so the limit must be above the size of ordinary topics.
-	neighbourQueuesMax = 256
-	// A window does not look for neighbours if the topic's records are on average more than
-	// sparseTopicGapBytes apart, because few of them could share a read. Nor does it look if the
-	// records of its own queue are more than sparseQueueGapBytes apart. Each queue is searched once
-	// for each region, so there would be about as many searches as records.
-	sparseTopicGapBytes = 64 << 10
-	sparseQueueGapBytes = regionBytes / 2
-	// Neighbours are looked up for regionBytes of the log at a time. Up to regionsMax results are
-	// kept, of about 1 KiB each.
-	regionBytes = 4 << 20
-	regionsMax  = 1024
 
 	// fetchesAtOnce windows are read at a time, and fetchesMax may wait. A consumer that finds no
 	// room asks again after fetchRetry.

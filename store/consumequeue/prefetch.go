@@ -10,16 +10,17 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
+	"peregrine/store/commitlog"
 	"peregrine/store/format"
 )
 
-// This file decides when old records are brought into the page cache, and window.go decides which
-// bytes are read for that. Prefetching only warms the cache. Each record is still read and
+// This file decides when old records enter the page cache, and CommitLog.Prefetch decides
+// which bytes are read for that. Prefetching only warms the cache. Each record is still read and
 // validated by Queue.ReadRecord, so a wrong guess, an I/O error or a file that expires meanwhile
 // can cost time, but cannot change what a consumer gets.
 //
 // A stream is the progress of one consumer in one queue. It is fetched in windows, one at a time.
-// For example, a consumer pulls 32 messages at a time, from offset 0:
+// For example, a consumer pulls 32 messages at a time, which lie far apart, from offset 0:
 //
 //	the consumer reads   it finds     the window that starts
 //	0                    a miss       0 to 31, for which it waits
@@ -55,17 +56,35 @@ type Consumer struct {
 	// Waits makes a read wait for its own record instead of returning a *PendingError. It is for a
 	// goroutine that holds no lock, and must not queue behind the windows of other consumers.
 	Waits bool
+
+	// The consumer may read the offsets of cleared, in the queue clearedIn, without another look at
+	// its stream. Otherwise all consumers would contend for prefetcher.mu at each record. Unless
+	// isFetched is set, it must still check that each record is in the page cache.
+	cleared   window
+	clearedIn *Queue
+	isFetched bool
 }
 
 // ReadRecord is Queue.ReadRecord for c.
 func (c *Consumer) ReadRecord(q *Queue, dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
 	if c != nil && q.archiveOf(offset) == nil {
-		p := q.table.prefetcher
-		if err := p.beforeRead(c, q, offset, p.isReady(c, q, offset, u)); err != nil {
+		if err := c.beforeRecord(q, offset, u); err != nil {
 			return dst, err
 		}
 	}
 	return q.ReadRecord(dst, offset, u, v)
+}
+
+func (c *Consumer) beforeRecord(q *Queue, offset message.QueueOffset, u format.Unit) error {
+	isCleared := c.clearedIn == q && c.cleared.has(offset)
+	if isCleared && c.isFetched {
+		return nil
+	}
+	isCached := q.table.isRecordCached(u)
+	if isCleared && isCached {
+		return nil
+	}
+	return q.table.prefetcher.beforeRead(c, q, offset, isCached)
 }
 
 // UnitAt is Queue.UnitAt for c.
@@ -111,34 +130,35 @@ type prefetcher struct {
 	// groupAdmissions lets only one window of a group wait for admission. A group with a thousand
 	// queues would otherwise put a thousand windows ahead of the next group of the same account.
 	groupAdmissions [256]loop.Mutex
-	hasStreams      atomic.Bool
+	streamCount     atomic.Int64 // len(streams)
 
 	mu      sync.Mutex // guards the rest
 	loops   *loop.Group
 	streams map[streamKey]*stream
-	regions map[regionKey]func() pageSet // those of the last second; see neighbours.go
-	bytes   int64                        // of the windows in streams, and of those that are being fetched ahead
+	bytes   int64 // of the windows in streams, and of those that are being fetched ahead
 }
 
 func newPrefetcher() *prefetcher {
 	return &prefetcher{
 		fetches: account.NewSlots(account.Shares{Limit: fetchesMax}), admission: account.NewSemaphore(fetchesAtOnce),
 		loops: loop.NewGroup(context.Background()), streams: map[streamKey]*stream{},
-		regions: map[regionKey]func() pageSet{},
 	}
 }
 
 // beforeRead is called before c reads the unit or the record at offset. It returns a *PendingError
 // if c must repeat the read later.
-func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffset, isReady bool) error {
-	if isReady && !p.hasStreams.Load() {
+func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffset, isCached bool) error {
+	c.cleared = window{from: offset, end: offset + message.QueueOffset(c.Count)}
+	c.clearedIn = q
+	c.isFetched = false
+	if isCached && p.streamCount.Load() == 0 {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	key := c.streamIn(q)
 	s := p.streams[key]
-	if p.loops.Stopping() || (s == nil && isReady) {
+	if p.loops.Stopping() || (s == nil && isCached) {
 		return nil
 	}
 	if s == nil {
@@ -148,7 +168,13 @@ func (p *prefetcher) beforeRead(c *Consumer, q *Queue, offset message.QueueOffse
 	// If a record is missing although it has just been fetched, fetching it again would probably
 	// not help: its read has failed, or the file system does not use the page cache. The consumer
 	// then reads the record itself, so that it gets the record or the error.
-	if isReady || s.hasJustFetched(offset) {
+	for _, w := range []window{s.previous, s.newest} {
+		if w.has(offset) && time.Since(s.fetchedAt) < fetchTrusted {
+			c.cleared = w
+			c.isFetched = true
+		}
+	}
+	if c.isFetched || (isCached && !s.isFetching(offset)) {
 		p.fetchAhead(s, c, q, offset)
 		return nil
 	}
@@ -173,21 +199,6 @@ func newDiskPending() (pending *PendingError, end func()) {
 	return &PendingError{Done: ctx.Done(), DiskRead: ctx}, cancel
 }
 
-// isReady reports whether c may read the record of u without waiting for a window. It asks the
-// kernel only if the stream does not tell, because that question costs as much as the read.
-func (p *prefetcher) isReady(c *Consumer, q *Queue, offset message.QueueOffset, u format.Unit) bool {
-	var isFetched, isBeingFetched bool
-	if p.hasStreams.Load() {
-		p.mu.Lock()
-		if s := p.streams[c.streamIn(q)]; s != nil {
-			isFetched = s.hasJustFetched(offset)
-			isBeingFetched = s.isFetching(offset)
-		}
-		p.mu.Unlock()
-	}
-	return isFetched || (!isBeingFetched && q.table.isRecordCached(u))
-}
-
 // isFetching reports whether a consumer that is faster than the disk has reached the window that is
 // being fetched. The consumer then waits for the whole window. Otherwise it would take the few
 // records that have arrived, and pay for a search and a response each time.
@@ -202,10 +213,6 @@ func (s *stream) continuesAt(offset message.QueueOffset) bool {
 	return s.newest.end > 0 && offset >= s.newest.end && offset < s.newest.end+windowUnitsMax
 }
 
-func (s *stream) hasJustFetched(offset message.QueueOffset) bool {
-	return (s.newest.has(offset) || s.previous.has(offset)) && time.Since(s.fetchedAt) < fetchTrusted
-}
-
 // addStream requires p.mu.
 func (p *prefetcher) addStream(key streamKey) *stream {
 	if len(p.streams) >= streamsMax {
@@ -213,7 +220,7 @@ func (p *prefetcher) addStream(key streamKey) *stream {
 	}
 	s := new(stream)
 	p.streams[key] = s
-	p.hasStreams.Store(true)
+	p.streamCount.Add(1)
 	return s
 }
 
@@ -225,7 +232,7 @@ func (p *prefetcher) forget(idle time.Duration) {
 			delete(p.streams, key)
 		}
 	}
-	p.hasStreams.Store(len(p.streams) > 0)
+	p.streamCount.Store(int64(len(p.streams)))
 }
 
 // fetchMissing starts the window that c needs now. It requires p.mu.
@@ -249,7 +256,9 @@ func (p *prefetcher) fetchAhead(s *stream, c *Consumer, q *Queue, offset message
 
 // share returns the bytes for a new window. They are a part of what is left of the budget, so
 // windows shrink as more consumers catch up. It requires p.mu.
-func (p *prefetcher) share() int64 { return min((prefetchBytesMax-p.bytes)/16, windowBytesMax) }
+func (p *prefetcher) share() int64 {
+	return min((commitlog.PrefetchBytesMax-p.bytes)/16, windowBytesMax)
+}
 
 // start fetches a window of at most the records and bytes of limits, unless the account of c has
 // too many windows. It requires p.mu.
@@ -341,7 +350,6 @@ func (t *Table) SweepStreams() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.forget(streamIdleMax)
-	clear(p.regions)
 }
 
 // StopPrefetch waits for the reads that are in flight, and starts no further ones.

@@ -90,12 +90,10 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 // with ErrWouldBlock unless the record is in the page cache, valid and a single message.
 //
 // hot: 0 allocs if dst has room
-func (q *Queue) ReadHotRecord(
-	dst []byte, offset message.QueueOffset, u format.Unit, v *message.View, resident *commitlog.Residency,
-) ([]byte, error) {
+func (q *Queue) ReadHotRecord(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
 	log := q.table.log
 	isInHotLog := u.Valid() && q.archiveOf(offset) == nil && log.IsHot(u.Phy)
-	if !isInHotLog || !resident.Covers(log, u.Phy, u.Phy+message.PhyOffset(u.Size)) {
+	if !isInHotLog || !log.IsResident(u.Phy, u.Phy+message.PhyOffset(u.Size)) {
 		return dst, ErrWouldBlock
 	}
 	b := append(dst, log.Slice(u.Phy, int(u.Size))...)

@@ -3,20 +3,18 @@ package consumequeue
 import (
 	"context"
 	"iter"
-	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
 	"peregrine/store/format"
-	"peregrine/store/internal/base"
 )
 
 // window is a part of a queue whose records are fetched together; see prefetch.go.
 type window struct {
 	from, end message.QueueOffset
 	records   int   // that match the consumer's filter
-	bytes     int64 // see readPlan.bytes
+	bytes     int64 // the cost of its reads; see CommitLog.Prefetch
 	isLast    bool  // it has reached the end of the queue, or a unit that cannot be read
 }
 
@@ -42,14 +40,7 @@ func (q *Queue) fetchWindow(ctx context.Context, c *Consumer, limits window) win
 		}
 	}
 
-	plan := newReadPlan(q.table.log)
-	w.records = len(records)
-	if first := slices.IndexFunc(records, plan.isMissing); first >= 0 {
-		missing := records[first:]
-		plan.neighbours = q.neighboursOf(ctx, c, missing)
-		w.records = first + plan.fetch(ctx, missing, limits.bytes)
-		w.bytes = plan.bytes
-	}
+	w.records, w.bytes = q.table.prefetchRecords(ctx, records, limits.bytes)
 	if w.records < len(records) {
 		w.end = offsets[w.records-1] + 1
 		w.isLast = false
@@ -69,7 +60,13 @@ func (t *Table) fetchPlaces(ctx context.Context, places []Place) (fetched int) {
 			records[i] = rangeOf(u)
 		}
 	}
-	return newReadPlan(t.log).fetch(ctx, records, windowBytesMax)
+	fetched, _ = t.prefetchRecords(ctx, records, windowBytesMax)
+	return fetched
+}
+
+func (t *Table) prefetchRecords(ctx context.Context, records []commitlog.Range, costMax int64) (fetched int, cost int64) {
+	readers := max(int(t.prefetcher.streamCount.Load()), 1)
+	return t.log.Prefetch(ctx, records, readers, costMax)
 }
 
 // recordUnitAt returns the unit of the record that holds a message, also for a message in a batch
@@ -142,96 +139,4 @@ func (q *Queue) pacedUnits(ctx context.Context, from message.QueueOffset) iter.S
 			}
 		}
 	}
-}
-
-// The log is divided into blocks, and no read spans two. So the queues of a topic arrive at the
-// same reads, wherever their windows begin.
-const (
-	blockBytes = commitlog.PrefetchBytesMax
-	blockPages = blockBytes / sysio.PageSize
-)
-
-func blockOf(phy message.PhyOffset) message.PhyOffset { return phy - phy%blockBytes }
-
-// pagesIn returns the first and the last page that r has in a block.
-func pagesIn(block message.PhyOffset, r commitlog.Range) (first, last int) {
-	return int(max(r.From-block, 0) / sysio.PageSize), int((min(r.To-block, blockBytes) - 1) / sysio.PageSize)
-}
-
-// pageSet has a bit for each page of a block, by the start of the block.
-type pageSet map[message.PhyOffset]uint64
-
-func (s pageSet) add(r commitlog.Range) {
-	for block := blockOf(r.From); block < r.To; block += blockBytes {
-		first, last := pagesIn(block, r)
-		s[block] |= 1<<(last+1) - 1<<first
-	}
-}
-
-// readPlan turns records into reads of the log. It joins records whose gap costs less to read than
-// another operation does.
-type readPlan struct {
-	log *commitlog.CommitLog
-	// marked has the pages of the records that this plan is for.
-	marked pageSet
-	// neighbours returns further pages of a block that will be needed soon. It may be nil.
-	neighbours func(block message.PhyOffset) uint64
-	reads      []commitlog.Range
-	// bytes is the size of reads. A small read counts as base.OperationBytes, so that a limit on
-	// bytes also bounds the time of the disk.
-	bytes int64
-}
-
-func newReadPlan(log *commitlog.CommitLog) *readPlan {
-	return &readPlan{log: log, marked: pageSet{}}
-}
-
-func (p *readPlan) isMissing(r commitlog.Range) bool { return !p.log.IsCached(r) }
-
-// fetch reads as many of the records as reach bytesMax, and returns their number.
-func (p *readPlan) fetch(ctx context.Context, records []commitlog.Range, bytesMax int64) (fetched int) {
-	for i, total := 0, int64(0); i < len(records) && total < bytesMax; i++ {
-		p.marked.add(records[i])
-		total += records[i].Bytes()
-	}
-	for ; fetched < len(records) && p.bytes < bytesMax; fetched++ {
-		if p.isMissing(records[fetched]) {
-			p.add(records[fetched])
-		}
-	}
-	p.log.Prefetch(ctx, p.reads)
-	return fetched
-}
-
-// add adds the reads for a record. Each read also covers the needed pages that it can reach across
-// small gaps. Other needed pages are left to the windows of their own queues.
-func (p *readPlan) add(r commitlog.Range) {
-	for block := blockOf(r.From); block < r.To; block += blockBytes {
-		needed := p.marked[block]
-		if p.neighbours != nil {
-			needed |= p.neighbours(block)
-		}
-		first, last := pagesIn(block, r)
-		read := commitlog.Range{
-			From: block + message.PhyOffset(extend(needed, first, -1))*sysio.PageSize,
-			To:   block + message.PhyOffset(extend(needed, last, 1)+1)*sysio.PageSize,
-		}
-		if !slices.Contains(p.reads, read) {
-			p.reads = append(p.reads, read)
-			p.bytes += max(read.Bytes(), base.OperationBytes)
-		}
-	}
-}
-
-// extend returns the farthest needed page that can be joined to a page, in the direction 1 or -1.
-func extend(needed uint64, page, direction int) int {
-	gap := 0
-	for next := page + direction; next >= 0 && next < blockPages && gap <= joinedGapPages; next += direction {
-		gap++
-		if needed&(1<<next) != 0 {
-			page = next
-			gap = 0
-		}
-	}
-	return page
 }
