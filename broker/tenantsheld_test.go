@@ -17,6 +17,7 @@ import (
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -187,8 +188,10 @@ func exhaustColdReaders(b tenants) {
 	b.Disk.(*faultfs.FS).Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: NewGate(b.t)})
 	for i := range 300 {
 		c := b.greedy()
-		for range 4 {
-			c.Write(filteredPull(fmt.Sprint("greedy-", i%10), "T", "a=1"))
+		// A long expression takes much memory, and is parsed again for each pull.
+		long := strings.Repeat("a=1 OR ", 300) + "a=1"
+		for _, expression := range []string{"a=1", long, long, long} {
+			c.Write(filteredPull(fmt.Sprint("greedy-", i%10), "T", expression))
 		}
 	}
 	b.awaitRejection(wire.CauseColdReads)
@@ -197,9 +200,14 @@ func exhaustColdReaders(b tenants) {
 func pullsWithAFilter(b tenants) {
 	c := b.modest()
 	c.MustSend(SendHeader("Other", 0, "a\x011\x02"), []byte("x"))
-	b.OffsetOf("Other", 0, 0)
-	c.Write(filteredPull("modest-g", "Other", "a=1"))
-	c.ExpectCode(wire.ResponseSuccess)
+	send, _ := b.Admin.Signer.AppendSigned(nil, OnewaySend("Other", "x"))
+	// At the second pull, the message has left the queue's ring, and so needs the other lane.
+	for _, later := range []int{0, 9000} {
+		_ = b.Admin.WriteRaw(bytes.Repeat(send, later), 0)
+		b.OffsetOf("Other", 0, message.QueueOffset(later))
+		c.Write(filteredPull("modest-g", "Other", "a=1"))
+		c.ExpectCode(wire.ResponseSuccess)
+	}
 }
 
 // replyToSelf registers a producer, and sends it a reply. It returns the next frame.

@@ -89,6 +89,8 @@ type turn struct {
 	// not always cheap: a pull of 200 bytes can ask for 256 KiB.
 	written int
 	output  uint64 // bytes of output of the connection so far
+	// isBehind means that NoteBacklog has been called since the last read began.
+	isBehind bool
 
 	readBytes int // the size of its next read, which resize adapts to take about a turn
 	// credit lets a connection that is usually sparse stay sparse during a burst. A small turn
@@ -211,6 +213,17 @@ func (c *Conn) NoteSmallSend() {
 	}
 }
 
+// NoteBacklog tells the scheduler that c consumes a backlog, so that it counts as busy once its
+// credit is used up. The scheduler cannot see that by itself: a pull is small, and another
+// goroutine may build its response after the turn. If a thousand such connections passed as
+// sparse, a live message would wait behind all of them.
+//
+// hot: 0 allocs.
+func (c *Conn) NoteBacklog() {
+	c.turn.isBehind = true
+	c.turn.credit = max(c.turn.credit-heavyTurnCost, 0)
+}
+
 // FavoursLatency reports whether the loop has recently served busy connections while the server has
 // a sparse sender. Turns are then short, and the caller should dispatch each iteration's records at
 // once, even under load. Work that is collected over several turns would delay the sparse sender's
@@ -249,7 +262,7 @@ func (l *Loop) inputArrived(c *Conn, isAlone bool) {
 }
 
 func (c *Conn) asksForLittle() bool {
-	return !c.turn.hasGotMuch() && socketUnread(c.gc.Fd()) < min(c.turn.readBytes, sparseBytes)
+	return !c.turn.isBehind && !c.turn.hasGotMuch() && socketUnread(c.gc.Fd()) < min(c.turn.readBytes, sparseBytes)
 }
 
 func (t *turn) hasGotMuch() bool { return t.written >= sparseBytes }
@@ -267,7 +280,7 @@ func (c *Conn) AwaitTurn() {
 	t := &c.turn
 	t.hasWork = true
 	if !t.element.InList() && c.phase != phaseClosed {
-		c.loop.scheduler.push(c, true)
+		c.loop.scheduler.push(c, !t.isBehind || t.hasCredit())
 	}
 }
 
@@ -371,6 +384,7 @@ func (l *Loop) readForTurn(c *Conn, now int64) (read int, ended int64) {
 	for t.hasInput && c.phase != phaseClosed && !c.isPaused() {
 		began := now
 		before := t.output
+		t.isBehind = false
 		n := l.readSocket(c, t.readBytes)
 		if n > 0 {
 			t.written = int(t.output - before)

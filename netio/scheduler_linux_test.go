@@ -30,10 +30,11 @@ type flooded struct {
 }
 
 const (
-	floodBytes = 1000
-	loginBytes = 5 // the last is the user
-	probeBytes = 6
-	pullBytes  = 7 // gets a large response
+	floodBytes   = 1000
+	loginBytes   = 5 // the last is the user
+	probeBytes   = 6
+	pullBytes    = 7 // gets a large response
+	backlogBytes = 8 // gets a small response, with NoteBacklog
 )
 
 func startFlooded(t *testing.T, accounts bool) *flooded {
@@ -62,6 +63,9 @@ func (f *flooded) frame(c *Conn, frame []byte) {
 		}
 	case pullBytes:
 		c.Out = appendFrame(c.Out, make([]byte, sparseBytes))
+	case backlogBytes:
+		c.NoteBacklog()
+		c.Out = appendFrame(c.Out, frame)
 	case probeBytes:
 		f.overtook <- f.served.Load() - f.probeAt
 	case loginBytes:
@@ -134,15 +138,25 @@ func TestWhoIsServedAheadOfAFlood(t *testing.T) {
 }
 
 func TestConsumersOfABacklogAreBusyDespiteTheirSmallRequests(t *testing.T) {
+	t.Run("large responses", func(t *testing.T) { expectBusyAfter(t, pullBytes) })
+	t.Run("the handler tells", func(t *testing.T) { expectBusyAfter(t, backlogBytes) })
+}
+
+func expectBusyAfter(t *testing.T, requestBytes int) {
 	f := startFlooded(t, false)
 	other := f.login("a")
 	consumers := f.connections("b")
 	awaitWakers(t, f.testServer)
 	for _, c := range consumers {
 		for range 20 {
-			c.send(appendFrame(nil, make([]byte, pullBytes)))
+			c.send(appendFrame(nil, make([]byte, requestBytes)))
 			c.recv()
 		}
+	}
+	// The other connection has been behind too, but has caught up.
+	for _, size := range []int{requestBytes, 20} {
+		other.send(appendFrame(nil, make([]byte, size)))
+		other.recv()
 	}
 	f.flood(consumers, 15, func() { other.send(appendFrame(nil, make([]byte, probeBytes))) })
 	if n := <-f.overtook; n > 700 {

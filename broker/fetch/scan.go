@@ -75,6 +75,21 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	return err
 }
 
+// IsRecent reports whether r begins among the newest units of its queue, at a record that is in
+// memory. Such a pull may need a Blocking scan, as for an SQL92 filter, but should not wait behind
+// the pulls of old messages. A pull whose filter has yet to be parsed counts as recent. res is
+// scratch space.
+//
+// hot: 0 allocs.
+func (s *Service) IsRecent(r *Request, res *Result) bool {
+	if r.queue == nil || r.Offset < 0 || r.Offset >= r.queue.Max() {
+		return true
+	}
+	n, _ := r.queue.Units(res.units[:1], r.Offset)
+	phy := res.units[0].Phy
+	return n > 0 && s.store.IsHot(phy) && s.store.CommitLog().IsResident(phy, phy+1)
+}
+
 // AskAgain sets res to a result without messages, after which the consumer repeats its pull at once
 // and from the same offset.
 func (r *Request) AskAgain(res *Result) {

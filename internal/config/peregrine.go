@@ -19,7 +19,7 @@ type PeregrineConfig struct {
 	EventLoops        int   `key:"peregrine.eventLoops" default:"0" range:"0..256" important:"yes" doc:"threads that serve connections; 0 = half the CPUs"`
 	ReputShards       int   `key:"peregrine.reputShards" default:"0" range:"0..64" important:"yes" doc:"goroutines that write ConsumeQueues; 0 = automatic"`
 	ControlWorkers    int   `key:"peregrine.controlWorkers" default:"0" range:"0..256" doc:"goroutines for heartbeats, offsets and admin, and as many for lookups of messages; 0 = automatic"`
-	ColdReaders       int   `key:"peregrine.coldReaders" default:"0" range:"0..256" doc:"goroutines that copy old messages for pulls and evaluate their SQL92 filters; 0 = automatic"`
+	ColdReaders       int   `key:"peregrine.coldReaders" default:"0" range:"0..256" doc:"goroutines that copy and filter messages for pulls, for old and for recent messages each; 0 = automatic"`
 	MaxConnections    int   `key:"peregrine.maxConnections" default:"0" range:"0..10000000" doc:"maximum open connections; 0 = from the descriptor and memory limits"`
 	OutboundSoftBytes int64 `key:"peregrine.outboundSoftBytes" default:"1048576" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which its pulls wait"`
 	OutboundHardBytes int64 `key:"peregrine.outboundHardBytes" default:"8388608" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which it is closed"`

@@ -78,11 +78,14 @@ const (
 	// blocks on the disk, so there are more workers than a small machine has CPUs.
 	brokerWorkersAuto = 8
 
-	// coldJobsMax bounds the queue of the cold readers, and the pulls that wait for the tier.
-	// Further pulls get SYSTEM_BUSY.
+	// coldReadBytesMax bounds the memory of the pulls that wait for a cold reader. After an outage,
+	// each queue of each group can have such a pull. Further pulls get SYSTEM_BUSY.
+	coldReadBytesMax = 16 << 20
+
+	// coldJobsMax bounds the pulls that wait for the tier in the same way.
 	coldJobsMax = 1024
 
-	// coldReadersAuto is the default number of cold readers.
+	// coldReadersAuto is the highest default number of cold readers in a lane.
 	coldReadersAuto = 4
 
 	// goroutineBytes estimates the memory of a goroutine that waits.

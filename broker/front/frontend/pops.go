@@ -192,6 +192,9 @@ func (p *Pop) End(err *wire.Error) {
 		p.conn.Loop.GiveBack(p.Group, p.Topic, p.Result.Messages)
 		p.Result.Release()
 	}
+	if len(p.Result.Messages) > 0 && p.Result.Rest > int64(p.Count) {
+		p.conn.Net.NoteBacklog()
+	}
 	p.service().End(&p.Poll)
 	p.consumer.Respond(err)
 }

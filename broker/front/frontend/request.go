@@ -89,6 +89,7 @@ type Request struct {
 	// ChargesItself means that Reader.Hold counts Bytes, and not the connection.
 	ChargesItself bool
 	// Lane selects the workers that run the job, if they differ from the Protocol.Lane of the port.
+	// NeedsReader requires LaneReads or LaneRecentReads.
 	Lane Lane
 	// Settles marks a send-back, an ack, a commit or an offset query. Some clients never repeat
 	// these after a rejection. So the loop stops reading from the connection before its job queue

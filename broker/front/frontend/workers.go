@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/internal/sysio"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -23,11 +24,12 @@ type Lane uint8
 
 // The lanes. Those of the name server have workers only if PortNamesrv is served.
 const (
-	LaneBroker  Lane = iota
-	LaneDisk         // the disk workers: jobs of the broker that may wait for old records
-	LaneNamesrv      // may parse large bodies and write files
-	LaneRoutes       // route queries of the name server
-	laneReads        // the cold readers; see NeedsReader
+	LaneBroker      Lane = iota
+	LaneDisk             // the disk workers: jobs of the broker that may wait for old records
+	LaneNamesrv          // may parse large bodies and write files
+	LaneRoutes           // route queries of the name server
+	LaneReads            // the cold readers; see NeedsReader
+	LaneRecentReads      // cold readers for recent messages, as with an SQL92 filter
 	laneCount
 )
 
@@ -40,6 +42,10 @@ type laneItem struct {
 
 // cost returns the memory of a request in a jobQueue.
 func (r *Request) cost() int64 { return int64(jobBytes + r.Bytes) }
+
+// readCost returns what a cold read counts toward coldReadBytesMax. There is always room for
+// coldJobsMax reads, because the memory of an SQL92 filter is only a generous estimate.
+func (r *Request) readCost() int64 { return min(int64(r.Bytes), coldReadBytesMax/coldJobsMax) }
 
 // jobQueue holds the jobs of one connection.
 type jobQueue struct {
@@ -117,7 +123,7 @@ type workerPool struct {
 	server    *Server
 	workers   []*Worker
 	memory    *budget.Pool
-	reads     *account.Slots // the cold reads that wait in laneReads, by account
+	reads     *account.Slots // the memory of the cold reads that wait, by account
 	submitted atomic.Uint64
 
 	mu    sync.Mutex // only the lock of the ledger is taken under it
@@ -130,11 +136,22 @@ type workerPool struct {
 }
 
 func newWorkerPool(s *Server) *workerPool {
-	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(s.Ledgers().SharesOf(coldJobsMax))}
+	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(s.Ledgers().SharesOf(coldReadBytesMax))}
 	for l := range p.lanes {
 		p.lanes[l].wake.L = &p.mu
 	}
 	return p
+}
+
+// backlogReaders returns the default number of workers in LaneReads. A backlog keeps them all
+// running, so they get only half of the CPUs. With four readers on two CPUs, live messages took
+// 3.5 ms instead of 0.5 ms, and the backlog was read no faster.
+func backlogReaders(isolatesTenants bool) int {
+	least := 1
+	if isolatesTenants {
+		least = 2 // account.Queue then keeps a reader free for the other tenants
+	}
+	return min(max(sysio.CPUCount()/2, least), coldReadersAuto)
 }
 
 func (p *workerPool) start() {
@@ -143,7 +160,8 @@ func (p *workerPool) start() {
 	if s.o.Produce != nil {
 		workers[LaneBroker] = cmp.Or(s.o.Config.Get().ControlWorkers, brokerWorkersAuto)
 		workers[LaneDisk] = workers[LaneBroker]
-		workers[laneReads] = cmp.Or(s.o.Config.Get().ColdReaders, coldReadersAuto)
+		workers[LaneReads] = cmp.Or(s.o.Config.Get().ColdReaders, backlogReaders(s.o.Config.Get().IsolatesTenants()))
+		workers[LaneRecentReads] = cmp.Or(s.o.Config.Get().ColdReaders, coldReadersAuto)
 	}
 	if s.protocols[PortNamesrv].Open != nil {
 		workers[LaneNamesrv] = NamesrvWorkers
@@ -156,7 +174,7 @@ func (p *workerPool) start() {
 			switch l {
 			case LaneDisk:
 				w.name = "a disk worker"
-			case laneReads:
+			case LaneReads, LaneRecentReads:
 				w.name = "a cold reader"
 			}
 			p.workers = append(p.workers, w)
@@ -218,19 +236,20 @@ func (p *workerPool) newQueue(c *Conn) *jobQueue {
 	return q
 }
 
-var errReadersBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
+var errReadersBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldReadBytesMax)")
 
 // submitRead queues r for a cold reader, or returns why not.
 func (p *workerPool) submitRead(r *Request) *wire.Error {
 	owner := r.conn.Net.Account()
-	if !p.reads.Take(owner, 1) {
+	if !p.reads.Take(owner, r.readCost()) {
 		return errReadersBusy
 	}
 	r.leave(NeedsReader)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lanes[laneReads].ready.Push(owner, &linked.Element[laneItem]{Value: laneItem{read: r}})
-	p.lanes[laneReads].wake.Signal()
+	lane := &p.lanes[r.Lane]
+	lane.ready.Push(owner, &linked.Element[laneItem]{Value: laneItem{read: r}})
+	lane.wake.Signal()
 	return nil
 }
 
@@ -501,7 +520,7 @@ func (p *workerPool) run(w *Worker, l Lane) {
 		began := time.Now()
 		switch {
 		case q == nil:
-			p.reads.Add(owner, -1)
+			p.reads.Add(owner, -r.readCost())
 			r.postBack(r.run(w))
 		case r != nil:
 			w.runJob(q, r, began)

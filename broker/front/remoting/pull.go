@@ -29,6 +29,7 @@ type pullRequest struct {
 	wasTried    bool
 	wasDeferred bool
 	isServed    bool
+	isBehind    bool           // the queue has more messages than the next pull could take
 	holdUntil   message.Millis // steady time; 0 until the pull first waits
 
 	diskRead     context.Context // for AwaitsDisk; see store.DiskRead
@@ -107,6 +108,10 @@ func (r *pullRequest) Try() frontend.Outcome {
 	res := &c.loop.pullResult
 	switch err := c.server.fetch.Scan(&r.Request, store.NonBlocking, res); {
 	case err != nil:
+		r.front.Lane = frontend.LaneReads
+		if c.server.fetch.IsRecent(&r.Request, res) {
+			r.front.Lane = frontend.LaneRecentReads
+		}
 		return frontend.Outcome{Next: frontend.NeedsReader, Bytes: r.coldBytes()}
 	case res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes):
 		clear(res.Mapped)
@@ -164,6 +169,7 @@ func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
 		r.wasDeferred = true
 		c.loop.count[countDeferred]++
 	case awaits == frontend.AwaitsDisk:
+		c.Net.NoteBacklog()
 		// Use context.AfterFunc and not a waiting goroutine. A client that has fallen behind has a
 		// pull for each of its queues, and there may be thousands.
 		r.stopDiskWait = context.AfterFunc(r.diskRead, r.front.Wake)
@@ -242,6 +248,9 @@ func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) f
 func (r *pullRequest) End(err *wire.Error) {
 	c := r.conn
 	ls := c.loop
+	if r.isBehind {
+		c.Net.NoteBacklog()
+	}
 	if r.isServed {
 		ls.countPull(r.messages, r.bytes)
 	} else if err != nil && c.Attach() {
@@ -261,6 +270,7 @@ func (r *pullRequest) delivered(res *fetch.Result) {
 	r.isServed = true
 	r.messages = res.Messages
 	r.bytes = res.Bytes
+	r.isBehind = int64(res.Max-res.Next) > int64(r.Count)
 	s.fetch.Delivered(&r.Request, res)
 	if res.Messages > 0 && s.quotas.Version() != 0 {
 		meters := r.meters()

@@ -1,6 +1,7 @@
 package protocols
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -138,7 +139,8 @@ func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
 
 	filtered := PullHeader("New", 0, 0, "color = 'red'")
 	filtered.ExpressionType = []byte("SQL92")
-	testutil.Equal(t, "messages of a pull that needs the cold reader", len(Records(t, live.Pull(filtered).Body)), 1)
+	testutil.Equal(t, "messages of a pull with SQL92", len(Records(t, live.Pull(filtered).Body)), 1)
+	testutil.Eventually(t, "all workers to be free", func() bool { return b.Gateway().Net().Stats().InFlight == 0 })
 	testutil.Eventually(t, "the health check to name the read", func() bool {
 		return strings.Contains(fmt.Sprint(b.Stuck()), "a read of old messages")
 	})
@@ -146,6 +148,42 @@ func TestHangingReadDelaysOnlyConsumersOfOldMessages(t *testing.T) {
 	b.gate.Open()
 	testutil.Equal(t, "messages of the waiting pull", len(Records(t, puller.Receive().Body)), 1)
 	testutil.Equal(t, "messages of the waiting pop", len(popper.ParsePop(oldPop, popper.Receive())), 1)
+}
+
+// The only cold reader hangs here, at its first look at the page cache.
+func TestManyWaitingColdPullsAreNotRejectedAndLetALiveFilterPass(t *testing.T) {
+	const connections, pullsEach = 300, 4
+	b := startWithHangingDisk(t)
+	hanging, release := context.WithCancel(t.Context())
+	defer release()
+	b.Disk.(*faultfs.FS).Observe(func(e faultfs.Event) {
+		if e.Op == faultfs.OpCacheMiss {
+			<-hanging.Done()
+		}
+	})
+	var pullers []*Client
+	for range connections {
+		c := b.Connect()
+		for opaque := range int32(pullsEach) {
+			c.Write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, opaque, PullHeader("Old", 0, 0, "*")))
+		}
+		pullers = append(pullers, c)
+	}
+	testutil.Eventually(t, "all pulls to wait", func() bool { return b.Gateway().Net().Stats().InFlight == connections*pullsEach })
+
+	filtered := PullHeader("New", 0, 0, "color = 'red'")
+	filtered.ExpressionType = []byte("SQL92")
+	for range 2 { // only the first pull parses the filter
+		testutil.Equal(t, "messages of a live pull with SQL92", len(Records(t, b.live.Pull(filtered).Body)), 1)
+	}
+
+	release()
+	b.gate.Open()
+	for _, c := range pullers {
+		for range pullsEach {
+			c.ExpectCode(wire.ResponseSuccess)
+		}
+	}
 }
 
 func TestHangingLookupsLeaveTheControlWorkersFree(t *testing.T) {
