@@ -26,7 +26,7 @@ const (
 	applicationSlack = 2 * time.Minute
 )
 
-// application is the JVM that runs Application.java or CatchUp.java for one row.
+// application is the JVM that runs Application.java for one row.
 type application struct {
 	*interop.Process
 	results chan []byte
@@ -55,12 +55,8 @@ func startApplication(r *row, dir string) (*application, error) {
 	// A fixed heap keeps the JVM from growing it, and taking page faults, during the rounds.
 	cmd := exec.Command("java", "-Xms512m", "-Xmx512m", "-XX:+AlwaysPreTouch", "-Duser.home="+dir, "-Djava.io.tmpdir="+dir,
 		"-cp", sdk+string(os.PathListSeparator)+remoting)
-	if r.isApplication() {
-		source := filepath.Join(root, "compare", "Application.java")
-		cmd.Args = append(cmd.Args, source, r.mode, applicationName+r.mode, fmt.Sprint(r.applicationRate))
-	} else {
-		cmd.Args = append(cmd.Args, filepath.Join(root, "compare", "CatchUp.java"))
-	}
+	source := filepath.Join(root, "compare", "Application.java")
+	cmd.Args = append(cmd.Args, source, r.mode, applicationName+r.mode, fmt.Sprint(r.applicationRate))
 	a := &application{results: make(chan []byte, 1)}
 	a.Process, err = interop.StartProcess("the application", filepath.Join(dir, r.name+".log"), cmd, func(line []byte) {
 		if bytes.HasPrefix(line, []byte(`{"`)) { // the clients' loggers print here too
@@ -71,13 +67,8 @@ func startApplication(r *row, dir string) (*application, error) {
 }
 
 // run sends to a name server's broker or a gRPC endpoint, and waits for the deliveries.
-func (a *application) run(ctx context.Context, addr string, duration time.Duration) (applicationResult, error) {
-	return a.ask(ctx, fmt.Sprint(addr, " ", duration.Milliseconds()), duration)
-}
-
-// ask gives the program a command that should take about duration, and waits for the result.
-func (a *application) ask(ctx context.Context, command string, duration time.Duration) (result applicationResult, err error) {
-	if err := a.WriteLine(command); err != nil {
+func (a *application) run(ctx context.Context, addr string, duration time.Duration) (result applicationResult, err error) {
+	if err := a.WriteLine(fmt.Sprint(addr, " ", duration.Milliseconds())); err != nil {
 		return result, err
 	}
 	select {

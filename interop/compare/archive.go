@@ -61,11 +61,7 @@ func (a archive) save(r *row, side string, runs series) error {
 	return os.WriteFile(a.file(r, side), text, 0o644)
 }
 
-// load returns an empty series for a side that the row does not run on.
 func (a archive) load(r *row, side string) (runs series, err error) {
-	if !r.runsOn(side) {
-		return runs, nil
-	}
 	text, err := os.ReadFile(a.file(r, side))
 	if err == nil {
 		err = json.Unmarshal(text, &runs)

@@ -20,11 +20,12 @@ import (
 )
 
 const (
+	brokerName  = "broker-a"
 	storeTopics = 203
 	topicQueues = 8
 	storeQueues = storeTopics * topicQueues
 	bodyBytes   = 1024
-	// recordBytes is what a message of the full store takes in the log; catch-ups check it.
+	// recordBytes is what a message of the full store takes in the log.
 	recordBytes  = 1263
 	logFileBytes = 1 << 30
 	// spareGB keeps the file system so empty that no broker deletes files for lack of space.
@@ -35,32 +36,22 @@ const (
 	fillWindow = 512
 )
 
-// backlog is a topic that has a large share of the messages in the full store.
-type backlog struct {
-	name, title string
-	number      int // of the topic
-	share       float64
-}
-
-var (
-	half      = backlog{"half", "half", 0, 0.5}
-	tenth     = backlog{"tenth", "a tenth", 1, 0.1}
-	hundredth = backlog{"hundredth", "a hundredth", 2, 0.01}
-	backlogs  = []backlog{half, tenth, hundredth}
-)
+// largeShares are the shares of all messages that the first topics of the full store have.
+var largeShares = []float64{0.5, 0.1, 0.01}
 
 func topicName(number int) string { return fmt.Sprintf("topic-%03d", number) }
 
-// randomTopic returns the number of each backlog with its share, and otherwise of any other topic.
-func randomTopic(random *rand.Rand) int {
+// randomTopic returns the number of each of the first topics with its share in largeShares, and
+// otherwise the number of any other topic.
+func randomTopic(random *rand.Rand, topics int) int {
 	rest := random.Float64()
-	for _, b := range backlogs {
-		if rest < b.share {
-			return b.number
+	for number, share := range largeShares {
+		if rest < share {
+			return number
 		}
-		rest -= b.share
+		rest -= share
 	}
-	return len(backlogs) + random.IntN(storeTopics-len(backlogs))
+	return len(largeShares) + random.IntN(topics-len(largeShares))
 }
 
 var storeBody = []byte(strings.Repeat("x", bodyBytes))
@@ -91,13 +82,6 @@ func (o *options) logGBOf(setup setup) float64 {
 	return o.logGB
 }
 
-func (o *options) memoryMiBOf(setup setup) uint64 {
-	if setup == volumeLowMemory {
-		return o.lowMemoryMiB
-	}
-	return o.memoryMiB
-}
-
 func (o *options) imageOf(setup setup) string {
 	kind := "store"
 	if setup == volumeTakeover {
@@ -109,7 +93,7 @@ func (o *options) imageOf(setup setup) string {
 // mountFullStore gives the side a cgroup and a volume of its own. The writes go to an overlay, so
 // every start of every side finds the same store.
 func (s *side) mountFullStore(ctx context.Context, o *options) error {
-	memory := o.memoryMiBOf(s.setup) << 20
+	memory := o.memoryMiB << 20
 	if s.isApache() {
 		heap, err := humanize.ParseBytes(o.heap + "ib")
 		if err != nil {
@@ -191,7 +175,7 @@ func fillStore(ctx context.Context, s *side, logGB float64) error {
 	random := rand.New(rand.NewPCG(1, 1))
 	for missing := int(logGB * 1e9 / recordBytes); missing > 0; {
 		for range min(missing, fillWindow) {
-			if _, err := conn.write(storeSend(randomTopic(random), random.IntN(topicQueues))); err != nil {
+			if _, err := conn.write(storeSend(randomTopic(random, storeTopics), random.IntN(topicQueues))); err != nil {
 				return err
 			}
 		}

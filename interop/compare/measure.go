@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -60,21 +59,19 @@ type sample struct {
 
 	// In rows on a volume, the latencies are the small application's, the rate is that of the load
 	// beside it, and anon is the peak.
-	slowest         float64 // delivery, in ms
-	reads, readMB   float64 // per second, as the device has served them
-	writes          float64 // per second, likewise
-	fioReads, fioMB float64 // per second: random reads of 4 KiB, and sequential reading
-	deliverable     float64 // messages per second that these two figures allow a catch-up
-	deleted         float64 // log files
-	downtime        float64 // seconds
+	slowest       float64 // delivery, in ms
+	reads, readMB float64 // per second, as the device has served them
+	writes        float64 // per second, likewise
+	deleted       float64 // log files
+	downtime      float64 // seconds
 }
 
 // fields returns all figures, by their names in a file of saved samples.
 func (m *sample) fields() map[string]*float64 {
 	return map[string]*float64{"cpu": &m.cpu, "rate": &m.rate, "anon": &m.anon, "p50": &m.p50, "p99": &m.p99, "switches": &m.switches,
 		"jit": &m.jit, "controlP50": &m.controlP50, "controlP99": &m.controlP99, "p50Ratio": &m.p50Ratio, "p99Ratio": &m.p99Ratio,
-		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes, "fioReads": &m.fioReads, "fioMB": &m.fioMB,
-		"deliverable": &m.deliverable, "deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered}
+		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes,
+		"deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered}
 }
 
 func (m sample) describe(r *row) string {
@@ -91,16 +88,15 @@ func (m sample) describe(r *row) string {
 type comparison struct {
 	options
 	sides       []*side
-	application *application        // of the current row, if it has one
-	control     *side               // of the current row, if it has a gRPC neighbour or hasControlOnVolume
-	capacities  map[limits]capacity // what fio has measured in this process
+	application *application // of the current row, if it has one
+	control     *side        // of the current row, if it has a gRPC neighbour or hasControlOnVolume
 }
 
 // measureRow returns the samples by side and round. It returns them with an error if peregrine's
 // runs had problems or, since a fixed rate must give all brokers the same work, those of any side
 // in an application row.
 func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample, err error) {
-	if r.isApplication() || r.catchUp == "grpc" {
+	if r.isApplication() {
 		if c.application, err = startApplication(r, c.dir); err != nil {
 			return nil, err
 		}
@@ -237,7 +233,7 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 	case r.setup == volumeTakeover:
 		return c.measureTakeover(ctx, s)
 	case r.setup.isOnVolume():
-		return c.measureOnVolume(ctx, s, r, duration)
+		return c.runOnVolume(ctx, s, r.volumeLoad, smallRate, duration)
 	case r.isApplication():
 		m, err = c.measureApplication(ctx, s, r, duration)
 	case r.hasNeighbour():
@@ -261,12 +257,6 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	if profiles != "" {
 		o.ProfileDir, o.ProfileHTTP = profiles, s.http
 	}
-	if r.cold {
-		if err := bench.EvictLog(s.pid, filepath.Join(s.StoreDir(), "commitlog")); err != nil {
-			return m, fmt.Errorf("evicting the log from the page cache: %w", err)
-		}
-	}
-	readBefore := diskReads(s.pid)
 	var began time.Time
 	var before, jitBefore time.Duration
 	var beforeErr error
@@ -285,9 +275,6 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	elapsed := time.Since(began)
 	after, err := s.cpuWhenIdle()
 	messages := m.addReport(rep)
-	if read := diskReads(s.pid) - readBefore; r.cold && read < int64(o.Backlog*o.Size/2) {
-		m.problems = append(m.problems, fmt.Sprintf("only %d MiB came from the disk", read>>20))
-	}
 	if messages == 0 {
 		return m, errors.New(strings.Join(rep.Failures, "; "))
 	}

@@ -23,13 +23,7 @@ const (
 
 // volumeLoad describes a row on a volume. The small application runs in each of them.
 type volumeLoad struct {
-	limits limits
-	filter string // of the small application
-
-	catchUp string // pull, pop, grpc, or mixed for pull and pop; empty if no group catches up
-	backlog backlog
-	groups  int
-
+	limits   limits
 	isSteady bool // see steadyTraffic
 	expires  bool // log files expire during the steady traffic
 }
@@ -51,10 +45,6 @@ func (noBackground) finish(context.Context, *sample) error         { return nil 
 
 func (c *comparison) newBackground(ctx context.Context, s *side, load volumeLoad, duration time.Duration) (background, error) {
 	switch {
-	case load.catchUp == "grpc":
-		return newGRPCCatchUp(ctx, s, load.backlog, c.application)
-	case load.catchUp != "":
-		return newRemotingCatchUp(ctx, s, load)
 	case load.expires:
 		return newSteadyTraffic(ctx, s, duration, c.expiringFiles())
 	case load.isSteady:
@@ -93,18 +83,16 @@ func (c *comparison) prepareOnVolume(ctx context.Context, s *side, r *row) error
 
 // warmOnVolume runs the row's load without limits, if any part of the load is new to the process.
 func (c *comparison) warmOnVolume(ctx context.Context, s *side, r *row) error {
-	application, beside := "filter "+r.filter, fmt.Sprint(r.catchUp, r.isSteady)
-	if s.warmed[application] && s.warmed[beside] {
+	kind := fmt.Sprint("steady: ", r.isSteady)
+	if s.warmed[kind] {
 		return nil
 	}
-	s.warmed[application] = true
-	s.warmed[beside] = true
+	s.warmed[kind] = true
 	duration := peregrineWarmup
 	if r.setup == volumeSync {
 		duration = syncWarmup
 	}
-	hasColdClient := r.catchUp == "grpc" && s == c.sides[0]
-	if s.isApache() || hasColdClient {
+	if s.isApache() {
 		duration = max(duration, c.warm)
 		fmt.Fprintf(os.Stderr, "%-13s %-9s warms up for %v\n", r.name, s.name, duration)
 	}
@@ -113,56 +101,9 @@ func (c *comparison) warmOnVolume(ctx context.Context, s *side, r *row) error {
 	}
 	load := r.volumeLoad
 	load.limits = unlimited
-	load.backlog = half // it lasts longest
-	load.groups = 1
 	load.expires = false
 	_, err := c.runOnVolume(ctx, s, load, warmRate, duration)
 	return err
-}
-
-func (c *comparison) measureOnVolume(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
-	var available capacity
-	if r.isCatchUp() {
-		if available, err = c.capacityOf(s, r.limits); err != nil {
-			return m, err
-		}
-	}
-	if r.catchUp != "" {
-		if err := s.evict(r.backlog, int(c.logGB*1e9)); err != nil {
-			return m, fmt.Errorf("evicting the store from the page cache: %w", err)
-		}
-	}
-	m, err = c.runOnVolume(ctx, s, r.volumeLoad, smallRate, duration)
-	if err != nil || !r.isCatchUp() {
-		return m, err
-	}
-	if m.rate == 0 {
-		return m, errors.New("the catch-up received nothing")
-	}
-	m.fioReads = available.randomReads
-	m.fioMB = available.sequentialBytes / 1e6
-	m.deliverable = available.deliverable(r.backlog.share)
-	if deliveredMB := m.rate * recordBytes / 1e6; m.readMB < deliveredMB/2 {
-		m.problems = append(m.problems, fmt.Sprintf("only %.1f of %.1f MB/s came from the volume", m.readMB, deliveredMB))
-	}
-	return m, nil
-}
-
-// capacityOf runs fio once for each kind of volume.
-func (c *comparison) capacityOf(s *side, l limits) (capacity, error) {
-	if known, ok := c.capacities[l]; ok {
-		return known, nil
-	}
-	if err := s.volume.limit(l); err != nil {
-		return capacity{}, err
-	}
-	measured, err := measureCapacity(s.logFile(0), min(int64(c.logGB*1e9), logFileBytes))
-	if err == nil {
-		c.capacities[l] = measured
-		fmt.Fprintf(os.Stderr, "fio, %s volume: %.0f random reads/s, %.0f MB/s\n",
-			l.name, measured.randomReads, measured.sequentialBytes/1e6)
-	}
-	return measured, errors.Join(err, s.volume.limit(unlimited))
 }
 
 // runOnVolume runs the small application at a rate, and the background load beside it.
@@ -177,10 +118,9 @@ func (c *comparison) runOnVolume(ctx context.Context, s *side, load volumeLoad, 
 	if err != nil {
 		return sample{}, err
 	}
-	endedEarly := false
-	small := smallApplication{Addr: s.Addr(), Filter: load.filter, Rate: rate, Duration: duration}
+	small := smallApplication{Addr: s.Addr(), Rate: rate, Duration: duration}
 	m, err := small.measureWithControl(ctx, c.control, func() (m sample, err error) {
-		if m, endedEarly, err = s.watch(ctx, beside, duration); err != nil {
+		if m, err = s.watch(ctx, beside, duration); err != nil {
 			return m, err
 		}
 		err = beside.finish(ctx, &m)
@@ -189,30 +129,17 @@ func (c *comparison) runOnVolume(ctx context.Context, s *side, load volumeLoad, 
 	if err != nil {
 		return m, err
 	}
-	if endedEarly { // the small application was alone for a part of the run
-		m.omitLatency()
-	}
 	return m, s.settle(ctx)
 }
 
-func (m *sample) omitLatency() {
-	m.p50 = 0
-	m.p99 = 0
-	m.slowest = 0
-	m.controlP50 = 0
-	m.controlP99 = 0
-	m.p50Ratio = 0
-	m.p99Ratio = 0
-}
-
 // watch starts a load, and measures it and the broker for the duration or until it is complete.
-func (s *side) watch(ctx context.Context, load background, duration time.Duration) (m sample, isComplete bool, err error) {
+func (s *side) watch(ctx context.Context, load background, duration time.Duration) (m sample, err error) {
 	jitBefore := s.jitCPU()
 	cpuBefore, cpuErr := s.cpu()
 	before, deviceErr := s.volume.served()
-	first, _, err := load.progress(ctx)
+	first, isComplete, err := load.progress(ctx)
 	if err := errors.Join(cpuErr, deviceErr, err); err != nil {
-		return m, false, err
+		return m, err
 	}
 	began, last := time.Now(), first
 	load.start(ctx)
@@ -222,7 +149,7 @@ func (s *side) watch(ctx context.Context, load background, duration time.Duratio
 		m.anon = max(m.anon, float64(anon)/(1<<20))
 		last, isComplete, err = load.progress(ctx)
 		if err := errors.Join(ctx.Err(), anonErr, err); err != nil {
-			return m, false, err
+			return m, err
 		}
 	}
 	seconds := time.Since(began).Seconds()
@@ -232,7 +159,7 @@ func (s *side) watch(ctx context.Context, load background, duration time.Duratio
 	m.setServed(before, after, seconds)
 	m.jit = s.jitShare(jitBefore, cpuAfter-cpuBefore)
 	m.cpu = (1 - m.jit) * float64((cpuAfter - cpuBefore).Microseconds()) / seconds / (m.rate + smallRate)
-	return m, isComplete, errors.Join(deviceErr, cpuErr)
+	return m, errors.Join(deviceErr, cpuErr)
 }
 
 func (m *sample) setServed(before, after served, seconds float64) {
@@ -247,18 +174,12 @@ func (m sample) describeOnVolume() string {
 		return fmt.Sprintf("%.1f s to the first send  %s", m.downtime, device)
 	}
 	load := fmt.Sprintf("%6.0f/s", m.rate)
-	if m.deliverable > 0 {
-		load += fmt.Sprintf(" (%.0f %% of %.0f)", 100*m.rate/m.deliverable, m.deliverable)
-	}
 	if m.deleted > 0 {
 		load += fmt.Sprintf(" (%.0f files deleted)", m.deleted)
 	}
 	latency := fmt.Sprintf("p50 %.2f  p99 %.1f  max %.0f ms", m.p50, m.p99, m.slowest)
 	if m.controlP50 > 0 {
 		latency += fmt.Sprintf(" (control %.2f, %.1f)", m.controlP50, m.controlP99)
-	}
-	if m.p50 == 0 {
-		latency = "the backlog ended early"
 	}
 	return fmt.Sprintf("%s  %s  %s  %.0f µs  %.0f MiB", load, device, latency, m.cpu, m.anon)
 }

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 
-	"peregrine/bench"
 	"peregrine/interop"
 	"peregrine/wire"
 )
@@ -22,24 +20,10 @@ const (
 
 func fileName(start int64) string { return fmt.Sprintf("%020d", start) }
 
-func (s *side) logDir() string           { return filepath.Join(s.storeDir(), "commitlog") }
-func (s *side) logFile(start int) string { return filepath.Join(s.logDir(), fileName(int64(start))) }
+func (s *side) logDir() string { return filepath.Join(s.storeDir(), "commitlog") }
 
 func (s *side) queueDir(topic string, queue int) string {
 	return filepath.Join(s.storeDir(), "consumequeue", topic, fmt.Sprint(queue))
-}
-
-// evict removes the filled part of the log, and the queues of a backlog, from the page cache.
-// Emptying the whole cgroup would also evict what a running broker does not lose: its program, and
-// the pages that it has prepared for the next sends.
-func (s *side) evict(b backlog, filledBytes int) (err error) {
-	for start := 0; start < filledBytes; start += logFileBytes {
-		err = errors.Join(err, bench.EvictFile(s.pid, s.logFile(start), filledBytes-start))
-	}
-	for queue := range topicQueues {
-		err = errors.Join(err, bench.EvictLog(s.pid, s.queueDir(topicName(b.number), queue)))
-	}
-	return err
 }
 
 // cacheIndexSlots reads the hash slots of the newest index file, inside the broker's cgroup. A

@@ -20,10 +20,10 @@ type productionOptions struct {
 	keep                              string
 	fillOnly                          bool
 	logGB, takeoverGB                 float64
-	memoryMiB, lowMemoryMiB           uint64
+	memoryMiB                         uint64
 	longRounds                        int
 	queuesDuration, retentionDuration time.Duration
-	groupsDuration, rateDuration      time.Duration
+	rateDuration                      time.Duration
 
 	cgroup cgroup // not a flag
 }
@@ -37,11 +37,9 @@ func productionCommand(ctx context.Context, arguments []string) error {
 	pflag.Float64Var(&o.logGB, "log-gb", 5, "size of the log on the volume")
 	pflag.Float64Var(&o.takeoverGB, "takeover-gb", 20, "size of the log in the row takeover")
 	pflag.Uint64Var(&o.memoryMiB, "memory-mib", 2048, "memory limit of a broker on the volume; Apache gets its heap in addition")
-	pflag.Uint64Var(&o.lowMemoryMiB, "low-memory-mib", 512, "memory limit in the row 50-groups")
-	pflag.IntVar(&o.longRounds, "long-rounds", 1, "replaces --rounds for the rows queues, retention, 50-groups and takeover")
+	pflag.IntVar(&o.longRounds, "long-rounds", 1, "replaces --rounds for the rows queues, retention and takeover")
 	pflag.DurationVar(&o.queuesDuration, "queues-duration", 65*time.Second, "length of one run of the row queues")
 	pflag.DurationVar(&o.retentionDuration, "retention-duration", 10*time.Minute, "length of one run of the row retention")
-	pflag.DurationVar(&o.groupsDuration, "groups-duration", 20*time.Second, "length of one run of the row 50-groups")
 	pflag.DurationVar(&o.rateDuration, "rate-duration", 2*time.Second, "length of one run at each rate of the row rates")
 	pflag.BoolVar(&o.write, "write", false, "publish the saved samples in "+readmeFile+", "+productionFile+" and "+ratesChartFile+
 		"; first measure the rows of --only or, without it, the rows that have no samples")
@@ -100,7 +98,6 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 		return err
 	}
 	c := newComparison(o)
-	c.capacities = map[limits]capacity{}
 	var sides []string
 	for _, s := range c.sides {
 		defer s.stop()
@@ -158,14 +155,13 @@ func (o *options) prepareVolumes(ctx context.Context, host *cleanup, rows []*row
 }
 
 // forRow stops the brokers that have another setup, and returns a copy of the comparison with the
-// sides, the rounds and the duration of a row.
+// rounds and the duration of a row.
 func (c comparison) forRow(r *row) *comparison {
 	for _, s := range c.sides {
 		if s.setup != r.setup {
 			s.stop()
 		}
 	}
-	c.sides = slices.DeleteFunc(slices.Clone(c.sides), func(s *side) bool { return !r.runsOn(s.name) })
 	if r.isLong() {
 		c.rounds = c.longRounds
 	}
@@ -174,8 +170,6 @@ func (c comparison) forRow(r *row) *comparison {
 		c.duration = c.retentionDuration
 	case r.isSteady:
 		c.duration = c.queuesDuration
-	case r.groups > 1:
-		c.duration = c.groupsDuration
 	case r.isApplication():
 		c.duration = c.applicationDuration
 	case r == ratesRow:
@@ -198,7 +192,7 @@ func (c *comparison) measureAndSave(ctx context.Context, r *row, saved archive) 
 	for i, s := range c.sides {
 		runs := series{Began: began, Runs: c.describeRuns(r), Machine: fmt.Sprint(sysio.Fingerprint(c.dir)), Samples: samples[i]}
 		if r.setup.isOnVolume() {
-			runs.Store = fmt.Sprintf("log of %g GB, %d MiB of memory", c.logGBOf(r.setup), c.memoryMiBOf(r.setup))
+			runs.Store = fmt.Sprintf("log of %g GB, %d MiB of memory", c.logGBOf(r.setup), c.memoryMiB)
 		}
 		if s.isApache() && r != takeoverRow {
 			runs.Apache = fmt.Sprintf("heap of %s, warm-up of %v", c.heap, c.warmupOf(r))

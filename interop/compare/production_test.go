@@ -38,10 +38,10 @@ func fullArchive(t *testing.T, own map[string]sample) archive {
 	t.Chdir(dir)
 	saved := archive(dir)
 	for _, r := range productionRows {
-		apache := sample{cpu: 20, rate: 500, offered: 1000, deliverable: 2000, p50: 2, p99: 8}
+		apache := sample{cpu: 20, rate: 500, offered: 1000, p50: 2, p99: 8}
 		peregrine, ok := own[r.name]
 		if !ok {
-			peregrine = sample{cpu: 10, rate: 1000, offered: 1000, deliverable: 2000, p50: 1, p99: 4}
+			peregrine = sample{cpu: 10, rate: 1000, offered: 1000, p50: 1, p99: 4}
 		}
 		must(t, saved.save(r, apacheName, series{Runs: "1 × 5 s", Samples: []sample{apache}}))
 		must(t, saved.save(r, peregrineName, series{Runs: "1 × 5 s", Samples: []sample{peregrine}}))
@@ -50,12 +50,11 @@ func fullArchive(t *testing.T, own map[string]sample) archive {
 }
 
 func TestEachCommandKeepsTheOtherRowsOfTheReadme(t *testing.T) {
-	saved := fullArchive(t, map[string]sample{"pop-tenth-fast": {cpu: 10, rate: 400}, "app-transaction": {cpu: 25}})
+	saved := fullArchive(t, map[string]sample{"app-transaction": {cpu: 25}})
 	rep := &report{sides: publishedSides}
 	rep.add(rows[0], [][]sample{{{cpu: 3}}, {{cpu: 1}}})
 	want := rep.summary() + `| production, worst: application, transactions, 1,000/s | 20 | 25 | **0.80×** | 2.0 / 8.0 |  |
 | production: application, master of three replicas, 1,000/s | 20 | 10 | **2.0×** | 2.0 / 8.0 | 1.0 / 4.0 |
-| production: POP catch-up of a tenth, fast volume, at 400/s (Apache: 500/s) | 20 | 10 | **2.0×** | 2.0 / 8.0 |  |
 `
 	must(t, saved.publish())
 	for _, publish := range []func() error{rep.publish, saved.publish} {
@@ -75,7 +74,6 @@ func TestPageStatesHowEachRowWasMeasured(t *testing.T) {
 		"| SYNC_FLUSH, alone | 2.0 / 4.0 | 1.00 / 1.00 | – / – | 8.0 / 8.0 | 1.00 / 1.00 | – / – | – / – | "+
 			"1 × 5 s / 2 × 1 s, not interleaved |",
 		"1,624 queues | 2.0 / 1.0 | 1.00 / 0.25 | – / – | 8.0 / 4.0 | 1.00 / 0.50 | – / – | – / – | 1 × 5 s |",
-		"little memory | – / 1.0 |",
 		"- peregrine, SYNC_FLUSH, alone: 1 failed.",
 	)
 }
@@ -100,15 +98,6 @@ func TestAMissingRowPreventsPublishing(t *testing.T) {
 	must(t, os.Remove(saved.file(takeoverRow, apacheName)))
 	if err := saved.publish(); err == nil || !strings.HasSuffix(err.Error(), ": takeover") {
 		t.Errorf("got %v, want an error that names the row takeover", err)
-	}
-}
-
-func TestVolumeDeliversTheBetterOfRandomAndSequentialReads(t *testing.T) {
-	measured := capacity{randomReads: 3000, sequentialBytes: 100_000 * recordBytes}
-	for b, want := range map[backlog]float64{half: 50_000, hundredth: 3000} {
-		if got := measured.deliverable(b.share); got != want {
-			t.Errorf("%s: got %g messages/s, want %g", b.name, got, want)
-		}
 	}
 }
 

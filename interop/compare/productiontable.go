@@ -38,7 +38,7 @@ func (a archive) report(sides []string, rows []*row) (*productionReport, error) 
 				return nil, err
 			}
 			rep.series[r] = append(rep.series[r], runs)
-			res.medians = append(res.medians, productionMedian(runs.Samples))
+			res.medians = append(res.medians, medianOf(runs.Samples))
 		}
 		if r != ratesRow {
 			rep.results = append(rep.results, res)
@@ -47,23 +47,11 @@ func (a archive) report(sides []string, rows []*row) (*productionReport, error) 
 	return rep, nil
 }
 
-// productionMedian has no latency if any round has none. That round would count as 0 ms otherwise.
-func productionMedian(rounds []sample) sample {
-	m := medianOf(rounds)
-	if slices.ContainsFunc(rounds, func(round sample) bool { return round.p50 == 0 }) {
-		m.omitLatency()
-	}
-	return m
-}
-
 func (rep *productionReport) where(isShown func(*row) bool) []result {
 	return slices.DeleteFunc(slices.Clone(rep.results), func(res result) bool { return !isShown(res.row) })
 }
 
 func (res result) own() sample { return res.medians[len(res.medians)-1] }
-
-// rateRatio returns peregrine's rate as a multiple of the first side's.
-func (res result) rateRatio() float64 { return res.own().rate / res.medians[0].rate }
 
 // grouped formats a whole number, such as 12,345.
 func grouped(v float64) string { return humanize.Comma(int64(math.Round(v))) }
@@ -128,7 +116,6 @@ func (rep *productionReport) markdown() string {
 	cpu := fieldColumn("CPU per message, µs", figure, "cpu")
 	hasSmallApplication := func(r *row) bool { return r.setup.isOnVolume() && r != takeoverRow }
 	return "Figures are medians of the rounds. Cells list " + strings.Join(rep.sides, " / ") + ".\n" +
-		rep.section("Catching up", (*row).isCatchUp, append(rep.catchUpColumns(), cpu)...) +
 		rep.section("Delivery latency of the small application", hasSmallApplication,
 			p50, rep.baselineColumn("÷ alone", "p50"), fieldColumn("÷ control", figure, "p50Ratio"),
 			p99, rep.baselineColumn("÷ alone", "p99"), fieldColumn("÷ control", figure, "p99Ratio"),
@@ -146,34 +133,12 @@ func (rep *productionReport) markdown() string {
 		rep.ratesSection()
 }
 
-func (rep *productionReport) catchUpColumns() []column {
-	columns := []column{fieldColumn("messages/s", grouped, "rate")}
-	if len(rep.sides) > 1 {
-		ratio := func(res result) string { return "**" + figure(res.rateRatio()) + "×**" }
-		columns = append(columns, column{"peregrine ÷ " + rep.sides[0], ratio})
-	}
-	return append(columns,
-		column{"the volume can deliver", func(res result) string { return grouped(res.own().deliverable) }},
-		allSides("% of that", func(m sample) float64 { return 100 * m.rate / m.deliverable }),
-		fieldColumn("device reads/s", grouped, "reads"),
-		fieldColumn("device MB/s", figure, "readMB"))
-}
-
 // conditionList states the conditions and the problems of the rows.
 func (rep *productionReport) conditionList() string {
 	text := "\n### Conditions\n\n" +
 		rep.condition("Machine", func(s series) string { return s.Machine }) +
 		rep.condition("On the volume", func(s series) string { return s.Store }) +
 		rep.condition("Apache", func(s series) string { return s.Apache })
-	for _, l := range []limits{standard, fast} {
-		var samples []sample
-		for _, res := range rep.where(func(r *row) bool { return r.isCatchUp() && r.limits == l }) {
-			samples = append(samples, res.own())
-		}
-		if m := medianOf(samples); len(samples) > 0 {
-			text += fmt.Sprintf("- fio on the %s volume: %s random reads or %.0f MB a second.\n", l.name, grouped(m.fioReads), m.fioMB)
-		}
-	}
 	return text + rep.problemList("- ", rep.results)
 }
 
@@ -198,24 +163,19 @@ func (rep *productionReport) condition(name string, valueOf func(series) string)
 	return text
 }
 
-// headline returns the rows for the README: the replicated application, the catch-up in which
-// peregrine gains the least speed, and the row in which it saves the least CPU.
+// headline returns the rows for the README: the replicated application, and the application in
+// which peregrine saves the least CPU.
 func (rep *productionReport) headline() (shown []result) {
-	slowest := slices.MinFunc(rep.where((*row).isCatchUp), func(a, b result) int { return cmp.Compare(a.rateRatio(), b.rateRatio()) })
-	candidates := rep.where(func(r *row) bool { return r.isCatchUp() || r.isApplication() })
+	candidates := rep.where((*row).isApplication)
 	worst := slices.MinFunc(candidates, byCPURatio)
 	for _, res := range slices.Backward(candidates) {
 		label := productionLabel
 		if res.row == worst.row {
 			label += ", worst"
-		} else if res.row != slowest.row && res.row != replicatedRow {
+		} else if res.row != replicatedRow {
 			continue
 		}
-		res = res.labelled(label)
-		if res.isCatchUp() {
-			res.title += fmt.Sprintf(", at %s/s (Apache: %s/s)", grouped(res.own().rate), grouped(res.medians[0].rate))
-		}
-		shown = append(shown, res)
+		shown = append(shown, res.labelled(label))
 	}
 	return shown
 }

@@ -51,7 +51,7 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 
 func TestSummaryHasTheApplicationsTheBestRowAndTheWorst(t *testing.T) {
 	rep := &report{sides: []string{apacheName, "peregrine"}}
-	for name, ratio := range map[string]float64{"app-pull": 3, "4-queues": 20, "sync": 13, "groups": 1.8, "catchup": 2} {
+	for name, ratio := range map[string]float64{"app-pull": 3, "4-queues": 20, "sync": 13, "groups": 1.8, "pull": 2} {
 		selected, err := selectRows(rows, []string{name})
 		if err != nil {
 			t.Fatal(err)

@@ -26,8 +26,7 @@ const (
 	// These have the full store on a volume, and a cgroup that limits the page cache.
 	volumeAsync // Apache runs inside its proxy
 	volumeSync
-	volumeLowMemory // only for peregrine
-	volumeTakeover  // Apache has run last on the store
+	volumeTakeover // Apache has run last on the store
 )
 
 func (s setup) isOnVolume() bool { return s >= volumeAsync }
@@ -39,7 +38,6 @@ type row struct {
 	setup       setup
 	mode        string // of the load generator; with gRPC, the phase that counts; or the application's protocol
 	change      func(*bench.Options)
-	cold        bool // the log is evicted from the page cache before each run
 	// applicationRate is in messages per second. If it is set, the load is Application.java.
 	applicationRate int
 	// neighbour is the name of a bench.Neighbour. If it is set, the load is `bench neighbours`.
@@ -95,9 +93,6 @@ var fewQueueRows = []*row{
 	{name: "pull", title: "pull of a backlog in memory", mode: "pull", change: func(o *bench.Options) { o.Backlog = 100_000 }},
 	{name: "groups", title: "50 groups, 2,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
 		o.Groups, o.PullConnections, o.Rate = 50, 1, 2000
-	}},
-	{name: "catchup", title: "catch-up from disk, 2,000 sends/s", mode: "e2e", cold: true, change: func(o *bench.Options) {
-		o.Groups, o.Queues, o.Backlog, o.Size, o.Rate = 2, 64, 200_000, 1024, 2000
 	}},
 }
 

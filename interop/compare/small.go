@@ -21,16 +21,14 @@ const (
 	smallRate               = 500
 	// smallWarmup is not measured. It lets the new process and its connections settle.
 	smallWarmup = 300 * time.Millisecond
-	// smallFilter matches every message, but a broker has to read the record to know that.
-	smallFilter = "attribute0 <> 'other'"
 )
 
 // smallApplication sends on one connection, and pulls its messages on another. It runs in a child
 // process, so that its latency does not include the garbage collections of a catch-up's client.
 type smallApplication struct {
-	Addr, Filter string
-	Rate         float64
-	Duration     time.Duration
+	Addr     string
+	Rate     float64
+	Duration time.Duration
 }
 
 // runSmallApplication is the child process. It prints an empty line when the measurement begins,
@@ -47,7 +45,6 @@ func runSmallApplication(ctx context.Context, description string) error {
 	o.Threads = 1
 	o.Size = bodyBytes
 	o.Properties = 1
-	o.Filter = a.Filter
 	o.Rate = a.Rate
 	o.Warmup = smallWarmup
 	o.OmitsSeries = true
@@ -59,8 +56,7 @@ func runSmallApplication(ctx context.Context, description string) error {
 	return json.NewEncoder(os.Stdout).Encode(rep)
 }
 
-// measureWithControl is measure with the same application on a control broker, if there is one. The
-// control's application has no filter.
+// measureWithControl is measure with the same application on a control broker, if there is one.
 func (a smallApplication) measureWithControl(ctx context.Context, control *side, beside func() (sample, error)) (sample, error) {
 	if control == nil {
 		return a.measure(ctx, beside)

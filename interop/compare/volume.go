@@ -2,13 +2,11 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -172,32 +170,4 @@ func (v *volume) served() (total served, err error) {
 	_, err = fmt.Sscan(string(text), &total.reads, &merges, &sectors, &milliseconds, &total.writes)
 	total.readBytes = sectors * 512
 	return total, err
-}
-
-// capacity is what fio gets from a volume per second.
-type capacity struct{ randomReads, sequentialBytes float64 }
-
-// deliverable returns the messages per second that a catch-up could get from a topic with that
-// share of the log: either with one operation per record, or by reading the whole log.
-func (c capacity) deliverable(share float64) float64 {
-	return max(c.randomReads, c.sequentialBytes*share/recordBytes)
-}
-
-// measureCapacity reads the first size bytes of a file, which must all have been written.
-func measureCapacity(file string, size int64) (capacity, error) {
-	// The ramp uses up the budget that the idle volume has saved.
-	text, err := output("fio", "--output-format=json", "--readonly", "--filename="+file, "--size="+strconv.FormatInt(size, 10),
-		"--direct=1", "--ioengine=libaio", "--time_based", "--ramp_time=200ms", "--runtime=1",
-		"--name=random", "--rw=randread", "--bs=4k", "--iodepth=32",
-		"--name=sequential", "--stonewall", "--rw=read", "--bs=256k", "--iodepth=4")
-	if err != nil {
-		return capacity{}, err
-	}
-	var report struct {
-		Jobs []struct{ Read struct{ IOPS float64 } }
-	}
-	if err := json.Unmarshal([]byte(text), &report); err != nil || len(report.Jobs) != 2 {
-		return capacity{}, fmt.Errorf("expected a report of two jobs from fio, but got: %.300s", text)
-	}
-	return capacity{report.Jobs[0].Read.IOPS, report.Jobs[1].Read.IOPS * (256 << 10)}, nil
 }
