@@ -56,13 +56,16 @@ func randomTopic(random *rand.Rand, topics int) int {
 
 var storeBody = []byte(strings.Repeat("x", bodyBytes))
 
-// storeSend returns the send of a message with a tag and a unique key.
-func storeSend(topic, queue int) client.Request {
+// storeProperties returns the properties of a message with a tag and a unique key.
+func storeProperties(tag string) []byte {
 	id := fmt.Sprintf("%032X", rand.Uint64())
 	properties := message.AppendProperty(nil, message.PropertyKeys, id[16:])
 	properties = message.AppendProperty(properties, message.PropertyUniqKey, id)
-	properties = message.AppendProperty(properties, message.PropertyTags, "created")
-	return client.Send(interop.SendHeader(topicName(topic), int32(queue), string(properties)), storeBody)
+	return message.AppendProperty(properties, message.PropertyTags, tag)
+}
+
+func storeSend(topic, queue int) client.Request {
+	return client.Send(interop.SendHeader(topicName(topic), int32(queue), string(storeProperties("created"))), storeBody)
 }
 
 // volumeSettings allow SQL92 filters, and let retention delete an expired file at any hour.
@@ -90,10 +93,9 @@ func (o *options) imageOf(setup setup) string {
 	return filepath.Join(o.keep, fmt.Sprintf("%s-%gGB.image", kind, o.logGBOf(setup)))
 }
 
-// mountFullStore gives the side a cgroup and a volume of its own. The writes go to an overlay, so
-// every start of every side finds the same store.
-func (s *side) mountFullStore(ctx context.Context, o *options) error {
-	memory := o.memoryMiB << 20
+// limitBroker sets the memory and the priority with which the side's broker will start.
+func (s *side) limitBroker(o *options, memoryMiB uint64) error {
+	memory := memoryMiB << 20
 	if s.isApache() {
 		heap, err := humanize.ParseBytes(o.heap + "ib")
 		if err != nil {
@@ -105,11 +107,26 @@ func (s *side) mountFullStore(ctx context.Context, o *options) error {
 		return err
 	}
 	s.launcher = append(s.launcher, "nice", "-n", liveNice)
+	return nil
+}
+
+// mountFullStore gives the side a cgroup and a volume of its own. The writes go to an overlay, so
+// every start of every side finds the same store.
+func (s *side) mountFullStore(ctx context.Context, o *options) error {
+	if err := s.limitBroker(o, o.memoryMiB); err != nil {
+		return err
+	}
 	flags := []string{"-overlay", filepath.Join(s.dir, "overlay")}
 	if s.setup != volumeTakeover { // that image may be larger than the memory
 		flags = append(flags, "-preload")
 	}
 	return s.mountVolume(ctx, o, o.imageOf(s.setup), flags...)
+}
+
+// formatImage creates a file system with room for a log of that size. flags are for mkfs.ext4.
+func formatImage(image string, logGB float64, flags ...string) error {
+	size := fmt.Sprintf("%.0fG", 2*logGB+spareGB)
+	return execute("mkfs.ext4", append(flags, "-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, size)...)
 }
 
 // createImage creates the image with the full store of a setup, unless it exists.
@@ -121,8 +138,7 @@ func (o *options) createImage(ctx context.Context, setup setup) error {
 	fmt.Fprintln(os.Stderr, "filling", image)
 	partial := image + ".partial"
 	defer os.Remove(partial)
-	size := fmt.Sprintf("%.0fG", 2*o.logGBOf(setup)+spareGB)
-	if err := execute("mkfs.ext4", "-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", partial, size); err != nil {
+	if err := formatImage(partial, o.logGBOf(setup)); err != nil {
 		return err
 	}
 	// peregrine fills the store for both brokers, because it is quicker and writes the same files.

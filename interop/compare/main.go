@@ -10,6 +10,9 @@
 //
 // "compare production", or `make bench NAME=production`, measures other rows: those with a full
 // store on a cloud volume, with replicas, and at rising rates. It begins in production.go.
+//
+// "compare draws", or `make bench NAME=draws`, measures workloads that are drawn at random. It
+// begins in draws.go.
 package main
 
 import (
@@ -53,6 +56,8 @@ func main() {
 	switch {
 	case len(os.Args) > 1 && os.Args[1] == "production":
 		err = productionCommand(ctx, os.Args[2:])
+	case len(os.Args) > 1 && os.Args[1] == "draws":
+		err = drawsCommand(ctx, os.Args[2:])
 	case len(os.Args) == 3 && os.Args[1] == smallApplicationCommand:
 		err = runSmallApplication(ctx, os.Args[2])
 	default:

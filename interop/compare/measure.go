@@ -64,6 +64,8 @@ type sample struct {
 	writes        float64 // per second, likewise
 	deleted       float64 // log files
 	downtime      float64 // seconds
+	seconds       float64 // of the measured period, which ends early with the backlog
+	repeated      float64 // messages that a group has received again
 }
 
 // fields returns all figures, by their names in a file of saved samples.
@@ -71,7 +73,7 @@ func (m *sample) fields() map[string]*float64 {
 	return map[string]*float64{"cpu": &m.cpu, "rate": &m.rate, "anon": &m.anon, "p50": &m.p50, "p99": &m.p99, "switches": &m.switches,
 		"jit": &m.jit, "controlP50": &m.controlP50, "controlP99": &m.controlP99, "p50Ratio": &m.p50Ratio, "p99Ratio": &m.p99Ratio,
 		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes,
-		"deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered}
+		"deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered, "seconds": &m.seconds, "repeated": &m.repeated}
 }
 
 func (m sample) describe(r *row) string {

@@ -2,4 +2,8 @@
 
 package main
 
+import "errors"
+
+func evictFiles(int, string) error { return errors.ErrUnsupported }
+
 func touchMemory(int) error { return nil }

@@ -18,7 +18,7 @@ const (
 	// Until then each sync also commits the journal, which would make the row "alone" too slow.
 	syncWarmup = 6 * time.Second
 	// watchInterval is the time between two readings of RssAnon and of a load's progress.
-	watchInterval = 25 * time.Millisecond
+	watchInterval = 10 * time.Millisecond
 )
 
 // volumeLoad describes a row on a volume. The small application runs in each of them.
@@ -136,14 +136,16 @@ func (c *comparison) runOnVolume(ctx context.Context, s *side, load volumeLoad, 
 func (s *side) watch(ctx context.Context, load background, duration time.Duration) (m sample, err error) {
 	jitBefore := s.jitCPU()
 	cpuBefore, cpuErr := s.cpu()
-	before, deviceErr := s.volume.served()
-	first, isComplete, err := load.progress(ctx)
+	before, deviceErr := s.served()
+	first, _, err := load.progress(ctx)
 	if err := errors.Join(cpuErr, deviceErr, err); err != nil {
 		return m, err
 	}
 	began, last := time.Now(), first
 	load.start(ctx)
-	for time.Since(began) < duration && !isComplete {
+	// The loop runs at least once, even if starting thousands of consumers has used up the time.
+	var isComplete bool
+	for isOver := false; !isOver; isOver = isComplete || time.Since(began) >= duration {
 		time.Sleep(watchInterval)
 		anon, anonErr := sysio.RssAnonOf(s.pid)
 		m.anon = max(m.anon, float64(anon)/(1<<20))
@@ -153,8 +155,9 @@ func (s *side) watch(ctx context.Context, load background, duration time.Duratio
 		}
 	}
 	seconds := time.Since(began).Seconds()
-	after, deviceErr := s.volume.served()
+	after, deviceErr := s.served()
 	cpuAfter, cpuErr := s.cpu()
+	m.seconds = seconds
 	m.rate = float64(last-first) / seconds
 	m.setServed(before, after, seconds)
 	m.jit = s.jitShare(jitBefore, cpuAfter-cpuBefore)
@@ -181,5 +184,5 @@ func (m sample) describeOnVolume() string {
 	if m.controlP50 > 0 {
 		latency += fmt.Sprintf(" (control %.2f, %.1f)", m.controlP50, m.controlP99)
 	}
-	return fmt.Sprintf("%s  %s  %s  %.0f µs  %.0f MiB", load, device, latency, m.cpu, m.anon)
+	return fmt.Sprintf("%s  %s  %s  %.1f µs  %.0f MiB", load, device, latency, m.cpu, m.anon)
 }

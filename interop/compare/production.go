@@ -15,7 +15,7 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// productionOptions are the options that only "compare production" has.
+// productionOptions are the options of "compare production". "compare draws" uses some too.
 type productionOptions struct {
 	keep                              string
 	fillOnly                          bool
@@ -134,16 +134,21 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 	return errors.Join(failures, saved.publish())
 }
 
-// prepareVolumes builds the volume's program, and fills the images that the rows need.
+// prepareHost opens the cgroup, and builds the volume's program.
+func (o *options) prepareHost(host *cleanup) (err error) {
+	if o.cgroup, err = openCgroup(host); err != nil {
+		return err
+	}
+	return execute("go", "build", "-C", filepath.Join("interop", "volume"), "-buildvcs=false", "-o", o.volumeProgram())
+}
+
+// prepareVolumes prepares the host, and fills the images that the rows need.
 func (o *options) prepareVolumes(ctx context.Context, host *cleanup, rows []*row) (err error) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { return !r.setup.isOnVolume() })
 	if len(rows) == 0 {
 		return nil
 	}
-	if o.cgroup, err = openCgroup(host); err != nil {
-		return err
-	}
-	if err := execute("go", "build", "-C", filepath.Join("interop", "volume"), "-buildvcs=false", "-o", o.volumeProgram()); err != nil {
+	if err := o.prepareHost(host); err != nil {
 		return err
 	}
 	for _, r := range rows {

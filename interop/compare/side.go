@@ -35,6 +35,7 @@ type side struct {
 	binary string // empty for Apache
 
 	isVolumeControl bool // see row.hasControlOnVolume
+	needsGRPC       bool // Apache runs inside its proxy in every setup
 
 	interop.Broker // nil while stopped
 	setup          setup
@@ -44,7 +45,7 @@ type side struct {
 	slave          *interop.Process // nil unless the setup is paired
 	grpc, http     string           // addresses; Apache has no HTTP port
 	started        time.Time
-	volume         *volume  // nil unless the setup is on a volume
+	volume         *volume  // nil if the store is on the local disk
 	launcher       []string // see interop.PeregrineOptions
 	cleanup                 // what stop undoes once the broker has exited
 }
@@ -181,7 +182,7 @@ func (s *side) apacheOptions(heap string) (o interop.ApacheOptions, err error) {
 		return o, err
 	}
 	tools := &interop.Toolchain{Root: root}
-	proxy := s.setup == withGRPC || s.setup == volumeAsync
+	proxy := s.needsGRPC || s.setup == withGRPC || s.setup == volumeAsync
 	classPathOf := tools.ServerClassPath
 	if proxy {
 		classPathOf = tools.ProxyClassPath
@@ -230,5 +231,6 @@ func (s *side) stop() {
 	}
 	s.Broker = nil
 	s.undo()
+	s.volume = nil
 	_ = os.RemoveAll(s.dir)
 }

@@ -58,7 +58,7 @@ func (c *comparison) measureTakeover(ctx context.Context, s *side) (m sample, er
 	if err := s.mountFullStore(ctx, &c.options); err != nil {
 		return m, err
 	}
-	before, err := s.volume.served()
+	before, err := s.served()
 	if err := errors.Join(err, s.volume.limit(standard)); err != nil {
 		return m, err
 	}
@@ -79,7 +79,7 @@ func (c *comparison) measureTakeover(ctx context.Context, s *side) (m sample, er
 		time.Sleep(pollInterval)
 	}
 	m.downtime = time.Since(began).Seconds()
-	after, err := s.volume.served()
+	after, err := s.served()
 	m.setServed(before, after, m.downtime)
 	return m, err
 }

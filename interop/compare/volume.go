@@ -154,15 +154,23 @@ func (s *side) configureDevice() error {
 	return nil
 }
 
+// limit does nothing on the local disk, for which v is nil.
 func (v *volume) limit(l limits) error {
+	if v == nil {
+		return nil
+	}
 	return v.server.WriteLine(fmt.Sprint(l.operations, l.megabytes, volumeLatency.Microseconds()))
 }
 
 // served counts the completed operations of a device.
 type served struct{ reads, readBytes, writes float64 }
 
-func (v *volume) served() (total served, err error) {
-	text, err := os.ReadFile(filepath.Join(v.sysfs, "stat"))
+// served knows only the bytes that the broker has read if the store is on the local disk.
+func (s *side) served() (total served, err error) {
+	if s.volume == nil {
+		return served{readBytes: float64(diskReads(s.pid))}, nil
+	}
+	text, err := os.ReadFile(filepath.Join(s.volume.sysfs, "stat"))
 	if err != nil {
 		return total, err
 	}

@@ -1,0 +1,103 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"testing"
+
+	"peregrine/internal/testutil"
+)
+
+// parseWorkload checks the bounds of each key, and the rules between the keys.
+func TestDrawnWorkloadsAreValidAndSurviveTheirTextForm(t *testing.T) {
+	for _, w := range drawWorkloads(1, 4000) {
+		if parsed, err := parseWorkload(w.String()); err != nil || parsed != w {
+			t.Fatalf("parsing %s: got %s, %v", w, parsed, err)
+		}
+		if cursors := max(w.groups, w.read) * w.queues; cursors > drawnCursorsMax {
+			t.Fatalf("%s reads %d queues, want at most %d", w, cursors, drawnCursorsMax)
+		}
+	}
+}
+
+func TestDrawsReachTheirBounds(t *testing.T) {
+	values := map[string][]int{}
+	for _, w := range drawWorkloads(1, 4000) {
+		for name, value := range map[string]int{"size": w.size, "topics": w.topics, "queues": w.queues, "groups": w.groups} {
+			values[name] = append(values[name], value)
+		}
+	}
+	for name, want := range map[string][2]int{"size": {100, 1e6}, "topics": {1, 200}, "queues": {4, 1024}, "groups": {1, 200}} {
+		if got := [2]int{slices.Min(values[name]), slices.Max(values[name])}; got != want {
+			t.Errorf("%s: got the range %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestSeedDeterminesTheDraws(t *testing.T) {
+	first := drawWorkloads(7, 20)
+	if again := drawWorkloads(7, 30)[:20]; !slices.Equal(first, again) {
+		t.Errorf("the same seed drew %v, and then %v", first, again)
+	}
+	if slices.Equal(first, drawWorkloads(8, 20)) {
+		t.Errorf("two seeds both drew %v", first)
+	}
+}
+
+func TestBadWorkloadIsRejected(t *testing.T) {
+	for text, want := range map[string]string{"group=1": "unknown key", "groups=0": "expected 1 to", "lag=far": "one of live",
+		"queues=1024": "topics times queues", "topics=1": "shares=even", "first=203": "must not exceed"} {
+		_, err := parseWorkload(text)
+		testutil.Contains(t, text, fmt.Sprint(err), want)
+	}
+}
+
+func TestDeliveriesAreCheckedAgainstTheFilter(t *testing.T) {
+	for want, offsets := range map[string][]int64{
+		"<nil>":                       {2, 0, 0, 3},
+		"offset 2 was not delivered":  {0, 3},
+		"offset 3 was not delivered":  {0, 2},
+		"offset 1 was delivered, but": {0, 1, 2, 3},
+	} {
+		sub := &subscription{cursors: make([]cursor, 1)}
+		l := &drawnLoad{subscriptions: []*subscription{sub}, sent: &sentMessages{Amounts: [][]byte{{1, 70, 1, 1, 1}}}}
+		l.queues = 1
+		l.filter = "tag"
+		for _, offset := range offsets {
+			must(t, l.count(sub, 0, offset))
+		}
+		sub.advance(0, 4)
+		testutil.Contains(t, fmt.Sprint("the check of ", offsets), fmt.Sprint(l.checkDue(l.due())), want)
+	}
+}
+
+// reportOfRates has a draw for each rate of peregrine. With the rate 0, peregrine has failed.
+func reportOfRates(rates ...float64) string {
+	var rep drawsReport
+	for i, rate := range rates {
+		apache, own := sideResult{Runs: []sample{{rate: 100, cpu: 12}}}, sideResult{}
+		apache.summarize(apacheName, nil)
+		own.summarize(peregrineName, errors.New("connection reset"))
+		if rate > 0 {
+			own.Runs = []sample{{rate: rate, cpu: float64(i + 1)}}
+			own.summarize(peregrineName, nil)
+		}
+		rep.results = append(rep.results, drawResult{Number: i + 1, Workload: "groups=2", Sides: []sideResult{apache, own}})
+	}
+	return rep.markdown()
+}
+
+func TestWorstDrawIsFirst(t *testing.T) {
+	got := regexp.MustCompile(`(?m)^\| \d`).FindAllString(reportOfRates(300, 50, 200, 0), -1)
+	if want := []string{"| 4", "| 2", "| 3", "| 1"}; !slices.Equal(got, want) {
+		t.Errorf("got the rows %q, want %q", got, want)
+	}
+}
+
+func TestFailedDrawIsReported(t *testing.T) {
+	testutil.Contains(t, "the report", reportOfRates(300, 50, 200, 0), "| 4 **failed** | 100 / – |",
+		"--workload groups=2'`\n  - peregrine: connection reset",
+		"3 of 4 draws with figures: worst rate ratio 0.50, median CPU ratio 6.00", "1 of 4 draws failed")
+}
