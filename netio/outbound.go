@@ -237,7 +237,7 @@ func (c *Conn) writeDirectly(parts [][]byte) (rest [][]byte) {
 	var n int
 	var err error
 	if len(parts) == 1 {
-		n, err = unix.Write(fd, parts[0])
+		n, err = sendBytes(fd, parts[0])
 	} else {
 		n, err = writev(fd, parts)
 	}

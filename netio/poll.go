@@ -207,7 +207,7 @@ func (l *Loop) IsBusy() bool {
 // hot: 0 allocs.
 func (l *Loop) readSocket(c *Conn, limit int) int {
 	input := l.poller.input[:limit]
-	n, err := unix.Read(c.gc.Fd(), input)
+	n, err := receiveBytes(c.gc.Fd(), input)
 	switch {
 	case n > 0:
 		l.read(c, input[:n], limit)

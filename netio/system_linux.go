@@ -140,3 +140,19 @@ func writev(fd int, parts [][]byte) (int, error) {
 	}
 	return int(n), nil
 }
+
+// sendBytes and receiveBytes are unix.Write and unix.Read for a non-blocking socket. They bypass
+// the kernel's file layer, and do not tell Go's scheduler. A write to a TCP socket takes long
+// enough for the runtime to give the loop's processor to another thread, which has no use for it.
+//
+// hot: 0 allocs.
+func sendBytes(fd int, b []byte) (int, error)    { return transfer(unix.SYS_SENDTO, fd, b) }
+func receiveBytes(fd int, b []byte) (int, error) { return transfer(unix.SYS_RECVFROM, fd, b) }
+
+func transfer(call uintptr, fd int, b []byte) (int, error) {
+	n, _, errno := unix.RawSyscall6(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), 0, 0, 0)
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), nil
+}

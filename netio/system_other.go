@@ -36,3 +36,5 @@ func watchSocket(int, int, interest, bool) error { return nil }
 func socketUnread(int) int                       { return 0 }
 
 func writev(fd int, parts [][]byte) (int, error) { return unix.Writev(fd, parts) }
+func sendBytes(fd int, b []byte) (int, error)    { return unix.Write(fd, b) }
+func receiveBytes(fd int, b []byte) (int, error) { return unix.Read(fd, b) }
