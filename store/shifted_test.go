@@ -137,6 +137,17 @@ func TestShiftedQueueKeepsItsOffsets(t *testing.T) {
 	}
 }
 
+// The queue has only one place for the two records that claim offset 4.
+func TestRebuildReportsAnOffsetThatTwoRecordsClaim(t *testing.T) {
+	fsys, _, _ := shiftedStore(t, "mmxmmrmm", 0)
+	set := takeoverSettings()
+	noError(t, fsys.Remove(format.DataPath(filepath.Join(set.QueueDir, "T", "0"), 0)))
+	s := openTest(t, fsys, set)
+	defer s.abandon()
+	mustDispatch(t, s, s.Recovery().RedispatchFrom)
+	testutil.Equal(t, "corrupt records", s.CorruptionCount(), 1)
+}
+
 // A corrupt unit can point to a record with a higher offset too.
 func TestCorruptUnitIsNotTakenForShifted(t *testing.T) {
 	s := openTest(t, faultfs.New(), takeoverSettings())

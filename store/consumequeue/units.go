@@ -105,7 +105,7 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 
 // checkRepeated fails if u, whose offset is below Max, belongs to a new record. A master that gives
 // out an offset twice has lost its place in the queue. A slave that skipped such a record would
-// confirm a message that it can never serve. A record from before this start only gets a warning.
+// confirm a message that it can never serve. A record from before this start counts as corrupt.
 func (q *Queue) checkRepeated(offset message.QueueOffset, u format.Unit) error {
 	if last, ok := q.LastUnit(); !ok || last.Phy >= u.Phy || u.Size == PlaceholderSize {
 		return nil
@@ -114,6 +114,7 @@ func (q *Queue) checkRepeated(offset message.QueueOffset, u format.Unit) error {
 		return fmt.Errorf("%w: %s-%d: the queue ends at %d, and the new record at %d has offset %d again",
 			base.ErrQueueGap, q.topic, q.id, q.Max(), u.Phy, offset)
 	}
+	q.table.reports.add(unitRef{q, offset})
 	q.table.logger.Warn("two records claim one queue offset; consumers will not get the later record", "topic", q.topic, "queue", q.id,
 		"offset", offset, "position", int64(u.Phy), "hint", `see "Shifted queues" in docs/reference/takeover.md`)
 	return nil
