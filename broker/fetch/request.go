@@ -55,11 +55,7 @@ type Request struct {
 	skipped   bool         // Skip has moved Offset
 }
 
-// BeforeLog reports whether r begins in a tier or an archive, and so is likely to get a full
-// result.
-func (r *Request) BeforeLog() bool { return r.queue != nil && r.Offset < r.queue.Min() }
-
-// Queue returns the queue that r reads.
+// Queue returns the queue that r reads, or nil while its SQL92 filter has yet to be parsed.
 func (r *Request) Queue() *store.Queue { return r.queue }
 
 // Names returns the group and topic of r. They must not be modified.

@@ -1,8 +1,6 @@
 package remoting
 
 import (
-	"slices"
-
 	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
 	"peregrine/netio"
@@ -32,14 +30,15 @@ func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
 		worker.State = new(fetch.Result)
 	}
 	res := worker.State.(*fetch.Result)
-	buf, err := r.copyRecords(res)
+	records, err := r.copyRecords(res)
+	defer netio.PutBuffer(records)
 	if err != nil || r.waitsAgain(res) {
-		netio.PutBuffer(buf)
 		return r.notRead(res, err)
 	}
 
 	r.delivered(res)
-	buf.B = slices.Replace(buf.B, 0, coldHeaderBytes, r.appendHeader(make([]byte, 0, coldHeaderBytes), res)...)
+	buf := netio.GetBuffer(coldHeaderBytes + len(records.B))
+	buf.B = append(r.appendHeader(buf.B, res), records.B...)
 	s.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: r.conn.Net.Ref, Buf: buf})
 	return frontend.Outcome{Next: frontend.Done}
 }
@@ -47,17 +46,13 @@ func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
 // coldBytes returns the size of the largest response that a cold reader may build.
 func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.fetch.BatchBytes()) }
 
-// copyRecords scans the queue. The header depends on the records, so the buffer begins with
-// coldHeaderBytes for it.
+// copyRecords scans the queue into a buffer with room for the largest result. A smaller buffer
+// would grow, and so allocate, in each pull of large messages.
 func (r *pullRequest) copyRecords(res *fetch.Result) (*netio.Buffer, error) {
 	s := r.conn.server
 	r.MaxBytes = r.coldBytes()
-	size := coldBufferBytes
-	if r.MaxBytes > s.fetch.BatchBytes() || r.BeforeLog() {
-		size = min(coldHeaderBytes+r.MaxBytes, wire.MaxFrameSize)
-	}
-	buf := netio.GetBuffer(size)
-	res.Copied = buf.B[:coldHeaderBytes]
+	buf := netio.GetBuffer(min(r.MaxBytes, wire.MaxFrameSize))
+	res.Copied = buf.B
 	err := s.fetch.Scan(&r.Request, store.Blocking, res)
 	buf.B = res.Copied
 	res.Copied = nil

@@ -15,9 +15,7 @@ const (
 	// message. The response lets the consumer advance its offset.
 	skippingHoldMax = 1000
 
-	// coldBufferBytes is the initial buffer size for a cold response; coldHeaderBytes of it are
-	// reserved for the header.
-	coldBufferBytes = 64 << 10
+	// coldHeaderBytes is the room for the header in the buffer of a cold response.
 	coldHeaderBytes = 512
 
 	// freePullsMax is how many pulls a loop keeps for reuse.
