@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store/commitlog"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
@@ -175,6 +176,22 @@ func TestGroupsThatAreBehindTogetherShareTheBlocksOfTheLog(t *testing.T) {
 		if got := misses.Load(); got > 4*blocks {
 			s.t.Errorf("10,000 records in %d blocks have missed the page cache %d times, want a few misses for each block", blocks, got)
 		}
+	})
+}
+
+// Most of these records lie after the end of the small log. Like records that another reader has
+// fetched, they cost nothing, so the limit on the cost does not stop the reader.
+func TestOnlyAReaderOfSharedBlocksIsKeptFromRunningFarAhead(t *testing.T) {
+	const gap = commitlog.PrefetchBytesMax / 8
+	var records []commitlog.Range
+	for i := range message.PhyOffset(20) {
+		records = append(records, commitlog.Range{From: (i + 1) * gap, To: (i+1)*gap + 1000})
+	}
+	onColdStore(t, func(s coldStore) {
+		fetched, _ := s.log.Prefetch(s.t.Context(), records, 1000, commitlog.PrefetchBytesMax)
+		testutil.Equal(s.t, "records fetched by one of 1,000 readers", fetched, 9)
+		fetched, _ = s.log.Prefetch(s.t.Context(), records, 1, commitlog.PrefetchBytesMax)
+		testutil.Equal(s.t, "records fetched by the only reader", fetched, len(records))
 	})
 }
 
