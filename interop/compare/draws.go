@@ -36,7 +36,7 @@ func (d *draws) parse(arguments []string) error {
 	pflag.BoolVar(&d.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
 	pflag.IntVar(&d.rounds, "rounds", 1, "interleaved runs of each workload on each broker; the report has their medians")
 	pflag.DurationVar(&d.duration, "duration", 4*time.Second, "length of one run")
-	pflag.DurationVar(&d.warm, "warm", 20*time.Second, "Apache's warm-up for each protocol; a further workload gets a quarter")
+	pflag.DurationVar(&d.warm, "warm", time.Minute, "Apache's longest warm-up for each protocol; a further workload gets a quarter")
 	pflag.StringVar(&d.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&d.keep, "keep", filepath.Join(os.TempDir(), "peregrine-draws"), "directory for the filled stores and "+drawsFile)
 	pflag.StringVar(&d.profiles, "profile", "", "save a CPU profile of the new build's last run of draw N in DIR/N; that costs some CPU")
@@ -225,6 +225,9 @@ func (d *draws) warmUp(ctx context.Context, s *side, w workload) (err error) {
 		m, err := d.runOnce(ctx, s, w, run)
 		if err != nil {
 			return err
+		}
+		if s.isApache() && m.seconds >= 1 && m.jit < warmJITShare {
+			break
 		}
 		run.smallDuration = max(m.period(), peregrineWarmup)
 	}

@@ -94,6 +94,10 @@ func (rep *drawsReport) markdown() string {
 		commands += fmt.Sprintf("- %s: `make bench NAME=draws ARGS='%s--rounds 5 --workload %s'`\n", shown.title, rep.flags, res.Workload)
 		for _, s := range res.Sides {
 			shown.medians = append(shown.medians, s.Median)
+			if s.Median.jit >= warmJITShare {
+				commands += fmt.Sprintf("  - %s was not warm, so the ratios are too good; raise --warm (JIT: %.0f %% of its CPU)\n",
+					s.Name, 100*s.Median.jit)
+			}
 			if len(s.Median.problems) > 0 {
 				commands += fmt.Sprintf("  - %s: %s\n", s.Name, strings.Join(s.Median.problems, "; "))
 			}
