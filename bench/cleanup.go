@@ -18,8 +18,9 @@ import (
 const (
 	retryPrefix = wire.RetryPrefix
 	keepUsage   = "do not delete the topic and groups that this command creates"
-	// holdCheckGap is a little more than the time between two checks of PullRequestHoldService.
-	holdCheckGap = 6 * time.Second
+	// holdCheckGap is twice the time between two checks of PullRequestHoldService. A busy broker
+	// can begin to hold a pull, or run the expired pull, seconds late.
+	holdCheckGap = 10 * time.Second
 )
 
 // cleanup records what a command adds to brokers, and deletes it after the command's last run. A
