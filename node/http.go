@@ -158,10 +158,10 @@ func (n *Node) startHTTP(e endpoints) (*perf.Server, error) {
 	case err == nil:
 		return web, nil
 	case !errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("cannot listen on metrics address %q; --http and peregrine.http expect host:port or off: %w", addr, err)
+		return nil, fmt.Errorf("cannot listen on the HTTP address %q; --http and peregrine.http expect host:port or off: %w", addr, err)
 	case n.explicit("peregrine.http"):
-		return nil, fmt.Errorf("metrics address %s is already in use; stop the process using it or choose another with --http or "+
-			"peregrine.http (port 0 picks a free port, off disables it): %w", addr, syscall.EADDRINUSE)
+		return nil, fmt.Errorf("the HTTP address %s, for the console and metrics, is already in use; stop the process using it or "+
+			"choose another with --http or peregrine.http (port 0 picks a free port, off disables it): %w", addr, syscall.EADDRINUSE)
 	}
 	n.logger.Warn("default HTTP port is in use; metrics and health checks are off", "addr", addr, "hint", "set --http PORT")
 	return perf.Start(perf.Options{Addr: perf.Off})

@@ -308,3 +308,9 @@ func interruptible(ctx context.Context) (context.Context, context.CancelFunc) {
 	context.AfterFunc(ctx, stop)
 	return ctx, stop
 }
+
+// queueFlag adds --queue, whose usage must state the default in words.
+func queueFlag(flags *pflag.FlagSet, id *int32, usage string) {
+	flags.Int32VarP(id, "queue", "q", 0, usage) // the help would show any other default as a number
+	*id = admin.AllQueues
+}

@@ -47,7 +47,7 @@ func (a *app) consumeCommand() *cobra.Command {
 	flags.StringVarP(&o.group, "group", "g", "", "consume as the group with this `NAME`")
 	flags.StringVarP(&o.tag, "tag", "t", "", "print only messages with one of these `TAGS`, separated by ||")
 	flags.StringVar(&o.sql, "sql", "", "print only messages that match this SQL92 `EXPRESSION`")
-	flags.Int32VarP(&o.queue, "queue", "q", admin.AllQueues, "read only the queue with this `ID`")
+	queueFlag(flags, &o.queue, "read only the queue with this `ID` (default: all queues)")
 	flags.BoolVar(&o.raw, "raw", false, "print only the bodies, one per line; "+
 		"control characters are escaped only if the output is a terminal")
 	cmd.MarkFlagsMutuallyExclusive("tag", "sql")

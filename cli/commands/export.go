@@ -43,7 +43,7 @@ func (a *app) exportCommand() *cobra.Command {
 	cmd.Long = "Write the messages that a topic has now to a new FILE or the standard output, as JSON lines for\n" +
 		"\"topic import\". Nothing changes on the broker.\n\n" + positionHelp
 	cmd.Flags().Var(&e.from, "from", "the position in each queue at which the export starts (default beginning)")
-	cmd.Flags().Int32VarP(&e.queueID, "queue", "q", admin.AllQueues, "export only the queue with this `ID`")
+	queueFlag(cmd.Flags(), &e.queueID, "export only the queue with this `ID` (default: all queues)")
 	return cmd
 }
 

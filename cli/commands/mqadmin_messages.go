@@ -70,7 +70,7 @@ func (m *mqadmin) resetOffsetByTime() *cobra.Command {
 	flags.StringVarP(&r.time, "timestamp", "s", "", "the `TIME`: now, milliseconds since 1970, or yyyy-MM-dd#HH:mm:ss:SSS")
 	flags.VarP(&r.force, "force", "f", "if false, only move offsets back, so that no message is skipped")
 	flags.StringVarP(&m.brokerAddr, "broker", "b", "", "reset only on the broker at this `ADDRESS`")
-	flags.Int32VarP(&r.queue, "queue", "q", admin.AllQueues, "reset only the queue with this `ID`")
+	queueFlag(flags, &r.queue, "reset only the queue with this `ID` (default: all queues)")
 	flags.Int64VarP(&r.offset, "offset", "o", -1, "with -b and -q, move to this `OFFSET` instead")
 	flags.StringVarP(&m.onlyCluster, "cluster", "c", "", "reset only on the brokers of this `CLUSTER`")
 	return requiring(cmd, "group", "topic", "timestamp")

@@ -53,7 +53,7 @@ func (a *app) produceCommand() *cobra.Command {
 	flags.DurationVar(&o.Delay, "delay", 0, "deliver after this long, such as 90s")
 	flags.Int32Var(&o.Level, "delay-level", 0, "deliver after this `LEVEL` of the broker's messageDelayLevel")
 	flags.StringVar(&o.file, "file", "", "send the content of `PATH` as one message; - is the standard input")
-	flags.Int32VarP(&o.Queue, "queue", "q", admin.AllQueues, "send to the queue with this `ID`")
+	queueFlag(flags, &o.Queue, "send to the queue with this `ID` (default: one queue for the whole run)")
 	flags.StringVar(&o.ShardingKey, "sharding-key", "", "send messages with the same `KEY` to the same queue; "+
 		"the key is also the FIFO message group")
 	flags.StringVar(&o.LiteTopic, "lite-topic", "", "send to the lite topic with this `NAME`, in a topic of type LITE")

@@ -19,7 +19,7 @@ func (a *app) seekCommand() *cobra.Command {
 		"online continue at the new offsets. With --to end, the retries of those topics are skipped too.\n\n" + positionHelp
 	cmd.Example = "  peregrine group seek billing orders --to 2h --dry-run"
 	cmd.Flags().Var(&o.To, "to", "the position to which the group's offsets are reset (required)")
-	cmd.Flags().Int32VarP(&o.Queue, "queue", "q", admin.AllQueues, "reset only the queue with this `ID`")
+	queueFlag(cmd.Flags(), &o.Queue, "reset only the queue with this `ID` (default: all queues)")
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show the new offsets and change nothing")
 	cmd.Flags().BoolVar(&o.OnlyRetries, "only-retries", false, "with --to end, skip only the messages that wait for a retry, "+
 		"and keep the group's offsets in its topics")

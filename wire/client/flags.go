@@ -47,7 +47,7 @@ func (f *Flags) Add(set FlagSet) {
 		set.BoolVar(p, name, on, usage)
 	}
 	text(&f.accessKey, "access-key", "sign requests as this `USER`, with the password in $"+secretKeyVariable)
-	text(&f.secretKeyFile, "secret-key-file", "read that password from `FILE` instead")
+	text(&f.secretKeyFile, "secret-key-file", "read the password of --access-key from `FILE`")
 	boolean(&f.tls, "tls", "connect with TLS; implied by the other --tls flags")
 	text(&f.files.CA, "tls-ca", "trust the authorities in this PEM `FILE` instead of the system's")
 	text(&f.files.Cert, "tls-cert", "present the client certificate in this PEM `FILE`")

@@ -82,7 +82,8 @@ const (
 	// each queue of each group can have such a pull. Further pulls get SYSTEM_BUSY.
 	coldReadBytesMax = 16 << 20
 
-	// coldJobsMax bounds the pulls that wait for the tier in the same way.
+	// coldJobsMax bounds the pulls that wait for the tier in the same way. At least as many pulls
+	// may wait for a cold reader; see Request.readCost.
 	coldJobsMax = 1024
 
 	// coldReadersAuto is the highest default number of cold readers in a lane.

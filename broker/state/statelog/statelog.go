@@ -130,7 +130,9 @@ func (l *Log) Reject(err *wire.Error) { l.rejection.Store(err) }
 func (l *Log) PauseBatches(paused bool) { l.paused.Store(paused) }
 
 // ErrNotMaster is the error for a change on a slave.
-var ErrNotMaster = wire.NewError(wire.ResponseSlaveNotAvailable, "this broker is not the master, and has no master to pass the request to")
+var ErrNotMaster = wire.NewError(wire.ResponseSlaveNotAvailable,
+	"this broker is not the master, and has no master to pass the request to; "+
+		`if "peregrine cluster replicas" shows no master, wait for the election or start the master`)
 
 // Plan validates a change against the tables, and returns its entries or the reason against it.
 // No other change is made between the call and their application. It must not block.

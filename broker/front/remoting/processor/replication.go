@@ -92,7 +92,7 @@ func (s *service) epochCache(*Request) wire.Reply {
 // be waiting for this replica.
 func (s *service) snapshot(r *Request, h wire.GetSnapshotRequestHeader) wire.Reply {
 	if s.Replication.Status().Master == nil {
-		return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+		return failure(wire.ResponseSlaveNotAvailable, "this broker is not the master, and only a master has snapshots")
 	}
 	data, last, err := s.Snapshots.Read(r.Context, r.Conn, h.Sequence)
 	if err != nil {
