@@ -38,7 +38,9 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		Use:     "peregrine",
 		Version: version,
 		Long: "A broker and name server compatible with Apache RocketMQ.\n\n" +
-			"The default command is serve, so \"peregrine -c broker.conf\" starts the broker.",
+			"The default command is serve, so \"peregrine -c broker.conf\" starts the broker.\n\n" +
+			"Some messages name a page, such as docs/runbooks/full-disk.md. The packages and the image have these\n" +
+			"pages in /usr/share/doc/peregrine. An archive has them beside its bin directory.",
 		DisableSuggestions: true, // keeps usage errors to one line
 	}
 	root.SetVersionTemplate("{{.Version}}\n")

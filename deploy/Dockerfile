@@ -48,6 +48,8 @@ RUN set -e; \
 # Outside the home directory, where a volume would keep an old binary.
 COPY --from=binary /peregrine /usr/local/bin/peregrine
 COPY --from=binary /THIRD-PARTY-NOTICES.txt /usr/share/licenses/peregrine/
+COPY *.md /usr/share/doc/peregrine/
+COPY docs /usr/share/doc/peregrine/docs
 USER 3000:3000
 WORKDIR $ROCKETMQ_HOME/bin
 # Name server, controller, broker, its VIP channel, HA, the proxy's port, gRPC, HTTP.

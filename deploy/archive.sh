@@ -1,12 +1,14 @@
 #!/bin/sh
-# Packs a binary and the launchers in the layout of Apache RocketMQ's distribution:
+# Packs a binary, the launchers and the documents in the layout of Apache RocketMQ's distribution:
 #   sh deploy/archive.sh BINARY NOTICES NAME.tar.gz
 # NOTICES is the file that notices.sh has written for the binary.
 set -eu
 name=$(basename "$3" .tar.gz)
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-cp -RL "$(dirname "$0")/rocketmq" "$stage/$name"
+source=$(dirname "$0")/..
+cp -RL "$source/deploy/rocketmq" "$stage/$name"
+cp -R "$source"/*.md "$source/docs" "$stage/$name"
 cp "$1" "$stage/$name/bin/peregrine"
 cp "$2" "$stage/$name/THIRD-PARTY-NOTICES.txt"
 # When root unpacks, tar restores owners and modes. With the builder's, a user with the same ID

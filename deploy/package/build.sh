@@ -1,5 +1,5 @@
 #!/bin/sh
-# Packs a Linux binary and the systemd unit as a deb and an rpm:
+# Packs a Linux binary, the systemd unit and the documents as a deb and an rpm:
 #   sh deploy/package/build.sh BINARY NOTICES VERSION GOARCH DIRECTORY
 # NOTICES is the file that deploy/notices.sh has written for the binary.
 set -eu
@@ -9,7 +9,11 @@ export MAINTAINER="${MAINTAINER:-The peregrine authors <peregrine@example.invali
 target=$(cd "$5" && pwd)
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-cp "$here"/* "$here/../../CHANGELOG.md" "$stage"
+cp "$here"/* "$stage"
+mkdir "$stage/doc"
+cp -R "$here"/../../*.md "$here/../../docs" "$stage/doc"
+# The packages take these modes from the files, which must not depend on the builder's umask.
+chmod -R u=rwX,go=rX "$stage/doc"
 cp "$1" "$stage/peregrine"
 cp "$2" "$stage/THIRD-PARTY-NOTICES.txt"
 # The unit's header and its path are for an installation by hand.

@@ -15,9 +15,10 @@ contents:
   - src: peregrine.service
     dst: /usr/lib/systemd/system/peregrine.service
     file_info: {mode: 0644}
-  - src: CHANGELOG.md
-    dst: /usr/share/doc/peregrine/CHANGELOG.md
-    file_info: {mode: 0644}
+  # Errors name these pages by their paths, such as docs/operate/grow.md.
+  - src: doc
+    dst: /usr/share/doc/peregrine
+    type: tree
   # Minimal systems leave out /usr/share/doc, but the notices must stay with the binary.
   - src: THIRD-PARTY-NOTICES.txt
     dst: /usr/share/licenses/peregrine/THIRD-PARTY-NOTICES.txt

@@ -39,6 +39,11 @@ func TestArm64Release(t *testing.T) {
 		}
 	})
 	t.Run("carries its notices", func(t *testing.T) { checkNotices(t, dist, binary) })
+	t.Run("has the pages in its archive", func(t *testing.T) {
+		listing, err := interop.Command(dist, "tar", "-tzf", binary+".tar.gz").Output()
+		interop.Must(t, err)
+		testutil.Contains(t, "the archive", string(listing), "-arm64/README.md", "-arm64/docs/runbooks/full-disk.md")
+	})
 	t.Run("recovers under qemu", func(t *testing.T) { runUnderQemu(t, binary) })
 }
 

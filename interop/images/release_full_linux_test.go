@@ -12,6 +12,9 @@ import (
 
 const installedNotices = "/usr/share/licenses/peregrine/THIRD-PARTY-NOTICES.txt"
 
+// installedRunbook is one of the pages that errors name.
+const installedRunbook = "/usr/share/doc/peregrine/docs/runbooks/full-disk.md"
+
 func TestHostedWorkflowIsValid(t *testing.T) {
 	const actionlint = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
 	interop.Must(t, interop.RunProgram(interop.InRepository(), "go", "run", actionlint, ".github/workflows/ci.yml"))
@@ -40,9 +43,12 @@ func testDebianPackage(h containerHost) {
 		"root:755 peregrine:750 peregrine:640 peregrine:750")
 	expect("grep -c hashicorp/raft/LICENSE "+installedNotices, "1")
 	h.sh("podman run --rm localhost/peregrine grep hashicorp/raft/LICENSE " + installedNotices)
+	expect("stat -c %U:%a /usr/share/doc/peregrine/README.md "+installedRunbook, "root:644 root:644")
+	h.sh("podman run --rm localhost/peregrine test -r " + installedRunbook)
 	unit := func(key string) string {
 		return h.sh(inside("sed -n s/^" + key + "=//p /usr/lib/systemd/system/peregrine.service"))
 	}
+	h.sh(inside("test -f " + strings.TrimPrefix(unit("Documentation"), "file:")))
 	start := fmt.Sprintf("podman exec -d -u %s -w %s -e %s debian %s",
 		unit("User"), unit("WorkingDirectory"), unit("Environment"), unit("ExecStart"))
 	h.sh(start)
