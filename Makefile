@@ -52,7 +52,7 @@ RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) test-migration \
   integration race simulation-binary simulate simulate-fixed simulate-repeats \
-  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo
+  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo clean
 
 build:
 	$(GO) build $(DEFAULT_GCFLAGS) -pgo=auto -o bin/peregrine .
@@ -88,6 +88,10 @@ release:
 	  if [ $${p%/*} = linux ]; then sh deploy/package/build.sh $$binary $$notices $(VERSION) $${p#*/} $(DIST); fi; \
 	done
 	cd $(DIST) && $(SHA256) peregrine* > SHA256SUMS
+
+# Deletes what was built. The stores of `make run` and `make cluster` stay, because they hold messages.
+clean:
+	rm -rf bin dist
 
 # One platform that differs in both system and processor finds nearly all portability errors.
 cross:
