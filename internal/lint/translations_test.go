@@ -14,6 +14,7 @@ import (
 var translations = map[string]string{
 	"docs/zh/README.md":           "README.md",
 	"docs/zh/differences.md":      "docs/use/differences.md",
+	"docs/zh/message.md":          "docs/internals/message.md",
 	"docs/zh/replace-a-broker.md": "docs/migrate/replace-a-broker.md",
 }
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/interop"
 )
 
@@ -79,6 +80,25 @@ func TestPageLaptop(t *testing.T) {
 	p.begin("serve --dev").Says("ready: ")
 	p.finish()
 	h.prints("laptop", "peregrine config get messageDelayLevel; ls -d peregrine-dev", " 1s\nperegrine-dev")
+}
+
+func TestPageLifeOfAMessage(t *testing.T) {
+	t.Parallel()
+	const name = "internals/message.md"
+	h := newHosts(t, "laptop")
+	p := h.page(name)
+	p.begin("serve").Says("ready: ")
+	p.finish()
+	h.prints("laptop", "peregrine message key orders A", "created")
+
+	// On other pages a number matches any number. Here the text and the picture depend on them.
+	for _, command := range []string{"dump commitlog", "dump consumequeue", "dump index"} {
+		block := interop.FindBlock(t, name, command)
+		printed := interop.OneSpace(h.sh("laptop", block.Text))
+		for shown := range strings.Lines(strings.ReplaceAll(block.Output, "...", "\n")) {
+			testutil.Contains(t, command, printed, interop.OneSpace(shown))
+		}
+	}
 }
 
 // followInProject runs the commands of a page as one script in dir, and checks the last output.
