@@ -16,6 +16,7 @@ var translations = map[string]string{
 	"docs/zh/differences.md":      "docs/use/differences.md",
 	"docs/zh/message.md":          "docs/internals/message.md",
 	"docs/zh/replace-a-broker.md": "docs/migrate/replace-a-broker.md",
+	"docs/zh/rocketmq-4.md":       "docs/migrate/rocketmq-4.md",
 }
 
 // pageFacts is what a translation must not change.
