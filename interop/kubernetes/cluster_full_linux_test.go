@@ -15,8 +15,8 @@ import (
 
 const (
 	// oldCommit has the code and the chart of the last release, from which users upgrade.
-	oldCommit  = "ca8cd55c0926df12f653e6a7a6dbc1ae44274640"
-	oldVersion = "0.2.0"
+	oldCommit  = "ae3ec2d2bfbc3ac8b35905ba0c1627d7782558f0"
+	oldVersion = "0.3.0"
 )
 
 // kubernetesPackages come from conda-forge, because Debian has no kubelet and no control plane.
