@@ -44,8 +44,12 @@ func TestMixedCluster(t *testing.T) {
 		"registerNameServerPeriod": "10000"}
 	interop.Must(t, current.Start())
 	defer current.Stop(syscall.SIGKILL)
-	testutil.EventuallyWithin(t, interop.ApacheStartMax, "the Apache broker", func() bool {
-		return interop.CreateTopic(current.Addr(), "Probe", 1) == nil
+	// Create no topic before Apache's broker has registered. The name server 4.9.4 would take that
+	// topic for all that the broker has, and ignore the full registration with the same version.
+	testutil.EventuallyWithin(t, interop.ApacheStartMax, "the Apache broker to register", func() bool {
+		fields := map[string]string{"topic": interop.TemplateTopic}
+		route, err := interop.Call(old.NameServer(), int(wire.RequestGetRouteInfoByTopic), fields, nil)
+		return err == nil && strings.Contains(string(route.Body), "broker-a")
 	})
 
 	tools, err := interop.StartMqadmin(interop.Need(t, "cluster", func() (string, error) {
