@@ -250,6 +250,33 @@ func TestRecordsThatAFilterRejectsAreNotFetched(t *testing.T) {
 	})
 }
 
+// A pull with a rare tag walks hundreds of units for each message that it delivers.
+func TestUnitsBeforeAMissingPageAreReadInFewCalls(t *testing.T) {
+	onColdStore(t, func(s coldStore) {
+		const cachedUnits = 1024 // five whole pages
+		q := s.Queue("Rest", 0)
+		_, err := q.ReadUnits(make([]Unit, cachedUnits), 0)
+		testutil.Equal(s.t, "error of ReadUnits", err, nil)
+		var reads atomic.Int64
+		s.disk.Observe(func(e faultfs.Event) {
+			if e.Done && e.Op == faultfs.OpRead {
+				reads.Add(1)
+			}
+		})
+		c := q.Cursor(0, q.Max(), make([]Unit, 512), Blocking)
+		c.ReadFor(&Consumer{Group: "G", Count: 32})
+		c.Expect(33)
+		for range cachedUnits {
+			testutil.Equal(s.t, "Next at a cached unit", c.Next(), true)
+		}
+		if got := reads.Load(); got > 12 {
+			s.t.Errorf("%d reads for %d units, want at most 12", got, cachedUnits)
+		}
+		testutil.Equal(s.t, "Next at the missing page", c.Next(), false)
+		testutil.Equal(s.t, "the cursor waits for the disk", DiskRead(c.Err()) != nil, true)
+	})
+}
+
 func TestScatteredMessagesAreReadTogether(t *testing.T) {
 	onColdStore(t, func(s coldStore) {
 		places := []Place{{}, {Queue: s.Queue("Rest", 0), Offset: 1 << 40}} // both are gone

@@ -24,7 +24,7 @@ const (
 	unitBytes = 20
 
 	// unitsPerRead is the size of the cursor's buffer.
-	unitsPerRead = 64
+	unitsPerRead = 512
 
 	// pullBodyMax is the hard limit of a result. The first message is exempt; it is no larger than
 	// the frame it arrived in.

@@ -23,9 +23,6 @@ type scratch struct {
 	read    bitSet // the queues that a search has read
 }
 
-// newScratches returns the pool of one Service. Services must not share a pool, because
-// scratch.resident remembers which parts of one particular log are in memory. With the information
-// of another broker's log, an event loop could block on a read from the disk.
 func newScratches() *sync.Pool { return &sync.Pool{New: func() any { return new(scratch) }} }
 
 // commit logs entries and then applies them. After an error, a prefix of them may be in effect.

@@ -66,7 +66,7 @@ const (
 	recordUnits     = 32
 	recordUnitBytes = 256
 	// unitsPerRead is the size of a cursor's buffer.
-	unitsPerRead = 64
+	unitsPerRead = 512
 
 	// Estimates of memory. A held pop includes the front end's entry.
 	subscriptionBytes = 2048

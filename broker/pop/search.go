@@ -439,11 +439,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 	// Retention may have deleted the messages at q.next.
 	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], p.mode)
 	c.ReadFor(&p.consumer)
-	if r.Filter == nil || r.Filter.All() {
-		// Without a filter every unit is a match, so reading more units than the pop still needs
-		// would be wasted.
-		c.Expect(r.Count - len(p.res.Messages))
-	}
+	c.Expect(r.Count - len(p.res.Messages))
 
 	next := c.Offset() // the first offset that is neither taken nor skipped
 	units := p.sub.unitFilter(r.Filter)

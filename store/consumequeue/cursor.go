@@ -66,8 +66,9 @@ func (c *Cursor) ReadFor(consumer *Consumer) {
 	}
 }
 
-// Expect limits the next read to n units, for callers that will probably stop there. Later reads
-// fill the whole buffer.
+// Expect limits the next read to n units, for callers that will probably stop there. Each later
+// read is four times as large, up to the whole buffer. So a filter that skips few units causes
+// little needless reading, and a filter that skips most units causes few system calls.
 func (c *Cursor) Expect(n int) { c.batch = max(1, min(n, len(c.buf))) }
 
 // Next advances to the next unit. It returns false at the end of the range or on an error.
@@ -98,7 +99,7 @@ func (c *Cursor) fill() bool {
 		return false
 	}
 	dst := c.buf[:min(uint64(c.batch), uint64(c.end-c.first))]
-	c.batch = len(c.buf)
+	c.Expect(4 * c.batch)
 	if c.consumer != nil {
 		var readable int
 		readable, c.err = c.consumer.beforeUnits(c.q, c.first, len(dst))

@@ -100,9 +100,13 @@ func (c *Consumer) beforeUnits(q *Queue, from message.QueueOffset, wanted int) (
 	if c == nil || q.archiveOf(from) != nil || q.areUnitsCached(from, wanted) {
 		return wanted, nil
 	}
-	// Some of the wanted units are not in memory. Allow only the first unit, which may be in a
-	// cached page before the missing page.
-	return 1, q.table.prefetcher.beforeRead(c, q, from, q.areUnitsCached(from, 1))
+	// A page of the wanted units is not in memory. The units before that page can still be read.
+	isCached := q.areUnitsCached(from, 1)
+	readable := 1
+	for isCached && 2*readable < wanted && q.areUnitsCached(from, 2*readable) {
+		readable *= 2
+	}
+	return readable, q.table.prefetcher.beforeRead(c, q, from, isCached)
 }
 
 // streamKey names its queue, because a light queue has a new *Queue for each request.
