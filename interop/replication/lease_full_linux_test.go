@@ -66,7 +66,7 @@ func TestLeaseAndTwoCopies(t *testing.T) {
 	interop.Await(t, "a rejection", func() error {
 		_, err := old.Send("Probe", "", "")
 		// Within seconds the controller replaces this master, with one that cannot serve either.
-		isReplaced := strings.Contains(fmt.Sprint(err), "this broker is not the master")
+		isReplaced := strings.Contains(fmt.Sprint(err), "no master is in reach")
 		return interop.Unless(isReplaced || strings.Contains(fmt.Sprint(err), "in-sync replicas not enough"), "%v", err)
 	})
 	if _, set, err := r.State(); len(set) < 2 {
