@@ -166,14 +166,29 @@ type Result struct {
 	// Rest is the number of messages that remain in the queues that were read.
 	Rest int64
 
-	buf      *[]byte
-	bytes    int // of Messages
+	buffers  []*[]byte // hold the records of Messages, in their order
+	bytes    int       // of Messages
 	budget   *resultBudget
 	account  account.ID
 	reserved int64
 }
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// bufferFor returns the buffer to which the next record, of that size, is appended. A large result
+// uses several buffers. A single buffer would outgrow the pool, and each pop would then allocate
+// and copy several times the size of its result. The limit leaves room for append to round up.
+func (res *Result) bufferFor(size int64) *[]byte {
+	if n := len(res.buffers); n > 0 {
+		last := res.buffers[n-1]
+		if len(*last) == 0 || int64(len(*last))+size <= pooledBytesMax/2 {
+			return last
+		}
+	}
+	next := buffers.Get().(*[]byte)
+	res.buffers = append(res.buffers, next)
+	return next
+}
 
 // Unreserve takes the records out of the budget of results, for a caller that accounts for them
 // itself while it waits for its client. They stay valid until Release.
@@ -189,12 +204,15 @@ func (res *Result) Release() {
 	res.Unreserve()
 
 	// The pool is outside the budget, so it does not keep the buffers of large messages.
-	if res.buf != nil && cap(*res.buf) <= pooledBytesMax {
-		*res.buf = (*res.buf)[:0]
-		buffers.Put(res.buf)
+	for _, buf := range res.buffers {
+		if cap(*buf) <= pooledBytesMax {
+			*buf = (*buf)[:0]
+			buffers.Put(buf)
+		}
 	}
+	clear(res.buffers)
 	clear(res.Messages)
-	*res = Result{Messages: res.Messages[:0]}
+	*res = Result{Messages: res.Messages[:0], buffers: res.buffers[:0]}
 }
 
 // recentSet remembers the latest messages that were retried early, while an earlier handle of

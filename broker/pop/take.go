@@ -170,14 +170,12 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		return nil, left
 	}
 
-	if res.buf == nil {
-		res.buf = buffers.Get().(*[]byte)
-	}
+	dst := res.bufferFor(size)
 	p.work -= recordUnits + int(size/recordUnitBytes)
 	res.Messages = append(res.Messages, Message{})
 	m := &res.Messages[len(res.Messages)-1]
-	start := len(*res.buf)
-	buf, err := p.readRecord(source, *res.buf, offset, u, &m.View)
+	start := len(*dst)
+	buf, err := p.readRecord(source, *dst, offset, u, &m.View)
 	if err == nil && earlier.isCopied() {
 		buf, err = p.sub.unwrap(buf[:start], earlier, &m.View)
 	}
@@ -190,7 +188,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		return nil, p.leave(err)
 	}
 
-	*res.buf = buf
+	*dst = buf
 	m.Record = slices.Clip(buf[start:]) // an append to it must not overwrite the next record
 	res.bytes += len(m.Record)
 	res.reserved += copies * int64(len(m.Record))
@@ -221,7 +219,12 @@ const copies = 2
 func (res *Result) dropLast() {
 	last := len(res.Messages) - 1
 	size := len(res.Messages[last].Record)
-	*res.buf = (*res.buf)[:len(*res.buf)-size]
+	for _, buf := range slices.Backward(res.buffers) {
+		if len(*buf) > 0 { // a failed or undone read may have left later buffers empty
+			*buf = (*buf)[:len(*buf)-size]
+			break
+		}
+	}
 	res.Messages[last] = Message{}
 	res.Messages = res.Messages[:last]
 	res.bytes -= size

@@ -79,9 +79,9 @@ func (c *call) receive(encoded []byte) {
 
 // reset prepares a receiver, which may have been used before, and keeps its buffers.
 func (r *receiver) reset(c *call) {
-	messages := r.pop.Result.Messages
+	released := r.pop.Result
 	*r = receiver{call: c, topic: r.topic[:0], handles: r.handles[:0]}
-	r.pop.Result.Messages = messages
+	r.pop.Result = released
 	r.element.Value = r
 }
 
