@@ -112,7 +112,7 @@ type attempt struct {
 	renewed         bool
 	ack             interval   // zero unless it has certainly ended the delivery
 	released        bool       // a request may have ended the delivery
-	mayRepeat       bool       // it may return with a suspended message of its batch
+	mayRepeat       bool       // it may return with a suspended message of its batch, or after a skip
 	follows         []*attempt // the earlier ones in its ordered batch
 	popHandle
 }
@@ -205,6 +205,9 @@ func (a *app) deliver(next *attempt) *attempt {
 	case g.pops && !g.spansConversion(m) && g.of(m).redeliveries == 0:
 		g.checkInvisible(next)
 	}
+	// A skip resets a retry queue to the end that it has seen a moment earlier. Like any reset,
+	// that repeats a later message which was popped in between.
+	next.mayRepeat = g.pops && next.isRetry && g.mayBeSkipped(next.request.began)
 	g.noteFirstRead(next)
 	g.of(m).attempts = append(g.of(m).attempts, next)
 	a.counts["deliveries"]++

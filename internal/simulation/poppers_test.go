@@ -189,7 +189,7 @@ func (a *app) suspend(batch []*attempt) (others []*attempt) {
 			continue
 		}
 		// The rest of the batch may return with the first.
-		d.mayRepeat = d != batch[0]
+		d.mayRepeat = d.mayRepeat || d != batch[0]
 	}
 	for _, d := range batch {
 		if d.message.lite == batch[0].message.lite {
