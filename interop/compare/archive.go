@@ -72,9 +72,9 @@ func (a archive) load(r *row, side string) (runs series, err error) {
 	return runs, nil
 }
 
-// missingRows returns the rows that cannot be published yet.
-func (a archive) missingRows() (missing []*row) {
-	for _, r := range productionRows {
+// missingRows returns those of rows that cannot be published yet.
+func (a archive) missingRows(rows []*row) (missing []*row) {
+	for _, r := range rows {
 		isMissing := func(side string) bool {
 			_, err := a.load(r, side)
 			return err != nil

@@ -14,11 +14,14 @@ import (
 
 	"github.com/spf13/pflag"
 	"golang.org/x/sync/errgroup"
+
+	"peregrine/internal/sysio"
 )
 
 // draws is the command "compare draws", which measures random workloads or exact ones.
 type draws struct {
 	comparison
+	seed      uint64
 	workloads []workload
 	report    drawsReport
 
@@ -27,7 +30,7 @@ type draws struct {
 }
 
 func (d *draws) parse(arguments []string) error {
-	seed := pflag.Uint64("seed", uint64(time.Now().Unix()), "seed of the draws; the default is the current time")
+	pflag.Uint64Var(&d.seed, "seed", uint64(time.Now().Unix()), "seed of the draws; the default is the current time")
 	count := pflag.Int("count", 20, "number of workloads to draw")
 	texts := pflag.StringArray("workload", nil, "run this workload, as key=value,..., instead of drawing; may be repeated. "+
 		"The keys, with their defaults:"+workloadHelp())
@@ -40,11 +43,15 @@ func (d *draws) parse(arguments []string) error {
 	pflag.StringVar(&d.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&d.keep, "keep", filepath.Join(os.TempDir(), "peregrine-draws"), "directory for the filled stores and "+drawsFile)
 	pflag.StringVar(&d.profiles, "profile", "", "save a CPU profile of the new build's last run of draw N in DIR/N; that costs some CPU")
+	pflag.BoolVar(&d.write, "write", false, "publish the results in "+resultsFile+" and "+drawsChartFile)
 	if err := pflag.CommandLine.Parse(arguments); err != nil {
 		return err
 	}
 	if min(d.rounds, *count) < 1 || d.duration <= 0 || pflag.NArg() > 0 {
 		return errors.New("expected only flags, and positive values of --rounds, --count and --duration; see --help")
+	}
+	if d.write && (!d.apache || len(*texts) > 0) {
+		return errors.New("--write publishes random draws against Apache; leave out --workload and --apache=false")
 	}
 	for _, text := range *texts {
 		w, err := parseWorkload(text)
@@ -54,8 +61,8 @@ func (d *draws) parse(arguments []string) error {
 		d.workloads = append(d.workloads, w)
 	}
 	if len(d.workloads) == 0 {
-		fmt.Printf("Drawn with --seed %d --count %d.\n", *seed, *count)
-		d.workloads = drawWorkloads(*seed, *count)
+		fmt.Printf("Drawn with --seed %d --count %d.\n", d.seed, *count)
+		d.workloads = drawWorkloads(d.seed, *count)
 	}
 	for _, name := range []string{"binary", "apache", "duration", "warm", "heap", "keep"} {
 		if flag := pflag.Lookup(name); flag.Changed {
@@ -117,6 +124,9 @@ func drawsCommand(ctx context.Context, arguments []string) (err error) {
 	fmt.Fprintf(os.Stderr, "finished in %v; the samples are in %s\n\n",
 		time.Since(began).Round(time.Second), filepath.Join(d.keep, drawsFile))
 	fmt.Print(d.report.markdown())
+	if d.write && err == nil {
+		err = d.report.publish(fmt.Sprintf("Seed %d, %d × %v, on %s.", d.seed, d.rounds, d.duration, sysio.Fingerprint(d.dir)))
+	}
 	return errors.Join(err, d.report.failure())
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"peregrine/internal/testutil"
@@ -74,7 +75,7 @@ func TestDeliveriesAreCheckedAgainstTheFilter(t *testing.T) {
 }
 
 // reportOfRates has a draw for each rate of peregrine. With the rate 0, peregrine has failed.
-func reportOfRates(rates ...float64) string {
+func reportOfRates(rates ...float64) *drawsReport {
 	var rep drawsReport
 	for i, rate := range rates {
 		apache, own := sideResult{Runs: []sample{{rate: 100, cpu: 12}}}, sideResult{}
@@ -86,18 +87,27 @@ func reportOfRates(rates ...float64) string {
 		}
 		rep.results = append(rep.results, drawResult{Number: i + 1, Workload: "groups=2", Sides: []sideResult{apache, own}})
 	}
-	return rep.markdown()
+	return &rep
 }
 
 func TestWorstDrawIsFirst(t *testing.T) {
-	got := regexp.MustCompile(`(?m)^\| \d`).FindAllString(reportOfRates(300, 50, 200, 0), -1)
+	got := regexp.MustCompile(`(?m)^\| \d`).FindAllString(reportOfRates(300, 50, 200, 0).markdown(), -1)
 	if want := []string{"| 4", "| 2", "| 3", "| 1"}; !slices.Equal(got, want) {
 		t.Errorf("got the rows %q, want %q", got, want)
 	}
 }
 
 func TestFailedDrawIsReported(t *testing.T) {
-	testutil.Contains(t, "the report", reportOfRates(300, 50, 200, 0), "| 4 **failed** | 100 / – |",
+	testutil.Contains(t, "the report", reportOfRates(300, 50, 200, 0).markdown(), "| 4 **failed** | 100 / – |",
 		"--workload groups=2'`\n  - peregrine: connection reset",
-		"3 of 4 draws with figures: worst rate ratio 0.50, median CPU ratio 6.00", "1 of 4 draws failed")
+		"3 of 4 draws with figures: worst rate ratio 0.50, median 2.00; median CPU ratio 6.00", "1 of 4 draws failed")
+}
+
+func TestPublishedDrawsShowEveryLossAndFailure(t *testing.T) {
+	enterCopyOfThePage(t)
+	must(t, reportOfRates(300, 50, 200, 0).publish("Seed 1."))
+	testutil.Contains(t, "the page", readText(t, resultsFile), "| 4 **failed** | 100 / – |", "| 2 | 100 / 50 |", "Seed 1.")
+	image := readText(t, drawsChartFile)
+	testutil.Contains(t, "the chart", image, "FAILED: pull, 2 groups", "simulated standard disk", ">0.50<")
+	testutil.Equal(t, "the red bars", strings.Count(image, `class="loss"`), 1)
 }

@@ -79,21 +79,44 @@ func (rep *drawsReport) failure() error {
 	return fmt.Errorf("%d of %d draws failed", len(failed), len(rep.results))
 }
 
+func (rep *drawsReport) worstFirst() []drawResult {
+	byRank := func(a, b drawResult) int { return cmp.Compare(a.rank(), b.rank()) }
+	return slices.SortedStableFunc(slices.Values(rep.results), byRank)
+}
+
+func (res drawResult) title() string {
+	if res.hasFailed() {
+		return fmt.Sprint(res.Number, " **failed**")
+	}
+	return fmt.Sprint(res.Number)
+}
+
+func (rep *drawsReport) rows() (rows []result) {
+	for _, res := range rep.worstFirst() {
+		shown := result{row: &row{title: res.title()}}
+		for _, s := range res.Sides {
+			shown.medians = append(shown.medians, s.Median)
+		}
+		rows = append(rows, shown)
+	}
+	return rows
+}
+
+func (rep *drawsReport) sideNames() (names []string) {
+	for _, s := range rep.results[0].Sides {
+		names = append(names, s.Name)
+	}
+	return names
+}
+
 func (rep *drawsReport) markdown() string {
 	if len(rep.results) == 0 {
 		return ""
 	}
-	var rows []result
 	var commands string
-	byRank := func(a, b drawResult) int { return cmp.Compare(a.rank(), b.rank()) }
-	for _, res := range slices.SortedStableFunc(slices.Values(rep.results), byRank) {
-		shown := result{row: &row{title: fmt.Sprint(res.Number)}}
-		if res.hasFailed() {
-			shown.title += " **failed**"
-		}
-		commands += fmt.Sprintf("- %s: `make bench NAME=draws ARGS='%s--rounds 5 --workload %s'`\n", shown.title, rep.flags, res.Workload)
+	for _, res := range rep.worstFirst() {
+		commands += fmt.Sprintf("- %s: `make bench NAME=draws ARGS='%s--rounds 5 --workload %s'`\n", res.title(), rep.flags, res.Workload)
 		for _, s := range res.Sides {
-			shown.medians = append(shown.medians, s.Median)
 			if s.Median.jit >= warmJITShare {
 				commands += fmt.Sprintf("  - %s was not warm, so the ratios are too good; raise --warm (JIT: %.0f %% of its CPU)\n",
 					s.Name, 100*s.Median.jit)
@@ -102,15 +125,11 @@ func (rep *drawsReport) markdown() string {
 				commands += fmt.Sprintf("  - %s: %s\n", s.Name, strings.Join(s.Median.problems, "; "))
 			}
 		}
-		rows = append(rows, shown)
 	}
-	var names []string
-	for _, s := range rep.results[0].Sides {
-		names = append(names, s.Name)
-	}
+	names := rep.sideNames()
 	others := names[:len(names)-1]
 	legend := "Cells list " + strings.Join(names, " / ") + ". A ratio above 1 means that peregrine is better. The worst draw is first.\n"
-	return strings.Join([]string{legend, render("draw", rows, drawColumns(others)), commands, rep.summary(others)}, "\n")
+	return strings.Join([]string{legend, render("draw", rep.rows(), drawColumns(others)), commands, rep.summary(others)}, "\n")
 }
 
 func drawColumns(others []string) []column {
@@ -141,8 +160,9 @@ func (rep *drawsReport) summary(others []string) (text string) {
 			}
 		}
 		if len(rates) > 0 {
-			text += fmt.Sprintf("Against %s, in the %d of %d draws with figures: worst rate ratio %.2f, median CPU ratio %.2f.\n",
-				name, len(rates), len(rep.results), slices.Min(rates), bench.Median(cpus))
+			text += fmt.Sprintf(
+				"Against %s, in the %d of %d draws with figures: worst rate ratio %.2f, median %.2f; median CPU ratio %.2f.\n",
+				name, len(rates), len(rep.results), slices.Min(rates), bench.Median(rates), bench.Median(cpus))
 		}
 	}
 	if err := rep.failure(); err != nil {

@@ -1,6 +1,6 @@
 // Command compare measures the CPU per message of peregrine, Apache RocketMQ and an earlier
 // peregrine binary on one machine. Run it with `make bench NAME=compare`. It prints a Markdown
-// table and can draw a chart.
+// table.
 //
 // Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap. It
 // stays up between rows and is warmed up for a minute with each kind of load, or for three minutes
@@ -39,7 +39,7 @@ type options struct {
 	applicationDuration time.Duration
 	rounds              int
 	only                []string
-	chart, profiles     string
+	profiles            string
 	write               bool
 	productionOptions
 }
@@ -100,12 +100,10 @@ func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 
 func compareCommand(ctx context.Context, arguments []string) error {
 	o := options{duration: 2 * time.Second, applicationDuration: 4 * time.Second, warm: time.Minute}
-	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
-	pflag.BoolVar(&o.write, "write", false, "publish the results in "+readmeFile+", "+resultsFile+" and "+chartFile)
+	pflag.BoolVar(&o.write, "write", false, "publish the measured rows in "+resultsFile+", in place of all earlier rows")
 	selected, err := o.parse(arguments, rows)
-	complete := o.apache && o.earlier == "" && len(o.only) == 0
-	if err == nil && o.write && !complete {
-		err = errors.New("--write publishes all rows of one build against Apache; leave out --only, --earlier and --apache=false")
+	if err == nil && o.write && !o.apache {
+		err = errors.New("--write publishes a comparison with Apache; leave out --apache=false")
 	}
 	if err != nil {
 		return usageError{err}
@@ -157,13 +155,10 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
-	if o.write && len(rep.results)+len(rep.neighbours) < len(rows) {
+	if o.write && len(rep.results)+len(rep.neighbours) < len(selected) {
 		err = errors.Join(err, errors.New("--write has changed nothing, because a row is missing"))
 	} else if o.write {
-		err = errors.Join(err, rep.publish())
-	}
-	if o.chart != "" && len(rep.results) > 0 {
-		err = errors.Join(err, os.WriteFile(o.chart, rep.svg(), 0o644))
+		err = errors.Join(err, publish("compare", rep.markdown()))
 	}
 	return err
 }

@@ -41,8 +41,8 @@ func productionCommand(ctx context.Context, arguments []string) error {
 	pflag.DurationVar(&o.queuesDuration, "queues-duration", 65*time.Second, "length of one run of the row queues")
 	pflag.DurationVar(&o.retentionDuration, "retention-duration", 10*time.Minute, "length of one run of the row retention")
 	pflag.DurationVar(&o.rateDuration, "rate-duration", 2*time.Second, "length of one run at each rate of the row rates")
-	pflag.BoolVar(&o.write, "write", false, "publish the saved samples in "+readmeFile+", "+productionFile+" and "+ratesChartFile+
-		"; first measure the rows of --only or, without it, the rows that have no samples")
+	pflag.BoolVar(&o.write, "write", false, "publish the selected rows in "+resultsFile+" and "+ratesChartFile+
+		"; measure only the rows that have no saved samples")
 	selected, err := o.parse(arguments, productionRows)
 	if err == nil {
 		err = o.checkProduction(selected)
@@ -68,7 +68,6 @@ func productionCommand(ctx context.Context, arguments []string) error {
 }
 
 func (o *options) checkProduction(selected []*row) error {
-	isComplete := o.apache && len(o.only) == 0
 	switch {
 	case o.longRounds < 1:
 		return fmt.Errorf("--long-rounds %d: expected at least 1", o.longRounds)
@@ -78,8 +77,8 @@ func (o *options) checkProduction(selected []*row) error {
 		return errors.New("each round of the row retention needs a full log file of 1.08 GB; raise --log-gb, or lower --long-rounds")
 	case o.fillOnly && o.keep == "":
 		return errors.New("--fill needs --keep, because the images would be deleted at once")
-	case o.write && o.keep == "" && !isComplete:
-		return errors.New("--write needs all rows of both brokers; add --keep, or leave out --only and --apache=false")
+	case o.write && (!o.apache || !slices.Contains(selected, ratesRow)):
+		return errors.New("--write needs Apache, and the row rates for its chart; leave out --apache=false, and add rates to --only")
 	}
 	return nil
 }
@@ -89,8 +88,9 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 	if err := os.MkdirAll(string(saved), 0o755); err != nil {
 		return err
 	}
-	if o.write && len(o.only) == 0 {
-		selected = saved.missingRows()
+	published := selected
+	if o.write {
+		selected = saved.missingRows(selected)
 	}
 	var host cleanup
 	defer host.undo()
@@ -131,7 +131,7 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 	if len(measured) < len(selected) {
 		return errors.Join(failures, errors.New("--write has changed nothing, because a row has failed"))
 	}
-	return errors.Join(failures, saved.publish())
+	return errors.Join(failures, saved.publish(published))
 }
 
 // prepareHost opens the cgroup, and builds the volume's program.

@@ -27,50 +27,34 @@ func readText(t *testing.T, file string) string {
 	return string(text)
 }
 
-// fullArchive changes to a directory with copies of the pages, and saves samples of every row.
-// peregrine is twice as good as Apache, except in the rows for which own has a sample.
-func fullArchive(t *testing.T, own map[string]sample) archive {
-	dir := t.TempDir()
-	for _, file := range []string{readmeFile, resultsFile, productionFile, chartFile} {
-		must(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(file)), 0o755))
-		must(t, os.WriteFile(filepath.Join(dir, file), []byte(readText(t, filepath.Join("..", "..", file))), 0o644))
-	}
-	t.Chdir(dir)
-	saved := archive(dir)
+// enterCopyOfThePage changes to a directory in which the results can be published.
+func enterCopyOfThePage(t *testing.T) {
+	page := readText(t, filepath.Join("..", "..", resultsFile))
+	t.Chdir(t.TempDir())
+	must(t, os.MkdirAll(filepath.Dir(resultsFile), 0o755))
+	must(t, os.MkdirAll(filepath.Dir(ratesChartFile), 0o755))
+	must(t, os.WriteFile(resultsFile, []byte(page), 0o644))
+}
+
+// fullArchive saves samples of every row, in which peregrine is twice as good as Apache.
+func fullArchive(t *testing.T) archive {
+	enterCopyOfThePage(t)
+	saved := archive(t.TempDir())
 	for _, r := range productionRows {
 		apache := sample{cpu: 20, rate: 500, offered: 1000, p50: 2, p99: 8}
-		peregrine, ok := own[r.name]
-		if !ok {
-			peregrine = sample{cpu: 10, rate: 1000, offered: 1000, p50: 1, p99: 4}
-		}
+		peregrine := sample{cpu: 10, rate: 1000, offered: 1000, p50: 1, p99: 4}
 		must(t, saved.save(r, apacheName, series{Runs: "1 × 5 s", Samples: []sample{apache}}))
 		must(t, saved.save(r, peregrineName, series{Runs: "1 × 5 s", Samples: []sample{peregrine}}))
 	}
 	return saved
 }
 
-func TestEachCommandKeepsTheOtherRowsOfTheReadme(t *testing.T) {
-	saved := fullArchive(t, map[string]sample{"app-transaction": {cpu: 25}})
-	rep := &report{sides: publishedSides}
-	rep.add(rows[0], [][]sample{{{cpu: 3}}, {{cpu: 1}}})
-	want := rep.summary() + `| production, worst: application, transactions, 1,000/s | 20 | 25 | **0.80×** | 2.0 / 8.0 |  |
-| production: application, master of three replicas, 1,000/s | 20 | 10 | **2.0×** | 2.0 / 8.0 | 1.0 / 4.0 |
-`
-	must(t, saved.publish())
-	for _, publish := range []func() error{rep.publish, saved.publish} {
-		must(t, publish())
-		if diff := cmp.Diff(want, comparisonTable.FindString(readText(t, readmeFile))); diff != "" {
-			t.Errorf("the README's table (-want +got):\n%s", diff)
-		}
-	}
-}
-
 func TestPageStatesHowEachRowWasMeasured(t *testing.T) {
-	saved := fullArchive(t, nil)
+	saved := fullArchive(t)
 	repeated := []sample{{p50: 3, p99: 8}, {p50: 5, p99: 8, problems: []string{"1 failed"}}}
 	must(t, saved.save(syncAloneRow, peregrineName, series{Began: time.Now(), Runs: "2 × 1 s", Samples: repeated}))
-	must(t, saved.publish())
-	testutil.Contains(t, "the page", readText(t, productionFile),
+	must(t, saved.publish(productionRows))
+	testutil.Contains(t, "the page", readText(t, resultsFile),
 		"| SYNC_FLUSH, alone | 2.0 / 4.0 | 1.00 / 1.00 | – / – | 8.0 / 8.0 | 1.00 / 1.00 | – / – | – / – | "+
 			"1 × 5 s / 2 × 1 s, not interleaved |",
 		"1,624 queues | 2.0 / 1.0 | 1.00 / 0.25 | – / – | 8.0 / 4.0 | 1.00 / 0.50 | – / – | – / – | 1 × 5 s |",
@@ -79,7 +63,7 @@ func TestPageStatesHowEachRowWasMeasured(t *testing.T) {
 }
 
 func TestChartOfRatesHasACurveForEachSideAndPercentile(t *testing.T) {
-	must(t, fullArchive(t, nil).publish())
+	must(t, fullArchive(t).publish(productionRows))
 	type curve struct {
 		Points string `xml:"points,attr"`
 	}
@@ -94,9 +78,9 @@ func TestChartOfRatesHasACurveForEachSideAndPercentile(t *testing.T) {
 }
 
 func TestAMissingRowPreventsPublishing(t *testing.T) {
-	saved := fullArchive(t, nil)
+	saved := fullArchive(t)
 	must(t, os.Remove(saved.file(takeoverRow, apacheName)))
-	if err := saved.publish(); err == nil || !strings.HasSuffix(err.Error(), ": takeover") {
+	if err := saved.publish(productionRows); err == nil || !strings.HasSuffix(err.Error(), "--only takeover") {
 		t.Errorf("got %v, want an error that names the row takeover", err)
 	}
 }

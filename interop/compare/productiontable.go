@@ -13,15 +13,6 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-const (
-	productionFile = "docs/reference/production-performance.md"
-	ratesChartFile = "docs/images/rates.svg"
-	// resultsHeading is in productionFile. --write replaces all that follows it.
-	resultsHeading = "\n## Results\n"
-	// productionLabel begins the titles of the production rows in the README's table.
-	productionLabel = "production"
-)
-
 // productionReport shows saved samples. Its results do not include ratesRow.
 type productionReport struct {
 	report
@@ -163,46 +154,11 @@ func (rep *productionReport) condition(name string, valueOf func(series) string)
 	return text
 }
 
-// headline returns the rows for the README: the replicated application, and the application in
-// which peregrine saves the least CPU.
-func (rep *productionReport) headline() (shown []result) {
-	candidates := rep.where((*row).isApplication)
-	worst := slices.MinFunc(candidates, byCPURatio)
-	for _, res := range slices.Backward(candidates) {
-		label := productionLabel
-		if res.row == worst.row {
-			label += ", worst"
-		} else if res.row != replicatedRow {
-			continue
-		}
-		shown = append(shown, res.labelled(label))
-	}
-	return shown
-}
-
-// publish replaces the production results in the documents.
-func (a archive) publish() error {
-	if missing := a.missingRows(); len(missing) > 0 {
-		return fmt.Errorf("--write has changed nothing, because these rows lack the samples of a broker: %s", rowNames(missing))
-	}
-	rep, err := a.report(publishedSides, productionRows)
+// publish replaces the results in the documents with the saved samples of rows.
+func (a archive) publish(rows []*row) error {
+	rep, err := a.report(publishedSides, rows)
 	if err != nil {
-		return err
+		return fmt.Errorf("--write has changed nothing: %w", err)
 	}
-	page, err := os.ReadFile(productionFile)
-	if err != nil {
-		return err
-	}
-	introduction, _, found := strings.Cut(string(page), resultsHeading)
-	if !found {
-		return fmt.Errorf("%s lacks the heading %q, below which the results belong", productionFile, resultsHeading)
-	}
-	others, _, err := readSummary()
-	if err != nil {
-		return err
-	}
-	_, production := splitSummary(render("workload", rep.headline(), rep.summaryColumns()))
-	const chart = "\n![Delivery latency against the offered rate](../images/rates.svg)\n"
-	return errors.Join(replaceTable(readmeFile, others+production), os.WriteFile(ratesChartFile, rep.ratesChart(), 0o644),
-		os.WriteFile(productionFile, []byte(introduction+resultsHeading+"\n"+rep.markdown()+chart), 0o644))
+	return errors.Join(publish("production", rep.markdown()), os.WriteFile(ratesChartFile, rep.ratesChart(), 0o644))
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"html"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,16 +68,13 @@ func figure(v float64) string {
 	return strconv.FormatFloat(v, 'f', 0, 64)
 }
 
-// Layout of the chart, in pixels.
+// Layout of the charts, in pixels.
 const (
 	chartWidth  = 860
 	chartMargin = 24
-	chartTop    = 84
-	barsLeft    = 320
-	barsWidth   = 405
+	legendLeft  = 320
+	legendPitch = 135
 	barHeight   = 11
-	barPitch    = 13
-	rowGap      = 14
 )
 
 // chart is an SVG image that is being drawn. The name of a side is the class for its colour.
@@ -94,7 +90,7 @@ func newChart(title, note string, height int, sides []string) *chart {
 text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 16px } .title, .ratio { font-weight: 600 } .note { font-size: 11px; fill: #59636e }
 .card { fill: #ffffff; stroke: #d1d9e0 } .Apache { color: #9aa4af } .earlier { color: #a5cdf7 } .peregrine { color: #0969da }
-rect, circle { fill: currentColor } .line { fill: none; stroke: currentColor; stroke-width: 2 }
+rect, circle { fill: currentColor } .line { fill: none; stroke: currentColor; stroke-width: 2 } .loss { color: #e5534b }
 @media (prefers-color-scheme: dark) {
 text { fill: #f0f6fc } .note { fill: #9198a1 }
 .card { fill: #0d1117; stroke: #3d444d } .Apache { color: #656c76 } .earlier { color: #24507f } .peregrine { color: #4493f8 }
@@ -106,7 +102,7 @@ text { fill: #f0f6fc } .note { fill: #9198a1 }
 	c.text("note", "start", chartMargin, 54, note)
 	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, earlierName, "earlier peregrine")
 	for i, name := range sides {
-		x := barsLeft + i*barsWidth/3
+		x := legendLeft + i*legendPitch
 		c.rect(name, x, 44, barHeight, barHeight)
 		c.text("label", "start", x+barHeight+6, 54, legend.Replace(name))
 	}
@@ -122,31 +118,3 @@ func (c *chart) rect(class string, x, y, width, height int) {
 }
 
 func (c *chart) finish() []byte { return append(c.Bytes(), "</svg>\n"...) }
-
-// svg draws the CPU per message as bars. The rows differ a hundredfold, so each has its own scale.
-func (rep *report) svg() []byte {
-	rowHeight := len(rep.sides)*barPitch + rowGap
-	height := chartTop + len(rep.results)*rowHeight + chartMargin - rowGap
-	c := newChart("Broker CPU per message", "Shorter is better. Each row has its own scale.", height, rep.sides)
-	if len(rep.sides) > 1 {
-		c.text("note", "end", chartWidth-chartMargin, 54, rep.sides[0]+" ÷ peregrine")
-	}
-	for n, res := range rep.results {
-		top := chartTop + n*rowHeight
-		baseline := top + len(rep.sides)*barPitch/2 + 4
-		c.text("label", "start", chartMargin, baseline, res.title)
-		if len(rep.sides) > 1 {
-			c.text("ratio", "end", chartWidth-chartMargin, baseline, res.ratio())
-		}
-		longest := math.SmallestNonzeroFloat64
-		for _, m := range res.medians {
-			longest = max(longest, m.cpu)
-		}
-		for i, m := range res.medians {
-			width := max(2, int(math.Round(barsWidth*m.cpu/longest)))
-			c.rect(rep.sides[i], barsLeft, top+i*barPitch, width, barHeight)
-			c.text("note", "start", barsLeft+width+6, top+i*barPitch+barHeight-1, figure(m.cpu)+" µs")
-		}
-	}
-	return c.finish()
-}

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"encoding/xml"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"peregrine/bench"
+	"peregrine/internal/testutil"
 )
 
 func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
@@ -29,42 +27,8 @@ func TestReportShowsMediansInTheOrderOfTheRows(t *testing.T) {
 	if text := rep.markdown(); !strings.Contains(text, want) || !strings.Contains(text, "sends/s: 1 not received") {
 		t.Error(text)
 	}
-	const wantSummary = "| worst: 50 groups, 2,000 sends/s | 20 | 8.0 | **2.5×** | 3.0 / 80 | 1.0 / 2.0 |\n"
-	if text := rep.summary(); !strings.HasSuffix(text, wantSummary) {
-		t.Error(text)
-	}
-	var chart struct {
-		Rects []struct {
-			Width int `xml:"width,attr"`
-		} `xml:"rect"`
-	}
-	if err := xml.Unmarshal(rep.svg(), &chart); err != nil {
-		t.Fatal(err)
-	}
-	if bars := chart.Rects[len(chart.Rects)-6:]; bars[0].Width != barsWidth || bars[2].Width != barsWidth/15 {
-		t.Errorf("bars %v", bars)
-	}
 	if _, err := selectRows(rows, []string{"group"}); err == nil {
 		t.Error("an unknown row was accepted")
-	}
-}
-
-func TestSummaryHasTheApplicationsTheBestRowAndTheWorst(t *testing.T) {
-	rep := &report{sides: []string{apacheName, "peregrine"}}
-	for name, ratio := range map[string]float64{"app-pull": 3, "4-queues": 20, "sync": 13, "groups": 1.8, "pull": 2} {
-		selected, err := selectRows(rows, []string{name})
-		if err != nil {
-			t.Fatal(err)
-		}
-		rep.add(selected[0], [][]sample{{{cpu: ratio}}, {{cpu: 1}}})
-	}
-	var titles []string
-	for _, res := range rep.headline() {
-		titles = append(titles, res.title)
-	}
-	const want = "application, Remoting pull, 3,000/s | best: pipelined send, 4 queues | worst: 50 groups, 2,000 sends/s"
-	if got := strings.Join(titles, " | "); got != want {
-		t.Errorf("got %s", got)
 	}
 }
 
@@ -82,36 +46,18 @@ func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
 	rep.add(selected[0], [][]sample{{{cpu: 20}}, {{cpu: 10}}})
 	rep.add(selected[1], [][]sample{{round(9, 1)}, {round(4, 2), round(6, 1), round(16, 8)}})
 	const want = "of 3 MB | 9.0 / 6.0 | 1.0 / 2.0 | 9.0 / 2.0 | 60 / 60 | 40 / 40 | 1.5 / 1.5 | 0.03 / 0.03 |\n"
-	text := rep.markdown()
-	if !strings.Contains(text, want) || strings.Contains(rep.summary(), "beside") {
-		t.Error(text, rep.summary())
-	}
-	if replaced := comparisonTable.FindString(text); replaced != text {
-		t.Errorf("the next --write would replace only\n%s", replaced)
-	}
+	testutil.Contains(t, "the report", rep.markdown(), want)
 }
 
-func TestOnlyTheFirstComparisonOfEachPageIsReplaced(t *testing.T) {
-	const table = "| workload | Apache, µs |\n| --- | ---: |\n| new | 1 |\n"
-	for _, name := range []string{readmeFile, resultsFile} {
-		old, err := os.ReadFile(filepath.Join("..", "..", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		file := filepath.Join(t.TempDir(), "page.md")
-		if err := os.WriteFile(file, old, 0o644); err != nil {
-			t.Fatal(err)
-		}
-		if err := replaceTable(file, table); err != nil {
-			t.Fatal(err)
-		}
-		text, _ := os.ReadFile(file)
-		before, after, found := strings.Cut(string(text), "\n\n"+table+"\n")
-		if !found || strings.HasPrefix(after, "Broker CPU") ||
-			!strings.HasPrefix(string(old), before) || !strings.HasSuffix(string(old), after) {
-			t.Errorf("%s became\n%s", name, text)
-		}
+func TestEachBenchmarkReplacesOnlyItsPartOfThePage(t *testing.T) {
+	enterCopyOfThePage(t)
+	for _, benchmark := range []string{"compare", "production", "draws"} {
+		must(t, publish(benchmark, "old "+benchmark+"\n"))
 	}
+	before := readText(t, resultsFile)
+	testutil.Contains(t, "the page", before, "# Performance", "old compare", "old production", "old draws")
+	must(t, publish("production", "new\n"))
+	testutil.Equal(t, "the page", readText(t, resultsFile), strings.Replace(before, "old production", "new", 1))
 }
 
 func TestAnApplicationRunMustDeliverEverythingAtItsRate(t *testing.T) {

@@ -1,20 +1,9 @@
 package main
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
-)
-
-// The pages that show the comparison.
-const (
-	readmeFile  = "README.md"
-	resultsFile = "docs/reference/performance.md"
-	chartFile   = "docs/images/comparison.svg"
 )
 
 type column struct {
@@ -41,13 +30,14 @@ func (rep *report) notes(results []result) string {
 	return fmt.Sprintf("%s.\n%s\n%s", strings.Join(rep.sides, " / "), rep.conditions, rep.problemList("", results))
 }
 
-// problemList returns a line that begins with prefix for each result and side with problems.
+// problemList returns a line that begins with prefix for each result and side with problems. The
+// line has only the beginning of their texts; the progress on stderr has the rest.
 func (rep *report) problemList(prefix string, results []result) string {
 	var notes strings.Builder
 	for _, res := range results {
 		for i, m := range res.medians {
 			if len(m.problems) > 0 {
-				fmt.Fprintf(&notes, "%s%s, %s: %s.\n", prefix, rep.sides[i], res.title, strings.Join(m.problems, "; "))
+				fmt.Fprintf(&notes, "%s%s, %s: %.100s.\n", prefix, rep.sides[i], res.title, strings.Join(m.problems, "; "))
 			}
 		}
 	}
@@ -67,46 +57,6 @@ func (rep *report) table() string {
 		allSides("thread switches", func(m sample) float64 { return m.switches }),
 		allSides("1,000 messages/s", func(m sample) float64 { return m.rate / 1000 }),
 		allSides("RssAnon, MiB", func(m sample) float64 { return m.anon })))
-}
-
-// summary returns the README's table, which sets the first side against peregrine.
-func (rep *report) summary() string { return render("workload", rep.headline(), rep.summaryColumns()) }
-
-func (rep *report) summaryColumns() []column {
-	last := len(rep.sides) - 1
-	columns := append([]column{rep.cpuColumn(0), rep.cpuColumn(last)}, rep.apacheRatio()...)
-	for _, i := range []int{0, last} {
-		columns = append(columns, column{rep.sides[i] + ", delivery p50 / p99, ms", func(res result) string {
-			return figures(res.medians[i].p50, res.medians[i].p99)
-		}})
-	}
-	return columns
-}
-
-func byCPURatio(a, b result) int { return cmp.Compare(a.cpuRatio(), b.cpuRatio()) }
-
-// headline returns the applications, and the rows in which peregrine gains most and least.
-func (rep *report) headline() []result {
-	best := slices.MaxFunc(rep.results, byCPURatio)
-	worst := slices.MinFunc(rep.results, byCPURatio)
-	var shown []result
-	for _, res := range rep.results {
-		switch {
-		case res.row == worst.row:
-			shown = append(shown, res.labelled("worst"))
-		case res.row == best.row:
-			shown = append(shown, res.labelled("best"))
-		case res.isApplication():
-			shown = append(shown, res)
-		}
-	}
-	return shown
-}
-
-func (res result) labelled(label string) result {
-	copied := *res.row
-	copied.title = label + ": " + copied.title
-	return result{&copied, res.medians}
 }
 
 func (rep *report) cpuColumn(side int) column {
@@ -169,50 +119,4 @@ func render(heading string, results []result, columns []column) string {
 		line(res.title, func(c column) string { return c.cell(res) })
 	}
 	return table.String()
-}
-
-// comparisonTable matches a table and, if it has them, the parts that markdown puts below it.
-var comparisonTable = regexp.MustCompile(`(?m)^\| workload \| Apache.*\n(\|.*\n)+(\nBroker CPU per message (.+\n)+)?` +
-	`(\n\| small application .*\n(\|.*\n)+\nDelivery latency(.+\n)+)?`)
-
-// replaceTable replaces the first comparison with Apache in a Markdown file.
-func replaceTable(file, table string) error {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	at := comparisonTable.FindIndex(text)
-	if at == nil {
-		return fmt.Errorf("%s has no table whose first columns are workload and Apache", file)
-	}
-	return os.WriteFile(file, slices.Concat(text[:at[0]], []byte(table), text[at[1]:]), 0o644)
-}
-
-// readSummary returns the two parts of the README's table. "compare" and "compare production" each
-// replace one part, and keep the other.
-func readSummary() (others, production string, err error) {
-	text, err := os.ReadFile(readmeFile)
-	others, production = splitSummary(string(comparisonTable.Find(text)))
-	return others, production, err
-}
-
-func splitSummary(table string) (others, production string) {
-	for line := range strings.Lines(table) {
-		if strings.HasPrefix(line, "| "+productionLabel) {
-			production += line
-		} else {
-			others += line
-		}
-	}
-	return others, production
-}
-
-// publish replaces the results in the documents.
-func (rep *report) publish() error {
-	_, production, err := readSummary()
-	if err != nil {
-		return err
-	}
-	return errors.Join(replaceTable(readmeFile, rep.summary()+production), replaceTable(resultsFile, rep.markdown()),
-		os.WriteFile(chartFile, rep.svg(), 0o644))
 }
