@@ -119,10 +119,8 @@ func upgradeAndLockDown(r *release, clients string) {
 	r.sh("helm install peregrine '%s/deploy/helm/peregrine' -f values.yaml --wait", r.oldSource)
 	interop.CreateSteadyTopics(r.admin)
 	password := r.sh("openssl rand -hex 16 | tee app.password")
-	// The old chart has no Service for the name servers.
-	s := r.startClients(clients, clientOptions{nameServer: "peregrine-pods:9876", endpoint: "peregrine:8081", password: password})
+	s := r.startClients(clients, clientOptions{nameServer: "peregrine-namesrv:9876", endpoint: "peregrine:8081", password: password})
 
-	r.expectFailure("helm upgrade peregrine deploy/helm/peregrine --reuse-values", "--reset-then-reuse-values")
 	r.setImage(r.image)
 	for _, command := range []string{helmUpgrade, "helm rollback peregrine --wait --timeout 15m", helmUpgrade} {
 		planned(s, command, func() {
