@@ -24,6 +24,9 @@ import (
 // until the statistics include it. {t} is the topic with traffic; On and Off are its online and
 // offline groups. mqadmin's own retry topic is created first, because a command that pulls creates
 // it only if it runs long enough to send a heartbeat.
+//
+// The script deletes each topic to which it has sent. Otherwise statsAll would show the topic in
+// the next run, with a count that depends on whether the message is more than a minute old.
 const adminScript = `
 updateTopic -b {broker} -t {t} -r 4 -w 4
 updateTopic -c DefaultCluster -t Empty{run} -r 2 -w 3 -p 4
@@ -86,6 +89,7 @@ consumerProgress -g Off{run}
 deleteSubGroup -c DefaultCluster -g Off{run}
 deleteSubGroup -c DefaultCluster -g Never{run}
 deleteTopic -t Empty{run} -c DefaultCluster
+deleteTopic -t Made{run} -c DefaultCluster
 deleteTopic -t {t} -c DefaultCluster
 deleteTopic -t NoSuch -c DefaultCluster
 topicList
