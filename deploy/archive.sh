@@ -6,9 +6,9 @@ set -eu
 name=$(basename "$3" .tar.gz)
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-source=$(dirname "$0")/..
-cp -RL "$source/deploy/rocketmq" "$stage/$name"
-cp -R "$source"/*.md "$source/docs" "$stage/$name"
+here=$(dirname "$0")
+cp -RL "$here/rocketmq" "$stage/$name"
+sh "$here/documents.sh" "$stage/$name"
 cp "$1" "$stage/$name/bin/peregrine"
 cp "$2" "$stage/$name/THIRD-PARTY-NOTICES.txt"
 # When root unpacks, tar restores owners and modes. With the builder's, a user with the same ID

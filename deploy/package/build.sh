@@ -10,8 +10,7 @@ target=$(cd "$5" && pwd)
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 cp "$here"/* "$stage"
-mkdir "$stage/doc"
-cp -R "$here"/../../*.md "$here/../../docs" "$stage/doc"
+sh "$here/../documents.sh" "$stage/doc"
 # The packages take these modes from the files, which must not depend on the builder's umask.
 chmod -R u=rwX,go=rX "$stage/doc"
 cp "$1" "$stage/peregrine"

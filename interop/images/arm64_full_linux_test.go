@@ -42,7 +42,8 @@ func TestArm64Release(t *testing.T) {
 	t.Run("has the pages in its archive", func(t *testing.T) {
 		listing, err := interop.Command(dist, "tar", "-tzf", binary+".tar.gz").Output()
 		interop.Must(t, err)
-		testutil.Contains(t, "the archive", string(listing), "-arm64/README.md", "-arm64/docs/runbooks/full-disk.md")
+		testutil.Contains(t, "the archive", string(listing),
+			"-arm64/README.md", "-arm64/docs/runbooks/full-disk.md", "-arm64/deploy/prometheus/alerts.yml")
 	})
 	t.Run("recovers under qemu", func(t *testing.T) { runUnderQemu(t, binary) })
 }

@@ -44,6 +44,7 @@ func testDebianPackage(h containerHost) {
 	expect("grep -c hashicorp/raft/LICENSE "+installedNotices, "1")
 	h.sh("podman run --rm localhost/peregrine grep hashicorp/raft/LICENSE " + installedNotices)
 	expect("stat -c %U:%a /usr/share/doc/peregrine/README.md "+installedRunbook, "root:644 root:644")
+	expect("stat -c %U:%a /usr/share/doc/peregrine/deploy/prometheus/alerts.yml", "root:644")
 	h.sh("podman run --rm localhost/peregrine test -r " + installedRunbook)
 	unit := func(key string) string {
 		return h.sh(inside("sed -n s/^" + key + "=//p /usr/lib/systemd/system/peregrine.service"))
