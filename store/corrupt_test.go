@@ -126,7 +126,7 @@ func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 				problem = "cannot be parsed: " + err.Error()
 			case !v.CheckCRC():
 				problem = "has a wrong checksum"
-			case v.QueueOffset != offset:
+			case v.QueueOffset != offset && !isDeliveredAt(q, offset, u):
 				problem = fmt.Sprint("has the queue offset ", v.QueueOffset)
 			case v.PhyOffset != u.Phy:
 				problem = fmt.Sprint("has the physical offset ", v.PhyOffset)
@@ -141,6 +141,14 @@ func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 		return true
 	})
 	return all
+}
+
+// isDeliveredAt reports whether a consumer gets the record of u with this queue offset in its
+// header. A shifted record (format.IsShifted) has that offset only in the delivered copy.
+func isDeliveredAt(q *Queue, offset message.QueueOffset, u Unit) bool {
+	var read, delivered message.View
+	record, err := q.ReadRecord(nil, offset, u, &read)
+	return err == nil && message.ParseView(record, &delivered) == nil && delivered.QueueOffset == offset
 }
 
 // corruptionOutcome gives the expected end of the log and the lost records for each variant.

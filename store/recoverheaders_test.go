@@ -47,7 +47,9 @@ func TestCorruptionOfEachHeaderByte(t *testing.T) {
 		for _, hit := range []messageKey{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"U", 0, 5}} {
 			for at := int64(12); at < 48; at++ {
 				for _, mask := range []byte{0x10, 0x04, 0x01} {
-					if (at+int64(mask))%testutil.Scale[int64](11, 1) != 0 {
+					isSampled := (at+int64(mask))%testutil.Scale[int64](11, 1) == 0
+					raisesOffsetBy16 := at == queueOffsetLastByte && mask == 0x10
+					if !isSampled && !raisesOffsetBy16 {
 						continue
 					}
 					if hit.topic == "U" && (at >= 28 && at < format.PhyFieldEnd || at == 39 && mask == 0x10) {
@@ -60,6 +62,17 @@ func TestCorruptionOfEachHeaderByte(t *testing.T) {
 			}
 		}
 	}
+}
+
+// queueOffsetLastByte is the position of the lowest byte of QUEUEOFFSET in a record.
+const queueOffsetLastByte = 27
+
+// flippedOffset returns the queue offset that a record claims once its byte at is flipped by mask.
+func flippedOffset(offset message.QueueOffset, at int64, mask byte) message.QueueOffset {
+	if at > queueOffsetLastByte || at <= queueOffsetLastByte-8 {
+		return offset
+	}
+	return offset ^ message.QueueOffset(mask)<<(8*(queueOffsetLastByte-at))
 }
 
 func flipHeaderByte(
@@ -88,6 +101,18 @@ func flipHeaderByte(
 	corrupted := want[hit]
 	flip(t, fsys, format.DataPath(set.LogDir, 0), int64(corrupted)+at, mask)
 	delete(want, hit)
+	// A store without a state file may be from Apache RocketMQ. If the last record of a queue looks
+	// shifted there, the queue continues after the claimed offset, which may have been committed.
+	state, err := datadir.ReadState(fsys, set.Root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	queue := messageKey{hit.topic, hit.id, 0}
+	claimed := flippedOffset(hit.offset, at, mask)
+	endsShifted := hit.offset+1 == next[queue] && format.IsShifted(hit.offset, claimed)
+	if state == nil && endsShifted {
+		next[queue] = claimed + 1
+	}
 	var before bool
 	for round := range 3 {
 		var lines testutil.Log
