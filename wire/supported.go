@@ -412,7 +412,7 @@ var supportedCodes = []SupportedCode{
 		ServedBy: ByMaster, RunsOn: OnInvisibleTimePath, Traits: ForClients | MovesMessages,
 		Header: ChangeInvisibleTimeRequestHeader{}, Response: ChangeInvisibleTimeResponseHeader{}},
 	{Code: RequestNotification, Name: "NOTIFICATION", Need: "Sub topic consumerGroup",
-		ServedBy: ByMaster, RunsOn: OnPopPath, Traits: ForClients | MovesMessages | NotOnVIPPort,
+		ServedBy: ByMaster, RunsOn: OnPopPath, Traits: ForClients | NotOnVIPPort,
 		Header: NotificationRequestHeader{}, Response: NotificationResponseHeader{}},
 	{Code: RequestPollingInfo, Name: "POLLING_INFO", Need: "Get topic consumerGroup",
 		ServedBy: ByMasterIfReachable, Traits: NotOnVIPPort,

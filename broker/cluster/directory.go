@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"log/slog"
 	"maps"
@@ -208,4 +209,35 @@ func (d *Directory) TopicConfig(b Broker, topic string) (*wire.TopicConfig, erro
 		return nil, err
 	}
 	return &config, nil
+}
+
+// OthersWith returns the names of the other peregrine brokers that have queues of a topic. If no
+// name server responds, it returns all other peregrine brokers.
+func (d *Directory) OthersWith(topic string) (names []string) {
+	others := d.View(ViewAgeMax).Endpoints("")
+	if len(others) == 0 {
+		return nil
+	}
+	route, err := d.Route(topic)
+	for name := range others {
+		if err != nil || slices.ContainsFunc(route.QueueDatas, func(q wire.QueueData) bool { return q.BrokerName == name }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// HasMessage reports whether the master of another broker name has a message for a group's next
+// pop (NotificationProcessor). Without a message it waits for h.PollTime, or until ctx ends.
+func (d *Directory) HasMessage(ctx context.Context, broker string, h wire.NotificationRequestHeader) (bool, error) {
+	conn, err := d.pool.Get(ctx, d.View(ViewAgeMax).Brokers[broker].Master)
+	if err != nil {
+		return false, err
+	}
+	var answer wire.NotificationResponseHeader
+	response, err := conn.Call(ctx, wire.RequestNotification, h, nil)
+	if err == nil {
+		err = wire.DecodeHeader(response, &answer)
+	}
+	return answer.HasMsg, err
 }

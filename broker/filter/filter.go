@@ -8,6 +8,7 @@ package filter
 
 import (
 	"slices"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -73,6 +74,15 @@ func (m *Matcher) MatchProperties(text []byte) bool {
 
 // All reports whether the matcher accepts every message.
 func (m *Matcher) All() bool { return m.all && m.sql == nil }
+
+// Expression returns the type and the text from which Cache.Lookup makes an equal matcher. m must
+// have come from a Cache.
+func (m *Matcher) Expression() (expressionType, expression string) {
+	if m.sql != nil {
+		return wire.ExpressionSQL92, m.sql.text
+	}
+	return ExpressionTag, strings.Join(m.tags, "||")
+}
 
 // Bytes estimates the memory that the matcher retains.
 func (m *Matcher) Bytes() int { return m.bytes }

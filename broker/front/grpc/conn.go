@@ -26,6 +26,8 @@ type loopState struct {
 	// receiver.awaitReceipt.
 	unprovable receipts
 
+	watches map[watchKey]*watch
+
 	spareCalls     spares[call]
 	spareReceivers spares[receiver]
 

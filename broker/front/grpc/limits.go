@@ -73,6 +73,20 @@ const (
 	proxyDelayMax = 10 * time.Second
 )
 
+// Watches.
+const (
+	// watchTime is how long a watch lasts, and so how long it can miss a broker that has just got
+	// the topic. The SDKs keep their routes for as long.
+	watchTime = 30 * time.Second
+	// filteredWatchTime is how long a notification with a consumer's filter is held.
+	filteredWatchTime = 500 * time.Millisecond
+	// earlyEndGap is the least time between two receives that a watch ends for one broker. A
+	// consumer whose route lacks that broker would otherwise repeat its receive without a pause.
+	earlyEndGap = 5 * time.Millisecond
+	// watchRetryGap follows a notification that has failed, or has found no message.
+	watchRetryGap = 500 * time.Millisecond
+)
+
 // Sessions.
 const (
 	clientIDBytesMax = 1024

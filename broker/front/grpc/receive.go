@@ -28,6 +28,12 @@ type receiver struct {
 	hasSlot bool
 	element linked.Element[*receiver] // in conn.awaitsSlot
 
+	// isSimple means that the client is a simple consumer. A push consumer waits at all brokers at
+	// once, and needs no watch.
+	isSimple bool
+	watch    *watch
+	watching linked.Element[*receiver] // in watch.receivers
+
 	// handles has the handle of each message in pop.Result. The field sent counts how many of those
 	// messages have been encoded.
 	handles     []pop.Handle
@@ -43,6 +49,7 @@ type receiver struct {
 func (c *call) receive(encoded []byte) {
 	var decoded receiveRequest
 	decoded.merge(encoded)
+	isSimple := !decoded.autoRenew // checkReceive may clear the field
 	request, err := c.checkReceive(&decoded)
 	if err != nil {
 		c.fail(err)
@@ -56,6 +63,7 @@ func (c *call) receive(encoded []byte) {
 	r.polling = decoded.polling
 	r.queueID = decoded.queueID
 	r.autoRenew = decoded.autoRenew
+	r.isSimple = isSimple
 	c.receiver = r
 	c.stream.Charge(receiveBytes + len(request.AttemptID))
 	// Parsing a new expression can take too much time and memory for an event loop.
@@ -83,6 +91,7 @@ func (r *receiver) reset(c *call) {
 	*r = receiver{call: c, topic: r.topic[:0], handles: r.handles[:0]}
 	r.pop.Result = released
 	r.element.Value = r
+	r.watching.Value = r
 }
 
 // checkReceive makes the checks that need neither a parsed filter nor a session.
@@ -244,6 +253,7 @@ func (r *receiver) pollingTime() (time.Duration, error) {
 func (r *receiver) Ready() bool {
 	c, conn := r.call, r.call.conn
 	r.element.Remove()
+	r.leaveWatch()
 	switch {
 	case c.isDone() || c.stream.IsBackedUp():
 		// Do not search now. Either call.Closed will cancel the pop, or call.Drained will resume
@@ -259,7 +269,16 @@ func (r *receiver) Ready() bool {
 }
 
 // Parked implements frontend.Consumer.
-func (r *receiver) Parked() { r.returnSlot() }
+//
+// hot: see joinWatch.
+func (r *receiver) Parked() {
+	// A receive that waits for the disk has found its message here. And the messages of a lite
+	// consumer belong to its session, so no other broker can ask for them on its behalf.
+	if r.isSimple && !r.isLite && !r.pop.AwaitsDisk() {
+		r.joinWatch()
+	}
+	r.returnSlot()
+}
 
 // returnSlot lets the receives that have waited longest search.
 //
@@ -302,6 +321,7 @@ func (c *conn) passSlots() {
 func (r *receiver) Respond(err *wire.Error) {
 	c, result := r.call, &r.pop.Result
 	c.pinned = false
+	r.leaveWatch()
 
 	// Do not deliver for a session that has ended. Its end released the messages that it had then,
 	// but may have missed these, which would go on being renewed. Give them back instead.

@@ -8,6 +8,7 @@
 //	access.go      what each method needs, authentication and authorization
 //	send.go        sends and recalls, with the rules in validate.go; transaction.go ends transactions
 //	receive.go     receives; deliver.go writes their messages, and ack.go settles them
+//	watch.go       ends the wait of a simple consumer whose message is at another broker
 //	receipts.go    finds out whether the client has read them
 //	lite.go        subscriptions to lite topics
 //	session.go     clients by id, and their entries in the client registry
@@ -110,7 +111,7 @@ func New(d Deps) *Server {
 		m.rule = s.ruleOf(m)
 	}
 	for range d.Front.Loops() {
-		s.loops = append(s.loops, &loopState{server: s, durations: map[outcome]*stats.Histogram{}})
+		s.loops = append(s.loops, &loopState{server: s, durations: map[outcome]*stats.Histogram{}, watches: map[watchKey]*watch{}})
 	}
 	d.Front.Serve(frontend.PortGRPC, frontend.Protocol{Open: s.open})
 	d.Front.Go(s.scanSessions)
