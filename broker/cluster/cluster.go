@@ -53,6 +53,9 @@ func New(nameServers func() []string, security client.Security) *Client {
 // Alone reports whether there is no name server, and so no way to find other brokers.
 func (c *Client) Alone() bool { return len(c.nameServers()) == 0 }
 
+// HasIdentity reports whether this process can prove to other nodes that it belongs to the cluster.
+func (c *Client) HasIdentity() bool { return c.hasIdentity }
+
 // Brokers returns the brokers that are registered with a name server.
 func (c *Client) Brokers() (info wire.ClusterInfo, err error) {
 	err = c.callNameServer(wire.RequestGetBrokerClusterInfo, nil, &info)

@@ -59,6 +59,9 @@ type conn struct {
 	lastLeg   uint32
 	receives  uint32 // counts the receives for grpc.AnyBroker; see liteDestination
 	goingAway bool
+	// keepsFirstRoute means that this node chooses among all broker names for the client's sends;
+	// see grpc.KeepsFirstRoute.
+	keepsFirstRoute bool
 }
 
 func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
@@ -282,6 +285,8 @@ func (c *conn) brokers() []string {
 	switch {
 	case c.client.Proxied:
 		return v.all
+	case c.keepsFirstRoute:
+		return v.routed
 	case c.transport != nil:
 		return v.shared
 	}

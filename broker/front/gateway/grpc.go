@@ -2,8 +2,12 @@ package gateway
 
 import (
 	"hash/crc32"
+	"math/bits"
+	"net"
 	"slices"
 	"time"
+
+	"github.com/dchest/siphash"
 
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/grpc"
@@ -142,6 +146,10 @@ type streamHandler struct{ conn *conn }
 // hot: 0 allocs.
 func (h streamHandler) Opened(s *h2.Stream) {
 	c := h.conn
+	if !c.started {
+		c.started = true
+		c.identify(s)
+	}
 	kind := grpc.KindOf(s.Path())
 	if kind.MovesMessages() {
 		c.noteMessages()
@@ -168,6 +176,16 @@ func (h streamHandler) Opened(s *h2.Stream) {
 		s.State = handler
 		handler.Opened()
 	}
+}
+
+// authority is the header with the host and port that a client has dialed.
+const authority = ":authority"
+
+// identify looks at the first call of a connection, to learn what its SDK needs.
+func (c *conn) identify(s *h2.Stream) {
+	g := c.loop.gateway
+	host, _, _ := net.SplitHostPort(s.Header(authority)) // without a port, the host is empty
+	c.keepsFirstRoute = !c.client.Proxied && grpc.KeepsFirstRoute(g.o.Config, g.directory, s.Header(frontend.HeaderLanguage), host)
 }
 
 // hot: 0 allocs for a call that is served here.
@@ -235,13 +253,14 @@ func (c *conn) destinations(kind grpc.Kind, request []byte, arrived time.Time) (
 	}
 	name, isSure := g.topology.find(named, arrived)
 	reached := c.brokers()
+	mayChoose := c.mayShareAddress() || c.keepsFirstRoute
 	switch {
 	case len(reached) == 0, !isSure && (len(named) > 0 || needsAllBrokers(kind, request)):
 		// A proxy knows no broker until a name server has responded. And a client may have a later
 		// route than this node, so a broker name counts as unknown only in a view that was
 		// requested after the call arrived.
 		return nil, false
-	case !isSure && kind == grpc.KindSend && c.mayShareAddress() && (arrived.IsZero() || time.Since(arrived) < viewWaitMax):
+	case !isSure && kind == grpc.KindSend && mayChoose && (arrived.IsZero() || time.Since(arrived) < viewWaitMax):
 		// Wait briefly for the list of brokers. The topic may exist only on another broker. Or the
 		// send may be a retry, which must reach the broker that has its first copy.
 		return nil, false
@@ -357,6 +376,14 @@ func (c *conn) brokersOfTopic(kind grpc.Kind, request []byte, route *topicRoute,
 // hot: 0 allocs.
 func (c *conn) brokerOfSend(request []byte, candidates []string) (best string) {
 	key, ordered := grpc.SendKey(request)
+	own := c.loop.gateway.o.BrokerName
+	switch {
+	case !c.keepsFirstRoute || len(grpc.LiteTopicOf(request)) > 0:
+	case ordered:
+		return brokerOfNodeSDK(key, candidates)
+	case slices.Contains(candidates, own) && c.isInReach(own):
+		return own // the client's route has the other brokers at their own addresses
+	}
 	seed := crc32.ChecksumIEEE(key[:min(len(key), topicBytesMax)])
 	var highest uint64
 	for _, name := range candidates {
@@ -370,6 +397,19 @@ func (c *conn) brokerOfSend(request []byte, candidates []string) (best string) {
 		}
 	}
 	return best
+}
+
+// brokerOfNodeSDK returns the broker that the SDK for Node would itself choose for a message group
+// (PublishingLoadBalancer, 1.0.8). With any other hash, a group would move between the brokers, and
+// lose its order, when its producer changes from the brokers' own addresses to a DNS name. It sorts
+// candidates.
+//
+// hot: 0 allocs.
+func brokerOfNodeSDK(group []byte, candidates []string) string {
+	const key0, key1 = 0x0706050403020100, 0x0f0e0d0c0b0a0908
+	slices.Sort(candidates)
+	hash := bits.ReverseBytes64(siphash.Hash(key0, key1, group))
+	return candidates[hash%uint64(len(candidates))]
 }
 
 // mix is a multiplicative hash in which names that differ in one letter give unrelated results.

@@ -70,7 +70,8 @@ func (d *decoded) release() {
 }
 
 func newEventLoop(g *Gateway, nl *netio.Loop) *eventLoop {
-	options := h2.Options{Headers: frontend.Headers[:], MessageBytes: wire.MaxFrameSize, RequireTrust: g.o.Config.Authenticates()}
+	headers := append(frontend.Headers[:], authority)
+	options := h2.Options{Headers: headers, MessageBytes: wire.MaxFrameSize, RequireTrust: g.o.Config.Authenticates()}
 	l := &eventLoop{gateway: g, net: nl, state: &state{}, transport: h2.NewLoop(options)}
 	nl.State = l
 	return l

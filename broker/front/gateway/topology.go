@@ -40,6 +40,10 @@ type view struct {
 
 func (v *view) hasOthers() bool { return len(v.all) > 1 }
 
+func (v *view) hasSameBrokers(other *view) bool {
+	return slices.Equal(v.all, other.all) && slices.Equal(v.shared, other.shared) && slices.Equal(v.routed, other.routed)
+}
+
 func (v *view) isKnown() bool { return !v.Asked.IsZero() }
 
 // hot: 0 allocs.
@@ -101,7 +105,7 @@ func (t *topology) publish(known cluster.View, grpcAddr string) {
 	// If the list of brokers has changed, review all connections, because idle clients must be
 	// registered with a new broker too. wakeLoops reviews only the connections that wait for
 	// something.
-	if old := t.latest.Swap(v); old != nil && (!slices.Equal(old.all, v.all) || !slices.Equal(old.shared, v.shared)) {
+	if old := t.latest.Swap(v); old != nil && !old.hasSameBrokers(v) {
 		g.reviewAll()
 	}
 	t.wakeLoops()

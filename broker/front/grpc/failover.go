@@ -10,6 +10,8 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/cluster"
+	"peregrine/internal/config"
 	"peregrine/wire"
 )
 
@@ -58,6 +60,32 @@ func (s *Server) needsItsName(used *pb.Endpoints) bool {
 	// And through the name of one master's own machine, all queues would fail with that machine.
 	canForward := !cfg.Authenticates() && cfg.ForwardAllow == ""
 	return cfg.EnableControllerMode || (canForward && !s.namesThisMachine(used.Addresses[0].Host))
+}
+
+// KeepsFirstRoute reports whether a client's sends must be forwarded to any broker name, although
+// the client has not come through a proxy. host is the host that the client has dialed.
+//
+// A producer of the SDK for Node uses its first route until it restarts. To follow a failover, it
+// must send to its DNS name. But a send names no broker, and the name may lead to a node of any
+// broker name. So that node has to choose the broker, as it does behind a load balancer.
+//
+// The gateway and the route must agree on this. Otherwise a send would arrive at a broker that
+// lacks its topic, or that does not have the earlier messages of its message group.
+func KeepsFirstRoute(cfg *config.Config, others *cluster.Directory, language, host string) bool {
+	const languageOfNode = "HTTP" // Apache RocketMQ has no LanguageCode for Node
+	if language != languageOfNode || host == "" || net.ParseIP(host) != nil || cfg.GRPCAdvertise != "" {
+		return false
+	}
+	return cfg.ForwardAllow == "" && (!cfg.Authenticates() || others.HasIdentity())
+}
+
+// staysAtItsName reports whether a client that KeepsFirstRoute would lose the queues of a route in
+// a failover, unless it finds them at its DNS name. A master without replicas has no successor, so
+// its own address serves better: it still works when the node behind the name does not.
+func (s *Server) staysAtItsName(c *call, used *pb.Endpoints, r *route) bool {
+	cfg := s.Config.Get()
+	canFailOver := cfg.EnableControllerMode || r.hasReplicas
+	return canFailOver && isOneName(used) && KeepsFirstRoute(cfg, s.Cluster, c.language, used.Addresses[0].Host)
 }
 
 // namesThisMachine reports whether name is the advertised host, or the host name in any domain.

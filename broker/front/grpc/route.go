@@ -22,6 +22,7 @@ type route struct {
 	types   []pb.MessageType
 
 	isOnAllBrokers bool // each broker name that serves gRPC has the topic
+	hasReplicas    bool // a broker name of the topic has more than one node
 }
 
 type routeEntry struct {
@@ -95,6 +96,7 @@ func (s *Server) findRoute(c *call, name string, used *pb.Endpoints) (route, err
 		}
 	}
 	r.isOnAllBrokers = len(r.brokers) > len(others)
+	r.hasReplicas = slices.ContainsFunc(listed.BrokerDatas, func(b wire.BrokerData) bool { return len(b.BrokerAddrs) > 1 })
 	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
 	r.types = acceptedTypes(config)
 	return r, nil
@@ -216,17 +218,31 @@ func (s *Server) queryRoute(c *call, r *pb.QueryRouteRequest) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
-	// A send names no broker, and is stored by the broker name that the DNS name happens to lead
-	// to. So that broker name must have the topic, and must not matter as it does for a message
-	// group.
-	hasOnlyPlainSends := slices.Equal(found.types, []pb.MessageType{pb.MessageType_NORMAL})
-	anyBrokerWillDo := found.isOnAllBrokers && (len(found.brokers) == 1 || hasOnlyPlainSends)
-	for _, e := range found.brokers {
-		if e.broker.Name == s.brokerName && anyBrokerWillDo && s.needsItsName(r.Endpoints) {
-			e.broker.Endpoints = r.Endpoints
-		}
+	for _, e := range s.brokersAtName(c, r.Endpoints, &found) {
+		e.broker.Endpoints = r.Endpoints
 	}
 	return c.continueOnWorker(func() (proto.Message, error) { return s.listQueues(r, found) })
+}
+
+// brokersAtName returns the brokers of a route that a client must find at the DNS name with which
+// it was configured. If one broker is enough, the other brokers keep their own addresses, where a
+// producer can repeat a send while the node behind the name is silent.
+func (s *Server) brokersAtName(c *call, used *pb.Endpoints, r *route) []routeEntry {
+	// A send names no broker, and is usually stored by the broker name that the DNS name happens to
+	// lead to. So that broker name must have the topic, and must not matter as it does for a
+	// message group.
+	hasOnlyPlainSends := slices.Equal(r.types, []pb.MessageType{pb.MessageType_NORMAL})
+	anyBrokerWillDo := r.isOnAllBrokers && (len(r.brokers) == 1 || hasOnlyPlainSends)
+	isForwarded := s.staysAtItsName(c, used, r)
+	switch {
+	case isForwarded && slices.Contains(r.types, pb.MessageType_FIFO):
+		// A producer never repeats the send of a message group at another broker.
+		return r.brokers
+	case isForwarded, anyBrokerWillDo && s.needsItsName(used):
+		own := slices.IndexFunc(r.brokers, func(e routeEntry) bool { return e.broker.Name == s.brokerName })
+		return r.brokers[max(own, 0):][:1]
+	}
+	return nil
 }
 
 // listQueues puts the queues that are only readable or only writable first, as RouteActivity does.
@@ -263,7 +279,7 @@ func (s *Server) queryAssignment(c *call, r *pb.QueryAssignmentRequest) (proto.M
 		return nil, err
 	}
 	// A receive and an ack name their broker, so any node can forward them.
-	if s.needsItsName(r.Endpoints) {
+	if s.needsItsName(r.Endpoints) || s.staysAtItsName(c, r.Endpoints, &found) {
 		for _, e := range found.brokers {
 			e.broker.Endpoints = r.Endpoints
 		}

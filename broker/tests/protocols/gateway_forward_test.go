@@ -165,12 +165,25 @@ func TestSDKsFindTheirQueuesAtTheirName(t *testing.T) {
 	cluster := NewCluster(t, broker.Options{})
 	a, b := Start(t, InCluster(cluster, "a", AnyGRPCPort)), Start(t, InCluster(cluster, "b", AnyGRPCPort))
 	ownName, _ := os.Hostname()
-	for _, row := range []struct{ language, host, topicType, route, assignment string }{
-		{"HTTP", "mq", "NORMAL", "a", "a b"}, // Node
-		{"HTTP", "mq", "FIFO", "", "a b"},
-		{"HTTP", ownName, "NORMAL", "", ""},
-		{"JAVA", "mq", "NORMAL", "a", "a b"},
+	for _, row := range []struct {
+		bHasSlave                                    bool
+		language, host, topicType, route, assignment string
+	}{
+		{false, "HTTP", "mq", "NORMAL", "a", "a b"}, // Node
+		{false, "HTTP", "mq", "FIFO", "", "a b"},
+		{false, "HTTP", ownName, "NORMAL", "", ""},
+		{false, "JAVA", "mq", "NORMAL", "a", "a b"},
+		{true, "HTTP", "mq", "FIFO", "a b", "a b"},
+		{true, "HTTP", "mq", "TRANSACTION", "a", "a b"},
+		{true, "HTTP", ownName, "NORMAL", "a", "a b"},
+		{true, "JAVA", "mq", "FIFO", "", "a b"},
 	} {
+		if row.bHasSlave {
+			slave := wire.RegisterBrokerRequestHeader{BrokerName: "b", BrokerID: 1, BrokerAddr: "127.0.0.1:1",
+				ClusterName: "DefaultCluster"}
+			cluster.Namesrv.MustCall(wire.RequestRegisterBroker, slave, `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":1},`+
+				`"topicConfigTable":{"T":{"topicName":"T"},"U":{"topicName":"U"}}}}`)
+		}
 		name := &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: row.host, Port: 8081}}}
 		a.AddTopic("T", row.topicType, 1)
 		b.AddTopic("T", row.topicType, 1)
@@ -199,6 +212,53 @@ func TestSDKsFindTheirQueuesAtTheirName(t *testing.T) {
 		}
 		testutil.Equal(t, fmt.Sprint("the assignment for ", row), brokersAtName(queues), row.assignment)
 	}
+}
+
+// asNodeSDK connects like the SDK for Node, with the given host and port as its endpoint.
+func asNodeSDK(b *Broker, endpoint string) *GRPCClient {
+	c := b.DialGRPC("c", rpc.WithAuthority(endpoint))
+	c.Ctx = metadata.NewOutgoingContext(c.Ctx, metadata.Pairs("x-mq-client-id", "c", "x-mq-language", "HTTP"))
+	return c
+}
+
+// A producer of the SDK for Node never updates its route. The name in that route may later lead to
+// any broker name.
+func TestNodeProducerReachesAllBrokersThroughItsName(t *testing.T) {
+	t.Parallel()
+	cluster := NewCluster(t, broker.Options{})
+	var brokers []*Broker
+	for _, name := range []string{"a", "b", "c"} {
+		brokers = append(brokers, Start(t, InCluster(cluster, name, AnyGRPCPort)))
+	}
+	storedBy := func(c *GRPCClient, m *pb.Message) string {
+		var before []uint64
+		for _, b := range brokers {
+			before = append(before, b.Stats().Sent)
+		}
+		c.Send(m)
+		i := slices.IndexFunc(brokers, func(b *Broker) bool { return b.Stats().Sent > before[slices.Index(brokers, b)] })
+		return brokers[i].Config.BrokerName
+	}
+	placeGroups := func(c *GRPCClient) (names string) {
+		for i := range 12 {
+			names += storedBy(c, NewMessage("T", "m", InGroup(fmt.Sprint("group", i))))
+		}
+		return names
+	}
+	const chosenBySDK = "baacbcccacba" // by its release 1.0.8, from a route with these three brokers
+	for _, b := range brokers {
+		c := asNodeSDK(b, "mq:8081")
+		testutil.Equal(t, "the brokers of the message groups", placeGroups(c), chosenBySDK)
+		testutil.Equal(t, "the broker of a plain message", storedBy(c, NewMessage("T", "m")), b.Config.BrokerName)
+	}
+	testutil.Equal(t, "the brokers after a choice by the client", placeGroups(asNodeSDK(brokers[0], "127.0.0.1:8081")), "aaaaaaaaaaaa")
+
+	const onlyV = `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":2},` +
+		`"topicConfigTable":{"V":{"topicName":"V","perm":6,"readQueueNums":1,"writeQueueNums":1}}}}`
+	brokers[2].AddTopic("V", "NORMAL", 1)
+	cluster.Namesrv.MustCall(wire.RequestRegisterBroker, wire.RegisterBrokerRequestHeader{BrokerName: "c", BrokerAddr: brokers[2].Addr,
+		ClusterName: "DefaultCluster", HAServerAddr: brokers[2].Addr}, onlyV)
+	testutil.Equal(t, "the broker of a topic that a lacks", storedBy(asNodeSDK(brokers[0], "mq:8081"), NewMessage("V", "m")), "c")
 }
 
 // Masters with access control may have different users, or may refuse to forward to each other.
