@@ -92,7 +92,7 @@ for suite; do
 		need_root
 		need_java
 		need_python
-		need_programs node:nodejs npm ip:iproute2 nft:nftables mount hostname
+		need_programs node:nodejs npm ip:iproute2 nft:nftables haproxy mount hostname
 		;;
 	cluster)
 		need_root

@@ -3,12 +3,8 @@
 package faults
 
 import (
-	"bytes"
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,6 +18,8 @@ var layouts = map[string]layout{
 	"one-broker":     {masterA},
 	"fixed-roles":    {masterA, slaveA},
 	"three-nodes":    {electedA, electedA, electedA},
+	"locked-down":    {lockedDownA, lockedDownA, lockedDownA},
+	"one-address":    {balancedA, balancedA, balancedA},
 	"two-masters":    {masterA, masterB},
 	"three-plus-one": {electedA, electedA, electedA, masterB},
 	"proxy-port": {masterA, interop.Merged(slaveA, interop.Conf{"remotingListenPort": "8080", "remotingAccessAddr": "mq1",
@@ -36,6 +34,11 @@ type cell struct {
 	// election. The fault is then repaired only when the clients have recovered, or have had their
 	// time.
 	keepsServing bool
+	// clients is nil for the usualClients.
+	clients []client
+	// hasEveryType gives each gRPC application a producer for each of the typedTopics, and a simple
+	// consumer.
+	hasEveryType bool
 	// retrying lists the clients whose producers must repeat a rejected send at the other broker
 	// name.
 	retrying []string
@@ -51,16 +54,22 @@ var (
 )
 
 var cells = []cell{
-	{layout: "three-nodes", fault: restart},
-	{layout: "three-nodes", fault: kill, keepsServing: true},
-	{layout: "three-nodes", fault: silence, keepsServing: true},
-	{layout: "three-nodes", fault: masterCutOff, keepsServing: true, commands: working},
-	{layout: "three-nodes", fault: slaveCutOff, keepsServing: true, commands: working},
-	{layout: "three-nodes", fault: lostQuorum, commands: masterless},
-	{layout: "three-nodes", fault: newAddresses},
+	{layout: "three-nodes", fault: restart, clients: someAdvisedClients},
+	{layout: "three-nodes", fault: kill, clients: someAdvisedClients, keepsServing: true},
+	{layout: "three-nodes", fault: silence, clients: allClients, keepsServing: true},
+	{layout: "three-nodes", fault: slaveKill, clients: someAdvisedClients, keepsServing: true},
+	{layout: "three-nodes", fault: slaveSilence, clients: allClients, keepsServing: true},
+	{layout: "three-nodes", fault: masterCutOff, clients: someAdvisedClients, keepsServing: true, commands: working},
+	{layout: "three-nodes", fault: slaveCutOff, clients: someAdvisedClients, keepsServing: true, commands: working},
+	{layout: "three-nodes", fault: lostQuorum, clients: someAdvisedClients, commands: masterless},
+	{layout: "three-nodes", fault: newAddresses, clients: someAdvisedClients},
+
+	{layout: "locked-down", fault: kill, clients: tlsClients, keepsServing: true, hasEveryType: true},
+	{layout: "one-address", fault: silence, clients: balancedClients, keepsServing: true, hasEveryType: true},
 
 	// These add only what two-masters cannot show: a second broker name beside a failover.
-	{layout: "three-plus-one", fault: kill, keepsServing: true},
+	{layout: "three-plus-one", fault: kill, keepsServing: true, hasEveryType: true},
+	{layout: "three-plus-one", fault: slaveSilence, clients: advisedClients, keepsServing: true, hasEveryType: true},
 	{layout: "three-plus-one", fault: lostSlaves, retrying: []string{"java4", "java5"}},
 
 	{layout: "one-broker", fault: restart},
@@ -88,9 +97,10 @@ func TestCells(t *testing.T) {
 	for _, c := range cells {
 		t.Run(c.String(), func(t *testing.T) {
 			t.Parallel()
-			clients := usualClients
-			if c.layout == "three-nodes" && !interop.AgainstApache {
-				clients = slices.Concat(clients, advisedClients)
+			clients := c.clients
+			// Apache RocketMQ serves no gRPC on the Remoting port, which other endpoints need.
+			if clients == nil || interop.AgainstApache {
+				clients = usualClients
 			}
 			startRun(t, c, clients).test()
 		})
@@ -162,9 +172,10 @@ var clientLimits = []struct {
 	// route to its master.
 	{"three-nodes/master-cut-off", "^(cpp|go)_(ordered|producer)", needsRepair},
 	// The SDKs keep using a connection to a silent machine.
-	{"three-nodes/silence", "^grpc-(go|node|python|java-list)", needsRepair},
+	{"three-nodes/silence", "^grpc-(go|node|python)", needsRepair},
+	{"three-nodes/slave-silence", "^grpc-(go|node|python)_", needsRepair},
 	// Each request of a rebalance waits for the silent machine until the client has a new route.
-	{"three-nodes/silence", "^java", isSlow},
+	{"three-nodes/(slave-)?silence", "^java", isSlow},
 	// The SDK for Go dials only the first address of a name that accepts TCP connections.
 	{"cut-off", "^grpc-go_", needsRepair},
 	// With one DNS name, the SDKs receive from both masters through one of them.
@@ -183,35 +194,6 @@ func (c cell) limitOf(name string) (found limit) {
 	return found
 }
 
-// unsentOffsetQuery matches the log of a C++ client that got no connection for an offset query,
-// because another of its threads was connecting at that moment.
-var unsentOffsetQuery = regexp.MustCompile(`get timed_mutex timeout.*\n.*response is null.*readOffset`)
-
-// bugOfCpp returns the bug of the C++ client that explains why a group lacks messages, or "". No
-// response of a broker can prevent these bugs.
-func (r *run) bugOfCpp(a *application, o outcome) string {
-	if a.Name != cpp.name || o.missing == 0 {
-		return ""
-	}
-	var log []byte
-	files, _ := filepath.Glob(filepath.Join(a.Dir, "logs", "rocketmq-cpp", "*"))
-	for _, file := range files {
-		text, _ := os.ReadFile(file) // the client may just have rotated the file
-		log = append(log, text...)
-	}
-	// In this cell the client learns the group's members from broker-b, and so asks for its offsets
-	// while broker-a is silent.
-	asksSilentBroker := r.layout == "two-masters" && r.fault.name == "silence"
-	const waitsInAMinute = 1200
-	switch {
-	case o.skipped != "" && (asksSilentBroker || unsentOffsetQuery.Match(log)):
-		return "the client starts at the end of a queue if its offset query reaches no broker"
-	case o.skipped == "" && bytes.Count(log, []byte("has unfinished pullMsgEvent")) > waitsInAMinute:
-		return "the client waits for ever if it gets a queue back whose last pull has failed"
-	}
-	return ""
-}
-
 // fault is something that goes wrong with the first node, which is the master of broker-a unless
 // hitsSlave is set.
 type fault struct {
@@ -227,6 +209,8 @@ var (
 	lostQuorum   = fault{name: "lost-quorum", cause: func(r *run) func() { return r.kill(r.nodes[0], r.nodes[1]) }}
 	lostSlaves   = fault{name: "lost-slaves", cause: func(r *run) func() { return r.kill(r.nodes[1], r.nodes[2]) }}
 	silence      = fault{name: "silence", cause: (*run).silence}
+	slaveKill    = fault{name: "slave-kill", hitsSlave: true, cause: kill.cause}
+	slaveSilence = fault{name: "slave-silence", hitsSlave: true, cause: (*run).silence}
 	masterCutOff = fault{name: "master-cut-off", cause: (*run).cutOff}
 	slaveCutOff  = fault{name: "slave-cut-off", hitsSlave: true, cause: (*run).cutOff}
 	newAddresses = fault{name: "new-addresses", cause: (*run).changeAddresses}

@@ -18,7 +18,8 @@ import (
 // client is a client library with the address that its application is given.
 type client struct {
 	name, program string
-	// address is repeated for each node if it contains %s, which stands for the name of the node.
+	// address is repeated for each node if it contains %s, which stands for the name of the node,
+	// or %i, which stands for its IP address.
 	address string
 }
 
@@ -37,11 +38,26 @@ var (
 		{"grpc-python", "grpc-python", "mq:8081"},
 	}
 	// advisedClients have the endpoints that docs/operate/client-failover.md advises for three
-	// nodes.
+	// nodes without a load balancer.
 	advisedClients = []client{
-		{"grpc-java-list", "grpc-java", "%s:8081"},
-		{"grpc-node-10911", "grpc-node", "mq:10911"},
+		{"grpc-node-10911", "grpc-node", "broker-a:10911"},
+		{"grpc-java-10911", "grpc-java", "broker-a:10911"},
+		{"grpc-go-10911", "grpc-go", "%i:10911"},
+		{"grpc-python-10911", "grpc-python", "broker-a:10911"},
 	}
+	// someAdvisedClients adds one client with a name, and one with a list of addresses. All the
+	// advisedClients would need too much CPU in every cell.
+	someAdvisedClients = slices.Concat(usualClients, []client{advisedClients[0], {"grpc-java-list", "grpc-java", "%s:8081"}})
+	allClients         = slices.Concat(usualClients, advisedClients)
+	// balancedClients use the load balancer.
+	balancedClients = []client{
+		{"grpc-java", "grpc-java", "clients:8081"},
+		{"grpc-go", "grpc-go", "clients:8081"},
+		{"grpc-node", "grpc-node", "clients:8081"},
+		{"grpc-python", "grpc-python", "clients:8081"},
+	}
+	// tlsClients leaves out the Remoting clients for Go and C++, whose releases have no TLS.
+	tlsClients = slices.Concat([]client{java4, java5}, advisedClients)
 )
 
 var built struct {
@@ -95,7 +111,14 @@ func compileJava(t *testing.T, class, classPath string) (command []string) {
 // application is the running application of a client; see the package comment.
 type application struct {
 	*interop.ClientProcess
-	groups []*group
+	groups    []*group
+	producers []producer
+}
+
+// producer is a producer of one application.
+type producer struct {
+	name, topic string
+	source      string // the field "s" of its events
 }
 
 // group is a consumer group of one application.
@@ -107,7 +130,7 @@ type group struct {
 
 func (c *cluster) startApplication(of client) *application {
 	address := of.address
-	if strings.Contains(address, "%s") {
+	if strings.Contains(address, "%") {
 		address = c.list(address)
 	}
 	p := &interop.ClientProcess{Transcript: interop.NewTranscript(), T: c.t, Name: of.name, Dir: interop.LogDir(c.t, of.name)}
@@ -118,11 +141,14 @@ func (c *cluster) startApplication(of client) *application {
 		p.AddLine(line)
 		fmt.Fprintf(events, "%s %s\n", time.Now().Format(time.TimeOnly), line)
 	}
-	line := slices.Concat(limitCPU(c.t, of), c.launcher(c.clients, "clients"), programs(c.t)[of.program], []string{address})
+	launcher := slices.Concat(limitCPU(c.t, of), c.launcher(c.clients, "clients"), c.asApplication())
+	line := slices.Concat(launcher, programs(c.t)[of.program], []string{address})
 	p.Process, err = interop.StartProcess(of.name, filepath.Join(p.Dir, "client.log"), interop.Command(p.Dir, line[0], line[1:]...), record)
 	interop.Must(c.t, err)
 	c.t.Cleanup(p.Process.Kill)
-	return &application{ClientProcess: p}
+	a := &application{ClientProcess: p, producers: []producer{{name: of.name + "_producer", topic: "sends", source: "producer"}}}
+	interop.Await(c.t, "a send of "+of.name, func() error { return a.checkSent(a.producers[0], time.Time{}) })
+	return a
 }
 
 // limitCPU returns a command that runs an application with a limited share of the CPU. While their
@@ -158,7 +184,27 @@ func (a *application) addMember(role, topic string) {
 	_ = a.Process.WriteLine(name + " " + topic)
 }
 
-// lastError returns the latest error of a group's start, or of the "producer".
+// addProducer starts a further producer.
+func (a *application) addProducer(topic string) {
+	name := groupName(a.Name, "producer", topic)
+	a.producers = append(a.producers, producer{name: name, topic: topic, source: name})
+	_ = a.Process.WriteLine(name + " " + topic) // as in addMember
+}
+
+// readCppLog returns an empty result for any other client than cpp.
+func (a *application) readCppLog() *cppLog {
+	var text strings.Builder
+	files, _ := filepath.Glob(filepath.Join(a.Dir, "logs", "rocketmq-cpp", "*"))
+	for _, file := range files {
+		content, _ := os.ReadFile(file) // the client may just have rotated the file
+		text.Write(content)
+	}
+	return parseCppLog(text.String(), func(group string) string { return strings.Split(group+"_", "_")[1] })
+}
+
+func (a *application) usesGRPC() bool { return strings.HasPrefix(a.Name, "grpc-") }
+
+// lastError returns the latest error of a group, or of the source of a producer.
 func (a *application) lastError(name string) string {
 	failed := interop.OfKind(a.Of(name), "retry")
 	if len(failed) == 0 {
@@ -167,6 +213,8 @@ func (a *application) lastError(name string) string {
 	return fmt.Sprintf("%.300s", failed[len(failed)-1].Error)
 }
 
-func (a *application) hasSentSince(from time.Time) bool {
-	return slices.ContainsFunc(a.Of("producer"), func(e interop.Event) bool { return e.E == "sent" && e.AtMs > from.UnixMilli() })
+// checkSent returns an error unless a producer has sent a message after a time.
+func (a *application) checkSent(p producer, from time.Time) error {
+	hasSent := slices.ContainsFunc(a.Of(p.source), func(e interop.Event) bool { return e.E == "sent" && e.AtMs > from.UnixMilli() })
+	return interop.Unless(hasSent, "%s does not send; its last error: %s", p.name, a.lastError(p.source))
 }

@@ -27,6 +27,11 @@ var (
 	slaveA  = interop.Conf{"brokerRole": "SLAVE", "brokerId": "1"}
 	// electedA is a node of docs/operate/three-nodes.md.
 	electedA = interop.Conf{"peregrine.hosts": "mq0,mq1,mq2"}
+	// lockedDownA is replaced by the settings that the page's "peregrine security init" writes.
+	lockedDownA = interop.Merged(electedA, interop.Conf{"authenticationEnabled": "true"})
+	// balancedA is a node of docs/operate/one-address.md. The load balancer runs on the clients'
+	// machine.
+	balancedA = interop.Merged(electedA, interop.Conf{"peregrine.grpcAdvertise": "clients:8081", "peregrine.http": "0.0.0.0:10920"})
 	// electedApache promises what electedA does: an acknowledged message is on two replicas.
 	electedApache = interop.Conf{"enableControllerMode": "true", "controllerAddr": "mq0:9878;mq1:9878;mq2:9878", "brokerId": "-1",
 		"brokerRole": "SLAVE", "allAckInSyncStateSet": "true", "minInSyncReplicas": "2"}
@@ -49,6 +54,9 @@ type cluster struct {
 	clients interop.Machine
 	// nodes is in the order in which clients and DNS list the nodes.
 	nodes []*node
+	// admin has the credentials of the test's own requests. It is zero unless the cluster is locked
+	// down.
+	admin wireclient.Security
 }
 
 // startCluster returns once all replicas are in sync. The master of broker-a is then the first
@@ -62,18 +70,42 @@ func startCluster(t *testing.T, machines layout) *cluster {
 	for _, n := range c.nodes {
 		n.Conf["namesrvAddr"] = c.list("%s:9876")
 	}
+	if machines[0]["authenticationEnabled"] != "" {
+		c.lockDown()
+	}
+	if machines[0]["peregrine.grpcAdvertise"] != "" {
+		c.startBalancer()
+	}
 	c.updateDNS()
 	c.start(c.nodes...)
 	c.awaitHealth()
 	interop.Await(t, "a master", func() error {
-		addr, err := interop.RoutedMaster(c.nodes[0].Host + ":9876")
-		i := slices.IndexFunc(c.nodes, func(n *node) bool { return addr == n.Conf["brokerIP1"]+":10911" })
-		if i >= 0 {
-			c.listFirst(i)
+		master, err := c.masterOf("broker-a")
+		if err == nil {
+			c.listFirst(slices.Index(c.nodes, master))
 		}
-		return interop.Unless(i >= 0, "the name server lists %q: %v", addr, err)
+		return err
 	})
+	if c.isLockedDown() {
+		c.addApplicationUser()
+	}
 	return c
+}
+
+// masterOf returns the node that the first name server lists as the master of a broker name.
+func (c *cluster) masterOf(broker string) (*node, error) {
+	var info wire.ClusterInfo
+	response, err := c.call(c.nodes[0].Host+":9876", wireclient.Request{Code: wire.RequestGetBrokerClusterInfo})
+	if err == nil {
+		err = wire.DecodeBody(response.Body, &info)
+	}
+	addr := info.BrokerAddrTable[broker].BrokerAddrs[0]
+	for _, n := range c.nodes {
+		if addr == n.Conf["brokerIP1"]+":10911" {
+			return n, nil
+		}
+	}
+	return nil, fmt.Errorf("the name server lists %q as the master of %s: %v", addr, broker, err)
 }
 
 func (c *cluster) addNode(name string, conf interop.Conf) {
@@ -97,6 +129,26 @@ func (c *cluster) addNode(name string, conf interop.Conf) {
 		"mappedFileSizeCommitLog": fmt.Sprint(32 << 20)})
 }
 
+// startBalancer runs deploy/haproxy.cfg for three nodes, which must not have started yet.
+func (c *cluster) startBalancer() {
+	interop.PeregrineOnly(c.t)
+	line := []string{"env"}
+	for i, n := range c.nodes {
+		n.Conf["peregrine.trustedProxies"] = c.clients.IP
+		line = append(line, fmt.Sprint("NODE", i, "=", n.Host))
+	}
+	c.updateDNS()
+	c.startBesideClients("haproxy", append(line, "haproxy", "-f", interop.InRepository("deploy", "haproxy.cfg"))...)
+}
+
+// startBesideClients runs a server on the clients' machine until the test ends.
+func (c *cluster) startBesideClients(name string, command ...string) {
+	line := slices.Concat(c.launcher(c.clients, "clients"), command)
+	p, err := interop.StartProcess(name, filepath.Join(c.dir, name+".log"), interop.Command(c.dir, line[0], line[1:]...), nil)
+	interop.Must(c.t, err)
+	c.t.Cleanup(p.Kill)
+}
+
 // launcher returns a command that runs its arguments on a machine, with the cluster's DNS.
 func (c *cluster) launcher(m interop.Machine, hostName string) []string {
 	const script = `hostname "$1" && mount --bind "$2" /etc/hosts && shift 2 && exec "$@"`
@@ -105,11 +157,14 @@ func (c *cluster) launcher(m interop.Machine, hostName string) []string {
 
 func (c *cluster) hostsFile() string { return filepath.Join(c.dir, "hosts") }
 
-// updateDNS publishes the present address of each node under its own name, and under the name mq.
+// updateDNS publishes the present address of each node under its own name, under its broker name,
+// and under the name mq.
 func (c *cluster) updateDNS() {
 	text := "127.0.0.1 localhost\n" + c.clients.IP + " clients\n"
 	for _, n := range c.nodes {
-		text += n.Host + " " + n.name + "\n" + n.Host + " mq\n"
+		for _, name := range []string{n.name, n.Conf["brokerName"], "mq"} {
+			text += n.Host + " " + name + "\n"
+		}
 	}
 	interop.Must(c.t, os.WriteFile(c.hostsFile(), []byte(text), 0o644))
 }
@@ -121,11 +176,12 @@ func (c *cluster) listFirst(i int) {
 	c.updateDNS()
 }
 
-// list formats the name of each node, and joins the results with semicolons.
+// list repeats format for each node, with its name for %s and its IP address for %i, and joins the
+// results with semicolons.
 func (c *cluster) list(format string) string {
 	var all []string
 	for _, n := range c.nodes {
-		all = append(all, fmt.Sprintf(format, n.name))
+		all = append(all, strings.NewReplacer("%s", n.name, "%i", n.Host).Replace(format))
 	}
 	return strings.Join(all, ";")
 }
@@ -168,7 +224,8 @@ func (c *cluster) stop(signal syscall.Signal, nodes ...*node) {
 
 // command runs a command of peregrine on the clients' machine.
 func (c *cluster) command(arguments ...string) (output string, err error) {
-	line := slices.Concat(c.launcher(c.clients, "clients"), []string{interop.PeregrineBinary(c.t), "-n", c.list("%s:9876")}, arguments)
+	program := []string{interop.PeregrineBinary(c.t), "-n", c.list("%s:9876")}
+	line := slices.Concat(c.launcher(c.clients, "clients"), c.asAdministrator(), program, arguments)
 	out, err := interop.Command(c.dir, line[0], line[1:]...).CombinedOutput()
 	return string(out), err
 }
@@ -193,7 +250,7 @@ func (c *cluster) awaitHealth() {
 }
 
 func (c *cluster) checkNameServer(n *node) error {
-	response, err := call(n.Host+":9876", wireclient.Request{Code: wire.RequestGetBrokerClusterInfo})
+	response, err := c.call(n.Host+":9876", wireclient.Request{Code: wire.RequestGetBrokerClusterInfo})
 	if err != nil {
 		return err
 	}
@@ -206,10 +263,10 @@ func (c *cluster) checkNameServer(n *node) error {
 }
 
 // call sends a request on a new connection, and gives up soon. Any code but SUCCESS is an error.
-func call(addr string, request wireclient.Request) (*wire.Command, error) {
+func (c *cluster) call(addr string, request wireclient.Request) (*wire.Command, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()
-	conn, err := wireclient.Security{}.Dial(ctx, addr, wire.EncodingJSON)
+	conn, err := c.admin.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return nil, err
 	}

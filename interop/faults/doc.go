@@ -12,12 +12,20 @@
 // # The applications
 //
 // Each client has a small application, whose only argument is the list of name servers or of
-// endpoints. The application sends to the topic "sends" twice a second. For each line "GROUP TOPIC"
-// on its standard input it starts a push consumer, which is orderly if the topic is "ordered". A
-// start that fails is repeated after 3 s, as a service manager would do. A consumer that has
-// started is never restarted.
+// endpoints. If the variables CLIENT_USER and CLIENT_PASSWORD are set, it signs in with them and
+// uses TLS. The application sends to the topic "sends" twice a second. For each line "NAME TOPIC"
+// on its standard input it starts a push consumer in the group NAME, which is orderly if the topic
+// is "ordered". A start that fails is repeated after 3 s, as a service manager would do. A client
+// that has started is never restarted.
 //
-// The application prints each interop.Event as a line of JSON. The field "s" is the group or
-// "producer", and "at" is the time. The kinds are "started", "sent", "got" with the body in "id",
-// and "retry" with the "error" of a start or a send.
+// The applications of the gRPC SDKs know two more kinds of NAME. If it ends with "_simple", they
+// start a simple consumer with a wait of 20 s. If it ends with "_producer", they start a further
+// producer. A topic whose name begins with FIFO, DELAY or TRANSACTION gets messages of that type.
+//
+// The body of a producer's message number N is "PID/N", and its message group is "g" with N modulo
+// 8. At the end of a cell, the test looks in the queues for every send that was acknowledged.
+//
+// The application prints each interop.Event as a line of JSON. The field "s" is NAME or "producer",
+// and "at" is the time. The kinds are "started", "sent" and "got" with the body in "id", and
+// "retry" with the "error" of a start, a send or a receive.
 package faults

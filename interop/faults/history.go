@@ -3,6 +3,7 @@ package faults
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"peregrine/interop"
@@ -13,6 +14,7 @@ type send struct {
 	id     string // also its body
 	broker string
 	queue  int32
+	offset int64
 	at     time.Time
 }
 
@@ -21,6 +23,11 @@ const outageMin = 3 * time.Second
 
 // history has the sends to one topic, oldest first.
 type history []send
+
+// until returns a copy of the sends before end.
+func (h history) until(end time.Time) history {
+	return slices.DeleteFunc(slices.Clone(h), func(s send) bool { return s.at.After(end) })
+}
 
 // lastOutage returns when the last outage of any broker name ended, and the length of the longest
 // outage. Both are zero if there was no outage.
@@ -104,4 +111,34 @@ func later(a, b time.Time) time.Time {
 		return a
 	}
 	return b
+}
+
+// unstored returns the ids of the acknowledged sends that are not among the stored messages.
+// brokers has the broker name of each stored message.
+func unstored(acknowledged []interop.Event, brokers map[string]string) (ids []string) {
+	for _, e := range acknowledged {
+		if brokers[e.ID] == "" {
+			ids = append(ids, e.ID)
+		}
+	}
+	return ids
+}
+
+// messageGroups is the number of message groups to which a producer sends in turn.
+const messageGroups = 8
+
+// movedGroup describes the first send that another broker name has stored than the previous send of
+// its message group, or returns "".
+func movedGroup(acknowledged []interop.Event, brokers map[string]string) string {
+	var previous [messageGroups]string
+	for _, e := range acknowledged {
+		var process, n int
+		fmt.Sscanf(e.ID, "%d/%d", &process, &n)
+		before := cmp.Or(previous[n%messageGroups], e.ID)
+		if brokers[before] != brokers[e.ID] {
+			return fmt.Sprintf("%s has %s, and %s has %s", brokers[before], before, brokers[e.ID], e.ID)
+		}
+		previous[n%messageGroups] = e.ID
+	}
+	return ""
 }

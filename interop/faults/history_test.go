@@ -24,7 +24,7 @@ func eventsOf(kind, text string) (events []interop.Event) {
 }
 
 // The broker is down from 2 s to 12 s. Only b is in the second queue.
-var sends = history{{"a", "x", 0, second(1)}, {"b", "x", 1, second(2)}, {"c", "x", 0, second(12)}, {"d", "x", 0, second(13)}}
+var sends = history{{"a", "x", 0, 0, second(1)}, {"b", "x", 1, 0, second(2)}, {"c", "x", 0, 1, second(12)}, {"d", "x", 0, 2, second(13)}}
 
 func TestJudgeFindsEachKindOfFailure(t *testing.T) {
 	const s = time.Second
@@ -46,4 +46,13 @@ func TestProducerPauseIncludesBothEnds(t *testing.T) {
 	for sent, want := range map[string]time.Duration{"a@1 b@18": 8, "a@11 b@17": 6, "a@11": 9} {
 		testutil.Equal(t, sent, producerPause(eventsOf("sent", sent), second(10), second(20)), want*time.Second)
 	}
+}
+
+func TestStoreIsSearchedForEachAcknowledgedSend(t *testing.T) {
+	acknowledged := []interop.Event{{ID: "7/0"}, {ID: "7/1"}, {ID: "7/8"}}
+	lost := unstored(acknowledged, map[string]string{"7/0": "a", "7/8": "a", "7/9": "a"})
+	testutil.Equal(t, "lost sends", fmt.Sprint(lost), "[7/1]")
+	testutil.Equal(t, "groups that stay", movedGroup(acknowledged, map[string]string{"7/0": "a", "7/1": "b", "7/8": "a"}), "")
+	testutil.Equal(t, "a group that moves", movedGroup(acknowledged, map[string]string{"7/0": "a", "7/1": "a", "7/8": "b"}),
+		"a has 7/0, and b has 7/8")
 }

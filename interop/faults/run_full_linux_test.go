@@ -44,7 +44,7 @@ func startRun(t *testing.T, of cell, clients []client) *run {
 	r.createTopics()
 	for _, c := range clients {
 		for _, topic := range consumedTopics {
-			for _, role := range []string{"steady", "growing", "early", "late"} {
+			for _, role := range []string{"steady", "growing", "early", "late", "simple"} {
 				r.createGroup(groupName(c.name, role, topic), topic, 0)
 			}
 		}
@@ -54,13 +54,17 @@ func startRun(t *testing.T, of cell, clients []client) *run {
 		r.listFirst(1)
 	}
 	for _, c := range clients {
-		a := r.startApplication(c)
-		r.applications = append(r.applications, a)
-		interop.Await(t, "a send of "+c.name, func() error {
-			return interop.Unless(a.hasSentSince(time.Time{}), "its last error: %s", a.lastError("producer"))
-		})
+		r.applications = append(r.applications, r.startApplication(c))
 	}
 	r.addMembers("steady", "growing")
+	for _, a := range r.applications {
+		if of.hasEveryType && a.usesGRPC() {
+			a.addMember("simple", "unordered")
+			for _, topic := range typedTopics {
+				a.addProducer(topic)
+			}
+		}
+	}
 	return r
 }
 
@@ -88,8 +92,10 @@ func (r *run) awaitClients(at, deadline time.Time, tolerated limit) error {
 	return interop.Retry(time.Until(deadline), func() error {
 		time.Sleep(2 * time.Second) // the clients need the CPU
 		for _, a := range r.applications {
-			if r.limitOf(a.Name+"_producer") <= tolerated && !a.hasSentSince(at) {
-				return fmt.Errorf("%s does not send; its last error: %s", a.Name, a.lastError("producer"))
+			for _, p := range a.producers {
+				if err := a.checkSent(p, at); err != nil && r.limitOf(p.name) <= tolerated {
+					return err
+				}
 			}
 			for _, g := range a.groups {
 				if r.limitOf(g.name) <= tolerated && !r.hasCaughtUp(a, g, at) {
@@ -102,9 +108,11 @@ func (r *run) awaitClients(at, deadline time.Time, tolerated limit) error {
 }
 
 func (r *run) hasCaughtUp(a *application, g *group, at time.Time) bool {
-	events := a.Of(g.name)
-	hasAllMembers := len(interop.OfKind(events, "started")) == g.members
-	return hasAllMembers && r.traffic.until(g.topic, at).judge(events, at, at).missing == 0
+	return a.hasStarted(g) && r.traffic.until(g.topic, at).judge(a.Of(g.name), at, at).missing == 0
+}
+
+func (a *application) hasStarted(g *group) bool {
+	return len(interop.OfKind(a.Of(g.name), "started")) == g.members
 }
 
 // awaitRecovery gives the clients their time to catch up, and returns the time up to which they
@@ -140,6 +148,31 @@ func (r *run) test() {
 	}
 	r.check(r.awaitRecovery(needsRepair))
 	r.awaitHealth()
+	for _, a := range r.applications {
+		for _, p := range a.producers {
+			r.checkStored(a, p)
+		}
+	}
+}
+
+// checkStored looks in the queues for every send that a producer has seen acknowledged.
+func (r *run) checkStored(a *application, p producer) {
+	acknowledged := interop.OfKind(a.Of(p.source), "sent")
+	var brokers map[string]string
+	// A delayed message needs a second to reach its queue, and a transaction may need a check.
+	err := interop.Retry(delayMax["unordered"], func() (err error) {
+		if brokers, err = r.stored(p.topic); err != nil {
+			return err
+		}
+		lost := unstored(acknowledged, brokers)
+		return interop.Unless(len(lost) == 0, "the queues lack %d of %d acknowledged sends: %.200s",
+			len(lost), len(acknowledged), fmt.Sprint(lost))
+	})
+	if err != nil {
+		r.t.Errorf("%s: %v", p.name, err)
+	} else if moved := movedGroup(acknowledged, brokers); p.topic == "FIFO" && moved != "" {
+		r.t.Errorf("%s has lost the order of a message group: %s", p.name, moved)
+	}
 }
 
 func (r *run) checkCommands() {
@@ -158,18 +191,25 @@ func (r *run) check(end time.Time) {
 	_, outage := r.traffic.until("unordered", end).lastOutage()
 	var text strings.Builder
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprint(table, "\tproducer (failed sends)\tunordered: steady\tgrowing\tearly\tlate\tordered: steady\tgrowing\tearly\tlate\n")
+	fmt.Fprint(table, "\tproducer (failed sends)\tunordered: steady\tgrowing\tearly\tlate\tordered: steady\tgrowing\tearly\tlate")
+	if r.hasEveryType {
+		fmt.Fprint(table, "\tsimple\t", strings.Join(typedTopics, "\t"))
+	}
+	fmt.Fprintln(table)
 	for _, a := range r.applications {
 		if hasExited(a.Process) {
 			r.t.Errorf("%s has crashed:\n%s", a.Name, interop.LogTail(a.Process.LogFile))
 		}
-		fmt.Fprint(table, a.Name, "\t", r.checkProducer(a, end))
-		for _, topic := range consumedTopics {
-			for _, g := range a.groups {
-				if g.topic == topic {
-					fmt.Fprint(table, "\t", r.checkGroup(a, g, end))
-				}
-			}
+		fmt.Fprint(table, a.Name, "\t", r.checkProducer(a, a.producers[0], end))
+		bugs := a.readCppLog()
+		column := func(g *group) int {
+			return slices.Index(consumedTopics, g.topic) + len(consumedTopics)*strings.Count(g.name, "_simple")
+		}
+		for _, g := range slices.SortedStableFunc(slices.Values(a.groups), func(g, h *group) int { return column(g) - column(h) }) {
+			fmt.Fprint(table, "\t", r.checkGroup(a, g, end, bugs))
+		}
+		for _, p := range a.producers[1:] {
+			fmt.Fprint(table, "\t", r.checkProducer(a, p, end))
 		}
 		fmt.Fprintln(table)
 	}
@@ -194,17 +234,17 @@ func (r *run) servedSince(name string, end time.Time) time.Time {
 }
 
 // checkProducer returns the producer's entry in the table of pauses.
-func (r *run) checkProducer(a *application, end time.Time) string {
-	name := a.Name + "_producer"
-	events := a.Of("producer")
+func (r *run) checkProducer(a *application, p producer, end time.Time) string {
+	name := p.name
+	events := a.Of(p.source)
 	failed := interop.Where(events, func(e interop.Event) bool { return e.E == "retry" && e.AtMs > r.began.UnixMilli() })
 	delay := producerPause(events, r.servedSince(name, end), time.Now())
 	if delay > delayMax["unordered"] {
 		r.t.Errorf("%s could not send for %.0f s while the cluster served; its last error: %s",
-			name, delay.Seconds(), a.lastError("producer"))
+			name, delay.Seconds(), a.lastError(p.source))
 	}
 	if slices.Contains(r.retrying, a.Name) && len(failed) > failedSendsMax {
-		r.t.Errorf("%s has failed %d sends, want them retried at broker-b; its last error: %s", name, len(failed), a.lastError("producer"))
+		r.t.Errorf("%s has failed %d sends, want them retried at broker-b; its last error: %s", name, len(failed), a.lastError(p.source))
 	}
 	return fmt.Sprintf("%.0f (%d)", producerPause(events, r.began, time.Now()).Seconds(), len(failed))
 }
@@ -213,26 +253,32 @@ func (r *run) checkProducer(a *application, end time.Time) string {
 const failedSendsMax = 3
 
 // checkGroup returns the group's entry in the table of pauses.
-func (r *run) checkGroup(a *application, g *group, end time.Time) string {
-	o := r.traffic.until(g.topic, end).judge(a.Of(g.name), later(r.began, g.began), r.servedSince(g.name, end))
+func (r *run) checkGroup(a *application, g *group, end time.Time, bugs *cppLog) string {
+	all, events := r.traffic.until(g.topic, time.Now()), a.Of(g.name)
+	owed := bugs.excuse(g.topic, all, events)
+	if len(owed) < len(all) {
+		r.t.Logf("%s has skipped %d messages, because the client starts at the end of a queue if its offset query reaches no broker",
+			g.name, len(all)-len(owed))
+	}
+	o := owed.until(end).judge(events, later(r.began, g.began), r.servedSince(g.name, end))
 	if g.topic == "ordered" && o.reordered != "" {
 		r.t.Errorf("%s got %s", g.name, o.reordered)
 	}
 	if o.missing > 0 {
 		// Only the messages since end show whether the group has gone on without the missing
 		// messages.
-		o.skipped = r.traffic.until(g.topic, time.Now()).judge(a.Of(g.name), end, end).skipped
-	}
-	fail := r.t.Errorf
-	if bug := r.bugOfCpp(a, o); bug != "" {
-		fail = func(format string, args ...any) { r.t.Logf("%s, because %s", fmt.Sprintf(format, args...), bug) }
+		o.skipped = owed.judge(events, end, end).skipped
 	}
 	switch {
 	case o.skipped != "":
-		fail("%s has skipped %s, and lacks %d messages", g.name, o.skipped, o.missing)
+		r.t.Errorf("%s has skipped %s, and lacks %d messages", g.name, o.skipped, o.missing)
 		return "skipped"
-	case !r.hasCaughtUp(a, g, end):
-		fail("%s has not recovered, and lacks %d messages; its last error: %s", g.name, o.missing, a.lastError(g.name))
+	case bugs.hanging[g.name]:
+		r.t.Logf("%s lacks %d messages, because the client waits for ever if it gets a queue back whose last pull has failed",
+			g.name, o.missing)
+		return "hangs"
+	case o.missing > 0 || !a.hasStarted(g):
+		r.t.Errorf("%s has not recovered, and lacks %d messages; its last error: %s", g.name, o.missing, a.lastError(g.name))
 		return "stuck"
 	case o.delay > delayMax[g.topic]:
 		r.t.Errorf("%s has paused for %.0f s while the cluster served, want at most %v", g.name, o.delay.Seconds(), delayMax[g.topic])

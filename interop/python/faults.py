@@ -3,6 +3,7 @@ gRPC SDK. Both packages are called rocketmq, so the virtual environment decides 
 
 interop/faults/doc.go describes the input and the output."""
 
+import itertools
 import json
 import os
 import sys
@@ -13,6 +14,7 @@ import uuid
 import rocketmq
 
 ADDRESS = sys.argv[1]
+USER = os.environ.get("CLIENT_USER", "")
 consumers = []  # the wrapper shuts a consumer down when the last reference to it is gone
 
 
@@ -26,15 +28,16 @@ class Cpp:
         import rocketmq.client
         self.library = rocketmq.client
 
-    def start_producer(self):
-        self.producer = self.library.Producer("producer")
-        self.producer.set_namesrv_addr(ADDRESS)
-        self.producer.start()
+    def start_producer(self, topic):
+        producer = self.library.Producer("producer")
+        producer.set_namesrv_addr(ADDRESS)
+        producer.start()
+        return producer
 
-    def send(self):
-        message = self.library.Message("sends")
-        message.set_body("cpp")
-        result = self.producer.send_sync(message)
+    def send(self, producer, topic, body, n):
+        message = self.library.Message(topic)
+        message.set_body(body)
+        result = producer.send_sync(message)
         if result.status != 0:
             raise RuntimeError(result)
 
@@ -50,17 +53,35 @@ class Cpp:
 
 class Grpc:
     def __init__(self):
-        self.configuration = rocketmq.ClientConfiguration(ADDRESS, rocketmq.Credentials())
+        credentials = rocketmq.Credentials(USER, os.environ.get("CLIENT_PASSWORD", ""))
+        self.configuration = rocketmq.ClientConfiguration(ADDRESS, credentials)
 
-    def start_producer(self):
-        self.producer = rocketmq.Producer(self.configuration, ("sends",))
-        self.producer.startup()
+    def start_producer(self, topic):
+        class Checker(rocketmq.TransactionChecker):
+            def check(self, message):
+                return rocketmq.TransactionResolution.COMMIT
 
-    def send(self):
+        producer = rocketmq.Producer(self.configuration, (topic,), Checker(), tls_enable=bool(USER))
+        producer.startup()
+        return producer
+
+    def send(self, producer, topic, body, n):
         message = rocketmq.Message()
-        message.topic = "sends"
-        message.body = b"python"
-        self.producer.send(message)
+        message.topic = topic
+        message.body = body.encode()
+        if topic.startswith("FIFO"):
+            message.message_group = f"g{n % 8}"
+        elif topic.startswith("DELAY"):
+            message.delivery_timestamp = int(time.time()) + 1
+        transaction = producer.begin_transaction() if topic.startswith("TRANSACTION") else None
+        producer.send(message, transaction)
+        if transaction:
+            transaction.commit()
+
+    def start_simple_consumer(self, group, topic):
+        consumer = rocketmq.SimpleConsumer(self.configuration, group, {topic: rocketmq.FilterExpression("*")}, tls_enable=bool(USER))
+        consumer.startup()
+        return consumer
 
     def start_consumer(self, group, topic):
         class Listener(rocketmq.MessageListener):
@@ -68,35 +89,54 @@ class Grpc:
                 emit(group, "got", id=message.body.decode())
                 return rocketmq.ConsumeResult.SUCCESS
 
-        consumer = rocketmq.PushConsumer(self.configuration, group, Listener(), {topic: rocketmq.FilterExpression("*")})
+        consumer = rocketmq.PushConsumer(self.configuration, group, Listener(), {topic: rocketmq.FilterExpression("*")},
+                                         tls_enable=bool(USER))
         consumer.startup()
         consumers.append(consumer)
 
 
-def attempt(name, kind, step, *arguments):
-    try:
-        step(*arguments)
-    except Exception as error:
-        emit(name, "retry", error=str(error))
-        return False
-    emit(name, kind)
-    return True
-
-
 def start_until_it_works(name, start, *arguments):
-    while not attempt(name, "started", start, *arguments):
-        time.sleep(3)
-
-
-def produce():
-    start_until_it_works("producer", client.start_producer)
     while True:
-        attempt("producer", "sent", client.send)
+        try:
+            started = start(*arguments)
+            emit(name, "started")
+            return started
+        except Exception as error:
+            emit(name, "retry", error=str(error))
+            time.sleep(3)
+
+
+def produce(name, topic):
+    producer = start_until_it_works(name, client.start_producer, topic)
+    for n in itertools.count():
+        body = f"{os.getpid()}/{n}"
+        try:
+            client.send(producer, topic, body, n)
+            emit(name, "sent", id=body)
+        except Exception as error:
+            emit(name, "retry", error=str(error))
         time.sleep(0.5)
 
 
+def receive(group, topic):
+    consumer = start_until_it_works(group, client.start_simple_consumer, group, topic)
+    while True:
+        try:
+            for message in consumer.receive(32, 15):
+                emit(group, "got", id=message.body.decode())
+                consumer.ack(message)
+        except Exception as error:
+            emit(group, "retry", error=str(error))
+            time.sleep(0.5)
+
+
+def consume(group, topic):
+    start_until_it_works(group, client.start_consumer, group, topic)
+
+
 client = Grpc() if hasattr(rocketmq, "SimpleConsumer") else Cpp()
-threading.Thread(target=produce).start()
+threading.Thread(target=produce, args=("producer", "sends")).start()
 for line in sys.stdin:
-    group, topic = line.split()
-    threading.Thread(target=start_until_it_works, args=(group, client.start_consumer, group, topic)).start()
+    name, topic = line.split()
+    start = {"producer": produce, "simple": receive}.get(name.split("_")[-1], consume)
+    threading.Thread(target=start, args=(name, topic)).start()

@@ -61,12 +61,14 @@ func produce() error {
 	if err := p.Start(); err != nil {
 		return err
 	}
-	for ; ; time.Sleep(500 * time.Millisecond) {
-		result, err := p.SendSync(context.Background(), primitive.NewMessage("sends", []byte("go")))
+	for n := 0; ; n++ {
+		id := fmt.Sprint(os.Getpid(), "/", n)
+		result, err := p.SendSync(context.Background(), primitive.NewMessage("sends", []byte(id)))
 		if err == nil && result.Status != primitive.SendOK {
 			err = errors.New(result.String())
 		}
-		report("producer", "sent", "", err)
+		report("producer", "sent", id, err)
+		time.Sleep(500 * time.Millisecond)
 	}
 }
 

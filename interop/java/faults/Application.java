@@ -8,27 +8,58 @@ abstract class Application {
         void run() throws Exception;
     }
 
-    /** Starts a producer, and returns the step that sends one message. */
-    abstract Step startProducer() throws Exception;
+    interface Sender {
+        void send(String body, int n) throws Exception;
+    }
+
+    /** The user is null unless the cluster needs a user and TLS. */
+    static final String USER = System.getenv("CLIENT_USER");
+    static final String PASSWORD = System.getenv("CLIENT_PASSWORD");
+
+    abstract Sender startProducer(String topic) throws Exception;
 
     abstract void startConsumer(String group, String topic) throws Exception;
 
+    /** Starts a simple consumer, and returns the step that receives and acknowledges once. */
+    Step startSimpleConsumer(String group, String topic) throws Exception {
+        throw new UnsupportedOperationException("only the gRPC SDK has simple consumers");
+    }
+
     final void run() {
-        startUntilItWorks("producer", this::produce);
+        startUntilItWorks("producer", () -> produce("producer", "sends"));
         for (Scanner words = new Scanner(System.in); words.hasNext();) {
-            String group = words.next();
+            String name = words.next();
             String topic = words.next();
-            startUntilItWorks(group, () -> {
-                startConsumer(group, topic);
-                emit(group, "started", "");
+            startUntilItWorks(name, () -> {
+                if (name.endsWith("_producer")) {
+                    produce(name, topic);
+                } else if (name.endsWith("_simple")) {
+                    receive(name, topic);
+                } else {
+                    startConsumer(name, topic);
+                    emit(name, "started", "");
+                }
             });
         }
     }
 
-    private void produce() throws Exception {
-        for (Step send = startProducer();; sleep(500)) {
-            if (attempt("producer", send)) {
-                emit("producer", "sent", "");
+    private void produce(String name, String topic) throws Exception {
+        Sender sender = startProducer(topic);
+        for (int next = 0;; sleep(500)) {
+            int n = next++;
+            String body = ProcessHandle.current().pid() + "/" + n;
+            if (attempt(name, () -> sender.send(body, n))) {
+                emit(name, "sent", ",\"id\":\"" + body + "\"");
+            }
+        }
+    }
+
+    private void receive(String group, String topic) throws Exception {
+        Step receive = startSimpleConsumer(group, topic);
+        emit(group, "started", "");
+        while (true) {
+            if (!attempt(group, receive)) {
+                sleep(500);
             }
         }
     }

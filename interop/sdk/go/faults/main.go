@@ -5,22 +5,31 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	rmq "github.com/apache/rocketmq-clients/golang/v5"
 	"github.com/apache/rocketmq-clients/golang/v5/credentials"
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 )
 
 func main() {
-	go startUntilItWorks("producer", produce)
+	go startUntilItWorks("producer", func() error { return produce("producer", "sends") })
 	for {
-		var group, topic string
-		if _, err := fmt.Scan(&group, &topic); err != nil {
+		var name, topic string
+		if _, err := fmt.Scan(&name, &topic); err != nil {
 			return
 		}
-		go startUntilItWorks(group, func() error { return startConsumer(group, topic) })
+		start := startConsumer
+		if strings.HasSuffix(name, "_producer") {
+			start = produce
+		} else if strings.HasSuffix(name, "_simple") {
+			start = startSimpleConsumer
+		}
+		go startUntilItWorks(name, func() error { return start(name, topic) })
 	}
 }
 
@@ -43,21 +52,73 @@ func report(name, kind, id string, err error) (ok bool) {
 }
 
 func config(group string) *rmq.Config {
-	return &rmq.Config{Endpoint: os.Args[1], ConsumerGroup: group, Credentials: &credentials.SessionCredentials{}}
+	user := &credentials.SessionCredentials{AccessKey: os.Getenv("CLIENT_USER"), AccessSecret: os.Getenv("CLIENT_PASSWORD")}
+	return &rmq.Config{Endpoint: os.Args[1], ConsumerGroup: group, Credentials: user}
 }
 
-func produce() error {
-	p, err := rmq.NewProducer(config(""), rmq.WithTopics("sends"))
+func produce(name, topic string) error {
+	checker := &rmq.TransactionChecker{Check: func(*rmq.MessageView) rmq.TransactionResolution { return rmq.COMMIT }}
+	p, err := rmq.NewProducer(config(""), rmq.WithTopics(topic), rmq.WithTransactionChecker(checker))
 	if err != nil {
 		return err
 	}
 	if err := p.Start(); err != nil {
 		return err
 	}
-	for ; ; time.Sleep(500 * time.Millisecond) {
-		_, err := p.Send(context.Background(), &rmq.Message{Topic: "sends", Body: []byte("go")})
-		report("producer", "sent", "", err)
+	for n := 0; ; n++ {
+		id := fmt.Sprint(os.Getpid(), "/", n)
+		report(name, "sent", id, send(p, &rmq.Message{Topic: topic, Body: []byte(id)}, n))
+		time.Sleep(500 * time.Millisecond)
 	}
+}
+
+func send(p rmq.Producer, m *rmq.Message, n int) error {
+	switch {
+	case strings.HasPrefix(m.Topic, "FIFO"):
+		m.SetMessageGroup(fmt.Sprint("g", n%8))
+	case strings.HasPrefix(m.Topic, "DELAY"):
+		m.SetDelayTimestamp(time.Now().Add(time.Second))
+	case strings.HasPrefix(m.Topic, "TRANSACTION"):
+		transaction := p.BeginTransaction()
+		if _, err := p.SendWithTransaction(context.Background(), m, transaction); err != nil {
+			return err
+		}
+		return transaction.Commit()
+	}
+	_, err := p.Send(context.Background(), m)
+	return err
+}
+
+func startSimpleConsumer(group, topic string) error {
+	c, err := rmq.NewSimpleConsumer(config(group), rmq.WithSimpleAwaitDuration(20*time.Second),
+		rmq.WithSimpleSubscriptionExpressions(map[string]*rmq.FilterExpression{topic: rmq.SUB_ALL}))
+	if err != nil {
+		return err
+	}
+	if err := c.Start(); err != nil {
+		return err
+	}
+	go func() {
+		for {
+			if err := receive(c, group); err != nil {
+				report(group, "retry", "", err)
+				time.Sleep(500 * time.Millisecond)
+			}
+		}
+	}()
+	return nil
+}
+
+func receive(c rmq.SimpleConsumer, group string) error {
+	messages, err := c.Receive(context.Background(), 32, 15*time.Second)
+	if status, ok := rmq.AsErrRpcStatus(err); ok && status.Code == int32(pb.Code_MESSAGE_NOT_FOUND) {
+		return nil
+	}
+	for _, m := range messages {
+		report(group, "got", string(m.GetBody()), nil)
+		err = errors.Join(err, c.Ack(context.Background(), m))
+	}
+	return err
 }
 
 func startConsumer(group, topic string) error {
