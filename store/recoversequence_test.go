@@ -17,7 +17,8 @@ import (
 )
 
 // The sequence check detects a corrupt header. The record is hidden, its offset stays reserved and
-// no other record moves, with or without existing units.
+// no other record moves, with or without existing units. A slightly higher offset is not among the
+// cases, because such a record is served as shifted; see TestRebuiltQueueHasApachesOffsets.
 func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 	const queueID, queueOffset, topic = 12, 20, 88 + 4 + 1 // where the fields are in a record with a body of 4 bytes
 	number := func(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
@@ -28,10 +29,7 @@ func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 		alone  bool // found without units, too
 	}{
 		"an offset before":                 {10, queueOffset, number(3), true},
-		"an offset after":                  {10, queueOffset, number(15), true},
 		"an offset just before":            {10, queueOffset, number(9), true},
-		"an offset just after":             {10, queueOffset, number(11), true},
-		"an offset beyond the queue":       {10, queueOffset, number(500), true},
 		"an offset far beyond":             {10, queueOffset, number(1 << 40), true},
 		"a negative offset":                {10, queueOffset, number(-2), true},
 		"the first record's offset":        {0, queueOffset, number(-5), false},
@@ -45,12 +43,6 @@ func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 	} {
 		for _, form := range []string{"with units", "without units", "after a crash"} {
 			if form == "without units" && !c.alone {
-				continue
-			}
-			// With its unit, such a record is served; see TestShiftedQueueKeepsItsOffsets.
-			looksShifted := c.at == queueOffset &&
-				format.IsShifted(message.QueueOffset(c.record), message.QueueOffset(binary.BigEndian.Uint64(c.bytes)))
-			if form != "without units" && looksShifted {
 				continue
 			}
 			t.Run(name+" "+form, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 )
 
 // shiftedHistories are what Apache RocketMQ 5.1.0 did with a queue: m stores a message, x rejects a
-// message after using up its offset, and r restarts the broker.
+// message after using up its offset, r restarts the broker, and l makes it use an offset again.
 var shiftedHistories = []string{
 	"mmxmmm", "xxmrmmm", "mmxm", "mxxxmxmxmm", "mmxmrmm", "mmxxmmmrm", "mmxxmmmrmmmxmm",
 	"mxmmmmmmmmmmmmmmmmmmmmmmmmm", // the last unit spans two sectors
@@ -39,6 +39,8 @@ func shiftedStore(t *testing.T, history string, files int64) (fsys *faultfs.FS, 
 			shift++
 		case 'r':
 			shift = 0
+		case 'l':
+			shift--
 		default:
 			claims = append(claims, len(sent)+shift)
 			sent = append(sent, send(t, s, s.Queue("T", 0), "m").PhyOffset)
@@ -135,17 +137,6 @@ func TestShiftedQueueKeepsItsOffsets(t *testing.T) {
 			}
 		}
 	}
-}
-
-// The queue has only one place for the two records that claim offset 4.
-func TestRebuildReportsAnOffsetThatTwoRecordsClaim(t *testing.T) {
-	fsys, _, _ := shiftedStore(t, "mmxmmrmm", 0)
-	set := takeoverSettings()
-	noError(t, fsys.Remove(format.DataPath(filepath.Join(set.QueueDir, "T", "0"), 0)))
-	s := openTest(t, fsys, set)
-	defer s.abandon()
-	mustDispatch(t, s, s.Recovery().RedispatchFrom)
-	testutil.Equal(t, "corrupt records", s.CorruptionCount(), 1)
 }
 
 // A corrupt unit can point to a record with a higher offset too.

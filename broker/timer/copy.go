@@ -16,6 +16,8 @@ import (
 // but any goroutine may read the atomic fields.
 type copier struct {
 	queue *store.Queue // the one to which the offsets refer
+	// renumberings is the value of queue.Renumberings for which the offsets are valid.
+	renumberings int64
 	// next is the queue offset of the next record to copy. Stats reads it.
 	next atomic.Int64
 	// savedNext is the value of next in the last checkpoint. Retention keeps the records from there
@@ -74,6 +76,13 @@ func (c *copier) attach(q *store.Queue) {
 		c.savedNext.Store(0)
 	}
 	c.queue = q
+
+	// After a slave has renumbered the queue, new records get offsets that the copier has passed.
+	// So start over, as in resume.
+	if n := q.Renumberings(); n != c.renumberings {
+		c.renumberings = n
+		c.next.Store(0)
+	}
 }
 
 // firstRecordFrom returns the log offset of the first record of q at or after next, or
@@ -130,7 +139,7 @@ func (s *Service) copyBatch() (more bool, err error) {
 
 	// A full memtable pauses the copier. That bounds the memory, and retention keeps the rest.
 	c := q.Cursor(next, next+message.QueueOffset(batchMax), s.copier.units[:], store.Blocking)
-	for !s.pending.full() && c.Next() {
+	for !s.pending.full() && c.Next() && q.Renumberings() == s.copier.renumberings {
 		// Skip the records before copier.copied, which are in the pending set already. The cursor
 		// meets them again if resume has moved the position back.
 		if u := c.Unit(); !u.Hidden() && u.Phy >= s.copier.copied {

@@ -295,7 +295,8 @@ func TestInterruptedRepairRemembersACorruptHeader(t *testing.T) {
 }
 
 // The queue is as Apache RocketMQ 5.1.0 leaves it, if it rejects a message after offset 9 and
-// restarts before offset 20. A rebuild from the log would move ten messages, and lose message 20.
+// restarts before offset 20. A rebuild from the log is avoided, because only the entries
+// always show the offsets at which Apache has served the messages.
 func TestRepairKeepsAShiftedQueue(t *testing.T) {
 	const lostUnit, corruptBody, bodyAt = 39, 15, 88
 	fsys, all := withQueues(t)

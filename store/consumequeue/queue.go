@@ -21,7 +21,7 @@ type Queue struct {
 	seq commitlog.Sequence
 	// max publishes the end of the visible units, after they are in the ring or in the file.
 	max atomic.Int64
-	// firstOwn is the offset of the first unit appended by this process, or -1.
+	// firstOwn is the offset of the first unit that this process has appended and not moved, or -1.
 	firstOwn atomic.Int64
 	// min is the first unit whose record is still in the log.
 	min atomic.Int64
@@ -38,6 +38,8 @@ type Queue struct {
 	tier      atomic.Pointer[Tier]
 	floor     atomic.Int64
 	expiredAt message.Millis // the argument of the last Expire
+	// See Renumberings.
+	renumberings atomic.Int64
 	// See GzipEnd.
 	gzipEnd atomic.Int64
 	// See StartOffset.

@@ -286,7 +286,7 @@ func (q *Queue) Purge() error {
 func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	offset, err := q.SearchNearEnd(q.Min(), q.Max(), from)
 	if err == nil {
-		offset, err = q.startOfBlanks(offset)
+		offset, err = q.SearchBack(offset, func(u format.Unit) bool { return !u.IsPreBlank() })
 	}
 	if err != nil || offset >= q.Max() {
 		return err
@@ -312,23 +312,21 @@ func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	return nil
 }
 
-// startOfBlanks returns the start of the run of pre-blank units that ends at offset.
-func (q *Queue) startOfBlanks(offset message.QueueOffset) (message.QueueOffset, error) {
-	const window = 64
-	buf := make([]format.Unit, window)
-	perFile := q.table.set.UnitsPerFile()
-	for offset > q.Min() {
-		from := max(q.Min(), offset-window, (offset-1)-(offset-1)%perFile)
-		n, err := q.ReadRaw(buf[:offset-from], from, offset)
-		if err != nil {
+// SearchBack passes the units below end to matches, newest first. It returns the offset after the
+// first unit that matches, or Min. The units must not be pending.
+func (q *Queue) SearchBack(end message.QueueOffset, matches func(format.Unit) bool) (message.QueueOffset, error) {
+	var buf [64]format.Unit
+	for end > q.Min() {
+		// A read must stay within one file.
+		from := max(q.Min(), end-message.QueueOffset(len(buf)), (end-1)-(end-1)%q.table.set.UnitsPerFile())
+		if _, err := q.ReadRaw(buf[:], from, end); err != nil {
 			return 0, err
 		}
-		for n > 0 && buf[n-1].IsPreBlank() {
-			n--
-		}
-		if offset = from + message.QueueOffset(n); n > 0 {
-			break
+		for ; end > from; end-- {
+			if matches(buf[end-1-from]) {
+				return end, nil
+			}
 		}
 	}
-	return offset, nil
+	return end, nil
 }

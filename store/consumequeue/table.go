@@ -48,9 +48,10 @@ type Table struct {
 	count    atomic.Int64
 	removals atomic.Uint64
 
-	syncMu      sync.Mutex // serializes Flush and Delete; taken before Queue.writeMu
+	syncMu      sync.Mutex // serializes Flush, Delete and renumber; taken before Queue.writeMu
 	syncFailed  atomic.Bool
-	dirtyMu     sync.Mutex // leaf lock
+	renumberErr atomic.Pointer[error] // fails all later appends, because a queue is half moved
+	dirtyMu     sync.Mutex            // leaf lock
 	dirtyQueues []*Queue
 
 	prefetcher      *prefetcher

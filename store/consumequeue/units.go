@@ -33,7 +33,7 @@ func (p *pool[T]) put(b *T) { p.pool.Put(b) }
 // order. It does not retain units.
 //
 // Repeated units and units of a deleted topic are skipped. A gap before first is filled with
-// pre-blank units, so offsets never shift.
+// pre-blank units. A new record whose offset is below Max closes such gaps; see renumber.go.
 //
 // After an error nothing is visible and the call can be retried, except that ErrBadTopic and
 // ErrQueueGap are permanent. They indicate a corrupt record, since Append never writes such a topic
@@ -41,6 +41,9 @@ func (p *pool[T]) put(b *T) { p.pool.Put(b) }
 func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) error {
 	if q.seq.Disabled() {
 		return fmt.Errorf("%w: %q", base.ErrBadTopic, q.topic)
+	}
+	if err := q.table.renumberErr.Load(); err != nil {
+		return *err
 	}
 	q.writeMu.Lock()
 	defer q.writeMu.Unlock()
@@ -51,9 +54,11 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 		units, first = units[1:], first+1
 	}
 	if len(units) > 0 && units[0].Phy < q.table.recoveredEnd && first+message.QueueOffset(len(units)) > q.Max() {
-		var err error
-		if first, units, err = q.skipShifted(first, units); err != nil {
-			return err
+		// Skip the records that the queue has at lower offsets than they claim, because they are
+		// shifted.
+		last, ok := q.LastUnit()
+		for ok && len(units) > 0 && units[0].Phy <= last.Phy && units[0].Size != PlaceholderSize {
+			units, first = units[1:], first+1
 		}
 	}
 	if len(units) == 0 {
@@ -64,14 +69,13 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 		return fmt.Errorf("%w: %s-%d: the queue ends at %d, but a new ConsumeQueue entry has offset %d", base.ErrQueueGap, q.topic, q.id,
 			end, first)
 	}
-	if skip := end - first; skip > 0 {
-		if err := q.checkRepeated(first, units[0]); err != nil {
+	if first < end {
+		err := q.checkRepeated(first, units)
+		end = q.Max()
+		if err != nil || int64(end-first) >= int64(len(units)) {
 			return err
 		}
-		if int64(skip) >= int64(len(units)) {
-			return nil
-		}
-		units, first = units[skip:], end
+		units, first = units[end-first:], end
 	}
 	if len(q.table.corrupt) > 0 {
 		units = q.table.maskCorrupt(units)
@@ -103,21 +107,27 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
-// checkRepeated fails if u, whose offset is below Max, belongs to a new record. A master that gives
-// out an offset twice has lost its place in the queue. A slave that skipped such a record would
-// confirm a message that it can never serve. A record from before this start counts as corrupt.
-func (q *Queue) checkRepeated(offset message.QueueOffset, u format.Unit) error {
-	if last, ok := q.LastUnit(); !ok || last.Phy >= u.Phy || u.Size == PlaceholderSize {
+// checkRepeated handles units that begin below Max. If their records are new, it renumbers the
+// queue so that it ends at first. If that is impossible, the master has lost its place in the
+// queue, and the records without a place are reported. That is also an error unless they are from
+// before this start, because a slave would confirm a message that it can never serve.
+func (q *Queue) checkRepeated(first message.QueueOffset, units []format.Unit) error {
+	if last, ok := q.LastUnit(); !ok || last.Phy >= units[0].Phy || units[0].Size == PlaceholderSize {
 		return nil
 	}
-	if u.Phy >= q.table.recoveredEnd {
-		return fmt.Errorf("%w: %s-%d: the queue ends at %d, and the new record at %d has offset %d again",
-			base.ErrQueueGap, q.topic, q.id, q.Max(), u.Phy, offset)
+	if err := q.renumber(first); err != nil || q.Max() == first {
+		return err
 	}
-	q.table.reports.add(unitRef{q, offset})
-	q.table.logger.Warn("two records claim one queue offset; consumers will not get the later record", "topic", q.topic, "queue", q.id,
-		"offset", offset, "position", int64(u.Phy), "hint", `see "Shifted queues" in docs/reference/takeover.md`)
-	return nil
+	cause := fmt.Errorf("%w: %s: the queue ends at %d, and the record at %d has offset %d again, so this broker cannot serve it; "+
+		"replace the master on its own store instead, as in docs/migrate/replace-a-broker.md",
+		base.ErrQueueGap, q.name(), q.Max(), units[0].Phy, first)
+	for i, u := range units[:min(int(q.Max()-first), len(units))] {
+		_ = q.reportCorrupt(first+message.QueueOffset(i), u, cause)
+	}
+	if units[0].Phy < q.table.recoveredEnd {
+		return nil
+	}
+	return cause
 }
 
 // TryAppendUnits is AppendUnits for an event loop. It returns false, without any effect, unless the
@@ -465,25 +475,4 @@ func (q *Queue) path(key base.FileKey) string {
 		return q.extPath(key.Start)
 	}
 	return q.filePath(key.Start)
-}
-
-// skipShifted drops the leading units whose records the queue already has at lower offsets, where
-// Apache RocketMQ shifted them. The caller holds writeMu.
-func (q *Queue) skipShifted(first message.QueueOffset, units []format.Unit) (message.QueueOffset, []format.Unit, error) {
-	for o := q.Max() - 1; o >= q.Min(); o-- {
-		var one [1]format.Unit
-		// This read rarely waits for the disk, because the newest units are usually in the page
-		// cache.
-		if _, err := q.ReadUnits(one[:], o); err != nil {
-			return first, units, err
-		}
-		if one[0].IsPreBlank() {
-			continue
-		}
-		for len(units) > 0 && units[0].Phy <= one[0].Phy {
-			first, units = first+1, units[1:]
-		}
-		break
-	}
-	return first, units, nil
 }

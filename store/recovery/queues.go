@@ -90,25 +90,9 @@ func (r *recovery) truncateQueueToLog(q *consumequeue.Queue, end message.PhyOffs
 	if u, ok := q.LastUnit(); !ok || u.Phy < end {
 		return 0, nil
 	}
-	buf := make([]format.Unit, batchUnits)
-	keep := q.Max()
-	for keep > q.Min() {
-		from := max(keep-batchUnits, q.Min())
-		// A read must stay within one file.
-		perFile := r.set.UnitsPerFile()
-		from = max(from, (keep-1)-(keep-1)%perFile)
-		n, err := q.ReadRaw(buf[:keep-from], from, keep)
-		if err != nil {
-			return 0, err
-		}
-		i := n
-		for i > 0 && (buf[i-1].Phy >= end || buf[i-1].IsPreBlank()) {
-			i--
-		}
-		keep = from + message.QueueOffset(i)
-		if i > 0 {
-			break
-		}
+	keep, err := q.SearchBack(q.Max(), func(u format.Unit) bool { return u.Phy < end && !u.IsPreBlank() })
+	if err != nil {
+		return 0, err
 	}
 	removed := q.Max() - keep
 	return int64(removed), r.truncateQueue(q, keep)
@@ -149,9 +133,17 @@ func (r *recovery) resetQueue(q *consumequeue.Queue) error {
 	return q.Reset(limit)
 }
 
+// purgeHalfRenumbered has a queue rebuilt whose units were being moved when the last run ended.
+func (r *recovery) purgeHalfRenumbered(q *consumequeue.Queue) error {
+	delete(r.tails, q)
+	r.mode = fullScan
+	r.fullScanReason = "the last run ended while it was renumbering a queue of topic " + q.Topic()
+	return q.Purge()
+}
+
 // reserveClaimedOffsets makes a queue that ends in a shifted record (format.IsShifted) continue
 // after the offset that the record claims. A consumer of Apache RocketMQ may have committed that
-// offset, and a slave refuses a log in which two records have the same offset.
+// offset.
 func (r *recovery) reserveClaimedOffsets() error {
 	// After a crash of peregrine, save a read per queue: only a queue whose saved next offset is
 	// still ahead can end in a shifted record.

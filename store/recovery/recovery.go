@@ -264,7 +264,7 @@ func (r *recovery) loadAndScan(st *datadir.State) error {
 	if err := r.loadQueues(); err != nil {
 		return err
 	}
-	if err := r.purgeDeletedQueues(); err != nil {
+	if err := errors.Join(r.queues.PurgeHalfRenumbered(r.purgeHalfRenumbered), r.purgeDeletedQueues()); err != nil {
 		return err
 	}
 	r.escalateIfUnitsMissing()

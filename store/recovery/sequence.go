@@ -30,10 +30,15 @@ import (
 // Two effects of Apache RocketMQ are not corruption. A shifted record (format.IsShifted) counts
 // with the offset of its unit. And Apache may reuse an offset after losing units, so a single
 // record below the expected offset is accepted.
+//
+// Without their units, shifted records look like gaps, and a restart of Apache like a step back
+// over those gaps. The second and third row do not apply if that explains both records, as it does
+// for 9 and 8. Dispatch then gives the records their true offsets; see consumequeue/renumber.go.
 
 // sequence is the scan's position in one queue.
 type sequence struct {
 	next    message.QueueOffset // expected offset of the next record
+	skipped message.QueueOffset // offsets that gaps have left out, less those that were used again
 	pending *message.View       // an out-of-sequence record awaiting its successor; owns its slices
 }
 
@@ -192,22 +197,23 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	r.pendingCount--
 	// A batch record takes several offsets, and its unit is at the last of them.
 	expected := seq.next + v.Count() - 1
+	before, known := format.CorruptHeaderOf(r.knownCorrupt, v)
+	withoutGaps := seq.next - seq.skipped
+	mayBeShifted := !known && !v.IsBatch() && successor > withoutGaps && format.IsShifted(withoutGaps-1, v.QueueOffset)
 	var misrouted, misnumbered bool
 	switch {
 	case v.IsFiller() || (successor >= 0 && successor == v.QueueOffset+1):
 		// The record is valid. Either its successor continues from it, or it is a filler, whose
 		// queue offset the repair has taken from a unit.
-	case successor >= 0 && successor == expected+1:
+	case successor >= 0 && successor == expected+1 && !mayBeShifted:
 		misnumbered = true
-	case successor >= 0 && successor == seq.next:
-		_, known := format.CorruptHeaderOf(r.knownCorrupt, v)
+	case successor >= 0 && successor == seq.next && !mayBeShifted:
 		misrouted = known || v.QueueOffset > seq.next || v.QueueOffset < 0
 	default:
 		u, err := r.unitAt(q, expected)
 		if err != nil {
 			return err
 		}
-		before, known := format.CorruptHeaderOf(r.knownCorrupt, v)
 		pointsAtRecord := u.Phy == v.PhyOffset && u.Size == v.Size
 		knownMisnumbered := known && successor < 0 && before.Kind == format.CorruptQueueOffset
 		misnumbered = pointsAtRecord || knownMisnumbered
@@ -236,6 +242,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 		}
 	}
 	from := seq.next
+	seq.skipped = max(0, seq.skipped+format.FirstOffset(v)-from)
 	seq.next = v.QueueOffset + 1
 	if err := r.findMisroutedInGap(q, from, v.QueueOffset); err != nil {
 		return err

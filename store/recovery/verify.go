@@ -86,6 +86,14 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 			return nil
 		}
 	}
+	// A record that is newer than the queue's last record claims an offset a second time. It lacks
+	// its unit, and dispatch will make room for it by renumbering the queue.
+	if last, ok := q.LastUnit(); ok && last.Phy < v.PhyOffset {
+		if isIntact, err := r.isOnlyUnitOfOwnRecord(q, q.Max()-1, last); isIntact || err != nil {
+			r.firstUndispatched = min(r.firstUndispatched, v.PhyOffset)
+			return err
+		}
+	}
 	if kept, err := r.keepsUnit(q, v, u); kept || err != nil {
 		return err
 	}
