@@ -64,6 +64,20 @@ func (r *migrant) hasController() bool  { return r.isOn("enableControllerMode") 
 func (r *migrant) isPaused() bool       { return r.number(pauseKey) >= pauseBase }
 func (r *migrant) logStart() int64      { return max(r.number("commitLogMinOffset"), 0) }
 func (r *migrant) logEnd() int64        { return r.number("commitLogMaxOffset") }
+func (r *migrant) dispatchedEnd() int64 { return r.logEnd() - r.number("dispatchBehindBytes") }
+
+// problem says why a slave cannot serve all that its master has, or returns "". The text continues
+// a sentence that begins with the slave's address. verdict is CheckFailed if waiting cannot help,
+// and otherwise "".
+func (r *migrant) problem() (text, verdict string) {
+	if r.number("peregrineSkippedRecords") > 0 {
+		return "has skipped records that it cannot serve, and its log names them; " + inPlace, CheckFailed
+	}
+	if fault := cmp.Or(r.info["peregrineFault"], r.Error); fault != "" {
+		return "does not follow its master: " + fault, ""
+	}
+	return "", ""
+}
 
 // number returns a runtime statistic, or 0.
 func (r *migrant) number(key string) int64 {
@@ -95,6 +109,8 @@ type Migration struct {
 	c        *Client
 	name     string
 	toApache bool
+	// firstSeenEnd is where the successor's log ended at the first check; see checkSlave.
+	firstSeenEnd int64
 
 	// The remaining fields are from the last call of observe.
 	set       *ReplicaSet
@@ -232,7 +248,7 @@ func (m *Migration) withoutMaster() MigrationStep {
 // follow checks whether the switch may begin: the checks pass, and a successor has caught up. It
 // changes nothing. It requires a master that is to be replaced.
 func (m *Migration) follow(ctx context.Context) (MigrationStep, error) {
-	checks, err := m.checkAll(ctx)
+	checks, err := m.checkAll(ctx, CheckWarning)
 	if err != nil {
 		return MigrationStep{}, err
 	}

@@ -44,7 +44,7 @@ func TestMigrationChecks(t *testing.T) {
 		l.checkRetryTopics(nil)
 		l.checkKeys()
 		l.checkDisk()
-		l.checkLog()
+		l.checkSlave(CheckFailed)
 		var failures string
 		for _, check := range l.found {
 			if check.Verdict == CheckFailed {

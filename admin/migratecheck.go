@@ -33,7 +33,11 @@ const inPlace = "replace the master in place, on its own store, as in docs/migra
 
 // Check examines the master and, if there is one yet, its successor. It changes nothing. A switch
 // that has begun or ended has one finding, which says so.
-func (m *Migration) Check(ctx context.Context) ([]MigrationCheck, error) {
+//
+// ifStalled is the verdict for a successor that does not follow its master or has not dispatched
+// its log. It is CheckWarning before a switch, because Step waits for such a successor, which may
+// only be starting.
+func (m *Migration) Check(ctx context.Context, ifStalled string) ([]MigrationCheck, error) {
 	defer m.c.Close()
 	if err := m.observe(ctx); err != nil {
 		return nil, err
@@ -46,7 +50,7 @@ func (m *Migration) Check(ctx context.Context) ([]MigrationCheck, error) {
 	case m.isTarget(m.master):
 		return []MigrationCheck{{m.name, "master", CheckPassed, m.master.Addr + " runs " + m.targetName()}}, nil
 	}
-	return m.checkAll(ctx)
+	return m.checkAll(ctx, ifStalled)
 }
 
 // checklist collects the findings about a master that is to be replaced.
@@ -66,7 +70,7 @@ func (l *checklist) pass(check, format string, args ...any) {
 	}
 }
 
-func (m *Migration) checkAll(ctx context.Context) ([]MigrationCheck, error) {
+func (m *Migration) checkAll(ctx context.Context, ifStalled string) ([]MigrationCheck, error) {
 	topics, err := m.clientTopics(ctx, m.master)
 	if err != nil {
 		return nil, err
@@ -96,7 +100,7 @@ func (m *Migration) checkAll(ctx context.Context) ([]MigrationCheck, error) {
 	l.checkRetryTopics(topics)
 	l.checkKeys()
 	l.checkDisk()
-	l.checkLog()
+	l.checkSlave(ifStalled)
 	return l.found, nil
 }
 
@@ -253,12 +257,20 @@ func diskBytes(capacity string) float64 {
 	return FirstNumber(fields[2]) * math.Pow(1024, float64(strings.IndexByte("KMGTPE", fields[3][0])+1))
 }
 
-func (l *checklist) checkLog() {
+func (l *checklist) checkSlave(ifStalled string) {
 	master, next := l.master, l.successor
 	if next.logStart() > master.logStart() {
 		l.add("slave", CheckFailed, "the log of %s begins at %d, and the master's at %d; "+
 			"the slave lacks the older messages, so empty its store, and do not set syncFromLastFile",
 			next.Addr, next.logStart(), master.logStart())
+	}
+	// A busy slave always has some records to dispatch. So compare with its log at the first check,
+	// which a repeated check finds dispatched.
+	l.firstSeenEnd = min(cmp.Or(l.firstSeenEnd, next.logEnd()), next.logEnd())
+	if problem, verdict := next.problem(); problem != "" {
+		l.add("slave", cmp.Or(verdict, ifStalled), "%s %s", next.Addr, problem)
+	} else if behind := l.firstSeenEnd - next.dispatchedEnd(); behind > 0 {
+		l.add("slave", ifStalled, "%s has yet to put %d bytes of its log into its queues", next.Addr, behind)
 	}
 	l.pass("slave", "%s is %d bytes behind", next.Addr, max(master.logEnd()-next.logEnd(), 0))
 }

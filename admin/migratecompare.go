@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +18,7 @@ type replicaState struct {
 	tables map[string]string // the settings of each topic and group, by "topic T" or "group G"
 	users  map[string]string // likewise for users and policies
 	queues map[string]int64  // the next offsets
-	end    int64             // of the log; it is read last
+	last   *migrant          // has the end of the log; it is read last
 }
 
 // hasClients reports whether a topic belongs to applications, which includes their retry and dead
@@ -75,7 +76,7 @@ func (m *Migration) readState(ctx context.Context, r *migrant) (*replicaState, e
 	if now.info["bootTimestamp"] != r.info["bootTimestamp"] || now.isPaused() != r.isPaused() || now.Master != r.Master {
 		return nil, fmt.Errorf("%s has restarted, resumed or changed its role during the comparison", r.Addr)
 	}
-	s.end = now.logEnd()
+	s.last = now
 	return s, nil
 }
 
@@ -116,8 +117,8 @@ func firstDifference(a, b map[string]string) string {
 // returns the end of the log in that state.
 func (m *Migration) compare(ctx context.Context) (end int64, _ error) {
 	next := m.successor
-	if next.Error != "" {
-		return 0, fmt.Errorf("%s does not follow its master: %s", next.Addr, next.Error)
+	if problem, _ := next.problem(); problem != "" {
+		return 0, fmt.Errorf("%s %s", next.Addr, problem)
 	}
 	if next.OutOfSync {
 		return 0, fmt.Errorf("%s is %d bytes behind, and not in the SyncStateSet", next.Addr, max(m.master.logEnd()-next.logEnd(), 0))
@@ -131,10 +132,11 @@ func (m *Migration) compare(ctx context.Context) (end int64, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	if lack := got.lacks(want, m.toApache); lack != "" {
+	problem, _ := got.last.problem()
+	if lack := cmp.Or(problem, got.lacks(want, m.toApache)); lack != "" {
 		return 0, fmt.Errorf("%s %s", next.Addr, lack)
 	}
-	return want.end, nil
+	return want.last.logEnd(), nil
 }
 
 // lacks describes the first thing that s lacks compared with want, or returns "". The text
@@ -146,8 +148,10 @@ func (s *replicaState) lacks(want *replicaState, isApache bool) string {
 		userRemedy = "Apache RocketMQ copies no users, so make the same change there with mqadmin"
 		queueRemedy = "; if all its messages have expired, send a message to that queue, or " + inPlace
 	}
-	if s.end < want.end {
-		return fmt.Sprintf("is %d bytes behind", want.end-s.end)
+	// The ends of the queues do not show that everything is dispatched, because a shifted queue can
+	// end at a higher offset on the slave than on the master.
+	if behind := want.last.logEnd() - s.last.dispatchedEnd(); behind > 0 {
+		return fmt.Sprintf("is %d bytes behind", behind)
 	}
 	if name := firstDifference(s.users, want.users); name != "" {
 		return fmt.Sprintf("differs in %s; %s", name, userRemedy)

@@ -4,6 +4,7 @@ package interop
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -46,6 +47,7 @@ func Merged(all ...Conf) Conf {
 type Replica struct {
 	T        *testing.T
 	Apache   bool
+	Release  string // of Apache RocketMQ; ApacheVersion if empty
 	Binary   string // of peregrine
 	Dir      string
 	Host     string  // on which it listens
@@ -106,7 +108,7 @@ func (r *Replica) Start(changes ...Conf) *Replica {
 	var err error
 	if r.Apache {
 		r.Process, _, err = StartApacheReplica(ApacheOptions{Dir: r.Dir, Heap: "512m", Launcher: r.Launcher,
-			ClassPath: Need(t, "replication", func() (string, error) { return Tools.ServerClassPath(ApacheVersion) }),
+			ClassPath: Need(t, "replication", func() (string, error) { return Tools.ServerClassPath(cmp.Or(r.Release, ApacheVersion)) }),
 			Settings: Merged(Conf{"waitTimeMillsInSendQueue": "20000", "waitTimeMillsInPullQueue": "20000",
 				"osPageCacheBusyTimeOutMills": "20000"}, r.Conf)})
 	} else {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,7 +24,8 @@ func (a *app) migrateCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := a.checkMigration(ctx, brokers, back); err != nil || dryRun {
+			ifStalled := map[bool]string{true: admin.CheckFailed, false: admin.CheckWarning}[dryRun]
+			if err := a.checkMigration(ctx, brokers, back, ifStalled); err != nil || dryRun {
 				return err
 			}
 			for _, b := range brokers {
@@ -39,10 +41,10 @@ func (a *app) migrateCommand() *cobra.Command {
 }
 
 // checkMigration covers all broker names before the first is switched.
-func (a *app) checkMigration(ctx context.Context, brokers []admin.Server, back bool) (failed error) {
+func (a *app) checkMigration(ctx context.Context, brokers []admin.Server, back bool, ifStalled string) (failed error) {
 	a.out.Table("BROKER", "CHECK", "VERDICT", "DETAIL")
 	for _, b := range brokers {
-		checks, err := checkWithRetries(ctx, a.Migration(b.Name, back))
+		checks, err := checkWithRetries(ctx, a.Migration(b.Name, back), ifStalled)
 		if err != nil {
 			checks = []admin.MigrationCheck{{Broker: b.Name, Check: "replicas", Verdict: admin.CheckFailed, Detail: err.Error()}}
 		}
@@ -56,12 +58,14 @@ func (a *app) checkMigration(ctx context.Context, brokers []admin.Server, back b
 	return errors.Join(failed, a.out.Flush())
 }
 
-// checkWithRetries allows for brokers that are changing their roles after an interrupted command.
-func checkWithRetries(ctx context.Context, m *admin.Migration) ([]admin.MigrationCheck, error) {
+// checkWithRetries allows for brokers that are changing their roles after an interrupted command,
+// and for a slave that is still connecting or dispatching.
+func checkWithRetries(ctx context.Context, m *admin.Migration, ifStalled string) ([]admin.MigrationCheck, error) {
 	deadline := time.Now().Add(10 * migrationPoll)
 	for {
-		checks, err := m.Check(ctx)
-		if err == nil || time.Now().After(deadline) || !loop.Sleep(ctx, migrationPoll) {
+		checks, err := m.Check(ctx, ifStalled)
+		slaveFails := func(c admin.MigrationCheck) bool { return c.Check == "slave" && c.Verdict == admin.CheckFailed }
+		if (err == nil && !slices.ContainsFunc(checks, slaveFails)) || time.Now().After(deadline) || !loop.Sleep(ctx, migrationPoll) {
 			return checks, err
 		}
 	}
@@ -91,7 +95,7 @@ func (a *app) migrate(ctx context.Context, name string, back bool) error {
 		}
 		if step.State == admin.MigrationReady {
 			// The slave may have started since the first check, and may have warnings of its own.
-			if err := a.checkMigration(ctx, []admin.Server{{Name: name}}, back); err != nil {
+			if err := a.checkMigration(ctx, []admin.Server{{Name: name}}, back, admin.CheckWarning); err != nil {
 				return err
 			}
 			if err := a.confirm("pause the producers and consumers of %s, and replace its master", name); err != nil {

@@ -139,15 +139,57 @@ func TestMigrateRefusesWhatASwitchWouldLose(t *testing.T) {
 	}
 }
 
+// slaveFaults are the ways in which the check "slave" fails, by what the command says about each.
+var slaveFaults = map[string]func(*migrating){
+	addr2 + " does not follow its master: wrong epoch": func(m *migrating) { m.slave.replicationError = "wrong epoch" },
+	addr2 + " does not follow its master: no dispatch": func(m *migrating) { m.slave.info["peregrineFault"] = "no dispatch" },
+	"its log names them; replace the master in place, on its own store, as in docs/migrate/replace-a-broker.md": func(m *migrating) {
+		m.slave.info["peregrineSkippedRecords"] = "1"
+	},
+	" 77 bytes ": func(m *migrating) { m.slave.info["dispatchBehindBytes"] = "77" },
+}
+
+func TestMigrateFailsForASlaveThatCannotServeEverything(t *testing.T) {
+	for want, makeFault := range slaveFaults {
+		for _, line := range []string{"migrate --yes", "migrate --dry-run"} {
+			runVirtual(t, line+": "+want, func(t *testing.T) {
+				m := newMigrating(t)
+				makeFault(m)
+				// A switch waits for a slave that may yet recover.
+				ending := fails
+				if line == "migrate --yes" && !strings.Contains(want, "replace-a-broker.md") {
+					ending = waits
+				}
+				m.expect(line, outcome{ending: ending, output: want})
+			})
+		}
+	}
+}
+
+func TestMigrateAcceptsABusySlaveThatHasJustConnected(t *testing.T) {
+	runVirtual(t, "dry run", func(t *testing.T) {
+		m := newMigrating(t)
+		m.slave.replicationError = "connecting to the master"
+		m.slave.info["dispatchBehindBytes"] = "77"
+		time.AfterFunc(3*time.Second, func() {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.slave.replicationError = ""
+			m.slave.logEnd += 100
+			m.master.logEnd += 100
+		})
+		m.expect("migrate --dry-run", outcome{ending: succeeds, output: addr2 + " is 0 bytes behind"})
+	})
+}
+
 // successorGaps are the ways in which a successor can lack something that the master has, by what
 // the command says about each.
 var successorGaps = map[string]func(*migrating){
-	addr2 + " does not follow its master: wrong epoch": func(m *migrating) { m.slave.replicationError = "wrong epoch" },
-	"and not in the SyncStateSet":                      func(m *migrating) { m.slave.isOutOfSync = true },
-	"waiting: " + addr2 + " is 1 bytes":                func(m *migrating) { m.master.logEnd++ },
-	"up to offset 10 of 11":                            func(m *migrating) { m.master.queueEnd++ },
-	"the last change of topic T":                       func(m *migrating) { m.master.topics["T"] = topicT("message.type=DELAY") },
-	"the last change of topic Deleted":                 func(m *migrating) { m.slave.topics["Deleted"] = topicT("") },
+	"and not in the SyncStateSet":       func(m *migrating) { m.slave.isOutOfSync = true },
+	"waiting: " + addr2 + " is 1 bytes": func(m *migrating) { m.master.logEnd++ },
+	"up to offset 10 of 11":             func(m *migrating) { m.master.queueEnd++ },
+	"the last change of topic T":        func(m *migrating) { m.master.topics["T"] = topicT("message.type=DELAY") },
+	"the last change of topic Deleted":  func(m *migrating) { m.slave.topics["Deleted"] = topicT("") },
 	"the last change of group G": func(m *migrating) {
 		m.master.groups["G"] = wire.SubscriptionGroupConfig{RetryMaxTimes: 3}
 	},
@@ -181,6 +223,7 @@ func TestMigrateDoesNotPauseTheMasterUntilTheSuccessorHasCaughtUp(t *testing.T) 
 // comparison.
 func TestMigrateElectsNoSuccessorThatLacksSomething(t *testing.T) {
 	gaps := maps.Clone(successorGaps)
+	maps.Copy(gaps, slaveFaults)
 	gaps["has yet to copy the master's offsets of group G in topic T"] = func(m *migrating) { m.master.committed++ }
 	gaps["copy the master's offsets of group G"] = func(m *migrating) { m.slave.committed++ } // the group would skip a message
 	gaps["offsets of group G in topic T"] = func(m *migrating) {

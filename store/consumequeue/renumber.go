@@ -58,8 +58,7 @@ func (q *Queue) renumber(end message.QueueOffset) error {
 		return missing == 0
 	})
 	// The offsets below Min count as gaps too, because the rejected send may be older than the log.
-	from -= missing
-	if err != nil || from < 0 {
+	if from -= missing; err != nil || from < 0 {
 		return err
 	}
 	q.table.logger.Info("moving the messages of a shifted queue to lower offsets", "topic", q.topic, "queue", q.id, "from", from,

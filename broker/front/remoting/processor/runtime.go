@@ -27,6 +27,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		"brokerVersion":                   number(int64(wire.Version)),
 		"stateHistory":                    s.State.History(),
 		"peregrineTime":                   number(int64(s.Store.Now())),
+		"peregrineSkippedRecords":         number(s.Store.CorruptionCount()),
 		"brokerActive":                    strconv.FormatBool(s.Replication.IsMaster()),
 		"bootTimestamp":                   number(int64(s.Boot)),
 		"runtime":                         upTime(now - s.Boot),
