@@ -321,11 +321,6 @@ func (lay *Layout) inspectQueue(set base.Settings, q queueListing) error {
 	if err != nil {
 		return err
 	}
-	for i, f := range files {
-		if i > 0 && f.Start != files[i-1].Start+set.QueueFileBytes {
-			lay.Warn("%s: the preceding file is missing; older ConsumeQueue entries of the queue cannot be read", f.Path)
-		}
-	}
 	isApacheLightQueue := strings.HasPrefix(q.topic, message.LightPrefix) && len(files) > 0 && lay.Run == 0
 	if isApacheLightQueue && !set.LightQueues {
 		return base.Refuse(filepath.Dir(q.dir), "this is a light message queue, which recovery would empty; "+

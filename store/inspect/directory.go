@@ -319,6 +319,9 @@ func (d *Directory) checkFiles(files []File, size int64, kind, key, apache strin
 		if n := len(kept); n > 0 && f.Start != kept[n-1].Start+size {
 			missing := *finding
 			missing.incomplete = kind != KindLogFile
+			if kind == KindQueueFile {
+				missing.Apache = "Apache RocketMQ starts, and does not serve the messages of the missing files"
+			}
 			d.add(missing.format("the preceding files, from %020d, are missing", kept[n-1].Start+size))
 		}
 		kept = append(kept, f)

@@ -336,3 +336,10 @@ func TestDistantFileNames(t *testing.T) {
 	must(t, m.open(t).Records(Filter{}, 0, func(Record) bool { return true }))
 	must(t, m.open(t).Units(Filter{}, 0, func(QueueUnit) bool { return true }))
 }
+
+func TestApacheStartsWithAGapInAQueue(t *testing.T) {
+	m := fixture(t, "clean-5.5.0")
+	m.remove("consumequeue/FixA/0/00000000000000004000")
+	all, _ := verify(t, m.open(t))
+	testutil.Equal(t, "what Apache does", all[0].Apache, "Apache RocketMQ starts, and does not serve the messages of the missing files")
+}

@@ -70,6 +70,22 @@ func (r *recovery) resizeDamagedFiles() error {
 	return nil
 }
 
+// removeFilesBeforeGaps deletes the queue files that loadQueues has left out. Their messages have
+// expired, or the scan has emptied the queue so that dispatch rebuilds it. Retention would never
+// delete these files, and the gap could cause a full scan at every start. If a power cut brings
+// a file back, the next start deletes it again.
+func (r *recovery) removeFilesBeforeGaps() error {
+	for _, d := range r.lay.Queues {
+		loaded := datadir.ContiguousSuffix(d.Files, r.set.QueueFileBytes)
+		for _, f := range d.Files[:len(d.Files)-len(loaded)] {
+			if err := r.fsys.Remove(f.Path); sysio.IgnoreMissing(err) != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // removeDamagedIndexFiles leaves gaps that the index fills from the log. It runs after the scan,
 // which can use the items to find records. A read-only index ignores such files.
 func (r *recovery) removeDamagedIndexFiles() error {

@@ -34,7 +34,7 @@ const (
 )
 
 // PredictFullScan returns why the next start would scan the whole log, or "". It adds to
-// lay.Warnings, and changes no file. A broker that isRunning is expected to stop cleanly.
+// lay, and changes no file. A broker that isRunning is expected to stop cleanly.
 func PredictFullScan(fsys sysio.FS, set base.Settings, lay *datadir.Layout, now message.Millis, isRunning bool) string {
 	r := &recovery{fsys: fsys, set: set, lay: lay, isRunning: isRunning}
 	for _, f := range lay.Log {
@@ -45,10 +45,12 @@ func PredictFullScan(fsys sysio.FS, set base.Settings, lay *datadir.Layout, now 
 	st, err := datadir.ReadState(fsys, set.Root)
 	if st != nil && len(lay.Suspended) > 0 {
 		// The queues of batch topics are not in the layout until the start has resumed them.
-		st.Queues = slices.DeleteFunc(st.Queues, func(q datadir.QueueState) bool {
-			_, err := fsys.Stat(filepath.Join(set.Root, format.BatchQueueDirName, q.Topic))
-			return err == nil
-		})
+		for _, q := range st.Queues {
+			dir := filepath.Join(set.QueueDir, q.Topic, fmt.Sprint(q.ID, format.SuspendedSuffix))
+			if slices.Contains(lay.Suspended, dir) {
+				_ = lay.AddQueue(fsys, q.Topic, q.ID, dir) // after an error, the queue counts as changed
+			}
+		}
 	}
 	r.chooseMode(st, err)
 	if r.mode == fullScan {
@@ -84,6 +86,7 @@ func (r *recovery) chooseMode(st *datadir.State, err error) {
 		r.steps = st.ClockSteps
 	}
 	r.powerCut = r.lay.Crashed && r.lay.Run != 0 && st.MayHaveLostWrites(r.fsys)
+	gap := r.queueGap()
 	var reason string
 	switch {
 	case err != nil:
@@ -92,6 +95,8 @@ func (r *recovery) chooseMode(st *datadir.State, err error) {
 		reason = "the list of deleted topics is corrupt or missing"
 	case len(r.lay.Damaged) > 0:
 		reason = "a queue file had the wrong length"
+	case gap != "":
+		reason = gap
 	case r.lay.ApacheRanLast && r.lay.Crashed && st == nil:
 		reason = "Apache RocketMQ did not stop cleanly"
 	case st == nil:
@@ -128,6 +133,21 @@ func (r *recovery) chooseMode(st *datadir.State, err error) {
 			r.mode = takeover
 		}
 	}
+}
+
+// queueGap describes a gap between two files of a queue, or returns "". A queue is loaded only from
+// its last gap on, so without a full scan consumers would skip all messages before the gap. A gap
+// does not count if those messages have expired.
+func (r *recovery) queueGap() string {
+	for _, d := range r.lay.Queues {
+		if files := datadir.ContiguousSuffix(d.Files, r.set.QueueFileBytes); len(files) < len(d.Files) {
+			next := r.newUnitReader(files, 1).at(message.QueueOffset(files[0].Start / format.UnitBytes))
+			if !next.Valid() || next.IsPreBlank() || next.Phy > r.minPhy() {
+				return fmt.Sprintf("queue %s-%d lacks the file before %s", d.Topic, d.ID, filepath.Base(files[0].Path))
+			}
+		}
+	}
+	return ""
 }
 
 // queueName identifies a queue that may not be in the table.

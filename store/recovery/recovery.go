@@ -178,7 +178,7 @@ func (r *recovery) run(progress func(Progress)) error {
 		return err
 	}
 	r.syncTruncation()
-	if err := r.removeDamagedIndexFiles(); err != nil {
+	if err := errors.Join(r.removeFilesBeforeGaps(), r.removeDamagedIndexFiles()); err != nil {
 		return err
 	}
 	if err := r.warnLostExt(); err != nil {

@@ -175,7 +175,7 @@ func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View)
 	}
 	joins := v.QueueOffset+1 == q.FirstStored()
 	if (known && before.offset+1 == format.FirstOffset(v)) || joins {
-		r.logger.Warn("oldest queue files are missing; rebuilding the queue",
+		r.logger.Warn("queue files are missing; rebuilding the queue",
 			"topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
 		r.firstUndispatched = min(r.firstUndispatched, before.first)
 		delete(r.orphans, q)
