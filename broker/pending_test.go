@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -403,4 +404,64 @@ func TestASlaveKnowsTheCopyOfAPoppedMessage(t *testing.T) {
 	a.HandOver(1, b, 2)
 	b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
 	b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x'")
+}
+
+// The oldest file of the slave looks a month older than the same file of the master.
+func TestASlaveKeepsPoppedMessagesForAFailover(t *testing.T) {
+	t.Parallel()
+	for _, next := range []string{"failover", "copy", "ack"} {
+		t.Run(next, func(t *testing.T) {
+			t.Parallel()
+			a, b := Start(t, AsGRPCReplica(), With(pendingSettings...), With("fileReservedTime=0")).Pair()
+			a.Admin.Put("T", "k=x")
+			popped := a.Admin.ExpectPop(PopHeader("p", "T", 600_000), "x")
+			a.Admin.FillLog(a)
+			a.Admin.FillLog(a)
+			testutil.Eventually(t, "the slave's log", func() bool { return b.Store.Flushed() >= a.Store.Wrote() })
+			b.Persist()
+			backdate(t, b.Disk.(*faultfs.FS), b.Store.CommitLog().Segments()[0].Path, 30*24*time.Hour)
+			testutil.Eventually(t, "the slave's decision about the file", func() bool {
+				b.Persist()
+				b.AwaitRetention(0)
+				return b.Store.MinPhy() > 0 || b.Log.Count("kept for its pending messages") > 0
+			})
+			testutil.Equal(t, "start of the slave's log", b.Store.MinPhy(), 0)
+
+			switch next {
+			case "failover":
+				a.HandOver(1, b, 2)
+			case "copy":
+				a.Store.SetShortOfSpace(true)
+				a.Persist()
+				a.AwaitRetention(1)
+			case "ack":
+				a.Admin.ExpectReply(0, wire.RequestAckMessage, &popped[0].Ack, "")
+			}
+			b.AwaitRetention(1)
+			testutil.Equal(t, "lost popped messages", b.Store.Retention().LostPopped, 0)
+			testutil.Equal(t, "warnings of a loss", b.Log.Count("without an acknowledgement"), 0)
+			if next == "copy" {
+				a.HandOver(1, b, 2)
+			}
+			if next != "ack" {
+				b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+				b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x'")
+			}
+		})
+	}
+}
+
+// backdate makes a file look as if it was last written that long ago.
+func backdate(t *testing.T, disk *faultfs.FS, path string, age time.Duration) {
+	t.Helper()
+	file, err := disk.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	disk.SetClock(func() time.Time { return time.Now().Add(-age) })
+	defer disk.SetClock(time.Now)
+	if _, err := file.WriteAt([]byte{0}, 0); err != nil { // the high byte of a record's size
+		t.Fatal(err)
+	}
 }

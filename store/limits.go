@@ -18,6 +18,10 @@ const (
 	// poppedHoldMax is how long popped messages keep a log file after it has expired. Up to a day
 	// of that passes before deleteWhen comes, which leaves a delivery 12 hours.
 	poppedHoldMax = 36 * time.Hour
+	// copiesWaitMax is how long after the expiry of a log file a slave waits for its master to copy
+	// the popped messages. A master does that within poppedHoldMax and a day. The copies never come
+	// if the master has given the messages up, is Apache RocketMQ, or is gone.
+	copiesWaitMax = 7 * 24 * time.Hour
 	// A deleted file is freed in steps of shrinkStepBytes, shrinkPause apart: 0.2 s for 1 GiB.
 	shrinkStepBytes = 64 << 20
 	shrinkPause     = 10 * time.Millisecond

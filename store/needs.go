@@ -118,19 +118,19 @@ func (s *Store) onlyInLog(start, end message.PhyOffset) (counts backlogCounts, _
 	return counts, err
 }
 
-// copyForward asks the services to do without f. It returns what is then left, as onlyInLog does.
-func (c *cleaner) copyForward(f *format.Segment) (backlogCounts, error) {
+// copyForward asks the services to do without f, and logs a failure. A slave has nothing to ask.
+func (c *cleaner) copyForward(f *format.Segment) error {
 	var failed error
 	err := c.s.eachOnlyInLog(f.Start, f.End, func(b Backlog, from, to message.QueueOffset) {
 		if b.CopyForward != nil {
 			failed = cmp.Or(failed, b.CopyForward(from, to))
 		}
 	})
-	if err := cmp.Or(err, failed); err != nil {
+	if err = cmp.Or(err, failed); err != nil {
 		c.s.logger.Warn("copying popped messages out of an expired commitlog file failed", "file", f.Path, "err", err,
 			"hint", "add space, or delete the group or reset its offsets")
 	}
-	return c.s.onlyInLog(f.Start, f.End)
+	return err
 }
 
 // eachOnlyInLog visits the parts of the backlogs that onlyInLog counts.
@@ -186,6 +186,11 @@ type lossCounts [backlogKinds]atomic.Int64
 
 // noteLost counts and logs the pending messages of a deleted file.
 func (c *cleaner) noteLost(path string, lost backlogCounts, force bool) {
+	// Popped messages that a slave deletes are not lost, because the master has them or has reported
+	// their loss. If this slave is elected without the copies, package pop reports each message.
+	if c.s.log.IsReplica() {
+		lost[BacklogPopped] = 0
+	}
 	for kind, n := range lost {
 		c.counts.lost[kind].Add(n)
 		switch {

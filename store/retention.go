@@ -229,19 +229,21 @@ func (c *cleaner) warnIfStuck(f *format.Segment) {
 func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, gone, force bool) bool {
 	lost, err := c.s.onlyInLog(f.Start, f.End)
 	needsOnlyCopies := lost[BacklogPopped] > 0 && (force || lost[BacklogDelayed]+lost[BacklogHalf] == 0)
+	copyFailed := false
 	if needsOnlyCopies && c.cannotWait(overdue) {
-		lost, err = c.copyForward(f)
+		copyFailed = c.copyForward(f) != nil
+		lost, err = c.s.onlyInLog(f.Start, f.End)
 	}
 	if err != nil {
 		c.s.logger.Warn("cannot tell whether a commitlog file has pending messages", "file", f.Path, "err", err)
 	}
 
-	// Popped messages hold an expired file for at most poppedHoldMax. For delayed and half
-	// messages, the broker's settings bound the wait. But any consumer can keep a popped message
-	// invisible for ever, and an ordered message stays popped when its consumer has gone. Since
-	// files are deleted in order, that would stop the expiry of every topic.
+	// Popped messages that cannot be copied hold an expired file for at most poppedHoldMax. For
+	// delayed and half messages, the broker's settings bound the wait. But any consumer can keep a
+	// popped message invisible for ever, and an ordered message stays popped when its consumer has
+	// gone. Since files are deleted in order, that would stop the expiry of every topic.
 	holding := lost
-	if overdue >= poppedHoldMax {
+	if overdue >= poppedHoldMax && (copyFailed || !c.mayAwaitCopies(f)) {
 		holding[BacklogPopped] = 0
 	}
 	if !force && (err != nil || holding != backlogCounts{}) {
@@ -253,6 +255,15 @@ func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, 
 	}
 	c.noteLost(f.Path, lost, force)
 	return true
+}
+
+// mayAwaitCopies reports whether f may stay for popped messages that this broker has not tried to
+// copy. A slave cannot copy them, and if it is elected before the master's copies have arrived, f
+// is all that it has. The age of f is taken from the store time of the next record. Unlike the time
+// of the file, that is the same on all replicas.
+func (c *cleaner) mayAwaitCopies(f *format.Segment) bool {
+	age := time.Duration(c.s.log.Now()-c.s.log.StoreTimeFrom(f.End)) * time.Millisecond
+	return age.Abs() < c.set().Keep+copiesWaitMax && c.disk().forceRoom >= 0
 }
 
 // cannotWait reports whether a file has expired and must go without waiting for acks.

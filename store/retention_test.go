@@ -645,7 +645,10 @@ func TestPoppedMessageHoldsTheLogForALimitedTime(t *testing.T) {
 	for kind, first := range map[BacklogKind]int64{BacklogPopped: 2, BacklogDelayed: 0} {
 		a := newAged(t)
 		a.fill(3)
-		a.s.RetainBacklogs(func(yield func(Backlog) bool) { yield(Backlog{Kind: kind, Queue: a.s.Queue("T", 0)}) })
+		a.s.RetainBacklogs(func(yield func(Backlog) bool) {
+			cannotCopy := func(_, _ message.QueueOffset) error { return ErrDiskFull }
+			yield(Backlog{Kind: kind, Queue: a.s.Queue("T", 0), CopyForward: cannotCopy})
+		})
 		a.pass(88 * time.Hour) // 04:00
 		a.expect(kind.String()+", just expired", 0, 2)
 		a.pass(24 * time.Hour)

@@ -48,6 +48,13 @@ func (l *CommitLog) SetReplica(replica bool) {
 	l.replica = replica
 }
 
+// IsReplica returns the last argument of SetReplica.
+func (l *CommitLog) IsReplica() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.replica
+}
+
 // Appending reports whether the append lock is held. If that stays so while Wrote stands still, an
 // append is waiting for the disk.
 func (l *CommitLog) Appending() bool {
