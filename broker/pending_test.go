@@ -114,6 +114,18 @@ func TestForcedLossOfPendingMessagesIsCounted(t *testing.T) {
 			t.Errorf("no line says %s", kind)
 		}
 	}
+	b.Shutdown()
+	b = Start(t, OnDisk(disk), With(pendingSettings...))
+	b.Admin = b.Connect()
+	info := runtimeInfo(t, b)
+	if got, want := info["peregrineLosses"], "has deleted pending messages [kind=delayed messages=2"; !strings.Contains(got, want) {
+		t.Errorf("after a restart, health gets %q, want it to contain %q", got, want)
+	}
+	testutil.Equal(t, "fault", info["peregrineFault"], "")
+	if err := disk.Remove(b.Store.Losses().Path); err != nil {
+		t.Fatal(err)
+	}
+	testutil.Eventually(t, "the end of the report", func() bool { return runtimeInfo(t, b)["peregrineLosses"] == "" })
 }
 
 // The disk limit deletes the pending messages long before the next periodic upload.
@@ -440,6 +452,7 @@ func TestASlaveKeepsPoppedMessagesForAFailover(t *testing.T) {
 			b.AwaitRetention(1)
 			testutil.Equal(t, "lost popped messages", b.Store.Retention().LostPopped, 0)
 			testutil.Equal(t, "warnings of a loss", b.Log.Count("without an acknowledgement"), 0)
+			testutil.Equal(t, "losses", runtimeInfo(t, b)["peregrineLosses"], "")
 			if next == "copy" {
 				a.HandOver(1, b, 2)
 			}
@@ -449,6 +462,22 @@ func TestASlaveKeepsPoppedMessagesForAFailover(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPoppedMessageThatASlaveHadToDeleteIsALossOnceItIsElected(t *testing.T) {
+	t.Parallel()
+	a, b := Start(t, AsGRPCReplica(), With(pendingSettings...)).Pair()
+	a.Admin.Put("T", "k=x")
+	popped := a.Admin.ExpectPop(PopHeader("p", "T", 600_000), "x")
+	a.Admin.FillLog(a)
+	testutil.Eventually(t, "the slave's log", func() bool { return b.Store.Flushed() >= a.Store.Wrote() })
+	forceDeletion(b, b.Disk.(*faultfs.FS), 1)
+	testutil.Equal(t, "losses of the slave", runtimeInfo(t, b)["peregrineLosses"], "")
+	a.HandOver(1, b, 2)
+	b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+	testutil.Eventually(t, "the loss", func() bool {
+		return strings.Contains(runtimeInfo(t, b)["peregrineLosses"], "group=p topic=T queue=0 offset=0")
+	})
 }
 
 // backdate makes a file look as if it was last written that long ago.

@@ -213,7 +213,7 @@ func (r *reader) handleCorrupt(cause error, fileEnd message.PhyOffset) error {
 	if r.at.Pos >= r.d.recovered {
 		return err
 	}
-	r.d.logger.Warn("skipping the rest of a corrupt log file", "err", err)
+	r.d.opts.Store.Losses().Report(true, r.d.logger.Warn, "skipping the rest of a corrupt log file", "err", err)
 	r.skipTo(fileEnd)
 	return nil
 }
@@ -433,7 +433,7 @@ func (r *reader) park(seen message.PhyOffset) {
 // skipExpired skips log files that retention deleted before they were dispatched.
 func (r *reader) skipExpired() {
 	if oldest := r.log.MinPhy(); r.at.Pos < oldest {
-		r.d.logger.Warn("log files were deleted before dispatch; their messages are lost",
+		r.d.opts.Store.Losses().Report(true, r.d.logger.Warn, "log files were deleted before dispatch; their messages are lost",
 			"from", int64(r.at.Pos), "to", int64(oldest))
 		r.d.counters.expiredBytes.Add(int64(oldest - r.at.Pos))
 		r.at.Pos = oldest

@@ -97,7 +97,7 @@ func (s *shard) dropRejected(g *group, run []store.Unit, err error) bool {
 	if !isPermanent(err) || run[len(run)-1].Phy >= s.d.recovered {
 		return false
 	}
-	s.d.logger.Error("skipping records with an invalid queue or offset", "topic", g.queue.Topic(),
+	s.d.opts.Store.Losses().Report(true, s.d.logger.Error, "skipping records with an invalid queue or offset", "topic", g.queue.Topic(),
 		"queue", int32(g.queue.ID()), "offset", int64(g.first), "records", len(run), "phyOffset", int64(run[0].Phy), "err", err)
 	return true
 }

@@ -165,8 +165,11 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 // rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
-// CorruptionCount returns the number of corrupt records and units that readers have found since
-// Open.
+// Losses returns the list of lost messages, to which every service reports what it has to skip.
+func (s *Store) Losses() *datadir.Losses { return s.dir.Losses }
+
+// CorruptionCount returns how many of the Losses are messages that a queue cannot serve, as found
+// in this run or an earlier run.
 func (s *Store) CorruptionCount() int64 { return s.queues.CorruptionCount() }
 
 // SetBatchTopic tells whether a topic has queue.type=BatchCQ, and so needs the files of package

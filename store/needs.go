@@ -184,10 +184,10 @@ func (c *cleaner) noteKept(f *format.Segment, pending backlogCounts) {
 // lossCounts are the pending messages that retention has deleted.
 type lossCounts [backlogKinds]atomic.Int64
 
-// noteLost counts and logs the pending messages of a deleted file.
+// noteLost counts and reports the pending messages of a deleted file.
 func (c *cleaner) noteLost(path string, lost backlogCounts, force bool) {
-	// Popped messages that a slave deletes are not lost, because the master has them or has reported
-	// their loss. If this slave is elected without the copies, package pop reports each message.
+	// Popped messages that a slave deletes are not lost: the master has them, or has reported their
+	// loss. If this slave is elected without the copies, package pop reports each message.
 	if c.s.log.IsReplica() {
 		lost[BacklogPopped] = 0
 	}
@@ -195,11 +195,12 @@ func (c *cleaner) noteLost(path string, lost backlogCounts, force bool) {
 		c.counts.lost[kind].Add(n)
 		switch {
 		case n > 0 && force:
-			c.s.logger.Error("the disk limit has deleted pending messages", "kind", BacklogKind(kind).String(), "messages", n, "file", path,
+			c.s.Losses().Report(true, c.s.logger.Error, "the disk limit has deleted pending messages",
+				"kind", BacklogKind(kind).String(), "messages", n, "file", path,
 				"hint", "add space, set peregrine.tier, or set cleanFileForciblyEnable=false to reject sends instead")
 		case n > 0:
-			c.s.logger.Warn("popped messages have expired without an acknowledgement", "messages", n, "file", path,
-				"hint", "look for a group that has stopped or is stuck with peregrine group lag")
+			c.s.Losses().Report(true, c.s.logger.Warn, "popped messages have expired without an acknowledgement",
+				"messages", n, "file", path, "hint", "look for a group that has stopped or is stuck with peregrine group lag")
 		}
 	}
 }

@@ -72,6 +72,7 @@ func (g *queueGap) checkStarts(scans bool) {
 		s := openPredicted(g.t, g.fsys, g.set)
 		testutil.Equal(g.t, fmt.Sprint("full scan in round ", round), s.Recovery().FullScan, scans && round == 0)
 		checkServed(g.t, round, delivered(g.t, s), g.want)
+		testutil.Equal(g.t, "losses", strings.Join(s.Losses().List(), "\n"), "")
 		g.stop(s, stop)
 	}
 }

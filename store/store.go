@@ -104,6 +104,7 @@ func open(
 		s.release()
 		return nil, err
 	}
+	s.dir.Losses.Save()
 	s.OnDelete(s.batches.Remove)
 	s.resumeReplica()
 	// Record that the store is running before preallocation changes the log files, which a state
@@ -156,6 +157,7 @@ func (s *Store) tick() {
 	}
 	s.queues.SweepRings()
 	s.queues.SweepStreams()
+	s.dir.Losses.Save()
 	s.updateCheckpoint()
 	if err := s.dir.Checkpoint.Save(false); err != nil {
 		s.logger.Warn("checkpoint write failed", "err", err)
@@ -176,6 +178,7 @@ func (s *Store) close(clean bool) error {
 	s.log.Stop()
 	s.loops.Stop()
 	s.batches.Stop()
+	s.dir.Losses.Save()
 	err := s.cleaner.finish()
 	_, syncErr := s.log.Sync(s.log.Wrote())
 	err = errors.Join(err, syncErr)

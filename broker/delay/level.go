@@ -85,8 +85,8 @@ func (l *level) correct() {
 		return
 	}
 	l.s.corrected.Add(1)
-	l.s.logger.Warn("correcting delay offset outside its queue", "delayLevel", l.id+1, "stored", from, "corrected", to,
-		"min", q.First(), "max", q.Max())
+	l.s.opts.Store.Losses().Report(to > max(from, 0), l.s.logger.Warn, "correcting delay offset outside its queue",
+		"delayLevel", l.id+1, "stored", from, "corrected", to, "min", q.First(), "max", q.Max())
 }
 
 // run delivers until Stop.
@@ -167,7 +167,8 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool, err error) {
 func (l *level) skipDeleted(first message.QueueOffset) {
 	if l.next < first {
 		l.counters.expired.Add(uint64(first - l.next))
-		l.warn("retention deleted delayed messages before they were due", "from", l.next, "to", first)
+		l.s.opts.Store.Losses().Report(true, l.warn, "retention deleted delayed messages before they were due",
+			"queue", l.id, "from", l.next, "to", first)
 		l.advance(first)
 	}
 }
@@ -273,7 +274,8 @@ func (l *level) drop(u *store.Unit, cause error) error {
 
 func (l *level) dropped(u *store.Unit, cause error) {
 	l.counters.undeliverable.Add(1)
-	l.warn("skipping undeliverable delayed message", "position", u.Phy, "offset", l.next, "err", cause)
+	l.s.opts.Store.Losses().Report(!errors.Is(cause, ErrTopicDeleted), l.warn, "skipping undeliverable delayed message",
+		"position", u.Phy, "queue", l.id, "offset", l.next, "err", cause)
 }
 
 func (l *level) advance(to message.QueueOffset) {

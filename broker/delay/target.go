@@ -17,6 +17,8 @@ var (
 	ErrUndeliverable = errors.New("the message cannot be delivered")
 	// ErrNoDestination is the error for a record that Restore rejects.
 	ErrNoDestination = fmt.Errorf("%w: the record has no valid REAL_TOPIC and REAL_QID", ErrUndeliverable)
+	// ErrTopicDeleted matches the only cause of ErrUndeliverable that is no loss.
+	ErrTopicDeleted = errors.New("deleted after the message was sent")
 )
 
 // Target appends delayed and timer messages to their real topics.
@@ -34,7 +36,7 @@ func (t *Target) Deliver(batch []store.Message, source message.PhyOffset) error 
 	m.PreparedTransactionOffset = source
 	m.Purpose = account.Prepaid
 	if t.Store.TopicDeletedAfter(string(m.Topic), source) {
-		return fmt.Errorf("%w: topic %s was deleted after the message was sent", ErrUndeliverable, m.Topic)
+		return fmt.Errorf("%w: topic %s was %w", ErrUndeliverable, m.Topic, ErrTopicDeleted)
 	}
 
 	// The topic may have shrunk during the delay, and no consumer would read the old queue.

@@ -192,5 +192,6 @@ func (s *Service) deliver(k key, v *message.View) error {
 
 func (s *Service) skipped(phy message.PhyOffset, cause error) {
 	s.counters.undeliverable.Add(1)
-	s.logger.Warn("skipping undeliverable timer message", "position", phy, "err", cause)
+	s.opts.Store.Losses().Report(!errors.Is(cause, delay.ErrTopicDeleted), s.logger.Warn, "skipping undeliverable timer message",
+		"position", phy, "err", cause)
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -13,11 +12,11 @@ import (
 
 // reader iterates over sorted entries. It skips corrupt ones.
 type reader struct {
-	src      io.ReaderAt
-	name     string
-	logger   *slog.Logger
-	at, size int64
-	consumed int64 // bytes of the valid entries that were passed
+	src        io.ReaderAt
+	name       string
+	reportLoss func(text string, attrs ...any)
+	at, size   int64
+	consumed   int64 // bytes of the valid entries that were passed
 
 	head     entry // header and key of the entry at at, in window; nil if not read yet
 	window   []byte
@@ -67,7 +66,7 @@ func (r *reader) peek() (entry, error) {
 		r.at++
 	}
 	if r.at > from {
-		r.logger.Error("skipping corrupt timer entries", "file", r.name, "position", from, "bytes", r.at-from)
+		r.reportLoss("skipping corrupt timer entries", "file", r.name, "position", from, "bytes", r.at-from)
 	}
 	return r.head, nil
 }
@@ -130,9 +129,9 @@ const runSuffix = ".run"
 // runDir is the directory of the runs and the state file. It is immutable, so background tasks may
 // use it.
 type runDir struct {
-	fs     sysio.FS
-	path   string
-	logger *slog.Logger
+	fs         sysio.FS
+	path       string
+	reportLoss func(text string, attrs ...any)
 }
 
 func (d *runDir) runPath(id uint64) string {
@@ -142,7 +141,7 @@ func (d *runDir) runPath(id uint64) string {
 func (d *runDir) statePath() string { return filepath.Join(d.path, stateName) }
 
 func (d *runDir) newRun(id uint64, src io.ReaderAt, size int64) *run {
-	return &run{id: id, reader: reader{src: src, size: size, name: d.runPath(id), logger: d.logger}}
+	return &run{id: id, reader: reader{src: src, size: size, name: d.runPath(id), reportLoss: d.reportLoss}}
 }
 
 // writeRun durably creates a run file with the content that fill writes. After an error there is no

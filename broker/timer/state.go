@@ -99,7 +99,7 @@ func (s *Service) load() error {
 		return err
 	}
 	for id := range incomplete {
-		s.logger.Error("timer file is missing or truncated", "file", s.dir.runPath(id),
+		s.opts.Store.Losses().Report(true, s.logger.Error, "timer file is missing or truncated", "file", s.dir.runPath(id),
 			"consequence", "its messages are lost unless they are still in the log")
 		s.pending.lastRunID = max(s.pending.lastRunID, id)
 		s.saves.isOutdated = true

@@ -82,11 +82,12 @@ type Service struct {
 // Open reads the checkpoint and makes retention keep the records that it does not cover. It
 // changes nothing on disk.
 func Open(o Options) (*Service, error) {
+	reportLoss := func(text string, attrs ...any) { o.Store.Losses().Report(true, o.Logger.Error, text, attrs...) }
 	s := &Service{
 		opts:      o,
 		logger:    o.Logger,
 		target:    delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
-		dir:       runDir{fs: o.FS, path: filepath.Join(o.Root, dirName), logger: o.Logger},
+		dir:       runDir{fs: o.FS, path: filepath.Join(o.Root, dirName), reportLoss: reportLoss},
 		tasks:     tasks{finished: make(chan func(), runsMax)},
 		published: published{byTopic: map[string]int64{}, saved: map[string]int64{}},
 		listings:  make(chan chan<- *listing, 1),

@@ -504,7 +504,7 @@ func FuzzRun(f *testing.F) {
 			}
 		}
 		data := slices.Concat(garbage, valid)
-		r := reader{src: bytes.NewReader(data), size: int64(len(data)), logger: slog.New(slog.DiscardHandler)}
+		r := reader{src: bytes.NewReader(data), size: int64(len(data)), reportLoss: slog.New(slog.DiscardHandler).Error}
 		n := 0
 		for ; r.remaining() > 0; n++ {
 			e, err := r.peek()

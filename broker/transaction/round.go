@@ -429,7 +429,9 @@ func (r *round) read(h *half) (found, stop bool) {
 	}
 
 	r.stats.corrupt.Add(1)
-	r.logger.Error("skipping corrupt or deleted half message; its transaction is lost", "offset", r.at, "err", err)
+	// A corrupt or deleted record is reported where it is found, unless a power cut took it.
+	r.store.Losses().Report(!isLost(err), r.logger.Error, "skipping corrupt or deleted half message; its transaction is lost",
+		"offset", r.at, "err", err)
 	r.drop(r.at)
 	return false, false
 }
@@ -565,7 +567,8 @@ func (r *round) moveFailed(m *move, err error) error {
 			return failed
 		}
 		r.stats.corrupt.Add(1)
-		r.logger.Error("discarding a half message failed; its transaction is lost", "offset", m.offset, "err", failed)
+		r.store.Losses().Report(true, r.logger.Error, "discarding a half message failed; its transaction is lost",
+			"offset", m.offset, "err", failed)
 		r.leave(m.offset)
 		return nil
 	}

@@ -145,10 +145,10 @@ func (p *procedure) checkInSync(ctx context.Context, wanted int) (*admin.Replica
 }
 
 // checkHealth is "peregrine health" for the broker name. A disk counts only if its broker reports a
-// fault.
+// fault. Messages that were lost earlier do not count, because no wait would bring them back.
 func (p *procedure) checkHealth(ctx context.Context) error {
 	scoped := *p.app
 	scoped.Client = p.Only(p.name)
-	h := health{app: &scoped, brokersMin: 1, copiesMin: 2, diskPercentMax: 100, skewMax: 2 * time.Second}
+	h := health{app: &scoped, brokersMin: 1, copiesMin: 2, diskPercentMax: 100, skewMax: 2 * time.Second, skipLosses: true}
 	return verdict(h.check(ctx))
 }

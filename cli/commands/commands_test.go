@@ -332,6 +332,7 @@ func TestHealthFailsForABrokerThatCannotStore(t *testing.T) {
 		`"peregrineFault":"no space"`:              "no space",
 		`"commitLogDiskRatio":"0.91"`:              "91% full",
 		`"peregrineFullLimits":"offsets are full"`: "offsets are full",
+		`"peregrineLosses":"messages were lost"`:   "messages were lost",
 	} {
 		s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetBrokerHAStatus: {Body: []byte(`{"master":true}`)},
 			wire.RequestGetBrokerRuntimeInfo: {Body: []byte(`{"table":{` + entry + `}}`)}})

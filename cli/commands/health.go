@@ -52,7 +52,7 @@ type health struct {
 	lagMax                                uint64
 	limitsLag                             bool // --max-lag was given
 	topicList, groupList                  []string
-	skipController                        bool
+	skipController, skipLosses            bool
 	wait, skewMax                         time.Duration
 
 	// settings has the configuration of each replica that has responded in this round, by address.
@@ -370,6 +370,8 @@ func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) findin
 		err = fmt.Errorf("%s, but --max-disk allows %d%%", detail, h.diskPercentMax)
 	case info["peregrineFullLimits"] != "":
 		err = errors.New(info["peregrineFullLimits"])
+	case info["peregrineLosses"] != "" && !h.skipLosses:
+		err = errors.New(info["peregrineLosses"])
 	}
 	return findingOf("replica", subject, detail, err)
 }

@@ -160,8 +160,8 @@ func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err
 
 func (l *queueLog) warnCorrupt(offset message.QueueOffset, cause error) {
 	if !l.warned.Swap(true) {
-		l.s.Logger.Warn("skipping a corrupt message of a compaction topic", "topic", l.q.Topic(), "queue", l.q.ID(), "offset", offset,
-			"err", cause, "hint", "peregrine dump --verify lists all corruption")
+		l.s.Store.Losses().Report(true, l.s.Logger.Warn, "skipping a corrupt message of a compaction topic", "topic", l.q.Topic(),
+			"queue", l.q.ID(), "offset", offset, "err", cause, "hint", "peregrine dump --verify lists all corruption")
 	}
 }
 

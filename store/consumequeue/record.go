@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
-	"sync/atomic"
 
 	"peregrine/internal/message"
 	"peregrine/store/commitlog"
@@ -16,8 +16,7 @@ import (
 // corruptionReports tracks corruption that readers find in data that recovery did not verify, such
 // as bit rot after a clean shutdown.
 type corruptionReports struct {
-	found atomic.Int64
-	mu    sync.Mutex // leaf
+	mu sync.Mutex // leaf
 	// seen deduplicates reports. Once it is full, corruption is still skipped but no longer
 	// reported.
 	seen map[unitRef]struct{}
@@ -29,11 +28,16 @@ type unitRef struct {
 	at    message.QueueOffset
 }
 
-// CorruptionCount returns the number of corrupt records and units that readers have found, up to
-// corruptReportsMax.
-func (t *Table) CorruptionCount() int64 { return t.reports.found.Load() }
+// corruptText begins the lines that reportCorrupt adds to the store's losses.
+const corruptText = "skipping corrupt ConsumeQueue entry or record"
 
-// reportCorrupt logs that the unit at offset or its record is corrupt and returns ErrNoRecord
+// CorruptionCount returns the number of corrupt records and units that this run and earlier runs
+// have reported, and that the operator has not cleared from the store's losses.
+func (t *Table) CorruptionCount() int64 {
+	return int64(strings.Count(strings.Join(t.losses.List(), "\n"), corruptText))
+}
+
+// reportCorrupt reports that the unit at offset or its record is corrupt and returns ErrNoRecord
 // wrapping cause.
 func (q *Queue) reportCorrupt(offset message.QueueOffset, u format.Unit, cause error) error {
 	t := q.table
@@ -43,7 +47,7 @@ func (q *Queue) reportCorrupt(offset message.QueueOffset, u format.Unit, cause e
 			file = f.Path
 		}
 		at := int64(offset) * format.UnitBytes
-		t.logger.Warn("skipping corrupt ConsumeQueue entry or record",
+		t.losses.Report(true, t.logger.Warn, corruptText,
 			"hint", "peregrine dump --verify lists all corruption; see docs/runbooks/corrupt-records.md",
 			"topic", q.topic, "queue", q.id, "offset", offset, "file", file, "position", int64(u.Phy), "bytes", u.Size,
 			"queueFile", q.filePath(at-at%t.set.QueueFileBytes), "at", at%t.set.QueueFileBytes, "reason", cause.Error())
@@ -62,7 +66,6 @@ func (d *corruptionReports) add(p unitRef) bool {
 		d.seen = map[unitRef]struct{}{}
 	}
 	d.seen[p] = struct{}{}
-	d.found.Add(1)
 	return true
 }
 

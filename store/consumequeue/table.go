@@ -26,6 +26,7 @@ type Table struct {
 	log        *commitlog.CommitLog
 	tombstones *datadir.Tombstones
 	checkpoint *datadir.Checkpoint
+	losses     *datadir.Losses
 
 	fdCache     *base.FileCache
 	chunks      pool[[unitChunk * format.UnitBytes]byte] // for encoding and decoding
@@ -65,7 +66,7 @@ type Table struct {
 // NewTable returns an empty table.
 func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog) *Table {
 	t := &Table{
-		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones,
+		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, losses: dir.Losses,
 		fdCache: env.Files, hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
 		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(), checkpoint: dir.Checkpoint, prefetcher: newPrefetcher(),
 	}

@@ -26,6 +26,7 @@ type Dir struct {
 	Run        uint64  // identifies this run in the lock file and in the state file
 	Checkpoint *Checkpoint
 	Tombstones *Tombstones
+	Losses     *Losses
 
 	locks io.Closer
 }
@@ -61,7 +62,8 @@ func Open(env base.Env, planners ...Planner) (*Dir, error) {
 		return nil, fmt.Errorf("store: %w", err)
 	}
 	tombstones := &Tombstones{fsys: env.FS, root: root, byTopic: maps.Clone(lay.Tombstones)}
-	return &Dir{Layout: lay, Run: run, Checkpoint: cp, Tombstones: tombstones, locks: locks}, nil
+	losses := openLosses(env, filepath.Join(root, LossesName))
+	return &Dir{Layout: lay, Run: run, Checkpoint: cp, Tombstones: tombstones, Losses: losses, locks: locks}, nil
 }
 
 // Close releases the checkpoint file and the locks. It writes nothing.

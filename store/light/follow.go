@@ -211,7 +211,7 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 	if s.records == nil {
 		s.records = s.o.Store.Records(s.at)
 		s.records.Unreadable = func(from, to message.PhyOffset) {
-			s.o.Logger.Warn("light message queues skip an unreadable part of the log", "from", int64(from), "to", int64(to))
+			s.o.Store.Losses().Report(true, s.o.Logger.Warn, "light queues skip an unreadable part of the log", "from", from, "to", to)
 		}
 	}
 	// Move the reader back to s.at. It can be further on if applying the last block failed.

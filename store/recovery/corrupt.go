@@ -80,7 +80,14 @@ func (r *recovery) logCorrupt(d *suspect) {
 		line = append(line, "topic", d.topic, "queue", int32(d.queueID), "offset", int64(d.offset))
 	}
 	line = append(line, "hint", "peregrine dump --verify shows whether Apache RocketMQ would truncate the log here")
-	r.logger.Warn("skipping corrupt log range", line...)
+	r.dir.Losses.Report(r.isNewLoss(d.CorruptRange), r.logger.Warn, "skipping corrupt log range", line...)
+}
+
+// isNewLoss is false for a range that a power cut explains. It is also false for a range that an
+// earlier start has found, because the operator may have cleared that loss since.
+func (r *recovery) isNewLoss(d format.CorruptRange) bool {
+	_, isKnown := format.CorruptRangeAt(r.knownCorrupt, d.Phy)
+	return !isKnown && d.Kind != format.CorruptUnsynced
 }
 
 // hideUnit replaces the unit at offset with a pre-blank one if it points to phy.
@@ -113,7 +120,7 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 				break
 			}
 			if !u.IsPreBlank() {
-				r.logLost(q, offset, u)
+				r.logLost(d, q, offset, u)
 				failed = r.hideUnit(q, offset, u.Phy)
 				r.reserveOffset(q, offset)
 			}
@@ -126,11 +133,11 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 
 // logLost names a message in a range whose own header is unreadable, so that only its unit can. It
 // is the line that a reader logs if the corruption is found after a clean start.
-func (r *recovery) logLost(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {
+func (r *recovery) logLost(d format.CorruptRange, q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {
 	r.lostFound++
 	if r.lostFound <= corruptLogLinesMax {
-		r.logger.Warn("skipping corrupt ConsumeQueue entry or record", "topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(offset),
-			"position", int64(u.Phy), "bytes", u.Size)
+		r.dir.Losses.Report(r.isNewLoss(d), r.logger.Warn, "skipping corrupt ConsumeQueue entry or record",
+			"topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(offset), "position", int64(u.Phy), "bytes", u.Size)
 	}
 }
 
@@ -172,6 +179,8 @@ func (r *recovery) saveCorruptRanges() {
 	if slices.Equal(r.report.Corrupt, r.knownCorrupt) && !r.lay.TombstonesLost {
 		return
 	}
+	// Save the losses first, because a range that the state file knows is not reported again.
+	r.dir.Losses.Save()
 	st := &datadir.State{Running: true, ClockSteps: r.steps}
 	if r.saved != nil {
 		copied := *r.saved

@@ -343,7 +343,8 @@ func (r *recovery) restore(st *datadir.State) error {
 		}
 	}
 	for _, warning := range r.lay.Warnings[len(r.report.Warnings):] {
-		r.logger.Warn("store directory anomaly", "detail", warning, "hint", "peregrine dump --repair rebuilds the queue from the log")
+		r.dir.Losses.Report(true, r.logger.Warn, "store directory anomaly", "detail", warning,
+			"hint", "peregrine dump --repair rebuilds the queue from the log")
 	}
 	if st.MinPhy == r.minPhy() {
 		return nil

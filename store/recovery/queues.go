@@ -59,7 +59,8 @@ func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
 	if n := removed.Load(); n > 0 {
 		r.report.TruncatedUnits += n
 		r.hadUnitsPastEnd = true
-		r.logger.Warn("queues point past the end of the log; truncating them",
+		// A crash or the truncation of a replica explains such units. A clean shutdown does not.
+		r.dir.Losses.Report(r.report.Clean, r.logger.Warn, "queues point past the end of the log; truncating them",
 			"hint", "the messages are lost and their offsets will be reused",
 			"end", int64(end), "units", n, "referencedUpTo", newest.Load())
 	}

@@ -331,7 +331,10 @@ func (b *builder) fill(other *source, end, fileEnd int64, cause error) error {
 		size -= message.BlankBytes
 	}
 
-	b.s.Logger.Warn("leaving a corrupt range of the log out of the tier", "position", r.From, "bytes", end-r.From, "err", cause)
+	// Recovery has already decided whether a range that it knows is a loss.
+	_, isKnown := format.CorruptRangeAt(st.Recovery().Corrupt, message.PhyOffset(r.From))
+	st.Losses().Report(!isKnown, b.s.Logger.Warn, "leaving a corrupt range of the log out of the tier",
+		"position", r.From, "bytes", end-r.From, "err", cause)
 	r.To = end
 	if size >= least {
 		// The filler gets the store time of the previous record, so that store times do not go

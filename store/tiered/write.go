@@ -191,8 +191,8 @@ func (s *Service) upload(from, end int64) error {
 	maps.DeleteFunc(r.Deleted, func(_ string, at message.PhyOffset) bool { return r.Snap != nil && int64(at) < r.Snap.Taken })
 
 	if r.Gaps > last.Gaps {
-		s.Logger.Error("log files were deleted before their upload; the tier has a gap", "from", last.To, "to", from,
-			"hint", "set cleanFileForciblyEnable=false to reject sends instead")
+		s.Store.Losses().Report(true, s.Logger.Error, "log files were deleted before their upload; the tier has a gap",
+			"from", last.To, "to", from, "hint", "set cleanFileForciblyEnable=false to reject sends instead")
 	}
 	return s.commit(r)
 }

@@ -137,8 +137,14 @@ func putTimes(times stagetime.Times) (distribution, longest string) {
 	return strings.Join(labels[:], " "), number(ms)
 }
 
-// addFault tells "peregrine health" what otherwise only the HTTP port would.
+// addFault tells "peregrine health" what otherwise only the HTTP port would, and whether messages
+// were lost. A loss has its own key, because "cluster add" waits for a fault to end, and a loss
+// does not end by itself.
 func (s *service) addFault(info map[string]string) {
+	if losses := s.Store.Losses().List(); len(losses) > 0 {
+		info["peregrineLosses"] = fmt.Sprintf("messages were lost: %s (line 1 of %d); see docs/reference/store-errors.md, then delete %s",
+			losses[0], len(losses), s.Store.Losses().Path)
+	}
 	if s.Fault == nil {
 		return
 	}
