@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
@@ -93,4 +94,22 @@ func TestLossesWaitForSpaceAndAreBounded(t *testing.T) {
 	s = openTest(t, stopBy(t, "power cut", fsys, s), set)
 	defer s.abandon()
 	testutil.Equal(t, "losses", len(s.Losses().List()), 1000)
+}
+
+func TestRepeatedLossIsLoggedOnce(t *testing.T) {
+	fsys, set, _ := closedStore(t)
+	s := openTest(t, fsys, set)
+	defer s.abandon()
+	const losses = 2000 // more than the file takes
+	logged := 0
+	for range 3 {
+		for i := range losses {
+			s.Losses().Report(true, func(string, ...any) { logged++ }, "lost", "offset", i)
+		}
+		s.tick()
+		noError(t, sysio.IgnoreMissing(fsys.Remove(s.Losses().Path)))
+		s.tick()
+	}
+	testutil.Equal(t, "lines in the log", logged, losses)
+	testutil.Equal(t, "losses after the file was deleted", len(s.Losses().List()), 0)
 }

@@ -52,7 +52,6 @@ type queueLog struct {
 	examined        atomic.Int64 // the queue offset up to which catchUp has looked; see copied
 	deleted         atomic.Bool  // remove has begun: a pass must end, and nothing more be written
 	incomplete      atomic.Bool  // see Service.Incomplete
-	warned          atomic.Bool  // corruption has been logged, which happens once for each copy
 
 	// writeMu is held to change the files, also while a slave waits for its master's copy. It
 	// guards the fields below.
@@ -159,10 +158,8 @@ func (l *queueLog) find(from message.QueueOffset) (units []format.BatchUnit, err
 }
 
 func (l *queueLog) warnCorrupt(offset message.QueueOffset, cause error) {
-	if !l.warned.Swap(true) {
-		l.s.Store.Losses().Report(true, l.s.Logger.Warn, "skipping a corrupt message of a compaction topic", "topic", l.q.Topic(),
-			"queue", l.q.ID(), "offset", offset, "err", cause, "hint", "peregrine dump --verify lists all corruption")
-	}
+	l.s.Store.Losses().Report(true, l.s.Logger.Warn, "skipping a corrupt message of a compaction topic", "topic", l.q.Topic(),
+		"queue", l.q.ID(), "offset", offset, "err", cause, "hint", "peregrine dump --verify lists all corruption")
 }
 
 // Units implements consumequeue.Archive.

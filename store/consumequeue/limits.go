@@ -44,8 +44,6 @@ const (
 	firstReadUnits = 200
 	// cachedBatchBytesMin is the size below which a batch record is cheap to read again.
 	cachedBatchBytesMin = 64 << 10
-	// corruptReportsMax bounds the corrupt units that are remembered and logged.
-	corruptReportsMax = 10_000
 )
 
 // Prefetching; see prefetch.go.

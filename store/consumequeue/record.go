@@ -5,28 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 
 	"peregrine/internal/message"
 	"peregrine/store/commitlog"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
-
-// corruptionReports tracks corruption that readers find in data that recovery did not verify, such
-// as bit rot after a clean shutdown.
-type corruptionReports struct {
-	mu sync.Mutex // leaf
-	// seen deduplicates reports. Once it is full, corruption is still skipped but no longer
-	// reported.
-	seen map[unitRef]struct{}
-}
-
-// unitRef identifies a unit.
-type unitRef struct {
-	queue *Queue
-	at    message.QueueOffset
-}
 
 // corruptText begins the lines that reportCorrupt adds to the store's losses.
 const corruptText = "skipping corrupt ConsumeQueue entry or record"
@@ -41,32 +25,16 @@ func (t *Table) CorruptionCount() int64 {
 // wrapping cause.
 func (q *Queue) reportCorrupt(offset message.QueueOffset, u format.Unit, cause error) error {
 	t := q.table
-	if t.reports.add(unitRef{q, offset}) {
-		file := ""
-		if f := t.log.Segments().At(u.Phy); f != nil {
-			file = f.Path
-		}
-		at := int64(offset) * format.UnitBytes
-		t.losses.Report(true, t.logger.Warn, corruptText,
-			"hint", "peregrine dump --verify lists all corruption; see docs/runbooks/corrupt-records.md",
-			"topic", q.topic, "queue", q.id, "offset", offset, "file", file, "position", int64(u.Phy), "bytes", u.Size,
-			"queueFile", q.filePath(at-at%t.set.QueueFileBytes), "at", at%t.set.QueueFileBytes, "reason", cause.Error())
+	file := ""
+	if f := t.log.Segments().At(u.Phy); f != nil {
+		file = f.Path
 	}
+	at := int64(offset) * format.UnitBytes
+	t.losses.Report(true, t.logger.Warn, corruptText,
+		"hint", "peregrine dump --verify lists all corruption; see docs/runbooks/corrupt-records.md",
+		"topic", q.topic, "queue", q.id, "offset", offset, "file", file, "position", int64(u.Phy), "bytes", u.Size,
+		"queueFile", q.filePath(at-at%t.set.QueueFileBytes), "at", at%t.set.QueueFileBytes, "reason", cause.Error())
 	return fmt.Errorf("%w: %w", base.ErrNoRecord, cause)
-}
-
-// add records p and reports whether p is to be logged.
-func (d *corruptionReports) add(p unitRef) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if _, known := d.seen[p]; known || len(d.seen) >= corruptReportsMax {
-		return false
-	}
-	if d.seen == nil {
-		d.seen = map[unitRef]struct{}{}
-	}
-	d.seen[p] = struct{}{}
-	return true
 }
 
 // ReadRecord appends the record of u, the unit at offset, to dst and decodes it into v, which

@@ -60,7 +60,6 @@ type Table struct {
 
 	rings   ringBudget
 	batches batchCache
-	reports corruptionReports // corruption that readers found after recovery
 }
 
 // NewTable returns an empty table.

@@ -70,7 +70,6 @@ type queue struct {
 	log, units series
 	start, end message.QueueOffset // of the units that have a record
 	first      atomic.Int64        // the first that has not expired
-	warned     atomic.Bool         // about corruption
 }
 
 func openQueue(t *Tier, dir string) (a *queue, err error) {
@@ -178,10 +177,8 @@ func (a *queue) ReadRecord(dst []byte, offset message.QueueOffset, _ format.Unit
 }
 
 func (a *queue) warnCorrupt(offset message.QueueOffset, cause error) error {
-	if !a.warned.Swap(true) {
-		a.t.Store.Losses().Report(true, a.t.Logger.Warn, "skipping a corrupt message in Apache RocketMQ's tier",
-			"topic", a.q.Topic(), "queue", a.q.ID(), "offset", offset, "err", cause)
-	}
+	a.t.Store.Losses().Report(true, a.t.Logger.Warn, "skipping a corrupt message in Apache RocketMQ's tier",
+		"topic", a.q.Topic(), "queue", a.q.ID(), "offset", offset, "err", cause)
 	return fmt.Errorf("%w: %w", store.ErrNoRecord, cause)
 }
 
