@@ -24,8 +24,10 @@ func (a *app) migrateCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			ifStalled := map[bool]string{true: admin.CheckFailed, false: admin.CheckWarning}[dryRun]
-			if err := a.checkMigration(ctx, brokers, back, ifStalled); err != nil || dryRun {
+			if dryRun {
+				return a.checkMigration(ctx, brokers, back, admin.CheckFailed)
+			}
+			if err := a.checkMigration(ctx, brokers, back, admin.CheckWarning); err != nil {
 				return err
 			}
 			for _, b := range brokers {
