@@ -206,6 +206,36 @@ func TestLightQueuesSwitchedOnAndOff(t *testing.T) {
 	}
 }
 
+func TestLightQueuesReportARecordThatTheyLeaveOut(t *testing.T) {
+	t.Parallel()
+	for name, second := range map[string]struct{ queues, offsets, loss string }{
+		"repeated name":   {"%LMQ%a,%LMQ%a", "6,6", ""},
+		"offset reused":   {"%LMQ%a", "5", "queue=%LMQ%a offset=5 "},
+		"offset too high": {"%LMQ%a", "900000000", "queue=%LMQ%a offset=900000000 "},
+	} {
+		t.Run(name, func(t *testing.T) {
+			disk := faultfs.New()
+			s := OpenPastStore(t, disk)
+			s.Put(0, "T", "first", ToLight("%LMQ%a")+"INNER_MULTI_QUEUE_OFFSET\x015\x02")
+			s.Put(0, "T", "second", ToLight(second.queues)+"INNER_MULTI_QUEUE_OFFSET\x01"+second.offsets+"\x02")
+			s.Shutdown()
+
+			// The second start must neither forget the loss nor add another.
+			for range 2 {
+				b := Start(t, OnDisk(disk), WithLightQueues())
+				losses := b.Store.Losses().List()
+				if second.loss == "" {
+					testutil.Equal(t, "losses", strings.Join(losses, "\n"), "")
+				} else if len(losses) != 1 || !strings.Contains(losses[0], second.loss) {
+					t.Errorf("the losses are %q, want one with %q", losses, second.loss)
+				}
+				b.Shutdown()
+				disk = disk.PowerCut(nil)
+			}
+		})
+	}
+}
+
 func TestLightQueuesNeedPermission(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithLightQueues(), WithACL())

@@ -317,6 +317,12 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 		// repeated.
 		implausible := !h.empty() && offset-h.max > consumequeue.PreBlankUnitsMax
 		if repeated || implausible {
+			// Nothing is lost if the queue has this record already, or a later one. The name is
+			// then repeated in the record, or the record is being applied again.
+			if u.Phy > h.last {
+				s.o.Store.Losses().Report(true, s.o.Logger.Warn, "skipping a record whose offset does not fit its light queue",
+					"queue", string(name), "offset", offset, "max", h.max, "position", u.Phy)
+			}
 			continue
 		}
 
