@@ -217,16 +217,10 @@ func (b *Broker) CreateOnFirstUse(topic string) { b.topics.CreateOnFirstUse(topi
 // CreateTopic creates or updates a topic for the program that embeds the broker, which needs no
 // permission. The attributes are signed changes, as in a request.
 func (b *Broker) CreateTopic(topic wire.TopicConfig) error {
-	if rejection := b.topics.UpdateOrCreate(account.None, topic); rejection != nil {
-		return rejection
-	}
-	return nil
+	return b.topics.UpdateOrCreate(account.None, topic).OrNil()
 }
 
 // CreateGroup is CreateTopic for a subscription group.
 func (b *Broker) CreateGroup(group wire.SubscriptionGroupConfig) error {
-	if rejection := b.groups.Update(account.None, group); rejection != nil {
-		return rejection
-	}
-	return nil
+	return b.groups.Update(account.None, group).OrNil()
 }

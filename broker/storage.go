@@ -91,10 +91,7 @@ func (b *Broker) wakeConsumers(q *store.Queue, first message.QueueOffset, units 
 type lightAccounts struct{ usage *owners.Usage }
 
 func (a lightAccounts) Take(by account.ID, n, used, capacity int64) error {
-	if rejection := a.usage.Take(owners.LightQueues, by, n, 0, used, capacity); rejection != nil {
-		return rejection
-	}
-	return nil
+	return a.usage.Take(owners.LightQueues, by, n, 0, used, capacity).OrNil()
 }
 
 func (a lightAccounts) Release(owner account.ID) { a.usage.Release(owners.LightQueues, owner, 1) }

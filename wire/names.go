@@ -3,6 +3,8 @@ package wire
 import (
 	"slices"
 	"strings"
+
+	"peregrine/internal/message"
 )
 
 // Names that clients, tools and brokers must agree on (TopicValidator and MixAll).
@@ -14,18 +16,8 @@ const (
 	ReplySuffix     = "_REPLY_TOPIC" // after the name of a cluster
 )
 
-// IsLegalName reports whether s contains only the characters [%|a-zA-Z0-9_-] (TopicValidator). The
-// caller must reject the empty name.
-func IsLegalName(s string) bool {
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '%', c == '|', c == '_', c == '-':
-		default:
-			return false
-		}
-	}
-	return true
-}
+// IsLegalName is message.IsLegalName, for programs that cannot import that package.
+func IsLegalName(s string) bool { return message.IsLegalName(s) }
 
 // PopRetryTopic returns the name of a POP retry topic in version 1 or 2 (KeyBuilder). For a retry
 // of 0 it returns the topic itself.

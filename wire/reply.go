@@ -60,6 +60,15 @@ func NewError(code ResponseCode, remark string) *Error { return &Error{Code: cod
 
 func (r *Error) Error() string { return r.Remark }
 
+// OrNil returns r as an error, which is nil if r is nil. A plain conversion would turn a nil
+// pointer into an error that is not nil.
+func (r *Error) OrNil() error {
+	if r == nil {
+		return nil
+	}
+	return r
+}
+
 // Reply converts the error to a response.
 func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark, Cause: r.Cause} }
 

@@ -214,10 +214,7 @@ func (s *Service) removeOffsets(pairs []offsets.Pair) error {
 	for _, p := range pairs {
 		entries = append(entries, offsets.TopicRemoval(p.Topic))
 	}
-	if rejection := s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return entries, nil }); rejection != nil {
-		return rejection
-	}
-	return nil
+	return s.o.Log.Change(func() ([]statelog.Entry, *wire.Error) { return entries, nil }).OrNil()
 }
 
 // fence ends the deliveries from some queues, and prevents new ones.

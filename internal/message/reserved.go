@@ -33,3 +33,16 @@ func IsInternalProperty(name []byte) bool {
 	}
 	return IsReservedProperty(name) || strings.HasPrefix(string(name), "__")
 }
+
+// IsLegalName reports whether s contains only the characters [%|a-zA-Z0-9_-] (TopicValidator). The
+// caller must reject the empty name.
+func IsLegalName(s string) bool {
+	for i := range len(s) {
+		switch c := s[i]; {
+		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '%', c == '|', c == '_', c == '-':
+		default:
+			return false
+		}
+	}
+	return true
+}

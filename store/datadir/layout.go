@@ -251,7 +251,7 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 				lay.RocksFiles = append(lay.RocksFiles, t.Name)
 				continue
 			}
-			if isTopicName(t.Name) {
+			if message.IsLegalName(t.Name) {
 				return base.Refuse(path, "%s", notTopicDir)
 			}
 			lay.Warn("%s is not a topic and is ignored", path)
@@ -303,18 +303,6 @@ const (
 	notTopicDir = "not a directory; move the file away and the topic's queues are rebuilt from the log"
 	notQueueDir = "not a directory; move the file away and the queue is rebuilt from the log"
 )
-
-// isTopicName reports whether a client could create a topic with this name (TopicValidator, 5.5.0).
-func isTopicName(name string) bool {
-	for _, c := range []byte(name) {
-		switch {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '%', c == '|', c == '_', c == '-':
-		default:
-			return false
-		}
-	}
-	return true
-}
 
 func (lay *Layout) inspectQueue(set base.Settings, q queueListing) error {
 	files, err := lay.dataFilesAmong(q.entries, q.dir)

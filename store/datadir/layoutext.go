@@ -26,7 +26,7 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 	for _, t := range topics {
 		path := filepath.Join(set.ExtDir, t.Name)
 		if !t.Dir {
-			if isTopicName(t.Name) {
+			if message.IsLegalName(t.Name) {
 				return base.Refuse(path, "%s", notTopicDir)
 			}
 			continue

@@ -72,7 +72,7 @@ func (c *call) authenticate() error {
 		return denial(err)
 	}
 	c.access = &c.credentials
-	return brokerError(c.conn.front.Authenticated(c.access.Account()))
+	return c.conn.front.Authenticated(c.access.Account()).OrNil()
 }
 
 // resumeAccess applies the current users and policies to a call that has waited. A stream can last

@@ -83,7 +83,7 @@ func (c *conn) Acked(r frontend.ReplyTo, _ []pop.Handle, errs []*wire.Error) {
 	call.respond(amendEntries(call.kept, ackEntryStatusField, func() *pb.Status {
 		err := errs[0]
 		errs = errs[1:]
-		return statusOf(brokerError(err))
+		return statusOf(err.OrNil())
 	}))
 }
 
@@ -127,7 +127,7 @@ func (c *conn) Changed(r frontend.ReplyTo, h pop.Handle, err *wire.Error) {
 	if call == nil {
 		return
 	}
-	status := statusOf(brokerError(err))
+	status := statusOf(err.OrNil())
 	response := appendStatusResponse(c.loop.out[:0], status)
 	if err != nil {
 		// Return the request's own handle with the error. Some SDKs adopt the handle of the
@@ -162,5 +162,5 @@ func (s *Server) forwardToDeadLetterQueue(_ *call, r *pb.ForwardMessageToDeadLet
 	if rejection == pop.ErrStaleHandle {
 		rejection = nil
 	}
-	return &pb.ForwardMessageToDeadLetterQueueResponse{Status: statusOK}, brokerError(rejection)
+	return &pb.ForwardMessageToDeadLetterQueueResponse{Status: statusOK}, rejection.OrNil()
 }

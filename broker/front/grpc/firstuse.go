@@ -18,7 +18,7 @@ func (m *sentMessage) neededType() string {
 func (c *call) adoptType(messages []sentMessage) error {
 	for i := range messages {
 		if kind := messages[i].neededType(); kind != "" {
-			return brokerError(c.conn.server.Topics.AdoptType(c.sent.topic.Name(), kind))
+			return c.conn.server.Topics.AdoptType(c.sent.topic.Name(), kind).OrNil()
 		}
 	}
 	return nil
@@ -37,7 +37,7 @@ func (s *Server) bindOnFirstUse(settings *pb.Settings) error {
 		return err
 	}
 	if rejection := s.Topics.AdoptType(parent, "LITE"); rejection != nil {
-		return brokerError(rejection)
+		return rejection.OrNil()
 	}
 	if s.Groups.Find(name) != nil || !s.Groups.AutoCreates(name) {
 		return nil
@@ -45,5 +45,5 @@ func (s *Server) bindOnFirstUse(settings *pb.Settings) error {
 	group := wire.NewSubscriptionGroupConfig(name)
 	group.ConsumeMessageOrderly = true
 	group.Attributes = map[string]string{"+lite.bind.topic": parent}
-	return brokerError(s.Groups.Update(account.None, group))
+	return s.Groups.Update(account.None, group).OrNil()
 }

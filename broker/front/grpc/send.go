@@ -296,7 +296,7 @@ func (c *conn) Committed(r frontend.ReplyTo, first int) {
 	response := c.loop.out[:0]
 	for i := range call.sent.count {
 		result := batch.Result(first + i)
-		own := statusOf(brokerError(result.Err))
+		own := statusOf(result.Err.OrNil())
 		status = combine(status, own)
 		if result.Err != nil {
 			response = appendSendEntry(response, own, result.UniqKey, 0, nil)
@@ -349,5 +349,5 @@ func (s *Server) recallMessage(from *call, r *pb.RecallMessageRequest) (proto.Me
 	}
 	id, rejection := s.Produce.Recall(from.access.Account(), name, r.RecallHandle)
 	from.conn.front.Slow(s.Produce.Delay(from.access.Account()))
-	return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(id)}, brokerError(rejection)
+	return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(id)}, rejection.OrNil()
 }

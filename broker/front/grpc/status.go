@@ -89,14 +89,6 @@ func statusOf(err error) *pb.Status {
 	return &pb.Status{Code: code, Message: validText(text)}
 }
 
-// brokerError converts without turning a nil pointer into a non-nil error.
-func brokerError(e *wire.Error) error {
-	if e == nil {
-		return nil
-	}
-	return e
-}
-
 // validText replaces invalid UTF-8, which stored text may contain and protobuf strings may not.
 func validText(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 

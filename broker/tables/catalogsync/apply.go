@@ -44,14 +44,7 @@ func (s *Service) apply() error {
 }
 
 func (s *Service) append(entries func() []statelog.Entry) error {
-	return asError(s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return entries(), nil }))
-}
-
-func asError(rejection *wire.Error) error {
-	if rejection == nil {
-		return nil
-	}
-	return rejection
+	return s.o.Log.Append(func() ([]statelog.Entry, *wire.Error) { return entries(), nil }).OrNil()
 }
 
 // pendingDeletion is a write with catalog.Delete or catalog.Purge.
@@ -88,13 +81,13 @@ func (s *Service) deletionsAfter(version int64) (list []pendingDeletion) {
 func (s *Service) delete(d pendingDeletion, after statelog.Entry) error {
 	name := d.key.Name()
 	if d.key.Kind() == catalog.Group {
-		return asError(s.o.Deletions.BeginGroup(name, d.purges, after))
+		return s.o.Deletions.BeginGroup(name, d.purges, after).OrNil()
 	}
 	existed, rejection := s.o.Deletions.BeginTopic(name, after)
 	if existed {
 		s.deletedTopics = append(s.deletedTopics, name)
 	}
-	return asError(rejection)
+	return rejection.OrNil()
 }
 
 // applyDefinitions appends the newest value of each item that has changed since p, and then the new

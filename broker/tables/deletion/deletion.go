@@ -118,10 +118,7 @@ func (s *Service) RemoveOffsets(names iter.Seq[string]) error {
 		}
 		return entries, nil
 	})
-	if rejection != nil {
-		return rejection
-	}
-	return nil
+	return rejection.OrNil()
 }
 
 // DeleteGroup deletes a group and, with cleanOffset, its offsets and its retries. The group need
