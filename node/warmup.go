@@ -69,9 +69,7 @@ func (w *warmUp) get(ctx context.Context, addr string, code wire.RequestCode, he
 func (w *warmUp) route(topic string) (*wire.TopicRouteData, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), peerTimeout)
 	defer cancel()
-	select {
-	case <-w.surveyed:
-	case <-ctx.Done():
+	if !loop.Wait(ctx, w.surveyed) {
 		return nil, ctx.Err()
 	}
 	source := *w.source.Load()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"peregrine/broker/state/statelog"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 )
 
@@ -41,9 +42,7 @@ func (p *replay) Apply(ctx context.Context, r *statelog.Record) error {
 
 	// The entries may outgrow the memtable, and then wait for a checkpoint.
 	for !(*Service)(p).addDelivery(r.View) {
-		select {
-		case <-p.room:
-		case <-ctx.Done():
+		if !loop.Wait(ctx, p.room) {
 			return ctx.Err()
 		}
 	}

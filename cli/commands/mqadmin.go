@@ -22,6 +22,7 @@ import (
 	"peregrine/admin"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
 	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -124,10 +125,8 @@ func toolsSecurity(s *client.Security) (err error) {
 	}
 	path := filepath.Join(home, "conf", "tools.yml")
 	data, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
+	if err != nil {
+		return sysio.IgnoreMissing(err)
 	}
 	var user struct {
 		AccessKey string `yaml:"accessKey"`

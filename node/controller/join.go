@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -101,10 +100,8 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if _, err = os.Stat(c.logPath()); errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
+	_, err = os.Stat(c.logPath())
+	return err == nil, sysio.IgnoreMissing(err)
 }
 
 func exists(path string) bool {

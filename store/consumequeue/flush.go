@@ -227,11 +227,8 @@ func (u *unsynced) finish(err error) {
 // withFile calls do for one of the queue's files, unless it has been deleted.
 func (q *Queue) withFile(key base.FileKey, do func(sysio.File) error) error {
 	open, err := q.openExisting(key)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return sysio.IgnoreMissing(err)
 	}
 	defer q.table.fdCache.Release(open)
 	return do(open.File)

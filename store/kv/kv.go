@@ -8,7 +8,6 @@ package kv
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"path/filepath"
 
@@ -75,10 +74,7 @@ const CorruptName = "peregrine.corrupt"
 // Exists reports whether dir exists.
 func Exists(fsys sysio.FS, dir string) (bool, error) {
 	_, err := fsys.Stat(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
+	return err == nil, sysio.IgnoreMissing(err)
 }
 
 // Open opens or creates a database, and calls load with it. If either finds it corrupt, Open

@@ -40,10 +40,7 @@ func (d Dir) stagedPath(i int) string { return d.path(stageName, strconv.Itoa(i)
 
 func (d Dir) has(names ...string) (bool, error) {
 	_, err := d.FS.Stat(d.path(names...))
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
+	return err == nil, sysio.IgnoreMissing(err)
 }
 
 // remove durably removes a file, if it exists.

@@ -43,10 +43,7 @@ func RemoveDir(fsys sysio.FS, dir string) error {
 	if err == nil {
 		err = fsys.Remove(dir) // fails unless it is empty
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return sysio.IgnoreMissing(err)
 }
 
 // RemoveAll durably deletes dir, if it exists, with everything in it. Files go in descending order
@@ -72,11 +69,8 @@ func RemoveAll(fsys sysio.FS, dir string) error {
 // ReadDirIfExists lists dir. The result is nil if dir does not exist and non-nil if it does.
 func ReadDirIfExists(fsys sysio.FS, dir string) ([]sysio.Info, error) {
 	entries, err := fsys.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	if err != nil {
-		return nil, err
+		return nil, sysio.IgnoreMissing(err)
 	}
 	if entries == nil {
 		entries = []sysio.Info{}
@@ -166,11 +160,8 @@ func disableReadAhead(file sysio.File) { _ = file.AdviseRandom() }
 // visit must not retain b. A missing or short file is not an error.
 func EachWritten(fsys sysio.FS, path string, at, stop, entry int64, visit func(off int64, b []byte)) error {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return sysio.IgnoreMissing(err)
 	}
 	defer file.Close()
 	disableReadAhead(file)

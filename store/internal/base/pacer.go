@@ -181,10 +181,7 @@ func (p *Pacer) BeginRead(ctx context.Context, ranges int, bytes int64) (end fun
 			time.Sleep(rest)
 			continue
 		}
-		select {
-		case <-p.changed:
-		case <-ctx.Done():
-		}
+		loop.Wait(ctx, p.changed)
 	}
 	return nil
 }

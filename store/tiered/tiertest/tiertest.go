@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync"
 
+	"peregrine/internal/loop"
 	"peregrine/store/tiered/objstore"
 )
 
@@ -87,10 +88,7 @@ func (s *Store) begin(ctx context.Context) (_ Fault, call int, _ error) {
 		changed := s.changed
 		s.hanging++
 		s.mu.Unlock()
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+		loop.Wait(ctx, changed)
 		s.mu.Lock()
 		s.hanging--
 	}
