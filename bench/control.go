@@ -41,10 +41,8 @@ func (c *control) connect() (*client.Client, error) {
 
 // rootCause strips the net.OpError and os.SyscallError wrappers from err.
 func rootCause(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) {
-		var sys *os.SyscallError
-		if errors.As(op.Err, &sys) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		if sys, ok := errors.AsType[*os.SyscallError](op.Err); ok {
 			return sys.Err
 		}
 		return op.Err

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -160,9 +161,7 @@ func (c *capacity) estimateDisk(o *Options, settings map[string]string) {
 			indexSlotBytes*settingOr(settings, "maxHashSlotNum", 5_000_000)/settingOr(settings, "maxIndexNum", 20_000_000))
 	}
 
-	if c.Rate == 0 {
-		c.Rate = c.load.Rate
-	}
+	c.Rate = cmp.Or(c.Rate, c.load.Rate)
 	c.DiskRatio = settingOr(settings, "diskMaxUsedSpaceRatio", 75) / 100
 	const day = 24 * 3600
 	c.DiskDays = c.DiskBytes * c.DiskRatio / (c.Rate * (c.LogBytes + c.QueueBytes + c.IndexBytes)) / day

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -30,10 +31,7 @@ func (p *progress) show(of float64, at SeriesPoint) {
 	if len(at.Errors) > 0 {
 		errors = fmt.Sprint("  errors ", at.Errors)
 	}
-	rate := at.Acked
-	if rate == 0 {
-		rate = at.Received
-	}
+	rate := cmp.Or(at.Acked, at.Received)
 	fmt.Fprintf(p.w, "\r\033[K%3.0f of %.0f s  %s messages/s  p50 %s  p99 %s  max %s%s",
 		at.Second+at.Length, of, grouped(int64(float64(rate)/max(at.Length, 1e-9))),
 		short(at.P50Ns), short(at.P99Ns), short(at.MaxNs), errors)

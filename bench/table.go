@@ -3,6 +3,7 @@ package bench
 import (
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -140,12 +141,7 @@ func (b Broker) String() string {
 		parts = append(parts, b.Version)
 	}
 	parts = append(parts, fmt.Sprintf("%d queues", b.Queues))
-	var keys []string
-	for k := range b.Settings {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	for _, k := range keys {
+	for _, k := range slices.Sorted(maps.Keys(b.Settings)) {
 		parts = append(parts, k+"="+b.Settings[k])
 	}
 	return strings.Join(parts, ", ")

@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -136,11 +137,7 @@ func (d *Dispatcher) Start(from message.PhyOffset) {
 	all.Go(d.reader.run)
 	go func() {
 		all.Wait()
-		err := d.Err()
-		if err == nil {
-			err = ErrStopped
-		}
-		d.progress.end(err)
+		d.progress.end(cmp.Or(d.Err(), ErrStopped))
 		close(d.done)
 	}()
 }

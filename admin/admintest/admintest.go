@@ -3,6 +3,7 @@ package admintest
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -67,9 +68,7 @@ func Serve(t *testing.T, listener net.Listener, overrides map[wire.RequestCode]w
 		wire.RequestGetSystemTopicListFromBroker:  {Body: []byte("{}")},
 		wire.RequestQueryTopicConsumeByWho:        {Body: []byte("{}")},
 	}
-	for code, reply := range overrides {
-		s.replies[code] = reply
-	}
+	maps.Copy(s.replies, overrides)
 	go func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			go s.serve(client.NewConn(conn, wire.EncodingJSON))

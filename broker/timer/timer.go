@@ -1,6 +1,7 @@
 package timer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -95,10 +96,7 @@ func Open(o Options) (*Service, error) {
 		arrived:   loop.NewSignal(),
 		loops:     loop.NewGroup(context.Background()),
 	}
-	s.pending.memtableBytesMax = o.MemtableBytes
-	if o.MemtableBytes == 0 {
-		s.pending.memtableBytesMax = int(budget.Process().Caches().Timers / memtablesPerBudget)
-	}
+	s.pending.memtableBytesMax = cmp.Or(o.MemtableBytes, int(budget.Process().Caches().Timers/memtablesPerBudget))
 
 	if err := s.load(); err != nil {
 		s.pending.closeFiles()

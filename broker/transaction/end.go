@@ -390,8 +390,7 @@ func rejectionOf(err error) *wire.Error {
 	if err == nil {
 		return nil
 	}
-	var rejection *wire.Error
-	if errors.As(err, &rejection) {
+	if rejection, ok := errors.AsType[*wire.Error](err); ok {
 		return rejection
 	}
 	return wire.NewError(wire.ResponseSystemError, err.Error())

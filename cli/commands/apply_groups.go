@@ -89,11 +89,9 @@ func (d *groupDefinition) appliedTo(c wire.SubscriptionGroupConfig) (wire.Subscr
 
 func (a *app) readGroups(ctx context.Context, brokers []admin.Server) (admin.Inventory[wire.SubscriptionGroupConfig], error) {
 	table, err := a.Groups(ctx, brokers)
-	for name := range table {
-		if admin.IsSystemGroup(name) {
-			delete(table, name)
-		}
-	}
+	maps.DeleteFunc(table, func(name string, _ map[admin.Server]wire.SubscriptionGroupConfig) bool {
+		return admin.IsSystemGroup(name)
+	})
 	return table, err
 }
 

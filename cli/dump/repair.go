@@ -94,13 +94,8 @@ func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 	if r.o.config != "" || (r.o.isDev && d.SegmentBytes == config.DevLogFileBytes) {
 		return nil
 	}
-	index, queues := false, false
-	for _, f := range d.Index {
-		index = index || f.Slots > 0
-	}
-	for _, q := range d.Queues {
-		queues = queues || len(q.Files) > 0
-	}
+	index := slices.ContainsFunc(d.Index, func(f *inspect.IndexFile) bool { return f.Slots > 0 })
+	queues := slices.ContainsFunc(d.Queues, func(q *inspect.Queue) bool { return len(q.Files) > 0 })
 	var missing []string
 	if r.where.SegmentBytes == 0 && len(d.Log) < 2 {
 		missing = append(missing, "mappedFileSizeCommitLog")
@@ -120,13 +115,9 @@ func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 // usesDefaultDelays reports whether the plan computes delivery times from the default delay levels.
 // The directory does not record the levels that the broker ran with.
 func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) bool {
-	rewrites := false
-	for _, q := range plan.Queues {
-		rewrites = rewrites || q.Topic == message.ScheduleTopic
-	}
-	for _, q := range d.Queues { // crash recovery may rebuild the tail of any queue
-		rewrites = rewrites || (d.Abort && q.Topic == message.ScheduleTopic)
-	}
+	rewrites := slices.ContainsFunc(plan.Queues, func(q repair.QueueRepair) bool { return q.Topic == message.ScheduleTopic })
+	hasDelayed := slices.ContainsFunc(d.Queues, func(q *inspect.Queue) bool { return q.Topic == message.ScheduleTopic })
+	rewrites = rewrites || (d.Abort && hasDelayed) // crash recovery may rebuild the tail of any queue
 	configured := r.o.config != "" ||
 		slices.ContainsFunc(r.o.settings, func(s string) bool { return strings.HasPrefix(s, "messageDelayLevel=") })
 	return rewrites && !plan.Nothing() && !configured

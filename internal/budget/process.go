@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"cmp"
 	"os"
 	"runtime/debug"
 	"sync"
@@ -40,8 +41,5 @@ func DivideDescriptors(total uint64) Descriptors {
 // Files raises the soft RLIMIT_NOFILE to the hard limit and returns the budgets for it.
 var Files = sync.OnceValue(func() Descriptors {
 	total, _ := sysio.RaiseNoFile() // after an error, the old limit or 0
-	if total == 0 {
-		total = 1024
-	}
-	return DivideDescriptors(total)
+	return DivideDescriptors(cmp.Or(total, 1024))
 })

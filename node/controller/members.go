@@ -2,6 +2,7 @@ package controller
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -184,10 +185,7 @@ func listedAddr(peers []config.ControllerPeer, id string) string {
 }
 
 func (c *Controller) addrOf(m member) string {
-	if addr := listedAddr(c.peers, m.ID); addr != "" {
-		return addr
-	}
-	return m.Addr
+	return cmp.Or(listedAddr(c.peers, m.ID), m.Addr)
 }
 
 // peerAddr returns the address of the controller with the id, or "".

@@ -124,9 +124,7 @@ func (t *Table) Queue(topic string, id message.QueueID) *Queue {
 	tq := topics[topic]
 	if tq == nil {
 		grown := make(map[string]*topicQueues, len(topics)+1)
-		for name, old := range topics {
-			grown[name] = old
-		}
+		maps.Copy(grown, topics)
 		tq = &topicQueues{name: topic}
 		grown[topic] = tq
 		defer shard.Store(&grown)

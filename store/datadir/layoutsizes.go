@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -33,9 +34,7 @@ func commonSize(files []DataFile) (size int64) {
 		if f.Size == 0 {
 			continue
 		}
-		if size == 0 {
-			size = f.Size
-		}
+		size = cmp.Or(size, f.Size)
 		if f.Size != size || f.Start%size != 0 {
 			return 0
 		}

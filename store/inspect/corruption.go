@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"io"
 	"slices"
 
@@ -47,9 +48,7 @@ func (v *verifier) notifyCorrupt(s *suspect) {
 		return
 	}
 	d := Corruption{Phy: s.phy, Bytes: s.bytes, Reason: s.reason, StoreTime: v.lastStore, PropertyCRC: v.log.View.HasPropertyCRC()}
-	if d.StoreTime == 0 {
-		d.StoreTime = v.log.View.StoreTimestamp
-	}
+	d.StoreTime = cmp.Or(d.StoreTime, v.log.View.StoreTimestamp)
 	if s.record {
 		d.Record = true
 		d.Topic = string(s.view.Topic)

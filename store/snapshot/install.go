@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
@@ -146,10 +147,7 @@ func (d Dir) copyStaged(i int, e Entry) error {
 
 // removeState deletes the files that a snapshot replaces, also those that it lacks.
 func (d Dir) removeState(m *Manifest) error {
-	hasUsers := false
-	for _, e := range m.Files {
-		hasUsers = hasUsers || e.Path == usersPath
-	}
+	hasUsers := slices.ContainsFunc(m.Files, func(e Entry) bool { return e.Path == usersPath })
 	for _, name := range tables {
 		if name == usersPath && !hasUsers {
 			// Keep the replica's own users if the snapshot has none. A master without access

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -94,11 +95,7 @@ func Shape(c *wire.Command, tables ...string) string {
 func shape(b *bytes.Buffer, v any, name string, tables []string) {
 	switch v := v.(type) {
 	case map[string]any:
-		keys := make([]string, 0, len(v))
-		for key := range v {
-			keys = append(keys, key)
-		}
-		slices.Sort(keys)
+		keys := slices.Sorted(maps.Keys(v))
 		if slices.Contains(tables, name) {
 			// StandardJSON turned object keys into strings. Their structure is part of the shape.
 			b.WriteString("table of ")

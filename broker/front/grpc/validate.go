@@ -3,6 +3,7 @@ package grpc
 import (
 	"bytes"
 	"cmp"
+	"slices"
 	"strconv"
 	"time"
 	"unicode"
@@ -115,12 +116,7 @@ func checkInvisible(cfg *config.Config, invisible, least time.Duration) error {
 }
 
 func hasControl(text []byte) bool {
-	for _, b := range text {
-		if b < ' ' || b == unicode.MaxASCII {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(text, func(b byte) bool { return b < ' ' || b == unicode.MaxASCII })
 }
 
 func isBlank(text []byte) bool { return len(bytes.TrimSpace(text)) == 0 }

@@ -3,6 +3,7 @@
 package faultfs
 
 import (
+	"cmp"
 	"io"
 	"io/fs"
 	"os"
@@ -520,10 +521,7 @@ func (x *FS) DiskUsage(path string) (sysio.Usage, error) {
 	call := x.begin(OpUsage, path, 0, 0)
 	err := call.err()
 	x.mu.Lock()
-	total := x.capacity
-	if total == 0 {
-		total = faultTotal
-	}
+	total := cmp.Or(x.capacity, faultTotal)
 	used := x.foreign + x.blocks*sysio.PageSize
 	x.mu.Unlock()
 	if err = call.end(pathError("statfs", path, err)); err != nil {

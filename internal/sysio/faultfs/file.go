@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"math/bits"
 	"slices"
 	"syscall"
@@ -101,11 +102,7 @@ func (x *FS) setSize(f *memFile, size int64) error {
 		f.data = f.data[:size]
 		firstGone := (size + sysio.PageSize - 1) / sysio.PageSize
 		x.freeBlocks(f, firstGone)
-		for page := range f.lost {
-			if page >= firstGone {
-				delete(f.lost, page)
-			}
-		}
+		maps.DeleteFunc(f.lost, func(page int64, _ *memPage) bool { return page >= firstGone })
 	case size <= int64(cap(f.data)):
 		f.data = f.data[:size]
 	case f.mappings > 0:
@@ -333,9 +330,7 @@ func (h *faultFile) syncPages(off, n int64, call *faultCall) error {
 		if f.lost == nil {
 			f.lost = map[int64]*memPage{}
 		}
-		for page, bytes := range dirty {
-			f.lost[page] = bytes
-		}
+		maps.Copy(f.lost, dirty)
 		f.failures++
 	case !call.lies():
 		for page, bytes := range dirty {
@@ -343,11 +338,7 @@ func (h *faultFile) syncPages(off, n int64, call *faultCall) error {
 			delete(f.lost, page)
 		}
 		if size < f.deviceSize {
-			for page := range f.device {
-				if page*sysio.PageSize >= size {
-					delete(f.device, page)
-				}
-			}
+			maps.DeleteFunc(f.device, func(page int64, _ *memPage) bool { return page*sysio.PageSize >= size })
 		}
 		f.deviceSize = size
 		f.durBlocks = append(f.durBlocks[:0], blocks...)
