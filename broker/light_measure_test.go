@@ -4,6 +4,7 @@ package broker_test
 
 import (
 	"fmt"
+	"os"
 	"runtime/debug"
 	"syscall"
 	"testing"
@@ -37,7 +38,7 @@ func TestMeasureLightQueues(t *testing.T) {
 			}
 			var peak int64
 			sample := func() {
-				rss, _ := sysio.RssAnon()
+				rss, _ := sysio.RssAnonOf(os.Getpid())
 				peak = max(peak, rss)
 			}
 			began := time.Now()

@@ -4,6 +4,7 @@ package broker_test
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -46,7 +47,7 @@ func TestMeasureLiteTopicsMemory(t *testing.T) {
 	conn := b.DialGRPC("shared")
 	var peak int64
 	sample := func() {
-		rss, _ := sysio.RssAnon()
+		rss, _ := sysio.RssAnonOf(os.Getpid())
 		peak = max(peak, rss)
 	}
 	began := time.Now()

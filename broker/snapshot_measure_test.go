@@ -118,7 +118,7 @@ func measureNewReplica(t *testing.T, addr string) {
 	sampler := loop.NewGroup(t.Context())
 	sampler.Go(func(ctx context.Context) {
 		for loop.Sleep(ctx, 10*time.Millisecond) {
-			rss, _ := sysio.RssAnon()
+			rss, _ := sysio.RssAnonOf(os.Getpid())
 			peak = max(peak, rss)
 		}
 	})
@@ -127,7 +127,7 @@ func measureNewReplica(t *testing.T, addr string) {
 	slave.Assign(2, master, 1, 2)
 	testutil.EventuallyWithin(t, 5*time.Minute, "the slave's readiness", func() bool {
 		if len(slave.Controller.Reopen) > 0 {
-			rss, _ := sysio.RssAnon()
+			rss, _ := sysio.RssAnonOf(os.Getpid())
 			t.Logf("reopening after %v and %d MiB received, with %d MiB", time.Since(began), slave.Stats().Snapshots.Received>>20, rss>>20)
 			slave.Restart(slave.Disk)
 			slave.Assign(2, master, 1, 2)

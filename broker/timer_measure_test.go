@@ -4,6 +4,7 @@ package broker_test
 
 import (
 	"fmt"
+	"os"
 	"runtime/debug"
 	"testing"
 	"time"
@@ -24,7 +25,7 @@ func TestMeasureTimersPending(t *testing.T) {
 			debug.FreeOSMemory()
 			dir, peak := t.TempDir(), int64(0)
 			sample := func() {
-				rss, _ := sysio.RssAnon()
+				rss, _ := sysio.RssAnonOf(os.Getpid())
 				peak = max(peak, rss)
 			}
 			settings := []string{"messageIndexEnable=false", "mappedFileSizeCommitLog=268435456"}

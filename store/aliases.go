@@ -20,7 +20,6 @@ type (
 	CommitLog        = commitlog.CommitLog
 	Message          = commitlog.Message
 	Lifetime         = commitlog.Lifetime
-	Reader           = commitlog.Reader
 	WarmStats        = commitlog.WarmStats
 	Queue            = consumequeue.Queue
 	Cursor           = consumequeue.Cursor

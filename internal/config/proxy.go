@@ -258,11 +258,6 @@ var standaloneProxyKeys = slices.Concat([]string{
 	"rmqAddressServerSubGroup",
 }, accessKeys, nodeKeys, producerKeys)
 
-// LoadProxy is Arguments.LoadProxy for key=value settings without flags.
-func LoadProxy(settings []string, env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
-	return Arguments{Settings: settings}.LoadProxy(env, readFile)
-}
-
 // LoadProxy is Load for the standalone proxy. It warns of the keys that only a broker has.
 func (args Arguments) LoadProxy(env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
 	l := newLoader()

@@ -127,7 +127,7 @@ func idleUsage() usage {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	r := usage{goroutines: runtime.NumGoroutine(), heapBytes: int64(m.HeapAlloc)}
-	if anon, err := sysio.RssAnon(); err == nil {
+	if anon, err := sysio.RssAnonOf(os.Getpid()); err == nil {
 		r.anonBytes, r.otherBytes = anon, anon-int64(m.Sys-m.HeapReleased)
 	}
 	return r

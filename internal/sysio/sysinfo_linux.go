@@ -41,11 +41,8 @@ func MemAvailable() (int64, error) {
 	return avail, nil
 }
 
-// RssAnon returns the resident anonymous memory of this process in bytes: heap and stacks, without
+// RssAnonOf returns the resident anonymous memory of a process in bytes: heap and stacks, without
 // mapped files.
-func RssAnon() (int64, error) { return RssAnonOf(os.Getpid()) }
-
-// RssAnonOf is RssAnon of another process.
 func RssAnonOf(pid int) (int64, error) {
 	return procField(fmt.Sprintf("/proc/%d/status", pid), "RssAnon:")
 }

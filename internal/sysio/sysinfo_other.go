@@ -13,8 +13,6 @@ func PhysicalMemory() (int64, error) { return 0, errors.ErrUnsupported }
 
 func MemAvailable() (int64, error) { return 0, errors.ErrUnsupported }
 
-func RssAnon() (int64, error) { return 0, errors.ErrUnsupported }
-
 func RssAnonOf(int) (int64, error) { return 0, errors.ErrUnsupported }
 
 func CPUOf(int) (time.Duration, error) { return 0, errors.ErrUnsupported }

@@ -23,7 +23,7 @@ func TestMachineFacts(t *testing.T) {
 	}{
 		{"PhysicalMemory", sysio.PhysicalMemory, 16 << 20, 1 << 50},
 		{"MemAvailable", sysio.MemAvailable, 1 << 20, 1 << 50},
-		{"RssAnon", sysio.RssAnon, 1 << 20, 1 << 40},
+		{"RssAnonOf", func() (int64, error) { return sysio.RssAnonOf(os.Getpid()) }, 1 << 20, 1 << 40},
 	} {
 		if n, err := fact.read(); err != nil || n < fact.low || n > fact.top {
 			t.Errorf("%s = %d, %v", fact.name, n, err)

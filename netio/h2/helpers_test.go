@@ -169,7 +169,7 @@ func (v service) Opened(s *Stream) {
 	case "/t/Hold":
 		s.Charge(holdBytes)
 	case "/t/Trust":
-		s.Conn().Trust()
+		s.conn.Trust()
 	case "/t/Echo", "/t/Sum", "/t/Slow", "/t/Fail", "/t/Large", "/t/Flow", "/t/Meta":
 	default:
 		s.Finish(Unimplemented, "unknown method")

@@ -77,9 +77,6 @@ type Stream struct {
 // ID returns the stream's number, which is never reused on its connection.
 func (s *Stream) ID() uint32 { return s.id }
 
-// Conn returns the stream's connection.
-func (s *Stream) Conn() *Conn { return s.conn }
-
 // Path returns the method, such as "/package.Service/Method". The client can send any text.
 func (s *Stream) Path() string { return s.path }
 

@@ -78,7 +78,7 @@ func (c *Cluster) StartProxy(settings ...string) Proxy {
 	port := testutil.FreePort(c.t)
 	args := append([]string{"namesrvAddr=unused:1", "bindAddress=127.0.0.1", "remotingAccessAddr=proxy.example:80",
 		"remotingListenPort=" + port}, settings...)
-	cfg, _, err := config.LoadProxy(args, func(string) string { return "" }, os.ReadFile)
+	cfg, _, err := config.Arguments{Settings: args}.LoadProxy(func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		c.t.Fatal(err)
 	}
