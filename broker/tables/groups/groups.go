@@ -266,15 +266,7 @@ func (t *Table) Lookup(name []byte) *Group {
 }
 
 // Find is Lookup for a string.
-func (t *Table) Find(name string) *Group {
-	t.mu.RLock()
-	g := t.byName[name]
-	t.mu.RUnlock()
-	if g == nil && t.light != nil {
-		return t.lightGroup([]byte(name))
-	}
-	return g
-}
+func (t *Table) Find(name string) *Group { return t.Lookup([]byte(name)) }
 
 // AutoCreates reports whether the settings and the name allow LookupOrCreate to create a group.
 func (t *Table) AutoCreates(name string) bool {

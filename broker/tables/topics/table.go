@@ -368,15 +368,7 @@ func (t *Table) Lookup(name []byte) *Topic {
 }
 
 // Find is Lookup for a string.
-func (t *Table) Find(name string) *Topic {
-	t.mu.RLock()
-	topic := t.byName[name]
-	t.mu.RUnlock()
-	if topic == nil && t.light != nil {
-		return t.lightTopic([]byte(name))
-	}
-	return topic
-}
+func (t *Table) Find(name string) *Topic { return t.Lookup([]byte(name)) }
 
 // Version increases with every change. Callers that cache a *Topic use it for invalidation.
 //
