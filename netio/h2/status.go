@@ -11,25 +11,18 @@ import (
 // Code is a gRPC status code.
 type Code uint8
 
-// The codes have the numbers that gRPC defines.
+// The codes that are in use, with the numbers that gRPC defines.
 const (
-	OK Code = iota
-	Canceled
-	Unknown
-	InvalidArgument
-	DeadlineExceeded
-	NotFound
-	AlreadyExists
-	PermissionDenied
-	ResourceExhausted
-	FailedPrecondition
-	Aborted
-	OutOfRange
-	Unimplemented
-	Internal
-	Unavailable
-	DataLoss
-	Unauthenticated
+	OK                Code = 0
+	InvalidArgument   Code = 3
+	DeadlineExceeded  Code = 4
+	NotFound          Code = 5
+	PermissionDenied  Code = 7
+	ResourceExhausted Code = 8
+	Unimplemented     Code = 12
+	Internal          Code = 13
+	Unavailable       Code = 14
+	Unauthenticated   Code = 16
 )
 
 // Encoded header fields. None enters the HPACK table, so they are the same on all connections.
