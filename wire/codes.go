@@ -38,9 +38,6 @@ const (
 	RequestGetAllDelayOffset                    RequestCode = 45
 	RequestCheckClientConfig                    RequestCode = 46
 	RequestUpdateAndCreateACLConfig             RequestCode = 50
-	RequestDeleteACLConfig                      RequestCode = 51
-	RequestGetBrokerClusterACLInfo              RequestCode = 52
-	RequestUpdateGlobalWhiteAddrsConfig         RequestCode = 53
 	RequestGetBrokerClusterACLConfig            RequestCode = 54
 	RequestGetTimerCheckPoint                   RequestCode = 60
 	RequestGetTimerMetrics                      RequestCode = 61

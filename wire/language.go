@@ -4,22 +4,16 @@ package wire
 // binary header may carry values that have no constant here.
 type Language uint8
 
-// Languages, with their codes on the wire.
+// The languages that the code refers to, with their codes on the wire. languageNames has all.
 const (
-	LanguageJava Language = iota
-	LanguageCPP
-	LanguageDotNet
-	LanguagePython
-	LanguageDelphi
-	LanguageErlang
-	LanguageRuby
-	LanguageOther
-	LanguageHTTP
-	LanguageGo
-	LanguagePHP
-	LanguageOMS
-	LanguageRust
-	LanguageNodeJS
+	LanguageJava   Language = 0
+	LanguageCPP    Language = 1
+	LanguageDotNet Language = 2
+	LanguageOther  Language = 7
+	LanguageHTTP   Language = 8
+	LanguageGo     Language = 9
+	LanguageRust   Language = 12
+	LanguageNodeJS Language = 13
 	// LanguageUnknown is any other name in a JSON header. Apache RocketMQ decodes it as null.
 	LanguageUnknown Language = 255
 )
