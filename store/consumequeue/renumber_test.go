@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/format"
@@ -35,5 +36,32 @@ func TestRenumberingMovesTheStartOfAQueue(t *testing.T) {
 			testutil.Equal(t, "a moved unit is read without blocking", moved.Next(), false)
 			testutil.Equal(t, "a new unit is read without blocking", own.Next(), true)
 		})
+	}
+}
+
+// Once the file that names the queue is gone, a start no longer rebuilds the queue. So every moved
+// unit must be durable by then, or a power cut would leave some files with the old offsets.
+func TestRenumberedUnitsSurviveAPowerCut(t *testing.T) {
+	const count = 450 // three files
+	fsys := faultfs.New()
+	table := openTable(t, fsys, storetest.Settings("/s"))
+	q := table.Queue("T", 0)
+	units := numbered(0, count)
+	testutil.Equal(t, "append before the gap", q.AppendUnits(0, units[:1]), nil)
+	testutil.Equal(t, "append after the gap", q.AppendUnits(2, units[1:]), nil)
+	testutil.Equal(t, "flush", table.Flush(0), nil)
+	testutil.Equal(t, "append at a taken offset", q.AppendUnits(count, numbered(count, 1)), nil)
+
+	after := fsys.PowerCut(nil)
+	var stored []byte
+	for start := int64(0); start < count*format.UnitBytes; start += storetest.QueueFileBytes {
+		file, err := sysio.ReadFile(after, q.filePath(start))
+		testutil.Equal(t, "error of reading a file", err, nil)
+		stored = append(stored, file...)
+	}
+	for offset, want := range units {
+		if got := format.DecodeUnit(stored[offset*format.UnitBytes:]); got != want {
+			t.Fatalf("unit %d after the power cut: got %+v, want %+v", offset, got, want)
+		}
 	}
 }
