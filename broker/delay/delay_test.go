@@ -258,6 +258,38 @@ func TestClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 }
 
 // Messages that the disk limit deletes are counted and logged, and the level continues after them.
+// The stored offset lies before a message that has left the log. After a crash, that message may
+// have been delivered since the last save. After a clean stop, it was never delivered.
+func TestOffsetBeforeTheQueueIsALossOnlyAfterACleanStop(t *testing.T) {
+	for hasCrashed, wantLosses := range map[bool]int{true: 0, false: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			disk := faultfs.New()
+			disk.SetClock(time.Now)
+			o := options{segment: 1 << 16}
+			b := start(t, disk, o)
+			b.send(1, "delivered")
+			body := make([]byte, 8000)
+			for range 40 {
+				b.append([]store.Message{{Record: message.Record{Topic: []byte("Filler"), Body: body, BodyCRC: message.BodyCRC(body),
+					BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
+			}
+			time.Sleep(90 * time.Minute)
+			b.store.DeleteExpiredLog()
+			time.Sleep(time.Minute)
+			if hasCrashed {
+				disk = b.kill(disk.Kill)
+			}
+			b.stop()
+			must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"offsetTable":{1:0}}`), false))
+
+			b = start(t, disk, o)
+			defer b.stop()
+			testutil.Equal(t, "corrected offsets", b.service.Stats().Corrected, 1)
+			testutil.Equal(t, fmt.Sprint("losses with hasCrashed=", hasCrashed), len(b.store.Losses().List()), wantLosses)
+		})
+	}
+}
+
 func TestRetentionOvertakesALevel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()

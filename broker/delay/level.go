@@ -85,7 +85,12 @@ func (l *level) correct() {
 		return
 	}
 	l.s.corrected.Add(1)
-	l.s.opts.Store.Losses().Report(to > max(from, 0), l.s.logger.Warn, "correcting delay offset outside its queue",
+
+	// Only a lone master that has stopped cleanly has an exact offset. Any other offset can lie
+	// before messages that were delivered and have expired since. Retention itself reports the
+	// pending messages that it deletes.
+	isExact := !l.s.opts.Crashed && !l.s.hadMaster.Load()
+	l.s.opts.Store.Losses().Report(isExact && to > max(from, 0), l.s.logger.Warn, "correcting delay offset outside its queue",
 		"delayLevel", l.id+1, "stored", from, "corrected", to, "min", q.First(), "max", q.Max())
 }
 
