@@ -344,6 +344,18 @@ func storedUnits(t testing.TB, q *Queue) []format.Unit {
 	return units
 }
 
+// Recovery leaves such a unit for each record that a power cut has taken.
+func TestReadingAHiddenUnitIsNoLoss(t *testing.T) {
+	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
+	_, err := table.Queue("T", 0).ReadRecord(nil, 0, format.Unit{Size: format.PreBlankSize}, new(message.View))
+	if !errors.Is(err, base.ErrNoRecord) {
+		t.Errorf("got error %v, want %v", err, base.ErrNoRecord)
+	}
+	if losses := table.losses.List(); len(losses) > 0 {
+		t.Errorf("got losses %q, want none", losses)
+	}
+}
+
 func TestNewRecordWithATakenOffsetIsAnError(t *testing.T) {
 	q := openTable(t, faultfs.New(), storetest.Settings("/s")).Queue("T", 0)
 	for range 2 { // the same units may come again

@@ -85,6 +85,10 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 	if u.Valid() && u.Phy < t.log.MinPhy() {
 		return dst, base.ErrOutOfRange
 	}
+	// A hidden unit is no new corruption. It may stand for a record that a power cut has taken.
+	if u.Hidden() {
+		return dst, base.ErrNoRecord
+	}
 	if end := t.log.Confirmed(); !u.Valid() || u.Phy >= end || int64(u.Size) > min(int64(end-u.Phy), t.set.SegmentBytes) {
 		return dst, q.reportCorrupt(offset, u, errors.New("the ConsumeQueue entry is invalid or points outside the log"))
 	}
