@@ -179,6 +179,9 @@
 // goes to a second client within its period, and a planned handover keeps all committed offsets. A
 // node that has heard no other for the heartbeat timeout accepts no change, whatever its role.
 //
+// A line in peregrine.losses fails "peregrine health". So no node may have such a line, unless the
+// run has filled a disk or has removed the files of the timers; see losses_test.go.
+//
 // # Adding a feature
 //
 // A feature that works alone can still lose data where it meets retention, deletion, a restore or

@@ -45,6 +45,7 @@ type simulation struct {
 	hung         time.Time // when the disk was last seen to hang
 	started      time.Time // the last start
 	damaged      bool      // files were removed since the last start
+	mayListLoss  bool      // see checkLosses
 	tierFailed   time.Time // when a fault of the tier has last ended
 	lostManifest time.Time // when the manifest of the tier was last removed
 	producerAway bool
@@ -241,6 +242,7 @@ func (s *simulation) run(step step) {
 	s.tick()
 	s.noticeCrash()
 	s.collectGarbage()
+	s.checkLosses(step)
 	if s.cluster != nil {
 		s.checkRoles()
 	}

@@ -1,0 +1,31 @@
+package simulation
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+)
+
+// checkLosses fails if a node lists a loss that no step so far can have caused. Crashes, failovers,
+// deletions, expiry and restores are ordinary life, after which "peregrine health" must pass.
+func (s *simulation) checkLosses(last step) {
+	fillsDisk := last.name() == "disk" && last.number("used") > 85
+	losesTimers := last.name() == "lose" && last.text("what") == "runs"
+	s.mayListLoss = s.mayListLoss || fillsDisk || losesTimers
+	if s.mayListLoss {
+		return
+	}
+	for _, n := range s.nodes() {
+		// Log files that expire while the tier is switched off leave a real gap in the tier.
+		mayHaveGap := slices.Contains(n.settings, switches["tier"][0])
+		text, _ := sysio.ReadFile(n.disk, path.Join(root, datadir.LossesName)) // the file is usually missing
+		for line := range strings.Lines(string(text)) {
+			if isGap := strings.Contains(line, "the tier has a gap"); !isGap || !mayHaveGap {
+				s.fail("false loss", "%s lists a loss, but no fault of this run can lose a message: %s", n.name, line)
+			}
+		}
+	}
+}
