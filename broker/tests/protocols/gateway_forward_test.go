@@ -252,13 +252,26 @@ func TestNodeProducerReachesAllBrokersThroughItsName(t *testing.T) {
 		testutil.Equal(t, "the broker of a plain message", storedBy(c, NewMessage("T", "m")), b.Config.BrokerName)
 	}
 	testutil.Equal(t, "the brokers after a choice by the client", placeGroups(asNodeSDK(brokers[0], "127.0.0.1:8081")), "aaaaaaaaaaaa")
+}
 
-	const onlyV = `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":2},` +
-		`"topicConfigTable":{"V":{"topicName":"V","perm":6,"readQueueNums":1,"writeQueueNums":1}}}}`
-	brokers[2].AddTopic("V", "NORMAL", 1)
-	cluster.Namesrv.MustCall(wire.RequestRegisterBroker, wire.RegisterBrokerRequestHeader{BrokerName: "c", BrokerAddr: brokers[2].Addr,
-		ClusterName: "DefaultCluster", HAServerAddr: brokers[2].Addr}, onlyV)
-	testutil.Equal(t, "the broker of a topic that a lacks", storedBy(asNodeSDK(brokers[0], "mq:8081"), NewMessage("V", "m")), "c")
+// After a failover, the producer's first call is a send to a node that may have had no client yet.
+func TestNodeProducerReachesATopicThatItsNodeLacks(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		c := NewCluster(t, broker.Options{})
+		nameServers := c.Options.NameServers
+		c.Options.NameServers = func() []string {
+			time.Sleep(20 * time.Millisecond) // the send arrives before the list of brokers
+			return nameServers()
+		}
+		a, b := Start(t, InCluster(c, "a", AnyGRPCPort)), Start(t, InCluster(c, "b", AnyGRPCPort))
+		b.AddTopic("V", "NORMAL", 1)
+		h := wire.RegisterBrokerRequestHeader{BrokerName: "b", BrokerAddr: b.Addr, ClusterName: "DefaultCluster", HAServerAddr: b.Addr}
+		c.Namesrv.MustCall(wire.RequestRegisterBroker, h, `{"topicConfigSerializeWrapper":{"dataVersion":{"counter":2},`+
+			`"topicConfigTable":{"V":{"topicName":"V","perm":6,"readQueueNums":1,"writeQueueNums":1}}}}`)
+		asNodeSDK(a, "mq:8081").Send(NewMessage("V", "m"))
+		testutil.Equal(t, "messages that b has stored", b.Stats().Sent, 1)
+	})
 }
 
 // Masters with access control may have different users, or may refuse to forward to each other.

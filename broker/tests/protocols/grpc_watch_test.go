@@ -54,6 +54,31 @@ func TestReceiveEndsWhileAnotherBrokerHasAMessage(t *testing.T) {
 	})
 }
 
+func TestReceiveThatOutlastsAWatchStillEndsEarly(t *testing.T) {
+	withTwoBrokers(t, func(t *testing.T, a, b *Broker) {
+		atA, atB := a.DialGRPC("c"), b.DialGRPC("c")
+		emptyWait(atA, ReceiveOf("T", "g"), func() {})
+		time.Sleep(8 * time.Second) // the watch ends 2 s into the next receive
+		send := func() { atB.Send(NewMessage("T", "m")) }
+		testutil.Equal(t, "the wait until b has a message", emptyWait(atA, ReceiveOf("T", "g"), send), 3*time.Second)
+	})
+}
+
+func TestMessageBehindAnUnacknowledgedOneEndsNoOrderedReceive(t *testing.T) {
+	withTwoBrokers(t, func(t *testing.T, a, b *Broker) {
+		for _, each := range []*Broker{a, b} {
+			each.UpdateGroup(`{"groupName":"g","consumeMessageOrderly":true}`)
+		}
+		atA, atB := a.DialGRPC("c"), b.DialGRPC("c")
+		atB.Send(NewMessage("T", "first"))
+		first := atB.Receive(ReceiveOf("T", "g"), 1)
+		atB.Send(NewMessage("T", "second"))
+		testutil.Equal(t, "the wait while the queue is blocked", emptyWait(atA, ReceiveOf("T", "g"), func() {}), 20*time.Second)
+		ack := func() { Expect(atB, pb.Code_OK, atB.AckMessage, AckOf("g", first...)) }
+		testutil.Equal(t, "the wait until the ack", emptyWait(atA, ReceiveOf("T", "g"), ack), 3*time.Second)
+	})
+}
+
 func TestOnlyASimpleConsumersOwnMessagesEndItsReceive(t *testing.T) {
 	withTwoBrokers(t, func(t *testing.T, a, b *Broker) {
 		atA, atB := a.DialGRPC("c"), b.DialGRPC("c")
