@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.TreeSet;
+import java.util.concurrent.atomic.AtomicInteger;
 
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
@@ -46,12 +47,15 @@ final class OffsetScenarios {
         fill(session, producer, topic, "new", PER_QUEUE, PER_QUEUE + 5);
         poll(session, consumer, "end", 2 * 5);
         long time = new ArrayList<>(times).get(times.size() / 2);
+        AtomicInteger expected = new AtomicInteger();
         seek(consumer, queues, queue -> {
             long offset = consumer.offsetForTimestamp(queue, time);
             session.report.event("search", "q", queue.getQueueId(), "t", time, "o", offset);
             consumer.seek(queue, offset);
+            expected.addAndGet(PER_QUEUE + 5 - (int) offset);
         });
-        poll(session, consumer, "time", 1);
+        // Each queue resumes on a timer of its own, so wait for the messages of both queues.
+        poll(session, consumer, "time", expected.get());
     }
 
     private interface Seek {
